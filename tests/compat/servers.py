@@ -129,12 +129,14 @@ def assert_filled(server, facts):
     """All that `fill` left is there, in the same cluster and a later term."""
     held, borrowed = facts["held"], facts["borrowed"]
     pool = server.pool("F")
-    assert (pool["in_use"], server.pool("G")["queued"]) == (3, 2)
+    assert pool["in_use"] == 3
+    assert server.pool("G")["queued"] == 2
     assert [(each["holder"]["user"], each["count"]) for each in pool["holders"]] == [("usér", 2)]
     assert [each["borrowed_until"] for each in pool["lingering"]] == [borrowed["borrowed_until"]]
     assert server.renews(held["id"])
     again = server.take(held["id"], user="usér", count=2).body
-    assert (again["seq"], again["cluster"]) == (held["seq"], held["cluster"])
+    assert again["seq"] == held["seq"]
+    assert again["cluster"] == held["cluster"]
     assert again["term"] > held["term"]
     last = server.take(facts["queued"][-1], user="fay", feature="G", queue=True)
     assert last.body["position"] == 2

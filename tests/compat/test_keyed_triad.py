@@ -93,7 +93,8 @@ def test_the_stored_choice_of_etcd_is_obeyed(stored, triad):
     (node.state / "triad.db").unlink()
     shutil.copy(stored.parent / "server/triad/etcd.json", node.state)
     done = attempt(node, "check", "--config", node.ini)
-    assert (done.returncode, "an external etcd" in done.stderr) == (2, True), done.stderr
+    assert done.returncode == 2, done.stderr
+    assert "an external etcd" in done.stderr, done.stderr
 
 
 @needs_addresses

@@ -61,7 +61,8 @@ def test_a_triad_continues_with_seats_term_and_seq(commit, tmp_path):
             assert [each.holder.user for each in client.usage()[0].holders].count("usér") == 2
             for seat, held in facts["held"].items():
                 reply = claim(triad, seat, held["count"])
-                assert (reply.status_code, reply.json()["seq"]) == (200, held["seq"])
+                assert reply.status_code == 200
+                assert reply.json()["seq"] == held["seq"]
             assert claim(triad, facts["returned"], 1).status_code == 410
 
 
@@ -106,7 +107,9 @@ disk.open_log()
 def test_a_kill_during_the_migration_loses_nothing(step, folder, tmp_path):
     """The process ends without any cleanup at each step that writes."""
     whole = load(shutil.copytree(folder, tmp_path / "undisturbed"))
-    assert (len(whole.records), whole.lineage, whole.may_lack_records) == (5, ((2, 3),), False)
+    assert len(whole.records) == 5
+    assert whole.lineage == ((2, 3),)
+    assert whole.may_lack_records is False
     done = subprocess.run([sys.executable, "-c", KILLED, folder, step], check=False, timeout=60)
     assert done.returncode == 9
     assert load(folder) == whole
@@ -117,7 +120,8 @@ def test_a_torn_log_stays_known_as_one(folder):
     log = folder / "table.log"
     log.write_bytes(log.read_bytes()[:-10])
     for image in (load(folder), load(folder)):
-        assert (image.lineage, image.may_lack_records) == (((2, 2),), True)
+        assert image.lineage == ((2, 2),)
+        assert image.may_lack_records is True
 
 
 def test_a_log_that_was_not_flushed_before_a_reboot_stays_known_as_one(folder):

@@ -27,7 +27,8 @@ def test_a_released_server_reports_the_new_date(tmp_path, commit):
         seq = lease.grant.seq
         renew(server)
         lease.refresh()
-        assert (lease.license_expires, lease.grant.seq) == (date(2199, 12, 31), seq)
+        assert lease.license_expires == date(2199, 12, 31)
+        assert lease.grant.seq == seq
         assert server.pool("G")["in_use"] == 1
 
 
@@ -41,5 +42,6 @@ def test_a_triad_reports_the_new_date_after_a_failover(tmp_path):
             triad.wait_for_master().kill()
             triad.wait_for_master()
             lease.refresh()
-            assert (lease.license_expires, lease.grant.seq) == (date(2199, 12, 31), seq)
+            assert lease.license_expires == date(2199, 12, 31)
+            assert lease.grant.seq == seq
             assert triad.pool("G")["in_use"] == 1

@@ -71,7 +71,9 @@ def test_the_status_with_a_nonce_has_no_comment_no_path_and_no_other_key(server)
     text = httpx.get(url, headers={"Nonce": "0" * 32}, trust_env=False, timeout=30).json()[
         "license"
     ]
-    assert ("lab" in text, "#" in text, " 3.0 " in text) == (False, False, False)
+    assert "lab" not in text
+    assert "#" not in text
+    assert " 3.0 " not in text
     assert f"FEATURE F {server.vendor} 2.0" in text
 
 

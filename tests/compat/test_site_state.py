@@ -77,7 +77,8 @@ def test_a_unit_with_a_settings_file_continues_with_all_that_the_server_knew(sto
     # The guest has no seat of its own, and inherits the seat of the loan.
     assert server.pool()["in_use"] == 3
     assert server.give_back(facts["loan"]).status < 300
-    assert (server.renews(facts["guest"]), server.pool()["in_use"]) == (True, 3)
+    assert server.renews(facts["guest"]) is True
+    assert server.pool()["in_use"] == 3
 
     assert server.take(user="cy").problem == "excluded"
     for alias in ("lic.example", "lic2.example"):
@@ -116,7 +117,8 @@ def test_the_notes_of_a_loan_settle_its_extension(loan, server):
         wait_until(lambda: client.borrowed()[0].until != before.until, "it is settled", LIMIT_S)
         (after,) = client.borrowed()
         assert (after.until - before.until).total_seconds() == pytest.approx(2 * DAY_S, abs=60)
-        assert (after.path, after.problem) == (str(loan), "")
+        assert after.path == str(loan)
+        assert after.problem == ""
         client.return_borrowed("F")
     assert server.pool()["in_use"] == 2
     assert not list(loan.parent.iterdir())

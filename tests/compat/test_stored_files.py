@@ -63,7 +63,8 @@ def test_a_newer_journal_is_refused_and_untouched(options, capsys):
     journal.write_bytes(newer)
     assert main(["redirect", *options.split(), journal.name]) == 2
     assert "newer version of palclient" in capsys.readouterr().err
-    assert (journal.read_bytes(), Path("a.ini").read_bytes()) == (newer, ini)
+    assert journal.read_bytes() == newer
+    assert Path("a.ini").read_bytes() == ini
 
 
 @pytest.mark.usefixtures("files")
@@ -151,7 +152,9 @@ def test_a_borrowed_seat_is_used(seat_file, away):
     """With its signature checked."""
     assert [(each.path, each.problem) for each in away.borrowed()] == [(str(seat_file), "")]
     with away.checkout("F", count=2) as lease:
-        assert (lease.is_borrowed, lease.valid, lease.grant.seq) == (True, True, 1)
+        assert lease.is_borrowed is True
+        assert lease.valid is True
+        assert lease.grant.seq == 1
 
 
 def test_a_newer_borrowed_seat_is_refused_and_untouched(seat_file, away):

@@ -170,7 +170,8 @@ def test_a_subscription_license_covers_any_later_version(user):
         palclient.Client(**given, ini_names=["none.ini"]) as client,
         client.checkout("SKETCH", version="2099.12") as lease,
     ):
-        assert (lease.is_local, lease.license_expires) == (True, user.today + timedelta(30))
+        assert lease.is_local is True
+        assert lease.license_expires == user.today + timedelta(30)
 
 
 @needs_linux("flock")
@@ -202,7 +203,8 @@ def test_a_trial_from_the_command_line_keeps_its_first_day(user):
     given = {"trial_file": "trial.lic", "publisher_keys": user.keys, "ini_names": ["none.ini"]}
     user.go_to(day=10)
     with palclient.Client(**given) as client, client.checkout("T") as lease:
-        assert (lease.is_trial, str(lease.license_expires)) == (True, user.facts["trial_ends"])
+        assert lease.is_trial is True
+        assert str(lease.license_expires) == user.facts["trial_ends"]
     user.go_to(day=15)
     with pytest.raises(palclient.PalError, match="trial has ended"):
         palclient.Client(**given).checkout("T")

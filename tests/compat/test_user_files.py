@@ -42,7 +42,8 @@ def start(facts, monkeypatch):
         search = {"ini_names": ["none.ini"], "timeout": 0}
         with palclient.Client(license_file=name, publisher_keys=keys, **search) as client:
             lease = client.checkout(feature)
-            assert (lease.valid, str(lease.license_expires)) == (True, facts[name])
+            assert lease.valid is True
+            assert str(lease.license_expires) == facts[name]
             return lease.vendor_string
 
     return checkout
@@ -121,7 +122,8 @@ def test_a_saved_server_has_the_users_own_settings_and_the_others_of_the_site(mo
     for name in ("XDG_CONFIG_DIRS", "WIN_PD_OVERRIDE_COMMON_APPDATA"):
         monkeypatch.setenv(name, str(Path("site").resolve()))
     found = palclient.find_servername(app="draft")
-    assert (str(found.servername), found.tls.wanted) == ("1@own", True)
+    assert str(found.servername) == "1@own"
+    assert found.tls.wanted is True
     assert found.access_key.source.startswith(found.path)
     assert "proxy:3128" in str(found.proxy.choice)
 

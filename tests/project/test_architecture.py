@@ -569,14 +569,17 @@ def test_importing_loads_little() -> None:
         sysconfig.get_path("purelib"),
     ]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
-    assert (done.returncode, done.stderr) == (0, ""), done.stderr
+    assert done.returncode == 0, done.stderr
+    assert done.stderr == "", done.stderr
     report = json.loads(done.stdout)
     assert Path(report["from"]).parent == ROOT / "palclient"
     assert report["callable"]
     tops = {name.partition(".")[0] for name in report["loaded"]}
     assert {top for top in tops if top not in sys.stdlib_module_names} == {"palclient"}
     assert not tops & {"ssl", "asyncio", "dataclasses", "typing", "socket", "threading", "logging"}
-    assert (report["files"], report["side_effects"], report["log_handlers"]) == ([], [], 0)
+    assert report["files"] == []
+    assert report["side_effects"] == []
+    assert report["log_handlers"] == 0
 
 
 # --------------------------------------------------------------------------------- the requirements

@@ -129,11 +129,9 @@ def test_client_checkout_has_the_parameters_of_checkout_without_the_configuratio
         "reacquire",
         "on_event",
     } <= made.keys()
-    assert (made["timeout"], made["reacquire"], made["retry"]) == (
-        10.0,
-        "auto",
-        palclient.RetryPolicy(),
-    )
+    assert made["timeout"] == 10.0
+    assert made["reacquire"] == "auto"
+    assert made["retry"] == palclient.RetryPolicy()
 
 
 def test_every_error_of_the_tree_is_public() -> None:

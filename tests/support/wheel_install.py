@@ -56,9 +56,8 @@ class Installed:
             check=False,
             timeout=limit_s,
         )
-        assert (done.returncode, done.stderr) == (0, ""), (
-            f"{command}: {done.returncode}\n{done.stdout}\n{done.stderr}"
-        )
+        assert done.returncode == 0, f"{command}: {done.returncode}\n{done.stdout}\n{done.stderr}"
+        assert done.stderr == "", f"{command}: {done.returncode}\n{done.stdout}\n{done.stderr}"
         return done.stdout
 
     def python(self, program: str) -> str:

@@ -53,7 +53,8 @@ def test_the_loan_serves_a_program_that_asks_for_a_version(server, feature, vers
     assert cli.main(["borrow", feature, "--for=1d", "--json", "--servers", server.servername]) == 0
     printed = capsys.readouterr()
     assert [seat["version"] for seat in json.loads(printed.out)["seats"]] == [version]
-    assert ("If yours requests 2.0" in printed.err, bool(printed.err)) == (warns, warns)
+    assert ("If yours requests 2.0" in printed.err) == warns
+    assert bool(printed.err) == warns
     assert len(server.pool(feature)["lingering"]) == 1
     with Client(server.servername) as client:
         for asked in {"1.0", version}:

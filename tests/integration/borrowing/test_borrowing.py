@@ -74,7 +74,8 @@ def test_a_borrowed_seat_is_used_without_a_server(triad: FakeTriad) -> None:
     """B1, B2, B3: by one lease at a time; then it is returned."""
     with Client(triad.servername) as office:
         seat = office.borrow("X", for_s=DAY_S)
-        assert (seat.problem, in_use(triad)) == ("", 1)
+        assert seat.problem == ""
+        assert in_use(triad) == 1
         with Client(DEAD) as away, away.checkout("X", timeout=0) as lease:
             assert lease.is_borrowed
             assert lease.valid
@@ -85,7 +86,8 @@ def test_a_borrowed_seat_is_used_without_a_server(triad: FakeTriad) -> None:
                 office.return_borrowed("X")
         assert lease.expires_in() == 0
         assert [one.path for one in office.return_borrowed("X")] == [seat.path]
-        assert (office.borrowed(), in_use(triad)) == ((), 0)
+        assert office.borrowed() == ()
+        assert in_use(triad) == 0
         with pytest.raises(ConfigError, match="no borrowed X seat"):
             office.return_borrowed("X")
 
@@ -132,7 +134,8 @@ def test_a_server_is_asked_first_unless_the_caller_prefers_the_borrowed_seat(
     with Client(triad.servername) as client:
         client.borrow("X", for_s=DAY_S)
         with client.checkout("X") as online, client.checkout("X", offline="prefer") as borrowed:
-            assert (online.is_borrowed, borrowed.is_borrowed) == (False, True)
+            assert online.is_borrowed is False
+            assert borrowed.is_borrowed is True
             assert online.borrowed_until is None
         with Client(DEAD) as away, pytest.raises(NoServerReachable) as caught:
             away.checkout("X", timeout=0, offline="never")
@@ -260,9 +263,12 @@ def test_a_signed_loan_is_extended_and_handed_back_to_its_lease(triad: FakeTriad
     with Client(triad.servername, publisher_keys=keys) as client, client.checkout("X") as lease:
         lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
         longer = lease.borrow(for_s=2 * DAY_S, timeout=LIMIT_S)
-        assert (longer.problem, client.borrowed()) == ("", (longer,))
+        assert longer.problem == ""
+        assert client.borrowed() == (longer,)
         lease.return_borrowed(timeout=LIMIT_S)
-        assert (lease.valid, lease.is_borrowed, in_use(triad)) == (True, False, 1)
+        assert lease.valid is True
+        assert lease.is_borrowed is False
+        assert in_use(triad) == 1
     assert in_use(triad) == 0
 
 
@@ -551,7 +557,9 @@ def test_the_command_line_borrows_lists_and_returns(
     assert capsys.readouterr().out.startswith("Borrowed: X until ")
     assert cli.main(["borrow", "--list", "--json", *servers]) == 0
     (seat,) = json.loads(capsys.readouterr().out)["seats"]
-    assert (seat["feature"], seat["count"], seat["problem"]) == ("X", 1, "")
+    assert seat["feature"] == "X"
+    assert seat["count"] == 1
+    assert seat["problem"] == ""
     path = Path(seat["path"])
     path.write_text(path.read_text("utf-8").replace('"count": 1', '"count": 9'), "utf-8")
     assert cli.main(["borrow", "--list", *servers]) == 1

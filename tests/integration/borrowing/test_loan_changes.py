@@ -200,7 +200,9 @@ def test_a_lease_keeps_its_seat_if_its_loan_is_not_answered(pool, version, fault
     pool.network.is_cut = False
     wait_until(lambda: has_no_files() and lease.valid, "the loan is taken back")
     pool.network.deliver()
-    assert (lease.is_borrowed, pool.seats(), losses(pool)) == (False, (1, 0), [])
+    assert lease.is_borrowed is False
+    assert pool.seats() == (1, 0)
+    assert losses(pool) == []
     assert pool.server.renews(lease.grant.id)
 
 
@@ -218,7 +220,8 @@ def test_an_older_server_frees_the_seat_only_while_the_lease_is_not_valid(pool, 
     with caplog.at_level(logging.WARNING), patch.object(pool.network, "send", let_bob_in):
         pool.network.is_cut = False
         wait_until(lambda: losses(pool), "the lease is lost")
-    assert (seen, lease.valid) == ([(201, False)], False)
+    assert seen == [(201, False)]
+    assert lease.valid is False
     assert "older than 0.4.0" in caplog.text
 
 
@@ -231,7 +234,8 @@ def test_a_loan_can_be_asked_for_again_after_a_lost_answer(pool):
     assert "being borrowed or returned" in caught.value.user_message
     pool.network.is_cut = False
     lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
-    assert (lease.is_borrowed, pool.seats()) == (True, (1, 1))
+    assert lease.is_borrowed is True
+    assert pool.seats() == (1, 1)
 
 
 @pytest.mark.parametrize("closes", [False, True])
@@ -259,7 +263,8 @@ def test_a_full_disk_leaves_the_lease_its_seat(pool):
         lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
     assert "Free some disk space" in caught.value.user_message
     wait_until(has_no_files, "the loan is taken back")
-    assert (lease.valid, pool.seats()) == (True, (1, 0))
+    assert lease.valid is True
+    assert pool.seats() == (1, 0)
 
 
 @contextmanager
@@ -281,7 +286,9 @@ def test_a_paused_server_gives_the_seat_to_nobody_else(pool, is_cancelled):
             with paused(pool.server), pytest.raises((TimeoutError, TriadUnavailable)):
                 await asyncio.wait_for(borrowing, 0.3 if is_cancelled else None)
             wait_until(lambda: pool.is_free() or has_no_files(), "the loan is taken back")
-            assert (pool.is_free(), lease.valid, pool.seats()) == (False, True, (1, 0))
+            assert pool.is_free() is False
+            assert lease.valid is True
+            assert pool.seats() == (1, 0)
 
     pool = pool()
     asyncio.run(work())
@@ -335,14 +342,16 @@ def test_a_return_after_an_unanswered_extension_ends_the_whole_loan(pool, versio
         lease = pool.checkout(client)
         seat = lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
         fail(pool, fault, lease.borrow, for_s=2 * DAY_S)
-        assert (lease.valid, command.borrowed()) == (True, (seat,))
+        assert lease.valid is True
+        assert command.borrowed() == (seat,)
         with pytest.raises(ConfigError):
             command.return_borrowed(pool.feature, timeout=0.1)
         assert not pool.is_free()
         client.close(timeout=0)
         command.return_borrowed(pool.feature)
     pool.network.deliver()
-    assert (pool.seats(), has_no_files()) == ((0, 0), True)
+    assert pool.seats() == (0, 0)
+    assert has_no_files() is True
 
 
 @pytest.mark.parametrize("fault, days", [("lost", 2), ("late", 1)])
@@ -375,8 +384,12 @@ def test_a_program_returns_its_loan_and_keeps_the_seat_before_those_who_wait(poo
         lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
         assert pool.server.take(user="bob", feature=pool.feature, queue=True).status == 202
         lease.return_borrowed(timeout=LIMIT_S) if by_lease else client.return_borrowed(pool.feature)
-        assert (lease.valid, lease.is_borrowed, lease.borrowed_until) == (True, False, None)
-        assert (pool.seats(), has_no_files(), losses(pool)) == ((1, 0), True, [])
+        assert lease.valid is True
+        assert lease.is_borrowed is False
+        assert lease.borrowed_until is None
+        assert pool.seats() == (1, 0)
+        assert has_no_files() is True
+        assert losses(pool) == []
         assert pool.server.renews(lease.grant.id)
     lease.checkin()
     assert pool.seats() == (0, 0)
@@ -391,7 +404,9 @@ def test_a_program_returns_its_loan_to_an_older_server(pool, version, kind, capl
     assert lease.borrow_limit_s is None
     with caplog.at_level(logging.WARNING):
         lease.return_borrowed(timeout=LIMIT_S)
-    assert (lease.valid, lease.is_borrowed, pool.seats()) == (True, False, (1, 0))
+    assert lease.valid is True
+    assert lease.is_borrowed is False
+    assert pool.seats() == (1, 0)
     assert ("older than 0.4.0" in caplog.text) == (kind == "ONE")
 
 
@@ -405,7 +420,9 @@ def test_any_client_returns_the_loan_of_a_lease_that_has_no_client_of_its_own(po
         ):
             pool.program().return_borrowed(pool.feature)
         pool.program().return_borrowed(pool.feature)
-        assert (lease.valid, lease.is_borrowed, pool.seats()) == (True, False, (1, 0))
+        assert lease.valid is True
+        assert lease.is_borrowed is False
+        assert pool.seats() == (1, 0)
 
 
 def test_a_lease_keeps_only_its_own_seats_of_a_larger_loan(pool):
@@ -414,7 +431,8 @@ def test_a_lease_keeps_only_its_own_seats_of_a_larger_loan(pool):
     lease = pool.checkout(pool.program(pid=2), offline="prefer")
     assert lease.borrow(for_s=2 * DAY_S, timeout=LIMIT_S).count == 3
     lease.return_borrowed(timeout=LIMIT_S)
-    assert (lease.count, pool.seats()) == (1, (1, 0))
+    assert lease.count == 1
+    assert pool.seats() == (1, 0)
 
 
 @pytest.mark.parametrize("fault", ["cut", "unsent"])
@@ -425,7 +443,8 @@ def test_a_return_that_reaches_no_server_leaves_the_loan(pool, fault):
     pool.network.is_cut = fault == "cut"
     error = fail(pool, "" if fault == "cut" else fault, lease.return_borrowed)
     assert "cannot be reached" in error.user_message
-    assert (lease.is_borrowed, lease.expires_in() > DAY_S / 2) == (True, True)
+    assert lease.is_borrowed is True
+    assert lease.expires_in() > DAY_S / 2
     assert pool.program().borrowed() == (seat,)
 
 
@@ -443,7 +462,9 @@ def test_an_unanswered_return_leaves_the_lease_one_ttl_and_is_repeated(pool, ver
     pool.network.is_cut = False
     wait_until(lambda: has_no_files() and lease.valid, "the return is repeated")
     pool.network.deliver()
-    assert (lease.is_borrowed, pool.seats(), losses(pool)) == (False, (1, 0), [])
+    assert lease.is_borrowed is False
+    assert pool.seats() == (1, 0)
+    assert losses(pool) == []
 
 
 def test_a_return_on_asyncio_can_be_cancelled(pool):
@@ -473,7 +494,9 @@ def test_a_return_on_asyncio_can_be_cancelled(pool):
             await asyncio.wait_for(arrived.wait(), LIMIT_S)
             returning.cancel()
             await asyncio.to_thread(wait_until, has_no_files, "the return is repeated")
-            assert (lease.valid, lease.is_borrowed, pool.seats()) == (True, False, (1, 0))
+            assert lease.valid is True
+            assert lease.is_borrowed is False
+            assert pool.seats() == (1, 0)
 
     pool = pool()
     asyncio.run(work())
@@ -530,7 +553,9 @@ def test_a_second_window_shares_the_loan_and_keeps_it_from_being_returned(pool):
     first.borrow(for_s=DAY_S, timeout=LIMIT_S)
     second = pool.checkout(pool.program(pid=2), wait=LIMIT_S)
     away = pool.checkout(pool.program(pid=3, servers=DEAD))
-    assert (second.is_borrowed, away.is_borrowed, pool.seats()) == (True, True, (1, 1))
+    assert second.is_borrowed is True
+    assert away.is_borrowed is True
+    assert pool.seats() == (1, 1)
     with pytest.raises(TriadUnavailable, match="only 1 of the 2"):
         pool.checkout(pool.program(pid=4, servers=DEAD), count=2)
     for leaving, staying in ((first, second), (away, second)):
@@ -578,10 +603,14 @@ def test_the_last_seat_becomes_a_loan_while_another_window_shares_it(pool, borro
     lease, other = windows[borrower], windows[1 - borrower]
     for days in (1, 2):
         lease.borrow(for_s=days * DAY_S, timeout=LIMIT_S)
-        assert (lease.is_borrowed, other.valid, pool.seats()) == (True, True, (1, 1))
+        assert lease.is_borrowed is True
+        assert other.valid is True
+        assert pool.seats() == (1, 1)
     lease.return_borrowed(timeout=LIMIT_S)
-    assert (lease.valid, pool.checkout(pool.program(pid=3)).valid) == (True, True)
-    assert (pool.seats(), pool.is_free()) == ((1, 0), False)
+    assert lease.valid is True
+    assert pool.checkout(pool.program(pid=3)).valid is True
+    assert pool.seats() == (1, 0)
+    assert pool.is_free() is False
     assert not any(isinstance(event, Lost) for event in pool.events)
 
 
@@ -600,7 +629,8 @@ def test_a_window_goes_on_with_the_extension_that_another_has_made(pool):
     longer = first.borrow(for_s=2 * DAY_S, timeout=LIMIT_S)
     second._record.valid_until -= DAY_S  # its first day is over
     assert second.valid
-    assert (second.borrowed_until, losses(pool)) == (longer.until.replace(microsecond=0), [])
+    assert second.borrowed_until == longer.until.replace(microsecond=0)
+    assert losses(pool) == []
 
 
 def test_a_refresh_shows_the_extension_that_another_window_has_made(pool):
@@ -610,7 +640,8 @@ def test_a_refresh_shows_the_extension_that_another_window_has_made(pool):
     second = pool.checkout(pool.program(pid=2))
     first.borrow(for_s=3 * DAY_S, timeout=LIMIT_S)
     second.refresh()
-    assert (second.borrowed_until, pool.seats()) == (first.borrowed_until, (1, 1))
+    assert second.borrowed_until == first.borrowed_until
+    assert pool.seats() == (1, 1)
 
 
 def test_a_shared_loan_that_runs_out_is_returned_by_its_last_user(pool):
@@ -657,7 +688,9 @@ def test_a_released_client_reads_an_extended_loan_and_returns_it_only_when_unuse
             lease.borrow(for_s=days * DAY_S, timeout=LIMIT_S)
         assert "a program uses it" in run_released()
     assert run_released() == "['']\n"
-    assert (pool.is_free(), pool.program().borrowed(), has_no_files()) == (True, (), True)
+    assert pool.is_free() is True
+    assert pool.program().borrowed() == ()
+    assert has_no_files() is True
 
 
 def test_an_extension_that_a_released_client_left_unanswered_is_not_freed_alone(pool):
@@ -735,7 +768,8 @@ def test_the_user_is_told_why_a_loan_cannot_be_returned(pool, get_server):
 def test_the_command_borrows_for_the_version_of_the_license_and_names_a_second_loan(pool, capsys):
     pool = pool("THREE")
     command = ["borrow", pool.feature, "--for", "1d", "--servers", pool.server.servername]
-    assert (cli.main(command), capsys.readouterr().err) == (0, "")
+    assert cli.main(command) == 0
+    assert capsys.readouterr().err == ""
     assert pool.checkout(pool.program(servers=DEAD), version="1.0").is_borrowed
     assert cli.main(command) == 0
     assert f"2 separate borrowed checkouts of {pool.feature}" in capsys.readouterr().err

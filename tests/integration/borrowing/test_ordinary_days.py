@@ -100,13 +100,16 @@ def test_the_held_seat_becomes_the_borrowed_one(server, client, events, by_lease
     with client.checkout("F", version="0.5") as lease:
         known_as = lease.id
         seat = lease.borrow(for_s=DAY_S) if by_lease else client.borrow("F", for_s=DAY_S)
-        assert (lease.is_borrowed, lease.id, seat.version) == (True, known_as, "0.5")
+        assert lease.is_borrowed is True
+        assert lease.id == known_as
+        assert seat.version == "0.5"
         with Client(server.servername) as other, pytest.raises(ConfigError, match="it is in use"):
             other.return_borrowed("F")
         longer = lease.borrow(for_s=2 * DAY_S) if by_lease else client.borrow("F", for_s=2 * DAY_S)
         assert lease.borrowed_until == longer.until.replace(microsecond=0) > seat.until
         stays_valid(lease, 3.5)
-    assert (client.borrowed(), server.pool()["in_use"]) == ((longer,), 1)
+    assert client.borrowed() == (longer,)
+    assert server.pool()["in_use"] == 1
     wait_for(events, Reacquired, 2)  # the loan, and its extension
     assert [type(each) for each in named(events, Lost, Reacquired)] == [Reacquired] * 2
     with pytest.raises(LeaseLost):
@@ -123,7 +126,8 @@ def test_the_same_on_asyncio(server):
         async with AsyncClient(server.servername) as client:
             async with client.checkout("F") as lease:
                 await lease.borrow(for_s=DAY_S)
-                assert (lease.is_borrowed, lease.valid) == (True, True)
+                assert lease.is_borrowed is True
+                assert lease.valid is True
             async with client.checkout("F", wait=None) as lease:
                 assert lease.is_borrowed
             await client.return_borrowed("F")
@@ -142,7 +146,9 @@ def test_a_denied_loan_leaves_the_lease_as_it_is(server, client):
     with client.checkout("F") as lease:
         with pytest.raises(CheckoutDenied, match="BORROW_LOWWATER"):
             lease.borrow(for_s=DAY_S)
-        assert (lease.is_borrowed, server.renews(lease.id), client.borrowed()) == (False, True, ())
+        assert lease.is_borrowed is False
+        assert server.renews(lease.id) is True
+        assert client.borrowed() == ()
     assert server.pool()["in_use"] == 0
 
 
@@ -158,7 +164,9 @@ def test_a_lease_gets_its_seat_back_if_the_answer_to_its_loan_is_missed(server, 
         ):
             lease.borrow(for_s=DAY_S)
         wait_for(events, Reacquired)
-        assert (lease.valid, lease.is_borrowed, server.renews(lease.id)) == (True, False, True)
+        assert lease.valid is True
+        assert lease.is_borrowed is False
+        assert server.renews(lease.id) is True
 
 
 def test_an_older_master_lends_a_second_seat(tmp_path):
@@ -166,7 +174,9 @@ def test_an_older_master_lends_a_second_seat(tmp_path):
         old.start()
         with client.checkout("F") as lease:
             seat = lease.borrow(for_s=DAY_S)
-            assert (seat.problem, lease.is_borrowed, old.pool()["in_use"]) == ("", False, 2)
+            assert seat.problem == ""
+            assert lease.is_borrowed is False
+            assert old.pool()["in_use"] == 2
             assert old.renews(lease.id)
             with client.checkout("F", offline="prefer") as second:
                 assert second.is_borrowed
@@ -203,7 +213,9 @@ def test_a_program_that_leaves_the_network_goes_on_with_the_borrowed_seat(server
             command.borrow("F", for_s=DAY_S)
         server.kill()
         assert not lease.wait_lost(4)
-        assert (lease.is_borrowed, lease.state, online.valid) == (True, LeaseState.HELD, False)
+        assert lease.is_borrowed is True
+        assert lease.state == LeaseState.HELD
+        assert online.valid is False
         assert wait_for(events, Lost).lease_id == online.id
         assert len(named(events, Lost)) == 1
         online.checkin(wait=False)
@@ -265,9 +277,11 @@ def test_the_servers_are_asked_when_a_loan_ends(server, client, events, reacquir
             assert not lease.valid
             return
         assert wait_for(events, Reacquired, 2).lease_id == lease.id
-        assert (lease.valid, lease.is_borrowed) == (True, False)
+        assert lease.valid is True
+        assert lease.is_borrowed is False
         assert "it ended at" in client.borrowed()[0].problem
-    assert (server.pool()["in_use"], path.exists()) == (0, False)
+    assert server.pool()["in_use"] == 0
+    assert path.exists() is False
 
 
 # --- idle seats -----------------------------------------------------------------------------------

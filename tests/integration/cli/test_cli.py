@@ -123,7 +123,8 @@ def check_failure_on_stdout(out: str, argv: list[str]) -> None:
     """API: with ``--json`` there is one JSON document also for a failure, else nothing."""
     if "--json" in argv:
         failure = json.loads(out)
-        assert (failure["exit_code"], set(failure)) == (2, {"error", "code", "advice", "exit_code"})
+        assert failure["exit_code"] == 2
+        assert set(failure) == {"error", "code", "advice", "exit_code"}
         assert failure["error"]
     else:
         assert out == ""
@@ -245,11 +246,9 @@ def test_status_prints_json(triad: FakeTriad, capsys: pytest.CaptureFixture[str]
         for node in triad.nodes
     ]
     (pool,) = (pool for pool in printed["usage"] if pool["feature"] == "Y")
-    assert (pool["in_use"], pool["total"], [holder["pid"] for holder in pool["holders"]]) == (
-        1,
-        1,
-        [os.getpid()],
-    )
+    assert pool["in_use"] == 1
+    assert pool["total"] == 1
+    assert [holder["pid"] for holder in pool["holders"]] == [os.getpid()]
 
 
 @pytest.mark.parametrize("json_option", [[], ["--json"]], ids=["text", "json"])

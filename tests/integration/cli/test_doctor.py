@@ -143,7 +143,8 @@ def test_two_servers_that_do_not_reach_each_other_are_named(triad: FakeTriad) ->
     diagnosis = doctor(servers=triad.servername)
     assert diagnosis.is_healthy
     [quorum] = [check for check in diagnosis.checks if check.verdict is Verdict.WARNING]
-    assert (quorum.code, quorum.reason) == ("PAL-D11", "cut-link")
+    assert quorum.code == "PAL-D11"
+    assert quorum.reason == "cut-link"
     assert {str(triad.secondary.endpoint), str(triad.tertiary.endpoint)} <= set(
         quorum.found.replace(",", "").split()
     )
@@ -242,7 +243,8 @@ def test_an_ini_file_that_a_variable_overrides_is_a_warning(
     monkeypatch.setenv("PALCLIENT_INI", str(ini))
     monkeypatch.setenv("PALCLIENT_SERVERNAME", triad.servername)
     check = doctor().checks[1]
-    assert (check.verdict, check.reason) == (Verdict.WARNING, "overridden")
+    assert check.verdict == Verdict.WARNING
+    assert check.reason == "overridden"
     assert f"SERVERNAME=27000@new in {ini}: variable PALCLIENT_SERVERNAME overrides" in check.found
     monkeypatch.setenv("PALCLIENT_SERVERNAME", "27000@old.invalid")
     assert first(doctor()) == ("PAL-D02", "hidden")
@@ -266,7 +268,8 @@ def test_the_license_file_is_compared_with_servername(triad: FakeTriad, tmp_path
     assert diagnosis.is_healthy
     diagnosis = doctor(servers="27000@a.invalid", license_file=path, timeout=TIMEOUT_S)
     check = next(check for check in diagnosis.checks if check.name == "license file")
-    assert (check.verdict, check.reason) == (Verdict.FAILURE, "other-servers")
+    assert check.verdict == Verdict.FAILURE
+    assert check.reason == "other-servers"
     with pytest.raises(ConfigError, match=r"none\.lic"):
         doctor(servers=triad.servername, license_file=tmp_path / "none.lic")
 

@@ -75,7 +75,8 @@ def test_a_seat_is_held_while_the_command_runs_and_its_exit_code_is_passed_on(
         child.wait_for("running")
         assert in_use(triad) == 2
         child.send_line("41")
-        assert (child.end(), child.complained) == (41, "")
+        assert child.end() == 41
+        assert child.complained == ""
         assert in_use(triad) == 0
 
 
@@ -180,7 +181,8 @@ def test_signals_are_forwarded(triad: FakeTriad) -> None:
             child.wait_for(f"got {number.name}")
         assert in_use(triad) == 1
         child.send_line()
-        assert (child.end(), child.complained) == (7, "")
+        assert child.end() == 7
+        assert child.complained == ""
         assert in_use(triad) == 0
 
 
@@ -203,7 +205,8 @@ def test_a_signal_that_ends_the_command_gives_128_and_its_number(triad: FakeTria
     with Child(MAIN, "exec", "X", "--servers", triad.servername, *python(SAY_AND_WAIT)) as child:
         child.wait_for("running")
         child.process.send_signal(signal.SIGTERM)
-        assert (child.end(), child.complained) == (ExitCode.SIGNALED + signal.SIGTERM, "")
+        assert child.end() == ExitCode.SIGNALED + signal.SIGTERM
+        assert child.complained == ""
         assert in_use(triad) == 0
 
 
@@ -308,7 +311,8 @@ def test_sigint_is_forwarded_without_a_standard_input(triad: FakeTriad) -> None:
                 child.wait_for("got SIGINT")
         finally:
             child.send_line()
-        assert (child.end(), child.complained) == (7, "")
+        assert child.end() == 7
+        assert child.complained == ""
 
 
 ON_A_TERMINAL = """
@@ -339,7 +343,8 @@ def test_a_version_a_publisher_and_a_borrowed_seat_can_be_asked_for(tmp_path, mo
             servers = ["--servers", server.servername]
             return cli.main(["exec", *servers, *flags, "F", "--", sys.executable, "-c", ""])
 
-        assert (run("--version", "1.0"), run("--version", "2.0")) == (0, ExitCode.DENIED)
+        assert run("--version", "1.0") == 0
+        assert run("--version", "2.0") == ExitCode.DENIED
         assert run("--publisher-key", "ab" * 32, "--timeout", "0") == ExitCode.UNREACHABLE
         assert cli.main(["borrow", "--servers", server.servername, "F", "--for", "1h"]) == 0
         server.kill()

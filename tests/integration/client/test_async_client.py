@@ -105,12 +105,10 @@ def test_a_checkout_can_be_awaited_entered_or_made_a_task(
             task = await asyncio.create_task(acheckout("X", servers=triad.servername))
             assert {type(lease) for lease in (entered, awaited, task)} == {AsyncLease}
             assert await asyncio.to_thread(seats, "X") == 3
-            assert (entered.feature, entered.version, entered.count, entered.state) == (
-                "X",
-                "0",
-                1,
-                LeaseState.HELD,
-            )
+            assert entered.feature == "X"
+            assert entered.version == "0"
+            assert entered.count == 1
+            assert entered.state == LeaseState.HELD
             assert len({entered.id, awaited.id, task.id}) == 3
             assert entered.valid
             assert 0 < entered.expires_in() < 3600

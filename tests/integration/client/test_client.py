@@ -132,15 +132,14 @@ def lost_cause() -> Iterator[Callable[[str], Client]]:
 def test_a_checkout_takes_one_seat_until_the_end_of_the_block(whole: FakeTriad, ini: Path) -> None:
     """API, first example; G3: the seat is counted once, under the lease's id."""
     with Client(ini=ini) as client, client.checkout("X") as lease:
-        assert (lease.state, lease.valid, lease.count, lease.feature) == (
-            LeaseState.HELD,
-            True,
-            1,
-            "X",
-        )
+        assert lease.state == LeaseState.HELD
+        assert lease.valid is True
+        assert lease.count == 1
+        assert lease.feature == "X"
         assert 0 < lease.expires_in() < whole.ttl_s
         assert str(lease.master) == whole.primary.endpoint
-        assert (pool(whole).in_use, pool(whole).ids) == (1, (lease.id,))
+        assert pool(whole).in_use == 1
+        assert pool(whole).ids == (lease.id,)
         lease.checkin()
         assert lease.state is LeaseState.RETURNED
         assert pool(whole).in_use == 0
@@ -178,14 +177,18 @@ def test_a_seat_is_counted_once_through_each_failover(
                 lambda: lease.master is not None and str(lease.master) == triad.secondary.endpoint,
                 "the client has found the secondary",
             )
-            assert (lease.valid, pool(triad).in_use, pool(triad).ids) == (True, 1, (lease.id,))
+            assert lease.valid is True
+            assert pool(triad).in_use == 1
+            assert pool(triad).ids == (lease.id,)
             bring_back(triad.primary)
             wait_until(lambda: triad.primary.is_master, "the primary is master again")
             wait_until(
                 lambda: str(lease.master) == triad.primary.endpoint,
                 "the client has found the primary",
             )
-            assert (lease.valid, pool(triad).in_use, pool(triad).ids) == (True, 1, (lease.id,))
+            assert lease.valid is True
+            assert pool(triad).in_use == 1
+            assert pool(triad).ids == (lease.id,)
         wait_until(lambda: client.counters.failovers >= 4, "the last change is reported")
         assert lease.grant.seq == first.seq
         lease.ensure_held()
@@ -420,18 +423,15 @@ def test_a_full_pool_and_an_unknown_feature_have_their_own_errors(
             client.checkout("RISK_IND8")
         with pytest.raises(CheckoutDenied) as too_many:
             client.checkout("X", count=4)
-    assert (taken.value.in_use, taken.value.total, taken.value.code, taken.value.retryable) == (
-        3,
-        3,
-        -4,
-        True,
-    )
-    assert (unknown.value.code, unknown.value.reason, unknown.value.retryable) == (
-        -5,
-        "feature-unknown",
-        False,
-    )
-    assert (too_many.value.code, too_many.value.reason) == (-26, "too-many-asked")
+    assert taken.value.in_use == 3
+    assert taken.value.total == 3
+    assert taken.value.code == -4
+    assert taken.value.retryable is True
+    assert unknown.value.code == -5
+    assert unknown.value.reason == "feature-unknown"
+    assert unknown.value.retryable is False
+    assert too_many.value.code == -26
+    assert too_many.value.reason == "too-many-asked"
     for error in (taken.value, unknown.value, too_many.value):
         assert whole.primary.endpoint in str(error)  # the node that refused
         assert error.advice in str(error)
@@ -619,7 +619,8 @@ def test_interpreter_exit_returns_all_seats_in_one_request() -> None:
     ):
         ids = child.wait_for("held").split()[1:]
         child.send_line()
-        assert (child.end(), child.complained) == (0, "")
+        assert child.end() == 0
+        assert child.complained == ""
     last = [request for request in server.requests if not request.startswith(b"PUT")]
     assert [request.split(b" ", 2)[:2] for request in last] == [[b"POST", b"/v1/returns"]]
     assert all(lease_id.encode() in last[0] for lease_id in ids)
@@ -708,7 +709,8 @@ def test_the_seats_of_an_ended_program_are_free(whole: FakeTriad) -> None:
         child.wait_for("held")
         assert pool(whole).in_use == 3
         child.send_line()
-        assert (child.end(), child.complained) == (0, "")
+        assert child.end() == 0
+        assert child.complained == ""
         assert pool(whole).in_use == 0
 
 
@@ -721,7 +723,8 @@ def test_interpreter_exit_is_quiet_with_silent_nodes() -> None:
             child.wait_for("held")
             master.fault = fault
             child.send_line()
-            assert (child.end(), child.complained) == (0, "")
+            assert child.end() == 0
+            assert child.complained == ""
 
     weathers = (faulty_servers.Visit.wait_end, drip)
     at_the_same_time(check, weathers)
@@ -742,7 +745,8 @@ def test_checkin_gives_up_without_a_reply() -> None:
             lease = client.checkout("X")
             master.fault = fault
             lease.checkin()
-            assert (lease.state, lease.valid) == (LeaseState.RETURNED, False)
+            assert lease.state == LeaseState.RETURNED
+            assert lease.valid is False
             wait_until(
                 lambda: any(
                     isinstance(event, Returned) and not event.confirmed for event in events
@@ -770,7 +774,8 @@ def test_wait_lost_returns_at_once_when_a_checkin_starts() -> None:
         waiter.start()
         returner.start()
         waiter.join(LIMIT_S)
-        assert (heard, returner.is_alive()) == ([True], True)
+        assert heard == [True]
+        assert returner.is_alive() is True
         returner.join(LIMIT_S)
         master.fault = None
 

@@ -326,7 +326,9 @@ def test_counters_are_correct_and_immutable() -> None:
         with client.checkout("X"), client.with_options(timeout=3).checkout("X"):
             wait_until(lambda: client.counters.renewals >= 4, "two leases were renewed twice")
         after = client.counters
-        assert (after.checkouts, after.failovers, after.events_dropped) == (2, 0, 0)
+        assert after.checkouts == 2
+        assert after.failovers == 0
+        assert after.events_dropped == 0
         assert after.spent_s > 0
         assert before == Counters()
         # A renewal that is in flight when its lease is checked in is not counted.
@@ -397,7 +399,8 @@ print([type(handler).__name__ for handler in own], logging.getLogger().handlers)
 def test_the_client_adds_one_null_handler() -> None:
     """The root logger is left alone."""
     with master() as (_, servername), Child(SILENT, servername) as child:
-        assert (child.end(), child.complained) == (0, "")
+        assert child.end() == 0
+        assert child.complained == ""
     assert child.said == ["['NullHandler'] []"]
 
 

@@ -439,7 +439,8 @@ def test_a_stale_master_is_ignored() -> None:
         assert len(servers[0].requests) - asked <= A_NODE
         current.problem = ""
         with client.checkout("X") as lease:
-            assert (lease.term, lease.grant.role) == (7, Role.SECONDARY)
+            assert lease.term == 7
+            assert lease.grant.role == Role.SECONDARY
 
 
 def test_two_masters_in_one_term_are_ignored_until_a_later_term() -> None:
@@ -472,7 +473,8 @@ def test_two_masters_in_one_term_are_ignored_until_a_later_term() -> None:
             client.checkout("X", timeout=SHORT_S)
         first.term = 4
         with client.checkout("X") as lease:
-            assert (lease.term, lease.grant.role) == (4, Role.PRIMARY)
+            assert lease.term == 4
+            assert lease.grant.role == Role.PRIMARY
 
 
 def test_a_node_of_another_cluster_is_skipped() -> None:
@@ -495,7 +497,8 @@ def test_a_node_of_another_cluster_is_skipped() -> None:
         assert "belongs to another triad" in probes[0].detail
         own.problem = ""
         with client.checkout("X") as lease:
-            assert (lease.grant.cluster, lease.term) == ("c1", 2)
+            assert lease.grant.cluster == "c1"
+            assert lease.term == 2
 
 
 @pytest.mark.parametrize("problem", ["not-master", "no-quorum", "electing"])
@@ -509,7 +512,8 @@ def test_a_node_of_another_cluster_may_answer_first(
         stranger, own, Node(role="tertiary", problem="not-master", master="secondary", term=2)
     ) as (servers, servername):
         with Client(servername) as client, client.checkout("X") as lease:
-            assert (lease.grant.cluster, lease.term) == ("c1", 2)
+            assert lease.grant.cluster == "c1"
+            assert lease.term == 2
         assert all(puts(server) <= A_NODE for server in servers)
 
 
@@ -534,7 +538,8 @@ def test_leases_of_a_replaced_cluster_are_lost_and_the_new_one_serves() -> None:
         for node in nodes:
             node.cluster, node.term = "c2", 1
         new = client.checkout("X")
-        assert (new.grant.cluster, new.term) == ("c2", 1)
+        assert new.grant.cluster == "c2"
+        assert new.term == 1
         assert old.state is LeaseState.LOST, "the client need not wait for a renewal"
         wait_until(
             lambda: any(isinstance(event, Lost) and "replaced" in event.reason for event in events),
@@ -560,7 +565,8 @@ def test_a_cluster_can_be_replaced_twice() -> None:
             for node in nodes:
                 node.cluster, node.term = cluster, term
             with client.checkout("X") as lease:
-                assert (lease.grant.cluster, lease.term) == (cluster, term)
+                assert lease.grant.cluster == cluster
+                assert lease.term == term
 
 
 # --- slow, but there ------------------------------------------------------------------------------

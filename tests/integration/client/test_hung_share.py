@@ -141,7 +141,8 @@ def test_joining_a_shared_seat_reads_no_file(share):
         share.release()
         share.hang()
         with palclient.seat("F", ini=share.ini) as second:
-            assert (second.id, share.blocked) == (first.id, [])
+            assert second.id == first.id
+            assert share.blocked == []
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
@@ -220,7 +221,8 @@ def test_a_hung_license_times_out_and_works_later(share, local_license, monkeypa
         with pytest.raises(ConfigError, match=r"reading .*\.lic timed out"):
             call(function, timeout=SHORT_S)
     wait_until(lambda: share.blocked, "the read has begun")
-    assert (lease.valid, len(share.blocked)) == (True, 1)
+    assert lease.valid is True
+    assert len(share.blocked) == 1
     share.release()
     call(lease.refresh)
     call(lease.checkin)
@@ -231,4 +233,5 @@ def test_a_hung_trial_does_not_delay_the_license(share, local_license):
     share.hang()
     arguments = local_license.arguments | {"trial_file": share.ini, "ini": "missing.ini"}
     with palclient.checkout("CAM", **arguments) as lease:
-        assert (lease.is_local, share.blocked) == (True, [])
+        assert lease.is_local is True
+        assert share.blocked == []

@@ -57,7 +57,8 @@ def test_an_ended_use_is_over_and_the_others_go_on(master: CannedMaster) -> None
     first, second = palclient.seat("X"), palclient.seat("X")
     first.checkin()
     first.checkin()
-    assert (first.state, first.valid) == (LeaseState.RETURNED, False)
+    assert first.state == LeaseState.RETURNED
+    assert first.valid is False
     with pytest.raises(LeaseLost, match="returned"):
         first.ensure_held()
     assert second.valid

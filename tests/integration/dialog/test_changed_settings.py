@@ -118,7 +118,8 @@ def test_a_form_in_use_stays_until_the_new_server_is_up(begin, deploy, server, i
     for content in (SEMICOLONS, b"\x89PNG\0\1", server.servername):
         deploy(content)
         page = settle(dialog)
-        assert (page.state, page.input_revision) == (PageKind.SERVER, before.input_revision)
+        assert page.state == PageKind.SERVER
+        assert page.input_revision == before.input_revision
     assert (ButtonAction.RETRY if is_edited else ButtonAction.BACK) in page.buttons
     server.start()
     finish(dialog).checkin()
@@ -130,10 +131,8 @@ def test_the_place_in_the_queue_is_kept_until_other_servers_grant(begin, deploy,
     before = reach(dialog := begin(), PageKind.QUEUED, "number 1 of 1")
     for content in (SEMICOLONS, server.servername):
         deploy(content)
-        assert (settle(dialog).input_revision, server.pool()["queued"]) == (
-            before.input_revision,
-            1,
-        )
+        assert settle(dialog).input_revision == before.input_revision
+        assert server.pool()["queued"] == 1
     deploy(good)
     finish(dialog).checkin()
     wait_until(lambda: server.pool()["queued"] == 0, "the place is given up")

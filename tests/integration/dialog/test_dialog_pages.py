@@ -76,7 +76,9 @@ def words(page):
 def test_after_the_trial_one_button_sells_and_all_else_is_one_step_away(begin, ended):
     dialog = begin("F", SKETCH, **ended)
     page = reach(dialog, PageKind.NO_LICENSE)
-    assert (page.default, page.field, page.contacts) == (ButtonAction.BUY, None, ())
+    assert page.default == ButtonAction.BUY
+    assert page.field is None
+    assert page.contacts == ()
     assert (*page.offers, *page.footer_links) == (
         ButtonAction.ENTER_LICENSE,
         ButtonAction.USE_SERVER,
@@ -107,10 +109,8 @@ def test_after_the_trial_one_button_sells_and_all_else_is_one_step_away(begin, e
 def test_a_first_start_without_a_trial_asks_for_the_key(begin, local_license):
     dialog = begin("F", SKETCH, **local_license.arguments)
     page = reach(dialog, PageKind.NO_LICENSE, "License key:")
-    assert (page.default, page.offers) == (
-        ButtonAction.ACTIVATE,
-        (ButtonAction.BUY, ButtonAction.OTHER_WAYS),
-    )
+    assert page.default == ButtonAction.ACTIVATE
+    assert page.offers == (ButtonAction.BUY, ButtonAction.OTHER_WAYS)
     dialog.press(ButtonAction.OTHER_WAYS)
     ways = (ButtonAction.CHOOSE_FILE, ButtonAction.PASTE, ButtonAction.USE_SERVER)
     assert reach(dialog, PageKind.LICENSE_ENTRY).offers == ways
@@ -137,7 +137,9 @@ def test_a_trial_says_that_the_server_does_not_answer(
     set_site(tmp_path, server.servername)
     dialog = begin(lease := checkout("F", timeout=2, **trial), SKETCH)
     page = reach(dialog, PageKind.LEASE, "server is not responding")
-    assert (page.default, page.field, find_purchase(page)) == (ButtonAction.RETRY, None, None)
+    assert page.default == ButtonAction.RETRY
+    assert page.field is None
+    assert find_purchase(page) is None
     sign(server, local_license, Feature("F", seats=1))
     dialog.press(ButtonAction.RETRY)
     reach(dialog, PageKind.LEASE, "has a license from your server")
@@ -158,7 +160,8 @@ def test_the_owner_of_an_older_version_reads_that_an_upgrade_is_missing(
     local_license.write("F", version="1.0")
     dialog = begin(checkout("F", version="2.0", **trial), SKETCH)
     page = reach(dialog, PageKind.LEASE, "need an upgrade")
-    assert (page.heading, page.note) == ("Trial of Sketch: 30 days left", "")
+    assert page.heading == "Trial of Sketch: 30 days left"
+    assert page.note == ""
     assert page.default is ButtonAction.UPGRADE
 
 
@@ -206,7 +209,8 @@ def test_a_slow_start_without_a_server_has_no_word_of_one(begin, trial, monkeypa
     dialog.press(ButtonAction.BACK)
     page = reach(dialog, PageKind.CONNECTING)
     assert "server" not in words(page).lower()
-    assert (page.contacts, page.buttons) == ((), (ButtonAction.HELP, ButtonAction.CANCEL))
+    assert page.contacts == ()
+    assert page.buttons == (ButtonAction.HELP, ButtonAction.CANCEL)
     may_go_on.set()
     finish(dialog).checkin()
 
@@ -271,7 +275,8 @@ def test_the_damaged_line_of_an_installed_license_is_named(begin, local_license,
     dialog.press(ButtonAction.PASTE, text.rstrip()[:-1])
     page = reach(dialog, PageKind.CONFIRMATION)
     assert "damaged at line" in page.note
-    assert (page.icon, page.offers) == ("warning", (ButtonAction.ENTER_LICENSE,))
+    assert page.icon == "warning"
+    assert page.offers == (ButtonAction.ENTER_LICENSE,)
 
 
 class Subscription:
@@ -319,7 +324,8 @@ def test_a_subscriber_without_a_network_hears_of_mail_and_is_not_sent_to_buy(
     else:
         dialog = begin("F", shop.product, **local_license.arguments)
     page = reach(dialog, state, "email its ID")
-    assert (page.default, find_purchase(page)) == (ButtonAction.RETRY, None)
+    assert page.default == ButtonAction.RETRY
+    assert find_purchase(page) is None
     shop.error, shop.days = None, 60
     dialog.press(ButtonAction.RETRY)
     if state is PageKind.LEASE:
@@ -340,7 +346,8 @@ def test_a_refused_renewal_is_told_in_the_words_of_the_shop(
     else:
         dialog = begin("F", shop.product, **local_license.arguments)
     page = reach(dialog, state, "cancelled")
-    assert (page.text, page.default) == (shop.error.message, ButtonAction.RENEW)
+    assert page.text == shop.error.message
+    assert page.default == ButtonAction.RENEW
     assert ButtonAction.RETRY in page.offers
     dialog.press(ButtonAction.RENEW)
     assert reach(dialog, PageKind.PURCHASE).default is ButtonAction.RETRY
@@ -361,7 +368,8 @@ def test_deactivation_asks_first_and_a_refusal_keeps_the_license(begin, shop, lo
     reach(dialog, PageKind.LEASE, "Action.DEACTIVATE")
     dialog.press(ButtonAction.DEACTIVATE)
     question = reach(dialog, PageKind.DEACTIVATION)
-    assert (shop.released, question.escape) == ([], ButtonAction.BACK)
+    assert shop.released == []
+    assert question.escape == ButtonAction.BACK
     shop.error = ActivationRefused("You have moved this key too often.")
     dialog.press(question.default)
     reach(dialog, PageKind.DEACTIVATION, "too often")
@@ -369,7 +377,9 @@ def test_deactivation_asks_first_and_a_refusal_keeps_the_license(begin, shop, lo
     shop.error = None
     dialog.press(question.default)
     page = reach(dialog, PageKind.LEASE, "use your key on another")
-    assert (page.default, shop.released, lease.valid) == (ButtonAction.CLOSE, ["KEY-12345"], False)
+    assert page.default == ButtonAction.CLOSE
+    assert shop.released == ["KEY-12345"]
+    assert lease.valid is False
     assert ButtonAction.DEACTIVATE not in page.buttons
 
 
@@ -404,7 +414,8 @@ def test_the_browser_of_a_frozen_program_gets_the_environment_of_the_user(tmp_pa
         assert child.wait_for("opened") == f"opened {status == 0}"
     arguments, got = json.loads(browser.with_suffix(".json").read_text())
     assert arguments == ["https://shop.example/buy?a=1&b=%s"]
-    assert (got.get("LD_LIBRARY_PATH"), got.get("QT_PLUGIN_PATH")) == (own, None)
+    assert got.get("LD_LIBRARY_PATH") == own
+    assert got.get("QT_PLUGIN_PATH") is None
     assert got["XDG_DATA_DIRS"] == "/opt/sketch/_internal2"
 
 

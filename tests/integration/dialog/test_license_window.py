@@ -104,11 +104,10 @@ def test_a_trial_shows_its_days_and_opens_the_shop(begin, trial, local_license, 
     local_license.move_clock(days=18.5)
     dialog = begin(lease, SKETCH)
     page = reach(dialog, PageKind.LEASE, "Action.BUY")
-    assert (dialog.title, page.heading) == ("Sketch", "Trial of Sketch: 12 days left")
-    assert (page.default, page.offers) == (
-        ButtonAction.BUY,
-        (ButtonAction.ENTER_LICENSE, ButtonAction.USE_SERVER),
-    )
+    assert dialog.title == "Sketch"
+    assert page.heading == "Trial of Sketch: 12 days left"
+    assert page.default == ButtonAction.BUY
+    assert page.offers == (ButtonAction.ENTER_LICENSE, ButtonAction.USE_SERVER)
     dialog.press(ButtonAction.BUY)
     wait_until(lambda: opened, "the shop")
     assert facts(reach(dialog, PageKind.PURCHASE))["Address:"] == opened[0]
@@ -162,15 +161,19 @@ def test_a_key_takes_effect_on_the_running_lease_and_a_failure_changes_nothing(
         dialog.press(ButtonAction.ACTIVATE, key)
         wait_until(lambda: dialog.advance().problem, key)
         assert words in dialog.advance().problem
-        assert (lease.valid, lease.is_trial, local_license.path.exists()) == (True, True, False)
+        assert lease.valid is True
+        assert lease.is_trial is True
+        assert local_license.path.exists() is False
     details = dialog.press(ButtonAction.COPY_DETAILS)
     assert "no route" in details
     assert "SECRET" not in details
     dialog.press(ButtonAction.ACTIVATE, "\u200b good\n")
     page = reach(dialog, PageKind.CONFIRMATION, "Example Ltd")
     assert facts(page) == {"Licensed to:": "Example Ltd", "Valid until:": str(day(365))}
-    assert (page.buttons, page.field) == ((ButtonAction.CLOSE,), None)
-    assert (lease.valid, lease.is_trial) == (True, False)
+    assert page.buttons == (ButtonAction.CLOSE,)
+    assert page.field is None
+    assert lease.valid is True
+    assert lease.is_trial is False
 
 
 def test_the_second_click_of_a_double_click_keeps_the_news_of_the_activation(begin, trial, sell):
@@ -179,7 +182,8 @@ def test_the_second_click_of_a_double_click_keeps_the_news_of_the_activation(beg
     page = reach(dialog, PageKind.CONFIRMATION, "ready to use")
     dialog.press(ButtonAction.ACTIVATE, "")
     page = dialog.advance()
-    assert (page.state, page.problem) == (PageKind.CONFIRMATION, "")
+    assert page.state == PageKind.CONFIRMATION
+    assert page.problem == ""
 
 
 def test_a_shop_that_hangs_is_asked_once_and_given_up(begin, trial, monkeypatch):
@@ -205,7 +209,8 @@ def test_after_the_trial_acquire_sells_and_takes_a_key(begin, trial, sell, local
     product = Product("Sketch", buy_url=SHOP, activate=lambda *_: sell())
     dialog = begin("F", product, **trial)
     page = reach(dialog, PageKind.NO_LICENSE, "Buy Sketch")
-    assert (page.heading, page.default) == ("Your trial has ended", ButtonAction.BUY)
+    assert page.heading == "Your trial has ended"
+    assert page.default == ButtonAction.BUY
     dialog.press(ButtonAction.USE_SERVER)
     dialog.press(ButtonAction.CONNECT, "a b")
     dialog.press(reach(dialog, PageKind.SERVER).footer_links[0])
@@ -228,7 +233,8 @@ def test_a_renewal_is_pasted_before_it_starts(begin, sell, local_license):
     dialog.press(ButtonAction.PASTE, sell(starts=day(4), expires=day(369)))
     reach(dialog, PageKind.CONFIRMATION, f"It starts on {day(4)}")
     page = reach(begin(checkout("F", **local_license.arguments), SKETCH), PageKind.LEASE, "Renewed")
-    assert (facts(page)["Renewed until:"], find_purchase(page)) == (str(day(369)), None)
+    assert facts(page)["Renewed until:"] == str(day(369))
+    assert find_purchase(page) is None
     finish(begin("F", SKETCH, **local_license.arguments)).checkin()
 
 
@@ -245,7 +251,9 @@ def test_a_license_that_changes_nothing_is_not_called_installed(begin, sell, loc
     dialog.press(ButtonAction.PASTE, texts[kind])
     wait_until(lambda: not dialog.advance().is_busy, "the check")
     assert "already have this license or a better one" in dialog.advance().status
-    assert (lease.valid, lease.is_trial, lease.license_expires) == (True, False, day(300))
+    assert lease.valid is True
+    assert lease.is_trial is False
+    assert lease.license_expires == day(300)
 
 
 @pytest.mark.parametrize("kind", ["add-on", "upgrade"])
@@ -436,7 +444,8 @@ def test_from_the_trial_to_a_seat_and_a_loan_and_back(begin, server, trial, loca
     dialog = begin(lease := checkout("F", **trial), SKETCH)
     name_server(dialog, server.servername)
     page = reach(dialog, PageKind.LEASE, server.servername)
-    assert (lease.is_local, server.pool()["in_use"]) == (False, 1)
+    assert lease.is_local is False
+    assert server.pool()["in_use"] == 1
     assert str(find_servername().servername) == server.servername
     assert facts(page)["License valid until:"] == str(day(99))
     assert len(page.field.choices) in (10, 11)
@@ -448,11 +457,14 @@ def test_from_the_trial_to_a_seat_and_a_loan_and_back(begin, server, trial, loca
     assert chosen not in page.field.choices
     dialog.press(ButtonAction.EXTEND, later := page.field.choices[1])
     reach(dialog, PageKind.LEASE, f"is borrowed until {later}")
-    assert (format_borrow_end(lease.borrowed_until), server.pool()["in_use"]) == (later, 1)
+    assert format_borrow_end(lease.borrowed_until) == later
+    assert server.pool()["in_use"] == 1
 
     dialog.press(ButtonAction.RETURN)
     reach(dialog, PageKind.LEASE, "was returned")
-    assert (lease.valid, lease.is_borrowed, server.pool()["in_use"]) == (True, False, 1)
+    assert lease.valid is True
+    assert lease.is_borrowed is False
+    assert server.pool()["in_use"] == 1
     lease.checkin()
     assert server.pool()["in_use"] == 0
     assert reach(dialog, PageKind.LEASE, "released its license").offers == ()
@@ -468,7 +480,8 @@ def test_a_seat_that_may_not_be_borrowed_and_a_loan_that_is_denied(begin, server
     dialog = begin(lease := checkout("F", servers=name), SKETCH)
     dialog.press(ButtonAction.BORROW, reach(dialog, PageKind.LEASE, "Borrow until").field.text)
     reach(dialog, PageKind.LEASE, "No more licenses for Sketch")
-    assert (lease.valid, lease.is_borrowed) == (True, False)
+    assert lease.valid is True
+    assert lease.is_borrowed is False
 
 
 def test_only_a_server_that_serves_replaces_the_present_one(begin, server, tmp_path):
@@ -480,14 +493,16 @@ def test_only_a_server_that_serves_replaces_the_present_one(begin, server, tmp_p
         new.options.write_text("INCLUDE F USER somebody-else\n")
         dialog.press(ButtonAction.CONNECT, new.start().servername)
         reach(dialog, PageKind.SERVER, "not allowed")
-        assert (lease.valid, server.pool()["in_use"]) == (True, 1)
+        assert lease.valid is True
+        assert server.pool()["in_use"] == 1
         assert not (tmp_path / "user").exists()
         new.kill()
         new.options.unlink()
         dialog.press(ButtonAction.CONNECT, new.start().servername)
         reach(dialog, PageKind.LEASE, new.servername)
         wait_until(lambda: server.pool()["in_use"] == 0, "the old seat is returned")
-        assert (lease.valid, new.pool()["in_use"]) == (True, 1)
+        assert lease.valid is True
+        assert new.pool()["in_use"] == 1
         lease.checkin()
 
 
@@ -505,7 +520,8 @@ def test_a_full_pool_is_saved_and_the_trial_goes_on(begin, server, trial, local_
     name_server(dialog, server.servername)
     assert_no_sale(reach(dialog, PageKind.LEASE, "all its licenses are in use"))
     assert_no_sale(reach(dialog, PageKind.LEASE, "from your license server"))
-    assert (lease.valid, lease.is_trial) == (True, True)
+    assert lease.valid is True
+    assert lease.is_trial is True
     assert str(find_servername().servername) == server.servername
 
 
@@ -552,7 +568,8 @@ def test_a_seat_that_the_administrator_removed_is_taken_again_only_on_request(be
         assert "revoked your license for F. Close this window, save your work" in page.text
         dialog.press(ButtonAction.RETRY)
         reach(dialog, PageKind.LEASE, "from your server")
-        assert (lease.valid, server.pool()["in_use"]) == (True, 1)
+        assert lease.valid is True
+        assert server.pool()["in_use"] == 1
 
 
 def test_a_shared_seat_has_a_window_too(begin, server):

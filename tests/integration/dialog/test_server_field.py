@@ -118,7 +118,9 @@ def test_a_plain_server_is_refused_with_the_file_that_has_saved_tls(
         assert "date" not in reach(dialog, PageKind.SERVER, NO_TLS).problem
         details = dialog.press(ButtonAction.COPY_DETAILS)
         assert str(path) in details.partition(f"{plain.servername} does not support TLS")[2]
-        assert (lease.valid, plain.pool()["in_use"], path.read_bytes()) == (True, 0, saved)
+        assert lease.valid is True
+        assert plain.pool()["in_use"] == 0
+        assert path.read_bytes() == saved
 
 
 def test_a_plain_server_in_force_is_not_blamed_on_the_date(begin, server, tmp_path):
@@ -144,7 +146,8 @@ def test_an_access_key_is_asked_for_and_saved_once_it_is_right(
         set_site(tmp_path, server.servername, "LICENSE_ACCESS_KEY=the-key-of-last-year")
     dialog = connect(begin(), server.servername) if is_typed else begin()
     page = reach(dialog, PageKind.REFUSED, "Access key:")
-    assert (page.field.is_secret, page.problem) == (True, "")
+    assert page.field.is_secret is True
+    assert page.problem == ""
     dialog.press(ButtonAction.USE_ACCESS_KEY, "two words")
     reach(dialog, PageKind.REFUSED, "single word")
     dialog.press(ButtonAction.USE_ACCESS_KEY, "a-wrong-key-0123456789")
@@ -166,7 +169,8 @@ def test_the_lines_of_an_ini_file_can_be_pasted(begin, server, keyed, trusted):
 
 def test_an_https_address_without_a_port_means_443():
     typed = parse_server_input("https://licenses.test/console")
-    assert (str(typed.servername), typed.tls) == ("443@licenses.test", True)
+    assert str(typed.servername) == "443@licenses.test"
+    assert typed.tls is True
 
 
 @pytest.fixture(scope="module")

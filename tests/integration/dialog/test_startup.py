@@ -91,7 +91,8 @@ def test_a_slow_checkout_is_not_repeated(server, slow):
         assert [lease] == slow.leases
         assert lease.valid
         assert {page.state for page in view.pages} == {PageKind.CONNECTING}
-        assert (server.pool()["in_use"], server.pool()["queued"]) == (1, 0)
+        assert server.pool()["in_use"] == 1
+        assert server.pool()["queued"] == 0
     assert not is_dialog_open()
 
 

@@ -64,7 +64,8 @@ def test_faults_are_injected_and_cleared_over_http(triad: FakeTriad, control: Co
     status, reply = ask(
         control, "PUT", "/nodes/primary/faults/slow", {"latency_s": 0.2, "clients_only": True}
     )
-    assert (status, [fault["name"] for fault in reply["faults"]]) == (200, ["slow"])
+    assert status == 200
+    assert [fault["name"] for fault in reply["faults"]] == ["slow"]
     began = time.monotonic()
     assert triad.primary.status() is not None
     assert time.monotonic() - began >= 0.2
@@ -88,7 +89,8 @@ def test_processes_are_killed_frozen_and_started_over_http(
     assert ask(control, "POST", "/nodes/tertiary/kill")[1]["state"] == "down"
     assert ask(control, "POST", "/nodes/secondary/pause")[0] == 200
     nodes = ask(control, "POST", "/heal")[1]["nodes"]
-    assert (nodes["tertiary"]["state"], nodes["tertiary"]["pid"]) == ("down", None)
+    assert nodes["tertiary"]["state"] == "down"
+    assert nodes["tertiary"]["pid"] is None
     assert nodes["secondary"]["state"] != "frozen"
     assert ask(control, "POST", "/nodes/tertiary/restart")[1]["pid"] == triad.tertiary.pid
     assert ask(control, "POST", "/nodes/tertiary/stop")[1]["state"] == "down"
@@ -157,7 +159,8 @@ def test_an_invalid_request_is_refused_with_a_message(
     """The reply is a problem, and nothing changes."""
     method, path = call.split()
     got, problem = ask(control, method, path, body)
-    assert (got, problem["status"]) == (status, status)
+    assert got == status
+    assert problem["status"] == status
     assert said in problem["detail"]
     assert all(node["faults"] == [] for node in ask(control, "GET", "")[1]["nodes"].values())
 
@@ -295,7 +298,8 @@ def test_palclient_triad_opens_its_page_where_there_is_a_browser(
         if browser == "browser":
             wait_for(lambda: opened.exists() and opened.read_text("ascii"), "it is opened")
         out, err = hand.communicate("quit\n", timeout=LIMIT_S)
-    assert (hand.returncode, err) == (0, "")
+    assert hand.returncode == 0
+    assert err == ""
     addresses = json.loads(out)
     assert addresses["page"] == addresses["control"].removesuffix("control")
     if browser == "browser":
@@ -389,7 +393,9 @@ def test_without_a_terminal_end_of_input_does_not_quit() -> None:
             )
         ask_to_end(hand)
         out, err = hand.communicate(timeout=LIMIT_S)
-    assert (hand.returncode, out, err) == (0, "", "")
+    assert hand.returncode == 0
+    assert out == ""
+    assert err == ""
 
 
 @pytest.mark.parametrize(
@@ -441,11 +447,13 @@ def test_the_documented_failover_with_curl_works(tmp_path: Path) -> None:
         )
         ask_to_end(hand)
         hand.communicate(timeout=LIMIT_S)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0
+    assert done.stderr == ""
     _, grant, _, again, usage, *_ = done.stdout.split("---\n")
     first, second = json.loads(grant), json.loads(again)
     assert first["id"] == second["id"] == ID
-    assert (second["seq"], second["role"]) == (first["seq"], "secondary")
+    assert second["seq"] == first["seq"]
+    assert second["role"] == "secondary"
     assert second["term"] > first["term"] == 1
     assert json.loads(usage)["features"][0]["in_use"] == 1
 

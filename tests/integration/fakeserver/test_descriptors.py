@@ -130,7 +130,9 @@ def test_a_node_whose_connections_are_all_in_use_refuses_newcomers() -> None:
             )
             parked[-1].sendall(waiting)
             status, body, retry_after = ask(node, "GET", "/v1/status")
-        assert (status, body["role"], body["code"]) == (503, "secondary", -106)
+        assert status == 503
+        assert body["role"] == "secondary"
+        assert body["code"] == -106
         assert retry_after == "1"
         limit(node, 1024)
         triad.primary.restart()

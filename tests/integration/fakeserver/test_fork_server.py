@@ -195,7 +195,8 @@ def test_the_exit_code_of_an_ended_node_is_available_to_each_caller() -> None:
         with pytest.raises(subprocess.TimeoutExpired):
             node.wait(0.0)
         node.stdin.close()  # without settings it ends
-        assert (node.wait(LIMIT_S), node.poll()) == (0, 0)
+        assert node.wait(LIMIT_S) == 0
+        assert node.poll() == 0
         killed = own.spawn(stderr.fileno(), listener.fileno())
         killed.kill()
         assert killed.wait(LIMIT_S) == KILLED_EXIT_CODE

@@ -81,7 +81,9 @@ def test_a_generated_client_keeps_a_seat_through_four_failovers(package: str) ->
     ) as triad:
         master = triad.wait_for_master(timeout=10)
         grant = generated.call("take_seats", str(master.endpoint), id=lease_id, body=asked)
-        assert (grant.id, grant.feature, grant.count) == (lease_id, "X", 1)
+        assert grant.id == lease_id
+        assert grant.feature == "X"
+        assert grant.count == 1
         terms = [grant.term]
         for _ in range(FAILOVERS):
             master.kill()
@@ -94,9 +96,11 @@ def test_a_generated_client_keeps_a_seat_through_four_failovers(package: str) ->
         assert terms == sorted(set(terms))
         assert terms[-1] >= FAILOVERS
         refusal = generated.call("renew_leases", str(triad.tertiary.endpoint), body=ids)
-        assert (refusal.status, refusal.type_) == (421, "urn:palclient:problem:not-master")
+        assert refusal.status == 421
+        assert refusal.type_ == "urn:palclient:problem:not-master"
         assert refusal.master in ROLES
         second = generated.call("take_seats", str(master.endpoint), id=str(uuid4()), body=asked)
-        assert (second.status, second.code) == (409, -4)
+        assert second.status == 409
+        assert second.code == -4
         given = generated.call("return_seats", str(master.endpoint), id=lease_id)
         assert given.returned is True

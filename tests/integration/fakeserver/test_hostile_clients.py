@@ -99,11 +99,9 @@ def test_invalid_http_gets_a_problem(triad: FakeTriad, content: bytes) -> None:
     This includes the last reply on a connection.
     """
     ((status, problem),) = replies(triad, content)
-    assert (status, problem["type"], problem["role"]) == (
-        400,
-        "urn:palclient:problem:bad-request",
-        "primary",
-    )
+    assert status == 400
+    assert problem["type"] == "urn:palclient:problem:bad-request"
+    assert problem["role"] == "primary"
     assert triad.primary.last_words == ""
 
 

@@ -54,7 +54,8 @@ def test_a_seat_survives_the_kill_and_restart_of_its_master(triad: FakeTriad) ->
     name = str(uuid.uuid4())
     assert take_seat(triad.primary, name)[0] == 201
     triad.primary.kill()
-    assert (triad.primary.state, triad.primary.pid) == ("down", None)
+    assert triad.primary.state == "down"
+    assert triad.primary.pid is None
     assert refuses_connections(triad.primary)
     master = triad.wait_for_master(LIMIT_S)
     assert master is triad.secondary
@@ -238,7 +239,8 @@ def test_a_command_runs_without_delay(triad: FakeTriad, monkeypatch: pytest.Monk
     number = process.send("look", path="/v1/status")
     process._scheduler.enqueue(lambda: due_s.append(process._runner.scheduled_loop.next_step_s))
     assert process.receive(number)["body"]["role"] == "tertiary"
-    assert (woken[0], due_s) == (0, [0.0])
+    assert woken[0] == 0
+    assert due_s == [0.0]
 
 
 def test_a_reset_without_a_serving_node_raises(
@@ -275,11 +277,9 @@ def test_inside_returns_the_reply_of_a_node_behind_faults(*, in_process: bool) -
         triad.primary.slow(0.001)  # without a fault, the request would use the network
         seen = triad.primary.inside("/nonsense")
         assert seen is not None
-        assert (seen["role"], seen["status"], seen["detail"]) == (
-            "primary",
-            404,
-            "No resource exists at '/nonsense'.",
-        )
+        assert seen["role"] == "primary"
+        assert seen["status"] == 404
+        assert seen["detail"] == "No resource exists at '/nonsense'."
 
 
 @pytest.mark.parametrize("in_process", [True, False])
@@ -330,4 +330,5 @@ def test_a_cleared_fault_no_longer_slows_connections(triad: FakeTriad) -> None:
         process: Any = triad.primary._process
         server = process._runner.commands.injector._server
         assert len(server.connections) >= 2
-    assert (server.endpoint, server.send_hook) == (process._runner.commands.driver, None)
+    assert server.endpoint == process._runner.commands.driver
+    assert server.send_hook is None

@@ -78,11 +78,9 @@ def test_a_triad_runs_from_a_license_file(tmp_path: Path) -> None:
         assert [node.host for node in triad.nodes] == ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
         master = triad.wait_until_serving(15.0)
         status = triad.status()["primary"]
-        assert (
-            status["heartbeat_interval_s"],
-            status["failover_s"],
-            status["primary_is_master"],
-        ) == (0.05, pytest.approx(0.195), True)
+        assert status["heartbeat_interval_s"] == 0.05
+        assert status["failover_s"] == pytest.approx(0.195)
+        assert status["primary_is_master"] is True
         assert [(pool["feature"], pool["total"]) for pool in triad.usage()["features"]] == [
             ("X", 3),
             ("OLD", 0),
@@ -293,7 +291,9 @@ def test_usage_adds_up_at_a_master_with_fewer_seats(two_and_five: tuple[Path, Pa
         triad.primary.kill()
         triad.wait_for_master(LIMIT_S)
         [pool] = client.usage()
-        assert (pool.total, pool.in_use, len(pool.holders)) == (2, len(leases), len(leases))
+        assert pool.total == 2
+        assert pool.in_use == len(leases)
+        assert len(pool.holders) == len(leases)
 
 
 def test_usage_has_the_seats_of_a_pool_that_the_new_master_lacks(
@@ -383,7 +383,8 @@ def test_a_triads_generated_license_can_start_another_triad(tmp_path: Path) -> N
         assert [(server.host, server.port) for server in read.servers] == [
             (node.host, node.port) for node in triad.nodes
         ]
-    assert (read.errors, read.primary_is_master) == ((), False)
+    assert read.errors == ()
+    assert read.primary_is_master is False
     assert [(line.name, line.count, bool(line.sign)) for line in read.features] == [
         ("X", 3, True),
         ("Y", 1, True),
@@ -451,7 +452,8 @@ def test_the_options_file_is_read_at_start_and_on_reload(tmp_path: Path) -> None
             201,
         ]
         read, *_ = triad.journal.named("options")
-        assert (read.facts["file"], read.facts["rules"]) == (str(file), 3)
+        assert read.facts["file"] == str(file)
+        assert read.facts["rules"] == 3
         assert "NOLOG is parsed but not enforced" in str(read.facts["problems"])
         file.unlink()
         with pytest.raises(ValueError, match=r"palisade\.opt"):

@@ -207,7 +207,9 @@ def test_a_request_reaches_the_node_and_its_answer_is_sent(tmp_path: Path) -> No
         async with served(tmp_path, script) as (_, _, address), connected(address) as client:
             assert (await client.ask("GET", "/v1/status"))[::2] == (200, IDENTITY)
             status, headers, body = await client.ask("GET", "/v1/usage")
-            assert (status, headers["retry-after"], body) == (503, "2", {"retry_after_s": 1.2})
+            assert status == 503
+            assert headers["retry-after"] == "2"
+            assert body == {"retry_after_s": 1.2}
 
     asyncio.run(main())
 
@@ -313,10 +315,8 @@ def test_no_reply_is_sent_after_a_failed_write(tmp_path: Path) -> None:
             folder.rmdir()
             assert (await client.ask("GET", "/v1/usage"))[0] == 503
             end = await driver.wait_halted()
-            assert (end.exit_code, end.reason.partition(":")[0]) == (
-                1,
-                "Cannot write the node's state",
-            )
+            assert end.exit_code == 1
+            assert end.reason.partition(":")[0] == "Cannot write the node's state"
 
     asyncio.run(main())
 
@@ -454,7 +454,8 @@ def test_a_parked_request_waits_and_is_dropped_with_its_connection(tmp_path: Pat
                 client.send("GET", "/v1/usage", headers="prefer: wait=30\r\nafter-term: 4\r\n")
                 call = await node.wait_event(ClientCall)
                 assert isinstance(call, ClientCall)
-                assert (call.park_s, call.after_term) == (30.0, 4)
+                assert call.park_s == 30.0
+                assert call.after_term == 4
             assert await node.wait_event(ClientGone) == ClientGone(token=call.token)
 
     asyncio.run(main())
@@ -472,7 +473,8 @@ def test_a_stopping_node_replies_to_parked_requests(tmp_path: Path) -> None:
             await node.wait_event(ClientCall)
             driver.stop()
             status, _, body = await client.reply()
-            assert (status, body["type"]) == (503, "urn:palclient:problem:no-quorum")
+            assert status == 503
+            assert body["type"] == "urn:palclient:problem:no-quorum"
             assert body.items() >= IDENTITY.items()
 
     asyncio.run(main())
@@ -665,7 +667,8 @@ def test_a_body_over_the_limit_is_refused_and_the_connection_stays_open(tmp_path
             )
             for _ in range(2):
                 status, _, problem = await client.reply()
-                assert (status, problem["type"]) == (413, "urn:palclient:problem:too-large")
+                assert status == 413
+                assert problem["type"] == "urn:palclient:problem:too-large"
                 assert problem.items() >= IDENTITY.items()
             assert (await client.ask("GET", "/v1/status"))[0] == 200
 
@@ -681,12 +684,11 @@ def test_head_is_answered_as_get_without_a_body(tmp_path: Path) -> None:
             client.send("GET", "/v1/status")
             head = await client.head()
             status, headers, body = await client.reply()
-            assert (head[0], head[1].keys(), head[1]["content-type"]) == (
-                200,
-                headers.keys(),
-                "application/json",
-            )
-            assert (status, headers["content-type"]) == (200, "application/json")
+            assert head[0] == 200
+            assert head[1].keys() == headers.keys()
+            assert head[1]["content-type"] == "application/json"
+            assert status == 200
+            assert headers["content-type"] == "application/json"
             assert body.items() >= IDENTITY.items()
 
     asyncio.run(main())
@@ -708,11 +710,9 @@ def test_an_unsupported_request_is_refused_with_a_problem(tmp_path: Path) -> Non
         async with served(tmp_path) as (_, _, address), connected(address) as client:
             for expected, method, path, body in wrong:
                 status, headers, problem = await client.ask(method, path, body=body)
-                assert (status, headers["content-type"], problem["type"]) == (
-                    expected,
-                    "application/problem+json",
-                    "urn:palclient:problem:bad-request",
-                )
+                assert status == expected
+                assert headers["content-type"] == "application/problem+json"
+                assert problem["type"] == "urn:palclient:problem:bad-request"
                 assert problem.items() >= IDENTITY.items()
 
     asyncio.run(main())

@@ -115,7 +115,8 @@ def test_the_page_is_one_file_that_may_run_its_own_script_only(control: Control)
     rules = dict(
         rule.split(" ", 1) for rule in reply.headers["Content-Security-Policy"].split("; ")
     )
-    assert (reply.status, reply.headers.get_content_type()) == (200, "text/html")
+    assert reply.status == 200
+    assert reply.headers.get_content_type() == "text/html"
     for element in ("script", "style"):
         (text,) = re.findall(rf"<{element}>(.*?)</{element}>".encode(), page, re.DOTALL)
         digest = b64encode(sha256(text).digest()).decode()
@@ -187,7 +188,8 @@ def test_after_a_reset_the_earlier_entries_are_gone(control: Control, page: Page
     """As in the journal."""
     ask(control, "PUT", "/control/nodes/tertiary/faults/latency", {"latency_s": 0})
     entry = page.find(node="tertiary", name="latency")
-    assert (entry["kind"], entry["text"]) == ("fault", "latency_s=0 jitter_s=0")
+    assert entry["kind"] == "fault"
+    assert entry["text"] == "latency_s=0 jitter_s=0"
     ask(control, "POST", "/control/reset")
     page.wait_for(lambda: page.state["since_ms"] > entry["at_ms"])
     with closing(open_events(control)) as reply:

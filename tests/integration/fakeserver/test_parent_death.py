@@ -48,7 +48,8 @@ def test_the_parent_monitor_kills_only_the_remaining_nodes() -> None:
             reaper.add(process.pid)
         reaper.remove(removed.pid)
         reaper.close()
-        assert (frozen.wait(LIMIT_S), running.wait(LIMIT_S)) == (-signal.SIGKILL, -signal.SIGKILL)
+        assert frozen.wait(LIMIT_S) == -signal.SIGKILL
+        assert running.wait(LIMIT_S) == -signal.SIGKILL
         assert removed.poll() is None
 
 
@@ -63,7 +64,9 @@ def test_commands_are_read_line_by_line_until_the_pipe_ends() -> None:
     os.close(writing)
     thread.join(LIMIT_S)
     os.close(reading)
-    assert (lines, ended.is_set(), thread.is_alive()) == (["stop", "stop"], True, False)
+    assert lines == ["stop", "stop"]
+    assert ended.is_set() is True
+    assert thread.is_alive() is False
 
 
 def test_the_thread_that_starts_processes_ends_when_it_is_closed() -> None:

@@ -115,7 +115,8 @@ def test_importing_the_plugin_loads_nothing_heavy() -> None:
         timeout=LIMIT_S,
         check=False,
     )
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0
+    assert done.stderr == ""
     assert json.loads(done.stdout) == ["pytest_palclient"]
 
 
@@ -449,7 +450,8 @@ def test_a_leaked_lease_is_checked_in_and_nothing_else_is_touched(cache):
             client = Client(test.triad.servername)
             leaked, unrelated = client.checkout("X"), elsewhere.checkout("X")
         with client:
-            assert (leaked.valid, unrelated.valid) == (False, True)
+            assert leaked.valid is False
+            assert unrelated.valid is True
             assert cache.fresh(ONE_SEAT) is test.triad
             client.checkout("X").checkin()
 

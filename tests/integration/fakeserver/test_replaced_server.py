@@ -56,7 +56,8 @@ def test_borrowed_seats_survive_each_replacement_and_restart(tmp_path, way):
     for numbers in (5, 3, 4), (5, 3, 4), (5, 6, 4):
         with running(tmp_path, numbers, port, way) as master:
             usage = master.get("/usage").json()
-            assert (usage["cluster"], usage["features"][0]["in_use"]) == (grant["cluster"], 3)
+            assert usage["cluster"] == grant["cluster"]
+            assert usage["features"][0]["in_use"] == 3
 
 
 def test_the_folder_of_another_triad_or_node_is_left_alone(tmp_path):

@@ -105,11 +105,9 @@ def test_a_seat_is_checked_out_counted_and_returned(whole: FakeTriad) -> None:
 def test_a_standby_node_names_the_master(whole: FakeTriad) -> None:
     """T6; protocol: 421 with the master's role, at once even if parking is allowed."""
     status, problem = take_seat(whole.tertiary, str(uuid.uuid4()))
-    assert (status, problem["type"], problem["master"]) == (
-        421,
-        "urn:palclient:problem:not-master",
-        "primary",
-    )
+    assert status == 421
+    assert problem["type"] == "urn:palclient:problem:not-master"
+    assert problem["master"] == "primary"
 
 
 def test_the_triad_reports_its_configuration(whole: FakeTriad, tmp_path: Path) -> None:
@@ -175,7 +173,8 @@ def test_the_new_master_continues_both_logs(tmp_path: Path) -> None:
             ("primary", "OUT"),
         ] + [("secondary", event) for event in ("CONNECTED", "IN")]
         assert [line["id"] for line in lines if "id" in line] == [name, name]
-        assert (triad.tertiary.report(), triad.tertiary.log_lines()) == ((), ())
+        assert triad.tertiary.report() == ()
+        assert triad.tertiary.log_lines() == ()
         words = [line.split(" ", 2)[2] for line in triad.secondary.log_lines()]
         assert words[0].startswith("TIMESTAMP ")
         assert words[2:4] == ["Connected to 127.0.0.1", "CONNECTED, master is 127.0.0.1"]
@@ -211,10 +210,14 @@ def test_a_seat_survives_the_kill_and_restart_of_the_primary() -> None:
         triad.wait_until_serving(LIMIT_S)
         granted = take_seat(triad.primary, name)[1]
         triad.primary.kill()
-        assert (triad.primary.state, triad.primary.pid, triad.primary.term) == ("down", None, None)
+        assert triad.primary.state == "down"
+        assert triad.primary.pid is None
+        assert triad.primary.term is None
         assert refuses_connections(triad.primary)
         status, held = take_seat(triad.secondary, name, after_term=granted["term"])
-        assert (status, held["seq"], held["role"]) == (200, granted["seq"], "secondary")
+        assert status == 200
+        assert held["seq"] == granted["seq"]
+        assert held["role"] == "secondary"
         assert held["term"] > granted["term"]
         assert in_use(triad) == 1
         triad.primary.restart()
@@ -321,7 +324,9 @@ def test_a_triad_restores_its_state(tmp_path: Path) -> None:
         first = take_seat_somewhere(triad, name)[1]
     with FakeTriad(features={"X": 5}, ttl_s=30.0, state_dir=tmp_path, heartbeat_s=BRISK_S) as triad:
         status, again = take_seat_somewhere(triad, name)
-        assert (status, again["seq"], again["cluster"]) == (200, first["seq"], first["cluster"])
+        assert status == 200
+        assert again["seq"] == first["seq"]
+        assert again["cluster"] == first["cluster"]
         assert again["term"] > first["term"]
 
 
@@ -393,7 +398,8 @@ def test_a_second_instance_of_a_node_reports_the_conflict_and_stops(
         str(tmp_path),
     ]
     done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
-    assert (done.returncode, done.stdout) == (2, "")
+    assert done.returncode == 2
+    assert done.stdout == ""
     assert done.stderr.count("\n") == 1
     assert f"Cannot bind port {whole.primary.port} on 127.0.0.1" in done.stderr
 

@@ -88,4 +88,5 @@ def test_the_page_shows_each_holder_of_a_later_pool(triad: FakeTriad) -> None:
 def test_a_page_that_is_no_number_is_refused(triad: FakeTriad, after: str) -> None:
     """Protocol, Usage."""
     status, body = ask(triad.primary, "GET", f"/v1/usage?after={after}")
-    assert (status, body["detail"].startswith("after must be an integer")) == (400, True)
+    assert status == 400
+    assert body["detail"].startswith("after must be an integer") is True

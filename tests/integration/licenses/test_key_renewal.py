@@ -193,7 +193,8 @@ def test_a_damaged_key_file_counts_as_none(world, key_files, content):
     world.activate()
     key_files()[0].write_text(content)
     world.pass_days(2)
-    assert (world.run_once(), world.calls) == (day(28), [])
+    assert world.run_once() == day(28)
+    assert world.calls == []
     world.activate()
     world.pass_days(2)
     assert world.run_once() == day(30)
@@ -204,7 +205,8 @@ def test_the_key_file_of_a_newer_version_is_left_alone(world, key_files):
     key_files()[0].write_text(newer := json.dumps({"palclient_keys": 2}))
     world.pass_days(2)
     world.activate()
-    assert (world.run_once(), key_files()[0].read_text()) == (day(30), newer)
+    assert world.run_once() == day(30)
+    assert key_files()[0].read_text() == newer
 
 
 def test_a_key_does_not_roam_to_another_computer(world, monkeypatch):
@@ -286,7 +288,8 @@ def test_the_shop_is_called_once_a_day_and_the_activation_counts(world):
     for _ in range(2):
         world.run_once()
     [(key, thread)] = world.calls
-    assert (key, thread.daemon) == (KEY, True)
+    assert key == KEY
+    assert thread.daemon is True
 
 
 def test_a_running_lease_follows_each_renewal_and_no_lines_pile_up(world):
@@ -298,12 +301,14 @@ def test_a_running_lease_follows_each_renewal_and_no_lines_pile_up(world):
     world.settle()
     for _ in range(4):
         world.pass_days(0.5)
-    assert (len(world.calls), lease.license_expires) == (2, day(30))
+    assert len(world.calls) == 2
+    assert lease.license_expires == day(30)
     assert world.lines() == [*mailed, ("F", day(30))]
     wait_until(lambda: sum(isinstance(each, Reacquired) for each in events) == 2, "two events")
     lease.checkin()
     world.pass_days(1)
-    assert (len(world.calls), world.ticks) == (2, [])
+    assert len(world.calls) == 2
+    assert world.ticks == []
 
 
 def test_the_records_of_use_do_not_pile_up(world, tmp_path):
@@ -322,7 +327,9 @@ def test_a_renewal_with_the_same_terms_is_no_event(world):
     grant = lease.grant
     world.settle()
     world.pass_days(1)
-    assert (len(world.calls), lease.grant, len(world.lines())) == (1, grant, 1)
+    assert len(world.calls) == 1
+    assert lease.grant == grant
+    assert len(world.lines()) == 1
     world.answer = lambda: world.issue(expires=last_day, version="2.0")
     world.pass_days(1)
     assert lease.version == "2.0"
@@ -377,7 +384,8 @@ def test_a_permanent_license_is_renewed_only_for_a_later_version(world):
     assert world.calls == []
     world.answer = lambda: world.issue(version="2.0")
     world.run_once(version="2.0")
-    assert (len(world.calls), world.lines()) == (1, [("F", None)])
+    assert len(world.calls) == 1
+    assert world.lines() == [("F", None)]
 
 
 @pytest.mark.parametrize("case", ["ended", "deleted", "silent site", "seat", "module"])
@@ -396,7 +404,8 @@ def test_a_start_waits_for_the_shop_only_in_place_of_a_buyers_trial(world, serve
     if case in ("seat", "module"):
         world.is_open.clear()
     work, lease = world.start(feature, timeout=0.3 if case == "silent site" else LIMIT_S)
-    assert (lease.is_trial, lease.is_local) == (case == "module", case != "seat")
+    assert lease.is_trial == (case == "module")
+    assert lease.is_local == (case != "seat")
     assert work.keys.stored_key.outcome is ActivationOutcome.ACCEPTED
     lease.checkin()
 
@@ -433,14 +442,14 @@ def test_a_failure_leaves_the_license_and_is_known_at_the_next_start(world, answ
     world.run_once()
     work, lease = world.start()
     world.settle()
-    assert (lease.valid, world.local.path.read_bytes()) == (True, before)
-    assert (len(world.calls), work.keys.stored_key.outcome) == (1, outcome)
+    assert lease.valid is True
+    assert world.local.path.read_bytes() == before
+    assert len(world.calls) == 1
+    assert work.keys.stored_key.outcome == outcome
     world.answer = good
     world.pass_days(1)
-    assert (lease.license_expires, work.keys.stored_key.outcome) == (
-        day(30),
-        ActivationOutcome.ACCEPTED,
-    )
+    assert lease.license_expires == day(30)
+    assert work.keys.stored_key.outcome == ActivationOutcome.ACCEPTED
 
 
 def test_only_the_first_attempt_and_try_again_call_the_shop_without_a_license(world):
@@ -457,7 +466,8 @@ def test_only_the_first_attempt_and_try_again_call_the_shop_without_a_license(wo
     work.enable_key_renewal()
     with work.check_out(None, 0.0) as lease:
         world.settle()
-        assert (len(world.calls), lease.license_expires) == (2, day(30))
+        assert len(world.calls) == 2
+        assert lease.license_expires == day(30)
 
 
 def test_the_wait_for_the_shop_ends_and_a_late_answer_is_installed(world, monkeypatch):
@@ -478,7 +488,8 @@ def test_a_lease_that_has_run_out_is_revived_if_it_may_be(world, reacquire, is_r
     _, lease = world.start(reacquire=reacquire)
     world.settle()
     world.pass_days(40)
-    assert (lease.valid, world.lines()[-1]) == (is_revived, ("F", day(30)))
+    assert lease.valid == is_revived
+    assert world.lines()[-1] == ("F", day(30))
 
 
 def test_a_laptop_that_wakes_gets_time_to_find_its_network(world, monkeypatch):
@@ -545,7 +556,8 @@ def test_a_lease_keeps_the_seat_of_a_server(world, server, tmp_path):
     seat = lease.grant.id
     world.settle()
     assert world.lines()[-1] == ("F", day(30))
-    assert (lease.is_local, lease.grant.id) == (False, seat)
+    assert lease.is_local is False
+    assert lease.grant.id == seat
 
 
 def test_a_dropped_lease_is_not_kept_alive(world):
@@ -556,7 +568,9 @@ def test_a_dropped_lease_is_not_kept_alive(world):
         del kept
         gc.collect()
     world.pass_days(1)
-    assert (lease(), world.calls, world.ticks) == (None, [], [])
+    assert lease() is None
+    assert world.calls == []
+    assert world.ticks == []
 
 
 def test_the_thread_of_a_running_lease_notices_the_next_day(world, monkeypatch):
@@ -639,7 +653,9 @@ def test_a_deactivation_removes_the_key_and_only_its_lines(world, key_files):
     world.settle()
     work.keys.deactivate(lease)
     assert world.deactivations == [(KEY, computer_id())]
-    assert (world.local.path.read_text(), key_files(), work.keys.stored_key) == (before, [], None)
+    assert world.local.path.read_text() == before
+    assert key_files() == []
+    assert work.keys.stored_key is None
     assert lease.license_expires == day(5)
 
 
@@ -661,7 +677,8 @@ def test_a_deactivated_lease_goes_to_its_next_source(world, server, tmp_path, so
     world.settle()
     work.keys.deactivate(lease)
     found = "none" if not lease.valid else "trial" if lease.is_trial else "server"
-    assert (found, lease.is_local) == (source.replace("link", "none"), source != "server")
+    assert found == source.replace("link", "none")
+    assert lease.is_local == (source != "server")
     assert not os.path.lexists(world.local.path)
     assert not (tmp_path / "linked.lic").exists()
     world.pass_days(2)
@@ -699,7 +716,9 @@ def test_a_renewal_that_is_answered_after_the_deactivation_is_dropped(
     wait_until(lambda: world.calls, "the call")
     work.keys.deactivate(lease)
     world.settle()
-    assert (lease.valid, world.local.path.exists(), key_files()) == (False, False, [])
+    assert lease.valid is False
+    assert world.local.path.exists() is False
+    assert key_files() == []
 
 
 def test_no_renewal_reaches_the_shop_after_the_deactivation(world, monkeypatch):
@@ -725,4 +744,5 @@ def test_no_renewal_reaches_the_shop_after_the_deactivation(world, monkeypatch):
     monkeypatch.setattr(keyring, "wait_until", wait)
     world.on_deactivation = lambda: world.pass_days(0)
     work.keys.deactivate(lease)
-    assert (len(world.calls), lease.valid) == (1, False)
+    assert len(world.calls) == 1
+    assert lease.valid is False

@@ -31,7 +31,8 @@ def test_leases_and_borrowed_seats_have_the_terms_of_the_license(path, signed):
             with client.checkout("X"), client.checkout("X") as second:
                 assert (second.license_expires, second.vendor_string) == expected
                 client.borrow("X", for_s=600)
-                assert (second.valid, client.usage()[0].in_use) == (True, 1)
+                assert second.valid is True
+                assert client.usage()[0].in_use == 1
             other = Client(triad.servername, holder=Holder(user="bob", host="pc"), **trust)
             with other, pytest.raises(SeatsTaken):
                 other.checkout("X", offline="never")
@@ -47,7 +48,8 @@ def test_the_host_ids_of_two_adapters_stay_on_one_server_line(path, hostids):
     words = [*NEW, "--servers", "27005@a", "--hostids", hostids]
     assert cli.main(["license", "new", str(path), *words]) == 0
     (server,) = read_license_file(path).servers
-    assert (server.hostid, server.port) == ("0a01 0b02", 27005)
+    assert server.hostid == "0a01 0b02"
+    assert server.port == 27005
 
 
 @pytest.mark.parametrize(
@@ -63,4 +65,5 @@ def test_a_value_that_would_change_the_lines_is_refused(path, words):
     """No file is written."""
     with pytest.raises(SystemExit) as caught:
         raise SystemExit(cli.main(["license", "new", str(path), *NEW, *words]))
-    assert (caught.value.code, path.exists()) == (2, False)
+    assert caught.value.code == 2
+    assert path.exists() is False

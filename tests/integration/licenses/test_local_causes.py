@@ -45,10 +45,8 @@ def test_the_error_names_the_sites_server_and_its_advice_works(server, redirecte
         client.checkout("ONE")
     error = pickle.loads(pickle.dumps(raised.value))  # noqa: S301
     assert f"{site} sets SERVERNAME={server.servername}, but the user's file {own}" in str(error)
-    assert (server.servername in error.user_message, "network" in error.user_message) == (
-        True,
-        False,
-    )
+    assert server.servername in error.user_message
+    assert "network" not in error.user_message
     own.write_text(own.read_text().replace("SERVERNAME", ";SERVERNAME"))
     with Client() as client, client.checkout("ONE") as lease:
         assert lease.valid
@@ -59,7 +57,8 @@ def test_the_error_names_no_site_that_has_the_same_server(redirected):
     site.write_text(own.read_text())
     with Client(timeout=0) as client, pytest.raises(NoServerReachable) as raised:
         client.checkout("ONE")
-    assert (str(site) in str(raised.value), "network" in raised.value.user_message) == (False, True)
+    assert str(site) not in str(raised.value)
+    assert "network" in raised.value.user_message
 
 
 def test_config_and_doctor_name_the_sites_server(server, redirected, capsys):
@@ -73,7 +72,8 @@ def test_config_and_doctor_name_the_sites_server(server, redirected, capsys):
     assert cli.main(["doctor", "--json"]) == 1
     checks = json.loads(capsys.readouterr().out)["checks"]
     first = next(each for each in checks if each["verdict"] == "failure")
-    assert (first["reason"], server.servername in first["found"]) == ("hidden", True)
+    assert first["reason"] == "hidden"
+    assert server.servername in first["found"]
     assert "the user's SERVERNAME line" in first["advice"]
 
 
@@ -89,7 +89,8 @@ def test_a_second_checkout_is_told_that_this_process_has_the_seat(server):
             palclient.checkout("ONE", servers=server.servername)
         advice = raised.value.advice
         assert "This process already has a seat of ONE" in advice
-        assert ("palclient.seat()" in advice, "Wait for a seat" in advice) == (True, False)
+        assert "palclient.seat()" in advice
+        assert "Wait for a seat" not in advice
 
         async def with_another_client():
             async with AsyncClient(f"{server.port}@localhost") as client:
@@ -104,7 +105,8 @@ def test_only_seats_of_this_pool_that_are_still_held_are_named(server, tmp_path)
         others = [server.take(feature="TWO").body["id"]]
         with client.checkout("TWO"):
             advice = deny(client, "TWO")
-            assert ("already has a seat" in advice, "Wait for a seat" in advice) == (True, True)
+            assert "already has a seat" in advice
+            assert "Wait for a seat" in advice
         others.append(server.take(feature="TWO").body["id"])
         with PalServer(tmp_path) as elsewhere:
             elsewhere.write_license(TWO="permanent 1")

@@ -37,9 +37,14 @@ def test_a_laptop_needs_no_server_and_no_settings(local_license):
     local_license.write("CAM", expires=LATER, vendor_string="Müller", version="2.0")
     events = []
     with checkout("CAM", count=9, on_event=events.append, **local_license.arguments) as lease:
-        assert (lease.valid, lease.is_local, lease.is_borrowed) == (True, True, False)
-        assert (lease.license_expires, lease.vendor_string) == (LATER, "Müller")
-        assert (lease.version, lease.count, lease.master) == ("2.0", 9, None)
+        assert lease.valid is True
+        assert lease.is_local is True
+        assert lease.is_borrowed is False
+        assert lease.license_expires == LATER
+        assert lease.vendor_string == "Müller"
+        assert lease.version == "2.0"
+        assert lease.count == 9
+        assert lease.master is None
         lease.touch()
         with pytest.raises(ConfigError, match="nothing to borrow"):
             lease.borrow(for_s=60)
@@ -59,7 +64,8 @@ def test_every_form_of_the_call_takes_it(local_license):
 
     asyncio.run(on_a_loop())
     with palclient.seat("CAM", **arguments) as shared, Client(**arguments) as client:
-        assert (shared.is_local, shared.license_expires) == (True, None)
+        assert shared.is_local is True
+        assert shared.license_expires is None
         lease = client.with_options(timeout=1).checkout("CAM")
         assert not lease.wait_lost(0.01)
         with pytest.raises(ConfigError, match="SERVERNAME"):
@@ -84,7 +90,8 @@ def test_it_needs_the_keys_of_the_publisher(local_license):
 def test_each_refusal_has_its_cause(local_license):
     assert refusal(local_license).cause == "missing"
     local_license.write("CAM", other_machine=True)
-    assert (refusal(local_license).cause, refusal(local_license).code) == ("other-machine", -9)
+    assert refusal(local_license).cause == "other-machine"
+    assert refusal(local_license).code == -9
     local_license.write("CAM", starts=LATER)
     assert refusal(local_license).cause == "not-started"
     path = local_license.write("CAM", expires=LATER)
@@ -199,10 +206,12 @@ def test_the_same_call_goes_from_a_trial_to_a_pool_with_a_second_order(local_lic
         arguments = local_license.arguments | {"servers": site.servername}
         local_license.write_trial("CAM", days=1)
         with checkout("CAM", **arguments) as lease:
-            assert (lease.is_local, site.pool("CAM")["in_use"]) == (True, 0)
+            assert lease.is_local is True
+            assert site.pool("CAM")["in_use"] == 0
         local_license.move_clock(days=2)
         with checkout("CAM", count=3, **arguments) as lease:
-            assert (lease.is_local, site.pool("CAM")["in_use"]) == (False, 3)
+            assert lease.is_local is False
+            assert site.pool("CAM")["in_use"] == 3
             with pytest.raises(PalError, match=r"(?s)trial has ended.*3 of 3") as caught:
                 checkout("CAM", **arguments)
         assert isinstance(caught.value, palclient.SeatsTaken)

@@ -32,14 +32,14 @@ def test_the_user_is_warned_and_try_again_renews_the_module(computer):
     program = computer.start()
     assert len(computer.reminders) == 1
     page, seat = program.window.page, program.lease.grant.id
-    assert (page.heading, page.default) == (
-        "Your license for G expires in 4 days",
-        ButtonAction.RENEW,
-    )
+    assert page.heading == "Your license for G expires in 4 days"
+    assert page.default == ButtonAction.RENEW
     computer.shop = lambda _: computer.local.issue("G", days=30)
     program.press(ButtonAction.RETRY)
-    assert (program.window.page.icon, len(computer.calls)) == ("success", 2)
-    assert (program.lease.is_local, program.lease.grant.id) == (False, seat)
+    assert program.window.page.icon == "success"
+    assert len(computer.calls) == 2
+    assert program.lease.is_local is False
+    assert program.lease.grant.id == seat
     # The site's own license ends too, which is for its administrator to deal with.
     program.dismiss()
     computer.wait(DAY, step=DAY)
@@ -49,4 +49,5 @@ def test_the_user_is_warned_and_try_again_renews_the_module(computer):
 def test_the_license_window_names_the_module_and_still_lends_the_seat(computer):
     page = read_window(computer)
     assert facts(page).get("G works until:") == str(day(3))
-    assert (page.field.action, page.offers[0]) == (ButtonAction.BORROW, ButtonAction.RENEW)
+    assert page.field.action == ButtonAction.BORROW
+    assert page.offers[0] == ButtonAction.RENEW

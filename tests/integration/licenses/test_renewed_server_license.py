@@ -31,13 +31,15 @@ def test_refresh_updates_the_expiry_date_and_tolerates_an_outage(server):
         new_day = install_license(server, 400)
         assert lease.license_expires == old_day
         lease.refresh()
-        assert (lease.license_expires, lease.grant.seq) == (new_day, seq)
+        assert lease.license_expires == new_day
+        assert lease.grant.seq == seq
         assert server.pool()["in_use"] == 1
         wait_until(lambda: isinstance(events[-1], Reacquired), "the event")
         assert events[-1].same_seat
         server.kill()
         lease.refresh(timeout=0.2)
-        assert (lease.valid, lease.license_expires) == (True, new_day)
+        assert lease.valid is True
+        assert lease.license_expires == new_day
         server.start()
 
 
@@ -52,5 +54,7 @@ def test_the_window_offers_borrowing_beyond_the_old_expiry_date(server, begin, i
     assert str(old_day + timedelta(10)) in str(page.field)
     if is_borrowed:
         until = lease.borrow(for_s=10 * 86_400).until
-        assert (until.date() > old_day, lease.license_expires) == (True, new_day)
-    assert (lease.valid, server.pool()["in_use"]) == (True, 1)
+        assert until.date() > old_day
+        assert lease.license_expires == new_day
+    assert lease.valid is True
+    assert server.pool()["in_use"] == 1

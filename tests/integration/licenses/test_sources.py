@@ -85,12 +85,15 @@ def test_every_form_of_the_call_takes_a_trial_file(local_license):
             lease = await client.checkout("CAM")
             local_license.write("CAM")
             await lease.refresh()
-            assert (lease.valid, lease.is_local, lease.is_trial) == (True, True, False)
+            assert lease.valid is True
+            assert lease.is_local is True
+            assert lease.is_trial is False
 
     asyncio.run(on_a_loop())
     with palclient.seat("CAM", **arguments) as shared, Client(**arguments) as client:
         own = client.checkout("CAM")
-        assert (shared.is_trial, own.is_trial) == (True, True)
+        assert shared.is_trial is True
+        assert own.is_trial is True
     flags = ["--trial-file", str(path), "--publisher-key", local_license.key.public]
     assert cli.main(["exec", "CAM", *flags, "--", sys.executable, "-c", "exit(7)"]) == 7
     assert path.read_bytes() == before
@@ -111,7 +114,9 @@ def test_the_shipped_trial_comes_after_the_pool(local_license, site, nobody):
     local_license.path.write_text(trial)
     arguments = local_license.arguments | {"servers": site.servername}
     with checkout("CAM", **arguments) as lease:
-        assert (lease.is_trial, lease.is_local, in_use(site)) == (False, False, 1)
+        assert lease.is_trial is False
+        assert lease.is_local is False
+        assert in_use(site) == 1
         with pytest.raises(SeatsTaken, match="position 1 of 1") as caught:
             checkout("CAM", wait=0.2, **arguments)
         assert "trial" not in str(caught.value)
@@ -189,7 +194,9 @@ def test_a_running_trial_ends_in_a_seat_without_an_invalid_moment(local_license,
         save_servername(site.servername)
         assert lease.is_trial
         assert stays_valid(lease, until=lambda: not lease.is_local)
-        assert (lease.id, lease.is_trial, in_use(site)) == (first_id, False, 1)
+        assert lease.id == first_id
+        assert lease.is_trial is False
+        assert in_use(site) == 1
         wait_until(lambda: len(events) >= 2, "the event of the move")
         disk.set()
     assert in_use(site) == 0
@@ -226,7 +233,9 @@ def test_the_renewal_in_the_file_takes_over_at_midnight(local_license, site):
     local_license.move_clock(days=((midnight - datetime.now(UTC)).total_seconds() - 3) / 86_400)
     with checkout("CAM", servers=site.servername, **local_license.arguments) as lease:
         assert stays_valid(lease, until=lambda: lease.license_expires != last)
-        assert (lease.license_expires, lease.is_local, in_use(site)) == (later, True, 0)
+        assert lease.license_expires == later
+        assert lease.is_local is True
+        assert in_use(site) == 0
 
 
 def test_a_command_that_stops_at_a_loss_goes_on_with_the_renewal(local_license, monkeypatch):
@@ -267,7 +276,8 @@ def test_with_reacquire_never_an_ended_license_stays_ended_until_refresh(local_l
         local_license.move_clock(days=2)
         assert not lease.valid
         lease.refresh()
-        assert (lease.valid, lease.is_trial) == (True, False)
+        assert lease.valid is True
+        assert lease.is_trial is False
     with pytest.raises(LeaseLost, match="returned"):
         lease.refresh()
 
@@ -292,7 +302,9 @@ def test_refresh_follows_the_server_that_the_user_saves(
     lease = start("CAM", on_event=events.append, **{} if own_client else local_license.arguments)
     save_servername(site.servername)
     lease.refresh()
-    assert (lease.valid, lease.is_trial, in_use(site)) == (True, False, 1)
+    assert lease.valid is True
+    assert lease.is_trial is False
+    assert in_use(site) == 1
     seq = lease.grant.seq
     lease.refresh()
     assert lease.grant.seq == seq
@@ -300,20 +312,26 @@ def test_refresh_follows_the_server_that_the_user_saves(
     save_servername(nobody)
     with pytest.raises(NoServerReachable):
         lease.refresh(timeout=0)
-    assert (lease.valid, lease.is_trial, lease.grant.seq) == (True, False, seq)
+    assert lease.valid is True
+    assert lease.is_trial is False
+    assert lease.grant.seq == seq
 
     # Other settings for the same server, whose only seat this lease has.
     save_servername(f"{site.port}@localhost")
     lease.refresh()
-    assert (lease.grant.seq, lease.master.host, in_use(site)) == (seq, "localhost", 1)
+    assert lease.grant.seq == seq
+    assert lease.master.host == "localhost"
+    assert in_use(site) == 1
 
     with start_site(tmp_path / "other", local_license.key) as other:
         save_servername(other.servername)
         lease.refresh()
-        assert (lease.valid, in_use(other)) == (True, 1)
+        assert lease.valid is True
+        assert in_use(other) == 1
         wait_until(lambda: in_use(site) == 0, "the first seat is back")
         client.close() if own_client else lease.checkin()
-        assert (lease.valid, in_use(other)) == (False, 0)
+        assert lease.valid is False
+        assert in_use(other) == 0
     wait_until(lambda: len(events) == 4, "the events")
     assert [type(each) for each in events[1:]] == [Reacquired, Reacquired, palclient.Returned]
 
@@ -333,7 +351,9 @@ def test_a_shared_seat_stays_one_seat_when_it_follows_a_saved_server(
             assert before.id == lease.id
         lease.refresh()
         with use() as after:
-            assert (after.id, after.is_local, in_use(site)) == (lease.id, False, 1)
+            assert after.id == lease.id
+            assert after.is_local is False
+            assert in_use(site) == 1
         first_thread.join(LIMIT_S)
     wait_until(lambda: in_use(site) == 0, "the seat is returned after its last use")
 
@@ -356,10 +376,12 @@ def test_refresh_takes_tls_and_an_access_key_from_the_file(local_license, tmp_pa
         ini.write_text(settings)
         with pytest.raises(palclient.CheckoutDenied, match="key"):
             lease.refresh()
-        assert (lease.valid, lease.is_trial) == (True, True)
+        assert lease.valid is True
+        assert lease.is_trial is True
         ini.write_text(f"{settings}LICENSE_ACCESS_KEY={key}\n")
         lease.refresh()
-        assert (lease.valid, lease.is_local) == (True, False)
+        assert lease.valid is True
+        assert lease.is_local is False
 
 
 @pytest.mark.real
@@ -377,7 +399,8 @@ def test_a_license_that_is_installed_frees_the_seat_but_keeps_the_loan(local_lic
         assert lease.is_borrowed
         local_license.write("CAM")
         lease.refresh()
-        assert (lease.is_local, lease.is_borrowed) == (True, False)
+        assert lease.is_local is True
+        assert lease.is_borrowed is False
     assert [seat.problem for seat in Client().borrowed()] == [""]
 
 
@@ -394,7 +417,8 @@ def test_refresh_can_wait_in_the_queue(local_license, site):
         save_servername(site.servername)
         with pytest.raises(SeatsTaken):
             lease.refresh()
-        assert (lease.valid, lease.is_trial) == (True, True)
+        assert lease.valid is True
+        assert lease.is_trial is True
         lease.refresh(wait=LIMIT_S)
         assert not lease.is_local
 
@@ -477,9 +501,11 @@ def test_the_fixtures_go_from_a_trial_to_a_signed_triad(local_license, triad):
     local_license.write_trial("CAM", days=14)
     with checkout("CAM", servers=triad.servername, **local_license.arguments) as lease:
         local_license.move_clock(days=13)
-        assert (lease.valid, lease.is_trial) == (True, True)
+        assert lease.valid is True
+        assert lease.is_trial is True
         local_license.move_clock(days=2)
-        assert (lease.valid, lease.is_local) == (True, False)
+        assert lease.valid is True
+        assert lease.is_local is False
 
 
 @pytest.fixture
@@ -503,7 +529,8 @@ def test_move_clock_ends_a_running_trial(local_license):
         local_license.move_clock(days=15)
         with pytest.raises(LeaseLost) as caught:
             lease.ensure_held()
-        assert (lease.is_trial, caught.value.cause) == (True, "license-ended")
+        assert lease.is_trial is True
+        assert caught.value.cause == "license-ended"
 
 
 def test_a_notebook_is_told_of_the_argument_ini(tmp_path, monkeypatch):

@@ -47,7 +47,8 @@ def test_a_single_server_is_found_with_and_without_tls(server, tmp_path, had_tls
     assert found.serving_standalone == {"old"}
     server.kill()
     asyncio.run(found.probe(["old"]))
-    assert (found.serving_standalone, found.previous_masters) == (set(), {"old"})
+    assert found.serving_standalone == set()
+    assert found.previous_masters == {"old"}
 
 
 @pytest.mark.parametrize("has_keys", [False, True])
@@ -77,10 +78,8 @@ def test_the_administrator_is_told_on_whose_word_a_new_triad_waits(server):
 def test_a_triad_holds_back_only_for_a_valid_license_of_its_features(server):
     server.start()
     found = asked(server.port)
-    assert (found.standalone_tracker.servers, found.max_standalone_term) == (
-        {"old": server.status()["node"]},
-        1,
-    )
+    assert found.standalone_tracker.servers == {"old": server.status()["node"]}
+    assert found.max_standalone_term == 1
     assert asked(server.port, features=["G"]).standalone_tracker.servers == {}
 
 
@@ -90,7 +89,8 @@ def test_a_server_that_signs_is_identified_by_its_key(server, tmp_path):
     server.license.write_text(server.license.read_text().replace("\n", f" KEY={key}\n", 1))
     server.start("--server-key", tmp_path / "keys" / "server.pem")
     [found] = asyncio.run(status_probe.probe_servers([server.servername], has_tls=False))
-    assert (found.hostid, found.key) == ("ANY", key)
+    assert found.hostid == "ANY"
+    assert found.key == key
 
 
 @pytest.fixture
@@ -111,7 +111,8 @@ def test_a_server_that_holds_back_is_found_also_on_a_default_port(held, monkeypa
     """It answers no question about its usage."""
     monkeypatch.setattr(missing_servers, "DEFAULT_PORTS", [held.port])
     for found in asked(held.port), asked(None):
-        assert (found.suspended_standalone, found.serving_standalone) == ({"old"}, set())
+        assert found.suspended_standalone == {"old"}
+        assert found.serving_standalone == set()
     assert asked(None, features=["G"]).suspended_standalone == set()
 
 

@@ -26,7 +26,8 @@ def test_only_new_seats_and_the_usage_report_need_a_key(server, keys):
             server.take(headers=headers, for_s=60),
             server.ask("GET", "/v1/usage", headers=headers),
         ):
-            assert (refused.status, refused.problem) == (401, "unauthorized")
+            assert refused.status == 401
+            assert refused.problem == "unauthorized"
             assert refused.headers["www-authenticate"] == "Bearer"
     for path in ("/v1/status", "/healthz", "/metrics"):
         assert server.ask("GET", path).status == 200
@@ -47,7 +48,8 @@ def test_a_rotation_takes_no_seat_and_a_slip_opens_nothing(server, keys):
     held = server.start("--access-keys", keys).take(headers=bearer(OLD)).body["id"]
     keys.write_text("")
     assert server.command("reread").returncode == 2
-    assert (server.take().status, server.take(headers=bearer(OLD)).status) == (401, 201)
+    assert server.take().status == 401
+    assert server.take(headers=bearer(OLD)).status == 201
     keys.write_text(NEW)
     assert server.command("reread").returncode == 0
     assert [server.take(headers=bearer(key)).status for key in (OLD, NEW)] == [401, 201]
@@ -59,7 +61,8 @@ def test_a_change_of_keys_is_announced_and_recorded(server, keys):
     check = "check", "--license", server.license
     assert "Access keys" not in server.command(*check).stdout
     unchanged = server.command(*check, "--access-keys", keys)
-    assert ("Access keys:" in unchanged.stdout, "without TLS" in unchanged.stderr) == (False, True)
+    assert "Access keys:" not in unchanged.stdout
+    assert "without TLS" in unchanged.stderr
     keys.write_text(f"{NEW}\n{NEW}2")
     for command in (*check, "--access-keys", keys), ["reread"], ["events"]:
         assert "Access keys: 2 new, 1 removed." in server.command(*command).stdout
@@ -105,7 +108,8 @@ def test_a_file_without_good_keys_is_refused(server, tmp_path, text, words):
 )
 def test_a_key_in_place_of_the_file_is_not_shown(server, flags):
     said = server.refused(*flags.split())
-    assert ("--access-key" in said, "secret-" in said) == (True, False)
+    assert "--access-key" in said
+    assert "secret-" not in said
 
 
 def test_a_missing_file_is_named(server, tmp_path):

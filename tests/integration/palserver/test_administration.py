@@ -33,7 +33,8 @@ def test_reread_keeps_holders_and_refuses_bad_files(server):
     server.write_license(F="permanent 2", G="permanent 1")
     server.options.write_text("EXCLUDE G\n")
     refused = server.command("reread")
-    assert (refused.returncode, "previous one remains active" in refused.stderr) == (2, True)
+    assert refused.returncode == 2
+    assert "previous one remains active" in refused.stderr
     assert server.pool()["total"] == 3
     server.options.write_text("EXCLUDE G USER bob\n")
     assert json.loads(server.command("reread", "--json").stdout)["features"] == {"F": 2, "G": 1}
@@ -76,19 +77,22 @@ def test_a_removal_lasts_seven_days_and_a_borrowed_seat_needs_force(server):
     assert server.command("remove", "F", "ann", "pc7").stdout == "Removed ann@pc7: 1 seat of F\n"
     assert server.renews(other)
     refused = server.command("remove", "F", "bob")
-    assert (refused.returncode, "--force" in refused.stderr) == (1, True)
+    assert refused.returncode == 1
+    assert "--force" in refused.stderr
     assert server.command("remove", "F", "bob", "--force").returncode == 0
     assert server.pool()["in_use"] == 1
     server.kill()
     claim = server.start(ahead_s=6.99 * DAY_S).take(stuck)
-    assert (claim.status, claim.problem) == (410, "id-returned")
+    assert claim.status == 410
+    assert claim.problem == "id-returned"
 
 
 def test_a_name_from_the_log_leads_to_the_holder(server):
     """Nobody is removed on a guess."""
     held = server.start().take(user="Ann Lee", host="PC7").body["id"]
     refused = server.command("remove", "F", "Ann_Lee", "pc7")
-    assert (refused.returncode, server.renews(held)) == (1, True)
+    assert refused.returncode == 1
+    assert server.renews(held) is True
     assert 'Did you mean "Ann Lee" on "PC7"?' in refused.stderr
     assert "status --usage" in server.command("remove", "F", "bob").stderr
 
@@ -112,13 +116,15 @@ def test_the_end_of_a_license(server, capsys):
         assert cli.main([*command, "--servers", server.servername]) == 0
         assert words in " ".join("".join(capsys.readouterr()).split())
     found = metrics(server)
-    assert (found["license_expiry_timestamp_seconds F"], found["warnings"]) == (end_s, 1)
+    assert found["license_expiry_timestamp_seconds F"] == end_s
+    assert found["warnings"] == 1
     left_s = end_s + DAY_S - 600 - time.time()
     for _ in range(30):  # each step is shorter than the ttl
         server.execute(f"ahead_s += {left_s / 30}")
         assert server.renews(held)
     server.wait_for_log("A license for F expired")
-    assert (server.renews(held), server.take().problem) == (True, "expired")
+    assert server.renews(held) is True
+    assert server.take().problem == "expired"
     server.execute("ahead_s += 600")
     wait_until(lambda: not server.renews(held), "the cutoff")
     assert server.take(held).problem == "expired"

@@ -80,18 +80,21 @@ def test_check_uses_the_settings_of_the_running_server(server, command):
     certificate(server, not_after=datetime(2020, 1, 2, tzinfo=UTC))
     for words in check, ["check"], ["reread"]:
         code, said = command(*words, *state)
-        assert (code, "certificate expired on 2020-01-0" in said) == (2, True)
+        assert code == 2
+        assert "certificate expired on 2020-01-0" in said
 
     certificate(server)
     ini = write(server, "palserver.ini", "[palserver]\nlicense = .\nttl = 50\n")
     code, said = command("check", "--config", ini, *state)
-    assert (code, "Requires a restart: ttl, from the default to 50." in said) == (0, True)
+    assert code == 0
+    assert "Requires a restart: ttl, from the default to 50." in said
     assert "Requires a restart: tls-cert, from" in said
     assert f"not configured to read {ini}" in said
     assert "restart" not in command("reread", *state)[1]
     with socket.create_server((HOST, 0)) as taken:
         code, said = command("check", "--listen", f"{HOST}:{taken.getsockname()[1]}", *state)
-    assert (code, "already in use" in said) == (2, True)
+    assert code == 2
+    assert "already in use" in said
 
 
 def test_check_says_whom_a_restart_with_or_without_tls_would_lock_out(server, command):
@@ -105,11 +108,13 @@ def test_check_says_whom_a_restart_with_or_without_tls_would_lock_out(server, co
     assert "TLS is off" in check("allow-plain = yes")[1]
     certificate(server, not_after=datetime(2020, 1, 2, tzinfo=UTC))
     code, said = check(tls, "allow-plain = yes")
-    assert (code, "certificate expired on 2020-01-0" in said) == (2, True)
+    assert code == 2
+    assert "certificate expired on 2020-01-0" in said
     pem = certificate(server)
     assert "After a restart" not in check(tls, "allow-plain = yes")[1]
     code, said = check(tls)
-    assert (code, "After a restart, clients without TLS will be locked out" in said) == (0, True)
+    assert code == 0
+    assert "After a restart, clients without TLS will be locked out" in said
 
     server.kill()
     server.start("--tls-cert", pem, "--allow-plain")
@@ -126,10 +131,13 @@ def test_reread_takes_the_settings_file_as_check_does(server, command):
     ini.write_text(f"{settings}warn-days = 5\n")
     other = write(server, "other.ini", ini.read_text())
     code, said = command("reread", "--config", other)
-    assert (code, f"does not read {other}" in said, f"It reads {ini}" in said) == (2, True, True)
+    assert code == 2
+    assert f"does not read {other}" in said
+    assert f"It reads {ini}" in said
     (link := ini.with_name("link.ini")).symlink_to(ini)
     code, said = command("reread", "--config", link)
-    assert (code, "Changed: The setting warn-days" in said) == (0, True)
+    assert code == 0
+    assert "Changed: The setting warn-days" in said
 
 
 def test_the_server_is_found_though_its_file_now_names_another_state_folder(
@@ -152,12 +160,15 @@ def test_an_edit_from_one_own_state_folder_to_another_is_warned_of(server, comma
     server.start("--config", ini, has_own_flags=False)
     ini.write_text(settings.format("new"))
     code, said = command("check", "--config", ini)
-    assert (code, "leave its checkouts and history behind" in said) == (0, True)
+    assert code == 0
+    assert "leave its checkouts and history behind" in said
     code, said = command("reread", "--config", ini)
-    assert (code, "old directory with --state-dir" in said) == (5, True)
+    assert code == 5
+    assert "old directory with --state-dir" in said
     for words in ["check"], ["check", "--config", ini], ["reread", "--config", ini]:
         code, said = command(*words, "--state-dir", server.state)
-        assert (code, "not moved to the new state-dir" in said) == (0, True)
+        assert code == 0
+        assert "not moved to the new state-dir" in said
         assert "has no effect" not in said
     # This is what a server leaves in the moment between its lock and its first answer.
     (new := ini.with_name("new")).mkdir()
@@ -177,14 +188,16 @@ def test_check_tries_rules_on_the_holders_and_warns_of_keys_without_tls(server, 
     server.options.write_text("EXCLUDE F USER ann\n")
     keys = write(server, "keys.txt", "0123456789abcdef\n")
     code, said = command("check", "--access-keys", keys, "--state-dir", server.state)
-    assert (code, "1 current holder of F would be denied" in said) == (0, True)
+    assert code == 0
+    assert "1 current holder of F would be denied" in said
     assert "Access keys are sent without TLS" in said
 
 
 def test_reread_does_not_pretend_to_load_settings_into_a_server_with_flags(server, command):
     ini = write(server, "palserver.ini", "[palserver]\nlicense = .\n")
     code, said = command("reread", "--config", ini, "--state-dir", server.start().state)
-    assert (code, f"does not read {ini}" in said) == (2, True)
+    assert code == 2
+    assert f"does not read {ini}" in said
 
 
 @pytest.mark.usefixtures("systemctl")
@@ -197,10 +210,8 @@ def test_an_installation_warns_of_allow_plain_without_a_certificate(server, comm
 def test_an_installation_warns_of_a_misplaced_key_and_never_shows_it(server, command):
     install, key = ["service", "--install", "--license", server.license], "5d1e" * 8
     first, second = command(*install, "--alias", key)[1], command(*install)[1]
-    assert ("looks like a key" in first, "removes these settings: --alias ***" in second) == (
-        True,
-        True,
-    )
+    assert "looks like a key" in first
+    assert "removes these settings: --alias ***" in second
     assert key not in first + second
 
 
@@ -214,11 +225,14 @@ def test_check_uses_the_rights_of_the_running_server(server, command, tmp_path):
     rules = write(server, server.options.name, "EXCLUDE F USER bob\n", 0o600)
     for words in ["check", "--license", server.license.parent], ["reread"]:
         code, said = command(*words, *state)
-        assert (code, f"{rules}: cannot be read" in said) == (2, True)
+        assert code == 2
+        assert f"{rules}: cannot be read" in said
     rules.unlink()
     (new := tmp_path / "new.lic").write_text(server.license.read_text().replace(" 3 ", " 4 "))
     code, said = command("check", "--license", new, *state)
-    assert (code, "to 4 seats" in said, "could not use these files" in said) == (0, True, True)
+    assert code == 0
+    assert "to 4 seats" in said
+    assert "could not use these files" in said
 
 
 @pytest.mark.usefixtures("systemctl")
@@ -245,7 +259,8 @@ def test_a_service_with_a_settings_file_loses_nothing(server, command):
     assert command("service", "--install", "--license", server.license, *flags)[0] == 0
     ini = write(server, "palserver.ini", "[palserver]\nlicense = .\naccess-keys = keys.txt\n")
     code, said = command("service", "--install", "--config", ini)
-    assert (code, "Warning" in said) == (0, False)
+    assert code == 0
+    assert "Warning" not in said
     assert (
         f"User=nobody\nExecStart=/opt/palserver run --config {ini} --state-dir {server.state}\n"
         in without_etcd(unit())
@@ -279,7 +294,9 @@ def test_a_working_service_is_not_touched_for_one_that_cannot_start(
                 "palserver.cli.service_settings.send_command", lambda *_: {"port": server.port}
             )
         code, said = command(*install, *flags)
-    assert (code > 0, cause in said, unit()) == (True, True, before)
+    assert code > 0
+    assert cause in said
+    assert unit() == before
     assert {each.args[0] for each in systemctl.call_args_list} <= {"daemon-reload"}
 
 
@@ -296,7 +313,9 @@ def test_a_service_that_signs_is_not_replaced_by_one_that_cannot_read_the_key(se
     before = unit()
     key.chmod(0o640)  # a key that a group may read is not handed over
     code, said = command(*install, "--user=nobody")
-    assert (code, f"cannot read {key}. No service" in said, unit()) == (1, True, before)
+    assert code == 1
+    assert f"cannot read {key}. No service" in said
+    assert unit() == before
 
 
 @needs_root
@@ -320,7 +339,9 @@ def test_the_earlier_unit_comes_back_if_the_new_one_does_not_start(server, syste
     assert command(*install)[0] == 0
     before = unit()
     code, said = command(*install, "--ttl", 50)
-    assert (code, "restored and is running" in said, unit()) == (1, True, before)
+    assert code == 1
+    assert "restored and is running" in said
+    assert unit() == before
     assert [each.args[0] for each in systemctl.call_args_list[-2:]] == ["daemon-reload", "restart"]
 
 
@@ -354,10 +375,12 @@ def test_the_guide_turns_on_tls_and_loses_no_setting(server):
     held = server.start("--config", ini).take(headers=key).body["id"]
     shutil.copy(certificate(server), ini.with_name("tls.key"))
     said = type_upkeep("tls-cert", server, systemctl="echo")
-    assert ("Requires a restart: tls-cert" in said, "restart palserver" in said) == (True, True)
+    assert "Requires a restart: tls-cert" in said
+    assert "restart palserver" in said
     server.kill()
     assert "(TLS," in server.start("--config", ini).log
-    assert (server.renews(held), server.take().status) == (True, 401)
+    assert server.renews(held) is True
+    assert server.take().status == 401
 
 
 @needs_root
@@ -408,4 +431,6 @@ def test_windows_names_what_goes_and_puts_the_earlier_service_back(server, monke
     assert "removes these settings: --ttl 50." in capsys.readouterr().err
     new, back = services.configure.call_args_list
     assert without_etcd(new.args[1]).endswith(f"--config {ini} --state-dir {server.state}")
-    assert (new.kwargs["account"], back.args[1], back.kwargs["account"]) == (account, old, account)
+    assert new.kwargs["account"] == account
+    assert back.args[1] == old
+    assert back.kwargs["account"] == account

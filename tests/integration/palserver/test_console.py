@@ -117,7 +117,8 @@ def test_a_long_list_is_searched_and_paged(server):
 
     assert len(users()) == 51
     assert users(q="USER12 @pc1") == [f"user12{n}" for n in range(1, 10, 2)]
-    assert (users(q="el"), users(q="held cad")) == ([], ["Zoë"])
+    assert users(q="el") == []
+    assert users(q="held cad") == ["Zoë"]
     assert users(q="ZOË") == users(q="cad") == ["Zoë"]
     assert users(feature="CAM") + users(feature="CAM", skip=100) == [
         f"user{n:03}" for n in range(130)
@@ -212,7 +213,8 @@ def test_it_waits_its_turn_as_a_report(server):
     admitted = "asyncio.sleep(0, bucket.priority.name != 'REPORT')"
     server.execute(f"RequestScheduler.wait_for_admission = lambda _, bucket: {admitted}")
     busy = Visitor(server).get()
-    assert (busy.problem, "retry-after" in busy.headers) == ("overloaded", True)
+    assert busy.problem == "overloaded"
+    assert "retry-after" in busy.headers
     assert server.ask("GET", "/healthz").status == 200
 
 
@@ -244,7 +246,8 @@ def test_of_thousands_of_features_the_fullest_come_first(server):
     server.take(feature="F1999", count=2)
     page = Visitor(server).read()
     assert re.search("2,000 features, 1 of them full.* F1999 2 of 2 F7 1 of 2 F0 0 of 2", page)
-    assert ("F198 0 of 2" in page, "F1998 0 of 2" in page) == (True, False)
+    assert "F198 0 of 2" in page
+    assert "F1998 0 of 2" not in page
     assert "F1998 0 of 2" in Visitor(server).read(all=1)
     for number in range(100, 200):
         server.take(feature=f"F{number}")

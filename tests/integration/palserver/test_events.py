@@ -43,7 +43,8 @@ def test_each_kind_is_kept_with_its_client_and_without_its_id(server):
         ("return", "cy", "laptop", "192.0.2.7"),
         ("remove", "cy", "laptop", "127.0.0.1"),
     ]
-    assert (found[-1]["kind"], found[-1]["address"]) == ("reread", "127.0.0.1")
+    assert found[-1]["kind"] == "reread"
+    assert found[-1]["address"] == "127.0.0.1"
     assert "Held by bob@pc7, cy@laptop (2 seats, borrowed)." in found[2]["detail"]
     assert re.search(r"[Ll]ine 2\b", found[3]["detail"])
     text = server.command("events").stdout
@@ -81,7 +82,8 @@ def test_the_filters_work_also_without_the_server(server):
     assert users("--feature", "F", "--since", "2h") == ["bob"]
     assert users("--until", "1d") == ["Ann Lee"]
     refused = server.command("events", "--since", "teatime")
-    assert (refused.returncode, "2026-01-31T10:02" in refused.stderr) == (2, True)
+    assert refused.returncode == 2
+    assert "2026-01-31T10:02" in refused.stderr
 
 
 def test_a_repeated_denial_shows_at_once_with_its_own_time_and_cause(server):
@@ -137,7 +139,9 @@ def test_the_last_space_of_a_disk_is_left_to_the_seats(server):
     server.execute("shutil.disk_usage = real")
     wait_until(lambda: len(events(server)) == 3, "the events are written")
     ann, bob, gap = events(server)
-    assert (ann["user"], bob["user"], gap["kind"]) == ("ann", "bob", "gap")
+    assert ann["user"] == "ann"
+    assert bob["user"] == "bob"
+    assert gap["kind"] == "gap"
 
 
 @needs_linux("any bytes in the name of a file")
@@ -163,4 +167,5 @@ def test_a_seat_that_goes_back_by_timeout_is_an_event_of_its_own(server):
     assert "TIMEOUT" in found[-1]["detail"]
     held = server.take().body["id"]
     odd = server.ask("POST", "/v1/returns", {"ids": [held], "idle": [{}, 7]})
-    assert (odd.body["results"], events(server)[-1]["kind"]) == ({held: True}, "return")
+    assert odd.body["results"] == {held: True}
+    assert events(server)[-1]["kind"] == "return"

@@ -28,7 +28,8 @@ def test_a_job_that_asks_again_and_one_that_gives_up_count_once(server):
     assert features == {"F": (40, 2), "(not licensed)": (3, 0)}
     assert server.log.count('DENIED: "F" bob') == 1
     first, folded = server.command("events", "--denied", "--user", "bob").stdout.splitlines()
-    assert ("Repeated" in first, "Repeated 39 times" in folded) == (False, True)
+    assert "Repeated" not in first
+    assert "Repeated 39 times" in folded
 
 
 @pytest.mark.long

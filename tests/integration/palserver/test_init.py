@@ -56,12 +56,15 @@ def test_a_repeated_init_keeps_the_key(tmp_path, capsys):
     folder = tmp_path / "new" / "Büro 1"
     assert main(["init", str(folder)]) == 0
     key, first = (folder / "server.pem").read_bytes(), Server.from_request(folder / "request.json")
-    assert (first.name, first.port) == (socket.gethostname(), 27000)
+    assert first.name == socket.gethostname()
+    assert first.port == 27000
     assert first.hostid == machine_ids()[0].hostid
     assert os.name == "nt" or stat.S_IMODE((folder / "server.pem").stat().st_mode) == 0o600
     assert main(["init", str(folder), "--name", "localhost", "--port", "27001"]) == 0
     second = Server.from_request(folder / "request.json")
-    assert (second.name, second.port, second.key) == ("localhost", 27001, first.key)
+    assert second.name == "localhost"
+    assert second.port == 27001
+    assert second.key == first.key
     assert (folder / "server.pem").read_bytes() == key
     said = capsys.readouterr()
     assert "Kept the key" in said.out
@@ -157,7 +160,8 @@ def test_the_account_of_a_service_is_made_and_gets_the_key(server, units, monkey
     elsewhere.chmod(0o600)
     flags = ["--license", str(key.parent), "--user", "pal", "--access-keys", str(elsewhere)]
     assert main(["service", *flags]) == 0
-    assert (accounts, key.stat().st_uid) == ({}, 0)
+    assert accounts == {}
+    assert key.stat().st_uid == 0
     assert main(["service", "--install", *flags]) == 0
     assert [path.stat().st_uid for path in (key, server.license, elsewhere)] == [990, 0, 0]
 
@@ -206,7 +210,8 @@ def test_an_installation_warns_of_a_license_without_its_key(server, capsys):
     """As when the license was saved in another folder. The service starts all the same."""
     key, install = order(server), ["service", "--install", "--license", str(server.license)]
     capsys.readouterr()
-    assert (main(install), capsys.readouterr().err) == (0, "")
+    assert main(install) == 0
+    assert capsys.readouterr().err == ""
     key.unlink()
     assert main(install) == 0
     assert "put the matching server.pem" in capsys.readouterr().err

@@ -40,7 +40,8 @@ def test_nobody_logs_in_until_a_password_is_set(server):
     assert set_password(server, f"\ufeff{PASSWORD} \r\nmore").returncode == 0
     assert visitor.log_in("wrong").status == 401
     answer = visitor.log_in(PASSWORD.replace("ö", "o\u0308"), next="/console/events?user=ann")
-    assert (answer.status, answer.headers["location"]) == (303, "/console/events?user=ann")
+    assert answer.status == 303
+    assert answer.headers["location"] == "/console/events?user=ann"
     assert "HttpOnly" in answer.headers["set-cookie"]
     assert "SameSite=lax" in answer.headers["set-cookie"]
     assert {visitor.get(f"/console/{name}").status for name in CLOSED} == {200}
@@ -74,7 +75,8 @@ def test_a_damaged_password_admits_nobody_and_can_be_replaced(server, admin, con
     (server.state / "password.json").write_text(content)
     server.start()
     refused = admin.log_in()
-    assert (refused.status, "Cannot read password.json" in words(refused)) == (401, True)
+    assert refused.status == 401
+    assert "Cannot read password.json" in words(refused)
     set_password(server, is_cheap=True)
     assert admin.log_in().status == 303
 
@@ -92,7 +94,8 @@ def test_without_tls_only_a_direct_visitor_logs_in(server, admin):
         {"Via": "1.1 proxy"},
     ):
         visitor = Visitor(server, **admin.headers, **headers)
-        assert (visitor.is_in, visitor.log_in().status) == (False, 403), headers
+        assert visitor.is_in is False, headers
+        assert visitor.log_in().status == 403, headers
         assert 'name="password"' not in visitor.get("/console/login").body
     assert Visitor(server, Host=f"[::1]:{server.port}").log_in().status == 303
     proxied = Visitor(server, Host="lic.example", X_Forwarded_Proto="https").log_in()
@@ -147,7 +150,8 @@ def test_other_sites_are_refused(server, admin):
     assert admin.post("/console/login", password="x" * 20_000).status == 413
     assert server.renews(held)
     foreign = Visitor(server, Host="example.org", Sec_Palclient="1").get()
-    assert (foreign.status, "ann" in foreign.body) == (403, False)
+    assert foreign.status == 403
+    assert "ann" not in foreign.body
     own = {"Origin": f"http://{HOST}:{server.port}", "Sec-Fetch-Site": "same-origin"}
     assert admin.post("/console/free", own, **form).status == 200
 
@@ -158,7 +162,8 @@ def test_wrong_passwords_are_slowed_also_when_sent_at_once(server, admin):
         statuses = sorted(pool.map(lambda n: Visitor(server).log_in(f"no {n}").status, range(8)))
     assert statuses == [401] * 5 + [429] * 3
     refused = admin.log_in()
-    assert (refused.status, int(refused.headers["retry-after"]) > 0) == (429, True)
+    assert refused.status == 429
+    assert int(refused.headers["retry-after"]) > 0
     set_password(server, is_cheap=True)
     assert admin.log_in().status == 303
     assert admin.read("/console/events").count("The password was wrong.") == 5
@@ -200,4 +205,5 @@ def test_wrong_passwords_from_one_machine_slow_down_no_other(server, admin):
 def test_programs_get_no_page_and_a_wrong_method_is_named(server):
     assert server.start().ask("GET", "/").problem == "bad-request"
     refused = Visitor(server).get("/console/logout")
-    assert (refused.status, refused.headers["allow"]) == (405, "POST")
+    assert refused.status == 405
+    assert refused.headers["allow"] == "POST"

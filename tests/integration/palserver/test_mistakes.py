@@ -113,7 +113,9 @@ def test_a_reread_that_would_take_seats_is_refused(server, command):
         wait_until(lambda: not warnings(server), "the warning ends")
         server.license.write_text(slips["a different key"])
         code, said = command("reread", "--force")
-        assert (code, "Changed: F: now signed by" in said, warnings(server)) == (0, True, "")
+        assert code == 0
+        assert "Changed: F: now signed by" in said
+        assert warnings(server) == ""
         assert server.pool()["in_use"] == lease.grant.count
 
 
@@ -127,7 +129,9 @@ def test_without_holders_only_what_locks_all_out_is_refused(server, command):
     server.license.write_text(issue(server, "FEATURE G 2.0 permanent 1"))
 
     preview = send_command(server.state, "reread", preview=True)
-    assert (len(preview["changes"]), preview["problems"], server.pool()["total"]) == (2, [], 3)
+    assert len(preview["changes"]) == 2
+    assert preview["problems"] == []
+    assert server.pool()["total"] == 3
     code, said = command("reread")
     assert code == 0
     assert "Changed: F: from 3 seats (version 1.0, permanent) to no seats." in said
@@ -150,7 +154,8 @@ def test_a_certificate_that_locks_clients_out_is_refused(server, command, tmp_pa
     ):
         install(*names, **dates)
         code, said = command("reread")
-        assert (code, words in said) == (2, True)
+        assert code == 2
+        assert words in said
     install("*.corp.example")
     assert command("reread")[0] == 0
 
@@ -164,13 +169,16 @@ def test_health_fails_only_without_a_valid_line(server):
         end = f"{today + timedelta(days=90):%d-%b-%Y}"
         print(f"INCREMENT F {server.vendor} 1.0 {end} 1 START={first} SIGN=01", file=file)
     server.start(ahead_s=0).take()
-    assert (server.take().status, server.ask("GET", "/healthz").status) == (409, 200)
+    assert server.take().status == 409
+    assert server.ask("GET", "/healthz").status == 200
     assert warnings(server) == ""
     server.execute(f"ahead_s = {80 * DAY_S}")
-    assert ("expires" in warnings(server), server.ask("GET", "/healthz").status) == (True, 200)
+    assert "expires" in warnings(server)
+    assert server.ask("GET", "/healthz").status == 200
     server.execute(f"ahead_s = {92 * DAY_S}")
     health = server.ask("GET", "/healthz")
-    assert (health.status, health.body) == (503, {"state": "unlicensed"})
+    assert health.status == 503
+    assert health.body == {"state": "unlicensed"}
 
 
 def test_a_warning_lasts_while_the_files_would_not_start_the_same_server(server, command, lint):
@@ -178,9 +186,11 @@ def test_a_warning_lasts_while_the_files_would_not_start_the_same_server(server,
     server.start().options.write_text("EXCLUDE F USR bob\n")
     wait_until(lambda: f"{server.options.name}, line 1" in warnings(server), "the warning")
     for code, said in (command("reread"), command("check", "--license", server.license)):
-        assert (code, f"{server.options}, line 1" in said) == (2, True)
+        assert code == 2
+        assert f"{server.options}, line 1" in said
     code, said = lint(server.license)
-    assert (code, f"{server.options}, line 1" in said) == (1, True)
+    assert code == 1
+    assert f"{server.options}, line 1" in said
     assert server.ask("GET", "/healthz").status == 200
     server.options.write_text("EXCLUDE F USER bob\n")
     wait_until(lambda: not warnings(server), "its end")
@@ -196,7 +206,9 @@ def test_check_refuses_a_port_that_run_refuses(server, command):
     """It binds none."""
     flags = "--listen", f"{HOST}:70000"
     code, said = command("check", "--license", server.license, *flags)
-    assert (code, "port number is out of range" in said, said) == (2, True, server.refused(*flags))
+    assert code == 2
+    assert "port number is out of range" in said
+    assert said == server.refused(*flags)
 
 
 def test_check_misses_the_key_that_the_server_has_found(server, command):
@@ -206,7 +218,8 @@ def test_check_misses_the_key_that_the_server_has_found(server, command):
     server.start()
     key.unlink()
     for code, said in (command("reread"), command("check", "--license", server.license)):
-        assert (code, "server.pem: the key cannot be read" in said) == (2, True)
+        assert code == 2
+        assert "server.pem: the key cannot be read" in said
 
 
 def test_a_vanished_options_file_is_warned_of_until_that_is_confirmed(server, command):
@@ -220,9 +233,11 @@ def test_a_vanished_options_file_is_warned_of_until_that_is_confirmed(server, co
     assert words in command("check", "--license", server.license)[1]
     assert words in warnings(server.start())
     away.rename(server.options)
-    assert (command("reread")[0], warnings(server)) == (0, "")
+    assert command("reread")[0] == 0
+    assert warnings(server) == ""
     server.options.unlink()
-    assert (command("reread", "--force")[0], warnings(server)) == (0, "")
+    assert command("reread", "--force")[0] == 0
+    assert warnings(server) == ""
 
 
 @pytest.mark.parametrize("slip", ["txt", "capitals", "empty", "link"])
@@ -239,7 +254,8 @@ def test_an_options_file_that_is_not_read_is_named(server, command, slip):
         if slip == "capitals" and server.options.exists():
             pytest.skip("this file system ignores case")
     code, said = command("check", "--license", server.license)
-    assert (code, f"No access rules are in effect: {path.name}" in said) == (0, True)
+    assert code == 0
+    assert f"No access rules are in effect: {path.name}" in said
     path.unlink()
     server.options.write_text("# none\n")
     assert "Warning" not in command("check", "--license", server.license)[1]
@@ -252,7 +268,8 @@ def test_an_options_file_with_another_name_is_mentioned(server, command):
     path.write_text("EXCLUDE F USER b\n")
     warning = f"acme.opt is not read; its name must be {server.options.name}."
     for code, output in (command("check", "--license", server.license), command("reread")):
-        assert (code, warning in output) == (0, True), output
+        assert code == 0, output
+        assert warning in output, output
     assert "not read" not in command("check", "--license", server.license, "--options", path)[1]
 
 
@@ -267,10 +284,12 @@ def test_a_folder_and_a_file_are_served_together(server, command, lint, tmp_path
     (folder / "options.dat").write_text("EXCLUDE F USER bob\n")
     server.start("--license", folder, *key_flags(server))
     assert f"{folder / 'old.dat'}, line 3: This FEATURE line for F is ignored" in server.log
-    assert (server.pool()["total"], warnings(server)) == (5, "")
+    assert server.pool()["total"] == 5
+    assert warnings(server) == ""
     (folder / "two.dat").write_text(issue(server, "INCREMENT G 1.0 permanent 1"))
     result = json.loads(command("reread", "--json")[1])
-    assert (result["features"], len(result["licenses"])) == ({"F": 5, "G": 1}, 5)
+    assert result["features"] == {"F": 5, "G": 1}
+    assert len(result["licenses"]) == 5
     with Client(server.servername, publisher_keys=[PUBLISHER.public.hex()]) as client:
         for feature, count in result["features"].items():
             with client.checkout(feature, count=count, timeout=LIMIT_S) as lease:
@@ -294,7 +313,8 @@ def test_no_flag_drops_a_file_in_silence(server, lint, tmp_path):
     settings = run.load_settings(
         server_cli._parse_args(["run", *words, "--state-dir", str(tmp_path)])
     )
-    assert (len(settings.licenses), settings.options) == (2, second)
+    assert len(settings.licenses) == 2
+    assert settings.options == second
     assert (
         run.load_settings(server_cli._parse_args(["run", *run.settings_to_flags(settings)]))
         == settings
@@ -370,7 +390,8 @@ def test_users_are_told_of_a_full_disk(server):
     wait_until(lambda: server.take().problem == "overloaded", "it only renews")
     with Client(server.servername) as client, pytest.raises(TriadUnavailable) as caught:
         client.checkout("F", timeout=3)
-    assert ("its disk" in str(caught.value), "quorum" in str(caught.value)) == (True, False)
+    assert "its disk" in str(caught.value)
+    assert "quorum" not in str(caught.value)
 
 
 @needs_posix("SIGHUP, and moving an open file")
@@ -382,7 +403,8 @@ def test_the_log_is_opened_again(server):
     server.wait_for_log("Reread")
     server.take(user="later")
     server.wait_for_log("later")
-    assert ("later" in log.read_text(), "later" in moved.read_text()) == (True, False)
+    assert "later" in log.read_text()
+    assert "later" not in moved.read_text()
 
 
 def test_remove_takes_a_holder_as_status_prints_it(server, command):
@@ -411,4 +433,5 @@ def test_a_failure_in_reading_the_disk_does_not_end_the_server(tmp_path):
         )
         server.write_license(F="permanent 4")
         wait_until(lambda: "configuration files: TypeError" in warnings(server), "the warning")
-        assert (server.take().status, server.pool()["total"]) == (201, 3)
+        assert server.take().status == 201
+        assert server.pool()["total"] == 3

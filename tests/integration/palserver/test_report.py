@@ -54,7 +54,8 @@ def test_each_day_has_its_limit_and_only_a_shortage_asks_for_seats(server):
     report = json.loads(server.command("report", "--json").stdout)
     assert {(day["limit"], day["peak"]) for day in report["days"]} == {(3, 3)}
     (feature,) = report["features"]
-    assert (feature["denials"], feature["no_seat"]) == (2, 1)
+    assert feature["denials"] == 2
+    assert feature["no_seat"] == 1
     assert feature["days_at_limit"] == len(report["days"]) >= 3
 
 
@@ -103,7 +104,8 @@ def test_only_an_earlier_report_is_replaced(server, tmp_path):
     for form in ("--csv", "--html", "--csv"):
         assert server.command("report", form, report).returncode == 0
         refused = server.command("report", form, key)
-        assert (refused.returncode, key.read_text()) == (2, "a key")
+        assert refused.returncode == 2
+        assert key.read_text() == "a key"
         assert "not an earlier report" in refused.stderr
 
 
@@ -117,7 +119,8 @@ def test_a_period_has_a_last_day(server):
     assert report["until"] == first
     assert [(line["user"], line["checkouts"]) for line in report["users"]] == [("ann", 1)]
     swapped = server.command("report", "--since", "2031-01-02", "--until", "2031-01-01")
-    assert (swapped.returncode, "is after --until" in swapped.stderr) == (2, True)
+    assert swapped.returncode == 2
+    assert "is after --until" in swapped.stderr
 
 
 def test_several_forms_at_once(server, tmp_path):
@@ -149,7 +152,8 @@ def test_the_use_by_department(server):
     # A report writes the history. What is not yet written at the reread would get its host.
     assert server.command("report").returncode == 0
     refused = server.command("report", "--by-group")
-    assert (refused.returncode, "no active GROUP or HOST_GROUP" in refused.stderr) == (2, True)
+    assert refused.returncode == 2
+    assert "no active GROUP or HOST_GROUP" in refused.stderr
     users = "GROUPCASEINSENSITIVE ON\nGROUP design ann bob\nGROUP leads ann\n"
     server.options.write_text(users + "HOST_GROUP lab lab*\nHOST_GROUP vpn 10.8.*.*\n")
     assert server.command("reread").returncode == 0

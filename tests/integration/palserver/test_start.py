@@ -45,7 +45,8 @@ def sign(server):
 def test_the_defaults_are_safe(server):
     """Also: the debug log has FLEXnet's layout, and an orderly stop keeps the seats."""
     grant = server.start().take().body
-    assert (grant["ttl_s"], server.status()["failover_s"]) == (120, 0)
+    assert grant["ttl_s"] == 120
+    assert server.status()["failover_s"] == 0
     server.wait_for_log("OUT:")
     assert re.search(
         rf'^\d\d:\d\d:\d\d \({server.vendor}\) OUT: "F" ann@pc7$', server.log, re.MULTILINE
@@ -211,7 +212,9 @@ def test_failures_have_the_exit_codes_and_json_of_palclient(words, code, tmp_pat
     """No server has ever used this folder."""
     assert server_cli.main([*words.split(), "--json", "--state-dir", str(tmp_path)]) == code
     said = json.loads(capsys.readouterr().out)
-    assert (said["exit_code"], bool(said["error"]), bool(said["advice"])) == (code, True, True)
+    assert said["exit_code"] == code
+    assert bool(said["error"]) is True
+    assert bool(said["advice"]) is True
     assert said.keys() == {"error", "code", "advice", "exit_code"}
 
 

@@ -26,10 +26,13 @@ def test_a_kill_keeps_held_borrowed_returned_and_queued(server):
     server.kill()
     server.license.write_text(server.license.read_text().replace("127.0.0.1", "localhost"))
     again = server.start().take(held["id"], count=2)
-    assert (again.status, again.body["seq"]) == (200, held["seq"])
-    assert (again.body["cluster"], again.body["term"]) == (held["cluster"], held["term"] + 1)
+    assert again.status == 200
+    assert again.body["seq"] == held["seq"]
+    assert again.body["cluster"] == held["cluster"]
+    assert again.body["term"] == held["term"] + 1
     kept = server.take(borrowed["id"], for_s=3600).body
-    assert (kept["seq"], kept["borrowed_until"]) == (borrowed["seq"], borrowed["borrowed_until"])
+    assert kept["seq"] == borrowed["seq"]
+    assert kept["borrowed_until"] == borrowed["borrowed_until"]
     assert server.take(returned).problem == "id-returned"
     assert server.take(queue=True).body["position"] == 2
     server.give_back(held["id"])
@@ -42,7 +45,8 @@ def test_a_kill_keeps_held_borrowed_returned_and_queued(server):
 def test_kills_under_load(server, kills):
     """Clients compete for fewer seats than they want."""
     found = kill_under_load(server, kills)
-    assert (found["over-issued"], found["lost"]) == (0, 0)
+    assert found["over-issued"] == 0
+    assert found["lost"] == 0
     assert min(found["granted"], found["checked"]) >= kills
 
 
@@ -56,7 +60,8 @@ def test_a_grant_is_flushed_before_its_answer(server, tmp_path):
     wait_until(lambda: "HTTP/1.1 201" in trace.read_text(), "the trace")
     before = trace.read_text().partition("listens on")[2].partition("HTTP/1.1 201")[0]
     used = re.findall(r"^(\w+)\(\d+<.*/seats.db-wal>", before, re.MULTILINE)
-    assert (used[0], used[-1].endswith("sync")) == ("pwrite64", True)
+    assert used[0] == "pwrite64"
+    assert used[-1].endswith("sync") is True
 
 
 def test_a_running_program_outlasts_a_restart(server, monkeypatch):
@@ -68,7 +73,8 @@ def test_a_running_program_outlasts_a_restart(server, monkeypatch):
         server.kill()
         server.start()
         wait_until(lambda: lease.term > first.term, "a renewal")
-        assert (lease.valid, lease.grant.seq) == (True, first.seq)
+        assert lease.valid is True
+        assert lease.grant.seq == first.seq
 
 
 def test_renewals_write_nothing(server):

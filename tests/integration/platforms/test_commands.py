@@ -184,4 +184,5 @@ def test_a_closed_pipe_ends_a_command_in_silence(words):
             env=clean_environment({"PYTHONUNBUFFERED": ""}),
             check=False,
         )
-    assert (done.returncode, done.stderr) == (1, b"")
+    assert done.returncode == 1
+    assert done.stderr == b""

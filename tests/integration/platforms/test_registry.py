@@ -64,12 +64,14 @@ def read(keys, name):
 def test_the_values_are_changed_and_restored(keys, name, capsys):
     """Each keeps its type and its file."""
     command = ["redirect", "--registry", name.removesuffix("_LICENSE_FILE"), "--to", NEW]
-    assert (main([*command, "--check"]), read(keys, name)) == (3, OLD)
+    assert main([*command, "--check"]) == 3
+    assert read(keys, name) == OLD
     assert main([*command, "--every-user", "--journal", "j.jsonl"]) == 0
     assert "5 registry values: 5 changed" in capsys.readouterr().out
     assert read(keys, name) == [(rf"%SystemDrive%\lü.lic;{NEW}", kind) for _, kind in OLD]
     assert main([*command, "--check"]) == 0
-    assert (main(["redirect", "--undo", "j.jsonl"]), read(keys, name)) == (0, OLD)
+    assert main(["redirect", "--undo", "j.jsonl"]) == 0
+    assert read(keys, name) == OLD
 
 
 def test_windows_imports_the_reg_file(keys, name):

@@ -78,7 +78,8 @@ def test_a_seat_is_kept_while_the_service_restarts(service):
             service.connect()
         manager.StartService(service.vendor)
         service.wait_for(win32service.SERVICE_RUNNING)
-        assert (service.renews(checkout_id), service.renews(lease.id)) == (True, True)
+        assert service.renews(checkout_id) is True
+        assert service.renews(lease.id) is True
     assert service.install("--ttl", "77", "--user", "LocalService")[0] == 0
     assert service.renews(checkout_id)
     assert "ttl 77 s" in (service.state / "debug.log").read_text("utf-8")
@@ -95,7 +96,8 @@ def test_the_state_is_in_program_data_by_default(service):
     folder = Path(os.environ["PROGRAMDATA"], "palserver", service.vendor)
     try:
         code, said = service.do("--install", "--license", service.license)
-        assert (code, str(folder) in said) == (0, True), said
+        assert code == 0, said
+        assert str(folder) in said, said
         assert (folder / "debug.log").exists()
     finally:
         service.do("--uninstall")
@@ -125,6 +127,7 @@ def test_the_service_of_another_program_is_left_alone(service):
     subprocess.run(["sc", "create", service.vendor, "binPath=", r"C:\mail.exe"], check=True)
     try:
         for code, said in (service.install(), service.do("--uninstall")):
-            assert (code, "not a palserver service" in said) == (2, True)
+            assert code == 2
+            assert "not a palserver service" in said
     finally:
         subprocess.run(["sc", "delete", service.vendor], check=True)

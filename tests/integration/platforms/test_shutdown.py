@@ -70,7 +70,9 @@ def test_ctrl_c_raises_in_a_wait_and_in_a_call_of_c(triad, wait):
     with hold(triad, wait) as child:
         child.wait_for("ready")
         events.interrupt(child.process)
-        assert (child.end(), child.said[-1], child.complained) == (0, "interrupted True", "")
+        assert child.end() == 0
+        assert child.said[-1] == "interrupted True"
+        assert child.complained == ""
     wait_returned(triad)
 
 

@@ -17,18 +17,23 @@ pytestmark = pytest.mark.real
 def test_status(master):
     """Its answers are ordered. HEAD has no body."""
     first, second = master.status(), master.status()
-    assert (first["state"], first["quorum"], first["master"]) == ("master", True, first["role"])
+    assert first["state"] == "master"
+    assert first["quorum"] is True
+    assert first["master"] == first["role"]
     assert (first["incarnation"], first["seq"]) < (second["incarnation"], second["seq"])
     assert first["configuration"].keys() == {"servers", "licenses", "options"}
     head = master.unchecked.ask("HEAD", "/v1/status")
-    assert (head.status, head.body) == (200, "")
+    assert head.status == 200
+    assert head.body == ""
 
 
 def test_a_repeated_checkout_takes_one_seat(master):
     """Another request under its id is refused; unknown members are ignored."""
     first = master.take(nonce="n", unknown=1)
     again = master.take(first.body["id"], nonce="n")
-    assert (first.status, again.status, again.body) == (201, 200, first.body)
+    assert first.status == 201
+    assert again.status == 200
+    assert again.body == first.body
     assert [first.body[name] for name in ("nonce", "ttl_s", "renew_s")] == ["n", TTL_S, TTL_S / 3]
     for other in ({"count": 2}, {"user": "bob"}, {"feature": "MANY"}, {"for_s": 60}):
         assert master.take(first.body["id"], **other).problem == "other-request"
@@ -49,7 +54,8 @@ def test_each_id_of_a_renewal_has_a_result(master):
     """The server's ttl is the longest."""
     held, unknown = master.take(ttl_s=10 * TTL_S).body["id"], new_id()
     results = master.ask("POST", "/v1/renewals", {"ids": [unknown, held]}).body["results"]
-    assert (results[held], results[unknown]["code"]) == ({"ttl_s": TTL_S}, -41)
+    assert results[held] == {"ttl_s": TTL_S}
+    assert results[unknown]["code"] == -41
 
 
 def test_a_silent_lease_ends_and_can_be_claimed(master):
@@ -58,7 +64,8 @@ def test_a_silent_lease_ends_and_can_be_claimed(master):
     wait_until(lambda: master.pool()["in_use"] == 0, "the end of the lease")
     assert not master.renews(grant["id"])
     claim = master.take(grant["id"], reclaim={"seq": grant["seq"]})
-    assert (claim.status, claim.body["seq"] > grant["seq"]) == (201, True)
+    assert claim.status == 201
+    assert claim.body["seq"] > grant["seq"]
 
 
 def test_clients_at_once_get_no_more_than_the_pool(master):
@@ -67,7 +74,8 @@ def test_clients_at_once_get_no_more_than_the_pool(master):
         answers = sorted(pool.map(lambda _: master.take(), range(12)), key=lambda each: each.status)
     assert [each.status for each in answers] == [201] * 3 + [409] * 9
     assert len({each.body["seq"] for each in answers[:3]}) == 3
-    assert (answers[-1].body["in_use"], answers[-1].headers["retry-after"]) == (3, "5")
+    assert answers[-1].body["in_use"] == 3
+    assert answers[-1].headers["retry-after"] == "5"
 
 
 def test_the_queue_is_served_in_order(master):
@@ -75,9 +83,12 @@ def test_the_queue_is_served_in_order(master):
     master.take(count=2)
     held = master.take().body["id"]
     first, second = (master.take(queue=True).body for _ in range(2))
-    assert (first["position"], second["position"], master.pool()["queued"]) == (1, 2, 2)
+    assert first["position"] == 1
+    assert second["position"] == 2
+    assert master.pool()["queued"] == 2
     master.give_back(held)
-    assert (master.take().status, master.take(second["id"], queue=True).status) == (409, 202)
+    assert master.take().status == 409
+    assert master.take(second["id"], queue=True).status == 202
     assert master.take(first["id"], queue=True).status == 201
 
 
@@ -119,7 +130,8 @@ def test_usage_shows_holders_and_no_ids(master):
     """A checkout of a thousand seats is listed once."""
     held = master.take(feature="MANY", count=1000, user="Zoë").body["id"]
     (entry,) = master.pool("MANY")["holders"]
-    assert (entry["holder"]["user"], entry["count"]) == ("Zoë", 1000)
+    assert entry["holder"]["user"] == "Zoë"
+    assert entry["count"] == 1000
     assert held not in json.dumps(master.ask("GET", "/v1/usage?after=0").body)
 
 
@@ -142,7 +154,8 @@ def test_usage_shows_holders_and_no_ids(master):
 def test_wrong_requests_get_a_problem(master, call, body, headers, status):
     """It has the members of every reply."""
     answer = master.unchecked.ask(*call.split(), body, headers)
-    assert (answer.status, answer.headers["content-type"]) == (status, "application/problem+json")
+    assert answer.status == status
+    assert answer.headers["content-type"] == "application/problem+json"
     assert answer.body["cluster"] == master.status()["cluster"]
     assert answer.headers.get("allow") == ("POST" if status == 405 else None)
 
@@ -161,7 +174,8 @@ def test_one_connection_carries_many_requests(master):
             connection.sendall(request)
             with http.client.HTTPResponse(connection) as reply:
                 reply.begin()
-                assert (reply.status, "cluster" in json.load(reply)) == (status, True)
+                assert reply.status == status
+                assert "cluster" in json.load(reply)
 
 
 def test_a_client_may_wait_for_100_continue(master):
@@ -179,13 +193,16 @@ def test_a_client_may_wait_for_100_continue(master):
 def test_a_master_parks_nothing(master):
     """Whatever After-Term says."""
     answer = master.take(headers={"Prefer": "wait=30", "After-Term": 10**6})
-    assert (answer.status, answer.body["waited_s"]) == (201, 0)
+    assert answer.status == 201
+    assert answer.body["waited_s"] == 0
 
 
 def test_a_standby_refers_or_parks(master, standby):
     """It parks if its master is the one that has failed for the client."""
     status = master.status()
     referred = standby.take(headers={"Prefer": "wait=30"})
-    assert (referred.problem, referred.body["master"]) == ("not-master", status["role"])
+    assert referred.problem == "not-master"
+    assert referred.body["master"] == status["role"]
     parked = standby.take(headers={"Prefer": "wait=1", "After-Term": status["term"]})
-    assert (parked.problem, parked.body["cluster"]) == ("electing", status["cluster"])
+    assert parked.problem == "electing"
+    assert parked.body["cluster"] == status["cluster"]

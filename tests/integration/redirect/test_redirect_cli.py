@@ -83,7 +83,8 @@ def test_a_run_can_be_undone(tool: Tool) -> None:
     """R5, R6, R8: the journal is named before and after the run."""
     path = tool.ini()
     said = tool("--to", NEW, ".")
-    assert (said.code, path.read_text()) == (0, TEXT.replace(OLD, NEW))
+    assert said.code == 0
+    assert path.read_text() == TEXT.replace(OLD, NEW)
     assert said.out.startswith(
         f"replaced: '{OLD}' (1 file, .{os.sep}x.ini)\n"
         "1 file: 1 changed, 0 already right, 0 skipped, 0 failed.\nTo undo: palclient redirect"
@@ -96,18 +97,17 @@ def test_a_run_can_be_undone(tool: Tool) -> None:
         tool("--to", NEW, ".").out == "1 file: 0 changed, 1 already right, 0 skipped, 0 failed.\n"
     )
     undone = tool("--undo", journal)
-    assert (undone.code, undone.out, path.read_text()) == (
-        0,
-        "1 file: 1 restored, 0 already restored, 0 skipped, 0 failed.\n",
-        TEXT,
-    )
+    assert undone.code == 0
+    assert undone.out == "1 file: 1 restored, 0 already restored, 0 skipped, 0 failed.\n"
+    assert path.read_text() == TEXT
 
 
 def test_a_failure_exits_with_1_and_the_others_are_changed(tool: Tool) -> None:
     """R6."""
     tool.ini()
     said = tool("--to", NEW, "x.ini", "missing.ini")
-    assert (said.code, "1 changed" in said.out) == (1, True)
+    assert said.code == 1
+    assert "1 changed" in said.out
     assert "failed: missing.ini: there is no such file" in said.err
 
 
@@ -149,7 +149,9 @@ def test_wrong_usage_exits_with_2_and_changes_nothing(tool: Tool, words: list[st
     """R6: with a message."""
     path = tool.ini()
     said = tool(*words)
-    assert (said.code, said.out, path.read_text()) == (2, "", TEXT)
+    assert said.code == 2
+    assert said.out == ""
+    assert path.read_text() == TEXT
     assert said.err
     assert "invalid" not in said.err  # argparse would print the name of a function
 
@@ -168,13 +170,12 @@ def test_check_exits_with_3_if_files_need_changing(tool: Tool) -> None:
     """R6."""
     path = tool.ini()
     said = tool("--to", NEW, "--check", ".")
-    assert (said.code, path.read_text(), said.out) == (
-        3,
-        TEXT,
-        (
-            f"needs a change: .{os.sep}x.ini\nwould replace: '{OLD}' (1 file, .{os.sep}x.ini)\n"
-            "1 file: 1 would change, 0 already right, 0 skipped, 0 failed.\n"
-        ),
+    assert said.code == 3
+    assert path.read_text() == TEXT
+    assert (
+        said.out
+        == f"needs a change: .{os.sep}x.ini\nwould replace: '{OLD}' (1 file, .{os.sep}x.ini)\n"
+        "1 file: 1 would change, 0 already right, 0 skipped, 0 failed.\n"
     )
     assert tool("--to", OLD, "--check", ".").code == 0
     assert tool("--to", OLD, "--check", ".", "missing.ini").code == 1
@@ -188,7 +189,8 @@ def test_files_without_servername_exit_with_4(tool: Tool) -> None:
     assert tool("--to", NEW, ".").code == 4
     tool.ini(text="[A]\nb=1\n")
     said = tool("--to", NEW, "x.ini")
-    assert (said.code, said.err) == (4, "skipped: x.ini: no section has a SERVERNAME.\n")
+    assert said.code == 4
+    assert said.err == "skipped: x.ini: no section has a SERVERNAME.\n"
     assert (
         tool("--to", NEW, "--from", OLD, str(tool.ini("y.ini", "[A]\nSERVERNAME=27000@z\n"))).code
         == 0
@@ -201,7 +203,8 @@ def test_undo_exits_with_1_if_somebody_has_changed_a_file(tool: Tool) -> None:
     tool("--to", NEW, "--journal", "j", ".")
     path.write_text("[mine]\n")
     said = tool("--undo", "j")
-    assert (said.code, path.read_text()) == (1, "[mine]\n")
+    assert said.code == 1
+    assert path.read_text() == "[mine]\n"
     assert "somebody else has changed the file" in said.err
 
 
@@ -212,7 +215,8 @@ def test_a_dry_run_shows_a_diff_and_writes_nothing(tool: Tool) -> None:
     """R3: the diff alone on stdout, for a pipe."""
     path = tool.ini()
     said = tool("--to", NEW, "--dry-run", "x.ini")
-    assert (said.code, path.read_text()) == (0, TEXT)
+    assert said.code == 0
+    assert path.read_text() == TEXT
     assert (
         said.out == "--- x.ini\n+++ x.ini\n@@ -1,2 +1,2 @@\n"
         f" [License]\n-SERVERNAME={OLD}\n+SERVERNAME={NEW}\n"
@@ -229,21 +233,20 @@ def test_json_has_every_file(tool: Tool) -> None:
     tool.ini("b.ini", "")
     said = tool("--to", NEW, "--json", ".")
     value = json.loads(said.out)
-    assert (value["changed"], value["right"], value["skipped"], value["failed"]) == (1, 0, 1, 0)
+    assert value["changed"] == 1
+    assert value["right"] == 0
+    assert value["skipped"] == 1
+    assert value["failed"] == 0
     assert Path(value["journal"]).is_file()
     first, second = value["files"]
-    assert (first["status"], first["line"], first["old"], first["new"], len(first["warnings"])) == (
-        "changed",
-        2,
-        "27000@a ; remark",
-        NEW,
-        1,
-    )
-    assert (second["status"], second["why"], second["reason"]) == (
-        "skipped",
-        "no-servername",
-        "the file is empty",
-    )
+    assert first["status"] == "changed"
+    assert first["line"] == 2
+    assert first["old"] == "27000@a ; remark"
+    assert first["new"] == NEW
+    assert len(first["warnings"]) == 1
+    assert second["status"] == "skipped"
+    assert second["why"] == "no-servername"
+    assert second["reason"] == "the file is empty"
     assert (
         "+SERVERNAME=27000@a"
         in json.loads(tool("--to", "27000@a", "--json", "--dry-run", ".").out)["diff"]
@@ -265,7 +268,9 @@ def test_a_run_that_wrote_nothing_does_not_mention_undo(
 
     monkeypatch.setattr(os, "fsync", flush)
     said = tool("--to", NEW, path.name)
-    assert (said.code, path.read_text(), "To undo" in said.out) == (1, TEXT, False)
+    assert said.code == 1
+    assert path.read_text() == TEXT
+    assert "To undo" not in said.out
 
 
 @posix
@@ -375,7 +380,9 @@ def test_json_is_printed_for_every_failure(tool: Tool, words: list[str], code: i
     tool.ini()
     said = tool(*words, "--json")
     value = json.loads(said.out)
-    assert (said.code, value["exit_code"], bool(value["error"])) == (code, code, True)
+    assert said.code == code
+    assert value["exit_code"] == code
+    assert bool(value["error"]) is True
     assert said.err
 
 
@@ -428,7 +435,8 @@ def test_make_ini_creates_the_file_for_new_clients(tool: Tool) -> None:
     """For installers on Windows; nothing is overwritten."""
     said = tool("--to", NEW.replace(",", " , "), "--make-ini", "client.ini")
     path = tool.folder / "client.ini"
-    assert (said.code, path.read_bytes()) == (0, f"[License]\r\nSERVERNAME={NEW}\r\n".encode())
+    assert said.code == 0
+    assert path.read_bytes() == f"[License]\r\nSERVERNAME={NEW}\r\n".encode()
     assert tool("--to", "27000@x", "--make-ini", "client.ini").code == 2
     assert NEW in path.read_text()
 
@@ -469,9 +477,10 @@ def test_only_the_failed_files_of_a_report_are_tried_again(tool: Tool) -> None:
     assert tool("--to", NEW, "--report", "r.csv", "x.ini", "late.ini").code == 1
     late = tool.ini("late.ini")
     said = tool("--to", NEW, "--only-failed", "r.csv", "--report", "r.csv")
-    assert (said.code, said.out.splitlines()[1].partition(".")[0]) == (
-        0,
-        "1 file: 1 changed, 0 already right, 0 skipped, 0 failed",
+    assert said.code == 0
+    assert (
+        said.out.splitlines()[1].partition(".")[0]
+        == "1 file: 1 changed, 0 already right, 0 skipped, 0 failed"
     )
     assert late.read_text() == TEXT.replace(OLD, NEW)
     assert tool("--to", NEW, "--only-failed", "r.csv").code == 0
@@ -568,7 +577,8 @@ def test_ctrl_c_gives_one_json_document_from_the_first_import_on(
         assert document.get("exit_code", 130) == 130
         assert said.stderr.endswith("Interrupted.\n")
     else:
-        assert (said.returncode, document["changed"]) == (0, 1)
+        assert said.returncode == 0
+        assert document["changed"] == 1
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="Linux only: /dev/full")
@@ -597,7 +607,8 @@ def test_a_full_disk_for_the_report_does_not_hide_the_summary(tool: Tool) -> Non
         check=False,
         timeout=30,
     )
-    assert (said.returncode, path.read_text()) == (1, TEXT.replace(OLD, NEW))
+    assert said.returncode == 1
+    assert path.read_text() == TEXT.replace(OLD, NEW)
     assert "1 changed" in said.stdout
     assert "To undo" in said.stdout
     assert f"/dev/full: the report is incomplete: {os.strerror(errno.ENOSPC)}." in said.stderr
@@ -617,11 +628,13 @@ def test_verify_writes_nothing_if_no_server_answers_unless_forced(tool: Tool) ->
     path = tool.ini()
     with closed_ports() as servers:
         said = tool("--to", servers, "--verify", ".")
-        assert (said.code, path.read_text()) == (5, TEXT)
+        assert said.code == 5
+        assert path.read_text() == TEXT
         assert "none of these servers responded" in said.err
         assert said.err.count("(refused: ") == 3
         forced = tool("--to", servers, "--verify", "--force", ".")
-        assert (forced.code, path.read_text()) == (0, TEXT.replace(OLD, servers))
+        assert forced.code == 0
+        assert path.read_text() == TEXT.replace(OLD, servers)
         assert "Writing anyway" in forced.err
 
 
@@ -636,7 +649,8 @@ def test_verify_requires_a_master(tool: Tool) -> None:
         triad.primary.kill()
         triad.secondary.kill()
         said = tool("--to", triad.servername.replace("127.0.0.1", "localhost"), "--verify", ".")
-        assert (said.code, path.read_text()) == (6, TEXT.replace(OLD, triad.servername))
+        assert said.code == 6
+        assert path.read_text() == TEXT.replace(OLD, triad.servername)
         assert "none of these servers is the master" in said.err
 
 
@@ -648,7 +662,8 @@ def test_verify_uses_tls_if_the_environment_asks_for_it(
     with FakeTriad(in_process=True, tls=True, heartbeat_s=BRISK_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         said = tool("--to", triad.servername, "--verify", ".")
-        assert (said.code, path.read_text()) == (5, TEXT)
+        assert said.code == 5
+        assert path.read_text() == TEXT
         monkeypatch.setenv("PALCLIENT_CAFILE", str(triad.ca_file))
         assert tool("--to", triad.servername, "--verify", ".").code == 0
         assert "PALCLIENT_CAFILE" in said.err
@@ -663,7 +678,8 @@ def test_verify_names_the_fault_of_one_certificate(
         monkeypatch.setenv("PALCLIENT_CAFILE", str(triad.ca_file))
         triad.tertiary.play("other_name")
         said = tool("--to", triad.servername, "--verify", ".")
-    assert (said.code, path.read_text()) == (5, TEXT)
+    assert said.code == 5
+    assert path.read_text() == TEXT
     assert "its certificate is for other.example, not 127.0.0.1" in said.err
     assert "Fix that server's certificate" in said.err
 
@@ -687,7 +703,9 @@ def test_verify_wants_the_triad_that_servername_names(tool: Tool) -> None:
             ((one, two, "1@127.0.0.1"), 5, f"the triad's third server is {three}"),
         ):
             said = tool("--to", ",".join(servers), "--verify", ".")
-            assert (said.code, path.read_text(), said.out) == (code, TEXT, "")
+            assert said.code == code
+            assert path.read_text() == TEXT
+            assert said.out == ""
             assert reason in said.err
             assert tool("--to", ",".join(servers), "--verify=master", "--check", ".").code == 3
         assert tool("--to", f"{two},{one},{three}", "--verify", "--force", ".").code == 0
@@ -765,7 +783,8 @@ def test_the_one_file_tool_needs_python_only(tool: Tool) -> None:
     (tool.folder / "x.lic").write_text("SERVER a ANY\nUSE_SERVER\n")
     assert "problems" in json.loads(run("license", "lint", "--json", "x.lic").stdout)
     done = run("--to", NEW, "--journal", "j", "x.ini")
-    assert (done.returncode, path.read_text()) == (0, TEXT.replace(OLD, NEW)), done.stderr
+    assert done.returncode == 0, done.stderr
+    assert path.read_text() == TEXT.replace(OLD, NEW), done.stderr
     assert "To undo: python3 one.pyz --undo " in done.stdout  # palclient is not installed there
     assert run("redirect", "--undo", "j").returncode == 0
     assert path.read_text() == TEXT

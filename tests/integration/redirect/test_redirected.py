@@ -68,12 +68,10 @@ def test_all_kinds_of_programs_go_on_at_other_servers(old, ini, tmp_path, monkey
                     plan_redirect(ini, to=new.servername).apply(journal=tmp_path / "journal")
                     old.kill()
                     assert not await one.wait_lost(TTL_S)
-                    assert (two.valid, three.valid, four.valid, budget.count) == (
-                        True,
-                        True,
-                        True,
-                        2,
-                    )
+                    assert two.valid is True
+                    assert three.valid is True
+                    assert four.valid is True
+                    assert budget.count == 2
                     assert new.pool()["in_use"] == 7
         finally:
             has_moved.set()
@@ -84,7 +82,8 @@ def test_all_kinds_of_programs_go_on_at_other_servers(old, ini, tmp_path, monkey
         new.write_license(F="permanent 9")
         asyncio.run(work(new.start()))
     kinds = [type(each) for each in events]
-    assert (kinds.count(Reacquired), kinds.count(Lost)) == (4, 0)
+    assert kinds.count(Reacquired) == 4
+    assert kinds.count(Lost) == 0
 
 
 def test_a_seat_and_a_loan_follow_to_tls_and_a_key(old, ini, tmp_path):
@@ -103,7 +102,9 @@ def test_a_seat_and_a_loan_follow_to_tls_and_a_key(old, ini, tmp_path):
         lent.return_borrowed(timeout=LIMIT_S)
         wait_until(lambda: office.config.tls.wanted, "the client has followed")
         wait_until(lambda: lease.state is palclient.LeaseState.HELD, "the seat is renewed")
-        assert (lease.grant, lent.valid, office.usage()[0].in_use) == (grant, True, 2)
+        assert lease.grant == grant
+        assert lent.valid is True
+        assert office.usage()[0].in_use == 2
 
 
 def test_a_file_that_hangs_delays_no_renewal(old, ini, monkeypatch):

@@ -435,7 +435,8 @@ def test_an_injected_transport_runs_on_the_loop_and_is_cancelled_at_the_deadline
             AsyncHttpxTransport(httpx.MockTransport(good)),
         )
         assert isinstance(end, HttpResponse)
-        assert (end.status, end.body.replace(b" ", b"")) == (201, b'{"host":"lic1.example:27000"}')
+        assert end.status == 201
+        assert end.body.replace(b" ", b"") == b'{"host":"lic1.example:27000"}'
         late = await run(single(call_to(27000, answer_s=0.05)), AsyncHttpxTransport(hanging))
         assert isinstance(late, RequestFailure)
         assert late.kind is FailureKind.TIMED_OUT
@@ -480,7 +481,9 @@ def test_errors_of_an_injected_transport_become_outcomes() -> None:
 
     end = asyncio.run(test())
     assert isinstance(end, RequestFailure)
-    assert (end.kind, end.sent, end.detail) == (FailureKind.UNREACHABLE, False, "unplugged")
+    assert end.kind == FailureKind.UNREACHABLE
+    assert end.sent is False
+    assert end.detail == "unplugged"
 
 
 def test_a_call_with_its_own_deadline_does_not_wait_for_another() -> None:

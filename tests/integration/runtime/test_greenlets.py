@@ -40,4 +40,5 @@ def test_a_busy_greenlet_loses_no_lease() -> None:
     ):
         assert child.wait_for("still") == "still held"
         assert child.wait_for("all") == "all True"
-        assert (child.end(), child.complained) == (0, "")
+        assert child.end() == 0
+        assert child.complained == ""

@@ -138,8 +138,10 @@ def test_calls_have_the_same_outcomes_on_each_kind_of_loop(
             late = await run(single(call_to(server.port, answer_s=SHORT_S)), transport)
             assert isinstance(refused, RequestFailure)
             assert isinstance(late, RequestFailure)
-            assert (refused.kind, refused.sent) == (FailureKind.REFUSED, False)
-            assert (late.kind, late.sent) == (FailureKind.TIMED_OUT, True)
+            assert refused.kind == FailureKind.REFUSED
+            assert refused.sent is False
+            assert late.kind == FailureKind.TIMED_OUT
+            assert late.sent is True
             assert "bytes received" in late.detail
         with faulty_servers.Server(faulty_servers.is_silent) as server:
             asking = asyncio.create_task(run(single(call_to(server.port)), transport))

@@ -91,7 +91,8 @@ def test_a_forked_child_owns_no_lease_and_can_check_out(triad: FakeTriad) -> Non
         assert len({holder["holder"]["pid"] for holder in holders}) == 2
         program.send_line()
         program.wait_for("parent is done")
-        assert (program.end(), program.complained) == (0, "")
+        assert program.end() == 0
+        assert program.complained == ""
     assert in_use(triad) == 0
 
 
@@ -147,7 +148,8 @@ def test_a_child_forked_while_all_locks_are_held_works(
     """After fork, the child uses no lock and no socket of its parent."""
     with Child(FORK_IN_THE_MIDDLE, triad.servername, environment=FORKING) as program:
         program.wait_for("child ended with")
-        assert (program.end(), program.complained) == (0, "")
+        assert program.end() == 0
+        assert program.complained == ""
     assert program.said == ["child ended with 0"]
 
 
@@ -232,7 +234,8 @@ def test_a_multiprocessing_child_returns_its_seats_at_exit(triad: FakeTriad) -> 
         program.wait_for("ended with 0")
         assert in_use(triad) == 0
         program.send_line()
-        assert (program.end(), program.complained) == (0, "")
+        assert program.end() == 0
+        assert program.complained == ""
 
 
 SLOW_SOCKETS = """
@@ -340,7 +343,8 @@ def test_a_child_forked_during_socket_creation_and_its_parent_both_get_seats(
 ) -> None:
     """The child inherits a socket that is still connecting, and must leave it alone."""
     with Child(SLOW_SOCKETS, triad.servername, environment=FORKING) as program:
-        assert (program.end(), program.complained) == (0, "")
+        assert program.end() == 0
+        assert program.complained == ""
     assert program.said == ["child: 0"] * 3
 
 
@@ -381,7 +385,8 @@ def test_a_signal_that_ends_the_process_returns_all_seats_first(
         program.wait_for("held")
         assert in_use(triad) == 2
         program.process.send_signal(number)
-        assert (program.end(), program.complained) == (-number, "")
+        assert program.end() == -number
+        assert program.complained == ""
         assert in_use(triad) == 0
 
 
@@ -399,7 +404,8 @@ def test_the_applications_signal_handler_runs_after_the_seats_are_returned(
         program.wait_for("the application's own SIGTERM")
         program.send_line()
         assert program.wait_for("goes on") == "goes on returned"
-        assert (program.end(), program.complained) == (0, "")
+        assert program.end() == 0
+        assert program.complained == ""
 
 
 def test_a_signal_that_the_process_ignores_stays_ignored(triad: FakeTriad) -> None:
@@ -409,7 +415,8 @@ def test_a_signal_that_the_process_ignores_stays_ignored(triad: FakeTriad) -> No
         program.process.send_signal(signal.SIGHUP)
         program.send_line()
         assert program.wait_for("goes on") == "goes on held"
-        assert (program.end(), program.complained) == (0, "")
+        assert program.end() == 0
+        assert program.complained == ""
     assert in_use(triad) == 0
 
 
@@ -442,7 +449,8 @@ def test_a_signal_during_a_locked_section_returns_the_seats_afterwards(
         program.process.send_signal(signal.SIGTERM)
         program.send_line()
         program.wait_for("done")
-        assert (program.end(), program.complained) == (-signal.SIGTERM, "")
+        assert program.end() == -signal.SIGTERM
+        assert program.complained == ""
         assert in_use(triad) == 0
 
 
@@ -486,7 +494,8 @@ def test_a_signal_ends_a_program_blocked_in_c_code(
         stat = Path(f"/proc/{program.process.pid}/stat")
         wait_until(lambda: stat.read_text().rpartition(") ")[2].startswith("S"), "it waits in C")
         program.process.send_signal(number)
-        assert (program.end(), program.complained) == (-number, "")
+        assert program.end() == -number
+        assert program.complained == ""
         assert in_use(triad) == 0
 
 
@@ -531,7 +540,8 @@ def test_ctrl_c_still_raises_keyboard_interrupt(source: str, triad: FakeTriad) -
         program.wait_for("interrupted")
         assert in_use(triad) == 0
         program.send_line()
-        assert (program.end(), program.complained) == (0, "")
+        assert program.end() == 0
+        assert program.complained == ""
 
 
 INTERRUPTED_TWICE = """
@@ -562,7 +572,8 @@ def test_a_program_that_handles_two_quick_interrupts_lives_on(triad: FakeTriad) 
     """api, install_signal_handlers: only a program that runs no Python code is ended."""
     with Child(INTERRUPTED_TWICE, triad.servername) as program:
         program.wait_for("held")
-        assert (program.end(), program.complained) == (0, "")
+        assert program.end() == 0
+        assert program.complained == ""
 
 
 FORKED = """
@@ -594,7 +605,8 @@ def test_a_signal_to_a_forked_child_does_not_affect_its_parent(triad: FakeTriad)
         assert program.wait_for("child ended") == f"child ended by {signal.SIGTERM}"
         program.send_line()
         program.wait_for("held")
-        assert (program.end(), program.complained) == (0, "")
+        assert program.end() == 0
+        assert program.complained == ""
     assert in_use(triad) == 0
 
 
@@ -636,7 +648,8 @@ def test_a_resumed_process_renews_its_leases_on_new_connections() -> None:
         program.wait_for("Recovered(")  # it was overdue until the reply arrived
         program.send_line()
         program.wait_for("held")
-        assert (program.end(), program.complained) == (0, "")
+        assert program.end() == 0
+        assert program.complained == ""
 
 
 # --- without its descriptors ----------------------------------------------------------------------
@@ -672,5 +685,6 @@ def test_a_lease_survives_that_the_program_closes_all_descriptors(waiting: str) 
     with FakeTriad(features={"X": 1}, heartbeat_s=BRISK_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         with Child(CLOSE_ALL, triad.servername, waiting) as program:
-            assert (program.end(), program.complained) == (0, "")
+            assert program.end() == 0
+            assert program.complained == ""
         assert in_use(triad) == 0

@@ -57,7 +57,8 @@ def test_renewals_work_if_descriptors_were_exhausted_at_their_start() -> None:
         Child(WITHOUT_DESCRIPTORS, f"{server.port}@127.0.0.1") as child,
     ):
         assert child.wait_for("") == "returned"
-        assert (child.end(), child.complained) == (0, "")
+        assert child.end() == 0
+        assert child.complained == ""
 
 
 IMPORTS = """
@@ -84,7 +85,8 @@ def test_no_module_is_imported_while_seats_are_kept() -> None:
         Child(IMPORTS, f"{server.port}@127.0.0.1") as child,
     ):
         assert child.wait_for("") == "[]"
-        assert (child.end(), child.complained) == (0, "")
+        assert child.end() == 0
+        assert child.complained == ""
 
 
 def test_a_checkout_without_a_renewal_thread_fails_and_returns_its_seat() -> None:

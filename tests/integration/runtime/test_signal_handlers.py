@@ -75,7 +75,8 @@ eval(sys.argv[1])
 @pytest.mark.parametrize("call", ["log('INFO')", "log('DEBUG')", "request()", "queue()"])
 def test_checkin_in_a_handler_releases_the_seat_before_it_returns(server, call):
     with start(CHECKIN_AND_DIE, server, call) as child:
-        assert (child.end(), child.complained) == (-signal.SIGTERM, "")
+        assert child.end() == -signal.SIGTERM
+        assert child.complained == ""
     assert in_use(server) == 0
 
 
@@ -113,7 +114,8 @@ def test_an_application_that_survives_a_signal_can_check_out_again(server):
             child.send_line()
         child.wait_for("held")
         child.process.terminate()
-        assert (child.end(), child.complained) == (-signal.SIGTERM, "")
+        assert child.end() == -signal.SIGTERM
+        assert child.complained == ""
     assert in_use(server) == 0
 
 
@@ -135,7 +137,8 @@ signal.raise_signal(number)
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
 def test_a_handler_installed_in_c_stays(number):
     with Child(NATIVE_HANDLER, str(int(number))) as child:
-        assert (child.end(), child.said) == (0, [])
+        assert child.end() == 0
+        assert child.said == []
     assert "most recent call first" in child.complained
 
 
@@ -159,7 +162,9 @@ except KeyboardInterrupt:
 
 def test_ctrl_c_lets_a_native_wait_finish():
     with Child(NATIVE_WAIT) as child:
-        assert (child.end(), child.said, child.complained) == (0, ["saved"], "")
+        assert child.end() == 0
+        assert child.said == ["saved"]
+        assert child.complained == ""
 
 
 TASKS = """
@@ -220,7 +225,8 @@ assert len(results) == len(dict(results)), "a worker has checked out twice"
 )
 def test_no_seat_stays_in_use_after_a_pool_block(server, start_pool, method, task):
     with start_pool(MAP, method, task) as child:
-        assert (child.end(), child.complained) == (0, "")
+        assert child.end() == 0
+        assert child.complained == ""
     assert in_use(server) == 0
 
 
@@ -236,7 +242,8 @@ def test_terminate_ends_a_worker_that_holds_the_gil(start_pool):
     with start_pool(BUSY) as child:
         child.wait_for("busy")
         child.send_line()
-        assert (child.end(), child.complained) == (0, "")
+        assert child.end() == 0
+        assert child.complained == ""
 
 
 def test_a_busy_worker_keeps_the_handler_that_it_has_inherited(server, start_pool):
@@ -246,7 +253,8 @@ def test_a_busy_worker_keeps_the_handler_that_it_has_inherited(server, start_poo
     with start_pool(source) as child:
         child.wait_for("busy")
         child.send_line()
-        assert (child.end(), child.complained) == (0, "")
+        assert child.end() == 0
+        assert child.complained == ""
     assert in_use(server) == 0
 
 

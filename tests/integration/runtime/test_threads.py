@@ -109,7 +109,8 @@ def test_the_first_finished_call_resumes_the_flow_and_the_others_continue(
 
         events = run(flow(), transport)
         first, *others = [isinstance(event, HttpResponse) and event.request_id for event in events]
-        assert (first, sorted(others)) == (2, [3, 4])
+        assert first == 2
+        assert sorted(others) == [3, 4]
 
 
 def test_one_thread_runs_calls_concurrently(transport: DefaultTransport) -> None:

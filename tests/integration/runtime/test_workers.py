@@ -131,7 +131,8 @@ def test_a_broken_connection_does_not_kill_a_program_that_embeds_python():
         faulty_servers.Server(faulty_servers.answers) as server,
         Child(SIGPIPE, f"{server.port}@127.0.0.1") as child,
     ):
-        assert (child.end(), child.complained) == (0, "")
+        assert child.end() == 0
+        assert child.complained == ""
 
 
 MOCKS = """

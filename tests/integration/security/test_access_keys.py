@@ -58,9 +58,11 @@ def test_a_missing_or_wrong_key_is_denied_at_once(server, key, words):
         ):
             with pytest.raises(CheckoutDenied, match=words) as caught:
                 call()
-            assert (caught.value.reason, caught.value.retryable) == ("unauthorized", False)
+            assert caught.value.reason == "unauthorized"
+            assert caught.value.retryable is False
             assert b"-secret-" not in pickle.dumps(caught.value)
-        assert (client.borrowed(), client.status().master is None) == ((), False)
+        assert client.borrowed() == ()
+        assert client.status().master is not None
         assert "-secret-" not in repr(client.config)
     assert time.monotonic() - began < LIMIT_S
 
@@ -174,7 +176,8 @@ def test_a_new_key_in_the_file_costs_no_second_shared_seat(tmp_path, first):
         with palclient.seat("F", ini=ini) as before:
             write_ini(tmp_path, server, f"\nLICENSE_ACCESS_KEY={KEY}\n")
             with palclient.seat("F", ini=ini) as after:
-                assert (after.id, server.pool()["in_use"]) == (before.id, 1)
+                assert after.id == before.id
+                assert server.pool()["in_use"] == 1
 
 
 @pytest.mark.parametrize(

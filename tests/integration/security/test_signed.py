@@ -265,7 +265,8 @@ def test_a_server_licensed_for_another_feature_neither_keeps_nor_ends_a_lease(re
         master.text = OTHER_FEATURE
         master.master.answer = lambda request: with_results(honest(request), result)
         renew_twice(lease, master)
-        assert (lease._record.valid_until, lease.valid) == (until, True)
+        assert lease._record.valid_until == until
+        assert lease.valid is True
         master.text, master.master.answer = text, honest
         wait_until(lambda: client.counters.renewals > 0, "the licensed server renews the lease")
 
@@ -280,7 +281,8 @@ def test_of_a_batch_only_the_licensed_features_are_renewed() -> None:
         kept._session.leases.make_all_due(0)
         wait_until(lambda: kept._record.valid_until > before, "the licensed feature is renewed")
         renew_twice(gone, master)
-        assert (gone._record.valid_until, gone.valid) == (until, True)
+        assert gone._record.valid_until == until
+        assert gone.valid is True
 
 
 def test_a_server_licensed_for_another_feature_tells_nothing_about_the_triad() -> None:
@@ -292,7 +294,8 @@ def test_a_server_licensed_for_another_feature_tells_nothing_about_the_triad() -
         master.text, honest, term = OTHER_FEATURE, master.master.answer, lease.term
         # Its report is shown, as to a new process, but the client learns nothing from it.
         master.master.answer = lambda request: honest(request).replace(b'"term":1', b'"term":9')
-        assert (client.status().nodes[0].term, lease.term) == (9, term)
+        assert client.status().nodes[0].term == 9
+        assert lease.term == term
         master.master.answer = lambda _: http_reply(
             b"404 Not Found", f"{{{ABOUT},{problem('feature-unknown', 404)}}}"
         )
@@ -387,7 +390,9 @@ def test_a_feature_that_no_server_is_licensed_for_is_denied_without_delay() -> N
     error = caught.value
     assert len({probe.endpoint for probe in error.probes}) == 3
     assert isinstance(error, CheckoutDenied)
-    assert (error.code, error.retryable, get_exit_code(error)) == (-5, False, 7)
+    assert error.code == -5
+    assert error.retryable is False
+    assert get_exit_code(error) == 7
 
 
 @pytest.mark.long
@@ -445,7 +450,8 @@ def test_components_and_overdraft_count_as_far_as_they_are_signed():
     text = package_license().replace(" OVERDRAFT", " overdraft=9 vendor_string=pro OVERDRAFT")
     with client_of(SigningMaster(text)) as client:
         with client.checkout("X", count=6) as lease:
-            assert (str(lease.license_expires), lease.vendor_string) == ("2999-12-31", "trial")
+            assert str(lease.license_expires) == "2999-12-31"
+            assert lease.vendor_string == "trial"
         with pytest.raises(NoServerReachable, match="only 6 seats"):
             client.checkout("X", count=7, timeout=0)
 

@@ -307,7 +307,9 @@ def test_the_ini_file_can_require_tls(tmp_path: Path, monkeypatch: pytest.Monkey
         with Client(ini=ini) as client, client.checkout("X") as lease:
             assert lease.valid
             tls = client.config.tls
-    assert (tls.wanted, tls.source, tls.ca_source) == (True, str(ini), str(ini))
+    assert tls.wanted is True
+    assert tls.source == str(ini)
+    assert tls.ca_source == str(ini)
     assert tls.ca_file == str(tmp_path / "ca.pem")
 
 

@@ -42,18 +42,14 @@ def test_a_mock_gets_the_request_and_its_reply_is_returned() -> None:
 
     end = ask(handler)
     assert isinstance(end, HttpResponse)
-    assert (end.request_id, end.status, end.content_type, end.body.replace(b" ", b"")) == (
-        7,
-        201,
-        "application/json",
-        b'{"good":true}',
-    )
+    assert end.request_id == 7
+    assert end.status == 201
+    assert end.content_type == "application/json"
+    assert end.body.replace(b" ", b"") == b'{"good":true}'
     [request] = seen
-    assert (request.method, str(request.url), request.content) == (
-        "PUT",
-        "http://lic1.example:27000/v1/checkouts/x",
-        b"{}",
-    )
+    assert request.method == "PUT"
+    assert str(request.url) == "http://lic1.example:27000/v1/checkouts/x"
+    assert request.content == b"{}"
     assert request.headers["after-term"] == "7"
     assert request.headers.get_list("host") == ["lic1.example:27000"]
     assert request.headers["user-agent"].startswith("palclient/")
@@ -70,7 +66,8 @@ def test_a_hanging_mock_is_abandoned_at_the_deadline() -> None:
     end = ask(handler, answer_s=0.1)
     gate.set()
     assert isinstance(end, RequestFailure)
-    assert (end.kind, end.sent) == (FailureKind.TIMED_OUT, True)
+    assert end.kind == FailureKind.TIMED_OUT
+    assert end.sent is True
 
 
 def refused(request: httpx.Request) -> httpx.Response:
@@ -108,7 +105,8 @@ def test_httpx_errors_become_outcomes(
     """Protocol page, "Problems", last row."""
     end = ask(handler)
     assert isinstance(end, RequestFailure)
-    assert (end.kind, end.sent) == (outcome, sent)
+    assert end.kind == outcome
+    assert end.sent == sent
     assert end.detail
 
 
@@ -120,7 +118,8 @@ def test_an_os_error_counts_as_a_network_error() -> None:
 
     end = ask(handler)
     assert isinstance(end, RequestFailure)
-    assert (end.kind, end.sent) == (FailureKind.RESET, True)
+    assert end.kind == FailureKind.RESET
+    assert end.sent is True
 
 
 class Mistaken:
@@ -284,7 +283,9 @@ def test_errors_of_both_libraries_are_network_errors() -> None:
     for mock in (httpx2.MockTransport(refuses), second):
         end = ended(HttpxTransport(mock))
         assert isinstance(end, RequestFailure)
-        assert (end.kind, end.sent, end.detail) == (FailureKind.UNREACHABLE, False, "unplugged")
+        assert end.kind == FailureKind.UNREACHABLE
+        assert end.sent is False
+        assert end.detail == "unplugged"
 
 
 def test_anything_else_is_refused_at_once() -> None:
@@ -310,7 +311,8 @@ assert "httpx" not in sys.modules
     done = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, check=False
     )
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0
+    assert done.stderr == ""
 
 
 def test_a_grant_that_is_ignored_for_its_cluster_is_given_back() -> None:

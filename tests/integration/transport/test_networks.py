@@ -51,7 +51,8 @@ def test_the_argument_outranks_the_variable_and_that_the_file(tmp_path, monkeypa
     ini = tmp_path / "client.ini"
     ini.write_text("[License]\nSERVERNAME=1@lic1\nPROXY=http://ann:secret@[::1]:3128/\n")
     config = find_servername(ini=ini)
-    assert (str(config.proxy.choice), config.proxy.source) == ("http://***@[::1]:3128", str(ini))
+    assert str(config.proxy.choice) == "http://***@[::1]:3128"
+    assert config.proxy.source == str(ini)
     assert "secret" not in repr(config)
     monkeypatch.setenv("PALCLIENT_PROXY", "System")
     assert find_servername(ini=ini).proxy.choice == "system"
@@ -266,4 +267,5 @@ def test_an_old_truststore_is_not_used(monkeypatch, version, is_used):
     monkeypatch.setattr(truststore, "__version__", version)
     context = TlsTrustStore(True)._new_context()
     assert isinstance(context, truststore.SSLContext) == bool(is_used)
-    assert (context.check_hostname, context.verify_mode) == (True, ssl.CERT_REQUIRED)
+    assert context.check_hostname is True
+    assert context.verify_mode == ssl.CERT_REQUIRED

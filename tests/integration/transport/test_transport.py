@@ -118,7 +118,9 @@ def test_each_invalid_reply_has_its_outcome_and_reason(
     faulty_servers.skip_if_unavailable(behave)
     with faulty_servers.Server(behave) as server:
         end = failed(transport, call_to(server.port))
-    assert (end.request_id, end.kind, end.sent) == (7, outcome, True)
+    assert end.request_id == 7
+    assert end.kind == outcome
+    assert end.sent is True
     assert words in end.detail
     wait_closed(transport)
 
@@ -145,7 +147,8 @@ def test_slow_bytes_do_not_extend_the_deadline(
             call = call_to(server.port, answer_s=answer_s)
             if (end := failed(transport, call)).sent:
                 break
-    assert (end.kind, end.sent) == (FailureKind.TIMED_OUT, True)
+    assert end.kind == FailureKind.TIMED_OUT
+    assert end.sent is True
     assert end.now >= call.response_deadline
     wait_closed(transport)
 
@@ -157,7 +160,8 @@ def test_a_refused_connection_has_the_systems_message_and_is_unsent(
     """Protocol page, "Who answers what": a request that was never sent may go to the next node."""
     with faulty_servers.closed_port() as port:
         end = failed(transport, call_to(port))
-    assert (end.kind, end.sent) == (FailureKind.REFUSED, False)
+    assert end.kind == FailureKind.REFUSED
+    assert end.sent is False
     assert "errno" in end.detail
 
 
@@ -170,7 +174,8 @@ def test_a_node_that_drops_syns_is_abandoned_at_connect_by(
     with faulty_servers.deaf_port() as port:
         call = call_to(port, connect_s=SHORT_S)
         end = failed(transport, call)
-    assert (end.kind, end.sent) == (FailureKind.TIMED_OUT, False)
+    assert end.kind == FailureKind.TIMED_OUT
+    assert end.sent is False
     assert call.connect_deadline <= end.now
     wait_closed(transport)
 
@@ -279,7 +284,8 @@ def test_calls_that_may_be_held_leave_one_connection(transport):
     with faulty_servers.Server(faulty_servers.answers) as server:
         for _ in range(5):
             answered(transport, replace(call_to(server.port), is_long_poll=True))
-        assert (len(server.visits), open_connections(transport)) == (5, 1)
+        assert len(server.visits) == 5
+        assert open_connections(transport) == 1
 
 
 def test_idle_connections_are_bounded_and_the_most_recent_is_reused(transport):
@@ -349,7 +355,8 @@ def test_a_request_that_breaks_a_reused_connection_is_repeated_on_a_new_one(
     with faulty_servers.Server(breaks_at_the_second_request) as server:
         answered(transport, call_to(server.port))
         second = answered(transport, call_to(server.port))
-        assert (len(server.visits), len(server.requests)) == (2, 3)
+        assert len(server.visits) == 2
+        assert len(server.requests) == 3
     assert second.body == b'{"good":true}'
 
 
@@ -379,7 +386,8 @@ def test_a_request_sent_on_a_broken_connection_stays_sent_after_a_refusal(
         end = failed(transport, call_to(port))
         assert served.wait(LONG_S)
         thread.join(LONG_S)
-    assert (end.kind, end.sent) == (FailureKind.REFUSED, True)
+    assert end.kind == FailureKind.REFUSED
+    assert end.sent is True
 
 
 @on_each_runner
@@ -454,7 +462,8 @@ def test_a_request_without_a_reply_on_a_reused_connection_is_not_repeated(
         if end.sent:
             break
     assert len(server.visits) == 1
-    assert (end.kind, end.sent) == (FailureKind.TIMED_OUT, True)
+    assert end.kind == FailureKind.TIMED_OUT
+    assert end.sent is True
     assert end.detail.startswith("no response within")
 
 
@@ -527,7 +536,8 @@ def test_a_name_lookup_that_hangs_is_abandoned_at_the_deadline() -> None:
         if "no time was left" not in (end := failed(transport, call)).detail:
             break
     gate.set()
-    assert (end.kind, end.sent) == (FailureKind.TIMED_OUT, False)
+    assert end.kind == FailureKind.TIMED_OUT
+    assert end.sent is False
     assert "lic1.example" in end.detail
     assert call.connect_deadline <= end.now
 
@@ -564,11 +574,9 @@ def test_an_unknown_name_has_the_resolvers_message() -> None:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
     end = failed(DefaultTransport(resolve=finds_no_name), call_to(27000, host="lic1.example"))
-    assert (end.kind, end.sent, end.detail) == (
-        FailureKind.NAME_UNKNOWN,
-        False,
-        "lic1.example: Name or service not known",
-    )
+    assert end.kind == FailureKind.NAME_UNKNOWN
+    assert end.sent is False
+    assert end.detail == "lic1.example: Name or service not known"
 
 
 def test_an_unexpected_resolver_error_ends_the_lookup() -> None:
@@ -654,7 +662,8 @@ def test_a_refusal_outranks_other_failures(monkeypatch) -> None:
         transport = DefaultTransport(resolve=resolve_to(order))
         with faulty_servers.closed_port() as port:
             end = failed(transport, call_to(port, host="lic1.example"))
-        assert (end.kind, end.sent) == (FailureKind.REFUSED, False)
+        assert end.kind == FailureKind.REFUSED
+        assert end.sent is False
         assert "127.0.0.2: " in end.detail
 
 

@@ -133,7 +133,9 @@ def test_after_a_stranger_the_name_is_looked_up_for_a_new_connection(
         await finish(client.aclose() if kind is AsyncClient else client.close())
 
     asyncio.run(ask_twice())
-    assert (len(old.requests), len(new.requests), names.asked) == (1, 1, 2)
+    assert len(old.requests) == 1
+    assert len(new.requests) == 1
+    assert names.asked == 2
 
 
 def test_a_disowned_connection_is_not_kept_by_a_call_that_has_taken_it_meanwhile(stack):
@@ -191,7 +193,8 @@ def test_a_refusal_shows_that_the_name_has_moved(stack, names, clock, status, th
     assert ask_for_status() == status
     names.addresses = (OTHER_V4,)
     clock.now += network.DNS_CHECK_INTERVAL_S - 1
-    assert (ask_for_status(), names.asked) == (status, 1)
+    assert ask_for_status() == status
+    assert names.asked == 1
     clock.now += 1
     assert [ask_for_status(), ask_for_status()] == then
     assert (bool(new.requests), names.asked) == ((False, 1) if status == 200 else (True, 2))
@@ -207,7 +210,9 @@ def test_a_refusal_is_not_repeated_while_the_name_stays_or_is_unknown(
         assert answered(transport, call_to(server.port, host=HOST)).status == 409
         names.addresses = addresses
         clock.now += network.DNS_CHECK_INTERVAL_S / 2
-    assert (len(server.visits), len(server.requests), names.asked) == (1, 4, 2)
+    assert len(server.visits) == 1
+    assert len(server.requests) == 4
+    assert names.asked == 2
 
 
 def test_a_refusal_waits_for_a_name_server_that_hangs_only_until_its_deadline():
@@ -227,10 +232,12 @@ def test_ipv4_comes_first_and_a_preference_ends(names, clock):
     names.addresses = (V6, V4)
     cache = CachingResolver(lambda _host, _family: names.addresses)
     cache.refresh(HOST, clock.now)
-    assert (cache.get_cached(HOST), cache.resolves_to(HOST, V6)) == ((V4, V6), False)
+    assert cache.get_cached(HOST) == (V4, V6)
+    assert cache.resolves_to(HOST, V6) is False
     for _ in range(2):
         cache.prefer(HOST, V6)
-        assert (cache.get_cached(HOST), cache.resolves_to(HOST, V6)) == ((V6, V4), True)
+        assert cache.get_cached(HOST) == (V6, V4)
+        assert cache.resolves_to(HOST, V6) is True
         clock.now += resolver.PREFERENCE_TTL_S / 2 + 0.1
     assert cache.get_cached(HOST) == (V4, V6)
 
@@ -345,4 +352,5 @@ def test_an_idle_connection_is_not_used_for_another_proxy(stack):
     transport = connect(stack, resolver.resolve_host, None, chosen)
     for _ in range(2):
         answered(transport, call_to(server.port))
-    assert (len(server.requests), len(other.requests)) == (1, 1)
+    assert len(server.requests) == 1
+    assert len(other.requests) == 1

@@ -428,12 +428,10 @@ def test_the_client_reads_every_problem_of_the_table(name: str) -> None:
     }
     reply = protocol.decode(CHECKOUT, _answered(min(statuses), body, "application/problem+json"))
     assert isinstance(reply, protocol.ErrorReply)
-    assert (reply.name, reply.code, reply.retry_after_s, reply.description) == (
-        name,
-        code,
-        2.5,
-        "Words",
-    )
+    assert reply.name == name
+    assert reply.code == code
+    assert reply.retry_after_s == 2.5
+    assert reply.description == "Words"
     assert name in NOT_SERVING | ROLE_INDEPENDENT | CLIENT_ERRORS | ADVICE.keys()
 
 
@@ -511,7 +509,9 @@ def test_the_fake_server_accepts_each_documented_request(change: dict[str, Any])
     assert not misfits("/components/schemas/Checkout", body)
     request = _read(body).request
     assert isinstance(request, server_events.Checkout)
-    assert (request.id, request.feature, request.count) == (ID, body["feature"], body["count"])
+    assert request.id == ID
+    assert request.feature == body["feature"]
+    assert request.count == body["count"]
 
 
 @pytest.mark.parametrize("change", REFUSED.values(), ids=REFUSED)
@@ -619,7 +619,8 @@ def test_an_unknown_call_is_a_bad_request() -> None:
         with pytest.raises(server_wire.Refused) as caught:
             _read(None, target, method)
         body = SIGNED | caught.value.body()
-        assert (caught.value.status, body["type"]) == (status, f"urn:palclient:problem:{name}")
+        assert caught.value.status == status
+        assert body["type"] == f"urn:palclient:problem:{name}"
         statuses, code = problem_table()[name]
         assert status in statuses
         assert body["code"] == code
@@ -789,7 +790,8 @@ def test_each_reply_of_a_node_conforms_to_the_document() -> None:
     triad.up = {primary}
     early = talk.ask(primary, reports.StatusRequest())
     assert isinstance(early, reports.StatusReply)
-    assert (early.state, early.quorum) == ("starting", False)
+    assert early.state == "starting"
+    assert early.quorum is False
     assert _problem(talk.ask(primary, CHECKOUT)) == "no-quorum"
 
     triad.up = set(ServerRole)

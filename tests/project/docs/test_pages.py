@@ -137,7 +137,8 @@ def run_python(block: Block, triad: FakeTriad, parent: Path) -> None:
         timeout=RUN_LIMIT_S,
         check=False,
     )
-    assert (done.returncode, done.stderr) == (0, ""), f"{block.place}\n{done.stdout}{done.stderr}"
+    assert done.returncode == 0, f"{block.place}\n{done.stdout}{done.stderr}"
+    assert done.stderr == "", f"{block.place}\n{done.stdout}{done.stderr}"
     if block.prints is not None:
         assert done.stdout == block.prints, block.place
 

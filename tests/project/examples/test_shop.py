@@ -185,7 +185,8 @@ def test_a_bought_key_has_no_days_of_grace(shop, pass_days):
 
 def test_the_sale_decides_on_the_term_and_no_request_does(shop, url):
     subscribed, bought = subscribe(shop, 100), shop.sell("18", "Example Ltd")
-    assert (shop.sell("17", "Example Ltd"), subscribe(shop)) == (subscribed, subscribed)
+    assert shop.sell("17", "Example Ltd") == subscribed
+    assert subscribe(shop) == subscribed
     for key, days in ((subscribed, 30), (bought, 365)):
         for renews in (True, False):
             asked = {"key": key, "computer_id": A, "renews": renews}

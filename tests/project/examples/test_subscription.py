@@ -118,7 +118,8 @@ def test_who_pays_on_the_last_day_notices_nothing(user, shop):
 def test_an_unused_trial_is_not_spent_after_a_holiday(user, shop, local_license):
     local_license.write_trial("SKETCH", days=10, shipped=True)
     with finish(user.starts(after_days=35)) as lease:
-        assert (lease.is_trial, lease.license_expires) == (False, day(30))
+        assert lease.is_trial is False
+        assert lease.license_expires == day(30)
     shop.block(user.key)
     assert "10 days left" in user.is_reminded(35, "no longer valid").heading
     assert user.notices_nothing() == day(10)
@@ -128,7 +129,8 @@ def test_an_unused_trial_does_not_hide_that_the_shop_is_away(user, local_license
     local_license.write_trial("SKETCH", days=20, shipped=True)
     user.is_online = False
     page = reach(dialog := user.starts(after_days=35), PageKind.LEASE, "email its ID")
-    assert (page.default, find_purchase(page)) == (ButtonAction.RETRY, None)
+    assert page.default == ButtonAction.RETRY
+    assert find_purchase(page) is None
     user.is_online = True
     dialog.press(ButtonAction.RETRY)
     reach(dialog, PageKind.LEASE, "is licensed")
@@ -148,7 +150,8 @@ def test_an_outage_is_noticed_only_in_the_last_days_and_sells_nothing(user):
     assert user.notices_nothing(after_days=23) == day(7)
     assert find_purchase(user.is_reminded(1, "email its ID")) is None
     page = reach(dialog := user.starts(after_days=7), PageKind.NO_LICENSE, "email its ID")
-    assert (page.default, find_purchase(page)) == (ButtonAction.RETRY, None)
+    assert page.default == ButtonAction.RETRY
+    assert find_purchase(page) is None
     user.is_online = True
     dialog.press(ButtonAction.RETRY)
     with user.works(dialog) as lease:

@@ -80,7 +80,9 @@ def test_a_client_lends_no_lease_that_may_not_use_loans_or_is_lost(open_desk):
     desk.office.sleep(3 * TTL_S)
     online = desk.office.keep(client.checkout("F", offline="never"))
     client.borrow("F", for_s=HOUR_S)
-    assert (lost.valid, online.is_borrowed, desk.seats()) == (False, False, (2, 1))
+    assert lost.valid is False
+    assert online.is_borrowed is False
+    assert desk.seats() == (2, 1)
     online.borrow(for_s=2 * HOUR_S)
     assert desk.hours_left() == [1, 2]
 
@@ -92,7 +94,8 @@ def test_a_client_lends_the_lease_that_waits_for_no_answer(open_desk):
     desk.fail("deaf", busy.borrow, for_s=HOUR_S)
     desk.trouble("")
     client.borrow("F", for_s=HOUR_S)
-    assert (busy.is_borrowed, free.is_borrowed) == (False, True)
+    assert busy.is_borrowed is False
+    assert free.is_borrowed is True
 
 
 @pytest.mark.parametrize("is_older", [True, False])
@@ -108,7 +111,8 @@ def test_a_lease_keeps_its_own_seat_if_the_server_lends_another(
         caplog.clear()
         desk.start().borrow("F", for_s=HOUR_S)
     assert "a second seat was borrowed" not in caplog.text
-    assert (lease.is_borrowed, desk.seats()) == (False, (3, 2))
+    assert lease.is_borrowed is False
+    assert desk.seats() == (3, 2)
 
 
 def test_a_lease_whose_file_was_deleted_goes_on_with_a_new_loan(open_desk):
@@ -119,13 +123,15 @@ def test_a_lease_whose_file_was_deleted_goes_on_with_a_new_loan(open_desk):
     assert "borrow --return F" in error.advice
     desk.trouble("")
     lease.borrow(for_s=2 * HOUR_S)
-    assert (round(lease.expires_in() / HOUR_S), desk.hours_left()) == (2, [2])
+    assert round(lease.expires_in() / HOUR_S) == 2
+    assert desk.hours_left() == [2]
 
 
 def test_a_loan_that_cannot_be_stored_is_given_back(desk):
     with full_disk():
         assert reason_of(desk.start().borrow, "F", for_s=HOUR_S) == "loan-not-saved"
-    assert (desk.seats(), desk.files()) == ((0, 0), [])
+    assert desk.seats() == (0, 0)
+    assert desk.files() == []
 
 
 def test_a_loan_without_an_answer_is_listed_until_the_end_that_was_asked_for(desk):
@@ -133,7 +139,8 @@ def test_a_loan_without_an_answer_is_listed_until_the_end_that_was_asked_for(des
     assert desk.hours_left() == [1]
     desk.trouble("")
     desk.start().return_borrowed("F")
-    assert (desk.seats(), desk.files()) == ((0, 0), [])
+    assert desk.seats() == (0, 0)
+    assert desk.files() == []
 
 
 @pytest.mark.parametrize("timeout", [0, 0.5, 5])
@@ -163,7 +170,8 @@ def test_a_loan_of_more_seats_serves_a_smaller_checkout(open_desk):
     lease = desk.checkout()
     assert lease.is_borrowed
     lease.return_borrowed()
-    assert (lease.valid, desk.seats()) == (True, (1, 0))
+    assert lease.valid is True
+    assert desk.seats() == (1, 0)
 
 
 @pytest.mark.parametrize("is_older", [True, False])
@@ -189,7 +197,8 @@ def test_a_lease_that_extends_an_unused_loan_holds_it_and_tells_the_program(open
     desk = open_desk(seats=2)
     desk.start().borrow("F", for_s=HOUR_S, version="1.0")
     seat = desk.checkout().borrow(for_s=2 * HOUR_S)
-    assert (seat.version, sum(isinstance(each, Reacquired) for each in events)) == ("1.0", 1)
+    assert seat.version == "1.0"
+    assert sum(isinstance(each, Reacquired) for each in events) == 1
     assert reason_of(desk.start().return_borrowed, "F") == "loan-in-use"
 
 
@@ -216,9 +225,12 @@ def test_a_shared_loan_is_returned_early_only_when_all_windows_have_a_seat(
     first.borrow(for_s=100)
     second = desk.checkout(reacquire=reacquire)
     desk.office.wait(95)
-    assert (first.valid, first.is_borrowed) == (True, False)
-    assert (second.valid, second.is_borrowed) == (True, bool(loans))
-    assert (desk.seats()[1], len(desk.hours_left())) == (loans, loans)
+    assert first.valid is True
+    assert first.is_borrowed is False
+    assert second.valid is True
+    assert second.is_borrowed == bool(loans)
+    assert desk.seats()[1] == loans
+    assert len(desk.hours_left()) == loans
 
 
 @pytest.mark.parametrize("seats, loans", [(1, 1), (2, 0)])
@@ -231,9 +243,12 @@ def test_a_loan_of_an_older_server_ends_early_only_for_a_free_seat(
     lease = desk.checkout(offline="prefer")
     seen = watch(desk, lease)
     desk.office.wait(98)
-    assert (seen, lease.is_borrowed, desk.seats()) == ({True}, bool(loans), (1, loans))
+    assert seen == {True}
+    assert lease.is_borrowed == bool(loans)
+    assert desk.seats() == (1, loans)
     desk.office.wait(4)
-    assert (lease.valid, desk.seats()) == (True, (1, 0))
+    assert lease.valid is True
+    assert desk.seats() == (1, 0)
 
 
 def test_a_loan_of_the_last_seat_becomes_the_seat_of_its_lease_before_it_ends(desk):
@@ -241,7 +256,9 @@ def test_a_loan_of_the_last_seat_becomes_the_seat_of_its_lease_before_it_ends(de
     lease.borrow(for_s=100)
     assert desk.site.take("theirs", user="bob", queue=True) == 202
     desk.office.wait(95)
-    assert (lease.valid, desk.seats(), desk.files()) == (True, (1, 0), [])
+    assert lease.valid is True
+    assert desk.seats() == (1, 0)
+    assert desk.files() == []
 
 
 @pytest.mark.parametrize("when", ["long before", "just before", "meanwhile", "unanswered"])
@@ -269,7 +286,8 @@ def test_a_window_does_not_return_the_ending_loan_that_another_extends(
         second.borrow(for_s=HOUR_S)
         second.checkin()
     desk.office.wait(left_s - 2)
-    assert (first.valid, first.is_borrowed) == (True, "before" in when)
+    assert first.valid is True
+    assert first.is_borrowed == ("before" in when)
     assert desk.seats()[1] == 1
 
 
@@ -281,7 +299,8 @@ def test_a_window_that_has_slept_goes_on_with_the_extension_of_another(open_desk
     desk.checkout().borrow(for_s=3 * HOUR_S)
     desk.trouble("away")
     desk.office.sleep(2 * HOUR_S)
-    assert (first.valid, round(first.expires_in() / HOUR_S)) == (True, 1)
+    assert first.valid is True
+    assert round(first.expires_in() / HOUR_S) == 1
 
 
 def test_a_window_takes_no_end_from_a_file_that_was_edited(open_desk):
@@ -336,7 +355,8 @@ def test_a_window_that_closes_leaves_the_shared_loan_at_the_server(open_desk):
     desk = open_desk(seats=2, dup_group="UH")
     desk.borrowed_lease().checkin()
     desk.office.wait(1)
-    assert (desk.seats(), desk.checkout().is_borrowed) == ((1, 1), False)
+    assert desk.seats() == (1, 1)
+    assert desk.checkout().is_borrowed is False
 
 
 def test_a_shared_loan_stays_at_the_server_while_a_window_may_still_use_it(open_desk):
@@ -346,7 +366,9 @@ def test_a_shared_loan_stays_at_the_server_while_a_window_may_still_use_it(open_
     # As if the clock had been set back between the two starts.
     first._session.leases.shorten(first._record, HOUR_S)
     desk.office.wait(5)
-    assert (first.is_borrowed and first.valid, second.valid, desk.seats()[1]) == (False, True, 1)
+    assert (first.is_borrowed and first.valid) is False
+    assert second.valid is True
+    assert desk.seats()[1] == 1
 
 
 def test_a_loan_that_has_ended_under_its_lease_is_returned_without_a_server(desk):
@@ -380,13 +402,16 @@ def test_a_return_first_settles_the_extension_of_a_window_that_was_killed(open_d
     desk.kill_during("deaf", second.borrow, for_s=2 * HOUR_S)
     desk.office.running = program
     lease.return_borrowed()
-    assert (lease.valid, desk.seats(), desk.files()) == (True, (1, 0), [])
+    assert lease.valid is True
+    assert desk.seats() == (1, 0)
+    assert desk.files() == []
 
 
 def test_an_extension_that_has_arrived_counts_after_the_former_end(desk):
     desk.kill_during("deaf", desk.borrowed_lease().borrow, for_s=3 * HOUR_S)
     desk.office.sleep(2 * HOUR_S)
-    assert (desk.checkout().is_borrowed, desk.hours_left()) == (True, [1])
+    assert desk.checkout().is_borrowed is True
+    assert desk.hours_left() == [1]
 
 
 def test_a_checkout_is_denied_once_if_no_loan_is_to_be_settled(desk, monkeypatch):
@@ -405,7 +430,8 @@ def test_an_unanswered_extension_leaves_one_loan_at_an_older_server(open_desk, s
     desk.kill_during(fault, lease.borrow, for_s=2 * HOUR_S)
     assert desk.checkout().is_borrowed is (fault == "away" and seats == 1)
     desk.office.wait(1)
-    assert (desk.seats()[1], desk.hours_left()) == (1, [1])
+    assert desk.seats()[1] == 1
+    assert desk.hours_left() == [1]
     assert [each.read_extension() for each in files.iter_stored_seats()] == [None]
 
 
@@ -446,7 +472,8 @@ def test_a_program_that_is_killed_during_a_return_leaves_no_usable_loan(desk):
     desk.start().borrow("F", for_s=HOUR_S)
     desk.trouble("deaf", 5)
     desk.kill_during("", desk.start().return_borrowed, feature="F")
-    assert (desk.seats(), bool(desk.start().borrowed()[0].problem)) == ((0, 0), True)
+    assert desk.seats() == (0, 0)
+    assert bool(desk.start().borrowed()[0].problem) is True
 
 
 @pytest.mark.parametrize("change", ["extend", "return"])
@@ -463,7 +490,8 @@ def test_a_checkout_finishes_no_change_of_another_user(open_desk, change):
         desk.checkout()
         desk.office.wait(1)
     stored.reload()
-    assert (desk.seats(), (stored.content, stored.read_metadata())) == ((2, 1), before)
+    assert desk.seats() == (2, 1)
+    assert (stored.content, stored.read_metadata()) == before
 
 
 def test_an_extension_that_release_0_3_0_left_unanswered_is_not_freed_alone(desk):
@@ -476,7 +504,8 @@ def test_an_extension_that_release_0_3_0_left_unanswered_is_not_freed_alone(desk
     with pytest.raises(CheckoutDenied):
         desk.checkout()
     assert reason_of(desk.start().return_borrowed, "F") == "loan-in-use"
-    assert (lease.valid, desk.seats()) == (True, (1, 1))
+    assert lease.valid is True
+    assert desk.seats() == (1, 1)
 
 
 def test_an_extension_is_repeated_at_growing_pauses_of_at_most_fifteen_seconds(desk, monkeypatch):
@@ -496,7 +525,9 @@ def test_a_lease_takes_back_a_loan_that_arrives_after_the_lease_has_asked_for_th
     desk.fail("slow", lease.borrow, for_s=HOUR_S)
     desk.trouble("")
     desk.office.wait(25)
-    assert (lease.valid, desk.seats(), desk.files()) == (True, (1, 0), [])
+    assert lease.valid is True
+    assert desk.seats() == (1, 0)
+    assert desk.files() == []
 
 
 @pytest.mark.parametrize("change", ["borrow", "return"])
@@ -523,7 +554,9 @@ def test_a_lease_is_lost_while_its_loan_cannot_be_returned_to_an_older_server(de
     desk.office.check = lambda: None
     desk.trouble("")
     desk.office.wait(5)
-    assert (lease.valid, desk.seats(), desk.files()) == (True, (1, 0), [])
+    assert lease.valid is True
+    assert desk.seats() == (1, 0)
+    assert desk.files() == []
 
 
 @pytest.mark.parametrize("is_confirmed", [True, False])
@@ -540,7 +573,9 @@ def test_with_a_free_seat_only_an_unconfirmed_loan_of_an_older_server_interrupts
         desk.fail("deaf", lease.borrow, for_s=HOUR_S)
         desk.trouble("")
         desk.office.wait(3)
-    assert (seen == {True}, lease.valid, desk.seats()) == (is_confirmed, True, (1, 0))
+    assert (seen == {True}) == is_confirmed
+    assert lease.valid is True
+    assert desk.seats() == (1, 0)
 
 
 def test_a_client_that_closes_leaves_its_unanswered_return_to_the_next_program(desk):
@@ -549,7 +584,8 @@ def test_a_client_that_closes_leaves_its_unanswered_return_to_the_next_program(d
     desk.office.wait(1)
     desk.trouble("")
     desk.start().return_borrowed("F", timeout=1)
-    assert (desk.seats()[1], desk.files()) == (0, [])
+    assert desk.seats()[1] == 0
+    assert desk.files() == []
 
 
 def test_a_return_that_the_disk_cannot_undo_is_finished_in_the_background(desk):
@@ -563,7 +599,9 @@ def test_a_return_that_the_disk_cannot_undo_is_finished_in_the_background(desk):
         assert "in the background" in desk.fail("away", lease.return_borrowed).advice
     desk.trouble("")
     desk.office.wait(3)
-    assert (lease.valid, desk.seats(), desk.files()) == (True, (1, 0), [])
+    assert lease.valid is True
+    assert desk.seats() == (1, 0)
+    assert desk.files() == []
 
 
 def test_refresh_waits_for_an_unsettled_change_until_its_timeout(desk):
@@ -574,7 +612,8 @@ def test_refresh_waits_for_an_unsettled_change_until_its_timeout(desk):
         lease.refresh(timeout=3)
     assert desk.office.now - began == pytest.approx(3, abs=0.3)
     lease.refresh(timeout=40)
-    assert (desk.seats(), desk.files()) == ((1, 0), [])
+    assert desk.seats() == (1, 0)
+    assert desk.files() == []
 
 
 # --- files ----------------------------------------------------------------------------------------
@@ -591,7 +630,8 @@ def test_a_loan_that_release_0_1_0_bound_to_the_network_address_is_used(desk, mo
 def test_a_loan_whose_files_cannot_be_created_takes_no_seat_and_leaves_no_lock(desk):
     with patch.object(files, "create_file", side_effect=OSError(28, "No space left")):
         assert reason_of(desk.start().borrow, "F", for_s=HOUR_S) == "loan-not-saved"
-    assert (desk.seats(), desk.files()) == ((0, 0), [])
+    assert desk.seats() == (0, 0)
+    assert desk.files() == []
 
 
 @pytest.mark.parametrize("excess, problem", [(0, ""), (1, "it is too large")])

@@ -34,10 +34,14 @@ def test_a_lease_keeps_its_seat_if_its_loan_is_not_answered(desk, fault):
     assert bool(desk.files()) is (fault != "away")
     for _ in range(8):
         desk.office.wait(TTL_S / 4)
-        assert (lease.valid, lease.is_borrowed, desk.seats()[0]) == (True, False, 1)
-    assert (desk.seats(), desk.files()) == ((1, 0), [])
+        assert lease.valid is True
+        assert lease.is_borrowed is False
+        assert desk.seats()[0] == 1
+    assert desk.seats() == (1, 0)
+    assert desk.files() == []
     lease.borrow(for_s=HOUR_S)
-    assert (lease.is_borrowed, desk.seats()) == (True, (1, 1))
+    assert lease.is_borrowed is True
+    assert desk.seats() == (1, 1)
 
 
 @pytest.mark.parametrize("closes", [False, True])
@@ -53,14 +57,17 @@ def test_a_lease_that_ends_frees_the_loan_that_was_not_answered(desk, closes):
 @pytest.mark.parametrize("then", ["borrow", "checkout"])
 def test_a_new_loan_without_an_answer_is_returned_by_the_next_program(desk, then):
     error = desk.fail("deaf", desk.start().borrow, feature="F", for_s=HOUR_S)
-    assert ("borrow --return F" in error.advice, desk.seats()) == (True, (1, 1))
+    assert "borrow --return F" in error.advice
+    assert desk.seats() == (1, 1)
     desk.trouble("")
     if then == "borrow":
         desk.start().borrow("F", for_s=2 * HOUR_S)
-        assert (desk.seats(), desk.hours_left()) == ((1, 1), [2])
+        assert desk.seats() == (1, 1)
+        assert desk.hours_left() == [2]
     else:
         assert not desk.checkout().is_borrowed
-        assert (desk.seats(), desk.files()) == ((1, 0), [])
+        assert desk.seats() == (1, 0)
+        assert desk.files() == []
 
 
 def test_a_full_disk_leaves_the_lease_its_seat(desk):
@@ -68,7 +75,9 @@ def test_a_full_disk_leaves_the_lease_its_seat(desk):
     with full_disk():
         assert reason_of(lease.borrow, for_s=HOUR_S) == "loan-not-saved"
     desk.office.wait(2)
-    assert (lease.valid, desk.seats(), desk.files()) == (True, (1, 0), [])
+    assert lease.valid is True
+    assert desk.seats() == (1, 0)
+    assert desk.files() == []
 
 
 @pytest.mark.parametrize(
@@ -78,7 +87,8 @@ def test_a_client_lends_the_lease_with_as_many_seats(open_desk, asked, is_taken)
     desk = open_desk(seats=5)
     lease = desk.checkout(count=2, version="1.0")
     seat = desk.office.running.client.borrow("F", for_s=HOUR_S, **asked)
-    assert (lease.is_borrowed, seat.version) == (is_taken, "1.0" if is_taken else "0")
+    assert lease.is_borrowed == is_taken
+    assert seat.version == ("1.0" if is_taken else "0")
     assert desk.seats() == (2 if is_taken else 2 + asked["count"], 1)
 
 
@@ -91,7 +101,9 @@ def test_an_older_server_frees_the_seat_only_while_the_lease_is_not_valid(desk, 
         desk.office.wait(45)
     assert (0, False) in seen
     assert (0, True) not in seen
-    assert (lease.valid, desk.seats(), desk.files()) == (True, (1, 0), [])
+    assert lease.valid is True
+    assert desk.seats() == (1, 0)
+    assert desk.files() == []
     assert "older than 0.4.0" in caplog.text
 
 
@@ -106,7 +118,8 @@ def test_each_start_of_the_program_extends_the_same_loan(open_desk, offline):
         lease.borrow(for_s=hours * HOUR_S)
         assert round(lease.expires_in() / HOUR_S) == hours
         desk.office.wait(1)
-        assert (desk.seats(), desk.hours_left()) == ((1, 1), [hours])
+        assert desk.seats() == (1, 1)
+        assert desk.hours_left() == [hours]
         desk.office.running.client.close()
 
 
@@ -114,28 +127,30 @@ def test_a_loan_of_more_seats_is_not_extended_for_a_lease_that_does_not_use_it(o
     desk = open_desk(seats=3)
     desk.start().borrow("F", for_s=HOUR_S, count=2)
     desk.checkout().borrow(for_s=2 * HOUR_S)
-    assert (desk.seats(), desk.hours_left()) == ((3, 2), [1, 2])
+    assert desk.seats() == (3, 2)
+    assert desk.hours_left() == [1, 2]
 
 
 @pytest.mark.parametrize("fault, hours", [("away", 1), ("deaf", 2), ("slow", 2)])
 def test_a_lease_learns_what_became_of_its_extension(desk, fault, hours):
     lease = desk.borrowed_lease()
     error = desk.fail(fault, lease.borrow, for_s=2 * HOUR_S)
-    assert ("keeps its current expiry" in error.advice, desk.hours_left()) == (True, [1])
+    assert "keeps its current expiry" in error.advice
+    assert desk.hours_left() == [1]
     desk.office.wait(45)
-    assert (round(lease.expires_in() / HOUR_S), desk.hours_left()) == (hours, [hours])
+    assert round(lease.expires_in() / HOUR_S) == hours
+    assert desk.hours_left() == [hours]
     assert lease.expires_in() < hours * HOUR_S - 45
-    assert (desk.seats(), [each.read_extension() for each in files.iter_stored_seats()]) == (
-        (1, 1),
-        [None],
-    )
+    assert desk.seats() == (1, 1)
+    assert [each.read_extension() for each in files.iter_stored_seats()] == [None]
 
 
 @pytest.mark.parametrize("fault", ["deaf", "slow"])
 def test_a_return_after_an_unanswered_extension_ends_the_whole_loan(desk, fault):
     desk.kill_during(fault, desk.borrowed_lease().borrow, for_s=2 * HOUR_S)
     desk.start().return_borrowed("F")
-    assert (desk.seats(), desk.files()) == ((0, 0), [])
+    assert desk.seats() == (0, 0)
+    assert desk.files() == []
 
 
 def test_a_loan_is_remembered_until_the_end_of_its_unanswered_extension(desk):
@@ -155,7 +170,9 @@ def test_of_two_seats_that_an_older_server_lends_the_longer_stays(open_desk, cap
     desk.ignore_replaces()
     with caplog.at_level(logging.WARNING):
         lease.borrow(for_s=asked * HOUR_S)
-    assert (desk.seats(), desk.hours_left(), lease.valid) == ((1, 1), [hours], True)
+    assert desk.seats() == (1, 1)
+    assert desk.hours_left() == [hours]
+    assert lease.valid is True
     assert "issued a second seat" in caplog.text
     lease.checkin()
     desk.start().return_borrowed("F")
@@ -168,14 +185,17 @@ def test_a_denied_extension_leaves_the_loan(desk):
     with pytest.raises(CheckoutDenied, match="keeps its current expiry"):
         lease.borrow(for_s=2 * HOUR_S)
     desk.office.wait(1)
-    assert (lease.is_borrowed, desk.hours_left(), desk.seats()) == (True, [1], (1, 1))
+    assert lease.is_borrowed is True
+    assert desk.hours_left() == [1]
+    assert desk.seats() == (1, 1)
     assert [each.read_extension() for each in files.iter_stored_seats()] == [None]
 
 
 def test_a_loan_without_notes_is_extended(desk):
     Path(desk.start().borrow("F", for_s=HOUR_S).path).with_suffix(".notes").unlink()
     desk.checkout(offline="prefer").borrow(for_s=2 * HOUR_S)
-    assert (desk.seats(), desk.hours_left()) == ((1, 1), [2])
+    assert desk.seats() == (1, 1)
+    assert desk.hours_left() == [2]
 
 
 # --- return ---------------------------------------------------------------------------------------
@@ -186,9 +206,12 @@ def test_a_lease_returns_its_loan_and_keeps_the_seat_before_those_who_wait(desk,
     lease = desk.borrowed_lease()
     assert desk.site.take("theirs", user="bob", queue=True) == 202
     lease.return_borrowed() if by_lease else desk.office.running.client.return_borrowed("F")
-    assert (desk.seats(), desk.files()) == ((1, 0), [])
+    assert desk.seats() == (1, 0)
+    assert desk.files() == []
     desk.office.wait(2 * TTL_S)
-    assert (lease.valid, lease.is_borrowed, desk.seats()) == (True, False, (1, 0))
+    assert lease.valid is True
+    assert lease.is_borrowed is False
+    assert desk.seats() == (1, 0)
     assert reason_of(lease.return_borrowed) == "no-loan"
     assert reason_of(desk.office.running.client.return_borrowed, "F") == "no-loan"
 
@@ -199,7 +222,10 @@ def test_a_lease_returns_its_loan_to_an_older_server(open_desk, seats):
     lease = desk.borrowed_lease()
     desk.ignore_replaces()
     lease.return_borrowed()
-    assert (lease.valid, lease.is_borrowed, desk.seats(), desk.files()) == (True, False, (1, 0), [])
+    assert lease.valid is True
+    assert lease.is_borrowed is False
+    assert desk.seats() == (1, 0)
+    assert desk.files() == []
 
 
 @pytest.mark.parametrize("is_away_at_first", [True, False])
@@ -208,7 +234,9 @@ def test_a_return_that_reaches_no_server_leaves_the_loan(desk, is_away_at_first)
     desk.trouble("away" if is_away_at_first else "", 20)
     desk.fail("" if is_away_at_first else "away", lease.return_borrowed)
     desk.office.wait(2 * TTL_S)
-    assert (lease.valid, lease.is_borrowed, desk.seats()) == (True, True, (1, 1))
+    assert lease.valid is True
+    assert lease.is_borrowed is True
+    assert desk.seats() == (1, 1)
     assert [seat.problem for seat in desk.start().borrowed()] == [""]
     assert reason_of(desk.start().return_borrowed, "F") == "loan-in-use"
 
@@ -220,7 +248,10 @@ def test_an_unanswered_return_leaves_the_lease_one_ttl_and_is_repeated(desk, fau
     assert 0 < lease.expires_in() < TTL_S
     assert "return is not confirmed" in desk.start().borrowed()[0].problem
     desk.office.wait(2 * TTL_S)
-    assert (lease.valid, lease.is_borrowed, desk.seats(), desk.files()) == (True, False, (1, 0), [])
+    assert lease.valid is True
+    assert lease.is_borrowed is False
+    assert desk.seats() == (1, 0)
+    assert desk.files() == []
 
 
 def test_only_its_user_returns_a_loan_and_one_that_has_ended_needs_no_server(desk):
@@ -255,9 +286,11 @@ def test_the_next_start_finishes_what_a_killed_program_began(desk, change, fault
 def test_windows_of_one_group_share_a_loan_and_take_no_free_seat(open_desk):
     desk = open_desk(seats=3, dup_group="UHD")
     first, second = desk.borrowed_lease(), desk.checkout()
-    assert (second.is_borrowed, desk.seats()) == (True, (1, 1))
+    assert second.is_borrowed is True
+    assert desk.seats() == (1, 1)
     assert reason_of(second.return_borrowed) == "loan-in-use"
-    assert (second.valid, second.is_borrowed) == (True, True)
+    assert second.valid is True
+    assert second.is_borrowed is True
     desk.trouble("away")
     with pytest.raises(TriadUnavailable, match="another application is using it"):
         desk.checkout(display=":1", timeout=1)
@@ -291,7 +324,8 @@ def test_a_lease_that_loses_its_server_goes_on_with_an_unused_loan(open_desk):
     for _ in range(8):
         desk.office.wait(TTL_S / 4)
         assert lease.valid
-    assert (lease.is_borrowed, round(lease.expires_in() / HOUR_S)) == (True, 1)
+    assert lease.is_borrowed is True
+    assert round(lease.expires_in() / HOUR_S) == 1
 
 
 def test_a_shared_loan_that_runs_out_is_returned_by_its_last_user(open_desk):
@@ -301,17 +335,23 @@ def test_a_shared_loan_that_runs_out_is_returned_by_its_last_user(open_desk):
     second = desk.checkout()
     desk.trouble("away", 102)
     desk.office.wait(101)
-    assert (first.valid, second.valid, desk.seats()) == (False, False, (1, 1))
+    assert first.valid is False
+    assert second.valid is False
+    assert desk.seats() == (1, 1)
     desk.office.wait(TTL_S / 2)  # the server would keep the loan for a whole ttl
-    assert (first.valid, second.valid, desk.seats()) == (True, True, (1, 0))
+    assert first.valid is True
+    assert second.valid is True
+    assert desk.seats() == (1, 0)
 
 
 def test_notes_without_their_loan_are_removed(desk):
     client = desk.start()
     path = Path(client.borrow("F", for_s=HOUR_S).path)
-    assert (len(client.borrowed()), ".notes" in desk.files()) == (1, True)
+    assert len(client.borrowed()) == 1
+    assert ".notes" in desk.files()
     path.unlink()
-    assert (client.borrowed(), desk.files()) == ((), [])
+    assert client.borrowed() == ()
+    assert desk.files() == []
 
 
 @pytest.mark.parametrize("is_extending", [False, True])
@@ -333,7 +373,8 @@ def test_a_checkout_leaves_a_loan_that_the_servers_still_have(open_desk):
     desk = open_desk(seats=2)
     desk.start().borrow("F", for_s=HOUR_S)
     desk.checkout().checkin()
-    assert (desk.hours_left(), desk.seats()) == ([1], (1, 1))
+    assert desk.hours_left() == [1]
+    assert desk.seats() == (1, 1)
 
 
 def test_damaged_files_and_other_features_stand_in_nobody_s_way(desk):
@@ -345,14 +386,18 @@ def test_damaged_files_and_other_features_stand_in_nobody_s_way(desk):
     assert path.name not in str(caught.value)
     lease = desk.checkout()
     lease.return_borrowed()
-    assert (lease.valid, desk.seats(), desk.files()) == (True, (1, 0), [".json"])
+    assert lease.valid is True
+    assert desk.seats() == (1, 0)
+    assert desk.files() == [".json"]
 
 
 def test_a_lease_returns_its_loan_although_the_user_has_deleted_the_file(desk):
     lease = desk.checkout()
     Path(lease.borrow(for_s=HOUR_S).path).unlink()
     lease.return_borrowed()
-    assert (lease.valid, desk.seats(), desk.files()) == (True, (1, 0), [])
+    assert lease.valid is True
+    assert desk.seats() == (1, 0)
+    assert desk.files() == []
 
 
 def test_of_several_loans_each_lease_keeps_the_seat_of_its_own(open_desk):
@@ -364,7 +409,8 @@ def test_of_several_loans_each_lease_keeps_the_seat_of_its_own(open_desk):
     leases.pop(0).checkin()
     assert len(client.return_borrowed("F")) == 4
     assert [(each.valid, each.is_borrowed) for each in leases] == [(True, False)] * 2
-    assert (desk.seats(), desk.files()) == ((2, 0), [])
+    assert desk.seats() == (2, 0)
+    assert desk.files() == []
 
 
 def test_a_lease_goes_from_a_loan_that_ends_to_the_next_and_lets_go_of_the_first(open_desk):
@@ -374,7 +420,8 @@ def test_a_lease_goes_from_a_loan_that_ends_to_the_next_and_lets_go_of_the_first
     desk.start().borrow("F", for_s=HOUR_S)
     desk.trouble("away")
     desk.office.wait(110)
-    assert (lease.valid, round(lease.expires_in() / HOUR_S)) == (True, 1)
+    assert lease.valid is True
+    assert round(lease.expires_in() / HOUR_S) == 1
     with pytest.raises(TriadUnavailable, match="another application is using it"):
         desk.checkout(timeout=1)
 
@@ -387,9 +434,11 @@ def test_a_lease_that_is_lost_before_its_loan_is_settled(desk, reacquire, seats)
     desk.office.wait(TTL_S + 2)
     assert not lease.valid
     desk.office.wait(25)
-    assert (lease.valid, lease.is_borrowed) == (bool(seats), False)
+    assert lease.valid == bool(seats)
+    assert lease.is_borrowed is False
     if seats:  # a client without a lease leaves the rest to the next checkout
-        assert (desk.seats(), desk.files()) == ((1, 0), [])
+        assert desk.seats() == (1, 0)
+        assert desk.files() == []
 
 
 @pytest.mark.parametrize("fault, left_s", [("away", HOUR_S), ("deaf", 2 * HOUR_S)])
@@ -404,4 +453,5 @@ def test_an_extension_that_is_settled_late_gains_no_time(desk, fault, left_s):
 def test_an_extension_that_never_arrived_does_not_revive_a_loan_that_has_ended(desk):
     desk.kill_during("away", desk.borrowed_lease().borrow, for_s=2 * HOUR_S)
     desk.office.sleep(HOUR_S)
-    assert (desk.checkout().is_borrowed, desk.seats()) == (False, (1, 0))
+    assert desk.checkout().is_borrowed is False
+    assert desk.seats() == (1, 0)

@@ -505,7 +505,9 @@ def test_a_lost_seat_goes_on_with_the_trial_until_the_server_is_back(days):
         assert lease.valid
     assert lease.is_trial
     office.wait(TRIAL_CLAIM_INTERVAL_S + 5)
-    assert (lease.valid, lease.is_local, office.site.in_use()) == (True, False, 1)
+    assert lease.valid is True
+    assert lease.is_local is False
+    assert office.site.in_use() == 1
 
 
 def test_a_computer_that_has_slept_does_not_begin_the_trial(days):
@@ -515,7 +517,8 @@ def test_a_computer_that_has_slept_does_not_begin_the_trial(days):
     office.sleep(10 * TTL_S)
     assert not lease.valid
     office.wait(5)
-    assert (lease.valid, lease.is_trial) == (True, False)
+    assert lease.valid is True
+    assert lease.is_trial is False
 
 
 def run_trial_to_its_end(days):
@@ -532,7 +535,8 @@ def test_the_time_on_the_trial_does_not_count_as_idle(days):
     office = days.office
     lease = run_trial_to_its_end(days)
     office.wait(31)
-    assert (lease.valid, lease.is_local) == (True, False)
+    assert lease.valid is True
+    assert lease.is_local is False
     office.wait(IDLE_S)
     assert not lease.valid
 
@@ -542,7 +546,8 @@ def test_a_lease_that_is_returned_in_the_queue_leaves_it(days):
     lease = run_trial_to_its_end(days)
     assert site.take("theirs", count=SEATS) == 201
     office.wait(29)
-    assert (lease.valid, lease.is_trial) == (True, True)
+    assert lease.valid is True
+    assert lease.is_trial is True
     office.wait(8)
     assert not lease.valid
     lease.checkin()
@@ -563,7 +568,9 @@ def test_refresh_waits_for_a_loan_that_is_not_settled(tmp_path, monkeypatch):
         with pytest.raises(PalError, match="being borrowed or returned"):
             lease.refresh(timeout=1)
         lease.refresh(timeout=30)
-        assert (lease.valid, lease.is_local, office.site.in_use()) == (True, False, 1)
+        assert lease.valid is True
+        assert lease.is_local is False
+        assert office.site.in_use() == 1
 
 
 def test_a_loan_does_not_let_two_displays_use_one_seat(tmp_path, monkeypatch):
@@ -620,7 +627,8 @@ def test_a_loan_ends_in_a_seat_without_an_invalid_moment(borrow, windows, seats)
     office, leases = borrow(windows, seats=seats)
     assert count_losses(office, leases, 305) == 0
     assert [(each.valid, each.is_borrowed) for each in leases] == [(True, False)] * windows
-    assert (office.site.in_use(), list(iter_stored_seats())) == (1, [])
+    assert office.site.in_use() == 1
+    assert list(iter_stored_seats()) == []
 
 
 @pytest.mark.parametrize("reacquire, trouble", [("auto", "away"), ("never", "")])
@@ -628,7 +636,8 @@ def test_a_loan_that_no_seat_follows_lasts_to_its_end(borrow, reacquire, trouble
     office, [lease] = borrow(1, seats=1, reacquire=reacquire)
     office.running.computer.trouble, office.running.computer.trouble_until = trouble, inf
     office.wait(298)
-    assert (lease.valid, lease.is_borrowed) == (True, True)
+    assert lease.valid is True
+    assert lease.is_borrowed is True
     office.wait(3)
     assert not (lease.valid and lease.is_borrowed)
 
@@ -640,4 +649,5 @@ def test_a_loan_that_another_window_has_extended_is_not_ended(borrow, at_s):
     until = second.borrow(for_s=3000).until
     second.checkin()
     assert count_losses(office, [first], 400) == 0
-    assert (first.borrowed_until, office.site.in_use()) == (until.replace(microsecond=0), 1)
+    assert first.borrowed_until == until.replace(microsecond=0)
+    assert office.site.in_use() == 1

@@ -44,7 +44,8 @@ def test_checkout_uses_a_file_that_is_restored_with_its_old_time(day):
     day.old.is_off = False
     restore(day.admin.ini, *backup)
     checkout(day)
-    assert (day.old.in_use(), new.in_use()) == (1, 1)
+    assert day.old.in_use() == 1
+    assert new.in_use() == 1
 
 
 def test_checkout_returns_to_the_site_file_when_the_users_file_is_removed(day):
@@ -55,7 +56,8 @@ def test_checkout_returns_to_the_site_file_when_the_users_file_is_removed(day):
     day.old.is_off = False
     own.unlink()
     checkout(day, ini=None)
-    assert (day.old.in_use(), new.in_use()) == (1, 1)
+    assert day.old.in_use() == 1
+    assert new.in_use() == 1
 
 
 def test_checkout_notices_a_replacement_with_the_same_size_and_time(day):
@@ -65,7 +67,8 @@ def test_checkout_notices_a_replacement_with_the_same_size_and_time(day):
     before, new = day.admin.ini.stat(), day.admin.move(TWO)
     restore(day.admin.ini, day.admin.ini.read_bytes(), before)
     checkout(day)
-    assert (day.admin.ini.stat().st_size, new.in_use()) == (before.st_size, 1)
+    assert day.admin.ini.stat().st_size == before.st_size
+    assert new.in_use() == 1
 
 
 @needs_posix("on Windows, st_ctime is the time of creation")
@@ -77,7 +80,8 @@ def test_checkout_notices_an_edit_in_place_with_the_same_size_and_time(day):
     before, new = ini.stat(), day.admin.move(TWO)
     os.utime(ini, ns=(before.st_atime_ns, before.st_mtime_ns))
     after = ini.stat()
-    assert (after.st_ino, after.st_size) == (before.st_ino, before.st_size)
+    assert after.st_ino == before.st_ino
+    assert after.st_size == before.st_size
     checkout(day)
     assert new.in_use() == 1
 
@@ -87,7 +91,8 @@ def test_a_new_trial_does_not_inherit_the_servers_of_a_deleted_file(day):
     checkout(day, trial_file=day.folder / "trial.lic").checkin()
     day.admin.ini.unlink()
     lease = checkout(day, trial_file=day.folder / "trial.lic")
-    assert (day.stays_valid(lease), lease.is_trial) == (True, True)
+    assert day.stays_valid(lease) is True
+    assert lease.is_trial is True
 
 
 def test_acheckout_raises_an_error_in_the_file_before_it_is_awaited(day):
@@ -115,7 +120,9 @@ def test_a_checkout_does_not_queue_at_the_former_servers(day):
     for _ in range(2):
         new, began = day.admin.move(ONE), day.office.now
         day.checkout(wait=35)
-        assert (day.office.now - began < 1, new.in_use(), day.heard(Waiting)) == (True, 1, [])
+        assert day.office.now - began < 1
+        assert new.in_use() == 1
+        assert day.heard(Waiting) == []
 
 
 def test_a_checkout_queues_at_the_new_servers_and_leaves_nothing_at_the_former(day):
@@ -124,7 +131,8 @@ def test_a_checkout_queues_at_the_new_servers_and_leaves_nothing_at_the_former(d
     day.later(1, lambda: first._session.checkin_later(first.id))
     with pytest.raises(SeatsTaken):
         day.checkout(wait=3)
-    assert (bool(day.heard(Waiting)), day.old.in_use()) == (True, 0)
+    assert bool(day.heard(Waiting)) is True
+    assert day.old.in_use() == 0
 
 
 @pytest.mark.parametrize("change", ["not serving", "renamed", "invalid"])
@@ -156,7 +164,8 @@ def test_each_replacement_of_a_file_gets_its_grace_period_and_warning(day, caplo
         day.office.wait(20)
         with pytest.raises(SeatsTaken):
             day.checkout(client)
-    assert (other.in_use(), caplog.text.count("is missing")) == (0, 2)
+    assert other.in_use() == 0
+    assert caplog.text.count("is missing") == 2
 
 
 def test_a_lease_follows_a_second_redirect(day):
@@ -164,7 +173,9 @@ def test_a_lease_follows_a_second_redirect(day):
     for _ in range(2):
         day.admin.site.is_off = True
         new = day.admin.move(ONE)
-        assert (day.stays_valid(lease), len(day.heard(Reacquired)), new.in_use()) == (True, 1, 1)
+        assert day.stays_valid(lease) is True
+        assert len(day.heard(Reacquired)) == 1
+        assert new.in_use() == 1
 
 
 def test_each_outage_is_reported(day):
@@ -176,7 +187,9 @@ def test_each_outage_is_reported(day):
             day.office.wait(0 if day.heard(last) else 1)
         day.old.is_off = False
         day.office.wait(TTL_S / 2)
-        assert (len(day.heard(last)), len(day.heard(recovery)), lease.valid) == (1, 1, True)
+        assert len(day.heard(last)) == 1
+        assert len(day.heard(recovery)) == 1
+        assert lease.valid is True
 
 
 def test_each_refusal_to_turn_tls_off_is_logged(day, caplog):

@@ -49,7 +49,9 @@ def test_a_lease_that_is_renewed_stays_and_reads_no_file(day, monkeypatch):
     monkeypatch.setattr(config_loader, "fingerprint_files", None)
     monkeypatch.setattr(config_loader, "start_thread", None)
     assert day.stays_valid(lease)
-    assert (day.old.in_use(), new.in_use(), str(day.client.config.servername)) == (1, 0, SERVERNAME)
+    assert day.old.in_use() == 1
+    assert new.in_use() == 0
+    assert str(day.client.config.servername) == SERVERNAME
 
 
 @pytest.mark.parametrize("redirect_after_s", [0, 50])
@@ -60,12 +62,10 @@ def test_a_lease_goes_on_at_other_servers(day, redirect_after_s):
     new = day.admin.move(ONE)
     assert day.stays_valid(lease)
     [moved] = day.heard(Reacquired)
-    assert (moved.lease_id, moved.same_seat, lease.id, new.in_use()) == (
-        first_id,
-        False,
-        first_id,
-        1,
-    )
+    assert moved.lease_id == first_id
+    assert moved.same_seat is False
+    assert lease.id == first_id
+    assert new.in_use() == 1
     assert day.client.config.servername.endpoints[0].host == day.admin.names[0]
     lease.checkin()
     assert new.in_use() == 0
@@ -77,7 +77,9 @@ def test_the_old_seat_is_returned_when_its_server_answers_again(day):
     day.office.wait(TTL_S / 2)
     day.old.is_off = False
     day.office.wait(3)
-    assert (lease.valid, day.old.in_use(), new.in_use()) == (True, 0, 1)
+    assert lease.valid is True
+    assert day.old.in_use() == 0
+    assert new.in_use() == 1
 
 
 @pytest.mark.parametrize("change", ["rename", "secure"])
@@ -87,14 +89,17 @@ def test_a_lease_keeps_its_seat_at_the_same_servers(day, change, reacquire):
     grant = lease.grant
     getattr(day.admin, change)()
     assert day.stays_valid(lease)
-    assert (lease.grant, day.old.in_use(), day.heard(Reacquired)) == (grant, 1, [])
+    assert lease.grant == grant
+    assert day.old.in_use() == 1
+    assert day.heard(Reacquired) == []
     assert len(day.heard(palclient.Recovered)) == 1
 
 
 def test_with_reacquire_never_a_lease_goes_to_no_other_servers(day):
     lease, new = day.checkout(reacquire="never"), day.admin.move(ONE)
     day.old.is_off = True
-    assert (day.stays_valid(lease), new.in_use()) == (False, 0)
+    assert day.stays_valid(lease) is False
+    assert new.in_use() == 0
 
 
 def test_the_old_servers_stay_in_use_until_the_new_ones_give_a_seat(day):
@@ -104,15 +109,19 @@ def test_the_old_servers_stay_in_use_until_the_new_ones_give_a_seat(day):
     day.office.wait(2 * TTL_S)
     with pytest.raises(LeaseLost) as caught:
         lease.ensure_held()
-    assert (caught.value.cause, lease.is_trial) == ("seats-taken", False)
+    assert caught.value.cause == "seats-taken"
+    assert lease.is_trial is False
     day.old.is_off = False
     day.office.wait(10)
-    assert (lease.valid, day.old.in_use()) == (True, 1)
+    assert lease.valid is True
+    assert day.old.in_use() == 1
     day.old.is_off = True
     day.office.wait(2 * TTL_S)
     new.give("theirs")
     day.office.wait(5)
-    assert (lease.valid, lease.is_local, new.in_use()) == (True, False, 1)
+    assert lease.valid is True
+    assert lease.is_local is False
+    assert new.in_use() == 1
 
 
 def test_a_lost_answer_of_the_new_servers_costs_no_second_seat(day, monkeypatch):
@@ -128,18 +137,22 @@ def test_a_lost_answer_of_the_new_servers_costs_no_second_seat(day, monkeypatch)
     monkeypatch.setattr(Exchange, "answer", lose_grants)
     day.office.check = lambda: new.in_use() <= 1 or pytest.fail("a second seat")
     assert day.stays_valid(lease)
-    assert (len(lost) > 1, new.in_use()) == (True, 1)
+    assert len(lost) > 1
+    assert new.in_use() == 1
 
 
 def test_a_lease_never_leaves_tls_by_itself(day):
     day.admin.secure()
     lease, new = day.checkout(), day.admin.move(TWO, has_tls=False)
     day.old.is_off = True
-    assert (day.stays_valid(lease), new.in_use()) == (False, 0)
+    assert day.stays_valid(lease) is False
+    assert new.in_use() == 0
     with pytest.raises(TriadUnavailable, match="disable TLS"):
         day.checkout()
     lease.refresh()
-    assert (lease.valid, new.in_use(), day.client.usage()[0].in_use) == (True, 1, 1)
+    assert lease.valid is True
+    assert new.in_use() == 1
+    assert day.client.usage()[0].in_use == 1
 
 
 def test_the_argument_servers_is_never_left(day):
@@ -148,7 +161,8 @@ def test_the_argument_servers_is_never_left(day):
     following = day.office.keep(palclient.checkout("F", **day.admin.arguments))
     day.admin.rename()
     day.office.wait(2 * TTL_S)
-    assert (fixed.valid, following.valid) == (False, True)
+    assert fixed.valid is False
+    assert following.valid is True
 
 
 def test_the_variables_and_the_folder_are_those_of_the_first_read(day, monkeypatch, tmp_path):
@@ -277,7 +291,8 @@ def test_a_file_that_hangs_delays_no_renewal_and_takes_one_thread(day, monkeypat
     day.old.is_off = True
     day.office.wait(TTL_S * 0.75)
     day.old.is_off = False
-    assert (day.stays_valid(lease), len(threads)) == (True, 1)
+    assert day.stays_valid(lease) is True
+    assert len(threads) == 1
 
 
 @pytest.mark.parametrize("timeout", [0, 10])
@@ -290,7 +305,8 @@ def test_a_checkout_follows_within_the_call(day, change, timeout):
     else:
         day.admin.rename() if change == "rename" else day.admin.secure(has_tls=change == "secure")
     began, lease = day.office.now, day.checkout(timeout=timeout)
-    assert (day.office.now - began < 1, day.admin.site.in_use()) == (True, 1)
+    assert day.office.now - began < 1
+    assert day.admin.site.in_use() == 1
     assert day.heard(palclient.Acquired)[-1].lease_id == lease.id
     assert day.stays_valid(lease)
 
@@ -310,7 +326,8 @@ def test_an_access_key_goes_only_to_the_servers_of_its_file(day):
     new, day.old.is_off = day.admin.move(TWO), True
     day.admin.secure(has_tls=False, key=key)
     day.admin.write(f"[License]\nSERVERNAME=27000@{day.admin.names[0]}\n")
-    assert (day.stays_valid(lease), new.in_use()) == (False, 0)
+    assert day.stays_valid(lease) is False
+    assert new.in_use() == 0
 
 
 @pytest.mark.parametrize("is_redirected", [True, False])
@@ -319,7 +336,8 @@ def test_a_place_in_the_queue_follows(day, is_redirected):
     day.later(5, lambda: setattr(day.old, "is_off", True))
     if is_redirected:
         day.later(9, lambda: day.admin.move(ONE))
-        assert (day.checkout(wait=None).valid, day.admin.site.in_use()) == (True, 1)
+        assert day.checkout(wait=None).valid is True
+        assert day.admin.site.in_use() == 1
     else:
         with pytest.raises(TriadUnavailable, match="stopped responding"):
             day.checkout(wait=None)
@@ -333,7 +351,8 @@ def test_an_idle_seat_is_claimed_with_tls_and_a_key(day):
     day.admin.secure()
     lease.touch()
     day.office.wait(6)
-    assert (lease.valid, day.old.in_use()) == (True, 1)
+    assert lease.valid is True
+    assert day.old.in_use() == 1
 
 
 def test_an_idle_user_waits_in_the_queue_of_the_new_servers(day):
@@ -345,7 +364,8 @@ def test_an_idle_user_waits_in_the_queue_of_the_new_servers(day):
     with lease.busy():
         day.office.wait(TTL_S)
         new.give("theirs")
-        assert (new.take("others"), bool(day.heard(Waiting))) == ("seats-taken", True)
+        assert new.take("others") == "seats-taken"
+        assert bool(day.heard(Waiting)) is True
         day.office.wait(6)
         assert lease.valid
 
@@ -369,7 +389,8 @@ def test_refresh_after_tls_takes_no_second_seat(day):
     grant = lease.grant
     day.admin.secure()
     lease.refresh()
-    assert (lease.grant, day.old.in_use()) == (grant, 1)
+    assert lease.grant == grant
+    assert day.old.in_use() == 1
     assert day.stays_valid(lease)
 
 
@@ -386,7 +407,8 @@ def test_a_loan_follows_to_the_same_servers(day, then, refreshes):
     elif then == "return":
         lease.return_borrowed()
     assert day.stays_valid(lease, 400)
-    assert (lease.is_borrowed, day.old.in_use()) == (then == "extend", 1)
+    assert lease.is_borrowed == (then == "extend")
+    assert day.old.in_use() == 1
 
 
 def test_a_loan_stays_with_its_servers_and_ends_in_a_seat_of_the_new_ones(day):
@@ -395,9 +417,11 @@ def test_a_loan_stays_with_its_servers_and_ends_in_a_seat_of_the_new_ones(day):
     new, day.old.is_off = day.admin.move(ONE), True
     with pytest.raises(TriadUnavailable, match="granted by the previous servers"):
         lease.borrow(for_s=3000)
-    assert (lease.is_borrowed, new.in_use()) == (True, 0)
+    assert lease.is_borrowed is True
+    assert new.in_use() == 0
     assert day.stays_valid(lease, 400)
-    assert (lease.is_borrowed, new.in_use()) == (False, 1)
+    assert lease.is_borrowed is False
+    assert new.in_use() == 1
 
 
 @pytest.mark.parametrize("by_lease", [True, False])
@@ -405,7 +429,9 @@ def test_a_seat_is_borrowed_from_the_new_servers(day, by_lease):
     lease = day.checkout()
     new, day.old.is_off = day.admin.move(ONE), True
     lease.borrow(for_s=3000) if by_lease else day.client.borrow("F", for_s=3000)
-    assert (lease.is_borrowed, new.in_use(), len(day.client.borrowed())) == (True, 1, 1)
+    assert lease.is_borrowed is True
+    assert new.in_use() == 1
+    assert len(day.client.borrowed()) == 1
 
 
 def test_a_return_reaches_the_same_servers(day):
@@ -425,10 +451,12 @@ def test_seat_joins_the_seat_of_the_process_after_a_redirect(day, is_lost):
     first, day.old.is_off = use(), is_lost
     day.office.wait(2 * TTL_S)
     new = day.admin.move(TWO)
-    assert (use().id, new.in_use()) == (first.id, int(is_lost))
+    assert use().id == first.id
+    assert new.in_use() == int(is_lost)
     day.old.is_off = True
     assert day.stays_valid(first)
-    assert (use().id, new.in_use()) == (first.id, 1)
+    assert use().id == first.id
+    assert new.in_use() == 1
 
 
 def test_each_change_of_a_loan_is_one_event(day):
@@ -485,7 +513,8 @@ def test_an_idle_user_gets_the_trial_only_if_the_new_servers_are_silent_too(day,
     lease.touch()
     day.office.wait(30)
     is_trial = [each.grant.is_trial for each in day.heard(Reacquired)]
-    assert (lease.valid, is_trial) == (True, [change == "move and fail"])
+    assert lease.valid is True
+    assert is_trial == [change == "move and fail"]
 
 
 def test_refresh_does_not_wait_behind_its_own_lease_at_the_new_servers(day):
@@ -499,7 +528,8 @@ def test_refresh_does_not_wait_behind_its_own_lease_at_the_new_servers(day):
         day.later(10, lambda: new.give("theirs"))
         began = day.office.now
         lease.refresh(wait=300)
-    assert (lease.valid, day.office.now - began < 30) == (True, True)
+    assert lease.valid is True
+    assert day.office.now - began < 30
     lease.checkin()
     day.office.wait(1)
     assert new.in_use() == 0
@@ -516,7 +546,8 @@ def test_refresh_is_not_denied_the_seat_that_its_lease_has_just_taken(day, monke
 
     monkeypatch.setattr(LicenseSourceSelector, "send_checkout", ask_late)
     lease.refresh()
-    assert (lease.valid, len(day.heard(Reacquired))) == (True, 1)
+    assert lease.valid is True
+    assert len(day.heard(Reacquired)) == 1
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
@@ -529,7 +560,8 @@ def test_a_lease_that_is_dropped_during_its_move_is_returned(day, monkeypatch):
     new = day.admin.move(ONE)
     monkeypatch.setattr(Exchange, "answer", lambda *what: (leases.clear(), answer(*what)))
     day.office.wait(10)
-    assert (leases, new.in_use()) == ([], 0)
+    assert leases == []
+    assert new.in_use() == 0
 
 
 def test_a_trial_never_leaves_tls_by_itself(day):
@@ -537,7 +569,8 @@ def test_a_trial_never_leaves_tls_by_itself(day):
     day.old.is_off = True
     lease, new = day.checkout(day.with_trial()), day.admin.move(ONE, has_tls=False)
     day.office.wait(3 * TTL_S)
-    assert (lease.is_trial, new.in_use()) == (True, 0)
+    assert lease.is_trial is True
+    assert new.in_use() == 0
 
 
 def test_a_lease_is_not_left_to_a_server_that_is_not_licensed_for_it(day):
@@ -555,7 +588,8 @@ def test_a_lease_is_not_left_to_a_server_that_is_not_licensed_for_it(day):
     other.start()
     day.office.wait(TTL_S * 0.6)
     day.old.is_off = False
-    assert (day.stays_valid(lease), str(day.client.config.servername)) == (True, SERVERNAME)
+    assert day.stays_valid(lease) is True
+    assert str(day.client.config.servername) == SERVERNAME
 
 
 def test_a_late_grant_does_not_return_the_seat_of_a_lease_in_another_table(day):
@@ -565,7 +599,8 @@ def test_a_late_grant_does_not_return_the_seat_of_a_lease_in_another_table(day):
     record.context.move_to_session(record, other)
     late = SimpleNamespace(now=day.office.now, sent_at=day.office.now)
     former.leases.on_claim_granted(record, late, SimpleNamespace(grant=lease.grant))
-    assert (day.stays_valid(lease), day.old.in_use()) == (True, 1)
+    assert day.stays_valid(lease) is True
+    assert day.old.in_use() == 1
 
 
 @pytest.mark.parametrize("is_full", [True, False])
@@ -578,7 +613,9 @@ def test_a_checkout_that_the_new_servers_deny_has_the_loan_of_the_former_ones(da
     assert lease.is_borrowed
     day.old.is_off = False
     lease.return_borrowed()
-    assert (lease.valid, lease.is_borrowed, day.old.in_use()) == (True, False, 1)
+    assert lease.valid is True
+    assert lease.is_borrowed is False
+    assert day.old.in_use() == 1
 
 
 def sell(day, site, *features):
@@ -605,7 +642,8 @@ def test_after_a_second_redirect_the_first_target_is_left(day):
         day.office.wait(20)
         second = day.admin.move(ONE)
         day.office.wait(6)
-        assert (lease.valid, second.in_use()) == (True, 1)
+        assert lease.valid is True
+        assert second.in_use() == 1
         # Its place in the queue of the first target would get this seat.
         first.give("theirs")
         assert first.in_use() == 0
@@ -616,7 +654,8 @@ def test_a_seat_of_the_new_servers_whose_answer_was_lost_is_returned(day, monkey
     lease, new = day.checkout(), day.admin.move(TWO)
     lost, day.old.is_off = lose_grants(monkeypatch, day.admin.names[0]), True
     day.office.wait(TTL_S / 2)
-    assert (bool(lost), new.in_use()) == (True, 1)
+    assert bool(lost) is True
+    assert new.in_use() == 1
     if end == "close":
         monkeypatch.setattr(session.ClusterSession, "close_later", close_at_once(day))
         day.client.close()
@@ -624,7 +663,8 @@ def test_a_seat_of_the_new_servers_whose_answer_was_lost_is_returned(day, monkey
         day.old.is_off = end == "checkin"
         lease.checkin(wait=False) if end == "checkin" else None
     day.office.wait(12)
-    assert (new.in_use(), lease.valid) == (0, end == "old servers are back")
+    assert new.in_use() == 0
+    assert lease.valid == (end == "old servers are back")
 
 
 def close_at_once(day):
@@ -641,7 +681,9 @@ def test_a_call_that_moves_a_lease_returns_a_seat_whose_answer_was_lost(day, mon
     with pytest.raises(TriadUnavailable):
         lease.refresh(timeout=3) if call == "refresh" else lease.borrow(for_s=600, timeout=3)
     day.office.wait(1)
-    assert (bool(lost), new.in_use(), lease.valid) == (True, 0, True)
+    assert bool(lost) is True
+    assert new.in_use() == 0
+    assert lease.valid is True
 
 
 def test_a_checkout_returns_a_lost_grant_also_if_its_repetition_is_refused(day, monkeypatch):
@@ -668,7 +710,8 @@ def test_a_feature_that_the_new_servers_lack_costs_no_other_lease(day, is_same_s
         day.old.is_off = True
     day.office.wait(2 * TTL_S)
     assert [each.lease_id for each in day.heard(palclient.Lost)] == [module.id]
-    assert (program.valid, day.admin.site.in_use()) == (True, 1)
+    assert program.valid is True
+    assert day.admin.site.in_use() == 1
     assert [each.feature for each in day.client.usage()] == ["F"]
     with pytest.raises(LeaseLost) as caught:
         module.ensure_held()
@@ -684,7 +727,8 @@ def test_a_renewal_that_is_refused_for_one_feature_delays_no_other(day):
     sell(day, day.old, Feature("F", seats=1))
     day.office.wait(TTL_S)
     assert program.id not in [each.lease_id for each in day.heard(palclient.Suspect)]
-    assert (program.valid, str(program.master)) == (True, SERVERNAME)
+    assert program.valid is True
+    assert str(program.master) == SERVERNAME
 
 
 def test_usage_works_after_the_license_has_lost_the_only_feature_that_was_used(day):
@@ -719,10 +763,8 @@ def test_a_status_shows_the_new_servers_although_they_do_not_serve(day):
     day.client.status()
     day.admin.move(ONE).is_off = day.old.is_off = True
     [node], config = day.client.status().nodes, day.client.config
-    assert (node.endpoint.host, str(config.servername)) == (
-        day.admin.names[0],
-        SERVERNAME,
-    )
+    assert node.endpoint.host == day.admin.names[0]
+    assert str(config.servername) == SERVERNAME
 
 
 def test_calls_that_succeed_read_no_file(day, monkeypatch):
@@ -732,7 +774,8 @@ def test_calls_that_succeed_read_no_file(day, monkeypatch):
     lease = day.checkout()
     lease.borrow(for_s=600)
     lease.return_borrowed()
-    assert (day.client.usage()[0].in_use, bool(day.client.status().master)) == (1, True)
+    assert day.client.usage()[0].in_use == 1
+    assert bool(day.client.status().master) is True
 
 
 @pytest.mark.parametrize("call", ["checkout", "borrow"])
@@ -804,7 +847,9 @@ def test_a_loan_of_the_new_servers_is_returned_there(day, by):
     day.old.is_off = by == "its end"
     lease.return_borrowed() if by == "lease" else None
     assert day.stays_valid(lease, 400)
-    assert (lease.is_borrowed, new.in_use(), day.old.in_use()) == (False, 1, 0)
+    assert lease.is_borrowed is False
+    assert new.in_use() == 1
+    assert day.old.in_use() == 0
 
 
 def test_a_loan_is_not_returned_to_servers_that_have_not_lent_it(day):
@@ -827,7 +872,9 @@ def test_a_lease_of_the_new_servers_does_not_extend_a_loan_of_the_former_ones(da
     new = day.admin.move(ONE)
     lease = day.checkout(Client(**day.admin.arguments))
     lease.borrow(for_s=6000)
-    assert (lease.is_borrowed, new.in_use(), former in day.client.borrowed()) == (True, 1, True)
+    assert lease.is_borrowed is True
+    assert new.in_use() == 1
+    assert former in day.client.borrowed()
 
 
 def test_an_extension_waits_for_its_lender_although_other_servers_answer(day):
@@ -861,7 +908,8 @@ def test_a_lost_lease_gets_the_trial_if_the_former_servers_are_full_and_the_new_
     assert day.old.take("theirs", count=2, for_s=3600) == 201
     day.admin.move(ONE).is_off = True
     day.office.wait(15)
-    assert (lease.valid, lease.is_trial) == (True, True)
+    assert lease.valid is True
+    assert lease.is_trial is True
 
 
 def test_a_lease_of_the_function_checkout_does_not_leave_tls_to_borrow(day):
@@ -877,7 +925,8 @@ def test_a_lease_with_a_short_ttl_follows_before_it_ends(day):
     lease, day.old.is_off = day.checkout(ttl=6), True
     day.office.wait(lease.expires_in() - 1.5)
     new = day.admin.move(ONE)
-    assert (day.stays_valid(lease, 3), new.in_use()) == (True, 1)
+    assert day.stays_valid(lease, 3) is True
+    assert new.in_use() == 1
 
 
 def test_each_idle_user_has_a_place_in_the_queue_of_the_new_servers(day):
@@ -898,7 +947,8 @@ def test_a_lease_keeps_the_seat_of_its_loan_after_a_new_access_key(day, caplog):
     lease.borrow(for_s=3000)
     day.admin.secure(has_tls=False)
     lease.return_borrowed()
-    assert (lease.state, day.heard(palclient.Lost)) == (palclient.LeaseState.HELD, [])
+    assert lease.state == palclient.LeaseState.HELD
+    assert day.heard(palclient.Lost) == []
     assert not [each for each in list_warnings(caplog) if "lease is not valid" in each]
 
 
@@ -922,7 +972,8 @@ def test_a_lease_on_its_trial_asks_for_a_seat_once_a_minute_whatever_the_cause(d
     assert lease.is_trial
     day.admin.write() if cause == "no server" else sell(day, day.old, Feature("F", seats=1))
     day.office.wait(61)
-    assert (lease.is_local, day.old.in_use()) == (False, 1)
+    assert lease.is_local is False
+    assert day.old.in_use() == 1
 
 
 def test_a_lease_on_its_trial_does_not_keep_a_checkout_from_the_renamed_server(day):
@@ -953,7 +1004,8 @@ def test_the_function_checkout_may_leave_tls_but_takes_no_lease_along(day, monke
     (day.folder / "first.ini").write_text(day.admin.ini.read_text().replace("TLS=yes", ""))
     other = day.office.keep(palclient.checkout("F", ini_names=names, publisher_keys=keys))
     day.office.wait(2 * TTL_S)
-    assert (other.valid, lease.valid) == (True, False)
+    assert other.valid is True
+    assert lease.valid is False
 
 
 @pytest.mark.parametrize("change", ["move", "rename"])
@@ -966,7 +1018,9 @@ def test_leases_that_share_a_session_each_follow_their_own_file(day, change):
     day.admin.move(TWO) if change == "move" else day.admin.rename()
     day.old.is_off = change == "move"
     day.office.wait(2 * TTL_S)
-    assert (staying.valid, following.valid, day.admin.site.in_use()) == (False, True, 1)
+    assert staying.valid is False
+    assert following.valid is True
+    assert day.admin.site.in_use() == 1
 
 
 def test_idle_sessions_are_retired_and_one_with_a_lease_is_not(day):
@@ -978,7 +1032,8 @@ def test_idle_sessions_are_retired_and_one_with_a_lease_is_not(day):
         day.old.is_off = False
     # Not idle at the last look: the session of the lease, the one that was asked, and the new one.
     assert len(first.pool.sessions) == MAX_IDLE_SESSIONS + 3
-    assert (first in first.pool.sessions, day.stays_valid(lease)) == (True, True)
+    assert first in first.pool.sessions
+    assert day.stays_valid(lease) is True
 
 
 def test_a_checkout_that_began_on_a_session_that_is_retired_meanwhile_is_closed_with_it(day):
@@ -1022,11 +1077,9 @@ def test_a_master_of_another_cluster_is_ignored_while_the_own_one_answers(day):
     day.old.take("theirs", for_s=3600)
     with pytest.raises(SeatsTaken):
         day.checkout()
-    assert (
-        day.stays_valid(lease),
-        new.in_use(),
-        lease._session.route is day.client._provider.config_loader.configured_route,
-    ) == (True, 0, True)
+    assert day.stays_valid(lease) is True
+    assert new.in_use() == 0
+    assert lease._session.route is day.client._provider.config_loader.configured_route
 
 
 def test_a_checkout_does_not_follow_the_file_of_another_that_shares_its_session(day):
@@ -1071,7 +1124,8 @@ def test_typed_servers_count_until_they_are_saved_or_the_file_changes(day, monke
         day.office.wait(TTL_S / 2)
         restore()
     day.office.wait(2 * TTL_S)
-    assert (lease.valid, day.old.in_use()) == (end != "none", end != "none")
+    assert lease.valid == (end != "none")
+    assert day.old.in_use() == (end != "none")
 
 
 def test_a_lost_lease_keeps_no_seat_of_a_lost_feature_where_one_name_of_three_answers(day):
@@ -1081,7 +1135,8 @@ def test_a_lost_lease_keeps_no_seat_of_a_lost_feature_where_one_name_of_three_an
         del day.office.hosts[name]
     sell(day, day.old, Feature("G", seats=1))
     day.office.wait(3 * TTL_S)
-    assert (lease.valid, sum(day.admin.count_seats(day.old).values())) == (False, 0)
+    assert lease.valid is False
+    assert sum(day.admin.count_seats(day.old).values()) == 0
 
 
 def test_a_call_without_the_time_to_follow_says_so(day):
@@ -1117,13 +1172,16 @@ def test_seat_revives_the_lost_seat_by_the_file_of_its_caller(day):
     assert use(day.admin.ini).id == first.id
     new, day.old.is_off = day.admin.move(TWO), True
     day.office.wait(2 * TTL_S)
-    assert (use(day.admin.ini).id, first.valid, new.in_use()) == (first.id, True, 1)
+    assert use(day.admin.ini).id == first.id
+    assert first.valid is True
+    assert new.in_use() == 1
 
 
 def test_a_call_with_a_short_timeout_follows(day):
     day.checkout().checkin()
     new, day.old.is_off = day.admin.move(ONE), True
-    assert (day.checkout(timeout=0.1).valid, new.in_use()) == (True, 1)
+    assert day.checkout(timeout=0.1).valid is True
+    assert new.in_use() == 1
 
 
 def test_a_lost_lease_tells_why_its_own_servers_do_not_serve(day):
@@ -1160,4 +1218,5 @@ def test_a_lost_lease_waits_for_a_seat_of_the_server_that_has_replaced_its_triad
     assert sum(bool(re.match(cause, each)) for each in caplog.messages) == 1
     theirs.checkin()
     day.office.wait(30)
-    assert (lease.valid, new.in_use()) == (True, 1)
+    assert lease.valid is True
+    assert new.in_use() == 1

@@ -49,4 +49,5 @@ def test_one_warning_says_that_a_lease_does_not_leave_tls(admin, caplog):
     with caplog.at_level(logging.WARNING, logger="palclient"):
         office.wait(3 * TTL_S)
     [warning] = [each for each in caplog.messages if f"27000@{admin.names[0]}" in each]
-    assert ("disable TLS" in warning, lease.valid) == (True, False)
+    assert "disable TLS" in warning
+    assert lease.valid is False

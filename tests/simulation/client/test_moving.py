@@ -102,8 +102,10 @@ def test_a_license_that_the_file_continues_asks_no_server(desk, asked, has_trial
     lease = desk.checkout(has_trial=has_trial)
     desk.buy({"expires": TODAY}, {"starts": TOMORROW})
     desk.sleep_until_midnight(20)
-    assert (desk.watch(lease, 30), asked) == (["file"], [])
-    assert (lease.expires_in() > DAY_S, len(desk.day.heard(Reacquired))) == (True, 1)
+    assert desk.watch(lease, 30) == ["file"]
+    assert asked == []
+    assert lease.expires_in() > DAY_S
+    assert len(desk.day.heard(Reacquired)) == 1
 
 
 @pytest.mark.parametrize(
@@ -128,7 +130,8 @@ def test_a_date_that_stands_still_does_not_start_a_license_again(desk, monkeypat
     now, desk.site.is_off = desk.office.wall_s, True
     monkeypatch.setattr(wall_clock, "read_clock", lambda: now)
     lease = desk.checkout()
-    assert (desk.watch(lease, 25), lease.valid) == (["file", None], False)
+    assert desk.watch(lease, 25) == ["file", None]
+    assert lease.valid is False
 
 
 def test_a_trial_gives_way_to_a_license_that_is_installed_before_it_takes_a_seat(desk):
@@ -137,7 +140,8 @@ def test_a_trial_gives_way_to_a_license_that_is_installed_before_it_takes_a_seat
     desk.site.is_off = False
     desk.buy({})
     desk.office.wait(TRIAL_CLAIM_INTERVAL_S + 5)
-    assert (source_of(lease), desk.site.in_use()) == ("file", 0)
+    assert source_of(lease) == "file"
+    assert desk.site.in_use() == 0
     assert [event.same_seat for event in desk.day.heard(Reacquired)] == [False]
 
 
@@ -209,7 +213,8 @@ def test_a_license_that_ends_in_sleep_without_servers_leaves_no_gap_before_the_t
     desk.day.admin.ini.unlink()
     lease = desk.checkout(has_trial=True)
     desk.sleep_until_midnight(-1)
-    assert (lease.valid, lease.is_trial) == (True, True)
+    assert lease.valid is True
+    assert lease.is_trial is True
 
 
 def test_a_license_lasts_until_a_date_that_lags_has_reached_its_end(desk, monkeypatch):
@@ -217,19 +222,19 @@ def test_a_license_lasts_until_a_date_that_lags_has_reached_its_end(desk, monkey
     desk.sleep_until_midnight(5.5)
     lease, desk.site.is_off = desk.checkout(), True
     monkeypatch.setattr(wall_clock, "read_clock", lambda: desk.office.wall_s - 2)
-    assert (desk.watch(lease, 7), desk.watch(lease, 1)) == (["file"], [None])
+    assert desk.watch(lease, 7) == ["file"]
+    assert desk.watch(lease, 1) == [None]
 
 
 def test_a_seat_that_has_run_out_in_sleep_asks_its_servers_before_it_uses_the_trial(desk):
     lease = desk.checkout(has_trial=True)
     desk.office.wait(1)
     desk.office.sleep(3 * TTL_S)
-    assert (source_of(lease), desk.watch(lease, 1)) == (None, ["seat"])
+    assert source_of(lease) is None
+    assert desk.watch(lease, 1) == ["seat"]
     desk.site.is_off = True
-    assert (desk.watch(lease, int(TTL_S) + 2), desk.day.heard(palclient.Lost)[1:]) == (
-        ["seat", "trial"],
-        [],
-    )
+    assert desk.watch(lease, int(TTL_S) + 2) == ["seat", "trial"]
+    assert desk.day.heard(palclient.Lost)[1:] == []
 
 
 def test_a_loan_is_extended_beside_a_lease_with_a_license(desk):
@@ -239,7 +244,8 @@ def test_a_loan_is_extended_beside_a_lease_with_a_license(desk):
     desk.buy({})
     local = desk.day.checkout(client)
     borrowed.borrow(for_s=7200)
-    assert (round(borrowed.expires_in(), -2), source_of(local)) == (7200, "file")
+    assert round(borrowed.expires_in(), -2) == 7200
+    assert source_of(local) == "file"
     borrowed.checkin()
     client.borrow("F", for_s=3600)
     assert source_of(local) == "file"
@@ -255,7 +261,8 @@ def test_refresh_reports_only_a_change_of_the_license(desk):
             desk.buy(terms)
         lease.refresh()
         desk.office.wait(1)
-        assert (source_of(lease), len(desk.day.heard(Reacquired))) == ("file", moves)
+        assert source_of(lease) == "file"
+        assert len(desk.day.heard(Reacquired)) == moves
         assert desk.site.in_use() == 0
 
 
@@ -266,7 +273,9 @@ def test_refresh_repeats_the_checkout_of_a_seat_and_sends_nothing_for_a_loan(des
         desk.day.events.clear()
         lease.refresh()
         assert [method for _, method in asked] == methods
-        assert (source_of(lease), desk.site.in_use(), desk.day.events) == (source, 1, [])
+        assert source_of(lease) == source
+        assert desk.site.in_use() == 1
+        assert desk.day.events == []
         lease.borrow(for_s=3600)
 
 
@@ -277,7 +286,8 @@ def test_refresh_of_a_loan_waits_two_seconds_for_new_servers_that_are_silent(des
     desk.office.running.computer.trouble, desk.office.running.computer.trouble_until = "deaf", inf
     began = desk.office.now
     lease.refresh(timeout=30)
-    assert (source_of(lease), desk.office.now - began <= 2.1) == ("loan", True)
+    assert source_of(lease) == "loan"
+    assert desk.office.now - began <= 2.1
 
 
 def test_refresh_takes_the_end_of_a_loan_from_its_file(desk):
@@ -286,7 +296,8 @@ def test_refresh_takes_the_end_of_a_loan_from_its_file(desk):
     desk.site.is_off = True
     desk.office.wait(TTL_S + 5)
     lease.refresh(timeout=1)
-    assert (source_of(lease), round(lease.expires_in(), -2)) == ("loan", 3500)
+    assert source_of(lease) == "loan"
+    assert round(lease.expires_in(), -2) == 3500
 
 
 def test_refresh_with_an_invalid_file_raises_and_keeps_the_seat(desk):
@@ -301,10 +312,12 @@ def test_refresh_of_a_trial_takes_a_seat_at_once_or_keeps_the_trial(desk):
     desk.site.is_off = True
     lease = desk.checkout(has_trial=True, timeout=1)
     lease.refresh(timeout=1)
-    assert (source_of(lease), desk.day.heard(Reacquired)) == ("trial", [])
+    assert source_of(lease) == "trial"
+    assert desk.day.heard(Reacquired) == []
     desk.site.is_off = False
     lease.refresh()
-    assert (source_of(lease), desk.site.in_use()) == ("seat", 1)
+    assert source_of(lease) == "seat"
+    assert desk.site.in_use() == 1
 
 
 def test_refresh_of_a_lost_lease_raises_why_it_gets_no_seat(desk):
@@ -321,7 +334,8 @@ def test_refresh_of_a_lost_lease_raises_why_it_gets_no_seat(desk):
         lease.refresh()
     desk.site.give("theirs")
     lease.refresh()
-    assert (source_of(lease), desk.site.in_use()) == ("seat", 1)
+    assert source_of(lease) == "seat"
+    assert desk.site.in_use() == 1
 
 
 def test_refresh_from_a_loan_to_a_license_lets_others_use_the_loan(desk):
@@ -329,7 +343,8 @@ def test_refresh_from_a_loan_to_a_license_lets_others_use_the_loan(desk):
     lease.borrow(for_s=3600)
     desk.buy({})
     lease.refresh()
-    assert (source_of(lease), source_of(desk.day.checkout(offline="prefer"))) == ("file", "loan")
+    assert source_of(lease) == "file"
+    assert source_of(desk.day.checkout(offline="prefer")) == "loan"
 
 
 @pytest.mark.parametrize("is_used, source", [(False, "loan"), (True, "seat")])
@@ -348,7 +363,9 @@ def test_refresh_of_a_trial_returns_a_seat_whose_answer_was_lost(desk, monkeypat
     desk.site.is_off, lost = False, lose_grants(monkeypatch, "127.0.0.1")
     lease.refresh(timeout=1)
     desk.office.wait(1)
-    assert (bool(lost), source_of(lease), desk.site.in_use()) == (True, "trial", 0)
+    assert bool(lost) is True
+    assert source_of(lease) == "trial"
+    assert desk.site.in_use() == 0
 
 
 def test_refresh_of_a_trial_waits_in_the_queue_of_the_new_servers(desk):
@@ -359,7 +376,8 @@ def test_refresh_of_a_trial_waits_in_the_queue_of_the_new_servers(desk):
     desk.day.later(3, lambda: new.give("theirs"))
     lease.refresh(wait=0.9 * TTL_S)
     assert {each.lease_id for each in desk.day.heard(Waiting)} == {lease.id}
-    assert (source_of(lease), new.in_use()) == ("seat", 1)
+    assert source_of(lease) == "seat"
+    assert new.in_use() == 1
 
 
 def test_refresh_uses_the_place_that_its_lease_has_in_the_queue(day):  # noqa: F811
@@ -372,7 +390,9 @@ def test_refresh_uses_the_place_that_its_lease_has_in_the_queue(day):  # noqa: F
     day.later(3, lambda: day.old.give("theirs"))
     lease.refresh(wait=30)
     assert {(each.position, each.of) for each in day.heard(Waiting)} == {(1, 1)}
-    assert (lease.valid, day.old.in_use(), len(day.heard(Reacquired))) == (True, 1, 1)
+    assert lease.valid is True
+    assert day.old.in_use() == 1
+    assert len(day.heard(Reacquired)) == 1
 
 
 def test_refresh_gives_a_new_seat_to_a_lease_that_the_administrator_has_removed(desk):
@@ -441,7 +461,8 @@ def test_a_lease_follows_the_file_that_refresh_has_taken_from_a_variable(desk, m
     lease.refresh()
     third, second.is_off = admin.move(ONE), True
     desk.office.wait(TTL_S * 0.8)
-    assert (third.in_use(), desk.site.in_use()) == (1, 0)
+    assert third.in_use() == 1
+    assert desk.site.in_use() == 0
 
 
 @pytest.mark.parametrize("call", ["refresh", "borrow", "claim"])
@@ -459,7 +480,9 @@ def test_a_lease_that_shares_its_session_takes_its_seat_along(day, call):  # noq
     else:
         admin.rename()
         lease.refresh() if call == "refresh" else lease.borrow(for_s=3600)
-    assert (lease.valid, lease.is_borrowed, day.old.in_use()) == (True, call == "borrow", 2)
+    assert lease.valid is True
+    assert lease.is_borrowed == (call == "borrow")
+    assert day.old.in_use() == 2
 
 
 # --- to other servers -----------------------------------------------------------------------------
@@ -474,7 +497,8 @@ def test_one_denial_stands_for_the_leases_of_its_kind_only(desk, asked):
     assert new.in_use() == 1
     asked.clear()
     desk.office.wait(40)
-    assert ([each.valid for each in pairs], single.valid) == ([False] * 3, True)
+    assert [each.valid for each in pairs] == [False] * 3
+    assert single.valid is True
     assert 5 <= asked.count((admin.names[0], "PUT")) <= 12  # one in four seconds
 
 
@@ -516,7 +540,8 @@ def test_typed_servers_that_are_full_leave_the_client_and_its_seat_where_they_ar
     new.give("theirs")
     desk.site.is_off = True
     desk.office.wait(TTL_S * 0.8)
-    assert (lease.valid, new.in_use()) == (True, 0)
+    assert lease.valid is True
+    assert new.in_use() == 0
 
 
 def test_servers_that_the_user_has_typed_replace_a_loan(desk):
@@ -526,7 +551,8 @@ def test_servers_that_the_user_has_typed_replace_a_loan(desk):
     typed = ServerOverride(servername=palclient.parse_servername("27000@new.invalid"))
     session, flow = lease._begin_refresh(1, 0, typed)
     desk.office._call(flow, session.transport)
-    assert (source_of(lease), new.in_use()) == ("seat", 1)
+    assert source_of(lease) == "seat"
+    assert new.in_use() == 1
 
 
 def test_servers_that_the_user_has_typed_are_the_only_source_of_refresh(desk):
@@ -539,7 +565,8 @@ def test_servers_that_the_user_has_typed_are_the_only_source_of_refresh(desk):
     lease = desk.checkout()
     for _ in range(2):
         refresh_as_the_dialog()
-        assert (source_of(lease), desk.site.in_use()) == ("seat", 1)
+        assert source_of(lease) == "seat"
+        assert desk.site.in_use() == 1
     lease.refresh()
     desk.site.is_off = True
     with pytest.raises(TriadUnavailable):
@@ -560,7 +587,8 @@ def test_refresh_takes_no_other_lease_to_the_servers_of_a_new_variable(desk, mon
     new.give("theirs")
     desk.site.is_off = True
     desk.office.wait(TTL_S + 10)
-    assert (other.valid, new.in_use()) == (False, 0)
+    assert other.valid is False
+    assert new.in_use() == 0
 
 
 def test_a_lease_that_is_returned_after_an_unanswered_refresh_leaves_no_seat(desk):

@@ -72,9 +72,11 @@ def test_version_count_ttl_and_reacquire_of_a_checkout(day, checkout):
     with pytest.raises(CheckoutDenied, match="version"):
         checkout(version="99")
     lease = checkout(count=2, ttl=TTL_S - 5, reacquire="never")
-    assert (day.old.in_use(), lease.grant.ttl_s) == (2, TTL_S - 5)
+    assert day.old.in_use() == 2
+    assert lease.grant.ttl_s == TTL_S - 5
     cut_off(day, TTL_S)
-    assert (day.stays_valid(lease), lease.valid) == (False, False)
+    assert day.stays_valid(lease) is False
+    assert lease.valid is False
 
 
 def test_wait_and_timeout_of_a_checkout(day, checkout):
@@ -114,10 +116,8 @@ def test_the_options_of_borrowing(day, client):
     with pytest.raises(CheckoutDenied, match="version"):
         finish(client.borrow("F", for_s=600, version="99"))
     loan = finish(client.borrow("F", for_s=600, count=2))
-    assert (loan.count, loan.until.timestamp()) == (
-        2,
-        pytest.approx(day.office.wall_s + 600, abs=2),
-    )
+    assert loan.count == 2
+    assert loan.until.timestamp() == pytest.approx(day.office.wall_s + 600, abs=2)
 
 
 @pytest.mark.parametrize("name, arguments", [("checkout", {}), ("borrow", {"for_s": 600})])
@@ -167,7 +167,8 @@ def test_the_options_of_refresh_and_checkin(day, client):
     assert time_failure(day, TriadUnavailable, lease.refresh) == 5
     began = day.office.now
     finish(lease.checkin(wait=False))
-    assert (day.office.now, lease.valid) == (began, False)
+    assert day.office.now == began
+    assert lease.valid is False
 
 
 @pytest.mark.parametrize("through", ["lease", "client"])

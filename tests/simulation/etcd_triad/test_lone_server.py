@@ -170,7 +170,8 @@ def test_a_master_that_serves_goes_on_and_warns():
         wait(history, 1)
         third.start()
         wait(history, 3)
-        assert (states(history), count_clusters()) == (["electing", "master", "electing"], 1)
+        assert states(history) == ["electing", "master", "electing"]
+        assert count_clusters() == 1
 
 
 def test_a_failover_does_not_wait_for_the_answer_of_the_lost_master():

@@ -29,4 +29,5 @@ def test_a_partner_that_hangs():
 def test_a_partner_whose_command_raises_says_so_at_once():
     with serving() as history:
         failed, done = ask_both(history, AsyncMock(side_effect=OSError("bad disk")), 3)
-        assert ("bad disk" in failed["error"], done) == (True, {"result": {"done": True}})
+        assert "bad disk" in failed["error"]
+        assert done == {"result": {"done": True}}

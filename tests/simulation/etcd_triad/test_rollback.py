@@ -76,7 +76,9 @@ def test_leases_recover_after_all_three_disks_are_reverted(history, tmp_path, fa
     assert "rollback" in error.message
     assert "firewall" not in error.advice
     wait(history, 25)
-    assert (early.valid_seats(), late.valid_seats(), master.node.seats_in_use(FEATURE)) == (1, 1, 2)
+    assert early.valid_seats() == 1
+    assert late.valid_seats() == 1
+    assert master.node.seats_in_use(FEATURE) == 2
     noticed = {each.checker for each in history.checks.violations}
     assert ("false rollback" in noticed) == (failovers > 1)
 

@@ -32,7 +32,8 @@ def test_a_server_whose_member_does_not_vote_is_no_standby_and_warns(number):
         # Without the master's member, neither of the other two machines may be stopped.
         wanted = ["master", *("starting" if number in {0, n} else "standby" for n in (1, 2))]
         assert states(history) == wanted
-        assert (status(server)["master"], status(server)["quorum"]) == ("primary", True)
+        assert status(server)["master"] == "primary"
+        assert status(server)["quorum"] is True
         assert [
             each for each in history.nodes if readiness.MEMBER_NOT_VOTING_WARNING in warnings(each)
         ] == [server]
@@ -89,10 +90,8 @@ def test_a_secondary_that_stays_behind_is_no_standby():
         wait(history, 2)
         assert states(history) == WHOLE
         wait(history, 3)
-        assert (states(history)[1], warnings(secondary)) == (
-            "starting",
-            [readiness.REPLICA_LAG_WARNING],
-        )
+        assert states(history)[1] == "starting"
+        assert warnings(secondary) == [readiness.REPLICA_LAG_WARNING]
         store._table_watch.ensure_running = follow
         run_until(history.world, lambda: states(history) == WHOLE)
 

@@ -70,7 +70,9 @@ def test_only_the_module_that_the_new_server_lacks_is_lost(program, site):
     site.redirect("site", 1)
     site.stop(0)
     site.wait(site.world.ttl_s + 1)
-    assert (module.valid, main.valid, main.grant.cluster) == (False, True, find_cluster(site, 1))
+    assert module.valid is False
+    assert main.valid is True
+    assert main.grant.cluster == find_cluster(site, 1)
 
 
 def test_a_lease_does_not_keep_a_seat_of_a_feature_that_the_license_has_lost(program, site):
@@ -78,7 +80,8 @@ def test_a_lease_does_not_keep_a_seat_of_a_feature_that_the_license_has_lost(pro
     site.sell(0, "no module")
     site.wait(site.world.ttl_s + 10)
     pools = site.world.read_usage(site.machines[0])["features"]
-    assert (lease.valid, sum(each["in_use"] for each in pools)) == (False, 0)
+    assert lease.valid is False
+    assert sum(each["in_use"] for each in pools) == 0
     site.sell(0, "all")
     site.wait(10)
     assert lease.valid
@@ -125,7 +128,8 @@ def test_a_lost_lease_gets_the_last_seat_of_a_server_that_has_replaced_its_triad
     site.start(1)
     site.point(0, 1)
     site.wait(PROMISED_S)
-    assert (lease.valid, lease.grant.cluster) == (True, find_cluster(site, 1))
+    assert lease.valid is True
+    assert lease.grant.cluster == find_cluster(site, 1)
 
 
 def test_a_borrowing_without_an_answer_keeps_no_seat_at_the_server_after_its_lender(program, site):
@@ -139,7 +143,8 @@ def test_a_borrowing_without_an_answer_keeps_no_seat_at_the_server_after_its_len
     site.point(0, 1)
     # The first request to end the loan takes that seat, until the server lets it expire.
     site.wait(2 * site.world.ttl_s + PROMISED_S)
-    assert (lease.valid, lease.grant.cluster) == (True, find_cluster(site, 1))
+    assert lease.valid is True
+    assert lease.grant.cluster == find_cluster(site, 1)
 
 
 def test_a_refresh_finds_a_server_that_is_back_under_one_of_three_names(program, site):
@@ -152,7 +157,8 @@ def test_a_refresh_finds_a_server_that_is_back_under_one_of_three_names(program,
     site.mend(0)
     site.wait(PROMISED_S)
     lease.refresh(timeout=3)
-    assert (lease.valid, lease.grant.cluster) == (True, find_cluster(site, 0))
+    assert lease.valid is True
+    assert lease.grant.cluster == find_cluster(site, 0)
 
 
 @BOTH

@@ -189,7 +189,8 @@ class History:
                 assert len(table.seats_held_by(name)) == window.count, self.log
             else:
                 owner = groups.owner(seat.grant.group).grant
-                assert (owner.holder, owner.count >= window.count) == (seat.grant.holder, True)
+                assert owner.holder == seat.grant.holder
+                assert owner.count >= window.count
 
 
 def find_faults(kind, seeds):

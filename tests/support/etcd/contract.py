@@ -79,7 +79,8 @@ def test_all_conditions_choose_the_branch(run):
             answer = await etcd.transact(
                 [etcd.put_op("f/c", b"1")], when=[*true, condition], otherwise=[etcd.get_op("f/")]
             )
-            assert (answer.get("succeeded"), list(etcd.parse_entries(answer))) == (None, ["f/a"])
+            assert answer.get("succeeded") is None
+            assert list(etcd.parse_entries(answer)) == ["f/a"]
         assert (await etcd.transact([etcd.put_op("f/c", b"1")], when=true))["succeeded"]
         assert await read(etcd) == {"f/a": b"2", "f/c": b"1"}
 
@@ -112,7 +113,8 @@ def test_pages_are_of_one_revision(run):
         assert pages == [(revision, {"f/a": b"1", "f/b": b"2"}), (revision, {"f/c": b"3"})]
         assert await read(etcd, keys_only=True) == {"f/a": b"", "f/b": b"", "f/d": b""}
         counted = await etcd.call("kv/range", etcd.key_range("f/") | {"count_only": True})
-        assert (counted["count"], "kvs" in counted) == ("3", False)
+        assert counted["count"] == "3"
+        assert "kvs" not in counted
 
     run(check)
 
@@ -165,14 +167,16 @@ def test_a_lease_lasts_from_its_renewal_and_takes_its_keys_along(run):
         renewed_at = now()
         assert (await etcd.call("lease/keepalive", {"ID": lease}))["TTL"] == "5"
         left = await etcd.call("lease/timetolive", {"ID": lease})
-        assert (left["grantedTTL"], int(left.get("TTL", 0)) <= 4) == ("5", True)
+        assert left["grantedTTL"] == "5"
+        assert int(left.get("TTL", 0)) <= 4
         async with aclosing(etcd.watch("f/", start)) as changes:
             gone = await anext(changes)
         assert now() >= renewed_at + 5
         assert gone == [KeyValue(f"f/{key}", b"", 0, start + 1, 0) for key in "ab"]
         assert "TTL" not in await etcd.call("lease/keepalive", {"ID": lease})
         left = await etcd.call("lease/timetolive", {"ID": lease})
-        assert (left["TTL"], "grantedTTL" in left) == ("-1", False)
+        assert left["TTL"] == "-1"
+        assert "grantedTTL" not in left
 
     run(check)
 

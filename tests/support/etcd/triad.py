@@ -159,7 +159,8 @@ def assert_kept(triad, *grants):
     for grant in grants:
         borrowed = {"for_s": 3600} if "borrowed_until" in grant else {}
         again = triad.take(grant["id"], count=grant["count"], **borrowed).body
-        assert (again["seq"], again["cluster"]) == (grant["seq"], grant["cluster"])
+        assert again["seq"] == grant["seq"]
+        assert again["cluster"] == grant["cluster"]
         assert again["term"] > grant["term"]
 
 

@@ -52,7 +52,9 @@ def test_keys_come_to_a_released_triad_one_server_at_a_time(tmp_path):
 
         primary.kill()
         assert triad.wait_until_serving() is secondary
-        assert (triad.renews(held), triad.take().status) == (True, 401)
+        assert triad.renews(held) is True
+        assert triad.take().status == 401
         # It has no keys itself, but the master would not tell this visitor.
         page = Visitor(tertiary).read()
-        assert ("alice" in page, "Log in to see" in page) == (False, True)
+        assert "alice" not in page
+        assert "Log in to see" in page

@@ -23,11 +23,13 @@ def test_reread_at_one_server_reaches_all(triad):
     wait_until(lambda: f"{tertiary.servername} has other licenses" in master.said, "it is logged")
     master.license.write_text("SERVER")
     refused = tertiary.administer("reread")
-    assert (refused.returncode, triad.pool()["total"]) == (2, 5)
+    assert refused.returncode == 2
+    assert triad.pool()["total"] == 5
     assert master.servername in refused.stderr
     triad.write_license(F="permanent 9")
     done = tertiary.administer("reread")
-    assert (done.returncode, triad.pool()["total"]) == (0, 9)
+    assert done.returncode == 0
+    assert triad.pool()["total"] == 9
     assert "differ" not in done.stderr
     assert triad.renews(held["id"])
 
@@ -48,7 +50,8 @@ def test_a_reread_fails_unless_it_reaches_all(triad):
     primary, secondary, tertiary = triad.nodes
     triad.start(primary, secondary)
     done = primary.administer("reread")
-    assert (done.returncode, f"{tertiary.servername} has never" in done.stderr) == (0, True)
+    assert done.returncode == 0
+    assert f"{tertiary.servername} has never" in done.stderr
     triad.start(tertiary)
     tertiary.pause()
     triad.write_license(F="permanent 9")
@@ -151,7 +154,8 @@ def test_the_survivors_keep_their_lines_when_these_move_up(triad, asked):
     triad.write_license()
     done = triad.nodes[asked].administer("reread")
     roles = ["primary", "secondary"]
-    assert (done.returncode, f"Use --node {roles[asked]}" in done.stderr) == (0, True)
+    assert done.returncode == 0
+    assert f"Use --node {roles[asked]}" in done.stderr
     wait_until(lambda: [node.status()["role"] for node in triad.nodes[:2]] == roles, "new roles")
     assert_kept(triad, *grants)
     triad.start(triad.nodes[2])
@@ -239,7 +243,8 @@ def test_thousands_of_checkouts_are_removed_in_one_term(triad):
     user, term = triad.pool()["holders"][0]["holder"]["user"], master.status()["term"]
     done = master.administer("remove", "F", user)
     assert done.returncode == 0, done.stderr
-    assert (triad.pool()["in_use"], master.status()["term"]) == (0, term)
+    assert triad.pool()["in_use"] == 0
+    assert master.status()["term"] == term
     assert not triad.renews(grants[-1]["id"])
 
 
@@ -257,5 +262,6 @@ def test_thousands_of_rules_and_holders_are_counted_within_a_term(triad):
     assert master.administer("reread").returncode == 0
     assert triad.take(user="u7").problem == "over-max"
     master.kill()
-    assert (triad.take(user="u8").problem, triad.take(user="u999").status) == ("over-max", 201)
+    assert triad.take(user="u8").problem == "over-max"
+    assert triad.take(user="u999").status == 201
     assert triad.pool()["reserved"] == 2_199

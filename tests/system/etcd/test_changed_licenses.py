@@ -60,7 +60,8 @@ def assert_holds_back(node):
     """It says why in the status and the log, to a client, and in the console."""
     wait_for_warning(node, HOLDS)
     refused = node.take()
-    assert (refused.status, HOLDS in refused.body["detail"]) == (503, True)
+    assert refused.status == 503
+    assert HOLDS in refused.body["detail"]
     assert HOLDS in node.ask("GET", "/", headers={"Accept": "text/html"}).body
 
 
@@ -81,7 +82,8 @@ def test_a_license_for_one_on_the_primary_of_a_triad_of_0_5_0(triad):
     undo = license_alone(triad, first)
     wait_until_master(second)
     code, said = check(first)
-    assert (code, HOLDS in said) == (2, True)
+    assert code == 2
+    assert HOLDS in said
     for _ in range(2):
         first.restart()
         wait_until(lambda: HOLDS in first.warnings(), "it holds back", LIMIT_S)
@@ -94,7 +96,8 @@ def test_a_license_for_one_on_the_primary_of_a_triad_of_0_5_0(triad):
     second.give_back(returned["id"])
     undo()
     triad.start(first)
-    assert (triad.renews(kept["id"]), triad.pool()["in_use"]) == (True, 1)
+    assert triad.renews(kept["id"]) is True
+    assert triad.pool()["in_use"] == 1
 
 
 def test_a_shrink_in_the_wrong_order_and_partners_that_come_back(triad):
@@ -112,18 +115,22 @@ def test_a_shrink_in_the_wrong_order_and_partners_that_come_back(triad):
     term = second.status()["term"]
     third.stop()
     wait_until_master(first)
-    assert (first.status()["term"] > term, first.renews(grant["id"])) == (True, True)
+    assert first.status()["term"] > term
+    assert first.renews(grant["id"]) is True
     wait_for_warning(first, f"{second.port}@{second.host} previously served the same seats")
 
     third.restart()
     wait_for_warning(second, WAITS)
     code, said = check(second)
-    assert (code, WAITS in said) == (2, True)
+    assert code == 2
+    assert WAITS in said
     for node in second, third:
         node.pause()
     first.restart()
     wait_until_master(first)
-    assert (first.renews(grant["id"]), check(first)[0], first.warnings()) == (True, 0, "")
+    assert first.renews(grant["id"]) is True
+    assert check(first)[0] == 0
+    assert first.warnings() == ""
 
 
 @pytest.mark.parametrize("line, case", [(1, "empty"), (2, "today"), (0, "old")])
@@ -159,7 +166,8 @@ def test_partners_that_come_back_wait_for_the_server_that_serves_alone(triad, li
     for node in partners:
         wait_until(lambda node=node: node.seen().get("quorum"), "two servers run", LIMIT_S)
     refused = partners[0].take(headers={"Prefer": "wait=9"})
-    assert (refused.status, WAITS in refused.body["detail"]) == (503, True)
+    assert refused.status == 503
+    assert WAITS in refused.body["detail"]
     names = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
     with Client(names, timeout=LIMIT_S) as client, client.checkout("F", count=2):
         assert lone.pool()["in_use"] == 5
@@ -168,7 +176,8 @@ def test_partners_that_come_back_wait_for_the_server_that_serves_alone(triad, li
     run_with(TODAY, lone)
     undo()
     triad.start(lone)
-    assert (triad.renews(grants[0]["id"]), triad.pool()["in_use"]) == (True, 3)
+    assert triad.renews(grants[0]["id"]) is True
+    assert triad.pool()["in_use"] == 3
 
 
 def test_a_former_master_ignores_its_stale_key_when_its_partners_return(triad):
@@ -217,7 +226,8 @@ def test_a_moved_server_waits_for_the_old_machine_only_once(triad):
         wait_for_warning(new, f"also served by {old.port}@{old.host}")
         wait_until_master(new)
         assert new.renews(grant["id"])
-    assert (check(new)[0], new.pool()["in_use"]) == (0, 1)
+    assert check(new)[0] == 0
+    assert new.pool()["in_use"] == 1
 
 
 def test_a_new_primary_replaces_a_dead_one_by_restarts(triad):
@@ -232,7 +242,8 @@ def test_a_new_primary_replaces_a_dead_one_by_restarts(triad):
     triad.write_license()
     warning = f"{new.port}@{new.host} is a new address for the primary"
     done = attempt(second, "check", "--state-dir", second.state)
-    assert (done.returncode, warning in done.stderr) == (0, True)
+    assert done.returncode == 0
+    assert warning in done.stderr
     for node in third, second:
         triad.start(node)
         wait_for_warning(node, warning)

@@ -50,13 +50,15 @@ def test_a_renewal_in_a_second_file_takes_over_on_all_servers(tmp_path, etcd):
         triad.nodes[0].license.replace(flags[1])
         triad.write_license(F=f"{last:%d-%b-%Y} 2")
         master, held = triad.start(), new_id()
-        assert (triad.take(held).status, triad.pool()["total"]) == (201, 2)
+        assert triad.take(held).status == 201
+        assert triad.pool()["total"] == 2
         assert "expires" not in master.warnings()
         for node in triad.nodes:
             set_clock(node, 4 * DAY_S)
         wait_until(lambda: triad.pool()["total"] == 3, "the renewal", LIMIT_S)
         master.kill()
-        assert (triad.take(count=2).status, triad.take().status) == (201, 409)
+        assert triad.take(count=2).status == 201
+        assert triad.take().status == 409
         assert triad.wait_for_master().renews(held)
 
 
@@ -66,7 +68,8 @@ def test_two_clocks_that_agree_decide_whether_the_license_has_ended(tmp_path, et
         master = triad.start()
         set_clock(master, 365 * DAY_S)
         wait_until(lambda: "according to that time" in master.warnings(), "the warning", LIMIT_S)
-        assert (triad.take().status, "expired" in master.warnings()) == (201, False)
+        assert triad.take().status == 201
+        assert "expired" not in master.warnings()
         # First: while it is ahead, the first other clock that jumps would agree with it.
         set_clock(master, 0)
         wait_until(lambda: "according to that time" not in master.warnings(), "its end", LIMIT_S)

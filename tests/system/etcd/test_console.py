@@ -38,7 +38,8 @@ def test_each_server_shows_the_seats_and_the_events_of_all_masters(triad):
     assert "5 of 5 in use · 2 borrowed · 1 queued" in seats(primary)
     wait_until(lambda: seats(tertiary) == seats(primary), "the standby shows the same", LIMIT_S)
     before, missing = events(tertiary)
-    assert (("queued", "cy") in before, missing) == (True, "")
+    assert ("queued", "cy") in before
+    assert missing == ""
 
     primary.kill()
     assert triad.wait_for_master() is secondary
@@ -50,7 +51,8 @@ def test_each_server_shows_the_seats_and_the_events_of_all_masters(triad):
 
     assert primary.servername.encode() in set_password(tertiary).stderr
     admin = Visitor(tertiary)
-    assert (admin.log_in().status, Visitor(secondary).log_in().status) == (303, 303)
+    assert admin.log_in().status == 303
+    assert Visitor(secondary).log_in().status == 303
     assert admin.submit("/console/free", feature="F", user="ann", host="pc7").status == 200
     assert "remove F ann" in admin.read("/console/events")
 
@@ -59,12 +61,15 @@ def test_each_server_shows_the_seats_and_the_events_of_all_masters(triad):
     wait_until(lambda: "No password" not in late.read("/console/login"), "it has it", LIMIT_S)
     assert late.log_in().status == 303
     found, missing = events(primary)
-    assert (found[: len(before)], missing) == (before, "")
+    assert found[: len(before)] == before
+    assert missing == ""
     assert "bob" in late.read("/console/usage")
     earlier = json.loads(tertiary.administer("report", "--json", "--until", "2020-01-01").stdout)
-    assert (earlier["users"], earlier["missing"]) == ([], [])
+    assert earlier["users"] == []
+    assert earlier["missing"] == []
     set_password(secondary, "another password\n")
-    assert (late.is_in, admin.is_in) == (False, False)
+    assert late.is_in is False
+    assert admin.is_in is False
 
 
 def test_a_new_standby_has_its_console_beside_released_servers(tmp_path):
@@ -80,7 +85,8 @@ def test_a_new_standby_has_its_console_beside_released_servers(tmp_path):
         assert "It runs an older palserver" in admin.read("/console/events")
         assert "alice" in admin.read("/console/usage")
         earlier = admin.read("/console/usage", until="2020-01-01", since="2020-01-01")
-        assert ("alice" in earlier, "usage is incomplete" in earlier) == (False, True)
+        assert "alice" not in earlier
+        assert "usage is incomplete" in earlier
         assert admin.submit("/console/free", feature="F", user="alice", host="pc7").status == 200
         assert not triad.renews(held)
         triad.write_license(F="permanent 9", G="permanent 1")
@@ -132,7 +138,8 @@ def test_a_failover_is_an_event_and_the_events_of_a_replaced_master_are_missed(t
         assert f"The events from {primary.servername} are missing up to 20" in done.stderr
     (change,) = json.loads(tertiary.administer("events", "--json").stdout)["events"]
     took_over = f"{secondary.servername} has become master in place of {primary.servername}"
-    assert (change["kind"], change["detail"].partition(" (")[0]) == ("master", took_over)
+    assert change["kind"] == "master"
+    assert change["detail"].partition(" (")[0] == took_over
     triad.take(user="bob")
     for flags in (["--since", "2999-01-01"], ["--last", "1"]):
         assert "missing" not in tertiary.administer("events", *flags).stderr

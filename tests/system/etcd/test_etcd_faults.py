@@ -162,7 +162,8 @@ def test_restored_from_a_snapshot(triad, etcd, tmp_path, case):
         triad.start(triad.nodes[2], triad.primary)
     assert_doctor_says(triad, "etcd was restored")
     again = triad.take(kept["id"], count=2, for_s=3600).body
-    assert (again["seq"], again["cluster"]) == (kept["seq"], kept["cluster"])
+    assert again["seq"] == kept["seq"]
+    assert again["cluster"] == kept["cluster"]
     assert again["term"] > kept["term"]
     assert_serves_again(triad, 3)
 
@@ -217,4 +218,5 @@ def test_doctor_advises_on_an_old_etcd_without_a_warning(triad):
     with Child("palclient", "doctor", "--servers", triad.servername, module=True) as doctor:
         doctor.end()
     said = " ".join(" ".join(doctor.said).split())
-    assert ("to the latest 3.5 release" in said, "or 3.6" in said) == (True, False)
+    assert "to the latest 3.5 release" in said
+    assert "or 3.6" not in said

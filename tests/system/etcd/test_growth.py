@@ -36,7 +36,8 @@ def test_a_running_program_follows_the_growth_and_outlives_the_old_server(triad,
         old.node.kill()
         wait_until(lambda: client.config.servername.is_triad, "the program follows", 2 * LIMIT_S)
         wait_until(lambda: lease.state is LeaseState.HELD, "the seat is renewed", LIMIT_S)
-        assert (lease.grant, triad.pool()["in_use"]) == (grant, 1)
+        assert lease.grant == grant
+        assert triad.pool()["in_use"] == 1
 
 
 def test_the_old_server_starts_first_and_ends_alone_again(triad):
@@ -134,7 +135,8 @@ def test_an_old_server_that_was_down_joins_late(triad, tmp_path, monkeypatch):
     assert_doctor_says(triad, "granted seats independently")
     assert_kept(triad, held)
     assert triad.renews(other["id"])
-    assert (triad.pool()["in_use"], triad.take().problem) == (7, "seats-taken")
+    assert triad.pool()["in_use"] == 7
+    assert triad.take().problem == "seats-taken"
     with Client(triad.servername, timeout=30) as client:
         assert sorted(seat.count for seat in client.return_borrowed("F")) == [2, 3]
     assert triad.pool()["in_use"] == 2

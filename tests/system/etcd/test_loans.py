@@ -16,7 +16,9 @@ def test_a_seat_that_became_a_loan_outlasts_its_master(triad, tmp_path, monkeypa
             assert lease.is_borrowed
         master.kill()
         pool = triad.pool()
-        assert (pool["in_use"], pool["holders"], len(pool["lingering"])) == (2, [], 1)
+        assert pool["in_use"] == 2
+        assert pool["holders"] == []
+        assert len(pool["lingering"]) == 1
         client.return_borrowed("F")
         assert triad.pool()["in_use"] == 0
 
@@ -34,4 +36,6 @@ def test_a_loan_is_extended_and_handed_back_at_the_next_master(triad, tmp_path, 
         assert lease.borrow(for_s=2 * DAY_S, timeout=120).until > first.until
         lease.return_borrowed(timeout=120)
         pool = triad.pool()
-        assert (lease.valid, pool["in_use"], len(pool["holders"])) == (True, 1, 1)
+        assert lease.valid is True
+        assert pool["in_use"] == 1
+        assert len(pool["holders"]) == 1

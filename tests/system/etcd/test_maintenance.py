@@ -68,7 +68,8 @@ def test_from_three_servers_to_one(site):
         site.start()
         assert_goes_on(site, client, lease)
     assert "no seats are checked out" not in second.said
-    assert (checkouts_of_ann(first), checkouts_of_ann(second)) == (1, 0)
+    assert checkouts_of_ann(first) == 1
+    assert checkouts_of_ann(second) == 0
     assert_kept(site, loan)
 
 

@@ -26,7 +26,8 @@ def test_a_dead_standby_is_a_warning_and_a_backup_leaves_no_harm(triad):
     (dead.state / "seats.db").touch()
     triad.start(dead)
     wait_until(lambda: not master.warnings(), "its end", LIMIT_S)
-    assert ("Migrated the" in dead.said, triad.pool()["in_use"]) == (False, 1)
+    assert "Migrated the" not in dead.said
+    assert triad.pool()["in_use"] == 1
 
 
 def test_a_standby_knows_whose_seats_a_reread_would_take(triad):
@@ -36,7 +37,8 @@ def test_a_standby_knows_whose_seats_a_reread_would_take(triad):
     triad.write_license(G="permanent 1")
     standby = triad.nodes[2]
     refused = standby.administer("reread")
-    assert (refused.returncode, "ann@pc7 would lose F" in refused.stderr) == (2, True)
+    assert refused.returncode == 2
+    assert "ann@pc7 would lose F" in refused.stderr
     assert standby.administer("reread", "--force").returncode == 0
     assert triad.take(feature="G").status == 201
 

@@ -93,7 +93,8 @@ def test_a_rolling_upgrade_keeps_held_and_borrowed_seats(commit, tmp_path):
             site.restart(secondary, TODAY)
             assert site.use()
             site.administer(secondary)
-            assert (lease.valid, lease.grant.seq) == (True, seq)
+            assert lease.valid is True
+            assert lease.grant.seq == seq
 
 
 @needs_linux("several loopback addresses, and /proc")

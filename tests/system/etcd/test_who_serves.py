@@ -28,11 +28,13 @@ def test_the_table_of_who_serves(triad, keyword):
     def served_by(node):
         wait_until(lambda: triad.wait_until_serving() is node, f"the {node.role} serves")
         again = triad.take(grant["id"]).body
-        assert (again["seq"], again["cluster"]) == (grant["seq"], grant["cluster"])
+        assert again["seq"] == grant["seq"]
+        assert again["cluster"] == grant["cluster"]
 
     primary.kill()
     served_by(secondary)
-    assert (tertiary.take().status, tertiary.status()["master"]) == (421, "secondary")
+    assert tertiary.take().status == 421
+    assert tertiary.status()["master"] == "secondary"
     assert tertiary.ask("GET", "/healthz").status == 200
     primary.restart()
     served_by(preferred)
@@ -58,7 +60,8 @@ def test_an_orderly_stop_waits_for_no_lease(triad):
     triad.write_license("HEARTBEAT_INTERVAL=20")
     master = triad.start()
     status = master.status()
-    assert (status["heartbeat_interval_s"], status["failover_s"]) == (20, 94.5)
+    assert status["heartbeat_interval_s"] == 20
+    assert status["failover_s"] == 94.5
     assert master.take().body["ttl_s"] == 158
     master.stop()
     assert master.process.returncode == 0
@@ -78,7 +81,8 @@ def test_a_client_keeps_all_it_has_through_a_kill(triad):
         with client.checkout("G") as later:
             assert later.grant.seq > lease.grant.seq
         assert triad.renews(lease.id)
-        assert (triad.pool()["in_use"], triad.pool()["queued"]) == (11_000, 1)
+        assert triad.pool()["in_use"] == 11_000
+        assert triad.pool()["queued"] == 1
         assert triad.pool("G")["in_use"] == 0
         assert triad.take(returned[-1], feature="G").problem == "id-returned"
 

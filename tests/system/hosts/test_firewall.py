@@ -120,5 +120,7 @@ def test_a_client_keeps_its_seats(
         program.send_line()
         kept = json.loads(program.wait_for("{"))
         triad.heal()
-    assert (kept["valid"], kept["lost"], kept["returned"]) == (held, 0, held), kept
+    assert kept["valid"] == held, kept
+    assert kept["lost"] == 0, kept
+    assert kept["returned"] == held, kept
     assert kept["suspect_s"] < attempts * ATTEMPT_S, kept

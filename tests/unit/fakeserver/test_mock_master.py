@@ -105,7 +105,8 @@ def test_a_client_checks_out_renews_waits_and_returns() -> None:
         with pytest.raises(SeatsTaken):
             client.checkout("X")
         [pool] = client.usage()
-        assert (pool.in_use, pool.total) == (1, 1)
+        assert pool.in_use == 1
+        assert pool.total == 1
         lease.checkin()
         client.checkout("X", wait=5.0).checkin()
 
@@ -131,7 +132,8 @@ def test_a_standby_names_the_master_at_once_also_when_asked_to_wait() -> None:
     respond = fakeserver.answer({"X": 1}, servers=SERVERS)
     headers = {"Prefer": "wait=30", "After-Term": "9"}
     reply = respond(httpx.Request("GET", "http://b:27001/v1/usage", headers=headers))
-    assert (reply.status_code, reply.json()["master"]) == (421, "primary")
+    assert reply.status_code == 421
+    assert reply.json()["master"] == "primary"
 
 
 def test_threads_share_the_seats() -> None:

@@ -53,7 +53,8 @@ def test_a_file_is_replaced_and_no_scratch_file_remains(tmp_path: Path) -> None:
     """R4."""
     path = ini(tmp_path)
     replace_file(str(path), b"new")
-    assert (path.read_bytes(), names(tmp_path)) == (b"new", ["x.ini"])
+    assert path.read_bytes() == b"new"
+    assert names(tmp_path) == ["x.ini"]
 
 
 def test_the_new_content_is_on_the_disk_before_the_rename(
@@ -107,7 +108,9 @@ def test_the_owner_is_carried_over_with_the_set_user_bit(tmp_path: Path) -> None
     path.chmod(0o4750)
     replace_file(str(path), b"new")
     status = path.stat()
-    assert (status.st_uid, status.st_gid, stat.S_IMODE(status.st_mode)) == (65534, 65533, 0o4750)
+    assert status.st_uid == 65534
+    assert status.st_gid == 65533
+    assert stat.S_IMODE(status.st_mode) == 0o4750
 
 
 @needs_linux("extended attributes")
@@ -159,7 +162,8 @@ def test_a_file_in_use_is_retried_for_two_and_a_half_seconds(tmp_path: Path) -> 
     """R4: the pauses add up to 2.5 s, and the first are short."""
     path, waited = ini(tmp_path), list[float]()
     replace_file(str(path), b"new", swap=held(3), wait=waited.append)
-    assert (path.read_bytes(), waited) == (b"new", [0.05, 0.1, 0.2])
+    assert path.read_bytes() == b"new"
+    assert waited == [0.05, 0.1, 0.2]
     assert sum(RETRY_DELAYS_S) == pytest.approx(2.5)
 
 
@@ -177,7 +181,9 @@ def test_an_access_list_that_may_not_be_written_does_not_stop_the_change(
     monkeypatch.setattr(atomic_write, "_swap", refuse)
     monkeypatch.setattr(atomic_write, "_swap_without_access_list", held(1))
     told = replace_file(str(path), b"new", wait=waited.append)
-    assert (path.read_bytes(), names(tmp_path), waited) == (b"new", ["x.ini"], [0.05, 0.1])
+    assert path.read_bytes() == b"new"
+    assert names(tmp_path) == ["x.ini"]
+    assert waited == [0.05, 0.1]
     assert told == ("its access control list may have been reset to the directory's default",)
 
 
@@ -197,7 +203,8 @@ def test_a_file_that_windows_has_removed_and_not_replaced_is_not_lost(
     if is_scratch_held:
         monkeypatch.setattr(os, "replace", held(99))
     told = replace_file(str(path), b"new", swap=remove_only)
-    assert (path.read_bytes(), names(tmp_path)) == (b"new", ["x.ini"])
+    assert path.read_bytes() == b"new"
+    assert names(tmp_path) == ["x.ini"]
     assert told == ("its access control list may have been reset to the directory's default",)
 
 
@@ -222,7 +229,8 @@ def test_a_replacement_that_fails_half_way_is_taken_back(
     monkeypatch.setattr(atomic_write, "swap_file", swap_file)
     with pytest.raises(OSError, match="unable") if content == b"old" else nullcontext():
         assert replace_file(str(path), b"new", wait=waited.append) == ()
-    assert (path.read_bytes(), names(tmp_path)) == (content, ["x.ini"])
+    assert path.read_bytes() == content
+    assert names(tmp_path) == ["x.ini"]
 
 
 def test_a_file_is_put_back_after_a_kill_between_the_two_renames(tmp_path):
@@ -231,7 +239,8 @@ def test_a_file_is_put_back_after_a_kill_between_the_two_renames(tmp_path):
     path.rename(tmp_path / "scratch.old")
     (tmp_path / "scratch").write_bytes(b"new")
     atomic_write.clean_up_scratch(str(tmp_path / "scratch"), str(path))
-    assert (path.read_bytes(), names(tmp_path)) == (b"old", ["x.ini"])
+    assert path.read_bytes() == b"old"
+    assert names(tmp_path) == ["x.ini"]
 
 
 def test_a_file_that_stays_in_use_is_unchanged(tmp_path: Path) -> None:
@@ -239,7 +248,9 @@ def test_a_file_that_stays_in_use_is_unchanged(tmp_path: Path) -> None:
     path, waited = ini(tmp_path), list[float]()
     with pytest.raises(OSError, match="busy"):
         replace_file(str(path), b"new", swap=held(99), wait=waited.append)
-    assert (path.read_bytes(), names(tmp_path), waited) == (b"old", ["x.ini"], list(RETRY_DELAYS_S))
+    assert path.read_bytes() == b"old"
+    assert names(tmp_path) == ["x.ini"]
+    assert waited == list(RETRY_DELAYS_S)
 
 
 def test_other_errors_are_not_retried(tmp_path: Path) -> None:
@@ -276,7 +287,8 @@ def test_an_error_before_the_swap_prevents_it(tmp_path: Path) -> None:
 
     with pytest.raises(KeyError):
         replace_file(str(path), b"new", before_swap=stop)
-    assert (path.read_bytes(), names(tmp_path)) == (b"old", ["x.ini"])
+    assert path.read_bytes() == b"old"
+    assert names(tmp_path) == ["x.ini"]
 
 
 def test_a_scratch_file_of_a_killed_run_is_replaced(tmp_path: Path) -> None:
@@ -284,7 +296,8 @@ def test_a_scratch_file_of_a_killed_run_is_replaced(tmp_path: Path) -> None:
     path = ini(tmp_path)
     ini(tmp_path, "scratch.tmp", b"half")
     replace_file(str(path), b"new", scratch="scratch.tmp")
-    assert (path.read_bytes(), names(tmp_path)) == (b"new", ["x.ini"])
+    assert path.read_bytes() == b"new"
+    assert names(tmp_path) == ["x.ini"]
 
 
 def test_a_file_name_may_have_the_greatest_length(tmp_path: Path) -> None:
@@ -298,10 +311,12 @@ def test_a_new_file_is_complete_and_never_replaces_another(tmp_path: Path) -> No
     """R7."""
     path = tmp_path / "new.ini"
     create_file(str(path), b"new")
-    assert (path.read_bytes(), names(tmp_path)) == (b"new", ["new.ini"])
+    assert path.read_bytes() == b"new"
+    assert names(tmp_path) == ["new.ini"]
     with pytest.raises(FileExistsError):
         create_file(str(path), b"other")
-    assert (path.read_bytes(), names(tmp_path)) == (b"new", ["new.ini"])
+    assert path.read_bytes() == b"new"
+    assert names(tmp_path) == ["new.ini"]
 
 
 @posix
@@ -311,7 +326,8 @@ def test_a_full_disk_leaves_the_old_file(tmp_path: Path) -> None:
     with room_for(4096), pytest.raises(OSError, match=r".") as caught:
         replace_file(str(path), b"n" * 5000)
     assert caught.value.errno == errno.EFBIG
-    assert (path.read_bytes(), names(tmp_path)) == (b"old", ["x.ini"])
+    assert path.read_bytes() == b"old"
+    assert names(tmp_path) == ["x.ini"]
 
 
 @posix
@@ -326,7 +342,8 @@ def test_a_file_that_may_not_be_written_is_not_replaced_by_a_rename(locked: str)
         with pytest.raises(PermissionError):
             replace_file(str(path), b"new")
         folder.chmod(0o755)
-        assert (path.read_bytes(), names(folder)) == (b"old", ["x.ini"])
+        assert path.read_bytes() == b"old"
+        assert names(folder) == ["x.ini"]
 
 
 @posix
@@ -340,7 +357,9 @@ def test_a_file_whose_owner_cannot_be_kept_is_unchanged() -> None:
         path.chmod(0o666)
         with as_nobody(), pytest.raises(PermissionError):
             replace_file(str(path), b"new")
-        assert (path.read_bytes(), path.stat().st_uid, names(folder)) == (b"old", 0, ["x.ini"])
+        assert path.read_bytes() == b"old"
+        assert path.stat().st_uid == 0
+        assert names(folder) == ["x.ini"]
 
 
 @posix
@@ -380,14 +399,16 @@ def scanner(monkeypatch):
 
 def test_a_new_file_waits_for_a_scanner(tmp_path, scanner):
     create_file(str(tmp_path / "x.ini"), b"new")
-    assert ((tmp_path / "x.ini").read_bytes(), names(tmp_path)) == (b"new", ["x.ini"])
+    assert (tmp_path / "x.ini").read_bytes() == b"new"
+    assert names(tmp_path) == ["x.ini"]
     assert len(scanner) == 2
 
 
 def test_a_file_is_put_back_in_spite_of_a_scanner(tmp_path, scanner):
     ini(tmp_path, "scratch.old")
     atomic_write.clean_up_scratch(str(tmp_path / "scratch"), str(tmp_path / "x.ini"))
-    assert (names(tmp_path), len(scanner)) == (["x.ini"], 2)
+    assert names(tmp_path) == ["x.ini"]
+    assert len(scanner) == 2
 
 
 def test_a_first_trial_and_a_first_license_wait_for_a_scanner(local_license, scanner):
@@ -404,4 +425,5 @@ def test_a_first_trial_and_a_first_license_wait_for_a_scanner(local_license, sca
 
 def test_the_state_of_a_server_waits_for_a_scanner(tmp_path, scanner):
     write_json(tmp_path / "x.json", {})
-    assert (names(tmp_path), len(scanner)) == (["x.json"], 2)
+    assert names(tmp_path) == ["x.json"]
+    assert len(scanner) == 2

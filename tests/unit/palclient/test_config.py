@@ -135,7 +135,9 @@ def test_a_parsed_servername_is_taken_as_it_is() -> None:
     servername = parse_servername("27000@lic1")
     config = find_servername(servers=servername, environment=outside())
     assert config.servername is servername
-    assert (config.path, config.warnings, config.is_outdated()) == (None, (), False)
+    assert config.path is None
+    assert config.warnings == ()
+    assert config.is_outdated() is False
 
 
 def test_a_list_of_servers_is_an_error() -> None:
@@ -236,11 +238,9 @@ def test_a_change_of_the_file_is_noticed(tmp_path: Path) -> None:
         return find_servername(ini=path, environment=outside())
 
     config = found()
-    assert (config.path, config.size_bytes, config.is_outdated()) == (
-        str(path),
-        path.stat().st_size,
-        False,
-    )
+    assert config.path == str(path)
+    assert config.size_bytes == path.stat().st_size
+    assert config.is_outdated() is False
     ini(tmp_path, "longer")
     assert config.is_outdated()
     config = found()
@@ -407,7 +407,8 @@ def test_an_invalid_value_is_reported_with_the_trail(
         "Searched, in this order:\n    variable PALCLIENT_SERVERNAME: not set\n"
         in caught.value.advice
     )
-    assert (caught.value.path, caught.value.line) == (str(path), int(found.split()[1].rstrip(",")))
+    assert caught.value.path == str(path)
+    assert caught.value.line == int(found.split()[1].rstrip(","))
 
 
 def test_the_working_directory_is_no_config_directory(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -117,13 +117,13 @@ def test_an_error_pickles_and_keeps_its_attributes(error: PalError, protocol: in
     """api.md: every error pickles, for process pools and task queues."""
     again = pickle.loads(pickle.dumps(error, protocol))  # noqa: S301  # our own bytes
     assert type(again) is type(error)
-    assert (str(again), again.args, vars(again)) == (str(error), error.args, vars(error))
-    assert (again.code, again.retryable, again.advice, again.message) == (
-        error.code,
-        error.retryable,
-        error.advice,
-        "What.",
-    )
+    assert str(again) == str(error)
+    assert again.args == error.args
+    assert vars(again) == vars(error)
+    assert again.code == error.code
+    assert again.retryable == error.retryable
+    assert again.advice == error.advice
+    assert again.message == "What."
 
 
 @pytest.mark.parametrize("error", EXAMPLES, ids=lambda error: type(error).__name__)

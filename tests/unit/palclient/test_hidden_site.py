@@ -17,7 +17,8 @@ def test_the_sites_file_is_read_as_it_is_now(tmp_path):
     assert find_site_config(found) is None
     path = redirect(tmp_path, "27000@new")
     site = find_site_config(found)
-    assert (str(site.servername), site.path) == ("27000@new", str(path))
+    assert str(site.servername) == "27000@new"
+    assert site.path == str(path)
 
 
 @pytest.mark.parametrize("value", ["27000@old", "27000@OLD", "a;b", ""])

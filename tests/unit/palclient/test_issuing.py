@@ -41,8 +41,11 @@ def test_each_feature_has_its_own_terms():
         vendor_string="Müller & Söhne # SIGN=1 \\",
     )
     first, second = signed_lines(issue(features=[CAM, module]).encode())
-    assert (first.kind, first.count, first.expiry) == ("FEATURE", 5, None)
-    assert (second.version, second.expiry) == ("3.1", date(2090, 12, 31))
+    assert first.kind == "FEATURE"
+    assert first.count == 5
+    assert first.expiry is None
+    assert second.version == "3.1"
+    assert second.expiry == date(2090, 12, 31)
     terms = map(second.attribute, ("START", "BORROW", "DUP_GROUP", "VENDOR_STRING"))
     assert list(terms) == ["01-jan-2090", "72", "UH", module.vendor_string]
 
@@ -183,7 +186,8 @@ def test_license_new_takes_a_request_and_adds(office, capsys):
     assert cli.main(f"{NEW} --add --key key.pem".split()) == 0
     assert capsys.readouterr().err == "CAM 1.0: 5 seats added, permanent\n"
     [line] = signed_lines(office / "out.dat")
-    assert (line.kind, bool(line.attribute("SN"))) == ("INCREMENT", True)
+    assert line.kind == "INCREMENT"
+    assert bool(line.attribute("SN")) is True
     assert read_license_file("out.dat").servers[0].key == SERVER.key
 
 
@@ -229,7 +233,8 @@ def test_license_sign_signs_each_line_and_can_sign_again(office, end):
     assert cli.main("license sign template once --key key.pem".split()) == 0
     assert cli.main("license sign once twice --key key.pem".split()) == 0
     suite, _ = signed_lines(office / "once")
-    assert (suite.attribute("NOTICE"), suite.attribute("SORT")) == ("not a SIGN=", "3")
+    assert suite.attribute("NOTICE") == "not a SIGN="
+    assert suite.attribute("SORT") == "3"
     assert "\n\n# The suite\n" in (office / "once").read_text()
     assert (office / "twice").read_text() == (office / "once").read_text()
 
@@ -247,7 +252,8 @@ def test_only_signed_keywords_count():
     text = issue(servers=None, add=True, features=[Feature("CAM", trial_days=14)])
     [honest] = signed_lines(text.encode())
     [line] = signed_lines(text.replace(" HOSTID", " trial_days=9999 sn=1 HOSTID").encode())
-    assert (line.attribute("TRIAL_DAYS"), line.attribute("SN")) == ("14", honest.attribute("SN"))
+    assert line.attribute("TRIAL_DAYS") == "14"
+    assert line.attribute("SN") == honest.attribute("SN")
 
 
 def test_issued_lines_have_their_day_and_a_template_gets_none(office):
@@ -265,7 +271,8 @@ def test_an_order_that_starts_later_is_dated_by_its_start(office):
     """Otherwise a SUPERSEDE line of the time in between would void it."""
     assert cli.main(f"{NEW} --key key.pem --starts 2090-01-01".split()) == 0
     [line] = signed_lines(office / "out.dat")
-    assert (line.attribute("START"), line.issued) == ("01-jan-2090", date(2090, 1, 1))
+    assert line.attribute("START") == "01-jan-2090"
+    assert line.issued == date(2090, 1, 1)
 
 
 def test_license_new_refuses_an_end_before_the_start(office, capsys):

@@ -146,14 +146,16 @@ def test_no_report_shows_a_key_from_a_variable_of_flexnet(command, capsys, monke
     monkeypatch.setenv("LM_LICENSE_FILE", HEX)
     cli.main([*command.split(), "--servers", "27000@lic1.invalid"])
     shown = "".join(capsys.readouterr())
-    assert ("LM_LICENSE_FILE" in shown, HEX in shown) == (True, False)
+    assert "LM_LICENSE_FILE" in shown
+    assert HEX not in shown
 
 
 def test_no_report_shows_a_key_among_the_places_that_were_searched(capsys):
     Path("in.ini").write_text("[License]\nSERVERNAME=27000@lic1.invalid\n")
     assert cli.main(["config", "--program-dir=.", f"--ini-name={BODY}", "--ini-name=in.ini"]) == 0
     shown = capsys.readouterr().out
-    assert ("***: no such file" in shown, BODY in shown) == (True, False)
+    assert "***: no such file" in shown
+    assert BODY not in shown
 
 
 def test_no_report_shows_a_key_from_an_error_of_the_system(capsys):
@@ -174,7 +176,8 @@ def test_a_dry_run_shows_no_key_from_behind_the_old_servers(flags, key, capsys):
     Path("in.ini").write_text(f"[License]\nSERVERNAME=27000@old ; {key}\n")
     cli.main(["redirect", "in.ini", "--to", "27000@new", "--dry-run", *flags.split()])
     shown = "".join(capsys.readouterr())
-    assert ("'27000@old ; ***'" in shown, key in shown) == (True, False)
+    assert "'27000@old ; ***'" in shown
+    assert key not in shown
 
 
 @pytest.mark.parametrize("value", ["{}", "27000@old;{}"])
@@ -200,7 +203,8 @@ def test_show_hides_a_private_key_in_a_line_and_keeps_a_long_host_id(flags, caps
     Path("in.lic").write_text(text.replace("VENDOR acme", f"VENDOR acme OPTIONS={BODY}"))
     assert cli.main(["license", "show", "in.lic", *flags]) == 0
     shown = capsys.readouterr().out
-    assert (HEX in shown, BODY in shown) == (True, False)
+    assert HEX in shown
+    assert BODY not in shown
 
 
 def print_service(capsys, *flags):
@@ -213,7 +217,8 @@ def print_service(capsys, *flags):
 def test_a_service_unit_does_not_show_a_key_of_its_own_key_file(flag, key, capsys):
     Path("keys.txt").write_text(f"{key}\n")
     printed = print_service(capsys, "--access-keys", "keys.txt", flag, key)
-    assert ("keys.txt" in printed, "design-office" in printed) == (True, False)
+    assert "keys.txt" in printed
+    assert "design-office" not in printed
 
 
 @pytest.mark.parametrize("key", [HEX, BASE64, f"{BASE64}/{BASE64[:11]}="])
@@ -223,7 +228,8 @@ def test_a_service_unit_does_not_show_a_key_of_its_own_key_file(flag, key, capsy
 )
 def test_a_service_unit_does_not_show_what_looks_like_a_key(flags, key, capsys):
     printed = print_service(capsys, *flags.format(key).split())
-    assert ("looks like a key" in printed, key[:12] in printed) == (True, False)
+    assert "looks like a key" in printed
+    assert key[:12] not in printed
 
 
 def test_a_service_unit_does_not_show_a_key_that_reads_as_a_path_of_short_names(capsys):
@@ -235,7 +241,8 @@ def test_a_service_unit_keeps_names_that_only_contain_a_random_part(capsys, tmp_
     names = f"{HEX}.example.org", f"/palserver/{HEX}", str(tmp_path / "servers" / HEX)
     flags = "--alias", names[0], "--etcd-prefix", names[1], "--state-dir", names[2]
     printed = print_service(capsys, *flags)
-    assert (printed.count(HEX) >= len(names), "***" in printed) == (True, False)
+    assert printed.count(HEX) >= len(names)
+    assert "***" not in printed
 
 
 @pytest.mark.parametrize("text", [PEM, BODY])
@@ -274,7 +281,8 @@ def test_the_servers_log_hides_a_key_also_in_a_traceback(secret, tmp_path):
         site.start()
         logging.getLogger("palserver").error("It failed.", exc_info=ValueError(secret[0]))
         logged = site.logged()
-    assert ("ValueError: ***" in logged, secret[1] in logged.lower()) == (True, False)
+    assert "ValueError: ***" in logged
+    assert secret[1] not in logged.lower()
 
 
 def test_a_preview_hides_a_key_in_a_license_line_or_a_rule(tmp_path):
@@ -289,7 +297,8 @@ def test_a_preview_hides_a_key_in_a_license_line_or_a_rule(tmp_path):
 
 def test_the_advice_and_the_path_of_an_error_hide_a_key():
     error = palclient.ConfigError("It is wrong.", advice=f"Did you mean {HEX}?", path=PEM)
-    assert (error.advice, error.path.strip()) == ("Did you mean ***?", "***")
+    assert error.advice == "Did you mean ***?"
+    assert error.path.strip() == "***"
 
 
 def test_a_finding_in_a_file_hides_a_key():
@@ -330,7 +339,8 @@ def test_names_paths_and_public_keys_stay(text):
 def test_init_does_not_show_a_key_that_was_given_for_the_name(capsys):
     assert server_cli.main(["init", "site", "--name", HEX]) == 0
     shown = "".join(capsys.readouterr())
-    assert ("27000@***" in shown, HEX in shown) == (True, False)
+    assert "27000@***" in shown
+    assert HEX not in shown
 
 
 @pytest.mark.usefixtures("_no_names")
@@ -350,7 +360,8 @@ def test_a_valid_server_name_stays(command, server, capsys):
     assert "***" in hide_secrets(host), "it looks like a key"
     cli.main([*command.split(), "--servers", server])
     shown = "".join(capsys.readouterr())
-    assert (host in shown, "***" in shown) == (True, False)
+    assert host in shown
+    assert "***" not in shown
 
 
 def test_a_server_with_a_port_stays_in_a_text_of_another_process():
@@ -411,4 +422,5 @@ def test_a_diff_shows_the_line_of_another_program(line, stays):
     Path("in.ini").write_text(f"[License]\nSERVERNAME=27000@old\n{line}\n")
     diff = palclient.plan_redirect("in.ini", to="27000@EuW1PrdLicSrv01a-Node2b").diff()
     assert "+SERVERNAME=27000@EuW1PrdLicSrv01a-Node2b" in diff
-    assert (line in diff, "***" in diff) == (stays, not stays)
+    assert (line in diff) == stays
+    assert ("***" in diff) == (not stays)

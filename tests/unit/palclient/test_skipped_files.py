@@ -37,7 +37,8 @@ def test_a_zero_filled_file_is_skipped_and_saving_replaces_it(tmp_path, site, ca
     own = write(tmp_path / "user", content)
     config = find_servername()
     [warning] = caplog.messages
-    assert (config.path, config.list_warnings()) == (str(site), [warning])
+    assert config.path == str(site)
+    assert config.list_warnings() == [warning]
     assert all(part in warning for part in (str(own), f"Using {site}", "TLS is off"))
     with pytest.raises(ConfigError):
         find_servername(ini=own)
@@ -85,7 +86,8 @@ def test_without_another_file_the_error_names_the_damage(tmp_path):
     own = write(tmp_path / "user", ZEROS)
     with pytest.raises(IniError, match=r"is damaged.*no other file") as caught:
         find_servername()
-    assert (caught.value.path, caught.value.reason) == (str(own), "no-server")
+    assert caught.value.path == str(own)
+    assert caught.value.reason == "no-server"
 
 
 @pytest.mark.usefixtures("site")

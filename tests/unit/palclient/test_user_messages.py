@@ -53,7 +53,8 @@ def test_each_refusal_of_a_local_license_has_words_of_its_own():
 def test_a_translation_changes_only_the_message_for_the_user():
     error = deny("expired")
     install_translation(SimpleNamespace(gettext=lambda _: "{feature} ist abgelaufen."))
-    assert (error.user_message, str(error)) == ("CAM{0} ist abgelaufen.", "For the administrator.")
+    assert error.user_message == "CAM{0} ist abgelaufen."
+    assert str(error) == "For the administrator."
 
 
 @pytest.mark.parametrize("wrong", ["{Merkmal}", "{feature", "{0}", "{feature.x}", "{feature:d}"])

@@ -137,7 +137,8 @@ def test_tls_and_a_key_are_saved_in_a_private_file(tmp_path, old, key):
     path = save_with(key, tls=True)
     save("27000@newer")
     config = find_servername()
-    assert (config.tls.wanted, config.access_key) == (True, parse_access_key(key))
+    assert config.tls.wanted is True
+    assert config.access_key == parse_access_key(key)
     assert config.list_warnings() == []
     assert os.name == "nt" or path.stat().st_mode & 0o077 == 0
 

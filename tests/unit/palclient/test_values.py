@@ -52,7 +52,10 @@ class Same:
 def test_members_are_given_by_keyword_and_have_defaults() -> None:
     """As in a dataclass; mypy and pyright check the same."""
     point = Point(x=1, label="a")
-    assert (point.x, point.y, point.label, Point.dimensions) == (1, 0, "a", 2)
+    assert point.x == 1
+    assert point.y == 0
+    assert point.label == "a"
+    assert Point.dimensions == 2
     assert repr(point) == "Point(x=1, y=0, label='a')"
 
 

@@ -92,7 +92,8 @@ def test_a_fault_with_two_names_is_one_fault(old: str, new: str) -> None:
     """Layout, vocabulary: reports use the name given by the user. ``heal`` accepts both names."""
     settings = {"latency_s": 1} if new == "latency" else {}
     first, second = read_fault(old, settings), read_fault(new, settings)
-    assert (first.name, second.name) == (old, new)
+    assert first.name == old
+    assert second.name == new
     assert with_fault([first], second) == (second,)
     assert without_fault([first], new) == without_fault([second], old) == ()
 
@@ -150,7 +151,8 @@ def test_a_fault_that_a_test_defines_is_played(monkeypatch: pytest.MonkeyPatch) 
         triad.primary.play("moved", to="27000@new")
         assert triad.primary.faults == (Moved("27000@new"),)
         status, problem = ask_node(triad.primary, "GET", "/v1/usage")
-        assert (status, problem["detail"]) == (421, "primary has MOVED to 27000@new.")
+        assert status == 421
+        assert problem["detail"] == "primary has MOVED to 27000@new."
         triad.primary.heal("moved")
         assert ask_node(triad.primary, "GET", "/v1/usage")[0] == 200
 

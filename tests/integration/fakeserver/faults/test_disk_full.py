@@ -22,13 +22,12 @@ def test_a_full_disk_keeps_a_node_from_granting_until_there_is_room(triad: FakeT
     term = take(triad.primary, name)[1]["term"]
     triad.primary.disk_full()
     node_status = ask_node(triad.primary, "GET", "/v1/status")[1]
-    assert (node_status["state"], node_status["quorum"], node_status["master"]) == (
-        "no_quorum",
-        False,
-        None,
-    )
+    assert node_status["state"] == "no_quorum"
+    assert node_status["quorum"] is False
+    assert node_status["master"] is None
     status, problem = take(triad.primary)
-    assert (status, problem["code"]) == (503, -97)
+    assert status == 503
+    assert problem["code"] == -97
     assert "node's disk is full" in problem["detail"]
     assert take(triad.secondary, name, after=term)[0] == 200
     triad.heal()

@@ -19,7 +19,9 @@ def test_an_expired_license_keeps_existing_leases(triad: FakeTriad) -> None:
     assert take(triad.primary, name)[0] == 201
     triad.expire("X")
     status, problem = take(triad.primary)
-    assert (status, problem["type"], problem["code"]) == (403, "urn:palclient:problem:expired", -10)
+    assert status == 403
+    assert problem["type"] == "urn:palclient:problem:expired"
+    assert problem["code"] == -10
     assert take(triad.primary, name)[0] == 200
     assert (
         ask_node(triad.primary, "POST", "/v1/renewals", {"ids": [name]})[1]["results"][name][

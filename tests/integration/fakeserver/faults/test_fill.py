@@ -20,7 +20,10 @@ def test_a_pool_that_is_full_stays_full_over_a_failover(triad: FakeTriad) -> Non
     assert take(triad.primary)[0] == 201
     triad.fill("X")
     status, problem = take(triad.primary)
-    assert (status, problem["code"], problem["in_use"], problem["total"]) == (409, -4, 5, 5)
+    assert status == 409
+    assert problem["code"] == -4
+    assert problem["in_use"] == 5
+    assert problem["total"] == 5
     assert take(triad.primary, feature="Y")[0] == 201
     term = triad.primary.term
     triad.primary.kill()

@@ -49,7 +49,8 @@ def test_a_fault_waits_for_a_node_that_is_down_or_frozen(triad: FakeTriad) -> No
     triad.secondary.pause()
     triad.heal()
     assert answers(triad.secondary)
-    assert (triad.tertiary.state, triad.tertiary.faults) == ("down", ())
+    assert triad.tertiary.state == "down"
+    assert triad.tertiary.faults == ()
 
 
 def test_faults_are_combined_and_healed_one_by_one(triad: FakeTriad) -> None:
@@ -80,7 +81,8 @@ def test_a_reset_keeps_only_the_cluster_and_the_processes(triad: FakeTriad) -> N
     assert [node.faults for node in triad.nodes] == [()] * 3
     assert {entry.name for entry in triad.journal} <= {"stood", "voted", "elected", "serving"}
     status, grant = take(triad.wait_for_master(0), name)
-    assert (status, grant["cluster"]) == (201, first["cluster"])
+    assert status == 201
+    assert grant["cluster"] == first["cluster"]
     assert grant["term"] > first["term"]
     assert in_use(triad) == 1
 
@@ -94,7 +96,8 @@ def test_a_node_that_was_down_during_a_reset_restores_nothing() -> None:
         triad.reset()
         triad.secondary.restart()
         status, grant = take(triad.wait_until_serving(LIMIT_S))
-        assert (status, in_use(triad)) == (201, 1)
+        assert status == 201
+        assert in_use(triad) == 1
         assert grant["term"] > term
 
 

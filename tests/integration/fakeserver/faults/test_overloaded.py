@@ -24,12 +24,11 @@ def test_an_overloaded_node_says_when_to_retry(triad: FakeTriad, code: int) -> N
     reply = connection.getresponse()
     problem = json.loads(reply.read())
     connection.close()
-    assert (reply.status, reply.headers["Retry-After"]) == (code, "2")
-    assert (problem["type"], problem["status"], problem["code"]) == (
-        "urn:palclient:problem:overloaded",
-        code,
-        -106,
-    )
+    assert reply.status == code
+    assert reply.headers["Retry-After"] == "2"
+    assert problem["type"] == "urn:palclient:problem:overloaded"
+    assert problem["status"] == code
+    assert problem["code"] == -106
     assert answers(triad.primary)
     assert triad.wait_for_master(LIMIT_S) is triad.primary
     triad.heal()

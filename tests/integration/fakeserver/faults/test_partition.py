@@ -20,7 +20,8 @@ def test_an_isolated_node_refuses_and_the_others_serve(triad: FakeTriad) -> None
     assert take(triad.secondary, after=term)[0] == 201
     wait_for(lambda: triad.primary.state == "no_quorum", "the primary sees that it is alone")
     status, problem = ask_node(triad.primary, "PUT", f"/v1/checkouts/{uuid.uuid4()}", ASKED)
-    assert (status, problem["type"]) == (503, "urn:palclient:problem:no-quorum")
+    assert status == 503
+    assert problem["type"] == "urn:palclient:problem:no-quorum"
     triad.heal()
     wait_for(
         lambda: triad.primary.is_master and in_use(triad) == 1, "the primary is back with the table"

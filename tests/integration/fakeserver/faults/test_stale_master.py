@@ -17,15 +17,15 @@ def test_a_deposed_master_still_claims_to_serve(triad: FakeTriad) -> None:
     """F, stale_master; protocol: it serves in a lower term, and its grants are not stored."""
     triad.secondary.stale_master()
     node_status = ask_node(triad.secondary, "GET", "/v1/status")[1]
-    assert (node_status["state"], node_status["quorum"], node_status["master"]) == (
-        "master",
-        True,
-        "secondary",
-    )
+    assert node_status["state"] == "master"
+    assert node_status["quorum"] is True
+    assert node_status["master"] == "secondary"
     assert node_status["term"] < (triad.primary.term or 0)
     name = str(uuid.uuid4())
     status, grant = take(triad.secondary, name)
-    assert (status, grant["id"], grant["term"]) == (201, name, node_status["term"])
+    assert status == 201
+    assert grant["id"] == name
+    assert grant["term"] == node_status["term"]
     assert (
         ask_node(triad.secondary, "POST", "/v1/renewals", {"ids": [name]})[1]["results"][name][
             "ttl_s"

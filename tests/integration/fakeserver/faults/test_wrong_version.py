@@ -15,10 +15,8 @@ def test_a_node_of_another_version(triad: FakeTriad) -> None:
     """F, wrong_version; protocol: unsupported-version, -83."""
     triad.primary.wrong_version(clients_only=True)
     for status, problem in (ask_node(triad.primary, "GET", "/v1/status"), take(triad.primary)):
-        assert (status, problem["type"], problem["code"]) == (
-            400,
-            "urn:palclient:problem:unsupported-version",
-            -83,
-        )
+        assert status == 400
+        assert problem["type"] == "urn:palclient:problem:unsupported-version"
+        assert problem["code"] == -83
     triad.heal()
     assert answers(triad.primary)

@@ -53,7 +53,8 @@ def test_etcd_comes_with_its_license_and_another_program_is_refused(tmp_path):
         find_etcd(program)
     program.write_text("#!/bin/sh\necho etcd Version: 3.5.30\n")
     found, part = find_etcd(tmp_path)
-    assert (found, part.version) == (program, "3.5.30")
+    assert found == program
+    assert part.version == "3.5.30"
     assert "Apache License" in part.texts[0].read_text()
     (tmp_path / "LICENSE").touch()
     assert find_etcd(program)[1].texts == (tmp_path / "LICENSE",)

@@ -115,11 +115,9 @@ def test_loops_communicate_on_one_thread() -> None:
         parts = [RunningLoop(scheduler, serve()), RunningLoop(scheduler, ask())]
         for part in parts:
             part.wait()
-    assert (results, len(threads), [part.error for part in parts]) == (
-        [b"HELLO\n"],
-        1,
-        [None, None],
-    )
+    assert results == [b"HELLO\n"]
+    assert len(threads) == 1
+    assert [part.error for part in parts] == [None, None]
 
 
 @pytest.mark.usefixtures("waiting")
@@ -314,7 +312,8 @@ def test_an_event_is_set_once_and_wakes_all_threads() -> None:
         shared.set("second")
         assert not wait(results, timeout=LIMIT_S / 2).not_done
         assert [each.result() for each in results] == [True] * 3
-    assert (shared.wait(0.0), shared.value) == (True, "first")
+    assert shared.wait(0.0) is True
+    assert shared.value == "first"
 
 
 def test_close_on_the_own_thread_does_not_wait(caplog: pytest.LogCaptureFixture) -> None:
@@ -328,7 +327,9 @@ def test_close_on_the_own_thread_does_not_wait(caplog: pytest.LogCaptureFixture)
     scheduler.call_soon(closed.set)
     assert closed.wait(LIMIT_S)
     scheduler._thread.join(LIMIT_S)
-    assert (waited, scheduler.is_closed, caplog.text) == ([False], True, "")
+    assert waited == [False]
+    assert scheduler.is_closed is True
+    assert caplog.text == ""
 
 
 def test_functions_queued_after_the_end_run_on_wake() -> None:

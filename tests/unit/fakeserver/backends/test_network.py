@@ -51,12 +51,10 @@ def test_the_role_follows_from_address_and_host_id(
         hostid = f'"{hostid}"'
     servers = (f"{ELSEWHERE[0]} ANY 27000", f"{HERE} {hostid} 27001", f"{ELSEWHERE[1]} ANY 27000")
     host = found(tmp_path, *servers, node=node)
-    assert (host.role, host.name, host.port, host.local_address) == (
-        Role.SECONDARY,
-        HERE,
-        27001,
-        HERE,
-    )
+    assert host.role == Role.SECONDARY
+    assert host.name == HERE
+    assert host.port == 27001
+    assert host.local_address == HERE
 
 
 @pytest.mark.parametrize(

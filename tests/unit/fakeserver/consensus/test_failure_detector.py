@@ -54,7 +54,8 @@ def test_a_heartbeat_about_an_older_master_does_not_hide_a_newer_one() -> None:
         .known_master(10.1)
     )
     assert known is not None
-    assert (known.master, known.term) == (SECONDARY, 3)
+    assert known.master == SECONDARY
+    assert known.term == 3
 
 
 def test_a_master_is_forgotten_after_e_without_news() -> None:

@@ -72,7 +72,8 @@ def test_a_node_drops_what_the_master_does_not_know_and_gets_what_was_before(
     """E2: the seat is held again, by a record that is older than the agreement."""
     node = state(SECONDARY, (LOST,), (1, 4))
     source, transfer = SnapshotSender(master, chunk_size=2), fetch(node, master.lineage)
-    assert (ask(transfer).since, ask(transfer).newer) == ((1, 3), (LOST,))
+    assert ask(transfer).since == (1, 3)
+    assert ask(transfer).newer == (LOST,)
     for is_last in (False, False, True):
         assert node.table.records() == (LOST,)
         reply = source.handle_request(ask(transfer), 0.0)

@@ -191,7 +191,8 @@ def test_in_term_0_a_node_votes_at_once_for_the_primary_in_term_1_and_for_nothin
         term=term,
         history=False,
     )
-    assert (given.granted, given.early) == (granted, granted)
+    assert given.granted == granted
+    assert given.early == granted
 
 
 def test_a_node_that_lost_records_waits_for_the_longest_lease() -> None:
@@ -319,7 +320,8 @@ def test_a_vote_survives_a_restart() -> None:
     triad.crash(TERTIARY)
     ballot = triad.hosts[TERTIARY].disk.ballot
     assert ballot is not None
-    assert (ballot.term, ballot.voted_for) == (2, SECONDARY)
+    assert ballot.term == 2
+    assert ballot.voted_for == SECONDARY
 
     triad.start(TERTIARY)
     assert triad.node(TERTIARY)._replica.ballot.term == 2
@@ -632,7 +634,8 @@ def test_the_vote_for_the_successor_is_stored_before_the_transfer_is_sent() -> N
     triad.run_until(lambda: triad.events("handed_over"))
     ballot = triad.hosts[SECONDARY].disk.ballot
     assert ballot is not None
-    assert (ballot.term, ballot.voted_for) == (3, PRIMARY)
+    assert ballot.term == 3
+    assert ballot.voted_for == PRIMARY
 
 
 def test_a_transfer_that_comes_again_after_its_term_does_not_make_a_master() -> None:
@@ -805,8 +808,11 @@ def test_a_hint_contains_the_term_of_its_master_even_if_relayed() -> None:
     refused = triad.answers[triad.ask(PRIMARY, checkout("a"))]
     ballot = triad.hosts[PRIMARY].disk.ballot
     assert ballot is not None
-    assert (ballot.term, triad.status(SECONDARY)["term"]) == (1, 2)
-    assert (refused.status, refused.body["master"], refused.body["term"]) == (421, "secondary", 2)
+    assert ballot.term == 1
+    assert triad.status(SECONDARY)["term"] == 2
+    assert refused.status == 421
+    assert refused.body["master"] == "secondary"
+    assert refused.body["term"] == 2
     triad.isolate(PRIMARY)
     triad.run(2.0)
     assert triad.status(PRIMARY)["term"] == 2  # it still knows what it knew before

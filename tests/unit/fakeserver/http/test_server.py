@@ -131,7 +131,9 @@ def test_a_body_that_would_be_too_large_is_refused_before_it_is_sent() -> None:
                 "POST /v1/returns HTTP/1.1|host: [::1]|content-length: 70000|expect: 100-continue"
             )
             status, headers, problem = await client.reply()
-            assert (status, headers["connection"], problem["role"]) == (413, "close", "primary")
+            assert status == 413
+            assert headers["connection"] == "close"
+            assert problem["role"] == "primary"
             assert await client.end() == b""
 
     asyncio.run(main())
@@ -149,7 +151,8 @@ def test_an_endless_body_closes_the_connection(monkeypatch: pytest.MonkeyPatch) 
                 "POST /v1/returns HTTP/1.1|host: [::1]|transfer-encoding: chunked", chunk * 3
             )
             status, headers, _ = await client.reply()
-            assert (status, headers["connection"]) == (413, "close")
+            assert status == 413
+            assert headers["connection"] == "close"
 
     asyncio.run(main())
 
@@ -165,7 +168,8 @@ def test_the_last_reply_of_a_connection_says_so(head: str) -> None:
             client = await connect()
             client.send(head)
             status, headers, _ = await client.reply()
-            assert (status, headers["connection"]) == (200, "close")
+            assert status == 200
+            assert headers["connection"] == "close"
             assert await client.end() == b""
 
     asyncio.run(main())
@@ -203,10 +207,13 @@ def test_a_closing_server_answers_pending_requests(field: str) -> None:
             assert not closing.done()
             endpoint.held[0](ANSWER)
             status, headers, body = await waiting.reply()
-            assert (status, headers["connection"], body) == (200, "close", ANSWER.body)
+            assert status == 200
+            assert headers["connection"] == "close"
+            assert body == ANSWER.body
             assert await waiting.end() == b""
             await closing
-            assert (server.connections, endpoint.gone) == ({}, 0)
+            assert server.connections == {}
+            assert endpoint.gone == 0
             with pytest.raises(ConnectionRefusedError):
                 await late
 
@@ -224,7 +231,8 @@ def test_a_closing_server_waits_for_a_limited_time(monkeypatch: pytest.MonkeyPat
             await endpoint.is_waiting.wait()
             await server.close()
             assert await client.end() == b""
-            assert (server.connections, endpoint.gone) == ({}, 1)
+            assert server.connections == {}
+            assert endpoint.gone == 1
 
     asyncio.run(main())
 

@@ -47,4 +47,5 @@ def test_nodes_of_one_machine_are_identified_by_their_ports() -> None:
         for ports in ((3, 1, 2), (1, 2, 3))
     )
     servers, agree = resolve_server_order([here, there])
-    assert ([server.port for server in servers], agree) == ([1, 2, 3], False)
+    assert [server.port for server in servers] == [1, 2, 3]
+    assert agree is False

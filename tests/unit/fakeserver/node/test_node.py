@@ -202,7 +202,8 @@ def test_a_checkout_cannot_take_more_seats_than_a_master_writes_in_time() -> Non
     triad.start(*Role)
     asked = Checkout(id="a", feature="RISK", version="0", count=10_001, holder=HOLDER)
     answer = triad.answers[triad.ask(triad.run_until_serving(1.0), asked)]
-    assert (answer.status, answer.body["code"]) == (409, -26)
+    assert answer.status == 409
+    assert answer.body["code"] == -26
     assert "10000" in str(answer.body["detail"])
 
 
@@ -393,7 +394,9 @@ def test_a_new_master_first_fetches_what_its_voter_has_and_it_lacks() -> None:
         for effect in effects
         if isinstance(effect, PeerSend) and isinstance(effect.message, TableChunkRequest)
     ]
-    assert (ask.since, ask.start, ask.newer) == (RecordVersion(1, 2), 0, ())
+    assert ask.since == RecordVersion(1, 2)
+    assert ask.start == 0
+    assert ask.newer == ()
     assert node._replica.durable.last_applied == RecordVersion(1, 2)
     dead = CheckoutTombstone(id="b", version=RecordVersion(1, 3))
     piece = TableChunkResponse(

@@ -95,7 +95,8 @@ def test_a_wait_that_times_out_ends_with_503_and_says_whether_there_is_a_quorum(
     triad.run(0.99)
     assert token not in triad.answers
     triad.run(0.02)
-    assert (triad.answers[token].status, problem_of(triad, token)) == (503, "no-quorum")
+    assert triad.answers[token].status == 503
+    assert problem_of(triad, token) == "no-quorum"
 
     assert NOBODY.no_master_response().body["type"] == "urn:palclient:problem:electing"
 
@@ -172,7 +173,8 @@ def test_a_newcomer_does_not_overtake_the_parked_requests_of_a_new_master() -> N
     assert triad.run_until_serving(1.0) is SECONDARY
     second = triad.ask(SECONDARY, late)
     triad.run(0.1)
-    assert (triad.answers[first].status, triad.answers[second].status) == (201, 409)
+    assert triad.answers[first].status == 201
+    assert triad.answers[second].status == 409
 
 
 def test_a_parked_renewal_is_served_too() -> None:

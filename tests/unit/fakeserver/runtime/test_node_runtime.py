@@ -66,7 +66,9 @@ def test_on_a_full_disk_a_node_does_not_vote_and_waits_for_room(
         with pytest.raises(codec.Refused):
             driver.handle_peer_request(VOTE)
         status = driver.status()
-        assert (status["state"], status["term"], status["quorum"]) == ("no_quorum", 0, False)
+        assert status["state"] == "no_quorum"
+        assert status["term"] == 0
+        assert status["quorum"] is False
         assert "disk is full (No space left on device)" in str(status["detail"])
         runtime.try_resume_after_disk_full()  # the disk is still full
         assert driver.status()["state"] == "no_quorum"
@@ -99,11 +101,9 @@ def test_a_temporary_ballot_is_overwritten_and_loaded(tmp_path: Path, cluster: s
     image = again.load()
     again.close()
     assert image.ballot is not None
-    assert (image.ballot.term, image.ballot.voted_for, image.may_lack_records) == (
-        3,
-        Role.PRIMARY,
-        False,
-    )
+    assert image.ballot.term == 3
+    assert image.ballot.voted_for == Role.PRIMARY
+    assert image.may_lack_records is False
 
 
 def test_a_reset_node_knows_only_the_term(tmp_path: Path) -> None:

@@ -87,7 +87,8 @@ def test_a_ballot_may_be_longer_or_shorter_than_the_one_before(
             ) as again:
                 ballot = again._load_ballot()
             assert ballot is not None
-            assert (ballot.term, ballot.voted_for) == (term, voted_for)
+            assert ballot.term == term
+            assert ballot.voted_for == voted_for
 
 
 @pytest.mark.parametrize("is_persistent", [True, False])

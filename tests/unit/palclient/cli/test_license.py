@@ -97,7 +97,8 @@ def test_a_new_license_has_no_problems_and_a_valid_signature(
     """Writes such a file for three host IDs and signs it."""
     license_file = read_license_file(license_dat)
     assert license_file.problems == ()
-    assert (license_file.is_triad, license_file.primary_is_master) == (True, True)
+    assert license_file.is_triad is True
+    assert license_file.primary_is_master is True
     assert [(f.name, f.version, f.count, f.expiry) for f in license_file.features] == [
         ("RISK_IND80", "8.0", 5, date(2030, 12, 31))
     ]
@@ -129,7 +130,8 @@ def test_an_existing_file_is_not_overwritten(
     """It may be the only copy of a license."""
     before = license_dat.read_bytes()
     code, _, said = run(capsys, "new", "license.dat", *NEW)
-    assert (code, license_dat.read_bytes()) == (2, before)
+    assert code == 2
+    assert license_dat.read_bytes() == before
     assert said.startswith("license.dat: cannot write the license: ")
 
 
@@ -203,7 +205,8 @@ def test_without_the_extra_the_message_names_it(license_dat: Path) -> None:
     assert "pip install cryptography" in done.stderr
     assert not Path("other.dat").exists()
     done = run_without_extra("lint", str(license_dat), "--on", "2030-01-01")
-    assert (done.returncode, done.stdout) == (0, "no errors, no warnings.\n")
+    assert done.returncode == 0
+    assert done.stdout == "no errors, no warnings.\n"
     assert done.stderr == "Signatures were not checked. Run: pip install cryptography\n"
     assert run_without_extra("lint", str(license_dat), "--key", "key.pem").returncode == 2
 
@@ -320,11 +323,15 @@ def test_an_options_file_is_checked_alone_and_against_the_license(
         "RESERVE 6 RISK_IND80 USER ann\nMAX 1 RISK_IND80 ann\n"
     )
     code, said, _ = run(capsys, "lint", "--options", "palisade.opt")
-    assert (code, said.count("error: "), said.count("warning: ")) == (1, 1, 0)
+    assert code == 1
+    assert said.count("error: ") == 1
+    assert said.count("warning: ") == 0
     code, said, _ = run(
         capsys, "lint", "license.dat", "--options", "palisade.opt", "--on", "2030-01-01"
     )
-    assert (code, said.count("error: "), said.count("warning: ")) == (1, 1, 1)
+    assert code == 1
+    assert said.count("error: ") == 1
+    assert said.count("warning: ") == 1
     assert said.startswith(
         "palisade.opt, line 1, column 1: warning: 6 seats of RISK_IND80 are reserved, but"
         " only 5 exist."
@@ -339,7 +346,9 @@ def test_an_options_file_in_the_place_of_the_license_file_is_checked_as_one(
     options = license_dat.with_name("palisade.opt")
     options.write_text(f"{start}max one F USER ann\nRESERVE 1 F USER ann\n", encoding="utf-8")
     code, said, _ = run(capsys, "lint", "palisade.opt")
-    assert (code, said.count("error: "), said.count("warning: ")) == (1, 1, 0)
+    assert code == 1
+    assert said.count("error: ") == 1
+    assert said.count("warning: ") == 0
     assert "COUNT must be a whole number, got one." in said
     license_dat.with_name("palclient.ini").write_text("[palclient]\nSERVERNAME=27000@lic1\n")
     said = run(capsys, "lint", "palisade.opt", "--ini", "palclient.ini")[1]
@@ -365,7 +374,9 @@ def test_lint_prints_json(license_dat: Path, capsys: pytest.CaptureFixture[str])
     license_dat.write_text("SERVER a ANY\nSERVER b ANY\n")
     code, said, _ = run(capsys, "lint", "license.dat", "--json")
     found = json.loads(said)
-    assert (code, found["errors"], found["warnings"]) == (1, 2, 0)
+    assert code == 1
+    assert found["errors"] == 2
+    assert found["warnings"] == 0
     assert found["problems"][0].keys() == {
         "path",
         "line",
@@ -527,7 +538,8 @@ def test_lint_needs_the_standard_library_only(license_dat: Path) -> None:
         "2030-01-01",
     ]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
-    assert (done.returncode, done.stdout) == (0, "no errors, no warnings.\n")
+    assert done.returncode == 0
+    assert done.stdout == "no errors, no warnings.\n"
 
 
 def test_the_example_in_the_docs_is_what_new_writes() -> None:

@@ -213,7 +213,9 @@ def test_a_report_may_come_from_standard_input_and_go_on_as_json(
     document = json.loads(capsys.readouterr().out)
     assert document["source"] == "standard input"
     (pool,) = document["usage"]
-    assert (pool["total"], pool["in_use"], pool["holders"][0]["display"]) == (5, 1, ":0")
+    assert pool["total"] == 5
+    assert pool["in_use"] == 1
+    assert pool["holders"][0]["display"] == ":0"
 
 
 def test_a_report_without_a_master_has_the_exit_codes_of_the_triad(

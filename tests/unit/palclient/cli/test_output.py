@@ -94,7 +94,8 @@ def test_a_terminal_without_rich_shows_a_counter(
     with redirect_stderr(terminal), output.progress_bar("writing") as on_progress:
         on_progress(7, 7)
     first, last = terminal.getvalue().split("\r")[1::2]
-    assert (first.strip(), last.strip()) == ("writing 7/7", "")
+    assert first.strip() == "writing 7/7"
+    assert last.strip() == ""
     assert len(first) == len(last)
 
 

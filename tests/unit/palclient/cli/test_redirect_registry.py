@@ -78,10 +78,13 @@ def undo(*more):
 def test_only_the_servers_of_a_list_are_replaced(registry, old, options, new):
     """A second run finds nothing to do, and the first can be undone."""
     registry[KEYS[0]][NAME] = old
-    assert (redirect("--check", *options.split()), registry[KEYS[0]][NAME]) == (3, old)
-    assert (redirect(*options.split()), registry[KEYS[0]][NAME]) == (0, new)
+    assert redirect("--check", *options.split()) == 3
+    assert registry[KEYS[0]][NAME] == old
+    assert redirect(*options.split()) == 0
+    assert registry[KEYS[0]][NAME] == new
     assert redirect("--check", *options.split()) == 0
-    assert (undo(), registry[KEYS[0]][NAME]) == (0, old)
+    assert undo() == 0
+    assert registry[KEYS[0]][NAME] == old
 
 
 @pytest.mark.parametrize(
@@ -99,7 +102,8 @@ def test_only_the_servers_of_a_list_are_replaced(registry, old, options, new):
 def test_other_values_stay_and_are_named(registry, capsys, *, old, options, code, words):
     """Nothing is guessed."""
     registry[KEYS[0]][NAME] = old
-    assert (redirect(*options.split()), registry[KEYS[0]][NAME]) == (code, old)
+    assert redirect(*options.split()) == code
+    assert registry[KEYS[0]][NAME] == old
     assert words in capsys.readouterr().err
 
 
@@ -113,10 +117,12 @@ def test_all_keys_and_a_file_are_changed_with_one_journal(registry, capsys):
     assert "1 file and 5 registry values: 6 changed" in said.out
     assert "warning" not in said.err
     assert [registry[key] for key in KEYS] == [before | {"Acme_License_File": NEW}] * 5
-    assert (registry[rf"HKU\{BOB}\{FLEX}"], registry.announced) == (before, 1)
+    assert registry[rf"HKU\{BOB}\{FLEX}"] == before
+    assert registry.announced == 1
     assert undo() == 0
     assert [registry[key] for key in KEYS] == [before] * 5
-    assert (Path("a.ini").read_bytes(), registry.announced) == (INI, 2)
+    assert Path("a.ini").read_bytes() == INI
+    assert registry.announced == 2
 
 
 def test_no_value_is_created(registry, capsys):
@@ -134,9 +140,11 @@ def test_a_dry_run_shows_the_values(registry, capsys):
     assert diff.endswith(f"+++ {KEYS[3]}\\{NAME}\n@@ -1,1 +1,1 @@\n-x.lic;1@a\n+x.lic;{NEW}\n")
     assert redirect("--dry-run", "--json") == 0
     document = json.loads(capsys.readouterr().out)
-    assert (document["would_change"], document["diff"]) == (1, diff)
+    assert document["would_change"] == 1
+    assert document["diff"] == diff
     assert document["files"][0]["path"] == rf"{KEYS[3]}\{NAME}"
-    assert (registry[KEYS[3]][NAME], Path("j.jsonl").exists()) == ("x.lic;1@a", False)
+    assert registry[KEYS[3]][NAME] == "x.lic;1@a"
+    assert Path("j.jsonl").exists() is False
 
 
 def test_each_user_gets_the_own_value_back_whoever_undoes(registry):
@@ -154,7 +162,8 @@ def test_undoing_keeps_what_somebody_has_changed(registry):
     """The others are restored to what they were before the first of two runs."""
     for key in KEYS[:3]:
         registry[key][NAME] = "1@a"
-    assert (redirect(), redirect(to="2@second")) == (0, 0)
+    assert redirect() == 0
+    assert redirect(to="2@second") == 0
     registry[KEYS[0]][NAME] = "3@own"
     del registry[KEYS[1]][NAME]
     assert undo() == 1
@@ -168,7 +177,8 @@ def test_a_value_that_changes_during_the_run_is_kept(registry, monkeypatch):
         "palclient.cli.redirect._verify_servers",
         lambda *_: registry[KEYS[0]].update({NAME: "1@a;1@b"}),
     )
-    assert (redirect("--verify"), registry[KEYS[0]][NAME]) == (1, "1@a;1@b")
+    assert redirect("--verify") == 1
+    assert registry[KEYS[0]][NAME] == "1@a;1@b"
 
 
 def test_a_killed_run_is_reported_and_undone(registry, capsys):
@@ -190,10 +200,12 @@ def test_a_denied_key_fails_and_is_retried_from_the_report(registry, capsys):
     registry.denied = "HKLM"
     assert redirect("--report", "r.csv") == 1
     assert "as an administrator" in capsys.readouterr().err
-    assert (registry[KEYS[0]][NAME], registry[KEYS[3]][NAME]) == ("1@a", NEW)
+    assert registry[KEYS[0]][NAME] == "1@a"
+    assert registry[KEYS[3]][NAME] == NEW
     registry.denied = "-"
     assert main(["redirect", "--to", NEW, "--only-failed", "r.csv"]) == 2
-    assert (redirect("--only-failed", "r.csv"), registry[KEYS[0]][NAME]) == (0, NEW)
+    assert redirect("--only-failed", "r.csv") == 0
+    assert registry[KEYS[0]][NAME] == NEW
 
 
 def test_a_journal_reaches_no_other_value(registry):
@@ -201,7 +213,8 @@ def test_a_journal_reaches_no_other_value(registry):
     registry[KEYS[2]].update({NAME: "1@a", "PATH": NEW})
     assert redirect() == 0
     Path("j.jsonl").write_text(Path("j.jsonl").read_text().replace(NAME, "PATH"))
-    assert (undo(), registry[KEYS[2]]["PATH"]) == (2, NEW)
+    assert undo() == 2
+    assert registry[KEYS[2]]["PATH"] == NEW
 
 
 @pytest.mark.real

@@ -50,7 +50,9 @@ def test_the_last_of_appended_reports_counts(status, last, code):
     """A scheduled job appends them."""
     earlier = "".join(DATE.format(hour) + SERVER + UP + HEAD for hour in range(3))
     found, out, err = status(earlier + DATE.format(3) + last, "--json")
-    assert (found, len(json.loads(out)["nodes"]), json.loads(out)["usage"]) == (code, 1, [])
+    assert found == code
+    assert len(json.loads(out)["nodes"]) == 1
+    assert json.loads(out)["usage"] == []
     assert "line 19: the last report" in err
 
 

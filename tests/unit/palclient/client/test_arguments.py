@@ -87,7 +87,9 @@ def test_invalid_names_from_the_environment_are_adapted(
     shared.open()
     holder = shared.holder
     check_holder(holder)
-    assert (holder.user, holder.host, holder.app) == ("ann?", "unknown", "two?lines")
+    assert holder.user == "ann?"
+    assert holder.host == "unknown"
+    assert holder.app == "two?lines"
 
 
 @pytest.mark.parametrize(

@@ -84,7 +84,10 @@ def test_a_denial_raises_an_error_with_the_message_of_the_master(name: str) -> N
     with pytest.raises(CheckoutDenied, match=r"CAD: \(-99\) Because\.") as caught:
         one.checkout(wait_s=60.0)
     error = caught.value
-    assert (error.feature, error.reason, error.code, error.retryable) == ("CAD", name, -99, False)
+    assert error.feature == "CAD"
+    assert error.reason == name
+    assert error.code == -99
+    assert error.retryable is False
     assert error.advice
     assert one.counts() == {"primary": 1}
     assert not one.progress.may_hold_seats
@@ -97,13 +100,11 @@ def test_a_full_pool_raises_seats_taken(name: str) -> None:
     with pytest.raises(SeatsTaken) as caught:
         one.checkout()
     error = caught.value
-    assert (error.reason, error.in_use, error.total, error.retry_after_s, error.retryable) == (
-        name,
-        5,
-        5,
-        3.0,
-        True,
-    )
+    assert error.reason == name
+    assert error.in_use == 5
+    assert error.total == 5
+    assert error.retry_after_s == 3.0
+    assert error.retryable is True
     assert one.counts() == {"primary": 1}
     assert not one.progress.may_hold_seats
 
@@ -477,11 +478,9 @@ def test_a_status_asks_every_node_at_once() -> None:
     assert "timed out" in found.nodes[1].detail
     assert "refused" in found.nodes[2].detail
     assert found.master == found.nodes[0]
-    assert (found.nodes[0].role, found.nodes[0].master, found.nodes[0].term) == (
-        Role.PRIMARY,
-        Role.PRIMARY,
-        7,
-    )
+    assert found.nodes[0].role == Role.PRIMARY
+    assert found.nodes[0].master == Role.PRIMARY
+    assert found.nodes[0].term == 7
     # The silent node is asked once more, on a new connection.
     assert one.took_s == 2.0
     assert one.counts() == {"primary": 1, "secondary": 2, "tertiary": 1}
@@ -517,7 +516,8 @@ def test_a_status_finds_a_server_without_a_port_among_ten_and_forgets_one_that_i
     one.listens[0] = 27003
     one.says("primary", state("master"))
     found = one.run(fetch_status(one.context, now=one.net.now, timeout_s=2.0))
-    assert (found.nodes[0].endpoint.port, found.nodes[0].state) == (27003, "master")
+    assert found.nodes[0].endpoint.port == 27003
+    assert found.nodes[0].state == "master"
     assert one.knowledge.topology.nodes[0].port == 27003
     one.listens[0] = 27004
     assert (
@@ -536,7 +536,8 @@ def test_an_answer_on_one_port_outweighs_silence_on_the_others() -> None:
     one.listens[0], one.elsewhere = 27003, SILENCE
     one.says("primary", state("master"))
     found = one.run(fetch_status(one.context, now=one.net.now, timeout_s=2.0))
-    assert (found.nodes[0].state, found.nodes[0].endpoint.port) == ("master", 27003)
+    assert found.nodes[0].state == "master"
+    assert found.nodes[0].endpoint.port == 27003
     assert one.knowledge.topology.nodes[0].port == 27003
 
 

@@ -275,7 +275,8 @@ def test_the_error_of_a_queued_checkout_has_the_position() -> None:
         request(), QueuedReply(sender=node_info(), position=3, of=5, poll_s=2.0)
     )
     assert isinstance(error, SeatsTaken)
-    assert (error.retry_after_s, error.code) == (2.0, -4)
+    assert error.retry_after_s == 2.0
+    assert error.code == -4
     assert "position 3 of 5" in str(error)
 
 

@@ -79,11 +79,16 @@ def test_each_transition_of_the_table(phase: LeasePhase, event: LeaseEvent) -> N
 def test_valid_and_state_are_computed_when_they_are_read() -> None:
     """They depend on no flag that another thread must set."""
     lease = record()
-    assert (lease.is_valid(276.14), lease.state(276.14)) == (True, LeaseState.HELD)
-    assert (lease.is_valid(276.16), lease.state(276.16)) == (False, LeaseState.LOST)
+    assert lease.is_valid(276.14) is True
+    assert lease.state(276.14) == LeaseState.HELD
+    assert lease.is_valid(276.16) is False
+    assert lease.state(276.16) == LeaseState.LOST
     lease.transition(LeaseEvent.OVERDUE)
-    assert (lease.is_valid(276.14), lease.state(276.14)) == (True, LeaseState.SUSPECT)
+    assert lease.is_valid(276.14) is True
+    assert lease.state(276.14) == LeaseState.SUSPECT
     lease.transition(LeaseEvent.UNKNOWN)
-    assert (lease.is_valid(100.0), lease.state(100.0)) == (False, LeaseState.LOST)
+    assert lease.is_valid(100.0) is False
+    assert lease.state(100.0) == LeaseState.LOST
     lease.transition(LeaseEvent.RETURNED)
-    assert (lease.is_valid(100.0), lease.state(999.0)) == (False, LeaseState.RETURNED)
+    assert lease.is_valid(100.0) is False
+    assert lease.state(999.0) == LeaseState.RETURNED

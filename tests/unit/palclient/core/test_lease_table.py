@@ -235,10 +235,8 @@ def test_a_renewal_unconfirmed_for_t_makes_a_lease_suspect_and_an_answer_recover
     (event,) = [event for _, event in renewer.events]
     assert isinstance(event, Suspect)
     assert event.expires_in_s == pytest.approx(0.98 * 180 - 0.25 - 59)
-    assert (record.state(renewer.net.now), record.is_valid(renewer.net.now)) == (
-        LeaseState.SUSPECT,
-        True,
-    )
+    assert record.state(renewer.net.now) == LeaseState.SUSPECT
+    assert record.is_valid(renewer.net.now) is True
     renewer.triad.says("primary", master(7))
     renewer.until(62.0)
     assert renewer.times_of(Recovered) == [pytest.approx(60.0, abs=1.0)]
@@ -366,10 +364,13 @@ def test_a_lease_that_the_master_does_not_know_is_claimed_at_once() -> None:
     renewer.until(54.0)
     assert record.is_valid(renewer.net.now)
     renewer.until(54.0015)
-    assert (record.phase, record.is_valid(renewer.net.now)) == (LeasePhase.CLAIMING, False)
+    assert record.phase == LeasePhase.CLAIMING
+    assert record.is_valid(renewer.net.now) is False
     renewer.until(55.0)
     (at, claim), *more = renewer.asked("claim")
-    assert (at, more, claim.request.target) == (54.001, [], "/v1/checkouts/a")
+    assert at == 54.001
+    assert more == []
+    assert claim.request.target == "/v1/checkouts/a"
     assert json.loads(claim.request.body)["reclaim"]["seq"] == 42
     assert [event for _, event in renewer.events] == [
         Reacquired(lease_id="a", grant=record.grant, same_seat=True)
@@ -648,7 +649,8 @@ def test_a_claim_refused_after_the_return_changes_nothing(answer: dict[str, Any]
     renewer.until(54.0015)
     renewer.leases.remove("a")
     renewer.until(60.0)
-    assert (record.phase, renewer.events) == (LeasePhase.RETURNED, [])
+    assert record.phase == LeasePhase.RETURNED
+    assert renewer.events == []
 
 
 def test_returning_twice_is_harmless() -> None:
@@ -807,7 +809,8 @@ def test_a_replaced_cluster_ends_only_the_leases_of_the_old_one() -> None:
     assert [event for _, event in renewer.events] == [
         Lost(lease_id="old", reason="the cluster was replaced by another")
     ]
-    assert (old.is_valid(renewer.net.now), new.is_valid(renewer.net.now)) == (False, True)
+    assert old.is_valid(renewer.net.now) is False
+    assert new.is_valid(renewer.net.now) is True
 
 
 def test_a_lease_of_the_old_cluster_is_claimed_in_the_new_one() -> None:
@@ -846,4 +849,6 @@ def test_leases_share_equal_objects_and_nothing_else() -> None:
     first, same = (renewer.hold(lease_id, ttl_s=float("60.5")) for lease_id in "ab")
     other = renewer.hold("c", ttl_s=90.5)
     assert same.grant.ttl_s is same.ttl_s is first.ttl_s
-    assert (same.grant.id, other.grant.id, other.ttl_s) == ("b", "c", 90.5)
+    assert same.grant.id == "b"
+    assert other.grant.id == "c"
+    assert other.ttl_s == 90.5

@@ -79,7 +79,9 @@ def test_a_checkout_request_is_that_of_the_protocol_page() -> None:
             queue=True,
         )
     )
-    assert (http.method, http.target, http.headers) == ("PUT", "/v1/checkouts/id-1", ())
+    assert http.method == "PUT"
+    assert http.target == "/v1/checkouts/id-1"
+    assert http.headers == ()
     assert json.loads(http.body) == {
         "feature": "CAD",
         "version": "0",
@@ -230,7 +232,9 @@ def test_a_queue_position_is_read() -> None:
     """Protocol: 202."""
     reply = read(CHECKOUT, {"id": "id-1", "position": 2, "of": 5, "poll_s": 5}, 202)
     assert isinstance(reply, QueuedReply)
-    assert (reply.position, reply.of, reply.poll_s) == (2, 5, 5.0)
+    assert reply.position == 2
+    assert reply.of == 5
+    assert reply.poll_s == 5.0
     assert "position" in refusal(CHECKOUT, {**speech(), "position": 0, "of": 5, "poll_s": 5}, 202)
 
 
@@ -256,12 +260,10 @@ def test_all_members_of_a_status_are_read() -> None:
     """Protocol, Status."""
     reply = read(StatusRequest(), STATUS)
     assert isinstance(reply, StatusReply)
-    assert (reply.state, reply.quorum, reply.master, reply.failover_s) == (
-        "master",
-        True,
-        Role.PRIMARY,
-        79.0,
-    )
+    assert reply.state == "master"
+    assert reply.quorum is True
+    assert reply.master == Role.PRIMARY
+    assert reply.failover_s == 79.0
     assert reply.triad == ("27000@lic1", "27000@lic2", "27000@lic3")
 
 
@@ -343,18 +345,14 @@ def test_all_members_of_a_problem_are_read() -> None:
         409,
     )
     assert isinstance(reply, ErrorReply)
-    assert (reply.name, reply.status, reply.code, reply.in_use, reply.total) == (
-        "seats-taken",
-        409,
-        -1,
-        5,
-        5,
-    )
-    assert (reply.retry_after_s, reply.master, reply.description) == (
-        2.0,
-        Role.SECONDARY,
-        "All 5 seats are taken.",
-    )
+    assert reply.name == "seats-taken"
+    assert reply.status == 409
+    assert reply.code == -1
+    assert reply.in_use == 5
+    assert reply.total == 5
+    assert reply.retry_after_s == 2.0
+    assert reply.master == Role.SECONDARY
+    assert reply.description == "All 5 seats are taken."
 
 
 def test_unknown_members_and_roles_are_skipped() -> None:
@@ -362,7 +360,8 @@ def test_unknown_members_and_roles_are_skipped() -> None:
     reply = read(
         CHECKOUT, {**problem("not-master", master="quaternary"), "color": "blue", "role": 4}, 421
     )
-    assert (reply.master, reply.sender.role) == (None, None)
+    assert reply.master is None
+    assert reply.sender.role is None
 
 
 def test_messages_of_a_server_are_escaped_and_shortened() -> None:

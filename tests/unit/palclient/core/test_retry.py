@@ -72,7 +72,8 @@ def test_numbers_of_any_type_are_accepted() -> None:
         longest_s=10**400,
     )
     assert policy.delay_s(1, steady) == 0.5
-    assert (policy.stagger_s, policy.longest_s) == (0.05, float("inf"))
+    assert policy.stagger_s == 0.05
+    assert policy.longest_s == float("inf")
 
 
 @pytest.mark.parametrize(

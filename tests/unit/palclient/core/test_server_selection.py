@@ -134,7 +134,8 @@ def test_when_the_master_refuses_both_survivors_park_the_request() -> None:
     one.at(0.4, "secondary", master(8))
     one.at(0.4, "tertiary", standby("secondary", 8))
     taken = one.checkout()
-    assert (taken.grant.term, one.took_s) == (8, 0.401)
+    assert taken.grant.term == 8
+    assert one.took_s == 0.401
     assert one.asked == [(0.0, "primary"), (0.0, "secondary"), (0.05, "tertiary")]
     assert after_terms(one, "secondary") == after_terms(one, "tertiary") == ["7"]
     # Nobody could tell a node that holds the request from a dead connection.
@@ -189,7 +190,8 @@ def test_when_the_master_has_stepped_down_the_others_park_the_request(
     one.knows_master()
     one.at(0.4, "secondary", master(8))
     taken = one.checkout()
-    assert (taken.grant.term, one.took_s) == (8, 0.401)
+    assert taken.grant.term == 8
+    assert one.took_s == 0.401
     assert after_terms(one, "secondary") == after_terms(one, "tertiary") == ["7"]
 
 
@@ -199,7 +201,8 @@ def test_a_master_that_regains_its_quorum_serves_parked_requests() -> None:
     one.knows_master()
     one.at(0.4, "primary", master(7))
     taken = one.checkout()
-    assert (taken.grant.term, one.took_s) == (7, 0.401)
+    assert taken.grant.term == 7
+    assert one.took_s == 0.401
     assert after_terms(one, "primary") == [None, "6"]
 
 
@@ -212,7 +215,8 @@ def test_an_attempt_at_a_frozen_master_ends_after_t_and_is_repeated_at_a_pace() 
     assert times[:2] == [0.0, 1.8]
     assert all(later - earlier >= 0.5 for earlier, later in pairwise(times))
     first, second, third = one.asked_of("primary")[:3]
-    assert (first.connect_deadline, first.response_deadline) == (one.start + 1.2, one.start + 1.3)
+    assert first.connect_deadline == one.start + 1.2
+    assert first.response_deadline == one.start + 1.3
     # 3 s, and what is left of 5 s.
     assert second.response_deadline == pytest.approx(one.start + 4.8)
     assert third.response_deadline == one.start + 9.0
@@ -223,7 +227,8 @@ def test_the_time_of_an_attempt_follows_the_ttl() -> None:
     one = ScriptedTriad(ttl_s=36.0)
     one.checkout()
     call = one.asked_of("primary")[0]
-    assert (call.connect_deadline, call.response_deadline) == (one.start + 1.2, one.start + 3)
+    assert call.connect_deadline == one.start + 1.2
+    assert call.response_deadline == one.start + 3
 
 
 @pytest.mark.parametrize("ttl_s", [None, 12.0, 180.0])
@@ -601,7 +606,8 @@ def test_two_nodes_of_another_cluster_replace_the_triad() -> None:
     )
     one.knows_master("primary", 100)
     taken = one.checkout()
-    assert (taken.grant.cluster, taken.grant.term) == ("new", 3)
+    assert taken.grant.cluster == "new"
+    assert taken.grant.term == 3
     assert one.knowledge.topology.generation == 1
     assert one.took_s < 1.0
 
@@ -665,7 +671,8 @@ def test_the_error_without_any_answer_lists_every_server() -> None:
         "asked 7 times",
     ):
         assert text in str(error)
-    assert (one.took_s, error.code) == (10.0, -15)
+    assert one.took_s == 10.0
+    assert error.code == -15
     assert {probe.endpoint.host for probe in error.probes} == {"lic1", "lic2", "lic3"}
     assert not any(probe.answered for probe in error.probes)
 
@@ -727,7 +734,8 @@ def test_a_master_that_is_silent_to_this_client_alone_is_a_timeout(
         one.knows_master()
     error = failed(one)
     assert isinstance(error, CheckoutTimeout)
-    assert (error.code, one.took_s) == (-7, 10.0)
+    assert error.code == -7
+    assert one.took_s == 10.0
 
 
 def test_a_frozen_master_and_one_node_alone_is_no_quorum() -> None:
@@ -877,7 +885,9 @@ def test_an_event_of_a_cancelled_call_is_ignored() -> None:
             request_id=99, now=one.start + 0.01, kind=FailureKind.RESET, sent=True, detail=""
         )
     )
-    assert (step.start, step.cancel, step.wake_at) == ((), (), one.start + 0.05)
+    assert step.start == ()
+    assert step.cancel == ()
+    assert step.wake_at == one.start + 0.05
 
 
 def test_an_answer_has_the_time_at_which_its_request_was_sent() -> None:
@@ -891,11 +901,9 @@ def test_an_answer_has_the_time_at_which_its_request_was_sent() -> None:
     )
     assert isinstance(ended, MasterResponse)
     assert isinstance(ended.reply, RenewReply)
-    assert (ended.node, round(ended.sent_at - one.start, 3), round(ended.now - one.start, 3)) == (
-        1,
-        0.05,
-        0.401,
-    )
+    assert ended.node == 1
+    assert round(ended.sent_at - one.start, 3) == 0.05
+    assert round(ended.now - one.start, 3) == 0.401
 
 
 def test_a_failure_says_whether_a_node_may_have_processed_the_request() -> None:
@@ -905,12 +913,10 @@ def test_a_failure_says_whether_a_node_may_have_processed_the_request() -> None:
         send_to_master(request(), one.context, now=one.net.now, deadline=one.net.now + 2)
     )
     assert isinstance(ended, MasterUnavailableResult)
-    assert (ended.responding_nodes, ended.master_reported, ended.may_have_acted, ended.took_s) == (
-        0,
-        False,
-        False,
-        2.0,
-    )
+    assert ended.responding_nodes == 0
+    assert ended.master_reported is False
+    assert ended.may_have_acted is False
+    assert ended.took_s == 2.0
 
 
 @pytest.mark.parametrize("left_s, outcomes", [(0.001, []), (0.2, ["timed out"])])

@@ -67,21 +67,25 @@ def after(*observations: Observation, of: Topology = TRIAD) -> Topology:
 def test_at_first_only_the_roles_are_known() -> None:
     """Protocol, Identity: the n-th entry has the n-th role."""
     assert [node.role for node in TRIAD.nodes] == list(ROLES)
-    assert (TRIAD.master, TRIAD.term, TRIAD.cluster) == (None, 0, None)
+    assert TRIAD.master is None
+    assert TRIAD.term == 0
+    assert TRIAD.cluster is None
     assert [node.role for node in new_topology(parse_servername("27000@lic1")).nodes] == [None]
 
 
 def test_the_node_that_served_in_the_highest_term_is_master() -> None:
     """Protocol, Identity."""
     known = after(says(P, 7, is_master=True), says(S, 8, is_master=True))
-    assert (known.master, known.term) == (S, 8)
+    assert known.master == S
+    assert known.term == 8
     assert after(says(P, 7, is_master=True), of=known) == known
 
 
 def test_a_higher_term_deposes_the_known_master() -> None:
     """Otherwise the node would not know that term."""
     known = after(says(P, 7, is_master=True), says(T, 8, is_master=False))
-    assert (known.master, known.term) == (None, 8)
+    assert known.master is None
+    assert known.term == 8
     assert after(says(P, 7, is_master=True), of=known).master is None
 
 
@@ -98,7 +102,8 @@ def test_a_master_that_denies_it_is_not_master() -> None:
 def test_of_two_masters_in_one_term_neither_is_used_until_a_higher_term() -> None:
     """Protocol, Identity."""
     known = after(says(P, 7, is_master=True), says(S, 7, is_master=True))
-    assert (known.master, known.disputed_term) == (None, 7)
+    assert known.master is None
+    assert known.disputed_term == 7
     assert after(says(P, 7, is_master=True), of=known).master is None
     assert after(says(P, 8, is_master=True), of=known).master == P
 
@@ -106,12 +111,14 @@ def test_of_two_masters_in_one_term_neither_is_used_until_a_higher_term() -> Non
 def test_two_names_of_one_master_are_no_dispute() -> None:
     """SERVERNAME may name a server twice; a triad has one server for each role."""
     known = after(says(P, 7, is_master=True), says(T, 7, is_master=True, role=Role.PRIMARY))
-    assert (known.master, known.disputed_term) == (P, -1)
+    assert known.master == P
+    assert known.disputed_term == -1
     # By its first name it cannot be reached any more.
     known = after(
         NodeFailed(node=P, term=7), says(T, 7, is_master=True, role=Role.PRIMARY), of=known
     )
-    assert (known.master, known.disputed_term) == (T, -1)
+    assert known.master == T
+    assert known.disputed_term == -1
     assert not known.is_in_order
 
 
@@ -134,7 +141,9 @@ def test_a_late_failure_does_not_count_against_the_successor() -> None:
 def test_a_master_that_does_not_answer_has_failed_with_its_term() -> None:
     """Protocol, Parking: After-Term is the highest term that the client has seen fail."""
     known = after(says(P, 7, is_master=True), NodeFailed(node=P, term=7))
-    assert (known.master, known.failed_term, known.term) == (None, 7, 7)
+    assert known.master is None
+    assert known.failed_term == 7
+    assert known.term == 7
     assert after(NodeFailed(node=S, term=3), of=known).failed_term == 7
 
 
@@ -157,7 +166,10 @@ def test_a_found_port_is_dropped_when_the_node_does_not_answer() -> None:
 def test_a_single_node_of_another_cluster_is_ignored() -> None:
     """Protocol, Identity."""
     known = after(says(P, 7, is_master=True), says(S, 99, is_master=True, cluster="other"))
-    assert (known.cluster, known.master, known.term, known.generation) == (CLUSTER, P, 7, 0)
+    assert known.cluster == CLUSTER
+    assert known.master == P
+    assert known.term == 7
+    assert known.generation == 0
     assert known.nodes[S].other_cluster == "other"
     assert after(says(S, 7, is_master=False), of=known).nodes[S].other_cluster is None
 
@@ -170,13 +182,11 @@ def test_two_nodes_of_one_other_cluster_replace_the_triad() -> None:
         says(S, 3, is_master=False, cluster="new"),
     )
     replaced = after(says(T, 3, is_master=True, cluster="new"), of=known)
-    assert (
-        replaced.cluster,
-        replaced.master,
-        replaced.term,
-        replaced.failed_term,
-        replaced.generation,
-    ) == ("new", T, 3, 0, 1)
+    assert replaced.cluster == "new"
+    assert replaced.master == T
+    assert replaced.term == 3
+    assert replaced.failed_term == 0
+    assert replaced.generation == 1
     assert all(node.other_cluster is None for node in replaced.nodes)
 
 
@@ -187,7 +197,8 @@ def test_two_nodes_of_two_other_clusters_replace_nothing() -> None:
         says(S, 3, is_master=True, cluster="one"),
         says(T, 3, is_master=True, cluster="two"),
     )
-    assert (known.cluster, known.generation) == (CLUSTER, 0)
+    assert known.cluster == CLUSTER
+    assert known.generation == 0
 
 
 def test_a_node_that_answers_twice_counts_once() -> None:
@@ -207,7 +218,10 @@ def test_a_single_server_can_report_another_cluster() -> None:
         says(P, 1, is_master=True, cluster="new"),
         of=new_topology(parse_servername("27000@lic1")),
     )
-    assert (known.cluster, known.master, known.term, known.generation) == ("new", 0, 1, 1)
+    assert known.cluster == "new"
+    assert known.master == 0
+    assert known.term == 1
+    assert known.generation == 1
 
 
 def test_roles_come_from_the_answers_of_the_nodes() -> None:
@@ -216,7 +230,8 @@ def test_roles_come_from_the_answers_of_the_nodes() -> None:
         says(P, 7, is_master=False, role=Role.SECONDARY),
         says(S, 7, is_master=True, role=Role.PRIMARY),
     )
-    assert (swapped.index_of_role(Role.PRIMARY), swapped.index_of_role(Role.SECONDARY)) == (S, P)
+    assert swapped.index_of_role(Role.PRIMARY) == S
+    assert swapped.index_of_role(Role.SECONDARY) == P
     assert swapped.index_of_role(None) is None
 
 
@@ -379,7 +394,8 @@ def test_a_change_of_master_is_reported_once() -> None:
         )
     ]
     knowledge.update(says(S, 9, is_master=True))
-    assert (reported[-1].term, len(reported)) == (9, 2)
+    assert reported[-1].term == 9
+    assert len(reported) == 2
 
 
 def test_a_master_that_returns_in_its_term_is_no_change() -> None:

@@ -45,9 +45,13 @@ def test_the_clock_jumps_to_the_next_event() -> None:
     woke, refused, late = net.run(flow())
     assert woke == TimerFired(now=1000.05)
     assert isinstance(refused, RequestFailure)
-    assert (refused.request_id, refused.now, refused.sent) == (1, 1000.05, False)
+    assert refused.request_id == 1
+    assert refused.now == 1000.05
+    assert refused.sent is False
     assert isinstance(late, RequestFailure)
-    assert (late.request_id, late.now, late.kind) == (0, 1005.0, FailureKind.TIMED_OUT)
+    assert late.request_id == 0
+    assert late.now == 1005.0
+    assert late.kind == FailureKind.TIMED_OUT
 
 
 def test_a_parked_call_is_answered_later_and_a_cancelled_one_never() -> None:

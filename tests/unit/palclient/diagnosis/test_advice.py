@@ -134,7 +134,9 @@ def test_a_repeated_cause_is_printed_once_with_all_its_servers(capsys):
     _print_warnings(data.status)
     servers = SERVERS.replace(",", ", ")
     for output in (str(Diagnosis(checks=run_checks(data))), capsys.readouterr().err):
-        assert (output.count(CAUSE), output.count("Shared."), output.count("Only ")) == (1, 1, 3)
+        assert output.count(CAUSE) == 1
+        assert output.count("Shared.") == 1
+        assert output.count("Only ") == 3
         assert f"{servers}: {CAUSE}" in output
 
 
@@ -152,7 +154,8 @@ def test_a_checkout_from_a_new_triad_reports_its_cause_once():
     with pytest.raises(NoQuorum) as caught:
         triad.checkout(timeout_s=2)
     text = str(caught.value)
-    assert (text.count(CAUSE), text.count("same cause")) == (1, 2)
+    assert text.count(CAUSE) == 1
+    assert text.count("same cause") == 2
     assert "SERVERNAME" not in text
     assert caught.value.advice.startswith("Fix the problem")
 

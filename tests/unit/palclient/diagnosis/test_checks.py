@@ -151,7 +151,8 @@ def test_each_finding_has_its_words(
 ) -> None:
     """What was found, and advice."""
     (check,) = found(given)
-    assert (check.code, check.reason) == (code, reason)
+    assert check.code == code
+    assert check.reason == reason
     assert words in check.found
     assert check.advice
 
@@ -160,7 +161,8 @@ def test_failures_come_before_warnings_in_one_check() -> None:
     """The reason of a check is the worst."""
     usage = (pool("X", 2, 2, "2026-12-16"), pool("Y", 2, 0))
     (check,) = found(facts(usage=usage))
-    assert (check.verdict, check.reason) == (Verdict.FAILURE, "expired")
+    assert check.verdict == Verdict.FAILURE
+    assert check.reason == "expired"
     assert check.found == "X: expired on 2026-12-16\nX: 2 of 2 seats in use"
 
 
@@ -168,7 +170,8 @@ def test_a_diverged_etcd_is_the_first_failure() -> None:
     """It is the cause of two masters, whose usual advice would not help."""
     warnings = (("etcd-diverged", "etcd has diverged."),)
     check, *_ = found(facts(changed(1, state="master", warnings=warnings)))
-    assert (check.verdict, check.reason) == (Verdict.FAILURE, "etcd-diverged")
+    assert check.verdict == Verdict.FAILURE
+    assert check.reason == "etcd-diverged"
     assert check.found == "2@b: etcd has diverged."
     assert "rebuild etcd" in check.advice
 
@@ -189,6 +192,7 @@ def test_through_a_proxy_an_open_port_may_be_that_of_the_proxy(proxy, has_remark
 
 def test_a_configuration_that_is_not_read_in_time_blames_its_drive():
     check = found(DiagnosticData(at=NOW))[0]
-    assert (check.code, check.verdict) == ("PAL-D01", Verdict.FAILURE)
+    assert check.code == "PAL-D01"
+    assert check.verdict == Verdict.FAILURE
     assert "could not be read in time. Check the drive" in check.found
     assert "SERVERNAME" not in check.advice

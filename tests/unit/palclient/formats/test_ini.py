@@ -93,7 +93,10 @@ def test_every_encoding_and_line_end_is_read_and_spliced_without_touching_anothe
     after = newline.join(["' \t", "SERVERNAME=b", "y = 2 ; é"])
     document = read_ini(bom + (before + "27000@a" + after).encode(codec))
     entry = document.servername_entry()
-    assert (entry.value, entry.line, entry.column, entry.quote) == ("27000@a", 4, 17, "'")
+    assert entry.value == "27000@a"
+    assert entry.line == 4
+    assert entry.column == 17
+    assert entry.quote == "'"
     assert document.raw[slice(*entry.span)] == "27000@a".encode(codec)
     assert document.spliced(entry, NEW) == bom + (before + NEW + after).encode(codec)
     assert document.spliced(entry, entry.value) == document.raw
@@ -169,7 +172,8 @@ def test_sections_with_different_values_are_an_error_that_shows_both() -> None:
     document = read_ini(b"[a]\nSERVERNAME=27000@a\n[b]\nSERVERNAME=27000@b\n")
     with pytest.raises(IniError) as caught:
         document.servername()
-    assert (caught.value.line, caught.value.column) == (4, 12)
+    assert caught.value.line == 4
+    assert caught.value.column == 12
     assert "line 2, [a]: 27000@a" in str(caught.value)
     assert "line 4, [b]: 27000@b" in str(caught.value)
 
@@ -219,7 +223,9 @@ def test_an_error_in_the_value_has_its_position_in_the_file() -> None:
     """N6."""
     with pytest.raises(ServerNameError) as caught:
         read_ini("[s]\n ServerName =  '27000@a\uff0cb'".encode()).servername()
-    assert (caught.value.line, caught.value.column, caught.value.position) == (2, 24, 7)
+    assert caught.value.line == 2
+    assert caught.value.column == 24
+    assert caught.value.position == 7
 
 
 @pytest.mark.parametrize(
@@ -273,11 +279,9 @@ def test_a_file_is_read_by_its_path(tmp_path: Path) -> None:
     path.write_bytes(b"[s]\r\nSERVERNAME=27000@a\r\n")
     for source in (path, str(path)):
         document = read_ini(source)
-        assert (document.path, document.raw, document.mtime_ns) == (
-            str(path),
-            path.read_bytes(),
-            path.stat().st_mtime_ns,
-        )
+        assert document.path == str(path)
+        assert document.raw == path.read_bytes()
+        assert document.mtime_ns == path.stat().st_mtime_ns
         assert document.servername().source == f"{path}, line 2"
 
 

@@ -227,11 +227,9 @@ def test_a_splice_changes_only_its_span_and_can_be_undone(content: bytes) -> Non
         assert result.endswith(content[end:])
         again = read_ini(result)
         after = again.entries()[document.entries().index(before)]
-        assert (after.value, after.line, after.shadowed_by) == (
-            new,
-            before.line,
-            before.shadowed_by,
-        )
+        assert after.value == new
+        assert after.line == before.line
+        assert after.shadowed_by == before.shadowed_by
         if before.value.isascii() and before.value.isprintable():
             assert again.spliced(after, before.value) == content
 

@@ -42,11 +42,9 @@ def test_one_entry_is_a_single_server() -> None:
     """N1."""
     servername = parse_servername("27000@lic1")
     assert not servername.is_triad
-    assert (servername.primary, servername.secondary, servername.tertiary) == (
-        Endpoint(host="lic1", port=27000),
-        None,
-        None,
-    )
+    assert servername.primary == Endpoint(host="lic1", port=27000)
+    assert servername.secondary is None
+    assert servername.tertiary is None
 
 
 @pytest.mark.parametrize("count", [2, 4, 5, 30])
@@ -134,7 +132,8 @@ def test_every_form_of_an_entry_is_accepted(text: str, host: str, port: int | No
 def test_an_invalid_port_or_host_is_refused_at_its_position(text: str, position: int) -> None:
     """N2, N5, N6."""
     error = refused(text)
-    assert (error.position, error.value) == (min(position, 1000), text)
+    assert error.position == min(position, 1000)
+    assert error.value == text
 
 
 @pytest.mark.parametrize(
@@ -210,7 +209,8 @@ def test_other_separators_and_notations_get_their_own_message(
     """N4."""
     error = refused(text)
     assert what in str(error)
-    assert (error.position, error.suggestion) == (position, suggestion)
+    assert error.position == position
+    assert error.suggestion == suggestion
 
 
 def test_mixed_commas_and_semicolons_get_their_own_message() -> None:
@@ -286,7 +286,10 @@ def test_an_error_carries_file_line_and_column_of_the_offending_character() -> N
     with pytest.raises(ServerNameError) as caught:
         parse_servername("27000@lic1;27000@lic2", path="palclient.ini", line=3, column=12)
     error = caught.value
-    assert (error.path, error.line, error.column, error.position) == ("palclient.ini", 3, 22, 10)
+    assert error.path == "palclient.ini"
+    assert error.line == 3
+    assert error.column == 22
+    assert error.position == 10
     assert str(error).startswith("palclient.ini, line 3, column 22: ")
 
 
@@ -332,11 +335,9 @@ def test_the_error_is_a_value_error_and_survives_pickling() -> None:
     error = refused("27000@a;27000@b;27000@c")
     assert isinstance(error, (ValueError, PalError, ConfigError))
     copy = pickle.loads(pickle.dumps(error))  # noqa: S301 - our own bytes
-    assert (str(copy), copy.position, copy.suggestion) == (
-        str(error),
-        error.position,
-        error.suggestion,
-    )
+    assert str(copy) == str(error)
+    assert copy.position == error.position
+    assert copy.suggestion == error.suggestion
 
 
 @pytest.mark.parametrize(

@@ -45,8 +45,10 @@ def test_a_checkout_reports_the_latest_renewal_failure(user, monkeypatch, is_dis
         user.fail(failure)
         assert user.renew() is False
         error = fail_checkout(user)
-        assert (words in str(error), words in error.user_message) == (True, True)
-        assert (error.reason, error.local_license.cause) == ("no-server", "ended")
+        assert words in str(error)
+        assert words in error.user_message
+        assert error.reason == "no-server"
+        assert error.local_license.cause == "ended"
         assert "SERVERNAME" not in str(error)
         assert words not in str(fail_checkout(user, "G")) + str(fail_checkout(user, version="999"))
         user.move_clock(HOUR)
@@ -123,13 +125,16 @@ def test_the_wait_for_another_job_has_a_limit(user, monkeypatch):
     monkeypatch.setattr(keyring.Keyring, "is_awaiting_license", lambda _: len(waits) < 3)
     monkeypatch.setattr(api, "wait_until", lambda _, limit_s: waits.append(limit_s))
     monkeypatch.setattr(api, "monotonic", lambda: sum(waits))
-    assert (user.renew(), waits) == (False, [60])
+    assert user.renew() is False
+    assert waits == [60]
 
 
 def test_a_renamed_product_warns_once_and_sends_no_key(user, caplog):
     user.move_clock(40 * DAY)
     user.product = replace(user.product, name="Sketch Pro")
-    assert (user.renew(), user.renew(), user.calls) == (False, False, [])
+    assert user.renew() is False
+    assert user.renew() is False
+    assert user.calls == []
     assert caplog.text.count("were activated for 'Sketch'") == 1
 
 
@@ -138,5 +143,6 @@ def test_a_key_that_cannot_be_stored_gets_a_visible_warning(computer, monkeypatc
     monkeypatch.setattr(logs, "warn_visibly", Mock(wraps=logs.warn_visibly))
     computer.activate()
     logs.warn_visibly.assert_called_once()
-    assert ("Read-only" in caplog.text, "KEY-12345" in caplog.text) == (True, False)
+    assert "Read-only" in caplog.text
+    assert "KEY-12345" not in caplog.text
     checkout("F", **computer.local.arguments).checkin()

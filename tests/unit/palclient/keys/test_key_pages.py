@@ -31,7 +31,9 @@ def test_the_license_window_installs_and_names_an_add_on(computer, renews):
     for name in ("RENDER", "EXPORT"):
         with show_license(computer, program) as window:
             page = enter_key(window, f"KEY-{name}")
-        assert (page.state, name in page.text, page.facts) == (PageKind.CONFIRMATION, True, ())
+        assert page.state == PageKind.CONFIRMATION
+        assert name in page.text
+        assert page.facts == ()
     computer.wait(40 * DAY if renews else 0, step=20 * DAY)
     for name in ("F", "RENDER", "EXPORT"):
         checkout(name, **computer.local.arguments).checkin()

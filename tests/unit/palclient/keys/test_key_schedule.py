@@ -127,7 +127,8 @@ def test_acquire_also_asks_for_what_the_lines_do_not_cover():
 
 def test_a_higher_version_on_its_trial_asks_at_once_and_only_once():
     trial = need(version="2.0", is_on_trial=True)
-    assert (pause([line()], trial), pause([line()], trial, version="2.0")) == (0, HOUR)
+    assert pause([line()], trial) == 0
+    assert pause([line()], trial, version="2.0") == HOUR
 
 
 def test_a_feature_that_one_key_serves_is_asked_of_no_key_that_never_had_it():

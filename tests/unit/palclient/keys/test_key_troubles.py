@@ -42,15 +42,18 @@ def fill_disk(monkeypatch):
 def test_a_call_that_cannot_be_counted_waits_for_the_last_day(user, monkeypatch, caplog):
     fill_disk(monkeypatch)
     user.move_clock(28 * DAY)
-    assert (user.renew(), user.calls) == (False, [])
+    assert user.renew() is False
+    assert user.calls == []
     assert "No space left" in caplog.text
     user.move_clock(DAY)
     assert user.renew()
     user.move_clock(2 * DAY)
-    assert (user.renew(), len(user.calls)) == (False, 1)
+    assert user.renew() is False
+    assert len(user.calls) == 1
     # The new line also counts in a new process, which does not know that the key has brought it.
     monkeypatch.setattr(key_store, "_unsaved_changes", {})
-    assert (user.renew(), len(user.calls)) == (False, 1)
+    assert user.renew() is False
+    assert len(user.calls) == 1
 
 
 def test_a_running_program_keeps_its_subscription_on_a_full_disk(user, monkeypatch):
@@ -169,7 +172,8 @@ def test_an_installation_that_fails_is_not_repeated_and_is_kept_as_a_failure(use
         raise ConfigError("The license file is read-only.")
 
     monkeypatch.setattr(keyring, "install_into_file", refuse)
-    assert (user.renew(), tried) == (False, [1])
+    assert user.renew() is False
+    assert tried == [1]
     assert "read-only" in read_keys(str(user.local.path))["KEY-12345"].detail
 
 
@@ -190,7 +194,8 @@ def test_the_license_of_a_key_that_was_deactivated_during_the_call_is_not_instal
             stored.clear()
 
     during_the_call(user, remove_key)
-    assert (user.renew(), read_keys(str(user.local.path))) == (False, {})
+    assert user.renew() is False
+    assert read_keys(str(user.local.path)) == {}
 
 
 @pytest.mark.parametrize(

@@ -37,15 +37,16 @@ def test_a_user_is_warned_once_a_day_without_a_delay_of_the_start(computer):
     computer.start().end()
     computer.move_clock(DAY)
     program = computer.start(settles=False)
-    assert (program.is_licensed, computer.reminders) == (True, [])
+    assert program.is_licensed is True
+    assert computer.reminders == []
     computer.settle()
     page = program.window.page
-    assert (page.icon, page.heading) == ("warning", "Your license for G expires in 7 days")
-    assert (page.text, facts(page)) == (UNPAID.message, {"G works until:": str(day(6))})
-    assert (page.status, page.default) == (
-        "The rest of Sketch will keep working.",
-        ButtonAction.RENEW,
-    )
+    assert page.icon == "warning"
+    assert page.heading == "Your license for G expires in 7 days"
+    assert page.text == UNPAID.message
+    assert facts(page) == {"G works until:": str(day(6))}
+    assert page.status == "The rest of Sketch will keep working."
+    assert page.default == ButtonAction.RENEW
     for step, count in ((23 * HOUR, 1), (HOUR, 2), (5 * DAY, 3), (DAY, 3)):
         program.dismiss()
         computer.wait(step, step=step)
@@ -92,7 +93,8 @@ def test_the_page_of_the_purchase_gives_way_to_the_renewed_module(computer, paid
     else:
         computer.move_clock(1)
         program.press(ButtonAction.RETRY)
-    assert (program.window.page.icon, len(computer.calls)) == ("success", 3)
+    assert program.window.page.icon == "success"
+    assert len(computer.calls) == 3
 
 
 @pytest.mark.parametrize("days", [None, 60])
@@ -103,10 +105,8 @@ def test_try_again_makes_one_call_for_a_key_with_two_modules(computer, days):
     program = computer.start()
     page = program.window.page
     assert facts(page) == {"H works until:": str(day(4)), "G works until:": str(day(5))}
-    assert (page.heading, page.default) == (
-        "Your license for H expires in 5 days",
-        ButtonAction.RETRY,
-    )
+    assert page.heading == "Your license for H expires in 5 days"
+    assert page.default == ButtonAction.RETRY
     assert "email its ID" in page.text
     computer.move_clock(1)
     program.press(ButtonAction.RETRY)
@@ -121,8 +121,10 @@ def test_the_page_tells_of_the_key_of_the_module(computer, tmp_path, monkeypatch
     computer.fail(UNPAID)
     computer.move_clock(2 * DAY)
     page = read_window(computer)
-    assert (page.heading, page.text) == ("Your license for G could not be renewed", UNPAID.message)
-    assert (page.default, computer.reminders) == (ButtonAction.RENEW, [])
+    assert page.heading == "Your license for G could not be renewed"
+    assert page.text == UNPAID.message
+    assert page.default == ButtonAction.RENEW
+    assert computer.reminders == []
 
 
 def test_a_paid_subscription_does_not_look_unpaid_beside_an_evaluation(computer):
@@ -132,11 +134,9 @@ def test_a_paid_subscription_does_not_look_unpaid_beside_an_evaluation(computer)
     computer.move_clock(10 * DAY)
     assert computer.start().window.page.heading == "Your license for G expires in 5 days"
     page = read_window(computer)
-    assert (page.icon, page.default, page.offers[0]) == (
-        "success",
-        ButtonAction.CLOSE,
-        ButtonAction.RENEW,
-    )
+    assert page.icon == "success"
+    assert page.default == ButtonAction.CLOSE
+    assert page.offers[0] == ButtonAction.RENEW
     assert facts(page) == {"Works offline until:": str(day(30)), "G works until:": str(day(4))}
 
 
@@ -146,7 +146,8 @@ def test_the_end_of_the_program_comes_first_and_names_an_earlier_module(computer
     computer.fail(OSError())
     computer.move_clock(26 * DAY)
     page = computer.start().window.page
-    assert (page.heading, len(page.facts)) == ("Your license for Sketch expires in 5 days", rows)
+    assert page.heading == "Your license for Sketch expires in 5 days"
+    assert len(page.facts) == rows
     assert ButtonAction.RENEW not in page.buttons
 
 
@@ -156,11 +157,11 @@ def test_a_module_that_has_ended_can_be_renewed_for_a_while(computer, days, is_t
     computer.shop = lambda _: computer.local.issue("F")
     computer.move_clock(days * DAY)
     page = read_window(computer)
-    assert (page.icon, page.default, computer.reminders) == ("success", ButtonAction.CLOSE, [])
-    assert ("for G has expired" in page.note, ButtonAction.RENEW in page.offers) == (
-        is_told,
-        is_told,
-    )
+    assert page.icon == "success"
+    assert page.default == ButtonAction.CLOSE
+    assert computer.reminders == []
+    assert ("for G has expired" in page.note) == is_told
+    assert (ButtonAction.RENEW in page.offers) == is_told
 
 
 @pytest.mark.parametrize("days, rows", [(5, 2), (30, 1)])
@@ -173,7 +174,8 @@ def test_the_thanks_name_a_module_that_ends_soon(computer, days, rows):
 def test_no_module_is_told_of_without_renewal(computer):
     computer.product = computer.make_product(renews=False)
     sell(computer, F=None, G=3)
-    assert ("G" in read_window(computer).heading, computer.reminders) == (False, [])
+    assert "G" not in read_window(computer).heading
+    assert computer.reminders == []
 
 
 def test_a_user_on_a_trial_is_warned_of_a_module(computer):
@@ -182,10 +184,8 @@ def test_a_user_on_a_trial_is_warned_of_a_module(computer):
     program = computer.start()
     assert len(computer.reminders) == 1
     page = program.window.page
-    assert (page.heading, page.default) == (
-        "Your license for G expires in 4 days",
-        ButtonAction.RENEW,
-    )
+    assert page.heading == "Your license for G expires in 4 days"
+    assert page.default == ButtonAction.RENEW
 
 
 def test_the_end_of_a_trial_comes_first_and_names_the_module(computer):
@@ -207,7 +207,9 @@ def test_other_dated_lines_are_not_told_of(computer, case):
     computer.shop = lambda _: answer
     computer.activate()
     page = read_window(computer)
-    assert (page.icon, len(page.facts), computer.reminders) == ("success", 1, [])
+    assert page.icon == "success"
+    assert len(page.facts) == 1
+    assert computer.reminders == []
 
 
 def test_a_renewed_module_does_not_take_the_page_from_a_user_who_types(computer, paid):
@@ -215,7 +217,8 @@ def test_a_renewed_module_does_not_take_the_page_from_a_user_who_types(computer,
     (program := computer.start()).press(ButtonAction.ENTER_LICENSE)
     computer.shop = paid
     computer.wait(HOUR, step=HOUR)
-    assert (program.window.page.state, len(computer.calls)) == (PageKind.LICENSE_ENTRY, 2)
+    assert program.window.page.state == PageKind.LICENSE_ENTRY
+    assert len(computer.calls) == 2
 
 
 @pytest.mark.usefixtures("paid")
@@ -236,7 +239,5 @@ def test_an_open_reminder_tells_of_the_latest_answer_of_the_shop(computer):
     computer.fail(UNPAID)
     computer.wait(MINUTE)
     computer.wait(5, step=5)
-    assert (program.window.page.text, program.window.page.default) == (
-        UNPAID.message,
-        ButtonAction.RENEW,
-    )
+    assert program.window.page.text == UNPAID.message
+    assert program.window.page.default == ButtonAction.RENEW

@@ -72,7 +72,8 @@ def test_a_program_that_starts_before_the_network_renews_that_morning(user):
     user.wait(5 * MINUTE, step=30)
     user.shop = paid
     user.wait(10 * MINUTE, step=30)
-    assert (program.lease.license_expires, list_pauses(user)[:2]) == (day(30), [60, 120])
+    assert program.lease.license_expires == day(30)
+    assert list_pauses(user)[:2] == [60, 120]
     assert len(user.calls) == 4
     # The license has ended the run of failures.
     user.fail(OSError())
@@ -128,7 +129,8 @@ def test_a_locked_user_who_pays_and_waits_is_unlocked_within_the_hour(user, is_r
     user.wait(50 * MINUTE, step=10 * MINUTE)
     assert not program.is_licensed
     user.wait(10 * MINUTE, step=10 * MINUTE)
-    assert (program.is_licensed, len(user.calls)) == (True, 2)
+    assert program.is_licensed is True
+    assert len(user.calls) == 2
 
 
 def test_a_locked_user_is_unlocked_a_minute_after_renew(user):
@@ -141,7 +143,8 @@ def test_a_locked_user_is_unlocked_a_minute_after_renew(user):
     user.wait(3 * MINUTE)
     user.shop = paid
     user.wait(MINUTE)
-    assert (program.is_licensed, list_pauses(user)) == (True, [MINUTE] * 4)
+    assert program.is_licensed is True
+    assert list_pauses(user) == [MINUTE] * 4
 
 
 def test_after_renew_all_programs_together_call_for_a_quarter_of_an_hour(user):
@@ -151,7 +154,8 @@ def test_after_renew_all_programs_together_call_for_a_quarter_of_an_hour(user):
     with show_license(user, program) as window:
         window.press(advance(window).default)
     user.wait(17 * MINUTE)
-    assert (user.opened, list_pauses(user)) == (["https://shop.test/buy"], [MINUTE] * 15)
+    assert user.opened == ["https://shop.test/buy"]
+    assert list_pauses(user) == [MINUTE] * 15
 
 
 def test_the_page_of_the_purchase_gives_way_to_the_new_license(user):
@@ -175,7 +179,8 @@ def test_a_renewal_does_not_take_the_page_from_a_user_who_types(user):
     (program := user.start()).press(ButtonAction.ENTER_LICENSE)
     user.shop = paid
     user.wait(HOUR, step=HOUR)
-    assert (program.shows(PageKind.LICENSE_ENTRY), len(user.calls)) == (True, 2)
+    assert program.shows(PageKind.LICENSE_ENTRY) is True
+    assert len(user.calls) == 2
 
 
 def test_a_subscribed_module_beside_a_permanent_program_is_renewed(computer):
@@ -264,9 +269,11 @@ def test_a_reminder_is_shown_when_a_slow_refusal_arrives(user):
     user.fail(UNPAID)
     user.move_clock(27 * DAY)
     program = user.start(settles=False)
-    assert (program.is_licensed, user.reminders) == (True, [])
+    assert program.is_licensed is True
+    assert user.reminders == []
     user.settle()
-    assert (program.window.page.text, len(user.reminders)) == (UNPAID.message, 1)
+    assert program.window.page.text == UNPAID.message
+    assert len(user.reminders) == 1
     assert program.window.page.offers == (ButtonAction.RETRY, ButtonAction.ENTER_LICENSE)
 
 
@@ -277,7 +284,8 @@ def test_no_reminder_is_shown_when_a_slow_renewal_arrives(user):
     user.start().end()
     user.shop = paid
     user.move_clock(DAY)
-    assert (user.start().lease.license_expires, len(user.reminders)) == (day(30), 1)
+    assert user.start().lease.license_expires == day(30)
+    assert len(user.reminders) == 1
 
 
 def test_a_computer_that_wakes_asks_the_shop_before_it_reminds(user):
@@ -286,7 +294,8 @@ def test_a_computer_that_wakes_asks_the_shop_before_it_reminds(user):
     user.move_clock(27 * DAY)
     program.step()
     user.settle()
-    assert (program.lease.license_expires, user.reminders) == (day(30), [])
+    assert program.lease.license_expires == day(30)
+    assert user.reminders == []
 
 
 def test_it_does_not_remind_while_the_thread_of_that_call_starts(user, monkeypatch):
@@ -300,7 +309,8 @@ def test_it_does_not_remind_while_the_thread_of_that_call_starts(user, monkeypat
     monkeypatch.setattr(renewer, "BackgroundCall", start_slowly)
     user.move_clock(27 * DAY)
     user.settle()
-    assert (program.lease.license_expires, user.reminders) == (day(30), [])
+    assert program.lease.license_expires == day(30)
+    assert user.reminders == []
 
 
 def test_a_shop_that_hangs_delays_the_reminder_by_a_minute(user):
@@ -330,7 +340,8 @@ def test_a_program_that_stays_open_warns_on_each_of_the_last_days(user, remind_d
     for step in (DAY, 23 * HOUR, HOUR, *[DAY] * remind_days):
         user.wait(step, step=step)
         program.dismiss()
-    assert (len(user.reminders), program.is_licensed) == (remind_days, False)
+    assert len(user.reminders) == remind_days
+    assert program.is_licensed is False
     assert all(later - earlier >= DAY for earlier, later in pairwise(user.reminders))
 
 
@@ -340,12 +351,14 @@ def test_a_reminder_closes_with_its_lease_and_for_the_license_window(user, monke
     program = user.start()
     monkeypatch.setattr(loop, "_open_dialogs", ["show_license"])
     user.wait(DAY, step=DAY)
-    assert (program.window, len(user.reminders)) == (None, 1)
+    assert program.window is None
+    assert len(user.reminders) == 1
     loop._open_dialogs.clear()
     user.settle()
     window = program.window
     program.end()
-    assert (window.is_closed, program.reminder.step()) == (True, None)
+    assert window.is_closed is True
+    assert program.reminder.step() is None
 
 
 def test_a_user_who_has_just_activated_is_reminded_only_the_next_day(computer):
@@ -363,7 +376,8 @@ def test_a_reminder_under_a_wrong_clock_does_not_silence_the_next(computer):
     computer.move_clock(400 * DAY)
     assert claim_reminder("Sketch")
     computer.move_clock(-400 * DAY)
-    assert (claim_reminder("Sketch"), claim_reminder("Sketch")) == (True, False)
+    assert claim_reminder("Sketch") is True
+    assert claim_reminder("Sketch") is False
 
 
 # --------------------------------------------------------------------------------- the deactivation
@@ -385,11 +399,15 @@ def test_deactivation_tries_each_key_and_keeps_one_that_fails_unless_refunded(us
 
     user.free = free
     page = deactivate(user, program := user.start())
-    assert (tried, "KEY" in str(page)) == (["NEW-KEY", "KEY-12345"], False)
+    assert tried == ["NEW-KEY", "KEY-12345"]
+    assert "KEY" not in str(page)
     if is_refunded:
-        assert (list_lines(user), list_keys(user), program.is_licensed) == ([], [], False)
+        assert list_lines(user) == []
+        assert list_keys(user) == []
+        assert program.is_licensed is False
     else:
-        assert (list_keys(user), page.problem) == (["KEY-12345"], "The key *** is blocked.")
+        assert list_keys(user) == ["KEY-12345"]
+        assert page.problem == "The key *** is blocked."
         assert list_lines(user) == [("F", "1.0", str(program.lease.license_expires))]
 
 
@@ -402,7 +420,9 @@ def test_a_failed_deactivation_stops_no_other_and_keeps_a_line_of_both_keys(user
 
     user.free = free
     page = deactivate(user, program := user.start())
-    assert (list_keys(user), len(list_lines(user)), program.is_licensed) == (["NEW-KEY"], 1, True)
+    assert list_keys(user) == ["NEW-KEY"]
+    assert len(list_lines(user)) == 1
+    assert program.is_licensed is True
     assert page.problem == "Your supplier could not be reached. Try again later."
 
 
@@ -411,9 +431,11 @@ def test_a_failed_deactivation_stops_no_other_and_keeps_a_line_of_both_keys(user
 
 def test_a_subscriber_is_thanked_without_a_date(computer):
     (program := computer.start()).press(ButtonAction.ACTIVATE, "KEY-12345")
-    assert ("renews automatically" in program.page.status, program.page.facts) == (True, ())
+    assert "renews automatically" in program.page.status
+    assert program.page.facts == ()
     page = read_window(computer)
-    assert (page.icon, facts(page)) == ("success", {"Works offline until:": str(day(30))})
+    assert page.icon == "success"
+    assert facts(page) == {"Works offline until:": str(day(30))}
 
 
 @pytest.mark.parametrize("days, is_refused", [(2, True), (26, True), (26, False)])
@@ -426,7 +448,9 @@ def test_the_page_of_an_unpaid_subscription_says_one_thing(user, days, is_refuse
     page = read_window(user)
     in_grace = "The license was not renewed. A payment may be due. Renew it to keep using Sketch."
     assert page.text == (UNPAID.message if is_refused else in_grace)
-    assert (page.icon, page.note, page.default) == ("warning", "", ButtonAction.RENEW)
+    assert page.icon == "warning"
+    assert page.note == ""
+    assert page.default == ButtonAction.RENEW
     assert facts(page) == {"The program works until:": str(day(30 - days))}
     assert page.offers == (ButtonAction.RETRY, ButtonAction.ENTER_LICENSE, ButtonAction.DEACTIVATE)
 
@@ -436,10 +460,8 @@ def test_a_subscriber_who_is_back_on_the_trial_is_not_told_to_buy(user):
     user.fail(UNPAID)
     user.move_clock(40 * DAY)
     page = user.start().page
-    assert (page.text, page.default) == (
-        "To continue after the trial, renew your license.",
-        ButtonAction.RENEW,
-    )
+    assert page.text == "To continue after the trial, renew your license."
+    assert page.default == ButtonAction.RENEW
 
 
 def test_a_subscriber_whose_site_has_seats_is_not_sent_to_pay(user, tmp_path, monkeypatch):
@@ -448,7 +470,8 @@ def test_a_subscriber_whose_site_has_seats_is_not_sent_to_pay(user, tmp_path, mo
     user.fail(UNPAID)
     user.move_clock(DAY)
     page = read_window(user)
-    assert (page.default, ButtonAction.CHANGE_SERVER in page.offers) == (ButtonAction.CLOSE, True)
+    assert page.default == ButtonAction.CLOSE
+    assert ButtonAction.CHANGE_SERVER in page.offers
 
 
 @pytest.mark.parametrize("error", [UNPAID, OSError()])
@@ -457,7 +480,9 @@ def test_a_longer_license_by_mail_is_not_said_to_renew_or_to_be_unpaid(user, err
     user.fail(error)
     user.move_clock(DAY)
     page = read_window(user)
-    assert (page.icon, page.text, facts(page)) == ("success", "", {"Valid until:": str(day(364))})
+    assert page.icon == "success"
+    assert page.text == ""
+    assert facts(page) == {"Valid until:": str(day(364))}
 
 
 def test_the_trouble_of_the_paid_key_is_told_before_the_refusal_of_another(user):
@@ -481,7 +506,8 @@ def test_a_shop_that_is_away_is_not_blamed_on_the_user_who_hears_of_mail(compute
     if not days:
         program.press(ButtonAction.ACTIVATE, "KEY-12345")
     page = program.page or program.window.page
-    assert ("email its ID" in page.text + page.problem, "internet" in str(page)) == (True, False)
+    assert "email its ID" in page.text + page.problem
+    assert "internet" not in str(page)
     assert [row.value for row in page.contacts] == [computer_id()]
     assert ButtonAction.RENEW not in page.buttons
 
@@ -517,14 +543,16 @@ def test_a_publisher_without_pools_offers_no_server(computer, tmp_path, case, of
             program.press(ButtonAction.OTHER_WAYS)
         page = program.page
     ways = {ButtonAction.USE_SERVER, ButtonAction.CHANGE_SERVER, ButtonAction.CONNECT}
-    assert (not ways.isdisjoint(page.buttons), bool(page.default)) == (offers_servers, True)
+    assert (not ways.isdisjoint(page.buttons)) == offers_servers
+    assert bool(page.default) is True
 
 
 # --------------------------------------------------------------------------------- without windows
 
 
 def test_renew_license_tells_whether_the_file_has_changed_and_raises_no_failure(user):
-    assert (user.renew(), user.calls) == (False, [])
+    assert user.renew() is False
+    assert user.calls == []
     user.move_clock(DAY)
     assert user.renew()
     same = user.local.issue("F", days=30)
@@ -539,7 +567,8 @@ def test_renew_license_tells_whether_the_file_has_changed_and_raises_no_failure(
 def test_renew_license_calls_only_for_a_product_that_renews(user):
     user.move_clock(2 * DAY)
     user.product = user.make_product(renews=False)
-    assert (user.renew(), user.calls) == (False, [])
+    assert user.renew() is False
+    assert user.calls == []
 
 
 def test_activate_license_tidies_the_key_and_raises_what_the_window_shows(computer, monkeypatch):
@@ -554,7 +583,8 @@ def test_activate_license_tidies_the_key_and_raises_what_the_window_shows(comput
     computer.fail(OSError("GET /?key=OTHER-KEY"))
     with pytest.raises(PalError, match=r"key=\*\*\*") as away:
         computer.activate("OTHER-KEY")
-    assert ("email its ID" in away.value.user_message, list_keys(computer)) == (True, ["KEY-12345"])
+    assert "email its ID" in away.value.user_message
+    assert list_keys(computer) == ["KEY-12345"]
     computer.shop = lambda _: computer.local.issue("F") + computer.local.issue("G").rstrip()[:-1]
     with pytest.warns(RuntimeWarning, match="damaged at line"):
         computer.activate()
@@ -611,7 +641,8 @@ def test_a_key_without_notes_is_renewed_and_its_refusals_count(user, tmp_path, c
     notes.unlink() if content is None else notes.write_text(content)
     user.move_clock(90 * DAY)
     user.renew()
-    assert (len(user.calls), list_keys(user)) == (2, [])
+    assert len(user.calls) == 2
+    assert list_keys(user) == []
 
 
 def test_a_license_that_an_older_program_has_fetched_outdates_the_notes(user, tmp_path):
@@ -626,7 +657,8 @@ def test_a_license_that_an_older_program_has_fetched_outdates_the_notes(user, tm
     user.fail(UNPAID)
     user.move_clock(MINUTE)
     user.renew()
-    assert (list_pauses(user)[-1], list_keys(user)) == (MINUTE, ["KEY-12345"])
+    assert list_pauses(user)[-1] == MINUTE
+    assert list_keys(user) == ["KEY-12345"]
 
 
 def test_a_deactivation_ends_the_lease_although_the_renewal_thread_reads_the_keys(

@@ -39,11 +39,9 @@ def be(monkeypatch):
 
 def test_the_formula_never_changes(be):
     """Issued licenses name these values."""
-    assert (be(FIRMWARE), be(system=SYSTEM), be()) == (
-        "BDA9882D5870",
-        "4FDE42F6D4EE",
-        "0335BCCC43A4",
-    )
+    assert be(FIRMWARE) == "BDA9882D5870"
+    assert be(system=SYSTEM) == "4FDE42F6D4EE"
+    assert be() == "0335BCCC43A4"
 
 
 def test_it_follows_the_laptop_and_not_its_adapters_or_its_disk(be):
@@ -151,7 +149,8 @@ def test_the_command_prints_it_and_warns_of_a_weak_one(be, capsys, facts, said):
     wanted = be(**facts)
     assert cli.main(["license", "hostid", "--computer"]) == 0
     output = capsys.readouterr()
-    assert (output.out, bool(output.err)) == (f"{wanted}\n", bool(said))
+    assert output.out == f"{wanted}\n"
+    assert bool(output.err) == bool(said)
     assert said in output.err
     cli.main(["license", "hostid", "--computer", "--json"])
     assert json.loads(capsys.readouterr().out) == {"computer_id": wanted, "lasting": not said}

@@ -84,7 +84,8 @@ def test_of_two_files_the_feature_line_that_serves_longest_counts(terms, today, 
     assert seats(verdict) == {"CAM": count}
     (finding,) = verdict.findings
     loser, winner = "ab" if count != 5 else "ba"
-    assert (finding.path, finding.problem.line) == (loser, 3)
+    assert finding.path == loser
+    assert finding.problem.line == 3
     assert f"ignored because line 3 of {winner} " in finding.text
 
 
@@ -133,7 +134,9 @@ def test_a_keyword_that_only_one_order_has_is_named():
 )
 def test_an_error_names_its_file_and_its_cause(other, line, words):
     (error,) = judge(BASE, other).errors
-    assert (error.path, error.problem.line, words in error.text) == ("b", line, True), error
+    assert error.path == "b", error
+    assert error.problem.line == line, error
+    assert words in error.text, error
 
 
 def test_a_file_that_ends_in_a_backslash_does_not_run_into_the_next():

@@ -70,11 +70,9 @@ def test_a_triad_is_read_line_by_line() -> None:
         ("lic2", "0A0027000002", 27000, False, None, 2),
         ("lic3", "0A0027000003", 27000, False, None, 3),
     ]
-    assert (
-        license_file.is_triad,
-        license_file.primary_is_master,
-        license_file.heartbeat_interval_s,
-    ) == (True, True, 10)
+    assert license_file.is_triad is True
+    assert license_file.primary_is_master is True
+    assert license_file.heartbeat_interval_s == 10
     assert [vendor.name for vendor in license_file.vendors] == ["palisade"]
     assert license_file.use_server
     assert [
@@ -186,7 +184,8 @@ def test_a_comment_at_the_end_of_a_line_is_reported_and_ignored() -> None:
         "3:54 warning: Comment at the end of a line.",
     ]
     (line,) = read(text).features
-    assert (line.hostid, line.attribute("NOTICE")) == ("ANY", "# 1")
+    assert line.hostid == "ANY"
+    assert line.attribute("NOTICE") == "# 1"
 
 
 def test_a_quoted_text_may_continue_without_a_backslash() -> None:
@@ -214,7 +213,8 @@ def test_a_signature_in_braces_has_blanks_inside() -> None:
 def test_the_examples_run() -> None:
     for module in (reader, options_file, license_files):
         tried = doctest.testmod(module)
-        assert (tried.failed, tried.attempted > 0) == (0, True)
+        assert tried.failed == 0
+        assert tried.attempted > 0
 
 
 def test_an_unknown_line_does_not_continue() -> None:
@@ -354,7 +354,9 @@ def test_a_vendor_line_has_keywords_too() -> None:
     (vendor,) = read(
         'SERVER h ANY\nVENDOR d "options=C:\\Program Files\\d.opt" "port=1701"\n'
     ).vendors
-    assert (vendor.path, vendor.options, vendor.port) == (None, r"C:\Program Files\d.opt", 1701)
+    assert vendor.path is None
+    assert vendor.options == r"C:\Program Files\d.opt"
+    assert vendor.port == 1701
     assert messages("SERVER h ANY\nVENDOR d PORT=0\n") == ["2:10 error: Invalid port 0."]
     assert messages("SERVER h ANY\nVENDOR d a b c\n") == [
         "2:14 warning: Unexpected c on a VENDOR line."
@@ -394,16 +396,12 @@ def test_eight_bit_text_is_read() -> None:
 def test_byte_order_marks_are_reported() -> None:
     """Encodings."""
     with_bom = read_license_file(b"\xef\xbb\xbf" + SERVERS.encode())
-    assert ([problem.severity for problem in with_bom.problems], len(with_bom.servers)) == (
-        ["warning"],
-        3,
-    )
+    assert [problem.severity for problem in with_bom.problems] == ["warning"]
+    assert len(with_bom.servers) == 3
     for codec in ("utf-16-le", "utf-16-be"):
         wide = read_license_file(("\ufeff" + SERVERS).encode(codec))
-        assert ([problem.severity for problem in wide.problems], len(wide.servers)) == (
-            ["warning"],
-            3,
-        )
+        assert [problem.severity for problem in wide.problems] == ["warning"]
+        assert len(wide.servers) == 3
 
 
 def test_a_package_may_have_an_old_key_and_versions_of_its_own() -> None:
@@ -475,7 +473,8 @@ def test_valid_optional_fields_give_no_problem() -> None:
         ' VENDOR_STRING="a:b" PLATFORMS="i86_n" sort=100 asset_info="x" OTHER=1'
     )
     license_file = read(f"{SERVERS}FEATURE A palisade 8.0 permanent 5 {fields} {SIGN}\n")
-    assert (license_file.problems, len(license_file.features)) == ((), 1)
+    assert license_file.problems == ()
+    assert len(license_file.features) == 1
 
 
 def test_a_comment_behind_a_server_line_keeps_the_server_from_starting() -> None:

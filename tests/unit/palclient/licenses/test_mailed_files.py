@@ -77,7 +77,8 @@ def assert_restored(raw, original):
     assert [each.attributes for each in read.features] == [e.attributes for e in meant.features]
     assert {check_signature(read, line) for line in read.features} == {SignatureStatus.VALID}
     again = read_license_file(read.text.encode())
-    assert (again.text, again.features) == (read.text, read.features)
+    assert again.text == read.text
+    assert again.features == read.features
 
 
 @pytest.mark.parametrize("served", [True, False])
@@ -183,7 +184,8 @@ def test_a_lead_in_is_reported_and_stays_unless_a_signature_fits(served):
 def test_a_lead_in_stays_in_a_file_without_errors():
     """Release 0.3.0 reads only the second line of this file."""
     read = read_license_file(f"Cancelled: {issue(served=False)}".encode())
-    assert ([line.name for line in read.features], read.errors) == (["FEA"], ())
+    assert [line.name for line in read.features] == ["FEA"]
+    assert read.errors == ()
 
 
 @pytest.mark.parametrize("start", ["# ", " ; ", "// old ", "rem ", "> ", "VENDOR acme ", "SN=1 "])
@@ -195,7 +197,8 @@ def test_a_comment_or_another_line_is_no_lead_in(start):
 def test_what_was_signed_with_odd_characters_stays():
     text = issue("A\u201cB\u201d \xc3\xa9")
     read = read_license_file(text.encode())
-    assert (read.text, read.problems) == (text, ())
+    assert read.text == text
+    assert read.problems == ()
 
 
 @pytest.mark.parametrize("line", ["SERVR lic2 ANY", "Server lic2 0A00Z", "INCREMENT CAM acme"])
@@ -295,7 +298,8 @@ def test_the_user_is_told_the_format(name, tmp_path):
     (tmp_path / "a").write_text(FORMATS[name](FOR_ALL))
     with pytest.raises(LocalLicenseRefused, match=name) as raised:
         check_out(tmp_path / "a")
-    assert (raised.value.cause, name in raised.value.user_message) == ("unreadable", True)
+    assert raised.value.cause == "unreadable"
+    assert name in raised.value.user_message
 
 
 def test_each_format_has_words_for_the_user():
@@ -306,7 +310,8 @@ def test_a_hidden_txt_is_named(tmp_path):
     (tmp_path / "a.lic.txt").write_text(FOR_ALL)
     with pytest.raises(LocalLicenseRefused, match=r"a\.lic\.txt is not read") as raised:
         check_out(tmp_path / "a.lic")
-    assert (raised.value.cause, ".txt" in raised.value.user_message) == ("missing", True)
+    assert raised.value.cause == "missing"
+    assert ".txt" in raised.value.user_message
     for read in (read_license_file, Server.from_request):
         with pytest.raises(ConfigError, match=r"Found .*a\.lic\.txt"):
             read(tmp_path / "a.lic")

@@ -87,8 +87,13 @@ def test_the_servers_of_a_triad_are_read_with_their_roles_and_the_master() -> No
 def test_users_reservations_lingering_seats_and_the_queue_are_read() -> None:
     """Counts, users, reserved, lingering, queued."""
     cad, one, free, late = read_lmstat((TRIAD + USERS).encode()).usage
-    assert (cad.total, cad.in_use, cad.reserved, cad.queued) == (40, 8, 4, 1)
-    assert (cad.version, cad.vendor, cad.expires) == ("31.0", "beta", "2030-12-31")
+    assert cad.total == 40
+    assert cad.in_use == 8
+    assert cad.reserved == 4
+    assert cad.queued == 1
+    assert cad.version == "31.0"
+    assert cad.vendor == "beta"
+    assert cad.expires == "2030-12-31"
     assert cad.reservations == (
         Reservation(type="GROUP", name="team", count=3),
         Reservation(type="HOST_GROUP", name="lab", count=1),
@@ -108,13 +113,20 @@ def test_users_reservations_lingering_seats_and_the_queue_are_read() -> None:
     )
     assert bob.since == "2027-01-07T09:04"
     (dan,) = cad.lingering
-    assert (dan.holder.user, dan.count, dan.linger_s, dan.linger_total_s) == ("dan", 4, 50.0, 60.0)
+    assert dan.holder.user == "dan"
+    assert dan.count == 4
+    assert dan.linger_s == 50.0
+    assert dan.linger_total_s == 60.0
     assert [(seat.holder.user, seat.holder.host, seat.count) for seat in cad.queue] == [
         ("eve", "pc4", 2)
     ]
-    assert (one.total, one.in_use, one.holders) == (1, 0, ())
-    assert (free.total, free.note) == (0, "Uncounted, node-locked")
-    assert (late.total, late.note) == (0, "Error: 5 licenses, unsupported by licensed server")
+    assert one.total == 1
+    assert one.in_use == 0
+    assert one.holders == ()
+    assert free.total == 0
+    assert free.note == "Uncounted, node-locked"
+    assert late.total == 0
+    assert late.note == "Error: 5 licenses, unsupported by licensed server"
 
 
 @pytest.mark.parametrize(
@@ -147,14 +159,18 @@ def test_the_display_tells_where_a_name_with_blanks_ends(display: str, more: str
     """Also if the vendor adds words behind it."""
     user = f"    Bob de Vries PC9 {display}{more} (v31) (lic2/1 201), start Thu 1/7 9:04\n"
     who = pool(f"{USERS.splitlines()[0]}\n{user}").holders[0].holder
-    assert (who.user, who.host, who.display) == ("Bob de Vries", "PC9", display)
+    assert who.user == "Bob de Vries"
+    assert who.host == "PC9"
+    assert who.display == display
 
 
 def test_a_user_without_a_version_is_read() -> None:
     """Other readers take it as optional, too."""
     user = "    ann pc7 :0 (lic2/1 201), start Thu 1/7 9:04, 2 licenses\n"
     (seat,) = pool(f"{USERS.splitlines()[0]}\n{user}").holders
-    assert (seat.holder.user, seat.version, seat.count) == ("ann", "", 2)
+    assert seat.holder.user == "ann"
+    assert seat.version == ""
+    assert seat.count == 2
 
 
 def test_a_feature_with_several_licenses_has_the_highest_version_and_the_last_day() -> None:
@@ -163,7 +179,8 @@ def test_a_feature_with_several_licenses_has_the_highest_version_and_the_last_da
         f'{USERS.splitlines()[0]}\n"CAD" v9.0, vendor: d, expiry: 1-feb-2030\n'
         '"CAD" v12.0, vendor: d, expiry: 1-jan-2030\n"CAD" v8, vendor: d, expiry: 1-jan-2031\n'
     )
-    assert (found.version, found.expires) == ("12.0", "2031-01-01")
+    assert found.version == "12.0"
+    assert found.expires == "2031-01-01"
 
 
 def test_a_list_of_servers_may_continue_on_the_next_line() -> None:
@@ -213,7 +230,9 @@ def test_a_single_server_of_an_old_release_is_read() -> None:
         b"    dan host2 19.36.18.26 (v1.000) (speedy/1700 102), start Fri 5/3 7:29, 3 licenses\n"
     )
     assert [(node.state, node.role) for node in status.nodes] == [("master", None)]
-    assert (found.total, found.in_use, found.holders[0].since) == (4, 3, "5/3 07:29")
+    assert found.total == 4
+    assert found.in_use == 3
+    assert found.holders[0].since == "5/3 07:29"
 
 
 @pytest.mark.parametrize(
@@ -244,8 +263,11 @@ def test_a_server_that_is_down_has_the_reason(text: str, endpoint: str, detail: 
     """Who is down and why."""
     status, usage = read_lmstat(text.encode())
     (node,) = status.nodes
-    assert (str(node.endpoint), node.state, node.detail) == (endpoint, "unreachable", detail)
-    assert (status.master, usage) == (None, ())
+    assert str(node.endpoint) == endpoint
+    assert node.state == "unreachable"
+    assert node.detail == detail
+    assert status.master is None
+    assert usage == ()
 
 
 def test_independent_servers_are_no_triad() -> None:

@@ -170,7 +170,8 @@ def test_a_wrapped_report_is_the_same_report(width, wrap, quote, blank, codec):
     pieces = (piece for row in ROWS for piece in wrap(row, width))
     text = "".join(f"{quote}{piece.replace(' ', blank)}\r\n" for piece in pieces)
     report = read_lmstat(text.encode(codec))
-    assert (report, report.warnings) == (read_lmstat("\n".join(ROWS).encode()), ())
+    assert report == read_lmstat("\n".join(ROWS).encode())
+    assert report.warnings == ()
 
 
 @settings(derandomize=True, max_examples=200)

@@ -57,7 +57,8 @@ def test_a_lock_lasts_until_the_file_is_closed(tmp_path):
     path.write_bytes(b"text")
     with open(path, "r+b") as second:
         with open(path, "r+b") as first:
-            assert (try_lock(first), try_lock(second)) == (True, False)
+            assert try_lock(first) is True
+            assert try_lock(second) is False
             assert second.read() == b"text"
         assert try_lock(second)
 

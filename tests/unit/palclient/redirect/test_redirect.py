@@ -105,12 +105,10 @@ def test_a_file_with_the_new_value_is_not_touched(tmp_path: Path) -> None:
     path = ini(tmp_path, text=f"[A]\nSERVERNAME={NEW.upper().replace(',', ' , ')}\n")
     os.utime(path, ns=(10**18, 10**18))
     report = redirected(path)
-    assert (only(report).status, report.journal, report.is_complete, report.found_any) == (
-        Status.RIGHT,
-        None,
-        True,
-        True,
-    )
+    assert only(report).status == Status.RIGHT
+    assert report.journal is None
+    assert report.is_complete is True
+    assert report.found_any is True
     assert path.stat().st_mtime_ns == 10**18
 
 
@@ -142,7 +140,8 @@ def test_both_values_are_changed_if_a_bom_hides_the_first_from_windows(tmp_path:
     for value in ("27000@other", NEW):
         path = ini(tmp_path, text=(text % value).encode())
         report = redirected(path)
-        assert (only(report).status, only(report).old) == (Status.CHANGED, value)
+        assert only(report).status == Status.CHANGED
+        assert only(report).old == value
         assert path.read_bytes() == (text % NEW).replace(OLD, NEW).encode()
         undo_redirect(report.journal or "")
         assert path.read_bytes() == (text % value).encode()
@@ -152,7 +151,8 @@ def test_a_file_with_contradicting_sections_fails(tmp_path: Path) -> None:
     """I2: the reason has both values."""
     path = ini(tmp_path, text="[A]\nSERVERNAME=27000@a\n[B]\nSERVERNAME=27000@b\n")
     outcome = only(redirected(path))
-    assert (outcome.status, outcome.why) == (Status.FAILED, Why.UNUSABLE)
+    assert outcome.status == Status.FAILED
+    assert outcome.why == Why.UNUSABLE
     assert "27000@a" in outcome.reason
     assert "27000@b" in outcome.reason
 
@@ -181,7 +181,8 @@ def test_only_a_comment_draws_a_remark_on_comments(
 ) -> None:
     """R1: old clients have lists with semicolons."""
     outcome = only(redirected(ini(tmp_path, text=f"[A]\nSERVERNAME={value}\n")))
-    assert (outcome.status, bool(outcome.warnings)) == (Status.CHANGED, is_comment)
+    assert outcome.status == Status.CHANGED
+    assert bool(outcome.warnings) == is_comment
 
 
 @pytest.mark.parametrize(
@@ -203,12 +204,11 @@ def test_a_file_without_servername_is_skipped(tmp_path: Path, text: str, reason:
     """R7."""
     path = ini(tmp_path, text=text)
     report = redirected(path)
-    assert (only(report).status, only(report).why, only(report).reason) == (
-        Status.SKIPPED,
-        Why.NO_SERVERNAME,
-        reason,
-    )
-    assert (path.read_text(), report.found_any) == (text, False)
+    assert only(report).status == Status.SKIPPED
+    assert only(report).why == Why.NO_SERVERNAME
+    assert only(report).reason == reason
+    assert path.read_text() == text
+    assert report.found_any is False
 
 
 @pytest.mark.parametrize(
@@ -226,7 +226,8 @@ def test_other_kinds_of_files_fail_and_are_unchanged(
     """I3: binary, huge."""
     path = ini(tmp_path, text=content)
     outcome = only(redirected(path))
-    assert (outcome.status, outcome.why) == (Status.FAILED, Why.UNUSABLE)
+    assert outcome.status == Status.FAILED
+    assert outcome.why == Why.UNUSABLE
     assert reason in outcome.reason
     assert path.read_bytes() == content
 
@@ -246,7 +247,8 @@ def test_only_files_that_name_the_old_servers_are_rewritten(tmp_path: Path) -> N
         Status.SKIPPED
     ] * 3
     assert {outcome.why for outcome in report.of(Status.SKIPPED)} == {Why.OTHER_SERVERNAME}
-    assert (report.is_complete, report.found_any) == (True, True)
+    assert report.is_complete is True
+    assert report.found_any is True
 
 
 @pytest.mark.parametrize(
@@ -552,7 +554,8 @@ def test_a_pattern_and_a_folder_without_files_are_reported(tmp_path: Path) -> No
     assert [(outcome.status, outcome.why) for outcome in report.outcomes] == [
         (Status.SKIPPED, Why.NOTHING_FOUND)
     ] * 2
-    assert (report.is_complete, report.found_any) == (True, False)
+    assert report.is_complete is True
+    assert report.found_any is False
 
 
 @posix
@@ -635,7 +638,8 @@ def test_a_link_to_a_folder_is_skipped_unless_it_is_named(tmp_path: Path) -> Non
 def test_an_empty_name_fails() -> None:
     """R6: a script's unset variable must not stand for the working directory."""
     (outcome,) = plan_redirect("", to=NEW).outcomes
-    assert (outcome.status, outcome.reason) == (Status.FAILED, "the name is empty")
+    assert outcome.status == Status.FAILED
+    assert outcome.reason == "the name is empty"
 
 
 def test_a_file_that_was_changed_between_plan_and_write_is_skipped(tmp_path: Path) -> None:
@@ -694,7 +698,8 @@ def test_a_file_is_not_replaced_after_its_timeout(tmp_path: Path) -> None:
     path = ini(tmp_path)
     (change,) = plan_redirect(path, to=NEW).changes
     outcome = apply_change(change, "run", lambda: False)
-    assert (outcome.status, path.read_bytes()) == (Status.FAILED, TEXT.encode())
+    assert outcome.status == Status.FAILED
+    assert path.read_bytes() == TEXT.encode()
 
 
 @posix
@@ -828,7 +833,8 @@ def test_a_file_whose_group_cannot_be_kept_is_changed_if_that_is_allowed() -> No
             plan = plan_redirect(folder, to=NEW, allow_group_change=True)
             assert [bool(outcome.warnings) for outcome in plan.foreseen()] == [True, False]
             other, own = plan.apply(journal=folder / "journal").outcomes
-        assert (other.status, own.status) == (Status.FAILED, Status.CHANGED)
+        assert other.status == Status.FAILED
+        assert own.status == Status.CHANGED
         assert own.warnings[0].message == f"Its group is now {own_group(folder)}, not 4711."
         assert (folder / "own.ini").stat().st_uid == NOBODY
 
@@ -855,9 +861,11 @@ def test_the_time_of_a_file_is_kept_on_request(tmp_path: Path) -> None:
     path = ini(tmp_path)
     os.utime(path, ns=(10**18, 10**18))
     report = redirected(path, preserve_mtime=True)
-    assert (path.stat().st_mtime_ns, NEW in path.read_text()) == (10**18, True)
+    assert path.stat().st_mtime_ns == 10**18
+    assert NEW in path.read_text()
     plan_undo(report.journal or "", preserve_mtime=True).apply()
-    assert (path.stat().st_mtime_ns, path.read_bytes()) == (10**18, TEXT.encode())
+    assert path.stat().st_mtime_ns == 10**18
+    assert path.read_bytes() == TEXT.encode()
     redirected(path)
     assert path.stat().st_mtime_ns != 10**18
 
@@ -989,11 +997,9 @@ def test_cleaning_up_after_a_killed_run_keeps_its_journal_readable(
     journal.write_bytes(b"".join(whole[:7]) + last)
     (tmp_path / "0.ini").write_bytes(TEXT.encode())
     (run,) = clean_up_killed_runs()
-    assert (run.written, run.files, run.state) == (
-        3 + (b'"n": 0' in b"".join(whole[5:7])),
-        4,
-        "interrupted",
-    )
+    assert run.written == 3 + (b'"n": 0' in b"".join(whole[5:7]))
+    assert run.files == 4
+    assert run.state == "interrupted"
     assert clean_up_killed_runs() == ()
     assert undo_redirect(journal).is_complete
     assert {path.read_bytes() for path in tmp_path.glob("*.ini")} == {TEXT.encode()}
@@ -1138,7 +1144,8 @@ def test_undo_goes_back_to_the_first_of_several_runs_with_one_journal(tmp_path: 
     plan = plan_undo(journal)
     assert f"-SERVERNAME = 27000@single \n+SERVERNAME = {OLD} \n" in plan.diff()
     assert [outcome.status for outcome in plan.apply().outcomes] == [Status.CHANGED] * 2
-    assert (path.read_bytes(), added.exists()) == (TEXT.encode(), False)
+    assert path.read_bytes() == TEXT.encode()
+    assert added.exists() is False
     assert {outcome.status for outcome in undo_redirect(journal).outcomes} == {Status.RIGHT}
 
 
@@ -1163,7 +1170,8 @@ def test_a_journal_on_a_windows_share_without_locks_is_written_from_its_start(
     with (tmp_path / "journal").open("w+b") as file, pytest.MonkeyPatch.context() as patch:
         patch.setitem(sys.modules, "msvcrt", msvcrt)
         patch.setattr(sys, "platform", "win32")
-        assert (try_lock(file), file.tell()) == (None, 0)
+        assert try_lock(file) is None
+        assert file.tell() == 0
 
 
 def test_two_runs_cannot_use_one_journal_at_the_same_time(tmp_path: Path) -> None:
@@ -1173,7 +1181,8 @@ def test_two_runs_cannot_use_one_journal_at_the_same_time(tmp_path: Path) -> Non
     before = Path(name).read_bytes()
     with pytest.raises(ConfigError, match="still in progress"):
         plan.apply(journal=name)
-    assert (path.read_bytes(), Path(name).read_bytes()) == (TEXT.encode(), before)
+    assert path.read_bytes() == TEXT.encode()
+    assert Path(name).read_bytes() == before
     first.close()
 
 
@@ -1185,7 +1194,8 @@ def test_a_journal_that_was_undone_is_not_continued(tmp_path: Path) -> None:
     before = journal.read_bytes()
     with pytest.raises(ConfigError, match=r"was undone\. No INI file was changed"):
         plan_redirect(path, to=NEW).apply(journal=journal)
-    assert (path.read_bytes(), journal.read_bytes()) == (TEXT.encode(), before)
+    assert path.read_bytes() == TEXT.encode()
+    assert journal.read_bytes() == before
 
 
 @posix
@@ -1239,7 +1249,10 @@ def test_past_runs_are_listed_with_their_state(tmp_path: Path) -> None:
     path = ini(tmp_path)
     first = redirected(path).journal or ""
     (run,) = list_runs()
-    assert (run.journal, run.state, run.written, run.files) == (first, "complete", 1, 1)
+    assert run.journal == first
+    assert run.state == "complete"
+    assert run.written == 1
+    assert run.files == 1
     undo_redirect(first)
     assert [run.state for run in list_runs()] == ["undone"]
     plan = plan_redirect(path, to=NEW)
@@ -1323,7 +1336,8 @@ def test_nothing_is_changed_if_the_journal_cannot_be_written(tmp_path: Path) -> 
     for journal in (taken, path / "no" / "journal"):
         with pytest.raises(ConfigError, match="No INI file was changed"):
             plan_redirect(path, to=NEW).apply(journal=journal)
-    assert (path.read_bytes(), taken.read_text()) == (TEXT.encode(), "mine")
+    assert path.read_bytes() == TEXT.encode()
+    assert taken.read_text() == "mine"
 
 
 @posix

@@ -120,7 +120,9 @@ def test_a_selected_file_is_changed_without_a_warning(redirect, words):
     write({"odbc.ini": ODBC})
     Path("list").write_text("pc/odbc.ini\n")
     code, out, _ = redirect(*words.split())
-    assert (code, NEW in read("odbc.ini"), "warning" in out) == (0, True, False)
+    assert code == 0
+    assert NEW in read("odbc.ini")
+    assert "warning" not in out
     assert "1 file: 1 changed" in out
 
 
@@ -161,7 +163,8 @@ def judge(text, name="app.ini", **filters):
     ],
 )
 def test_the_rules_also_apply_with_from_host(name, text, unfiltered, selected):
-    assert (judge(text, name), judge(text, name, from_host="lic1")) == (unfiltered, selected)
+    assert judge(text, name) == unfiltered
+    assert judge(text, name, from_host="lic1") == selected
 
 
 @pytest.mark.parametrize(
@@ -264,7 +267,9 @@ def test_a_listed_report_leaves_out_unrelated_files_unless_it_has_no_others(redi
 
     write({"odbc.ini": ODBC, "port.ini": CLIENTS["port.ini"]})
     code, _, err = preview_and_apply("pc")
-    assert (code, read("odbc.ini"), NEW in read("port.ini")) == (0, ODBC, True)
+    assert code == 0
+    assert read("odbc.ini") == ODBC
+    assert NEW in read("port.ini")
     assert "ignoring 1 file marked as unrelated" in err
     Path("pc/port.ini").unlink()
     preview_and_apply("pc")
@@ -293,7 +298,9 @@ def test_the_summary_precedes_the_counts_on_standard_output(redirect):
     write({"odbc.ini": ODBC, "Cam.ini": UNKNOWN["Cam.ini"], "short.ini": CLIENTS["short.ini"]})
     code, out, err = redirect("pc")
     skipped, warning, replaced, _, counts, _ = out.replace(os.sep, "/").splitlines()
-    assert (code, err, read("odbc.ini")) == (0, "Journal: journal\n", ODBC)
+    assert code == 0
+    assert err == "Journal: journal\n"
+    assert read("odbc.ini") == ODBC
     assert skipped.startswith(
         "skipped: odbc.ini [Sales] (1 file), pc/odbc.ini: 'db1.example' is kept"
     )
@@ -302,7 +309,9 @@ def test_the_summary_precedes_the_counts_on_standard_output(redirect):
     assert replaced == "replaced: 'lic1' (2 files, such as pc/Cam.ini)"
     assert counts.startswith("3 files: 2 changed, 0 already right, 1 skipped")
     code, out, err = redirect("pc", "--check")
-    assert (code, err, "Cam.ini" in out) == (0, "", False)
+    assert code == 0
+    assert err == ""
+    assert "Cam.ini" not in out
 
 
 def test_the_summary_is_bounded_and_keeps_the_odd_file(redirect):
@@ -354,7 +363,8 @@ def test_repeated_retries_remember_how_each_file_was_found(redirect, report):
     write({"odbc.ini": ODBC, ".odbc.ini": ODBC})
     _, out, _ = redirect("--only-failed", report, "--json")
     assert [each["why"] for each in json.loads(out)["files"]] == ["unrelated", ""]
-    assert (read("odbc.ini"), NEW in read(".odbc.ini")) == (ODBC, True)
+    assert read("odbc.ini") == ODBC
+    assert NEW in read(".odbc.ini")
 
 
 @pytest.mark.parametrize(
@@ -375,7 +385,9 @@ def test_a_new_file_that_users_cannot_read_gets_a_warning(redirect, words, umask
         code, out, err = redirect(*words.split(), "new.ini")
     finally:
         os.umask(before)
-    assert (code, "chmod" in out, "chmod" in err) == (0, umask == 0o077, False)
+    assert code == 0
+    assert ("chmod" in out) == (umask == 0o077)
+    assert "chmod" not in err
 
 
 def test_the_summary_names_every_selected_file_that_is_skipped(redirect):

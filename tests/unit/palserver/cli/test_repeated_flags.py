@@ -50,21 +50,24 @@ def name_first(site, *texts):
 )
 def test_an_unfit_earlier_file_is_left_out(site, text, words):
     unfit, _ = name_first(site, text, HEAD + LINE.replace("AA", "BB").replace(" 4 ", " 2 "))
-    assert (site.start().take("a", count=3), site.take("b")) == (201, "seats-taken")
+    assert site.start().take("a", count=3) == 201
+    assert site.take("b") == "seats-taken"
     (warning,) = site.warnings("flags")
     assert all(each in warning for each in ("earlier0.dat is not served", words, "--license"))
     assert str(site.license.parent) not in warning
 
     unfit.write_text(HEAD + LINE)
     site.run(site.admin.reread())
-    assert (site.warnings("flags"), site.take("b", count=4)) == ([], 201)
+    assert site.warnings("flags") == []
+    assert site.take("b", count=4) == 201
 
 
 def test_a_second_options_file_does_not_replace_the_rules(site):
     (earlier,) = name_first(site, HEAD + LINE)
     earlier.with_name("acme.opt").write_text("EXCLUDE F USER ann\n")
     site.options.write_text("EXCLUDE F USER bob\n")
-    assert (site.start().take("a"), site.take("b", user="bob")) == (201, "excluded")
+    assert site.start().take("a") == 201
+    assert site.take("b", user="bob") == "excluded"
     assert "--options FILE" in site.warnings("flags")[0]
 
 
@@ -84,7 +87,8 @@ def test_what_the_last_file_served_stays_as_it_was(site):
     earlier = HEAD.replace("27000", "27001") + "FEATURE F acme 1.0 permanent 9 SIGN=0000000000AA"
     site.license.write_text(HEAD + "FEATURE F acme 2.0 1-jan-2031 1 SIGN=0000000000BB")
     name_first(site, earlier)
-    assert (site.start().node.files.server.port, site.take("a", version="2.0")) == (27000, 201)
+    assert site.start().node.files.server.port == 27000
+    assert site.take("a", version="2.0") == 201
 
 
 @pytest.mark.parametrize("place", ["last", "folder"])

@@ -54,7 +54,10 @@ def test_the_file_means_what_the_flags_do(ini, encoding):
 def test_a_flag_outranks_the_file_and_that_is_said(ini):
     write(ini, "ttl = 90", "alias = a", "with-etcd = yes", "node = primary")
     read = settings_of("--config", ini, "--ttl", 60, "--alias=b", "--etcd", "http://lic1:2379")
-    assert (read.ttl, read.alias, read.with_etcd, read.node) == (60, ("b",), False, "primary")
+    assert read.ttl == 60
+    assert read.alias == ("b",)
+    assert read.with_etcd is False
+    assert read.node == "primary"
     assert [each.split()[0] for each in read.override_warnings] == ["ttl", "alias", "with-etcd"]
 
 
@@ -118,7 +121,8 @@ def test_a_reread_applies_what_it_can_and_names_the_rest(site, ini):
     assert site.take("a", user="bob") == "excluded"
     assert list(result["after_restart"]) == ["ttl", "max-connections"]
     assert any("The setting options" in each for each in result["changes"])
-    assert (site.take("b"), site.body["ttl_s"]) == (201, 120)
+    assert site.take("b") == 201
+    assert site.body["ttl_s"] == 120
     assert "a restart: ttl, max-connections." in look(site, DAY_S)
     write(ini, "options = rules.txt")
     assert look(site, REREAD_GRACE_PERIOD_S) == ""
@@ -131,7 +135,8 @@ def test_settings_that_would_not_start_are_refused_and_warned_of(site, ini, line
     assert str(ini.parent) not in look(site)
     with pytest.raises(ConfigError, match="was rejected"):
         site.run(site.admin.reread(force=True))
-    assert (site.warnings("license"), site.take("a")) == ([], 201)
+    assert site.warnings("license") == []
+    assert site.take("a") == 201
 
 
 @pytest.mark.parametrize("change", ["seats", "rules", "setting"])

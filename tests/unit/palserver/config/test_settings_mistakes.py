@@ -98,6 +98,8 @@ def test_the_certificate_may_be_deleted_while_the_end_of_tls_waits_for_a_restart
     assert "a restart: tls-cert, allow-plain." in look(site)
     for command in site.admin.check([], load_server_files), site.admin.reread():
         result = site.run(command)
-        assert (result["changes"], [*result["after_restart"]]) == ([], ["tls-cert", "allow-plain"])
-    assert (site.node.files.tls, site.node.files.certificates) == (before.tls, before.certificates)
+        assert result["changes"] == []
+        assert [*result["after_restart"]] == ["tls-cert", "allow-plain"]
+    assert site.node.files.tls == before.tls
+    assert site.node.files.certificates == before.certificates
     assert "TLS is off" not in " ".join(site.warnings("plain"))

@@ -104,7 +104,8 @@ def test_a_service_says_that_its_flag_outranks_a_new_state_dir(site, ini):
     site.stop()
     start(site, "state-dir = moved", flags=["--state-dir", site.settings.state_dir])
     [warning] = site.warnings("flags")
-    assert ("service --install" in warning, warning in site.logged()) == (True, True)
+    assert "service --install" in warning
+    assert warning in site.logged()
     assert said_by(site, "check").count("has no effect") == 1
 
 
@@ -125,7 +126,8 @@ def test_the_log_of_a_start_names_each_key_that_a_flag_outranks(site):
 )
 def test_a_state_folder_that_cannot_be_made_is_named(site, ini, check, folder):
     code, warnings = check(f"state-dir = {folder}")
-    assert (code, "would fail to start" in warnings[0]) == (0, True)
+    assert code == 0
+    assert "would fail to start" in warnings[0]
     start(site, "state-dir = state")
     write(ini, f"state-dir = {folder}")
     for command in "check", "reread":
@@ -151,7 +153,8 @@ def test_check_leaves_no_trace_of_a_state_folder_that_can_be_made(ini, check):
 )
 def test_a_state_folder_with_an_odd_name_is_warned_of_and_kept(site, ini, check, value, words):
     code, [warning] = check(f"state-dir = {value}")
-    assert (code, words in warning) == (0, True)
+    assert code == 0
+    assert words in warning
     assert settings_of("--config", ini).state_dir == ini.parent / value
     start(site, "state-dir = state")
     write(ini, f"state-dir = {value}")
@@ -178,7 +181,8 @@ def test_an_ordinary_state_folder_gets_no_warning(check, value):
 def test_each_alias_that_is_no_host_name_is_warned_of(check, monkeypatch, value, words):
     monkeypatch.setattr(secrecy, "_registered_keys", ())  # other tests have read this access key
     code, warnings = check(f"alias = {value}")
-    assert (code, [each.split('"')[1] for each in warnings]) == (0, words)
+    assert code == 0
+    assert [each.split('"')[1] for each in warnings] == words
 
 
 @pytest.mark.parametrize(
@@ -195,7 +199,8 @@ def test_each_alias_that_is_no_host_name_is_warned_of(check, monkeypatch, value,
 )
 def test_a_port_in_the_wrong_place_or_form_gets_the_right_one(check, line, words):
     code, (_, advice) = check(line)
-    assert (code, words in advice) == (2, True)
+    assert code == 2
+    assert words in advice
     assert "listen =" not in line or "SERVER line" not in advice
 
 
@@ -255,7 +260,8 @@ def test_orders_that_are_too_large_together_are_named(site, check, number, limit
         padding = f"# {'x' * 100_000}\n" * (29 + each)
         site.license.with_name(f"order{each}.lic").write_text(padding + site.license.read_text())
     code, (error, _) = check()
-    assert (code, f"together are larger than {limit}" in error) == (2, True)
+    assert code == 2
+    assert f"together are larger than {limit}" in error
     assert error.index(f"order{number - 1}.lic") < error.index(f"order{number - 2}.lic")
 
 

@@ -110,11 +110,9 @@ def test_the_report_log_has_the_events_of_the_debug_log(triad: VirtualTriad) -> 
         "holder": HOLDER,
         "seq": 1,
     }
-    assert (denied["type"], denied["code"], denied["reason"]) == (
-        "urn:palclient:problem:seats-taken",
-        -4,
-        "All seats are taken",
-    )
+    assert denied["type"] == "urn:palclient:problem:seats-taken"
+    assert denied["code"] == -4
+    assert denied["reason"] == "All seats are taken"
     assert expired["reason"] == "EXPIRED"
     assert 'IN: "RISK" ann@pc7  (EXPIRED)' in texts
     assert 'DENIED: "RISK" ann@pc7  (All seats are taken. (-4,0))' in texts
@@ -174,11 +172,15 @@ def test_a_repeated_checkout_takes_one_seat_and_renews_it(triad: VirtualTriad) -
     """G3: 200 and the same seq, also after a failover."""
     do(triad, A)
     again = do(triad, A)
-    assert (again.status, again.body["seq"], again.body["ttl_s"]) == (200, 1, TTL_S)
+    assert again.status == 200
+    assert again.body["seq"] == 1
+    assert again.body["ttl_s"] == TTL_S
     triad.crash(PRIMARY)
     triad.run_until_serving(1.0)
     after = do(triad, A)
-    assert (after.status, after.body["seq"], after.body["role"]) == (200, 1, "secondary")
+    assert after.status == 200
+    assert after.body["seq"] == 1
+    assert after.body["role"] == "secondary"
     assert usage(triad)["in_use"] == 1
 
 
@@ -201,8 +203,10 @@ def test_a_full_pool_refuses_with_its_numbers(triad: VirtualTriad) -> None:
     """G6, E8: a pool of two cannot hold three."""
     do(triad, replace(A, count=2))
     answer = do(triad, replace(A, id="b"))
-    assert (answer.status, answer.body["code"]) == (409, -4)
-    assert (answer.body["in_use"], answer.body["total"]) == (2, 2)
+    assert answer.status == 409
+    assert answer.body["code"] == -4
+    assert answer.body["in_use"] == 2
+    assert answer.body["total"] == 2
 
 
 @pytest.mark.parametrize(
@@ -371,7 +375,8 @@ def test_a_lease_that_ran_out_can_be_taken_again_under_its_id_with_a_new_seq(
     do(triad, A)
     triad.run(HELD_S + 0.1)
     again = do(triad, A)
-    assert (again.status, again.body["seq"]) == (201, 2)
+    assert again.status == 201
+    assert again.body["seq"] == 2
 
 
 @pytest.mark.parametrize("asked_s, given_s", [(150.0, 150.0), (1.0, 133.13), (999.0, 180.0)])
@@ -468,7 +473,9 @@ def test_a_place_in_the_queue_survives_a_failover(triad: VirtualTriad) -> None:
     first, second = full_with_a_line(triad)
     fail_over(triad)
     answer = do(triad, second)
-    assert (answer.status, answer.body["position"], answer.body["of"]) == (202, 2, 2)
+    assert answer.status == 202
+    assert answer.body["position"] == 2
+    assert answer.body["of"] == 2
     assert name(do(triad, replace(second, count=1))) == "other-request"
     do(triad, Return(ids=("a",)))
     assert do(triad, second).status == 202
@@ -541,7 +548,9 @@ def test_queued_checkouts_hold_no_seat(triad: VirtualTriad) -> None:
     full_with_a_line(triad)
     reported = usage(triad)
     holders = [each["id"] for each in reported["holders"]]  # type: ignore[attr-defined]
-    assert (reported["in_use"], reported["queued"], holders) == (2, 2, ["a"])
+    assert reported["in_use"] == 2
+    assert reported["queued"] == 2
+    assert holders == ["a"]
     assert do(triad, Renew(ids=("b",))).body["results"]["b"]["code"] == -41  # type: ignore[index]
 
 
@@ -551,12 +560,10 @@ def test_a_queued_checkout_gets_the_seat_before_a_later_one(
     """Protocol: 202. First come, first served."""
     do(triad, replace(A, count=2))
     queued = do(triad, replace(A, id="b", queue=True))
-    assert (queued.status, queued.body["position"], queued.body["of"], queued.body["poll_s"]) == (
-        202,
-        1,
-        1,
-        queue_poll_interval_s(TTL_S),
-    )
+    assert queued.status == 202
+    assert queued.body["position"] == 1
+    assert queued.body["of"] == 1
+    assert queued.body["poll_s"] == queue_poll_interval_s(TTL_S)
     assert do(triad, replace(A, id="c", count=2, queue=True)).body["position"] == 2
     do(triad, Return(ids=("a",)))
     assert name(do(triad, replace(A, id="d", count=1))) == "seats-taken"
@@ -605,7 +612,8 @@ def test_with_flexnet_grants_a_new_master_starts_empty() -> None:
         "a": {"type": "urn:palclient:problem:lease-unknown", "status": 404, "code": -41}
     }
     second = do(triad, replace(A, id="b"))
-    assert (second.status, second.body["seq"]) == (201, first_fencing_token(2) + 1)
+    assert second.status == 201
+    assert second.body["seq"] == first_fencing_token(2) + 1
     assert name(do(triad, replace(A, reclaim={"seq": 1}))) == "seats-taken"
     do(triad, Return(ids=("b",)))
     assert do(triad, replace(A, id="gone")).status == 201  # the return is forgotten, too

@@ -36,7 +36,8 @@ def count_free(master, version):
 @pytest.mark.parametrize("module", [addresses, names, reservations, seat_selector, pool_lines])
 def test_the_doctests_run(module):
     tried = doctest.testmod(module)
-    assert (tried.failed, tried.attempted > 0) == (0, True)
+    assert tried.failed == 0
+    assert tried.attempted > 0
 
 
 def test_two_holders_move_for_one_checkout():
@@ -57,7 +58,8 @@ def test_a_holder_leaves_rival_orders_that_carry_their_limit():
         PoolLicenseLine(version="2.0", seats=1, overlap_group="A", overlap_rank=1),
     )
     master.service.reconfigure(replace(master.config, lines={"A": lines}), None)
-    assert (master.take("ann"), master.take("bob")) == (201, 201)
+    assert master.take("ann") == 201
+    assert master.take("bob") == 201
     assert holders(master) == {0: "ann", 1: "bob"}
     assert master.take("new", version="2.0") == 201
     assert holders(master) == {1: "bob", 2: "ann", 3: "new"}
@@ -75,12 +77,14 @@ def test_a_seat_that_is_kept_for_a_reservation_comes_last(kept, order):
 def test_a_lease_of_an_old_version_leaves_the_new_seat_free_but_a_loan_does_not():
     master = licensed("1.0 permanent 5", "2.0 permanent 2 BORROW")
     master.take("many", version="1.0", count=5)
-    assert (master.take("old", version="1.0"), master.take("new", version="2.0")) == (201, 201)
+    assert master.take("old", version="1.0") == 201
+    assert master.take("new", version="2.0") == 201
     master.give("many")
     assert count_free(master, "2.0") == 1
     master.give("old", "new")
     assert master.take("loans", version="1.0", count=2, for_s=60) == 201
-    assert (count_free(master, "2.0"), count_free(master, "1.0")) == (0, 5)
+    assert count_free(master, "2.0") == 0
+    assert count_free(master, "1.0") == 5
 
 
 def test_only_the_leases_beyond_the_remaining_line_end():

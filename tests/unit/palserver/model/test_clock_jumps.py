@@ -37,9 +37,11 @@ def test_a_jump_and_the_way_back_cost_no_seat_and_no_history(site, jump_s, resta
     (warning,) = site.warnings("clock")
     assert f"{abs(jump_s) / DAY_S:.0f} days" in warning
     assert warning in site.logged()
-    assert (site.renew("lease"), site.in_use()) == (["lease"], 3)
+    assert site.renew("lease") == ["lease"]
+    assert site.in_use() == 3
     site.set_clock(0)
-    assert (site.warnings("clock"), site.in_use()) == ([], 3)
+    assert site.warnings("clock") == []
+    assert site.in_use() == 3
     assert min(site.hours()) == min(days)
     assert len(site.hours()) <= 2
     assert sum(site.hours().values()) == total(3 * 6.096)
@@ -78,7 +80,8 @@ def test_a_boot_with_a_wrong_clock_is_warned_of_until_it_is_corrected(site, wron
     assert len(site.warnings("clock")) == 1
     site.set_clock(0)
     site.wait(4 * DAY_S)
-    assert (site.warnings("clock"), site.in_use()) == ([], 1)
+    assert site.warnings("clock") == []
+    assert site.in_use() == 1
     assert sum(site.hours().values()) == total(97)
     assert all(day.startswith("2030-0") for day in site.hours())
 
@@ -147,7 +150,8 @@ def test_two_other_clocks_that_agree_date_and_end_the_loans(voters, wall_s, safe
     trust = ClockJumpMonitor(0.0, 0.0)
     trust.last_known_peers = [ClockOffsets(*each) for each in voters]
     config = with_clock_state(NodeConfig(role=Role.PRIMARY, triad=(), features={}, ttl_s=1), trust)
-    assert (config.wall_epoch_s, config.safe_epoch_s) == (wall_s, safe_s)
+    assert config.wall_epoch_s == wall_s
+    assert config.safe_epoch_s == safe_s
 
 
 @pytest.mark.parametrize(

@@ -50,7 +50,8 @@ def test_a_member_of_the_right_type_is_returned(
 ) -> None:
     """1.0 is an integer, because JSON does not distinguish it from 1."""
     found = read(value, "member")
-    assert (found, type(found)) == (result, type(result))
+    assert found == result
+    assert type(found) is type(result)
 
 
 @pytest.mark.parametrize(

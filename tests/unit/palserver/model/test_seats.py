@@ -116,8 +116,12 @@ def test_a_copy_without_records_has_their_seats_free_and_leaves_the_table_as_it_
     made = table(*old, *new, dead)
     copy = made.copy_without((*new, dead))
     assert copy.records() == old
-    assert (free_of(copy), copy.first_seat("b"), copy.get_tombstone("c")) == ([1, 2], None, None)
-    assert (free_of(made), made.first_seat("b"), made.get_tombstone("c")) == ([], new[0], dead)
+    assert free_of(copy) == [1, 2]
+    assert copy.first_seat("b") is None
+    assert copy.get_tombstone("c") is None
+    assert free_of(made) == []
+    assert made.first_seat("b") == new[0]
+    assert made.get_tombstone("c") == dead
 
 
 @pytest.mark.parametrize("count", [1, 2, 40])

@@ -73,7 +73,8 @@ def test_held_and_new_leases_get_it_and_a_restart_waits_for_it(site):
     grow(site)
     assert renewed_for(site, "held") == [360]
     site.take("new")
-    assert (site.body["ttl_s"], site.body["renew_s"]) == (360, 120)
+    assert site.body["ttl_s"] == 360
+    assert site.body["renew_s"] == 120
     site.run(site.admin.execute("reread", {}))
     assert site.node.digests == digests
     site.stop()

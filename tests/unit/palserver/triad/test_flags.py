@@ -91,4 +91,5 @@ def test_the_guide_lets_systemd_start_etcd_again_after_any_end(tmp_path):
     subprocess.run(["sh", "-ec", commands.replace(" /etc/", " etc/")], cwd=tmp_path, check=True)
     unit = ConfigParser()
     unit.read(tmp_path / "etc/systemd/system/etcd.service.d/palserver.conf")
-    assert (unit["Service"]["Restart"], unit["Unit"]["StartLimitIntervalSec"]) == ("always", "0")
+    assert unit["Service"]["Restart"] == "always"
+    assert unit["Unit"]["StartLimitIntervalSec"] == "0"

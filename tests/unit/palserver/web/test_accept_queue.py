@@ -33,10 +33,12 @@ def lobby(admitted, monkeypatch):
 def test_beyond_the_places_the_newest_connection_is_next(lobby, admitted, pair):
     for address in "abcde":
         lobby.add(pair()[0], address)
-    assert (admitted, len(lobby)) == (["a", "b"], 3)
+    assert admitted == ["a", "b"]
+    assert len(lobby) == 3
     for address in "abe":
         lobby.release_slot(address)
-    assert (admitted, len(lobby)) == (["a", "b", "e", "d", "c"], 0)
+    assert admitted == ["a", "b", "e", "d", "c"]
+    assert len(lobby) == 0
 
 
 def test_an_address_that_loops_keeps_no_other_out(lobby, admitted, pair):
@@ -67,7 +69,8 @@ def test_who_has_given_up_is_closed_and_who_is_patient_is_served(
     assert len(lobby) == 2
     monkeypatch.setattr(lobby_module, "CLIENT_TIMEOUT_S", -1)
     lobby.sweep()
-    assert (admitted, pairs["gone"][0].fileno()) == (["a", "b", "patient"], -1)
+    assert admitted == ["a", "b", "patient"]
+    assert pairs["gone"][0].fileno() == -1
 
 
 def test_work_of_many_turns_waits_for_few_handshakes(pair, monkeypatch):

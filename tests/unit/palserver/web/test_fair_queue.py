@@ -157,7 +157,8 @@ def test_the_limit_ends_with_the_pressure():
     server.run(3).add(Priority.CHECKOUT, "good", pause_s=60)
     assert server.run(2).refused[loop]
     server.run(1).run(1)
-    assert (server.refused[loop], round(server.busy_s[loop], 1)) == (0, 1.0)
+    assert server.refused[loop] == 0
+    assert round(server.busy_s[loop], 1) == 1.0
 
 
 def test_a_late_exchange_with_etcd_holds_back_a_loop_that_is_alone():
@@ -209,7 +210,8 @@ def test_in_a_true_overload_no_renewal_is_refused_and_handshakes_still_move():
     checkouts = server.add(Priority.CHECKOUT, "head", 100, pause_s=40)
     handshake = server.add(Priority.HANDSHAKE, "late", pause_s=40)
     server.run(5)
-    assert (len(server.waits[renewals]), server.refused[renewals]) == (15_000, 0)
+    assert len(server.waits[renewals]) == 15_000
+    assert server.refused[renewals] == 0
     assert server.refused[checkouts] >= 100
     assert server.waits[handshake][0] < MAX_WAIT_S + 0.1
 

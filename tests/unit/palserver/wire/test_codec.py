@@ -194,9 +194,11 @@ def test_wait_limits_are_decoded_from_the_headers() -> None:
         "/v1/usage",
         headers=((b"prefer", b'respond-async, Wait="30"; x=1'), (b"after-term", b" 7 ")),
     )
-    assert (call.park_s, call.after_term) == (30.0, 7)
+    assert call.park_s == 30.0
+    assert call.after_term == 7
     plain = read("GET", "/v1/usage", headers=((b"prefer", b"return=minimal"),))
-    assert (plain.park_s, plain.after_term) == (0.0, 0)
+    assert plain.park_s == 0.0
+    assert plain.after_term == 0
 
 
 @pytest.mark.parametrize(
@@ -264,10 +266,8 @@ def test_a_refusal_is_a_problem_with_all_its_members() -> None:
 def test_the_content_type_tells_replies_from_problems() -> None:
     """RFC 9457: application/problem+json from status 400 on."""
     good, bad = codec.write_reply(201, {"id": ID}), codec.write_reply(409, {"status": 409})
-    assert (json.loads(good.body), dict(good.headers)[b"content-type"]) == (
-        {"id": ID},
-        b"application/json",
-    )
+    assert json.loads(good.body) == {"id": ID}
+    assert dict(good.headers)[b"content-type"] == b"application/json"
     assert dict(bad.headers)[b"content-type"] == b"application/problem+json"
     assert dict(good.headers)[b"content-length"] == str(len(good.body)).encode()
 

@@ -69,7 +69,8 @@ def test_options_that_shut_everybody_out_need_force(site, text):
 )
 def test_options_that_admit_somebody_are_taken(site, text):
     site.start().options.write_text(text)
-    assert (reread(site)["problems"], site.warnings("options")) == ([], [])
+    assert reread(site)["problems"] == []
+    assert site.warnings("options") == []
 
 
 def test_one_closed_feature_of_several_is_only_a_change(site):

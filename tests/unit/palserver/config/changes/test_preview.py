@@ -45,7 +45,8 @@ def warnings(site, **flags):
 def test_each_changed_term_of_a_renewal_is_named(site, terms, words):
     site.start().write_license(f"1.0 31-dec-2031 4 {terms}")
     dates, others = changes(site).splitlines()
-    assert ("until 2031-12-31" in dates, others) == (True, f"F: the new line {words}")
+    assert "until 2031-12-31" in dates
+    assert others == f"F: the new line {words}"
 
 
 def test_a_refusal_names_the_keyword_for_which_a_renewal_is_not_served(site):
@@ -138,7 +139,8 @@ def test_new_rules_are_tried_on_the_holders(busy, rule, words):
     busy.options.write_text(rule)
     preview = reread(busy, preview=True)
     assert words in preview["warnings"][0]
-    assert (preview["needs_force"], busy.warnings("options")) == (False, [])
+    assert preview["needs_force"] is False
+    assert busy.warnings("options") == []
     assert words in warnings(busy)
     assert len(busy.renew("ann", "bob", "cy", "second")) == 4
 
@@ -161,7 +163,8 @@ def test_the_warning_about_holders_stands_without_their_names(busy, end):
     for _ in range(2):
         reread(busy)
         (standing,) = busy.warnings("options")
-        assert ("1 current holder of F" in standing, "bob" in standing) == (True, False)
+        assert "1 current holder of F" in standing
+        assert "bob" not in standing
     assert "bob@pc" in warnings(busy, preview=True)
     if end == "correction":
         busy.options.write_text("EXCLUDE F USER eve")

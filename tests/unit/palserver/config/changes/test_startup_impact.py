@@ -155,7 +155,8 @@ def test_a_damaged_note_does_not_stop_the_start(site, damage):
         stored["last"]["served"] |= damage
         damage = json.dumps(stored)
     path.write_text(damage)
-    assert (site.start().take("a"), site.warnings("files")) == (201, [])
+    assert site.start().take("a") == 201
+    assert site.warnings("files") == []
 
 
 @pytest.mark.usefixtures("_nobody_answers")
@@ -178,7 +179,8 @@ def test_a_new_name_that_was_only_reread_leaves_no_trace(site):
     assert "is a new address" not in " ".join(site.warnings("files"))
     edit(site, "27001", "27000")
     restart(site)
-    assert (site.warnings("files"), site.admin.previous_servers.history.former) == ([], {})
+    assert site.warnings("files") == []
+    assert site.admin.previous_servers.history.former == {}
 
 
 @pytest.mark.usefixtures("_nobody_answers")
@@ -232,7 +234,8 @@ def test_check_knows_those_names_while_the_server_is_stopped(site, monkeypatch, 
     edit(site, "SERVER 127", f"SERVER {first} 0200DEADBEE1 1\nSERVER 127")
     edit(site, "VENDOR", "SERVER c 0200DEADBEE3 1\nVENDOR")
     judged, standing = check._assess_startup(load_files(site.settings), site.settings)
-    assert (len(judged.warnings), len(standing)) == (is_new, is_new)
+    assert len(judged.warnings) == is_new
+    assert len(standing) == is_new
 
 
 def test_nor_to_a_member_that_has_only_held_back(site):
@@ -255,7 +258,8 @@ def test_the_place_of_the_tertiary_is_advised_only_where_it_helps(site, old, new
     served = ConfigSummary.from_files(load_files(site.settings))
     before, after = (replace(served, servers=each) for each in (old, new))
     warning = assess_change(before, after, ClientUsage(), PreviousServerGroups(), 0.0).warnings[0]
-    assert ("redirect --to" in warning, "make that machine the ter" in warning) == (True, helps)
+    assert "redirect --to" in warning
+    assert ("make that machine the ter" in warning) == helps
 
 
 def test_the_name_of_a_replaced_machine_is_new_again(site):
@@ -285,7 +289,8 @@ def test_a_new_name_that_can_be_master_needs_a_redirect_first(site, before, afte
     served = ConfigSummary.from_files(load_files(site.settings))
     old, new = (replace(served, servers=each) for each in (before, after))
     judged = assess_change(old, new, ClientUsage(), PreviousServerGroups(), site.wall_s())
-    assert (judged.problems, len(judged.warnings)) == ([], bool(role))
+    assert judged.problems == []
+    assert len(judged.warnings) == bool(role)
     for warning in judged.warnings:
         assert f"for the {role}" in warning
         assert f"first: `palclient redirect --to {after}`." in warning

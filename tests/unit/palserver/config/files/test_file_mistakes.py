@@ -33,7 +33,9 @@ def check(tmp_path, capsys, monkeypatch):
 def test_a_stray_line_among_access_keys_is_named_and_stays_valid(check, tmp_path, line):
     (keys := tmp_path / "keys").write_text(f"# ours\n{KEY}\n{line}\n")
     code, told = check("--access-keys", keys)
-    assert (code, f"{keys}, line 3: this looks like" in told, KEY in told) == (0, True, False)
+    assert code == 0
+    assert f"{keys}, line 3: this looks like" in told
+    assert KEY not in told
     assert len(read_access_keys(keys)[0]) == 2
 
 
@@ -47,16 +49,19 @@ def test_a_key_of_the_server_is_hidden_in_its_options_file(check, tmp_path):
     for name in ("keys", "acme.opt"):
         (tmp_path / name).write_text("design-office-2027\n")
     told = check("--access-keys", tmp_path / "keys")[1]
-    assert ("acme.opt" in told, "office" in told) == (True, False)
+    assert "acme.opt" in told
+    assert "office" not in told
 
 
 def test_an_order_with_a_hidden_txt_is_named(check, tmp_path):
     (tmp_path / "b.dat.txt").write_text(LICENSE)
     code, told = check()
-    assert (code, "b.dat.txt, line 1: This file is not read" in told) == (0, True)
+    assert code == 0
+    assert "b.dat.txt, line 1: This file is not read" in told
     (tmp_path / "a.lic").unlink()
     code, told = check()
-    assert (code, "b.dat.txt is not read" in told) == (2, True)
+    assert code == 2
+    assert "b.dat.txt is not read" in told
 
 
 def test_a_huge_folder_is_refused_before_a_file_is_read(check, tmp_path):
@@ -64,7 +69,8 @@ def test_a_huge_folder_is_refused_before_a_file_is_read(check, tmp_path):
         with (tmp_path / f"{number}.dat").open("wb") as file:
             file.truncate(3 << 20)
     code, told = check()
-    assert (code, "together are larger than 16 MiB" in told) == (2, True)
+    assert code == 2
+    assert "together are larger than 16 MiB" in told
 
 
 @pytest.fixture
@@ -82,7 +88,9 @@ def set_password(tmp_path, monkeypatch, capsys):
 )
 def test_a_password_that_a_shell_has_changed(set_password, text, cause):
     told = set_password(text)
-    assert (bool(told), cause in told, text in told) == (bool(cause), True, False)
+    assert bool(told) == bool(cause)
+    assert cause in told
+    assert text not in told
 
 
 @pytest.mark.parametrize(
@@ -97,7 +105,8 @@ def test_a_damaged_password_can_be_set_again(set_password, tmp_path, content):
 def test_check_warns_of_allow_plain_without_a_certificate(check):
     assert "TLS is off" not in check()[1]
     code, told = check("--allow-plain")
-    assert (code, "Warning: --allow-plain is set, but TLS is off" in told) == (0, True)
+    assert code == 0
+    assert "Warning: --allow-plain is set, but TLS is off" in told
 
 
 def test_check_warns_of_access_keys_without_tls_unless_a_proxy_provides_it(check, tmp_path):

@@ -84,18 +84,23 @@ def test_an_add_on_outlasts_the_renewal_of_its_order(site):
 
 def test_the_holders_of_an_upgrade_stay_for_a_day_after_its_end(site):
     site.buy("a", PERMANENT_10).buy("b", "FEATURE F 2.0 1-mar-2030 2").start()
-    assert (site.take("old"), site.take("new", version="2.0")) == (201, 201)
+    assert site.take("old") == 201
+    assert site.take("new", version="2.0") == 201
     assert "expires on 2030-03-01" in site.warnings("license")[0]
     site.wait(DAY_S)
-    assert (site.renew("old", "new"), site.seats()) == (["old", "new"], 8)
+    assert site.renew("old", "new") == ["old", "new"]
+    assert site.seats() == 8
     site.wait(DAY_S)
-    assert (site.renew("old", "new"), site.seats(), site.warnings("license")) == (["old"], 9, [])
+    assert site.renew("old", "new") == ["old"]
+    assert site.seats() == 9
+    assert site.warnings("license") == []
 
 
 def test_an_ended_order_lends_its_package_to_no_renewal(site):
     site.buy("a", 'PACKAGE S 1.0 COMPONENTS="F:1.0:10 FEA"', "FEATURE S 1.0 1-jan-2030 1")
     site.buy("b", 'PACKAGE S 1.0 COMPONENTS="F"', "FEATURE S 1.0 1-jan-2031 10").start()
-    assert (site.seats(), set(site.node.files.features)) == (10, {"F", "S"})
+    assert site.seats() == 10
+    assert set(site.node.files.features) == {"F", "S"}
     assert set(site.seen_by_clients().seats) == {"F", "S"}
 
 
@@ -103,7 +108,8 @@ def test_clients_accept_the_components_of_both_packages(site):
     site.buy("a", 'PACKAGE S 1.0 COMPONENTS="F OLD"', "FEATURE S 1.0 1-jun-2030 1")
     site.buy("b", 'PACKAGE S 1.0 COMPONENTS="F NEW"', "FEATURE S 1.0 1-jan-2031 10").start()
     seen = site.seen_by_clients()
-    assert (set(seen.seats), seen.tampered) == ({"F", "S", "OLD", "NEW"}, set())
+    assert set(seen.seats) == {"F", "S", "OLD", "NEW"}
+    assert seen.tampered == set()
 
 
 @pytest.mark.parametrize("kind", ["FEATURE", "INCREMENT"])
@@ -112,10 +118,8 @@ def test_an_ended_supersede_line_leaves_a_new_order_alone(site, kind, dated):
     site.buy("a", "INCREMENT F 1.0 permanent 9 ISSUED=1-jan-2028")
     site.buy("b", f"{kind} F 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE")
     site.buy("c", f"FEATURE F 1.0 1-jan-2031 5{dated}").start()
-    assert (site.seats(), site.seen_by_clients().explain_rejection("F", 5, date(2030, 3, 1))) == (
-        5,
-        "",
-    )
+    assert site.seats() == 5
+    assert site.seen_by_clients().explain_rejection("F", 5, date(2030, 3, 1)) == ""
     assert "c.lic" not in site.remarks().replace("of " + str(site.license.with_name("c.lic")), "")
 
 
@@ -132,10 +136,8 @@ def test_permanent_seats_that_were_traded_in_do_not_come_back_beside_a_renewal(s
     site.buy("a", f"{kind} F 1.0 permanent 9")
     site.buy("b", "FEATURE F 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE")
     site.buy("c", f"FEATURE F 1.0 1-jan-2031 5{dated}").start()
-    assert (site.seats(), site.seen_by_clients().explain_rejection("F", 5, date(2030, 3, 1))) == (
-        5,
-        "",
-    )
+    assert site.seats() == 5
+    assert site.seen_by_clients().explain_rejection("F", 5, date(2030, 3, 1)) == ""
 
 
 def test_a_permanent_order_without_a_date_is_served_when_the_other_orders_have_ended(site):
@@ -158,19 +160,24 @@ def test_within_one_file_nothing_is_combined_or_revived(site):
     ended = "INCREMENT G 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE"
     site.buy("a", PERMANENT_10, UPGRADE_2, "INCREMENT G 1.0 permanent 7", ended)
     site.buy("b", "FEATURE F 1.0 1-jan-2031 11", "FEATURE F 3.0 1-jan-2031 12").start()
-    assert (site.seats(), site.seats("2.0"), site.node.files.features["G"]) == (11, 0, 2)
+    assert site.seats() == 11
+    assert site.seats("2.0") == 0
+    assert site.node.files.features["G"] == 2
 
 
 def test_the_file_of_the_last_flag_is_served_alone(site):
     site.buy("a", PERMANENT_10).buy("b", UPGRADE_2)
     a, b = (site.license.with_name(f"{name}.lic") for name in "ab")
     site.settings = replace(site.settings, license=a, more_licenses=(b,))
-    assert (site.start().seats(), site.seats("2.0")) == (2, 2)
+    assert site.start().seats() == 2
+    assert site.seats("2.0") == 2
 
 
 def test_an_order_with_another_key_is_not_combined_and_not_sent(site):
     site.buy("a", PERMANENT_10).buy("b", UPGRADE_2, key=new_key()).start()
-    assert (site.seats(), site.seats("2.0"), site.seen_by_clients().tampered) == (10, 0, set())
+    assert site.seats() == 10
+    assert site.seats("2.0") == 0
+    assert site.seen_by_clients().tampered == set()
     assert "signed with another key" in site.remarks()
 
 
@@ -178,17 +185,20 @@ def test_a_rival_brings_no_second_key_to_a_feature_through_its_package(site):
     site.buy("a", 'PACKAGE S 1.0 COMPONENTS="G"', "FEATURE S 1.0 permanent 1", key=(k := new_key()))
     site.buy("b", 'PACKAGE S 1.0 COMPONENTS="F G"', "FEATURE S 1.0 1-jan-2031 1", key=k)
     site.buy("c", PERMANENT_10).start()
-    assert (site.seats(), site.seen_by_clients().tampered & {"F"}) == (10, set())
+    assert site.seats() == 10
+    assert site.seen_by_clients().tampered & {"F"} == set()
 
 
 def test_a_line_with_a_restriction_is_no_rival(site):
     site.buy("a", PERMANENT_10).buy("b", f"{UPGRADE_2} USER_BASED").start()
-    assert (site.seats(), site.seats("2.0")) == (10, 0)
+    assert site.seats() == 10
+    assert site.seats("2.0") == 0
 
 
 def test_a_license_that_is_not_served_does_not_blame_the_clock(site):
     (warning,) = site.buy("a", f"{PERMANENT_10} USER_BASED=5").start().warnings("license")
-    assert ("Cannot grant seats" in warning, "clock" in warning) == (True, False)
+    assert "Cannot grant seats" in warning
+    assert "clock" not in warning
 
 
 def test_two_orders_at_the_limit_are_no_error(site):
@@ -254,7 +264,8 @@ def test_clients_get_only_what_they_check():
     assert read_license_file(sent.encode()).problems == ()
     seen = read_signed_license(sent, [PUBLISHER.public])
     assert seen == read_signed_license(text, [PUBLISHER.public])
-    assert (set(seen.seats), seen.tampered) == (set("FGAB"), set())
+    assert set(seen.seats) == set("FGAB")
+    assert seen.tampered == set()
 
 
 def test_clients_get_the_package_of_a_renewal_when_the_add_on_before_it_ends(site):

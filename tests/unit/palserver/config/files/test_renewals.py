@@ -45,14 +45,18 @@ def test_the_renewal_takes_over_at_midnight(site, renewal):
     assert "expires on 2030-03-01" in warnings(site.start())
     put(site, "new", renewal)
     assert "starts on 2030-03-02" in str(site.run(site.admin.reread())["warnings"])
-    assert (warnings(site), site.take("a")) == ("", 201)
+    assert warnings(site) == ""
+    assert site.take("a") == 201
 
     site.true_s += 12 * HOUR_S  # without a tick: not even the first request is refused
-    assert (site.take("b"), site.body["license_expires"]) == (201, "2031-03-01")
+    assert site.take("b") == 201
+    assert site.body["license_expires"] == "2031-03-01"
     assert "1-mar-2031" in site.node.guard.signer.license_text
     site.wait(3 * DAY_S)
-    assert (site.renew("a", "b"), site.take("c")) == (["a", "b"], "seats-taken")
-    assert (warnings(site), site.health()) == ("", "master")
+    assert site.renew("a", "b") == ["a", "b"]
+    assert site.take("c") == "seats-taken"
+    assert warnings(site) == ""
+    assert site.health() == "master"
     assert site.run(site.admin.reread())["changes"] == []
 
 
@@ -65,10 +69,13 @@ def test_a_line_supersedes_those_of_its_own_file_from_its_start_on(site, has_oth
     if has_other_file:
         put(site, "other", f"FEATURE G {site.vendor} 1.0 permanent 1")
     assert warnings(site.start()) == ""
-    assert (site.take("a", count=2), site.take("b")) == (201, "seats-taken")
+    assert site.take("a", count=2) == 201
+    assert site.take("b") == "seats-taken"
     site.true_s += 12 * HOUR_S
-    assert (site.take("b"), site.body["license_expires"]) == (201, "2031-03-01")
-    assert (site.renew("a"), site.take("c")) == (["a"], "seats-taken")
+    assert site.take("b") == 201
+    assert site.body["license_expires"] == "2031-03-01"
+    assert site.renew("a") == ["a"]
+    assert site.take("c") == "seats-taken"
 
 
 def test_the_files_in_force_decide_and_not_those_on_disk(site):
@@ -78,11 +85,9 @@ def test_the_files_in_force_decide_and_not_those_on_disk(site):
     put(site, "unread", "INCREMENT F 1.0 1-mar-2030 7")
     warnings(site)
     site.wait(DAY_S)
-    assert (site.health(), site.take("a", count=2), site.take("b")) == (
-        "master",
-        201,
-        "seats-taken",
-    )
+    assert site.health() == "master"
+    assert site.take("a", count=2) == 201
+    assert site.take("b") == "seats-taken"
     assert "could disrupt service" in warnings(site)
 
 
@@ -92,7 +97,9 @@ def test_a_jump_of_the_clock_goes_there_and_back(site):
     assert site.start().take("a") == 201
     site.set_clock(40 * DAY_S)
     site.set_clock(0)
-    assert (site.renew("a"), site.take("b"), site.take("c")) == (["a"], 201, "seats-taken")
+    assert site.renew("a") == ["a"]
+    assert site.take("b") == 201
+    assert site.take("c") == "seats-taken"
 
 
 def test_no_warning_comes_when_the_end_draws_near(site):
@@ -101,7 +108,8 @@ def test_no_warning_comes_when_the_end_draws_near(site):
     site.start()
     for _ in range(7):
         site.wait(10 * DAY_S)
-        assert (warnings(site), site.health()) == ("", "master")
+        assert warnings(site) == ""
+        assert site.health() == "master"
     assert site.take("a", version="2.0", count=3) == 201
 
 

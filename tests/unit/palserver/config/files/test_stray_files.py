@@ -33,11 +33,14 @@ def test_a_restart_serves_the_files_that_were_in_force(site, text):
     assert site.start().take("a") == 201
     (stray := site.license.with_name("a.lic")).write_text(text.format(site.vendor))
     (warning,) = warnings(site)
-    assert ("a.lic, line 1" in warning, str(stray.parent) in warning) == (True, False)
+    assert "a.lic, line 1" in warning
+    assert str(stray.parent) not in warning
     site.stop()
 
     assert site.start().warnings("files") == [warning]
-    assert (site.renew("a"), site.take("b"), site.take("c")) == (["a"], 201, "seats-taken")
+    assert site.renew("a") == ["a"]
+    assert site.take("b") == 201
+    assert site.take("c") == "seats-taken"
     with pytest.raises(ConfigError, match=r"(?s)a\.lic, line 1.*remains active"):
         site.run(site.admin.reread(force=True))
     stray.write_text(ORDER.format(site.vendor))
@@ -58,7 +61,8 @@ def test_check_agrees_with_the_start(site, capsys):
     site.start().stop()
     stray.touch()
     capsys.readouterr()
-    assert (cli.main(check), "a.lic, line 1" in capsys.readouterr().err) == (0, True)
+    assert cli.main(check) == 0
+    assert "a.lic, line 1" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("slip", ["damaged", "replaced"])

@@ -108,7 +108,8 @@ def test_what_it_means_for_a_member_of_a_triad(own, answer, expected):
 
 def test_of_two_that_give_way_to_each_other_one_goes_first():
     b, c = (status(e, [e], defers_to=[B, C]) for e in (B, C))
-    assert (meaning(c, own=b), meaning(b, own=c)) == ("idle", "starting")
+    assert meaning(c, own=b) == "idle"
+    assert meaning(b, own=c) == "starting"
     assert meaning(replace(b, defers_to=[]), own=c) == "idle"
     assert meaning(replace(c, master=C), own=b) == "blocking"
     assert meaning(b, own=replace(c, triad=[C, D, "27000@e"])) == "idle"
@@ -206,24 +207,26 @@ def partners(site, monkeypatch):
 def test_it_holds_back_until_they_stop_and_again_if_they_serve_in_its_first_minute(site, partners):
     for _ in range(2):
         site.stop()
-        assert (site.start().take("a"), site.health()) == ("no-quorum", "no_quorum")
+        assert site.start().take("a") == "no-quorum"
+        assert site.health() == "no_quorum"
         assert f"The triad of {B}, {C} still serves" in site.body["detail"]
         (warning,) = site.warnings("triad")
-        assert (site.node.common_response_fields()["term"], site.body["quorum"]) == (0, False)
-        assert (site.body["gives_way_to"], warning in site.logged()) == ([B, C], True)
+        assert site.node.common_response_fields()["term"] == 0
+        assert site.body["quorum"] is False
+        assert site.body["gives_way_to"] == [B, C]
+        assert warning in site.logged()
     assert not (site.settings.state_dir / "seats.db").exists()
 
     partners.answer(status(C))
     assert site.take("a") == 201
-    assert (
-        site.node.common_response_fields()["cluster"],
-        site.node.common_response_fields()["term"] > 7,
-    ) == ("ours", True)
+    assert site.node.common_response_fields()["cluster"] == "ours"
+    assert site.node.common_response_fields()["term"] > 7
     assert f"{C} previously served the same seats" in site.warnings("triad")[0]
     partners.answer(status(B, master=B, term=5000))
     assert site.take("b") == "no-quorum"
     partners.answer()
-    assert (site.renew("a"), site.warnings("triad")) == (["a"], [])
+    assert site.renew("a") == ["a"]
+    assert site.warnings("triad") == []
     assert site.node.common_response_fields()["term"] > 5000
 
 
@@ -248,14 +251,16 @@ def test_it_goes_beyond_the_term_of_partners_that_come_back_and_wait(site, partn
     assert site.start().take("a") == 201
     for term, expected in (2, 4), (50, 51), (51, 51):
         partners.answer(status(B, quorum=True, term=term, defers_to=[OWN]))
-        assert (site.renew("a"), site.node.common_response_fields()["term"]) == (["a"], expected)
+        assert site.renew("a") == ["a"]
+        assert site.node.common_response_fields()["term"] == expected
 
 
 def test_it_never_shares_its_term_with_a_former_master(site, partners):
     partners.answers = []
     term = site.start().node.common_response_fields()["term"]
     partners.answer(status(B, [B], master=B, term=term))
-    assert (site.take("a"), site.node.common_response_fields()["term"] > term) == (201, True)
+    assert site.take("a") == 201
+    assert site.node.common_response_fields()["term"] > term
 
 
 def test_files_with_which_it_only_held_back_do_not_count_as_served(site, partners):
@@ -336,7 +341,8 @@ def test_only_the_master_of_its_triad_stops_it_and_only_in_its_first_minute(
         partners.answer(answer)
         assert site.take(name) == ("no-quorum" if stops else 201)
         [warning] = site.warnings("triad")
-        assert (answer.node in warning, TWICE in warning) == (True, not stops)
+        assert answer.node in warning
+        assert (TWICE in warning) == (not stops)
         assert ("gives_way_to" in site.body) is stops
         site.stop()
         site.start()
@@ -353,7 +359,8 @@ def serve_and_stop(site, partners):
 def test_after_the_wait_check_passes_and_force_dismisses_the_warning(site, partners, capsys):
     serve_and_stop(site, partners)
     check = ["check", "--license", str(site.license), "--state-dir", str(site.settings.state_dir)]
-    assert (cli.main(check), TWICE in capsys.readouterr().err) == (0, True)
+    assert cli.main(check) == 0
+    assert TWICE in capsys.readouterr().err
     assert site.start().run(site.admin.check([], load_files))["hold"] == ""
     assert TWICE in " ".join(site.run(site.admin.reread())["warnings"])
     assert site.run(site.admin.reread(force=True))["warnings"] == []
@@ -366,7 +373,8 @@ def test_after_the_wait_check_passes_and_force_dismisses_the_warning(site, partn
 def test_a_dismissal_ends_when_that_server_becomes_a_former_one_again():
     memory = MembershipHistory(lines=lines(OWN), former={B: 0.0}, dismissed=frozenset([B]))
     memory = memory.with_current_servers(lines(*TRIAD), 1.0).with_current_servers(lines(OWN), 2.0)
-    assert (memory.awaited, memory.dismissed) == ({B, C}, set())
+    assert memory.awaited == {B, C}
+    assert memory.dismissed == set()
 
 
 @pytest.mark.parametrize("content", ["", "[]", '{"former": {}, "awaited": [], "dismissed": []}'])
@@ -402,7 +410,8 @@ def test_it_does_not_wait_after_leaving_the_triad_under_0_5_0(site, partners):
 
 def test_check_exits_with_2_while_they_serve(site, partners, capsys):
     check = ["check", "--license", str(site.license), "--state-dir", str(site.settings.state_dir)]
-    assert (cli.main(check), f"{B}, {C} still serves" in capsys.readouterr().err) == (2, True)
+    assert cli.main(check) == 2
+    assert f"{B}, {C} still serves" in capsys.readouterr().err
     assert not (site.settings.state_dir / "servers.json").exists()
     site.start()
     assert "still serves" in site.run(site.admin.reread())["warnings"][0]
@@ -497,7 +506,8 @@ def test_a_folder_of_0_5_0_names_its_partners_in_several_places(site, trace):
     elif trace == "log":
         log = [f"10:00:00 (acme) Connected to {host}\n" for host in ("gone", "b", "c", "b")]
         (folder / "debug.log").write_text("".join(log))
-    assert (recalled(site).former.keys(), recalled(site).cluster) == ({B, C}, "ours")
+    assert recalled(site).former.keys() == {B, C}
+    assert recalled(site).cluster == "ours"
 
 
 def test_a_copied_folder_of_a_single_server_of_0_5_0_names_that_server(site):
@@ -543,7 +553,8 @@ def test_a_waiting_server_does_not_suggest_force_for_its_new_name(tmp_path, monk
         site.license.write_text(site.license.read_text().replace("27000", "27001"))
         assert site.start().take("a") == "no-quorum"
         (warning,) = site.warnings("files")
-        assert ("is a new address" in warning, "--force" in warning) == (True, False)
+        assert "is a new address" in warning
+        assert "--force" not in warning
         partners.answer()
         site.run(site.admin.refresh_warnings())
         assert "--force" in site.warnings("files")[0]

@@ -44,7 +44,8 @@ def test_a_new_license_adds_seats_and_features_at_once():
     master = Master("FEATURE A acme 1 permanent 1\nFEATURE OLD acme 1 permanent 1")
     assert granted(master, "ann") == granted(master, "old", feature="OLD") == 1
     master.reread(TEN + "\nFEATURE B acme 1 permanent 2", "MAX 3 A HOST pc")
-    assert (granted(master, "bob"), granted(master, "cy", feature="B")) == (2, 2)
+    assert granted(master, "bob") == 2
+    assert granted(master, "cy", feature="B") == 2
     assert master.in_use() == {"A": 3, "B": 2, "OLD": 1}
 
 
@@ -54,9 +55,11 @@ def test_a_new_license_adds_seats_and_features_at_once():
 def test_overdraft_is_granted_but_not_lent(options, extra):
     """MAX_OVERDRAFT lowers it."""
     master = Master("FEATURE A acme 1.0 permanent 2 OVERDRAFT=3 BORROW", options)
-    assert (granted(master, "ann", for_s=60), granted(master, "bob")) == (2, extra)
+    assert granted(master, "ann", for_s=60) == 2
+    assert granted(master, "bob") == extra
     (pool,) = master.service.summarize_pools(0.0)
-    assert (pool["total"], pool.get("overdraft", 0)) == (2 + extra, extra)
+    assert pool["total"] == 2 + extra
+    assert pool.get("overdraft", 0) == extra
 
 
 @pytest.mark.parametrize(
@@ -124,7 +127,8 @@ def test_a_grant_names_the_end_and_the_vendor_string_of_its_line():
 
 def test_a_waiting_checkout_that_is_denied_keeps_no_seat_from_others():
     master = Master("FEATURE A acme 1.0 permanent 2")
-    assert (master.take("1"), master.take("2", "bob", count=2, queue=True)) == (201, 202)
+    assert master.take("1") == 201
+    assert master.take("2", "bob", count=2, queue=True) == 202
     master.reread("FEATURE A acme 1.0 permanent 1")
     assert master.take("2", "bob", count=2, queue=True) == "too-many-asked"
     master.reread("FEATURE A acme 1.0 permanent 2")
@@ -136,7 +140,8 @@ def test_a_held_seat_gets_the_terms_of_a_line_that_covers_it():
     master = Master("INCREMENT A acme 2 31-dec-2031 1")
     master.take("1", version="2")
     master.reread("INCREMENT A acme 1 1-jan-2031 1\nINCREMENT A acme 2 31-dec-2031 1")
-    assert (master.take("1", version="2"), master.body["license_expires"]) == (200, "2031-12-31")
+    assert master.take("1", version="2") == 200
+    assert master.body["license_expires"] == "2031-12-31"
 
 
 def test_after_a_restart_every_silent_lease_ends_also_beside_seats_of_a_suite():

@@ -27,7 +27,8 @@ OLD_10, NEW_2 = "FEATURE A acme 1.0 permanent 10", "FEATURE A acme 2.0 31-dec-20
 def test_an_upgrade_of_some_seats_adds_none(files, versions, granted):
     master = Orders(files)
     assert [master.fill(version=version) for version in versions] == granted
-    assert (master.pool()["total"], master.pool()["in_use"]) == (10, 10)
+    assert master.pool()["total"] == 10
+    assert master.pool()["in_use"] == 10
 
 
 def test_the_winner_is_used_first_and_each_seat_has_the_terms_of_its_line():
@@ -52,18 +53,18 @@ DATED_10 = "FEATURE A acme 1.0 2-jan-2030 10"
 def test_users_of_the_old_version_make_way_on_an_upgrade_that_outlasts_their_order(end):
     master = Orders([DATED_10, f"FEATURE A acme 2.0 {end} 2"])
     assert [master.take(name, name, version="1.0") for name in "abc"] == [201] * 3
-    assert (master.fill(version="2.0"), master.fill(version="1.0")) == (2, 5)
+    assert master.fill(version="2.0") == 2
+    assert master.fill(version="1.0") == 5
 
 
 @pytest.mark.parametrize("count", [1, 2, 3])
 def test_a_lease_that_made_way_ends_with_the_line_to_which_it_moved(count):
     master = Orders([DATED_10, f"FEATURE A acme 2.0 permanent {count}"], ttl_s=9 * DAY_S, grace_s=1)
-    assert (master.take("old", count=count, version="1.0"), master.fill(version="2")) == (
-        201,
-        count,
-    )
+    assert master.take("old", count=count, version="1.0") == 201
+    assert master.fill(version="2") == count
     master.restart()
-    assert (master.renew("old"), master.in_use()) == (["old"], {"A": 2 * count})
+    assert master.renew("old") == ["old"]
+    assert master.in_use() == {"A": 2 * count}
     master.wait(3 * DAY_S)
     assert master.renew("id1", "old") == ["id1"]
 
@@ -81,7 +82,8 @@ def test_the_windows_of_a_user_make_way_together_and_go_on_sharing(restarts):
     assert master.take("ann's new", "ann", version="2.0") == "seats-taken"
     assert master.take("c", "ann", version="1.0") == 201
     master.give("a", "c")
-    assert (master.renew("b"), master.in_use()) == (["b"], {"A": 2})
+    assert master.renew("b") == ["b"]
+    assert master.in_use() == {"A": 2}
     master.wait(3 * DAY_S)
     assert master.renew("new", "b") == ["new"]
 
@@ -94,10 +96,8 @@ def test_a_shared_seat_stays_if_one_of_its_windows_runs_the_new_version():
 
 def test_a_shared_seat_does_not_make_way_for_its_own_user():
     master = Orders([SHARED[0], SHARED[1].replace("permanent 1", "permanent 2")])
-    assert (master.take("a", "ann", version="1.0"), master.take("b", "bob", version="2")) == (
-        201,
-        201,
-    )
+    assert master.take("a", "ann", version="1.0") == 201
+    assert master.take("b", "bob", version="2") == 201
     assert master.take("c", "ann", version="2.0", count=2) == "seats-taken"
 
 
@@ -112,7 +112,8 @@ def test_a_single_window_makes_way_to_a_line_that_shares_no_seats(windows, grant
 def test_a_window_does_not_make_way_for_a_larger_one_of_its_own_group():
     master = Orders([DATED_10, SHARED[1]])
     assert [master.take(f"a{n}", version="1.0", count=n) for n in (1, 2)] == [201, 201]
-    assert (len(master.table.seats_held_by("a2")), master.in_use()) == (2, {"A": 3})
+    assert len(master.table.seats_held_by("a2")) == 2
+    assert master.in_use() == {"A": 3}
 
 
 @pytest.mark.parametrize("first", [1, 2])
@@ -123,7 +124,8 @@ def test_a_group_of_several_seats_makes_way(first):
     master.restart()
     assert master.fill(version="2.0") == 2 - first
     assert master.take("ann's new", "ann", version="2.0") == "seats-taken"
-    assert (master.take("a3", "ann", version="1.0", count=2), master.in_use()) == (201, {"A": 4})
+    assert master.take("a3", "ann", version="1.0", count=2) == 201
+    assert master.in_use() == {"A": 4}
 
 
 @pytest.mark.parametrize(
@@ -132,7 +134,8 @@ def test_a_group_of_several_seats_makes_way(first):
 )
 def test_a_loan_makes_way_only_if_the_windows_on_its_seat_can(old, version, granted):
     master = Orders([f"{old} BORROW", f"{SHARED[1]} BORROW"])
-    assert (master.take("a", version="1.0"), master.take("b", version=version)) == (201, 201)
+    assert master.take("a", version="1.0") == 201
+    assert master.take("b", version=version) == 201
     master.take("loan", version="1.0", for_s=60, replaces="a")
     assert master.body["replaced"] == "a"
     assert master.take("new", "bob", version="2.0") == granted
@@ -143,7 +146,8 @@ def test_the_windows_on_a_loan_that_made_way_end_with_the_line_to_which_it_moved
     assert [master.take(name, version="1.0") for name in "ab"] == [201, 201]
     assert master.take("loan", version="1.0", for_s=60, replaces="a") == 201
     assert master.take("new", "bob", version="2.0") == 201
-    assert (master.take("desk", "ann@desk", version="1.0"), master.in_use()) == (201, {"A": 3})
+    assert master.take("desk", "ann@desk", version="1.0") == 201
+    assert master.in_use() == {"A": 3}
     for leaving in ("desk", "loan"):
         master.give(leaving)
         assert master.in_use() == {"A": 2}
@@ -159,7 +163,8 @@ def test_a_loan_does_not_move_to_a_line_that_ends_before_it():
 
 def test_an_administrator_can_have_a_rival_used_first():
     master = Orders(["FEATURE A acme 1.0 30-jun-2030 3 sort=1", NEW_2])
-    assert (master.take("a", version="1.0"), master.fill(version="2.0")) == (201, 2)
+    assert master.take("a", version="1.0") == 201
+    assert master.fill(version="2.0") == 2
 
 
 @pytest.mark.parametrize(
@@ -182,8 +187,10 @@ def test_the_administrator_is_told_if_old_users_can_keep_an_upgrade_taken(old, n
 
 def test_one_checkout_takes_no_more_than_the_largest_order():
     master = Orders([OLD_10, NEW_2])
-    assert (master.take("a", count=11), master.body["total"]) == ("too-many-asked", 10)
-    assert (master.take("a", count=3, version="2"), master.body["total"]) == ("too-many-asked", 2)
+    assert master.take("a", count=11) == "too-many-asked"
+    assert master.body["total"] == 10
+    assert master.take("a", count=3, version="2") == "too-many-asked"
+    assert master.body["total"] == 2
     assert master.take("a", count=10) == 201
 
 
@@ -196,7 +203,8 @@ def test_an_add_on_of_the_old_version_does_not_raise_the_new_one():
         ]
     )
     assert master.take("a", count=4, version="2.0") == "too-many-asked"
-    assert (master.fill(version="2.0"), master.fill(version="1.0")) == (3, 2)
+    assert master.fill(version="2.0") == 3
+    assert master.fill(version="1.0") == 2
 
 
 def test_a_holder_moves_to_an_add_on_so_that_the_upgrade_can_be_used():
@@ -204,9 +212,11 @@ def test_a_holder_moves_to_an_add_on_so_that_the_upgrade_can_be_used():
         ["FEATURE A acme 1.0 permanent 2", NEW_2, "INCREMENT A acme 1.0 permanent 2 SN=1"]
     )
     assert master.take("old", count=2, version="1.0") == 201
-    assert (master.fill(version="2.0"), master.fill(version="1.0")) == (2, 0)
+    assert master.fill(version="2.0") == 2
+    assert master.fill(version="1.0") == 0
     master.restart()
-    assert (master.renew("old"), master.in_use()) == (["old"], {"A": 4})
+    assert master.renew("old") == ["old"]
+    assert master.in_use() == {"A": 4}
     master.give("old")
     assert master.in_use() == {"A": 2}
 
@@ -221,12 +231,14 @@ def test_only_the_line_with_borrow_lends():
     master.reread([*files, "INCREMENT A acme 1.0 permanent 3"])
     assert master.take("lease") == 201
     assert master.take("loan", for_s=DAY_S, replaces="lease") == "seats-taken"
-    assert (master.fill(for_s=DAY_S), master.fill()) == (0, 10)
+    assert master.fill(for_s=DAY_S) == 0
+    assert master.fill() == 10
 
 
 def test_a_loan_takes_the_rival_only_if_that_lends_for_longer():
     master = Orders([f"{OLD_10} BORROW=24", f"{NEW_2} BORROW=240"])
-    assert (master.take("a", for_s=DAY_S), master.body["license_expires"]) == (201, "permanent")
+    assert master.take("a", for_s=DAY_S) == 201
+    assert master.body["license_expires"] == "permanent"
     assert master.take("b", for_s=5 * DAY_S) == 201
     assert master.body["borrowed_until"].startswith("2030-01-06")
     assert master.fill(for_s=DAY_S) == 8
@@ -234,9 +246,11 @@ def test_a_loan_takes_the_rival_only_if_that_lends_for_longer():
 
 def test_a_lease_becomes_a_loan_of_the_rival_in_a_full_pool():
     master = Orders([OLD_10, f"{NEW_2} BORROW"])
-    assert (master.take("lease"), master.fill()) == (201, 9)
+    assert master.take("lease") == 201
+    assert master.fill() == 9
     assert master.take("loan", for_s=DAY_S, replaces="lease") == 201
-    assert (master.in_use(), master.fill()) == ({"A": 10}, 0)
+    assert master.in_use() == {"A": 10}
+    assert master.fill() == 0
 
 
 @pytest.mark.parametrize(
@@ -246,7 +260,8 @@ def test_a_lease_becomes_a_loan_of_the_rival_in_a_full_pool():
 )
 def test_options_count_from_the_largest_order(options, asked, others):
     master = Orders([f"{OLD_10} BORROW", f"{NEW_2} BORROW"], options)
-    assert (master.fill(**asked), master.fill("ann")) == (others, 10 - others)
+    assert master.fill(**asked) == others
+    assert master.fill("ann") == 10 - others
 
 
 def test_a_rule_for_the_version_of_an_upgrade_locks_nobody_out():
@@ -269,8 +284,10 @@ def test_overdraft_belongs_to_its_line(winner, rival, options, total, overdraft)
         f"FEATURE A acme 1.0 31-dec-2030 {rival} BORROW",
     ]
     master = Orders(files, options)
-    assert (master.pool()["total"], master.pool().get("overdraft", 0)) == (total, overdraft)
-    assert (master.fill(for_s=DAY_S), master.fill()) == (total - overdraft, overdraft)
+    assert master.pool()["total"] == total
+    assert master.pool().get("overdraft", 0) == overdraft
+    assert master.fill(for_s=DAY_S) == total - overdraft
+    assert master.fill() == overdraft
 
 
 @pytest.mark.parametrize("terms, ends", [("", "permanent"), ("DUP_GROUP=U", "2030-12-31")])
@@ -278,7 +295,8 @@ def test_a_rival_that_shares_no_seats_is_used_after_overdraft_that_does(terms, e
     winner = "FEATURE A acme 1.0 permanent 1 OVERDRAFT=1 DUP_GROUP=U"
     master = Orders([winner, f"FEATURE A acme 2.0 31-dec-2030 2 {terms}"])
     assert [master.take(name, name[:3]) for name in ("ann", "bob", "bob 2")] == [201] * 3
-    assert (master.body["license_expires"], master.fill()) == (ends, 0)
+    assert master.body["license_expires"] == ends
+    assert master.fill() == 0
 
 
 def test_each_component_has_the_best_of_the_packages():
@@ -290,7 +308,8 @@ def test_each_component_has_the_best_of_the_packages():
 def test_rival_suites_share_the_seats_of_the_suite():
     suite = "OPTIONS=SUITE"
     master = Orders([package("A B", "30-jun-2030", 2, suite), package("A", "permanent", 3, suite)])
-    assert (master.fill(feature="B"), master.fill(feature="A")) == (2, 1)
+    assert master.fill(feature="B") == 2
+    assert master.fill(feature="A") == 1
 
 
 def suites(old_components, terms=""):
@@ -307,7 +326,8 @@ def test_users_of_an_old_suite_make_way_on_its_upgrade(terms, feature):
     assert [master.take(name, name, version="1.0") for name in "ab"] == [201, 201]
     assert master.fill(feature=feature, version="2.0") == 2
     master.restart()
-    assert (master.renew("a", "b"), master.fill(version="1.0")) == (["a", "b"], 0)
+    assert master.renew("a", "b") == ["a", "b"]
+    assert master.fill(version="1.0") == 0
     master.give("a", "b", "id1", "id2")
     assert master.in_use() == {"A": 0, "B": 0, "S": 0}
 
@@ -323,7 +343,8 @@ def test_a_suite_stays_if_the_old_order_lacks_one_of_its_components_in_use(compo
 
 def test_the_suite_of_the_winner_is_used_before_the_plain_package_of_a_rival():
     master = Orders([package("A", "30-jun-2030", 2), package("A", "permanent", 2, "OPTIONS=SUITE")])
-    assert (master.take("a"), master.body["license_expires"]) == (201, "permanent")
+    assert master.take("a") == 201
+    assert master.body["license_expires"] == "permanent"
     assert master.fill() == 1
 
 
@@ -336,7 +357,8 @@ def test_the_suite_of_the_winner_is_used_before_a_rival_when_the_features_own_li
 def test_no_holder_is_moved_to_a_rival_while_a_suite_has_a_seat():
     winner, rival = "FEATURE A acme 2.0 permanent 1", "FEATURE A acme 1.0 1-feb-2030 2"
     master = Orders([winner, rival, package("A:2.0", "permanent", 1, "OPTIONS=SUITE")])
-    assert (master.take("a", version="1.0"), master.take("b", "bob", version="2.0")) == (201, 201)
+    assert master.take("a", version="1.0") == 201
+    assert master.take("b", "bob", version="2.0") == 201
     assert master.in_use() == {"A": 2, "S": 1}
 
 

@@ -38,8 +38,10 @@ def test_a_holder_makes_way_when_a_seat_of_its_own_version_is_free():
     master.give("1")
     assert master.take("3", "cy", version="4") == 201
     master.restart()
-    assert (master.take("2", "bob", version="3"), master.body) == (200, granted)
-    assert (master.in_use(), master.take("4", "dan")) == ({"A": 2}, "seats-taken")
+    assert master.take("2", "bob", version="3") == 200
+    assert master.body == granted
+    assert master.in_use() == {"A": 2}
+    assert master.take("4", "dan") == "seats-taken"
 
 
 @pytest.mark.parametrize(
@@ -61,7 +63,8 @@ def test_a_new_line_above_the_old_one_is_free_at_once(terms):
     master.reread(lines(NEW + terms, OLD + terms))
     assert master.take("2", "bob", version="4") == 201
     assert master.take("3", version="3") == (201 if terms else "seats-taken")
-    assert (master.renew("1", "2"), master.in_use()) == (["1", "2"], {"A": 2})
+    assert master.renew("1", "2") == ["1", "2"]
+    assert master.in_use() == {"A": 2}
 
 
 def test_holders_make_way_for_each_other():
@@ -70,7 +73,8 @@ def test_holders_make_way_for_each_other():
     master.give("0")
     assert master.take("new", version="4") == 201
     master.restart()
-    assert (master.renew("1", "2", "new"), master.in_use()) == (["1", "2", "new"], {"A": 3})
+    assert master.renew("1", "2", "new") == ["1", "2", "new"]
+    assert master.in_use() == {"A": 3}
 
 
 def test_a_plain_checkout_leaves_the_seat_that_may_be_borrowed():
@@ -83,7 +87,8 @@ def test_two_holders_exchange_their_seats_for_a_loan():
     assert [master.take("1"), master.take("2", "bob")] == [201, 201]
     assert master.take("3", for_s=60, replaces="1") == 201
     master.restart()
-    assert (master.renew("1", "2"), master.in_use()) == (["2"], {"A": 2})
+    assert master.renew("1", "2") == ["2"]
+    assert master.in_use() == {"A": 2}
 
 
 @pytest.mark.parametrize("replaces", ["", "held"])
@@ -155,7 +160,8 @@ def test_a_denial_counts_the_seats_of_its_version():
     master = Master(lines("INCREMENT A acme 3.0 permanent 7", NEW))
     assert [master.take(name, version="4.1") for name in "12"] == [201, "seats-taken"]
     assert master.body["detail"].startswith("1 of 1 seats of 'A' for version 4.1 are in use")
-    assert (master.body["in_use"], master.body["total"]) == (1, 1)
+    assert master.body["in_use"] == 1
+    assert master.body["total"] == 1
 
 
 @pytest.mark.parametrize("letters", ["D", "UD"])
@@ -181,7 +187,8 @@ def test_a_seat_that_an_earlier_release_shared_by_display_stays_with_its_host():
     master.restart()
     assert [master.take("2", "ann@x"), master.take("3", "bob@y")] == [201, "seats-taken"]
     master.give("1")
-    assert (master.renew("2"), master.in_use()) == (["2"], {"A": 1})
+    assert master.renew("2") == ["2"]
+    assert master.in_use() == {"A": 1}
 
 
 @pytest.mark.parametrize("options", ["", "RESERVE 1 A USER eve"])

@@ -123,7 +123,9 @@ def test_a_node_refuses_server_lines_that_make_no_triad(old: str, new: str, line
     """T10, T12: not three SERVER lines, or PRIMARY_IS_MASTER on the wrong line."""
     found = check_license_file(read(SIGNED.replace(old, new)), ["0A0027000002"])
     assert found is not None
-    assert (found.code, found.line, found.path) == (BAD_FILE, line, None)
+    assert found.code == BAD_FILE
+    assert found.line == line
+    assert found.path is None
 
 
 def test_an_invalid_feature_line_does_not_prevent_a_start() -> None:
@@ -204,7 +206,8 @@ def test_a_common_vendor_daemon_serves_lines_of_other_vendors() -> None:
     """Lines with AUTH= need a VENDOR line, but not one of their vendor's name."""
     other = "INCREMENT GAS elsewhere 9.0 permanent 3 AUTH={ elsewhere=( SIGN=12 ) }\n"
     [line] = build_pool_lines(read(PLAIN + other))["GAS"]
-    assert (line.seats, line.vendor) == (3, "palisade")
+    assert line.seats == 3
+    assert line.vendor == "palisade"
     assert "GAS" not in build_pool_lines(read(PLAIN.replace("VENDOR", "#") + other))
 
 

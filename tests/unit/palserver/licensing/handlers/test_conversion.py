@@ -16,7 +16,8 @@ def convert(master, loan="loan", held="held", for_s=DAY_S, **more):
 @pytest.mark.parametrize("options", ["", "MAX 1 A USER ann", "LINGER A 600"])
 def test_the_last_seat_becomes_a_loan_before_those_who_wait(options):
     master = Master(ONE, options)
-    assert (master.take("held"), master.take("waits", "bob", queue=True)) == (201, 202)
+    assert master.take("held") == 201
+    assert master.take("waits", "bob", queue=True) == 202
     assert convert(master) == (201, "held")
     assert [(each.kind, each.reason) for each in master.usage[-2:]] == [
         ("IN", "NOW BORROWED"),
@@ -63,9 +64,11 @@ def test_a_seat_of_a_line_without_borrow_is_exchanged():
 @pytest.mark.parametrize("held, host", [("owner", "pc"), ("guest", "laptop")])
 def test_a_seat_that_another_computer_shares_stays_with_its_group(held, host):
     master = Master(TWO.replace("SIGN", "DUP_GROUP=U SIGN"))
-    assert (master.take("owner"), master.take("guest", "ann@laptop")) == (201, 201)
+    assert master.take("owner") == 201
+    assert master.take("guest", "ann@laptop") == 201
     assert convert(master, held=held, who=f"ann@{host}") == (201, None)
-    assert (master.renew("owner", "guest"), master.in_use()) == (["owner", "guest"], {"A": 2})
+    assert master.renew("owner", "guest") == ["owner", "guest"]
+    assert master.in_use() == {"A": 2}
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -79,7 +82,8 @@ def test_the_other_windows_go_on_with_a_seat_that_becomes_a_loan(held, end, rest
     if restarts:
         master.restart()
     assert convert(master, "loan", "first", for_s=120) == (201, "first")
-    assert (master.renew(*"abc"), master.take("desk", "ann@desk")) == (others, "over-max")
+    assert master.renew(*"abc") == others
+    assert master.take("desk", "ann@desk") == "over-max"
     if end == "return":
         master.give("loan")
     elif end == "expiry":
@@ -87,12 +91,14 @@ def test_the_other_windows_go_on_with_a_seat_that_becomes_a_loan(held, end, rest
         master.renew(*others)
         master.wait(1.5 * DAY_S)
     else:
-        assert (master.take("lease", replaces="loan"), master.body["replaced"]) == (201, "loan")
+        assert master.take("lease", replaces="loan") == 201
+        assert master.body["replaced"] == "loan"
         assert master.take("desk", "ann@desk") == 201
         master.give("lease", "desk")
     assert master.table.first_seat("loan") is None
     for leaving in others:
-        assert (master.renew(leaving), master.take("bob", "bob")) == ([leaving], "seats-taken")
+        assert master.renew(leaving) == [leaving]
+        assert master.take("bob", "bob") == "seats-taken"
         master.give(leaving)
     assert master.in_use() == {"A": 0}
     seats = [(each.kind, each.details.get("seats", 1)) for each in master.usage]
@@ -101,7 +107,8 @@ def test_the_other_windows_go_on_with_a_seat_that_becomes_a_loan(held, end, rest
 
 def test_a_window_with_fewer_seats_than_its_group_does_not_take_them_along():
     master = Master(TWO.replace("SIGN", "DUP_GROUP=U SIGN"))
-    assert (master.take("large", count=2), master.take("held")) == (201, 201)
+    assert master.take("large", count=2) == 201
+    assert master.take("held") == 201
     assert convert(master) == ("seats-taken", None)
 
 
@@ -115,7 +122,8 @@ def test_the_last_seat_is_not_lent_while_another_user_or_computer_shares_it(othe
 @pytest.mark.parametrize("letters", ["UHD", "D"])
 def test_a_seat_that_only_one_display_may_share_is_lent_to_its_last_window(letters):
     master = Master(ONE.replace("SIGN", f"DUP_GROUP={letters} SIGN"))
-    assert (master.take("held", "ann@pc@:0"), master.take("guest", "ann@pc@:0")) == (201, 201)
+    assert master.take("held", "ann@pc@:0") == 201
+    assert master.take("guest", "ann@pc@:0") == 201
     assert convert(master, who="ann@pc@:0") == ("seats-taken", None)
     master.give("guest")
     assert convert(master, who="ann@pc@:0") == (201, "held")
@@ -123,14 +131,16 @@ def test_a_seat_that_only_one_display_may_share_is_lent_to_its_last_window(lette
 
 def test_a_window_on_the_seat_of_a_loan_does_not_lend_it_again():
     master = Master(ONE.replace("SIGN", "DUP_GROUP=U SIGN"))
-    assert (master.take("held"), master.take("guest")) == (201, 201)
+    assert master.take("held") == 201
+    assert master.take("guest") == 201
     assert convert(master) == (201, "held")
     assert convert(master, "second", "guest", for_s=60) == ("seats-taken", None)
 
 
 def test_no_window_joins_the_loan_of_a_shared_seat():
     master = Master(ONE.replace("SIGN", "DUP_GROUP=U SIGN"))
-    assert (master.take("held"), master.take("guest")) == (201, 201)
+    assert master.take("held") == 201
+    assert master.take("guest") == 201
     assert convert(master) == (201, "held")
     assert master.take("desk", "ann@desk") == "seats-taken"
 
@@ -149,7 +159,8 @@ def test_a_shared_seat_is_not_lent_if_its_line_does_not_fit_the_loan(terms, vers
 def test_a_shared_seat_is_lent_unless_a_free_one_lasts_longer(short, is_full, replaced, days):
     lines = [f"INCREMENT A acme 1.0 {short}", "INCREMENT A acme 1.0 permanent 1 BORROW=720"]
     master = Master("".join(f"{line} DUP_GROUP=U SIGN=AB\n" for line in lines))
-    assert (master.take("held"), master.take("guest")) == (201, 201)
+    assert master.take("held") == 201
+    assert master.take("guest") == 201
     if is_full:
         master.take("bob", "bob")
     assert convert(master, for_s=9 * DAY_S) == (201, replaced)
@@ -180,12 +191,15 @@ def test_a_seat_with_more_windows_than_fit_into_one_write_is_not_lent():
 def test_a_loan_keeps_the_seat_of_a_suite_that_a_second_component_shares():
     package = 'PACKAGE S acme 1.0 COMPONENTS="A B" OPTIONS=SUITE SIGN=AB\n'
     master = Master(package + TWO.replace(" A ", " S ").replace("SIGN", "DUP_GROUP=U SIGN"))
-    assert (master.take("b", feature="B"), master.take("held")) == (201, 201)
-    assert (convert(master), master.in_use()) == ((201, "held"), {"A": 1, "B": 1, "S": 1})
+    assert master.take("b", feature="B") == 201
+    assert master.take("held") == 201
+    assert convert(master) == (201, "held")
+    assert master.in_use() == {"A": 1, "B": 1, "S": 1}
     master.take("bob", "bob")
     assert convert(master, "second", "b", feature="B") == ("seats-taken", None)
     master.give("loan", "bob")
-    assert (master.renew("b"), master.in_use()) == (["b"], {"A": 0, "B": 1, "S": 1})
+    assert master.renew("b") == ["b"]
+    assert master.in_use() == {"A": 0, "B": 1, "S": 1}
 
 
 def test_nobody_shares_a_seat_that_has_become_a_loan():
@@ -220,7 +234,8 @@ def test_a_loan_is_extended_and_never_shortened():
     assert convert(master, for_s=2 * DAY_S) == (201, "held")
     until = master.body["borrowed_until"]
     assert convert(master, "short", "loan", for_s=60) == (201, "loan")
-    assert (master.body["borrowed_until"], master.in_use()) == (until, {"A": 1})
+    assert master.body["borrowed_until"] == until
+    assert master.in_use() == {"A": 1}
 
 
 @pytest.mark.parametrize(
@@ -238,8 +253,10 @@ def test_a_loan_is_extended_and_never_shortened():
 def test_a_grant_tells_the_idle_time(options, idle_s):
     master = Master(TWO, options)
     for status in (201, 200):
-        assert (master.take("held"), master.body.get("idle_s")) == (status, idle_s)
-    assert (master.take("loan", for_s=DAY_S), master.body.get("idle_s")) == (201, None)
+        assert master.take("held") == status
+        assert master.body.get("idle_s") == idle_s
+    assert master.take("loan", for_s=DAY_S) == 201
+    assert master.body.get("idle_s") is None
 
 
 def test_another_process_of_the_borrower_extends_the_loan():
@@ -265,10 +282,12 @@ def test_a_loan_becomes_a_lease_before_those_who_wait(options):
     master.reread(ONE, options)
     assert master.take("waits", "bob", queue=True) == 202
     for status in (201, 200):
-        assert (master.take("lease", replaces="loan"), master.body["replaced"]) == (status, "loan")
+        assert master.take("lease", replaces="loan") == status
+        assert master.body["replaced"] == "loan"
         assert "borrowed_until" not in master.body
         master.restart()
-    assert (master.renew("lease"), master.in_use()) == (["lease"], {"A": 1})
+    assert master.renew("lease") == ["lease"]
+    assert master.in_use() == {"A": 1}
     assert master.take("loan", for_s=DAY_S) == "id-returned"
     master.wait(700)
     assert master.in_use() == {"A": 0}
@@ -285,13 +304,15 @@ def test_a_lease_takes_back_a_loan_that_it_has_asked_for(lines, has_arrived):
     assert master.take("held", replaces="loan") in {200, 201}
     assert master.body["replaced"] == "loan"
     assert convert(master) == ("id-returned", None)
-    assert (master.renew("held"), master.in_use()) == (["held"], {"A": 1})
+    assert master.renew("held") == ["held"]
+    assert master.in_use() == {"A": 1}
 
 
 def test_a_lease_takes_only_the_seats_of_a_loan_that_it_needs_and_shares_them():
     master = Master(TWO.replace("SIGN", "DUP_GROUP=U SIGN"))
     master.take("loan", for_s=DAY_S, count=2)
-    assert (master.take("lease", replaces="loan"), master.take("guest")) == (201, 201)
+    assert master.take("lease", replaces="loan") == 201
+    assert master.take("guest") == 201
     assert master.in_use() == {"A": 1}
 
 
@@ -308,7 +329,8 @@ def test_seats_that_are_taken_over_keep_their_ttl():
     master.take("loan", for_s=DAY_S)
     master._ttl_s = 60.0
     master.reread(ONE)
-    assert (master.take("lease", replaces="loan"), master.body["ttl_s"]) == (201, 600.0)
+    assert master.take("lease", replaces="loan") == 201
+    assert master.body["ttl_s"] == 600.0
 
 
 @pytest.mark.parametrize(
@@ -322,7 +344,8 @@ def test_seats_that_are_taken_over_keep_their_ttl():
 )
 def test_a_grant_tells_the_longest_loan(lines, options, hours):
     master = Master(lines, options)
-    assert (master.take("held"), master.body["borrow_limit_s"]) == (201, hours * 3600)
+    assert master.take("held") == 201
+    assert master.body["borrow_limit_s"] == hours * 3600
 
 
 @pytest.mark.parametrize(
@@ -330,4 +353,5 @@ def test_a_grant_tells_the_longest_loan(lines, options, hours):
 )
 def test_a_loan_tells_who_may_share_it(term, members):
     master = Master(ONE.replace("SIGN", f"{term}SIGN"))
-    assert (master.take("loan", for_s=DAY_S), master.body["shared_by"]) == (201, members)
+    assert master.take("loan", for_s=DAY_S) == 201
+    assert master.body["shared_by"] == members

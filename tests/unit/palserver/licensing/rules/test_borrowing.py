@@ -101,7 +101,8 @@ def test_a_borrowed_seat_survives_failovers_and_restarts() -> None:
     triad.run_until_serving(5)
     triad.run(3 * TTL_S)
     again = borrowers.borrow("a")
-    assert (again.status, again.body["borrowed_until"]) == (200, first["borrowed_until"])
+    assert again.status == 200
+    assert again.body["borrowed_until"] == first["borrowed_until"]
     triad.crash(SECONDARY)
     triad.crash(TERTIARY)
     triad.start(SECONDARY, TERTIARY)
@@ -190,7 +191,9 @@ def test_usage_shows_a_borrowed_seat_as_lingering() -> None:
     pools = borrowers.ask(Usage(shows_ids=False)).body["features"]
     assert isinstance(pools, list)
     (seat,) = pools[0]["lingering"]
-    assert (pools[0]["in_use"], pools[0]["holders"], seat["holder"]["user"]) == (1, [], "ann")
+    assert pools[0]["in_use"] == 1
+    assert pools[0]["holders"] == []
+    assert seat["holder"]["user"] == "ann"
     assert 99 < seat["linger_s"] < seat["linger_total_s"] == 100
     assert seat["id"].startswith("seat-")
 

@@ -44,7 +44,8 @@ def test_whom_a_name_means(rule, who, is_meant):
 @pytest.mark.parametrize("line", ["max 2 A USER bob", "MAX 2 A USER bob"])
 def test_an_option_after_a_stray_backslash_stays_an_option(line):
     options = read_options_file(f"GROUP g ann \\\n{line}".encode())
-    assert (options.members("GROUP", "g"), len(options.rules)) == (("ann",), 1)
+    assert options.members("GROUP", "g") == ("ann",)
+    assert len(options.rules) == 1
     assert "backslash" in options.problems[0].message
 
 
@@ -73,7 +74,8 @@ def test_an_option_after_a_stray_backslash_stays_an_option(line):
 def test_a_name_that_matches_nobody_is_a_warning_with_its_line(line, words):
     """Not an error: the file has been served before."""
     (problem,) = read_options_file(b"GROUP staff ann bob\n" + line).problems
-    assert (problem.line, problem.severity) == (2, "warning")
+    assert problem.line == 2
+    assert problem.severity == "warning"
     assert words in str(problem)
 
 

@@ -75,7 +75,8 @@ def barred(
 )
 def test_include_and_exclude_lists(lines: list[str], ann: object, bob: object) -> None:
     """G7: EXCLUDE is checked first. An INCLUDE list excludes everyone who is not on it."""
-    assert (barred(lines, "ann@pc7"), barred(lines, "bob@pc8")) == (ann, bob)
+    assert barred(lines, "ann@pc7") == ann
+    assert barred(lines, "bob@pc8") == bob
 
 
 def test_a_rule_for_one_version_holds_where_a_license_line_has_it() -> None:
@@ -92,8 +93,10 @@ def test_max_counts_the_seats_of_all_users_it_applies_to() -> None:
     master = Master("FEATURE A acme 1 permanent 20\nFEATURE B acme 1 permanent 9", limits)
     assert [master.take("1", "bob"), master.take("2"), master.take("3")] == [201, 201, "over-max"]
     assert [master.body[name] for name in ("code", "in_use", "total")] == [-87, 1, 1]
-    assert (master.take("4", "bob"), master.body["in_use"]) == ("over-max", 2)
-    assert (master.take("5", "carl", count=9), master.take("6", "ann", "B", 9)) == (201, 201)
+    assert master.take("4", "bob") == "over-max"
+    assert master.body["in_use"] == 2
+    assert master.take("5", "carl", count=9) == 201
+    assert master.take("6", "ann", "B", 9) == 201
 
 
 @pytest.mark.parametrize(
@@ -230,7 +233,8 @@ def test_the_rest_is_reserved_for_others() -> None:
     assert counter.take("1", "bob") == 201
     assert counter.take("2", "bob") == -101
     assert [counter.take("3", "ann"), counter.take("4", "ann")] == [201, 201]
-    assert (counter.pool["reserved"], counter.pool["in_use"]) == (0, 3)
+    assert counter.pool["reserved"] == 0
+    assert counter.pool["in_use"] == 3
     assert counter.take("5", "bob") == -4
 
 
@@ -299,10 +303,12 @@ def test_a_returned_seat_lingers() -> None:
     counter = Counter("LINGER RISK 2", seats=1)
     assert counter.take("1", "ann@pc1") == 201
     assert counter.give("1").body["results"] == {"1": True}
-    assert (counter.pool["in_use"], counter.pool["holders"]) == (1, [])
+    assert counter.pool["in_use"] == 1
+    assert counter.pool["holders"] == []
     counter.triad.run(0.5)
     (seat,) = counter.pool["lingering"]
-    assert (seat["linger_s"], seat["linger_total_s"]) == (pytest.approx(1.5, abs=0.1), 2)
+    assert seat["linger_s"] == pytest.approx(1.5, abs=0.1)
+    assert seat["linger_total_s"] == 2
     renewed: Any = counter.do(Renew(ids=("1",))).body["results"]
     assert renewed["1"]["code"] == -41
     assert counter.take("2", "ann@pc2") == -4

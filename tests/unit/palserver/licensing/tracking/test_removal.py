@@ -14,7 +14,8 @@ def test_a_removed_id_is_refused_for_a_week_whatever_restarts():
         master.take(who, who)
     assert master.remove("A", "ann", "pc") == {"removed": 1, "borrowed": 0}
     assert master.usage[-1].text == 'IN: "A" ann@pc  (REMOVED)'
-    assert (master.in_use(), master.renew("ann@pc")) == ({"A": 2}, [])
+    assert master.in_use() == {"A": 2}
+    assert master.renew("ann@pc") == []
     for _ in range(7):
         master.restart()
         master.wait(DAY_S)
@@ -27,7 +28,8 @@ def test_a_borrowed_seat_is_removed_only_by_force():
     """Its holder can go on using it offline."""
     master = Master("FEATURE A acme 1 permanent 1 BORROW")
     master.take("1", for_s=60)
-    assert (master.remove("A", "ann"), master.in_use()) == ({"removed": 0, "borrowed": 1}, {"A": 1})
+    assert master.remove("A", "ann") == {"removed": 0, "borrowed": 1}
+    assert master.in_use() == {"A": 1}
     master.remove("A", "ann", force=True)
     assert master.in_use() == {"A": 0}
 

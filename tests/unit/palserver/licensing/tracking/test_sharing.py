@@ -35,7 +35,8 @@ def test_the_seat_outlives_the_first_window_and_the_master():
     assert master.renew("2") == ["2"]
     master.wait(100)
     assert master.renew("1", "2") == ["2"]
-    assert (master.take("2"), master.body) == (200, granted)
+    assert master.take("2") == 200
+    assert master.body == granted
     assert master.take("3", "bob") == "seats-taken"
     master.ask(Usage())
     (listed,) = master.body["features"][0]["holders"]

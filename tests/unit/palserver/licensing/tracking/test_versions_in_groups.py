@@ -27,11 +27,13 @@ def test_two_versions_share_one_seat_in_either_order(old_terms, first, second, k
     old = line("1.0", 1, f"DUP_GROUP=UH {old_terms}")
     master = Orders([old, line("2.0", 1, kind=kind, end="31-dec-2030")])
     assert [master.take(each, version=each) for each in (first, second)] == [201, 201]
-    assert (master.body["license_expires"], master.in_use()) == ("2030-12-31", {"A": 1})
+    assert master.body["license_expires"] == "2030-12-31"
+    assert master.in_use() == {"A": 1}
     master.restart()
     assert master.take("bob", "bob", version="2.0") == TAKEN
     master.give(first)
-    assert (master.renew(second), master.in_use()) == ([second], {"A": 1})
+    assert master.renew(second) == [second]
+    assert master.in_use() == {"A": 1}
     master.give(second)
     assert master.in_use() == {"A": 0}
     assert [event.details.get("seats", 1) for event in master.usage if event.kind == "OUT"] == [
@@ -46,7 +48,8 @@ def test_the_seat_of_the_new_version_is_free_again_when_its_window_closes(kind):
     assert [master.take(name, version=name[:3]) for name in ("1.0", "1.0 b", "2.0")] == [201] * 3
     master.give("2.0")
     assert master.take("bob", "bob", version="2.0") == 201
-    assert (master.take("again", version="2.0"), master.take("c", version="1.0")) == (TAKEN, 201)
+    assert master.take("again", version="2.0") == TAKEN
+    assert master.take("c", version="1.0") == 201
     assert master.in_use() == {"A": 2}
 
 
@@ -66,8 +69,10 @@ def test_a_group_is_named_by_the_line_that_it_is_on():
 @pytest.mark.parametrize("options", ["", "MAX 1 A USER ann", "LINGER A 60", "RESERVE 1 A USER ann"])
 def test_a_window_of_a_higher_version_passes_the_queue_of_a_full_pool(options):
     master = Orders([line("1.0", 1), line("2.0", 1, end="31-dec-2030")], options)
-    assert (master.take("1", version="1.0"), master.take("waits", "bob", queue=True)) == (201, 202)
-    assert (master.take("2", version="2.0"), master.in_use()) == (201, {"A": 1})
+    assert master.take("1", version="1.0") == 201
+    assert master.take("waits", "bob", queue=True) == 202
+    assert master.take("2", version="2.0") == 201
+    assert master.in_use() == {"A": 1}
 
 
 @pytest.mark.parametrize("options", ["", "RESERVE 1 A USER bob"])
@@ -85,7 +90,8 @@ def test_windows_keep_the_line_of_their_vendor_string():
     new = line("2.0", 1, "DUP_GROUP=UH VENDOR_STRING=pro", "INCREMENT")
     master = Orders([line("1.0", 1), new])
     assert [master.take(each, version=each) for each in ("1.0", "2.0")] == [201, 201]
-    assert (master.body["vendor_string"], master.in_use()) == ("pro", {"A": 2})
+    assert master.body["vendor_string"] == "pro"
+    assert master.in_use() == {"A": 2}
 
 
 def test_windows_that_moved_up_end_with_their_new_line():
@@ -105,7 +111,8 @@ def test_a_group_needs_the_higher_version_only_for_the_seats_that_run_it(order):
     master = Orders([line("1.0", 2), line("2.0", 1, kind="INCREMENT")])
     for version, count in [("1.0", 2), ("2.0", 1)][::order]:
         assert master.take(version, version=version, count=count) == 201
-    assert (master.fill(version="2.0"), master.fill(version="1.0")) == (0, 1)
+    assert master.fill(version="2.0") == 0
+    assert master.fill(version="1.0") == 1
 
 
 def test_a_whole_site_moves_up_without_a_record_for_each_window():
@@ -129,7 +136,8 @@ def test_a_group_outlasts_the_renewal_of_its_line(renewed, restarts):
     master.reread([renewed])
     if restarts:
         master.restart()
-    assert (master.take("2", version=renewed.split()[3]), master.fill()) == (201, 0)
+    assert master.take("2", version=renewed.split()[3]) == 201
+    assert master.fill() == 0
 
 
 def test_nobody_joins_a_group_under_the_letters_of_another_line():
@@ -137,7 +145,8 @@ def test_nobody_joins_a_group_under_the_letters_of_another_line():
     master = Orders([by_user])
     assert [master.take(who, who) for who in ("ann@pc", "ann@lab")] == [201, 201]
     master.reread([by_user, by_host])
-    assert (master.take("cy", "cy@desk"), master.take("bob", "bob@pc")) == (201, TAKEN)
+    assert master.take("cy", "cy@desk") == 201
+    assert master.take("bob", "bob@pc") == TAKEN
 
 
 def test_the_windows_that_stayed_on_a_loan_can_be_joined_after_it():
@@ -147,15 +156,18 @@ def test_the_windows_that_stayed_on_a_loan_can_be_joined_after_it():
     ] * 3
     assert master.take("c") == TAKEN
     master.give("loan")
-    assert (master.take("c"), master.in_use()) == (201, {"A": 1})
+    assert master.take("c") == 201
+    assert master.in_use() == {"A": 1}
 
 
 def test_a_shared_seat_is_exchanged_for_one_that_may_be_borrowed():
     master = Orders([line("1.0", 1), line("1.0", 1, "DUP_GROUP=UH BORROW", "INCREMENT")])
     assert [master.take("a"), master.take("b"), master.take("bob", "bob")] == [201] * 3
-    assert (master.take("loan", for_s=60, replaces="b"), master.body["replaced"]) == (201, "b")
+    assert master.take("loan", for_s=60, replaces="b") == 201
+    assert master.body["replaced"] == "b"
     master.restart()
-    assert (master.renew("a", "b", "bob"), master.in_use()) == (["a", "bob"], {"A": 2})
+    assert master.renew("a", "b", "bob") == ["a", "bob"]
+    assert master.in_use() == {"A": 2}
 
 
 @each_kind
@@ -168,16 +180,19 @@ def test_after_a_reread_only_as_many_users_open_a_version_as_it_has_seats(order,
     assert open_windows(master, users[5:], "2.0") == 2
     if restarts:
         master.restart()
-    assert (open_windows(master, users[:5], "2.0"), master.fill(version="2.0")) == (0, 0)
+    assert open_windows(master, users[:5], "2.0") == 0
+    assert master.fill(version="2.0") == 0
     master.give("f 2.0")
     assert open_windows(master, users[:5], "2.0") == 1
 
 
 def test_guests_of_a_higher_version_count_for_it_after_a_reread():
     master = Orders([line("2.0", 3)])
-    assert (open_windows(master, "abc", "1.0"), open_windows(master, "ab", "2.0")) == (3, 2)
+    assert open_windows(master, "abc", "1.0") == 3
+    assert open_windows(master, "ab", "2.0") == 2
     master.reread([line("1.0", 3), line("2.0", 2, kind="INCREMENT")])
-    assert (open_windows(master, "cd", "2.0"), open_windows(master, "a", "1.5")) == (0, 1)
+    assert open_windows(master, "cd", "2.0") == 0
+    assert open_windows(master, "a", "1.5") == 1
     master.restart()
     assert master.fill(version="2.0") == 0
 
@@ -221,7 +236,8 @@ def test_a_loan_of_an_old_version_keeps_the_only_seat_that_could_be_lent():
     master = Orders([line("1.0", 3, ""), add_on])
     assert master.take("loan", version="1.0", for_s=DAY_S) == 201
     master.reread([line("1.0", 4, ""), add_on])
-    assert (master.fill(version="2.0"), master.fill(version="1.0")) == (0, 4)
+    assert master.fill(version="2.0") == 0
+    assert master.fill(version="1.0") == 4
 
 
 def test_loans_beyond_a_new_license_keep_nobody_from_a_higher_version():
@@ -229,4 +245,5 @@ def test_loans_beyond_a_new_license_keep_nobody_from_a_higher_version():
     assert master.fill(version="1.0", for_s=DAY_S) == 3
     others = [line("1.0", 1, "BORROW", "INCREMENT"), line("2.0", 2, "", "INCREMENT")]
     master.reread([line("1.0", 3, ""), *others])
-    assert (master.fill(for_s=DAY_S), master.fill(version="2.0")) == (0, 2)
+    assert master.fill(for_s=DAY_S) == 0
+    assert master.fill(version="2.0") == 2

@@ -85,7 +85,8 @@ class Machine:
 
     async def shake_hands(self, member, tls):
         """Stand in for the function of ``handshakes``."""
-        assert (tls, member.public_key) == ("the context", KEYS[HOSTS.index(member.host)])
+        assert tls == "the context"
+        assert member.public_key == KEYS[HOSTS.index(member.host)]
         return self.outcomes.get(member.host, HandshakeResult.UNKNOWN)
 
     async def _read(self, _keys):
@@ -136,7 +137,8 @@ def test_the_dropped_and_the_added_key_are_named_with_their_hosts(lic1):
     assert "no longer" in removed
     assert "lic3: c3" in removed
     assert "new key for lic4: d4" in added
-    assert (comparison.problems, took_s) == ([], 0)
+    assert comparison.problems == []
+    assert took_s == 0
 
 
 @pytest.mark.parametrize(
@@ -154,7 +156,8 @@ def test_a_member_that_answers_shows_whether_it_has_the_key(lic1, outcome, hosts
     if not is_present:
         lic1.others.remove("lic3")
     comparison, took_s = lic1.compare(NEW_THIRD)
-    assert (locked_out(comparison), took_s) == (hosts, 0)
+    assert locked_out(comparison) == hosts
+    assert took_s == 0
     assert all("key c3" in harm for harm in comparison.problems)
 
 
@@ -162,7 +165,9 @@ def test_of_three_dropped_keys_those_of_this_server_and_a_running_one_are_refuse
     lic1.others.remove("lic2")
     lic1.outcomes["lic3"] = HandshakeResult.TRUSTED
     comparison, took_s = lic1.compare(("x7", "y8", "z9"))
-    assert (locked_out(comparison), len(comparison.changes), took_s) == (["lic1", "lic3"], 6, 0)
+    assert locked_out(comparison) == ["lic1", "lic3"]
+    assert len(comparison.changes) == 6
+    assert took_s == 0
 
 
 @pytest.mark.parametrize("failover_s, limit_s", [(FAILOVER_S, FAILOVER_S), (60, 15)])
@@ -174,18 +179,21 @@ def test_a_server_that_stays_present_runs_though_its_member_is_silent(
     if not has_tls:
         lic1.files.etcd_tls = None
     comparison, took_s = lic1.compare(NEW_THIRD)
-    assert (locked_out(comparison), took_s) == (["lic3"], about(limit_s))
+    assert locked_out(comparison) == ["lic3"]
+    assert took_s == about(limit_s)
 
 
 def test_a_server_that_has_just_died_is_waited_for(lic1):
     comparison, took_s = lic1.compare(NEW_THIRD, at_2=lambda: lic1.others.remove("lic3"))
-    assert (comparison.problems, took_s) == ([], about(2))
+    assert comparison.problems == []
+    assert took_s == about(2)
 
 
 def test_without_a_quorum_nobody_is_known_to_run(lic1):
     lic1.view.quorum = False
     comparison, took_s = lic1.compare(NEW_THIRD)
-    assert (comparison.problems, took_s) == ([], 0)
+    assert comparison.problems == []
+    assert took_s == 0
 
 
 def follow(lic1, is_busy, **later):
@@ -207,7 +215,8 @@ def test_the_member_is_not_restarted_for_the_same_keys(lic1):
 @pytest.mark.parametrize("keys", [NEW_THIRD, ("a1", "b2", "b2")])
 def test_new_keys_restart_the_member_once_after_a_quiet_second(lic1, busy_until_s, restart_s, keys):
     follow(lic1, lambda: clock.elapsed_s() < busy_until_s, at_5=lambda: lic1.reread(keys))
-    assert (lic1.restarts, lic1.used_urls) == ([about(restart_s)], [keys])
+    assert lic1.restarts == [about(restart_s)]
+    assert lic1.used_urls == [keys]
 
 
 @pytest.mark.parametrize("keys", [KEYS, ()])

@@ -59,7 +59,8 @@ def test_the_errors_of_each_version_are_read(monkeypatch, answer):
     """3.6 has another gateway."""
     with pytest.raises(EtcdError) as raised:
         asyncio.run(answering(monkeypatch, answer).call("kv/put", {}))
-    assert (raised.value.code, raised.value.is_out_of_space) == (8, True)
+    assert raised.value.code == 8
+    assert raised.value.is_out_of_space is True
 
 
 def test_a_learner_does_not_keep_the_others_from_being_asked(monkeypatch):

@@ -183,7 +183,8 @@ def test_a_member_that_conflicts_with_both_stays_isolated_until_one_agrees(clust
     warning = cluster.check()
     assert "rebuild etcd" in warning
     assert len(warning) <= MAX_TEXT
-    assert (cluster.monitor.is_isolated, cluster.monitor.is_outdated) == (True, False)
+    assert cluster.monitor.is_isolated is True
+    assert cluster.monitor.is_outdated is False
 
     cluster.set_peers(is_up=False)
     assert cluster.check() == warning

@@ -195,4 +195,5 @@ def test_only_the_keys_of_the_license_are_trusted_and_no_certificate_ends():
     )
     assert server.key.private_bytes_raw() != second.private_bytes_raw()
     for each in server.chain:
-        assert (each.not_valid_before_utc.year, each.not_valid_after_utc.year) == (1970, 9999)
+        assert each.not_valid_before_utc.year == 1970
+        assert each.not_valid_after_utc.year == 9999

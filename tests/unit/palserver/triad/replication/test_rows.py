@@ -117,7 +117,8 @@ def test_a_table_knows_the_writes_that_it_lacks():
         SeatTableLineage(lineage.last_write._replace(writes=1), lineage.meta),
     )
     lineage = lineage.with_new_term(2, ["a"], 6.0, SeatTableMetadata())
-    assert (lineage.contains(first), lineage.contains(lost.last_write)) == (True, False)
+    assert lineage.contains(first) is True
+    assert lineage.contains(lost.last_write) is False
     assert SeatTableLineage(lineage.last_write, lineage.merge_metadata(lost, 7.0)).contains(
         lost.last_write
     )
