@@ -12,7 +12,7 @@ from pathlib import Path
 from benchmarks.pairs import Figure
 from palclient import cli
 from palclient.cli.redirect.path_lists import read_path_list
-from tests.support.virtual.master import Master
+from tests.support.simulated.dispatcher import Master
 
 SMALL = 200
 SERVER = "SERVER a ANY 27000\nVENDOR acme\n"

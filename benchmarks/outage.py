@@ -35,11 +35,11 @@ from palclient.core.protocol import MAX_LONG_POLL_S
 from palclient.core.retry import RetryPolicy
 from palserver.web.listener import raise_descriptor_limit
 from palserver.web.reconnect_estimate import _handshake_cpu_s
-from tests.compat.releases import TODAY, released
 from tests.support.etcd import cluster as members
 from tests.support.etcd.cluster import Cluster
 from tests.support.etcd.triad import Triad
-from tests.support.servers import HOST, PalServer
+from tests.support.processes.servers import HOST, PalServer
+from tests.support.releases import TODAY, released
 
 CAMPUS = 50_000
 SHARE = 0.1

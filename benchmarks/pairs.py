@@ -82,7 +82,7 @@ def row_of(pairs: list[tuple[float, float]], *, what: str, goal: str) -> Row:
 def null_node(*, ttl_s: int = 180) -> Iterator[int]:
     """Run a canned server in a process of its own; yield its port."""
     process = subprocess.Popen(
-        [sys.executable, "-m", "tests.support.null_node"],
+        [sys.executable, "-m", "tests.support.stubs.null_node"],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,

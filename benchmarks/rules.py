@@ -9,8 +9,8 @@ from contextlib import redirect_stderr
 from pathlib import Path
 
 from benchmarks.pairs import Figure
-from tests.support.virtual.orders import Orders
-from tests.support.virtual.site import Site
+from tests.support.simulated.orders import Orders
+from tests.support.simulated.server import Site
 
 LINES, HOLDERS, CHECKOUTS = 400, 100, 100
 

@@ -13,7 +13,7 @@ from benchmarks import load
 from benchmarks.pairs import in_turn
 from fakeserver import FakeTriad
 from palclient import Client
-from tests.support.servers import PalServer
+from tests.support.processes.servers import PalServer
 
 CLIENTS = 64
 PAIRS = 25

@@ -24,8 +24,8 @@ from palclient.licenses.file.text_signing import sign_license
 from tests.support.etcd import cluster as members
 from tests.support.etcd.cluster import Cluster
 from tests.support.etcd.triad import Triad
-from tests.support.processes import LIMIT_S
-from tests.support.servers import HOST, Answer, PalServer, Wire
+from tests.support.processes.children import LIMIT_S
+from tests.support.processes.servers import HOST, Answer, PalServer, Wire
 
 SEATS = 100_000
 

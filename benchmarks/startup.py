@@ -23,9 +23,9 @@ from benchmarks.pairs import ROOT, Row, row_of
 from benchmarks.sites import one_server
 from palclient import computer_id
 from palclient.issuing import Feature, PublisherKey, issue_license
-from tests.compat.releases import home
-from tests.support.processes import clean_environment
-from tests.support.virtual_screen import virtual_screen
+from tests.support.processes.children import clean_environment
+from tests.support.processes.virtual_screen import virtual_screen
+from tests.support.releases import home
 
 # Precedes each program, which calls ``report()`` when it is ready.
 PROLOGUE = """

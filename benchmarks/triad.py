@@ -28,7 +28,7 @@ from palserver.triad.etcd.member_config import ELECTION_TIMEOUT_MS
 from tests.simulation.fake_triad.prove import at_least
 from tests.support.etcd.cluster import ETCD, Cluster, encoded
 from tests.support.etcd.triad import LIMIT_S, Triad
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 
 PARTS = ("throughput", "failover", "leader", "seats")
 CLIENTS, MANY, POOL, TTL_S = 64, 100_000, 200_000, 3_600

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from benchmarks.pairs import Figure
 from benchmarks.sites import Running, one_server
-from tests.support.processes import LIMIT_S, Child
+from tests.support.processes.children import LIMIT_S, Child
 
 TASKS, TASK_S = 8, 0.5
 HOLDER = """

@@ -10,7 +10,7 @@ from palclient import Client, PalError, SeatsTaken
 from palserver.triad.configuration import DEFAULT_LEASE_S
 from tests.support.etcd.cluster import ETCD, HOST, Cluster, Program, free_port
 from tests.support.etcd.triad import LIMIT_S, Triad
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 
 
 class PalRecipe:

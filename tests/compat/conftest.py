@@ -2,4 +2,4 @@
 
 import pytest
 
-pytest.register_assert_rewrite("tests.compat.servers")
+pytest.register_assert_rewrite("tests.support.processes.released_servers")

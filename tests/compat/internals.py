@@ -7,7 +7,7 @@ import importlib
 import re
 from functools import cache
 
-from tests.compat.releases import ROOT
+from tests.support.releases import ROOT
 
 
 @cache

@@ -2,7 +2,7 @@
 
 import json
 
-from tests.compat.releases import home
+from tests.support.releases import home
 
 
 def exchange_pickles(program, source, directory, other_output=None):

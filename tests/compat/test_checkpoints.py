@@ -9,7 +9,7 @@ import pytest
 from palserver.triad.etcd.client import EtcdClient
 from palserver.triad.etcd.member_config import build_members
 from palserver.triad.managed_etcd.divergence_monitor import DivergenceMonitor
-from tests.compat.releases import CHECKPOINT_RELEASES, STORED
+from tests.support.releases import CHECKPOINT_RELEASES, STORED
 
 
 @pytest.fixture(params=CHECKPOINT_RELEASES)

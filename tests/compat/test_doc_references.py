@@ -5,8 +5,8 @@ import re
 
 import pytest
 
-from tests.compat.releases import RELEASES, ROOT, TODAY, released
 from tests.compat.words import PACKAGES
+from tests.support.releases import RELEASES, ROOT, TODAY, released
 from tools.markdown import PAGES, anchors
 
 SECTION = r'"([^"]+)" in the (?:manual|docs|documentation)'

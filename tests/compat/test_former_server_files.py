@@ -11,9 +11,9 @@ import pytest
 from palserver.config.split_brain import status_probe
 from palserver.config.split_brain.startup_gate import RESTART_GRACE_S
 from palserver.triad.election.roster import PublishedServerInfo
-from tests.compat.releases import FORMER_SERVER_RELEASES, STORED
 from tests.simulation.etcd_triad.stepping import serving, start, wait
-from tests.support.virtual.site import Site
+from tests.support.releases import FORMER_SERVER_RELEASES, STORED
+from tests.support.simulated.server import Site
 
 since_0_7_0 = pytest.mark.parametrize("stored", FORMER_SERVER_RELEASES[1:], indirect=True)
 

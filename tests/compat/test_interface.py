@@ -8,7 +8,7 @@ from pathlib import Path
 import griffe
 import pytest
 
-from tests.compat.releases import (
+from tests.support.releases import (
     DESKTOP_RELEASES,
     FAULTS,
     RELEASES,

@@ -8,13 +8,13 @@ import httpx
 import pytest
 
 from palclient.cli import main
-from tests.compat.releases import KEY_RELEASES, STORED, TODAY, released
-from tests.compat.servers import attempt, install
 from tests.compat.stored_state import command_of
 from tests.support.etcd.cluster import ETCD, PATH
-from tests.support.etcd.embedded import wait_until_whole
 from tests.support.etcd.keyed_triad import PUBLISHER, KeyTriad
+from tests.support.etcd.managed_triad import wait_until_whole
 from tests.support.etcd.triad import LIMIT_S, assert_kept
+from tests.support.processes.released_servers import attempt, install
+from tests.support.releases import KEY_RELEASES, STORED, TODAY, released
 from tests.support.systems import needs_linux
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]

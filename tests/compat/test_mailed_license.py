@@ -6,8 +6,8 @@ import pytest
 
 from palclient.licenses.file.signing import new_key, write_key
 from palclient.licenses.file.text_signing import sign_license
-from tests.compat.releases import RELEASES, released
-from tests.support.servers import PalServer
+from tests.support.processes.servers import PalServer
+from tests.support.releases import RELEASES, released
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

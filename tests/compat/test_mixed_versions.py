@@ -11,11 +11,11 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import Client
 from palclient.licenses.file.signing import new_key, write_key
-from tests.compat.releases import RELEASES, SERVER_RELEASES, TODAY, home, released
-from tests.compat.servers import Single
 from tests.support.licenses import signed
-from tests.support.processes import wait_until
-from tests.support.servers import DAY_S, PalServer
+from tests.support.processes.children import wait_until
+from tests.support.processes.released_servers import Single
+from tests.support.processes.servers import DAY_S, PalServer
+from tests.support.releases import RELEASES, SERVER_RELEASES, TODAY, home, released
 
 pytestmark = pytest.mark.real
 

@@ -15,7 +15,7 @@ from fakeserver import FakeTriad
 from fakeserver.runtime.state_lines import FORMAT, InvalidStateError, decode_line, encode_line
 from fakeserver.runtime.storage import NodeStorage, read_cluster_id
 from palclient import Client, SeatsTaken
-from tests.compat.releases import RELEASES, STORED
+from tests.support.releases import RELEASES, STORED
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import palclient
 from fakeserver import FakeTriad, faults
 from palclient.config import Surroundings, find_outranking
 from palclient.redirect import plan_redirect
-from tests.compat.releases import FAULTS
+from tests.support.releases import FAULTS
 
 SETTINGS = {
     "ClockRate": {"rate": 1.01},

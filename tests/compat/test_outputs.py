@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.compat.releases import COMPARED_RELEASES, TODAY, home, released
+from tests.support.releases import COMPARED_RELEASES, TODAY, home, released
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 

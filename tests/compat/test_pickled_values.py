@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from tests.compat.pickles import exchange_pickles
-from tests.compat.releases import RELEASES, TODAY, released
+from tests.support.releases import RELEASES, TODAY, released
 
 pytestmark = pytest.mark.real
 

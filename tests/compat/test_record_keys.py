@@ -48,8 +48,8 @@ from palserver.triad.managed_etcd import divergence_monitor
 from palserver.triad.managed_etcd.divergence import Checkpoint
 from palserver.triad.monitoring import clock_exchange
 from palserver.triad.replication import lineage, rows
-from tests.compat.releases import RELEASES, ROOT, TODAY, released
 from tests.compat.words import texts_in
+from tests.support.releases import RELEASES, ROOT, TODAY, released
 
 # Classes whose field names become the keys of a JSON object.
 OBJECT_KEYS = {

@@ -5,10 +5,10 @@ from datetime import date
 import pytest
 
 from palclient import Client
-from tests.compat.releases import SERVER_RELEASES, TODAY, released
-from tests.compat.servers import Single, administer, new_triad
 from tests.support.etcd.triad import LIMIT_S
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
+from tests.support.processes.released_servers import Single, administer, new_triad
+from tests.support.releases import SERVER_RELEASES, TODAY, released
 
 
 def renew(*nodes):

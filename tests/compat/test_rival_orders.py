@@ -5,11 +5,11 @@ import pytest
 
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.file.signing import new_key, write_key
-from tests.compat.releases import RELEASES, TODAY, released
-from tests.compat.servers import Single, administer, attempt, install, new_triad
 from tests.support.licenses import signed
-from tests.support.processes import wait_until
-from tests.support.servers import PalServer
+from tests.support.processes.children import wait_until
+from tests.support.processes.released_servers import Single, administer, attempt, install, new_triad
+from tests.support.processes.servers import PalServer
+from tests.support.releases import RELEASES, TODAY, released
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

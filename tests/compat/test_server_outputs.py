@@ -11,15 +11,9 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from palserver.history.denials import UNLICENSED
-from tests.compat.releases import (
-    COMPARED_RELEASES,
-    DESKTOP_RELEASES,
-    SERVER_RELEASES,
-    SITE_RELEASES,
-    TODAY,
-    released,
-)
-from tests.compat.servers import (
+from tests.support.processes.children import wait_until
+from tests.support.processes.console import Visitor
+from tests.support.processes.released_servers import (
     FEATURES,
     Single,
     administer,
@@ -31,9 +25,15 @@ from tests.compat.servers import (
     read_keys,
     set_password,
 )
-from tests.support.console import Visitor
-from tests.support.processes import wait_until
-from tests.support.servers import new_id
+from tests.support.processes.servers import new_id
+from tests.support.releases import (
+    COMPARED_RELEASES,
+    DESKTOP_RELEASES,
+    SERVER_RELEASES,
+    SITE_RELEASES,
+    TODAY,
+    released,
+)
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 

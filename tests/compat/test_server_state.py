@@ -8,15 +8,16 @@ import tempfile
 
 import pytest
 
-from tests.compat.releases import (
-    DESKTOP_RELEASES,
-    KEY_RELEASES,
-    SERVER_RELEASES,
-    STORED,
-    TODAY,
-    released,
+from tests.compat.stored_state import (
+    command_of,
+    read_facts,
+    read_keys_for,
 )
-from tests.compat.servers import (
+from tests.support.etcd.managed_triad import OwnTriad, wait_until_whole
+from tests.support.etcd.triad import LIMIT_S, assert_kept
+from tests.support.processes.children import wait_until
+from tests.support.processes.console import Visitor
+from tests.support.processes.released_servers import (
     Single,
     administer,
     assert_filled,
@@ -25,16 +26,15 @@ from tests.compat.servers import (
     new_triad,
     write_keys,
 )
-from tests.compat.stored_state import (
-    command_of,
-    read_facts,
-    read_keys_for,
+from tests.support.processes.servers import DAY_S
+from tests.support.releases import (
+    DESKTOP_RELEASES,
+    KEY_RELEASES,
+    SERVER_RELEASES,
+    STORED,
+    TODAY,
+    released,
 )
-from tests.support.console import Visitor
-from tests.support.etcd.embedded import OwnTriad, wait_until_whole
-from tests.support.etcd.triad import LIMIT_S, assert_kept
-from tests.support.processes import wait_until
-from tests.support.servers import DAY_S
 from tests.support.systems import needs_linux
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]

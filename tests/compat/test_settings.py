@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from tests.compat.releases import COMPARED_RELEASES, TODAY, home, released
+from tests.support.releases import COMPARED_RELEASES, TODAY, home, released
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

@@ -9,9 +9,9 @@ import pytest
 
 from examples import shop as example
 from palclient.licenses.file.reader import read_license_file
-from tests.compat.releases import KEY_RELEASES, STORED, examples
+from tests.support.processes.servers import DAY_S
 from tests.support.publisher_clock import set_publishers_clock
-from tests.support.servers import DAY_S
+from tests.support.releases import KEY_RELEASES, STORED, examples
 
 A, B, C = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
 

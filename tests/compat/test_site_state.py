@@ -7,8 +7,12 @@ import pytest
 
 import palclient
 from tests.compat.internals import be_borrower, set_clock
-from tests.compat.releases import SITE_RELEASES, STORED, TODAY, home
-from tests.compat.servers import (
+from tests.compat.sites import OPTIONS, TERMS, sign_anew, use_by_group
+from tests.compat.stored_state import command_of, read_facts, read_keys_for
+from tests.support.etcd.triad import LIMIT_S
+from tests.support.processes.children import wait_until
+from tests.support.processes.console import Visitor
+from tests.support.processes.released_servers import (
     Single,
     administer,
     attempt,
@@ -16,12 +20,8 @@ from tests.compat.servers import (
     read_keys,
     write_keys,
 )
-from tests.compat.sites import OPTIONS, TERMS, sign_anew, use_by_group
-from tests.compat.stored_state import command_of, read_facts, read_keys_for
-from tests.support.console import Visitor
-from tests.support.etcd.triad import LIMIT_S
-from tests.support.processes import wait_until
-from tests.support.servers import DAY_S
+from tests.support.processes.servers import DAY_S
+from tests.support.releases import SITE_RELEASES, STORED, TODAY, home
 from tests.support.systems import needs_linux
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]

@@ -9,9 +9,9 @@ import palclient
 from palclient.cli import main
 from palclient.platforms import registry
 from tests.compat.internals import be_borrower, set_clock
-from tests.compat.releases import RELEASES, STORED, home, released
-from tests.support.fake_registry import StandIn
 from tests.support.ports import closed_port
+from tests.support.releases import RELEASES, STORED, home, released
+from tests.support.stubs.registry import StandIn
 
 ORIGINAL = b"[License]\r\nSERVERNAME=1@old\r\n"
 

@@ -13,11 +13,11 @@ from palclient.dialog.controller.dialog_controller import DialogController
 from palclient.issuing import Feature, PublisherKey, issue_license
 from palclient.licensefile import read_license_file
 from tests.compat.internals import set_clock
-from tests.compat.releases import KEY_RELEASES, STORED, home, released
 from tests.compat.stored_state import be_computer
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
+from tests.support.processes.servers import DAY_S
 from tests.support.publisher_clock import set_publishers_clock
-from tests.support.servers import DAY_S
+from tests.support.releases import KEY_RELEASES, STORED, home, released
 from tests.support.systems import needs_linux
 
 pytestmark = pytest.mark.real

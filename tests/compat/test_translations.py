@@ -8,8 +8,8 @@ import pytest
 from palclient import install_translation
 from palclient.translation import translate
 from palclient.translation.released_texts import RELEASED_IDS, list_message_ids
-from tests.compat.releases import DESKTOP_RELEASES, RELEASES, TODAY, released
 from tests.compat.words import marked_texts, message_ids
+from tests.support.releases import DESKTOP_RELEASES, RELEASES, TODAY, released
 
 NEW_TEXTS = set()
 """Texts added since the latest release. A reworded text belongs in ``RELEASED_IDS`` instead."""

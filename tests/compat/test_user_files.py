@@ -12,12 +12,12 @@ import palclient
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.file.signing import new_key
 from tests.compat.internals import find, set_clock
-from tests.compat.releases import DESKTOP_RELEASES, SITE_RELEASES, STORED, TODAY, home, released
 from tests.compat.stored_state import (
     be_computer,
 )
 from tests.support.licenses import signed
-from tests.support.servers import DAY_S
+from tests.support.processes.servers import DAY_S
+from tests.support.releases import DESKTOP_RELEASES, SITE_RELEASES, STORED, TODAY, home, released
 
 since_0_4_0 = pytest.mark.parametrize("facts", SITE_RELEASES, indirect=True)
 

@@ -10,8 +10,8 @@ import shutil
 import pytest
 
 from palclient.translation.released_texts import list_message_ids
-from tests.compat.releases import DESKTOP_RELEASES, RELEASES, ROOT, TODAY, Source, released
 from tests.compat.words import PACKAGES, documented, marked_texts, message_ids, texts_in
+from tests.support.releases import DESKTOP_RELEASES, RELEASES, ROOT, TODAY, Source, released
 
 INCIDENTAL = {
     "palclient": {"keeper", "leases", "turn"}  # the names of private attributes

@@ -4,7 +4,7 @@ import ast
 import re
 from functools import cache
 
-from tests.compat.releases import manual
+from tests.support.releases import manual
 
 PACKAGES = ("palclient", "palserver", "fakeserver")
 WORD = r"[A-Za-z][A-Za-z0-9_.-]*[A-Za-z0-9]"

@@ -6,7 +6,7 @@ import pytest
 
 from palclient.client import default_clients, shared_lease
 from palclient.runtime import process_exit
-from tests.support.processes import LIMIT_S
+from tests.support.processes.children import LIMIT_S
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.support.processes import LIMIT_S, clean_environment
+from tests.support.processes.children import LIMIT_S, clean_environment
 
 SHARING = """
 import pytest

@@ -10,7 +10,7 @@ import pytest
 from tests.support.cpus import WORKER_LIMIT, count_workers
 from tests.support.midnight import DAY_S, pause_before_test_s
 from tests.support.ports import closed_port
-from tests.support.processes import ROOT
+from tests.support.processes.children import ROOT
 
 
 def test_no_file_imports_a_test_module():

@@ -10,7 +10,7 @@ from palclient.errors import (
     TriadUnavailable,
 )
 from palclient.models import Endpoint, Grant, Probe
-from tests.support.virtual.scripted_triad import (
+from tests.support.simulated.scripted_triad import (
     CLUSTER,
     NAMES,
     Part,

@@ -7,7 +7,7 @@ from itertools import combinations
 from typing import TypeVar
 
 from palserver.model.roles import Role
-from tests.support.virtual_triad import (
+from tests.support.simulated.fake_triad import (
     PRIMARY,
     SECONDARY,
     TERTIARY,

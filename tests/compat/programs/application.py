@@ -12,7 +12,7 @@ import palclient
 
 # At the end, where it hides no package of a release.
 sys.path.append(str(Path(__file__).parents[3]))
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 
 signed = {"publisher_keys": sys.argv[1:]} if sys.argv[1:] else {}
 client = palclient.Client(ini="t.ini", timeout=30, reacquire="never", **signed)

@@ -9,11 +9,11 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.compat.releases import STORED, released
-from tests.compat.servers import Single, administer, new_triad, read_keys
 from tests.support.etcd.cluster import free_port
 from tests.support.etcd.triad import LIMIT_S
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
+from tests.support.processes.released_servers import Single, administer, new_triad, read_keys
+from tests.support.releases import STORED, released
 
 source = released(sys.argv[1])
 target = STORED / sys.argv[1] / "former"

@@ -10,13 +10,13 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.compat.releases import STORED, released
-from tests.compat.servers import attempt, install
 from tests.support.etcd.cluster import ETCD, encoded
-from tests.support.etcd.embedded import wait_until_whole
 from tests.support.etcd.keyed_triad import KeyTriad
+from tests.support.etcd.managed_triad import wait_until_whole
 from tests.support.etcd.triad import LIMIT_S
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
+from tests.support.processes.released_servers import attempt, install
+from tests.support.releases import STORED, released
 
 source, target = released(sys.argv[1]), STORED / sys.argv[1] / "keyed"
 

@@ -10,8 +10,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.compat.releases import STORED, released
-from tests.compat.servers import (
+from tests.support.processes.released_servers import (
     Single,
     administer,
     attempt,
@@ -20,6 +19,7 @@ from tests.compat.servers import (
     read_keys,
     set_password,
 )
+from tests.support.releases import STORED, released
 
 source, target = released(sys.argv[1]), STORED / sys.argv[1] / "server"
 

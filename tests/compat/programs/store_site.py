@@ -11,11 +11,17 @@ import time
 from functools import partial
 from pathlib import Path
 
-from tests.compat.releases import STORED, home, released
-from tests.compat.servers import Single, administer, attempt, new_triad, read_keys
 from tests.compat.sites import OPTIONS, TERMS, sign_anew, use_by_group
-from tests.support.processes import wait_until
-from tests.support.servers import DAY_S
+from tests.support.processes.children import wait_until
+from tests.support.processes.released_servers import (
+    Single,
+    administer,
+    attempt,
+    new_triad,
+    read_keys,
+)
+from tests.support.processes.servers import DAY_S
+from tests.support.releases import STORED, home, released
 
 source, target = released(sys.argv[1]), STORED / sys.argv[1] / "site"
 

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from palclient import Client, cli
-from tests.support.servers import PalServer
+from tests.support.processes.servers import PalServer
 
 pytestmark = pytest.mark.real
 

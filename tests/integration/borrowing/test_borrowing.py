@@ -42,7 +42,7 @@ from palclient.core.protocol import CheckoutRequest
 from palclient.diagnosis import collector
 from palclient.diagnosis.data import DiagnosticData
 from palclient.models import Holder
-from tests.support.processes import BRISK_S, LIMIT_S, STEADY_S, wait_until
+from tests.support.processes.children import BRISK_S, LIMIT_S, STEADY_S, wait_until
 
 DEAD = "1@127.0.0.1"  # nothing listens there
 DAY_S = 86400.0

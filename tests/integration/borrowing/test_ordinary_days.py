@@ -24,10 +24,10 @@ from palclient import (
     SeatsTaken,
 )
 from palclient.client.sources.borrowed import files as borrowed_files
-from tests.compat.releases import home, released
-from tests.compat.servers import Single
-from tests.support.processes import LIMIT_S, clean_environment, wait_until
-from tests.support.servers import DAY_S, PalServer
+from tests.support.processes.children import LIMIT_S, clean_environment, wait_until
+from tests.support.processes.released_servers import Single
+from tests.support.processes.servers import DAY_S, PalServer
+from tests.support.releases import home, released
 from tests.support.systems import needs_posix
 
 pytestmark = [pytest.mark.real, pytest.mark.long]

@@ -28,8 +28,7 @@ from palclient.cli import output
 from palclient.cli.config import run as run_config
 from palclient.environment import Environment
 from palclient.platforms import CONNECTION_REFUSED_DELAY_S
-from tests.support import faulty_servers
-from tests.support.processes import (
+from tests.support.processes.children import (
     BRISK_S,
     LIMIT_S,
     ROOT,
@@ -38,6 +37,7 @@ from tests.support.processes import (
     clean_environment,
     wait_until,
 )
+from tests.support.stubs import faulty_servers
 
 pytestmark = pytest.mark.real
 

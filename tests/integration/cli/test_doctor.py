@@ -20,8 +20,8 @@ from palclient import Client, ConfigError, Diagnosis, Verdict, cli, doctor
 from palclient.core.servername_check import compare_links
 from palclient.diagnosis.checks import CHECKS, run_checks
 from palclient.values import replace
-from tests.support import faulty_servers
-from tests.support.processes import BRISK_S, LIMIT_S, STEADY_S, wait_until
+from tests.support.processes.children import BRISK_S, LIMIT_S, STEADY_S, wait_until
+from tests.support.stubs import faulty_servers
 
 pytestmark = pytest.mark.real
 

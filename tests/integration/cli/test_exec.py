@@ -15,11 +15,11 @@ from fakeserver import FakeTriad
 from palclient import Lost, Reacquired, cli
 from palclient.cli.exec import ChildProcess, make_loss_listener
 from palclient.cli.exit_codes import ExitCode
-from tests.compat.releases import home
-from tests.support import faulty_servers
-from tests.support.processes import LIMIT_S, READ_LINE, STEADY_S, Child, wait_until
-from tests.support.servers import PalServer
-from tests.support.stub_master import CannedMaster
+from tests.support.processes.children import LIMIT_S, READ_LINE, STEADY_S, Child, wait_until
+from tests.support.processes.servers import PalServer
+from tests.support.releases import home
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.stub_master import CannedMaster
 
 pytestmark = pytest.mark.real
 

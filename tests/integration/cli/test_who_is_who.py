@@ -10,7 +10,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import CheckoutTimeout, Client, cli
-from tests.support.processes import LIMIT_S, STEADY_S
+from tests.support.processes.children import LIMIT_S, STEADY_S
 
 pytestmark = pytest.mark.real
 

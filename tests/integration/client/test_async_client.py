@@ -44,11 +44,11 @@ from palclient import (
 from palclient.events import Event, Resumed
 from palclient.platforms.clock import monotonic
 from palclient.runtime.blocking_runner import run
-from tests.support import faulty_servers
 from tests.support.event_loops import turn
-from tests.support.null_node import NullNode, reply
-from tests.support.processes import BRISK_S, LIMIT_S, STEADY_S, Child, wait_until
-from tests.support.stub_master import CannedMaster
+from tests.support.processes.children import BRISK_S, LIMIT_S, STEADY_S, Child, wait_until
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.null_node import NullNode, reply
+from tests.support.stubs.stub_master import CannedMaster
 
 pytestmark = pytest.mark.real
 

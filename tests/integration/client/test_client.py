@@ -48,10 +48,10 @@ from palclient.platforms.clock import monotonic
 from palclient.runtime import flow_scheduler
 from palclient.runtime.blocking_runner import run
 from palclient.runtime.flow_scheduler import MAX_WAIT_SLICE_S
-from tests.support import faulty_servers
-from tests.support.null_node import reply
-from tests.support.processes import BRISK_S, LIMIT_S, STEADY_S, Child, wait_until
-from tests.support.stub_master import CannedMaster
+from tests.support.processes.children import BRISK_S, LIMIT_S, STEADY_S, Child, wait_until
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.null_node import reply
+from tests.support.stubs.stub_master import CannedMaster
 from tests.support.systems import IS_WINE
 
 pytestmark = pytest.mark.real

@@ -12,8 +12,8 @@ from palclient import Client, ClientClosed
 from palclient.core import checkout as flows
 from palclient.core.checkout import CheckinResult
 from palclient.core.flow import Flow
-from tests.support import faulty_servers
-from tests.support.processes import LIMIT_S, STEADY_S, Child, wait_until
+from tests.support.processes.children import LIMIT_S, STEADY_S, Child, wait_until
+from tests.support.stubs import faulty_servers
 
 pytestmark = pytest.mark.real
 

@@ -12,8 +12,8 @@ from fakeserver import FakeTriad
 from palclient.client import default_clients, shared_lease
 from palclient.client.sessions.pool import MAX_IDLE_SESSIONS
 from palclient.runtime import event_dispatch
-from tests.support.license_sources import _own_settings  # noqa: F401 - a fixture
-from tests.support.processes import LIMIT_S, clean_environment, wait_until
+from tests.support.fixtures.license_sources import _own_settings  # noqa: F401 - a fixture
+from tests.support.processes.children import LIMIT_S, clean_environment, wait_until
 
 FILES = 40
 

@@ -31,9 +31,9 @@ from palclient import (
 from palclient.client.sessions.event_log import EventLogger
 from palclient.events import Event, Resumed
 from palclient.runtime.event_dispatch import MAX_QUEUED_EVENTS, ThreadEventDispatcher
-from tests.support import faulty_servers
-from tests.support.processes import LIMIT_S, Child, wait_until
-from tests.support.stub_master import CannedMaster
+from tests.support.processes.children import LIMIT_S, Child, wait_until
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.stub_master import CannedMaster
 
 pytestmark = pytest.mark.real
 

@@ -31,11 +31,11 @@ from palclient.events import Event
 from palclient.models import Probe, Role
 from palclient.runtime.blocking_runner import run
 from palclient.transport.default import DefaultTransport
-from tests.support import faulty_servers, scripted_nodes
-from tests.support.faulty_servers import Behaviour, Server
 from tests.support.ports import closed_port
-from tests.support.processes import LIMIT_S, wait_until
-from tests.support.scripted_nodes import Node
+from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.stubs import faulty_servers, scripted_nodes
+from tests.support.stubs.faulty_servers import Behaviour, Server
+from tests.support.stubs.scripted_nodes import Node
 
 SHORT_S = 0.2  # the deadline where no node serves
 A_NODE = 3  # requests per node and probe period (core/server_selection.py, rule 4)

@@ -18,8 +18,8 @@ from palclient.client import shared_lease
 from palclient.client.connection import config_loader
 from palclient.client.sources import selector
 from palclient.runtime import file_io, reusable_thread
-from tests.support.processes import LIMIT_S, wait_until
-from tests.support.user_settings import environ, write  # noqa: F401 - a fixture
+from tests.support.fixtures.user_settings import environ, write  # noqa: F401 - a fixture
+from tests.support.processes.children import LIMIT_S, wait_until
 
 SHORT_S = 0.01
 

@@ -15,8 +15,8 @@ from palclient import (
     cli,
     find_servername,
 )
-from tests.support.dialogs import environ, server, set_site  # noqa: F401
-from tests.support.processes import LIMIT_S, clean_environment
+from tests.support.fixtures.dialogs import environ, server, set_site  # noqa: F401
+from tests.support.processes.children import LIMIT_S, clean_environment
 
 THREE_LINES = "SERVERNAME=27000@lic1\nSERVERNAME=27000@lic2\nServerName = 27000@lic3\n"
 TRIAD = "SERVERNAME=27000@lic1,27000@lic2,27000@lic3"

@@ -14,7 +14,7 @@ from fakeserver import FakeTriad
 from palclient import cli
 from palclient.client import default_clients
 from palclient.connection_settings import VARIABLES
-from tests.compat.releases import home
+from tests.support.releases import home
 
 
 @pytest.fixture(scope="module")

@@ -4,8 +4,8 @@ import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 
 from palclient import Client
-from tests.support.processes import LIMIT_S
-from tests.support.servers import PalServer
+from tests.support.processes.children import LIMIT_S
+from tests.support.processes.servers import PalServer
 
 
 def test_a_client_that_polls_more_often_does_not_overtake(tmp_path):

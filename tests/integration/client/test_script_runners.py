@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.support.processes import LIMIT_S, clean_environment
+from tests.support.processes.children import LIMIT_S, clean_environment
 
 SCRIPT = """
 import os, sys, threading

@@ -13,9 +13,9 @@ from palclient import LeaseLost, LeaseState, SeatsTaken
 from palclient.client import shared_lease
 from palclient.client.client import default_client
 from palclient.platforms.clock import monotonic
-from tests.support.faulty_servers import Server
-from tests.support.processes import wait_until
-from tests.support.stub_master import CannedMaster
+from tests.support.processes.children import wait_until
+from tests.support.stubs.faulty_servers import Server
+from tests.support.stubs.stub_master import CannedMaster
 
 LIMIT_S = 20.0
 

@@ -10,9 +10,9 @@ from palclient.dialog.controller import settings_monitor
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
 from palclient.file_in_use import call_with_retries
 from palclient.issuing import Feature
-from tests.support.dialogs import begin, environ, finish, reach, server, sign  # noqa: F401
-from tests.support.processes import wait_until
-from tests.support.servers import PalServer, new_id
+from tests.support.fixtures.dialogs import begin, environ, finish, reach, server, sign  # noqa: F401
+from tests.support.processes.children import wait_until
+from tests.support.processes.servers import PalServer, new_id
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
 

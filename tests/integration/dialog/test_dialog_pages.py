@@ -27,7 +27,7 @@ from palclient.dialog.services.server_input import parse_server_input
 from palclient.dialog.views.colors import DARK, LIGHT, choose_palette, compute_luminance
 from palclient.dialog.views.icons import PNG_SIGNATURE, load_logo
 from palclient.issuing import Feature, issue_license
-from tests.support.dialogs import (  # noqa: F401
+from tests.support.fixtures.dialogs import (  # noqa: F401
     begin,
     environ,
     find_purchase,
@@ -38,8 +38,8 @@ from tests.support.dialogs import (  # noqa: F401
     set_site,
     sign,
 )
-from tests.support.processes import LIMIT_S, Child, wait_until
-from tests.support.servers import new_id
+from tests.support.processes.children import LIMIT_S, Child, wait_until
+from tests.support.processes.servers import new_id
 
 pytestmark = pytest.mark.real
 

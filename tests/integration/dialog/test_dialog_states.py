@@ -24,9 +24,9 @@ from palclient.dialog.controller.dialog_controller import (
     PageKind,
 )
 from palclient.issuing import Feature, PublisherKey
-from tests.support.dialogs import begin, environ, finish, reach, server, set_site, sign  # noqa: F401
-from tests.support.processes import LIMIT_S, wait_until
-from tests.support.servers import new_id
+from tests.support.fixtures.dialogs import begin, environ, finish, reach, server, set_site, sign  # noqa: F401
+from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.servers import new_id
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
 

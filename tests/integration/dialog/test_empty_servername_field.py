@@ -6,8 +6,8 @@ import trustme
 
 from palclient import ServerNameError, checkout, find_servername
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
-from tests.support.dialogs import begin, finish, reach, server  # noqa: F401
-from tests.support.user_settings import environ, write  # noqa: F401
+from tests.support.fixtures.dialogs import begin, finish, reach, server  # noqa: F401
+from tests.support.fixtures.user_settings import environ, write  # noqa: F401
 
 pytestmark = pytest.mark.real
 

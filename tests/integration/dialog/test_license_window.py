@@ -23,7 +23,7 @@ from palclient.dialog.controller import background
 from palclient.dialog.controller.dialog_controller import ButtonAction, DialogController, PageKind
 from palclient.dialog.services.lease_snapshot import format_borrow_end, list_borrow_end_choices
 from palclient.issuing import Feature, issue_license
-from tests.support.dialogs import (  # noqa: F401
+from tests.support.fixtures.dialogs import (  # noqa: F401
     begin,
     environ,
     find_purchase,
@@ -34,8 +34,8 @@ from tests.support.dialogs import (  # noqa: F401
     set_site,
     sign,
 )
-from tests.support.processes import wait_until
-from tests.support.servers import PalServer, new_id
+from tests.support.processes.children import wait_until
+from tests.support.processes.servers import PalServer, new_id
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
 

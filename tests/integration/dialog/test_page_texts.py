@@ -4,7 +4,7 @@
 import pytest
 
 from palclient.dialog.pages.model import ButtonAction, PageKind
-from tests.support.dialogs import begin, environ, open_help, reach, server  # noqa: F401
+from tests.support.fixtures.dialogs import begin, environ, open_help, reach, server  # noqa: F401
 
 pytestmark = pytest.mark.real
 

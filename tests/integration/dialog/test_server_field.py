@@ -8,9 +8,9 @@ from fakeserver import FakeTriad
 from palclient import checkout, find_servername
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
 from palclient.dialog.services.server_input import parse_server_input
-from tests.support.dialogs import begin, environ, finish, reach, server, set_site  # noqa: F401
-from tests.support.processes import STEADY_S
-from tests.support.servers import PalServer
+from tests.support.fixtures.dialogs import begin, environ, finish, reach, server, set_site  # noqa: F401
+from tests.support.processes.children import STEADY_S
+from tests.support.processes.servers import PalServer
 
 pytestmark = pytest.mark.real
 

@@ -14,9 +14,9 @@ from palclient.dialog import startup
 from palclient.dialog.loop import acquire_lease, is_dialog_open
 from palclient.dialog.pages.model import ButtonAction, PageKind
 from palclient.issuing import PublisherKey
-from tests.support.dialogs import environ, server  # noqa: F401 - fixtures
-from tests.support.processes import LIMIT_S, wait_until
-from tests.support.servers import new_id
+from tests.support.fixtures.dialogs import environ, server  # noqa: F401 - fixtures
+from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.servers import new_id
 
 
 class View:

@@ -3,7 +3,7 @@
 import pytest
 
 from palclient import CheckoutDenied, Client
-from tests.support.processes import LIMIT_S, STEADY_S, Child
+from tests.support.processes.children import LIMIT_S, STEADY_S, Child
 
 pytestmark = pytest.mark.real
 

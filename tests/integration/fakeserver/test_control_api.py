@@ -27,8 +27,8 @@ from palclient.cli.triad import help_text, parse_command
 from tests.support import probing
 from tests.support.ports import free_ports
 from tests.support.probing import LIMIT_S, wait_for
-from tests.support.processes import BRISK_S
-from tests.support.windows_events import ask_to_end
+from tests.support.processes.children import BRISK_S
+from tests.support.processes.windows_events import ask_to_end
 
 pytestmark = pytest.mark.real
 

@@ -14,7 +14,7 @@ import pytest
 from fakeserver import FakeNode, FakeTriad
 from palclient import Client
 from palserver.model.limits import MAX_LONG_POLL_S
-from tests.support.processes import STEADY_S, wait_until
+from tests.support.processes.children import STEADY_S, wait_until
 
 resource = pytest.importorskip("resource", reason="POSIX only: limits of descriptors")
 

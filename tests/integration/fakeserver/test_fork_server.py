@@ -33,7 +33,7 @@ from fakeserver.http.ports import ReservedPort
 from fakeserver.model.config import NodeSettings
 from fakeserver.model.timing import default_ttl_s
 from tests.support.privileges import as_nobody
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 
 if shared_fork_server() is None:
     pytest.skip("needs fork and pidfd of Linux 5.3", allow_module_level=True)

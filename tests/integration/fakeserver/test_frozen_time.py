@@ -14,7 +14,7 @@ import pytest
 from fakeserver import FakeTriad, FakeTriadError, NotServing
 from fakeserver.backends import subprocess_node
 from palclient.platforms import clock, files
-from tests.support.processes import clean_environment
+from tests.support.processes.children import clean_environment
 
 LIMIT_S = 20.0
 

@@ -14,7 +14,7 @@ from uuid import uuid4
 import pytest
 
 from fakeserver import FakeTriad
-from tests.support.processes import BRISK_S
+from tests.support.processes.children import BRISK_S
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from fakeserver import FakeTriad
 from fakeserver.model.peer_messages import Kind
-from tests.support.processes import STEADY_S
+from tests.support.processes.children import STEADY_S
 
 pytestmark = [pytest.mark.long, pytest.mark.real]
 

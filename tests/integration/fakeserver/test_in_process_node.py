@@ -27,7 +27,7 @@ from tests.support.fake_requests import (
     refuses_connections,
     take_seat,
 )
-from tests.support.processes import BRISK_S, STEADY_S, wait_until
+from tests.support.processes.children import BRISK_S, STEADY_S, wait_until
 
 pytestmark = pytest.mark.real
 

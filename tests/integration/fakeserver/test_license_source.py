@@ -20,7 +20,7 @@ from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.text_signing import sign_license
 from tests.support.fake_requests import ASKED, ask
-from tests.support.processes import BRISK_S, LIMIT_S, STEADY_S, wait_until
+from tests.support.processes.children import BRISK_S, LIMIT_S, STEADY_S, wait_until
 
 pytestmark = pytest.mark.real
 

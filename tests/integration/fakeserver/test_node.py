@@ -52,7 +52,7 @@ from palserver.model.requests import ClientCall, Renew, Status, Usage
 from palserver.model.roles import Role
 from palserver.model.seats import RecordVersion, SeatRecord
 from palserver.wire import codec
-from tests.support.faulty_servers import LINGER
+from tests.support.stubs.faulty_servers import LINGER
 from tests.support.systems import needs_posix
 
 LIMIT_S = 45.0

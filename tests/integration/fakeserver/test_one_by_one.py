@@ -14,7 +14,7 @@ import trustme
 from fakeserver.__main__ import main
 from palclient import Client, cli
 from tests.support.ports import free_ports
-from tests.support.processes import BRISK_S, Child, wait_until
+from tests.support.processes.children import BRISK_S, Child, wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.real]
 

@@ -32,7 +32,7 @@ from palclient.models import Holder
 from tests.support import probing
 from tests.support.probing import LIMIT_S, wait_for
 from tests.support.probing import ask_control as ask
-from tests.support.processes import BRISK_S
+from tests.support.processes.children import BRISK_S
 
 pytestmark = pytest.mark.real
 

@@ -28,9 +28,9 @@ from fakeserver import FakeTriad
 from fakeserver.fixtures.cache import CACHE_LIMIT, MAX_RETIRED_TRIADS, TriadCache
 from palclient import Client
 from pytest_palclient import settings_of
-from tests.compat.releases import home
 from tests.support.fake_requests import in_use, take_seat
-from tests.support.processes import Child, own_temporary_folder, wait_until
+from tests.support.processes.children import Child, own_temporary_folder, wait_until
+from tests.support.releases import home
 
 pytestmark = pytest.mark.long
 

@@ -9,7 +9,7 @@ import pytest
 
 from fakeserver.backends.state_dirs import SERVERS_FILE, find_state_dir, record_servers
 from tests.support.ports import free_ports
-from tests.support.processes import Child, wait_until
+from tests.support.processes.children import Child, wait_until
 
 ROLES = ("primary", "secondary", "tertiary")
 

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.support.processes import LIMIT_S, clean_environment, own_temporary_folder
+from tests.support.processes.children import LIMIT_S, clean_environment, own_temporary_folder
 
 SUITE = """
 import os

@@ -32,9 +32,9 @@ from tests.support.fake_requests import (
     refuses_connections,
     take_seat,
 )
-from tests.support.processes import BRISK_S, STEADY_S, wait_until
+from tests.support.processes.children import BRISK_S, STEADY_S, wait_until
+from tests.support.processes.windows_events import ask_to_end, is_running
 from tests.support.systems import needs_posix
-from tests.support.windows_events import ask_to_end, is_running
 
 pytestmark = [pytest.mark.long, pytest.mark.real]
 

@@ -14,7 +14,7 @@ from palclient import Client
 from palclient.cli import main
 from palserver.licensing.handlers.usage_report import MAX_PAGE_ENTRIES
 from tests.support.fake_requests import ASKED, ask
-from tests.support.processes import STEADY_S
+from tests.support.processes.children import STEADY_S
 
 pytestmark = pytest.mark.real
 

@@ -38,9 +38,9 @@ from palclient.keys import keyring, renewer
 from palclient.keys.shop import ShopUnreachable
 from palclient.licenses.file.reader import read_license_file
 from palclient.runtime.polling import repeat
-from tests.support.dialogs import environ, server, set_site, sign  # noqa: F401
+from tests.support.fixtures.dialogs import environ, server, set_site, sign  # noqa: F401
 from tests.support.licenses import signed
-from tests.support.processes import LIMIT_S, Child, wait_until
+from tests.support.processes.children import LIMIT_S, Child, wait_until
 
 pytestmark = pytest.mark.real
 

@@ -9,7 +9,7 @@ import pytest
 import palclient
 from palclient import AsyncClient, Client, NoServerReachable, SeatsTaken, cli
 from tests.support.ports import closed_port
-from tests.support.servers import PalServer
+from tests.support.processes.servers import PalServer
 
 pytestmark = pytest.mark.real
 

@@ -14,8 +14,8 @@ from palclient.directories import find_state_directory
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.text_signing import sign_license
-from tests.support.processes import LIMIT_S, wait_until
-from tests.support.servers import HOST, PalServer
+from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.servers import HOST, PalServer
 
 LATER = datetime.now(UTC).date() + timedelta(days=100)
 

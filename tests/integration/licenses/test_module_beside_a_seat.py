@@ -9,9 +9,9 @@ import pytest
 from palclient.client.sources.local.license import read_today
 from palclient.dialog.controller.dialog_controller import ButtonAction
 from palclient.issuing import Feature
-from tests.support.dialogs import environ, server, set_site, sign  # noqa: F401
-from tests.support.virtual.subscriber_window import UNPAID, day, facts, read_window
-from tests.support.virtual.subscribers import DAY, computer  # noqa: F401
+from tests.support.fixtures.dialogs import environ, server, set_site, sign  # noqa: F401
+from tests.support.simulated.subscriber_window import UNPAID, day, facts, read_window
+from tests.support.simulated.subscribers import DAY, computer  # noqa: F401
 
 pytestmark = pytest.mark.real
 

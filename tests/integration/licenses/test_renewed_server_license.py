@@ -7,8 +7,8 @@ import pytest
 
 from palclient import Client, Reacquired, checkout
 from palclient.dialog.controller.dialog_controller import PageKind
-from tests.support.dialogs import begin, environ, reach, server  # noqa: F401
-from tests.support.processes import wait_until
+from tests.support.fixtures.dialogs import begin, environ, reach, server  # noqa: F401
+from tests.support.processes.children import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
 

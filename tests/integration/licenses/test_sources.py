@@ -30,13 +30,13 @@ from palclient.client.sources.local.license import LocalLicenseLease
 from palclient.core import renewal
 from palclient.platforms.clock import monotonic
 from palclient.runtime.blocking_runner import run
-from tests.support import faulty_servers
-from tests.support.license_sources import (
+from tests.support.fixtures.license_sources import (
     _own_settings,  # noqa: F401 - a fixture
     start_site,
 )
-from tests.support.processes import LIMIT_S, wait_until
-from tests.support.servers import HOST, PalServer, new_id
+from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.servers import HOST, PalServer, new_id
+from tests.support.stubs import faulty_servers
 
 THEIRS, SECOND, THIRD = new_id(), new_id(), new_id()
 

@@ -3,8 +3,8 @@
 import pytest
 
 from palclient import Client, ConfigError
-from tests.support.license_sources import start_site
-from tests.support.loaded_modules import (
+from tests.support.fixtures.license_sources import start_site
+from tests.support.processes.loaded_modules import (
     read_report,
     start,
 )

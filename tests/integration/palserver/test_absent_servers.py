@@ -17,8 +17,8 @@ from palserver.config.split_brain.server_history import (
 from palserver.triad.election import missing_servers
 from palserver.triad.election.roster import ClusterState, PublishedServerInfo
 from palserver.triad.monitoring.alerts import explain_blocked_election
-from tests.support.console import Visitor
-from tests.support.servers import HOST, PalServer
+from tests.support.processes.console import Visitor
+from tests.support.processes.servers import HOST, PalServer
 
 
 def asked(port, *, features=("F",), has_tls=False):

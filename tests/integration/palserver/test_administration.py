@@ -10,8 +10,8 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from palclient import Client, cli
-from tests.support.processes import LIMIT_S, ROOT, wait_until
-from tests.support.servers import DAY_S
+from tests.support.processes.children import LIMIT_S, ROOT, wait_until
+from tests.support.processes.servers import DAY_S
 
 pytestmark = pytest.mark.real
 

@@ -8,13 +8,13 @@ from urllib.parse import urlencode
 import pytest
 
 from palclient import Client, PalError
-from tests.support.console import PASSWORD, Visitor, set_password
-from tests.support.processes import LIMIT_S, wait_until
-from tests.support.server_tls import (
+from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.console import PASSWORD, Visitor, set_password
+from tests.support.processes.server_tls import (
     wait_for_renewal,
     write_certificate,
 )
-from tests.support.servers import HOST
+from tests.support.processes.servers import HOST
 
 pytestmark = pytest.mark.real
 

@@ -20,8 +20,8 @@ from palserver.cli import main
 from palserver.install import systemd
 from palserver.install.program import split_windows_command
 from tests.support.privileges import NOBODY, open_folder
-from tests.support.processes import LIMIT_S, wait_until
-from tests.support.servers import HOST, PalServer
+from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.servers import HOST, PalServer
 from tests.support.systems import needs_linux
 from tools.markdown import ROOT, blocks
 

@@ -11,8 +11,8 @@ import pytest
 from palclient import cli
 from palserver.console.page_request import render_inline_code
 from palserver.web import app
-from tests.support.console import Visitor, hidden, set_password, words
-from tests.support.servers import DAY_S, new_id
+from tests.support.processes.console import Visitor, hidden, set_password, words
+from tests.support.processes.servers import DAY_S, new_id
 
 pytestmark = pytest.mark.real
 

@@ -9,8 +9,8 @@ from contextlib import closing
 import pytest
 
 from palclient import Client
-from tests.support.processes import wait_until
-from tests.support.servers import DAY_S, new_id
+from tests.support.processes.children import wait_until
+from tests.support.processes.servers import DAY_S, new_id
 from tests.support.systems import needs_linux
 
 pytestmark = pytest.mark.real

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from palclient import CheckoutDenied, Client, Holder
-from tests.support.processes import LIMIT_S
+from tests.support.processes.children import LIMIT_S
 
 pytestmark = pytest.mark.real
 

@@ -17,8 +17,8 @@ from palserver.config.host import machine
 from palserver.config.settings import Settings
 from palserver.install import account, systemd
 from tests.support.privileges import open_folder
-from tests.support.processes import LIMIT_S
-from tests.support.servers import HOST
+from tests.support.processes.children import LIMIT_S
+from tests.support.processes.servers import HOST
 from tests.support.systems import needs_posix
 
 pytestmark = pytest.mark.real

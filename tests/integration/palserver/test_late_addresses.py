@@ -10,8 +10,8 @@ from palserver.config.host import address_monitor, machine
 from palserver.config.settings import Settings
 from palserver.process import LicenseServer
 from tests.support.etcd.cluster import free_port
-from tests.support.processes import LIMIT_S, wait_until
-from tests.support.servers import HOST, Wire
+from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.servers import HOST, Wire
 
 pytestmark = pytest.mark.real
 

@@ -8,7 +8,7 @@ from itertools import islice
 import pytest
 
 from benchmarks import load
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 
 pytestmark = pytest.mark.real
 

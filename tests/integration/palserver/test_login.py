@@ -13,9 +13,9 @@ from starlette.requests import Request
 
 from palserver import clock
 from palserver.console.login import LOCAL_CLIENT, LoginThrottle, is_local_request
-from tests.support.console import PASSWORD, Visitor, hidden, set_password, words
-from tests.support.processes import LIMIT_S
-from tests.support.servers import HOST
+from tests.support.processes.children import LIMIT_S
+from tests.support.processes.console import PASSWORD, Visitor, hidden, set_password, words
+from tests.support.processes.servers import HOST
 
 pytestmark = pytest.mark.real
 

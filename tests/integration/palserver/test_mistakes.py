@@ -24,8 +24,8 @@ from palserver.state_dir.admin_channel import send_command
 from palserver.store.seat_file import SeatDatabase
 from tests.support.licenses import signed
 from tests.support.privileges import as_nobody, open_folder
-from tests.support.processes import LIMIT_S, wait_until
-from tests.support.servers import DAY_S, HOST, PalServer
+from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.servers import DAY_S, HOST, PalServer
 from tests.support.systems import needs_linux, needs_posix
 
 pytestmark = pytest.mark.real

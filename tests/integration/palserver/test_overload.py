@@ -15,8 +15,8 @@ import trustme
 
 from benchmarks import load, sites
 from palclient import Client, PalError
-from tests.support.processes import LIMIT_S, wait_until
-from tests.support.servers import HOST, new_id
+from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.servers import HOST, new_id
 from tests.support.systems import needs_linux
 
 pytestmark = pytest.mark.real

@@ -6,7 +6,7 @@ from html.parser import HTMLParser
 
 import pytest
 
-from tests.support.servers import DAY_S
+from tests.support.processes.servers import DAY_S
 
 pytestmark = pytest.mark.real
 

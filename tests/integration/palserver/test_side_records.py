@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.servers import PalServer
+from tests.support.processes.servers import PalServer
 
 pytestmark = pytest.mark.real
 

@@ -9,7 +9,7 @@ import uuid
 import pytest
 
 from palserver.state_dir import stderr_writer
-from tests.support.processes import LIMIT_S, clean_environment, wait_until
+from tests.support.processes.children import LIMIT_S, clean_environment, wait_until
 
 pytestmark = pytest.mark.real
 

@@ -22,8 +22,8 @@ from palserver.config.settings import Settings
 from palserver.install import systemd
 from palserver.process import LicenseServer
 from palserver.state_dir import directory
-from tests.support.processes import LIMIT_S
-from tests.support.servers import HOST, PalServer, palserver
+from tests.support.processes.children import LIMIT_S
+from tests.support.processes.servers import HOST, PalServer, palserver
 from tests.support.systems import is_private, needs_linux, needs_posix
 
 pytestmark = pytest.mark.real

@@ -8,9 +8,9 @@ from contextlib import closing
 import pytest
 
 from palclient import Client
-from tests.support.crash_loop import kill_under_load
-from tests.support.processes import LIMIT_S, wait_until
-from tests.support.servers import new_id
+from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.crash_loop import kill_under_load
+from tests.support.processes.servers import new_id
 from tests.support.systems import needs_linux
 
 pytestmark = pytest.mark.real

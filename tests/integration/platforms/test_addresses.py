@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.support.processes import LIMIT_S
+from tests.support.processes.children import LIMIT_S
 from tests.support.systems import needs_linux
 
 pytestmark = needs_linux("network namespaces")

@@ -13,9 +13,9 @@ import pytest
 from palclient.cli.exec import ChildProcess
 from palclient.platforms.processes import ProcessTree, terminate_tree
 from palclient.platforms.windows.commands import quote_for_batch
-from tests.support.processes import LIMIT_S, Child, clean_environment, wait_until
+from tests.support.processes.children import LIMIT_S, Child, clean_environment, wait_until
+from tests.support.processes.windows_events import CTRL_C, send_console_event
 from tests.support.systems import IS_WINDOWS, needs_posix, windows_only, wine_gap
-from tests.support.windows_events import CTRL_C, send_console_event
 
 pytestmark = pytest.mark.real
 

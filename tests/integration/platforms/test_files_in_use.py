@@ -6,8 +6,8 @@ import pytest
 
 from palclient import Client, ConfigError, cli, file_in_use
 from palclient.licenses.file.signing import new_key, write_key
+from tests.support.processes.windows_events import unshared
 from tests.support.systems import is_private, windows_only
-from tests.support.windows_events import unshared
 
 
 @pytest.fixture

@@ -9,9 +9,9 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client
-from tests.support.faulty_servers import LINGER
 from tests.support.ports import free_ports
-from tests.support.processes import LIMIT_S, clean_environment, wait_until
+from tests.support.processes.children import LIMIT_S, clean_environment, wait_until
+from tests.support.stubs.faulty_servers import LINGER
 from tests.support.systems import windows_only
 
 pytestmark = [pytest.mark.real, windows_only]

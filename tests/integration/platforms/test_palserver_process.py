@@ -7,11 +7,11 @@ import struct
 import pytest
 
 from palserver.state_dir import admin_channel
-from tests.support.faulty_servers import LINGER
-from tests.support.processes import LIMIT_S
-from tests.support.servers import HOST, PalServer
+from tests.support.processes.children import LIMIT_S
+from tests.support.processes.servers import HOST, PalServer
+from tests.support.processes.windows_events import CTRL_BREAK, CTRL_C, send_console_event
+from tests.support.stubs.faulty_servers import LINGER
 from tests.support.systems import is_private, windows_only
-from tests.support.windows_events import CTRL_BREAK, CTRL_C, send_console_event
 
 pytestmark = pytest.mark.real
 

@@ -10,8 +10,8 @@ import pytest
 
 from palclient.cli import main
 from palclient.diagnosis.doctor import doctor
-from tests.compat.releases import home
-from tests.support.processes import LIMIT_S
+from tests.support.processes.children import LIMIT_S
+from tests.support.releases import home
 from tests.support.systems import windows_only
 from tools import pyz
 

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 import palclient
-from tests.compat.releases import ROOT
-from tests.support.processes import LIMIT_S, wait_until
-from tests.support.servers import HOST, PalServer, new_id
+from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.servers import HOST, PalServer, new_id
+from tests.support.releases import ROOT
 from tests.support.systems import windows_only
 
 pytestmark = [pytest.mark.real, windows_only]

@@ -5,8 +5,8 @@ import sys
 import pytest
 
 from fakeserver import FakeTriad
-from tests.support import windows_events as events
-from tests.support.processes import LIMIT_S, Child, wait_until
+from tests.support.processes import windows_events as events
+from tests.support.processes.children import LIMIT_S, Child, wait_until
 from tests.support.systems import windows_only
 
 pytestmark = pytest.mark.real

@@ -6,7 +6,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client, PalError
-from tests.support.processes import LIMIT_S, wait_until
+from tests.support.processes.children import LIMIT_S, wait_until
 from tests.support.systems import windows_only, wine_gap
 
 pytestmark = windows_only

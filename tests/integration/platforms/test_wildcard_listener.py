@@ -11,8 +11,8 @@ import pytest
 from fakeserver.http import ports
 from palclient import read_license_file
 from palserver.config.host import machine
-from tests.support import servers
 from tests.support.ports import free_ports
+from tests.support.processes import servers
 from tests.support.systems import needs_linux
 
 pytestmark = needs_linux("SO_REUSEPORT imitates the other systems")

@@ -6,8 +6,8 @@ from fakeserver import FakeTriad
 from tests.integration.protocol.site import FEATURES, OPTIONS, TTL_S, master, standby  # noqa: F401
 from tests.support.etcd.cluster import ETCD, Cluster
 from tests.support.etcd.triad import Triad
-from tests.support.processes import LIMIT_S
-from tests.support.servers import PalServer, Wire
+from tests.support.processes.children import LIMIT_S
+from tests.support.processes.servers import PalServer, Wire
 
 
 def fakeserver(folder):

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.openapi import reply_misfits
-from tests.support.servers import Wire
+from tests.support.processes.servers import Wire
 
 TTL_S = 90
 

@@ -8,8 +8,8 @@ from datetime import datetime, timedelta
 import pytest
 
 from tests.integration.protocol.site import TTL_S
-from tests.support.processes import wait_until
-from tests.support.servers import new_id
+from tests.support.processes.children import wait_until
+from tests.support.processes.servers import new_id
 
 pytestmark = pytest.mark.real
 

@@ -20,11 +20,11 @@ from palclient import cli
 from palclient.cli.redirect import main as redirect
 from palclient.cli.redirect.path_lists import read_path_list
 from palclient.errors import ConfigError
-from tests.support import faulty_servers
 from tests.support.ports import (
     closed_ports,
 )
-from tests.support.processes import BRISK_S, LIMIT_S, STEADY_S, clean_environment
+from tests.support.processes.children import BRISK_S, LIMIT_S, STEADY_S, clean_environment
+from tests.support.stubs import faulty_servers
 
 ROOT = Path(__file__).resolve().parents[3]
 OLD, NEW = "27000@old1,27000@old2,27000@old3", "27000@new1,27000@new2,27000@new3"

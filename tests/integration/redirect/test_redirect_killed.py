@@ -16,7 +16,7 @@ from palclient.redirect.apply import get_temp_file_name
 from palclient.redirect.journal_reader import read_journal
 from palclient.redirect.plan import plan_redirect, undo_redirect
 from palclient.redirect.results import Status
-from tests.support.processes import clean_environment
+from tests.support.processes.children import clean_environment
 
 pytestmark = [
     pytest.mark.long,

@@ -9,8 +9,8 @@ from palclient import Client, cli
 from palclient.cli.redirect import borrowed_seats
 from palclient.models import FeatureUsage, Holder, SeatHolder
 from tests.support.ports import closed_ports
-from tests.support.processes import LIMIT_S, STEADY_S
-from tests.support.servers import PalServer
+from tests.support.processes.children import LIMIT_S, STEADY_S
+from tests.support.processes.servers import PalServer
 
 
 @pytest.fixture(scope="module")

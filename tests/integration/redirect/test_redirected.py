@@ -17,9 +17,9 @@ from palclient.cli.exec import ChildProcess
 from palclient.client.connection import config_loader
 from palclient.integrations.held_seats import SharedSeatPool
 from palclient.redirect import plan_redirect
-from tests.support.license_sources import _own_settings  # noqa: F401 - a fixture
-from tests.support.processes import LIMIT_S, wait_until
-from tests.support.servers import HOST, PalServer
+from tests.support.fixtures.license_sources import _own_settings  # noqa: F401 - a fixture
+from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.servers import HOST, PalServer
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
 # A renewal is overdue after 5 s, and the lease then has nearly 7 s left.

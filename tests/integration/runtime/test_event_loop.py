@@ -38,9 +38,9 @@ from palclient.transport.default import DefaultTransport
 from palclient.transport.httpx_adapter import AsyncHttpxTransport
 from palclient.transport.resolver import Address
 from palclient.transport.wakeup import ThreadWaker
-from tests.support import faulty_servers
 from tests.support.event_loops import turn
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
+from tests.support.stubs import faulty_servers
 from tests.support.transport.async_calls import (
     SHORT_S,
     call_to,

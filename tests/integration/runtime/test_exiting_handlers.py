@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from tests.support.processes import Child
-from tests.support.servers import PalServer
+from tests.support.processes.children import Child
+from tests.support.processes.servers import PalServer
 
 termios = pytest.importorskip("termios", reason="POSIX only: signals")
 

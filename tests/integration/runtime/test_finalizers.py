@@ -12,7 +12,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Acquired, AsyncClient, Client, ClientClosed, LeaseState, Returned, checkout
-from tests.support.processes import LIMIT_S, Child, wait_until
+from tests.support.processes.children import LIMIT_S, Child, wait_until
 
 pytestmark = pytest.mark.long
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from tests.support import faulty_servers
-from tests.support.processes import Child
-from tests.support.stub_master import CannedMaster
+from tests.support.processes.children import Child
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.stub_master import CannedMaster
 from tests.support.systems import IS_WINDOWS
 
 COMPUTING = """

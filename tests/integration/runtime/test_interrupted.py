@@ -21,9 +21,9 @@ from palclient import Acquired, Client, Lease, checkout
 from palclient.client.client import default_client
 from palclient.events import Event
 from palclient.values import Value
-from tests.support import faulty_servers
-from tests.support.processes import LIMIT_S, Child, wait_until
-from tests.support.stub_master import CannedMaster
+from tests.support.processes.children import LIMIT_S, Child, wait_until
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.stub_master import CannedMaster
 
 pytestmark = pytest.mark.long
 

@@ -18,11 +18,11 @@ from palclient import AsyncClient, AsyncLease, LeaseState
 from palclient.core.flow import FailureKind, RequestFailure
 from palclient.runtime.asyncio_runner import run
 from palclient.transport.default import DefaultTransport
-from tests.support import faulty_servers
 from tests.support.event_loops import KINDS, BlindLoop, NewLoop, run_on, turn
-from tests.support.processes import LIMIT_S, STEADY_S, Child, wait_until
-from tests.support.stub_master import CannedMaster
-from tests.support.thread_limit import no_threads
+from tests.support.processes.children import LIMIT_S, STEADY_S, Child, wait_until
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.stub_master import CannedMaster
+from tests.support.stubs.thread_limit import no_threads
 from tests.support.transport.async_calls import SHORT_S, call_to, open_connections, single, watched
 
 pytestmark = pytest.mark.real

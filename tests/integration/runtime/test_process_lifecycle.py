@@ -17,9 +17,16 @@ from pathlib import Path
 import pytest
 
 from fakeserver import FakeTriad
-from tests.support import faulty_servers
-from tests.support.processes import BRISK_S, LIMIT_S, READ_LINE, STEADY_S, Child, wait_until
-from tests.support.stub_master import CannedMaster
+from tests.support.processes.children import (
+    BRISK_S,
+    LIMIT_S,
+    READ_LINE,
+    STEADY_S,
+    Child,
+    wait_until,
+)
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.stub_master import CannedMaster
 
 if sys.platform == "win32":
     pytest.skip("POSIX only: fork and signals", allow_module_level=True)
@@ -272,7 +279,7 @@ with Client(sys.argv[1]) as client:
 
 ORPHANING = """
 import multiprocessing, sys, threading
-from tests.support.processes import hold_until_lost
+from tests.support.processes.children import hold_until_lost
 
 context = multiprocessing.get_context(sys.argv[2])
 context.Process(target=hold_until_lost, args=(sys.argv[1],)).start()
@@ -301,7 +308,7 @@ def test_the_worker_of_a_killed_parent_returns_its_seats(method: str) -> None:
 
 ORPHANED_EARLY = """
 import multiprocessing, os, sys, threading
-from tests.support.processes import hold_until_lost, wait_until
+from tests.support.processes.children import hold_until_lost, wait_until
 
 def has_ended(number):
     try:

@@ -16,11 +16,11 @@ from palclient import AsyncClient, Client, NoServerReachable, PalError, Returned
 from palclient.events import Event, Resumed
 from palclient.runtime import renewal_thread
 from palclient.runtime.event_dispatch import MAX_QUEUED_EVENTS
-from tests.support import faulty_servers
 from tests.support.event_loops import turn
-from tests.support.processes import LIMIT_S, Child, wait_until
-from tests.support.stub_master import CannedMaster
-from tests.support.thread_limit import (
+from tests.support.processes.children import LIMIT_S, Child, wait_until
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.stub_master import CannedMaster
+from tests.support.stubs.thread_limit import (
     no_threads,
 )
 

@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from tests.support.processes import READ_LINE, Child
-from tests.support.servers import PalServer
+from tests.support.processes.children import READ_LINE, Child
+from tests.support.processes.servers import PalServer
 
 if sys.platform == "win32":
     pytest.skip("POSIX only: signals", allow_module_level=True)

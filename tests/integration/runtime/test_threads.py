@@ -32,8 +32,8 @@ from palclient.runtime.flow_driver import FlowDriver
 from palclient.runtime.flow_scheduler import FlowScheduler
 from palclient.transport.default import DefaultTransport
 from palclient.transport.wakeup import SocketWaker, ThreadWaker
-from tests.support import faulty_servers
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
+from tests.support.stubs import faulty_servers
 
 LONG_S = 20.0  # a deadline that no test reaches
 JOIN_S = 5.0

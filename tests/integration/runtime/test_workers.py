@@ -11,11 +11,11 @@ import fakeserver
 from fakeserver import FakeTriad
 from palclient import AsyncClient, Client, NoQuorum
 from palclient.transport import workers
-from tests.support import faulty_servers
-from tests.support.processes import LIMIT_S, Child, own_temporary_folder, wait_until
-from tests.support.stub_master import CannedMaster
+from tests.support.processes.children import LIMIT_S, Child, own_temporary_folder, wait_until
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.stub_master import CannedMaster
+from tests.support.stubs.thread_limit import no_threads
 from tests.support.systems import needs_posix
-from tests.support.thread_limit import no_threads
 
 pytestmark = pytest.mark.real
 

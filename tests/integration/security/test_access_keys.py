@@ -12,9 +12,9 @@ import pytest
 import palclient
 from fakeserver import FakeTriad
 from palclient import CheckoutDenied, Client, ConfigError, cli
-from tests.compat.releases import home
-from tests.support.processes import LIMIT_S, STEADY_S, wait_until
-from tests.support.servers import PalServer
+from tests.support.processes.children import LIMIT_S, STEADY_S, wait_until
+from tests.support.processes.servers import PalServer
+from tests.support.releases import home
 
 pytestmark = pytest.mark.real
 

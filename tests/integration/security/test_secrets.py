@@ -15,7 +15,7 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import Client, PalError, cli
 from palclient.licenses.file.signing import read_key
-from tests.support.processes import BRISK_S, LIMIT_S, wait_until
+from tests.support.processes.children import BRISK_S, LIMIT_S, wait_until
 
 
 def secrets_of(triad: FakeTriad, key_file: Path) -> dict[str, str]:

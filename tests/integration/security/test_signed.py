@@ -27,10 +27,10 @@ from palclient.cli.exit_codes import get_exit_code
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import SigningKey, new_key
 from palclient.licenses.file.text_signing import sign_license
-from tests.support import faulty_servers
-from tests.support.null_node import reply as http_reply
-from tests.support.processes import STEADY_S, wait_until
-from tests.support.stub_master import CannedMaster
+from tests.support.processes.children import STEADY_S, wait_until
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.null_node import reply as http_reply
+from tests.support.stubs.stub_master import CannedMaster
 
 PUBLISHER, SERVER = new_key(), new_key()
 

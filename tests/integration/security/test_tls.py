@@ -22,9 +22,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from palclient import AsyncClient, Client, ConfigError, NoServerReachable, find_servername
 from palclient.transport.tls import TlsHandshake
-from tests.support import faulty_servers
-from tests.support.processes import LIMIT_S, wait_until
-from tests.support.stub_master import CannedMaster
+from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.stub_master import CannedMaster
 from tests.support.systems import skip_without_resets
 from tests.support.transport.tls import (
     CA,

@@ -12,9 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from palclient import AsyncClient, Client, Event, LeaseState, Lost
-from tests.support import faulty_servers
-from tests.support.processes import wait_until
-from tests.support.stub_master import CannedMaster
+from tests.support.processes.children import wait_until
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.stub_master import CannedMaster
 
 TTL_S = b"4.0"
 

@@ -22,8 +22,8 @@ from palclient.core.flow import FailureKind, HttpResponse, RequestFailure
 from palclient.events import Event
 from palclient.platforms.clock import monotonic
 from palclient.transport.httpx_adapter import HttpxTransport
-from tests.support.processes import wait_until
-from tests.support.stub_master import CannedMaster
+from tests.support.processes.children import wait_until
+from tests.support.stubs.stub_master import CannedMaster
 from tests.support.transport.httpx_calls import (
     LONG_S,
     Handler,

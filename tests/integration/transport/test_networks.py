@@ -21,9 +21,9 @@ from palclient.transport.default import DefaultTransport
 from palclient.transport.proxies import find_system_proxies
 from palclient.transport.tls import TlsHandshake, TlsTrustStore
 from palclient.transport.wakeup import ThreadWaker
-from tests.support import faulty_servers
-from tests.support.processes import wait_until
-from tests.support.stub_master import CannedMaster
+from tests.support.processes.children import wait_until
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.stub_master import CannedMaster
 from tests.support.transport.calls import answered, call_to
 from tests.support.transport.httpx_calls import ask
 from tests.support.transport.tls import CA, encrypted, good

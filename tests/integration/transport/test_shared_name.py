@@ -9,11 +9,11 @@ from contextlib import ExitStack
 import pytest
 
 from palclient import AsyncClient, Client, RetryPolicy, TriadUnavailable
-from tests.support import faulty_servers
-from tests.support.dns import define_host
-from tests.support.null_node import reply
-from tests.support.stub_master import CannedMaster
-from tests.support.virtual.scripted_triad import problem
+from tests.support.simulated.scripted_triad import problem
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.dns import define_host
+from tests.support.stubs.null_node import reply
+from tests.support.stubs.stub_master import CannedMaster
 
 FIRST, SECOND, THIRD = "127.0.0.1", "127.0.0.2", "127.0.0.3"
 TIMEOUT_S = 30

@@ -9,8 +9,8 @@ import pytest
 
 from fakeserver.http.ports import bind_socket
 from palclient import Client
-from tests.support import faulty_servers
-from tests.support.stub_master import CannedMaster
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.stub_master import CannedMaster
 
 
 def test_sockets_work_without_times_for_keep_alive(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -26,9 +26,10 @@ from palclient.transport.pool import MAX_IDLE_PER_NODE, MAX_IDLE_S, SURPLUS_IDLE
 from palclient.transport.resolver import Address, CachingResolver, Resolve
 from palclient.transport.wakeup import ThreadWaker
 from palclient.values import replace
-from tests.support import faulty_servers, systems
-from tests.support.failed_responses import ENDINGS
-from tests.support.processes import wait_until
+from tests.support import systems
+from tests.support.processes.children import wait_until
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.failed_responses import ENDINGS
 from tests.support.transport.calls import (
     LONG_S,
     answered,

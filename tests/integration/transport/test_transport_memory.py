@@ -23,9 +23,10 @@ from palclient.transport import is_urgent, network, proxies, resolver, tls
 from palclient.transport.default import DefaultTransport
 from palclient.transport.resolver import CachingResolver, PendingAddressLookup
 from palclient.transport.signed import VerifiedExchange
-from tests.support import faulty_servers, systems
-from tests.support.null_node import reply
-from tests.support.processes import LIMIT_S
+from tests.support import systems
+from tests.support.processes.children import LIMIT_S
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.null_node import reply
 from tests.support.transport.calls import answered, ask, call_to, failed
 
 HOST = "lic1.example"

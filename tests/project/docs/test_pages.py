@@ -27,7 +27,7 @@ import palclient
 from fakeserver import FakeTriad
 from fakeserver.pytest_plugin import STATE_VARIABLE
 from palclient import cli, events, models
-from tests.support.processes import LIMIT_S, STEADY_S, own_temporary_folder
+from tests.support.processes.children import LIMIT_S, STEADY_S, own_temporary_folder
 from tests.support.systems import IS_WINDOWS
 from tools.markdown import PAGES, ROOT, Block, anchors, blocks, links, run_blocks
 
@@ -59,12 +59,12 @@ RUN_BY = {
     ("docs/howto/windows-deployment.md", "powershell"): "tests/project/docs/test_windows_page.py",
     ("docs/howto/run-a-triad.md", "sh"): "tests/system/hosts/test_three_hosts.py",
     ("docs/howto/external-etcd.md", "sh"): "tests/system/hosts/test_three_hosts.py",
-    ("docs/howto/ship-an-application.md", "sh"): "tests/support/guides.py",
-    ("docs/howto/ship-an-application.md", "py"): "tests/support/guides.py",
+    ("docs/howto/ship-an-application.md", "sh"): "tests/support/processes/guides.py",
+    ("docs/howto/ship-an-application.md", "py"): "tests/support/processes/guides.py",
     ("docs/howto/manage-licenses.md", "sh"): "tests/project/docs/test_server_guides.py",
     ("docs/howto/manage-licenses.md", "py"): "tests/project/docs/test_server_guides.py",
     ("docs/howto/web-shop.md", "sh"): "tests/project/docs/test_server_guides.py",
-    ("docs/howto/run-a-server.md", "sh"): "tests/support/guides.py",
+    ("docs/howto/run-a-server.md", "sh"): "tests/support/processes/guides.py",
     ("docs/howto/clusters.md", "py"): "tests/system/clusters/recipes.py",
     ("docs/howto/desktop.md", "py"): "tests/project/examples/test_desktop.py",
     (

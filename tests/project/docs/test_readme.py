@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from palclient import ServerNameError, cli, find_servername
-from tests.compat.releases import home
+from tests.support.releases import home
 from tools.markdown import ROOT, blocks
 
 NAME = "Palisade_NetworkClient.ini"

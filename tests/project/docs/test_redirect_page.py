@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from fakeserver import FakeTriad
-from tests.support.processes import BRISK_S, LIMIT_S
+from tests.support.processes.children import BRISK_S, LIMIT_S
 from tools.markdown import ROOT, Block, run_blocks
 
 PAGE = ROOT / "docs" / "howto" / "redirect-clients.md"

@@ -8,15 +8,15 @@ from contextlib import ExitStack
 import pytest
 
 from palserver import cli
-from tests.support.console import Visitor
-from tests.support.guides import (
+from tests.support.fixtures.wheel_install import install, wheel  # noqa: F401
+from tests.support.processes.console import Visitor
+from tests.support.processes.guides import (
     EVALUATION_BLOCKS,
     Reader,
     run_a_license_server,
     ship_an_application,
 )
-from tests.support.servers import Wire
-from tests.support.wheel_install import install, wheel  # noqa: F401
+from tests.support.processes.servers import Wire
 from tools.markdown import ROOT
 
 pytestmark = pytest.mark.long

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.processes import clean_environment
+from tests.support.processes.children import clean_environment
 from tests.support.systems import needs_posix
 from tools.markdown import ROOT, blocks
 

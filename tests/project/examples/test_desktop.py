@@ -15,9 +15,9 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.support.event_loops import has_module
-from tests.support.processes import ROOT, Child, own_temporary_folder, wait_until
-from tests.support.servers import PalServer
-from tests.support.virtual_screen import virtual_screen
+from tests.support.processes.children import ROOT, Child, own_temporary_folder, wait_until
+from tests.support.processes.servers import PalServer
+from tests.support.processes.virtual_screen import virtual_screen
 from tools.markdown import blocks
 
 needs_qt = pytest.mark.skipif(not has_module("PySide6"), reason="needs PySide6: make test-desktop")

@@ -11,8 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from fakeserver import FakeTriad
-from tests.support.processes import LIMIT_S, ROOT, Child, wait_until
-from tests.support.windows_events import ask_to_end
+from tests.support.processes.children import LIMIT_S, ROOT, Child, wait_until
+from tests.support.processes.windows_events import ask_to_end
 
 # On a busy machine the first cell needs more than the example's timeout.
 PATIENT = f"""

@@ -19,12 +19,12 @@ from examples import activation
 from examples import shop as example
 from palclient import ActivationRefused, ConfigError, checkout, computer_id, install_license
 from palclient.licenses.file.reader import read_license_file
-from tests.support.example_shop import (
+from tests.support.fixtures.example_shop import (
     serving,
     shop,  # noqa: F401 - a fixture
     url,  # noqa: F401 - a fixture
 )
-from tests.support.processes import LIMIT_S
+from tests.support.processes.children import LIMIT_S
 
 A, B, C = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
 

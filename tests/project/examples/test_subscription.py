@@ -24,9 +24,9 @@ from palclient import (
 from palclient.client.sources.local.license import read_today
 from palclient.dialog.controller.dialog_controller import ButtonAction, DialogController, PageKind
 from palclient.keys import renewer
-from tests.support.dialogs import environ, find_purchase, finish, reach  # noqa: F401
-from tests.support.example_shop import shop, url  # noqa: F401
-from tests.support.processes import LIMIT_S, wait_until
+from tests.support.fixtures.dialogs import environ, find_purchase, finish, reach  # noqa: F401
+from tests.support.fixtures.example_shop import shop, url  # noqa: F401
+from tests.support.processes.children import LIMIT_S, wait_until
 
 
 def day(days):

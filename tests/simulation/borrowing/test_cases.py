@@ -17,14 +17,14 @@ from palclient.client.sources.selector import LicenseSourceSelector
 from palclient.core.flow import FlowStep
 from palclient.values import replace
 from palserver.licensing.handlers import checkouts
-from tests.support.virtual.borrowing import (  # noqa: F401 - fixtures
+from tests.support.simulated.borrowing import (  # noqa: F401 - fixtures
     HOUR_S,
     desk,
     full_disk,
     open_desk,
     reason_of,
 )
-from tests.support.virtual.office import TTL_S, Network
+from tests.support.simulated.clients import TTL_S, Network
 
 
 @pytest.fixture

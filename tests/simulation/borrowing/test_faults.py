@@ -9,14 +9,14 @@ import pytest
 
 from palclient import CheckoutDenied, SeatsTaken, TriadUnavailable
 from palclient.client.sources.borrowed import files
-from tests.support.virtual.borrowing import (
+from tests.support.simulated.borrowing import (
     HOUR_S,
     desk,  # noqa: F401 - a fixture
     full_disk,
     open_desk,  # noqa: F401 - a fixture
     reason_of,
 )
-from tests.support.virtual.office import (
+from tests.support.simulated.clients import (
     TTL_S,
 )
 

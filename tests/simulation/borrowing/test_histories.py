@@ -19,9 +19,9 @@ from palclient.client import wall_clock
 from palclient.client.sources.borrowed.files import get_owner, iter_stored_seats
 from palclient.core.lease_table import TRIAL_CLAIM_INTERVAL_S
 from palclient.issuing import Feature, issue_on
-from tests.support.virtual.moving_site import Administrator, own_default_clients  # noqa: F401 - a fixture
-from tests.support.virtual.office import SERVERNAME, TTL_S, Computer, Killed, Office, Program
-from tests.support.virtual.site import DAY_S
+from tests.support.simulated.clients import SERVERNAME, TTL_S, Computer, Killed, Office, Program
+from tests.support.simulated.migration import Administrator, own_default_clients  # noqa: F401 - a fixture
+from tests.support.simulated.server import DAY_S
 
 SEATS, BORROW_HOURS, IDLE_S, MOST_PROGRAMS = 2, 48, 100, 5
 MOVING_POOL = {"seats": 30, "borrow_hours": BORROW_HOURS}

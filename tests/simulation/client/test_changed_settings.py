@@ -18,11 +18,11 @@ from palclient import (
     Waiting,
 )
 from palclient.runtime import file_io
+from tests.support.fixtures.user_settings import environ, write  # noqa: F401 - a fixture
+from tests.support.simulated.clients import TTL_S
+from tests.support.simulated.migration import own_default_clients  # noqa: F401 - a fixture
+from tests.support.simulated.redirects import ONE, TWO, day  # noqa: F401 - a fixture
 from tests.support.systems import needs_posix
-from tests.support.user_settings import environ, write  # noqa: F401 - a fixture
-from tests.support.virtual.moving_site import own_default_clients  # noqa: F401 - a fixture
-from tests.support.virtual.office import TTL_S
-from tests.support.virtual.redirects import ONE, TWO, day  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.usefixtures("own_default_clients")
 

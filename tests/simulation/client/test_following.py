@@ -30,9 +30,9 @@ from palclient.config import ServerOverride
 from palclient.core.flow import FailureKind, FlowStep
 from palclient.directories import SITE_DIRECTORY
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
-from tests.support.virtual.moving_site import Administrator, own_default_clients  # noqa: F401 - a fixture
-from tests.support.virtual.office import SERVERNAME, TTL_S, Exchange
-from tests.support.virtual.redirects import (
+from tests.support.simulated.clients import SERVERNAME, TTL_S, Exchange
+from tests.support.simulated.migration import Administrator, own_default_clients  # noqa: F401 - a fixture
+from tests.support.simulated.redirects import (
     IDLE_S,
     ONE,
     TWO,

@@ -6,8 +6,8 @@ from random import Random
 import pytest
 
 from palclient import Client, TriadUnavailable
-from tests.support.virtual.moving_site import Administrator, own_default_clients  # noqa: F401 - a fixture
-from tests.support.virtual.office import TTL_S, Computer, Office, Program
+from tests.support.simulated.clients import TTL_S, Computer, Office, Program
+from tests.support.simulated.migration import Administrator, own_default_clients  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.usefixtures("own_default_clients")
 SOLD = {"seats": 2, "borrow_hours": 9}

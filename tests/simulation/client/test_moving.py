@@ -21,10 +21,10 @@ from palclient.config import ServerOverride
 from palclient.core.lease_table import TRIAL_CLAIM_INTERVAL_S
 from palclient.dialog.services.lease_internals import get_last_denial
 from palclient.issuing import Feature, issue_on
-from tests.support.virtual.moving_site import own_default_clients  # noqa: F401 - a fixture
-from tests.support.virtual.office import SERVERNAME, TTL_S, Network
-from tests.support.virtual.redirects import IDLE_S, ONE, TWO, day, lose_grants  # noqa: F401 - a fixture
-from tests.support.virtual.site import DAY_S
+from tests.support.simulated.clients import SERVERNAME, TTL_S, Network
+from tests.support.simulated.migration import own_default_clients  # noqa: F401 - a fixture
+from tests.support.simulated.redirects import IDLE_S, ONE, TWO, day, lose_grants  # noqa: F401 - a fixture
+from tests.support.simulated.server import DAY_S
 
 pytestmark = pytest.mark.usefixtures("own_default_clients")
 TODAY, TOMORROW = date(2030, 3, 1), date(2030, 3, 2)

@@ -10,10 +10,10 @@ import palclient
 from palclient import AsyncClient, CheckoutDenied, Client, Holder, SeatsTaken, TriadUnavailable
 from palclient.client import async_client
 from palclient.issuing import PublisherKey
-from tests.support.user_settings import environ, write  # noqa: F401 - a fixture
-from tests.support.virtual.moving_site import own_default_clients  # noqa: F401 - a fixture
-from tests.support.virtual.office import SERVERNAME, TTL_S
-from tests.support.virtual.redirects import ONE, day  # noqa: F401 - a fixture
+from tests.support.fixtures.user_settings import environ, write  # noqa: F401 - a fixture
+from tests.support.simulated.clients import SERVERNAME, TTL_S
+from tests.support.simulated.migration import own_default_clients  # noqa: F401 - a fixture
+from tests.support.simulated.redirects import ONE, day  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.usefixtures("own_default_clients")
 

@@ -18,8 +18,8 @@ import pytest
 from palclient import ActivationRefused, PalError, checkout
 from palclient.dialog.controller.dialog_controller import ButtonAction
 from palclient.keys.keyring import Keyring
-from tests.support.dialogs import environ  # noqa: F401
-from tests.support.virtual.subscribers import DAY, HOUR, MINUTE, START, computer  # noqa: F401
+from tests.support.fixtures.dialogs import environ  # noqa: F401
+from tests.support.simulated.subscribers import DAY, HOUR, MINUTE, START, computer  # noqa: F401
 
 HABITS = ("daily", "monthly", "offline", "always open")
 # A running program checks each minute. To save time, a history makes each call when it is due only

@@ -10,7 +10,7 @@ from tests.simulation.etcd_triad.faults import FAULTS
 from tests.simulation.etcd_triad.history import play
 from tests.simulation.etcd_triad.mutations import MUTATIONS, first_catch
 from tests.simulation.etcd_triad.profiles import PROFILES
-from tests.support.processes import ROOT
+from tests.support.processes.children import ROOT
 
 SEEDS = range(1, 4)
 

@@ -30,9 +30,9 @@ import pytest
 from palclient.core.flow import PendingRequest
 from palclient.errors import PalError
 from palclient.events import Lost, Reacquired, Suspect
-from tests.support.virtual.renewal import VirtualRenewer
-from tests.support.virtual.runner import Reply
-from tests.support.virtual.scripted_triad import (
+from tests.support.simulated.renewal import VirtualRenewer
+from tests.support.simulated.runner import Reply
+from tests.support.simulated.scripted_triad import (
     Part,
     ScriptedTriad,
     denying,
@@ -47,7 +47,7 @@ from tests.support.virtual.scripted_triad import (
     overloaded,
     problem,
 )
-from tests.support.virtual.scripted_triad import standby as follows
+from tests.support.simulated.scripted_triad import standby as follows
 
 REWRITE = bool(os.environ.get("PALCLIENT_REWRITE"))
 FILES = sorted(Path(__file__).parent.glob("*.txt"))

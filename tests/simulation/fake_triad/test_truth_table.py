@@ -10,6 +10,11 @@ import pytest
 
 from palserver.model.requests import Checkout
 from palserver.model.roles import Role
+from tests.support.simulated.fake_triad import (
+    FAILOVER_S,
+    HOLDER,
+    VirtualTriad,
+)
 from tests.support.truth_table import (
     LINKS,
     PRIMARY_FIRST,
@@ -19,11 +24,6 @@ from tests.support.truth_table import (
     expected,
     name,
     subsets,
-)
-from tests.support.virtual_triad import (
-    FAILOVER_S,
-    HOLDER,
-    VirtualTriad,
 )
 
 SETTLED_S = FAILOVER_S + 1.0

@@ -11,7 +11,7 @@ from palclient.dialog.controller import (
     settings_monitor,
 )
 from palclient.dialog.controller.dialog_controller import ButtonAction, DialogController, PageKind
-from tests.support.virtual.subscribers import Call
+from tests.support.simulated.subscribers import Call
 
 
 class OpenDialog:

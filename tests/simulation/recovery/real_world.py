@@ -25,10 +25,10 @@ from tests.simulation.recovery.changing_site import (
     get_authority,
     get_server_context,
 )
-from tests.support import faulty_servers
-from tests.support.null_node import whole_request
-from tests.support.processes import LIMIT_S
-from tests.support.servers import PalServer
+from tests.support.processes.children import LIMIT_S
+from tests.support.processes.servers import PalServer
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.null_node import whole_request
 
 TLS_HANDSHAKE = b"\x16"
 # Bounds the loops that serve a connection.

@@ -29,8 +29,8 @@ from tests.simulation.recovery.changing_site import (
     get_server_context,
 )
 from tests.simulation.recovery.program import BrokenPromise
-from tests.support.virtual.office import LATENCY_S, Computer, Office, Program
-from tests.support.virtual.site import Site
+from tests.support.simulated.clients import LATENCY_S, Computer, Office, Program
+from tests.support.simulated.server import Site
 
 
 class Silence(BaseException):

@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 from palclient.errors import ConfigError
-from tests.support.virtual.site import DAY_S, HOUR_S, Site
+from tests.support.simulated.server import DAY_S, HOUR_S, Site
 
 TTL_S = 10 * DAY_S
 """Programs renew at each step, and a step takes less than this."""

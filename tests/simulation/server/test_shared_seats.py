@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support.virtual.master import DAY_S
-from tests.support.virtual.orders import Orders
+from tests.support.simulated.dispatcher import DAY_S
+from tests.support.simulated.orders import Orders
 
 STEPS = 40
 KINDS = {

@@ -15,7 +15,7 @@ from itertools import count, islice
 import httpx
 
 from palserver.triad.etcd.member_config import ELECTION_TIMEOUT_MS
-from tests.support.processes import ROOT, clean_environment, wait_until
+from tests.support.processes.children import ROOT, clean_environment, wait_until
 
 HOST = "127.0.0.1"
 PATH = os.pathsep.join([os.environ.get("PATH", ""), str(ROOT / "build" / "etcd" / "bin")])

@@ -3,7 +3,7 @@
 import socket
 
 from tests.support.etcd.triad import LIMIT_S
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 
 
 class Single:

@@ -11,9 +11,9 @@ from palclient.licenses.file.signing import read_key
 from palserver.cli import main
 from palserver.config.files.tls import load_chain_from_memory
 from palserver.triad.etcd.key_certificates import derive_member_credentials
-from tests.support.etcd.embedded import OwnTriad
+from tests.support.etcd.managed_triad import OwnTriad
 from tests.support.etcd.triad import LIMIT_S
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 
 PUBLISHER = PublisherKey.generate()
 

@@ -6,9 +6,9 @@ import pytest
 
 from palclient import Client
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
-from tests.support.etcd.embedded import OwnTriad
+from tests.support.etcd.managed_triad import OwnTriad
 from tests.support.etcd.triad import LIMIT_S
-from tests.support.servers import palserver
+from tests.support.processes.servers import palserver
 
 KEY = PublisherKey.generate()
 

@@ -7,8 +7,8 @@ from http.client import HTTPException
 
 from palserver.model.roles import ROLES
 from tests.support.etcd.cluster import HOST, Program, free_port
-from tests.support.processes import Child, wait_until
-from tests.support.servers import Wire, new_id, palserver
+from tests.support.processes.children import Child, wait_until
+from tests.support.processes.servers import Wire, new_id, palserver
 from tests.system.chaos.members import Stuck
 
 LIMIT_S = 90.0

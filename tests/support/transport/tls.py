@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import trustme
 
-from tests.support import faulty_servers
+from tests.support.stubs import faulty_servers
 
 CA = trustme.CA()
 

@@ -17,7 +17,7 @@ from fakeserver.faults.catalog import FAULTS
 from palclient import Client, Lease
 from palclient.events import Lost, Reacquired
 from palclient.models import Holder
-from tests.support.processes import LIMIT_S, ROOT, wait_until
+from tests.support.processes.children import LIMIT_S, ROOT, wait_until
 
 playwright = pytest.importorskip(
     "playwright.sync_api", reason="needs Playwright: make test-browser"

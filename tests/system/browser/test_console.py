@@ -14,11 +14,11 @@ from http.client import HTTPConnection
 
 import pytest
 
-from tests.support.console import PASSWORD, set_password
 from tests.support.etcd.cluster import ETCD, Cluster
 from tests.support.etcd.triad import Triad
-from tests.support.processes import LIMIT_S, ROOT
-from tests.support.servers import DAY_S, PalServer, new_id
+from tests.support.processes.children import LIMIT_S, ROOT
+from tests.support.processes.console import PASSWORD, set_password
+from tests.support.processes.servers import DAY_S, PalServer, new_id
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(420)]
 

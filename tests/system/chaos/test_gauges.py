@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.support.processes import LIMIT_S
+from tests.support.processes.children import LIMIT_S
 from tests.system.chaos.gauges import DESCRIPTORS_MORE, Gauges, Reading, reading
 
 

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from fakeserver import FakeTriad
-from tests.support.processes import BRISK_S, Child, wait_until
+from tests.support.processes.children import BRISK_S, Child, wait_until
 from tools.markdown import ROOT, blocks
 
 PAGE = ROOT / "docs" / "howto" / "clusters.md"

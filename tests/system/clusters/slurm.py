@@ -18,7 +18,7 @@ from types import TracebackType
 from typing import Self
 
 from tests.support.ports import free_ports
-from tests.support.processes import clean_environment, wait_until
+from tests.support.processes.children import clean_environment, wait_until
 
 PROGRAMS = ("munged", "slurmctld", "slurmd")
 SEARCHED = os.pathsep.join([os.environ.get("PATH", os.defpath), "/usr/sbin", "/usr/local/sbin"])

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from fakeserver import FakeTriad
-from tests.support.processes import READ_LINE, Child, wait_until
+from tests.support.processes.children import READ_LINE, Child, wait_until
 from tests.system.clusters.recipes import FEATURE, TRIAD, check_ending, in_use, start
 
 pytestmark = [

@@ -18,7 +18,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client
-from tests.support.processes import READ_LINE, Child, wait_until
+from tests.support.processes.children import READ_LINE, Child, wait_until
 from tests.system.clusters.recipes import FEATURE, TRIAD, check_ending, in_use, start
 
 IN_CONTAINER = (

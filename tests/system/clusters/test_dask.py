@@ -16,7 +16,7 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import CheckoutDenied, Client, ConfigError, LeaseLost, NoServerReachable, seat
 from palclient.redirect import plan_redirect
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 from tests.system.clusters.recipes import (
     FEATURE,
     TRIAD,

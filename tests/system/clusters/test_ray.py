@@ -17,7 +17,7 @@ import pytest
 import palclient
 from fakeserver import FakeTriad
 from palclient import CheckoutDenied, ConfigError, LeaseLost
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 from tests.system.clusters.recipes import (
     FEATURE,
     TRIAD,

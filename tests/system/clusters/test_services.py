@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from fakeserver import FakeTriad
-from tests.support.processes import Child, wait_until
+from tests.support.processes.children import Child, wait_until
 from tests.system.clusters.recipes import TRIAD, check_ending, holders, in_use, recipe, start
 
 pytestmark = [pytest.mark.real, TRIAD]

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from fakeserver import FakeTriad
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 from tests.system.clusters.recipes import PAGE, TRIAD, check_ending, in_use
 from tests.system.clusters.slurm import IS_INSTALLED, Slurm
 from tools.markdown import blocks

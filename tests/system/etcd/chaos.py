@@ -21,11 +21,11 @@ from palclient.issuing import Feature
 from palserver.triad.configuration import DEFAULT_LEASE_S
 from tests.simulation.fake_triad.prove import at_least
 from tests.support.etcd.cluster import Cluster
-from tests.support.etcd.embedded import members, processes_of, wait_until_whole
 from tests.support.etcd.keyed_triad import KeyTriad
+from tests.support.etcd.managed_triad import members, processes_of, wait_until_whole
 from tests.support.etcd.relays import Relays
 from tests.support.etcd.triad import LIMIT_S, Triad
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 from tests.system.chaos.__main__ import describe_violations
 from tests.system.chaos.controller import Run, deck
 from tests.system.chaos.habits import FEATURES

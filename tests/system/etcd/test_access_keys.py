@@ -3,11 +3,11 @@
 import pytest
 
 from palclient import CheckoutDenied, Client
-from tests.compat.releases import SERVER_RELEASES, TODAY, released
-from tests.compat.servers import install, new_triad
-from tests.support.console import Visitor
 from tests.support.etcd.triad import LIMIT_S
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
+from tests.support.processes.console import Visitor
+from tests.support.processes.released_servers import install, new_triad
+from tests.support.releases import SERVER_RELEASES, TODAY, released
 
 OLD, NEW = "old-0123456789abcdef", "new-0123456789abcdef"
 

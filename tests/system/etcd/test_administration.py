@@ -10,8 +10,8 @@ import pytest
 
 from tests.support.etcd.cluster import ETCD, Program, free_port
 from tests.support.etcd.triad import Triad, assert_kept
-from tests.support.processes import wait_until
-from tests.support.servers import new_id, palserver
+from tests.support.processes.children import wait_until
+from tests.support.processes.servers import new_id, palserver
 
 
 def test_reread_at_one_server_reaches_all(triad):

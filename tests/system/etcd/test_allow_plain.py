@@ -4,8 +4,8 @@ from contextlib import suppress
 
 from palclient import Client, PalError
 from tests.support.etcd.triad import LIMIT_S
-from tests.support.processes import wait_until
-from tests.support.server_tls import wait_for_renewal, write_certificate
+from tests.support.processes.children import wait_until
+from tests.support.processes.server_tls import wait_for_renewal, write_certificate
 
 
 def test_no_program_loses_its_seat(triad, tmp_path):

@@ -5,13 +5,13 @@ import shutil
 import pytest
 
 from palclient import Client
-from tests.compat.releases import TODAY, released
-from tests.compat.servers import PROGRAM, attempt
 from tests.support.etcd.cluster import PATH
-from tests.support.etcd.embedded import OwnTriad, wait_until_whole
 from tests.support.etcd.growth import wait_for_warning
+from tests.support.etcd.managed_triad import OwnTriad, wait_until_whole
 from tests.support.etcd.triad import LIMIT_S, assert_kept
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
+from tests.support.processes.released_servers import PROGRAM, attempt
+from tests.support.releases import TODAY, released
 from tests.support.systems import needs_linux
 
 pytestmark = needs_linux("several loopback addresses")

@@ -3,8 +3,8 @@
 from datetime import UTC, datetime, timedelta
 
 from tests.support.etcd.triad import LIMIT_S, Triad
-from tests.support.processes import wait_until
-from tests.support.servers import DAY_S, new_id
+from tests.support.processes.children import wait_until
+from tests.support.processes.servers import DAY_S, new_id
 
 # The file beside the license has the seconds by which the clock of that machine is ahead.
 WITH_CLOCK = """

@@ -7,12 +7,12 @@ from datetime import UTC, datetime, timedelta
 
 import trustme
 
-from tests.compat.releases import SERVER_RELEASES, TODAY, released
-from tests.compat.servers import install, new_triad
-from tests.support.console import Visitor, set_password
 from tests.support.etcd.triad import LIMIT_S
-from tests.support.processes import wait_until
-from tests.support.servers import CONTROLLED, DAY_S
+from tests.support.processes.children import wait_until
+from tests.support.processes.console import Visitor, set_password
+from tests.support.processes.released_servers import install, new_triad
+from tests.support.processes.servers import CONTROLLED, DAY_S
+from tests.support.releases import SERVER_RELEASES, TODAY, released
 
 
 def events(node):

@@ -17,8 +17,8 @@ from palserver.triad.replication.rows import SeatTableCache
 from tests.support.etcd.cluster import Cluster, encoded
 from tests.support.etcd.relays import Relays
 from tests.support.etcd.triad import Triad, assert_doctor_says
-from tests.support.processes import Child, wait_until
-from tests.support.servers import new_id
+from tests.support.processes.children import Child, wait_until
+from tests.support.processes.servers import new_id
 
 
 def assert_serves_again(triad, free):

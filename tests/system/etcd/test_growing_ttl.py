@@ -3,10 +3,10 @@
 from contextlib import ExitStack
 
 from benchmarks import load
-from tests.compat.releases import released
 from tests.support.etcd.triad import LIMIT_S
-from tests.support.processes import wait_until
-from tests.support.server_tls import write_certificate
+from tests.support.processes.children import wait_until
+from tests.support.processes.server_tls import write_certificate
+from tests.support.releases import released
 
 # Two desktops take as long as a campus.
 SLOW_HANDSHAKES = """

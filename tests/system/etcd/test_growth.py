@@ -12,7 +12,7 @@ from tests.support.etcd.growth import (
     wait_for_warning,
 )
 from tests.support.etcd.triad import LIMIT_S, assert_doctor_says, assert_kept
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 
 
 def assert_waits(node, awaited):

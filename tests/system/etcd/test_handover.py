@@ -10,10 +10,10 @@ from functools import partial
 import httpx
 import pytest
 
-from tests.support.console import Visitor
 from tests.support.etcd.triad import LIMIT_S, Triad, assert_doctor_says
-from tests.support.processes import wait_until
-from tests.support.servers import new_id
+from tests.support.processes.children import wait_until
+from tests.support.processes.console import Visitor
+from tests.support.processes.servers import new_id
 
 ACCESS_KEY = "site-0123456789abcdef"
 AUTHORIZATION = {"Authorization": f"Bearer {ACCESS_KEY}"}

@@ -1,8 +1,8 @@
 """An application and three servers that run from the installed wheel, outside the repository."""
 # ruff: noqa: F811 - fixtures
 
-from tests.support.etcd.embedded import OwnTriad, wait_until_whole
-from tests.support.wheel_install import install, wheel  # noqa: F401 - a fixture
+from tests.support.etcd.managed_triad import OwnTriad, wait_until_whole
+from tests.support.fixtures.wheel_install import install, wheel  # noqa: F401 - a fixture
 
 APPLICATION = """
 import os, signal, sys

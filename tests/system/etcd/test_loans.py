@@ -1,8 +1,8 @@
 """A held seat becomes a loan on three servers."""
 
 from palclient import Client
-from tests.compat.releases import home
-from tests.support.servers import DAY_S
+from tests.support.processes.servers import DAY_S
+from tests.support.releases import home
 
 
 def test_a_seat_that_became_a_loan_outlasts_its_master(triad, tmp_path, monkeypatch):

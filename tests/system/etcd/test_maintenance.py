@@ -5,12 +5,12 @@ import shutil
 import subprocess
 from functools import partial
 
-from tests.support.etcd.embedded import wait_until_whole
 from tests.support.etcd.maintenance import (
     site,  # noqa: F401 - a fixture
 )
+from tests.support.etcd.managed_triad import wait_until_whole
 from tests.support.etcd.triad import LIMIT_S, assert_kept
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 from tests.support.systems import needs_linux
 from tools.markdown import ROOT, blocks
 

@@ -10,8 +10,8 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from palserver.triad.etcd import certificates
 from tests.support.etcd.cluster import ETCD, HOST, Program, free_port
 from tests.support.etcd.triad import LIMIT_S, Triad, assert_kept
-from tests.support.processes import wait_until
-from tests.support.servers import palserver
+from tests.support.processes.children import wait_until
+from tests.support.processes.servers import palserver
 
 
 def test_a_dead_standby_is_a_warning_and_a_backup_leaves_no_harm(triad):

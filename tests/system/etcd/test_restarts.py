@@ -3,10 +3,10 @@
 import shutil
 
 from palserver.triad.prefix import PREFIX_FILE
-from tests.support.etcd.embedded import wait_until_whole
 from tests.support.etcd.maintenance import site  # noqa: F401
+from tests.support.etcd.managed_triad import wait_until_whole
 from tests.support.etcd.triad import LIMIT_S, Triad, assert_kept
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 
 
 def rename_vendor(triad):

@@ -5,9 +5,9 @@ import shutil
 
 import pytest
 
-from tests.support.etcd.embedded import DIVERGED, OwnTriad, members, wait_until_whole
+from tests.support.etcd.managed_triad import DIVERGED, OwnTriad, members, wait_until_whole
 from tests.support.etcd.triad import LIMIT_S, assert_kept
-from tests.support.processes import Child, wait_until
+from tests.support.processes.children import Child, wait_until
 from tests.support.systems import needs_linux
 
 pytestmark = needs_linux("several loopback addresses, and /proc")

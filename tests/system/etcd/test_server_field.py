@@ -2,7 +2,7 @@
 
 from palclient import checkout, find_servername
 from palclient.dialog.controller.dialog_controller import ButtonAction, DialogController, PageKind
-from tests.support.dialogs import environ, finish, reach  # noqa: F401
+from tests.support.fixtures.dialogs import environ, finish, reach  # noqa: F401
 
 KEY = "the-key-of-the-site-0123"
 

@@ -9,15 +9,15 @@ import pytest
 from palclient import Client
 from palclient.issuing import issue_license
 from palserver.model.roles import ROLES
-from tests.compat.releases import released
-from tests.support.etcd.embedded import members, wait_until_whole
 from tests.support.etcd.keyed_triad import (
     PUBLISHER,
     KeyTriad,
     wait_for_warning,
 )
+from tests.support.etcd.managed_triad import members, wait_until_whole
 from tests.support.etcd.triad import LIMIT_S, assert_kept
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
+from tests.support.releases import released
 from tests.support.systems import needs_linux
 
 pytestmark = needs_linux("several loopback addresses, and /proc")

@@ -5,9 +5,9 @@ import asyncio
 import trustme
 
 from palclient import AsyncClient, Client
-from tests.support.dns import define_host
 from tests.support.etcd.triad import LIMIT_S
-from tests.support.server_tls import wait_for_renewal
+from tests.support.processes.server_tls import wait_for_renewal
+from tests.support.stubs.dns import define_host
 
 
 def test_lease_survives_failovers_behind_one_name(triad, tmp_path, monkeypatch):

@@ -9,7 +9,7 @@ from palserver.triad.managed_etcd.membership import REBUILD_ADVICE
 from tests.support.etcd.cluster import ETCD
 from tests.support.etcd.keyed_triad import KeyTriad, wait_for_warning
 from tests.support.etcd.triad import LIMIT_S, assert_kept
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 from tests.support.systems import needs_linux
 
 pytestmark = needs_linux("several loopback addresses, and /proc")

@@ -7,11 +7,11 @@ import pytest
 
 from palclient import Client, __version__
 from palclient.issuing import Feature
-from tests.compat.releases import SERVER_RELEASES, TODAY, released
-from tests.compat.servers import administer, install, new_triad
 from tests.support.etcd.keyed_triad import KeyTriad
 from tests.support.etcd.triad import LIMIT_S, assert_kept
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
+from tests.support.processes.released_servers import administer, install, new_triad
+from tests.support.releases import SERVER_RELEASES, TODAY, released
 from tests.support.systems import needs_linux
 
 

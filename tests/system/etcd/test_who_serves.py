@@ -6,7 +6,7 @@ import pytest
 
 from palclient import Client
 from tests.support.etcd.triad import Triad
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 
 
 def wait_alone(node):

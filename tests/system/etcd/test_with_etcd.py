@@ -9,16 +9,16 @@ import pytest
 
 from palserver.model.roles import ROLES
 from tests.support.etcd.cluster import ETCD, PATH
-from tests.support.etcd.embedded import (
+from tests.support.etcd.growth import Single
+from tests.support.etcd.managed_triad import (
     OwnTriad,
     members,
     processes_of,
     wait_until_whole,
 )
-from tests.support.etcd.growth import Single
 from tests.support.etcd.triad import LIMIT_S, assert_kept
-from tests.support.processes import wait_until
-from tests.support.servers import palserver
+from tests.support.processes.children import wait_until
+from tests.support.processes.servers import palserver
 from tests.support.systems import needs_linux
 
 pytestmark = needs_linux("several loopback addresses, and /proc")

@@ -7,7 +7,7 @@ from http.client import HTTPConnection, HTTPException
 from typing import NamedTuple
 
 from palclient.platforms.clock import monotonic
-from tests.support.servers import new_id
+from tests.support.processes.servers import new_id
 from tests.system.chaos.verdict import Violation
 
 FEATURE = "WITNESS"

@@ -5,9 +5,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.support.processes import Child
-from tests.support.servers import PalServer
-from tests.support.virtual_screen import need, virtual_screen
+from tests.support.processes.children import Child
+from tests.support.processes.servers import PalServer
+from tests.support.processes.virtual_screen import need, virtual_screen
 from tests.system.gui.programs import PROGRAMS, TOOLKITS, User
 
 

@@ -7,10 +7,10 @@ from types import SimpleNamespace
 
 from examples.shop import Shop
 from palclient.issuing import Feature
-from tests.support.dialogs import sign
-from tests.support.example_shop import serving
-from tests.support.processes import wait_until
-from tests.support.servers import PalServer
+from tests.support.fixtures.dialogs import sign
+from tests.support.fixtures.example_shop import serving
+from tests.support.processes.children import wait_until
+from tests.support.processes.servers import PalServer
 
 
 @contextmanager

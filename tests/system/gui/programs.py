@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.processes import LIMIT_S, Child, wait_until
+from tests.support.processes.children import LIMIT_S, Child, wait_until
 
 COMMON = """
 import json, os, sys, threading

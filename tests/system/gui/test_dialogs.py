@@ -12,9 +12,9 @@ import pytest
 
 from palclient import checkout
 from palclient.dialog.views.icons import draw_box
-from tests.support.processes import Child, wait_until
-from tests.support.servers import new_id
-from tests.support.virtual_screen import need
+from tests.support.processes.children import Child, wait_until
+from tests.support.processes.servers import new_id
+from tests.support.processes.virtual_screen import need
 from tests.system.gui.programs import WITH_LOGO, every_toolkit
 
 pytestmark = pytest.mark.slow

@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 
-from tests.support.processes import ROOT, Child
-from tests.support.virtual_screen import need, virtual_screen
+from tests.support.processes.children import ROOT, Child
+from tests.support.processes.virtual_screen import need, virtual_screen
 from tests.system.gui.journey import publisher, travel
 from tests.system.gui.programs import EXAMPLES, User
 

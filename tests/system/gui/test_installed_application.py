@@ -8,9 +8,9 @@ from importlib.util import find_spec
 import pytest
 
 from tests.support.etcd.cluster import ETCD
-from tests.support.etcd.embedded import OwnTriad, wait_until_whole
-from tests.support.processes import Child
-from tests.support.wheel_install import install, wheel  # noqa: F401 - a fixture
+from tests.support.etcd.managed_triad import OwnTriad, wait_until_whole
+from tests.support.fixtures.wheel_install import install, wheel  # noqa: F401 - a fixture
+from tests.support.processes.children import Child
 from tests.system.gui.programs import PYQT5, QT_WATCHER, User
 
 pytestmark = [

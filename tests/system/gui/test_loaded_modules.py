@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.support.loaded_modules import read_report, start
+from tests.support.processes.loaded_modules import read_report, start
 from tests.system.gui.programs import every_toolkit
 
 BEGINNINGS = {

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.processes import ROOT, Child
+from tests.support.processes.children import ROOT, Child
 from tests.system.gui.programs import QT_WATCHER, TK_WATCHER, User
 from tools.markdown import blocks
 

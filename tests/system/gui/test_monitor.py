@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.compat.releases import home
-from tests.support.license_sources import start_site
-from tests.support.processes import Child
-from tests.support.virtual_screen import need
+from tests.support.fixtures.license_sources import start_site
+from tests.support.processes.children import Child
+from tests.support.processes.virtual_screen import need
+from tests.support.releases import home
 from tests.system.gui.programs import PYQT5
 
 PROGRAM = """

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.processes import ROOT, Child
-from tests.support.virtual_screen import need
+from tests.support.processes.children import ROOT, Child
+from tests.support.processes.virtual_screen import need
 from tests.system.gui.programs import User
 from tools.markdown import blocks
 

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from palclient.dialog.views.icons import draw_box
-from tests.support.processes import Child
+from tests.support.processes.children import Child
 from tests.system.gui.programs import QT_WATCHER, TK_WATCHER, WITH_LOGO, User
 
 pytestmark = pytest.mark.slow

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.guides import Reader, ship_an_application
-from tests.support.processes import Child
-from tests.support.virtual_screen import need
+from tests.support.processes.children import Child
+from tests.support.processes.guides import Reader, ship_an_application
+from tests.support.processes.virtual_screen import need
 from tests.system.gui.programs import User
 
 pytestmark = pytest.mark.slow

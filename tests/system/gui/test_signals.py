@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.processes import Child, wait_until
-from tests.support.virtual_screen import need
+from tests.support.processes.children import Child, wait_until
+from tests.support.processes.virtual_screen import need
 
 pytestmark = pytest.mark.slow
 

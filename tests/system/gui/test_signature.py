@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.processes import Child
+from tests.support.processes.children import Child
 
 pytestmark = pytest.mark.slow
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.processes import Child
-from tests.support.virtual_screen import need
+from tests.support.processes.children import Child
+from tests.support.processes.virtual_screen import need
 
 pytestmark = pytest.mark.slow
 

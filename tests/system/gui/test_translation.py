@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from tests.support.processes import ROOT
-from tests.support.virtual_screen import need
+from tests.support.processes.children import ROOT
+from tests.support.processes.virtual_screen import need
 from tools.markdown import blocks
 
 pytestmark = pytest.mark.slow

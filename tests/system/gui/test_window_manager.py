@@ -5,8 +5,8 @@ import subprocess
 
 import pytest
 
-from tests.support.processes import wait_until
-from tests.support.virtual_screen import managed_screen, need
+from tests.support.processes.children import wait_until
+from tests.support.processes.virtual_screen import managed_screen, need
 from tests.system.gui.programs import PYQT5
 
 pytestmark = pytest.mark.slow

@@ -18,7 +18,7 @@ from fakeserver.model.license_files import generate_license
 from fakeserver.model.timing import default_ttl_s
 from fakeserver.runtime.journal import Journal, merge_journals, read_entries
 from palserver.model.roles import ROLES
-from tests.support.processes import clean_environment
+from tests.support.processes.children import clean_environment
 from tests.system.hosts.machines import Machine, Network, enter_namespace
 
 PORT = 27000

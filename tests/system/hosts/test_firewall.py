@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.support.processes import Child
+from tests.support.processes.children import Child
 from tests.system.hosts.machines import Network, network, why_not
 from tests.system.hosts.servers import Triad
 

@@ -9,7 +9,7 @@ import pytest
 from palserver.cli import main
 from palserver.model.roles import ROLES
 from tests.support.etcd.cluster import ETCD, PATH, Program
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 from tests.system.hosts.machines import NETWORK, ip, network, why_not
 
 LIMIT_S = 120.0

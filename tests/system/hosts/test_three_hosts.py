@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.etcd.cluster import ETCD, PATH, Program
-from tests.support.processes import Child, clean_environment, wait_until
+from tests.support.processes.children import Child, clean_environment, wait_until
 from tests.system.hosts.machines import network, why_not
 from tools.markdown import ROOT, blocks
 

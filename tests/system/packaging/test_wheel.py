@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.wheel_install import (
+from tests.support.fixtures.wheel_install import (
     Installed,
     install,
     wheel,  # noqa: F401 - a fixture

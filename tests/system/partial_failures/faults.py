@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.support.etcd.embedded import members
+from tests.support.etcd.managed_triad import members
 from tests.system.partial_failures.triad import ETCD_PORT, LICENSE_PORT, POOL_SEATS, wait_for
 
 TO_LICENSE_PORT = f"tcp dport {LICENSE_PORT}"

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.releases import released
 from tests.support.etcd.cluster import Program
-from tests.support.wheel_install import install, wheel  # noqa: F401 - a fixture
+from tests.support.fixtures.wheel_install import install, wheel  # noqa: F401 - a fixture
+from tests.support.releases import released
 from tests.system.partial_failures.faults import TO_LICENSE_PORT
 from tests.system.partial_failures.triad import LICENSE_PORT, SERVERNAME, wait_for
 from tests.system.partial_failures.workload import MAX_GAP_S, Workload

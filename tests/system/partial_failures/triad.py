@@ -15,7 +15,7 @@ from palserver.cli import main
 from palserver.triad.configuration import load_client_tls
 from palserver.triad.etcd.member_config import DEFAULT_PORT as ETCD_PORT
 from tests.support.etcd.cluster import ETCD, PATH, Program
-from tests.support.etcd.embedded import processes_of
+from tests.support.etcd.managed_triad import processes_of
 from tests.system.hosts.machines import enter_namespace, network
 
 LICENSE_PORT = 27000

@@ -6,8 +6,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.compat.releases import TODAY
 from tests.support.etcd.cluster import Program
+from tests.support.releases import TODAY
 from tests.system.partial_failures.triad import POLL_INTERVAL_S, POOL_SEATS, SERVERNAME, wait_for
 
 MAX_GAP_S = 30

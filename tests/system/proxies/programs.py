@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.processes import LIMIT_S, wait_until
+from tests.support.processes.children import LIMIT_S, wait_until
 
 PASSWORD = "open-sesame"  # noqa: S105 - of these tests
 

@@ -11,8 +11,8 @@ import trustme
 import palclient
 from fakeserver import FakeTriad
 from palclient import AsyncClient, Client, NoServerReachable
-from tests.support import faulty_servers
-from tests.support.processes import BRISK_S, LIMIT_S, Child, wait_until
+from tests.support.processes.children import BRISK_S, LIMIT_S, Child, wait_until
+from tests.support.stubs import faulty_servers
 from tests.system.proxies.programs import PASSWORD, haproxy, tinyproxy
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]

@@ -10,8 +10,8 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client, NoServerReachable, Verdict, doctor
-from tests.support.processes import BRISK_S, LIMIT_S, wait_until
-from tests.support.servers import PalServer, Wire
+from tests.support.processes.children import BRISK_S, LIMIT_S, wait_until
+from tests.support.processes.servers import PalServer, Wire
 from tests.system.proxies.programs import haproxy, nginx
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]

@@ -18,7 +18,7 @@ import fakeserver
 from fakeserver import FakeTriad
 from palclient import AsyncClient, Client, SeatsTaken
 from palserver.licensing.handlers.usage_report import MAX_PAGE_ENTRIES
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 
 SERVERS = "27000@a,27001@b,27002@c"
 FIRST, SECOND, THIRD = (f"00000000-0000-4000-8000-{number:012}" for number in range(3))

@@ -15,7 +15,7 @@ from palclient import (
 from palclient.config import APP, INI_NAMES, ServerOverride, find_site_config
 from palclient.formats.access_key import AccessKey
 from palclient.user_settings import save_override
-from tests.support.user_settings import environ, write  # noqa: F401 - a fixture
+from tests.support.fixtures.user_settings import environ, write  # noqa: F401 - a fixture
 
 PATHS = {
     "application": "application/palclient.ini",

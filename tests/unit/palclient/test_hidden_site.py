@@ -4,7 +4,7 @@ import pytest
 
 from palclient import find_servername, save_servername
 from palclient.config import find_site_config
-from tests.support.user_settings import environ, write  # noqa: F401
+from tests.support.fixtures.user_settings import environ, write  # noqa: F401
 
 
 def redirect(tmp_path, value):

@@ -23,8 +23,8 @@ from palclient.secrecy import hide_secrets
 from palclient.text.diagnostics import DiagnosticLog, Token
 from palserver import cli as server_cli
 from palserver.model.requests import Checkout
+from tests.support.simulated.server import Site
 from tests.support.systems import IS_WINDOWS
-from tests.support.virtual.site import Site
 
 BODY = "MC4CAQAwBQYDK2VwBCIEIAAAAAAAAAAAAAAAAthisisnotarealkeyAAAAAAAAAA"
 PEM = f"-----BEGIN PRIVATE KEY-----\n{BODY}\n-----END PRIVATE KEY-----\n"

@@ -9,8 +9,8 @@ from palclient import ConfigError, IniError, find_servername, parse_servername, 
 from palclient.config import ServerOverride
 from palclient.directories import SITE_DIRECTORY, USER_DIRECTORY
 from palclient.environment import Environment
+from tests.support.fixtures.user_settings import environ, write  # noqa: F401 - a fixture
 from tests.support.privileges import as_nobody, open_folder
-from tests.support.user_settings import environ, write  # noqa: F401 - a fixture
 
 SITE, OWN = b"[License]\nSERVERNAME=27000@site\n", b"[License]\nSERVERNAME=27000@own\n"
 ZEROS = bytes(58)

@@ -10,7 +10,7 @@ from palclient import save_servername as save
 from palclient.config import ServerOverride
 from palclient.formats.access_key import parse_access_key
 from palclient.user_settings import save_override
-from tests.support.user_settings import (
+from tests.support.fixtures.user_settings import (
     environ,  # noqa: F401 - a fixture
     write,
 )

@@ -8,7 +8,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.support.probing import wait_for
-from tests.support.processes import BRISK_S
+from tests.support.processes.children import BRISK_S
 
 
 @pytest.fixture(scope="module")

@@ -6,7 +6,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client, TriadUnavailable
-from tests.support.processes import LIMIT_S, STEADY_S
+from tests.support.processes.children import LIMIT_S, STEADY_S
 
 
 def tls_error(fault: str, *, timeout: float = 0) -> str:

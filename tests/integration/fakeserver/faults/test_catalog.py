@@ -28,7 +28,7 @@ from palserver.model.requests import Request
 from palserver.wire.codec import Refused
 from tests.integration.fakeserver.faults.outside import answers
 from tests.support.probing import LIMIT_S, ask_node
-from tests.support.processes import STEADY_S
+from tests.support.processes.children import STEADY_S
 
 pytestmark = pytest.mark.real
 

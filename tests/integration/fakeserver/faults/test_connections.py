@@ -9,7 +9,7 @@ import pytest
 from fakeserver import FakeTriad
 from tests.integration.fakeserver.faults.outside import STATUS, connected
 from tests.support.probing import LIMIT_S, wait_for
-from tests.support.processes import STEADY_S
+from tests.support.processes.children import STEADY_S
 
 pytestmark = pytest.mark.real
 

@@ -16,7 +16,7 @@ from fakeserver import FakeNode, FakeTriad, FakeTriadError
 from fakeserver.faults.failpoints import PLACES
 from fakeserver.runtime.clock import now_s
 from tests.support.probing import ASKED, LIMIT_S, ask_node, wait_for
-from tests.support.processes import BRISK_S
+from tests.support.processes.children import BRISK_S
 
 pytestmark = pytest.mark.real
 

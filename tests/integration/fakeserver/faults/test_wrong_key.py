@@ -5,7 +5,7 @@ from __future__ import annotations
 from fakeserver import FakeTriad
 from palclient import Client
 from tests.integration.fakeserver.faults.rejections import signature_error
-from tests.support.processes import LIMIT_S, STEADY_S
+from tests.support.processes.children import LIMIT_S, STEADY_S
 
 
 def test_a_client_rejects_an_unlicensed_key() -> None:

@@ -6,7 +6,7 @@ import zipfile
 import pytest
 
 from palclient import __version__
-from tests.support.processes import ROOT
+from tests.support.processes.children import ROOT
 from tools.bundle.__main__ import name_system
 
 

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from palclient import __version__
-from tests.support.console import Visitor
-from tests.support.guides import Reader, answer, run_a_license_server
 from tests.support.ports import free_ports
-from tests.support.processes import ROOT
-from tests.support.servers import HOST, Wire
+from tests.support.processes.children import ROOT
+from tests.support.processes.console import Visitor
+from tests.support.processes.guides import Reader, answer, run_a_license_server
+from tests.support.processes.servers import HOST, Wire
 from tests.support.systems import needs_linux
 
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(900)]

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from palclient import checkout
-from tests.support.guides import EVALUATION_BLOCKS, answer
 from tests.support.ports import free_ports
-from tests.support.processes import wait_until
-from tests.support.servers import HOST, Wire
+from tests.support.processes.children import wait_until
+from tests.support.processes.guides import EVALUATION_BLOCKS, answer
+from tests.support.processes.servers import HOST, Wire
 from tools.markdown import ROOT, blocks
 
 GUEST = Path(os.environ.get("GUEST", ""))

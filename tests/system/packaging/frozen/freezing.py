@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.processes import ROOT
+from tests.support.processes.children import ROOT
 
 
 def by_pyinstaller(folder: Path, *options: str) -> Path:

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from tests.support.processes import Child
-from tests.support.servers import PalServer, new_id
-from tests.support.virtual_screen import need, virtual_screen
+from tests.support.processes.children import Child
+from tests.support.processes.servers import PalServer, new_id
+from tests.support.processes.virtual_screen import need, virtual_screen
 from tests.system.gui.programs import PROGRAMS, PYQT5, TOOLKITS, User
 from tests.system.packaging.frozen.freezing import by_pyinstaller
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from fakeserver import FakeTriad
-from tests.support.processes import ROOT, wait_until
+from tests.support.processes.children import ROOT, wait_until
 from tests.system.packaging.frozen.freezing import (
     by_pyinstaller,
     run,

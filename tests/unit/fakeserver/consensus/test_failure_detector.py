@@ -14,7 +14,7 @@ from palserver.licensing.tracking.queue import CheckoutWaitQueue
 from palserver.model.long_poll import LongPollQueue, MasterRedirectInfo
 from palserver.model.requests import Checkout, ClientCall
 from palserver.model.roles import Role
-from tests.support.virtual_triad import (
+from tests.support.simulated.fake_triad import (
     FAILOVER_S,
     HEARTBEAT_S,
     HOLDER,

@@ -24,7 +24,7 @@ from palserver.model.seats import (
     SeatGrant,
     SeatRecord,
 )
-from tests.support.virtual_triad import FAILOVER_S, PRIMARY, SECONDARY, VirtualTriad
+from tests.support.simulated.fake_triad import FAILOVER_S, PRIMARY, SECONDARY, VirtualTriad
 
 GRANT = SeatGrant(id="a", version="0", count=1, holder_json="{}", ttl_s=1.0, granted_at=0.0)
 SHARED = SeatRecord(feature="RISK", index=0, version=RecordVersion(1, 2), seq=1, grant=GRANT)

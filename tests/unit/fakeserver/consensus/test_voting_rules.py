@@ -28,7 +28,7 @@ from fakeserver.model.peer_messages import (
 from palserver.model.requests import Checkout, Renew, Return, Usage
 from palserver.model.roles import Role
 from palserver.model.timing import LONG_AGO, MASTER_LEASE_FRACTION, NEVER, failover_s
-from tests.support.virtual_triad import (
+from tests.support.simulated.fake_triad import (
     FAILOVER_S,
     HOLDER,
     PRIMARY,

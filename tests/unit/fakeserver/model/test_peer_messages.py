@@ -26,7 +26,7 @@ from fakeserver.model.peer_messages import (
 from fakeserver.node.node import NodeStateMachine
 from palserver.model.roles import Role
 from palserver.model.seats import CheckoutTombstone, RecordVersion
-from tests.support.virtual_triad import (
+from tests.support.simulated.fake_triad import (
     FAILOVER_S,
     PRIMARY,
     SECONDARY,

@@ -9,7 +9,7 @@ from fakeserver.model import peer_messages
 from palserver.model.requests import Checkout, Return
 from palserver.model.roles import Role
 from palserver.model.seats import RecordVersion, SeatGrant, SeatRecord
-from tests.support.virtual_triad import (
+from tests.support.simulated.fake_triad import (
     HOLDER,
     PRIMARY,
     SECONDARY,

@@ -49,7 +49,7 @@ from palserver.model.seats import (
     SeatGrant,
     SeatRecord,
 )
-from tests.support.virtual_triad import (
+from tests.support.simulated.fake_triad import (
     HOLDER,
     PRIMARY,
     SECONDARY,

@@ -10,7 +10,7 @@ from fakeserver.node.node import LONG_POLL_BATCH_SIZE
 from palserver.model.limits import MAX_LONG_POLL_S
 from palserver.model.long_poll import MAX_LONG_POLLS, LongPollQueue, MasterRedirectInfo
 from palserver.model.requests import Checkout, ClientCall, Renew, Usage
-from tests.support.virtual_triad import (
+from tests.support.simulated.fake_triad import (
     FAILOVER_S,
     HOLDER,
     PRIMARY,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.processes import Child
+from tests.support.processes.children import Child
 
 pytestmark = pytest.mark.real
 

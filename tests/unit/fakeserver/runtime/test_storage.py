@@ -26,7 +26,7 @@ from fakeserver.runtime.storage import NodeStorage, read_cluster_id
 from palserver.model.roles import Role
 from palserver.model.seats import INITIAL_VERSION, RecordVersion, SeatGrant, SeatRecord
 from tests.support.privileges import room_for
-from tests.support.virtual_triad import VirtualTriad
+from tests.support.simulated.fake_triad import VirtualTriad
 
 BALLOT = SaveBallot(cluster="c1", term=7, voted_for=Role.SECONDARY, incarnation=3)
 GRANT = SeatGrant(

@@ -10,8 +10,8 @@ from palclient.cli import main
 from palclient.platforms import registry as system
 from palclient.redirect.registry_edit import plan_value_change
 from palclient.redirect.request import ServerNameEditOptions
-from tests.compat.releases import RELEASES, home, released
-from tests.support.fake_registry import (
+from tests.support.releases import RELEASES, home, released
+from tests.support.stubs.registry import (
     ANN,
     BOB,
     StandIn,

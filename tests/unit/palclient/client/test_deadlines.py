@@ -15,8 +15,8 @@ from palclient.core.flow import FailureKind
 from palclient.platforms.clock import monotonic
 from palclient.runtime import asyncio_runner, blocking_runner, process_exit
 from palclient.runtime.renewal_thread import RenewalThread
-from tests.support.virtual import scripted_triad
-from tests.support.virtual.runner import Reply
+from tests.support.simulated import scripted_triad
+from tests.support.simulated.runner import Reply
 
 FAULTS = {
     "refusing": scripted_triad.down(),

@@ -19,8 +19,8 @@ from palclient.platforms.locks import Waker
 from palclient.runtime.blocking_runner import run
 from palclient.transport.background_request import BackgroundHttpRequest
 from palclient.transport.default import DefaultTransport
-from tests.support import faulty_servers
-from tests.support.virtual.scripted_triad import grant, node_info, request
+from tests.support.simulated.scripted_triad import grant, node_info, request
+from tests.support.stubs import faulty_servers
 
 
 def test_leases_of_a_replaced_cluster_are_lost_at_once() -> None:

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from palclient.core.attempt_log import MAX_MERGED_ATTEMPTS, MAX_RECENT_ATTEMPTS, FailedAttemptLog
 from tests.support.core_factories import failed, probe, triad
-from tests.support.virtual.scripted_triad import ScriptedTriad, down
+from tests.support.simulated.scripted_triad import ScriptedTriad, down
 
 
 def refusals(count: int, one: FailedAttemptLog | None = None) -> FailedAttemptLog:

@@ -23,8 +23,8 @@ from palclient.errors import (
 )
 from palclient.events import Waiting
 from palclient.models import NodeStatus, Role, TriadStatus
-from tests.support.virtual.runner import SILENCE, Reply
-from tests.support.virtual.scripted_triad import (
+from tests.support.simulated.runner import SILENCE, Reply
+from tests.support.simulated.scripted_triad import (
     STATUS_OF,
     Part,
     ScriptedTriad,

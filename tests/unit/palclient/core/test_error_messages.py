@@ -21,7 +21,7 @@ from palclient.models import Probe
 from tests.support.core_factories import (
     probe,
 )
-from tests.support.virtual.scripted_triad import (
+from tests.support.simulated.scripted_triad import (
     NAMES,
     STATUS_OF,
     ScriptedTriad,

@@ -18,9 +18,9 @@ from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import MAX_IDS
 from palclient.events import Lost, Reacquired, Recovered, Suspect
 from palclient.models import LeaseState
-from tests.support.virtual.renewal import MADE, VirtualRenewer
-from tests.support.virtual.runner import Reply
-from tests.support.virtual.scripted_triad import (
+from tests.support.simulated.renewal import MADE, VirtualRenewer
+from tests.support.simulated.runner import Reply
+from tests.support.simulated.scripted_triad import (
     CLUSTER,
     Part,
     down,
@@ -525,7 +525,7 @@ def test_an_answer_older_than_a_claim_does_not_affect_it() -> None:
     renewer = VirtualRenewer()
     record = renewer.hold("a")
     from palclient.core.protocol import RenewReply
-    from tests.support.virtual.scripted_triad import node_info
+    from tests.support.simulated.scripted_triad import node_info
 
     old = RenewReply(sender=node_info(), results={"a": "lease-unknown"}, waited_s=0.0)
     renewer.leases.apply_renewal(("a",), renewer.start - 1.0, old)

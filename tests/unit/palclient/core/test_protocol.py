@@ -30,7 +30,7 @@ from palclient.core.protocol import (
 )
 from palclient.core.reports import StatusReply, StatusRequest, UsageReply, UsageRequest
 from palclient.models import FeatureUsage, Grant, Holder, Reservation, Role, SeatHolder
-from tests.support.virtual.scripted_triad import answered, grant, problem, request, speech
+from tests.support.simulated.scripted_triad import answered, grant, problem, request, speech
 
 CHECKOUT = request()
 REQUESTS: list[Request] = [

@@ -12,9 +12,9 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from palclient.core.flow import FailureKind, PendingRequest
 from palclient.core.lease_states import LeasePhase
 from palclient.events import Reacquired
-from tests.support.virtual.renewal import VirtualRenewer
-from tests.support.virtual.runner import Reply
-from tests.support.virtual.scripted_triad import (
+from tests.support.simulated.renewal import VirtualRenewer
+from tests.support.simulated.runner import Reply
+from tests.support.simulated.scripted_triad import (
     NAMES,
     Part,
     denying,

@@ -4,8 +4,8 @@ import pytest
 
 from palclient.core.topology import NodeFailed
 from palclient.errors import SeatsTaken, TriadUnavailable
-from tests.support.virtual.runner import Reply
-from tests.support.virtual.scripted_triad import (
+from tests.support.simulated.runner import Reply
+from tests.support.simulated.scripted_triad import (
     NAMES,
     SERVERS,
     ScriptedTriad,

@@ -30,8 +30,8 @@ from tests.support.core_factories import (
     failed,
     triad,
 )
-from tests.support.virtual.runner import SILENCE, Reply
-from tests.support.virtual.scripted_triad import (
+from tests.support.simulated.runner import SILENCE, Reply
+from tests.support.simulated.scripted_triad import (
     CLUSTER,
     NAMES,
     Part,

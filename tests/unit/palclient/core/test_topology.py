@@ -33,7 +33,7 @@ from palclient.core.topology import (
 from palclient.events import MasterChanged
 from palclient.formats.servername import parse_servername
 from palclient.models import ROLES, Endpoint, Grant, Role
-from tests.support.virtual.scripted_triad import CLUSTER, SERVERS, node_info
+from tests.support.simulated.scripted_triad import CLUSTER, SERVERS, node_info
 
 TRIAD = new_topology(parse_servername(SERVERS))
 P, S, T = range(3)

@@ -9,8 +9,8 @@ import pytest
 from fakeserver.model.timing import default_ttl_s
 from palclient.core.ttl_check import check_ttl_flow, min_safe_ttl_s, survives_failover
 from palserver.model.timing import failover_s as failover_of
-from tests.support.virtual.renewal import VirtualRenewer
-from tests.support.virtual.scripted_triad import electing, master
+from tests.support.simulated.renewal import VirtualRenewer
+from tests.support.simulated.scripted_triad import electing, master
 
 
 def test_flexnets_own_failover_of_79_s_asks_for_leases_of_133_s() -> None:

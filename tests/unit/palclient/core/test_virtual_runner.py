@@ -16,7 +16,7 @@ from palclient.core.flow import (
     TimerFired,
 )
 from palclient.models import Endpoint
-from tests.support.virtual.runner import REFUSED, SILENCE, Reply, VirtualRunner, scripted
+from tests.support.simulated.runner import REFUSED, SILENCE, Reply, VirtualRunner, scripted
 
 
 def call_to(node: int, request_id: int, now: float) -> PendingRequest:

@@ -15,7 +15,7 @@ from palclient.diagnosis.doctor import Diagnosis
 from palclient.models import ROLES, TriadStatus
 from palserver.model.long_poll import MasterRedirectInfo
 from palserver.node.master import READ_ONLY
-from tests.support.virtual.scripted_triad import (
+from tests.support.simulated.scripted_triad import (
     SERVERS,
     Part,
     ScriptedTriad,

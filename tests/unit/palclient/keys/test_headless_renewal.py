@@ -9,9 +9,9 @@ import pytest
 from palclient import ActivationRefused, PalError, checkout, logs
 from palclient.client.sources.local import key_store
 from palclient.keys import api, keyring
-from tests.support.dialogs import environ, server  # noqa: F401
-from tests.support.virtual.subscriber_window import UNPAID
-from tests.support.virtual.subscribers import DAY, HOUR, MINUTE, computer  # noqa: F401
+from tests.support.fixtures.dialogs import environ, server  # noqa: F401
+from tests.support.simulated.subscriber_window import UNPAID
+from tests.support.simulated.subscribers import DAY, HOUR, MINUTE, computer  # noqa: F401
 
 
 @pytest.fixture

@@ -6,9 +6,9 @@ import pytest
 from palclient import checkout
 from palclient.dialog.pages.model import ButtonAction, PageKind
 from palclient.issuing import Feature, issue_license
-from tests.support.dialogs import environ  # noqa: F401
-from tests.support.virtual.subscriber_window import advance, show_license
-from tests.support.virtual.subscribers import DAY, computer  # noqa: F401
+from tests.support.fixtures.dialogs import environ  # noqa: F401
+from tests.support.simulated.subscriber_window import advance, show_license
+from tests.support.simulated.subscribers import DAY, computer  # noqa: F401
 
 
 @pytest.fixture(autouse=True)

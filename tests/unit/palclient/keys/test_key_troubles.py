@@ -13,9 +13,9 @@ from palclient.client.sources.local.key_store import edit_keys, read_keys
 from palclient.dialog.controller.dialog_controller import ButtonAction
 from palclient.keys import keyring
 from palclient.keys.shop import redact_key, release_activation
-from tests.support.dialogs import environ, set_site  # noqa: F401
-from tests.support.virtual.subscriber_window import UNPAID, deactivate, read_window
-from tests.support.virtual.subscribers import DAY, HOUR, computer  # noqa: F401
+from tests.support.fixtures.dialogs import environ, set_site  # noqa: F401
+from tests.support.simulated.subscriber_window import UNPAID, deactivate, read_window
+from tests.support.simulated.subscribers import DAY, HOUR, computer  # noqa: F401
 
 
 @pytest.fixture

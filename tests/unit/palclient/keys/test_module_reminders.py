@@ -9,9 +9,9 @@ from palclient.dialog.services.key_service import LicenseKeyService
 from palclient.dialog.services.reminder_schedule import is_add_on_reminder_due
 from palclient.dialog.services.seat_service import SeatCheckoutService
 from palclient.keys.renewer import BackgroundKeyRenewer
-from tests.support.dialogs import environ, set_site  # noqa: F401
-from tests.support.virtual.subscriber_window import UNPAID, day, facts, read_window
-from tests.support.virtual.subscribers import DAY, HOUR, MINUTE, computer  # noqa: F401
+from tests.support.fixtures.dialogs import environ, set_site  # noqa: F401
+from tests.support.simulated.subscriber_window import UNPAID, day, facts, read_window
+from tests.support.simulated.subscribers import DAY, HOUR, MINUTE, computer  # noqa: F401
 
 
 def sell(computer, key="KEY-12345", **days):

@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 
 from palclient.dialog.pages.model import ButtonAction
-from tests.support.dialogs import environ  # noqa: F401
-from tests.support.virtual.subscriber_window import UNPAID
-from tests.support.virtual.subscribers import DAY, MINUTE, computer  # noqa: F401
+from tests.support.fixtures.dialogs import environ  # noqa: F401
+from tests.support.simulated.subscriber_window import UNPAID
+from tests.support.simulated.subscribers import DAY, MINUTE, computer  # noqa: F401
 
 
 def count_calls(computer, minutes):

@@ -27,8 +27,8 @@ from palclient.dialog.local_terms import claim_reminder
 from palclient.dialog.services.seat_service import SeatCheckoutService
 from palclient.keys import api, renewer
 from palclient.keys.keyring import Keyring
-from tests.support.dialogs import environ, set_site  # noqa: F401
-from tests.support.virtual.subscriber_window import (
+from tests.support.fixtures.dialogs import environ, set_site  # noqa: F401
+from tests.support.simulated.subscriber_window import (
     UNPAID,
     advance,
     day,
@@ -37,7 +37,7 @@ from tests.support.virtual.subscriber_window import (
     read_window,
     show_license,
 )
-from tests.support.virtual.subscribers import DAY, HOUR, MINUTE, computer  # noqa: F401
+from tests.support.simulated.subscribers import DAY, HOUR, MINUTE, computer  # noqa: F401
 
 
 def list_lines(computer):

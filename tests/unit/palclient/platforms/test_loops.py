@@ -5,7 +5,7 @@ import socket
 import struct
 
 from palclient.platforms.loops import new_server_loop
-from tests.support.faulty_servers import LINGER
+from tests.support.stubs.faulty_servers import LINGER
 
 
 def test_a_port_outlives_connections_that_are_reset(caplog):

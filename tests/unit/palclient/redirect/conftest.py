@@ -3,7 +3,7 @@
 import pytest
 
 from palclient.redirect import worker_pool
-from tests.support.processes import LIMIT_S
+from tests.support.processes.children import LIMIT_S
 
 
 @pytest.fixture(autouse=True)

@@ -12,7 +12,7 @@ from palclient.redirect.worker_pool import (
     TimeoutResult,
     TimeoutWorkerPool,
 )
-from tests.support.processes import LIMIT_S, wait_until
+from tests.support.processes.children import LIMIT_S, wait_until
 
 
 @pytest.fixture(autouse=True)

@@ -3,7 +3,7 @@
 import threading
 
 from palclient.runtime.background import BackgroundCall
-from tests.support.processes import LIMIT_S, wait_until
+from tests.support.processes.children import LIMIT_S, wait_until
 
 
 def test_a_seat_that_arrives_just_after_cancel_is_discarded():

@@ -8,7 +8,7 @@ import pytest
 
 from palclient.runtime import reusable_thread
 from palclient.runtime.reusable_thread import Job, submit_job
-from tests.support.processes import LIMIT_S, Child
+from tests.support.processes.children import LIMIT_S, Child
 
 
 @pytest.fixture(autouse=True)

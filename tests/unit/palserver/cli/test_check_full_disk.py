@@ -6,7 +6,7 @@ from unittest.mock import Mock
 from palserver.config.files.loader import load_files
 from palserver.store.seat_file import SeatDatabase
 from palserver.store.sqlite import DISK_WRITE_ALERT
-from tests.support.virtual.site import Site
+from tests.support.simulated.server import Site
 
 
 def test_check_warns_while_the_running_server_cannot_write(tmp_path, monkeypatch):

@@ -8,7 +8,7 @@ from palclient.errors import ConfigError
 from palclient.licenses.file.signing import new_key
 from palserver import cli
 from tests.support.licenses import signed
-from tests.support.virtual.site import Site
+from tests.support.simulated.server import Site
 
 HEAD = "SERVER 127.0.0.1 ANY 27000\nVENDOR acme\n"
 LINE = "INCREMENT F acme 1.0 permanent 4 SIGN=0000000000AA\n"

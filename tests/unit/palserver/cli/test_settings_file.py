@@ -12,7 +12,7 @@ from palserver import cli
 from palserver.cli import run, settings_file
 from palserver.config.settings import Settings
 from palserver.node.monitors.config_files import REREAD_GRACE_PERIOD_S
-from tests.support.virtual.configured_site import (
+from tests.support.simulated.configured_server import (
     ACCESS_KEY,
     ini,  # noqa: F401 - a fixture
     look,
@@ -20,7 +20,7 @@ from tests.support.virtual.configured_site import (
     site,  # noqa: F401 - a fixture
     write,
 )
-from tests.support.virtual.site import DAY_S
+from tests.support.simulated.server import DAY_S
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])

@@ -9,7 +9,7 @@ from palclient import ConfigError
 from palserver.config.changes.reread_plan import plan_reread
 from palserver.config.files.loader import load_files
 from palserver.process import load_server_files
-from tests.support.virtual.configured_site import ini, look, settings_of, site, write  # noqa: F401
+from tests.support.simulated.configured_server import ini, look, settings_of, site, write  # noqa: F401
 
 
 @pytest.fixture(autouse=True)

@@ -14,12 +14,12 @@ from palserver.cli import service_settings
 from palserver.config.host import machine
 from palserver.config.message_context import replace_flags_with_ini_keys
 from palserver.process import LicenseServer, load_server_files
-from tests.support.console import Visitor
 from tests.support.privileges import as_nobody, open_folder
-from tests.support.servers import HOST, PalServer
+from tests.support.processes.console import Visitor
+from tests.support.processes.servers import HOST, PalServer
+from tests.support.simulated.configured_server import ACCESS_KEY, look, settings_of, write
+from tests.support.simulated.server import Site
 from tests.support.systems import needs_linux, wine_gap
-from tests.support.virtual.configured_site import ACCESS_KEY, look, settings_of, write
-from tests.support.virtual.site import Site
 
 
 @pytest.fixture(autouse=True)

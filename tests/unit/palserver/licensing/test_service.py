@@ -17,7 +17,7 @@ from palserver.model.timing import (
     min_ttl_for_failover_s,
     queue_poll_interval_s,
 )
-from tests.support.virtual_triad import (
+from tests.support.simulated.fake_triad import (
     FAILOVER_S,
     HEARTBEAT_S,
     HOLDER,

@@ -12,7 +12,7 @@ from palserver.licensing.allocation.seat_selector import SeatSelector
 from palserver.licensing.rules import pool_lines, reservations
 from palserver.model.license_lines import PoolLicenseLine, all_spans
 from palserver.model.requests import Checkout
-from tests.support.virtual.master import DAY_S, Master
+from tests.support.simulated.dispatcher import DAY_S, Master
 
 
 def licensed(*terms, **policy):

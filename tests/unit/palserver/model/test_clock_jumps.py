@@ -6,7 +6,7 @@ from palserver.model.clock_trust import ClockJumpMonitor, ClockOffsets
 from palserver.model.node_config import NodeConfig
 from palserver.model.roles import Role
 from palserver.node.configuration import with_clock_state
-from tests.support.virtual.site import DAY_S, HOUR_S, Site
+from tests.support.simulated.server import DAY_S, HOUR_S, Site
 
 YEAR_S = 365 * DAY_S
 

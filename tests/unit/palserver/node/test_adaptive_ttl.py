@@ -14,8 +14,8 @@ from palserver.model.requests import ClientCall, Renew, Usage
 from palserver.model.seats import SeatRecord
 from palserver.node.adaptive_ttl import AdaptiveLeaseTtl
 from palserver.web import reconnect_estimate
-from tests.support.virtual.master import DAY_S, Master
-from tests.support.virtual.site import Site
+from tests.support.simulated.dispatcher import DAY_S, Master
+from tests.support.simulated.server import Site
 
 CAMPUS_S = 50_000 * 0.00078
 """The handshakes of a campus with an ECDSA certificate, for which the ttl is 360 s."""

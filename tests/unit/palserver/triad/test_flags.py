@@ -13,8 +13,8 @@ from palserver.cli import main
 from palserver.model.timing import min_ttl_for_failover_s
 from palserver.triad.configuration import etcd_lease_ttl_s, min_safe_ttl_s
 from tests.support.etcd.cluster import free_port
-from tests.support.processes import ROOT
-from tests.support.servers import palserver
+from tests.support.processes.children import ROOT
+from tests.support.processes.servers import palserver
 
 
 def license_of(folder, *hosts):

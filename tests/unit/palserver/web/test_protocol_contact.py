@@ -8,7 +8,7 @@ import pytest
 
 from palserver.model.problems import ApiResponse
 from palserver.web import protocol
-from tests.support.servers import new_id
+from tests.support.processes.servers import new_id
 
 CHECKOUT = {"feature": "F", "version": "1.0", "count": 1, "holder": {"user": "bo", "host": "pc1"}}
 

@@ -6,7 +6,7 @@ import pytest
 import trustme
 
 from palclient.errors import ConfigError
-from tests.support.virtual.site import Site
+from tests.support.simulated.server import Site
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from palserver.cli import main
 from palserver.config.changes.comparison import compare_configs
 from palserver.config.changes.license_diff import describe_line_changes, group_line_fields
 from tests.support.licenses import signed
-from tests.support.virtual.site import Site
+from tests.support.simulated.server import Site
 
 LINE = "1.0 31-dec-2030 4"
 

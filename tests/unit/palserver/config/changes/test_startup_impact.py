@@ -14,10 +14,10 @@ from palserver.config.changes.config_history import ConfigHistory
 from palserver.config.changes.impact import ClientUsage, assess_change
 from palserver.config.files.loader import load_files
 from palserver.config.split_brain.startup_gate import PreviousServerGroups
-from tests.support.virtual.configured_site import (
+from tests.support.simulated.configured_server import (
     _nobody_answers,  # noqa: F401 - a fixture
 )
-from tests.support.virtual.site import DAY_S, Site
+from tests.support.simulated.server import DAY_S, Site
 
 LINE = "2.0 permanent 3"
 

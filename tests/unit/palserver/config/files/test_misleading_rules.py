@@ -4,7 +4,7 @@ import pytest
 
 from palclient.errors import ConfigError
 from palclient.licenses.options.reader import LOST_LINE_ENDS
-from tests.support.virtual.site import Site
+from tests.support.simulated.server import Site
 
 
 @pytest.fixture

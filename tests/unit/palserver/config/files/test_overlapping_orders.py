@@ -10,7 +10,7 @@ from palclient.licenses.file.signing import new_key, write_key
 from palclient.transport.signed import read_signed_license
 from palserver.config.files.client_license import format_client_license
 from tests.support.licenses import signed
-from tests.support.virtual.site import DAY_S, Site
+from tests.support.simulated.server import DAY_S, Site
 
 PUBLISHER, OWN = new_key(), new_key()
 PERMANENT_10, UPGRADE_2 = "FEATURE F 1.0 permanent 10", "FEATURE F 2.0 31-mar-2031 2"

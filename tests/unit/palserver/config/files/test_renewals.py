@@ -8,7 +8,7 @@ from palclient import cli
 from palclient.errors import ConfigError
 from palclient.licenses.file.signing import new_key, write_key
 from tests.support.licenses import signed
-from tests.support.virtual.site import DAY_S, HOUR_S, Site
+from tests.support.simulated.server import DAY_S, HOUR_S, Site
 
 PUBLISHER, OWN = new_key(), new_key()
 OLD = "FEATURE F 1.0 1-mar-2030 2"

@@ -12,8 +12,8 @@ from palclient.cli import main as client_main
 from palclient.errors import ConfigError
 from palclient.licenses.file.signing import read_key
 from palserver import cli
-from tests.support.virtual.configured_site import _nobody_answers  # noqa: F401 - a fixture
-from tests.support.virtual.site import Site
+from tests.support.simulated.configured_server import _nobody_answers  # noqa: F401 - a fixture
+from tests.support.simulated.server import Site
 
 OWN = f"SERVER 127.0.0.1 HOSTNAME={socket.gethostname()} 27000"
 

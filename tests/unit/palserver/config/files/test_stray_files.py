@@ -6,7 +6,7 @@ import pytest
 
 from palclient.errors import ConfigError
 from palserver import cli
-from tests.support.virtual.site import Site
+from tests.support.simulated.server import Site
 
 ORDER = "INCREMENT F {} 1.0 permanent 4 SIGN=0000000000AA\n"
 

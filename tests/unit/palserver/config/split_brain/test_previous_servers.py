@@ -39,7 +39,7 @@ from palserver.triad.election.missing_servers import MissingServerProber
 from palserver.triad.election.split_brain import is_unrelated_server
 from palserver.triad.replication.lineage import SeatTableLineage, SeatTableMetadata, WriteId
 from palserver.triad.replication.local_copy import LocalSeatTableCopy
-from tests.support.virtual.site import DAY_S, Site
+from tests.support.simulated.server import DAY_S, Site
 
 OWN, B, C, D = "27000@127.0.0.1", "27000@b", "27000@c", "27000@d"
 TRIAD = OWN, B, C

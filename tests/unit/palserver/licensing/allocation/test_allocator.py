@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from palserver.model.requests import Usage
-from tests.support.virtual.master import DAY_S, Master
+from tests.support.simulated.dispatcher import DAY_S, Master
 
 TEN = "FEATURE A acme 1.0 permanent 10 BORROW"
 

@@ -11,8 +11,8 @@ import pytest
 from palclient import read_license_file
 from palclient.licenses.validation import validate_files
 from palserver.model.license_lines import all_spans, covers_version
-from tests.support.virtual.master import DAY_S, HEAD
-from tests.support.virtual.orders import (
+from tests.support.simulated.dispatcher import DAY_S, HEAD
+from tests.support.simulated.orders import (
     Orders,
     package,
 )

@@ -6,7 +6,7 @@ from hashlib import sha256
 import pytest
 
 from palserver.model.seats import GROUP_DIGITS, SeatTable, encode_holder
-from tests.support.virtual.master import DAY_S, Master
+from tests.support.simulated.dispatcher import DAY_S, Master
 
 OLD, NEW = "INCREMENT A acme 3.0 permanent 1", "INCREMENT A acme 4.5 permanent 1"
 SUITE = 'PACKAGE S acme 1.0 COMPONENTS="A B" OPTIONS=SUITE\nINCREMENT S acme 1.0 permanent '

@@ -11,7 +11,7 @@ from palserver.licensing.checks.address_families import (
     address_family_alerts,
     find_single_family_rules,
 )
-from tests.support.virtual.master import Master
+from tests.support.simulated.dispatcher import Master
 
 POOLS = "FEATURE A acme 2.0 permanent 5\nFEATURE B acme 2.0 permanent 5"
 

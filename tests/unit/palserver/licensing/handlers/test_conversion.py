@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.virtual.master import DAY_S, START, Master
+from tests.support.simulated.dispatcher import DAY_S, START, Master
 
 ONE = "FEATURE A acme 1.0 permanent 1 BORROW=720 SIGN=AB\n"
 TWO = "FEATURE A acme 1.0 permanent 2 BORROW=720 SIGN=AB\n"

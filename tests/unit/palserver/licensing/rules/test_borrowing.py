@@ -15,7 +15,7 @@ from palserver.model.license_lines import PoolLicenseLine
 from palserver.model.requests import Checkout, Renew, Return, Usage
 from palserver.model.roles import Role
 from palserver.model.timing import with_drift_margin_s
-from tests.support.virtual_triad import (
+from tests.support.simulated.fake_triad import (
     PRIMARY,
     SECONDARY,
     TERTIARY,

@@ -3,7 +3,7 @@
 import pytest
 
 from palclient import read_options_file
-from tests.support.virtual.master import DAY_S, Master
+from tests.support.simulated.dispatcher import DAY_S, Master
 
 POOL = "FEATURE A acme 2.0 permanent 5"
 

@@ -20,8 +20,8 @@ from palserver.model.license_lines import (
 from palserver.model.requests import Checkout, Renew, Request, Return, Usage
 from palserver.model.roles import Role
 from palserver.model.timing import with_drift_margin_s
-from tests.support.virtual.master import Master
-from tests.support.virtual_triad import PRIMARY, SECONDARY, TTL_S, VirtualTriad
+from tests.support.simulated.dispatcher import Master
+from tests.support.simulated.fake_triad import PRIMARY, SECONDARY, TTL_S, VirtualTriad
 
 POOL = "RISK"
 

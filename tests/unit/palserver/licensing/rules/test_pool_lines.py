@@ -8,7 +8,7 @@ from palclient.licenses.file import packages
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.text_signing import sign_license
 from palserver.licensing.rules.pool_lines import build_pool_lines, find_unserved_lines
-from tests.support.virtual.master import HEAD
+from tests.support.simulated.dispatcher import HEAD
 
 LINE = "INCREMENT A acme 1.0 permanent 2 "
 

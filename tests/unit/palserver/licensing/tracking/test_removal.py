@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.virtual.master import DAY_S, Master
+from tests.support.simulated.dispatcher import DAY_S, Master
 
 ENDING = "INCREMENT A acme 1 1-jan-2030 3\n"
 

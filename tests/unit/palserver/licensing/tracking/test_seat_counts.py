@@ -12,7 +12,7 @@ from palserver.licensing.tracking import seat_counts
 from palserver.licensing.tracking.seat_counts import HeldSeatCounts
 from palserver.model.requests import Checkout, Renew, Request, Return
 from palserver.model.roles import Role
-from tests.support.virtual_triad import PRIMARY, TTL_S, VirtualTriad
+from tests.support.simulated.fake_triad import PRIMARY, TTL_S, VirtualTriad
 
 POOL = "RISK"
 OPTIONS = b"""\

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from palserver.model.requests import Usage
-from tests.support.virtual.master import Master
+from tests.support.simulated.dispatcher import Master
 
 SUITE = 'PACKAGE S acme 1.0 COMPONENTS="A B" OPTIONS=SUITE\nINCREMENT S acme 1.0 permanent '
 

@@ -3,8 +3,8 @@
 import pytest
 
 from palserver.licensing.tracking.sharing import MAX_REGROUPED_MEMBERS, group_name
-from tests.support.virtual.master import DAY_S
-from tests.support.virtual.orders import Orders, package
+from tests.support.simulated.dispatcher import DAY_S
+from tests.support.simulated.orders import Orders, package
 
 TAKEN = "seats-taken"
 each_kind = pytest.mark.parametrize("kind", ["FEATURE", "INCREMENT"])

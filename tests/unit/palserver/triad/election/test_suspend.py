@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.support.processes import ROOT
+from tests.support.processes.children import ROOT
 
 SLEPT_S = 100_000
 

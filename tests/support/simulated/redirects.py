@@ -11,8 +11,8 @@ from palclient import (
 from palclient.client.sessions import listeners
 from palclient.core.flow import FlowStep
 from palclient.issuing import Feature, issue_on
-from tests.support.virtual.moving_site import Administrator
-from tests.support.virtual.office import TTL_S, Computer, Exchange, Office, Program
+from tests.support.simulated.clients import TTL_S, Computer, Exchange, Office, Program
+from tests.support.simulated.migration import Administrator
 
 ONE, TWO = {"seats": 1, "borrow_hours": 9}, {"seats": 2, "borrow_hours": 9}
 IDLE_S = 100

@@ -12,7 +12,7 @@ from palclient.core.lease_table import RENEWABLE, LeaseRecord, LeaseTable
 from palclient.core.renewal import checkin_loop, claim_loop, expiry_loop, renewal_loop
 from palclient.events import Event
 from palclient.models import Grant
-from tests.support.virtual.scripted_triad import (
+from tests.support.simulated.scripted_triad import (
     CLUSTER,
     NAMES,
     ScriptedTriad,

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.support.event_loops import has_module
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 
 
 def need(module, *programs):

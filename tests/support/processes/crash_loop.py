@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from http.client import HTTPException
 
-from tests.support.processes import wait_until
-from tests.support.servers import new_id
+from tests.support.processes.children import wait_until
+from tests.support.processes.servers import new_id
 
 SEATS, CLIENTS = 20, 8
 

@@ -1,6 +1,6 @@
 """A node that answers at once, to measure the cost of a client alone.
 
-``python -m tests.support.null_node`` prints its port and serves until its standard input ends. It
+``python -m tests.support.stubs.null_node`` prints its port and serves until its standard input ends. It
 understands just enough of HTTP/1.1 (one request after another, a Content-Length) and of the
 protocol (docs/reference/protocol.md) that a client takes its answers for a master's.
 """

@@ -9,12 +9,12 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.compat.releases import PROGRAMS
-from tests.support.console import PASSWORD
 from tests.support.etcd.cluster import ETCD, HOST, Cluster, encoded
 from tests.support.etcd.triad import LIMIT_S, Server, Triad
-from tests.support.processes import wait_until
-from tests.support.servers import new_id
+from tests.support.processes.children import wait_until
+from tests.support.processes.console import PASSWORD
+from tests.support.processes.servers import new_id
+from tests.support.releases import PROGRAMS
 
 PROGRAM = [PROGRAMS / "server.py"]
 FEATURES = {"F": "permanent 4 BORROW=720", "G": "31-dec-2099 1"}

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.support import faulty_servers
-from tests.support.null_node import NullNode, reply
+from tests.support.stubs import faulty_servers
+from tests.support.stubs.null_node import NullNode, reply
 
 
 class CannedMaster:

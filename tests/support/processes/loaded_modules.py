@@ -2,8 +2,8 @@
 
 import json
 
-from tests.compat.releases import home
-from tests.support.processes import Child
+from tests.support.processes.children import Child
+from tests.support.releases import home
 
 ALWAYS_LOADED = {f"palclient.transport.{name}" for name in ("lazy", "sockets", "wakeup")}
 

@@ -27,8 +27,8 @@ from palclient.runtime.flow_driver import FlowDriver
 from palserver.web.protocol import encode_outcome
 from palserver.wire import codec
 from tests.support.publisher_clock import set_publishers_clock
-from tests.support.virtual.license_cache import cache_license_checks
-from tests.support.virtual.site import Site
+from tests.support.simulated.license_cache import cache_license_checks
+from tests.support.simulated.server import Site
 
 SERVERNAME = "27000@127.0.0.1"
 TTL_S = 60.0

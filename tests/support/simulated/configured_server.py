@@ -4,7 +4,7 @@ import pytest
 
 from palserver import cli
 from palserver.cli import run
-from tests.support.virtual.site import Site
+from tests.support.simulated.server import Site
 
 ACCESS_KEY = "0123456789abcdef0123456789abcdef"
 

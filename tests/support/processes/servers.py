@@ -12,9 +12,9 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 
 from fakeserver.http.ports import CAN_RESERVE, ReservedPort
-from tests.support import forkserver
 from tests.support.ports import free_ports
-from tests.support.processes import LIMIT_S, clean_environment, wait_until
+from tests.support.processes import forkserver
+from tests.support.processes.children import LIMIT_S, clean_environment, wait_until
 
 HOST = "127.0.0.1"
 DAY_S = 86_400

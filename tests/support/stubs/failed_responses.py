@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from palclient.core.flow import FailureKind
-from tests.support import faulty_servers
+from tests.support.stubs import faulty_servers
 
 ENDINGS: list[tuple[faulty_servers.Behaviour, FailureKind, str]] = [
     (faulty_servers.hangs_up, FailureKind.CUT_SHORT, "closed the connection without an answer"),

@@ -9,9 +9,9 @@ from contextlib import closing
 
 from fakeserver.http.ports import CAN_RESERVE, ReservedPort
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
-from tests.support.console import Visitor
-from tests.support.processes import LIMIT_S, wait_until
-from tests.support.servers import HOST, Wire
+from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.console import Visitor
+from tests.support.processes.servers import HOST, Wire
 from tools.markdown import ROOT, run_blocks
 
 # tests/system/gui/test_shop_guide.py runs the same program with its windows.

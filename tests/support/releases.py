@@ -16,8 +16,8 @@ import pytest
 from tests.support.systems import IS_WINE
 
 ROOT = Path(__file__).resolve().parents[2]
-PROGRAMS = Path(__file__).with_name("programs")
-STORED = Path(__file__).with_name("stored")
+PROGRAMS = ROOT / "tests" / "compat" / "programs"
+STORED = ROOT / "tests" / "compat" / "stored"
 
 RELEASES = (
     "87c3004",

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from http import HTTPStatus
 
-from tests.support import faulty_servers
+from tests.support.stubs import faulty_servers
 
 TTL_S = 60.0
 CODES = {

@@ -2,8 +2,8 @@
 
 import trustme
 
-from tests.support.processes import wait_until
-from tests.support.servers import HOST
+from tests.support.processes.children import wait_until
+from tests.support.processes.servers import HOST
 
 
 def write_certificate(folder):

@@ -12,7 +12,7 @@ from palclient import Client, ConfigError, Holder, TriadUnavailable
 from palclient.client.sources.borrowed import files
 from palserver.model.requests import Usage
 from palserver.wire import codec
-from tests.support.virtual.office import (
+from tests.support.simulated.clients import (
     SERVERNAME,
     Computer,
     Killed,

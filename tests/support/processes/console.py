@@ -5,8 +5,8 @@ import sys
 from html import unescape
 from urllib.parse import urlencode
 
-from tests.support import forkserver
-from tests.support.processes import LIMIT_S, clean_environment
+from tests.support.processes import forkserver
+from tests.support.processes.children import LIMIT_S, clean_environment
 
 PASSWORD = "correct hörse battery"  # noqa: S105
 CHEAP_HASH = """

@@ -7,7 +7,7 @@ from palclient import read_license_file, read_options_file
 from palclient.licenses.validation import validate_files
 from palserver.licensing.rules.option_rules import build_option_rules
 from palserver.licensing.rules.pool_lines import build_pool_lines
-from tests.support.virtual.master import HEAD, Master
+from tests.support.simulated.dispatcher import HEAD, Master
 
 
 class Orders(Master):

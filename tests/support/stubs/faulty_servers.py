@@ -16,8 +16,8 @@ from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Self
 
-from tests.support.null_node import reply, whole_request
 from tests.support.ports import closed_port as closed_port
+from tests.support.stubs.null_node import reply, whole_request
 
 ACCEPTED_AT_MOST = 2000  # connections in one test
 PACE_S = 0.002  # between single bytes

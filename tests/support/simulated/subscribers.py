@@ -17,7 +17,7 @@ from palclient.dialog.controller.dialog_controller import ButtonAction, DialogCo
 from palclient.dialog.services import desktop
 from palclient.keys import api, keyring, renewer
 from tests.support.publisher_clock import set_publishers_clock
-from tests.support.virtual.license_cache import cache_license_checks
+from tests.support.simulated.license_cache import cache_license_checks
 
 MINUTE, HOUR, DAY = 60, 3600, 86_400
 START = datetime(2031, 3, 3, 9, tzinfo=UTC).timestamp()

@@ -27,7 +27,7 @@ from palclient.core.topology import NodeResponded, TopologyTracker, new_topology
 from palclient.events import MasterChanged, Waiting
 from palclient.formats.servername import parse_servername
 from palclient.models import ROLES, Endpoint, Holder, Role
-from tests.support.virtual.runner import (
+from tests.support.simulated.runner import (
     REFUSED,
     SILENCE,
     Failure,

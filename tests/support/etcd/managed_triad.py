@@ -15,7 +15,7 @@ from palserver.cli import main
 from palserver.triad.configuration import load_client_tls
 from tests.support.etcd.cluster import PATH, free_port
 from tests.support.etcd.triad import LIMIT_S, Server, Triad
-from tests.support.processes import wait_until
+from tests.support.processes.children import wait_until
 
 DIVERGED = "etcd has diverged"
 
