@@ -10,7 +10,7 @@ from statistics import median
 from benchmarks import load, sites
 from benchmarks.pairs import Figure, Row, in_turn
 from palserver.web.listener import TRANSIENT_DESCRIPTORS, raise_descriptor_limit
-from tests.system.chaos.gauges import reading
+from tests.system.chaos.resources import read_resource_usage
 
 TTL_S = 3_600
 CONNECTIONS = 16
@@ -92,7 +92,7 @@ class Campus:
 
     def memory_kib(self):
         """Return the server's resident memory."""
-        return reading(self._running.master.process.pid).memory_kib
+        return read_resource_usage(self._running.master.process.pid).memory_kib
 
     def _renew(self, desktops):
         port, trust = self._running.master.port, self._running.site.trust

@@ -9,7 +9,7 @@ from palserver.model.roles import ROLES
 from tests.support.etcd.cluster import HOST, Program, free_port
 from tests.support.processes.children import Child, wait_until
 from tests.support.processes.servers import Wire, new_id, palserver
-from tests.system.chaos.members import Stuck
+from tests.system.chaos.client_process import StuckError
 
 LIMIT_S = 90.0
 
@@ -150,7 +150,9 @@ class Triad:
             if is_right(states):
                 return nodes[states.index("master")]
             if time.monotonic() > deadline:
-                raise Stuck(f"no master: {states}\n" + "\n".join(n.said[-1500:] for n in nodes))
+                raise StuckError(
+                    f"no master: {states}\n" + "\n".join(n.said[-1500:] for n in nodes)
+                )
             time.sleep(0.1)
 
 

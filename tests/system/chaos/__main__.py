@@ -21,14 +21,20 @@ from itertools import cycle, islice
 from pathlib import Path
 
 from tests.simulation.fake_triad.prove import at_least, progress
-from tests.system.chaos.controller import MEMBER_KINDS, Outcome, Run, deck, new_triad
+from tests.system.chaos.checkers import CHECKERS, Violation
+from tests.system.chaos.controller import (
+    CLIENT_KINDS,
+    ChaosController,
+    EpisodeResult,
+    make_triad,
+    shuffled_kinds,
+)
 from tests.system.chaos.episodes import KINDS, T
-from tests.system.chaos.gauges import Reading
-from tests.system.chaos.tables import FAILOVERS, FOOT, HEAD, figures
-from tests.system.chaos.verdict import CHECKERS, Violation
+from tests.system.chaos.resources import ResourceUsage
+from tests.system.chaos.tables import FAILOVER_KINDS, TABLE_FOOTER, TABLE_HEADER, summarize_by_kind
 
 DEFAULT_EPISODES = 36
-NOTHING = Reading(0, 0, 0)
+NOTHING = ResourceUsage(0, 0, 0)
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -47,7 +53,7 @@ def main(argv: list[str] | None = None) -> int:
         type=at_least(0),
         default=0,
         help=(
-            f"then this many episodes each of {', '.join(FAILOVERS)}, in a separate table"
+            f"then this many episodes each of {', '.join(FAILOVER_KINDS)}, in a separate table"
             " (default 0)"
         ),
     )
@@ -62,7 +68,7 @@ def main(argv: list[str] | None = None) -> int:
         type=at_least(1),
         default=None,
         help=(
-            f"client processes, half on threads, half on asyncio (default {len(MEMBER_KINDS)};"
+            f"client processes, half on threads, half on asyncio (default {len(CLIENT_KINDS)};"
             " one for the failover table, which measures the client and not the machine)"
         ),
     )
@@ -75,24 +81,28 @@ def main(argv: list[str] | None = None) -> int:
     kinds = [kind for kind in options.kinds.split(",") if kind]
     if strangers := [kind for kind in kinds if kind not in KINDS]:
         parser.error(f"unknown kind {strangers[0]!r}; must be one of {', '.join(KINDS)}")
-    folder, began = Path(tempfile.mkdtemp(prefix="palclient-chaos-")), time.monotonic()
-    mixed = list(islice(deck(options.seed, kinds), options.episodes))
-    losses = list(islice(deck(options.seed, FAILOVERS), options.failovers * len(FAILOVERS)))
+    directory, started_at = Path(tempfile.mkdtemp(prefix="palclient-chaos-")), time.monotonic()
+    mixed = list(islice(shuffled_kinds(options.seed, kinds), options.episodes))
+    losses = list(
+        islice(
+            shuffled_kinds(options.seed, FAILOVER_KINDS), options.failovers * len(FAILOVER_KINDS)
+        )
+    )
     parts = {
         "episodes": part(
-            options.seed, folder / "episodes", options.clients or len(MEMBER_KINDS), mixed
+            options.seed, directory / "episodes", options.clients or len(CLIENT_KINDS), mixed
         ),
-        "failovers": part(options.seed, folder / "failovers", options.clients or 1, losses),
+        "failovers": part(options.seed, directory / "failovers", options.clients or 1, losses),
     }
-    complaints = [
-        line for each in parts.values() for line in describe_violations(each.outcomes, each.grown)
+    violation_messages = [
+        line for each in parts.values() for line in describe_violations(each.results, each.grown)
     ]
     show = show_json if options.json else show_tables
-    show(options.seed, time.monotonic() - began, parts, complaints)
-    if complaints:
-        print(f"the clients' histories are kept in {folder}", file=sys.stderr)
+    show(options.seed, time.monotonic() - started_at, parts, violation_messages)
+    if violation_messages:
+        print(f"the clients' histories are kept in {directory}", file=sys.stderr)
         return 1
-    shutil.rmtree(folder)
+    shutil.rmtree(directory)
     return 0
 
 
@@ -100,90 +110,99 @@ def main(argv: list[str] | None = None) -> int:
 class Part:
     """The episodes of one set of clients: results, largest growth of a process, violations."""
 
-    outcomes: Sequence[Outcome] = ()
-    most: Reading = NOTHING
+    results: Sequence[EpisodeResult] = ()
+    most: ResourceUsage = NOTHING
     grown: Sequence[Violation] = ()
 
 
-def part(seed: int, folder: Path, clients: int, kinds: Sequence[str]) -> Part:
+def part(seed: int, directory: Path, client_count: int, kinds: Sequence[str]) -> Part:
     """Run these episodes with ``clients`` client processes."""
     if not kinds:
         return Part()
-    folder.mkdir()
-    members = list(islice(cycle(MEMBER_KINDS), clients))
-    with Run(seed, folder, new_triad(folder), KINDS, members=members) as run:
-        outcomes = tuple(played(run, kinds))
+    directory.mkdir()
+    client_kinds = list(islice(cycle(CLIENT_KINDS), client_count))
+    with ChaosController(
+        seed, directory, make_triad(directory), KINDS, client_kinds=client_kinds
+    ) as controller:
+        results = tuple(played(controller, kinds))
         return Part(
-            outcomes=outcomes,
-            most=run.gauges.most(),
-            grown=tuple(Violation("grows", text) for text in run.gauges.grown()),
+            results=results,
+            most=controller.resource_monitor.max_growth(),
+            grown=tuple(
+                Violation("grows", text) for text in controller.resource_monitor.find_leaks()
+            ),
         )
 
 
-def played(run: Run[T], kinds: Sequence[str]) -> Iterator[Outcome]:
+def played(controller: ChaosController[T], kinds: Sequence[str]) -> Iterator[EpisodeResult]:
     """Run them in order until one gets stuck."""
     failed = 0
     for number, kind in enumerate(kinds):
         progress(number / len(kinds), f"{number} of {len(kinds)} episodes, {failed} failed: {kind}")
-        outcome = run.play(number, kind)
-        failed += bool(outcome.violations)
-        yield outcome
-        if any(violation.checker == "stuck" for violation in outcome.violations):
+        result = controller.run_episode(number, kind)
+        failed += bool(result.violations)
+        yield result
+        if any(violation.checker == "stuck" for violation in result.violations):
             break
     progress(None, "")
 
 
 def show_tables(
-    seed: int, took_s: float, parts: Mapping[str, Part], complaints: Sequence[str]
+    seed: int, elapsed_s: float, parts: Mapping[str, Part], violation_messages: Sequence[str]
 ) -> None:
     """Print the tables."""
     print(
-        f"{sum(len(each.outcomes) for each in parts.values())} episodes in {took_s:.0f} s, seed"
+        f"{sum(len(each.results) for each in parts.values())} episodes in {elapsed_s:.0f} s, seed"
         f" {seed}"
     )
     for name, each in parts.items():
-        if each.outcomes:
-            print(f"\n{name}\n{HEAD}")
-            print("\n".join(row.line() for row in figures(each.outcomes)))
-            print(FOOT)
+        if each.results:
+            print(f"\n{name}\n{TABLE_HEADER}")
+            print("\n".join(row.line() for row in summarize_by_kind(each.results)))
+            print(TABLE_FOOTER)
             print(
                 f"largest growth of a process: {each.most.descriptors} descriptors,"
                 f" {each.most.threads} threads, {each.most.memory_kib / 1024:.1f} MiB"
             )
-    print(f"\n{chr(10).join(complaints) or 'no violation'}")
+    print(f"\n{chr(10).join(violation_messages) or 'no violation'}")
 
 
 def show_json(
-    seed: int, took_s: float, parts: Mapping[str, Part], complaints: Sequence[str]
+    seed: int, elapsed_s: float, parts: Mapping[str, Part], violation_messages: Sequence[str]
 ) -> None:
     """Print the results as JSON."""
-    rows = {name: [asdict(row) for row in figures(each.outcomes)] for name, each in parts.items()}
+    rows = {
+        name: [asdict(row) for row in summarize_by_kind(each.results)]
+        for name, each in parts.items()
+    }
     most = {name: asdict(each.most) for name, each in parts.items()}
     print(
         json.dumps(
             {
                 "seed": seed,
-                "took_s": took_s,
+                "took_s": elapsed_s,
                 **rows,
                 "grew_most": most,
-                "violations": list(complaints),
+                "violations": list(violation_messages),
             },
             indent=1,
         )
     )
 
 
-def describe_violations(outcomes: Sequence[Outcome], grown: Sequence[Violation]) -> Iterator[str]:
+def describe_violations(
+    results: Sequence[EpisodeResult], grown: Sequence[Violation]
+) -> Iterator[str]:
     """Describe each violation: its meaning and the command that repeats its episode."""
-    for outcome in outcomes:
-        for checker in dict.fromkeys(violation.checker for violation in outcome.violations):
+    for result in results:
+        for checker in dict.fromkeys(violation.checker for violation in result.violations):
             details = [
                 violation.detail.splitlines()[0]
-                for violation in outcome.violations
+                for violation in result.violations
                 if violation.checker == checker
             ]
             yield (
-                f"episode {outcome.number}, {outcome.kind} ({outcome.note}): {checker},"
+                f"episode {result.number}, {result.kind} ({result.note}): {checker},"
                 f" {CHECKERS[checker]}: {len(details)}, first {details[0]}"
             )
     for violation in grown:

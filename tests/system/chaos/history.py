@@ -6,33 +6,33 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.system.chaos.linear import NEVER, Act, Operation
+from tests.system.chaos.linearizability import NEVER, Operation, OperationKind
 
-Line = dict[str, Any]
-Span = tuple[float, float]
+HistoryEntry = dict[str, Any]
+Interval = tuple[float, float]
 
 
 @dataclass(slots=True, kw_only=True)
-class Turn:
+class CheckoutRecord:
     """One checkout of one process.
 
     Times are those of the clock that the processes share; NEVER marks what did not happen.
     """
 
-    who: str
+    client_name: str
     feature: str
-    asked_at: float
+    requested_at: float
     max_wait_s: float  # timeout and wait
     ended_at: float  # of the process
-    frozen: tuple[Span, ...]
+    frozen: tuple[Interval, ...]
     granted_at: float = NEVER
     lease: str = ""
     seq: int = 0
     count: int = 0
     # from the first instant to the second, the client believed that it held the seat
-    readings: list[Span] = field(default_factory=list)
-    returning_at: float = NEVER
-    returned_at: float = NEVER
+    samples: list[Interval] = field(default_factory=list)
+    checkin_started_at: float = NEVER
+    checked_in_at: float = NEVER
     is_confirmed: bool = False
     lost_at: float = NEVER
     failed_at: float = NEVER
@@ -40,34 +40,37 @@ class Turn:
     is_denied: bool = False
 
     @property
-    def answered_at(self) -> float:
+    def completed_at(self) -> float:
         """Return when the checkout ended, with a seat or without."""
         return min(self.granted_at, self.failed_at)
 
     @property
-    def was_disturbed(self) -> bool:
+    def was_interrupted(self) -> bool:
         """Return whether the process was frozen or ended meanwhile; then nothing is guaranteed."""
-        end = min(self.returned_at, self.lost_at, self.failed_at)
+        end = min(self.checked_in_at, self.lost_at, self.failed_at)
         return self.ended_at < end or any(
-            start <= end and stop >= self.asked_at for start, stop in self.frozen
+            start <= end and stop >= self.requested_at for start, stop in self.frozen
         )
 
-    def beliefs(self) -> list[Span]:
+    def held_intervals(self) -> list[Interval]:
         """Return the intervals in which the client believed that it held the seat.
 
         The readings are samples, so the intervals may be too short but never too long.
         """
-        end = min(self.returning_at, self.lost_at)
-        nexts = [at for at, _ in self.readings[1:]] + [end]
+        end = min(self.checkin_started_at, self.lost_at)
+        nexts = [at for at, _ in self.samples[1:]] + [end]
         return [
             (at, min(until, following))
-            for (at, until), following in zip(self.readings, nexts, strict=False)
+            for (at, until), following in zip(self.samples, nexts, strict=False)
         ]
 
 
-def turns(
-    who: str, lines: Iterable[Line], frozen: Iterable[Span], killed_at: float | None
-) -> list[Turn]:
+def parse_checkouts(
+    client_name: str,
+    lines: Iterable[HistoryEntry],
+    frozen: Iterable[Interval],
+    killed_at: float | None,
+) -> list[CheckoutRecord]:
     """Return the checkouts of one process.
 
     A killed process counts as a holder until its leases expire, as for its server; one that exits
@@ -76,85 +79,98 @@ def turns(
     recorded = list(lines)
     exits_at = min((line["at"] for line in recorded if line["what"] == "exiting"), default=NEVER)
     ended_at = min(exits_at, NEVER if killed_at is None else killed_at)
-    found: dict[int, Turn] = {}
+    found: dict[int, CheckoutRecord] = {}
     for line in recorded:
         if line["what"] == "asked":
             max_wait_s = line["timeout_s"] + line["wait_s"]
-            turn = Turn(
-                who=who,
+            checkout = CheckoutRecord(
+                client_name=client_name,
                 feature=line["feature"],
-                asked_at=line["at"],
+                requested_at=line["at"],
                 max_wait_s=max_wait_s,
                 ended_at=ended_at,
                 frozen=tuple(frozen),
             )
-            found[line["op"]] = turn
+            found[line["op"]] = checkout
         elif "op" in line and line["at"] < exits_at:
             _add(found[line["op"]], line)
     confirmed = {
         line["id"] for line in recorded if line["what"] == "event" and line.get("confirmed")
     }
-    for turn in found.values():
-        turn.is_confirmed = turn.lease in confirmed
-        turn.returning_at = min(turn.returning_at, exits_at)
+    for checkout in found.values():
+        checkout.is_confirmed = checkout.lease in confirmed
+        checkout.checkin_started_at = min(checkout.checkin_started_at, exits_at)
     return list(found.values())
 
 
-def _add(turn: Turn, line: Line) -> None:
+def _add(checkout: CheckoutRecord, line: HistoryEntry) -> None:
     """Add one line."""
     match line["what"]:
         case "granted":
-            turn.granted_at, turn.lease, turn.seq, turn.count = (
+            checkout.granted_at, checkout.lease, checkout.seq, checkout.count = (
                 line["at"],
                 line["id"],
                 line["seq"],
                 line["count"],
             )
-            turn.readings += [(line["at"], line["until"])] if line["until"] else []
+            checkout.samples += [(line["at"], line["until"])] if line["until"] else []
         case "reading":
-            turn.readings.append((line["at"], line["until"]))
+            checkout.samples.append((line["at"], line["until"]))
         case "returning":
-            turn.returning_at = line["at"]
+            checkout.checkin_started_at = line["at"]
         case "returned":
-            turn.returned_at = line["at"]
+            checkout.checked_in_at = line["at"]
         case "lost":
-            turn.lost_at = line["at"]
+            checkout.lost_at = line["at"]
         case "error":
-            turn.failed_at, turn.failure, turn.is_denied = (
+            checkout.failed_at, checkout.failure, checkout.is_denied = (
                 line["at"],
                 f"{line['kind']}: {line['text']}",
                 line["is_denial"],
             )
 
 
-def operations(turn: Turn, name: str) -> list[Operation]:
+def to_operations(checkout: CheckoutRecord, name: str) -> list[Operation]:
     """Return the operations that the pool's counter saw, with NEVER for an unknown end."""
-    if turn.is_denied:
+    if checkout.is_denied:
         return [
-            Operation(act=Act.REFUSED, lease=name, asked=turn.asked_at, answered=turn.failed_at)
+            Operation(
+                kind=OperationKind.DENIAL,
+                lease=name,
+                started_at=checkout.requested_at,
+                finished_at=checkout.failed_at,
+            )
         ]
     lease, ends_at = (
-        turn.lease or name,
-        min(turn.returning_at, turn.lost_at, turn.failed_at, turn.ended_at),
+        checkout.lease or name,
+        min(checkout.checkin_started_at, checkout.lost_at, checkout.failed_at, checkout.ended_at),
     )
-    taken = Operation(act=Act.TAKEN, lease=lease, asked=turn.asked_at, answered=turn.granted_at)
+    taken = Operation(
+        kind=OperationKind.GRANT,
+        lease=lease,
+        started_at=checkout.requested_at,
+        finished_at=checkout.granted_at,
+    )
     if (
-        turn.is_confirmed
-        and turn.returning_at < NEVER
-        and turn.lost_at == NEVER
-        and not turn.was_disturbed
+        checkout.is_confirmed
+        and checkout.checkin_started_at < NEVER
+        and checkout.lost_at == NEVER
+        and not checkout.was_interrupted
     ):
         return [
             taken,
             Operation(
-                act=Act.GIVEN_BACK, lease=lease, asked=turn.returning_at, answered=turn.returned_at
+                kind=OperationKind.CHECKIN,
+                lease=lease,
+                started_at=checkout.checkin_started_at,
+                finished_at=checkout.checked_in_at,
             ),
         ]
     # The lease expires or is cancelled: from the end of the process or the start of the return on.
     # For a lease that was lost or frozen, the time is unknown.
-    since = turn.asked_at if turn.frozen or turn.lost_at < NEVER else ends_at
+    since = checkout.requested_at if checkout.frozen or checkout.lost_at < NEVER else ends_at
     return (
-        [taken, Operation(act=Act.GIVEN_BACK, lease=lease, asked=since)]
+        [taken, Operation(kind=OperationKind.CHECKIN, lease=lease, started_at=since)]
         if since < NEVER
         else [taken]
     )

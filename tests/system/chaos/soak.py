@@ -19,13 +19,19 @@ from pathlib import Path
 
 from tests.simulation.fake_triad.prove import at_least, progress
 from tests.system.chaos.__main__ import describe_violations
-from tests.system.chaos.controller import MEMBER_KINDS, Outcome, Run, deck, new_triad
+from tests.system.chaos.checkers import Violation
+from tests.system.chaos.controller import (
+    CLIENT_KINDS,
+    ChaosController,
+    EpisodeResult,
+    make_triad,
+    shuffled_kinds,
+)
 from tests.system.chaos.episodes import KINDS, T
-from tests.system.chaos.gauges import Gauges
-from tests.system.chaos.verdict import Violation
+from tests.system.chaos.resources import ResourceMonitor
 
 DEFAULT_SECONDS, DEFAULT_CLIENTS = 1800.0, 200
-CALM_S = (4.0, 8.0)
+WARMUP_S = (4.0, 8.0)
 # With a fifth of that, 200 simultaneous renewals on two cores take longer than a client's request
 # timeout.
 HEARTBEAT_S = 1.0
@@ -56,33 +62,33 @@ def main(argv: list[str] | None = None) -> int:
     )
     parser.add_argument(
         "--clients",
-        type=at_least(len(MEMBER_KINDS)),
+        type=at_least(len(CLIENT_KINDS)),
         default=DEFAULT_CLIENTS,
-        help=f"number of clients, in {len(MEMBER_KINDS)} processes (default {DEFAULT_CLIENTS})",
+        help=f"number of clients, in {len(CLIENT_KINDS)} processes (default {DEFAULT_CLIENTS})",
     )
     parser.add_argument(
         "--seed", type=int, default=1, help="seed of the random numbers (default 1)"
     )
     options = parser.parse_args(argv)
-    folder, began = Path(tempfile.mkdtemp(prefix="palclient-soak-")), time.monotonic()
-    with Run(
+    directory, started_at = Path(tempfile.mkdtemp(prefix="palclient-soak-")), time.monotonic()
+    with ChaosController(
         options.seed,
-        folder,
-        new_triad(folder, heartbeat_s=HEARTBEAT_S),
+        directory,
+        make_triad(directory, heartbeat_s=HEARTBEAT_S),
         KINDS,
-        clients_each=max(2, options.clients // len(MEMBER_KINDS)),
+        clients_per_process=max(2, options.clients // len(CLIENT_KINDS)),
         heartbeat_s=HEARTBEAT_S,
-        calm_s=CALM_S,
-    ) as run:
-        outcomes = list(soaked(run, options.seed, options.seconds))
-        grown = [Violation("grows", text) for text in run.gauges.grown()]
-    report(outcomes, run.gauges, time.monotonic() - began, options.clients)
-    complaints = list(describe_violations(outcomes, grown))
-    say("\n".join(complaints) or "no violation and no growth")
-    if complaints:
-        say(f"the clients' histories are kept in {folder}")
+        warmup_s=WARMUP_S,
+    ) as controller:
+        results = list(soaked(controller, options.seed, options.seconds))
+        grown = [Violation("grows", text) for text in controller.resource_monitor.find_leaks()]
+    report(results, controller.resource_monitor, time.monotonic() - started_at, options.clients)
+    violation_messages = list(describe_violations(results, grown))
+    say("\n".join(violation_messages) or "no violation and no growth")
+    if violation_messages:
+        say(f"the clients' histories are kept in {directory}")
         return 1
-    shutil.rmtree(folder)
+    shutil.rmtree(directory)
     return 0
 
 
@@ -92,49 +98,55 @@ def say(line: str) -> None:
     sys.stdout.flush()
 
 
-def soaked(run: Run[T], seed: int, seconds: float) -> Iterator[Outcome]:
+def soaked(controller: ChaosController[T], seed: int, seconds: float) -> Iterator[EpisodeResult]:
     """Run episodes until the time is up or one gets stuck.
 
     Discard the measurements of the first half.
     """
-    began, failed = time.monotonic(), 0
-    every, lasting, is_warm = deck(seed, LASTING + ENDING), deck(seed, LASTING), False
+    started_at, failed = time.monotonic(), 0
+    every, lasting, is_warm = (
+        shuffled_kinds(seed, LASTING + ENDING),
+        shuffled_kinds(seed, LASTING),
+        False,
+    )
     for number in count():
-        passed_s = time.monotonic() - began
+        passed_s = time.monotonic() - started_at
         if passed_s > seconds:
             break
         if not is_warm and passed_s > seconds / 2:
-            run.gauges.readings.clear()
+            controller.resource_monitor.samples.clear()
             is_warm = True
         kind = next(lasting if is_warm else every)
         progress(
             passed_s / seconds,
             f"{passed_s:.0f} of {seconds:.0f} s, {number} episodes, {failed} failed: {kind}",
         )
-        outcome = run.play(number, kind)
-        failed += bool(outcome.violations)
-        yield outcome
-        if any(violation.checker == "stuck" for violation in outcome.violations):
+        result = controller.run_episode(number, kind)
+        failed += bool(result.violations)
+        yield result
+        if any(violation.checker == "stuck" for violation in result.violations):
             break
     progress(None, "")
 
 
-def report(outcomes: list[Outcome], gauges: Gauges, took_s: float, clients: int) -> None:
+def report(
+    results: list[EpisodeResult], resource_monitor: ResourceMonitor, elapsed_s: float, clients: int
+) -> None:
     """Return the counts of the run and the resources that each idle process used.
 
     They are those at the beginning, in the middle and at the end of the second half.
     """
     kinds = ", ".join(
         f"{kind} {count}"
-        for kind, count in sorted(Counter(outcome.kind for outcome in outcomes).items())
+        for kind, count in sorted(Counter(result.kind for result in results).items())
     )
-    say(f"{clients} clients, {took_s:.0f} s, {len(outcomes)} episodes ({kinds})")
+    say(f"{clients} clients, {elapsed_s:.0f} s, {len(results)} episodes ({kinds})")
     say(
-        f"{sum(o.checkouts for o in outcomes)} checkouts, {sum(o.errors for o in outcomes)} errors,"
-        f" {sum(o.lost for o in outcomes)} seats lost\n"
+        f"{sum(o.checkouts for o in results)} checkouts, {sum(o.errors for o in results)} errors,"
+        f" {sum(o.lost for o in results)} seats lost\n"
     )
     say(f"{'process':<20} {'readings':>9} {'descriptors':>18} {'threads':>18} {'memory, MiB':>24}")
-    for (name, _), taken in gauges.readings.items():
+    for (name, _), taken in resource_monitor.samples.items():
         three = taken[0], taken[len(taken) // 2], taken[-1]
         descriptors = " ".join(f"{each.descriptors:>5}" for each in three)
         threads = " ".join(f"{each.threads:>5}" for each in three)

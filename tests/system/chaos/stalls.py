@@ -9,12 +9,12 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-STALL_S = 0.05
+MIN_STALL_S = 0.05
 """A few such waits use up what a lease of two seconds has to spare after two lost renewals."""
 SAMPLE_S = 0.1
 
 
-def read_threads(pid):
+def read_thread_waits(pid):
     """Yield each thread's id, its total wait for a core, and whether it waits for the disk now."""
     with suppress(OSError):  # the process or a thread has ended
         for thread in Path(f"/proc/{pid}/task").iterdir():
@@ -23,13 +23,13 @@ def read_threads(pid):
             yield thread.name, queued_ns / 1e9, state == b"D"
 
 
-class Stalls:
+class StallMonitor:
     """Watches the processes of ``list_pids`` during a ``with`` block.
 
     A thread that sleeps, waits for a lock, computes or is stopped by a signal is not stalled.
     """
 
-    def __init__(self, list_pids, read=read_threads):
+    def __init__(self, list_pids, read=read_thread_waits):
         self.longest_s = 0.0
         self._list_pids, self._read = list_pids, read
         self._queued_s, self._at_disk_since = {}, {}

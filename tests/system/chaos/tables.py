@@ -6,21 +6,21 @@ import statistics
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from tests.system.chaos.controller import Outcome
-from tests.system.chaos.episodes import DOUBLED, KINDS
+from tests.system.chaos.controller import EpisodeResult
+from tests.system.chaos.episodes import DOUBLE_FAULT_KINDS, KINDS
 
-FAILOVERS = ("kill", "freeze", "isolate", "stop", "handover")
+FAILOVER_KINDS = ("kill", "freeze", "isolate", "stop", "handover")
 """The ways in which a master loses its role.
 
 Of the partitions, this is the one that always deposes the master.
 """
 
-HEAD = (
+TABLE_HEADER = (
     f"{'episode':<24} {'n':>3} {'election':>9} {'client beyond it: n':>20} {'median':>8}"
     f" {'99 %':>8} {'worst':>8} {'requests':>9} {'checkouts':>10} {'errors':>7} {'lost':>5}"
     f" {'over-issued':>12} {'orphaned':>9}"
 )
-FOOT = (
+TABLE_FOOTER = (
     "times in ms, elections are medians; beyond it: from its end to each client's first seat (from"
     " its asking, where that is later); requests: all that the client sent meanwhile, the median; *"
     " two nodes are lost, and errors and losses are no violation"
@@ -28,7 +28,7 @@ FOOT = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Figures:
+class SummaryRow:
     """The results of the episodes of one kind.
 
     Times in seconds; None where nothing was measured.
@@ -51,7 +51,7 @@ class Figures:
 
     def line(self) -> str:
         """Return the row of the table."""
-        name = f"{self.kind}{' *' if self.kind in DOUBLED else ''}"
+        name = f"{self.kind}{' *' if self.kind in DOUBLE_FAULT_KINDS else ''}"
         requests = "-" if self.requests_median is None else f"{self.requests_median:g}"
         return (
             f"{name:<24} {self.episodes:>3} {_ms(self.election_s):>9} {self.waiting:>20}"
@@ -61,19 +61,19 @@ class Figures:
         )
 
 
-def figures(outcomes: Sequence[Outcome]) -> Iterator[Figures]:
+def summarize_by_kind(results: Sequence[EpisodeResult]) -> Iterator[SummaryRow]:
     """Return the figures of each kind that was run."""
     for kind in KINDS:
-        rows = [outcome for outcome in outcomes if outcome.kind == kind]
+        rows = [result for result in results if result.kind == kind]
         if rows:
             yield _of_kind(kind, rows)
 
 
-def _of_kind(kind: str, rows: Sequence[Outcome]) -> Figures:
-    elections = [outcome.election_s for outcome in rows if outcome.election_s is not None]
-    shares = sorted(share for outcome in rows for share in outcome.shares_s)
-    requests = [each for outcome in rows for each in outcome.requests]
-    return Figures(
+def _of_kind(kind: str, rows: Sequence[EpisodeResult]) -> SummaryRow:
+    elections = [result.election_s for result in rows if result.election_s is not None]
+    shares = sorted(share for result in rows for share in result.client_delays_s)
+    requests = [each for result in rows for each in result.requests]
+    return SummaryRow(
         kind=kind,
         episodes=len(rows),
         election_s=statistics.median(elections) if elections else None,
@@ -83,15 +83,13 @@ def _of_kind(kind: str, rows: Sequence[Outcome]) -> Figures:
         beyond_worst_s=shares[-1] if shares else None,
         requests_median=statistics.median(requests) if requests else None,
         requests_most=max(requests, default=None),
-        checkouts=sum(outcome.checkouts for outcome in rows),
-        errors=sum(outcome.errors for outcome in rows),
-        lost=sum(outcome.lost for outcome in rows),
+        checkouts=sum(result.checkouts for result in rows),
+        errors=sum(result.errors for result in rows),
+        lost=sum(result.lost for result in rows),
         over_issued=sum(
-            violation.checker == "over-issued"
-            for outcome in rows
-            for violation in outcome.violations
+            violation.checker == "over-issued" for result in rows for violation in result.violations
         ),
-        orphaned=sum(outcome.orphaned for outcome in rows),
+        orphaned=sum(result.orphaned for result in rows),
     )
 
 

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.chaos.controller import Run, deck, new_triad
+from tests.system.chaos.controller import ChaosController, make_triad, shuffled_kinds
 from tests.system.chaos.episodes import KINDS
-from tests.system.chaos.replay import (
-    play_undisturbed,
+from tests.system.chaos.retry import (
+    run_episode_with_retries,
 )
 
 pytestmark = [
@@ -23,18 +23,23 @@ pytestmark = [
 ]
 
 
-def play(folder: Path, seed: int, first: int, count: int) -> list[str]:
+def play(directory: Path, seed: int, first: int, count: int) -> list[str]:
     """Run consecutive episodes of the seed; return the violations."""
-    kinds = enumerate(deck(seed, list(KINDS)))
-    with Run(seed, folder, new_triad(folder), KINDS, members=("threads", "tasks")) as run:
-        outcomes = [play_undisturbed(run, *each) for each in islice(kinds, first, first + count)]
-        grown = list(run.gauges.grown())
+    kinds = enumerate(shuffled_kinds(seed, list(KINDS)))
+    with ChaosController(
+        seed, directory, make_triad(directory), KINDS, client_kinds=("threads", "tasks")
+    ) as controller:
+        results = [
+            run_episode_with_retries(controller, *each)
+            for each in islice(kinds, first, first + count)
+        ]
+        grown = list(controller.resource_monitor.find_leaks())
     # each before and after the fault, or else the episode is "stuck"
-    assert all(outcome.checkouts >= 2 for outcome in outcomes), "the clients did not work"
+    assert all(result.checkouts >= 2 for result in results), "the clients did not work"
     return [
-        f"{outcome.kind} ({outcome.note}): {violation}"
-        for outcome in outcomes
-        for violation in outcome.violations
+        f"{result.kind} ({result.note}): {violation}"
+        for result in results
+        for violation in result.violations
     ] + grown
 
 
@@ -68,10 +73,10 @@ def test_over_issue_after_the_loss_of_the_lease_table_is_detected(tmp_path: Path
 
     The checkers must find that in the histories of real clients.
     """
-    with Run(3, tmp_path, new_triad(tmp_path, grants="flexnet"), KINDS) as run:
+    with ChaosController(3, tmp_path, make_triad(tmp_path, grants="flexnet"), KINDS) as controller:
         found = {
             violation.checker
             for number in range(3)
-            for violation in run.play(number, "kill").violations
+            for violation in controller.run_episode(number, "kill").violations
         }
     assert found & {"over-issued", "no counter"}

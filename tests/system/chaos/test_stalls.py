@@ -7,9 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.system.chaos import replay
-from tests.system.chaos.stalls import Stalls, read_threads
-from tests.system.chaos.verdict import Violation
+from tests.system.chaos import retry
+from tests.system.chaos.checkers import Violation
+from tests.system.chaos.stalls import StallMonitor, read_thread_waits
 
 
 @pytest.mark.parametrize(
@@ -23,7 +23,7 @@ from tests.system.chaos.verdict import Violation
 )
 def test_the_longest_wait_is_kept(samples, longest_s):
     left = iter(samples)
-    stalls = Stalls(lambda: [1], lambda _: [("thread", *next(left))])
+    stalls = StallMonitor(lambda: [1], lambda _: [("thread", *next(left))])
     for now in range(len(samples)):
         stalls.sample(now)
     assert stalls.longest_s == longest_s
@@ -31,8 +31,8 @@ def test_the_longest_wait_is_kept(samples, longest_s):
 
 @pytest.mark.skipif(not Path("/proc/self/schedstat").exists(), reason="Linux only: schedstat")
 def test_the_kernel_reports_this_process_and_none_that_is_down():
-    assert next(read_threads(os.getpid()))[0] == str(os.getpid())
-    assert not list(read_threads(None))
+    assert next(read_thread_waits(os.getpid()))[0] == str(os.getpid())
+    assert not list(read_thread_waits(None))
 
 
 @pytest.mark.parametrize(
@@ -41,8 +41,8 @@ def test_the_kernel_reports_this_process_and_none_that_is_down():
 )
 def test_an_episode_is_repeated(monkeypatch, checkers, stall_s, plays):
     played, stalls = [], nullcontext(SimpleNamespace(longest_s=stall_s))
-    outcome = SimpleNamespace(violations=[Violation(each, "") for each in checkers])
-    run = SimpleNamespace(list_pids=list, play=lambda *_: played.append(1) or outcome)
-    monkeypatch.setattr(replay, "Stalls", lambda _: stalls)
-    assert replay.play_undisturbed(run, 0, "kill") is outcome
+    result = SimpleNamespace(violations=[Violation(each, "") for each in checkers])
+    controller = SimpleNamespace(list_pids=list, run_episode=lambda *_: played.append(1) or result)
+    monkeypatch.setattr(retry, "StallMonitor", lambda _: stalls)
+    assert retry.run_episode_with_retries(controller, 0, "kill") is result
     assert len(played) == plays

@@ -30,7 +30,7 @@ from palclient import AsyncClient, AsyncLease, CheckoutDenied, Client, Lease, Pa
 from palclient.events import Event, Returned
 from palclient.models import LeaseState
 from palclient.platforms.clock import monotonic
-from tests.system.chaos.habits import CROWD, HABITS, READ_S, WIDE, Habit
+from tests.system.chaos.load_profiles import CROWD, PROFILES, SAMPLE_INTERVAL_S, WIDE, LoadProfile
 
 C = TypeVar("C")
 CHILD_NUMBERS = 1_000_000  # more than a parent has checkouts
@@ -60,15 +60,15 @@ class Recorder:
         """Write a line with the current time of the clock that all processes share."""
         self._file.write(json.dumps({"at": monotonic(), "what": what, **facts}).encode() + b"\n")
 
-    def asked(self, habit: Habit) -> int:
+    def asked(self, profile: LoadProfile) -> int:
         """Record the start of a checkout; return its number."""
         number = next(self._numbers)
         self.note(
             "asked",
             op=number,
-            feature=habit.feature,
-            timeout_s=habit.timeout_s,
-            wait_s=habit.wait_s,
+            feature=profile.feature,
+            timeout_s=profile.timeout_s,
+            wait_s=profile.wait_s,
         )
         return number
 
@@ -187,12 +187,12 @@ def obey(orders: Orders, recorder: Recorder, run_child: Callable[[], None]) -> N
     recorder.note("exiting")
 
 
-def loops_of(clients: Sequence[C]) -> list[tuple[C, Habit]]:
+def loops_of(clients: Sequence[C]) -> list[tuple[C, LoadProfile]]:
     """Return the loops to run."""
     return [
-        (client, habit)
+        (client, profile)
         for client in clients
-        for habit in (HABITS if len(clients) == 1 else (CROWD,))
+        for profile in (PROFILES if len(clients) == 1 else (CROWD,))
     ]
 
 
@@ -250,30 +250,30 @@ class Children:
 
 
 def run_loop_on_thread(
-    client: Client, habit: Habit, orders: Orders, recorder: Recorder, rng: random.Random
+    client: Client, profile: LoadProfile, orders: Orders, recorder: Recorder, rng: random.Random
 ) -> None:
     """Run one loop on a thread."""
     while True:
         if not orders.may_go:
             orders.rest_until_go()
-        take_turn(client, habit, orders, recorder, rng.uniform(*habit.hold_s))
-        threading.Event().wait(habit.pause_s)
+        take_turn(client, profile, orders, recorder, rng.uniform(*profile.hold_s))
+        threading.Event().wait(profile.pause_s)
 
 
 def take_turn(
-    client: Client, habit: Habit, orders: Orders, recorder: Recorder, hold_s: float
+    client: Client, profile: LoadProfile, orders: Orders, recorder: Recorder, hold_s: float
 ) -> None:
     """Check out once, hold the seat and return it."""
-    number = recorder.asked(habit)
+    number = recorder.asked(profile)
     try:
-        lease = client.checkout(habit.feature, timeout=habit.timeout_s, wait=habit.wait_s)
+        lease = client.checkout(profile.feature, timeout=profile.timeout_s, wait=profile.wait_s)
     except PalError as error:
         recorder.failed(number, error)
         return
     recorder.granted(number, lease)
     until = monotonic() + hold_s
     while orders.may_go and monotonic() < until and recorder.reads(number, lease):
-        lease.wait_lost(READ_S)
+        lease.wait_lost(SAMPLE_INTERVAL_S)
     recorder.gives_back(number)
     lease.checkin()
     recorder.note("returned", op=number)
@@ -284,12 +284,12 @@ def run_threads(
 ) -> None:
     """Run the loops on threads; exit without returning the leases."""
     clients = [Client(servername, on_event=recorder.record_event) for _ in range(crowd)]
-    for client, habit in loops_of(clients):
+    for client, profile in loops_of(clients):
         own_rng = random.Random(rng.random())
         threading.Thread(
             target=run_loop_on_thread,
-            args=(client, habit, orders, recorder, own_rng),
-            name=f"chaos {habit.feature}",
+            args=(client, profile, orders, recorder, own_rng),
+            name=f"chaos {profile.feature}",
             daemon=True,
         ).start()
 
@@ -304,30 +304,36 @@ def run_threads(
 
 
 async def run_loop_as_task(
-    client: AsyncClient, habit: Habit, orders: Orders, recorder: Recorder, rng: random.Random
+    client: AsyncClient,
+    profile: LoadProfile,
+    orders: Orders,
+    recorder: Recorder,
+    rng: random.Random,
 ) -> None:
     """Run one loop as a task."""
     while True:
         if not orders.may_go:
             await _in_thread(orders.rest_until_go)
-        await take_async_turn(client, habit, orders, recorder, rng.uniform(*habit.hold_s))
-        await asyncio.sleep(habit.pause_s)
+        await take_async_turn(client, profile, orders, recorder, rng.uniform(*profile.hold_s))
+        await asyncio.sleep(profile.pause_s)
 
 
 async def take_async_turn(
-    client: AsyncClient, habit: Habit, orders: Orders, recorder: Recorder, hold_s: float
+    client: AsyncClient, profile: LoadProfile, orders: Orders, recorder: Recorder, hold_s: float
 ) -> None:
     """Check out once, hold the seat and return it."""
-    number = recorder.asked(habit)
+    number = recorder.asked(profile)
     try:
-        lease = await client.checkout(habit.feature, timeout=habit.timeout_s, wait=habit.wait_s)
+        lease = await client.checkout(
+            profile.feature, timeout=profile.timeout_s, wait=profile.wait_s
+        )
     except PalError as error:
         recorder.failed(number, error)
         return
     recorder.granted(number, lease)
     until = monotonic() + hold_s
     while orders.may_go and monotonic() < until and recorder.reads(number, lease):
-        await lease.wait_lost(READ_S)
+        await lease.wait_lost(SAMPLE_INTERVAL_S)
     recorder.gives_back(number)
     await lease.checkin()
     recorder.note("returned", op=number)
@@ -340,9 +346,9 @@ async def run_tasks(
     clients = [AsyncClient(servername, on_event=recorder.record_event) for _ in range(crowd)]
     tasks = [
         asyncio.create_task(
-            run_loop_as_task(client, habit, orders, recorder, random.Random(rng.random()))
+            run_loop_as_task(client, profile, orders, recorder, random.Random(rng.random()))
         )
-        for client, habit in loops_of(clients)
+        for client, profile in loops_of(clients)
     ]
     await _in_thread(
         lambda: obey(

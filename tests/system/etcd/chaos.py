@@ -27,8 +27,8 @@ from tests.support.etcd.relays import Relays
 from tests.support.etcd.triad import LIMIT_S, Triad
 from tests.support.processes.children import wait_until
 from tests.system.chaos.__main__ import describe_violations
-from tests.system.chaos.controller import Run, deck
-from tests.system.chaos.habits import FEATURES
+from tests.system.chaos.controller import ChaosController, shuffled_kinds
+from tests.system.chaos.load_profiles import FEATURES
 from tests.system.etcd import witness
 
 TTL_S = 16
@@ -56,7 +56,7 @@ sys.exit(main())
 
 
 class ChaosTriad(Triad):
-    """What `Run` needs of a triad."""
+    """What `ChaosController` needs of a triad."""
 
     ttl_s = TTL_S
     journal = None
@@ -79,7 +79,7 @@ class ChaosTriad(Triad):
             self.journal.close()
 
     def heal(self):
-        """End all faults. On a busy machine, a start takes longer than `Run` would wait."""
+        """End all faults. On a busy machine, a start takes longer than `ChaosController` would wait."""
         for node in self.nodes:
             node.resume() if node.is_running else node.restart()
         self.etcd.heal()
@@ -171,10 +171,10 @@ def lose(how, whom, setup):
         else:
             setup.inject(program.kill if how == "kill" else program.pause)
     if whom.startswith("two"):
-        setup.let(0.5 * setup.election_s, 1.4 * setup.election_s)
+        setup.sleep_between(0.5 * setup.election_s, 1.4 * setup.election_s)
     else:
-        setup.outlast(0.5)
-        setup.let(0.5, 1.0)
+        setup.wait_for_election(0.5)
+        setup.sleep_between(0.5, 1.0)
 
 
 def stop_master(setup):
@@ -219,17 +219,17 @@ def play(folder, seed, kinds, *, is_fenced=True, has_keys=False):
             relays = stack.enter_context(closing(Relays()))
             etcd = stack.enter_context(Cluster(folder, relays=relays))
             triad = ChaosTriad(folder, etcd, "--ttl", TTL_S, program=program)
-        run = Run(
+        run = ChaosController(
             seed,
             folder,
             triad,
             KINDS | KEY_KINDS,
             heartbeat_s=DEFAULT_LEASE_S / 3.95,
-            through=["env", f"CHAOS_PATIENT_S={PATIENT_S}"],
+            command_prefix=["env", f"CHAOS_PATIENT_S={PATIENT_S}"],
         )
         with closing(triad), run:
             for number, kind in enumerate(kinds):
-                outcome = run.play(number, kind)
+                outcome = run.run_episode(number, kind)
                 is_stuck = any(each.checker == "stuck" for each in outcome.violations)
                 if not is_stuck:
                     outcome.violations += triad.journal.verdicts(triad.send_to_master)
@@ -253,7 +253,7 @@ def main():
     possible = KEY_KINDS if options.server_keys else KINDS
     if unfit := {*(options.kinds or ())} - {*possible}:
         parser.error(f"this triad cannot play {', '.join(sorted(unfit))}; see --server-keys")
-    kinds = islice(deck(options.seed, options.kinds or list(possible)), options.episodes)
+    kinds = islice(shuffled_kinds(options.seed, options.kinds or list(possible)), options.episodes)
     how = {"is_fenced": not options.without_fencing, "has_keys": options.server_keys}
     say = partial(print, flush=True)
     for outcome in play(folder, options.seed, kinds, **how):

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from palclient.platforms.clock import monotonic
 from tests.support.processes.servers import new_id
-from tests.system.chaos.verdict import Violation
+from tests.system.chaos.checkers import Violation
 
 FEATURE = "WITNESS"
 SEATS = 100_000

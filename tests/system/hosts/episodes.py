@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from itertools import permutations
 
-from tests.system.chaos.episodes import AnySetup, freeze, kill
+from tests.system.chaos.episodes import EpisodeContext, freeze, kill
 from tests.system.hosts.machines import NETWORK
 from tests.system.hosts.servers import Triad
 
@@ -16,7 +16,7 @@ CLIENT = "pc1"
 DEAD = f"{NETWORK}200"  # no machine has this address
 FREE_NUMBERS = range(100, 200)
 
-Setup = AnySetup[Triad]
+Setup = EpisodeContext[Triad]
 Way = tuple[str, str]
 
 
@@ -41,7 +41,7 @@ def kill_follower(setup: Setup) -> None:
     setup.note = node.role
     setup.inject(node.kill)
     setup.triad.network.firewall.forget()
-    setup.outlast()
+    setup.wait_for_election()
 
 
 def freeze_briefly(setup: Setup) -> None:
@@ -49,9 +49,9 @@ def freeze_briefly(setup: Setup) -> None:
     node = setup.rng.choice(setup.triad.nodes)
     setup.note = node.role
     setup.inject(node.pause)
-    setup.let(0.5 * setup.election_s, 1.5 * setup.election_s)
+    setup.sleep_between(0.5 * setup.election_s, 1.5 * setup.election_s)
     node.resume()
-    setup.outlast(0.3)
+    setup.wait_for_election(0.3)
 
 
 def unplug(setup: Setup) -> None:
@@ -59,7 +59,7 @@ def unplug(setup: Setup) -> None:
     node = setup.rng.choice(setup.triad.nodes)
     setup.note = node.role
     setup.inject(lambda: node.machine.set_link("down"))
-    setup.outlast()
+    setup.wait_for_election()
 
 
 def cut(setup: Setup) -> None:
@@ -68,7 +68,7 @@ def cut(setup: Setup) -> None:
     setup.note = f"{other}: "
     silent = ways(setup, one, [other])
     setup.inject(lambda: setup.triad.network.firewall.add("silent", *silent))
-    setup.outlast()
+    setup.wait_for_election()
 
 
 def isolate(setup: Setup) -> None:
@@ -76,7 +76,7 @@ def isolate(setup: Setup) -> None:
     primary, *others = servers(setup)
     silent = ways(setup, primary, others)
     setup.inject(lambda: setup.triad.network.firewall.add("silent", *silent))
-    setup.outlast()
+    setup.wait_for_election()
 
 
 def reject(setup: Setup) -> None:
@@ -87,7 +87,7 @@ def reject(setup: Setup) -> None:
     others = [each for each in machines.values() if each.name != node]
     refused = [(each.address, machines[node].address) for each in others]
     setup.inject(lambda: setup.triad.network.firewall.add(fault, *refused))
-    setup.outlast()
+    setup.wait_for_election()
 
 
 def lose_packets(setup: Setup) -> None:
@@ -96,7 +96,7 @@ def lose_packets(setup: Setup) -> None:
     others = [name for name in setup.triad.network.machines if name != node]
     lossy = ways(setup, node, others)
     setup.inject(lambda: setup.triad.network.firewall.add("lossy", *lossy))
-    setup.outlast()
+    setup.wait_for_election()
 
 
 def forget(setup: Setup) -> None:
@@ -105,14 +105,14 @@ def forget(setup: Setup) -> None:
     if setup.rng.random() < 0.5:
         setup.note = "and the master is killed"
         setup.inject(setup.triad.primary.kill)
-    setup.outlast()
+    setup.wait_for_election()
 
 
 def narrow(setup: Setup) -> None:
     """Drop large packets of the clients, and of the nodes to them."""
     narrow = ways(setup, CLIENT, servers(setup))
     setup.inject(lambda: setup.triad.network.firewall.add("narrow", *narrow))
-    setup.outlast()
+    setup.wait_for_election()
 
 
 def silence_clients(setup: Setup) -> None:
@@ -121,9 +121,9 @@ def silence_clients(setup: Setup) -> None:
     setup.note = f"{node}: "
     silent = ways(setup, CLIENT, [node])
     setup.inject(lambda: setup.triad.network.firewall.add("silent", *silent))
-    setup.let(0.2, 0.6)
+    setup.sleep_between(0.2, 0.6)
     if node != servers(setup)[0]:
-        setup.outlast()
+        setup.wait_for_election()
 
 
 def change_address(setup: Setup) -> None:
@@ -131,7 +131,7 @@ def change_address(setup: Setup) -> None:
     client = setup.triad.network.machines[CLIENT]
     numbers = [each for each in FREE_NUMBERS if not client.address.endswith(f".{each}")]
     setup.inject(lambda: client.move(setup.rng.choice(numbers)))
-    setup.outlast()
+    setup.wait_for_election()
 
 
 def name_dead_addresses(setup: Setup) -> None:
@@ -140,7 +140,7 @@ def name_dead_addresses(setup: Setup) -> None:
     dead = [(DEAD, name) for name in servers(setup)]
     network.machines[CLIENT].write_hosts([*dead, *network.addresses()])
     setup.inject(network.firewall.forget)
-    setup.outlast()
+    setup.wait_for_election()
 
 
 KINDS: Mapping[str, Callable[[Setup], None]] = {

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from tests.system.chaos.__main__ import describe_violations
-from tests.system.chaos.controller import Outcome, Run, deck
-from tests.system.chaos.habits import FEATURES, HEARTBEAT_S
+from tests.system.chaos.controller import ChaosController, EpisodeResult, shuffled_kinds
+from tests.system.chaos.load_profiles import FEATURES, HEARTBEAT_S
 from tests.system.hosts.episodes import CLIENT, KINDS
 from tests.system.hosts.machines import network, why_not
 from tests.system.hosts.servers import Triad
@@ -24,15 +24,15 @@ if not SEED.isdecimal():
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(600)]
 
 
-def play(seed: int, folder: Path) -> list[Outcome]:
+def play(seed: int, folder: Path) -> list[EpisodeResult]:
     """Run the episodes of this seed until one gets stuck."""
-    outcomes: list[Outcome] = []
+    outcomes: list[EpisodeResult] = []
     with network("lic1", "lic2", "lic3", CLIENT) as joined:
         triad = Triad(joined, FEATURES, HEARTBEAT_S, folder)
         through = joined.machines[CLIENT].command()
-        with Run(seed, folder, triad, KINDS, through=through) as run:
-            for number, kind in enumerate(islice(deck(seed, list(KINDS)), EPISODES)):
-                outcomes.append(run.play(number, kind))
+        with ChaosController(seed, folder, triad, KINDS, command_prefix=through) as run:
+            for number, kind in enumerate(islice(shuffled_kinds(seed, list(KINDS)), EPISODES)):
+                outcomes.append(run.run_episode(number, kind))
                 if any(violation.checker == "stuck" for violation in outcomes[-1].violations):
                     break
     return outcomes

@@ -21,12 +21,12 @@ ROOT = Path(__file__).resolve().parents[3]
 EXIT_LIMIT_S = 10.0
 
 
-class Stuck(Exception):
+class StuckError(Exception):
     """An expected state was not reached in time."""
 
 
 @dataclass(slots=True, eq=False)
-class Member:
+class ClientProcess:
     """One client process."""
 
     name: str
@@ -38,32 +38,32 @@ class Member:
     _frozen_at: float | None = None
     _read: int = 0
 
-    def send_order(self, word: str) -> None:
+    def send_command(self, word: str) -> None:
         """Send an order.
 
-        If the process has ended by itself, ``wait_resting`` reports it.
+        If the process has ended by itself, ``wait_until_idle`` reports it.
         """
         assert self.process.stdin is not None
         with suppress(BrokenPipeError):
             self.process.stdin.write(word.encode() + b"\n")
 
-    def wait_resting(self, deadline: float) -> None:
+    def wait_until_idle(self, deadline: float) -> None:
         """Block until the client holds no seat and requests none.
 
-        Raises Stuck at the deadline, of ``time.monotonic``.
+        Raises StuckError at the deadline, of ``time.monotonic``.
         """
         assert self.process.stdout is not None
         if not select.select([self.process.stdout], [], [], max(0.0, deadline - time.monotonic()))[
             0
         ]:
-            raise Stuck(f"{self.name} is not idle in time")
+            raise StuckError(f"{self.name} is not idle in time")
         if os.read(self.process.stdout.fileno(), 100) != b"resting\n":
-            raise Stuck(
+            raise StuckError(
                 f"{self.name} ended by itself:"
                 f" {self.path.with_suffix('.err').read_text(encoding='utf-8')[-2000:]}"
             )
 
-    def turns_ended(self) -> int:
+    def count_checkins(self) -> int:
         """Return how many seats it has returned since the last ``news()``."""
         with open(self.path, "rb") as history:
             history.seek(self._read)
@@ -78,7 +78,7 @@ class Member:
     def exit(self) -> None:
         """End the program without returning its leases."""
         self.ended_at = monotonic()
-        self.send_order("exit")
+        self.send_command("exit")
         self.process.wait(EXIT_LIMIT_S)
 
     def freeze(self) -> None:
@@ -86,7 +86,7 @@ class Member:
         self._frozen_at = monotonic()
         self.process.send_signal(signal.SIGSTOP)
 
-    def thaw(self) -> None:
+    def resume(self) -> None:
         """Continue the process (SIGCONT) if it is frozen."""
         if self._frozen_at is not None:
             self.process.send_signal(signal.SIGCONT)
@@ -102,7 +102,7 @@ class Member:
             if pipe is not None:
                 pipe.close()
 
-    def news(self) -> Iterator[dict[str, Any]]:
+    def read_new_entries(self) -> Iterator[dict[str, Any]]:
         """Return the complete lines written since the last call."""
         with open(self.path, "rb") as history:
             history.seek(self._read)
@@ -113,29 +113,29 @@ class Member:
                 yield json.loads(line)
 
 
-def start_member(
+def start_client_process(
     name: str,
     kind: str,
-    folder: Path,
+    directory: Path,
     worker: Sequence[str],
     *more: str,
-    through: Sequence[str] = (),
-) -> Member:
+    command_prefix: Sequence[str] = (),
+) -> ClientProcess:
     """Start a client process, which stays idle until it receives ``go``.
 
     Its command line is ``worker`` (a module and its arguments), the path of its history file, then
     ``more``. ``through`` is a command that runs another one in its own process. The
-    client may still be loading when this returns: see ``wait_resting``.
+    client may still be loading when this returns: see ``wait_until_idle``.
     """
-    path = folder / f"{name}.jsonl"
+    path = directory / f"{name}.jsonl"
     path.touch()
     with open(path.with_suffix(".err"), "wb") as errors:
         process = subprocess.Popen(
-            [*through, sys.executable, "-m", *worker, str(path), *more],
+            [*command_prefix, sys.executable, "-m", *worker, str(path), *more],
             bufsize=0,
             cwd=ROOT,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=errors,
         )
-    return Member(name=name, kind=kind, path=path, process=process)
+    return ClientProcess(name=name, kind=kind, path=path, process=process)

@@ -9,17 +9,19 @@ from palserver.model.timing import failover_s
 
 HEARTBEAT_S = 0.2  # twice the default: a busy machine delays a process by tens of milliseconds
 ELECTION_S = failover_s(HEARTBEAT_S)
-READ_S = 0.1
+SAMPLE_INTERVAL_S = 0.1
 RACE_SEATS = 3
 WIDE_SEATS = 50
 CROWD_SEATS = 140
-PAIR_SEATS = 2  # no client queues for these, so callers must see a single counter (see linear.py)
+PAIR_SEATS = (
+    2  # no client queues for these, so callers must see a single counter (see linearizability.py)
+)
 # A caller with this timeout sees no error in a failover. The variable is for slower triads.
-PATIENT_S = float(os.environ.get("CHAOS_PATIENT_S", ELECTION_S + 2.0))
+CHECKOUT_TIMEOUT_S = float(os.environ.get("CHAOS_PATIENT_S", ELECTION_S + 2.0))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Habit:
+class LoadProfile:
     """How one loop of a client behaves; times in seconds."""
 
     feature: str
@@ -31,10 +33,16 @@ class Habit:
 
 # Pauses limit the returns per second: a returned id is remembered for a minute, and an election
 # transfers all of them. At a hundred returns a second it takes longer than E.
-RACE = Habit(feature="RACE", timeout_s=PATIENT_S, wait_s=1.0, hold_s=(0.2, 2.5), pause_s=0.02)
-WIDE = Habit(feature="WIDE", timeout_s=PATIENT_S, wait_s=0.0, hold_s=(0.0, 0.0), pause_s=0.2)
-PAIR = Habit(feature="PAIR", timeout_s=PATIENT_S, wait_s=0.0, hold_s=(0.0, 0.3), pause_s=0.2)
+RACE = LoadProfile(
+    feature="RACE", timeout_s=CHECKOUT_TIMEOUT_S, wait_s=1.0, hold_s=(0.2, 2.5), pause_s=0.02
+)
+WIDE = LoadProfile(
+    feature="WIDE", timeout_s=CHECKOUT_TIMEOUT_S, wait_s=0.0, hold_s=(0.0, 0.0), pause_s=0.2
+)
+PAIR = LoadProfile(
+    feature="PAIR", timeout_s=CHECKOUT_TIMEOUT_S, wait_s=0.0, hold_s=(0.0, 0.3), pause_s=0.2
+)
 # for each of 200 clients, on a slower triad
-CROWD = Habit(feature="CROWD", timeout_s=12.0, wait_s=2.0, hold_s=(1.0, 6.0), pause_s=1.0)
-HABITS = (RACE, WIDE, PAIR)
+CROWD = LoadProfile(feature="CROWD", timeout_s=12.0, wait_s=2.0, hold_s=(1.0, 6.0), pause_s=1.0)
+PROFILES = (RACE, WIDE, PAIR)
 FEATURES = {"RACE": RACE_SEATS, "WIDE": WIDE_SEATS, "PAIR": PAIR_SEATS, "CROWD": CROWD_SEATS}

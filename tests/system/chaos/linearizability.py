@@ -17,17 +17,17 @@ from dataclasses import dataclass
 from enum import Enum
 
 NEVER = float("inf")
-STEPS_LIMIT = 200_000  # our choice: some seconds; a short history needs a few hundred
+MAX_STATES = 200_000  # our choice: some seconds; a short history needs a few hundred
 
 Holders = frozenset[str]
 
 
-class Act(Enum):
+class OperationKind(Enum):
     """What a caller observed."""
 
-    TAKEN = "taken"
-    REFUSED = "refused"
-    GIVEN_BACK = "given back"
+    GRANT = "taken"
+    DENIAL = "refused"
+    CHECKIN = "given back"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,24 +38,24 @@ class Operation:
     not at all.
     """
 
-    act: Act
+    kind: OperationKind
     lease: str
-    asked: float
-    answered: float = NEVER
+    started_at: float
+    finished_at: float = NEVER
 
 
-class TooLong(Exception):
+class SearchLimitError(Exception):
     """The search reached its limit without a result."""
 
 
 def is_linearizable(history: Sequence[Operation], pool: int) -> bool:
     """Return whether a counter of ``pool`` free seats could have produced the history.
 
-    Raises TooLong.
+    Raises SearchLimitError.
     """
-    operations = sorted(history, key=lambda operation: operation.asked)
+    operations = sorted(history, key=lambda operation: operation.started_at)
     seen_to_end = sum(
-        1 << number for number, operation in enumerate(operations) if operation.answered < NEVER
+        1 << number for number, operation in enumerate(operations) if operation.finished_at < NEVER
     )
     tried: set[tuple[int, Holders]] = set()
     open_: list[tuple[int, Holders]] = [(0, frozenset())]
@@ -69,28 +69,28 @@ def is_linearizable(history: Sequence[Operation], pool: int) -> bool:
             if state is not None and state not in tried:
                 tried.add(state)
                 open_.append(state)
-        if len(tried) > STEPS_LIMIT:
-            raise TooLong(f"{len(history)} operations, {STEPS_LIMIT} orders tried")
+        if len(tried) > MAX_STATES:
+            raise SearchLimitError(f"{len(history)} operations, {MAX_STATES} orders tried")
     return False
 
 
 def _next(operations: Sequence[Operation], done: int) -> Iterator[int]:
     """Return the calls that may come next: those begun before any other remaining one ended."""
     left = [number for number in range(len(operations)) if not done >> number & 1]
-    first_answer = min(operations[number].answered for number in left)
-    return (number for number in left if operations[number].asked <= first_answer)
+    first_answer = min(operations[number].finished_at for number in left)
+    return (number for number in left if operations[number].started_at <= first_answer)
 
 
 def _after(operation: Operation, holders: Holders, pool: int) -> Holders | None:
     """Return the holders after a call; None when a counter would have answered otherwise."""
-    match operation.act:
-        case Act.TAKEN:
+    match operation.kind:
+        case OperationKind.GRANT:
             return (
                 holders | {operation.lease}
                 if len(holders) < pool and operation.lease not in holders
                 else None
             )
-        case Act.REFUSED:
+        case OperationKind.DENIAL:
             return holders if len(holders) >= pool else None
-        case Act.GIVEN_BACK:
+        case OperationKind.CHECKIN:
             return holders - {operation.lease} if operation.lease in holders else None

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from tests.system.chaos.habits import FEATURES, PAIR
-from tests.system.chaos.history import Turn, operations
-from tests.system.chaos.linear import NEVER, TooLong, is_linearizable
+from tests.system.chaos.history import CheckoutRecord, to_operations
+from tests.system.chaos.linearizability import NEVER, SearchLimitError, is_linearizable
+from tests.system.chaos.load_profiles import FEATURES, PAIR
 
 LATE_S = 1.0  # our choice: the time that a process may wait for a processor core
 
@@ -35,24 +35,24 @@ class Violation:
     detail: str
 
 
-def verdicts(turns: Sequence[Turn]) -> Iterator[Violation]:
+def find_violations(checkouts: Sequence[CheckoutRecord]) -> Iterator[Violation]:
     """Return all violations in one episode's history."""
     for feature, pool in FEATURES.items():
-        held = most_held(turn for turn in turns if turn.feature == feature)
+        held = peak_seats_held(checkout for checkout in checkouts if checkout.feature == feature)
         if held > pool:
             yield Violation("over-issued", f"{held} of {pool} seats of {feature} were held at once")
-    yield from _fencing(turns)
-    yield from _single(turns)
-    yield from _counting(turns)
+    yield from _fencing(checkouts)
+    yield from _single(checkouts)
+    yield from _counting(checkouts)
 
 
-def _counting(turns: Sequence[Turn]) -> Iterator[Violation]:
+def _counting(checkouts: Sequence[CheckoutRecord]) -> Iterator[Violation]:
     """Check that the pool without a queue behaves as one counter."""
     history = [
         operation
-        for number, turn in enumerate(turns)
-        if turn.feature == PAIR.feature
-        for operation in operations(turn, f"turn {number}")
+        for number, checkout in enumerate(checkouts)
+        if checkout.feature == PAIR.feature
+        for operation in to_operations(checkout, f"turn {number}")
     ]
     try:
         verdict = (
@@ -60,20 +60,20 @@ def _counting(turns: Sequence[Turn]) -> Iterator[Violation]:
             if is_linearizable(history, FEATURES[PAIR.feature])
             else f"no order explains the {len(history)} operations at {PAIR.feature}"
         )
-    except TooLong as error:
+    except SearchLimitError as error:
         verdict = f"undecided: {error}"
     if verdict:
         yield Violation("no counter", verdict)
 
 
-def most_held(turns: Iterable[Turn]) -> int:
+def peak_seats_held(checkouts: Iterable[CheckoutRecord]) -> int:
     """Return the largest number of seats that clients held at one instant."""
     steps = [
         (at, change)
-        for turn in turns
-        for start, stop in turn.beliefs()
+        for checkout in checkouts
+        for start, stop in checkout.held_intervals()
         if start < stop
-        for at, change in ((start, turn.count), (stop, -turn.count))
+        for at, change in ((start, checkout.count), (stop, -checkout.count))
     ]
     most = held = 0
     for _, change in sorted(steps):  # at the same instant, ends come before starts
@@ -82,43 +82,49 @@ def most_held(turns: Iterable[Turn]) -> int:
     return most
 
 
-def _fencing(turns: Sequence[Turn]) -> Iterator[Violation]:
+def _fencing(checkouts: Sequence[CheckoutRecord]) -> Iterator[Violation]:
     """Check that each seq belongs to one lease, and that later checkouts get higher ones."""
     granted = sorted(
-        (turn for turn in turns if turn.granted_at < NEVER), key=lambda turn: turn.granted_at
+        (checkout for checkout in checkouts if checkout.granted_at < NEVER),
+        key=lambda checkout: checkout.granted_at,
     )
-    owners: dict[int, Turn] = {}
-    for turn in granted:
-        other = owners.setdefault(turn.seq, turn)
-        if other is not turn:
+    owners: dict[int, CheckoutRecord] = {}
+    for checkout in granted:
+        other = owners.setdefault(checkout.seq, checkout)
+        if other is not checkout:
             yield Violation(
                 "twice",
-                f"seq {turn.seq} belongs to {other.who} for {other.lease} and to {turn.who} for"
-                f" {turn.lease}",
+                f"seq {checkout.seq} belongs to {other.client_name} for {other.lease} and to {checkout.client_name} for"
+                f" {checkout.lease}",
             )
     highest, position = 0, 0
-    for turn in sorted(granted, key=lambda turn: turn.asked_at):
-        while granted[position].granted_at < turn.asked_at:
+    for checkout in sorted(granted, key=lambda checkout: checkout.requested_at):
+        while granted[position].granted_at < checkout.requested_at:
             highest, position = max(highest, granted[position].seq), position + 1
-        if turn.seq <= highest:
-            yield Violation("twice", f"{turn.who} got seq {turn.seq} after {highest}")
-
-
-def _single(turns: Sequence[Turn]) -> Iterator[Violation]:
-    """Check one checkout on its own."""
-    for turn in turns:
-        if turn.was_disturbed:
-            continue
-        if turn.failed_at < NEVER and not turn.is_denied:
+        if checkout.seq <= highest:
             yield Violation(
-                "error", f"{turn.who} after {turn.failed_at - turn.asked_at:.3f} s: {turn.failure}"
+                "twice", f"{checkout.client_name} got seq {checkout.seq} after {highest}"
             )
-        if turn.lost_at < NEVER:
-            yield Violation("lost", f"{turn.who} lost {turn.lease} at {turn.lost_at:.3f}")
+
+
+def _single(checkouts: Sequence[CheckoutRecord]) -> Iterator[Violation]:
+    """Check one checkout on its own."""
+    for checkout in checkouts:
+        if checkout.was_interrupted:
+            continue
+        if checkout.failed_at < NEVER and not checkout.is_denied:
+            yield Violation(
+                "error",
+                f"{checkout.client_name} after {checkout.failed_at - checkout.requested_at:.3f} s: {checkout.failure}",
+            )
+        if checkout.lost_at < NEVER:
+            yield Violation(
+                "lost", f"{checkout.client_name} lost {checkout.lease} at {checkout.lost_at:.3f}"
+            )
         # a process that never becomes idle is stuck
-        if turn.max_wait_s + LATE_S < turn.answered_at - turn.asked_at < NEVER:
+        if checkout.max_wait_s + LATE_S < checkout.completed_at - checkout.requested_at < NEVER:
             yield Violation(
                 "overtime",
-                f"{turn.who} was answered after {turn.answered_at - turn.asked_at:.3f} s of"
-                f" {turn.max_wait_s:.3f}",
+                f"{checkout.client_name} was answered after {checkout.completed_at - checkout.requested_at:.3f} s of"
+                f" {checkout.max_wait_s:.3f}",
             )

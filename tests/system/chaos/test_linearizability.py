@@ -6,23 +6,35 @@ import random
 
 import pytest
 
-from tests.system.chaos import linear
-from tests.system.chaos.linear import NEVER, Act, Operation, TooLong, is_linearizable
+from tests.system.chaos import linearizability
+from tests.system.chaos.linearizability import (
+    NEVER,
+    Operation,
+    OperationKind,
+    SearchLimitError,
+    is_linearizable,
+)
 
 
-def taken(lease: str, asked: float, answered: float = NEVER) -> Operation:
+def taken(lease: str, started_at: float, finished_at: float = NEVER) -> Operation:
     """A checkout that got its seat."""
-    return Operation(act=Act.TAKEN, lease=lease, asked=asked, answered=answered)
+    return Operation(
+        kind=OperationKind.GRANT, lease=lease, started_at=started_at, finished_at=finished_at
+    )
 
 
-def refused(asked: float, answered: float) -> Operation:
+def refused(started_at: float, finished_at: float) -> Operation:
     """A checkout that was denied because the pool was full."""
-    return Operation(act=Act.REFUSED, lease="?", asked=asked, answered=answered)
+    return Operation(
+        kind=OperationKind.DENIAL, lease="?", started_at=started_at, finished_at=finished_at
+    )
 
 
-def back(lease: str, asked: float, answered: float = NEVER) -> Operation:
+def back(lease: str, started_at: float, finished_at: float = NEVER) -> Operation:
     """A return."""
-    return Operation(act=Act.GIVEN_BACK, lease=lease, asked=asked, answered=answered)
+    return Operation(
+        kind=OperationKind.CHECKIN, lease=lease, started_at=started_at, finished_at=finished_at
+    )
 
 
 RIGHT = {
@@ -103,8 +115,8 @@ def test_one_grant_too_many_in_a_long_history_is_found(seed: int) -> None:
 
 def test_the_search_stops_at_its_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """The search is bounded, and an undecided history does not count as correct."""
-    monkeypatch.setattr(linear, "STEPS_LIMIT", 10)
-    with pytest.raises(TooLong):
+    monkeypatch.setattr(linearizability, "MAX_STATES", 10)
+    with pytest.raises(SearchLimitError):
         is_linearizable([*(taken(f"a{number}", 0, 9) for number in range(8)), refused(0, 9)], 8)
 
 
@@ -116,12 +128,12 @@ def _served(rng: random.Random, *, calls: int) -> list[Operation]:
     history: list[Operation] = []
     holders: list[str] = []
     for number in range(calls):
-        asked, answered = number - 2 * rng.random(), number + 2 * rng.random()
+        started_at, finished_at = number - 2 * rng.random(), number + 2 * rng.random()
         if holders and rng.random() < 0.4:
-            history.append(back(holders.pop(rng.randrange(len(holders))), asked, answered))
+            history.append(back(holders.pop(rng.randrange(len(holders))), started_at, finished_at))
         elif len(holders) < 3:
             holders.append(f"n{number}")
-            history.append(taken(f"n{number}", asked, answered))
+            history.append(taken(f"n{number}", started_at, finished_at))
         else:
-            history.append(refused(asked, answered))
+            history.append(refused(started_at, finished_at))
     return history
