@@ -22,65 +22,69 @@ PATH = os.pathsep.join([os.environ.get("PATH", ""), str(ROOT / "build" / "etcd" 
 ETCD = shutil.which(os.environ.get("ETCD", "etcd"), path=PATH)
 WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
 
-# Each worker of pytest has ports of its own, or it could take that of another's stopped server.
-# TEST_PORTS does the same for pytest runs that overlap.
-_LOWEST, _END = map(int, os.environ.get("TEST_PORTS", "10000-25000").split("-"))
-_SHARE = (_END - _LOWEST) // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-_FIRST = _LOWEST + _SHARE * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-_ports = count(_FIRST + random.SystemRandom().randrange(_SHARE // 2))
+# Each pytest worker has its own port range, so that it cannot take the port of a server that
+# another worker has stopped. TEST_PORTS does the same for concurrent pytest runs.
+_RANGE_START, _RANGE_END = map(int, os.environ.get("TEST_PORTS", "10000-25000").split("-"))
+_PORTS_PER_WORKER = (_RANGE_END - _RANGE_START) // int(
+    os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")
+)
+_FIRST_PORT = _RANGE_START + _PORTS_PER_WORKER * int(
+    os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")
+)
+_ports = count(_FIRST_PORT + random.SystemRandom().randrange(_PORTS_PER_WORKER // 2))
 
 
 def free_port():
-    """Return a port below those of outgoing connections, so that it is free for a restart too."""
+    """Return a free port below the ephemeral range, so that it stays free during a restart."""
     for port in islice(_ports, 1_000):
-        with socket.socket() as trial, suppress(OSError):
-            trial.bind((HOST, port))
+        with socket.socket() as probe, suppress(OSError):
+            probe.bind((HOST, port))
             return port
     raise AssertionError("no port is free")
 
 
 def encoded(text):
-    """Return a key or value as the gateway wants it."""
+    """Encode a key or value as base64, which etcd's JSON gateway requires."""
     return b64encode(text.encode()).decode()
 
 
 class Program:
-    """A process that can be killed, frozen and started again. Its output is in ``said``."""
+    """A subprocess that a test can kill, pause and restart."""
 
-    def __init__(self, command, folder):
+    def __init__(self, command, directory):
         self.command = command
-        self.folder = folder
+        self.folder = directory
         self.environment = {}
         self.process = None
         self.is_frozen = False
-        folder.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(parents=True, exist_ok=True)
 
     @property
     def is_running(self):
-        """Whether there is a process, even a frozen one."""
+        """Whether the process is alive, even if it is paused."""
         return self.process is not None and self.process.poll() is None
 
     @property
     def pid(self):
-        """None while it is down."""
+        """The process ID, or None if the process is not running."""
         return self.process.pid if self.is_running else None
 
     @property
     def said(self):
-        """The output of all its runs."""
+        """The combined stdout and stderr of all runs so far."""
         return (self.folder / "said.txt").read_text("utf-8")
 
     def restart(self):
-        """Start it, without waiting."""
+        """Kill the process if it is running, and start it without waiting until it is ready."""
         self.kill()
-        with open(self.folder / "said.txt", "ab") as said:
+        with open(self.folder / "said.txt", "ab") as output_file:
             self.process = subprocess.Popen(
                 [*WITH_PARENT, *map(str, self.command)],
                 cwd=self.folder,
                 env=clean_environment(self.environment),
                 stdin=subprocess.DEVNULL,
-                stdout=said,
-                stderr=said,
+                stdout=output_file,
+                stderr=output_file,
             )
 
     def kill(self):
@@ -91,7 +95,7 @@ class Program:
         self.is_frozen = False
 
     def stop(self):
-        """Send SIGTERM, and wait for the end."""
+        """Send SIGTERM, and wait for the process to exit."""
         self.process.terminate()
         self.process.wait(30)
 
@@ -107,29 +111,35 @@ class Program:
 
 
 class Cluster:
-    """The members ``etcd0``, ``etcd1`` and so on; they talk through ``relays``, if given."""
+    """Real etcd members named ``etcd0``, ``etcd1`` and so on.
 
-    def __init__(self, folder, size=3, *, election_ms=ELECTION_TIMEOUT_MS, relays=None, flags=()):
+    If ``relays`` is given, the members connect to each other through it.
+    """
+
+    def __init__(
+        self, directory, size=3, *, election_ms=ELECTION_TIMEOUT_MS, relays=None, flags=()
+    ):
         self.ports = [free_port() for _ in range(size)]
         self.urls = [f"http://{HOST}:{port}" for port in self.ports]
         self.relays = relays
         self._http = httpx.Client(trust_env=False, verify=False, timeout=10)  # noqa: S501 - no TLS
-        inner = {f"etcd{number}": free_port() for number in range(size)}
-        peers = {
+        peer_ports = {f"etcd{index}": free_port() for index in range(size)}
+        peer_urls = {
             name: f"http://{HOST}:{relays.add(port, name) if relays else port}"
-            for name, port in inner.items()
+            for name, port in peer_ports.items()
         }
-        everyone = ",".join(f"{name}={url}" for name, url in peers.items())
-        self.members, self._identities = [], []
-        for name, url in zip(inner, self.urls, strict=True):
-            identity = [f"--name={name}", "--data-dir=data", f"--initial-cluster={everyone}"]
-            identity += [f"--initial-advertise-peer-urls={peers[name]}"]
-            command = [ETCD, *identity, f"--listen-peer-urls=http://{HOST}:{inner[name]}"]
+        initial_cluster = ",".join(f"{name}={url}" for name, url in peer_urls.items())
+        self.members = []
+        self._identity_flags = []
+        for name, url in zip(peer_ports, self.urls, strict=True):
+            identity = [f"--name={name}", "--data-dir=data", f"--initial-cluster={initial_cluster}"]
+            identity += [f"--initial-advertise-peer-urls={peer_urls[name]}"]
+            command = [ETCD, *identity, f"--listen-peer-urls=http://{HOST}:{peer_ports[name]}"]
             command += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
             command += [f"--election-timeout={election_ms}", "--pre-vote", "--logger=zap"]
             command += [f"--heartbeat-interval={election_ms // 10}", "--log-level=error", *flags]
-            self.members.append(Program(command, folder / name))
-            self._identities.append(identity)
+            self.members.append(Program(command, directory / name))
+            self._identity_flags.append(identity)
 
     def __enter__(self):
         self.heal()
@@ -140,46 +150,48 @@ class Cluster:
         self.erase()
 
     def heal(self):
-        """End all faults, and wait until each member serves."""
+        """Clear network faults, resume or start every member, and wait until all are serving."""
         if self.relays:
-            self.relays.cut, self.relays.delay_s = set(), 0.0
+            self.relays.cut = set()
+            self.relays.delay_s = 0.0
         for member in self.members:
             member.resume() if member.is_running else member.restart()
-        for number in range(len(self.members)):
-            wait_until(partial(self._serves, number), "etcd serves")
+        for index in range(len(self.members)):
+            wait_until(partial(self._is_serving, index), "etcd serves")
 
-    def _serves(self, member):
+    def _is_serving(self, member):
+        """Return whether a member can serve a read. Sleep briefly if not, to slow down polling."""
         if "header" in self.ask("kv/range", member, key="AA=="):
             return True
         time.sleep(0.1)
         return False
 
     def ask(self, path, member=0, **body):
-        """Return the answer of a member; nothing without one."""
+        """Call a member's JSON API. Return the response body, or ``{}`` if it is unreachable."""
         try:
             return self._http.post(f"{self.urls[member]}/v3/{path}", json=body).json()
         except httpx.HTTPError:
             return {}
 
     def leader(self):
-        """Return the number of the leader. All members must run."""
-        found = []
+        """Wait for a Raft leader, and return its index. All members must be running."""
+        leaders = []
 
-        def is_found():
-            for number in range(len(self.members)):
-                status = self.ask("maintenance/status", number)
+        def has_leader():
+            for index in range(len(self.members)):
+                status = self.ask("maintenance/status", index)
                 if "leader" in status and status["leader"] == status["header"]["member_id"]:
-                    found.append(number)
-            return bool(found)
+                    leaders.append(index)
+            return bool(leaders)
 
-        wait_until(is_found, "etcd has a leader")
-        return found[0]
+        wait_until(has_leader, "etcd has a leader")
+        return leaders[0]
 
-    def control(self, *words, program="etcdctl", folder=None):
-        """Run etcdctl."""
+    def control(self, *arguments, program="etcdctl", directory=None):
+        """Run etcdctl against the first member, or run another etcd tool. It must succeed."""
         endpoint = [f"--endpoints={self.urls[0]}"] if program == "etcdctl" else []
-        command = [shutil.which(program, path=PATH), *endpoint, *map(str, words)]
-        subprocess.run(command, cwd=folder, check=True, capture_output=True, timeout=60)
+        command = [shutil.which(program, path=PATH), *endpoint, *map(str, arguments)]
+        subprocess.run(command, cwd=directory, check=True, capture_output=True, timeout=60)
 
     def erase(self):
         """Kill all members, and delete their data."""
@@ -191,8 +203,8 @@ class Cluster:
         """Start all members from a snapshot."""
         self.erase()
         tool = "etcdutl" if shutil.which("etcdutl", path=PATH) else "etcdctl"
-        for each, identity in zip(self.members, self._identities, strict=True):
+        for member, identity in zip(self.members, self._identity_flags, strict=True):
             self.control(
-                "snapshot", "restore", snapshot, *identity, program=tool, folder=each.folder
+                "snapshot", "restore", snapshot, *identity, program=tool, directory=member.folder
             )
         self.heal()

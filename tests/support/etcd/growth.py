@@ -7,47 +7,52 @@ from tests.support.processes.children import wait_until
 
 
 class Single:
-    """The server of a triad that has run alone before, and the two ``new`` ones."""
+    """Runs one of a triad's servers standalone, and later joins it to the other two."""
 
     def __init__(self, triad, line=0):
-        self.triad, self.node, self._line = triad, triad.nodes[line], line
+        self.triad = triad
+        self.node = triad.nodes[line]
+        self._line = line  # index of the node's SERVER line in the license
         self.new = [node for node in triad.nodes if node is not self.node]
-        self._command, self._license = self.node.command, self.node.license.read_text()
+        self._triad_command = self.node.command
+        self._triad_license = self.node.license.read_text()
 
     def run_alone(self):
-        """Start or restart it with a license for one."""
-        node, lines = self.node, self._license.splitlines(keepends=True)
+        """Start or restart the server with a single-server license, and wait until it serves."""
+        node = self.node
+        lines = self._triad_license.splitlines(keepends=True)
         node.kill()
-        node.command = self._command[: self._command.index("--node")]
-        # With the host ID of the others it would need the lock that one of them has.
-        own = lines[self._line].replace("ANY", f"HOSTNAME={socket.gethostname()}")
-        node.license.write_text("".join([own, *lines[3:]]))
+        node.command = self._triad_command[: self._triad_command.index("--node")]
+        # With the same host ID as the other two servers, it would compete for their lock.
+        server_line = lines[self._line].replace("ANY", f"HOSTNAME={socket.gethostname()}")
+        node.license.write_text("".join([server_line, *lines[3:]]))
         node.restart()
         wait_until(lambda: node.seen().get("state") == "master", "it serves", LIMIT_S)
 
     def lend(self):
-        """Return two grants of three seats. It has had several terms."""
+        """Start the server standalone, check out one seat, borrow two, and return both grants."""
+        # Start twice, so that the server's term is higher than that of a new triad.
         self.run_alone()
         self.run_alone()
         return self.node.take().body, self.node.take(count=2, for_s=3600).body
 
     def join(self):
-        """Restart it with the license for three."""
+        """Restart the server with the three-server license."""
         self.node.kill()
-        self.node.command = self._command
-        self.node.license.write_text(self._license)
+        self.node.command = self._triad_command
+        self.node.license.write_text(self._triad_license)
         self.node.restart()
 
     def wait_until_counted(self, grant):
-        """Wait until all three are in the cluster of this grant."""
+        """Wait until the triad is serving under the cluster ID of the standalone server's grant."""
 
-        def is_counted():
+        def has_cluster_id():
             return all(node.seen().get("cluster") == grant["cluster"] for node in self.triad.nodes)
 
-        wait_until(is_counted, "the triad has the old cluster id", LIMIT_S)
+        wait_until(has_cluster_id, "the triad has the old cluster id", LIMIT_S)
         self.triad.wait_until_serving()
 
 
-def wait_for_warning(node, words):
-    """Wait until the status and the log have it."""
-    wait_until(lambda: words in node.warnings() and words in node.said, words, LIMIT_S)
+def wait_for_warning(node, text):
+    """Wait until ``text`` appears both in a server's status warnings and in its log."""
+    wait_until(lambda: text in node.warnings() and text in node.said, text, LIMIT_S)

@@ -1,4 +1,4 @@
-"""A triad that is set up as the guide says: ``init`` on each machine, and one license for all."""
+"""A triad set up as in the guide: ``palserver init`` on each machine, and one signed license."""
 
 import shutil
 import ssl
@@ -19,13 +19,16 @@ PUBLISHER = PublisherKey.generate()
 
 
 class KeyTriad(OwnTriad):
-    """The machines share a host ID, so each one's settings name its line and etcd's port."""
+    """A triad whose etcd members authenticate each other with the server keys in the license.
+
+    All servers share a host ID, so each settings file sets the role and the etcd port explicitly.
+    """
 
     features = (Feature("F", seats=5, borrow_hours=720),)
-    first_line = ""
+    first_line = ""  # appended to the first SERVER line
 
     def new_server(self, role):
-        """See `Triad`."""
+        """Create a server that is set up by ``palserver init`` and runs from its settings file."""
         node = super().new_server(role)
         node.servername = f"{node.port}@{node.host}"
         node.ini = node.folder / "palserver.ini"
@@ -36,34 +39,40 @@ class KeyTriad(OwnTriad):
         return node
 
     def init(self, node):
-        """Write the request of a machine, and a key if it has none."""
+        """Run ``palserver init`` to create a license request, and a server key if there is none."""
         assert main(["init", str(node.folder), "--name", node.host, "--port", str(node.port)]) == 0
         node.request = Server.from_request(node.folder / f"request-{node.host}.json")
 
-    def write_license(self, *named, to=None):
-        """Give machines the license for those that are ``named``; both default to all three."""
-        servers = [node.request for node in named or self.nodes]
+    def write_license(self, *licensed_nodes, to=None):
+        """Issue a license for ``licensed_nodes`` and copy it to ``to``. Both default to all."""
+        servers = [node.request for node in licensed_nodes or self.nodes]
         text = issue_license(PUBLISHER, vendor=self.vendor, servers=servers, features=self.features)
         for node in to or self.nodes:
             node.license.write_text(text.replace("\nSERVER", f"{self.first_line}\nSERVER", 1))
 
     def hand_out_certificates(self, *nodes):
-        """Give machines the files of ``etcd-certificates``."""
-        made = self._folder / "certificates"
-        assert main(["etcd-certificates", "--license", str(self.primary.license), str(made)]) == 0
+        """Run ``palserver etcd-certificates``, and copy the certificates to ``nodes``."""
+        output_dir = self._folder / "certificates"
+        assert (
+            main(["etcd-certificates", "--license", str(self.primary.license), str(output_dir)])
+            == 0
+        )
         for node in nodes:
-            for path in made.glob("*.pem"):
+            for path in output_dir.glob("*.pem"):
                 shutil.copy(path, node.folder)
 
-    def ask_member(self, node, path, *, by=None, **body):
-        """Return the answer of a member to the holder of a server's key; nothing if it refuses."""
-        by = by or node
-        own = derive_member_credentials(
-            read_key(str(by.folder / "server.pem")).private, by.host, [node.request.key]
+    def ask_member(self, node, path, *, caller=None, **body):
+        """Call the etcd member of ``node``, authenticating with the server key of ``caller``.
+
+        Return the response body, or ``{}`` if the connection fails or is rejected.
+        """
+        caller = caller or node
+        credentials = derive_member_credentials(
+            read_key(str(caller.folder / "server.pem")).private, caller.host, [node.request.key]
         )
-        tls = ssl.create_default_context(cadata=own.trust_anchors.decode())
+        tls = ssl.create_default_context(cadata=credentials.trust_anchors.decode())
         tls.verify_flags |= ssl.VERIFY_X509_STRICT  # the default since Python 3.13
-        load_chain_from_memory(tls, own.chain, own.key, "the certificate")
+        load_chain_from_memory(tls, credentials.chain, credentials.key, "the certificate")
         url = f"https://{node.host}:{self.etcd_port}/v3/{path}"
         try:
             return httpx.post(url, json=body, verify=tls, trust_env=False).json()
@@ -71,5 +80,6 @@ class KeyTriad(OwnTriad):
             return {}
 
 
-def wait_for_warning(node, words):
-    wait_until(lambda: words in node.warnings(), words, LIMIT_S)
+def wait_for_warning(node, text):
+    """Wait until ``text`` appears in the warnings of a server's status."""
+    wait_until(lambda: text in node.warnings(), text, LIMIT_S)

@@ -10,51 +10,54 @@ from tests.support.etcd.managed_triad import OwnTriad
 from tests.support.etcd.triad import LIMIT_S
 from tests.support.processes.servers import palserver
 
-KEY = PublisherKey.generate()
+PUBLISHER_KEY = PublisherKey.generate()
 
 
 class Site(OwnTriad):
-    """Each machine serves the folder of `init`, with the publisher's answers in it."""
+    """A triad whose servers load every signed license in their ``palserver init`` directory."""
 
-    def new_server(self, role, place=None):
-        """See `Triad`. The machine may get the name and port of another."""
+    def new_server(self, role, address_of=None):
+        """Create and initialize a server, optionally with the host and port of an existing one."""
         node = super().new_server(role)
-        if place:
-            node.host, node.port = place.host, place.port
+        if address_of:
+            node.host = address_of.host
+            node.port = address_of.port
         node.command[node.command.index(node.license)] = node.folder
-        done = palserver("init", node.folder, "--name", node.host, "--port", node.port)
-        assert done.returncode == 0, done.stderr
+        result = palserver("init", node.folder, "--name", node.host, "--port", node.port)
+        assert result.returncode == 0, result.stderr
         return node
 
     def write_license(self):
-        """See `OwnTriad`."""
+        """Install the etcd certificates and a signed license on every server."""
         super().write_license()
         self.sell()
 
     def sell(self, name="license.dat", *, seats=5, add=False):
-        """Issue a license for the machines, and save it on each."""
+        """Issue a signed license, or an add-on if ``add`` is true, and save it on every server."""
         servers = [Server.from_request(node.folder / "request.json") for node in self.nodes]
-        sold = [Feature("F", seats=seats, borrow_hours=24)]
-        text = issue_license(KEY, vendor=self.vendor, servers=servers, features=sold, add=add)
+        features = [Feature("F", seats=seats, borrow_hours=24)]
+        text = issue_license(
+            PUBLISHER_KEY, vendor=self.vendor, servers=servers, features=features, add=add
+        )
         for node in self.nodes:
             (node.folder / name).write_text(text, "utf-8")
 
     def keep_only(self, node):
-        """License one machine alone, and take the flags of a triad from its command."""
+        """Issue a single-server license for ``node``, and remove its triad flags."""
         self.nodes = [node]
         self.sell()
         del node.command[node.command.index("--node") :]
 
     @contextmanager
     def program(self):
-        """Hold a seat, as an application with the publisher's key does."""
-        names = ",".join(f"{node.port}@{node.host}" for node in self.nodes)
-        with Client(names, publisher_keys=[KEY.public], timeout=LIMIT_S) as client:
+        """Check out a seat with a client that verifies signatures. Yield the client and lease."""
+        servername = ",".join(f"{node.port}@{node.host}" for node in self.nodes)
+        with Client(servername, publisher_keys=[PUBLISHER_KEY.public], timeout=LIMIT_S) as client:
             yield client, client.checkout("F", offline="never")
 
 
 @pytest.fixture
 def site(tmp_path):
-    """Not started yet."""
-    with Site(tmp_path) as made:
-        yield made
+    """A triad with a signed license for five seats of F, not started yet."""
+    with Site(tmp_path) as triad:
+        yield triad

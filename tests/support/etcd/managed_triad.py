@@ -21,19 +21,19 @@ DIVERGED = "etcd has diverged"
 
 
 class OwnTriad(Triad):
-    """The same files on each machine.
+    """A triad that runs with ``--with-etcd``.
 
-    Unless a test sets ``may_diverge``, it fails if any server has reported that etcd has diverged.
+    A test fails if any server has logged that etcd has diverged, unless it sets ``may_diverge``.
     """
 
     may_diverge = False
 
-    def __init__(self, folder, **how):
-        # A network of its own keeps the ports of etcd apart from those of other tests.
+    def __init__(self, directory, **options):
+        # A random loopback subnet keeps the etcd ports from clashing with those of other tests.
         self._network = "127.{}.{}".format(*uuid.uuid4().bytes[:2])
         self.etcd_port = free_port()
-        free_port()  # the member's second port
-        super().__init__(folder, None, "--with-etcd", "--etcd-port", self.etcd_port, **how)
+        free_port()  # skip the next port, which etcd also uses
+        super().__init__(directory, None, "--with-etcd", "--etcd-port", self.etcd_port, **options)
 
     def __exit__(self, *error):
         super().__exit__(*error)
@@ -42,60 +42,67 @@ class OwnTriad(Triad):
                 assert DIVERGED not in node.said, node.said
 
     def close(self):
-        """Also wait for the members, which write to the state folders for a moment longer."""
+        """Kill the servers, and wait for their etcd members, which keep writing for a moment."""
         super().close()
         wait_until(lambda: not any(map(processes_of, self._made)), "the members end", LIMIT_S)
 
     def new_server(self, role):
-        """See `Triad`."""
+        """Create a server with its own loopback address. It is not in the license yet."""
         number = len(self._made)
         server = Server(self._folder / f"machine{number}", role, self._flags, self._program)
         server.host = f"{self._network}.{number + 2}"
+        # The server must not pass ETCD_* environment variables on to its member.
         server.environment = {"PATH": PATH, "ETCD_NAME": "stray"}
         self._made.append(server)
         return server
 
     def write_license(self):
-        """Also hand out the certificates."""
+        """Install a license for five seats of F, and the etcd certificates, on every server."""
         lines = [f"SERVER {node.host} ANY {node.port}" for node in self.nodes]
         lines += [f"VENDOR {self.vendor}", f"FEATURE F {self.vendor} 1.0 permanent 5 SIGN=0123ABCD"]
         for node in self.nodes:
             node.license.write_text("\n".join([*lines, ""]))
-        made = self._folder / "certificates"
-        assert main(["etcd-certificates", "--license", str(self.primary.license), str(made)]) == 0
+        output_dir = self._folder / "certificates"
+        assert (
+            main(["etcd-certificates", "--license", str(self.primary.license), str(output_dir)])
+            == 0
+        )
         for node in self.nodes:
-            for path in made.glob("*.pem"):
+            for path in output_dir.glob("*.pem"):
                 shutil.copy(path, node.folder)
 
 
 def members(node):
-    """Return the id of each etcd process that a server has started."""
+    """Return the PIDs of all etcd processes that a server has logged starting, oldest first."""
     return [int(pid) for pid in re.findall(r"etcd as process (\d+)", node.said)]
 
 
 def processes_of(node):
-    """Return the processes that have the member's file on their command line."""
-    found = []
+    """Return the PIDs of running processes whose command line names a server's etcd directory."""
+    pids = []
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         with suppress(OSError):
             if bytes(node.state / "etcd") in path.read_bytes():
-                found.append(int(path.parent.name))
-    return found
+                pids.append(int(path.parent.name))
+    return pids
 
 
 def wait_until_whole(triad):
-    """Wait until all members run, so that the triad survives the loss of any machine."""
+    """Wait until all servers and etcd members are serving, so that any one machine may fail."""
     triad.wait_until_serving()
 
-    def has_run(node):
+    def member_is_serving(node):
         time.sleep(0.2)
-        ca, own = node.folder / "etcd-ca.pem", node.folder / f"{node.host}-etcd.pem"
+        ca = node.folder / "etcd-ca.pem"
+        certificate = node.folder / f"{node.host}-etcd.pem"
         if not ca.exists():
-            ca, own = node.state / "etcd" / "anchors.pem", node.state / "etcd" / "member.pem"
+            # The server has derived its certificate from its server key.
+            ca = node.state / "etcd" / "anchors.pem"
+            certificate = node.state / "etcd" / "member.pem"
         url = f"https://{node.host}:{triad.etcd_port}/v3/kv/range"
         with suppress(httpx.HTTPError, OSError, ConfigError):
-            tls = load_client_tls(ca, own, None)
+            tls = load_client_tls(ca, certificate, None)
             return httpx.post(url, json={"key": "AA=="}, verify=tls, trust_env=False).is_success
 
     for node in triad.nodes:
-        wait_until(partial(has_run, node), f"the member of {node.host} serves", LIMIT_S)
+        wait_until(partial(member_is_serving, node), f"the member of {node.host} serves", LIMIT_S)

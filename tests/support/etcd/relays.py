@@ -1,4 +1,4 @@
-"""Links on the loopback interface that a test can cut or slow down."""
+"""TCP relays on the loopback interface that a test can partition or slow down."""
 
 import asyncio
 import re
@@ -9,9 +9,10 @@ HOST = "127.0.0.1"
 
 
 class Relays:
-    """Forward ports. While a name is in ``cut``, nothing passes from or to it, and nothing closes.
+    """Forwards connections between named endpoints.
 
-    ``delay_s`` holds back all that etcd sends to a license server.
+    Traffic from or to a name in ``isolated`` stalls, but its connections stay open. ``delay_s``
+    delays everything that etcd sends to a license server.
     """
 
     def __init__(self):
@@ -25,7 +26,11 @@ class Relays:
         self._thread.start()
 
     def add(self, port, target, source=None):
-        """Return a port that leads to ``port``. Without ``source``, the caller is an etcd peer."""
+        """Start a relay to ``port``, and return the port that it listens on.
+
+        ``target`` and ``source`` name the endpoints. Omit ``source`` for traffic between etcd
+        peers.
+        """
 
         def accept(reader, writer):
             task = self._loop.create_task(self._relay(reader, writer, port, target, source))
@@ -33,14 +38,14 @@ class Relays:
             task.add_done_callback(self._tasks.discard)
 
         self._listeners.append(self._run(asyncio.start_server(accept, HOST, 0)))
-        own = self._listeners[-1].sockets[0].getsockname()[1]
-        self._targets[own] = target
-        return own
+        relay_port = self._listeners[-1].sockets[0].getsockname()[1]
+        self._targets[relay_port] = target
+        return relay_port
 
     def close(self):
-        """End all links."""
+        """Close all listeners and connections, and stop the event loop's thread."""
 
-        async def end():
+        async def shut_down():
             for listener in self._listeners:
                 listener.close()
             await asyncio.sleep(0.05)
@@ -49,36 +54,39 @@ class Relays:
             await asyncio.gather(*self._tasks, return_exceptions=True)
             await asyncio.sleep(0.05)
 
-        self._run(end())
+        self._run(shut_down())
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(30)
         self._loop.close()
 
-    def _run(self, work):
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result(30)
+    def _run(self, coroutine):
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(30)
 
     async def _relay(self, reader, writer, port, target, source):
-        writers, ends = [writer], {source, target}
+        writers = [writer]
+        endpoints = {source, target}
         try:
             with suppress(OSError):
-                answers, requests = await asyncio.open_connection(HOST, port)
-                writers.append(requests)
+                target_reader, target_writer = await asyncio.open_connection(HOST, port)
+                writers.append(target_writer)
                 await asyncio.gather(
-                    self._pump(reader, requests, ends, is_delayed=False),
-                    self._pump(answers, writer, ends, is_delayed=source is not None),
+                    self._pump(reader, target_writer, endpoints, is_delayed=False),
+                    self._pump(target_reader, writer, endpoints, is_delayed=source is not None),
                 )
         finally:
-            for each in writers:
-                each.transport.abort()
+            for stream in writers:
+                stream.transport.abort()
 
-    async def _pump(self, reader, writer, ends, *, is_delayed):
+    async def _pump(self, reader, writer, endpoints, *, is_delayed):
+        """Copy one direction of a connection, stalling while either endpoint is isolated."""
         with suppress(OSError):
             while data := await reader.read(1 << 16):
-                if None in ends and (peer := re.search(rb"(?i)x-peerurls: \S+:(\d+)", data)):
-                    ends ^= {None, self._targets[int(peer[1])]}
+                # An unknown source (None) is an etcd peer, which a request header identifies.
+                if None in endpoints and (peer := re.search(rb"(?i)x-peerurls: \S+:(\d+)", data)):
+                    endpoints ^= {None, self._targets[int(peer[1])]}
                 if is_delayed and self.delay_s:
                     await asyncio.sleep(self.delay_s)
-                while ends & self.cut:  # noqa: ASYNC110 - another thread changes it
+                while endpoints & self.cut:  # noqa: ASYNC110 - another thread changes it
                     await asyncio.sleep(0.02)
                 writer.write(data)
                 await writer.drain()

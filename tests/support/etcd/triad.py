@@ -15,20 +15,22 @@ LIMIT_S = 90.0
 
 
 class Server(Program, Wire):
-    """One machine, with its own copy of the license."""
+    """A ``palserver`` process with its own directory and license, and a client for its port."""
 
-    def __init__(self, folder, role, flags, program):
+    def __init__(self, directory, role, flags, program):
         Wire.__init__(self, free_port())
-        self.role, self.license, self.state = role, folder / "license.dat", folder / "state"
+        self.role = role
+        self.license = directory / "license.dat"
+        self.state = directory / "state"
         run = ["run", "--license", self.license, "--state-dir", self.state, "--node", role]
-        Program.__init__(self, [sys.executable, *program, *run, *flags], folder)
+        Program.__init__(self, [sys.executable, *program, *run, *flags], directory)
 
     def administer(self, *arguments):
-        """Run an administrator's command on this machine."""
+        """Run a ``palserver`` command on this server's state directory."""
         return palserver(*arguments, "--state-dir", self.state)
 
     def seen(self):
-        """Return the status; nothing while it does not listen."""
+        """Return the server's status, or ``{}`` if it is not listening yet. Fail if it has exited."""
         try:
             return self.status()
         except (OSError, HTTPException):
@@ -36,16 +38,22 @@ class Server(Program, Wire):
             return {}
 
     def warnings(self):
-        """Return the warnings of the status as one text."""
-        return " ".join(each["text"] for each in self.seen().get("warnings", ()))
+        """Return the warnings in the server's status, joined into one string."""
+        return " ".join(warning["text"] for warning in self.seen().get("warnings", ()))
 
 
 class Triad:
-    """Not started yet. It has a vendor, and so keys in etcd, of its own."""
+    """Three real servers on an external etcd cluster, with five seats of F. Call `start` first.
 
-    def __init__(self, folder, etcd, *flags, program=("-m", "palserver")):
-        self.etcd, self.vendor = etcd, f"v{uuid.uuid4().hex[:9]}"
-        self._folder, self._flags, self._program = folder, flags, program
+    Each triad has a unique vendor name, and therefore its own key prefix in etcd.
+    """
+
+    def __init__(self, directory, etcd, *flags, program=("-m", "palserver")):
+        self.etcd = etcd
+        self.vendor = f"v{uuid.uuid4().hex[:9]}"
+        self._folder = directory
+        self._flags = flags
+        self._program = program
         self._made = []
         self.nodes = [self.new_server(role) for role in ROLES]
         self.write_license()
@@ -65,32 +73,37 @@ class Triad:
 
     @property
     def primary(self):
-        """The server of the first line."""
+        """The server on the license's first SERVER line."""
         return self.nodes[0]
 
     @property
     def servername(self):
-        """For clients."""
+        """The SERVERNAME setting that lists all three servers."""
         return ",".join(node.servername for node in self.nodes)
 
     def new_server(self, role):
-        """Return a machine that no license names yet. It prefers the member with its number."""
-        urls, first = self.etcd.urls, ROLES.index(role)
+        """Create a server that is not in the license yet. Each role prefers another etcd member."""
+        urls = self.etcd.urls
+        first = ROLES.index(role)
         if relays := self.etcd.relays:
             ports = [relays.add(port, f"etcd{n}", role) for n, port in enumerate(self.etcd.ports)]
             urls = [f"http://{HOST}:{port}" for port in ports]
         flags = ["--etcd", ",".join(urls[first:] + urls[:first]), *self._flags]
-        folder = self._folder / f"machine{len(self._made)}"
-        self._made.append(Server(folder, role, flags, self._program))
+        directory = self._folder / f"machine{len(self._made)}"
+        self._made.append(Server(directory, role, flags, self._program))
         return self._made[-1]
 
-    def write_license(self, first="", *, to=None, **features):
-        """Write the license. ``first`` ends the first SERVER line, a feature ends its own line."""
+    def write_license(self, server_options="", *, to=None, **features):
+        """Write the license to the nodes in ``to``, by default all.
+
+        ``server_options`` is appended to the first SERVER line. Each keyword adds a FEATURE line
+        with the given expiry date, seat count and options.
+        """
         lines = [f"SERVER {HOST} ANY {node.port}" for node in self.nodes]
-        lines[0] += f" {first}"
+        lines[0] += f" {server_options}"
         lines.append(f"VENDOR {self.vendor}")
-        for name, rest in (features or {"F": "permanent 5 BORROW=720"}).items():
-            lines.append(f"FEATURE {name} {self.vendor} 1.0 {rest} SIGN=0123ABCD")
+        for name, terms in (features or {"F": "permanent 5 BORROW=720"}).items():
+            lines.append(f"FEATURE {name} {self.vendor} 1.0 {terms} SIGN=0123ABCD")
         for node in to or self.nodes:
             node.license.write_text("\n".join([*lines, ""]), "ascii")
 
@@ -100,24 +113,24 @@ class Triad:
             node.restart()
         return self.wait_until_serving()
 
-    def send_to_master(self, ask):
-        """Return the final answer of a master, as a client would, through any election."""
-        answers = []
+    def send_to_master(self, send_request):
+        """Call ``send_request(master)`` and return its response, retrying during elections."""
+        responses = []
 
-        def is_answered():
-            answers[:] = [ask(self.wait_for_master())]
-            return answers[0].status not in {421, 429, 503}
+        def has_final_response():
+            responses[:] = [send_request(self.wait_for_master())]
+            return responses[0].status not in {421, 429, 503}
 
-        wait_until(is_answered, "a master answers", LIMIT_S)
-        return answers[0]
+        wait_until(has_final_response, "a master answers", LIMIT_S)
+        return responses[0]
 
-    def take(self, checkout_id=None, **members):
-        """See `Wire.take` and `send_to_master`."""
+    def take(self, checkout_id=None, **fields):
+        """Request a seat from the current master. Retries use the same checkout ID."""
         checkout_id = checkout_id or new_id()
-        return self.send_to_master(lambda master: master.take(checkout_id, **members))
+        return self.send_to_master(lambda master: master.take(checkout_id, **fields))
 
     def give_back(self, checkout_id):
-        """See `send_to_master`."""
+        """Check in a seat at the current master."""
         return self.send_to_master(lambda master: master.give_back(checkout_id))
 
     def pool(self, feature="F"):
@@ -125,29 +138,32 @@ class Triad:
         return next(pool for pool in self.usage()["features"] if pool["feature"] == feature)
 
     def usage(self):
-        """Return the master's report."""
+        """Return the master's usage report."""
         return self.send_to_master(lambda master: master.ask("GET", "/v1/usage")).body
 
     def renews(self, checkout_id):
         """Whether the master renews this lease."""
         body = {"ids": [checkout_id]}
-        answer = self.send_to_master(lambda master: master.ask("POST", "/v1/renewals", body))
-        return "ttl_s" in answer.body["results"][checkout_id]
+        response = self.send_to_master(lambda master: master.ask("POST", "/v1/renewals", body))
+        return "ttl_s" in response.body["results"][checkout_id]
 
     def wait_for_master(self, timeout=LIMIT_S):
-        """Return a server that serves."""
-        return self._wait(lambda states: "master" in states, timeout)
+        """Wait until a server is the master, and return it."""
+        return self._wait_for_states(lambda states: "master" in states, timeout)
 
     def wait_until_serving(self, timeout=LIMIT_S):
-        """Return the master, once all others that run follow it."""
-        return self._wait(lambda s: sorted(s) == ["master", *["standby"] * (len(s) - 1)], timeout)
+        """Wait until all running servers but the master are standbys, and return the master."""
+        return self._wait_for_states(
+            lambda s: sorted(s) == ["master", *["standby"] * (len(s) - 1)], timeout
+        )
 
-    def _wait(self, is_right, timeout):
+    def _wait_for_states(self, is_ready, timeout):
+        """Poll the running servers until ``is_ready(states)`` is true, and return the master."""
         deadline = time.monotonic() + max(timeout, LIMIT_S)
         while True:
             nodes = [node for node in self.nodes if node.is_running and not node.is_frozen]
             states = [node.seen().get("state", "") for node in nodes]
-            if is_right(states):
+            if is_ready(states):
                 return nodes[states.index("master")]
             if time.monotonic() > deadline:
                 raise StuckError(
@@ -157,23 +173,26 @@ class Triad:
 
 
 def assert_kept(triad, *grants):
-    """Each grant is known with its number, in the same cluster and a later term."""
+    """Assert that the current master knows these grants, which an earlier master issued.
+
+    Repeating each checkout must return the original sequence number instead of a new seat.
+    """
     for grant in grants:
-        borrowed = {"for_s": 3600} if "borrowed_until" in grant else {}
-        again = triad.take(grant["id"], count=grant["count"], **borrowed).body
-        assert again["seq"] == grant["seq"]
-        assert again["cluster"] == grant["cluster"]
-        assert again["term"] > grant["term"]
+        borrow_fields = {"for_s": 3600} if "borrowed_until" in grant else {}
+        repeated = triad.take(grant["id"], count=grant["count"], **borrow_fields).body
+        assert repeated["seq"] == grant["seq"]
+        assert repeated["cluster"] == grant["cluster"]
+        assert repeated["term"] > grant["term"]
 
 
-def assert_doctor_says(triad, words, node=None):
-    """Wait until a server, by default the primary, knows the cause."""
-    wait_until(lambda: words in (node or triad.primary).warnings(), words)
+def assert_doctor_says(triad, text, node=None):
+    """Wait until ``node``, or else the primary, and ``palclient doctor`` report ``text``."""
+    wait_until(lambda: text in (node or triad.primary).warnings(), text)
 
-    def is_said():
+    def doctor_reports_text():
         flags = "--timeout=15", "--servers", triad.servername
         with Child("palclient", "doctor", *flags, module=True) as doctor:
             doctor.end()
-        return words in " ".join(" ".join(doctor.said).split())
+        return text in " ".join(" ".join(doctor.said).split())
 
-    wait_until(is_said, f"doctor says that {words}", LIMIT_S)
+    wait_until(doctor_reports_text, f"doctor says that {text}", LIMIT_S)
