@@ -36,8 +36,8 @@ from palclient.core.retry import RetryPolicy
 from palserver.web.listener import raise_descriptor_limit
 from palserver.web.reconnect_estimate import _handshake_cpu_s
 from tests.support.etcd import cluster as members
-from tests.support.etcd.cluster import Cluster
-from tests.support.etcd.triad import Triad
+from tests.support.etcd.cluster import EtcdCluster
+from tests.support.etcd.triad import PalserverTriad
 from tests.support.processes.servers import HOST, PalServer
 from tests.support.releases import TODAY, released
 
@@ -287,9 +287,11 @@ def _one_server(stack, folder, site, flags, share):
 
 
 def _triad(stack, folder, site, flags, share):
-    stack.enter_context(patch.object(members, "WITH_PARENT", OWN_SESSION + members.WITH_PARENT))
-    etcd = stack.enter_context(Cluster(folder))
-    triad = stack.enter_context(Triad(folder, etcd, *site.flags, *flags))
+    stack.enter_context(
+        patch.object(members, "DIE_WITH_PARENT", OWN_SESSION + members.DIE_WITH_PARENT)
+    )
+    etcd = stack.enter_context(EtcdCluster(folder))
+    triad = stack.enter_context(PalserverTriad(folder, etcd, *site.flags, *flags))
     site.write_license(triad.nodes, triad.vendor)
     for node in triad.nodes:
         node.environment = site.environment

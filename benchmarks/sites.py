@@ -22,8 +22,8 @@ from palclient import Client
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.text_signing import sign_license
 from tests.support.etcd import cluster as members
-from tests.support.etcd.cluster import Cluster
-from tests.support.etcd.triad import Triad
+from tests.support.etcd.cluster import EtcdCluster
+from tests.support.etcd.triad import PalserverTriad
 from tests.support.processes.children import LIMIT_S
 from tests.support.processes.servers import HOST, Answer, PalServer, Wire
 
@@ -146,9 +146,11 @@ def three_servers(*flags, **site_options):
     """Run a triad, and an etcd of three members."""
     with tempfile.TemporaryDirectory() as name, ExitStack() as stack:
         site = Site(Path(name), **site_options)
-        stack.enter_context(patch.object(members, "WITH_PARENT", OWN_SESSION + members.WITH_PARENT))
-        etcd = stack.enter_context(Cluster(Path(name)))
-        triad = stack.enter_context(Triad(Path(name), etcd, *site.flags, *flags))
+        stack.enter_context(
+            patch.object(members, "DIE_WITH_PARENT", OWN_SESSION + members.DIE_WITH_PARENT)
+        )
+        etcd = stack.enter_context(EtcdCluster(Path(name)))
+        triad = stack.enter_context(PalserverTriad(Path(name), etcd, *site.flags, *flags))
         site.write_license(triad.nodes, triad.vendor)
         for node in triad.nodes:
             node.environment = site.environment

@@ -26,8 +26,8 @@ from palserver.triad.election.roster import PublishedServerInfo
 from palserver.triad.election.session import SERVERS_PREFIX
 from palserver.triad.etcd.member_config import ELECTION_TIMEOUT_MS
 from tests.simulation.fake_triad.prove import at_least
-from tests.support.etcd.cluster import ETCD, Cluster, encoded
-from tests.support.etcd.triad import LIMIT_S, Triad
+from tests.support.etcd.cluster import ETCD, EtcdCluster, to_base64
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S, PalserverTriad
 from tests.support.processes.children import wait_until
 
 PARTS = ("throughput", "failover", "leader", "seats")
@@ -39,7 +39,9 @@ def have_loaded(triad):
     """Whether all three servers have the table. A standby says so only in etcd."""
     time.sleep(0.2)
     folder = f"/palserver/{triad.vendor}/{SERVERS_PREFIX}"
-    found = triad.etcd.ask("kv/range", key=encoded(folder), range_end=encoded(f"{folder[:-1]}0"))
+    found = triad.etcd.call(
+        "kv/range", key=to_base64(folder), range_end=to_base64(f"{folder[:-1]}0")
+    )
     return (
         sum(
             PublishedServerInfo.decode(b64decode(e["value"])).is_ready for e in found.get("kvs", ())
@@ -50,12 +52,14 @@ def have_loaded(triad):
 
 def failover_s(triad, *, with_leader=False):
     """Measure one, with the client's default timeout, and repair the triad."""
-    triad.wait_until_serving(LIMIT_S)
-    if isinstance(triad, Triad):
-        wait_until(partial(have_loaded, triad), "the restarted server has the table", LIMIT_S)
+    triad.wait_until_serving(TRIAD_TIMEOUT_S)
+    if isinstance(triad, PalserverTriad):
+        wait_until(
+            partial(have_loaded, triad), "the restarted server has the table", TRIAD_TIMEOUT_S
+        )
     time.sleep(DEFAULT_LEASE_S)
-    master = triad.wait_until_serving(LIMIT_S)
-    victims = [master, triad.etcd.members[triad.etcd.leader()]] if with_leader else [master]
+    master = triad.wait_until_serving(TRIAD_TIMEOUT_S)
+    victims = [master, triad.etcd.members[triad.etcd.leader_index()]] if with_leader else [master]
     with Client(triad.servername) as client:
         client.checkout("X").checkin()
         time.sleep(random.uniform(0, DEFAULT_LEASE_S / 4))  # anywhere between two heartbeats
@@ -66,7 +70,7 @@ def failover_s(triad, *, with_leader=False):
             took_s = time.perf_counter() - began
     for victim in victims:
         victim.restart()
-    triad.wait_until_serving(LIMIT_S)
+    triad.wait_until_serving(TRIAD_TIMEOUT_S)
     return took_s
 
 
@@ -74,12 +78,12 @@ def pair_s(triad):
     """Return the seconds for each checkout and return, with all clients at work."""
     time.sleep(1.5)
     clients = [load.checkouts(next(_numbers), returns=True) for _ in range(CLIENTS)]
-    return 2 / load.answers_a_second(triad.wait_until_serving(LIMIT_S).port, clients, 2.0)
+    return 2 / load.answers_a_second(triad.wait_until_serving(TRIAD_TIMEOUT_S).port, clients, 2.0)
 
 
 def holding(seats, folder, etcd, stack):
     """Return a triad with so many checkouts."""
-    triad = stack.enter_context(Triad(folder, etcd, "--ttl", TTL_S))
+    triad = stack.enter_context(PalserverTriad(folder, etcd, "--ttl", TTL_S))
     triad.write_license(X=f"permanent {POOL}")
     clients = min(seats, 200)
     requests = [islice(load.checkouts(next(_numbers)), seats // clients) for _ in range(clients)]
@@ -90,7 +94,7 @@ def holding(seats, folder, etcd, stack):
 def measure(options, folder, stack):
     """Yield the rows."""
     parts, row = options.parts or PARTS, partial(in_turn, options.rounds)
-    etcd = stack.enter_context(Cluster(folder, election_ms=options.election_ms))
+    etcd = stack.enter_context(EtcdCluster(folder, election_ms=options.election_ms))
     ours = holding(10, folder / "few", etcd, stack)
     fake = FakeTriad(
         features={"X": POOL},

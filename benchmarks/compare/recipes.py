@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import httpx
 
-from tests.support.etcd.cluster import HOST, encoded
+from tests.support.etcd.cluster import HOST, to_base64
 
 POOLS = {"FEW": 3, "MANY": 100}
 TTL_S = 24.0
@@ -128,9 +128,9 @@ class EtcdRecipe(Recipe):
 
     def _take(self, pool):
         self._lease = self._lease or self._call("lease/grant", TTL=int(TTL_S))["ID"]
-        own = {"value": encoded(self.holder), "lease": self._lease}
+        own = {"value": to_base64(self.holder), "lease": self._lease}
         for seat in range(POOLS[pool]):
-            key = self._key = {"key": encoded(f"{pool}/{seat}")}
+            key = self._key = {"key": to_base64(f"{pool}/{seat}")}
             answer = self._call(
                 "kv/txn",
                 compare=[key | {"target": "CREATE", "create_revision": 0}],
@@ -154,5 +154,5 @@ class EtcdRecipe(Recipe):
         return "TTL" in answer["result"]
 
     def _give_back(self, _pool):
-        is_own = self._key | {"target": "VALUE", "value": encoded(self.holder)}
+        is_own = self._key | {"target": "VALUE", "value": to_base64(self.holder)}
         self._call("kv/txn", compare=[is_own], success=[{"request_delete_range": self._key}])

@@ -8,8 +8,8 @@ from importlib.util import find_spec
 from benchmarks.compare.recipes import CALL_S, POOLS, REQUEST_S, TTL_S, EtcdRecipe, RedisRecipe
 from palclient import Client, PalError, SeatsTaken
 from palserver.triad.configuration import DEFAULT_LEASE_S
-from tests.support.etcd.cluster import ETCD, HOST, Cluster, Program, free_port
-from tests.support.etcd.triad import LIMIT_S, Triad
+from tests.support.etcd.cluster import ETCD, HOST, EtcdCluster, RestartableProcess, free_port
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S, PalserverTriad
 from tests.support.processes.children import wait_until
 
 
@@ -46,8 +46,10 @@ class Palserver:
     name, lacks = "palserver", "" if ETCD else "etcd"
 
     def __init__(self, folder, stack):
-        self._etcd = stack.enter_context(Cluster(folder))
-        self._triad = triad = stack.enter_context(Triad(folder, self._etcd, "--ttl", TTL_S))
+        self._etcd = stack.enter_context(EtcdCluster(folder))
+        self._triad = triad = stack.enter_context(
+            PalserverTriad(folder, self._etcd, "--ttl", TTL_S)
+        )
         triad.write_license(**{pool: f"permanent {seats}" for pool, seats in POOLS.items()})
         triad.start()
         self.machines = list(zip(triad.nodes, self._etcd.members, strict=True))
@@ -68,13 +70,13 @@ class Etcd:
     name, lacks = "etcd", Palserver.lacks
 
     def __init__(self, folder, stack):
-        self._etcd = stack.enter_context(Cluster(folder))
+        self._etcd = stack.enter_context(EtcdCluster(folder))
         self.machines = [[member] for member in self._etcd.members]
 
     def leader(self):
         """See `Palserver`."""
         self._etcd.heal()
-        return self._etcd.leader()
+        return self._etcd.leader_index()
 
     def client(self):
         """Return a new one."""
@@ -101,8 +103,8 @@ class Redis:
         first = f"{HOST} {self._ports[0]}"
 
         def start(port, settings, *flags):
-            program = Program(["redis-server", "redis.conf", *flags], folder / str(port))
-            (program.folder / "redis.conf").write_text(f"bind {HOST}\nport {port}\n{settings}")
+            program = RestartableProcess(["redis-server", "redis.conf", *flags], folder / str(port))
+            (program.directory / "redis.conf").write_text(f"bind {HOST}\nport {port}\n{settings}")
             stack.callback(program.kill)
             program.restart()
             return program
@@ -117,7 +119,9 @@ class Redis:
 
     def leader(self):
         """See `Palserver`."""
-        wait_until(self._is_whole, "the sentinels agree on a master with two replicas", LIMIT_S)
+        wait_until(
+            self._is_whole, "the sentinels agree on a master with two replicas", TRIAD_TIMEOUT_S
+        )
         return self._ports.index(self._info(self._sentinels[0])[1])
 
     def _info(self, port):

@@ -9,10 +9,10 @@ import pytest
 
 from palclient.cli import main
 from tests.compat.stored_state import command_of
-from tests.support.etcd.cluster import ETCD, PATH
-from tests.support.etcd.keyed_triad import PUBLISHER, KeyTriad
-from tests.support.etcd.managed_triad import wait_until_whole
-from tests.support.etcd.triad import LIMIT_S, assert_kept
+from tests.support.etcd.cluster import ETCD, ETCD_SEARCH_PATH
+from tests.support.etcd.keyed_triad import PUBLISHER_KEY, ServerKeyTriad
+from tests.support.etcd.managed_triad import wait_until_healthy
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.released_servers import attempt, install
 from tests.support.releases import KEY_RELEASES, STORED, TODAY, released
 from tests.support.systems import needs_linux
@@ -32,10 +32,10 @@ def stored(request):
 @pytest.fixture
 def triad(stored, tmp_path):
     """Three machines with the stored keys, not started yet. The third has the stored choice."""
-    with KeyTriad(tmp_path) as made:
+    with ServerKeyTriad(tmp_path) as made:
         for node, name in zip(made.nodes, NAMES, strict=True):
-            shutil.copy(stored / name / "server.pem", node.folder)
-            made.init(node)
+            shutil.copy(stored / name / "server.pem", node.directory)
+            made.run_init(node)
         made.write_license()
         node.state.mkdir()
         shutil.copy(stored / "lic3/etcd.json", node.state)
@@ -47,7 +47,9 @@ def opens(triad, node, folder):
     tls = ssl.create_default_context(cafile=folder / "anchors.pem")
     tls.load_cert_chain(folder / "member.pem")
     url = f"https://{node.host}:{triad.etcd_port}/v3/kv/range"
-    answer = httpx.post(url, json={"key": "AA=="}, verify=tls, trust_env=False, timeout=LIMIT_S)
+    answer = httpx.post(
+        url, json={"key": "AA=="}, verify=tls, trust_env=False, timeout=TRIAD_TIMEOUT_S
+    )
     return answer.is_success
 
 
@@ -60,7 +62,7 @@ def test_members_of_both_versions_accept_each_others_certificates(stored, triad)
     old, _, new = triad.nodes
     old.environment["PYTHONPATH"] = str(released(stored.parent.name).folder)
     old.environment["PYTHONSAFEPATH"] = "1"
-    unit = (stored / "lic3/palserver.service").read_text().replace("/FOLDER", str(new.folder))
+    unit = (stored / "lic3/palserver.service").read_text().replace("/FOLDER", str(new.directory))
     new.command = command_of(unit.replace(" ETCD", f" {ETCD}"), "ExecStart")
     triad.start(old, new)
     assert old.status()["software"] != new.status()["software"]
@@ -76,8 +78,8 @@ def test_members_of_both_versions_accept_each_others_certificates(stored, triad)
             copy.unlink()
     del old.environment["PYTHONPATH"]
     triad.start()
-    wait_until_whole(triad)
-    assert_kept(triad, grant)
+    wait_until_healthy(triad)
+    assert_grants_preserved(triad, grant)
 
 
 @needs_addresses
@@ -85,7 +87,7 @@ def test_the_stored_choice_of_etcd_is_obeyed(stored, triad):
     """The seats and no member suggest another etcd. Only ``etcd.json`` says that there was none."""
     node = triad.nodes[2]
     install(TODAY, node)
-    node.environment["PATH"] = PATH
+    node.environment["PATH"] = ETCD_SEARCH_PATH
     shutil.copy(stored.parent / "server/triad/triad.db", node.state)
     done = attempt(node, "check", "--config", node.ini)
     assert done.returncode == 0, done.stderr
@@ -102,8 +104,8 @@ def test_the_command_of_a_windows_service_without_a_flag_for_etcd_is_understood(
     """It names only the settings file."""
     node = triad.nodes[2]
     install(TODAY, node)
-    node.environment["PATH"] = PATH
-    line = (stored / "lic3/windows-service.txt").read_text().replace("/FOLDER", str(node.folder))
+    node.environment["PATH"] = ETCD_SEARCH_PATH
+    line = (stored / "lic3/windows-service.txt").read_text().replace("/FOLDER", str(node.directory))
     done = attempt(node, *line.split()[3:], "--user=palserver")
     assert done.returncode == 0, done.stderr
     run = ["run", "--config", str(node.ini), "--etcd-program", ETCD]
@@ -113,7 +115,7 @@ def test_the_command_of_a_windows_service_without_a_flag_for_etcd_is_understood(
 def test_the_requests_of_three_hosts_get_one_license(stored, tmp_path):
     """Each SERVER line has the key of its request."""
     paths = [stored / name / f"request-{name}.json" for name in NAMES]
-    PUBLISHER.save(key := tmp_path / "publisher.pem")
+    PUBLISHER_KEY.save(key := tmp_path / "publisher.pem")
     flags = [f"--request={path}" for path in paths]
     options = [*flags, "--sign", str(key), "--vendor=v", "--feature=F=1"]
     assert main(["license", "new", str(tmp_path / "a.lic"), *options]) == 0

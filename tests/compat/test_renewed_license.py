@@ -5,7 +5,7 @@ from datetime import date
 import pytest
 
 from palclient import Client
-from tests.support.etcd.triad import LIMIT_S
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
 from tests.support.processes.released_servers import Single, administer, new_triad
 from tests.support.releases import SERVER_RELEASES, TODAY, released
@@ -38,7 +38,9 @@ def test_a_triad_reports_the_new_date_after_a_failover(tmp_path):
         with Client(triad.servername) as client, client.checkout("G") as lease:
             seq = lease.grant.seq
             renew(*triad.nodes)
-            wait_until(lambda: triad.pool("G")["expires"] == "2199-12-31", "the renewal", LIMIT_S)
+            wait_until(
+                lambda: triad.pool("G")["expires"] == "2199-12-31", "the renewal", TRIAD_TIMEOUT_S
+            )
             triad.wait_for_master().kill()
             triad.wait_for_master()
             lease.refresh()

@@ -111,7 +111,7 @@ def test_old_and_new_servers_of_a_triad_report_no_differing_files(tmp_path):
             node.license.unlink()
             node.command = [node.license.parent if e == node.license else e for e in node.command]
         triad.start()
-        digests = [node.seen()["configuration"] for node in triad.nodes]
+        digests = [node.try_status()["configuration"] for node in triad.nodes]
         assert digests[0] == digests[1] == digests[2]
         assert not any("differ" in str(node.warnings()) for node in triad.nodes)
 

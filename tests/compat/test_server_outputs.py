@@ -131,7 +131,7 @@ def observe_administration(server, pages):
     seen["usage.csv"] = set(of_table(visitor.get("/console/usage.csv").body.lstrip("\ufeff")))
     for line in ("events", "events --denied --user eve", f"check --license {server.license.name}"):
         seen[line] = of_command(server, line)
-    new = server.folder / "new"
+    new = server.directory / "new"
     assert attempt(server, "init", new, "--name=lic1").returncode == 0
     seen["init"] = {path.name for path in new.iterdir()}
     seen["request"] = set(members(json.loads((new / "request.json").read_text())))

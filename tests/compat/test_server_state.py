@@ -13,8 +13,8 @@ from tests.compat.stored_state import (
     read_facts,
     read_keys_for,
 )
-from tests.support.etcd.managed_triad import OwnTriad, wait_until_whole
-from tests.support.etcd.triad import LIMIT_S, assert_kept
+from tests.support.etcd.managed_triad import ManagedEtcdTriad, wait_until_healthy
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
 from tests.support.processes.console import Visitor
 from tests.support.processes.released_servers import (
@@ -64,7 +64,7 @@ def test_a_single_server_continues_with_its_seats_queue_and_history(stored, tmp_
         assert is_within(facts["report"], report), report
         for _ in range(2):
             assert_filled(server.start(), facts)
-        assert "backup" not in server.said, "seats.mark was not read"
+        assert "backup" not in server.output, "seats.mark was not read"
         server.stop()
         users = json.loads(administer(server, "report", "--json"))["users"]
         assert [each["denials"] for each in users if each["user"] == "eve"] == [1]
@@ -103,7 +103,7 @@ def test_a_start_before_the_last_run_of_a_release_is_doubted(stored, tmp_path):
         server.state.mkdir()
         shutil.copy(stored / "single" / "clock.json", server.state)
         server.start()
-        wait_until(lambda: "clock" in server.warnings(), "a warning", LIMIT_S)
+        wait_until(lambda: "clock" in server.warnings(), "a warning", TRIAD_TIMEOUT_S)
 
 
 @since_the_console
@@ -173,11 +173,11 @@ def test_the_folder_of_a_member_of_etcd_is_used_again(commit, tmp_path):
 
     ``test_keyed_triad.py`` does the same for the later releases.
     """
-    with OwnTriad(tmp_path) as triad:
+    with ManagedEtcdTriad(tmp_path) as triad:
         for node in triad.nodes:
             node.environment |= {"PYTHONPATH": str(released(commit).folder)}
         triad.start()
-        wait_until_whole(triad)
+        wait_until_healthy(triad)
         grant = triad.take().body
         for node in triad.nodes:
             node.stop()
@@ -185,7 +185,7 @@ def test_the_folder_of_a_member_of_etcd_is_used_again(commit, tmp_path):
             for copy in node.state.glob("triad.db*"):
                 copy.unlink()
         triad.start()
-        assert_kept(triad, grant)
+        assert_grants_preserved(triad, grant)
 
 
 @needs_linux("systemd")
@@ -199,7 +199,7 @@ def test_an_installed_unit_starts_and_reloads_the_server(stored, tmp_path):
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager,
     ):
         manager.bind(f"{short}/notify")
-        manager.settimeout(LIMIT_S)
+        manager.settimeout(TRIAD_TIMEOUT_S)
         server.command = command_of(unit, "ExecStart")
         server.environment["NOTIFY_SOCKET"] = manager.getsockname()
         server.start()
@@ -207,7 +207,9 @@ def test_an_installed_unit_starts_and_reloads_the_server(stored, tmp_path):
         assert server.take(headers={"Host": "lic.example"}).body["ttl_s"] == 77
         (tmp_path / "a.opt").write_text("EXCLUDE F USER bob\n")
         reload = command_of(unit, "ExecReload")
-        subprocess.run(reload, env=TODAY.env(), capture_output=True, timeout=LIMIT_S, check=True)
+        subprocess.run(
+            reload, env=TODAY.env(), capture_output=True, timeout=TRIAD_TIMEOUT_S, check=True
+        )
         assert server.take(user="bob").status == 403
         server.stop()
         assert server.process.returncode == 0

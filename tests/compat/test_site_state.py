@@ -9,7 +9,7 @@ import palclient
 from tests.compat.internals import be_borrower, set_clock
 from tests.compat.sites import OPTIONS, TERMS, sign_anew, use_by_group
 from tests.compat.stored_state import command_of, read_facts, read_keys_for
-from tests.support.etcd.triad import LIMIT_S
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
 from tests.support.processes.console import Visitor
 from tests.support.processes.released_servers import (
@@ -55,7 +55,7 @@ def server(stored, tmp_path):
     with Single(tmp_path / "server", TODAY, ahead_s=ahead_s) as server:
         shutil.copytree(stored / "single", server.state)
         for name in ("palserver.ini", "site.opt"):
-            shutil.copy(stored / name, server.folder)
+            shutil.copy(stored / name, server.directory)
         sign_anew(server)
         yield server
 
@@ -66,11 +66,11 @@ def test_a_unit_with_a_settings_file_continues_with_all_that_the_server_knew(sto
     facts, _ = read_facts(stored / "single.json")
     assert read_use(server) == facts["use"]
     assert {("idle", "dee"), ("loan", "bob")} <= set(read_kinds(server))
-    unit = (stored / "palserver.service").read_text().replace("/FOLDER", str(server.folder))
+    unit = (stored / "palserver.service").read_text().replace("/FOLDER", str(server.directory))
     server.command[2:] = command_of(unit, "ExecStart")[3:]
     server.start()
     for words in ("1 current holder of F would be denied", "no longer signed with the same"):
-        wait_until(lambda words=words: words in server.warnings(), words, LIMIT_S)
+        wait_until(lambda words=words: words in server.warnings(), words, TRIAD_TIMEOUT_S)
 
     renewed = server.ask("POST", "/v1/renewals", {"ids": [facts["grown"], facts["guest"]]})
     assert [each["ttl_s"] for each in renewed.body["results"].values()] == [600, 600]
@@ -88,7 +88,7 @@ def test_a_unit_with_a_settings_file_continues_with_all_that_the_server_knew(sto
 @needs_linux("there `service` prints what the flags mean")
 def test_the_command_of_a_windows_service_with_a_settings_file_is_understood(stored, server):
     """It names the file and the state folder."""
-    line = (stored / "windows-service.txt").read_text().replace("/FOLDER", str(server.folder))
+    line = (stored / "windows-service.txt").read_text().replace("/FOLDER", str(server.directory))
     words = line.split()
     assert words[3:7] == ["service", "--hosted", "--name=palserver", "--config"]
     done = attempt(server, *words[3:], "--user=palserver")
@@ -111,10 +111,12 @@ def loan(stored, tmp_path, monkeypatch):
 def test_the_notes_of_a_loan_settle_its_extension(loan, server):
     """The server repeats its answer only for the id and the holder in the notes."""
     server.start()
-    with palclient.Client(server.servername, holder=BORROWER, timeout=LIMIT_S) as client:
+    with palclient.Client(server.servername, holder=BORROWER, timeout=TRIAD_TIMEOUT_S) as client:
         (before,) = client.borrowed()
         client.checkout("F").checkin()
-        wait_until(lambda: client.borrowed()[0].until != before.until, "it is settled", LIMIT_S)
+        wait_until(
+            lambda: client.borrowed()[0].until != before.until, "it is settled", TRIAD_TIMEOUT_S
+        )
         (after,) = client.borrowed()
         assert (after.until - before.until).total_seconds() == pytest.approx(2 * DAY_S, abs=60)
         assert after.path == str(loan)
@@ -155,7 +157,7 @@ def triad(stored, tmp_path):
     with new_triad(tmp_path, TODAY, read_facts(stored / "triad.json")[1]) as triad:
         triad.write_license("HEARTBEAT_INTERVAL=10", F=TERMS)
         for node in triad.nodes:
-            (node.folder / f"{triad.vendor}.opt").write_text(OPTIONS)
+            (node.directory / f"{triad.vendor}.opt").write_text(OPTIONS)
         yield triad
 
 
@@ -191,4 +193,4 @@ def test_the_keys_of_a_triad_of_clones_count_their_past_once(stored, triad):
             text.partition("`")[0].strip() in page for text in facts["condition"]["warnings"]
         )
 
-    wait_until(is_shown, "the console shows the warnings", LIMIT_S)
+    wait_until(is_shown, "the console shows the warnings", TRIAD_TIMEOUT_S)

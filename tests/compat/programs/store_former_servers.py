@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 
 from tests.support.etcd.cluster import free_port
-from tests.support.etcd.triad import LIMIT_S
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
 from tests.support.processes.released_servers import Single, administer, new_triad, read_keys
 from tests.support.releases import STORED, released
@@ -21,7 +21,7 @@ target = STORED / sys.argv[1] / "former"
 
 def start_waiting(node):
     node.restart()
-    wait_until(lambda: "still serves" in node.warnings(), "it waits", LIMIT_S)
+    wait_until(lambda: "still serves" in node.warnings(), "it waits", TRIAD_TIMEOUT_S)
 
 
 def start_serving(node):
@@ -30,9 +30,9 @@ def start_serving(node):
     def has_noted_its_lines():
         path = node.state / "served.json"
         last = path.exists() and json.loads(path.read_text())["last"]["served"]["servers"]
-        return last == f"{node.port}@{node.host}" and node.seen().get("state") == "master"
+        return last == f"{node.port}@{node.host}" and node.try_status().get("state") == "master"
 
-    wait_until(has_noted_its_lines, "it serves", LIMIT_S)
+    wait_until(has_noted_its_lines, "it serves", TRIAD_TIMEOUT_S)
 
 
 def store(name, node, statuses):
@@ -43,7 +43,7 @@ def store(name, node, statuses):
     shutil.copy(node.license, folder)
     (folder / "statuses.json").write_text(json.dumps(statuses))
     for file in "served.json", "servers.json", "waits.json":
-        text = (node.state / file).read_text().replace(str(node.folder.parent), "/FOLDER")
+        text = (node.state / file).read_text().replace(str(node.directory.parent), "/FOLDER")
         (folder / "state" / file).write_text(text)
     if (node.state / "triad.db").exists():
         shutil.copy(node.state / "triad.db", folder / "state")
@@ -65,7 +65,7 @@ def move(scratch):
         # The administrator confirms that both servers are meant to run.
         statuses = [old.start().status()]
         new.start()
-        wait_until(lambda: "granted twice" in new.warnings(), "it warns", LIMIT_S)
+        wait_until(lambda: "granted twice" in new.warnings(), "it warns", TRIAD_TIMEOUT_S)
         administer(new, "reread", "--force")
         store("moved-dismissed", new, statuses)
 
@@ -79,7 +79,7 @@ def store_presence(triad, *, has_vote):
         (target / f"has-vote-{str(has_vote).lower()}.json").write_bytes(value)
         return json.loads(value).get("is_ready") and json.loads(value)["has_vote"] is has_vote
 
-    wait_until(is_stored, "the primary is ready", LIMIT_S)
+    wait_until(is_stored, "the primary is ready", TRIAD_TIMEOUT_S)
 
 
 def shrink(scratch):

@@ -10,10 +10,10 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.support.etcd.cluster import ETCD, encoded
-from tests.support.etcd.keyed_triad import KeyTriad
-from tests.support.etcd.managed_triad import wait_until_whole
-from tests.support.etcd.triad import LIMIT_S
+from tests.support.etcd.cluster import ETCD, to_base64
+from tests.support.etcd.keyed_triad import ServerKeyTriad
+from tests.support.etcd.managed_triad import wait_until_healthy
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
 from tests.support.processes.released_servers import attempt, install
 from tests.support.releases import STORED, released
@@ -29,34 +29,36 @@ def store_checkpoints(triad, node, folder):
     def has_all_checkpoints():
         return path.exists() and len(json.loads(path.read_text())["checkpoints"]) == 3
 
-    wait_until(has_all_checkpoints, "each server has written a checkpoint", LIMIT_S)
+    wait_until(has_all_checkpoints, "each server has written a checkpoint", TRIAD_TIMEOUT_S)
     shutil.copy(path, folder)
     saved = json.loads((folder / path.name).read_text())
-    response = triad.ask_member(
+    response = triad.call_etcd(
         node,
         "kv/range",
-        key=encoded(saved["prefix"] + "checkpoints/"),
-        range_end=encoded(saved["prefix"] + "checkpoints0"),
+        key=to_base64(saved["prefix"] + "checkpoints/"),
+        range_end=to_base64(saved["prefix"] + "checkpoints0"),
         revision=saved["revision"],
     )
     (target / "etcd-checkpoints.json").write_text(json.dumps(response, indent=1) + "\n")
 
 
 target.mkdir()
-with tempfile.TemporaryDirectory() as scratch, KeyTriad(Path(scratch)) as triad:
+with tempfile.TemporaryDirectory() as scratch, ServerKeyTriad(Path(scratch)) as triad:
     for number, node in enumerate(triad.nodes, 1):
         install(source, node)
-        made, name = node.folder / "new", f"lic{number}"
+        made, name = node.directory / "new", f"lic{number}"
         assert attempt(node, "init", made, f"--name={name}", "--port=27001").returncode == 0
         (folder := target / name).mkdir()
         shutil.copy(made / "server.pem", folder)
-        shutil.copy(made / "server.pem", node.folder)
-        triad.init(node)
+        shutil.copy(made / "server.pem", node.directory)
+        triad.run_init(node)
         request = (made / f"request-{name}.json").read_text()
-        (folder / f"request-{name}.json").write_text(request.replace(node.request.hostid, "0a" * 6))
+        (folder / f"request-{name}.json").write_text(
+            request.replace(node.license_request.hostid, "0a" * 6)
+        )
     triad.write_license()
     triad.start()
-    wait_until_whole(triad)
+    wait_until_healthy(triad)
     for name in ("etcd.json", "etcd/anchors.pem", "etcd/member.pem"):
         shutil.copy(node.state / name, folder)
     store_checkpoints(triad, node, folder)
@@ -65,5 +67,5 @@ with tempfile.TemporaryDirectory() as scratch, KeyTriad(Path(scratch)) as triad:
         ("palserver.service", attempt(node, "service", "--user=palserver", *flags).stdout),
         ("windows-service.txt", source.run("windows_service", *flags)),
     ):
-        neutral = text.replace(sys.executable, "PYTHON").replace(str(node.folder), "/FOLDER")
+        neutral = text.replace(sys.executable, "PYTHON").replace(str(node.directory), "/FOLDER")
         (folder / name).write_text(neutral.replace(ETCD, "ETCD"))

@@ -44,7 +44,7 @@ def copy_state(node, name):
     others = shutil.ignore_patterns("*.log", "lock", "admin.json", "*-shm")
     shutil.copytree(node.state, target / name, ignore=others)
     served = target / name / "licenses.json"
-    served.write_text(served.read_text().replace(str(node.folder), "/FOLDER"))
+    served.write_text(served.read_text().replace(str(node.directory), "/FOLDER"))
 
 
 def request(folder):

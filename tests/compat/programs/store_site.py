@@ -65,18 +65,18 @@ def report(node):
 def settings(server):
     """The file of ``init`` as an administrator has edited it, and the services that name it."""
     attempt(server, "init", "new", "--name=lic1")
-    text = (server.folder / "new/palserver.ini").read_text()
+    text = (server.directory / "new/palserver.ini").read_text()
     for before, after in SETTINGS.items():
         assert before in text
         text = text.replace(before, after)
-    (ini := server.folder / "palserver.ini").write_text(text)
-    (server.folder / "site.opt").write_text(OPTIONS)
+    (ini := server.directory / "palserver.ini").write_text(text)
+    (server.directory / "site.opt").write_text(OPTIONS)
     flags = "--config", ini, "--state-dir", server.state
     for name, text in (
         ("palserver.service", attempt(server, "service", "--user=palserver", *flags).stdout),
         ("windows-service.txt", source.run("windows_service", *flags)),
     ):
-        neutral = text.replace(sys.executable, "PYTHON").replace(str(server.folder), "/FOLDER")
+        neutral = text.replace(sys.executable, "PYTHON").replace(str(server.directory), "/FOLDER")
         (target / name).write_text(neutral)
     server.command = [sys.executable, "-c", WITH_GROWN_TTL, "run", *flags]
 
@@ -94,10 +94,10 @@ def single(server):
     idle = [server.take(user="dee").body["id"]]
     assert server.ask("POST", "/v1/returns", {"ids": idle, "idle": idle}).status == 200
     source.run("store_loan", server.servername, **home(target / "home"))
-    (server.folder / "site.opt").write_text(f"{OPTIONS}EXCLUDE F USER cy\n")
+    (server.directory / "site.opt").write_text(f"{OPTIONS}EXCLUDE F USER cy\n")
     administer(server, "reread")
     server.stop()
-    copy(server.folder, ".", "palserver.ini", "site.opt")
+    copy(server.directory, ".", "palserver.ini", "site.opt")
     names = "seats.db seats.mark history.db hosts.db events.db groups.json signers.json denied.json"
     copy(server.state, "single", *names.split())
     save("single.json", {"wall_s": time.time(), "loan": loan["id"], "use": report(server), **facts})
@@ -110,7 +110,7 @@ def triad(folder):
         made.write_license(F=TERMS.replace("permanent", last_day))
         for node in made.nodes:
             shutil.copytree(target / "single", node.state, ignore=shutil.ignore_patterns("*.json"))
-            (node.folder / f"{made.vendor}.opt").write_text(OPTIONS)
+            (node.directory / f"{made.vendor}.opt").write_text(OPTIONS)
         master = made.start()
         assert made.take(user="bob").status == 201
         key = f"live/conditions/{made.nodes[2].servername}"

@@ -4,8 +4,8 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.integration.protocol.site import FEATURES, OPTIONS, TTL_S, master, standby  # noqa: F401
-from tests.support.etcd.cluster import ETCD, Cluster
-from tests.support.etcd.triad import Triad
+from tests.support.etcd.cluster import ETCD, EtcdCluster
+from tests.support.etcd.triad import PalserverTriad
 from tests.support.processes.children import LIMIT_S
 from tests.support.processes.servers import PalServer, Wire
 
@@ -35,10 +35,13 @@ def palserver(folder):
 
 def etcd(folder):
     """Yield the master and a standby of a palserver triad."""
-    with Cluster(folder, 1) as cluster, Triad(folder, cluster, "--ttl", TTL_S) as triad:
+    with (
+        EtcdCluster(folder, 1) as cluster,
+        PalserverTriad(folder, cluster, "--ttl", TTL_S) as triad,
+    ):
         triad.write_license("PRIMARY_IS_MASTER HEARTBEAT_INTERVAL=3", **FEATURES)
         for node in triad.nodes:
-            (node.folder / f"{triad.vendor}.opt").write_text(OPTIONS)
+            (node.directory / f"{triad.vendor}.opt").write_text(OPTIONS)
         triad.start(triad.primary, triad.nodes[2])
         yield triad.start(triad.nodes[1]), triad.nodes[2]
 

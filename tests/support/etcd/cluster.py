@@ -18,9 +18,11 @@ from palserver.triad.etcd.member_config import ELECTION_TIMEOUT_MS
 from tests.support.processes.children import ROOT, clean_environment, wait_until
 
 HOST = "127.0.0.1"
-PATH = os.pathsep.join([os.environ.get("PATH", ""), str(ROOT / "build" / "etcd" / "bin")])
-ETCD = shutil.which(os.environ.get("ETCD", "etcd"), path=PATH)
-WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
+ETCD_SEARCH_PATH = os.pathsep.join(
+    [os.environ.get("PATH", ""), str(ROOT / "build" / "etcd" / "bin")]
+)
+ETCD = shutil.which(os.environ.get("ETCD", "etcd"), path=ETCD_SEARCH_PATH)
+DIE_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
 
 # Each pytest worker has its own port range, so that it cannot take the port of a server that
 # another worker has stopped. TEST_PORTS does the same for concurrent pytest runs.
@@ -43,17 +45,17 @@ def free_port():
     raise AssertionError("no port is free")
 
 
-def encoded(text):
+def to_base64(text):
     """Encode a key or value as base64, which etcd's JSON gateway requires."""
     return b64encode(text.encode()).decode()
 
 
-class Program:
+class RestartableProcess:
     """A subprocess that a test can kill, pause and restart."""
 
     def __init__(self, command, directory):
         self.command = command
-        self.folder = directory
+        self.directory = directory
         self.environment = {}
         self.process = None
         self.is_frozen = False
@@ -70,17 +72,17 @@ class Program:
         return self.process.pid if self.is_running else None
 
     @property
-    def said(self):
+    def output(self):
         """The combined stdout and stderr of all runs so far."""
-        return (self.folder / "said.txt").read_text("utf-8")
+        return (self.directory / "output.txt").read_text("utf-8")
 
     def restart(self):
         """Kill the process if it is running, and start it without waiting until it is ready."""
         self.kill()
-        with open(self.folder / "said.txt", "ab") as output_file:
+        with open(self.directory / "output.txt", "ab") as output_file:
             self.process = subprocess.Popen(
-                [*WITH_PARENT, *map(str, self.command)],
-                cwd=self.folder,
+                [*DIE_WITH_PARENT, *map(str, self.command)],
+                cwd=self.directory,
                 env=clean_environment(self.environment),
                 stdin=subprocess.DEVNULL,
                 stdout=output_file,
@@ -110,7 +112,7 @@ class Program:
         self.is_frozen = False
 
 
-class Cluster:
+class EtcdCluster:
     """Real etcd members named ``etcd0``, ``etcd1`` and so on.
 
     If ``relays`` is given, the members connect to each other through it.
@@ -138,7 +140,7 @@ class Cluster:
             command += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
             command += [f"--election-timeout={election_ms}", "--pre-vote", "--logger=zap"]
             command += [f"--heartbeat-interval={election_ms // 10}", "--log-level=error", *flags]
-            self.members.append(Program(command, directory / name))
+            self.members.append(RestartableProcess(command, directory / name))
             self._identity_flags.append(identity)
 
     def __enter__(self):
@@ -152,7 +154,7 @@ class Cluster:
     def heal(self):
         """Clear network faults, resume or start every member, and wait until all are serving."""
         if self.relays:
-            self.relays.cut = set()
+            self.relays.isolated = set()
             self.relays.delay_s = 0.0
         for member in self.members:
             member.resume() if member.is_running else member.restart()
@@ -161,25 +163,25 @@ class Cluster:
 
     def _is_serving(self, member):
         """Return whether a member can serve a read. Sleep briefly if not, to slow down polling."""
-        if "header" in self.ask("kv/range", member, key="AA=="):
+        if "header" in self.call("kv/range", member, key="AA=="):
             return True
         time.sleep(0.1)
         return False
 
-    def ask(self, path, member=0, **body):
+    def call(self, path, member=0, **body):
         """Call a member's JSON API. Return the response body, or ``{}`` if it is unreachable."""
         try:
             return self._http.post(f"{self.urls[member]}/v3/{path}", json=body).json()
         except httpx.HTTPError:
             return {}
 
-    def leader(self):
+    def leader_index(self):
         """Wait for a Raft leader, and return its index. All members must be running."""
         leaders = []
 
         def has_leader():
             for index in range(len(self.members)):
-                status = self.ask("maintenance/status", index)
+                status = self.call("maintenance/status", index)
                 if "leader" in status and status["leader"] == status["header"]["member_id"]:
                     leaders.append(index)
             return bool(leaders)
@@ -187,24 +189,24 @@ class Cluster:
         wait_until(has_leader, "etcd has a leader")
         return leaders[0]
 
-    def control(self, *arguments, program="etcdctl", directory=None):
+    def etcdctl(self, *arguments, program="etcdctl", directory=None):
         """Run etcdctl against the first member, or run another etcd tool. It must succeed."""
         endpoint = [f"--endpoints={self.urls[0]}"] if program == "etcdctl" else []
-        command = [shutil.which(program, path=PATH), *endpoint, *map(str, arguments)]
+        command = [shutil.which(program, path=ETCD_SEARCH_PATH), *endpoint, *map(str, arguments)]
         subprocess.run(command, cwd=directory, check=True, capture_output=True, timeout=60)
 
     def erase(self):
         """Kill all members, and delete their data."""
         for member in self.members:
             member.kill()
-            shutil.rmtree(member.folder / "data", ignore_errors=True)
+            shutil.rmtree(member.directory / "data", ignore_errors=True)
 
     def restore(self, snapshot):
         """Start all members from a snapshot."""
         self.erase()
-        tool = "etcdutl" if shutil.which("etcdutl", path=PATH) else "etcdctl"
+        tool = "etcdutl" if shutil.which("etcdutl", path=ETCD_SEARCH_PATH) else "etcdctl"
         for member, identity in zip(self.members, self._identity_flags, strict=True):
-            self.control(
-                "snapshot", "restore", snapshot, *identity, program=tool, directory=member.folder
+            self.etcdctl(
+                "snapshot", "restore", snapshot, *identity, program=tool, directory=member.directory
             )
         self.heal()

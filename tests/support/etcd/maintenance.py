@@ -6,14 +6,14 @@ import pytest
 
 from palclient import Client
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
-from tests.support.etcd.managed_triad import OwnTriad
-from tests.support.etcd.triad import LIMIT_S
+from tests.support.etcd.managed_triad import ManagedEtcdTriad
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.servers import palserver
 
 PUBLISHER_KEY = PublisherKey.generate()
 
 
-class Site(OwnTriad):
+class SignedLicenseTriad(ManagedEtcdTriad):
     """A triad whose servers load every signed license in their ``palserver init`` directory."""
 
     def new_server(self, role, address_of=None):
@@ -22,42 +22,44 @@ class Site(OwnTriad):
         if address_of:
             node.host = address_of.host
             node.port = address_of.port
-        node.command[node.command.index(node.license)] = node.folder
-        result = palserver("init", node.folder, "--name", node.host, "--port", node.port)
+        node.command[node.command.index(node.license)] = node.directory
+        result = palserver("init", node.directory, "--name", node.host, "--port", node.port)
         assert result.returncode == 0, result.stderr
         return node
 
     def write_license(self):
         """Install the etcd certificates and a signed license on every server."""
         super().write_license()
-        self.sell()
+        self.install_license()
 
-    def sell(self, name="license.dat", *, seats=5, add=False):
+    def install_license(self, name="license.dat", *, seats=5, add=False):
         """Issue a signed license, or an add-on if ``add`` is true, and save it on every server."""
-        servers = [Server.from_request(node.folder / "request.json") for node in self.nodes]
+        servers = [Server.from_request(node.directory / "request.json") for node in self.nodes]
         features = [Feature("F", seats=seats, borrow_hours=24)]
         text = issue_license(
             PUBLISHER_KEY, vendor=self.vendor, servers=servers, features=features, add=add
         )
         for node in self.nodes:
-            (node.folder / name).write_text(text, "utf-8")
+            (node.directory / name).write_text(text, "utf-8")
 
-    def keep_only(self, node):
+    def shrink_to(self, node):
         """Issue a single-server license for ``node``, and remove its triad flags."""
         self.nodes = [node]
-        self.sell()
+        self.install_license()
         del node.command[node.command.index("--node") :]
 
     @contextmanager
-    def program(self):
+    def hold_seat(self):
         """Check out a seat with a client that verifies signatures. Yield the client and lease."""
         servername = ",".join(f"{node.port}@{node.host}" for node in self.nodes)
-        with Client(servername, publisher_keys=[PUBLISHER_KEY.public], timeout=LIMIT_S) as client:
+        with Client(
+            servername, publisher_keys=[PUBLISHER_KEY.public], timeout=TRIAD_TIMEOUT_S
+        ) as client:
             yield client, client.checkout("F", offline="never")
 
 
 @pytest.fixture
-def site(tmp_path):
+def signed_triad(tmp_path):
     """A triad with a signed license for five seats of F, not started yet."""
-    with Site(tmp_path) as triad:
+    with SignedLicenseTriad(tmp_path) as triad:
         yield triad

@@ -13,14 +13,14 @@ import httpx
 from palclient import ConfigError
 from palserver.cli import main
 from palserver.triad.configuration import load_client_tls
-from tests.support.etcd.cluster import PATH, free_port
-from tests.support.etcd.triad import LIMIT_S, Server, Triad
+from tests.support.etcd.cluster import ETCD_SEARCH_PATH, free_port
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S, PalserverTriad, TriadServer
 from tests.support.processes.children import wait_until
 
-DIVERGED = "etcd has diverged"
+DIVERGED_WARNING = "etcd has diverged"
 
 
-class OwnTriad(Triad):
+class ManagedEtcdTriad(PalserverTriad):
     """A triad that runs with ``--with-etcd``.
 
     A test fails if any server has logged that etcd has diverged, unless it sets ``may_diverge``.
@@ -37,23 +37,27 @@ class OwnTriad(Triad):
 
     def __exit__(self, *error):
         super().__exit__(*error)
-        for node in self._made:
+        for node in self._all_servers:
             if node.process and not self.may_diverge:
-                assert DIVERGED not in node.said, node.said
+                assert DIVERGED_WARNING not in node.output, node.output
 
     def close(self):
         """Kill the servers, and wait for their etcd members, which keep writing for a moment."""
         super().close()
-        wait_until(lambda: not any(map(processes_of, self._made)), "the members end", LIMIT_S)
+        wait_until(
+            lambda: not any(map(running_etcd_pids, self._all_servers)),
+            "the members end",
+            TRIAD_TIMEOUT_S,
+        )
 
     def new_server(self, role):
         """Create a server with its own loopback address. It is not in the license yet."""
-        number = len(self._made)
-        server = Server(self._folder / f"machine{number}", role, self._flags, self._program)
+        number = len(self._all_servers)
+        server = TriadServer(self._directory / f"machine{number}", role, self._flags, self._program)
         server.host = f"{self._network}.{number + 2}"
         # The server must not pass ETCD_* environment variables on to its member.
-        server.environment = {"PATH": PATH, "ETCD_NAME": "stray"}
-        self._made.append(server)
+        server.environment = {"PATH": ETCD_SEARCH_PATH, "ETCD_NAME": "stray"}
+        self._all_servers.append(server)
         return server
 
     def write_license(self):
@@ -62,22 +66,22 @@ class OwnTriad(Triad):
         lines += [f"VENDOR {self.vendor}", f"FEATURE F {self.vendor} 1.0 permanent 5 SIGN=0123ABCD"]
         for node in self.nodes:
             node.license.write_text("\n".join([*lines, ""]))
-        output_dir = self._folder / "certificates"
+        output_dir = self._directory / "certificates"
         assert (
             main(["etcd-certificates", "--license", str(self.primary.license), str(output_dir)])
             == 0
         )
         for node in self.nodes:
             for path in output_dir.glob("*.pem"):
-                shutil.copy(path, node.folder)
+                shutil.copy(path, node.directory)
 
 
-def members(node):
+def started_etcd_pids(node):
     """Return the PIDs of all etcd processes that a server has logged starting, oldest first."""
-    return [int(pid) for pid in re.findall(r"etcd as process (\d+)", node.said)]
+    return [int(pid) for pid in re.findall(r"etcd as process (\d+)", node.output)]
 
 
-def processes_of(node):
+def running_etcd_pids(node):
     """Return the PIDs of running processes whose command line names a server's etcd directory."""
     pids = []
     for path in Path("/proc").glob("[0-9]*/cmdline"):
@@ -87,14 +91,14 @@ def processes_of(node):
     return pids
 
 
-def wait_until_whole(triad):
+def wait_until_healthy(triad):
     """Wait until all servers and etcd members are serving, so that any one machine may fail."""
     triad.wait_until_serving()
 
     def member_is_serving(node):
         time.sleep(0.2)
-        ca = node.folder / "etcd-ca.pem"
-        certificate = node.folder / f"{node.host}-etcd.pem"
+        ca = node.directory / "etcd-ca.pem"
+        certificate = node.directory / f"{node.host}-etcd.pem"
         if not ca.exists():
             # The server has derived its certificate from its server key.
             ca = node.state / "etcd" / "anchors.pem"
@@ -105,4 +109,6 @@ def wait_until_whole(triad):
             return httpx.post(url, json={"key": "AA=="}, verify=tls, trust_env=False).is_success
 
     for node in triad.nodes:
-        wait_until(partial(member_is_serving, node), f"the member of {node.host} serves", LIMIT_S)
+        wait_until(
+            partial(member_is_serving, node), f"the member of {node.host} serves", TRIAD_TIMEOUT_S
+        )

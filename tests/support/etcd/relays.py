@@ -8,7 +8,7 @@ from contextlib import suppress
 HOST = "127.0.0.1"
 
 
-class Relays:
+class RelayNetwork:
     """Forwards connections between named endpoints.
 
     Traffic from or to a name in ``isolated`` stalls, but its connections stay open. ``delay_s``
@@ -16,7 +16,7 @@ class Relays:
     """
 
     def __init__(self):
-        self.cut = set()
+        self.isolated = set()
         self.delay_s = 0.0
         self._targets = {}
         self._listeners = []
@@ -86,7 +86,7 @@ class Relays:
                     endpoints ^= {None, self._targets[int(peer[1])]}
                 if is_delayed and self.delay_s:
                     await asyncio.sleep(self.delay_s)
-                while endpoints & self.cut:  # noqa: ASYNC110 - another thread changes it
+                while endpoints & self.isolated:  # noqa: ASYNC110 - another thread changes it
                     await asyncio.sleep(0.02)
                 writer.write(data)
                 await writer.drain()

@@ -6,15 +6,15 @@ import uuid
 from http.client import HTTPException
 
 from palserver.model.roles import ROLES
-from tests.support.etcd.cluster import HOST, Program, free_port
+from tests.support.etcd.cluster import HOST, RestartableProcess, free_port
 from tests.support.processes.children import Child, wait_until
 from tests.support.processes.servers import Wire, new_id, palserver
 from tests.system.chaos.client_process import StuckError
 
-LIMIT_S = 90.0
+TRIAD_TIMEOUT_S = 90.0
 
 
-class Server(Program, Wire):
+class TriadServer(RestartableProcess, Wire):
     """A ``palserver`` process with its own directory and license, and a client for its port."""
 
     def __init__(self, directory, role, flags, program):
@@ -23,26 +23,26 @@ class Server(Program, Wire):
         self.license = directory / "license.dat"
         self.state = directory / "state"
         run = ["run", "--license", self.license, "--state-dir", self.state, "--node", role]
-        Program.__init__(self, [sys.executable, *program, *run, *flags], directory)
+        RestartableProcess.__init__(self, [sys.executable, *program, *run, *flags], directory)
 
-    def administer(self, *arguments):
+    def run_command(self, *arguments):
         """Run a ``palserver`` command on this server's state directory."""
         return palserver(*arguments, "--state-dir", self.state)
 
-    def seen(self):
+    def try_status(self):
         """Return the server's status, or ``{}`` if it is not listening yet. Fail if it has exited."""
         try:
             return self.status()
         except (OSError, HTTPException):
-            assert self.is_running, self.said
+            assert self.is_running, self.output
             return {}
 
     def warnings(self):
         """Return the warnings in the server's status, joined into one string."""
-        return " ".join(warning["text"] for warning in self.seen().get("warnings", ()))
+        return " ".join(warning["text"] for warning in self.try_status().get("warnings", ()))
 
 
-class Triad:
+class PalserverTriad:
     """Three real servers on an external etcd cluster, with five seats of F. Call `start` first.
 
     Each triad has a unique vendor name, and therefore its own key prefix in etcd.
@@ -51,10 +51,10 @@ class Triad:
     def __init__(self, directory, etcd, *flags, program=("-m", "palserver")):
         self.etcd = etcd
         self.vendor = f"v{uuid.uuid4().hex[:9]}"
-        self._folder = directory
+        self._directory = directory
         self._flags = flags
         self._program = program
-        self._made = []
+        self._all_servers = []
         self.nodes = [self.new_server(role) for role in ROLES]
         self.write_license()
 
@@ -63,12 +63,12 @@ class Triad:
 
     def __exit__(self, *_error):
         self.close()
-        for node in self._made:
-            assert node.process is None or "Traceback" not in node.said, node.said
+        for node in self._all_servers:
+            assert node.process is None or "Traceback" not in node.output, node.output
 
     def close(self):
         """Kill the servers."""
-        for node in self._made:
+        for node in self._all_servers:
             node.kill()
 
     @property
@@ -89,9 +89,9 @@ class Triad:
             ports = [relays.add(port, f"etcd{n}", role) for n, port in enumerate(self.etcd.ports)]
             urls = [f"http://{HOST}:{port}" for port in ports]
         flags = ["--etcd", ",".join(urls[first:] + urls[:first]), *self._flags]
-        directory = self._folder / f"machine{len(self._made)}"
-        self._made.append(Server(directory, role, flags, self._program))
-        return self._made[-1]
+        directory = self._directory / f"machine{len(self._all_servers)}"
+        self._all_servers.append(TriadServer(directory, role, flags, self._program))
+        return self._all_servers[-1]
 
     def write_license(self, server_options="", *, to=None, **features):
         """Write the license to the nodes in ``to``, by default all.
@@ -121,7 +121,7 @@ class Triad:
             responses[:] = [send_request(self.wait_for_master())]
             return responses[0].status not in {421, 429, 503}
 
-        wait_until(has_final_response, "a master answers", LIMIT_S)
+        wait_until(has_final_response, "a master answers", TRIAD_TIMEOUT_S)
         return responses[0]
 
     def take(self, checkout_id=None, **fields):
@@ -147,11 +147,11 @@ class Triad:
         response = self.send_to_master(lambda master: master.ask("POST", "/v1/renewals", body))
         return "ttl_s" in response.body["results"][checkout_id]
 
-    def wait_for_master(self, timeout=LIMIT_S):
+    def wait_for_master(self, timeout=TRIAD_TIMEOUT_S):
         """Wait until a server is the master, and return it."""
         return self._wait_for_states(lambda states: "master" in states, timeout)
 
-    def wait_until_serving(self, timeout=LIMIT_S):
+    def wait_until_serving(self, timeout=TRIAD_TIMEOUT_S):
         """Wait until all running servers but the master are standbys, and return the master."""
         return self._wait_for_states(
             lambda s: sorted(s) == ["master", *["standby"] * (len(s) - 1)], timeout
@@ -159,20 +159,20 @@ class Triad:
 
     def _wait_for_states(self, is_ready, timeout):
         """Poll the running servers until ``is_ready(states)`` is true, and return the master."""
-        deadline = time.monotonic() + max(timeout, LIMIT_S)
+        deadline = time.monotonic() + max(timeout, TRIAD_TIMEOUT_S)
         while True:
             nodes = [node for node in self.nodes if node.is_running and not node.is_frozen]
-            states = [node.seen().get("state", "") for node in nodes]
+            states = [node.try_status().get("state", "") for node in nodes]
             if is_ready(states):
                 return nodes[states.index("master")]
             if time.monotonic() > deadline:
                 raise StuckError(
-                    f"no master: {states}\n" + "\n".join(n.said[-1500:] for n in nodes)
+                    f"no master: {states}\n" + "\n".join(n.output[-1500:] for n in nodes)
                 )
             time.sleep(0.1)
 
 
-def assert_kept(triad, *grants):
+def assert_grants_preserved(triad, *grants):
     """Assert that the current master knows these grants, which an earlier master issued.
 
     Repeating each checkout must return the original sequence number instead of a new seat.
@@ -185,7 +185,7 @@ def assert_kept(triad, *grants):
         assert repeated["term"] > grant["term"]
 
 
-def assert_doctor_says(triad, text, node=None):
+def assert_doctor_reports(triad, text, node=None):
     """Wait until ``node``, or else the primary, and ``palclient doctor`` report ``text``."""
     wait_until(lambda: text in (node or triad.primary).warnings(), text)
 
@@ -195,4 +195,4 @@ def assert_doctor_says(triad, text, node=None):
             doctor.end()
         return text in " ".join(" ".join(doctor.said).split())
 
-    wait_until(doctor_reports_text, f"doctor says that {text}", LIMIT_S)
+    wait_until(doctor_reports_text, f"doctor says that {text}", TRIAD_TIMEOUT_S)

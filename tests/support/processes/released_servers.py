@@ -9,8 +9,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.support.etcd.cluster import ETCD, HOST, Cluster, encoded
-from tests.support.etcd.triad import LIMIT_S, Server, Triad
+from tests.support.etcd.cluster import ETCD, HOST, EtcdCluster, to_base64
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S, PalserverTriad, TriadServer
 from tests.support.processes.children import wait_until
 from tests.support.processes.console import PASSWORD
 from tests.support.processes.servers import new_id
@@ -31,11 +31,11 @@ def attempt(node, *arguments, typed=""):
     return subprocess.run(
         [sys.executable, *map(str, [*PROGRAM, *arguments])],
         env=os.environ | node.environment | {"PYTHONUTF8": "1"},
-        cwd=node.folder,
+        cwd=node.directory,
         input=typed,
         capture_output=True,
         encoding="utf-8",
-        timeout=LIMIT_S,
+        timeout=TRIAD_TIMEOUT_S,
         check=False,
     )
 
@@ -53,7 +53,7 @@ def set_password(node):
     assert done.returncode == 0, done.stderr
 
 
-class Single(Server):
+class Single(TriadServer):
     """A server with one SERVER line and `FEATURES`, not started yet."""
 
     def __init__(self, folder, source, *flags, ahead_s=0.0):
@@ -75,7 +75,7 @@ class Single(Server):
     def start(self):
         """Start it, after a kill if it runs, and wait until it serves."""
         self.restart()
-        wait_until(lambda: self.seen().get("state") == "master", "it serves", LIMIT_S)
+        wait_until(lambda: self.try_status().get("state") == "master", "it serves", TRIAD_TIMEOUT_S)
         return self
 
 
@@ -84,7 +84,10 @@ def new_triad(folder, source, ahead_s=0.0):
     """Three servers with `FEATURES` and an etcd of their own, not started yet."""
     if not ETCD:
         (pytest.fail if os.environ.get("CI") else pytest.skip)("needs etcd: make test-compat")
-    with Cluster(folder, 1) as etcd, Triad(folder, etcd, "--ttl=600", program=PROGRAM) as triad:
+    with (
+        EtcdCluster(folder, 1) as etcd,
+        PalserverTriad(folder, etcd, "--ttl=600", program=PROGRAM) as triad,
+    ):
         triad.write_license(**FEATURES)
         install(source, *triad.nodes, ahead_s=ahead_s)
         yield triad
@@ -92,7 +95,7 @@ def new_triad(folder, source, ahead_s=0.0):
 
 def read_keys(triad, revision=0):
     """Return etcd's entries by their keys, without the default prefix, and the latest revision."""
-    answer = triad.etcd.ask("kv/range", key="AA==", range_end="AA==", revision=revision)
+    answer = triad.etcd.call("kv/range", key="AA==", range_end="AA==", revision=revision)
     entries = {
         b64decode(each["key"]).decode().removeprefix(f"/palserver/{triad.vendor}/"): (
             b64decode(each.get("value", "")),
@@ -108,7 +111,7 @@ def write_keys(triad, values):
     for key, value in values.items():
         whole = f"/palserver/{triad.vendor}/{key}"
         content = b64encode(value.encode(errors="surrogateescape")).decode()
-        assert "header" in triad.etcd.ask("kv/put", key=encoded(whole), value=content)
+        assert "header" in triad.etcd.call("kv/put", key=to_base64(whole), value=content)
 
 
 def fill(server):

@@ -14,8 +14,8 @@ from http.client import HTTPConnection
 
 import pytest
 
-from tests.support.etcd.cluster import ETCD, Cluster
-from tests.support.etcd.triad import Triad
+from tests.support.etcd.cluster import ETCD, EtcdCluster
+from tests.support.etcd.triad import PalserverTriad
 from tests.support.processes.children import LIMIT_S, ROOT
 from tests.support.processes.console import PASSWORD, set_password
 from tests.support.processes.servers import DAY_S, PalServer, new_id
@@ -53,7 +53,7 @@ def triad(tmp_path):
     """Not started yet."""
     if not ETCD:
         pytest.skip("needs etcd: make test-browser")
-    with Cluster(tmp_path, 1) as etcd, Triad(tmp_path, etcd, "--ttl=86400") as triad:
+    with EtcdCluster(tmp_path, 1) as etcd, PalserverTriad(tmp_path, etcd, "--ttl=86400") as triad:
         yield triad
 
 
@@ -232,7 +232,7 @@ def test_pictures(page, triad):
     ending = f"{today + timedelta(days=20):%d-%b-%Y} 25"
     triad.write_license(CAM="permanent 4 BORROW=720", SKETCH=ending)
     for node in triad.nodes:
-        (node.folder / f"{triad.vendor}.opt").write_text(
+        (node.directory / f"{triad.vendor}.opt").write_text(
             "GROUP design emil\nHOST_GROUP lab ws-0*\n"
         )
     master = triad.start()

@@ -20,11 +20,15 @@ from pathlib import Path
 from palclient.issuing import Feature
 from palserver.triad.configuration import DEFAULT_LEASE_S
 from tests.simulation.fake_triad.prove import at_least
-from tests.support.etcd.cluster import Cluster
-from tests.support.etcd.keyed_triad import KeyTriad
-from tests.support.etcd.managed_triad import members, processes_of, wait_until_whole
-from tests.support.etcd.relays import Relays
-from tests.support.etcd.triad import LIMIT_S, Triad
+from tests.support.etcd.cluster import EtcdCluster
+from tests.support.etcd.keyed_triad import ServerKeyTriad
+from tests.support.etcd.managed_triad import (
+    running_etcd_pids,
+    started_etcd_pids,
+    wait_until_healthy,
+)
+from tests.support.etcd.relays import RelayNetwork
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S, PalserverTriad
 from tests.support.processes.children import wait_until
 from tests.system.chaos.__main__ import describe_violations
 from tests.system.chaos.controller import ChaosController, shuffled_kinds
@@ -55,7 +59,7 @@ sys.exit(main())
 """A server whose writes have no guard, and which serves without a deadline."""
 
 
-class ChaosTriad(Triad):
+class ChaosTriad(PalserverTriad):
     """What `ChaosController` needs of a triad."""
 
     ttl_s = TTL_S
@@ -83,7 +87,9 @@ class ChaosTriad(Triad):
         for node in self.nodes:
             node.resume() if node.is_running else node.restart()
         self.etcd.heal()
-        wait_until(lambda: self.wait_until_serving() is self.primary, "the primary serves", LIMIT_S)
+        wait_until(
+            lambda: self.wait_until_serving() is self.primary, "the primary serves", TRIAD_TIMEOUT_S
+        )
 
 
 class OwnMember:
@@ -98,7 +104,7 @@ class OwnMember:
     @staticmethod
     def _signal(node, number):
         with suppress(ProcessLookupError):
-            os.kill(members(node)[-1], number)
+            os.kill(started_etcd_pids(node)[-1], number)
 
 
 class OwnMembers:
@@ -114,26 +120,26 @@ class OwnMembers:
 
         def is_found():
             for number, node in enumerate(self._triad.nodes):
-                status = self._triad.ask_member(node, "maintenance/status")
+                status = self._triad.call_etcd(node, "maintenance/status")
                 if "leader" in status and status["leader"] == status["header"]["member_id"]:
                     found.append(number)
             return bool(found)
 
-        wait_until(is_found, "etcd has a leader", LIMIT_S)
+        wait_until(is_found, "etcd has a leader", TRIAD_TIMEOUT_S)
         return found[0]
 
     def heal(self):
         """End all faults. The servers start killed members again."""
         for member in self.members:
             member.resume()
-        wait_until_whole(self._triad)
+        wait_until_healthy(self._triad)
 
 
-class KeyChaosTriad(ChaosTriad, KeyTriad):
+class KeyChaosTriad(ChaosTriad, ServerKeyTriad):
     """A triad whose license is all that its etcd needs."""
 
     features = tuple(Feature(name, seats=seats, borrow_hours=720) for name, seats in POOLS.items())
-    first_line = " PRIMARY_IS_MASTER"
+    server_options = " PRIMARY_IS_MASTER"
 
     def prepare(self):
         """See `ChaosTriad`."""
@@ -144,9 +150,9 @@ class KeyChaosTriad(ChaosTriad, KeyTriad):
 
 def _victims(setup, whom):
     """Return programs by their names on the network."""
-    triad, leader = setup.triad, setup.triad.etcd.leader()
+    triad, leader = setup.triad, setup.triad.etcd.leader_index()
     other = (leader + setup.rng.choice([1, 2])) % 3
-    servers, members = {
+    servers, started_etcd_pids = {
         "master": ([0], []),
         "standby": ([setup.rng.choice([1, 2])], []),
         "leader": ([], [leader]),
@@ -157,7 +163,7 @@ def _victims(setup, whom):
     }[whom]
     return {
         **{triad.nodes[number].role: triad.nodes[number] for number in servers},
-        **{f"etcd{number}": triad.etcd.members[number] for number in members},
+        **{f"etcd{number}": triad.etcd.members[number] for number in started_etcd_pids},
     }
 
 
@@ -167,7 +173,7 @@ def lose(how, whom, setup):
     setup.note = " ".join(victims)
     for name, program in victims.items():
         if how == "cut":
-            setup.inject(partial(setup.triad.etcd.relays.cut.add, name))
+            setup.inject(partial(setup.triad.etcd.relays.isolated.add, name))
         else:
             setup.inject(program.kill if how == "kill" else program.pause)
     if whom.startswith("two"):
@@ -187,13 +193,13 @@ def replace_machine(setup):
     """Lose the tertiary with its key, so that the other two must restart their members."""
     triad, lost = setup.triad, setup.triad.nodes[2]
     setup.inject(lost.kill)
-    wait_until(lambda: not processes_of(lost), "its member ends", LIMIT_S)
+    wait_until(lambda: not running_etcd_pids(lost), "its member ends", TRIAD_TIMEOUT_S)
     shutil.rmtree(lost.state)
-    (lost.folder / "server.pem").unlink()
-    triad.init(lost)
+    (lost.directory / "server.pem").unlink()
+    triad.run_init(lost)
     triad.write_license()
-    done = triad.primary.administer("reread")
-    assert "accepts a new key" in triad.primary.said, done.stderr
+    done = triad.primary.run_command("reread")
+    assert "accepts a new key" in triad.primary.output, done.stderr
 
 
 KINDS = {
@@ -216,8 +222,8 @@ def play(folder, seed, kinds, *, is_fenced=True, has_keys=False):
         if has_keys:
             triad = KeyChaosTriad(folder, program=program)
         else:
-            relays = stack.enter_context(closing(Relays()))
-            etcd = stack.enter_context(Cluster(folder, relays=relays))
+            relays = stack.enter_context(closing(RelayNetwork()))
+            etcd = stack.enter_context(EtcdCluster(folder, relays=relays))
             triad = ChaosTriad(folder, etcd, "--ttl", TTL_S, program=program)
         run = ChaosController(
             seed,
@@ -237,7 +243,7 @@ def play(folder, seed, kinds, *, is_fenced=True, has_keys=False):
                 if is_stuck:
                     return
         for node in triad.nodes:
-            assert "Traceback" not in node.said, node.folder
+            assert "Traceback" not in node.output, node.directory
 
 
 def main():

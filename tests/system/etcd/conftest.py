@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.etcd.cluster import ETCD, Cluster
-from tests.support.etcd.triad import Triad
+from tests.support.etcd.cluster import ETCD, EtcdCluster
+from tests.support.etcd.triad import PalserverTriad
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -22,12 +22,12 @@ def pytest_collection_modifyitems(items):
 @pytest.fixture
 def etcd(tmp_path):
     """A cluster of one member."""
-    with Cluster(tmp_path, 1) as cluster:
+    with EtcdCluster(tmp_path, 1) as cluster:
         yield cluster
 
 
 @pytest.fixture
 def triad(tmp_path, etcd):
     """Three servers with five seats of F, not started yet."""
-    with Triad(tmp_path, etcd) as made:
+    with PalserverTriad(tmp_path, etcd) as made:
         yield made

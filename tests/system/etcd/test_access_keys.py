@@ -3,7 +3,7 @@
 import pytest
 
 from palclient import CheckoutDenied, Client
-from tests.support.etcd.triad import LIMIT_S
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
 from tests.support.processes.console import Visitor
 from tests.support.processes.released_servers import install, new_triad
@@ -25,13 +25,13 @@ def test_each_server_refuses_strangers_and_the_keys_of_the_master_count(triad):
     assert "differ" not in master.warnings()
 
     files[master].write_text(f"{OLD}\n{NEW}")
-    assert "access keys differ" in master.administer("reread").stderr
+    assert "access keys differ" in master.run_command("reread").stderr
     wait_until(lambda: "access keys differ" in tertiary.warnings(), "all warn")
     standby_first = ",".join(node.servername for node in reversed(triad.nodes))
     with Client(standby_first, access_key=NEW) as client, client.checkout("F") as lease:
         for path in files.values():
             path.write_text(f"{OLD}{NEW}")
-        assert tertiary.administer("reread").returncode == 0
+        assert tertiary.run_command("reread").returncode == 0
         wait_until(lambda: "differ" not in master.warnings(), "the warning ends")
         assert master.renews(lease.id)
         with pytest.raises(CheckoutDenied, match="not valid"):
@@ -47,8 +47,12 @@ def test_keys_come_to_a_released_triad_one_server_at_a_time(tmp_path):
         secondary.command += ["--access-keys", keys]
         assert triad.start() is primary
         held = triad.take(user="alice").body["id"]
-        wait_until(lambda: "access keys differ" in secondary.warnings(), "it warns", LIMIT_S)
-        wait_until(lambda: "alice" in Visitor(tertiary).read(), "all may see the seats", LIMIT_S)
+        wait_until(
+            lambda: "access keys differ" in secondary.warnings(), "it warns", TRIAD_TIMEOUT_S
+        )
+        wait_until(
+            lambda: "alice" in Visitor(tertiary).read(), "all may see the seats", TRIAD_TIMEOUT_S
+        )
 
         primary.kill()
         assert triad.wait_until_serving() is secondary

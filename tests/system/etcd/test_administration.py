@@ -8,8 +8,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.support.etcd.cluster import ETCD, Program, free_port
-from tests.support.etcd.triad import Triad, assert_kept
+from tests.support.etcd.cluster import ETCD, RestartableProcess, free_port
+from tests.support.etcd.triad import PalserverTriad, assert_grants_preserved
 from tests.support.processes.children import wait_until
 from tests.support.processes.servers import new_id, palserver
 
@@ -19,15 +19,15 @@ def test_reread_at_one_server_reaches_all(triad):
     master, tertiary = triad.start(), triad.nodes[2]
     held = triad.take().body
     triad.write_license(to=[tertiary], F="permanent 9")
-    assert f"{master.servername} has other licenses" in tertiary.administer("reread").stderr
-    wait_until(lambda: f"{tertiary.servername} has other licenses" in master.said, "it is logged")
+    assert f"{master.servername} has other licenses" in tertiary.run_command("reread").stderr
+    wait_until(lambda: f"{tertiary.servername} has other licenses" in master.output, "it is logged")
     master.license.write_text("SERVER")
-    refused = tertiary.administer("reread")
+    refused = tertiary.run_command("reread")
     assert refused.returncode == 2
     assert triad.pool()["total"] == 5
     assert master.servername in refused.stderr
     triad.write_license(F="permanent 9")
-    done = tertiary.administer("reread")
+    done = tertiary.run_command("reread")
     assert done.returncode == 0
     assert triad.pool()["total"] == 9
     assert "differ" not in done.stderr
@@ -36,12 +36,12 @@ def test_reread_at_one_server_reaches_all(triad):
 
 def test_a_reread_names_the_settings_that_wait_on_another_server(triad):
     primary, secondary, _ = triad.nodes
-    (ini := secondary.folder / "palserver.ini").write_text("[palserver]\n")
+    (ini := secondary.directory / "palserver.ini").write_text("[palserver]\n")
     secondary.command += ["--config", ini]
     triad.start()
-    assert "restart" not in primary.administer("reread").stderr
+    assert "restart" not in primary.run_command("reread").stderr
     ini.write_text("[palserver]\nmax-connections = 99\n")
-    said = primary.administer("reread").stderr
+    said = primary.run_command("reread").stderr
     assert f"On {secondary.servername}, these settings require a restart: max-connections." in said
 
 
@@ -49,35 +49,35 @@ def test_a_reread_fails_unless_it_reaches_all(triad):
     """A server that has never run is no reason: it cannot have old files."""
     primary, secondary, tertiary = triad.nodes
     triad.start(primary, secondary)
-    done = primary.administer("reread")
+    done = primary.run_command("reread")
     assert done.returncode == 0
     assert f"{tertiary.servername} has never" in done.stderr
     triad.start(tertiary)
     tertiary.pause()
     triad.write_license(F="permanent 9")
-    failed = primary.administer("reread", "--json")
+    failed = primary.run_command("reread", "--json")
     assert failed.returncode == json.loads(failed.stdout)["exit_code"] == 1
     assert f"{tertiary.servername} did not respond and has not reread" in failed.stderr
     assert triad.pool()["total"] == 9
     tertiary.resume()
     triad.wait_until_serving()
     wait_until(lambda: "tertiary" in primary.status()["hears"], "it is back")
-    assert primary.administer("reread").returncode == 0
+    assert primary.run_command("reread").returncode == 0
     triad.etcd.members[0].kill()
-    assert primary.administer("reread").returncode == 1
+    assert primary.run_command("reread").returncode == 1
 
 
 def test_remove_and_report_work_at_any_server(triad):
     """A removal outlasts its master, and so does the history."""
     first, tertiary = triad.start(), triad.nodes[2]
     stuck = triad.take(user="bob").body
-    assert "Removed bob@pc7" in tertiary.administer("remove", "F", "bob").stdout
+    assert "Removed bob@pc7" in tertiary.run_command("remove", "F", "bob").stdout
     first.stop()
     assert triad.take(stuck["id"], user="bob").problem == "id-returned"
     triad.take(user="eve")
 
     def report():
-        found = json.loads(tertiary.administer("report", "--json").stdout)
+        found = json.loads(tertiary.run_command("report", "--json").stdout)
         return {name for name in ("bob", "eve") if f'"{name}"' in json.dumps(found)}, found[
             "missing"
         ]
@@ -97,16 +97,16 @@ def test_the_history_survives_the_loss_of_a_machine(triad, lost):
     triad.take(user="bob")
 
     def report():
-        found = json.loads(secondary.administer("report", "--json").stdout)
+        found = json.loads(secondary.run_command("report", "--json").stdout)
         return [(line["user"], line["checkouts"]) for line in found["users"]], found["missing"]
 
     first.stop()
     triad.start(secondary)
-    saved = first.state.rename(first.folder / "saved")
+    saved = first.state.rename(first.directory / "saved")
     if lost == "machine":
         triad.nodes[0] = triad.new_server("primary")
         triad.write_license()
-        assert secondary.administer("reread").returncode == 0
+        assert secondary.run_command("reread").returncode == 0
     triad.start(triad.primary)
     tertiary.stop()
     shutil.rmtree(tertiary.state)
@@ -128,19 +128,19 @@ def test_a_dead_machine_is_replaced_by_one_of_a_new_name(triad):
     old = triad.primary
     triad.nodes[0] = triad.new_server("primary")
     triad.write_license("PRIMARY_IS_MASTER")
-    assert triad.nodes[2].administer("reread").returncode == 0
+    assert triad.nodes[2].run_command("reread").returncode == 0
     triad.primary.restart()
     wait_until(lambda: triad.wait_until_serving() is triad.primary, "the new machine serves")
-    assert_kept(triad, *grants)
+    assert_grants_preserved(triad, *grants)
     triad.start()
-    assert_kept(triad, *grants)
+    assert_grants_preserved(triad, *grants)
     assert triad.take(count=2).problem == "seats-taken"
     # The old machine was not dead after all, and still has the old license.
     triad.primary.stop()
     old.restart()
     wait_until(lambda: "licenses have different SERVER lines" in old.warnings(), "it waits")
     assert old.take().problem == "no-quorum"
-    assert_kept(triad, *grants)
+    assert_grants_preserved(triad, *grants)
 
 
 @pytest.mark.parametrize("asked", [0, 1])
@@ -152,14 +152,14 @@ def test_the_survivors_keep_their_lines_when_these_move_up(triad, asked):
     triad.wait_until_serving()
     triad.nodes = [*triad.nodes[1:], triad.new_server("tertiary")]
     triad.write_license()
-    done = triad.nodes[asked].administer("reread")
+    done = triad.nodes[asked].run_command("reread")
     roles = ["primary", "secondary"]
     assert done.returncode == 0
     assert f"Use --node {roles[asked]}" in done.stderr
     wait_until(lambda: [node.status()["role"] for node in triad.nodes[:2]] == roles, "new roles")
-    assert_kept(triad, *grants)
+    assert_grants_preserved(triad, *grants)
     triad.start(triad.nodes[2])
-    assert_kept(triad, *grants)
+    assert_grants_preserved(triad, *grants)
 
 
 def test_a_master_that_is_replaced_while_it_runs_steps_down(triad):
@@ -168,8 +168,8 @@ def test_a_master_that_is_replaced_while_it_runs_steps_down(triad):
     grant = triad.take().body
     triad.nodes[0] = triad.new_server("primary")
     triad.write_license()
-    assert triad.nodes[2].administer("reread").returncode == 0
-    assert_kept(triad, grant)
+    assert triad.nodes[2].run_command("reread").returncode == 0
+    assert_grants_preserved(triad, grant)
     assert old.status()["state"] == "no_quorum"
 
 
@@ -177,7 +177,9 @@ def test_the_printed_configuration_runs_etcd_with_client_certificates(triad, tmp
     """A server without a certificate stays out. A member that has lost its disk joins again."""
     port, *_ = (free_port() for _ in range(6))
     first, stranger = triad.primary, triad.nodes[2]
-    assert palserver("etcd-certificates", "--license", first.license, first.folder).returncode == 0
+    assert (
+        palserver("etcd-certificates", "--license", first.license, first.directory).returncode == 0
+    )
 
     def configure(node, *more):
         flags = "--node", node.role, "--port", port, "--data-dir", tmp_path / node.role / "data"
@@ -188,13 +190,15 @@ def test_the_printed_configuration_runs_etcd_with_client_certificates(triad, tmp
     with ExitStack() as stack:
         members = []
         for node in triad.nodes:
-            members.append(Program([ETCD, "--config-file", "etcd.yaml"], tmp_path / node.role))
+            members.append(
+                RestartableProcess([ETCD, "--config-file", "etcd.yaml"], tmp_path / node.role)
+            )
             node.command += shlex.split(configure(node).partition("palserver run")[2])
             stack.callback(members[-1].kill)
             members[-1].restart()
         triad.start(*triad.nodes[:2])
         grant = triad.take().body
-        stranger.command += ["--etcd-ca", first.folder / "etcd-ca.pem"]
+        stranger.command += ["--etcd-ca", first.directory / "etcd-ca.pem"]
         stranger.restart()
         wait_until(lambda: "certificate" in stranger.warnings(), "it names the cause")
         assert stranger.status()["state"] == "no_quorum"
@@ -203,11 +207,11 @@ def test_the_printed_configuration_runs_etcd_with_client_certificates(triad, tmp
         assert "already contains" in configure(stranger, "--join")
         assert "still running" in configure(stranger, "--join", "--data-dir", tmp_path / "empty")
         members[2].kill()
-        shutil.rmtree(members[2].folder / "data")
+        shutil.rmtree(members[2].directory / "data")
         assert "Removed the member" in configure(stranger, "--join")
         assert "waiting for the new member" in configure(stranger, "--join")
         members[2].restart()
-        wait_until(lambda: "ready to serve client" in members[2].said, "it has joined")
+        wait_until(lambda: "ready to serve client" in members[2].output, "it has joined")
         members[0].kill()
         assert triad.give_back(grant["id"]).status == 200
         assert triad.pool()["in_use"] == 0
@@ -224,10 +228,10 @@ def test_an_existing_cluster_with_users(etcd, tmp_path):
         "user grant-role pal pal",
         "auth enable",
     ):
-        etcd.control(*words.split())
+        etcd.etcdctl(*words.split())
     (tmp_path / "login").write_text("pal:word\n")
     flags = "--etcd-prefix", "/ours", "--etcd-login", tmp_path / "login"
-    with Triad(tmp_path, etcd, *flags) as triad:
+    with PalserverTriad(tmp_path, etcd, *flags) as triad:
         triad.start()
         assert triad.take().body["count"] == 1
         etcd.members[0].restart()
@@ -241,7 +245,7 @@ def test_thousands_of_checkouts_are_removed_in_one_term(triad):
     with ThreadPoolExecutor(8) as pool:
         grants = list(pool.map(lambda _: master.take().body, range(2100)))
     user, term = triad.pool()["holders"][0]["holder"]["user"], master.status()["term"]
-    done = master.administer("remove", "F", user)
+    done = master.run_command("remove", "F", user)
     assert done.returncode == 0, done.stderr
     assert triad.pool()["in_use"] == 0
     assert master.status()["term"] == term
@@ -259,7 +263,7 @@ def test_thousands_of_rules_and_holders_are_counted_within_a_term(triad):
     for node in triad.nodes:
         node.license.with_name(f"{triad.vendor}.opt").write_text(rules)
     master = triad.wait_until_serving()
-    assert master.administer("reread").returncode == 0
+    assert master.run_command("reread").returncode == 0
     assert triad.take(user="u7").problem == "over-max"
     master.kill()
     assert triad.take(user="u8").problem == "over-max"

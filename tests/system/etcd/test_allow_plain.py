@@ -3,7 +3,7 @@
 from contextlib import suppress
 
 from palclient import Client, PalError
-from tests.support.etcd.triad import LIMIT_S
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
 from tests.support.processes.server_tls import wait_for_renewal, write_certificate
 
@@ -20,7 +20,9 @@ def test_no_program_loses_its_seat(triad, tmp_path):
             node.command += [*flags, "--allow-plain"]
             node.stop()
             triad.start(node)
-        wait_until(lambda: "1 client is" in triad.wait_for_master().warnings(), "a count", LIMIT_S)
+        wait_until(
+            lambda: "1 client is" in triad.wait_for_master().warnings(), "a count", TRIAD_TIMEOUT_S
+        )
         assert "Check the master" in triad.nodes[2].warnings()
         assert lease.valid
     with Client(triad.servername, tls=str(ca_file), on_event=events.append) as new:
@@ -35,7 +37,7 @@ def test_no_program_loses_its_seat(triad, tmp_path):
             node.command.remove("--allow-plain")
             node.stop()
             node.restart()
-            wait_until(is_whole, "all three serve", LIMIT_S)
+            wait_until(is_whole, "all three serve", TRIAD_TIMEOUT_S)
         wait_for_renewal(new)
         assert lease.valid
         assert "--allow-plain" not in str(new.status())

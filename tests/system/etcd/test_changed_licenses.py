@@ -5,10 +5,10 @@ import shutil
 import pytest
 
 from palclient import Client
-from tests.support.etcd.cluster import PATH
-from tests.support.etcd.growth import wait_for_warning
-from tests.support.etcd.managed_triad import OwnTriad, wait_until_whole
-from tests.support.etcd.triad import LIMIT_S, assert_kept
+from tests.support.etcd.cluster import ETCD_SEARCH_PATH
+from tests.support.etcd.growth import wait_for_logged_warning
+from tests.support.etcd.managed_triad import ManagedEtcdTriad, wait_until_healthy
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
 from tests.support.processes.released_servers import PROGRAM, attempt
 from tests.support.releases import TODAY, released
@@ -23,7 +23,7 @@ WAITS = "The triad is suspended"
 @pytest.fixture
 def triad(tmp_path):
     """Not started yet. Each machine runs its own member of etcd."""
-    with OwnTriad(tmp_path, program=PROGRAM) as made:
+    with ManagedEtcdTriad(tmp_path, program=PROGRAM) as made:
         run_with(TODAY, *made.nodes)
         yield made
 
@@ -31,7 +31,11 @@ def triad(tmp_path):
 def run_with(source, *nodes):
     """Give machines this version of palserver, from their next start on."""
     for node in nodes:
-        node.environment = {"PATH": PATH, "PYTHONPATH": str(source.folder), "AHEAD_S": "0"}
+        node.environment = {
+            "PATH": ETCD_SEARCH_PATH,
+            "PYTHONPATH": str(source.folder),
+            "AHEAD_S": "0",
+        }
 
 
 def license_alone(triad, node):
@@ -58,7 +62,7 @@ def check(node):
 
 def assert_holds_back(node):
     """It says why in the status and the log, to a client, and in the console."""
-    wait_for_warning(node, HOLDS)
+    wait_for_logged_warning(node, HOLDS)
     refused = node.take()
     assert refused.status == 503
     assert HOLDS in refused.body["detail"]
@@ -67,7 +71,7 @@ def assert_holds_back(node):
 
 def wait_until_master(node):
     """Wait until a single server serves."""
-    wait_until(lambda: node.seen().get("state") == "master", "it serves", LIMIT_S)
+    wait_until(lambda: node.try_status().get("state") == "master", "it serves", TRIAD_TIMEOUT_S)
 
 
 def test_a_license_for_one_on_the_primary_of_a_triad_of_0_5_0(triad):
@@ -75,7 +79,7 @@ def test_a_license_for_one_on_the_primary_of_a_triad_of_0_5_0(triad):
     first, second, third = triad.nodes
     run_with(released("4c794396"), *triad.nodes)
     triad.start()
-    wait_until_whole(triad)
+    wait_until_healthy(triad)
     returned, kept = triad.take().body, triad.take().body
     first.stop()
     run_with(TODAY, first)
@@ -86,10 +90,10 @@ def test_a_license_for_one_on_the_primary_of_a_triad_of_0_5_0(triad):
     assert HOLDS in said
     for _ in range(2):
         first.restart()
-        wait_until(lambda: HOLDS in first.warnings(), "it holds back", LIMIT_S)
+        wait_until(lambda: HOLDS in first.warnings(), "it holds back", TRIAD_TIMEOUT_S)
         assert_holds_back(first)
     names = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
-    with Client(names, timeout=LIMIT_S) as client, client.checkout("F", count=3):
+    with Client(names, timeout=TRIAD_TIMEOUT_S) as client, client.checkout("F", count=3):
         assert second.pool()["in_use"] == 5
     assert "granted twice" not in third.warnings()
 
@@ -104,23 +108,25 @@ def test_a_shrink_in_the_wrong_order_and_partners_that_come_back(triad):
     """The single server follows without a restart, and with a term that clients accept."""
     first, second, third = triad.nodes
     triad.start()
-    wait_until_whole(triad)
+    wait_until_healthy(triad)
     grant = triad.take().body
     license_alone(triad, first)
     first.restart()
     assert_holds_back(first)
     wait_until_master(second)
     assert check(first)[0] == 2
-    wait_for_warning(second, f"{first.port}@{first.host} is running with a different license")
+    wait_for_logged_warning(
+        second, f"{first.port}@{first.host} is running with a different license"
+    )
     term = second.status()["term"]
     third.stop()
     wait_until_master(first)
     assert first.status()["term"] > term
     assert first.renews(grant["id"]) is True
-    wait_for_warning(first, f"{second.port}@{second.host} previously served the same seats")
+    wait_for_logged_warning(first, f"{second.port}@{second.host} previously served the same seats")
 
     third.restart()
-    wait_for_warning(second, WAITS)
+    wait_for_logged_warning(second, WAITS)
     code, said = check(second)
     assert code == 2
     assert WAITS in said
@@ -139,7 +145,7 @@ def test_partners_that_come_back_wait_for_the_server_that_serves_alone(triad, li
     lone = triad.nodes[line]
     partners = [node for node in triad.nodes if node is not lone]
     triad.start()
-    wait_until_whole(triad)
+    wait_until_healthy(triad)
     for node in triad.nodes:
         node.stop()
     undo = license_alone(triad, lone)
@@ -153,8 +159,10 @@ def test_partners_that_come_back_wait_for_the_server_that_serves_alone(triad, li
     for node in partners:
         node.restart()
     for node in partners:
-        wait_for_warning(node, WAITS)
-        wait_until(lambda node=node: node.seen().get("quorum"), "two servers run", LIMIT_S)
+        wait_for_logged_warning(node, WAITS)
+        wait_until(
+            lambda node=node: node.try_status().get("quorum"), "two servers run", TRIAD_TIMEOUT_S
+        )
     # On a loaded machine, the restart can take longer than the partners wait for a silent server.
     for node in partners:
         node.pause()
@@ -164,12 +172,14 @@ def test_partners_that_come_back_wait_for_the_server_that_serves_alone(triad, li
     for node in partners:
         node.resume()
     for node in partners:
-        wait_until(lambda node=node: node.seen().get("quorum"), "two servers run", LIMIT_S)
+        wait_until(
+            lambda node=node: node.try_status().get("quorum"), "two servers run", TRIAD_TIMEOUT_S
+        )
     refused = partners[0].take(headers={"Prefer": "wait=9"})
     assert refused.status == 503
     assert WAITS in refused.body["detail"]
     names = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
-    with Client(names, timeout=LIMIT_S) as client, client.checkout("F", count=2):
+    with Client(names, timeout=TRIAD_TIMEOUT_S) as client, client.checkout("F", count=2):
         assert lone.pool()["in_use"] == 5
 
     lone.stop()
@@ -183,7 +193,7 @@ def test_partners_that_come_back_wait_for_the_server_that_serves_alone(triad, li
 def test_a_former_master_ignores_its_stale_key_when_its_partners_return(triad):
     """It could not delete the key, because etcd had lost its quorum."""
     triad.start()
-    wait_until_whole(triad)
+    wait_until_healthy(triad)
     single = triad.wait_for_master()
     partners = [node for node in triad.nodes if node is not single]
     for node in *partners, single:
@@ -195,8 +205,8 @@ def test_a_former_master_ignores_its_stale_key_when_its_partners_return(triad):
     for node in partners:
         node.restart()
     for node in partners:
-        wait_for_warning(node, WAITS)
-    assert HOLDS not in single.said
+        wait_for_logged_warning(node, WAITS)
+    assert HOLDS not in single.output
     wait_until_master(single)
     assert [single.take(count=count).status for count in (4, 1)] == [201, 409]
     assert [node.take().status for node in partners] == [503, 503]
@@ -223,7 +233,7 @@ def test_a_moved_server_waits_for_the_old_machine_only_once(triad):
 
     for node in old, new:
         node.restart()
-        wait_for_warning(new, f"also served by {old.port}@{old.host}")
+        wait_for_logged_warning(new, f"also served by {old.port}@{old.host}")
         wait_until_master(new)
         assert new.renews(grant["id"])
     assert check(new)[0] == 0
@@ -234,7 +244,7 @@ def test_a_new_primary_replaces_a_dead_one_by_restarts(triad):
     """The two that stay warn of the new name, and do not wait for each other."""
     dead, second, third = triad.nodes
     triad.start()
-    wait_until_whole(triad)
+    wait_until_healthy(triad)
     grant = triad.take().body
     dead.kill()
     triad.nodes[0] = new = triad.new_server("primary")
@@ -246,6 +256,6 @@ def test_a_new_primary_replaces_a_dead_one_by_restarts(triad):
     assert warning in done.stderr
     for node in third, second:
         triad.start(node)
-        wait_for_warning(node, warning)
+        wait_for_logged_warning(node, warning)
     triad.start(new)
-    assert_kept(triad, grant)
+    assert_grants_preserved(triad, grant)

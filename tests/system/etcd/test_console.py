@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import trustme
 
-from tests.support.etcd.triad import LIMIT_S
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
 from tests.support.processes.console import Visitor, set_password
 from tests.support.processes.released_servers import install, new_triad
@@ -17,7 +17,7 @@ from tests.support.releases import SERVER_RELEASES, TODAY, released
 
 def events(node):
     """Return the kinds and users of the events, and what is missing."""
-    found = json.loads(node.administer("events", "--json").stdout)
+    found = json.loads(node.run_command("events", "--json").stdout)
     return [(each["kind"], each["user"]) for each in found["events"]], " ".join(found["missing"])
 
 
@@ -29,14 +29,16 @@ def seats(node):
 def test_each_server_shows_the_seats_and_the_events_of_all_masters(triad):
     primary, secondary, tertiary = triad.nodes
     for node in triad.nodes:
-        (node.folder / f"{triad.vendor}.opt").write_text("LINGER F 600\n")
+        (node.directory / f"{triad.vendor}.opt").write_text("LINGER F 600\n")
     triad.start()
     triad.give_back(triad.take(user="ann", count=3).body["id"])
     triad.take(user="ann")
     triad.take(user="bob", count=2, for_s=3600)
     triad.take(user="cy", queue=True)
     assert "5 of 5 in use · 2 borrowed · 1 queued" in seats(primary)
-    wait_until(lambda: seats(tertiary) == seats(primary), "the standby shows the same", LIMIT_S)
+    wait_until(
+        lambda: seats(tertiary) == seats(primary), "the standby shows the same", TRIAD_TIMEOUT_S
+    )
     before, missing = events(tertiary)
     assert ("queued", "cy") in before
     assert missing == ""
@@ -58,13 +60,15 @@ def test_each_server_shows_the_seats_and_the_events_of_all_masters(triad):
 
     triad.start(primary)
     late = Visitor(primary)
-    wait_until(lambda: "No password" not in late.read("/console/login"), "it has it", LIMIT_S)
+    wait_until(
+        lambda: "No password" not in late.read("/console/login"), "it has it", TRIAD_TIMEOUT_S
+    )
     assert late.log_in().status == 303
     found, missing = events(primary)
     assert found[: len(before)] == before
     assert missing == ""
     assert "bob" in late.read("/console/usage")
-    earlier = json.loads(tertiary.administer("report", "--json", "--until", "2020-01-01").stdout)
+    earlier = json.loads(tertiary.run_command("report", "--json", "--until", "2020-01-01").stdout)
     assert earlier["users"] == []
     assert earlier["missing"] == []
     set_password(secondary, "another password\n")
@@ -78,7 +82,7 @@ def test_a_new_standby_has_its_console_beside_released_servers(tmp_path):
         install(TODAY, tertiary)
         assert triad.start() is primary
         held = triad.take(user="alice").body["id"]
-        wait_until(lambda: "alice" in seats(tertiary), "the standby shows alice", LIMIT_S)
+        wait_until(lambda: "alice" in seats(tertiary), "the standby shows alice", TRIAD_TIMEOUT_S)
         assert b"older palserver" in set_password(tertiary).stderr
         admin = Visitor(tertiary)
         admin.log_in()
@@ -108,7 +112,7 @@ def test_each_console_shows_that_the_certificate_of_the_secondary_expires(triad,
     triad.start()
 
     def wait_for(node, text):
-        wait_until(lambda: text in Visitor(node).read(), text, LIMIT_S)
+        wait_until(lambda: text in Visitor(node).read(), text, TRIAD_TIMEOUT_S)
 
     for node in triad.nodes:
         wait_for(node, f"Warning from {secondary.servername}. The TLS certificate expires on")
@@ -134,12 +138,12 @@ def test_a_failover_is_an_event_and_the_events_of_a_replaced_master_are_missed(t
     shutil.rmtree(primary.state)
     triad.start(primary)
     for node in (primary, tertiary):
-        done = node.administer("events", "--denied", "--user", "ann")
+        done = node.run_command("events", "--denied", "--user", "ann")
         assert f"The events from {primary.servername} are missing up to 20" in done.stderr
-    (change,) = json.loads(tertiary.administer("events", "--json").stdout)["events"]
+    (change,) = json.loads(tertiary.run_command("events", "--json").stdout)["events"]
     took_over = f"{secondary.servername} has become master in place of {primary.servername}"
     assert change["kind"] == "master"
     assert change["detail"].partition(" (")[0] == took_over
     triad.take(user="bob")
     for flags in (["--since", "2999-01-01"], ["--last", "1"]):
-        assert "missing" not in tertiary.administer("events", *flags).stderr
+        assert "missing" not in tertiary.run_command("events", *flags).stderr

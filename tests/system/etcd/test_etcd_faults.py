@@ -14,9 +14,9 @@ from palserver.triad.replication.lineage import SeatTableLineage
 from palserver.triad.replication.local_copy import LocalSeatTableCopy
 from palserver.triad.replication.replica import SeatTableReplica
 from palserver.triad.replication.rows import SeatTableCache
-from tests.support.etcd.cluster import Cluster, encoded
-from tests.support.etcd.relays import Relays
-from tests.support.etcd.triad import Triad, assert_doctor_says
+from tests.support.etcd.cluster import EtcdCluster, to_base64
+from tests.support.etcd.relays import RelayNetwork
+from tests.support.etcd.triad import PalserverTriad, assert_doctor_reports
 from tests.support.processes.children import Child, wait_until
 from tests.support.processes.servers import new_id
 
@@ -32,24 +32,24 @@ def assert_serves_again(triad, free):
 def relayed(tmp_path):
     """A triad whose links to etcd can be cut."""
     with (
-        closing(Relays()) as relays,
-        Cluster(tmp_path, 1, relays=relays) as etcd,
-        Triad(tmp_path, etcd) as triad,
+        closing(RelayNetwork()) as relays,
+        EtcdCluster(tmp_path, 1, relays=relays) as etcd,
+        PalserverTriad(tmp_path, etcd) as triad,
     ):
         yield triad
 
 
 def test_without_a_quorum(tmp_path):
     """The loss of one member is only a warning."""
-    with Cluster(tmp_path) as etcd, Triad(tmp_path, etcd) as triad:
+    with EtcdCluster(tmp_path) as etcd, PalserverTriad(tmp_path, etcd) as triad:
         triad.start()
         held = triad.take(count=2).body
         triad.take(count=2)
         etcd.members[0].kill()
-        assert_doctor_says(triad, f"Cannot reach etcd at {etcd.urls[0]}:")
+        assert_doctor_reports(triad, f"Cannot reach etcd at {etcd.urls[0]}:")
         assert triad.give_back(new_id()).status == 200
         etcd.members[1].kill()
-        assert_doctor_says(triad, "etcd has no quorum")
+        assert_doctor_reports(triad, "etcd has no quorum")
         for node in triad.nodes:
             wait_until(lambda n=node: "etcd has no quorum" in n.take().body["detail"], "a refusal")
         etcd.heal()
@@ -61,7 +61,7 @@ def test_a_write_without_an_answer_is_neither_granted_nor_counted(relayed):
     """Its client hears that it may have acted, and no other is denied because of it (G6)."""
     relayed.write_license("HEARTBEAT_INTERVAL=2")
     master, ids = relayed.start(), [new_id(), new_id()]
-    relayed.etcd.relays.cut = {master.role}
+    relayed.etcd.relays.isolated = {master.role}
     with ThreadPoolExecutor() as threads:
         answers = list(threads.map(lambda each: master.take(each, count=3), ids))
     assert [(each.status, each.body["may_have_acted"]) for each in answers] == [(503, True)] * 2
@@ -73,19 +73,19 @@ def test_a_write_without_an_answer_is_neither_granted_nor_counted(relayed):
 def test_out_of_space(tmp_path):
     """Held seats are renewed meanwhile. The history of another application is not touched."""
     flags = ["--quota-backend-bytes=2000000"]
-    with Cluster(tmp_path, 1, flags=flags) as etcd, Triad(tmp_path, etcd) as triad:
+    with EtcdCluster(tmp_path, 1, flags=flags) as etcd, PalserverTriad(tmp_path, etcd) as triad:
         triad.write_license("HEARTBEAT_INTERVAL=3")
         master = triad.start()
         held = triad.take(count=2).body
-        junk = {"key": encoded("other"), "value": encoded("x" * 200_000)}
-        wait_until(lambda: "header" not in etcd.ask("kv/put", **junk), "etcd is full")
+        junk = {"key": to_base64("other"), "value": to_base64("x" * 200_000)}
+        wait_until(lambda: "header" not in etcd.call("kv/put", **junk), "etcd is full")
         assert master.take().status >= 429
-        assert_doctor_says(triad, "etcd is out of space")
+        assert_doctor_reports(triad, "etcd is out of space")
         assert triad.renews(held["id"])
         assert master.take().status >= 429
-        assert "header" in etcd.ask("kv/range", key=junk["key"], revision=1)
+        assert "header" in etcd.call("kv/range", key=junk["key"], revision=1)
         # Now all keys are ours, so the master frees the space.
-        etcd.control("del", "other")
+        etcd.etcdctl("del", "other")
         assert_serves_again(triad, 3)
 
 
@@ -96,7 +96,9 @@ def test_far_beyond_its_quota_at_a_start(triad, etcd):
     for node in triad.nodes:
         node.stop()
     for value in ["x" * 200_000] * 15 + ["x"]:
-        etcd.ask("kv/put", key=encoded(f"/palserver/{triad.vendor}/junk"), value=encoded(value))
+        etcd.call(
+            "kv/put", key=to_base64(f"/palserver/{triad.vendor}/junk"), value=to_base64(value)
+        )
     etcd.members[0].stop()
     etcd.members[0].command.append("--quota-backend-bytes=2000000")
     etcd.heal()
@@ -110,7 +112,7 @@ def test_slow(relayed):
     relayed.etcd.relays.delay_s = 0.55
     held = new_id()
     relayed.primary.take(held, count=2)
-    assert_doctor_says(relayed, "etcd is slow")
+    assert_doctor_reports(relayed, "etcd is slow")
     relayed.etcd.heal()
     assert relayed.take(held, count=2).status in {200, 201}
     assert_serves_again(relayed, 3)
@@ -121,14 +123,14 @@ def test_compacted_while_the_standby_was_away(relayed):
     relayed.write_license(F="permanent 5", G="permanent 1100")
     master, etcd = relayed.start(), relayed.etcd
     gone = relayed.take().body
-    etcd.relays.cut = {"secondary"}
+    etcd.relays.isolated = {"secondary"}
     etcd.members[0].restart()
     assert relayed.give_back(gone["id"]).status == 200
     relayed.take(count=2)
     with ThreadPoolExecutor(32) as threads:
         list(threads.map(lambda _: master.take(feature="G"), range(1100)))
     granted = relayed.pool("G")["in_use"]
-    etcd.control("compact", etcd.ask("kv/range", key="AA==")["header"]["revision"])
+    etcd.etcdctl("compact", etcd.call("kv/range", key="AA==")["header"]["revision"])
     etcd.heal()
     master.stop()
     assert_serves_again(relayed, 3)
@@ -142,11 +144,11 @@ def test_restored_from_a_snapshot(triad, etcd, tmp_path, case):
     """What was borrowed and returned since the snapshot comes back from a server's copy."""
     master = triad.start()
     gone = triad.take(for_s=3600).body
-    etcd.control("snapshot", "save", tmp_path / "snapshot")
+    etcd.etcdctl("snapshot", "save", tmp_path / "snapshot")
     triad.give_back(gone["id"])
     kept = triad.take(count=2, for_s=3600).body
     if case == "one machine left":
-        assert triad.nodes[2].administer("reread").returncode == 0
+        assert triad.nodes[2].run_command("reread").returncode == 0
         master.stop()
         triad.wait_until_serving()
         triad.nodes[:2] = map(triad.new_server, ("primary", "secondary"))
@@ -160,7 +162,7 @@ def test_restored_from_a_snapshot(triad, etcd, tmp_path, case):
         etcd.restore(tmp_path / "snapshot")
     if case != "servers run":
         triad.start(triad.nodes[2], triad.primary)
-    assert_doctor_says(triad, "etcd was restored")
+    assert_doctor_reports(triad, "etcd was restored")
     again = triad.take(kept["id"], count=2, for_s=3600).body
     assert again["seq"] == kept["seq"]
     assert again["cluster"] == kept["cluster"]
@@ -171,9 +173,9 @@ def test_restored_from_a_snapshot(triad, etcd, tmp_path, case):
 def test_a_master_whose_key_went_early_has_stopped_before_the_next_begins(relayed):
     """T7. It is cut off, and so does not learn of it."""
     old = relayed.start()
-    relayed.etcd.relays.cut = {old.role}
+    relayed.etcd.relays.isolated = {old.role}
     live = f"/palserver/{relayed.vendor}/live"
-    relayed.etcd.ask("kv/deleterange", key=encoded(f"{live}/"), range_end=encoded(f"{live}0"))
+    relayed.etcd.call("kv/deleterange", key=to_base64(f"{live}/"), range_end=to_base64(f"{live}0"))
     wait_until(lambda: relayed.nodes[1].status()["state"] == "master", "the secondary serves")
     assert old.status()["state"] != "master"
 
@@ -210,7 +212,7 @@ def test_etcd_refuses_the_write_of_a_deposed_master(etcd, tmp_path):
 
 def test_doctor_advises_on_an_old_etcd_without_a_warning(triad):
     """It is served, and calls nobody."""
-    if not triad.etcd.ask("maintenance/status")["version"].startswith("3.4."):
+    if not triad.etcd.call("maintenance/status")["version"].startswith("3.4."):
         pytest.skip("this etcd is newer")
     triad.start()
     wait_until(lambda: "advice" in triad.primary.status(), "the version is known")

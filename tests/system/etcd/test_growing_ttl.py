@@ -3,7 +3,7 @@
 from contextlib import ExitStack
 
 from benchmarks import load
-from tests.support.etcd.triad import LIMIT_S
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
 from tests.support.processes.server_tls import write_certificate
 from tests.support.releases import released
@@ -25,7 +25,7 @@ def test_a_successor_of_the_last_release_knows_the_grown_ttl(triad, tmp_path):
         node.environment = {"PYTHONPATH": str(released("3c9e8fe3").folder), "PYTHONSAFEPATH": "1"}
     triad.write_license("PRIMARY_IS_MASTER")
     triad.start()
-    wait_until(lambda: triad.wait_for_master() is first, "the primary serves", LIMIT_S)
+    wait_until(lambda: triad.wait_for_master() is first, "the primary serves", TRIAD_TIMEOUT_S)
     ids = [triad.take().body["id"], triad.take(ttl_s=120).body["id"]]
 
     def ttls():
@@ -38,7 +38,7 @@ def test_a_successor_of_the_last_release_knows_the_grown_ttl(triad, tmp_path):
     with ExitStack() as stack:
         for each in ids:
             load.ask(stack.enter_context(first.connect()), load.renewal_request([each]))
-        wait_until(lambda: ttls() == [360, 120], "the ttl grows", LIMIT_S)
+        wait_until(lambda: ttls() == [360, 120], "the ttl grows", TRIAD_TIMEOUT_S)
     assert first.status()["configuration"] == others[0].status()["configuration"]
     first.kill()
     assert ttls() == [360, 120]

@@ -10,7 +10,7 @@ from functools import partial
 import httpx
 import pytest
 
-from tests.support.etcd.triad import LIMIT_S, Triad, assert_doctor_says
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S, PalserverTriad, assert_doctor_reports
 from tests.support.processes.children import wait_until
 from tests.support.processes.console import Visitor
 from tests.support.processes.servers import new_id
@@ -36,17 +36,17 @@ def triad(tmp_path, etcd):
     keys = tmp_path / "keys"
     keys.write_text(ACCESS_KEY)
     program = "-c", SERVER_WITHOUT_RETURN_DELAY
-    with Triad(tmp_path, etcd, "--access-keys", keys, program=program) as triad:
+    with PalserverTriad(tmp_path, etcd, "--access-keys", keys, program=program) as triad:
         # The longer heartbeat prevents unrelated elections on a busy machine.
         triad.write_license("PRIMARY_IS_MASTER HEARTBEAT_INTERVAL=3")
         triad.start()
-        wait_until(lambda: triad.wait_until_serving() is triad.primary, "failback", LIMIT_S)
+        wait_until(lambda: triad.wait_until_serving() is triad.primary, "failback", TRIAD_TIMEOUT_S)
         yield triad
 
 
 def connect(server, headers):
     url = f"http://{server.host}:{server.port}"
-    return httpx.Client(base_url=url, headers=headers, timeout=LIMIT_S, trust_env=False)
+    return httpx.Client(base_url=url, headers=headers, timeout=TRIAD_TIMEOUT_S, trust_env=False)
 
 
 def long_poll_standby(triad, method, path, body, *, headers, wait_s):
@@ -93,10 +93,10 @@ def test_other_traffic_does_not_keep_master(triad):
     assert strand_checkout(triad, wait_s=30, send_traffic=send_traffic) == 201
     assert primary.ask("GET", "/healthz").status == 503
     warning = f"{primary.servername} stepped aside as master"
-    assert_doctor_says(triad, warning)
+    assert_doctor_reports(triad, warning)
     wait_until(lambda: warning in Visitor(tertiary).read(), "the console shows the warning")
-    assert warning in secondary.said
-    assert "pc1 (127.0.0.1) cannot connect" in primary.said
+    assert warning in secondary.output
+    assert "pc1 (127.0.0.1) cannot connect" in primary.output
 
 
 def test_pooled_connection_neither_keeps_master_nor_prevents_failback(triad):
@@ -104,5 +104,5 @@ def test_pooled_connection_neither_keeps_master_nor_prevents_failback(triad):
         checkout = partial(proxy.put, f"/v1/checkouts/{new_id()}", json=CHECKOUT)
         first_term = checkout().json()["term"]
         strand_checkout(triad, wait_s=30, send_traffic=checkout)
-        wait_until(lambda: checkout().is_success, "the primary serves again", LIMIT_S)
+        wait_until(lambda: checkout().is_success, "the primary serves again", TRIAD_TIMEOUT_S)
         assert checkout().json()["term"] > first_term

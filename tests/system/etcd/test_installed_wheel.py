@@ -1,7 +1,7 @@
 """An application and three servers that run from the installed wheel, outside the repository."""
 # ruff: noqa: F811 - fixtures
 
-from tests.support.etcd.managed_triad import OwnTriad, wait_until_whole
+from tests.support.etcd.managed_triad import ManagedEtcdTriad, wait_until_healthy
 from tests.support.fixtures.wheel_install import install, wheel  # noqa: F401 - a fixture
 
 APPLICATION = """
@@ -19,12 +19,12 @@ with palclient.checkout("F") as lease:
 
 def test_the_seat_is_kept_through_a_failover(wheel, tmp_path):
     installed = install(wheel, frozenset({"", "server"}), tmp_path)
-    with OwnTriad(tmp_path, program=("-I", "-m", "palserver")) as triad:
+    with ManagedEtcdTriad(tmp_path, program=("-I", "-m", "palserver")) as triad:
         for node in triad.nodes:
             node.command[0] = installed.programs / "python"
             node.command += ["--ttl", 40]
         triad.start()
-        wait_until_whole(triad)
+        wait_until_healthy(triad)
         servers = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
         (installed.elsewhere / "palclient.ini").write_text(f"[License]\nSERVERNAME={servers}\n")
         pids = {node.port: node.pid for node in triad.nodes}

@@ -6,10 +6,10 @@ import subprocess
 from functools import partial
 
 from tests.support.etcd.maintenance import (
-    site,  # noqa: F401 - a fixture
+    signed_triad,  # noqa: F401 - a fixture
 )
-from tests.support.etcd.managed_triad import wait_until_whole
-from tests.support.etcd.triad import LIMIT_S, assert_kept
+from tests.support.etcd.managed_triad import wait_until_healthy
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
 from tests.support.systems import needs_linux
 from tools.markdown import ROOT, blocks
@@ -17,60 +17,62 @@ from tools.markdown import ROOT, blocks
 pytestmark = needs_linux("several loopback addresses")
 
 
-def assert_goes_on(site, client, lease):
+def assert_goes_on(signed_triad, client, lease):
     """The program gets another seat, and the server knows the one that it has."""
     client.checkout("F", offline="never").checkin()
     assert lease.valid
-    assert site.renews(lease.grant.id)
+    assert signed_triad.renews(lease.grant.id)
 
 
 def checkouts_of_ann(node):
     """Return the number in the machine's report."""
-    rows = map(str.split, node.administer("report").stdout.splitlines())
+    rows = map(str.split, node.run_command("report").stdout.splitlines())
     return sum(int(row[4]) for row in rows if row[:2] == ["F", "ann"])
 
 
-def test_a_second_order_and_a_move(site):
+def test_a_second_order_and_a_move(signed_triad):
     """A copy of the order adds nothing. The new machine has another key."""
-    old = site.primary
-    site.keep_only(old)
-    site.start()
-    with site.program() as (client, lease):
-        loan = site.take(for_s=3600).body
-        site.sell("order-2.lic", seats=2, add=True)
-        shutil.copy(old.folder / "order-2.lic", old.folder / "copy.lic")
-        assert old.administer("check", "--license", old.folder).returncode == 0
-        assert old.administer("reread").returncode == 0
-        assert site.pool()["total"] == 7
+    old = signed_triad.primary
+    signed_triad.shrink_to(old)
+    signed_triad.start()
+    with signed_triad.hold_seat() as (client, lease):
+        loan = signed_triad.take(for_s=3600).body
+        signed_triad.install_license("order-2.lic", seats=2, add=True)
+        shutil.copy(old.directory / "order-2.lic", old.directory / "copy.lic")
+        assert old.run_command("check", "--license", old.directory).returncode == 0
+        assert old.run_command("reread").returncode == 0
+        assert signed_triad.pool()["total"] == 7
 
-        new = site.new_server("primary", place=old)
-        site.keep_only(new)
+        new = signed_triad.new_server("primary", address_of=old)
+        signed_triad.shrink_to(new)
         old.stop()
         shutil.copytree(old.state, new.state)
-        site.start()
-        assert_goes_on(site, client, lease)
-    assert_kept(site, loan)
+        signed_triad.start()
+        assert_goes_on(signed_triad, client, lease)
+    assert_grants_preserved(signed_triad, loan)
     assert checkouts_of_ann(new) == 1
-    assert "loan" in new.administer("events").stdout
+    assert "loan" in new.run_command("events").stdout
 
 
-def test_from_three_servers_to_one(site):
+def test_from_three_servers_to_one(signed_triad):
     """The standby that stays has the seats, but not the history of the master."""
-    site.start()
-    wait_until_whole(site)
-    first, second, third = site.nodes
-    with site.program() as (client, lease):
-        loan = site.take(for_s=3600).body
-        wait_until(lambda: checkouts_of_ann(second) == 1, "the report of the triad", LIMIT_S)
+    signed_triad.start()
+    wait_until_healthy(signed_triad)
+    first, second, third = signed_triad.nodes
+    with signed_triad.hold_seat() as (client, lease):
+        loan = signed_triad.take(for_s=3600).body
+        wait_until(
+            lambda: checkouts_of_ann(second) == 1, "the report of the triad", TRIAD_TIMEOUT_S
+        )
         for node in third, first, second:
             node.stop()
-        site.keep_only(second)
-        site.start()
-        assert_goes_on(site, client, lease)
-    assert "no seats are checked out" not in second.said
+        signed_triad.shrink_to(second)
+        signed_triad.start()
+        assert_goes_on(signed_triad, client, lease)
+    assert "no seats are checked out" not in second.output
     assert checkouts_of_ann(first) == 1
     assert checkouts_of_ann(second) == 0
-    assert_kept(site, loan)
+    assert_grants_preserved(signed_triad, loan)
 
 
 def run_guide_commands(command, node):
@@ -84,38 +86,40 @@ def run_guide_commands(command, node):
         ("/var/backups", "backups"),
     ):
         script = script.replace(old, new)
-    subprocess.run(["sh", "-ec", script], cwd=node.state.parent, timeout=LIMIT_S, check=True)
+    subprocess.run(
+        ["sh", "-ec", script], cwd=node.state.parent, timeout=TRIAD_TIMEOUT_S, check=True
+    )
 
 
-def test_a_triad_is_restored_from_the_backups_of_its_machines(site):
+def test_a_triad_is_restored_from_the_backups_of_its_machines(signed_triad):
     """The backups have no data of etcd. A program goes on, although it has seen later masters."""
-    site.start()
-    loan = site.take(for_s=3600).body
+    signed_triad.start()
+    loan = signed_triad.take(for_s=3600).body
 
     def restart(node, meanwhile=lambda: None):
-        wait_until_whole(site)
+        wait_until_healthy(signed_triad)
         node.stop()
         meanwhile()
-        site.start(node)
+        signed_triad.start(node)
 
-    with site.program() as (client, lease):
-        for node in site.nodes:
+    with signed_triad.hold_seat() as (client, lease):
+        for node in signed_triad.nodes:
             restart(node, partial(run_guide_commands, "tar -czf", node))
-        assert_goes_on(site, client, lease)
+        assert_goes_on(signed_triad, client, lease)
         for _ in range(3):
-            restart(site.wait_for_master())
+            restart(signed_triad.wait_for_master())
         later = client.checkout("F", offline="never")
 
-        site.close()
-        for node in site.nodes:
+        signed_triad.close()
+        for node in signed_triad.nodes:
             run_guide_commands("tar -xzf", node)
             assert not (node.state / "etcd").exists()
-        assert site.start().status()["term"] > later.grant.term
-        assert_kept(site, loan)
-        assert checkouts_of_ann(site.primary) == 1
-        assert_goes_on(site, client, lease)
+        assert signed_triad.start().status()["term"] > later.grant.term
+        assert_grants_preserved(signed_triad, loan)
+        assert checkouts_of_ann(signed_triad.primary) == 1
+        assert_goes_on(signed_triad, client, lease)
         with client.checkout("F", offline="never") as last:
             assert last.grant.seq > later.grant.seq
-        for node in site.nodes:
+        for node in signed_triad.nodes:
             assert "restore is complete" in node.warnings()
             assert "delete the etcd" not in node.warnings()

@@ -5,8 +5,13 @@ import shutil
 
 import pytest
 
-from tests.support.etcd.managed_triad import DIVERGED, OwnTriad, members, wait_until_whole
-from tests.support.etcd.triad import LIMIT_S, assert_kept
+from tests.support.etcd.managed_triad import (
+    DIVERGED_WARNING,
+    ManagedEtcdTriad,
+    started_etcd_pids,
+    wait_until_healthy,
+)
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import Child, wait_until
 from tests.support.systems import needs_linux
 
@@ -16,19 +21,19 @@ pytestmark = needs_linux("several loopback addresses, and /proc")
 @pytest.fixture
 def triad(tmp_path):
     """A running triad."""
-    with OwnTriad(tmp_path) as triad:
+    with ManagedEtcdTriad(tmp_path) as triad:
         triad.may_diverge = True
         triad.start()
         yield triad
 
 
 def take_snapshot(node):
-    shutil.copytree(node.state, node.folder / "snapshot")
+    shutil.copytree(node.state, node.directory / "snapshot")
 
 
 def revert(node):
     shutil.rmtree(node.state)
-    shutil.copytree(node.folder / "snapshot", node.state)
+    shutil.copytree(node.directory / "snapshot", node.state)
 
 
 def checkpoint_files(node):
@@ -43,11 +48,11 @@ def wait_for_checkpoint(node):
         return [state["checkpoints"].get(node.host) for state in saved]
 
     before = read()
-    wait_until(lambda: any(read()) and read() != before, "a checkpoint", LIMIT_S)
+    wait_until(lambda: any(read()) and read() != before, "a checkpoint", TRIAD_TIMEOUT_S)
 
 
 def count_reports(triad):
-    return sum(node.said.count(DIVERGED) for node in triad.nodes)
+    return sum(node.output.count(DIVERGED_WARNING) for node in triad.nodes)
 
 
 def run_command(triad, command):
@@ -59,14 +64,18 @@ def run_command(triad, command):
 
 
 def assert_reported(triad):
-    wait_until(lambda: any(DIVERGED in n.warnings() for n in triad.nodes), "a warning", LIMIT_S)
-    wait_until(lambda: "rebuild etcd" in run_command(triad, "status")[1], "status", LIMIT_S)
+    wait_until(
+        lambda: any(DIVERGED_WARNING in n.warnings() for n in triad.nodes),
+        "a warning",
+        TRIAD_TIMEOUT_S,
+    )
+    wait_until(lambda: "rebuild etcd" in run_command(triad, "status")[1], "status", TRIAD_TIMEOUT_S)
 
     def doctor_fails():
         status, output = run_command(triad, "doctor")
         return status != 0 and "PAL-D10 failure" in output and "rebuild etcd" in output
 
-    wait_until(doctor_fails, "doctor fails", LIMIT_S)
+    wait_until(doctor_fails, "doctor fails", TRIAD_TIMEOUT_S)
 
 
 def rebuild_etcd(triad, newest):
@@ -75,9 +84,9 @@ def rebuild_etcd(triad, newest):
     for node in triad.nodes:
         shutil.rmtree(node.state / "etcd")
     newest.restart()
-    wait_until(newest.seen, "the first server responds", LIMIT_S)
+    wait_until(newest.try_status, "the first server responds", TRIAD_TIMEOUT_S)
     triad.start(*(node for node in triad.nodes if node is not newest))
-    wait_until_whole(triad)
+    wait_until_healthy(triad)
 
 
 def test_snapshots_of_different_ages_are_reported_and_a_rebuild_repairs_them(triad):
@@ -97,15 +106,15 @@ def test_snapshots_of_different_ages_are_reported_and_a_rebuild_repairs_them(tri
     for node in triad.nodes:
         revert(node)
     triad.start(first, second)
-    started = members(newest)
+    started = started_etcd_pids(newest)
     newest.restart()
     assert_reported(triad)
     assert "conflicts with both peers" in newest.warnings()
-    assert members(newest) == started
+    assert started_etcd_pids(newest) == started
 
     rebuild_etcd(triad, newest)
     reports = count_reports(triad)
-    assert_kept(triad, *grants)
+    assert_grants_preserved(triad, *grants)
 
     # A single machine still rejoins automatically, even with a snapshot from before the rebuild.
     wait_for_checkpoint(newest)
@@ -139,4 +148,4 @@ def test_two_reverted_machines_are_reported_even_without_saved_checkpoints(triad
     assert triad.renews(earlier["id"])
     assert triad.renews(later["id"])
     assert triad.pool()["in_use"] == 2
-    assert not any(DIVERGED in node.warnings() for node in triad.nodes)
+    assert not any(DIVERGED_WARNING in node.warnings() for node in triad.nodes)

@@ -5,7 +5,7 @@ import asyncio
 import trustme
 
 from palclient import AsyncClient, Client
-from tests.support.etcd.triad import LIMIT_S
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.server_tls import wait_for_renewal
 from tests.support.stubs.dns import define_host
 
@@ -33,12 +33,12 @@ def test_lease_survives_failovers_behind_one_name(triad, tmp_path, monkeypatch):
 
     async def check_out_async():
         async with AsyncClient(servername, tls=ca_file) as client:
-            assert (await client.status(timeout=LIMIT_S)).master is not None
-            lease = await client.checkout("F", timeout=LIMIT_S)
+            assert (await client.status(timeout=TRIAD_TIMEOUT_S)).master is not None
+            lease = await client.checkout("F", timeout=TRIAD_TIMEOUT_S)
             assert lease.valid
 
     with Client(servername, tls=ca_file) as client:
-        lease = client.checkout("F", timeout=LIMIT_S)
+        lease = client.checkout("F", timeout=TRIAD_TIMEOUT_S)
         first_master.pause()
         wait_for_renewal(client)
         assert lease.valid

@@ -7,8 +7,8 @@ import pytest
 
 from palclient import Client, __version__
 from palclient.issuing import Feature
-from tests.support.etcd.keyed_triad import KeyTriad
-from tests.support.etcd.triad import LIMIT_S, assert_kept
+from tests.support.etcd.keyed_triad import ServerKeyTriad
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
 from tests.support.processes.released_servers import administer, install, new_triad
 from tests.support.releases import SERVER_RELEASES, TODAY, released
@@ -33,11 +33,13 @@ class Site:
         triad, lease = self.triad, self.lease
         master = triad.wait_until_serving()
         term = master.status()["term"]
-        assert_kept(triad, *(each for each in self.grants if each["term"] < term))
+        assert_grants_preserved(triad, *(each for each in self.grants if each["term"] < term))
         self.grants += [triad.take().body, triad.take(for_s=3600).body]
         assert triad.pool()["in_use"] == len(self.grants) + 1
         ends = time.monotonic() + lease.expires_in()
-        wait_until(lambda: time.monotonic() + lease.expires_in() > ends + 1, "a renewal", LIMIT_S)
+        wait_until(
+            lambda: time.monotonic() + lease.expires_in() > ends + 1, "a renewal", TRIAD_TIMEOUT_S
+        )
         assert not any("differ" in node.warnings() for node in triad.nodes if node.is_running)
         return master.status()["software"] == f"palserver/{__version__}"
 
@@ -67,7 +69,7 @@ def test_a_rolling_upgrade_keeps_held_and_borrowed_seats(commit, tmp_path):
         triad.write_license(F="permanent 20 BORROW=720")
         primary, secondary, tertiary = triad.nodes
         triad.start()
-        client = Client(triad.servername, timeout=LIMIT_S, reacquire="never")
+        client = Client(triad.servername, timeout=TRIAD_TIMEOUT_S, reacquire="never")
         with client, client.checkout("F", ttl=20) as lease:
             site, seq = Site(triad, lease), lease.grant.seq
             assert not site.use()
@@ -100,13 +102,13 @@ def test_a_rolling_upgrade_keeps_held_and_borrowed_seats(commit, tmp_path):
 @needs_linux("several loopback addresses, and /proc")
 def test_a_triad_with_the_managed_etcd_is_upgraded_and_downgraded(tmp_path):
     old = released(SERVER_RELEASES[-1])
-    with KeyTriad(tmp_path) as triad:
+    with ServerKeyTriad(tmp_path) as triad:
         triad.features = (Feature("F", seats=20, borrow_hours=720),)
         triad.write_license()
         for node in triad.nodes:
             switch_version(old, node)
         triad.start()
-        client = Client(triad.servername, timeout=LIMIT_S, reacquire="never")
+        client = Client(triad.servername, timeout=TRIAD_TIMEOUT_S, reacquire="never")
         with client, client.checkout("F", ttl=45) as lease:
             site = Site(triad, lease)
             assert not site.use()

@@ -5,13 +5,13 @@ import re
 import pytest
 
 from palclient import Client
-from tests.support.etcd.triad import Triad
+from tests.support.etcd.triad import PalserverTriad
 from tests.support.processes.children import wait_until
 
 
 def wait_alone(node):
     """T1, T9: it answers, and grants nothing, though etcd is healthy."""
-    wait_until(lambda: node.seen().get("state") == "no_quorum", "it is alone")
+    wait_until(lambda: node.try_status().get("state") == "no_quorum", "it is alone")
     assert node.take().problem == "no-quorum"
     assert node.ask("GET", "/healthz").status == 503
 
@@ -50,9 +50,9 @@ def test_the_table_of_who_serves(triad, keyword):
     tertiary.kill()
     wait_alone(primary)
     # T6, T14
-    assert not re.search("OUT:|CONNECTED|Connected to", tertiary.said)
+    assert not re.search("OUT:|CONNECTED|Connected to", tertiary.output)
     for words in "Connected to", "CONNECTED, master is", 'OUT: "F"', "Lost conn", "Lost quorum":
-        assert words in primary.said
+        assert words in primary.output
 
 
 def test_an_orderly_stop_waits_for_no_lease(triad):
@@ -112,10 +112,12 @@ def test_lines_without_ports_in_different_orders(triad):
 def test_a_second_triad_keeps_off_the_keys_of_the_first(triad, etcd, tmp_path):
     """It says what to do."""
     master = triad.start()
-    with Triad(tmp_path / "other", etcd, "--etcd-prefix", f"/palserver/{triad.vendor}") as other:
+    with PalserverTriad(
+        tmp_path / "other", etcd, "--etcd-prefix", f"/palserver/{triad.vendor}"
+    ) as other:
         for node in other.nodes[:2]:
             node.restart()
-        wait_until(lambda: other.primary.seen().get("quorum"), "both run")
+        wait_until(lambda: other.primary.try_status().get("quorum"), "both run")
         master.stop()
         triad.wait_until_serving()
         assert "--etcd-prefix" in other.primary.warnings()

@@ -8,15 +8,15 @@ import socket
 import pytest
 
 from palserver.model.roles import ROLES
-from tests.support.etcd.cluster import ETCD, PATH
-from tests.support.etcd.growth import Single
+from tests.support.etcd.cluster import ETCD, ETCD_SEARCH_PATH
+from tests.support.etcd.growth import TriadMigration
 from tests.support.etcd.managed_triad import (
-    OwnTriad,
-    members,
-    processes_of,
-    wait_until_whole,
+    ManagedEtcdTriad,
+    running_etcd_pids,
+    started_etcd_pids,
+    wait_until_healthy,
 )
-from tests.support.etcd.triad import LIMIT_S, assert_kept
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
 from tests.support.processes.servers import palserver
 from tests.support.systems import needs_linux
@@ -27,48 +27,48 @@ pytestmark = needs_linux("several loopback addresses, and /proc")
 @pytest.fixture
 def triad(tmp_path):
     """Not started yet."""
-    with OwnTriad(tmp_path) as made:
+    with ManagedEtcdTriad(tmp_path) as made:
         yield made
 
 
 def test_a_member_is_started_again_and_ends_with_its_server(triad):
     """Whether the server is stopped or killed."""
     triad.start()
-    wait_until_whole(triad)
+    wait_until_healthy(triad)
     grant = triad.take().body
     first, second, third = triad.nodes
 
-    os.kill(members(first)[-1], signal.SIGKILL)
+    os.kill(started_etcd_pids(first)[-1], signal.SIGKILL)
     wait_until(lambda: f"member on {first.host} exited" in first.warnings(), "the warning")
-    wait_until(lambda: len(members(first)) == 2, "the member is started again")
+    wait_until(lambda: len(started_etcd_pids(first)) == 2, "the member is started again")
     wait_until(lambda: "exited" not in first.warnings(), "the warning ends")
-    wait_until_whole(triad)
+    wait_until_healthy(triad)
 
-    assert members(second)[-1] in processes_of(second)
+    assert started_etcd_pids(second)[-1] in running_etcd_pids(second)
     second.kill()
-    wait_until(lambda: not processes_of(second), "the member of a killed server ends")
+    wait_until(lambda: not running_etcd_pids(second), "the member of a killed server ends")
     assert triad.renews(grant["id"])
 
     for node in first, third:
         node.stop()
         assert node.process.returncode == 0
-        assert members(node)[-1] not in processes_of(node)
+        assert started_etcd_pids(node)[-1] not in running_etcd_pids(node)
     triad.start()
-    assert_kept(triad, grant)
+    assert_grants_preserved(triad, grant)
 
 
 def test_a_lost_disk_and_a_new_machine_need_no_other_command(triad):
     """Afterwards the new member counts: the triad survives another loss."""
     triad.start()
-    wait_until_whole(triad)
+    wait_until_healthy(triad)
     grant = triad.take().body
     first, second, third = triad.nodes
 
     second.stop()
     shutil.rmtree(second.state)
     triad.start(second)
-    wait_until_whole(triad)
-    assert "Removed the member" in second.said
+    wait_until_healthy(triad)
+    assert "Removed the member" in second.output
 
     third.kill()
     triad.nodes[2] = new = triad.new_server(ROLES[2])
@@ -76,7 +76,7 @@ def test_a_lost_disk_and_a_new_machine_need_no_other_command(triad):
     for node in first, second:
         node.process.send_signal(signal.SIGHUP)
     triad.start(new)
-    wait_until_whole(triad)
+    wait_until_healthy(triad)
     first.kill()
     assert triad.renews(grant["id"])
     assert triad.take().status == 201
@@ -85,7 +85,7 @@ def test_a_lost_disk_and_a_new_machine_need_no_other_command(triad):
 def test_a_new_machine_that_first_reaches_nobody_joins_later(triad):
     """As behind a closed firewall: it begins a cluster of its own, and is restarted with that."""
     triad.start()
-    wait_until_whole(triad)
+    wait_until_healthy(triad)
     grant = triad.take().body
     first, second, _ = triad.nodes
     for node in triad.nodes:
@@ -93,10 +93,12 @@ def test_a_new_machine_that_first_reaches_nobody_joins_later(triad):
     triad.nodes[2] = new = triad.new_server(ROLES[2])
     triad.write_license()
     new.restart()
-    wait_until(lambda: any(new.state.glob("etcd/*/member/wal/*.wal")), "it has begun", LIMIT_S)
+    wait_until(
+        lambda: any(new.state.glob("etcd/*/member/wal/*.wal")), "it has begun", TRIAD_TIMEOUT_S
+    )
     new.stop()
     triad.start(new, first, second)
-    wait_until_whole(triad)
+    wait_until_healthy(triad)
     first.kill()
     assert triad.renews(grant["id"])
 
@@ -104,31 +106,31 @@ def test_a_new_machine_that_first_reaches_nobody_joins_later(triad):
 def test_a_machine_that_is_reset_to_a_snapshot_joins_again(triad):
     """etcd ends if its leader knows that the member has had more."""
     triad.start()
-    wait_until_whole(triad)
+    wait_until_healthy(triad)
     first, _, third = triad.nodes
     third.stop()
-    snapshot = shutil.copytree(third.state, third.folder / "snapshot")
+    snapshot = shutil.copytree(third.state, third.directory / "snapshot")
     triad.start(third)
-    wait_until_whole(triad)
+    wait_until_healthy(triad)
     grant = triad.take().body
     third.stop()
     shutil.rmtree(third.state)
     snapshot.rename(third.state)
     triad.start(third)
-    wait_until_whole(triad)
+    wait_until_healthy(triad)
     first.kill()
     assert triad.renews(grant["id"])
 
 
 def test_one_server_grows_to_three(triad):
     """In the order of the guide. The old one brings its seats."""
-    old = Single(triad)
-    old.run_alone()
+    old = TriadMigration(triad)
+    old.run_standalone()
     grant = old.node.take().body
-    old.join()
-    wait_until(lambda: members(old.node), "its member runs", LIMIT_S)
-    triad.start(*old.new)
-    assert_kept(triad, grant)
+    old.join_triad()
+    wait_until(lambda: started_etcd_pids(old.node), "its member runs", TRIAD_TIMEOUT_S)
+    triad.start(*old.new_nodes)
+    assert_grants_preserved(triad, grant)
 
 
 def test_slips_are_refused_before_anything_starts(triad, tmp_path):
@@ -136,23 +138,23 @@ def test_slips_are_refused_before_anything_starts(triad, tmp_path):
     node = triad.primary
     flags = node.command[4:]
 
-    def refusal(command, path=PATH):
+    def refusal(command, path=ETCD_SEARCH_PATH):
         done = palserver(command, *flags, env={"PATH": path})
         assert done.returncode == 2, done.stderr
         return done.stderr
 
-    assert "Would serve" in palserver("check", *flags, env={"PATH": PATH}).stdout
+    assert "Would serve" in palserver("check", *flags, env={"PATH": ETCD_SEARCH_PATH}).stdout
     assert not node.state.exists()
     with socket.create_server((node.host, triad.etcd_port + 1)):
         assert "different --etcd-port" in refusal("run")
     assert "or on the PATH" in refusal("check", path=str(tmp_path))
-    (node.folder / f"{node.host}-etcd.pem").unlink()
+    (node.directory / f"{node.host}-etcd.pem").unlink()
     assert "palserver etcd-certificates" in refusal("check")
 
 
 def test_a_service_gets_the_program_that_its_installer_has_found(triad):
     """systemd has another PATH."""
-    unit = palserver("service", *triad.primary.command[4:], env={"PATH": PATH}).stdout
+    unit = palserver("service", *triad.primary.command[4:], env={"PATH": ETCD_SEARCH_PATH}).stdout
     assert f" --with-etcd --etcd-program {ETCD} --etcd-port {triad.etcd_port}\n" in unit
 
 
@@ -164,11 +166,11 @@ def test_a_program_that_skips_a_minor_version_is_not_started(triad, tmp_path):
     program.write_text(f'#!/bin/sh\n[ "$1" = --version ] && exec echo 3.99.1\nexec {ETCD} "$@"\n')
     program.chmod(0o755)
     third.command += ["--etcd-program", program]
-    started = members(third)
+    started = started_etcd_pids(third)
     third.restart()
     cause = "3.99.1 is installed, but the other members run 3."
     wait_until(lambda: cause in third.warnings(), "the cause")
-    assert members(third) == started
+    assert started_etcd_pids(third) == started
     assert triad.take().status == 201
     program.write_text(f'#!/bin/sh\nexec {ETCD} "$@"\n')
-    wait_until_whole(triad)
+    wait_until_healthy(triad)

@@ -8,7 +8,7 @@ from importlib.util import find_spec
 import pytest
 
 from tests.support.etcd.cluster import ETCD
-from tests.support.etcd.managed_triad import OwnTriad, wait_until_whole
+from tests.support.etcd.managed_triad import ManagedEtcdTriad, wait_until_healthy
 from tests.support.fixtures.wheel_install import install, wheel  # noqa: F401 - a fixture
 from tests.support.processes.children import Child
 from tests.system.gui.programs import PYQT5, QT_WATCHER, User
@@ -43,12 +43,12 @@ def test_the_seat_survives_a_failover_and_is_released_on_sigterm(toolkit, wheel,
     (installed.packages / toolkit).symlink_to(find_spec(toolkit).submodule_search_locations[0])
     (script := installed.elsewhere / "app.py").write_text(APPLICATION)
     python = installed.programs / "python"
-    with OwnTriad(tmp_path, program=("-I", "-m", "palserver")) as triad:
+    with ManagedEtcdTriad(tmp_path, program=("-I", "-m", "palserver")) as triad:
         for node in triad.nodes:
             node.command[0] = python
             node.command += ["--ttl", 40]
         triad.start()
-        wait_until_whole(triad)
+        wait_until_healthy(triad)
         command = (str(python), "-I", str(script), json.dumps({"feature": "F"}))
         with Child(LAUNCH, *command, environment=home) as child:
             user = User(child, toolkit, home)

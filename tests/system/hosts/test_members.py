@@ -8,7 +8,7 @@ import pytest
 
 from palserver.cli import main
 from palserver.model.roles import ROLES
-from tests.support.etcd.cluster import ETCD, PATH, Program
+from tests.support.etcd.cluster import ETCD, ETCD_SEARCH_PATH, RestartableProcess
 from tests.support.processes.children import wait_until
 from tests.system.hosts.machines import NETWORK, ip, network, why_not
 
@@ -44,14 +44,14 @@ def test_a_second_address_is_named_and_the_advice_lets_the_triad_form(tmp_path):
             ip("-n", made.firewall.space, "route", "add", address, "dev", machine.name)
             run = "run", "--license", license_file, "--state-dir", ".", "--with-etcd"
             command = machine.command(sys.executable, "-m", "palserver", *run, "--node", role)
-            servers.append(server := Program(command, tmp_path / role))
-            server.environment = {"PATH": PATH}
+            servers.append(server := RestartableProcess(command, tmp_path / role))
+            server.environment = {"PATH": ETCD_SEARCH_PATH}
             stack.callback(server.kill)
             server.restart()
 
         def said():
-            assert all(each.is_running for each in servers), [each.said for each in servers]
-            return "".join(each.said for each in servers)
+            assert all(each.is_running for each in servers), [each.output for each in servers]
+            return "".join(each.output for each in servers)
 
         cause = f"lic1.example. is rejecting connections from {second[1][0]}, {second[2][0]}"
         wait_until(lambda: cause in said(), "the cause is named", LIMIT_S)
@@ -59,4 +59,4 @@ def test_a_second_address_is_named_and_the_advice_lets_the_triad_form(tmp_path):
         for machine in machines:
             machine.write_hosts(first + second)
         wait_until(lambda: "CONNECTED" in said(), "the triad forms", LIMIT_S)
-        wait_until(lambda: "etcd warnings have cleared" in servers[0].said, "no warning", LIMIT_S)
+        wait_until(lambda: "etcd warnings have cleared" in servers[0].output, "no warning", LIMIT_S)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.etcd.cluster import ETCD, PATH, Program
+from tests.support.etcd.cluster import ETCD, ETCD_SEARCH_PATH, RestartableProcess
 from tests.support.processes.children import Child, clean_environment, wait_until
 from tests.system.hosts.machines import network, why_not
 from tools.markdown import ROOT, blocks
@@ -56,11 +56,11 @@ class Host:
     def __init__(self, machine, folder, stack):
         self.machine, self.folder, self.programs = machine, folder, {}
         self._environment = {
-            "PATH": os.pathsep.join([str(Path(sys.executable).parent), PATH]),
+            "PATH": os.pathsep.join([str(Path(sys.executable).parent), ETCD_SEARCH_PATH]),
             "XDG_STATE_HOME": str(folder / "state"),
         }
         folder.mkdir()
-        stack.callback(self.each, Program.kill)
+        stack.callback(self.each, RestartableProcess.kill)
 
     def run(self, text):
         """Return what the commands print."""
@@ -83,7 +83,7 @@ class Host:
         if name in self.programs:
             self.programs[name].stop()
         command = self.machine.command("sh", "-c", f"exec {line.removesuffix(' &')}")
-        self.programs[name] = Program(command, self.folder)
+        self.programs[name] = RestartableProcess(command, self.folder)
         self.programs[name].environment = self._environment
         self.programs[name].restart()
 
@@ -100,7 +100,7 @@ class Host:
     def signal(self, number):
         """Send a signal to the server, and to the member of etcd that it has started."""
         server = self.programs["palserver"]
-        for pid in server.pid, re.findall(r"etcd as process (\d+)", server.said)[-1]:
+        for pid in server.pid, re.findall(r"etcd as process (\d+)", server.output)[-1]:
             os.kill(int(pid), number)
 
     def each(self, act):
@@ -174,7 +174,10 @@ def wait_until_served(program, master, seats=1, **states):
 def test_the_loss_of_any_machine_loses_no_seat(hosts):
     """Killed, frozen or unplugged, with its etcd member: the seat is counted once (G2)."""
     losses = [
-        (lambda host: host.each(Program.kill), lambda host: host.each(Program.restart)),
+        (
+            lambda host: host.each(RestartableProcess.kill),
+            lambda host: host.each(RestartableProcess.restart),
+        ),
         (lambda host: host.signal(signal.SIGSTOP), lambda host: host.signal(signal.SIGCONT)),
         (lambda host: host.machine.set_link("down"), lambda host: host.machine.set_link("up")),
     ]
@@ -198,7 +201,7 @@ def test_a_dead_machine_is_replaced(hosts, start, joins):
     join = block(joins)
     with application(hosts) as before:
         wait_until_served(before, "lic1", lic2="standby", lic3="standby")
-        hosts["lic1"].each(Program.kill)
+        hosts["lic1"].each(RestartableProcess.kill)
         hosts["lic1"].machine.set_link("down")
         wait_until_served(before, "lic2")
         certificates = issue(hosts, NEW, start)
@@ -206,13 +209,13 @@ def test_a_dead_machine_is_replaced(hosts, start, joins):
         hosts["lic4"].set_up(certificates, join)
         if start == SERVICE:  # a member needs both others to take its place
             new = hosts["lic4"].programs["palserver"]
-            wait_until(lambda: "etcd as process" in new.said, "its member", COMMAND_LIMIT_S)
+            wait_until(lambda: "etcd as process" in new.output, "its member", COMMAND_LIMIT_S)
         for name in () if start == SERVICE else ("lic2", "lic3"):
             hosts[name].launch(join.text.replace("\\\n", "").splitlines()[-1])
             wait_until_served(before, "lic2", lic3="standby")
         hosts["pc1"].run(block("palclient redirect").text)
         with application(hosts) as after:
             wait_until_served(after, "lic2", 2, lic3="standby", lic4="standby")
-            hosts["lic2"].each(Program.kill)
+            hosts["lic2"].each(RestartableProcess.kill)
             for program in before, after:
                 wait_until_served(program, "lic3", 2)

@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.support.etcd.managed_triad import members
+from tests.support.etcd.managed_triad import started_etcd_pids
 from tests.system.partial_failures.triad import ETCD_PORT, LICENSE_PORT, POOL_SEATS, wait_for
 
 TO_LICENSE_PORT = f"tcp dport {LICENSE_PORT}"
@@ -142,13 +142,13 @@ def use_access_keys(triad, _server):
     key = "site-0123456789abcdef"
     triad.client_settings["PALCLIENT_ACCESS_KEY"] = key
     for server in triad.servers:
-        (server.folder / "keys").write_text(key)
+        (server.directory / "keys").write_text(key)
         server.command += ["--access-keys", "keys"]
 
 
 def install_other_access_keys(triad, server):
     server.stop()
-    (server.folder / "keys").write_text("other-0123456789abcdef")
+    (server.directory / "keys").write_text("other-0123456789abcdef")
     _boot(triad, server)
 
 
@@ -160,7 +160,7 @@ def exhaust_file_descriptors(_triad, server):
 
 
 def freeze_etcd(_triad, server):
-    os.kill(members(server)[-1], signal.SIGSTOP)
+    os.kill(started_etcd_pids(server)[-1], signal.SIGSTOP)
 
 
 def crash_repeatedly(triad, server):
@@ -173,7 +173,7 @@ def crash_repeatedly(triad, server):
 
 def starve_cpu(triad, server):
     """Let the server and its etcd member run 5 % of the time, without loading the test machine."""
-    pids = server.pid, members(server)[-1]
+    pids = server.pid, started_etcd_pids(server)[-1]
 
     def stall():
         for pid in pids:
@@ -190,7 +190,7 @@ def starve_cpu(triad, server):
 
 def use_own_volume(triad, server):
     """Put the state directory on a small file system, so that disk faults affect nothing else."""
-    image = server.folder / "volume.img"
+    image = server.directory / "volume.img"
     server.state.mkdir()
     triad.final_cleanup.callback(image.unlink, missing_ok=True)
     try:

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from tests.support.etcd.cluster import ETCD, Program
+from tests.support.etcd.cluster import ETCD, RestartableProcess
 from tests.system.partial_failures.faults import REJECT, TO_ETCD_PORTS
 from tests.system.partial_failures.triad import ETCD_PORT, SERVER_HOSTS, wait_for
 from tests.system.partial_failures.workload import MAX_GAP_S, Workload
@@ -81,8 +81,10 @@ def test_servers_without_peers_do_not_pass_leadership_around(triad):
 
 
 def start_external_member(triad, server):
-    directory = server.folder / "external"
-    member = Program(server.machine.command(ETCD, "--config-file", "etcd.yaml"), directory)
+    directory = server.directory / "external"
+    member = RestartableProcess(
+        server.machine.command(ETCD, "--config-file", "etcd.yaml"), directory
+    )
     config = server.machine.run(
         *(sys.executable, "-m", "palserver", "etcd-config"),
         *(f"--license={server.license}", f"--data-dir={directory / 'data'}"),

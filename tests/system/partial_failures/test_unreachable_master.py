@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.etcd.cluster import Program
+from tests.support.etcd.cluster import RestartableProcess
 from tests.support.fixtures.wheel_install import install, wheel  # noqa: F401 - a fixture
 from tests.support.releases import released
 from tests.system.partial_failures.faults import TO_LICENSE_PORT
@@ -45,13 +45,13 @@ def test_installed_application_keeps_seat_through_handover_and_failback(triad, w
     command = str(installed.programs / "python"), "-I", "-c", APPLICATION, SERVERNAME
     first_pc, second_pc = triad.clients
     triad.start()
-    holder = Program(first_pc.command(*command, "--hold"), tmp_path / "holder")
+    holder = RestartableProcess(first_pc.command(*command, "--hold"), tmp_path / "holder")
     triad.cleanup.callback(holder.kill)
     holder.restart()
 
     def holds_seat_at(host):
-        assert holder.is_running, holder.said
-        return holder.said.endswith(f"{host}\n")
+        assert holder.is_running, holder.output
+        return holder.output.endswith(f"{host}\n")
 
     wait_for(lambda: holds_seat_at("lic1"), "the first application has a seat")
     triad.primary.filter_packets(f"{TO_LICENSE_PORT} drop")
@@ -92,7 +92,7 @@ def test_primary_fails_back_once_with_port_closed_between_servers(triad, watch):
 def start_proxy(triad, server):
     script = Path(__file__).with_name("tcp_proxy.py")
     command = server.machine.command(sys.executable, script, server.machine.address, LICENSE_PORT)
-    proxy = Program(command, server.folder / "proxy")
+    proxy = RestartableProcess(command, server.directory / "proxy")
     triad.cleanup.callback(proxy.kill)
     proxy.restart()
     server.command += ["--listen", "127.0.0.1"]
@@ -118,7 +118,7 @@ def test_master_does_not_hand_over_to_released_secondary(triad):
     """That release reports no stranded clients, but it still takes over after a crash."""
     triad.secondary.environment["PYTHONPATH"] = str(released(RELEASE_0_8_0).folder)
     triad.start()
-    assert "palserver/0.8.0" in triad.secondary.said
+    assert "palserver/0.8.0" in triad.secondary.output
     workload = Workload(triad)
     term = current_term(triad)
     block_license_port(triad.primary, *triad.clients)

@@ -14,8 +14,8 @@ import trustme
 from palserver.cli import main
 from palserver.triad.configuration import load_client_tls
 from palserver.triad.etcd.member_config import DEFAULT_PORT as ETCD_PORT
-from tests.support.etcd.cluster import ETCD, PATH, Program
-from tests.support.etcd.managed_triad import processes_of
+from tests.support.etcd.cluster import ETCD, ETCD_SEARCH_PATH, RestartableProcess
+from tests.support.etcd.managed_triad import running_etcd_pids
 from tests.system.hosts.machines import enter_namespace, network
 
 LICENSE_PORT = 27000
@@ -36,7 +36,7 @@ def wait_for(condition, description, timeout_s=WAIT_TIMEOUT_S):
         time.sleep(POLL_INTERVAL_S)
 
 
-class ServerMachine(Program):
+class ServerMachine(RestartableProcess):
     """A server's process, files and host firewall."""
 
     def __init__(self, machine, directory, ttl_s):
@@ -50,7 +50,7 @@ class ServerMachine(Program):
             *("--state-dir", self.state, "--ttl", ttl_s),
         )
         super().__init__(command, directory)
-        self.environment["PATH"] = os.pathsep.join([str(Path(ETCD).parent), PATH])
+        self.environment["PATH"] = os.pathsep.join([str(Path(ETCD).parent), ETCD_SEARCH_PATH])
 
     def filter_packets(self, rule, hook="input"):
         """Add an nftables rule for the ``input`` or ``output`` traffic, except on loopback."""
@@ -69,7 +69,7 @@ class ServerMachine(Program):
     def power_off(self):
         """Kill the server, and wait until its etcd member has exited."""
         self.kill()
-        wait_for(lambda: not processes_of(self), "etcd exits")
+        wait_for(lambda: not running_etcd_pids(self), "etcd exits")
 
     def status(self):
         """Return the status as seen on the machine itself, or {} if there is no response."""
@@ -86,7 +86,9 @@ class ServerMachine(Program):
     def call_etcd(self, path, **body):
         """Return the response of this machine's etcd member, or {} if there is none."""
         host = self.machine.name
-        tls = load_client_tls(self.folder / "etcd-ca.pem", self.folder / f"{host}-etcd.pem", None)
+        tls = load_client_tls(
+            self.directory / "etcd-ca.pem", self.directory / f"{host}-etcd.pem", None
+        )
         url = f"https://{self.machine.address}:{ETCD_PORT}/v3/{path}"
         return self._request("POST", url, tls, json=body, extensions={"sni_hostname": host})
 
@@ -161,7 +163,7 @@ class NamespaceTriad:
         assert main(arguments) == 0
         for server in self.servers:
             for path in directory.glob("*.pem"):
-                shutil.copy(path, server.folder)
+                shutil.copy(path, server.directory)
 
     def enable_tls(self):
         """Give the servers certificates from a private CA, which only the clients trust."""
@@ -176,7 +178,7 @@ class NamespaceTriad:
     def write_certificate(self, server, host, **validity):
         """Write a server's certificate. It uses RSA, so that a handshake fills a packet."""
         certificate = self._authority.issue_cert(host, key_type=trustme.KeyType.RSA, **validity)
-        certificate.private_key_and_cert_chain_pem.write_to_path(server.folder / "tls.pem")
+        certificate.private_key_and_cert_chain_pem.write_to_path(server.directory / "tls.pem")
 
     def start(self):
         """Start the servers, and wait until the primary is the master of two standbys."""
@@ -189,7 +191,7 @@ class NamespaceTriad:
 
         def has_states():
             for server in self.servers:
-                assert server.is_running, server.said
+                assert server.is_running, server.output
             return tuple(server.status().get("state") for server in self.servers) == states
 
         wait_for(has_states, f"the states are {states}")
@@ -208,4 +210,4 @@ class NamespaceTriad:
 
     def count_leader_transfers(self):
         """Return how often the servers have given up etcd's leadership."""
-        return sum(server.said.count("Transferring the leadership") for server in self.servers)
+        return sum(server.output.count("Transferring the leadership") for server in self.servers)

@@ -6,7 +6,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.support.etcd.cluster import Program
+from tests.support.etcd.cluster import RestartableProcess
 from tests.support.releases import TODAY
 from tests.system.partial_failures.triad import POLL_INTERVAL_S, POOL_SEATS, SERVERNAME, wait_for
 
@@ -47,7 +47,7 @@ class Workload:
         self._ttl_s = triad.ttl_s
         script = Path(__file__).with_name("applications.py")
         command = triad.network.machines[host].command(sys.executable, script, servers, seats)
-        self._program = Program(command, triad.directory / host)
+        self._program = RestartableProcess(command, triad.directory / host)
         self._program.environment = triad.client_settings | {"PYTHONPATH": str(source.folder)}
         triad.cleanup.callback(self._program.kill)
         self._program.restart()
@@ -56,8 +56,8 @@ class Workload:
 
     def times_of(self, kind):
         """Return the times of all events of a kind, in order."""
-        assert self._program.is_running, self._program.said
-        lines = self._program.said.split("\n")[:-1]
+        assert self._program.is_running, self._program.output
+        lines = self._program.output.split("\n")[:-1]
         return sorted(float(line.split()[1]) for line in lines if line.startswith(f"{kind} "))
 
     def watch(self, *, min_s=0.0, max_s=MAX_WATCH_S):
