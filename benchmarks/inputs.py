@@ -12,7 +12,7 @@ from pathlib import Path
 from benchmarks.pairs import Figure
 from palclient import cli
 from palclient.cli.redirect.path_lists import read_path_list
-from tests.support.simulated.dispatcher import Master
+from tests.support.simulated.dispatcher import DispatcherHarness
 
 SMALL = 200
 SERVER = "SERVER a ANY 27000\nVENDOR acme\n"
@@ -30,9 +30,9 @@ def _read_list():
 
 
 def _check_out():
-    master = Master(Path("a").read_text("utf-8"), Path("b").read_text("utf-8"))
+    master = DispatcherHarness(Path("a").read_text("utf-8"), Path("b").read_text("utf-8"))
     for user in ("ann", "bob"):
-        assert master.take(user, user, "tool", version="1.0") == 201
+        assert master.checkout(user, user, "tool", version="1.0") == 201
 
 
 # The command, or a function. Each file has a head, a repeated part and an end.

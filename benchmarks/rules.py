@@ -9,8 +9,8 @@ from contextlib import redirect_stderr
 from pathlib import Path
 
 from benchmarks.pairs import Figure
-from tests.support.simulated.orders import Orders
-from tests.support.simulated.server import Site
+from tests.support.simulated.orders import MultiOrderHarness
+from tests.support.simulated.server import SimulatedServer
 
 LINES, HOLDERS, CHECKOUTS = 400, 100, 100
 
@@ -47,19 +47,19 @@ def growth(rounds):
 def _measure_shared(ask, factor):
     """Each holder runs version 1.0 in two windows, and an upgrade has seats to spare."""
     holders = 5 * HOLDERS * factor
-    master = Orders(
+    master = MultiOrderHarness(
         [
             f"FEATURE A acme 1.0 permanent {holders + CHECKOUTS} DUP_GROUP=UH",
             f"FEATURE A acme 2.0 31-dec-2030 {CHECKOUTS} DUP_GROUP=UH BORROW",
         ]
     )
     for number in range(2 * holders):
-        assert master.take(f"old{number}", f"u{number // 2}", version="1.0") == 201
+        assert master.checkout(f"old{number}", f"u{number // 2}", version="1.0") == 201
     numbers = iter(range(CHECKOUTS))
 
     def check_out():
         number = next(numbers)
-        assert master.take(f"new{number}", f"u{number}", **ask) == 201
+        assert master.checkout(f"new{number}", f"u{number}", **ask) == 201
 
     return _cpu_s(*[check_out] * CHECKOUTS)
 
@@ -68,7 +68,7 @@ def _measure(line, seats, factor):
     users = [f"{number:06}" for number in range(LINES * factor)]
     with (
         tempfile.TemporaryDirectory() as folder,
-        Site(Path(folder), f"1.0 permanent {seats * len(users)}") as site,
+        SimulatedServer(Path(folder), f"1.0 permanent {seats * len(users)}") as site,
     ):
         site.options.write_text("".join(line.replace("#", user) for user in users))
         site.start()
@@ -77,7 +77,7 @@ def _measure(line, seats, factor):
         def check_out():
             """As a client does, it asks again while the server counts."""
             user = next(new)
-            answers = (site.take(user, f"u{user}") for _ in range(1_000))
+            answers = (site.checkout(user, f"u{user}") for _ in range(1_000))
             assert next(each for each in answers if each != "overloaded") == 201
 
         for _ in range(HOLDERS * factor):

@@ -13,7 +13,7 @@ from palserver.config.split_brain.startup_gate import RESTART_GRACE_S
 from palserver.triad.election.roster import PublishedServerInfo
 from tests.simulation.etcd_triad.stepping import serving, start, wait
 from tests.support.releases import FORMER_SERVER_RELEASES, STORED
-from tests.support.simulated.server import Site
+from tests.support.simulated.server import SimulatedServer
 
 since_0_7_0 = pytest.mark.parametrize("stored", FORMER_SERVER_RELEASES[1:], indirect=True)
 
@@ -34,7 +34,7 @@ def site(stored, tmp_path, monkeypatch, request):
     monkeypatch.setattr(status_probe, "probe_servers", ask)
     hostids = ["INTERNET=127.0.0.2"]
     monkeypatch.setattr("palserver.config.files.loader.get_local_hostids", lambda _: hostids)
-    with Site(tmp_path) as site:
+    with SimulatedServer(tmp_path) as site:
         shutil.copytree(stored / request.param, tmp_path, dirs_exist_ok=True)
         site.statuses = json.loads((tmp_path / "statuses.json").read_text())
         yield site
@@ -44,21 +44,21 @@ def site(stored, tmp_path, monkeypatch, request):
 def test_a_server_that_has_only_waited_continues_to_wait(site):
     for _ in range(2):
         site.stop()
-        assert site.start().take("a") == "no-quorum"
-        assert site.statuses[0]["node"] in site.body["detail"]
+        assert site.start().checkout("a") == "no-quorum"
+        assert site.statuses[0]["node"] in site.last_response["detail"]
         assert site.node.yields_to == [each["node"] for each in site.statuses]
     site.statuses = []
-    site.wait(RESTART_GRACE_S)
+    site.advance(RESTART_GRACE_S)
     site.run(site.admin.previous_servers.poll())
-    site.wait(0.25)
-    assert site.take("a") == 201
+    site.advance(0.25)
+    assert site.checkout("a") == 201
 
 
 @pytest.mark.parametrize("site", ["moved-served", "shrunk-served"], indirect=True)
 def test_a_server_that_has_served_only_warns(site):
     for name in "ab":
         site.stop()
-        assert site.start().take(name) == 201
+        assert site.start().checkout(name) == 201
         [warning] = site.warnings("triad")
         assert site.statuses[0]["node"] in warning
         assert "granted twice" in warning
@@ -68,20 +68,20 @@ def test_a_server_that_has_served_only_warns(site):
 def test_servers_json_alone_does_not_end_the_wait(site):
     (site.settings.state_dir / "served.json").unlink()
     (site.settings.state_dir / "waits.json").unlink(missing_ok=True)
-    assert site.start().take("a") == "no-quorum"
+    assert site.start().checkout("a") == "no-quorum"
 
 
 @since_0_7_0
 @pytest.mark.parametrize("site", ["moved-served"], indirect=True)
 def test_waits_json_records_that_the_wait_has_ended(site):
     (site.settings.state_dir / "served.json").unlink()
-    assert site.start().take("a") == 201
+    assert site.start().checkout("a") == 201
 
 
 @since_0_7_0
 @pytest.mark.parametrize("site", ["moved-dismissed"], indirect=True)
 def test_a_dismissed_warning_stays_dismissed(site):
-    assert site.start().take("a") == 201
+    assert site.start().checkout("a") == 201
     assert site.warnings("triad") == []
 
 

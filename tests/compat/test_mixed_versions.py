@@ -11,7 +11,7 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import Client
 from palclient.licenses.file.signing import new_key, write_key
-from tests.support.licenses import signed
+from tests.support.licenses import make_signed_license
 from tests.support.processes.children import wait_until
 from tests.support.processes.released_servers import Single
 from tests.support.processes.servers import DAY_S, PalServer
@@ -111,7 +111,7 @@ def test_a_released_client_accepts_the_seats_of_several_files(commit, tmp_path):
             ("more.lic", publisher, "INCREMENT F {} 1.0 permanent 2 SN=1"),
             ("old.lic", new_key(), "FEATURE F {} 1.0 1-jan-2020 9"),
         ):
-            (tmp_path / name).write_text(signed(key, head, line.format(server.vendor)))
+            (tmp_path / name).write_text(make_signed_license(key, head, line.format(server.vendor)))
         server.start("--license", tmp_path, "--server-key", tmp_path / "own.pem")
         said = released(commit).run("signed_seats", server.servername, publisher.public.hex(), 5)
     assert said == "5"
@@ -132,7 +132,9 @@ def test_a_released_client_keeps_its_seats_when_a_renewal_takes_over(commit, tmp
             ("renewal.dat", f"{end:%d-%b-%Y} 3 START={start:%d-%b-%Y}"),
         ):
             line = f"FEATURE F {server.vendor} 1.0 {terms} BORROW"
-            (tmp_path / name).write_text(signed(publisher, f"{head}\nVENDOR {server.vendor}", line))
+            (tmp_path / name).write_text(
+                make_signed_license(publisher, f"{head}\nVENDOR {server.vendor}", line)
+            )
         server.start("--license", tmp_path, "--server-key", tmp_path / "own.pem", ahead_s=0)
         assert server.status()["warnings"] == []
         words = server.servername, publisher.public.hex()

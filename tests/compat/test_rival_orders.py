@@ -5,7 +5,7 @@ import pytest
 
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.file.signing import new_key, write_key
-from tests.support.licenses import signed
+from tests.support.licenses import make_signed_license
 from tests.support.processes.children import wait_until
 from tests.support.processes.released_servers import Single, administer, attempt, install, new_triad
 from tests.support.processes.servers import PalServer
@@ -32,9 +32,9 @@ ORDERS = (
 
 def write_orders(folder, head, vendor):
     for number, lines in enumerate(ORDERS):
-        text = signed(PUBLISHER, head, *(line.format(vendor) for line in lines))
+        text = make_signed_license(PUBLISHER, head, *(line.format(vendor) for line in lines))
         (folder / f"order-{number}.lic").write_text(f"# for the lab\n{text}")
-    stranger = signed(new_key(), head, f"FEATURE F {vendor} 3.0 31-dec-2098 9")
+    stranger = make_signed_license(new_key(), head, f"FEATURE F {vendor} 3.0 31-dec-2098 9")
     (folder / "other-key.lic").write_text(stranger)
 
 
@@ -47,7 +47,7 @@ def server(tmp_path_factory):
         head += f"\nVENDOR {server.vendor} /opt/lab/daemon"
         write_orders(folder, head, server.vendor)
         (folder / "license.dat").write_text(
-            signed(PUBLISHER, head, f"FEATURE G {server.vendor} 1.0 permanent 1")
+            make_signed_license(PUBLISHER, head, f"FEATURE G {server.vendor} 1.0 permanent 1")
         )
         yield server.start("--license", folder, "--server-key", folder / "own.pem")
 
@@ -81,7 +81,9 @@ def test_a_server_of_0_3_0_keeps_a_new_one_from_its_license(tmp_path):
     """That release names its lock with the publisher's key."""
     with Single(tmp_path, released("3c9e8fe3")) as old:
         head = "\n".join(old.license.read_text().splitlines()[:2])
-        old.license.write_text(signed(PUBLISHER, head, f"FEATURE F {old.vendor} 1.0 permanent 1"))
+        old.license.write_text(
+            make_signed_license(PUBLISHER, head, f"FEATURE F {old.vendor} 1.0 permanent 1")
+        )
         install(TODAY, old.start())
         done = attempt(old, "run", "--license", old.license, "--state-dir", tmp_path / "second")
     assert "already serving this license" in done.stderr
@@ -91,7 +93,7 @@ def test_a_server_of_0_3_0_serves_a_new_order_beside_an_ended_supersede_line(tmp
     with Single(tmp_path, released("3c9e8fe3"), "--license", tmp_path) as old:
         key, head = PublisherKey(PUBLISHER), "\n".join(old.license.read_text().splitlines()[:2])
         ended = f"FEATURE F {old.vendor} 1.0 1-jan-2020 2 ISSUED=1-jan-2019 SUPERSEDE"
-        old.license.write_text(signed(PUBLISHER, head, ended))
+        old.license.write_text(make_signed_license(PUBLISHER, head, ended))
         servers = [Server(name=old.host, hostid="ANY", port=old.port)]
         order = issue_license(
             key, vendor=old.vendor, servers=servers, features=[Feature("F", seats=5)]

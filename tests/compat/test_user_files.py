@@ -15,7 +15,7 @@ from tests.compat.internals import find, set_clock
 from tests.compat.stored_state import (
     be_computer,
 )
-from tests.support.licenses import signed
+from tests.support.licenses import make_signed_license
 from tests.support.processes.servers import DAY_S
 from tests.support.releases import DESKTOP_RELEASES, SITE_RELEASES, STORED, TODAY, home, released
 
@@ -69,7 +69,7 @@ def test_a_trial_keeps_its_first_day_under_a_new_key(start):
     """Only the record in ``local/trials`` is found without the former key."""
     key = new_key()
     line = Path("trial.lic").read_text().partition("SIGN=")[0].rstrip("\\\n ")
-    Path("trial.lic").write_text(signed(key, "", line))
+    Path("trial.lic").write_text(make_signed_license(key, "", line))
     start("T", "trial.lic", days=20, keys=[key.public.hex()])
 
 
@@ -106,7 +106,9 @@ def test_installed_licenses_serve_their_computer_beside_a_further_one(facts, mon
     set_clock(monkeypatch, facts["wall_s"] + DAY_S)
     key = new_key()
     keys = [facts["publisher_key"], key.public.hex()]
-    text = signed(key, "", 'FEATURE C stored 1.0 permanent uncounted HOSTID=ANY VENDOR_STRING="c"')
+    text = make_signed_license(
+        key, "", 'FEATURE C stored 1.0 permanent uncounted HOSTID=ANY VENDOR_STRING="c"'
+    )
     palclient.install_license(text, license_file="installed.lic", publisher_keys=keys)
     search = {"ini_names": ["none.ini"], "timeout": 0}
     with palclient.Client(license_file="installed.lic", publisher_keys=keys, **search) as client:
@@ -190,12 +192,12 @@ def test_a_license_is_refused_for_the_cause_that_a_release_names(commit, tmp_pat
     """Programs choose their next step by ``cause``."""
     key, terms = new_key(), "v 1.0 permanent uncounted HOSTID="
     lines = [
-        signed(key, "", f"FEATURE A {terms}0200DEADBEEF"),
-        signed(key, "", f"FEATURE B {terms}ANY START=1-jan-2999"),
-        signed(key, "", f"FEATURE C {terms}ANY".replace("permanent", "1-jan-2020")),
-        signed(key, "", f"FEATURE D {terms}ANY").replace("v 1.0", "v 2.0"),
-        signed(key, "", f"FEATURE E {terms}ANY PLATFORMS=x"),
-        signed(new_key(), "", f"FEATURE F {terms}ANY"),
+        make_signed_license(key, "", f"FEATURE A {terms}0200DEADBEEF"),
+        make_signed_license(key, "", f"FEATURE B {terms}ANY START=1-jan-2999"),
+        make_signed_license(key, "", f"FEATURE C {terms}ANY".replace("permanent", "1-jan-2020")),
+        make_signed_license(key, "", f"FEATURE D {terms}ANY").replace("v 1.0", "v 2.0"),
+        make_signed_license(key, "", f"FEATURE E {terms}ANY PLATFORMS=x"),
+        make_signed_license(new_key(), "", f"FEATURE F {terms}ANY"),
     ]
     (tmp_path / "a.lic").write_text("\n".join(lines))
     asked = "a.lic", key.public.hex(), *"ABCDEFG"

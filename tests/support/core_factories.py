@@ -11,16 +11,16 @@ from palclient.errors import (
 )
 from palclient.models import Endpoint, Grant, Probe
 from tests.support.simulated.scripted_triad import (
-    CLUSTER,
-    NAMES,
-    Part,
+    CLUSTER_ID,
+    ROLE_NAMES,
+    NodeBehavior,
     ScriptedTriad,
-    grant,
-    request,
+    grant_body,
+    make_checkout_request,
 )
 
 
-def probe(
+def make_probe(
     host: str,
     outcome: str,
     detail: str = "",
@@ -41,36 +41,40 @@ def probe(
     )
 
 
-def record(*, ttl_s: float = 180.0, waited_s: float = 0.0, sent_at: float = 100.0) -> LeaseRecord:
+def make_lease_record(
+    *, ttl_s: float = 180.0, waited_s: float = 0.0, sent_at: float = 100.0
+) -> LeaseRecord:
     """A lease that was just granted."""
     own = Grant(
-        **grant("a", ttl_s=ttl_s, waited_s=waited_s),
+        **grant_body("a", ttl_s=ttl_s, waited_s=waited_s),
         node="27000@lic1",
         role=None,
-        cluster=CLUSTER,
+        cluster=CLUSTER_ID,
         term=7,
     )
-    return LeaseRecord(own, request(), sent_at=sent_at)
+    return LeaseRecord(own, make_checkout_request(), sent_at=sent_at)
 
 
-TRIADS: list[ScriptedTriad] = []
+CREATED_TRIADS: list[ScriptedTriad] = []
 
 
-def triad(
-    *parts: Part,
+def make_triad(
+    *parts: NodeBehavior,
     servers: str = "27000@lic1,27001@lic2,27002@lic3",
     random: float = 0.0,
     policy: RetryPolicy | None = None,
 ) -> ScriptedTriad:
     """A triad whose first nodes behave like this."""
     made = ScriptedTriad(servers=servers, random=random, policy=policy)
-    TRIADS.append(made)
-    for name, part in zip(NAMES, parts, strict=False):
-        made.says(name, part)
+    CREATED_TRIADS.append(made)
+    for name, part in zip(ROLE_NAMES, parts, strict=False):
+        made.set_behavior(name, part)
     return made
 
 
-def failed(one: ScriptedTriad, *, timeout_s: float = 10.0, wait_s: float = 0.0) -> TriadUnavailable:
+def checkout_expecting_unavailable(
+    one: ScriptedTriad, *, timeout_s: float = 10.0, wait_s: float = 0.0
+) -> TriadUnavailable:
     """Return the error of a checkout that finds no master."""
     with pytest.raises(TriadUnavailable) as caught:
         one.checkout(timeout_s=timeout_s, wait_s=wait_s)

@@ -3,7 +3,7 @@
 from palclient.licenses.file.reader import read_license_file
 
 
-def signed(key, head, *lines):
+def make_signed_license(key, head, *lines):
     """Return a license with these SERVER and VENDOR lines. Each further line is signed."""
     read = read_license_file("\n".join([head, *lines]).encode())
     parsed = sorted([*read.features, *read.packages], key=lambda each: each.line)

@@ -39,7 +39,7 @@ from palclient.keys.shop import ShopUnreachable
 from palclient.licenses.file.reader import read_license_file
 from palclient.runtime.polling import repeat
 from tests.support.fixtures.dialogs import environ, server, set_site, sign  # noqa: F401
-from tests.support.licenses import signed
+from tests.support.licenses import make_signed_license
 from tests.support.processes.children import LIMIT_S, Child, wait_until
 
 pytestmark = pytest.mark.real
@@ -363,7 +363,9 @@ def test_a_line_for_another_computer_replaces_none(world):
 def test_the_lines_of_a_package_do_not_pile_up(world):
     def answer():
         line = f"FEATURE F test 1.0 {day(30):%d-%b-%Y} uncounted HOSTID={computer_id()}"
-        return signed(world.local.key._pair, "", 'PACKAGE P test 1.0 COMPONENTS="A B"', line)
+        return make_signed_license(
+            world.local.key._pair, "", 'PACKAGE P test 1.0 COMPONENTS="A B"', line
+        )
 
     world.answer = answer
     world.activate()

@@ -22,7 +22,7 @@ from palserver.config.settings import Settings
 from palserver.process import LicenseServer
 from palserver.state_dir.admin_channel import send_command
 from palserver.store.seat_file import SeatDatabase
-from tests.support.licenses import signed
+from tests.support.licenses import make_signed_license
 from tests.support.privileges import as_nobody, open_folder
 from tests.support.processes.children import LIMIT_S, wait_until
 from tests.support.processes.servers import DAY_S, HOST, PalServer
@@ -50,7 +50,7 @@ def issue(server, *lines, key=PUBLISHER):
     """Return a signed license. A line is given without its vendor: ``FEATURE F 1.0 ...``."""
     head = f"SERVER {HOST} ANY {server.port} KEY={OWN.public.hex()}\nVENDOR {server.vendor}"
     words = [line.split(" ", 2) for line in lines]
-    return signed(
+    return make_signed_license(
         key, head, *(f"{kind} {name} {server.vendor} {rest}" for kind, name, rest in words)
     )
 

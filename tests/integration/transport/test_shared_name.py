@@ -9,7 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 from palclient import AsyncClient, Client, RetryPolicy, TriadUnavailable
-from tests.support.simulated.scripted_triad import problem
+from tests.support.simulated.scripted_triad import problem_body
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.dns import define_host
 from tests.support.stubs.null_node import reply
@@ -29,7 +29,7 @@ def standby(role, *, takes_over=False, refusal="not-master", **overrides):
     """Imitate a standby. With ``takes_over``, it serves a request that waits for a new master."""
     master = "primary" if refusal == "not-master" else None
     status = {**MASTER_STATUS, "role": role, "state": "standby", "master": master, **overrides}
-    error = {**status, **problem(refusal)}
+    error = {**status, **problem_body(refusal)}
     long_poll_header = f"After-Term: {TERM}".encode() if master else b"Prefer: wait"
 
     is_master = threading.Event()

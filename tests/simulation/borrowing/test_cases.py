@@ -254,7 +254,7 @@ def test_a_loan_of_an_older_server_ends_early_only_for_a_free_seat(
 def test_a_loan_of_the_last_seat_becomes_the_seat_of_its_lease_before_it_ends(desk):
     lease = desk.checkout()
     lease.borrow(for_s=100)
-    assert desk.site.take("theirs", user="bob", queue=True) == 202
+    assert desk.site.checkout("theirs", user="bob", queue=True) == 202
     desk.office.wait(95)
     assert lease.valid is True
     assert desk.seats() == (1, 0)
@@ -500,7 +500,7 @@ def test_an_extension_that_release_0_3_0_left_unanswered_is_not_freed_alone(desk
     [former] = files.iter_stored_seats()
     asked = replace(former.seat, id="00000000-0000-4000-8000-000000000000", answer="")
     former.path.with_stem(asked.id).write_bytes(asked.encode())
-    assert desk.site.take(asked.id, for_s=HOUR_S, replaces=former.seat.id) == 201
+    assert desk.site.checkout(asked.id, for_s=HOUR_S, replaces=former.seat.id) == 201
     with pytest.raises(CheckoutDenied):
         desk.checkout()
     assert reason_of(desk.start().return_borrowed, "F") == "loan-in-use"
@@ -546,7 +546,7 @@ def test_a_lease_that_ends_before_its_change_is_settled_leaves_no_seat(desk, cha
 def test_a_lease_is_lost_while_its_loan_cannot_be_returned_to_an_older_server(desk):
     lease = desk.borrowed_lease()
     desk.ignore_replaces()
-    desk.office.check = lambda: "DENIED" in desk.site.logged() and desk.trouble("away")
+    desk.office.check = lambda: "DENIED" in desk.site.read_debug_log() and desk.trouble("away")
     with pytest.raises(TriadUnavailable):
         lease.return_borrowed(timeout=1)
     with pytest.raises(PalError, match="loan must be returned before"):

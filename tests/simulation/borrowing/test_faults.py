@@ -96,7 +96,7 @@ def test_an_older_server_frees_the_seat_only_while_the_lease_is_not_valid(desk, 
     lease, seen = desk.checkout(), set()
     desk.fail("deaf", lease.borrow, for_s=HOUR_S)
     desk.ignore_replaces()
-    desk.office.check = lambda: seen.add((desk.site.in_use(), lease.valid))
+    desk.office.check = lambda: seen.add((desk.site.seats_in_use(), lease.valid))
     with caplog.at_level(logging.WARNING):
         desk.office.wait(45)
     assert (0, False) in seen
@@ -204,7 +204,7 @@ def test_a_loan_without_notes_is_extended(desk):
 @pytest.mark.parametrize("by_lease", [True, False])
 def test_a_lease_returns_its_loan_and_keeps_the_seat_before_those_who_wait(desk, by_lease):
     lease = desk.borrowed_lease()
-    assert desk.site.take("theirs", user="bob", queue=True) == 202
+    assert desk.site.checkout("theirs", user="bob", queue=True) == 202
     lease.return_borrowed() if by_lease else desk.office.running.client.return_borrowed("F")
     assert desk.seats() == (1, 0)
     assert desk.files() == []

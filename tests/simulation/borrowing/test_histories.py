@@ -85,10 +85,10 @@ class Days:
         office, caller = self.office, self.office.running
         if abs((office.wall_s + 1) % DAY_S - 1) < 0.0001:
             return  # the client's two clocks round differently, so this may be on either day
-        if office.site.true_s < office.wall_s:
+        if office.site.true_time_s < office.wall_s:
             office.tick()
         relied_on = len(set().union(*map(self.name_seats, self.computers)))
-        assert relied_on <= office.site.in_use() <= SEATS, "a seat is held by two"
+        assert relied_on <= office.site.seats_in_use() <= SEATS, "a seat is held by two"
         for program in self.programs:
             office.running, lease = program, program.lease
             has_license = self.has_license(program.computer)
@@ -214,11 +214,15 @@ class Days:
         if program := self.choose(lambda lease: not lease.is_local):
             for_s = self.rng.choice([40, 300, DAY_S, 5 * DAY_S])
             name = "extend" if program.lease.is_borrowed else "borrow"
-            in_use = self.office.site.in_use()
+            in_use = self.office.site.seats_in_use()
             self.attempt(program, name, lambda: program.lease.borrow(for_s=for_s, timeout=2))
             here = [each.lease for each in self.programs if each.computer is program.computer]
             is_online = any(e.valid and not (e.is_borrowed or e.is_local) for e in here)
-            if is_online and program.lease.is_borrowed and self.office.site.in_use() <= in_use:
+            if (
+                is_online
+                and program.lease.is_borrowed
+                and self.office.site.seats_in_use() <= in_use
+            ):
                 self.seen[f"{name} beside a window"] += 1
 
     def return_loan(self):
@@ -302,7 +306,7 @@ class Days:
         for program in self.programs:
             office.running = program
             seatless += program.lease.is_local or not program.lease.valid
-        is_free = office.site.in_use() + seatless <= SEATS
+        is_free = office.site.seats_in_use() + seatless <= SEATS
         local = [each for each in self.programs if each.lease.is_local and each in self.was_local]
         office.wait(self.midnight_s(0) - office.wall_s + 0.001)
         for program in local if is_calm and is_free else ():
@@ -334,7 +338,7 @@ class Days:
     def has_source(self, program):
         """Return whether a license or a free seat is there for a program."""
         self.office.tick()
-        return self.has_license(program.computer) or self.office.site.in_use() < SEATS
+        return self.has_license(program.computer) or self.office.site.seats_in_use() < SEATS
 
     def end_trips(self, is_leaving=lambda lease: lease.is_borrowed):
         """End the programs that use loans, and return all loans."""
@@ -353,7 +357,7 @@ class Days:
         self.end_trips(lambda _: True)
         office.wait(3 * TTL_S)
         office.tick()
-        assert office.site.in_use() == 0, "a seat is missing"
+        assert office.site.seats_in_use() == 0, "a seat is missing"
 
 
 class MovingDays(Days):
@@ -507,7 +511,7 @@ def test_a_lost_seat_goes_on_with_the_trial_until_the_server_is_back(days):
     office.wait(TRIAL_CLAIM_INTERVAL_S + 5)
     assert lease.valid is True
     assert lease.is_local is False
-    assert office.site.in_use() == 1
+    assert office.site.seats_in_use() == 1
 
 
 def test_a_computer_that_has_slept_does_not_begin_the_trial(days):
@@ -544,7 +548,7 @@ def test_the_time_on_the_trial_does_not_count_as_idle(days):
 def test_a_lease_that_is_returned_in_the_queue_leaves_it(days):
     office, site = days.office, days.office.site
     lease = run_trial_to_its_end(days)
-    assert site.take("theirs", count=SEATS) == 201
+    assert site.checkout("theirs", count=SEATS) == 201
     office.wait(29)
     assert lease.valid is True
     assert lease.is_trial is True
@@ -552,8 +556,8 @@ def test_a_lease_that_is_returned_in_the_queue_leaves_it(days):
     assert not lease.valid
     lease.checkin()
     office.wait(1)
-    site.give("theirs")
-    assert site.take("others", count=SEATS) == 201
+    site.checkin("theirs")
+    assert site.checkout("others", count=SEATS) == 201
 
 
 def test_refresh_waits_for_a_loan_that_is_not_settled(tmp_path, monkeypatch):
@@ -570,7 +574,7 @@ def test_refresh_waits_for_a_loan_that_is_not_settled(tmp_path, monkeypatch):
         lease.refresh(timeout=30)
         assert lease.valid is True
         assert lease.is_local is False
-        assert office.site.in_use() == 1
+        assert office.site.seats_in_use() == 1
 
 
 def test_a_loan_does_not_let_two_displays_use_one_seat(tmp_path, monkeypatch):
@@ -627,7 +631,7 @@ def test_a_loan_ends_in_a_seat_without_an_invalid_moment(borrow, windows, seats)
     office, leases = borrow(windows, seats=seats)
     assert count_losses(office, leases, 305) == 0
     assert [(each.valid, each.is_borrowed) for each in leases] == [(True, False)] * windows
-    assert office.site.in_use() == 1
+    assert office.site.seats_in_use() == 1
     assert list(iter_stored_seats()) == []
 
 
@@ -650,4 +654,4 @@ def test_a_loan_that_another_window_has_extended_is_not_ended(borrow, at_s):
     second.checkin()
     assert count_losses(office, [first], 400) == 0
     assert first.borrowed_until == until.replace(microsecond=0)
-    assert office.site.in_use() == 1
+    assert office.site.seats_in_use() == 1

@@ -44,8 +44,8 @@ def test_checkout_uses_a_file_that_is_restored_with_its_old_time(day):
     day.old.is_off = False
     restore(day.admin.ini, *backup)
     checkout(day)
-    assert day.old.in_use() == 1
-    assert new.in_use() == 1
+    assert day.old.seats_in_use() == 1
+    assert new.seats_in_use() == 1
 
 
 def test_checkout_returns_to_the_site_file_when_the_users_file_is_removed(day):
@@ -56,8 +56,8 @@ def test_checkout_returns_to_the_site_file_when_the_users_file_is_removed(day):
     day.old.is_off = False
     own.unlink()
     checkout(day, ini=None)
-    assert day.old.in_use() == 1
-    assert new.in_use() == 1
+    assert day.old.seats_in_use() == 1
+    assert new.seats_in_use() == 1
 
 
 def test_checkout_notices_a_replacement_with_the_same_size_and_time(day):
@@ -68,7 +68,7 @@ def test_checkout_notices_a_replacement_with_the_same_size_and_time(day):
     restore(day.admin.ini, day.admin.ini.read_bytes(), before)
     checkout(day)
     assert day.admin.ini.stat().st_size == before.st_size
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
 
 
 @needs_posix("on Windows, st_ctime is the time of creation")
@@ -83,7 +83,7 @@ def test_checkout_notices_an_edit_in_place_with_the_same_size_and_time(day):
     assert after.st_ino == before.st_ino
     assert after.st_size == before.st_size
     checkout(day)
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
 
 
 def test_a_new_trial_does_not_inherit_the_servers_of_a_deleted_file(day):
@@ -121,18 +121,18 @@ def test_a_checkout_does_not_queue_at_the_former_servers(day):
         new, began = day.admin.move(ONE), day.office.now
         day.checkout(wait=35)
         assert day.office.now - began < 1
-        assert new.in_use() == 1
+        assert new.seats_in_use() == 1
         assert day.heard(Waiting) == []
 
 
 def test_a_checkout_queues_at_the_new_servers_and_leaves_nothing_at_the_former(day):
     first = day.checkout(count=2)
-    day.admin.move(ONE).take("theirs", for_s=3600)
+    day.admin.move(ONE).checkout("theirs", for_s=3600)
     day.later(1, lambda: first._session.checkin_later(first.id))
     with pytest.raises(SeatsTaken):
         day.checkout(wait=3)
     assert bool(day.heard(Waiting)) is True
-    assert day.old.in_use() == 0
+    assert day.old.seats_in_use() == 0
 
 
 @pytest.mark.parametrize("change", ["not serving", "renamed", "invalid"])
@@ -146,7 +146,7 @@ def test_a_checkout_queues_at_its_servers_if_no_others_serve(day, change):
         day.admin.write("")
     day.later(5, lambda: first._session.checkin_later(first.id))
     day.checkout(wait=35)
-    assert day.old.in_use() == 1
+    assert day.old.seats_in_use() == 1
 
 
 def test_each_replacement_of_a_file_gets_its_grace_period_and_warning(day, caplog):
@@ -164,7 +164,7 @@ def test_each_replacement_of_a_file_gets_its_grace_period_and_warning(day, caplo
         day.office.wait(20)
         with pytest.raises(SeatsTaken):
             day.checkout(client)
-    assert other.in_use() == 0
+    assert other.seats_in_use() == 0
     assert caplog.text.count("is missing") == 2
 
 
@@ -175,7 +175,7 @@ def test_a_lease_follows_a_second_redirect(day):
         new = day.admin.move(ONE)
         assert day.stays_valid(lease) is True
         assert len(day.heard(Reacquired)) == 1
-        assert new.in_use() == 1
+        assert new.seats_in_use() == 1
 
 
 def test_each_outage_is_reported(day):

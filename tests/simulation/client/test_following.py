@@ -49,8 +49,8 @@ def test_a_lease_that_is_renewed_stays_and_reads_no_file(day, monkeypatch):
     monkeypatch.setattr(config_loader, "fingerprint_files", None)
     monkeypatch.setattr(config_loader, "start_thread", None)
     assert day.stays_valid(lease)
-    assert day.old.in_use() == 1
-    assert new.in_use() == 0
+    assert day.old.seats_in_use() == 1
+    assert new.seats_in_use() == 0
     assert str(day.client.config.servername) == SERVERNAME
 
 
@@ -65,10 +65,10 @@ def test_a_lease_goes_on_at_other_servers(day, redirect_after_s):
     assert moved.lease_id == first_id
     assert moved.same_seat is False
     assert lease.id == first_id
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
     assert day.client.config.servername.endpoints[0].host == day.admin.names[0]
     lease.checkin()
-    assert new.in_use() == 0
+    assert new.seats_in_use() == 0
 
 
 def test_the_old_seat_is_returned_when_its_server_answers_again(day):
@@ -78,8 +78,8 @@ def test_the_old_seat_is_returned_when_its_server_answers_again(day):
     day.old.is_off = False
     day.office.wait(3)
     assert lease.valid is True
-    assert day.old.in_use() == 0
-    assert new.in_use() == 1
+    assert day.old.seats_in_use() == 0
+    assert new.seats_in_use() == 1
 
 
 @pytest.mark.parametrize("change", ["rename", "secure"])
@@ -90,7 +90,7 @@ def test_a_lease_keeps_its_seat_at_the_same_servers(day, change, reacquire):
     getattr(day.admin, change)()
     assert day.stays_valid(lease)
     assert lease.grant == grant
-    assert day.old.in_use() == 1
+    assert day.old.seats_in_use() == 1
     assert day.heard(Reacquired) == []
     assert len(day.heard(palclient.Recovered)) == 1
 
@@ -99,12 +99,12 @@ def test_with_reacquire_never_a_lease_goes_to_no_other_servers(day):
     lease, new = day.checkout(reacquire="never"), day.admin.move(ONE)
     day.old.is_off = True
     assert day.stays_valid(lease) is False
-    assert new.in_use() == 0
+    assert new.seats_in_use() == 0
 
 
 def test_the_old_servers_stay_in_use_until_the_new_ones_give_a_seat(day):
     lease, new = day.checkout(day.with_trial()), day.admin.move(ONE)
-    new.take("theirs", for_s=3600)
+    new.checkout("theirs", for_s=3600)
     day.old.is_off = True
     day.office.wait(2 * TTL_S)
     with pytest.raises(LeaseLost) as caught:
@@ -114,14 +114,14 @@ def test_the_old_servers_stay_in_use_until_the_new_ones_give_a_seat(day):
     day.old.is_off = False
     day.office.wait(10)
     assert lease.valid is True
-    assert day.old.in_use() == 1
+    assert day.old.seats_in_use() == 1
     day.old.is_off = True
     day.office.wait(2 * TTL_S)
-    new.give("theirs")
+    new.checkin("theirs")
     day.office.wait(5)
     assert lease.valid is True
     assert lease.is_local is False
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
 
 
 def test_a_lost_answer_of_the_new_servers_costs_no_second_seat(day, monkeypatch):
@@ -135,10 +135,10 @@ def test_a_lost_answer_of_the_new_servers_costs_no_second_seat(day, monkeypatch)
             answer(exchange, at, reply)
 
     monkeypatch.setattr(Exchange, "answer", lose_grants)
-    day.office.check = lambda: new.in_use() <= 1 or pytest.fail("a second seat")
+    day.office.check = lambda: new.seats_in_use() <= 1 or pytest.fail("a second seat")
     assert day.stays_valid(lease)
     assert len(lost) > 1
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
 
 
 def test_a_lease_never_leaves_tls_by_itself(day):
@@ -146,12 +146,12 @@ def test_a_lease_never_leaves_tls_by_itself(day):
     lease, new = day.checkout(), day.admin.move(TWO, has_tls=False)
     day.old.is_off = True
     assert day.stays_valid(lease) is False
-    assert new.in_use() == 0
+    assert new.seats_in_use() == 0
     with pytest.raises(TriadUnavailable, match="disable TLS"):
         day.checkout()
     lease.refresh()
     assert lease.valid is True
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
     assert day.client.usage()[0].in_use == 1
 
 
@@ -218,7 +218,7 @@ def test_a_file_of_lower_rank_counts_ten_seconds_after_the_file_in_force_has_gon
     day.office.wait(gone_s)
     os.utime(day.folder if is_deleted else first, changed)
     day.checkout(client, timeout=20)
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
     assert 0 <= day.office.now - gone_at - max(10, gone_s) < 1.5
 
 
@@ -233,7 +233,7 @@ def test_running_client_keeps_servers_when_servername_is_emptied(day, monkeypatc
     first_ini.write_text("[License]\nSERVERNAME=\n")
     day.old.is_off = True
     day.office.wait(100)
-    assert site_servers.in_use() == 0
+    assert site_servers.seats_in_use() == 0
     day.old.is_off = False
     day.office.wait(100)
     assert lease.valid
@@ -250,15 +250,15 @@ def test_top_level_checkout_past_emptied_servername_does_not_move_older_lease(da
     site_servers = day.admin.move(TWO)
     first_ini.write_text("[License]\nSERVERNAME=\n")
     with day.checkout(palclient, **arguments):
-        assert site_servers.in_use() == 1
+        assert site_servers.seats_in_use() == 1
     day.old.is_off = True
     day.office.wait(100)
-    assert site_servers.in_use() == 0
+    assert site_servers.seats_in_use() == 0
     # A real redirect still moves it.
     first_ini.write_text(day.admin.ini.read_text())
     day.office.wait(100)
     assert older_lease.valid
-    assert site_servers.in_use() == 1
+    assert site_servers.seats_in_use() == 1
 
 
 @pytest.mark.parametrize("gone_s", [0, 9, 11])
@@ -306,7 +306,7 @@ def test_a_checkout_follows_within_the_call(day, change, timeout):
         day.admin.rename() if change == "rename" else day.admin.secure(has_tls=change == "secure")
     began, lease = day.office.now, day.checkout(timeout=timeout)
     assert day.office.now - began < 1
-    assert day.admin.site.in_use() == 1
+    assert day.admin.site.seats_in_use() == 1
     assert day.heard(palclient.Acquired)[-1].lease_id == lease.id
     assert day.stays_valid(lease)
 
@@ -327,17 +327,17 @@ def test_an_access_key_goes_only_to_the_servers_of_its_file(day):
     day.admin.secure(has_tls=False, key=key)
     day.admin.write(f"[License]\nSERVERNAME=27000@{day.admin.names[0]}\n")
     assert day.stays_valid(lease) is False
-    assert new.in_use() == 0
+    assert new.seats_in_use() == 0
 
 
 @pytest.mark.parametrize("is_redirected", [True, False])
 def test_a_place_in_the_queue_follows(day, is_redirected):
-    day.old.take("theirs", count=2, for_s=3600)
+    day.old.checkout("theirs", count=2, for_s=3600)
     day.later(5, lambda: setattr(day.old, "is_off", True))
     if is_redirected:
         day.later(9, lambda: day.admin.move(ONE))
         assert day.checkout(wait=None).valid is True
-        assert day.admin.site.in_use() == 1
+        assert day.admin.site.seats_in_use() == 1
     else:
         with pytest.raises(TriadUnavailable, match="stopped responding"):
             day.checkout(wait=None)
@@ -352,7 +352,7 @@ def test_an_idle_seat_is_claimed_with_tls_and_a_key(day):
     lease.touch()
     day.office.wait(6)
     assert lease.valid is True
-    assert day.old.in_use() == 1
+    assert day.old.seats_in_use() == 1
 
 
 def test_an_idle_user_waits_in_the_queue_of_the_new_servers(day):
@@ -360,11 +360,11 @@ def test_an_idle_user_waits_in_the_queue_of_the_new_servers(day):
     lease.touch()
     day.office.wait(IDLE_S + 5)
     new, day.old.is_off = day.admin.move(ONE), True
-    new.take("theirs", for_s=3600)
+    new.checkout("theirs", for_s=3600)
     with lease.busy():
         day.office.wait(TTL_S)
-        new.give("theirs")
-        assert new.take("others") == "seats-taken"
+        new.checkin("theirs")
+        assert new.checkout("others") == "seats-taken"
         assert bool(day.heard(Waiting)) is True
         day.office.wait(6)
         assert lease.valid
@@ -390,7 +390,7 @@ def test_refresh_after_tls_takes_no_second_seat(day):
     day.admin.secure()
     lease.refresh()
     assert lease.grant == grant
-    assert day.old.in_use() == 1
+    assert day.old.seats_in_use() == 1
     assert day.stays_valid(lease)
 
 
@@ -408,7 +408,7 @@ def test_a_loan_follows_to_the_same_servers(day, then, refreshes):
         lease.return_borrowed()
     assert day.stays_valid(lease, 400)
     assert lease.is_borrowed == (then == "extend")
-    assert day.old.in_use() == 1
+    assert day.old.seats_in_use() == 1
 
 
 def test_a_loan_stays_with_its_servers_and_ends_in_a_seat_of_the_new_ones(day):
@@ -418,10 +418,10 @@ def test_a_loan_stays_with_its_servers_and_ends_in_a_seat_of_the_new_ones(day):
     with pytest.raises(TriadUnavailable, match="granted by the previous servers"):
         lease.borrow(for_s=3000)
     assert lease.is_borrowed is True
-    assert new.in_use() == 0
+    assert new.seats_in_use() == 0
     assert day.stays_valid(lease, 400)
     assert lease.is_borrowed is False
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
 
 
 @pytest.mark.parametrize("by_lease", [True, False])
@@ -430,7 +430,7 @@ def test_a_seat_is_borrowed_from_the_new_servers(day, by_lease):
     new, day.old.is_off = day.admin.move(ONE), True
     lease.borrow(for_s=3000) if by_lease else day.client.borrow("F", for_s=3000)
     assert lease.is_borrowed is True
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
     assert len(day.client.borrowed()) == 1
 
 
@@ -438,7 +438,7 @@ def test_a_return_reaches_the_same_servers(day):
     lease = day.checkout()
     day.admin.secure()
     lease.checkin()
-    assert day.old.in_use() == 0
+    assert day.old.seats_in_use() == 0
 
 
 @pytest.mark.parametrize("is_lost", [False, True])
@@ -452,11 +452,11 @@ def test_seat_joins_the_seat_of_the_process_after_a_redirect(day, is_lost):
     day.office.wait(2 * TTL_S)
     new = day.admin.move(TWO)
     assert use().id == first.id
-    assert new.in_use() == int(is_lost)
+    assert new.seats_in_use() == int(is_lost)
     day.old.is_off = True
     assert day.stays_valid(first)
     assert use().id == first.id
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
 
 
 def test_each_change_of_a_loan_is_one_event(day):
@@ -493,7 +493,7 @@ def test_a_trial_goes_on_until_the_order_of_the_site_starts(day):
 
 def test_a_full_pool_at_the_new_servers_is_the_answer_of_a_checkout(day):
     day.checkout().checkin()
-    day.admin.move(ONE).take("theirs")
+    day.admin.move(ONE).checkout("theirs")
     day.old.is_off = True
     with pytest.raises(PalError) as caught:
         day.checkout(day.client)
@@ -522,17 +522,17 @@ def test_refresh_does_not_wait_behind_its_own_lease_at_the_new_servers(day):
     lease.touch()
     day.office.wait(IDLE_S + 5)
     new, day.old.is_off = day.admin.move(ONE), True
-    new.take("theirs", for_s=3600)
+    new.checkout("theirs", for_s=3600)
     with lease.busy():
         day.office.wait(20)
-        day.later(10, lambda: new.give("theirs"))
+        day.later(10, lambda: new.checkin("theirs"))
         began = day.office.now
         lease.refresh(wait=300)
     assert lease.valid is True
     assert day.office.now - began < 30
     lease.checkin()
     day.office.wait(1)
-    assert new.in_use() == 0
+    assert new.seats_in_use() == 0
 
 
 def test_refresh_is_not_denied_the_seat_that_its_lease_has_just_taken(day, monkeypatch):
@@ -561,7 +561,7 @@ def test_a_lease_that_is_dropped_during_its_move_is_returned(day, monkeypatch):
     monkeypatch.setattr(Exchange, "answer", lambda *what: (leases.clear(), answer(*what)))
     day.office.wait(10)
     assert leases == []
-    assert new.in_use() == 0
+    assert new.seats_in_use() == 0
 
 
 def test_a_trial_never_leaves_tls_by_itself(day):
@@ -570,7 +570,7 @@ def test_a_trial_never_leaves_tls_by_itself(day):
     lease, new = day.checkout(day.with_trial()), day.admin.move(ONE, has_tls=False)
     day.office.wait(3 * TTL_S)
     assert lease.is_trial is True
-    assert new.in_use() == 0
+    assert new.seats_in_use() == 0
 
 
 def test_a_lease_is_not_left_to_a_server_that_is_not_licensed_for_it(day):
@@ -600,7 +600,7 @@ def test_a_late_grant_does_not_return_the_seat_of_a_lease_in_another_table(day):
     late = SimpleNamespace(now=day.office.now, sent_at=day.office.now)
     former.leases.on_claim_granted(record, late, SimpleNamespace(grant=lease.grant))
     assert day.stays_valid(lease) is True
-    assert day.old.in_use() == 1
+    assert day.old.seats_in_use() == 1
 
 
 @pytest.mark.parametrize("is_full", [True, False])
@@ -608,14 +608,14 @@ def test_a_checkout_that_the_new_servers_deny_has_the_loan_of_the_former_ones(da
     day.client.borrow("F", for_s=3000)
     starts = datetime.fromtimestamp(day.office.wall_s, UTC).date() + timedelta(days=10)
     new, day.old.is_off = day.admin.move(ONE if is_full else {**ONE, "starts": starts}), True
-    new.take("theirs", for_s=3600)
+    new.checkout("theirs", for_s=3600)
     lease = day.checkout()
     assert lease.is_borrowed
     day.old.is_off = False
     lease.return_borrowed()
     assert lease.valid is True
     assert lease.is_borrowed is False
-    assert day.old.in_use() == 1
+    assert day.old.seats_in_use() == 1
 
 
 def sell(day, site, *features):
@@ -637,16 +637,16 @@ def test_after_a_second_redirect_the_first_target_is_left(day):
     lease.touch()
     day.office.wait(IDLE_S + 5)
     first, day.old.is_off = day.admin.move(ONE), True
-    first.take("theirs", for_s=3600)
+    first.checkout("theirs", for_s=3600)
     with lease.busy():
         day.office.wait(20)
         second = day.admin.move(ONE)
         day.office.wait(6)
         assert lease.valid is True
-        assert second.in_use() == 1
+        assert second.seats_in_use() == 1
         # Its place in the queue of the first target would get this seat.
-        first.give("theirs")
-        assert first.in_use() == 0
+        first.checkin("theirs")
+        assert first.seats_in_use() == 0
 
 
 @pytest.mark.parametrize("end", ["old servers are back", "checkin", "close"])
@@ -655,7 +655,7 @@ def test_a_seat_of_the_new_servers_whose_answer_was_lost_is_returned(day, monkey
     lost, day.old.is_off = lose_grants(monkeypatch, day.admin.names[0]), True
     day.office.wait(TTL_S / 2)
     assert bool(lost) is True
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
     if end == "close":
         monkeypatch.setattr(session.ClusterSession, "close_later", close_at_once(day))
         day.client.close()
@@ -663,7 +663,7 @@ def test_a_seat_of_the_new_servers_whose_answer_was_lost_is_returned(day, monkey
         day.old.is_off = end == "checkin"
         lease.checkin(wait=False) if end == "checkin" else None
     day.office.wait(12)
-    assert new.in_use() == 0
+    assert new.seats_in_use() == 0
     assert lease.valid == (end == "old servers are back")
 
 
@@ -682,7 +682,7 @@ def test_a_call_that_moves_a_lease_returns_a_seat_whose_answer_was_lost(day, mon
         lease.refresh(timeout=3) if call == "refresh" else lease.borrow(for_s=600, timeout=3)
     day.office.wait(1)
     assert bool(lost) is True
-    assert new.in_use() == 0
+    assert new.seats_in_use() == 0
     assert lease.valid is True
 
 
@@ -693,7 +693,7 @@ def test_a_checkout_returns_a_lost_grant_also_if_its_repetition_is_refused(day, 
     with pytest.raises(PalError):
         day.checkout(timeout=4)
     day.office.wait(1)
-    assert day.old.in_use() == 0
+    assert day.old.seats_in_use() == 0
 
 
 @pytest.mark.parametrize("is_same_server", [True, False])
@@ -711,7 +711,7 @@ def test_a_feature_that_the_new_servers_lack_costs_no_other_lease(day, is_same_s
     day.office.wait(2 * TTL_S)
     assert [each.lease_id for each in day.heard(palclient.Lost)] == [module.id]
     assert program.valid is True
-    assert day.admin.site.in_use() == 1
+    assert day.admin.site.seats_in_use() == 1
     assert [each.feature for each in day.client.usage()] == ["F"]
     with pytest.raises(LeaseLost) as caught:
         module.ensure_held()
@@ -781,10 +781,10 @@ def test_calls_that_succeed_read_no_file(day, monkeypatch):
 @pytest.mark.parametrize("call", ["checkout", "borrow"])
 def test_a_call_that_the_former_servers_deny_is_tried_at_the_new_ones(day, call):
     day.client.usage()
-    day.old.take("theirs", count=2, for_s=3600)
+    day.old.checkout("theirs", count=2, for_s=3600)
     new = day.admin.move(ONE)
     day.checkout() if call == "checkout" else day.client.borrow("F", for_s=600)
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
 
 
 def test_a_denial_of_the_former_servers_does_not_hide_that_the_new_ones_are_silent(day):
@@ -792,7 +792,7 @@ def test_a_denial_of_the_former_servers_does_not_hide_that_the_new_ones_are_sile
     client = day.with_trial()
     client.usage()
     day.client.usage()
-    day.old.take("theirs", count=2, for_s=3600)
+    day.old.checkout("theirs", count=2, for_s=3600)
     day.admin.move(ONE).is_off = True
     assert day.checkout(client, timeout=2).is_trial
     with pytest.raises(
@@ -816,7 +816,7 @@ def test_new_servers_that_do_not_serve_are_named_once_in_the_log_and_in_each_err
 
 def test_a_full_pool_at_the_new_servers_is_logged_once(day, caplog):
     leases = [day.checkout(), day.checkout()]
-    day.admin.move(ONE).take("theirs", for_s=3600)
+    day.admin.move(ONE).checkout("theirs", for_s=3600)
     day.old.is_off = True
     day.office.wait(2 * TTL_S)
     assert len([each for each in list_warnings(caplog) if "now points to" in each]) == 1
@@ -841,15 +841,15 @@ def test_a_loan_of_the_new_servers_is_returned_there(day, by):
     Client(**day.admin.arguments).borrow("F", for_s=300)
     if by == "client":
         day.client.return_borrowed("F")
-        assert new.in_use() == 0
+        assert new.seats_in_use() == 0
         return
     lease = day.checkout(offline="prefer")
     day.old.is_off = by == "its end"
     lease.return_borrowed() if by == "lease" else None
     assert day.stays_valid(lease, 400)
     assert lease.is_borrowed is False
-    assert new.in_use() == 1
-    assert day.old.in_use() == 0
+    assert new.seats_in_use() == 1
+    assert day.old.seats_in_use() == 0
 
 
 def test_a_loan_is_not_returned_to_servers_that_have_not_lent_it(day):
@@ -873,7 +873,7 @@ def test_a_lease_of_the_new_servers_does_not_extend_a_loan_of_the_former_ones(da
     lease = day.checkout(Client(**day.admin.arguments))
     lease.borrow(for_s=6000)
     assert lease.is_borrowed is True
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
     assert former in day.client.borrowed()
 
 
@@ -905,7 +905,7 @@ def test_a_lost_lease_gets_the_trial_if_the_former_servers_are_full_and_the_new_
     lease = day.checkout(day.with_trial())
     day.office.wait(1)
     day.office.sleep(3 * TTL_S)
-    assert day.old.take("theirs", count=2, for_s=3600) == 201
+    assert day.old.checkout("theirs", count=2, for_s=3600) == 201
     day.admin.move(ONE).is_off = True
     day.office.wait(15)
     assert lease.valid is True
@@ -918,7 +918,7 @@ def test_a_lease_of_the_function_checkout_does_not_leave_tls_to_borrow(day):
     new, day.old.is_off = day.admin.move(TWO, has_tls=False), True
     with pytest.raises(TriadUnavailable):
         lease.borrow(for_s=600, timeout=2)
-    assert new.in_use() == 0
+    assert new.seats_in_use() == 0
 
 
 def test_a_lease_with_a_short_ttl_follows_before_it_ends(day):
@@ -926,7 +926,7 @@ def test_a_lease_with_a_short_ttl_follows_before_it_ends(day):
     day.office.wait(lease.expires_in() - 1.5)
     new = day.admin.move(ONE)
     assert day.stays_valid(lease, 3) is True
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
 
 
 def test_each_idle_user_has_a_place_in_the_queue_of_the_new_servers(day):
@@ -935,7 +935,7 @@ def test_each_idle_user_has_a_place_in_the_queue_of_the_new_servers(day):
         lease.touch()
     day.office.wait(IDLE_S + 5)
     new, day.old.is_off = day.admin.move(ONE), True
-    new.take("theirs", for_s=3600)
+    new.checkout("theirs", for_s=3600)
     for lease in leases:
         lease.touch()
     day.office.wait(15)
@@ -973,7 +973,7 @@ def test_a_lease_on_its_trial_asks_for_a_seat_once_a_minute_whatever_the_cause(d
     day.admin.write() if cause == "no server" else sell(day, day.old, Feature("F", seats=1))
     day.office.wait(61)
     assert lease.is_local is False
-    assert day.old.in_use() == 1
+    assert day.old.seats_in_use() == 1
 
 
 def test_a_lease_on_its_trial_does_not_keep_a_checkout_from_the_renamed_server(day):
@@ -1020,7 +1020,7 @@ def test_leases_that_share_a_session_each_follow_their_own_file(day, change):
     day.office.wait(2 * TTL_S)
     assert staying.valid is False
     assert following.valid is True
-    assert day.admin.site.in_use() == 1
+    assert day.admin.site.seats_in_use() == 1
 
 
 def test_idle_sessions_are_retired_and_one_with_a_lease_is_not(day):
@@ -1043,7 +1043,7 @@ def test_a_checkout_that_began_on_a_session_that_is_retired_meanwhile_is_closed_
     own.retire()
     day.office.keep(day.office._call(flow, own.transport))
     day.client.close()
-    assert day.old.in_use() == 0
+    assert day.old.seats_in_use() == 0
 
 
 @pytest.mark.parametrize("is_fixed", [True, False])
@@ -1063,7 +1063,7 @@ def test_one_server_under_a_name_of_the_former_three_is_followed(day, call, is_f
         assert day.stays_valid(lease)
     else:
         day.checkout(client, timeout=2) if call == "checkout" else client.usage(timeout=2)
-    assert new.in_use() == (call != "usage")
+    assert new.seats_in_use() == (call != "usage")
 
 
 def test_a_master_of_another_cluster_is_ignored_while_the_own_one_answers(day):
@@ -1074,11 +1074,11 @@ def test_a_master_of_another_cluster_is_ignored_while_the_own_one_answers(day):
     day.office.hosts[names[1]] = new
     del day.office.hosts[names[2]]
     day.client.status()
-    day.old.take("theirs", for_s=3600)
+    day.old.checkout("theirs", for_s=3600)
     with pytest.raises(SeatsTaken):
         day.checkout()
     assert day.stays_valid(lease) is True
-    assert new.in_use() == 0
+    assert new.seats_in_use() == 0
     assert lease._session.route is day.client._provider.config_loader.configured_route
 
 
@@ -1096,7 +1096,7 @@ def test_a_checkout_does_not_follow_the_file_of_another_that_shares_its_session(
     day.later(1, lambda: day.admin.move(TWO))
     with pytest.raises(TriadUnavailable):
         day.office.keep(palclient.checkout("F", ini=other_ini, publisher_keys=keys))
-    assert day.admin.site.in_use() == 1
+    assert day.admin.site.seats_in_use() == 1
 
 
 @pytest.mark.parametrize("end", ["none", "saved", "changed and back"])
@@ -1125,7 +1125,7 @@ def test_typed_servers_count_until_they_are_saved_or_the_file_changes(day, monke
         restore()
     day.office.wait(2 * TTL_S)
     assert lease.valid == (end != "none")
-    assert day.old.in_use() == (end != "none")
+    assert day.old.seats_in_use() == (end != "none")
 
 
 def test_a_lost_lease_keeps_no_seat_of_a_lost_feature_where_one_name_of_three_answers(day):
@@ -1141,7 +1141,7 @@ def test_a_lost_lease_keeps_no_seat_of_a_lost_feature_where_one_name_of_three_an
 
 def test_a_call_without_the_time_to_follow_says_so(day):
     day.checkout().checkin()
-    day.admin.move(ONE).take("theirs", for_s=3600)
+    day.admin.move(ONE).checkout("theirs", for_s=3600)
     day.old.is_off = True
     with pytest.raises(SeatsTaken):
         day.checkout()
@@ -1174,14 +1174,14 @@ def test_seat_revives_the_lost_seat_by_the_file_of_its_caller(day):
     day.office.wait(2 * TTL_S)
     assert use(day.admin.ini).id == first.id
     assert first.valid is True
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
 
 
 def test_a_call_with_a_short_timeout_follows(day):
     day.checkout().checkin()
     new, day.old.is_off = day.admin.move(ONE), True
     assert day.checkout(timeout=0.1).valid is True
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
 
 
 def test_a_lost_lease_tells_why_its_own_servers_do_not_serve(day):
@@ -1194,7 +1194,7 @@ def test_a_lost_lease_tells_why_its_own_servers_do_not_serve(day):
 
 def test_the_time_for_a_slow_file_counts_towards_the_timeout(day, monkeypatch):
     day.checkout().checkin()
-    day.old.take("theirs", for_s=3600)
+    day.old.checkout("theirs", for_s=3600)
     day.checkout()
     day.admin.move(ONE).is_off = True
     monkeypatch.setattr(config_loader, "start_thread", lambda read, _: day.later(3, read))
@@ -1219,4 +1219,4 @@ def test_a_lost_lease_waits_for_a_seat_of_the_server_that_has_replaced_its_triad
     theirs.checkin()
     day.office.wait(30)
     assert lease.valid is True
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1

@@ -29,15 +29,15 @@ def test_a_loan_whose_answer_was_lost_is_returned_in_the_background(admin, is_re
     computer.trouble, computer.trouble_until = "deaf", office.now + 5
     with pytest.raises(TriadUnavailable):
         client.borrow("F", for_s=HOUR_S, timeout=2)
-    assert old.in_use() == 1
+    assert old.seats_in_use() == 1
     if is_redirected:
         # The new master answers the return of the unconfirmed loan, so its file is removed.
         old.is_off, new = True, admin.move(SOLD)
         client.borrow("F", for_s=HOUR_S, timeout=30)
         old.is_off = False
     office.wait(TTL_S)
-    assert old.in_use() == 0
-    assert not is_redirected or new.in_use() == 1
+    assert old.seats_in_use() == 0
+    assert not is_redirected or new.seats_in_use() == 1
 
 
 def test_one_warning_says_that_a_lease_does_not_leave_tls(admin, caplog):

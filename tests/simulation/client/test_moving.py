@@ -121,7 +121,7 @@ def test_what_follows_a_license_that_ends(desk, reacquire, is_off, sources):
     lease, desk.site.is_off = desk.checkout(has_trial=True, reacquire=reacquire), is_off
     desk.sleep_until_midnight(20)
     assert desk.watch(lease, 30) == sources
-    assert desk.site.in_use() == sources.count("seat")
+    assert desk.site.seats_in_use() == sources.count("seat")
 
 
 def test_a_date_that_stands_still_does_not_start_a_license_again(desk, monkeypatch):
@@ -141,7 +141,7 @@ def test_a_trial_gives_way_to_a_license_that_is_installed_before_it_takes_a_seat
     desk.buy({})
     desk.office.wait(TRIAL_CLAIM_INTERVAL_S + 5)
     assert source_of(lease) == "file"
-    assert desk.site.in_use() == 0
+    assert desk.site.seats_in_use() == 0
     assert [event.same_seat for event in desk.day.heard(Reacquired)] == [False]
 
 
@@ -263,7 +263,7 @@ def test_refresh_reports_only_a_change_of_the_license(desk):
         desk.office.wait(1)
         assert source_of(lease) == "file"
         assert len(desk.day.heard(Reacquired)) == moves
-        assert desk.site.in_use() == 0
+        assert desk.site.seats_in_use() == 0
 
 
 def test_refresh_repeats_the_checkout_of_a_seat_and_sends_nothing_for_a_loan(desk, asked):
@@ -274,7 +274,7 @@ def test_refresh_repeats_the_checkout_of_a_seat_and_sends_nothing_for_a_loan(des
         lease.refresh()
         assert [method for _, method in asked] == methods
         assert source_of(lease) == source
-        assert desk.site.in_use() == 1
+        assert desk.site.seats_in_use() == 1
         assert desk.day.events == []
         lease.borrow(for_s=3600)
 
@@ -317,7 +317,7 @@ def test_refresh_of_a_trial_takes_a_seat_at_once_or_keeps_the_trial(desk):
     desk.site.is_off = False
     lease.refresh()
     assert source_of(lease) == "seat"
-    assert desk.site.in_use() == 1
+    assert desk.site.seats_in_use() == 1
 
 
 def test_refresh_of_a_lost_lease_raises_why_it_gets_no_seat(desk):
@@ -328,14 +328,14 @@ def test_refresh_of_a_lost_lease_raises_why_it_gets_no_seat(desk):
         lease.refresh(timeout=3)
     assert desk.office.now - began <= 3.1
     desk.office.tick()
-    assert desk.site.take("theirs", count=2) == 201
+    assert desk.site.checkout("theirs", count=2) == 201
     desk.site.is_off = False
     with pytest.raises(SeatsTaken):
         lease.refresh()
-    desk.site.give("theirs")
+    desk.site.checkin("theirs")
     lease.refresh()
     assert source_of(lease) == "seat"
-    assert desk.site.in_use() == 1
+    assert desk.site.seats_in_use() == 1
 
 
 def test_refresh_from_a_loan_to_a_license_lets_others_use_the_loan(desk):
@@ -365,33 +365,33 @@ def test_refresh_of_a_trial_returns_a_seat_whose_answer_was_lost(desk, monkeypat
     desk.office.wait(1)
     assert bool(lost) is True
     assert source_of(lease) == "trial"
-    assert desk.site.in_use() == 0
+    assert desk.site.seats_in_use() == 0
 
 
 def test_refresh_of_a_trial_waits_in_the_queue_of_the_new_servers(desk):
     desk.site.is_off = True
     lease = desk.checkout(has_trial=True, timeout=1)
     new = desk.day.admin.move(ONE)
-    assert new.take("theirs") == 201
-    desk.day.later(3, lambda: new.give("theirs"))
+    assert new.checkout("theirs") == 201
+    desk.day.later(3, lambda: new.checkin("theirs"))
     lease.refresh(wait=0.9 * TTL_S)
     assert {each.lease_id for each in desk.day.heard(Waiting)} == {lease.id}
     assert source_of(lease) == "seat"
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
 
 
 def test_refresh_uses_the_place_that_its_lease_has_in_the_queue(day):  # noqa: F811
     lease = day.checkout()
     lease.touch()
     day.office.wait(IDLE_S + 5)
-    assert day.old.take("theirs", count=2, for_s=3600) == 201
+    assert day.old.checkout("theirs", count=2, for_s=3600) == 201
     lease.touch()
     day.office.wait(1)
-    day.later(3, lambda: day.old.give("theirs"))
+    day.later(3, lambda: day.old.checkin("theirs"))
     lease.refresh(wait=30)
     assert {(each.position, each.of) for each in day.heard(Waiting)} == {(1, 1)}
     assert lease.valid is True
-    assert day.old.in_use() == 1
+    assert day.old.seats_in_use() == 1
     assert len(day.heard(Reacquired)) == 1
 
 
@@ -418,7 +418,7 @@ def test_a_trial_remembers_why_refresh_got_no_seat(desk):
     desk.site.is_off = True
     lease = desk.checkout(has_trial=True, timeout=1)
     desk.site.is_off = False
-    assert desk.site.take("theirs", count=2) == 201
+    assert desk.site.checkout("theirs", count=2) == 201
     with pytest.raises(SeatsTaken):
         lease.refresh(wait=0)
     assert isinstance(get_last_denial(lease), SeatsTaken)
@@ -461,8 +461,8 @@ def test_a_lease_follows_the_file_that_refresh_has_taken_from_a_variable(desk, m
     lease.refresh()
     third, second.is_off = admin.move(ONE), True
     desk.office.wait(TTL_S * 0.8)
-    assert third.in_use() == 1
-    assert desk.site.in_use() == 0
+    assert third.seats_in_use() == 1
+    assert desk.site.seats_in_use() == 0
 
 
 @pytest.mark.parametrize("call", ["refresh", "borrow", "claim"])
@@ -482,7 +482,7 @@ def test_a_lease_that_shares_its_session_takes_its_seat_along(day, call):  # noq
         lease.refresh() if call == "refresh" else lease.borrow(for_s=3600)
     assert lease.valid is True
     assert lease.is_borrowed == (call == "borrow")
-    assert day.old.in_use() == 2
+    assert day.old.seats_in_use() == 2
 
 
 # --- to other servers -----------------------------------------------------------------------------
@@ -494,7 +494,7 @@ def test_one_denial_stands_for_the_leases_of_its_kind_only(desk, asked):
     pairs, single = [desk.day.checkout(count=2) for _ in range(3)], desk.day.checkout()
     old.is_off, new = True, admin.move(ONE)
     desk.office.wait(TTL_S - 5)
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
     asked.clear()
     desk.office.wait(40)
     assert [each.valid for each in pairs] == [False] * 3
@@ -506,22 +506,22 @@ def test_a_call_follows_three_changes_of_the_file_at_most(desk):
     admin, sites = desk.day.admin, []
 
     def redirect_again():
-        if not sites or sites[-1].logged().count("DENIED"):
+        if not sites or sites[-1].read_debug_log().count("DENIED"):
             sites.append(admin.move(ONE))
 
     desk.checkout().checkin()
     desk.office.check = redirect_again
     with pytest.raises(PalError):
         desk.day.checkout(count=3, timeout=30)
-    assert sum("DENIED" in site.logged() for site in sites) == 3
+    assert sum("DENIED" in site.read_debug_log() for site in sites) == 3
 
 
 def test_the_wait_in_a_queue_does_not_begin_again_at_the_new_servers(desk):
     def redirect():
         desk.site.is_off = True
-        assert desk.day.admin.move(ONE).take("theirs") == 201
+        assert desk.day.admin.move(ONE).checkout("theirs") == 201
 
-    assert desk.site.take("theirs", count=2) == 201
+    assert desk.site.checkout("theirs", count=2) == 201
     desk.day.later(20, redirect)
     began = desk.office.now
     with pytest.raises(SeatsTaken):
@@ -532,16 +532,16 @@ def test_the_wait_in_a_queue_does_not_begin_again_at_the_new_servers(desk):
 def test_typed_servers_that_are_full_leave_the_client_and_its_seat_where_they_are(desk):
     lease = desk.day.checkout()
     new = desk.office.add_site(desk.day.folder / "new", "new.invalid", ONE).start()
-    assert new.take("theirs") == 201
+    assert new.checkout("theirs") == 201
     typed = ServerOverride(servername=palclient.parse_servername("27000@new.invalid"))
     session, flow = lease._begin_refresh(1, 0, typed)
     with pytest.raises(SeatsTaken):
         desk.office._call(flow, session.transport)
-    new.give("theirs")
+    new.checkin("theirs")
     desk.site.is_off = True
     desk.office.wait(TTL_S * 0.8)
     assert lease.valid is True
-    assert new.in_use() == 0
+    assert new.seats_in_use() == 0
 
 
 def test_servers_that_the_user_has_typed_replace_a_loan(desk):
@@ -552,7 +552,7 @@ def test_servers_that_the_user_has_typed_replace_a_loan(desk):
     session, flow = lease._begin_refresh(1, 0, typed)
     desk.office._call(flow, session.transport)
     assert source_of(lease) == "seat"
-    assert new.in_use() == 1
+    assert new.seats_in_use() == 1
 
 
 def test_servers_that_the_user_has_typed_are_the_only_source_of_refresh(desk):
@@ -566,7 +566,7 @@ def test_servers_that_the_user_has_typed_are_the_only_source_of_refresh(desk):
     for _ in range(2):
         refresh_as_the_dialog()
         assert source_of(lease) == "seat"
-        assert desk.site.in_use() == 1
+        assert desk.site.seats_in_use() == 1
     lease.refresh()
     desk.site.is_off = True
     with pytest.raises(TriadUnavailable):
@@ -579,16 +579,16 @@ def test_refresh_takes_no_other_lease_to_the_servers_of_a_new_variable(desk, mon
     client = Client(publisher_keys=[desk.office.key.public])
     moved, other = desk.day.checkout(client), desk.day.checkout(client)
     new = desk.office.add_site(desk.day.folder / "new", "new.invalid", ONE).start()
-    assert new.take("theirs") == 201
+    assert new.checkout("theirs") == 201
     (ini := desk.day.folder / "new.ini").write_text("[License]\nSERVERNAME=27000@new.invalid\n")
     monkeypatch.setenv("PALCLIENT_INI", str(ini))
     with pytest.raises(SeatsTaken):
         moved.refresh(wait=0)
-    new.give("theirs")
+    new.checkin("theirs")
     desk.site.is_off = True
     desk.office.wait(TTL_S + 10)
     assert other.valid is False
-    assert new.in_use() == 0
+    assert new.seats_in_use() == 0
 
 
 def test_a_lease_that_is_returned_after_an_unanswered_refresh_leaves_no_seat(desk):
@@ -598,11 +598,11 @@ def test_a_lease_that_is_returned_after_an_unanswered_refresh_leaves_no_seat(des
     computer.trouble = "deaf"
     with pytest.raises(TriadUnavailable):
         lease.refresh(timeout=1)
-    assert desk.site.in_use() == 1
+    assert desk.site.seats_in_use() == 1
     computer.trouble = ""
     lease.checkin()
     desk.office.wait(5)
-    assert desk.site.in_use() == 0
+    assert desk.site.seats_in_use() == 0
 
 
 @pytest.mark.parametrize("later_s", [0, 1, 2, 3])

@@ -72,7 +72,7 @@ def test_version_count_ttl_and_reacquire_of_a_checkout(day, checkout):
     with pytest.raises(CheckoutDenied, match="version"):
         checkout(version="99")
     lease = checkout(count=2, ttl=TTL_S - 5, reacquire="never")
-    assert day.old.in_use() == 2
+    assert day.old.seats_in_use() == 2
     assert lease.grant.ttl_s == TTL_S - 5
     cut_off(day, TTL_S)
     assert day.stays_valid(lease) is False
@@ -160,7 +160,7 @@ def test_the_timeout_of_a_leases_call(day, client, name, arguments):
 
 def test_the_options_of_refresh_and_checkin(day, client):
     lease = day.office.keep(finish(client.checkout("F", timeout=5)))
-    day.admin.move(ONE).take("theirs", for_s=3600)
+    day.admin.move(ONE).checkout("theirs", for_s=3600)
     assert time_failure(day, SeatsTaken, lambda: lease.refresh(wait=6)) == 6
     cut_off(day)
     assert time_failure(day, TriadUnavailable, lambda: lease.refresh(timeout=3)) == 3
@@ -184,4 +184,4 @@ def test_borrowing_moves_a_lease_to_other_servers_only_if_it_reacquires(
     else:
         with pytest.raises(TriadUnavailable):
             finish(borrow(for_s=600, timeout=2))
-    assert new.in_use() == lease.is_borrowed == (reacquire == "auto")
+    assert new.seats_in_use() == lease.is_borrowed == (reacquire == "auto")

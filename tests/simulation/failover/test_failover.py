@@ -30,22 +30,22 @@ import pytest
 from palclient.core.flow import PendingRequest
 from palclient.errors import PalError
 from palclient.events import Lost, Reacquired, Suspect
-from tests.support.simulated.renewal import VirtualRenewer
-from tests.support.simulated.runner import Reply
+from tests.support.simulated.renewal import SimulatedRenewer
+from tests.support.simulated.runner import ScriptedResponse
 from tests.support.simulated.scripted_triad import (
-    Part,
+    NodeBehavior,
     ScriptedTriad,
-    denying,
+    denying_master,
     down,
     electing,
     frozen,
-    garbage,
-    ids_of,
-    kind_of,
+    lease_ids_of,
     master,
     no_quorum,
     overloaded,
-    problem,
+    problem_body,
+    request_kind,
+    unrelated_service,
 )
 from tests.support.simulated.scripted_triad import standby as follows
 
@@ -54,37 +54,39 @@ FILES = sorted(Path(__file__).parent.glob("*.txt"))
 STORM = 8  # requests to one address in one second
 
 
-def line(term: int, poll_s: float) -> Part:
+def line(term: int, poll_s: float) -> NodeBehavior:
     """A master with a full pool and a queue."""
     return master(
         term,
-        lambda _part, call, _now: Reply(
-            status=202, body={"id": ids_of(call)[0], "position": 1, "of": 1, "poll_s": poll_s}
+        lambda _part, call, _now: ScriptedResponse(
+            status=202, body={"id": lease_ids_of(call)[0], "position": 1, "of": 1, "poll_s": poll_s}
         ),
     )
 
 
-def slow(term: int, answer_s: float) -> Part:
+def slow(term: int, answer_s: float) -> NodeBehavior:
     """A master behind a network with this latency."""
     usual = master(term)
 
-    def serve(part: Part, call: PendingRequest, now: float) -> Reply:
+    def serve(part: NodeBehavior, call: PendingRequest, now: float) -> ScriptedResponse:
         assert usual.serve is not None
         return replace(usual.serve(part, call, now), after_s=answer_s)
 
     return replace(usual, serve=serve)
 
 
-def forgetful(term: int, denial: str = "") -> Part:
+def forgetful(term: int, denial: str = "") -> NodeBehavior:
     """A master without leases; ``denial`` says how it refuses to grant one again."""
-    usual = denying(term, denial, detail="All seats are taken.") if denial else master(term)
+    usual = denying_master(term, denial, detail="All seats are taken.") if denial else master(term)
 
-    def serve(part: Part, call: PendingRequest, now: float) -> Reply:
+    def serve(part: NodeBehavior, call: PendingRequest, now: float) -> ScriptedResponse:
         assert usual.serve is not None
-        if kind_of(call) == "renewals":
-            return Reply(
+        if request_kind(call) == "renewals":
+            return ScriptedResponse(
                 body={
-                    "results": {lease_id: problem("lease-unknown") for lease_id in ids_of(call)},
+                    "results": {
+                        lease_id: problem_body("lease-unknown") for lease_id in lease_ids_of(call)
+                    },
                     "waited_s": 0.0,
                 }
             )
@@ -93,28 +95,28 @@ def forgetful(term: int, denial: str = "") -> Part:
     return replace(usual, serve=serve)
 
 
-def part_of(words: list[str], ttl_s: float) -> Part:
+def part_of(words: list[str], ttl_s: float) -> NodeBehavior:
     """Build the behavior that a line of a scenario names."""
     is_hasty = words[0] == "hasty"
     name, *rest = words[is_hasty:]
     cluster = [word.partition("=")[2] for word in rest if word.startswith("cluster=")]
     rest = [word for word in rest if not word.startswith("cluster=")]
-    parts: dict[str, Callable[[], Part]] = {
+    parts: dict[str, Callable[[], NodeBehavior]] = {
         "down": down,
         "frozen": frozen,
-        "garbage": garbage,
+        "garbage": unrelated_service,
         "master": lambda: master(int(rest[0])),
         "standby": lambda: follows(rest[0], int(rest[1])),
         "electing": lambda: electing(int(rest[0])),
         "no-quorum": lambda: no_quorum(int(rest[0])),
         "overloaded": lambda: overloaded(int(rest[0]), float(rest[1])),
-        "denies": lambda: denying(int(rest[0]), rest[1]),
+        "denies": lambda: denying_master(int(rest[0]), rest[1]),
         "line": lambda: line(int(rest[0]), float(rest[1])),
         "slow": lambda: slow(int(rest[0]), float(rest[1])),
         "forgetful": lambda: forgetful(int(rest[0]), *rest[1:]),
     }
     part = parts[name]()
-    part = replace(part, ttl_s=ttl_s, holds=part.holds and not is_hasty)
+    part = replace(part, ttl_s=ttl_s, parks_requests=part.parks_requests and not is_hasty)
     return replace(part, cluster=cluster[0]) if cluster else part
 
 
@@ -123,9 +125,9 @@ def set_up(triad: ScriptedTriad, given: list[str], ttl_s: float = 180.0) -> None
     for text in given:
         words = text.split()
         if words[0][0].isdigit():
-            triad.at(float(words[0]), words[1], part_of(words[2:], ttl_s))
+            triad.set_behavior_at(float(words[0]), words[1], part_of(words[2:], ttl_s))
         else:
-            triad.says(words[0], part_of(words[1:], ttl_s))
+            triad.set_behavior(words[0], part_of(words[1:], ttl_s))
 
 
 def played_checkout(given: list[str], options: dict[str, str]) -> list[str]:
@@ -136,7 +138,7 @@ def played_checkout(given: list[str], options: dict[str, str]) -> list[str]:
     )
     if "known" in options:
         name, _, term = options["known"].partition("@")
-        triad.knows_master(name, int(term))
+        triad.set_known_master(name, int(term))
     set_up(triad, given)
     try:
         grant = triad.checkout(
@@ -147,21 +149,21 @@ def played_checkout(given: list[str], options: dict[str, str]) -> list[str]:
         end = f"{type(error).__name__}: {error}" + (
             "\n(the id is given up)" if triad.progress.may_hold_seats else ""
         )
-    assert triad.most_in_a_second() <= STORM
-    return [*triad.log, f"{triad.took_s:8.3f} {end}"]
+    assert triad.peak_request_rate() <= STORM
+    return [*triad.trace, f"{triad.elapsed_s:8.3f} {end}"]
 
 
 def played_keep(given: list[str], options: dict[str, str]) -> list[str]:
     """Return the requests and events of the renewal flows."""
     ttl_s = float(options.get("ttl", 180))
-    renewer = VirtualRenewer(ttl_s=ttl_s, random=float(options.get("random", 0)))
-    renewer.hold(
+    renewer = SimulatedRenewer(ttl_s=ttl_s, random=float(options.get("random", 0)))
+    renewer.add_leases(
         *(f"id-{number}" for number in range(1, 1 + int(options.get("leases", 1)))),
         reacquire=options.get("reacquire") != "never",
     )
     set_up(renewer.triad, given, ttl_s)
-    renewer.until(float(options["until"]))
-    assert renewer.triad.most_in_a_second() <= STORM
+    renewer.advance_to(float(options["until"]))
+    assert renewer.triad.peak_request_rate() <= STORM
     events = []
     for at, event in renewer.events:
         more = ""
@@ -173,8 +175,8 @@ def played_keep(given: list[str], options: dict[str, str]) -> list[str]:
             more = ", the same seat" if event.same_seat else ", another seat"
         events.append(f"{at:8.3f} -> {type(event).__name__} {getattr(event, 'lease_id', '')}{more}")
     records = list(renewer.leases._records.values())
-    valid = sum(record.is_valid(renewer.net.now) for record in records)
-    lines = sorted(renewer.triad.log + events, key=lambda text: float(text.split()[0]))
+    valid = sum(record.is_valid(renewer.runner.now) for record in records)
+    lines = sorted(renewer.triad.trace + events, key=lambda text: float(text.split()[0]))
     return [*lines, f"{float(options['until']):8.3f} {valid} of {len(records)} held"]
 
 

@@ -13,7 +13,7 @@ from palserver.model.roles import Role
 from tests.support.simulated.fake_triad import (
     FAILOVER_S,
     HOLDER,
-    VirtualTriad,
+    SimulatedFakeTriad,
 )
 from tests.support.truth_table import (
     LINKS,
@@ -35,20 +35,20 @@ APART_S = FAILOVER_S + 0.3
 
 def started(
     order: tuple[Role, ...], up: frozenset[Role], cut: frozenset[Link], *, primary_is_master: bool
-) -> tuple[VirtualTriad, Role | None]:
+) -> tuple[SimulatedFakeTriad, Role | None]:
     """Start the nodes of a new triad one after the other, with time for an election between them.
 
     Return the triad and the master from before the last start.
     """
-    triad = VirtualTriad(primary_is_master=primary_is_master)
+    triad = SimulatedFakeTriad(primary_is_master=primary_is_master)
     for link in cut:
-        triad.cut(*link)
+        triad.cut_link(*link)
     sitting = None
     for role in order:
         if role in up:
             sitting = triad.master()
             triad.start(role)
-            triad.run(APART_S)
+            triad.advance(APART_S)
     return triad, sitting
 
 
@@ -62,10 +62,10 @@ def test_exactly_the_right_node_serves_after_a_start(
 ) -> None:
     """T1, T2, T4, T5, T7, T8, for nodes that start one by one."""
     triad, sitting = started(order, up, cut, primary_is_master=primary_is_master)
-    triad.run(SETTLED_S - APART_S)
+    triad.advance(SETTLED_S - APART_S)
 
     want = expected(up, cut, sitting=sitting, primary_is_master=primary_is_master)
-    assert triad.serving() == [want] * (want is not None)
+    assert triad.serving_roles() == [want] * (want is not None)
 
 
 @pytest.mark.parametrize("primary_is_master", [True, False], ids=["primary_is_master", "plain"])
@@ -74,14 +74,14 @@ def test_exactly_the_right_node_serves_when_all_start_at_once(
     up: frozenset[Role], cut: frozenset[Link], *, primary_is_master: bool
 ) -> None:
     """T3, and T8 where no node was master before: the primary and its partner."""
-    triad = VirtualTriad(primary_is_master=primary_is_master)
+    triad = SimulatedFakeTriad(primary_is_master=primary_is_master)
     for link in cut:
-        triad.cut(*link)
+        triad.cut_link(*link)
     triad.start(*(role for role in Role if role in up))
-    triad.run(SETTLED_S)
+    triad.advance(SETTLED_S)
 
     want = expected(up, cut, sitting=None, primary_is_master=primary_is_master)
-    assert triad.serving() == [want] * (want is not None)
+    assert triad.serving_roles() == [want] * (want is not None)
 
 
 @pytest.mark.parametrize(
@@ -99,20 +99,20 @@ def test_exactly_the_right_node_serves_after_nodes_die_and_links_break(
     for role in frozenset(Role) - up:
         triad.crash(role)
     for link in cut:
-        triad.cut(*link)
-    triad.run(SETTLED_S)
+        triad.cut_link(*link)
+    triad.advance(SETTLED_S)
     want = expected(up, cut, sitting=before, primary_is_master=primary_is_master)
-    assert triad.serving() == [want] * (want is not None)
+    assert triad.serving_roles() == [want] * (want is not None)
 
     triad.heal()
     triad.start(*(role for role in Role if role not in up))
-    triad.run(SETTLED_S)
+    triad.advance(SETTLED_S)
 
     if want is None and not primary_is_master:
         # no master to keep, and no fresh start: either node may win
-        assert len(triad.serving()) == 1
+        assert len(triad.serving_roles()) == 1
     else:
-        assert triad.serving() == [
+        assert triad.serving_roles() == [
             expected(
                 frozenset(Role), frozenset(), sitting=want, primary_is_master=primary_is_master
             )
@@ -126,14 +126,14 @@ def test_a_node_outside_the_quorum_answers_status_and_refuses_checkouts(
     """T9: a node that can be reached need not serve."""
     triad, _ = started(PRIMARY_FIRST, frozenset(Role), frozenset(), primary_is_master=True)
     for link in cut:
-        triad.cut(*link)
-    triad.run(SETTLED_S)
+        triad.cut_link(*link)
+    triad.advance(SETTLED_S)
 
     for role in Role:
         status = triad.status(role)
         assert (status["state"] == "master") == (triad.master() is role)
         if triad.master() is not role:
-            token = triad.ask(
+            token = triad.send_request(
                 role, Checkout(id=role.value, feature="RISK", version="0", count=1, holder=HOLDER)
             )
-            assert triad.answers[token].status in {421, 503}
+            assert triad.responses[token].status in {421, 503}

@@ -30,7 +30,7 @@ from tests.simulation.recovery.changing_site import (
 )
 from tests.simulation.recovery.program import BrokenPromise
 from tests.support.simulated.clients import LATENCY_S, Computer, Office, Program
-from tests.support.simulated.server import Site
+from tests.support.simulated.server import SimulatedServer
 
 
 class Silence(BaseException):
@@ -127,10 +127,10 @@ class VirtualWorld(Office):
     def start(self, machine):
         """Start a server."""
         if machine not in self._sites:
-            self._sites[machine] = Site(machine.folder / "unused", ttl_s=self.ttl_s)
+            self._sites[machine] = SimulatedServer(machine.folder / "unused", ttl_s=self.ttl_s)
         site, folder = self._sites[machine], machine.folder
         (folder / "state").mkdir(exist_ok=True)
-        site.true_s, site.vendor = self.wall_s, machine.vendor
+        site.true_time_s, site.vendor = self.wall_s, machine.vendor
         site.settings = replace(
             site.settings,
             license=folder / "license.dat",
@@ -158,14 +158,14 @@ class VirtualWorld(Office):
     def read_usage(self, machine):
         """Return the usage report of a server."""
         self.tick()
-        self._sites[machine].ask(Usage())
+        self._sites[machine].request(Usage())
         site = self._sites[machine]
-        return site.body | site.node.common_response_fields()
+        return site.last_response | site.node.common_response_fields()
 
     def answer(self, machine, method, path, headers, body):
         """Return the answer of a server to a request."""
         site = self._sites[machine]
-        site.wait(self.wall_s - site.true_s)
+        site.advance(self.wall_s - site.true_time_s)
         node = site.node
         call = codec.decode_request(method=method, path=path, headers=headers, body=body)
 

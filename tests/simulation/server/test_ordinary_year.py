@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 from palclient.errors import ConfigError
-from tests.support.simulated.server import DAY_S, HOUR_S, Site
+from tests.support.simulated.server import DAY_S, HOUR_S, SimulatedServer
 
 TTL_S = 10 * DAY_S
 """Programs renew at each step, and a step takes less than this."""
@@ -63,7 +63,7 @@ class Year:
     def new_order(self, days):
         """Return three lines that last for these days."""
         seats = [(self.rng.choice(VERSIONS), self.rng.randint(1, 3)) for _ in range(3)]
-        return Order(tuple(seats), (self.site.true_s // DAY_S + days) * DAY_S)
+        return Order(tuple(seats), (self.site.true_time_s // DAY_S + days) * DAY_S)
 
     def write_order(self, order):
         """Write its lines into one file."""
@@ -115,15 +115,15 @@ class Year:
         user, version, count = rng.choice(USERS), rng.choice(VERSIONS), rng.choice((1, 1, 1, 2))
         asked = Held(user, version, count, 0.0, 0.0)
         fits = self.fits(asked) and any(version <= each for each, _ in self.valid_lines())
-        answer = site.take(name, user, f"{version}.0", count, for_s=for_s)
-        assert (answer == 201) == fits, (asked, site.body, self.order, self.held)
+        answer = site.checkout(name, user, f"{version}.0", count, for_s=for_s)
+        assert (answer == 201) == fits, (asked, site.last_response, self.order, self.held)
         self.seen[answer] += 1
         if fits:
             until_s = self.end_of_grant()
-            lent_until_s = for_s and site.true_s + min(for_s, until_s - site.wall_s())
+            lent_until_s = for_s and site.true_time_s + min(for_s, until_s - site.wall_s())
             self.held[name] = Held(user, version, count, lent_until_s, until_s)
         else:
-            assert repr(user) in site.body["detail"]
+            assert repr(user) in site.last_response["detail"]
 
     def borrow(self):
         """For up to twenty days."""
@@ -133,12 +133,12 @@ class Year:
         """A lease or a loan."""
         if self.held:
             name = self.rng.choice(sorted(self.held))
-            self.site.give(name)
+            self.site.checkin(name)
             del self.held[name]
 
     def wait(self):
         """For up to nine days."""
-        self.site.wait(self.rng.uniform(0, 9 * DAY_S))
+        self.site.advance(self.rng.uniform(0, 9 * DAY_S))
 
     def renew_license(self):
         """It may have fewer seats, or other versions."""
@@ -158,7 +158,7 @@ class Year:
         if kind == "typo":
             site.options.write_text("MAX two F USER ann\n")
         elif kind == "old" and self.held and self.is_licensed():
-            self.write_order(Order(self.order.seats, site.true_s - 300 * DAY_S))
+            self.write_order(Order(self.order.seats, site.true_time_s - 300 * DAY_S))
         else:
             site.license.write_text(site.license.read_text()[: 0 if kind == "empty" else 30])
         assert not self.reread()
@@ -171,19 +171,19 @@ class Year:
     def restart(self):
         """The machine is down for up to an hour."""
         self.site.stop()
-        self.site.true_s += self.rng.uniform(0, HOUR_S)
+        self.site.true_time_s += self.rng.uniform(0, HOUR_S)
         self.site.start()
 
     def jump(self):
         """The clock is wrong for a while, in which the server may be restarted."""
         site = self.site
-        site.set_clock(self.rng.choice((-1, 1)) * self.rng.choice((3, 40, 500)) * DAY_S)
+        site.set_clock_offset(self.rng.choice((-1, 1)) * self.rng.choice((3, 40, 500)) * DAY_S)
         for step in self.rng.sample((self.restart, self.give_back, self.check_out), 2):
             step()
-            site.wait(self.rng.uniform(0, 5 * HOUR_S))
+            site.advance(self.rng.uniform(0, 5 * HOUR_S))
             assert site.warnings("clock")
             self.check()
-        site.set_clock(0)
+        site.set_clock_offset(0)
         assert not site.warnings("clock")
 
     def check(self):
@@ -192,13 +192,16 @@ class Year:
         leases = [name for name, each in self.held.items() if not each.lent_until_s]
         lost = set(leases) - set(site.renew(*leases))
         for name in lost:
-            assert min(self.held[name].licensed_until_s, self.order.until_s) + DAY_S <= site.true_s
+            assert (
+                min(self.held[name].licensed_until_s, self.order.until_s) + DAY_S
+                <= site.true_time_s
+            )
         for name, each in list(self.held.items()):
             # The program lets a loan go at its end; the server keeps it for a ttl more.
-            if name in lost or 0 < each.lent_until_s < site.true_s:
-                site.give(name)
+            if name in lost or 0 < each.lent_until_s < site.true_time_s:
+                site.checkin(name)
                 del self.held[name]
-        assert site.in_use() == sum(each.count for each in self.held.values())
+        assert site.seats_in_use() == sum(each.count for each in self.held.values())
         assert (site.health() == "master") == self.is_licensed()
         assert self.is_licensed() or site.warnings("license")
 
@@ -229,7 +232,7 @@ class YearOfRivals(Year):
 
     def renew_license(self):
         """An order that has ended long ago is kept under another name."""
-        if self.order.until_s < self.site.true_s:
+        if self.order.until_s < self.site.true_time_s:
             ended = replace(self.order, until_s=self.order.until_s - 600 * DAY_S).lines()[1]
             text = f"FEATURE F {self.site.vendor} {ended} SIGN=0123ABCD\n"
             self.site.license.with_name("ended.lic").write_text(text)
@@ -256,7 +259,7 @@ class YearOfUpgrades(YearOfRivals):
     def new_order(self, days):
         """The upgrade may be for more or fewer seats than the permanent order."""
         seats = (1, self.rng.randint(2, 5)), (self.rng.choice((2, 3)), self.rng.randint(1, 6))
-        return Order(seats, (self.site.true_s // DAY_S + days // 3) * DAY_S)
+        return Order(seats, (self.site.true_time_s // DAY_S + days // 3) * DAY_S)
 
     def valid_lines(self):
         """After the end of the upgrade, the permanent order is left."""
@@ -269,7 +272,9 @@ class YearOfUpgrades(YearOfRivals):
 
     def end_of_grant(self):
         """The answer says which line it is of."""
-        return inf if self.site.body["license_expires"] == "permanent" else self.order.until_s
+        return (
+            inf if self.site.last_response["license_expires"] == "permanent" else self.order.until_s
+        )
 
     def is_licensed(self):
         """The permanent order never ends."""
@@ -281,12 +286,12 @@ class YearOfUpgrades(YearOfRivals):
     "kind, seed", [*product([Year], range(4)), *product([YearOfRivals, YearOfUpgrades], range(2))]
 )
 def test_an_ordinary_year(tmp_path, kind, seed):
-    with Site(tmp_path, ttl_s=TTL_S) as site:
-        year, began_s = kind(site, Random(seed)), site.true_s
+    with SimulatedServer(tmp_path, ttl_s=TTL_S) as site:
+        year, began_s = kind(site, Random(seed)), site.true_time_s
         for _ in range(350):
             year.step()
         assert year.seen[201] > 20
         assert year.seen["seats-taken"] > 5
-        days = (site.true_s - began_s) / DAY_S
-        assert len(site.hours()) <= days + 2
-        assert max(site.hours().values()) <= 9 * 25
+        days = (site.true_time_s - began_s) / DAY_S
+        assert len(site.seat_hours_by_day()) <= days + 2
+        assert max(site.seat_hours_by_day().values()) <= 9 * 25

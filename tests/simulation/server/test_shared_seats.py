@@ -11,7 +11,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.support.simulated.dispatcher import DAY_S
-from tests.support.simulated.orders import Orders
+from tests.support.simulated.orders import MultiOrderHarness
 
 STEPS = 40
 KINDS = {
@@ -94,7 +94,7 @@ class History:
         self.rng, self.letters, self.serial = Random(seed), letters, 0
         self.has_ends = seed % 3 == 0
         self.lines = [self._make_line() for _ in range(self.rng.randint(2, 3))]
-        self.master = Orders([*map(str, self.lines)], ttl_s=DAY_S)
+        self.master = MultiOrderHarness([*map(str, self.lines)], ttl_s=DAY_S)
         self.windows, self.loans, self.faults, self.log = {}, set(), {}, [[*map(str, self.lines)]]
         steps = [self._check_out, self._convert, self._give, self._reread, self._restart]
         for number in range(STEPS):
@@ -114,7 +114,7 @@ class History:
         return count_unseated(self.lines, list_needs(windows, loans, any(self.letters)))
 
     def _ask(self, name, window, replaces=""):
-        answer = self.master.take(
+        answer = self.master.checkout(
             name,
             window.user,
             version=f"{window.version}.0",
@@ -150,7 +150,7 @@ class History:
         window = self.windows[former]._replace(loan="" if former in self.loans else name)
         is_granted = self._ask(name, window, former)
         windows, loans = self.windows | {name: window}, self.loans | {window.loan} - {""}
-        if self.master.body.get("replaced") or not is_granted:
+        if self.master.last_response.get("replaced") or not is_granted:
             del windows[former]
             loans -= {former}
         if is_granted and window.loan:
@@ -162,7 +162,7 @@ class History:
     def _give(self, _):
         if self.windows:
             name = self.rng.choice(sorted(self.windows))
-            self.master.give(name)
+            self.master.checkin(name)
             del self.windows[name]
             self.loans -= {name}
             self.log.append(("return", name))

@@ -90,8 +90,8 @@ class Desk:
 
     def seats(self):
         """Return how many seats the server counts, and how many loans."""
-        self.site.ask(Usage())
-        [pool] = self.site.body["features"]
+        self.site.request(Usage())
+        [pool] = self.site.last_response["features"]
         return pool["in_use"], len(pool.get("lingering", ()))
 
     def files(self):

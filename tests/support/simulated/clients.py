@@ -28,7 +28,7 @@ from palserver.web.protocol import encode_outcome
 from palserver.wire import codec
 from tests.support.publisher_clock import set_publishers_clock
 from tests.support.simulated.license_cache import cache_license_checks
-from tests.support.simulated.server import Site
+from tests.support.simulated.server import SimulatedServer
 
 SERVERNAME = "27000@127.0.0.1"
 TTL_S = 60.0
@@ -163,7 +163,7 @@ class Office:
     def __init__(self, folder, patch, rng, sold):
         self.key, self.sites, self.hosts = PublisherKey.generate(), [], {}
         self.site = site = self.add_site(folder, "127.0.0.1", sold)
-        self.now, self._epoch_s = 1000.0, site.true_s - 1000.0
+        self.now, self._epoch_s = 1000.0, site.true_time_s - 1000.0
         self.in_flight, self._tasks, self._frozen, self._leases = [], [], [], []
         self._locks = []
         self.running = self.interruption = None
@@ -172,7 +172,7 @@ class Office:
 
     def add_site(self, folder, host, sold):
         """Return another server with a license of its own, which is not started yet."""
-        site, server_key = Site(folder, ttl_s=TTL_S), PublisherKey.generate()
+        site, server_key = SimulatedServer(folder, ttl_s=TTL_S), PublisherKey.generate()
         site.is_off = site.has_tls = False
         server_key.save(folder / "server.pem")
         site.settings = replace(site.settings, server_key=folder / "server.pem")
@@ -181,7 +181,7 @@ class Office:
         site.license.write_text(
             issue_license(self.key, vendor=site.vendor, servers=servers, features=features)
         )
-        site.true_s = self.wall_s if self.sites else site.true_s
+        site.true_time_s = self.wall_s if self.sites else site.true_time_s
         self.sites.append(site)
         self.hosts[host] = site
         return site
@@ -287,7 +287,7 @@ class Office:
     def tick(self):
         """Bring the servers to the present time."""
         for site in self.sites:
-            site.wait(self.wall_s - site.true_s)
+            site.advance(self.wall_s - site.true_time_s)
 
     def _call(self, flow, transport, *_):
         """Stand in for ``blocking_runner.run``: the other programs run while the call blocks."""

@@ -13,16 +13,16 @@ from palserver.model.requests import Checkout, Renew, Return
 from palserver.model.roles import Role
 from palserver.model.seats import RecordVersion, SeatTable
 
-HEAD = "SERVER lic1 ANY 27000\nVENDOR acme\n"
-START = datetime(2030, 1, 1, tzinfo=UTC).timestamp()
+LICENSE_HEADER = "SERVER lic1 ANY 27000\nVENDOR acme\n"
+START_S = datetime(2030, 1, 1, tzinfo=UTC).timestamp()
 DAY_S = 24 * 3600.0
 
 
-class Master:
+class DispatcherHarness:
     """Serves license ``lines`` from 1 January 2030 on. It is its own write log."""
 
     def __init__(self, lines, options="", *, ttl_s=120.0, **policy):
-        self.now, self.term, self.usage = 0.0, 0, []
+        self.now, self.term, self.usage_events = 0.0, 0, []
         self._ttl_s, self._policy = ttl_s, policy
         self._read(lines, options)
         self.table = SeatTable({}, now=0.0)
@@ -30,7 +30,7 @@ class Master:
 
     def _read(self, lines, options):
         read, rules = (
-            read_license_file((HEAD + lines).encode()),
+            read_license_file((LICENSE_HEADER + lines).encode()),
             read_options_file(options.encode()),
         )
         assert read.errors + rules.errors == ()
@@ -42,7 +42,7 @@ class Master:
             features={name: sum(line.seats for line in pool) for name, pool in pools.items()},
             lines=pools,
             ttl_s=self._ttl_s,
-            wall_epoch_s=START,
+            wall_epoch_s=START_S,
         )
 
     def restart(self):
@@ -73,32 +73,34 @@ class Master:
     def _write(self, records, usage):
         self.table.apply(records, self.now)
         self.next_version = RecordVersion(self.term, self.next_version.op + 1)
-        self.usage += usage
+        self.usage_events += usage
 
-    def ask(self, request):
+    def request(self, request):
         """Return the status or the name of the problem; `body` has the rest."""
         decision = self.service.handle_request(request, waited_s=0.0, now=self.now)
         self._write(decision.records, decision.usage_events)
-        self.body = decision.response.body
-        return str(self.body.get("type", "")).rpartition(":")[2] or decision.response.status
-
-    def take(self, name, who="ann", feature="A", count=1, version="0", **more):
-        """Return the status, or the name of the problem. ``who`` is ``user[@host[@display]]``."""
-        holder = {"host": "pc"} | dict(
-            zip(("user", "host", "display"), who.split("@"), strict=False)
-        )
-        return self.ask(
-            Checkout(id=name, feature=feature, version=version, count=count, holder=holder, **more)
+        self.last_response = decision.response.body
+        return (
+            str(self.last_response.get("type", "")).rpartition(":")[2] or decision.response.status
         )
 
-    def give(self, *ids):
+    def checkout(self, name, holder="ann", feature="A", count=1, version="0", **more):
+        """Return the status, or the name of the problem. ``holder`` is ``user[@host[@display]]``."""
+        fields = {"host": "pc"} | dict(
+            zip(("user", "host", "display"), holder.split("@"), strict=False)
+        )
+        return self.request(
+            Checkout(id=name, feature=feature, version=version, count=count, holder=fields, **more)
+        )
+
+    def checkin(self, *ids):
         """Return these checkouts in one request."""
-        assert self.ask(Return(ids=ids)) == 200
+        assert self.request(Return(ids=ids)) == 200
 
     def renew(self, *ids):
         """Return the ids that are still held."""
-        self.ask(Renew(ids=ids))
-        return [name for name, result in self.body["results"].items() if "ttl_s" in result]
+        self.request(Renew(ids=ids))
+        return [name for name, result in self.last_response["results"].items() if "ttl_s" in result]
 
     def remove(self, feature, user, host=None, *, force=False):
         """Return how many checkouts were removed, and how many stay borrowed."""
@@ -107,7 +109,7 @@ class Master:
         self._write(decision.records, decision.usage_events)
         return {name: len(entries) for name, entries in decision.response.body.items()}
 
-    def wait(self, seconds):
+    def advance(self, seconds):
         """Let time pass, and free what has expired."""
         self.now += seconds
         for _ in range(1_000):
@@ -116,6 +118,6 @@ class Master:
             self._write(*self.service.expire(self.now))
         raise AssertionError("the service stays due")
 
-    def in_use(self):
+    def seats_in_use(self):
         """Return the seats in use by feature."""
         return {pool["feature"]: pool["in_use"] for pool in self.service.summarize_pools(self.now)}

@@ -46,16 +46,16 @@ PRIMARY, SECONDARY, TERTIARY = Role
 HEARTBEAT_S = 0.1
 FAILOVER_S = 0.395
 TTL_S = 1.0
-TRIAD = ("27000@lic1", "27001@lic2", "27002@lic3")
+TRIAD_ADDRESSES = ("27000@lic1", "27001@lic2", "27002@lic3")
 HOLDER = {"user": "ann", "host": "pc7"}
 
 
-class TwoMasters(AssertionError):
+class SplitBrainError(AssertionError):
     """Two nodes would have served at one instant (T7)."""
 
 
 @dataclass(slots=True, kw_only=True)
-class Host:
+class SimulatedHost:
     """The machine of one node: the disk outlives the process."""
 
     config: FakeNodeConfig
@@ -68,24 +68,24 @@ class Host:
     backlog: list[Callable[[], None]] = field(default_factory=list)
 
 
-def log_of(disk: DiskImage) -> TableLogReplayer:
+def _replay_log(disk: DiskImage) -> TableLogReplayer:
     """Return the log of a node that starts from this disk."""
     log = TableLogReplayer()
     log.apply(AppendRecords(records=disk.records, lineage=disk.lineage))
     return log
 
 
-def _write(host: Host, effect: LogEntry | OpenLog) -> None:
+def _write_log(host: SimulatedHost, effect: LogEntry | OpenLog) -> None:
     """Write to the log of a node. `CompactLog` would not change its state."""
     if isinstance(effect, OpenLog):
-        host.log = log_of(DiskImage() if effect.is_new else host.disk)
+        host.log = _replay_log(DiskImage() if effect.is_new else host.disk)
     else:
         host.log.apply(effect)
     records = tuple(host.log.records.values())
     host.disk = replace(host.disk, records=records, lineage=host.log.lineage)
 
 
-class VirtualTriad:
+class SimulatedFakeTriad:
     """The three hosts and the network between them.
 
     ``now`` is true time in seconds; a host's own clock runs at its ``rate``.
@@ -100,10 +100,10 @@ class VirtualTriad:
     ) -> None:
         self.now = 0.0
         self.hosts = {
-            role: Host(
+            role: SimulatedHost(
                 config=FakeNodeConfig(
                     role=role,
-                    triad=TRIAD,
+                    triad=TRIAD_ADDRESSES,
                     cluster="c1",
                     features={"RISK": 2} if features is None else features,
                     heartbeat_s=HEARTBEAT_S,
@@ -113,15 +113,15 @@ class VirtualTriad:
             )
             for role in Role
         }
-        self.cuts: set[tuple[Role, Role]] = set()
-        self.delays: Callable[[], Iterable[float]] = lambda: (
+        self.cut_links: set[tuple[Role, Role]] = set()
+        self.message_delays: Callable[[], Iterable[float]] = lambda: (
             0.001,
         )  # one entry per copy: none is a loss, two are a duplicate
-        self.answers: dict[int, Answer] = {}
-        self.happened: list[tuple[float, Role, JournalLine]] = []
-        self.lines: list[tuple[float, Role, str]] = []
-        self.report: list[tuple[float, Role, Mapping[str, object]]] = []
-        self.halts: dict[Role, str] = {}
+        self.responses: dict[int, Answer] = {}
+        self.journal: list[tuple[float, Role, JournalLine]] = []
+        self.debug_lines: list[tuple[float, Role, str]] = []
+        self.report_lines: list[tuple[float, Role, Mapping[str, object]]] = []
+        self.halt_reasons: dict[Role, str] = {}
         self._agenda: list[tuple[float, int, Callable[[], None]]] = []
         self._ticks: dict[Role, float] = {}
         self._order = count()
@@ -144,7 +144,7 @@ class VirtualTriad:
         """Kill the process as SIGKILL does; its disk keeps what was written."""
         self.hosts[role].node = None
 
-    def wipe(self, role: Role) -> None:
+    def wipe_disk(self, role: Role) -> None:
         """Erase the disk too."""
         self.crash(role)
         self.hosts[role].disk = DiskImage()
@@ -153,7 +153,7 @@ class VirtualTriad:
         """Stop the process as SIGSTOP does: the clock runs on, messages wait."""
         self.hosts[role].paused = True
 
-    def thaw(self, role: Role) -> None:
+    def resume(self, role: Role) -> None:
         """Continue the process as SIGCONT does; it first reads the waiting messages."""
         host = self.hosts[role]
         host.paused = False
@@ -166,20 +166,22 @@ class VirtualTriad:
         """Shut down in order."""
         self._handle(role, Stop())
 
-    def cut(self, one: Role, other: Role, *, both: bool = True) -> None:
-        """Lose all messages from ``one`` to ``other``; with ``both``, in both directions."""
-        self.cuts |= {(one, other), (other, one)} if both else {(one, other)}
+    def cut_link(self, one: Role, other: Role, *, bidirectional: bool = True) -> None:
+        """Lose all messages from ``one`` to ``other``; with ``bidirectional``, in both directions."""
+        self.cut_links |= {(one, other), (other, one)} if bidirectional else {(one, other)}
 
     def isolate(self, role: Role) -> None:
         """Cut both links of a node."""
         for other in PEER_ROLES[role]:
-            self.cut(role, other)
+            self.cut_link(role, other)
 
     def heal(self) -> None:
         """Restore all links."""
-        self.cuts.clear()
+        self.cut_links.clear()
 
-    def ask(self, role: Role, request: Request, *, park_s: float = 0.0, after_term: int = 0) -> int:
+    def send_request(
+        self, role: Role, request: Request, *, park_s: float = 0.0, after_term: int = 0
+    ) -> int:
         """Send a client's request; ``answers`` has its answer under the returned token."""
         token = next(self._tokens)
         self._handle(
@@ -187,11 +189,11 @@ class VirtualTriad:
         )
         return token
 
-    def hang_up(self, role: Role, token: int) -> None:
+    def disconnect_client(self, role: Role, token: int) -> None:
         """Close the client's connection of a request."""
         self._handle(role, ClientGone(token=token))
 
-    def run(self, seconds: float) -> None:
+    def advance(self, seconds: float) -> None:
         """Advance the virtual time."""
         end = self.now + seconds
         while True:
@@ -215,21 +217,21 @@ class VirtualTriad:
                 tick_at, ticking = at, role
         return tick_at, ticking
 
-    def run_until(self, has_happened: Callable[[], object], step_s: float = 0.001) -> None:
+    def advance_until(self, has_happened: Callable[[], object], step_s: float = 0.001) -> None:
         """Run in steps until a condition holds; raise AssertionError after 10 virtual seconds."""
         end = self.now + 10.0
         while not has_happened():
             assert self.now < end, "it did not happen in time"
-            self.run(step_s)
+            self.advance(step_s)
 
-    def run_until_serving(self, limit_s: float) -> Role:
+    def advance_until_serving(self, limit_s: float) -> Role:
         """Run until a node serves; raise AssertionError if none does within ``limit_s``."""
         end = self.now + limit_s
         while self.now < end:
             master = self.master()
             if master is not None:
                 return master
-            self.run(0.001)
+            self.advance(0.001)
         raise AssertionError(f"no node serves after {limit_s} s")
 
     # --- state that a test reads ------------------------------------------------------------------
@@ -238,7 +240,7 @@ class VirtualTriad:
         """Return the time on a host's monotonic clock."""
         return 1000.0 + self.now * self.hosts[role].rate
 
-    def serving(self) -> list[Role]:
+    def serving_roles(self) -> list[Role]:
         """Return the nodes that would answer as master at this instant."""
         return [
             role
@@ -248,11 +250,11 @@ class VirtualTriad:
 
     def master(self) -> Role | None:
         """Return the one node that serves."""
-        return next(iter(self.serving()), None)
+        return next(iter(self.serving_roles()), None)
 
     def status(self, role: Role) -> dict[str, object]:
         """Return a node's status."""
-        return dict(self.answers[self.ask(role, Status())].body)
+        return dict(self.responses[self.send_request(role, Status())].body)
 
     def node(self, role: Role) -> NodeStateMachine:
         """Return the running node."""
@@ -260,13 +262,13 @@ class VirtualTriad:
         assert node is not None, f"the {role.value} is down"
         return node
 
-    def events(self, name: str) -> list[tuple[float, Role, JournalLine]]:
+    def events_of(self, name: str) -> list[tuple[float, Role, JournalLine]]:
         """Return the journal's entries of this name: time, node and facts."""
-        return [entry for entry in self.happened if entry[2].name == name]
+        return [entry for entry in self.journal if entry[2].name == name]
 
     # --- implementation ---------------------------------------------------------------------------
 
-    def at(self, delay_s: float, do: Callable[[], None]) -> None:
+    def call_later(self, delay_s: float, do: Callable[[], None]) -> None:
         """Schedule an action."""
         heapq.heappush(self._agenda, (self.now + delay_s, next(self._order), do))
 
@@ -281,9 +283,9 @@ class VirtualTriad:
         return self.hosts[role].node is not None and not self.hosts[role].paused
 
     def _check(self) -> None:
-        serving = self.serving()
+        serving = self.serving_roles()
         if len(serving) > 1:
-            raise TwoMasters(f"{self.now:.4f}: {', '.join(role.value for role in serving)}")
+            raise SplitBrainError(f"{self.now:.4f}: {', '.join(role.value for role in serving)}")
 
     def _handle(self, role: Role, event: Event) -> None:
         host = self.hosts[role]
@@ -296,56 +298,60 @@ class VirtualTriad:
             )
             return
         for effect in host.node.handle(event, self.clock(role)):
-            self._carry_out(role, host, effect)
+            self._apply_effect(role, host, effect)
         if host.node is not None:
             self._ticks[role] = (
                 self.now + max(0.0, (host.node.wake_at - self.clock(role)) / host.rate) + 1e-9
             )
         self._check()
 
-    def _carry_out(self, role: Role, host: Host, effect: Effect) -> None:
+    def _apply_effect(self, role: Role, host: SimulatedHost, effect: Effect) -> None:
         match effect:
             case PeerSend():
-                self._send(role, effect.to, effect.message)
+                self._send_peer_request(role, effect.to, effect.message)
             case PeerAnswer():
-                self._reply(effect)
+                self._send_peer_response(effect)
             case SaveBallot():
                 host.disk = replace(host.disk, ballot=effect)
             case OpenLog() | AppendRecords() | AppendPiece() | AdoptPieces():
-                _write(host, effect)
+                _write_log(host, effect)
             case Answer():
-                self.answers[effect.token] = effect
+                self.responses[effect.token] = effect
             case JournalLine():
-                self.happened.append((self.now, role, effect))
+                self.journal.append((self.now, role, effect))
             case DebugLine() | ReportLine():
                 self._log(role, effect)
             case Halt():
-                self.halts[role] = effect.reason
+                self.halt_reasons[role] = effect.reason
                 host.node = None
 
     def _log(self, role: Role, line: DebugLine | ReportLine) -> None:
         if isinstance(line, DebugLine):
-            self.lines.append((self.now, role, line.text))
+            self.debug_lines.append((self.now, role, line.text))
         else:
-            self.report.append((self.now, role, line.members))
+            self.report_lines.append((self.now, role, line.members))
 
-    def _send(self, sender: Role, to: Role, message: Message) -> None:
+    def _send_peer_request(self, sender: Role, to: Role, message: Message) -> None:
         start_count = self.hosts[sender].start_count
-        for delay_s in self.delays():
-            self.at(delay_s, lambda: self._arrive(sender, start_count, to, message))
+        for delay_s in self.message_delays():
+            self.call_later(
+                delay_s, lambda: self._deliver_request(sender, start_count, to, message)
+            )
 
-    def _arrive(self, sender: Role, start_count: int, to: Role, message: Message) -> None:
-        if (sender, to) in self.cuts or self.hosts[to].node is None:
+    def _deliver_request(self, sender: Role, start_count: int, to: Role, message: Message) -> None:
+        if (sender, to) in self.cut_links or self.hosts[to].node is None:
             return
         token = next(self._tokens)
         self._asked[token] = sender, start_count, to
         self._handle(to, PeerCall(token=token, message=message))
 
-    def _reply(self, effect: PeerAnswer) -> None:
+    def _send_peer_response(self, effect: PeerAnswer) -> None:
         asker, start_count, answerer = self._asked.pop(effect.token)
-        for delay_s in self.delays():
-            self.at(delay_s, lambda: self._return(asker, start_count, answerer, effect.message))
+        for delay_s in self.message_delays():
+            self.call_later(
+                delay_s, lambda: self._return(asker, start_count, answerer, effect.message)
+            )
 
     def _return(self, asker: Role, start_count: int, answerer: Role, message: Message) -> None:
-        if (answerer, asker) not in self.cuts and self.hosts[asker].start_count == start_count:
+        if (answerer, asker) not in self.cut_links and self.hosts[asker].start_count == start_count:
             self._handle(asker, PeerReply(message=message))

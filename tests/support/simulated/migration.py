@@ -69,8 +69,8 @@ class Administrator:
 
     def count_seats(self, site):
         """Return the seats of each process at a server, without the borrowed ones."""
-        site.ask(Usage())
-        holders = [each for pool in site.body["features"] for each in pool["holders"]]
+        site.request(Usage())
+        holders = [each for pool in site.last_response["features"] for each in pool["holders"]]
         return Counter(each["holder"]["pid"] for each in holders if not each.get("borrowed_until"))
 
     def _new_name(self):

@@ -13,33 +13,33 @@ from palclient.core.renewal import checkin_loop, claim_loop, expiry_loop, renewa
 from palclient.events import Event
 from palclient.models import Grant
 from tests.support.simulated.scripted_triad import (
-    CLUSTER,
-    NAMES,
+    CLUSTER_ID,
+    ROLE_NAMES,
     ScriptedTriad,
-    grant,
-    kind_of,
-    request,
+    grant_body,
+    make_checkout_request,
+    request_kind,
 )
 
-MADE: list[VirtualRenewer] = []  # for those who look at all that a test made
+CREATED_RENEWERS: list[SimulatedRenewer] = []  # for those who look at all that a test made
 
 
-class VirtualRenewer:
+class SimulatedRenewer:
     """The renewal thread without a thread: four flows, the lease table, and the events."""
 
     def __init__(self, *, ttl_s: float = 180.0, random: float = 0.0) -> None:
         self.triad = ScriptedTriad(random=random)
-        self.net = self.triad.net
-        self.start = self.net.now
+        self.runner = self.triad.runner
+        self.started_at = self.runner.now
         self.ttl_s = ttl_s
-        for name, part in zip(NAMES, self.triad.parts, strict=True):
-            self.triad.says(name, replace(part, ttl_s=ttl_s))
-        self.triad.knows_master()
+        for name, part in zip(ROLE_NAMES, self.triad.behaviors, strict=True):
+            self.triad.set_behavior(name, replace(part, ttl_s=ttl_s))
+        self.triad.set_known_master()
         self.triad.on_replaced = self._wake
         self.events: list[tuple[float, Event]] = []
         self._is_woken = False
         self.leases = LeaseTable(nullcontext(), lambda: self.triad.random, self._emit, self._wake)
-        now, context = self.net.now, self.triad.context
+        now, context = self.runner.now, self.triad.context
         self.tasks: list[Any] = []
         self.tasks += [
             self.triad.spawn(renewal_loop(self.leases, context, now=now)),
@@ -49,36 +49,36 @@ class VirtualRenewer:
             self.triad.spawn(claim_loop(self.leases, context, now=now)),
             self.triad.spawn(checkin_loop(self.leases, context, now=now)),
         ]
-        MADE.append(self)
+        CREATED_RENEWERS.append(self)
 
-    def hold(
+    def add_leases(
         self,
         first: str,
         *more: str,
         ttl_s: float | None = None,
         reacquire: bool = True,
         seq: int = 42,
-        cluster: str = CLUSTER,
+        cluster: str = CLUSTER_ID,
     ) -> LeaseRecord:
         """Add leases that are granted now; return the record of the first."""
         for lease_id in (first, *more):
             own = Grant(
-                **grant(lease_id, ttl_s=ttl_s or self.ttl_s, seq=seq),
+                **grant_body(lease_id, ttl_s=ttl_s or self.ttl_s, seq=seq),
                 node="27000@lic1",
                 role=None,
                 cluster=cluster,
                 term=7,
             )
-            asked = request(lease_id=lease_id)
-            self.leases.add(LeaseRecord(own, asked, sent_at=self.net.now, reacquire=reacquire))
+            asked = make_checkout_request(lease_id=lease_id)
+            self.leases.add(LeaseRecord(own, asked, sent_at=self.runner.now, reacquire=reacquire))
         return self.leases._records[first]
 
-    def until(self, after_s: float) -> None:
+    def advance_to(self, after_s: float) -> None:
         """Run the flows until this time."""
-        self.net.run_until(self.start + after_s)
+        self.runner.run_until(self.started_at + after_s)
         assert [task.error for task in self.tasks] == [None] * 4
         assert all(
-            task.wake_at is not None or task.open or self._is_idle(index)
+            task.wake_at is not None or task.pending_requests or self._is_idle(index)
             for index, task in enumerate(self.tasks)
         )
 
@@ -93,28 +93,28 @@ class VirtualRenewer:
         )
         return not has_work[index]
 
-    def asked(self, kind: str) -> list[tuple[float, PendingRequest]]:
+    def requests_of_kind(self, kind: str) -> list[tuple[float, PendingRequest]]:
         """Return the times of all calls of one kind."""
         return [
-            (round(one.at - self.start, 4), one.call)
-            for one in self.net.asked
-            if kind_of(one.call) == kind
+            (round(one.at - self.started_at, 4), one.request)
+            for one in self.runner.sent_requests
+            if request_kind(one.request) == kind
         ]
 
-    def times_of(self, kind: type[Event]) -> list[float]:
+    def event_times(self, kind: type[Event]) -> list[float]:
         """Return the times of all events of one type."""
         return [at for at, event in self.events if type(event) is kind]
 
     def _emit(self, event: Event) -> None:
-        self.events.append((round(self.net.now - self.start, 4), event))
+        self.events.append((round(self.runner.now - self.started_at, 4), event))
 
     def _wake(self) -> None:
         """Wake all flows soon, and once however often this is called before, as the thread does."""
         if not self._is_woken:
             self._is_woken = True
-            self.net.after(0.0, self._wake_all)
+            self.runner.call_later(0.0, self._wake_all)
 
     def _wake_all(self) -> None:
         self._is_woken = False
         for task in self.tasks:
-            self.net.wake(task)
+            self.runner.wake(task)

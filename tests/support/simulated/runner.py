@@ -1,8 +1,8 @@
 """Run flows with functions as nodes on a virtual clock, without sockets and sleeps.
 
 A node is a function ``node(call, now)`` that returns the end of a call: a ``Reply`` or a
-``Failure``, each ``after_s`` from now, or ``SILENCE``. A node that parks a request keeps the call
-and says ``SILENCE``; ``VirtualRunner.end`` answers it later.
+``Failure``, each ``after_s`` from now, or ``NO_RESPONSE``. A node that parks a request keeps the call
+and says ``NO_RESPONSE``; ``VirtualRunner.end`` answers it later.
 
     net = VirtualRunner([primary, secondary, tertiary])
     net.at(1.0, lambda: net.nodes.__setitem__(0, refuses))
@@ -30,11 +30,11 @@ from palclient.core.flow import (
     TimerFired,
 )
 
-STEP_LIMIT = 100_000  # a flow that never comes to an end fails its test instead of hanging it
+MAX_STEPS = 100_000  # a flow that never comes to an end fails its test instead of hanging it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Reply:
+class ScriptedResponse:
     """A whole HTTP answer, ``after_s`` seconds from now.
 
     A body that is a mapping is sent as JSON.
@@ -47,7 +47,7 @@ class Reply:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Failure:
+class ScriptedFailure:
     """No whole answer, ``after_s`` seconds from now."""
 
     outcome: FailureKind
@@ -56,25 +56,27 @@ class Failure:
     detail: str = "scripted"
 
 
-REFUSED = Failure(outcome=FailureKind.REFUSED, sent=False, detail="Connection refused (errno 111)")
-SILENCE = None
+CONNECTION_REFUSED = ScriptedFailure(
+    outcome=FailureKind.REFUSED, sent=False, detail="Connection refused (errno 111)"
+)
+NO_RESPONSE = None
 
-Fate = Reply | Failure | None
-Node = Callable[[PendingRequest, float], Fate]
+ScriptedOutcome = ScriptedResponse | ScriptedFailure | None
+NodeHandler = Callable[[PendingRequest, float], ScriptedOutcome]
 
 
-def scripted(*fates: Fate) -> Node:
+def scripted_node(*fates: ScriptedOutcome) -> NodeHandler:
     """A node that does this with its calls, in turn, and the last for ever."""
     left = list(fates)
     return lambda _call, _now: left.pop(0) if len(left) > 1 else left[0]
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
-class VirtualTask(Generic[Result]):
+class FlowTask(Generic[Result]):
     """One flow under the virtual clock."""
 
     flow: Flow[Result]
-    open: dict[int, PendingRequest] = field(default_factory=dict)
+    pending_requests: dict[int, PendingRequest] = field(default_factory=dict)
     wake_at: float | None = None
     resumed: int = 0
     is_done: bool = False
@@ -83,45 +85,45 @@ class VirtualTask(Generic[Result]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Asked:
+class LoggedRequest:
     """A call that a flow started, and when."""
 
     at: float
-    call: PendingRequest
+    request: PendingRequest
 
 
-class VirtualRunner:
+class VirtualFlowRunner:
     """The clock, the nodes, and the flows.
 
     ``asked`` lists every call that was started, ``cancelled`` every one that was given up.
     """
 
-    def __init__(self, nodes: Sequence[Node], *, now: float = 1000.0) -> None:
+    def __init__(self, nodes: Sequence[NodeHandler], *, now: float = 1000.0) -> None:
         self.nodes = list(nodes)
         self.now = now
         # The next call to these nodes uses a connection that was idle.
         self.has_idle_connection: set[int] = set()
         # The nodes whose answers a flow has disowned.
-        self.disowned: set[int] = set()
-        self.asked: list[Asked] = []
-        self.cancelled: list[Asked] = []
+        self.discarded_connections: set[int] = set()
+        self.sent_requests: list[LoggedRequest] = []
+        self.cancelled_requests: list[LoggedRequest] = []
         self._agenda: list[tuple[float, int, Callable[[], None]]] = []
         self._order = count()
 
-    def at(self, instant: float, action: Callable[[], None]) -> None:
+    def call_at(self, instant: float, action: Callable[[], None]) -> None:
         """Do this when the clock reads ``instant`` (or at once, if that has passed).
 
         Actions of one instant are done in the order they were given.
         """
         heapq.heappush(self._agenda, (max(instant, self.now), next(self._order), action))
 
-    def after(self, delay_s: float, action: Callable[[], None]) -> None:
+    def call_later(self, delay_s: float, action: Callable[[], None]) -> None:
         """Do this so many seconds from now."""
-        self.at(self.now + delay_s, action)
+        self.call_at(self.now + delay_s, action)
 
-    def spawn(self, flow: Flow[Result]) -> VirtualTask[Result]:
+    def spawn(self, flow: Flow[Result]) -> FlowTask[Result]:
         """Begin a flow now; ``run_until`` and ``run`` carry it on."""
-        task = VirtualTask(flow=flow)
+        task = FlowTask(flow=flow)
         self._resume(task, None)
         return task
 
@@ -130,11 +132,11 @@ class VirtualRunner:
 
         Returns its result or raises its error.
         """
-        return self.finish(self.spawn(flow))
+        return self.run_until_complete(self.spawn(flow))
 
-    def finish(self, task: VirtualTask[Result]) -> Result:
+    def run_until_complete(self, task: FlowTask[Result]) -> Result:
         """The same for a flow that has begun."""
-        for _ in range(STEP_LIMIT):
+        for _ in range(MAX_STEPS):
             if task.is_done:
                 break
             assert self._agenda, (
@@ -142,7 +144,7 @@ class VirtualRunner:
                 " wake_at"
             )
             self._next()
-        assert task.is_done, f"the flow did not end within {STEP_LIMIT} events"
+        assert task.is_done, f"the flow did not end within {MAX_STEPS} events"
         if task.error is not None:
             raise task.error
         result: Result = task.result
@@ -150,41 +152,47 @@ class VirtualRunner:
 
     def run_until(self, instant: float) -> None:
         """Let time pass until ``instant``."""
-        for _ in range(STEP_LIMIT):
+        for _ in range(MAX_STEPS):
             if not self._agenda or self._agenda[0][0] > instant:
                 break
             self._next()
         else:
-            raise AssertionError(f"more than {STEP_LIMIT} events before {instant}")
+            raise AssertionError(f"more than {MAX_STEPS} events before {instant}")
         self.now = max(self.now, instant)
 
-    def wake(self, task: VirtualTask[Any]) -> None:
+    def wake(self, task: FlowTask[Any]) -> None:
         """Resume a flow early."""
-        self.after(0.0, lambda: self._resume(task, TimerFired(now=self.now)))
+        self.call_later(0.0, lambda: self._resume(task, TimerFired(now=self.now)))
 
-    def close(self, task: VirtualTask[Any]) -> None:
+    def close(self, task: FlowTask[Any]) -> None:
         """End a flow from outside, as Ctrl-C does."""
         self._end(task)
         task.flow.close()
 
-    def end(self, task: VirtualTask[Any], call: PendingRequest, fate: Reply | Failure) -> None:
-        """End a call that got SILENCE (a parked one) in this way, ``after_s`` from now.
+    def complete_request(
+        self, task: FlowTask[Any], call: PendingRequest, fate: ScriptedResponse | ScriptedFailure
+    ) -> None:
+        """End a call that got NO_RESPONSE (a parked one) in this way, ``after_s`` from now.
 
         Nothing happens if it has ended or was cancelled.
         """
-        sent_at = next(asked.at for asked in reversed(self.asked) if asked.call is call)
-        self.after(fate.after_s, lambda: self._over(task, call, self._event(call, fate, sent_at)))
+        sent_at = next(asked.at for asked in reversed(self.sent_requests) if asked.request is call)
+        self.call_later(
+            fate.after_s, lambda: self._over(task, call, self._event(call, fate, sent_at))
+        )
 
-    def end_all(self, task: VirtualTask[Any], node: int, fate: Reply | Failure) -> None:
+    def complete_requests(
+        self, task: FlowTask[Any], node: int, fate: ScriptedResponse | ScriptedFailure
+    ) -> None:
         """The same for every open call of a flow at one node."""
-        for call in [call for call in task.open.values() if call.node == node]:
-            self.end(task, call, fate)
+        for call in [call for call in task.pending_requests.values() if call.node == node]:
+            self.complete_request(task, call, fate)
 
     def _next(self) -> None:
         self.now, _, action = heapq.heappop(self._agenda)
         action()
 
-    def _resume(self, task: VirtualTask[Any], event: FlowEvent | None) -> None:
+    def _resume(self, task: FlowTask[Any], event: FlowEvent | None) -> None:
         if task.is_done:
             return
         task.resumed += 1
@@ -200,33 +208,35 @@ class VirtualRunner:
         else:
             self._carry_out(task, step)
 
-    def _end(self, task: VirtualTask[Any]) -> None:
+    def _end(self, task: FlowTask[Any]) -> None:
         """As a runner does: whatever a flow left open is cancelled."""
         task.is_done = True
-        self.cancelled += [Asked(at=self.now, call=call) for call in task.open.values()]
-        task.open.clear()
+        self.cancelled_requests += [
+            LoggedRequest(at=self.now, request=call) for call in task.pending_requests.values()
+        ]
+        task.pending_requests.clear()
 
-    def _carry_out(self, task: VirtualTask[Any], step: FlowStep) -> None:
+    def _carry_out(self, task: FlowTask[Any], step: FlowStep) -> None:
         for request_id in step.cancel:
-            call = task.open.pop(request_id, None)
+            call = task.pending_requests.pop(request_id, None)
             if call is not None:
-                self.cancelled.append(Asked(at=self.now, call=call))
+                self.cancelled_requests.append(LoggedRequest(at=self.now, request=call))
         for call in step.start:
-            assert call.id not in task.open, f"call id {call.id} is in use"
+            assert call.id not in task.pending_requests, f"call id {call.id} is in use"
             self._start(task, call)
         task.wake_at = step.wake_at
         if step.wake_at is not None:
             resumed = task.resumed
-            self.at(step.wake_at, lambda: self._wake_if(task, resumed))
+            self.call_at(step.wake_at, lambda: self._wake_if(task, resumed))
 
-    def _wake_if(self, task: VirtualTask[Any], resumed: int) -> None:
+    def _wake_if(self, task: FlowTask[Any], resumed: int) -> None:
         """``wake_at`` holds until the flow is resumed."""
         if task.resumed == resumed:
             self._resume(task, TimerFired(now=self.now))
 
-    def _start(self, task: VirtualTask[Any], call: PendingRequest) -> None:
-        task.open[call.id] = call
-        self.asked.append(Asked(at=self.now, call=call))
+    def _start(self, task: FlowTask[Any], call: PendingRequest) -> None:
+        task.pending_requests[call.id] = call
+        self.sent_requests.append(LoggedRequest(at=self.now, request=call))
         fate = self.nodes[call.node](call, self.now)
         late = RequestFailure(
             request_id=call.id,
@@ -237,22 +247,22 @@ class VirtualRunner:
             reused_connection=call.node in self.has_idle_connection,
         )
         self.has_idle_connection.discard(call.node)
-        self.at(call.response_deadline, lambda: self._over(task, call, late))
+        self.call_at(call.response_deadline, lambda: self._over(task, call, late))
         if fate is not None:
-            self.end(task, call, fate)
+            self.complete_request(task, call, fate)
 
     def _over(
-        self, task: VirtualTask[Any], call: PendingRequest, event: HttpResponse | RequestFailure
+        self, task: FlowTask[Any], call: PendingRequest, event: HttpResponse | RequestFailure
     ) -> None:
-        if task.open.get(call.id) is call:
-            del task.open[call.id]
+        if task.pending_requests.get(call.id) is call:
+            del task.pending_requests[call.id]
             self._resume(task, event)
 
     def _event(
-        self, call: PendingRequest, fate: Reply | Failure, sent_at: float
+        self, call: PendingRequest, fate: ScriptedResponse | ScriptedFailure, sent_at: float
     ) -> HttpResponse | RequestFailure:
         """The end of a call, at the instant when it comes."""
-        if isinstance(fate, Failure):
+        if isinstance(fate, ScriptedFailure):
             return RequestFailure(
                 request_id=call.id,
                 now=self.now,
@@ -268,5 +278,5 @@ class VirtualRunner:
             status=fate.status,
             content_type=fate.content_type,
             body=body,
-            discard_connection=lambda: self.disowned.add(call.node),
+            discard_connection=lambda: self.discarded_connections.add(call.node),
         )

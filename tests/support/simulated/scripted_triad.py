@@ -28,25 +28,25 @@ from palclient.events import MasterChanged, Waiting
 from palclient.formats.servername import parse_servername
 from palclient.models import ROLES, Endpoint, Holder, Role
 from tests.support.simulated.runner import (
-    REFUSED,
-    SILENCE,
-    Failure,
-    Fate,
-    Reply,
-    VirtualRunner,
-    VirtualTask,
+    CONNECTION_REFUSED,
+    NO_RESPONSE,
+    FlowTask,
+    ScriptedFailure,
+    ScriptedOutcome,
+    ScriptedResponse,
+    VirtualFlowRunner,
 )
 
-CLUSTER = "9f1c"
-SERVERS = "27000@lic1,27001@lic2,27002@lic3"
-NAMES = ("primary", "secondary", "tertiary")
+CLUSTER_ID = "9f1c"
+TRIAD_SERVERNAME = "27000@lic1,27001@lic2,27002@lic3"
+ROLE_NAMES = ("primary", "secondary", "tertiary")
 RTT_S = 0.001
 TTL_S = 180.0
 
 Body = dict[str, Any]
-Serve = Callable[["Part", PendingRequest, float], Reply]
+RequestHandler = Callable[["NodeBehavior", PendingRequest, float], ScriptedResponse]
 
-STATUS_OF = {
+STATUS_BY_PROBLEM = {
     "not-master": 421,
     "no-quorum": 503,
     "electing": 503,
@@ -70,7 +70,9 @@ STATUS_OF = {
 }
 
 
-def request(*, count: int = 1, lease_id: str = "id-1", queue: bool = False) -> CheckoutRequest:
+def make_checkout_request(
+    *, count: int = 1, lease_id: str = "id-1", queue: bool = False
+) -> CheckoutRequest:
     """A checkout of one seat."""
     return CheckoutRequest(
         id=lease_id,
@@ -83,30 +85,32 @@ def request(*, count: int = 1, lease_id: str = "id-1", queue: bool = False) -> C
     )
 
 
-def speech(*, term: int = 7, role: str | None = "primary", cluster: str = CLUSTER) -> Body:
+def sender_fields(
+    *, term: int = 7, role: str | None = "primary", cluster: str = CLUSTER_ID
+) -> Body:
     """Return the members that every reply has about its sender."""
     return {"node": f"27000@{role}", "role": role, "cluster": cluster, "term": term}
 
 
-def node_info(
-    *, term: int = 7, role: Role | None = Role.PRIMARY, cluster: str = CLUSTER
+def make_node_info(
+    *, term: int = 7, role: Role | None = Role.PRIMARY, cluster: str = CLUSTER_ID
 ) -> NodeInfo:
     """The same, decoded."""
     return NodeInfo(node="27000@lic", role=role, cluster=cluster, term=term)
 
 
-def problem(name: str, **more: Any) -> Body:
+def problem_body(name: str, **more: Any) -> Body:
     """A problem's own members."""
     return {
         "type": f"urn:palclient:problem:{name}",
         "title": name,
-        "status": STATUS_OF.get(name, 500),
+        "status": STATUS_BY_PROBLEM.get(name, 500),
         "code": -1,
         **more,
     }
 
 
-def grant(
+def grant_body(
     lease_id: str, *, seq: int = 42, ttl_s: float = TTL_S, count: int = 1, waited_s: float = 0.0
 ) -> Body:
     """A grant's own members."""
@@ -124,7 +128,7 @@ def grant(
     }
 
 
-def answered(
+def make_http_response(
     body: Mapping[str, Any] | bytes, *, status: int = 200, now: float = 0.001, sent_at: float = 0.0
 ) -> HttpResponse:
     """Return an answer as the transport reports it."""
@@ -143,139 +147,157 @@ def answered(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Part:
+class NodeBehavior:
     """``serve`` answers as master; without it the node refuses with ``refusal``.
 
     ``known_term``: it knows another master, of this term.
 
-    ``holds`` is False for a node that does not play by the rule of parking. ``fate``: it does this
+    ``parks_requests`` is False for a node that does not play by the rule of parking. ``fate``: it does this
     with every call, whatever it asks.
     """
 
     term: int = 0
-    serve: Serve | None = None
-    refusal: Body = field(default_factory=dict)
+    serve: RequestHandler | None = None
+    rejection: Body = field(default_factory=dict)
     known_term: int = -1
-    holds: bool = True
-    fate: Failure | Reply | None = None
-    mute: bool = False
-    cluster: str = CLUSTER
+    parks_requests: bool = True
+    fixed_outcome: ScriptedFailure | ScriptedResponse | None = None
+    is_frozen: bool = False
+    cluster: str = CLUSTER_ID
     ttl_s: float = TTL_S
 
 
-def down() -> Part:
+def down() -> NodeBehavior:
     """No process listens."""
-    return Part(fate=REFUSED)
+    return NodeBehavior(fixed_outcome=CONNECTION_REFUSED)
 
 
-def frozen() -> Part:
+def frozen() -> NodeBehavior:
     """It accepts requests and never answers."""
-    return Part(mute=True)
+    return NodeBehavior(is_frozen=True)
 
 
-def garbage(body: bytes = b"<html>It works!</html>") -> Part:
+def unrelated_service(body: bytes = b"<html>It works!</html>") -> NodeBehavior:
     """It answers with HTTP that is not the protocol."""
-    return Part(fate=Reply(body=body, after_s=RTT_S))
+    return NodeBehavior(fixed_outcome=ScriptedResponse(body=body, after_s=RTT_S))
 
 
-def fails(outcome: FailureKind, *, sent: bool, after_s: float = RTT_S) -> Part:
+def failing_with(outcome: FailureKind, *, sent: bool, after_s: float = RTT_S) -> NodeBehavior:
     """Every call fails like this."""
-    return Part(fate=Failure(outcome=outcome, sent=sent, after_s=after_s))
+    return NodeBehavior(fixed_outcome=ScriptedFailure(outcome=outcome, sent=sent, after_s=after_s))
 
 
 def master(
-    term: int, serve: Serve | None = None, *, cluster: str = CLUSTER, ttl_s: float = TTL_S
-) -> Part:
+    term: int,
+    serve: RequestHandler | None = None,
+    *,
+    cluster: str = CLUSTER_ID,
+    ttl_s: float = TTL_S,
+) -> NodeBehavior:
     """It serves every request, or answers as given."""
-    return Part(term=term, serve=serve or serves_all, cluster=cluster, ttl_s=ttl_s)
+    return NodeBehavior(
+        term=term, serve=serve or respond_with_success, cluster=cluster, ttl_s=ttl_s
+    )
 
 
-def drops_over(max_ids: int, *, ttl_s: float = TTL_S) -> Part:
+def master_dropping_batches_over(max_ids: int, *, ttl_s: float = TTL_S) -> NodeBehavior:
     """A master on a network that drops requests with more ids than this."""
 
-    def serve(part: Part, call: PendingRequest, now: float) -> Reply:
-        reply = serves_all(part, call, now)
-        return replace(reply, after_s=1e6) if len(ids_of(call)) > max_ids else reply
+    def serve(part: NodeBehavior, call: PendingRequest, now: float) -> ScriptedResponse:
+        reply = respond_with_success(part, call, now)
+        return replace(reply, after_s=1e6) if len(lease_ids_of(call)) > max_ids else reply
 
     return master(7, serve, ttl_s=ttl_s)
 
 
-def denying(term: int, name: str, *, cluster: str = CLUSTER, **more: Any) -> Part:
+def denying_master(term: int, name: str, *, cluster: str = CLUSTER_ID, **more: Any) -> NodeBehavior:
     """A master that answers everything with this problem."""
     return master(
         term,
-        lambda _part, _call, _now: Reply(
-            status=STATUS_OF.get(name, 500), body=problem(name, **more)
+        lambda _part, _call, _now: ScriptedResponse(
+            status=STATUS_BY_PROBLEM.get(name, 500), body=problem_body(name, **more)
         ),
         cluster=cluster,
     )
 
 
-def standby(of: str | None, term: int, *, holds: bool = True, cluster: str = CLUSTER) -> Part:
+def standby(
+    of: str | None, term: int, *, parks_requests: bool = True, cluster: str = CLUSTER_ID
+) -> NodeBehavior:
     """It follows the master in this role."""
-    return Part(
+    return NodeBehavior(
         term=term,
-        refusal=problem("not-master", master=of),
+        rejection=problem_body("not-master", master=of),
         known_term=term,
-        holds=holds,
+        parks_requests=parks_requests,
         cluster=cluster,
     )
 
 
-def electing(term: int, *, holds: bool = True) -> Part:
+def electing(term: int, *, parks_requests: bool = True) -> NodeBehavior:
     """It sees another node, and no master."""
-    return Part(term=term, refusal=problem("electing", master=None), holds=holds)
+    return NodeBehavior(
+        term=term, rejection=problem_body("electing", master=None), parks_requests=parks_requests
+    )
 
 
-def no_quorum(term: int, *, holds: bool = True) -> Part:
+def no_quorum(term: int, *, parks_requests: bool = True) -> NodeBehavior:
     """It sees neither of the others."""
-    return Part(term=term, refusal=problem("no-quorum", master=None), holds=holds)
+    return NodeBehavior(
+        term=term, rejection=problem_body("no-quorum", master=None), parks_requests=parks_requests
+    )
 
 
-def overloaded(term: int, retry_after_s: float) -> Part:
+def overloaded(term: int, retry_after_s: float) -> NodeBehavior:
     """It reports overload."""
-    return Part(term=term, refusal=problem("overloaded", retry_after_s=retry_after_s), holds=False)
+    return NodeBehavior(
+        term=term,
+        rejection=problem_body("overloaded", retry_after_s=retry_after_s),
+        parks_requests=False,
+    )
 
 
-def serves_all(part: Part, call: PendingRequest, _now: float) -> Reply:
+def respond_with_success(part: NodeBehavior, call: PendingRequest, _now: float) -> ScriptedResponse:
     """Grant, renew and return everything."""
     method, target = call.request.method, call.request.target
     if target == "/v1/renewals":
-        return Reply(
+        return ScriptedResponse(
             body={
-                "results": {lease_id: {"ttl_s": part.ttl_s} for lease_id in ids_of(call)},
+                "results": {lease_id: {"ttl_s": part.ttl_s} for lease_id in lease_ids_of(call)},
                 "waited_s": 0.0,
             }
         )
     if target == "/v1/returns":
-        return Reply(body={"results": dict.fromkeys(ids_of(call), True)})
+        return ScriptedResponse(body={"results": dict.fromkeys(lease_ids_of(call), True)})
     if target.startswith("/v1/usage"):
-        return Reply(body={"features": []})
+        return ScriptedResponse(body={"features": []})
     if target == "/v1/status":
-        return Reply(
+        return ScriptedResponse(
             body={"state": "master", "quorum": True, "master": "primary", "failover_s": 79}
         )
     if method == "DELETE":
-        return Reply(body={"returned": True})
-    return Reply(
+        return ScriptedResponse(body={"returned": True})
+    return ScriptedResponse(
         status=201,
-        body=grant(ids_of(call)[0], ttl_s=part.ttl_s, count=json.loads(call.request.body)["count"]),
+        body=grant_body(
+            lease_ids_of(call)[0], ttl_s=part.ttl_s, count=json.loads(call.request.body)["count"]
+        ),
     )
 
 
-def ids_of(call: PendingRequest) -> tuple[str, ...]:
+def lease_ids_of(call: PendingRequest) -> tuple[str, ...]:
     """Return the lease ids in a call."""
     if call.request.target in ("/v1/renewals", "/v1/returns"):
         return tuple(json.loads(call.request.body)["ids"])
     return (call.request.target.rpartition("/")[2],)
 
 
-def header(call: PendingRequest, name: str) -> str | None:
+def get_header(call: PendingRequest, name: str) -> str | None:
     """Return a header of a call."""
     return dict(call.request.headers).get(name)
 
 
-def kind_of(call: PendingRequest) -> str:
+def request_kind(call: PendingRequest) -> str:
     """Return the kind of request of a call."""
     path = call.request.target.split("/")[2]
     return {
@@ -288,7 +310,7 @@ def kind_of(call: PendingRequest) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class _Parked:
+class _ParkedRequest:
     call: PendingRequest
     node: int
     began: float
@@ -305,77 +327,83 @@ class ScriptedTriad:
     def __init__(
         self,
         *,
-        servers: str = SERVERS,
+        servers: str = TRIAD_SERVERNAME,
         random: float = 0.0,
         policy: RetryPolicy | None = None,
         ttl_s: float | None = None,
     ) -> None:
         servername = parse_servername(servers)
-        self.parts: list[Part] = [master(7), standby("primary", 7), standby("primary", 7)][
-            : len(servername.endpoints)
-        ]
-        self.listens: list[int | None] = [None] * len(
-            self.parts
+        self.behaviors: list[NodeBehavior] = [
+            master(7),
+            standby("primary", 7),
+            standby("primary", 7),
+        ][: len(servername.endpoints)]
+        self.listening_ports: list[int | None] = [None] * len(
+            self.behaviors
         )  # the one port on which a node without a port in SERVERNAME is
-        self.elsewhere: Failure | None = REFUSED  # what becomes of a call to another of its ports
-        self.net = VirtualRunner([self._node(index) for index in range(len(self.parts))])
-        self.start = self.net.now
-        self.tasks: list[VirtualTask[Any]] = []
-        self.parked: list[_Parked] = []
-        self.changes: list[MasterChanged] = []
+        self.wrong_port_outcome: ScriptedFailure | None = (
+            CONNECTION_REFUSED  # what becomes of a call to another of its ports
+        )
+        self.runner = VirtualFlowRunner([self._node(index) for index in range(len(self.behaviors))])
+        self.started_at = self.runner.now
+        self.tasks: list[FlowTask[Any]] = []
+        self.parked: list[_ParkedRequest] = []
+        self.master_changes: list[MasterChanged] = []
         self.on_replaced: Callable[[], None] = lambda: None
-        self.knowledge = TopologyTracker(
-            new_topology(servername), nullcontext(), self.changes.append, self._tell_replaced
+        self.tracker = TopologyTracker(
+            new_topology(servername), nullcontext(), self.master_changes.append, self._tell_replaced
         )
         self.random = random
         self.context = RequestRoutingContext(
-            tracker=self.knowledge,
+            tracker=self.tracker,
             policy=policy or RetryPolicy(),
             random=lambda: self.random,
             ttl_s=ttl_s,
         )
         self.progress = CheckoutProgress()
-        self.waiting: list[Waiting] = []
-        self.log: list[str] = []
-        self.took_s = 0.0
+        self.waiting_events: list[Waiting] = []
+        self.trace: list[str] = []
+        self.elapsed_s = 0.0
 
     # --- playing ---
 
-    def says(self, name: str, part: Part) -> None:
+    def set_behavior(self, name: str, part: NodeBehavior) -> None:
         """Let a node play this part from now on; it answers what is parked there if it can."""
-        index = NAMES.index(name)
-        self.parts[index] = part
+        index = ROLE_NAMES.index(name)
+        self.behaviors[index] = part
         for entry in [entry for entry in self.parked if entry.node == index]:
             self._release(entry)
 
-    def at(self, after_s: float, name: str, part: Part) -> None:
+    def set_behavior_at(self, after_s: float, name: str, part: NodeBehavior) -> None:
         """The same, so long after the start."""
-        self.net.at(self.start + after_s, lambda: self.says(name, part))
+        self.runner.call_at(self.started_at + after_s, lambda: self.set_behavior(name, part))
 
-    def knows_master(self, name: str = "primary", term: int = 7, *, cluster: str = CLUSTER) -> None:
+    def set_known_master(
+        self, name: str = "primary", term: int = 7, *, cluster: str = CLUSTER_ID
+    ) -> None:
         """Record that the client knows this master."""
-        index = NAMES.index(name)
-        port = self.knowledge.topology.nodes[index].port
-        self.knowledge.update(
+        index = ROLE_NAMES.index(name)
+        port = self.tracker.topology.nodes[index].port
+        self.tracker.update(
             NodeResponded(
                 node=index,
                 port=port,
-                sender=node_info(term=term, role=ROLES[index], cluster=cluster),
+                sender=make_node_info(term=term, role=ROLES[index], cluster=cluster),
                 is_master=True,
             )
         )
 
-    def spawn(self, flow: Flow[Result]) -> VirtualTask[Result]:
+    def spawn(self, flow: Flow[Result]) -> FlowTask[Result]:
         """Start a flow whose parked calls this triad can answer."""
-        task = self.net.spawn(flow)
+        task = self.runner.spawn(flow)
         self.tasks.append(task)
         return task
 
     def run(self, flow: Flow[Result], *, limit_s: float = 1000.0) -> Result:
         """Run a flow to its end."""
         task = self.spawn(self._timed(flow))
-        while not task.is_done and self.net.now < self.start + limit_s:
-            self.net.run_until(min(self.net.now + 0.1, self.start + limit_s))
+        while not task.is_done and self.runner.now < self.started_at + limit_s:
+            self.runner.run_until(min(self.runner.now + 0.1, self.started_at + limit_s))
         assert task.is_done, f"the flow did not end within {limit_s} s"
         if task.error is not None:
             raise task.error
@@ -389,7 +417,7 @@ class ScriptedTriad:
         try:
             return (yield from flow)
         finally:
-            self.took_s = round(self.net.now - self.start, 4)
+            self.elapsed_s = round(self.runner.now - self.started_at, 4)
 
     def checkout_flow(
         self, *, timeout_s: float = 10.0, wait_s: float = 0.0, count: int = 1
@@ -397,12 +425,12 @@ class ScriptedTriad:
         """The flow of a checkout."""
         limits = CheckoutTimeouts(timeout_s=timeout_s, wait_s=wait_s)
         return checkout(
-            request(count=count),
+            make_checkout_request(count=count),
             self.context,
             limits,
             self.progress,
-            now=self.net.now,
-            on_waiting=self.waiting.append,
+            now=self.runner.now,
+            on_waiting=self.waiting_events.append,
         )
 
     def checkout(
@@ -414,95 +442,109 @@ class ScriptedTriad:
     # --- looking back ---
 
     @property
-    def asked(self) -> list[tuple[float, str]]:
+    def request_log(self) -> list[tuple[float, str]]:
         """When each node was asked, from the start, in milliseconds' precision."""
         return [
-            (round(asked.at - self.start, 4), NAMES[asked.call.node]) for asked in self.net.asked
+            (round(asked.at - self.started_at, 4), ROLE_NAMES[asked.request.node])
+            for asked in self.runner.sent_requests
         ]
 
-    def asked_of(self, name: str) -> list[PendingRequest]:
+    def requests_to(self, name: str) -> list[PendingRequest]:
         """The calls to one node."""
-        return [asked.call for asked in self.net.asked if NAMES[asked.call.node] == name]
+        return [
+            asked.request
+            for asked in self.runner.sent_requests
+            if ROLE_NAMES[asked.request.node] == name
+        ]
 
-    def times_of(self, name: str) -> list[float]:
+    def request_times(self, name: str) -> list[float]:
         """When one node was asked, from the start."""
-        return [at for at, node in self.asked if node == name]
+        return [at for at, node in self.request_log if node == name]
 
-    def most_in_a_second(self) -> int:
+    def peak_request_rate(self) -> int:
         """Return the most requests to one address in any second, which shows a storm."""
         worst = 0
         latest: defaultdict[Endpoint, deque[float]] = defaultdict(deque)
-        for asked in self.net.asked:
-            times = latest[asked.call.endpoint]
+        for asked in self.runner.sent_requests:
+            times = latest[asked.request.endpoint]
             times.append(asked.at)
             while times[0] <= asked.at - 1.0:
                 times.popleft()
             worst = max(worst, len(times))
         return worst
 
-    def counts(self) -> Counter[str]:
+    def request_counts(self) -> Counter[str]:
         """How often each node was asked."""
-        return Counter(name for _, name in self.asked)
+        return Counter(name for _, name in self.request_log)
 
     # --- a node ---
 
-    def _node(self, index: int) -> Callable[[PendingRequest, float], Fate]:
+    def _node(self, index: int) -> Callable[[PendingRequest, float], ScriptedOutcome]:
         return lambda call, now: self._meets(index, call, now)
 
-    def _meets(self, index: int, call: PendingRequest, now: float) -> Fate:
-        part = self.parts[index]
-        prefer = header(call, "Prefer") or "wait=0"
+    def _meets(self, index: int, call: PendingRequest, now: float) -> ScriptedOutcome:
+        part = self.behaviors[index]
+        prefer = get_header(call, "Prefer") or "wait=0"
         held = (
             ""
             if prefer == "wait=0"
-            else f" (may hold it for {prefer[5:]} s, after term {header(call, 'After-Term')})"
+            else f" (may hold it for {prefer[5:]} s, after term {get_header(call, 'After-Term')})"
         )
-        many = f" of {len(ids_of(call))}" if kind_of(call) in ("renewals", "returns") else ""
-        self.log.append(f"{now - self.start:8.3f} {NAMES[index]:9} {kind_of(call)}{many}{held}")
-        if self.listens[index] not in (None, call.endpoint.port):
-            return self.elsewhere
-        if part.mute:
-            return SILENCE
-        if part.fate is not None:
-            return part.fate
-        entry = _Parked(
-            call, index, now, int(header(call, "After-Term") or 0), now + float(prefer[5:])
+        many = (
+            f" of {len(lease_ids_of(call))}"
+            if request_kind(call) in ("renewals", "returns")
+            else ""
+        )
+        self.trace.append(
+            f"{now - self.started_at:8.3f} {ROLE_NAMES[index]:9} {request_kind(call)}{many}{held}"
+        )
+        if self.listening_ports[index] not in (None, call.endpoint.port):
+            return self.wrong_port_outcome
+        if part.is_frozen:
+            return NO_RESPONSE
+        if part.fixed_outcome is not None:
+            return part.fixed_outcome
+        entry = _ParkedRequest(
+            call, index, now, int(get_header(call, "After-Term") or 0), now + float(prefer[5:])
         )
         reply = self._reply(entry, now)
         if reply is not None:
             return replace(reply, after_s=reply.after_s or RTT_S)
         self.parked.append(entry)
-        self.net.at(entry.until, lambda: self._release(entry))
-        return SILENCE
+        self.runner.call_at(entry.until, lambda: self._release(entry))
+        return NO_RESPONSE
 
-    def _reply(self, entry: _Parked, now: float) -> Reply | None:
+    def _reply(self, entry: _ParkedRequest, now: float) -> ScriptedResponse | None:
         """The protocol page, Parking: the first of these that fits."""
-        part = self.parts[entry.node]
+        part = self.behaviors[entry.node]
         if part.serve is not None:
             reply = part.serve(part, entry.call, now)
-        elif not part.holds or part.known_term > entry.after_term or now >= entry.until:
-            reply = Reply(
-                status=STATUS_OF[part.refusal["type"].rpartition(":")[2]], body=part.refusal
+        elif not part.parks_requests or part.known_term > entry.after_term or now >= entry.until:
+            reply = ScriptedResponse(
+                status=STATUS_BY_PROBLEM[part.rejection["type"].rpartition(":")[2]],
+                body=part.rejection,
             )
         else:
             return None
         if isinstance(reply.body, bytes):
             return reply
         body = {
-            **speech(term=part.term, role=NAMES[entry.node], cluster=part.cluster),
+            **sender_fields(term=part.term, role=ROLE_NAMES[entry.node], cluster=part.cluster),
             **reply.body,
         }
         if "waited_s" in body and not body["waited_s"]:
             body["waited_s"] = now - entry.began
         return replace(reply, body=body)
 
-    def _release(self, entry: _Parked) -> None:
-        part = self.parts[entry.node]
-        if entry not in self.parked or part.mute:
+    def _release(self, entry: _ParkedRequest) -> None:
+        part = self.behaviors[entry.node]
+        if entry not in self.parked or part.is_frozen:
             return
-        fate = part.fate or self._reply(entry, self.net.now)
+        fate = part.fixed_outcome or self._reply(entry, self.runner.now)
         if fate is None:
             return
         self.parked.remove(entry)
         for task in self.tasks:
-            self.net.end(task, entry.call, replace(fate, after_s=fate.after_s or RTT_S))
+            self.runner.complete_request(
+                task, entry.call, replace(fate, after_s=fate.after_s or RTT_S)
+            )

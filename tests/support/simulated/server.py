@@ -19,7 +19,7 @@ HOUR_S, DAY_S = 3600.0, 86_400.0
 START_S = datetime(2030, 3, 1, 12, tzinfo=UTC).timestamp()
 
 
-class Site:
+class SimulatedServer:
     """A server that is not started yet.
 
     Attributes:
@@ -28,7 +28,7 @@ class Site:
     """
 
     def __init__(self, folder, *lines, ttl_s=120.0):
-        self.true_s, self.ahead_s, self._booted_s = START_S, 0.0, START_S
+        self.true_time_s, self.clock_offset_s, self._booted_s = START_S, 0.0, START_S
         self.vendor = f"v{uuid.uuid4().hex[:9]}"
         self.license, self.options = folder / "license.dat", folder / f"{self.vendor}.opt"
         self.settings = Settings(license=self.license, state_dir=folder / "state", ttl=ttl_s)
@@ -36,7 +36,7 @@ class Site:
         self.write_license(*lines)
         self.node = None
         self._runner, self._context = asyncio.Runner(), contextvars.copy_context()
-        virtual = clock.Clock(self.wall_s, lambda: self.true_s - self._booted_s)
+        virtual = clock.Clock(self.wall_s, lambda: self.true_time_s - self._booted_s)
         self._context.run(clock.CLOCK_OVERRIDE.set, virtual)
 
     def __enter__(self):
@@ -48,7 +48,7 @@ class Site:
 
     def wall_s(self):
         """Return what the server's clock shows."""
-        return self.true_s + self.ahead_s
+        return self.true_time_s + self.clock_offset_s
 
     def run(self, coroutine):
         """Run a coroutine with the virtual clock."""
@@ -64,7 +64,7 @@ class Site:
 
     def start(self):
         """Boot the machine, and start the server. Raises ConfigError."""
-        self._booted_s = self.true_s - 30
+        self._booted_s = self.true_time_s - 30
         self.run(self._start())
         return self
 
@@ -97,9 +97,9 @@ class Site:
             await node.store.close()
         self._installed.__exit__(None, None, None)
 
-    def wait(self, seconds):
+    def advance(self, seconds):
         """Let time pass."""
-        self.true_s += seconds
+        self.true_time_s += seconds
         self.run(self._tick())
 
     async def _tick(self):
@@ -107,37 +107,37 @@ class Site:
         for _ in range(3):
             await asyncio.sleep(0)
 
-    def set_clock(self, ahead_s):
+    def set_clock_offset(self, ahead_s):
         """Set the wall clock, in relation to the true time."""
-        self.ahead_s = ahead_s
-        self.wait(0.25)
+        self.clock_offset_s = ahead_s
+        self.advance(0.25)
 
-    def ask(self, request):
+    def request(self, request):
         """Return the status, or the name of the problem; `body` has the rest."""
 
         async def call():
             return await self.node.handle_call(ClientCall(request=request))
 
         reply = self.run(call())
-        self.body = reply.body
+        self.last_response = reply.body
         return str(reply.body.get("type", "")).rpartition(":")[2] or reply.status
 
-    def take(self, name, user="ann", version="1.0", count=1, **more):
+    def checkout(self, name, user="ann", version="1.0", count=1, **more):
         """Check out seats of F; with ``for_s``, borrow them."""
         holder = {"user": user, "host": "pc"}
         asked = Checkout(id=name, feature="F", version=version, count=count, holder=holder, **more)
-        return self.ask(asked)
+        return self.request(asked)
 
-    def give(self, *ids):
+    def checkin(self, *ids):
         """Return these checkouts."""
-        assert self.ask(Return(ids=ids)) == 200
+        assert self.request(Return(ids=ids)) == 200
 
     def renew(self, *ids):
         """Return the ids that are still held."""
-        self.ask(Renew(ids=ids))
-        return [name for name, result in self.body["results"].items() if "ttl_s" in result]
+        self.request(Renew(ids=ids))
+        return [name for name, result in self.last_response["results"].items() if "ttl_s" in result]
 
-    def in_use(self):
+    def seats_in_use(self):
         """Count the held seats of F."""
         return sum(pool["in_use"] for pool in self._context.run(self.node.pool_usage))
 
@@ -147,15 +147,15 @@ class Site:
 
     def warnings(self, kind):
         """Return the texts of one kind in the status."""
-        self.ask(Status())
-        return [each["text"] for each in self.body["warnings"] if each["kind"] == kind]
+        self.request(Status())
+        return [each["text"] for each in self.last_response["warnings"] if each["kind"] == kind]
 
-    def hours(self):
+    def seat_hours_by_day(self):
         """Return the hours of use on each day of the history."""
         self.run(self.admin.history())
         rows = read_rows(self.settings.state_dir)
         return {row.day: row.seat_s / HOUR_S for row in rows if not row.user}
 
-    def logged(self):
+    def read_debug_log(self):
         """Return the debug log."""
         return (self.settings.state_dir / "debug.log").read_text("utf-8")

@@ -23,7 +23,7 @@ from palclient.secrecy import hide_secrets
 from palclient.text.diagnostics import DiagnosticLog, Token
 from palserver import cli as server_cli
 from palserver.model.requests import Checkout
-from tests.support.simulated.server import Site
+from tests.support.simulated.server import SimulatedServer
 from tests.support.systems import IS_WINDOWS
 
 BODY = "MC4CAQAwBQYDK2VwBCIEIAAAAAAAAAAAAAAAAthisisnotarealkeyAAAAAAAAAA"
@@ -267,27 +267,27 @@ def test_no_log_record_has_a_key(secret, caplog):
 
 def test_a_key_in_place_of_a_feature_stays_out_of_the_servers_log_and_events(secret, tmp_path):
     name = BODY if secret[0] == PEM else secret[0]
-    with Site(tmp_path) as site:
+    with SimulatedServer(tmp_path) as site:
         site.write_license("1.0 permanent 1")
         holder = {"user": "ann", "host": "pc"}
-        site.start().ask(Checkout(id="a", feature=name, version="1", count=1, holder=holder))
-        assert 'DENIED: "***" ann@pc' in site.logged()
+        site.start().request(Checkout(id="a", feature=name, version="1", count=1, holder=holder))
+        assert 'DENIED: "***" ann@pc' in site.read_debug_log()
     stored = [path.read_bytes() for path in site.settings.state_dir.rglob("*") if path.is_file()]
     assert not any(name.encode() in content for content in stored)
 
 
 def test_the_servers_log_hides_a_key_also_in_a_traceback(secret, tmp_path):
-    with Site(tmp_path, "1.0 permanent 1") as site:
+    with SimulatedServer(tmp_path, "1.0 permanent 1") as site:
         site.start()
         logging.getLogger("palserver").error("It failed.", exc_info=ValueError(secret[0]))
-        logged = site.logged()
+        logged = site.read_debug_log()
     assert "ValueError: ***" in logged
     assert secret[1] not in logged.lower()
 
 
 def test_a_preview_hides_a_key_in_a_license_line_or_a_rule(tmp_path):
     parse_access_key(PHRASE)
-    with Site(tmp_path, "1.0 permanent 1") as site:
+    with SimulatedServer(tmp_path, "1.0 permanent 1") as site:
         site.start().write_license(f"1.0 permanent 1 NOTICE={PHRASE}")
         site.options.write_text(f"EXCLUDE F USER {PHRASE}\n")
         changes = site.run(site.admin.reread(preview=True))["changes"]

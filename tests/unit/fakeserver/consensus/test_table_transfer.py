@@ -24,7 +24,7 @@ from palserver.model.seats import (
     SeatGrant,
     SeatRecord,
 )
-from tests.support.simulated.fake_triad import FAILOVER_S, PRIMARY, SECONDARY, VirtualTriad
+from tests.support.simulated.fake_triad import FAILOVER_S, PRIMARY, SECONDARY, SimulatedFakeTriad
 
 GRANT = SeatGrant(id="a", version="0", count=1, holder_json="{}", ttl_s=1.0, granted_at=0.0)
 SHARED = SeatRecord(feature="RISK", index=0, version=RecordVersion(1, 2), seq=1, grant=GRANT)
@@ -34,7 +34,7 @@ LOST = replace(SHARED, version=RecordVersion(1, 4), grant=None)
 
 def state(role: Role, records: tuple[Record, ...], *operations: tuple[int, int]) -> DurableState:
     """Return a node's state with these records and this lineage."""
-    config = VirtualTriad().hosts[role].config
+    config = SimulatedFakeTriad().hosts[role].config
     lineage = tuple(RecordVersion(*operation) for operation in operations)
     disk = DiskImage(records=records, lineage=lineage)
     return DurableState(config, disk, failover_s=FAILOVER_S, now=0.0)

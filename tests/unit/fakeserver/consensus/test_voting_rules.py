@@ -35,7 +35,7 @@ from tests.support.simulated.fake_triad import (
     SECONDARY,
     TERTIARY,
     TTL_S,
-    VirtualTriad,
+    SimulatedFakeTriad,
 )
 
 AWAKE = VoterState(
@@ -90,22 +90,22 @@ def checkout(identity: str, count: int = 1) -> Checkout:
     return Checkout(id=identity, feature="RISK", version="0", count=count, holder=HOLDER)
 
 
-def serving_triad(*, primary_is_master: bool = True) -> VirtualTriad:
+def serving_triad(*, primary_is_master: bool = True) -> SimulatedFakeTriad:
     """Return a triad with three running nodes and the primary as master."""
-    triad = VirtualTriad(primary_is_master=primary_is_master)
+    triad = SimulatedFakeTriad(primary_is_master=primary_is_master)
     triad.start(*Role)
-    assert triad.run_until_serving(0.1) is PRIMARY
-    triad.run(0.5)
+    assert triad.advance_until_serving(0.1) is PRIMARY
+    triad.advance(0.5)
     return triad
 
 
-def held_ids(triad: VirtualTriad) -> set[str]:
+def held_ids(triad: SimulatedFakeTriad) -> set[str]:
     """Return the ids that hold seats, as reported by the master."""
     master = triad.master()
     assert master is not None
-    token = triad.ask(master, Usage())
-    triad.run(STEP_S)
-    features = triad.answers[token].body["features"]
+    token = triad.send_request(master, Usage())
+    triad.advance(STEP_S)
+    features = triad.responses[token].body["features"]
     assert isinstance(features, list)
     return {holder["id"] for holder in features[0]["holders"]}
 
@@ -137,7 +137,7 @@ def test_the_secondary_lets_a_running_primary_go_first() -> None:
 
 def may_ask_at(role: Role, *, heard: Role) -> float:
     """Return from when a node may ask for votes that has heard another one since 99.9."""
-    config = VirtualTriad().hosts[role].config
+    config = SimulatedFakeTriad().hosts[role].config
     durable = DurableState(config, DiskImage(), failover_s=FAILOVER_S, now=90.0)
     voting = ElectionManager(role, durable, heartbeat_s=0.1, failover_s=FAILOVER_S)
     detector = create_failure_detector(role, 0.1, FAILOVER_S).with_message(
@@ -230,7 +230,7 @@ def test_the_masters_lease_is_over_before_e_is_on_clocks_that_drift_apart() -> N
 def candidate() -> tuple[ElectionManager, DurableState]:
     """Return the secondary after it asked for votes in term 6 at time 100."""
     durable = DurableState(
-        VirtualTriad().hosts[SECONDARY].config, DiskImage(), failover_s=FAILOVER_S, now=90.0
+        SimulatedFakeTriad().hosts[SECONDARY].config, DiskImage(), failover_s=FAILOVER_S, now=90.0
     )
     voting = ElectionManager(SECONDARY, durable, heartbeat_s=0.1, failover_s=FAILOVER_S)
     detector = create_failure_detector(SECONDARY, 0.1, FAILOVER_S)
@@ -272,13 +272,13 @@ def test_a_vote_for_a_term_in_which_the_candidate_has_voted_comes_too_late() -> 
 def test_a_new_master_serves_e_after_the_last_message_of_a_killed_one(phase: int) -> None:
     """T4: the election takes E and a few messages, whenever in the interval the master ends."""
     triad = serving_triad()
-    triad.run(phase * 0.02)
+    triad.advance(phase * 0.02)
     triad.crash(PRIMARY)
     killed_at = triad.now
 
-    assert triad.run_until_serving(1.0) is SECONDARY
+    assert triad.advance_until_serving(1.0) is SECONDARY
     assert triad.now - killed_at < FAILOVER_S + 0.02
-    _, _, serving = triad.events("serving")[-1]
+    _, _, serving = triad.events_of("serving")[-1]
     assert serving.facts["silent_s"] == pytest.approx(FAILOVER_S, abs=0.02)
     assert serving.facts["term"] == 2
 
@@ -287,11 +287,11 @@ def test_a_disconnected_master_stops_before_another_can_be_elected() -> None:
     """E5."""
     triad = serving_triad()
     triad.isolate(PRIMARY)
-    triad.run(FAILOVER_S + 0.1)
+    triad.advance(FAILOVER_S + 0.1)
 
-    assert triad.serving() == [SECONDARY]
-    stopped_at, _, _ = triad.events("deposed")[-1]
-    serving_at, who, _ = triad.events("serving")[-1]
+    assert triad.serving_roles() == [SECONDARY]
+    stopped_at, _, _ = triad.events_of("deposed")[-1]
+    serving_at, who, _ = triad.events_of("serving")[-1]
     assert who is SECONDARY
     assert stopped_at < serving_at
 
@@ -299,24 +299,24 @@ def test_a_disconnected_master_stops_before_another_can_be_elected() -> None:
 def test_a_voter_that_forgot_the_master_by_a_restart_does_not_elect_a_second_one() -> None:
     """E1, E2: a secondary that cannot hear the primary asks a restarted tertiary for its vote."""
     triad = serving_triad()
-    triad.cut(PRIMARY, SECONDARY)
-    triad.run(FAILOVER_S - 0.02)
+    triad.cut_link(PRIMARY, SECONDARY)
+    triad.advance(FAILOVER_S - 0.02)
     triad.crash(TERTIARY)
-    triad.cut(PRIMARY, TERTIARY)
+    triad.cut_link(PRIMARY, TERTIARY)
     triad.start(TERTIARY)
-    triad.run(0.1)
-    assert triad.serving() == [PRIMARY]  # by its lease, which the tertiary has forgotten
+    triad.advance(0.1)
+    assert triad.serving_roles() == [PRIMARY]  # by its lease, which the tertiary has forgotten
 
-    assert triad.run_until_serving(1.0) is PRIMARY
-    triad.run(FAILOVER_S + 0.1)
-    assert triad.serving() == [SECONDARY]
+    assert triad.advance_until_serving(1.0) is PRIMARY
+    triad.advance(FAILOVER_S + 0.1)
+    assert triad.serving_roles() == [SECONDARY]
 
 
 def test_a_vote_survives_a_restart() -> None:
     """E1, E7: the ballot is written to the disk before the reply is sent."""
     triad = serving_triad()
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.0)
+    triad.advance_until_serving(1.0)
     triad.crash(TERTIARY)
     ballot = triad.hosts[TERTIARY].disk.ballot
     assert ballot is not None
@@ -330,18 +330,21 @@ def test_a_vote_survives_a_restart() -> None:
 def test_a_frozen_master_does_not_serve_after_it_resumes() -> None:
     """E5: requests that waited in its sockets are handled with a fresh reading of the clock."""
     triad = serving_triad()
-    held = triad.ask(PRIMARY, checkout("a"))
-    triad.run(STEP_S)
-    assert triad.answers[held].status == 201
+    held = triad.send_request(PRIMARY, checkout("a"))
+    triad.advance(STEP_S)
+    assert triad.responses[held].status == 201
     triad.pause(PRIMARY)
-    renewal, grant = triad.ask(PRIMARY, Renew(ids=("a",))), triad.ask(PRIMARY, checkout("b"))
-    triad.run(FAILOVER_S + 0.1)
-    assert triad.serving() == [SECONDARY]
+    renewal, grant = (
+        triad.send_request(PRIMARY, Renew(ids=("a",))),
+        triad.send_request(PRIMARY, checkout("b")),
+    )
+    triad.advance(FAILOVER_S + 0.1)
+    assert triad.serving_roles() == [SECONDARY]
 
-    triad.thaw(PRIMARY)
-    assert {triad.answers[token].status for token in (renewal, grant)} <= {421, 503}
-    triad.run(1.0)
-    assert triad.serving() == [PRIMARY]  # returned to the primary (T5)
+    triad.resume(PRIMARY)
+    assert {triad.responses[token].status for token in (renewal, grant)} <= {421, 503}
+    triad.advance(1.0)
+    assert triad.serving_roles() == [PRIMARY]  # returned to the primary (T5)
 
 
 def test_with_primary_is_master_a_returned_primary_catches_up_and_takes_over_with_every_seat() -> (
@@ -349,17 +352,17 @@ def test_with_primary_is_master_a_returned_primary_catches_up_and_takes_over_wit
 ):
     """T5, E6."""
     triad = serving_triad()
-    triad.ask(PRIMARY, checkout("a"))
-    triad.run(STEP_S)
+    triad.send_request(PRIMARY, checkout("a"))
+    triad.advance(STEP_S)
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.0)
-    token = triad.ask(SECONDARY, checkout("b"))
-    triad.run(STEP_S)
-    assert triad.answers[token].status == 201
+    triad.advance_until_serving(1.0)
+    token = triad.send_request(SECONDARY, checkout("b"))
+    triad.advance(STEP_S)
+    assert triad.responses[token].status == 201
 
     triad.start(PRIMARY)
-    triad.run(0.3)
-    assert triad.serving() == [PRIMARY]
+    triad.advance(0.3)
+    assert triad.serving_roles() == [PRIMARY]
     assert triad.node(PRIMARY)._replica.ballot.term == 3
     assert held_ids(triad) == {"a", "b"}
 
@@ -368,46 +371,48 @@ def test_without_primary_is_master_the_secondary_stays() -> None:
     """T5."""
     triad = serving_triad(primary_is_master=False)
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.0)
+    triad.advance_until_serving(1.0)
     triad.start(PRIMARY)
-    triad.run(3.0)
-    assert triad.serving() == [SECONDARY]
+    triad.advance(3.0)
+    assert triad.serving_roles() == [SECONDARY]
     assert triad.node(SECONDARY)._replica.ballot.term == 2
 
 
 def test_an_orderly_stop_of_the_master_hands_over_without_waiting_for_e() -> None:
     """E6."""
     triad = serving_triad()
-    triad.ask(PRIMARY, checkout("a"))
-    triad.run(STEP_S)
+    triad.send_request(PRIMARY, checkout("a"))
+    triad.advance(STEP_S)
     triad.stop(PRIMARY)
-    triad.run(0.05)
+    triad.advance(0.05)
 
-    assert triad.halts == {PRIMARY: ""}
-    assert triad.serving() == [SECONDARY]
+    assert triad.halt_reasons == {PRIMARY: ""}
+    assert triad.serving_roles() == [SECONDARY]
     assert held_ids(triad) == {"a"}
-    triad.run(2.0)
-    assert triad.serving() == [SECONDARY]
+    triad.advance(2.0)
+    assert triad.serving_roles() == [SECONDARY]
 
 
 def test_a_stopped_master_without_a_successor_halts_at_once() -> None:
     """E6: the secondary is down, so there is no successor."""
     triad = serving_triad()
     triad.crash(SECONDARY)
-    triad.run(1.0)
-    assert triad.serving() == [PRIMARY]
+    triad.advance(1.0)
+    assert triad.serving_roles() == [PRIMARY]
     triad.stop(PRIMARY)
-    assert triad.halts == {PRIMARY: ""}
+    assert triad.halt_reasons == {PRIMARY: ""}
 
 
 def test_a_stopping_master_halts_even_if_its_successor_does_not_reply() -> None:
     """E6: the successor never acknowledges the last grant, so handover and mastership time out."""
     triad = serving_triad()
-    triad.cut(SECONDARY, PRIMARY, both=False)
-    triad.ask(PRIMARY, Checkout(id="a", feature="RISK", version="0", count=1, holder=HOLDER))
+    triad.cut_link(SECONDARY, PRIMARY, bidirectional=False)
+    triad.send_request(
+        PRIMARY, Checkout(id="a", feature="RISK", version="0", count=1, holder=HOLDER)
+    )
     triad.stop(PRIMARY)
-    triad.run(FAILOVER_S / 2 + 0.05)
-    assert triad.halts == {PRIMARY: ""}
+    triad.advance(FAILOVER_S / 2 + 0.05)
+    assert triad.halt_reasons == {PRIMARY: ""}
 
 
 @pytest.mark.parametrize("lost", [1, 2, 3, 4])
@@ -415,9 +420,9 @@ def test_a_handover_that_loses_messages_still_ends_with_one_master(lost: int) ->
     """E6: the transfer is repeated. If it fails, an election follows."""
     triad = serving_triad()
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.0)
+    triad.advance_until_serving(1.0)
     triad.start(PRIMARY)
-    triad.run_until(lambda: triad.events("handed_over"))
+    triad.advance_until(lambda: triad.events_of("handed_over"))
     left = lost
 
     def delays() -> tuple[float, ...]:
@@ -425,18 +430,18 @@ def test_a_handover_that_loses_messages_still_ends_with_one_master(lost: int) ->
         left -= 1
         return () if left >= 0 else (0.001,)
 
-    triad.delays = delays
-    triad.run(FAILOVER_S + 1.0)
-    assert triad.serving() == [PRIMARY]
+    triad.message_delays = delays
+    triad.advance(FAILOVER_S + 1.0)
+    assert triad.serving_roles() == [PRIMARY]
 
 
 def test_a_node_that_lost_records_does_not_let_their_seats_be_given_twice() -> None:
     """E2: the killed primary had the grant, and the tertiary, whose log is incomplete."""
     triad = serving_triad()
     triad.isolate(SECONDARY)
-    token = triad.ask(PRIMARY, checkout("a", count=2))
-    triad.run(STEP_S)
-    assert triad.answers[token].status == 201
+    token = triad.send_request(PRIMARY, checkout("a", count=2))
+    triad.advance(STEP_S)
+    assert triad.responses[token].status == 201
     granted_at = triad.now
     triad.crash(PRIMARY)
     triad.crash(TERTIARY)
@@ -445,7 +450,7 @@ def test_a_node_that_lost_records_does_not_let_their_seats_be_given_twice() -> N
     triad.heal()
     triad.start(TERTIARY)
 
-    triad.run_until_serving(TTL_S * 1.1)
+    triad.advance_until_serving(TTL_S * 1.1)
     assert triad.now > granted_at + TTL_S  # the client that holds it has given up by now
     assert held_ids(triad) == set()
 
@@ -459,14 +464,14 @@ def test_a_second_restart_does_not_make_a_node_forget_that_it_lacks_records() ->
     tertiary = triad.hosts[TERTIARY]
     tertiary.disk = replace(tertiary.disk, records=(), lineage=(), may_lack_records=True)
     triad.start(TERTIARY)
-    triad.run(0.1)
+    triad.advance(0.1)
     triad.crash(TERTIARY)
     tertiary.disk = replace(tertiary.disk, may_lack_records=False)
     triad.heal()
     triad.start(TERTIARY)
     restarted_at = triad.now
 
-    triad.run_until_serving(TTL_S * 1.1)
+    triad.advance_until_serving(TTL_S * 1.1)
     assert triad.now > restarted_at + TTL_S
 
 
@@ -477,50 +482,50 @@ def test_a_node_that_a_master_brought_up_to_date_votes_without_the_long_wait() -
     tertiary = triad.hosts[TERTIARY]
     tertiary.disk = replace(tertiary.disk, records=(), lineage=(), may_lack_records=True)
     triad.start(TERTIARY)
-    triad.run(0.3)
+    triad.advance(0.3)
     triad.crash(PRIMARY)
-    assert triad.run_until_serving(FAILOVER_S + 0.02) is SECONDARY
+    assert triad.advance_until_serving(FAILOVER_S + 0.02) is SECONDARY
 
 
 def test_a_fresh_triad_serves_at_once_and_a_fresh_pair_after_e() -> None:
     """E2."""
-    triad = VirtualTriad()
+    triad = SimulatedFakeTriad()
     triad.start(*Role)
-    triad.run_until_serving(0.02)
-    pair = VirtualTriad()
+    triad.advance_until_serving(0.02)
+    pair = SimulatedFakeTriad()
     pair.start(PRIMARY, TERTIARY)
-    pair.run_until_serving(FAILOVER_S + 0.05)
+    pair.advance_until_serving(FAILOVER_S + 0.05)
     assert pair.now > FAILOVER_S
 
 
 def test_one_wiped_disk_does_not_make_a_second_master_out_of_a_fresh_primary() -> None:
     """E2: the tertiary votes for the secondary, is wiped, and meets a primary that never ran."""
-    triad = VirtualTriad()
+    triad = SimulatedFakeTriad()
     triad.start(SECONDARY, TERTIARY)
-    assert triad.run_until_serving(1.0) is SECONDARY
-    triad.run(0.1)
-    triad.wipe(TERTIARY)
+    assert triad.advance_until_serving(1.0) is SECONDARY
+    triad.advance(0.1)
+    triad.wipe_disk(TERTIARY)
     triad.isolate(SECONDARY)
     triad.start(PRIMARY, TERTIARY)
-    triad.run(0.2)
-    assert triad.serving() == [SECONDARY]
-    triad.run(1.0)
-    assert triad.serving() == [PRIMARY]
+    triad.advance(0.2)
+    assert triad.serving_roles() == [SECONDARY]
+    triad.advance(1.0)
+    assert triad.serving_roles() == [PRIMARY]
 
 
 def test_a_wiped_voter_waits_until_the_leases_that_it_forgot_are_over() -> None:
     """E2: the grant was on the primary, which is killed, and the tertiary, which is wiped."""
     triad = serving_triad()
     triad.isolate(SECONDARY)
-    token = triad.ask(PRIMARY, checkout("a", count=2))
-    triad.run(STEP_S)
-    assert triad.answers[token].status == 201
+    token = triad.send_request(PRIMARY, checkout("a", count=2))
+    triad.advance(STEP_S)
+    assert triad.responses[token].status == 201
     granted_at = triad.now
     triad.crash(PRIMARY)
-    triad.wipe(TERTIARY)
+    triad.wipe_disk(TERTIARY)
     triad.heal()
     triad.start(TERTIARY)
-    triad.run_until_serving(TTL_S * 1.1)
+    triad.advance_until_serving(TTL_S * 1.1)
     assert triad.now > granted_at + TTL_S
 
 
@@ -528,21 +533,21 @@ def test_a_returning_node_outside_the_quorum_does_not_disturb_the_master() -> No
     """E1: an election without votes does not change the term, so no master is deposed."""
     triad = serving_triad(primary_is_master=False)
     triad.isolate(SECONDARY)
-    triad.run(5.0)
+    triad.advance(5.0)
     triad.heal()
-    triad.run(1.0)
-    assert triad.serving() == [PRIMARY]
+    triad.advance(1.0)
+    assert triad.serving_roles() == [PRIMARY]
     assert triad.node(PRIMARY)._replica.ballot.term == 1
-    assert not triad.events("deposed")
+    assert not triad.events_of("deposed")
 
 
 @pytest.mark.parametrize("master", [True, False])
 def test_one_message_with_an_impossible_term_changes_nothing(*, master: bool) -> None:
     """Written to disk, the highest term would end every later election."""
-    triad = VirtualTriad()
+    triad = SimulatedFakeTriad()
     triad.start(*Role)
-    triad.run_until_serving(1)
-    triad.run(0.5)
+    triad.advance_until_serving(1)
+    triad.advance(0.5)
     for term in (1, 2**53):
         forged = Heartbeat(
             sender=SECONDARY,
@@ -558,26 +563,26 @@ def test_one_message_with_an_impossible_term_changes_nothing(*, master: bool) ->
             sender=SECONDARY, cluster="c1", term=1, asked_term=2**53, has_history=False
         )
         for message in (forged, vote):
-            triad._arrive(SECONDARY, 1, TERTIARY, message)
+            triad._deliver_request(SECONDARY, 1, TERTIARY, message)
     assert triad.node(TERTIARY)._replica.ballot.term == 1
     assert triad.status(TERTIARY)["term"] == 1
     triad.crash(PRIMARY)
-    assert triad.run_until_serving(5) is SECONDARY
+    assert triad.advance_until_serving(5) is SECONDARY
 
 
 def test_one_foreign_master_ends_no_node() -> None:
     """A single node may have the wrong files, or be a stranger."""
-    triad = VirtualTriad()
+    triad = SimulatedFakeTriad()
     triad.start(*Role)
-    triad.run_until_serving(1)
-    triad.run(0.5)
+    triad.advance_until_serving(1)
+    triad.advance(0.5)
     foreign = AppendRequest(
         sender=PRIMARY, cluster="c9", term=7, sent_at=0.0, base_op=0, op=1, records=(), lineage=()
     )
-    triad._arrive(PRIMARY, 1, TERTIARY, foreign)
-    assert triad.halts == {}
-    triad._arrive(SECONDARY, 1, TERTIARY, replace(foreign, sender=SECONDARY))
-    assert "cluster 'c9'" in triad.halts[TERTIARY]
+    triad._deliver_request(PRIMARY, 1, TERTIARY, foreign)
+    assert triad.halt_reasons == {}
+    triad._deliver_request(SECONDARY, 1, TERTIARY, replace(foreign, sender=SECONDARY))
+    assert "cluster 'c9'" in triad.halt_reasons[TERTIARY]
 
 
 def test_a_node_with_another_clusters_state_says_so_and_stops() -> None:
@@ -590,9 +595,9 @@ def test_a_node_with_another_clusters_state_says_so_and_stops() -> None:
         secondary.disk, ballot=replace(secondary.disk.ballot, cluster="c2", term=9)
     )
     triad.start(SECONDARY)
-    triad.run(1.0)
-    assert "cluster 'c2'" in triad.halts[SECONDARY]
-    assert triad.serving() == [PRIMARY]
+    triad.advance(1.0)
+    assert "cluster 'c2'" in triad.halt_reasons[SECONDARY]
+    assert triad.serving_roles() == [PRIMARY]
 
 
 def test_a_master_steps_down_when_it_learns_of_a_higher_term() -> None:
@@ -602,9 +607,9 @@ def test_a_master_steps_down_when_it_learns_of_a_higher_term() -> None:
         sender=TERTIARY, cluster="c1", term=5, sent_at=0.0, accepted=False, op=0
     )
     triad._handle(PRIMARY, PeerReply(message=reply))
-    assert triad.serving() == []
-    triad.run(0.1)
-    assert triad.serving() == [PRIMARY]
+    assert triad.serving_roles() == []
+    triad.advance(0.1)
+    assert triad.serving_roles() == [PRIMARY]
     assert triad.node(PRIMARY)._replica.ballot.term == 6
 
 
@@ -612,26 +617,26 @@ def test_a_reply_of_an_old_term_confirms_nothing_in_a_new_one() -> None:
     """E4, G4: each term numbers its operations from one."""
     triad = serving_triad()
     triad.isolate(PRIMARY)
-    triad.run(1.0)
+    triad.advance(1.0)
     triad.heal()
-    triad.run(1.0)
+    triad.advance(1.0)
     assert triad.node(PRIMARY)._replica.ballot.term == 3
     triad.isolate(PRIMARY)
-    token = triad.ask(PRIMARY, checkout("a"))
+    token = triad.send_request(PRIMARY, checkout("a"))
     late = AppendResponse(
         sender=TERTIARY, cluster="c1", term=1, sent_at=triad.clock(PRIMARY), accepted=True, op=50
     )
     triad._handle(PRIMARY, PeerReply(message=late))
-    assert token not in triad.answers
+    assert token not in triad.responses
 
 
 def test_the_vote_for_the_successor_is_stored_before_the_transfer_is_sent() -> None:
     """E6: if the master restarts now, it cannot serve or vote in that term."""
     triad = serving_triad()
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.0)
+    triad.advance_until_serving(1.0)
     triad.start(PRIMARY)
-    triad.run_until(lambda: triad.events("handed_over"))
+    triad.advance_until(lambda: triad.events_of("handed_over"))
     ballot = triad.hosts[SECONDARY].disk.ballot
     assert ballot is not None
     assert ballot.term == 3
@@ -642,12 +647,12 @@ def test_a_transfer_that_comes_again_after_its_term_does_not_make_a_master() -> 
     """E6: no term has two masterships, because operations are numbered from one."""
     triad = serving_triad()
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.0)
+    triad.advance_until_serving(1.0)
     triad.start(PRIMARY)
-    triad.run(0.5)
+    triad.advance(0.5)
     assert triad.node(PRIMARY)._replica.ballot.term == 3
     triad.isolate(PRIMARY)
-    triad.run(FAILOVER_S)
+    triad.advance(FAILOVER_S)
     again = HandoverRequest(sender=SECONDARY, cluster="c1", term=3, lineage=())
     triad.node(PRIMARY).handle(PeerCall(token=1, message=again), triad.clock(PRIMARY))
     assert triad.node(PRIMARY)._replica.state is ReplicaState.FOLLOWING
@@ -656,12 +661,12 @@ def test_a_transfer_that_comes_again_after_its_term_does_not_make_a_master() -> 
 def test_a_grant_that_the_winner_missed_comes_with_the_vote() -> None:
     """G2, E3: the grant was on the lost master and on the voter."""
     triad = serving_triad()
-    triad.cut(PRIMARY, SECONDARY)
-    token = triad.ask(PRIMARY, checkout("a"))
-    triad.run_until(lambda: token in triad.answers)
-    assert triad.answers[token].status == 201
+    triad.cut_link(PRIMARY, SECONDARY)
+    token = triad.send_request(PRIMARY, checkout("a"))
+    triad.advance_until(lambda: token in triad.responses)
+    assert triad.responses[token].status == 201
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.0)
+    triad.advance_until_serving(1.0)
     assert held_ids(triad) == {"a"}
 
 
@@ -669,67 +674,67 @@ def test_a_handover_comes_to_an_end_under_constant_load() -> None:
     """E6: a master that hands over accepts no new request, and answers the accepted ones."""
     triad = serving_triad()
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.0)
+    triad.advance_until_serving(1.0)
     triad.start(PRIMARY)
     taken_on = []
     for number in range(300):
-        token = triad.ask(SECONDARY, Return(ids=(str(number),)))
-        taken_on += [token] if token not in triad.answers else []
-        triad.run(0.001)
-    assert triad.serving() == [PRIMARY]
+        token = triad.send_request(SECONDARY, Return(ids=(str(number),)))
+        taken_on += [token] if token not in triad.responses else []
+        triad.advance(0.001)
+    assert triad.serving_roles() == [PRIMARY]
     assert taken_on
-    assert {triad.answers[token].status for token in taken_on} == {200}
+    assert {triad.responses[token].status for token in taken_on} == {200}
 
 
 @pytest.mark.parametrize("earlier_s", [0.0, 0.02])
 def test_without_a_previous_master_the_primarys_pair_serves(earlier_s: float) -> None:
     """T8: also if the secondary starts earlier. The tertiary reports that the primary runs."""
-    triad = VirtualTriad(primary_is_master=False)
-    triad.cut(PRIMARY, SECONDARY)
+    triad = SimulatedFakeTriad(primary_is_master=False)
+    triad.cut_link(PRIMARY, SECONDARY)
     triad.start(SECONDARY, TERTIARY)
-    triad.run(earlier_s)
+    triad.advance(earlier_s)
     triad.start(PRIMARY)
-    triad.run(FAILOVER_S + 1.0)
-    assert triad.serving() == [PRIMARY]
+    triad.advance(FAILOVER_S + 1.0)
+    assert triad.serving_roles() == [PRIMARY]
 
 
 def test_after_a_long_loss_of_all_links_the_primary_is_elected() -> None:
     """E1: the secondary lets it go first, counted from when they can communicate again."""
     triad = serving_triad(primary_is_master=False)
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.0)
+    triad.advance_until_serving(1.0)
     triad.start(PRIMARY)
     for role in Role:
         triad.isolate(role)
-    triad.run(3.0)
+    triad.advance(3.0)
     triad.heal()
-    assert triad.run_until_serving(0.3) is PRIMARY
+    assert triad.advance_until_serving(0.3) is PRIMARY
 
 
 def test_a_primary_that_starts_late_is_elected_when_its_wait_is_over() -> None:
     """E1, E2: a secondary with a retry hint does not ask when the primary becomes a candidate."""
-    triad = VirtualTriad(primary_is_master=False)
+    triad = SimulatedFakeTriad(primary_is_master=False)
     triad.isolate(TERTIARY)
     triad.start(SECONDARY)
-    triad.run(2 * FAILOVER_S)
+    triad.advance(2 * FAILOVER_S)
     triad.start(PRIMARY)
-    triad.run(FAILOVER_S - 0.001)
+    triad.advance(FAILOVER_S - 0.001)
     triad.pause(PRIMARY)
-    triad.run(0.02)
-    triad.thaw(PRIMARY)
-    assert triad.run_until_serving(1.0) is PRIMARY
+    triad.advance(0.02)
+    triad.resume(PRIMARY)
+    assert triad.advance_until_serving(1.0) is PRIMARY
 
 
-def lines_of(triad: VirtualTriad, role: Role) -> list[str]:
+def lines_of(triad: SimulatedFakeTriad, role: Role) -> list[str]:
     """Return the lines of this node's debug log."""
-    return [text for _, by, text in triad.lines if by is role]
+    return [text for _, by, text in triad.debug_lines if by is role]
 
 
 def test_only_the_master_writes_a_log() -> None:
     """T6, T14: grants and connections. The next master continues, and the others write nothing."""
     triad = serving_triad()
-    triad.ask(PRIMARY, checkout("a"))
-    triad.run(0.5)
+    triad.send_request(PRIMARY, checkout("a"))
+    triad.advance(0.5)
     began = ["Connected to lic2", "Connected to lic3", "CONNECTED, master is lic1"]
     assert [sorted(lines_of(triad, PRIMARY)[:2]), *lines_of(triad, PRIMARY)[2:]] == [
         began[:2],
@@ -738,7 +743,7 @@ def test_only_the_master_writes_a_log() -> None:
     ]
     assert lines_of(triad, SECONDARY) == lines_of(triad, TERTIARY) == []
     triad.crash(PRIMARY)
-    triad.run(2.0)
+    triad.advance(2.0)
     assert lines_of(triad, SECONDARY)[:3] == [
         "Lost connection to lic1",
         "Connected to lic3",
@@ -752,15 +757,15 @@ def test_a_disconnected_master_logs_the_lost_nodes_and_then_nothing() -> None:
     triad = serving_triad(primary_is_master=False)
     triad.isolate(PRIMARY)
     before = len(lines_of(triad, PRIMARY))
-    triad.run(2.0)
+    triad.advance(2.0)
     assert lines_of(triad, PRIMARY)[before:] == [
         "Lost connection to lic2",
         "Lost connection to lic3",
         "Lost quorum",
     ]
     triad.heal()
-    triad.run(2.0)
-    assert triad.serving() == [SECONDARY]
+    triad.advance(2.0)
+    assert triad.serving_roles() == [SECONDARY]
     assert len(lines_of(triad, PRIMARY)) == before + 3
 
 
@@ -769,27 +774,27 @@ def test_a_master_that_was_frozen_past_its_lease_does_not_log_its_end() -> None:
     triad = serving_triad(primary_is_master=False)
     before = len(lines_of(triad, PRIMARY))
     triad.pause(PRIMARY)
-    triad.run(2.0)
-    triad.thaw(PRIMARY)
-    triad.run(1.0)
-    assert triad.serving() == [SECONDARY]
+    triad.advance(2.0)
+    triad.resume(PRIMARY)
+    triad.advance(1.0)
+    assert triad.serving_roles() == [SECONDARY]
     assert len(lines_of(triad, PRIMARY)) == before
 
 
 def test_a_master_logs_each_connection_that_changes() -> None:
     """T14: one line for each loss and each return; none for a node that never connected."""
-    triad = VirtualTriad()
+    triad = SimulatedFakeTriad()
     triad.start(PRIMARY)
     triad.start(SECONDARY)
-    assert triad.run_until_serving(5.0) is PRIMARY
-    triad.run(2.0)
+    assert triad.advance_until_serving(5.0) is PRIMARY
+    triad.advance(2.0)
     assert lines_of(triad, PRIMARY) == ["Connected to lic2", "CONNECTED, master is lic1"]
     triad.start(TERTIARY)
-    triad.run(0.5)
+    triad.advance(0.5)
     triad.pause(TERTIARY)
-    triad.run(2.0)
-    triad.thaw(TERTIARY)
-    triad.run(0.5)
+    triad.advance(2.0)
+    triad.resume(TERTIARY)
+    triad.advance(0.5)
     assert lines_of(triad, PRIMARY)[2:] == [
         "Connected to lic3",
         "Lost connection to lic3",
@@ -801,11 +806,11 @@ def test_a_hint_contains_the_term_of_its_master_even_if_relayed() -> None:
     """Protocol: clients follow a hint at once only if its term is new to them."""
     triad = serving_triad(primary_is_master=False)
     triad.isolate(PRIMARY)
-    triad.run(2.0)
-    assert triad.serving() == [SECONDARY]
-    triad.cuts = {(PRIMARY, SECONDARY), (SECONDARY, PRIMARY)}
-    triad.run(0.5)
-    refused = triad.answers[triad.ask(PRIMARY, checkout("a"))]
+    triad.advance(2.0)
+    assert triad.serving_roles() == [SECONDARY]
+    triad.cut_links = {(PRIMARY, SECONDARY), (SECONDARY, PRIMARY)}
+    triad.advance(0.5)
+    refused = triad.responses[triad.send_request(PRIMARY, checkout("a"))]
     ballot = triad.hosts[PRIMARY].disk.ballot
     assert ballot is not None
     assert ballot.term == 1
@@ -814,25 +819,25 @@ def test_a_hint_contains_the_term_of_its_master_even_if_relayed() -> None:
     assert refused.body["master"] == "secondary"
     assert refused.body["term"] == 2
     triad.isolate(PRIMARY)
-    triad.run(2.0)
+    triad.advance(2.0)
     assert triad.status(PRIMARY)["term"] == 2  # it still knows what it knew before
 
 
 @pytest.mark.parametrize("interval_s", [1.0, 2.0, 120.0])
 def test_a_triad_with_another_heartbeat_interval_survives_its_master(interval_s: float) -> None:
     """T4, T10: E is three intervals for n = 1 and nearly four for n = 120."""
-    triad = VirtualTriad()
+    triad = SimulatedFakeTriad()
     for host in triad.hosts.values():
         host.config = replace(host.config, heartbeat_interval_s=interval_s)
     triad.start(*Role)
-    triad.run_until_serving(0.1)
-    triad.run(1.0)
+    triad.advance_until_serving(0.1)
+    triad.advance(1.0)
     silence_s = failover_s(0.1, interval_s)
     assert triad.status(TERTIARY)["failover_s"] == silence_s
     triad.crash(PRIMARY)
-    triad.run(silence_s - 0.11)
-    assert triad.serving() == []
-    assert triad.run_until_serving(0.11 + 0.2) is SECONDARY
+    triad.advance(silence_s - 0.11)
+    assert triad.serving_roles() == []
+    assert triad.advance_until_serving(0.11 + 0.2) is SECONDARY
     triad.start(PRIMARY)
-    triad.run(silence_s + 1.0)
-    assert triad.serving() == [PRIMARY]
+    triad.advance(silence_s + 1.0)
+    assert triad.serving_roles() == [PRIMARY]

@@ -31,7 +31,7 @@ from tests.support.simulated.fake_triad import (
     PRIMARY,
     SECONDARY,
     TERTIARY,
-    VirtualTriad,
+    SimulatedFakeTriad,
 )
 
 DEAD = CheckoutTombstone(id="a", version=RecordVersion(3, 4))
@@ -172,7 +172,7 @@ def append(
 
 def voter(role: Role) -> NodeStateMachine:
     """Return a node that has voted for the primary in term 1."""
-    node = NodeStateMachine(VirtualTriad().hosts[role].config, DiskImage(), 1000.0)
+    node = NodeStateMachine(SimulatedFakeTriad().hosts[role].config, DiskImage(), 1000.0)
     ask = VoteRequest(sender=PRIMARY, cluster="c1", term=0, asked_term=1, has_history=False)
     vote = send(node, ask)
     assert isinstance(vote, VoteResponse)
@@ -249,6 +249,6 @@ def test_after_a_vote_a_node_acknowledges_nothing_of_an_older_term() -> None:
 
 def test_a_message_that_claims_the_own_role_is_refused() -> None:
     """A second node with the same role must not count as another voter."""
-    node = NodeStateMachine(VirtualTriad().hosts[PRIMARY].config, DiskImage(), 1000.0)
+    node = NodeStateMachine(SimulatedFakeTriad().hosts[PRIMARY].config, DiskImage(), 1000.0)
     assert not send_append(node, append(1)).accepted
     assert Role(node.config.role) is PRIMARY

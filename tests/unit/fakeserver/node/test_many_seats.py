@@ -14,28 +14,28 @@ from tests.support.simulated.fake_triad import (
     PRIMARY,
     SECONDARY,
     TTL_S,
-    VirtualTriad,
+    SimulatedFakeTriad,
 )
 
 IDS = ("a", "b", "c")
 COUNT = 2_500
 
 
-def take(triad: VirtualTriad, checkout_id: str, count: int = COUNT) -> int:
+def take(triad: SimulatedFakeTriad, checkout_id: str, count: int = COUNT) -> int:
     """Ask the primary for seats; return the token of the answer."""
     asked = Checkout(id=checkout_id, feature="RISK", version="0", count=count, holder=HOLDER)
-    return triad.ask(PRIMARY, asked)
+    return triad.send_request(PRIMARY, asked)
 
 
-def triad_with(*ids: str) -> VirtualTriad:
+def triad_with(*ids: str) -> SimulatedFakeTriad:
     """Return a triad in which each of these ids holds many seats."""
-    triad = VirtualTriad(features={"RISK": 10_000})
+    triad = SimulatedFakeTriad(features={"RISK": 10_000})
     triad.start(*Role)
-    triad.run_until_serving(1.0)
+    triad.advance_until_serving(1.0)
     for checkout_id in ids:
         token = take(triad, checkout_id)
-        triad.run(0.02)
-        assert triad.answers[token].status == 201
+        triad.advance(0.02)
+        assert triad.responses[token].status == 201
     return triad
 
 
@@ -43,30 +43,30 @@ def test_only_single_seats_are_granted_while_thousands_wait_for_a_second_node() 
     """E4, E5."""
     triad = triad_with()
     tokens = [*[take(triad, each) for each in IDS], take(triad, "single", 1)]
-    triad.run(0.02)
+    triad.advance(0.02)
     tokens.append(take(triad, "c"))
-    triad.run(0.02)
-    assert [triad.answers[token].status < 400 for token in tokens] == [1, 1, 0, 1, 1]
+    triad.advance(0.02)
+    assert [triad.responses[token].status < 400 for token in tokens] == [1, 1, 0, 1, 1]
 
 
 def test_a_return_of_thousands_of_seats_advances_each_time_it_is_asked() -> None:
     """E4, E5."""
     triad = triad_with(*IDS)
-    first = triad.ask(PRIMARY, Return(ids=IDS))
-    triad.run(0.02)
-    second = triad.ask(PRIMARY, Return(ids=IDS))
-    triad.run(0.02)
-    assert str(triad.answers[first].body["type"]).endswith("overloaded")
-    assert triad.answers[first].body["may_have_acted"]
-    assert triad.answers[second].body["results"] == {"a": False, "b": False, "c": True}
+    first = triad.send_request(PRIMARY, Return(ids=IDS))
+    triad.advance(0.02)
+    second = triad.send_request(PRIMARY, Return(ids=IDS))
+    triad.advance(0.02)
+    assert str(triad.responses[first].body["type"]).endswith("overloaded")
+    assert triad.responses[first].body["may_have_acted"]
+    assert triad.responses[second].body["results"] == {"a": False, "b": False, "c": True}
 
 
 def test_large_leases_expire_one_after_another() -> None:
     """E3, E5: after a failover all leases that nobody renews end at the same moment."""
     triad = triad_with(*IDS)
     triad.crash(PRIMARY)
-    triad.run(3 * TTL_S)
-    assert [event.facts["seats"] for *_, event in triad.events("expired")] == [COUNT] * 3
+    triad.advance(3 * TTL_S)
+    assert [event.facts["seats"] for *_, event in triad.events_of("expired")] == [COUNT] * 3
 
 
 def test_many_small_leases_expire_a_hundred_at_a_time() -> None:
@@ -74,10 +74,10 @@ def test_many_small_leases_expire_a_hundred_at_a_time() -> None:
     triad = triad_with()
     for number in range(250):
         take(triad, str(number), 1)
-    triad.run(0.02)
+    triad.advance(0.02)
     triad.crash(PRIMARY)
-    triad.run(3 * TTL_S)
-    assert [event.facts["seats"] for *_, event in triad.events("expired")] == [100, 100, 50]
+    triad.advance(3 * TTL_S)
+    assert [event.facts["seats"] for *_, event in triad.events_of("expired")] == [100, 100, 50]
 
 
 def append_of(ids: list[str]) -> peer_messages.AppendRequest:

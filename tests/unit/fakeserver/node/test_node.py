@@ -54,8 +54,8 @@ from tests.support.simulated.fake_triad import (
     PRIMARY,
     SECONDARY,
     TERTIARY,
-    Host,
-    VirtualTriad,
+    SimulatedFakeTriad,
+    SimulatedHost,
 )
 
 SEATS = 2  # of the only pool of the virtual triad
@@ -65,9 +65,9 @@ RETURNED = 500
 class MessageLog:
     """Records all messages that the nodes of a triad send."""
 
-    def __init__(self, triad: VirtualTriad) -> None:
+    def __init__(self, triad: SimulatedFakeTriad) -> None:
         self.messages: list[Message] = []
-        send, answer = triad._send, triad._reply
+        send, answer = triad._send_peer_request, triad._send_peer_response
 
         def sent(sender: Role, to: Role, message: Message) -> None:
             self.messages.append(message)
@@ -77,7 +77,7 @@ class MessageLog:
             self.messages.append(effect.message)
             answer(effect)
 
-        triad._send, triad._reply = sent, answered  # type: ignore[method-assign]
+        triad._send_peer_request, triad._send_peer_response = sent, answered  # type: ignore[method-assign]
 
     def records(self) -> list[int]:
         """Return the number of records in each message that had any."""
@@ -108,41 +108,43 @@ def identity(number: int) -> str:
     return f"00000000-0000-4000-8000-{number:012}"
 
 
-def returned(triad: VirtualTriad, first: int, count: int) -> None:
+def returned(triad: SimulatedFakeTriad, first: int, count: int) -> None:
     """Return many ids to the master, ten in each request."""
     master = triad.master()
     assert master is not None
     for start in range(first, first + count, 10):
-        triad.ask(master, Return(ids=tuple(map(identity, range(start, start + 10)))))
-    triad.run(0.1)
+        triad.send_request(master, Return(ids=tuple(map(identity, range(start, start + 10)))))
+    triad.advance(0.1)
 
 
-def ready_triad(*, primary_is_master: bool = True, piece_records: int = 500) -> VirtualTriad:
+def ready_triad(*, primary_is_master: bool = True, piece_records: int = 500) -> SimulatedFakeTriad:
     """Return a triad with three running nodes and the primary as master."""
-    triad = VirtualTriad(primary_is_master=primary_is_master, ttl_s=1.0)
+    triad = SimulatedFakeTriad(primary_is_master=primary_is_master, ttl_s=1.0)
     for host in triad.hosts.values():
         host.config = replace(host.config, chunk_size=piece_records)
     triad.start(*Role)
-    triad.run_until_serving(1.0)
-    triad.run(0.1)
+    triad.advance_until_serving(1.0)
+    triad.advance(0.1)
     return triad
 
 
 def test_a_failover_sends_and_writes_no_record() -> None:
     """E1, E3, E7: an election costs the same with any number of seats and dead ids."""
     triad = ready_triad()
-    triad.ask(PRIMARY, Checkout(id="a", feature="RISK", version="0", count=2, holder=HOLDER))
+    triad.send_request(
+        PRIMARY, Checkout(id="a", feature="RISK", version="0", count=2, holder=HOLDER)
+    )
     returned(triad, 0, RETURNED)
     sent, written = MessageLog(triad), list[Effect]()
-    carry_out = triad._carry_out
+    carry_out = triad._apply_effect
 
-    def carried_out(role: Role, host: Host, effect: Effect) -> None:
+    def carried_out(role: Role, host: SimulatedHost, effect: Effect) -> None:
         written.append(effect)
         carry_out(role, host, effect)
 
-    triad._carry_out = carried_out  # type: ignore[method-assign]
+    triad._apply_effect = carried_out  # type: ignore[method-assign]
     triad.crash(PRIMARY)
-    assert triad.run_until_serving(1.0) is SECONDARY
+    assert triad.advance_until_serving(1.0) is SECONDARY
     assert sent.records() == []
     logged = [each for each in written if isinstance(each, AppendRecords)]
     assert len(logged) == 2  # the barrier, on two nodes
@@ -155,11 +157,11 @@ def test_a_node_that_comes_back_gets_what_changed_while_it_was_away() -> None:
     triad = ready_triad()
     returned(triad, 0, RETURNED)
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.0)
+    triad.advance_until_serving(1.0)
     returned(triad, RETURNED, 20)
     sent = MessageLog(triad)
     triad.start(PRIMARY)
-    triad.run(0.5)
+    triad.advance(0.5)
     assert triad.master() is PRIMARY
     assert sent.records() == [20]
     assert (
@@ -173,14 +175,14 @@ def test_a_wiped_node_gets_the_table_in_pieces_while_the_master_serves() -> None
     """E2: a piece has a bounded size, whatever the table's."""
     triad = ready_triad(piece_records=7)
     returned(triad, 0, RETURNED)
-    triad.run(0.5)
-    triad.wipe(TERTIARY)
+    triad.advance(0.5)
+    triad.wipe_disk(TERTIARY)
     sent = MessageLog(triad)
     triad.start(TERTIARY)
-    triad.run(0.5)
+    triad.advance(0.5)
     assert sum(sent.records()) == RETURNED
     assert max(sent.records()) == 7
-    assert triad.serving() == [PRIMARY]
+    assert triad.serving_roles() == [PRIMARY]
     assert_in_step_is_the_same(triad)
 
 
@@ -188,26 +190,26 @@ def test_an_operation_that_is_too_large_for_one_message_travels_in_pieces() -> N
     """E2, E4: a node refuses a message above its limit, however often the master repeats it."""
     triad = ready_triad(piece_records=7)
     sent = MessageLog(triad)
-    token = triad.ask(PRIMARY, Return(ids=tuple(map(identity, range(250)))))
-    triad.run(0.3)
-    assert triad.answers[token].status == 200
+    token = triad.send_request(PRIMARY, Return(ids=tuple(map(identity, range(250)))))
+    triad.advance(0.3)
+    assert triad.responses[token].status == 200
     assert max(sent.records()) == 7
-    assert not triad.events("deposed")
+    assert not triad.events_of("deposed")
     assert_in_step_is_the_same(triad)
 
 
 def test_a_checkout_cannot_take_more_seats_than_a_master_writes_in_time() -> None:
     """E8: each seat is a record, and all of a checkout are one operation."""
-    triad = VirtualTriad(features={"RISK": 200_000})
+    triad = SimulatedFakeTriad(features={"RISK": 200_000})
     triad.start(*Role)
     asked = Checkout(id="a", feature="RISK", version="0", count=10_001, holder=HOLDER)
-    answer = triad.answers[triad.ask(triad.run_until_serving(1.0), asked)]
+    answer = triad.responses[triad.send_request(triad.advance_until_serving(1.0), asked)]
     assert answer.status == 409
     assert answer.body["code"] == -26
     assert "10000" in str(answer.body["detail"])
 
 
-def assert_in_step_is_the_same(triad: VirtualTriad) -> None:
+def assert_in_step_is_the_same(triad: SimulatedFakeTriad) -> None:
     """E2: nodes at the same operation of the same master must have the same table."""
     tables: dict[RecordVersion, set[Record]] = {}
     for role in Role:
@@ -227,7 +229,7 @@ def test_nodes_in_step_have_the_same_table_through_every_kind_of_election(seed: 
     """E2, E3: a message omits only what its receiver has. No dead id expires in this test."""
     rng = random.Random(seed)
     triad = ready_triad(primary_is_master=rng.random() < 0.5)
-    triad.delays = lambda: [
+    triad.message_delays = lambda: [
         rng.uniform(0.0005, 0.01) for _ in range(rng.choice((0, 1, 1, 1, 1, 2)))
     ]
     number = 0
@@ -243,7 +245,7 @@ def test_nodes_in_step_have_the_same_table_through_every_kind_of_election(seed: 
             case 3:
                 triad.start(*(each for each in Role if triad.hosts[each].node is None))
             case _ if (master := triad.master()) is not None:
-                triad.ask(
+                triad.send_request(
                     master,
                     Checkout(
                         id=identity(number),
@@ -254,7 +256,7 @@ def test_nodes_in_step_have_the_same_table_through_every_kind_of_election(seed: 
                         queue=rng.random() < 0.5,
                     ),
                 )
-                triad.ask(
+                triad.send_request(
                     master,
                     Return(
                         ids=(
@@ -265,7 +267,7 @@ def test_nodes_in_step_have_the_same_table_through_every_kind_of_election(seed: 
                     ),
                 )
                 number += 1
-        triad.run(rng.choice((0.002, 0.02, 0.2, 0.6)))
+        triad.advance(rng.choice((0.002, 0.02, 0.2, 0.6)))
         assert_in_step_is_the_same(triad)
 
 
@@ -277,7 +279,7 @@ def follower(role: Role) -> NodeStateMachine:
     dead = (CheckoutTombstone(id="a", version=RecordVersion(1, 2)),)
     ballot = SaveBallot(cluster="c1", term=1, voted_for=PRIMARY, incarnation=1)
     disk = DiskImage(ballot=ballot, records=dead, lineage=(RecordVersion(1, 2),))
-    return NodeStateMachine(VirtualTriad().hosts[role].config, disk, 1000.0)
+    return NodeStateMachine(SimulatedFakeTriad().hosts[role].config, disk, 1000.0)
 
 
 def send(node: NodeStateMachine, message: Message, now: float) -> Message:

@@ -26,7 +26,7 @@ from fakeserver.runtime.storage import NodeStorage, read_cluster_id
 from palserver.model.roles import Role
 from palserver.model.seats import INITIAL_VERSION, RecordVersion, SeatGrant, SeatRecord
 from tests.support.privileges import room_for
-from tests.support.simulated.fake_triad import VirtualTriad
+from tests.support.simulated.fake_triad import SimulatedFakeTriad
 
 BALLOT = SaveBallot(cluster="c1", term=7, voted_for=Role.SECONDARY, incarnation=3)
 GRANT = SeatGrant(
@@ -415,7 +415,7 @@ def test_the_records_of_earlier_runs_count_towards_a_compaction(folder: Path, re
         earlier.load()
         earlier.open_log()
         earlier.append(AppendRecords(records=(FREE,) * records, lineage=SECOND))
-    config = VirtualTriad().hosts[Role.PRIMARY].config
+    config = SimulatedFakeTriad().hosts[Role.PRIMARY].config
     state = DurableState(config, load(folder), failover_s=1.0, now=0.0)
     state.append((), 0.0, up_to=RecordVersion(7, 3))
     assert isinstance(state.effects[-1], CompactLog) == (records > COMPACTION_THRESHOLD)

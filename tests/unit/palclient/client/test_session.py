@@ -19,7 +19,7 @@ from palclient.platforms.locks import Waker
 from palclient.runtime.blocking_runner import run
 from palclient.transport.background_request import BackgroundHttpRequest
 from palclient.transport.default import DefaultTransport
-from tests.support.simulated.scripted_triad import grant, node_info, request
+from tests.support.simulated.scripted_triad import grant_body, make_checkout_request, make_node_info
 from tests.support.stubs import faulty_servers
 
 
@@ -28,8 +28,8 @@ def test_leases_of_a_replaced_cluster_are_lost_at_once() -> None:
     client = Client("27000@lic1,27001@lic2,27002@lic3", reacquire="never")
     session = client._provider.open()
     record = LeaseRecord(
-        Grant(**grant("id-1"), node="27000@lic1", role=None, cluster="old", term=7),
-        request(),
+        Grant(**grant_body("id-1"), node="27000@lic1", role=None, cluster="old", term=7),
+        make_checkout_request(),
         sent_at=monotonic(),
     )
     session.leases.add(record)
@@ -40,7 +40,7 @@ def test_leases_of_a_replaced_cluster_are_lost_at_once() -> None:
             NodeResponded(
                 node=node,
                 port=27000,
-                sender=node_info(role=ROLES[node], cluster=cluster),
+                sender=make_node_info(role=ROLES[node], cluster=cluster),
                 is_master=False,
             )
         )
@@ -71,8 +71,8 @@ class RecordingTransport(DefaultTransport):
 
 def keep_granted(session: ClusterSession) -> Lease:
     """Have the session keep a lease that was granted just now."""
-    own = Grant(**grant("id-1"), node="27000@lic1", role=None, cluster="one", term=7)
-    record = LeaseRecord(own, request(), sent_at=monotonic())
+    own = Grant(**grant_body("id-1"), node="27000@lic1", role=None, cluster="one", term=7)
+    record = LeaseRecord(own, make_checkout_request(), sent_at=monotonic())
     return session.start_lease(record, partial(Lease, session))
 
 

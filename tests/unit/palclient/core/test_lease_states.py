@@ -9,7 +9,7 @@ import pytest
 from palclient.core.lease_states import TRANSITIONS, LeaseEvent, LeasePhase
 from palclient.models import LeaseState
 from tests.support.core_factories import (
-    record,
+    make_lease_record,
 )
 
 HELD = (LeasePhase.HELD, LeasePhase.SUSPECT)
@@ -61,7 +61,7 @@ def test_every_phase_can_be_returned() -> None:
 def test_other_transitions_raise_an_error_and_change_nothing(
     phase: LeasePhase, event: LeaseEvent
 ) -> None:
-    lease = record()
+    lease = make_lease_record()
     lease.phase = phase
     with pytest.raises(KeyError):
         lease.transition(event)
@@ -70,7 +70,7 @@ def test_other_transitions_raise_an_error_and_change_nothing(
 
 @pytest.mark.parametrize("phase, event", TRANSITIONS)
 def test_each_transition_of_the_table(phase: LeasePhase, event: LeaseEvent) -> None:
-    lease = record()
+    lease = make_lease_record()
     lease.phase = phase
     lease.transition(event)
     assert lease.phase is TRANSITIONS[phase, event]
@@ -78,7 +78,7 @@ def test_each_transition_of_the_table(phase: LeasePhase, event: LeaseEvent) -> N
 
 def test_valid_and_state_are_computed_when_they_are_read() -> None:
     """They depend on no flag that another thread must set."""
-    lease = record()
+    lease = make_lease_record()
     assert lease.is_valid(276.14) is True
     assert lease.state(276.14) == LeaseState.HELD
     assert lease.is_valid(276.16) is False

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from palclient.core.lease_timing import attempt_timeout_s, base_attempt_timeout_s, valid_until
 from palclient.core.retry import RetryPolicy
-from tests.support.core_factories import record
+from tests.support.core_factories import make_lease_record
 
 
 @pytest.mark.parametrize(
@@ -20,7 +20,9 @@ def test_a_lease_is_valid_for_its_ttl_less_the_margins(
 ) -> None:
     """t_sent + 0.98 * (waited_s + ttl_s) - guard, guard = min(0.25 s, ttl/20)."""
     assert valid_until(100.0, ttl_s, waited_s) == pytest.approx(100.0 + after_s)
-    assert record(ttl_s=ttl_s, waited_s=waited_s).valid_until == pytest.approx(100.0 + after_s)
+    assert make_lease_record(ttl_s=ttl_s, waited_s=waited_s).valid_until == pytest.approx(
+        100.0 + after_s
+    )
 
 
 @given(st.floats(0, 1e6), st.floats(0.05, 86400), st.floats(0, 30), st.floats(0.98, 1.02))

@@ -30,9 +30,15 @@ from palclient.core.protocol import (
 )
 from palclient.core.reports import StatusReply, StatusRequest, UsageReply, UsageRequest
 from palclient.models import FeatureUsage, Grant, Holder, Reservation, Role, SeatHolder
-from tests.support.simulated.scripted_triad import answered, grant, problem, request, speech
+from tests.support.simulated.scripted_triad import (
+    grant_body,
+    make_checkout_request,
+    make_http_response,
+    problem_body,
+    sender_fields,
+)
 
-CHECKOUT = request()
+CHECKOUT = make_checkout_request()
 REQUESTS: list[Request] = [
     CHECKOUT,
     RenewRequest(ids=("a", "b")),
@@ -57,13 +63,13 @@ STATUS = {
 
 def read(asked: Request, body: dict[str, Any], status: int = 200) -> Any:
     """Return the decoded answer, with the sender's members added."""
-    return decode(asked, answered({**speech(), **body}, status=status))
+    return decode(asked, make_http_response({**sender_fields(), **body}, status=status))
 
 
 def refusal(asked: Request, body: dict[str, Any] | bytes, status: int = 200) -> str:
     """Return why the answer is refused."""
     with pytest.raises(InvalidReplyError) as caught:
-        decode(asked, answered(body, status=status))
+        decode(asked, make_http_response(body, status=status))
     return str(caught.value)
 
 
@@ -95,7 +101,7 @@ def test_a_checkout_request_is_that_of_the_protocol_page() -> None:
 
 def test_a_claim_names_the_earlier_grant() -> None:
     """Protocol: ``reclaim`` holds seq, term, cluster and granted_at."""
-    earlier = read(CHECKOUT, grant("id-1", seq=41)).grant
+    earlier = read(CHECKOUT, grant_body("id-1", seq=41)).grant
     assert json.loads(encode(replace(CHECKOUT, reclaim=earlier)).body)["reclaim"] == {
         "seq": 41,
         "term": 7,
@@ -149,7 +155,12 @@ def test_all_members_of_a_grant_are_read(status: int) -> None:
     """Protocol, Taking seats."""
     reply = decode(
         CHECKOUT,
-        answered({**speech(), **grant("id-1", waited_s=0.25)}, status=status, now=2.0, sent_at=1.0),
+        make_http_response(
+            {**sender_fields(), **grant_body("id-1", waited_s=0.25)},
+            status=status,
+            now=2.0,
+            sent_at=1.0,
+        ),
     )
     assert isinstance(reply, GrantReply)
     assert reply.grant == Grant(
@@ -172,13 +183,15 @@ def test_all_members_of_a_grant_are_read(status: int) -> None:
 
 def test_a_request_cannot_have_waited_for_longer_than_its_exchange_took() -> None:
     """A lease counts from sent + waited_s: a wrong number would let it outlive its seat."""
-    body = {**speech(), **grant("id-1", waited_s=1000.0)}
-    reply = decode(CHECKOUT, answered(body, now=12.0, sent_at=10.0))
+    body = {**sender_fields(), **grant_body("id-1", waited_s=1000.0)}
+    reply = decode(CHECKOUT, make_http_response(body, now=12.0, sent_at=10.0))
     assert isinstance(reply, GrantReply)
     assert reply.grant.waited_s == 2.0
     renewed = decode(
         RenewRequest(ids=("a",)),
-        answered({**speech(), "results": {}, "waited_s": 1e9}, now=12.0, sent_at=10.0),
+        make_http_response(
+            {**sender_fields(), "results": {}, "waited_s": 1e9}, now=12.0, sent_at=10.0
+        ),
     )
     assert isinstance(renewed, RenewReply)
     assert renewed.waited_s == 2.0
@@ -188,7 +201,7 @@ def test_a_request_cannot_have_waited_for_longer_than_its_exchange_took() -> Non
 def test_a_grant_of_another_feature_is_refused(changes: dict[str, Any]) -> None:
     """Otherwise the client would hold a seat that it did not request."""
     name, value = next(iter(changes.items()))
-    error = refusal(CHECKOUT, {**speech(), **grant("id-1"), **changes})
+    error = refusal(CHECKOUT, {**sender_fields(), **grant_body("id-1"), **changes})
     assert error.startswith(f"{name} must be ")
     assert error.endswith(f"got {json.dumps(value)}")
 
@@ -211,21 +224,21 @@ def test_a_grant_of_a_lower_version_is_a_mismatch(
 ) -> None:
     """Versions compare as in a license file, if they are numbers."""
     asks = replace(CHECKOUT, version=asked)
-    found = asks.describe_mismatch(read(asks, {**grant("id-1"), "version": granted}).grant)
+    found = asks.describe_mismatch(read(asks, {**grant_body("id-1"), "version": granted}).grant)
     assert found == (f'version must be at least {asked}, got "{granted}"' if is_lower else "")
 
 
 @pytest.mark.parametrize("nonce", ["x", ""])
 def test_a_grant_with_another_nonce_is_a_mismatch(nonce: str) -> None:
     """It answers another request."""
-    found = CHECKOUT.describe_mismatch(read(CHECKOUT, {**grant("id-1"), "nonce": nonce}).grant)
+    found = CHECKOUT.describe_mismatch(read(CHECKOUT, {**grant_body("id-1"), "nonce": nonce}).grant)
     assert found == f'nonce must be "n" as in the request, got "{nonce}"'
 
 
 @pytest.mark.parametrize("ttl_s", [0, -1, MIN_VALID_TTL_S / 2, 1e10, "180", None, True])
 def test_a_lease_with_an_unusable_ttl_is_refused(ttl_s: object) -> None:
     """Numbers from outside are bounded; a ttl of zero would cause a storm."""
-    assert "ttl_s" in refusal(CHECKOUT, {**speech(), **grant("id-1"), "ttl_s": ttl_s})
+    assert "ttl_s" in refusal(CHECKOUT, {**sender_fields(), **grant_body("id-1"), "ttl_s": ttl_s})
 
 
 def test_a_queue_position_is_read() -> None:
@@ -235,14 +248,16 @@ def test_a_queue_position_is_read() -> None:
     assert reply.position == 2
     assert reply.of == 5
     assert reply.poll_s == 5.0
-    assert "position" in refusal(CHECKOUT, {**speech(), "position": 0, "of": 5, "poll_s": 5}, 202)
+    assert "position" in refusal(
+        CHECKOUT, {**sender_fields(), "position": 0, "of": 5, "poll_s": 5}, 202
+    )
 
 
 def test_each_id_of_a_renewal_has_a_ttl_or_the_name_of_a_problem() -> None:
     """Protocol, Keeping and returning them."""
     reply = read(
         RenewRequest(ids=("a", "b")),
-        {"results": {"a": {"ttl_s": 180}, "b": problem("lease-unknown")}, "waited_s": 0.0},
+        {"results": {"a": {"ttl_s": 180}, "b": problem_body("lease-unknown")}, "waited_s": 0.0},
     )
     assert isinstance(reply, RenewReply)
     assert reply.results == {"a": 180.0, "b": "lease-unknown"}
@@ -334,7 +349,7 @@ def test_all_members_of_a_problem_are_read() -> None:
     """RFC 9457 and the protocol page, Problems."""
     reply = read(
         CHECKOUT,
-        problem(
+        problem_body(
             "seats-taken",
             detail="All 5 seats are taken.",
             in_use=5,
@@ -358,7 +373,9 @@ def test_all_members_of_a_problem_are_read() -> None:
 def test_unknown_members_and_roles_are_skipped() -> None:
     """Protocol: members that the reader does not know are skipped."""
     reply = read(
-        CHECKOUT, {**problem("not-master", master="quaternary"), "color": "blue", "role": 4}, 421
+        CHECKOUT,
+        {**problem_body("not-master", master="quaternary"), "color": "blue", "role": 4},
+        421,
     )
     assert reply.master is None
     assert reply.sender.role is None
@@ -366,7 +383,9 @@ def test_unknown_members_and_roles_are_skipped() -> None:
 
 def test_messages_of_a_server_are_escaped_and_shortened() -> None:
     """They are printed on terminals and in logs."""
-    reply = read(CHECKOUT, problem("expired", detail="\x1b[2J\r\nok \ud800" + "x" * 10_000), 403)
+    reply = read(
+        CHECKOUT, problem_body("expired", detail="\x1b[2J\r\nok \ud800" + "x" * 10_000), 403
+    )
     assert reply.description.startswith(r"\x1b[2J\r\nok \ud800xxx")
     assert len(reply.description) == MAX_TEXT
     reply.description.encode()
@@ -410,12 +429,12 @@ def test_the_error_for_an_invalid_reply_names_the_cause(body: bytes, says: str) 
 @pytest.mark.parametrize("asked", REQUESTS, ids=lambda one: one.name)
 def test_an_unknown_status_code_is_refused(asked: Request, status: int) -> None:
     """Protocol, The calls."""
-    assert f"status {status}" in refusal(asked, {**speech(), **grant("id-1")}, status)
+    assert f"status {status}" in refusal(asked, {**sender_fields(), **grant_body("id-1")}, status)
 
 
 def test_a_problem_of_a_foreign_type_is_refused() -> None:
     """A gateway may also use RFC 9457."""
-    assert "about:blank" in refusal(CHECKOUT, {**speech(), "type": "about:blank"}, 502)
+    assert "about:blank" in refusal(CHECKOUT, {**sender_fields(), "type": "about:blank"}, 502)
 
 
 # --- arbitrary bytes ------------------------------------------------------------------------------
@@ -433,9 +452,9 @@ MEMBERS = (
     " state quorum triad primary_is_master heartbeat_interval_s failover_s software features"
 ).split()
 ANSWERS: list[dict[str, Any]] = [
-    grant("id-1"),
+    grant_body("id-1"),
     {"position": 1, "of": 2, "poll_s": 1},
-    {"results": {"a": {"ttl_s": 1}, "b": problem("lease-unknown")}, "waited_s": 0},
+    {"results": {"a": {"ttl_s": 1}, "b": problem_body("lease-unknown")}, "waited_s": 0},
     {"returned": True},
     STATUS,
     {
@@ -448,14 +467,14 @@ ANSWERS: list[dict[str, Any]] = [
             }
         ]
     },
-    problem("overloaded", retry_after_s=1),
+    problem_body("overloaded", retry_after_s=1),
 ]
 
 
 def reads_or_refuses(asked: Request, body: bytes, status: int) -> None:
     """Check that an answer is either read or refused."""
     try:
-        decode(asked, answered(body, status=status))
+        decode(asked, make_http_response(body, status=status))
     except InvalidReplyError as error:
         str(error).encode()
 
@@ -476,13 +495,13 @@ def test_answers_with_members_of_any_shape_are_read_or_refused(
     asked: Request, body: dict[str, Any], odd: dict[str, Any], status: int
 ) -> None:
     """Each member may be anything that JSON has, NaN and lone surrogates included."""
-    reads_or_refuses(asked, json.dumps({**speech(), **body, **odd}).encode(), status)
+    reads_or_refuses(asked, json.dumps({**sender_fields(), **body, **odd}).encode(), status)
 
 
 def test_a_list_that_is_nested_deeply_is_refused() -> None:
     """JSON allows depths that repr() does not survive."""
     for depth in (100, 900, 950, 980, 5000):
-        body = json.dumps({**speech(), **STATUS, "triad": ["X"]}).replace(
+        body = json.dumps({**sender_fields(), **STATUS, "triad": ["X"]}).replace(
             '"X"', "[" * depth + "]" * depth
         )
         refusal(StatusRequest(), body.encode())
@@ -511,6 +530,6 @@ def test_the_names_of_configuration_parts_are_escaped() -> None:
 def test_a_claim_asks_for_the_ttl_of_its_checkout() -> None:
     """Otherwise a reacquired seat of a killed process stays taken for the server's longer ttl."""
     record = LeaseRecord(
-        read(CHECKOUT, grant("id-1")).grant, replace(CHECKOUT, ttl_s=30.0), sent_at=0.0
+        read(CHECKOUT, grant_body("id-1")).grant, replace(CHECKOUT, ttl_s=30.0), sent_at=0.0
     )
     assert json.loads(encode(record.build_claim_request()).body).get("ttl_s") == 30.0

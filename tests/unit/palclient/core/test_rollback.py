@@ -4,16 +4,16 @@ import pytest
 
 from palclient.core.topology import NodeFailed
 from palclient.errors import SeatsTaken, TriadUnavailable
-from tests.support.simulated.runner import Reply
+from tests.support.simulated.runner import ScriptedResponse
 from tests.support.simulated.scripted_triad import (
-    NAMES,
-    SERVERS,
+    ROLE_NAMES,
+    TRIAD_SERVERNAME,
     ScriptedTriad,
     down,
     frozen,
     master,
-    problem,
-    serves_all,
+    problem_body,
+    respond_with_success,
 )
 
 
@@ -22,13 +22,13 @@ def node(state, *, term=3, follows="primary", size=3, denies=False, delay_s=0.0,
 
     def serve(part, call, now):
         if call.request.target == "/v1/status":
-            status = {"state": state, "quorum": True, "master": follows, "triad": NAMES[:size]}
-            return Reply(body=status | more, after_s=delay_s)
+            status = {"state": state, "quorum": True, "master": follows, "triad": ROLE_NAMES[:size]}
+            return ScriptedResponse(body=status | more, after_s=delay_s)
         if state != "master":
-            return Reply(status=421, body=problem("not-master", master=follows))
+            return ScriptedResponse(status=421, body=problem_body("not-master", master=follows))
         if denies:
-            return Reply(status=409, body=problem("seats-taken"))
-        return serves_all(part, call, now)
+            return ScriptedResponse(status=409, body=problem_body("seats-taken"))
+        return respond_with_success(part, call, now)
 
     return master(term, serve)
 
@@ -37,7 +37,9 @@ def electing(term):
     """Return a node that responds only to status requests."""
 
     def serve(_part, call, _now):
-        return Reply(body={"state": "electing"}, after_s=0 if call.request.method == "GET" else 99)
+        return ScriptedResponse(
+            body={"state": "electing"}, after_s=0 if call.request.method == "GET" else 99
+        )
 
     return master(term, serve)
 
@@ -47,10 +49,10 @@ STANDBY = node("standby")
 
 
 def reverted(*parts):
-    triad = ScriptedTriad(servers=SERVERS if len(parts) == 3 else "27000@lic1")
-    triad.knows_master("primary", 7)
-    triad.knowledge.update(NodeFailed(node=0, term=7))
-    triad.parts = list(parts)
+    triad = ScriptedTriad(servers=TRIAD_SERVERNAME if len(parts) == 3 else "27000@lic1")
+    triad.set_known_master("primary", 7)
+    triad.tracker.update(NodeFailed(node=0, term=7))
+    triad.behaviors = list(parts)
     return triad
 
 
@@ -74,10 +76,10 @@ def fail(triad, timeout_s):
 def test_a_majority_confirms_a_rollback_in_ten_seconds(parts):
     triad = reverted(*parts)
     assert triad.checkout(timeout_s=60).grant.term == 3
-    assert 10 <= triad.took_s < 11
-    assert triad.most_in_a_second() <= 8
+    assert 10 <= triad.elapsed_s < 11
+    assert triad.peak_request_rate() <= 8
     # The failure of a request from before the rollback.
-    assert triad.knowledge.update(NodeFailed(node=0, term=7)).failed_term == 0
+    assert triad.tracker.update(NodeFailed(node=0, term=7)).failed_term == 0
 
 
 UNCONFIRMED = {
@@ -99,7 +101,7 @@ UNCONFIRMED = {
 def test_a_lower_term_stays_rejected(case):
     triad = reverted(*UNCONFIRMED[case])
     fail(triad, 40)
-    assert triad.knowledge.topology.term == 7
+    assert triad.tracker.topology.term == 7
 
 
 def test_the_error_behind_a_load_balancer_names_the_recovery_steps():
@@ -111,33 +113,33 @@ def test_the_observations_may_come_from_different_calls(timeout_s):
     triad = reverted(MASTER, STANDBY, down())
     for at_s in (9, 11):
         fail(triad, timeout_s)
-        triad.net.run_until(triad.start + at_s)
+        triad.runner.run_until(triad.started_at + at_s)
     assert triad.checkout(timeout_s=timeout_s).grant.term == 3
 
 
 def test_a_higher_term_between_two_calls_discards_the_first_observation():
     triad = reverted(MASTER, STANDBY, STANDBY)
     fail(triad, 1)
-    triad.knows_master("primary", 7)
-    triad.net.run_until(triad.start + 20)
+    triad.set_known_master("primary", 7)
+    triad.runner.run_until(triad.started_at + 20)
     triad.checkout(timeout_s=60)
-    assert triad.took_s >= 30
+    assert triad.elapsed_s >= 30
 
 
 def test_a_higher_term_during_the_second_poll_discards_it():
     triad = reverted(MASTER, node("standby", delay_s=0.2), down())
     fail(triad, 1)
-    triad.net.run_until(triad.start + 20)
-    triad.net.at(triad.start + 20.1, lambda: triad.knows_master("primary", 7))
+    triad.runner.run_until(triad.started_at + 20)
+    triad.runner.call_at(triad.started_at + 20.1, lambda: triad.set_known_master("primary", 7))
     fail(triad, 1)
 
 
 def test_a_delayed_response_does_not_count_as_a_later_observation():
     triad = reverted(MASTER, STANDBY, down())
-    triad.at(6, "secondary", node("standby", delay_s=4.5))
-    triad.at(9, "primary", down())
+    triad.set_behavior_at(6, "secondary", node("standby", delay_s=4.5))
+    triad.set_behavior_at(9, "primary", down())
     fail(triad, 30)
-    assert triad.knowledge.topology.term == 7
+    assert triad.tracker.topology.term == 7
 
 
 def test_a_denial_also_reveals_a_rollback():

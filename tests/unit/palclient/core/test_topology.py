@@ -33,9 +33,9 @@ from palclient.core.topology import (
 from palclient.events import MasterChanged
 from palclient.formats.servername import parse_servername
 from palclient.models import ROLES, Endpoint, Grant, Role
-from tests.support.simulated.scripted_triad import CLUSTER, SERVERS, node_info
+from tests.support.simulated.scripted_triad import CLUSTER_ID, TRIAD_SERVERNAME, make_node_info
 
-TRIAD = new_topology(parse_servername(SERVERS))
+TRIAD = new_topology(parse_servername(TRIAD_SERVERNAME))
 P, S, T = range(3)
 
 
@@ -44,7 +44,7 @@ def says(
     term: int,
     *,
     is_master: bool | None,
-    cluster: str = CLUSTER,
+    cluster: str = CLUSTER_ID,
     role: Role | None = None,
     port: int | None = None,
 ) -> NodeResponded:
@@ -52,7 +52,7 @@ def says(
     return NodeResponded(
         node=node,
         port=port or 27000 + node,
-        sender=node_info(term=term, cluster=cluster, role=role or ROLES[node]),
+        sender=make_node_info(term=term, cluster=cluster, role=role or ROLES[node]),
         is_master=is_master,
     )
 
@@ -166,7 +166,7 @@ def test_a_found_port_is_dropped_when_the_node_does_not_answer() -> None:
 def test_a_single_node_of_another_cluster_is_ignored() -> None:
     """Protocol, Identity."""
     known = after(says(P, 7, is_master=True), says(S, 99, is_master=True, cluster="other"))
-    assert known.cluster == CLUSTER
+    assert known.cluster == CLUSTER_ID
     assert known.master == P
     assert known.term == 7
     assert known.generation == 0
@@ -197,7 +197,7 @@ def test_two_nodes_of_two_other_clusters_replace_nothing() -> None:
         says(S, 3, is_master=True, cluster="one"),
         says(T, 3, is_master=True, cluster="two"),
     )
-    assert known.cluster == CLUSTER
+    assert known.cluster == CLUSTER_ID
     assert known.generation == 0
 
 
@@ -259,7 +259,7 @@ GRANT = Grant(
     term=7,
 )
 STATUS = StatusReply(
-    sender=node_info(),
+    sender=make_node_info(),
     state="master",
     quorum=True,
     master=None,
@@ -274,14 +274,14 @@ STATUS = StatusReply(
 @pytest.mark.parametrize(
     "reply",
     [
-        GrantReply(sender=node_info(), grant=GRANT),
-        QueuedReply(sender=node_info(), position=1, of=1, poll_s=1.0),
-        RenewReply(sender=node_info(), results={}, waited_s=0.0),
-        CheckinReply(sender=node_info(), results={}),
-        UsageReply(sender=node_info(), features=()),
+        GrantReply(sender=make_node_info(), grant=GRANT),
+        QueuedReply(sender=make_node_info(), position=1, of=1, poll_s=1.0),
+        RenewReply(sender=make_node_info(), results={}, waited_s=0.0),
+        CheckinReply(sender=make_node_info(), results={}),
+        UsageReply(sender=make_node_info(), features=()),
         STATUS,
         *(
-            ErrorReply(sender=node_info(), name=name, status=409)
+            ErrorReply(sender=make_node_info(), name=name, status=409)
             for name in ("seats-taken", "feature-unknown", "id-returned", "a-denial-of-2031")
         ),
     ],
@@ -303,7 +303,7 @@ def test_a_node_that_grants_or_denies_is_master(reply: Reply) -> None:
 @pytest.mark.parametrize("name", ["not-master", "no-quorum", "electing"])
 def test_a_node_that_may_not_serve_is_not_master(name: str) -> None:
     """T9: reachable does not mean serving."""
-    assert ErrorReply(sender=node_info(), name=name, status=503).is_master is False
+    assert ErrorReply(sender=make_node_info(), name=name, status=503).is_master is False
 
 
 @pytest.mark.parametrize(
@@ -329,7 +329,7 @@ def test_a_status_counts_as_serving_only_as_master_with_a_quorum(
 )
 def test_problems_that_any_node_may_send_do_not_identify_the_master(name: str, status: int) -> None:
     """Protocol, Problems: they are sent before mastership is checked."""
-    assert ErrorReply(sender=node_info(), name=name, status=status).is_master is None
+    assert ErrorReply(sender=make_node_info(), name=name, status=status).is_master is None
 
 
 @pytest.mark.parametrize(
@@ -349,7 +349,7 @@ def test_a_master_counts_only_in_the_current_undisputed_term_of_the_cluster(
     assert (
         is_current(
             after(*observations),
-            ErrorReply(sender=node_info(term=7), name="seats-taken", status=409),
+            ErrorReply(sender=make_node_info(term=7), name="seats-taken", status=409),
         )
         is current
     )

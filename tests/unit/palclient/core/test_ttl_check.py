@@ -9,7 +9,7 @@ import pytest
 from fakeserver.model.timing import default_ttl_s
 from palclient.core.ttl_check import check_ttl_flow, min_safe_ttl_s, survives_failover
 from palserver.model.timing import failover_s as failover_of
-from tests.support.simulated.renewal import VirtualRenewer
+from tests.support.simulated.renewal import SimulatedRenewer
 from tests.support.simulated.scripted_triad import electing, master
 
 
@@ -30,18 +30,20 @@ def test_client_and_server_agree_on_the_shortest_lease(heartbeat_s: float) -> No
 
 def test_during_a_failover_the_check_is_postponed() -> None:
     """200 clients after one failover."""
-    renewer = VirtualRenewer(ttl_s=9.0)
-    renewer.hold("id-1")
+    renewer = SimulatedRenewer(ttl_s=9.0)
+    renewer.add_leases("id-1")
     renewer.triad.spawn(
-        check_ttl_flow(renewer.leases, renewer.triad.context, lambda *_: None, now=renewer.net.now)
+        check_ttl_flow(
+            renewer.leases, renewer.triad.context, lambda *_: None, now=renewer.runner.now
+        )
     )
     for name in ("primary", "secondary", "tertiary"):
-        renewer.triad.says(name, electing(7))
-    renewer.triad.at(5.0, "secondary", replace(master(8), ttl_s=9.0))
-    renewer.until(8.9)
-    assert renewer.asked("status") == []
-    renewer.until(12.0)
-    assert [at for at, _ in renewer.asked("status")] == [9.0]
+        renewer.triad.set_behavior(name, electing(7))
+    renewer.triad.set_behavior_at(5.0, "secondary", replace(master(8), ttl_s=9.0))
+    renewer.advance_to(8.9)
+    assert renewer.requests_of_kind("status") == []
+    renewer.advance_to(12.0)
+    assert [at for at, _ in renewer.requests_of_kind("status")] == [9.0]
 
 
 @pytest.mark.parametrize("ttl_s, warnings", [(180.0, []), (90.0, [(90.0, 79.0)])])
@@ -50,21 +52,23 @@ def test_the_master_is_asked_once_when_the_first_third_of_a_lease_is_over(
 ) -> None:
     """One warning; a process that ends sooner saves the request."""
     warned: list[tuple[float, float]] = []
-    renewer = VirtualRenewer(ttl_s=ttl_s)
+    renewer = SimulatedRenewer(ttl_s=ttl_s)
     task = renewer.triad.spawn(
         check_ttl_flow(
             renewer.leases,
             renewer.triad.context,
             lambda *numbers: warned.append(numbers),
-            now=renewer.net.now,
+            now=renewer.runner.now,
         )
     )
-    renewer.until(1000.0)
-    assert renewer.asked("status") == []
-    renewer.hold("id-1")
-    renewer.net.wake(task)
-    renewer.until(1000.0 + ttl_s / 3 - 0.1)
-    assert renewer.asked("status") == []
-    renewer.until(3000.0)
-    assert [at for at, _ in renewer.asked("status")] == [pytest.approx(1000.0 + ttl_s / 3)]
+    renewer.advance_to(1000.0)
+    assert renewer.requests_of_kind("status") == []
+    renewer.add_leases("id-1")
+    renewer.runner.wake(task)
+    renewer.advance_to(1000.0 + ttl_s / 3 - 0.1)
+    assert renewer.requests_of_kind("status") == []
+    renewer.advance_to(3000.0)
+    assert [at for at, _ in renewer.requests_of_kind("status")] == [
+        pytest.approx(1000.0 + ttl_s / 3)
+    ]
     assert warned == warnings

@@ -16,7 +16,13 @@ from palclient.core.flow import (
     TimerFired,
 )
 from palclient.models import Endpoint
-from tests.support.simulated.runner import REFUSED, SILENCE, Reply, VirtualRunner, scripted
+from tests.support.simulated.runner import (
+    CONNECTION_REFUSED,
+    NO_RESPONSE,
+    ScriptedResponse,
+    VirtualFlowRunner,
+    scripted_node,
+)
 
 
 def call_to(node: int, request_id: int, now: float) -> PendingRequest:
@@ -34,7 +40,9 @@ def call_to(node: int, request_id: int, now: float) -> PendingRequest:
 
 def test_the_clock_jumps_to_the_next_event() -> None:
     """Contract of a runner: one event for each step, and every call ends at its deadline."""
-    net = VirtualRunner([scripted(SILENCE), scripted(REFUSED)], now=1000.0)
+    net = VirtualFlowRunner(
+        [scripted_node(NO_RESPONSE), scripted_node(CONNECTION_REFUSED)], now=1000.0
+    )
 
     def flow() -> Flow[list[FlowEvent]]:
         events = [(yield FlowStep(start=(call_to(0, 0, 1000.0),), wake_at=1000.05))]
@@ -55,16 +63,18 @@ def test_the_clock_jumps_to_the_next_event() -> None:
 
 
 def test_a_parked_call_is_answered_later_and_a_cancelled_one_never() -> None:
-    """The test can answer a call that got SILENCE, unless it was cancelled."""
-    net = VirtualRunner([scripted(SILENCE), scripted(SILENCE)], now=0.0)
+    """The test can answer a call that got NO_RESPONSE, unless it was cancelled."""
+    net = VirtualFlowRunner([scripted_node(NO_RESPONSE), scripted_node(NO_RESPONSE)], now=0.0)
 
     def flow() -> Flow[FlowEvent]:
         yield FlowStep(start=(call_to(0, 0, 0.0), call_to(1, 1, 0.0)), wake_at=1.0)
         return (yield FlowStep(cancel=(0,)))
 
     task = net.spawn(flow())
-    net.at(2.0, lambda: net.end_all(task, 0, Reply(body={"node": 0})))
-    net.at(3.0, lambda: net.end_all(task, 1, Reply(body={"node": 1}, after_s=0.5)))
+    net.call_at(2.0, lambda: net.complete_requests(task, 0, ScriptedResponse(body={"node": 0})))
+    net.call_at(
+        3.0, lambda: net.complete_requests(task, 1, ScriptedResponse(body={"node": 1}, after_s=0.5))
+    )
     net.run_until(10.0)
     assert task.result == HttpResponse(
         request_id=1,
@@ -74,7 +84,7 @@ def test_a_parked_call_is_answered_later_and_a_cancelled_one_never() -> None:
         content_type="application/json",
         body=b'{"node": 1}',
     )
-    assert [asked.call.id for asked in net.cancelled] == [0]
+    assert [asked.request.id for asked in net.cancelled_requests] == [0]
 
 
 def test_a_flow_that_waits_for_nothing_fails_its_test() -> None:
@@ -84,4 +94,4 @@ def test_a_flow_that_waits_for_nothing_fails_its_test() -> None:
         yield FlowStep()
 
     with pytest.raises(AssertionError, match="never comes"):
-        VirtualRunner([]).run(flow())
+        VirtualFlowRunner([]).run(flow())

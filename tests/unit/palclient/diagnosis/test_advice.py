@@ -16,8 +16,8 @@ from palclient.models import ROLES, TriadStatus
 from palserver.model.long_poll import MasterRedirectInfo
 from palserver.node.master import READ_ONLY
 from tests.support.simulated.scripted_triad import (
-    SERVERS,
-    Part,
+    TRIAD_SERVERNAME,
+    NodeBehavior,
     ScriptedTriad,
     down,
     overloaded,
@@ -31,12 +31,12 @@ CAUSE = "This server waits for a former server."
 def refusing(*, quorum, cause=""):
     """Return a node that refuses in the words of palserver."""
     hint = MasterRedirectInfo(master=None, master_term=7, quorum=quorum, retry_s=0.1, cause=cause)
-    return Part(term=7, refusal=hint.redirect_or_reject().body, holds=False)
+    return NodeBehavior(term=7, rejection=hint.redirect_or_reject().body, parks_requests=False)
 
 
 def fail(servers, part, kind=NoQuorum):
     triad = ScriptedTriad(servers=servers)
-    triad.parts = [part, part, down()]
+    triad.behaviors = [part, part, down()]
     with pytest.raises(kind) as caught:
         triad.checkout(timeout_s=2)
     return caught.value
@@ -47,7 +47,7 @@ def diagnose(**facts):
     return {check.reason: check.advice for check in checks}
 
 
-@pytest.mark.parametrize("servers", [SINGLE, SERVERS])
+@pytest.mark.parametrize("servers", [SINGLE, TRIAD_SERVERNAME])
 @pytest.mark.parametrize(
     "part, advice",
     [
@@ -62,11 +62,15 @@ def test_the_advice_of_an_error_follows_from_the_refusal(servers, part, advice):
     assert fail(servers, part).advice.startswith(advice)
 
 
-@pytest.mark.parametrize("servers, size", [(SINGLE, 1), (SERVERS, 1), (SERVERS, 3)])
+@pytest.mark.parametrize(
+    "servers, size", [(SINGLE, 1), (TRIAD_SERVERNAME, 1), (TRIAD_SERVERNAME, 3)]
+)
 def test_only_a_triad_is_told_to_run_two_of_three(servers, size):
     config = find_servername(servers=servers)
     first, *others = config.servername.endpoints
-    running = NodeStatus(endpoint=first, state="no_quorum", triad=tuple(SERVERS.split(",")[:size]))
+    running = NodeStatus(
+        endpoint=first, state="no_quorum", triad=tuple(TRIAD_SERVERNAME.split(",")[:size])
+    )
     stopped = [NodeStatus(endpoint=each, state="unreachable", outcome="refused") for each in others]
     status = TriadStatus(nodes=(running, *stopped), master=None)
     advice = diagnose(config=config, status=status)
@@ -79,7 +83,11 @@ def test_only_a_triad_is_told_to_run_two_of_three(servers, size):
 
 
 def test_a_full_disk_is_not_blamed_on_load():
-    error = fail(SINGLE, Part(term=7, refusal=READ_ONLY.body, holds=False), CheckoutTimeout)
+    error = fail(
+        SINGLE,
+        NodeBehavior(term=7, rejection=READ_ONLY.body, parks_requests=False),
+        CheckoutTimeout,
+    )
     assert "Free up space" in diagnose(seat_error=error)["overloaded"]
     assert "load" in diagnose(seat_error=fail(SINGLE, overloaded(7, 1.0)))["overloaded"]
 
@@ -87,7 +95,9 @@ def test_a_full_disk_is_not_blamed_on_load():
 @pytest.mark.parametrize("size, shown", [(1, "waiting"), (3, "no_quorum")])
 def test_the_status_table_shows_a_single_server_as_waiting(size, shown, capsys):
     (endpoint,) = find_servername(servers=SINGLE).servername.endpoints
-    node = NodeStatus(endpoint=endpoint, state="no_quorum", triad=tuple(SERVERS.split(",")[:size]))
+    node = NodeStatus(
+        endpoint=endpoint, state="no_quorum", triad=tuple(TRIAD_SERVERNAME.split(",")[:size])
+    )
     _print_status(TriadStatus(nodes=(node,), master=None), is_from_file=False)
     assert capsys.readouterr().out.splitlines()[0].endswith(shown)
 
@@ -98,7 +108,7 @@ def test_the_status_table_shows_a_single_server_as_waiting(size, shown, capsys):
 )
 def test_the_network_is_not_blamed_if_the_restarting_master_responds(primary, advice):
     triad = ScriptedTriad()
-    triad.parts = [primary, *(standby("primary", 7, holds=False) for _ in range(2))]
+    triad.behaviors = [primary, *(standby("primary", 7, parks_requests=False) for _ in range(2))]
     with pytest.raises(CheckoutTimeout) as caught:
         triad.checkout(timeout_s=2)
     assert caught.value.advice.startswith(advice)
@@ -106,7 +116,7 @@ def test_the_network_is_not_blamed_if_the_restarting_master_responds(primary, ad
 
 def without_quorum(terms):
     """Return what doctor collects from three servers whose etcd members cannot connect."""
-    config = find_servername(servers=SERVERS)
+    config = find_servername(servers=TRIAD_SERVERNAME)
     endpoints = config.servername.endpoints
     nodes = tuple(
         NodeStatus(
@@ -115,7 +125,7 @@ def without_quorum(terms):
             role=role,
             term=term,
             cluster="formed" if term else f"placeholder of {endpoint}",
-            triad=tuple(SERVERS.split(",")),
+            triad=tuple(TRIAD_SERVERNAME.split(",")),
             warnings=(("etcd", CAUSE), ("license", "Shared."), ("store", f"Only {role.value}.")),
         )
         for endpoint, role, term in zip(endpoints, ROLES, terms, strict=True)
@@ -132,7 +142,7 @@ def without_quorum(terms):
 def test_a_repeated_cause_is_printed_once_with_all_its_servers(capsys):
     data = without_quorum((0, 0, 0))
     _print_warnings(data.status)
-    servers = SERVERS.replace(",", ", ")
+    servers = TRIAD_SERVERNAME.replace(",", ", ")
     for output in (str(Diagnosis(checks=run_checks(data))), capsys.readouterr().err):
         assert output.count(CAUSE) == 1
         assert output.count("Shared.") == 1
@@ -148,9 +158,9 @@ def test_servername_is_not_blamed_for_servers_that_have_not_joined(terms, reason
 
 
 def test_a_checkout_from_a_new_triad_reports_its_cause_once():
-    triad = ScriptedTriad(servers=SERVERS)
+    triad = ScriptedTriad(servers=TRIAD_SERVERNAME)
     part = refusing(quorum=False, cause=CAUSE)
-    triad.parts = [replace(part, term=0, cluster=f"provisional-{n}") for n in range(3)]
+    triad.behaviors = [replace(part, term=0, cluster=f"provisional-{n}") for n in range(3)]
     with pytest.raises(NoQuorum) as caught:
         triad.checkout(timeout_s=2)
     text = str(caught.value)
@@ -162,7 +172,7 @@ def test_a_checkout_from_a_new_triad_reports_its_cause_once():
 
 @pytest.mark.parametrize("term, finding_count", [(0, 0), (1, 1)])
 def test_another_cluster_id_is_a_mistake_only_after_an_election(term, finding_count):
-    topology = new_topology(find_servername(servers=SERVERS).servername)
+    topology = new_topology(find_servername(servers=TRIAD_SERVERNAME).servername)
     nodes = tuple(
         replace(node, name=str(node.endpoint), other_cluster=other)
         for node, other in zip(topology.nodes, (None, None, "two"), strict=True)

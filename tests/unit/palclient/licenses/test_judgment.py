@@ -11,12 +11,12 @@ from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import SignatureStatus, check_signature, new_key
 from palclient.licenses.validation import validate_files
 from palserver.licensing.rules.pool_lines import build_pool_lines
-from tests.support.licenses import signed
+from tests.support.licenses import make_signed_license
 
 KEY = new_key()
 HEAD = "SERVER lic1 0A0027000001 27000\nVENDOR acme"
-BASE = signed(KEY, HEAD, "FEATURE CAM acme 1.0 31-dec-2030 5")
-ADD_ON = signed(KEY, HEAD, "INCREMENT CAM acme 1.0 permanent 2 SN=1")
+BASE = make_signed_license(KEY, HEAD, "FEATURE CAM acme 1.0 31-dec-2030 5")
+ADD_ON = make_signed_license(KEY, HEAD, "INCREMENT CAM acme 1.0 permanent 2 SN=1")
 
 
 def judge(*texts, today=date(2030, 6, 1)):
@@ -54,7 +54,7 @@ def test_a_copy_adds_nothing_and_an_equal_order_does():
     verdict = judge(BASE, ADD_ON, ADD_ON.replace(" \\\n   ", " sort=1"), BASE)
     assert seats(verdict) == {"CAM": 7}
     assert "c, line 3: CAM is a copy of line 3 of b" in said(verdict)
-    again = signed(KEY, HEAD, "INCREMENT CAM acme 1.0 permanent 2 SN=2")
+    again = make_signed_license(KEY, HEAD, "INCREMENT CAM acme 1.0 permanent 2 SN=2")
     assert seats(judge(BASE, ADD_ON, again)) == {"CAM": 9}
 
 
@@ -64,7 +64,9 @@ def test_a_copy_of_a_vendors_line_adds_nothing():
 
 
 def test_of_two_feature_lines_in_a_file_the_first_counts():
-    verdict = judge(BASE + signed(KEY, HEAD, "FEATURE CAM acme 1.0 permanent 3")[len(HEAD) :])
+    verdict = judge(
+        BASE + make_signed_license(KEY, HEAD, "FEATURE CAM acme 1.0 permanent 3")[len(HEAD) :]
+    )
     assert seats(verdict) == {"CAM": 5}
     assert "ask the publisher for INCREMENT lines" in said(verdict)
 
@@ -80,7 +82,9 @@ def test_of_two_feature_lines_in_a_file_the_first_counts():
     ],
 )
 def test_of_two_files_the_feature_line_that_serves_longest_counts(terms, today, count):
-    verdict = judge(BASE, signed(KEY, HEAD, f"FEATURE CAM acme 1.0 {terms}"), today=today)
+    verdict = judge(
+        BASE, make_signed_license(KEY, HEAD, f"FEATURE CAM acme 1.0 {terms}"), today=today
+    )
     assert seats(verdict) == {"CAM": count}
     (finding,) = verdict.findings
     loser, winner = "ab" if count != 5 else "ba"
@@ -90,14 +94,16 @@ def test_of_two_files_the_feature_line_that_serves_longest_counts(terms, today, 
 
 
 def test_supersede_reaches_other_files():
-    new = signed(KEY, HEAD, "INCREMENT CAM acme 1.0 permanent 4 ISSUED=1-jan-2030 SUPERSEDE")
+    new = make_signed_license(
+        KEY, HEAD, "INCREMENT CAM acme 1.0 permanent 4 ISSUED=1-jan-2030 SUPERSEDE"
+    )
     verdict = judge(BASE, ADD_ON, new)
     assert seats(verdict) == {"CAM": 4}
     assert "b, line 3: CAM is superseded by line 3 of c." in said(verdict)
 
 
 def test_a_package_is_enabled_from_another_file():
-    package = signed(KEY, HEAD, 'PACKAGE CAM acme 1.0 COMPONENTS="MILL"')
+    package = make_signed_license(KEY, HEAD, 'PACKAGE CAM acme 1.0 COMPONENTS="MILL"')
     assert seats(judge(BASE, package, package)) == {"CAM": 5, "MILL": 5}
 
 
@@ -117,7 +123,7 @@ def test_a_keyword_that_only_one_order_has_is_named():
     "other, line, words",
     [
         (
-            signed(KEY, HEAD.replace("01 ", "02 "), "FEATURE B acme 1.0 permanent 1"),
+            make_signed_license(KEY, HEAD.replace("01 ", "02 "), "FEATURE B acme 1.0 permanent 1"),
             1,
             "other serv",
         ),
@@ -127,7 +133,11 @@ def test_a_keyword_that_only_one_order_has_is_named():
         ("VENDOR old\nFEATURE X old 1.0 permanent 1 SIGN=0A1B", 2, "cannot be mixed"),
         (ADD_ON.replace("ed25519:", "mldsa65:"), 3, "palclient does not support"),
         (quopri.encodestring(ADD_ON.encode()).decode(), 4, "raw email"),
-        (signed(KEY, HEAD, "INCREMENT CAM acme 1.0 permanent 9999996"), 3, "10,000,000"),
+        (
+            make_signed_license(KEY, HEAD, "INCREMENT CAM acme 1.0 permanent 9999996"),
+            3,
+            "10,000,000",
+        ),
         ("", 1, "no servers and no licenses"),
     ],
     ids=lambda value: value if isinstance(value, str) and len(value) < 30 else "",
@@ -160,5 +170,5 @@ def test_a_vendors_signature_may_begin_like_a_mail():
 @pytest.mark.parametrize("count, warnings", [(5, 0), (4, 1)])
 def test_a_license_that_is_renewed_in_full_is_not_warned_of(count, warnings):
     renewal = f"INCREMENT CAM acme 1.0 31-dec-2031 {count} START=1-jan-2031"
-    verdict = judge(BASE, signed(KEY, HEAD, renewal))
+    verdict = judge(BASE, make_signed_license(KEY, HEAD, renewal))
     assert len(check_expiry(verdict.license, date(2030, 12, 20))) == warnings

@@ -7,8 +7,8 @@ import pytest
 from palclient.errors import ConfigError
 from palclient.licenses.file.signing import new_key
 from palserver import cli
-from tests.support.licenses import signed
-from tests.support.simulated.server import Site
+from tests.support.licenses import make_signed_license
+from tests.support.simulated.server import SimulatedServer
 
 HEAD = "SERVER 127.0.0.1 ANY 27000\nVENDOR acme\n"
 LINE = "INCREMENT F acme 1.0 permanent 4 SIGN=0000000000AA\n"
@@ -18,7 +18,7 @@ OTHER = "SERVER far 0200DEADBEEF 27000\nVENDOR acme\n" + LINE
 @pytest.fixture
 def site(tmp_path):
     """Its own license has one seat."""
-    with Site(tmp_path, "1.0 permanent 1") as site:
+    with SimulatedServer(tmp_path, "1.0 permanent 1") as site:
         yield site
 
 
@@ -43,15 +43,18 @@ def name_first(site, *texts):
         (HEAD + LINE.replace("permanent", "soon"), "line 3"),
         (OTHER, "for other servers"),
         (HEAD + LINE.replace(" 4 ", " 10000000 "), "at most 10,000,000"),
-        (signed(new_key(), HEAD.strip(), "INCREMENT F acme 1.0 permanent 4"), "be mixed"),
+        (
+            make_signed_license(new_key(), HEAD.strip(), "INCREMENT F acme 1.0 permanent 4"),
+            "be mixed",
+        ),
         (HEAD.replace("acme", "acme OPTIONS=lost.opt") + LINE, "lost.opt"),
     ],
     ids=["missing", "binary", "empty", "invalid", "other", "too many", "signed", "options"],
 )
 def test_an_unfit_earlier_file_is_left_out(site, text, words):
     unfit, _ = name_first(site, text, HEAD + LINE.replace("AA", "BB").replace(" 4 ", " 2 "))
-    assert site.start().take("a", count=3) == 201
-    assert site.take("b") == "seats-taken"
+    assert site.start().checkout("a", count=3) == 201
+    assert site.checkout("b") == "seats-taken"
     (warning,) = site.warnings("flags")
     assert all(each in warning for each in ("earlier0.dat is not served", words, "--license"))
     assert str(site.license.parent) not in warning
@@ -59,15 +62,15 @@ def test_an_unfit_earlier_file_is_left_out(site, text, words):
     unfit.write_text(HEAD + LINE)
     site.run(site.admin.reread())
     assert site.warnings("flags") == []
-    assert site.take("b", count=4) == 201
+    assert site.checkout("b", count=4) == 201
 
 
 def test_a_second_options_file_does_not_replace_the_rules(site):
     (earlier,) = name_first(site, HEAD + LINE)
     earlier.with_name("acme.opt").write_text("EXCLUDE F USER ann\n")
     site.options.write_text("EXCLUDE F USER bob\n")
-    assert site.start().take("a") == 201
-    assert site.take("b", user="bob") == "excluded"
+    assert site.start().checkout("a") == 201
+    assert site.checkout("b", user="bob") == "excluded"
     assert "--options FILE" in site.warnings("flags")[0]
 
 
@@ -77,7 +80,7 @@ def test_a_reread_does_not_drop_a_file_that_is_served(site):
     earlier.write_text(OTHER)
     with pytest.raises(ConfigError, match=r"(?s)earlier0\.dat.*for other servers.*--force"):
         site.run(site.admin.reread())
-    assert site.take("a", count=5) == 201
+    assert site.checkout("a", count=5) == 201
     site.run(site.admin.reread(force=True))
     assert len(site.warnings("flags")) == 1
 
@@ -88,7 +91,7 @@ def test_what_the_last_file_served_stays_as_it_was(site):
     site.license.write_text(HEAD + "FEATURE F acme 2.0 1-jan-2031 1 SIGN=0000000000BB")
     name_first(site, earlier)
     assert site.start().node.files.server.port == 27000
-    assert site.take("a", version="2.0") == 201
+    assert site.checkout("a", version="2.0") == 201
 
 
 @pytest.mark.parametrize("place", ["last", "folder"])

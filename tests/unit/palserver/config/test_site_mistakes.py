@@ -17,8 +17,13 @@ from palserver.process import LicenseServer, load_server_files
 from tests.support.privileges import as_nobody, open_folder
 from tests.support.processes.console import Visitor
 from tests.support.processes.servers import HOST, PalServer
-from tests.support.simulated.configured_server import ACCESS_KEY, look, settings_of, write
-from tests.support.simulated.server import Site
+from tests.support.simulated.configured_server import (
+    ACCESS_KEY,
+    poll_file_warnings,
+    settings_from_flags,
+    write_settings,
+)
+from tests.support.simulated.server import SimulatedServer
 from tests.support.systems import needs_linux, wine_gap
 
 
@@ -36,13 +41,13 @@ def ini(tmp_path):
 
 @pytest.fixture
 def site(ini):
-    with Site(ini.parent, "1.0 permanent 5") as made:
+    with SimulatedServer(ini.parent, "1.0 permanent 5") as made:
         yield made
 
 
 def start(site, *lines, flags=()):
-    ini = write(site.license.with_name("palserver.ini"), *lines)
-    site.settings = settings_of("--config", ini, *flags)
+    ini = write_settings(site.license.with_name("palserver.ini"), *lines)
+    site.settings = settings_from_flags("--config", ini, *flags)
     return site.start()
 
 
@@ -59,7 +64,7 @@ def check(site, capsys):
     def check(*lines):
         ini = site.license.with_name("palserver.ini")
         state = [] if any("state-dir" in each for each in lines) else ["state-dir = state"]
-        code = cli.main(["check", "--json", "--config", str(write(ini, *state, *lines))])
+        code = cli.main(["check", "--json", "--config", str(write_settings(ini, *state, *lines))])
         result = json.loads(capsys.readouterr().out)
         return code, [result["error"], result["advice"]] if code else result["warnings"]
 
@@ -73,7 +78,7 @@ def certify(ini, *names):
 
 def test_the_certificate_of_another_server_is_warned_of_and_gives_way_to_the_right_one(site, ini):
     certify(ini, "lic2.example")
-    start(site, "state-dir = state", "tls-cert = tls.pem").wait(100)
+    start(site, "state-dir = state", "tls-cert = tls.pem").advance(100)
     [warning] = site.warnings("certificate")
     assert f"does not cover {HOST}" in warning
     assert "covers lic2.example" in warning
@@ -98,20 +103,20 @@ def test_a_certificate_for_an_alias_does_not_give_way_to_one_without_that_name(s
 def test_a_service_says_that_its_flag_outranks_a_new_state_dir(site, ini):
     start(site, flags=["--state-dir", site.settings.state_dir])
     assert site.warnings("flags") == []
-    write(ini, "state-dir = moved")
-    look(site)
+    write_settings(ini, "state-dir = moved")
+    poll_file_warnings(site)
     assert "service --install" in site.warnings("flags")[0]
     site.stop()
     start(site, "state-dir = moved", flags=["--state-dir", site.settings.state_dir])
     [warning] = site.warnings("flags")
     assert "service --install" in warning
-    assert warning in site.logged()
+    assert warning in site.read_debug_log()
     assert said_by(site, "check").count("has no effect") == 1
 
 
 def test_the_log_of_a_start_names_each_key_that_a_flag_outranks(site):
     start(site, "state-dir = state", "ttl = 50", flags=["--ttl", 60])
-    assert "palserver.ini has no effect" in site.logged()
+    assert "palserver.ini has no effect" in site.read_debug_log()
 
 
 @pytest.mark.parametrize(
@@ -129,7 +134,7 @@ def test_a_state_folder_that_cannot_be_made_is_named(site, ini, check, folder):
     assert code == 0
     assert "would fail to start" in warnings[0]
     start(site, "state-dir = state")
-    write(ini, f"state-dir = {folder}")
+    write_settings(ini, f"state-dir = {folder}")
     for command in "check", "reread":
         assert f"{get_current_account()} cannot create or write" in said_by(site, command)
 
@@ -155,9 +160,9 @@ def test_a_state_folder_with_an_odd_name_is_warned_of_and_kept(site, ini, check,
     code, [warning] = check(f"state-dir = {value}")
     assert code == 0
     assert words in warning
-    assert settings_of("--config", ini).state_dir == ini.parent / value
+    assert settings_from_flags("--config", ini).state_dir == ini.parent / value
     start(site, "state-dir = state")
-    write(ini, f"state-dir = {value}")
+    write_settings(ini, f"state-dir = {value}")
     assert warning in said_by(site, "reread")
 
 
@@ -207,9 +212,9 @@ def test_a_port_in_the_wrong_place_or_form_gets_the_right_one(check, line, words
 @pytest.mark.usefixtures("site")
 def test_a_taken_port_of_the_setting_is_not_blamed_on_the_server_line(ini):
     with socket.create_server((HOST, 0)) as taken:
-        write(ini, "state-dir = state", f"listen = {HOST}:{taken.getsockname()[1]}")
+        write_settings(ini, "state-dir = state", f"listen = {HOST}:{taken.getsockname()[1]}")
         with pytest.raises(ConfigError, match="change the port in listen in"):
-            LicenseServer(settings_of("--config", ini)).run()
+            LicenseServer(settings_from_flags("--config", ini)).run()
 
 
 def test_warnings_name_the_key_in_the_file(site, ini, check, capsys):
@@ -217,16 +222,16 @@ def test_warnings_name_the_key_in_the_file(site, ini, check, capsys):
     lines = "state-dir = state", "access-keys = keys.txt", "allow-plain = yes"
     warnings = check(*lines)[1]
     assert [each.endswith("Add tls-cert in palserver.ini.") for each in warnings] == [True, True]
-    service_settings.print_config_warnings(load_server_files(settings_of("--config", ini)))
+    service_settings.print_config_warnings(load_server_files(settings_from_flags("--config", ini)))
     assert warnings[1] in capsys.readouterr().err
     start(site, *lines)
     assert site.warnings("access-keys") + site.warnings("plain") == warnings
     assert said_by(site, "reread") == said_by(site, "check") == " ".join(warnings)
-    assert "--" not in site.logged()
+    assert "--" not in site.read_debug_log()
 
 
 def test_only_flags_that_the_file_decides_become_keys(ini):
-    settings = settings_of("--config", write(ini), "--state-dir", ini.parent)
+    settings = settings_from_flags("--config", write_settings(ini), "--state-dir", ini.parent)
     kept = "Add --force or --state-dir, or run `palserver check --ttl 5`."
     assert replace_flags_with_ini_keys(kept, settings) == kept
     assert (
@@ -240,7 +245,7 @@ def test_only_flags_that_the_file_decides_become_keys(ini):
 
 @needs_linux("accounts")
 def test_an_order_that_the_account_cannot_read_is_named_with_that_account():
-    with open_folder() as folder, Site(folder, "1.0 permanent 5") as site:
+    with open_folder() as folder, SimulatedServer(folder, "1.0 permanent 5") as site:
         start(site, "state-dir = state")
         (folder / "order.lic").touch(0)
         for path in folder / "palserver.ini", site.license:
@@ -268,12 +273,12 @@ def test_orders_that_are_too_large_together_are_named(site, check, number, limit
 @pytest.mark.real
 def test_the_console_says_which_alias_to_add(ini):
     with PalServer(ini.parent) as server:
-        server.start("--config", write(ini))
+        server.start("--config", write_settings(ini))
         visitor = Visitor(server, host=f"lic1.corp.example:{server.port}")
         page = visitor.get()
         assert page.status == 403
         assert "add alias = lic1.corp.example to palserver.ini" in page.body
         assert "alias = NAME" in Visitor(server, host="a;b").get().body
-        write(ini, "alias = lic1.corp.example")
+        write_settings(ini, "alias = lic1.corp.example")
         assert server.command("reread").returncode == 0
         assert visitor.get().status == 200

@@ -25,7 +25,7 @@ from tests.support.simulated.fake_triad import (
     SECONDARY,
     TERTIARY,
     TTL_S,
-    VirtualTriad,
+    SimulatedFakeTriad,
 )
 
 A = Checkout(id="a", feature="RISK", version="0", count=1, holder=HOLDER, nonce="n1")
@@ -33,22 +33,22 @@ HELD_S = TTL_S * (1 + CLOCK_DRIFT_MARGIN)
 
 
 @pytest.fixture
-def triad() -> VirtualTriad:
+def triad() -> SimulatedFakeTriad:
     """A triad with a pool of two seats and the primary as master."""
-    made = VirtualTriad()
+    made = SimulatedFakeTriad()
     made.start(*Role)
-    made.run_until_serving(0.1)
-    made.run(0.5)
+    made.advance_until_serving(0.1)
+    made.advance(0.5)
     return made
 
 
-def do(triad: VirtualTriad, request: Request) -> Answer:
+def do(triad: SimulatedFakeTriad, request: Request) -> Answer:
     """Send a request to the master, and wait until a second node has acknowledged."""
     master = triad.master()
     assert master is not None
-    token = triad.ask(master, request)
-    triad.run(0.005)
-    return triad.answers[token]
+    token = triad.send_request(master, request)
+    triad.advance(0.005)
+    return triad.responses[token]
 
 
 def name(answer: Answer) -> str:
@@ -56,7 +56,7 @@ def name(answer: Answer) -> str:
     return str(answer.body.get("type", answer.status)).rpartition(":")[2]
 
 
-def usage(triad: VirtualTriad) -> dict[str, object]:
+def usage(triad: SimulatedFakeTriad) -> dict[str, object]:
     """Return the usage of the only pool."""
     features = do(triad, Usage()).body["features"]
     assert isinstance(features, list)
@@ -64,25 +64,26 @@ def usage(triad: VirtualTriad) -> dict[str, object]:
     return entry
 
 
-def keep(triad: VirtualTriad, identity: str, seconds: float) -> None:
+def keep(triad: SimulatedFakeTriad, identity: str, seconds: float) -> None:
     """Let time pass while a client renews its lease."""
     end = triad.now + seconds
     while triad.now < end:
         do(triad, Renew(ids=(identity,)))
-        triad.run(TTL_S / 4)
+        triad.advance(TTL_S / 4)
 
 
 # --- the logs -------------------------------------------------------------------------------------
 
 
-def report(triad: VirtualTriad) -> list[tuple[object, ...]]:
+def report(triad: SimulatedFakeTriad) -> list[tuple[object, ...]]:
     """Return node, term, event and id of all lines of all report logs, in order."""
     return [
-        (line["node"], line["term"], line["event"], line.get("id")) for _, _, line in triad.report
+        (line["node"], line["term"], line["event"], line.get("id"))
+        for _, _, line in triad.report_lines
     ]
 
 
-def test_the_report_log_has_the_events_of_the_debug_log(triad: VirtualTriad) -> None:
+def test_the_report_log_has_the_events_of_the_debug_log(triad: SimulatedFakeTriad) -> None:
     """T6, T14: the same events in the same order, with all known details."""
     do(triad, A)
     do(triad, replace(A, id="b"))
@@ -90,10 +91,10 @@ def test_the_report_log_has_the_events_of_the_debug_log(triad: VirtualTriad) -> 
     do(triad, replace(A, id="d", queue=True))
     do(triad, Return(ids=("a",)))
     do(triad, replace(A, id="d", queue=True))
-    triad.run(2 * HELD_S)
+    triad.advance(2 * HELD_S)
     words = ["OUT", "OUT", "DENIED", "QUEUED", "IN", "DEQUEUED", "OUT", "IN", "IN"]
-    events = [line for _, _, line in triad.report if line["event"] != "CONNECTED"]
-    texts = [text for _, _, text in triad.lines]
+    events = [line for _, _, line in triad.report_lines if line["event"] != "CONNECTED"]
+    texts = [text for _, _, text in triad.debug_lines]
     assert [line["event"] for line in events] == words
     assert [text.partition(":")[0] for text in texts if ': "RISK" ann@pc7' in text] == words
     out, denied, expired = events[0], events[2], events[-1]
@@ -118,11 +119,11 @@ def test_the_report_log_has_the_events_of_the_debug_log(triad: VirtualTriad) -> 
     assert 'DENIED: "RISK" ann@pc7  (All seats are taken. (-4,0))' in texts
 
 
-def test_the_new_masters_report_goes_on_after_a_failover(triad: VirtualTriad) -> None:
+def test_the_new_masters_report_goes_on_after_a_failover(triad: SimulatedFakeTriad) -> None:
     """T6: each master writes its own log, starting with its term."""
     do(triad, A)
     triad.crash(PRIMARY)
-    triad.run_until_serving(2.0)
+    triad.advance_until_serving(2.0)
     do(triad, Return(ids=("a",)))
     second = ("27001@lic2", 2)
     assert report(triad) == [
@@ -133,19 +134,21 @@ def test_the_new_masters_report_goes_on_after_a_failover(triad: VirtualTriad) ->
     ]
 
 
-def test_what_was_granted_to_a_client_that_hung_up_is_in_the_logs(triad: VirtualTriad) -> None:
+def test_what_was_granted_to_a_client_that_hung_up_is_in_the_logs(
+    triad: SimulatedFakeTriad,
+) -> None:
     """T14: the seat stays taken until it expires, even if the client has disconnected."""
-    token = triad.ask(PRIMARY, A)
-    triad.hang_up(PRIMARY, token)
-    triad.run(0.005)
-    assert token not in triad.answers
+    token = triad.send_request(PRIMARY, A)
+    triad.disconnect_client(PRIMARY, token)
+    triad.advance(0.005)
+    assert token not in triad.responses
     assert report(triad)[1:] == [("27000@lic1", 1, "OUT", "a")]
 
 
 # --- checkouts ------------------------------------------------------------------------------------
 
 
-def test_a_grant_has_all_members_of_the_protocol(triad: VirtualTriad) -> None:
+def test_a_grant_has_all_members_of_the_protocol(triad: SimulatedFakeTriad) -> None:
     """Protocol: 201."""
     answer = do(triad, A)
     assert answer.status == 201
@@ -168,7 +171,7 @@ def test_a_grant_has_all_members_of_the_protocol(triad: VirtualTriad) -> None:
     }
 
 
-def test_a_repeated_checkout_takes_one_seat_and_renews_it(triad: VirtualTriad) -> None:
+def test_a_repeated_checkout_takes_one_seat_and_renews_it(triad: SimulatedFakeTriad) -> None:
     """G3: 200 and the same seq, also after a failover."""
     do(triad, A)
     again = do(triad, A)
@@ -176,7 +179,7 @@ def test_a_repeated_checkout_takes_one_seat_and_renews_it(triad: VirtualTriad) -
     assert again.body["seq"] == 1
     assert again.body["ttl_s"] == TTL_S
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.0)
+    triad.advance_until_serving(1.0)
     after = do(triad, A)
     assert after.status == 200
     assert after.body["seq"] == 1
@@ -193,13 +196,15 @@ def test_a_repeated_checkout_takes_one_seat_and_renews_it(triad: VirtualTriad) -
         replace(A, feature="OTHER"),
     ],
 )
-def test_another_request_with_an_active_id_is_refused(triad: VirtualTriad, other: Checkout) -> None:
+def test_another_request_with_an_active_id_is_refused(
+    triad: SimulatedFakeTriad, other: Checkout
+) -> None:
     """Protocol, Identity: 422."""
     do(triad, A)
     assert name(do(triad, other)) == "other-request"
 
 
-def test_a_full_pool_refuses_with_its_numbers(triad: VirtualTriad) -> None:
+def test_a_full_pool_refuses_with_its_numbers(triad: SimulatedFakeTriad) -> None:
     """G6, E8: a pool of two cannot hold three."""
     do(triad, replace(A, count=2))
     answer = do(triad, replace(A, id="b"))
@@ -220,22 +225,24 @@ def test_a_full_pool_refuses_with_its_numbers(triad: VirtualTriad) -> None:
     ],
 )
 def test_requests_that_can_never_be_granted_have_their_own_codes(
-    triad: VirtualTriad, request_: Request, problem: str
+    triad: SimulatedFakeTriad, request_: Request, problem: str
 ) -> None:
     """Protocol, Problems."""
     assert name(do(triad, request_)) == problem
 
 
-def test_seq_never_decreases_in_a_failover(triad: VirtualTriad) -> None:
+def test_seq_never_decreases_in_a_failover(triad: SimulatedFakeTriad) -> None:
     """Protocol, Identity: the fencing token of a seat changes only with a new grant."""
     do(triad, A)
     do(triad, Return(ids=("a",)))
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.0)
+    triad.advance_until_serving(1.0)
     assert do(triad, replace(A, id="b")).body["seq"] == first_fencing_token(2) + 1
 
 
-def test_a_number_that_was_lost_with_its_grant_is_not_given_again(triad: VirtualTriad) -> None:
+def test_a_number_that_was_lost_with_its_grant_is_not_given_again(
+    triad: SimulatedFakeTriad,
+) -> None:
     """E2: one node ends with the newest grant, another loses it, and the third never had it."""
     triad.crash(TERTIARY)
     first = do(triad, A).body["seq"]
@@ -244,7 +251,7 @@ def test_a_number_that_was_lost_with_its_grant_is_not_given_again(triad: Virtual
     disk = triad.hosts[SECONDARY].disk
     triad.hosts[SECONDARY].disk = replace(disk, records=(), lineage=(), may_lack_records=True)
     triad.start(SECONDARY, TERTIARY)
-    triad.run_until_serving(2 * HELD_S + FAILOVER_S)
+    triad.advance_until_serving(2 * HELD_S + FAILOVER_S)
     second = do(triad, replace(A, id="b")).body["seq"]
     assert isinstance(first, int)
     assert isinstance(second, int)
@@ -256,81 +263,81 @@ def test_a_number_that_was_lost_with_its_grant_is_not_given_again(triad: Virtual
 
 @pytest.mark.parametrize("request_", [A, Return(ids=("unknown",))], ids=["grant", "return"])
 def test_without_a_second_node_nothing_is_granted_or_returned(
-    triad: VirtualTriad, request_: Request
+    triad: SimulatedFakeTriad, request_: Request
 ) -> None:
     """E4, G4: a master that was just disconnected still has its lease, but cannot grant."""
     triad.isolate(PRIMARY)
-    token = triad.ask(PRIMARY, request_)
-    assert triad.serving() == [PRIMARY]
-    triad.run(FAILOVER_S + 0.01)
-    assert triad.answers[token].status == 503
+    token = triad.send_request(PRIMARY, request_)
+    assert triad.serving_roles() == [PRIMARY]
+    triad.advance(FAILOVER_S + 0.01)
+    assert triad.responses[token].status == 503
     assert (
-        triad.answers[token].body["may_have_acted"] is True
+        triad.responses[token].body["may_have_acted"] is True
     )  # the next master may get it from this node
 
 
 def test_a_grant_survives_the_loss_of_its_master_at_the_moment_of_the_answer(
-    triad: VirtualTriad,
+    triad: SimulatedFakeTriad,
 ) -> None:
     """G2: it is stored on two nodes before the reply is sent."""
-    token = triad.ask(PRIMARY, A)
-    triad.run_until(lambda: token in triad.answers, step_s=0.0001)
+    token = triad.send_request(PRIMARY, A)
+    triad.advance_until(lambda: token in triad.responses, step_s=0.0001)
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.0)
+    triad.advance_until_serving(1.0)
     assert usage(triad)["in_use"] == 1
 
 
 @pytest.mark.parametrize("gone", [SECONDARY, TERTIARY])
 def test_a_grant_that_one_of_the_two_followers_missed_survives_as_well(
-    triad: VirtualTriad, gone: Role
+    triad: SimulatedFakeTriad, gone: Role
 ) -> None:
     """G2, E2: the follower gets it from the other one, or from the master when that returns."""
     triad.crash(gone)
     do(triad, A)
     triad.start(gone)
-    triad.run(0.5)
+    triad.advance(0.5)
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.5)
+    triad.advance_until_serving(1.5)
     assert usage(triad)["in_use"] == 1
 
 
-def test_a_repeated_checkout_waits_for_the_same_acknowledgement(triad: VirtualTriad) -> None:
+def test_a_repeated_checkout_waits_for_the_same_acknowledgement(triad: SimulatedFakeTriad) -> None:
     """E4: "held already" is as binding as "granted"."""
     triad.isolate(PRIMARY)
     tokens = [
-        triad.ask(PRIMARY, request)
+        triad.send_request(PRIMARY, request)
         for request in (A, A, Renew(ids=("a",)), Return(ids=("a",)), Return(ids=("a",)))
     ]
-    assert not triad.answers.keys() & set(tokens)
-    triad.run(FAILOVER_S + 0.01)
-    assert {triad.answers[token].status for token in tokens} == {503}
+    assert not triad.responses.keys() & set(tokens)
+    triad.advance(FAILOVER_S + 0.01)
+    assert {triad.responses[token].status for token in tokens} == {503}
 
 
-def test_an_acknowledgement_of_an_old_term_confirms_nothing(triad: VirtualTriad) -> None:
+def test_an_acknowledgement_of_an_old_term_confirms_nothing(triad: SimulatedFakeTriad) -> None:
     """G4: the deposed master refuses the request, and the new master has the seat free."""
     triad.isolate(PRIMARY)
-    token = triad.ask(PRIMARY, replace(A, count=2))
-    triad.run(FAILOVER_S + 0.1)
-    assert triad.answers[token].status == 503
+    token = triad.send_request(PRIMARY, replace(A, count=2))
+    triad.advance(FAILOVER_S + 0.1)
+    assert triad.responses[token].status == 503
     assert do(triad, replace(A, id="b", count=2)).status == 201
     triad.heal()
-    triad.run(1.0)
-    assert triad.serving() == [PRIMARY]
+    triad.advance(1.0)
+    assert triad.serving_roles() == [PRIMARY]
     assert do(triad, replace(A, id="b", count=2)).status == 200
     assert usage(triad)["in_use"] == 2
 
 
-def test_a_late_append_of_an_older_master_is_refused(triad: VirtualTriad) -> None:
+def test_a_late_append_of_an_older_master_is_refused(triad: SimulatedFakeTriad) -> None:
     """E1: after its vote, a node refuses lower terms."""
     do(triad, A)
-    triad.cut(PRIMARY, SECONDARY, both=False)
-    triad.delays = lambda: (0.6,)  # the primary sends this after the end of its term
-    late = triad.ask(PRIMARY, replace(A, id="late"))
-    triad.delays = lambda: (0.001,)
+    triad.cut_link(PRIMARY, SECONDARY, bidirectional=False)
+    triad.message_delays = lambda: (0.6,)  # the primary sends this after the end of its term
+    late = triad.send_request(PRIMARY, replace(A, id="late"))
+    triad.message_delays = lambda: (0.001,)
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.0)
-    triad.run(0.5)
-    assert late not in triad.answers
+    triad.advance_until_serving(1.0)
+    triad.advance(0.5)
+    assert late not in triad.responses
     assert usage(triad)["in_use"] == 1
 
 
@@ -338,16 +345,16 @@ def test_a_late_append_of_an_older_master_is_refused(triad: VirtualTriad) -> Non
 
 
 def test_a_seat_is_freed_a_ttl_and_the_clock_margin_after_its_last_renewal(
-    triad: VirtualTriad,
+    triad: SimulatedFakeTriad,
 ) -> None:
     """G1: not earlier, because the client's clock may be slow, and not much later."""
     do(triad, A)
     keep(triad, "a", 3.0)
     do(triad, Renew(ids=("a",)))
     renewed_at = triad.now - 0.005
-    triad.run(HELD_S - 0.02)
+    triad.advance(HELD_S - 0.02)
     assert usage(triad)["in_use"] == 1
-    triad.run(renewed_at + HELD_S + 0.01 - triad.now)
+    triad.advance(renewed_at + HELD_S + 0.01 - triad.now)
     assert usage(triad)["in_use"] == 0
     results = do(triad, Renew(ids=("a",))).body["results"]
     assert results == {
@@ -355,25 +362,25 @@ def test_a_seat_is_freed_a_ttl_and_the_clock_margin_after_its_last_renewal(
     }
 
 
-def test_a_new_master_gives_every_held_seat_a_full_ttl(triad: VirtualTriad) -> None:
+def test_a_new_master_gives_every_held_seat_a_full_ttl(triad: SimulatedFakeTriad) -> None:
     """E3: renewals are not replicated, so the old master may have renewed the lease just before."""
     do(triad, A)
     keep(triad, "a", 3.0)
     do(triad, Renew(ids=("a",)))
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.0)
-    triad.run(HELD_S - 0.02)
+    triad.advance_until_serving(1.0)
+    triad.advance(HELD_S - 0.02)
     assert usage(triad)["in_use"] == 1
-    triad.run(0.05)
+    triad.advance(0.05)
     assert usage(triad)["in_use"] == 0
 
 
 def test_a_lease_that_ran_out_can_be_taken_again_under_its_id_with_a_new_seq(
-    triad: VirtualTriad,
+    triad: SimulatedFakeTriad,
 ) -> None:
     """Protocol, Identity: an expired id can be used again."""
     do(triad, A)
-    triad.run(HELD_S + 0.1)
+    triad.advance(HELD_S + 0.1)
     again = do(triad, A)
     assert again.status == 201
     assert again.body["seq"] == 2
@@ -402,41 +409,41 @@ def test_the_smallest_ttl_just_fits_and_a_smaller_one_does_not(failover_s: float
 # --- returns --------------------------------------------------------------------------------------
 
 
-def test_a_returned_seat_is_free_and_its_id_is_dead(triad: VirtualTriad) -> None:
+def test_a_returned_seat_is_free_and_its_id_is_dead(triad: SimulatedFakeTriad) -> None:
     """Protocol, Identity: 410, also at the next master."""
     do(triad, A)
     assert do(triad, Return(ids=("a",))).body["results"] == {"a": True}
     assert usage(triad)["in_use"] == 0
     assert name(do(triad, A)) == "id-returned"
     triad.crash(PRIMARY)
-    triad.run_until_serving(1.0)
+    triad.advance_until_serving(1.0)
     assert name(do(triad, A)) == "id-returned"
 
 
-def test_an_id_that_was_never_seen_is_dead_after_its_return(triad: VirtualTriad) -> None:
+def test_an_id_that_was_never_seen_is_dead_after_its_return(triad: SimulatedFakeTriad) -> None:
     """Protocol, Identity: the first attempt may arrive late."""
     assert do(triad, Return(ids=("a",), single=True)).body["returned"] is False
     assert name(do(triad, A)) == "id-returned"
 
 
-def test_a_repeated_return_is_accepted(triad: VirtualTriad) -> None:
+def test_a_repeated_return_is_accepted(triad: SimulatedFakeTriad) -> None:
     """Protocol: returned ids are accepted. The reply says for each id whether it was held."""
     do(triad, A)
     assert do(triad, Return(ids=("a", "a", "b"))).body["results"] == {"a": True, "b": False}
     assert do(triad, Return(ids=("a",))).body["results"] == {"a": False}
 
 
-def test_a_dead_id_is_forgotten_after_a_minute(triad: VirtualTriad) -> None:
+def test_a_dead_id_is_forgotten_after_a_minute(triad: SimulatedFakeTriad) -> None:
     """Protocol, Identity: dead for max(ttl, 60 s)."""
     do(triad, Return(ids=("a",)))
-    triad.run(MIN_TOMBSTONE_LIFETIME_S)
+    triad.advance(MIN_TOMBSTONE_LIFETIME_S)
     assert name(do(triad, A)) == "id-returned"
-    triad.run(2.0)
+    triad.advance(2.0)
     assert do(triad, A).status == 201
 
 
 def test_a_busy_node_forgets_dead_ids_too(
-    triad: VirtualTriad, monkeypatch: pytest.MonkeyPatch
+    triad: SimulatedFakeTriad, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Under constant load there may be no tick for minutes, so requests remove them, too."""
     handle = triad._handle
@@ -447,14 +454,14 @@ def test_a_busy_node_forgets_dead_ids_too(
         lambda role, event: handle(role, request if isinstance(event, Tick) else event),
     )
     do(triad, Return(ids=("a",)))
-    triad.run(MIN_TOMBSTONE_LIFETIME_S + 2.0)
+    triad.advance(MIN_TOMBSTONE_LIFETIME_S + 2.0)
     assert do(triad, A).status == 201
 
 
 # --- the line -------------------------------------------------------------------------------------
 
 
-def full_with_a_line(triad: VirtualTriad) -> tuple[Checkout, Checkout]:
+def full_with_a_line(triad: SimulatedFakeTriad) -> tuple[Checkout, Checkout]:
     """Fill the pool, and queue two clients. The second one waits for two seats."""
     do(triad, replace(A, count=2))
     first, second = replace(A, id="b", queue=True), replace(A, id="c", count=2, queue=True)
@@ -462,13 +469,13 @@ def full_with_a_line(triad: VirtualTriad) -> tuple[Checkout, Checkout]:
     return first, second
 
 
-def fail_over(triad: VirtualTriad) -> None:
+def fail_over(triad: SimulatedFakeTriad) -> None:
     """Kill the primary, and wait until the secondary serves."""
     triad.crash(PRIMARY)
-    assert triad.run_until_serving(2.0) is SECONDARY
+    assert triad.advance_until_serving(2.0) is SECONDARY
 
 
-def test_a_place_in_the_queue_survives_a_failover(triad: VirtualTriad) -> None:
+def test_a_place_in_the_queue_survives_a_failover(triad: SimulatedFakeTriad) -> None:
     """E4: a checkout keeps its position, in whatever order clients ask the new master."""
     first, second = full_with_a_line(triad)
     fail_over(triad)
@@ -488,28 +495,28 @@ def test_a_place_in_the_queue_survives_a_failover(triad: VirtualTriad) -> None:
 
 def test_a_seat_of_a_feature_with_a_blank_is_no_place_in_a_queue() -> None:
     """G2: the new master reads its table, whatever the features are called."""
-    triad = VirtualTriad(features={"RISK 80": 2})
+    triad = SimulatedFakeTriad(features={"RISK 80": 2})
     triad.start(*Role)
-    triad.run_until_serving(0.1)
-    triad.run(0.5)
+    triad.advance_until_serving(0.1)
+    triad.advance(0.5)
     seat = replace(A, feature="RISK 80")
     do(triad, seat)
     fail_over(triad)
     assert do(triad, seat).status == 200
 
 
-def test_a_place_is_on_two_nodes_before_the_reply(triad: VirtualTriad) -> None:
+def test_a_place_is_on_two_nodes_before_the_reply(triad: SimulatedFakeTriad) -> None:
     """E4: without a second node, no client is queued."""
     do(triad, replace(A, count=2))
     triad.isolate(PRIMARY)
-    token = triad.ask(PRIMARY, replace(A, id="b", queue=True))
-    triad.run(0.1)
-    assert token not in triad.answers
+    token = triad.send_request(PRIMARY, replace(A, id="b", queue=True))
+    triad.advance(0.1)
+    assert token not in triad.responses
 
 
 @pytest.mark.parametrize("given_up", ["returned", "silent"])
 def test_a_place_that_was_given_up_stays_so_after_a_failover(
-    triad: VirtualTriad, given_up: str
+    triad: SimulatedFakeTriad, given_up: str
 ) -> None:
     """The client returned the checkout, or stopped polling."""
     first, second = full_with_a_line(triad)
@@ -520,11 +527,11 @@ def test_a_place_that_was_given_up_stays_so_after_a_failover(
         for _ in range(20):
             do(triad, second)
             do(triad, Renew(ids=("a",)))
-            triad.run(1.1 * max_wait_s / 20)
+            triad.advance(1.1 * max_wait_s / 20)
     fail_over(triad)
     assert usage(triad)["queued"] == 1
     assert do(triad, second).body["position"] == 1
-    texts = [text for _, _, text in triad.lines]
+    texts = [text for _, _, text in triad.debug_lines]
     reason = "GIVEN UP" if given_up == "returned" else "SILENT"
     assert f'DEQUEUED: "RISK" ann@pc7  ({reason})' in texts
     assert (do(triad, first).body.get("position"), name(do(triad, first))) == (
@@ -533,17 +540,17 @@ def test_a_place_that_was_given_up_stays_so_after_a_failover(
 
 
 def test_a_client_that_stopped_polling_leaves_the_queue_of_the_new_master(
-    triad: VirtualTriad,
+    triad: SimulatedFakeTriad,
 ) -> None:
     """E3: a place gets its full time at the new master, like a seat, and no more."""
     full_with_a_line(triad)
     fail_over(triad)
     assert usage(triad)["queued"] == 2
-    triad.run(3 * queue_poll_interval_s(TTL_S) + FAILOVER_S + 0.01)
+    triad.advance(3 * queue_poll_interval_s(TTL_S) + FAILOVER_S + 0.01)
     assert usage(triad)["queued"] == 0
 
 
-def test_queued_checkouts_hold_no_seat(triad: VirtualTriad) -> None:
+def test_queued_checkouts_hold_no_seat(triad: SimulatedFakeTriad) -> None:
     """Protocol, usage: a queued checkout takes no seat and is not listed as a holder."""
     full_with_a_line(triad)
     reported = usage(triad)
@@ -555,7 +562,7 @@ def test_queued_checkouts_hold_no_seat(triad: VirtualTriad) -> None:
 
 
 def test_a_queued_checkout_gets_the_seat_before_a_later_one(
-    triad: VirtualTriad,
+    triad: SimulatedFakeTriad,
 ) -> None:
     """Protocol: 202. First come, first served."""
     do(triad, replace(A, count=2))
@@ -572,18 +579,20 @@ def test_a_queued_checkout_gets_the_seat_before_a_later_one(
     assert usage(triad)["queued"] == 1
 
 
-def test_a_place_in_the_queue_ends_without_polling_or_by_a_return(triad: VirtualTriad) -> None:
+def test_a_place_in_the_queue_ends_without_polling_or_by_a_return(
+    triad: SimulatedFakeTriad,
+) -> None:
     """Protocol: the place is given up when the client stops polling."""
     do(triad, replace(A, count=2))
     for identity in ("b", "c"):
         do(triad, replace(A, id=identity, queue=True))
     do(triad, Return(ids=("b",)))
     assert usage(triad)["queued"] == 1
-    triad.run(3 * queue_poll_interval_s(TTL_S) + FAILOVER_S + HEARTBEAT_S)
+    triad.advance(3 * queue_poll_interval_s(TTL_S) + FAILOVER_S + HEARTBEAT_S)
     assert usage(triad)["queued"] == 0
 
 
-def test_another_request_under_a_queued_id_is_refused(triad: VirtualTriad) -> None:
+def test_another_request_under_a_queued_id_is_refused(triad: SimulatedFakeTriad) -> None:
     """Protocol, Identity: 422."""
     do(triad, replace(A, count=2))
     do(triad, replace(A, id="b", queue=True))
@@ -595,17 +604,17 @@ def test_another_request_under_a_queued_id_is_refused(triad: VirtualTriad) -> No
 
 def test_with_flexnet_grants_a_new_master_starts_empty() -> None:
     """G5, E9: a seat is granted twice while its first holder may use it; seq never decreases."""
-    triad = VirtualTriad(features={"RISK": 1})
+    triad = SimulatedFakeTriad(features={"RISK": 1})
     for host in triad.hosts.values():
         host.config = replace(host.config, grants="flexnet")
     triad.start(*Role)
-    triad.run_until_serving(0.1)
-    triad.run(0.5)
+    triad.advance_until_serving(0.1)
+    triad.advance(0.5)
     first = do(triad, A)
     assert first.status == 201
     do(triad, Return(ids=("gone",)))
     triad.crash(PRIMARY)
-    triad.run_until_serving(TTL_S)
+    triad.advance_until_serving(TTL_S)
     assert triad.now < 0.5 + TTL_S  # the first holder's lease has not expired
     renewed = do(triad, Renew(ids=("a",)))
     assert renewed.body["results"] == {
@@ -618,7 +627,7 @@ def test_with_flexnet_grants_a_new_master_starts_empty() -> None:
     do(triad, Return(ids=("b",)))
     assert do(triad, replace(A, id="gone")).status == 201  # the return is forgotten, too
     triad.start(PRIMARY)
-    triad.run(1.0)
+    triad.advance(1.0)
     assert triad.master() is PRIMARY
     assert (
         do(triad, replace(A, id="c")).status == 201

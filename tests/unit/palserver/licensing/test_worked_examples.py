@@ -12,11 +12,11 @@ from palserver.licensing.allocation.seat_selector import SeatSelector
 from palserver.licensing.rules import pool_lines, reservations
 from palserver.model.license_lines import PoolLicenseLine, all_spans
 from palserver.model.requests import Checkout
-from tests.support.simulated.dispatcher import DAY_S, Master
+from tests.support.simulated.dispatcher import DAY_S, DispatcherHarness
 
 
 def licensed(*terms, **policy):
-    return Master("\n".join(f"INCREMENT A acme {each}" for each in terms), **policy)
+    return DispatcherHarness("\n".join(f"INCREMENT A acme {each}" for each in terms), **policy)
 
 
 def holders(master):
@@ -43,10 +43,10 @@ def test_the_doctests_run(module):
 def test_two_holders_move_for_one_checkout():
     master = licensed("1.0 permanent 1", "2.0 permanent 1", "3.0 permanent 1")
     for name, version in ("gone", "1.0"), ("ann", "1.0"), ("bob", "2.0"):
-        assert master.take(name, version=version) == 201
-    master.give("gone")
+        assert master.checkout(name, version=version) == 201
+    master.checkin("gone")
     assert holders(master) == {1: "ann", 2: "bob"}
-    assert master.take("new", version="3.0") == 201
+    assert master.checkout("new", version="3.0") == 201
     assert holders(master) == {0: "ann", 1: "bob", 2: "new"}
 
 
@@ -58,10 +58,10 @@ def test_a_holder_leaves_rival_orders_that_carry_their_limit():
         PoolLicenseLine(version="2.0", seats=1, overlap_group="A", overlap_rank=1),
     )
     master.service.reconfigure(replace(master.config, lines={"A": lines}), None)
-    assert master.take("ann") == 201
-    assert master.take("bob") == 201
+    assert master.checkout("ann") == 201
+    assert master.checkout("bob") == 201
     assert holders(master) == {0: "ann", 1: "bob"}
-    assert master.take("new", version="2.0") == 201
+    assert master.checkout("new", version="2.0") == 201
     assert holders(master) == {1: "bob", 2: "ann", 3: "new"}
 
 
@@ -76,37 +76,37 @@ def test_a_seat_that_is_kept_for_a_reservation_comes_last(kept, order):
 
 def test_a_lease_of_an_old_version_leaves_the_new_seat_free_but_a_loan_does_not():
     master = licensed("1.0 permanent 5", "2.0 permanent 2 BORROW")
-    master.take("many", version="1.0", count=5)
-    assert master.take("old", version="1.0") == 201
-    assert master.take("new", version="2.0") == 201
-    master.give("many")
+    master.checkout("many", version="1.0", count=5)
+    assert master.checkout("old", version="1.0") == 201
+    assert master.checkout("new", version="2.0") == 201
+    master.checkin("many")
     assert count_free(master, "2.0") == 1
-    master.give("old", "new")
-    assert master.take("loans", version="1.0", count=2, for_s=60) == 201
+    master.checkin("old", "new")
+    assert master.checkout("loans", version="1.0", count=2, for_s=60) == 201
     assert count_free(master, "2.0") == 0
     assert count_free(master, "1.0") == 5
 
 
 def test_only_the_leases_beyond_the_remaining_line_end():
     master = licensed("1.0 1-jan-2030 5", "1.0 permanent 3", ttl_s=9 * DAY_S, grace_s=DAY_S)
-    assert [master.take(name) for name in "abcd"] == [201] * 4
-    master.wait(3 * DAY_S)
+    assert [master.checkout(name) for name in "abcd"] == [201] * 4
+    master.advance(3 * DAY_S)
     assert master.renew(*"abcd") == ["b", "c", "d"]
 
 
 @pytest.mark.parametrize("step, answer", [(1, 201), (-1, "over-max")])
 def test_a_max_for_one_user_counts_only_above_the_max_for_all(step, answer):
     options = "\n".join(["MAX 5 A USER ann", "MAX 2 A USER ALL_USERS"][::step])
-    assert licensed("1.0 permanent 9", options=options).take("a", count=5) == answer
+    assert licensed("1.0 permanent 9", options=options).checkout("a", count=5) == answer
 
 
 @pytest.mark.parametrize("shares_suite, of_suite", [(False, 0), (True, 1)])
 def test_the_way_with_the_fewest_further_seats_is_taken(shares_suite, of_suite):
-    master = Master(
+    master = DispatcherHarness(
         'PACKAGE S acme 1 COMPONENTS="A B" OPTIONS=SUITE\n'
         "FEATURE S acme 1 permanent 5 SUITE_DUP_GROUP=U sort=1\nFEATURE A acme 1 permanent 5"
     )
     if shares_suite:
-        assert master.take("b", feature="B") == 201
-    assert master.take("a") == 201
+        assert master.checkout("b", feature="B") == 201
+    assert master.checkout("a") == 201
     assert bool(master.table.first_seat("suite:a")) == bool(of_suite)

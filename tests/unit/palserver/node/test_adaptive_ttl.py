@@ -14,8 +14,8 @@ from palserver.model.requests import ClientCall, Renew, Usage
 from palserver.model.seats import SeatRecord
 from palserver.node.adaptive_ttl import AdaptiveLeaseTtl
 from palserver.web import reconnect_estimate
-from tests.support.simulated.dispatcher import DAY_S, Master
-from tests.support.simulated.server import Site
+from tests.support.simulated.dispatcher import DAY_S, DispatcherHarness
+from tests.support.simulated.server import SimulatedServer
 
 CAMPUS_S = 50_000 * 0.00078
 """The handshakes of a campus with an ECDSA certificate, for which the ttl is 360 s."""
@@ -23,18 +23,18 @@ CAMPUS_S = 50_000 * 0.00078
 
 @pytest.fixture
 def site(tmp_path):
-    with Site(tmp_path, "1.0 permanent 300 BORROW", ttl_s=None) as site:
+    with SimulatedServer(tmp_path, "1.0 permanent 300 BORROW", ttl_s=None) as site:
         yield site.start()
 
 
 def grow(site, handshakes_s=CAMPUS_S):
     site.node.adaptive_ttl.update(handshakes_s, ttl_s=site.node.config.ttl_s, failover_s=0.0)
-    site.wait(0.25)
+    site.advance(0.25)
 
 
 def renewed_for(site, *ids):
     site.renew(*ids)
-    return [site.body["results"][each].get("ttl_s") for each in ids]
+    return [site.last_response["results"][each].get("ttl_s") for each in ids]
 
 
 @pytest.mark.parametrize(
@@ -60,56 +60,56 @@ def test_the_ttl_and_its_warning(handshakes_s, ttl_s, is_given, grown_s, warning
 
 
 def test_a_given_ttl_stays_and_gets_a_warning(tmp_path):
-    with Site(tmp_path, "1.0 permanent 3", ttl_s=120.0) as site:
-        site.start().take("a")
+    with SimulatedServer(tmp_path, "1.0 permanent 3", ttl_s=120.0) as site:
+        site.start().checkout("a")
         grow(site)
         assert renewed_for(site, "a") == [120]
         assert "--ttl 120 is too short" in site.warnings("ttl")[0]
 
 
 def test_held_and_new_leases_get_it_and_a_restart_waits_for_it(site):
-    site.take("held", count=3)
+    site.checkout("held", count=3)
     digests = site.node.digests
     grow(site)
     assert renewed_for(site, "held") == [360]
-    site.take("new")
-    assert site.body["ttl_s"] == 360
-    assert site.body["renew_s"] == 120
+    site.checkout("new")
+    assert site.last_response["ttl_s"] == 360
+    assert site.last_response["renew_s"] == 120
     site.run(site.admin.execute("reread", {}))
     assert site.node.digests == digests
     site.stop()
-    site.start().wait(360)
-    assert site.in_use() == 4
-    site.wait(10)
-    assert site.in_use() == 0
-    assert sum(site.hours().values()) * 3600 == pytest.approx(4 * 370, abs=5)
+    site.start().advance(360)
+    assert site.seats_in_use() == 4
+    site.advance(10)
+    assert site.seats_in_use() == 0
+    assert sum(site.seat_hours_by_day().values()) * 3600 == pytest.approx(4 * 370, abs=5)
 
 
 def test_a_lease_keeps_it_when_the_site_shrinks(site):
     grow(site)
-    site.take("old")
+    site.checkout("old")
     grow(site, 0)
-    site.take("new")
+    site.checkout("new")
     assert renewed_for(site, "old", "new") == [360, 120]
 
 
 def test_a_ttl_that_a_client_asked_for_is_not_exceeded_also_after_a_restart(site):
     for asked in (30, 120, 200, 1000):
-        site.take(f"asks {asked}", ttl_s=float(asked))
+        site.checkout(f"asks {asked}", ttl_s=float(asked))
     site.stop()
     grow(site.start())
     assert renewed_for(site, "asks 30", "asks 120", "asks 200", "asks 1000") == [30, 120, 200, 360]
-    site.take("later", ttl_s=120.0)
-    assert site.body["ttl_s"] == 120
-    site.ask(Usage())
-    assert "_ttl" not in str(site.body)
+    site.checkout("later", ttl_s=120.0)
+    assert site.last_response["ttl_s"] == 120
+    site.request(Usage())
+    assert "_ttl" not in str(site.last_response)
 
 
 def test_a_short_ttl_without_a_note_of_who_asked_for_it_stays(site):
     """Such a record is what 0.3.0 stores for a client with its own ttl."""
     site.stop()
     site.settings = replace(site.settings, ttl=30.0)
-    site.start().take("a")
+    site.start().checkout("a")
     site.stop()
     site.settings = replace(site.settings, ttl=None)
     grow(site.start())
@@ -117,7 +117,7 @@ def test_a_short_ttl_without_a_note_of_who_asked_for_it_stays(site):
 
 
 def test_a_repeated_renewal_does_not_hear_it_before_it_is_stored(site):
-    site.take("a")
+    site.checkout("a")
     grow(site)
 
     async def renew_twice():
@@ -130,23 +130,23 @@ def test_a_repeated_renewal_does_not_hear_it_before_it_is_stored(site):
 
 def test_a_loan_is_not_kept_for_longer(site):
     grow(site)
-    assert site.take("loan", for_s=3600.0) == 201
+    assert site.checkout("loan", for_s=3600.0) == 201
     assert renewed_for(site, "loan") == [None]
     site.stop()
-    site.start().wait(3600 + 130)
-    assert site.in_use() == 0
+    site.start().advance(3600 + 130)
+    assert site.seats_in_use() == 0
 
 
 def test_no_client_hears_it_while_the_disk_is_full(site):
     def refuse(*_):
         raise sqlite3.OperationalError("database or disk is full")
 
-    site.take("a")
+    site.checkout("a")
     grow(site)
     site.node.store._database.write = site.node.store._database.begin_term = refuse
-    assert site.ask(Renew(ids=("a",))) == "electing"
+    assert site.request(Renew(ids=("a",))) == "electing"
     for _ in range(3):
-        site.wait(0.25)
+        site.advance(0.25)
     assert site.health() == "read_only"
     assert renewed_for(site, "a") == [120]
 
@@ -154,7 +154,7 @@ def test_no_client_hears_it_while_the_disk_is_full(site):
 def test_many_leases_of_one_client_follow_in_several_writes(site):
     ids = [f"lease {number}" for number in range(MAX_EXTENSIONS_PER_REQUEST + 5)]
     for each in ids:
-        site.take(each)
+        site.checkout(each)
     grow(site)
     assert renewed_for(site, *ids).count(360) == MAX_EXTENSIONS_PER_REQUEST
     assert set(renewed_for(site, *ids)) == {360}
@@ -163,16 +163,16 @@ def test_many_leases_of_one_client_follow_in_several_writes(site):
 def test_leases_with_many_seats_follow_in_several_writes(site, monkeypatch):
     monkeypatch.setattr(ttl_extension, "MAX_SEATS_PER_CHECKOUT", 5)
     for each in "ab":
-        site.take(each, count=5)
+        site.checkout(each, count=5)
     grow(site)
     assert renewed_for(site, "a", "b") == [360, 120]
     assert renewed_for(site, "a", "b") == [360, 360]
 
 
 def test_a_lease_that_has_outlived_its_license_ends_instead():
-    master = Master("FEATURE A acme 1.0 1-jan-2030 1", ttl_s=9 * DAY_S, grace_s=60.0)
-    assert master.take("a") == 201
-    master.wait(5 * DAY_S)
+    master = DispatcherHarness("FEATURE A acme 1.0 1-jan-2030 1", ttl_s=9 * DAY_S, grace_s=60.0)
+    assert master.checkout("a") == 201
+    master.advance(5 * DAY_S)
     assert master.table.first_seat("a")
     master.service.state.extended_ttl_s = 10 * DAY_S
     decision = master.service.handle_request(Renew(ids=("a",)), waited_s=0.0, now=master.now)
@@ -180,7 +180,7 @@ def test_a_lease_that_has_outlived_its_license_ends_instead():
 
 
 def test_it_waits_while_the_store_is_behind(site, monkeypatch):
-    site.take("a")
+    site.checkout("a")
     grow(site)
     with monkeypatch.context() as patch:
         patch.setattr("palserver.licensing.handlers.renewals.MAX_PENDING_RECORDS", 0)

@@ -6,12 +6,12 @@ import pytest
 import trustme
 
 from palclient.errors import ConfigError
-from tests.support.simulated.server import Site
+from tests.support.simulated.server import SimulatedServer
 
 
 @pytest.fixture
 def site(tmp_path):
-    with Site(tmp_path, "1.0 permanent 2") as site:
+    with SimulatedServer(tmp_path, "1.0 permanent 2") as site:
         yield site
 
 
@@ -39,10 +39,10 @@ def test_options_that_shut_everybody_out_need_force(site, text):
     site.start().options.write_text(text)
     with pytest.raises(ConfigError, match=r"(?si)All checkouts would be denied.*line \d.*--force"):
         reread(site)
-    assert site.take("a") == 201
-    site.give("a")
+    assert site.checkout("a") == 201
+    site.checkin("a")
     reread(site, force=True)
-    assert site.take("b") != 201
+    assert site.checkout("b") != 201
     assert "denies access to all" in site.warnings("options")[0]
     site.stop()
     assert "denies access to all" in site.start().warnings("options")[0]

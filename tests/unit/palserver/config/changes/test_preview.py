@@ -9,15 +9,15 @@ from palclient.licenses.file.signing import new_key
 from palserver.cli import main
 from palserver.config.changes.comparison import compare_configs
 from palserver.config.changes.license_diff import describe_line_changes, group_line_fields
-from tests.support.licenses import signed
-from tests.support.simulated.server import Site
+from tests.support.licenses import make_signed_license
+from tests.support.simulated.server import SimulatedServer
 
 LINE = "1.0 31-dec-2030 4"
 
 
 @pytest.fixture
 def site(tmp_path):
-    with Site(tmp_path, f"{LINE} BORROW=48 DUP_GROUP=U") as site:
+    with SimulatedServer(tmp_path, f"{LINE} BORROW=48 DUP_GROUP=U") as site:
         yield site
 
 
@@ -120,8 +120,8 @@ def test_a_member_that_a_later_version_adds_to_a_line_is_compared():
 @pytest.fixture
 def busy(site):
     site.start()
-    assert {site.take(user, user) for user in ("ann", "bob", "cy")} == {201}
-    assert site.take("loan", "dee", for_s=3600) == site.take("second", "ann") == 201
+    assert {site.checkout(user, user) for user in ("ann", "bob", "cy")} == {201}
+    assert site.checkout("loan", "dee", for_s=3600) == site.checkout("second", "ann") == 201
     return site
 
 
@@ -169,7 +169,7 @@ def test_the_warning_about_holders_stands_without_their_names(busy, end):
     if end == "correction":
         busy.options.write_text("EXCLUDE F USER eve")
     elif end == "return":
-        busy.give("bob")
+        busy.checkin("bob")
     reread(busy, force=end == "force")
     assert busy.warnings("options") == []
 
@@ -189,7 +189,7 @@ def test_the_warning_about_holders_outlasts_restarts(busy, end):
     if end == "correction":
         busy.options.write_text("EXCLUDE F USER eve")
     elif end == "return":
-        busy.give("bob")
+        busy.checkin("bob")
     else:
         reread(busy, force=True)
     assert restart() == []
@@ -224,7 +224,7 @@ def test_a_new_vendor_name_says_what_the_options_file_must_be_called(site):
 
 def sign(site, key, name="F"):
     head = f"SERVER 127.0.0.1 ANY 27000\nVENDOR {site.vendor}"
-    site.license.write_text(signed(key, head, f"FEATURE {name} {site.vendor} {LINE}"))
+    site.license.write_text(make_signed_license(key, head, f"FEATURE {name} {site.vendor} {LINE}"))
 
 
 @pytest.mark.parametrize("by_reread", [True, False])
@@ -261,7 +261,7 @@ def test_the_old_key_ends_the_warning_and_a_first_signature_gets_none(site):
     assert warnings(site)
     sign(site, first)
     assert warnings(site) == ""
-    assert site.take("a") == 201
+    assert site.checkout("a") == 201
     sign(site, new_key())
     with pytest.raises(ConfigError, match="different key"):
         reread(site)

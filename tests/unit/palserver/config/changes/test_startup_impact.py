@@ -15,16 +15,16 @@ from palserver.config.changes.impact import ClientUsage, assess_change
 from palserver.config.files.loader import load_files
 from palserver.config.split_brain.startup_gate import PreviousServerGroups
 from tests.support.simulated.configured_server import (
-    _nobody_answers,  # noqa: F401 - a fixture
+    _other_servers_unreachable,  # noqa: F401 - a fixture
 )
-from tests.support.simulated.server import DAY_S, Site
+from tests.support.simulated.server import DAY_S, SimulatedServer
 
 LINE = "2.0 permanent 3"
 
 
 @pytest.fixture
 def site(tmp_path):
-    with Site(tmp_path, LINE) as site:
+    with SimulatedServer(tmp_path, LINE) as site:
         yield site
 
 
@@ -50,7 +50,7 @@ def reread(site, **flags):
     ],
 )
 def test_what_a_reread_refuses_is_served_with_a_lasting_warning(site, old, new, words):
-    site.start().take("a", version="2.0")
+    site.start().checkout("a", version="2.0")
     edit(site, old, new)
     with pytest.raises(ConfigError, match=words):
         reread(site)
@@ -58,9 +58,9 @@ def test_what_a_reread_refuses_is_served_with_a_lasting_warning(site, old, new, 
         restart(site)
         assert words in " ".join(site.warnings("files"))
         assert "ann" not in " ".join(site.warnings("files"))
-        site.wait(2 * DAY_S)
-    assert "rejected this change: ann@pc would lose F" in site.logged()
-    assert "Changed since the last run: F: from 3 seats" in site.logged()
+        site.advance(2 * DAY_S)
+    assert "rejected this change: ann@pc would lose F" in site.read_debug_log()
+    assert "Changed since the last run: F: from 3 seats" in site.read_debug_log()
     assert words in " ".join(reread(site)["warnings"])
     assert words not in " ".join(reread(site, force=True)["warnings"])
     restart(site)
@@ -69,7 +69,7 @@ def test_what_a_reread_refuses_is_served_with_a_lasting_warning(site, old, new, 
 
 @pytest.mark.parametrize("how", [restart, reread])
 def test_the_old_files_end_the_warning(site, how):
-    site.start().take("a", version="2.0")
+    site.start().checkout("a", version="2.0")
     edit(site, " 2.0 ", " 1.0 ")
     restart(site)
     edit(site, " 1.0 ", " 2.0 ")
@@ -78,7 +78,7 @@ def test_the_old_files_end_the_warning(site, how):
 
 
 def test_the_holders_count_also_after_a_crash(site):
-    site.start().take("a", version="2.0")
+    site.start().checkout("a", version="2.0")
     site.admin.change_warnings.on_shutdown = lambda: None
     edit(site, " 2.0 ", " 1.0 ")
     restart(site)
@@ -86,7 +86,7 @@ def test_the_holders_count_also_after_a_crash(site):
 
 
 def test_so_do_those_that_have_lost_their_seats_before_the_server_looks(site):
-    site.start().take("a", version="2.0")
+    site.start().checkout("a", version="2.0")
     site.stop()
     for path in site.settings.state_dir.glob("seats.*"):
         path.unlink()
@@ -103,17 +103,17 @@ def test_what_a_reread_accepts_without_a_word_gets_no_warning(site):
 
 
 def test_a_start_compares_with_the_last_reread(site):
-    site.start().take("a", version="2.0")
+    site.start().checkout("a", version="2.0")
     edit(site, " 2.0 ", " 3.0 ")
     reread(site)
-    site.take("b", version="3.0")
+    site.checkout("b", version="3.0")
     edit(site, " 3.0 ", " 2.0 ")
     restart(site)
     assert "no valid license for version 3.0" in site.warnings("files")[0]
 
 
 def test_new_rules_that_deny_a_holder_are_warned_of(site):
-    site.start().take("a")
+    site.start().checkout("a")
     site.options.write_text("EXCLUDE F USER ann\n")
     for _ in range(2):
         restart(site)
@@ -124,18 +124,18 @@ def test_new_rules_that_deny_a_holder_are_warned_of(site):
 
 
 def test_fewer_seats_are_warned_of_until_enough_are_back(site):
-    assert [site.start().take("a"), site.take("b"), site.take("c")] == [201] * 3
+    assert [site.start().checkout("a"), site.checkout("b"), site.checkout("c")] == [201] * 3
     site.write_license("2.0 permanent 2")
     restart(site)
     assert "1 current holder of F would be denied" in site.warnings("options")[0]
-    site.give("a")
+    site.checkin("a")
     site.run(site.admin.refresh_warnings())
     assert site.warnings("options") == []
 
 
 def test_check_says_it_while_the_server_is_stopped(site, capsys):
     """It exits with 0, since the start would serve."""
-    site.start().take("a", version="2.0")
+    site.start().checkout("a", version="2.0")
     site.stop()
     edit(site, " 2.0 ", " 1.0 ")
     flags = "--license", str(site.license), "--state-dir", str(site.settings.state_dir)
@@ -155,11 +155,11 @@ def test_a_damaged_note_does_not_stop_the_start(site, damage):
         stored["last"]["served"] |= damage
         damage = json.dumps(stored)
     path.write_text(damage)
-    assert site.start().take("a") == 201
+    assert site.start().checkout("a") == 201
     assert site.warnings("files") == []
 
 
-@pytest.mark.usefixtures("_nobody_answers")
+@pytest.mark.usefixtures("_other_servers_unreachable")
 @pytest.mark.parametrize("how", [restart, reread])
 def test_a_new_name_is_warned_of_for_a_day(site, how):
     site.start()
@@ -167,7 +167,7 @@ def test_a_new_name_is_warned_of_for_a_day(site, how):
     how(site)
     restart(site)
     assert "redirect --to 27001@127.0.0.1" in site.warnings("files")[0]
-    site.wait(DAY_S)
+    site.advance(DAY_S)
     site.run(site.admin.refresh_warnings())
     assert site.warnings("files") == []
 
@@ -183,7 +183,7 @@ def test_a_new_name_that_was_only_reread_leaves_no_trace(site):
     assert site.admin.previous_servers.history.former == {}
 
 
-@pytest.mark.usefixtures("_nobody_answers")
+@pytest.mark.usefixtures("_other_servers_unreachable")
 def test_the_way_back_to_the_old_name_is_not_warned_of(site):
     site.start()
     for ports in ("27000", "27001"), ("27001", "27000"):
@@ -210,7 +210,7 @@ def test_the_names_of_a_triad_are_not_new_to_a_member_that_has_just_served_alone
     """After a day, the clients may have been redirected to the one server."""
     pretend_it_has_served_in(site, "1@a,27000@127.0.0.1,1@c")
     site.start()
-    site.wait(alone_s)
+    site.advance(alone_s)
     restart(site)
     single = site.admin.file_monitor.active_config
     triad = replace(single, servers=f"{primary},27000@127.0.0.1,1@c")
@@ -225,7 +225,7 @@ def test_the_names_of_a_triad_are_not_new_to_a_member_that_has_just_served_alone
     assert bool(memory.alerts(None, triad, site.settings, site.wall_s())) is is_new
 
 
-@pytest.mark.usefixtures("_nobody_answers")
+@pytest.mark.usefixtures("_other_servers_unreachable")
 @pytest.mark.parametrize("first, is_new", [("a", False), ("d", True)])
 def test_check_knows_those_names_while_the_server_is_stopped(site, monkeypatch, first, is_new):
     pretend_it_has_served_in(site, "1@a,27000@127.0.0.1,1@c")
@@ -309,7 +309,9 @@ def test_a_new_name_that_can_be_master_needs_a_redirect_first(site, before, afte
 def test_a_start_that_locks_clients_out_by_tls_warns(site, before, after, has_plain_clients, words):
     pem = site.license.with_name("tls.pem")
     trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
-    site.true_s = load_files(replace(site.settings, tls_cert=pem)).certificate_until_s - 99 * DAY_S
+    site.true_time_s = (
+        load_files(replace(site.settings, tls_cert=pem)).certificate_until_s - 99 * DAY_S
+    )
     for mode in before, after:
         site.stop()
         cert = None if mode == "plain" else pem

@@ -4,12 +4,12 @@ import pytest
 
 from palclient.errors import ConfigError
 from palclient.licenses.options.reader import LOST_LINE_ENDS
-from tests.support.simulated.server import Site
+from tests.support.simulated.server import SimulatedServer
 
 
 @pytest.fixture
 def site(tmp_path):
-    with Site(tmp_path, "1.0 permanent 2") as site:
+    with SimulatedServer(tmp_path, "1.0 permanent 2") as site:
         yield site
 
 
@@ -21,8 +21,8 @@ def test_lost_line_ends(site):
     site.options.write_text("# Example Ltd TIMEOUTALL 3600 EXCLUDE F USER ann")
     (warning,) = site.start().warnings("options")
     assert "options embedded in line 1 are ignored" in warning
-    assert site.logged().count("line breaks") == 1
-    assert LOST_LINE_ENDS not in site.logged()
+    assert site.read_debug_log().count("line breaks") == 1
+    assert LOST_LINE_ENDS not in site.read_debug_log()
     assert count_warnings(site, LOST_LINE_ENDS, preview=True) == 0
     assert (
         count_warnings(site, "line breaks", preview=True)

@@ -9,14 +9,14 @@ from palclient import cli, read_license_file
 from palclient.licenses.file.signing import new_key, write_key
 from palclient.transport.signed import read_signed_license
 from palserver.config.files.client_license import format_client_license
-from tests.support.licenses import signed
-from tests.support.simulated.server import DAY_S, Site
+from tests.support.licenses import make_signed_license
+from tests.support.simulated.server import DAY_S, SimulatedServer
 
 PUBLISHER, OWN = new_key(), new_key()
 PERMANENT_10, UPGRADE_2 = "FEATURE F 1.0 permanent 10", "FEATURE F 2.0 31-mar-2031 2"
 
 
-class Customer(Site):
+class Customer(SimulatedServer):
     """Its licenses are a folder. It starts at noon of 2030-03-01."""
 
     def __init__(self, folder):
@@ -30,15 +30,17 @@ class Customer(Site):
         head = f"SERVER 127.0.0.1 ANY 27000 KEY={OWN.public.hex()}\nVENDOR {self.vendor}"
         words = [line.split(" ", 2) for line in lines]
         whole = [f"{kind} {feature} {self.vendor} {rest}" for kind, feature, rest in words]
-        self.license.with_name(f"{name}.lic").write_text(signed(key, head, *whole))
+        self.license.with_name(f"{name}.lic").write_text(make_signed_license(key, head, *whole))
         return self
 
     def seats(self, version="1.0"):
         """Count the checkouts of F that are granted, and return them."""
-        ids = [f"{self.true_s}-{self.node.master._table.seq}-{number}" for number in range(120)]
-        count = next(n for n, name in enumerate(ids) if self.take(name, version=version) != 201)
+        ids = [
+            f"{self.true_time_s}-{self.node.master._table.seq}-{number}" for number in range(120)
+        ]
+        count = next(n for n, name in enumerate(ids) if self.checkout(name, version=version) != 201)
         if count:
-            self.give(*ids[:count])
+            self.checkin(*ids[:count])
         return count
 
     def seen_by_clients(self):
@@ -71,26 +73,26 @@ def site(tmp_path):
 def test_the_seats_of_both_versions_now_and_a_year_later(site, *, names, first, second, now, later):
     site.buy(names[0], f"FEATURE F {first}").buy(names[1], f"FEATURE F {second}").start()
     assert (site.seats("1.0"), site.seats("2.0")) == now
-    site.wait(365 * DAY_S)
+    site.advance(365 * DAY_S)
     assert (site.seats("1.0"), site.seats("2.0")) == later
 
 
 def test_an_add_on_outlasts_the_renewal_of_its_order(site):
     site.buy("a", "FEATURE F 1.0 30-jun-2030 5").buy("b", "INCREMENT F 1.0 30-jun-2030 2 SN=1")
     assert site.buy("c", "FEATURE F 1.0 30-jun-2031 7").start().seats() == 9
-    site.wait(130 * DAY_S)
+    site.advance(130 * DAY_S)
     assert site.seats() == 7
 
 
 def test_the_holders_of_an_upgrade_stay_for_a_day_after_its_end(site):
     site.buy("a", PERMANENT_10).buy("b", "FEATURE F 2.0 1-mar-2030 2").start()
-    assert site.take("old") == 201
-    assert site.take("new", version="2.0") == 201
+    assert site.checkout("old") == 201
+    assert site.checkout("new", version="2.0") == 201
     assert "expires on 2030-03-01" in site.warnings("license")[0]
-    site.wait(DAY_S)
+    site.advance(DAY_S)
     assert site.renew("old", "new") == ["old", "new"]
     assert site.seats() == 8
-    site.wait(DAY_S)
+    site.advance(DAY_S)
     assert site.renew("old", "new") == ["old"]
     assert site.seats() == 9
     assert site.warnings("license") == []
@@ -126,7 +128,7 @@ def test_an_ended_supersede_line_leaves_a_new_order_alone(site, kind, dated):
 def test_a_supersede_line_replaces_an_order_without_a_date_until_it_ends(site):
     site.buy("a", "FEATURE F 1.0 1-mar-2030 2 ISSUED=1-jan-2029 SUPERSEDE")
     assert site.buy("b", "FEATURE F 1.0 1-jan-2031 5").start().seats() == 2
-    site.wait(DAY_S)
+    site.advance(DAY_S)
     assert site.seats() == 5
 
 
@@ -144,7 +146,7 @@ def test_a_permanent_order_without_a_date_is_served_when_the_other_orders_have_e
     site.buy("a", "INCREMENT F 1.0 permanent 9")
     site.buy("b", "INCREMENT F 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE")
     assert site.buy("c", "FEATURE F 1.0 1-mar-2030 5 ISSUED=1-feb-2030").start().seats() == 5
-    site.wait(DAY_S)
+    site.advance(DAY_S)
     assert site.seats() == 9
 
 
@@ -203,7 +205,7 @@ def test_a_license_that_is_not_served_does_not_blame_the_clock(site):
 
 def test_two_orders_at_the_limit_are_no_error(site):
     site.buy("a", "FEATURE F 1.0 permanent 9000000").buy("b", "FEATURE F 2.0 1-jan-2031 9000000")
-    assert site.start().take("a", version="2.0") == 201
+    assert site.start().checkout("a", version="2.0") == 201
 
 
 def test_reread_and_lint_show_the_combined_seats(site, capsys):
@@ -242,7 +244,7 @@ def test_a_plain_renewal_is_served_alone(site):
 def test_an_unsigned_line_spoils_the_components_of_a_later_package():
     head = "SERVER lic1 ANY 27000\nVENDOR acme"
     packages = [f'PACKAGE S acme 1.0 COMPONENTS="{name}"' for name in "AB"]
-    text = signed(PUBLISHER, head, *packages, "FEATURE S acme 1.0 permanent 1")
+    text = make_signed_license(PUBLISHER, head, *packages, "FEATURE S acme 1.0 permanent 1")
     text += 'INCREMENT S acme 1.0 permanent 9\nPACKAGE S acme 1.0 COMPONENTS="C"\n'
     seen = read_signed_license(text, [PUBLISHER.public])
     assert set(seen.seats) == seen.tampered == {"S", "A", "B"}
@@ -251,7 +253,7 @@ def test_an_unsigned_line_spoils_the_components_of_a_later_package():
 def test_clients_get_only_what_they_check():
     head = f"# secret\nSERVER lic1 ANY 27000 KEY={OWN.public.hex()}\n"
     head += 'VENDOR acme "/secret/bin" OPTIONS=/secret/acme.opt'
-    text = signed(
+    text = make_signed_license(
         PUBLISHER,
         head,
         'FEATURE F acme 1.0 permanent 5 VENDOR_STRING="a # b=c\\" user_info="secret room" BORROW',
@@ -274,4 +276,4 @@ def test_clients_get_the_package_of_a_renewal_when_the_add_on_before_it_ends(sit
     for first in ("OLD", "NEW"):
         text = site.node.guard.signer.license_text
         assert read_license_file(text.encode()).packages[0].components[1].name == first
-        site.wait(DAY_S)
+        site.advance(DAY_S)

@@ -7,8 +7,8 @@ import pytest
 from palclient import cli
 from palclient.errors import ConfigError
 from palclient.licenses.file.signing import new_key, write_key
-from tests.support.licenses import signed
-from tests.support.simulated.server import DAY_S, HOUR_S, Site
+from tests.support.licenses import make_signed_license
+from tests.support.simulated.server import DAY_S, HOUR_S, SimulatedServer
 
 PUBLISHER, OWN = new_key(), new_key()
 OLD = "FEATURE F 1.0 1-mar-2030 2"
@@ -18,7 +18,7 @@ NEW = "FEATURE F 1.0 1-mar-2031 2 START=2-mar-2030"
 @pytest.fixture
 def site(tmp_path):
     """Its licenses are a folder. It starts at noon of 2030-03-01."""
-    with Site(tmp_path, ttl_s=100 * DAY_S) as site:
+    with SimulatedServer(tmp_path, ttl_s=100 * DAY_S) as site:
         site.license.unlink()
         write_key(str(key := tmp_path / "own.pem"), OWN)
         site.settings = replace(site.settings, license=tmp_path, server_key=key)
@@ -28,7 +28,7 @@ def site(tmp_path):
 def put(site, name, line, key=PUBLISHER):
     """Write a signed file. The line is given without its vendor."""
     head = f"SERVER 127.0.0.1 ANY 27000 KEY={OWN.public.hex()}\nVENDOR {site.vendor}"
-    text = signed(key, head, line.replace(" F ", f" F {site.vendor} "))
+    text = make_signed_license(key, head, line.replace(" F ", f" F {site.vendor} "))
     site.license.with_name(f"{name}.dat").write_text(text)
 
 
@@ -46,15 +46,15 @@ def test_the_renewal_takes_over_at_midnight(site, renewal):
     put(site, "new", renewal)
     assert "starts on 2030-03-02" in str(site.run(site.admin.reread())["warnings"])
     assert warnings(site) == ""
-    assert site.take("a") == 201
+    assert site.checkout("a") == 201
 
-    site.true_s += 12 * HOUR_S  # without a tick: not even the first request is refused
-    assert site.take("b") == 201
-    assert site.body["license_expires"] == "2031-03-01"
+    site.true_time_s += 12 * HOUR_S  # without a tick: not even the first request is refused
+    assert site.checkout("b") == 201
+    assert site.last_response["license_expires"] == "2031-03-01"
     assert "1-mar-2031" in site.node.guard.signer.license_text
-    site.wait(3 * DAY_S)
+    site.advance(3 * DAY_S)
     assert site.renew("a", "b") == ["a", "b"]
-    assert site.take("c") == "seats-taken"
+    assert site.checkout("c") == "seats-taken"
     assert warnings(site) == ""
     assert site.health() == "master"
     assert site.run(site.admin.reread())["changes"] == []
@@ -65,17 +65,17 @@ def test_a_line_supersedes_those_of_its_own_file_from_its_start_on(site, has_oth
     head = f"SERVER 127.0.0.1 ANY 27000 KEY={OWN.public.hex()}\nVENDOR {site.vendor}"
     old = f"FEATURE F {site.vendor} 1.0 1-mar-2030 2"
     new = f"FEATURE F {site.vendor} 1.0 1-mar-2031 3 START=2-mar-2030 SUPERSEDE"
-    site.license.with_name("both.dat").write_text(signed(PUBLISHER, head, old, new))
+    site.license.with_name("both.dat").write_text(make_signed_license(PUBLISHER, head, old, new))
     if has_other_file:
         put(site, "other", f"FEATURE G {site.vendor} 1.0 permanent 1")
     assert warnings(site.start()) == ""
-    assert site.take("a", count=2) == 201
-    assert site.take("b") == "seats-taken"
-    site.true_s += 12 * HOUR_S
-    assert site.take("b") == 201
-    assert site.body["license_expires"] == "2031-03-01"
+    assert site.checkout("a", count=2) == 201
+    assert site.checkout("b") == "seats-taken"
+    site.true_time_s += 12 * HOUR_S
+    assert site.checkout("b") == 201
+    assert site.last_response["license_expires"] == "2031-03-01"
     assert site.renew("a") == ["a"]
-    assert site.take("c") == "seats-taken"
+    assert site.checkout("c") == "seats-taken"
 
 
 def test_the_files_in_force_decide_and_not_those_on_disk(site):
@@ -84,22 +84,22 @@ def test_the_files_in_force_decide_and_not_those_on_disk(site):
     site.start().license.with_name("new.dat").unlink()
     put(site, "unread", "INCREMENT F 1.0 1-mar-2030 7")
     warnings(site)
-    site.wait(DAY_S)
+    site.advance(DAY_S)
     assert site.health() == "master"
-    assert site.take("a", count=2) == 201
-    assert site.take("b") == "seats-taken"
+    assert site.checkout("a", count=2) == 201
+    assert site.checkout("b") == "seats-taken"
     assert "could disrupt service" in warnings(site)
 
 
 def test_a_jump_of_the_clock_goes_there_and_back(site):
     put(site, "old", OLD)
     put(site, "new", NEW)
-    assert site.start().take("a") == 201
-    site.set_clock(40 * DAY_S)
-    site.set_clock(0)
+    assert site.start().checkout("a") == 201
+    site.set_clock_offset(40 * DAY_S)
+    site.set_clock_offset(0)
     assert site.renew("a") == ["a"]
-    assert site.take("b") == 201
-    assert site.take("c") == "seats-taken"
+    assert site.checkout("b") == 201
+    assert site.checkout("c") == "seats-taken"
 
 
 def test_no_warning_comes_when_the_end_draws_near(site):
@@ -107,10 +107,10 @@ def test_no_warning_comes_when_the_end_draws_near(site):
     put(site, "new", "FEATURE F 2.0 permanent 3 START=2-may-2030")
     site.start()
     for _ in range(7):
-        site.wait(10 * DAY_S)
+        site.advance(10 * DAY_S)
         assert warnings(site) == ""
         assert site.health() == "master"
-    assert site.take("a", version="2.0", count=3) == 201
+    assert site.checkout("a", version="2.0", count=3) == 201
 
 
 @pytest.mark.parametrize(
@@ -133,7 +133,7 @@ def test_a_renewal_that_takes_something_away_is_warned_of(site, old, new, key, w
 def test_a_line_that_is_not_served_displaces_none_that_is(site):
     put(site, "old", OLD)
     put(site, "new", "FEATURE F 1.0 permanent 2 USER_BASED")
-    assert site.start().take("a") == 201
+    assert site.start().checkout("a") == 201
 
 
 def test_a_renewal_above_the_limit_is_refused_beforehand(site):

@@ -12,8 +12,8 @@ from palclient.cli import main as client_main
 from palclient.errors import ConfigError
 from palclient.licenses.file.signing import read_key
 from palserver import cli
-from tests.support.simulated.configured_server import _nobody_answers  # noqa: F401 - a fixture
-from tests.support.simulated.server import Site
+from tests.support.simulated.configured_server import _other_servers_unreachable  # noqa: F401 - a fixture
+from tests.support.simulated.server import SimulatedServer
 
 OWN = f"SERVER 127.0.0.1 HOSTNAME={socket.gethostname()} 27000"
 
@@ -21,7 +21,7 @@ OWN = f"SERVER 127.0.0.1 HOSTNAME={socket.gethostname()} 27000"
 @pytest.fixture
 def site(tmp_path):
     """Its licenses are a folder."""
-    with Site(tmp_path) as site:
+    with SimulatedServer(tmp_path) as site:
         site.settings = replace(site.settings, license=tmp_path)
         site.license.unlink()
         yield site
@@ -98,7 +98,7 @@ def test_nor_is_a_license_for_another_key_or_host(site):
     ],
     ids=["three servers", "other port", "other key", "older license"],
 )
-@pytest.mark.usefixtures("_nobody_answers")
+@pytest.mark.usefixtures("_other_servers_unreachable")
 def test_the_advice_names_all_old_files_and_the_step_that_works(site, new, terms, gone, step):
     write(site, "m.lic", OWN)
     write(site, "n.lic", OWN, "permanent 3")

@@ -6,7 +6,7 @@ import pytest
 
 from palclient.errors import ConfigError
 from palserver import cli
-from tests.support.simulated.server import Site
+from tests.support.simulated.server import SimulatedServer
 
 ORDER = "INCREMENT F {} 1.0 permanent 4 SIGN=0000000000AA\n"
 
@@ -14,7 +14,7 @@ ORDER = "INCREMENT F {} 1.0 permanent 4 SIGN=0000000000AA\n"
 @pytest.fixture
 def site(tmp_path):
     """Its licenses are a folder, with two seats."""
-    with Site(tmp_path, "1.0 permanent 2") as site:
+    with SimulatedServer(tmp_path, "1.0 permanent 2") as site:
         site.settings = replace(site.settings, license=tmp_path)
         yield site
 
@@ -30,7 +30,7 @@ def warnings(site):
     ids=["empty", "binary", "notes", "half", "other servers"],
 )
 def test_a_restart_serves_the_files_that_were_in_force(site, text):
-    assert site.start().take("a") == 201
+    assert site.start().checkout("a") == 201
     (stray := site.license.with_name("a.lic")).write_text(text.format(site.vendor))
     (warning,) = warnings(site)
     assert "a.lic, line 1" in warning
@@ -39,14 +39,14 @@ def test_a_restart_serves_the_files_that_were_in_force(site, text):
 
     assert site.start().warnings("files") == [warning]
     assert site.renew("a") == ["a"]
-    assert site.take("b") == 201
-    assert site.take("c") == "seats-taken"
+    assert site.checkout("b") == 201
+    assert site.checkout("c") == "seats-taken"
     with pytest.raises(ConfigError, match=r"(?s)a\.lic, line 1.*remains active"):
         site.run(site.admin.reread(force=True))
     stray.write_text(ORDER.format(site.vendor))
     assert warnings(site) == []
     site.run(site.admin.reread())
-    assert site.take("c", count=4) == 201
+    assert site.checkout("c", count=4) == 201
 
 
 def test_check_agrees_with_the_start(site, capsys):

@@ -8,7 +8,7 @@ import pytest
 from palclient import ConfigError, read_license_file
 from palclient.licenses.file.signing import new_key
 from palserver.config.host.license_lock import LicenseLock
-from tests.support.licenses import signed
+from tests.support.licenses import make_signed_license
 
 
 def test_lines_may_move_but_not_multiply():
@@ -35,7 +35,9 @@ def test_lines_may_move_but_not_multiply():
 def test_another_publishers_key_makes_no_second_license():
     head = f"SERVER a ANY 27000\nVENDOR {(vendor := f'v{uuid.uuid4().hex[:9]}')}"
     old, new = (
-        read_license_file(signed(new_key(), head, f"FEATURE F {vendor} 1.0 permanent 1").encode())
+        read_license_file(
+            make_signed_license(new_key(), head, f"FEATURE F {vendor} 1.0 permanent 1").encode()
+        )
         for _ in range(2)
     )
     with closing(LicenseLock()) as one, closing(LicenseLock()) as two:

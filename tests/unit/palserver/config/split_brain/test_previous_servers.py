@@ -39,7 +39,7 @@ from palserver.triad.election.missing_servers import MissingServerProber
 from palserver.triad.election.split_brain import is_unrelated_server
 from palserver.triad.replication.lineage import SeatTableLineage, SeatTableMetadata, WriteId
 from palserver.triad.replication.local_copy import LocalSeatTableCopy
-from tests.support.simulated.server import DAY_S, Site
+from tests.support.simulated.server import DAY_S, SimulatedServer
 
 OWN, B, C, D = "27000@127.0.0.1", "27000@b", "27000@c", "27000@d"
 TRIAD = OWN, B, C
@@ -177,15 +177,15 @@ class Partners:
     def answer(self, *answers):
         """Change the answers, and let the server hear them."""
         self.answers = answers
-        self.site.wait(RESTART_GRACE_S)
+        self.site.advance(RESTART_GRACE_S)
         self.site.run(self.site.admin.previous_servers.poll())
-        self.site.wait(0.25)
+        self.site.advance(0.25)
 
 
 @pytest.fixture
 def site(tmp_path):
     """Its state folder is that of a triad's primary, which 0.5.0 has written."""
-    with Site(tmp_path, "1.0 permanent 3") as site:
+    with SimulatedServer(tmp_path, "1.0 permanent 3") as site:
         write_table(site, servers=["27000@127.0.0.1", "27000@b", "27000@c"])
         yield site
 
@@ -207,23 +207,23 @@ def partners(site, monkeypatch):
 def test_it_holds_back_until_they_stop_and_again_if_they_serve_in_its_first_minute(site, partners):
     for _ in range(2):
         site.stop()
-        assert site.start().take("a") == "no-quorum"
+        assert site.start().checkout("a") == "no-quorum"
         assert site.health() == "no_quorum"
-        assert f"The triad of {B}, {C} still serves" in site.body["detail"]
+        assert f"The triad of {B}, {C} still serves" in site.last_response["detail"]
         (warning,) = site.warnings("triad")
         assert site.node.common_response_fields()["term"] == 0
-        assert site.body["quorum"] is False
-        assert site.body["gives_way_to"] == [B, C]
-        assert warning in site.logged()
+        assert site.last_response["quorum"] is False
+        assert site.last_response["gives_way_to"] == [B, C]
+        assert warning in site.read_debug_log()
     assert not (site.settings.state_dir / "seats.db").exists()
 
     partners.answer(status(C))
-    assert site.take("a") == 201
+    assert site.checkout("a") == 201
     assert site.node.common_response_fields()["cluster"] == "ours"
     assert site.node.common_response_fields()["term"] > 7
     assert f"{C} previously served the same seats" in site.warnings("triad")[0]
     partners.answer(status(B, master=B, term=5000))
-    assert site.take("b") == "no-quorum"
+    assert site.checkout("b") == "no-quorum"
     partners.answer()
     assert site.renew("a") == ["a"]
     assert site.warnings("triad") == []
@@ -234,7 +234,7 @@ def test_it_holds_back_until_they_stop_and_again_if_they_serve_in_its_first_minu
 def test_after_holding_back_it_never_repeats_its_term(site, partners, monkeypatch, can_write):
     """Also if the term of the others is lower. Its stored seats would count as not yet stored."""
     partners.answers = []
-    assert site.start().take("a") == 201
+    assert site.start().checkout("a") == 201
     term = site.node.common_response_fields()["term"]
     partners.answer(status(B, master=B, term=1))
     if not can_write:
@@ -248,7 +248,7 @@ def test_after_holding_back_it_never_repeats_its_term(site, partners, monkeypatc
 def test_it_goes_beyond_the_term_of_partners_that_come_back_and_wait(site, partners):
     """Their programs would refuse it."""
     partners.answers = []
-    assert site.start().take("a") == 201
+    assert site.start().checkout("a") == 201
     for term, expected in (2, 4), (50, 51), (51, 51):
         partners.answer(status(B, quorum=True, term=term, defers_to=[OWN]))
         assert site.renew("a") == ["a"]
@@ -259,7 +259,7 @@ def test_it_never_shares_its_term_with_a_former_master(site, partners):
     partners.answers = []
     term = site.start().node.common_response_fields()["term"]
     partners.answer(status(B, [B], master=B, term=term))
-    assert site.take("a") == 201
+    assert site.checkout("a") == 201
     assert site.node.common_response_fields()["term"] > term
 
 
@@ -330,20 +330,20 @@ def test_only_the_master_of_its_triad_stops_it_and_only_in_its_first_minute(
     site, partners, *, answer, after_s, restarts, stops
 ):
     partners.answers = []
-    assert site.start().take("a") == 201
-    site.wait(after_s)
+    assert site.start().checkout("a") == 201
+    site.advance(after_s)
     if restarts:
         site.stop()
         site.start()
     for name in "bc":
         partners.answer(answer)
-        site.wait(NETWORK_STARTUP_GRACE_S)
+        site.advance(NETWORK_STARTUP_GRACE_S)
         partners.answer(answer)
-        assert site.take(name) == ("no-quorum" if stops else 201)
+        assert site.checkout(name) == ("no-quorum" if stops else 201)
         [warning] = site.warnings("triad")
         assert answer.node in warning
         assert (TWICE in warning) == (not stops)
-        assert ("gives_way_to" in site.body) is stops
+        assert ("gives_way_to" in site.last_response) is stops
         site.stop()
         site.start()
 
@@ -351,7 +351,7 @@ def test_only_the_master_of_its_triad_stops_it_and_only_in_its_first_minute(
 def serve_and_stop(site, partners):
     """Let the server serve once while its former servers are down."""
     answers, partners.answers = partners.answers, []
-    assert site.start().take("first") == 201
+    assert site.start().checkout("first") == 201
     site.stop()
     partners.answers = answers
 
@@ -384,20 +384,20 @@ def test_a_damaged_or_outdated_waits_file_changes_nothing(site, partners, conten
     if has_served:
         serve_and_stop(site, partners)
     (site.settings.state_dir / "waits.json").write_text(content)
-    assert site.start().take("a") == (201 if has_served else "no-quorum")
+    assert site.start().checkout("a") == (201 if has_served else "no-quorum")
 
 
 def test_an_outdated_waits_file_does_not_renew_a_wait_that_ended_under_0_6_0(site, partners):
     serve_and_stop(site, partners)
     waits = {"former": {B: 1.0}, "awaited": [B], "dismissed": []}
     (site.settings.state_dir / "waits.json").write_text(json.dumps(waits))
-    assert site.start().take("a") == 201
+    assert site.start().checkout("a") == 201
 
 
 def test_it_waits_again_after_rejoining_the_triad_under_0_5_0(site, partners):
     serve_and_stop(site, partners)
     write_table(site, servers=[*TRIAD])
-    assert site.start().take("a") == "no-quorum"
+    assert site.start().checkout("a") == "no-quorum"
 
 
 def test_it_does_not_wait_after_leaving_the_triad_under_0_5_0(site, partners):
@@ -405,7 +405,7 @@ def test_it_does_not_wait_after_leaving_the_triad_under_0_5_0(site, partners):
     write_server_history(
         site.settings.state_dir, MembershipHistory(lines=lines(*TRIAD, machine=""))
     )
-    assert site.start().take("a") == 201
+    assert site.start().checkout("a") == 201
 
 
 def test_check_exits_with_2_while_they_serve(site, partners, capsys):
@@ -472,20 +472,22 @@ def test_check_asks_them_itself_beside_a_server_of_0_5_0(site, partners, monkeyp
 def test_force_cannot_overrule_a_triad_that_names_this_server(site, partners, triad, expected):
     partners.answers = [status(B, triad, master=B)]
     assert FORCE_IGNORED_WARNING not in site.start().run(site.admin.reread())["warnings"]
-    assert site.take("a") == "no-quorum"
+    assert site.checkout("a") == "no-quorum"
     said = site.run(site.admin.reread(force=True))["warnings"]
-    assert [FORCE_IGNORED_WARNING in each for each in (said, site.logged())] == [
+    assert [FORCE_IGNORED_WARNING in each for each in (said, site.read_debug_log())] == [
         expected != 201
     ] * 2
-    site.wait(0.25)
-    assert site.take("a") == expected
+    site.advance(0.25)
+    assert site.checkout("a") == expected
     site.stop()
-    assert site.start().take("a") == (200 if expected == 201 else expected)
+    assert site.start().checkout("a") == (200 if expected == 201 else expected)
 
 
 def test_an_address_that_leads_to_this_server_is_forgotten(site, partners):
-    site.start().ask(StatusRequest())
-    partners.answer(status_probe.parse_status(B, site.node.common_response_fields() | site.body))
+    site.start().request(StatusRequest())
+    partners.answer(
+        status_probe.parse_status(B, site.node.common_response_fields() | site.last_response)
+    )
     assert read_server_history(site.settings.state_dir).former.keys() == {C}
 
 
@@ -532,7 +534,7 @@ def test_after_a_split_under_0_5_0_it_warns_only_of_the_old_triad(site, partners
     site.start().stop()
     (folder / "servers.json").unlink()
     partners.answers = [status(B, triad, master=B)]
-    assert site.start().take("a") == 201
+    assert site.start().checkout("a") == 201
     assert bool(site.warnings("triad")) is warns
 
 
@@ -544,14 +546,14 @@ def test_only_features_that_have_not_ended_count():
 
 
 def test_a_waiting_server_does_not_suggest_force_for_its_new_name(tmp_path, monkeypatch):
-    with Site(tmp_path, "1.0 permanent 3") as site:
+    with SimulatedServer(tmp_path, "1.0 permanent 3") as site:
         cluster = site.start().node.common_response_fields()["cluster"]
         site.stop()
         partners = Partners(site)
         partners.answers = [status(OWN, [OWN], master=OWN, cluster=cluster)]
         monkeypatch.setattr(status_probe, "probe_servers", partners.ask)
         site.license.write_text(site.license.read_text().replace("27000", "27001"))
-        assert site.start().take("a") == "no-quorum"
+        assert site.start().checkout("a") == "no-quorum"
         (warning,) = site.warnings("files")
         assert "is a new address" in warning
         assert "--force" not in warning

@@ -11,7 +11,7 @@ from palserver.licensing.checks.address_families import (
     address_family_alerts,
     find_single_family_rules,
 )
-from tests.support.simulated.dispatcher import Master
+from tests.support.simulated.dispatcher import DispatcherHarness
 
 POOLS = "FEATURE A acme 2.0 permanent 5\nFEATURE B acme 2.0 permanent 5"
 
@@ -49,13 +49,13 @@ def test_an_ipv6_pattern_is_compared_by_groups(pattern, inside, outside):
 
 @pytest.mark.parametrize("rule", ["INTERNET {}", "HOST {}", "HOST_GROUP g\nHOST_GROUP g {}"])
 def test_each_type_that_takes_an_address_compares_by_groups(rule):
-    master = Master(POOLS, "EXCLUDE A " + rule.format("fd12:3456:0:0:*:*:*:*"))
-    assert master.take("1", address="fd12:3456::9") == "excluded"
-    assert master.take("2", address="fd12:3456:0:1::9") == 201
+    master = DispatcherHarness(POOLS, "EXCLUDE A " + rule.format("fd12:3456:0:0:*:*:*:*"))
+    assert master.checkout("1", address="fd12:3456::9") == "excluded"
+    assert master.checkout("2", address="fd12:3456:0:1::9") == 201
 
 
 def test_a_display_is_no_address():
-    assert Master(POOLS, "EXCLUDE A DISPLAY *:00").take("1", "ann@pc@lab:0") == 201
+    assert DispatcherHarness(POOLS, "EXCLUDE A DISPLAY *:00").checkout("1", "ann@pc@lab:0") == 201
 
 
 def test_a_pattern_that_matches_the_short_or_the_long_form_of_an_address_means_it():
@@ -91,14 +91,16 @@ def test_a_pattern_that_matches_the_short_or_the_long_form_of_an_address_means_i
 )
 def test_which_rules_name_only_one_family(text, expected):
     assert (
-        find_single_family_rules(read_options_file(text.encode()), Master(POOLS).config.lines)
+        find_single_family_rules(
+            read_options_file(text.encode()), DispatcherHarness(POOLS).config.lines
+        )
         == expected
     )
 
 
 def test_the_rules_of_a_package_are_judged_with_those_of_its_components():
     package = 'PACKAGE P acme 1 COMPONENTS="A"\nFEATURE P acme 1 permanent 5'
-    pools = {"A": Master(package).config.lines["A"]}
+    pools = {"A": DispatcherHarness(package).config.lines["A"]}
     text = b"INCLUDE P INTERNET 10.*"
     assert find_single_family_rules(read_options_file(text), pools) == {"IPv4": [1]}
     assert (

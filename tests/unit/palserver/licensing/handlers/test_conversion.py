@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.simulated.dispatcher import DAY_S, START, Master
+from tests.support.simulated.dispatcher import DAY_S, START_S, DispatcherHarness
 
 ONE = "FEATURE A acme 1.0 permanent 1 BORROW=720 SIGN=AB\n"
 TWO = "FEATURE A acme 1.0 permanent 2 BORROW=720 SIGN=AB\n"
@@ -10,27 +10,29 @@ TWO = "FEATURE A acme 1.0 permanent 2 BORROW=720 SIGN=AB\n"
 
 def convert(master, loan="loan", held="held", for_s=DAY_S, **more):
     """Return the status, and the checkout that the loan has replaced."""
-    return master.take(loan, for_s=for_s, replaces=held, **more), master.body.get("replaced")
+    return master.checkout(loan, for_s=for_s, replaces=held, **more), master.last_response.get(
+        "replaced"
+    )
 
 
 @pytest.mark.parametrize("options", ["", "MAX 1 A USER ann", "LINGER A 600"])
 def test_the_last_seat_becomes_a_loan_before_those_who_wait(options):
-    master = Master(ONE, options)
-    assert master.take("held") == 201
-    assert master.take("waits", "bob", queue=True) == 202
+    master = DispatcherHarness(ONE, options)
+    assert master.checkout("held") == 201
+    assert master.checkout("waits", "bob", queue=True) == 202
     assert convert(master) == (201, "held")
-    assert [(each.kind, each.reason) for each in master.usage[-2:]] == [
+    assert [(each.kind, each.reason) for each in master.usage_events[-2:]] == [
         ("IN", "NOW BORROWED"),
         ("OUT", ""),
     ]
     master.restart()
     assert convert(master) == (200, "held")
     assert master.renew("held") == []
-    master.give("held")
-    master.wait(DAY_S / 2)
-    assert master.in_use() == {"A": 1}
-    master.wait(DAY_S)
-    assert master.take("held again", "bob") == 201
+    master.checkin("held")
+    master.advance(DAY_S / 2)
+    assert master.seats_in_use() == {"A": 1}
+    master.advance(DAY_S)
+    assert master.checkout("held again", "bob") == 201
 
 
 @pytest.mark.parametrize(
@@ -45,8 +47,8 @@ def test_the_last_seat_becomes_a_loan_before_those_who_wait(options):
     ],
 )
 def test_a_refused_loan_leaves_the_lease(lines, options, refusal):
-    master = Master(ONE)
-    master.take("held")
+    master = DispatcherHarness(ONE)
+    master.checkout("held")
     master.reread(lines, options)
     assert convert(master) == (refusal, None)
     assert master.renew("held") == ["held"]
@@ -54,103 +56,107 @@ def test_a_refused_loan_leaves_the_lease(lines, options, refusal):
 
 def test_a_seat_of_a_line_without_borrow_is_exchanged():
     lines = "INCREMENT A acme 1.0 permanent 1 SIGN=AB\n" + ONE.replace("FEATURE", "INCREMENT")
-    master = Master(lines, "MAX 1 A USER ann")
-    master.take("held")
+    master = DispatcherHarness(lines, "MAX 1 A USER ann")
+    master.checkout("held")
     assert convert(master) == (201, "held")
-    assert master.take("other", "bob") == 201
-    assert convert(master, "second", "other", who="bob") == ("seats-taken", None)
+    assert master.checkout("other", "bob") == 201
+    assert convert(master, "second", "other", holder="bob") == ("seats-taken", None)
 
 
 @pytest.mark.parametrize("held, host", [("owner", "pc"), ("guest", "laptop")])
 def test_a_seat_that_another_computer_shares_stays_with_its_group(held, host):
-    master = Master(TWO.replace("SIGN", "DUP_GROUP=U SIGN"))
-    assert master.take("owner") == 201
-    assert master.take("guest", "ann@laptop") == 201
-    assert convert(master, held=held, who=f"ann@{host}") == (201, None)
+    master = DispatcherHarness(TWO.replace("SIGN", "DUP_GROUP=U SIGN"))
+    assert master.checkout("owner") == 201
+    assert master.checkout("guest", "ann@laptop") == 201
+    assert convert(master, held=held, holder=f"ann@{host}") == (201, None)
     assert master.renew("owner", "guest") == ["owner", "guest"]
-    assert master.in_use() == {"A": 2}
+    assert master.seats_in_use() == {"A": 2}
 
 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("end", ["return", "expiry", "lease"])
 @pytest.mark.parametrize("held", ["a", "b", "c"])
 def test_the_other_windows_go_on_with_a_seat_that_becomes_a_loan(held, end, restarts):
-    master = Master(ONE.replace("SIGN", "DUP_GROUP=U SIGN"), "MAX 1 A USER ann", ttl_s=2 * DAY_S)
-    assert [master.take(name) for name in "abc"] == [201] * 3
+    master = DispatcherHarness(
+        ONE.replace("SIGN", "DUP_GROUP=U SIGN"), "MAX 1 A USER ann", ttl_s=2 * DAY_S
+    )
+    assert [master.checkout(name) for name in "abc"] == [201] * 3
     others = [name for name in "abc" if name != held]
     assert convert(master, "first", held, for_s=60) == (201, held)
     if restarts:
         master.restart()
     assert convert(master, "loan", "first", for_s=120) == (201, "first")
     assert master.renew(*"abc") == others
-    assert master.take("desk", "ann@desk") == "over-max"
+    assert master.checkout("desk", "ann@desk") == "over-max"
     if end == "return":
-        master.give("loan")
+        master.checkin("loan")
     elif end == "expiry":
-        master.wait(DAY_S)
+        master.advance(DAY_S)
         master.renew(*others)
-        master.wait(1.5 * DAY_S)
+        master.advance(1.5 * DAY_S)
     else:
-        assert master.take("lease", replaces="loan") == 201
-        assert master.body["replaced"] == "loan"
-        assert master.take("desk", "ann@desk") == 201
-        master.give("lease", "desk")
+        assert master.checkout("lease", replaces="loan") == 201
+        assert master.last_response["replaced"] == "loan"
+        assert master.checkout("desk", "ann@desk") == 201
+        master.checkin("lease", "desk")
     assert master.table.first_seat("loan") is None
     for leaving in others:
         assert master.renew(leaving) == [leaving]
-        assert master.take("bob", "bob") == "seats-taken"
-        master.give(leaving)
-    assert master.in_use() == {"A": 0}
-    seats = [(each.kind, each.details.get("seats", 1)) for each in master.usage]
+        assert master.checkout("bob", "bob") == "seats-taken"
+        master.checkin(leaving)
+    assert master.seats_in_use() == {"A": 0}
+    seats = [(each.kind, each.details.get("seats", 1)) for each in master.usage_events]
     assert sum(n * {"OUT": 1, "IN": -1}.get(word, 0) for word, n in seats) == 0
 
 
 def test_a_window_with_fewer_seats_than_its_group_does_not_take_them_along():
-    master = Master(TWO.replace("SIGN", "DUP_GROUP=U SIGN"))
-    assert master.take("large", count=2) == 201
-    assert master.take("held") == 201
+    master = DispatcherHarness(TWO.replace("SIGN", "DUP_GROUP=U SIGN"))
+    assert master.checkout("large", count=2) == 201
+    assert master.checkout("held") == 201
     assert convert(master) == ("seats-taken", None)
 
 
 @pytest.mark.parametrize("other", ["bob@pc", "ann@desk"])
 def test_the_last_seat_is_not_lent_while_another_user_or_computer_shares_it(other):
-    master = Master(ONE.replace("SIGN", "DUP_GROUP=SITE SIGN"))
-    assert (master.take("held"), master.take("mine"), master.take("other", other)) == (201,) * 3
+    master = DispatcherHarness(ONE.replace("SIGN", "DUP_GROUP=SITE SIGN"))
+    assert (master.checkout("held"), master.checkout("mine"), master.checkout("other", other)) == (
+        201,
+    ) * 3
     assert convert(master) == ("seats-taken", None)
 
 
 @pytest.mark.parametrize("letters", ["UHD", "D"])
 def test_a_seat_that_only_one_display_may_share_is_lent_to_its_last_window(letters):
-    master = Master(ONE.replace("SIGN", f"DUP_GROUP={letters} SIGN"))
-    assert master.take("held", "ann@pc@:0") == 201
-    assert master.take("guest", "ann@pc@:0") == 201
-    assert convert(master, who="ann@pc@:0") == ("seats-taken", None)
-    master.give("guest")
-    assert convert(master, who="ann@pc@:0") == (201, "held")
+    master = DispatcherHarness(ONE.replace("SIGN", f"DUP_GROUP={letters} SIGN"))
+    assert master.checkout("held", "ann@pc@:0") == 201
+    assert master.checkout("guest", "ann@pc@:0") == 201
+    assert convert(master, holder="ann@pc@:0") == ("seats-taken", None)
+    master.checkin("guest")
+    assert convert(master, holder="ann@pc@:0") == (201, "held")
 
 
 def test_a_window_on_the_seat_of_a_loan_does_not_lend_it_again():
-    master = Master(ONE.replace("SIGN", "DUP_GROUP=U SIGN"))
-    assert master.take("held") == 201
-    assert master.take("guest") == 201
+    master = DispatcherHarness(ONE.replace("SIGN", "DUP_GROUP=U SIGN"))
+    assert master.checkout("held") == 201
+    assert master.checkout("guest") == 201
     assert convert(master) == (201, "held")
     assert convert(master, "second", "guest", for_s=60) == ("seats-taken", None)
 
 
 def test_no_window_joins_the_loan_of_a_shared_seat():
-    master = Master(ONE.replace("SIGN", "DUP_GROUP=U SIGN"))
-    assert master.take("held") == 201
-    assert master.take("guest") == 201
+    master = DispatcherHarness(ONE.replace("SIGN", "DUP_GROUP=U SIGN"))
+    assert master.checkout("held") == 201
+    assert master.checkout("guest") == 201
     assert convert(master) == (201, "held")
-    assert master.take("desk", "ann@desk") == "seats-taken"
+    assert master.checkout("desk", "ann@desk") == "seats-taken"
 
 
 @pytest.mark.parametrize("terms, version", [("", "0"), ("BORROW=720", "2.0")])
 def test_a_shared_seat_is_not_lent_if_its_line_does_not_fit_the_loan(terms, version):
     lines = f"INCREMENT A acme 1.0 permanent 1 {terms} DUP_GROUP=U SIGN=AB\n"
-    master = Master(lines + "INCREMENT A acme 2.0 permanent 1 BORROW=720 SIGN=CD\n")
-    assert [master.take(name) for name in ("held", "guest")] == [201, 201]
-    assert master.take("bob", "bob") == 201
+    master = DispatcherHarness(lines + "INCREMENT A acme 2.0 permanent 1 BORROW=720 SIGN=CD\n")
+    assert [master.checkout(name) for name in ("held", "guest")] == [201, 201]
+    assert master.checkout("bob", "bob") == 201
     assert convert(master, version=version) == ("seats-taken", None)
 
 
@@ -158,84 +164,88 @@ def test_a_shared_seat_is_not_lent_if_its_line_does_not_fit_the_loan(terms, vers
 @pytest.mark.parametrize("short", ["permanent 1 BORROW=24", "1-jan-2030 1 BORROW=720"])
 def test_a_shared_seat_is_lent_unless_a_free_one_lasts_longer(short, is_full, replaced, days):
     lines = [f"INCREMENT A acme 1.0 {short}", "INCREMENT A acme 1.0 permanent 1 BORROW=720"]
-    master = Master("".join(f"{line} DUP_GROUP=U SIGN=AB\n" for line in lines))
-    assert master.take("held") == 201
-    assert master.take("guest") == 201
+    master = DispatcherHarness("".join(f"{line} DUP_GROUP=U SIGN=AB\n" for line in lines))
+    assert master.checkout("held") == 201
+    assert master.checkout("guest") == 201
     if is_full:
-        master.take("bob", "bob")
+        master.checkout("bob", "bob")
     assert convert(master, for_s=9 * DAY_S) == (201, replaced)
-    assert master.table.first_seat("loan").grant.borrowed_until == START + days * DAY_S
+    assert master.table.first_seat("loan").grant.borrowed_until == START_S + days * DAY_S
 
 
 def test_a_loan_does_not_move_its_windows_to_a_line_that_ends_before_theirs():
     old = "INCREMENT A acme 1.0 5-jan-2030 1 BORROW DUP_GROUP=U SIGN=AB\n"
     new = "INCREMENT A acme 2.0 permanent 1 BORROW DUP_GROUP=U SIGN=CD\n"
-    master = Master(old + new)
-    assert [master.take("bob", "bob"), master.take("held"), master.take("guest")] == [201] * 3
+    master = DispatcherHarness(old + new)
+    assert [master.checkout("bob", "bob"), master.checkout("held"), master.checkout("guest")] == [
+        201
+    ] * 3
     assert convert(master) == (201, "held")
-    master.give("bob")
-    assert master.take("upgrade", "cy", version="2.0") == "seats-taken"
-    master.give("guest")
-    assert master.take("upgrade", "cy", version="2.0") == 201
+    master.checkin("bob")
+    assert master.checkout("upgrade", "cy", version="2.0") == "seats-taken"
+    master.checkin("guest")
+    assert master.checkout("upgrade", "cy", version="2.0") == 201
 
 
 def test_a_seat_with_more_windows_than_fit_into_one_write_is_not_lent():
-    master = Master(ONE.replace("SIGN", "DUP_GROUP=U SIGN"))
+    master = DispatcherHarness(ONE.replace("SIGN", "DUP_GROUP=U SIGN"))
     for name in ("held", *map(str, range(101))):
-        assert master.take(name) == 201
+        assert master.checkout(name) == 201
     assert convert(master) == ("seats-taken", None)
-    master.give("0")
+    master.checkin("0")
     assert convert(master) == (201, "held")
 
 
 def test_a_loan_keeps_the_seat_of_a_suite_that_a_second_component_shares():
     package = 'PACKAGE S acme 1.0 COMPONENTS="A B" OPTIONS=SUITE SIGN=AB\n'
-    master = Master(package + TWO.replace(" A ", " S ").replace("SIGN", "DUP_GROUP=U SIGN"))
-    assert master.take("b", feature="B") == 201
-    assert master.take("held") == 201
+    master = DispatcherHarness(
+        package + TWO.replace(" A ", " S ").replace("SIGN", "DUP_GROUP=U SIGN")
+    )
+    assert master.checkout("b", feature="B") == 201
+    assert master.checkout("held") == 201
     assert convert(master) == (201, "held")
-    assert master.in_use() == {"A": 1, "B": 1, "S": 1}
-    master.take("bob", "bob")
+    assert master.seats_in_use() == {"A": 1, "B": 1, "S": 1}
+    master.checkout("bob", "bob")
     assert convert(master, "second", "b", feature="B") == ("seats-taken", None)
-    master.give("loan", "bob")
+    master.checkin("loan", "bob")
     assert master.renew("b") == ["b"]
-    assert master.in_use() == {"A": 0, "B": 1, "S": 1}
+    assert master.seats_in_use() == {"A": 0, "B": 1, "S": 1}
 
 
 def test_nobody_shares_a_seat_that_has_become_a_loan():
-    master = Master(ONE.replace("SIGN", "DUP_GROUP=U SIGN"))
-    master.take("held")
+    master = DispatcherHarness(ONE.replace("SIGN", "DUP_GROUP=U SIGN"))
+    master.checkout("held")
     assert convert(master) == (201, "held")
-    assert master.take("guest") == "seats-taken"
+    assert master.checkout("guest") == "seats-taken"
 
 
-@pytest.mark.parametrize("other", [{"who": "bob"}, {"count": 2}])
+@pytest.mark.parametrize("other", [{"holder": "bob"}, {"count": 2}])
 def test_only_the_same_holder_and_count_take_the_place(other):
-    master = Master(ONE.replace("permanent 1", "permanent 3"))
-    master.take("held")
+    master = DispatcherHarness(ONE.replace("permanent 1", "permanent 3"))
+    master.checkout("held")
     assert convert(master, **other) == (201, None)
     assert master.renew("held") == ["held"]
 
 
 def test_the_seat_of_a_suite_goes_with_its_component():
     package = 'PACKAGE S acme 1.0 COMPONENTS="A B" OPTIONS=SUITE SIGN=AB\n'
-    master = Master(package + ONE.replace(" A ", " S "))
-    master.take("held")
+    master = DispatcherHarness(package + ONE.replace(" A ", " S "))
+    master.checkout("held")
     assert convert(master) == (201, "held")
-    master.wait(DAY_S / 2)
-    assert master.in_use() == {"A": 1, "B": 0, "S": 1}
-    master.give("loan")
-    assert master.in_use() == {"A": 0, "B": 0, "S": 0}
+    master.advance(DAY_S / 2)
+    assert master.seats_in_use() == {"A": 1, "B": 0, "S": 1}
+    master.checkin("loan")
+    assert master.seats_in_use() == {"A": 0, "B": 0, "S": 0}
 
 
 def test_a_loan_is_extended_and_never_shortened():
-    master = Master(TWO, "BORROW_LOWWATER A 1")
-    master.take("held", for_s=DAY_S)
+    master = DispatcherHarness(TWO, "BORROW_LOWWATER A 1")
+    master.checkout("held", for_s=DAY_S)
     assert convert(master, for_s=2 * DAY_S) == (201, "held")
-    until = master.body["borrowed_until"]
+    until = master.last_response["borrowed_until"]
     assert convert(master, "short", "loan", for_s=60) == (201, "loan")
-    assert master.body["borrowed_until"] == until
-    assert master.in_use() == {"A": 1}
+    assert master.last_response["borrowed_until"] == until
+    assert master.seats_in_use() == {"A": 1}
 
 
 @pytest.mark.parametrize(
@@ -251,86 +261,86 @@ def test_a_loan_is_extended_and_never_shortened():
     ],
 )
 def test_a_grant_tells_the_idle_time(options, idle_s):
-    master = Master(TWO, options)
+    master = DispatcherHarness(TWO, options)
     for status in (201, 200):
-        assert master.take("held") == status
-        assert master.body.get("idle_s") == idle_s
-    assert master.take("loan", for_s=DAY_S) == 201
-    assert master.body.get("idle_s") is None
+        assert master.checkout("held") == status
+        assert master.last_response.get("idle_s") == idle_s
+    assert master.checkout("loan", for_s=DAY_S) == 201
+    assert master.last_response.get("idle_s") is None
 
 
 def test_another_process_of_the_borrower_extends_the_loan():
-    master = Master(ONE)
-    master.take("held", "ann@pc@:0", for_s=DAY_S)
-    assert convert(master, who="ann@other") == ("seats-taken", None)
-    assert convert(master, who="ann@pc@:1") == (201, "held")
+    master = DispatcherHarness(ONE)
+    master.checkout("held", "ann@pc@:0", for_s=DAY_S)
+    assert convert(master, holder="ann@other") == ("seats-taken", None)
+    assert convert(master, holder="ann@pc@:1") == (201, "held")
 
 
 def test_stricter_options_do_not_shorten_a_loan_that_is_extended():
-    master = Master(ONE)
-    master.take("held", for_s=5 * DAY_S)
-    until = master.body["borrowed_until"]
+    master = DispatcherHarness(ONE)
+    master.checkout("held", for_s=5 * DAY_S)
+    until = master.last_response["borrowed_until"]
     master.reread(ONE, "MAX_BORROW_HOURS A 1")
     assert convert(master, for_s=9 * DAY_S) == (201, "held")
-    assert master.body["borrowed_until"] == until
+    assert master.last_response["borrowed_until"] == until
 
 
 @pytest.mark.parametrize("options", ["", "MAX 1 A USER ann", "LINGER A 600", "BORROW_LOWWATER A 1"])
 def test_a_loan_becomes_a_lease_before_those_who_wait(options):
-    master = Master(ONE)
-    master.take("loan", for_s=DAY_S)
+    master = DispatcherHarness(ONE)
+    master.checkout("loan", for_s=DAY_S)
     master.reread(ONE, options)
-    assert master.take("waits", "bob", queue=True) == 202
+    assert master.checkout("waits", "bob", queue=True) == 202
     for status in (201, 200):
-        assert master.take("lease", replaces="loan") == status
-        assert master.body["replaced"] == "loan"
-        assert "borrowed_until" not in master.body
+        assert master.checkout("lease", replaces="loan") == status
+        assert master.last_response["replaced"] == "loan"
+        assert "borrowed_until" not in master.last_response
         master.restart()
     assert master.renew("lease") == ["lease"]
-    assert master.in_use() == {"A": 1}
-    assert master.take("loan", for_s=DAY_S) == "id-returned"
-    master.wait(700)
-    assert master.in_use() == {"A": 0}
+    assert master.seats_in_use() == {"A": 1}
+    assert master.checkout("loan", for_s=DAY_S) == "id-returned"
+    master.advance(700)
+    assert master.seats_in_use() == {"A": 0}
 
 
 @pytest.mark.parametrize("lines", [ONE, TWO.replace("SIGN", "DUP_GROUP=U SIGN")])
 @pytest.mark.parametrize("has_arrived", [True, False])
 def test_a_lease_takes_back_a_loan_that_it_has_asked_for(lines, has_arrived):
-    master = Master(lines)
-    master.take("held")
-    master.take("guest")
+    master = DispatcherHarness(lines)
+    master.checkout("held")
+    master.checkout("guest")
     if has_arrived:
         assert convert(master)[0] == 201
-    assert master.take("held", replaces="loan") in {200, 201}
-    assert master.body["replaced"] == "loan"
+    assert master.checkout("held", replaces="loan") in {200, 201}
+    assert master.last_response["replaced"] == "loan"
     assert convert(master) == ("id-returned", None)
     assert master.renew("held") == ["held"]
-    assert master.in_use() == {"A": 1}
+    assert master.seats_in_use() == {"A": 1}
 
 
 def test_a_lease_takes_only_the_seats_of_a_loan_that_it_needs_and_shares_them():
-    master = Master(TWO.replace("SIGN", "DUP_GROUP=U SIGN"))
-    master.take("loan", for_s=DAY_S, count=2)
-    assert master.take("lease", replaces="loan") == 201
-    assert master.take("guest") == 201
-    assert master.in_use() == {"A": 1}
+    master = DispatcherHarness(TWO.replace("SIGN", "DUP_GROUP=U SIGN"))
+    master.checkout("loan", for_s=DAY_S, count=2)
+    assert master.checkout("lease", replaces="loan") == 201
+    assert master.checkout("guest") == 201
+    assert master.seats_in_use() == {"A": 1}
 
 
 def test_a_lease_replaces_no_lease_and_no_loan_of_another_user():
-    master = Master(TWO)
-    master.take("held")
-    master.take("loan", "bob", for_s=DAY_S)
-    assert master.take("new", replaces="held") == "seats-taken"
-    assert master.take("new", replaces="loan") == "seats-taken"
+    master = DispatcherHarness(TWO)
+    master.checkout("held")
+    master.checkout("loan", "bob", for_s=DAY_S)
+    assert master.checkout("new", replaces="held") == "seats-taken"
+    assert master.checkout("new", replaces="loan") == "seats-taken"
 
 
 def test_seats_that_are_taken_over_keep_their_ttl():
-    master = Master(ONE, ttl_s=600.0)
-    master.take("loan", for_s=DAY_S)
+    master = DispatcherHarness(ONE, ttl_s=600.0)
+    master.checkout("loan", for_s=DAY_S)
     master._ttl_s = 60.0
     master.reread(ONE)
-    assert master.take("lease", replaces="loan") == 201
-    assert master.body["ttl_s"] == 600.0
+    assert master.checkout("lease", replaces="loan") == 201
+    assert master.last_response["ttl_s"] == 600.0
 
 
 @pytest.mark.parametrize(
@@ -343,15 +353,15 @@ def test_seats_that_are_taken_over_keep_their_ttl():
     ],
 )
 def test_a_grant_tells_the_longest_loan(lines, options, hours):
-    master = Master(lines, options)
-    assert master.take("held") == 201
-    assert master.body["borrow_limit_s"] == hours * 3600
+    master = DispatcherHarness(lines, options)
+    assert master.checkout("held") == 201
+    assert master.last_response["borrow_limit_s"] == hours * 3600
 
 
 @pytest.mark.parametrize(
     "term, members", [("", None), ("DUP_GROUP=UH ", ["host", "user"]), ("DUP_GROUP=SITE ", [])]
 )
 def test_a_loan_tells_who_may_share_it(term, members):
-    master = Master(ONE.replace("SIGN", f"{term}SIGN"))
-    assert master.take("loan", for_s=DAY_S) == 201
-    assert master.body["shared_by"] == members
+    master = DispatcherHarness(ONE.replace("SIGN", f"{term}SIGN"))
+    assert master.checkout("loan", for_s=DAY_S) == 201
+    assert master.last_response["shared_by"] == members

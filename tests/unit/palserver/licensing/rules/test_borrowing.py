@@ -20,7 +20,7 @@ from tests.support.simulated.fake_triad import (
     SECONDARY,
     TERTIARY,
     TTL_S,
-    VirtualTriad,
+    SimulatedFakeTriad,
 )
 
 HOUR_S = 3600.0
@@ -33,21 +33,21 @@ class Borrowers:
     def __init__(
         self, *, lines: tuple[PoolLicenseLine, ...] = (), grants: str = "replicated"
     ) -> None:
-        self.triad = VirtualTriad(features={"RISK": 2})
+        self.triad = SimulatedFakeTriad(features={"RISK": 2})
         for host in self.triad.hosts.values():
             licensed = {"RISK": lines} if lines else {}
             host.config = replace(host.config, lines=licensed, grants=grants)
         self.triad.start(*Role)
-        self.triad.run_until_serving(0.1)
-        self.triad.run(0.5)
+        self.triad.advance_until_serving(0.1)
+        self.triad.advance(0.5)
 
     def ask(self, request: Checkout | Renew | Return | Usage) -> Answer:
         """Send a request to the master, and wait for the answer."""
         master = self.triad.master()
         assert master is not None
-        token = self.triad.ask(master, request)
-        self.triad.run(0.005)
-        return self.triad.answers[token]
+        token = self.triad.send_request(master, request)
+        self.triad.advance(0.005)
+        return self.triad.responses[token]
 
     def borrow(self, name: str, for_s: float = HOUR_S, user: str = "ann") -> Answer:
         """Borrow a seat under an id."""
@@ -85,10 +85,10 @@ def test_a_borrowed_seat_needs_no_renewal_and_comes_back_at_its_end() -> None:
     borrowers = Borrowers()
     assert borrowed_s(borrowers.borrow("a", 100)) == 100
     assert borrowers.take("b") == 201
-    borrowers.triad.run(50)
+    borrowers.triad.advance(50)
     assert [borrowers.take("c"), borrowers.take("d")] == [201, 409]
     # One ttl for clocks that differ.
-    borrowers.triad.run(50 + with_drift_margin_s(TTL_S))
+    borrowers.triad.advance(50 + with_drift_margin_s(TTL_S))
     assert [borrowers.take("e"), borrowers.take("f")] == [201, 201]
 
 
@@ -97,17 +97,17 @@ def test_a_borrowed_seat_survives_failovers_and_restarts() -> None:
     borrowers = Borrowers()
     triad = borrowers.triad
     first = borrowers.borrow("a").body
-    triad.wipe(PRIMARY)
-    triad.run_until_serving(5)
-    triad.run(3 * TTL_S)
+    triad.wipe_disk(PRIMARY)
+    triad.advance_until_serving(5)
+    triad.advance(3 * TTL_S)
     again = borrowers.borrow("a")
     assert again.status == 200
     assert again.body["borrowed_until"] == first["borrowed_until"]
     triad.crash(SECONDARY)
     triad.crash(TERTIARY)
     triad.start(SECONDARY, TERTIARY)
-    triad.run_until_serving(10)
-    triad.run(3 * TTL_S)
+    triad.advance_until_serving(10)
+    triad.advance(3 * TTL_S)
     assert [borrowers.take("b"), borrowers.take("c")] == [201, 409]
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from palclient import read_options_file
-from tests.support.simulated.dispatcher import DAY_S, Master
+from tests.support.simulated.dispatcher import DAY_S, DispatcherHarness
 
 POOL = "FEATURE A acme 2.0 permanent 5"
 
@@ -36,8 +36,10 @@ POOL = "FEATURE A acme 2.0 permanent 5"
 )
 def test_whom_a_name_means(rule, who, is_meant):
     assert read_options_file(f"EXCLUDE A {rule}".encode()).problems == ()
-    assert Master(POOL, f"EXCLUDE A {rule}").take("1", who) == ("excluded" if is_meant else 201)
-    included = Master(POOL, f"INCLUDE A {rule}").take("1", who)
+    assert DispatcherHarness(POOL, f"EXCLUDE A {rule}").checkout("1", who) == (
+        "excluded" if is_meant else 201
+    )
+    included = DispatcherHarness(POOL, f"INCLUDE A {rule}").checkout("1", who)
     assert included == (201 if is_meant else "not-included")
 
 
@@ -93,21 +95,24 @@ def test_ordinary_names_get_no_warning():
     "options", ["INCLUDE A USER cy", "EXCLUDEALL HOST ws*", "MAX 0 A USER Cy", "RESERVE 5 A USER x"]
 )
 def test_a_denial_names_its_line_and_what_the_server_saw(options):
-    master = Master(POOL, options)
-    assert master.take("1", "Cy@ws12", version="1.5", address="::ffff:10.2.0.7") != 201
-    assert "line 1" in master.body["detail"].lower()
-    assert "user 'Cy', host 'ws12', address 10.2.0.7, version 1.5" in master.body["detail"]
+    master = DispatcherHarness(POOL, options)
+    assert master.checkout("1", "Cy@ws12", version="1.5", address="::ffff:10.2.0.7") != 201
+    assert "line 1" in master.last_response["detail"].lower()
+    assert "user 'Cy', host 'ws12', address 10.2.0.7, version 1.5" in master.last_response["detail"]
 
 
 @pytest.mark.parametrize(
     "rule, address", [("10.2.0.7", "10.2.0.7:50123"), ("2001:db8::7", "[2001:db8::7]:50123")]
 )
 def test_a_port_that_a_proxy_adds_to_the_address_passes_no_rule(rule, address):
-    assert Master(POOL, f"EXCLUDE A INTERNET {rule}").take("1", address=address) == "excluded"
+    assert (
+        DispatcherHarness(POOL, f"EXCLUDE A INTERNET {rule}").checkout("1", address=address)
+        == "excluded"
+    )
 
 
 def test_the_last_day_of_a_license_is_said_to_be_in_utc():
-    master = Master("FEATURE A acme 1 1-jan-2030 5")
-    master.wait(DAY_S + 1800)
-    assert master.take("1") == "expired"
-    assert "2030-01-01 UTC" in master.body["detail"]
+    master = DispatcherHarness("FEATURE A acme 1 1-jan-2030 5")
+    master.advance(DAY_S + 1800)
+    assert master.checkout("1") == "expired"
+    assert "2030-01-01 UTC" in master.last_response["detail"]

@@ -20,8 +20,8 @@ from palserver.model.license_lines import (
 from palserver.model.requests import Checkout, Renew, Request, Return, Usage
 from palserver.model.roles import Role
 from palserver.model.timing import with_drift_margin_s
-from tests.support.simulated.dispatcher import Master
-from tests.support.simulated.fake_triad import PRIMARY, SECONDARY, TTL_S, VirtualTriad
+from tests.support.simulated.dispatcher import DispatcherHarness
+from tests.support.simulated.fake_triad import PRIMARY, SECONDARY, TTL_S, SimulatedFakeTriad
 
 POOL = "RISK"
 
@@ -90,13 +90,19 @@ def test_a_rule_for_one_version_holds_where_a_license_line_has_it() -> None:
 def test_max_counts_the_seats_of_all_users_it_applies_to() -> None:
     """G7: MAX for a user, or for a group; -87."""
     limits = "GROUP staff ann bob\nMAX 1 A USER ann\nMAX 2 A GROUP staff"
-    master = Master("FEATURE A acme 1 permanent 20\nFEATURE B acme 1 permanent 9", limits)
-    assert [master.take("1", "bob"), master.take("2"), master.take("3")] == [201, 201, "over-max"]
-    assert [master.body[name] for name in ("code", "in_use", "total")] == [-87, 1, 1]
-    assert master.take("4", "bob") == "over-max"
-    assert master.body["in_use"] == 2
-    assert master.take("5", "carl", count=9) == 201
-    assert master.take("6", "ann", "B", 9) == 201
+    master = DispatcherHarness(
+        "FEATURE A acme 1 permanent 20\nFEATURE B acme 1 permanent 9", limits
+    )
+    assert [master.checkout("1", "bob"), master.checkout("2"), master.checkout("3")] == [
+        201,
+        201,
+        "over-max",
+    ]
+    assert [master.last_response[name] for name in ("code", "in_use", "total")] == [-87, 1, 1]
+    assert master.checkout("4", "bob") == "over-max"
+    assert master.last_response["in_use"] == 2
+    assert master.checkout("5", "carl", count=9) == 201
+    assert master.checkout("6", "ann", "B", 9) == 201
 
 
 @pytest.mark.parametrize(
@@ -113,8 +119,8 @@ def test_max_counts_the_seats_of_all_users_it_applies_to() -> None:
 def test_a_seat_uses_one_reservation_whoever_came_first(own: int, holders: str, kept: int) -> None:
     """G7: ann could use both. Bob, who has one reservation, is served before her."""
     rules = f"GROUP staff ann bob\nRESERVE 1 A GROUP staff\nRESERVE {own} A USER ann"
-    master = Master("FEATURE A acme 1 permanent 9", rules)
-    assert {201} >= {master.take(str(n), user) for n, user in enumerate(holders.split())}
+    master = DispatcherHarness("FEATURE A acme 1 permanent 9", rules)
+    assert {201} >= {master.checkout(str(n), user) for n, user in enumerate(holders.split())}
     assert master.service.summarize_pools(0.0)[0]["reserved"] == kept
 
 
@@ -181,10 +187,10 @@ class Counter:
     """Clients of a virtual triad with an options file and ``seats`` in the pool."""
 
     def __init__(self, *lines: str, seats: int = 3) -> None:
-        self.triad = VirtualTriad(features={POOL: seats})
+        self.triad = SimulatedFakeTriad(features={POOL: seats})
         self.triad.start(*Role)
-        self.triad.run_until_serving(0.1)
-        self.triad.run(0.5)
+        self.triad.advance_until_serving(0.1)
+        self.triad.advance(0.5)
         self.reread(*lines)
 
     def reread(self, *lines: str) -> None:
@@ -196,9 +202,9 @@ class Counter:
         """Send a request to the master, and wait for the answer."""
         master = self.triad.master()
         assert master is not None
-        token = self.triad.ask(master, request)
-        self.triad.run(0.005)
-        return self.triad.answers[token]
+        token = self.triad.send_request(master, request)
+        self.triad.advance(0.005)
+        return self.triad.responses[token]
 
     def take(self, name: str, holder: str, *, count: int = 1, queue: bool = False) -> int:
         """Return the status of a checkout, or the code of its refusal."""
@@ -305,7 +311,7 @@ def test_a_returned_seat_lingers() -> None:
     assert counter.give("1").body["results"] == {"1": True}
     assert counter.pool["in_use"] == 1
     assert counter.pool["holders"] == []
-    counter.triad.run(0.5)
+    counter.triad.advance(0.5)
     (seat,) = counter.pool["lingering"]
     assert seat["linger_s"] == pytest.approx(1.5, abs=0.1)
     assert seat["linger_total_s"] == 2
@@ -314,11 +320,11 @@ def test_a_returned_seat_lingers() -> None:
     assert counter.take("2", "ann@pc2") == -4
     assert counter.take("3", "ann@pc1") == 201
     counter.give("3")
-    counter.triad.run(1.9)
+    counter.triad.advance(1.9)
     assert counter.take("4", "bob") == -4
-    counter.triad.run(0.2)
+    counter.triad.advance(0.2)
     assert counter.take("5", "bob") == 201
-    assert not [line for _, _, line in counter.triad.lines if "EXPIRED" in line]
+    assert not [line for _, _, line in counter.triad.debug_lines if "EXPIRED" in line]
 
 
 def test_the_next_master_applies_the_same_options() -> None:
@@ -328,7 +334,7 @@ def test_the_next_master_applies_the_same_options() -> None:
     assert counter.take("2", "bob") == 201
     counter.give("2")
     counter.triad.crash(PRIMARY)
-    counter.triad.run_until_serving(10 * with_drift_margin_s(TTL_S))
+    counter.triad.advance_until_serving(10 * with_drift_margin_s(TTL_S))
     assert counter.triad.master() is SECONDARY
     assert counter.take("3", "ann") == -87
     assert counter.take("4", "carl") == -4

@@ -8,14 +8,14 @@ from palclient.licenses.file import packages
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.text_signing import sign_license
 from palserver.licensing.rules.pool_lines import build_pool_lines, find_unserved_lines
-from tests.support.simulated.dispatcher import HEAD
+from tests.support.simulated.dispatcher import LICENSE_HEADER
 
 LINE = "INCREMENT A acme 1.0 permanent 2 "
 
 
 def read(lines):
     """Return a license with these lines."""
-    return read_license_file((HEAD + lines).encode())
+    return read_license_file((LICENSE_HEADER + lines).encode())
 
 
 @pytest.mark.parametrize(
@@ -63,7 +63,7 @@ def test_a_line_with_a_restriction_is_served_only_by_the_fake(more, word):
 def test_lint_and_servers_name_the_same(more, options, words, tmp_path, capsys):
     """As warnings: another license server may enforce it."""
     lic, opt = tmp_path / "a.lic", tmp_path / "a.opt"
-    lic.write_text(HEAD + LINE + more)
+    lic.write_text(LICENSE_HEADER + LINE + more)
     opt.write_text(options)
     assert cli.main(["license", "lint", str(lic), "--options", str(opt)]) == 0
     assert words in capsys.readouterr().out
@@ -84,7 +84,7 @@ def test_what_is_enforced_or_only_describes_is_not_named():
 
 def test_keywords_that_the_signature_does_not_cover_license_nothing():
     """Anybody can add them in lower case."""
-    text = sign_license(f"{HEAD}{LINE}\nPACKAGE A acme 1.0 COMPONENTS=B\n", new_key())
+    text = sign_license(f"{LICENSE_HEADER}{LINE}\nPACKAGE A acme 1.0 COMPONENTS=B\n", new_key())
     edited = text.replace(LINE, LINE + "overdraft=9 dup_group=SITE borrow vendor_string=pro")
     edited = read_license_file(edited.replace("COMP", "components=C COMP").encode())
     assert build_pool_lines(edited) == build_pool_lines(read_license_file(text.encode()))

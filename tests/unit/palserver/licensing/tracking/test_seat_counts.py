@@ -12,7 +12,7 @@ from palserver.licensing.tracking import seat_counts
 from palserver.licensing.tracking.seat_counts import HeldSeatCounts
 from palserver.model.requests import Checkout, Renew, Request, Return
 from palserver.model.roles import Role
-from tests.support.simulated.fake_triad import PRIMARY, TTL_S, VirtualTriad
+from tests.support.simulated.fake_triad import PRIMARY, TTL_S, SimulatedFakeTriad
 
 POOL = "RISK"
 OPTIONS = b"""\
@@ -28,27 +28,27 @@ BOB = {"user": "bob", "host": "pc2"}
 CARL = {"user": "carl", "host": "pc3"}
 
 
-def new_triad(options: bytes = OPTIONS) -> VirtualTriad:
+def new_triad(options: bytes = OPTIONS) -> SimulatedFakeTriad:
     """Return a triad that serves eight seats."""
-    triad = VirtualTriad(features={POOL: 8})
+    triad = SimulatedFakeTriad(features={POOL: 8})
     start(triad, options)
     return triad
 
 
-def start(triad: VirtualTriad, options: bytes = OPTIONS) -> None:
+def start(triad: SimulatedFakeTriad, options: bytes = OPTIONS) -> None:
     """Start all nodes, and wait for a master."""
     triad.start(*Role)
     for role in Role:
         triad._handle(role, ReloadOptions(options=read_options_file(options)))
-    triad.run_until_serving(5.0)
-    triad.run(0.5)
+    triad.advance_until_serving(5.0)
+    triad.advance(0.5)
 
 
-def ask(triad: VirtualTriad, request: Request) -> int:
+def ask(triad: SimulatedFakeTriad, request: Request) -> int:
     """Return the status of the master's answer."""
-    token = triad.ask(triad.run_until_serving(5.0), request)
-    triad.run(0.01)
-    return triad.answers[token].status
+    token = triad.send_request(triad.advance_until_serving(5.0), request)
+    triad.advance(0.01)
+    return triad.responses[token].status
 
 
 def checkout(
@@ -60,12 +60,12 @@ def checkout(
     )
 
 
-def counts_of(triad: VirtualTriad) -> tuple[int, int, int, int, int]:
+def counts_of(triad: SimulatedFakeTriad) -> tuple[int, int, int, int, int]:
     """Return the seats of ann, of bob and of carl, the borrowed ones, and bob's lingering ones.
 
     They must be the same as after a new scan of the table.
     """
-    service = triad.node(triad.run_until_serving(5.0))._service
+    service = triad.node(triad.advance_until_serving(5.0))._service
     assert service is not None
     kept = service.state.get_seat_counts()
     assert kept is not None
@@ -97,7 +97,7 @@ def test_counts_follow_each_change_of_the_table() -> None:
     assert counts_of(triad) == (1, 2, 1, 0, 2)
     assert ask(triad, checkout("4", BOB)) == 201
     assert counts_of(triad) == (1, 2, 1, 0, 1)
-    triad.run(3 * TTL_S)
+    triad.advance(3 * TTL_S)
     assert counts_of(triad) == (0, 0, 0, 0, 0)
 
 
@@ -112,7 +112,7 @@ def test_the_next_master_counts_the_table_that_it_received() -> None:
     assert ask(triad, Return(ids=("1",))) == 200
     assert counts_of(triad) == (1, 2, 0, 0, 2)
     for role in Role:
-        triad.wipe(role)
+        triad.wipe_disk(role)
     start(triad)
     assert counts_of(triad) == (0, 0, 0, 0, 0)
 
@@ -139,16 +139,18 @@ def test_a_large_table_is_counted_in_steps_while_leases_are_renewed(
     for number in range(7):
         assert ask(triad, checkout(str(number), CARL)) == 201
     triad.crash(PRIMARY)
-    master = triad.run_until_serving(5.0)
+    master = triad.advance_until_serving(5.0)
     node = triad.node(master)
-    tokens = [triad.ask(master, request) for request in (checkout("a", ANN), Renew(ids=("1",)))]
+    tokens = [
+        triad.send_request(master, request) for request in (checkout("a", ANN), Renew(ids=("1",)))
+    ]
     # Before it is counted.
-    tokens.append(triad.ask(master, Return(ids=("0",))))
+    tokens.append(triad.send_request(master, Return(ids=("0",))))
     assert node._service is not None
     assert node._service.state.counts is not None
     assert not node._service.state.counts.is_complete
-    triad.run(0.01)
-    assert [triad.answers[token].status for token in tokens] == [503, 200, 200]
+    triad.advance(0.01)
+    assert [triad.responses[token].status for token in tokens] == [503, 200, 200]
     # One of them lingers.
     assert counts_of(triad) == (0, 0, 7, 0, 0)
     assert ask(triad, checkout("b", ANN)) == 201
@@ -190,13 +192,13 @@ def test_counts_are_those_of_a_scan_whatever_happens(seed: int) -> None:
         elif kind == "return":
             ask(triad, Return(ids=(known, str(number - 1))))
         elif kind == "wait":
-            triad.run(rng.random() * TTL_S)
+            triad.advance(rng.random() * TTL_S)
         elif number % 4 == 0:
-            master = triad.run_until_serving(5.0)
+            master = triad.advance_until_serving(5.0)
             triad.crash(master)
-            triad.run_until_serving(5.0)
+            triad.advance_until_serving(5.0)
             triad.start(master)
             triad._handle(master, ReloadOptions(options=read_options_file(OPTIONS)))
-            triad.run(1.0)
+            triad.advance(1.0)
         counts_of(triad)
     assert granted > 5
