@@ -52,7 +52,7 @@ def moves(_rounds: int) -> list[Figure]:
         found = [_read(each) for each in programs]
         renewed = sum(new.master.renews(grant_id) for each in found for grant_id in each["ids"])
         # The server numbers its grants, so a seat that was given twice for a moment counts too.
-        grants = new.master.take(feature="X").body["seq"] - 1
+        grants = new.master.checkout(feature="X").body["seq"] - 1
     due = f"{PROCESSES * LEASES:,}"
     what = f"{due} leases redirected, ttl {ttl_s:g} s"
     invalid = sum(each["invalid"] for each in found)

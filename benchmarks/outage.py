@@ -38,8 +38,8 @@ from palserver.web.reconnect_estimate import _handshake_cpu_s
 from tests.support.etcd import cluster as members
 from tests.support.etcd.cluster import EtcdCluster
 from tests.support.etcd.triad import PalserverTriad
-from tests.support.processes.servers import HOST, PalServer
-from tests.support.releases import TODAY, released
+from tests.support.processes.servers import HOST, ServerProcess
+from tests.support.releases import CURRENT_SOURCE, release_source
 
 CAMPUS = 50_000
 SHARE = 0.1
@@ -122,7 +122,7 @@ def episode(name, key_type, *, campus=CAMPUS, share=SHARE, flags=(), has_offices
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
         site = Site(Path(folder), has_tls=True, key_type=key_type)
         ports, fail = EPISODES[name](stack, Path(folder), site, flags, share)
-        sources = {"today": TODAY} | {each: released(each) for each in RELEASES}
+        sources = {"today": CURRENT_SOURCE} | {each: release_source(each) for each in RELEASES}
         real = {key: _start_real(stack, each, site, ports) for key, each in sources.items()}
         addresses = [_choose_address(number, has_offices) for number in range(size)]
         desktops = [
@@ -268,12 +268,12 @@ class Desktop:
 
 
 def _one_server(stack, folder, site, flags, share):
-    server = stack.enter_context(PalServer(folder))
+    server = stack.enter_context(ServerProcess(folder))
     site.write_license([server], server.vendor)
 
     def start():
         # A quiet start waits for a health check, and would serve desktops unthrottled until then.
-        site.start(server, *flags, is_quiet=False)
+        site.start(server, *flags, discard_log=False)
         _throttle(stack, server.process.pid, share)
 
     def restart(on_killed):

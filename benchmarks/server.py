@@ -13,7 +13,7 @@ from benchmarks import load
 from benchmarks.pairs import in_turn
 from fakeserver import FakeTriad
 from palclient import Client
-from tests.support.processes.servers import PalServer
+from tests.support.processes.servers import ServerProcess
 
 CLIENTS = 64
 PAIRS = 25
@@ -56,11 +56,11 @@ def durable(rounds):
 
 
 def _start(stack, folder):
-    server = stack.enter_context(PalServer(folder))
+    server = stack.enter_context(ServerProcess(folder))
     server.write_license(X=f"permanent {SEATS}")
     # Linux shares the processors by session, and each node of the fake triad has its own.
     through = ["setsid"] if shutil.which("setsid") else []
-    return server.start("--ttl", TTL_S, is_quiet=True, through=through)
+    return server.start("--ttl", TTL_S, discard_log=True, command_prefix=through)
 
 
 def _pair_s(client):

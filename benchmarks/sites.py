@@ -24,8 +24,8 @@ from palclient.licenses.file.text_signing import sign_license
 from tests.support.etcd import cluster as members
 from tests.support.etcd.cluster import EtcdCluster
 from tests.support.etcd.triad import PalserverTriad
-from tests.support.processes.children import LIMIT_S
-from tests.support.processes.servers import HOST, Answer, PalServer, Wire
+from tests.support.processes.children import WAIT_TIMEOUT_S
+from tests.support.processes.servers import HOST, ProtocolClient, ServerProcess, ServerResponse
 
 SEATS = 100_000
 
@@ -76,11 +76,11 @@ class Site:
             issued.private_key_and_cert_chain_pem.write_to_path(pem)
             self.flags += ["--tls-cert", pem]
 
-    def start(self, server, *flags, is_quiet=True):
+    def start(self, server, *flags, discard_log=True):
         """Start a single server with this site's keys and environment."""
         variables = [f"{name}={value}" for name, value in self.environment.items()]
         through = [*OWN_SESSION, "env", *variables] if variables else OWN_SESSION
-        return server.start(*self.flags, *flags, through=through, is_quiet=is_quiet)
+        return server.start(*self.flags, *flags, command_prefix=through, discard_log=discard_log)
 
     def write_license(self, servers, vendor):
         """Give each server the signed license. Then ``fields`` ask for a signed answer."""
@@ -89,17 +89,19 @@ class Site:
         lines += [f"FEATURE ONE {vendor} 1.0 permanent 1", ""]
         text = sign_license("\n".join(lines), self.publisher)
         for each in servers:
-            each.license.write_text(text)
+            each.license_file.write_text(text)
             if self.trust:
-                each.ask = partial(self._get_by_tls, each.port)
+                each.request = partial(self._get_by_tls, each.port)
         digest = sha256(text.encode()).hexdigest().encode()
         self.fields = b"nonce: %b\r\nknown-license: %b\r\n" % (b"0" * 32, digest)
 
     def _get_by_tls(self, port, method, path):
-        with closing(HTTPSConnection(HOST, port, timeout=LIMIT_S, context=self.trust)) as asked:
+        with closing(
+            HTTPSConnection(HOST, port, timeout=WAIT_TIMEOUT_S, context=self.trust)
+        ) as asked:
             asked.request(method, path)
             reply = asked.getresponse()
-            return Answer(reply.status, {}, json.load(reply))
+            return ServerResponse(reply.status, {}, json.load(reply))
 
 
 @dataclass(frozen=True)
@@ -108,7 +110,7 @@ class Running:
 
     site: Site
     servername: str
-    master: Wire
+    master: ProtocolClient
 
     def client(self, **arguments):
         """Return a client that accepts only signed answers."""
@@ -134,7 +136,7 @@ class Running:
 @contextmanager
 def one_server(*flags, **site_options):
     """Run a server. ``site_options`` are passed to `Site`."""
-    with tempfile.TemporaryDirectory() as name, PalServer(Path(name)) as server:
+    with tempfile.TemporaryDirectory() as name, ServerProcess(Path(name)) as server:
         site = Site(Path(name), **site_options)
         site.write_license([server], server.vendor)
         site.start(server, *flags)

@@ -25,7 +25,7 @@ from palclient import computer_id
 from palclient.issuing import Feature, PublisherKey, issue_license
 from tests.support.processes.children import clean_environment
 from tests.support.processes.virtual_screen import virtual_screen
-from tests.support.releases import home
+from tests.support.releases import home_environment
 
 # Precedes each program, which calls ``report()`` when it is ready.
 PROLOGUE = """
@@ -132,7 +132,9 @@ class Program:
     def start(self) -> subprocess.Popen[str]:
         """Start the program, on the same core as all the others if the system allows that."""
         python = os.environ.get("PLAIN_PYTHON") or sys.executable
-        environment = clean_environment(home(self.directory) | {"PYTHONPATH": str(self.source)})
+        environment = clean_environment(
+            home_environment(self.directory) | {"PYTHONPATH": str(self.source)}
+        )
         environment.pop("PYTHONDONTWRITEBYTECODE", None)
         process = subprocess.Popen(
             [python, "start.py", *self.arguments],

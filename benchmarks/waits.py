@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from benchmarks.pairs import Figure
 from benchmarks.sites import Running, one_server
-from tests.support.processes.children import LIMIT_S, Child
+from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess
 
 TASKS, TASK_S = 8, 0.5
 HOLDER = """
@@ -56,13 +56,13 @@ def _share_seat_s(running: Running, workers: int) -> float:
 
 def _exit_s(running: Running, program: str) -> float:
     assert sys.platform != "win32", "freezing the server needs SIGSTOP"
-    with Child(program, running.servername) as child:
-        child.wait_for("held")
+    with PythonProcess(program, running.servername) as child:
+        child.wait_for_line("held")
         running.master.process.send_signal(signal.SIGSTOP)
         try:
             began = time.perf_counter()
             child.send_line("")
-            child.process.wait(LIMIT_S)
+            child.process.wait(WAIT_TIMEOUT_S)
             return round(time.perf_counter() - began, 2)
         finally:
             running.master.process.send_signal(signal.SIGCONT)

@@ -2,7 +2,7 @@
 
 import json
 
-from tests.support.releases import home
+from tests.support.releases import home_environment
 
 
 def exchange_pickles(program, source, directory, other_output=None):
@@ -11,4 +11,4 @@ def exchange_pickles(program, source, directory, other_output=None):
     if other_output:
         (directory / "other.json").write_text(json.dumps(other_output))
         arguments.append("other.json")
-    return json.loads(source.run(program, *arguments, cwd=directory, **home(directory)))
+    return json.loads(source.run(program, *arguments, cwd=directory, **home_environment(directory)))

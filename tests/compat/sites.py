@@ -11,8 +11,8 @@ OPTIONS = "GROUP design bob cy\nHOST_GROUP lab pc7\nTIMEOUTALL 900\n"
 
 def sign_anew(server):
     """Give a single server the site's license, signed with a key that nobody has seen yet."""
-    head = server.license.read_text().partition("\nFEATURE")[0]
-    server.license.write_text(
+    head = server.license_file.read_text().partition("\nFEATURE")[0]
+    server.license_file.write_text(
         make_signed_license(new_key(), head, f"FEATURE F {server.vendor} 1.0 {TERMS}")
     )
 

@@ -9,12 +9,12 @@ import pytest
 from palserver.triad.etcd.client import EtcdClient
 from palserver.triad.etcd.member_config import build_members
 from palserver.triad.managed_etcd.divergence_monitor import DivergenceMonitor
-from tests.support.releases import CHECKPOINT_RELEASES, STORED
+from tests.support.releases import CHECKPOINT_RELEASES, STORED_FIXTURES_DIR
 
 
 @pytest.fixture(params=CHECKPOINT_RELEASES)
 def stored(request):
-    return STORED / request.param / "keyed"
+    return STORED_FIXTURES_DIR / request.param / "keyed"
 
 
 @pytest.fixture

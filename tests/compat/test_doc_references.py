@@ -6,7 +6,7 @@ import re
 import pytest
 
 from tests.compat.words import PACKAGES
-from tests.support.releases import RELEASES, ROOT, TODAY, released
+from tests.support.releases import CURRENT_SOURCE, RELEASES, ROOT, release_source
 from tools.markdown import PAGES, anchors
 
 SECTION = r'"([^"]+)" in the (?:manual|docs|documentation)'
@@ -16,7 +16,7 @@ LINK = r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?"
 def messages(source):
     """Yield the strings, except docstrings, of the modules that may mention the docs."""
     for package in PACKAGES:
-        for path in (source.folder / package).rglob("*.py"):
+        for path in (source.directory / package).rglob("*.py"):
             code = path.read_text("utf-8")
             if re.search(r"\b(manual|docs|documentation)\b", code):
                 nodes = list(ast.walk(ast.parse(code)))
@@ -28,7 +28,7 @@ def messages(source):
 
 @pytest.mark.parametrize("commit", [*RELEASES, pytest.param(None, id="current")])
 def test_messages_refer_to_existing_pages_and_sections(commit):
-    text = "\n".join(messages(released(commit) if commit else TODAY))
+    text = "\n".join(messages(release_source(commit) if commit else CURRENT_SOURCE))
     pages = "\n".join(page.read_text("utf-8") for page in PAGES)
     assert not set(re.findall(SECTION, text)) - set(re.findall(r"(?m)^#+ (.+)$", pages))
     for page, anchor in re.findall(LINK, text):

@@ -12,15 +12,15 @@ from palserver.config.split_brain import status_probe
 from palserver.config.split_brain.startup_gate import RESTART_GRACE_S
 from palserver.triad.election.roster import PublishedServerInfo
 from tests.simulation.etcd_triad.stepping import serving, start, wait
-from tests.support.releases import FORMER_SERVER_RELEASES, STORED
+from tests.support.releases import PREVIOUS_SERVER_RELEASES, STORED_FIXTURES_DIR
 from tests.support.simulated.server import SimulatedServer
 
-since_0_7_0 = pytest.mark.parametrize("stored", FORMER_SERVER_RELEASES[1:], indirect=True)
+since_0_7_0 = pytest.mark.parametrize("stored", PREVIOUS_SERVER_RELEASES[1:], indirect=True)
 
 
-@pytest.fixture(params=FORMER_SERVER_RELEASES)
+@pytest.fixture(params=PREVIOUS_SERVER_RELEASES)
 def stored(request):
-    return STORED / request.param / "former"
+    return STORED_FIXTURES_DIR / request.param / "former"
 
 
 @pytest.fixture

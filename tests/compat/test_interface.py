@@ -9,12 +9,12 @@ import griffe
 import pytest
 
 from tests.support.releases import (
+    CURRENT_SOURCE,
     DESKTOP_RELEASES,
-    FAULTS,
+    RELEASED_FAULT_NAMES,
     RELEASES,
-    TODAY,
-    Source,
-    released,
+    SourceTree,
+    release_source,
 )
 from tests.support.systems import IS_WINDOWS
 
@@ -29,7 +29,7 @@ PUBLIC = (
     "palclient.cli:main",
     "palclient.config:find_outranking",
     "palclient.models:Grant",
-    f"fakeserver.faults:{FAULTS}",
+    f"fakeserver.faults:{RELEASED_FAULT_NAMES}",
     "fakeserver.faults.behavior:Behavior",
     "fakeserver.faults.catalog:FAULTS",
     "fakeserver.faults.latency:Latency",
@@ -92,7 +92,7 @@ def parsed(name, stub):
 @pytest.mark.parametrize("commit", RELEASES)
 def test_the_python_api_of_a_release_is_kept(commit):
     """Names, members, parameters, defaults, and the base classes of errors."""
-    old, new = stubs(released(commit)), stubs(TODAY)
+    old, new = stubs(release_source(commit)), stubs(CURRENT_SOURCE)
     assert "def checkout(feature, *" in old["palclient"]
     allowed = ALLOWED.get(commit, ()) + ALLOWED_ON_WINDOWS
     found = [
@@ -107,9 +107,12 @@ def test_the_python_api_of_a_release_is_kept(commit):
 def load(source):
     """The source of palclient. By default, griffe would prefer that in the working folder."""
     package = griffe.load(
-        "palclient", search_paths=[source.folder], allow_inspection=False, try_relative_path=False
+        "palclient",
+        search_paths=[source.directory],
+        allow_inspection=False,
+        try_relative_path=False,
     )
-    assert package.filepath == source.folder / "palclient" / "__init__.py"
+    assert package.filepath == source.directory / "palclient" / "__init__.py"
     return package
 
 
@@ -129,7 +132,9 @@ def integrations(source, paths):
 def test_the_integrations_are_kept(commit):
     """Dask, Ray, Qt and Tk."""
     paths = INTEGRATIONS + DIALOGS * (commit in DESKTOP_RELEASES)
-    assert not list(breaks(integrations(released(commit), paths), integrations(TODAY, paths)))
+    assert not list(
+        breaks(integrations(release_source(commit), paths), integrations(CURRENT_SOURCE, paths))
+    )
 
 
 @pytest.mark.parametrize(
@@ -137,18 +142,18 @@ def test_the_integrations_are_kept(commit):
 )
 def test_a_break_in_an_integration_is_found(before, after, tmp_path):
     """The guard itself."""
-    old, paths = released(RELEASES[-1]), ("qt.LeaseMonitor", "qt.acquire")
+    old, paths = release_source(RELEASES[-1]), ("qt.LeaseMonitor", "qt.acquire")
     (tmp_path / "palclient").mkdir()
     (tmp_path / "palclient/__init__.py").touch()
-    file = Path(shutil.copy(old.folder / "palclient/qt.py", tmp_path / "palclient"))
+    file = Path(shutil.copy(old.directory / "palclient/qt.py", tmp_path / "palclient"))
     file.write_text(file.read_text("utf-8").replace(before, after), "utf-8")
-    assert list(breaks(integrations(old, paths), integrations(Source(tmp_path), paths)))
+    assert list(breaks(integrations(old, paths), integrations(SourceTree(tmp_path), paths)))
 
 
 @pytest.mark.parametrize("commit", RELEASES)
 def test_the_flags_of_a_release_are_kept(commit):
     """Each takes the values that it took, and no released command has a new required one."""
-    old, new = flags(released(commit)), flags(TODAY)
+    old, new = flags(release_source(commit)), flags(CURRENT_SOURCE)
     assert "palclient status: --json with 0 values" in old["accepts"]
     accepted = set(new["accepts"])
     gone = [fact for fact in old["accepts"] if not {fact, f"{fact.split('=')[0]}=*"} & accepted]
@@ -160,7 +165,7 @@ def test_the_flags_of_a_release_are_kept(commit):
 @pytest.mark.parametrize("commit", RELEASES[2:])
 def test_the_abbreviations_of_a_release_are_kept(commit):
     """A new flag can capture one, or make it ambiguous. Then add it as a hidden flag."""
-    old, new = flags(released(commit)), flags(TODAY)
+    old, new = flags(release_source(commit)), flags(CURRENT_SOURCE)
     assert "palserver service: --hosted with 0 values" in old["accepts"]
     assert "palclient status: --js means --json" in old["abbreviations"]
     gone = sorted({*old["abbreviations"]} - {*new["abbreviations"]})
@@ -179,7 +184,7 @@ def test_the_abbreviations_of_a_release_are_kept(commit):
 )
 def test_a_break_is_found(before, after):
     """The guard itself."""
-    stub = stubs(TODAY)["palclient"]
+    stub = stubs(CURRENT_SOURCE)["palclient"]
     assert list(breaks(parsed("palclient", stub), parsed("palclient", stub.replace(before, after))))
 
 
@@ -188,5 +193,5 @@ def test_missing_history_fails_in_ci_and_skips_elsewhere(monkeypatch, ci, end):
     """A shallow clone must not turn the guards off in silence."""
     monkeypatch.setenv("CI", ci)
     with pytest.raises((pytest.fail.Exception, pytest.skip.Exception), match="unshallow") as ended:
-        released("0000000")
+        release_source("0000000")
     assert ended.type is end.Exception

@@ -13,8 +13,8 @@ from tests.support.etcd.cluster import ETCD, ETCD_SEARCH_PATH
 from tests.support.etcd.keyed_triad import PUBLISHER_KEY, ServerKeyTriad
 from tests.support.etcd.managed_triad import wait_until_healthy
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
-from tests.support.processes.released_servers import attempt, install
-from tests.support.releases import KEY_RELEASES, STORED, TODAY, released
+from tests.support.processes.released_servers import install_version, run_installed_palserver
+from tests.support.releases import CURRENT_SOURCE, KEY_RELEASES, STORED_FIXTURES_DIR, release_source
 from tests.support.systems import needs_linux
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
@@ -26,7 +26,7 @@ needs_addresses = needs_linux("several loopback addresses")
 @pytest.fixture(params=KEY_RELEASES)
 def stored(request):
     """The folder with a folder for each machine."""
-    return STORED / request.param / "keyed"
+    return STORED_FIXTURES_DIR / request.param / "keyed"
 
 
 @pytest.fixture
@@ -37,8 +37,8 @@ def triad(stored, tmp_path):
             shutil.copy(stored / name / "server.pem", node.directory)
             made.run_init(node)
         made.write_license()
-        node.state.mkdir()
-        shutil.copy(stored / "lic3/etcd.json", node.state)
+        node.state_dir.mkdir()
+        shutil.copy(stored / "lic3/etcd.json", node.state_dir)
         yield made
 
 
@@ -60,21 +60,21 @@ def test_members_of_both_versions_accept_each_others_certificates(stored, triad)
     The new server is started by the release's unit, which has no ``--with-etcd``.
     """
     old, _, new = triad.nodes
-    old.environment["PYTHONPATH"] = str(released(stored.parent.name).folder)
+    old.environment["PYTHONPATH"] = str(release_source(stored.parent.name).directory)
     old.environment["PYTHONSAFEPATH"] = "1"
     unit = (stored / "lic3/palserver.service").read_text().replace("/FOLDER", str(new.directory))
     new.command = command_of(unit.replace(" ETCD", f" {ETCD}"), "ExecStart")
     triad.start(old, new)
     assert old.status()["software"] != new.status()["software"]
-    grant = triad.take().body
-    assert opens(triad, old, new.state / "etcd")
-    assert opens(triad, new, old.state / "etcd")
+    grant = triad.checkout().body
+    assert opens(triad, old, new.state_dir / "etcd")
+    assert opens(triad, new, old.state_dir / "etcd")
     assert opens(triad, new, stored / "lic3")
 
     # The old machine is upgraded, and the third joins. Only etcd has the seat.
     for node in (old, new):
         node.stop()
-        for copy in node.state.glob("triad.db*"):
+        for copy in node.state_dir.glob("triad.db*"):
             copy.unlink()
     del old.environment["PYTHONPATH"]
     triad.start()
@@ -86,15 +86,15 @@ def test_members_of_both_versions_accept_each_others_certificates(stored, triad)
 def test_the_stored_choice_of_etcd_is_obeyed(stored, triad):
     """The seats and no member suggest another etcd. Only ``etcd.json`` says that there was none."""
     node = triad.nodes[2]
-    install(TODAY, node)
+    install_version(CURRENT_SOURCE, node)
     node.environment["PATH"] = ETCD_SEARCH_PATH
-    shutil.copy(stored.parent / "server/triad/triad.db", node.state)
-    done = attempt(node, "check", "--config", node.ini)
+    shutil.copy(stored.parent / "server/triad/triad.db", node.state_dir)
+    done = run_installed_palserver(node, "check", "--config", node.ini)
     assert done.returncode == 0, done.stderr
 
-    (node.state / "triad.db").unlink()
-    shutil.copy(stored.parent / "server/triad/etcd.json", node.state)
-    done = attempt(node, "check", "--config", node.ini)
+    (node.state_dir / "triad.db").unlink()
+    shutil.copy(stored.parent / "server/triad/etcd.json", node.state_dir)
+    done = run_installed_palserver(node, "check", "--config", node.ini)
     assert done.returncode == 2, done.stderr
     assert "an external etcd" in done.stderr, done.stderr
 
@@ -103,10 +103,10 @@ def test_the_stored_choice_of_etcd_is_obeyed(stored, triad):
 def test_the_command_of_a_windows_service_without_a_flag_for_etcd_is_understood(stored, triad):
     """It names only the settings file."""
     node = triad.nodes[2]
-    install(TODAY, node)
+    install_version(CURRENT_SOURCE, node)
     node.environment["PATH"] = ETCD_SEARCH_PATH
     line = (stored / "lic3/windows-service.txt").read_text().replace("/FOLDER", str(node.directory))
-    done = attempt(node, *line.split()[3:], "--user=palserver")
+    done = run_installed_palserver(node, *line.split()[3:], "--user=palserver")
     assert done.returncode == 0, done.stderr
     run = ["run", "--config", str(node.ini), "--etcd-program", ETCD]
     assert command_of(done.stdout, "ExecStart")[3:] == run

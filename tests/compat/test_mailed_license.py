@@ -6,8 +6,8 @@ import pytest
 
 from palclient.licenses.file.signing import new_key, write_key
 from palclient.licenses.file.text_signing import sign_license
-from tests.support.processes.servers import PalServer
-from tests.support.releases import RELEASES, released
+from tests.support.processes.servers import ServerProcess
+from tests.support.releases import RELEASES, release_source
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 def test_released_clients_accept_the_repaired_text(tmp_path):
     publisher, own = new_key(), new_key()
     write_key(str(tmp_path / "own.pem"), own)
-    with PalServer(tmp_path) as server:
+    with ServerProcess(tmp_path) as server:
         head = (
             f"SERVER {server.host} ANY {server.port} KEY={own.public.hex()}\nVENDOR {server.vendor}"
         )
@@ -32,4 +32,4 @@ def test_released_clients_accept_the_repaired_text(tmp_path):
         server.start("--license", tmp_path, "--server-key", tmp_path / "own.pem")
         for commit in RELEASES[1:]:
             asked = server.servername, publisher.public.hex(), 4
-            assert released(commit).run("signed_seats", *asked) == "4"
+            assert release_source(commit).run("signed_seats", *asked) == "4"

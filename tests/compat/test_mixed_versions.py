@@ -13,9 +13,15 @@ from palclient import Client
 from palclient.licenses.file.signing import new_key, write_key
 from tests.support.licenses import make_signed_license
 from tests.support.processes.children import wait_until
-from tests.support.processes.released_servers import Single
-from tests.support.processes.servers import DAY_S, PalServer
-from tests.support.releases import RELEASES, SERVER_RELEASES, TODAY, home, released
+from tests.support.processes.released_servers import VersionedServer
+from tests.support.processes.servers import DAY_S, ServerProcess
+from tests.support.releases import (
+    CURRENT_SOURCE,
+    RELEASES,
+    SERVER_RELEASES,
+    home_environment,
+    release_source,
+)
 
 pytestmark = pytest.mark.real
 
@@ -25,7 +31,7 @@ def started(source, folder, program, *arguments):
     """Run a program for the time of the block."""
     with subprocess.Popen(
         source.command(program, *arguments),
-        env=source.env(**home(folder), TMPDIR=str(folder)),
+        env=source.env(**home_environment(folder), TMPDIR=str(folder)),
         cwd=folder,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
@@ -46,7 +52,7 @@ def started(source, folder, program, *arguments):
 )
 def test_an_application_works_with_a_fake_triad(commit, settings, old, tmp_path):
     """Seats, denials, the queue, usage, a failover; since e0d88e9 TLS, signatures and borrowing."""
-    sources = {"client": TODAY, "servers": TODAY, old: released(commit)}
+    sources = {"client": CURRENT_SOURCE, "servers": CURRENT_SOURCE, old: release_source(commit)}
     with started(sources["servers"], tmp_path, "serve", json.dumps(settings)) as servers:
         keys = servers.stdout.readline().split()
         assert bool(keys) == ("signed" in settings)
@@ -63,20 +69,25 @@ def test_an_application_works_with_a_fake_triad(commit, settings, old, tmp_path)
 )
 def test_an_application_works_with_palserver(commit, part, tmp_path):
     """The release also makes the license and the keys. The lease outlasts a kill of the server."""
-    old, keys, flags = released(commit), [], ["--ttl", "20"]
-    sources, is_signed = {"client": TODAY, "server": TODAY, part: old}, commit != "87c3004"
+    old, keys, flags = release_source(commit), [], ["--ttl", "20"]
+    sources, is_signed = (
+        {"client": CURRENT_SOURCE, "server": CURRENT_SOURCE, part: old},
+        commit != "87c3004",
+    )
 
     def license_command(line):
         return old.run("command", "license", *line.split(), cwd=tmp_path).strip()
 
-    with Single(tmp_path, sources["server"]) as server:
+    with VersionedServer(tmp_path, sources["server"]) as server:
         options = f"--servers {server.servername} --vendor {server.vendor} --hostids ANY"
         if is_signed:
             keys = [license_command("keygen publisher.pem")]
             options += f" --borrow 24 --server-keys {license_command('keygen server.pem')}"
             flags += ["--server-key", tmp_path / "server.pem"]
-        server.license.unlink()
-        license_command(f"new {server.license.name} {options} --feature F=3 --key publisher.pem")
+        server.license_file.unlink()
+        license_command(
+            f"new {server.license_file.name} {options} --feature F=3 --key publisher.pem"
+        )
         (tmp_path / "t.ini").write_text(f"[License]\nSERVERNAME={server.servername}\n")
         server.command += flags
         server.start()
@@ -90,9 +101,9 @@ def test_an_application_works_with_palserver(commit, part, tmp_path):
 @pytest.mark.parametrize("commit", RELEASES)
 def test_a_released_client_shows_that_a_line_is_not_served(commit, tmp_path):
     """It does not know this problem."""
-    with PalServer(tmp_path) as server:
+    with ServerProcess(tmp_path) as server:
         server.write_license(F="permanent 3 USER_BASED")
-        said = released(commit).run("denied", server.start().servername, "F")
+        said = release_source(commit).run("denied", server.start().servername, "F")
     assert "does not serve" in said
     assert "server's log" in said
 
@@ -103,7 +114,7 @@ def test_a_released_client_accepts_the_seats_of_several_files(commit, tmp_path):
     """The text that it checks has each served line, and no outdated one of another key."""
     publisher, own = new_key(), new_key()
     write_key(str(tmp_path / "own.pem"), own)
-    with PalServer(tmp_path) as server:
+    with ServerProcess(tmp_path) as server:
         head = f"SERVER {server.host} ANY {server.port} KEY={own.public.hex()}"
         head += f"\nVENDOR {server.vendor}"
         for name, key, line in (
@@ -113,7 +124,9 @@ def test_a_released_client_accepts_the_seats_of_several_files(commit, tmp_path):
         ):
             (tmp_path / name).write_text(make_signed_license(key, head, line.format(server.vendor)))
         server.start("--license", tmp_path, "--server-key", tmp_path / "own.pem")
-        said = released(commit).run("signed_seats", server.servername, publisher.public.hex(), 5)
+        said = release_source(commit).run(
+            "signed_seats", server.servername, publisher.public.hex(), 5
+        )
     assert said == "5"
 
 
@@ -125,7 +138,7 @@ def test_a_released_client_keeps_its_seats_when_a_renewal_takes_over(commit, tmp
     write_key(str(tmp_path / "own.pem"), own)
     last = (datetime.now(UTC) + timedelta(days=2)).date()
     start, end = last + timedelta(days=1), last + timedelta(days=365)
-    with PalServer(tmp_path) as server:
+    with ServerProcess(tmp_path) as server:
         head = f"SERVER {server.host} ANY {server.port} KEY={own.public.hex()}"
         for name, terms in (
             ("license.dat", f"{last:%d-%b-%Y} 3"),
@@ -135,13 +148,13 @@ def test_a_released_client_keeps_its_seats_when_a_renewal_takes_over(commit, tmp
             (tmp_path / name).write_text(
                 make_signed_license(publisher, f"{head}\nVENDOR {server.vendor}", line)
             )
-        server.start("--license", tmp_path, "--server-key", tmp_path / "own.pem", ahead_s=0)
+        server.start("--license", tmp_path, "--server-key", tmp_path / "own.pem", clock_offset_s=0)
         assert server.status()["warnings"] == []
         words = server.servername, publisher.public.hex()
-        with started(released(commit), tmp_path, "long_lease", *words) as application:
+        with started(release_source(commit), tmp_path, "long_lease", *words) as application:
             assert application.stdout.readline() == "holding\n"
-            for jump_s, expires in ((0, last), (3 * DAY_S, end)):
-                server.execute(f"jump_s = {jump_s}")
+            for wall_clock_jump_s, expires in ((0, last), (3 * DAY_S, end)):
+                server.exec_python(f"wall_clock_jump_s = {wall_clock_jump_s}")
                 application.stdin.write("\n")
                 assert application.stdout.readline() == f"{expires} True\n"
                 wait_until(lambda: server.pool()["in_use"] == 2, "its return")

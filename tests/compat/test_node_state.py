@@ -15,13 +15,13 @@ from fakeserver import FakeTriad
 from fakeserver.runtime.state_lines import FORMAT, InvalidStateError, decode_line, encode_line
 from fakeserver.runtime.storage import NodeStorage, read_cluster_id
 from palclient import Client, SeatsTaken
-from tests.support.releases import RELEASES, STORED
+from tests.support.releases import RELEASES, STORED_FIXTURES_DIR
 
 
 @pytest.fixture
 def folder(tmp_path):
     """The folder of one node, in format 1."""
-    return shutil.copytree(STORED / "87c3004/state/secondary", tmp_path / "node")
+    return shutil.copytree(STORED_FIXTURES_DIR / "87c3004/state/secondary", tmp_path / "node")
 
 
 def load(folder, cluster=None):
@@ -47,8 +47,8 @@ def change_header(path, **members):
 @pytest.mark.parametrize("commit", RELEASES)
 def test_a_triad_continues_with_seats_term_and_seq(commit, tmp_path):
     """The primary's table is stale. The second start reads what the first one left."""
-    facts = json.loads((STORED / commit / "facts.json").read_text())
-    state = shutil.copytree(STORED / commit / "state", tmp_path / "state")
+    facts = json.loads((STORED_FIXTURES_DIR / commit / "facts.json").read_text())
+    state = shutil.copytree(STORED_FIXTURES_DIR / commit / "state", tmp_path / "state")
     for start in (("primary", "tertiary"), ("primary", "secondary")):
         triad = FakeTriad(
             {"F": 4}, heartbeat_s=0.3, ttl_s=600, state_dir=state, in_process=True, start=start

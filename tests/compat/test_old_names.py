@@ -9,7 +9,7 @@ import palclient
 from fakeserver import FakeTriad, faults
 from palclient.config import Surroundings, find_outranking
 from palclient.redirect import plan_redirect
-from tests.support.releases import FAULTS
+from tests.support.releases import RELEASED_FAULT_NAMES
 
 SETTINGS = {
     "ClockRate": {"rate": 1.01},
@@ -28,7 +28,7 @@ def node():
         yield triad.tertiary
 
 
-@pytest.mark.parametrize("name", FAULTS.split(","))
+@pytest.mark.parametrize("name", RELEASED_FAULT_NAMES.split(","))
 def test_a_fault_class_works_with_add(name, node):
     """It is listed as it was given, and healed by the name of its class."""
     kind = getattr(faults, name)
@@ -39,9 +39,9 @@ def test_a_fault_class_works_with_add(name, node):
     except NotImplementedError as error:
         pytest.skip(str(error))
     assert node.faults == (fault,) == (faults.fault(kind.name, SETTINGS.get(name, {})),)
-    assert [each for each in FAULTS.split(",") if isinstance(fault, getattr(faults, each))] == [
-        name
-    ]
+    assert [
+        each for each in RELEASED_FAULT_NAMES.split(",") if isinstance(fault, getattr(faults, each))
+    ] == [name]
     if name in {"Blackhole", "Cut", "Garbage", "Refuse", "WrongVersion"}:
         assert node.status(timeout=0.1) is None
     node.heal(kind.name)

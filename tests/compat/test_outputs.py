@@ -4,26 +4,31 @@ import json
 
 import pytest
 
-from tests.support.releases import COMPARED_RELEASES, TODAY, home, released
+from tests.support.releases import (
+    COMPARED_RELEASES,
+    CURRENT_SOURCE,
+    home_environment,
+    release_source,
+)
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 
 
 def observe(source, folder):
     """The facts of each use."""
-    return json.loads(source.run("observe", cwd=folder, **home(folder)))
+    return json.loads(source.run("observe", cwd=folder, **home_environment(folder)))
 
 
 @pytest.fixture(scope="module")
 def today(tmp_path_factory):
     """What this version gives."""
-    return observe(TODAY, tmp_path_factory.mktemp("today"))
+    return observe(CURRENT_SOURCE, tmp_path_factory.mktemp("today"))
 
 
 @pytest.mark.parametrize("commit", COMPARED_RELEASES)
 def test_the_outputs_of_a_release_are_kept(commit, today, tmp_path):
     """Members may be added. None may go, or change its type."""
-    old = observe(released(commit), tmp_path)
+    old = observe(release_source(commit), tmp_path)
     gone = [f"{use}: {fact}" for use in old for fact in old[use] if fact not in today.get(use, ())]
     assert not gone, "\n".join(gone)
 

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from tests.compat.pickles import exchange_pickles
-from tests.support.releases import RELEASES, TODAY, released
+from tests.support.releases import CURRENT_SOURCE, RELEASES, release_source
 
 pytestmark = pytest.mark.real
 
@@ -15,7 +15,7 @@ run = partial(exchange_pickles, "pickled_errors")
 
 @pytest.fixture(scope="module")
 def today(tmp_path_factory):
-    return run(TODAY, tmp_path_factory.mktemp("today"))
+    return run(CURRENT_SOURCE, tmp_path_factory.mktemp("today"))
 
 
 def assert_same(loaded, original, attributes):
@@ -29,13 +29,14 @@ def assert_same(loaded, original, attributes):
 def outputs(today, tmp_path_factory):
     """The output of each release, which has also loaded today's errors."""
     return {
-        commit: run(released(commit), tmp_path_factory.mktemp(commit), today) for commit in RELEASES
+        commit: run(release_source(commit), tmp_path_factory.mktemp(commit), today)
+        for commit in RELEASES
     }
 
 
 @pytest.mark.parametrize("commit", RELEASES)
 def test_the_errors_of_a_release_load_today(commit, outputs, tmp_path):
-    loaded = run(TODAY, tmp_path, outputs[commit])["loaded"]
+    loaded = run(CURRENT_SOURCE, tmp_path, outputs[commit])["loaded"]
     # Up to 0.7.0, not even the release itself could load a RedirectInterrupted.
     unloadable = {"RedirectInterrupted"} if commit in RELEASES[:8] else set()
     originals = {

@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from tests.compat.pickles import exchange_pickles
-from tests.support.releases import RELEASES, TODAY, released
+from tests.support.releases import CURRENT_SOURCE, RELEASES, release_source
 
 pytestmark = pytest.mark.real
 
@@ -18,12 +18,12 @@ run = partial(exchange_pickles, "pickled_values")
 
 @pytest.fixture(scope="module")
 def current(tmp_path_factory):
-    return run(TODAY, tmp_path_factory.mktemp("current"))
+    return run(CURRENT_SOURCE, tmp_path_factory.mktemp("current"))
 
 
 @pytest.fixture(scope="module")
 def release(current, tmp_path_factory):
-    return run(released(RELEASES[-1]), tmp_path_factory.mktemp("release"), current)
+    return run(release_source(RELEASES[-1]), tmp_path_factory.mktemp("release"), current)
 
 
 def test_every_released_value_class_is_covered(release):
@@ -32,7 +32,7 @@ def test_every_released_value_class_is_covered(release):
 
 
 def test_released_values_load_in_current_version(release, tmp_path):
-    loaded = run(TODAY, tmp_path, release)["loaded"]
+    loaded = run(CURRENT_SOURCE, tmp_path, release)["loaded"]
     for name, original in release["own"].items():
         assert set(original) <= set(loaded[name]), (name, loaded[name])
 

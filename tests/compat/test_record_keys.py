@@ -49,7 +49,7 @@ from palserver.triad.managed_etcd.divergence import Checkpoint
 from palserver.triad.monitoring import clock_exchange
 from palserver.triad.replication import lineage, rows
 from tests.compat.words import texts_in
-from tests.support.releases import RELEASES, ROOT, TODAY, released
+from tests.support.releases import CURRENT_SOURCE, RELEASES, ROOT, release_source
 
 # Classes whose field names become the keys of a JSON object.
 OBJECT_KEYS = {
@@ -248,7 +248,7 @@ def test_every_msgspec_struct_is_listed():
 def dict_keys(source, pattern):
     """Return the literal keys that the matching files put into dicts, except for HTML templates."""
     keys = []
-    for path in source.folder.glob(pattern):
+    for path in source.directory.glob(pattern):
         if path.parent.name == "console":
             continue
         for node in ast.walk(ast.parse(path.read_bytes())):
@@ -264,19 +264,21 @@ def dict_keys(source, pattern):
 )
 def test_the_keys_in_dict_literals_are_kept(pattern):
     """HTTP bodies, ``--json`` output and request files are built as dicts."""
-    released_keys = dict_keys(released(RELEASES[-1]), pattern)
+    released_keys = dict_keys(release_source(RELEASES[-1]), pattern)
     assert released_keys
-    assert not released_keys - dict_keys(TODAY, pattern) - PRIVATE_KEYS
+    assert not released_keys - dict_keys(CURRENT_SOURCE, pattern) - PRIVATE_KEYS
 
 
 def test_the_sql_schemas_are_kept():
     schemas = {
-        text for text in texts_in(released(RELEASES[-1]), "palserver") if "CREATE TABLE" in text
+        text
+        for text in texts_in(release_source(RELEASES[-1]), "palserver")
+        if "CREATE TABLE" in text
     }
     assert schemas
-    assert schemas <= texts_in(TODAY, "palserver")
+    assert schemas <= texts_in(CURRENT_SOURCE, "palserver")
 
 
 def test_the_names_in_stored_data_are_kept():
-    assert not set(STORED_NAMES) - texts_in(released(RELEASES[-1]), "palserver")
-    assert not set(STORED_NAMES) - texts_in(TODAY, "palserver")
+    assert not set(STORED_NAMES) - texts_in(release_source(RELEASES[-1]), "palserver")
+    assert not set(STORED_NAMES) - texts_in(CURRENT_SOURCE, "palserver")

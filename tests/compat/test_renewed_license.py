@@ -7,20 +7,24 @@ import pytest
 from palclient import Client
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
-from tests.support.processes.released_servers import Single, administer, new_triad
-from tests.support.releases import SERVER_RELEASES, TODAY, released
+from tests.support.processes.released_servers import (
+    VersionedServer,
+    run_admin_command,
+    versioned_triad,
+)
+from tests.support.releases import CURRENT_SOURCE, SERVER_RELEASES, release_source
 
 
 def renew(*nodes):
     for node in nodes:
-        node.license.write_text(node.license.read_text().replace("2099", "2199"))
-        administer(node, "reread")
+        node.license_file.write_text(node.license_file.read_text().replace("2099", "2199"))
+        run_admin_command(node, "reread")
 
 
 @pytest.mark.parametrize("commit", SERVER_RELEASES)
 def test_a_released_server_reports_the_new_date(tmp_path, commit):
     with (
-        Single(tmp_path, released(commit)) as server,
+        VersionedServer(tmp_path, release_source(commit)) as server,
         Client(server.start().servername) as client,
         client.checkout("G") as lease,
     ):
@@ -33,7 +37,7 @@ def test_a_released_server_reports_the_new_date(tmp_path, commit):
 
 
 def test_a_triad_reports_the_new_date_after_a_failover(tmp_path):
-    with new_triad(tmp_path, TODAY) as triad:
+    with versioned_triad(tmp_path, CURRENT_SOURCE) as triad:
         triad.start()
         with Client(triad.servername) as client, client.checkout("G") as lease:
             seq = lease.grant.seq

@@ -7,9 +7,15 @@ from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.file.signing import new_key, write_key
 from tests.support.licenses import make_signed_license
 from tests.support.processes.children import wait_until
-from tests.support.processes.released_servers import Single, administer, attempt, install, new_triad
-from tests.support.processes.servers import PalServer
-from tests.support.releases import RELEASES, TODAY, released
+from tests.support.processes.released_servers import (
+    VersionedServer,
+    install_version,
+    run_admin_command,
+    run_installed_palserver,
+    versioned_triad,
+)
+from tests.support.processes.servers import ServerProcess
+from tests.support.releases import CURRENT_SOURCE, RELEASES, release_source
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -42,7 +48,7 @@ def write_orders(folder, head, vendor):
 def server(tmp_path_factory):
     folder = tmp_path_factory.mktemp("orders")
     write_key(str(folder / "own.pem"), OWN)
-    with PalServer(folder) as server:
+    with ServerProcess(folder) as server:
         head = f"SERVER {server.host} ANY {server.port} KEY={OWN.public.hex()}"
         head += f"\nVENDOR {server.vendor} /opt/lab/daemon"
         write_orders(folder, head, server.vendor)
@@ -58,12 +64,12 @@ def test_a_released_client_that_checks_signatures_gets_the_best_of_each(server, 
     if commit != "e0d88e9":  # It knows no packages.
         wanted += ["CAM:1.0", "NEW:1.0", "KEPT:1.0"]
     words = server.servername, PUBLISHER.public.hex(), *wanted
-    assert len(released(commit).run("signed_feature", *words).splitlines()) == len(wanted)
+    assert len(release_source(commit).run("signed_feature", *words).splitlines()) == len(wanted)
 
 
 def test_todays_client_gets_the_components_of_every_package(server):
     words = server.servername, PUBLISHER.public.hex(), "KEPT:1.0", "TWO:1.0"
-    assert TODAY.run("signed_feature", *words).split() == ["2097-12-31", "2098-12-31"]
+    assert CURRENT_SOURCE.run("signed_feature", *words).split() == ["2097-12-31", "2098-12-31"]
 
 
 def test_the_status_with_a_nonce_has_no_comment_no_path_and_no_other_key(server):
@@ -79,45 +85,52 @@ def test_the_status_with_a_nonce_has_no_comment_no_path_and_no_other_key(server)
 
 def test_a_server_of_0_3_0_keeps_a_new_one_from_its_license(tmp_path):
     """That release names its lock with the publisher's key."""
-    with Single(tmp_path, released("3c9e8fe3")) as old:
-        head = "\n".join(old.license.read_text().splitlines()[:2])
-        old.license.write_text(
+    with VersionedServer(tmp_path, release_source("3c9e8fe3")) as old:
+        head = "\n".join(old.license_file.read_text().splitlines()[:2])
+        old.license_file.write_text(
             make_signed_license(PUBLISHER, head, f"FEATURE F {old.vendor} 1.0 permanent 1")
         )
-        install(TODAY, old.start())
-        done = attempt(old, "run", "--license", old.license, "--state-dir", tmp_path / "second")
+        install_version(CURRENT_SOURCE, old.start())
+        done = run_installed_palserver(
+            old, "run", "--license", old.license_file, "--state-dir", tmp_path / "second"
+        )
     assert "already serving this license" in done.stderr
 
 
 def test_a_server_of_0_3_0_serves_a_new_order_beside_an_ended_supersede_line(tmp_path):
-    with Single(tmp_path, released("3c9e8fe3"), "--license", tmp_path) as old:
-        key, head = PublisherKey(PUBLISHER), "\n".join(old.license.read_text().splitlines()[:2])
+    with VersionedServer(tmp_path, release_source("3c9e8fe3"), "--license", tmp_path) as old:
+        key, head = (
+            PublisherKey(PUBLISHER),
+            "\n".join(old.license_file.read_text().splitlines()[:2]),
+        )
         ended = f"FEATURE F {old.vendor} 1.0 1-jan-2020 2 ISSUED=1-jan-2019 SUPERSEDE"
-        old.license.write_text(make_signed_license(PUBLISHER, head, ended))
+        old.license_file.write_text(make_signed_license(PUBLISHER, head, ended))
         servers = [Server(name=old.host, hostid="ANY", port=old.port)]
         order = issue_license(
             key, vendor=old.vendor, servers=servers, features=[Feature("F", seats=5)]
         )
         (tmp_path / "order.lic").write_text(order)
-        assert old.start().take(count=5).status == 201
+        assert old.start().checkout(count=5).status == 201
 
 
 def test_old_and_new_servers_of_a_triad_report_no_differing_files(tmp_path):
     """But two new ones notice that one of them lacks an order, which 0.3.0 would not serve."""
-    with new_triad(tmp_path, TODAY) as triad:
+    with versioned_triad(tmp_path, CURRENT_SOURCE) as triad:
         first, second, old = triad.nodes
-        install(released("3c9e8fe3"), old)
-        head = "\n".join(first.license.read_text().splitlines()[:4])
+        install_version(release_source("3c9e8fe3"), old)
+        head = "\n".join(first.license_file.read_text().splitlines()[:4])
         for node in triad.nodes:
-            write_orders(node.license.parent, head, triad.vendor)
-            node.license.unlink()
-            node.command = [node.license.parent if e == node.license else e for e in node.command]
+            write_orders(node.license_file.parent, head, triad.vendor)
+            node.license_file.unlink()
+            node.command = [
+                node.license_file.parent if e == node.license_file else e for e in node.command
+            ]
         triad.start()
         digests = [node.try_status()["configuration"] for node in triad.nodes]
         assert digests[0] == digests[1] == digests[2]
         assert not any("differ" in str(node.warnings()) for node in triad.nodes)
 
-        second.license.with_name("order-1.lic").unlink()
-        administer(first, "reread", "--force")
+        second.license_file.with_name("order-1.lic").unlink()
+        run_admin_command(first, "reread", "--force")
         wait_until(lambda: "The files differ" in str(first.warnings()), "the warning", 60)
         assert "differ" not in str(old.warnings())

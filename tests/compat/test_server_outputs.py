@@ -12,27 +12,27 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from palserver.history.denials import UNLICENSED
 from tests.support.processes.children import wait_until
-from tests.support.processes.console import Visitor
+from tests.support.processes.console import ConsoleClient
 from tests.support.processes.released_servers import (
     FEATURES,
-    Single,
-    administer,
-    assert_filled,
-    attempt,
-    fill,
-    install,
-    new_triad,
-    read_keys,
+    VersionedServer,
+    assert_sample_records_preserved,
+    create_sample_records,
+    install_version,
+    read_etcd_keys,
+    run_admin_command,
+    run_installed_palserver,
     set_password,
+    versioned_triad,
 )
-from tests.support.processes.servers import new_id
+from tests.support.processes.servers import new_checkout_id
 from tests.support.releases import (
     COMPARED_RELEASES,
+    CURRENT_SOURCE,
     DESKTOP_RELEASES,
     SERVER_RELEASES,
-    SITE_RELEASES,
-    TODAY,
-    released,
+    SETTINGS_FILE_RELEASES,
+    release_source,
 )
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
@@ -66,13 +66,13 @@ def of_answer(answer):
 
 def of_command(node, line):
     """The facts of an administrator's command with ``--json``."""
-    done = attempt(node, *line.split(), "--json", "--state-dir", node.state)
+    done = run_installed_palserver(node, *line.split(), "--json", "--state-dir", node.state_dir)
     return {f"exit code {done.returncode}", *members(json.loads(done.stdout))}
 
 
 def of_metrics(node):
     """Each series with its type and labels, and the values of those that count seats."""
-    for family in text_string_to_metric_families(node.ask("GET", "/metrics").body):
+    for family in text_string_to_metric_families(node.request("GET", "/metrics").body):
         for name, labels, value, *_ in family.samples:
             is_count = name.startswith(("palserver_seats", "palserver_denials", "palserver_master"))
             yield f"{family.type} {name} {labels} {value if is_count else ''}"
@@ -88,26 +88,28 @@ def of_table(text):
 
 def routes(server, facts):
     """Each route, and each usual refusal, after `fill`."""
-    seat, borrowed, idle = new_id(), new_id(), new_id()
+    seat, borrowed, idle = new_checkout_id(), new_checkout_id(), new_checkout_id()
     return {
-        "checkout": server.take(seat),
-        "checkout again": server.take(seat),
-        "renewal": server.ask("POST", "/v1/renewals", {"ids": [seat, facts["returned"], new_id()]}),
-        "full": server.take(),
-        "queued": server.take(facts["queued"][1], user="fay", feature="G", queue=True),
-        "unknown feature": server.take(feature="X"),
-        "later version": server.take(version="2.0"),
-        "return": server.give_back(seat),
-        "returned": server.take(seat),
-        "checkout to be idle": server.take(idle),
-        "return when idle": server.ask("POST", "/v1/returns", {"ids": [idle], "idle": [idle]}),
-        "borrow": server.take(borrowed, for_s=3600),
-        "return borrowed": server.ask("DELETE", f"/v1/borrows/{borrowed}"),
-        "not to be borrowed": server.take(feature="G", for_s=3600),
-        "malformed": server.take(count=0),
-        "foreign host": server.take(headers={"Host": "other.example"}),
+        "checkout": server.checkout(seat),
+        "checkout again": server.checkout(seat),
+        "renewal": server.request(
+            "POST", "/v1/renewals", {"ids": [seat, facts["returned"], new_checkout_id()]}
+        ),
+        "full": server.checkout(),
+        "queued": server.checkout(facts["queued"][1], user="fay", feature="G", queue=True),
+        "unknown feature": server.checkout(feature="X"),
+        "later version": server.checkout(version="2.0"),
+        "return": server.checkin(seat),
+        "returned": server.checkout(seat),
+        "checkout to be idle": server.checkout(idle),
+        "return when idle": server.request("POST", "/v1/returns", {"ids": [idle], "idle": [idle]}),
+        "borrow": server.checkout(borrowed, for_s=3600),
+        "return borrowed": server.request("DELETE", f"/v1/borrows/{borrowed}"),
+        "not to be borrowed": server.checkout(feature="G", for_s=3600),
+        "malformed": server.checkout(count=0),
+        "foreign host": server.checkout(headers={"Host": "other.example"}),
         **{
-            line: server.ask(*line.split())
+            line: server.request(*line.split())
             for line in (
                 *(f"GET /{path}" for path in ("v1/status", "v1/usage", "v1/usage?after=0")),
                 *(f"GET /{path}" for path in ("healthz", "metrics", "v2/status", "nothing")),
@@ -121,7 +123,7 @@ def routes(server, facts):
 def observe_administration(server, pages):
     """The facts of these pages of the console, and of the commands that came with it."""
     set_password(server)
-    visitor, seen = Visitor(server), {}
+    visitor, seen = ConsoleClient(server), {}
     for when in ("before login", "after login"):
         for path in pages:
             answer = visitor.get(path, feature="F", user="usér", host="pc7")
@@ -129,45 +131,51 @@ def observe_administration(server, pages):
             seen[f"{path} {when}"] = of_answer(answer) - {": str"} | {*names}
         assert visitor.log_in().status == 303
     seen["usage.csv"] = set(of_table(visitor.get("/console/usage.csv").body.lstrip("\ufeff")))
-    for line in ("events", "events --denied --user eve", f"check --license {server.license.name}"):
+    for line in (
+        "events",
+        "events --denied --user eve",
+        f"check --license {server.license_file.name}",
+    ):
         seen[line] = of_command(server, line)
     new = server.directory / "new"
-    assert attempt(server, "init", new, "--name=lic1").returncode == 0
+    assert run_installed_palserver(server, "init", new, "--name=lic1").returncode == 0
     seen["init"] = {path.name for path in new.iterdir()}
     seen["request"] = set(members(json.loads((new / "request.json").read_text())))
-    seen["state folder"] = {path.name for path in server.state.glob("*.db")}
+    seen["state folder"] = {path.name for path in server.state_dir.glob("*.db")}
     return seen
 
 
 def pages_of(source):
     """The paths in the console of a version."""
-    app = source.folder / "palserver/console/app.py"
+    app = source.directory / "palserver/console/app.py"
     return sorted({*re.findall(r'"(/console[^"]*)"', app.read_text())}) if app.exists() else []
 
 
 def observe_single(source, folder, pages):
     """Return the facts of each use of a single server."""
-    with Single(folder, source, "--ttl=600") as server:
+    with VersionedServer(folder, source, "--ttl=600") as server:
         if pages:  # 0.2.0 only warns of this line
             (folder / f"{server.vendor}.opt").write_text("TIMEOUTALL 900\n")
-        facts = fill(server.start())
+        facts = create_sample_records(server.start())
         seen = {use: of_answer(answer) for use, answer in routes(server, facts).items()}
         seen["metrics"] = set(of_metrics(server))
         # A place in the queue ends by itself, on a slow machine before one report and not another.
         for each in facts["queued"]:
-            server.give_back(each)
+            server.checkin(each)
         if pages:
             seen |= observe_administration(server, pages)
         for line in ("reread", "remove F bob", "remove F bob pc7 --force", "remove F x", "report"):
             seen[line] = of_command(server, line)
-        seen["csv"] = set(of_table(administer(server, "report", "--csv", "-")))
-        _title, _, tables = administer(server, "report").partition("\n")
+        seen["csv"] = set(of_table(run_admin_command(server, "report", "--csv", "-")))
+        _title, _, tables = run_admin_command(server, "report").partition("\n")
         seen["text"] = set(re.findall(r"By \w+|[a-z]{4,}", tables))
         for _ in range(2):
-            administer(server, "report", "--csv", "a.csv")
-            administer(server, "report", "--html", "a.html")
+            run_admin_command(server, "report", "--csv", "a.csv")
+            run_admin_command(server, "report", "--html", "a.html")
         seen["files"] = {(folder / name).read_bytes()[:7] for name in ("a.csv", "a.html")}
-        unit = attempt(server, "service", "--user=u", "--license=/a.dat", "--ttl=9").stdout
+        unit = run_installed_palserver(
+            server, "service", "--user=u", "--license=/a.dat", "--ttl=9"
+        ).stdout
         lines = [line.partition("=") for line in unit.splitlines()]
         seen["unit"] = {f"{name}: {word}" for name, _, words in lines for word in words.split()}
         server.stop()
@@ -177,8 +185,8 @@ def observe_single(source, folder, pages):
 
 def of_keys(triad):
     """The form of each key that etcd has ever had, whether it has a lease, and its members."""
-    for revision in range(1, read_keys(triad)[1] + 1):
-        for key, (value, has_lease) in read_keys(triad, revision)[0].items():
+    for revision in range(1, read_etcd_keys(triad)[1] + 1):
+        for key, (value, has_lease) in read_etcd_keys(triad, revision)[0].items():
             form = re.sub(r"[0-9a-f-]{12,}|\d{4}-\d\d-\d\d|\d+@.*", "*", key)
             yield f"{form} {'with' if has_lease else 'without'} a lease"
             if value.startswith((b"{", b"[")) and not key.startswith("answers/"):
@@ -187,7 +195,7 @@ def of_keys(triad):
 
 def has_warning(triad):
     """Whether a server has shared a warning in etcd, which it does at intervals."""
-    entries = read_keys(triad)[0]
+    entries = read_etcd_keys(triad)[0]
     told = (entries[key][0] for key in entries if key.startswith("live/conditions/"))
     return any(json.loads(value)["warnings"] for value in told)
 
@@ -197,31 +205,33 @@ def observe_triad(source, successor, folder, expected):
 
     Another version must then continue its table.
     """
-    with new_triad(folder, source) as triad:
+    with versioned_triad(folder, source) as triad:
         # With a short lease, a stall gives one version keys and warnings that the other lacks.
         triad.write_license("HEARTBEAT_INTERVAL=10", **FEATURES)
         master, standby = triad.start(), triad.nodes[2]
-        assert triad.take(user="gus").status == 201
+        assert triad.checkout(user="gus").status == 201
         seen = {line: of_command(standby, line) for line in ("remove F gus", "reread", "report")}
-        seen["checkout at a standby"] = of_answer(standby.take())
+        seen["checkout at a standby"] = of_answer(standby.checkout())
         seen["metrics of a standby"] = set(of_metrics(standby))
-        seen |= {path: of_answer(standby.ask("GET", path)) for path in ("/v1/status", "/healthz")}
-        facts = fill(triad)
+        seen |= {
+            path: of_answer(standby.request("GET", path)) for path in ("/v1/status", "/healthz")
+        }
+        facts = create_sample_records(triad)
         first, *others = sorted(triad.nodes, key=lambda node: node is master)
         first.stop()
-        if source == TODAY or source in map(released, SITE_RELEASES):
+        if source == CURRENT_SOURCE or source in map(release_source, SETTINGS_FILE_RELEASES):
             wait_until(lambda: has_warning(triad), "a server tells that another is down")
         for node in others:
             node.stop()
         seen["etcd"] = set(of_keys(triad))
-        entries = read_keys(triad)[0]
+        entries = read_etcd_keys(triad)[0]
         # A server of 4e4238f4 ends if one of these two has a member more.
         meta, mark = (json.loads(entries[key][0]) for key in ("table/meta", "table/mark"))
         seen["head"] = {f"table/meta has just {sorted(meta)}", f"table/mark has just {len(mark)}"}
         assert_none_is_gone(expected, seen)
-        install(successor, *triad.nodes)
+        install_version(successor, *triad.nodes)
         triad.start()
-        assert_filled(triad, facts)
+        assert_sample_records_preserved(triad, facts)
     return seen
 
 
@@ -241,19 +251,21 @@ def assert_none_is_gone(old, new):
 @pytest.fixture(scope="module")
 def today(tmp_path_factory):
     """What today's single server gives, also at each page that a release has had."""
-    pages = sorted({page for commit in SERVER_RELEASES for page in pages_of(released(commit))})
-    return observe_single(TODAY, tmp_path_factory.mktemp("today"), pages)
+    pages = sorted(
+        {page for commit in SERVER_RELEASES for page in pages_of(release_source(commit))}
+    )
+    return observe_single(CURRENT_SOURCE, tmp_path_factory.mktemp("today"), pages)
 
 
 @pytest.mark.parametrize("commit", [each for each in SERVER_RELEASES if each in COMPARED_RELEASES])
 def test_the_outputs_of_a_single_server_are_kept(commit, today, tmp_path):
     """Members, series and last columns may be added."""
-    pages = pages_of(released(commit))
+    pages = pages_of(release_source(commit))
     assert ("/console/events" in pages) == (commit in DESKTOP_RELEASES)
-    old = observe_single(released(commit), tmp_path / "old", pages)
+    old = observe_single(release_source(commit), tmp_path / "old", pages)
     assert "gauge palserver_seats_queued {'feature': 'G'} 2.0" in old["metrics"]
     assert "column 5: peak" in old["csv"]
-    if commit in SITE_RELEASES:
+    if commit in SETTINGS_FILE_RELEASES:
         assert {".events[].kind = loan", ".events[].kind = idle"} <= old["events"]
         assert any(fact.startswith(".idle_s = 900") for fact in old["checkout"])
     for use in ("csv", "report"):
@@ -267,6 +279,6 @@ def test_the_outputs_of_a_single_server_are_kept(commit, today, tmp_path):
 @pytest.mark.parametrize("commit", [each for each in SERVER_RELEASES if each in COMPARED_RELEASES])
 def test_the_outputs_and_keys_of_a_triad_are_kept(commit, tmp_path):
     """Keys may be added. Each version continues what the other has left, as in an upgrade."""
-    old = observe_triad(released(commit), TODAY, tmp_path / "old", {})
+    old = observe_triad(release_source(commit), CURRENT_SOURCE, tmp_path / "old", {})
     assert {"live/asked/* with a lease", "live/released without a lease"} <= old["etcd"]
-    observe_triad(TODAY, released(commit), tmp_path / "new", old)
+    observe_triad(CURRENT_SOURCE, release_source(commit), tmp_path / "new", old)

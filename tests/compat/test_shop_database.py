@@ -11,13 +11,13 @@ from examples import shop as example
 from palclient.licenses.file.reader import read_license_file
 from tests.support.processes.servers import DAY_S
 from tests.support.publisher_clock import set_publishers_clock
-from tests.support.releases import KEY_RELEASES, STORED, examples
+from tests.support.releases import KEY_RELEASES, STORED_FIXTURES_DIR, release_examples_dir
 
 A, B, C = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
 
 
 def test_the_sales_of_0_4_0_go_on(local_license, tmp_path, monkeypatch):
-    released = runpy.run_path(str(examples("a2207699") / "shop.py"))
+    released = runpy.run_path(str(release_examples_dir("a2207699") / "shop.py"))
     old = released["Shop"](database := str(tmp_path / "shop.db"), local_license.key)
     key, blocked = old.sell("17", "Müller & Söhne", 2), old.sell("18", "Example Ltd")
     for computer in (C, A):
@@ -47,7 +47,7 @@ def test_the_sales_of_0_4_0_go_on(local_license, tmp_path, monkeypatch):
 
 
 def test_the_subscriptions_of_0_5_0_go_on_and_cover_all_versions(local_license, tmp_path):
-    released = runpy.run_path(str(examples("4c794396") / "shop.py"))
+    released = runpy.run_path(str(release_examples_dir("4c794396") / "shop.py"))
     old = released["Shop"](database := str(tmp_path / "shop.db"), local_license.key)
     key = old.subscribe("17", "Müller & Söhne", 1, example._today() + timedelta(60))
     old.activate_online(key, C)
@@ -70,7 +70,7 @@ def test_the_subscriptions_of_0_5_0_go_on_and_cover_all_versions(local_license, 
 @pytest.mark.parametrize("commit", KEY_RELEASES)
 def test_the_stored_subscriptions_go_on(commit, local_license, tmp_path, monkeypatch):
     """``store_subscriber.py`` has left a row in each table. The release's shop then continues."""
-    stored = STORED / commit / "subscriber"
+    stored = STORED_FIXTURES_DIR / commit / "subscriber"
     facts = json.loads((stored / "facts.json").read_text())
     set_publishers_clock(monkeypatch.setattr, wall_s := facts["wall_s"] + DAY_S)
     today = datetime.fromtimestamp(wall_s, UTC).date()
@@ -99,7 +99,7 @@ def test_the_stored_subscriptions_go_on(commit, local_license, tmp_path, monkeyp
             activate(shop, name, computer)
     shop.deactivate(facts["sales"]["subscription"]["key"], A)
 
-    old = runpy.run_path(str(examples(commit) / "shop.py"))["Shop"]
+    old = runpy.run_path(str(release_examples_dir(commit) / "shop.py"))["Shop"]
     monkeypatch.setitem(old.show.__globals__, "_today", lambda: today)
     assert activate(old(database, local_license.key), "sale", A) == bought
     version = "1.0" if commit == "4c794396" else example.ALL_VERSIONS

@@ -11,17 +11,22 @@ from tests.compat.sites import OPTIONS, TERMS, sign_anew, use_by_group
 from tests.compat.stored_state import command_of, read_facts, read_keys_for
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
-from tests.support.processes.console import Visitor
+from tests.support.processes.console import ConsoleClient
 from tests.support.processes.released_servers import (
-    Single,
-    administer,
-    attempt,
-    new_triad,
-    read_keys,
-    write_keys,
+    VersionedServer,
+    read_etcd_keys,
+    run_admin_command,
+    run_installed_palserver,
+    versioned_triad,
+    write_etcd_keys,
 )
 from tests.support.processes.servers import DAY_S
-from tests.support.releases import SITE_RELEASES, STORED, TODAY, home
+from tests.support.releases import (
+    CURRENT_SOURCE,
+    SETTINGS_FILE_RELEASES,
+    STORED_FIXTURES_DIR,
+    home_environment,
+)
 from tests.support.systems import needs_linux
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
@@ -30,30 +35,35 @@ BORROWER = palclient.Holder(user="usér", host="pc1")
 
 
 @pytest.fixture(
-    scope="module", params=[each for each in SITE_RELEASES if (STORED / each / "site").exists()]
+    scope="module",
+    params=[
+        each for each in SETTINGS_FILE_RELEASES if (STORED_FIXTURES_DIR / each / "site").exists()
+    ],
 )
 def stored(request):
     """The folder with the files of a release. One that changed none of their formats has none."""
-    return STORED / request.param / "site"
+    return STORED_FIXTURES_DIR / request.param / "site"
 
 
 def read_use(node):
     """Return the checkouts of each group."""
-    return use_by_group(json.loads(administer(node, "report", "--by-group", "--json")))
+    return use_by_group(json.loads(run_admin_command(node, "report", "--by-group", "--json")))
 
 
 def read_kinds(node):
     """Return the kind and the user of each event."""
-    events = json.loads(administer(node, "events", "--json"))["events"]
+    events = json.loads(run_admin_command(node, "events", "--json"))["events"]
     return [(each["kind"], each["user"]) for each in events]
 
 
 @pytest.fixture
 def server(stored, tmp_path):
     """The site's single server with its files, not started yet. Its license has another signer."""
-    _, ahead_s = read_facts(stored / "single.json")
-    with Single(tmp_path / "server", TODAY, ahead_s=ahead_s) as server:
-        shutil.copytree(stored / "single", server.state)
+    _, clock_offset_s = read_facts(stored / "single.json")
+    with VersionedServer(
+        tmp_path / "server", CURRENT_SOURCE, clock_offset_s=clock_offset_s
+    ) as server:
+        shutil.copytree(stored / "single", server.state_dir)
         for name in ("palserver.ini", "site.opt"):
             shutil.copy(stored / name, server.directory)
         sign_anew(server)
@@ -72,17 +82,17 @@ def test_a_unit_with_a_settings_file_continues_with_all_that_the_server_knew(sto
     for words in ("1 current holder of F would be denied", "no longer signed with the same"):
         wait_until(lambda words=words: words in server.warnings(), words, TRIAD_TIMEOUT_S)
 
-    renewed = server.ask("POST", "/v1/renewals", {"ids": [facts["grown"], facts["guest"]]})
+    renewed = server.request("POST", "/v1/renewals", {"ids": [facts["grown"], facts["guest"]]})
     assert [each["ttl_s"] for each in renewed.body["results"].values()] == [600, 600]
     # The guest has no seat of its own, and inherits the seat of the loan.
     assert server.pool()["in_use"] == 3
-    assert server.give_back(facts["loan"]).status < 300
+    assert server.checkin(facts["loan"]).status < 300
     assert server.renews(facts["guest"]) is True
     assert server.pool()["in_use"] == 3
 
-    assert server.take(user="cy").problem == "excluded"
+    assert server.checkout(user="cy").problem == "excluded"
     for alias in ("lic.example", "lic2.example"):
-        assert server.take(headers={"Host": alias}).body["ttl_s"] == 77
+        assert server.checkout(headers={"Host": alias}).body["ttl_s"] == 77
 
 
 @needs_linux("there `service` prints what the flags mean")
@@ -91,7 +101,7 @@ def test_the_command_of_a_windows_service_with_a_settings_file_is_understood(sto
     line = (stored / "windows-service.txt").read_text().replace("/FOLDER", str(server.directory))
     words = line.split()
     assert words[3:7] == ["service", "--hosted", "--name=palserver", "--config"]
-    done = attempt(server, *words[3:], "--user=palserver")
+    done = run_installed_palserver(server, *words[3:], "--user=palserver")
     assert done.returncode == 0, done.stderr
     assert command_of(done.stdout, "ExecStart")[3:] == ["run", *words[6:]]
 
@@ -100,7 +110,7 @@ def test_the_command_of_a_windows_service_with_a_settings_file_is_understood(sto
 def loan(stored, tmp_path, monkeypatch):
     """Become the user whose program died while it extended its loan. Return the loan's file."""
     folder = shutil.copytree(stored / "home", tmp_path / "home")
-    for name, value in home(folder).items():
+    for name, value in home_environment(folder).items():
         monkeypatch.setenv(name, value)
     be_borrower(monkeypatch)
     set_clock(monkeypatch, read_facts(stored / "single.json")[0]["wall_s"] + 60)
@@ -154,7 +164,7 @@ def test_the_locks_of_a_loan_are_obeyed(loan, server):
 @pytest.fixture
 def triad(stored, tmp_path):
     """The site's triad with empty state folders, not started yet."""
-    with new_triad(tmp_path, TODAY, read_facts(stored / "triad.json")[1]) as triad:
+    with versioned_triad(tmp_path, CURRENT_SOURCE, read_facts(stored / "triad.json")[1]) as triad:
         triad.write_license("HEARTBEAT_INTERVAL=10", F=TERMS)
         for node in triad.nodes:
             (node.directory / f"{triad.vendor}.opt").write_text(OPTIONS)
@@ -164,12 +174,12 @@ def triad(stored, tmp_path):
 def test_the_folders_of_a_triad_of_clones_count_their_past_once(stored, triad):
     """They also name the place in etcd, which is not that of this license's vendor."""
     for node in triad.nodes:
-        memory = shutil.copytree(stored / node.role, node.state) / "prefix.json"
+        memory = shutil.copytree(stored / node.role, node.state_dir) / "prefix.json"
         members = json.loads(memory.read_text())
         memory.write_text(json.dumps(members | {"servers": triad.servername.split(",")}))
     master = triad.start()
     assert read_use(master) == read_facts(stored / "triad.json")[0]["use"]
-    assert all(key.startswith(members["prefix"]) for key in read_keys(triad)[0])
+    assert all(key.startswith(members["prefix"]) for key in read_etcd_keys(triad)[0])
     assert [kind for kind, _ in read_kinds(master)].count("master") >= 2
     assert ("idle", "dee") in read_kinds(master)
 
@@ -178,7 +188,7 @@ def test_the_folders_of_a_triad_of_clones_count_their_past_once(stored, triad):
 def test_the_keys_of_a_triad_of_clones_count_their_past_once(stored, triad):
     """The condition is that of a server that is paused, so that it does not write its own."""
     facts, _ = read_facts(stored / "triad.json")
-    write_keys(triad, read_keys_for(triad, stored / "etcd.json"))
+    write_etcd_keys(triad, read_keys_for(triad, stored / "etcd.json"))
     master = triad.start()
     assert read_use(master) == facts["use"]
     assert triad.pool()["in_use"] == 4
@@ -187,8 +197,8 @@ def test_the_keys_of_a_triad_of_clones_count_their_past_once(stored, triad):
     told = {f"live/conditions/{standby.servername}": json.dumps(facts["condition"])}
 
     def is_shown():
-        write_keys(triad, told)
-        page = Visitor(master).read()
+        write_etcd_keys(triad, told)
+        page = ConsoleClient(master).get_text()
         return all(
             text.partition("`")[0].strip() in page for text in facts["condition"]["warnings"]
         )

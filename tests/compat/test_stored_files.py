@@ -10,7 +10,7 @@ from palclient.cli import main
 from palclient.platforms import registry
 from tests.compat.internals import be_borrower, set_clock
 from tests.support.ports import closed_port
-from tests.support.releases import RELEASES, STORED, home, released
+from tests.support.releases import RELEASES, STORED_FIXTURES_DIR, home_environment, release_source
 from tests.support.stubs.registry import StandIn
 
 ORIGINAL = b"[License]\r\nSERVERNAME=1@old\r\n"
@@ -19,7 +19,7 @@ ORIGINAL = b"[License]\r\nSERVERNAME=1@old\r\n"
 @pytest.fixture(autouse=True)
 def _own_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    for name, value in home(tmp_path).items():
+    for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
 
 
@@ -27,7 +27,7 @@ def _own_folder(tmp_path, monkeypatch):
 def files(request, tmp_path):
     """Put the files of a release into the working folder."""
     folder = json.dumps(str(tmp_path))[1:-1].encode()
-    for path in (STORED / request.param).glob("*.*"):
+    for path in (STORED_FIXTURES_DIR / request.param).glob("*.*"):
         Path(path.name).write_bytes(path.read_bytes().replace(b"FOLDER", folder))
 
 
@@ -109,7 +109,7 @@ def test_a_key_of_a_release_signs_what_the_release_accepts(commit):
     """The release makes the key now, so that no private key is in the repository."""
 
     def old(line):
-        released(commit).run("command", *line.split())
+        release_source(commit).run("command", *line.split())
 
     options = "--servers 27000@lic1 --hostids 0000000000a1 --feature F=1 --key key.pem"
     old(f"license new old.dat {options}")
@@ -122,7 +122,7 @@ def test_a_key_of_a_release_signs_what_the_release_accepts(commit):
 @pytest.fixture(params=RELEASES[1:])
 def borrower(request):
     """The files of a release that can borrow."""
-    return STORED / request.param
+    return STORED_FIXTURES_DIR / request.param
 
 
 @pytest.fixture

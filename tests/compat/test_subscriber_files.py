@@ -17,7 +17,12 @@ from tests.compat.stored_state import be_computer
 from tests.support.processes.children import wait_until
 from tests.support.processes.servers import DAY_S
 from tests.support.publisher_clock import set_publishers_clock
-from tests.support.releases import KEY_RELEASES, STORED, home, released
+from tests.support.releases import (
+    KEY_RELEASES,
+    STORED_FIXTURES_DIR,
+    home_environment,
+    release_source,
+)
 from tests.support.systems import needs_linux
 
 pytestmark = pytest.mark.real
@@ -46,7 +51,7 @@ class Subscriber:
     def run_release(self, *deactivated):
         """Return the path and the outcomes of the kept keys, as the release finds them."""
         arguments = "license.lic", self.facts["computer"]["uuid"], *deactivated
-        found = json.loads(released(self._commit).run("kept_keys", *arguments))
+        found = json.loads(release_source(self._commit).run("kept_keys", *arguments))
         return Path(found["path"]), found["outcomes"]
 
     def place_keys(self, stem="keys"):
@@ -86,8 +91,10 @@ class Subscriber:
 @pytest.fixture(params=KEY_RELEASES)
 def user(request, tmp_path, monkeypatch):
     """Become the user of the stored files, in a copy of them."""
-    monkeypatch.chdir(shutil.copytree(STORED / request.param / "subscriber", tmp_path / "user"))
-    for name, value in home(Path("home").resolve()).items():
+    monkeypatch.chdir(
+        shutil.copytree(STORED_FIXTURES_DIR / request.param / "subscriber", tmp_path / "user")
+    )
+    for name, value in home_environment(Path("home").resolve()).items():
         monkeypatch.setenv(name, value)
     return Subscriber(request.param, monkeypatch)
 

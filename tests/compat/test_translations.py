@@ -9,7 +9,7 @@ from palclient import install_translation
 from palclient.translation import translate
 from palclient.translation.released_texts import RELEASED_IDS, list_message_ids
 from tests.compat.words import marked_texts, message_ids
-from tests.support.releases import DESKTOP_RELEASES, RELEASES, TODAY, released
+from tests.support.releases import CURRENT_SOURCE, DESKTOP_RELEASES, RELEASES, release_source
 
 NEW_TEXTS = set()
 """Texts added since the latest release. A reworded text belongs in ``RELEASED_IDS`` instead."""
@@ -43,8 +43,8 @@ def _english():
 
 
 def test_the_catalog_of_the_latest_release_translates_each_text():
-    install_translation(Catalog(message_ids(released(RELEASES[-1]))))
-    texts = marked_texts(TODAY)
+    install_translation(Catalog(message_ids(release_source(RELEASES[-1]))))
+    texts = marked_texts(CURRENT_SOURCE)
     assert "Try again" in texts
     untranslated = {text for text in texts if not show(text).startswith("<")}
     assert untranslated == NEW_TEXTS, (
@@ -54,15 +54,17 @@ def test_the_catalog_of_the_latest_release_translates_each_text():
 
 @pytest.mark.parametrize("commit", RELEASES[RELEASES.index("b1775fb5") :])
 def test_catalogs_since_0_7_0_lose_no_translation(commit):
-    released_ids = message_ids(released(commit))
+    released_ids = message_ids(release_source(commit))
     install_translation(Catalog(released_ids))
-    used_ids = {show(text)[1:-1] for text in marked_texts(TODAY)}
+    used_ids = {show(text)[1:-1] for text in marked_texts(CURRENT_SOURCE)}
     assert released_ids - used_ids == set()
 
 
 def test_each_entry_maps_a_current_text_to_a_released_id_with_the_same_placeholders():
-    released_ids = set().union(*(message_ids(released(commit)) for commit in DESKTOP_RELEASES))
-    reachable_ids = set().union(*map(list_message_ids, marked_texts(TODAY)))
+    released_ids = set().union(
+        *(message_ids(release_source(commit)) for commit in DESKTOP_RELEASES)
+    )
+    reachable_ids = set().union(*map(list_message_ids, marked_texts(CURRENT_SOURCE)))
     assert not RELEASED_IDS.keys() - reachable_ids
     assert not set(RELEASED_IDS.values()) - released_ids
     for text, released_id in RELEASED_IDS.items():

@@ -17,16 +17,25 @@ from tests.compat.stored_state import (
 )
 from tests.support.licenses import make_signed_license
 from tests.support.processes.servers import DAY_S
-from tests.support.releases import DESKTOP_RELEASES, SITE_RELEASES, STORED, TODAY, home, released
+from tests.support.releases import (
+    CURRENT_SOURCE,
+    DESKTOP_RELEASES,
+    SETTINGS_FILE_RELEASES,
+    STORED_FIXTURES_DIR,
+    home_environment,
+    release_source,
+)
 
-since_0_4_0 = pytest.mark.parametrize("facts", SITE_RELEASES, indirect=True)
+since_0_4_0 = pytest.mark.parametrize("facts", SETTINGS_FILE_RELEASES, indirect=True)
 
 
 @pytest.fixture(params=DESKTOP_RELEASES)
 def facts(request, tmp_path, monkeypatch):
     """Become the user of the stored files. Return what the release has noted about them."""
-    monkeypatch.chdir(shutil.copytree(STORED / request.param / "user", tmp_path / "user"))
-    for name, value in home(Path("home").resolve()).items():
+    monkeypatch.chdir(
+        shutil.copytree(STORED_FIXTURES_DIR / request.param / "user", tmp_path / "user")
+    )
+    for name, value in home_environment(Path("home").resolve()).items():
         monkeypatch.setenv(name, value)
     monkeypatch.setattr("socket.gethostname", lambda: "pc1")
     return json.loads(Path("facts.json").read_text())
@@ -160,7 +169,7 @@ def test_the_copy_of_a_damaged_ini_file_is_neither_read_nor_overwritten():
 @pytest.mark.parametrize("commit", DESKTOP_RELEASES)
 def test_a_request_gets_its_license(commit):
     """With all that it asks for."""
-    path = STORED / commit / "server" / "request.json"
+    path = STORED_FIXTURES_DIR / commit / "server" / "request.json"
     asked, servers = json.loads(path.read_text()), [Server.from_request(path)]
     features = [Feature("F", seats=1)]
     text = issue_license(PublisherKey.generate(), vendor="v", features=features, servers=servers)
@@ -182,8 +191,10 @@ def test_a_released_program_uses_what_is_issued_and_installed_today(
         text = issue_license(local_license.key, vendor="v", features=sold, hostid=hostid)
         palclient.install_license(text, **local_license.arguments)
     arguments = (local_license.path, local_license.key.public, "SOLD", "TRIAL", "MORE")
-    said = released(commit).run("local_licenses", *arguments, cwd=tmp_path, **home(tmp_path))
-    more = str(last_day) if commit in SITE_RELEASES else "not-local"
+    said = release_source(commit).run(
+        "local_licenses", *arguments, cwd=tmp_path, **home_environment(tmp_path)
+    )
+    more = str(last_day) if commit in SETTINGS_FILE_RELEASES else "not-local"
     assert said.split() == [str(last_day), str(last_day), more]
 
 
@@ -202,8 +213,8 @@ def test_a_license_is_refused_for_the_cause_that_a_release_names(commit, tmp_pat
     (tmp_path / "a.lic").write_text("\n".join(lines))
     asked = "a.lic", key.public.hex(), *"ABCDEFG"
     old, new = (
-        source.run("local_licenses", *asked, cwd=tmp_path, **home(tmp_path))
-        for source in (released(commit), TODAY)
+        source.run("local_licenses", *asked, cwd=tmp_path, **home_environment(tmp_path))
+        for source in (release_source(commit), CURRENT_SOURCE)
     )
     assert len(set(old.split())) == 7
     assert new == old

@@ -11,7 +11,14 @@ import pytest
 
 from palclient.translation.released_texts import list_message_ids
 from tests.compat.words import PACKAGES, documented, marked_texts, message_ids, texts_in
-from tests.support.releases import DESKTOP_RELEASES, RELEASES, ROOT, TODAY, Source, released
+from tests.support.releases import (
+    CURRENT_SOURCE,
+    DESKTOP_RELEASES,
+    RELEASES,
+    ROOT,
+    SourceTree,
+    release_source,
+)
 
 INCIDENTAL = {
     "palclient": {"keeper", "leases", "turn"}  # the names of private attributes
@@ -35,7 +42,9 @@ def lost_words(source, package):
 
     That release has kept the words of the earlier ones, of which only their manuals may tell.
     """
-    words = set().union(*map(documented, RELEASES)) & texts_in(released(RELEASES[-1]), package)
+    words = set().union(*map(documented, RELEASES)) & texts_in(
+        release_source(RELEASES[-1]), package
+    )
     return words - texts_in(source, package) - INCIDENTAL[package]
 
 
@@ -43,21 +52,21 @@ def lost_messages(source, commit, upgrade_page):
     """Return the message ids of a release that are gone, and not in backticks on the page."""
     page = " ".join(upgrade_page.replace("\\|", "|").split())
     kept = set().union(*map(list_message_ids, marked_texts(source)))
-    gone = message_ids(released(commit)) - kept
+    gone = message_ids(release_source(commit)) - kept
     return {text for text in gone if f"`{' '.join(text.split())}`" not in page}
 
 
 @pytest.mark.parametrize("package", PACKAGES)
 def test_the_words_of_the_releases_are_kept(package):
     """Each package on its own: a client and a server that rename a member still fit each other."""
-    assert not sorted(lost_words(TODAY, package))
+    assert not sorted(lost_words(CURRENT_SOURCE, package))
 
 
 @pytest.mark.parametrize("commit", DESKTOP_RELEASES)
 def test_a_message_id_goes_only_if_the_upgrade_page_names_it(commit):
     """A publisher's translation of it is no longer used, and nothing else would tell them."""
-    assert "Try again" in message_ids(released(commit))
-    lost = lost_messages(TODAY, commit, (ROOT / "docs/upgrade.md").read_text("utf-8"))
+    assert "Try again" in message_ids(release_source(commit))
+    lost = lost_messages(CURRENT_SOURCE, commit, (ROOT / "docs/upgrade.md").read_text("utf-8"))
     assert not lost, "\n".join(f"`{text}`" for text in sorted(lost))
 
 
@@ -65,14 +74,14 @@ def test_a_message_id_goes_only_if_the_upgrade_page_names_it(commit):
 def renamed(tmp_path_factory):
     """The latest release, with another spelling for a word of each kind."""
     folder = tmp_path_factory.mktemp("renamed")
-    old, ignore = released(RELEASES[-1]).folder, shutil.ignore_patterns("__pycache__")
+    old, ignore = release_source(RELEASES[-1]).directory, shutil.ignore_patterns("__pycache__")
     shutil.copytree(old, folder, ignore=ignore, dirs_exist_ok=True)
     for path in [*folder.rglob("*.py"), *folder.rglob("*.pot")]:
         code = path.read_bytes()
         for word in (b"Try again", b"loan", b"other-machine", b"idle_s", b"LICENSE_SITE_SETTINGS"):
             code = code.replace(b'"%s"' % word, b'"%s2"' % word)
         path.write_bytes(code)
-    return Source(folder)
+    return SourceTree(folder)
 
 
 def test_a_renamed_word_is_found(renamed):

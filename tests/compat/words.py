@@ -4,7 +4,7 @@ import ast
 import re
 from functools import cache
 
-from tests.support.releases import manual
+from tests.support.releases import release_docs_dir
 
 PACKAGES = ("palclient", "palserver", "fakeserver")
 WORD = r"[A-Za-z][A-Za-z0-9_.-]*[A-Za-z0-9]"
@@ -29,20 +29,20 @@ def texts_in_code(code):
 @cache
 def texts_in(source, package):
     """Return the string constants of a package, in whichever module they are."""
-    paths = [*(source.folder / package).rglob("*.py")]
+    paths = [*(source.directory / package).rglob("*.py")]
     if package == "fakeserver":  # its fixtures, since 0.7.0
-        paths += source.folder.glob("palclient/pytest_plugin.py")
+        paths += source.directory.glob("palclient/pytest_plugin.py")
         # The fixtures share this table with the client, since 0.9.0.
-        paths += source.folder.glob("palclient/connection_settings.py")
+        paths += source.directory.glob("palclient/connection_settings.py")
     if package != "palserver":  # the pytest plugin, since 0.8.0
-        paths += source.folder.glob("pytest_palclient.py")
+        paths += source.directory.glob("pytest_palclient.py")
     return set().union(*(texts_in_code(path.read_bytes()) for path in paths))
 
 
 @cache
 def documented(commit):
     """Return the words that a release's manual sets as code, and those of its OpenAPI file."""
-    folder = manual(commit)
+    folder = release_docs_dir(commit)
     code = [path.read_text("utf-8") for path in folder.rglob("*.yaml")]
     for path in folder.rglob("*.md"):
         code += re.findall(r"(?s)```.*?```|`[^`]+`", path.read_text("utf-8"))
@@ -52,7 +52,7 @@ def documented(commit):
 def message_ids(source):
     """Return the texts in the template for translators; none before there was one."""
     ids = set()
-    for path in source.folder.glob("palclient/locale/*.pot"):
+    for path in source.directory.glob("palclient/locale/*.pot"):
         for lines in re.findall(r'(?m)^msgid ((?:".*"\n)+)', path.read_text("utf-8")):
             ids.add(ast.literal_eval(f"({lines})"))
     return ids - {""}
@@ -62,7 +62,7 @@ def message_ids(source):
 def marked_texts(source):
     """Return the texts that the code passes to ``translate`` or ``mark``."""
     texts = set()
-    for path in (source.folder / "palclient").rglob("*.py"):
+    for path in (source.directory / "palclient").rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_bytes())):
             match node:
                 case ast.Call(ast.Name("translate" | "mark"), [ast.Constant(str(text)), *_]):

@@ -6,7 +6,7 @@ import pytest
 
 from palclient.client import default_clients, shared_lease
 from palclient.runtime import process_exit
-from tests.support.processes.children import LIMIT_S
+from tests.support.processes.children import WAIT_TIMEOUT_S
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -22,6 +22,6 @@ def _close_clients():
     process_exit.close_each(left, per_owner_s=0.01)
     for thread in threading.enumerate():
         if thread.name == "palclient-closing" and thread.is_alive():
-            thread.join(LIMIT_S)  # it gives up after 2 s
+            thread.join(WAIT_TIMEOUT_S)  # it gives up after 2 s
     default_clients._default_clients.clear()
     shared_lease._managers.clear()

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.support.processes.children import LIMIT_S, clean_environment
+from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment
 
 SHARING = """
 import pytest
@@ -69,7 +69,7 @@ def run_suite(folder, source, *through, **environment):
         env=clean_environment({"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **environment}),
         capture_output=True,
         text=True,
-        timeout=LIMIT_S,
+        timeout=WAIT_TIMEOUT_S,
         check=False,
     ).stdout
 

@@ -16,8 +16,8 @@ import pytest
 from tests.support.systems import IS_WINE
 
 ROOT = Path(__file__).resolve().parents[2]
-PROGRAMS = ROOT / "tests" / "compat" / "programs"
-STORED = ROOT / "tests" / "compat" / "stored"
+PROGRAMS_DIR = ROOT / "tests" / "compat" / "programs"
+STORED_FIXTURES_DIR = ROOT / "tests" / "compat" / "stored"
 
 RELEASES = (
     "87c3004",
@@ -38,13 +38,13 @@ SERVER_RELEASES = RELEASES[2:]
 DESKTOP_RELEASES = RELEASES[3:]
 """Those with the dialog, local licenses, the console and access keys."""
 
-SITE_RELEASES = RELEASES[4:]
+SETTINGS_FILE_RELEASES = RELEASES[4:]
 """Those with ``palserver.ini``, the use by group, shared loans and ``computer_id()``."""
 
 KEY_RELEASES = RELEASES[5:]
 """Those that keep the keys of a shop, and whose triad opens etcd with the keys in its license."""
 
-FORMER_SERVER_RELEASES = RELEASES[6:]
+PREVIOUS_SERVER_RELEASES = RELEASES[6:]
 """Those whose servers remember the servers of an earlier license."""
 
 CHECKPOINT_RELEASES = RELEASES[8:]
@@ -58,20 +58,20 @@ The latest release gives all outputs of those since 0.4.0, so comparing with it 
 
 
 @dataclass(frozen=True)
-class Source:
-    """A folder with the packages. They run with the libraries of this environment."""
+class SourceTree:
+    """A directory with the packages. They run with the libraries of this environment."""
 
-    folder: Path
+    directory: Path
 
     def env(self, **more):
         """The environment in which Python imports from here, and finds no setting of the user."""
         own = ("PALCLIENT_", "FAKESERVER_")
         kept = {name: value for name, value in os.environ.items() if not name.startswith(own)}
-        return {**kept, "PYTHONPATH": str(self.folder), "PYTHONSAFEPATH": "1", **more}
+        return {**kept, "PYTHONPATH": str(self.directory), "PYTHONSAFEPATH": "1", **more}
 
     def command(self, program, *arguments):
         """The command line of a file in ``programs``."""
-        return [sys.executable, str(PROGRAMS / f"{program}.py"), *map(str, arguments)]
+        return [sys.executable, str(PROGRAMS_DIR / f"{program}.py"), *map(str, arguments)]
 
     def run(self, program, *arguments, cwd=None, **env):
         """Run a file in ``programs``, which must succeed, and return its output."""
@@ -85,45 +85,45 @@ class Source:
             timeout=170,
             check=False,
         )
-        assert done.returncode == 0, f"{program} failed on {self.folder}:\n{done.stderr}"
+        assert done.returncode == 0, f"{program} failed on {self.directory}:\n{done.stderr}"
         return done.stdout
 
 
-TODAY = Source(ROOT)
+CURRENT_SOURCE = SourceTree(ROOT)
 
 
 @cache
-def released(commit):
+def release_source(commit):
     """Return the source of a release. Without its commit, fail in CI and skip elsewhere."""
     packages = ["palclient", "fakeserver"] + ["palserver"] * (commit in SERVER_RELEASES)
     if commit in CHECKPOINT_RELEASES:
         packages.append("pytest_palclient.py")
-    folder = _unpack(commit, packages, commit)
+    directory = _unpack(commit, packages, commit)
     # Otherwise Python would find today's packages, and compare them with themselves.
-    assert (folder / "palclient" / "__init__.py").exists()
-    return Source(folder)
+    assert (directory / "palclient" / "__init__.py").exists()
+    return SourceTree(directory)
 
 
-def manual(commit):
-    """Return the folder ``docs`` of a release."""
+def release_docs_dir(commit):
+    """Return the directory ``docs`` of a release."""
     return _unpack(commit, ["docs"], f"{commit}-manual") / "docs"
 
 
-def examples(commit):
-    """Return the folder ``examples`` of a release."""
+def release_examples_dir(commit):
+    """Return the directory ``examples`` of a release."""
     return _unpack(commit, ["examples"], f"{commit}-examples") / "examples"
 
 
 def _unpack(commit, paths, name):
-    folder = ROOT / "build" / "releases" / name
-    if not folder.exists():
+    directory = ROOT / "build" / "releases" / name
+    if not directory.exists():
         archive = zipfile.ZipFile(io.BytesIO(_archive(commit, paths)))
-        folder.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=folder.parent) as scratch:
+        directory.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=directory.parent) as scratch:
             archive.extractall(Path(scratch, commit))
             with suppress(OSError):  # another worker was faster
-                Path(scratch, commit).rename(folder)
-    return folder
+                Path(scratch, commit).rename(directory)
+    return directory
 
 
 def _archive(commit, paths):
@@ -134,18 +134,18 @@ def _archive(commit, paths):
         end = pytest.fail if os.environ.get("CI") else pytest.skip
     gap = "gap of Wine: it has no git; `make test-compat` unpacks the releases. " if IS_WINE else ""
     return end(
-        f"{gap}Release {commit} is not in the git history of this folder."
+        f"{gap}Release {commit} is not in the git history of this directory."
         " Use a full clone, or run `git fetch --unshallow`."
     )
 
 
-def home(folder):
-    """The variables that move the user's state and configuration into ``folder``."""
+def home_environment(directory):
+    """The variables that move the user's state and configuration into ``directory``."""
     names = "HOME XDG_STATE_HOME XDG_CONFIG_HOME LOCALAPPDATA WIN_PD_OVERRIDE_LOCAL_APPDATA"
-    return dict.fromkeys(names.split(), str(folder))
+    return dict.fromkeys(names.split(), str(directory))
 
 
-FAULTS = (
+RELEASED_FAULT_NAMES = (
     "Blackhole,ClockRate,Cut,DiskFull,DoubleCount,Drip,DropSyn,Expire,FailAt,Fill,Garbage,"
     "LoseReply,Overloaded,Partition,Refuse,Slow,StaleMaster,WrongVersion"
 )

@@ -12,11 +12,16 @@ from pathlib import Path
 from tests.support.etcd.cluster import free_port
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
-from tests.support.processes.released_servers import Single, administer, new_triad, read_keys
-from tests.support.releases import STORED, released
+from tests.support.processes.released_servers import (
+    VersionedServer,
+    read_etcd_keys,
+    run_admin_command,
+    versioned_triad,
+)
+from tests.support.releases import STORED_FIXTURES_DIR, release_source
 
-source = released(sys.argv[1])
-target = STORED / sys.argv[1] / "former"
+source = release_source(sys.argv[1])
+target = STORED_FIXTURES_DIR / sys.argv[1] / "former"
 
 
 def start_waiting(node):
@@ -28,7 +33,7 @@ def start_serving(node):
     node.restart()
 
     def has_noted_its_lines():
-        path = node.state / "served.json"
+        path = node.state_dir / "served.json"
         last = path.exists() and json.loads(path.read_text())["last"]["served"]["servers"]
         return last == f"{node.port}@{node.host}" and node.try_status().get("state") == "master"
 
@@ -40,33 +45,36 @@ def store(name, node, statuses):
     node.stop()
     folder = target / name
     (folder / "state").mkdir(parents=True)
-    shutil.copy(node.license, folder)
+    shutil.copy(node.license_file, folder)
     (folder / "statuses.json").write_text(json.dumps(statuses))
     for file in "served.json", "servers.json", "waits.json":
-        text = (node.state / file).read_text().replace(str(node.directory.parent), "/FOLDER")
+        text = (node.state_dir / file).read_text().replace(str(node.directory.parent), "/FOLDER")
         (folder / "state" / file).write_text(text)
-    if (node.state / "triad.db").exists():
-        shutil.copy(node.state / "triad.db", folder / "state")
+    if (node.state_dir / "triad.db").exists():
+        shutil.copy(node.state_dir / "triad.db", folder / "state")
 
 
 def move(scratch):
-    with Single(scratch / "old", source) as old, Single(scratch / "new", source) as new:
+    with (
+        VersionedServer(scratch / "old", source) as old,
+        VersionedServer(scratch / "new", source) as new,
+    ):
         start_serving(old)
         old.stop()
-        shutil.copytree(old.state, new.state)
+        shutil.copytree(old.state_dir, new.state_dir)
         statuses = [old.start().status()]
         start_waiting(new)
         store("moved-waiting", new, statuses)
         old.stop()
         start_serving(new)
-        assert new.take(feature="G").status == 201
+        assert new.checkout(feature="G").status == 201
         store("moved-served", new, statuses)
 
         # The administrator confirms that both servers are meant to run.
         statuses = [old.start().status()]
         new.start()
         wait_until(lambda: "granted twice" in new.warnings(), "it warns", TRIAD_TIMEOUT_S)
-        administer(new, "reread", "--force")
+        run_admin_command(new, "reread", "--force")
         store("moved-dismissed", new, statuses)
 
 
@@ -75,7 +83,7 @@ def store_presence(triad, *, has_vote):
     key = f"live/servers/{triad.primary.port}@{triad.primary.host}"
 
     def is_stored():
-        value, _ = read_keys(triad)[0].get(key, (b"{}", False))
+        value, _ = read_etcd_keys(triad)[0].get(key, (b"{}", False))
         (target / f"has-vote-{str(has_vote).lower()}.json").write_bytes(value)
         return json.loads(value).get("is_ready") and json.loads(value)["has_vote"] is has_vote
 
@@ -83,12 +91,14 @@ def store_presence(triad, *, has_vote):
 
 
 def shrink(scratch):
-    with new_triad(scratch, source) as triad:
+    with versioned_triad(scratch, source) as triad:
         first, *partners = triad.nodes
         triad.write_license("PRIMARY_IS_MASTER")
         first.host = "127.0.0.2"
         for node in triad.nodes:
-            node.license.write_text(node.license.read_text().replace("127.0.0.1", first.host, 1))
+            node.license_file.write_text(
+                node.license_file.read_text().replace("127.0.0.1", first.host, 1)
+            )
         triad.start()
         store_presence(triad, has_vote=True)
         first.stop()
@@ -102,11 +112,11 @@ def shrink(scratch):
 
         # A license runs only once for each host ID.
         own = f"SERVER {first.host} INTERNET={first.host} {first.port}\nVENDOR"
-        first.license.write_text(own + first.license.read_text().partition("VENDOR")[2])
+        first.license_file.write_text(own + first.license_file.read_text().partition("VENDOR")[2])
         first.command = first.command[: first.command.index("--node")]
         start_waiting(first)
         # This writes served.json, although the server continues to wait.
-        administer(first, "reread", "--force")
+        run_admin_command(first, "reread", "--force")
         store("shrunk-waiting", first, statuses)
         for node in partners:
             node.stop()

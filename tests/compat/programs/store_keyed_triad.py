@@ -15,15 +15,15 @@ from tests.support.etcd.keyed_triad import ServerKeyTriad
 from tests.support.etcd.managed_triad import wait_until_healthy
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
-from tests.support.processes.released_servers import attempt, install
-from tests.support.releases import STORED, released
+from tests.support.processes.released_servers import install_version, run_installed_palserver
+from tests.support.releases import STORED_FIXTURES_DIR, release_source
 
-source, target = released(sys.argv[1]), STORED / sys.argv[1] / "keyed"
+source, target = release_source(sys.argv[1]), STORED_FIXTURES_DIR / sys.argv[1] / "keyed"
 
 
 def store_checkpoints(triad, node, folder):
     """Store ``checkpoints.json``, and etcd's response for the same keys at the same revision."""
-    (member_dir,) = node.state.glob("etcd/*/member")
+    (member_dir,) = node.state_dir.glob("etcd/*/member")
     path = member_dir.with_name("checkpoints.json")
 
     def has_all_checkpoints():
@@ -45,9 +45,12 @@ def store_checkpoints(triad, node, folder):
 target.mkdir()
 with tempfile.TemporaryDirectory() as scratch, ServerKeyTriad(Path(scratch)) as triad:
     for number, node in enumerate(triad.nodes, 1):
-        install(source, node)
+        install_version(source, node)
         made, name = node.directory / "new", f"lic{number}"
-        assert attempt(node, "init", made, f"--name={name}", "--port=27001").returncode == 0
+        assert (
+            run_installed_palserver(node, "init", made, f"--name={name}", "--port=27001").returncode
+            == 0
+        )
         (folder := target / name).mkdir()
         shutil.copy(made / "server.pem", folder)
         shutil.copy(made / "server.pem", node.directory)
@@ -60,11 +63,14 @@ with tempfile.TemporaryDirectory() as scratch, ServerKeyTriad(Path(scratch)) as 
     triad.start()
     wait_until_healthy(triad)
     for name in ("etcd.json", "etcd/anchors.pem", "etcd/member.pem"):
-        shutil.copy(node.state / name, folder)
+        shutil.copy(node.state_dir / name, folder)
     store_checkpoints(triad, node, folder)
     flags = "--config", node.ini
     for name, text in (
-        ("palserver.service", attempt(node, "service", "--user=palserver", *flags).stdout),
+        (
+            "palserver.service",
+            run_installed_palserver(node, "service", "--user=palserver", *flags).stdout,
+        ),
         ("windows-service.txt", source.run("windows_service", *flags)),
     ):
         neutral = text.replace(sys.executable, "PYTHON").replace(str(node.directory), "/FOLDER")

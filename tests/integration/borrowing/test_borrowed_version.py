@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from palclient import Client, cli
-from tests.support.processes.servers import PalServer
+from tests.support.processes.servers import ServerProcess
 
 pytestmark = pytest.mark.real
 
@@ -23,18 +23,18 @@ ORDERS = {
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    with PalServer(tmp_path_factory.mktemp("server")) as server:
-        head = server.license.read_text().partition("FEATURE")[0]
+    with ServerProcess(tmp_path_factory.mktemp("server")) as server:
+        head = server.license_file.read_text().partition("FEATURE")[0]
         first = later = head
         for name, (old, new) in ORDERS.items():
             kind, terms = new.split(" ", 1)
             first += f"FEATURE {name} {server.vendor} {old} SIGN=0123ABCD\n"
             later += f"{kind} {name} {server.vendor} {terms} SIGN=0123ABCE\n"
-        server.license.write_text(first)
-        server.license.with_name("later.lic").write_text(later)
-        server.license = server.license.parent
+        server.license_file.write_text(first)
+        server.license_file.with_name("later.lic").write_text(later)
+        server.license_file = server.license_file.parent
         server.start()
-        assert server.take(feature="TAKEN", version="2.0").status == 201
+        assert server.checkout(feature="TAKEN", version="2.0").status == 201
         yield server
 
 

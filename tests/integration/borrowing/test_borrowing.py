@@ -42,7 +42,12 @@ from palclient.core.protocol import CheckoutRequest
 from palclient.diagnosis import collector
 from palclient.diagnosis.data import DiagnosticData
 from palclient.models import Holder
-from tests.support.processes.children import BRISK_S, LIMIT_S, STEADY_S, wait_until
+from tests.support.processes.children import (
+    FAST_HEARTBEAT_S,
+    SLOW_HEARTBEAT_S,
+    WAIT_TIMEOUT_S,
+    wait_until,
+)
 
 DEAD = "1@127.0.0.1"  # nothing listens there
 DAY_S = 86400.0
@@ -51,8 +56,10 @@ DAY_S = 86400.0
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """Share a triad that signs; each test returns its seats."""
-    with FakeTriad(features={"X": 3}, in_process=True, signed=True, heartbeat_s=STEADY_S) as made:
-        made.wait_for_master(LIMIT_S)
+    with FakeTriad(
+        features={"X": 3}, in_process=True, signed=True, heartbeat_s=SLOW_HEARTBEAT_S
+    ) as made:
+        made.wait_for_master(WAIT_TIMEOUT_S)
         yield made
 
 
@@ -66,7 +73,7 @@ def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def in_use(triad: FakeTriad) -> int:
     """Return how many seats of X are taken."""
-    triad.wait_for_master(LIMIT_S)  # a busy machine may have caused an election
+    triad.wait_for_master(WAIT_TIMEOUT_S)  # a busy machine may have caused an election
     return int(triad.usage()["features"][0]["in_use"])
 
 
@@ -96,10 +103,12 @@ def test_a_program_is_told_when_its_borrowed_seat_ends() -> None:
     """B2: no renewal can tell it."""
     events = list[Event]()
     with (
-        FakeTriad(features={"X": 3}, in_process=True, signed=True, heartbeat_s=BRISK_S) as triad,
+        FakeTriad(
+            features={"X": 3}, in_process=True, signed=True, heartbeat_s=FAST_HEARTBEAT_S
+        ) as triad,
         Client(triad.servername, on_event=events.append) as client,
     ):
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         client.borrow("X", for_s=4.0)
         # With "auto" it would be valid again at once, with a seat of the servers.
         lease = client.checkout("X", offline="prefer", reacquire="never")
@@ -154,9 +163,13 @@ def test_a_seat_whose_grant_was_lost_is_returned_if_a_borrowed_one_replaces_it()
 
     with (
         FakeTriad(
-            features={"X": 3}, in_process=True, signed=True, ttl_s=600.0, heartbeat_s=STEADY_S
+            features={"X": 3},
+            in_process=True,
+            signed=True,
+            ttl_s=600.0,
+            heartbeat_s=SLOW_HEARTBEAT_S,
         ) as triad,
-        Client(triad.wait_until_serving(LIMIT_S).endpoint) as client,
+        Client(triad.wait_until_serving(WAIT_TIMEOUT_S).endpoint) as client,
     ):
         master = triad.primary
         client.borrow("X", for_s=DAY_S)
@@ -240,7 +253,7 @@ def test_the_answer_to_another_request_with_the_same_nonce_is_none(triad: FakeTr
             url = url[:-12] + "0" * 12
         return onward.request(request.method, url, content=content, headers=request.headers)
 
-    master, keys = triad.wait_for_master(LIMIT_S).endpoint, triad.publisher_keys
+    master, keys = triad.wait_for_master(WAIT_TIMEOUT_S).endpoint, triad.publisher_keys
     with (
         httpx.Client(trust_env=False) as onward,
         Client(triad.servername) as office,
@@ -261,11 +274,11 @@ def test_a_signed_loan_is_extended_and_handed_back_to_its_lease(triad: FakeTriad
     """B9, K2: the file has the signed answer for the new id."""
     keys = triad.publisher_keys
     with Client(triad.servername, publisher_keys=keys) as client, client.checkout("X") as lease:
-        lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
-        longer = lease.borrow(for_s=2 * DAY_S, timeout=LIMIT_S)
+        lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
+        longer = lease.borrow(for_s=2 * DAY_S, timeout=WAIT_TIMEOUT_S)
         assert longer.problem == ""
         assert client.borrowed() == (longer,)
-        lease.return_borrowed(timeout=LIMIT_S)
+        lease.return_borrowed(timeout=WAIT_TIMEOUT_S)
         assert lease.valid is True
         assert lease.is_borrowed is False
         assert in_use(triad) == 1
@@ -293,16 +306,16 @@ def test_a_borrowed_seat_outlives_the_loss_of_each_node_in_turn() -> None:
         FakeTriad(features={"X": 1}, in_process=True, signed=True) as triad,
         Client(triad.servername, publisher_keys=triad.publisher_keys) as client,
     ):
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         client.borrow("X", for_s=DAY_S)
         for node in triad.nodes:
             node.kill()
             with pytest.raises(SeatsTaken):
-                client.checkout("X", timeout=LIMIT_S, offline="never")
+                client.checkout("X", timeout=WAIT_TIMEOUT_S, offline="never")
             for name in ("ballot.json", "table.log"):
                 (node.folder / name).unlink()
             node.restart()
-            triad.wait_until_serving(LIMIT_S)
+            triad.wait_until_serving(WAIT_TIMEOUT_S)
         assert [seat.problem for seat in client.borrowed()] == [""]
         client.return_borrowed("X")
         client.checkout("X").checkin()

@@ -33,10 +33,10 @@ from palclient import (
 )
 from palclient.client.sources.borrowed import files as borrowed_files
 from palclient.values import replace
-from tests.support.processes.children import LIMIT_S, clean_environment, wait_until
-from tests.support.processes.released_servers import Single
-from tests.support.processes.servers import DAY_S, HOST, PalServer
-from tests.support.releases import home, released
+from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment, wait_until
+from tests.support.processes.released_servers import VersionedServer
+from tests.support.processes.servers import DAY_S, HOST, ServerProcess
+from tests.support.releases import home_environment, release_source
 from tests.support.systems import needs_posix
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
@@ -58,7 +58,7 @@ NUMBERS = {kind: count() for kind in KINDS}
 
 @pytest.fixture(autouse=True)
 def _own_state(tmp_path, monkeypatch):
-    for name, value in home(tmp_path).items():
+    for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
 
 
@@ -69,14 +69,14 @@ def get_server(tmp_path_factory):
     def start(version):
         folder = tmp_path_factory.mktemp(version) / "server"
         if version == TODAY:
-            server = stack.enter_context(PalServer(folder))
+            server = stack.enter_context(ServerProcess(folder))
             server.write_license(**FEATURES)
-            server.options.write_text("EXCLUDE_BORROW BARRED0 USER ann\n")
+            server.options_file.write_text("EXCLUDE_BORROW BARRED0 USER ann\n")
             return server.start()
-        server = stack.enter_context(Single(folder, released(version)))
+        server = stack.enter_context(VersionedServer(folder, release_source(version)))
         lines = [f"SERVER {HOST} ANY {server.port}", f"VENDOR {server.vendor}"]
         lines += [f"FEATURE {n} {server.vendor} 1.0 {x} SIGN=0123ABCD" for n, x in FEATURES.items()]
-        server.license.write_text("\n".join([*lines, ""]))
+        server.license_file.write_text("\n".join([*lines, ""]))
         return server.start()
 
     with ExitStack() as stack:
@@ -106,7 +106,7 @@ class Pool:
             Client(
                 servers or self.server.servername,
                 holder=holder,
-                timeout=0 if servers else LIMIT_S,
+                timeout=0 if servers else WAIT_TIMEOUT_S,
                 transport=self.network,
                 on_event=self.events.append,
             )
@@ -120,9 +120,9 @@ class Pool:
 
     def is_free(self):
         """Whether another user gets a seat."""
-        answer = self.server.take(user="bob", feature=self.feature)
+        answer = self.server.checkout(user="bob", feature=self.feature)
         if answer.status == 201:
-            self.server.give_back(answer.body["id"])
+            self.server.checkin(answer.body["id"])
         return answer.status == 201
 
     def seats(self):
@@ -161,7 +161,7 @@ class Network(httpx.BaseTransport):
                 request.url,
                 content=request.content,
                 trust_env=False,
-                timeout=LIMIT_S,
+                timeout=WAIT_TIMEOUT_S,
             )
 
     def close(self):
@@ -213,7 +213,9 @@ def test_an_older_server_frees_the_seat_only_while_the_lease_is_not_valid(pool, 
     def let_bob_in(request):
         response = send(request)
         if request.method == "DELETE" and not seen:
-            seen.append((pool.server.take(user="bob", feature=pool.feature).status, lease.valid))
+            seen.append(
+                (pool.server.checkout(user="bob", feature=pool.feature).status, lease.valid)
+            )
         return response
 
     fail(pool, "lost", lease.borrow, for_s=DAY_S)
@@ -233,7 +235,7 @@ def test_a_loan_can_be_asked_for_again_after_a_lost_answer(pool):
         lease.borrow(for_s=DAY_S, timeout=0.05)
     assert "being borrowed or returned" in caught.value.user_message
     pool.network.is_cut = False
-    lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
+    lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     assert lease.is_borrowed is True
     assert pool.seats() == (1, 1)
 
@@ -260,7 +262,7 @@ def test_a_full_disk_leaves_the_lease_its_seat(pool):
         patch.object(borrowed_files, "replace_file", side_effect=OSError(28, "No space left")),
         pytest.raises(ConfigError) as caught,
     ):
-        lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
+        lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     assert "Free some disk space" in caught.value.user_message
     wait_until(has_no_files, "the loan is taken back")
     assert lease.valid is True
@@ -280,9 +282,9 @@ def paused(server):
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_a_paused_server_gives_the_seat_to_nobody_else(pool, is_cancelled):
     async def work():
-        async with AsyncClient(pool.server.servername, timeout=LIMIT_S) as client:
+        async with AsyncClient(pool.server.servername, timeout=WAIT_TIMEOUT_S) as client:
             lease = await client.checkout(pool.feature)
-            borrowing = lease.borrow(for_s=DAY_S, timeout=LIMIT_S if is_cancelled else 0.3)
+            borrowing = lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S if is_cancelled else 0.3)
             with paused(pool.server), pytest.raises((TimeoutError, TriadUnavailable)):
                 await asyncio.wait_for(borrowing, 0.3 if is_cancelled else None)
             wait_until(lambda: pool.is_free() or has_no_files(), "the loan is taken back")
@@ -305,7 +307,7 @@ def test_each_start_of_the_program_extends_the_same_loan(pool, version, offline)
     for start in (1, 2, 3):
         with pool.program(pid=start) as client:
             lease = pool.checkout(client, offline=offline)
-            seats.append(lease.borrow(for_s=start * DAY_S, timeout=LIMIT_S))
+            seats.append(lease.borrow(for_s=start * DAY_S, timeout=WAIT_TIMEOUT_S))
             if start > 1:
                 assert lease.borrowed_until == seats[-1].until.replace(microsecond=0)
                 assert seats[-1].until > seats[-2].until
@@ -316,12 +318,12 @@ def test_each_start_of_the_program_extends_the_same_loan(pool, version, offline)
 @pytest.mark.parametrize("kind, starts", [("ONE", 1), ("THREE", 2)])
 def test_after_a_redirect_the_loan_of_the_old_server_stays_as_it_is(pool, get_server, kind, starts):
     pool = pool(kind)
-    with Client(get_server(V3).servername, timeout=LIMIT_S) as old:
+    with Client(get_server(V3).servername, timeout=WAIT_TIMEOUT_S) as old:
         former = old.borrow(pool.feature, for_s=DAY_S)
         for start in range(starts):
             with pool.program(pid=start + 1) as client:
                 lease = pool.checkout(client)
-                lease.borrow(for_s=(start + 2) * DAY_S, timeout=LIMIT_S)
+                lease.borrow(for_s=(start + 2) * DAY_S, timeout=WAIT_TIMEOUT_S)
                 assert lease.is_borrowed
             wait_until(lambda: pool.seats() == (1, 1), "the new server has lent one seat")
             assert former in old.borrowed()
@@ -330,7 +332,9 @@ def test_after_a_redirect_the_loan_of_the_old_server_stays_as_it_is(pool, get_se
 def test_a_loan_of_an_earlier_release_is_extended(pool):
     pool = pool()
     Path(pool.program().borrow(pool.feature, for_s=DAY_S).path).with_suffix(".notes").unlink()
-    pool.checkout(pool.program(pid=2), offline="prefer").borrow(for_s=2 * DAY_S, timeout=LIMIT_S)
+    pool.checkout(pool.program(pid=2), offline="prefer").borrow(
+        for_s=2 * DAY_S, timeout=WAIT_TIMEOUT_S
+    )
     assert pool.seats() == (1, 1)
 
 
@@ -338,9 +342,12 @@ def test_a_loan_of_an_earlier_release_is_extended(pool):
 @pytest.mark.parametrize("fault", ["lost", "late"])
 def test_a_return_after_an_unanswered_extension_ends_the_whole_loan(pool, version, fault):
     pool = pool(version=version)
-    with pool.program() as client, Client(pool.server.servername, timeout=LIMIT_S) as command:
+    with (
+        pool.program() as client,
+        Client(pool.server.servername, timeout=WAIT_TIMEOUT_S) as command,
+    ):
         lease = pool.checkout(client)
-        seat = lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
+        seat = lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
         fail(pool, fault, lease.borrow, for_s=2 * DAY_S)
         assert lease.valid is True
         assert command.borrowed() == (seat,)
@@ -358,7 +365,7 @@ def test_a_return_after_an_unanswered_extension_ends_the_whole_loan(pool, versio
 def test_a_lease_learns_what_became_of_its_extension(pool, fault, days):
     pool = pool()
     lease = pool.checkout()
-    first = lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
+    first = lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     fail(pool, fault, lease.borrow, for_s=2 * DAY_S)
     pool.network.is_cut = False
     notes = Path(first.path).with_suffix(".notes")
@@ -368,7 +375,7 @@ def test_a_lease_learns_what_became_of_its_extension(pool, fault, days):
         lambda: round((lease.borrowed_until - first.until).total_seconds() / DAY_S) == days - 1,
         "its end",
     )
-    lease.borrow(for_s=3 * DAY_S, timeout=LIMIT_S)
+    lease.borrow(for_s=3 * DAY_S, timeout=WAIT_TIMEOUT_S)
     assert pool.seats() == (1, 1)
 
 
@@ -381,9 +388,11 @@ def test_a_program_returns_its_loan_and_keeps_the_seat_before_those_who_wait(poo
     client = pool.program()
     lease = pool.checkout(client)
     for _ in range(2):
-        lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
-        assert pool.server.take(user="bob", feature=pool.feature, queue=True).status == 202
-        lease.return_borrowed(timeout=LIMIT_S) if by_lease else client.return_borrowed(pool.feature)
+        lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
+        assert pool.server.checkout(user="bob", feature=pool.feature, queue=True).status == 202
+        lease.return_borrowed(timeout=WAIT_TIMEOUT_S) if by_lease else client.return_borrowed(
+            pool.feature
+        )
         assert lease.valid is True
         assert lease.is_borrowed is False
         assert lease.borrowed_until is None
@@ -403,7 +412,7 @@ def test_a_program_returns_its_loan_to_an_older_server(pool, version, kind, capl
     lease = pool.checkout(offline="prefer")
     assert lease.borrow_limit_s is None
     with caplog.at_level(logging.WARNING):
-        lease.return_borrowed(timeout=LIMIT_S)
+        lease.return_borrowed(timeout=WAIT_TIMEOUT_S)
     assert lease.valid is True
     assert lease.is_borrowed is False
     assert pool.seats() == (1, 0)
@@ -412,8 +421,8 @@ def test_a_program_returns_its_loan_to_an_older_server(pool, version, kind, capl
 
 def test_any_client_returns_the_loan_of_a_lease_that_has_no_client_of_its_own(pool):
     pool = pool()
-    with checkout(pool.feature, servers=pool.server.servername, timeout=LIMIT_S) as lease:
-        lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
+    with checkout(pool.feature, servers=pool.server.servername, timeout=WAIT_TIMEOUT_S) as lease:
+        lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
         with (
             patch("palclient.core.seat_files.BorrowedSeatRecord.is_from", return_value=False),
             pytest.raises(ConfigError, match="another triad"),
@@ -429,8 +438,8 @@ def test_a_lease_keeps_only_its_own_seats_of_a_larger_loan(pool):
     pool = pool("THREE")
     pool.program().borrow(pool.feature, for_s=DAY_S, count=3)
     lease = pool.checkout(pool.program(pid=2), offline="prefer")
-    assert lease.borrow(for_s=2 * DAY_S, timeout=LIMIT_S).count == 3
-    lease.return_borrowed(timeout=LIMIT_S)
+    assert lease.borrow(for_s=2 * DAY_S, timeout=WAIT_TIMEOUT_S).count == 3
+    lease.return_borrowed(timeout=WAIT_TIMEOUT_S)
     assert lease.count == 1
     assert pool.seats() == (1, 0)
 
@@ -439,7 +448,7 @@ def test_a_lease_keeps_only_its_own_seats_of_a_larger_loan(pool):
 def test_a_return_that_reaches_no_server_leaves_the_loan(pool, fault):
     pool = pool()
     lease = pool.checkout()
-    seat = lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
+    seat = lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     pool.network.is_cut = fault == "cut"
     error = fail(pool, "" if fault == "cut" else fault, lease.return_borrowed)
     assert "cannot be reached" in error.user_message
@@ -454,7 +463,7 @@ def test_an_unanswered_return_leaves_the_lease_one_ttl_and_is_repeated(pool, ver
     pool = pool(version=version)
     lease = pool.checkout()
     ttl_s = lease.grant.ttl_s
-    lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
+    lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     fail(pool, fault, lease.return_borrowed)
     assert 0 < lease.expires_in() < ttl_s
     assert "return is not confirmed" in pool.program().borrowed()[0].problem
@@ -480,7 +489,7 @@ def test_a_return_on_asyncio_can_be_cancelled(pool):
             ):
                 await response.aclose()
                 loop.call_soon_threadsafe(arrived.set)
-                await asyncio.sleep(LIMIT_S)
+                await asyncio.sleep(WAIT_TIMEOUT_S)
             return response
 
         loop = asyncio.get_running_loop()
@@ -488,10 +497,10 @@ def test_a_return_on_asyncio_can_be_cancelled(pool):
         async with AsyncClient(
             pool.server.servername, transport=httpx.MockTransport(hang)
         ) as client:
-            lease = await client.checkout(pool.feature, timeout=LIMIT_S)
-            await lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
-            returning = asyncio.create_task(lease.return_borrowed(timeout=LIMIT_S))
-            await asyncio.wait_for(arrived.wait(), LIMIT_S)
+            lease = await client.checkout(pool.feature, timeout=WAIT_TIMEOUT_S)
+            await lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
+            returning = asyncio.create_task(lease.return_borrowed(timeout=WAIT_TIMEOUT_S))
+            await asyncio.wait_for(arrived.wait(), WAIT_TIMEOUT_S)
             returning.cancel()
             await asyncio.to_thread(wait_until, has_no_files, "the return is repeated")
             assert lease.valid is True
@@ -536,7 +545,7 @@ lease.return_borrowed(timeout=60) if change == "return" else lease.borrow(for_s=
 def test_the_next_start_finishes_what_a_killed_program_began(pool, change, when, loan_days):
     pool = pool()
     command = [sys.executable, "-c", KILLED, pool.server.servername, pool.feature, change, when]
-    done = subprocess.run(command, env=clean_environment(), timeout=LIMIT_S, check=False)
+    done = subprocess.run(command, env=clean_environment(), timeout=WAIT_TIMEOUT_S, check=False)
     assert done.returncode == 9
     assert not pool.is_free()
     lease = pool.checkout()
@@ -550,8 +559,8 @@ def test_the_next_start_finishes_what_a_killed_program_began(pool, change, when,
 def test_a_second_window_shares_the_loan_and_keeps_it_from_being_returned(pool):
     pool = pool("UH")
     first = pool.checkout()
-    first.borrow(for_s=DAY_S, timeout=LIMIT_S)
-    second = pool.checkout(pool.program(pid=2), wait=LIMIT_S)
+    first.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
+    second = pool.checkout(pool.program(pid=2), wait=WAIT_TIMEOUT_S)
     away = pool.checkout(pool.program(pid=3, servers=DEAD))
     assert second.is_borrowed is True
     assert away.is_borrowed is True
@@ -560,12 +569,12 @@ def test_a_second_window_shares_the_loan_and_keeps_it_from_being_returned(pool):
         pool.checkout(pool.program(pid=4, servers=DEAD), count=2)
     for leaving, staying in ((first, second), (away, second)):
         with pytest.raises(ConfigError) as caught:
-            staying.return_borrowed(timeout=LIMIT_S)
+            staying.return_borrowed(timeout=WAIT_TIMEOUT_S)
         assert "Another program or window" in caught.value.user_message
         leaving.checkin()
         with pytest.raises(ConfigError, match="it is in use"):
             pool.program(pid=5).return_borrowed(pool.feature)
-    second.return_borrowed(timeout=LIMIT_S)
+    second.return_borrowed(timeout=WAIT_TIMEOUT_S)
     assert not pool.checkout(pool.program(pid=6)).is_borrowed
     assert pool.seats() == (1, 0)
 
@@ -581,7 +590,7 @@ def test_windows_that_open_together_all_share_the_loan(pool):
 
 def test_only_programs_of_the_same_group_share_and_they_take_no_free_seat(pool):
     pool = pool("UHD")
-    pool.checkout().borrow(for_s=DAY_S, timeout=LIMIT_S)
+    pool.checkout().borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     assert pool.checkout(pool.program(pid=2)).is_borrowed
     assert pool.seats() == (1, 1)
     with pytest.raises(TriadUnavailable, match="another application is using it"):
@@ -592,7 +601,7 @@ def test_windows_that_shared_a_seat_online_need_one_loan(pool):
     pool = pool("UHD")
     windows = [pool.checkout(pool.program(pid=pid)) for pid in (1, 2, 3)]
     for lease in windows:
-        lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
+        lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     assert pool.seats()[1] == 1
 
 
@@ -602,11 +611,11 @@ def test_the_last_seat_becomes_a_loan_while_another_window_shares_it(pool, borro
     windows = [pool.checkout(pool.program(pid=pid)) for pid in (1, 2)]
     lease, other = windows[borrower], windows[1 - borrower]
     for days in (1, 2):
-        lease.borrow(for_s=days * DAY_S, timeout=LIMIT_S)
+        lease.borrow(for_s=days * DAY_S, timeout=WAIT_TIMEOUT_S)
         assert lease.is_borrowed is True
         assert other.valid is True
         assert pool.seats() == (1, 1)
-    lease.return_borrowed(timeout=LIMIT_S)
+    lease.return_borrowed(timeout=WAIT_TIMEOUT_S)
     assert lease.valid is True
     assert pool.checkout(pool.program(pid=3)).valid is True
     assert pool.seats() == (1, 0)
@@ -616,7 +625,7 @@ def test_the_last_seat_becomes_a_loan_while_another_window_shares_it(pool, borro
 
 def test_a_loan_of_an_older_server_is_not_shared_and_the_error_says_so(pool):
     pool = pool("UH", V3)
-    pool.checkout().borrow(for_s=DAY_S, timeout=LIMIT_S)
+    pool.checkout().borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     with pytest.raises(SeatsTaken, match=r"older than 0\.4\.0"):
         pool.checkout(pool.program(pid=2))
 
@@ -624,9 +633,9 @@ def test_a_loan_of_an_older_server_is_not_shared_and_the_error_says_so(pool):
 def test_a_window_goes_on_with_the_extension_that_another_has_made(pool):
     pool = pool("UH")
     first = pool.checkout()
-    first.borrow(for_s=DAY_S, timeout=LIMIT_S)
+    first.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     second = pool.checkout(pool.program(pid=2))
-    longer = first.borrow(for_s=2 * DAY_S, timeout=LIMIT_S)
+    longer = first.borrow(for_s=2 * DAY_S, timeout=WAIT_TIMEOUT_S)
     second._record.valid_until -= DAY_S  # its first day is over
     assert second.valid
     assert second.borrowed_until == longer.until.replace(microsecond=0)
@@ -636,9 +645,9 @@ def test_a_window_goes_on_with_the_extension_that_another_has_made(pool):
 def test_a_refresh_shows_the_extension_that_another_window_has_made(pool):
     pool = pool("UH")
     first = pool.checkout()
-    first.borrow(for_s=DAY_S, timeout=LIMIT_S)
+    first.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     second = pool.checkout(pool.program(pid=2))
-    first.borrow(for_s=3 * DAY_S, timeout=LIMIT_S)
+    first.borrow(for_s=3 * DAY_S, timeout=WAIT_TIMEOUT_S)
     second.refresh()
     assert second.borrowed_until == first.borrowed_until
     assert pool.seats() == (1, 1)
@@ -647,7 +656,7 @@ def test_a_refresh_shows_the_extension_that_another_window_has_made(pool):
 def test_a_shared_loan_that_runs_out_is_returned_by_its_last_user(pool):
     pool = pool("UH")
     first = pool.checkout()
-    first.borrow(for_s=DAY_S, timeout=LIMIT_S)
+    first.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     second = pool.checkout(pool.program(pid=2))
     for times, lease in enumerate((first, second), 1):
         assert pool.seats() == (1, 1)
@@ -676,16 +685,16 @@ except palclient.ConfigError as error:
 def test_a_released_client_reads_an_extended_loan_and_returns_it_only_when_unused(pool, version):
     def run_released():
         command = [sys.executable, "-c", RELEASED, pool.server.servername, pool.feature]
-        folder = released(version).folder
+        folder = release_source(version).directory
         environment = clean_environment({"PYTHONPATH": str(folder)})
         return subprocess.check_output(
-            command, env=environment, cwd=folder, timeout=LIMIT_S, text=True
+            command, env=environment, cwd=folder, timeout=WAIT_TIMEOUT_S, text=True
         )
 
     pool = pool("UH")
     with pool.checkout() as lease:
         for days in (1, 2):
-            lease.borrow(for_s=days * DAY_S, timeout=LIMIT_S)
+            lease.borrow(for_s=days * DAY_S, timeout=WAIT_TIMEOUT_S)
         assert "a program uses it" in run_released()
     assert run_released() == "['']\n"
     assert pool.is_free() is True
@@ -696,11 +705,13 @@ def test_a_released_client_reads_an_extended_loan_and_returns_it_only_when_unuse
 def test_an_extension_that_a_released_client_left_unanswered_is_not_freed_alone(pool):
     pool = pool()
     lease = pool.checkout()
-    lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
+    lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     (former,) = borrowed_files.iter_stored_seats()
     asked = replace(former.seat, id="00000000-0000-4000-8000-000000000000", answer="")
     former.path.with_stem(asked.id).write_bytes(asked.encode())
-    answer = pool.server.take(asked.id, feature=pool.feature, for_s=DAY_S, replaces=former.seat.id)
+    answer = pool.server.checkout(
+        asked.id, feature=pool.feature, for_s=DAY_S, replaces=former.seat.id
+    )
     assert answer.status == 201
     with pytest.raises(SeatsTaken):
         pool.checkout(pool.program(pid=2))
@@ -721,10 +732,10 @@ def test_an_extension_that_a_released_client_left_unanswered_is_not_freed_alone(
 def test_damaged_notes_count_as_none(pool, old, new):
     pool = pool()
     lease = pool.checkout()
-    notes = Path(lease.borrow(for_s=DAY_S, timeout=LIMIT_S).path).with_suffix(".notes")
+    notes = Path(lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S).path).with_suffix(".notes")
     notes.write_text(notes.read_text().replace(old, new))
     assert [stored.read_metadata() for stored in borrowed_files.iter_stored_seats()] == [None]
-    lease.borrow(for_s=2 * DAY_S, timeout=LIMIT_S)
+    lease.borrow(for_s=2 * DAY_S, timeout=WAIT_TIMEOUT_S)
     assert pool.seats() == (1, 1)
 
 
@@ -736,14 +747,14 @@ def test_a_user_who_may_not_borrow_is_not_told_that_the_program_is_forbidden(poo
     lease = pool.checkout()
     assert lease.borrow_limit_s == 0
     with pytest.raises(CheckoutDenied) as caught:
-        lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
+        lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     assert caught.value.user_message.startswith("You cannot borrow")
 
 
 def test_the_user_is_told_why_a_loan_cannot_be_returned(pool, get_server):
     def explain(call, *arguments):
         with pytest.raises(ConfigError) as caught:
-            call(*arguments, timeout=LIMIT_S)
+            call(*arguments, timeout=WAIT_TIMEOUT_S)
         return caught.value.user_message
 
     pool = pool()
@@ -751,7 +762,7 @@ def test_the_user_is_told_why_a_loan_cannot_be_returned(pool, get_server):
     lease = pool.checkout(client)
     assert "nothing to return" in explain(lease.return_borrowed)
     assert "nothing to return" in explain(client.return_borrowed, pool.feature)
-    lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
+    lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     assert lease.borrow_limit_s == 720 * 3600
     lease.checkin()
     elsewhere = pool.program(servers=get_server(V3).servername)
@@ -788,7 +799,7 @@ def test_the_command_borrows_without_a_usage_report_and_warns_of_the_version(poo
     pool = pool()
     command = ["borrow", pool.feature, "--for", "1d", "--servers", pool.server.servername]
     with patch.object(Client, "usage", side_effect=error):
-        assert cli.main([*command, "--timeout", str(LIMIT_S)]) == 0
+        assert cli.main([*command, "--timeout", str(WAIT_TIMEOUT_S)]) == 0
     assert pool.seats() == (1, 1)
     assert "with --version" in capsys.readouterr().err
 

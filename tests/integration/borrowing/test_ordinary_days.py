@@ -24,10 +24,10 @@ from palclient import (
     SeatsTaken,
 )
 from palclient.client.sources.borrowed import files as borrowed_files
-from tests.support.processes.children import LIMIT_S, clean_environment, wait_until
-from tests.support.processes.released_servers import Single
-from tests.support.processes.servers import DAY_S, PalServer
-from tests.support.releases import home, released
+from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment, wait_until
+from tests.support.processes.released_servers import VersionedServer
+from tests.support.processes.servers import DAY_S, ServerProcess
+from tests.support.releases import home_environment, release_source
 from tests.support.systems import needs_posix
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
@@ -38,14 +38,14 @@ SHORT_TTL = "--ttl=3"
 
 @pytest.fixture(autouse=True)
 def _own_state(tmp_path, monkeypatch):
-    for name, value in home(tmp_path).items():
+    for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
 
 
 @pytest.fixture
 def server(tmp_path):
     """One seat of F, not started yet."""
-    with PalServer(tmp_path / "server") as server:
+    with ServerProcess(tmp_path / "server") as server:
         server.write_license(F="permanent 1 BORROW=720")
         yield server
     assert "Traceback" not in server.log
@@ -58,7 +58,7 @@ def events():
 
 @pytest.fixture
 def client(server, events):
-    with Client(server.servername, on_event=events.append, timeout=LIMIT_S) as client:
+    with Client(server.servername, on_event=events.append, timeout=WAIT_TIMEOUT_S) as client:
         yield client
 
 
@@ -91,7 +91,7 @@ def test_who_has_borrowed_the_last_seat_uses_it(server, client, wait):
             client.checkout("F", wait=0.2)
     with pytest.raises(SeatsTaken):
         client.checkout("F", offline="never")
-    assert (server.state / "debug.log").read_text().count(" QUEUED") <= 1
+    assert (server.state_dir / "debug.log").read_text().count(" QUEUED") <= 1
 
 
 @pytest.mark.parametrize("by_lease", [True, False])
@@ -141,7 +141,7 @@ def test_the_same_on_asyncio(server):
 
 
 def test_a_denied_loan_leaves_the_lease_as_it_is(server, client):
-    server.options.write_text("BORROW_LOWWATER F 1\n")
+    server.options_file.write_text("BORROW_LOWWATER F 1\n")
     server.start()
     with client.checkout("F") as lease:
         with pytest.raises(CheckoutDenied, match="BORROW_LOWWATER"):
@@ -170,7 +170,10 @@ def test_a_lease_gets_its_seat_back_if_the_answer_to_its_loan_is_missed(server, 
 
 
 def test_an_older_master_lends_a_second_seat(tmp_path):
-    with Single(tmp_path / "old", released("4e4238f4")) as old, Client(old.servername) as client:
+    with (
+        VersionedServer(tmp_path / "old", release_source("4e4238f4")) as old,
+        Client(old.servername) as client,
+    ):
         old.start()
         with client.checkout("F") as lease:
             seat = lease.borrow(for_s=DAY_S)
@@ -260,7 +263,7 @@ def test_a_removed_lease_does_not_take_the_borrowed_seat(server, client, events)
     client.borrow("F", for_s=DAY_S)
     with client.checkout("F") as lease:
         user = server.pool()["holders"][0]["holder"]["user"]
-        server.command("remove", "F", user)
+        server.run_command("remove", "F", user)
         assert "administrator" in wait_for(events, Lost).reason
         time.sleep(1.5)
         assert not lease.valid
@@ -288,7 +291,7 @@ def test_the_servers_are_asked_when_a_loan_ends(server, client, events, reacquir
 
 
 def test_an_idle_seat_is_given_back_and_a_touch_claims_it_again(server, client, events):
-    server.options.write_text("TIMEOUT F 2\n")
+    server.options_file.write_text("TIMEOUT F 2\n")
     server.start(SHORT_TTL)
     with client.checkout("F") as lease:
         known_as = lease.id
@@ -314,11 +317,11 @@ def test_an_idle_seat_is_given_back_and_a_touch_claims_it_again(server, client, 
 
 
 def test_a_user_who_comes_back_gets_the_next_free_seat(server, client, events):
-    server.options.write_text("TIMEOUTALL 1\n")
+    server.options_file.write_text("TIMEOUTALL 1\n")
     server.start(SHORT_TTL)
     lease = client.checkout("F")
     lease.touch()
-    with Client(server.servername) as other, other.checkout("F", wait=LIMIT_S):
+    with Client(server.servername) as other, other.checkout("F", wait=WAIT_TIMEOUT_S):
         for _ in range(5):
             lease.touch()
             time.sleep(0.1)
@@ -330,7 +333,7 @@ def test_a_user_who_comes_back_gets_the_next_free_seat(server, client, events):
 
 
 def test_a_borrowed_seat_is_never_idle(server, client):
-    server.options.write_text("TIMEOUTALL 1\n")
+    server.options_file.write_text("TIMEOUTALL 1\n")
     server.start()
     with client.checkout("F") as lease:
         lease.borrow(for_s=DAY_S)
@@ -344,13 +347,13 @@ def test_a_borrowed_seat_is_never_idle(server, client):
 def remove_loan(server, client):
     client.borrow("F", for_s=DAY_S)
     user = server.pool()["lingering"][0]["holder"]["user"]
-    assert server.command("remove", "F", user, "--force").returncode == 0
+    assert server.run_command("remove", "F", user, "--force").returncode == 0
 
 
 @pytest.mark.parametrize("wait", [0, 0.2])
 def test_a_removed_loan_is_no_extra_seat_in_the_office(server, client, wait):
     remove_loan(server.start(), client)
-    assert server.take().status == 201
+    assert server.checkout().status == 201
     with pytest.raises(SeatsTaken):
         client.checkout("F", wait=wait)
     assert "it ended at" in client.borrowed()[0].problem
@@ -390,14 +393,14 @@ def explain_loss(lease):
 
 
 def test_a_lost_lease_tells_the_user_its_cause(server, client):
-    server.options.write_text("TIMEOUTALL 1\n")
+    server.options_file.write_text("TIMEOUTALL 1\n")
     server.start(SHORT_TTL)
     with client.checkout("F") as lease:
         lease.touch()
-        with client.checkout("F", wait=LIMIT_S):
+        with client.checkout("F", wait=WAIT_TIMEOUT_S):
             wait_until(lambda: lease.touch() or "are in use" in explain_loss(lease), "a denial")
     with client.checkout("F") as lease:
-        server.command("remove", "F", server.pool()["holders"][0]["holder"]["user"])
+        server.run_command("remove", "F", server.pool()["holders"][0]["holder"]["user"])
         wait_until(lambda: "administrator has revoked" in explain_loss(lease), "the removal")
     with client.checkout("F", reacquire="never") as lease:
         lease.borrow(for_s=2)

@@ -29,11 +29,11 @@ from palclient.cli.config import run as run_config
 from palclient.environment import Environment
 from palclient.platforms import CONNECTION_REFUSED_DELAY_S
 from tests.support.processes.children import (
-    BRISK_S,
-    LIMIT_S,
+    FAST_HEARTBEAT_S,
     ROOT,
-    STEADY_S,
-    Child,
+    SLOW_HEARTBEAT_S,
+    WAIT_TIMEOUT_S,
+    PythonProcess,
     clean_environment,
     wait_until,
 )
@@ -50,8 +50,8 @@ MAIN = "import sys; from palclient.cli import main; sys.exit(main())"
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """A healthy triad."""
-    with FakeTriad(features={"X": 2, "Y": 1}, heartbeat_s=STEADY_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad(features={"X": 2, "Y": 1}, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         wait_until(
             lambda: all(len(each.get("hears", ())) == 2 for each in triad.status().values()),
             "each node has had an answer from both others",
@@ -147,7 +147,7 @@ def test_only_the_command_that_runs_is_loaded(argv, commands) -> None:
         capture_output=True,
         text=True,
         check=True,
-        timeout=LIMIT_S,
+        timeout=WAIT_TIMEOUT_S,
     )
     loaded = {name.rpartition(".")[2] for name in done.stdout.splitlines()[-1].split()}
     assert loaded & set(cli.COMMANDS) == commands
@@ -277,8 +277,8 @@ def test_status_exits_with_5_if_no_server_answers(
 @POSIX
 def test_status_with_watch_shows_a_failover() -> None:
     """Until Ctrl-C, then with the last exit code."""
-    with FakeTriad(features={"X": 1}, heartbeat_s=BRISK_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad(features={"X": 1}, heartbeat_s=FAST_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         command = ["status", "--servers", triad.servername, "--watch", "0.05"]
         with subprocess.Popen(
             [sys.executable, "-m", "palclient", *command],
@@ -294,7 +294,7 @@ def test_status_with_watch_shows_a_failover() -> None:
             read_until(watching.stdout, " secondary +master")
             watching.send_signal(signal.SIGINT)
             watching.stdout.read()
-            assert watching.wait(LIMIT_S) == 0
+            assert watching.wait(WAIT_TIMEOUT_S) == 0
 
 
 def read_until(stream: IO[str], pattern: str) -> None:
@@ -482,15 +482,15 @@ def test_only_terminals_get_colors(
 
 def test_characters_that_a_terminal_lacks_are_replaced() -> None:
     """A file name may be in any script."""
-    with Child(
+    with PythonProcess(
         MAIN,
         "config",
         "--ini",
         "Lizenz-\u00fc\u6f22.ini",
         environment={"PYTHONIOENCODING": "ascii"},
     ) as child:
-        assert child.end() == 2
-    assert "Lizenz-??.ini" in child.complained
+        assert child.wait_for_exit() == 2
+    assert "Lizenz-??.ini" in child.stderr
 
 
 @POSIX
@@ -505,20 +505,20 @@ def test_a_closed_pipe_exits_with_1_and_no_message(triad: FakeTriad) -> None:
         os.close(writer)
         assert process.stderr is not None
         assert process.stderr.read() == b""
-        assert process.wait(LIMIT_S) == 1
+        assert process.wait(WAIT_TIMEOUT_S) == 1
 
 
 @POSIX
 def test_ctrl_c_exits_with_130_and_one_word() -> None:
     """API, exit codes; no traceback."""
     with faulty_servers.Server(faulty_servers.is_silent) as server:
-        with Child(
+        with PythonProcess(
             MAIN, "status", "--servers", f"{server.port}@127.0.0.1", "--timeout", "60"
         ) as child:
-            assert server.was_asked.wait(LIMIT_S)
+            assert server.was_asked.wait(WAIT_TIMEOUT_S)
             child.process.send_signal(signal.SIGINT)
-            assert child.end() == 130
-        assert child.complained == "Interrupted.\n"
+            assert child.wait_for_exit() == 130
+        assert child.stderr == "Interrupted.\n"
 
 
 # --- the demo -------------------------------------------------------------------------------------
@@ -548,16 +548,16 @@ def test_the_demo_keeps_every_promise(tmp_path: Path) -> None:
     # With its own heartbeat the seat is lost if this machine stalls for half a second.
     calm = (
         "import fakeserver, functools\n"
-        f"fakeserver.FakeTriad = functools.partial(fakeserver.FakeTriad, heartbeat_s={BRISK_S})\n"
+        f"fakeserver.FakeTriad = functools.partial(fakeserver.FakeTriad, heartbeat_s={FAST_HEARTBEAT_S})\n"
     )
-    with Child(
+    with PythonProcess(
         calm + MAIN, "demo", "--json", *page, environment={"BROWSER": str(browser)}
     ) as child:
-        assert child.end(2 * LIMIT_S) == 0, child.said
+        assert child.wait_for_exit(2 * WAIT_TIMEOUT_S) == 0, child.stdout_lines
     if page:
-        assert re.fullmatch(r"Page: http://127\.0\.0\.1:\d+/\n", child.complained)
+        assert re.fullmatch(r"Page: http://127\.0\.0\.1:\d+/\n", child.stderr)
         assert '"master": "primary"' in (tmp_path / "seen").read_text("utf-8")
-    printed = json.loads("\n".join(child.said))
+    printed = json.loads("\n".join(child.stdout_lines))
     promises = [step for step in printed["steps"] if "promise" in step]
     assert printed["kept"] is True
     assert len(promises) == 18
@@ -592,12 +592,12 @@ def test_an_interrupted_demo_leaves_no_process_behind(moment: str, tmp_path: Pat
     def end_by(number: signal.Signals) -> None:
         folder = tmp_path / number.name
         folder.mkdir()
-        with Child(MAIN, "demo", environment={"TMPDIR": str(folder)}) as child:
-            servername = child.wait_for("SERVERNAME=").partition("SERVERNAME=")[2]
-            child.wait_for(moment)
+        with PythonProcess(MAIN, "demo", environment={"TMPDIR": str(folder)}) as child:
+            servername = child.wait_for_line("SERVERNAME=").partition("SERVERNAME=")[2]
+            child.wait_for_line(moment)
             child.process.send_signal(number)
-            assert child.end() == ENDS[number]
-        assert "Traceback" not in child.complained
+            assert child.wait_for_exit() == ENDS[number]
+        assert "Traceback" not in child.stderr
         ports = [int(entry.partition("@")[0]) for entry in servername.split(",")]
         wait_until(
             lambda: all(map(is_free, ports)), f"nobody has any of {ports} after {number.name}"

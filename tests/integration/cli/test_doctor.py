@@ -20,7 +20,12 @@ from palclient import Client, ConfigError, Diagnosis, Verdict, cli, doctor
 from palclient.core.servername_check import compare_links
 from palclient.diagnosis.checks import CHECKS, run_checks
 from palclient.values import replace
-from tests.support.processes.children import BRISK_S, LIMIT_S, STEADY_S, wait_until
+from tests.support.processes.children import (
+    FAST_HEARTBEAT_S,
+    SLOW_HEARTBEAT_S,
+    WAIT_TIMEOUT_S,
+    wait_until,
+)
 from tests.support.stubs import faulty_servers
 
 pytestmark = pytest.mark.real
@@ -34,7 +39,7 @@ TIMEOUT_S = 2.0
 @pytest.fixture(scope="module")
 def running() -> Iterator[FakeTriad]:
     """A triad for all tests."""
-    with FakeTriad(features={"X": 3}, in_process=True, heartbeat_s=BRISK_S) as triad:
+    with FakeTriad(features={"X": 3}, in_process=True, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         yield triad
 
 
@@ -42,7 +47,7 @@ def running() -> Iterator[FakeTriad]:
 def triad(running: FakeTriad) -> FakeTriad:
     """The same triad as if it had just started."""
     running.reset()
-    running.wait_until_serving(LIMIT_S)
+    running.wait_until_serving(WAIT_TIMEOUT_S)
     return running
 
 
@@ -131,7 +136,7 @@ def test_the_first_failure_names_the_fault(fault: str, triad: FakeTriad) -> None
         # A node notices after the failover time.
         nodes = triad.nodes if play is isolate_all else [triad.tertiary]
         wait_until(lambda: all(node.state == "no_quorum" for node in nodes), fault)
-    timeout_s = LIMIT_S if reason == "refused" else TIMEOUT_S  # Windows takes 2 s to refuse
+    timeout_s = WAIT_TIMEOUT_S if reason == "refused" else TIMEOUT_S  # Windows takes 2 s to refuse
     assert first(doctor(servers=triad.servername, timeout=timeout_s)) == (code, reason)
 
 
@@ -193,9 +198,9 @@ def test_servers_without_tls_fail_that_check(triad: FakeTriad, tmp_path: Path) -
 def test_a_triad_with_tls_and_signatures(tmp_path: Path) -> None:
     """No check is skipped but that of the license file, and a frozen node is no closed port."""
     with FakeTriad(
-        features={"X": 3}, in_process=True, tls=True, signed=True, heartbeat_s=STEADY_S
+        features={"X": 3}, in_process=True, tls=True, signed=True, heartbeat_s=SLOW_HEARTBEAT_S
     ) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         ini, keys = triad.write_ini(tmp_path / "x.ini"), triad.publisher_keys
         checks = doctor(ini=ini, publisher_keys=keys).checks
         assert [each.name for each in checks if each.verdict is not Verdict.OK] == ["license file"]
@@ -209,8 +214,10 @@ def test_a_triad_with_tls_and_signatures(tmp_path: Path) -> None:
 def test_a_server_without_a_quorum_is_asked_over_tls(tmp_path: Path, monkeypatch) -> None:
     """The TLS settings of the INI file apply to every request."""
     # A server that answered slowly is not asked.
-    monkeypatch.setattr("palclient.diagnosis.collector.FAST_RESPONSE_S", LIMIT_S)
-    with FakeTriad(features={"X": 3}, in_process=True, tls=True, heartbeat_s=STEADY_S) as triad:
+    monkeypatch.setattr("palclient.diagnosis.collector.FAST_RESPONSE_S", WAIT_TIMEOUT_S)
+    with FakeTriad(
+        features={"X": 3}, in_process=True, tls=True, heartbeat_s=SLOW_HEARTBEAT_S
+    ) as triad:
         triad.wait_until_serving(45)
         triad.tertiary.disk_full()
         ini = triad.write_ini(tmp_path / "x.ini")
@@ -255,9 +262,9 @@ def test_an_excluded_user_is_sent_to_the_options_file(tmp_path: Path) -> None:
     (tmp_path / "x.opt").write_text(f"EXCLUDE X USER {getuser()}\n")
     options = tmp_path / "x.opt"
     with FakeTriad(
-        features={"X": 1}, options_file=options, in_process=True, heartbeat_s=STEADY_S
+        features={"X": 1}, options_file=options, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S
     ) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         assert first(doctor(servers=triad.servername)) == ("PAL-D15", "excluded")
 
 
@@ -383,9 +390,11 @@ def test_a_redacted_bundle_quotes_no_file_variable_or_certificate(
     """No pattern finds the names in such text."""
     (tmp_path / "x.lic").write_text("SERVER oldhost 001122334455\nstrayword\n")
     monkeypatch.setenv("LM_LICENSE_FILE", "Ann Smith.lic")
-    with FakeTriad(features={"X": 1}, in_process=True, tls=True, heartbeat_s=STEADY_S) as triad:
+    with FakeTriad(
+        features={"X": 1}, in_process=True, tls=True, heartbeat_s=SLOW_HEARTBEAT_S
+    ) as triad:
         triad.tertiary.other_name()
-        served = doctor(ini=triad.write_ini(tmp_path / "x.ini"), timeout=LIMIT_S)
+        served = doctor(ini=triad.write_ini(tmp_path / "x.ini"), timeout=WAIT_TIMEOUT_S)
     for diagnosis, names in (
         (served, ["other.example", "Smith"]),
         (doctor(servers="9@127.0.0.1", license_file=tmp_path / "x.lic"), ["oldhost", "strayword"]),

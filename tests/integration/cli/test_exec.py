@@ -15,9 +15,15 @@ from fakeserver import FakeTriad
 from palclient import Lost, Reacquired, cli
 from palclient.cli.exec import ChildProcess, make_loss_listener
 from palclient.cli.exit_codes import ExitCode
-from tests.support.processes.children import LIMIT_S, READ_LINE, STEADY_S, Child, wait_until
-from tests.support.processes.servers import PalServer
-from tests.support.releases import home
+from tests.support.processes.children import (
+    SLOW_HEARTBEAT_S,
+    WAIT_FOR_STDIN_CODE,
+    WAIT_TIMEOUT_S,
+    PythonProcess,
+    wait_until,
+)
+from tests.support.processes.servers import ServerProcess
+from tests.support.releases import home_environment
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.stub_master import CannedMaster
 
@@ -43,7 +49,7 @@ def report(number, frame):
 for number in {[*map(int, SIGNALS)]}:
     signal.signal(number, report)
 os.write(1, b"running\\n")
-{READ_LINE}
+{WAIT_FOR_STDIN_CODE}
 sys.exit(7)
 """
 
@@ -51,8 +57,8 @@ sys.exit(7)
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """A healthy triad, shared by tests that return every seat."""
-    with FakeTriad(features={"X": 2}, heartbeat_s=STEADY_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad(features={"X": 2}, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
@@ -71,12 +77,14 @@ def test_a_seat_is_held_while_the_command_runs_and_its_exit_code_is_passed_on(
 ) -> None:
     """API, command line: the command keeps its stdin and stdout."""
     command = python("print('running', flush=True); import sys; sys.exit(int(input()))")
-    with Child(MAIN, "exec", "X", "--count", "2", "--servers", triad.servername, *command) as child:
-        child.wait_for("running")
+    with PythonProcess(
+        MAIN, "exec", "X", "--count", "2", "--servers", triad.servername, *command
+    ) as child:
+        child.wait_for_line("running")
         assert in_use(triad) == 2
         child.send_line("41")
-        assert child.end() == 41
-        assert child.complained == ""
+        assert child.wait_for_exit() == 41
+        assert child.stderr == ""
         assert in_use(triad) == 0
 
 
@@ -160,39 +168,43 @@ def test_a_signal_during_the_start_of_the_command_is_forwarded(
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has process ids for threads")
 def test_a_signal_that_another_thread_receives_is_forwarded(triad: FakeTriad) -> None:
     """The system may choose any thread. Then no call of the main thread is interrupted."""
-    with Child(MAIN, "exec", "X", "--servers", triad.servername, *python(SAY_SIGNALS)) as child:
-        child.wait_for("running")
+    with PythonProcess(
+        MAIN, "exec", "X", "--servers", triad.servername, *python(SAY_SIGNALS)
+    ) as child:
+        child.wait_for_line("running")
         threads = {int(task.name) for task in Path(f"/proc/{child.pid}/task").iterdir()}
         os.kill(min(threads - {child.pid}), signal.SIGTERM)
         try:
-            child.wait_for("got SIGTERM")
+            child.wait_for_line("got SIGTERM")
         finally:
             child.send_line()
-        assert child.end() == 7
+        assert child.wait_for_exit() == 7
 
 
 @POSIX
 def test_signals_are_forwarded(triad: FakeTriad) -> None:
     """API: also SIGINT, if no terminal sends it to both."""
-    with Child(MAIN, "exec", "X", "--servers", triad.servername, *python(SAY_SIGNALS)) as child:
-        child.wait_for("running")
+    with PythonProcess(
+        MAIN, "exec", "X", "--servers", triad.servername, *python(SAY_SIGNALS)
+    ) as child:
+        child.wait_for_line("running")
         for number in SIGNALS:
             child.process.send_signal(number)
-            child.wait_for(f"got {number.name}")
+            child.wait_for_line(f"got {number.name}")
         assert in_use(triad) == 1
         child.send_line()
-        assert child.end() == 7
-        assert child.complained == ""
+        assert child.wait_for_exit() == 7
+        assert child.stderr == ""
         assert in_use(triad) == 0
 
 
 def test_a_seat_with_a_short_ttl_is_free_soon_after_a_kill() -> None:
     """Batch systems kill a job without a warning when its machine fails."""
     with FakeTriad(features={"X": 1}, ttl_s=600, in_process=True) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         own = ["exec", "X", "--ttl", "1", "--servers", triad.servername]
-        with Child(MAIN, *own, *python(SAY_AND_WAIT)) as child:
-            child.wait_for("running")
+        with PythonProcess(MAIN, *own, *python(SAY_AND_WAIT)) as child:
+            child.wait_for_line("running")
             child.process.kill()
             wait_until(lambda: in_use(triad) == 0, "the seat is free")
             # The command goes on, and would keep the output of `child` open.
@@ -202,11 +214,13 @@ def test_a_seat_with_a_short_ttl_is_free_soon_after_a_kill() -> None:
 @POSIX
 def test_a_signal_that_ends_the_command_gives_128_and_its_number(triad: FakeTriad) -> None:
     """As in a shell; the seat is returned."""
-    with Child(MAIN, "exec", "X", "--servers", triad.servername, *python(SAY_AND_WAIT)) as child:
-        child.wait_for("running")
+    with PythonProcess(
+        MAIN, "exec", "X", "--servers", triad.servername, *python(SAY_AND_WAIT)
+    ) as child:
+        child.wait_for_line("running")
         child.process.send_signal(signal.SIGTERM)
-        assert child.end() == ExitCode.SIGNALED + signal.SIGTERM
-        assert child.complained == ""
+        assert child.wait_for_exit() == ExitCode.SIGNALED + signal.SIGTERM
+        assert child.stderr == ""
         assert in_use(triad) == 0
 
 
@@ -216,20 +230,20 @@ def test_a_signal_that_ends_the_command_gives_128_and_its_number(triad: FakeTria
 )
 def test_a_signal_while_queued_leaves_the_queue(number: signal.Signals, triad: FakeTriad) -> None:
     """Before the command has started, a signal ends exec itself."""
-    with Child(
+    with PythonProcess(
         MAIN, "exec", "X", "--count", "2", "--servers", triad.servername, *python(SAY_AND_WAIT)
     ) as holder:
-        holder.wait_for("running")
-        with Child(
+        holder.wait_for_line("running")
+        with PythonProcess(
             MAIN, "exec", "X", "--wait", "inf", "--servers", triad.servername, *python(SAY_AND_WAIT)
         ) as child:
             wait_until(lambda: triad.usage()["features"][0]["queued"] == 1, "it stands in line")
             child.process.send_signal(number)
-            assert child.end() == ExitCode.SIGNALED + number
-            assert "Traceback" not in child.complained
+            assert child.wait_for_exit() == ExitCode.SIGNALED + number
+            assert "Traceback" not in child.stderr
         assert triad.usage()["features"][0]["queued"] == 0
         holder.send_line()
-        assert holder.end() == 0
+        assert holder.wait_for_exit() == 0
 
 
 @pytest.mark.parametrize("on_loss, code", [("warn", 3), ("stop", 1)])
@@ -239,7 +253,7 @@ def test_a_loss_is_reported_and_may_end_the_command(on_loss: str, code: int) -> 
     program = "import sys; print('running', flush=True); sys.exit(int(sys.stdin.readline()))"
     with (
         faulty_servers.Server(master) as server,
-        Child(
+        PythonProcess(
             MAIN,
             "exec",
             "X",
@@ -250,7 +264,7 @@ def test_a_loss_is_reported_and_may_end_the_command(on_loss: str, code: int) -> 
             *python(program),
         ) as child,
     ):
-        child.wait_for("running")
+        child.wait_for_line("running")
         master.fault_prefix, master.fault = "/v1/renewals", faulty_servers.Visit.reset
         if on_loss == "warn":
             claims = len(master.asked)
@@ -259,9 +273,9 @@ def test_a_loss_is_reported_and_may_end_the_command(on_loss: str, code: int) -> 
                 "the seat is claimed again, so it was lost",
             )
             child.send_line("3")
-        assert child.end() == code
-    assert "palclient: lost the seat for X: no master confirmed it in time" in child.complained
-    assert ("terminating the command" in child.complained) is (on_loss == "stop")
+        assert child.wait_for_exit() == code
+    assert "palclient: lost the seat for X: no master confirmed it in time" in child.stderr
+    assert ("terminating the command" in child.stderr) is (on_loss == "stop")
 
 
 @pytest.mark.parametrize("same_seat", [False, True])
@@ -283,7 +297,7 @@ def test_a_seat_that_is_lost_while_the_command_starts_ends_it(
 ) -> None:
     """``--on-loss stop``: the listener runs on another thread, and finds no process yet."""
     command = ChildProcess(
-        [sys.executable, "-c", f"import time; time.sleep({LIMIT_S})"], may_stop=True
+        [sys.executable, "-c", f"import time; time.sleep({WAIT_TIMEOUT_S})"], may_stop=True
     )
     started: list[subprocess.Popen[bytes]] = []
     popen = subprocess.Popen
@@ -302,17 +316,19 @@ def test_a_seat_that_is_lost_while_the_command_starts_ends_it(
 def test_sigint_is_forwarded_without_a_standard_input(triad: FakeTriad) -> None:
     """Python sets ``sys.stdin`` to None if the process is started with a closed one."""
     main = f"import sys; sys.stdin = None; {MAIN}"
-    with Child(main, "exec", "X", "--servers", triad.servername, *python(SAY_SIGNALS)) as child:
-        child.wait_for("running")
+    with PythonProcess(
+        main, "exec", "X", "--servers", triad.servername, *python(SAY_SIGNALS)
+    ) as child:
+        child.wait_for_line("running")
         try:
             # The second signal comes after the start of the command for certain.
             for _ in range(2):
                 child.process.send_signal(signal.SIGINT)
-                child.wait_for("got SIGINT")
+                child.wait_for_line("got SIGINT")
         finally:
             child.send_line()
-        assert child.end() == 7
-        assert child.complained == ""
+        assert child.wait_for_exit() == 7
+        assert child.stderr == ""
 
 
 ON_A_TERMINAL = """
@@ -329,14 +345,14 @@ sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 @POSIX
 def test_a_terminal_is_noticed_although_the_input_is_redirected() -> None:
     """Otherwise the command gets each Ctrl-C twice."""
-    with Child(ON_A_TERMINAL) as child:
-        assert child.end() == 0, child.complained
+    with PythonProcess(ON_A_TERMINAL) as child:
+        assert child.wait_for_exit() == 0, child.stderr
 
 
 def test_a_version_a_publisher_and_a_borrowed_seat_can_be_asked_for(tmp_path, monkeypatch):
-    for name, value in home(tmp_path).items():
+    for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
-    with PalServer(tmp_path) as server:
+    with ServerProcess(tmp_path) as server:
         server.start()
 
         def run(*flags):

@@ -10,7 +10,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import CheckoutTimeout, Client, cli
-from tests.support.processes.children import LIMIT_S, STEADY_S
+from tests.support.processes.children import SLOW_HEARTBEAT_S, WAIT_TIMEOUT_S
 
 pytestmark = pytest.mark.real
 
@@ -18,8 +18,8 @@ pytestmark = pytest.mark.real
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """A healthy triad."""
-    with FakeTriad(features={"X": 5}, in_process=True, heartbeat_s=STEADY_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad(features={"X": 5}, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 

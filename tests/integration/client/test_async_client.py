@@ -45,7 +45,13 @@ from palclient.events import Event, Resumed
 from palclient.platforms.clock import monotonic
 from palclient.runtime.blocking_runner import run
 from tests.support.event_loops import turn
-from tests.support.processes.children import BRISK_S, LIMIT_S, STEADY_S, Child, wait_until
+from tests.support.processes.children import (
+    FAST_HEARTBEAT_S,
+    SLOW_HEARTBEAT_S,
+    WAIT_TIMEOUT_S,
+    PythonProcess,
+    wait_until,
+)
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.null_node import NullNode, reply
 from tests.support.stubs.stub_master import CannedMaster
@@ -58,8 +64,10 @@ TURNS = 24  # more turns of the loop than a checkout on a new connection takes
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """Share three servers; each test must leave the pools empty."""
-    with FakeTriad(features={"X": 5, "LONELY": 1, "MANY": 200}, heartbeat_s=STEADY_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad(
+        features={"X": 5, "LONELY": 1, "MANY": 200}, heartbeat_s=SLOW_HEARTBEAT_S
+    ) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
@@ -170,7 +178,7 @@ def test_event_loops_share_the_default_client_and_leases_outlive_them(
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(LIMIT_S)
+        thread.join(WAIT_TIMEOUT_S)
         assert not thread.is_alive()
     assert renewal_threads() <= before
 
@@ -244,7 +252,7 @@ class Slow:
             checkout_id = target.rpartition(b"/")[2].decode()
             if method == b"PUT":
                 self.held.add(checkout_id)
-                self.let_go.wait(LIMIT_S)
+                self.let_go.wait(WAIT_TIMEOUT_S)
             elif method == b"DELETE":
                 self.held.discard(checkout_id)
             visit.send(self.node.answer(request))
@@ -325,8 +333,8 @@ def test_a_blocked_event_loop_keeps_the_lease() -> None:
                 lease.ensure_held()
             assert lease._record.confirmed_at > confirmed_at
 
-    with FakeTriad(features={"X": 1}, heartbeat_s=BRISK_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad(features={"X": 1}, heartbeat_s=FAST_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         asyncio.run(main())
         assert triad.usage()["features"][0]["in_use"] == 0
 
@@ -456,7 +464,7 @@ def test_a_signal_that_closes_the_client_gives_up_pending_checkouts() -> None:
         while request := visit.read_request():
             is_late = request.startswith(b"PUT")
             if is_late:
-                gate.wait(LIMIT_S)
+                gate.wait(WAIT_TIMEOUT_S)
             visit.send(master.refusal if is_late else master.answer(request))
 
     async def main() -> None:
@@ -519,7 +527,7 @@ def test_closing_on_one_loop_ends_checkouts_on_another(node: NullNode) -> None:
         other = threading.Thread(target=asyncio.run, args=(asks(),))
         other.start()
         asyncio.run(closes())
-        other.join(LIMIT_S)
+        other.join(WAIT_TIMEOUT_S)
         assert not other.is_alive()
         assert any(request.startswith(b"DELETE") for request in server.requests), "it was given up"
 
@@ -562,7 +570,7 @@ def test_wait_lost_wakes_at_the_loss_and_at_its_timeout(triad: FakeTriad) -> Non
             lost = asyncio.create_task(lease.wait_lost())
             await turn()
             await lease.checkin()
-            assert await asyncio.wait_for(lost, LIMIT_S)
+            assert await asyncio.wait_for(lost, WAIT_TIMEOUT_S)
             assert not lease._session.pool.events.wake_callbacks
 
     asyncio.run(main())
@@ -610,8 +618,8 @@ def test_a_forked_child_owns_no_lease_and_can_check_out(
 
     The child can check out its own seats. Parent and child do not affect each other.
     """
-    with Child(FORKS, triad.servername) as child:
-        assert child.end() == 0, child.complained
+    with PythonProcess(FORKS, triad.servername) as child:
+        assert child.wait_for_exit() == 0, child.stderr
     assert seats("X") == 0
 
 
@@ -833,7 +841,7 @@ def test_checkouts_under_load_survive_a_failover(tmp_path: Path) -> None:
                     group.create_task(worker())
                 await until(lambda: rounds > 50, "checkouts succeed")
                 await asyncio.to_thread(triad.primary.kill)
-                await asyncio.to_thread(triad.wait_for_master, LIMIT_S)
+                await asyncio.to_thread(triad.wait_for_master, WAIT_TIMEOUT_S)
                 after = rounds
                 await until(lambda: rounds > after + 50, "checkouts succeed at the new master")
                 is_over = True
@@ -843,8 +851,8 @@ def test_checkouts_under_load_survive_a_failover(tmp_path: Path) -> None:
                 await lease.checkin()
             assert sum(pool.in_use for pool in await client.usage()) == 0
 
-    with FakeTriad(features={"X": 30}, state_dir=tmp_path, heartbeat_s=BRISK_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad(features={"X": 30}, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         asyncio.run(main(triad))
 
 

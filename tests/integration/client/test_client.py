@@ -48,7 +48,13 @@ from palclient.platforms.clock import monotonic
 from palclient.runtime import flow_scheduler
 from palclient.runtime.blocking_runner import run
 from palclient.runtime.flow_scheduler import MAX_WAIT_SLICE_S
-from tests.support.processes.children import BRISK_S, LIMIT_S, STEADY_S, Child, wait_until
+from tests.support.processes.children import (
+    FAST_HEARTBEAT_S,
+    SLOW_HEARTBEAT_S,
+    WAIT_TIMEOUT_S,
+    PythonProcess,
+    wait_until,
+)
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.null_node import reply
 from tests.support.stubs.stub_master import CannedMaster
@@ -89,8 +95,8 @@ def pool(triad: FakeTriad, feature: str = "X") -> Pool:
 @pytest.fixture(scope="module")
 def whole() -> Iterator[FakeTriad]:
     """Share a triad; each test returns its seats."""
-    with FakeTriad(features={"X": 3, "LONELY": 1}, heartbeat_s=STEADY_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad(features={"X": 3, "LONELY": 1}, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
@@ -168,7 +174,7 @@ def test_a_seat_is_counted_once_through_each_failover(
         FakeTriad(features={"X": 3}) as triad,
         Client(ini=triad.write_ini(tmp_path / "palclient.ini"), on_event=events.append) as client,
     ):
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         lease = client.checkout("X")
         first = lease.grant
         for lose, bring_back in LOSSES:
@@ -205,10 +211,10 @@ def test_a_seat_is_counted_once_through_each_failover(
 def test_a_checkout_during_a_failover_succeeds() -> None:
     """API: callers see no error during a failover if the timeout is at least E + 2 s."""
     with (
-        FakeTriad(features={"X": 3}, heartbeat_s=BRISK_S) as triad,
+        FakeTriad(features={"X": 3}, heartbeat_s=FAST_HEARTBEAT_S) as triad,
         Client(triad.servername) as client,
     ):
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         triad.primary.kill()
         with client.checkout("X", timeout=8) as lease:
             assert str(lease.master) == triad.secondary.endpoint
@@ -288,12 +294,12 @@ def test_without_configuration_the_error_lists_each_searched_place(tmp_path: Pat
             "XDG_CONFIG_DIRS",
         )
     }
-    with Child(program, environment=home) as child:
-        assert child.end() == 0
-    output = "\n".join(child.said)
+    with PythonProcess(program, environment=home) as child:
+        assert child.wait_for_exit() == 0
+    output = "\n".join(child.stdout_lines)
     assert "PALCLIENT_SERVERNAME" in output
     assert "Palisade_NetworkClient.ini" in output
-    assert child.complained == ""
+    assert child.stderr == ""
 
 
 IMPOSSIBLE: list[Callable[[Client], object]] = [
@@ -447,7 +453,7 @@ def test_a_queued_checkout_gets_a_free_seat_or_times_out(whole: FakeTriad, ini: 
         giver.start()
         with client.checkout("LONELY", wait=None) as next_one:
             assert pool(whole, "LONELY").ids == (next_one.id,)
-        giver.join(LIMIT_S)
+        giver.join(WAIT_TIMEOUT_S)
     wait_until(lambda: pool(whole, "LONELY").queued == 0, "nobody stands in line any more")
 
 
@@ -485,14 +491,14 @@ sys.stdin.readline()
 @POSIX
 def test_ctrl_c_inside_the_with_block_returns_the_seat(whole: FakeTriad, ini: Path) -> None:
     """KeyboardInterrupt propagates; the seat is returned before exit."""
-    with Child(WAIT_IN_BODY, str(ini)) as child:
-        child.wait_for("held")
+    with PythonProcess(WAIT_IN_BODY, str(ini)) as child:
+        child.wait_for_line("held")
         assert pool(whole).pids == (child.pid,)
         child.process.send_signal(signal.SIGINT)
-        assert child.end() == -signal.SIGINT
+        assert child.wait_for_exit() == -signal.SIGINT
         assert pool(whole).in_use == 0
-    assert "KeyboardInterrupt" in child.complained
-    assert "Warning" not in child.complained
+    assert "KeyboardInterrupt" in child.stderr
+    assert "Warning" not in child.stderr
 
 
 @POSIX
@@ -501,12 +507,12 @@ def test_ctrl_c_while_queued_leaves_the_queue(whole: FakeTriad, ini: Path) -> No
     with (
         Client(ini=ini) as client,
         client.checkout("LONELY"),
-        Child(WAIT_IN_LINE, str(ini)) as child,
+        PythonProcess(WAIT_IN_LINE, str(ini)) as child,
     ):
-        child.wait_for("Waiting")
+        child.wait_for_line("Waiting")
         assert pool(whole, "LONELY").queued == 1
         child.process.send_signal(signal.SIGINT)
-        assert child.end() == -signal.SIGINT
+        assert child.wait_for_exit() == -signal.SIGINT
         assert pool(whole, "LONELY").queued == 0
     assert pool(whole, "LONELY").in_use == 0
 
@@ -530,7 +536,9 @@ class Messenger:
     def _ask(self, request: bytes) -> bytes:
         import socket
 
-        with socket.create_connection((self._node.host, self._node.port), timeout=LIMIT_S) as sock:
+        with socket.create_connection(
+            (self._node.host, self._node.port), timeout=WAIT_TIMEOUT_S
+        ) as sock:
             sock.sendall(request)
             answer = b""
             while b"\r\n\r\n" not in answer or len(answer.partition(b"\r\n\r\n")[2]) < _length(
@@ -554,21 +562,21 @@ def test_ctrl_c_during_a_checkout_returns_a_seat_without_a_received_reply(whole:
     messenger = Messenger(whole.primary)
     with (
         faulty_servers.Server(messenger) as server,
-        Child(GO_ON_AFTER_CTRL_C, f"{server.port}@127.0.0.1") as child,
+        PythonProcess(GO_ON_AFTER_CTRL_C, f"{server.port}@127.0.0.1") as child,
     ):
-        child.wait_for("asking")
-        assert messenger.has_withheld.wait(LIMIT_S)
+        child.wait_for_line("asking")
+        assert messenger.has_withheld.wait(WAIT_TIMEOUT_S)
         assert pool(whole).pids == (child.pid,)
         child.process.send_signal(signal.SIGINT)
-        child.wait_for("interrupted")
+        child.wait_for_line("interrupted")
         wait_until(
             lambda: pool(whole).in_use == 0,
             "the seat is returned while the process runs",
-            limit_s=whole.ttl_s * 0.9,
+            timeout_s=whole.ttl_s * 0.9,
         )
         child.send_line()
-        assert child.end() == 0
-        assert child.complained == ""
+        assert child.wait_for_exit() == 0
+        assert child.stderr == ""
 
 
 @contextmanager
@@ -613,14 +621,14 @@ def test_interpreter_exit_returns_all_seats_in_one_request() -> None:
     master = CannedMaster()
     with (
         faulty_servers.Server(master) as server,
-        Child(
+        PythonProcess(
             HOLD_THREE, f"{server.port}@127.0.0.1", environment={"PYTHONWARNINGS": "always"}
         ) as child,
     ):
-        ids = child.wait_for("held").split()[1:]
+        ids = child.wait_for_line("held").split()[1:]
         child.send_line()
-        assert child.end() == 0
-        assert child.complained == ""
+        assert child.wait_for_exit() == 0
+        assert child.stderr == ""
     last = [request for request in server.requests if not request.startswith(b"PUT")]
     assert [request.split(b" ", 2)[:2] for request in last] == [[b"POST", b"/v1/returns"]]
     assert all(lease_id.encode() in last[0] for lease_id in ids)
@@ -691,13 +699,13 @@ def test_interpreter_exit_gives_up_pending_checkouts_in_the_same_request(program
     claim_pending = threading.Event()
     with (
         faulty_servers.Server(grants_x_only) as server,
-        Child(program, f"{server.port}@127.0.0.1") as child,
+        PythonProcess(program, f"{server.port}@127.0.0.1") as child,
     ):
-        assert claim_pending.wait(LIMIT_S)
+        assert claim_pending.wait(WAIT_TIMEOUT_S)
         asked = {request.split(b" ", 2)[1].rpartition(b"/")[2] for request in server.requests}
         assert len(asked) == 2
         child.send_line()
-        assert child.end() == 0, child.complained
+        assert child.wait_for_exit() == 0, child.stderr
     returns = [request for request in server.requests if not request.startswith(b"PUT")]
     assert [request.split(b" ", 2)[:2] for request in returns] == [[b"POST", b"/v1/returns"]]
     assert all(lease_id in returns[0] for lease_id in asked)
@@ -705,12 +713,12 @@ def test_interpreter_exit_gives_up_pending_checkouts_in_the_same_request(program
 
 def test_the_seats_of_an_ended_program_are_free(whole: FakeTriad) -> None:
     """Seats are returned at exit, as counted by the servers."""
-    with Child(HOLD_THREE, whole.servername) as child:
-        child.wait_for("held")
+    with PythonProcess(HOLD_THREE, whole.servername) as child:
+        child.wait_for_line("held")
         assert pool(whole).in_use == 3
         child.send_line()
-        assert child.end() == 0
-        assert child.complained == ""
+        assert child.wait_for_exit() == 0
+        assert child.stderr == ""
         assert pool(whole).in_use == 0
 
 
@@ -719,12 +727,12 @@ def test_interpreter_exit_is_quiet_with_silent_nodes() -> None:
 
     def check(fault: Callable[[faulty_servers.Visit], None]) -> None:
         master = CannedMaster()
-        with bad_triad(master) as (_, servername), Child(HOLD_THREE, servername) as child:
-            child.wait_for("held")
+        with bad_triad(master) as (_, servername), PythonProcess(HOLD_THREE, servername) as child:
+            child.wait_for_line("held")
             master.fault = fault
             child.send_line()
-            assert child.end() == 0
-            assert child.complained == ""
+            assert child.wait_for_exit() == 0
+            assert child.stderr == ""
 
     weathers = (faulty_servers.Visit.wait_end, drip)
     at_the_same_time(check, weathers)
@@ -769,14 +777,14 @@ def test_wait_lost_returns_at_once_when_a_checkin_starts() -> None:
         lease = client.checkout("X")
         master.fault = faulty_servers.Visit.wait_end
         heard: list[bool] = []
-        waiter = threading.Thread(target=lambda: heard.append(lease.wait_lost(LIMIT_S)))
+        waiter = threading.Thread(target=lambda: heard.append(lease.wait_lost(WAIT_TIMEOUT_S)))
         returner = threading.Thread(target=lease.checkin)
         waiter.start()
         returner.start()
-        waiter.join(LIMIT_S)
+        waiter.join(WAIT_TIMEOUT_S)
         assert heard == [True]
         assert returner.is_alive() is True
-        returner.join(LIMIT_S)
+        returner.join(WAIT_TIMEOUT_S)
         master.fault = None
 
 
@@ -836,17 +844,17 @@ def test_another_renewal_thread_follows_one_that_an_error_ended(
 def test_an_unconfirmed_return_is_repeated_by_the_renewal_thread() -> None:
     """Exactly once: a return without a reply is repeated."""
     with (
-        FakeTriad(features={"X": 3}, heartbeat_s=STEADY_S) as triad,
+        FakeTriad(features={"X": 3}, heartbeat_s=SLOW_HEARTBEAT_S) as triad,
         Client(triad.servername) as client,
     ):
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         lease = client.checkout("X")
         for node in triad.nodes:
             node.pause()
         lease.checkin()
         for node in triad.nodes:
             node.resume()
-        triad.wait_for_master(LIMIT_S)
+        triad.wait_for_master(WAIT_TIMEOUT_S)
         wait_until(lambda: pool(triad).in_use == 0, "the seat is returned")
 
 
@@ -874,7 +882,7 @@ def test_closing_a_client_during_a_checkout_leaves_no_seat_taken(*, is_refused: 
         while request := visit.read_request():
             is_late = request.startswith(b"PUT")
             if is_late:
-                gate.wait(LIMIT_S)
+                gate.wait(WAIT_TIMEOUT_S)
             visit.send(master.refusal if is_late and is_refused else master.answer(request))
 
     def take() -> None:
@@ -884,10 +892,10 @@ def test_closing_a_client_during_a_checkout_leaves_no_seat_taken(*, is_refused: 
     with faulty_servers.Server(answers_late) as server, ThreadPoolExecutor(1) as threads:
         client = Client(f"{server.port}@127.0.0.1")
         taking = threads.submit(take)
-        assert server.was_asked.wait(LIMIT_S)
+        assert server.was_asked.wait(WAIT_TIMEOUT_S)
         client.close()
         gate.set()
-        taking.result(LIMIT_S)
+        taking.result(WAIT_TIMEOUT_S)
         methods = [request.split(b" ", 1)[0] for request in server.requests]
         assert methods[:2] == [b"PUT", b"DELETE"]
         assert set(methods[2:]) <= {b"DELETE"}
@@ -948,7 +956,7 @@ def test_a_lease_without_renewals_is_lost_in_time_and_reported() -> None:
     ):
         master.fault = faulty_servers.Visit.wait_end
         assert not lease.wait_lost(0.05)
-        assert lease.wait_lost(LIMIT_S)
+        assert lease.wait_lost(WAIT_TIMEOUT_S)
         assert lease.state is LeaseState.LOST
         with pytest.raises(LeaseLost, match="not held") as caught:
             lease.ensure_held()
@@ -978,7 +986,7 @@ def test_a_lease_that_outlives_the_globals_of_its_module_ends_silently() -> None
     """Some frozen programs clear the modules first at their end."""
     with (
         faulty_servers.Server(CannedMaster()) as server,
-        Child(WITHOUT_GLOBALS, f"{server.port}@127.0.0.1") as child,
+        PythonProcess(WITHOUT_GLOBALS, f"{server.port}@127.0.0.1") as child,
     ):
-        assert child.end() == 0
-    assert child.complained == ""
+        assert child.wait_for_exit() == 0
+    assert child.stderr == ""

@@ -12,7 +12,12 @@ from palclient import Client, ClientClosed
 from palclient.core import checkout as flows
 from palclient.core.checkout import CheckinResult
 from palclient.core.flow import Flow
-from tests.support.processes.children import LIMIT_S, STEADY_S, Child, wait_until
+from tests.support.processes.children import (
+    SLOW_HEARTBEAT_S,
+    WAIT_TIMEOUT_S,
+    PythonProcess,
+    wait_until,
+)
 from tests.support.stubs import faulty_servers
 
 pytestmark = pytest.mark.real
@@ -35,7 +40,7 @@ def test_a_call_under_way_in_another_thread_ends(name: str) -> None:
         thread.start()
         wait_until(lambda: bool(server.visits), "the server is asked")
         client.close()
-        thread.join(LIMIT_S)
+        thread.join(WAIT_TIMEOUT_S)
         assert not thread.is_alive()
         assert len(raised) == 1
 
@@ -55,7 +60,7 @@ def test_no_seat_is_returned_whose_request_never_left(monkeypatch: pytest.Monkey
         thread.start()
         wait_until(lambda: bool(client._provider.open().active_flows), "the server is dialled")
         client.close()
-        thread.join(LIMIT_S)
+        thread.join(WAIT_TIMEOUT_S)
     assert not thread.is_alive()
     assert returned == []
 
@@ -76,14 +81,14 @@ def test_a_checkout_under_way_ends_before_its_seat_is_returned() -> None:
         client = Client(f"{server.port}@127.0.0.1")
         thread = threading.Thread(target=partial(pytest.raises, ClientClosed, client.checkout, "X"))
         thread.start()
-        assert server.was_asked.wait(LIMIT_S)
+        assert server.was_asked.wait(WAIT_TIMEOUT_S)
         client.close(timeout=0)
         wait_until(lambda: bool(ended), "the seat is returned")
-        thread.join(LIMIT_S)
+        thread.join(WAIT_TIMEOUT_S)
     assert ended[0]
 
 
-@pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=STEADY_S)
+@pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=SLOW_HEARTBEAT_S)
 def test_a_checkin_without_waiting_returns_the_seat_soon(triad: FakeTriad) -> None:
     """api, ``Lease.checkin(wait=False)``: the renewal thread returns it."""
     with Client(triad.servername) as client:
@@ -93,7 +98,7 @@ def test_a_checkin_without_waiting_returns_the_seat_soon(triad: FakeTriad) -> No
         wait_until(lambda: triad.usage()["features"][0]["in_use"] == 0, "the seat is back")
 
 
-@pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=STEADY_S)
+@pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=SLOW_HEARTBEAT_S)
 def test_a_close_that_does_not_wait_returns_the_seat_soon(triad: FakeTriad) -> None:
     """api, ``Client.close``: as the Cancel button of a desktop program calls it."""
     client = Client(triad.servername)
@@ -103,7 +108,7 @@ def test_a_close_that_does_not_wait_returns_the_seat_soon(triad: FakeTriad) -> N
     wait_until(lambda: triad.usage()["features"][0]["in_use"] == 0, "the seat is back")
 
 
-@pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=STEADY_S)
+@pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=SLOW_HEARTBEAT_S)
 def test_an_exit_right_after_such_a_close_returns_the_seat(triad: FakeTriad) -> None:
     """No thread has the time for it then."""
     program = """
@@ -118,7 +123,7 @@ lease = client.checkout("X")
 threading.Thread.start = refuse
 client.close(timeout=0)
 """
-    with Child(program, triad.servername) as child:
-        assert child.end() == 0, child.complained
-        assert child.complained == ""
+    with PythonProcess(program, triad.servername) as child:
+        assert child.wait_for_exit() == 0, child.stderr
+        assert child.stderr == ""
     assert triad.usage()["features"][0]["in_use"] == 0

@@ -13,7 +13,7 @@ from palclient.client import default_clients, shared_lease
 from palclient.client.sessions.pool import MAX_IDLE_SESSIONS
 from palclient.runtime import event_dispatch
 from tests.support.fixtures.license_sources import _own_settings  # noqa: F401 - a fixture
-from tests.support.processes.children import LIMIT_S, clean_environment, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment, wait_until
 
 FILES = 40
 
@@ -86,7 +86,7 @@ def test_a_blocked_listener_does_not_delay_another_clients_events(files, functio
     release, heard, delayed = threading.Event(), [], []
 
     def block(event):
-        release.wait(2 * LIMIT_S)
+        release.wait(2 * WAIT_TIMEOUT_S)
         delayed.append(type(event))
 
     try:
@@ -102,7 +102,7 @@ def test_a_blocked_listener_does_not_delay_another_clients_events(files, functio
 
 
 def test_few_listener_threads_stay_idle(files, monkeypatch):
-    monkeypatch.setattr(event_dispatch, "IDLE_TIMEOUT_S", 2 * LIMIT_S)
+    monkeypatch.setattr(event_dispatch, "IDLE_TIMEOUT_S", 2 * WAIT_TIMEOUT_S)
     before, heard = count_threads("events"), []
     for path in files[:8]:
         palclient.checkout("F", ini=path, on_event=heard.append).checkin()
@@ -138,7 +138,7 @@ def test_a_relative_path_survives_chdir_and_fork(files, is_variable):
         env=clean_environment({"PALCLIENT_INI": ini.name} if is_variable else {}),
         capture_output=True,
         text=True,
-        timeout=LIMIT_S,
+        timeout=WAIT_TIMEOUT_S,
         check=False,
     )
     assert result.stdout == "True\n", result.stderr

@@ -31,7 +31,7 @@ from palclient import (
 from palclient.client.sessions.event_log import EventLogger
 from palclient.events import Event, Resumed
 from palclient.runtime.event_dispatch import MAX_QUEUED_EVENTS, ThreadEventDispatcher
-from tests.support.processes.children import LIMIT_S, Child, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.stub_master import CannedMaster
 
@@ -137,7 +137,7 @@ def test_a_blocking_callback_delays_neither_calls_nor_renewals() -> None:
         delivered: list[Event] = []
 
         def block(event: Event) -> None:
-            go_on.wait(LIMIT_S)
+            go_on.wait(WAIT_TIMEOUT_S)
             delivered.append(event)
 
         client = Client(servername, on_event=block)
@@ -224,9 +224,9 @@ calls.acquire()  # the exception of the first call is written
 @pytest.mark.parametrize("setup", ["", "import logging\n"])
 def test_an_exception_of_a_callback_is_visible_without_logging(setup: str) -> None:
     """Otherwise a program would run on and never learn that its callback fails."""
-    with master() as (_, servername), Child(setup + RAISING, servername) as child:
-        assert child.end() == 0
-    assert "ZeroDivisionError: mine" in child.complained
+    with master() as (_, servername), PythonProcess(setup + RAISING, servername) as child:
+        assert child.wait_for_exit() == 0
+    assert "ZeroDivisionError: mine" in child.stderr
 
 
 def test_acquired_has_the_lease_and_does_not_keep_it() -> None:
@@ -280,12 +280,12 @@ def test_beyond_1000_events_the_oldest_are_dropped_and_counted() -> None:
 
     def hear(event: Event) -> None:
         started.set()
-        go_on.wait(LIMIT_S)
+        go_on.wait(WAIT_TIMEOUT_S)
         assert isinstance(event, Resumed)
         heard.append(event.gap_s)
 
     dispatcher.deliver([hear], Resumed(gap_s=-1))
-    assert started.wait(LIMIT_S)
+    assert started.wait(WAIT_TIMEOUT_S)
     for number in range(MAX_QUEUED_EVENTS + 5):
         dispatcher.deliver([hear], Resumed(gap_s=number))
     assert dispatcher.dropped == 5
@@ -398,10 +398,10 @@ print([type(handler).__name__ for handler in own], logging.getLogger().handlers)
 
 def test_the_client_adds_one_null_handler() -> None:
     """The root logger is left alone."""
-    with master() as (_, servername), Child(SILENT, servername) as child:
-        assert child.end() == 0
-        assert child.complained == ""
-    assert child.said == ["['NullHandler'] []"]
+    with master() as (_, servername), PythonProcess(SILENT, servername) as child:
+        assert child.wait_for_exit() == 0
+        assert child.stderr == ""
+    assert child.stdout_lines == ["['NullHandler'] []"]
 
 
 @pytest.mark.parametrize("level, seen", [("debug", True), ("INFO", True), ("loud", False)])
@@ -410,12 +410,12 @@ def test_palclient_log_prints_the_log_lines(level: str, seen: bool) -> None:  # 
     """``PALCLIENT_LOG=debug`` logs each call to standard error."""
     with (
         master() as (_, servername),
-        Child(SILENT, servername, environment={"PALCLIENT_LOG": level}) as child,
+        PythonProcess(SILENT, servername, environment={"PALCLIENT_LOG": level}) as child,
     ):
-        assert child.end() == 0
-    assert ("palclient INFO" in child.complained and "X: checked out" in child.complained) is seen
-    assert ("PUT /v1/checkouts/" in child.complained) is (level == "debug")
-    assert not child.complained if not seen else ": 201" in child.complained or level != "debug"
+        assert child.wait_for_exit() == 0
+    assert ("palclient INFO" in child.stderr and "X: checked out" in child.stderr) is seen
+    assert ("PUT /v1/checkouts/" in child.stderr) is (level == "debug")
+    assert not child.stderr if not seen else ": 201" in child.stderr or level != "debug"
 
 
 LOCKED = """
@@ -456,10 +456,13 @@ def test_renewals_do_not_wait_for_the_logging_lock(imported: str, owner: str) ->
     httpcore logs on the thread that sends, so its level is above DEBUG, as the manual advises. Its
     logger takes the lock once after each change of a level.
     """
-    with master(b"0.9") as (_, servername), Child(LOCKED, servername, imported, owner) as child:
-        child.wait_for("renewed")
-        assert child.end() == 0
-    assert "POST /v1/renewals" in child.complained
+    with (
+        master(b"0.9") as (_, servername),
+        PythonProcess(LOCKED, servername, imported, owner) as child,
+    ):
+        child.wait_for_line("renewed")
+        assert child.wait_for_exit() == 0
+    assert "POST /v1/renewals" in child.stderr
 
 
 LOUD = """
@@ -481,10 +484,10 @@ def test_log_lines_appear_once_on_standard_error(
     """
     with (
         master() as (_, servername),
-        Child(LOUD, servername, stream, environment={"PALCLIENT_LOG": "debug"}) as child,
+        PythonProcess(LOUD, servername, stream, environment={"PALCLIENT_LOG": "debug"}) as child,
     ):
-        assert child.end() == 0
-    assert child.complained.count("PUT /v1/checkouts/") == 1
+        assert child.wait_for_exit() == 0
+    assert child.stderr.count("PUT /v1/checkouts/") == 1
 
 
 def test_a_log_handler_that_raises_is_reported_and_leaks_no_seat(
@@ -523,7 +526,7 @@ def test_a_loss_is_logged_as_a_warning(caplog: pytest.LogCaptureFixture) -> None
     ):
         lease = client.checkout("X", reacquire="never")
         canned.fault = faulty_servers.Visit.wait_end
-        assert lease.wait_lost(LIMIT_S)
+        assert lease.wait_lost(WAIT_TIMEOUT_S)
         wait_until(lambda: "was lost" in caplog.text, "the loss is logged")
         canned.fault = None
         lease.checkin()

@@ -32,7 +32,7 @@ from palclient.models import Probe, Role
 from palclient.runtime.blocking_runner import run
 from palclient.transport.default import DefaultTransport
 from tests.support.ports import closed_port
-from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.stubs import faulty_servers, scripted_nodes
 from tests.support.stubs.faulty_servers import Behaviour, Server
 from tests.support.stubs.scripted_nodes import Node
@@ -357,14 +357,14 @@ def test_a_briefly_overloaded_master_is_asked_again() -> None:
         master.problem, master.retry_after_s = "overloaded", 0.1
 
         def recover() -> None:
-            servers[0].was_asked.wait(LIMIT_S)
+            servers[0].was_asked.wait(WAIT_TIMEOUT_S)
             master.problem = ""
 
         servers[0].was_asked.clear()
         recovery = threading.Thread(target=recover)
         recovery.start()
         client.checkout("X").checkin()
-        recovery.join(LIMIT_S)
+        recovery.join(WAIT_TIMEOUT_S)
         assert puts(servers[0]) <= 3
         assert [puts(server) for server in servers[1:]] == [0, 0]
 

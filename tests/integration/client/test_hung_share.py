@@ -19,7 +19,7 @@ from palclient.client.connection import config_loader
 from palclient.client.sources import selector
 from palclient.runtime import file_io, reusable_thread
 from tests.support.fixtures.user_settings import environ, write  # noqa: F401 - a fixture
-from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 
 SHORT_S = 0.01
 
@@ -47,7 +47,7 @@ class Share:
         is_hung = str(path).startswith(self._folder) and not self._is_up.is_set()
         if is_hung:
             self.blocked.append(threading.current_thread())
-            self.has_expired |= not self._is_up.wait(LIMIT_S)
+            self.has_expired |= not self._is_up.wait(WAIT_TIMEOUT_S)
             self._is_up.set()
         return function(path, *arguments, **options)
 
@@ -160,7 +160,7 @@ def test_refresh_times_out_and_keeps_the_seat(share, kind):
 def test_close_ends_a_call_that_waits_for_the_file(share):
     share.hang()
     with ThreadPoolExecutor() as pool, Client(ini=share.ini) as client:
-        waiting = pool.submit(client.checkout, "F", timeout=2 * LIMIT_S)
+        waiting = pool.submit(client.checkout, "F", timeout=2 * WAIT_TIMEOUT_S)
         wait_until(lambda: share.blocked, "the read has begun")
     assert isinstance(waiting.exception(), ClientClosed)
 
@@ -169,7 +169,7 @@ def test_other_calls_proceed_meanwhile(share, triad, tmp_path):
     other = write(tmp_path / "local", share.ini.read_bytes())
     share.hang()
     with ThreadPoolExecutor() as pool:
-        waiting = pool.submit(palclient.checkout, "F", ini=share.ini, timeout=2 * LIMIT_S)
+        waiting = pool.submit(palclient.checkout, "F", ini=share.ini, timeout=2 * WAIT_TIMEOUT_S)
         wait_until(lambda: share.blocked, "the read has begun")
         palclient.checkout("F", ini=other).checkin()
         palclient.seat("F", servers=triad.servername).checkin()
@@ -213,7 +213,7 @@ def test_a_hung_license_times_out_and_works_later(share, local_license, monkeypa
     local_license.write_trial("CAM", days=14)
     path = local_license.path.rename(share.ini.with_name("cam.lic"))
     client = kind(ini="missing.ini", publisher_keys=local_license.publisher_keys, **{file: path})
-    monkeypatch.setattr(config_loader, "MIN_LOAD_TIMEOUT_S", LIMIT_S)
+    monkeypatch.setattr(config_loader, "MIN_LOAD_TIMEOUT_S", WAIT_TIMEOUT_S)
     monkeypatch.setattr(selector, "MIN_LOAD_TIMEOUT_S", SHORT_S)
     lease = call(client.checkout, "CAM")
     share.hang()

@@ -16,7 +16,7 @@ from palclient import (
     find_servername,
 )
 from tests.support.fixtures.dialogs import environ, server, set_site  # noqa: F401
-from tests.support.processes.children import LIMIT_S, clean_environment
+from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment
 
 THREE_LINES = "SERVERNAME=27000@lic1\nSERVERNAME=27000@lic2\nServerName = 27000@lic3\n"
 TRIAD = "SERVERNAME=27000@lic1,27000@lic2,27000@lic3"
@@ -69,7 +69,7 @@ def test_the_warning_is_printed_once_and_does_not_raise(tmp_path, server):
         env=clean_environment({"PALCLIENT_INI": str(path)}),
         capture_output=True,
         text=True,
-        timeout=4 * LIMIT_S,
+        timeout=4 * WAIT_TIMEOUT_S,
         check=False,
     )
     assert result.returncode == 0, result.stderr
@@ -85,7 +85,7 @@ def test_errors_mention_the_line_when_no_server_responds(tmp_path, server):
         server.kill()
         with pytest.raises(NoServerReachable, match="line 1: This SERVERNAME is ignored"):
             checkout("F", timeout=0)
-        assert lease.wait_lost(LIMIT_S)
+        assert lease.wait_lost(WAIT_TIMEOUT_S)
         with pytest.raises(LeaseLost, match="line 1: This SERVERNAME is ignored"):
             lease.ensure_held()
 

@@ -14,7 +14,7 @@ from fakeserver import FakeTriad
 from palclient import cli
 from palclient.client import default_clients
 from palclient.connection_settings import VARIABLES
-from tests.support.releases import home
+from tests.support.releases import home_environment
 
 
 @pytest.fixture(scope="module")
@@ -30,7 +30,7 @@ def triads():
 @pytest.fixture(autouse=True)
 def folders(triads, tmp_path, monkeypatch):
     """The folder of each product. Their files have the same names, sizes and times."""
-    for name, value in (home(tmp_path) | dict.fromkeys(VARIABLES, "")).items():
+    for name, value in (home_environment(tmp_path) | dict.fromkeys(VARIABLES, "")).items():
         monkeypatch.setenv(name, value)
     monkeypatch.setattr(default_clients, "_default_clients", {})
     found = {app: user_config_path(app, appauthor=False, ensure_exists=True) for app in triads}

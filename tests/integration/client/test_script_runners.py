@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.support.processes.children import LIMIT_S, clean_environment
+from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment
 
 SCRIPT = """
 import os, sys, threading
@@ -43,7 +43,7 @@ def test_the_file_beside_the_script_is_found(tmp_path, command):
         input="",
         capture_output=True,
         text=True,
-        timeout=4 * LIMIT_S,
+        timeout=4 * WAIT_TIMEOUT_S,
         check=False,
     )
     assert "found 27000@beside" in result.stdout, result.stderr
@@ -57,7 +57,7 @@ def run_python(tmp_path, *arguments, variables=None, stdin=""):
         input=stdin,
         capture_output=True,
         text=True,
-        timeout=4 * LIMIT_S,
+        timeout=4 * WAIT_TIMEOUT_S,
         check=False,
     )
 

@@ -12,7 +12,7 @@ from palclient.file_in_use import call_with_retries
 from palclient.issuing import Feature
 from tests.support.fixtures.dialogs import begin, environ, finish, reach, server, sign  # noqa: F401
 from tests.support.processes.children import wait_until
-from tests.support.processes.servers import PalServer, new_id
+from tests.support.processes.servers import ServerProcess, new_checkout_id
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
 
@@ -28,7 +28,7 @@ def short_intervals(monkeypatch):
 @pytest.fixture(scope="module")
 def good(tmp_path_factory):
     """Return the name of a server with free seats."""
-    with PalServer(tmp_path_factory.mktemp("good") / "server") as server:
+    with ServerProcess(tmp_path_factory.mktemp("good") / "server") as server:
         server.write_license(F="permanent 99")
         yield server.start().servername
 
@@ -126,7 +126,7 @@ def test_a_form_in_use_stays_until_the_new_server_is_up(begin, deploy, server, i
 
 
 def test_the_place_in_the_queue_is_kept_until_other_servers_grant(begin, deploy, server, good):
-    server.start().take()
+    server.start().checkout()
     deploy(server.servername)
     before = reach(dialog := begin(), PageKind.QUEUED, "number 1 of 1")
     for content in (SEMICOLONS, server.servername):
@@ -139,13 +139,13 @@ def test_the_place_in_the_queue_is_kept_until_other_servers_grant(begin, deploy,
 
 
 def test_a_missing_file_starts_no_trial_in_the_queue(begin, deploy, server, local_license):
-    sign(server, local_license, Feature("F", seats=1)).take(taken := new_id())
+    sign(server, local_license, Feature("F", seats=1)).checkout(taken := new_checkout_id())
     local_license.write_trial("F", shipped=True)
     path = deploy(server.servername)
     reach(dialog := begin(**local_license.arguments), PageKind.QUEUED, "number 1 of 1")
     path.unlink()
     settle(dialog)
-    server.give_back(taken)
+    server.checkin(taken)
     with finish(dialog) as lease:
         assert not lease.is_trial
 
@@ -163,7 +163,7 @@ def test_a_removed_seat_is_retried_only_after_the_user_has_asked(begin, deploy, 
     deploy(server.start().servername)
     dialog = begin(lease := checkout("F", ttl=1))
     user = server.pool()["holders"][0]["holder"]["user"]
-    assert server.command("remove", "F", user, "--force").returncode == 0
+    assert server.run_command("remove", "F", user, "--force").returncode == 0
     reach(dialog, PageKind.LEASE, "has revoked")
     deploy(good)
     settle(dialog)

@@ -38,8 +38,8 @@ from tests.support.fixtures.dialogs import (  # noqa: F401
     set_site,
     sign,
 )
-from tests.support.processes.children import LIMIT_S, Child, wait_until
-from tests.support.processes.servers import new_id
+from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
+from tests.support.processes.servers import new_checkout_id
 
 pytestmark = pytest.mark.real
 
@@ -124,10 +124,10 @@ def test_help_keeps_what_the_user_has_typed(begin):
 
 
 def test_help_keeps_the_place_in_the_queue(begin, server):
-    server.start().take(taken := new_id())
+    server.start().checkout(taken := new_checkout_id())
     reach(dialog := begin(servers=server.servername), PageKind.QUEUED, "number 1 of 1")
     open_help(dialog)
-    server.give_back(taken)
+    server.checkin(taken)
     finish(dialog).checkin()
 
 
@@ -203,7 +203,9 @@ def test_a_single_buyer_is_sent_to_the_publisher_for_an_upgrade(begin, local_lic
 def test_a_slow_start_without_a_server_has_no_word_of_one(begin, trial, monkeypatch):
     may_go_on, check_out = threading.Event(), SeatCheckoutService.check_out
     monkeypatch.setattr(
-        SeatCheckoutService, "check_out", lambda *all_: may_go_on.wait(LIMIT_S) and check_out(*all_)
+        SeatCheckoutService,
+        "check_out",
+        lambda *all_: may_go_on.wait(WAIT_TIMEOUT_S) and check_out(*all_),
     )
     open_help(dialog := begin("F", SKETCH, **trial), computer_id())
     dialog.press(ButtonAction.BACK)
@@ -410,8 +412,8 @@ def test_the_browser_of_a_frozen_program_gets_the_environment_of_the_user(tmp_pa
         "QT_PLUGIN_PATH": "/opt/sketch/_internal/PySide6/Qt/plugins",
         "XDG_DATA_DIRS": "/opt/sketch/_internal/share:/opt/sketch/_internal2",
     } | ({"LD_LIBRARY_PATH_ORIG": own} if own else {})
-    with Child(FROZEN, environment=environment) as child:
-        assert child.wait_for("opened") == f"opened {status == 0}"
+    with PythonProcess(FROZEN, environment=environment) as child:
+        assert child.wait_for_line("opened") == f"opened {status == 0}"
     arguments, got = json.loads(browser.with_suffix(".json").read_text())
     assert arguments == ["https://shop.example/buy?a=1&b=%s"]
     assert got.get("LD_LIBRARY_PATH") == own

@@ -25,8 +25,8 @@ from palclient.dialog.controller.dialog_controller import (
 )
 from palclient.issuing import Feature, PublisherKey
 from tests.support.fixtures.dialogs import begin, environ, finish, reach, server, set_site, sign  # noqa: F401
-from tests.support.processes.children import LIMIT_S, wait_until
-from tests.support.processes.servers import new_id
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.servers import new_checkout_id
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
 
@@ -69,8 +69,8 @@ def test_publisher_keys_from_an_iterator_are_checked(begin, server):
 
 def test_a_typed_server_is_tried_with_the_key_of_the_site_and_saved(begin, server, tmp_path):
     (keys := tmp_path / "keys").write_text(KEY)
-    server.start("--access-keys", keys).take(
-        taken := new_id(), headers={"Authorization": f"Bearer {KEY}"}
+    server.start("--access-keys", keys).checkout(
+        taken := new_checkout_id(), headers={"Authorization": f"Bearer {KEY}"}
     )
     set_site(tmp_path, "27000@a;27000@b;27000@c", f"LICENSE_ACCESS_KEY={KEY}")
     dialog = begin()
@@ -80,7 +80,7 @@ def test_a_typed_server_is_tried_with_the_key_of_the_site_and_saved(begin, serve
     dialog.press(ButtonAction.CONNECT, server.servername)
     reach(dialog, PageKind.QUEUED, "pc7")
     assert str(find_servername().servername) == server.servername
-    server.give_back(taken)
+    server.checkin(taken)
     finish(dialog).checkin()
     checkout("F").checkin()
 
@@ -156,27 +156,27 @@ def test_a_failed_save_is_told_and_costs_no_seat(begin, server, tmp_path):
 
 
 def test_after_its_wait_the_user_can_queue_again_and_the_program_hears_it(begin, server):
-    server.start().take(taken := new_id())
+    server.start().checkout(taken := new_checkout_id())
     events = []
     dialog = begin(servers=server.servername, wait=0, on_event=events.append)
     page = reach(dialog, PageKind.POOL_FULL, "pc7")
     assert server.pool()["queued"] == 0
     dialog.press(page.default)
     reach(dialog, PageKind.QUEUED, "number 1 of 1")
-    server.give_back(taken)
+    server.checkin(taken)
     with finish(dialog):
         wait_until(lambda: {Waiting, Acquired} <= set(map(type, events)), "the events")
 
 
 def test_the_queue_goes_on_after_a_restart_of_the_server(begin, server):
-    server.start().take(taken := new_id())
+    server.start().checkout(taken := new_checkout_id())
     dialog = begin(servers=server.servername, timeout=0.5)
     reach(dialog, PageKind.QUEUED, "number 1")
     server.kill()
     reach(dialog, PageKind.NO_RESPONSE)
     server.start()
     reach(dialog, PageKind.QUEUED)
-    server.give_back(taken)
+    server.checkin(taken)
     finish(dialog).checkin()
 
 
@@ -204,7 +204,7 @@ def test_a_seat_that_arrives_after_cancel_is_returned(server, monkeypatch):
     def check_out_slowly(**arguments):
         # The test keeps the lease, since a dropped one would be returned anyway.
         leases.append(checkout(**arguments))
-        cancelled.wait(LIMIT_S)
+        cancelled.wait(WAIT_TIMEOUT_S)
         return leases[0]
 
     monkeypatch.setattr("palclient.dialog.services.seat_service.checkout", check_out_slowly)
@@ -217,7 +217,7 @@ def test_a_seat_that_arrives_after_cancel_is_returned(server, monkeypatch):
 
 
 def test_after_cancel_the_place_in_the_queue_is_given_up(server):
-    server.start().take()
+    server.start().checkout()
     with DialogController("F", None, {"servers": server.servername}) as dialog:
         dialog.press(reach(dialog, PageKind.QUEUED, "number 1 of 1").cancel)
     wait_until(lambda: server.pool()["queued"] == 0, "the queue is empty")
@@ -233,7 +233,7 @@ def test_a_borrowed_seat_is_used_before_a_server_is_asked(begin, server):
 
 
 def test_an_excluded_user_reads_whom_to_ask(begin, server):
-    server.options.write_text("INCLUDE F USER somebody-else\n")
+    server.options_file.write_text("INCLUDE F USER somebody-else\n")
     page = reach(begin(servers=server.start().servername), PageKind.REFUSED)
     assert page.text.startswith("You are not allowed to use F")
     assert "Ask your administrator" in page.text
@@ -301,10 +301,10 @@ def test_after_a_trial_nobody_is_sent_to_buy_while_the_server_is_down(begin, loc
 def test_with_publisher_keys_the_queue_works_and_a_module_not_bought_is_refused(
     begin, server, local_license
 ):
-    sign(server, local_license, Feature("F", seats=1)).take(taken := new_id())
+    sign(server, local_license, Feature("F", seats=1)).checkout(taken := new_checkout_id())
     arguments = {"servers": server.servername, **local_license.arguments}
     reach(begin("G", **arguments), PageKind.REFUSED, "has no license for G")
     dialog = begin(**arguments)
     assert reach(dialog, PageKind.QUEUED, "pc7").note == ""
-    server.give_back(taken)
+    server.checkin(taken)
     finish(dialog).checkin()

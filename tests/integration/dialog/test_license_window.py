@@ -35,7 +35,7 @@ from tests.support.fixtures.dialogs import (  # noqa: F401
     sign,
 )
 from tests.support.processes.children import wait_until
-from tests.support.processes.servers import PalServer, new_id
+from tests.support.processes.servers import ServerProcess, new_checkout_id
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
 
@@ -395,7 +395,7 @@ def test_a_user_whose_site_has_the_feature_is_never_told_to_buy(
     local_license.move_clock(days=4)
     assert_no_sale(reach(down := begin("F", SKETCH, **arguments), PageKind.NO_RESPONSE))
     down.__exit__()
-    sign(server, local_license, Feature("F", seats=1)).take()
+    sign(server, local_license, Feature("F", seats=1)).checkout()
     page = reach(begin("F", SKETCH, **local_license.arguments), PageKind.QUEUED, "pc7")
     assert_no_sale(page)
     assert "a license for Sketch" in page.text
@@ -471,7 +471,7 @@ def test_from_the_trial_to_a_seat_and_a_loan_and_back(begin, server, trial, loca
 
 
 def test_a_seat_that_may_not_be_borrowed_and_a_loan_that_is_denied(begin, server):
-    server.options.write_text("BORROW_LOWWATER F 1\n")
+    server.options_file.write_text("BORROW_LOWWATER F 1\n")
     name = server.start().servername
     assert (
         reach(begin(checkout("G", servers=name)), PageKind.LEASE, "cannot be borrowed").field
@@ -487,17 +487,17 @@ def test_a_seat_that_may_not_be_borrowed_and_a_loan_that_is_denied(begin, server
 def test_only_a_server_that_serves_replaces_the_present_one(begin, server, tmp_path):
     set_site(tmp_path, server.start().servername)
     dialog = begin(lease := checkout("F", timeout=2))
-    with PalServer(tmp_path / "new") as new:
+    with ServerProcess(tmp_path / "new") as new:
         name_server(dialog, new.servername)
         assert reach(dialog, PageKind.SERVER, "cannot be reached").server == new.servername
-        new.options.write_text("INCLUDE F USER somebody-else\n")
+        new.options_file.write_text("INCLUDE F USER somebody-else\n")
         dialog.press(ButtonAction.CONNECT, new.start().servername)
         reach(dialog, PageKind.SERVER, "not allowed")
         assert lease.valid is True
         assert server.pool()["in_use"] == 1
         assert not (tmp_path / "user").exists()
         new.kill()
-        new.options.unlink()
+        new.options_file.unlink()
         dialog.press(ButtonAction.CONNECT, new.start().servername)
         reach(dialog, PageKind.LEASE, new.servername)
         wait_until(lambda: server.pool()["in_use"] == 0, "the old seat is returned")
@@ -514,7 +514,7 @@ def test_a_silent_server_is_not_saved_because_the_trial_serves(begin, server, tr
 
 
 def test_a_full_pool_is_saved_and_the_trial_goes_on(begin, server, trial, local_license):
-    sign(server, local_license, Feature("F", seats=1)).take()
+    sign(server, local_license, Feature("F", seats=1)).checkout()
     dialog = begin(lease := checkout("F", **trial), SKETCH)
     reach(dialog, PageKind.LEASE, "Action.BUY")
     name_server(dialog, server.servername)
@@ -540,7 +540,7 @@ def test_a_trial_that_ends_in_the_open_window_is_replaced_by_a_license(
 
 @pytest.mark.parametrize("reacquire, words", [("auto", "as you use it"), ("never", "will not try")])
 def test_a_lost_seat_says_why_and_the_user_can_queue(begin, server, reacquire, words):
-    server.options.write_text("TIMEOUTALL 2\n")
+    server.options_file.write_text("TIMEOUTALL 2\n")
     lease = checkout("F", servers=server.start().servername, reacquire=reacquire)
     lease.touch()
     dialog = begin(lease, SKETCH)
@@ -548,12 +548,12 @@ def test_a_lost_seat_says_why_and_the_user_can_queue(begin, server, reacquire, w
     assert words in page.status
     assert_no_sale(page)
     wait_until(lambda: server.pool()["in_use"] == 0, "the seat is free")
-    server.take(taken := new_id())
+    server.checkout(taken := new_checkout_id())
     with lease.busy():
         dialog.press(ButtonAction.RETRY)
         reach(dialog, PageKind.QUEUED, "pc7")
         reach(dialog, PageKind.QUEUED, "number 1 of 1")
-        server.give_back(taken)
+        server.checkin(taken)
         reach(dialog, PageKind.LEASE, "from your server")
         assert lease.valid
 
@@ -562,7 +562,7 @@ def test_a_seat_that_the_administrator_removed_is_taken_again_only_on_request(be
     with Client(server.start().servername) as client:
         dialog = begin(lease := client.checkout("F", ttl=1))
         user = server.pool()["holders"][0]["holder"]["user"]
-        assert server.command("remove", "F", user, "--force").returncode == 0
+        assert server.run_command("remove", "F", user, "--force").returncode == 0
         page = reach(dialog, PageKind.LEASE, "has revoked")
         assert "will not try" in page.status
         assert "revoked your license for F. Close this window, save your work" in page.text

@@ -10,7 +10,7 @@ pytestmark = pytest.mark.real
 
 
 def test_full_pool_is_reported_once(begin, server):
-    server.start().take()
+    server.start().checkout()
     dialog = begin(servers=server.servername, wait=0)
     page = reach(dialog, PageKind.POOL_FULL)
     assert page.heading == "All licenses are in use"
@@ -24,8 +24,10 @@ def test_full_pool_is_reported_once(begin, server):
 
 def test_reserved_seat_is_not_reported_as_in_use(begin, server):
     server.write_license(F="permanent 2")
-    server.license.with_name(f"{server.vendor}.opt").write_text("RESERVE 1 F USER someone-else\n")
-    server.start().take()
+    server.license_file.with_name(f"{server.vendor}.opt").write_text(
+        "RESERVE 1 F USER someone-else\n"
+    )
+    server.start().checkout()
     page = reach(begin(servers=server.servername, wait=0), PageKind.POOL_FULL)
     assert page.heading == "No license is available to you right now"
     assert "reserved for other users" in page.text

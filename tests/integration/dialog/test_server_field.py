@@ -9,8 +9,8 @@ from palclient import checkout, find_servername
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
 from palclient.dialog.services.server_input import parse_server_input
 from tests.support.fixtures.dialogs import begin, environ, finish, reach, server, set_site  # noqa: F401
-from tests.support.processes.children import STEADY_S
-from tests.support.processes.servers import PalServer
+from tests.support.processes.children import SLOW_HEARTBEAT_S
+from tests.support.processes.servers import ServerProcess
 
 pytestmark = pytest.mark.real
 
@@ -113,7 +113,7 @@ def test_a_plain_server_is_refused_with_the_file_that_has_saved_tls(
 ):
     lease = finish(connect(begin(), server.start(*trusted).servername))
     saved = (path := tmp_path / "user/palclient.ini").read_bytes()
-    with PalServer(tmp_path / "plain") as plain:
+    with ServerProcess(tmp_path / "plain") as plain:
         dialog = connect(begin(lease), plain.start().servername)
         assert "date" not in reach(dialog, PageKind.SERVER, NO_TLS).problem
         details = dialog.press(ButtonAction.COPY_DETAILS)
@@ -175,7 +175,7 @@ def test_an_https_address_without_a_port_means_443():
 
 @pytest.fixture(scope="module")
 def three():
-    with FakeTriad(features={"F": 1}, in_process=True, heartbeat_s=STEADY_S) as triad:
+    with FakeTriad(features={"F": 1}, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving()
         yield triad
 

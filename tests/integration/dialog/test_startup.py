@@ -15,8 +15,8 @@ from palclient.dialog.loop import acquire_lease, is_dialog_open
 from palclient.dialog.pages.model import ButtonAction, PageKind
 from palclient.issuing import PublisherKey
 from tests.support.fixtures.dialogs import environ, server  # noqa: F401 - fixtures
-from tests.support.processes.children import LIMIT_S, wait_until
-from tests.support.processes.servers import new_id
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.servers import new_checkout_id
 
 
 class View:
@@ -28,7 +28,7 @@ class View:
         self.is_parent_open = True
         self.load = on_load
         self._on_page = on_page
-        self._deadline = time.monotonic() + LIMIT_S
+        self._deadline = time.monotonic() + WAIT_TIMEOUT_S
 
     def run_events(self, duration_ms):
         assert is_dialog_open()
@@ -66,7 +66,7 @@ class SlowCheckout:
 
     def __call__(self, **arguments):
         self.leases.append(lease := checkout(**arguments))
-        self.may_return.wait(LIMIT_S)
+        self.may_return.wait(WAIT_TIMEOUT_S)
         return lease
 
 
@@ -97,11 +97,11 @@ def test_a_slow_checkout_is_not_repeated(server, slow):
 
 
 def test_a_denial_leads_to_the_queue(server):
-    server.start().take(taken := new_id())
+    server.start().checkout(taken := new_checkout_id())
 
     def release_seat(page):
         if "number 1 of 1" in str(page):
-            server.give_back(taken)
+            server.checkin(taken)
 
     with acquire(View(on_page=release_seat), servers=server.servername) as lease:
         assert lease.valid
@@ -110,7 +110,7 @@ def test_a_denial_leads_to_the_queue(server):
 @pytest.mark.parametrize("has_dialog", [False, True])
 def test_a_seat_that_arrives_after_cancel_is_released(server, slow, monkeypatch, has_dialog):
     view = View()
-    monkeypatch.setattr(startup, "QUIET_S", 0.0 if has_dialog else LIMIT_S)
+    monkeypatch.setattr(startup, "QUIET_S", 0.0 if has_dialog else WAIT_TIMEOUT_S)
     run_events = view.run_events
     view.run_events = lambda duration_ms: run_events(duration_ms) and not slow.leases
     assert acquire(view, servers=server.start().servername) is None
@@ -126,7 +126,7 @@ def test_a_slow_checkout_succeeds_if_the_dialog_cannot_be_loaded(server, slow, c
 
 
 def test_a_denial_raises_the_import_error_if_the_dialog_cannot_be_loaded(server, monkeypatch):
-    server.start().take()
+    server.start().checkout()
     monkeypatch.setitem(sys.modules, "palclient.dialog.controller.dialog_controller", None)
     with pytest.raises(ImportError):
         acquire(View(), servers=server.servername)
@@ -134,7 +134,7 @@ def test_a_denial_raises_the_import_error_if_the_dialog_cannot_be_loaded(server,
 
 
 def test_a_reminder_is_shown_once(ending_trial, monkeypatch):
-    monkeypatch.setattr(startup, "QUIET_S", LIMIT_S)
+    monkeypatch.setattr(startup, "QUIET_S", WAIT_TIMEOUT_S)
     for is_due in (True, False):
         view = View(on_page=lambda page: page.state is PageKind.LEASE and ButtonAction.CONTINUE)
         with ending_trial(view) as lease:
@@ -144,7 +144,7 @@ def test_a_reminder_is_shown_once(ending_trial, monkeypatch):
 
 @pytest.mark.parametrize("module", ["controller.dialog_controller", "services.reminder_schedule"])
 def test_a_reminder_that_cannot_be_loaded_does_not_end_the_lease(ending_trial, monkeypatch, module):
-    monkeypatch.setattr(startup, "QUIET_S", LIMIT_S)
+    monkeypatch.setattr(startup, "QUIET_S", WAIT_TIMEOUT_S)
     monkeypatch.setitem(sys.modules, f"palclient.dialog.{module}", None)
     with ending_trial(View()) as lease:
         assert lease.valid

@@ -27,8 +27,8 @@ from palclient.cli.triad import help_text, parse_command
 from tests.support import probing
 from tests.support.ports import free_ports
 from tests.support.probing import LIMIT_S, wait_for
-from tests.support.processes.children import BRISK_S
-from tests.support.processes.windows_events import ask_to_end
+from tests.support.processes.children import FAST_HEARTBEAT_S
+from tests.support.processes.windows_events import request_shutdown
 
 pytestmark = pytest.mark.real
 
@@ -39,7 +39,7 @@ ID = "0f4e8a5e-0c53-4b2d-9a9e-3d5f7c1f2b60"
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """Share one triad among all tests of this module."""
-    with FakeTriad(features={"X": 5}, ttl_s=30.0, heartbeat_s=BRISK_S) as triad:
+    with FakeTriad(features={"X": 5}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad
 
@@ -391,7 +391,7 @@ def test_without_a_terminal_end_of_input_does_not_quit() -> None:
                 )[0]
                 == 200
             )
-        ask_to_end(hand)
+        request_shutdown(hand)
         out, err = hand.communicate(timeout=LIMIT_S)
     assert hand.returncode == 0
     assert out == ""
@@ -432,7 +432,9 @@ def test_the_documented_failover_with_curl_works(tmp_path: Path) -> None:
     port = str(*free_ports(1))
     words = start.split()
     assert words[:3] == ["palclient", "triad", "--control"]
-    with run_palclient_triad("--control", port, *words[4:], "--heartbeat", str(BRISK_S)) as hand:
+    with run_palclient_triad(
+        "--control", port, *words[4:], "--heartbeat", str(FAST_HEARTBEAT_S)
+    ) as hand:
         assert hand.stdout is not None
         while not hand.stdout.readline().startswith("Control:"):
             assert hand.poll() is None
@@ -445,7 +447,7 @@ def test_the_documented_failover_with_curl_works(tmp_path: Path) -> None:
             timeout=LIMIT_S,
             check=False,
         )
-        ask_to_end(hand)
+        request_shutdown(hand)
         hand.communicate(timeout=LIMIT_S)
     assert done.returncode == 0
     assert done.stderr == ""

@@ -14,7 +14,7 @@ import pytest
 from fakeserver import FakeNode, FakeTriad
 from palclient import Client
 from palserver.model.limits import MAX_LONG_POLL_S
-from tests.support.processes.children import STEADY_S, wait_until
+from tests.support.processes.children import SLOW_HEARTBEAT_S, wait_until
 
 resource = pytest.importorskip("resource", reason="POSIX only: limits of descriptors")
 
@@ -72,7 +72,7 @@ def limit(node: FakeNode, descriptors: int) -> None:
 @pytest.mark.parametrize("descriptors", [1024, 256])
 def test_idle_connections_make_room_for_a_newcomer(descriptors: int) -> None:
     """The longest unused connection is closed, and the log says nothing of it."""
-    with FakeTriad(features={"X": 5}, heartbeat_s=STEADY_S) as triad, ExitStack() as stack:
+    with FakeTriad(features={"X": 5}, heartbeat_s=SLOW_HEARTBEAT_S) as triad, ExitStack() as stack:
         master = triad.wait_until_serving(LIMIT_S)
         limit(master, descriptors)
         address = master.host, master.port

@@ -14,7 +14,7 @@ from uuid import uuid4
 import pytest
 
 from fakeserver import FakeTriad
-from tests.support.processes.children import BRISK_S
+from tests.support.processes.children import FAST_HEARTBEAT_S
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -77,7 +77,7 @@ def test_a_generated_client_keeps_a_seat_through_four_failovers(package: str) ->
     )
     ids = generated.value("ids", {"ids": [lease_id]})
     with FakeTriad(
-        features={"X": 1}, ttl_s=30.0, primary_is_master=False, heartbeat_s=BRISK_S
+        features={"X": 1}, ttl_s=30.0, primary_is_master=False, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:
         master = triad.wait_for_master(timeout=10)
         grant = generated.call("take_seats", str(master.endpoint), id=lease_id, body=asked)

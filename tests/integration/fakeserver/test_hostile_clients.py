@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from fakeserver import FakeTriad
 from fakeserver.model.peer_messages import Kind
-from tests.support.processes.children import STEADY_S
+from tests.support.processes.children import SLOW_HEARTBEAT_S
 
 pytestmark = [pytest.mark.long, pytest.mark.real]
 
@@ -31,7 +31,7 @@ KINDS = ("heartbeat", "vote", "append", "table", "transfer")
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """Share a triad."""
-    with FakeTriad(features={"X": 5}, ttl_s=30.0, heartbeat_s=STEADY_S) as triad:
+    with FakeTriad(features={"X": 5}, ttl_s=30.0, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad
         assert triad.wait_for_master(LIMIT_S) is triad.primary

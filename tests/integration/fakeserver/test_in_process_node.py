@@ -27,7 +27,7 @@ from tests.support.fake_requests import (
     refuses_connections,
     take_seat,
 )
-from tests.support.processes.children import BRISK_S, STEADY_S, wait_until
+from tests.support.processes.children import FAST_HEARTBEAT_S, SLOW_HEARTBEAT_S, wait_until
 
 pytestmark = pytest.mark.real
 
@@ -36,7 +36,7 @@ pytestmark = pytest.mark.real
 def triad() -> Iterator[FakeTriad]:
     """Yield a serving in-process triad."""
     with FakeTriad(
-        features={"X": 2}, in_process=True, ttl_s=30.0, heartbeat_s=BRISK_S
+        features={"X": 2}, in_process=True, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:  # no client renews here
         triad.wait_until_serving(LIMIT_S)
         yield triad
@@ -91,7 +91,9 @@ def test_a_frozen_node_can_be_killed_and_started_again(triad: FakeTriad) -> None
 def test_a_stopped_master_hands_over(triad: FakeTriad) -> None:
     """E6: the successor must be reachable in both directions, which takes one or two heartbeats."""
     serving = triad.journal.named("serving")[-1]
-    wait_until(lambda: now_s() - serving.at_s > 3 * BRISK_S, "three heartbeats have passed")
+    wait_until(
+        lambda: now_s() - serving.at_s > 3 * FAST_HEARTBEAT_S, "three heartbeats have passed"
+    )
     triad.primary.stop()
     assert triad.wait_for_master(LIMIT_S) is triad.secondary
     assert triad.journal.named("handed_over")
@@ -134,7 +136,7 @@ def test_closing_leaves_no_thread_port_or_node(tmp_path: Path) -> None:
     """No thread, port or frozen node remains; a second triad reuses the stored state."""
     name = str(uuid.uuid4())
     with FakeTriad(
-        features={"X": 2}, in_process=True, state_dir=tmp_path, heartbeat_s=BRISK_S
+        features={"X": 2}, in_process=True, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:
         triad.wait_until_serving(LIMIT_S)
         assert len(threads()) == 1
@@ -143,7 +145,7 @@ def test_closing_leaves_no_thread_port_or_node(tmp_path: Path) -> None:
     assert threads() == []
     assert all(refuses_connections(node) for node in triad.nodes)
     with FakeTriad(
-        features={"X": 2}, in_process=True, state_dir=tmp_path, heartbeat_s=BRISK_S
+        features={"X": 2}, in_process=True, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:
         triad.wait_for_master(LIMIT_S)
         assert triad.usage()["features"][0]["holders"][0]["id"] == name
@@ -257,7 +259,7 @@ def test_a_reset_without_a_serving_node_raises(
 
 def test_a_closed_triad_starts_no_node_and_keeps_no_port() -> None:
     """All methods of a closed triad return at once."""
-    with FakeTriad(features={"X": 2}, in_process=True, heartbeat_s=STEADY_S) as triad:
+    with FakeTriad(features={"X": 2}, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving(LIMIT_S)
     for node in triad.nodes:
         with pytest.raises(FakeTriadError, match="is closed"):
@@ -272,7 +274,7 @@ def test_inside_returns_the_reply_of_a_node_behind_faults(*, in_process: bool) -
 
     A call that gets no reply does not block.
     """
-    with FakeTriad(features={"X": 2}, in_process=in_process, heartbeat_s=STEADY_S) as triad:
+    with FakeTriad(features={"X": 2}, in_process=in_process, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         triad.primary.slow(0.001)  # without a fault, the request would use the network
         seen = triad.primary.inside("/nonsense")

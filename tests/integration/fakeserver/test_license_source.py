@@ -20,7 +20,12 @@ from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.text_signing import sign_license
 from tests.support.fake_requests import ASKED, ask
-from tests.support.processes.children import BRISK_S, LIMIT_S, STEADY_S, wait_until
+from tests.support.processes.children import (
+    FAST_HEARTBEAT_S,
+    SLOW_HEARTBEAT_S,
+    WAIT_TIMEOUT_S,
+    wait_until,
+)
 
 pytestmark = pytest.mark.real
 
@@ -122,9 +127,13 @@ def test_reports_name_the_vendor_daemon_of_the_license_file(
     file = written(tmp_path, f"{servers}VENDOR acme\nVENDOR other\n{features}")
     hosts = ["127.0.0.1"] * 3
     with FakeTriad(
-        license_file=file, ports=(0, 0, 0), hosts=hosts, in_process=True, heartbeat_s=STEADY_S
+        license_file=file,
+        ports=(0, 0, 0),
+        hosts=hosts,
+        in_process=True,
+        heartbeat_s=SLOW_HEARTBEAT_S,
     ) as triad:
-        master = triad.wait_until_serving(LIMIT_S)
+        master = triad.wait_until_serving(WAIT_TIMEOUT_S)
         with Client(triad.servername) as client, client.checkout("X"):
             assert [pool.vendor for pool in client.usage()] == ["acme", "other"]
             assert cli.main(["status", "--servers", triad.servername, "--lmstat"]) == 0
@@ -286,10 +295,10 @@ def test_usage_adds_up_at_a_master_with_fewer_seats(two_and_five: tuple[Path, Pa
         ) as triad,
         Client(triad.servername) as client,
     ):
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         leases = [client.checkout("X") for _ in range(4)]
         triad.primary.kill()
-        triad.wait_for_master(LIMIT_S)
+        triad.wait_for_master(WAIT_TIMEOUT_S)
         [pool] = client.usage()
         assert pool.total == 2
         assert pool.in_use == len(leases)
@@ -308,12 +317,12 @@ def test_usage_has_the_seats_of_a_pool_that_the_new_master_lacks(
         ports=(0, 0, 0),
         hosts=hosts,
         in_process=True,
-        heartbeat_s=BRISK_S,
+        heartbeat_s=FAST_HEARTBEAT_S,
         ttl_s=60.0,
     ) as triad:
-        assert code(triad.wait_until_serving(LIMIT_S), "ann", feature="Y") == 201
+        assert code(triad.wait_until_serving(WAIT_TIMEOUT_S), "ann", feature="Y") == 201
         triad.primary.kill()
-        triad.wait_for_master(LIMIT_S)
+        triad.wait_for_master(WAIT_TIMEOUT_S)
         with Client(triad.servername) as client:
             pools = client.usage()
     shown = [(pool.feature, pool.total, pool.in_use, len(pool.holders)) for pool in pools]
@@ -333,9 +342,9 @@ def test_the_master_and_status_tell_that_license_files_differ(
         ports=(0, 0, 0),
         hosts=["127.0.0.1"] * 3,
         in_process=True,
-        heartbeat_s=BRISK_S,
+        heartbeat_s=FAST_HEARTBEAT_S,
     ) as triad:
-        master = triad.wait_until_serving(LIMIT_S)
+        master = triad.wait_until_serving(WAIT_TIMEOUT_S)
         here, other, last = (f"{node.port}@127.0.0.1" for node in triad.nodes)
         wait_until(
             lambda: f"{last} has other licenses than {here}" in "\n".join(master.log_lines()),
@@ -376,7 +385,7 @@ def test_a_server_without_a_port_uses_the_first_free_port(tmp_path: Path) -> Non
 def test_a_triads_generated_license_can_start_another_triad(tmp_path: Path) -> None:
     """API: write_license writes a valid file; a triad started from it has the same SERVERNAME."""
     with FakeTriad(
-        features={"X": 3, "Y": 1}, primary_is_master=False, heartbeat_s=STEADY_S
+        features={"X": 3, "Y": 1}, primary_is_master=False, heartbeat_s=SLOW_HEARTBEAT_S
     ) as triad:
         file = triad.write_license(tmp_path / "license.dat")
         read = read_license_file(file)
@@ -478,9 +487,9 @@ def test_seats_of_an_expired_line_fill_no_reservation(tmp_path: Path) -> None:
         ports=(0, 0, 0),
         hosts=["127.0.0.1"] * 3,
         in_process=True,
-        heartbeat_s=STEADY_S,
+        heartbeat_s=SLOW_HEARTBEAT_S,
     ) as triad:
-        master = triad.wait_until_serving(LIMIT_S)
+        master = triad.wait_until_serving(WAIT_TIMEOUT_S)
         assert [code(master, user) for user in ("bob", "bob", "ann", "ann")] == [201, -101, 201, -4]
         with (
             Client(triad.servername) as client,

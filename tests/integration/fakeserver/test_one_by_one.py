@@ -14,7 +14,7 @@ import trustme
 from fakeserver.__main__ import main
 from palclient import Client, cli
 from tests.support.ports import free_ports
-from tests.support.processes.children import BRISK_S, Child, wait_until
+from tests.support.processes.children import FAST_HEARTBEAT_S, PythonProcess, wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.real]
 
@@ -27,13 +27,13 @@ def nodes(
     ports: Sequence[int],
     given: Mapping[str, Sequence[str]],
     environment: Mapping[str, str],
-) -> Iterator[list[Child]]:
+) -> Iterator[list[PythonProcess]]:
     """Start nodes, each with arguments of its own."""
     servers = ",".join(f"{port}@127.0.0.1" for port in ports)
     with ExitStack() as stack:
         started = [
             stack.enter_context(
-                Child(
+                PythonProcess(
                     "fakeserver",
                     *("--triad", servers, "--feature", "X=1", "--node", role),
                     *("--state-dir", str(folder / role), *own),
@@ -44,7 +44,7 @@ def nodes(
             for role, own in given.items()
         ]
         for node in started:
-            node.wait_for("@127.0.0.1")
+            node.wait_for_line("@127.0.0.1")
         yield started
 
 
@@ -61,10 +61,10 @@ def test_servers_with_different_secrets_are_told(tmp_path: Path) -> None:
     with nodes(tmp_path, ports, given, secrets) as started:
         wait_for_log(tmp_path / "primary", "different secrets")
         started[0].process.terminate()
-        started[0].end()
+        started[0].wait_for_exit()
     said = f"{ports[1]}@127.0.0.1 rejected this server because they have different secrets"
-    assert started[0].complained.count(said) == 1
-    assert "the secret of" not in started[0].complained
+    assert started[0].stderr.count(said) == 1
+    assert "the secret of" not in started[0].stderr
 
 
 # ----------------------------------------------------------------------------------- certificates
@@ -100,7 +100,7 @@ def status_of_heartbeat(port: int, authority: trustme.CA, own: trustme.LeafCert 
 def test_servers_know_each_other_by_their_certificates(tmp_path: Path) -> None:
     """Without a secret, each with a certificate of its own; strangers are refused."""
     authority, ports = trustme.CA(), free_ports(3)
-    beat = "--heartbeat", str(BRISK_S)
+    beat = "--heartbeat", str(FAST_HEARTBEAT_S)
     given = {role: [*certificate(tmp_path, role, authority, "127.0.0.1"), *beat] for role in ROLES}
     servers = ",".join(f"{port}@127.0.0.1" for port in ports)
     with (
@@ -147,6 +147,6 @@ def test_servers_sign_with_the_keys_that_the_publisher_has_licensed(
         assert words in capsys.readouterr().err
     with ExitStack() as stack:
         for role in ROLES:
-            stack.enter_context(Child("fakeserver", *arguments(role, role), module=True))
+            stack.enter_context(PythonProcess("fakeserver", *arguments(role, role), module=True))
         with Client(servers, publisher_keys=[publisher]) as client:
             client.checkout("X", timeout=30).checkin()

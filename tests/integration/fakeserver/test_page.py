@@ -32,7 +32,7 @@ from palclient.models import Holder
 from tests.support import probing
 from tests.support.probing import LIMIT_S, wait_for
 from tests.support.probing import ask_control as ask
-from tests.support.processes.children import BRISK_S
+from tests.support.processes.children import FAST_HEARTBEAT_S
 
 pytestmark = pytest.mark.real
 
@@ -43,7 +43,9 @@ HOSTILE = '<img src=x onerror="alert(1)">'
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """Share one triad among all tests of this module."""
-    with FakeTriad(features=FEATURES, in_process=True, ttl_s=60.0, heartbeat_s=BRISK_S) as triad:
+    with FakeTriad(
+        features=FEATURES, in_process=True, ttl_s=60.0, heartbeat_s=FAST_HEARTBEAT_S
+    ) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad
 

@@ -29,8 +29,8 @@ from fakeserver.fixtures.cache import CACHE_LIMIT, MAX_RETIRED_TRIADS, TriadCach
 from palclient import Client
 from pytest_palclient import settings_of
 from tests.support.fake_requests import in_use, take_seat
-from tests.support.processes.children import Child, own_temporary_folder, wait_until
-from tests.support.releases import home
+from tests.support.processes.children import PythonProcess, pytest_basetemp_option, wait_until
+from tests.support.releases import home_environment
 
 pytestmark = pytest.mark.long
 
@@ -88,7 +88,7 @@ def run_suite(
         "no:cacheprovider",
         "--rootdir",
         str(folder),
-        own_temporary_folder(folder),
+        pytest_basetemp_option(folder),
         *options,
     ]
     environment = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(ROOT), "PATH": ""}
@@ -276,12 +276,12 @@ test_after = test_before
 
 @pytest.mark.real
 def test_the_borrowed_seats_of_the_developer_are_left_alone(tmp_path, monkeypatch, cache):
-    for name, value in home(tmp_path).items():
+    for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
     with Client(cache.fresh({"features": {"X": 1}}).servername) as client:
         client.borrow("X", for_s=600)
     (tmp_path / "test_it.py").write_text(AWAY, encoding="utf-8")
-    done = run_suite(tmp_path, **home(tmp_path))
+    done = run_suite(tmp_path, **home_environment(tmp_path))
     assert "3 passed" in done.stdout, done.stdout
 
 
@@ -486,10 +486,10 @@ def test_a_child_that_has_not_connected_yet_prevents_reuse_while_it_runs(cache, 
 @pytest.mark.real
 @pytest.mark.parametrize("checks_in", [False, True])
 def test_an_older_process_prevents_reuse_unless_it_has_checked_in(cache, checks_in):
-    with Child(WORKER) as worker:
+    with PythonProcess(WORKER) as worker:
         with cache.use(ONE_SEAT, 1.0) as test:
             worker.send_line(test.triad.servername)
-            worker.wait_for("holding")
+            worker.wait_for_line("holding")
             if checks_in:
                 worker.send_line()
             last = "IN" if checks_in else "OUT"

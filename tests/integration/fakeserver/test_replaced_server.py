@@ -9,7 +9,7 @@ import pytest
 
 from fakeserver.backends.state_dirs import SERVERS_FILE, find_state_dir, record_servers
 from tests.support.ports import free_ports
-from tests.support.processes.children import Child, wait_until
+from tests.support.processes.children import PythonProcess, wait_until
 
 ROLES = ("primary", "secondary", "tertiary")
 
@@ -26,8 +26,10 @@ def running(folder, numbers, port, way):
             words = ["--listen", "--license", str(folder / "license.dat"), "--node", role]
             words += {"folder": ["--state-dir", home], "id": ["--cluster", "ours"]}.get(way, [])
             names = {"XDG_STATE_HOME": home, "FAKESERVER_SECRET": "sixteen-characters"}
-            child = Child("fakeserver", *words, "--heartbeat=0.4", module=True, environment=names)
-            stack.enter_context(child).wait_for(role)
+            child = PythonProcess(
+                "fakeserver", *words, "--heartbeat=0.4", module=True, environment=names
+            )
+            stack.enter_context(child).wait_for_line(role)
         http = stack.enter_context(httpx.Client(trust_env=False))
 
         def is_whole():

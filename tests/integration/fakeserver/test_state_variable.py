@@ -5,7 +5,11 @@ import sys
 
 import pytest
 
-from tests.support.processes.children import LIMIT_S, clean_environment, own_temporary_folder
+from tests.support.processes.children import (
+    WAIT_TIMEOUT_S,
+    clean_environment,
+    pytest_basetemp_option,
+)
 
 SUITE = """
 import os
@@ -25,12 +29,12 @@ def test_next():
 def test_the_variable_is_restored_after_a_test_that_patches_it(tmp_path):
     (tmp_path / "test_suite.py").write_text(SUITE)
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", "fakeserver", own_temporary_folder(tmp_path)],
+        [sys.executable, "-m", "pytest", "-p", "fakeserver", pytest_basetemp_option(tmp_path)],
         cwd=tmp_path,
         env=clean_environment({"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}),
         capture_output=True,
         text=True,
-        timeout=LIMIT_S,
+        timeout=WAIT_TIMEOUT_S,
         check=False,
     )
     assert "2 passed" in done.stdout

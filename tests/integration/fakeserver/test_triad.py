@@ -32,8 +32,8 @@ from tests.support.fake_requests import (
     refuses_connections,
     take_seat,
 )
-from tests.support.processes.children import BRISK_S, STEADY_S, wait_until
-from tests.support.processes.windows_events import ask_to_end, is_running
+from tests.support.processes.children import FAST_HEARTBEAT_S, SLOW_HEARTBEAT_S, wait_until
+from tests.support.processes.windows_events import is_running, request_shutdown
 from tests.support.systems import needs_posix
 
 pytestmark = [pytest.mark.long, pytest.mark.real]
@@ -66,7 +66,7 @@ def is_alive(pid: int) -> bool:
 @pytest.fixture(scope="module")
 def whole() -> Iterator[FakeTriad]:
     """Share a triad."""
-    with FakeTriad(features={"X": 5}, heartbeat_s=STEADY_S) as triad:
+    with FakeTriad(features={"X": 5}, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad
 
@@ -87,7 +87,7 @@ def test_the_primary_serves_first_although_it_starts_slowly(monkeypatch) -> None
     slow = "import sys, time\ntime.sleep(3 * (sys.argv[1] == 'primary'))\n"
     monkeypatch.setattr(launcher, "shared_fork_server", lambda: None)
     monkeypatch.setattr(subprocess_node, "BOOTSTRAP_CODE", slow + subprocess_node.BOOTSTRAP_CODE)
-    with FakeTriad(heartbeat_s=BRISK_S) as triad:
+    with FakeTriad(heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         assert triad.journal.named("elected")[0].node == "primary"
 
@@ -147,7 +147,7 @@ def test_a_queue_position_survives_a_failover() -> None:
             **{"Prefer": "wait=10", "After-Term": str(term)},
         )
 
-    with FakeTriad(features={"X": 1}, ttl_s=30, heartbeat_s=BRISK_S) as triad:
+    with FakeTriad(features={"X": 1}, ttl_s=30, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         term = take_seat(triad.primary, holding)[1]["term"]
         assert [queue_up(triad.primary, name)[1]["position"] for name in (first, second)] == [1, 2]
@@ -160,7 +160,7 @@ def test_a_queue_position_survives_a_failover() -> None:
 def test_the_new_master_continues_both_logs(tmp_path: Path) -> None:
     """T6, T14: only the master writes them; `report()` returns the triad's log in order."""
     name = str(uuid.uuid4())
-    with FakeTriad(features={"X": 1}, state_dir=tmp_path, heartbeat_s=BRISK_S) as triad:
+    with FakeTriad(features={"X": 1}, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         term = take_seat(triad.primary, name)[1]["term"]
         assert triad.secondary.log_lines() == ()
@@ -205,7 +205,7 @@ def test_a_seat_survives_the_kill_and_restart_of_the_primary() -> None:
     """
     name = str(uuid.uuid4())
     with FakeTriad(
-        features={"X": 5}, ttl_s=30.0, heartbeat_s=BRISK_S
+        features={"X": 5}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:  # no client renews here, and the machine may be slow
         triad.wait_until_serving(LIMIT_S)
         granted = take_seat(triad.primary, name)[1]
@@ -237,7 +237,7 @@ def test_without_primary_is_master_the_first_master_serves_until_it_freezes() ->
         features={"X": 5},
         primary_is_master=False,
         start=("secondary", "tertiary"),
-        heartbeat_s=BRISK_S,
+        heartbeat_s=FAST_HEARTBEAT_S,
     ) as triad:
         assert triad.primary.state == "down"
         assert triad.wait_for_master(LIMIT_S) is triad.secondary
@@ -260,7 +260,7 @@ def test_a_cleanly_stopped_master_hands_over() -> None:
     """E6: the seat survives the handover; the last remaining node does not serve (T1)."""
     name = str(uuid.uuid4())
     with FakeTriad(
-        features={"X": 5}, ttl_s=30.0, heartbeat_s=BRISK_S
+        features={"X": 5}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:  # no client renews here, and the machine may be slow
         triad.wait_until_serving(LIMIT_S)
         granted = take_seat(triad.primary, name)[1]
@@ -285,7 +285,7 @@ def test_a_cleanly_stopped_master_hands_over() -> None:
 def test_a_stopping_node_is_reported_as_standby_or_down(in_process: bool) -> None:  # noqa: FBT001
     """While a node stops, its state can be read at any instant."""
     with (
-        FakeTriad(in_process=in_process, heartbeat_s=STEADY_S) as triad,
+        FakeTriad(in_process=in_process, heartbeat_s=SLOW_HEARTBEAT_S) as triad,
         ThreadPoolExecutor(1) as pool,
     ):
         triad.wait_until_serving(LIMIT_S)
@@ -305,7 +305,7 @@ def test_a_stopping_node_is_reported_as_standby_or_down(in_process: bool) -> Non
 @pytest.mark.parametrize("in_process", [False, True])
 def test_a_node_that_starts_is_down_for_other_threads(in_process: bool) -> None:  # noqa: FBT001
     """Otherwise one that asks it would take the line by which the node reports that it is ready."""
-    with FakeTriad(in_process=in_process, heartbeat_s=STEADY_S) as triad:
+    with FakeTriad(in_process=in_process, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         primary = triad.primary
         primary.latency(0)  # so that it is asked over the same pipe
         receive = primary.looking_inside("/v1/status")
@@ -320,9 +320,13 @@ def test_a_node_that_starts_is_down_for_other_threads(in_process: bool) -> None:
 def test_a_triad_restores_its_state(tmp_path: Path) -> None:
     """E7: the term does not decrease, and a seat in use stays in use."""
     name = str(uuid.uuid4())
-    with FakeTriad(features={"X": 5}, ttl_s=30.0, state_dir=tmp_path, heartbeat_s=BRISK_S) as triad:
+    with FakeTriad(
+        features={"X": 5}, ttl_s=30.0, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S
+    ) as triad:
         first = take_seat_somewhere(triad, name)[1]
-    with FakeTriad(features={"X": 5}, ttl_s=30.0, state_dir=tmp_path, heartbeat_s=BRISK_S) as triad:
+    with FakeTriad(
+        features={"X": 5}, ttl_s=30.0, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S
+    ) as triad:
         status, again = take_seat_somewhere(triad, name)
         assert status == 200
         assert again["seq"] == first["seq"]
@@ -353,7 +357,7 @@ def test_the_state_of_another_cluster_is_refused_with_a_reason(tmp_path: Path) -
 
 def test_swapped_folders_are_refused_with_a_reason(tmp_path: Path) -> None:
     """The state of another node of the same cluster."""
-    with FakeTriad(features={"X": 5}, state_dir=tmp_path, heartbeat_s=STEADY_S) as triad:
+    with FakeTriad(features={"X": 5}, state_dir=tmp_path, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving(LIMIT_S)
     (tmp_path / "primary").rename(tmp_path / "kept")
     (tmp_path / "secondary").rename(tmp_path / "primary")
@@ -497,7 +501,7 @@ def test_palclient_triad_prints_its_servername_and_ends_on_a_signal() -> None:
         port = int(value.removeprefix("SERVERNAME=").partition("@")[0])
         assert section == "[Network]\n"
         socket.create_connection(("127.0.0.1", port), timeout=LIMIT_S).close()
-        ask_to_end(by_hand)
+        request_shutdown(by_hand)
         assert by_hand.wait(LIMIT_S) == 0
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(("127.0.0.1", port), timeout=LIMIT_S)
@@ -508,7 +512,7 @@ def test_a_triad_without_replication_loses_its_grants_at_failover() -> None:
 
     The same seat is then granted to another client.
     """
-    with FakeTriad(features={"X": 1}, grants="flexnet", heartbeat_s=BRISK_S) as triad:
+    with FakeTriad(features={"X": 1}, grants="flexnet", heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         assert take_seat(triad.primary, str(uuid.uuid4()))[0] == 201
         triad.primary.kill()

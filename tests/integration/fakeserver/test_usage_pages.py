@@ -14,7 +14,7 @@ from palclient import Client
 from palclient.cli import main
 from palserver.licensing.handlers.usage_report import MAX_PAGE_ENTRIES
 from tests.support.fake_requests import ASKED, ask
-from tests.support.processes.children import STEADY_S
+from tests.support.processes.children import SLOW_HEARTBEAT_S
 
 pytestmark = pytest.mark.real
 
@@ -35,7 +35,7 @@ def take(node: FakeNode, number: int, feature: str, count: int = 1) -> str:
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """A triad with more holders than fit on one page."""
-    with FakeTriad(features=POOLS, ttl_s=600.0, heartbeat_s=STEADY_S) as triad:
+    with FakeTriad(features=POOLS, ttl_s=600.0, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         master = triad.wait_until_serving(LIMIT_S)
         for number in range(HELD):
             take(master, number, "CAD")

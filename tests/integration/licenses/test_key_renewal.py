@@ -40,7 +40,7 @@ from palclient.licenses.file.reader import read_license_file
 from palclient.runtime.polling import repeat
 from tests.support.fixtures.dialogs import environ, server, set_site, sign  # noqa: F401
 from tests.support.licenses import make_signed_license
-from tests.support.processes.children import LIMIT_S, Child, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 
 pytestmark = pytest.mark.real
 
@@ -88,7 +88,7 @@ class World:
     def _activate(self, key, computer):
         self.calls.append((key, threading.current_thread()))
         assert computer == computer_id()
-        assert self.is_open.wait(LIMIT_S)
+        assert self.is_open.wait(WAIT_TIMEOUT_S)
         return self.answer()
 
     def _deactivate(self, key, computer):
@@ -405,7 +405,7 @@ def test_a_start_waits_for_the_shop_only_in_place_of_a_buyers_trial(world, serve
         set_site(tmp_path, sign(server, world.local, Feature("F", seats=1)).servername)
     if case in ("seat", "module"):
         world.is_open.clear()
-    work, lease = world.start(feature, timeout=0.3 if case == "silent site" else LIMIT_S)
+    work, lease = world.start(feature, timeout=0.3 if case == "silent site" else WAIT_TIMEOUT_S)
     assert lease.is_trial == (case == "module")
     assert lease.is_local == (case != "seat")
     assert work.keys.stored_key.outcome is ActivationOutcome.ACCEPTED
@@ -537,7 +537,7 @@ def test_programs_that_start_together_make_one_call_and_all_follow(world, monkey
     together, check = threading.Barrier(3), keyring.Keyring.read_expiry_date
 
     def check_together(shop):
-        together.wait(LIMIT_S)  # each has found the call due
+        together.wait(WAIT_TIMEOUT_S)  # each has found the call due
         return check(shop)
 
     monkeypatch.setattr(keyring.Keyring, "read_expiry_date", check_together)
@@ -606,9 +606,9 @@ print("ended")
 def test_a_program_exits_while_the_shop_is_slow_and_the_next_day_knows(world):
     world.activate()
     arguments = json.dumps(world.local.arguments, default=str)
-    with Child(SLOW_SHOP, arguments, environment=dict(os.environ)) as child:
-        child.wait_for("ended")
-        assert child.process.wait(LIMIT_S) == 0
+    with PythonProcess(SLOW_SHOP, arguments, environment=dict(os.environ)) as child:
+        child.wait_for_line("ended")
+        assert child.process.wait(WAIT_TIMEOUT_S) == 0
     world.pass_days(26)
     world.is_open.clear()
     work, _ = world.start()

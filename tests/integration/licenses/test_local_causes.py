@@ -9,14 +9,14 @@ import pytest
 import palclient
 from palclient import AsyncClient, Client, NoServerReachable, SeatsTaken, cli
 from tests.support.ports import closed_port
-from tests.support.processes.servers import PalServer
+from tests.support.processes.servers import ServerProcess
 
 pytestmark = pytest.mark.real
 
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    with PalServer(tmp_path_factory.mktemp("server")) as server:
+    with ServerProcess(tmp_path_factory.mktemp("server")) as server:
         server.write_license(ONE="permanent 1", TWO="permanent 2", OTHER="permanent 1")
         yield server.start()
 
@@ -102,15 +102,15 @@ def test_a_second_checkout_is_told_that_this_process_has_the_seat(server):
 
 def test_only_seats_of_this_pool_that_are_still_held_are_named(server, tmp_path):
     with Client(server.servername) as client, client.checkout("OTHER"):
-        others = [server.take(feature="TWO").body["id"]]
+        others = [server.checkout(feature="TWO").body["id"]]
         with client.checkout("TWO"):
             advice = deny(client, "TWO")
             assert "already has a seat" in advice
             assert "Wait for a seat" in advice
-        others.append(server.take(feature="TWO").body["id"])
-        with PalServer(tmp_path) as elsewhere:
+        others.append(server.checkout(feature="TWO").body["id"])
+        with ServerProcess(tmp_path) as elsewhere:
             elsewhere.write_license(TWO="permanent 1")
             with Client(elsewhere.start().servername) as far, far.checkout("TWO"):
                 assert deny(client, "TWO").startswith("Wait for a seat")
     for each in others:
-        server.give_back(each)
+        server.checkin(each)

@@ -14,8 +14,8 @@ from palclient.directories import find_state_directory
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.text_signing import sign_license
-from tests.support.processes.children import LIMIT_S, wait_until
-from tests.support.processes.servers import HOST, PalServer
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.servers import HOST, ServerProcess
 
 LATER = datetime.now(UTC).date() + timedelta(days=100)
 
@@ -165,7 +165,7 @@ def test_the_lease_is_lost_when_the_license_ends(local_license, monkeypatch):
     monkeypatch.setattr(wall_clock, "read_clock", lambda: end - 0.3)
     events = []
     with checkout("CAM", on_event=events.append, **local_license.arguments) as lease:
-        assert lease.wait_lost(LIMIT_S)
+        assert lease.wait_lost(WAIT_TIMEOUT_S)
         wait_until(lambda: any(isinstance(each, Lost) for each in events), "Lost")
         with pytest.raises(LeaseLost, match="license has ended"):
             lease.ensure_held()
@@ -195,13 +195,13 @@ def test_only_a_trial_needs_a_state_folder(local_license):
 def test_the_same_call_goes_from_a_trial_to_a_pool_with_a_second_order(local_license, tmp_path):
     server_key = PublisherKey.generate()
     server_key.save(tmp_path / "server.pem")
-    with PalServer(tmp_path / "site") as site:
+    with ServerProcess(tmp_path / "site") as site:
         server = Server(name=HOST, hostid="ANY", port=site.port, key=server_key.public)
         for name, add in (("license.dat", False), ("more.lic", True), ("again.lic", True)):
             sold = {"servers": [server], "features": [Feature("CAM", seats=1)], "add": add}
             text = issue_license(local_license.key, vendor=site.vendor, **sold)
-            (site.license.parent / name).write_text(text)
-        site.license = site.license.parent
+            (site.license_file.parent / name).write_text(text)
+        site.license_file = site.license_file.parent
         site.start("--server-key", tmp_path / "server.pem")
         arguments = local_license.arguments | {"servers": site.servername}
         local_license.write_trial("CAM", days=1)

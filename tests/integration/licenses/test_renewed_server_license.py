@@ -19,7 +19,7 @@ def install_license(server, days):
     if server.process is None:
         server.start()
     else:
-        assert server.command("reread").returncode == 0
+        assert server.run_command("reread").returncode == 0
     return last_day
 
 

@@ -34,11 +34,11 @@ from tests.support.fixtures.license_sources import (
     _own_settings,  # noqa: F401 - a fixture
     start_site,
 )
-from tests.support.processes.children import LIMIT_S, wait_until
-from tests.support.processes.servers import HOST, PalServer, new_id
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.servers import HOST, ServerProcess, new_checkout_id
 from tests.support.stubs import faulty_servers
 
-THEIRS, SECOND, THIRD = new_id(), new_id(), new_id()
+THEIRS, SECOND, THIRD = new_checkout_id(), new_checkout_id(), new_checkout_id()
 
 
 @pytest.fixture
@@ -65,7 +65,7 @@ def end_soon(local_license, lease_s, after_days):
 
 def stays_valid(lease, until):
     """Watch the lease until the condition holds; return whether it was valid all the time."""
-    deadline = monotonic() + LIMIT_S
+    deadline = monotonic() + WAIT_TIMEOUT_S
     while not until():
         assert monotonic() < deadline
         if lease.wait_lost(0.01):
@@ -140,7 +140,7 @@ def test_the_trial_gives_back_a_seat_whose_grant_was_lost(local_license, site):
             if request.method == "PUT":
                 super().handle_request(request).close()
                 raise httpx.ReadError("The answer was lost.")
-            assert request.method == "GET" or may_return.wait(LIMIT_S)
+            assert request.method == "GET" or may_return.wait(WAIT_TIMEOUT_S)
             return super().handle_request(request)
 
     local_license.write_trial("CAM", shipped=True)
@@ -189,7 +189,7 @@ def test_a_running_trial_ends_in_a_seat_without_an_invalid_moment(local_license,
     with checkout("CAM", on_event=events.append, **local_license.arguments) as lease:
         first_id, disk = lease.id, threading.Event()
         # The record of the trial's last use is on a slow disk, which must not hold up the event.
-        monkeypatch.setattr(LocalLicenseLease, "release", lambda _: disk.wait(2 * LIMIT_S))
+        monkeypatch.setattr(LocalLicenseLease, "release", lambda _: disk.wait(2 * WAIT_TIMEOUT_S))
         # The administrator sets the server while the program runs.
         save_servername(site.servername)
         assert lease.is_trial
@@ -207,7 +207,7 @@ def test_a_running_trial_ends_in_a_seat_without_an_invalid_moment(local_license,
 @pytest.mark.real
 def test_at_the_end_of_the_trial_a_full_pool_queues(local_license, site):
     local_license.write_trial("CAM", days=1)
-    assert site.take(THEIRS, feature="CAM").status == 201
+    assert site.checkout(THEIRS, feature="CAM").status == 201
     events = []
     arguments = local_license.arguments | {"servers": site.servername, "on_event": events.append}
     with checkout("CAM", **arguments) as lease:
@@ -217,7 +217,7 @@ def test_at_the_end_of_the_trial_a_full_pool_queues(local_license, site):
             lease.ensure_held()
         assert "are in use" in caught.value.user_message
         wait_until(lambda: any(isinstance(each, Waiting) for each in events), "the queue")
-        site.give_back(THEIRS)
+        site.checkin(THEIRS)
         wait_until(lambda: lease.valid, "the seat")
         assert not lease.is_local
 
@@ -261,7 +261,7 @@ def test_a_claim_is_put_off_if_the_trial_has_just_ended_and_no_server_is_set(loc
     with checkout("CAM", **local_license.arguments) as lease:
         record, thread = lease._record, lease._session.renewal_thread
         thread.stop()
-        thread.join(LIMIT_S)
+        thread.join(WAIT_TIMEOUT_S)
         local_license.trial_path.unlink()
         record.valid_until = record.claim_at = ended_at = monotonic()
         may_claim, _ = run(record.context.prepare_claim(record, ended_at), None)
@@ -343,7 +343,7 @@ def test_a_shared_seat_stays_one_seat_when_it_follows_a_saved_server(
     monkeypatch.setattr(renewal, "IDLE_TIMEOUT_S", 0.05)
     monkeypatch.setattr(shared_lease, "LINGER_S", 0.05)
     local_license.write_trial("CAM", shipped=True)
-    use = partial(palclient.seat, "CAM", timeout=LIMIT_S, **local_license.arguments)
+    use = partial(palclient.seat, "CAM", timeout=WAIT_TIMEOUT_S, **local_license.arguments)
     with use() as lease:
         first_thread = lease._session.renewal_thread
         save_servername(site.servername)
@@ -354,7 +354,7 @@ def test_a_shared_seat_stays_one_seat_when_it_follows_a_saved_server(
             assert after.id == lease.id
             assert after.is_local is False
             assert in_use(site) == 1
-        first_thread.join(LIMIT_S)
+        first_thread.join(WAIT_TIMEOUT_S)
     wait_until(lambda: in_use(site) == 0, "the seat is returned after its last use")
 
 
@@ -407,11 +407,11 @@ def test_a_license_that_is_installed_frees_the_seat_but_keeps_the_loan(local_lic
 @pytest.mark.real
 def test_refresh_can_wait_in_the_queue(local_license, site):
     local_license.write_trial("CAM", shipped=True)
-    site.take(THEIRS, feature="CAM")
+    site.checkout(THEIRS, feature="CAM")
 
     def make_room(event):
         if isinstance(event, Waiting):
-            site.give_back(THEIRS)
+            site.checkin(THEIRS)
 
     with checkout("CAM", on_event=make_room, **local_license.arguments) as lease:
         save_servername(site.servername)
@@ -419,7 +419,7 @@ def test_refresh_can_wait_in_the_queue(local_license, site):
             lease.refresh()
         assert lease.valid is True
         assert lease.is_trial is True
-        lease.refresh(wait=LIMIT_S)
+        lease.refresh(wait=WAIT_TIMEOUT_S)
         assert not lease.is_local
 
 
@@ -443,9 +443,9 @@ def test_a_trial_that_is_dropped_is_returned_at_once(local_license):
 
 @pytest.fixture
 def idle_site(tmp_path):
-    with PalServer(tmp_path / "idle") as running:
+    with ServerProcess(tmp_path / "idle") as running:
         running.write_license(CAM="permanent 1")
-        running.options.write_text("TIMEOUT CAM 1\n")
+        running.options_file.write_text("TIMEOUT CAM 1\n")
         yield running.start()
 
 
@@ -461,7 +461,7 @@ def test_a_computation_is_not_idle(idle_site):
             thread.join()
         assert not lease.wait_lost(2.5)
         other_thread.__exit__(None, None, None)
-        assert lease.wait_lost(LIMIT_S)
+        assert lease.wait_lost(WAIT_TIMEOUT_S)
         with lease.busy():
             wait_until(lambda: lease.valid, "the seat is claimed again")
     assert sum(isinstance(each, Lost) for each in events) == 1
@@ -472,13 +472,13 @@ def test_a_user_who_is_back_from_idle_joins_the_queue(idle_site):
     site, events = idle_site, []
     with checkout("CAM", servers=site.servername, on_event=events.append) as first:
         first.touch()
-        wait_until(lambda: site.take(SECOND, feature="CAM").status == 201, "the idle seat")
+        wait_until(lambda: site.checkout(SECOND, feature="CAM").status == 201, "the idle seat")
         with first.busy():
             wait_until(lambda: any(isinstance(each, Waiting) for each in events), "the queue")
-            assert site.take(THIRD, feature="CAM", queue=True).body["position"] == 2
-            site.give_back(SECOND)
+            assert site.checkout(THIRD, feature="CAM", queue=True).body["position"] == 2
+            site.checkin(SECOND)
             wait_until(lambda: first.valid, "the seat")
-            assert site.take(THIRD, feature="CAM", queue=True).status == 202
+            assert site.checkout(THIRD, feature="CAM", queue=True).status == 202
 
 
 @pytest.mark.real
@@ -486,7 +486,7 @@ def test_a_user_who_goes_idle_again_leaves_the_queue(idle_site):
     site = idle_site
     with checkout("CAM", servers=site.servername) as first:
         first.touch()
-        wait_until(lambda: site.take(SECOND, feature="CAM").status == 201, "the idle seat")
+        wait_until(lambda: site.checkout(SECOND, feature="CAM").status == 201, "the idle seat")
         with first.busy():
             wait_until(lambda: site.pool("CAM")["queued"], "the queue")
         returned = first.grant.id
@@ -511,7 +511,7 @@ def test_the_fixtures_go_from_a_trial_to_a_signed_triad(local_license, triad):
 @pytest.fixture
 def ended_with_the_test(monkeypatch):
     """Leases that must be returned once the fixtures after this one have ended."""
-    monkeypatch.setattr(shared_lease, "LINGER_S", LIMIT_S)
+    monkeypatch.setattr(shared_lease, "LINGER_S", WAIT_TIMEOUT_S)
     yield (leases := [])
     assert [each.valid for each in leases] == [False]
 

@@ -5,8 +5,8 @@ import pytest
 from palclient import Client, ConfigError
 from tests.support.fixtures.license_sources import start_site
 from tests.support.processes.loaded_modules import (
-    read_report,
-    start,
+    read_import_report,
+    start_application,
 )
 
 STARTS = {
@@ -15,7 +15,7 @@ STARTS = {
     "Client": "with palclient.Client(**arguments) as client: lease = client.checkout('CAM')",
     "acheckout": """
 import asyncio
-others = {"ssl", "logging"}  # of asyncio
+ignored_modules = {"ssl", "logging"}  # of asyncio
 async def main():
     async with palclient.acheckout('CAM', **arguments) as lease:
         return lease
@@ -30,8 +30,10 @@ def test_no_form_of_the_call_loads_a_transport(local_license, tmp_path, form):
         local_license.write_trial("CAM", shipped=True)
     else:
         local_license.write("CAM")
-    with start(f"{STARTS[form]}\nreport(lease)", local_license.arguments, tmp_path) as child:
-        assert read_report(child) == (True, set())
+    with start_application(
+        f"{STARTS[form]}\nreport_imports(lease)", local_license.arguments, tmp_path
+    ) as child:
+        assert read_import_report(child) == (True, set())
 
 
 @pytest.mark.parametrize(
@@ -41,9 +43,14 @@ def test_no_form_of_the_call_loads_a_transport(local_license, tmp_path, form):
 )
 def test_a_configured_server_does_not_load_httpx(local_license, tmp_path, settings):
     local_license.write("CAM")
-    program, arguments = f"{STARTS['Client']}\nreport(lease)", local_license.arguments | settings
-    with start(program, arguments, tmp_path, PALCLIENT_SERVERNAME="1@127.0.0.1") as child:
-        is_local, loaded = read_report(child)
+    program, arguments = (
+        f"{STARTS['Client']}\nreport_imports(lease)",
+        local_license.arguments | settings,
+    )
+    with start_application(
+        program, arguments, tmp_path, PALCLIENT_SERVERNAME="1@127.0.0.1"
+    ) as child:
+        is_local, loaded = read_import_report(child)
     assert is_local
     assert not {"httpx", "httpcore", "tenacity"} & loaded
 
@@ -62,15 +69,15 @@ class SlowShare:
         if name == "httpx":
             time.sleep(1.5)
 sys.meta_path.insert(0, SlowShare())
-report(palclient.checkout("CAM", timeout=1.2, **arguments))
+report_imports(palclient.checkout("CAM", timeout=1.2, **arguments))
 """
     with (
         start_site(tmp_path / "site", local_license.key) as site,
-        start(
+        start_application(
             program, local_license.arguments, tmp_path, PALCLIENT_SERVERNAME=site.servername
         ) as child,
     ):
-        assert read_report(child)[0] is False
+        assert read_import_report(child)[0] is False
 
 
 @pytest.mark.long
@@ -108,32 +115,32 @@ def wait_until(condition):
 wait_until(lambda: any(thread.name == "palclient-renewal" for thread in tuple(importers)))
 del sys.meta_path[0]
 wait_until(lambda: lease.valid and not lease.is_local)
-report(lease)
+report_imports(lease)
 """
     with (
         start_site(tmp_path / "site", local_license.key) as site,
-        start(
+        start_application(
             program, local_license.arguments, tmp_path, PALCLIENT_SERVERNAME=site.servername
         ) as child,
     ):
-        assert read_report(child)[0] is False
+        assert read_import_report(child)[0] is False
 
 
 def test_a_server_that_is_set_later_gives_a_seat(local_license, tmp_path):
     local_license.write_trial("CAM", shipped=True)
     program = """
 lease = palclient.checkout("CAM", **arguments)
-report(lease)
+report_imports(lease)
 palclient.save_servername(input())
 lease.refresh()
-report(lease)
+report_imports(lease)
 """
     with (
-        start(program, local_license.arguments, tmp_path) as child,
+        start_application(program, local_license.arguments, tmp_path) as child,
         start_site(tmp_path / "site", local_license.key) as site,
     ):
-        assert read_report(child) == (True, set())
+        assert read_import_report(child) == (True, set())
         child.send_line(site.servername)
-        is_local, loaded = read_report(child)
+        is_local, loaded = read_import_report(child)
     assert not is_local
     assert "httpx" in loaded

@@ -2,12 +2,12 @@
 
 import pytest
 
-from tests.support.processes.servers import PalServer
+from tests.support.processes.servers import ServerProcess
 
 
 @pytest.fixture
 def server(tmp_path):
     """Three seats of F, which can be borrowed."""
-    with PalServer(tmp_path) as server:
+    with ServerProcess(tmp_path) as server:
         yield server
     assert "Traceback" not in server.log

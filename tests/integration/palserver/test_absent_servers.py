@@ -17,8 +17,8 @@ from palserver.config.split_brain.server_history import (
 from palserver.triad.election import missing_servers
 from palserver.triad.election.roster import ClusterState, PublishedServerInfo
 from palserver.triad.monitoring.alerts import explain_blocked_election
-from tests.support.processes.console import Visitor
-from tests.support.processes.servers import HOST, PalServer
+from tests.support.processes.console import ConsoleClient
+from tests.support.processes.servers import HOST, ServerProcess
 
 
 def asked(port, *, features=("F",), has_tls=False):
@@ -55,7 +55,7 @@ def test_a_single_server_is_found_with_and_without_tls(server, tmp_path, had_tls
 def test_on_a_default_port_it_must_serve_one_of_our_features(server, monkeypatch, has_keys):
     """Another vendor's server must not hold up a new triad."""
     monkeypatch.setattr(missing_servers, "DEFAULT_PORTS", [server.port])
-    keys = server.license.with_name("keys")
+    keys = server.license_file.with_name("keys")
     keys.write_text("0123456789abcdef")
     server.start(*(["--access-keys", keys] if has_keys else []))
     assert asked(None).serving_standalone == {"old"}
@@ -86,7 +86,9 @@ def test_a_triad_holds_back_only_for_a_valid_license_of_its_features(server):
 def test_a_server_that_signs_is_identified_by_its_key(server, tmp_path):
     assert main(["init", str(tmp_path / "keys"), "--name", HOST]) == 0
     key = Server.from_request(tmp_path / "keys" / f"request-{HOST}.json").key
-    server.license.write_text(server.license.read_text().replace("\n", f" KEY={key}\n", 1))
+    server.license_file.write_text(
+        server.license_file.read_text().replace("\n", f" KEY={key}\n", 1)
+    )
     server.start("--server-key", tmp_path / "keys" / "server.pem")
     [found] = asyncio.run(status_probe.probe_servers([server.servername], has_tls=False))
     assert found.hostid == "ANY"
@@ -97,12 +99,12 @@ def test_a_server_that_signs_is_identified_by_its_key(server, tmp_path):
 def held(server, tmp_path):
     """A server that waits for its former server."""
     server.start()
-    with PalServer(tmp_path / "held") as held:
-        held.state.mkdir()
+    with ServerProcess(tmp_path / "held") as held:
+        held.state_dir.mkdir()
         memory = MembershipHistory(
             lines=[ServerIdentity(f"{server.port}@{HOST}")], cluster=server.status()["cluster"]
         )
-        write_server_history(held.state, memory)
+        write_server_history(held.state_dir, memory)
         held.start().wait_for_log("still serves")
         yield held
 
@@ -117,6 +119,6 @@ def test_a_server_that_holds_back_is_found_also_on_a_default_port(held, monkeypa
 
 
 def test_the_console_of_a_waiting_server_names_the_cause_once(held):
-    page = Visitor(held).read()
+    page = ConsoleClient(held).get_text()
     assert "Single server waiting" in page
     assert [page.count(each) for each in ("still serves", "quorum", "`")] == [1, 0, 0]

@@ -8,8 +8,8 @@ from urllib.parse import urlencode
 import pytest
 
 from palclient import Client, PalError
-from tests.support.processes.children import LIMIT_S, wait_until
-from tests.support.processes.console import PASSWORD, Visitor, set_password
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.console import PASSWORD, ConsoleClient, set_password
 from tests.support.processes.server_tls import (
     wait_for_renewal,
     write_certificate,
@@ -63,10 +63,10 @@ def test_keys_and_passwords_are_not_taken_to_be_safe(server, tmp_path):
     (keys := tmp_path / "keys.txt").write_text("0123456789abcdef0123\n")
     server.start(*flags, "--allow-plain", "--access-keys", keys, "--alias", "lic.example")
     assert "remove --allow-plain" in warning(server, "access-keys")
-    assert server.take().problem == "unauthorized"
+    assert server.checkout().problem == "unauthorized"
     assert set_password(server).returncode == 0
-    assert Visitor(server, Host="lic.example").log_in().status == 403
-    assert Visitor(server).log_in().status == 303
+    assert ConsoleClient(server, Host="lic.example").log_in().status == 403
+    assert ConsoleClient(server).log_in().status == 303
     trust = ssl.create_default_context(cafile=ca_file)
     with closing(http.client.HTTPSConnection(HOST, server.port, context=trust)) as https:
         form = urlencode({"password": PASSWORD})
@@ -76,18 +76,18 @@ def test_keys_and_passwords_are_not_taken_to_be_safe(server, tmp_path):
 
 def test_a_client_may_be_slow_to_begin_but_not_silent(server, tmp_path):
     flags, ca_file = write_certificate(tmp_path)
-    server.start(*flags, "--allow-plain", ahead_s=0)
+    server.start(*flags, "--allow-plain", clock_offset_s=0)
     with server.connect() as plain, server.connect() as encrypted:
-        assert server.take().status == 201
+        assert server.checkout().status == 201
         plain.sendall(b"GET /healthz HTTP/1.1\r\n\r\n")
         assert plain.recv(12) == b"HTTP/1.1 200"
         trust = ssl.create_default_context(cafile=ca_file)
         trust.wrap_socket(encrypted, server_hostname=HOST).close()
         wait_until(lambda: "no client" in warning(server), "a monitor is not counted")
     server.connect().close()
-    server.execute("palserver.web.connections.REQUEST_TIMEOUT_S = 0.2")
+    server.exec_python("palserver.web.connections.REQUEST_TIMEOUT_S = 0.2")
     with server.connect() as silent:
-        silent.settimeout(LIMIT_S)
+        silent.settimeout(WAIT_TIMEOUT_S)
         assert silent.recv(1) == b""
 
 

@@ -20,8 +20,8 @@ from palserver.cli import main
 from palserver.install import systemd
 from palserver.install.program import split_windows_command
 from tests.support.privileges import NOBODY, open_folder
-from tests.support.processes.children import LIMIT_S, wait_until
-from tests.support.processes.servers import HOST, PalServer
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.servers import HOST, ServerProcess
 from tests.support.systems import needs_linux
 from tools.markdown import ROOT, blocks
 
@@ -32,9 +32,9 @@ needs_root = pytest.mark.skipif(os.name != "posix" or os.geteuid() != 0, reason=
 @pytest.fixture
 def server():
     """In a folder that every account can read."""
-    with open_folder() as folder, PalServer(folder) as made:
+    with open_folder() as folder, ServerProcess(folder) as made:
         folder.chmod(0o755)
-        made.license.chmod(0o644)
+        made.license_file.chmod(0o644)
         yield made
 
 
@@ -63,7 +63,7 @@ def unit():
 
 
 def write(server, name, text, mode=0o644):
-    (path := server.license.with_name(name)).write_text(text)
+    (path := server.license_file.with_name(name)).write_text(text)
     path.chmod(mode)
     return path
 
@@ -75,7 +75,10 @@ def certificate(server, **terms):
 
 def test_check_uses_the_settings_of_the_running_server(server, command):
     server.start("--tls-cert", certificate(server))
-    check, state = ["check", "--license", server.license.parent], ["--state-dir", server.state]
+    check, state = (
+        ["check", "--license", server.license_file.parent],
+        ["--state-dir", server.state_dir],
+    )
     assert command(*check, *state)[0] == command("check", *state)[0] == 0
     certificate(server, not_after=datetime(2020, 1, 2, tzinfo=UTC))
     for words in check, ["check"], ["reread"]:
@@ -100,9 +103,9 @@ def test_check_uses_the_settings_of_the_running_server(server, command):
 def test_check_says_whom_a_restart_with_or_without_tls_would_lock_out(server, command):
     def check(*settings):
         write(server, "palserver.ini", "\n".join(["[palserver]", "license = .", *settings]))
-        return command("check", "--config", ini, "--state-dir", server.state)
+        return command("check", "--config", ini, "--state-dir", server.state_dir)
 
-    ini = server.license.with_name("palserver.ini")
+    ini = server.license_file.with_name("palserver.ini")
     tls = "tls-cert = tls.pem"
     server.start()
     assert "TLS is off" in check("allow-plain = yes")[1]
@@ -125,7 +128,7 @@ def test_check_says_whom_a_restart_with_or_without_tls_would_lock_out(server, co
 
 
 def test_reread_takes_the_settings_file_as_check_does(server, command):
-    settings = f"[palserver]\nlicense = .\nstate-dir = {server.state}\n"
+    settings = f"[palserver]\nlicense = .\nstate-dir = {server.state_dir}\n"
     ini = write(server, "palserver.ini", settings)
     server.start("--config", ini)
     ini.write_text(f"{settings}warn-days = 5\n")
@@ -143,7 +146,7 @@ def test_reread_takes_the_settings_file_as_check_does(server, command):
 def test_the_server_is_found_though_its_file_now_names_another_state_folder(
     server, command, monkeypatch
 ):
-    monkeypatch.setattr("palserver.cli.reread.last_used_state_dir", lambda: server.state)
+    monkeypatch.setattr("palserver.cli.reread.last_used_state_dir", lambda: server.state_dir)
     ini = write(server, "palserver.ini", "[palserver]\nlicense = .\n")
     server.start("--config", ini)
     ini.write_text(f"{ini.read_text()}state-dir = new\nttl = 50\n")
@@ -155,9 +158,9 @@ def test_the_server_is_found_though_its_file_now_names_another_state_folder(
 
 def test_an_edit_from_one_own_state_folder_to_another_is_warned_of(server, command):
     settings = "[palserver]\nlicense = .\nstate-dir = {}\n"
-    ini = write(server, "palserver.ini", settings.format(server.state))
+    ini = write(server, "palserver.ini", settings.format(server.state_dir))
     assert "Warning" not in command("check", "--config", ini)[1]
-    server.start("--config", ini, has_own_flags=False)
+    server.start("--config", ini, pass_default_paths=False)
     ini.write_text(settings.format("new"))
     code, said = command("check", "--config", ini)
     assert code == 0
@@ -166,7 +169,7 @@ def test_an_edit_from_one_own_state_folder_to_another_is_warned_of(server, comma
     assert code == 5
     assert "old directory with --state-dir" in said
     for words in ["check"], ["check", "--config", ini], ["reread", "--config", ini]:
-        code, said = command(*words, "--state-dir", server.state)
+        code, said = command(*words, "--state-dir", server.state_dir)
         assert code == 0
         assert "not moved to the new state-dir" in said
         assert "has no effect" not in said
@@ -184,10 +187,10 @@ def test_check_takes_no_lock_that_a_starting_server_needs(server, command, monke
 
 
 def test_check_tries_rules_on_the_holders_and_warns_of_keys_without_tls(server, command):
-    assert server.start().take(user="ann").status == 201
-    server.options.write_text("EXCLUDE F USER ann\n")
+    assert server.start().checkout(user="ann").status == 201
+    server.options_file.write_text("EXCLUDE F USER ann\n")
     keys = write(server, "keys.txt", "0123456789abcdef\n")
-    code, said = command("check", "--access-keys", keys, "--state-dir", server.state)
+    code, said = command("check", "--access-keys", keys, "--state-dir", server.state_dir)
     assert code == 0
     assert "1 current holder of F would be denied" in said
     assert "Access keys are sent without TLS" in said
@@ -195,20 +198,20 @@ def test_check_tries_rules_on_the_holders_and_warns_of_keys_without_tls(server, 
 
 def test_reread_does_not_pretend_to_load_settings_into_a_server_with_flags(server, command):
     ini = write(server, "palserver.ini", "[palserver]\nlicense = .\n")
-    code, said = command("reread", "--config", ini, "--state-dir", server.start().state)
+    code, said = command("reread", "--config", ini, "--state-dir", server.start().state_dir)
     assert code == 2
     assert f"does not read {ini}" in said
 
 
 @pytest.mark.usefixtures("systemctl")
 def test_an_installation_warns_of_allow_plain_without_a_certificate(server, command):
-    flags = ["--license", server.license, "--state-dir", server.state, "--allow-plain"]
+    flags = ["--license", server.license_file, "--state-dir", server.state_dir, "--allow-plain"]
     assert command("service", "--install", *flags)[1].count("TLS is off") == 1
 
 
 @pytest.mark.usefixtures("systemctl")
 def test_an_installation_warns_of_a_misplaced_key_and_never_shows_it(server, command):
-    install, key = ["service", "--install", "--license", server.license], "5d1e" * 8
+    install, key = ["service", "--install", "--license", server.license_file], "5d1e" * 8
     first, second = command(*install, "--alias", key)[1], command(*install)[1]
     assert "looks like a key" in first
     assert "removes these settings: --alias ***" in second
@@ -218,17 +221,17 @@ def test_an_installation_warns_of_a_misplaced_key_and_never_shows_it(server, com
 @needs_root
 def test_check_uses_the_rights_of_the_running_server(server, command, tmp_path):
     """A file that is not in its place yet is still judged."""
-    state = ["--state-dir", server.state]
-    server.start(ahead_s=0)
+    state = ["--state-dir", server.state_dir]
+    server.start(clock_offset_s=0)
     assert command("check", *state)[0] == 0  # imports what nobody may not read
-    server.execute(f"os.setresuid({NOBODY}, {NOBODY}, 0)")
-    rules = write(server, server.options.name, "EXCLUDE F USER bob\n", 0o600)
-    for words in ["check", "--license", server.license.parent], ["reread"]:
+    server.exec_python(f"os.setresuid({NOBODY}, {NOBODY}, 0)")
+    rules = write(server, server.options_file.name, "EXCLUDE F USER bob\n", 0o600)
+    for words in ["check", "--license", server.license_file.parent], ["reread"]:
         code, said = command(*words, *state)
         assert code == 2
         assert f"{rules}: cannot be read" in said
     rules.unlink()
-    (new := tmp_path / "new.lic").write_text(server.license.read_text().replace(" 3 ", " 4 "))
+    (new := tmp_path / "new.lic").write_text(server.license_file.read_text().replace(" 3 ", " 4 "))
     code, said = command("check", "--license", new, *state)
     assert code == 0
     assert "to 4 seats" in said
@@ -238,12 +241,14 @@ def test_check_uses_the_rights_of_the_running_server(server, command, tmp_path):
 @pytest.mark.usefixtures("systemctl")
 def test_an_installation_names_the_settings_that_go(server, command):
     keys = write(server, '50% "$HOME".txt', "0123456789abcdef\n")
-    order = write(server, "2.lic", server.license.read_text().replace("FEATURE F", "FEATURE G"))
-    install = ["service", "--install", "--license", server.license]
+    order = write(
+        server, "2.lic", server.license_file.read_text().replace("FEATURE F", "FEATURE G")
+    )
+    install = ["service", "--install", "--license", server.license_file]
     flags = ["--license", order, "--access-keys", keys, "--user=nobody", "--ttl", 50]
     assert "removes" not in command(*install, *flags)[1] + command(*install, *flags, "--ttl", 60)[1]
     before = unit()
-    assert "removes" in command("service", "--license", server.license)[1]
+    assert "removes" in command("service", "--license", server.license_file)[1]
     assert unit() == before
     code, said = command(*install, "--tls-cert", certificate(server))
     gone = f"--license {order}", f"--access-keys {keys}", "--ttl 60", "--state-dir /var/lib/pal"
@@ -255,14 +260,14 @@ def test_an_installation_names_the_settings_that_go(server, command):
 def test_a_service_with_a_settings_file_loses_nothing(server, command):
     """Not the account and the state folder of a unit with flags, nor a later edit."""
     keys = write(server, "keys.txt", "0123456789abcdef\n")
-    flags = ["--access-keys", keys, "--user=nobody", "--state-dir", server.state]
-    assert command("service", "--install", "--license", server.license, *flags)[0] == 0
+    flags = ["--access-keys", keys, "--user=nobody", "--state-dir", server.state_dir]
+    assert command("service", "--install", "--license", server.license_file, *flags)[0] == 0
     ini = write(server, "palserver.ini", "[palserver]\nlicense = .\naccess-keys = keys.txt\n")
     code, said = command("service", "--install", "--config", ini)
     assert code == 0
     assert "Warning" not in said
     assert (
-        f"User=nobody\nExecStart=/opt/palserver run --config {ini} --state-dir {server.state}\n"
+        f"User=nobody\nExecStart=/opt/palserver run --config {ini} --state-dir {server.state_dir}\n"
         in without_etcd(unit())
     )
 
@@ -272,11 +277,11 @@ def test_a_service_with_a_settings_file_loses_nothing(server, command):
 def test_a_working_service_is_not_touched_for_one_that_cannot_start(
     server, systemctl, command, slip, monkeypatch
 ):
-    install = ["service", "--install", "--license", server.license, "--user=nobody"]
-    install += ["--state-dir", server.state]
+    install = ["service", "--install", "--license", server.license_file, "--user=nobody"]
+    install += ["--state-dir", server.state_dir]
     assert command(*install)[0] == 0
     before, _ = unit(), systemctl.reset_mock()
-    (closed := server.license.with_name("private")).mkdir(mode=0o700)
+    (closed := server.license_file.with_name("private")).mkdir(mode=0o700)
     (ini := closed / "palserver.ini").write_text("[palserver]\n")
     monkeypatch.setattr(
         "palserver.config.host.machine.resolve_local_addresses", lambda h: [h] * (h == HOST)
@@ -303,12 +308,12 @@ def test_a_working_service_is_not_touched_for_one_that_cannot_start(
 @needs_root
 @pytest.mark.usefixtures("systemctl")
 def test_a_service_that_signs_is_not_replaced_by_one_that_cannot_read_the_key(server, command):
-    folder = server.license.parent
+    folder = server.license_file.parent
     assert command("init", folder, "--name", "localhost")[0] == 0
     public = read_key(str(key := folder / "server.pem")).public.hex()
-    first, rest = server.license.read_text().split("\n", 1)
-    server.license.write_text(f"{first} KEY={public}\n{rest}")
-    install = ["service", "--install", "--license", server.license]
+    first, rest = server.license_file.read_text().split("\n", 1)
+    server.license_file.write_text(f"{first} KEY={public}\n{rest}")
+    install = ["service", "--install", "--license", server.license_file]
     assert command(*install, "--user=root")[0] == 0
     before = unit()
     key.chmod(0o640)  # a key that a group may read is not handed over
@@ -321,7 +326,7 @@ def test_a_service_that_signs_is_not_replaced_by_one_that_cannot_read_the_key(se
 @needs_root
 @pytest.mark.usefixtures("systemctl")
 def test_a_drop_in_may_give_the_service_more_rights(server, command, tmp_path):
-    install = ["service", "--install", "--license", server.license, "--user=nobody"]
+    install = ["service", "--install", "--license", server.license_file, "--user=nobody"]
     install += ["--tls-cert", certificate(server).replace(tmp_path / "tls.pem")]
     assert command(*install)[0] == 1
     (drop_ins := tmp_path / "palserver.service.d").mkdir()
@@ -335,7 +340,7 @@ def test_the_earlier_unit_comes_back_if_the_new_one_does_not_start(server, syste
             raise PalError("It has failed.")
 
     systemctl.side_effect = fail_with_new_unit
-    install = ["service", "--install", "--license", server.license]
+    install = ["service", "--install", "--license", server.license_file]
     assert command(*install)[0] == 0
     before = unit()
     code, said = command(*install, "--ttl", 50)
@@ -354,15 +359,17 @@ def type_upkeep(words, server, **replaced):
     """Run the commands of the guide that have these words, with the server's folders."""
     page = blocks(ROOT / "docs/howto/server-maintenance.md")
     text = next(each.text for each in page if each.kind == "sh" and words in each.text)
-    folder = server.license.parent
-    replaced |= {"/etc/palserver": folder, "/var/lib/palserver": server.state}
+    folder = server.license_file.parent
+    replaced |= {"/etc/palserver": folder, "/var/lib/palserver": server.state_dir}
     replaced |= {"/var/backups": folder / "backups"}
     for old, new in replaced.items():
         text = text.replace(old, str(new))
     text = re.sub(r"(chown|-o|-u) palserver", r"\1 nobody", text)
-    check = f"{sys.executable} -m palserver check --state-dir {server.state}"
+    check = f"{sys.executable} -m palserver check --state-dir {server.state_dir}"
     shell = ["sh", "-ec", text.replace("palserver check", check)]
-    done = subprocess.run(shell, capture_output=True, text=True, timeout=LIMIT_S, check=False)
+    done = subprocess.run(
+        shell, capture_output=True, text=True, timeout=WAIT_TIMEOUT_S, check=False
+    )
     assert done.returncode == 0, done.stderr
     return done.stdout
 
@@ -372,7 +379,7 @@ def test_the_guide_turns_on_tls_and_loses_no_setting(server):
     write(server, "keys.txt", "0123456789abcdef\n")
     ini = write(server, "palserver.ini", "[palserver]\naccess-keys = keys.txt\n")
     key = {"Authorization": "Bearer 0123456789abcdef"}
-    held = server.start("--config", ini).take(headers=key).body["id"]
+    held = server.start("--config", ini).checkout(headers=key).body["id"]
     shutil.copy(certificate(server), ini.with_name("tls.key"))
     said = type_upkeep("tls-cert", server, systemctl="echo")
     assert "Requires a restart: tls-cert" in said
@@ -380,29 +387,29 @@ def test_the_guide_turns_on_tls_and_loses_no_setting(server):
     server.kill()
     assert "(TLS," in server.start("--config", ini).log
     assert server.renews(held) is True
-    assert server.take().status == 401
+    assert server.checkout().status == 401
 
 
 @needs_root
 @pytest.mark.skipif(not shutil.which("sqlite3"), reason="needs sqlite3")
 def test_the_backup_of_the_guide_has_the_seats(server):
     """Its folder does not exist yet, and the account has no shell."""
-    assert server.start().take(for_s=3600).status == 201
+    assert server.start().checkout(for_s=3600).status == 201
     # These files come a moment later, and would then belong to root. SQLite writes to a -wal file
     # only after it has made the -shm file and has set the owner of both.
-    later = [server.state / name for name in ("history.db-wal", "events.db-wal")]
+    later = [server.state_dir / name for name in ("history.db-wal", "events.db-wal")]
     wait_until(
         lambda: all(path.exists() and path.stat().st_size for path in later),
         "the history and the events",
     )
-    for path in (server.state, *server.state.iterdir()):
+    for path in (server.state_dir, *server.state_dir.iterdir()):
         with suppress(FileNotFoundError):  # the server was writing it, and has renamed it
             os.chown(path, NOBODY, -1)
     type_upkeep("sqlite3", server)
     server.kill()
-    for path in server.state.glob("seats.*"):
+    for path in server.state_dir.glob("seats.*"):
         path.unlink()
-    shutil.copy(server.license.with_name("backups") / "palserver/seats.db", server.state)
+    shutil.copy(server.license_file.with_name("backups") / "palserver/seats.db", server.state_dir)
     assert server.start().pool()["in_use"] == 1
 
 
@@ -414,7 +421,7 @@ def test_the_command_of_a_windows_service_is_read_back():
 def test_windows_names_what_goes_and_puts_the_earlier_service_back(server, monkeypatch, capsys):
     """Its service manager is a stand-in."""
     services, account = Mock(), "NT AUTHORITY\\LocalService"
-    flags = f"--license {server.license} --state-dir {server.state} --ttl 50"
+    flags = f"--license {server.license_file} --state-dir {server.state_dir} --ttl 50"
     old = services.read_command.return_value = f"palserver.exe service --hosted --name=a {flags}"
     services.read_account.return_value, services.start.side_effect = account, [False, True]
     with monkeypatch.context() as patch:
@@ -430,7 +437,7 @@ def test_windows_names_what_goes_and_puts_the_earlier_service_back(server, monke
         )
     assert "removes these settings: --ttl 50." in capsys.readouterr().err
     new, back = services.configure.call_args_list
-    assert without_etcd(new.args[1]).endswith(f"--config {ini} --state-dir {server.state}")
+    assert without_etcd(new.args[1]).endswith(f"--config {ini} --state-dir {server.state_dir}")
     assert new.kwargs["account"] == account
     assert back.args[1] == old
     assert back.kwargs["account"] == account

@@ -17,7 +17,7 @@ from palserver.config.host import machine
 from palserver.config.settings import Settings
 from palserver.install import account, systemd
 from tests.support.privileges import open_folder
-from tests.support.processes.children import LIMIT_S
+from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.processes.servers import HOST
 from tests.support.systems import needs_posix
 
@@ -30,11 +30,11 @@ needs_root = pytest.mark.skipif(os.name != "posix" or os.geteuid() != 0, reason=
 
 def order(server, name=HOST):
     """Run ``init`` in the server's folder, and answer the request."""
-    folder = server.license.parent
+    folder = server.license_file.parent
     assert main(["init", str(folder), "--name", name, "--port", str(server.port)]) == 0
     servers, features = [Server.from_request(folder / "request.json")], [Feature("F", seats=1)]
     text = issue_license(PUBLISHER, vendor=server.vendor, servers=servers, features=features)
-    server.license.write_text(text)
+    server.license_file.write_text(text)
     return folder / "server.pem"
 
 
@@ -42,11 +42,15 @@ def test_the_license_of_a_request_gives_signed_seats_without_a_flag(server):
     """The key that was found stays needed, so that a reread cannot lose it."""
     key = order(server)
     server.start()
-    how = {"servers": server.servername, "publisher_keys": [PUBLISHER.public], "timeout": LIMIT_S}
+    how = {
+        "servers": server.servername,
+        "publisher_keys": [PUBLISHER.public],
+        "timeout": WAIT_TIMEOUT_S,
+    }
     with checkout("F", **how):
         assert server.pool()["in_use"] == 1
     key.unlink()
-    assert "server.pem" in server.command("reread").stderr
+    assert "server.pem" in server.run_command("reread").stderr
     with checkout("F", **how):
         assert server.pool()["in_use"] == 1
 
@@ -114,7 +118,7 @@ def test_another_key_beside_the_license_is_not_used(server, is_damaged):
     key = order(server)
     key.unlink()
     key.write_text("text") if is_damaged else PublisherKey.generate().save(key)
-    files = load_files(Settings(license=server.license, state_dir=server.state))
+    files = load_files(Settings(license=server.license_file, state_dir=server.state_dir))
     assert files.signer is None
     assert "put the matching server.pem" in files.alerts[0].text
 
@@ -136,7 +140,7 @@ def test_the_own_name_of_debian_means_all_addresses(server, monkeypatch, name, a
     monkeypatch.setattr(init, "resolve_local_addresses", lambda _: [address])
     values = {"server_key": order(server, name), "listen": name}
     given = {flag: values[flag] for flag in flags}
-    settings = Settings(license=server.license.parent, state_dir=server.state, **given)
+    settings = Settings(license=server.license_file.parent, state_dir=server.state_dir, **given)
     listen = {"lic1": "0.0.0.0", "lic4": "lic4"}.get(name)  # noqa: S104 - nothing is bound
     assert fill_derived_settings(settings, load_files(settings)).listen == listen
 
@@ -155,7 +159,7 @@ def test_the_account_of_a_service_is_made_and_gets_the_key(server, units, monkey
     key, accounts = order(server), {}
     monkeypatch.setattr(account, "_find_uid", accounts.get)
     monkeypatch.setattr(subprocess, "run", lambda words, **_: accounts.update({words[-1]: 990}))
-    server.license.chmod(0o644)
+    server.license_file.chmod(0o644)
     (elsewhere := units / "access.txt").write_text("0123456789abcdef0123456789abcdef\n")
     elsewhere.chmod(0o600)
     flags = ["--license", str(key.parent), "--user", "pal", "--access-keys", str(elsewhere)]
@@ -163,7 +167,7 @@ def test_the_account_of_a_service_is_made_and_gets_the_key(server, units, monkey
     assert accounts == {}
     assert key.stat().st_uid == 0
     assert main(["service", "--install", *flags]) == 0
-    assert [path.stat().st_uid for path in (key, server.license, elsewhere)] == [990, 0, 0]
+    assert [path.stat().st_uid for path in (key, server.license_file, elsewhere)] == [990, 0, 0]
 
 
 @needs_root
@@ -177,9 +181,11 @@ def test_a_service_that_cannot_read_its_folder_is_told_so(server, monkeypatch, c
 
     monkeypatch.setattr(systemd, "_systemctl", systemctl)
     monkeypatch.setattr("sys.executable", "/bin/sh")
-    server.license.parent.chmod(0o700)
-    assert main(["service", "--install", "--license", str(server.license), "--user=nobody"]) == 1
-    assert f"nobody cannot read {server.license}." in capsys.readouterr().err
+    server.license_file.parent.chmod(0o700)
+    assert (
+        main(["service", "--install", "--license", str(server.license_file), "--user=nobody"]) == 1
+    )
+    assert f"nobody cannot read {server.license_file}." in capsys.readouterr().err
 
 
 @needs_posix("units of systemd")
@@ -188,7 +194,7 @@ def test_a_frozen_program_replaces_and_removes_its_unit(server, units, monkeypat
     monkeypatch.setattr("sys.frozen", True, raising=False)
     monkeypatch.setattr("sys.executable", "/opt/Acme CAM/palserver")
     for _ in range(2):
-        assert main(["service", "--install", "--license", str(server.license)]) == 0
+        assert main(["service", "--install", "--license", str(server.license_file)]) == 0
     unit = Path(units, "palserver.service").read_text()
     assert '\nExecStart="/opt/Acme CAM/palserver" run --license ' in unit
     assert '\nExecReload="/opt/Acme CAM/palserver" reread ' in unit
@@ -208,7 +214,7 @@ def test_a_program_that_systemd_would_not_start_gets_no_unit(folder, monkeypatch
 @pytest.mark.usefixtures("units")
 def test_an_installation_warns_of_a_license_without_its_key(server, capsys):
     """As when the license was saved in another folder. The service starts all the same."""
-    key, install = order(server), ["service", "--install", "--license", str(server.license)]
+    key, install = order(server), ["service", "--install", "--license", str(server.license_file)]
     capsys.readouterr()
     assert main(install) == 0
     assert capsys.readouterr().err == ""
@@ -223,7 +229,7 @@ def test_an_installation_warns_of_a_key_that_the_account_cannot_read(server, mon
     """A third user has run ``init``, so root finds the key and the service does not."""
     monkeypatch.setattr("sys.executable", "/bin/sh")
     with open_folder() as folder:
-        server.license = folder / "license.dat"
+        server.license_file = folder / "license.dat"
         os.chown(key := order(server), 990, -1)
         assert main(["service", "--install", "--license", str(folder), "--user=nobody"]) == 0
     assert f"nobody cannot read {key}," in capsys.readouterr().err

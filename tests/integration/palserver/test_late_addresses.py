@@ -10,8 +10,8 @@ from palserver.config.host import address_monitor, machine
 from palserver.config.settings import Settings
 from palserver.process import LicenseServer
 from tests.support.etcd.cluster import free_port
-from tests.support.processes.children import LIMIT_S, wait_until
-from tests.support.processes.servers import HOST, Wire
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.servers import HOST, ProtocolClient
 
 pytestmark = pytest.mark.real
 
@@ -39,11 +39,11 @@ def service(folder):
     thread = threading.Thread(target=server.run)
     thread.start()
     try:
-        assert ready.wait(LIMIT_S)
+        assert ready.wait(WAIT_TIMEOUT_S)
         yield port
     finally:
         server.stop()
-        thread.join(LIMIT_S)
+        thread.join(WAIT_TIMEOUT_S)
     assert not thread.is_alive()
 
 
@@ -66,7 +66,7 @@ def test_a_service_waits_for_its_first_address_and_takes_later_ones(tmp_path, ad
         assert not listens(HOST, port)
         addresses.append(HOST)
         wait_until(lambda: listens(HOST, port), "it listens on the second address")
-        assert Wire(port).take().status == 201
+        assert ProtocolClient(port).checkout().status == 201
 
 
 def test_a_service_that_waits_can_be_stopped(tmp_path, addresses):

@@ -13,8 +13,14 @@ from starlette.requests import Request
 
 from palserver import clock
 from palserver.console.login import LOCAL_CLIENT, LoginThrottle, is_local_request
-from tests.support.processes.children import LIMIT_S
-from tests.support.processes.console import PASSWORD, Visitor, hidden, set_password, words
+from tests.support.processes.children import WAIT_TIMEOUT_S
+from tests.support.processes.console import (
+    PASSWORD,
+    ConsoleClient,
+    hidden_fields,
+    page_text,
+    set_password,
+)
 from tests.support.processes.servers import HOST
 
 pytestmark = pytest.mark.real
@@ -25,13 +31,13 @@ CLOSED = ("events", "usage", "usage.csv", "free", "reread")
 @pytest.fixture
 def admin(server):
     """Has a password, and can log in once the server runs."""
-    assert set_password(server, is_cheap=True).returncode == 0
-    return Visitor(server)
+    assert set_password(server, fast_hash=True).returncode == 0
+    return ConsoleClient(server)
 
 
 def test_nobody_logs_in_until_a_password_is_set(server):
-    visitor = Visitor(server.start())
-    assert "No password is set" in visitor.read("/console/login")
+    visitor = ConsoleClient(server.start())
+    assert "No password is set" in visitor.get_text("/console/login")
     assert [visitor.log_in(each).status for each in ("", "admin")] == [401, 401]
     assert {visitor.get(f"/console/{name}").status for name in CLOSED} == {303}
     assert {visitor.post(f"/console/{name}").status for name in ("free", "reread")} == {401}
@@ -46,38 +52,38 @@ def test_nobody_logs_in_until_a_password_is_set(server):
     assert "SameSite=lax" in answer.headers["set-cookie"]
     assert {visitor.get(f"/console/{name}").status for name in CLOSED} == {200}
     assert visitor.get("/console/login", next="//example.org").headers["location"] == "/"
-    stored = b"".join(each.read_bytes() for each in server.state.glob("[ped]*"))
+    stored = b"".join(each.read_bytes() for each in server.state_dir.glob("[ped]*"))
     assert b"battery" not in stored
-    assert json.loads((server.state / "password.json").read_text())["version"] == 1
+    assert json.loads((server.state_dir / "password.json").read_text())["version"] == 1
 
 
 def test_what_ends_a_session(server, admin):
-    server.start(ahead_s=0)
+    server.start(clock_offset_s=0)
     admin.log_in()
-    copied = Visitor(server, **admin.headers)
-    assert not Visitor(server, Cookie=admin.headers["Cookie"][:-6] + "AAAAAA").is_in
-    assert admin.post("/console/logout", **hidden(admin.get())).status == 303
-    assert not copied.is_in
+    copied = ConsoleClient(server, **admin.headers)
+    assert not ConsoleClient(server, Cookie=admin.headers["Cookie"][:-6] + "AAAAAA").is_logged_in
+    assert admin.post("/console/logout", **hidden_fields(admin.get())).status == 303
+    assert not copied.is_logged_in
     for end in (
-        lambda: server.execute("ahead_s += 13 * 3600"),
-        lambda: set_password(server, is_cheap=True),
-        lambda: server.command("password", "--remove"),
+        lambda: server.exec_python("clock_offset_s += 13 * 3600"),
+        lambda: set_password(server, fast_hash=True),
+        lambda: server.run_command("password", "--remove"),
     ):
         admin.log_in()
-        assert admin.is_in
+        assert admin.is_logged_in
         end()
-        assert not admin.is_in
+        assert not admin.is_logged_in
     assert admin.log_in().status == 401
 
 
 @pytest.mark.parametrize("content", ["", "[]", '{"version": 2}'])
 def test_a_damaged_password_admits_nobody_and_can_be_replaced(server, admin, content):
-    (server.state / "password.json").write_text(content)
+    (server.state_dir / "password.json").write_text(content)
     server.start()
     refused = admin.log_in()
     assert refused.status == 401
-    assert "Cannot read password.json" in words(refused)
-    set_password(server, is_cheap=True)
+    assert "Cannot read password.json" in page_text(refused)
+    set_password(server, fast_hash=True)
     assert admin.log_in().status == 303
 
 
@@ -93,12 +99,12 @@ def test_without_tls_only_a_direct_visitor_logs_in(server, admin):
         {"X-Real-IP": "192.0.2.7"},
         {"Via": "1.1 proxy"},
     ):
-        visitor = Visitor(server, **admin.headers, **headers)
-        assert visitor.is_in is False, headers
+        visitor = ConsoleClient(server, **admin.headers, **headers)
+        assert visitor.is_logged_in is False, headers
         assert visitor.log_in().status == 403, headers
         assert 'name="password"' not in visitor.get("/console/login").body
-    assert Visitor(server, Host=f"[::1]:{server.port}").log_in().status == 303
-    proxied = Visitor(server, Host="lic.example", X_Forwarded_Proto="https").log_in()
+    assert ConsoleClient(server, Host=f"[::1]:{server.port}").log_in().status == 303
+    proxied = ConsoleClient(server, Host="lic.example", X_Forwarded_Proto="https").log_in()
     assert "Secure" in proxied.headers["set-cookie"]
 
 
@@ -113,13 +119,13 @@ def test_another_machine_is_not_direct_though_it_asks_for_localhost(address, is_
 
 @pytest.mark.usefixtures("admin")
 def test_with_tls_any_visitor_logs_in_and_only_a_trusted_proxy_can_claim_it(server, tmp_path):
-    assert Visitor(server.start(), X_Forwarded_Proto="https").log_in().status == 403
+    assert ConsoleClient(server.start(), X_Forwarded_Proto="https").log_in().status == 403
     server.kill()
     authority, context = trustme.CA(), ssl.create_default_context()
     authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(tmp_path / "tls.pem")
     authority.configure_trust(context)
     server.start("--tls-cert", tmp_path / "tls.pem", "--alias", "lic.example")
-    https = http.client.HTTPSConnection(HOST, server.port, timeout=LIMIT_S, context=context)
+    https = http.client.HTTPSConnection(HOST, server.port, timeout=WAIT_TIMEOUT_S, context=context)
     with closing(https):
         form = urlencode({"password": PASSWORD})
         https.request("POST", "/console/login", form, {"Host": "lic.example"})
@@ -129,9 +135,9 @@ def test_with_tls_any_visitor_logs_in_and_only_a_trusted_proxy_can_claim_it(serv
 
 
 def test_other_sites_are_refused(server, admin):
-    held = server.start().take().body["id"]
+    held = server.start().checkout().body["id"]
     admin.log_in()
-    form = hidden(admin.get("/console/free", feature="F", user="ann", host="pc7"))
+    form = hidden_fields(admin.get("/console/free", feature="F", user="ann", host="pc7"))
     for headers in (
         {"Origin": "https://example.org"},
         {"Origin": "null"},
@@ -149,7 +155,7 @@ def test_other_sites_are_refused(server, admin):
             assert admin.post(path, **without_token, **token).status == 403
     assert admin.post("/console/login", password="x" * 20_000).status == 413
     assert server.renews(held)
-    foreign = Visitor(server, Host="example.org", Sec_Palclient="1").get()
+    foreign = ConsoleClient(server, Host="example.org", Sec_Palclient="1").get()
     assert foreign.status == 403
     assert "ann" not in foreign.body
     own = {"Origin": f"http://{HOST}:{server.port}", "Sec-Fetch-Site": "same-origin"}
@@ -159,14 +165,16 @@ def test_other_sites_are_refused(server, admin):
 def test_wrong_passwords_are_slowed_also_when_sent_at_once(server, admin):
     server.start()
     with ThreadPoolExecutor(8) as pool:
-        statuses = sorted(pool.map(lambda n: Visitor(server).log_in(f"no {n}").status, range(8)))
+        statuses = sorted(
+            pool.map(lambda n: ConsoleClient(server).log_in(f"no {n}").status, range(8))
+        )
     assert statuses == [401] * 5 + [429] * 3
     refused = admin.log_in()
     assert refused.status == 429
     assert int(refused.headers["retry-after"]) > 0
-    set_password(server, is_cheap=True)
+    set_password(server, fast_hash=True)
     assert admin.log_in().status == 303
-    assert admin.read("/console/events").count("The password was wrong.") == 5
+    assert admin.get_text("/console/events").count("The password was wrong.") == 5
 
 
 def test_the_waits_grow_and_many_addresses_do_not_lock_out_the_server_itself(monkeypatch):
@@ -182,28 +190,30 @@ def test_the_waits_grow_and_many_addresses_do_not_lock_out_the_server_itself(mon
 
 def test_two_tunnels_on_localhost_have_a_cookie_each(server):
     """Both servers may have the same port, and a browser keeps one cookie for each name."""
-    set_password(server, is_cheap=True)
+    set_password(server, fast_hash=True)
     server.start()
-    tunnels = [Visitor(server, Host=f"localhost:{port}") for port in (27001, 27002)]
+    tunnels = [ConsoleClient(server, Host=f"localhost:{port}") for port in (27001, 27002)]
     for each in tunnels:
         each.log_in()
     jar = dict(each.headers["Cookie"].split("=", 1) for each in tunnels)
     assert len(jar) == 2
     for each in tunnels:
         each.headers["Cookie"] = "; ".join(map("=".join, jar.items()))
-    assert [each.is_in for each in tunnels] == [True, True]
+    assert [each.is_logged_in for each in tunnels] == [True, True]
 
 
 def test_wrong_passwords_from_one_machine_slow_down_no_other(server, admin):
     server.start("--alias", "lic.example", "--trusted-proxy", HOST)
     proxied = {"Host": "lic.example", "X_Forwarded_Proto": "https"}
-    guesser, other = (Visitor(server, X_Forwarded_For=f"192.0.2.{n}", **proxied) for n in (7, 8))
+    guesser, other = (
+        ConsoleClient(server, X_Forwarded_For=f"192.0.2.{n}", **proxied) for n in (7, 8)
+    )
     assert [guesser.log_in("wrong").status for _ in range(6)] == [401] * 5 + [429]
     assert [other.log_in().status, admin.log_in().status] == [303, 303]
 
 
 def test_programs_get_no_page_and_a_wrong_method_is_named(server):
-    assert server.start().ask("GET", "/").problem == "bad-request"
-    refused = Visitor(server).get("/console/logout")
+    assert server.start().request("GET", "/").problem == "bad-request"
+    refused = ConsoleClient(server).get("/console/logout")
     assert refused.status == 405
     assert refused.headers["allow"] == "POST"

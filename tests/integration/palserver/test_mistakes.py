@@ -24,8 +24,8 @@ from palserver.state_dir.admin_channel import send_command
 from palserver.store.seat_file import SeatDatabase
 from tests.support.licenses import make_signed_license
 from tests.support.privileges import as_nobody, open_folder
-from tests.support.processes.children import LIMIT_S, wait_until
-from tests.support.processes.servers import DAY_S, HOST, PalServer
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.servers import DAY_S, HOST, ServerProcess
 from tests.support.systems import needs_linux, needs_posix
 
 pytestmark = pytest.mark.real
@@ -39,10 +39,10 @@ def warnings(server):
 
     def agree():
         texts[:] = [each["text"] for each in server.status()["warnings"]]
-        return f"palserver_warnings {len(texts)}.0" in server.ask("GET", "/metrics").body
+        return f"palserver_warnings {len(texts)}.0" in server.request("GET", "/metrics").body
 
     wait_until(agree, "status and metrics agree")
-    assert str(server.license.parent) not in str(texts)
+    assert str(server.license_file.parent) not in str(texts)
     return " ".join(texts)
 
 
@@ -57,7 +57,7 @@ def issue(server, *lines, key=PUBLISHER):
 
 def key_flags(server):
     """Write the server's key."""
-    write_key(str(path := server.license.with_name("server.pem")), OWN)
+    write_key(str(path := server.license_file.with_name("server.pem")), OWN)
     return "--server-key", path
 
 
@@ -67,7 +67,7 @@ def command(server, capsys):
 
     def execute(*words):
         capsys.readouterr()
-        code = server_cli.main([*map(str, words), "--state-dir", str(server.state)])
+        code = server_cli.main([*map(str, words), "--state-dir", str(server.state_dir)])
         return code, "".join(capsys.readouterr())
 
     return execute
@@ -87,7 +87,7 @@ def lint(capsys):
 def test_a_reread_that_would_take_seats_is_refused(server, command):
     """``check`` agrees, and a warning lasts while such a file is on disk."""
     good = issue(server, "FEATURE F 1.0 permanent 3")
-    server.license.write_text(good)
+    server.license_file.write_text(good)
     flags = key_flags(server)
     server.start(*flags)
     slips = {
@@ -99,19 +99,19 @@ def test_a_reread_that_would_take_seats_is_refused(server, command):
         "no longer be signed": good.partition("    SIGN")[0],
     }
     with Client(server.servername, publisher_keys=[PUBLISHER.public.hex()]) as client:
-        lease = client.checkout("F", version="1.0", timeout=LIMIT_S)
+        lease = client.checkout("F", version="1.0", timeout=WAIT_TIMEOUT_S)
         holder = server.pool()["holders"][0]["holder"]["user"]
         for cause, text in slips.items():
-            server.license.write_text(text)
-            for words in (["reread"], ["check", "--license", server.license, *flags]):
+            server.license_file.write_text(text)
+            for words in (["reread"], ["check", "--license", server.license_file, *flags]):
                 code, said = command(*words)
                 assert code == 2, cause
                 assert all(each in said for each in (cause, f"{holder}@", "lose F", "--force"))
             assert "could disrupt service" in warnings(server)
-            client.checkout("F", version="1.0", timeout=LIMIT_S).checkin()
-        server.license.write_text(good)
+            client.checkout("F", version="1.0", timeout=WAIT_TIMEOUT_S).checkin()
+        server.license_file.write_text(good)
         wait_until(lambda: not warnings(server), "the warning ends")
-        server.license.write_text(slips["a different key"])
+        server.license_file.write_text(slips["a different key"])
         code, said = command("reread", "--force")
         assert code == 0
         assert "Changed: F: now signed by" in said
@@ -121,14 +121,14 @@ def test_a_reread_that_would_take_seats_is_refused(server, command):
 
 def test_without_holders_only_what_locks_all_out_is_refused(server, command):
     """The change is printed, and a preview makes none."""
-    server.license.write_text(good := issue(server, "FEATURE F 1.0 permanent 3"))
+    server.license_file.write_text(good := issue(server, "FEATURE F 1.0 permanent 3"))
     server.start(*key_flags(server))
     for text in (issue(server, "FEATURE F 1.0 1-jan-2020 3"), good.partition("    SIGN")[0]):
-        server.license.write_text(text)
+        server.license_file.write_text(text)
         assert command("reread")[0] == 2
-    server.license.write_text(issue(server, "FEATURE G 2.0 permanent 1"))
+    server.license_file.write_text(issue(server, "FEATURE G 2.0 permanent 1"))
 
-    preview = send_command(server.state, "reread", preview=True)
+    preview = send_command(server.state_dir, "reread", preview=True)
     assert len(preview["changes"]) == 2
     assert preview["problems"] == []
     assert server.pool()["total"] == 3
@@ -165,77 +165,77 @@ def test_health_fails_only_without_a_valid_line(server):
     today = datetime.now(UTC)
     last, first = (f"{today + timedelta(days=days):%d-%b-%Y}" for days in (5, 6))
     server.write_license(F=f"{last} 1")
-    with server.license.open("a") as file:
+    with server.license_file.open("a") as file:
         end = f"{today + timedelta(days=90):%d-%b-%Y}"
         print(f"INCREMENT F {server.vendor} 1.0 {end} 1 START={first} SIGN=01", file=file)
-    server.start(ahead_s=0).take()
-    assert server.take().status == 409
-    assert server.ask("GET", "/healthz").status == 200
+    server.start(clock_offset_s=0).checkout()
+    assert server.checkout().status == 409
+    assert server.request("GET", "/healthz").status == 200
     assert warnings(server) == ""
-    server.execute(f"ahead_s = {80 * DAY_S}")
+    server.exec_python(f"clock_offset_s = {80 * DAY_S}")
     assert "expires" in warnings(server)
-    assert server.ask("GET", "/healthz").status == 200
-    server.execute(f"ahead_s = {92 * DAY_S}")
-    health = server.ask("GET", "/healthz")
+    assert server.request("GET", "/healthz").status == 200
+    server.exec_python(f"clock_offset_s = {92 * DAY_S}")
+    health = server.request("GET", "/healthz")
     assert health.status == 503
     assert health.body == {"state": "unlicensed"}
 
 
 def test_a_warning_lasts_while_the_files_would_not_start_the_same_server(server, command, lint):
     """It needs no reread to come or to go. All commands agree on the error."""
-    server.start().options.write_text("EXCLUDE F USR bob\n")
-    wait_until(lambda: f"{server.options.name}, line 1" in warnings(server), "the warning")
-    for code, said in (command("reread"), command("check", "--license", server.license)):
+    server.start().options_file.write_text("EXCLUDE F USR bob\n")
+    wait_until(lambda: f"{server.options_file.name}, line 1" in warnings(server), "the warning")
+    for code, said in (command("reread"), command("check", "--license", server.license_file)):
         assert code == 2
-        assert f"{server.options}, line 1" in said
-    code, said = lint(server.license)
+        assert f"{server.options_file}, line 1" in said
+    code, said = lint(server.license_file)
     assert code == 1
-    assert f"{server.options}, line 1" in said
-    assert server.ask("GET", "/healthz").status == 200
-    server.options.write_text("EXCLUDE F USER bob\n")
+    assert f"{server.options_file}, line 1" in said
+    assert server.request("GET", "/healthz").status == 200
+    server.options_file.write_text("EXCLUDE F USER bob\n")
     wait_until(lambda: not warnings(server), "its end")
-    good = server.license.read_text()
-    server.license.write_text(good.replace(f"ANY {server.port}", "ANY 9"))
+    good = server.license_file.read_text()
+    server.license_file.write_text(good.replace(f"ANY {server.port}", "ANY 9"))
     assert [command("reread")[0], command("reread")[0]] == [0, 0]
     assert f"9@{HOST}, takes effect after a restart" in warnings(server)
-    server.license.write_text(good)
+    server.license_file.write_text(good)
     wait_until(lambda: not warnings(server), "its end")
 
 
 def test_check_refuses_a_port_that_run_refuses(server, command):
     """It binds none."""
     flags = "--listen", f"{HOST}:70000"
-    code, said = command("check", "--license", server.license, *flags)
+    code, said = command("check", "--license", server.license_file, *flags)
     assert code == 2
     assert "port number is out of range" in said
-    assert said == server.refused(*flags)
+    assert said == server.start_expecting_error(*flags)
 
 
 def test_check_misses_the_key_that_the_server_has_found(server, command):
     """A reread does not go on without it."""
-    server.license.write_text(issue(server, "FEATURE F 1.0 permanent 3"))
+    server.license_file.write_text(issue(server, "FEATURE F 1.0 permanent 3"))
     _, key = key_flags(server)
     server.start()
     key.unlink()
-    for code, said in (command("reread"), command("check", "--license", server.license)):
+    for code, said in (command("reread"), command("check", "--license", server.license_file)):
         assert code == 2
         assert "server.pem: the key cannot be read" in said
 
 
 def test_a_vanished_options_file_is_warned_of_until_that_is_confirmed(server, command):
     """A restart does not forget it."""
-    server.options.write_text("EXCLUDE F USER bob\n")
-    server.start().options.rename(away := server.options.with_name("rules.old"))
-    words = f"{server.options.name} is missing or empty"
+    server.options_file.write_text("EXCLUDE F USER bob\n")
+    server.start().options_file.rename(away := server.options_file.with_name("rules.old"))
+    words = f"{server.options_file.name} is missing or empty"
     wait_until(lambda: words in warnings(server), "the warning")
     assert words in command("reread")[1]
     server.kill()
-    assert words in command("check", "--license", server.license)[1]
+    assert words in command("check", "--license", server.license_file)[1]
     assert words in warnings(server.start())
-    away.rename(server.options)
+    away.rename(server.options_file)
     assert command("reread")[0] == 0
     assert warnings(server) == ""
-    server.options.unlink()
+    server.options_file.unlink()
     assert command("reread", "--force")[0] == 0
     assert warnings(server) == ""
 
@@ -243,7 +243,7 @@ def test_a_vanished_options_file_is_warned_of_until_that_is_confirmed(server, co
 @pytest.mark.parametrize("slip", ["txt", "capitals", "empty", "link"])
 def test_an_options_file_that_is_not_read_is_named(server, command, slip):
     """No earlier run is needed for that. A comment says that no rules are wanted."""
-    path = server.options
+    path = server.options_file
     if slip == "link":
         if os.name == "nt":
             pytest.skip("POSIX only: links")
@@ -251,32 +251,34 @@ def test_an_options_file_that_is_not_read_is_named(server, command, slip):
     else:
         name = {"txt": f"{path.name}.txt", "capitals": path.name.upper(), "empty": path.name}[slip]
         (path := path.with_name(name)).write_text("" if slip == "empty" else "EXCLUDE F USER b\n")
-        if slip == "capitals" and server.options.exists():
+        if slip == "capitals" and server.options_file.exists():
             pytest.skip("this file system ignores case")
-    code, said = command("check", "--license", server.license)
+    code, said = command("check", "--license", server.license_file)
     assert code == 0
     assert f"No access rules are in effect: {path.name}" in said
     path.unlink()
-    server.options.write_text("# none\n")
-    assert "Warning" not in command("check", "--license", server.license)[1]
-    assert not server.state.exists()
+    server.options_file.write_text("# none\n")
+    assert "Warning" not in command("check", "--license", server.license_file)[1]
+    assert not server.state_dir.exists()
 
 
 def test_an_options_file_with_another_name_is_mentioned(server, command):
     server.start()
-    path = server.options.with_name("acme.opt")
+    path = server.options_file.with_name("acme.opt")
     path.write_text("EXCLUDE F USER b\n")
-    warning = f"acme.opt is not read; its name must be {server.options.name}."
-    for code, output in (command("check", "--license", server.license), command("reread")):
+    warning = f"acme.opt is not read; its name must be {server.options_file.name}."
+    for code, output in (command("check", "--license", server.license_file), command("reread")):
         assert code == 0, output
         assert warning in output, output
-    assert "not read" not in command("check", "--license", server.license, "--options", path)[1]
+    assert (
+        "not read" not in command("check", "--license", server.license_file, "--options", path)[1]
+    )
 
 
 def test_a_folder_and_a_file_are_served_together(server, command, lint, tmp_path):
     """A client that checks signatures gets the seats of each, also of a later file."""
     (folder := tmp_path / "orders").mkdir()
-    server.license.write_text(issue(server, "FEATURE F 1.0 permanent 3"))
+    server.license_file.write_text(issue(server, "FEATURE F 1.0 permanent 3"))
     (folder / "one.LIC").write_text(issue(server, "INCREMENT F 1.0 permanent 2 SN=1"))
     (folder / "copy.dat").write_text((folder / "one.LIC").read_text())
     (folder / "old.dat").write_text(issue(server, "FEATURE F 1.0 1-jan-2020 9", key=new_key()))
@@ -292,12 +294,12 @@ def test_a_folder_and_a_file_are_served_together(server, command, lint, tmp_path
     assert len(result["licenses"]) == 5
     with Client(server.servername, publisher_keys=[PUBLISHER.public.hex()]) as client:
         for feature, count in result["features"].items():
-            with client.checkout(feature, count=count, timeout=LIMIT_S) as lease:
+            with client.checkout(feature, count=count, timeout=WAIT_TIMEOUT_S) as lease:
                 assert lease.valid
     (folder / "x.dat").write_text("SERVER far 0200DEADBEEF 27000\nVENDOR v\n")
     wait_until(lambda: "x.dat, line 1" in warnings(server), "the warning")
-    check = "check", "--license", server.license, "--license", folder
-    for code, said in (command("reread"), command(*check), lint(server.license, folder)):
+    check = "check", "--license", server.license_file, "--license", folder
+    for code, said in (command("reread"), command(*check), lint(server.license_file, folder)):
         assert (code > 0, "for other servers" in said, "ask the publisher" in said) == (True,) * 3
 
 
@@ -307,9 +309,9 @@ def test_no_flag_drops_a_file_in_silence(server, lint, tmp_path):
     for path in (first, second):
         path.write_text("EXCLUDE F USER bob\n")
     flags = "--options", first, "--options", second
-    assert "first.opt is ignored" in lint(server.license, *flags)[1]
+    assert "first.opt is ignored" in lint(server.license_file, *flags)[1]
     assert "first.opt is ignored" in warnings(server.start(*flags))
-    words = list(map(str, ["--license", server.license, "--license", tmp_path, *flags]))
+    words = list(map(str, ["--license", server.license_file, "--license", tmp_path, *flags]))
     settings = run.load_settings(
         server_cli._parse_args(["run", *words, "--state-dir", str(tmp_path)])
     )
@@ -323,8 +325,8 @@ def test_no_flag_drops_a_file_in_silence(server, lint, tmp_path):
 
 def test_a_missing_server_key_and_a_missing_signature_are_lasting_warnings(server):
     """The line is served all the same, and the log says so."""
-    server.license.write_text(issue(server, "FEATURE F 1.0 permanent 3").partition(" \\")[0])
-    assert server.start().take().status == 201
+    server.license_file.write_text(issue(server, "FEATURE F 1.0 permanent 3").partition(" \\")[0])
+    assert server.start().checkout().status == 201
     assert all(words in warnings(server) for words in ("Add --server-key", "F is not signed"))
     assert "has no signature. palserver will serve" in server.log
 
@@ -343,8 +345,8 @@ def test_a_missing_server_key_and_a_missing_signature_are_lasting_warnings(serve
 def test_a_name_that_leads_to_loopback_is_warned_of(server, monkeypatch, host, wanted, is_warned):
     """Debian gives a machine's own name the address 127.0.1.1."""
     monkeypatch.setattr(socket, "gethostname", lambda: "lic1")
-    server.license.write_text(server.license.read_text().replace(HOST, host))
-    line = load_files(Settings(license=server.license, state_dir=server.state)).server
+    server.license_file.write_text(server.license_file.read_text().replace(HOST, host))
+    line = load_files(Settings(license=server.license_file, state_dir=server.state_dir)).server
     assert bool(machine.check_loopback_only(line, wanted, ["127.0.1.1"])) == is_warned
     assert not machine.check_loopback_only(line, wanted, ["127.0.1.1", "192.0.2.7"])
 
@@ -362,7 +364,7 @@ def test_a_restore_by_root_names_the_owner(server):
     if os.geteuid() != 0:
         pytest.skip("needs root")
     with open_folder() as folder:
-        (folder / "license.dat").write_text(server.license.read_text())
+        (folder / "license.dat").write_text(server.license_file.read_text())
         SeatDatabase(folder).close()
         inside = LicenseServer(Settings(license=folder / "license.dat", state_dir=folder))
         load_files(inside._settings)  # imports what nobody may not read
@@ -373,10 +375,10 @@ def test_a_restore_by_root_names_the_owner(server):
 
 def test_a_newer_history_is_called_newer(server, command):
     """Seats are served meanwhile."""
-    server.state.mkdir()
-    with closing(sqlite3.connect(server.state / "history.db")) as db:
+    server.state_dir.mkdir()
+    with closing(sqlite3.connect(server.state_dir / "history.db")) as db:
         db.execute("PRAGMA user_version = 99")
-    assert server.start().take().status == 201
+    assert server.start().checkout().status == 201
     assert "Reinstall the newer release" in command("report")[1]
     server.wait_for_log("a newer palserver release. Reinstall")
 
@@ -387,7 +389,7 @@ def test_users_are_told_of_a_full_disk(server):
     from resource import RLIM_INFINITY, RLIMIT_FSIZE, prlimit
 
     prlimit(server.start().process.pid, RLIMIT_FSIZE, (0, RLIM_INFINITY))
-    wait_until(lambda: server.take().problem == "overloaded", "it only renews")
+    wait_until(lambda: server.checkout().problem == "overloaded", "it only renews")
     with Client(server.servername) as client, pytest.raises(TriadUnavailable) as caught:
         client.checkout("F", timeout=3)
     assert "its disk" in str(caught.value)
@@ -397,11 +399,11 @@ def test_users_are_told_of_a_full_disk(server):
 @needs_posix("SIGHUP, and moving an open file")
 def test_the_log_is_opened_again(server):
     """As logrotate needs it."""
-    log = server.start().state / "debug.log"
+    log = server.start().state_dir / "debug.log"
     log.rename(moved := log.with_name("moved.log"))
     server.process.send_signal(signal.SIGHUP)
     server.wait_for_log("Reread")
-    server.take(user="later")
+    server.checkout(user="later")
     server.wait_for_log("later")
     assert "later" in log.read_text()
     assert "later" not in moved.read_text()
@@ -411,7 +413,7 @@ def test_remove_takes_a_holder_as_status_prints_it(server, command):
     """A user's own name may have an @."""
     server.start()
     users = ("ann", "pc1"), ("ann", "pc2"), ("bo@corp.example", "pc1")
-    ids = [server.take(user=user, host=host).body["id"] for user, host in users]
+    ids = [server.checkout(user=user, host=host).body["id"] for user, host in users]
     assert command("remove", "F", "ann@pc1") == (0, "Removed ann@pc1: 1 seat of F\n")
     assert list(map(server.renews, ids)) == [False, True, True]
     assert command("remove", "F", "bo@corp.example")[0] == 0
@@ -427,11 +429,11 @@ def test_a_service_runs_as_an_account_of_a_domain(command):
 
 def test_a_failure_in_reading_the_disk_does_not_end_the_server(tmp_path):
     """It is a warning, and the log has its traceback."""
-    with PalServer(tmp_path) as server:
-        server.start(ahead_s=0).execute(
+    with ServerProcess(tmp_path) as server:
+        server.start(clock_offset_s=0).exec_python(
             "palserver.config.files.license_sources.validate_files = None"
         )
         server.write_license(F="permanent 4")
         wait_until(lambda: "configuration files: TypeError" in warnings(server), "the warning")
-        assert server.take().status == 201
+        assert server.checkout().status == 201
         assert server.pool()["total"] == 3

@@ -15,14 +15,14 @@ import trustme
 
 from benchmarks import load, sites
 from palclient import Client, PalError
-from tests.support.processes.children import LIMIT_S, wait_until
-from tests.support.processes.servers import HOST, new_id
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.servers import HOST, new_checkout_id
 from tests.support.systems import needs_linux
 
 pytestmark = pytest.mark.real
 
 STATUS = b"GET /v1/status HTTP/1.1\r\nhost: localhost\r\n\r\n"
-QUEUED = new_id()
+QUEUED = new_checkout_id()
 
 
 def answer(connection, request=b""):
@@ -36,10 +36,12 @@ def answer(connection, request=b""):
 def start_refusing(server, *flags):
     """Take a seat and a place in the queue. Then let everything wait too long, as in overload."""
     # The clock stands still, so that the place does not end between two requests.
-    server.start(*flags, ahead_s=0).execute("clock.elapsed_s = lambda now=true_elapsed(): now")
-    held = server.take(feature="X").body["id"]
-    assert server.take(QUEUED, feature="X", count=3, queue=True).status in {201, 202}
-    server.execute(
+    server.start(*flags, clock_offset_s=0).exec_python(
+        "clock.elapsed_s = lambda now=real_elapsed_s(): now"
+    )
+    held = server.checkout(feature="X").body["id"]
+    assert server.checkout(QUEUED, feature="X", count=3, queue=True).status in {201, 202}
+    server.exec_python(
         "from palserver.web import fair_queue, scheduler; scheduler.REJECTION_DELAY_S = 0;"
         "fair_queue.MAX_WAIT_S = -1; fair_queue.FairQueue.try_admit = lambda *_: False"
     )
@@ -50,20 +52,20 @@ def test_only_what_can_wait_is_refused(server):
     """Renewals are never rejected, even those of unknown IDs."""
     server.write_license(X="permanent 3")
     held = start_refusing(server)
-    renew = partial(server.ask, "POST", "/v1/renewals")
+    renew = partial(server.request, "POST", "/v1/renewals")
     refused = [
-        server.take(feature="X"),
-        *(server.ask("GET", path) for path in ("/v1/usage", "/metrics", "/console/login")),
+        server.checkout(feature="X"),
+        *(server.request("GET", path) for path in ("/v1/usage", "/metrics", "/console/login")),
     ]
     assert {(r.status, r.problem, r.headers["retry-after"]) for r in refused} == {
         (503, "overloaded", "1")
     }
-    assert renew({"ids": [new_id()]}).status == 200
+    assert renew({"ids": [new_checkout_id()]}).status == 200
     for _ in range(3):
-        assert "ttl_s" in renew({"ids": [new_id(), held]}).body["results"][held]
-    assert [server.ask("GET", path).status for path in ("/v1/status", "/healthz")] == [200, 200]
-    assert server.take(QUEUED, feature="X", count=3, queue=True).status == 202
-    assert server.give_back(held).status == 200
+        assert "ttl_s" in renew({"ids": [new_checkout_id(), held]}).body["results"][held]
+    assert [server.request("GET", path).status for path in ("/v1/status", "/healthz")] == [200, 200]
+    assert server.checkout(QUEUED, feature="X", count=3, queue=True).status == 202
+    assert server.checkin(held).status == 200
     assert server.log.count("OUT:") == 1
 
 
@@ -87,16 +89,16 @@ def test_a_client_that_wants_signatures_believes_the_refusal(server, tmp_path):
 def test_a_loop_on_the_report_is_refused_while_checkouts_succeed(server):
     """With the real limits. The loop ignores ``Retry-After``."""
     server.write_license(X="permanent 600")
-    server.start(is_quiet=True)
+    server.start(discard_log=True)
     list(load.answers(server.port, [islice(load.checkouts(each), 50) for each in range(10)]))
-    refusals, until = 0, time.monotonic() + LIMIT_S
+    refusals, until = 0, time.monotonic() + WAIT_TIMEOUT_S
     with ExitStack() as stack:
         loop = [stack.enter_context(server.connect()) for _ in range(200)]
         while not refusals:
             assert time.monotonic() < until
             for each in loop:
                 each.sendall(load.USAGE * 3)
-            assert server.give_back(server.take(feature="X").body["id"]).body["returned"]
+            assert server.checkin(server.checkout(feature="X").body["id"]).body["returned"]
             for each in loop:
                 with each.makefile("rb") as replies:
                     refusals += sum(_read_status(replies) == 503 for _ in range(3))
@@ -164,8 +166,8 @@ def test_a_new_client_does_not_wait_behind_the_handshakes_of_a_loop(server, tmp_
     """Its connections came first, and never get their turn."""
     site = sites.Site(tmp_path, has_tls=True)
     site.write_license([server], server.vendor)
-    server.start(*site.flags, ahead_s=0)
-    server.execute(
+    server.start(*site.flags, clock_offset_s=0)
+    server.exec_python(
         "import asyncio; from palserver.web.scheduler import RequestScheduler as S;"
         "wait = S.wait_for_handshake; S.wait_for_handshake = lambda s, address, is_stale:"
         " asyncio.Future() if address == '127.0.0.2' else wait(s, address, is_stale)"
@@ -184,9 +186,9 @@ def test_silent_connection_takes_neither_handshake_turn_nor_slot(server, tmp_pat
     """Handshakes that were admitted in advance could all start together."""
     site = sites.Site(tmp_path, has_tls=True)
     site.write_license([server], server.vendor)
-    server.start(*site.flags, ahead_s=0)
+    server.start(*site.flags, clock_offset_s=0)
     # There is one slot and one turn, and no timeout frees the slot.
-    server.execute(
+    server.exec_python(
         "import asyncio; from palserver.web import accept_queue, connections, scheduler;"
         "accept_queue.HANDSHAKE_SLOTS = 1;"
         "accept_queue.CLIENT_TIMEOUT_S = connections.REQUEST_TIMEOUT_S = 3600;"
@@ -201,6 +203,6 @@ def test_silent_connection_takes_neither_handshake_turn_nor_slot(server, tmp_pat
 @pytest.mark.parametrize("value", ["0", "-5", "many", "1.5"])
 def test_a_wrong_limit_is_refused(server, value):
     """The message names the flag."""
-    assert "--max-connections: must be a positive integer" in server.refused(
+    assert "--max-connections: must be a positive integer" in server.start_expecting_error(
         f"--max-connections={value}"
     )

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.processes.servers import PalServer
+from tests.support.processes.servers import ServerProcess
 
 pytestmark = pytest.mark.real
 
@@ -12,7 +12,7 @@ WARNING = "WARNING: Unexpected error while writing"
 @pytest.fixture
 def server(tmp_path):
     """Unlike the shared fixture, this one allows a traceback in the log."""
-    with PalServer(tmp_path) as server:
+    with ServerProcess(tmp_path) as server:
         yield server
 
 
@@ -29,12 +29,12 @@ def server(tmp_path):
     ],
 )
 def test_seats_are_served_while_a_record_fails(server, owner, function):
-    server.start(ahead_s=0)
+    server.start(clock_offset_s=0)
     target = f"__import__('pkgutil').resolve_name('palserver.{owner}')"
-    server.execute(f"{target}.{function} = lambda *_, **__: 1 / 0")
-    assert server.take().status == 201
+    server.exec_python(f"{target}.{function} = lambda *_, **__: 1 / 0")
+    assert server.checkout().status == 201
     server.wait_for_log("ZeroDivisionError")
-    assert [server.take().status for _ in range(3)] == [201, 201, 409]
+    assert [server.checkout().status for _ in range(3)] == [201, 201, 409]
     if "debug_log" not in owner:
         assert "history" in [each["kind"] for each in server.status()["warnings"]]
     assert server.log.count(WARNING) == 1

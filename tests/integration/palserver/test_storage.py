@@ -8,9 +8,9 @@ from contextlib import closing
 import pytest
 
 from palclient import Client
-from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.crash_loop import kill_under_load
-from tests.support.processes.servers import new_id
+from tests.support.processes.servers import new_checkout_id
 from tests.support.systems import needs_linux
 
 pytestmark = pytest.mark.real
@@ -19,24 +19,26 @@ pytestmark = pytest.mark.real
 def test_a_kill_keeps_held_borrowed_returned_and_queued(server):
     """The cluster id does not depend on the address."""
     server.start()
-    returned, queued = server.take().body["id"], new_id()
-    server.give_back(returned)
-    held, borrowed = server.take(count=2).body, server.take(for_s=3600).body
-    assert server.take(queued, queue=True).status == 202
+    returned, queued = server.checkout().body["id"], new_checkout_id()
+    server.checkin(returned)
+    held, borrowed = server.checkout(count=2).body, server.checkout(for_s=3600).body
+    assert server.checkout(queued, queue=True).status == 202
     server.kill()
-    server.license.write_text(server.license.read_text().replace("127.0.0.1", "localhost"))
-    again = server.start().take(held["id"], count=2)
+    server.license_file.write_text(
+        server.license_file.read_text().replace("127.0.0.1", "localhost")
+    )
+    again = server.start().checkout(held["id"], count=2)
     assert again.status == 200
     assert again.body["seq"] == held["seq"]
     assert again.body["cluster"] == held["cluster"]
     assert again.body["term"] == held["term"] + 1
-    kept = server.take(borrowed["id"], for_s=3600).body
+    kept = server.checkout(borrowed["id"], for_s=3600).body
     assert kept["seq"] == borrowed["seq"]
     assert kept["borrowed_until"] == borrowed["borrowed_until"]
-    assert server.take(returned).problem == "id-returned"
-    assert server.take(queue=True).body["position"] == 2
-    server.give_back(held["id"])
-    assert server.take(queued, queue=True).body["seq"] > borrowed["seq"]
+    assert server.checkout(returned).problem == "id-returned"
+    assert server.checkout(queue=True).body["position"] == 2
+    server.checkin(held["id"])
+    assert server.checkout(queued, queue=True).body["seq"] > borrowed["seq"]
 
 
 @pytest.mark.timeout(900)
@@ -55,8 +57,8 @@ def test_kills_under_load(server, kills):
 def test_a_grant_is_flushed_before_its_answer(server, tmp_path):
     """A kill cannot show this, and a power cut would."""
     trace, calls = tmp_path / "trace", "trace=pwrite64,fsync,fdatasync,write,writev,sendto"
-    server.start(through=["strace", "-D", "-y", "-s", "99", "-o", str(trace), "-e", calls])
-    assert server.take().status == 201
+    server.start(command_prefix=["strace", "-D", "-y", "-s", "99", "-o", str(trace), "-e", calls])
+    assert server.checkout().status == 201
     wait_until(lambda: "HTTP/1.1 201" in trace.read_text(), "the trace")
     before = trace.read_text().partition("listens on")[2].partition("HTTP/1.1 201")[0]
     used = re.findall(r"^(\w+)\(\d+<.*/seats.db-wal>", before, re.MULTILINE)
@@ -68,7 +70,7 @@ def test_a_running_program_outlasts_a_restart(server, monkeypatch):
     """It keeps its seat and its seq. It renews often, so that the ttl can outlast any start."""
     monkeypatch.setattr("palclient.core.lease_table.renewal_due_at", lambda at, *_: at + 0.5)
     server.start()
-    with Client(server.servername, timeout=LIMIT_S) as client, client.checkout("F") as lease:
+    with Client(server.servername, timeout=WAIT_TIMEOUT_S) as client, client.checkout("F") as lease:
         first = lease.grant
         server.kill()
         server.start()
@@ -79,12 +81,12 @@ def test_a_running_program_outlasts_a_restart(server, monkeypatch):
 
 def test_renewals_write_nothing(server):
     """Nor do repeated checkouts."""
-    held = server.start().take().body["id"]
+    held = server.start().checkout().body["id"]
     for flushing in ("report", "events"):  # else the checkout's own rows could be written later
-        assert server.command(flushing).returncode == 0
-    before = {path: path.read_bytes() for path in server.state.iterdir()}
-    assert all(server.renews(held) and server.take(held).status == 200 for _ in range(20))
-    assert {path: path.read_bytes() for path in server.state.iterdir()} == before
+        assert server.run_command(flushing).returncode == 0
+    before = {path: path.read_bytes() for path in server.state_dir.iterdir()}
+    assert all(server.renews(held) and server.checkout(held).status == 200 for _ in range(20))
+    assert {path: path.read_bytes() for path in server.state_dir.iterdir()} == before
 
 
 @needs_linux("prlimit")
@@ -92,17 +94,17 @@ def test_a_full_disk_stops_grants_and_keeps_leases(server):
     """A limit on the size of files fails each write."""
     from resource import RLIM_INFINITY, RLIMIT_FSIZE, prlimit
 
-    held, refused = server.start().take().body["id"], new_id()
+    held, refused = server.start().checkout().body["id"], new_checkout_id()
     prlimit(server.process.pid, RLIMIT_FSIZE, (0, RLIM_INFINITY))
-    assert [server.take(refused).status, server.take().status] == [503, 503]
+    assert [server.checkout(refused).status, server.checkout().status] == [503, 503]
     server.wait_for_log("Free up disk space, or check the disk")
     assert server.renews(held)
     assert not server.renews(refused)
-    assert server.ask("GET", "/healthz").status == 503
+    assert server.request("GET", "/healthz").status == 503
     assert server.status()["warnings"][0]["kind"] == "store"
-    assert server.command("remove", "F", "ann").returncode == 1
+    assert server.run_command("remove", "F", "ann").returncode == 1
     prlimit(server.process.pid, RLIMIT_FSIZE, (RLIM_INFINITY, RLIM_INFINITY))
-    wait_until(lambda: server.take(refused).status == 201, "a grant")
+    wait_until(lambda: server.checkout(refused).status == 201, "a grant")
     server.kill()
     assert server.start().pool()["in_use"] == 2
 
@@ -134,48 +136,48 @@ DAMAGES = {
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_a_damaged_database_is_refused(server, damage):
     """Also at the next start, which a service manager makes by itself."""
-    server.start().take(for_s=3600)
-    server.command("report")
+    server.start().checkout(for_s=3600)
+    server.run_command("report")
     server.kill()
-    DAMAGES[damage](server.state / "seats.db")
+    DAMAGES[damage](server.state_dir / "seats.db")
     for _ in range(2):
-        assert "seats.db is damaged" in server.refused()
-    assert "seats.db is damaged" in (server.state / "debug.log").read_text()
-    for path in server.state.glob("seats.*"):
+        assert "seats.db is damaged" in server.start_expecting_error()
+    assert "seats.db is damaged" in (server.state_dir / "debug.log").read_text()
+    for path in server.state_dir.glob("seats.*"):
         path.unlink()
     assert re.search("WARNING: .* no seats are checked out or borrowed", server.start().log)
 
 
 def test_a_backup_is_served_in_a_higher_term(server, tmp_path):
     """Clients would ignore a lower one. A file of a later format is refused."""
-    db, backup = server.state / "seats.db", tmp_path / "backup.db"
-    server.start().take(for_s=3600)
+    db, backup = server.state_dir / "seats.db", tmp_path / "backup.db"
+    server.start().checkout(for_s=3600)
     with closing(sqlite3.connect(db)) as live, closing(sqlite3.connect(backup)) as copy:
         live.backup(copy)
     server.kill()
-    last = server.start().take().body
+    last = server.start().checkout().body
     server.kill()
     run_sql(db, "PRAGMA user_version = 2")
-    assert "newer palserver" in server.refused()
+    assert "newer palserver" in server.start_expecting_error()
     shutil.copy(backup, db)
-    assert "newest records are missing" in server.refused()
-    (server.state / "seats.mark").unlink()
+    assert "newest records are missing" in server.start_expecting_error()
+    (server.state_dir / "seats.mark").unlink()
     shutil.copy(backup, db)
     assert server.start().pool()["in_use"] == 1
-    assert server.take().body["seq"] > last["seq"]
+    assert server.checkout().body["seq"] > last["seq"]
 
 
 def test_a_machine_that_is_reset_to_a_snapshot_serves_in_a_higher_term(server, tmp_path):
     """Nothing on its disk shows that there were later terms."""
     server.start().kill()
-    shutil.copytree(server.state, tmp_path / "snapshot")
+    shutil.copytree(server.state_dir, tmp_path / "snapshot")
     server.start().kill()
-    with Client(server.start().servername, timeout=LIMIT_S) as client:
+    with Client(server.start().servername, timeout=WAIT_TIMEOUT_S) as client:
         with client.checkout("F") as lease:
             last = lease.grant
         server.kill()
-        shutil.rmtree(server.state)
-        (tmp_path / "snapshot").rename(server.state)
-        server.start(ahead_s=1200)
+        shutil.rmtree(server.state_dir)
+        (tmp_path / "snapshot").rename(server.state_dir)
+        server.start(clock_offset_s=1200)
         with client.checkout("F") as lease:
             assert lease.grant.seq > last.seq

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.support.processes.children import LIMIT_S
+from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.systems import needs_linux
 
 pytestmark = needs_linux("network namespaces")
@@ -47,7 +47,9 @@ FOREIGN = ["192.0.2.7", "192.0.2.255", "233.252.0.1", "2001:db8::7", "::", "192.
 def test_a_secondary_address_is_own_and_its_neighbor_is_not(nonlocal_bind):
     namespace = ["unshare", "--map-root-user", "--net", "sh", "-ec", SETUP, nonlocal_bind]
     command = [*namespace, sys.executable, "-c", PROGRAM, *OWN, *FOREIGN]
-    result = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
+    result = subprocess.run(
+        command, capture_output=True, text=True, timeout=WAIT_TIMEOUT_S, check=False
+    )
     if not result.stdout:
         pytest.skip(f"cannot set up a network namespace: {result.stderr}")
     assert result.stdout.split() == ["ready", *OWN, "True", "True", "False"], result.stderr

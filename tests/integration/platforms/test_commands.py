@@ -13,7 +13,12 @@ import pytest
 from palclient.cli.exec import ChildProcess
 from palclient.platforms.processes import ProcessTree, terminate_tree
 from palclient.platforms.windows.commands import quote_for_batch
-from tests.support.processes.children import LIMIT_S, Child, clean_environment, wait_until
+from tests.support.processes.children import (
+    WAIT_TIMEOUT_S,
+    PythonProcess,
+    clean_environment,
+    wait_until,
+)
 from tests.support.processes.windows_events import CTRL_C, send_console_event
 from tests.support.systems import IS_WINDOWS, needs_posix, windows_only, wine_gap
 
@@ -45,7 +50,7 @@ def start_solver(tmp_path):
 
         def start(manner, script="{}\necho done"):
             server = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-            server.settimeout(LIMIT_S)
+            server.settimeout(WAIT_TIMEOUT_S)
             (tmp_path / "solver.py").write_text(SOLVER)
             line = (
                 f'"{sys.executable}" "{tmp_path / "solver.py"}" {server.getsockname()[1]} {manner}'
@@ -56,7 +61,7 @@ def start_solver(tmp_path):
             stack.enter_context(tree.root)
             stack.callback(tree.kill)
             link = stack.enter_context(server.accept()[0])
-            link.settimeout(LIMIT_S)
+            link.settimeout(WAIT_TIMEOUT_S)
             said = stack.enter_context(link.makefile("rb"))
             return tree, int(said.readline()), said
 
@@ -88,7 +93,7 @@ def test_a_solver_that_goes_on_is_killed(start_solver, script):
 def test_a_solver_has_time_to_save_although_its_shell_has_ended(start_solver):
     """The grace period is that of the whole tree."""
     tree, _, said = start_solver("obeys")
-    terminate_tree(tree, LIMIT_S)
+    terminate_tree(tree, WAIT_TIMEOUT_S)
     assert said.read() == b"asked, saved"
 
 
@@ -111,7 +116,7 @@ def test_a_window_is_asked_to_close(tmp_path):
     try:
         wait_until(shown.exists, "the window is shown")
     finally:
-        terminate_tree(tree, LIMIT_S)
+        terminate_tree(tree, WAIT_TIMEOUT_S)
     assert tree.root.wait() == 0
 
 
@@ -122,8 +127,8 @@ def test_the_code_of_a_crash_is_passed_on(may_stop):
     crash = [sys.executable, "-c", "import os; os._exit(0xC0000005 - 2**32)"]
     run = f"ChildProcess({crash}, may_stop={may_stop}).run()"
     program = f"import sys; from palclient.cli.exec import ChildProcess; sys.exit({run})"
-    with Child(program) as child:
-        assert child.end() == 0xC0000005
+    with PythonProcess(program) as child:
+        assert child.wait_for_exit() == 0xC0000005
 
 
 @pytest.mark.parametrize("name", ["no-such-program", "no-such-job.cmd"])

@@ -6,7 +6,7 @@ import pytest
 
 from palclient import Client, ConfigError, cli, file_in_use
 from palclient.licenses.file.signing import new_key, write_key
-from tests.support.processes.windows_events import unshared
+from tests.support.processes.windows_events import open_exclusively
 from tests.support.systems import is_private, windows_only
 
 
@@ -25,16 +25,16 @@ def test_a_file_is_waited_for(ini, monkeypatch):
     """By redirect and by the SDK. The other program closes it during their first pause."""
     retry = file_in_use.retry_while_locked
     monkeypatch.setattr(file_in_use, "retry_while_locked", lambda: retry(lambda _: close()))
-    with unshared(ini) as close:
+    with open_exclusively(ini) as close:
         assert cli.main(["redirect", "--to", "27000@new", str(ini)]) == 0
-    with unshared(ini) as close, Client(ini=ini) as client:
+    with open_exclusively(ini) as close, Client(ini=ini) as client:
         assert str(client.config.servername) == "27000@new"
 
 
 @windows_only
 def test_a_file_that_stays_in_use_is_reported_as_such(ini, capsys):
     """The C runtime says "Permission denied"."""
-    with unshared(ini):
+    with open_exclusively(ini):
         assert cli.main(["redirect", "--to", "27000@new", str(ini)]) != 0
         with pytest.raises(ConfigError, match="in use by another program") as raised:
             Client(ini=ini).config  # noqa: B018

@@ -10,7 +10,7 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import Client
 from tests.support.ports import free_ports
-from tests.support.processes.children import LIMIT_S, clean_environment, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment, wait_until
 from tests.support.stubs.faulty_servers import LINGER
 from tests.support.systems import windows_only
 
@@ -31,11 +31,11 @@ with fakeserver.FakeTriad({"X": 1}, heartbeat_s=1, ports=free_ports(3)) as triad
 def triad():
     """A triad of processes with TLS."""
     with FakeTriad(features={"X": 1}, tls=True, heartbeat_s=2, ports=free_ports(3)) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
-def answers(triad, timeout_s=LIMIT_S):
+def answers(triad, timeout_s=WAIT_TIMEOUT_S):
     """Whether a new client gets the status of the tertiary."""
     with Client(f"{triad.tertiary.port}@127.0.0.1", tls=triad.ca_file) as client:
         return client.status(timeout=timeout_s).nodes[0].reachable

@@ -7,8 +7,8 @@ import struct
 import pytest
 
 from palserver.state_dir import admin_channel
-from tests.support.processes.children import LIMIT_S
-from tests.support.processes.servers import HOST, PalServer
+from tests.support.processes.children import WAIT_TIMEOUT_S
+from tests.support.processes.servers import HOST, ServerProcess
 from tests.support.processes.windows_events import CTRL_BREAK, CTRL_C, send_console_event
 from tests.support.stubs.faulty_servers import LINGER
 from tests.support.systems import is_private, windows_only
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.real
 @pytest.fixture
 def server(tmp_path):
     """A server that is not started yet."""
-    with PalServer(tmp_path) as server:
+    with ServerProcess(tmp_path) as server:
         yield server
     assert "Traceback" not in server.log
 
@@ -27,35 +27,35 @@ def server(tmp_path):
 def test_both_ports_outlive_connections_that_are_reset(server):
     """A port scanner resets them before they are accepted; a client that dies, in a request."""
     server.start()
-    admin_port = json.loads((server.state / admin_channel.ADMIN_FILE).read_bytes())["port"]
+    admin_port = json.loads((server.state_dir / admin_channel.ADMIN_FILE).read_bytes())["port"]
     for port in (server.port, admin_port):
         for sent in (b"", b"GET /v1/sta", b"GET /v1/status HTTP/1.1\r\nhost: localhost\r\n\r\n"):
             for _ in range(15):
-                with socket.create_connection((HOST, port), LIMIT_S) as sock:
+                with socket.create_connection((HOST, port), WAIT_TIMEOUT_S) as sock:
                     sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack(LINGER, 1, 0))
                     sock.sendall(sent)
-    assert server.take().status == 201
-    assert "ann" in server.command("report").stdout
+    assert server.checkout().status == 201
+    assert "ann" in server.run_command("report").stdout
 
 
 def test_the_state_is_private_in_a_folder_that_is_not(server):
     """A folder with other content keeps its permissions, so each file needs its own."""
-    server.state.mkdir()
-    (server.state / "notes.txt").touch()
-    assert server.start().take().status == 201
-    assert server.command("report").returncode == 0
-    names = {path.name for path in server.state.iterdir()} - {"notes.txt"}
+    server.state_dir.mkdir()
+    (server.state_dir / "notes.txt").touch()
+    assert server.start().checkout().status == 201
+    assert server.run_command("report").returncode == 0
+    names = {path.name for path in server.state_dir.iterdir()} - {"notes.txt"}
     assert {"seats.db", admin_channel.ADMIN_FILE} <= names
-    assert [name for name in names if not is_private(server.state / name)] == []
+    assert [name for name in names if not is_private(server.state_dir / name)] == []
 
 
 @windows_only
 @pytest.mark.parametrize("event", [CTRL_C, CTRL_BREAK])
 def test_the_keyboard_stops_it_in_order(server, event):
     """The seats are kept."""
-    grant = server.start().take().body
+    grant = server.start().checkout().body
     send_console_event(server.process.pid, event)
-    assert server.process.wait(LIMIT_S) == 0
+    assert server.process.wait(WAIT_TIMEOUT_S) == 0
     server.wait_for_log("Stopping.")
     server.kill()
     assert server.start().renews(grant["id"])

@@ -10,8 +10,8 @@ import pytest
 
 from palclient.cli import main
 from palclient.diagnosis.doctor import doctor
-from tests.support.processes.children import LIMIT_S
-from tests.support.releases import home
+from tests.support.processes.children import WAIT_TIMEOUT_S
+from tests.support.releases import home_environment
 from tests.support.systems import windows_only
 from tools import pyz
 
@@ -43,7 +43,7 @@ def name():
 def keys(name, tmp_path, monkeypatch):
     """The open keys, each with an old value."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("LOCALAPPDATA", home(tmp_path)["LOCALAPPDATA"])
+    monkeypatch.setenv("LOCALAPPDATA", home_environment(tmp_path)["LOCALAPPDATA"])
     opened = [
         winreg.CreateKeyEx(getattr(winreg, root), path, 0, winreg.KEY_ALL_ACCESS | view)
         for root, path, view in PLACES
@@ -77,7 +77,7 @@ def test_the_values_are_changed_and_restored(keys, name, capsys):
 def test_windows_imports_the_reg_file(keys, name):
     """Into both views."""
     assert main(["redirect", "--registry", name, "--to", NEW, "--make-reg", "x.reg"]) == 0
-    subprocess.run(["reg", "import", "x.reg"], check=True, timeout=LIMIT_S)
+    subprocess.run(["reg", "import", "x.reg"], check=True, timeout=WAIT_TIMEOUT_S)
     assert read(keys, name) == [(NEW, winreg.REG_SZ)] * len(keys)
 
 
@@ -94,5 +94,5 @@ def test_the_one_file_tool_does_it(keys, name, tmp_path):
     """Without installed packages."""
     pyz.build(tmp_path / "tool.pyz")
     command = [sys.executable, "-I", "-S", "tool.pyz", "--registry", name, "--from", "2@old"]
-    subprocess.run([*command, "--to", NEW], check=True, timeout=LIMIT_S)
+    subprocess.run([*command, "--to", NEW], check=True, timeout=WAIT_TIMEOUT_S)
     assert [NEW in text for text, _ in read(keys, name)] == [False, True, False, False, False]

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 import palclient
-from tests.support.processes.children import LIMIT_S, wait_until
-from tests.support.processes.servers import HOST, PalServer, new_id
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.servers import HOST, ServerProcess, new_checkout_id
 from tests.support.releases import ROOT
 from tests.support.systems import windows_only
 
@@ -34,20 +34,22 @@ def python(tmp_path_factory):
     return folder / "Scripts/python.exe"
 
 
-class Service(PalServer):
+class WindowsServiceServer(ServerProcess):
     """A server whose service has the name of its vendor."""
 
     def do(self, *flags):
         """Run ``palserver service``; return the exit code and all output."""
         command = [self.python, "-m", "palserver", "service", "--name", self.vendor, *flags]
         done = subprocess.run(
-            command, capture_output=True, text=True, timeout=2 * LIMIT_S, check=False
+            command, capture_output=True, text=True, timeout=2 * WAIT_TIMEOUT_S, check=False
         )
         return done.returncode, done.stdout + done.stderr
 
     def install(self, *flags):
         """Install it."""
-        return self.do("--install", "--license", self.license, "--state-dir", self.state, *flags)
+        return self.do(
+            "--install", "--license", self.license_file, "--state-dir", self.state_dir, *flags
+        )
 
     def wait_for(self, state):
         """Wait until Windows reports this state, and return the exit code of the service."""
@@ -58,7 +60,7 @@ class Service(PalServer):
 @pytest.fixture
 def service(tmp_path, python):
     """One that is not installed yet."""
-    with Service(tmp_path / "a sérver") as service:
+    with WindowsServiceServer(tmp_path / "a sérver") as service:
         service.python = python
         yield service
         service.do("--uninstall")
@@ -68,12 +70,12 @@ def test_a_seat_is_kept_while_the_service_restarts(service):
     """And while it is installed again, with other flags."""
     code, said = service.install()
     assert code == 0, said
-    checkout_id = new_id()
-    assert service.take(checkout_id).status == 201
+    checkout_id = new_checkout_id()
+    assert service.checkout(checkout_id).status == 201
     with palclient.Client(service.servername) as client, client.checkout("F") as lease:
         manager.StopService(service.vendor)
         assert service.wait_for(win32service.SERVICE_STOPPED) == 0
-        assert "Held seats are preserved" in (service.state / "debug.log").read_text("utf-8")
+        assert "Held seats are preserved" in (service.state_dir / "debug.log").read_text("utf-8")
         with pytest.raises(ConnectionRefusedError):
             service.connect()
         manager.StartService(service.vendor)
@@ -82,8 +84,8 @@ def test_a_seat_is_kept_while_the_service_restarts(service):
         assert service.renews(lease.id) is True
     assert service.install("--ttl", "77", "--user", "LocalService")[0] == 0
     assert service.renews(checkout_id)
-    assert "ttl 77 s" in (service.state / "debug.log").read_text("utf-8")
-    assert service.command("reread").returncode == 0
+    assert "ttl 77 s" in (service.state_dir / "debug.log").read_text("utf-8")
+    assert service.run_command("reread").returncode == 0
     assert service.do("--uninstall")[0] == 0
     with pytest.raises(ConnectionRefusedError):
         service.connect()
@@ -95,7 +97,7 @@ def test_the_state_is_in_program_data_by_default(service):
     """Not in the profile of whoever installs it."""
     folder = Path(os.environ["PROGRAMDATA"], "palserver", service.vendor)
     try:
-        code, said = service.do("--install", "--license", service.license)
+        code, said = service.do("--install", "--license", service.license_file)
         assert code == 0, said
         assert str(folder) in said, said
         assert (folder / "debug.log").exists()

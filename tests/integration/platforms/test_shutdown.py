@@ -6,7 +6,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.support.processes import windows_events as events
-from tests.support.processes.children import LIMIT_S, Child, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 from tests.support.systems import windows_only
 
 pytestmark = pytest.mark.real
@@ -36,7 +36,7 @@ except KeyboardInterrupt:
 def triad():
     """A triad whose seats and master outlast a test, also on a busy machine."""
     with FakeTriad(features={"X": 1}, ttl_s=600, heartbeat_s=5, in_process=True) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
@@ -52,7 +52,7 @@ def wait_returned(triad):
 
 def hold(triad, wait="locked.acquire()", before=""):
     """Start a program that holds the seat."""
-    return Child(HOLD.format(wait=wait, before=before), triad.servername)
+    return PythonProcess(HOLD.format(wait=wait, before=before), triad.servername)
 
 
 @pytest.mark.parametrize(
@@ -68,11 +68,11 @@ def hold(triad, wait="locked.acquire()", before=""):
 def test_ctrl_c_raises_in_a_wait_and_in_a_call_of_c(triad, wait):
     """The seat is held until the program has ended in its own way."""
     with hold(triad, wait) as child:
-        child.wait_for("ready")
+        child.wait_for_line("ready")
         events.interrupt(child.process)
-        assert child.end() == 0
-        assert child.said[-1] == "interrupted True"
-        assert child.complained == ""
+        assert child.wait_for_exit() == 0
+        assert child.stdout_lines[-1] == "interrupted True"
+        assert child.stderr == ""
     wait_returned(triad)
 
 
@@ -82,9 +82,9 @@ def test_ctrl_c_ends_an_idle_event_loop(triad):
     before = "import ctypes, types; app = types.SimpleNamespace(exec=ctypes.windll.kernel32.Sleep)"
     before += "; sys.modules['PySide6'] = app"
     with hold(triad, "app.exec(-1)", before) as child:
-        child.wait_for("ready")
+        child.wait_for_line("ready")
         events.interrupt(child.process)
-        assert child.end() != 0
+        assert child.wait_for_exit() != 0
     wait_returned(triad)
 
 
@@ -92,10 +92,10 @@ def test_ctrl_c_ends_an_idle_event_loop(triad):
 def test_ctrl_break_ends_a_wait_that_ctrl_c_cannot(triad):
     """Python for Windows does not interrupt the wait for a lock."""
     with hold(triad) as child:
-        child.wait_for("ready")
+        child.wait_for_line("ready")
         events.interrupt(child.process)
         events.send_console_event(child.pid, events.CTRL_BREAK)
-        assert child.end() != 0
+        assert child.wait_for_exit() != 0
     wait_returned(triad)
 
 
@@ -107,10 +107,10 @@ def test_the_seat_is_returned_before_windows_ends_the_process(triad, event, is_e
     command = ["--", sys.executable, "-c", "import sys; print('ready'); sys.stdin.read()"]
     own = ["exec", "X", "--servers", triad.servername, "--timeout", "45", *command]
     with (
-        Child("palclient", *own, module=True) if is_exec else hold(triad) as child,
+        PythonProcess("palclient", *own, module=True) if is_exec else hold(triad) as child,
         child.process.stdin,
     ):
-        child.wait_for("ready")
+        child.wait_for_line("ready")
         events.log_off(child.pid, is_cancelled=True)
         assert in_use(triad) == 1
         if event == "logoff":

@@ -6,7 +6,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client, PalError
-from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.systems import windows_only, wine_gap
 
 pytestmark = windows_only
@@ -16,7 +16,7 @@ pytestmark = windows_only
 def triad():
     """A triad with TLS."""
     with FakeTriad(features={"X": 1}, heartbeat_s=5, in_process=True, tls=True) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
@@ -30,7 +30,7 @@ def test_a_client_connects_again(triad, monkeypatch):
     )
     with Client(f"{triad.tertiary.port}@localhost", tls=True) as client:
         for _ in range(3):
-            assert client.status(timeout=LIMIT_S).nodes[0].reachable
+            assert client.status(timeout=WAIT_TIMEOUT_S).nodes[0].reachable
             triad.tertiary.down()
             triad.tertiary.heal()
     assert len(chains) >= 3

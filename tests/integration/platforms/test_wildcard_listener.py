@@ -58,8 +58,8 @@ def test_palserver_keeps_the_port_and_warns(candidates, index, is_explicit):
 @pytest.mark.real
 def test_the_warning_appears_in_the_log_and_the_status(tmp_path, monkeypatch):
     patch = "import palserver.config.host.machine as m; m.would_shadow_listener = lambda *_: True\n"
-    monkeypatch.setattr(servers, "CONTROLLED", patch + servers.CONTROLLED)
-    with servers.PalServer(tmp_path) as server:
+    monkeypatch.setattr(servers, "CONTROLLABLE_PALSERVER", patch + servers.CONTROLLABLE_PALSERVER)
+    with servers.ServerProcess(tmp_path) as server:
         warning = f"Port {server.port} is also used by another server"
-        assert warning in str(server.start(ahead_s=0).status().get("warnings"))
+        assert warning in str(server.start(clock_offset_s=0).status().get("warnings"))
         server.wait_for_log(warning)

@@ -6,8 +6,8 @@ from fakeserver import FakeTriad
 from tests.integration.protocol.site import FEATURES, OPTIONS, TTL_S, master, standby  # noqa: F401
 from tests.support.etcd.cluster import ETCD, EtcdCluster
 from tests.support.etcd.triad import PalserverTriad
-from tests.support.processes.children import LIMIT_S
-from tests.support.processes.servers import PalServer, Wire
+from tests.support.processes.children import WAIT_TIMEOUT_S
+from tests.support.processes.servers import ProtocolClient, ServerProcess
 
 
 def fakeserver(folder):
@@ -19,16 +19,19 @@ def fakeserver(folder):
     files["license_file"].write_text("\n".join([*lines, ""]))
     files["options_file"].write_text(OPTIONS)
     with FakeTriad(**files, ports=[0, 0, 0], heartbeat_s=0.3, ttl_s=TTL_S) as triad:
-        yield Wire(triad.wait_until_serving(LIMIT_S).port), Wire(triad.tertiary.port)
-        assert triad.wait_for_master(LIMIT_S) is triad.primary
+        yield (
+            ProtocolClient(triad.wait_until_serving(WAIT_TIMEOUT_S).port),
+            ProtocolClient(triad.tertiary.port),
+        )
+        assert triad.wait_for_master(WAIT_TIMEOUT_S) is triad.primary
         assert [node.last_words for node in triad.nodes] == [""] * 3
 
 
 def palserver(folder):
     """Yield a single server, and no standby."""
-    with PalServer(folder) as server:
+    with ServerProcess(folder) as server:
         server.write_license(**FEATURES)
-        server.options.write_text(OPTIONS)
+        server.options_file.write_text(OPTIONS)
         yield server.start("--ttl", TTL_S), None
     assert "Traceback" not in server.log
 

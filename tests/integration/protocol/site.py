@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.openapi import reply_misfits
-from tests.support.processes.servers import Wire
+from tests.support.processes.servers import ProtocolClient
 
 TTL_S = 90
 
@@ -27,16 +27,16 @@ BORROW_LOWWATER F 2
 """
 
 
-class CheckedWire(Wire):
+class SchemaCheckingClient(ProtocolClient):
     """Checks each reply against openapi.yaml, and remembers the ids that it has used."""
 
     def __init__(self, node):
         super().__init__(node.port, node.host)
         self.unchecked, self.ids = node, set()
 
-    def ask(self, method, path, body=None, headers=None):
-        """See `Wire`."""
-        answer = super().ask(method, path, body, headers)
+    def request(self, method, path, body=None, headers=None):
+        """See `ProtocolClient`."""
+        answer = super().request(method, path, body, headers)
         if method == "PUT" and answer.status < 300:
             self.ids.add(answer.body["id"])
         kind = answer.headers["content-type"]
@@ -47,9 +47,9 @@ class CheckedWire(Wire):
 @pytest.fixture
 def master(nodes):
     """The master. What a test takes is returned after it."""
-    wire = CheckedWire(nodes[0])
+    wire = SchemaCheckingClient(nodes[0])
     yield wire
-    assert wire.ask("POST", "/v1/returns", {"ids": list(wire.ids)}).status == 200
+    assert wire.request("POST", "/v1/returns", {"ids": list(wire.ids)}).status == 200
 
 
 @pytest.fixture
@@ -57,4 +57,4 @@ def standby(nodes):
     """A node that follows the master."""
     if nodes[1] is None:
         pytest.skip("a single server has no standby")
-    return CheckedWire(nodes[1])
+    return SchemaCheckingClient(nodes[1])

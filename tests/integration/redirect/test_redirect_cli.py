@@ -23,7 +23,12 @@ from palclient.errors import ConfigError
 from tests.support.ports import (
     closed_ports,
 )
-from tests.support.processes.children import BRISK_S, LIMIT_S, STEADY_S, clean_environment
+from tests.support.processes.children import (
+    FAST_HEARTBEAT_S,
+    SLOW_HEARTBEAT_S,
+    WAIT_TIMEOUT_S,
+    clean_environment,
+)
 from tests.support.stubs import faulty_servers
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -642,8 +647,8 @@ def test_verify_writes_nothing_if_no_server_answers_unless_forced(tool: Tool) ->
 def test_verify_requires_a_master(tool: Tool) -> None:
     """R3: exit code 6 if only one node is left (T1)."""
     path = tool.ini()
-    with FakeTriad(features={"X": 1}, heartbeat_s=BRISK_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad(features={"X": 1}, heartbeat_s=FAST_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         assert tool("--to", triad.servername, "--verify", ".").code == 0
         assert path.read_text() == TEXT.replace(OLD, triad.servername)
         triad.primary.kill()
@@ -659,8 +664,8 @@ def test_verify_uses_tls_if_the_environment_asks_for_it(
 ) -> None:
     """R3: the same settings as ``palclient status --servers``."""
     path = tool.ini()
-    with FakeTriad(in_process=True, tls=True, heartbeat_s=BRISK_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad(in_process=True, tls=True, heartbeat_s=FAST_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         said = tool("--to", triad.servername, "--verify", ".")
         assert said.code == 5
         assert path.read_text() == TEXT
@@ -673,8 +678,8 @@ def test_verify_names_the_fault_of_one_certificate(
     tool: Tool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tool.ini()
-    with FakeTriad(in_process=True, tls=True, heartbeat_s=BRISK_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad(in_process=True, tls=True, heartbeat_s=FAST_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         monkeypatch.setenv("PALCLIENT_CAFILE", str(triad.ca_file))
         triad.tertiary.play("other_name")
         said = tool("--to", triad.servername, "--verify", ".")
@@ -688,11 +693,11 @@ def test_verify_wants_the_triad_that_servername_names(tool: Tool) -> None:
     """Order, doubles, strangers and silence."""
     path = tool.ini()
     with (
-        FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=STEADY_S) as triad,
-        FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=STEADY_S) as other,
+        FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad,
+        FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as other,
     ):
-        triad.wait_until_serving(LIMIT_S)
-        other.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
+        other.wait_until_serving(WAIT_TIMEOUT_S)
         one, two, three = triad.servername.split(",")
         alias = one.replace("127.0.0.1", "localhost")
         for servers, code, reason in (

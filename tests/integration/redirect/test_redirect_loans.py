@@ -9,14 +9,14 @@ from palclient import Client, cli
 from palclient.cli.redirect import borrowed_seats
 from palclient.models import FeatureUsage, Holder, SeatHolder
 from tests.support.ports import closed_ports
-from tests.support.processes.children import LIMIT_S, STEADY_S
-from tests.support.processes.servers import PalServer
+from tests.support.processes.children import SLOW_HEARTBEAT_S, WAIT_TIMEOUT_S
+from tests.support.processes.servers import ServerProcess
 
 
 @pytest.fixture(scope="module")
 def new():
-    with FakeTriad(in_process=True, heartbeat_s=STEADY_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad(in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad.servername
 
 
@@ -36,8 +36,8 @@ def notes(tmp_path, capsys):
 
 def test_only_the_old_servers_of_another_cluster_get_a_note(notes, new):
     assert notes(new, new.replace("127.0.0.1", "localhost"), "--verify", "--from", new) == []
-    with FakeTriad(in_process=True, heartbeat_s=STEADY_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad(in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         old = triad.servername
         alias = old.replace("127.0.0.1", "localhost")
         for chosen in ["--from", old, "--from", alias], ["--from-host", "127.0.0.1"]:
@@ -50,10 +50,10 @@ def test_only_the_old_servers_of_another_cluster_get_a_note(notes, new):
 @pytest.mark.real
 @pytest.mark.long
 def test_the_loans_of_another_cluster_are_counted(tmp_path, notes, new):
-    with PalServer(tmp_path / "old") as server, Client(server.start().servername) as client:
+    with ServerProcess(tmp_path / "old") as server, Client(server.start().servername) as client:
         old = server.servername
         client.borrow("F", for_s=3600, count=2)
-        assert server.take().status == 201
+        assert server.checkout().status == 201
         (note,) = notes(old, new, "--verify", "--from", old)
         assert f"{old} have 1 borrowed checkout (2 seats of F), expiring by 20" in note
 

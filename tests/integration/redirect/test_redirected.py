@@ -18,8 +18,8 @@ from palclient.client.connection import config_loader
 from palclient.integrations.held_seats import SharedSeatPool
 from palclient.redirect import plan_redirect
 from tests.support.fixtures.license_sources import _own_settings  # noqa: F401 - a fixture
-from tests.support.processes.children import LIMIT_S, wait_until
-from tests.support.processes.servers import HOST, PalServer
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.servers import HOST, ServerProcess
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
 # A renewal is overdue after 5 s, and the lease then has nearly 7 s left.
@@ -28,7 +28,7 @@ TTL_S = 12
 
 @pytest.fixture
 def old(tmp_path):
-    with PalServer(tmp_path / "old") as server:
+    with ServerProcess(tmp_path / "old") as server:
         server.write_license(F="permanent 9 BORROW=720")
         yield server.start("--ttl", TTL_S)
 
@@ -55,7 +55,7 @@ def test_all_kinds_of_programs_go_on_at_other_servers(old, ini, tmp_path, monkey
         budget = SharedSeatPool("F", 2, on_change=lambda: None, wait=0, ini=ini)
         runs = asyncio.create_task(asyncio.to_thread(cli.main, command))
         try:
-            await asyncio.to_thread(has_begun.wait, LIMIT_S)
+            await asyncio.to_thread(has_begun.wait, WAIT_TIMEOUT_S)
             async with (
                 injected,
                 injected.checkout("F") as one,
@@ -78,7 +78,7 @@ def test_all_kinds_of_programs_go_on_at_other_servers(old, ini, tmp_path, monkey
             budget.close()
         assert await runs == 0
 
-    with PalServer(tmp_path / "new") as new:
+    with ServerProcess(tmp_path / "new") as new:
         new.write_license(F="permanent 9")
         asyncio.run(work(new.start()))
     kinds = [type(each) for each in events]
@@ -98,8 +98,8 @@ def test_a_seat_and_a_loan_follow_to_tls_and_a_key(old, ini, tmp_path):
         flags = ["--tls-cert", tmp_path / "tls.pem", "--access-keys", tmp_path / "keys"]
         old.start("--ttl", TTL_S, *flags)
         ini.write_text(f"{ini.read_text()}CAFILE=ca.pem\nLICENSE_ACCESS_KEY={key}\n")
-        assert lent.borrow(for_s=6000, timeout=LIMIT_S).until > until
-        lent.return_borrowed(timeout=LIMIT_S)
+        assert lent.borrow(for_s=6000, timeout=WAIT_TIMEOUT_S).until > until
+        lent.return_borrowed(timeout=WAIT_TIMEOUT_S)
         wait_until(lambda: office.config.tls.wanted, "the client has followed")
         wait_until(lambda: lease.state is palclient.LeaseState.HELD, "the seat is renewed")
         assert lease.grant == grant
@@ -113,10 +113,10 @@ def test_a_file_that_hangs_delays_no_renewal(old, ini, monkeypatch):
         monkeypatch.setattr(
             config_loader.ConfigLoader,
             "_reload",
-            lambda _: is_reading.set() or is_back.wait(3 * LIMIT_S),
+            lambda _: is_reading.set() or is_back.wait(3 * WAIT_TIMEOUT_S),
         )
         old.kill()
-        assert is_reading.wait(LIMIT_S)
+        assert is_reading.wait(WAIT_TIMEOUT_S)
         renewals = client.counters.renewals
         old.start("--ttl", TTL_S)
         wait_until(lambda: client.counters.renewals > renewals and lease.valid, "a renewal")

@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from tests.support.processes.children import Child
-from tests.support.processes.servers import PalServer
+from tests.support.processes.children import PythonProcess
+from tests.support.processes.servers import ServerProcess
 
 termios = pytest.importorskip("termios", reason="POSIX only: signals")
 
@@ -60,7 +60,7 @@ void install(void) { signal(SIGINT, handle); signal(SIGHUP, handle); signal(SIGT
 
 @pytest.fixture
 def server(tmp_path):
-    with PalServer(tmp_path) as server:
+    with ServerProcess(tmp_path) as server:
         server.write_license(F="permanent 1")
         yield server.start()
 
@@ -75,7 +75,7 @@ def terminal():
 
 def start_application(server, setup, wait="wait_in_python()"):
     environment = {"PALCLIENT_SERVERNAME": server.servername, "TERM": "vt100"}
-    return Child(APPLICATION.format(setup=setup, wait=wait), environment=environment)
+    return PythonProcess(APPLICATION.format(setup=setup, wait=wait), environment=environment)
 
 
 def build_library(path):
@@ -88,9 +88,9 @@ def build_library(path):
 
 
 def stop_with_signal(child, signum):
-    child.wait_for("ready")
+    child.wait_for_line("ready")
     child.process.send_signal(signum)
-    return child.end()
+    return child.wait_for_exit()
 
 
 @pytest.mark.skipif("_curses" in sys.builtin_module_names, reason="ncurses is linked statically")
@@ -98,7 +98,7 @@ def stop_with_signal(child, signum):
 def test_sigterm_in_curses_releases_seat_and_restores_terminal(server, terminal, wait):
     original_modes = termios.tcgetattr(terminal)
     with start_application(server, CURSES.format(terminal=os.ttyname(terminal)), wait) as child:
-        child.wait_for("ready")
+        child.wait_for_line("ready")
         assert termios.tcgetattr(terminal) != original_modes
         child.process.terminate()
         exit_code = child.process.wait(60)
@@ -118,7 +118,7 @@ def test_tk_handler_runs_after_seat_is_released(server, tmp_path, name):
 def test_ctrl_c_raises_keyboard_interrupt_despite_tk_handler(server, tmp_path):
     with start_application(server, build_library(tmp_path / "Tk")) as child:
         assert stop_with_signal(child, signal.SIGINT) == 0
-    assert child.said == ["ready", "interrupted"]
+    assert child.stdout_lines == ["ready", "interrupted"]
     assert server.pool()["in_use"] == 0
 
 
@@ -133,5 +133,5 @@ def test_faulthandler_registered_afterwards_chains_to_seat_release(server):
     wait = "faulthandler.register(signal.SIGTERM, chain=True); wait_in_python()"
     with start_application(server, "", wait) as child:
         assert stop_with_signal(child, signal.SIGTERM) == -signal.SIGTERM
-    assert "wait_in_python" in child.complained
+    assert "wait_in_python" in child.stderr
     assert server.pool()["in_use"] == 0

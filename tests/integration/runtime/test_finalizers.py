@@ -12,7 +12,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Acquired, AsyncClient, Client, ClientClosed, LeaseState, Returned, checkout
-from tests.support.processes.children import LIMIT_S, Child, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 
 pytestmark = pytest.mark.long
 
@@ -35,7 +35,7 @@ class Solver:
 def servers():
     features = {"X": 5000, "Y": 5}
     with FakeTriad(features, heartbeat_s=10.0, ttl_s=600.0) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad.servername
 
 
@@ -47,13 +47,13 @@ def returns():
 
 @pytest.fixture
 def client(servers, returns, monkeypatch):
-    monkeypatch.setattr("palclient.client.sessions.checkin.CHECKIN_TIMEOUT_S", LIMIT_S)
+    monkeypatch.setattr("palclient.client.sessions.checkin.CHECKIN_TIMEOUT_S", WAIT_TIMEOUT_S)
 
     def note(event):
         if isinstance(event, Returned):
             returns[event.lease_id] = event.confirmed
 
-    with Client(servers, on_event=note, timeout=LIMIT_S) as client:
+    with Client(servers, on_event=note, timeout=WAIT_TIMEOUT_S) as client:
         yield client
 
 
@@ -110,7 +110,7 @@ def test_a_collection_at_every_line_neither_blocks_nor_leaks(client, returns, th
         assert thread == "caller" or not any(confirmations)
         wait_until(lambda: client.usage()[0].in_use == len(leases), "the seats are free")
     finally:
-        client.close(timeout=LIMIT_S)
+        client.close(timeout=WAIT_TIMEOUT_S)
 
 
 @pytest.mark.usefixtures("_manual_collection")
@@ -134,7 +134,7 @@ def test_a_checkin_on_our_thread_is_deferred_before_our_code_runs_there(client, 
     lease = client.checkout("Y")
     thread = threading.Thread(target=lease.checkin, name="palclient-call")
     thread.start()
-    thread.join(LIMIT_S)
+    thread.join(WAIT_TIMEOUT_S)
     assert not has_waited(returns, lease.id)
 
 
@@ -165,7 +165,7 @@ def interrupt(function, handler, call):
 
 
 def test_a_signal_handler_that_interrupts_a_request_waits(client, returns, monkeypatch):
-    monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", LIMIT_S)
+    monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", WAIT_TIMEOUT_S)
     lease = client.checkout("Y")
     interrupt("Client.usage", lease.checkin, client.usage)
     assert not lease.valid
@@ -183,22 +183,22 @@ def test_a_signal_handler_does_not_deadlock_on_the_lease_table(client):
 @pytest.mark.parametrize("function", ["Lease.wait_lost", "Condition.wait"])
 def test_a_checkin_in_a_signal_handler_ends_wait_lost(client, returns, function):
     lease = client.checkout("Y")
-    assert interrupt(function, lease.checkin, lambda: lease.wait_lost(LIMIT_S))
+    assert interrupt(function, lease.checkin, lambda: lease.wait_lost(WAIT_TIMEOUT_S))
     assert has_waited(returns, lease.id)
 
 
 @pytest.mark.parametrize("line", range(6))
 def test_close_can_interrupt_a_request_of_the_same_client(client, servers, monkeypatch, line):
     monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", 0.05)
-    monkeypatch.setattr("palclient.client.sessions.session.CHECKIN_TIMEOUT_S", LIMIT_S)
-    other = Client(servers, timeout=LIMIT_S)
+    monkeypatch.setattr("palclient.client.sessions.session.CHECKIN_TIMEOUT_S", WAIT_TIMEOUT_S)
+    other = Client(servers, timeout=WAIT_TIMEOUT_S)
     lease = other.checkout("X")
     lines = count()
     closed = []
 
     def close(frame, event, _argument):
         if event == "line" and next(lines) == line:
-            other.close(timeout=LIMIT_S)
+            other.close(timeout=WAIT_TIMEOUT_S)
             closed.append(other.is_closed)
         return close if frame.f_code.co_qualname == "RequestExecutor.submit" else None
 
@@ -214,11 +214,11 @@ def test_close_can_interrupt_a_request_of_the_same_client(client, servers, monke
 
 
 def test_close_in_a_signal_handler_releases_the_seats_before_it_returns(client, monkeypatch):
-    monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", LIMIT_S)
+    monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", WAIT_TIMEOUT_S)
     lease = client.checkout("Y")
 
     def close():
-        client.close(timeout=LIMIT_S)
+        client.close(timeout=WAIT_TIMEOUT_S)
         sys.exit(lease.state.name)
 
     with pytest.raises(SystemExit, match="RETURNED"):
@@ -266,6 +266,6 @@ def take(feature="Y"): return palclient.checkout(feature, servers=sys.argv[1], t
     ],
 )
 def test_standard_error_shows_a_dropped_lease_once_per_feature(servers, code, lines):
-    with Child(PROGRAM + code, servers, environment={"PYTHONWARNINGS": ""}) as child:
-        assert child.end() == 0
-    assert [ADVICE in line for line in child.complained.splitlines()] == [True] * lines
+    with PythonProcess(PROGRAM + code, servers, environment={"PYTHONWARNINGS": ""}) as child:
+        assert child.wait_for_exit() == 0
+    assert [ADVICE in line for line in child.stderr.splitlines()] == [True] * lines

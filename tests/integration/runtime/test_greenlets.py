@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.processes.children import Child
+from tests.support.processes.children import PythonProcess
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.stub_master import CannedMaster
 from tests.support.systems import IS_WINDOWS
@@ -36,9 +36,9 @@ def test_a_busy_greenlet_loses_no_lease() -> None:
     """The renewal thread is a real one: a greenlet would wait for the application."""
     with (
         faulty_servers.Server(CannedMaster(b"3.0" if IS_WINDOWS else b"1.5")) as server,
-        Child(COMPUTING, f"{server.port}@127.0.0.1") as child,
+        PythonProcess(COMPUTING, f"{server.port}@127.0.0.1") as child,
     ):
-        assert child.wait_for("still") == "still held"
-        assert child.wait_for("all") == "all True"
-        assert child.end() == 0
-        assert child.complained == ""
+        assert child.wait_for_line("still") == "still held"
+        assert child.wait_for_line("all") == "all True"
+        assert child.wait_for_exit() == 0
+        assert child.stderr == ""

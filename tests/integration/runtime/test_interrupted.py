@@ -21,7 +21,7 @@ from palclient import Acquired, Client, Lease, checkout
 from palclient.client.client import default_client
 from palclient.events import Event
 from palclient.values import Value
-from tests.support.processes.children import LIMIT_S, Child, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.stub_master import CannedMaster
 
@@ -102,7 +102,7 @@ def test_ctrl_c_during_checkout_or_return_leaves_no_seat_and_no_lock() -> None:
     """
     # The nodes share the interpreter with a traced thread, so the heartbeat must be slow.
     with FakeTriad(features={"X": ROOM}, in_process=True, heartbeat_s=1.0, ttl_s=300.0) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         with default_client(servers=triad.servername) as client:
             client.checkout("X").checkin()
             came = list(
@@ -179,5 +179,5 @@ for _ in range(500):
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no timer signals")
 def test_an_interrupt_never_leaves_a_lock_taken() -> None:
     """Python 3.14 does so with its own locks, in half of the attempts."""
-    with Child(SIGNALS_IN_LOCKS) as child:
-        assert child.end() == 0, child.complained
+    with PythonProcess(SIGNALS_IN_LOCKS) as child:
+        assert child.wait_for_exit() == 0, child.stderr

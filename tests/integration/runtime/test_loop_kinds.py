@@ -19,7 +19,12 @@ from palclient.core.flow import FailureKind, RequestFailure
 from palclient.runtime.asyncio_runner import run
 from palclient.transport.default import DefaultTransport
 from tests.support.event_loops import KINDS, BlindLoop, NewLoop, run_on, turn
-from tests.support.processes.children import LIMIT_S, STEADY_S, Child, wait_until
+from tests.support.processes.children import (
+    SLOW_HEARTBEAT_S,
+    WAIT_TIMEOUT_S,
+    PythonProcess,
+    wait_until,
+)
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.stub_master import CannedMaster
 from tests.support.stubs.thread_limit import no_threads
@@ -34,9 +39,9 @@ TURNS = 16  # more turns of a loop than a checkout on a new connection takes
 def triad() -> Iterator[FakeTriad]:
     """Start three servers in this process."""
     with FakeTriad(
-        features={"X": 200}, in_process=True, ttl_s=300.0, heartbeat_s=STEADY_S
+        features={"X": 200}, in_process=True, ttl_s=300.0, heartbeat_s=SLOW_HEARTBEAT_S
     ) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
@@ -65,7 +70,7 @@ def test_the_client_works_on_each_kind_of_loop(new_loop: NewLoop, triad: FakeTri
             lost = asyncio.create_task(leases[0].wait_lost())
             await turn()
             await leases[0].checkin()
-            assert await asyncio.wait_for(lost, LIMIT_S)
+            assert await asyncio.wait_for(lost, WAIT_TIMEOUT_S)
 
     # A client of an earlier test may still have workers.
     others = call_threads()
@@ -145,9 +150,11 @@ def test_calls_have_the_same_outcomes_on_each_kind_of_loop(
             assert "bytes received" in late.detail
         with faulty_servers.Server(faulty_servers.is_silent) as server:
             asking = asyncio.create_task(run(single(call_to(server.port)), transport))
-            await asyncio.to_thread(server.was_asked.wait, LIMIT_S)
+            await asyncio.to_thread(server.was_asked.wait, WAIT_TIMEOUT_S)
             asking.cancel()
-            assert await asyncio.to_thread(server.saw_end.wait, LIMIT_S), "it is closed at once"
+            assert await asyncio.to_thread(server.saw_end.wait, WAIT_TIMEOUT_S), (
+                "it is closed at once"
+            )
         transport.close()
         wait_until(lambda: open_connections(transport) == 0, "nothing is left")
 
@@ -185,8 +192,8 @@ def test_a_forked_child_starts_its_own_thread_for_a_loop_without_add_reader(
     triad: FakeTriad,
 ) -> None:
     """After a fork, the child owns no lease, and the thread does not exist there."""
-    with Child(FORKS, triad.servername) as child:
-        assert child.end() == 0, child.complained
+    with PythonProcess(FORKS, triad.servername) as child:
+        assert child.wait_for_exit() == 0, child.stderr
     assert in_use(triad) == 0
 
 

@@ -18,11 +18,11 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.support.processes.children import (
-    BRISK_S,
-    LIMIT_S,
-    READ_LINE,
-    STEADY_S,
-    Child,
+    FAST_HEARTBEAT_S,
+    SLOW_HEARTBEAT_S,
+    WAIT_FOR_STDIN_CODE,
+    WAIT_TIMEOUT_S,
+    PythonProcess,
     wait_until,
 )
 from tests.support.stubs import faulty_servers
@@ -37,8 +37,8 @@ pytestmark = [pytest.mark.long, pytest.mark.real]
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """Share a triad; each test returns its seats."""
-    with FakeTriad(features={"X": 40}, heartbeat_s=STEADY_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad(features={"X": 40}, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
@@ -91,15 +91,15 @@ def test_a_forked_child_owns_no_lease_and_can_check_out(triad: FakeTriad) -> Non
 
     Parent and child do not affect each other.
     """
-    with Child(FORK, triad.servername, environment=FORKING) as program:
-        own = program.wait_for("child holds").split()[-1]
+    with PythonProcess(FORK, triad.servername, environment=FORKING) as program:
+        own = program.wait_for_line("child holds").split()[-1]
         holders = triad.usage()["features"][0]["holders"]
         assert {holder["id"] for holder in holders} > {own}
         assert len({holder["holder"]["pid"] for holder in holders}) == 2
         program.send_line()
-        program.wait_for("parent is done")
-        assert program.end() == 0
-        assert program.complained == ""
+        program.wait_for_line("parent is done")
+        assert program.wait_for_exit() == 0
+        assert program.stderr == ""
     assert in_use(triad) == 0
 
 
@@ -153,11 +153,11 @@ def test_a_child_forked_while_all_locks_are_held_works(
     triad: FakeTriad,
 ) -> None:
     """After fork, the child uses no lock and no socket of its parent."""
-    with Child(FORK_IN_THE_MIDDLE, triad.servername, environment=FORKING) as program:
-        program.wait_for("child ended with")
-        assert program.end() == 0
-        assert program.complained == ""
-    assert program.said == ["child ended with 0"]
+    with PythonProcess(FORK_IN_THE_MIDDLE, triad.servername, environment=FORKING) as program:
+        program.wait_for_line("child ended with")
+        assert program.wait_for_exit() == 0
+        assert program.stderr == ""
+    assert program.stdout_lines == ["child ended with 0"]
 
 
 PRE_FORK = """
@@ -210,10 +210,10 @@ def test_a_server_of_eight_forked_workers_never_hangs(rounds: int, triad: FakeTr
 
     Threads of the parent use the same client meanwhile.
     """
-    with Child(PRE_FORK, triad.servername, str(rounds), environment=FORKING) as program:
-        assert program.end(limit_s=LIMIT_S + rounds) == 0, program.complained
-        assert program.said == ["in use 0"]
-        assert program.complained == ""
+    with PythonProcess(PRE_FORK, triad.servername, str(rounds), environment=FORKING) as program:
+        assert program.wait_for_exit(timeout_s=WAIT_TIMEOUT_S + rounds) == 0, program.stderr
+        assert program.stdout_lines == ["in use 0"]
+        assert program.stderr == ""
 
 
 MULTIPROCESSING = """
@@ -237,12 +237,12 @@ def test_a_multiprocessing_child_returns_its_seats_at_exit(triad: FakeTriad) -> 
 
     Such a process skips the interpreter's exit handlers, including those of its parent.
     """
-    with Child(MULTIPROCESSING, triad.servername, environment=FORKING) as program:
-        program.wait_for("ended with 0")
+    with PythonProcess(MULTIPROCESSING, triad.servername, environment=FORKING) as program:
+        program.wait_for_line("ended with 0")
         assert in_use(triad) == 0
         program.send_line()
-        assert program.end() == 0
-        assert program.complained == ""
+        assert program.wait_for_exit() == 0
+        assert program.stderr == ""
 
 
 SLOW_SOCKETS = """
@@ -298,9 +298,9 @@ threading.Event().wait(60)
 def test_the_worker_of_a_killed_parent_returns_its_seats(method: str) -> None:
     """Workers outlive a parent that is killed, and wait for work for ever."""
     with FakeTriad(features={"F": 1}, in_process=True) as triad:
-        triad.wait_for_master(LIMIT_S)
-        with Child(ORPHANING, triad.servername, method) as parent:
-            parent.wait_for("held")
+        triad.wait_for_master(WAIT_TIMEOUT_S)
+        with PythonProcess(ORPHANING, triad.servername, method) as parent:
+            parent.wait_for_line("held")
             assert in_use(triad) == 1
             parent.process.kill()
             wait_until(lambda: in_use(triad) == 0, "the worker returns its seat")
@@ -334,13 +334,13 @@ threading.Event().wait(60)
 
 def test_a_worker_that_checks_out_after_its_parent_was_killed_returns_its_seat() -> None:
     """A pool has tasks in its queue, which the workers still run."""
-    with FakeTriad(features={"F": 1}, in_process=True, heartbeat_s=BRISK_S) as triad:
-        triad.wait_for_master(LIMIT_S)
-        with Child(ORPHANED_EARLY, triad.servername) as parent:
-            parent.wait_for("started")
+    with FakeTriad(features={"F": 1}, in_process=True, heartbeat_s=FAST_HEARTBEAT_S) as triad:
+        triad.wait_for_master(WAIT_TIMEOUT_S)
+        with PythonProcess(ORPHANED_EARLY, triad.servername) as parent:
+            parent.wait_for_line("started")
             parent.process.kill()
-            parent.process.wait(LIMIT_S)
-            parent.wait_for("held")
+            parent.process.wait(WAIT_TIMEOUT_S)
+            parent.wait_for_line("held")
             wait_until(lambda: in_use(triad) == 0, "the worker returns its seat")
 
 
@@ -349,10 +349,10 @@ def test_a_child_forked_during_socket_creation_and_its_parent_both_get_seats(
     triad: FakeTriad,
 ) -> None:
     """The child inherits a socket that is still connecting, and must leave it alone."""
-    with Child(SLOW_SOCKETS, triad.servername, environment=FORKING) as program:
-        assert program.end() == 0
-        assert program.complained == ""
-    assert program.said == ["child: 0"] * 3
+    with PythonProcess(SLOW_SOCKETS, triad.servername, environment=FORKING) as program:
+        assert program.wait_for_exit() == 0
+        assert program.stderr == ""
+    assert program.stdout_lines == ["child: 0"] * 3
 
 
 # --- signals --------------------------------------------------------------------------------------
@@ -378,7 +378,7 @@ install_signal_handlers()
 client = Client(sys.argv[1])
 leases = [client.checkout("X") for _ in range(2)]
 print("held", flush=True)
-{READ_LINE}
+{WAIT_FOR_STDIN_CODE}
 print("goes on", leases[0].state.value, flush=True)
 """
 
@@ -388,12 +388,12 @@ def test_a_signal_that_ends_the_process_returns_all_seats_first(
     number: signal.Signals, triad: FakeTriad
 ) -> None:
     """API: install_signal_handlers; the process still ends by the same signal."""
-    with Child(HOLD_AND_WAIT, triad.servername, "default") as program:
-        program.wait_for("held")
+    with PythonProcess(HOLD_AND_WAIT, triad.servername, "default") as program:
+        program.wait_for_line("held")
         assert in_use(triad) == 2
         program.process.send_signal(number)
-        assert program.end() == -number
-        assert program.complained == ""
+        assert program.wait_for_exit() == -number
+        assert program.stderr == ""
         assert in_use(triad) == 0
 
 
@@ -401,29 +401,29 @@ def test_the_applications_signal_handler_runs_after_the_seats_are_returned(
     triad: FakeTriad,
 ) -> None:
     """API: the previous handler then runs; its calls of a closed client raise, not block."""
-    with Child(HOLD_AND_WAIT, triad.servername, "handler") as program:
-        program.wait_for("held")
+    with PythonProcess(HOLD_AND_WAIT, triad.servername, "handler") as program:
+        program.wait_for_line("held")
         program.process.send_signal(signal.SIGTERM)
-        program.wait_for("the application's own SIGTERM")
+        program.wait_for_line("the application's own SIGTERM")
         assert in_use(triad) == 0
-        program.wait_for("closed")
+        program.wait_for_line("closed")
         program.process.send_signal(signal.SIGTERM)
-        program.wait_for("the application's own SIGTERM")
+        program.wait_for_line("the application's own SIGTERM")
         program.send_line()
-        assert program.wait_for("goes on") == "goes on returned"
-        assert program.end() == 0
-        assert program.complained == ""
+        assert program.wait_for_line("goes on") == "goes on returned"
+        assert program.wait_for_exit() == 0
+        assert program.stderr == ""
 
 
 def test_a_signal_that_the_process_ignores_stays_ignored(triad: FakeTriad) -> None:
     """As under nohup, the program continues and keeps its seats."""
-    with Child(HOLD_AND_WAIT, triad.servername, "ignored") as program:
-        program.wait_for("held")
+    with PythonProcess(HOLD_AND_WAIT, triad.servername, "ignored") as program:
+        program.wait_for_line("held")
         program.process.send_signal(signal.SIGHUP)
         program.send_line()
-        assert program.wait_for("goes on") == "goes on held"
-        assert program.end() == 0
-        assert program.complained == ""
+        assert program.wait_for_line("goes on") == "goes on held"
+        assert program.wait_for_exit() == 0
+        assert program.stderr == ""
     assert in_use(triad) == 0
 
 
@@ -451,13 +451,13 @@ def test_a_signal_during_a_locked_section_returns_the_seats_afterwards(
 
     It must neither deadlock nor skip the return.
     """
-    with Child(IN_THE_MIDDLE, triad.servername) as program:
-        program.wait_for("held")
+    with PythonProcess(IN_THE_MIDDLE, triad.servername) as program:
+        program.wait_for_line("held")
         program.process.send_signal(signal.SIGTERM)
         program.send_line()
-        program.wait_for("done")
-        assert program.end() == -signal.SIGTERM
-        assert program.complained == ""
+        program.wait_for_line("done")
+        assert program.wait_for_exit() == -signal.SIGTERM
+        assert program.stderr == ""
         assert in_use(triad) == 0
 
 
@@ -466,12 +466,12 @@ def test_a_signal_ends_the_process_despite_silent_servers() -> None:
     master = CannedMaster()
     with (
         faulty_servers.Server(master) as server,
-        Child(HOLD_AND_WAIT, f"{server.port}@127.0.0.1", "default") as program,
+        PythonProcess(HOLD_AND_WAIT, f"{server.port}@127.0.0.1", "default") as program,
     ):
-        program.wait_for("held")
+        program.wait_for_line("held")
         master.fault = faulty_servers.Visit.wait_end
         program.process.send_signal(signal.SIGTERM)
-        assert program.end() == -signal.SIGTERM
+        assert program.wait_for_exit() == -signal.SIGTERM
 
 
 IDLE_IN_C = """
@@ -495,14 +495,14 @@ def test_a_signal_ends_a_program_blocked_in_c_code(
     number: signal.Signals, triad: FakeTriad
 ) -> None:
     """Qt's event loop runs no Python code while idle."""
-    with Child(IDLE_IN_C, triad.servername) as program:
-        program.wait_for("held")
+    with PythonProcess(IDLE_IN_C, triad.servername) as program:
+        program.wait_for_line("held")
         assert in_use(triad) == 1
         stat = Path(f"/proc/{program.process.pid}/stat")
         wait_until(lambda: stat.read_text().rpartition(") ")[2].startswith("S"), "it waits in C")
         program.process.send_signal(number)
-        assert program.end() == -number
-        assert program.complained == ""
+        assert program.wait_for_exit() == -number
+        assert program.stderr == ""
         assert in_use(triad) == 0
 
 
@@ -541,14 +541,14 @@ except KeyboardInterrupt:
 @pytest.mark.parametrize("source", [INTERRUPTED, INTERRUPTED_TASK])
 def test_ctrl_c_still_raises_keyboard_interrupt(source: str, triad: FakeTriad) -> None:
     """API: install_signal_handlers changes nothing where Python code runs."""
-    with Child(source, triad.servername) as program:
-        program.wait_for("held")
+    with PythonProcess(source, triad.servername) as program:
+        program.wait_for_line("held")
         program.process.send_signal(signal.SIGINT)
-        program.wait_for("interrupted")
+        program.wait_for_line("interrupted")
         assert in_use(triad) == 0
         program.send_line()
-        assert program.end() == 0
-        assert program.complained == ""
+        assert program.wait_for_exit() == 0
+        assert program.stderr == ""
 
 
 INTERRUPTED_TWICE = """
@@ -577,10 +577,10 @@ except KeyboardInterrupt:
 
 def test_a_program_that_handles_two_quick_interrupts_lives_on(triad: FakeTriad) -> None:
     """api, install_signal_handlers: only a program that runs no Python code is ended."""
-    with Child(INTERRUPTED_TWICE, triad.servername) as program:
-        program.wait_for("held")
-        assert program.end() == 0
-        assert program.complained == ""
+    with PythonProcess(INTERRUPTED_TWICE, triad.servername) as program:
+        program.wait_for_line("held")
+        assert program.wait_for_exit() == 0
+        assert program.stderr == ""
 
 
 FORKED = """
@@ -606,14 +606,14 @@ print(lease.state.value, flush=True)
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
 def test_a_signal_to_a_forked_child_does_not_affect_its_parent(triad: FakeTriad) -> None:
     """Only the parent may use the interpreter's wakeup descriptor for signals."""
-    with Child(FORKED, triad.servername, environment=FORKING) as program:
-        program.wait_for("held")
+    with PythonProcess(FORKED, triad.servername, environment=FORKING) as program:
+        program.wait_for_line("held")
         program.send_line()
-        assert program.wait_for("child ended") == f"child ended by {signal.SIGTERM}"
+        assert program.wait_for_line("child ended") == f"child ended by {signal.SIGTERM}"
         program.send_line()
-        program.wait_for("held")
-        assert program.end() == 0
-        assert program.complained == ""
+        program.wait_for_line("held")
+        assert program.wait_for_exit() == 0
+        assert program.stderr == ""
     assert in_use(triad) == 0
 
 
@@ -636,9 +636,9 @@ def test_a_resumed_process_renews_its_leases_on_new_connections() -> None:
     master = CannedMaster(ttl_s=b"9.0")
     with (
         faulty_servers.Server(master) as server,
-        Child(SAY_EVENTS, f"{server.port}@127.0.0.1") as program,
+        PythonProcess(SAY_EVENTS, f"{server.port}@127.0.0.1") as program,
     ):
-        program.wait_for("held")
+        program.wait_for_line("held")
         program.process.send_signal(signal.SIGSTOP)
         stopped_at, before = time.monotonic(), len(master.asked)
         wait_until(
@@ -646,17 +646,17 @@ def test_a_resumed_process_renews_its_leases_on_new_connections() -> None:
             "the renewal (due within 3 s) is more than 2 s overdue",
         )
         program.process.send_signal(signal.SIGCONT)
-        gap_s = float(program.wait_for("Resumed(gap_s=").partition("=")[2].rstrip(")"))
+        gap_s = float(program.wait_for_line("Resumed(gap_s=").partition("=")[2].rstrip(")"))
         assert gap_s > 2
         wait_until(lambda: len(master.asked) > before, "something is asked")
         visit, _, target = master.asked[before]
         assert target == "/v1/renewals"
         assert visit > 0
-        program.wait_for("Recovered(")  # it was overdue until the reply arrived
+        program.wait_for_line("Recovered(")  # it was overdue until the reply arrived
         program.send_line()
-        program.wait_for("held")
-        assert program.end() == 0
-        assert program.complained == ""
+        program.wait_for_line("held")
+        assert program.wait_for_exit() == 0
+        assert program.stderr == ""
 
 
 # --- without its descriptors ----------------------------------------------------------------------
@@ -689,9 +689,9 @@ for file in files:
 @pytest.mark.parametrize("waiting", ["poll", "select"])
 def test_a_lease_survives_that_the_program_closes_all_descriptors(waiting: str) -> None:
     """As programs do that become daemons.  The files that they open then are not closed."""
-    with FakeTriad(features={"X": 1}, heartbeat_s=BRISK_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
-        with Child(CLOSE_ALL, triad.servername, waiting) as program:
-            assert program.end() == 0
-            assert program.complained == ""
+    with FakeTriad(features={"X": 1}, heartbeat_s=FAST_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
+        with PythonProcess(CLOSE_ALL, triad.servername, waiting) as program:
+            assert program.wait_for_exit() == 0
+            assert program.stderr == ""
         assert in_use(triad) == 0

@@ -17,7 +17,7 @@ from palclient.events import Event, Resumed
 from palclient.runtime import renewal_thread
 from palclient.runtime.event_dispatch import MAX_QUEUED_EVENTS
 from tests.support.event_loops import turn
-from tests.support.processes.children import LIMIT_S, Child, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.stub_master import CannedMaster
 from tests.support.stubs.thread_limit import (
@@ -54,11 +54,11 @@ def test_renewals_work_if_descriptors_were_exhausted_at_their_start() -> None:
     """A temporary shortage must not end the renewals for good."""
     with (
         faulty_servers.Server(CannedMaster(b"0.9")) as server,
-        Child(WITHOUT_DESCRIPTORS, f"{server.port}@127.0.0.1") as child,
+        PythonProcess(WITHOUT_DESCRIPTORS, f"{server.port}@127.0.0.1") as child,
     ):
-        assert child.wait_for("") == "returned"
-        assert child.end() == 0
-        assert child.complained == ""
+        assert child.wait_for_line("") == "returned"
+        assert child.wait_for_exit() == 0
+        assert child.stderr == ""
 
 
 IMPORTS = """
@@ -82,11 +82,11 @@ def test_no_module_is_imported_while_seats_are_kept() -> None:
     """An import fails without descriptors; on another thread it can break those of main."""
     with (
         faulty_servers.Server(CannedMaster(b"0.9")) as server,
-        Child(IMPORTS, f"{server.port}@127.0.0.1") as child,
+        PythonProcess(IMPORTS, f"{server.port}@127.0.0.1") as child,
     ):
-        assert child.wait_for("") == "[]"
-        assert child.end() == 0
-        assert child.complained == ""
+        assert child.wait_for_line("") == "[]"
+        assert child.wait_for_exit() == 0
+        assert child.stderr == ""
 
 
 def test_a_checkout_without_a_renewal_thread_fails_and_returns_its_seat() -> None:
@@ -146,10 +146,10 @@ def test_a_real_subinterpreter_takes_no_seat() -> None:
     master = CannedMaster()
     with (
         faulty_servers.Server(master) as server,
-        Child(IN_A_SUBINTERPRETER, f"{server.port}@127.0.0.1") as program,
+        PythonProcess(IN_A_SUBINTERPRETER, f"{server.port}@127.0.0.1") as program,
     ):
-        program.wait_for("main interpreter")
-        program.end()
+        program.wait_for_line("main interpreter")
+        program.wait_for_exit()
     assert master.asked == []
 
 
@@ -192,5 +192,5 @@ def test_events_dropped_by_a_blocked_loop_are_counted() -> None:
             assert client.counters.events_dropped == 5
 
     with faulty_servers.Server(CannedMaster()) as server:
-        asyncio.run(asyncio.wait_for(block(f"{server.port}@127.0.0.1"), LIMIT_S))
+        asyncio.run(asyncio.wait_for(block(f"{server.port}@127.0.0.1"), WAIT_TIMEOUT_S))
     assert len(heard) == 1 + MAX_QUEUED_EVENTS + 1

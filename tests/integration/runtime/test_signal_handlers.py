@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from tests.support.processes.children import READ_LINE, Child
-from tests.support.processes.servers import PalServer
+from tests.support.processes.children import WAIT_FOR_STDIN_CODE, PythonProcess
+from tests.support.processes.servers import ServerProcess
 
 if sys.platform == "win32":
     pytest.skip("POSIX only: signals", allow_module_level=True)
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture
 def server(tmp_path):
-    with PalServer(tmp_path) as server:
+    with ServerProcess(tmp_path) as server:
         server.write_license(F="permanent 8", G="permanent 1")
         yield server.start()
 
@@ -26,7 +26,7 @@ def start(source, server, *arguments):
         "PALCLIENT_SERVERNAME": server.servername,
         "PYTHONWARNINGS": "ignore::DeprecationWarning",  # forks in a multithreaded process
     }
-    return Child(source, *arguments, environment=environment)
+    return PythonProcess(source, *arguments, environment=environment)
 
 
 def in_use(server):
@@ -75,8 +75,8 @@ eval(sys.argv[1])
 @pytest.mark.parametrize("call", ["log('INFO')", "log('DEBUG')", "request()", "queue()"])
 def test_checkin_in_a_handler_releases_the_seat_before_it_returns(server, call):
     with start(CHECKIN_AND_DIE, server, call) as child:
-        assert child.end() == -signal.SIGTERM
-        assert child.complained == ""
+        assert child.wait_for_exit() == -signal.SIGTERM
+        assert child.stderr == ""
     assert in_use(server) == 0
 
 
@@ -99,23 +99,23 @@ loop = asyncio.new_event_loop()
 for _ in range(3):
     leases = [palclient.checkout("F"), palclient.seat("F"), loop.run_until_complete(acheckout())]
     print("held")
-    exec({READ_LINE!r})
+    exec({WAIT_FOR_STDIN_CODE!r})
 """
 
 
 def test_an_application_that_survives_a_signal_can_check_out_again(server):
     with start(SURVIVOR, server) as child:
         for _ in range(2):
-            child.wait_for("held")
+            child.wait_for_line("held")
             assert in_use(server) == 3
             child.process.send_signal(signal.SIGHUP)
-            child.wait_for("closed during the handler")
+            child.wait_for_line("closed during the handler")
             assert in_use(server) == 0
             child.send_line()
-        child.wait_for("held")
+        child.wait_for_line("held")
         child.process.terminate()
-        assert child.end() == -signal.SIGTERM
-        assert child.complained == ""
+        assert child.wait_for_exit() == -signal.SIGTERM
+        assert child.stderr == ""
     assert in_use(server) == 0
 
 
@@ -136,10 +136,10 @@ signal.raise_signal(number)
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
 def test_a_handler_installed_in_c_stays(number):
-    with Child(NATIVE_HANDLER, str(int(number))) as child:
-        assert child.end() == 0
-        assert child.said == []
-    assert "most recent call first" in child.complained
+    with PythonProcess(NATIVE_HANDLER, str(int(number))) as child:
+        assert child.wait_for_exit() == 0
+        assert child.stdout_lines == []
+    assert "most recent call first" in child.stderr
 
 
 NATIVE_WAIT = """
@@ -161,10 +161,10 @@ except KeyboardInterrupt:
 
 
 def test_ctrl_c_lets_a_native_wait_finish():
-    with Child(NATIVE_WAIT) as child:
-        assert child.end() == 0
-        assert child.said == ["saved"]
-        assert child.complained == ""
+    with PythonProcess(NATIVE_WAIT) as child:
+        assert child.wait_for_exit() == 0
+        assert child.stdout_lines == ["saved"]
+        assert child.stderr == ""
 
 
 TASKS = """
@@ -225,8 +225,8 @@ assert len(results) == len(dict(results)), "a worker has checked out twice"
 )
 def test_no_seat_stays_in_use_after_a_pool_block(server, start_pool, method, task):
     with start_pool(MAP, method, task) as child:
-        assert child.end() == 0
-        assert child.complained == ""
+        assert child.wait_for_exit() == 0
+        assert child.stderr == ""
     assert in_use(server) == 0
 
 
@@ -240,10 +240,10 @@ with multiprocessing.get_context("fork").Pool(1) as pool:
 
 def test_terminate_ends_a_worker_that_holds_the_gil(start_pool):
     with start_pool(BUSY) as child:
-        child.wait_for("busy")
+        child.wait_for_line("busy")
         child.send_line()
-        assert child.end() == 0
-        assert child.complained == ""
+        assert child.wait_for_exit() == 0
+        assert child.stderr == ""
 
 
 def test_a_busy_worker_keeps_the_handler_that_it_has_inherited(server, start_pool):
@@ -251,10 +251,10 @@ def test_a_busy_worker_keeps_the_handler_that_it_has_inherited(server, start_poo
         "hold_the_gil", "hold_a_seat"
     )
     with start_pool(source) as child:
-        child.wait_for("busy")
+        child.wait_for_line("busy")
         child.send_line()
-        assert child.end() == 0
-        assert child.complained == ""
+        assert child.wait_for_exit() == 0
+        assert child.stderr == ""
     assert in_use(server) == 0
 
 
@@ -268,6 +268,6 @@ with multiprocessing.get_context("fork").Pool(1, tasks.install_handler) as pool:
 
 def test_a_worker_keeps_its_own_handler(start_pool):
     with start_pool(OWN_HANDLER) as child:
-        child.wait_for("own handler")
+        child.wait_for_line("own handler")
         child.send_line()
-        assert child.end() == 0
+        assert child.wait_for_exit() == 0

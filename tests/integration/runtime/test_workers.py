@@ -11,7 +11,12 @@ import fakeserver
 from fakeserver import FakeTriad
 from palclient import AsyncClient, Client, NoQuorum
 from palclient.transport import workers
-from tests.support.processes.children import LIMIT_S, Child, own_temporary_folder, wait_until
+from tests.support.processes.children import (
+    WAIT_TIMEOUT_S,
+    PythonProcess,
+    pytest_basetemp_option,
+    wait_until,
+)
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.stub_master import CannedMaster
 from tests.support.stubs.thread_limit import no_threads
@@ -32,7 +37,7 @@ def test_a_thousand_stuck_checkouts_have_few_threads_and_delay_no_renewal():
 
     def handler(request):
         if request.method == "PUT":
-            is_open.wait(2 * LIMIT_S)
+            is_open.wait(2 * WAIT_TIMEOUT_S)
         return answer(request)
 
     class OnWorkers(AsyncClient):
@@ -63,7 +68,7 @@ def test_idle_threads_end_and_their_connection_stays(monkeypatch):
         Client(f"{server.port}@127.0.0.1") as client,
     ):
         for _ in range(2):
-            assert client.status(timeout=LIMIT_S).nodes[0].reachable
+            assert client.status(timeout=WAIT_TIMEOUT_S).nodes[0].reachable
             wait_until(lambda: not running() - others, "the worker ends")
         assert len(server.visits) == 1
 
@@ -78,7 +83,7 @@ def test_more_checkouts_than_workers_all_learn_that_there_is_no_quorum():
             return await asyncio.gather(*crowd, return_exceptions=True)
 
     with FakeTriad(features={"X": 1}) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         for node in triad.nodes[:2]:
             node.kill()
         wait_until(lambda: triad.tertiary.state == "no_quorum", "the last node names no master")
@@ -129,10 +134,10 @@ def test_a_broken_connection_does_not_kill_a_program_that_embeds_python():
     """Only Python's own executable ignores the signal."""
     with (
         faulty_servers.Server(faulty_servers.answers) as server,
-        Child(SIGPIPE, f"{server.port}@127.0.0.1") as child,
+        PythonProcess(SIGPIPE, f"{server.port}@127.0.0.1") as child,
     ):
-        assert child.end() == 0
-        assert child.complained == ""
+        assert child.wait_for_exit() == 0
+        assert child.stderr == ""
 
 
 MOCKS = """
@@ -161,6 +166,6 @@ def test_an_application_may_mock_its_own_api_and_take_a_real_seat(tmp_path):
     path = tmp_path / "test_application.py"
     path.write_text(MOCKS)
     alone = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    arguments = ["-p", "pytest_httpx", own_temporary_folder(tmp_path), str(path)]
-    with Child("pytest", *arguments, module=True, environment=alone) as child:
-        assert child.end() == 0, child.said
+    arguments = ["-p", "pytest_httpx", pytest_basetemp_option(tmp_path), str(path)]
+    with PythonProcess("pytest", *arguments, module=True, environment=alone) as child:
+        assert child.wait_for_exit() == 0, child.stdout_lines

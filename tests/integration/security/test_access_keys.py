@@ -12,9 +12,9 @@ import pytest
 import palclient
 from fakeserver import FakeTriad
 from palclient import CheckoutDenied, Client, ConfigError, cli
-from tests.support.processes.children import LIMIT_S, STEADY_S, wait_until
-from tests.support.processes.servers import PalServer
-from tests.support.releases import home
+from tests.support.processes.children import SLOW_HEARTBEAT_S, WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.servers import ServerProcess
+from tests.support.releases import home_environment
 
 pytestmark = pytest.mark.real
 
@@ -25,14 +25,14 @@ KEY, WRONG = "right-secret-0123456789", "wrong-secret-0123456789"
 def server(tmp_path_factory):
     folder = tmp_path_factory.mktemp("server")
     (folder / "keys").write_text(f"{KEY}\n")
-    with PalServer(folder) as server:
+    with ServerProcess(folder) as server:
         server.write_license(F="permanent 30 BORROW=720")
         yield server.start("--access-keys", folder / "keys")
 
 
 @pytest.fixture(autouse=True)
 def _shows_no_key(tmp_path, monkeypatch, capsys, caplog):
-    for name, value in home(tmp_path).items():
+    for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
     monkeypatch.delenv("PALCLIENT_ACCESS_KEY", raising=False)
     caplog.set_level(logging.DEBUG)
@@ -50,7 +50,7 @@ def write_ini(folder, server, more):
 @pytest.mark.parametrize("key, words", [(None, "needs an access key"), (WRONG, "is not valid")])
 def test_a_missing_or_wrong_key_is_denied_at_once(server, key, words):
     began = time.monotonic()
-    with Client(server.servername, access_key=key, timeout=3 * LIMIT_S) as client:
+    with Client(server.servername, access_key=key, timeout=3 * WAIT_TIMEOUT_S) as client:
         for call in (
             lambda: client.checkout("F", wait=None),
             lambda: client.borrow("F", for_s=9),
@@ -64,7 +64,7 @@ def test_a_missing_or_wrong_key_is_denied_at_once(server, key, words):
         assert client.borrowed() == ()
         assert client.status().master is not None
         assert "-secret-" not in repr(client.config)
-    assert time.monotonic() - began < LIMIT_S
+    assert time.monotonic() - began < WAIT_TIMEOUT_S
 
 
 def test_the_argument_comes_before_the_variable_and_that_before_the_file(
@@ -132,8 +132,8 @@ def test_the_commands(server, tmp_path, capsys, key, code):
 
 
 def test_the_fake_demands_a_key_and_signs_its_denial(tmp_path):
-    with FakeTriad({"X": 1}, access_key=KEY, signed=True, heartbeat_s=STEADY_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad({"X": 1}, access_key=KEY, signed=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         standby_first = ",".join(reversed(triad.servername.split(",")))
         with (
             Client(standby_first, publisher_keys=triad.publisher_keys) as client,
@@ -152,8 +152,8 @@ def test_the_fake_demands_a_key_and_signs_its_denial(tmp_path):
 @pytest.mark.parametrize("first", [f"\nLICENSE_ACCESS_KEY={WRONG}", ""], ids=["other", "none"])
 @pytest.mark.parametrize("is_default", [True, False])
 def test_a_running_program_follows_the_key_in_its_file(tmp_path, first, is_default):
-    with PalServer(tmp_path / "server") as server:
-        server.options.write_text("TIMEOUTALL 1\n")
+    with ServerProcess(tmp_path / "server") as server:
+        server.options_file.write_text("TIMEOUTALL 1\n")
         (keys := tmp_path / "keys").write_text(f"{WRONG}\n")
         server.start(*(("--access-keys", keys) if first else ()))
         ini = write_ini(tmp_path, server, first)
@@ -171,7 +171,7 @@ def test_a_running_program_follows_the_key_in_its_file(tmp_path, first, is_defau
 
 @pytest.mark.parametrize("first", [f"\nLICENSE_ACCESS_KEY={WRONG}", ""], ids=["other", "none"])
 def test_a_new_key_in_the_file_costs_no_second_shared_seat(tmp_path, first):
-    with PalServer(tmp_path / "server") as server:
+    with ServerProcess(tmp_path / "server") as server:
         ini = write_ini(tmp_path, server.start(), first)
         with palclient.seat("F", ini=ini) as before:
             write_ini(tmp_path, server, f"\nLICENSE_ACCESS_KEY={KEY}\n")
@@ -202,7 +202,7 @@ def test_a_running_program_keeps_its_key_if_the_new_one_is_not_for_it(server, tm
 def test_an_unusable_key_in_the_file_is_a_warning_until_a_server_asks(server, tmp_path, caplog):
     """A program of 0.2.0 may have a line of that name for a purpose of its own."""
     line = f"\nLICENSE_ACCESS_KEY={KEY} für Köln"
-    with PalServer(tmp_path / "open") as unguarded:
+    with ServerProcess(tmp_path / "open") as unguarded:
         ini = write_ini(tmp_path, unguarded.start(), line)
         with Client(ini=ini) as client, client.checkout("F") as lease:
             assert lease.valid

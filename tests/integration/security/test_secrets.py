@@ -15,7 +15,7 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import Client, PalError, cli
 from palclient.licenses.file.signing import read_key
-from tests.support.processes.children import BRISK_S, LIMIT_S, wait_until
+from tests.support.processes.children import FAST_HEARTBEAT_S, WAIT_TIMEOUT_S, wait_until
 
 
 def secrets_of(triad: FakeTriad, key_file: Path) -> dict[str, str]:
@@ -55,9 +55,9 @@ def test_secrets_are_in_no_output(
     assert cli.main(["license", "keygen", str(key_file)]) == 0
     texts: list[str] = []
     with FakeTriad(
-        features={"X": 2}, signed=True, tls=True, state_dir=state, heartbeat_s=BRISK_S
+        features={"X": 2}, signed=True, tls=True, state_dir=state, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:
-        triad.wait_for_master(LIMIT_S)
+        triad.wait_for_master(WAIT_TIMEOUT_S)
         servers = ["--servers", triad.servername]
         monkeypatch.setenv("PALCLIENT_CAFILE", str(triad.ca_file))
         monkeypatch.setenv("PALCLIENT_TLS", "yes")

@@ -27,7 +27,7 @@ from palclient.cli.exit_codes import get_exit_code
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import SigningKey, new_key
 from palclient.licenses.file.text_signing import sign_license
-from tests.support.processes.children import STEADY_S, wait_until
+from tests.support.processes.children import SLOW_HEARTBEAT_S, wait_until
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.null_node import reply as http_reply
 from tests.support.stubs.stub_master import CannedMaster
@@ -314,7 +314,7 @@ def test_a_server_licensed_for_another_feature_does_not_take_back_a_borrowed_sea
     for name in ("HOME", "XDG_STATE_HOME", "WIN_PD_OVERRIDE_LOCAL_APPDATA"):
         monkeypatch.setenv(name, str(tmp_path))
     with (
-        FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=STEADY_S) as triad,
+        FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad,
         Client(triad.servername) as client,
     ):
         client.borrow("X", for_s=3600)
@@ -380,7 +380,9 @@ def test_a_foreign_server_does_not_end_the_search_for_the_master() -> None:
 
 def test_a_feature_that_no_server_is_licensed_for_is_denied_without_delay() -> None:
     """K3: once all of them have proved it; the time limit would be an hour."""
-    with FakeTriad(features={"Y": 1}, signed=True, in_process=True, heartbeat_s=STEADY_S) as triad:
+    with FakeTriad(
+        features={"Y": 1}, signed=True, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S
+    ) as triad:
         keys = triad.publisher_keys
         with (
             Client(triad.servername, publisher_keys=keys) as client,
@@ -398,7 +400,9 @@ def test_a_feature_that_no_server_is_licensed_for_is_denied_without_delay() -> N
 @pytest.mark.long
 def test_two_of_three_servers_prove_that_a_feature_was_not_bought():
     with (
-        FakeTriad(features={"Y": 1}, signed=True, in_process=True, heartbeat_s=STEADY_S) as triad,
+        FakeTriad(
+            features={"Y": 1}, signed=True, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S
+        ) as triad,
         Client(triad.servername, publisher_keys=triad.publisher_keys) as client,
     ):
         triad.tertiary.kill()

@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from palclient import AsyncClient, Client, ConfigError, NoServerReachable, find_servername
 from palclient.transport.tls import TlsHandshake
-from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.stub_master import CannedMaster
 from tests.support.systems import skip_without_resets
@@ -334,15 +334,15 @@ def test_a_connection_that_is_reset_before_its_handshake_is_closed():
     is_connected = threading.Event()
 
     def resets_at_once(visit):
-        is_connected.wait(LIMIT_S)
+        is_connected.wait(WAIT_TIMEOUT_S)
         visit.reset()
 
     with (
         faulty_servers.Server(resets_at_once) as server,
-        socket.create_connection(("127.0.0.1", server.port), LIMIT_S) as sock,
+        socket.create_connection(("127.0.0.1", server.port), WAIT_TIMEOUT_S) as sock,
     ):
         is_connected.set()
-        assert select.select([sock], [], [], LIMIT_S)[0]
+        assert select.select([sock], [], [], WAIT_TIMEOUT_S)[0]
         with warnings.catch_warnings(record=True, action="always") as unclosed:
             with pytest.raises(ConnectionError):
                 TlsHandshake(ssl.create_default_context(), None).wrap_socket(sock, "localhost")

@@ -24,7 +24,7 @@ from palclient.transport.default import DefaultTransport
 from palclient.transport.resolver import CachingResolver, PendingAddressLookup
 from palclient.transport.signed import VerifiedExchange
 from tests.support import systems
-from tests.support.processes.children import LIMIT_S
+from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.null_node import reply
 from tests.support.transport.calls import answered, ask, call_to, failed
@@ -218,11 +218,11 @@ def test_a_refusal_is_not_repeated_while_the_name_stays_or_is_unknown(
 
 def test_a_refusal_waits_for_a_name_server_that_hangs_only_until_its_deadline():
     gate = threading.Event()
-    names = CachingResolver(lambda *_: gate.wait(LIMIT_S) and (V4,))
+    names = CachingResolver(lambda *_: gate.wait(WAIT_TIMEOUT_S) and (V4,))
     names.refresh(HOST, monotonic() + 0.01)
     assert not names.get_cached(HOST)
     threading.Timer(0.01, gate.set).start()
-    names.refresh(HOST, monotonic() + LIMIT_S)
+    names.refresh(HOST, monotonic() + WAIT_TIMEOUT_S)
     assert names.get_cached(HOST) == (V4,)
 
 

@@ -27,7 +27,11 @@ import palclient
 from fakeserver import FakeTriad
 from fakeserver.pytest_plugin import STATE_VARIABLE
 from palclient import cli, events, models
-from tests.support.processes.children import LIMIT_S, STEADY_S, own_temporary_folder
+from tests.support.processes.children import (
+    SLOW_HEARTBEAT_S,
+    WAIT_TIMEOUT_S,
+    pytest_basetemp_option,
+)
 from tests.support.systems import IS_WINDOWS
 from tools.markdown import PAGES, ROOT, Block, anchors, blocks, links, run_blocks
 
@@ -89,8 +93,8 @@ PLUGINS = {
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
     """Start the servers that the INI file of an example names."""
-    with FakeTriad(features={"RISK_IND80": 5}, heartbeat_s=STEADY_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad(features={"RISK_IND80": 5}, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
@@ -122,7 +126,7 @@ def run_python(block: Block, triad: FakeTriad, parent: Path) -> None:
     # A trial that an example began in the developer's home would end, and fail it from then on.
     environment[STATE_VARIABLE] = str(folder / "state")
     plugins = [f"-p{plugin}" for module, plugin in PLUGINS.items() if module in block.text]
-    places = ["--rootdir", str(folder), own_temporary_folder(folder)]
+    places = ["--rootdir", str(folder), pytest_basetemp_option(folder)]
     how = (
         ["-m", "pytest", "-q", "-p", "no:cacheprovider", *plugins, *places]
         if is_test

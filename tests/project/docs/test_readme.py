@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from palclient import ServerNameError, cli, find_servername
-from tests.support.releases import home
+from tests.support.releases import home_environment
 from tools.markdown import ROOT, blocks
 
 NAME = "Palisade_NetworkClient.ini"
@@ -20,7 +20,7 @@ def shown(words):
 @pytest.fixture(autouse=True)
 def _own_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    for name, value in home(tmp_path).items():
+    for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from fakeserver import FakeTriad
-from tests.support.processes.children import BRISK_S, LIMIT_S
+from tests.support.processes.children import FAST_HEARTBEAT_S, WAIT_TIMEOUT_S
 from tools.markdown import ROOT, Block, run_blocks
 
 PAGE = ROOT / "docs" / "howto" / "redirect-clients.md"
@@ -70,12 +70,12 @@ def commands() -> Iterator[tuple[str, str | None]]:
 def test_the_commands_redirect_a_fleet_and_undo_it(tmp_path: Path) -> None:
     """Each step has the exit code and the output that the page says."""
     clients = [tmp_path / "clients" / name / "app" / "palclient.ini" for name in ("pc001", "pc002")]
-    with FakeTriad(heartbeat_s=BRISK_S) as triad, FakeTriad(in_process=True) as old:
+    with FakeTriad(heartbeat_s=FAST_HEARTBEAT_S) as triad, FakeTriad(in_process=True) as old:
         old_ini = OLD_INI.replace(OLD, old.servername)
         for ini in clients:
             ini.parent.mkdir(parents=True)
             ini.write_text(old_ini, encoding="utf-8")
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         names = {"/mnt/clients": str(tmp_path / "clients"), NEW: triad.servername}
         names[OLD] = old.servername
         names["--from-host lic1"] = "--from-host 127.0.0.1"

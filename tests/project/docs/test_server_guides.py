@@ -9,14 +9,14 @@ import pytest
 
 from palserver import cli
 from tests.support.fixtures.wheel_install import install, wheel  # noqa: F401
-from tests.support.processes.console import Visitor
+from tests.support.processes.console import ConsoleClient
 from tests.support.processes.guides import (
-    EVALUATION_BLOCKS,
-    Reader,
-    run_a_license_server,
-    ship_an_application,
+    EVALUATION_BLOCK_COUNT,
+    GuideRunner,
+    follow_and_check_server_guide,
+    follow_publisher_guide,
 )
-from tests.support.processes.servers import Wire
+from tests.support.processes.servers import ProtocolClient
 from tools.markdown import ROOT
 
 pytestmark = pytest.mark.long
@@ -43,50 +43,50 @@ def installed(wheel, tmp_path_factory):  # noqa: F811
 
 
 @pytest.fixture
-def reader(installed, tmp_path):
+def guide_runner(installed, tmp_path):
     """In an empty folder."""
     with ExitStack() as stack:
-        yield Reader(installed.programs, tmp_path, stack)
+        yield GuideRunner(installed.programs, tmp_path, stack)
 
 
 @pytest.mark.real
-def test_the_guides_for_publishers(reader):
+def test_the_guides_for_publishers(guide_runner):
     """The customer's pool has what the pages say, and the files for laptops work."""
     totals = []
 
     def after(command):
         if "reread" in command:
-            pools = Wire(reader.port).ask("GET", "/v1/usage").body["features"]
+            pools = ProtocolClient(guide_runner.port).request("GET", "/v1/usage").body["features"]
             totals.append({pool["feature"]: pool["total"] for pool in pools})
         elif command == "python sketch2.py":
-            assert reader.run(f"python -c '{BORROW_THE_UPGRADE}'") == f"{168 * 3600}\n"
+            assert guide_runner.run(f"python -c '{BORROW_THE_UPGRADE}'") == f"{168 * 3600}\n"
 
-    ship_an_application(reader)
-    reader.follow("web-shop.md")
-    assert reader.output_of("shop.py sell") in reader.output_of("shop.py show")
-    reader.follow("manage-licenses.md", after)
+    follow_publisher_guide(guide_runner)
+    guide_runner.follow("web-shop.md")
+    assert guide_runner.output_of("shop.py sell") in guide_runner.output_of("shop.py show")
+    guide_runner.follow("manage-licenses.md", after)
     assert totals == [{"SKETCH": 7, "RENDER": 1}] * 3
-    assert reader.run(f"python -c '{USE_THE_FILES}'").split() == ["True", "False"]
+    assert guide_runner.run(f"python -c '{USE_THE_FILES}'").split() == ["True", "False"]
 
     # The program and the commands also find the INI file in the product's own folder.
-    own = reader.folder / "home" / ".config" / "Sketch"
+    own = guide_runner.directory / "home" / ".config" / "Sketch"
     own.mkdir(parents=True)
-    shutil.move(reader.folder / "Sketch.ini", own)
-    assert "master" in reader.run("palclient status --app Sketch --ini-name Sketch.ini")
-    assert reader.use_program("sketch.py") == "Seat until 2041-12-31\n"
+    shutil.move(guide_runner.directory / "Sketch.ini", own)
+    assert "master" in guide_runner.run("palclient status --app Sketch --ini-name Sketch.ini")
+    assert guide_runner.run_application("sketch.py") == "Seat until 2041-12-31\n"
 
 
 @pytest.mark.real
-def test_evaluator_gets_seat_from_server_guide_alone(reader):
-    reader.follow("run-a-server.md", part=slice(EVALUATION_BLOCKS))
-    assert reader.output_of("palclient exec") == "I have a seat."
-    assert "SKETCH" in Visitor(Wire(reader.port)).get("/").body
+def test_evaluator_gets_seat_from_server_guide_alone(guide_runner):
+    guide_runner.follow("run-a-server.md", block_range=slice(EVALUATION_BLOCK_COUNT))
+    assert guide_runner.output_of("palclient exec") == "I have a seat."
+    assert "SKETCH" in ConsoleClient(ProtocolClient(guide_runner.port)).get("/").body
 
 
 @pytest.mark.real
-def test_run_a_license_server(reader):
+def test_run_a_license_server(guide_runner):
     """tests/system/packaging/bundle follows it with the zip."""
-    run_a_license_server(reader)
+    follow_and_check_server_guide(guide_runner)
 
 
 @pytest.mark.parametrize(

@@ -15,8 +15,8 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.support.event_loops import has_module
-from tests.support.processes.children import ROOT, Child, own_temporary_folder, wait_until
-from tests.support.processes.servers import PalServer
+from tests.support.processes.children import ROOT, PythonProcess, pytest_basetemp_option, wait_until
+from tests.support.processes.servers import ServerProcess
 from tests.support.processes.virtual_screen import virtual_screen
 from tools.markdown import blocks
 
@@ -157,7 +157,7 @@ def screen() -> Iterator[dict[str, str]]:
         yield environment
 
 
-Start = Callable[..., Child]
+Start = Callable[..., PythonProcess]
 
 
 @pytest.fixture(
@@ -176,7 +176,7 @@ def start(request: pytest.FixtureRequest, triad: FakeTriad) -> Start:
         pytest.skip("Qt needs libxcb-cursor for a screen")
     environment = OFFSCREEN if kind == "Qt offscreen" else request.getfixturevalue("screen")
     program, usual = TK if kind == "Tk" else QT, (triad.servername, *triad.publisher_keys)
-    return lambda *arguments: Child(program, *(arguments or usual), environment=environment)
+    return lambda *arguments: PythonProcess(program, *(arguments or usual), environment=environment)
 
 
 def freeze(triad: FakeTriad) -> None:
@@ -185,42 +185,42 @@ def freeze(triad: FakeTriad) -> None:
         node.pause()
 
 
-def close(child: Child) -> None:
+def close(child: PythonProcess) -> None:
     """Close the window, and see the program end without an error."""
     child.send_line("close")
-    assert child.end() == 0
-    assert "Error" not in child.complained
+    assert child.wait_for_exit() == 0
+    assert "Error" not in child.stderr
 
 
 def test_a_window_survives_failover_and_loss(triad: FakeTriad, start: Start) -> None:
     """The text is read-only while the seat is lost, and writable again afterwards."""
     with start() as child:
-        child.wait_for("Sketch: writable")
-        first = len(child.said)
+        child.wait_for_line("Sketch: writable")
+        first = len(child.stdout_lines)
         triad.primary.kill()
-        child.wait_for(f"Sketch: writable: {triad.secondary.endpoint}")
-        assert "read-only" not in " ".join(child.said[first:])
+        child.wait_for_line(f"Sketch: writable: {triad.secondary.endpoint}")
+        assert "read-only" not in " ".join(child.stdout_lines[first:])
         for node in triad.nodes[1:]:
             node.pause()
-        child.wait_for("Sketch (no license): read-only")
+        child.wait_for_line("Sketch (no license): read-only")
         triad.heal()
-        child.wait_for("Sketch: writable")
+        child.wait_for_line("Sketch: writable")
 
 
 def test_an_idle_window_gives_its_seat_back_until_the_next_key(
     start: Start, tmp_path: Path
 ) -> None:
     """The examples call ``touch``."""
-    with PalServer(tmp_path) as server:
+    with ServerProcess(tmp_path) as server:
         server.write_license(SKETCH="permanent 1")
-        server.options.write_text("TIMEOUTALL 2\n")
+        server.options_file.write_text("TIMEOUTALL 2\n")
         with start(server.start().servername) as child:
-            child.wait_for("Sketch: writable")
+            child.wait_for_line("Sketch: writable")
             child.send_line("press")
-            child.wait_for("Sketch (no license): read-only")
+            child.wait_for_line("Sketch (no license): read-only")
             wait_until(lambda: server.pool("SKETCH")["in_use"] == 0, "the seat is free")
             child.send_line("press")
-            child.wait_for("Sketch: writable")
+            child.wait_for_line("Sketch: writable")
 
 
 @pytest.mark.parametrize("state", ["read-only", "writable"])
@@ -231,7 +231,7 @@ def test_a_window_can_be_closed_while_all_servers_are_frozen(
     if state != "writable":
         freeze(triad)
     with start() as child:
-        child.wait_for(state)
+        child.wait_for_line(state)
         if state == "writable":
             freeze(triad)
         close(child)
@@ -241,12 +241,12 @@ def test_a_window_can_be_closed_while_all_servers_are_frozen(
 def test_the_end_of_a_window_returns_the_seat(triad: FakeTriad, start: Start, ending: str) -> None:
     """The seat is free without its lease having expired."""
     with start() as child:
-        child.wait_for("writable")
+        child.wait_for_line("writable")
         if ending == "close":
             close(child)
         else:
             child.process.terminate()
-            child.end()
+            child.wait_for_exit()
     assert in_use(triad) == 0
     assert not triad.journal.named("expired")
 
@@ -261,9 +261,9 @@ def test_the_first_dialog_example_gets_a_seat(page, triad, screen):
         "tkinter.Tk.mainloop = run_the_application = lambda _: print(lease.state.name)\n"
     )
     environment = screen | {"PALCLIENT_SERVERNAME": triad.servername}
-    with Child(prelude + example, environment=environment) as child:
-        assert child.end() == 0, child.complained
-        assert child.said == ["HELD"]
+    with PythonProcess(prelude + example, environment=environment) as child:
+        assert child.wait_for_exit() == 0, child.stderr
+        assert child.stdout_lines == ["HELD"]
     assert in_use(triad) == 0
 
 
@@ -275,48 +275,50 @@ def test_the_test_on_the_page_passes(tmp_path: Path) -> None:
     for name in ("qt.py", "activation.py"):
         shutil.copy(ROOT / "examples" / name, tmp_path)
     where = OFFSCREEN | {"PYTHONPATH": os.pathsep.join([str(tmp_path), str(ROOT)])}
-    arguments = ["-q", own_temporary_folder(tmp_path), str(tmp_path)]
-    with Child("pytest", *arguments, module=True, environment=where) as child:
-        assert child.end() == 0, child.said
-        assert "1 passed" in child.said[-1]
+    arguments = ["-q", pytest_basetemp_option(tmp_path), str(tmp_path)]
+    with PythonProcess("pytest", *arguments, module=True, environment=where) as child:
+        assert child.wait_for_exit() == 0, child.stdout_lines
+        assert "1 passed" in child.stdout_lines[-1]
 
 
 @needs_qt_asyncio
 def test_a_monitor_on_the_asyncio_loop_of_qt_sees_a_failover_and_a_loss(triad: FakeTriad) -> None:
     """Closing the window ends the loop with its tasks; the seat is returned all the same."""
-    with Child(QT_ASYNCIO, triad.servername, environment=OFFSCREEN) as child:
-        child.wait_for("held")
+    with PythonProcess(QT_ASYNCIO, triad.servername, environment=OFFSCREEN) as child:
+        child.wait_for_line("held")
         triad.primary.kill()
         triad.wait_for_master()
         for node in triad.nodes[1:]:
             node.pause()
-        child.wait_for("lost")
+        child.wait_for_line("lost")
         triad.heal()
-        child.wait_for("held")
+        child.wait_for_line("held")
         child.send_line("close")
-        assert child.end() == 0
-        assert child.complained == ""
+        assert child.wait_for_exit() == 0
+        assert child.stderr == ""
     assert in_use(triad) == 0
 
 
 @needs_qt_asyncio
 def test_a_monitor_can_close_a_client_of_asyncio(triad: FakeTriad) -> None:
     """``cancel`` blocks neither the window nor needs a coroutine."""
-    with Child(QT_ASYNCIO, triad.servername, environment=OFFSCREEN) as child:
-        child.wait_for("held")
+    with PythonProcess(QT_ASYNCIO, triad.servername, environment=OFFSCREEN) as child:
+        child.wait_for_line("held")
         child.send_line("cancel")
-        child.wait_for("returned")
+        child.wait_for_line("returned")
         wait_until(lambda: in_use(triad) == 0, "the seat is returned while the window is open")
         child.send_line("close")
-        assert child.end() == 0
+        assert child.wait_for_exit() == 0
 
 
 @needs_qt_asyncio
 def test_a_monitor_sees_the_end_of_a_borrowed_seat(triad: FakeTriad, tmp_path: Path) -> None:
     """No server tells it."""
     places = dict.fromkeys(["HOME", "XDG_STATE_HOME"], str(tmp_path))
-    with Child(QT_ASYNCIO, triad.servername, "borrow", environment=OFFSCREEN | places) as child:
-        child.wait_for("held")
-        child.wait_for("lost")
+    with PythonProcess(
+        QT_ASYNCIO, triad.servername, "borrow", environment=OFFSCREEN | places
+    ) as child:
+        child.wait_for_line("held")
+        child.wait_for_line("lost")
         child.send_line("cancel")
-        child.wait_for("returned")
+        child.wait_for_line("returned")

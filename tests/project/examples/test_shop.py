@@ -24,7 +24,7 @@ from tests.support.fixtures.example_shop import (
     shop,  # noqa: F401 - a fixture
     url,  # noqa: F401 - a fixture
 )
-from tests.support.processes.children import LIMIT_S
+from tests.support.processes.children import WAIT_TIMEOUT_S
 
 A, B, C = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
 
@@ -93,7 +93,7 @@ def test_what_the_shop_refuses_is_told_to_the_user(shop, activate):
 
 
 def test_a_malformed_request_and_a_wrong_address_are_no_refusals(url):
-    with httpx.Client(timeout=LIMIT_S) as client:
+    with httpx.Client(timeout=WAIT_TIMEOUT_S) as client:
         for body in (b"", b"[]", b"{}", b"\xff", b"[" * 1000):
             assert client.post(url, content=body).status_code == 400
     with pytest.raises(json.JSONDecodeError):
@@ -117,11 +117,11 @@ def test_concurrent_requests_get_no_more_than_was_sold(shop, url, monkeypatch):
         return found
 
     monkeypatch.setattr(example, "_read_sale", count_and_wait)
-    with ThreadPoolExecutor(8) as pool, httpx.Client(timeout=LIMIT_S) as client:
+    with ThreadPoolExecutor(8) as pool, httpx.Client(timeout=WAIT_TIMEOUT_S) as client:
         [key] = set(pool.map(lambda _: shop.sell("17", "Example Ltd", 2), range(8)))
 
         def ask(number):
-            together.wait(LIMIT_S)
+            together.wait(WAIT_TIMEOUT_S)
             return client.post(url, json={"key": key, "computer_id": f"{number:012X}"}).status_code
 
         assert sorted(pool.map(ask, range(1, 9))) == [200] * 2 + [403] * 6

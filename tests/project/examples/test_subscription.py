@@ -26,7 +26,7 @@ from palclient.dialog.controller.dialog_controller import ButtonAction, DialogCo
 from palclient.keys import renewer
 from tests.support.fixtures.dialogs import environ, find_purchase, finish, reach  # noqa: F401
 from tests.support.fixtures.example_shop import shop, url  # noqa: F401
-from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 
 
 def day(days):
@@ -45,7 +45,7 @@ class Subscriber:
             lambda: self._uuids.setdefault(self.laptop, str(uuid4())),
         )
         # The shop answers in time for the reminder, however slow this machine is.
-        monkeypatch.setattr(renewer, "STARTUP_RENEWAL_WAIT_S", LIMIT_S)
+        monkeypatch.setattr(renewer, "STARTUP_RENEWAL_WAIT_S", WAIT_TIMEOUT_S)
         self.key = shop.subscribe("17", "Example Ltd", 1, day(60))
         self.product = Product(
             "Sketch",

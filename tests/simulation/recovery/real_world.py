@@ -25,8 +25,8 @@ from tests.simulation.recovery.changing_site import (
     get_authority,
     get_server_context,
 )
-from tests.support.processes.children import LIMIT_S
-from tests.support.processes.servers import PalServer
+from tests.support.processes.children import WAIT_TIMEOUT_S
+from tests.support.processes.servers import ServerProcess
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.null_node import whole_request
 
@@ -111,9 +111,9 @@ class RealWorld:
         """Start the process of a server."""
         folder = machine.folder
         if machine not in self._servers:
-            self._servers[machine] = self._stack.enter_context(PalServer(folder / "process"))
+            self._servers[machine] = self._stack.enter_context(ServerProcess(folder / "process"))
         server = self._servers[machine]
-        server.license, server.state = folder / "license.dat", folder / "state"
+        server.license_file, server.state_dir = folder / "license.dat", folder / "state"
         flags = ["--listen", f"{server.host}:{server.port}", "--ttl", self.ttl_s]
         if machine.access_key:
             flags += ["--access-keys", folder / "keys"]
@@ -137,7 +137,7 @@ class RealWorld:
             headers={"Authorization": f"Bearer {machine.access_key or 'none'}"},
             verify=context,
             trust_env=False,
-            timeout=LIMIT_S,
+            timeout=WAIT_TIMEOUT_S,
         ).json()
 
     def listen(self, address):
@@ -158,7 +158,7 @@ class RealWorld:
 
     def _relay(self, target, visit, greeting=b""):
         """Pass bytes both ways. Once the network has dropped some, the connection stays silent."""
-        with socket.create_connection(target, LIMIT_S) as far:
+        with socket.create_connection(target, WAIT_TIMEOUT_S) as far:
             visit.send(greeting)
             for _ in range(TURNS):
                 source = select.select([visit.sock, far], [], [])[0][0]

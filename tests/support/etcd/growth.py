@@ -15,7 +15,7 @@ class TriadMigration:
         self._line = line  # index of the node's SERVER line in the license
         self.new_nodes = [node for node in triad.nodes if node is not self.node]
         self._triad_command = self.node.command
-        self._triad_license = self.node.license.read_text()
+        self._triad_license = self.node.license_file.read_text()
 
     def run_standalone(self):
         """Start or restart the server with a single-server license, and wait until it serves."""
@@ -25,7 +25,7 @@ class TriadMigration:
         node.command = self._triad_command[: self._triad_command.index("--node")]
         # With the same host ID as the other two servers, it would compete for their lock.
         server_line = lines[self._line].replace("ANY", f"HOSTNAME={socket.gethostname()}")
-        node.license.write_text("".join([server_line, *lines[3:]]))
+        node.license_file.write_text("".join([server_line, *lines[3:]]))
         node.restart()
         wait_until(lambda: node.try_status().get("state") == "master", "it serves", TRIAD_TIMEOUT_S)
 
@@ -34,13 +34,13 @@ class TriadMigration:
         # Start twice, so that the server's term is higher than that of a new triad.
         self.run_standalone()
         self.run_standalone()
-        return self.node.take().body, self.node.take(count=2, for_s=3600).body
+        return self.node.checkout().body, self.node.checkout(count=2, for_s=3600).body
 
     def join_triad(self):
         """Restart the server with the three-server license."""
         self.node.kill()
         self.node.command = self._triad_command
-        self.node.license.write_text(self._triad_license)
+        self.node.license_file.write_text(self._triad_license)
         self.node.restart()
 
     def wait_until_migrated(self, grant):

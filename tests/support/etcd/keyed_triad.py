@@ -52,13 +52,17 @@ class ServerKeyTriad(ManagedEtcdTriad):
             PUBLISHER_KEY, vendor=self.vendor, servers=servers, features=self.features
         )
         for node in to or self.nodes:
-            node.license.write_text(text.replace("\nSERVER", f"{self.server_options}\nSERVER", 1))
+            node.license_file.write_text(
+                text.replace("\nSERVER", f"{self.server_options}\nSERVER", 1)
+            )
 
     def install_certificates(self, *nodes):
         """Run ``palserver etcd-certificates``, and copy the certificates to ``nodes``."""
         output_dir = self._directory / "certificates"
         assert (
-            main(["etcd-certificates", "--license", str(self.primary.license), str(output_dir)])
+            main(
+                ["etcd-certificates", "--license", str(self.primary.license_file), str(output_dir)]
+            )
             == 0
         )
         for node in nodes:

@@ -8,7 +8,7 @@ from palclient import Client
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from tests.support.etcd.managed_triad import ManagedEtcdTriad
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S
-from tests.support.processes.servers import palserver
+from tests.support.processes.servers import run_palserver
 
 PUBLISHER_KEY = PublisherKey.generate()
 
@@ -22,8 +22,8 @@ class SignedLicenseTriad(ManagedEtcdTriad):
         if address_of:
             node.host = address_of.host
             node.port = address_of.port
-        node.command[node.command.index(node.license)] = node.directory
-        result = palserver("init", node.directory, "--name", node.host, "--port", node.port)
+        node.command[node.command.index(node.license_file)] = node.directory
+        result = run_palserver("init", node.directory, "--name", node.host, "--port", node.port)
         assert result.returncode == 0, result.stderr
         return node
 

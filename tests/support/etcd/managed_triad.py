@@ -65,10 +65,12 @@ class ManagedEtcdTriad(PalserverTriad):
         lines = [f"SERVER {node.host} ANY {node.port}" for node in self.nodes]
         lines += [f"VENDOR {self.vendor}", f"FEATURE F {self.vendor} 1.0 permanent 5 SIGN=0123ABCD"]
         for node in self.nodes:
-            node.license.write_text("\n".join([*lines, ""]))
+            node.license_file.write_text("\n".join([*lines, ""]))
         output_dir = self._directory / "certificates"
         assert (
-            main(["etcd-certificates", "--license", str(self.primary.license), str(output_dir)])
+            main(
+                ["etcd-certificates", "--license", str(self.primary.license_file), str(output_dir)]
+            )
             == 0
         )
         for node in self.nodes:
@@ -86,7 +88,7 @@ def running_etcd_pids(node):
     pids = []
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         with suppress(OSError):
-            if bytes(node.state / "etcd") in path.read_bytes():
+            if bytes(node.state_dir / "etcd") in path.read_bytes():
                 pids.append(int(path.parent.name))
     return pids
 
@@ -101,8 +103,8 @@ def wait_until_healthy(triad):
         certificate = node.directory / f"{node.host}-etcd.pem"
         if not ca.exists():
             # The server has derived its certificate from its server key.
-            ca = node.state / "etcd" / "anchors.pem"
-            certificate = node.state / "etcd" / "member.pem"
+            ca = node.state_dir / "etcd" / "anchors.pem"
+            certificate = node.state_dir / "etcd" / "member.pem"
         url = f"https://{node.host}:{triad.etcd_port}/v3/kv/range"
         with suppress(httpx.HTTPError, OSError, ConfigError):
             tls = load_client_tls(ca, certificate, None)

@@ -7,27 +7,27 @@ from http.client import HTTPException
 
 from palserver.model.roles import ROLES
 from tests.support.etcd.cluster import HOST, RestartableProcess, free_port
-from tests.support.processes.children import Child, wait_until
-from tests.support.processes.servers import Wire, new_id, palserver
+from tests.support.processes.children import PythonProcess, wait_until
+from tests.support.processes.servers import ProtocolClient, new_checkout_id, run_palserver
 from tests.system.chaos.client_process import StuckError
 
 TRIAD_TIMEOUT_S = 90.0
 
 
-class TriadServer(RestartableProcess, Wire):
+class TriadServer(RestartableProcess, ProtocolClient):
     """A ``palserver`` process with its own directory and license, and a client for its port."""
 
     def __init__(self, directory, role, flags, program):
-        Wire.__init__(self, free_port())
+        ProtocolClient.__init__(self, free_port())
         self.role = role
-        self.license = directory / "license.dat"
-        self.state = directory / "state"
-        run = ["run", "--license", self.license, "--state-dir", self.state, "--node", role]
+        self.license_file = directory / "license.dat"
+        self.state_dir = directory / "state"
+        run = ["run", "--license", self.license_file, "--state-dir", self.state_dir, "--node", role]
         RestartableProcess.__init__(self, [sys.executable, *program, *run, *flags], directory)
 
     def run_command(self, *arguments):
         """Run a ``palserver`` command on this server's state directory."""
-        return palserver(*arguments, "--state-dir", self.state)
+        return run_palserver(*arguments, "--state-dir", self.state_dir)
 
     def try_status(self):
         """Return the server's status, or ``{}`` if it is not listening yet. Fail if it has exited."""
@@ -105,7 +105,7 @@ class PalserverTriad:
         for name, terms in (features or {"F": "permanent 5 BORROW=720"}).items():
             lines.append(f"FEATURE {name} {self.vendor} 1.0 {terms} SIGN=0123ABCD")
         for node in to or self.nodes:
-            node.license.write_text("\n".join([*lines, ""]), "ascii")
+            node.license_file.write_text("\n".join([*lines, ""]), "ascii")
 
     def start(self, *nodes):
         """Start or restart servers, by default all; return the master."""
@@ -124,14 +124,14 @@ class PalserverTriad:
         wait_until(has_final_response, "a master answers", TRIAD_TIMEOUT_S)
         return responses[0]
 
-    def take(self, checkout_id=None, **fields):
+    def checkout(self, checkout_id=None, **fields):
         """Request a seat from the current master. Retries use the same checkout ID."""
-        checkout_id = checkout_id or new_id()
-        return self.send_to_master(lambda master: master.take(checkout_id, **fields))
+        checkout_id = checkout_id or new_checkout_id()
+        return self.send_to_master(lambda master: master.checkout(checkout_id, **fields))
 
-    def give_back(self, checkout_id):
+    def checkin(self, checkout_id):
         """Check in a seat at the current master."""
-        return self.send_to_master(lambda master: master.give_back(checkout_id))
+        return self.send_to_master(lambda master: master.checkin(checkout_id))
 
     def pool(self, feature="F"):
         """Return the usage of a feature."""
@@ -139,12 +139,12 @@ class PalserverTriad:
 
     def usage(self):
         """Return the master's usage report."""
-        return self.send_to_master(lambda master: master.ask("GET", "/v1/usage")).body
+        return self.send_to_master(lambda master: master.request("GET", "/v1/usage")).body
 
     def renews(self, checkout_id):
         """Whether the master renews this lease."""
         body = {"ids": [checkout_id]}
-        response = self.send_to_master(lambda master: master.ask("POST", "/v1/renewals", body))
+        response = self.send_to_master(lambda master: master.request("POST", "/v1/renewals", body))
         return "ttl_s" in response.body["results"][checkout_id]
 
     def wait_for_master(self, timeout=TRIAD_TIMEOUT_S):
@@ -179,7 +179,7 @@ def assert_grants_preserved(triad, *grants):
     """
     for grant in grants:
         borrow_fields = {"for_s": 3600} if "borrowed_until" in grant else {}
-        repeated = triad.take(grant["id"], count=grant["count"], **borrow_fields).body
+        repeated = triad.checkout(grant["id"], count=grant["count"], **borrow_fields).body
         assert repeated["seq"] == grant["seq"]
         assert repeated["cluster"] == grant["cluster"]
         assert repeated["term"] > grant["term"]
@@ -191,8 +191,8 @@ def assert_doctor_reports(triad, text, node=None):
 
     def doctor_reports_text():
         flags = "--timeout=15", "--servers", triad.servername
-        with Child("palclient", "doctor", *flags, module=True) as doctor:
-            doctor.end()
-        return text in " ".join(" ".join(doctor.said).split())
+        with PythonProcess("palclient", "doctor", *flags, module=True) as doctor:
+            doctor.wait_for_exit()
+        return text in " ".join(" ".join(doctor.stdout_lines).split())
 
     wait_until(doctor_reports_text, f"doctor says that {text}", TRIAD_TIMEOUT_S)

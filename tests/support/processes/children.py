@@ -2,7 +2,7 @@
 
 Tests see what a child prints and the seats that the servers count.
 
-A child reports its progress by printing lines, which ``wait_for`` reads. It continues when it gets
+A child reports its progress by printing lines, which ``wait_for_line`` reads. It continues when it gets
 a line on its standard input.
 """
 
@@ -20,17 +20,17 @@ from types import TracebackType
 from typing import Self
 
 ROOT = Path(__file__).resolve().parents[3]
-LIMIT_S = 45.0
-POLL_S = 0.005
+WAIT_TIMEOUT_S = 45.0
+POLL_INTERVAL_S = 0.005
 
 # At the default heartbeat a triad loses its master, and soon its leases, when a busy machine stalls
 # for 0.4 s. Tests of other things choose one of these.
-STEADY_S = 2.0
+SLOW_HEARTBEAT_S = 2.0
 """A heartbeat for tests that wait for no failover, renewal or expiry."""
-BRISK_S = 0.4
+FAST_HEARTBEAT_S = 0.4
 """A heartbeat for tests that do; a failover takes 1.6 s."""
 
-READ_LINE = """
+WAIT_FOR_STDIN_CODE = """
 import select, sys
 while not select.select([sys.stdin], [], [], 0.05)[0]:
     pass
@@ -42,12 +42,14 @@ If a signal comes just before a blocking call, Python runs its handler only afte
 """
 
 
-def wait_until(condition: Callable[[], bool], what: str, limit_s: float = LIMIT_S) -> None:
+def wait_until(
+    condition: Callable[[], bool], description: str, timeout_s: float = WAIT_TIMEOUT_S
+) -> None:
     """Poll a condition until a deadline."""
-    deadline = time.monotonic() + limit_s
+    deadline = time.monotonic() + timeout_s
     while not condition():
-        assert time.monotonic() < deadline, f"not within {limit_s:g} s: {what}"
-        time.sleep(POLL_S)
+        assert time.monotonic() < deadline, f"not within {timeout_s:g} s: {description}"
+        time.sleep(POLL_INTERVAL_S)
 
 
 def clean_environment(more: Mapping[str, str] | None = None) -> dict[str, str]:
@@ -70,10 +72,10 @@ def hold_until_lost(servername: str) -> None:
     lease = checkout("F", servers=servername)
     sys.stdout.write("held\n")
     sys.stdout.flush()
-    lease.wait_lost(2 * LIMIT_S)
+    lease.wait_lost(2 * WAIT_TIMEOUT_S)
 
 
-def own_temporary_folder(folder: Path) -> str:
+def pytest_basetemp_option(folder: Path) -> str:
     """Return the option that keeps the temporary files of a child's pytest in ``folder``.
 
     Without it, the child ends by deleting what earlier runs of pytest have left on this machine.
@@ -82,11 +84,11 @@ def own_temporary_folder(folder: Path) -> str:
     return f"--basetemp={folder / 'temporary'}"
 
 
-class Child:
+class PythonProcess:
     """A running Python program. The end of the ``with`` block kills it if it still runs.
 
     ``program`` is its source, or with ``module`` the name of a module to run; ``said`` holds its
-    lines so far. ``through`` is a command that runs another one in its own process.
+    lines so far. ``command_prefix`` is a command that runs another one in its own process.
     """
 
     def __init__(
@@ -95,10 +97,10 @@ class Child:
         *arguments: str,
         module: bool = False,
         environment: Mapping[str, str] | None = None,
-        through: Sequence[str] = (),
+        command_prefix: Sequence[str] = (),
     ) -> None:
         command = [
-            *through,
+            *command_prefix,
             sys.executable,
             *(["-m", program] if module else ["-c", program]),
             *arguments,
@@ -111,8 +113,8 @@ class Child:
             stderr=subprocess.PIPE,
             text=True,
         )
-        self.said: list[str] = []
-        self.complained = ""
+        self.stdout_lines: list[str] = []
+        self.stderr = ""
         self._lines: queue.SimpleQueue[str | None] = queue.SimpleQueue()
         self._threads = [
             threading.Thread(target=read, name="child-output", daemon=True)
@@ -131,25 +133,27 @@ class Child:
         trace: TracebackType | None,
     ) -> None:
         self.process.kill()
-        self.end()
+        self.wait_for_exit()
 
     @property
     def pid(self) -> int:
         """The process id."""
         return self.process.pid
 
-    def wait_for(self, words: str) -> str:
+    def wait_for_line(self, words: str) -> str:
         """Return the next line that contains these words."""
-        deadline = time.monotonic() + LIMIT_S
+        deadline = time.monotonic() + WAIT_TIMEOUT_S
         while True:
             try:
                 line = self._lines.get(timeout=max(0.01, deadline - time.monotonic()))
             except queue.Empty:
-                raise AssertionError(f"it did not say {words!r}; it said {self.said}") from None
+                raise AssertionError(
+                    f"it did not say {words!r}; it said {self.stdout_lines}"
+                ) from None
             assert line is not None, (
-                f"it ended before {words!r}; it said {self.said} and complained: {self._talk()}"
+                f"it ended before {words!r}; it said {self.stdout_lines} and complained: {self._talk()}"
             )
-            self.said.append(line)
+            self.stdout_lines.append(line)
             if words in line:
                 return line
 
@@ -159,24 +163,24 @@ class Child:
         self.process.stdin.write(f"{line}\n")
         self.process.stdin.flush()
 
-    def end(self, limit_s: float = LIMIT_S) -> int:
+    def wait_for_exit(self, timeout_s: float = WAIT_TIMEOUT_S) -> int:
         """Wait for its end and return the exit code."""
-        code = self.process.wait(limit_s)
+        code = self.process.wait(timeout_s)
         self._talk()
         for stream in (self.process.stdin, self.process.stdout, self.process.stderr):
             assert stream is not None
             stream.close()
         while not self._lines.empty() and (line := self._lines.get()) is not None:
-            self.said.append(line)
+            self.stdout_lines.append(line)
         return code
 
     def _talk(self) -> str:
         for thread in self._threads:
-            thread.join(LIMIT_S)
+            thread.join(WAIT_TIMEOUT_S)
             assert not thread.is_alive(), (
                 f"{thread.name} did not end: somebody still holds the child's output"
             )
-        return self.complained
+        return self.stderr
 
     def _read_lines(self) -> None:
         assert self.process.stdout is not None
@@ -186,4 +190,4 @@ class Child:
 
     def _read_talk(self) -> None:
         assert self.process.stderr is not None
-        self.complained = self.process.stderr.read()
+        self.stderr = self.process.stderr.read()

@@ -9,7 +9,7 @@ from contextlib import suppress
 from http.client import HTTPException
 
 from tests.support.processes.children import wait_until
-from tests.support.processes.servers import new_id
+from tests.support.processes.servers import new_checkout_id
 
 SEATS, CLIENTS = 20, 8
 
@@ -28,15 +28,15 @@ class Ledger:
         with suppress(OSError, HTTPException):
             while True:
                 asked = {"count": chance.choice([1, 1, 3])} | chance.choice([{}, {"for_s": 3600}])
-                if not self._take(new_id(), asked):
+                if not self._take(new_checkout_id(), asked):
                     self._give_back(chance)
 
     def check(self):
         """After a restart: each grant is known with its seq, and no other seat is taken."""
         while self.in_doubt:
-            assert self.server.give_back(self.in_doubt.pop()).status == 200
+            assert self.server.checkin(self.in_doubt.pop()).status == 200
         for checkout_id, (asked, seq) in self.held.items():
-            answer = self.server.take(checkout_id, **asked)
+            answer = self.server.checkout(checkout_id, **asked)
             self.found["checked"] += 1
             self.found["lost"] += (answer.status, answer.body.get("seq")) != (200, seq)
         self.found["lost"] += self.server.pool()["in_use"] != self._seats()
@@ -46,7 +46,7 @@ class Ledger:
 
     def _take(self, checkout_id, asked):
         self.in_doubt.add(checkout_id)
-        answer = self.server.take(checkout_id, **asked)
+        answer = self.server.checkout(checkout_id, **asked)
         self.in_doubt.remove(checkout_id)
         assert answer.status in {201, 409}, answer
         if answer.status == 201:
@@ -65,14 +65,14 @@ class Ledger:
             checkout_id = chance.choice(list(self.held))
             del self.held[checkout_id]
         self.in_doubt.add(checkout_id)
-        assert self.server.give_back(checkout_id).body["returned"]
+        assert self.server.checkin(checkout_id).body["returned"]
         self.in_doubt.remove(checkout_id)
 
 
 def kill_under_load(server, kills):
     """Return how many grants were ``granted``, ``checked``, ``lost`` and ``over-issued``."""
     server.write_license(F=f"permanent {SEATS} BORROW=24")
-    ledger, chance = Ledger(server.start(is_quiet=True)), random.Random(kills)
+    ledger, chance = Ledger(server.start(discard_log=True)), random.Random(kills)
     with ThreadPoolExecutor(CLIENTS) as pool:
         for _ in range(kills):
             wanted = ledger.found["granted"] + SEATS
@@ -84,6 +84,6 @@ def kill_under_load(server, kills):
                 server.kill()
             for client in clients:
                 client.result()
-            server.start(is_quiet=True)
+            server.start(discard_log=True)
             ledger.check()
     return ledger.found

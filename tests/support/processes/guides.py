@@ -1,4 +1,4 @@
-"""Type the commands of the guides for publishers and administrators, in a folder of the test."""
+"""Type the commands of the guides for publishers and administrators, in a directory of the test."""
 
 import os
 import re
@@ -9,9 +9,9 @@ from contextlib import closing
 
 from fakeserver.http.ports import CAN_RESERVE, ReservedPort
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
-from tests.support.processes.children import LIMIT_S, wait_until
-from tests.support.processes.console import Visitor
-from tests.support.processes.servers import HOST, Wire
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.console import ConsoleClient
+from tests.support.processes.servers import HOST, ProtocolClient
 from tools.markdown import ROOT, run_blocks
 
 # tests/system/gui/test_shop_guide.py runs the same program with its windows.
@@ -24,28 +24,28 @@ sys.modules["palclient.tk"] = types.SimpleNamespace(
 runpy.run_path(sys.argv[1], run_name="__main__")
 """
 
-EVALUATION_BLOCKS = 3
+EVALUATION_BLOCK_COUNT = 3
 """The number of code blocks in run-a-server.md before "Install the server"."""
 
 
-class Reader:
-    """Only the host, the port and the root folder are not those of the page.
+class GuideRunner:
+    """Only the host, the port and the root directory are not those of the page.
 
-    The commands that install are left out: ``programs`` is the folder that they would make. In
+    The commands that install are left out: ``programs`` is the directory that they would make. In
     place of systemd, it starts the command of the unit itself.
     """
 
-    def __init__(self, programs, folder, stack):
-        self.folder, self._stack = folder, stack
+    def __init__(self, programs, directory, stack):
+        self.directory, self._stack = directory, stack
         self.port, self._shop_port = self._find_port(), self._find_port()
         self._programs = programs
         self._environment = {
             "PATH": f"{programs}{os.pathsep}{os.defpath}",
-            "HOME": str(folder / "home"),
+            "HOME": str(directory / "home"),
         }
         self.said = {}
         self.commands_to_a_seat = 0
-        self.server = self.unit = None
+        self.server = self.systemd_unit = None
 
     def _find_port(self):
         reserved = self._stack.enter_context(closing(ReservedPort(HOST, 0)))
@@ -54,16 +54,16 @@ class Reader:
             reserved.close()
         return port
 
-    def follow(self, page, after=lambda _: None, part=slice(None)):
+    def follow(self, page, after=lambda _: None, block_range=slice(None)):
         """Save the files and run the commands of a page; ``after`` is called with each command.
 
-        ``part`` selects a range of the page's code blocks.
+        ``block_range`` selects a range of the page's code blocks.
         """
         blocks = []
         run_blocks(ROOT / "docs" / "howto" / page, blocks.append)
-        for block in blocks[part]:
+        for block in blocks[block_range]:
             if block.kind in {"py", "ini"}:
-                (self.folder / block.text.split()[1]).write_text(self._here(block.text))
+                (self.directory / block.text.split()[1]).write_text(self._here(block.text))
             elif block.kind == "sh":
                 for command in block.text.replace("\\\n", "").splitlines():
                     self.said[command] = self._type(command)
@@ -76,29 +76,31 @@ class Reader:
         if command.startswith(("pip install", "unzip")):
             return ""
         if "service --install" in command:
-            self.unit = self.run(re.sub(r" --install| --user \w+", "", command))
-            return self._start(re.search("ExecStart=(.*)", self.unit)[1])
+            self.systemd_unit = self.run(re.sub(r" --install| --user \w+", "", command))
+            return self._start(re.search("ExecStart=(.*)", self.systemd_unit)[1])
         if command.startswith("python sketch"):
-            return self.use_program(command.split()[1])
+            return self.run_application(command.split()[1])
         if "shop.py serve" in command:
             return self._start(self._here(command[:-1]), "shop.log", "running on")
         if command.endswith("&"):
             return self._start(self._here(command[:-1]))
         return self.run(f"{command} --port 27000" if "palserver init" in command else command)
 
-    def use_program(self, name):
+    def run_application(self, name):
         """Return the output of the publisher's program, whose user only closes its window."""
         return self.run(f"python -c {shlex.quote(WITHOUT_WINDOWS)} {name}")
 
     def run(self, command):
         """Return the output of a command, which must succeed."""
         shell = ["sh", "-c", self._here(command)]
-        done = subprocess.run(shell, capture_output=True, timeout=LIMIT_S, check=False, **self._how)
+        done = subprocess.run(
+            shell, capture_output=True, timeout=WAIT_TIMEOUT_S, check=False, **self._how
+        )
         assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
         return done.stdout
 
     def _start(self, command, log_name="stderr", ready="listens on"):
-        log = self.folder / log_name
+        log = self.directory / log_name
         with log.open("w") as file:
             server = subprocess.Popen(["sh", "-c", f"exec {command}"], stderr=file, **self._how)
         self.server = self._stack.enter_context(server)
@@ -109,7 +111,7 @@ class Reader:
 
     @property
     def _how(self):
-        return {"cwd": self.folder, "env": self._environment, "text": True}
+        return {"cwd": self.directory, "env": self._environment, "text": True}
 
     def output_of(self, words):
         """Return what the one command with these words has printed."""
@@ -123,40 +125,40 @@ class Reader:
         return text.replace("/opt/palserver", str(self._programs)).replace("/etc/", "etc/")
 
 
-def answer(request, vendor="acme"):
+def issue_requested_license(request, vendor="acme"):
     """Return the publisher's public key, and a license for five seats of SKETCH."""
     key, servers = PublisherKey.generate(), [Server.from_request(request)]
     sold = [Feature("SKETCH", seats=5)]
     return key.public, issue_license(key, vendor=vendor, servers=servers, features=sold)
 
 
-def ship_an_application(reader):
+def follow_publisher_guide(guide_runner):
     """Follow that page, with the two examples that it tells the reader to copy."""
     for name in ("shop.py", "activation.py"):
-        shutil.copy(ROOT / "examples" / name, reader.folder)
-    reader.follow("ship-an-application.md")
+        shutil.copy(ROOT / "examples" / name, guide_runner.directory)
+    guide_runner.follow("ship-an-application.md")
 
 
-def run_a_license_server(reader):
+def follow_and_check_server_guide(guide_runner):
     """Follow that page. The test is the publisher, and the stuck user."""
-    site = reader.folder / "etc" / "palserver"
+    site = guide_runner.directory / "etc" / "palserver"
 
     def after(command):
         if "palserver init" in command:
-            (site / "license.dat").write_text(answer(site / "request.json")[1])
+            (site / "license.dat").write_text(issue_requested_license(site / "request.json")[1])
         elif "reread" in command:
-            assert Wire(reader.port).take(feature="SKETCH").status == 201
+            assert ProtocolClient(guide_runner.port).checkout(feature="SKETCH").status == 201
 
-    reader.follow("run-a-server.md", after, slice(EVALUATION_BLOCKS, None))
-    assert reader.commands_to_a_seat == 3 + 1  # the last one is the client's
-    assert not Wire(reader.port).status().get("warnings")
-    assert "acme.opt" in reader.output_of("palserver check")
-    assert "acme.opt" in reader.output_of("reread")
-    assert "ann" in reader.output_of("status")
-    assert reader.output_of("remove") == "Removed ann@pc7: 1 seat of SKETCH"
-    assert "ann" in (reader.folder / "seats.html").read_text()
-    assert "Freed by" in reader.output_of("events")
+    guide_runner.follow("run-a-server.md", after, slice(EVALUATION_BLOCK_COUNT, None))
+    assert guide_runner.commands_to_a_seat == 3 + 1  # the last one is the client's
+    assert not ProtocolClient(guide_runner.port).status().get("warnings")
+    assert "acme.opt" in guide_runner.output_of("palserver check")
+    assert "acme.opt" in guide_runner.output_of("reread")
+    assert "ann" in guide_runner.output_of("status")
+    assert guide_runner.output_of("remove") == "Removed ann@pc7: 1 seat of SKETCH"
+    assert "ann" in (guide_runner.directory / "seats.html").read_text()
+    assert "Freed by" in guide_runner.output_of("events")
     pages = {"/": "SKETCH", "/console/static/console.css": "color-scheme", "/metrics": "SKETCH"}
     for path, text in pages.items():
-        assert text in Visitor(Wire(reader.port)).get(path).body
-    assert Wire(reader.port).ask("GET", "/healthz").status == 200
+        assert text in ConsoleClient(ProtocolClient(guide_runner.port)).get(path).body
+    assert ProtocolClient(guide_runner.port).request("GET", "/healthz").status == 200

@@ -14,20 +14,20 @@ from dataclasses import dataclass
 from fakeserver.http.ports import CAN_RESERVE, ReservedPort
 from tests.support.ports import free_ports
 from tests.support.processes import forkserver
-from tests.support.processes.children import LIMIT_S, clean_environment, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment, wait_until
 
 HOST = "127.0.0.1"
 DAY_S = 86_400
 
 # Each line on standard input is a statement, for the clock and for limits that take long to reach.
-# Raising ahead_s lets time pass; jump_s sets the wall clock alone.
-CONTROLLED = """
+# Raising clock_offset_s lets time pass; wall_clock_jump_s sets the wall clock alone.
+CONTROLLABLE_PALSERVER = """
 import os, sys, threading, time
 import palserver.cli, palserver.process
 from palserver import clock
-ahead_s, jump_s, true_time, true_elapsed = float(sys.argv.pop(1)), 0.0, time.time, clock.elapsed_s
-time.time = lambda: true_time() + ahead_s + jump_s
-clock.elapsed_s = lambda: true_elapsed() + ahead_s
+clock_offset_s, wall_clock_jump_s, true_time, real_elapsed_s = float(sys.argv.pop(1)), 0.0, time.time, clock.elapsed_s
+time.time = lambda: true_time() + clock_offset_s + wall_clock_jump_s
+clock.elapsed_s = lambda: real_elapsed_s() + clock_offset_s
 def obey():
     while line := os.read(0, 4096):
         exec(line, globals())
@@ -38,7 +38,7 @@ sys.exit(palserver.cli.main())
 
 
 @dataclass(frozen=True)
-class Answer:
+class ServerResponse:
     """A reply; ``body`` is decoded if it is JSON."""
 
     status: int
@@ -51,7 +51,7 @@ class Answer:
         return self.body.get("type", "").rpartition(":")[2]
 
 
-class Wire:
+class ProtocolClient:
     """Sends each request on a new connection to a port of the loopback interface."""
 
     def __init__(self, port, host=HOST):
@@ -60,19 +60,21 @@ class Wire:
 
     def connect(self):
         """Return a connected socket."""
-        return socket.create_connection((self.host, self.port), LIMIT_S)
+        return socket.create_connection((self.host, self.port), WAIT_TIMEOUT_S)
 
-    def ask(self, method, path, body=None, headers=None):
+    def request(self, method, path, body=None, headers=None):
         """Return the answer to a request."""
         content = json.dumps(body).encode() if isinstance(body, dict) else body
-        with closing(http.client.HTTPConnection(self.host, self.port, LIMIT_S)) as connection:
+        with closing(
+            http.client.HTTPConnection(self.host, self.port, WAIT_TIMEOUT_S)
+        ) as connection:
             connection.request(method, path, content, headers or {})
             reply = connection.getresponse()
             fields, text = {k.lower(): v for k, v in reply.getheaders()}, reply.read().decode()
         is_json = text and "json" in fields["content-type"]
-        return Answer(reply.status, fields, json.loads(text) if is_json else text)
+        return ServerResponse(reply.status, fields, json.loads(text) if is_json else text)
 
-    def take(self, checkout_id=None, *, user="ann", host="pc7", headers=None, **members):
+    def checkout(self, checkout_id=None, *, user="ann", host="pc7", headers=None, **members):
         """Check out a seat of F; with ``for_s``, borrow it."""
         body = {
             "feature": "F",
@@ -80,44 +82,44 @@ class Wire:
             "count": 1,
             "holder": {"user": user, "host": host},
         }
-        path = f"/v1/{'borrows' if 'for_s' in members else 'checkouts'}/{checkout_id or new_id()}"
-        return self.ask("PUT", path, body | members, headers)
+        path = f"/v1/{'borrows' if 'for_s' in members else 'checkouts'}/{checkout_id or new_checkout_id()}"
+        return self.request("PUT", path, body | members, headers)
 
-    def give_back(self, checkout_id):
+    def checkin(self, checkout_id):
         """Return a seat."""
-        return self.ask("DELETE", f"/v1/checkouts/{checkout_id}")
+        return self.request("DELETE", f"/v1/checkouts/{checkout_id}")
 
     def renews(self, checkout_id):
         """Whether the server renews this lease."""
-        answer = self.ask("POST", "/v1/renewals", {"ids": [checkout_id]})
+        answer = self.request("POST", "/v1/renewals", {"ids": [checkout_id]})
         return "ttl_s" in answer.body["results"][checkout_id]
 
     def status(self):
         """Return the status."""
-        return self.ask("GET", "/v1/status").body
+        return self.request("GET", "/v1/status").body
 
     def pool(self, feature="F"):
         """Return the usage of a feature."""
-        pools = self.ask("GET", "/v1/usage").body["features"]
+        pools = self.request("GET", "/v1/usage").body["features"]
         return next(pool for pool in pools if pool["feature"] == feature)
 
 
-def new_id():
+def new_checkout_id():
     """Return a checkout id."""
     return str(uuid.uuid4())
 
 
-def palserver(*arguments, env=None):
+def run_palserver(*arguments, env=None):
     """Run a command to its end."""
     return forkserver.run(
         [sys.executable, "-m", "palserver", *map(str, arguments)],
         env=clean_environment({"PYTHONUTF8": "1", **(env or {})}),
         encoding="utf-8",
-        timeout=LIMIT_S,
+        timeout=WAIT_TIMEOUT_S,
     )
 
 
-class PalServer(Wire):
+class ServerProcess(ProtocolClient):
     """A license, a state folder and a port, and the process that serves them after `start`.
 
     Each has a vendor of its own, since one license runs only once on a machine.
@@ -130,8 +132,8 @@ class PalServer(Wire):
             self._reserved.close()
         folder.mkdir(exist_ok=True)
         self.vendor = f"v{uuid.uuid4().hex[:9]}"
-        self.license, self.state = folder / "license.dat", folder / "state"
-        self.options = folder / f"{self.vendor}.opt"
+        self.license_file, self.state_dir = folder / "license.dat", folder / "state"
+        self.options_file = folder / f"{self.vendor}.opt"
         self.process = self._reader = None
         self.log = ""
         self.write_license()
@@ -155,44 +157,59 @@ class PalServer(Wire):
         lines = [f"SERVER {HOST} {hostid} {self.port}", f"VENDOR {self.vendor}"]
         for name, rest in (features or {"F": "permanent 3 BORROW=720"}).items():
             lines.append(f"FEATURE {name} {self.vendor} 1.0 {rest} SIGN=0123ABCD")
-        self.license.write_text("\n".join([*lines, ""]))
+        self.license_file.write_text("\n".join([*lines, ""]))
 
-    def start(self, *flags, ahead_s=None, through=(), is_quiet=False, has_own_flags=True):
-        """Start it, and wait until it serves. ``ahead_s`` sets its clock, and allows `execute`."""
-        program = ["-m", "palserver"] if ahead_s is None else ["-c", CONTROLLED, ahead_s]
-        own = ["--license", self.license, "--state-dir", self.state] if has_own_flags else []
+    def start(
+        self,
+        *flags,
+        clock_offset_s=None,
+        command_prefix=(),
+        discard_log=False,
+        pass_default_paths=True,
+    ):
+        """Start it, and wait until it serves. ``clock_offset_s`` sets its clock, and allows `exec_python`."""
+        program = (
+            ["-m", "palserver"]
+            if clock_offset_s is None
+            else ["-c", CONTROLLABLE_PALSERVER, clock_offset_s]
+        )
+        own = (
+            ["--license", self.license_file, "--state-dir", self.state_dir]
+            if pass_default_paths
+            else []
+        )
         run = ["run", *own, *flags]
         self.log = ""
         self.process = forkserver.Process(
-            [*through, sys.executable, *map(str, program + run)],
+            [*command_prefix, sys.executable, *map(str, program + run)],
             env=clean_environment({"PYTHONUTF8": "1"}),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL if is_quiet else subprocess.PIPE,
+            stderr=subprocess.DEVNULL if discard_log else subprocess.PIPE,
             encoding="utf-8",
         )
         self._reader = threading.Thread(target=self._read_log, daemon=True)
         self._reader.start()
-        if is_quiet:
+        if discard_log:
             wait_until(self._is_healthy, "the start")
         else:
             self.wait_for_log("listens on")
         return self
 
-    def refused(self, *flags, env=None):
+    def start_expecting_error(self, *flags, env=None):
         """Return why it does not start."""
-        done = palserver(
-            "run", "--license", self.license, "--state-dir", self.state, *flags, env=env
+        done = run_palserver(
+            "run", "--license", self.license_file, "--state-dir", self.state_dir, *flags, env=env
         )
         assert done.returncode == 2, done.stderr
         assert "Traceback" not in done.stderr
         return done.stderr
 
-    def command(self, *arguments):
+    def run_command(self, *arguments):
         """Run an administrator's command."""
-        return palserver(*arguments, "--state-dir", self.state)
+        return run_palserver(*arguments, "--state-dir", self.state_dir)
 
-    def execute(self, statement):
+    def exec_python(self, statement):
         """Run a statement in the server."""
         print(statement, file=self.process.stdin, flush=True)
         assert self.process.stdout.readline() == "done\n"
@@ -207,12 +224,12 @@ class PalServer(Wire):
         if self.process is not None:
             with self.process:
                 self.process.kill()
-                self._reader.join(LIMIT_S)
+                self._reader.join(WAIT_TIMEOUT_S)
 
     def _is_healthy(self):
         assert self.process.poll() is None
         try:
-            return self.ask("GET", "/healthz").status == 200
+            return self.request("GET", "/healthz").status == 200
         except ConnectionError:
             return False
 

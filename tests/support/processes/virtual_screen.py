@@ -13,7 +13,7 @@ from tests.support.event_loops import has_module
 from tests.support.processes.children import wait_until
 
 
-def need(module, *programs):
+def require_gui(module, *programs):
     """Skip the test if one of these is missing; with REQUIRE_DESKTOP, fail it."""
     missing = [name for name in programs if sys.platform != "linux" or not shutil.which(name)]
     if module and not has_module("_tkinter" if module == "tkinter" else module):
@@ -26,7 +26,7 @@ def need(module, *programs):
 @contextmanager
 def virtual_screen(scale=1):
     """Yield the environment of a new screen, which has no window manager."""
-    need(None, "Xvfb")
+    require_gui(None, "Xvfb")
     reader, writer = os.pipe()
     command = ["Xvfb", "-displayfd", str(writer), "-nolisten", "tcp", "-noreset"]
     command += ["-dpi", str(96 * scale), "-screen", "0", f"{1280 * scale}x{1024 * scale}x24"]
@@ -43,9 +43,9 @@ def virtual_screen(scale=1):
 
 
 @contextmanager
-def managed_screen(folder):
+def screen_with_window_manager(folder):
     """Yield the environment of a new screen with the window manager Openbox."""
-    need(None, "openbox")
+    require_gui(None, "openbox")
     with virtual_screen() as environment:
         own = dict.fromkeys(("XDG_CONFIG_HOME", "XDG_CACHE_HOME"), str(folder))
         manager = subprocess.Popen(

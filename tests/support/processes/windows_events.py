@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from tests.support.systems import IS_WINDOWS
 
 CTRL_C, CTRL_BREAK, CLOSE, LOGOFF, SHUTDOWN = 0, 1, 2, 5, 6
-LIMIT_MS = 45_000
+WAIT_TIMEOUT_MS = 45_000
 
 if IS_WINDOWS:
     import win32api
@@ -26,7 +26,7 @@ def interrupt(process):
         process.send_signal(signal.SIGINT)
 
 
-def ask_to_end(process):
+def request_shutdown(process):
     """Send SIGTERM, or on Windows Ctrl-C."""
     if IS_WINDOWS:
         interrupt(process)
@@ -49,7 +49,7 @@ def send_console_event(pid, event):
     routine = ctypes.cast(ctypes.WinDLL("kernelbase").CtrlRoutine, ctypes.c_void_p).value
     process = win32api.OpenProcess(win32con.PROCESS_ALL_ACCESS, False, pid)
     thread, _ = win32process.CreateRemoteThread(process, None, 0, routine, event, 0)
-    assert win32event.WaitForSingleObject(thread, LIMIT_MS) == win32event.WAIT_OBJECT_0
+    assert win32event.WaitForSingleObject(thread, WAIT_TIMEOUT_MS) == win32event.WAIT_OBJECT_0
 
 
 def log_off(pid, *, is_cancelled=False):
@@ -63,7 +63,7 @@ def log_off(pid, *, is_cancelled=False):
 
 
 @contextmanager
-def unshared(path):
+def open_exclusively(path):
     """Hold a file open without sharing it. Yield a function that closes it early."""
     handle = win32file.CreateFile(
         str(path), win32con.GENERIC_READ, 0, None, win32con.OPEN_EXISTING, 0, None

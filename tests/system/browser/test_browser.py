@@ -17,7 +17,7 @@ from fakeserver.faults.catalog import FAULTS
 from palclient import Client, Lease
 from palclient.events import Lost, Reacquired
 from palclient.models import Holder
-from tests.support.processes.children import LIMIT_S, ROOT, wait_until
+from tests.support.processes.children import ROOT, WAIT_TIMEOUT_S, wait_until
 
 playwright = pytest.importorskip(
     "playwright.sync_api", reason="needs Playwright: make test-browser"
@@ -32,7 +32,7 @@ HOSTILE = Holder(user="<img src=x onerror=alert(1)>", host="<script>alert(1)</sc
 def triad() -> Iterator[FakeTriad]:
     """Return a triad whose failover can be watched."""
     with FakeTriad(features=FEATURES, ttl_s=30.0) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
@@ -184,7 +184,7 @@ def test_pictures_for_the_documentation(browser: Any) -> None:
         triad = stack.enter_context(
             FakeTriad(features=FEATURES, ttl_s=30.0, ports=(27000, 27001, 27002))
         )
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         control = stack.enter_context(Control(triad))
         leases: list[Lease] = []
         for user, host in people.items():
@@ -192,7 +192,7 @@ def test_pictures_for_the_documentation(browser: Any) -> None:
             client = stack.enter_context(Client(triad.servername, holder=holder))
             leases.append(client.checkout("RISK_IND80"))
         triad.primary.kill()
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         triad.secondary.latency(0.02)
         for scheme in ("light", "dark"):
             page = browser.new_page(

@@ -16,9 +16,9 @@ import pytest
 
 from tests.support.etcd.cluster import ETCD, EtcdCluster
 from tests.support.etcd.triad import PalserverTriad
-from tests.support.processes.children import LIMIT_S, ROOT
+from tests.support.processes.children import ROOT, WAIT_TIMEOUT_S
 from tests.support.processes.console import PASSWORD, set_password
-from tests.support.processes.servers import DAY_S, PalServer, new_id
+from tests.support.processes.servers import DAY_S, ServerProcess, new_checkout_id
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(420)]
 
@@ -43,7 +43,7 @@ def page(browser):
 @pytest.fixture
 def server(tmp_path):
     """Not started yet."""
-    with PalServer(tmp_path) as server:
+    with ServerProcess(tmp_path) as server:
         yield server
     assert "Traceback" not in server.log
 
@@ -82,8 +82,8 @@ def test_a_day_at_the_helpdesk(page, server):
     set_password(server)
     visit(page, server.start())
     sees(page, "0 of 3")
-    held = server.take(user=HOSTILE, host="W" * 256, count=3).body["id"]
-    assert server.take().status == 409
+    held = server.checkout(user=HOSTILE, host="W" * 256, count=3).body["id"]
+    assert server.checkout().status == 409
     sees(page, "3 of 3")
     page.set_viewport_size({"width": 360, "height": 700})
     assert fits(page)
@@ -125,14 +125,14 @@ def test_a_day_at_the_helpdesk(page, server):
 
 def test_one_of_ten_thousand_holders_is_found_while_typing(page, server):
     server.write_license(F="permanent 10000")
-    server.start("--ttl", "3600", is_quiet=True)
+    server.start("--ttl", "3600", discard_log=True)
 
     def take(first):
-        with closing(HTTPConnection(server.host, server.port, LIMIT_S)) as connection:
+        with closing(HTTPConnection(server.host, server.port, WAIT_TIMEOUT_S)) as connection:
             for number in range(first, 10_000, 20):
                 holder = {"user": f"user{number:04}", "host": f"pc{number}"}
                 body = {"feature": "F", "version": "1.0", "count": 1, "holder": holder}
-                path = f"/v1/checkouts/{new_id()}"
+                path = f"/v1/checkouts/{new_checkout_id()}"
                 for _ in range(1000):  # a busy server asks to come again
                     connection.request("PUT", path, json.dumps(body).encode())
                     if "granted_at" in json.load(connection.getresponse()):
@@ -156,11 +156,11 @@ def test_a_glance_is_enough_at_a_large_site(page, server):
     """Each feature is on the first screen, and a full host name is whole and on one line."""
     server.write_license(**{f"SOLVER_{number}": "permanent 3000" for number in range(40)})
     set_password(server)
-    server.start("--ttl", "3600", is_quiet=True)
+    server.start("--ttl", "3600", discard_log=True)
     for number in range(150):
         host = f"ws-{number}.engineering.campus.example.edu"
         holder = {"user": f"firstname.name{number}", "host": host, "app": "studio"}
-        server.take(feature=f"SOLVER_{number // 120}", holder=holder, count=number % 20 + 1)
+        server.checkout(feature=f"SOLVER_{number // 120}", holder=holder, count=number % 20 + 1)
     visit(page, server, "/console/login")
     log_in(page)
     last = page.get_by_role("list", name="Features").get_by_text("SOLVER_39").bounding_box()
@@ -182,7 +182,7 @@ def test_a_glance_is_enough_at_a_large_site(page, server):
 
 def test_a_suite_of_many_features_is_on_the_first_screen(page, server):
     server.write_license(**{f"SOLVER_{number}": "permanent 25" for number in range(130)})
-    server.start(is_quiet=True).take(feature="SOLVER_70", count=25)
+    server.start(discard_log=True).checkout(feature="SOLVER_70", count=25)
     visit(page, server, "/")
     tiles = page.get_by_role("list", name="Features")
     assert tiles.get_by_role("link").count() == 130
@@ -209,7 +209,7 @@ def test_a_link_from_another_site_keeps_the_login(page, server):
 def test_open_pages_follow_a_failover(page, browser, triad):
     primary, _, tertiary = triad.nodes
     triad.start()
-    triad.take(user="ann")
+    triad.checkout(user="ann")
     visit(page, tertiary)
     sees(page, "1 of 5")
     with closing(browser.new_page()) as lost:
@@ -219,7 +219,7 @@ def test_open_pages_follow_a_failover(page, browser, triad):
         sees(lost, "This server is not responding.")
         page.get_by_role("article", name="secondary").get_by_text("master").wait_for()
         page.get_by_role("article", name="primary").get_by_text("unreachable").wait_for()
-        triad.take(user=HOSTILE)
+        triad.checkout(user=HOSTILE)
         sees(page, HOSTILE)
         triad.start(primary)
         sees(lost, "2 of 5")
@@ -245,8 +245,10 @@ def test_pictures(page, triad):
         ("emil", "ws-21", "SKETCH", {"count": 6}),
         ("farah", "ws-04", "SKETCH", {}),
     ):
-        triad.take(feature=feature, holder={"user": user, "host": host, "app": "studio"}, **more)
-    with closing(sqlite3.connect(master.state / "history.db")) as db, db:
+        triad.checkout(
+            feature=feature, holder={"user": user, "host": host, "app": "studio"}, **more
+        )
+    with closing(sqlite3.connect(master.state_dir / "history.db")) as db, db:
         for age in range(1, 30):
             day = today - timedelta(days=age)
             peak = 2 if day.weekday() > 4 else min(25, 15 + age * 7 % 13)

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.support.processes.children import LIMIT_S
+from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.system.chaos.resources import (
     MAX_DESCRIPTOR_GROWTH,
     ResourceMonitor,
@@ -88,4 +88,4 @@ def test_threads_that_stay_at_rest_are_a_leak_and_those_that_end_are_not() -> No
         (grown,) = watched.find_leaks(timeout_s=0.0)
         assert grown.endswith("4 threads at rest, not 3")
         print(file=process.stdin, flush=True)
-        assert not list(watched.find_leaks(LIMIT_S))
+        assert not list(watched.find_leaks(WAIT_TIMEOUT_S))

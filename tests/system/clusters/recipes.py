@@ -14,13 +14,13 @@ from typing import Any
 import pytest
 
 from fakeserver import FakeTriad
-from tests.support.processes.children import BRISK_S, Child, wait_until
+from tests.support.processes.children import FAST_HEARTBEAT_S, PythonProcess, wait_until
 from tools.markdown import ROOT, blocks
 
 PAGE = ROOT / "docs" / "howto" / "clusters.md"
 FEATURE = "RISK_IND80"
 # A seat that nobody returns is free after 600 s, unless its holder has asked for a shorter ttl.
-TRIAD = pytest.mark.triad(features={FEATURE: 3}, ttl_s=600, heartbeat_s=BRISK_S)
+TRIAD = pytest.mark.triad(features={FEATURE: 3}, ttl_s=600, heartbeat_s=FAST_HEARTBEAT_S)
 
 
 def recipe(name: str, folder: Path) -> Path:
@@ -38,14 +38,16 @@ def start(
     *arguments: str,
     through: Sequence[str] = (),
     **more: str,
-) -> Child:
+) -> PythonProcess:
     """Return a child that runs a module, which may be a file in ``folder``."""
     environment = {
         "PALCLIENT_SERVERNAME": triad.servername,
         "PYTHONPATH": os.pathsep.join([str(folder), str(ROOT)]),
         **more,
     }
-    return Child(module, *arguments, module=True, environment=environment, through=through)
+    return PythonProcess(
+        module, *arguments, module=True, environment=environment, command_prefix=through
+    )
 
 
 def hold(budget: Any, path: str) -> None:

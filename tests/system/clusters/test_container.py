@@ -18,7 +18,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client
-from tests.support.processes.children import READ_LINE, Child, wait_until
+from tests.support.processes.children import WAIT_FOR_STDIN_CODE, PythonProcess, wait_until
 from tests.system.clusters.recipes import FEATURE, TRIAD, check_ending, in_use, start
 
 IN_CONTAINER = (
@@ -56,7 +56,7 @@ signal.signal(signal.SIGTERM, on_signal)
 signal.signal(signal.SIGUSR1, on_signal)
 print(os.getppid(), os.getuid(), os.access("/", os.W_OK), "HOME" in os.environ, flush=True)
 """
-    + READ_LINE
+    + WAIT_FOR_STDIN_CODE
     + """
 if sys.argv[1] == "orphan":
     # The shell ends before the process that it has started.
@@ -68,15 +68,23 @@ if sys.argv[1] == "orphan":
 )
 
 
-def container(triad: FakeTriad, folder: Path, kind: str = "") -> Child:
+def container(triad: FakeTriad, folder: Path, kind: str = "") -> PythonProcess:
     """Return a container with the command of the page."""
     own = ["exec", FEATURE, "--wait", "inf", "--ttl", "1", "--on-loss", "stop", "--"]
     return start(
-        triad, folder, "palclient", *own, sys.executable, "-c", PROGRAM, kind, through=IN_CONTAINER
+        triad,
+        folder,
+        "palclient",
+        *own,
+        sys.executable,
+        "-c",
+        PROGRAM,
+        kind,
+        command_prefix=IN_CONTAINER,
     )
 
 
-def process_1(child: Child) -> int:
+def process_1(child: PythonProcess) -> int:
     """Return the process id that process 1 of the container has outside."""
     children = Path(f"/proc/{child.pid}/task/{child.pid}/children")
     wait_until(lambda: bool(children.read_text()), "the container has a process")
@@ -86,24 +94,24 @@ def process_1(child: Child) -> int:
 def test_a_container_is_ended(triad: FakeTriad, tmp_path: Path) -> None:
     """SIGTERM has no default action for process 1, so palclient has to pass it on."""
     with container(triad, tmp_path) as child:
-        assert child.wait_for("") == "1 12345 False False"
+        assert child.wait_for_line("") == "1 12345 False False"
         assert in_use(triad) == 1
         # A preStop hook: it can tell the program to save its results.
         inside = ["nsenter", f"--target={process_1(child)}", "--pid", "--mount"]
         subprocess.run([*inside, "sh", "-c", "kill -USR1 1"], check=True)
-        child.wait_for("got SIGUSR1")
+        child.wait_for_line("got SIGUSR1")
         assert in_use(triad) == 1
         os.kill(process_1(child), signal.SIGTERM)
-        assert child.end() == 3
+        assert child.wait_for_exit() == 3
         check_ending(triad, "`palclient exec`", "SIGTERM or another signal that can be caught")
 
 
 def test_a_container_exceeds_its_grace_period(triad: FakeTriad, tmp_path: Path) -> None:
     """All its processes end with process 1."""
     with container(triad, tmp_path, "stubborn") as child:
-        child.wait_for("")
+        child.wait_for_line("")
         os.kill(process_1(child), signal.SIGTERM)
-        child.wait_for("got SIGTERM")
+        child.wait_for_line("got SIGTERM")
         os.kill(process_1(child), signal.SIGKILL)
         check_ending(triad, "`palclient exec`", "SIGKILL, or the machine fails")
 
@@ -118,13 +126,13 @@ def test_a_container_that_waits_for_a_seat_is_ended(triad: FakeTriad, tmp_path: 
     ):
         wait_until(lambda: triad.usage()["features"][0]["queued"] == 1, "the second waits")
         os.kill(process_1(second), signal.SIGTERM)
-        assert second.end() == 128 + signal.SIGTERM
+        assert second.wait_for_exit() == 128 + signal.SIGTERM
         assert triad.usage()["features"][0]["queued"] == 0
 
 
 def test_process_1_reaps_what_the_program_leaves_behind(triad: FakeTriad, tmp_path: Path) -> None:
     """Else ended processes would fill the process table of the container."""
     with container(triad, tmp_path, "orphan") as child:
-        child.wait_for("")
+        child.wait_for_line("")
         child.send_line()
-        assert child.end() == 0
+        assert child.wait_for_exit() == 0

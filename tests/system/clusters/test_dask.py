@@ -94,8 +94,8 @@ def die_once(budget: Any, mark: Path) -> None:
 def test_the_recipes_run(name: str, triad: FakeTriad, tmp_path: Path) -> None:
     """All seats are returned at the end."""
     with start(triad, tmp_path, recipe(name, tmp_path).stem) as child:
-        assert child.end() == 0, child.complained
-    assert child.said == ["[5, 5, 4]"]
+        assert child.wait_for_exit() == 0, child.stderr
+    assert child.stdout_lines == ["[5, 5, 4]"]
     check_ending(triad, "Dask", "a worker is closed or restarted")
 
 
@@ -268,7 +268,7 @@ def test_a_program_with_its_own_cluster_is_killed(
     """Dask ends the workers without a warning when the program is gone."""
     (tmp_path / "dask_job.py").write_text(HOLD)
     with start(triad, tmp_path, "dask_job", kind) as child:
-        child.wait_for("ready")
+        child.wait_for_line("ready")
         assert in_use(triad) > 0
         child.process.kill()
         if kind == "plugin":
@@ -450,7 +450,7 @@ def test_a_budget_lends_nothing_while_its_process_is_paused(
         cluster(1, loan_s=LOAN_S) as client,
         start(triad, tmp_path, "dask_job", client.scheduler.address) as child,
     ):
-        child.wait_for("ready")
+        child.wait_for_line("ready")
         budget = client.get_dataset("budget")
 
         def is_refused() -> bool:

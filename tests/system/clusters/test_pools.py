@@ -42,8 +42,8 @@ if __name__ == "__main__":
 def test_the_joblib_recipe_runs(triad: FakeTriad, tmp_path: Path) -> None:
     """The recipes of concurrent.futures run with all other examples (tests/project/docs)."""
     with start(triad, tmp_path, recipe("joblib_job.py", tmp_path).stem) as child:
-        assert child.end() == 0, child.complained
-    assert child.said == ["[5, 5, 4]"]
+        assert child.wait_for_exit() == 0, child.stderr
+    assert child.stdout_lines == ["[5, 5, 4]"]
     check_ending(triad, "process pool, joblib", "the pool shuts down")
 
 
@@ -55,7 +55,7 @@ def test_a_killed_process_of_a_pool(
     """The seat of a killed worker waits for its ttl; orphans return theirs."""
     (tmp_path / "pool_job.py").write_text(POOLS[pool])
     with start(triad, tmp_path, "pool_job") as child:
-        workers = [int(child.wait_for("")) for _ in range(1 + (pool == "joblib"))]
+        workers = [int(child.wait_for_line("")) for _ in range(1 + (pool == "joblib"))]
         assert in_use(triad) == len(workers)
         if victim == "worker":
             for worker in workers:

@@ -101,8 +101,8 @@ def test_the_recipes_run(name: str, address: str, triad: FakeTriad, tmp_path: Pa
     name_servers(triad)
     module = recipe(name, tmp_path).stem
     with start(triad, tmp_path, module, RAY_ADDRESS=address) as child:
-        assert child.end() == 0, child.complained
-    assert child.said == ["[5, 5, 4]"]
+        assert child.wait_for_exit() == 0, child.stderr
+    assert child.stdout_lines == ["[5, 5, 4]"]
     check_ending(triad, "Ray", "an actor exits, or `palclient.integrations.ray.kill`")
 
 
@@ -225,7 +225,7 @@ def test_the_end_of_the_driver(way: str, address: str, triad: FakeTriad, tmp_pat
     name_servers(triad)
     (tmp_path / "ray_job.py").write_text(HOLD)
     with start(triad, tmp_path, "ray_job", RAY_ADDRESS=address) as child:
-        child.wait_for("ready")
+        child.wait_for_line("ready")
         assert in_use(triad) == 2
         if way == "SIGKILL":
             child.process.kill()

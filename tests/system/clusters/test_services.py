@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from fakeserver import FakeTriad
-from tests.support.processes.children import Child, wait_until
+from tests.support.processes.children import PythonProcess, wait_until
 from tests.system.clusters.recipes import TRIAD, check_ending, holders, in_use, recipe, start
 
 pytestmark = [pytest.mark.real, TRIAD]
@@ -26,7 +26,7 @@ def application(environ, start_response):
 
 
 @contextmanager
-def gunicorn(triad: FakeTriad, folder: Path) -> Iterator[Child]:
+def gunicorn(triad: FakeTriad, folder: Path) -> Iterator[PythonProcess]:
     """Run gunicorn with the configuration of the page, until its two workers have seats."""
     configuration = recipe("gunicorn.conf.py", folder)
     (folder / "web.py").write_text(APPLICATION)
@@ -44,7 +44,7 @@ def test_stopped_and_reloaded_workers_of_gunicorn(triad: FakeTriad, tmp_path: Pa
         child.process.send_signal(signal.SIGHUP)
         wait_until(lambda: len(holders(triad) - before) == 2, "both workers are new")
         child.process.send_signal(signal.SIGTERM)
-        assert child.end() == 0, child.complained
+        assert child.wait_for_exit() == 0, child.stderr
     check_ending(triad, "gunicorn", "a worker is stopped or reloaded")
 
 
@@ -72,7 +72,7 @@ result_backend = "file://" + folder
 
 
 @contextmanager
-def celery(triad: FakeTriad, folder: Path) -> Iterator[Child]:
+def celery(triad: FakeTriad, folder: Path) -> Iterator[PythonProcess]:
     """Run a worker of Celery and three tasks; messages go through files, without a broker."""
     messages = folder / "messages"
     messages.mkdir()
@@ -82,7 +82,7 @@ def celery(triad: FakeTriad, folder: Path) -> Iterator[Child]:
     environment = {"CELERY_CONFIG_MODULE": "celeryconfig"}
     with start(triad, folder, "celery", *command, **environment) as worker:
         with start(triad, folder, "call", **environment) as caller:
-            caller.wait_for("14")
+            caller.wait_for_line("14")
         yield worker
 
 
@@ -93,7 +93,7 @@ def test_the_celery_recipe_runs(triad: FakeTriad, tmp_path: Path) -> None:
     with celery(triad, tmp_path) as worker:
         check_ending(triad, "Celery", "a process has no task")
         worker.process.send_signal(signal.SIGTERM)
-        assert worker.end() == 0, worker.complained
+        assert worker.wait_for_exit() == 0, worker.stderr
 
 
 @pytest.mark.slow
@@ -110,5 +110,5 @@ def test_a_stopped_worker_of_celery(triad: FakeTriad, tmp_path: Path) -> None:
     with celery(triad, tmp_path) as worker:
         assert in_use(triad) == 1
         worker.process.send_signal(signal.SIGTERM)
-        assert worker.end() == 0, worker.complained
+        assert worker.wait_for_exit() == 0, worker.stderr
         check_ending(triad, "Celery", "a worker is stopped, replaced or killed")

@@ -194,7 +194,7 @@ def replace_machine(setup):
     triad, lost = setup.triad, setup.triad.nodes[2]
     setup.inject(lost.kill)
     wait_until(lambda: not running_etcd_pids(lost), "its member ends", TRIAD_TIMEOUT_S)
-    shutil.rmtree(lost.state)
+    shutil.rmtree(lost.state_dir)
     (lost.directory / "server.pem").unlink()
     triad.run_init(lost)
     triad.write_license()

@@ -5,20 +5,20 @@ import pytest
 from palclient import CheckoutDenied, Client
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
-from tests.support.processes.console import Visitor
-from tests.support.processes.released_servers import install, new_triad
-from tests.support.releases import SERVER_RELEASES, TODAY, released
+from tests.support.processes.console import ConsoleClient
+from tests.support.processes.released_servers import install_version, versioned_triad
+from tests.support.releases import CURRENT_SOURCE, SERVER_RELEASES, release_source
 
 OLD, NEW = "old-0123456789abcdef", "new-0123456789abcdef"
 
 
 def test_each_server_refuses_strangers_and_the_keys_of_the_master_count(triad):
-    files = {node: node.license.with_name("keys") for node in triad.nodes}
+    files = {node: node.license_file.with_name("keys") for node in triad.nodes}
     for node, path in files.items():
         path.write_text(OLD)
         node.command += ["--access-keys", path]
     master, tertiary = triad.start(), triad.nodes[2]
-    answers = {node: node.take() for node in triad.nodes}
+    answers = {node: node.checkout() for node in triad.nodes}
     assert {answer.status for answer in answers.values()} == {401}
     # Clients of 0.2.0 must see one master.
     assert [node for node, answer in answers.items() if answer.body["term"]] == [master]
@@ -41,24 +41,26 @@ def test_each_server_refuses_strangers_and_the_keys_of_the_master_count(triad):
 
 def test_keys_come_to_a_released_triad_one_server_at_a_time(tmp_path):
     (keys := tmp_path / "keys").write_text(NEW)
-    with new_triad(tmp_path, released(SERVER_RELEASES[0])) as triad:
+    with versioned_triad(tmp_path, release_source(SERVER_RELEASES[0])) as triad:
         primary, secondary, tertiary = triad.nodes
-        install(TODAY, secondary, tertiary)
+        install_version(CURRENT_SOURCE, secondary, tertiary)
         secondary.command += ["--access-keys", keys]
         assert triad.start() is primary
-        held = triad.take(user="alice").body["id"]
+        held = triad.checkout(user="alice").body["id"]
         wait_until(
             lambda: "access keys differ" in secondary.warnings(), "it warns", TRIAD_TIMEOUT_S
         )
         wait_until(
-            lambda: "alice" in Visitor(tertiary).read(), "all may see the seats", TRIAD_TIMEOUT_S
+            lambda: "alice" in ConsoleClient(tertiary).get_text(),
+            "all may see the seats",
+            TRIAD_TIMEOUT_S,
         )
 
         primary.kill()
         assert triad.wait_until_serving() is secondary
         assert triad.renews(held) is True
-        assert triad.take().status == 401
+        assert triad.checkout().status == 401
         # It has no keys itself, but the master would not tell this visitor.
-        page = Visitor(tertiary).read()
+        page = ConsoleClient(tertiary).get_text()
         assert "alice" not in page
         assert "Log in to see" in page

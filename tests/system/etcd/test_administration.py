@@ -11,17 +11,17 @@ import pytest
 from tests.support.etcd.cluster import ETCD, RestartableProcess, free_port
 from tests.support.etcd.triad import PalserverTriad, assert_grants_preserved
 from tests.support.processes.children import wait_until
-from tests.support.processes.servers import new_id, palserver
+from tests.support.processes.servers import new_checkout_id, run_palserver
 
 
 def test_reread_at_one_server_reaches_all(triad):
     """Until their files are the same, they say so."""
     master, tertiary = triad.start(), triad.nodes[2]
-    held = triad.take().body
+    held = triad.checkout().body
     triad.write_license(to=[tertiary], F="permanent 9")
     assert f"{master.servername} has other licenses" in tertiary.run_command("reread").stderr
     wait_until(lambda: f"{tertiary.servername} has other licenses" in master.output, "it is logged")
-    master.license.write_text("SERVER")
+    master.license_file.write_text("SERVER")
     refused = tertiary.run_command("reread")
     assert refused.returncode == 2
     assert triad.pool()["total"] == 5
@@ -70,11 +70,11 @@ def test_a_reread_fails_unless_it_reaches_all(triad):
 def test_remove_and_report_work_at_any_server(triad):
     """A removal outlasts its master, and so does the history."""
     first, tertiary = triad.start(), triad.nodes[2]
-    stuck = triad.take(user="bob").body
+    stuck = triad.checkout(user="bob").body
     assert "Removed bob@pc7" in tertiary.run_command("remove", "F", "bob").stdout
     first.stop()
-    assert triad.take(stuck["id"], user="bob").problem == "id-returned"
-    triad.take(user="eve")
+    assert triad.checkout(stuck["id"], user="bob").problem == "id-returned"
+    triad.checkout(user="eve")
 
     def report():
         found = json.loads(tertiary.run_command("report", "--json").stdout)
@@ -94,7 +94,7 @@ def test_the_history_survives_the_loss_of_a_machine(triad, lost):
     """It is counted once, also when the old state folder turns up again."""
     first, secondary, tertiary = triad.nodes
     triad.start(first, tertiary)
-    triad.take(user="bob")
+    triad.checkout(user="bob")
 
     def report():
         found = json.loads(secondary.run_command("report", "--json").stdout)
@@ -102,19 +102,19 @@ def test_the_history_survives_the_loss_of_a_machine(triad, lost):
 
     first.stop()
     triad.start(secondary)
-    saved = first.state.rename(first.directory / "saved")
+    saved = first.state_dir.rename(first.directory / "saved")
     if lost == "machine":
         triad.nodes[0] = triad.new_server("primary")
         triad.write_license()
         assert secondary.run_command("reread").returncode == 0
     triad.start(triad.primary)
     tertiary.stop()
-    shutil.rmtree(tertiary.state)
+    shutil.rmtree(tertiary.state_dir)
     triad.start(tertiary)
     assert report() == ([("bob", 1)], [])
     tertiary.stop()
-    shutil.rmtree(tertiary.state)
-    saved.rename(tertiary.state)
+    shutil.rmtree(tertiary.state_dir)
+    saved.rename(tertiary.state_dir)
     triad.start(tertiary)
     assert report() == ([("bob", 1)], [])
 
@@ -122,7 +122,7 @@ def test_the_history_survives_the_loss_of_a_machine(triad, lost):
 def test_a_dead_machine_is_replaced_by_one_of_a_new_name(triad):
     """Held and borrowed seats survive that, and later restarts."""
     master = triad.start()
-    grants = triad.take().body, triad.take(count=3, for_s=3600).body
+    grants = triad.checkout().body, triad.checkout(count=3, for_s=3600).body
     master.kill()
     triad.wait_until_serving()
     old = triad.primary
@@ -134,12 +134,12 @@ def test_a_dead_machine_is_replaced_by_one_of_a_new_name(triad):
     assert_grants_preserved(triad, *grants)
     triad.start()
     assert_grants_preserved(triad, *grants)
-    assert triad.take(count=2).problem == "seats-taken"
+    assert triad.checkout(count=2).problem == "seats-taken"
     # The old machine was not dead after all, and still has the old license.
     triad.primary.stop()
     old.restart()
     wait_until(lambda: "licenses have different SERVER lines" in old.warnings(), "it waits")
-    assert old.take().problem == "no-quorum"
+    assert old.checkout().problem == "no-quorum"
     assert_grants_preserved(triad, *grants)
 
 
@@ -147,7 +147,7 @@ def test_a_dead_machine_is_replaced_by_one_of_a_new_name(triad):
 def test_the_survivors_keep_their_lines_when_these_move_up(triad, asked):
     """Their --node now names the line of another server."""
     triad.start()
-    grants = triad.take().body, triad.take(count=3, for_s=3600).body
+    grants = triad.checkout().body, triad.checkout(count=3, for_s=3600).body
     triad.primary.kill()
     triad.wait_until_serving()
     triad.nodes = [*triad.nodes[1:], triad.new_server("tertiary")]
@@ -165,7 +165,7 @@ def test_the_survivors_keep_their_lines_when_these_move_up(triad, asked):
 def test_a_master_that_is_replaced_while_it_runs_steps_down(triad):
     """No client of the new license would find it."""
     old = triad.start()
-    grant = triad.take().body
+    grant = triad.checkout().body
     triad.nodes[0] = triad.new_server("primary")
     triad.write_license()
     assert triad.nodes[2].run_command("reread").returncode == 0
@@ -178,12 +178,15 @@ def test_the_printed_configuration_runs_etcd_with_client_certificates(triad, tmp
     port, *_ = (free_port() for _ in range(6))
     first, stranger = triad.primary, triad.nodes[2]
     assert (
-        palserver("etcd-certificates", "--license", first.license, first.directory).returncode == 0
+        run_palserver(
+            "etcd-certificates", "--license", first.license_file, first.directory
+        ).returncode
+        == 0
     )
 
     def configure(node, *more):
         flags = "--node", node.role, "--port", port, "--data-dir", tmp_path / node.role / "data"
-        printed = palserver("etcd-config", "--license", first.license, *flags, *more)
+        printed = run_palserver("etcd-config", "--license", first.license_file, *flags, *more)
         (tmp_path / node.role / "etcd.yaml").write_text(printed.stdout)
         return printed.stderr
 
@@ -197,7 +200,7 @@ def test_the_printed_configuration_runs_etcd_with_client_certificates(triad, tmp
             stack.callback(members[-1].kill)
             members[-1].restart()
         triad.start(*triad.nodes[:2])
-        grant = triad.take().body
+        grant = triad.checkout().body
         stranger.command += ["--etcd-ca", first.directory / "etcd-ca.pem"]
         stranger.restart()
         wait_until(lambda: "certificate" in stranger.warnings(), "it names the cause")
@@ -213,7 +216,7 @@ def test_the_printed_configuration_runs_etcd_with_client_certificates(triad, tmp
         members[2].restart()
         wait_until(lambda: "ready to serve client" in members[2].output, "it has joined")
         members[0].kill()
-        assert triad.give_back(grant["id"]).status == 200
+        assert triad.checkin(grant["id"]).status == 200
         assert triad.pool()["in_use"] == 0
 
 
@@ -233,9 +236,9 @@ def test_an_existing_cluster_with_users(etcd, tmp_path):
     flags = "--etcd-prefix", "/ours", "--etcd-login", tmp_path / "login"
     with PalserverTriad(tmp_path, etcd, *flags) as triad:
         triad.start()
-        assert triad.take().body["count"] == 1
+        assert triad.checkout().body["count"] == 1
         etcd.members[0].restart()
-        assert triad.take(count=2).body["count"] == 2
+        assert triad.checkout(count=2).body["count"] == 2
 
 
 def test_thousands_of_checkouts_are_removed_in_one_term(triad):
@@ -243,7 +246,7 @@ def test_thousands_of_checkouts_are_removed_in_one_term(triad):
     triad.write_license("HEARTBEAT_INTERVAL=3", F="permanent 3000")
     master = triad.start()
     with ThreadPoolExecutor(8) as pool:
-        grants = list(pool.map(lambda _: master.take().body, range(2100)))
+        grants = list(pool.map(lambda _: master.checkout().body, range(2100)))
     user, term = triad.pool()["holders"][0]["holder"]["user"], master.status()["term"]
     done = master.run_command("remove", "F", user)
     assert done.returncode == 0, done.stderr
@@ -257,15 +260,18 @@ def test_thousands_of_rules_and_holders_are_counted_within_a_term(triad):
     triad.write_license(F="permanent 9000 BORROW")
     master = triad.start()
     for number in range(300):
-        asked = {"checkout_id": new_id(), "user": f"u{number}", "for_s": 3600}
-        assert master.take(**asked).status == 201 or triad.take(**asked).status in {200, 201}
+        asked = {"checkout_id": new_checkout_id(), "user": f"u{number}", "for_s": 3600}
+        assert master.checkout(**asked).status == 201 or triad.checkout(**asked).status in {
+            200,
+            201,
+        }
     rules = "".join(f"MAX 1 F USER u{n}\nRESERVE 1 F USER u{n}\n" for n in range(2_500))
     for node in triad.nodes:
-        node.license.with_name(f"{triad.vendor}.opt").write_text(rules)
+        node.license_file.with_name(f"{triad.vendor}.opt").write_text(rules)
     master = triad.wait_until_serving()
     assert master.run_command("reread").returncode == 0
-    assert triad.take(user="u7").problem == "over-max"
+    assert triad.checkout(user="u7").problem == "over-max"
     master.kill()
-    assert triad.take(user="u8").problem == "over-max"
-    assert triad.take(user="u999").status == 201
+    assert triad.checkout(user="u8").problem == "over-max"
+    assert triad.checkout(user="u999").status == 201
     assert triad.pool()["reserved"] == 2_199

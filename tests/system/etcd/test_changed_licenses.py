@@ -10,8 +10,8 @@ from tests.support.etcd.growth import wait_for_logged_warning
 from tests.support.etcd.managed_triad import ManagedEtcdTriad, wait_until_healthy
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
-from tests.support.processes.released_servers import PROGRAM, attempt
-from tests.support.releases import TODAY, released
+from tests.support.processes.released_servers import SERVER_PROGRAM, run_installed_palserver
+from tests.support.releases import CURRENT_SOURCE, release_source
 from tests.support.systems import needs_linux
 
 pytestmark = needs_linux("several loopback addresses")
@@ -23,8 +23,8 @@ WAITS = "The triad is suspended"
 @pytest.fixture
 def triad(tmp_path):
     """Not started yet. Each machine runs its own member of etcd."""
-    with ManagedEtcdTriad(tmp_path, program=PROGRAM) as made:
-        run_with(TODAY, *made.nodes)
+    with ManagedEtcdTriad(tmp_path, program=SERVER_PROGRAM) as made:
+        run_with(CURRENT_SOURCE, *made.nodes)
         yield made
 
 
@@ -33,40 +33,42 @@ def run_with(source, *nodes):
     for node in nodes:
         node.environment = {
             "PATH": ETCD_SEARCH_PATH,
-            "PYTHONPATH": str(source.folder),
+            "PYTHONPATH": str(source.directory),
             "AHEAD_S": "0",
         }
 
 
 def license_alone(triad, node):
     """Give a machine a license for one server. Returns what puts the earlier one back."""
-    command, text = node.command, node.license.read_text()
+    command, text = node.command, node.license_file.read_text()
     # A license runs once for each host ID, so each server needs a host ID of its own.
     lines = [f"SERVER {node.host} INTERNET={node.host} {node.port}", f"VENDOR {triad.vendor}"]
     feature = f"FEATURE F {triad.vendor} 1.0 permanent 5 BORROW SIGN=0123ABCD"
-    node.license.write_text("\n".join([*lines, feature, ""]))
+    node.license_file.write_text("\n".join([*lines, feature, ""]))
     node.command = command[: command.index("--node")]
 
     def undo():
         node.command = command
-        node.license.write_text(text)
+        node.license_file.write_text(text)
 
     return undo
 
 
 def check(node):
     """Return the exit code and the errors of ``palserver check``."""
-    done = attempt(node, "check", "--license", node.license, "--state-dir", node.state)
+    done = run_installed_palserver(
+        node, "check", "--license", node.license_file, "--state-dir", node.state_dir
+    )
     return done.returncode, done.stderr
 
 
 def assert_holds_back(node):
     """It says why in the status and the log, to a client, and in the console."""
     wait_for_logged_warning(node, HOLDS)
-    refused = node.take()
+    refused = node.checkout()
     assert refused.status == 503
     assert HOLDS in refused.body["detail"]
-    assert HOLDS in node.ask("GET", "/", headers={"Accept": "text/html"}).body
+    assert HOLDS in node.request("GET", "/", headers={"Accept": "text/html"}).body
 
 
 def wait_until_master(node):
@@ -77,12 +79,12 @@ def wait_until_master(node):
 def test_a_license_for_one_on_the_primary_of_a_triad_of_0_5_0(triad):
     """The state folder and the partners are of that release. The way back loses nothing."""
     first, second, third = triad.nodes
-    run_with(released("4c794396"), *triad.nodes)
+    run_with(release_source("4c794396"), *triad.nodes)
     triad.start()
     wait_until_healthy(triad)
-    returned, kept = triad.take().body, triad.take().body
+    returned, kept = triad.checkout().body, triad.checkout().body
     first.stop()
-    run_with(TODAY, first)
+    run_with(CURRENT_SOURCE, first)
     undo = license_alone(triad, first)
     wait_until_master(second)
     code, said = check(first)
@@ -97,7 +99,7 @@ def test_a_license_for_one_on_the_primary_of_a_triad_of_0_5_0(triad):
         assert second.pool()["in_use"] == 5
     assert "granted twice" not in third.warnings()
 
-    second.give_back(returned["id"])
+    second.checkin(returned["id"])
     undo()
     triad.start(first)
     assert triad.renews(kept["id"]) is True
@@ -109,7 +111,7 @@ def test_a_shrink_in_the_wrong_order_and_partners_that_come_back(triad):
     first, second, third = triad.nodes
     triad.start()
     wait_until_healthy(triad)
-    grant = triad.take().body
+    grant = triad.checkout().body
     license_alone(triad, first)
     first.restart()
     assert_holds_back(first)
@@ -150,12 +152,12 @@ def test_partners_that_come_back_wait_for_the_server_that_serves_alone(triad, li
         node.stop()
     undo = license_alone(triad, lone)
     if case == "old":
-        run_with(released("3781744a"), lone)  # 0.6.0, which writes no waits.json
+        run_with(release_source("3781744a"), lone)  # 0.6.0, which writes no waits.json
     elif case == "empty":
-        shutil.rmtree(lone.state)
+        shutil.rmtree(lone.state_dir)
     lone.restart()
     wait_until_master(lone)
-    grants = lone.take().body, lone.take(count=2, for_s=3600).body
+    grants = lone.checkout().body, lone.checkout(count=2, for_s=3600).body
     for node in partners:
         node.restart()
     for node in partners:
@@ -175,7 +177,7 @@ def test_partners_that_come_back_wait_for_the_server_that_serves_alone(triad, li
         wait_until(
             lambda node=node: node.try_status().get("quorum"), "two servers run", TRIAD_TIMEOUT_S
         )
-    refused = partners[0].take(headers={"Prefer": "wait=9"})
+    refused = partners[0].checkout(headers={"Prefer": "wait=9"})
     assert refused.status == 503
     assert WAITS in refused.body["detail"]
     names = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
@@ -183,7 +185,7 @@ def test_partners_that_come_back_wait_for_the_server_that_serves_alone(triad, li
         assert lone.pool()["in_use"] == 5
 
     lone.stop()
-    run_with(TODAY, lone)
+    run_with(CURRENT_SOURCE, lone)
     undo()
     triad.start(lone)
     assert triad.renews(grants[0]["id"]) is True
@@ -201,15 +203,15 @@ def test_a_former_master_ignores_its_stale_key_when_its_partners_return(triad):
     license_alone(triad, single)
     single.restart()
     wait_until_master(single)
-    assert single.take(for_s=3600).status == 201
+    assert single.checkout(for_s=3600).status == 201
     for node in partners:
         node.restart()
     for node in partners:
         wait_for_logged_warning(node, WAITS)
     assert HOLDS not in single.output
     wait_until_master(single)
-    assert [single.take(count=count).status for count in (4, 1)] == [201, 409]
-    assert [node.take().status for node in partners] == [503, 503]
+    assert [single.checkout(count=count).status for count in (4, 1)] == [201, 409]
+    assert [node.checkout().status for node in partners] == [503, 503]
 
 
 def test_a_moved_server_waits_for_the_old_machine_only_once(triad):
@@ -219,9 +221,9 @@ def test_a_moved_server_waits_for_the_old_machine_only_once(triad):
         license_alone(triad, node)
     old.restart()
     wait_until_master(old)
-    grant = old.take().body
+    grant = old.checkout().body
     old.stop()
-    shutil.copytree(old.state, new.state)
+    shutil.copytree(old.state_dir, new.state_dir)
     old.restart()
     wait_until_master(old)
     new.restart()
@@ -245,13 +247,13 @@ def test_a_new_primary_replaces_a_dead_one_by_restarts(triad):
     dead, second, third = triad.nodes
     triad.start()
     wait_until_healthy(triad)
-    grant = triad.take().body
+    grant = triad.checkout().body
     dead.kill()
     triad.nodes[0] = new = triad.new_server("primary")
-    run_with(TODAY, new)
+    run_with(CURRENT_SOURCE, new)
     triad.write_license()
     warning = f"{new.port}@{new.host} is a new address for the primary"
-    done = attempt(second, "check", "--state-dir", second.state)
+    done = run_installed_palserver(second, "check", "--state-dir", second.state_dir)
     assert done.returncode == 0
     assert warning in done.stderr
     for node in third, second:

@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, PalserverTriad
 from tests.support.processes.children import wait_until
-from tests.support.processes.servers import DAY_S, new_id
+from tests.support.processes.servers import DAY_S, new_checkout_id
 
 # The file beside the license has the seconds by which the clock of that machine is ahead.
 WITH_CLOCK = """
@@ -16,10 +16,10 @@ sys.exit(palserver.cli.main())
 """
 
 
-def set_clock(node, ahead_s):
-    new = node.license.with_name("new")
-    new.write_text(str(ahead_s))
-    new.replace(node.license.with_name("ahead"))
+def set_clock(node, clock_offset_s):
+    new = node.license_file.with_name("new")
+    new.write_text(str(clock_offset_s))
+    new.replace(node.license_file.with_name("ahead"))
 
 
 def test_a_master_whose_clock_is_ahead_keeps_borrowed_seats(tmp_path, etcd):
@@ -27,10 +27,10 @@ def test_a_master_whose_clock_is_ahead_keeps_borrowed_seats(tmp_path, etcd):
         primary, secondary, tertiary = triad.nodes
         set_clock(secondary, 6 * DAY_S)
         triad.start()
-        assert triad.take(for_s=DAY_S).status == 201
+        assert triad.checkout(for_s=DAY_S).status == 201
         wait_until(lambda: "6 days ahead" in primary.warnings(), "the warning", TRIAD_TIMEOUT_S)
         wait_until(lambda: "6 days behind" in secondary.warnings(), "the warning", TRIAD_TIMEOUT_S)
-        assert triad.take().status == 201
+        assert triad.checkout().status == 201
         primary.kill()
         assert triad.wait_for_master() is secondary
         # A loan that had ended would go together with this lease.
@@ -47,18 +47,18 @@ def test_a_renewal_in_a_second_file_takes_over_on_all_servers(tmp_path, etcd):
     flags = "--license", tmp_path / "renewal.dat"
     with PalserverTriad(tmp_path, etcd, *flags, program=("-c", WITH_CLOCK)) as triad:
         triad.write_license(F=f"permanent 3 START={last + timedelta(days=1):%d-%b-%Y}")
-        triad.nodes[0].license.replace(flags[1])
+        triad.nodes[0].license_file.replace(flags[1])
         triad.write_license(F=f"{last:%d-%b-%Y} 2")
-        master, held = triad.start(), new_id()
-        assert triad.take(held).status == 201
+        master, held = triad.start(), new_checkout_id()
+        assert triad.checkout(held).status == 201
         assert triad.pool()["total"] == 2
         assert "expires" not in master.warnings()
         for node in triad.nodes:
             set_clock(node, 4 * DAY_S)
         wait_until(lambda: triad.pool()["total"] == 3, "the renewal", TRIAD_TIMEOUT_S)
         master.kill()
-        assert triad.take(count=2).status == 201
-        assert triad.take().status == 409
+        assert triad.checkout(count=2).status == 201
+        assert triad.checkout().status == 409
         assert triad.wait_for_master().renews(held)
 
 
@@ -70,7 +70,7 @@ def test_two_clocks_that_agree_decide_whether_the_license_has_ended(tmp_path, et
         wait_until(
             lambda: "according to that time" in master.warnings(), "the warning", TRIAD_TIMEOUT_S
         )
-        assert triad.take().status == 201
+        assert triad.checkout().status == 201
         assert "expired" not in master.warnings()
         # First: while it is ahead, the first other clock that jumps would agree with it.
         set_clock(master, 0)
@@ -80,4 +80,4 @@ def test_two_clocks_that_agree_decide_whether_the_license_has_ended(tmp_path, et
         for node in triad.nodes:
             set_clock(node, 0 if node is master else 365 * DAY_S)
         wait_until(lambda: "expired" in master.warnings(), "the license has ended", TRIAD_TIMEOUT_S)
-        wait_until(lambda: triad.take().body.get("code") == -10, "the denial", TRIAD_TIMEOUT_S)
+        wait_until(lambda: triad.checkout().body.get("code") == -10, "the denial", TRIAD_TIMEOUT_S)

@@ -9,10 +9,10 @@ import trustme
 
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
-from tests.support.processes.console import Visitor, set_password
-from tests.support.processes.released_servers import install, new_triad
-from tests.support.processes.servers import CONTROLLED, DAY_S
-from tests.support.releases import SERVER_RELEASES, TODAY, released
+from tests.support.processes.console import ConsoleClient, set_password
+from tests.support.processes.released_servers import install_version, versioned_triad
+from tests.support.processes.servers import CONTROLLABLE_PALSERVER, DAY_S
+from tests.support.releases import CURRENT_SOURCE, SERVER_RELEASES, release_source
 
 
 def events(node):
@@ -23,7 +23,7 @@ def events(node):
 
 def seats(node):
     """Return what a visitor without login reads about the seats."""
-    return re.sub(r"(< )?\d+ min", "", Visitor(node).read().partition("Seats F")[2])
+    return re.sub(r"(< )?\d+ min", "", ConsoleClient(node).get_text().partition("Seats F")[2])
 
 
 def test_each_server_shows_the_seats_and_the_events_of_all_masters(triad):
@@ -31,10 +31,10 @@ def test_each_server_shows_the_seats_and_the_events_of_all_masters(triad):
     for node in triad.nodes:
         (node.directory / f"{triad.vendor}.opt").write_text("LINGER F 600\n")
     triad.start()
-    triad.give_back(triad.take(user="ann", count=3).body["id"])
-    triad.take(user="ann")
-    triad.take(user="bob", count=2, for_s=3600)
-    triad.take(user="cy", queue=True)
+    triad.checkin(triad.checkout(user="ann", count=3).body["id"])
+    triad.checkout(user="ann")
+    triad.checkout(user="bob", count=2, for_s=3600)
+    triad.checkout(user="cy", queue=True)
     assert "5 of 5 in use · 2 borrowed · 1 queued" in seats(primary)
     wait_until(
         lambda: seats(tertiary) == seats(primary), "the standby shows the same", TRIAD_TIMEOUT_S
@@ -45,56 +45,56 @@ def test_each_server_shows_the_seats_and_the_events_of_all_masters(triad):
 
     primary.kill()
     assert triad.wait_for_master() is secondary
-    assert triad.take(user="dee").status == 409
+    assert triad.checkout(user="dee").status == 409
     found, missing = events(tertiary)
     assert ("denial", "dee") in found
     assert f"The events from {primary.servername} are missing" in missing
-    assert f"Primary unreachable {primary.servername}" in Visitor(tertiary).read()
+    assert f"Primary unreachable {primary.servername}" in ConsoleClient(tertiary).get_text()
 
     assert primary.servername.encode() in set_password(tertiary).stderr
-    admin = Visitor(tertiary)
+    admin = ConsoleClient(tertiary)
     assert admin.log_in().status == 303
-    assert Visitor(secondary).log_in().status == 303
+    assert ConsoleClient(secondary).log_in().status == 303
     assert admin.submit("/console/free", feature="F", user="ann", host="pc7").status == 200
-    assert "remove F ann" in admin.read("/console/events")
+    assert "remove F ann" in admin.get_text("/console/events")
 
     triad.start(primary)
-    late = Visitor(primary)
+    late = ConsoleClient(primary)
     wait_until(
-        lambda: "No password" not in late.read("/console/login"), "it has it", TRIAD_TIMEOUT_S
+        lambda: "No password" not in late.get_text("/console/login"), "it has it", TRIAD_TIMEOUT_S
     )
     assert late.log_in().status == 303
     found, missing = events(primary)
     assert found[: len(before)] == before
     assert missing == ""
-    assert "bob" in late.read("/console/usage")
+    assert "bob" in late.get_text("/console/usage")
     earlier = json.loads(tertiary.run_command("report", "--json", "--until", "2020-01-01").stdout)
     assert earlier["users"] == []
     assert earlier["missing"] == []
     set_password(secondary, "another password\n")
-    assert late.is_in is False
-    assert admin.is_in is False
+    assert late.is_logged_in is False
+    assert admin.is_logged_in is False
 
 
 def test_a_new_standby_has_its_console_beside_released_servers(tmp_path):
-    with new_triad(tmp_path, released(SERVER_RELEASES[0])) as triad:
+    with versioned_triad(tmp_path, release_source(SERVER_RELEASES[0])) as triad:
         primary, _, tertiary = triad.nodes
-        install(TODAY, tertiary)
+        install_version(CURRENT_SOURCE, tertiary)
         assert triad.start() is primary
-        held = triad.take(user="alice").body["id"]
+        held = triad.checkout(user="alice").body["id"]
         wait_until(lambda: "alice" in seats(tertiary), "the standby shows alice", TRIAD_TIMEOUT_S)
         assert b"older palserver" in set_password(tertiary).stderr
-        admin = Visitor(tertiary)
+        admin = ConsoleClient(tertiary)
         admin.log_in()
-        assert "It runs an older palserver" in admin.read("/console/events")
-        assert "alice" in admin.read("/console/usage")
-        earlier = admin.read("/console/usage", until="2020-01-01", since="2020-01-01")
+        assert "It runs an older palserver" in admin.get_text("/console/events")
+        assert "alice" in admin.get_text("/console/usage")
+        earlier = admin.get_text("/console/usage", until="2020-01-01", since="2020-01-01")
         assert "alice" not in earlier
         assert "usage is incomplete" in earlier
         assert admin.submit("/console/free", feature="F", user="alice", host="pc7").status == 200
         assert not triad.renews(held)
         triad.write_license(F="permanent 9", G="permanent 1")
-        assert "F: 9 seats" in admin.read("/console/reread")
+        assert "F: 9 seats" in admin.get_text("/console/reread")
         assert triad.pool()["total"] == 4
         assert admin.submit("/console/reread").status == 200
         assert triad.pool()["total"] == 9
@@ -112,30 +112,30 @@ def test_each_console_shows_that_the_certificate_of_the_secondary_expires(triad,
     triad.start()
 
     def wait_for(node, text):
-        wait_until(lambda: text in Visitor(node).read(), text, TRIAD_TIMEOUT_S)
+        wait_until(lambda: text in ConsoleClient(node).get_text(), text, TRIAD_TIMEOUT_S)
 
     for node in triad.nodes:
         wait_for(node, f"Warning from {secondary.servername}. The TLS certificate expires on")
-    assert secondary.ask("GET", "/healthz").status == 200
+    assert secondary.request("GET", "/healthz").status == 200
     secondary.stop()
-    secondary.command[1:3] = "-c", CONTROLLED, 4 * DAY_S
+    secondary.command[1:3] = "-c", CONTROLLABLE_PALSERVER, 4 * DAY_S
     triad.start(secondary)
     wait_for(primary, "Secondary standby, certificate expired")
-    assert "Serving licenses" in Visitor(secondary).read()
-    assert [node.ask("GET", "/healthz").status for node in triad.nodes] == [200, 503, 200]
+    assert "Serving licenses" in ConsoleClient(secondary).get_text()
+    assert [node.request("GET", "/healthz").status for node in triad.nodes] == [200, 503, 200]
     primary.stop()
     wait_for(tertiary, "cannot connect: the certificate has expired")
-    assert secondary.ask("GET", "/healthz").body == {"state": "certificate_expired"}
+    assert secondary.request("GET", "/healthz").body == {"state": "certificate_expired"}
 
 
 def test_a_failover_is_an_event_and_the_events_of_a_replaced_master_are_missed(triad):
     primary, secondary, tertiary = triad.nodes
     triad.write_license("HEARTBEAT_INTERVAL=2")  # so that a stall adds no change of master
     triad.start()
-    assert triad.take(user="ann", count=6).status == 409
+    assert triad.checkout(user="ann", count=6).status == 409
     primary.kill()
     assert triad.wait_for_master() is secondary
-    shutil.rmtree(primary.state)
+    shutil.rmtree(primary.state_dir)
     triad.start(primary)
     for node in (primary, tertiary):
         done = node.run_command("events", "--denied", "--user", "ann")
@@ -144,6 +144,6 @@ def test_a_failover_is_an_event_and_the_events_of_a_replaced_master_are_missed(t
     took_over = f"{secondary.servername} has become master in place of {primary.servername}"
     assert change["kind"] == "master"
     assert change["detail"].partition(" (")[0] == took_over
-    triad.take(user="bob")
+    triad.checkout(user="bob")
     for flags in (["--since", "2999-01-01"], ["--last", "1"]):
         assert "missing" not in tertiary.run_command("events", *flags).stderr

@@ -17,14 +17,14 @@ from palserver.triad.replication.rows import SeatTableCache
 from tests.support.etcd.cluster import EtcdCluster, to_base64
 from tests.support.etcd.relays import RelayNetwork
 from tests.support.etcd.triad import PalserverTriad, assert_doctor_reports
-from tests.support.processes.children import Child, wait_until
-from tests.support.processes.servers import new_id
+from tests.support.processes.children import PythonProcess, wait_until
+from tests.support.processes.servers import new_checkout_id
 
 
 def assert_serves_again(triad, free):
     """Exactly so many seats can be had."""
-    assert triad.take(count=free).status in {200, 201}
-    assert triad.take().problem == "seats-taken"
+    assert triad.checkout(count=free).status in {200, 201}
+    assert triad.checkout().problem == "seats-taken"
     triad.wait_until_serving()
 
 
@@ -43,30 +43,32 @@ def test_without_a_quorum(tmp_path):
     """The loss of one member is only a warning."""
     with EtcdCluster(tmp_path) as etcd, PalserverTriad(tmp_path, etcd) as triad:
         triad.start()
-        held = triad.take(count=2).body
-        triad.take(count=2)
+        held = triad.checkout(count=2).body
+        triad.checkout(count=2)
         etcd.members[0].kill()
         assert_doctor_reports(triad, f"Cannot reach etcd at {etcd.urls[0]}:")
-        assert triad.give_back(new_id()).status == 200
+        assert triad.checkin(new_checkout_id()).status == 200
         etcd.members[1].kill()
         assert_doctor_reports(triad, "etcd has no quorum")
         for node in triad.nodes:
-            wait_until(lambda n=node: "etcd has no quorum" in n.take().body["detail"], "a refusal")
+            wait_until(
+                lambda n=node: "etcd has no quorum" in n.checkout().body["detail"], "a refusal"
+            )
         etcd.heal()
-        assert triad.give_back(held["id"]).status == 200
+        assert triad.checkin(held["id"]).status == 200
         assert_serves_again(triad, 3)
 
 
 def test_a_write_without_an_answer_is_neither_granted_nor_counted(relayed):
     """Its client hears that it may have acted, and no other is denied because of it (G6)."""
     relayed.write_license("HEARTBEAT_INTERVAL=2")
-    master, ids = relayed.start(), [new_id(), new_id()]
+    master, ids = relayed.start(), [new_checkout_id(), new_checkout_id()]
     relayed.etcd.relays.isolated = {master.role}
     with ThreadPoolExecutor() as threads:
-        answers = list(threads.map(lambda each: master.take(each, count=3), ids))
+        answers = list(threads.map(lambda each: master.checkout(each, count=3), ids))
     assert [(each.status, each.body["may_have_acted"]) for each in answers] == [(503, True)] * 2
     relayed.etcd.heal()
-    assert [relayed.give_back(each).status for each in ids] == [200, 200]
+    assert [relayed.checkin(each).status for each in ids] == [200, 200]
     assert_serves_again(relayed, 5)
 
 
@@ -76,13 +78,13 @@ def test_out_of_space(tmp_path):
     with EtcdCluster(tmp_path, 1, flags=flags) as etcd, PalserverTriad(tmp_path, etcd) as triad:
         triad.write_license("HEARTBEAT_INTERVAL=3")
         master = triad.start()
-        held = triad.take(count=2).body
+        held = triad.checkout(count=2).body
         junk = {"key": to_base64("other"), "value": to_base64("x" * 200_000)}
         wait_until(lambda: "header" not in etcd.call("kv/put", **junk), "etcd is full")
-        assert master.take().status >= 429
+        assert master.checkout().status >= 429
         assert_doctor_reports(triad, "etcd is out of space")
         assert triad.renews(held["id"])
-        assert master.take().status >= 429
+        assert master.checkout().status >= 429
         assert "header" in etcd.call("kv/range", key=junk["key"], revision=1)
         # Now all keys are ours, so the master frees the space.
         etcd.etcdctl("del", "other")
@@ -92,7 +94,7 @@ def test_out_of_space(tmp_path):
 def test_far_beyond_its_quota_at_a_start(triad, etcd):
     """No server gets a lease, and one of them frees the space."""
     triad.start()
-    triad.take(count=2, for_s=3600)
+    triad.checkout(count=2, for_s=3600)
     for node in triad.nodes:
         node.stop()
     for value in ["x" * 200_000] * 15 + ["x"]:
@@ -110,11 +112,11 @@ def test_slow(relayed):
     """A request may then be sent twice, and counts once."""
     relayed.start()
     relayed.etcd.relays.delay_s = 0.55
-    held = new_id()
-    relayed.primary.take(held, count=2)
+    held = new_checkout_id()
+    relayed.primary.checkout(held, count=2)
     assert_doctor_reports(relayed, "etcd is slow")
     relayed.etcd.heal()
-    assert relayed.take(held, count=2).status in {200, 201}
+    assert relayed.checkout(held, count=2).status in {200, 201}
     assert_serves_again(relayed, 3)
 
 
@@ -122,13 +124,13 @@ def test_compacted_while_the_standby_was_away(relayed):
     """It loads the table again, in pages."""
     relayed.write_license(F="permanent 5", G="permanent 1100")
     master, etcd = relayed.start(), relayed.etcd
-    gone = relayed.take().body
+    gone = relayed.checkout().body
     etcd.relays.isolated = {"secondary"}
     etcd.members[0].restart()
-    assert relayed.give_back(gone["id"]).status == 200
-    relayed.take(count=2)
+    assert relayed.checkin(gone["id"]).status == 200
+    relayed.checkout(count=2)
     with ThreadPoolExecutor(32) as threads:
-        list(threads.map(lambda _: master.take(feature="G"), range(1100)))
+        list(threads.map(lambda _: master.checkout(feature="G"), range(1100)))
     granted = relayed.pool("G")["in_use"]
     etcd.etcdctl("compact", etcd.call("kv/range", key="AA==")["header"]["revision"])
     etcd.heal()
@@ -143,10 +145,10 @@ def test_compacted_while_the_standby_was_away(relayed):
 def test_restored_from_a_snapshot(triad, etcd, tmp_path, case):
     """What was borrowed and returned since the snapshot comes back from a server's copy."""
     master = triad.start()
-    gone = triad.take(for_s=3600).body
+    gone = triad.checkout(for_s=3600).body
     etcd.etcdctl("snapshot", "save", tmp_path / "snapshot")
-    triad.give_back(gone["id"])
-    kept = triad.take(count=2, for_s=3600).body
+    triad.checkin(gone["id"])
+    kept = triad.checkout(count=2, for_s=3600).body
     if case == "one machine left":
         assert triad.nodes[2].run_command("reread").returncode == 0
         master.stop()
@@ -163,7 +165,7 @@ def test_restored_from_a_snapshot(triad, etcd, tmp_path, case):
     if case != "servers run":
         triad.start(triad.nodes[2], triad.primary)
     assert_doctor_reports(triad, "etcd was restored")
-    again = triad.take(kept["id"], count=2, for_s=3600).body
+    again = triad.checkout(kept["id"], count=2, for_s=3600).body
     assert again["seq"] == kept["seq"]
     assert again["cluster"] == kept["cluster"]
     assert again["term"] > kept["term"]
@@ -217,8 +219,8 @@ def test_doctor_advises_on_an_old_etcd_without_a_warning(triad):
     triad.start()
     wait_until(lambda: "advice" in triad.primary.status(), "the version is known")
     assert "Upgrade" not in triad.primary.warnings()
-    with Child("palclient", "doctor", "--servers", triad.servername, module=True) as doctor:
-        doctor.end()
-    said = " ".join(" ".join(doctor.said).split())
+    with PythonProcess("palclient", "doctor", "--servers", triad.servername, module=True) as doctor:
+        doctor.wait_for_exit()
+    said = " ".join(" ".join(doctor.stdout_lines).split())
     assert "to the latest 3.5 release" in said
     assert "or 3.6" not in said

@@ -6,7 +6,7 @@ from benchmarks import load
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
 from tests.support.processes.server_tls import write_certificate
-from tests.support.releases import released
+from tests.support.releases import release_source
 
 # Two desktops take as long as a campus.
 SLOW_HANDSHAKES = """
@@ -22,15 +22,18 @@ def test_a_successor_of_the_last_release_knows_the_grown_ttl(triad, tmp_path):
     first.command[1:3] = "-c", SLOW_HANDSHAKES
     first.command += [*write_certificate(tmp_path)[0], "--allow-plain"]
     for node in others:
-        node.environment = {"PYTHONPATH": str(released("3c9e8fe3").folder), "PYTHONSAFEPATH": "1"}
+        node.environment = {
+            "PYTHONPATH": str(release_source("3c9e8fe3").directory),
+            "PYTHONSAFEPATH": "1",
+        }
     triad.write_license("PRIMARY_IS_MASTER")
     triad.start()
     wait_until(lambda: triad.wait_for_master() is first, "the primary serves", TRIAD_TIMEOUT_S)
-    ids = [triad.take().body["id"], triad.take(ttl_s=120).body["id"]]
+    ids = [triad.checkout().body["id"], triad.checkout(ttl_s=120).body["id"]]
 
     def ttls():
         answer = triad.send_to_master(
-            lambda master: master.ask("POST", "/v1/renewals", {"ids": ids})
+            lambda master: master.request("POST", "/v1/renewals", {"ids": ids})
         )
         return [answer.body["results"][each]["ttl_s"] for each in ids]
 

@@ -18,7 +18,7 @@ from tests.support.processes.children import wait_until
 def assert_waits(node, awaited):
     """A checkout is refused with the cause, after longer than any election takes."""
     wait_until(lambda: node.try_status().get("quorum"), "two servers run", TRIAD_TIMEOUT_S)
-    refused = node.take(headers={"Prefer": "wait=9"})
+    refused = node.checkout(headers={"Prefer": "wait=9"})
     assert refused.status == 503
     assert f"waiting for {awaited.servername}" in refused.body["detail"]
 
@@ -54,7 +54,7 @@ def test_the_old_server_starts_first_and_ends_alone_again(triad):
     assert_grants_preserved(triad, *grants)
     assert triad.pool()["in_use"] == 3
     wait_until(lambda: not any(node.warnings() for node in triad.nodes), "no warning is left")
-    triad.give_back(grants[0]["id"])
+    triad.checkin(grants[0]["id"])
     triad.start(old.node)
     assert triad.pool()["in_use"] == 2
     triad.close()
@@ -77,7 +77,7 @@ def test_the_new_servers_wait_for_one_that_they_have_seen_serve(triad, line):
     old.join_triad()
     old.wait_until_migrated(grants[0])
     assert_grants_preserved(triad, *grants)
-    assert triad.take(count=3).problem == "seats-taken"
+    assert triad.checkout(count=3).problem == "seats-taken"
     wait_until(
         lambda: "triad warnings have cleared" in witness.output, "the log says so", TRIAD_TIMEOUT_S
     )
@@ -95,7 +95,7 @@ def test_they_wait_for_its_state_folder_until_they_are_restarted(triad):
         node.restart()
         wait_for_logged_warning(node, "triad is waiting for")
     old.node.stop()
-    old.node.state.rename(old.node.directory / "forgotten")
+    old.node.state_dir.rename(old.node.directory / "forgotten")
     old.join_triad()
     assert_waits(old.node, old.node)
     triad.start(*old.new_nodes)
@@ -123,7 +123,7 @@ def test_an_old_server_that_was_down_joins_late(triad, tmp_path, monkeypatch):
     old.run_standalone()
     with Client(old.node.servername, timeout=30) as client:
         client.borrow("F", count=3, for_s=3600)
-    held = old.node.take().body
+    held = old.node.checkout().body
     old.node.stop()
     master = triad.start(*old.new_nodes)
     wait_for_logged_warning(master, f"{old.node.servername} has never joined")
@@ -132,7 +132,7 @@ def test_an_old_server_that_was_down_joins_late(triad, tmp_path, monkeypatch):
         with pytest.raises(ConfigError, match="borrowed from another triad"):
             client.return_borrowed("F")
         client.borrow("F", count=2, for_s=3600)
-    other = triad.take().body
+    other = triad.checkout().body
 
     old.run_standalone()
     wait_for_logged_warning(master, f"{old.node.servername} is running as a single server")
@@ -142,7 +142,7 @@ def test_an_old_server_that_was_down_joins_late(triad, tmp_path, monkeypatch):
     assert_grants_preserved(triad, held)
     assert triad.renews(other["id"])
     assert triad.pool()["in_use"] == 7
-    assert triad.take().problem == "seats-taken"
+    assert triad.checkout().problem == "seats-taken"
     with Client(triad.servername, timeout=30) as client:
         assert sorted(seat.count for seat in client.return_borrowed("F")) == [2, 3]
     assert triad.pool()["in_use"] == 2
@@ -166,13 +166,13 @@ def test_clones_of_the_single_server_bring_its_past_once(triad):
     old = TriadMigration(triad)
     for user, clone in zip(("ann", "bob", "ann"), (*old.new_nodes, None), strict=True):
         old.run_standalone()
-        old.node.give_back(old.node.take(user=user).body["id"])
+        old.node.checkin(old.node.checkout(user=user).body["id"])
         old.node.stop()
         if clone:
-            shutil.copytree(old.node.state, clone.state)
+            shutil.copytree(old.node.state_dir, clone.state_dir)
     old.join_triad()
     triad.start(*old.new_nodes)
-    triad.take(user="bob")
+    triad.checkout(user="bob")
     expected = 4, {"ann": 2, "bob": 2, "lab": 4}, []
     assert [past(node) for node in triad.nodes] == [expected] * 3
     events = json.loads(old.new_nodes[0].run_command("events", "--json").stdout)["events"]

@@ -12,8 +12,8 @@ import pytest
 
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, PalserverTriad, assert_doctor_reports
 from tests.support.processes.children import wait_until
-from tests.support.processes.console import Visitor
-from tests.support.processes.servers import new_id
+from tests.support.processes.console import ConsoleClient
+from tests.support.processes.servers import new_checkout_id
 
 ACCESS_KEY = "site-0123456789abcdef"
 AUTHORIZATION = {"Authorization": f"Bearer {ACCESS_KEY}"}
@@ -58,7 +58,7 @@ def long_poll_standby(triad, method, path, body, *, headers, wait_s):
 
 def strand_checkout(triad, *, wait_s, send_traffic):
     """Return the status code of a stranded checkout. Calls ``send_traffic`` while it waits."""
-    path = f"/v1/checkouts/{new_id()}"
+    path = f"/v1/checkouts/{new_checkout_id()}"
     with ThreadPoolExecutor() as pool:
         response = pool.submit(
             long_poll_standby, triad, "PUT", path, CHECKOUT, headers=AUTHORIZATION, wait_s=wait_s
@@ -70,14 +70,14 @@ def strand_checkout(triad, *, wait_s, send_traffic):
 
 def test_requests_without_access_key_do_not_move_master(triad):
     long_poll = partial(long_poll_standby, triad, headers={}, wait_s=OBSERVATION_S)
-    assert long_poll("PUT", f"/v1/checkouts/{new_id()}", CHECKOUT).status_code == 401
+    assert long_poll("PUT", f"/v1/checkouts/{new_checkout_id()}", CHECKOUT).status_code == 401
     # Renewals need no key, so this one is held until it times out.
-    assert long_poll("POST", "/v1/renewals", {"ids": [new_id()]}).status_code == 503
+    assert long_poll("POST", "/v1/renewals", {"ids": [new_checkout_id()]}).status_code == 503
     assert triad.primary.status()["state"] == "master"
 
 
 def test_license_requests_on_new_connections_keep_master(triad):
-    checkout = partial(triad.primary.take, new_id(), headers=AUTHORIZATION)
+    checkout = partial(triad.primary.checkout, new_checkout_id(), headers=AUTHORIZATION)
     assert strand_checkout(triad, wait_s=OBSERVATION_S, send_traffic=checkout) == 503
     assert triad.primary.status()["state"] == "master"
 
@@ -87,21 +87,23 @@ def test_other_traffic_does_not_keep_master(triad):
 
     def send_traffic():
         primary.status()
-        primary.ask("GET", "/v1/usage", headers=AUTHORIZATION)
-        primary.take()  # Without the access key.
+        primary.request("GET", "/v1/usage", headers=AUTHORIZATION)
+        primary.checkout()  # Without the access key.
 
     assert strand_checkout(triad, wait_s=30, send_traffic=send_traffic) == 201
-    assert primary.ask("GET", "/healthz").status == 503
+    assert primary.request("GET", "/healthz").status == 503
     warning = f"{primary.servername} stepped aside as master"
     assert_doctor_reports(triad, warning)
-    wait_until(lambda: warning in Visitor(tertiary).read(), "the console shows the warning")
+    wait_until(
+        lambda: warning in ConsoleClient(tertiary).get_text(), "the console shows the warning"
+    )
     assert warning in secondary.output
     assert "pc1 (127.0.0.1) cannot connect" in primary.output
 
 
 def test_pooled_connection_neither_keeps_master_nor_prevents_failback(triad):
     with connect(triad.primary, AUTHORIZATION) as proxy:
-        checkout = partial(proxy.put, f"/v1/checkouts/{new_id()}", json=CHECKOUT)
+        checkout = partial(proxy.put, f"/v1/checkouts/{new_checkout_id()}", json=CHECKOUT)
         first_term = checkout().json()["term"]
         strand_checkout(triad, wait_s=30, send_traffic=checkout)
         wait_until(lambda: checkout().is_success, "the primary serves again", TRIAD_TIMEOUT_S)

@@ -2,11 +2,11 @@
 
 from palclient import Client
 from tests.support.processes.servers import DAY_S
-from tests.support.releases import home
+from tests.support.releases import home_environment
 
 
 def test_a_seat_that_became_a_loan_outlasts_its_master(triad, tmp_path, monkeypatch):
-    for name, value in home(tmp_path).items():
+    for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
     triad.write_license(F="permanent 2 BORROW=720")
     master = triad.start()
@@ -24,7 +24,7 @@ def test_a_seat_that_became_a_loan_outlasts_its_master(triad, tmp_path, monkeypa
 
 
 def test_a_loan_is_extended_and_handed_back_at_the_next_master(triad, tmp_path, monkeypatch):
-    for name, value in home(tmp_path).items():
+    for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
     triad.write_license(F="permanent 1 BORROW=720")
     master = triad.start()

@@ -36,7 +36,7 @@ def test_a_second_order_and_a_move(signed_triad):
     signed_triad.shrink_to(old)
     signed_triad.start()
     with signed_triad.hold_seat() as (client, lease):
-        loan = signed_triad.take(for_s=3600).body
+        loan = signed_triad.checkout(for_s=3600).body
         signed_triad.install_license("order-2.lic", seats=2, add=True)
         shutil.copy(old.directory / "order-2.lic", old.directory / "copy.lic")
         assert old.run_command("check", "--license", old.directory).returncode == 0
@@ -46,7 +46,7 @@ def test_a_second_order_and_a_move(signed_triad):
         new = signed_triad.new_server("primary", address_of=old)
         signed_triad.shrink_to(new)
         old.stop()
-        shutil.copytree(old.state, new.state)
+        shutil.copytree(old.state_dir, new.state_dir)
         signed_triad.start()
         assert_goes_on(signed_triad, client, lease)
     assert_grants_preserved(signed_triad, loan)
@@ -60,7 +60,7 @@ def test_from_three_servers_to_one(signed_triad):
     wait_until_healthy(signed_triad)
     first, second, third = signed_triad.nodes
     with signed_triad.hold_seat() as (client, lease):
-        loan = signed_triad.take(for_s=3600).body
+        loan = signed_triad.checkout(for_s=3600).body
         wait_until(
             lambda: checkouts_of_ann(second) == 1, "the report of the triad", TRIAD_TIMEOUT_S
         )
@@ -81,20 +81,20 @@ def run_guide_commands(command, node):
     (script,) = [block.text for block in page if block.kind == "sh" and command in block.text]
     for old, new in (
         ("systemctl", "true"),
-        ("palserver", node.state.name),
+        ("palserver", node.state_dir.name),
         ("/var/lib", "."),
         ("/var/backups", "backups"),
     ):
         script = script.replace(old, new)
     subprocess.run(
-        ["sh", "-ec", script], cwd=node.state.parent, timeout=TRIAD_TIMEOUT_S, check=True
+        ["sh", "-ec", script], cwd=node.state_dir.parent, timeout=TRIAD_TIMEOUT_S, check=True
     )
 
 
 def test_a_triad_is_restored_from_the_backups_of_its_machines(signed_triad):
     """The backups have no data of etcd. A program goes on, although it has seen later masters."""
     signed_triad.start()
-    loan = signed_triad.take(for_s=3600).body
+    loan = signed_triad.checkout(for_s=3600).body
 
     def restart(node, meanwhile=lambda: None):
         wait_until_healthy(signed_triad)
@@ -113,7 +113,7 @@ def test_a_triad_is_restored_from_the_backups_of_its_machines(signed_triad):
         signed_triad.close()
         for node in signed_triad.nodes:
             run_guide_commands("tar -xzf", node)
-            assert not (node.state / "etcd").exists()
+            assert not (node.state_dir / "etcd").exists()
         assert signed_triad.start().status()["term"] > later.grant.term
         assert_grants_preserved(signed_triad, loan)
         assert checkouts_of_ann(signed_triad.primary) == 1

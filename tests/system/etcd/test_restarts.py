@@ -19,21 +19,21 @@ def rename_vendor(triad):
 def test_a_triad_keeps_its_prefix_when_the_vendor_changes(triad):
     """One server remembers it, one was upgraded from a release that did not, and one is new."""
     triad.start()
-    loan = triad.take(for_s=3600).body
+    loan = triad.checkout(for_s=3600).body
     first, second, third = triad.nodes
-    wait_until((second.state / PREFIX_FILE).exists, "the memory", TRIAD_TIMEOUT_S)
+    wait_until((second.state_dir / PREFIX_FILE).exists, "the memory", TRIAD_TIMEOUT_S)
     prefix = f"/palserver/{triad.vendor}/"
     rename_vendor(triad)
     triad.close()
-    (second.state / PREFIX_FILE).unlink()
-    shutil.rmtree(third.state)
+    (second.state_dir / PREFIX_FILE).unlink()
+    shutil.rmtree(third.state_dir)
     second.restart()
     second_alone = f"etcd key prefix {prefix}"
     wait_until(lambda: second_alone in second.output, "it finds its table", TRIAD_TIMEOUT_S)
     triad.start(third)
     triad.start(first)
     assert_grants_preserved(triad, loan)
-    assert all(prefix in (node.state / PREFIX_FILE).read_text() for node in (second, third))
+    assert all(prefix in (node.state_dir / PREFIX_FILE).read_text() for node in (second, third))
 
 
 def test_a_new_server_that_starts_first_joins_the_others_later(triad):
@@ -41,10 +41,10 @@ def test_a_new_server_that_starts_first_joins_the_others_later(triad):
     triad.start()
     first, second, third = triad.nodes
     for node in first, second:
-        wait_until((node.state / PREFIX_FILE).exists, "the memory", TRIAD_TIMEOUT_S)
+        wait_until((node.state_dir / PREFIX_FILE).exists, "the memory", TRIAD_TIMEOUT_S)
     rename_vendor(triad)
     triad.close()
-    shutil.rmtree(third.state)
+    shutil.rmtree(third.state_dir)
     third.restart()
     wait_until(third.try_status, "it starts", TRIAD_TIMEOUT_S)
     triad.start(first, second)
@@ -55,7 +55,7 @@ def test_the_triad_of_another_vendor_on_the_same_machines_is_not_joined(triad, e
     """The killed servers stay present in etcd for their whole lease, here of 239 s."""
     triad.write_license("HEARTBEAT_INTERVAL=60")
     triad.start()
-    cluster = triad.take().body["cluster"]
+    cluster = triad.checkout().body["cluster"]
     triad.close()
     with PalserverTriad(tmp_path / "other", etcd) as other:
         for node, earlier in zip(other.nodes, triad.nodes, strict=True):
@@ -63,14 +63,14 @@ def test_the_triad_of_another_vendor_on_the_same_machines_is_not_joined(triad, e
         other.write_license()
         other.start()
         assert other.pool()["in_use"] == 0
-        assert other.take().body["cluster"] != cluster
+        assert other.checkout().body["cluster"] != cluster
 
 
 def test_a_new_heartbeat_waits_for_the_restart_of_the_member(signed_triad):  # noqa: F811
     signed_triad.start()
     node = signed_triad.nodes[2]
-    node.license.write_text(
-        node.license.read_text().replace("KEY=", "HEARTBEAT_INTERVAL=4 KEY=", 1)
+    node.license_file.write_text(
+        node.license_file.read_text().replace("KEY=", "HEARTBEAT_INTERVAL=4 KEY=", 1)
     )
     assert "etcd member needs a restart" in node.run_command("reread").stderr
     signed_triad.start(node)
@@ -83,7 +83,7 @@ def test_a_reset_of_all_machines_to_snapshots_is_warned_of(signed_triad):  # noq
     wait_until_healthy(signed_triad)
     signed_triad.close()
     for node in signed_triad.nodes:
-        shutil.copytree(node.state, node.state.with_name("snapshot"))
+        shutil.copytree(node.state_dir, node.state_dir.with_name("snapshot"))
     signed_triad.start()
     for _ in range(3):
         signed_triad.start(signed_triad.wait_for_master())
@@ -95,15 +95,15 @@ def test_a_reset_of_all_machines_to_snapshots_is_warned_of(signed_triad):  # noq
         assert "snapshots" not in warnings()
         signed_triad.close()
         for node in signed_triad.nodes:
-            shutil.rmtree(node.state)
-            node.state.with_name("snapshot").rename(node.state)
+            shutil.rmtree(node.state_dir)
+            node.state_dir.with_name("snapshot").rename(node.state_dir)
         term = lease.grant.term
         assert signed_triad.start().status()["term"] < term
         wait_until(lambda: "master as outdated" in warnings(), "the warning", TRIAD_TIMEOUT_S)
         wait_until(lambda: lease.valid and lease.grant.term < term, "the recovery", TRIAD_TIMEOUT_S)
         signed_triad.close()
         for node in signed_triad.nodes:
-            shutil.rmtree(node.state / "etcd")
+            shutil.rmtree(node.state_dir / "etcd")
         signed_triad.start()
         client.checkout("F", offline="never").checkin()
         assert "master as outdated" not in warnings()

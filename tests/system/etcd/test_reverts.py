@@ -12,7 +12,7 @@ from tests.support.etcd.managed_triad import (
     wait_until_healthy,
 )
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
-from tests.support.processes.children import Child, wait_until
+from tests.support.processes.children import PythonProcess, wait_until
 from tests.support.systems import needs_linux
 
 pytestmark = needs_linux("several loopback addresses, and /proc")
@@ -28,16 +28,16 @@ def triad(tmp_path):
 
 
 def take_snapshot(node):
-    shutil.copytree(node.state, node.directory / "snapshot")
+    shutil.copytree(node.state_dir, node.directory / "snapshot")
 
 
 def revert(node):
-    shutil.rmtree(node.state)
-    shutil.copytree(node.directory / "snapshot", node.state)
+    shutil.rmtree(node.state_dir)
+    shutil.copytree(node.directory / "snapshot", node.state_dir)
 
 
 def checkpoint_files(node):
-    return list(node.state.glob("etcd/*/checkpoints.json"))
+    return list(node.state_dir.glob("etcd/*/checkpoints.json"))
 
 
 def wait_for_checkpoint(node):
@@ -58,9 +58,11 @@ def count_reports(triad):
 def run_command(triad, command):
     """Return the exit status and the output of a ``palclient`` command."""
     servers = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
-    with Child("palclient", command, "--timeout=15", "--servers", servers, module=True) as child:
-        child.end()
-    return child.process.returncode, " ".join(" ".join([*child.said, child.complained]).split())
+    with PythonProcess(
+        "palclient", command, "--timeout=15", "--servers", servers, module=True
+    ) as child:
+        child.wait_for_exit()
+    return child.process.returncode, " ".join(" ".join([*child.stdout_lines, child.stderr]).split())
 
 
 def assert_reported(triad):
@@ -82,7 +84,7 @@ def rebuild_etcd(triad, newest):
     """Follow "Restore a triad" in the maintenance guide."""
     triad.close()
     for node in triad.nodes:
-        shutil.rmtree(node.state / "etcd")
+        shutil.rmtree(node.state_dir / "etcd")
     newest.restart()
     wait_until(newest.try_status, "the first server responds", TRIAD_TIMEOUT_S)
     triad.start(*(node for node in triad.nodes if node is not newest))
@@ -93,11 +95,11 @@ def test_snapshots_of_different_ages_are_reported_and_a_rebuild_repairs_them(tri
     first, second, newest = triad.nodes
     grants = []
     for node in first, second:
-        grants.append(triad.take().body)
+        grants.append(triad.checkout().body)
         node.stop()
         take_snapshot(node)
         triad.start(node)
-    grants.append(triad.take().body)
+    grants.append(triad.checkout().body)
     wait_for_checkpoint(newest)
     triad.close()
     take_snapshot(newest)
@@ -122,7 +124,7 @@ def test_snapshots_of_different_ages_are_reported_and_a_rebuild_repairs_them(tri
     revert(newest)
     triad.start(newest)
     first.kill()
-    assert [triad.take().status for _ in range(3)] == [201, 201, 409]
+    assert [triad.checkout().status for _ in range(3)] == [201, 201, 409]
     assert count_reports(triad) == reports
 
 
@@ -133,14 +135,14 @@ def test_two_reverted_machines_are_reported_even_without_saved_checkpoints(triad
     for node in reverted:
         take_snapshot(node)
     triad.start()
-    earlier = triad.take().body
+    earlier = triad.checkout().body
     triad.close()
     for node in reverted:
         revert(node)
     for path in checkpoint_files(newest):
         path.unlink()
     triad.start(*reverted)
-    later = triad.take().body
+    later = triad.checkout().body
     newest.restart()
     assert_reported(triad)
 

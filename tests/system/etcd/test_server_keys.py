@@ -17,7 +17,7 @@ from tests.support.etcd.keyed_triad import (
 from tests.support.etcd.managed_triad import started_etcd_pids, wait_until_healthy
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
-from tests.support.releases import released
+from tests.support.releases import release_source
 from tests.support.systems import needs_linux
 
 pytestmark = needs_linux("several loopback addresses, and /proc")
@@ -56,7 +56,7 @@ def test_a_dead_machine_is_replaced_by_a_license_alone(triad):
         timeout=TRIAD_TIMEOUT_S,
     )
     with client, client.checkout("F", count=4) as lease:
-        loan = triad.take(for_s=3600).body
+        loan = triad.checkout(for_s=3600).body
         dead.kill()
 
         triad.write_license(first, dead, new, to=[first])
@@ -76,7 +76,7 @@ def test_a_dead_machine_is_replaced_by_a_license_alone(triad):
             f"no longer accepts the key for {dead.host}: {dead.license_request.key}" in done.stdout
         )
         assert f"new key for {new.host}: {new.license_request.key}" in done.stdout
-        assert triad.take().problem == "seats-taken"
+        assert triad.checkout().problem == "seats-taken"
         wait_until_healthy(triad)
         assert [len(started_etcd_pids(each)) for each in (first, second)] == [2, 2]
         for node in first, second:
@@ -89,14 +89,14 @@ def test_a_dead_machine_is_replaced_by_a_license_alone(triad):
         first.kill()
         assert triad.renews(lease.grant.id)
         assert_grants_preserved(triad, loan)
-        assert triad.take().problem == "seats-taken"
+        assert triad.checkout().problem == "seats-taken"
 
 
 def test_the_key_of_a_running_server_is_dropped_only_by_force(triad):
     """The machine is rebuilt under its name, and afterwards all three set up etcd anew."""
     triad.start()
     wait_until_healthy(triad)
-    grant = triad.take().body
+    grant = triad.checkout().body
     first, second, third = triad.nodes
     (third.directory / "server.pem").unlink()
     triad.run_init(third)
@@ -112,7 +112,7 @@ def test_the_key_of_a_running_server_is_dropped_only_by_force(triad):
 
     triad.close()
     for node in triad.nodes:
-        shutil.rmtree(node.state / "etcd")
+        shutil.rmtree(node.state_dir / "etcd")
     triad.start()
     assert_grants_preserved(triad, grant)
 
@@ -124,9 +124,9 @@ def test_one_server_grows_with_a_license_and_a_restart(triad):
     text = issue_license(
         PUBLISHER_KEY, vendor=triad.vendor, servers=[alone], features=triad.features
     )
-    old.license.write_text(text)
+    old.license_file.write_text(text)
     triad.start(old)
-    loan = triad.take(for_s=3600).body
+    loan = triad.checkout(for_s=3600).body
     triad.write_license()
     assert "then restart the server" in old.run_command("reread").stderr
     old.stop()
@@ -140,7 +140,7 @@ def test_a_server_without_the_files_of_its_peers_says_so(triad):
     """One peer runs 0.4.0. With the files, the server joins."""
     first, second, third = triad.nodes
     triad.install_certificates(first, second)
-    first.environment["PYTHONPATH"] = str(released("a2207699").folder)
+    first.environment["PYTHONPATH"] = str(release_source("a2207699").directory)
     first.command.append("--with-etcd")
     triad.start(first, second)
     assert first.status()["software"] == "palserver/0.4.0"

@@ -24,8 +24,8 @@ def test_lease_survives_failovers_behind_one_name(triad, tmp_path, monkeypatch):
         node.host = host
         node.port = port
         node.command += ["--ttl", 45, "--tls-cert", tmp_path / "tls.pem", "--allow-plain"]
-        other_lines = node.license.read_text().splitlines()[len(hosts) :]
-        node.license.write_text("\n".join([*server_lines, *other_lines, ""]))
+        other_lines = node.license_file.read_text().splitlines()[len(hosts) :]
+        node.license_file.write_text("\n".join([*server_lines, *other_lines, ""]))
     first_master = triad.start()
     # The tertiary, which is never the master, comes first. Nothing listens on IPv6.
     define_host(monkeypatch, "pool.test", ["::1", *reversed(hosts)])

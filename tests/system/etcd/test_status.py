@@ -34,7 +34,7 @@ def give_program(node, text):
 def test_the_master_may_be_stopped_as_soon_as_a_new_machine_is_a_standby(triad):
     """The new machine starts before the reread, and its member is held up."""
     master = triad.start()
-    loan = triad.take(for_s=3600).body
+    loan = triad.checkout(for_s=3600).body
     triad.nodes[2].kill()
     # Its member may have led etcd. A reread without a quorum fails, so the election must be over.
     wait_for_warning(master, "is down")
@@ -48,7 +48,9 @@ def test_the_master_may_be_stopped_as_soon_as_a_new_machine_is_a_standby(triad):
     wait_for_warning(new, "is not voting")
     wait_until(lambda: new.try_status().get("master"), "it follows the master", TRIAD_TIMEOUT_S)
     assert new.try_status()["state"] != "standby"
-    wait_until(lambda: new.take().problem == "not-master", "it names the master", TRIAD_TIMEOUT_S)
+    wait_until(
+        lambda: new.checkout().problem == "not-master", "it names the master", TRIAD_TIMEOUT_S
+    )
     (new.directory / "go").touch()
     triad.wait_until_serving().stop()
     assert_grants_preserved(triad, loan)
@@ -57,7 +59,7 @@ def test_the_master_may_be_stopped_as_soon_as_a_new_machine_is_a_standby(triad):
 def test_the_survivor_of_two_lost_machines_names_a_recipe_that_works(triad):
     """The survivor rereads the license for itself and two empty machines."""
     triad.start()
-    loan = triad.take(for_s=3600).body
+    loan = triad.checkout(for_s=3600).body
     survivor, *lost = triad.nodes
     for node in lost:
         node.kill()
@@ -70,7 +72,7 @@ def test_the_survivor_of_two_lost_machines_names_a_recipe_that_works(triad):
     wait_for_warning(survivor, REBUILD_ADVICE)
     assert "Cannot reach any etcd member" not in survivor.warnings()
     survivor.stop()
-    shutil.rmtree(survivor.state / "etcd")
+    shutil.rmtree(survivor.state_dir / "etcd")
     survivor.restart()
     wait_until(survivor.try_status, "the survivor runs", TRIAD_TIMEOUT_S)
     triad.start(*triad.nodes[1:])
@@ -84,5 +86,5 @@ def test_a_member_that_cannot_read_its_certificate_is_explained(triad):
     node.restart()
     wait_for_warning(node, "etcd 3.4.18 cannot read Ed25519 certificates")
     wait_until(
-        lambda: "Ed25519" in node.take().body["detail"], "clients hear it too", TRIAD_TIMEOUT_S
+        lambda: "Ed25519" in node.checkout().body["detail"], "clients hear it too", TRIAD_TIMEOUT_S
     )

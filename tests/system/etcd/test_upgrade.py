@@ -10,15 +10,19 @@ from palclient.issuing import Feature
 from tests.support.etcd.keyed_triad import ServerKeyTriad
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
-from tests.support.processes.released_servers import administer, install, new_triad
-from tests.support.releases import SERVER_RELEASES, TODAY, released
+from tests.support.processes.released_servers import (
+    install_version,
+    run_admin_command,
+    versioned_triad,
+)
+from tests.support.releases import CURRENT_SOURCE, SERVER_RELEASES, release_source
 from tests.support.systems import needs_linux
 
 
 def switch_version(source, node):
     """Like `install`, but keep the rest of the environment: a managed etcd is found on the PATH."""
     environment = node.environment
-    install(source, node)
+    install_version(source, node)
     node.environment = environment | node.environment
 
 
@@ -34,7 +38,7 @@ class Site:
         master = triad.wait_until_serving()
         term = master.status()["term"]
         assert_grants_preserved(triad, *(each for each in self.grants if each["term"] < term))
-        self.grants += [triad.take().body, triad.take(for_s=3600).body]
+        self.grants += [triad.checkout().body, triad.checkout(for_s=3600).body]
         assert triad.pool()["in_use"] == len(self.grants) + 1
         ends = time.monotonic() + lease.expires_in()
         wait_until(
@@ -45,10 +49,10 @@ class Site:
 
     def administer(self, node):
         """The commands of one server reach the other two, whatever their versions."""
-        assert self.triad.take(user="gus").status == 201
-        administer(node, "remove", "F", "gus")
-        administer(node, "reread")
-        report = json.loads(administer(node, "report", "--json"))
+        assert self.triad.checkout(user="gus").status == 201
+        run_admin_command(node, "remove", "F", "gus")
+        run_admin_command(node, "reread")
+        report = json.loads(run_admin_command(node, "report", "--json"))
         assert report["missing"] == []
         checkouts = sum(each["checkouts"] for each in report["users"] if each["user"] == "ann")
         assert checkouts == len(self.grants)
@@ -64,8 +68,8 @@ class Site:
 @pytest.mark.parametrize("commit", SERVER_RELEASES)
 def test_a_rolling_upgrade_keeps_held_and_borrowed_seats(commit, tmp_path):
     """On the way the master is an old server, a new one, an old one again, and a new one."""
-    old = released(commit)
-    with new_triad(tmp_path, old) as triad:
+    old = release_source(commit)
+    with versioned_triad(tmp_path, old) as triad:
         triad.write_license(F="permanent 20 BORROW=720")
         primary, secondary, tertiary = triad.nodes
         triad.start()
@@ -74,8 +78,8 @@ def test_a_rolling_upgrade_keeps_held_and_borrowed_seats(commit, tmp_path):
             site, seq = Site(triad, lease), lease.grant.seq
             assert not site.use()
 
-            site.restart(tertiary, TODAY)
-            site.restart(secondary, TODAY)
+            site.restart(tertiary, CURRENT_SOURCE)
+            site.restart(secondary, CURRENT_SOURCE)
             assert not site.use()
             site.administer(tertiary)
 
@@ -87,12 +91,12 @@ def test_a_rolling_upgrade_keeps_held_and_borrowed_seats(commit, tmp_path):
             # The new master is killed, and goes back to the release.
             secondary.kill()
             assert not site.use()
-            install(old, secondary)
+            install_version(old, secondary)
             triad.start(secondary)
-            site.restart(primary, TODAY)
+            site.restart(primary, CURRENT_SOURCE)
             assert not site.use()
 
-            site.restart(secondary, TODAY)
+            site.restart(secondary, CURRENT_SOURCE)
             assert site.use()
             site.administer(secondary)
             assert lease.valid is True
@@ -101,7 +105,7 @@ def test_a_rolling_upgrade_keeps_held_and_borrowed_seats(commit, tmp_path):
 
 @needs_linux("several loopback addresses, and /proc")
 def test_a_triad_with_the_managed_etcd_is_upgraded_and_downgraded(tmp_path):
-    old = released(SERVER_RELEASES[-1])
+    old = release_source(SERVER_RELEASES[-1])
     with ServerKeyTriad(tmp_path) as triad:
         triad.features = (Feature("F", seats=20, borrow_hours=720),)
         triad.write_license()
@@ -112,9 +116,9 @@ def test_a_triad_with_the_managed_etcd_is_upgraded_and_downgraded(tmp_path):
         with client, client.checkout("F", ttl=45) as lease:
             site = Site(triad, lease)
             assert not site.use()
-            for source in (TODAY, old):
+            for source in (CURRENT_SOURCE, old):
                 for node in reversed(triad.nodes):
                     site.restart(node, source)
-                assert site.use() is (source is TODAY)
+                assert site.use() is (source is CURRENT_SOURCE)
                 site.administer(triad.primary)
             assert lease.valid

@@ -18,7 +18,7 @@ from tests.support.etcd.managed_triad import (
 )
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
-from tests.support.processes.servers import palserver
+from tests.support.processes.servers import run_palserver
 from tests.support.systems import needs_linux
 
 pytestmark = needs_linux("several loopback addresses, and /proc")
@@ -35,7 +35,7 @@ def test_a_member_is_started_again_and_ends_with_its_server(triad):
     """Whether the server is stopped or killed."""
     triad.start()
     wait_until_healthy(triad)
-    grant = triad.take().body
+    grant = triad.checkout().body
     first, second, third = triad.nodes
 
     os.kill(started_etcd_pids(first)[-1], signal.SIGKILL)
@@ -61,11 +61,11 @@ def test_a_lost_disk_and_a_new_machine_need_no_other_command(triad):
     """Afterwards the new member counts: the triad survives another loss."""
     triad.start()
     wait_until_healthy(triad)
-    grant = triad.take().body
+    grant = triad.checkout().body
     first, second, third = triad.nodes
 
     second.stop()
-    shutil.rmtree(second.state)
+    shutil.rmtree(second.state_dir)
     triad.start(second)
     wait_until_healthy(triad)
     assert "Removed the member" in second.output
@@ -79,14 +79,14 @@ def test_a_lost_disk_and_a_new_machine_need_no_other_command(triad):
     wait_until_healthy(triad)
     first.kill()
     assert triad.renews(grant["id"])
-    assert triad.take().status == 201
+    assert triad.checkout().status == 201
 
 
 def test_a_new_machine_that_first_reaches_nobody_joins_later(triad):
     """As behind a closed firewall: it begins a cluster of its own, and is restarted with that."""
     triad.start()
     wait_until_healthy(triad)
-    grant = triad.take().body
+    grant = triad.checkout().body
     first, second, _ = triad.nodes
     for node in triad.nodes:
         node.stop()
@@ -94,7 +94,7 @@ def test_a_new_machine_that_first_reaches_nobody_joins_later(triad):
     triad.write_license()
     new.restart()
     wait_until(
-        lambda: any(new.state.glob("etcd/*/member/wal/*.wal")), "it has begun", TRIAD_TIMEOUT_S
+        lambda: any(new.state_dir.glob("etcd/*/member/wal/*.wal")), "it has begun", TRIAD_TIMEOUT_S
     )
     new.stop()
     triad.start(new, first, second)
@@ -109,13 +109,13 @@ def test_a_machine_that_is_reset_to_a_snapshot_joins_again(triad):
     wait_until_healthy(triad)
     first, _, third = triad.nodes
     third.stop()
-    snapshot = shutil.copytree(third.state, third.directory / "snapshot")
+    snapshot = shutil.copytree(third.state_dir, third.directory / "snapshot")
     triad.start(third)
     wait_until_healthy(triad)
-    grant = triad.take().body
+    grant = triad.checkout().body
     third.stop()
-    shutil.rmtree(third.state)
-    snapshot.rename(third.state)
+    shutil.rmtree(third.state_dir)
+    snapshot.rename(third.state_dir)
     triad.start(third)
     wait_until_healthy(triad)
     first.kill()
@@ -126,7 +126,7 @@ def test_one_server_grows_to_three(triad):
     """In the order of the guide. The old one brings its seats."""
     old = TriadMigration(triad)
     old.run_standalone()
-    grant = old.node.take().body
+    grant = old.node.checkout().body
     old.join_triad()
     wait_until(lambda: started_etcd_pids(old.node), "its member runs", TRIAD_TIMEOUT_S)
     triad.start(*old.new_nodes)
@@ -139,12 +139,12 @@ def test_slips_are_refused_before_anything_starts(triad, tmp_path):
     flags = node.command[4:]
 
     def refusal(command, path=ETCD_SEARCH_PATH):
-        done = palserver(command, *flags, env={"PATH": path})
+        done = run_palserver(command, *flags, env={"PATH": path})
         assert done.returncode == 2, done.stderr
         return done.stderr
 
-    assert "Would serve" in palserver("check", *flags, env={"PATH": ETCD_SEARCH_PATH}).stdout
-    assert not node.state.exists()
+    assert "Would serve" in run_palserver("check", *flags, env={"PATH": ETCD_SEARCH_PATH}).stdout
+    assert not node.state_dir.exists()
     with socket.create_server((node.host, triad.etcd_port + 1)):
         assert "different --etcd-port" in refusal("run")
     assert "or on the PATH" in refusal("check", path=str(tmp_path))
@@ -154,7 +154,9 @@ def test_slips_are_refused_before_anything_starts(triad, tmp_path):
 
 def test_a_service_gets_the_program_that_its_installer_has_found(triad):
     """systemd has another PATH."""
-    unit = palserver("service", *triad.primary.command[4:], env={"PATH": ETCD_SEARCH_PATH}).stdout
+    unit = run_palserver(
+        "service", *triad.primary.command[4:], env={"PATH": ETCD_SEARCH_PATH}
+    ).stdout
     assert f" --with-etcd --etcd-program {ETCD} --etcd-port {triad.etcd_port}\n" in unit
 
 
@@ -171,6 +173,6 @@ def test_a_program_that_skips_a_minor_version_is_not_started(triad, tmp_path):
     cause = "3.99.1 is installed, but the other members run 3."
     wait_until(lambda: cause in third.warnings(), "the cause")
     assert started_etcd_pids(third) == started
-    assert triad.take().status == 201
+    assert triad.checkout().status == 201
     program.write_text(f'#!/bin/sh\nexec {ETCD} "$@"\n')
     wait_until_healthy(triad)

@@ -7,7 +7,7 @@ from http.client import HTTPConnection, HTTPException
 from typing import NamedTuple
 
 from palclient.platforms.clock import monotonic
-from tests.support.processes.servers import new_id
+from tests.support.processes.servers import new_checkout_id
 from tests.system.chaos.checkers import Violation
 
 FEATURE = "WITNESS"
@@ -67,11 +67,13 @@ class Witness:
         grants, self._grants = self._grants, []
         yield from two_masters(claims)
         for grant in grants:
-            again = send_to_master(lambda master, grant=grant: master.take(grant["id"], **BORROW))
+            again = send_to_master(
+                lambda master, grant=grant: master.checkout(grant["id"], **BORROW)
+            )
             if again.body.get("seq") != grant["seq"]:
                 yield Violation("forgotten", f"{grant} became {again.body}")
-        ids = {"ids": [grant["id"] for grant in grants[:1000]] or [new_id()]}
-        send_to_master(lambda master: master.ask("POST", "/v1/returns", ids))
+        ids = {"ids": [grant["id"] for grant in grants[:1000]] or [new_checkout_id()]}
+        send_to_master(lambda master: master.request("POST", "/v1/returns", ids))
 
     def _repeat(self, ask, node):
         while not self._stop.wait(PAUSE_S):
@@ -88,6 +90,6 @@ class Witness:
             self.claims.append(Claim(status["term"], monotonic(), asked_at, node.role))
 
     def _borrow(self, node):
-        answer = node.take(**BORROW)
+        answer = node.checkout(**BORROW)
         if answer.status == 201:
             self._grants.append(answer.body)

@@ -5,9 +5,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.support.processes.children import Child
-from tests.support.processes.servers import PalServer
-from tests.support.processes.virtual_screen import need, virtual_screen
+from tests.support.processes.children import PythonProcess
+from tests.support.processes.servers import ServerProcess
+from tests.support.processes.virtual_screen import require_gui, virtual_screen
 from tests.system.gui.programs import PROGRAMS, TOOLKITS, User
 
 
@@ -19,14 +19,14 @@ def screen():
 
 @pytest.fixture(params=TOOLKITS)
 def toolkit(request):
-    need("tkinter" if request.param == "Tk" else request.param, "xdotool")
+    require_gui("tkinter" if request.param == "Tk" else request.param, "xdotool")
     return request.param
 
 
 @pytest.fixture
 def server(tmp_path):
     """Return a server that has not started yet."""
-    with PalServer(tmp_path / "server") as server:
+    with ServerProcess(tmp_path / "server") as server:
         server.write_license(F="permanent 2 BORROW=720", OLD="1-jan-2020 1")
         yield server
 
@@ -46,7 +46,7 @@ def start(toolkit, home):
 
         def start(feature="F", *, before="", **arguments):
             given = json.dumps({"feature": feature, **arguments}, default=str)
-            child = Child(before + PROGRAMS[toolkit], given, environment=home)
+            child = PythonProcess(before + PROGRAMS[toolkit], given, environment=home)
             return User(stack.enter_context(child), toolkit, home)
 
         yield start

@@ -10,7 +10,7 @@ from palclient.issuing import Feature
 from tests.support.fixtures.dialogs import sign
 from tests.support.fixtures.example_shop import serving
 from tests.support.processes.children import wait_until
-from tests.support.processes.servers import PalServer
+from tests.support.processes.servers import ServerProcess
 
 
 @contextmanager
@@ -18,7 +18,7 @@ def publisher(folder, local_license):
     """Yield a shop, a site's server, and the arguments and the trial of the example."""
     shop = Shop(str(folder / "shop.db"), local_license.key)
     day = datetime.now(UTC).date() + timedelta(200)
-    with serving(shop) as url, PalServer(folder / "server") as server:
+    with serving(shop) as url, ServerProcess(folder / "server") as server:
         sign(server, local_license, Feature("SKETCH", seats=1, expires=day, borrow_hours=336))
         yield SimpleNamespace(
             shop=shop,
@@ -94,6 +94,6 @@ def _borrow(user, server):
     user.presses("Escape")
     user.waits_for("len(dialogs())", "0")
     user.child.send_line("end()")
-    assert user.child.end() == 0
-    assert "Error" not in user.child.complained
+    assert user.child.wait_for_exit() == 0
+    assert "Error" not in user.child.stderr
     wait_until(lambda: server.pool("SKETCH")["in_use"] == 1, "the seat stays borrowed")

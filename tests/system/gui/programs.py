@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.processes.children import LIMIT_S, Child, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 
 COMMON = """
 import json, os, sys, threading
@@ -205,7 +205,7 @@ if editor.start("", arguments["key"]):
 class User:
     """Sits in front of a program."""
 
-    def __init__(self, child: Child, toolkit, environment, name=None):
+    def __init__(self, child: PythonProcess, toolkit, environment, name=None):
         self.child, self.toolkit, self._environment = child, toolkit, os.environ | environment
         self._name = name or toolkit
         # Without a window manager, Tk loses the keyboard when a window shrinks away from the mouse.
@@ -213,7 +213,7 @@ class User:
         self.shown = {"texts": [], "focus": None}
 
     def _read(self):
-        self.shown = json.loads(self.child.wait_for("{"))
+        self.shown = json.loads(self.child.wait_for_line("{"))
 
     def sees(self, *words):
         """Wait until the dialog has the keyboard and shows all these words."""
@@ -221,10 +221,10 @@ class User:
             each in "\n".join(self.shown["texts"]) for each in words
         ):
             self._read()
-            assert "result" not in self.shown, f"It ended before {words}: {self.child.said}"
+            assert "result" not in self.shown, f"It ended before {words}: {self.child.stdout_lines}"
 
     def _run(self, *command):
-        subprocess.run(command, env=self._environment, check=True, timeout=LIMIT_S)
+        subprocess.run(command, env=self._environment, check=True, timeout=WAIT_TIMEOUT_S)
 
     def presses(self, *keys):
         """Press keys."""
@@ -249,7 +249,7 @@ class User:
             self.presses("Tab")
             while self.shown["focus"] == before:
                 self._read()
-        raise AssertionError(f"Tab does not reach {label}: {self.child.said}")
+        raise AssertionError(f"Tab does not reach {label}: {self.child.stdout_lines}")
 
     def picks(self, path, meanwhile="pass"):
         """Run the code ``meanwhile``, and enter a path in the toolkit's file chooser."""
@@ -259,7 +259,7 @@ class User:
             self._read()
         # The thread that reads this line runs meanwhile, and so does that of the renewals.
         self.child.send_line(f"{meanwhile}; print('alive', flush=True)")
-        self.child.wait_for("alive")
+        self.child.wait_for_line("alive")
         if self.toolkit == "Tk":
             self._run("xdotool", "type", "--", str(path))
         else:
@@ -272,21 +272,21 @@ class User:
     def pastes(self):
         """Return the text on the clipboard."""
         self.child.send_line("print('pasted', json.dumps(clipboard()), flush=True)")
-        return json.loads(self.child.wait_for("pasted").partition(" ")[2])
+        return json.loads(self.child.wait_for_line("pasted").partition(" ")[2])
 
     def waits_for(self, expression, value):
         """Wait until an expression has this value in the program."""
 
         def has_it():
             self.child.send_line(f"print('value', str({expression}), flush=True)")
-            return self.child.wait_for("value ") == f"value {value}"
+            return self.child.wait_for_line("value ") == f"value {value}"
 
         wait_until(has_it, f"{expression} is {value}")
         self.shown = {"texts": [], "focus": None}
 
     def gets(self):
         """Return the feature of the lease that ``acquire`` returned, or None."""
-        ended = json.loads(self.child.wait_for('"result"'))
+        ended = json.loads(self.child.wait_for_line('"result"'))
         assert ended["windows"] == 0
         return ended["result"]
 
@@ -296,7 +296,7 @@ class User:
             self._run("sleep", "0.7")
             self.child.send_line("print('now', json.dumps(last), flush=True)")
             # Waiting for this line skips those that told of changes meanwhile.
-            self.shown = json.loads(self.child.wait_for("now {")[4:])
+            self.shown = json.loads(self.child.wait_for_line("now {")[4:])
             x, y, width, height = self.shown["place"]
             path = Path(folder, f"{self._name}-{name}.png")
             self._run("import", "-window", "root", "-crop", f"{width}x{height}+{x}+{y}", path)

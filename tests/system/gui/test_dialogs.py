@@ -12,9 +12,9 @@ import pytest
 
 from palclient import checkout
 from palclient.dialog.views.icons import draw_box
-from tests.support.processes.children import Child, wait_until
-from tests.support.processes.servers import new_id
-from tests.support.processes.virtual_screen import need
+from tests.support.processes.children import PythonProcess, wait_until
+from tests.support.processes.servers import new_checkout_id
+from tests.support.processes.virtual_screen import require_gui
 from tests.system.gui.programs import WITH_LOGO, every_toolkit
 
 pytestmark = pytest.mark.slow
@@ -30,16 +30,16 @@ HEARS = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)
 
 def fill(server):
     """Take both seats; return the id of one."""
-    taken = new_id()
-    assert server.take(taken, user="ann", host="cad-07").status == 201
-    assert server.take(user="bob", host="laptop-3", for_s=3600).status == 201
+    taken = new_checkout_id()
+    assert server.checkout(taken, user="ann", host="cad-07").status == 201
+    assert server.checkout(user="bob", host="laptop-3", for_s=3600).status == 201
     return taken
 
 
 def end(user):
     user.child.process.stdin.close()
-    assert user.child.end() == 0
-    assert "Error" not in user.child.complained
+    assert user.child.wait_for_exit() == 0
+    assert "Error" not in user.child.stderr
 
 
 def test_the_first_start_asks_for_the_server_and_the_second_shows_no_window(
@@ -64,7 +64,7 @@ def test_the_first_start_asks_for_the_server_and_the_second_shows_no_window(
     slow = "import palclient.dialog.startup as s; s.QUIET_S = 60\n"
     user = start(app="Sketch", before=slow)
     assert user.gets() == "F"
-    assert len(user.child.said) == 1
+    assert len(user.child.stdout_lines) == 1
 
 
 @every_toolkit
@@ -75,7 +75,7 @@ def test_the_user_sees_the_holders_and_waits_in_the_queue(start, server):
     user.photographs("queue")
     # Keys that were meant for another window do not cost the place.
     user.presses("Return", "space")
-    server.give_back(taken)
+    server.checkin(taken)
     assert user.gets() == "F"
     end(user)
 
@@ -84,7 +84,7 @@ def test_the_user_sees_the_holders_and_waits_in_the_queue(start, server):
 def test_giving_up_leaves_the_queue(start, server, ending):
     server.start()
     for _ in range(2):
-        server.take(user=HOSTILE, host="007")
+        server.checkout(user=HOSTILE, host="007")
     user = start(servers=server.servername)
     user.sees(f"{HOSTILE} | 007 | ", "number 1 of 1")
     if ending == "Escape":
@@ -106,10 +106,10 @@ def test_a_signal_ends_the_call_whichever_code_it_hits(start, server, number, be
     user = start(servers=server.servername, before=before)
     user.sees("number 1 of 1")
     user.child.send_line(BUSY_TIMER)
-    user.child.wait_for("busy")
+    user.child.wait_for_line("busy")
     user.child.process.send_signal(number)
-    assert user.child.end() in (1, -signal.SIGINT)
-    assert words in user.child.complained
+    assert user.child.wait_for_exit() in (1, -signal.SIGINT)
+    assert words in user.child.stderr
     assert server.pool()["queued"] == 0
 
 
@@ -119,8 +119,8 @@ def test_a_callback_of_the_program_can_exit(start, server, first):
     user = start(servers=server.servername)
     user.sees("number 1 of 1")
     user.child.send_line(f"{first}; sys.exit(42)")
-    assert user.child.end() == 42
-    assert "Autoincrement" not in user.child.complained
+    assert user.child.wait_for_exit() == 42
+    assert "Autoincrement" not in user.child.stderr
     assert server.pool()["queued"] == 0
 
 
@@ -232,7 +232,7 @@ def test_a_license_is_pasted_from_the_clipboard(start, local_license, toolkit):
     user.sees("clipboard does not contain")
     copy = "root.clipboard_append" if toolkit == "Tk" else "application.clipboard().setText"
     user.child.send_line(f"{copy}({text!r}); print('copied', flush=True)")
-    user.child.wait_for("copied")
+    user.child.wait_for_line("copied")
     user.chooses("Paste license")
     user.sees("Thank you")
     user.presses("Return")
@@ -252,7 +252,7 @@ def test_tk_shows_a_problem_readably_on_a_dark_desktop(start):
 
 @pytest.mark.parametrize("is_whole", [True, False])
 def test_the_logo_is_shown_or_left_out_with_a_warning(start, home, tmp_path, is_whole):
-    need(None, "import")
+    require_gui(None, "import")
     picture = draw_box(8, "#123456", [])
     (path := tmp_path / "logo.png").write_bytes(picture if is_whole else picture[:60])
     user = start(before=WITH_LOGO.format(path=str(path)))
@@ -264,8 +264,8 @@ def test_the_logo_is_shown_or_left_out_with_a_warning(start, home, tmp_path, is_
     user.presses("Escape")
     assert user.gets() is None
     user.child.process.stdin.close()
-    assert user.child.end() == 0
-    assert ("the file is damaged" in user.child.complained) != is_whole
+    assert user.child.wait_for_exit() == 0
+    assert ("the file is damaged" in user.child.stderr) != is_whole
 
 
 OWN_APPLICATION = """
@@ -283,9 +283,9 @@ if "BINDING" == "PySide6":
 
 @pytest.mark.parametrize("toolkit", ["PySide6", "PyQt6"])
 def test_an_application_that_comes_too_late_is_told_what_to_do(toolkit, server, home):
-    need(toolkit)
+    require_gui(toolkit)
     program = OWN_APPLICATION.replace("BINDING", toolkit)
-    with Child(program, server.start().servername, environment=home) as child:
-        child.wait_for("usable")
-        assert child.end() == (toolkit == "PySide6")
-    assert ("create yours before calling acquire" in child.complained) == (toolkit == "PySide6")
+    with PythonProcess(program, server.start().servername, environment=home) as child:
+        child.wait_for_line("usable")
+        assert child.wait_for_exit() == (toolkit == "PySide6")
+    assert ("create yours before calling acquire" in child.stderr) == (toolkit == "PySide6")

@@ -10,7 +10,7 @@ import pytest
 from tests.support.etcd.cluster import ETCD
 from tests.support.etcd.managed_triad import ManagedEtcdTriad, wait_until_healthy
 from tests.support.fixtures.wheel_install import install, wheel  # noqa: F401 - a fixture
-from tests.support.processes.children import Child
+from tests.support.processes.children import PythonProcess
 from tests.system.gui.programs import PYQT5, QT_WATCHER, User
 
 pytestmark = [
@@ -50,11 +50,11 @@ def test_the_seat_survives_a_failover_and_is_released_on_sigterm(toolkit, wheel,
         triad.start()
         wait_until_healthy(triad)
         command = (str(python), "-I", str(script), json.dumps({"feature": "F"}))
-        with Child(LAUNCH, *command, environment=home) as child:
+        with PythonProcess(LAUNCH, *command, environment=home) as child:
             user = User(child, toolkit, home)
             user.sees("Enter your license server")
             user.types(",".join(f"{node.port}@{node.host}" for node in triad.nodes))
-            port = int(child.wait_for("master ").split()[1])
+            port = int(child.wait_for_line("master ").split()[1])
             assert triad.pool()["in_use"] == 1
 
             next(node for node in triad.nodes if node.port == port).kill()
@@ -67,5 +67,5 @@ def test_the_seat_survives_a_failover_and_is_released_on_sigterm(toolkit, wheel,
             # Without the timer, the application is idle in Qt's event loop and runs no Python code.
             user.waits_for("timer.stop()", "None")
             child.process.terminate()
-            assert child.end() == -signal.SIGTERM
+            assert child.wait_for_exit() == -signal.SIGTERM
         assert triad.pool()["in_use"] == 0

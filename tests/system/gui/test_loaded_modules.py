@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.support.processes.loaded_modules import read_report, start
+from tests.support.processes.loaded_modules import read_import_report, start_application
 from tests.system.gui.programs import every_toolkit
 
 BEGINNINGS = {
@@ -12,14 +12,14 @@ BEGINNINGS = {
     "Qt": """
 earlier = set(sys.modules)
 from {}.QtWidgets import QApplication
-others = sys.modules.keys() - earlier  # PySide6 loads logging
+ignored_modules = sys.modules.keys() - earlier  # PySide6 loads logging
 from palclient.qt import acquire
 application = QApplication([])
 """,
 }
 ACQUIRE = """
 product = palclient.Product(name="CAM", activate=lambda *_: "", renews=True)
-report(acquire(None, "CAM", product=product, **arguments))
+report_imports(acquire(None, "CAM", product=product, **arguments))
 """
 
 
@@ -30,8 +30,8 @@ def test_acquire_loads_no_transport(toolkit, home, local_license, tmp_path, sour
     else:
         local_license.write("CAM")
     program = BEGINNINGS["Tk" if toolkit == "Tk" else "Qt"].format(toolkit) + ACQUIRE
-    with start(program, local_license.arguments, tmp_path, **home) as child:
-        assert read_report(child) == (True, set())
+    with start_application(program, local_license.arguments, tmp_path, **home) as child:
+        assert read_import_report(child) == (True, set())
 
 
 WITHOUT_WINDOW = """
@@ -51,8 +51,8 @@ def test_a_free_seat_or_a_valid_license_loads_no_window(
     local_license.write("CAM")
     arguments = {"servers": server.start().servername, "local": local_license.arguments}
     program = BEGINNINGS["Tk" if toolkit == "Tk" else "Qt"].format(toolkit) + WITHOUT_WINDOW
-    with start(program, arguments, tmp_path, **home) as child:
-        loaded = json.loads(child.wait_for("loaded").partition(" ")[2])
+    with start_application(program, arguments, tmp_path, **home) as child:
+        loaded = json.loads(child.wait_for_line("loaded").partition(" ")[2])
     for module in ("controller", "pages", "views.tk.window", "views.qt.window"):
         assert f"palclient.dialog.{module}" not in loaded
     assert {"PySide6", "PyQt6", "PyQt5"}.intersection(loaded) == {toolkit} - {"Tk"}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.processes.children import ROOT, Child
+from tests.support.processes.children import ROOT, PythonProcess
 from tests.system.gui.programs import QT_WATCHER, TK_WATCHER, User
 from tools.markdown import blocks
 
@@ -49,22 +49,22 @@ def build_program(toolkit):
 
 def remove_seat(server):
     user_name = server.pool()["holders"][0]["holder"]["user"]
-    assert server.command("remove", "F", user_name, "--force").returncode == 0
+    assert server.run_command("remove", "F", user_name, "--force").returncode == 0
 
 
 @pytest.mark.parametrize("toolkit", ["Tk", "PySide6"], indirect=True)
 def test_window_opens_once_per_loss(toolkit, server, home):
     environment = home | {"PALCLIENT_SERVERNAME": server.start().servername}
-    with Child(build_program(toolkit), "{}", environment=environment) as child:
+    with PythonProcess(build_program(toolkit), "{}", environment=environment) as child:
         user = User(child, toolkit, home)
-        child.wait_for("running")
+        child.wait_for_line("running")
         remove_seat(server)
         user.sees("has revoked", "Close this window, save your work")
         user.photographs("revoked")
         user.presses("Escape")
         user.waits_for("len(dialogs())", 0)
         child.send_line("call_later(1000, lambda: print('open:', len(dialogs()), flush=True))")
-        assert child.wait_for("open:") == "open: 0"
+        assert child.wait_for_line("open:") == "open: 0"
         user.waits_for("is_editable()", False)
 
         child.send_line("lease.refresh()")

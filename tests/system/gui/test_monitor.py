@@ -3,9 +3,9 @@
 import pytest
 
 from tests.support.fixtures.license_sources import start_site
-from tests.support.processes.children import Child
-from tests.support.processes.virtual_screen import need
-from tests.support.releases import home
+from tests.support.processes.children import PythonProcess
+from tests.support.processes.virtual_screen import require_gui
+from tests.support.releases import home_environment
 from tests.system.gui.programs import PYQT5
 
 PROGRAM = """
@@ -39,12 +39,12 @@ with Client(trial_file=trial, publisher_keys=[key]) as client:
     [("PySide6", "lease"), ("PyQt6", "client"), pytest.param("PyQt5", "lease", marks=PYQT5.marks)],
 )
 def test_each_change_of_the_source_is_a_signal(binding, watched, local_license, tmp_path):
-    need(binding)
+    require_gui(binding)
     trial = local_license.write_trial("CAM", shipped=True)
     with start_site(tmp_path / "site", local_license.key) as site:
         arguments = (str(trial), local_license.key.public, site.servername, watched)
-        with Child(
-            PROGRAM.format(binding=binding), *arguments, environment=home(tmp_path)
+        with PythonProcess(
+            PROGRAM.format(binding=binding), *arguments, environment=home_environment(tmp_path)
         ) as child:
-            assert child.end() == 0
-    assert [line.strip() for line in child.said] == ["seat", "loan", "loan", "seat"]
+            assert child.wait_for_exit() == 0
+    assert [line.strip() for line in child.stdout_lines] == ["seat", "loan", "loan", "seat"]

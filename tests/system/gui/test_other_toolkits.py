@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.processes.children import ROOT, Child
-from tests.support.processes.virtual_screen import need
+from tests.support.processes.children import ROOT, PythonProcess
+from tests.support.processes.virtual_screen import require_gui
 from tests.system.gui.programs import User
 from tools.markdown import blocks
 
@@ -37,16 +37,16 @@ def find_example(words):
 
 
 def test_the_tk_dialog_is_gone_before_the_application_starts(server, home):
-    need("tkinter", "xdotool")
+    require_gui("tkinter", "xdotool")
     server.write_license(SKETCH="permanent 1")
     server.start()
-    with Child(APPLICATION + WATCHER + find_example("acquire("), environment=home) as child:
+    with PythonProcess(APPLICATION + WATCHER + find_example("acquire("), environment=home) as child:
         user = User(child, "Tk", home)
-        child.wait_for("shown")
+        child.wait_for_line("shown")
         user.presses(*({"@": "at", ".": "period"}.get(key, key) for key in server.servername))
         user.presses("Return")
-        assert child.wait_for("running") == "running True None"
-        assert child.end() == 0
+        assert child.wait_for_line("running") == "running True None"
+        assert child.wait_for_exit() == 0
     assert server.pool("SKETCH")["in_use"] == 0
 
 
@@ -56,7 +56,7 @@ def test_the_tk_dialog_is_gone_before_the_application_starts(server, home):
 def test_the_application_runs_or_shows_its_own_message(server, home, expiry, code, words):
     server.write_license(SKETCH=f"{expiry} 1")
     environment = home | {"PALCLIENT_SERVERNAME": server.start().servername}
-    with Child(APPLICATION + find_example("checkout("), environment=environment) as child:
-        assert child.end() == code
-    (line,) = child.said
+    with PythonProcess(APPLICATION + find_example("checkout("), environment=environment) as child:
+        assert child.wait_for_exit() == code
+    (line,) = child.stdout_lines
     assert words in line

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from palclient.dialog.views.icons import draw_box
-from tests.support.processes.children import Child
+from tests.support.processes.children import PythonProcess
 from tests.system.gui.programs import QT_WATCHER, TK_WATCHER, WITH_LOGO, User
 
 pytestmark = pytest.mark.slow
@@ -78,7 +78,7 @@ def begin(toolkit, home, local_license):
             text = local_license.issue("F", days=30, vendor_string="Example Ltd")
             given = {"feature": "F", "license": text, "story": story, **local_license.arguments}
             program = TK if toolkit == "Tk" else QT.replace("BINDING", toolkit)
-            child = Child(program, json.dumps(given, default=str), environment=home)
+            child = PythonProcess(program, json.dumps(given, default=str), environment=home)
             return User(stack.enter_context(child), toolkit, home)
 
         yield begin
@@ -87,19 +87,19 @@ def begin(toolkit, home, local_license):
 def notices(user, words):
     """Wait for a window with these words, which need not have the keyboard."""
     while words not in "\n".join(user.shown["texts"]):
-        user.shown = json.loads(user.child.wait_for("{"))
+        user.shown = json.loads(user.child.wait_for_line("{"))
 
 
 def end(user):
     user.child.process.stdin.close()
-    assert user.child.end() == 0
-    assert "Traceback" not in user.child.complained
+    assert user.child.wait_for_exit() == 0
+    assert "Traceback" not in user.child.stderr
 
 
 @pytest.mark.parametrize("is_late", [True, False], ids=["slow shop", "stays open"])
 def test_a_reminder_comes_later_and_leaves_the_keyboard_with_the_program(begin, home, is_late):
     user = begin(f"{ACTIVATED}answer = unpaid; is_open.clear(); move_clock(days={27 * is_late})")
-    user.child.wait_for("started")
+    user.child.wait_for_line("started")
     user.waits_for("has_keyboard()", "True")
     user.presses("a")
     user.waits_for("typed()", "a")
@@ -142,9 +142,9 @@ logging.basicConfig(stream=sys.stdout)
 @pytest.mark.parametrize("toolkit", ["PyQt6"])
 def test_a_reminder_that_cannot_be_loaded_does_not_abort_the_application(begin):
     user = begin(f"{ACTIVATED}answer = unpaid{LOST_SHARE}")
-    user.child.wait_for("started")
+    user.child.wait_for_line("started")
     user.child.send_line("move_clock(days=27)")
-    user.child.wait_for("cannot load the license dialog")
+    user.child.wait_for_line("cannot load the license dialog")
     user.waits_for("lease.valid", "True")
     end(user)
 
@@ -162,7 +162,7 @@ palclient.tk.may_open_reminder = lambda parent: (
 @pytest.mark.parametrize("toolkit", ["Tk"])
 def test_on_macos_the_reminder_waits_until_the_application_is_active(begin):
     user = begin(f"{ACTIVATED}{ON_MACOS}answer = unpaid")
-    user.child.wait_for("started")
+    user.child.wait_for_line("started")
     user.child.send_line("other = tk.Tk(); other.update(); other.focus_force()")
     user.waits_for("root.focus_get()", "None")
     user.child.send_line("move_clock(days=27); answers.clear()")
@@ -173,7 +173,7 @@ def test_on_macos_the_reminder_waits_until_the_application_is_active(begin):
 
 def test_a_program_ends_while_its_reminder_is_open(begin):
     user = begin(ACTIVATED + "answer = unpaid")
-    user.child.wait_for("started")
+    user.child.wait_for_line("started")
     user.child.send_line("move_clock(days=27)")
     notices(user, "card was declined")
     end(user)
@@ -186,12 +186,12 @@ def test_a_subscriber_is_thanked_and_later_reads_that_the_card_has_failed(begin)
     user.sees("email its ID", "Copy ID")
     user.photographs("activation-offline")
     user.child.send_line("answer = paid; print('paid', flush=True)")
-    user.child.wait_for("paid")
+    user.child.wait_for_line("paid")
     user.presses("Return")
     user.sees("Thank you", "renews automatically")
     user.photographs("subscribed")
     user.presses("Return")
-    user.child.wait_for("started")
+    user.child.wait_for_line("started")
     user.child.send_line("show()")
     user.sees("licensed on this computer", "renews automatically", "Works offline until:")
     assert "Use a server..." not in user.shown["texts"]

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.processes.children import Child
-from tests.support.processes.guides import Reader, ship_an_application
-from tests.support.processes.virtual_screen import need
+from tests.support.processes.children import PythonProcess
+from tests.support.processes.guides import GuideRunner, follow_publisher_guide
+from tests.support.processes.virtual_screen import require_gui
 from tests.system.gui.programs import User
 
 pytestmark = pytest.mark.slow
@@ -26,14 +26,14 @@ runpy.run_path("sketch.py", run_name="__main__")
 
 
 def test_one_program_goes_from_the_trial_to_the_pool(home, tmp_path, monkeypatch):
-    need("tkinter", "xdotool")
+    require_gui("tkinter", "xdotool")
     environment = home | {"NO_PROXY": "127.0.0.1", "XDG_DATA_HOME": str(tmp_path / "data")}
 
     def enter_key(user, sold_by):
         user.sees("Trial of Sketch")
         user.chooses("Enter a license...")
         user.sees("License key:")
-        user.types(reader.output_of(sold_by).lower())
+        user.types(guide_runner.output_of(sold_by).lower())
         user.sees("Thank you", "Example Ltd")
 
     def deactivate(user):
@@ -50,12 +50,12 @@ def test_one_program_goes_from_the_trial_to_the_pool(home, tmp_path, monkeypatch
     ]
     printed = []
 
-    def use_program(_name):
-        with Child(WATCHED, '{"parent": "none"}', environment=environment) as child:
+    def run_application(_name):
+        with PythonProcess(WATCHED, '{"parent": "none"}', environment=environment) as child:
             user = User(child, "Tk", home)
             steps.pop(0)(user)
             user.presses("Escape")
-            while (line := child.wait_for(" until ")).startswith("{"):
+            while (line := child.wait_for_line(" until ")).startswith("{"):
                 pass
         kind, last_day = line.split(" until ")
         printed.append((kind, (date.fromisoformat(last_day) - datetime.now(UTC).date()).days))
@@ -63,9 +63,9 @@ def test_one_program_goes_from_the_trial_to_the_pool(home, tmp_path, monkeypatch
 
     monkeypatch.chdir(tmp_path)
     with ExitStack() as stack:
-        reader = Reader(Path(sys.executable).parent, tmp_path, stack)
-        reader.use_program = use_program
-        ship_an_application(reader)
+        guide_runner = GuideRunner(Path(sys.executable).parent, tmp_path, stack)
+        guide_runner.run_application = run_application
+        follow_publisher_guide(guide_runner)
     assert [kind for kind, _ in printed] == ["Trial", "License", "License", "Seat"]
     # Midnight may have passed since a license was issued.
     assert [days for _, days in printed[:3]] == pytest.approx([30, 365, 30], abs=1)

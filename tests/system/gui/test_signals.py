@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.processes.children import Child, wait_until
-from tests.support.processes.virtual_screen import need
+from tests.support.processes.children import PythonProcess, wait_until
+from tests.support.processes.virtual_screen import require_gui
 
 pytestmark = pytest.mark.slow
 
@@ -33,15 +33,15 @@ QTimer.singleShot(200, lambda: print("idle"))
 
 def signal_when_idle(source, number, server, home):
     """Return the exit code and the later output of a program that gets a signal while idle."""
-    with Child(source, server.start().servername, environment=home) as child:
-        child.wait_for("idle")
+    with PythonProcess(source, server.start().servername, environment=home) as child:
+        child.wait_for_line("idle")
         stat = Path(f"/proc/{child.pid}/stat")
         wait_until(lambda: stat.read_text().rpartition(") ")[2].startswith("S"), "it is idle")
         assert server.pool()["in_use"] == 1
         child.process.send_signal(number)
-        code = child.end()
+        code = child.wait_for_exit()
     assert server.pool()["in_use"] == 0
-    return code, child.said[1:]
+    return code, child.stdout_lines[1:]
 
 
 @pytest.mark.parametrize(
@@ -54,14 +54,14 @@ def signal_when_idle(source, number, server, home):
     ids=["method", "function", "no default root"],
 )
 def test_ctrl_c_unwinds_an_idle_tk_application(server, home, setup, loop):
-    need("tkinter")
+    require_gui("tkinter")
     source = PROGRAM.format(setup=setup, loop=loop)
     result = signal_when_idle(source, signal.SIGINT, server, home)
     assert result == (-signal.SIGINT, ["saved", "atexit"])
 
 
 def test_the_handler_of_an_idle_tk_application_runs(server, home):
-    need("tkinter")
+    require_gui("tkinter")
     setup = f"{TK}; signal.signal(signal.SIGTERM, lambda *_: root.quit())"
     source = PROGRAM.format(setup=setup, loop="root.mainloop()")
     assert signal_when_idle(source, signal.SIGTERM, server, home) == (0, ["saved", "atexit"])
@@ -76,7 +76,7 @@ def test_the_handler_of_an_idle_tk_application_runs(server, home):
     ],
 )
 def test_a_signal_ends_an_idle_qt_application(server, home, binding, number, is_imported_late):
-    need(binding)
+    require_gui(binding)
     setup = QT.format(binding)
     if is_imported_late:
         source = PROGRAM.format(setup="", loop=f"exec({setup!r}); app.exec()")
@@ -107,7 +107,7 @@ statement = "attach {0!r} as locked"
     [("PySide6", "window.query.exec(statement)"), ("PyQt6", "QSqlQuery().exec(statement)")],
 )
 def test_ctrl_c_unwinds_after_a_slow_qt_query(server, home, tmp_path, binding, loop):
-    need(binding)
+    require_gui(binding)
     setup = (QT + SQL).format(binding) + LOCKED_DATABASE.format(str(tmp_path / "locked.db"))
     source = PROGRAM.format(setup=setup, loop=f"print('idle'); {loop}")
     result = signal_when_idle(source, signal.SIGINT, server, home)
@@ -116,6 +116,6 @@ def test_ctrl_c_unwinds_after_a_slow_qt_query(server, home, tmp_path, binding, l
 
 @pytest.mark.parametrize("loop", ["app.exec()", "(lambda self: self.app.exec())(window)"])
 def test_ctrl_c_ends_an_idle_qt_application_with_a_database(server, home, loop):
-    need("PyQt6")
+    require_gui("PyQt6")
     source = PROGRAM.format(setup=(QT + SQL).format("PyQt6"), loop=loop)
     assert signal_when_idle(source, signal.SIGINT, server, home) == (-signal.SIGINT, [])

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.processes.children import Child
+from tests.support.processes.children import PythonProcess
 
 pytestmark = pytest.mark.slow
 
@@ -22,5 +22,7 @@ print("differences", *sorted(name for name in own | wanted if own.get(name) != w
 
 def test_acquire_has_the_arguments_of_checkout(toolkit):
     qt = f"import {toolkit}.QtCore; from palclient.qt import acquire"
-    with Child(("from palclient.tk import acquire" if toolkit == "Tk" else qt) + COMPARE) as child:
-        assert child.wait_for("differences") == "differences parent product title"
+    with PythonProcess(
+        ("from palclient.tk import acquire" if toolkit == "Tk" else qt) + COMPARE
+    ) as child:
+        assert child.wait_for_line("differences") == "differences parent product title"

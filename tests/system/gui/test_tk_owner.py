@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.processes.children import Child
-from tests.support.processes.virtual_screen import need
+from tests.support.processes.children import PythonProcess
+from tests.support.processes.virtual_screen import require_gui
 
 pytestmark = pytest.mark.slow
 
@@ -25,6 +25,6 @@ acquire(root, "F")
 
 
 def test_dialog_belongs_to_parent_that_is_not_mapped_yet(home):
-    need("tkinter")
-    with Child(BUSY_STARTUP, environment=home) as child:
-        assert child.wait_for("owner:") == "owner: ."
+    require_gui("tkinter")
+    with PythonProcess(BUSY_STARTUP, environment=home) as child:
+        assert child.wait_for_line("owner:") == "owner: ."

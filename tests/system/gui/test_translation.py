@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from tests.support.processes.children import ROOT
-from tests.support.processes.virtual_screen import need
+from tests.support.processes.virtual_screen import require_gui
 from tools.markdown import blocks
 
 pytestmark = pytest.mark.slow
@@ -19,7 +19,7 @@ MSGID = re.compile(r'^msgid "(.+)"\nmsgstr ""', re.MULTILINE)
 
 def test_the_template_has_all_texts():
     """``PALCLIENT_REWRITE=1`` writes it."""
-    need(None, "xgettext")
+    require_gui(None, "xgettext")
     now = subprocess.check_output(["sh", ROOT / "tools/translation_template.sh"], encoding="utf-8")
     if os.environ.get("PALCLIENT_REWRITE"):
         TEMPLATE.write_text(now, "utf-8")
@@ -30,7 +30,7 @@ def test_the_template_has_all_texts():
 @pytest.fixture
 def catalogs(tmp_path):
     """Return a folder with a language that puts each text in quotes."""
-    need(None, "msgfmt")
+    require_gui(None, "msgfmt")
     source = MSGID.sub(r'msgid "\1"\nmsgstr "«\1»"', TEMPLATE.read_text("utf-8"))
     (folder := tmp_path / "locale/fr/LC_MESSAGES").mkdir(parents=True)
     command = ["msgfmt", "--check-format", "-o", folder / "palclient.mo", "-"]
@@ -58,7 +58,7 @@ def test_no_text_of_the_dialog_stays_english(start, server, catalogs, toolkit):
 
 
 def test_the_steps_of_the_guide_translate_a_program_that_starts_elsewhere(tmp_path):
-    need(None, "msgfmt")
+    require_gui(None, "msgfmt")
     install, compile_it = (
         each.text for each in blocks(ROOT / "docs/howto/customize-the-dialog.md")
     )

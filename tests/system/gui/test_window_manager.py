@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from tests.support.processes.children import wait_until
-from tests.support.processes.virtual_screen import managed_screen, need
+from tests.support.processes.virtual_screen import require_gui, screen_with_window_manager
 from tests.system.gui.programs import PYQT5
 
 pytestmark = pytest.mark.slow
@@ -51,8 +51,8 @@ def finish(_):
 
 @pytest.fixture(scope="module")
 def screen(tmp_path_factory):
-    need(None, "import")
-    with managed_screen(tmp_path_factory.mktemp("openbox")) as environment:
+    require_gui(None, "import")
+    with screen_with_window_manager(tmp_path_factory.mktemp("openbox")) as environment:
         yield environment
 
 
@@ -73,7 +73,7 @@ def test_a_splash_screen_does_not_hide_the_dialog(start, screen, splashes, kind)
     user.sees("Enter your license server")
     wait_until_visible(screen)
     user.presses("Escape")
-    assert user.child.wait_for("splash") == "splash True True"
+    assert user.child.wait_for_line("splash") == "splash True True"
 
 
 @pytest.mark.parametrize("kind", ["on top", "unmanaged"])
@@ -81,14 +81,14 @@ def test_a_splash_screen_may_come_and_go_while_the_dialog_is_open(start, screen,
     user = start(setup=REPORT)
     user.sees("Enter your license server")
     user.child.send_line(f"exec({splashes[kind]!r}); print('shown', flush=True)")
-    user.child.wait_for("shown")
+    user.child.wait_for_line("shown")
     wait_until_visible(screen)
     user.child.send_line("hide_splash()")
     user.waits_for("bool(is_splash_shown())", "False")
     user.child.send_line("last = None")
     user.sees("Enter your license server")
     user.presses("Escape")
-    assert user.child.wait_for("splash").endswith("False")
+    assert user.child.wait_for_line("splash").endswith("False")
 
 
 @pytest.mark.parametrize("toolkit", ["PySide6", PYQT5], indirect=True)
@@ -101,7 +101,7 @@ def test_on_macos_a_plain_splash_screen_is_moved_away(start, screen):
     user.child.send_line("last = None")
     user.sees("Enter your license server")
     user.presses("Escape")
-    assert user.child.wait_for("splash") == "splash True True"
+    assert user.child.wait_for_line("splash") == "splash True True"
 
 
 def test_typed_text_survives_a_change_of_the_settings(start, server, tmp_path):
@@ -170,7 +170,7 @@ def test_a_second_call_raises_the_open_window_and_waits_for_it(start, screen, lo
         state = "state() == 'iconic'" if user.toolkit == "Tk" else "isMinimized()"
         user.waits_for(f"dialogs()[0].{state}", "True")
         user.child.send_line("later(0, show)")
-        user.child.wait_for("calling")
+        user.child.wait_for_line("calling")
         wait_until_visible(screen)
         user.waits_for("(len(dialogs()), returns)", "(1, [])")
         user.child.send_line("last = None")
@@ -180,7 +180,7 @@ def test_a_second_call_raises_the_open_window_and_waits_for_it(start, screen, lo
     user.presses("Escape")
     user.sees("Trial of F")
     user.presses("Escape")
-    assert user.child.wait_for("returns") == "returns [0, 0, 0]"
+    assert user.child.wait_for_line("returns") == "returns [0, 0, 0]"
 
 
 def test_a_second_call_does_not_block_the_file_chooser(start, local_license, tmp_path):

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.support.processes.children import Child
+from tests.support.processes.children import PythonProcess
 from tests.system.hosts.machines import Network, network, why_not
 from tests.system.hosts.servers import Triad
 
@@ -114,11 +114,11 @@ def test_a_client_keeps_its_seats(
     """So many attempts are lost at most."""
     arguments = (triad.servername, f"{held}", f"{connections}", f"{triad.ttl_s}")
     through = triad.network.machines["pc1"].command()
-    with Child(HOLDER, *arguments, through=through) as program:
-        program.wait_for("holds")
+    with PythonProcess(HOLDER, *arguments, command_prefix=through) as program:
+        program.wait_for_line("holds")
         fault(triad.network)
         program.send_line()
-        kept = json.loads(program.wait_for("{"))
+        kept = json.loads(program.wait_for_line("{"))
         triad.heal()
     assert kept["valid"] == held, kept
     assert kept["lost"] == 0, kept

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.etcd.cluster import ETCD, ETCD_SEARCH_PATH, RestartableProcess
-from tests.support.processes.children import Child, clean_environment, wait_until
+from tests.support.processes.children import PythonProcess, clean_environment, wait_until
 from tests.system.hosts.machines import network, why_not
 from tools.markdown import ROOT, blocks
 
@@ -156,7 +156,7 @@ def application(hosts):
     """Return a program that holds a seat of the servers in the client's INI file."""
     client = hosts["pc1"]
     names = {"PALCLIENT_INI": str(client.folder / "palclient.ini")}
-    return Child(APPLICATION, environment=names, through=client.machine.command())
+    return PythonProcess(APPLICATION, environment=names, command_prefix=client.machine.command())
 
 
 def wait_until_served(program, master, seats=1, **states):
@@ -164,7 +164,7 @@ def wait_until_served(program, master, seats=1, **states):
 
     def is_served():
         program.send_line()
-        answer = json.loads(program.wait_for("{"))
+        answer = json.loads(program.wait_for_line("{"))
         assert answer["in_use"] in {seats, None}, answer
         return (states | {master: "master", "in_use": seats}).items() <= answer.items()
 

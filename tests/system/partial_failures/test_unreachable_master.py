@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.etcd.cluster import RestartableProcess
 from tests.support.fixtures.wheel_install import install, wheel  # noqa: F401 - a fixture
-from tests.support.releases import released
+from tests.support.releases import release_source
 from tests.system.partial_failures.faults import TO_LICENSE_PORT
 from tests.system.partial_failures.triad import LICENSE_PORT, SERVERNAME, wait_for
 from tests.system.partial_failures.workload import MAX_GAP_S, Workload
@@ -69,7 +69,7 @@ def test_installed_application_keeps_seat_through_handover_and_failback(triad, w
 
 def test_released_clients_cause_handover(triad, watch):
     triad.start()
-    workload = Workload(triad, source=released(RELEASE_0_8_0))
+    workload = Workload(triad, source=release_source(RELEASE_0_8_0))
     block_license_port(triad.primary, *triad.clients)
     watch(workload).assert_served(MAX_GAP_S)
     assert triad.secondary.is_master()
@@ -116,7 +116,7 @@ def test_master_behind_tcp_proxy_stays_until_its_proxy_fails(triad, watch):
 @pytest.mark.parametrize("ttl_s", [60])
 def test_master_does_not_hand_over_to_released_secondary(triad):
     """That release reports no stranded clients, but it still takes over after a crash."""
-    triad.secondary.environment["PYTHONPATH"] = str(released(RELEASE_0_8_0).folder)
+    triad.secondary.environment["PYTHONPATH"] = str(release_source(RELEASE_0_8_0).directory)
     triad.start()
     assert "palserver/0.8.0" in triad.secondary.output
     workload = Workload(triad)

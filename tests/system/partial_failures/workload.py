@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.support.etcd.cluster import RestartableProcess
-from tests.support.releases import TODAY
+from tests.support.releases import CURRENT_SOURCE
 from tests.system.partial_failures.triad import POLL_INTERVAL_S, POOL_SEATS, SERVERNAME, wait_for
 
 MAX_GAP_S = 30
@@ -43,12 +43,14 @@ class Outcome(NamedTuple):
 class Workload:
     """Starts the applications on a client machine. They run until the triad is closed."""
 
-    def __init__(self, triad, *, host="pc1", source=TODAY, servers=SERVERNAME, seats=POOL_SEATS):
+    def __init__(
+        self, triad, *, host="pc1", source=CURRENT_SOURCE, servers=SERVERNAME, seats=POOL_SEATS
+    ):
         self._ttl_s = triad.ttl_s
         script = Path(__file__).with_name("applications.py")
         command = triad.network.machines[host].command(sys.executable, script, servers, seats)
         self._program = RestartableProcess(command, triad.directory / host)
-        self._program.environment = triad.client_settings | {"PYTHONPATH": str(source.folder)}
+        self._program.environment = triad.client_settings | {"PYTHONPATH": str(source.directory)}
         triad.cleanup.callback(self._program.kill)
         self._program.restart()
         wait_for(lambda: self.times_of("granted") or self.times_of("failed"), "the first checkout")

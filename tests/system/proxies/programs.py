@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 
 PASSWORD = "open-sesame"  # noqa: S105 - of these tests
 
@@ -48,7 +48,7 @@ def running(name, options, configuration):
             yield port, log
         finally:
             process.kill()
-            process.wait(LIMIT_S)
+            process.wait(WAIT_TIMEOUT_S)
 
 
 def tinyproxy(more=""):

@@ -11,7 +11,12 @@ import trustme
 import palclient
 from fakeserver import FakeTriad
 from palclient import AsyncClient, Client, NoServerReachable
-from tests.support.processes.children import BRISK_S, LIMIT_S, Child, wait_until
+from tests.support.processes.children import (
+    FAST_HEARTBEAT_S,
+    WAIT_TIMEOUT_S,
+    PythonProcess,
+    wait_until,
+)
 from tests.support.stubs import faulty_servers
 from tests.system.proxies.programs import PASSWORD, haproxy, tinyproxy
 
@@ -22,9 +27,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.real]
 def triad(request, monkeypatch):
     """Run a triad that the environment trusts."""
     with FakeTriad(
-        features={"X": 20}, tls=request.param == "tls", ttl_s=30.0, heartbeat_s=BRISK_S
+        features={"X": 20}, tls=request.param == "tls", ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         if request.param == "tls":
             monkeypatch.setenv("PALCLIENT_CAFILE", str(triad.ca_file))
         yield triad
@@ -44,8 +49,8 @@ def test_a_seat_is_kept_through_a_failover(triad):
     """The proxy answers for the dead master, and passes the parked requests on."""
     with tinyproxy() as (port, log), Client(triad.servername, proxy=url(port)) as client:
         with client.checkout("X") as lease:
-            triad.wait_until_serving(LIMIT_S).kill()
-            client.checkout("X", timeout=LIMIT_S).checkin()
+            triad.wait_until_serving(WAIT_TIMEOUT_S).kill()
+            client.checkout("X", timeout=WAIT_TIMEOUT_S).checkin()
             lease._session.leases.make_all_due(0)
             wait_until(lambda: client.counters.renewals, "the lease is renewed")
             lease.ensure_held()
@@ -85,12 +90,12 @@ def test_the_ini_file_routes_the_commands_and_its_password_stays_there(triad, tm
             ("config", "--json", "--ini", False),
         ):
             before = passed(log)
-            with Child(
+            with PythonProcess(
                 "palclient", *command, str(ini), module=True, environment=environment
             ) as run:
-                assert run.end() == 0, (run.said, run.complained)
+                assert run.wait_for_exit() == 0, (run.stdout_lines, run.stderr)
             assert (passed(log) > before) is asks
-            said += f"{run.said}{run.complained}"
+            said += f"{run.stdout_lines}{run.stderr}"
         palclient.checkout("X", ini=ini).checkin()
         assert passed(log) > before
     with zipfile.ZipFile(bundle) as file:
@@ -131,7 +136,7 @@ def test_a_proxy_may_itself_speak_tls(triad, tmp_path, monkeypatch):
     with tinyproxy() as (inner, _), haproxy([inner], "tcp", bind=f"ssl crt {pem}") as (port, _):
         proxy = url(port).replace("http:", "https:")
         with Client(triad.servername, proxy=proxy) as client:
-            detail = client.status(timeout=LIMIT_S).nodes[0].detail
+            detail = client.status(timeout=WAIT_TIMEOUT_S).nodes[0].detail
             assert f"{port}: its certificate has an unknown issuer" in detail
         monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
         with Client(triad.servername, proxy=proxy) as client, client.checkout("X") as lease:

@@ -10,8 +10,8 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client, NoServerReachable, Verdict, doctor
-from tests.support.processes.children import BRISK_S, LIMIT_S, wait_until
-from tests.support.processes.servers import PalServer, Wire
+from tests.support.processes.children import FAST_HEARTBEAT_S, WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.servers import ProtocolClient, ServerProcess
 from tests.system.proxies.programs import haproxy, nginx
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]
@@ -22,8 +22,8 @@ ALIAS = "licenses.corp.test"
 @pytest.fixture
 def triad():
     """Run a triad."""
-    with FakeTriad(features={"F": 5}, ttl_s=30.0, heartbeat_s=BRISK_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+    with FakeTriad(features={"F": 5}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
@@ -31,9 +31,9 @@ def triad():
 def master_port(request, tmp_path):
     """Run each kind of server."""
     if request.param == "fakeserver":
-        yield request.getfixturevalue("triad").wait_until_serving(LIMIT_S).port
+        yield request.getfixturevalue("triad").wait_until_serving(WAIT_TIMEOUT_S).port
     else:
-        with PalServer(tmp_path) as server:
+        with ServerProcess(tmp_path) as server:
             server.start()
             yield server.port
 
@@ -53,12 +53,15 @@ def test_an_alias_gets_a_seat_without_a_setting(master_port, monkeypatch):
             with Client(f"{port}@{ALIAS}") as client, client.checkout("F") as lease:
                 assert lease.valid
             for host, status in (("192.0.2.9:27000", 200), (ALIAS, 403)):
-                assert Wire(port).ask("GET", "/v1/usage", headers={"Host": host}).status == status
+                assert (
+                    ProtocolClient(port).request("GET", "/v1/usage", headers={"Host": host}).status
+                    == status
+                )
 
 
 def complaints(servers):
     """Return the verdict of the doctor for each reason that it finds."""
-    checks = doctor(servers=servers, timeout=LIMIT_S).checks
+    checks = doctor(servers=servers, timeout=WAIT_TIMEOUT_S).checks
     return {check.reason: check.verdict for check in checks if check.reason}
 
 
@@ -81,7 +84,10 @@ def test_a_balancer_that_takes_turns_gives_seats_and_only_a_warning(mode, triad)
     with haproxy([node.port for node in triad.nodes], mode) as (port, _):
         for _ in range(3):
             assert complaints(f"{port}@127.0.0.1") == {"one-address": Verdict.WARNING}
-        with Client(f"{port}@127.0.0.1") as client, client.checkout("F", timeout=LIMIT_S) as lease:
+        with (
+            Client(f"{port}@127.0.0.1") as client,
+            client.checkout("F", timeout=WAIT_TIMEOUT_S) as lease,
+        ):
             assert lease.valid
 
 
@@ -92,10 +98,10 @@ def test_the_balancer_of_the_manual_keeps_a_seat_through_a_failover(triad):
     assert checks
     with (
         haproxy([node.port for node in triad.nodes], more="\n".join(checks)) as (port, _),
-        Client(f"{port}@127.0.0.1", timeout=LIMIT_S) as client,
+        Client(f"{port}@127.0.0.1", timeout=WAIT_TIMEOUT_S) as client,
         client.checkout("F") as lease,
     ):
-        triad.wait_until_serving(LIMIT_S).kill()
+        triad.wait_until_serving(WAIT_TIMEOUT_S).kill()
         client.checkout("F").checkin()
         renewals = client.counters.renewals
         lease._session.leases.make_all_due(0)

@@ -8,14 +8,14 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.support.probing import wait_for
-from tests.support.processes.children import BRISK_S
+from tests.support.processes.children import FAST_HEARTBEAT_S
 
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[FakeTriad]:
     """One triad for all tests of a module."""
     # No client renews leases here.
-    with FakeTriad(features={"X": 5, "Y": 2}, ttl_s=30.0, heartbeat_s=BRISK_S) as triad:
+    with FakeTriad(features={"X": 5, "Y": 2}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         yield triad
 
 

@@ -28,7 +28,7 @@ from palserver.model.requests import Request
 from palserver.wire.codec import Refused
 from tests.integration.fakeserver.faults.outside import answers
 from tests.support.probing import LIMIT_S, ask_node
-from tests.support.processes.children import STEADY_S
+from tests.support.processes.children import SLOW_HEARTBEAT_S
 
 pytestmark = pytest.mark.real
 
@@ -144,7 +144,7 @@ class Moved:
 def test_a_fault_that_a_test_defines_is_played(monkeypatch: pytest.MonkeyPatch) -> None:
     """docs/project/add-a-fault.md: a fault needs one file and one line."""
     monkeypatch.setitem(FAULTS, "moved", Moved)
-    with FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=STEADY_S) as triad:
+    with FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         with pytest.raises(ValueError, match="moved requires to"):
             triad.primary.play("moved")

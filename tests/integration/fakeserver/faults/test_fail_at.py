@@ -16,7 +16,7 @@ from fakeserver import FakeNode, FakeTriad, FakeTriadError
 from fakeserver.faults.failpoints import PLACES
 from fakeserver.runtime.clock import now_s
 from tests.support.probing import ASKED, LIMIT_S, ask_node, wait_for
-from tests.support.processes.children import BRISK_S
+from tests.support.processes.children import FAST_HEARTBEAT_S
 
 pytestmark = pytest.mark.real
 
@@ -156,12 +156,12 @@ def test_a_node_is_killed_during_a_handover(place: str, role: str) -> None:
     The other one keeps the seat, and serves when there is a quorum.
     """
     name = str(uuid.uuid4())
-    with FakeTriad(features={"X": 5}, ttl_s=30.0, heartbeat_s=BRISK_S) as triad:
+    with FakeTriad(features={"X": 5}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         assert put(triad.primary, name) == 201
         (serving,) = triad.journal.named("serving")
         wait_for(
-            lambda: now_s() > serving.at_s + 3 * BRISK_S,
+            lambda: now_s() > serving.at_s + 3 * FAST_HEARTBEAT_S,
             "three heartbeats, after which both directions of each link are known to be whole",
         )
         triad.node(role).fail_at(place)

@@ -13,9 +13,13 @@ import pytest
 from palclient import __version__
 from tests.support.ports import free_ports
 from tests.support.processes.children import ROOT
-from tests.support.processes.console import Visitor
-from tests.support.processes.guides import Reader, answer, run_a_license_server
-from tests.support.processes.servers import HOST, Wire
+from tests.support.processes.console import ConsoleClient
+from tests.support.processes.guides import (
+    GuideRunner,
+    follow_and_check_server_guide,
+    issue_requested_license,
+)
+from tests.support.processes.servers import HOST, ProtocolClient
 from tests.support.systems import needs_linux
 
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(900)]
@@ -66,19 +70,19 @@ def test_both_programs_start(bundle):
 def test_run_a_license_server(bundle, tmp_path):
     """The command of the unit serves, and loads nothing of the Python that has built it."""
     with ExitStack() as stack:
-        reader = Reader(bundle, tmp_path, stack)
-        run_a_license_server(reader)
-        assert f"\nExecStart={bundle}/palserver run " in reader.unit
-        loaded = Path(f"/proc/{reader.server.pid}/maps").read_text().splitlines()
+        guide_runner = GuideRunner(bundle, tmp_path, stack)
+        follow_and_check_server_guide(guide_runner)
+        assert f"\nExecStart={bundle}/palserver run " in guide_runner.systemd_unit
+        loaded = Path(f"/proc/{guide_runner.server.pid}/maps").read_text().splitlines()
         of_python = [each for each in loaded if "python3" in each]
         assert of_python
         assert all(str(bundle) in each for each in of_python)
-        reader.run(reader.unit.partition("ExecReload=")[2].partition("\n")[0])
-        reader.run("palclient doctor --servers 27000@lic1")
+        guide_runner.run(guide_runner.systemd_unit.partition("ExecReload=")[2].partition("\n")[0])
+        guide_runner.run("palclient doctor --servers 27000@lic1")
         # A command gets its own libraries, also if it is a program of the bundle.
         hold = "palclient exec SKETCH --servers 27000@lic1 --"
-        assert "LD_LIBRARY_PATH" not in reader.run(f"{hold} env")
-        assert __version__ in reader.run(f"{hold} palserver --version")
+        assert "LD_LIBRARY_PATH" not in guide_runner.run(f"{hold} env")
+        assert __version__ in guide_runner.run(f"{hold} palserver --version")
 
 
 @needs_linux("etcd")
@@ -102,9 +106,9 @@ def test_it_finds_etcd_beside_itself(bundle, tmp_path):
 def test_the_windows_service(bundle, tmp_path):
     """It needs an administrator. The second installation replaces the first."""
     server, client, site = bundle / "palserver.exe", bundle / "palclient.exe", tmp_path / "site"
-    wire, name = Wire(free_ports(1)[0]), f"v{uuid.uuid4().hex[:9]}"
+    wire, name = ProtocolClient(free_ports(1)[0]), f"v{uuid.uuid4().hex[:9]}"
     run(server, "init", site, "--name", HOST, "--port", wire.port)
-    key, text = answer(site / "request.json", name)
+    key, text = issue_requested_license(site / "request.json", name)
     (site / "license.dat").write_text(text)
     state = "--state-dir", tmp_path / "state"
     install = "service", "--install", "--name", name, "--license", site, *state
@@ -114,8 +118,8 @@ def test_the_windows_service(bundle, tmp_path):
         assert "a seat" in run(
             client, *hold, "--timeout", LIMIT_S, "--", "cmd", "/c", "echo a seat"
         )
-        grant = wire.take(feature="SKETCH").body
-        assert "SKETCH" in Visitor(wire).get("/").body
+        grant = wire.checkout(feature="SKETCH").body
+        assert "SKETCH" in ConsoleClient(wire).get("/").body
         run(server, *install)
         assert wire.renews(grant["id"])
         assert json.loads(run(server, "reread", "--json", *state))

@@ -14,8 +14,8 @@ import pytest
 from palclient import checkout
 from tests.support.ports import free_ports
 from tests.support.processes.children import wait_until
-from tests.support.processes.guides import EVALUATION_BLOCKS, answer
-from tests.support.processes.servers import HOST, Wire
+from tests.support.processes.guides import EVALUATION_BLOCK_COUNT, issue_requested_license
+from tests.support.processes.servers import HOST, ProtocolClient
 from tools.markdown import ROOT, blocks
 
 GUEST = Path(os.environ.get("GUEST", ""))
@@ -90,7 +90,7 @@ def guest(archive, tmp_path):
     image, (port,) = tmp_path / "disk", free_ports(1)
     subprocess.run(["mke2fs", "-q", "-t", "ext4", "-d", GUEST / "root", image, "2G"], check=True)
     made = Guest(image, port)
-    made.wire = Wire(port)
+    made.wire = ProtocolClient(port)
     with made.qemu:
         try:
             made.read()
@@ -112,17 +112,17 @@ def wait_until_served(guest):
 
 def test_three_commands_give_a_service_that_survives_a_reboot(guest):
     """And a crash. The client is outside the guest, and checks the signatures."""
-    page = blocks(ROOT / "docs/howto/run-a-server.md")[EVALUATION_BLOCKS:]
+    page = blocks(ROOT / "docs/howto/run-a-server.md")[EVALUATION_BLOCK_COUNT:]
     guest.run("! command -v python3")
     guest.run(page[0].text)
-    key, text = answer(guest.run("cat /etc/palserver/request.json").encode())
+    key, text = issue_requested_license(guest.run("cat /etc/palserver/request.json").encode())
     guest.run(f"cat > /etc/palserver/license.dat <<'LICENSE'\n{text}LICENSE")
     assert "Created the account palserver" in guest.run(page[1].text)
 
     wire = guest.wire
     with checkout("SKETCH", servers=wire.servername, publisher_keys=[key], timeout=LIMIT_S):
         assert wire.pool("SKETCH")["in_use"] == 1
-    grant = wire.take(feature="SKETCH").body
+    grant = wire.checkout(feature="SKETCH").body
 
     guest.send("systemctl reboot")
     guest.read()

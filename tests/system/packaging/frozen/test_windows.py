@@ -9,8 +9,8 @@ import subprocess
 
 import pytest
 
-from tests.support.processes.children import ROOT, Child
-from tests.support.processes.virtual_screen import need, virtual_screen
+from tests.support.processes.children import ROOT, PythonProcess
+from tests.support.processes.virtual_screen import require_gui, virtual_screen
 from tests.system.gui.journey import publisher, travel
 from tests.system.gui.programs import EXAMPLES, User
 
@@ -79,7 +79,7 @@ def frozen(request, tmp_path_factory):
 
 @pytest.mark.parametrize("scale", [1, 2])
 def test_from_the_trial_by_a_key_to_a_borrowed_seat(frozen, scale, local_license, tmp_path):
-    need(None, "xdotool")
+    require_gui(None, "xdotool")
     kind, folder = frozen
     with virtual_screen(scale) as screen, publisher(tmp_path, local_license) as world:
         (folder / "_internal/trial.lic").write_bytes(world.trial)
@@ -98,8 +98,8 @@ def test_from_the_trial_by_a_key_to_a_borrowed_seat(frozen, scale, local_license
             [WINE, "python", "-c", "import time; time.sleep(1800)"], env=os.environ | environment
         )
         try:
-            with Child(RELAY, *program, environment=environment) as child:
-                assert child.wait_for("console") == "console None"
+            with PythonProcess(RELAY, *program, environment=environment) as child:
+                assert child.wait_for_line("console") == "console None"
                 travel(User(child, kind, screen, f"Windows-{kind}-x{scale}"), world)
             # The program has ended, and support still gets the details.
             assert "Feature: SKETCH" in wine("python", "-c", PASTE, environment=environment)

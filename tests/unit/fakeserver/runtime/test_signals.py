@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.processes.children import Child
+from tests.support.processes.children import PythonProcess
 
 pytestmark = pytest.mark.real
 
@@ -29,6 +29,6 @@ sys.exit(main(["triad"]))
 
 def test_a_signal_in_the_middle_of_the_wait_ends_the_triad() -> None:
     """The handler must not need a lock that the interrupted code holds."""
-    with Child(SIGNAL_WHILE_WAITING) as child:
-        child.wait_for("Control")
-        assert child.end() == 0
+    with PythonProcess(SIGNAL_WHILE_WAITING) as child:
+        child.wait_for_line("Control")
+        assert child.wait_for_exit() == 0

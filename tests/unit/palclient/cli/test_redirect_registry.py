@@ -10,7 +10,7 @@ from palclient.cli import main
 from palclient.platforms import registry as system
 from palclient.redirect.registry_edit import plan_value_change
 from palclient.redirect.request import ServerNameEditOptions
-from tests.support.releases import RELEASES, home, released
+from tests.support.releases import RELEASES, home_environment, release_source
 from tests.support.stubs.registry import (
     ANN,
     BOB,
@@ -35,7 +35,7 @@ def registry(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for name in [each for each in os.environ if each.endswith("_LICENSE_FILE")]:
         monkeypatch.delenv(name)
-    for name, value in home(tmp_path).items():
+    for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
     Path("a.ini").write_bytes(INI)
     stand_in = StandIn()
@@ -225,7 +225,7 @@ def test_a_release_refuses_a_journal_with_values(registry, tmp_path, commit):
     assert main(["redirect", "a.ini", "--to", NEW, "--journal", "j.jsonl"]) == redirect() == 0
     before = [Path(name).read_bytes() for name in ("a.ini", "j.jsonl")]
     with pytest.raises(AssertionError, match=r"line [45]: this is (no|not a) journal"):
-        released(commit).run("command", "redirect", "--undo", "j.jsonl", cwd=tmp_path)
+        release_source(commit).run("command", "redirect", "--undo", "j.jsonl", cwd=tmp_path)
     assert [Path(name).read_bytes() for name in ("a.ini", "j.jsonl")] == before
 
 

@@ -12,7 +12,7 @@ from palclient.redirect.worker_pool import (
     TimeoutResult,
     TimeoutWorkerPool,
 )
-from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -27,7 +27,7 @@ def hang(monkeypatch):
 
     def hang(until=is_over):
         own.job.started_at = monotonic()
-        until.wait(LIMIT_S)
+        until.wait(WAIT_TIMEOUT_S)
 
     monkeypatch.setattr(worker_pool, "_RunningJob", Job)
     yield hang
@@ -118,7 +118,7 @@ def test_threads_that_have_ended_do_not_count_towards_the_limit(hang):
         results[task] = result
         if task in threads.keys() & answers:
             answers[task].set()
-            threads[task].join(LIMIT_S)
+            threads[task].join(WAIT_TIMEOUT_S)
     assert results == dict.fromkeys("abcd", TimeoutResult(was_attempted=True)) | {"z": "z"}
 
 

@@ -3,12 +3,12 @@
 import threading
 
 from palclient.runtime.background import BackgroundCall
-from tests.support.processes.children import LIMIT_S, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 
 
 def test_a_seat_that_arrives_just_after_cancel_is_discarded():
     arrives, discarded = threading.Event(), []
-    call = BackgroundCall(lambda: arrives.wait(LIMIT_S) and "seat", discarded.append)
+    call = BackgroundCall(lambda: arrives.wait(WAIT_TIMEOUT_S) and "seat", discarded.append)
     call.cancel()
     arrives.set()
     wait_until(lambda: call.is_done, "the call ends")

@@ -8,7 +8,7 @@ import pytest
 
 from palclient.runtime import reusable_thread
 from palclient.runtime.reusable_thread import Job, submit_job
-from tests.support.processes.children import LIMIT_S, Child
+from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess
 
 
 @pytest.fixture(autouse=True)
@@ -20,13 +20,13 @@ def run_job():
     """Return the thread that has run a job."""
     threads = SimpleQueue()
     submit_job(Job(lambda: None, lambda: threads.put(threading.current_thread())), "test")
-    return threads.get(timeout=LIMIT_S)
+    return threads.get(timeout=WAIT_TIMEOUT_S)
 
 
 def test_a_thread_is_reused_unless_it_hangs():
     first, release = run_job(), threading.Event()
     assert run_job() is first
-    submit_job(Job(lambda: release.wait(2 * LIMIT_S), lambda: None), "test")
+    submit_job(Job(lambda: release.wait(2 * WAIT_TIMEOUT_S), lambda: None), "test")
     try:
         assert run_job() is not first
     finally:
@@ -36,7 +36,7 @@ def test_a_thread_is_reused_unless_it_hangs():
 def test_an_idle_thread_exits(monkeypatch):
     monkeypatch.setattr(reusable_thread, "IDLE_S", 0.01)
     thread = run_job()
-    thread.join(LIMIT_S)
+    thread.join(WAIT_TIMEOUT_S)
     assert not thread.is_alive()
     assert run_job() is not thread
 
@@ -62,6 +62,6 @@ if os.fork():
 else:
     raise SystemExit(not run_job())
 """
-    with Child(program) as child:
-        assert child.wait_for("status").split() == ["status", "0"]
-        assert child.process.wait(LIMIT_S) == 0
+    with PythonProcess(program) as child:
+        assert child.wait_for_line("status").split() == ["status", "0"]
+        assert child.process.wait(WAIT_TIMEOUT_S) == 0

@@ -15,8 +15,8 @@ from palserver.config.host import machine
 from palserver.config.message_context import replace_flags_with_ini_keys
 from palserver.process import LicenseServer, load_server_files
 from tests.support.privileges import as_nobody, open_folder
-from tests.support.processes.console import Visitor
-from tests.support.processes.servers import HOST, PalServer
+from tests.support.processes.console import ConsoleClient
+from tests.support.processes.servers import HOST, ServerProcess
 from tests.support.simulated.configured_server import (
     ACCESS_KEY,
     poll_file_warnings,
@@ -272,13 +272,13 @@ def test_orders_that_are_too_large_together_are_named(site, check, number, limit
 
 @pytest.mark.real
 def test_the_console_says_which_alias_to_add(ini):
-    with PalServer(ini.parent) as server:
+    with ServerProcess(ini.parent) as server:
         server.start("--config", write_settings(ini))
-        visitor = Visitor(server, host=f"lic1.corp.example:{server.port}")
+        visitor = ConsoleClient(server, host=f"lic1.corp.example:{server.port}")
         page = visitor.get()
         assert page.status == 403
         assert "add alias = lic1.corp.example to palserver.ini" in page.body
-        assert "alias = NAME" in Visitor(server, host="a;b").get().body
+        assert "alias = NAME" in ConsoleClient(server, host="a;b").get().body
         write_settings(ini, "alias = lic1.corp.example")
-        assert server.command("reread").returncode == 0
+        assert server.run_command("reread").returncode == 0
         assert visitor.get().status == 200

@@ -14,7 +14,7 @@ from palserver.model.timing import min_ttl_for_failover_s
 from palserver.triad.configuration import etcd_lease_ttl_s, min_safe_ttl_s
 from tests.support.etcd.cluster import free_port
 from tests.support.processes.children import ROOT
-from tests.support.processes.servers import palserver
+from tests.support.processes.servers import run_palserver
 
 
 def license_of(folder, *hosts):
@@ -43,7 +43,7 @@ def test_run_refuses(tmp_path, servers, flags, said):
     """Before it asks etcd."""
     flags = flags.replace("HERE", f"127.0.0.1:{free_port()}").split()
     given = license_of(tmp_path, *["127.0.0.1"] * servers)
-    done = palserver("run", given, "--node=primary", "--state-dir", tmp_path / "state", *flags)
+    done = run_palserver("run", given, "--node=primary", "--state-dir", tmp_path / "state", *flags)
     assert done.returncode == 2
     assert said in done.stderr
 

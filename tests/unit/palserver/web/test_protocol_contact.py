@@ -8,7 +8,7 @@ import pytest
 
 from palserver.model.problems import ApiResponse
 from palserver.web import protocol
-from tests.support.processes.servers import new_id
+from tests.support.processes.servers import new_checkout_id
 
 CHECKOUT = {"feature": "F", "version": "1.0", "count": 1, "holder": {"user": "bo", "host": "pc1"}}
 
@@ -39,7 +39,7 @@ def test_checkout_on_old_connection_counts_only_if_master_delays_it(
     endpoint = protocol.LicenseApiEndpoint(node, Mock(wait_for_admission=wait_for_admission))
     scope = {
         "method": "PUT",
-        "path": f"/v1/checkouts/{new_id()}",
+        "path": f"/v1/checkouts/{new_checkout_id()}",
         "query_string": b"",
         "headers": [],
         "client": ("127.0.0.1", 50000),
