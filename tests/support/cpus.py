@@ -16,7 +16,7 @@ def count_cpus(root=Path("/")):
 
 
 def count_workers(extra, root=Path("/")):
-    """Return the size of a pool that has ``extra`` workers for tests that mostly wait."""
+    """Return one worker per CPU plus ``extra`` for tests that mostly wait, up to the maximum."""
     return min(count_cpus(root) + extra, WORKER_LIMIT)
 
 
@@ -28,7 +28,8 @@ def _read_quotas(root):
             group = Path(line.split(":", 2)[2].lstrip("/"))
             groups |= {group, *group.parents}
     for group in groups:
-        v2, v1 = root / "sys/fs/cgroup" / group, root / "sys/fs/cgroup/cpu" / group
+        v2 = root / "sys/fs/cgroup" / group
+        v1 = root / "sys/fs/cgroup/cpu" / group
         for files in ([v2 / "cpu.max"], [v1 / "cpu.cfs_quota_us", v1 / "cpu.cfs_period_us"]):
             with suppress(OSError, ValueError):  # no limit is "max" in v2, and -1 in v1
                 quota, period = map(int, " ".join(map(Path.read_text, files)).split())

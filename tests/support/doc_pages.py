@@ -1,7 +1,7 @@
-"""Compare reports that a reference page shows with those that the code gives for the same file.
+"""Check that the example output in the reference pages matches what the code produces.
 
-A block of a kind such as ``license`` is a file, and the ``text`` block after it is the report.
-``PALCLIENT_REWRITE=1`` in the environment writes the reports; read the difference.
+An example is a fenced block with an input file, in a language such as ``license``, followed by a
+``text`` block with the output. ``PALCLIENT_REWRITE=1`` updates the output; review the diff.
 """
 
 from __future__ import annotations
@@ -13,27 +13,32 @@ from pathlib import Path
 
 REFERENCE = Path(__file__).parents[2] / "docs" / "reference"
 MESSAGES = Path(__file__).parents[1] / "project" / "docs" / "messages"
-"""More examples than a reader of the manual needs, on pages of the same names."""
+"""Further examples that would clutter the reference, on pages with the same names."""
 
 
-def examples(name: str, kind: str) -> list[str]:
-    """Return the files that the pages of this name show, those of the manual first."""
-    text = "".join((folder / name).read_text("utf-8") for folder in (REFERENCE, MESSAGES))
-    return [match["file"] for match in _pattern(kind).finditer(text)]
+def examples(page_name: str, language: str) -> list[str]:
+    """Return the example input files of a reference page, then those of its supplement."""
+    text = "".join(
+        (directory / page_name).read_text("utf-8") for directory in (REFERENCE, MESSAGES)
+    )
+    return [match["file"] for match in _example_pattern(language).finditer(text)]
 
 
-def check_page(name: str, kind: str, say: Callable[[str], str]) -> None:
-    """Fail if a report on these pages is not what ``say`` returns for the file before it."""
-    for path in (REFERENCE / name, MESSAGES / name):
+def check_page(page_name: str, language: str, render_output: Callable[[str], str]) -> None:
+    """Assert that each example's documented output is ``render_output`` of its input."""
+    for path in (REFERENCE / page_name, MESSAGES / page_name):
         page = path.read_text("utf-8")
-        now = _pattern(kind).sub(
-            lambda match: f"```{kind}\n{match['file']}```\n\n```text\n{say(match['file'])}```\n",
+        regenerated = _example_pattern(language).sub(
+            lambda match: (
+                f"```{language}\n{match['file']}```\n\n```text\n{render_output(match['file'])}```\n"
+            ),
             page,
         )
         if os.environ.get("PALCLIENT_REWRITE"):
-            path.write_text(now, "utf-8", newline="\n")
-        assert now == page
+            path.write_text(regenerated, "utf-8", newline="\n")
+        assert regenerated == page
 
 
-def _pattern(kind: str) -> re.Pattern[str]:
-    return re.compile(rf"```{kind}\n(?P<file>.*?)```\n\n```text\n(?P<text>.*?)```\n", re.DOTALL)
+def _example_pattern(language: str) -> re.Pattern[str]:
+    """Match a Markdown code block with an input file, and the ``text`` block with its output."""
+    return re.compile(rf"```{language}\n(?P<file>.*?)```\n\n```text\n(?P<text>.*?)```\n", re.DOTALL)

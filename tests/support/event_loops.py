@@ -16,7 +16,7 @@ NewLoop = Callable[[], asyncio.AbstractEventLoop]
 
 
 class BlindLoop(asyncio.SelectorEventLoop):
-    """Supports no add_reader and add_writer, like the default loop on Windows."""
+    """A loop without add_reader and add_writer, like the default loop on Windows."""
 
     def add_reader(self, *_: object) -> NoReturn:
         """Raise like asyncio's Proactor loop."""
@@ -28,16 +28,16 @@ class BlindLoop(asyncio.SelectorEventLoop):
 
 
 def qt_loop() -> asyncio.AbstractEventLoop:
-    """Create the loop of PySide6, which runs on that of Qt."""
-    core = importlib.import_module("PySide6.QtCore").QCoreApplication
-    application = core.instance() or core([])
-    new_loop = importlib.import_module("PySide6.QtAsyncio").QAsyncioEventLoop
-    loop: asyncio.AbstractEventLoop = new_loop(application)
+    """Create PySide6's asyncio loop, which runs on Qt's event loop."""
+    application_class = importlib.import_module("PySide6.QtCore").QCoreApplication
+    application = application_class.instance() or application_class([])
+    loop_class = importlib.import_module("PySide6.QtAsyncio").QAsyncioEventLoop
+    loop: asyncio.AbstractEventLoop = loop_class(application)
     return loop
 
 
 def uvloop_loop() -> asyncio.AbstractEventLoop:
-    """Create a uvloop loop, which is no subclass of asyncio's."""
+    """Create a uvloop loop, which does not inherit from asyncio's selector loop."""
     import uvloop
 
     loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
@@ -77,9 +77,9 @@ KINDS = [
 ]
 
 
-def run_on(new_loop: NewLoop, main: Coroutine[Any, Any, Result]) -> Result:
-    """Run ``main`` like ``asyncio.run``, on a loop of this kind."""
-    with asyncio.Runner(loop_factory=new_loop) as runner:
+def run_on(loop_factory: NewLoop, main: Coroutine[Any, Any, Result]) -> Result:
+    """Run ``main`` like ``asyncio.run``, on a loop from ``loop_factory``."""
+    with asyncio.Runner(loop_factory=loop_factory) as runner:
         return runner.run(main)
 
 

@@ -17,31 +17,36 @@ ASKED = {"feature": "X", "version": "0", "count": 1, "holder": HOLDER, "nonce": 
 def ask(
     node: FakeNode, method: str, path: str, body: object = None, **headers: str
 ) -> tuple[int, dict[str, Any]]:
-    """Send one request to a node and return the reply."""
+    """Send one request to a node; return the response's status and JSON body."""
     connection = http.client.HTTPConnection(node.host, node.port, timeout=LIMIT_S)
     try:
         connection.request(
             method, path, body=None if body is None else json.dumps(body), headers=headers
         )
-        reply = connection.getresponse()
-        return reply.status, json.loads(reply.read())
+        response = connection.getresponse()
+        return response.status, json.loads(response.read())
     finally:
         connection.close()
 
 
-def take_seat(node: FakeNode, name: str, *, after_term: int = 0) -> tuple[int, dict[str, Any]]:
-    """Check out one seat of X as ``name``, parked until a master's term is above ``after_term``."""
+def take_seat(
+    node: FakeNode, checkout_id: str, *, after_term: int = 0
+) -> tuple[int, dict[str, Any]]:
+    """Request one seat of feature X; return the response's status and JSON body.
+
+    The request long-polls for up to 10 s, until there is a master with a term above ``after_term``.
+    """
     return ask(
         node,
         "PUT",
-        f"/v1/checkouts/{name}",
+        f"/v1/checkouts/{checkout_id}",
         ASKED,
         **{"Prefer": "wait=10", "After-Term": str(after_term)},
     )
 
 
 def in_use(triad: FakeTriad) -> int:
-    """Return the number of seats of X in use, as reported by the master."""
+    """Return the number of seats in use in the triad's only pool, as reported by the master."""
     (pool,) = triad.usage()["features"]
     return int(pool["in_use"])
 

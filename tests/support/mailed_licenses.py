@@ -1,7 +1,7 @@
-"""What holds for the repair of a mailed license and for ``install_license``, whatever the input.
+"""Invariants of repairing and installing licenses that were damaged by email, for fuzzing.
 
-Random bytes never carry a valid signature, so an input is also read as a list of mishaps that
-befall a signed license. The work is counted in function calls, which no busy machine changes.
+Random bytes never carry a valid signature, so the fuzz input selects corruptions to apply to a
+signed license. Work is measured in function calls, which do not depend on the machine's load.
 """
 
 import cProfile
@@ -22,112 +22,125 @@ from palclient.licenses.file.text_signing import sign_license
 from palclient.licenses.local_merge import list_valid_signatures
 
 # The same key in each run, so that an input that has failed fails again.
-_PRIVATE = Ed25519PrivateKey.from_private_bytes(bytes(32))
-KEY = SigningKey(private=_PRIVATE, public=_PRIVATE.public_key().public_bytes_raw())
+_PRIVATE_KEY = Ed25519PrivateKey.from_private_bytes(bytes(32))
+KEY = SigningKey(private=_PRIVATE_KEY, public=_PRIVATE_KEY.public_key().public_bytes_raw())
 TERMS = 'acme 1.0 permanent uncounted HOSTID=ANY NOTICE="Soci\xe9t\xe9 M\xfcller, second floor"'
 SOLD = sign_license("\n".join(f"FEATURE {name} {TERMS}" for name in "ABC"), KEY)
 PRESENT = sign_license(f"FEATURE OLD {TERMS}", KEY)
 SOLD_SIGNS, PRESENT_SIGNS = (
-    list_valid_signatures(read_license_file(e.encode())) for e in (SOLD, PRESENT)
+    list_valid_signatures(read_license_file(text.encode())) for text in (SOLD, PRESENT)
 )
 
-# A hundredth of the real limit, so that many inputs reach it and still end soon.
+# A hundredth of the real limit, so that many inputs reach it and still finish quickly.
 GUESSING_LIMIT = line_restorer.MAX_GUESSED_CHARACTERS // 100
 CALLS_PER_GUESSED_CHARACTER = 6
 CALLS_PER_BYTE = 200
 
 MISHAPS = (
-    lambda text, at: text[at:],
-    lambda text, at: text[: len(text) - at],
-    lambda text, at: text[:at] + text[at + 1 :],
-    lambda text, at: f"{text[:at]}\n{text[at:]}",
-    lambda text, at: text[:at] + "\xe9 b\n" * 60 + text[at:],
-    lambda text, at: text[:at] + text[at:].replace("\n", " "),
-    lambda text, at: text[:at] + text[at:].replace(" ", "\xa0"),
-    lambda text, at: text[:at] + text[at:].replace("\n", "\r\n\r\n"),
+    lambda text, offset: text[offset:],
+    lambda text, offset: text[: len(text) - offset],
+    lambda text, offset: text[:offset] + text[offset + 1 :],
+    lambda text, offset: f"{text[:offset]}\n{text[offset:]}",
+    lambda text, offset: text[:offset] + "\xe9 b\n" * 60 + text[offset:],
+    lambda text, offset: text[:offset] + text[offset:].replace("\n", " "),
+    lambda text, offset: text[:offset] + text[offset:].replace(" ", "\xa0"),
+    lambda text, offset: text[:offset] + text[offset:].replace("\n", "\r\n\r\n"),
     lambda text, _: text.replace('="', "=\u201c").replace('"', "\u201d"),
     lambda text, _: f"Dear Ann,\n\nServer details follow. Here it is: {text}\nThe shop",
-    lambda text, at: "\n".join(textwrap.fill(line, 20 + at % 60) for line in text.splitlines()),
+    lambda text, offset: "\n".join(
+        textwrap.fill(line, 20 + offset % 60) for line in text.splitlines()
+    ),
 )
 
 
-def mail(raw):
-    """Return `SOLD` after up to four mishaps. Three bytes choose each mishap and its place."""
+def mail(fuzz_input):
+    """Return a signed license with up to four of the corruptions that email causes.
+
+    Each three bytes of input select a corruption and its offset. The length selects the encoding.
+    """
     text = SOLD
-    for kind, high, low in zip(raw[0:12:3], raw[1::3], raw[2::3], strict=False):
+    for kind, high, low in zip(
+        fuzz_input[0:12:3], fuzz_input[1::3], fuzz_input[2::3], strict=False
+    ):
         text = MISHAPS[kind % len(MISHAPS)](text, (high * 256 + low) % (len(text) + 1))
-    return text.encode(("utf-8", "utf-16", "cp1252")[len(raw) % 3])
+    return text.encode(("utf-8", "utf-16", "cp1252")[len(fuzz_input) % 3])
 
 
 @contextmanager
 def bounded_work(size_bytes):
-    """Fail if the block works more than the limit of guesses and the size of its input explain."""
-    counter = cProfile.Profile()
-    with patch.object(line_restorer, "MAX_GUESSED_CHARACTERS", GUESSING_LIMIT), counter:
+    """Fail if the block exceeds a budget of function calls that is linear in the input size."""
+    profiler = cProfile.Profile()
+    with patch.object(line_restorer, "MAX_GUESSED_CHARACTERS", GUESSING_LIMIT), profiler:
         yield
-    calls = sum(each.callcount for each in counter.getstats())
+    calls = sum(entry.callcount for entry in profiler.getstats())
     assert calls <= CALLS_PER_GUESSED_CHARACTER * GUESSING_LIMIT + CALLS_PER_BYTE * size_bytes
 
 
 def check_repair(content):
-    """The repair ends soon, and makes no signature fit that the publisher has not made."""
+    """Check that repairing a damaged license takes bounded work and forges no signature."""
     try:
         with bounded_work(len(content)):
-            read = read_license_file(content)
+            license_file = read_license_file(content)
     except ConfigError:
         return
-    signed = list_valid_signatures(read)
-    assert signed <= SOLD_SIGNS
+    signatures = list_valid_signatures(license_file)
+    assert signatures <= SOLD_SIGNS
     # Clients read the repaired text again.
-    repaired = read.text.encode(errors="replace")
+    repaired = license_file.text.encode(errors="replace")
     with bounded_work(len(repaired)):
-        assert signed <= list_valid_signatures(read_license_file(repaired))
+        assert signatures <= list_valid_signatures(read_license_file(repaired))
 
 
-def check_install(content, present=PRESENT.encode()):  # noqa: B008 - bytes do not change
-    """Return the signatures that were added to the file, and whether the user was warned.
+def check_install(content, existing=PRESENT.encode()):  # noqa: B008 - immutable
+    """Install a license over an existing file, and check that no existing license is lost.
 
-    A refusal changes nothing, and a success loses nothing that the file had.
+    A rejected license must leave the file unchanged. Returns the added signatures, and whether the
+    user got a warning or an error.
     """
-    with tempfile.TemporaryDirectory() as folder, warnings.catch_warnings(record=True) as told:
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        warnings.catch_warnings(record=True) as caught_warnings,
+    ):
         warnings.simplefilter("always", RuntimeWarning)
-        path = Path(folder, "license.lic")
-        path.write_bytes(present)
+        path = Path(directory, "license.lic")
+        path.write_bytes(existing)
         try:
             with (
                 patch.dict(
                     os.environ,
-                    XDG_STATE_HOME=folder,
-                    WIN_PD_OVERRIDE_LOCAL_APPDATA=folder,
-                    HOME=folder,
+                    XDG_STATE_HOME=directory,
+                    WIN_PD_OVERRIDE_LOCAL_APPDATA=directory,
+                    HOME=directory,
                 ),
-                bounded_work(len(content) + len(present)),
+                bounded_work(len(content) + len(existing)),
             ):
                 install_license(content, license_file=path, publisher_keys=[KEY.public.hex()])
         except LocalLicenseRefused:
-            assert path.read_bytes() == present
+            assert path.read_bytes() == existing
             return set(), True
-        signed = list_valid_signatures(read_license_file(path))
-        copies = [each.read_bytes() for each in Path(folder).glob("*.old")]
-    assert copies in ([], [present])
-    assert signed & SOLD_SIGNS
-    assert signed >= PRESENT_SIGNS or copies or PRESENT.encode() not in present
-    return signed - PRESENT_SIGNS, bool(told)
+        signatures = list_valid_signatures(read_license_file(path))
+        backups = [backup.read_bytes() for backup in Path(directory).glob("*.old")]
+    assert backups in ([], [existing])
+    assert signatures & SOLD_SIGNS
+    assert signatures >= PRESENT_SIGNS or backups or PRESENT.encode() not in existing
+    return signatures - PRESENT_SIGNS, bool(caught_warnings)
 
 
-def mailed_license(raw):
-    for content in (mail(raw), _splice(raw)):
+def mailed_license(fuzz_input):
+    """Fuzz target: check the repair of licenses that are corrupted as the input dictates."""
+    for content in (mail(fuzz_input), _insert_into_license(fuzz_input)):
         check_repair(content)
 
 
-def installed_license(raw):
-    for content in (mail(raw), _splice(raw)):
+def installed_license(fuzz_input):
+    """Fuzz target: install corrupted licenses, then an intact one over a corrupted file."""
+    for content in (mail(fuzz_input), _insert_into_license(fuzz_input)):
         check_install(content)
-    check_install(SOLD.encode(), PRESENT.encode() + b"\n" + raw)
+    check_install(SOLD.encode(), PRESENT.encode() + b"\n" + fuzz_input)
 
 
-def _splice(raw):
-    """Return `SOLD` with the input in it, at a place that the first byte chooses."""
-    sold = SOLD.encode()
-    at = sum(raw[:1]) * len(sold) // 255
-    return sold[:at] + raw[1:] + sold[at:]
+def _insert_into_license(fuzz_input):
+    """Return a signed license with the input inserted at an offset that its first byte selects."""
+    content = SOLD.encode()
+    offset = sum(fuzz_input[:1]) * len(content) // 255
+    return content[:offset] + fuzz_input[1:] + content[offset:]

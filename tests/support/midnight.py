@@ -12,5 +12,7 @@ def pause_before_test_s(now_s):
 
     Licenses expire at midnight UTC, and the usage history uses local days.
     """
-    left_s = min(-(now_s + offset_s) % DAY_S for offset_s in (0, time.localtime(now_s).tm_gmtoff))
-    return left_s + 1 if left_s < MARGIN_S else 0
+    until_midnight_s = min(
+        -(now_s + offset_s) % DAY_S for offset_s in (0, time.localtime(now_s).tm_gmtoff)
+    )
+    return until_midnight_s + 1 if until_midnight_s < MARGIN_S else 0

@@ -19,10 +19,8 @@ REFERENCE = Path(__file__).resolve().parents[2] / "docs" / "reference"
 @cache
 def document() -> dict[str, Any]:
     """Return the OpenAPI document."""
-    loaded: dict[str, Any] = yaml.safe_load(
-        (REFERENCE / "openapi.yaml").read_text(encoding="utf-8")
-    )
-    return loaded
+    spec: dict[str, Any] = yaml.safe_load((REFERENCE / "openapi.yaml").read_text(encoding="utf-8"))
+    return spec
 
 
 @cache
@@ -36,40 +34,41 @@ def registry() -> Registry[Any]:
 
 
 def misfits(pointer: str, instance: object) -> list[str]:
-    """Return the errors of ``instance`` under the schema at ``pointer`` of the document."""
+    """Validate ``instance`` against the OpenAPI schema at a JSON pointer; return the errors."""
     validator = Draft202012Validator({"$ref": f"urn:contract#{pointer}"}, registry=registry())
     return [f"{error.json_path}: {error.message}" for error in validator.iter_errors(instance)]
 
 
 def operation_of(method: str, target: str) -> tuple[str, Mapping[str, Any]]:
-    """Return the operation of a request and its pointer."""
-    path = _path(target)
+    """Return the JSON pointer and the definition of a request's OpenAPI operation."""
+    path = _path_template(target)
     operation: Mapping[str, Any] = document()["paths"][path][method.lower()]
     return f"/paths/{path.replace('~', '~0').replace('/', '~1')}/{method.lower()}", operation
 
 
-def _path(target: str) -> str:
+def _path_template(target: str) -> str:
+    """Convert a request target to its OpenAPI path, such as ``/v1/checkouts/{id}``."""
     return re.sub(r"^/v1/(checkouts|borrows)/[^/]+$", r"/v1/\1/{id}", target.partition("?")[0])
 
 
 def reply_misfits(
     method: str, target: str, status: int, content_type: str, body: object
 ) -> list[str]:
-    """Return the errors of a reply under the document."""
+    """Validate a response's status, content type and body against OpenAPI; return the errors."""
     pointer, operation = operation_of(method, target)
-    described = operation["responses"].get(str(status))
-    if described is None:
+    response_spec = operation["responses"].get(str(status))
+    if response_spec is None:
         return [f"{method} {target}: no status {status}"]
-    where = (
-        described["$ref"].removeprefix("#")
-        if "$ref" in described
+    response_pointer = (
+        response_spec["$ref"].removeprefix("#")
+        if "$ref" in response_spec
         else f"{pointer}/responses/{status}"
     )
     content = (
-        document()["components"]["responses"][where.rpartition("/")[2]]
-        if "$ref" in described
-        else described
+        document()["components"]["responses"][response_pointer.rpartition("/")[2]]
+        if "$ref" in response_spec
+        else response_spec
     )["content"]
     if content_type not in content:
         return [f"{method} {target} {status}: no content of type {content_type!r}"]
-    return misfits(f"{where}/content/{content_type.replace('/', '~1')}/schema", body)
+    return misfits(f"{response_pointer}/content/{content_type.replace('/', '~1')}/schema", body)

@@ -15,10 +15,7 @@ NOBODY = 65534
 
 @contextmanager
 def as_nobody() -> Iterator[None]:
-    """Run the block as an unprivileged user if this process has superuser rights.
-
-    All threads of the process step down.
-    """
+    """Run the block as an unprivileged user if this process is root. This affects all threads."""
     if sys.platform == "linux" and os.geteuid() == 0:
         os.setresuid(NOBODY, NOBODY, 0)
         try:
@@ -31,14 +28,14 @@ def as_nobody() -> Iterator[None]:
 
 @contextmanager
 def open_folder() -> Iterator[Path]:
-    """Create a temporary folder owned by the user of ``as_nobody``; pytest's are private."""
-    folder = Path(tempfile.mkdtemp(prefix="palclient-test-"))
+    """Yield a temporary directory that ``as_nobody`` can write to, unlike pytest's ``tmp_path``."""
+    directory = Path(tempfile.mkdtemp(prefix="palclient-test-"))
     try:
         if sys.platform != "win32" and os.geteuid() == 0:
-            os.chown(folder, NOBODY, NOBODY)
-        yield folder
+            os.chown(directory, NOBODY, NOBODY)
+        yield directory
     finally:
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
 
 
 def give_away(path: Path, user: int, group: int) -> None:
@@ -59,11 +56,11 @@ def room_for(limit_bytes: int) -> Iterator[None]:
     if sys.platform != "win32":
         import resource
 
-        before = resource.getrlimit(resource.RLIMIT_FSIZE)
-        resource.setrlimit(resource.RLIMIT_FSIZE, (limit_bytes, before[1]))
+        original_limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+        resource.setrlimit(resource.RLIMIT_FSIZE, (limit_bytes, original_limits[1]))
         try:
             yield
         finally:
-            resource.setrlimit(resource.RLIMIT_FSIZE, before)
+            resource.setrlimit(resource.RLIMIT_FSIZE, original_limits)
     else:
         yield

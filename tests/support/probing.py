@@ -32,7 +32,7 @@ def ask(
     timeout: float = LIMIT_S,
     **headers: str,
 ) -> tuple[int, dict[str, Any]]:
-    """Send one request on a new connection; return status and body of the reply.
+    """Send one request on a new connection; return the response's status and JSON body.
 
     ``body`` is sent as JSON, or unchanged if it is bytes.
     """
@@ -40,8 +40,8 @@ def ask(
     try:
         content = body if isinstance(body, bytes) else None if body is None else json.dumps(body)
         connection.request(method, path, body=content, headers=headers)
-        reply = connection.getresponse()
-        return reply.status, json.loads(reply.read())
+        response = connection.getresponse()
+        return response.status, json.loads(response.read())
     finally:
         connection.close()
 
@@ -55,21 +55,21 @@ def ask_node(
     timeout: float = LIMIT_S,
     **headers: str,
 ) -> tuple[int, dict[str, Any]]:
-    """Send one request to a node, like ``ask``."""
+    """Send one request to a fake node; return the response's status and JSON body."""
     return ask(node.host, node.port, method, path, body, timeout=timeout, **headers)
 
 
 def ask_control(
     control: Control, method: str, path: str, body: object = None, **headers: str
 ) -> tuple[int, dict[str, Any]]:
-    """Send one request to a control port, like ``ask``."""
+    """Send one request to a fake triad's control port; return the status and JSON body."""
     return ask("127.0.0.1", control.port, method, path, body, timeout=LIMIT_S, **headers)
 
 
-def wait_for(look: Callable[[], T], what: str) -> T:
-    """Poll ``look`` until its result is true, and return it."""
+def wait_for(condition: Callable[[], T], description: str) -> T:
+    """Poll ``condition`` until its result is truthy, and return the result. Fail on timeout."""
     deadline = time.monotonic() + LIMIT_S
-    while not (found := look()):
-        assert time.monotonic() < deadline, f"not within {LIMIT_S:g} s: {what}"
+    while not (result := condition()):
+        assert time.monotonic() < deadline, f"not within {LIMIT_S:g} s: {description}"
         time.sleep(0.005)
-    return found
+    return result

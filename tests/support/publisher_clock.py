@@ -7,11 +7,11 @@ BEFORE_SIMULATIONS_S = datetime(2026, 12, 1, tzinfo=UTC).timestamp()
 
 
 def set_publishers_clock(setattr_, wall_s=BEFORE_SIMULATIONS_S):
-    """Fix the clock of ``palclient.issuing``. ``setattr_`` is that of ``monkeypatch``."""
+    """Freeze the time at which licenses are issued. ``setattr_`` is ``monkeypatch.setattr``."""
 
-    class Fixed(datetime):
+    class FrozenDatetime(datetime):
         @classmethod
         def now(cls, tz=None):
             return datetime.fromtimestamp(wall_s, tz)
 
-    setattr_("palclient.issuing.datetime", Fixed)
+    setattr_("palclient.issuing.datetime", FrozenDatetime)

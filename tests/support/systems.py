@@ -1,4 +1,4 @@
-"""Which system runs the tests, and marks for those that cannot run on it."""
+"""Platform detection, and marks that skip tests on unsupported platforms."""
 
 import ctypes
 import sys
@@ -21,13 +21,13 @@ def needs_linux(feature):
     return pytest.mark.skipif(sys.platform != "linux", reason=f"Linux only: {feature}")
 
 
-def wine_gap(gap):
-    """Skip a test under Wine. It runs on Windows."""
-    return pytest.mark.skipif(IS_WINE, reason=f"gap of Wine: {gap}")
+def wine_gap(limitation):
+    """Return a mark that skips a test under Wine, but not on real Windows."""
+    return pytest.mark.skipif(IS_WINE, reason=f"gap of Wine: {limitation}")
 
 
 def skip_without_resets():
-    """Skip a test that must tell a reset from an orderly end."""
+    """Skip the test under Wine, where a TCP reset looks like an orderly close."""
     if IS_WINE:
         pytest.skip("gap of Wine: it sends a FIN before each reset")
 
@@ -44,7 +44,8 @@ def is_private(path):
     )
     descriptor = security.GetFileSecurity(str(path), security.DACL_SECURITY_INFORMATION)
     entries = descriptor.GetSecurityDescriptorDacl()
-    admitted = {
+    allowed_sids = {
         security.ConvertSidToStringSid(entries.GetAce(i)[2]) for i in range(entries.GetAceCount())
     }
-    return admitted <= {user, "S-1-5-18", "S-1-5-32-544"}
+    # The well-known SIDs of LocalSystem and Administrators.
+    return allowed_sids <= {user, "S-1-5-18", "S-1-5-32-544"}

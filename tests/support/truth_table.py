@@ -21,18 +21,18 @@ PRIMARY_FIRST = (PRIMARY, SECONDARY, TERTIARY)
 PRIMARY_LAST = (SECONDARY, TERTIARY, PRIMARY)
 
 
-def subsets(things: Iterable[T]) -> list[frozenset[T]]:
+def subsets(items: Iterable[T]) -> list[frozenset[T]]:
     """Return every subset."""
-    things = tuple(things)
+    items = tuple(items)
     return [
-        frozenset(chosen)
-        for size in range(len(things) + 1)
-        for chosen in combinations(things, size)
+        frozenset(subset) for size in range(len(items) + 1) for subset in combinations(items, size)
     ]
 
 
 STATES = [
-    (up, cut) for up in subsets(Role) for cut in subsets(link for link in LINKS if link <= up)
+    (running, cut_links)
+    for running in subsets(Role)
+    for cut_links in subsets(link for link in LINKS if link <= running)
 ]
 """Every set of running nodes with every set of cut links between them.
 
@@ -41,7 +41,7 @@ A link to a stopped node is not varied.
 
 
 def name(case: object) -> str:
-    """Return a readable id for a case."""
+    """Return a pytest ID: ``p`` for the primary, ``p-s`` for two roles, ``p-s+s-t`` for links."""
     if isinstance(case, frozenset):
         names = sorted(name(entry) for entry in case)
         return (
@@ -53,13 +53,23 @@ def name(case: object) -> str:
 
 
 def expected(
-    up: frozenset[Role], cut: frozenset[Link], *, sitting: Role | None, primary_is_master: bool
+    running: frozenset[Role],
+    cut_links: frozenset[Link],
+    *,
+    sitting: Role | None,
+    primary_is_master: bool,
 ) -> Role | None:
-    """Return the master that the rules demand, whatever way the nodes take to elect it."""
-    whole = [link for link in LINKS if link <= up and link not in cut]
-    if not whole:
-        return None  # T1: no two nodes can reach each other
-    able = [role for role in (PRIMARY, SECONDARY) if any(role in link for link in whole)]
-    if frozenset({PRIMARY, SECONDARY}) in whole:
+    """Return the role that must be master, given the running nodes and the links that are cut.
+
+    A master needs a working link to another node, and is never the tertiary. The current master
+    keeps its role, unless ``primary_is_master`` makes the secondary hand over to the primary.
+    """
+    working_links = [link for link in LINKS if link <= running and link not in cut_links]
+    if not working_links:
+        return None  # no quorum (T1)
+    candidates = [
+        role for role in (PRIMARY, SECONDARY) if any(role in link for link in working_links)
+    ]
+    if frozenset({PRIMARY, SECONDARY}) in working_links:
         return PRIMARY if primary_is_master or sitting is not SECONDARY else SECONDARY  # T5
-    return sitting if sitting in able else able[0]  # T4, T8
+    return sitting if sitting in candidates else candidates[0]  # T4, T8

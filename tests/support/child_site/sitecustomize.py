@@ -1,20 +1,20 @@
-"""Python runs this at the start of each program that a test gives ``clean_environment``.
+"""Speed up the start of the Python processes that tests launch.
 
-httpx imports its command line if click and rich are installed, as they are for development. That
-is a sixth of the start of a program, and no test uses it. httpx works without it.
+httpx imports its optional CLI if click and rich are installed, as they are for development. That
+takes a sixth of the start-up time, and no test uses it.
 """
 
 import sys
 
 
-class WithoutCommandLine:
-    """An entry of ``sys.meta_path``."""
+class HttpxCliImportBlocker:
+    """A finder for ``sys.meta_path``."""
 
     @staticmethod
     def find_spec(name, *_):
-        """Refuse that one module, and leave all others to the next entry."""
+        """Block the slow import of httpx's CLI, and leave other modules to the next finder."""
         if name == "httpx._main":
             raise ImportError(name)
 
 
-sys.meta_path.insert(0, WithoutCommandLine)
+sys.meta_path.insert(0, HttpxCliImportBlocker)

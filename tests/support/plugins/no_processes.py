@@ -4,14 +4,16 @@ import sys
 
 import pytest
 
-STARTS = frozenset({"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn", "os.system"})
+SPAWN_AUDIT_EVENTS = frozenset(
+    {"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn", "os.system"}
+)
 
 
-def _skip_at_start(event, _arguments):
-    if event in STARTS:
+def _skip_test_on_spawn(event, _arguments):
+    if event in SPAWN_AUDIT_EVENTS:
         pytest.skip("starts a process; `make test` runs it")
 
 
 def pytest_collection_finish():
-    """From now on; imports and xdist may start their own processes before."""
-    sys.addaudithook(_skip_at_start)
+    """Skip tests that spawn a process. The hook is added late: imports and xdist may spawn some."""
+    sys.addaudithook(_skip_test_on_spawn)

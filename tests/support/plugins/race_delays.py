@@ -1,7 +1,7 @@
-"""A plugin for ``make races``: it makes one side of each race late, as a busy machine rarely does.
+"""A plugin for ``make races`` that exposes flaky tests by delaying one side of each race.
 
-``--late=tests`` pauses before each line of a test. That finds a look at a state that passes.
-``--late=threads`` pauses the other threads. That finds a look at a state that has not come yet.
+``--late=tests`` pauses before each line of a test, which exposes assertions on a transient state.
+``--late=threads`` pauses background threads, which exposes assertions that do not wait for them.
 """
 
 import os
@@ -19,8 +19,8 @@ from palclient.runtime import event_dispatch
 
 LINE_PAUSE_S = 0.1
 THREAD_PAUSE_S = 0.04  # several of these must fit into the shortest deadline of a test
-PAUSES = 50  # of threads, in one test; a test with a thousand events would run out of time
-THREAD_STEPS = {
+MAX_THREAD_PAUSES = 50  # per test; one with a thousand events would otherwise time out
+DELAYED_FUNCTIONS = {
     threading.Thread: ["run"],
     event_dispatch: ["call_listener"],
     ClusterSession: ["_report"],
@@ -34,27 +34,31 @@ def pytest_addoption(parser):
 
 @pytest.hookimpl(wrapper=True, trylast=True)
 def pytest_runtest_call(item):
+    """Run the test with delays in its own lines or in background threads, as ``--late`` selects."""
     delay = _delay_lines if item.config.getoption("late") == "tests" else _delay_threads
     return (yield from delay(item))
 
 
 def _delay_lines(item):
-    pid, earlier_threads, seen = os.getpid(), set(threading.enumerate()), set()
-    has_peers = item.get_closest_marker("real") or "/integration/" in item.nodeid
+    """Pause once before each line of a test, so that other threads and processes get ahead."""
+    pid = os.getpid()
+    earlier_threads = set(threading.enumerate())
+    seen_lines = set()
+    may_use_servers = item.get_closest_marker("real") or "/integration/" in item.nodeid
 
-    def pause(frame, event, _argument):
-        if event == "line" and frame.f_lineno not in seen and os.getpid() == pid:
-            seen.add(frame.f_lineno)
-            if has_peers or set(threading.enumerate()) - earlier_threads:
+    def trace_line(frame, event, _argument):
+        if event == "line" and frame.f_lineno not in seen_lines and os.getpid() == pid:
+            seen_lines.add(frame.f_lineno)
+            if may_use_servers or set(threading.enumerate()) - earlier_threads:
                 sleep(LINE_PAUSE_S)
-        return pause
+        return trace_line
 
-    def choose(frame, _event, _argument):
+    def trace_call(frame, _event, _argument):
         code = frame.f_code
         is_test = code.co_qualname.startswith(item.originalname) and code.co_name != "<lambda>"
-        return pause if is_test else None
+        return trace_line if is_test else None
 
-    sys.settrace(choose)
+    sys.settrace(trace_call)
     try:
         yield
     finally:
@@ -62,19 +66,23 @@ def _delay_lines(item):
 
 
 def _delay_threads(_item):
-    numbers = count()
+    """Pause background threads before selected functions, so that the test gets ahead of them."""
+    pause_counter = count()
 
-    def delayed(step):
-        @wraps(step)
-        def pause_and_step(*arguments, **keywords):
-            if threading.current_thread() is not threading.main_thread() and next(numbers) < PAUSES:
+    def with_delay(function):
+        @wraps(function)
+        def wrapper(*args, **kwargs):
+            if (
+                threading.current_thread() is not threading.main_thread()
+                and next(pause_counter) < MAX_THREAD_PAUSES
+            ):
                 sleep(THREAD_PAUSE_S)
-            return step(*arguments, **keywords)
+            return function(*args, **kwargs)
 
-        return pause_and_step
+        return wrapper
 
     with pytest.MonkeyPatch.context() as patch:
-        for owner, names in THREAD_STEPS.items():
+        for owner, names in DELAYED_FUNCTIONS.items():
             for name in names:
-                patch.setattr(owner, name, delayed(getattr(owner, name)))
+                patch.setattr(owner, name, with_delay(getattr(owner, name)))
         yield

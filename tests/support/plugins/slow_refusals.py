@@ -15,11 +15,11 @@ import palclient.platforms
 palclient.platforms.CONNECTION_REFUSED_DELAY_S = 2.5
 
 CLONE_NEWNET = 0x4000_0000
-NOT_FOR_WINDOWS = ("POSIX only", "Linux only")
+WINDOWS_SKIP_REASONS = ("POSIX only", "Linux only")
 
-# A reset with the sequence number 0 answers a SYN. Linux 6.5 and later repeat a SYN each second,
-# so the third is the first to be refused. Earlier versions send that one after 3 s.
-RULES = """
+# A reset with sequence number 0 refuses a SYN. Linux 6.5 and later resend a SYN every second, so
+# the third is the first to be refused. Earlier versions send that one after 3 s.
+NFTABLES_RULES = """
 table inet slow_refusals {
     set seen { typeof tcp sport . tcp dport; flags dynamic; timeout 4s; }
     set waiting { typeof tcp sport . tcp dport; flags dynamic; timeout 1500ms; }
@@ -37,14 +37,16 @@ table inet slow_refusals {
 
 
 def pytest_configure():
+    """Enter a new network namespace whose firewall delays "connection refused" as Windows does."""
     if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET):
         reason = os.strerror(ctypes.get_errno())
         raise pytest.UsageError(f"Cannot make a network namespace: {reason}. Run this as root.")
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    subprocess.run(["nft", "-f", "-"], input=RULES, text=True, check=True)
+    subprocess.run(["nft", "-f", "-"], input=NFTABLES_RULES, text=True, check=True)
 
 
 def pytest_runtest_setup(item):
+    """Skip the tests that never run on Windows, since this plugin imitates Windows."""
     for mark in item.iter_markers("skipif"):
-        if (reason := mark.kwargs.get("reason", "")).startswith(NOT_FOR_WINDOWS):
+        if (reason := mark.kwargs.get("reason", "")).startswith(WINDOWS_SKIP_REASONS):
             pytest.skip(reason)

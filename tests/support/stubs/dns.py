@@ -5,12 +5,12 @@ import socket
 
 def define_host(monkeypatch, name, addresses):
     """Make ``name`` resolve to the current content of ``addresses``, in that order."""
-    system_lookup = socket.getaddrinfo
+    real_getaddrinfo = socket.getaddrinfo
 
-    def look_up(host, port, family=0, type=0, proto=0, flags=0):  # noqa: A002, PLR0917
+    def fake_getaddrinfo(host, port, family=0, type=0, proto=0, flags=0):  # noqa: A002, PLR0917
         if host not in (name, name.encode()) or flags & socket.AI_NUMERICHOST:
-            return system_lookup(host, port, family, type, proto, flags)
-        results = [system_lookup(address, port, 0, type, proto)[0] for address in addresses]
+            return real_getaddrinfo(host, port, family, type, proto, flags)
+        results = [real_getaddrinfo(address, port, 0, type, proto)[0] for address in addresses]
         return [result for result in results if family in (0, result[0])]
 
-    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    monkeypatch.setattr(socket, "getaddrinfo", fake_getaddrinfo)

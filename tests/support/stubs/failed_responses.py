@@ -1,10 +1,11 @@
-"""List each kind of failed reply: the server's behavior, the outcome and words of the detail."""
+"""Server faults, and how the transport must report each."""
 
 from __future__ import annotations
 
 from palclient.core.flow import FailureKind
 from tests.support.stubs import faulty_servers
 
+# (server behavior, expected kind of failure, text expected in the failure's detail)
 ENDINGS: list[tuple[faulty_servers.Behaviour, FailureKind, str]] = [
     (faulty_servers.hangs_up, FailureKind.CUT_SHORT, "closed the connection without an answer"),
     (faulty_servers.cuts_short, FailureKind.CUT_SHORT, "in the middle"),

@@ -1,8 +1,8 @@
-"""A node that answers at once, to measure the cost of a client alone.
+"""A stub master that grants every request immediately, to measure the client's overhead.
 
-``python -m tests.support.stubs.null_node`` prints its port and serves until its standard input ends. It
-understands just enough of HTTP/1.1 (one request after another, a Content-Length) and of the
-protocol (docs/reference/protocol.md) that a client takes its answers for a master's.
+``python -m tests.support.stubs.null_node`` prints its port and serves until stdin is closed. It
+implements just enough of HTTP/1.1 (sequential requests with a Content-Length) and of
+docs/reference/protocol.md for a client to accept its responses.
 """
 
 from __future__ import annotations
@@ -18,40 +18,40 @@ from typing import Any
 CLUSTER = "00000000-0000-4000-8000-000000000000"
 TTL_S = int(os.environ.get("NULL_NODE_TTL_S", "180"))
 READ_BYTES = 65536
-REQUEST_LIMIT_BYTES = 65536 + 16384  # the protocol's limit of a body, plus h11's limit of a head
+REQUEST_LIMIT_BYTES = 65536 + 16384  # the protocol's body limit plus h11's header limit
 
 
 class NullNode:
-    """One listening socket and all its connections, on one thread."""
+    """A single-threaded server that grants, renews and checks in seats without counting them."""
 
     def __init__(self, host: str = "127.0.0.1") -> None:
         self._selector = selectors.DefaultSelector()
         self._listener = socket.create_server((host, 0), backlog=512)
         self._selector.register(self._listener, selectors.EVENT_READ)
         self.port: int = self._listener.getsockname()[1]
-        about = f'"node":"{self.port}@{host}","role":"primary","cluster":"{CLUSTER}","term":1'
-        self._about = about
+        identity = f'"node":"{self.port}@{host}","role":"primary","cluster":"{CLUSTER}","term":1'
+        self._identity = identity
         self._seq = 0
-        self._status = (
-            f'{{{about},"state":"master","quorum":true,"master":"primary","incarnation":1,"seq":1,'
+        self._status_body = (
+            f'{{{identity},"state":"master","quorum":true,"master":"primary","incarnation":1,"seq":1,'
             f'"triad":["{self.port}@{host}"],'
             '"primary_is_master":true,"heartbeat_interval_s":20,"failover_s":79,'
             '"server_time":"2026-01-01T00:00:00Z","protocol":"1",'
             '"software":"null-node"}'
         )
 
-    def serve(self, until_readable: Any) -> None:
-        """Answer until ``until_readable`` has data or is closed."""
-        self._selector.register(until_readable, selectors.EVENT_READ)
+    def serve(self, stop_socket: Any) -> None:
+        """Serve requests until ``stop_socket`` has data or is closed."""
+        self._selector.register(stop_socket, selectors.EVENT_READ)
         buffers: dict[socket.socket, bytes] = {}
         while True:
             for key, _ in self._selector.select():
-                if key.fileobj is until_readable:
+                if key.fileobj is stop_socket:
                     return
                 if key.fileobj is self._listener:
                     self._accept(buffers)
                 elif isinstance(key.fileobj, socket.socket):
-                    self._serve(key.fileobj, buffers)
+                    self._handle_readable(key.fileobj, buffers)
 
     def _accept(self, buffers: dict[socket.socket, bytes]) -> None:
         connection, _ = self._listener.accept()
@@ -59,7 +59,10 @@ class NullNode:
         buffers[connection] = b""
         self._selector.register(connection, selectors.EVENT_READ)
 
-    def _serve(self, connection: socket.socket, buffers: dict[socket.socket, bytes]) -> None:
+    def _handle_readable(
+        self, connection: socket.socket, buffers: dict[socket.socket, bytes]
+    ) -> None:
+        """Respond to each complete request. Disconnect on EOF, an error or an oversized request."""
         try:
             data = connection.recv(READ_BYTES)
             buffer = buffers[connection] + data
@@ -76,38 +79,40 @@ class NullNode:
         del buffers[connection]
 
     def answer(self, request: bytes) -> bytes:
-        """Return the reply to one whole request."""
+        """Return the raw HTTP response to a raw HTTP request."""
         head, _, body = request.partition(b"\r\n\r\n")
         method, target, _ = head[: head.index(b"\r\n")].split(b" ", 2)
         if method == b"PUT" and target.startswith(b"/v1/checkouts/"):
-            return reply(b"201 Created", self._grant(target[14:].decode(), json.loads(body)))
+            return reply(b"201 Created", self._grant_body(target[14:].decode(), json.loads(body)))
         if method == b"DELETE":
-            return reply(b"200 OK", f'{{{self._about},"returned":true}}')
+            return reply(b"200 OK", f'{{{self._identity},"returned":true}}')
         if target == b"/v1/returns":
-            return reply(b"200 OK", self._each(body, "true"))
+            return reply(b"200 OK", self._batch_body(body, "true"))
         if target == b"/v1/renewals":
-            return reply(b"200 OK", self._each(body, f'{{"ttl_s":{TTL_S}}}'))
+            return reply(b"200 OK", self._batch_body(body, f'{{"ttl_s":{TTL_S}}}'))
         if target == b"/v1/status":
-            return reply(b"200 OK", self._status)
+            return reply(b"200 OK", self._status_body)
         return reply(
             b"404 Not Found",
-            f'{{{self._about},"type":"urn:palclient:problem:bad-request","status":404,"code":-42}}',
+            f'{{{self._identity},"type":"urn:palclient:problem:bad-request","status":404,"code":-42}}',
         )
 
-    def _grant(self, checkout_id: str, asked: dict[str, Any]) -> str:
+    def _grant_body(self, checkout_id: str, checkout: dict[str, Any]) -> str:
+        """Return the JSON body that grants a checkout exactly as requested."""
         self._seq += 1
-        said = json.dumps(
-            {name: asked.get(name) for name in ("feature", "version", "count", "nonce")}
+        echoed_fields = json.dumps(
+            {name: checkout.get(name) for name in ("feature", "version", "count", "nonce")}
         )[1:-1]
         return (
-            f'{{{self._about},"id":"{checkout_id}",{said},"seq":{self._seq},'
+            f'{{{self._identity},"id":"{checkout_id}",{echoed_fields},"seq":{self._seq},'
             f'"ttl_s":{TTL_S},"renew_s":{TTL_S // 3},'
             '"granted_at":"2026-01-01T00:00:00Z","waited_s":0.0}'
         )
 
-    def _each(self, body: bytes, result: str) -> str:
+    def _batch_body(self, body: bytes, result: str) -> str:
+        """Return the JSON body that gives the same result for every checkout ID in a batch."""
         results = ",".join(f'"{checkout_id}":{result}' for checkout_id in json.loads(body)["ids"])
-        return f'{{{self._about},"results":{{{results}}},"waited_s":0.0}}'
+        return f'{{{self._identity},"results":{{{results}}},"waited_s":0.0}}'
 
 
 def whole_request(buffer: bytes) -> int:
@@ -117,14 +122,14 @@ def whole_request(buffer: bytes) -> int:
         return 0
     size = end_of_head + 4
     head = buffer[:end_of_head].lower()
-    at = head.find(b"\r\ncontent-length:")
-    if at >= 0:
-        size += int(head[at + 17 :].split(b"\r\n", 1)[0])
+    header_start = head.find(b"\r\ncontent-length:")
+    if header_start >= 0:
+        size += int(head[header_start + 17 :].split(b"\r\n", 1)[0])
     return size if len(buffer) >= size else 0
 
 
 def reply(status: bytes, body: str) -> bytes:
-    """Return a whole HTTP reply."""
+    """Build a raw HTTP response from a status such as ``b"200 OK"`` and JSON text."""
     data = body.encode()
     return b"HTTP/1.1 %s\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s" % (
         status,
@@ -136,8 +141,8 @@ def reply(status: bytes, body: str) -> bytes:
 if __name__ == "__main__":
     node = NullNode()
     print(node.port, flush=True)  # noqa: T201
-    # Windows selects only sockets.
-    ended, ending = socket.socketpair()
-    threading.Thread(target=lambda: (sys.stdin.read(1), ending.close()), daemon=True).start()
-    with ended:
-        node.serve(ended)
+    # select() accepts only sockets on Windows, so a thread watches stdin.
+    stop_reader, stop_writer = socket.socketpair()
+    threading.Thread(target=lambda: (sys.stdin.read(1), stop_writer.close()), daemon=True).start()
+    with stop_reader:
+        node.serve(stop_reader)

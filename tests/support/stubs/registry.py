@@ -2,36 +2,46 @@
 
 from collections import defaultdict
 
-ANN, BOB = "S-1-5-21-1-1001", "S-1-5-21-1-1002"
+ANN = "S-1-5-21-1-1001"
+BOB = "S-1-5-21-1-1002"
 
 
 class StandIn:
-    """The registry of a machine at which Ann works, and Bob is logged on."""
+    """A registry with two logged-on users, of whom Ann is the current one.
+
+    Writing to a key that starts with ``read_only_prefix`` raises PermissionError.
+    """
 
     def __init__(self):
-        self.keys, self.user, self.denied, self.announced = defaultdict(dict), ANN, "-", 0
+        self.keys = defaultdict(dict)
+        self.user = ANN
+        self.denied = "-"  # matches no key
+        self.announced = 0
 
     def __getitem__(self, key):
+        """Return a key's values. As on Windows, HKCU is an alias for the current user's hive."""
         return self.keys[key.replace("HKCU", rf"HKU\{self.user}")]
 
     def read(self, key):
-        """Return the values."""
+        """Return a copy of a registry key's values, by name."""
         return dict(self[key])
 
     def replace(self, key, name, text):
-        """Names have no case."""
+        """Overwrite an existing value. The upper-case ``name`` matches in any case."""
         if key.startswith(self.denied):
             raise PermissionError(13, "Access is denied")
-        self[key][next(each for each in self[key] if each.upper() == name)] = text
+        self[key][next(stored_name for stored_name in self[key] if stored_name.upper() == name)] = (
+            text
+        )
 
     def get_user(self):
-        """Return who runs the tool."""
+        """Return the SID of the current user."""
         return self.user
 
     def list_users(self):
-        """Return both."""
+        """Return the SIDs of the logged-on users."""
         return [ANN, BOB]
 
     def announce_environment(self):
-        """Count it."""
+        """Count the broadcast that would tell applications of changed environment variables."""
         self.announced += 1

@@ -1,4 +1,4 @@
-"""Build scripted nodes for ``faulty_servers.Server`` that reply in the format of the protocol."""
+"""Behaviors that make a ``StubServer`` respond like a license server."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from http import HTTPStatus
 from tests.support.stubs import faulty_servers
 
 TTL_S = 60.0
+# Problem type: (HTTP status, FLEXnet error number)
 CODES = {
     "not-master": (421, -23),
     "no-quorum": (503, -97),
@@ -24,14 +25,13 @@ Dress = Callable[[bytes], bytes]
 
 @dataclass(slots=True, kw_only=True)
 class Node:
-    """Behaviour of one node of a triad.
+    """A ``StubServer`` behavior that imitates one node of a triad.
 
-    It serves. With ``problem``, it replies with that problem and ``master`` to all but status
-    requests.
+    It acts as the master unless ``problem`` is set. Then it rejects all but status requests with
+    that problem, and names ``master`` as the node to use.
 
-    A test may change the attributes at any time. ``dress`` transforms each encoded reply; ``keeps``
-    says whether the connection stays open after it. The node parks no request and ignores
-    ``Prefer``, which makes clients repeat their requests most often.
+    A test may change the attributes at any time. ``transform`` rewrites each raw response. The node
+    ignores ``Prefer`` and never long-polls, so clients retry at their highest rate.
     """
 
     role: str
@@ -44,19 +44,19 @@ class Node:
     dress: Dress | None = None
     keeps: bool = True
 
-    def __call__(self, visit: faulty_servers.Visit) -> None:
+    def __call__(self, connection: faulty_servers.Visit) -> None:
         """Serve one connection."""
-        while request := visit.read_request():
-            answer = self.answer(request)
-            visit.send(self.dress(answer) if self.dress else answer)
+        while request := connection.read_request():
+            response = self.answer(request)
+            connection.send(self.dress(response) if self.dress else response)
             if not self.keeps:
                 return
 
     def answer(self, request: bytes) -> bytes:
-        """Return the complete reply to one request."""
+        """Return the raw HTTP response to a status, checkout, check-in or renewal request."""
         head, _, content = request.partition(b"\r\n\r\n")
         method, target, _ = head.decode("ascii").split(" ", 2)
-        about: dict[str, object] = {
+        identity: dict[str, object] = {
             "node": self.role,
             "role": self.role,
             "cluster": self.cluster,
@@ -66,7 +66,7 @@ class Node:
             state = "standby" if self.problem else "master"
             return whole(
                 200,
-                about
+                identity
                 | {
                     "state": state,
                     "quorum": not self.problem,
@@ -83,16 +83,18 @@ class Node:
             }
             return whole(
                 status,
-                about | problem | {"master": self.master, "retry_after_s": self.retry_after_s},
+                identity | problem | {"master": self.master, "retry_after_s": self.retry_after_s},
                 retry_after_s=self.retry_after_s,
             )
-        asked = json.loads(content or b"{}")
+        request_body = json.loads(content or b"{}")
         if method == "PUT":
-            wanted = {name: asked[name] for name in ("feature", "version", "count", "nonce")}
+            echoed_fields = {
+                name: request_body[name] for name in ("feature", "version", "count", "nonce")
+            }
             return whole(
                 201,
-                about
-                | wanted
+                identity
+                | echoed_fields
                 | {
                     "id": target.rpartition("/")[2],
                     "seq": 1,
@@ -101,44 +103,43 @@ class Node:
                 },
             )
         if method == "DELETE":
-            return whole(200, about | {"returned": True})
-        word: object = True if target == "/v1/returns" else {"ttl_s": self.ttl_s}
-        return whole(200, about | {"results": dict.fromkeys(asked["ids"], word)})
+            return whole(200, identity | {"returned": True})
+        result: object = True if target == "/v1/returns" else {"ttl_s": self.ttl_s}
+        return whole(200, identity | {"results": dict.fromkeys(request_body["ids"], result)})
 
 
 def whole(status: int, body: object, *, retry_after_s: float | None = None) -> bytes:
-    """Build a complete HTTP reply with a JSON body."""
+    """Build a raw HTTP response with a JSON body."""
     content = json.dumps(body).encode()
-    more = "" if retry_after_s is None else f"Retry-After: {retry_after_s:.0f}\r\n"
+    retry_header = "" if retry_after_s is None else f"Retry-After: {retry_after_s:.0f}\r\n"
     head = (
         f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\nContent-Type:"
-        f" application/json\r\n{more}Content-Length: {len(content)}\r\n\r\n"
+        f" application/json\r\n{retry_header}Content-Length: {len(content)}\r\n\r\n"
     )
     return head.encode("ascii") + content
 
 
-# ------------------------------------------------------------------------------------------ dresses
+# ------------------------------------------------------------------------------ response transforms
 
 
-def in_http_1_0(answer: bytes) -> bytes:
-    """Reply with the headers of an old server."""
-    return answer.replace(b"HTTP/1.1", b"HTTP/1.0", 1)
+def in_http_1_0(response: bytes) -> bytes:
+    return response.replace(b"HTTP/1.1", b"HTTP/1.0", 1)
 
 
-def without_length(answer: bytes) -> bytes:
-    """Reply in HTTP/1.0, where closing the connection ends the body."""
-    head, _, content = in_http_1_0(answer).partition(b"\r\n\r\n")
+def without_length(response: bytes) -> bytes:
+    """Convert a response to HTTP/1.0, where closing the connection marks the end of the body."""
+    head, _, content = in_http_1_0(response).partition(b"\r\n\r\n")
     return head.partition(b"\r\nContent-Length")[0] + b"\r\n\r\n" + content
 
 
-def after_continue(answer: bytes) -> bytes:
-    """Send an unrequested interim response first."""
-    return b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: </>\r\n\r\n" + answer
+def after_continue(response: bytes) -> bytes:
+    """Prepend unrequested 100 and 103 responses, which a client must skip."""
+    return b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: </>\r\n\r\n" + response
 
 
-def in_chunks(answer: bytes) -> bytes:
-    """Send the body in two chunks."""
-    head, _, content = answer.partition(b"\r\n\r\n")
+def in_chunks(response: bytes) -> bytes:
+    """Re-encode a response's body as two chunks."""
+    head, _, content = response.partition(b"\r\n\r\n")
     chunks = b"".join(
         b"%x\r\n%s\r\n" % (len(part), part) for part in (content[:7], content[7:], b"")
     )
@@ -149,38 +150,39 @@ def in_chunks(answer: bytes) -> bytes:
     )
 
 
-def with_length_changed(by: int) -> Dress:
-    """Send a wrong Content-Length."""
+def with_length_changed(error_bytes: int) -> Dress:
+    """Return a transform that adds ``error_bytes`` to a response's Content-Length."""
 
-    def dressed(answer: bytes) -> bytes:
-        head, _, content = answer.partition(b"\r\n\r\n")
+    def transform(response: bytes) -> bytes:
+        head, _, content = response.partition(b"\r\n\r\n")
         return (
             head.replace(
-                b"Content-Length: %d" % len(content), b"Content-Length: %d" % (len(content) + by)
+                b"Content-Length: %d" % len(content),
+                b"Content-Length: %d" % (len(content) + error_bytes),
             )
             + b"\r\n\r\n"
             + content
         )
 
-    return dressed
+    return transform
 
 
-def in_gzip(answer: bytes) -> bytes:
+def in_gzip(response: bytes) -> bytes:
     """Compress the body although the request does not allow it."""
-    head, _, content = answer.partition(b"\r\n\r\n")
-    packed = gzip.compress(content)
+    head, _, content = response.partition(b"\r\n\r\n")
+    compressed = gzip.compress(content)
     return (
         head.replace(
             b"Content-Length: %d" % len(content),
-            b"Content-Encoding: gzip\r\nContent-Length: %d" % len(packed),
+            b"Content-Encoding: gzip\r\nContent-Length: %d" % len(compressed),
         )
         + b"\r\n\r\n"
-        + packed
+        + compressed
     )
 
 
-def with_big_head(answer: bytes) -> bytes:
+def with_big_head(response: bytes) -> bytes:
     """Add eight thousand bytes of headers, as a chain of proxies may."""
-    return answer.replace(
+    return response.replace(
         b"\r\n", b"\r\n" + b"X-Via: a proxy and its proxies and theirs\r\n" * 190, 1
     )

@@ -9,15 +9,17 @@ from tests.support.stubs.null_node import NullNode, reply
 
 
 class CannedMaster:
-    """Behaviour of a ``faulty_servers.Server`` that grants, renews and takes back seats.
+    """A ``StubServer`` behavior that accepts every checkout, renewal and check-in, and logs them.
 
-    ``fault`` handles each connection whose request has a target that starts with ``fault_prefix``.
-    ``ttl_s`` has three characters and replaces the canned node's 180. ``asked`` has the connection
-    number, method and target of each request. ``answer`` returns the reply to a request;
-    ``refusal`` is the reply to a checkout whose id was already returned.
+    ``request_log`` holds ``(connection number, method, target)`` tuples. A test can replace
+    ``respond``, which maps a raw request to a raw response, or set ``fault``, a behavior that takes
+    over the connection after a request whose target starts with ``fault_prefix``.
+    ``id_returned_response`` rejects a checkout whose ID was already checked in.
     """
 
     def __init__(self, ttl_s: bytes = b"180") -> None:
+        """``ttl_s`` must have three characters, so that the Content-Length stays correct."""
+        # Only the node's responses are needed, not its socket.
         node = NullNode()
         node._listener.close()
         node._selector.close()
@@ -25,19 +27,19 @@ class CannedMaster:
         problem = (
             '"type":"urn:palclient:problem:id-returned","title":"returned","status":410,"code":-41'
         )
-        about = f"{{{node._about},{problem}}}"
-        self.refusal = reply(b"410 Gone", about)
-        self._ttl = b'"ttl_s":' + ttl_s
+        body = f"{{{node._identity},{problem}}}"
+        self.refusal = reply(b"410 Gone", body)
+        self._ttl_field = b'"ttl_s":' + ttl_s
         self.fault: Callable[[faulty_servers.Visit], None] | None = None
         self.fault_prefix = "/"
         self.asked: list[tuple[int, str, str]] = []
 
-    def __call__(self, visit: faulty_servers.Visit) -> None:
-        """Serve one connection."""
-        while request := visit.read_request():
+    def __call__(self, connection: faulty_servers.Visit) -> None:
+        """Log and respond to each request, until one triggers the injected fault."""
+        while request := connection.read_request():
             method, target, _ = request.decode("ascii").split(" ", 2)
-            self.asked.append((visit.number, method, target))
+            self.asked.append((connection.number, method, target))
             if self.fault is not None and target.startswith(self.fault_prefix):
-                self.fault(visit)
+                self.fault(connection)
                 return
-            visit.send(self.answer(request).replace(b'"ttl_s":180', self._ttl))
+            connection.send(self.answer(request).replace(b'"ttl_s":180', self._ttl_field))

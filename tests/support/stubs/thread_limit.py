@@ -11,14 +11,14 @@ import pytest
 
 @contextmanager
 def no_threads(name: str) -> Iterator[None]:
-    """Make the start of threads with this name fail."""
-    start = threading.Thread.start
+    """Make starting a thread with this name fail, as it does at the system's thread limit."""
+    real_start = threading.Thread.start
 
-    def refused(thread: threading.Thread) -> None:
+    def start_or_fail(thread: threading.Thread) -> None:
         if thread.name == name:
             raise RuntimeError("can't start new thread")
-        start(thread)
+        real_start(thread)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(threading.Thread, "start", refused)
+        patch.setattr(threading.Thread, "start", start_or_fail)
         yield

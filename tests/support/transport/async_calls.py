@@ -1,4 +1,4 @@
-"""Run calls on an event loop, and check that they leave nothing open."""
+"""Build requests to run on an event loop, and count the resources that they leave open."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def call_to(
     connect_s: float = LONG_S,
     answer_s: float = LONG_S,
 ) -> PendingRequest:
-    """Build a call whose deadlines are this many seconds from now."""
+    """Build a status request whose timeouts start now."""
     now = monotonic()
     endpoint = Endpoint(host=host, port=port)
     return PendingRequest(
@@ -43,11 +43,11 @@ def call_to(
     )
 
 
-def single(call: PendingRequest) -> Flow[HttpResponse | RequestFailure]:
-    """Run one call and return its end."""
-    event = yield FlowStep(start=(call,))
-    assert isinstance(event, HttpResponse | RequestFailure)
-    return event
+def single(request: PendingRequest) -> Flow[HttpResponse | RequestFailure]:
+    """Return a flow that sends one request, and returns its response or failure."""
+    outcome = yield FlowStep(start=(request,))
+    assert isinstance(outcome, HttpResponse | RequestFailure)
+    return outcome
 
 
 def open_connections(transport: DefaultTransport) -> int:

@@ -1,4 +1,4 @@
-"""Run a call through the default transport."""
+"""Send single requests through the default transport."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def call_to(
     answer_s: float = LONG_S,
     now: float | None = None,
 ) -> PendingRequest:
-    """Build a call whose deadlines are this many seconds from now."""
+    """Address a request (by default a checkout) to a port, with timeouts that start at ``now``."""
     now = monotonic() if now is None else now
     endpoint = Endpoint(host=host, port=port)
     return PendingRequest(
@@ -42,27 +42,27 @@ def call_to(
     )
 
 
-def single(call: PendingRequest) -> Flow[HttpResponse | RequestFailure]:
-    """Run one call and return its end."""
-    event = yield FlowStep(start=(call,))
-    assert isinstance(event, HttpResponse | RequestFailure)
-    return event
+def single(request: PendingRequest) -> Flow[HttpResponse | RequestFailure]:
+    """Return a flow that sends one request, and returns its response or failure."""
+    outcome = yield FlowStep(start=(request,))
+    assert isinstance(outcome, HttpResponse | RequestFailure)
+    return outcome
 
 
-def ask(transport: DefaultTransport, call: PendingRequest) -> HttpResponse | RequestFailure:
-    """Return the end of one call."""
-    return run(single(call), transport)
+def ask(transport: DefaultTransport, request: PendingRequest) -> HttpResponse | RequestFailure:
+    """Send a request, and return its response or failure."""
+    return run(single(request), transport)
 
 
-def answered(transport: DefaultTransport, call: PendingRequest) -> HttpResponse:
-    """Return the reply to one call."""
-    end = ask(transport, call)
-    assert isinstance(end, HttpResponse), end
-    return end
+def answered(transport: DefaultTransport, request: PendingRequest) -> HttpResponse:
+    """Send a request that must get an HTTP response, and return the response."""
+    outcome = ask(transport, request)
+    assert isinstance(outcome, HttpResponse), outcome
+    return outcome
 
 
-def failed(transport: DefaultTransport, call: PendingRequest) -> RequestFailure:
-    """Return the failure of one call."""
-    end = ask(transport, call)
-    assert isinstance(end, RequestFailure), end
-    return end
+def failed(transport: DefaultTransport, request: PendingRequest) -> RequestFailure:
+    """Send a request that must fail in the transport, and return the failure."""
+    outcome = ask(transport, request)
+    assert isinstance(outcome, RequestFailure), outcome
+    return outcome

@@ -1,4 +1,4 @@
-"""Run a call through an injected httpx transport."""
+"""Send single requests through an injected httpx transport."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ Handler = Callable[[httpx.Request], httpx.Response]
 def ask(
     handler: Handler, *, answer_s: float = LONG_S, host: str = "lic1.example"
 ) -> HttpResponse | RequestFailure:
-    """Return the end of one call to a mock."""
+    """Send a checkout request to an ``httpx.MockTransport``; return the response or failure."""
     return ended(HttpxTransport(httpx.MockTransport(handler)), answer_s=answer_s, host=host)
 
 
 def ended(
     transport: HttpxTransport, *, answer_s: float = LONG_S, host: str = "lic1.example"
 ) -> HttpResponse | RequestFailure:
-    """Return the end of one call."""
+    """Send a checkout request through the httpx adapter; return the response or failure."""
 
     def flow() -> Flow[HttpResponse | RequestFailure]:
         now = monotonic()
@@ -41,7 +41,7 @@ def ended(
             method="PUT", target="/v1/checkouts/x", body=b"{}", headers=(("After-Term", "7"),)
         )
         endpoint = Endpoint(host=host, port=27000)
-        event = yield FlowStep(
+        outcome = yield FlowStep(
             start=(
                 PendingRequest(
                     id=7,
@@ -53,7 +53,7 @@ def ended(
                 ),
             )
         )
-        assert isinstance(event, HttpResponse | RequestFailure)
-        return event
+        assert isinstance(outcome, HttpResponse | RequestFailure)
+        return outcome
 
     return run(flow(), transport)

@@ -20,18 +20,21 @@ def server_context(certificate: trustme.LeafCert) -> ssl.SSLContext:
 
 
 def good() -> ssl.SSLContext:
-    """Return the context of a server that the tests' authority vouches for."""
+    """Return a server context with a certificate for localhost, issued by the test CA."""
     return server_context(CA.issue_cert("127.0.0.1", "localhost"))
 
 
 def encrypted(
-    context: ssl.SSLContext, behave: faulty_servers.Behaviour
+    context: ssl.SSLContext, behavior: faulty_servers.Behaviour
 ) -> faulty_servers.Behaviour:
-    """Return the same behavior behind TLS."""
+    """Wrap a stub server's behavior so that it runs after a TLS handshake."""
 
-    def serve(visit: faulty_servers.Visit) -> None:
-        # The client may refuse the server.
-        with suppress(OSError), context.wrap_socket(visit.sock, server_side=True) as visit.sock:
-            behave(visit)
+    def serve(connection: faulty_servers.Visit) -> None:
+        # The client may reject the certificate.
+        with (
+            suppress(OSError),
+            context.wrap_socket(connection.sock, server_side=True) as connection.sock,
+        ):
+            behavior(connection)
 
     return serve
