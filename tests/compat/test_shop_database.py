@@ -10,7 +10,7 @@ import pytest
 from examples import shop as example
 from palclient.licenses.file.reader import read_license_file
 from tests.support.processes.servers import DAY_S
-from tests.support.publisher_clock import set_publishers_clock
+from tests.support.publisher_clock import freeze_issuing_clock
 from tests.support.releases import KEY_RELEASES, STORED_FIXTURES_DIR, release_examples_dir
 
 A, B, C = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
@@ -72,7 +72,7 @@ def test_the_stored_subscriptions_go_on(commit, local_license, tmp_path, monkeyp
     """``store_subscriber.py`` has left a row in each table. The release's shop then continues."""
     stored = STORED_FIXTURES_DIR / commit / "subscriber"
     facts = json.loads((stored / "facts.json").read_text())
-    set_publishers_clock(monkeypatch.setattr, wall_s := facts["wall_s"] + DAY_S)
+    freeze_issuing_clock(monkeypatch.setattr, wall_s := facts["wall_s"] + DAY_S)
     today = datetime.fromtimestamp(wall_s, UTC).date()
     monkeypatch.setattr(example, "_today", lambda: today)
     database = str(shutil.copy(stored / "shop.db", tmp_path))

@@ -11,7 +11,7 @@ from palclient.platforms import registry
 from tests.compat.internals import be_borrower, set_clock
 from tests.support.ports import closed_port
 from tests.support.releases import RELEASES, STORED_FIXTURES_DIR, home_environment, release_source
-from tests.support.stubs.registry import StandIn
+from tests.support.stubs.registry import FakeRegistry
 
 ORIGINAL = b"[License]\r\nSERVERNAME=1@old\r\n"
 
@@ -46,7 +46,7 @@ def test_a_journal_is_undone(is_continued):
 @pytest.mark.parametrize("files", RELEASES[2:], indirect=True)
 def test_a_journal_with_registry_values_is_undone(monkeypatch):
     """The file and the value."""
-    key, stand_in = r"HKLM\SOFTWARE\FLEXlm License Manager", StandIn()
+    key, stand_in = r"HKLM\SOFTWARE\FLEXlm License Manager", FakeRegistry()
     monkeypatch.setattr(registry, "get_registry", lambda: stand_in)
     stand_in[key]["ACME_LICENSE_FILE"] = r"C:\a.lic;1@new"
     assert main(["redirect", "--undo", "registry.jsonl"]) == 0

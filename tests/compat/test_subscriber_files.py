@@ -16,7 +16,7 @@ from tests.compat.internals import set_clock
 from tests.compat.stored_state import be_computer
 from tests.support.processes.children import wait_until
 from tests.support.processes.servers import DAY_S
-from tests.support.publisher_clock import set_publishers_clock
+from tests.support.publisher_clock import freeze_issuing_clock
 from tests.support.releases import (
     KEY_RELEASES,
     STORED_FIXTURES_DIR,
@@ -45,7 +45,7 @@ class Subscriber:
     def go_to(self, day):
         """Set the user's and the publisher's clock to some days after the files were stored."""
         set_clock(self._monkeypatch, wall_s := self.facts["wall_s"] + day * DAY_S)
-        set_publishers_clock(self._monkeypatch.setattr, wall_s)
+        freeze_issuing_clock(self._monkeypatch.setattr, wall_s)
         self.today = datetime.fromtimestamp(wall_s, UTC).date()
 
     def run_release(self, *deactivated):

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.support.cpus import WORKER_LIMIT, count_workers
+from tests.support.cpus import MAX_WORKERS, count_workers
 from tests.support.midnight import DAY_S, pause_before_test_s
 from tests.support.ports import closed_port
 from tests.support.processes.children import ROOT
@@ -25,7 +25,7 @@ def test_no_file_imports_a_test_module():
 @pytest.mark.parametrize(
     "allowed, files, workers",
     [
-        (64, {}, WORKER_LIMIT),
+        (64, {}, MAX_WORKERS),
         (4, {"cpu.max": "max 100000"}, 5),
         (64, {"cpu.max": "200000 100000"}, 3),
         (64, {"pod/cpu.max": "50000 100000", "pod/job/cpu.max": "400000 100000"}, 2),

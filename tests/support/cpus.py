@@ -5,7 +5,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-WORKER_LIMIT = 12
+MAX_WORKERS = 12
 """Each worker collects the whole suite and starts servers, so more only add load."""
 
 
@@ -17,7 +17,7 @@ def count_cpus(root=Path("/")):
 
 def count_workers(extra, root=Path("/")):
     """Return one worker per CPU plus ``extra`` for tests that mostly wait, up to the maximum."""
-    return min(count_cpus(root) + extra, WORKER_LIMIT)
+    return min(count_cpus(root) + extra, MAX_WORKERS)
 
 
 def _read_quotas(root):

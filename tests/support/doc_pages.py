@@ -11,22 +11,25 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
-REFERENCE = Path(__file__).parents[2] / "docs" / "reference"
-MESSAGES = Path(__file__).parents[1] / "project" / "docs" / "messages"
+REFERENCE_DIR = Path(__file__).parents[2] / "docs" / "reference"
+EXTRA_EXAMPLES_DIR = Path(__file__).parents[1] / "project" / "docs" / "messages"
 """Further examples that would clutter the reference, on pages with the same names."""
 
 
-def examples(page_name: str, language: str) -> list[str]:
+def read_doc_examples(page_name: str, language: str) -> list[str]:
     """Return the example input files of a reference page, then those of its supplement."""
     text = "".join(
-        (directory / page_name).read_text("utf-8") for directory in (REFERENCE, MESSAGES)
+        (directory / page_name).read_text("utf-8")
+        for directory in (REFERENCE_DIR, EXTRA_EXAMPLES_DIR)
     )
     return [match["file"] for match in _example_pattern(language).finditer(text)]
 
 
-def check_page(page_name: str, language: str, render_output: Callable[[str], str]) -> None:
+def assert_documented_output(
+    page_name: str, language: str, render_output: Callable[[str], str]
+) -> None:
     """Assert that each example's documented output is ``render_output`` of its input."""
-    for path in (REFERENCE / page_name, MESSAGES / page_name):
+    for path in (REFERENCE_DIR / page_name, EXTRA_EXAMPLES_DIR / page_name):
         page = path.read_text("utf-8")
         regenerated = _example_pattern(language).sub(
             lambda match: (

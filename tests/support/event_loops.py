@@ -12,10 +12,10 @@ import pytest
 from tests.support.systems import needs_posix
 
 Result = TypeVar("Result")
-NewLoop = Callable[[], asyncio.AbstractEventLoop]
+LoopFactory = Callable[[], asyncio.AbstractEventLoop]
 
 
-class BlindLoop(asyncio.SelectorEventLoop):
+class ProactorLikeLoop(asyncio.SelectorEventLoop):
     """A loop without add_reader and add_writer, like the default loop on Windows."""
 
     def add_reader(self, *_: object) -> NoReturn:
@@ -27,7 +27,7 @@ class BlindLoop(asyncio.SelectorEventLoop):
         raise NotImplementedError
 
 
-def qt_loop() -> asyncio.AbstractEventLoop:
+def new_qt_loop() -> asyncio.AbstractEventLoop:
     """Create PySide6's asyncio loop, which runs on Qt's event loop."""
     application_class = importlib.import_module("PySide6.QtCore").QCoreApplication
     application = application_class.instance() or application_class([])
@@ -36,7 +36,7 @@ def qt_loop() -> asyncio.AbstractEventLoop:
     return loop
 
 
-def uvloop_loop() -> asyncio.AbstractEventLoop:
+def new_uvloop() -> asyncio.AbstractEventLoop:
     """Create a uvloop loop, which does not inherit from asyncio's selector loop."""
     import uvloop
 
@@ -53,13 +53,13 @@ def has_module(name: str) -> bool:
         return False
 
 
-WITHOUT_ADD_READER = (BlindLoop, qt_loop)
+WITHOUT_ADD_READER = (ProactorLikeLoop, new_qt_loop)
 
-KINDS = [
+LOOP_FACTORIES = [
     pytest.param(asyncio.SelectorEventLoop, id="selector"),
-    pytest.param(BlindLoop, id="blind"),
+    pytest.param(ProactorLikeLoop, id="blind"),
     pytest.param(
-        uvloop_loop,
+        new_uvloop,
         id="uvloop",
         marks=[
             needs_posix("uvloop"),
@@ -67,7 +67,7 @@ KINDS = [
         ],
     ),
     pytest.param(
-        qt_loop,
+        new_qt_loop,
         id="qt",
         marks=pytest.mark.skipif(
             not has_module("PySide6.QtAsyncio"),
@@ -77,12 +77,12 @@ KINDS = [
 ]
 
 
-def run_on(loop_factory: NewLoop, main: Coroutine[Any, Any, Result]) -> Result:
+def run_on_loop(loop_factory: LoopFactory, main: Coroutine[Any, Any, Result]) -> Result:
     """Run ``main`` like ``asyncio.run``, on a loop from ``loop_factory``."""
     with asyncio.Runner(loop_factory=loop_factory) as runner:
         return runner.run(main)
 
 
-async def turn() -> None:
+async def yield_to_loop() -> None:
     """Let all ready callbacks run once."""
     await asyncio.sleep(0)

@@ -9,16 +9,16 @@ from typing import Any
 
 from fakeserver import FakeNode, FakeTriad
 
-LIMIT_S = 45.0
+REQUEST_TIMEOUT_S = 45.0
 HOLDER = {"user": "ann", "host": "pc7", "display": ":0", "pid": 4711, "app": "risk"}
-ASKED = {"feature": "X", "version": "0", "count": 1, "holder": HOLDER, "nonce": "n"}
+CHECKOUT_BODY = {"feature": "X", "version": "0", "count": 1, "holder": HOLDER, "nonce": "n"}
 
 
-def ask(
+def request_node(
     node: FakeNode, method: str, path: str, body: object = None, **headers: str
 ) -> tuple[int, dict[str, Any]]:
     """Send one request to a node; return the response's status and JSON body."""
-    connection = http.client.HTTPConnection(node.host, node.port, timeout=LIMIT_S)
+    connection = http.client.HTTPConnection(node.host, node.port, timeout=REQUEST_TIMEOUT_S)
     try:
         connection.request(
             method, path, body=None if body is None else json.dumps(body), headers=headers
@@ -29,23 +29,23 @@ def ask(
         connection.close()
 
 
-def take_seat(
+def request_checkout(
     node: FakeNode, checkout_id: str, *, after_term: int = 0
 ) -> tuple[int, dict[str, Any]]:
     """Request one seat of feature X; return the response's status and JSON body.
 
     The request long-polls for up to 10 s, until there is a master with a term above ``after_term``.
     """
-    return ask(
+    return request_node(
         node,
         "PUT",
         f"/v1/checkouts/{checkout_id}",
-        ASKED,
+        CHECKOUT_BODY,
         **{"Prefer": "wait=10", "After-Term": str(after_term)},
     )
 
 
-def in_use(triad: FakeTriad) -> int:
+def count_seats_in_use(triad: FakeTriad) -> int:
     """Return the number of seats in use in the triad's only pool, as reported by the master."""
     (pool,) = triad.usage()["features"]
     return int(pool["in_use"])
@@ -54,7 +54,7 @@ def in_use(triad: FakeTriad) -> int:
 def refuses_connections(node: FakeNode) -> bool:
     """Return whether the node's port refuses connections."""
     try:
-        socket.create_connection((node.host, node.port), timeout=LIMIT_S).close()
+        socket.create_connection((node.host, node.port), timeout=REQUEST_TIMEOUT_S).close()
     except ConnectionRefusedError:
         return True
     return False

@@ -23,20 +23,25 @@ from palclient.licenses.local_merge import list_valid_signatures
 
 # The same key in each run, so that an input that has failed fails again.
 _PRIVATE_KEY = Ed25519PrivateKey.from_private_bytes(bytes(32))
-KEY = SigningKey(private=_PRIVATE_KEY, public=_PRIVATE_KEY.public_key().public_bytes_raw())
-TERMS = 'acme 1.0 permanent uncounted HOSTID=ANY NOTICE="Soci\xe9t\xe9 M\xfcller, second floor"'
-SOLD = sign_license("\n".join(f"FEATURE {name} {TERMS}" for name in "ABC"), KEY)
-PRESENT = sign_license(f"FEATURE OLD {TERMS}", KEY)
-SOLD_SIGNS, PRESENT_SIGNS = (
-    list_valid_signatures(read_license_file(text.encode())) for text in (SOLD, PRESENT)
+SIGNING_KEY = SigningKey(private=_PRIVATE_KEY, public=_PRIVATE_KEY.public_key().public_bytes_raw())
+FEATURE_TERMS = (
+    'acme 1.0 permanent uncounted HOSTID=ANY NOTICE="Soci\xe9t\xe9 M\xfcller, second floor"'
+)
+NEW_LICENSE = sign_license(
+    "\n".join(f"FEATURE {name} {FEATURE_TERMS}" for name in "ABC"), SIGNING_KEY
+)
+EXISTING_LICENSE = sign_license(f"FEATURE OLD {FEATURE_TERMS}", SIGNING_KEY)
+NEW_SIGNATURES, EXISTING_SIGNATURES = (
+    list_valid_signatures(read_license_file(text.encode()))
+    for text in (NEW_LICENSE, EXISTING_LICENSE)
 )
 
 # A hundredth of the real limit, so that many inputs reach it and still finish quickly.
-GUESSING_LIMIT = line_restorer.MAX_GUESSED_CHARACTERS // 100
+MAX_GUESSED_CHARACTERS = line_restorer.MAX_GUESSED_CHARACTERS // 100
 CALLS_PER_GUESSED_CHARACTER = 6
 CALLS_PER_BYTE = 200
 
-MISHAPS = (
+CORRUPTIONS = (
     lambda text, offset: text[offset:],
     lambda text, offset: text[: len(text) - offset],
     lambda text, offset: text[:offset] + text[offset + 1 :],
@@ -53,45 +58,47 @@ MISHAPS = (
 )
 
 
-def mail(fuzz_input):
+def corrupt_license(fuzz_input):
     """Return a signed license with up to four of the corruptions that email causes.
 
     Each three bytes of input select a corruption and its offset. The length selects the encoding.
     """
-    text = SOLD
+    text = NEW_LICENSE
     for kind, high, low in zip(
         fuzz_input[0:12:3], fuzz_input[1::3], fuzz_input[2::3], strict=False
     ):
-        text = MISHAPS[kind % len(MISHAPS)](text, (high * 256 + low) % (len(text) + 1))
+        text = CORRUPTIONS[kind % len(CORRUPTIONS)](text, (high * 256 + low) % (len(text) + 1))
     return text.encode(("utf-8", "utf-16", "cp1252")[len(fuzz_input) % 3])
 
 
 @contextmanager
-def bounded_work(size_bytes):
+def assert_bounded_work(size_bytes):
     """Fail if the block exceeds a budget of function calls that is linear in the input size."""
     profiler = cProfile.Profile()
-    with patch.object(line_restorer, "MAX_GUESSED_CHARACTERS", GUESSING_LIMIT), profiler:
+    with patch.object(line_restorer, "MAX_GUESSED_CHARACTERS", MAX_GUESSED_CHARACTERS), profiler:
         yield
     calls = sum(entry.callcount for entry in profiler.getstats())
-    assert calls <= CALLS_PER_GUESSED_CHARACTER * GUESSING_LIMIT + CALLS_PER_BYTE * size_bytes
+    assert (
+        calls <= CALLS_PER_GUESSED_CHARACTER * MAX_GUESSED_CHARACTERS + CALLS_PER_BYTE * size_bytes
+    )
 
 
 def check_repair(content):
     """Check that repairing a damaged license takes bounded work and forges no signature."""
     try:
-        with bounded_work(len(content)):
+        with assert_bounded_work(len(content)):
             license_file = read_license_file(content)
     except ConfigError:
         return
     signatures = list_valid_signatures(license_file)
-    assert signatures <= SOLD_SIGNS
+    assert signatures <= NEW_SIGNATURES
     # Clients read the repaired text again.
     repaired = license_file.text.encode(errors="replace")
-    with bounded_work(len(repaired)):
+    with assert_bounded_work(len(repaired)):
         assert signatures <= list_valid_signatures(read_license_file(repaired))
 
 
-def check_install(content, existing=PRESENT.encode()):  # noqa: B008 - immutable
+def check_install(content, existing=EXISTING_LICENSE.encode()):  # noqa: B008 - immutable
     """Install a license over an existing file, and check that no existing license is lost.
 
     A rejected license must leave the file unchanged. Returns the added signatures, and whether the
@@ -112,35 +119,37 @@ def check_install(content, existing=PRESENT.encode()):  # noqa: B008 - immutable
                     WIN_PD_OVERRIDE_LOCAL_APPDATA=directory,
                     HOME=directory,
                 ),
-                bounded_work(len(content) + len(existing)),
+                assert_bounded_work(len(content) + len(existing)),
             ):
-                install_license(content, license_file=path, publisher_keys=[KEY.public.hex()])
+                install_license(
+                    content, license_file=path, publisher_keys=[SIGNING_KEY.public.hex()]
+                )
         except LocalLicenseRefused:
             assert path.read_bytes() == existing
             return set(), True
         signatures = list_valid_signatures(read_license_file(path))
         backups = [backup.read_bytes() for backup in Path(directory).glob("*.old")]
     assert backups in ([], [existing])
-    assert signatures & SOLD_SIGNS
-    assert signatures >= PRESENT_SIGNS or backups or PRESENT.encode() not in existing
-    return signatures - PRESENT_SIGNS, bool(caught_warnings)
+    assert signatures & NEW_SIGNATURES
+    assert signatures >= EXISTING_SIGNATURES or backups or EXISTING_LICENSE.encode() not in existing
+    return signatures - EXISTING_SIGNATURES, bool(caught_warnings)
 
 
 def mailed_license(fuzz_input):
     """Fuzz target: check the repair of licenses that are corrupted as the input dictates."""
-    for content in (mail(fuzz_input), _insert_into_license(fuzz_input)):
+    for content in (corrupt_license(fuzz_input), _insert_into_license(fuzz_input)):
         check_repair(content)
 
 
 def installed_license(fuzz_input):
     """Fuzz target: install corrupted licenses, then an intact one over a corrupted file."""
-    for content in (mail(fuzz_input), _insert_into_license(fuzz_input)):
+    for content in (corrupt_license(fuzz_input), _insert_into_license(fuzz_input)):
         check_install(content)
-    check_install(SOLD.encode(), PRESENT.encode() + b"\n" + fuzz_input)
+    check_install(NEW_LICENSE.encode(), EXISTING_LICENSE.encode() + b"\n" + fuzz_input)
 
 
 def _insert_into_license(fuzz_input):
     """Return a signed license with the input inserted at an offset that its first byte selects."""
-    content = SOLD.encode()
+    content = NEW_LICENSE.encode()
     offset = sum(fuzz_input[:1]) * len(content) // 255
     return content[:offset] + fuzz_input[1:] + content[offset:]

@@ -7,13 +7,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 # Below the ephemeral range, where any outgoing connection could take a port before it is used.
-UNASSIGNED = range(10_000, 27_000)
+NON_EPHEMERAL_PORTS = range(10_000, 27_000)
 
 
 def free_ports(count):
     """Return this many ports of the loopback interface that are free now."""
     ports = []
-    for port in random.SystemRandom().sample(UNASSIGNED, 1_000):
+    for port in random.SystemRandom().sample(NON_EPHEMERAL_PORTS, 1_000):
         with socket.socket() as sock, suppress(OSError):
             sock.bind(("127.0.0.1", port))
             ports.append(port)
@@ -35,7 +35,7 @@ def closed_port(host="127.0.0.1"):
 
 
 @contextmanager
-def closed_ports() -> Iterator[str]:
+def unreachable_servername() -> Iterator[str]:
     """Yield a SERVERNAME of ports on which no server listens during the block."""
     with closed_port() as primary, closed_port() as secondary, closed_port() as tertiary:
         yield ",".join(f"{port}@127.0.0.1" for port in (primary, secondary, tertiary))

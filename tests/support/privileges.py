@@ -27,7 +27,7 @@ def as_nobody() -> Iterator[None]:
 
 
 @contextmanager
-def open_folder() -> Iterator[Path]:
+def unprivileged_directory() -> Iterator[Path]:
     """Yield a temporary directory that ``as_nobody`` can write to, unlike pytest's ``tmp_path``."""
     directory = Path(tempfile.mkdtemp(prefix="palclient-test-"))
     try:
@@ -38,20 +38,20 @@ def open_folder() -> Iterator[Path]:
         shutil.rmtree(directory)
 
 
-def give_away(path: Path, user: int, group: int) -> None:
+def change_owner(path: Path, user: int, group: int) -> None:
     """Change the owner of a file, except on Windows."""
     if sys.platform != "win32":
         os.chown(path, user, group)
 
 
-def named_pipe(path: Path) -> None:
+def make_named_pipe(path: Path) -> None:
     """Create a named pipe, except on Windows."""
     if sys.platform != "win32":
         os.mkfifo(path)
 
 
 @contextmanager
-def room_for(limit_bytes: int) -> Iterator[None]:
+def file_size_limit(limit_bytes: int) -> Iterator[None]:
     """Limit the size of files, which simulates a full disk, except on Windows."""
     if sys.platform != "win32":
         import resource

@@ -12,8 +12,8 @@ from fakeserver import Control, FakeNode
 
 T = TypeVar("T")
 
-LIMIT_S = 45.0
-ASKED = {
+WAIT_TIMEOUT_S = 45.0
+CHECKOUT_BODY = {
     "feature": "X",
     "version": "0",
     "count": 1,
@@ -22,14 +22,14 @@ ASKED = {
 }
 
 
-def ask(
+def request_json(
     host: str,
     port: int,
     method: str,
     path: str,
     body: object = None,
     *,
-    timeout: float = LIMIT_S,
+    timeout: float = WAIT_TIMEOUT_S,
     **headers: str,
 ) -> tuple[int, dict[str, Any]]:
     """Send one request on a new connection; return the response's status and JSON body.
@@ -46,30 +46,32 @@ def ask(
         connection.close()
 
 
-def ask_node(
+def request_node(
     node: FakeNode,
     method: str,
     path: str,
     body: object = None,
     *,
-    timeout: float = LIMIT_S,
+    timeout: float = WAIT_TIMEOUT_S,
     **headers: str,
 ) -> tuple[int, dict[str, Any]]:
     """Send one request to a fake node; return the response's status and JSON body."""
-    return ask(node.host, node.port, method, path, body, timeout=timeout, **headers)
+    return request_json(node.host, node.port, method, path, body, timeout=timeout, **headers)
 
 
-def ask_control(
+def request_control(
     control: Control, method: str, path: str, body: object = None, **headers: str
 ) -> tuple[int, dict[str, Any]]:
     """Send one request to a fake triad's control port; return the status and JSON body."""
-    return ask("127.0.0.1", control.port, method, path, body, timeout=LIMIT_S, **headers)
+    return request_json(
+        "127.0.0.1", control.port, method, path, body, timeout=WAIT_TIMEOUT_S, **headers
+    )
 
 
 def wait_for(condition: Callable[[], T], description: str) -> T:
     """Poll ``condition`` until its result is truthy, and return the result. Fail on timeout."""
-    deadline = time.monotonic() + LIMIT_S
+    deadline = time.monotonic() + WAIT_TIMEOUT_S
     while not (result := condition()):
-        assert time.monotonic() < deadline, f"not within {LIMIT_S:g} s: {description}"
+        assert time.monotonic() < deadline, f"not within {WAIT_TIMEOUT_S:g} s: {description}"
         time.sleep(0.005)
     return result

@@ -6,7 +6,7 @@ BEFORE_SIMULATIONS_S = datetime(2026, 12, 1, tzinfo=UTC).timestamp()
 """Earlier than every simulated date, which the real date will not always be."""
 
 
-def set_publishers_clock(setattr_, wall_s=BEFORE_SIMULATIONS_S):
+def freeze_issuing_clock(setattr_, wall_s=BEFORE_SIMULATIONS_S):
     """Freeze the time at which licenses are issued. ``setattr_`` is ``monkeypatch.setattr``."""
 
     class FrozenDatetime(datetime):

@@ -2,12 +2,12 @@
 
 from pathlib import Path
 
-NEW = "6200@new1,6200@new2,6200@new3"
-CLIENT = "[License]\nSERVERNAME=lic1\n"
-SCANNER = "[Scanner]\nServerName=lic1\n"
+NEW_SERVERNAME = "6200@new1,6200@new2,6200@new3"
+CLIENT_INI = "[License]\nSERVERNAME=lic1\n"
+UNRELATED_INI = "[Scanner]\nServerName=lic1\n"
 
 
-def write_file(path: str, text: str = CLIENT) -> Path:
+def write_file(path: str, text: str = CLIENT_INI) -> Path:
     """Write a file, creating its directories."""
     file = Path(path)
     file.parent.mkdir(parents=True, exist_ok=True)

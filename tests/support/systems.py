@@ -21,12 +21,12 @@ def needs_linux(feature):
     return pytest.mark.skipif(sys.platform != "linux", reason=f"Linux only: {feature}")
 
 
-def wine_gap(limitation):
+def skip_on_wine(limitation):
     """Return a mark that skips a test under Wine, but not on real Windows."""
     return pytest.mark.skipif(IS_WINE, reason=f"gap of Wine: {limitation}")
 
 
-def skip_without_resets():
+def skip_without_tcp_resets():
     """Skip the test under Wine, where a TCP reset looks like an orderly close."""
     if IS_WINE:
         pytest.skip("gap of Wine: it sends a FIN before each reset")

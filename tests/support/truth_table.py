@@ -29,7 +29,7 @@ def subsets(items: Iterable[T]) -> list[frozenset[T]]:
     ]
 
 
-STATES = [
+NETWORK_STATES = [
     (running, cut_links)
     for running in subsets(Role)
     for cut_links in subsets(link for link in LINKS if link <= running)
@@ -40,10 +40,10 @@ A link to a stopped node is not varied.
 """
 
 
-def name(case: object) -> str:
+def format_case_id(case: object) -> str:
     """Return a pytest ID: ``p`` for the primary, ``p-s`` for two roles, ``p-s+s-t`` for links."""
     if isinstance(case, frozenset):
-        names = sorted(name(entry) for entry in case)
+        names = sorted(format_case_id(entry) for entry in case)
         return (
             "-".join(names)
             if names and all(isinstance(entry, Role) for entry in case)
@@ -52,11 +52,11 @@ def name(case: object) -> str:
     return case.value[0] if isinstance(case, Role) else str(case)
 
 
-def expected(
+def expected_master(
     running: frozenset[Role],
     cut_links: frozenset[Link],
     *,
-    sitting: Role | None,
+    current_master: Role | None,
     primary_is_master: bool,
 ) -> Role | None:
     """Return the role that must be master, given the running nodes and the links that are cut.
@@ -71,5 +71,5 @@ def expected(
         role for role in (PRIMARY, SECONDARY) if any(role in link for link in working_links)
     ]
     if frozenset({PRIMARY, SECONDARY}) in working_links:
-        return PRIMARY if primary_is_master or sitting is not SECONDARY else SECONDARY  # T5
-    return sitting if sitting in candidates else candidates[0]  # T4, T8
+        return PRIMARY if primary_is_master or current_master is not SECONDARY else SECONDARY  # T5
+    return current_master if current_master in candidates else candidates[0]  # T4, T8

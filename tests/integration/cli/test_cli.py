@@ -258,7 +258,9 @@ def test_status_exits_with_5_if_no_server_answers(
     """API, exit codes: the output names each server."""
     with ExitStack() as stack:
         ports = [stack.enter_context(faulty_servers.closed_port()) for _ in range(2)]
-        ports.append(stack.enter_context(faulty_servers.Server(faulty_servers.is_silent)).port)
+        ports.append(
+            stack.enter_context(faulty_servers.StubServer(faulty_servers.never_responds)).port
+        )
         servername = ",".join(f"{port}@127.0.0.1" for port in ports)
         flags = [
             "--servers",
@@ -511,11 +513,11 @@ def test_a_closed_pipe_exits_with_1_and_no_message(triad: FakeTriad) -> None:
 @POSIX
 def test_ctrl_c_exits_with_130_and_one_word() -> None:
     """API, exit codes; no traceback."""
-    with faulty_servers.Server(faulty_servers.is_silent) as server:
+    with faulty_servers.StubServer(faulty_servers.never_responds) as server:
         with PythonProcess(
             MAIN, "status", "--servers", f"{server.port}@127.0.0.1", "--timeout", "60"
         ) as child:
-            assert server.was_asked.wait(WAIT_TIMEOUT_S)
+            assert server.request_received.wait(WAIT_TIMEOUT_S)
             child.process.send_signal(signal.SIGINT)
             assert child.wait_for_exit() == 130
         assert child.stderr == "Interrupted.\n"

@@ -315,7 +315,9 @@ def test_flexnet_servers_are_judged_by_lmstat(
     path.write_text(REPORT.format(servers="27000@lic1,27000@lic2,27000@lic3", **facts))
     with ExitStack() as stack:
         ports = [
-            stack.enter_context(faulty_servers.Server(faulty_servers.hangs_up)).port
+            stack.enter_context(
+                faulty_servers.StubServer(faulty_servers.closes_without_response)
+            ).port
             for _ in range(3)
         ]
         servers = ",".join(f"{port}@127.0.0.1" for port in ports)

@@ -25,7 +25,7 @@ from tests.support.processes.children import (
 from tests.support.processes.servers import ServerProcess
 from tests.support.releases import home_environment
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import CannedMaster
+from tests.support.stubs.stub_master import StubMaster
 
 pytestmark = pytest.mark.real
 
@@ -249,10 +249,10 @@ def test_a_signal_while_queued_leaves_the_queue(number: signal.Signals, triad: F
 @pytest.mark.parametrize("on_loss, code", [("warn", 3), ("stop", 1)])
 def test_a_loss_is_reported_and_may_end_the_command(on_loss: str, code: int) -> None:
     """API: ``--on-loss warn|stop``."""
-    master = CannedMaster(ttl_s=b"0.6")
+    master = StubMaster(ttl_s=b"0.6")
     program = "import sys; print('running', flush=True); sys.exit(int(sys.stdin.readline()))"
     with (
-        faulty_servers.Server(master) as server,
+        faulty_servers.StubServer(master) as server,
         PythonProcess(
             MAIN,
             "exec",
@@ -265,11 +265,11 @@ def test_a_loss_is_reported_and_may_end_the_command(on_loss: str, code: int) -> 
         ) as child,
     ):
         child.wait_for_line("running")
-        master.fault_prefix, master.fault = "/v1/renewals", faulty_servers.Visit.reset
+        master.fault_prefix, master.fault = "/v1/renewals", faulty_servers.StubConnection.reset
         if on_loss == "warn":
-            claims = len(master.asked)
+            claims = len(master.request_log)
             wait_until(
-                lambda: any(method == "PUT" for _, method, _ in master.asked[claims:]),
+                lambda: any(method == "PUT" for _, method, _ in master.request_log[claims:]),
                 "the seat is claimed again, so it was lost",
             )
             child.send_line("3")

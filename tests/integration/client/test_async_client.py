@@ -44,7 +44,7 @@ from palclient import (
 from palclient.events import Event, Resumed
 from palclient.platforms.clock import monotonic
 from palclient.runtime.blocking_runner import run
-from tests.support.event_loops import turn
+from tests.support.event_loops import yield_to_loop
 from tests.support.processes.children import (
     FAST_HEARTBEAT_S,
     SLOW_HEARTBEAT_S,
@@ -53,8 +53,8 @@ from tests.support.processes.children import (
     wait_until,
 )
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.null_node import NullNode, reply
-from tests.support.stubs.stub_master import CannedMaster
+from tests.support.stubs.null_node import NullLicenseServer, build_response
+from tests.support.stubs.stub_master import StubMaster
 
 pytestmark = pytest.mark.real
 
@@ -193,7 +193,7 @@ async def cancelled_after(turns: int, coroutine: Coroutine[Any, Any, Any]) -> As
     """
     task = asyncio.create_task(coroutine)
     for _ in range(turns):
-        await turn()
+        await yield_to_loop()
     task.cancel()
     try:
         lease: AsyncLease = await task
@@ -226,9 +226,9 @@ def test_a_cancelled_checkout_leaves_no_seat_taken(
 
 
 @pytest.fixture
-def node() -> Iterator[NullNode]:
+def node() -> Iterator[NullLicenseServer]:
     """Generate the replies of a node; its own port is not used."""
-    node = NullNode()
+    node = NullLicenseServer()
     yield node
     node._listener.close()
     node._selector.close()
@@ -240,12 +240,12 @@ class Slow:
     A test can thus cancel before or after the grant.
     """
 
-    def __init__(self, node: NullNode) -> None:
+    def __init__(self, node: NullLicenseServer) -> None:
         self.node = node
         self.held: set[str] = set()
         self.let_go = threading.Event()
 
-    def behave(self, visit: faulty_servers.Visit) -> None:
+    def behave(self, visit: faulty_servers.StubConnection) -> None:
         """Serve a connection."""
         while request := visit.read_request():
             method, target, _ = request.split(b" ", 2)
@@ -255,12 +255,12 @@ class Slow:
                 self.let_go.wait(WAIT_TIMEOUT_S)
             elif method == b"DELETE":
                 self.held.discard(checkout_id)
-            visit.send(self.node.answer(request))
+            visit.send(self.node.respond(request))
 
 
 @pytest.mark.parametrize("turns_after_the_answer", range(6))
 def test_a_grant_received_after_cancellation_is_returned(
-    node: NullNode, turns_after_the_answer: int
+    node: NullLicenseServer, turns_after_the_answer: int
 ) -> None:
     """Cancel while the granted reply is unsent, in transit, received, read or returned."""
     slow = Slow(node)
@@ -270,7 +270,7 @@ def test_a_grant_received_after_cancellation_is_returned(
         await until(lambda: bool(slow.held), "the seat is taken")
         slow.let_go.set()
         for _ in range(turns_after_the_answer):
-            await turn()
+            await yield_to_loop()
         task.cancel()
         [ended] = await asyncio.gather(task, return_exceptions=True)
         if isinstance(ended, AsyncLease):  # the checkout finished before the cancellation
@@ -281,7 +281,7 @@ def test_a_grant_received_after_cancellation_is_returned(
         async with AsyncClient(f"{server.port}@127.0.0.1") as client:
             await main(client)
 
-    with faulty_servers.Server(slow.behave) as server:
+    with faulty_servers.StubServer(slow.behave) as server:
         asyncio.run(with_client())
 
 
@@ -399,18 +399,18 @@ def test_closing_with_an_invalid_timeout_changes_nothing(triad: FakeTriad) -> No
     asyncio.run(main())
 
 
-def test_closing_does_not_fail_a_return_under_way(node: NullNode) -> None:
+def test_closing_does_not_fail_a_return_under_way(node: NullLicenseServer) -> None:
     """API: ``checkin`` raises nothing, so it does not hide the error of a block that ends."""
     returns: list[bytes] = []
 
-    def withholds_first_return(visit: faulty_servers.Visit) -> None:
+    def withholds_first_return(visit: faulty_servers.StubConnection) -> None:
         while request := visit.read_request():
             if request.startswith(b"DELETE") or b"/v1/returns" in request:
                 returns.append(request)
                 if len(returns) == 1:
-                    visit.wait_end()
+                    visit.wait_for_disconnect()
                     return
-            visit.send(node.answer(request))
+            visit.send(node.respond(request))
 
     async def main() -> None:
         client = AsyncClient(f"{server.port}@127.0.0.1")
@@ -420,36 +420,36 @@ def test_closing_does_not_fail_a_return_under_way(node: NullNode) -> None:
         await client.aclose()
         await returning
 
-    with faulty_servers.Server(withholds_first_return) as server:
+    with faulty_servers.StubServer(withholds_first_return) as server:
         asyncio.run(main())
 
 
-def withholding(node: NullNode) -> faulty_servers.Behaviour:
+def withholding(node: NullLicenseServer) -> faulty_servers.Behavior:
     """Leave checkouts without a reply and answer all other requests."""
 
-    def withholds(visit: faulty_servers.Visit) -> None:
+    def withholds(visit: faulty_servers.StubConnection) -> None:
         while request := visit.read_request():
             if request.startswith(b"PUT"):
-                visit.wait_end()
+                visit.wait_for_disconnect()
                 return
-            visit.send(node.answer(request))
+            visit.send(node.respond(request))
 
     return withholds
 
 
-def test_closing_does_not_wait_for_a_missing_reply(node: NullNode) -> None:
+def test_closing_does_not_wait_for_a_missing_reply(node: NullLicenseServer) -> None:
     """API: ``aclose`` takes at most 2 s and ends a pending checkout without a timeout."""
 
     async def main() -> None:
         client = AsyncClient(f"{server.port}@127.0.0.1")
         task = asyncio.create_task(client.checkout("X", timeout=60))
-        await until(server.was_asked.is_set, "the request has arrived")
+        await until(server.request_received.is_set, "the request has arrived")
         await client.aclose()
         with pytest.raises(ClientClosed):
             await task
         assert any(request.startswith(b"DELETE") for request in server.requests), "it was given up"
 
-    with faulty_servers.Server(withholding(node)) as server:
+    with faulty_servers.StubServer(withholding(node)) as server:
         asyncio.run(main())
 
 
@@ -458,19 +458,19 @@ def test_a_signal_that_closes_the_client_gives_up_pending_checkouts() -> None:
 
     The master refuses the id because the client has already given it up.
     """
-    master, gate = CannedMaster(), threading.Event()
+    master, gate = StubMaster(), threading.Event()
 
-    def answers_late(visit: faulty_servers.Visit) -> None:
+    def answers_late(visit: faulty_servers.StubConnection) -> None:
         while request := visit.read_request():
             is_late = request.startswith(b"PUT")
             if is_late:
                 gate.wait(WAIT_TIMEOUT_S)
-            visit.send(master.refusal if is_late else master.answer(request))
+            visit.send(master.id_returned_response if is_late else master.respond(request))
 
     async def main() -> None:
         client = AsyncClient(f"{server.port}@127.0.0.1")
         task = asyncio.create_task(client.checkout("X"))
-        await until(server.was_asked.is_set, "the request has arrived")
+        await until(server.request_received.is_set, "the request has arrived")
         session = client._provider.open()
         run(session.close_flow(), session.transport)  # like the signal handler
         gate.set()
@@ -478,27 +478,27 @@ def test_a_signal_that_closes_the_client_gives_up_pending_checkouts() -> None:
             await task
         assert [request.split(b" ", 1)[0] for request in server.requests[:2]] == [b"PUT", b"DELETE"]
 
-    with faulty_servers.Server(answers_late) as server:
+    with faulty_servers.StubServer(answers_late) as server:
         asyncio.run(main())
 
 
 def test_a_checkout_that_is_stopped_after_the_close_returns_its_own_seat() -> None:
     """Exactly once: the renewal thread has ended, and the close got no reply to its return."""
-    master, is_closed = CannedMaster(), threading.Event()
+    master, is_closed = StubMaster(), threading.Event()
     late_returns: list[bytes] = []
 
-    def answers_after_the_close(visit: faulty_servers.Visit) -> None:
+    def answers_after_the_close(visit: faulty_servers.StubConnection) -> None:
         while request := visit.read_request():
             if not is_closed.is_set():
-                visit.wait_end()
+                visit.wait_for_disconnect()
                 return
             late_returns.append(request)
-            visit.send(master.answer(request))
+            visit.send(master.respond(request))
 
     async def main() -> None:
         client = AsyncClient(f"{server.port}@127.0.0.1")
         task = asyncio.create_task(client.checkout("X", timeout=60))
-        await until(server.was_asked.is_set, "the request has arrived")
+        await until(server.request_received.is_set, "the request has arrived")
         session = client._provider.open()
         # Blocks this loop, so that the checkout is stopped only afterwards.
         run(session.close_flow(0.2), session.transport)
@@ -506,12 +506,12 @@ def test_a_checkout_that_is_stopped_after_the_close_returns_its_own_seat() -> No
         with pytest.raises(ClientClosed):
             await task
 
-    with faulty_servers.Server(answers_after_the_close) as server:
+    with faulty_servers.StubServer(answers_after_the_close) as server:
         asyncio.run(main())
     assert [request.split(b" ", 1)[0] for request in late_returns] == [b"DELETE"]
 
 
-def test_closing_on_one_loop_ends_checkouts_on_another(node: NullNode) -> None:
+def test_closing_on_one_loop_ends_checkouts_on_another(node: NullLicenseServer) -> None:
     """Closing a client does not wait for other loops; their tasks return their own seats."""
 
     async def asks() -> None:
@@ -519,10 +519,10 @@ def test_closing_on_one_loop_ends_checkouts_on_another(node: NullNode) -> None:
             await client.checkout("X", timeout=60)
 
     async def closes() -> None:
-        await until(server.was_asked.is_set, "the request has arrived")
+        await until(server.request_received.is_set, "the request has arrived")
         await client.aclose()
 
-    with faulty_servers.Server(withholding(node)) as server:
+    with faulty_servers.StubServer(withholding(node)) as server:
         client = AsyncClient(f"{server.port}@127.0.0.1")
         other = threading.Thread(target=asyncio.run, args=(asks(),))
         other.start()
@@ -532,21 +532,21 @@ def test_closing_on_one_loop_ends_checkouts_on_another(node: NullNode) -> None:
         assert any(request.startswith(b"DELETE") for request in server.requests), "it was given up"
 
 
-def test_checkin_gives_up_without_a_reply(node: NullNode) -> None:
+def test_checkin_gives_up_without_a_reply(node: NullLicenseServer) -> None:
     """API: ``checkin()`` returns within 2 s; the renewal thread repeats the request.
 
     This server accepts returns and does not reply.
     """
     gave_up, confirmed = threading.Event(), threading.Event()
 
-    def never_replies(visit: faulty_servers.Visit) -> None:
+    def never_replies(visit: faulty_servers.StubConnection) -> None:
         while request := visit.read_request():
             if request.startswith(b"DELETE"):
                 if not gave_up.is_set():
-                    visit.wait_end()
+                    visit.wait_for_disconnect()
                     return
                 confirmed.set()
-            visit.send(node.answer(request))
+            visit.send(node.respond(request))
 
     async def main() -> None:
         async with AsyncClient(f"{server.port}@127.0.0.1") as client:
@@ -556,7 +556,7 @@ def test_checkin_gives_up_without_a_reply(node: NullNode) -> None:
             gave_up.set()
             await until(confirmed.is_set, "the renewal thread repeats the return")
 
-    with faulty_servers.Server(never_replies) as server:
+    with faulty_servers.StubServer(never_replies) as server:
         asyncio.run(main())
 
 
@@ -568,7 +568,7 @@ def test_wait_lost_wakes_at_the_loss_and_at_its_timeout(triad: FakeTriad) -> Non
             lease = await client.checkout("X")
             assert not await lease.wait_lost(0.02)
             lost = asyncio.create_task(lease.wait_lost())
-            await turn()
+            await yield_to_loop()
             await lease.checkin()
             assert await asyncio.wait_for(lost, WAIT_TIMEOUT_S)
             assert not lease._session.pool.events.wake_callbacks
@@ -689,7 +689,7 @@ def test_a_callback_may_start_a_task_that_calls_the_api(
             async with client.checkout(
                 "X", on_event=lambda _: tasks.append(asyncio.ensure_future(another()))
             ):
-                await turn()
+                await yield_to_loop()
                 await asyncio.gather(*tasks)
             assert tasks
 
@@ -700,7 +700,7 @@ def test_a_callback_may_start_a_task_that_calls_the_api(
 # ------------------------------------------------------------------------------------------- errors
 
 
-def denies(visit: faulty_servers.Visit) -> None:
+def denies(visit: faulty_servers.StubConnection) -> None:
     """Send a valid problem of the protocol."""
     while visit.read_request():
         cluster = "00000000-0000-4000-8000-000000000000"
@@ -710,7 +710,7 @@ def denies(visit: faulty_servers.Visit) -> None:
             '"detail":"no such feature"'
         )
         visit.send(
-            reply(b"404 Not Found", f"{{{about},{problem}}}").replace(
+            build_response(b"404 Not Found", f"{{{about},{problem}}}").replace(
                 b"application/json", b"application/problem+json"
             )
         )
@@ -728,13 +728,13 @@ def visible_parts(error: BaseException) -> tuple[object, ...]:
 
 
 MISBEHAVING = [
-    faulty_servers.is_silent,
-    faulty_servers.hangs_up,
-    faulty_servers.resets,
-    faulty_servers.drips,
-    faulty_servers.speaks_ssh,
-    faulty_servers.is_a_web_page,
-    faulty_servers.cuts_short,
+    faulty_servers.never_responds,
+    faulty_servers.closes_without_response,
+    faulty_servers.resets_connection,
+    faulty_servers.sends_body_slowly,
+    faulty_servers.sends_ssh_banner,
+    faulty_servers.sends_html_page,
+    faulty_servers.truncates_body,
     denies,
 ]
 
@@ -770,7 +770,7 @@ def differing(names: list[str], timeout_s: float) -> list[str]:
 def test_errors_equal_those_of_the_synchronous_client() -> None:
     """Each call raises the documented error before its deadline and fills ``.probes``."""
     with ExitStack() as stack:
-        servers = [stack.enter_context(faulty_servers.Server(behave)) for behave in MISBEHAVING]
+        servers = [stack.enter_context(faulty_servers.StubServer(behave)) for behave in MISBEHAVING]
         names = [f"{server.port}@127.0.0.1" for server in servers]
         # On a busy machine, a faulty server may reply late.
         assert not differing(names, 0.4) or not differing(names, 5.0)
@@ -794,22 +794,22 @@ def test_timeout_0_tries_each_node_once_and_invalid_arguments_none() -> None:
     asyncio.run(main())
 
 
-def test_a_silent_master_raises_a_timeout_error(node: NullNode) -> None:
+def test_a_silent_master_raises_a_timeout_error(node: NullLicenseServer) -> None:
     """API: CheckoutTimeout is a TimeoutError; the deadline also holds on the event loop."""
 
-    def stops_replying(visit: faulty_servers.Visit) -> None:
+    def stops_replying(visit: faulty_servers.StubConnection) -> None:
         while request := visit.read_request():
             if request.startswith(b"PUT") and visit.server.requests.index(request) > 0:
-                visit.wait_end()
+                visit.wait_for_disconnect()
                 return
-            visit.send(node.answer(request))
+            visit.send(node.respond(request))
 
     async def main() -> None:
         async with AsyncClient(f"{server.port}@127.0.0.1") as client, client.checkout("X"):
             with pytest.raises((CheckoutTimeout, NoServerReachable)):
                 await client.checkout("X", timeout=0.3)
 
-    with faulty_servers.Server(stops_replying) as server:
+    with faulty_servers.StubServer(stops_replying) as server:
         asyncio.run(main())
 
 
@@ -861,7 +861,7 @@ def test_checkouts_under_load_survive_a_failover(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("is_client", [False, True], ids=["transport", "client"])
 def test_an_injected_transport_serves_checkout_renewal_and_return(
-    node: NullNode, *, is_client: bool
+    node: NullLicenseServer, *, is_client: bool
 ) -> None:
     """API: ``transport`` is an ``httpx.AsyncBaseTransport`` or ``httpx.AsyncClient``.
 
@@ -875,7 +875,7 @@ def test_an_injected_transport_serves_checkout_renewal_and_return(
             f"{request.method} {request.url.raw_path.decode()} HTTP/1.1\r\nContent-Length:"
             f" {len(request.content)}\r\n\r\n".encode()
         )
-        answer = node.answer(head + request.content)
+        answer = node.respond(head + request.content)
         status, _, body = answer.partition(b"\r\n\r\n")
         return httpx.Response(
             int(status.split()[1]), headers={"Content-Type": "application/json"}, content=body

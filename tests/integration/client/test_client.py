@@ -56,8 +56,8 @@ from tests.support.processes.children import (
     wait_until,
 )
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.null_node import reply
-from tests.support.stubs.stub_master import CannedMaster
+from tests.support.stubs.null_node import build_response
+from tests.support.stubs.stub_master import StubMaster
 from tests.support.systems import IS_WINE
 
 pytestmark = pytest.mark.real
@@ -320,7 +320,7 @@ def test_invalid_arguments_are_refused_before_any_request(
 ) -> None:
     """API: invalid arguments raise a palclient exception without any request to a server."""
     with (
-        faulty_servers.Server(faulty_servers.is_silent) as server,
+        faulty_servers.StubServer(faulty_servers.never_responds) as server,
         Client(f"{server.port}@127.0.0.1") as client,
     ):
         with pytest.raises(ConfigError):
@@ -368,8 +368,12 @@ def test_silent_servers_are_abandoned_at_the_deadline(lost_cause: Callable[[str]
     """Every wait has a deadline, with silent servers and with one that sends slowly."""
     with ExitStack() as stack:
         servers = [
-            stack.enter_context(faulty_servers.Server(behave))
-            for behave in (faulty_servers.is_silent, faulty_servers.drips, faulty_servers.is_silent)
+            stack.enter_context(faulty_servers.StubServer(behave))
+            for behave in (
+                faulty_servers.never_responds,
+                faulty_servers.sends_body_slowly,
+                faulty_servers.never_responds,
+            )
         ]
         servername = ",".join(f"{server.port}@127.0.0.1" for server in servers)
         with pytest.raises(NoServerReachable) as caught:
@@ -400,14 +404,18 @@ def test_an_unreachable_master_that_others_report_is_a_timeout(
         '"type":"urn:palclient:problem:not-master","status":421,"code":-23}'
     )
 
-    def points_to_the_primary(visit: faulty_servers.Visit, role: str) -> None:
+    def points_to_the_primary(visit: faulty_servers.StubConnection, role: str) -> None:
         while visit.read_request():
-            visit.send(reply(b"421 Misdirected Request", not_master % role))
+            visit.send(build_response(b"421 Misdirected Request", not_master % role))
 
     with (
-        faulty_servers.Server(faulty_servers.is_silent) as primary,
-        faulty_servers.Server(lambda visit: points_to_the_primary(visit, "secondary")) as secondary,
-        faulty_servers.Server(lambda visit: points_to_the_primary(visit, "tertiary")) as tertiary,
+        faulty_servers.StubServer(faulty_servers.never_responds) as primary,
+        faulty_servers.StubServer(
+            lambda visit: points_to_the_primary(visit, "secondary")
+        ) as secondary,
+        faulty_servers.StubServer(
+            lambda visit: points_to_the_primary(visit, "tertiary")
+        ) as tertiary,
     ):
         servername = ",".join(
             f"{server.port}@127.0.0.1" for server in (primary, secondary, tertiary)
@@ -524,13 +532,13 @@ class Messenger:
         self._node = node
         self.has_withheld = threading.Event()
 
-    def __call__(self, visit: faulty_servers.Visit) -> None:
-        """Serve one connection of a ``faulty_servers.Server``."""
+    def __call__(self, visit: faulty_servers.StubConnection) -> None:
+        """Serve one connection of a ``faulty_servers.StubServer``."""
         while request := visit.read_request():
             answer = self._ask(request)
             if request.startswith(b"PUT") and not self.has_withheld.is_set():
                 self.has_withheld.set()
-                visit.wait_end()
+                visit.wait_for_disconnect()
             visit.send(answer)
 
     def _ask(self, request: bytes) -> bytes:
@@ -561,7 +569,7 @@ def test_ctrl_c_during_a_checkout_returns_a_seat_without_a_received_reply(whole:
     """Exactly once: the client never sees the grant; the renewal thread returns the id."""
     messenger = Messenger(whole.primary)
     with (
-        faulty_servers.Server(messenger) as server,
+        faulty_servers.StubServer(messenger) as server,
         PythonProcess(GO_ON_AFTER_CTRL_C, f"{server.port}@127.0.0.1") as child,
     ):
         child.wait_for_line("asking")
@@ -580,12 +588,12 @@ def test_ctrl_c_during_a_checkout_returns_a_seat_without_a_received_reply(whole:
 
 
 @contextmanager
-def bad_triad(master: CannedMaster) -> Iterator[tuple[faulty_servers.Server, str]]:
+def bad_triad(master: StubMaster) -> Iterator[tuple[faulty_servers.StubServer, str]]:
     """Yield the master's server and a SERVERNAME with it as primary and two silent servers."""
     with (
-        faulty_servers.Server(master) as primary,
-        faulty_servers.Server(faulty_servers.is_silent) as secondary,
-        faulty_servers.Server(faulty_servers.is_silent) as tertiary,
+        faulty_servers.StubServer(master) as primary,
+        faulty_servers.StubServer(faulty_servers.never_responds) as secondary,
+        faulty_servers.StubServer(faulty_servers.never_responds) as tertiary,
     ):
         yield (
             primary,
@@ -593,19 +601,24 @@ def bad_triad(master: CannedMaster) -> Iterator[tuple[faulty_servers.Server, str
         )
 
 
-def drip(visit: faulty_servers.Visit) -> None:
+def drip(visit: faulty_servers.StubConnection) -> None:
     """Send an endless reply, one byte at a time."""
     visit.send(b"HTTP/1.1 200 OK\r\nContent-Length: 4000000\r\n\r\n")
-    while visit.pause():
+    while visit.pause_between_bytes():
         visit.send(b"x")
 
 
-def send_invalid_reply(visit: faulty_servers.Visit) -> None:
+def send_invalid_reply(visit: faulty_servers.StubConnection) -> None:
     """Send valid JSON that is no reply of the protocol."""
-    visit.send(reply(b"200 OK", "[]"))
+    visit.send(build_response(b"200 OK", "[]"))
 
 
-WEATHERS = (faulty_servers.Visit.wait_end, drip, faulty_servers.Visit.reset, send_invalid_reply)
+WEATHERS = (
+    faulty_servers.StubConnection.wait_for_disconnect,
+    drip,
+    faulty_servers.StubConnection.reset,
+    send_invalid_reply,
+)
 
 HOLD_THREE = """
 import sys
@@ -618,9 +631,9 @@ sys.stdin.readline()
 
 def test_interpreter_exit_returns_all_seats_in_one_request() -> None:
     """At exit, the exiting thread sends one batch of returns."""
-    master = CannedMaster()
+    master = StubMaster()
     with (
-        faulty_servers.Server(master) as server,
+        faulty_servers.StubServer(master) as server,
         PythonProcess(
             HOLD_THREE, f"{server.port}@127.0.0.1", environment={"PYTHONWARNINGS": "always"}
         ) as child,
@@ -686,19 +699,19 @@ def test_interpreter_exit_gives_up_pending_checkouts_in_the_same_request(program
 
     At exit one batch of returns.
     """
-    master = CannedMaster()
+    master = StubMaster()
 
-    def grants_x_only(visit: faulty_servers.Visit) -> None:
+    def grants_x_only(visit: faulty_servers.StubConnection) -> None:
         while request := visit.read_request():
             if b'"Y"' in request:
                 claim_pending.set()
-                visit.wait_end()
+                visit.wait_for_disconnect()
                 return
-            visit.send(master.answer(request))
+            visit.send(master.respond(request))
 
     claim_pending = threading.Event()
     with (
-        faulty_servers.Server(grants_x_only) as server,
+        faulty_servers.StubServer(grants_x_only) as server,
         PythonProcess(program, f"{server.port}@127.0.0.1") as child,
     ):
         assert claim_pending.wait(WAIT_TIMEOUT_S)
@@ -725,8 +738,8 @@ def test_the_seats_of_an_ended_program_are_free(whole: FakeTriad) -> None:
 def test_interpreter_exit_is_quiet_with_silent_nodes() -> None:
     """The process ends without output, though no return is confirmed."""
 
-    def check(fault: Callable[[faulty_servers.Visit], None]) -> None:
-        master = CannedMaster()
+    def check(fault: Callable[[faulty_servers.StubConnection], None]) -> None:
+        master = StubMaster()
         with bad_triad(master) as (_, servername), PythonProcess(HOLD_THREE, servername) as child:
             child.wait_for_line("held")
             master.fault = fault
@@ -734,7 +747,7 @@ def test_interpreter_exit_is_quiet_with_silent_nodes() -> None:
             assert child.wait_for_exit() == 0
             assert child.stderr == ""
 
-    weathers = (faulty_servers.Visit.wait_end, drip)
+    weathers = (faulty_servers.StubConnection.wait_for_disconnect, drip)
     at_the_same_time(check, weathers)
 
 
@@ -744,8 +757,8 @@ def test_checkin_gives_up_without_a_reply() -> None:
     All faults are tested in parallel.
     """
 
-    def check(fault: Callable[[faulty_servers.Visit], None]) -> None:
-        master, events = CannedMaster(), list[Event]()
+    def check(fault: Callable[[faulty_servers.StubConnection], None]) -> None:
+        master, events = StubMaster(), list[Event]()
         with (
             bad_triad(master) as (_, servername),
             Client(servername, on_event=events.append) as client,
@@ -772,10 +785,10 @@ def test_wait_lost_returns_at_once_when_a_checkin_starts() -> None:
 
     The time that the servers take for the return does not matter.
     """
-    master = CannedMaster()
-    with faulty_servers.Server(master) as server, Client(f"{server.port}@127.0.0.1") as client:
+    master = StubMaster()
+    with faulty_servers.StubServer(master) as server, Client(f"{server.port}@127.0.0.1") as client:
         lease = client.checkout("X")
-        master.fault = faulty_servers.Visit.wait_end
+        master.fault = faulty_servers.StubConnection.wait_for_disconnect
         heard: list[bool] = []
         waiter = threading.Thread(target=lambda: heard.append(lease.wait_lost(WAIT_TIMEOUT_S)))
         returner = threading.Thread(target=lease.checkin)
@@ -796,7 +809,7 @@ def test_wait_lost_looks_at_the_clock_again_while_a_seat_lasts_for_years(
     No renewal thread reports their end.
     """
     with (
-        faulty_servers.Server(CannedMaster()) as server,
+        faulty_servers.StubServer(StubMaster()) as server,
         Client(f"{server.port}@127.0.0.1") as client,
     ):
         lease = client.checkout("X")
@@ -826,7 +839,7 @@ def test_another_renewal_thread_follows_one_that_an_error_ended(
         raise ValueError("filedescriptor out of range in select()")
 
     with (
-        faulty_servers.Server(CannedMaster()) as server,
+        faulty_servers.StubServer(StubMaster()) as server,
         Client(f"{server.port}@127.0.0.1") as client,
     ):
         with monkeypatch.context() as patch:
@@ -876,23 +889,25 @@ def test_closing_a_client_during_a_checkout_leaves_no_seat_taken(*, is_refused: 
 
     A checkout that is stopped too late returns it once more.
     """
-    master, gate = CannedMaster(), threading.Event()
+    master, gate = StubMaster(), threading.Event()
 
-    def answers_late(visit: faulty_servers.Visit) -> None:
+    def answers_late(visit: faulty_servers.StubConnection) -> None:
         while request := visit.read_request():
             is_late = request.startswith(b"PUT")
             if is_late:
                 gate.wait(WAIT_TIMEOUT_S)
-            visit.send(master.refusal if is_late and is_refused else master.answer(request))
+            visit.send(
+                master.id_returned_response if is_late and is_refused else master.respond(request)
+            )
 
     def take() -> None:
         with pytest.raises(ClientClosed):
             client.checkout("X")
 
-    with faulty_servers.Server(answers_late) as server, ThreadPoolExecutor(1) as threads:
+    with faulty_servers.StubServer(answers_late) as server, ThreadPoolExecutor(1) as threads:
         client = Client(f"{server.port}@127.0.0.1")
         taking = threads.submit(take)
-        assert server.was_asked.wait(WAIT_TIMEOUT_S)
+        assert server.request_received.wait(WAIT_TIMEOUT_S)
         client.close()
         gate.set()
         taking.result(WAIT_TIMEOUT_S)
@@ -924,10 +939,10 @@ def test_all_threads_of_a_client_end_when_it_is_closed(whole: FakeTriad) -> None
 def test_renewals_continue_after_network_errors() -> None:
     """A successful renewal restores a lease that was suspect."""
 
-    def check_recovery(fault: Callable[[faulty_servers.Visit], None]) -> None:
-        master = CannedMaster(ttl_s=b"1.5")
+    def check_recovery(fault: Callable[[faulty_servers.StubConnection], None]) -> None:
+        master = StubMaster(ttl_s=b"1.5")
         with (
-            faulty_servers.Server(master) as server,
+            faulty_servers.StubServer(master) as server,
             Client(f"{server.port}@127.0.0.1") as client,
             client.checkout("X") as lease,
         ):
@@ -948,13 +963,13 @@ def test_renewals_continue_after_network_errors() -> None:
 
 def test_a_lease_without_renewals_is_lost_in_time_and_reported() -> None:
     """``valid`` ends with the granted time; ``wait_lost`` needs no thread."""
-    master = CannedMaster(ttl_s=b"0.6")
+    master = StubMaster(ttl_s=b"0.6")
     with (
         bad_triad(master) as (_, servername),
         Client(servername) as client,
         client.checkout("X", reacquire="never") as lease,
     ):
-        master.fault = faulty_servers.Visit.wait_end
+        master.fault = faulty_servers.StubConnection.wait_for_disconnect
         assert not lease.wait_lost(0.05)
         assert lease.wait_lost(WAIT_TIMEOUT_S)
         assert lease.state is LeaseState.LOST
@@ -985,7 +1000,7 @@ del lease
 def test_a_lease_that_outlives_the_globals_of_its_module_ends_silently() -> None:
     """Some frozen programs clear the modules first at their end."""
     with (
-        faulty_servers.Server(CannedMaster()) as server,
+        faulty_servers.StubServer(StubMaster()) as server,
         PythonProcess(WITHOUT_GLOBALS, f"{server.port}@127.0.0.1") as child,
     ):
         assert child.wait_for_exit() == 0

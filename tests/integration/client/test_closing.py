@@ -26,7 +26,7 @@ pytestmark = pytest.mark.real
 @pytest.mark.parametrize("name", ["checkout", "usage", "status"])
 def test_a_call_under_way_in_another_thread_ends(name: str) -> None:
     """api, ``Client.close``: the call raises ClientClosed and does not wait for its own timeout."""
-    with faulty_servers.Server(faulty_servers.Visit.wait_end) as server:
+    with faulty_servers.StubServer(faulty_servers.StubConnection.wait_for_disconnect) as server:
         client, raised = Client(f"{server.port}@127.0.0.1"), list[Exception]()
 
         def call() -> None:
@@ -38,7 +38,7 @@ def test_a_call_under_way_in_another_thread_ends(name: str) -> None:
 
         thread = threading.Thread(target=call)
         thread.start()
-        wait_until(lambda: bool(server.visits), "the server is asked")
+        wait_until(lambda: bool(server.connections), "the server is asked")
         client.close()
         thread.join(WAIT_TIMEOUT_S)
         assert not thread.is_alive()
@@ -54,7 +54,7 @@ def test_no_seat_is_returned_whose_request_never_left(monkeypatch: pytest.Monkey
         raise NotImplementedError
 
     monkeypatch.setattr(flows, "send_checkin", give_back)
-    with faulty_servers.deaf_port() as port:
+    with faulty_servers.blackholed_port() as port:
         client = Client(f"{port}@127.0.0.1")
         thread = threading.Thread(target=partial(pytest.raises, ClientClosed, client.checkout, "X"))
         thread.start()
@@ -69,19 +69,19 @@ def test_a_checkout_under_way_ends_before_its_seat_is_returned() -> None:
     """api, ``Client.close(timeout=0)``: no thread of the application waits for a silent server."""
     ended = list[bool]()
 
-    def serve(visit: faulty_servers.Visit) -> None:
+    def serve(visit: faulty_servers.StubConnection) -> None:
         if b"/v1/checkouts" in visit.read_request().partition(b"\r\n")[0] and not visit.number:
-            visit.wait_end()
+            visit.wait_for_disconnect()
         else:
             # The return of what the server may have granted.
             thread.join(1)
             ended.append(not thread.is_alive())
 
-    with faulty_servers.Server(serve) as server:
+    with faulty_servers.StubServer(serve) as server:
         client = Client(f"{server.port}@127.0.0.1")
         thread = threading.Thread(target=partial(pytest.raises, ClientClosed, client.checkout, "X"))
         thread.start()
-        assert server.was_asked.wait(WAIT_TIMEOUT_S)
+        assert server.request_received.wait(WAIT_TIMEOUT_S)
         client.close(timeout=0)
         wait_until(lambda: bool(ended), "the seat is returned")
         thread.join(WAIT_TIMEOUT_S)

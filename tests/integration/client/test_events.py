@@ -33,16 +33,16 @@ from palclient.events import Event, Resumed
 from palclient.runtime.event_dispatch import MAX_QUEUED_EVENTS, ThreadEventDispatcher
 from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import CannedMaster
+from tests.support.stubs.stub_master import StubMaster
 
 pytestmark = pytest.mark.real
 
 
 @contextmanager
-def master(ttl_s: bytes = b"180") -> Iterator[tuple[CannedMaster, str]]:
+def master(ttl_s: bytes = b"180") -> Iterator[tuple[StubMaster, str]]:
     """Yield a canned master and its SERVERNAME."""
-    canned = CannedMaster(ttl_s)
-    with faulty_servers.Server(canned) as server:
+    canned = StubMaster(ttl_s)
+    with faulty_servers.StubServer(canned) as server:
         yield canned, f"{server.port}@127.0.0.1"
 
 
@@ -143,7 +143,7 @@ def test_a_blocking_callback_delays_neither_calls_nor_renewals() -> None:
         client = Client(servername, on_event=block)
         with client.checkout("X") as lease:
             wait_until(
-                lambda: sum(target == "/v1/renewals" for _, _, target in canned.asked) >= 3,
+                lambda: sum(target == "/v1/renewals" for _, _, target in canned.request_log) >= 3,
                 "three renewals",
             )
             assert lease.valid
@@ -332,7 +332,7 @@ def test_counters_are_correct_and_immutable() -> None:
         assert after.spent_s > 0
         assert before == Counters()
         # A renewal that is in flight when its lease is checked in is not counted.
-        requests = sum(target == "/v1/renewals" for _, _, target in canned.asked)
+        requests = sum(target == "/v1/renewals" for _, _, target in canned.request_log)
         assert requests <= after.renewals + 2
 
 
@@ -350,9 +350,9 @@ def test_with_options_shares_connections_and_changes_the_defaults() -> None:
         )
         with other.checkout("X"), client.checkout("X"):
             wait_until(lambda: bool(heard), "the other client's callback got its lease's event")
-        assert {visit for visit, _, _ in canned.asked} == {0}
+        assert {visit for visit, _, _ in canned.request_log} == {0}
         wait_until(lambda: len(heard) == 2, "and the event of its return")
-        canned.fault = faulty_servers.Visit.wait_end
+        canned.fault = faulty_servers.StubConnection.wait_for_disconnect
         with pytest.raises(TriadUnavailable):
             other.checkout("X")
         canned.fault = None
@@ -525,7 +525,7 @@ def test_a_loss_is_logged_as_a_warning(caplog: pytest.LogCaptureFixture) -> None
         Client(servername) as client,
     ):
         lease = client.checkout("X", reacquire="never")
-        canned.fault = faulty_servers.Visit.wait_end
+        canned.fault = faulty_servers.StubConnection.wait_for_disconnect
         assert lease.wait_lost(WAIT_TIMEOUT_S)
         wait_until(lambda: "was lost" in caplog.text, "the loss is logged")
         canned.fault = None
@@ -599,10 +599,10 @@ def test_a_failover_longer_than_a_lease_is_warned_of_once(
         with client.checkout("X"), client.checkout("Y"):
             wait_until(lambda: "too short" in caplog.text, "the warning")
             wait_until(
-                lambda: sum(target == "/v1/renewals" for _, _, target in canned.asked) >= 4,
+                lambda: sum(target == "/v1/renewals" for _, _, target in canned.request_log) >= 4,
                 "four renewals",
             )
-        assert [target for _, _, target in canned.asked].count("/v1/status") == 1
+        assert [target for _, _, target in canned.request_log].count("/v1/status") == 1
     (warning,) = (record.getMessage() for record in caplog.records)
     assert warning.startswith(
         "leases of 0.6 s are too short for a triad whose failover takes up to 79 s"

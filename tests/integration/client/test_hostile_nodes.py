@@ -34,8 +34,8 @@ from palclient.transport.default import DefaultTransport
 from tests.support.ports import closed_port
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.stubs import faulty_servers, scripted_nodes
-from tests.support.stubs.faulty_servers import Behaviour, Server
-from tests.support.stubs.scripted_nodes import Node
+from tests.support.stubs.faulty_servers import Behavior, StubServer
+from tests.support.stubs.scripted_nodes import ScriptedNode
 
 SHORT_S = 0.2  # the deadline where no node serves
 A_NODE = 3  # requests per node and probe period (core/server_selection.py, rule 4)
@@ -53,10 +53,10 @@ def name_of(*ports: int) -> str:
 
 
 @contextmanager
-def triad_of(*behaviors: Behaviour) -> Iterator[tuple[tuple[Server, ...], str]]:
+def triad_of(*behaviors: Behavior) -> Iterator[tuple[tuple[StubServer, ...], str]]:
     """Start servers with these behaviors, primary first; yield them and their SERVERNAME."""
     with ExitStack() as stack:
-        servers = tuple(stack.enter_context(Server(behave)) for behave in behaviors)
+        servers = tuple(stack.enter_context(StubServer(behave)) for behave in behaviors)
         yield servers, name_of(*(server.port for server in servers))
 
 
@@ -84,7 +84,7 @@ def probes_by_server(error: TriadUnavailable, servername: str) -> dict[str, list
     return found
 
 
-def puts(server: Server) -> int:
+def puts(server: StubServer) -> int:
     """Return the number of checkout requests that the server received."""
     return sum(request.startswith(b"PUT") for request in server.requests)
 
@@ -112,18 +112,18 @@ def new_client() -> Iterator[Callable[[str], Client]]:
 class Failure:
     """A kind of failure: its outcome in ``.probes`` and words of its detail."""
 
-    behave: Behaviour
+    behave: Behavior
     outcome: str
     words: str = ""
     timeout_s: float = SHORT_S
 
 
-def other_json(body: object, status: int = 200) -> Behaviour:
+def other_json(body: object, status: int = 200) -> Behavior:
     """Build a behavior that replies to every request with these bytes."""
 
-    def behave(visit: faulty_servers.Visit) -> None:
+    def behave(visit: faulty_servers.StubConnection) -> None:
         while visit.read_request():
-            visit.send(scripted_nodes.whole(status, body))
+            visit.send(scripted_nodes.json_response(status, body))
 
     return behave
 
@@ -131,36 +131,41 @@ def other_json(body: object, status: int = 200) -> Behaviour:
 ABOUT = {"node": "n", "role": "primary", "cluster": "c1", "term": 1}
 
 FAILURES = {
-    "silence after connect": Failure(behave=faulty_servers.is_silent, outcome="timed out"),
-    "a slow body": Failure(behave=faulty_servers.drips, outcome="timed out"),
-    "a slow head": Failure(behave=faulty_servers.drips_its_head, outcome="timed out"),
+    "silence after connect": Failure(behave=faulty_servers.never_responds, outcome="timed out"),
+    "a slow body": Failure(behave=faulty_servers.sends_body_slowly, outcome="timed out"),
+    "a slow head": Failure(behave=faulty_servers.sends_headers_slowly, outcome="timed out"),
     "endless interim responses": Failure(
-        behave=faulty_servers.says_continue_for_ever, outcome="timed out"
+        behave=faulty_servers.sends_endless_100_continue, outcome="timed out"
     ),
     "hung up": Failure(
-        behave=faulty_servers.hangs_up, outcome="cut short", words="without an answer"
+        behave=faulty_servers.closes_without_response,
+        outcome="cut short",
+        words="without an answer",
     ),
     "cut in the body": Failure(
-        behave=faulty_servers.cuts_short, outcome="cut short", words="in the middle"
+        behave=faulty_servers.truncates_body, outcome="cut short", words="in the middle"
     ),
     "cut in the head": Failure(
-        behave=faulty_servers.cuts_the_head_short, outcome="cut short", words="in the middle"
+        behave=faulty_servers.truncates_headers, outcome="cut short", words="in the middle"
     ),
-    "reset": Failure(behave=faulty_servers.resets, outcome="reset"),
-    "SSH": Failure(behave=faulty_servers.speaks_ssh, outcome="not HTTP", words="SSH-2.0"),
-    "TLS": Failure(behave=faulty_servers.speaks_tls, outcome="not HTTP"),
+    "reset": Failure(behave=faulty_servers.resets_connection, outcome="reset"),
+    "SSH": Failure(behave=faulty_servers.sends_ssh_banner, outcome="not HTTP", words="SSH-2.0"),
+    "TLS": Failure(behave=faulty_servers.sends_tls_alert, outcome="not HTTP"),
     "endless headers": Failure(
-        behave=faulty_servers.never_stops_its_head, outcome="not HTTP", timeout_s=1.0
+        behave=faulty_servers.sends_endless_headers, outcome="not HTTP", timeout_s=1.0
     ),
     "HTML with status 200": Failure(
-        behave=faulty_servers.is_a_web_page, outcome="not ours", words="<html>"
+        behave=faulty_servers.sends_html_page, outcome="not ours", words="<html>"
     ),
-    "a redirect": Failure(behave=faulty_servers.redirects, outcome="not ours"),
+    "a redirect": Failure(behave=faulty_servers.sends_redirect, outcome="not ours"),
     "a huge body, announced": Failure(
-        behave=faulty_servers.announces_too_much, outcome="not ours", words="5000000"
+        behave=faulty_servers.declares_oversized_body, outcome="not ours", words="5000000"
     ),
     "a huge body, in chunks": Failure(
-        behave=faulty_servers.never_stops, outcome="not ours", words="more than", timeout_s=1.0
+        behave=faulty_servers.sends_endless_body,
+        outcome="not ours",
+        words="more than",
+        timeout_s=1.0,
     ),
     "JSON that is no object": Failure(
         behave=other_json([1, 2]), outcome="not ours", words="must be an object, got an array"
@@ -181,21 +186,23 @@ FAILURES = {
     ),
     "no content": Failure(behave=other_json(ABOUT, 204), outcome="not ours"),
     "a length that is too small": Failure(
-        behave=Node(role="primary", dress=scripted_nodes.with_length_changed(-5)),
+        behave=ScriptedNode(role="primary", transform=scripted_nodes.with_wrong_content_length(-5)),
         outcome="not ours",
         words="must be JSON",
     ),
     "a length that is too large": Failure(
-        behave=Node(role="primary", dress=scripted_nodes.with_length_changed(5), keeps=False),
+        behave=ScriptedNode(
+            role="primary", transform=scripted_nodes.with_wrong_content_length(5), keep_alive=False
+        ),
         outcome="cut short",
     ),
     "a body that never arrives": Failure(
-        behave=Node(role="primary", dress=scripted_nodes.with_length_changed(5)),
+        behave=ScriptedNode(role="primary", transform=scripted_nodes.with_wrong_content_length(5)),
         outcome="timed out",
         words="bytes received",
     ),
     "gzip": Failure(
-        behave=Node(role="primary", dress=scripted_nodes.in_gzip),
+        behave=ScriptedNode(role="primary", transform=scripted_nodes.with_gzip_body),
         outcome="not ours",
         words="must be JSON",
     ),
@@ -210,7 +217,7 @@ def test_three_faulty_servers_are_each_listed_at_the_deadline(
 
     If no node is left, the error lists each attempt with its reason.
     """
-    faulty_servers.skip_if_unavailable(failure.behave)
+    faulty_servers.skip_if_unsupported(failure.behave)
     with triad_of(failure.behave, failure.behave, failure.behave) as (servers, servername):
 
         def is_each_listed(timeout_s):
@@ -230,7 +237,7 @@ def test_three_faulty_servers_are_each_listed_at_the_deadline(
             )
 
         is_listed = is_each_listed(failure.timeout_s)
-        assert all(len(server.visits) <= A_NODE for server in servers)
+        assert all(len(server.connections) <= A_NODE for server in servers)
         # On a stalled machine the deadline may come before the first answer.
         assert is_listed or is_each_listed(5.0)
 
@@ -241,7 +248,7 @@ def test_a_checkout_succeeds_with_two_faulty_servers(failure: Failure) -> None:
 
     The request is parked at the other nodes, and the working one completes it.
     """
-    good = Node(role="secondary")
+    good = ScriptedNode(role="secondary")
     with (
         triad_of(failure.behave, good, failure.behave) as (servers, servername),
         Client(servername) as client,
@@ -250,7 +257,7 @@ def test_a_checkout_succeeds_with_two_faulty_servers(failure: Failure) -> None:
         assert lease.state is LeaseState.HELD
         assert lease.grant.role is Role.SECONDARY
         lease.checkin()
-        assert [len(server.visits) <= A_NODE for server in servers] == [True] * 3
+        assert [len(server.connections) <= A_NODE for server in servers] == [True] * 3
         assert puts(servers[1]) == 1
 
 
@@ -258,7 +265,7 @@ def test_a_checkout_succeeds_with_two_faulty_servers(failure: Failure) -> None:
     "nobody, outcome",
     [
         (faulty_servers.closed_port, "refused"),
-        pytest.param(faulty_servers.deaf_port, "timed out", marks=LINUX),
+        pytest.param(faulty_servers.blackholed_port, "timed out", marks=LINUX),
     ],
     ids=["refused", "no SYN answer"],
 )
@@ -276,34 +283,38 @@ def test_unreachable_servers_are_reported_and_a_third_serves(
             assert {(probe.outcome, probe.answered) for probe in probes} == {(outcome, False)}
             assert len(probes) <= A_NODE
         with (
-            Server(Node(role="tertiary")) as good,
+            StubServer(ScriptedNode(role="tertiary")) as good,
             Client(name_of(first, second, good.port)) as client,
         ):
             client.checkout("X").checkin()
 
 
-DRESSES: dict[str, Node] = {
-    "HTTP/1.0 with a length": Node(role="primary", dress=scripted_nodes.in_http_1_0, keeps=False),
-    "HTTP/1.0 without a length": Node(
-        role="primary", dress=scripted_nodes.without_length, keeps=False
+DRESSES: dict[str, ScriptedNode] = {
+    "HTTP/1.0 with a length": ScriptedNode(
+        role="primary", transform=scripted_nodes.as_http_1_0, keep_alive=False
     ),
-    "HTTP/1.0 that keeps the connection all the same": Node(
-        role="primary", dress=scripted_nodes.in_http_1_0
+    "HTTP/1.0 without a length": ScriptedNode(
+        role="primary", transform=scripted_nodes.without_content_length, keep_alive=False
     ),
-    "HTTP/1.1 that hangs up without a word": Node(role="primary", keeps=False),
-    "an interim answer first": Node(role="primary", dress=scripted_nodes.after_continue),
-    "chunks": Node(role="primary", dress=scripted_nodes.in_chunks),
-    "a head of 8 kB": Node(role="primary", dress=scripted_nodes.with_big_head),
+    "HTTP/1.0 that keeps the connection all the same": ScriptedNode(
+        role="primary", transform=scripted_nodes.as_http_1_0
+    ),
+    "HTTP/1.1 that hangs up without a word": ScriptedNode(role="primary", keep_alive=False),
+    "an interim answer first": ScriptedNode(
+        role="primary", transform=scripted_nodes.with_interim_responses
+    ),
+    "chunks": ScriptedNode(role="primary", transform=scripted_nodes.with_chunked_body),
+    "a head of 8 kB": ScriptedNode(role="primary", transform=scripted_nodes.with_large_headers),
 }
 
 
 @pytest.mark.parametrize("node", DRESSES.values(), ids=list(DRESSES))
-def test_any_valid_http_reply_of_a_master_is_accepted(node: Node) -> None:
+def test_any_valid_http_reply_of_a_master_is_accepted(node: ScriptedNode) -> None:
     """Protocol: accept any reply that RFC 9110 and RFC 9112 allow.
 
     Checkout and return are two requests, also through an intermediary.
     """
-    with Server(node) as server, Client(name_of(server.port)) as client:
+    with StubServer(node) as server, Client(name_of(server.port)) as client:
         for _ in range(3):
             client.checkout("X").checkin()
         assert len(server.requests) == 6
@@ -314,7 +325,7 @@ def test_any_valid_http_reply_of_a_master_is_accepted(node: Node) -> None:
 
 def test_an_unsupported_protocol_version_raises_at_once() -> None:
     """Protocol, Problems: unsupported-version raises ProtocolError; no other node is asked."""
-    stranger = Node(role="primary", problem="unsupported-version")
+    stranger = ScriptedNode(role="primary", problem="unsupported-version")
     with (
         triad_of(stranger, stranger, stranger) as (servers, servername),
         Client(servername) as client,
@@ -331,7 +342,7 @@ def test_an_overloaded_triad_is_asked_again_after_retry_after(
 ) -> None:
     """Protocol, Problems: after overloaded, wait ``retry_after_s`` and do not fail over."""
     busy = [
-        Node(role=role, problem="overloaded", retry_after_s=60.0)
+        ScriptedNode(role=role, problem="overloaded", retry_after_s=60.0)
         for role in ("primary", "secondary", "tertiary")
     ]
     with triad_of(*busy) as (servers, servername):
@@ -347,9 +358,9 @@ def test_a_briefly_overloaded_master_is_asked_again() -> None:
 
     A hint to that node is not followed before then.
     """
-    master = Node(role="primary")
+    master = ScriptedNode(role="primary")
     others = [
-        Node(role=role, problem="not-master", master="primary")
+        ScriptedNode(role=role, problem="not-master", master="primary")
         for role in ("secondary", "tertiary")
     ]
     with triad_of(master, *others) as (servers, servername), Client(servername) as client:
@@ -357,10 +368,10 @@ def test_a_briefly_overloaded_master_is_asked_again() -> None:
         master.problem, master.retry_after_s = "overloaded", 0.1
 
         def recover() -> None:
-            servers[0].was_asked.wait(WAIT_TIMEOUT_S)
+            servers[0].request_received.wait(WAIT_TIMEOUT_S)
             master.problem = ""
 
-        servers[0].was_asked.clear()
+        servers[0].request_received.clear()
         recovery = threading.Thread(target=recover)
         recovery.start()
         client.checkout("X").checkin()
@@ -378,7 +389,7 @@ def test_circular_hints_are_followed_once_per_round(
     """
     circle = (("primary", "secondary"), ("secondary", "tertiary"), ("tertiary", "primary"))
     with triad_of(
-        *(Node(role=role, problem="not-master", master=master) for role, master in circle)
+        *(ScriptedNode(role=role, problem="not-master", master=master) for role, master in circle)
     ) as (servers, servername):
         with pytest.raises(CheckoutTimeout) as caught:
             new_client(servername).checkout("X", timeout=SHORT_S)
@@ -392,7 +403,7 @@ def test_circular_hints_with_growing_terms_cause_no_request_storm(
 ) -> None:
     """core/server_selection.py, rule 4: ask a node at most three times per probe period."""
     circle = [
-        Node(role=role, problem="not-master", master=to)
+        ScriptedNode(role=role, problem="not-master", master=to)
         for role, to in (
             ("primary", "secondary"),
             ("secondary", "primary"),
@@ -400,11 +411,11 @@ def test_circular_hints_with_growing_terms_cause_no_request_storm(
         )
     ]
 
-    def raises_terms(node: Node, visit: faulty_servers.Visit) -> None:
+    def raises_terms(node: ScriptedNode, visit: faulty_servers.StubConnection) -> None:
         while request := visit.read_request():
             for each in circle:
                 each.term += 1
-            visit.send(node.answer(request))
+            visit.send(node.respond(request))
 
     with triad_of(*(lambda visit, node=node: raises_terms(node, visit) for node in circle)) as (
         servers,
@@ -418,10 +429,12 @@ def test_circular_hints_with_growing_terms_cause_no_request_storm(
 
 def test_a_stale_master_is_ignored() -> None:
     """Protocol, Who answers what: ignore a master whose term is below the highest seen."""
-    current, stale = Node(role="secondary", term=7), Node(role="primary", term=6)
+    current, stale = ScriptedNode(role="secondary", term=7), ScriptedNode(role="primary", term=6)
     with (
         triad_of(
-            stale, current, Node(role="tertiary", problem="not-master", master="secondary", term=7)
+            stale,
+            current,
+            ScriptedNode(role="tertiary", problem="not-master", master="secondary", term=7),
         ) as (servers, servername),
         Client(servername) as client,
     ):
@@ -445,17 +458,17 @@ def test_a_stale_master_is_ignored() -> None:
 
 def test_two_masters_in_one_term_are_ignored_until_a_later_term() -> None:
     """Protocol, Who answers what: of two masters in one term, neither is used."""
-    first, second = Node(role="primary", term=3), Node(role="secondary", term=3)
+    first, second = ScriptedNode(role="primary", term=3), ScriptedNode(role="secondary", term=3)
     silent = threading.Event()
 
-    def stops_replying(visit: faulty_servers.Visit) -> None:
+    def stops_replying(visit: faulty_servers.StubConnection) -> None:
         while request := visit.read_request():
             if silent.is_set():
-                visit.wait_end()
+                visit.wait_for_disconnect()
                 return
-            visit.send(first.answer(request))
+            visit.send(first.respond(request))
 
-    standby = Node(role="tertiary", problem="no-quorum", term=3)
+    standby = ScriptedNode(role="tertiary", problem="no-quorum", term=3)
     with (
         triad_of(stops_replying, second, standby) as (servers, servername),
         Client(servername) as client,
@@ -479,11 +492,13 @@ def test_two_masters_in_one_term_are_ignored_until_a_later_term() -> None:
 
 def test_a_node_of_another_cluster_is_skipped() -> None:
     """Protocol, Identity: terms are compared within a cluster; one node does not replace it."""
-    stranger = Node(role="primary", problem="not-master", master="secondary")
-    own = Node(role="secondary", term=2)
+    stranger = ScriptedNode(role="primary", problem="not-master", master="secondary")
+    own = ScriptedNode(role="secondary", term=2)
     with (
         triad_of(
-            stranger, own, Node(role="tertiary", problem="not-master", master="secondary", term=2)
+            stranger,
+            own,
+            ScriptedNode(role="tertiary", problem="not-master", master="secondary", term=2),
         ) as (servers, servername),
         Client(servername) as client,
     ):
@@ -506,10 +521,12 @@ def test_a_node_of_another_cluster_may_answer_first(
     problem: str,
 ) -> None:
     """Protocol, Identity: two nodes of the same cluster outweigh the first reply."""
-    stranger = Node(role="primary", cluster="c2", problem=problem, term=99)
-    own = Node(role="secondary", term=2)
+    stranger = ScriptedNode(role="primary", cluster="c2", problem=problem, term=99)
+    own = ScriptedNode(role="secondary", term=2)
     with triad_of(
-        stranger, own, Node(role="tertiary", problem="not-master", master="secondary", term=2)
+        stranger,
+        own,
+        ScriptedNode(role="tertiary", problem="not-master", master="secondary", term=2),
     ) as (servers, servername):
         with Client(servername) as client, client.checkout("X") as lease:
             assert lease.grant.cluster == "c1"
@@ -523,9 +540,9 @@ def test_leases_of_a_replaced_cluster_are_lost_and_the_new_one_serves() -> None:
     All knowledge is discarded, and leases of the old cluster are lost.
     """
     nodes = [
-        Node(role="primary", term=9),
+        ScriptedNode(role="primary", term=9),
         *(
-            Node(role=role, problem="not-master", master="primary", term=9)
+            ScriptedNode(role=role, problem="not-master", master="primary", term=9)
             for role in ("secondary", "tertiary")
         ),
     ]
@@ -554,9 +571,9 @@ def test_a_cluster_can_be_replaced_twice() -> None:
     Its term may then be lower than before.
     """
     nodes = [
-        Node(role="primary", term=9),
+        ScriptedNode(role="primary", term=9),
         *(
-            Node(role=role, problem="not-master", master="primary", term=9)
+            ScriptedNode(role=role, problem="not-master", master="primary", term=9)
             for role in ("secondary", "tertiary")
         ),
     ]
@@ -572,14 +589,14 @@ def test_a_cluster_can_be_replaced_twice() -> None:
 # --- slow, but there ------------------------------------------------------------------------------
 
 
-def answers_after(node: Node, delay_s: float) -> Behaviour:
+def answers_after(node: ScriptedNode, delay_s: float) -> Behavior:
     """Delay each reply, but not the end of the test."""
 
-    def behave(visit: faulty_servers.Visit) -> None:
+    def behave(visit: faulty_servers.StubConnection) -> None:
         while request := visit.read_request():
-            if visit.server.is_over.wait(delay_s):
+            if visit.server.stopping.wait(delay_s):
                 return
-            visit.send(node.answer(request))
+            visit.send(node.respond(request))
 
     return behave
 
@@ -588,10 +605,10 @@ def answers_after(node: Node, delay_s: float) -> Behaviour:
 def test_a_master_that_replies_after_2_s_is_usable() -> None:
     """The next attempt lasts longer, so a slow master can reply."""
     hint = [
-        Node(role=role, problem="not-master", master="primary")
+        ScriptedNode(role=role, problem="not-master", master="primary")
         for role in ("secondary", "tertiary")
     ]
-    with triad_of(answers_after(Node(role="primary"), 2.0), *hint) as (servers, servername):
+    with triad_of(answers_after(ScriptedNode(role="primary"), 2.0), *hint) as (servers, servername):
         with Client(servername) as client, client.checkout("X") as lease:
             assert lease.grant.role is Role.PRIMARY
         assert puts(servers[0]) <= 4
@@ -600,7 +617,7 @@ def test_a_master_that_replies_after_2_s_is_usable() -> None:
 @pytest.mark.slow
 def test_a_single_server_that_replies_after_2_s_is_usable() -> None:
     """The same, where no other node can confirm that it serves."""
-    with Server(answers_after(Node(role="primary"), 2.0)) as server:
+    with StubServer(answers_after(ScriptedNode(role="primary"), 2.0)) as server:
         with (
             Client(name_of(server.port)) as client,
             client.checkout("X") as lease,
@@ -622,7 +639,7 @@ def test_each_address_of_a_name_is_tried() -> None:
             (socket.AF_INET, (address, 0)) for address in ("127.0.0.9", "127.0.0.8", "127.0.0.1")
         )
 
-    with Server(Node(role="primary")) as server:
+    with StubServer(ScriptedNode(role="primary")) as server:
         transport = DefaultTransport(resolve=resolve)
         with Client(f"{server.port}@lic1.corp.example") as client:
             client._provider.open().route._transport = transport
@@ -635,7 +652,7 @@ def test_each_address_of_a_name_is_tried() -> None:
 def test_an_ipv6_triad_works_and_is_shown_in_brackets(new_client: Callable[[str], Client]) -> None:
     """N2: an IPv6 address is written in brackets."""
     try:
-        server = Server(Node(role="primary"), host="::1")
+        server = StubServer(ScriptedNode(role="primary"), host="::1")
     except OSError as error:
         pytest.skip(f"this machine has no IPv6 loopback: {error}")
     with server:
@@ -652,10 +669,10 @@ def test_an_ipv6_triad_works_and_is_shown_in_brackets(new_client: Callable[[str]
             probes_by_server(caught.value, f"{other}@[::1]")
 
 
-def server_on(host: str, port: int, behave: Behaviour) -> Server:
+def server_on(host: str, port: int, behave: Behavior) -> StubServer:
     """Start a server on this port, or skip the test if the port is in use."""
     try:
-        return Server(behave, host=host, port=port)
+        return StubServer(behave, host=host, port=port)
     except OSError as error:
         pytest.skip(f"{port}@{host} is not to be had here: {error}")
 
@@ -668,7 +685,7 @@ def test_a_server_without_a_port_is_searched_on_27000_to_27009(
     """N2, T13: ``@host`` uses one of the ports 27000 to 27009."""
     with (
         # The license file tests use these ports on the first three addresses.
-        server_on("127.0.0.4", port, Node(role="primary")) as server,
+        server_on("127.0.0.4", port, ScriptedNode(role="primary")) as server,
         Client("@127.0.0.4") as client,
     ):
         for _ in range(3):

@@ -18,7 +18,7 @@ from palclient.client import shared_lease
 from palclient.client.connection import config_loader
 from palclient.client.sources import selector
 from palclient.runtime import file_io, reusable_thread
-from tests.support.fixtures.user_settings import environ, write  # noqa: F401 - a fixture
+from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401 - a fixture
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 
 SHORT_S = 0.01
@@ -28,7 +28,7 @@ class Share:
     """The site's folder. While it hangs, ``open`` and ``os.stat`` block."""
 
     def __init__(self, folder, servername):
-        self.ini = write(folder, f"[License]\nSERVERNAME={servername}\n".encode())
+        self.ini = write_ini_file(folder, f"[License]\nSERVERNAME={servername}\n".encode())
         self.blocked, self.has_expired = [], False
         self._folder, self._is_up = str(folder), threading.Event()
         self._is_up.set()
@@ -166,7 +166,7 @@ def test_close_ends_a_call_that_waits_for_the_file(share):
 
 
 def test_other_calls_proceed_meanwhile(share, triad, tmp_path):
-    other = write(tmp_path / "local", share.ini.read_bytes())
+    other = write_ini_file(tmp_path / "local", share.ini.read_bytes())
     share.hang()
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(palclient.checkout, "F", ini=share.ini, timeout=2 * WAIT_TIMEOUT_S)
@@ -200,7 +200,7 @@ def test_the_environment_variable_bypasses_a_hung_file(share, triad, environ):  
 
 def test_an_error_does_not_wait_for_the_site_file(share, tmp_path):
     with FakeTriad({"F": 1}, in_process=True) as stopped:
-        write(tmp_path / "user", f"[License]\nSERVERNAME={stopped.servername}\n".encode())
+        write_ini_file(tmp_path / "user", f"[License]\nSERVERNAME={stopped.servername}\n".encode())
     share.hang()
     with pytest.raises(TriadUnavailable):
         call(AsyncClient().checkout, "F", timeout=0)

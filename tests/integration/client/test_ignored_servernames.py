@@ -15,7 +15,7 @@ from palclient import (
     cli,
     find_servername,
 )
-from tests.support.fixtures.dialogs import environ, server, set_site  # noqa: F401
+from tests.support.fixtures.dialogs import environ, server, write_site_servername  # noqa: F401
 from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment
 
 THREE_LINES = "SERVERNAME=27000@lic1\nSERVERNAME=27000@lic2\nServerName = 27000@lic3\n"
@@ -42,7 +42,7 @@ def write_user_file(tmp_path, text):
     ],
 )
 def test_each_ignored_line_is_reported_once(tmp_path, text, lines, suggests_triad):
-    set_site(tmp_path, "27000@old")
+    write_site_servername(tmp_path, "27000@old")
     path = write_user_file(tmp_path, text)
     config = find_servername()
     places = [message.partition(": This")[0] for message in config.ignored]
@@ -79,7 +79,7 @@ def test_the_warning_is_printed_once_and_does_not_raise(tmp_path, server):
 @pytest.mark.real
 @pytest.mark.long
 def test_errors_mention_the_line_when_no_server_responds(tmp_path, server):
-    set_site(tmp_path, server.start("--ttl", "2").servername)
+    write_site_servername(tmp_path, server.start("--ttl", "2").servername)
     write_user_file(tmp_path, "SERVERNAME=27000@new\n")
     with checkout("F") as lease:
         server.kill()

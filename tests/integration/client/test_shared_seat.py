@@ -14,30 +14,30 @@ from palclient.client import shared_lease
 from palclient.client.client import default_client
 from palclient.platforms.clock import monotonic
 from tests.support.processes.children import wait_until
-from tests.support.stubs.faulty_servers import Server
-from tests.support.stubs.stub_master import CannedMaster
+from tests.support.stubs.faulty_servers import StubServer
+from tests.support.stubs.stub_master import StubMaster
 
 LIMIT_S = 20.0
 
 
 @pytest.fixture
-def master(monkeypatch: pytest.MonkeyPatch) -> Iterator[CannedMaster]:
+def master(monkeypatch: pytest.MonkeyPatch) -> Iterator[StubMaster]:
     """Serve the default client of ``seat``; the linger is short."""
     monkeypatch.setattr(shared_lease, "LINGER_S", 0.05)
-    behavior = CannedMaster()
-    with Server(behavior) as server:
+    behavior = StubMaster()
+    with StubServer(behavior) as server:
         monkeypatch.setenv("PALCLIENT_SERVERNAME", f"{server.port}@127.0.0.1")
         yield behavior
         leases = default_client()._provider.open().leases
         wait_until(lambda: leases.is_empty, "every seat is returned")
 
 
-def checkouts(master: CannedMaster) -> int:
+def checkouts(master: StubMaster) -> int:
     """Count the checkouts."""
-    return sum(method == "PUT" for _, method, _ in master.asked)
+    return sum(method == "PUT" for _, method, _ in master.request_log)
 
 
-def test_all_uses_share_one_seat_which_the_last_one_returns(master: CannedMaster) -> None:
+def test_all_uses_share_one_seat_which_the_last_one_returns(master: StubMaster) -> None:
     """Counted users, returned with the last one after a short linger."""
     gate = threading.Barrier(8, timeout=LIMIT_S)
 
@@ -52,7 +52,7 @@ def test_all_uses_share_one_seat_which_the_last_one_returns(master: CannedMaster
     assert checkouts(master) == 1
 
 
-def test_an_ended_use_is_over_and_the_others_go_on(master: CannedMaster) -> None:
+def test_an_ended_use_is_over_and_the_others_go_on(master: StubMaster) -> None:
     """``checkin`` twice counts once."""
     first, second = palclient.seat("X"), palclient.seat("X")
     first.checkin()
@@ -69,14 +69,14 @@ def test_an_ended_use_is_over_and_the_others_go_on(master: CannedMaster) -> None
     assert checkouts(master) == 1
 
 
-def test_a_dropped_use_ends_too(master: CannedMaster) -> None:
+def test_a_dropped_use_ends_too(master: StubMaster) -> None:
     """A task of a pool may forget to end its use; the fixture sees the seat returned."""
     lease = palclient.seat("X")
     del lease
     assert checkouts(master) == 1
 
 
-def test_other_seats_are_separate(master: CannedMaster) -> None:
+def test_other_seats_are_separate(master: StubMaster) -> None:
     """The feature, the version and the count tell them apart."""
     leases = [
         palclient.seat("X"),
@@ -90,22 +90,22 @@ def test_other_seats_are_separate(master: CannedMaster) -> None:
     assert checkouts(master) == 4
 
 
-def test_a_failed_use_leaves_nothing_behind(master: CannedMaster) -> None:
+def test_a_failed_use_leaves_nothing_behind(master: StubMaster) -> None:
     """The next use tries again."""
-    granted = master.answer
-    refusal = master.refusal.replace(b"410 Gone", b"409 Conflict").replace(
+    granted = master.respond
+    refusal = master.id_returned_response.replace(b"410 Gone", b"409 Conflict").replace(
         b"id-returned", b"seats-taken"
     )
-    master.answer = lambda request: refusal  # noqa: ARG005 - called by name
+    master.respond = lambda request: refusal  # noqa: ARG005 - called by name
     with pytest.raises(SeatsTaken):
         palclient.seat("X")
-    master.answer = granted
-    master.asked.clear()
+    master.respond = granted
+    master.request_log.clear()
     with palclient.seat("X") as lease:
         assert lease.valid
 
 
-def test_a_lost_seat_that_was_replaced_is_returned_by_its_own_users(master: CannedMaster) -> None:
+def test_a_lost_seat_that_was_replaced_is_returned_by_its_own_users(master: StubMaster) -> None:
     """A lost lease may be reacquired; the fixture sees both seats returned."""
     first = palclient.seat("X")
     with first._session.leases.lock:  # else the first could be reacquired, and then be shared

@@ -10,7 +10,14 @@ from palclient.dialog.controller import settings_monitor
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
 from palclient.file_in_use import call_with_retries
 from palclient.issuing import Feature
-from tests.support.fixtures.dialogs import begin, environ, finish, reach, server, sign  # noqa: F401
+from tests.support.fixtures.dialogs import (  # noqa: F401
+    environ,
+    open_dialog,
+    server,
+    start_signed_server,
+    wait_for_lease,
+    wait_for_page,
+)
 from tests.support.processes.children import wait_until
 from tests.support.processes.servers import ServerProcess, new_checkout_id
 
@@ -64,55 +71,55 @@ def settle(dialog):
 
 @pytest.mark.parametrize("content", [None, SEMICOLONS])
 @pytest.mark.parametrize("action", [None, ButtonAction.HELP, ButtonAction.CHANGE_SERVER])
-def test_a_deployed_file_brings_a_seat(begin, deploy, good, content, action):
+def test_a_deployed_file_brings_a_seat(open_dialog, deploy, good, content, action):
     if content:
         deploy(content)
-    reach(dialog := begin(), PageKind.SERVER)
+    wait_for_page(dialog := open_dialog(), PageKind.SERVER)
     if action:
         dialog.press(action)
     deploy(good)
-    finish(dialog).checkin()
+    wait_for_lease(dialog).checkin()
 
 
-def test_an_error_between_two_reads_does_not_last(begin, deploy, good, monkeypatch):
+def test_an_error_between_two_reads_does_not_last(open_dialog, deploy, good, monkeypatch):
     monkeypatch.setattr(settings_monitor, "monotonic", lambda: 0.0)
     deploy(good)
-    reach(dialog := begin("OTHER"), PageKind.REFUSED)
+    wait_for_page(dialog := open_dialog("OTHER"), PageKind.REFUSED)
     deploy(b"[Lic")
     dialog.press(ButtonAction.RETRY)
-    reach(dialog, PageKind.SERVER)
+    wait_for_page(dialog, PageKind.SERVER)
     deploy(good)
     monkeypatch.setattr(settings_monitor, "monotonic", count(1).__next__)
-    reach(dialog, PageKind.REFUSED)
+    wait_for_page(dialog, PageKind.REFUSED)
 
 
-def test_a_deployed_license_file_is_used(begin, local_license):
-    reach(dialog := begin(**local_license.arguments), PageKind.NO_LICENSE)
+def test_a_deployed_license_file_is_used(open_dialog, local_license):
+    wait_for_page(dialog := open_dialog(**local_license.arguments), PageKind.NO_LICENSE)
     local_license.write("F")
-    finish(dialog).checkin()
+    wait_for_lease(dialog).checkin()
 
 
 def test_a_deployed_file_wins_over_a_typed_server_that_is_down(
-    begin, deploy, good, server, tmp_path
+    open_dialog, deploy, good, server, tmp_path
 ):
-    reach(dialog := begin(timeout=0), PageKind.SERVER)
+    wait_for_page(dialog := open_dialog(timeout=0), PageKind.SERVER)
     dialog.press(ButtonAction.CONNECT, server.servername)
-    reach(dialog, PageKind.NO_RESPONSE)
+    wait_for_page(dialog, PageKind.NO_RESPONSE)
     deploy(good)
-    finish(dialog).checkin()
+    wait_for_lease(dialog).checkin()
     assert not (tmp_path / "user").exists()
 
 
-def test_an_untouched_page_shows_the_new_error(begin, deploy, server):
+def test_an_untouched_page_shows_the_new_error(open_dialog, deploy, server):
     deploy(SEMICOLONS)
-    reach(dialog := begin(timeout=0), PageKind.SERVER, "semicolons")
+    wait_for_page(dialog := open_dialog(timeout=0), PageKind.SERVER, "semicolons")
     deploy(server.servername)
-    assert reach(dialog, PageKind.NO_RESPONSE, server.servername).problem == ""
+    assert wait_for_page(dialog, PageKind.NO_RESPONSE, server.servername).problem == ""
 
 
 @pytest.mark.parametrize("is_edited", [True, False])
-def test_a_form_in_use_stays_until_the_new_server_is_up(begin, deploy, server, is_edited):
-    reach(dialog := begin(timeout=0), PageKind.SERVER)
+def test_a_form_in_use_stays_until_the_new_server_is_up(open_dialog, deploy, server, is_edited):
+    wait_for_page(dialog := open_dialog(timeout=0), PageKind.SERVER)
     dialog.on_field_edited() if is_edited else dialog.press(ButtonAction.CHANGE_SERVER)
     before = dialog.advance()
     for content in (SEMICOLONS, b"\x89PNG\0\1", server.servername):
@@ -122,58 +129,64 @@ def test_a_form_in_use_stays_until_the_new_server_is_up(begin, deploy, server, i
         assert page.input_revision == before.input_revision
     assert (ButtonAction.RETRY if is_edited else ButtonAction.BACK) in page.buttons
     server.start()
-    finish(dialog).checkin()
+    wait_for_lease(dialog).checkin()
 
 
-def test_the_place_in_the_queue_is_kept_until_other_servers_grant(begin, deploy, server, good):
+def test_the_place_in_the_queue_is_kept_until_other_servers_grant(
+    open_dialog, deploy, server, good
+):
     server.start().checkout()
     deploy(server.servername)
-    before = reach(dialog := begin(), PageKind.QUEUED, "number 1 of 1")
+    before = wait_for_page(dialog := open_dialog(), PageKind.QUEUED, "number 1 of 1")
     for content in (SEMICOLONS, server.servername):
         deploy(content)
         assert settle(dialog).input_revision == before.input_revision
         assert server.pool()["queued"] == 1
     deploy(good)
-    finish(dialog).checkin()
+    wait_for_lease(dialog).checkin()
     wait_until(lambda: server.pool()["queued"] == 0, "the place is given up")
 
 
-def test_a_missing_file_starts_no_trial_in_the_queue(begin, deploy, server, local_license):
-    sign(server, local_license, Feature("F", seats=1)).checkout(taken := new_checkout_id())
+def test_a_missing_file_starts_no_trial_in_the_queue(open_dialog, deploy, server, local_license):
+    start_signed_server(server, local_license, Feature("F", seats=1)).checkout(
+        taken := new_checkout_id()
+    )
     local_license.write_trial("F", shipped=True)
     path = deploy(server.servername)
-    reach(dialog := begin(**local_license.arguments), PageKind.QUEUED, "number 1 of 1")
+    wait_for_page(
+        dialog := open_dialog(**local_license.arguments), PageKind.QUEUED, "number 1 of 1"
+    )
     path.unlink()
     settle(dialog)
     server.checkin(taken)
-    with finish(dialog) as lease:
+    with wait_for_lease(dialog) as lease:
         assert not lease.is_trial
 
 
-def test_a_refusal_is_not_repeated_for_unchanged_settings(begin, deploy, good):
+def test_a_refusal_is_not_repeated_for_unchanged_settings(open_dialog, deploy, good):
     deploy(good)
-    reach(dialog := begin("OTHER"), PageKind.REFUSED)
+    wait_for_page(dialog := open_dialog("OTHER"), PageKind.REFUSED)
     error = dialog._checkout.error
     deploy(good)
     settle(dialog)
     assert dialog._checkout.error is error
 
 
-def test_a_removed_seat_is_retried_only_after_the_user_has_asked(begin, deploy, server, good):
+def test_a_removed_seat_is_retried_only_after_the_user_has_asked(open_dialog, deploy, server, good):
     deploy(server.start().servername)
-    dialog = begin(lease := checkout("F", ttl=1))
+    dialog = open_dialog(lease := checkout("F", ttl=1))
     user = server.pool()["holders"][0]["holder"]["user"]
     assert server.run_command("remove", "F", user, "--force").returncode == 0
-    reach(dialog, PageKind.LEASE, "has revoked")
+    wait_for_page(dialog, PageKind.LEASE, "has revoked")
     deploy(good)
     settle(dialog)
     assert not lease.valid
     deploy(SEMICOLONS)
     dialog.press(ButtonAction.RETRY)
-    reach(dialog, PageKind.SERVER)
+    wait_for_page(dialog, PageKind.SERVER)
     settle(dialog)
     deploy(good)
-    assert reach(dialog, PageKind.LEASE, "from your server").problem == ""
+    assert wait_for_page(dialog, PageKind.LEASE, "from your server").problem == ""
 
 
 @pytest.mark.parametrize("place", ["user", "site", "named"])
@@ -193,9 +206,11 @@ def test_a_removed_seat_is_retried_only_after_the_user_has_asked(begin, deploy, 
         b"SERVERNAME",
     ],
 )
-def test_a_corrupt_file_is_named_unless_a_typed_server_helps(begin, deploy, good, place, content):
+def test_a_corrupt_file_is_named_unless_a_typed_server_helps(
+    open_dialog, deploy, good, place, content
+):
     path = deploy(content, place)
-    dialog = begin(timeout=0, ini=path if place == "named" else None)
+    dialog = open_dialog(timeout=0, ini=path if place == "named" else None)
     wait_until(lambda: dialog.advance().state is not PageKind.CONNECTING, "the error")
     page = settle(dialog)
     if {ButtonAction.CHANGE_SERVER, ButtonAction.CONNECT} & set(page.buttons):
@@ -203,4 +218,4 @@ def test_a_corrupt_file_is_named_unless_a_typed_server_helps(begin, deploy, good
     else:
         assert str(path.parent) in page.facts[0].value
         deploy(good, place)
-    finish(dialog).checkin()
+    wait_for_lease(dialog).checkin()

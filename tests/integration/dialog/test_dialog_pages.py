@@ -28,15 +28,15 @@ from palclient.dialog.views.colors import DARK, LIGHT, choose_palette, compute_l
 from palclient.dialog.views.icons import PNG_SIGNATURE, load_logo
 from palclient.issuing import Feature, issue_license
 from tests.support.fixtures.dialogs import (  # noqa: F401
-    begin,
     environ,
-    find_purchase,
-    finish,
+    find_purchase_button,
+    open_dialog,
     open_help,
-    reach,
     server,
-    set_site,
-    sign,
+    start_signed_server,
+    wait_for_lease,
+    wait_for_page,
+    write_site_servername,
 )
 from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 from tests.support.processes.servers import new_checkout_id
@@ -73,9 +73,9 @@ def words(page):
     return f"{page.heading}\n{page.text}\n{page.note}\n{page.status}"
 
 
-def test_after_the_trial_one_button_sells_and_all_else_is_one_step_away(begin, ended):
-    dialog = begin("F", SKETCH, **ended)
-    page = reach(dialog, PageKind.NO_LICENSE)
+def test_after_the_trial_one_button_sells_and_all_else_is_one_step_away(open_dialog, ended):
+    dialog = open_dialog("F", SKETCH, **ended)
+    page = wait_for_page(dialog, PageKind.NO_LICENSE)
     assert page.default == ButtonAction.BUY
     assert page.field is None
     assert page.contacts == ()
@@ -93,149 +93,168 @@ def test_after_the_trial_one_button_sells_and_all_else_is_one_step_away(begin, e
     assert set(open_help(dialog, computer_id()).buttons) == helps
     dialog.press(ButtonAction.BACK)
     dialog.press(ButtonAction.ENTER_LICENSE)
-    page = reach(dialog, PageKind.LICENSE_ENTRY)
+    page = wait_for_page(dialog, PageKind.LICENSE_ENTRY)
     assert {page.default, *page.offers} >= {
         ButtonAction.ACTIVATE,
         ButtonAction.CHOOSE_FILE,
         ButtonAction.PASTE,
     }
     dialog.press(ButtonAction.BACK)
-    dialog.press(reach(dialog, PageKind.NO_LICENSE).default)
+    dialog.press(wait_for_page(dialog, PageKind.NO_LICENSE).default)
     assert (
-        reach(dialog, PageKind.PURCHASE, f"buy?pc={computer_id()}").default is ButtonAction.ACTIVATE
+        wait_for_page(dialog, PageKind.PURCHASE, f"buy?pc={computer_id()}").default
+        is ButtonAction.ACTIVATE
     )
 
 
-def test_a_first_start_without_a_trial_asks_for_the_key(begin, local_license):
-    dialog = begin("F", SKETCH, **local_license.arguments)
-    page = reach(dialog, PageKind.NO_LICENSE, "License key:")
+def test_a_first_start_without_a_trial_asks_for_the_key(open_dialog, local_license):
+    dialog = open_dialog("F", SKETCH, **local_license.arguments)
+    page = wait_for_page(dialog, PageKind.NO_LICENSE, "License key:")
     assert page.default == ButtonAction.ACTIVATE
     assert page.offers == (ButtonAction.BUY, ButtonAction.OTHER_WAYS)
     dialog.press(ButtonAction.OTHER_WAYS)
     ways = (ButtonAction.CHOOSE_FILE, ButtonAction.PASTE, ButtonAction.USE_SERVER)
-    assert reach(dialog, PageKind.LICENSE_ENTRY).offers == ways
+    assert wait_for_page(dialog, PageKind.LICENSE_ENTRY).offers == ways
 
 
-def test_help_keeps_what_the_user_has_typed(begin):
-    reach(dialog := begin(), PageKind.SERVER)
+def test_help_keeps_what_the_user_has_typed(open_dialog):
+    wait_for_page(dialog := open_dialog(), PageKind.SERVER)
     dialog.press(ButtonAction.HELP, "27000@li")
-    dialog.press(reach(dialog, PageKind.HELP).escape)
-    assert reach(dialog, PageKind.SERVER).server == "27000@li"
+    dialog.press(wait_for_page(dialog, PageKind.HELP).escape)
+    assert wait_for_page(dialog, PageKind.SERVER).server == "27000@li"
 
 
-def test_help_keeps_the_place_in_the_queue(begin, server):
+def test_help_keeps_the_place_in_the_queue(open_dialog, server):
     server.start().checkout(taken := new_checkout_id())
-    reach(dialog := begin(servers=server.servername), PageKind.QUEUED, "number 1 of 1")
+    wait_for_page(
+        dialog := open_dialog(servers=server.servername), PageKind.QUEUED, "number 1 of 1"
+    )
     open_help(dialog)
     server.checkin(taken)
-    finish(dialog).checkin()
+    wait_for_lease(dialog).checkin()
 
 
 def test_a_trial_says_that_the_server_does_not_answer(
-    begin, server, trial, local_license, tmp_path
+    open_dialog, server, trial, local_license, tmp_path
 ):
-    set_site(tmp_path, server.servername)
-    dialog = begin(lease := checkout("F", timeout=2, **trial), SKETCH)
-    page = reach(dialog, PageKind.LEASE, "server is not responding")
+    write_site_servername(tmp_path, server.servername)
+    dialog = open_dialog(lease := checkout("F", timeout=2, **trial), SKETCH)
+    page = wait_for_page(dialog, PageKind.LEASE, "server is not responding")
     assert page.default == ButtonAction.RETRY
     assert page.field is None
-    assert find_purchase(page) is None
-    sign(server, local_license, Feature("F", seats=1))
+    assert find_purchase_button(page) is None
+    start_signed_server(server, local_license, Feature("F", seats=1))
     dialog.press(ButtonAction.RETRY)
-    reach(dialog, PageKind.LEASE, "has a license from your server")
+    wait_for_page(dialog, PageKind.LEASE, "has a license from your server")
     assert not lease.is_trial
 
 
 def test_a_trial_says_that_the_site_lacks_this_version(
-    begin, server, trial, local_license, tmp_path
+    open_dialog, server, trial, local_license, tmp_path
 ):
-    set_site(tmp_path, sign(server, local_license, Feature("F", seats=1)).servername)
-    page = reach(begin(checkout("F", version="2.0", **trial), SKETCH), PageKind.LEASE, "Action.BUY")
+    write_site_servername(
+        tmp_path, start_signed_server(server, local_license, Feature("F", seats=1)).servername
+    )
+    page = wait_for_page(
+        open_dialog(checkout("F", version="2.0", **trial), SKETCH), PageKind.LEASE, "Action.BUY"
+    )
     assert "covers only older versions" in page.note
 
 
 def test_the_owner_of_an_older_version_reads_that_an_upgrade_is_missing(
-    begin, trial, local_license
+    open_dialog, trial, local_license
 ):
     local_license.write("F", version="1.0")
-    dialog = begin(checkout("F", version="2.0", **trial), SKETCH)
-    page = reach(dialog, PageKind.LEASE, "need an upgrade")
+    dialog = open_dialog(checkout("F", version="2.0", **trial), SKETCH)
+    page = wait_for_page(dialog, PageKind.LEASE, "need an upgrade")
     assert page.heading == "Trial of Sketch: 30 days left"
     assert page.note == ""
     assert page.default is ButtonAction.UPGRADE
 
 
-def test_a_trial_says_why_the_bought_license_is_not_in_use(begin, trial, local_license):
+def test_a_trial_says_why_the_bought_license_is_not_in_use(open_dialog, trial, local_license):
     local_license.write("F", other_machine=True)
-    page = reach(begin(checkout("F", **trial), SKETCH), PageKind.LEASE, "for another computer")
+    page = wait_for_page(
+        open_dialog(checkout("F", **trial), SKETCH), PageKind.LEASE, "for another computer"
+    )
     assert page.default is ButtonAction.ENTER_LICENSE
 
 
-def test_a_seat_says_why_the_bought_license_is_not_in_use(begin, server, local_license):
+def test_a_seat_says_why_the_bought_license_is_not_in_use(open_dialog, server, local_license):
     local_license.write("F", other_machine=True)
-    name = sign(server, local_license, Feature("F", seats=1)).servername
+    name = start_signed_server(server, local_license, Feature("F", seats=1)).servername
     lease = checkout("F", servers=name, **local_license.arguments)
     assert (
         "from your server"
-        in reach(begin(lease, SKETCH), PageKind.LEASE, "another computer").heading
+        in wait_for_page(open_dialog(lease, SKETCH), PageKind.LEASE, "another computer").heading
     )
 
 
 @pytest.mark.parametrize("is_shipped", [True, False])
 def test_a_pool_and_a_trial_of_an_older_version_are_told_once(
-    begin, server, local_license, is_shipped
+    open_dialog, server, local_license, is_shipped
 ):
     local_license.write_trial("F", version="1.0", shipped=is_shipped)
-    name = sign(server, local_license, Feature("F", seats=1, version="1.0")).servername
-    dialog = begin("F", SKETCH, version="2.0", servers=name, **local_license.arguments)
-    assert words(reach(dialog, PageKind.REFUSED)).count("older versions") == 1
+    name = start_signed_server(
+        server, local_license, Feature("F", seats=1, version="1.0")
+    ).servername
+    dialog = open_dialog("F", SKETCH, version="2.0", servers=name, **local_license.arguments)
+    assert words(wait_for_page(dialog, PageKind.REFUSED)).count("older versions") == 1
 
 
 @pytest.mark.parametrize("product", [SKETCH, Product("Sketch")])
-def test_a_single_buyer_is_sent_to_the_publisher_for_an_upgrade(begin, local_license, product):
+def test_a_single_buyer_is_sent_to_the_publisher_for_an_upgrade(
+    open_dialog, local_license, product
+):
     local_license.write("F", version="1.0")
-    page = reach(begin("F", product, version="2.0", **local_license.arguments), PageKind.NO_LICENSE)
+    page = wait_for_page(
+        open_dialog("F", product, version="2.0", **local_license.arguments), PageKind.NO_LICENSE
+    )
     assert "the publisher of Sketch" in page.text
     assert "administrator" not in words(page)
     assert page.default is (ButtonAction.UPGRADE if product.buy_url else ButtonAction.CHOOSE_FILE)
 
 
-def test_a_slow_start_without_a_server_has_no_word_of_one(begin, trial, monkeypatch):
+def test_a_slow_start_without_a_server_has_no_word_of_one(open_dialog, trial, monkeypatch):
     may_go_on, check_out = threading.Event(), SeatCheckoutService.check_out
     monkeypatch.setattr(
         SeatCheckoutService,
         "check_out",
         lambda *all_: may_go_on.wait(WAIT_TIMEOUT_S) and check_out(*all_),
     )
-    open_help(dialog := begin("F", SKETCH, **trial), computer_id())
+    open_help(dialog := open_dialog("F", SKETCH, **trial), computer_id())
     dialog.press(ButtonAction.BACK)
-    page = reach(dialog, PageKind.CONNECTING)
+    page = wait_for_page(dialog, PageKind.CONNECTING)
     assert "server" not in words(page).lower()
     assert page.contacts == ()
     assert page.buttons == (ButtonAction.HELP, ButtonAction.CANCEL)
     may_go_on.set()
-    finish(dialog).checkin()
+    wait_for_lease(dialog).checkin()
 
 
 @pytest.mark.parametrize("has_trial", [False, True])
 def test_the_server_of_the_site_is_offered_for_a_saved_one_that_has_stopped(
-    begin, server, local_license, tmp_path, has_trial
+    open_dialog, server, local_license, tmp_path, has_trial
 ):
     save_servername("1@127.0.0.1")
-    set_site(tmp_path, sign(server, local_license, Feature("F", seats=1)).servername)
+    write_site_servername(
+        tmp_path, start_signed_server(server, local_license, Feature("F", seats=1)).servername
+    )
     if has_trial:
         local_license.write_trial("F", shipped=True)
-        dialog = begin(checkout("F", timeout=2, **local_license.arguments), SKETCH)
+        dialog = open_dialog(checkout("F", timeout=2, **local_license.arguments), SKETCH)
     else:
-        dialog = begin("F", SKETCH, timeout=2)
-    page = reach(dialog, PageKind.LEASE if has_trial else PageKind.NO_RESPONSE, "USE_SITE_SERVER")
+        dialog = open_dialog("F", SKETCH, timeout=2)
+    page = wait_for_page(
+        dialog, PageKind.LEASE if has_trial else PageKind.NO_RESPONSE, "USE_SITE_SERVER"
+    )
     assert words(page).count(server.servername) == 1
     assert ButtonAction.RETRY in page.offers
     dialog.press(page.default)
     if has_trial:
-        reach(dialog, PageKind.LEASE, "from your server")
+        wait_for_page(dialog, PageKind.LEASE, "from your server")
     else:
-        finish(dialog).checkin()
+        wait_for_lease(dialog).checkin()
     assert find_servername().path == str(tmp_path / "site/palclient.ini")
 
 
@@ -254,7 +273,7 @@ def test_a_user_follows_the_site_again_unless_a_setting_would_be_lost(
     path, line = save_servername("1@127.0.0.1"), "SERVERNAME = 1@127.0.0.1"
     path.write_bytes((text := f"[License]\r\n{line}\r\n{own}\r\n").encode(encoding))
     server.write_license(F="permanent 1")
-    set_site(tmp_path, server.start().servername)
+    write_site_servername(tmp_path, server.start().servername)
     SeatCheckoutService(LicenseKeyService(CheckoutArguments("F", {}), None)).check_out(
         parse_server_input(server.servername), 0.0
     ).checkin()
@@ -267,15 +286,17 @@ def test_a_user_follows_the_site_again_unless_a_setting_would_be_lost(
 
 
 @pytest.mark.parametrize("is_running", [False, True])
-def test_the_damaged_line_of_an_installed_license_is_named(begin, local_license, is_running):
+def test_the_damaged_line_of_an_installed_license_is_named(open_dialog, local_license, is_running):
     text = issue(local_license, Feature("F"), Feature("G"), Feature("H"))
     if is_running:
         local_license.write("F")
-        dialog = begin(checkout("F", **local_license.arguments), SKETCH)
+        dialog = open_dialog(checkout("F", **local_license.arguments), SKETCH)
     else:
-        reach(dialog := begin("F", SKETCH, **local_license.arguments), PageKind.NO_LICENSE)
+        wait_for_page(
+            dialog := open_dialog("F", SKETCH, **local_license.arguments), PageKind.NO_LICENSE
+        )
     dialog.press(ButtonAction.PASTE, text.rstrip()[:-1])
-    page = reach(dialog, PageKind.CONFIRMATION)
+    page = wait_for_page(dialog, PageKind.CONFIRMATION)
     assert "damaged at line" in page.note
     assert page.icon == "warning"
     assert page.offers == (ButtonAction.ENTER_LICENSE,)
@@ -304,81 +325,86 @@ class Subscription:
 
 
 @pytest.fixture
-def shop(begin, local_license):
+def shop(open_dialog, local_license):
     """Return the shop of a user who has just activated."""
     shop = Subscription(local_license)
-    reach(dialog := begin("F", shop.product, **local_license.arguments), PageKind.NO_LICENSE)
+    wait_for_page(
+        dialog := open_dialog("F", shop.product, **local_license.arguments), PageKind.NO_LICENSE
+    )
     dialog.press(ButtonAction.ACTIVATE, "KEY-12345")
-    reach(dialog, PageKind.CONFIRMATION, "renews automatically")
-    finish(dialog).checkin()
+    wait_for_page(dialog, PageKind.CONFIRMATION, "renews automatically")
+    wait_for_lease(dialog).checkin()
     return shop
 
 
 @pytest.mark.parametrize("days, state", [(26, PageKind.LEASE), (32, PageKind.NO_LICENSE)])
 def test_a_subscriber_without_a_network_hears_of_mail_and_is_not_sent_to_buy(
-    begin, shop, local_license, days, state
+    open_dialog, shop, local_license, days, state
 ):
     shop.error = OSError("no route")
     local_license.move_clock(days=days)
     if state is PageKind.LEASE:
-        dialog = begin(checkout("F", **local_license.arguments), shop.product)
+        dialog = open_dialog(checkout("F", **local_license.arguments), shop.product)
         dialog.press(ButtonAction.RETRY)
     else:
-        dialog = begin("F", shop.product, **local_license.arguments)
-    page = reach(dialog, state, "email its ID")
+        dialog = open_dialog("F", shop.product, **local_license.arguments)
+    page = wait_for_page(dialog, state, "email its ID")
     assert page.default == ButtonAction.RETRY
-    assert find_purchase(page) is None
+    assert find_purchase_button(page) is None
     shop.error, shop.days = None, 60
     dialog.press(ButtonAction.RETRY)
     if state is PageKind.LEASE:
-        assert find_purchase(reach(dialog, PageKind.LEASE, "renews automatically")) is None
+        assert (
+            find_purchase_button(wait_for_page(dialog, PageKind.LEASE, "renews automatically"))
+            is None
+        )
     else:
-        finish(dialog).checkin()
+        wait_for_lease(dialog).checkin()
 
 
 @pytest.mark.parametrize("days, state", [(26, PageKind.LEASE), (32, PageKind.NO_LICENSE)])
 def test_a_refused_renewal_is_told_in_the_words_of_the_shop(
-    begin, shop, local_license, days, state
+    open_dialog, shop, local_license, days, state
 ):
     shop.error = ActivationRefused("Your subscription was cancelled on 3 May.")
     local_license.move_clock(days=days)
     if state is PageKind.LEASE:
-        dialog = begin(checkout("F", **local_license.arguments), shop.product)
+        dialog = open_dialog(checkout("F", **local_license.arguments), shop.product)
         dialog.press(ButtonAction.RETRY)
     else:
-        dialog = begin("F", shop.product, **local_license.arguments)
-    page = reach(dialog, state, "cancelled")
+        dialog = open_dialog("F", shop.product, **local_license.arguments)
+    page = wait_for_page(dialog, state, "cancelled")
     assert page.text == shop.error.message
     assert page.default == ButtonAction.RENEW
     assert ButtonAction.RETRY in page.offers
     dialog.press(ButtonAction.RENEW)
-    assert reach(dialog, PageKind.PURCHASE).default is ButtonAction.RETRY
+    assert wait_for_page(dialog, PageKind.PURCHASE).default is ButtonAction.RETRY
 
 
 def test_a_subscriber_whose_license_runs_out_in_the_program_is_not_sent_to_the_shop(
-    begin, shop, local_license
+    open_dialog, shop, local_license
 ):
-    dialog = begin(checkout("F", **local_license.arguments), shop.product)
-    reach(dialog, PageKind.LEASE, "renews automatically")
+    dialog = open_dialog(checkout("F", **local_license.arguments), shop.product)
+    wait_for_page(dialog, PageKind.LEASE, "renews automatically")
     local_license.move_clock(days=32)
-    reach(dialog, PageKind.LEASE, "has no license")
-    assert reach(dialog, PageKind.LEASE, "Action.RENEW").default is ButtonAction.RETRY
+    wait_for_page(dialog, PageKind.LEASE, "has no license")
+    assert wait_for_page(dialog, PageKind.LEASE, "Action.RENEW").default is ButtonAction.RETRY
 
 
-def test_deactivation_asks_first_and_a_refusal_keeps_the_license(begin, shop, local_license):
-    dialog = begin(lease := checkout("F", **local_license.arguments), shop.product)
-    reach(dialog, PageKind.LEASE, "Action.DEACTIVATE")
+def test_deactivation_asks_first_and_a_refusal_keeps_the_license(open_dialog, shop, local_license):
+    dialog = open_dialog(lease := checkout("F", **local_license.arguments), shop.product)
+    wait_for_page(dialog, PageKind.LEASE, "Action.DEACTIVATE")
     dialog.press(ButtonAction.DEACTIVATE)
-    question = reach(dialog, PageKind.DEACTIVATION)
+    question = wait_for_page(dialog, PageKind.DEACTIVATION)
     assert shop.released == []
     assert question.escape == ButtonAction.BACK
     shop.error = ActivationRefused("You have moved this key too often.")
     dialog.press(question.default)
-    reach(dialog, PageKind.DEACTIVATION, "too often")
+    wait_for_page(dialog, PageKind.DEACTIVATION, "too often")
     assert lease.valid
     shop.error = None
     dialog.press(question.default)
-    page = reach(dialog, PageKind.LEASE, "use your key on another")
+    page = wait_for_page(dialog, PageKind.LEASE, "use your key on another")
     assert page.default == ButtonAction.CLOSE
     assert shop.released == ["KEY-12345"]
     assert lease.valid is False

@@ -6,8 +6,8 @@ import trustme
 
 from palclient import ServerNameError, checkout, find_servername
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
-from tests.support.fixtures.dialogs import begin, finish, reach, server  # noqa: F401
-from tests.support.fixtures.user_settings import environ, write  # noqa: F401
+from tests.support.fixtures.dialogs import open_dialog, server, wait_for_lease, wait_for_page  # noqa: F401
+from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401
 
 pytestmark = pytest.mark.real
 
@@ -17,7 +17,7 @@ KEY = "the-key-of-the-site-0123"
 @pytest.fixture(autouse=True)
 def installed_ini(tmp_path, monkeypatch):
     monkeypatch.setattr("palclient.client.default_clients._default_clients", clients := {})
-    yield write(tmp_path / "application", b"[License]\nSERVERNAME=\n", "palclient.ini")
+    yield write_ini_file(tmp_path / "application", b"[License]\nSERVERNAME=\n", "palclient.ini")
     for client in clients.values():
         client.close()
 
@@ -33,13 +33,17 @@ def test_trial_starts(local_license, installed_ini, environ, source):
         assert lease.grant.is_local
 
 
-def test_dialog_uses_site_server(begin, server, tmp_path):
-    write(tmp_path / "site", f"[License]\nSERVERNAME={server.start().servername}\n".encode())
-    with finish(begin()):
+def test_dialog_uses_site_server(open_dialog, server, tmp_path):
+    write_ini_file(
+        tmp_path / "site", f"[License]\nSERVERNAME={server.start().servername}\n".encode()
+    )
+    with wait_for_lease(open_dialog()):
         assert server.pool()["in_use"] == 1
 
 
-def test_dialog_saves_server_and_keeps_installer_settings(begin, server, installed_ini, tmp_path):
+def test_dialog_saves_server_and_keeps_installer_settings(
+    open_dialog, server, installed_ini, tmp_path
+):
     authority = trustme.CA()
     authority.cert_pem.write_to_path(installed_ini.with_name("ca.pem"))
     certificate = authority.issue_cert("127.0.0.1")
@@ -48,12 +52,12 @@ def test_dialog_saves_server_and_keeps_installer_settings(begin, server, install
     server.start("--tls-cert", tmp_path / "tls.pem", "--access-keys", tmp_path / "keys")
     installed_ini.write_text(f"[License]\nSERVERNAME=\nCAFILE=ca.pem\nLICENSE_ACCESS_KEY={KEY}\n")
 
-    dialog = begin()
-    page = reach(dialog, PageKind.SERVER)
+    dialog = open_dialog()
+    page = wait_for_page(dialog, PageKind.SERVER)
     assert not page.problem
     assert "elsewhere" not in str(page)
     dialog.press(ButtonAction.CONNECT, server.servername)
-    finish(dialog).checkin()
+    wait_for_lease(dialog).checkin()
 
     assert str(find_servername().servername) == server.servername
     with checkout("F") as lease:

@@ -4,48 +4,50 @@
 import pytest
 
 from palclient.dialog.pages.model import ButtonAction, PageKind
-from tests.support.fixtures.dialogs import begin, environ, open_help, reach, server  # noqa: F401
+from tests.support.fixtures.dialogs import environ, open_dialog, open_help, server, wait_for_page  # noqa: F401
 
 pytestmark = pytest.mark.real
 
 
-def test_full_pool_is_reported_once(begin, server):
+def test_full_pool_is_reported_once(open_dialog, server):
     server.start().checkout()
-    dialog = begin(servers=server.servername, wait=0)
-    page = reach(dialog, PageKind.POOL_FULL)
+    dialog = open_dialog(servers=server.servername, wait=0)
+    page = wait_for_page(dialog, PageKind.POOL_FULL)
     assert page.heading == "All licenses are in use"
     assert page.text == "You can wait until a license for F becomes available."
 
     dialog.press(ButtonAction.WAIT)
-    page = reach(dialog, PageKind.QUEUED)
+    page = wait_for_page(dialog, PageKind.QUEUED)
     assert page.heading == "All licenses are in use"
     assert page.text.startswith("The program will continue")
 
 
-def test_reserved_seat_is_not_reported_as_in_use(begin, server):
+def test_reserved_seat_is_not_reported_as_in_use(open_dialog, server):
     server.write_license(F="permanent 2")
     server.license_file.with_name(f"{server.vendor}.opt").write_text(
         "RESERVE 1 F USER someone-else\n"
     )
     server.start().checkout()
-    page = reach(begin(servers=server.servername, wait=0), PageKind.POOL_FULL)
+    page = wait_for_page(open_dialog(servers=server.servername, wait=0), PageKind.POOL_FULL)
     assert page.heading == "No license is available to you right now"
     assert "reserved for other users" in page.text
 
 
-def test_denial_does_not_sound_final(begin, server):
-    page = reach(begin("UNKNOWN", servers=server.start().servername), PageKind.REFUSED)
+def test_denial_does_not_sound_final(open_dialog, server):
+    page = wait_for_page(
+        open_dialog("UNKNOWN", servers=server.start().servername), PageKind.REFUSED
+    )
     assert page.heading == "Could not get a license"
     assert page.default is ButtonAction.RETRY
 
 
-def test_unreachable_server_is_reported_once(begin, server):
-    page = reach(begin(servers=server.servername, timeout=0), PageKind.NO_RESPONSE)
+def test_unreachable_server_is_reported_once(open_dialog, server):
+    page = wait_for_page(open_dialog(servers=server.servername, timeout=0), PageKind.NO_RESPONSE)
     assert page.heading == "Waiting for the license server"
     assert page.text.startswith("The license server cannot be reached.")
 
 
-def test_help_without_product_explains_copy_button(begin):
-    page = open_help(begin())
+def test_help_without_product_explains_copy_button(open_dialog):
+    page = open_help(open_dialog())
     assert "use the button below to copy" in page.text
     assert page.default is ButtonAction.COPY_DETAILS

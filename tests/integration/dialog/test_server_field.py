@@ -8,7 +8,14 @@ from fakeserver import FakeTriad
 from palclient import checkout, find_servername
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
 from palclient.dialog.services.server_input import parse_server_input
-from tests.support.fixtures.dialogs import begin, environ, finish, reach, server, set_site  # noqa: F401
+from tests.support.fixtures.dialogs import (  # noqa: F401
+    environ,
+    open_dialog,
+    server,
+    wait_for_lease,
+    wait_for_page,
+    write_site_servername,
+)
 from tests.support.processes.children import SLOW_HEARTBEAT_S
 from tests.support.processes.servers import ServerProcess
 
@@ -41,7 +48,7 @@ def keyed(tmp_path):
 
 def connect(dialog, text):
     dialog.press(ButtonAction.CHANGE_SERVER)
-    reach(dialog, PageKind.SERVER)
+    wait_for_page(dialog, PageKind.SERVER)
     dialog.press(ButtonAction.CONNECT, text)
     return dialog
 
@@ -49,73 +56,77 @@ def connect(dialog, text):
 @pytest.mark.parametrize(
     "form", ["{port}@127.0.0.1", "https://127.0.0.1:{port}/", "https://127.0.0.1:{port}/console/"]
 )
-def test_tls_is_found_and_saved(begin, server, trusted, form):
-    finish(connect(begin(), form.format(port=server.start(*trusted).port))).checkin()
+def test_tls_is_found_and_saved(open_dialog, server, trusted, form):
+    wait_for_lease(connect(open_dialog(), form.format(port=server.start(*trusted).port))).checkin()
     assert find_servername().tls.wanted
     checkout("F").checkin()
 
 
-def test_tls_is_preferred_while_the_server_still_allows_plain(begin, server, trusted):
-    finish(connect(begin(), server.start(*trusted, "--allow-plain").servername)).checkin()
+def test_tls_is_preferred_while_the_server_still_allows_plain(open_dialog, server, trusted):
+    wait_for_lease(
+        connect(open_dialog(), server.start(*trusted, "--allow-plain").servername)
+    ).checkin()
     assert find_servername().tls.wanted
 
 
 def test_tls_is_found_for_the_server_in_force_and_for_one_that_starts_late(
-    begin, server, trusted, tmp_path
+    open_dialog, server, trusted, tmp_path
 ):
-    set_site(tmp_path, server.servername)
-    dialog = connect(begin(timeout=0.2), server.servername)
-    reach(dialog, PageKind.NO_RESPONSE)
+    write_site_servername(tmp_path, server.servername)
+    dialog = connect(open_dialog(timeout=0.2), server.servername)
+    wait_for_page(dialog, PageKind.NO_RESPONSE)
     server.start(*trusted)
-    finish(dialog).checkin()
+    wait_for_lease(dialog).checkin()
     assert find_servername().tls.wanted
 
 
-def test_an_unknown_certificate_is_named_and_not_the_network(begin, server, certificate, tmp_path):
-    dialog = connect(begin(timeout=0), server.start(*certificate).servername)
-    reach(dialog, PageKind.NO_RESPONSE, "an authority that this computer does not trust")
+def test_an_unknown_certificate_is_named_and_not_the_network(
+    open_dialog, server, certificate, tmp_path
+):
+    dialog = connect(open_dialog(timeout=0), server.start(*certificate).servername)
+    wait_for_page(dialog, PageKind.NO_RESPONSE, "an authority that this computer does not trust")
     assert not (tmp_path / "user").exists()
 
 
 @pytest.mark.parametrize("by", ["address", "file", "lines"])
-def test_tls_is_never_turned_off(begin, server, tmp_path, by):
+def test_tls_is_never_turned_off(open_dialog, server, tmp_path, by):
     text = f"https://127.0.0.1:{server.start().port}"
     if by == "file":
-        set_site(tmp_path, "1@127.0.0.1", "TLS=yes")
+        write_site_servername(tmp_path, "1@127.0.0.1", "TLS=yes")
         text = server.servername
     elif by == "lines":
         text = f"SERVERNAME={server.servername}\nTLS=yes"
-    reach(connect(begin(timeout=0), text), PageKind.REFUSED, NO_TLS)
+    wait_for_page(connect(open_dialog(timeout=0), text), PageKind.REFUSED, NO_TLS)
     assert server.pool()["in_use"] == 0
     assert not (tmp_path / "user").exists()
 
 
-def test_tls_stays_required_while_the_server_is_down(begin, server):
-    dialog = connect(begin(timeout=0), f"https://127.0.0.1:{server.port}")
-    reach(dialog, PageKind.NO_RESPONSE)
+def test_tls_stays_required_while_the_server_is_down(open_dialog, server):
+    dialog = connect(open_dialog(timeout=0), f"https://127.0.0.1:{server.port}")
+    wait_for_page(dialog, PageKind.NO_RESPONSE)
     server.start()
     dialog.press(ButtonAction.RETRY)
-    reach(dialog, PageKind.REFUSED, NO_TLS)
+    wait_for_page(dialog, PageKind.REFUSED, NO_TLS)
     assert server.pool()["in_use"] == 0
 
 
-def test_tls_stays_required_for_the_name_that_change_server_shows(begin, server):
-    dialog = connect(begin(timeout=0), f"https://127.0.0.1:{server.start().port}")
-    reach(dialog, PageKind.REFUSED, NO_TLS)
+def test_tls_stays_required_for_the_name_that_change_server_shows(open_dialog, server):
+    dialog = connect(open_dialog(timeout=0), f"https://127.0.0.1:{server.start().port}")
+    wait_for_page(dialog, PageKind.REFUSED, NO_TLS)
     dialog.press(ButtonAction.CHANGE_SERVER)
-    dialog.press(ButtonAction.CONNECT, reach(dialog, PageKind.SERVER).server)
-    reach(dialog, PageKind.REFUSED, NO_TLS)
+    dialog.press(ButtonAction.CONNECT, wait_for_page(dialog, PageKind.SERVER).server)
+    wait_for_page(dialog, PageKind.REFUSED, NO_TLS)
     assert server.pool()["in_use"] == 0
 
 
 def test_a_plain_server_is_refused_with_the_file_that_has_saved_tls(
-    begin, server, trusted, tmp_path
+    open_dialog, server, trusted, tmp_path
 ):
-    lease = finish(connect(begin(), server.start(*trusted).servername))
+    lease = wait_for_lease(connect(open_dialog(), server.start(*trusted).servername))
     saved = (path := tmp_path / "user/palclient.ini").read_bytes()
     with ServerProcess(tmp_path / "plain") as plain:
-        dialog = connect(begin(lease), plain.start().servername)
-        assert "date" not in reach(dialog, PageKind.SERVER, NO_TLS).problem
+        dialog = connect(open_dialog(lease), plain.start().servername)
+        assert "date" not in wait_for_page(dialog, PageKind.SERVER, NO_TLS).problem
         details = dialog.press(ButtonAction.COPY_DETAILS)
         assert str(path) in details.partition(f"{plain.servername} does not support TLS")[2]
         assert lease.valid is True
@@ -123,47 +134,50 @@ def test_a_plain_server_is_refused_with_the_file_that_has_saved_tls(
         assert path.read_bytes() == saved
 
 
-def test_a_plain_server_in_force_is_not_blamed_on_the_date(begin, server, tmp_path):
-    set_site(tmp_path, server.start().servername, "TLS=yes")
-    assert "date" not in reach(begin(timeout=0), PageKind.NO_RESPONSE, NO_TLS).text
+def test_a_plain_server_in_force_is_not_blamed_on_the_date(open_dialog, server, tmp_path):
+    write_site_servername(tmp_path, server.start().servername, "TLS=yes")
+    assert "date" not in wait_for_page(open_dialog(timeout=0), PageKind.NO_RESPONSE, NO_TLS).text
 
 
-def test_an_https_address_demands_tls_until_the_user_goes_back(begin, server, tmp_path):
-    set_site(tmp_path, server.start().servername)
-    dialog = connect(begin(checkout("F")), f"https://127.0.0.1:{server.port}")
-    dialog.press(ButtonAction.CONNECT, reach(dialog, PageKind.SERVER, NO_TLS).server)
-    reach(dialog, PageKind.SERVER, NO_TLS)
+def test_an_https_address_demands_tls_until_the_user_goes_back(open_dialog, server, tmp_path):
+    write_site_servername(tmp_path, server.start().servername)
+    dialog = connect(open_dialog(checkout("F")), f"https://127.0.0.1:{server.port}")
+    dialog.press(ButtonAction.CONNECT, wait_for_page(dialog, PageKind.SERVER, NO_TLS).server)
+    wait_for_page(dialog, PageKind.SERVER, NO_TLS)
     dialog.press(ButtonAction.BACK)
-    assert not reach(connect(dialog, server.servername), PageKind.LEASE).problem
+    assert not wait_for_page(connect(dialog, server.servername), PageKind.LEASE).problem
 
 
 @pytest.mark.parametrize("is_typed", [True, False])
 def test_an_access_key_is_asked_for_and_saved_once_it_is_right(
-    begin, server, keyed, tmp_path, is_typed
+    open_dialog, server, keyed, tmp_path, is_typed
 ):
     server.start(*keyed)
     if not is_typed:
-        set_site(tmp_path, server.servername, "LICENSE_ACCESS_KEY=the-key-of-last-year")
-    dialog = connect(begin(), server.servername) if is_typed else begin()
-    page = reach(dialog, PageKind.REFUSED, "Access key:")
+        write_site_servername(
+            tmp_path, server.servername, "LICENSE_ACCESS_KEY=the-key-of-last-year"
+        )
+    dialog = connect(open_dialog(), server.servername) if is_typed else open_dialog()
+    page = wait_for_page(dialog, PageKind.REFUSED, "Access key:")
     assert page.field.is_secret is True
     assert page.problem == ""
     dialog.press(ButtonAction.USE_ACCESS_KEY, "two words")
-    reach(dialog, PageKind.REFUSED, "single word")
+    wait_for_page(dialog, PageKind.REFUSED, "single word")
     dialog.press(ButtonAction.USE_ACCESS_KEY, "a-wrong-key-0123456789")
     assert (
-        "did not accept this key" in reach(dialog, PageKind.REFUSED, "missing or incorrect").problem
+        "did not accept this key"
+        in wait_for_page(dialog, PageKind.REFUSED, "missing or incorrect").problem
     )
     assert not any("wrong-key" in each.read_text() for each in tmp_path.glob("user/*"))
     dialog.press(ButtonAction.USE_ACCESS_KEY, f" \u202aLICENSE_ACCESS_KEY={KEY}\u202c\n")
-    finish(dialog).checkin()
+    wait_for_lease(dialog).checkin()
     checkout("F").checkin()
 
 
-def test_the_lines_of_an_ini_file_can_be_pasted(begin, server, keyed, trusted):
+def test_the_lines_of_an_ini_file_can_be_pasted(open_dialog, server, keyed, trusted):
     name = server.start(*keyed, *trusted).servername
     lines = f"[License]\r\nSERVERNAME={name}\r\nTLS=yes\r\nLICENSE_ACCESS_KEY={KEY}\r\n"
-    finish(connect(begin(), lines)).checkin()
+    wait_for_lease(connect(open_dialog(), lines)).checkin()
     checkout("F").checkin()
 
 
@@ -181,21 +195,21 @@ def three():
 
 
 @pytest.mark.parametrize("place", [0, 1])
-def test_for_one_server_of_a_triad_all_three_are_offered(begin, three, tmp_path, place):
-    dialog = connect(begin(), three.servername.split(",")[place])
-    page = reach(dialog, PageKind.SERVER, "three-server cluster")
+def test_for_one_server_of_a_triad_all_three_are_offered(open_dialog, three, tmp_path, place):
+    dialog = connect(open_dialog(), three.servername.split(",")[place])
+    page = wait_for_page(dialog, PageKind.SERVER, "three-server cluster")
     assert page.server == three.servername
     assert not (tmp_path / "user").exists()
     dialog.press(page.default, page.server)
-    finish(dialog).checkin()
+    wait_for_lease(dialog).checkin()
     assert str(find_servername().servername) == three.servername
 
 
-def test_who_enters_the_one_server_again_gets_it(begin, three):
-    dialog = connect(begin(), primary := three.servername.split(",")[0])
-    reach(dialog, PageKind.SERVER, "three-server cluster")
+def test_who_enters_the_one_server_again_gets_it(open_dialog, three):
+    dialog = connect(open_dialog(), primary := three.servername.split(",")[0])
+    wait_for_page(dialog, PageKind.SERVER, "three-server cluster")
     dialog.press(ButtonAction.CONNECT, primary)
-    finish(dialog).checkin()
+    wait_for_lease(dialog).checkin()
     assert str(find_servername().servername) == primary
 
 
@@ -209,5 +223,8 @@ def test_who_enters_the_one_server_again_gets_it(begin, three):
         ("\u202anot a name\u202c", "not a name"),
     ],
 )
-def test_a_name_from_a_mail_is_offered_back(begin, sent, offered):
-    assert reach(connect(begin(), sent), PageKind.SERVER, "problem='Th").server == offered
+def test_a_name_from_a_mail_is_offered_back(open_dialog, sent, offered):
+    assert (
+        wait_for_page(connect(open_dialog(), sent), PageKind.SERVER, "problem='Th").server
+        == offered
+    )

@@ -26,7 +26,7 @@ from palclient import cli
 from palclient.cli.triad import help_text, parse_command
 from tests.support import probing
 from tests.support.ports import free_ports
-from tests.support.probing import LIMIT_S, wait_for
+from tests.support.probing import WAIT_TIMEOUT_S, wait_for
 from tests.support.processes.children import FAST_HEARTBEAT_S
 from tests.support.processes.windows_events import request_shutdown
 
@@ -40,7 +40,7 @@ ID = "0f4e8a5e-0c53-4b2d-9a9e-3d5f7c1f2b60"
 def triad() -> Iterator[FakeTriad]:
     """Share one triad among all tests of this module."""
     with FakeTriad(features={"X": 5}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
@@ -56,7 +56,7 @@ def ask(
     control: Control, method: str, path: str, body: object = None, **headers: str
 ) -> tuple[int, dict[str, Any]]:
     """Send a request below ``/control`` and return the reply."""
-    return probing.ask_control(control, method, f"/control{path}", body, **headers)
+    return probing.request_control(control, method, f"/control{path}", body, **headers)
 
 
 def test_faults_are_injected_and_cleared_over_http(triad: FakeTriad, control: Control) -> None:
@@ -113,7 +113,7 @@ def test_links_are_cut_and_restored_over_http(triad: FakeTriad, control: Control
 
 def test_a_pool_is_filled_and_a_triad_reset_over_http(triad: FakeTriad, control: Control) -> None:
     """Fill, expire, reset."""
-    triad.wait_until_serving(LIMIT_S)
+    triad.wait_until_serving(WAIT_TIMEOUT_S)
     assert ask(control, "PUT", "/faults/fill", {"feature": "X"})[0] == 200
     assert triad.usage()["features"][0]["in_use"] == 5
     assert ask(control, "DELETE", "/faults/fill")[0] == 200
@@ -261,7 +261,7 @@ def test_palclient_triad_prints_an_ini_runs_typed_commands_and_quits(leaves: str
         out, err = hand.communicate(
             "status\n\nkill tertiary\nsink primary\nslow"
             f" primary\njournal\nhelp\n{leaves}\nstatus\n",
-            timeout=LIMIT_S,
+            timeout=WAIT_TIMEOUT_S,
         )
     assert hand.returncode == 0
     assert re.match(
@@ -297,7 +297,7 @@ def test_palclient_triad_opens_its_page_where_there_is_a_browser(
     with run_palclient_triad("--page", "--json") as hand:
         if browser == "browser":
             wait_for(lambda: opened.exists() and opened.read_text("ascii"), "it is opened")
-        out, err = hand.communicate("quit\n", timeout=LIMIT_S)
+        out, err = hand.communicate("quit\n", timeout=WAIT_TIMEOUT_S)
     assert hand.returncode == 0
     assert err == ""
     addresses = json.loads(out)
@@ -312,7 +312,7 @@ def test_palclient_triad_prints_the_problems_of_its_options_file(tmp_path: Path)
     options = tmp_path / "options"
     options.write_text("EXCLUDE X USER ann\nMAX many X USER bob\n", encoding="ascii")
     with run_palclient_triad("--feature", "X=1", "--options", str(options)) as process:
-        _, err = process.communicate("reread\nquit\n", timeout=LIMIT_S)
+        _, err = process.communicate("reread\nquit\n", timeout=WAIT_TIMEOUT_S)
     assert process.returncode == 0
     assert err.count(f"{options}, line 2, column 5: error: ") == 2
 
@@ -344,7 +344,7 @@ def test_palclient_triad_reloads_its_options_file(tmp_path: Path) -> None:
         }
 
         def take() -> int:
-            connection = http.client.HTTPConnection("127.0.0.1", int(port), timeout=LIMIT_S)
+            connection = http.client.HTTPConnection("127.0.0.1", int(port), timeout=WAIT_TIMEOUT_S)
             connection.request(
                 "PUT", f"/v1/checkouts/{ID}", body=json.dumps(asked), headers={"Prefer": "wait=10"}
             )
@@ -366,7 +366,7 @@ def test_palclient_triad_reloads_its_options_file(tmp_path: Path) -> None:
             "OUT",
         ]
         options.unlink()
-        _, err = hand.communicate("reread\nquit\n", timeout=LIMIT_S)
+        _, err = hand.communicate("reread\nquit\n", timeout=WAIT_TIMEOUT_S)
     assert hand.returncode == 0
     assert str(options) in err
 
@@ -382,17 +382,17 @@ def test_without_a_terminal_end_of_input_does_not_quit() -> None:
         port = address.rpartition(":")[2].partition("/")[0]
         for verb in ("kill", "restart"):  # these take longer than detecting the end of input
             assert (
-                probing.ask(
+                probing.request_json(
                     "127.0.0.1",
                     int(port),
                     "POST",
                     f"/control/nodes/tertiary/{verb}",
-                    timeout=LIMIT_S,
+                    timeout=WAIT_TIMEOUT_S,
                 )[0]
                 == 200
             )
         request_shutdown(hand)
-        out, err = hand.communicate(timeout=LIMIT_S)
+        out, err = hand.communicate(timeout=WAIT_TIMEOUT_S)
     assert hand.returncode == 0
     assert out == ""
     assert err == ""
@@ -444,11 +444,11 @@ def test_the_documented_failover_with_curl_works(tmp_path: Path) -> None:
             cwd=tmp_path,
             capture_output=True,
             text=True,
-            timeout=LIMIT_S,
+            timeout=WAIT_TIMEOUT_S,
             check=False,
         )
         request_shutdown(hand)
-        hand.communicate(timeout=LIMIT_S)
+        hand.communicate(timeout=WAIT_TIMEOUT_S)
     assert done.returncode == 0
     assert done.stderr == ""
     _, grant, _, again, usage, *_ = done.stdout.split("---\n")

@@ -20,12 +20,12 @@ from fakeserver.http.ports import bind_socket
 from fakeserver.runtime.clock import now_s
 from palclient import Client
 from palclient.platforms.loops import new_server_loop
-from tests.support.event_loops import run_on
+from tests.support.event_loops import run_on_loop
 from tests.support.fake_requests import (
-    LIMIT_S,
-    in_use,
+    REQUEST_TIMEOUT_S,
+    count_seats_in_use,
     refuses_connections,
-    take_seat,
+    request_checkout,
 )
 from tests.support.processes.children import FAST_HEARTBEAT_S, SLOW_HEARTBEAT_S, wait_until
 
@@ -38,7 +38,7 @@ def triad() -> Iterator[FakeTriad]:
     with FakeTriad(
         features={"X": 2}, in_process=True, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:  # no client renews here
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(REQUEST_TIMEOUT_S)
         yield triad
 
 
@@ -52,17 +52,17 @@ def threads() -> list[str]:
 def test_a_seat_survives_the_kill_and_restart_of_its_master(triad: FakeTriad) -> None:
     """G2, T4, T5: same as with processes; the killed node's port refuses connections."""
     name = str(uuid.uuid4())
-    assert take_seat(triad.primary, name)[0] == 201
+    assert request_checkout(triad.primary, name)[0] == 201
     triad.primary.kill()
     assert triad.primary.state == "down"
     assert triad.primary.pid is None
     assert refuses_connections(triad.primary)
-    master = triad.wait_for_master(LIMIT_S)
+    master = triad.wait_for_master(REQUEST_TIMEOUT_S)
     assert master is triad.secondary
-    assert take_seat(master, name)[0] == 200
+    assert request_checkout(master, name)[0] == 200
     triad.primary.restart()
     wait_until(lambda: triad.primary.is_master, "the primary is master again")
-    assert in_use(triad) == 1
+    assert count_seats_in_use(triad) == 1
 
 
 def test_a_frozen_node_accepts_connections_but_does_not_reply(triad: FakeTriad) -> None:
@@ -70,13 +70,13 @@ def test_a_frozen_node_accepts_connections_but_does_not_reply(triad: FakeTriad) 
     triad.primary.pause()
     assert triad.primary.state == "frozen"
     with socket.create_connection(
-        (triad.primary.host, triad.primary.port), timeout=LIMIT_S
+        (triad.primary.host, triad.primary.port), timeout=REQUEST_TIMEOUT_S
     ) as waiting:
         waiting.sendall(b"GET /v1/usage HTTP/1.1\r\nhost: [::1]\r\n\r\n")
-        assert triad.wait_for_master(LIMIT_S) is triad.secondary
+        assert triad.wait_for_master(REQUEST_TIMEOUT_S) is triad.secondary
         assert triad.primary.status(timeout=0.05) is None
         triad.primary.resume()
-        waiting.settimeout(LIMIT_S)
+        waiting.settimeout(REQUEST_TIMEOUT_S)
         assert waiting.recv(100)[:13] in {b"HTTP/1.1 421 ", b"HTTP/1.1 503 "}
 
 
@@ -95,7 +95,7 @@ def test_a_stopped_master_hands_over(triad: FakeTriad) -> None:
         lambda: now_s() - serving.at_s > 3 * FAST_HEARTBEAT_S, "three heartbeats have passed"
     )
     triad.primary.stop()
-    assert triad.wait_for_master(LIMIT_S) is triad.secondary
+    assert triad.wait_for_master(REQUEST_TIMEOUT_S) is triad.secondary
     assert triad.journal.named("handed_over")
 
 
@@ -105,15 +105,15 @@ def test_faults_failpoints_and_a_reset(triad: FakeTriad) -> None:
     triad.tertiary.refuse()
     assert refuses_connections(triad.tertiary)
     triad.heal()
-    triad.wait_until_serving(LIMIT_S)
-    assert take_seat(triad.primary, str(uuid.uuid4()))[0] == 201
+    triad.wait_until_serving(REQUEST_TIMEOUT_S)
+    assert request_checkout(triad.primary, str(uuid.uuid4()))[0] == 201
     triad.primary.fail_at("after_persist_before_replicate")
     with pytest.raises((OSError, ValueError)):
-        take_seat(triad.primary, str(uuid.uuid4()))
-    triad.primary.wait_down(LIMIT_S)
+        request_checkout(triad.primary, str(uuid.uuid4()))
+    triad.primary.wait_down(REQUEST_TIMEOUT_S)
     triad.reset()
     assert triad.primary.is_master
-    assert in_use(triad) == 0
+    assert count_seats_in_use(triad) == 0
 
 
 def test_a_client_is_served_through_a_failover(triad: FakeTriad, tmp_path: Path) -> None:
@@ -123,13 +123,13 @@ def test_a_client_is_served_through_a_failover(triad: FakeTriad, tmp_path: Path)
         client.checkout("X") as lease,
     ):
         triad.primary.kill()
-        triad.wait_for_master(LIMIT_S)
+        triad.wait_for_master(REQUEST_TIMEOUT_S)
         lease._session.leases.make_all_due(0)
         wait_until(
             lambda: lease.term == triad.secondary.term, "the lease is renewed at the new master"
         )
         lease.ensure_held()
-        assert in_use(triad) == 1
+        assert count_seats_in_use(triad) == 1
 
 
 def test_closing_leaves_no_thread_port_or_node(tmp_path: Path) -> None:
@@ -138,16 +138,16 @@ def test_closing_leaves_no_thread_port_or_node(tmp_path: Path) -> None:
     with FakeTriad(
         features={"X": 2}, in_process=True, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(REQUEST_TIMEOUT_S)
         assert len(threads()) == 1
-        take_seat(triad.primary, name)
+        request_checkout(triad.primary, name)
         triad.secondary.pause()
     assert threads() == []
     assert all(refuses_connections(node) for node in triad.nodes)
     with FakeTriad(
         features={"X": 2}, in_process=True, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:
-        triad.wait_for_master(LIMIT_S)
+        triad.wait_for_master(REQUEST_TIMEOUT_S)
         assert triad.usage()["features"][0]["holders"][0]["id"] == name
         with (
             pytest.raises(FakeTriadError, match="is in use"),
@@ -164,14 +164,14 @@ def test_wait_until_serving_reports_whether_the_nodes_settled() -> None:
         assert launcher is not None
         assert not launcher.wait_settled(0.001)
         triad.primary.restart()
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(REQUEST_TIMEOUT_S)
         assert launcher.wait_settled(0.0)
         triad.primary.kill()
         (tertiary,) = [
             process for process in launcher.processes if process.settings.role == "tertiary"
         ]
         wait_until(lambda: triad.tertiary.state == "no_quorum", "it has no quorum")
-        number = tertiary.send("settle", limit_s=LIMIT_S)
+        number = tertiary.send("settle", limit_s=REQUEST_TIMEOUT_S)
         triad.secondary.restart()
         assert tertiary.receive(number) == {"settled": True}
 
@@ -197,7 +197,7 @@ def test_replies_are_not_delayed_by_nagles_algorithm() -> None:
             writer.close()
             return await taken
 
-    assert not run_on(new_server_loop, delays())
+    assert not run_on_loop(new_server_loop, delays())
 
 
 @pytest.mark.parametrize("comes", ["before", "late"])
@@ -214,7 +214,9 @@ def test_a_command_sent_while_a_node_ends_completes(
         with monkeypatch.context() as patch:
             if comes == "late":
                 patch.setattr(process._scheduler, "enqueue", on_the_way.append)
-            number = process.send("settle", limit_s=LIMIT_S)  # a single node never settles
+            number = process.send(
+                "settle", limit_s=REQUEST_TIMEOUT_S
+            )  # a single node never settles
         triad.tertiary.kill()
         for each in on_the_way:
             process._scheduler.call_soon(each)
@@ -236,7 +238,7 @@ def test_a_command_runs_without_delay(triad: FakeTriad, monkeypatch: pytest.Monk
         wake()
 
     # Else a node's timer could wake the thread between the command and the look at ``due_s``.
-    process._scheduler.enqueue(lambda: is_woken.wait(LIMIT_S))
+    process._scheduler.enqueue(lambda: is_woken.wait(REQUEST_TIMEOUT_S))
     monkeypatch.setattr(process._scheduler, "wake", note_and_wake)
     number = process.send("look", path="/v1/status")
     process._scheduler.enqueue(lambda: due_s.append(process._runner.scheduled_loop.next_step_s))
@@ -260,7 +262,7 @@ def test_a_reset_without_a_serving_node_raises(
 def test_a_closed_triad_starts_no_node_and_keeps_no_port() -> None:
     """All methods of a closed triad return at once."""
     with FakeTriad(features={"X": 2}, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(REQUEST_TIMEOUT_S)
     for node in triad.nodes:
         with pytest.raises(FakeTriadError, match="is closed"):
             node.restart()
@@ -275,7 +277,7 @@ def test_inside_returns_the_reply_of_a_node_behind_faults(*, in_process: bool) -
     A call that gets no reply does not block.
     """
     with FakeTriad(features={"X": 2}, in_process=in_process, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(REQUEST_TIMEOUT_S)
         triad.primary.slow(0.001)  # without a fault, the request would use the network
         seen = triad.primary.inside("/nonsense")
         assert seen is not None
@@ -321,7 +323,9 @@ def asked_for_status(connection: http.client.HTTPConnection) -> None:
 def test_a_cleared_fault_no_longer_slows_connections(triad: FakeTriad) -> None:
     """A cleared fault costs nothing, also for connections made before or during it."""
     before, meanwhile = (
-        http.client.HTTPConnection(triad.primary.host, triad.primary.port, timeout=LIMIT_S)
+        http.client.HTTPConnection(
+            triad.primary.host, triad.primary.port, timeout=REQUEST_TIMEOUT_S
+        )
         for _ in range(2)
     )
     with closing(before), closing(meanwhile):

@@ -19,7 +19,7 @@ from palclient.core.servername_check import compare_configuration
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.text_signing import sign_license
-from tests.support.fake_requests import ASKED, ask
+from tests.support.fake_requests import CHECKOUT_BODY, request_node
 from tests.support.processes.children import (
     FAST_HEARTBEAT_S,
     SLOW_HEARTBEAT_S,
@@ -60,12 +60,12 @@ def written(folder: Path, text: str, name: str = "license.dat") -> Path:
 def code(node: FakeNode, user: str, *, feature: str = "X", version: str = "0") -> int:
     """Check out one seat; return the status, or the code of the refusal."""
     asked = {
-        **ASKED,
+        **CHECKOUT_BODY,
         "feature": feature,
         "version": version,
         "holder": {"user": user, "host": "pc7"},
     }
-    status, body = ask(node, "PUT", f"/v1/checkouts/{uuid.uuid4()}", asked)
+    status, body = request_node(node, "PUT", f"/v1/checkouts/{uuid.uuid4()}", asked)
     return int(body.get("code", status))
 
 
@@ -98,9 +98,9 @@ def test_a_triad_runs_from_a_license_file(tmp_path: Path) -> None:
             code(master, "ann", feature="OLD"),
             code(master, "ann", feature="COMING"),
         ] == [-21, -10, -31]
-        refused = ask(master, "PUT", f"/v1/checkouts/{uuid.uuid4()}", {**ASKED, "feature": "OLD"})[
-            1
-        ]
+        refused = request_node(
+            master, "PUT", f"/v1/checkouts/{uuid.uuid4()}", {**CHECKOUT_BODY, "feature": "OLD"}
+        )[1]
         assert refused["detail"] == (
             f"The license for 'OLD' has expired. It was valid through 2020-12-31 UTC"
             f" ({file}, line 9). The server saw user 'ann', host 'pc7', display ':0',"

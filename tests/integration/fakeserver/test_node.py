@@ -52,7 +52,7 @@ from palserver.model.requests import ClientCall, Renew, Status, Usage
 from palserver.model.roles import Role
 from palserver.model.seats import RecordVersion, SeatRecord
 from palserver.wire import codec
-from tests.support.stubs.faulty_servers import LINGER
+from tests.support.stubs.faulty_servers import LINGER_FORMAT
 from tests.support.systems import needs_posix
 
 LIMIT_S = 45.0
@@ -435,7 +435,7 @@ def test_a_reset_connection_is_released(tmp_path: Path) -> None:
             assert (await client.reply())[0] == 200
             assert len(connections()) == 1
             client.writer.get_extra_info("socket").setsockopt(
-                socket.SOL_SOCKET, socket.SO_LINGER, struct.pack(LINGER, 1, 0)
+                socket.SOL_SOCKET, socket.SO_LINGER, struct.pack(LINGER_FORMAT, 1, 0)
             )
             client.writer.close()
             async with asyncio.timeout(LIMIT_S):

@@ -30,8 +30,7 @@ from fakeserver.runtime.clock import now_s
 from palclient import Client
 from palclient.models import Holder
 from tests.support import probing
-from tests.support.probing import LIMIT_S, wait_for
-from tests.support.probing import ask_control as ask
+from tests.support.probing import WAIT_TIMEOUT_S, request_control, wait_for
 from tests.support.processes.children import FAST_HEARTBEAT_S
 
 pytestmark = pytest.mark.real
@@ -46,7 +45,7 @@ def triad() -> Iterator[FakeTriad]:
     with FakeTriad(
         features=FEATURES, in_process=True, ttl_s=60.0, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
@@ -60,7 +59,7 @@ def control(triad: FakeTriad) -> Iterator[Control]:
 
 def open_events(control: Control) -> http.client.HTTPResponse:
     """Open a stream as a page does. The reply owns the connection."""
-    connection = http.client.HTTPConnection("127.0.0.1", control.port, timeout=LIMIT_S)
+    connection = http.client.HTTPConnection("127.0.0.1", control.port, timeout=WAIT_TIMEOUT_S)
     connection.request("GET", "/control/events")
     return connection.getresponse()
 
@@ -75,7 +74,7 @@ class Page:
 
     def wait_for(self, is_wanted: Callable[[], object]) -> None:
         """Read updates until a condition is true."""
-        deadline = time.monotonic() + LIMIT_S
+        deadline = time.monotonic() + WAIT_TIMEOUT_S
         while not is_wanted():
             assert time.monotonic() < deadline, self.state  # pings keep the read from timing out
             line = next(self._lines)
@@ -109,7 +108,7 @@ def page(control: Control) -> Iterator[Page]:
 
 def test_the_page_is_one_file_that_may_run_its_own_script_only(control: Control) -> None:
     """Nothing from elsewhere."""
-    connection = http.client.HTTPConnection("127.0.0.1", control.port, timeout=LIMIT_S)
+    connection = http.client.HTTPConnection("127.0.0.1", control.port, timeout=WAIT_TIMEOUT_S)
     with closing(connection):
         connection.request("GET", "/")
         reply = connection.getresponse()
@@ -139,12 +138,15 @@ def test_only_the_own_page_may_send_commands(control: Control, path: str) -> Non
         "null",
         "https" + own[4:],
     ):
-        assert ask(control, "POST", path, Origin=origin)[0] == 403
-    assert ask(control, "POST", path, **{"Sec-Fetch-Site": "same-site"})[0] == 403
-    assert ask(control, "GET", "/control/events", **{"Sec-Fetch-Site": "cross-site"})[0] == 403
-    assert ask(control, "GET", "/", Host=f"evil.example:{control.port}")[0] == 403
+        assert request_control(control, "POST", path, Origin=origin)[0] == 403
+    assert request_control(control, "POST", path, **{"Sec-Fetch-Site": "same-site"})[0] == 403
+    assert (
+        request_control(control, "GET", "/control/events", **{"Sec-Fetch-Site": "cross-site"})[0]
+        == 403
+    )
+    assert request_control(control, "GET", "/", Host=f"evil.example:{control.port}")[0] == 403
     headers = {"Origin": own, "Sec-Fetch-Site": "same-origin"}
-    assert ask(control, "POST", "/control/heal", **headers)[0] == 200
+    assert request_control(control, "POST", "/control/heal", **headers)[0] == 200
 
 
 def test_a_page_is_told_the_whole_state_and_then_what_changes(
@@ -155,7 +157,7 @@ def test_a_page_is_told_the_whole_state_and_then_what_changes(
     assert [node["state"] for node in page.state["nodes"]] == ["master", "standby", "standby"]
     assert page.has_links(["connected"] * 3)
     assert {pool["feature"]: pool["total"] for pool in page.state["pools"]} == FEATURES
-    ask(control, "POST", "/control/nodes/primary/kill")
+    request_control(control, "POST", "/control/nodes/primary/kill")
     assert page.find(node="primary", name="killed")["kind"] == "event"
     page.wait_for(lambda: page.state["master"] == "secondary")
     assert page.state["nodes"][0]["state"] == "down"
@@ -180,7 +182,7 @@ def test_links_and_faults_are_reported(control: Control, page: Page) -> None:
     ]
     for command, body, links in changes:
         method, path = command.split()
-        assert ask(control, method, f"/control/{path}", body)[0] == 200
+        assert request_control(control, method, f"/control/{path}", body)[0] == 200
         page.wait_for(partial(page.has_links, links))
     assert page.state["nodes"][2]["state"] == "frozen"
     assert [fault["name"] for fault in page.state["nodes"][2]["faults"]] == ["timeout"]
@@ -188,11 +190,11 @@ def test_links_and_faults_are_reported(control: Control, page: Page) -> None:
 
 def test_after_a_reset_the_earlier_entries_are_gone(control: Control, page: Page) -> None:
     """As in the journal."""
-    ask(control, "PUT", "/control/nodes/tertiary/faults/latency", {"latency_s": 0})
+    request_control(control, "PUT", "/control/nodes/tertiary/faults/latency", {"latency_s": 0})
     entry = page.find(node="tertiary", name="latency")
     assert entry["kind"] == "fault"
     assert entry["text"] == "latency_s=0 jitter_s=0"
-    ask(control, "POST", "/control/reset")
+    request_control(control, "POST", "/control/reset")
     page.wait_for(lambda: page.state["since_ms"] > entry["at_ms"])
     with closing(open_events(control)) as reply:
         later = Page(reply)
@@ -215,7 +217,7 @@ def test_few_pages_can_be_open_and_a_closed_one_makes_room(control: Control) -> 
     with ExitStack() as stack:
         pages = [stack.enter_context(closing(open_events(control))) for _ in range(MAX_STREAMS)]
         assert [page.status for page in pages] == [200] * MAX_STREAMS
-        assert ask(control, "GET", "/control/events") == (
+        assert request_control(control, "GET", "/control/events") == (
             503,
             {"status": 503, "detail": "Too many dashboards are open. Close one and try again."},
         )
@@ -243,7 +245,7 @@ def test_the_end_of_the_control_port_ends_the_streams(triad: FakeTriad) -> None:
     """No thread waits for a page."""
     with Control(triad) as control:
         reply = open_events(control)
-        assert control.wait_for_page(LIMIT_S)
+        assert control.wait_for_page(WAIT_TIMEOUT_S)
     with closing(reply):
         assert all(line in {b"\n", b":\n"} or line.startswith(b"data: ") for line in reply)
 
@@ -256,7 +258,7 @@ def test_a_browser_that_leaves_in_the_middle_is_no_error(
         with socket.create_connection(("127.0.0.1", control.port)) as page:
             page.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
             page.sendall(f"GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
-    assert ask(control, "GET", "/control")[0] == 200
+    assert request_control(control, "GET", "/control")[0] == 200
     assert capfd.readouterr().err == ""
 
 
@@ -284,7 +286,7 @@ def test_a_new_fault_of_the_catalog_has_a_form(
     """Buttons for every fault, each once."""
     monkeypatch.setitem(FAULTS, "too_early", TooEarly)
     monkeypatch.setitem(FAULTS, "older_name", TooEarly)
-    faults = ask(control, "GET", "/control/faults")[1]["faults"]
+    faults = request_control(control, "GET", "/control/faults")[1]["faults"]
     assert len(faults) == len(set(FAULTS.values()))
     assert faults[-1] == {
         "name": "too_early",
@@ -308,9 +310,12 @@ def test_a_fault_is_played_at_all_nodes_and_healed_for_one_feature(
 ) -> None:
     """The buttons of a pool."""
     for feature in FEATURES:
-        assert ask(control, "PUT", "/control/faults/expire", {"feature": feature})[0] == 200
+        assert (
+            request_control(control, "PUT", "/control/faults/expire", {"feature": feature})[0]
+            == 200
+        )
     assert [len(node.faults) for node in triad.nodes] == [2, 2, 2]
-    ask(control, "DELETE", "/control/faults/expire", {"target": "FIRST"})
+    request_control(control, "DELETE", "/control/faults/expire", {"target": "FIRST"})
     left = [getattr(fault, "feature", "") for node in triad.nodes for fault in node.faults]
     assert left == ["a/b <i>&"] * 3
 
@@ -324,7 +329,7 @@ def test_holders_come_in_pages(triad: FakeTriad, control: Control) -> None:
         after: str | None = ""
         while after is not None:
             query = f"feature=a%2Fb+%3Ci%3E%26&after={after}"
-            pages.append(ask(control, "GET", f"/control/holders?{query}")[1])
+            pages.append(request_control(control, "GET", f"/control/holders?{query}")[1])
             after = pages[-1]["next"]
         held = sorted(lease.id for lease in leases)
     assert [len(page["holders"]) for page in pages] == [HOLDERS_PER_PAGE, HOLDERS_PER_PAGE, 1]
@@ -335,17 +340,22 @@ def test_the_queue_of_a_full_pool_is_reported(triad: FakeTriad, control: Control
     """First come, first served."""
     triad.fill("FIRST")
     waiting = [
-        {**probing.ASKED, "feature": "FIRST", "queue": True, "holder": {"user": name, "host": "h"}}
+        {
+            **probing.CHECKOUT_BODY,
+            "feature": "FIRST",
+            "queue": True,
+            "holder": {"user": name, "host": "h"},
+        }
         for name in ("ann", HOSTILE)
     ]
     for number, body in enumerate(waiting):
         path = f"/v1/checkouts/0f4e8a5e-0c53-4b2d-9a9e-3d5f7c1f2b6{number}"
-        assert probing.ask_node(triad.primary, "PUT", path, body)[0] == 202
-    page = ask(control, "GET", "/control/holders?feature=FIRST")[1]
+        assert probing.request_node(triad.primary, "PUT", path, body)[0] == 202
+    page = request_control(control, "GET", "/control/holders?feature=FIRST")[1]
     assert [entry["holder"]["user"] for entry in page["queue"]] == ["ann", HOSTILE]
     assert [entry["count"] for entry in page["holders"]] == [3]
 
 
 @pytest.mark.parametrize("query", ["", "?feature=NONE", "?feature=FIRST&after=x"])
 def test_an_unknown_pool_or_place_is_refused(control: Control, query: str) -> None:
-    assert ask(control, "GET", f"/control/holders{query}")[0] == 400
+    assert request_control(control, "GET", f"/control/holders{query}")[0] == 400

@@ -15,7 +15,7 @@ from fakeserver.http.guard import MAX_PEER_MESSAGE_BYTES
 from fakeserver.http.peer_client import HANDSHAKE_TIMEOUT_S, MAX_HEADER_BYTES, PeerClient
 from fakeserver.http.ports import bind_socket
 from fakeserver.http.resolver import PeerResolver
-from tests.support.event_loops import run_on
+from tests.support.event_loops import run_on_loop
 
 LIMIT_S = 45.0
 SHORT_S = 0.3
@@ -474,7 +474,7 @@ def test_a_closed_link_sends_nothing(when: str) -> None:
                 await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
         assert link.replies.empty()
 
-    run_on(asyncio.SelectorEventLoop, main())  # that of Windows has a task for accepting
+    run_on_loop(asyncio.SelectorEventLoop, main())  # that of Windows has a task for accepting
     assert b"late" not in peer.bodies
 
 

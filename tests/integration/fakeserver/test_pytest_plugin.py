@@ -28,7 +28,7 @@ from fakeserver import FakeTriad
 from fakeserver.fixtures.cache import CACHE_LIMIT, MAX_RETIRED_TRIADS, TriadCache
 from palclient import Client
 from pytest_palclient import settings_of
-from tests.support.fake_requests import in_use, take_seat
+from tests.support.fake_requests import count_seats_in_use, request_checkout
 from tests.support.processes.children import PythonProcess, pytest_basetemp_option, wait_until
 from tests.support.releases import home_environment
 
@@ -146,13 +146,13 @@ def test_the_next_test_gets_a_reset_triad(cache: TriadCache) -> None:
     settings: dict[str, Any] = {"features": {"X": 2}}
     triad = cache.fresh(settings)
     pids = [node.pid for node in triad.nodes]
-    assert take_seat(triad.primary, str(uuid.uuid4()))[0] == 201
+    assert request_checkout(triad.primary, str(uuid.uuid4()))[0] == 201
     triad.tertiary.pause()
     triad.primary.refuse()
     assert cache.fresh(settings) is triad
     assert [node.pid for node in triad.nodes] == pids
     assert triad.primary.is_master
-    assert in_use(triad) == 0
+    assert count_seats_in_use(triad) == 0
     assert [node.faults for node in triad.nodes] == [(), (), ()]
     triad.primary.kill()
     assert cache.fresh(settings) is triad

@@ -25,12 +25,12 @@ from fakeserver.backends import launcher, subprocess_node
 from fakeserver.model.events import SaveBallot
 from fakeserver.runtime.storage import NodeStorage
 from tests.support.fake_requests import (
-    ASKED,
-    LIMIT_S,
-    ask,
-    in_use,
+    CHECKOUT_BODY,
+    REQUEST_TIMEOUT_S,
+    count_seats_in_use,
     refuses_connections,
-    take_seat,
+    request_checkout,
+    request_node,
 )
 from tests.support.processes.children import FAST_HEARTBEAT_S, SLOW_HEARTBEAT_S, wait_until
 from tests.support.processes.windows_events import is_running, request_shutdown
@@ -44,7 +44,7 @@ ROOT = Path(__file__).resolve().parents[3]
 def take_seat_somewhere(triad: FakeTriad, name: str) -> tuple[int, dict[str, Any]]:
     """Ask until a master answers: the secondary serves only until a slow primary has started."""
     for _ in range(10):
-        status, body = take_seat(triad.wait_for_master(LIMIT_S), name)
+        status, body = request_checkout(triad.wait_for_master(REQUEST_TIMEOUT_S), name)
         if status not in {421, 503}:
             break
     return status, body
@@ -67,7 +67,7 @@ def is_alive(pid: int) -> bool:
 def whole() -> Iterator[FakeTriad]:
     """Share a triad."""
     with FakeTriad(features={"X": 5}, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(REQUEST_TIMEOUT_S)
         yield triad
 
 
@@ -76,7 +76,7 @@ def whole() -> Iterator[FakeTriad]:
 
 def test_the_primary_of_a_new_triad_serves(whole: FakeTriad) -> None:
     """T2, T3: with all three nodes up, the primary is master and the others follow."""
-    assert whole.wait_for_master(LIMIT_S) is whole.primary
+    assert whole.wait_for_master(REQUEST_TIMEOUT_S) is whole.primary
     assert [node.state for node in whole.nodes] == ["master", "standby", "standby"]
     assert [node.is_master for node in whole.nodes] == [True, False, False]
     assert {node.term for node in whole.nodes} == {whole.primary.term}
@@ -88,23 +88,23 @@ def test_the_primary_serves_first_although_it_starts_slowly(monkeypatch) -> None
     monkeypatch.setattr(launcher, "shared_fork_server", lambda: None)
     monkeypatch.setattr(subprocess_node, "BOOTSTRAP_CODE", slow + subprocess_node.BOOTSTRAP_CODE)
     with FakeTriad(heartbeat_s=FAST_HEARTBEAT_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(REQUEST_TIMEOUT_S)
         assert triad.journal.named("elected")[0].node == "primary"
 
 
 def test_a_seat_is_checked_out_counted_and_returned(whole: FakeTriad) -> None:
     """G3: two checkouts with the same id take one seat."""
     name = str(uuid.uuid4())
-    assert take_seat(whole.primary, name)[0] == 201
-    assert take_seat(whole.primary, name)[0] == 200
-    assert in_use(whole) == 1
-    assert ask(whole.primary, "DELETE", f"/v1/checkouts/{name}")[1]["returned"] is True
-    assert in_use(whole) == 0
+    assert request_checkout(whole.primary, name)[0] == 201
+    assert request_checkout(whole.primary, name)[0] == 200
+    assert count_seats_in_use(whole) == 1
+    assert request_node(whole.primary, "DELETE", f"/v1/checkouts/{name}")[1]["returned"] is True
+    assert count_seats_in_use(whole) == 0
 
 
 def test_a_standby_node_names_the_master(whole: FakeTriad) -> None:
     """T6; protocol: 421 with the master's role, at once even if parking is allowed."""
-    status, problem = take_seat(whole.tertiary, str(uuid.uuid4()))
+    status, problem = request_checkout(whole.tertiary, str(uuid.uuid4()))
     assert status == 421
     assert problem["type"] == "urn:palclient:problem:not-master"
     assert problem["master"] == "primary"
@@ -139,21 +139,21 @@ def test_a_queue_position_survives_a_failover() -> None:
     holding, first, second = (str(uuid.uuid4()) for _ in range(3))
 
     def queue_up(node: FakeNode, name: str) -> tuple[int, dict[str, Any]]:
-        return ask(
+        return request_node(
             node,
             "PUT",
             f"/v1/checkouts/{name}",
-            ASKED | {"queue": True},
+            CHECKOUT_BODY | {"queue": True},
             **{"Prefer": "wait=10", "After-Term": str(term)},
         )
 
     with FakeTriad(features={"X": 1}, ttl_s=30, heartbeat_s=FAST_HEARTBEAT_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
-        term = take_seat(triad.primary, holding)[1]["term"]
+        triad.wait_until_serving(REQUEST_TIMEOUT_S)
+        term = request_checkout(triad.primary, holding)[1]["term"]
         assert [queue_up(triad.primary, name)[1]["position"] for name in (first, second)] == [1, 2]
         triad.primary.kill()
         assert queue_up(triad.secondary, second)[1]["position"] == 2
-        ask(triad.secondary, "DELETE", f"/v1/checkouts/{holding}")
+        request_node(triad.secondary, "DELETE", f"/v1/checkouts/{holding}")
         assert [queue_up(triad.secondary, name)[0] for name in (second, first)] == [202, 201]
 
 
@@ -161,12 +161,12 @@ def test_the_new_master_continues_both_logs(tmp_path: Path) -> None:
     """T6, T14: only the master writes them; `report()` returns the triad's log in order."""
     name = str(uuid.uuid4())
     with FakeTriad(features={"X": 1}, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
-        term = take_seat(triad.primary, name)[1]["term"]
+        triad.wait_until_serving(REQUEST_TIMEOUT_S)
+        term = request_checkout(triad.primary, name)[1]["term"]
         assert triad.secondary.log_lines() == ()
         triad.primary.kill()
-        take_seat(triad.secondary, name, after_term=term)
-        ask(triad.secondary, "DELETE", f"/v1/checkouts/{name}")
+        request_checkout(triad.secondary, name, after_term=term)
+        request_node(triad.secondary, "DELETE", f"/v1/checkouts/{name}")
         lines = triad.report()
         assert [(line["role"], line["event"]) for line in lines] == [
             ("primary", "CONNECTED"),
@@ -207,24 +207,24 @@ def test_a_seat_survives_the_kill_and_restart_of_the_primary() -> None:
     with FakeTriad(
         features={"X": 5}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:  # no client renews here, and the machine may be slow
-        triad.wait_until_serving(LIMIT_S)
-        granted = take_seat(triad.primary, name)[1]
+        triad.wait_until_serving(REQUEST_TIMEOUT_S)
+        granted = request_checkout(triad.primary, name)[1]
         triad.primary.kill()
         assert triad.primary.state == "down"
         assert triad.primary.pid is None
         assert triad.primary.term is None
         assert refuses_connections(triad.primary)
-        status, held = take_seat(triad.secondary, name, after_term=granted["term"])
+        status, held = request_checkout(triad.secondary, name, after_term=granted["term"])
         assert status == 200
         assert held["seq"] == granted["seq"]
         assert held["role"] == "secondary"
         assert held["term"] > granted["term"]
-        assert in_use(triad) == 1
+        assert count_seats_in_use(triad) == 1
         triad.primary.restart()
         wait_until(lambda: triad.primary.is_master, "the primary resumes (T5)")
-        assert triad.wait_until_serving(LIMIT_S) is triad.primary
-        assert take_seat(triad.primary, name)[1]["seq"] == granted["seq"]
-        assert in_use(triad) == 1
+        assert triad.wait_until_serving(REQUEST_TIMEOUT_S) is triad.primary
+        assert request_checkout(triad.primary, name)[1]["seq"] == granted["seq"]
+        assert count_seats_in_use(triad) == 1
 
 
 def test_without_primary_is_master_the_first_master_serves_until_it_freezes() -> None:
@@ -240,20 +240,20 @@ def test_without_primary_is_master_the_first_master_serves_until_it_freezes() ->
         heartbeat_s=FAST_HEARTBEAT_S,
     ) as triad:
         assert triad.primary.state == "down"
-        assert triad.wait_for_master(LIMIT_S) is triad.secondary
+        assert triad.wait_for_master(REQUEST_TIMEOUT_S) is triad.secondary
         triad.primary.restart()
-        assert triad.wait_until_serving(LIMIT_S) is triad.secondary
+        assert triad.wait_until_serving(REQUEST_TIMEOUT_S) is triad.secondary
         term = triad.secondary.term or 0
         triad.secondary.pause()
         assert triad.secondary.state == "frozen"
-        assert take_seat(triad.primary, name, after_term=term)[0] == 201
-        assert triad.wait_for_master(LIMIT_S) is triad.primary
+        assert request_checkout(triad.primary, name, after_term=term)[0] == 201
+        assert triad.wait_for_master(REQUEST_TIMEOUT_S) is triad.primary
         triad.secondary.resume()
         status = triad.secondary.status()
         assert status is not None
         assert status["state"] != "master"
-        assert take_seat(triad.secondary, name)[0] == 421
-        assert triad.wait_until_serving(LIMIT_S) is triad.primary
+        assert request_checkout(triad.secondary, name)[0] == 421
+        assert triad.wait_until_serving(REQUEST_TIMEOUT_S) is triad.primary
 
 
 def test_a_cleanly_stopped_master_hands_over() -> None:
@@ -262,11 +262,11 @@ def test_a_cleanly_stopped_master_hands_over() -> None:
     with FakeTriad(
         features={"X": 5}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:  # no client renews here, and the machine may be slow
-        triad.wait_until_serving(LIMIT_S)
-        granted = take_seat(triad.primary, name)[1]
+        triad.wait_until_serving(REQUEST_TIMEOUT_S)
+        granted = request_checkout(triad.primary, name)[1]
         triad.primary.stop()
         assert triad.primary.state == "down"
-        assert take_seat(triad.secondary, name, after_term=granted["term"])[0] == 200
+        assert request_checkout(triad.secondary, name, after_term=granted["term"])[0] == 200
         triad.tertiary.kill()
         wait_until(
             lambda: triad.secondary.state == "no_quorum",
@@ -288,12 +288,12 @@ def test_a_stopping_node_is_reported_as_standby_or_down(in_process: bool) -> Non
         FakeTriad(in_process=in_process, heartbeat_s=SLOW_HEARTBEAT_S) as triad,
         ThreadPoolExecutor(1) as pool,
     ):
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(REQUEST_TIMEOUT_S)
         stopping, seen = pool.submit(triad.tertiary.stop), set[str]()
         while not stopping.done():
             seen |= {triad.tertiary.state, triad.status()["tertiary"]["state"]}
             assert triad.tertiary.term in {1, None}
-            triad.wait_until_serving(LIMIT_S)
+            triad.wait_until_serving(REQUEST_TIMEOUT_S)
         stopping.result()
         assert seen <= {"standby", "down"}
         assert triad.tertiary.state == "down"
@@ -358,7 +358,7 @@ def test_the_state_of_another_cluster_is_refused_with_a_reason(tmp_path: Path) -
 def test_swapped_folders_are_refused_with_a_reason(tmp_path: Path) -> None:
     """The state of another node of the same cluster."""
     with FakeTriad(features={"X": 5}, state_dir=tmp_path, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(REQUEST_TIMEOUT_S)
     (tmp_path / "primary").rename(tmp_path / "kept")
     (tmp_path / "secondary").rename(tmp_path / "primary")
     (tmp_path / "kept").rename(tmp_path / "secondary")
@@ -401,7 +401,9 @@ def test_a_second_instance_of_a_node_reports_the_conflict_and_stops(
         "--state-dir",
         str(tmp_path),
     ]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
+    done = subprocess.run(
+        command, capture_output=True, text=True, timeout=REQUEST_TIMEOUT_S, check=False
+    )
     assert done.returncode == 2
     assert done.stdout == ""
     assert done.stderr.count("\n") == 1
@@ -441,7 +443,7 @@ def test_missing_packages_are_reported_with_the_extra_that_installs_them() -> No
         [sys.executable, "-I", "-S", "-c", program],
         capture_output=True,
         text=True,
-        timeout=LIMIT_S,
+        timeout=REQUEST_TIMEOUT_S,
         check=False,
     )
     assert "The fake triad requires h11" in done.stderr
@@ -481,9 +483,9 @@ def test_nodes_outlive_the_thread_that_started_them_but_not_the_triad() -> None:
     """
     triad = FakeTriad(features={"X": 5})
     with ThreadPoolExecutor(1) as pool:
-        pool.submit(triad.__enter__).result(LIMIT_S)
+        pool.submit(triad.__enter__).result(REQUEST_TIMEOUT_S)
     try:
-        assert triad.wait_for_master(LIMIT_S) is triad.primary
+        assert triad.wait_for_master(REQUEST_TIMEOUT_S) is triad.primary
         pids = [node.pid for node in triad.nodes]
         triad.secondary.pause()
     finally:
@@ -500,11 +502,11 @@ def test_palclient_triad_prints_its_servername_and_ends_on_a_signal() -> None:
         section, value = by_hand.stdout.readline(), by_hand.stdout.readline()
         port = int(value.removeprefix("SERVERNAME=").partition("@")[0])
         assert section == "[Network]\n"
-        socket.create_connection(("127.0.0.1", port), timeout=LIMIT_S).close()
+        socket.create_connection(("127.0.0.1", port), timeout=REQUEST_TIMEOUT_S).close()
         request_shutdown(by_hand)
-        assert by_hand.wait(LIMIT_S) == 0
+        assert by_hand.wait(REQUEST_TIMEOUT_S) == 0
         with pytest.raises(ConnectionRefusedError):
-            socket.create_connection(("127.0.0.1", port), timeout=LIMIT_S)
+            socket.create_connection(("127.0.0.1", port), timeout=REQUEST_TIMEOUT_S)
 
 
 def test_a_triad_without_replication_loses_its_grants_at_failover() -> None:
@@ -513,11 +515,11 @@ def test_a_triad_without_replication_loses_its_grants_at_failover() -> None:
     The same seat is then granted to another client.
     """
     with FakeTriad(features={"X": 1}, grants="flexnet", heartbeat_s=FAST_HEARTBEAT_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
-        assert take_seat(triad.primary, str(uuid.uuid4()))[0] == 201
+        triad.wait_until_serving(REQUEST_TIMEOUT_S)
+        assert request_checkout(triad.primary, str(uuid.uuid4()))[0] == 201
         triad.primary.kill()
-        master = triad.wait_for_master(LIMIT_S)
-        assert in_use(triad) == 0
-        assert take_seat(master, str(uuid.uuid4()))[0] == 201
+        master = triad.wait_for_master(REQUEST_TIMEOUT_S)
+        assert count_seats_in_use(triad) == 0
+        assert request_checkout(master, str(uuid.uuid4()))[0] == 201
     with pytest.raises(ValueError, match="grants must be one of replicated, flexnet"):
         FakeTriad(grants="generous")  # type: ignore[arg-type]

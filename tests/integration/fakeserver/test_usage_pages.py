@@ -13,7 +13,7 @@ from fakeserver.page.snapshot import read_holders_page
 from palclient import Client
 from palclient.cli import main
 from palserver.licensing.handlers.usage_report import MAX_PAGE_ENTRIES
-from tests.support.fake_requests import ASKED, ask
+from tests.support.fake_requests import CHECKOUT_BODY, request_node
 from tests.support.processes.children import SLOW_HEARTBEAT_S
 
 pytestmark = pytest.mark.real
@@ -27,8 +27,8 @@ def take(node: FakeNode, number: int, feature: str, count: int = 1) -> str:
     """Check out seats and return the id."""
     checkout_id = str(UUID(int=number))
     holder = {"user": "ann", "host": "pc7", "display": "", "app": "", "pid": number + 1}
-    body = {**ASKED, "feature": feature, "count": count, "version": "1.5", "holder": holder}
-    assert ask(node, "PUT", f"/v1/checkouts/{checkout_id}", body)[0] == 201
+    body = {**CHECKOUT_BODY, "feature": feature, "count": count, "version": "1.5", "holder": holder}
+    assert request_node(node, "PUT", f"/v1/checkouts/{checkout_id}", body)[0] == 201
     return checkout_id
 
 
@@ -48,7 +48,7 @@ def test_a_client_that_knows_no_pages_gets_all_pools_and_the_first_holders(
     triad: FakeTriad,
 ) -> None:
     """Protocol, Usage: all counts are right, and the answer is bounded."""
-    _, body = ask(triad.primary, "GET", "/v1/usage")
+    _, body = request_node(triad.primary, "GET", "/v1/usage")
     in_use = {pool["feature"]: (pool["in_use"], len(pool["holders"])) for pool in body["features"]}
     assert in_use == {"SIM": (2, 1), "CAD": (HELD, MAX_PAGE_ENTRIES - 1), "X": (0, 0)}
 
@@ -87,6 +87,6 @@ def test_the_page_shows_each_holder_of_a_later_pool(triad: FakeTriad) -> None:
 @pytest.mark.parametrize("after", ["", "x", "-1", "99999999999999999999"])
 def test_a_page_that_is_no_number_is_refused(triad: FakeTriad, after: str) -> None:
     """Protocol, Usage."""
-    status, body = ask(triad.primary, "GET", f"/v1/usage?after={after}")
+    status, body = request_node(triad.primary, "GET", f"/v1/usage?after={after}")
     assert status == 400
     assert body["detail"].startswith("after must be an integer") is True

@@ -20,14 +20,14 @@ import pytest
 
 from fakeserver import FakeNode, FakeTriad
 from palserver.model.roles import Role
-from tests.support.probing import ASKED, LIMIT_S, ask_node
+from tests.support.probing import CHECKOUT_BODY, WAIT_TIMEOUT_S, request_node
 from tests.support.truth_table import (
+    NETWORK_STATES,
     PRIMARY_FIRST,
     PRIMARY_LAST,
-    STATES,
     Link,
-    expected,
-    name,
+    expected_master,
+    format_case_id,
 )
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -91,7 +91,7 @@ class TriadObserver:
     def _is_seen_serving(self, role: Role) -> bool:
         asked_s = time.monotonic()
         try:
-            status = ask_node(
+            status = request_node(
                 self.triad.node(role.value), "GET", "/v1/status", timeout=ANSWER_LIMIT_S
             )[1]
         except (OSError, ValueError, http.client.HTTPException):
@@ -114,7 +114,7 @@ class TriadObserver:
 
     def wait_for(self, want: Role | None, *, for_s: float, case: str) -> None:
         """Wait until only ``want`` serves (None: no node), and has for ``for_s`` seconds."""
-        deadline_s = time.monotonic() + LIMIT_S
+        deadline_s = time.monotonic() + WAIT_TIMEOUT_S
         right_since_s: float | None = None
         while right_since_s is None or time.monotonic() < right_since_s + for_s:
             seen = self.serving_roles()
@@ -140,7 +140,7 @@ class TriadObserver:
 
 
 def _grants(node: FakeNode) -> bool:
-    return ask_node(node, "PUT", f"/v1/checkouts/{uuid.uuid4()}", ASKED)[0] == 201
+    return request_node(node, "PUT", f"/v1/checkouts/{uuid.uuid4()}", CHECKOUT_BODY)[0] == 201
 
 
 def start_in_order(
@@ -164,10 +164,10 @@ def start_in_order(
     want: Role | None = None
     for count, role in enumerate(order, start=1):
         triad.node(role.value).restart()
-        want = expected(
+        want = expected_master(
             frozenset(order[:count]),
             frozenset(cut),
-            sitting=want,
+            current_master=want,
             primary_is_master=primary_is_master,
         )
         observer.wait_for(want, for_s=0.0, case=case)
@@ -180,7 +180,8 @@ def start_one_by_one(
     """Reach a state by starting the nodes one by one with the links cut from the beginning."""
     up, cut = state
     case = (
-        f"{order[0].value} first, up {name(up)}, cut {name(cut)}, PRIMARY_IS_MASTER"
+        f"{order[0].value} first, up {format_case_id(up)},"
+        f" cut {format_case_id(cut)}, PRIMARY_IS_MASTER"
         f" {primary_is_master}"
     )
     want = start_in_order(
@@ -201,16 +202,17 @@ def break_whole_triad(
     up, cut = state
     triad = observer.triad
     case = (
-        f"whole, {order[0].value} first, then up {name(up)}, cut {name(cut)}, PRIMARY_IS_MASTER"
+        f"whole, {order[0].value} first, then up {format_case_id(up)},"
+        f" cut {format_case_id(cut)}, PRIMARY_IS_MASTER"
         f" {primary_is_master}"
     )
     master = start_in_order(observer, order, WHOLE, primary_is_master=primary_is_master, case=case)
-    triad.wait_until_serving(LIMIT_S)
+    triad.wait_until_serving(WAIT_TIMEOUT_S)
     for role in frozenset(Role) - up:
         triad.node(role.value).kill()
     for link in cut:
         triad.partition(*(role.value for role in link))
-    want = expected(up, cut, sitting=master, primary_is_master=primary_is_master)
+    want = expected_master(up, cut, current_master=master, primary_is_master=primary_is_master)
     observer.wait_for(want, for_s=HOLDS_S, case=case)
     observer.check_grants(want, case=case)
 
@@ -223,7 +225,7 @@ def go_through_all(
         features={"X": 500}, primary_is_master=primary_is_master, heartbeat_s=HEARTBEAT_S
     ) as triad:
         observer = TriadObserver(triad)
-        for state in STATES:
+        for state in NETWORK_STATES:
             for left in reversed(range(TRIES)):
                 if give_up.is_set():
                     return
@@ -242,7 +244,7 @@ def test_only_the_expected_node_serves_in_each_state(way: Way) -> None:
 
     At no instant do two nodes serve.
     """
-    assert len(STATES) == 18
+    assert len(NETWORK_STATES) == 18
     give_up = threading.Event()
 
     # The pool passes positional arguments.

@@ -38,7 +38,12 @@ from palclient.keys import keyring, renewer
 from palclient.keys.shop import ShopUnreachable
 from palclient.licenses.file.reader import read_license_file
 from palclient.runtime.polling import repeat
-from tests.support.fixtures.dialogs import environ, server, set_site, sign  # noqa: F401
+from tests.support.fixtures.dialogs import (  # noqa: F401
+    environ,
+    server,
+    start_signed_server,
+    write_site_servername,
+)
 from tests.support.licenses import make_signed_license
 from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 
@@ -400,9 +405,11 @@ def test_a_start_waits_for_the_shop_only_in_place_of_a_buyers_trial(world, serve
     else:
         world.pass_days(40)
     if case == "silent site":
-        set_site(tmp_path, "1@127.0.0.1")
+        write_site_servername(tmp_path, "1@127.0.0.1")
     elif case == "seat":
-        set_site(tmp_path, sign(server, world.local, Feature("F", seats=1)).servername)
+        write_site_servername(
+            tmp_path, start_signed_server(server, world.local, Feature("F", seats=1)).servername
+        )
     if case in ("seat", "module"):
         world.is_open.clear()
     work, lease = world.start(feature, timeout=0.3 if case == "silent site" else WAIT_TIMEOUT_S)
@@ -551,8 +558,8 @@ def test_programs_that_start_together_make_one_call_and_all_follow(world, monkey
 def test_a_lease_keeps_the_seat_of_a_server(world, server, tmp_path):
     world.activate()
     world.pass_days(40)
-    sign(server, world.local, Feature("F", seats=1))
-    set_site(tmp_path, server.servername)
+    start_signed_server(server, world.local, Feature("F", seats=1))
+    write_site_servername(tmp_path, server.servername)
     world.is_open.clear()
     _, lease = world.start()
     seat = lease.grant.id
@@ -666,8 +673,8 @@ def test_a_deactivated_lease_goes_to_its_next_source(world, server, tmp_path, so
     if source == "trial":
         world.local.write_trial("F", days=10, shipped=True)
     if source == "server":
-        sign(server, world.local, Feature("F", seats=1))
-        set_site(tmp_path, server.servername)
+        start_signed_server(server, world.local, Feature("F", seats=1))
+        write_site_servername(tmp_path, server.servername)
     if source == "link":
         if sys.platform == "win32":
             pytest.skip("a link needs a privilege")

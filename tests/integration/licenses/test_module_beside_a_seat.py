@@ -9,7 +9,12 @@ import pytest
 from palclient.client.sources.local.license import read_today
 from palclient.dialog.controller.dialog_controller import ButtonAction
 from palclient.issuing import Feature
-from tests.support.fixtures.dialogs import environ, server, set_site, sign  # noqa: F401
+from tests.support.fixtures.dialogs import (  # noqa: F401
+    environ,
+    server,
+    start_signed_server,
+    write_site_servername,
+)
 from tests.support.simulated.subscriber_window import UNPAID, day, facts, read_window
 from tests.support.simulated.subscribers import DAY, computer  # noqa: F401
 
@@ -22,7 +27,7 @@ def subscription(computer, server, tmp_path):
     # The real server needs a license that has not expired by the real date.
     computer.now += max(0, (time.time() - computer.now) // DAY + 1) * DAY
     seats = Feature("F", seats=2, borrow_hours=48, expires=read_today() + timedelta(2))
-    set_site(tmp_path, sign(server, computer.local, seats).servername)
+    write_site_servername(tmp_path, start_signed_server(server, computer.local, seats).servername)
     computer.shop = lambda _: computer.local.issue("G", days=3)
     computer.activate()
     computer.fail(UNPAID)

@@ -7,7 +7,7 @@ import pytest
 
 from palclient import Client, Reacquired, checkout
 from palclient.dialog.controller.dialog_controller import PageKind
-from tests.support.fixtures.dialogs import begin, environ, reach, server  # noqa: F401
+from tests.support.fixtures.dialogs import environ, open_dialog, server, wait_for_page  # noqa: F401
 from tests.support.processes.children import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
@@ -44,13 +44,13 @@ def test_refresh_updates_the_expiry_date_and_tolerates_an_outage(server):
 
 
 @pytest.mark.parametrize("is_borrowed", [False, True])
-def test_the_window_offers_borrowing_beyond_the_old_expiry_date(server, begin, is_borrowed):
+def test_the_window_offers_borrowing_beyond_the_old_expiry_date(server, open_dialog, is_borrowed):
     old_day = install_license(server, 2)
     lease = checkout("F", servers=server.servername)
     if is_borrowed:
         lease.borrow(for_s=3600)
     new_day = install_license(server, 400)
-    page = reach(begin(lease), PageKind.LEASE, str(new_day))
+    page = wait_for_page(open_dialog(lease), PageKind.LEASE, str(new_day))
     assert str(old_day + timedelta(10)) in str(page.field)
     if is_borrowed:
         until = lease.borrow(for_s=10 * 86_400).until

@@ -31,8 +31,8 @@ from palclient.core import renewal
 from palclient.platforms.clock import monotonic
 from palclient.runtime.blocking_runner import run
 from tests.support.fixtures.license_sources import (
-    _own_settings,  # noqa: F401 - a fixture
-    start_site,
+    _private_home,  # noqa: F401 - a fixture
+    start_one_seat_server,
 )
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import HOST, ServerProcess, new_checkout_id
@@ -43,7 +43,7 @@ THEIRS, SECOND, THIRD = new_checkout_id(), new_checkout_id(), new_checkout_id()
 
 @pytest.fixture
 def site(local_license, tmp_path):
-    with start_site(tmp_path / "site", local_license.key) as running:
+    with start_one_seat_server(tmp_path / "site", local_license.key) as running:
         yield running
 
 
@@ -323,7 +323,7 @@ def test_refresh_follows_the_server_that_the_user_saves(
     assert lease.master.host == "localhost"
     assert in_use(site) == 1
 
-    with start_site(tmp_path / "other", local_license.key) as other:
+    with start_one_seat_server(tmp_path / "other", local_license.key) as other:
         save_servername(other.servername)
         lease.refresh()
         assert lease.valid is True
@@ -369,7 +369,7 @@ def test_refresh_takes_tls_and_an_access_key_from_the_file(local_license, tmp_pa
     local_license.write_trial("CAM", shipped=True)
     ini = tmp_path / "cam.ini"
     with (
-        start_site(tmp_path / "site", local_license.key, *flags) as site,
+        start_one_seat_server(tmp_path / "site", local_license.key, *flags) as site,
         checkout("CAM", ini=ini, **local_license.arguments) as lease,
     ):
         settings = f"[License]\nSERVERNAME={site.servername}\nCAFILE=ca.pem\n"

@@ -3,7 +3,7 @@
 import pytest
 
 from palclient import Client, ConfigError
-from tests.support.fixtures.license_sources import start_site
+from tests.support.fixtures.license_sources import start_one_seat_server
 from tests.support.processes.loaded_modules import (
     read_import_report,
     start_application,
@@ -72,7 +72,7 @@ sys.meta_path.insert(0, SlowShare())
 report_imports(palclient.checkout("CAM", timeout=1.2, **arguments))
 """
     with (
-        start_site(tmp_path / "site", local_license.key) as site,
+        start_one_seat_server(tmp_path / "site", local_license.key) as site,
         start_application(
             program, local_license.arguments, tmp_path, PALCLIENT_SERVERNAME=site.servername
         ) as child,
@@ -118,7 +118,7 @@ wait_until(lambda: lease.valid and not lease.is_local)
 report_imports(lease)
 """
     with (
-        start_site(tmp_path / "site", local_license.key) as site,
+        start_one_seat_server(tmp_path / "site", local_license.key) as site,
         start_application(
             program, local_license.arguments, tmp_path, PALCLIENT_SERVERNAME=site.servername
         ) as child,
@@ -137,7 +137,7 @@ report_imports(lease)
 """
     with (
         start_application(program, local_license.arguments, tmp_path) as child,
-        start_site(tmp_path / "site", local_license.key) as site,
+        start_one_seat_server(tmp_path / "site", local_license.key) as site,
     ):
         assert read_import_report(child) == (True, set())
         child.send_line(site.servername)

@@ -19,7 +19,7 @@ from palclient.licenses.file.signing import read_key
 from palserver.cli import main
 from palserver.install import systemd
 from palserver.install.program import split_windows_command
-from tests.support.privileges import NOBODY, open_folder
+from tests.support.privileges import NOBODY, unprivileged_directory
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import HOST, ServerProcess
 from tests.support.systems import needs_linux
@@ -32,7 +32,7 @@ needs_root = pytest.mark.skipif(os.name != "posix" or os.geteuid() != 0, reason=
 @pytest.fixture
 def server():
     """In a folder that every account can read."""
-    with open_folder() as folder, ServerProcess(folder) as made:
+    with unprivileged_directory() as folder, ServerProcess(folder) as made:
         folder.chmod(0o755)
         made.license_file.chmod(0o644)
         yield made

@@ -16,7 +16,7 @@ from palserver.config.files.loader import fill_derived_settings, load_files
 from palserver.config.host import machine
 from palserver.config.settings import Settings
 from palserver.install import account, systemd
-from tests.support.privileges import open_folder
+from tests.support.privileges import unprivileged_directory
 from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.processes.servers import HOST
 from tests.support.systems import needs_posix
@@ -228,7 +228,7 @@ def test_an_installation_warns_of_a_license_without_its_key(server, capsys):
 def test_an_installation_warns_of_a_key_that_the_account_cannot_read(server, monkeypatch, capsys):
     """A third user has run ``init``, so root finds the key and the service does not."""
     monkeypatch.setattr("sys.executable", "/bin/sh")
-    with open_folder() as folder:
+    with unprivileged_directory() as folder:
         server.license_file = folder / "license.dat"
         os.chown(key := order(server), 990, -1)
         assert main(["service", "--install", "--license", str(folder), "--user=nobody"]) == 0

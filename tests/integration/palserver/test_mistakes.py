@@ -23,7 +23,7 @@ from palserver.process import LicenseServer
 from palserver.state_dir.admin_channel import send_command
 from palserver.store.seat_file import SeatDatabase
 from tests.support.licenses import make_signed_license
-from tests.support.privileges import as_nobody, open_folder
+from tests.support.privileges import as_nobody, unprivileged_directory
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import DAY_S, HOST, ServerProcess
 from tests.support.systems import needs_linux, needs_posix
@@ -363,7 +363,7 @@ def test_a_restore_by_root_names_the_owner(server):
     """The advice is not to free space."""
     if os.geteuid() != 0:
         pytest.skip("needs root")
-    with open_folder() as folder:
+    with unprivileged_directory() as folder:
         (folder / "license.dat").write_text(server.license_file.read_text())
         SeatDatabase(folder).close()
         inside = LicenseServer(Settings(license=folder / "license.dat", state_dir=folder))

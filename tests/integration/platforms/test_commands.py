@@ -20,7 +20,7 @@ from tests.support.processes.children import (
     wait_until,
 )
 from tests.support.processes.windows_events import CTRL_C, send_console_event
-from tests.support.systems import IS_WINDOWS, needs_posix, windows_only, wine_gap
+from tests.support.systems import IS_WINDOWS, needs_posix, skip_on_wine, windows_only
 
 pytestmark = pytest.mark.real
 
@@ -89,7 +89,7 @@ def test_a_solver_that_goes_on_is_killed(start_solver, script):
         assert said.read() in {b"", b"asked"}
 
 
-@wine_gap("no console carries Ctrl-Break")
+@skip_on_wine("no console carries Ctrl-Break")
 def test_a_solver_has_time_to_save_although_its_shell_has_ended(start_solver):
     """The grace period is that of the whole tree."""
     tree, _, said = start_solver("obeys")
@@ -147,7 +147,7 @@ def test_a_missing_command_gives_127_also_if_it_may_be_stopped(name, capfd, monk
     [
         ("job", ["a b", "", "R&D", "x|y>z", 'say "hi" & exit 9', "a^b", "!OS!", "k=1,2;3"]),
         (r"my jobs\job", ["C:\\my data\\", "/fast", "é"]),
-        pytest.param("JOB.CMD", ["%OS%", "100%"], marks=wine_gap("cmd.exe expands % twice")),
+        pytest.param("JOB.CMD", ["%OS%", "100%"], marks=skip_on_wine("cmd.exe expands % twice")),
     ],
 )
 def test_a_batch_file_is_found_and_its_arguments_stay_text(

@@ -11,7 +11,7 @@ from fakeserver import FakeTriad
 from palclient import Client
 from tests.support.ports import free_ports
 from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment, wait_until
-from tests.support.stubs.faulty_servers import LINGER
+from tests.support.stubs.faulty_servers import LINGER_FORMAT
 from tests.support.systems import windows_only
 
 pytestmark = [pytest.mark.real, windows_only]
@@ -61,7 +61,9 @@ def test_a_frozen_node_serves_on_after_its_clients_have_given_up(triad):
         assert not answers(triad, 1)
         for _ in range(10):
             with socket.create_connection(("127.0.0.1", triad.tertiary.port)) as sock:
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack(LINGER, 1, 0))
+                sock.setsockopt(
+                    socket.SOL_SOCKET, socket.SO_LINGER, struct.pack(LINGER_FORMAT, 1, 0)
+                )
     finally:
         triad.tertiary.resume()
     assert answers(triad)

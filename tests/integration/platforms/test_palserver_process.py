@@ -10,7 +10,7 @@ from palserver.state_dir import admin_channel
 from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.processes.servers import HOST, ServerProcess
 from tests.support.processes.windows_events import CTRL_BREAK, CTRL_C, send_console_event
-from tests.support.stubs.faulty_servers import LINGER
+from tests.support.stubs.faulty_servers import LINGER_FORMAT
 from tests.support.systems import is_private, windows_only
 
 pytestmark = pytest.mark.real
@@ -32,7 +32,9 @@ def test_both_ports_outlive_connections_that_are_reset(server):
         for sent in (b"", b"GET /v1/sta", b"GET /v1/status HTTP/1.1\r\nhost: localhost\r\n\r\n"):
             for _ in range(15):
                 with socket.create_connection((HOST, port), WAIT_TIMEOUT_S) as sock:
-                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack(LINGER, 1, 0))
+                    sock.setsockopt(
+                        socket.SOL_SOCKET, socket.SO_LINGER, struct.pack(LINGER_FORMAT, 1, 0)
+                    )
                     sock.sendall(sent)
     assert server.checkout().status == 201
     assert "ann" in server.run_command("report").stdout

@@ -7,7 +7,7 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import Client, PalError
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
-from tests.support.systems import windows_only, wine_gap
+from tests.support.systems import skip_on_wine, windows_only
 
 pytestmark = windows_only
 
@@ -39,7 +39,7 @@ def test_a_client_connects_again(triad, monkeypatch):
 
 @pytest.mark.parametrize(
     "fault",
-    [pytest.param("untrusted", marks=wine_gap("it accepts unknown authorities")), "other_name"],
+    [pytest.param("untrusted", marks=skip_on_wine("it accepts unknown authorities")), "other_name"],
 )
 def test_a_certificate_that_the_system_rejects_gets_our_advice(triad, fault):
     """The system has error codes of its own."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.openapi import reply_misfits
+from tests.support.openapi import response_schema_errors
 from tests.support.processes.servers import ProtocolClient
 
 TTL_S = 90
@@ -40,7 +40,7 @@ class SchemaCheckingClient(ProtocolClient):
         if method == "PUT" and answer.status < 300:
             self.ids.add(answer.body["id"])
         kind = answer.headers["content-type"]
-        assert reply_misfits(method, path, answer.status, kind, answer.body) == []
+        assert response_schema_errors(method, path, answer.status, kind, answer.body) == []
         return answer
 
 

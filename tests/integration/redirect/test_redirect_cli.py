@@ -21,7 +21,7 @@ from palclient.cli.redirect import main as redirect
 from palclient.cli.redirect.path_lists import read_path_list
 from palclient.errors import ConfigError
 from tests.support.ports import (
-    closed_ports,
+    unreachable_servername,
 )
 from tests.support.processes.children import (
     FAST_HEARTBEAT_S,
@@ -495,7 +495,7 @@ def test_a_run_that_ends_early_keeps_the_earlier_report(tool: Tool) -> None:
     """R6: it may be the only list of the files that failed."""
     tool("--to", NEW, "--report", "r.csv", "late.ini")
     before = (tool.folder / "r.csv").read_bytes()
-    with closed_ports() as servers:
+    with unreachable_servername() as servers:
         words = ["--only-failed", "r.csv", "--report", "r.csv", "--verify"]
         assert tool("--to", servers, *words).code == 5
     assert (tool.folder / "r.csv").read_bytes() == before
@@ -631,7 +631,7 @@ def test_an_unreadable_list_is_an_error(tool: Tool) -> None:
 def test_verify_writes_nothing_if_no_server_answers_unless_forced(tool: Tool) -> None:
     """R3: exit code 5."""
     path = tool.ini()
-    with closed_ports() as servers:
+    with unreachable_servername() as servers:
         said = tool("--to", servers, "--verify", ".")
         assert said.code == 5
         assert path.read_text() == TEXT
@@ -778,7 +778,7 @@ def test_the_one_file_tool_needs_python_only(tool: Tool) -> None:
     assert run("--version").stdout.startswith("palclient ")
     assert run("status", "--servers", "1@127.0.0.1").returncode == 5
     assert "PAL-D04 failure" in run("doctor", "--servers", "1@127.0.0.1").stdout
-    with faulty_servers.Server(faulty_servers.speaks_ssh) as stranger:
+    with faulty_servers.StubServer(faulty_servers.sends_ssh_banner) as stranger:
         assert run("status", "--servers", f"{stranger.port}@127.0.0.1").returncode == 5
     retried = run("exec", "--servers", "1@127.0.0.1", "--timeout", "1", "F", "--", "true")
     assert "Internal error" not in retried.stderr
@@ -793,7 +793,7 @@ def test_the_one_file_tool_needs_python_only(tool: Tool) -> None:
     assert "To undo: python3 one.pyz --undo " in done.stdout  # palclient is not installed there
     assert run("redirect", "--undo", "j").returncode == 0
     assert path.read_text() == TEXT
-    with closed_ports() as servers:
+    with unreachable_servername() as servers:
         assert run("--to", servers, "--verify", "x.ini").returncode == 5
     text = run("--help").stdout
     assert "usage: python3 one.pyz" in text

@@ -8,7 +8,7 @@ from fakeserver import FakeTriad
 from palclient import Client, cli
 from palclient.cli.redirect import borrowed_seats
 from palclient.models import FeatureUsage, Holder, SeatHolder
-from tests.support.ports import closed_ports
+from tests.support.ports import unreachable_servername
 from tests.support.processes.children import SLOW_HEARTBEAT_S, WAIT_TIMEOUT_S
 from tests.support.processes.servers import ServerProcess
 
@@ -60,7 +60,7 @@ def test_the_loans_of_another_cluster_are_counted(tmp_path, notes, new):
 
 def test_old_servers_that_cannot_be_asked_do_not_stop_the_redirect(notes, new, monkeypatch):
     monkeypatch.setattr(borrowed_seats, "MAX_QUERIED_CLUSTERS", 1)
-    with closed_ports() as old:
+    with unreachable_servername() as old:
         values = ["--from", "1@a;2@b", "--from", old, "--from", old.partition(",")[0]]
         unknown, skipped = notes(old, new, "--verify", *values)
     assert f"{old} for borrowed seats. None of them responded" in unknown

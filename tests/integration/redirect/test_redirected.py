@@ -17,7 +17,7 @@ from palclient.cli.exec import ChildProcess
 from palclient.client.connection import config_loader
 from palclient.integrations.held_seats import SharedSeatPool
 from palclient.redirect import plan_redirect
-from tests.support.fixtures.license_sources import _own_settings  # noqa: F401 - a fixture
+from tests.support.fixtures.license_sources import _private_home  # noqa: F401 - a fixture
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import HOST, ServerProcess
 

@@ -38,15 +38,15 @@ from palclient.transport.default import DefaultTransport
 from palclient.transport.httpx_adapter import AsyncHttpxTransport
 from palclient.transport.resolver import Address
 from palclient.transport.wakeup import ThreadWaker
-from tests.support.event_loops import turn
+from tests.support.event_loops import yield_to_loop
 from tests.support.processes.children import wait_until
 from tests.support.stubs import faulty_servers
 from tests.support.transport.async_calls import (
-    SHORT_S,
-    call_to,
-    open_connections,
-    single,
-    watched,
+    SHORT_TIMEOUT_S,
+    count_open_connections,
+    count_watched_descriptors,
+    make_request,
+    single_request_flow,
 )
 
 JOIN_S = 20.0
@@ -58,14 +58,14 @@ needs_descriptors = pytest.mark.skipif(
 
 async def answered(transport: DefaultTransport, call: PendingRequest) -> HttpResponse:
     """Return the reply to one call."""
-    end = await run(single(call), transport)
+    end = await run(single_request_flow(call), transport)
     assert isinstance(end, HttpResponse), end
     return end
 
 
 async def failed(transport: DefaultTransport, call: PendingRequest) -> RequestFailure:
     """Return the failure of one call."""
-    end = await run(single(call), transport)
+    end = await run(single_request_flow(call), transport)
     assert isinstance(end, RequestFailure), end
     return end
 
@@ -88,13 +88,13 @@ def on_a_loop(test: Callable[[DefaultTransport], Awaitable[None]]) -> None:
     async def whole() -> None:
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(lambda _, context: failures.append(context))
-        before = watched(loop)
+        before = count_watched_descriptors(loop)
         await test(transport)
-        assert watched(loop) == before
+        assert count_watched_descriptors(loop) == before
 
     asyncio.run(whole())
     transport.close()
-    wait_until(lambda: not open_connections(transport), "all connections are closed")
+    wait_until(lambda: not count_open_connections(transport), "all connections are closed")
     assert not failures
 
 
@@ -102,9 +102,9 @@ def test_each_call_is_logged_as_on_threads(caplog: pytest.LogCaptureFixture) -> 
     """``PALCLIENT_LOG=debug`` logs each call, answered or not."""
 
     async def test(transport: DefaultTransport) -> None:
-        with faulty_servers.Server(faulty_servers.answers) as server:
-            await answered(transport, call_to(server.port))
-        await failed(transport, call_to(server.port))
+        with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
+            await answered(transport, make_request(server.port))
+        await failed(transport, make_request(server.port))
 
     with caplog.at_level(logging.DEBUG, logger="palclient"):
         on_a_loop(test)
@@ -120,13 +120,14 @@ def test_each_call_is_logged_as_on_threads(caplog: pytest.LogCaptureFixture) -> 
 def test_a_connection_can_be_reused_by_other_loops_and_threads() -> None:
     """Several loops in one process, and one pool for all of them."""
     transport = DefaultTransport()
-    with faulty_servers.Server(faulty_servers.answers) as server:
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         for _ in range(3):
-            asyncio.run(answered(transport, call_to(server.port)))
+            asyncio.run(answered(transport, make_request(server.port)))
         assert isinstance(
-            blocking_runner.run(single(call_to(server.port)), transport), HttpResponse
+            blocking_runner.run(single_request_flow(make_request(server.port)), transport),
+            HttpResponse,
         )
-        assert len(server.visits) == 1
+        assert len(server.connections) == 1
         transport.close()
 
 
@@ -135,16 +136,16 @@ def test_a_loop_closed_without_shutdown_leaks_no_descriptor() -> None:
     """``loop.close()`` notifies nobody; the next loop uses the same connection."""
     transport = DefaultTransport()
     counts: list[int] = []
-    with faulty_servers.Server(faulty_servers.answers) as server:
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         for _ in range(20):
             loop = asyncio.new_event_loop()
-            loop.run_until_complete(answered(transport, call_to(server.port)))
+            loop.run_until_complete(answered(transport, make_request(server.port)))
             loop.close()
-            counts.append(open_descriptors() - len(server.visits))  # without the server's ends
+            counts.append(open_descriptors() - len(server.connections))  # without the server's ends
         transport.close()
         gc.collect()
-        assert len(server.visits) == 1
-    assert open_connections(transport) == 0
+        assert len(server.connections) == 1
+    assert count_open_connections(transport) == 0
     # A leak grows with each loop. Another thread may have a descriptor open at any one count.
     assert min(counts[10:]) <= max(counts[:3])
 
@@ -169,10 +170,10 @@ def test_a_flow_without_calls_returns_its_result_or_raises_its_error() -> None:
 
     async def test(transport: DefaultTransport) -> None:
         assert await run(flow(()), transport) == "done"
-        with faulty_servers.Server(faulty_servers.is_silent) as server:
+        with faulty_servers.StubServer(faulty_servers.never_responds) as server:
             with pytest.raises(PalError, match="no"):
-                await run(flow((call_to(server.port),)), transport)
-            await until(lambda: open_connections(transport) == 0)
+                await run(flow((make_request(server.port),)), transport)
+            await until(lambda: count_open_connections(transport) == 0)
 
     on_a_loop(test)
 
@@ -182,14 +183,20 @@ def test_the_first_finished_call_resumes_the_flow_and_the_others_continue() -> N
 
     async def test(transport: DefaultTransport) -> None:
         with (
-            faulty_servers.Server(faulty_servers.is_silent) as silent,
-            faulty_servers.Server(faulty_servers.answers) as good,
+            faulty_servers.StubServer(faulty_servers.never_responds) as silent,
+            faulty_servers.StubServer(faulty_servers.responds_ok) as good,
         ):
 
             def flow() -> Flow[list[FlowEvent]]:
-                events = [(yield FlowStep(start=(call_to(silent.port, 1), call_to(good.port, 2))))]
+                events = [
+                    (
+                        yield FlowStep(
+                            start=(make_request(silent.port, 1), make_request(good.port, 2))
+                        )
+                    )
+                ]
                 events.append(
-                    (yield FlowStep(start=(call_to(good.port, 3), call_to(good.port, 4))))
+                    (yield FlowStep(start=(make_request(good.port, 3), make_request(good.port, 4))))
                 )
                 events.append((yield FlowStep()))
                 return events
@@ -213,11 +220,13 @@ def test_wake_at_works_during_a_call_and_a_cancelled_call_has_no_event() -> None
     """
 
     async def test(transport: DefaultTransport) -> None:
-        with faulty_servers.Server(faulty_servers.is_silent) as server:
+        with faulty_servers.StubServer(faulty_servers.never_responds) as server:
 
             def flow() -> Flow[list[FlowEvent]]:
                 began = monotonic()
-                events = [(yield FlowStep(start=(call_to(server.port),), wake_at=began + 0.03))]
+                events = [
+                    (yield FlowStep(start=(make_request(server.port),), wake_at=began + 0.03))
+                ]
                 events.append((yield FlowStep(cancel=(0,), wake_at=began + 0.06)))
                 events.append(
                     (yield FlowStep(cancel=(0,), wake_at=began + 0.07))
@@ -240,11 +249,15 @@ def test_a_reply_to_a_cancelled_call_is_not_reported() -> None:
     """
 
     async def test(transport: DefaultTransport) -> None:
-        with faulty_servers.Server(faulty_servers.answers) as server:
-            await asyncio.gather(*(answered(transport, call_to(server.port, n)) for n in range(2)))
+        with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
+            await asyncio.gather(
+                *(answered(transport, make_request(server.port, n)) for n in range(2))
+            )
 
             def flow() -> Flow[list[FlowEvent]]:
-                first = yield FlowStep(start=(call_to(server.port, 1), call_to(server.port, 2)))
+                first = yield FlowStep(
+                    start=(make_request(server.port, 1), make_request(server.port, 2))
+                )
                 assert isinstance(first, HttpResponse)
                 return [
                     first,
@@ -252,7 +265,7 @@ def test_a_reply_to_a_cancelled_call_is_not_reported() -> None:
                 ]
 
             task = asyncio.create_task(run(flow(), transport))
-            await turn()
+            await yield_to_loop()
             wait_until(lambda: len(server.requests) >= 4, "the requests arrive")  # blocks the loop
             first, second = await task
             assert isinstance(first, HttpResponse)
@@ -265,16 +278,18 @@ def test_a_flow_can_be_stopped_with_an_error() -> None:
     """Closing a client ends its pending calls."""
 
     async def test(transport: DefaultTransport) -> None:
-        with faulty_servers.Server(faulty_servers.is_silent) as server:
+        with faulty_servers.StubServer(faulty_servers.never_responds) as server:
             under_way: set[StoppableFlow] = set()
-            task = asyncio.create_task(run(single(call_to(server.port)), transport, under_way))
-            await until(server.was_asked.is_set)
+            task = asyncio.create_task(
+                run(single_request_flow(make_request(server.port)), transport, under_way)
+            )
+            await until(server.request_received.is_set)
             for flow_run in under_way:
                 flow_run.stop(ClientClosed("closed"))
             with pytest.raises(ClientClosed):
                 await task
             assert not under_way
-            await until(lambda: open_connections(transport) == 0)
+            await until(lambda: count_open_connections(transport) == 0)
 
     on_a_loop(test)
 
@@ -287,7 +302,7 @@ def steps_of(
     async def test(_: DefaultTransport) -> None:
         task = asyncio.create_task(make())
         for _number in range(cancel_at):
-            await turn()
+            await yield_to_loop()
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
 
@@ -301,12 +316,14 @@ def test_a_cancelled_task_leaves_no_connection_and_no_task(
     """Cancel before and during connecting, sending and reading."""
 
     async def test(transport: DefaultTransport) -> None:
-        with faulty_servers.Server(faulty_servers.is_silent) as server:
-            await steps_of(lambda: run(single(call_to(server.port)), transport), cancel_at)(
-                transport
+        with faulty_servers.StubServer(faulty_servers.never_responds) as server:
+            await steps_of(
+                lambda: run(single_request_flow(make_request(server.port)), transport), cancel_at
+            )(transport)
+            await until(
+                lambda: count_open_connections(transport) == 0 and len(asyncio.all_tasks()) == 1
             )
-            await until(lambda: open_connections(transport) == 0 and len(asyncio.all_tasks()) == 1)
-            server.saw_end.wait(JOIN_S if server.was_asked.is_set() else 0)
+            server.client_disconnected.wait(JOIN_S if server.request_received.is_set() else 0)
 
     on_a_loop(test)
 
@@ -320,7 +337,9 @@ def test_connecting_starts_no_task_and_ends_when_its_caller_is_cancelled() -> No
         return ()
 
     async def test() -> None:
-        asking = asyncio.create_task(run(single(call_to(27000, host="lic1.example")), transport))
+        asking = asyncio.create_task(
+            run(single_request_flow(make_request(27000, host="lic1.example")), transport)
+        )
         await until(lambda: any(each.waiting for each in [*transport.resolver._running.values()]))
         assert asyncio.all_tasks() == {asking, asyncio.current_task()}
         asking.cancel()
@@ -350,8 +369,8 @@ def test_another_thread_can_wake_a_flow_also_before_its_wait() -> None:
         flow_run = AsyncioFlowRunner(flow(), transport)
         await asyncio.to_thread(flow_run.wake)
         task = asyncio.create_task(flow_run.result())
-        await turn()
-        await turn()
+        await yield_to_loop()
+        await yield_to_loop()
         await asyncio.to_thread(flow_run.wake)
         assert await task >= 0.02
 
@@ -383,7 +402,7 @@ def test_a_relay_keeps_the_order_and_counts_dropped_events() -> None:
         await until(lambda: len(received) == 500)
         for number in range(500, 1600):  # without a turn of the loop
             relay(number)
-        await turn()
+        await yield_to_loop()
         assert received == [*range(500), *range(600, 1600)]
         assert len(dropped) == 100
         assert on_threads == {threading.get_ident()}
@@ -398,7 +417,7 @@ def test_events_after_the_end_of_a_loop_are_delivered_on_the_next() -> None:
 
     async def listens() -> None:
         relay.set_loop(asyncio.get_running_loop())
-        await turn()
+        await yield_to_loop()
 
     for number in range(3):
         relay(number)
@@ -426,18 +445,21 @@ def test_an_injected_transport_runs_on_the_loop_and_is_cancelled_at_the_deadline
     """API: an ``httpx.AsyncBaseTransport`` replaces the built-in transport."""
 
     async def good(request: httpx.Request) -> httpx.Response:
-        await turn()
+        await yield_to_loop()
         return httpx.Response(201, json={"host": request.headers["host"]})
 
     async def test() -> None:
         end = await run(
-            single(call_to(27000, host="lic1.example")),
+            single_request_flow(make_request(27000, host="lic1.example")),
             AsyncHttpxTransport(httpx.MockTransport(good)),
         )
         assert isinstance(end, HttpResponse)
         assert end.status == 201
         assert end.body.replace(b" ", b"") == b'{"host":"lic1.example:27000"}'
-        late = await run(single(call_to(27000, answer_s=0.05)), AsyncHttpxTransport(hanging))
+        late = await run(
+            single_request_flow(make_request(27000, response_timeout_s=0.05)),
+            AsyncHttpxTransport(hanging),
+        )
         assert isinstance(late, RequestFailure)
         assert late.kind is FailureKind.TIMED_OUT
         await until(lambda: len(asyncio.all_tasks()) == 1)
@@ -457,14 +479,14 @@ def test_renewals_use_an_injected_transport_on_its_loop_and_fail_after_its_end()
     wakeup = ThreadWaker()
 
     async def test() -> None:
-        await run(single(call_to(27000)), transport)
-        exchange = transport.exchange(call_to(27000), wakeup)
+        await run(single_request_flow(make_request(27000)), transport)
+        exchange = transport.exchange(make_request(27000), wakeup)
         await asyncio.to_thread(exchange.advance, monotonic())
         await until(lambda: isinstance(exchange.advance(monotonic()), HttpResponse))
 
     asyncio.run(test())
     assert threads == {threading.get_ident()}
-    end = transport.exchange(call_to(27000), wakeup).advance(monotonic())
+    end = transport.exchange(make_request(27000), wakeup).advance(monotonic())
     wakeup.close()
     assert isinstance(end, RequestFailure)
     assert "no longer running" in end.detail
@@ -477,7 +499,10 @@ def test_errors_of_an_injected_transport_become_outcomes() -> None:
         raise httpx.ConnectError("unplugged", request=request)
 
     async def test() -> HttpResponse | RequestFailure:
-        return await run(single(call_to(27000)), AsyncHttpxTransport(httpx.MockTransport(refuses)))
+        return await run(
+            single_request_flow(make_request(27000)),
+            AsyncHttpxTransport(httpx.MockTransport(refuses)),
+        )
 
     end = asyncio.run(test())
     assert isinstance(end, RequestFailure)
@@ -490,15 +515,16 @@ def test_a_call_with_its_own_deadline_does_not_wait_for_another() -> None:
     """One timer, set to the earliest deadline, serves all calls of a flow."""
 
     async def test(transport: DefaultTransport) -> None:
-        with faulty_servers.Server(faulty_servers.is_silent) as server:
+        with faulty_servers.StubServer(faulty_servers.never_responds) as server:
 
             def flow() -> Flow[FlowEvent]:
                 return (
                     yield FlowStep(
                         start=(
-                            call_to(server.port, 1),
+                            make_request(server.port, 1),
                             replace(
-                                call_to(server.port, 2), response_deadline=monotonic() + SHORT_S
+                                make_request(server.port, 2),
+                                response_deadline=monotonic() + SHORT_TIMEOUT_S,
                             ),
                         )
                     )

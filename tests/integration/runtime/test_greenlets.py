@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.support.processes.children import PythonProcess
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import CannedMaster
+from tests.support.stubs.stub_master import StubMaster
 from tests.support.systems import IS_WINDOWS
 
 COMPUTING = """
@@ -35,7 +35,7 @@ client.close()
 def test_a_busy_greenlet_loses_no_lease() -> None:
     """The renewal thread is a real one: a greenlet would wait for the application."""
     with (
-        faulty_servers.Server(CannedMaster(b"3.0" if IS_WINDOWS else b"1.5")) as server,
+        faulty_servers.StubServer(StubMaster(b"3.0" if IS_WINDOWS else b"1.5")) as server,
         PythonProcess(COMPUTING, f"{server.port}@127.0.0.1") as child,
     ):
         assert child.wait_for_line("still") == "still held"

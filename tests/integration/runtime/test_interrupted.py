@@ -23,7 +23,7 @@ from palclient.events import Event
 from palclient.values import Value
 from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import CannedMaster
+from tests.support.stubs.stub_master import StubMaster
 
 pytestmark = pytest.mark.long
 
@@ -131,7 +131,7 @@ def test_ctrl_c_during_the_first_checkout_does_not_affect_later_ones(stride: int
 
     An interrupt must leave none of this permanently half initialized.
     """
-    with faulty_servers.Server(CannedMaster()) as server:
+    with faulty_servers.StubServer(StubMaster()) as server:
         for moment in count(1, stride):
             heard: list[Event] = []
             with Client(f"{server.port}@localhost", on_event=heard.append) as client:

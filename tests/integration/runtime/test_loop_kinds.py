@@ -18,7 +18,13 @@ from palclient import AsyncClient, AsyncLease, LeaseState
 from palclient.core.flow import FailureKind, RequestFailure
 from palclient.runtime.asyncio_runner import run
 from palclient.transport.default import DefaultTransport
-from tests.support.event_loops import KINDS, BlindLoop, NewLoop, run_on, turn
+from tests.support.event_loops import (
+    LOOP_FACTORIES,
+    LoopFactory,
+    ProactorLikeLoop,
+    run_on_loop,
+    yield_to_loop,
+)
 from tests.support.processes.children import (
     SLOW_HEARTBEAT_S,
     WAIT_TIMEOUT_S,
@@ -26,9 +32,15 @@ from tests.support.processes.children import (
     wait_until,
 )
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import CannedMaster
-from tests.support.stubs.thread_limit import no_threads
-from tests.support.transport.async_calls import SHORT_S, call_to, open_connections, single, watched
+from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.thread_limit import failing_thread_start
+from tests.support.transport.async_calls import (
+    SHORT_TIMEOUT_S,
+    count_open_connections,
+    count_watched_descriptors,
+    make_request,
+    single_request_flow,
+)
 
 pytestmark = pytest.mark.real
 
@@ -56,8 +68,8 @@ def call_threads() -> set[threading.Thread]:
     return {thread for thread in threading.enumerate() if thread.name == "palclient-call"}
 
 
-@pytest.mark.parametrize("new_loop", KINDS)
-def test_the_client_works_on_each_kind_of_loop(new_loop: NewLoop, triad: FakeTriad) -> None:
+@pytest.mark.parametrize("new_loop", LOOP_FACTORIES)
+def test_the_client_works_on_each_kind_of_loop(new_loop: LoopFactory, triad: FakeTriad) -> None:
     """API: concurrent checkouts, status, usage, ``wait_lost`` and close work on any loop."""
 
     async def main() -> None:
@@ -68,27 +80,27 @@ def test_the_client_works_on_each_kind_of_loop(new_loop: NewLoop, triad: FakeTri
             assert len((await client.status()).nodes) == 3
             assert not await leases[0].wait_lost(0.02)
             lost = asyncio.create_task(leases[0].wait_lost())
-            await turn()
+            await yield_to_loop()
             await leases[0].checkin()
             assert await asyncio.wait_for(lost, WAIT_TIMEOUT_S)
 
     # A client of an earlier test may still have workers.
     others = call_threads()
-    run_on(new_loop, main())
+    run_on_loop(new_loop, main())
     assert in_use(triad) == 0
     wait_until(lambda: call_threads() <= others, "the workers end")
 
 
-@pytest.mark.parametrize("new_loop", KINDS)
+@pytest.mark.parametrize("new_loop", LOOP_FACTORIES)
 def test_a_cancelled_checkout_leaves_no_seat_and_no_descriptor(
-    new_loop: NewLoop, triad: FakeTriad
+    new_loop: LoopFactory, triad: FakeTriad
 ) -> None:
     """On new and reused connections, on each kind of loop."""
 
     async def cancelled_after(turns: int, client: AsyncClient) -> None:
         task = asyncio.create_task(client.checkout("X"))
         for _ in range(turns):
-            await turn()
+            await yield_to_loop()
         task.cancel()
         [ended] = await asyncio.gather(task, return_exceptions=True)
         if isinstance(ended, AsyncLease):  # the checkout finished before the cancellation
@@ -96,25 +108,27 @@ def test_a_cancelled_checkout_leaves_no_seat_and_no_descriptor(
 
     async def main() -> None:
         loop = asyncio.get_running_loop()
-        before = watched(loop) if isinstance(loop, asyncio.SelectorEventLoop) else 0
+        before = (
+            count_watched_descriptors(loop) if isinstance(loop, asyncio.SelectorEventLoop) else 0
+        )
         async with AsyncClient(triad.servername) as warm:
             for turns in range(TURNS):
                 async with AsyncClient(triad.servername) as fresh:
                     await cancelled_after(turns, fresh)
                     await cancelled_after(turns, warm)
             if isinstance(loop, asyncio.SelectorEventLoop):
-                assert watched(loop) == before
+                assert count_watched_descriptors(loop) == before
             await asyncio.to_thread(
                 wait_until, lambda: in_use(triad) == 0, "all checkouts were given up"
             )
 
-    run_on(new_loop, main())
+    run_on_loop(new_loop, main())
 
 
-@pytest.mark.parametrize("new_loop", KINDS)
-def test_a_blocked_loop_does_not_delay_renewals(new_loop: NewLoop) -> None:
+@pytest.mark.parametrize("new_loop", LOOP_FACTORIES)
+def test_a_blocked_loop_does_not_delay_renewals(new_loop: LoopFactory) -> None:
     """A separate thread renews leases."""
-    master = CannedMaster(b"0.6")
+    master = StubMaster(b"0.6")
 
     async def main() -> None:
         async with AsyncClient(f"{server.port}@127.0.0.1") as client, client.checkout("X") as lease:
@@ -123,13 +137,13 @@ def test_a_blocked_loop_does_not_delay_renewals(new_loop: NewLoop) -> None:
             )  # block the event loop
             lease.ensure_held()
 
-    with faulty_servers.Server(master) as server:
-        run_on(new_loop, main())
+    with faulty_servers.StubServer(master) as server:
+        run_on_loop(new_loop, main())
 
 
-@pytest.mark.parametrize("new_loop", KINDS)
+@pytest.mark.parametrize("new_loop", LOOP_FACTORIES)
 def test_calls_have_the_same_outcomes_on_each_kind_of_loop(
-    new_loop: NewLoop, caplog: pytest.LogCaptureFixture
+    new_loop: LoopFactory, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Contract of a runner: refusal, deadline and cancellation; the end of each is logged once."""
 
@@ -137,10 +151,13 @@ def test_calls_have_the_same_outcomes_on_each_kind_of_loop(
         transport = DefaultTransport()
         with (
             faulty_servers.closed_port() as port,
-            faulty_servers.Server(faulty_servers.drips) as server,
+            faulty_servers.StubServer(faulty_servers.sends_body_slowly) as server,
         ):
-            refused = await run(single(call_to(port)), transport)
-            late = await run(single(call_to(server.port, answer_s=SHORT_S)), transport)
+            refused = await run(single_request_flow(make_request(port)), transport)
+            late = await run(
+                single_request_flow(make_request(server.port, response_timeout_s=SHORT_TIMEOUT_S)),
+                transport,
+            )
             assert isinstance(refused, RequestFailure)
             assert isinstance(late, RequestFailure)
             assert refused.kind == FailureKind.REFUSED
@@ -148,18 +165,20 @@ def test_calls_have_the_same_outcomes_on_each_kind_of_loop(
             assert late.kind == FailureKind.TIMED_OUT
             assert late.sent is True
             assert "bytes received" in late.detail
-        with faulty_servers.Server(faulty_servers.is_silent) as server:
-            asking = asyncio.create_task(run(single(call_to(server.port)), transport))
-            await asyncio.to_thread(server.was_asked.wait, WAIT_TIMEOUT_S)
+        with faulty_servers.StubServer(faulty_servers.never_responds) as server:
+            asking = asyncio.create_task(
+                run(single_request_flow(make_request(server.port)), transport)
+            )
+            await asyncio.to_thread(server.request_received.wait, WAIT_TIMEOUT_S)
             asking.cancel()
-            assert await asyncio.to_thread(server.saw_end.wait, WAIT_TIMEOUT_S), (
+            assert await asyncio.to_thread(server.client_disconnected.wait, WAIT_TIMEOUT_S), (
                 "it is closed at once"
             )
         transport.close()
-        wait_until(lambda: open_connections(transport) == 0, "nothing is left")
+        wait_until(lambda: count_open_connections(transport) == 0, "nothing is left")
 
     with caplog.at_level(logging.DEBUG, logger="palclient"):
-        run_on(new_loop, main())
+        run_on_loop(new_loop, main())
     ends = [record.getMessage() for record in caplog.records if "/v1/status" in record.getMessage()]
     assert len(ends) == 2
 
@@ -167,7 +186,7 @@ def test_calls_have_the_same_outcomes_on_each_kind_of_loop(
 FORKS = """
 import os, sys
 from palclient import AsyncClient
-from tests.support.event_loops import BlindLoop, run_on
+from tests.support.event_loops import ProactorLikeLoop, run_on_loop
 
 client = AsyncClient(sys.argv[1])
 
@@ -180,8 +199,8 @@ async def take():
         lease.ensure_held()
     await client.aclose()
 
-child = run_on(BlindLoop, fork())
-run_on(BlindLoop, take())
+child = run_on_loop(ProactorLikeLoop, fork())
+run_on_loop(ProactorLikeLoop, take())
 if child:
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
 """
@@ -202,7 +221,7 @@ def test_a_loop_reaches_the_triad_while_no_thread_is_left(triad):
 
     async def main():
         async with AsyncClient(triad.servername) as client:
-            with no_threads("palclient-call"):
+            with failing_thread_start("palclient-call"):
                 assert [pool.in_use for pool in await client.usage()] == [0]
 
-    run_on(BlindLoop, main())
+    run_on_loop(ProactorLikeLoop, main())

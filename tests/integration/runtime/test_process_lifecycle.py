@@ -26,7 +26,7 @@ from tests.support.processes.children import (
     wait_until,
 )
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import CannedMaster
+from tests.support.stubs.stub_master import StubMaster
 
 if sys.platform == "win32":
     pytest.skip("POSIX only: fork and signals", allow_module_level=True)
@@ -463,13 +463,13 @@ def test_a_signal_during_a_locked_section_returns_the_seats_afterwards(
 
 def test_a_signal_ends_the_process_despite_silent_servers() -> None:
     """API: install_signal_handlers; returning the seats has a time limit."""
-    master = CannedMaster()
+    master = StubMaster()
     with (
-        faulty_servers.Server(master) as server,
+        faulty_servers.StubServer(master) as server,
         PythonProcess(HOLD_AND_WAIT, f"{server.port}@127.0.0.1", "default") as program,
     ):
         program.wait_for_line("held")
-        master.fault = faulty_servers.Visit.wait_end
+        master.fault = faulty_servers.StubConnection.wait_for_disconnect
         program.process.send_signal(signal.SIGTERM)
         assert program.wait_for_exit() == -signal.SIGTERM
 
@@ -633,14 +633,14 @@ with client.checkout("X") as lease:
 @pytest.mark.slow
 def test_a_resumed_process_renews_its_leases_on_new_connections() -> None:
     """After a delay of more than 2 s, drop all connections and renew first."""
-    master = CannedMaster(ttl_s=b"9.0")
+    master = StubMaster(ttl_s=b"9.0")
     with (
-        faulty_servers.Server(master) as server,
+        faulty_servers.StubServer(master) as server,
         PythonProcess(SAY_EVENTS, f"{server.port}@127.0.0.1") as program,
     ):
         program.wait_for_line("held")
         program.process.send_signal(signal.SIGSTOP)
-        stopped_at, before = time.monotonic(), len(master.asked)
+        stopped_at, before = time.monotonic(), len(master.request_log)
         wait_until(
             lambda: time.monotonic() > stopped_at + 5.5,
             "the renewal (due within 3 s) is more than 2 s overdue",
@@ -648,8 +648,8 @@ def test_a_resumed_process_renews_its_leases_on_new_connections() -> None:
         program.process.send_signal(signal.SIGCONT)
         gap_s = float(program.wait_for_line("Resumed(gap_s=").partition("=")[2].rstrip(")"))
         assert gap_s > 2
-        wait_until(lambda: len(master.asked) > before, "something is asked")
-        visit, _, target = master.asked[before]
+        wait_until(lambda: len(master.request_log) > before, "something is asked")
+        visit, _, target = master.request_log[before]
         assert target == "/v1/renewals"
         assert visit > 0
         program.wait_for_line("Recovered(")  # it was overdue until the reply arrived

@@ -16,12 +16,12 @@ from palclient import AsyncClient, Client, NoServerReachable, PalError, Returned
 from palclient.events import Event, Resumed
 from palclient.runtime import renewal_thread
 from palclient.runtime.event_dispatch import MAX_QUEUED_EVENTS
-from tests.support.event_loops import turn
+from tests.support.event_loops import yield_to_loop
 from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import CannedMaster
+from tests.support.stubs.stub_master import StubMaster
 from tests.support.stubs.thread_limit import (
-    no_threads,
+    failing_thread_start,
 )
 
 pytestmark = pytest.mark.real
@@ -53,7 +53,7 @@ print(lease.state.value, flush=True)
 def test_renewals_work_if_descriptors_were_exhausted_at_their_start() -> None:
     """A temporary shortage must not end the renewals for good."""
     with (
-        faulty_servers.Server(CannedMaster(b"0.9")) as server,
+        faulty_servers.StubServer(StubMaster(b"0.9")) as server,
         PythonProcess(WITHOUT_DESCRIPTORS, f"{server.port}@127.0.0.1") as child,
     ):
         assert child.wait_for_line("") == "returned"
@@ -81,7 +81,7 @@ print(found, flush=True)
 def test_no_module_is_imported_while_seats_are_kept() -> None:
     """An import fails without descriptors; on another thread it can break those of main."""
     with (
-        faulty_servers.Server(CannedMaster(b"0.9")) as server,
+        faulty_servers.StubServer(StubMaster(b"0.9")) as server,
         PythonProcess(IMPORTS, f"{server.port}@127.0.0.1") as child,
     ):
         assert child.wait_for_line("") == "[]"
@@ -91,10 +91,10 @@ def test_no_module_is_imported_while_seats_are_kept() -> None:
 
 def test_a_checkout_without_a_renewal_thread_fails_and_returns_its_seat() -> None:
     """api.md, Errors: no foreign exception leaves; exactly once: no seat stays taken."""
-    master = CannedMaster(b"0.6")
-    with faulty_servers.Server(master) as server, Client(f"{server.port}@127.0.0.1") as client:
+    master = StubMaster(b"0.6")
+    with faulty_servers.StubServer(master) as server, Client(f"{server.port}@127.0.0.1") as client:
         with (
-            no_threads("palclient-renewal"),
+            failing_thread_start("palclient-renewal"),
             pytest.raises(PalError, match="No thread is available") as caught,
         ):
             client.checkout("X")
@@ -103,7 +103,7 @@ def test_a_checkout_without_a_renewal_thread_fails_and_returns_its_seat() -> Non
             wait_until(lambda: client.counters.renewals >= 2, "the next is renewed")
             lease.ensure_held()
             wait_until(
-                lambda: "DELETE" in [method for _, method, _ in master.asked],
+                lambda: "DELETE" in [method for _, method, _ in master.request_log],
                 "the first is returned",
             )
 
@@ -114,13 +114,13 @@ def test_an_interpreter_without_daemon_threads_takes_no_seat() -> None:
     def refuses(**_: object) -> None:
         raise RuntimeError("daemon threads are disabled in this (sub)interpreter")
 
-    master = CannedMaster()
-    with faulty_servers.Server(master) as server, pytest.MonkeyPatch.context() as patch:
+    master = StubMaster()
+    with faulty_servers.StubServer(master) as server, pytest.MonkeyPatch.context() as patch:
         patch.setattr(renewal_thread, "threading", SimpleNamespace(Thread=refuses))
         with pytest.raises(PalError, match="in this interpreter") as caught:
             Client(f"{server.port}@127.0.0.1").checkout("X")
     assert "main interpreter" in caught.value.advice
-    assert master.asked == []
+    assert master.request_log == []
 
 
 IN_A_SUBINTERPRETER = """
@@ -143,24 +143,24 @@ except palclient.PalError as error:
 
 def test_a_real_subinterpreter_takes_no_seat() -> None:
     """Python 3.11 refuses the start of a thread only, and not its creation."""
-    master = CannedMaster()
+    master = StubMaster()
     with (
-        faulty_servers.Server(master) as server,
+        faulty_servers.StubServer(master) as server,
         PythonProcess(IN_A_SUBINTERPRETER, f"{server.port}@127.0.0.1") as program,
     ):
         program.wait_for_line("main interpreter")
         program.wait_for_exit()
-    assert master.asked == []
+    assert master.request_log == []
 
 
 def test_an_event_without_a_thread_is_delivered_with_the_next() -> None:
     """api.md, events: delivered in order."""
     heard: list[Event] = []
     with (
-        faulty_servers.Server(CannedMaster()) as server,
+        faulty_servers.StubServer(StubMaster()) as server,
         Client(f"{server.port}@127.0.0.1", on_event=heard.append) as client,
     ):
-        with no_threads("palclient-events"):
+        with failing_thread_start("palclient-events"):
             lease = client.checkout("X")
         assert heard == []
         lease.checkin()
@@ -173,7 +173,7 @@ def test_an_injected_transport_without_threads_reports_unreachable_servers() -> 
     transport = httpx.MockTransport(lambda _: httpx.Response(500))
     with (
         Client("1@lic1", transport=transport) as client,
-        no_threads("palclient-call"),
+        failing_thread_start("palclient-call"),
         pytest.raises(NoServerReachable, match="new thread"),
     ):
         client.checkout("X", timeout=0)
@@ -186,11 +186,11 @@ def test_events_dropped_by_a_blocked_loop_are_counted() -> None:
     async def block(servername: str) -> None:
         async with AsyncClient(servername, on_event=heard.append) as client:
             lease = await client.checkout("X")
-            await turn()
+            await yield_to_loop()
             for number in range(MAX_QUEUED_EVENTS + 5):
                 lease._session._report(Resumed(gap_s=number))
             assert client.counters.events_dropped == 5
 
-    with faulty_servers.Server(CannedMaster()) as server:
+    with faulty_servers.StubServer(StubMaster()) as server:
         asyncio.run(asyncio.wait_for(block(f"{server.port}@127.0.0.1"), WAIT_TIMEOUT_S))
     assert len(heard) == 1 + MAX_QUEUED_EVENTS + 1

@@ -39,7 +39,7 @@ LONG_S = 20.0  # a deadline that no test reaches
 JOIN_S = 5.0
 
 
-def call_to(server: faulty_servers.Server, request_id: int = 0) -> PendingRequest:
+def call_to(server: faulty_servers.StubServer, request_id: int = 0) -> PendingRequest:
     """Build a call with distant deadlines."""
     now = monotonic()
     request = HttpRequest(method="GET", target=f"/{request_id}")
@@ -81,7 +81,7 @@ def test_a_flow_that_raises_leaves_no_call_open(
     transport: DefaultTransport,
 ) -> None:
     """Contract of a runner: the end of a flow cancels its remaining calls."""
-    with faulty_servers.Server(faulty_servers.is_silent) as server:
+    with faulty_servers.StubServer(faulty_servers.never_responds) as server:
 
         def flow() -> Flow[None]:
             yield FlowStep(start=(call_to(server),), wake_at=monotonic() + 0.05)
@@ -97,8 +97,8 @@ def test_the_first_finished_call_resumes_the_flow_and_the_others_continue(
 ) -> None:
     """Contract of a runner: one event at a time, each with the id of its call."""
     with (
-        faulty_servers.Server(faulty_servers.is_silent) as silent,
-        faulty_servers.Server(faulty_servers.answers) as good,
+        faulty_servers.StubServer(faulty_servers.never_responds) as silent,
+        faulty_servers.StubServer(faulty_servers.responds_ok) as good,
     ):
 
         def flow() -> Flow[list[FlowEvent]]:
@@ -117,12 +117,12 @@ def test_one_thread_runs_calls_concurrently(transport: DefaultTransport) -> None
     """Start three servers that reply only after all three have a request."""
     meeting = threading.Barrier(3)
 
-    def waits_for_the_others(visit: faulty_servers.Visit) -> None:
+    def waits_for_the_others(visit: faulty_servers.StubConnection) -> None:
         while visit.read_request():
             meeting.wait(JOIN_S)
-            visit.send(faulty_servers.GOOD)
+            visit.send(faulty_servers.OK_RESPONSE)
 
-    with faulty_servers.Server(waits_for_the_others) as server:
+    with faulty_servers.StubServer(waits_for_the_others) as server:
 
         def flow() -> Flow[set[int]]:
             event = yield FlowStep(start=tuple(call_to(server, n) for n in range(3)))
@@ -140,14 +140,14 @@ def test_wake_at_works_during_a_call_and_a_cancelled_call_has_no_event(
     transport: DefaultTransport,
 ) -> None:
     """``TimerFired`` arrives at ``wake_at``; a cancelled call produces no event."""
-    with faulty_servers.Server(faulty_servers.is_silent) as server:
+    with faulty_servers.StubServer(faulty_servers.never_responds) as server:
 
         def flow() -> Flow[list[FlowEvent]]:
             began = monotonic()
             events = [(yield FlowStep(start=(call_to(server),), wake_at=began + 0.03))]
-            server.was_asked.wait(JOIN_S)
+            server.request_received.wait(JOIN_S)
             events.append((yield FlowStep(cancel=(0,), wake_at=began + 0.06)))
-            assert server.saw_end.wait(JOIN_S)
+            assert server.client_disconnected.wait(JOIN_S)
             events.append(
                 (yield FlowStep(cancel=(0,), wake_at=began + 0.07))
             )  # a repeated cancel has no effect
@@ -162,7 +162,7 @@ def test_wake_at_works_during_a_call_and_a_cancelled_call_has_no_event(
 
 def test_another_thread_can_wake_a_task(transport: DefaultTransport) -> None:
     """Contract of a runner: ``TimerFired`` also after a wake from another thread."""
-    with faulty_servers.Server(faulty_servers.is_silent) as server:
+    with faulty_servers.StubServer(faulty_servers.never_responds) as server:
 
         def flow() -> Flow[FlowEvent]:
             return (yield FlowStep(start=(call_to(server),)))
@@ -171,7 +171,7 @@ def test_another_thread_can_wake_a_task(transport: DefaultTransport) -> None:
         task = FlowDriver(flow(), transport, caller.wakeup)
 
         def wake_when_asked() -> None:
-            server.was_asked.wait(JOIN_S)
+            server.request_received.wait(JOIN_S)
             task.wake()
 
         threading.Thread(target=wake_when_asked).start()
@@ -184,12 +184,12 @@ def test_ctrl_c_during_a_wait_closes_the_connections_and_the_flow(
     """Ctrl-C during a checkout returns the seat; first, every pending call is closed."""
     closed = []
 
-    def interrupts(visit: faulty_servers.Visit) -> None:
+    def interrupts(visit: faulty_servers.StubConnection) -> None:
         visit.read_request()
         _thread.interrupt_main()
-        visit.wait_end()
+        visit.wait_for_disconnect()
 
-    with faulty_servers.Server(interrupts) as server:
+    with faulty_servers.StubServer(interrupts) as server:
 
         def flow() -> Flow[FlowEvent]:
             try:
@@ -201,12 +201,12 @@ def test_ctrl_c_during_a_wait_closes_the_connections_and_the_flow(
             run(flow(), transport)
         assert closed
         wait_until(lambda: not transport.connections._all, "all connections are closed")
-        assert server.saw_end.wait(JOIN_S)
+        assert server.client_disconnected.wait(JOIN_S)
 
 
 def test_a_finished_name_lookup_ends_the_wait() -> None:
     """The lookup runs on another thread, and its end must wake the wait immediately."""
-    with faulty_servers.Server(faulty_servers.answers) as server:
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         transport = DefaultTransport(
             resolve=lambda _host, _flags: ((socket.AF_INET, ("127.0.0.1", 0)),)
         )
@@ -303,8 +303,8 @@ def test_a_loop_drives_many_flows_and_a_silent_node_delays_none_of_them(
     """A dead node must not delay any lease."""
     loop, ends, never = FlowScheduler(transport), Ends(50), Ends(1)
     with (
-        faulty_servers.Server(faulty_servers.is_silent) as silent,
-        faulty_servers.Server(faulty_servers.answers) as good,
+        faulty_servers.StubServer(faulty_servers.never_responds) as silent,
+        faulty_servers.StubServer(faulty_servers.responds_ok) as good,
     ):
         with running(loop):
             loop.submit(single(lambda: call_to(silent)), never)
@@ -364,7 +364,7 @@ def test_flows_can_be_submitted_before_the_loop_runs_but_not_after_its_end(
 ) -> None:
     """``on_done`` is called exactly once for each flow."""
     loop, before, after = FlowScheduler(transport), Ends(1), Ends(1)
-    with faulty_servers.Server(faulty_servers.answers) as server:
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         loop.submit(single(lambda: call_to(server)), before)
         with running(loop):
             assert isinstance(before.wait()[0][0], HttpResponse)
@@ -408,7 +408,7 @@ def test_failed_is_an_event(transport: DefaultTransport) -> None:
     loop, ends = FlowScheduler(transport), Ends(2)
     with (
         faulty_servers.closed_port() as port,
-        faulty_servers.Server(faulty_servers.answers) as good,
+        faulty_servers.StubServer(faulty_servers.responds_ok) as good,
         running(loop),
     ):
         dead = replace(call_to(good), endpoint=Endpoint(host="127.0.0.1", port=port))

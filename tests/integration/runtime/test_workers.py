@@ -18,8 +18,8 @@ from tests.support.processes.children import (
     wait_until,
 )
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import CannedMaster
-from tests.support.stubs.thread_limit import no_threads
+from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.thread_limit import failing_thread_start
 from tests.support.systems import needs_posix
 
 pytestmark = pytest.mark.real
@@ -64,13 +64,13 @@ def test_idle_threads_end_and_their_connection_stays(monkeypatch):
     monkeypatch.setattr(workers, "IDLE_S", 0.01)
     others = running()
     with (
-        faulty_servers.Server(CannedMaster()) as server,
+        faulty_servers.StubServer(StubMaster()) as server,
         Client(f"{server.port}@127.0.0.1") as client,
     ):
         for _ in range(2):
             assert client.status(timeout=WAIT_TIMEOUT_S).nodes[0].reachable
             wait_until(lambda: not running() - others, "the worker ends")
-        assert len(server.visits) == 1
+        assert len(server.connections) == 1
 
 
 @pytest.mark.slow
@@ -92,14 +92,14 @@ def test_more_checkouts_than_workers_all_learn_that_there_is_no_quorum():
 
 def test_a_seat_is_returned_when_no_thread_can_start():
     """As at the exit of early versions of Python 3.12."""
-    master = CannedMaster()
+    master = StubMaster()
     with (
-        faulty_servers.Server(master) as server,
-        no_threads("palclient-call"),
+        faulty_servers.StubServer(master) as server,
+        failing_thread_start("palclient-call"),
         Client(f"{server.port}@127.0.0.1") as client,
     ):
         lease = client.checkout("X")
-    assert master.asked[-1][1:] == ("DELETE", f"/v1/checkouts/{lease.id}")
+    assert master.request_log[-1][1:] == ("DELETE", f"/v1/checkouts/{lease.id}")
 
 
 def test_a_call_runs_in_the_context_of_its_caller():
@@ -133,7 +133,7 @@ assert not Client(sys.argv[1]).status().nodes[0].reachable
 def test_a_broken_connection_does_not_kill_a_program_that_embeds_python():
     """Only Python's own executable ignores the signal."""
     with (
-        faulty_servers.Server(faulty_servers.answers) as server,
+        faulty_servers.StubServer(faulty_servers.responds_ok) as server,
         PythonProcess(SIGPIPE, f"{server.port}@127.0.0.1") as child,
     ):
         assert child.wait_for_exit() == 0

@@ -29,8 +29,8 @@ from palclient.licenses.file.signing import SigningKey, new_key
 from palclient.licenses.file.text_signing import sign_license
 from tests.support.processes.children import SLOW_HEARTBEAT_S, wait_until
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.null_node import reply as http_reply
-from tests.support.stubs.stub_master import CannedMaster
+from tests.support.stubs.null_node import build_response
+from tests.support.stubs.stub_master import StubMaster
 
 PUBLISHER, SERVER = new_key(), new_key()
 
@@ -69,7 +69,7 @@ class SigningMaster:
     """A master that signs its answers; a test may change how."""
 
     def __init__(self, text: str | None = None, key: SigningKey = SERVER) -> None:
-        self.master = CannedMaster()
+        self.master = StubMaster()
         self.text = license_text() if text is None else text
         self.key = key
         self.licenses_sent = 0
@@ -77,12 +77,12 @@ class SigningMaster:
         self.last_nonce = "0"
         self.signs_last_nonce = False
 
-    def __call__(self, visit: faulty_servers.Visit) -> None:
+    def __call__(self, visit: faulty_servers.StubConnection) -> None:
         """Serve one connection."""
         while request := visit.read_request():
             target = request.split(b" ", 2)[1].decode()
-            self.master.asked.append((visit.number, request.split(b" ")[0].decode(), target))
-            visit.send(self.spoil(self.signed(request, self.master.answer(request))))
+            self.master.request_log.append((visit.number, request.split(b" ")[0].decode(), target))
+            visit.send(self.spoil(self.signed(request, self.master.respond(request))))
 
     def signed(self, request: bytes, reply: bytes) -> bytes:
         """Return the reply with a signature, and with the license if the client lacks it."""
@@ -108,7 +108,7 @@ class SigningMaster:
 def client_of(master: SigningMaster, *keys: SigningKey) -> Iterator[Client]:
     """Yield a client that trusts these publishers."""
     with (
-        faulty_servers.Server(master) as server,
+        faulty_servers.StubServer(master) as server,
         Client(
             f"{server.port}@127.0.0.1",
             publisher_keys=[key.public.hex() for key in keys or [PUBLISHER]],
@@ -148,7 +148,7 @@ def test_an_event_loop_checks_signatures_too() -> None:
         ):
             return lease.valid
 
-    with faulty_servers.Server(SigningMaster()) as server:
+    with faulty_servers.StubServer(SigningMaster()) as server:
         servername = f"{server.port}@127.0.0.1"
         assert asyncio.run(check_out(servername, PUBLISHER.public.hex()))
         with pytest.raises(NoServerReachable):
@@ -204,11 +204,11 @@ def test_a_copied_line_adds_no_seats() -> None:
 def test_a_grant_is_checked_however_its_members_are_written() -> None:
     """K5: an escaped name is the same member."""
     master = SigningMaster()
-    honest = master.master.answer
+    honest = master.master.respond
     with client_of(master) as client:
         # With the first answer comes the license, which has the names written anew.
         client.checkout("X").checkin()
-        master.master.answer = lambda request: honest(request).replace(b'"seq"', b'"\\u0073eq"')
+        master.master.respond = lambda request: honest(request).replace(b'"seq"', b'"\\u0073eq"')
         with pytest.raises(NoServerReachable, match="only 5 seats of X"):
             client.checkout("X", count=6, timeout=0)
 
@@ -234,9 +234,9 @@ def test_an_unsigned_renewal_neither_keeps_nor_ends_a_lease() -> None:
     with client_of(master) as client, client.checkout("X") as lease:
         until = lease._record.valid_until
         master.spoil = lambda reply: re.sub(rb"Palclient-Signature: \S+\r\n", b"", reply)
-        asked = len(master.master.asked)
+        asked = len(master.master.request_log)
         lease._session.leases.make_all_due(0)
-        wait_until(lambda: len(master.master.asked) > asked, "a renewal is sent")
+        wait_until(lambda: len(master.master.request_log) > asked, "a renewal is sent")
         assert lease._record.valid_until == until
         assert lease.valid
         master.spoil = lambda reply: reply
@@ -245,8 +245,10 @@ def test_an_unsigned_renewal_neither_keeps_nor_ends_a_lease() -> None:
 def test_a_signed_grant_that_is_not_in_the_protocol_is_no_seat() -> None:
     """K3: also a licensed server may be broken."""
     master = SigningMaster()
-    honest = master.master.answer
-    master.master.answer = lambda request: honest(request).replace(b'"count": 1', b'"count": "all"')
+    honest = master.master.respond
+    master.master.respond = lambda request: honest(request).replace(
+        b'"count": 1', b'"count": "all"'
+    )
     assert refusal(master) == "its grant has no count of seats"
 
 
@@ -261,13 +263,13 @@ def test_a_server_licensed_for_another_feature_neither_keeps_nor_ends_a_lease(re
     """K3, K5: the same publisher has signed its license, but not for the feature of the lease."""
     master = SigningMaster()
     with client_of(master) as client, client.checkout("X") as lease:
-        until, honest, text = lease._record.valid_until, master.master.answer, master.text
+        until, honest, text = lease._record.valid_until, master.master.respond, master.text
         master.text = OTHER_FEATURE
-        master.master.answer = lambda request: with_results(honest(request), result)
+        master.master.respond = lambda request: with_results(honest(request), result)
         renew_twice(lease, master)
         assert lease._record.valid_until == until
         assert lease.valid is True
-        master.text, master.master.answer = text, honest
+        master.text, master.master.respond = text, honest
         wait_until(lambda: client.counters.renewals > 0, "the licensed server renews the lease")
 
 
@@ -291,17 +293,17 @@ def test_a_server_licensed_for_another_feature_tells_nothing_about_the_triad() -
     with client_of(master) as client:
         lease, text = client.checkout("X"), master.text
         assert client.status().nodes[0].state == "master"
-        master.text, honest, term = OTHER_FEATURE, master.master.answer, lease.term
+        master.text, honest, term = OTHER_FEATURE, master.master.respond, lease.term
         # Its report is shown, as to a new process, but the client learns nothing from it.
-        master.master.answer = lambda request: honest(request).replace(b'"term":1', b'"term":9')
+        master.master.respond = lambda request: honest(request).replace(b'"term":1', b'"term":9')
         assert client.status().nodes[0].term == 9
         assert lease.term == term
-        master.master.answer = lambda _: http_reply(
+        master.master.respond = lambda _: build_response(
             b"404 Not Found", f"{{{ABOUT},{problem('feature-unknown', 404)}}}"
         )
         with pytest.raises(NoServerReachable, match="no signed line for X"):
             client.checkout("X", timeout=0)
-        master.master.answer = honest
+        master.master.respond = honest
         lease.checkin()
         assert lease.id in lease._session.leases.pending_checkins
         master.text = text
@@ -335,7 +337,7 @@ def renew_twice(lease: Lease, master: SigningMaster) -> None:
     """Have all leases renewed; the second request shows that the first answer was processed."""
 
     def renewals() -> int:
-        return [target for _, _, target in master.master.asked].count("/v1/renewals")
+        return [target for _, _, target in master.master.request_log].count("/v1/renewals")
 
     asked = renewals()
     lease._session.leases.make_all_due(0)
@@ -345,11 +347,11 @@ def renew_twice(lease: Lease, master: SigningMaster) -> None:
 def test_a_place_in_the_queue_of_another_feature_is_none() -> None:
     """K5: nor is a refusal, except that the server has no such feature."""
     master = SigningMaster(OTHER_FEATURE)
-    master.master.answer = lambda _: http_reply(
+    master.master.respond = lambda _: build_response(
         b"202 Accepted", f'{{{ABOUT},"position":1,"of":1,"poll_s":9}}'
     )
     assert refusal(master) == "its license has no signed line for X"
-    master.master.answer = lambda _: http_reply(
+    master.master.respond = lambda _: build_response(
         b"409 Conflict", f"{{{ABOUT},{problem('seats-taken', 409)}}}"
     )
     assert refusal(master) == "its license has no signed line for X"
@@ -358,7 +360,7 @@ def test_a_place_in_the_queue_of_another_feature_is_none() -> None:
 def lacks_feature(master: SigningMaster) -> SigningMaster:
     """Have a master licensed for another feature deny X."""
     master.text = OTHER_FEATURE
-    master.master.answer = lambda _: http_reply(
+    master.master.respond = lambda _: build_response(
         b"404 Not Found", f"{{{ABOUT},{problem('feature-unknown', 404)}}}"
     )
     return master
@@ -367,8 +369,8 @@ def lacks_feature(master: SigningMaster) -> SigningMaster:
 def test_a_foreign_server_does_not_end_the_search_for_the_master() -> None:
     """K3: it is licensed by the same publisher, and says that there is no such feature."""
     with (
-        faulty_servers.Server(lacks_feature(SigningMaster())) as foreign,
-        faulty_servers.Server(SigningMaster()) as real,
+        faulty_servers.StubServer(lacks_feature(SigningMaster())) as foreign,
+        faulty_servers.StubServer(SigningMaster()) as real,
         Client(
             f"{foreign.port}@127.0.0.1,{real.port}@127.0.0.1,1@127.0.0.1",
             publisher_keys=[PUBLISHER.public.hex()],
@@ -420,13 +422,13 @@ def test_reports_of_a_foreign_server_do_not_hide_the_master(
 ) -> None:
     """K3: before the first seat it can claim a term that the real master never reaches."""
     master = SigningMaster(OTHER_FEATURE)
-    honest = master.master.answer
-    master.master.answer = lambda request: honest(request).replace(b'"term":1', b'"term":9')
+    honest = master.master.respond
+    master.master.respond = lambda request: honest(request).replace(b'"term":1', b'"term":9')
     with client_of(master) as client:
         with suppress(PalError):
             ask(client)
-        assert master.master.asked
-        master.text, master.master.answer = license_text(), honest
+        assert master.master.request_log
+        master.text, master.master.respond = license_text(), honest
         with client.checkout("X", timeout=0) as lease:
             assert lease.valid
 
@@ -470,8 +472,8 @@ def test_a_changed_package_licenses_no_component():
 def test_a_server_cannot_improve_on_the_terms_of_its_license(terms):
     """K5: the customer has the key of the server."""
     master = SigningMaster(package_license())
-    answer = master.master.answer
-    master.master.answer = lambda request: answer(request).replace(b'"seq"', terms + b',"seq"')
+    answer = master.master.respond
+    master.master.respond = lambda request: answer(request).replace(b'"seq"', terms + b',"seq"')
     assert "that the publisher has not signed" in refusal(master)
 
 

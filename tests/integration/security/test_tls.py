@@ -24,13 +24,13 @@ from palclient import AsyncClient, Client, ConfigError, NoServerReachable, find_
 from palclient.transport.tls import TlsHandshake
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import CannedMaster
-from tests.support.systems import skip_without_resets
+from tests.support.stubs.stub_master import StubMaster
+from tests.support.systems import skip_without_tcp_resets
 from tests.support.transport.tls import (
     CA,
-    encrypted,
-    good,
     server_context,
+    trusted_server_context,
+    with_tls,
 )
 
 LONG_AGO = dt.datetime(2020, 1, 1, tzinfo=dt.UTC)
@@ -69,10 +69,10 @@ def address_as_name(name: str = "127.0.0.1") -> ssl.SSLContext:
 
 
 @contextmanager
-def master(context: ssl.SSLContext) -> Iterator[tuple[CannedMaster, str]]:
+def master(context: ssl.SSLContext) -> Iterator[tuple[StubMaster, str]]:
     """Run a master behind TLS; yield it with its SERVERNAME."""
-    behavior = CannedMaster()
-    with faulty_servers.Server(encrypted(context, behavior)) as server:
+    behavior = StubMaster()
+    with faulty_servers.StubServer(with_tls(context, behavior)) as server:
         yield behavior, f"{server.port}@127.0.0.1"
 
 
@@ -84,13 +84,13 @@ def refusal(context: ssl.SSLContext, ca_file: Path) -> str:
         pytest.raises(NoServerReachable) as caught,
     ):
         client.checkout("X", timeout=0)
-    assert behavior.asked == [], "no request is sent to a server that is not trusted"
+    assert behavior.request_log == [], "no request is sent to a server that is not trusted"
     return str(caught.value)
 
 
 def test_seats_are_taken_renewed_and_returned_over_tls(ca_file: Path) -> None:
     """S2: the address in SERVERNAME is what the certificate must be for."""
-    context = good()
+    context = trusted_server_context()
     with (
         master(context) as (behavior, servername),
         Client(servername, tls=str(ca_file)) as client,
@@ -99,7 +99,7 @@ def test_seats_are_taken_renewed_and_returned_over_tls(ca_file: Path) -> None:
             assert lease.valid
             lease._session.leases.make_all_due(0)
             wait_until(lambda: client.counters.renewals > 0, "the lease is renewed")
-        assert [method for _, method, _ in behavior.asked] == ["PUT", "POST", "DELETE"]
+        assert [method for _, method, _ in behavior.request_log] == ["PUT", "POST", "DELETE"]
 
 
 def test_an_event_loop_uses_the_same_tls(ca_file: Path) -> None:
@@ -110,23 +110,23 @@ def test_an_event_loop_uses_the_same_tls(ca_file: Path) -> None:
             leases = await asyncio.gather(*(client.checkout("X") for _ in range(5)))
             assert all(lease.valid for lease in leases)
 
-    with master(good()) as (_, servername):
+    with master(trusted_server_context()) as (_, servername):
         asyncio.run(check_out(servername))
 
 
 def test_a_second_connection_resumes_the_session(ca_file: Path) -> None:
     """S4: a failover pays no full handshake where the server allows it."""
     resumed: list[bool | None] = []
-    context, behavior = good(), CannedMaster()
+    context, behavior = trusted_server_context(), StubMaster()
 
-    def serve(visit: faulty_servers.Visit) -> None:
+    def serve(visit: faulty_servers.StubConnection) -> None:
         with context.wrap_socket(visit.sock, server_side=True) as sock:
             visit.sock = sock
             resumed.append(sock.session_reused)
             behavior(visit)
 
     with (
-        faulty_servers.Server(serve) as server,
+        faulty_servers.StubServer(serve) as server,
         Client(f"{server.port}@127.0.0.1", tls=str(ca_file)) as client,
     ):
         client.checkout("X").checkin()
@@ -183,7 +183,10 @@ def test_both_names_are_told_with_the_context_of_an_application(ca_file: Path) -
 
 def test_the_ca_file_may_be_a_path_object(ca_file: Path) -> None:
     """S1."""
-    with master(good()) as (_, servername), Client(servername, tls=ca_file) as client:
+    with (
+        master(trusted_server_context()) as (_, servername),
+        Client(servername, tls=ca_file) as client,
+    ):
         client.checkout("X", timeout=5).checkin()
 
 
@@ -201,7 +204,7 @@ def test_no_argument_switches_the_verification_off() -> None:
 
 def test_a_server_that_wants_a_client_certificate_is_named(ca_file: Path) -> None:
     """S3."""
-    context = good()
+    context = trusted_server_context()
     context.verify_mode = ssl.CERT_REQUIRED
     CA.configure_trust(context)
     assert "client certificate" in refusal(context, ca_file)
@@ -209,7 +212,7 @@ def test_a_server_that_wants_a_client_certificate_is_named(ca_file: Path) -> Non
 
 def test_a_server_with_an_old_version_is_named(ca_file: Path) -> None:
     """S3."""
-    context = good()
+    context = trusted_server_context()
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     wants = ssl.create_default_context(cafile=str(ca_file))
     wants.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -224,11 +227,11 @@ def test_a_server_with_an_old_version_is_named(ca_file: Path) -> None:
 def test_plain_and_tls_are_told_apart(ca_file: Path) -> None:
     """S2: never a downgrade, in either direction."""
 
-    def answers_anything(visit: faulty_servers.Visit) -> None:
+    def answers_anything(visit: faulty_servers.StubConnection) -> None:
         visit.sock.recv(100)
         visit.send(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n")
 
-    with faulty_servers.Server(answers_anything) as plain:
+    with faulty_servers.StubServer(answers_anything) as plain:
         servername = f"{plain.port}@127.0.0.1"
         with (
             Client(servername, tls=str(ca_file)) as client,
@@ -236,7 +239,7 @@ def test_plain_and_tls_are_told_apart(ca_file: Path) -> None:
         ):
             client.checkout("X", timeout=0)
     with (
-        master(good()) as (_, servername),
+        master(trusted_server_context()) as (_, servername),
         Client(servername) as client,
         pytest.raises(NoServerReachable, match="set TLS=yes"),
     ):
@@ -249,11 +252,11 @@ def test_one_node_of_the_other_kind_costs_no_seat(
     place: int, *, wants_tls: bool, ca_file: Path
 ) -> None:
     """S2, S3: one of three nodes speaks TLS and the others do not, or the other way round."""
-    plain, by_tls = CannedMaster(), CannedMaster()
+    plain, by_tls = StubMaster(), StubMaster()
     tls = str(ca_file) if wants_tls else False
     with (
-        faulty_servers.Server(plain) as plain_server,
-        faulty_servers.Server(encrypted(good(), by_tls)) as tls_server,
+        faulty_servers.StubServer(plain) as plain_server,
+        faulty_servers.StubServer(with_tls(trusted_server_context(), by_tls)) as tls_server,
     ):
         usable, other = (tls_server, plain_server) if wants_tls else (plain_server, tls_server)
         entries = [f"{usable.port}@127.0.0.1", f"{usable.port}@localhost"]
@@ -262,13 +265,13 @@ def test_one_node_of_the_other_kind_costs_no_seat(
             client.checkout("X", timeout=5).checkin()
             nodes = client.status().nodes
     assert [node.reachable for node in nodes] == [index != place for index in range(3)]
-    assert not (plain if wants_tls else by_tls).asked
+    assert not (plain if wants_tls else by_tls).request_log
 
 
 def test_a_silent_handshake_ends_at_the_deadline(ca_file: Path) -> None:
     """S4: a black hole in a handshake costs what any black hole costs; nothing was sent."""
     with (
-        faulty_servers.Server(faulty_servers.is_silent) as server,
+        faulty_servers.StubServer(faulty_servers.never_responds) as server,
         Client(f"{server.port}@127.0.0.1", tls=str(ca_file)) as client,
         pytest.raises(NoServerReachable) as caught,
     ):
@@ -284,7 +287,7 @@ def test_a_bad_ca_file_is_named(tmp_path: Path) -> None:
     for path, words in ((tmp_path / "none.pem", "No such file"), (empty, "has no certificate")):
         with (
             Client("1@127.0.0.1", tls=str(path)) as client,
-            faulty_servers.Server(faulty_servers.is_silent) as server,
+            faulty_servers.StubServer(faulty_servers.never_responds) as server,
             Client(f"{server.port}@127.0.0.1", tls=str(path)) as client,
             pytest.raises(NoServerReachable) as caught,
         ):
@@ -302,7 +305,7 @@ def test_the_ini_file_can_require_tls(tmp_path: Path, monkeypatch: pytest.Monkey
         monkeypatch.delenv(variable, raising=False)
     CA.cert_pem.write_to_path(tmp_path / "ca.pem")
     ini = tmp_path / "client.ini"
-    with master(good()) as (_, servername):
+    with master(trusted_server_context()) as (_, servername):
         ini.write_text(f"[License]\nSERVERNAME={servername}\nTLS=yes\nCAFILE=ca.pem\n")
         with Client(ini=ini) as client, client.checkout("X") as lease:
             assert lease.valid
@@ -330,7 +333,7 @@ def test_variables_outrank_the_ini_file(tmp_path: Path, monkeypatch: pytest.Monk
 
 def test_a_connection_that_is_reset_before_its_handshake_is_closed():
     """As when a server is killed between accepting a connection and reading from it."""
-    skip_without_resets()
+    skip_without_tcp_resets()
     is_connected = threading.Event()
 
     def resets_at_once(visit):
@@ -338,7 +341,7 @@ def test_a_connection_that_is_reset_before_its_handshake_is_closed():
         visit.reset()
 
     with (
-        faulty_servers.Server(resets_at_once) as server,
+        faulty_servers.StubServer(resets_at_once) as server,
         socket.create_connection(("127.0.0.1", server.port), WAIT_TIMEOUT_S) as sock,
     ):
         is_connected.set()

@@ -23,12 +23,12 @@ from palclient.events import Event
 from palclient.platforms.clock import monotonic
 from palclient.transport.httpx_adapter import HttpxTransport
 from tests.support.processes.children import wait_until
-from tests.support.stubs.stub_master import CannedMaster
+from tests.support.stubs.stub_master import StubMaster
 from tests.support.transport.httpx_calls import (
-    LONG_S,
+    LONG_TIMEOUT_S,
     Handler,
-    ask,
-    ended,
+    send_through_adapter,
+    send_to_mock,
 )
 
 
@@ -40,7 +40,7 @@ def test_a_mock_gets_the_request_and_its_reply_is_returned() -> None:
         seen.append(request)
         return httpx.Response(201, json={"good": True})
 
-    end = ask(handler)
+    end = send_to_mock(handler)
     assert isinstance(end, HttpResponse)
     assert end.request_id == 7
     assert end.status == 201
@@ -63,7 +63,7 @@ def test_a_hanging_mock_is_abandoned_at_the_deadline() -> None:
         gate.wait(30)
         return httpx.Response(200)
 
-    end = ask(handler, answer_s=0.1)
+    end = send_to_mock(handler, response_timeout_s=0.1)
     gate.set()
     assert isinstance(end, RequestFailure)
     assert end.kind == FailureKind.TIMED_OUT
@@ -103,7 +103,7 @@ def test_httpx_errors_become_outcomes(
     sent: bool,  # noqa: FBT001 - a column of the table
 ) -> None:
     """Protocol page, "Problems", last row."""
-    end = ask(handler)
+    end = send_to_mock(handler)
     assert isinstance(end, RequestFailure)
     assert end.kind == outcome
     assert end.sent == sent
@@ -116,7 +116,7 @@ def test_an_os_error_counts_as_a_network_error() -> None:
     def handler(_request: httpx.Request) -> httpx.Response:
         raise ConnectionResetError(errno.ECONNRESET, "reset")
 
-    end = ask(handler)
+    end = send_to_mock(handler)
     assert isinstance(end, RequestFailure)
     assert end.kind == FailureKind.RESET
     assert end.sent is True
@@ -132,7 +132,7 @@ class Mistaken:
         self.method = method
         self.left = times
         self.methods: list[str] = []
-        self._master = CannedMaster()
+        self._master = StubMaster()
 
     def __call__(self, request: httpx.Request) -> httpx.Response:
         """Handle a request of the mock."""
@@ -144,7 +144,7 @@ class Mistaken:
             f"{request.method} {request.url.raw_path.decode()} HTTP/1.1\r\nContent-Length:"
             f" {len(request.content)}\r\n\r\n"
         )
-        answer = self._master.answer(head.encode() + request.content)
+        answer = self._master.respond(head.encode() + request.content)
         status, _, body = answer.partition(b"\r\n\r\n")
         headers = {"Content-Type": "application/json"}
         return httpx.Response(int(status.split()[1]), headers=headers, content=body)
@@ -216,7 +216,7 @@ def test_an_httpx_client_is_used_unchanged_and_left_open() -> None:
         follow_redirects=True,
     ) as owners:
         transport = HttpxTransport(owners)
-        end = ended(transport)
+        end = send_through_adapter(transport)
         transport.close()
         assert not owners.is_closed
     assert isinstance(end, HttpResponse)
@@ -224,7 +224,7 @@ def test_an_httpx_client_is_used_unchanged_and_left_open() -> None:
     assert [(str(request.url), request.headers["X-Test"]) for request in seen] == [
         ("http://lic1.example:27000/v1/checkouts/x", "1")
     ]
-    assert seen[0].extensions["timeout"]["read"] > LONG_S - 5
+    assert seen[0].extensions["timeout"]["read"] > LONG_TIMEOUT_S - 5
 
 
 def test_a_transport_is_closed_with_the_client() -> None:
@@ -247,7 +247,7 @@ def test_an_endless_body_is_cut_off_at_the_limit() -> None:
             while True:
                 yield b"x" * 65536
 
-    end = ask(lambda _request: httpx.Response(200, stream=Endless()))
+    end = send_to_mock(lambda _request: httpx.Response(200, stream=Endless()))
     assert isinstance(end, RequestFailure)
     assert end.kind is FailureKind.NOT_OURS
 
@@ -281,7 +281,7 @@ def test_errors_of_both_libraries_are_network_errors() -> None:
 
     second = httpx.MockTransport(refuses)  # type: ignore[arg-type]
     for mock in (httpx2.MockTransport(refuses), second):
-        end = ended(HttpxTransport(mock))
+        end = send_through_adapter(HttpxTransport(mock))
         assert isinstance(end, RequestFailure)
         assert end.kind == FailureKind.UNREACHABLE
         assert end.sent is False

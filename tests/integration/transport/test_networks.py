@@ -23,10 +23,10 @@ from palclient.transport.tls import TlsHandshake, TlsTrustStore
 from palclient.transport.wakeup import ThreadWaker
 from tests.support.processes.children import wait_until
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import CannedMaster
-from tests.support.transport.calls import answered, call_to
-from tests.support.transport.httpx_calls import ask
-from tests.support.transport.tls import CA, encrypted, good
+from tests.support.stubs.stub_master import StubMaster
+from tests.support.transport.calls import expect_response, make_request
+from tests.support.transport.httpx_calls import send_to_mock
+from tests.support.transport.tls import CA, trusted_server_context, with_tls
 
 
 @pytest.fixture(autouse=True)
@@ -81,21 +81,21 @@ def test_a_bad_value_is_refused_and_not_quoted(value, tmp_path):
 
 def test_a_dead_proxy_is_named_and_not_bypassed(monkeypatch):
     """Also by the doctor."""
-    with faulty_servers.Server(CannedMaster()) as server, faulty_servers.closed_port() as dead:
+    with faulty_servers.StubServer(StubMaster()) as server, faulty_servers.closed_port() as dead:
         monkeypatch.setenv("PALCLIENT_PROXY", f"http://ann:secret@127.0.0.1:{dead}")
         assert f"proxy http://***@127.0.0.1:{dead}: " in refusal(server.port)
         checks = doctor(servers=f"{server.port}@127.0.0.1", timeout=20).checks
         assert [check.reason for check in checks if check.reason] == ["no-proxy"]
-        assert not server.visits
+        assert not server.connections
 
 
 def test_the_proxy_of_the_system_is_suggested_and_not_used(monkeypatch):
     """Only if there is one."""
-    with faulty_servers.Server(CannedMaster()) as proxy, faulty_servers.closed_port() as dead:
+    with faulty_servers.StubServer(StubMaster()) as proxy, faulty_servers.closed_port() as dead:
         assert "PROXY=system" not in refusal(dead)
         monkeypatch.setenv("HTTP_PROXY", f"http://127.0.0.1:{proxy.port}")
         assert "PROXY=system" in refusal(dead)
-        assert not proxy.visits
+        assert not proxy.connections
 
 
 def test_credentials_are_decoded():
@@ -129,21 +129,21 @@ def test_the_setting_of_the_system_counts_beside_no_proxy(place, monkeypatch):
 def test_retry_after_is_read(value, seconds):
     """A date counts by the clock of the gateway."""
     headers = {"Retry-After": value, "Date": "Fri, 01 Jan 2021 00:00:00 GMT"}
-    assert ask(lambda _: httpx.Response(503, headers=headers)).retry_after_s == seconds
+    assert send_to_mock(lambda _: httpx.Response(503, headers=headers)).retry_after_s == seconds
 
 
 def test_retry_after_is_obeyed_until_the_deadline():
     """Also on a reused connection, after whose failure a node is usually asked again at once."""
-    master = CannedMaster()
-    with faulty_servers.Server(master) as server, Client(f"{server.port}@127.0.0.1") as client:
+    master = StubMaster()
+    with faulty_servers.StubServer(master) as server, Client(f"{server.port}@127.0.0.1") as client:
         client.checkout("X").checkin()
-        master.asked.clear()
+        master.request_log.clear()
         master.fault = lambda visit: visit.send(
             b"HTTP/1.1 429 No\r\nRetry-After: 3600\r\nContent-Length: 0\r\n\r\n"
         )
         with pytest.raises(NoServerReachable, match=r"429 Too Many Requests.*wait 3600 s"):
             client.checkout("X", timeout=1.5)
-    assert [method for _, method, _ in master.asked] == ["PUT"]
+    assert [method for _, method, _ in master.request_log] == ["PUT"]
 
 
 def test_settings_that_an_injected_transport_cannot_follow_are_reported(monkeypatch, caplog):
@@ -182,17 +182,19 @@ def test_truststore_reconnects_beside_a_frozen_handshake():
 
     def serve(visit):
         resumed.append(visit.sock.session_reused)
-        faulty_servers.says_close(visit)
+        faulty_servers.sends_connection_close(visit)
 
     with (
-        faulty_servers.Server(faulty_servers.is_silent) as frozen,
-        faulty_servers.Server(encrypted(good(), serve)) as server,
+        faulty_servers.StubServer(faulty_servers.never_responds) as frozen,
+        faulty_servers.StubServer(with_tls(trusted_server_context(), serve)) as server,
     ):
-        stalled = transport.exchange(call_to(frozen.port, answer_s=3600), ThreadWaker())
+        stalled = transport.exchange(
+            make_request(frozen.port, response_timeout_s=3600), ThreadWaker()
+        )
         stalled.advance(monotonic())
-        wait_until(lambda: frozen.visits, "the handshake has begun")
+        wait_until(lambda: frozen.connections, "the handshake has begun")
         for _ in range(3):
-            answered(transport, call_to(server.port, host="localhost"))
+            expect_response(transport, make_request(server.port, host="localhost"))
         stalled.cancel()
     assert resumed == [False] * 3
 
@@ -216,7 +218,7 @@ def test_certificate_errors_of_windows_and_macos_are_explained(codes, words, mon
         raise error
 
     monkeypatch.setattr(TlsHandshake, "wrap_socket", reject)
-    with faulty_servers.Server(faulty_servers.is_silent) as server:
+    with faulty_servers.StubServer(faulty_servers.never_responds) as server:
         for code in codes:
             assert words in refusal(server.port, tls=True), code
 

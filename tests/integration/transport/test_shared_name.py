@@ -11,16 +11,16 @@ import pytest
 from palclient import AsyncClient, Client, RetryPolicy, TriadUnavailable
 from tests.support.simulated.scripted_triad import problem_body
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.dns import define_host
-from tests.support.stubs.null_node import reply
-from tests.support.stubs.stub_master import CannedMaster
+from tests.support.stubs.dns import stub_dns_name
+from tests.support.stubs.null_node import build_response
+from tests.support.stubs.stub_master import StubMaster
 
 FIRST, SECOND, THIRD = "127.0.0.1", "127.0.0.2", "127.0.0.3"
 TIMEOUT_S = 30
 # Keeps a busy machine from causing extra requests.
 PATIENT = RetryPolicy(stagger_s=5)
-MASTER = CannedMaster()
-STATUS_RESPONSE = MASTER.answer(b"GET /v1/status HTTP/1.1\r\nHost: pool.test\r\n\r\n")
+MASTER = StubMaster()
+STATUS_RESPONSE = MASTER.respond(b"GET /v1/status HTTP/1.1\r\nHost: pool.test\r\n\r\n")
 MASTER_STATUS = json.loads(STATUS_RESPONSE.splitlines()[-1])
 TERM = MASTER_STATUS["term"]
 
@@ -37,18 +37,18 @@ def standby(role, *, takes_over=False, refusal="not-master", **overrides):
     def serve(visit):
         while request := visit.read_request():
             if request.startswith(b"GET /v1/status"):
-                visit.send(reply(b"200 OK", json.dumps(status)))
+                visit.send(build_response(b"200 OK", json.dumps(status)))
             elif is_master.is_set() or (takes_over and long_poll_header in request):
                 is_master.set()
-                visit.send(MASTER.answer(request))
+                visit.send(MASTER.respond(request))
             else:
-                visit.send(reply(b"%d Refused" % error["status"], json.dumps(error)))
+                visit.send(build_response(b"%d Refused" % error["status"], json.dumps(error)))
 
     return serve
 
 
 def frozen(visit):
-    visit.wait_end()
+    visit.wait_for_disconnect()
 
 
 @pytest.fixture
@@ -57,13 +57,13 @@ def start_pool(monkeypatch):
     with ExitStack() as stack:
 
         def start(behaviors):
-            define_host(monkeypatch, "pool.test", behaviors)
+            stub_dns_name(monkeypatch, "pool.test", behaviors)
             servers = {}
             port = 0
             for address, behavior in behaviors.items():
                 require_address(address)
                 if behavior is not None:
-                    server = faulty_servers.Server(behavior, host=address, port=port)
+                    server = faulty_servers.StubServer(behavior, host=address, port=port)
                     servers[address] = stack.enter_context(server)
                     port = server.port
             return f"{port}@pool.test", servers
@@ -105,7 +105,7 @@ def test_async_checkout_finds_master_at_last_address(pool):
 
 def test_new_connections_go_straight_to_master(start_pool):
     def respond_once(visit):
-        visit.send(MASTER.answer(visit.read_request()))
+        visit.send(MASTER.respond(visit.read_request()))
 
     servername, servers = start_pool({FIRST: standby("tertiary"), SECOND: respond_once})
     with Client(servername, retry=PATIENT) as client:
@@ -174,7 +174,7 @@ def test_triad_entry_uses_only_one_address(pool):
     port = servers[THIRD].port
     with Client(f"{entry},{port}@{THIRD},{port}@{FIRST}") as client:
         client.checkout("F", timeout=TIMEOUT_S).checkin()
-    assert not servers[SECOND].visits
+    assert not servers[SECOND].connections
 
 
 def test_proxy_uses_only_one_address(pool):
@@ -183,4 +183,4 @@ def test_proxy_uses_only_one_address(pool):
     with Client(servername, proxy=proxy) as client, pytest.raises(TriadUnavailable):
         client.usage(timeout=0)
     assert sum(b"/v1/usage" in request for request in servers[FIRST].requests) == 1
-    assert not servers[SECOND].visits
+    assert not servers[SECOND].connections

@@ -10,7 +10,7 @@ import pytest
 from fakeserver.http.ports import bind_socket
 from palclient import Client
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import CannedMaster
+from tests.support.stubs.stub_master import StubMaster
 
 
 def test_sockets_work_without_times_for_keep_alive(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -23,7 +23,7 @@ def test_sockets_work_without_times_for_keep_alive(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(socket.socket, "setsockopt", refuse)
     bind_socket("127.0.0.1", 0).close()
     with (
-        faulty_servers.Server(CannedMaster()) as server,
+        faulty_servers.StubServer(StubMaster()) as server,
         Client(f"{server.port}@127.0.0.1") as client,
     ):
         assert client.status().nodes[0].reachable

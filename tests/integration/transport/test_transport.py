@@ -29,13 +29,13 @@ from palclient.values import replace
 from tests.support import systems
 from tests.support.processes.children import wait_until
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.failed_responses import ENDINGS
+from tests.support.stubs.failed_responses import FAILURE_CASES
 from tests.support.transport.calls import (
-    LONG_S,
-    answered,
-    ask,
-    call_to,
-    failed,
+    LONG_TIMEOUT_S,
+    expect_failure,
+    expect_response,
+    make_request,
+    send_request,
 )
 
 SHORT_S = 0.4
@@ -106,19 +106,19 @@ def transport() -> Iterator[DefaultTransport]:
 
 
 @pytest.mark.parametrize(
-    "behave,outcome,words", ENDINGS, ids=[behave.__name__ for behave, _, _ in ENDINGS]
+    "behave,outcome,words", FAILURE_CASES, ids=[behave.__name__ for behave, _, _ in FAILURE_CASES]
 )
 @on_each_runner
 def test_each_invalid_reply_has_its_outcome_and_reason(
-    transport: DefaultTransport, behave: faulty_servers.Behaviour, outcome: FailureKind, words: str
+    transport: DefaultTransport, behave: faulty_servers.Behavior, outcome: FailureKind, words: str
 ) -> None:
     """Protocol page, "Problems", last row: an invalid reply is listed with its reason.
 
     Replies are limited to 4 MiB.
     """
-    faulty_servers.skip_if_unavailable(behave)
-    with faulty_servers.Server(behave) as server:
-        end = failed(transport, call_to(server.port))
+    faulty_servers.skip_if_unsupported(behave)
+    with faulty_servers.StubServer(behave) as server:
+        end = expect_failure(transport, make_request(server.port))
     assert end.request_id == 7
     assert end.kind == outcome
     assert end.sent is True
@@ -127,26 +127,26 @@ def test_each_invalid_reply_has_its_outcome_and_reason(
 
 
 SLOW = [
-    faulty_servers.is_silent,
-    faulty_servers.drips,
-    faulty_servers.drips_its_head,
-    faulty_servers.says_continue_for_ever,
+    faulty_servers.never_responds,
+    faulty_servers.sends_body_slowly,
+    faulty_servers.sends_headers_slowly,
+    faulty_servers.sends_endless_100_continue,
 ]
 
 
 @pytest.mark.parametrize("behave", SLOW, ids=[behave.__name__ for behave in SLOW])
 @on_each_runner
 def test_slow_bytes_do_not_extend_the_deadline(
-    transport: DefaultTransport, behave: faulty_servers.Behaviour
+    transport: DefaultTransport, behave: faulty_servers.Behavior
 ) -> None:
     """The read loop checks the deadline of the call.
 
     A byte from time to time does not extend it.
     """
-    with faulty_servers.Server(behave) as server:
-        for answer_s in GROWING_S:
-            call = call_to(server.port, answer_s=answer_s)
-            if (end := failed(transport, call)).sent:
+    with faulty_servers.StubServer(behave) as server:
+        for response_timeout_s in GROWING_S:
+            call = make_request(server.port, response_timeout_s=response_timeout_s)
+            if (end := expect_failure(transport, call)).sent:
                 break
     assert end.kind == FailureKind.TIMED_OUT
     assert end.sent is True
@@ -160,7 +160,7 @@ def test_a_refused_connection_has_the_systems_message_and_is_unsent(
 ) -> None:
     """Protocol page, "Who answers what": a request that was never sent may go to the next node."""
     with faulty_servers.closed_port() as port:
-        end = failed(transport, call_to(port))
+        end = expect_failure(transport, make_request(port))
     assert end.kind == FailureKind.REFUSED
     assert end.sent is False
     assert "errno" in end.detail
@@ -172,9 +172,9 @@ def test_a_node_that_drops_syns_is_abandoned_at_connect_by(
     transport: DefaultTransport,
 ) -> None:
     """Contract of a call: TIMED_OUT when it is not connected by ``connect_deadline``."""
-    with faulty_servers.deaf_port() as port:
-        call = call_to(port, connect_s=SHORT_S)
-        end = failed(transport, call)
+    with faulty_servers.blackholed_port() as port:
+        call = make_request(port, connect_timeout_s=SHORT_S)
+        end = expect_failure(transport, call)
     assert end.kind == FailureKind.TIMED_OUT
     assert end.sent is False
     assert call.connect_deadline <= end.now
@@ -184,23 +184,23 @@ def test_a_node_that_drops_syns_is_abandoned_at_connect_by(
 @pytest.mark.parametrize(
     "behave",
     [
-        faulty_servers.answers_in_chunks,
-        faulty_servers.answers_until_the_end,
-        faulty_servers.says_close,
-        faulty_servers.is_a_web_page,
-        faulty_servers.redirects,
+        faulty_servers.sends_chunked_body,
+        faulty_servers.sends_close_delimited_body,
+        faulty_servers.sends_connection_close,
+        faulty_servers.sends_html_page,
+        faulty_servers.sends_redirect,
     ],
 )
 @on_each_runner
 def test_any_complete_http_reply_is_returned(
-    transport: DefaultTransport, behave: faulty_servers.Behaviour
+    transport: DefaultTransport, behave: faulty_servers.Behavior
 ) -> None:
     """The transport checks only HTTP; the flow interprets the reply.
 
     Examples are a web page, a redirect, which is not followed, and an old server.
     """
-    with faulty_servers.Server(behave) as server:
-        end = answered(transport, call_to(server.port))
+    with faulty_servers.StubServer(behave) as server:
+        end = expect_response(transport, make_request(server.port))
         assert len(server.requests) == 1
     assert (end.status, end.content_type, end.body) in {
         (200, "", b'{"a":1}'),
@@ -216,39 +216,39 @@ def test_any_complete_http_reply_is_returned(
 
 def test_a_connection_is_reused(transport: DefaultTransport) -> None:
     """A checkout at a known master is one request if connected."""
-    with faulty_servers.Server(faulty_servers.answers) as server:
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         for _ in range(5):
-            assert answered(transport, call_to(server.port)).body == b'{"good":true}'
-        assert len(server.visits) == 1
+            assert expect_response(transport, make_request(server.port)).body == b'{"good":true}'
+        assert len(server.connections) == 1
         transport.drop_connections()
-        answered(transport, call_to(server.port))
-        assert len(server.visits) == 2
+        expect_response(transport, make_request(server.port))
+        assert len(server.connections) == 2
 
 
 def test_a_request_that_may_be_held_gets_a_new_connection(transport: DefaultTransport) -> None:
     """An idle one may be dead, and would look like a node that holds it."""
-    with faulty_servers.Server(faulty_servers.answers) as server:
-        answered(transport, call_to(server.port))
-        answered(transport, replace(call_to(server.port), is_long_poll=True))
-        assert len(server.visits) == 2
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
+        expect_response(transport, make_request(server.port))
+        expect_response(transport, replace(make_request(server.port), is_long_poll=True))
+        assert len(server.connections) == 2
 
 
 @pytest.mark.parametrize(
-    "behave", [faulty_servers.says_close, faulty_servers.answers_until_the_end]
+    "behave", [faulty_servers.sends_connection_close, faulty_servers.sends_close_delimited_body]
 )
 def test_a_connection_marked_close_is_not_reused(
-    transport: DefaultTransport, behave: faulty_servers.Behaviour
+    transport: DefaultTransport, behave: faulty_servers.Behavior
 ) -> None:
     """RFC 9112, 9.3: no request follows ``Connection: close`` or a reply in HTTP/1.0."""
-    with faulty_servers.Server(behave) as server:
-        answered(transport, call_to(server.port))
+    with faulty_servers.StubServer(behave) as server:
+        expect_response(transport, make_request(server.port))
         wait_closed(transport)
 
 
 def test_a_connection_idle_beyond_the_limit_is_not_reused(transport: DefaultTransport) -> None:
     """Some networks drop idle connections silently; a request on one would reach its deadline."""
-    with faulty_servers.Server(faulty_servers.answers) as server:
-        answered(transport, call_to(server.port))
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
+        expect_response(transport, make_request(server.port))
         key = ("127.0.0.1", server.port)
         assert transport.connections.acquire_idle(key, monotonic() + MAX_IDLE_S) is None
         wait_closed(transport)
@@ -260,11 +260,11 @@ def test_a_client_at_rest_keeps_one_connection(
     """Bounds: after a failover, clients must not keep connections to the former master."""
     stack = transport.connections
     with (
-        faulty_servers.Server(faulty_servers.answers) as one,
-        faulty_servers.Server(faulty_servers.answers) as other,
+        faulty_servers.StubServer(faulty_servers.responds_ok) as one,
+        faulty_servers.StubServer(faulty_servers.responds_ok) as other,
     ):
-        answered(transport, call_to(one.port))
-        answered(transport, call_to(other.port))
+        expect_response(transport, make_request(one.port))
+        expect_response(transport, make_request(other.port))
         warm = stack.acquire_idle(("127.0.0.1", other.port), monotonic())
         assert warm is not None
         stack.release(warm, monotonic() + SURPLUS_IDLE_TIMEOUT_S)
@@ -274,27 +274,27 @@ def test_a_client_at_rest_keeps_one_connection(
 @on_each_runner
 def test_a_request_after_close_leaves_no_connection_open(transport: DefaultTransport) -> None:
     """Closing a client gives up a pending checkout after the idle connections were closed."""
-    with faulty_servers.Server(faulty_servers.answers) as server:
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         transport.close()
-        answered(transport, call_to(server.port))
+        expect_response(transport, make_request(server.port))
         wait_closed(transport)
 
 
 def test_calls_that_may_be_held_leave_one_connection(transport):
     """Each needs a new one. If they added up, each failover would leave some at the standbys."""
-    with faulty_servers.Server(faulty_servers.answers) as server:
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         for _ in range(5):
-            answered(transport, replace(call_to(server.port), is_long_poll=True))
-        assert len(server.visits) == 5
+            expect_response(transport, replace(make_request(server.port), is_long_poll=True))
+        assert len(server.connections) == 5
         assert open_connections(transport) == 1
 
 
 def test_idle_connections_are_bounded_and_the_most_recent_is_reused(transport):
     """Here all are in use at once."""
-    with faulty_servers.Server(faulty_servers.answers) as server:
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         pool, key, used = transport.connections, ("127.0.0.1", server.port), []
         for _ in range(MAX_IDLE_PER_NODE + 3):
-            answered(transport, call_to(server.port))
+            expect_response(transport, make_request(server.port))
             used.append(pool.acquire_idle(key, monotonic()))
         now = monotonic()
         for each in used:
@@ -314,14 +314,14 @@ def test_a_busy_connection_is_closed_after_all_were_dropped(
     """
     are_dropped = threading.Event()
 
-    def answers_late(visit: faulty_servers.Visit) -> None:
+    def answers_late(visit: faulty_servers.StubConnection) -> None:
         while visit.read_request():
-            are_dropped.wait(LONG_S)
-            visit.send(faulty_servers.GOOD)
+            are_dropped.wait(LONG_TIMEOUT_S)
+            visit.send(faulty_servers.OK_RESPONSE)
 
-    with faulty_servers.Server(answers_late) as server:
-        exchange = transport.exchange(call_to(server.port), ThreadWaker())
-        advance_until(exchange, server.was_asked.is_set)
+    with faulty_servers.StubServer(answers_late) as server:
+        exchange = transport.exchange(make_request(server.port), ThreadWaker())
+        advance_until(exchange, server.request_received.is_set)
         transport.drop_connections()
         are_dropped.set()
         assert isinstance(advance_until(exchange, lambda: False), HttpResponse)
@@ -336,10 +336,10 @@ def test_a_closed_idle_connection_causes_no_failure(
 
     The request is sent again to the same node, and the failure does not count as an attempt.
     """
-    with faulty_servers.Server(faulty_servers.answers_once) as server:
+    with faulty_servers.StubServer(faulty_servers.responds_then_closes) as server:
         for _ in range(5):
-            answered(transport, call_to(server.port))
-        assert len(server.visits) == 5
+            expect_response(transport, make_request(server.port))
+        assert len(server.connections) == 5
 
 
 @on_each_runner
@@ -348,15 +348,15 @@ def test_a_request_that_breaks_a_reused_connection_is_repeated_on_a_new_one(
 ) -> None:
     """The same, but the server closes after it got the request."""
 
-    def breaks_at_the_second_request(visit: faulty_servers.Visit) -> None:
+    def breaks_at_the_second_request(visit: faulty_servers.StubConnection) -> None:
         visit.read_request()
-        visit.send(faulty_servers.GOOD)
+        visit.send(faulty_servers.OK_RESPONSE)
         visit.read_request()
 
-    with faulty_servers.Server(breaks_at_the_second_request) as server:
-        answered(transport, call_to(server.port))
-        second = answered(transport, call_to(server.port))
-        assert len(server.visits) == 2
+    with faulty_servers.StubServer(breaks_at_the_second_request) as server:
+        expect_response(transport, make_request(server.port))
+        second = expect_response(transport, make_request(server.port))
+        assert len(server.connections) == 2
         assert len(server.requests) == 3
     assert second.body == b'{"good":true}'
 
@@ -369,24 +369,24 @@ def test_a_request_sent_on_a_broken_connection_stays_sent_after_a_refusal(
 
     def serve_one(listener: socket.socket) -> None:
         sock, _ = listener.accept()
-        visit = faulty_servers.Visit(sock, idle_server, 0)
+        visit = faulty_servers.StubConnection(sock, idle_server, 0)
         visit.read_request()
-        visit.send(faulty_servers.GOOD)
+        visit.send(faulty_servers.OK_RESPONSE)
         visit.read_request()
         listener.close()
         visit.reset()
         served.set()
 
-    idle_server = faulty_servers.Server(faulty_servers.is_silent)  # only records the visit
+    idle_server = faulty_servers.StubServer(faulty_servers.never_responds)  # only records the visit
     with idle_server:
         listener = socket.create_server(("127.0.0.1", 0))
         port = listener.getsockname()[1]
         thread = threading.Thread(target=serve_one, args=(listener,))
         thread.start()
-        answered(transport, call_to(port))
-        end = failed(transport, call_to(port))
-        assert served.wait(LONG_S)
-        thread.join(LONG_S)
+        expect_response(transport, make_request(port))
+        end = expect_failure(transport, make_request(port))
+        assert served.wait(LONG_TIMEOUT_S)
+        thread.join(LONG_TIMEOUT_S)
     assert end.kind == FailureKind.REFUSED
     assert end.sent is True
 
@@ -399,9 +399,9 @@ def test_bytes_after_a_reply_are_not_the_next_reply(
 
     That request may concern another lease.
     """
-    with faulty_servers.Server(faulty_servers.answers_twice) as server:
+    with faulty_servers.StubServer(faulty_servers.responds_twice) as server:
         for _ in range(3):
-            assert answered(transport, call_to(server.port)).body == b'{"good":true}'
+            assert expect_response(transport, make_request(server.port)).body == b'{"good":true}'
 
 
 @on_each_runner
@@ -411,35 +411,35 @@ def test_bytes_received_while_idle_are_not_the_next_reply(
     """The same, but the second reply arrives later."""
     is_idle = threading.Event()
 
-    def answers_again_later(visit: faulty_servers.Visit) -> None:
+    def answers_again_later(visit: faulty_servers.StubConnection) -> None:
         visit.read_request()
-        visit.send(faulty_servers.GOOD)
-        is_idle.wait(LONG_S)
-        visit.send(faulty_servers.GOOD.replace(b"true", b"null"))
-        visit.wait_end()
+        visit.send(faulty_servers.OK_RESPONSE)
+        is_idle.wait(LONG_TIMEOUT_S)
+        visit.send(faulty_servers.OK_RESPONSE.replace(b"true", b"null"))
+        visit.wait_for_disconnect()
 
-    with faulty_servers.Server(answers_again_later) as server:
-        answered(transport, call_to(server.port))
+    with faulty_servers.StubServer(answers_again_later) as server:
+        expect_response(transport, make_request(server.port))
         [idle] = transport.connections._all
         is_idle.set()
-        select.select([idle.sock], [], [], LONG_S)
-        assert answered(transport, call_to(server.port)).body == b'{"good":true}'
-        assert len(server.visits) == 2
+        select.select([idle.sock], [], [], LONG_TIMEOUT_S)
+        assert expect_response(transport, make_request(server.port)).body == b'{"good":true}'
+        assert len(server.connections) == 2
 
 
 @pytest.mark.parametrize(
-    "beyond", [b"H", b"\r\n", faulty_servers.GOOD[:-3]], ids=["H", "CRLF", "head"]
+    "beyond", [b"H", b"\r\n", faulty_servers.OK_RESPONSE[:-3]], ids=["H", "CRLF", "head"]
 )
 def test_a_fragment_after_a_reply_does_not_spoil_the_next(transport, beyond):
     """Bytes read together with the reply are no longer in the socket."""
 
     def says_more(visit):
         while visit.read_request():
-            visit.send(faulty_servers.GOOD + beyond)
+            visit.send(faulty_servers.OK_RESPONSE + beyond)
 
-    with faulty_servers.Server(says_more) as server:
+    with faulty_servers.StubServer(says_more) as server:
         for _ in range(3):
-            assert answered(transport, call_to(server.port)).body == b'{"good":true}'
+            assert expect_response(transport, make_request(server.port)).body == b'{"good":true}'
 
 
 def test_a_request_without_a_reply_on_a_reused_connection_is_not_repeated(
@@ -450,19 +450,21 @@ def test_a_request_without_a_reply_on_a_reused_connection_is_not_repeated(
     A node that hangs has received the request, and the deadline has passed.
     """
 
-    def answers_then_hangs(visit: faulty_servers.Visit) -> None:
+    def answers_then_hangs(visit: faulty_servers.StubConnection) -> None:
         visit.read_request()
-        visit.send(faulty_servers.GOOD)
+        visit.send(faulty_servers.OK_RESPONSE)
         visit.read_request()
-        visit.wait_end()
+        visit.wait_for_disconnect()
 
-    for answer_s in GROWING_S:
-        with faulty_servers.Server(answers_then_hangs) as server:
-            answered(transport, call_to(server.port))
-            end = failed(transport, call_to(server.port, answer_s=answer_s))
+    for response_timeout_s in GROWING_S:
+        with faulty_servers.StubServer(answers_then_hangs) as server:
+            expect_response(transport, make_request(server.port))
+            end = expect_failure(
+                transport, make_request(server.port, response_timeout_s=response_timeout_s)
+            )
         if end.sent:
             break
-    assert len(server.visits) == 1
+    assert len(server.connections) == 1
     assert end.kind == FailureKind.TIMED_OUT
     assert end.sent is True
     assert end.detail.startswith("no response within")
@@ -472,49 +474,54 @@ def test_a_request_without_a_reply_on_a_reused_connection_is_not_repeated(
 def test_a_thousand_exchanges_leak_nothing() -> None:
     """Bounds: one connection serves all calls; no descriptor and no object leaks."""
     transport = DefaultTransport()
-    with faulty_servers.Server(faulty_servers.answers) as server:
-        answered(transport, call_to(server.port))
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
+        expect_response(transport, make_request(server.port))
         gc.collect()
         descriptors, objects = open_descriptors(), len(gc.get_objects())
         for _ in range(1000):
-            answered(transport, call_to(server.port))
+            expect_response(transport, make_request(server.port))
         gc.collect()
         server.requests.clear()
         assert open_descriptors() == descriptors
         assert len(gc.get_objects()) - objects < 100
-        assert len(server.visits) == 1
+        assert len(server.connections) == 1
     transport.close()
     wait_closed(transport)
 
 
 @needs_descriptors
 @pytest.mark.parametrize(
-    "behave", [faulty_servers.is_silent, faulty_servers.drips, faulty_servers.never_stops]
+    "behave",
+    [
+        faulty_servers.never_responds,
+        faulty_servers.sends_body_slowly,
+        faulty_servers.sends_endless_body,
+    ],
 )
 def test_a_cancelled_call_closes_its_connection(
-    transport: DefaultTransport, behave: faulty_servers.Behaviour
+    transport: DefaultTransport, behave: faulty_servers.Behavior
 ) -> None:
     """Protocol page, Parking: a server drops a parked request when its connection closes."""
     before = open_descriptors()
-    with faulty_servers.Server(behave) as server:
-        exchange = transport.exchange(call_to(server.port), ThreadWaker())
-        advance_until(exchange, server.was_asked.is_set)
+    with faulty_servers.StubServer(behave) as server:
+        exchange = transport.exchange(make_request(server.port), ThreadWaker())
+        advance_until(exchange, server.request_received.is_set)
         exchange.cancel()
         wait_closed(transport)
-        if behave is faulty_servers.is_silent:
-            assert server.saw_end.wait(LONG_S)
+        if behave is faulty_servers.never_responds:
+            assert server.client_disconnected.wait(LONG_TIMEOUT_S)
     assert open_descriptors() == before
 
 
 def test_calls_on_one_thread_do_not_wait_for_each_other(transport: DefaultTransport) -> None:
     """Run two exchanges in parallel: the second ends while the first is still open."""
     with (
-        faulty_servers.Server(faulty_servers.is_silent) as silent,
-        faulty_servers.Server(faulty_servers.answers) as good,
+        faulty_servers.StubServer(faulty_servers.never_responds) as silent,
+        faulty_servers.StubServer(faulty_servers.responds_ok) as good,
     ):
-        first = transport.exchange(call_to(silent.port), ThreadWaker())
-        advance_until(first, silent.was_asked.is_set)
-        assert answered(transport, call_to(good.port)).status == 200
+        first = transport.exchange(make_request(silent.port), ThreadWaker())
+        advance_until(first, silent.request_received.is_set)
+        assert expect_response(transport, make_request(good.port)).status == 200
         assert first.advance(monotonic()) is None
         first.cancel()
 
@@ -528,13 +535,13 @@ def test_a_name_lookup_that_hangs_is_abandoned_at_the_deadline() -> None:
     gate = threading.Event()
 
     def hangs(_host: str, _flags: int) -> tuple[Address, ...]:
-        gate.wait(LONG_S)
+        gate.wait(LONG_TIMEOUT_S)
         raise OSError(0, "released at the end of the test")
 
     transport = DefaultTransport(resolve=hangs)
-    for connect_s in GROWING_S:
-        call = call_to(27000, host="lic1.example", connect_s=connect_s)
-        if "no time was left" not in (end := failed(transport, call)).detail:
+    for connect_timeout_s in GROWING_S:
+        call = make_request(27000, host="lic1.example", connect_timeout_s=connect_timeout_s)
+        if "no time was left" not in (end := expect_failure(transport, call)).detail:
             break
     gate.set()
     assert end.kind == FailureKind.TIMED_OUT
@@ -549,7 +556,7 @@ def test_a_finished_lookup_ends_the_wait_of_all_its_callers() -> None:
 
     def waits(host: str, _flags: int) -> tuple[Address, ...]:
         asked.append(host)
-        gate.wait(LONG_S)
+        gate.wait(LONG_TIMEOUT_S)
         return ((socket.AF_INET, ("127.0.0.1", 0)),)
 
     names = CachingResolver(waits)
@@ -574,7 +581,9 @@ def test_an_unknown_name_has_the_resolvers_message() -> None:
     def finds_no_name(_host: str, _flags: int) -> tuple[Address, ...]:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
-    end = failed(DefaultTransport(resolve=finds_no_name), call_to(27000, host="lic1.example"))
+    end = expect_failure(
+        DefaultTransport(resolve=finds_no_name), make_request(27000, host="lic1.example")
+    )
     assert end.kind == FailureKind.NAME_UNKNOWN
     assert end.sent is False
     assert end.detail == "lic1.example: Name or service not known"
@@ -589,9 +598,11 @@ def test_an_unexpected_resolver_error_ends_the_lookup() -> None:
     reported = threading.Semaphore(0)
     threading.excepthook, hook = lambda _: reported.release(), threading.excepthook
     try:
-        end = failed(DefaultTransport(resolve=breaks), call_to(27000, host="lic1.example"))
+        end = expect_failure(
+            DefaultTransport(resolve=breaks), make_request(27000, host="lic1.example")
+        )
         # One for each address family.
-        assert all(reported.acquire(timeout=LONG_S) for _ in range(2))
+        assert all(reported.acquire(timeout=LONG_TIMEOUT_S) for _ in range(2))
     finally:
         threading.excepthook = hook
     assert end.kind is FailureKind.NAME_UNKNOWN
@@ -606,30 +617,32 @@ def test_an_invalid_name_is_reported_as_unknown(host: str) -> None:
         raise AssertionError("not a bad name")
 
     assert (
-        failed(DefaultTransport(resolve=strict), call_to(27000, host=host)).kind
+        expect_failure(DefaultTransport(resolve=strict), make_request(27000, host=host)).kind
         is FailureKind.NAME_UNKNOWN
     )
 
 
 def test_known_addresses_are_used_while_the_resolver_is_slow(monkeypatch) -> None:
     """Use the last working addresses while the resolver is slow."""
-    monkeypatch.setattr("palclient.transport.resolver.CACHE_TTL_S", LONG_S)
+    monkeypatch.setattr("palclient.transport.resolver.CACHE_TTL_S", LONG_TIMEOUT_S)
     gate, asked = threading.Event(), []
 
     def slower_each_time(host: str, _flags: int) -> tuple[Address, ...]:
         asked.append(host)
         if len(asked) > 2:
-            gate.wait(LONG_S)
+            gate.wait(LONG_TIMEOUT_S)
         return ((socket.AF_INET, ("127.0.0.1", 0)),)
 
     transport = DefaultTransport(resolve=slower_each_time)
-    with faulty_servers.Server(faulty_servers.says_close) as server:
-        answered(transport, call_to(server.port, host="lic1.example"))
+    with faulty_servers.StubServer(faulty_servers.sends_connection_close) as server:
+        expect_response(transport, make_request(server.port, host="lic1.example"))
         wait_until(lambda: not transport.resolver._running, "both address families are looked up")
-        answered(transport, call_to(server.port, host="lic1.example"))  # fresh, so no second lookup
+        expect_response(
+            transport, make_request(server.port, host="lic1.example")
+        )  # fresh, so no second lookup
         assert len(asked) == 2
         transport.resolver.expire("lic1.example")
-        answered(transport, call_to(server.port, host="lic1.example"))
+        expect_response(transport, make_request(server.port, host="lic1.example"))
         wait_until(lambda: len(asked) == 4, "the name is looked up again")
         assert transport.resolver._running["lic1.example"].running == 2
     gate.set()
@@ -640,12 +653,12 @@ def test_addresses_are_tried_in_turn_and_the_working_one_first_next_time() -> No
     """An address that refuses costs one round trip, once."""
     good, bad = (socket.AF_INET, ("127.0.0.1", 0)), (socket.AF_INET, ("127.0.0.2", 0))
     transport = DefaultTransport(resolve=lambda _host, _flags: (bad, good))
-    with faulty_servers.Server(faulty_servers.says_close) as server:
-        answered(transport, call_to(server.port, host="lic1.example"))
+    with faulty_servers.StubServer(faulty_servers.sends_connection_close) as server:
+        expect_response(transport, make_request(server.port, host="lic1.example"))
         assert transport.resolver.get_cached("lic1.example") == (good, bad)
-        answered(transport, call_to(server.port, host="lic1.example"))
-        assert len(server.visits) == 2
-    end = failed(transport, call_to(server.port, host="lic1.example"))
+        expect_response(transport, make_request(server.port, host="lic1.example"))
+        assert len(server.connections) == 2
+    end = expect_failure(transport, make_request(server.port, host="lic1.example"))
     assert end.kind is FailureKind.REFUSED
     assert end.detail.startswith("127.0.0.1: ")
     assert "; 127.0.0.2: " in end.detail
@@ -662,7 +675,7 @@ def test_a_refusal_outranks_other_failures(monkeypatch) -> None:
     for order in ((refuses, unreachable), (unreachable, refuses)):
         transport = DefaultTransport(resolve=resolve_to(order))
         with faulty_servers.closed_port() as port:
-            end = failed(transport, call_to(port, host="lic1.example"))
+            end = expect_failure(transport, make_request(port, host="lic1.example"))
         assert end.kind == FailureKind.REFUSED
         assert end.sent is False
         assert "127.0.0.2: " in end.detail
@@ -675,12 +688,12 @@ def test_addresses_of_one_family_do_not_wait_for_those_of_the_other() -> None:
 
         def resolves_one(_host: str, family: int) -> tuple[Address, ...]:
             if family == silent:  # noqa: B023 - called before the next turn
-                gate.wait(LONG_S)  # noqa: B023
+                gate.wait(LONG_TIMEOUT_S)  # noqa: B023
             return ((socket.AF_INET, ("127.0.0.1", 0)),)
 
         transport = DefaultTransport(resolve=resolves_one)
-        with faulty_servers.Server(faulty_servers.answers) as server:
-            answered(transport, call_to(server.port, host="lic1.example"))
+        with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
+            expect_response(transport, make_request(server.port, host="lic1.example"))
             assert transport.resolver._running["lic1.example"].running == 1
         gate.set()
         transport.close()
@@ -691,12 +704,14 @@ def test_a_good_address_behind_many_dead_ones_is_reached() -> None:
     """RFC 8305, 5: a few addresses at a time, so that all have their turn in one attempt."""
     hosts = [f"127.0.0.{number}" for number in range(2, 12)]
     addresses = tuple((socket.AF_INET, (host, 0)) for host in (*hosts, "127.0.0.1"))
-    with faulty_servers.Server(faulty_servers.answers) as server, ExitStack() as dead:
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server, ExitStack() as dead:
         for host in hosts:
-            dead.enter_context(faulty_servers.deaf_port(host, server.port))
+            dead.enter_context(faulty_servers.blackholed_port(host, server.port))
         for _ in range(5):  # a stall of this machine may take the last turn
             with closing(DefaultTransport(resolve=resolve_to(addresses))) as transport:
-                end = ask(transport, call_to(server.port, host="lic1.example", connect_s=2.0))
+                end = send_request(
+                    transport, make_request(server.port, host="lic1.example", connect_timeout_s=2.0)
+                )
             if isinstance(end, HttpResponse):
                 break
     assert isinstance(end, HttpResponse), end
@@ -710,8 +725,10 @@ def test_the_address_that_had_the_least_time_is_tried_first_next_time() -> None:
     transport = DefaultTransport(resolve=resolve_to(addresses))
     with faulty_servers.closed_port() as port, ExitStack() as dead:
         for _, (host, _) in addresses:
-            dead.enter_context(faulty_servers.deaf_port(host, port))
-        end = failed(transport, call_to(port, host="lic1.example", connect_s=2.0))
+            dead.enter_context(faulty_servers.blackholed_port(host, port))
+        end = expect_failure(
+            transport, make_request(port, host="lic1.example", connect_timeout_s=2.0)
+        )
         assert end.kind is FailureKind.TIMED_OUT
         assert transport.resolver.get_cached("lic1.example") == (addresses[-1], *addresses[:-1])
     transport.close()
@@ -723,14 +740,14 @@ def test_a_silent_first_address_does_not_use_up_the_connect_time() -> None:
     bad, good = (socket.AF_INET, ("127.0.0.2", 0)), (socket.AF_INET, ("127.0.0.1", 0))
     transport = DefaultTransport(resolve=lambda _host, _flags: (bad, good))
     with (
-        faulty_servers.Server(faulty_servers.answers) as server,
-        faulty_servers.deaf_port("127.0.0.2", server.port),
+        faulty_servers.StubServer(faulty_servers.responds_ok) as server,
+        faulty_servers.blackholed_port("127.0.0.2", server.port),
     ):
-        call = call_to(
+        call = make_request(
             server.port,
             host="lic1.example",
         )
-        assert answered(transport, call).status == 200
+        assert expect_response(transport, call).status == 200
     transport.close()
 
 
@@ -747,7 +764,7 @@ def test_a_self_connection_is_detected() -> None:
         sock.connect(("127.0.0.1", port))
         assert is_self_connected(sock)
     with (
-        faulty_servers.Server(faulty_servers.is_silent) as server,
+        faulty_servers.StubServer(faulty_servers.never_responds) as server,
         socket.create_connection(("127.0.0.1", server.port)) as sock,
     ):
         assert not is_self_connected(sock)
@@ -757,11 +774,11 @@ def test_a_self_connection_is_detected() -> None:
 def test_ipv6_works_and_is_written_in_brackets(transport: DefaultTransport) -> None:
     """RFC 9110, 7.2: the Host header has an IPv6 address in brackets."""
     try:
-        server = faulty_servers.Server(faulty_servers.answers, host="::1")
+        server = faulty_servers.StubServer(faulty_servers.responds_ok, host="::1")
     except OSError:
         pytest.skip("this machine has no ::1")
     with server:
-        answered(transport, call_to(server.port, host="::1"))
+        expect_response(transport, make_request(server.port, host="::1"))
         assert f"Host: [::1]:{server.port}\r\n".encode() in server.requests[0]
 
 
@@ -776,9 +793,9 @@ def test_the_request_has_only_the_required_headers(transport) -> None:
         body=b"{}",
         headers=(("After-Term", "7"),),
     )
-    with faulty_servers.Server(faulty_servers.answers) as server:
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         for each in (request, GET, HttpRequest(method="POST", target="/v1/returns")):
-            answered(transport, call_to(server.port, each))
+            expect_response(transport, make_request(server.port, each))
     put, get, post = server.requests
     assert put.split(b"\r\n") == [
         b"PUT /v1/checkouts/x HTTP/1.1",
@@ -803,16 +820,18 @@ def test_the_user_agent_contains_the_version() -> None:
 
 def test_non_ascii_hosts_and_link_local_zones_are_encoded() -> None:
     """RFC 5890 for names; RFC 6874: a zone is valid on this machine only."""
-    assert format_authority(call_to(1, host="lizenz\u00e9.example")) == "xn--lizenz-gva.example:1"
-    assert format_authority(call_to(1, host="fe80::1%eth0")) == "[fe80::1]:1"
+    assert (
+        format_authority(make_request(1, host="lizenz\u00e9.example")) == "xn--lizenz-gva.example:1"
+    )
+    assert format_authority(make_request(1, host="fe80::1%eth0")) == "[fe80::1]:1"
 
 
 @pytest.mark.parametrize("target", ["/a\r\nX: y", "/a\nX: y", "/a\rb"])
 def test_a_line_break_cannot_be_injected_into_the_head(transport, target: str) -> None:
     """RFC 9112, 11.1: a line break in a header value would start another request."""
-    with faulty_servers.Server(faulty_servers.answers) as server:
-        assert not failed(
-            transport, call_to(server.port, HttpRequest(method="GET", target=target))
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
+        assert not expect_failure(
+            transport, make_request(server.port, HttpRequest(method="GET", target=target))
         ).sent
     assert not server.requests
 
@@ -822,10 +841,10 @@ def test_a_request_larger_than_the_socket_buffers_is_sent_completely(
 ) -> None:
     """Requests have at most 64 KiB; the system may accept them in parts."""
     body = b"x" * 8_000_000
-    with faulty_servers.Server(faulty_servers.answers) as server:
-        answered(
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
+        expect_response(
             transport,
-            call_to(server.port, HttpRequest(method="POST", target="/v1/returns", body=body)),
+            make_request(server.port, HttpRequest(method="POST", target="/v1/returns", body=body)),
         )
         assert server.requests[0].endswith(body)
 
@@ -839,8 +858,8 @@ def test_a_forked_child_does_not_touch_its_parents_connection(
     transport: DefaultTransport,
 ) -> None:
     """After fork, the child neither uses nor shuts down a socket."""
-    with faulty_servers.Server(faulty_servers.answers) as server:
-        answered(transport, call_to(server.port))
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
+        expect_response(transport, make_request(server.port))
         pid = os.fork()
         if pid == 0:
             with_status = 1
@@ -848,14 +867,18 @@ def test_a_forked_child_does_not_touch_its_parents_connection(
                 transport.after_fork()
                 with_status = int(
                     open_connections(transport) != 0
-                    or not isinstance(ask(transport, call_to(server.port)), HttpResponse)
+                    or not isinstance(
+                        send_request(transport, make_request(server.port)), HttpResponse
+                    )
                 )
                 transport.close()
             finally:
                 os._exit(with_status)
         assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
-        answered(transport, call_to(server.port))
-        assert len(server.visits) == 2, "the child's own, and the parent's first one, still good"
+        expect_response(transport, make_request(server.port))
+        assert len(server.connections) == 2, (
+            "the child's own, and the parent's first one, still good"
+        )
 
 
 def test_the_clock_is_monotonic() -> None:

@@ -26,8 +26,13 @@ from palclient.transport.signed import VerifiedExchange
 from tests.support import systems
 from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.null_node import reply
-from tests.support.transport.calls import answered, ask, call_to, failed
+from tests.support.stubs.null_node import build_response
+from tests.support.transport.calls import (
+    expect_failure,
+    expect_response,
+    make_request,
+    send_request,
+)
 
 HOST = "lic1.example"
 V4, OTHER_V4 = (socket.AF_INET, ("127.0.0.1", 0)), (socket.AF_INET, ("127.0.0.2", 0))
@@ -89,8 +94,8 @@ def always(answer):
 
 def start_two(stack, first):
     """Return a server that always answers ``first``, and a good one at the other address."""
-    old = stack.enter_context(faulty_servers.Server(always(first)))
-    new = faulty_servers.Server(faulty_servers.answers, host="127.0.0.2", port=old.port)
+    old = stack.enter_context(faulty_servers.StubServer(always(first)))
+    new = faulty_servers.StubServer(faulty_servers.responds_ok, host="127.0.0.2", port=old.port)
     return old, stack.enter_context(new)
 
 
@@ -102,11 +107,11 @@ def connect(stack, *arguments):
 
 OF_A_SERVER = '{"node": "n", "role": "primary", "cluster": "c", "term": 1, "features": []}'
 STRANGERS = {
-    "page": reply(b"200 OK", "<html>"),
-    "json": reply(b"200 OK", '{"node": "n", "cluster": "c", "term": 1, "features": 7}'),
-    "gateway": reply(b"502 Bad Gateway", "<html>"),
+    "page": build_response(b"200 OK", "<html>"),
+    "json": build_response(b"200 OK", '{"node": "n", "cluster": "c", "term": 1, "features": 7}'),
+    "gateway": build_response(b"502 Bad Gateway", "<html>"),
     "ssh": b"SSH-2.0-OpenSSH\r\n",
-    "unsigned": reply(b"200 OK", OF_A_SERVER),
+    "unsigned": build_response(b"200 OK", OF_A_SERVER),
 }
 
 
@@ -141,10 +146,10 @@ def test_after_a_stranger_the_name_is_looked_up_for_a_new_connection(
 
 def test_a_disowned_connection_is_not_kept_by_a_call_that_has_taken_it_meanwhile(stack):
     server, transport = (
-        stack.enter_context(faulty_servers.Server(faulty_servers.answers)),
+        stack.enter_context(faulty_servers.StubServer(faulty_servers.responds_ok)),
         connect(stack),
     )
-    answer, key = answered(transport, call_to(server.port)), ("127.0.0.1", server.port)
+    answer, key = expect_response(transport, make_request(server.port)), ("127.0.0.1", server.port)
     taken = transport.connections.acquire_idle(key, monotonic())
     answer.discard_connection()
     transport.connections.release(taken, monotonic())
@@ -169,14 +174,14 @@ def test_a_server_of_the_publisher_that_lacks_a_feature_keeps_its_connection():
 @pytest.mark.parametrize("is_renewal, idle_s, count", [(0, 29, 1), (0, 31, 2), (1, 31, 1)])
 def test_only_renewals_use_a_connection_that_was_long_idle(stack, clock, is_renewal, idle_s, count):
     server, transport = (
-        stack.enter_context(faulty_servers.Server(faulty_servers.answers)),
+        stack.enter_context(faulty_servers.StubServer(faulty_servers.responds_ok)),
         connect(stack),
     )
     stack.callback(is_urgent.reset, is_urgent.set(bool(is_renewal)))
-    answered(transport, call_to(server.port))
+    expect_response(transport, make_request(server.port))
     clock.now += idle_s
-    answered(transport, call_to(server.port, answer_s=100))
-    assert len(server.visits) == count
+    expect_response(transport, make_request(server.port, response_timeout_s=100))
+    assert len(server.connections) == count
 
 
 # --- refusals ---
@@ -185,11 +190,11 @@ def test_only_renewals_use_a_connection_that_was_long_idle(stack, clock, is_rene
 @needs_addresses
 @pytest.mark.parametrize("status, then", [(400, [200, 200]), (500, [500, 200]), (200, [200, 200])])
 def test_a_refusal_shows_that_the_name_has_moved(stack, names, clock, status, then):
-    old, new = start_two(stack, reply(b"%d -" % status, "{}"))
+    old, new = start_two(stack, build_response(b"%d -" % status, "{}"))
     transport = connect(stack, names)
 
     def ask_for_status():
-        return answered(transport, call_to(old.port, host=HOST)).status
+        return expect_response(transport, make_request(old.port, host=HOST)).status
 
     assert ask_for_status() == status
     names.addresses = (OTHER_V4,)
@@ -205,13 +210,13 @@ def test_a_refusal_shows_that_the_name_has_moved(stack, names, clock, status, th
 def test_a_refusal_is_not_repeated_while_the_name_stays_or_is_unknown(
     stack, names, clock, addresses
 ):
-    server = stack.enter_context(faulty_servers.Server(always(reply(b"409 -", "{}"))))
+    server = stack.enter_context(faulty_servers.StubServer(always(build_response(b"409 -", "{}"))))
     transport = connect(stack, names)
     for _ in range(4):
-        assert answered(transport, call_to(server.port, host=HOST)).status == 409
+        assert expect_response(transport, make_request(server.port, host=HOST)).status == 409
         names.addresses = addresses
         clock.now += network.DNS_CHECK_INTERVAL_S / 2
-    assert len(server.visits) == 1
+    assert len(server.connections) == 1
     assert len(server.requests) == 4
     assert names.asked == 2
 
@@ -243,12 +248,14 @@ def test_ipv4_comes_first_and_a_preference_ends(names, clock):
     assert cache.get_cached(HOST) == (V4, V6)
 
 
-@pytest.mark.parametrize("connect_s, wait_s", [(5.0, resolver.IPV4_WAIT_S), (0.4, 0.2)])
-def test_ipv6_that_is_found_first_waits_for_ipv4(monkeypatch, clock, connect_s, wait_s):
+@pytest.mark.parametrize("connect_timeout_s, wait_s", [(5.0, resolver.IPV4_WAIT_S), (0.4, 0.2)])
+def test_ipv6_that_is_found_first_waits_for_ipv4(monkeypatch, clock, connect_timeout_s, wait_s):
     pending = []
     monkeypatch.setattr(resolver, "start_thread", lambda look_up, _name: pending.append(look_up))
     cache, now = CachingResolver(NameServer(V6, V4)), clock.now
-    search = partial(PendingAddressLookup, HOST, cache, Mock(), now=now, deadline=now + connect_s)
+    search = partial(
+        PendingAddressLookup, HOST, cache, Mock(), now=now, deadline=now + connect_timeout_s
+    )
     first = search()
     assert first.addresses(now) == ()
     pending.pop()()
@@ -263,7 +270,7 @@ def test_an_outage_does_not_change_the_family(stack, names, monkeypatch):
     names.addresses = (V4, V6)
     monkeypatch.setattr(socket, "create_connection", Mock(side_effect=TimeoutError))
     transport = connect(stack, names)
-    assert "::1" in failed(transport, call_to(1, host=HOST)).detail
+    assert "::1" in expect_failure(transport, make_request(1, host=HOST)).detail
     assert transport.resolver.get_cached(HOST) == (V4, V6)
 
 
@@ -278,18 +285,22 @@ def secure_server(stack):
 
     def behave(visit):
         with context.wrap_socket(visit.sock.dup(), server_side=True) as secured:
-            faulty_servers.says_close(faulty_servers.Visit(secured, visit.server, 0))
+            faulty_servers.sends_connection_close(
+                faulty_servers.StubConnection(secured, visit.server, 0)
+            )
 
-    return stack.enter_context(faulty_servers.Server(behave)).port, authority
+    return stack.enter_context(faulty_servers.StubServer(behave)).port, authority
 
 
 def test_a_new_transport_reads_the_ca_file_again(stack, secure_server, tmp_path):
     (port, authority), path = secure_server, str(tmp_path / "ca.pem")
     trustme.CA().cert_pem.write_to_path(path)
     first = connect(stack, resolver.resolve_host, tls.TlsTrustStore(path))
-    assert failed(first, call_to(port)).kind is FailureKind.NOT_TRUSTED
+    assert expect_failure(first, make_request(port)).kind is FailureKind.NOT_TRUSTED
     authority.cert_pem.write_to_path(path)
-    assert answered(connect(stack, resolver.resolve_host, tls.TlsTrustStore(path)), call_to(port))
+    assert expect_response(
+        connect(stack, resolver.resolve_host, tls.TlsTrustStore(path)), make_request(port)
+    )
 
 
 @systems.needs_linux("the system's certificates in SSL_CERT_FILE")
@@ -305,12 +316,12 @@ def test_the_certificates_of_the_system_are_read_again_after_a_failure(
     ends = []
     for passed_s in (0, 0, tls.RELOAD_INTERVAL_S + 0.1, 0):
         clock.now += passed_s
-        ends.append(isinstance(ask(transport, call_to(port)), HttpResponse))
+        ends.append(isinstance(send_request(transport, make_request(port)), HttpResponse))
     assert ends == [False, False, False, True]
     # The session of the former certificates must not be offered with the new ones.
     clock.now += tls.RELOAD_INTERVAL_S + 0.1
     trust.reload_system_store()
-    assert answered(transport, call_to(port))
+    assert expect_response(transport, make_request(port))
 
 
 # --- proxies ---
@@ -318,8 +329,8 @@ def test_the_certificates_of_the_system_are_read_again_after_a_failure(
 
 @pytest.mark.parametrize("before", ["none", "dead", "gateway"])
 def test_the_proxy_of_the_system_is_read_again_after_a_failure(stack, monkeypatch, clock, before):
-    good = stack.enter_context(faulty_servers.Server(faulty_servers.answers))
-    gateway = stack.enter_context(faulty_servers.Server(always(STRANGERS["gateway"])))
+    good = stack.enter_context(faulty_servers.StubServer(faulty_servers.responds_ok))
+    gateway = stack.enter_context(faulty_servers.StubServer(always(STRANGERS["gateway"])))
     dead = stack.enter_context(faulty_servers.closed_port())
     ports = {"dead": dead, "gateway": gateway.port}
     setting = {"http": f"127.0.0.1:{ports[before]}"} if before in ports else {}
@@ -331,27 +342,27 @@ def test_the_proxy_of_the_system_is_read_again_after_a_failure(stack, monkeypatc
     ):
         monkeypatch.setattr(urllib.request, name, stand_in, raising=False)
     transport = connect(stack, resolver.resolve_host, None, proxies.find_system_proxies("http"))
-    assert failed(transport, call_to(dead))
+    assert expect_failure(transport, make_request(dead))
     setting["http"] = "socks://unusable"
     clock.now += proxies.RELOAD_INTERVAL_S + 0.1
-    assert failed(transport, call_to(dead))
+    assert expect_failure(transport, make_request(dead))
     setting["http"] = f"127.0.0.1:{good.port}"
-    assert failed(transport, call_to(dead))
+    assert expect_failure(transport, make_request(dead))
     clock.now += proxies.RELOAD_INTERVAL_S + 0.1
-    assert answered(transport, call_to(dead))
+    assert expect_response(transport, make_request(dead))
     # While the calls succeed, nothing is read.
     setting.clear()
     clock.now += proxies.RELOAD_INTERVAL_S + 0.1
-    assert answered(transport, call_to(dead))
+    assert expect_response(transport, make_request(dead))
 
 
 def test_an_idle_connection_is_not_used_for_another_proxy(stack):
     server, other = (
-        stack.enter_context(faulty_servers.Server(faulty_servers.answers)) for _ in range(2)
+        stack.enter_context(faulty_servers.StubServer(faulty_servers.responds_ok)) for _ in range(2)
     )
     chosen = Mock(**{"select.side_effect": [None, HttpProxy(f"http://127.0.0.1:{other.port}", "")]})
     transport = connect(stack, resolver.resolve_host, None, chosen)
     for _ in range(2):
-        answered(transport, call_to(server.port))
+        expect_response(transport, make_request(server.port))
     assert len(server.requests) == 1
     assert len(other.requests) == 1

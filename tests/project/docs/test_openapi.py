@@ -28,14 +28,14 @@ from palserver.model import problems
 from palserver.model.roles import Role as ServerRole
 from palserver.wire import codec as server_wire
 from tests.support.openapi import (
-    REFERENCE,
+    REFERENCE_DIR,
     _path,
-    document,
-    misfits,
-    operation_of,
-    reply_misfits,
+    find_operation,
+    load_openapi_spec,
+    response_schema_errors,
+    schema_errors,
 )
-from tests.support.systems import wine_gap
+from tests.support.systems import skip_on_wine
 
 ID = "0f4e8a5e-0c53-4b2d-9a9e-3d5f7c1f2b60"
 OTHER_ID = "77aa1c02-6a0e-4f6f-8b07-0a3f5b9f6c11"
@@ -48,15 +48,15 @@ SIGNED: dict[str, Any] = {"node": "27000@lic1", "role": "primary", "cluster": "9
 @cache
 def page() -> str:
     """Return the text of the protocol page."""
-    return (REFERENCE / "protocol.md").read_text(encoding="utf-8")
+    return (REFERENCE_DIR / "protocol.md").read_text(encoding="utf-8")
 
 
 def request_misfits(request: HttpRequest) -> list[str]:
     """Return the errors of a request under the document."""
-    pointer, operation = operation_of(request.method, request.target)
+    pointer, operation = find_operation(request.method, request.target)
     declared = {
         reference["$ref"].rpartition("/")[2]
-        for reference in document()["paths"][_path(request.target)].get("parameters", ())
+        for reference in load_openapi_spec()["paths"][_path(request.target)].get("parameters", ())
     }
     wrong = [
         f"{name}: not in the document"
@@ -65,20 +65,20 @@ def request_misfits(request: HttpRequest) -> list[str]:
     ]
     for name, value in request.headers:
         number = int(value) if name == "After-Term" else value
-        wrong += misfits(f"/components/parameters/{name.replace('-', '')}/schema", number)
+        wrong += schema_errors(f"/components/parameters/{name.replace('-', '')}/schema", number)
     in_query = {
         reference["$ref"].rpartition("/")[2] for reference in operation.get("parameters", ())
     }
     for name, value in parse_qsl(request.target.partition("?")[2]):
         assert name.title() in in_query
-        wrong += misfits(f"/components/parameters/{name.title()}/schema", int(value))
+        wrong += schema_errors(f"/components/parameters/{name.title()}/schema", int(value))
     if request.target.startswith("/v1/checkouts/"):
-        wrong += misfits(
+        wrong += schema_errors(
             "/components/schemas/CheckoutId", request.target.removeprefix("/v1/checkouts/")
         )
     if "requestBody" not in operation:
         return wrong + ["a body where there is none"] * bool(request.body)
-    return wrong + misfits(
+    return wrong + schema_errors(
         f"{pointer}/requestBody/content/application~1json/schema", json.loads(request.body)
     )
 
@@ -111,21 +111,21 @@ def problems_of(node: object) -> Iterator[tuple[int, str]]:
             yield from problems_of(child)
 
 
-@wine_gap("pydantic, built with a recent Rust, does not load")
+@skip_on_wine("pydantic, built with a recent Rust, does not load")
 def test_the_document_is_valid() -> None:
     """OpenAPI 3.1: references lead somewhere, schemas are schemas, parameters are declared."""
     # Imported here because it takes a second.
     from openapi_spec_validator import validate
 
-    validate(document())
-    assert document()["openapi"].startswith("3.1")
+    validate(load_openapi_spec())
+    assert load_openapi_spec()["openapi"].startswith("3.1")
 
 
 def test_the_document_and_the_page_list_the_same_calls() -> None:
     """protocol.md, The calls."""
     described = {
         f"{method.upper()} {path}"
-        for path, item in document()["paths"].items()
+        for path, item in load_openapi_spec()["paths"].items()
         for method in item
         if method in {"get", "put", "post", "delete"}
     }
@@ -138,7 +138,10 @@ def test_the_document_and_the_page_list_the_same_problems() -> None:
     table = {
         (status, name) for name, (statuses, _) in problem_table().items() for status in statuses
     }
-    assert set(problems_of(document())) == table - {(404, "bad-request"), (405, "bad-request")}
+    assert set(problems_of(load_openapi_spec())) == table - {
+        (404, "bad-request"),
+        (405, "bad-request"),
+    }
 
 
 def test_the_examples_of_the_page_are_valid() -> None:
@@ -172,7 +175,7 @@ def test_the_examples_of_the_page_are_valid() -> None:
                     ("PUT", f"/v1/checkouts/{ID}") if words in {"202", "409"} else (method, target)
                 )
                 kind = "application/problem+json" if int(words) >= 400 else "application/json"
-                wrong = reply_misfits(method, target, int(words), kind, body)
+                wrong = response_schema_errors(method, target, int(words), kind, body)
             assert not wrong, (words, wrong)
             seen.append(words)
     assert {
@@ -391,7 +394,9 @@ def test_the_client_accepts_each_documented_reply(
     """protocol.md, Members of every reply: the client reads valid replies with unknown members."""
     body = {**SIGNED, **members, "unheard_of": {"deep": [1]}}
     encoded = protocol.encode(asked)
-    assert not reply_misfits(encoded.method, encoded.target, status, "application/json", body)
+    assert not response_schema_errors(
+        encoded.method, encoded.target, status, "application/json", body
+    )
     reply = protocol.decode(asked, _answered(status, body))
     assert reply.sender == protocol.NodeInfo(
         node="27000@lic1", role=Role.PRIMARY, cluster="9f1c62d0", term=7
@@ -409,9 +414,9 @@ def test_the_document_requires_each_mandatory_member(
     encoded = protocol.encode(asked)
     for name in {**SIGNED, **members}:
         body = {key: value for key, value in {**SIGNED, **members}.items() if key != name}
-        assert reply_misfits(encoded.method, encoded.target, status, "application/json", body), (
-            f"{name} may be left out"
-        )
+        assert response_schema_errors(
+            encoded.method, encoded.target, status, "application/json", body
+        ), f"{name} may be left out"
 
 
 @pytest.mark.parametrize("name", [name for name in problem_table() if name != "lease-unknown"])
@@ -506,7 +511,7 @@ def _read(
 def test_the_fake_server_accepts_each_documented_request(change: dict[str, Any]) -> None:
     """protocol.md, Checkout."""
     body = GOOD_BODY | change
-    assert not misfits("/components/schemas/Checkout", body)
+    assert not schema_errors("/components/schemas/Checkout", body)
     request = _read(body).request
     assert isinstance(request, server_events.Checkout)
     assert request.id == ID
@@ -518,11 +523,11 @@ def test_the_fake_server_accepts_each_documented_request(change: dict[str, Any])
 def test_the_fake_server_refuses_undocumented_requests(change: dict[str, Any]) -> None:
     """protocol.md, Checkout: the refusal is also a documented reply."""
     body = GOOD_BODY | change
-    assert misfits("/components/schemas/Checkout", body)
+    assert schema_errors("/components/schemas/Checkout", body)
     with pytest.raises(server_wire.Refused) as caught:
         _read(body)
     refused = caught.value
-    assert not reply_misfits(
+    assert not response_schema_errors(
         "PUT",
         f"/v1/checkouts/{ID}",
         refused.status,
@@ -535,7 +540,7 @@ def test_the_fake_server_refuses_undocumented_requests(change: dict[str, Any]) -
 def test_both_require_the_same_members(missing: str) -> None:
     """protocol.md, Checkout."""
     body = {name: value for name, value in GOOD_BODY.items() if name != missing}
-    assert misfits("/components/schemas/Checkout", body)
+    assert schema_errors("/components/schemas/Checkout", body)
     with pytest.raises(server_wire.Refused):
         _read(body)
 
@@ -560,7 +565,7 @@ def test_both_parse_lists_of_ids_equally(
     target: str,
 ) -> None:
     """protocol.md, The calls: at most 1,000 ids, each a lower-case UUID."""
-    assert (not misfits("/components/schemas/Ids", {"ids": ids})) == is_allowed
+    assert (not schema_errors("/components/schemas/Ids", {"ids": ids})) == is_allowed
     if is_allowed:
         request = _read({"ids": ids}, target, "POST").request
         assert isinstance(request, server_events.Renew | server_events.Return)
@@ -587,7 +592,7 @@ PREFERENCES = {
 # A parametrized value.
 def test_both_parse_preferences_equally(preference: str, is_allowed: bool) -> None:  # noqa: FBT001
     """protocol.md, Parking: whole seconds, at most 30."""
-    assert (not misfits("/components/parameters/Prefer/schema", preference)) == is_allowed
+    assert (not schema_errors("/components/parameters/Prefer/schema", preference)) == is_allowed
     headers = ((b"prefer", preference.encode()),)
     if is_allowed:
         assert _read(None, "/v1/usage", "GET", headers).park_s == int(
@@ -605,7 +610,7 @@ def test_the_fake_servers_problems_match_the_table(name: str) -> None:
     reply = problems.problem_response(name)
     assert reply.status in statuses
     assert reply.body["code"] == code
-    assert not misfits("/components/schemas/Problem", {**SIGNED, **reply.body})
+    assert not schema_errors("/components/schemas/Problem", {**SIGNED, **reply.body})
 
 
 def test_an_unknown_call_is_a_bad_request() -> None:
@@ -624,7 +629,7 @@ def test_an_unknown_call_is_a_bad_request() -> None:
         statuses, code = problem_table()[name]
         assert status in statuses
         assert body["code"] == code
-        assert not misfits("/components/schemas/Problem", body)
+        assert not schema_errors("/components/schemas/Problem", body)
 
 
 def test_an_oversized_body_is_refused_with_the_documented_problem() -> None:
@@ -633,7 +638,7 @@ def test_an_oversized_body_is_refused_with_the_documented_problem() -> None:
     statuses, code = problem_table()["too-large"]
     assert refused.status in statuses
     assert refused.body()["code"] == code
-    assert not reply_misfits(
+    assert not response_schema_errors(
         "PUT",
         f"/v1/checkouts/{ID}",
         refused.status,
@@ -750,12 +755,12 @@ class Conversation:
         written = server_wire.write_reply(answer.status, answer.body)
         kind = dict(written.headers)[b"content-type"].decode()
         assert (
-            reply_misfits(
+            response_schema_errors(
                 encoded.method, encoded.target, written.status, kind, json.loads(written.body)
             )
             == []
         )
-        _, operation = operation_of(encoded.method, encoded.target)
+        _, operation = find_operation(encoded.method, encoded.target)
         self.seen.add((operation["operationId"], written.status))
         return protocol.decode(
             request,

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from palserver import cli
-from tests.support.fixtures.wheel_install import install, wheel  # noqa: F401
+from tests.support.fixtures.wheel_install import install_wheel, wheel  # noqa: F401
 from tests.support.processes.console import ConsoleClient
 from tests.support.processes.guides import (
     EVALUATION_BLOCK_COUNT,
@@ -39,14 +39,14 @@ def installed(wheel, tmp_path_factory):  # noqa: F811
     """The package with the extra ``server``."""
     if os.name != "posix":
         pytest.skip("the pages are for a POSIX shell")
-    return install(wheel, frozenset({"", "server"}), tmp_path_factory.mktemp("server"))
+    return install_wheel(wheel, frozenset({"", "server"}), tmp_path_factory.mktemp("server"))
 
 
 @pytest.fixture
 def guide_runner(installed, tmp_path):
     """In an empty folder."""
     with ExitStack() as stack:
-        yield GuideRunner(installed.programs, tmp_path, stack)
+        yield GuideRunner(installed.scripts_dir, tmp_path, stack)
 
 
 @pytest.mark.real

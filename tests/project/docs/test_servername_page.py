@@ -8,7 +8,7 @@ import pytest
 
 from palclient.errors import ConfigError
 from palclient.formats.ini import read_ini
-from tests.support.doc_pages import check_page, examples
+from tests.support.doc_pages import assert_documented_output, read_doc_examples
 
 INI_PATH = r"C:\ProgramData\palclient\palclient.ini"
 
@@ -23,10 +23,10 @@ def seen(content: str) -> str:
 
 def test_the_page_shows_the_actual_messages() -> None:
     """N6."""
-    check_page("servername.md", "ini", seen)
+    assert_documented_output("servername.md", "ini", seen)
 
 
 def test_the_examples_are_distinct() -> None:
     """Guard against an empty page, for which the test above would pass."""
-    shown = examples("servername.md", "ini")
+    shown = read_doc_examples("servername.md", "ini")
     assert len(shown) == len(set(shown)) >= 20

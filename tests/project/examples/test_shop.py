@@ -20,9 +20,9 @@ from examples import shop as example
 from palclient import ActivationRefused, ConfigError, checkout, computer_id, install_license
 from palclient.licenses.file.reader import read_license_file
 from tests.support.fixtures.example_shop import (
-    serving,
+    activation_url,  # noqa: F401 - a fixture
+    serve_shop,
     shop,  # noqa: F401 - a fixture
-    url,  # noqa: F401 - a fixture
 )
 from tests.support.processes.children import WAIT_TIMEOUT_S
 
@@ -30,8 +30,8 @@ A, B, C = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
 
 
 @pytest.fixture
-def activate(url):
-    return partial(activation.activate, url=url)
+def activate(activation_url):
+    return partial(activation.activate, url=activation_url)
 
 
 def test_a_key_as_people_type_it_gives_a_dated_license(shop, activate, local_license):
@@ -92,12 +92,12 @@ def test_what_the_shop_refuses_is_told_to_the_user(shop, activate):
     assert json.loads(shop.show(key))["in_use_on"] == []
 
 
-def test_a_malformed_request_and_a_wrong_address_are_no_refusals(url):
+def test_a_malformed_request_and_a_wrong_address_are_no_refusals(activation_url):
     with httpx.Client(timeout=WAIT_TIMEOUT_S) as client:
         for body in (b"", b"[]", b"{}", b"\xff", b"[" * 1000):
-            assert client.post(url, content=body).status_code == 400
+            assert client.post(activation_url, content=body).status_code == 400
     with pytest.raises(json.JSONDecodeError):
-        activation.activate("KEY", A, url=f"{url}d")
+        activation.activate("KEY", A, url=f"{activation_url}d")
 
 
 def test_a_sale_that_could_not_be_activated_is_refused(shop):
@@ -107,7 +107,7 @@ def test_a_sale_that_could_not_be_activated_is_refused(shop):
         shop.sell("17", "Example Ltd", 0)
 
 
-def test_concurrent_requests_get_no_more_than_was_sold(shop, url, monkeypatch):
+def test_concurrent_requests_get_no_more_than_was_sold(shop, activation_url, monkeypatch):
     """Each request waits after counting, so that any two without a lock would count the same."""
     count, together = example._read_sale, threading.Barrier(8)
 
@@ -122,7 +122,9 @@ def test_concurrent_requests_get_no_more_than_was_sold(shop, url, monkeypatch):
 
         def ask(number):
             together.wait(WAIT_TIMEOUT_S)
-            return client.post(url, json={"key": key, "computer_id": f"{number:012X}"}).status_code
+            return client.post(
+                activation_url, json={"key": key, "computer_id": f"{number:012X}"}
+            ).status_code
 
         assert sorted(pool.map(ask, range(1, 9))) == [200] * 2 + [403] * 6
         first, _ = json.loads(shop.show(key))["in_use_on"]
@@ -183,14 +185,14 @@ def test_a_bought_key_has_no_days_of_grace(shop, pass_days):
         shop.activate_online(key, A)
 
 
-def test_the_sale_decides_on_the_term_and_no_request_does(shop, url):
+def test_the_sale_decides_on_the_term_and_no_request_does(shop, activation_url):
     subscribed, bought = subscribe(shop, 100), shop.sell("18", "Example Ltd")
     assert shop.sell("17", "Example Ltd") == subscribed
     assert subscribe(shop) == subscribed
     for key, days in ((subscribed, 30), (bought, 365)):
         for renews in (True, False):
             asked = {"key": key, "computer_id": A, "renews": renews}
-            assert days_left(httpx.post(url, json=asked).json()["license"]) == days
+            assert days_left(httpx.post(activation_url, json=asked).json()["license"]) == days
     assert days_left(shop.activate(subscribed, A)) == 114
 
 
@@ -221,15 +223,17 @@ def test_only_support_gives_a_released_computer_its_place_back(shop, sell):
     assert A in shop.activate_online(key, A)
 
 
-def test_deactivations_are_limited_in_a_year_and_a_repeated_one_counts_once(shop, url, pass_days):
+def test_deactivations_are_limited_in_a_year_and_a_repeated_one_counts_once(
+    shop, activation_url, pass_days
+):
     key = subscribe(shop, 1000)
     for computer in (A, B, C):
         shop.activate_online(key, computer)
-        activation.deactivate(key, computer, url)
+        activation.deactivate(key, computer, activation_url)
         shop.deactivate(key, computer)
     shop.activate_online(key, A)
     with pytest.raises(ActivationRefused, match="transfer limit"):
-        activation.deactivate(key, A, url)
+        activation.deactivate(key, A, activation_url)
     shop.release(key, A)
     pass_days(366)
     shop.activate_online(key, B)
@@ -342,10 +346,10 @@ def test_the_program_trusts_the_authorities_of_the_computer(shop, monkeypatch, h
     monkeypatch.setenv("NO_PROXY", "127.0.0.1")
     company, key = trustme.CA(), subscribe(shop)
     certificate = company.issue_cert("127.0.0.1").private_key_and_cert_chain_pem
-    with certificate.tempfile() as pem, serving(shop, ssl_certfile=pem) as plain:
-        url = plain.replace("http:", "https:")
+    with certificate.tempfile() as pem, serve_shop(shop, ssl_certfile=pem) as plain:
+        activation_url = plain.replace("http:", "https:")
         with pytest.raises(httpx.ConnectError, match="CERTIFICATE_VERIFY_FAILED"):
-            activation.activate(key, A, url)
+            activation.activate(key, A, activation_url)
         # The store of the system, which no variable names. httpx would heed SSL_CERT_FILE.
         store = ssl.get_default_verify_paths()._replace(cafile="the system's")
         monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: store)
@@ -355,4 +359,4 @@ def test_the_program_trusts_the_authorities_of_the_computer(shop, monkeypatch, h
             "set_default_verify_paths",
             lambda context: context.load_verify_locations(cadata=authority),
         )
-        assert A in activation.activate(key, A, url)
+        assert A in activation.activate(key, A, activation_url)

@@ -24,8 +24,13 @@ from palclient import (
 from palclient.client.sources.local.license import read_today
 from palclient.dialog.controller.dialog_controller import ButtonAction, DialogController, PageKind
 from palclient.keys import renewer
-from tests.support.fixtures.dialogs import environ, find_purchase, finish, reach  # noqa: F401
-from tests.support.fixtures.example_shop import shop, url  # noqa: F401
+from tests.support.fixtures.dialogs import (  # noqa: F401
+    environ,
+    find_purchase_button,
+    wait_for_lease,
+    wait_for_page,
+)
+from tests.support.fixtures.example_shop import activation_url, shop  # noqa: F401
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 
 
@@ -36,8 +41,8 @@ def day(days):
 class Subscriber:
     """A user with laptops, who has paid for 60 days."""
 
-    def __init__(self, shop, url, local_license, monkeypatch, stack):
-        self._local, self._stack, self._url = local_license, stack, url
+    def __init__(self, shop, activation_url, local_license, monkeypatch, stack):
+        self._local, self._stack, self._url = local_license, stack, activation_url
         self._uuids, self.laptop, self.is_online = {}, "old", True
         monkeypatch.setattr(example, "_today", read_today)
         monkeypatch.setattr(
@@ -67,14 +72,14 @@ class Subscriber:
         return self._stack.enter_context(dialog)
 
     def types_the_key(self):
-        reach(dialog := self.starts(), PageKind.NO_LICENSE, "License key")
+        wait_for_page(dialog := self.starts(), PageKind.NO_LICENSE, "License key")
         dialog.press(ButtonAction.ACTIVATE, self.key)
         return dialog
 
     @contextmanager
     def works(self, dialog):
         """Yield the lease once the renewal of the start is over."""
-        with finish(dialog) as lease:
+        with wait_for_lease(dialog) as lease:
             wait_until(lambda: dialog.keys.renewer._check.is_done, "the renewal")
             yield lease
 
@@ -92,16 +97,16 @@ class Subscriber:
             return lease.license_expires
 
     def is_reminded(self, after_days, words):
-        page = reach(dialog := self.starts(after_days), PageKind.LEASE, words)
+        page = wait_for_page(dialog := self.starts(after_days), PageKind.LEASE, words)
         dialog.press(ButtonAction.CONTINUE)
         with self.works(dialog):
             return page
 
 
 @pytest.fixture
-def user(shop, url, local_license, monkeypatch):
+def user(shop, activation_url, local_license, monkeypatch):
     with ExitStack() as stack:
-        user = Subscriber(shop, url, local_license, monkeypatch, stack)
+        user = Subscriber(shop, activation_url, local_license, monkeypatch, stack)
         with user.works(user.types_the_key()) as lease:
             assert lease.license_expires == day(30)
         yield user
@@ -117,7 +122,7 @@ def test_who_pays_on_the_last_day_notices_nothing(user, shop):
 
 def test_an_unused_trial_is_not_spent_after_a_holiday(user, shop, local_license):
     local_license.write_trial("SKETCH", days=10, shipped=True)
-    with finish(user.starts(after_days=35)) as lease:
+    with wait_for_lease(user.starts(after_days=35)) as lease:
         assert lease.is_trial is False
         assert lease.license_expires == day(30)
     shop.block(user.key)
@@ -128,12 +133,12 @@ def test_an_unused_trial_is_not_spent_after_a_holiday(user, shop, local_license)
 def test_an_unused_trial_does_not_hide_that_the_shop_is_away(user, local_license):
     local_license.write_trial("SKETCH", days=20, shipped=True)
     user.is_online = False
-    page = reach(dialog := user.starts(after_days=35), PageKind.LEASE, "email its ID")
+    page = wait_for_page(dialog := user.starts(after_days=35), PageKind.LEASE, "email its ID")
     assert page.default == ButtonAction.RETRY
-    assert find_purchase(page) is None
+    assert find_purchase_button(page) is None
     user.is_online = True
     dialog.press(ButtonAction.RETRY)
-    reach(dialog, PageKind.LEASE, "is licensed")
+    wait_for_page(dialog, PageKind.LEASE, "is licensed")
 
 
 def test_a_major_release_is_not_noticed_even_without_the_shop(user):
@@ -148,10 +153,10 @@ def test_who_was_away_when_the_card_failed_gets_the_days_of_grace(user):
 def test_an_outage_is_noticed_only_in_the_last_days_and_sells_nothing(user):
     user.is_online = False
     assert user.notices_nothing(after_days=23) == day(7)
-    assert find_purchase(user.is_reminded(1, "email its ID")) is None
-    page = reach(dialog := user.starts(after_days=7), PageKind.NO_LICENSE, "email its ID")
+    assert find_purchase_button(user.is_reminded(1, "email its ID")) is None
+    page = wait_for_page(dialog := user.starts(after_days=7), PageKind.NO_LICENSE, "email its ID")
     assert page.default == ButtonAction.RETRY
-    assert find_purchase(page) is None
+    assert find_purchase_button(page) is None
     user.is_online = True
     dialog.press(ButtonAction.RETRY)
     with user.works(dialog) as lease:
@@ -166,7 +171,7 @@ def test_a_refund_is_told_in_the_last_days_and_at_the_end(user, shop):
     shop.block(user.key)
     assert user.notices_nothing(after_days=1) == day(29)
     user.is_reminded(25, "This key is no longer valid.")
-    reach(user.starts(after_days=5), PageKind.NO_LICENSE, "This key is no longer valid.")
+    wait_for_page(user.starts(after_days=5), PageKind.NO_LICENSE, "This key is no longer valid.")
 
 
 def test_a_cancelled_subscription_is_told_in_the_last_days_and_at_the_end(user):
@@ -174,7 +179,9 @@ def test_a_cancelled_subscription_is_told_in_the_last_days_and_at_the_end(user):
     assert user.notices_nothing(after_days=60) == day(14)
     assert user.notices_nothing(after_days=1) == day(13)
     assert user.is_reminded(7, str(day(13))).default is ButtonAction.RENEW
-    assert find_purchase(reach(user.starts(after_days=7), PageKind.NO_LICENSE, words))
+    assert find_purchase_button(
+        wait_for_page(user.starts(after_days=7), PageKind.NO_LICENSE, words)
+    )
 
 
 def test_a_key_moves_to_a_new_laptop(user):
@@ -182,13 +189,13 @@ def test_a_key_moves_to_a_new_laptop(user):
         user.works(user.starts()) as lease,
         DialogController.for_lease(lease, None, user.product) as window,
     ):
-        reach(window, PageKind.LEASE, "Action.DEACTIVATE")
+        wait_for_page(window, PageKind.LEASE, "Action.DEACTIVATE")
         window.press(ButtonAction.DEACTIVATE)
-        reach(window, PageKind.DEACTIVATION)
+        wait_for_page(window, PageKind.DEACTIVATION)
         window.press(ButtonAction.CONFIRM_DEACTIVATION)
-        reach(window, PageKind.LEASE, "deactivated")
+        wait_for_page(window, PageKind.LEASE, "deactivated")
         assert not lease.valid
-    reach(user.starts(after_days=1), PageKind.NO_LICENSE, "License key")
+    wait_for_page(user.starts(after_days=1), PageKind.NO_LICENSE, "License key")
     user.laptop = "new"
     with user.works(user.types_the_key()) as lease:
         assert lease.license_expires == day(30)
@@ -197,7 +204,7 @@ def test_a_key_moves_to_a_new_laptop(user):
 def test_the_place_of_a_dead_laptop_is_free_when_its_license_has_ended(user, local_license):
     user.laptop = "new"
     local_license.move_clock(days=30)
-    reach(user.types_the_key(), PageKind.NO_LICENSE, "maximum number")
+    wait_for_page(user.types_the_key(), PageKind.NO_LICENSE, "maximum number")
     local_license.move_clock(days=1)
     with user.works(user.types_the_key()) as lease:
         assert lease.license_expires == day(30)

@@ -18,7 +18,7 @@ from palclient import (
     Waiting,
 )
 from palclient.runtime import file_io
-from tests.support.fixtures.user_settings import environ, write  # noqa: F401 - a fixture
+from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401 - a fixture
 from tests.support.simulated.clients import TTL_S
 from tests.support.simulated.migration import own_default_clients  # noqa: F401 - a fixture
 from tests.support.simulated.redirects import ONE, TWO, day  # noqa: F401 - a fixture
@@ -32,7 +32,7 @@ def checkout(day, **arguments):
 
 
 def restore(path, content, status):
-    copy = write(path.parent, content, "restored")
+    copy = write_ini_file(path.parent, content, "restored")
     os.utime(copy, ns=(status.st_atime_ns, status.st_mtime_ns))
     copy.replace(path)
 
@@ -49,9 +49,9 @@ def test_checkout_uses_a_file_that_is_restored_with_its_old_time(day):
 
 
 def test_checkout_returns_to_the_site_file_when_the_users_file_is_removed(day):
-    write(day.folder / "site", day.admin.ini.read_bytes())
+    write_ini_file(day.folder / "site", day.admin.ini.read_bytes())
     lease, new, day.old.is_off = checkout(day, ini=None), day.admin.move(TWO), True
-    own = write(day.folder / "user", day.admin.ini.read_bytes())
+    own = write_ini_file(day.folder / "user", day.admin.ini.read_bytes())
     assert day.stays_valid(lease)
     day.old.is_off = False
     own.unlink()
@@ -152,8 +152,8 @@ def test_a_checkout_queues_at_its_servers_if_no_others_serve(day, change):
 def test_each_replacement_of_a_file_gets_its_grace_period_and_warning(day, caplog):
     own, content = day.folder / "user/palclient/palclient.ini", day.admin.ini.read_bytes()
     other, client = day.admin.move(TWO), Client()
-    write(day.folder / "site", day.admin.ini.read_bytes())
-    write(day.folder / "user", content)
+    write_ini_file(day.folder / "site", day.admin.ini.read_bytes())
+    write_ini_file(day.folder / "user", content)
     day.checkout(client, count=2)
     for _ in range(2):
         own.unlink()

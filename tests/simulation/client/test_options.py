@@ -10,7 +10,7 @@ import palclient
 from palclient import AsyncClient, CheckoutDenied, Client, Holder, SeatsTaken, TriadUnavailable
 from palclient.client import async_client
 from palclient.issuing import PublisherKey
-from tests.support.fixtures.user_settings import environ, write  # noqa: F401 - a fixture
+from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401 - a fixture
 from tests.support.simulated.clients import SERVERNAME, TTL_S
 from tests.support.simulated.migration import own_default_clients  # noqa: F401 - a fixture
 from tests.support.simulated.redirects import ONE, day  # noqa: F401 - a fixture
@@ -96,7 +96,7 @@ def test_offline_of_a_checkout(day, checkout):
 
 
 def test_the_search_and_the_keys_of_a_checkout(day, checkout):
-    write(day.folder / "site", day.admin.ini.read_bytes(), "Sketch/own.ini")
+    write_ini_file(day.folder / "site", day.admin.ini.read_bytes(), "Sketch/own.ini")
     day.admin.secure(has_tls=False)
     with pytest.raises(TriadUnavailable):
         checkout({"publisher_keys": [PublisherKey.generate().public]}, timeout=0)

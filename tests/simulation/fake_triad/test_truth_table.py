@@ -17,12 +17,12 @@ from tests.support.simulated.fake_triad import (
 )
 from tests.support.truth_table import (
     LINKS,
+    NETWORK_STATES,
     PRIMARY_FIRST,
     PRIMARY_LAST,
-    STATES,
     Link,
-    expected,
-    name,
+    expected_master,
+    format_case_id,
     subsets,
 )
 
@@ -43,33 +43,35 @@ def started(
     triad = SimulatedFakeTriad(primary_is_master=primary_is_master)
     for link in cut:
         triad.cut_link(*link)
-    sitting = None
+    current_master = None
     for role in order:
         if role in up:
-            sitting = triad.master()
+            current_master = triad.master()
             triad.start(role)
             triad.advance(APART_S)
-    return triad, sitting
+    return triad, current_master
 
 
 @pytest.mark.parametrize("primary_is_master", [True, False], ids=["primary_is_master", "plain"])
 @pytest.mark.parametrize(
     "order", [PRIMARY_FIRST, PRIMARY_LAST], ids=["primary_first", "primary_last"]
 )
-@pytest.mark.parametrize("up, cut", STATES, ids=name)
+@pytest.mark.parametrize("up, cut", NETWORK_STATES, ids=format_case_id)
 def test_exactly_the_right_node_serves_after_a_start(
     up: frozenset[Role], cut: frozenset[Link], order: tuple[Role, ...], *, primary_is_master: bool
 ) -> None:
     """T1, T2, T4, T5, T7, T8, for nodes that start one by one."""
-    triad, sitting = started(order, up, cut, primary_is_master=primary_is_master)
+    triad, current_master = started(order, up, cut, primary_is_master=primary_is_master)
     triad.advance(SETTLED_S - APART_S)
 
-    want = expected(up, cut, sitting=sitting, primary_is_master=primary_is_master)
+    want = expected_master(
+        up, cut, current_master=current_master, primary_is_master=primary_is_master
+    )
     assert triad.serving_roles() == [want] * (want is not None)
 
 
 @pytest.mark.parametrize("primary_is_master", [True, False], ids=["primary_is_master", "plain"])
-@pytest.mark.parametrize("up, cut", STATES, ids=name)
+@pytest.mark.parametrize("up, cut", NETWORK_STATES, ids=format_case_id)
 def test_exactly_the_right_node_serves_when_all_start_at_once(
     up: frozenset[Role], cut: frozenset[Link], *, primary_is_master: bool
 ) -> None:
@@ -80,7 +82,7 @@ def test_exactly_the_right_node_serves_when_all_start_at_once(
     triad.start(*(role for role in Role if role in up))
     triad.advance(SETTLED_S)
 
-    want = expected(up, cut, sitting=None, primary_is_master=primary_is_master)
+    want = expected_master(up, cut, current_master=None, primary_is_master=primary_is_master)
     assert triad.serving_roles() == [want] * (want is not None)
 
 
@@ -89,7 +91,7 @@ def test_exactly_the_right_node_serves_when_all_start_at_once(
     [(True, PRIMARY_LAST), (False, PRIMARY_FIRST), (False, PRIMARY_LAST)],
     ids=["primary_is_master", "plain, primary sits", "plain, secondary sits"],
 )
-@pytest.mark.parametrize("up, cut", STATES, ids=name)
+@pytest.mark.parametrize("up, cut", NETWORK_STATES, ids=format_case_id)
 def test_exactly_the_right_node_serves_after_nodes_die_and_links_break(
     up: frozenset[Role], cut: frozenset[Link], order: tuple[Role, ...], *, primary_is_master: bool
 ) -> None:
@@ -101,7 +103,7 @@ def test_exactly_the_right_node_serves_after_nodes_die_and_links_break(
     for link in cut:
         triad.cut_link(*link)
     triad.advance(SETTLED_S)
-    want = expected(up, cut, sitting=before, primary_is_master=primary_is_master)
+    want = expected_master(up, cut, current_master=before, primary_is_master=primary_is_master)
     assert triad.serving_roles() == [want] * (want is not None)
 
     triad.heal()
@@ -113,13 +115,16 @@ def test_exactly_the_right_node_serves_after_nodes_die_and_links_break(
         assert len(triad.serving_roles()) == 1
     else:
         assert triad.serving_roles() == [
-            expected(
-                frozenset(Role), frozenset(), sitting=want, primary_is_master=primary_is_master
+            expected_master(
+                frozenset(Role),
+                frozenset(),
+                current_master=want,
+                primary_is_master=primary_is_master,
             )
         ]
 
 
-@pytest.mark.parametrize("cut", subsets(LINKS), ids=name)
+@pytest.mark.parametrize("cut", subsets(LINKS), ids=format_case_id)
 def test_a_node_outside_the_quorum_answers_status_and_refuses_checkouts(
     cut: frozenset[Link],
 ) -> None:

@@ -28,7 +28,7 @@ from tests.simulation.recovery.changing_site import (
 from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.processes.servers import ServerProcess
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.null_node import whole_request
+from tests.support.stubs.null_node import complete_request_length
 
 TLS_HANDSHAKE = b"\x16"
 # Bounds the loops that serve a connection.
@@ -148,7 +148,7 @@ class RealWorld:
             behave = partial(self._relay, (server.host, server.port))
         else:
             behave = self._be_proxy if occupant == "proxy" else partial(self._be_stranger, occupant)
-        self._listeners[address] = faulty_servers.Server(
+        self._listeners[address] = faulty_servers.StubServer(
             behave, host=address, port=self.port
         ).__enter__()
 
@@ -166,19 +166,19 @@ class RealWorld:
                     return
                 trouble = self._site.get_trouble()
                 if trouble == "away" or (trouble and source is far):
-                    visit.wait_end()
+                    visit.wait_for_disconnect()
                     return
                 (visit.sock if source is far else far).sendall(data)
 
     def _be_stranger(self, stranger, visit):
         if stranger not in PAGES:
-            visit.wait_end()
+            visit.wait_for_disconnect()
             return
         with ExitStack() as stack:
             if visit.sock.recv(1, socket.MSG_PEEK) == TLS_HANDSHAKE:
                 context = get_server_context(self._site.authority)
                 secured = context.wrap_socket(visit.sock.dup(), server_side=True)
-                visit = faulty_servers.Visit(
+                visit = faulty_servers.StubConnection(
                     stack.enter_context(secured), visit.server, visit.number
                 )
             for _ in range(TURNS):
@@ -208,6 +208,6 @@ def _forward(target, request):
     with suppress(OSError), socket.create_connection(target, RealWorld.ttl_s) as far:
         far.sendall(request)
         while data := far.recv(65536):
-            if whole_request(answer := answer + data):
+            if complete_request_length(answer := answer + data):
                 return answer
     return format_response(504, "text/html", b"<html>No answer</html>")

@@ -26,7 +26,7 @@ from palclient.runtime import blocking_runner, file_io, process_exit, reentry, r
 from palclient.runtime.flow_driver import FlowDriver
 from palserver.web.protocol import encode_outcome
 from palserver.wire import codec
-from tests.support.publisher_clock import set_publishers_clock
+from tests.support.publisher_clock import freeze_issuing_clock
 from tests.support.simulated.license_cache import cache_license_checks
 from tests.support.simulated.server import SimulatedServer
 
@@ -189,7 +189,7 @@ class Office:
     def _replace_system(self, patch, rng):
         modules = _import_client_modules()
         cache_license_checks(patch)
-        set_publishers_clock(patch)
+        freeze_issuing_clock(patch)
         swaps = {
             clock.monotonic: lambda: self.now,
             wall_clock.read_clock: lambda: self.wall_s,

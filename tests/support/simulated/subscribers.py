@@ -16,7 +16,7 @@ from palclient.dialog.controller import background, settings_monitor
 from palclient.dialog.controller.dialog_controller import ButtonAction, DialogController, PageKind
 from palclient.dialog.services import desktop
 from palclient.keys import api, keyring, renewer
-from tests.support.publisher_clock import set_publishers_clock
+from tests.support.publisher_clock import freeze_issuing_clock
 from tests.support.simulated.license_cache import cache_license_checks
 
 MINUTE, HOUR, DAY = 60, 3600, 86_400
@@ -147,7 +147,7 @@ class Computer:
         self.calls, self.reminders, self.programs, self.opened = [], [], [], []
         self._ticks, self._checks = [], deque()
         monkeypatch.setattr(wall_clock, "read_clock", lambda: self.now)
-        set_publishers_clock(monkeypatch.setattr)
+        freeze_issuing_clock(monkeypatch.setattr)
         monkeypatch.setattr(settings_monitor, "monotonic", lambda: self.now)
         # Reading the settings at every step would slow the simulated years down.
         monkeypatch.setattr(settings_monitor, "POLL_INTERVAL_S", 6 * HOUR)

@@ -3,7 +3,7 @@
 import socket
 
 
-def define_host(monkeypatch, name, addresses):
+def stub_dns_name(monkeypatch, name, addresses):
     """Make ``name`` resolve to the current content of ``addresses``, in that order."""
     real_getaddrinfo = socket.getaddrinfo
 

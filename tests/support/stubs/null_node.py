@@ -15,13 +15,13 @@ import sys
 import threading
 from typing import Any
 
-CLUSTER = "00000000-0000-4000-8000-000000000000"
+CLUSTER_ID = "00000000-0000-4000-8000-000000000000"
 TTL_S = int(os.environ.get("NULL_NODE_TTL_S", "180"))
 READ_BYTES = 65536
-REQUEST_LIMIT_BYTES = 65536 + 16384  # the protocol's body limit plus h11's header limit
+MAX_REQUEST_BYTES = 65536 + 16384  # the protocol's body limit plus h11's header limit
 
 
-class NullNode:
+class NullLicenseServer:
     """A single-threaded server that grants, renews and checks in seats without counting them."""
 
     def __init__(self, host: str = "127.0.0.1") -> None:
@@ -29,7 +29,7 @@ class NullNode:
         self._listener = socket.create_server((host, 0), backlog=512)
         self._selector.register(self._listener, selectors.EVENT_READ)
         self.port: int = self._listener.getsockname()[1]
-        identity = f'"node":"{self.port}@{host}","role":"primary","cluster":"{CLUSTER}","term":1'
+        identity = f'"node":"{self.port}@{host}","role":"primary","cluster":"{CLUSTER_ID}","term":1'
         self._identity = identity
         self._seq = 0
         self._status_body = (
@@ -66,33 +66,35 @@ class NullNode:
         try:
             data = connection.recv(READ_BYTES)
             buffer = buffers[connection] + data
-            while data and (size := whole_request(buffer)):
-                connection.sendall(self.answer(buffer[:size]))
+            while data and (size := complete_request_length(buffer)):
+                connection.sendall(self.respond(buffer[:size]))
                 buffer = buffer[size:]
         except OSError:
             data = buffer = b""
-        if data and len(buffer) < REQUEST_LIMIT_BYTES:
+        if data and len(buffer) < MAX_REQUEST_BYTES:
             buffers[connection] = buffer
             return
         self._selector.unregister(connection)
         connection.close()
         del buffers[connection]
 
-    def answer(self, request: bytes) -> bytes:
+    def respond(self, request: bytes) -> bytes:
         """Return the raw HTTP response to a raw HTTP request."""
         head, _, body = request.partition(b"\r\n\r\n")
         method, target, _ = head[: head.index(b"\r\n")].split(b" ", 2)
         if method == b"PUT" and target.startswith(b"/v1/checkouts/"):
-            return reply(b"201 Created", self._grant_body(target[14:].decode(), json.loads(body)))
+            return build_response(
+                b"201 Created", self._grant_body(target[14:].decode(), json.loads(body))
+            )
         if method == b"DELETE":
-            return reply(b"200 OK", f'{{{self._identity},"returned":true}}')
+            return build_response(b"200 OK", f'{{{self._identity},"returned":true}}')
         if target == b"/v1/returns":
-            return reply(b"200 OK", self._batch_body(body, "true"))
+            return build_response(b"200 OK", self._batch_body(body, "true"))
         if target == b"/v1/renewals":
-            return reply(b"200 OK", self._batch_body(body, f'{{"ttl_s":{TTL_S}}}'))
+            return build_response(b"200 OK", self._batch_body(body, f'{{"ttl_s":{TTL_S}}}'))
         if target == b"/v1/status":
-            return reply(b"200 OK", self._status_body)
-        return reply(
+            return build_response(b"200 OK", self._status_body)
+        return build_response(
             b"404 Not Found",
             f'{{{self._identity},"type":"urn:palclient:problem:bad-request","status":404,"code":-42}}',
         )
@@ -115,7 +117,7 @@ class NullNode:
         return f'{{{self._identity},"results":{{{results}}},"waited_s":0.0}}'
 
 
-def whole_request(buffer: bytes) -> int:
+def complete_request_length(buffer: bytes) -> int:
     """Return the length of the first request in the buffer, 0 while it is incomplete."""
     end_of_head = buffer.find(b"\r\n\r\n")
     if end_of_head < 0:
@@ -128,7 +130,7 @@ def whole_request(buffer: bytes) -> int:
     return size if len(buffer) >= size else 0
 
 
-def reply(status: bytes, body: str) -> bytes:
+def build_response(status: bytes, body: str) -> bytes:
     """Build a raw HTTP response from a status such as ``b"200 OK"`` and JSON text."""
     data = body.encode()
     return b"HTTP/1.1 %s\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s" % (
@@ -139,7 +141,7 @@ def reply(status: bytes, body: str) -> bytes:
 
 
 if __name__ == "__main__":
-    node = NullNode()
+    node = NullLicenseServer()
     print(node.port, flush=True)  # noqa: T201
     # select() accepts only sockets on Windows, so a thread watches stdin.
     stop_reader, stop_writer = socket.socketpair()

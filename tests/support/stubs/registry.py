@@ -2,11 +2,11 @@
 
 from collections import defaultdict
 
-ANN = "S-1-5-21-1-1001"
-BOB = "S-1-5-21-1-1002"
+ANN_SID = "S-1-5-21-1-1001"
+BOB_SID = "S-1-5-21-1-1002"
 
 
-class StandIn:
+class FakeRegistry:
     """A registry with two logged-on users, of whom Ann is the current one.
 
     Writing to a key that starts with ``read_only_prefix`` raises PermissionError.
@@ -14,9 +14,9 @@ class StandIn:
 
     def __init__(self):
         self.keys = defaultdict(dict)
-        self.user = ANN
-        self.denied = "-"  # matches no key
-        self.announced = 0
+        self.user = ANN_SID
+        self.read_only_prefix = "-"  # matches no key
+        self.broadcast_count = 0
 
     def __getitem__(self, key):
         """Return a key's values. As on Windows, HKCU is an alias for the current user's hive."""
@@ -28,7 +28,7 @@ class StandIn:
 
     def replace(self, key, name, text):
         """Overwrite an existing value. The upper-case ``name`` matches in any case."""
-        if key.startswith(self.denied):
+        if key.startswith(self.read_only_prefix):
             raise PermissionError(13, "Access is denied")
         self[key][next(stored_name for stored_name in self[key] if stored_name.upper() == name)] = (
             text
@@ -40,8 +40,8 @@ class StandIn:
 
     def list_users(self):
         """Return the SIDs of the logged-on users."""
-        return [ANN, BOB]
+        return [ANN_SID, BOB_SID]
 
     def announce_environment(self):
         """Count the broadcast that would tell applications of changed environment variables."""
-        self.announced += 1
+        self.broadcast_count += 1

@@ -12,7 +12,7 @@ from tests.support.stubs import faulty_servers
 
 TTL_S = 60.0
 # Problem type: (HTTP status, FLEXnet error number)
-CODES = {
+PROBLEM_CODES = {
     "not-master": (421, -23),
     "no-quorum": (503, -97),
     "electing": (503, -23),
@@ -20,11 +20,11 @@ CODES = {
     "unsupported-version": (400, -83),
 }
 
-Dress = Callable[[bytes], bytes]
+ResponseTransform = Callable[[bytes], bytes]
 
 
 @dataclass(slots=True, kw_only=True)
-class Node:
+class ScriptedNode:
     """A ``StubServer`` behavior that imitates one node of a triad.
 
     It acts as the master unless ``problem`` is set. Then it rejects all but status requests with
@@ -41,18 +41,18 @@ class Node:
     master: str | None = None
     retry_after_s: float | None = None
     ttl_s: float = TTL_S
-    dress: Dress | None = None
-    keeps: bool = True
+    transform: ResponseTransform | None = None
+    keep_alive: bool = True
 
-    def __call__(self, connection: faulty_servers.Visit) -> None:
+    def __call__(self, connection: faulty_servers.StubConnection) -> None:
         """Serve one connection."""
         while request := connection.read_request():
-            response = self.answer(request)
-            connection.send(self.dress(response) if self.dress else response)
-            if not self.keeps:
+            response = self.respond(request)
+            connection.send(self.transform(response) if self.transform else response)
+            if not self.keep_alive:
                 return
 
-    def answer(self, request: bytes) -> bytes:
+    def respond(self, request: bytes) -> bytes:
         """Return the raw HTTP response to a status, checkout, check-in or renewal request."""
         head, _, content = request.partition(b"\r\n\r\n")
         method, target, _ = head.decode("ascii").split(" ", 2)
@@ -64,7 +64,7 @@ class Node:
         }
         if method == "GET":
             state = "standby" if self.problem else "master"
-            return whole(
+            return json_response(
                 200,
                 identity
                 | {
@@ -74,14 +74,14 @@ class Node:
                 },
             )
         if self.problem:
-            status, code = CODES[self.problem]
+            status, code = PROBLEM_CODES[self.problem]
             problem = {
                 "type": f"urn:palclient:problem:{self.problem}",
                 "status": status,
                 "code": code,
                 "title": self.problem.replace("-", " "),
             }
-            return whole(
+            return json_response(
                 status,
                 identity | problem | {"master": self.master, "retry_after_s": self.retry_after_s},
                 retry_after_s=self.retry_after_s,
@@ -91,7 +91,7 @@ class Node:
             echoed_fields = {
                 name: request_body[name] for name in ("feature", "version", "count", "nonce")
             }
-            return whole(
+            return json_response(
                 201,
                 identity
                 | echoed_fields
@@ -103,12 +103,14 @@ class Node:
                 },
             )
         if method == "DELETE":
-            return whole(200, identity | {"returned": True})
+            return json_response(200, identity | {"returned": True})
         result: object = True if target == "/v1/returns" else {"ttl_s": self.ttl_s}
-        return whole(200, identity | {"results": dict.fromkeys(request_body["ids"], result)})
+        return json_response(
+            200, identity | {"results": dict.fromkeys(request_body["ids"], result)}
+        )
 
 
-def whole(status: int, body: object, *, retry_after_s: float | None = None) -> bytes:
+def json_response(status: int, body: object, *, retry_after_s: float | None = None) -> bytes:
     """Build a raw HTTP response with a JSON body."""
     content = json.dumps(body).encode()
     retry_header = "" if retry_after_s is None else f"Retry-After: {retry_after_s:.0f}\r\n"
@@ -122,22 +124,22 @@ def whole(status: int, body: object, *, retry_after_s: float | None = None) -> b
 # ------------------------------------------------------------------------------ response transforms
 
 
-def in_http_1_0(response: bytes) -> bytes:
+def as_http_1_0(response: bytes) -> bytes:
     return response.replace(b"HTTP/1.1", b"HTTP/1.0", 1)
 
 
-def without_length(response: bytes) -> bytes:
+def without_content_length(response: bytes) -> bytes:
     """Convert a response to HTTP/1.0, where closing the connection marks the end of the body."""
-    head, _, content = in_http_1_0(response).partition(b"\r\n\r\n")
+    head, _, content = as_http_1_0(response).partition(b"\r\n\r\n")
     return head.partition(b"\r\nContent-Length")[0] + b"\r\n\r\n" + content
 
 
-def after_continue(response: bytes) -> bytes:
+def with_interim_responses(response: bytes) -> bytes:
     """Prepend unrequested 100 and 103 responses, which a client must skip."""
     return b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: </>\r\n\r\n" + response
 
 
-def in_chunks(response: bytes) -> bytes:
+def with_chunked_body(response: bytes) -> bytes:
     """Re-encode a response's body as two chunks."""
     head, _, content = response.partition(b"\r\n\r\n")
     chunks = b"".join(
@@ -150,7 +152,7 @@ def in_chunks(response: bytes) -> bytes:
     )
 
 
-def with_length_changed(error_bytes: int) -> Dress:
+def with_wrong_content_length(error_bytes: int) -> ResponseTransform:
     """Return a transform that adds ``error_bytes`` to a response's Content-Length."""
 
     def transform(response: bytes) -> bytes:
@@ -167,7 +169,7 @@ def with_length_changed(error_bytes: int) -> Dress:
     return transform
 
 
-def in_gzip(response: bytes) -> bytes:
+def with_gzip_body(response: bytes) -> bytes:
     """Compress the body although the request does not allow it."""
     head, _, content = response.partition(b"\r\n\r\n")
     compressed = gzip.compress(content)
@@ -181,7 +183,7 @@ def in_gzip(response: bytes) -> bytes:
     )
 
 
-def with_big_head(response: bytes) -> bytes:
+def with_large_headers(response: bytes) -> bytes:
     """Add eight thousand bytes of headers, as a chain of proxies may."""
     return response.replace(
         b"\r\n", b"\r\n" + b"X-Via: a proxy and its proxies and theirs\r\n" * 190, 1

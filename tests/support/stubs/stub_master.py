@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.null_node import NullNode, reply
+from tests.support.stubs.null_node import NullLicenseServer, build_response
 
 
-class CannedMaster:
+class StubMaster:
     """A ``StubServer`` behavior that accepts every checkout, renewal and check-in, and logs them.
 
     ``request_log`` holds ``(connection number, method, target)`` tuples. A test can replace
@@ -20,26 +20,26 @@ class CannedMaster:
     def __init__(self, ttl_s: bytes = b"180") -> None:
         """``ttl_s`` must have three characters, so that the Content-Length stays correct."""
         # Only the node's responses are needed, not its socket.
-        node = NullNode()
+        node = NullLicenseServer()
         node._listener.close()
         node._selector.close()
-        self.answer: Callable[[bytes], bytes] = node.answer
+        self.respond: Callable[[bytes], bytes] = node.respond
         problem = (
             '"type":"urn:palclient:problem:id-returned","title":"returned","status":410,"code":-41'
         )
         body = f"{{{node._identity},{problem}}}"
-        self.refusal = reply(b"410 Gone", body)
+        self.id_returned_response = build_response(b"410 Gone", body)
         self._ttl_field = b'"ttl_s":' + ttl_s
-        self.fault: Callable[[faulty_servers.Visit], None] | None = None
+        self.fault: Callable[[faulty_servers.StubConnection], None] | None = None
         self.fault_prefix = "/"
-        self.asked: list[tuple[int, str, str]] = []
+        self.request_log: list[tuple[int, str, str]] = []
 
-    def __call__(self, connection: faulty_servers.Visit) -> None:
+    def __call__(self, connection: faulty_servers.StubConnection) -> None:
         """Log and respond to each request, until one triggers the injected fault."""
         while request := connection.read_request():
             method, target, _ = request.decode("ascii").split(" ", 2)
-            self.asked.append((connection.number, method, target))
+            self.request_log.append((connection.number, method, target))
             if self.fault is not None and target.startswith(self.fault_prefix):
                 self.fault(connection)
                 return
-            connection.send(self.answer(request).replace(b'"ttl_s":180', self._ttl_field))
+            connection.send(self.respond(request).replace(b'"ttl_s":180', self._ttl_field))

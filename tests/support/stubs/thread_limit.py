@@ -10,7 +10,7 @@ import pytest
 
 
 @contextmanager
-def no_threads(name: str) -> Iterator[None]:
+def failing_thread_start(name: str) -> Iterator[None]:
     """Make starting a thread with this name fail, as it does at the system's thread limit."""
     real_start = threading.Thread.start
 

@@ -16,19 +16,19 @@ from palclient.models import Endpoint
 from palclient.platforms.clock import monotonic
 from palclient.transport.default import DefaultTransport
 
-LONG_S = 20.0  # a deadline that no test reaches
-SHORT_S = 0.4
+LONG_TIMEOUT_S = 20.0  # a deadline that no test reaches
+SHORT_TIMEOUT_S = 0.4
 
-GET = HttpRequest(method="GET", target="/v1/status")
+STATUS_REQUEST = HttpRequest(method="GET", target="/v1/status")
 
 
-def call_to(
+def make_request(
     port: int,
     request_id: int = 0,
     *,
     host: str = "127.0.0.1",
-    connect_s: float = LONG_S,
-    answer_s: float = LONG_S,
+    connect_timeout_s: float = LONG_TIMEOUT_S,
+    response_timeout_s: float = LONG_TIMEOUT_S,
 ) -> PendingRequest:
     """Build a status request whose timeouts start now."""
     now = monotonic()
@@ -37,24 +37,24 @@ def call_to(
         id=request_id,
         node=0,
         endpoint=endpoint,
-        request=GET,
-        connect_deadline=now + connect_s,
-        response_deadline=now + answer_s,
+        request=STATUS_REQUEST,
+        connect_deadline=now + connect_timeout_s,
+        response_deadline=now + response_timeout_s,
     )
 
 
-def single(request: PendingRequest) -> Flow[HttpResponse | RequestFailure]:
+def single_request_flow(request: PendingRequest) -> Flow[HttpResponse | RequestFailure]:
     """Return a flow that sends one request, and returns its response or failure."""
     outcome = yield FlowStep(start=(request,))
     assert isinstance(outcome, HttpResponse | RequestFailure)
     return outcome
 
 
-def open_connections(transport: DefaultTransport) -> int:
+def count_open_connections(transport: DefaultTransport) -> int:
     """Return the number of connections that the transport owns."""
     return len(transport.connections._all)
 
 
-def watched(loop: asyncio.AbstractEventLoop) -> int:
+def count_watched_descriptors(loop: asyncio.AbstractEventLoop) -> int:
     """Return the number of descriptors that an asyncio loop watches."""
     return len(loop._selector.get_map()) if isinstance(loop, asyncio.SelectorEventLoop) else 0

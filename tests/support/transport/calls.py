@@ -15,18 +15,18 @@ from palclient.platforms.clock import monotonic
 from palclient.runtime.blocking_runner import run
 from palclient.transport.default import DefaultTransport
 
-LONG_S = 45.0  # a deadline that no test reaches
+LONG_TIMEOUT_S = 45.0  # a deadline that no test reaches
 
-PUT = HttpRequest(method="PUT", target="/v1/checkouts/x", body=b'{"feature":"F"}')
+CHECKOUT_REQUEST = HttpRequest(method="PUT", target="/v1/checkouts/x", body=b'{"feature":"F"}')
 
 
-def call_to(
+def make_request(
     port: int,
-    request: HttpRequest = PUT,
+    request: HttpRequest = CHECKOUT_REQUEST,
     *,
     host: str = "127.0.0.1",
-    connect_s: float = LONG_S,
-    answer_s: float = LONG_S,
+    connect_timeout_s: float = LONG_TIMEOUT_S,
+    response_timeout_s: float = LONG_TIMEOUT_S,
     now: float | None = None,
 ) -> PendingRequest:
     """Address a request (by default a checkout) to a port, with timeouts that start at ``now``."""
@@ -37,32 +37,34 @@ def call_to(
         node=0,
         endpoint=endpoint,
         request=request,
-        connect_deadline=now + connect_s,
-        response_deadline=now + answer_s,
+        connect_deadline=now + connect_timeout_s,
+        response_deadline=now + response_timeout_s,
     )
 
 
-def single(request: PendingRequest) -> Flow[HttpResponse | RequestFailure]:
+def single_request_flow(request: PendingRequest) -> Flow[HttpResponse | RequestFailure]:
     """Return a flow that sends one request, and returns its response or failure."""
     outcome = yield FlowStep(start=(request,))
     assert isinstance(outcome, HttpResponse | RequestFailure)
     return outcome
 
 
-def ask(transport: DefaultTransport, request: PendingRequest) -> HttpResponse | RequestFailure:
+def send_request(
+    transport: DefaultTransport, request: PendingRequest
+) -> HttpResponse | RequestFailure:
     """Send a request, and return its response or failure."""
-    return run(single(request), transport)
+    return run(single_request_flow(request), transport)
 
 
-def answered(transport: DefaultTransport, request: PendingRequest) -> HttpResponse:
+def expect_response(transport: DefaultTransport, request: PendingRequest) -> HttpResponse:
     """Send a request that must get an HTTP response, and return the response."""
-    outcome = ask(transport, request)
+    outcome = send_request(transport, request)
     assert isinstance(outcome, HttpResponse), outcome
     return outcome
 
 
-def failed(transport: DefaultTransport, request: PendingRequest) -> RequestFailure:
+def expect_failure(transport: DefaultTransport, request: PendingRequest) -> RequestFailure:
     """Send a request that must fail in the transport, and return the failure."""
-    outcome = ask(transport, request)
+    outcome = send_request(transport, request)
     assert isinstance(outcome, RequestFailure), outcome
     return outcome

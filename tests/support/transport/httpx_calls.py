@@ -19,19 +19,26 @@ from palclient.platforms.clock import monotonic
 from palclient.runtime.blocking_runner import run
 from palclient.transport.httpx_adapter import HttpxTransport
 
-LONG_S = 20.0  # a deadline that no test reaches
+LONG_TIMEOUT_S = 20.0  # a deadline that no test reaches
 Handler = Callable[[httpx.Request], httpx.Response]
 
 
-def ask(
-    handler: Handler, *, answer_s: float = LONG_S, host: str = "lic1.example"
+def send_to_mock(
+    handler: Handler, *, response_timeout_s: float = LONG_TIMEOUT_S, host: str = "lic1.example"
 ) -> HttpResponse | RequestFailure:
     """Send a checkout request to an ``httpx.MockTransport``; return the response or failure."""
-    return ended(HttpxTransport(httpx.MockTransport(handler)), answer_s=answer_s, host=host)
+    return send_through_adapter(
+        HttpxTransport(httpx.MockTransport(handler)),
+        response_timeout_s=response_timeout_s,
+        host=host,
+    )
 
 
-def ended(
-    transport: HttpxTransport, *, answer_s: float = LONG_S, host: str = "lic1.example"
+def send_through_adapter(
+    transport: HttpxTransport,
+    *,
+    response_timeout_s: float = LONG_TIMEOUT_S,
+    host: str = "lic1.example",
 ) -> HttpResponse | RequestFailure:
     """Send a checkout request through the httpx adapter; return the response or failure."""
 
@@ -49,7 +56,7 @@ def ended(
                     endpoint=endpoint,
                     request=request,
                     connect_deadline=now + 1,
-                    response_deadline=now + answer_s,
+                    response_deadline=now + response_timeout_s,
                 ),
             )
         )

@@ -19,17 +19,15 @@ def server_context(certificate: trustme.LeafCert) -> ssl.SSLContext:
     return context
 
 
-def good() -> ssl.SSLContext:
+def trusted_server_context() -> ssl.SSLContext:
     """Return a server context with a certificate for localhost, issued by the test CA."""
     return server_context(CA.issue_cert("127.0.0.1", "localhost"))
 
 
-def encrypted(
-    context: ssl.SSLContext, behavior: faulty_servers.Behaviour
-) -> faulty_servers.Behaviour:
+def with_tls(context: ssl.SSLContext, behavior: faulty_servers.Behavior) -> faulty_servers.Behavior:
     """Wrap a stub server's behavior so that it runs after a TLS handshake."""
 
-    def serve(connection: faulty_servers.Visit) -> None:
+    def serve(connection: faulty_servers.StubConnection) -> None:
         # The client may reject the certificate.
         with (
             suppress(OSError),

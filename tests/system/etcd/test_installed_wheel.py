@@ -2,7 +2,7 @@
 # ruff: noqa: F811 - fixtures
 
 from tests.support.etcd.managed_triad import ManagedEtcdTriad, wait_until_healthy
-from tests.support.fixtures.wheel_install import install, wheel  # noqa: F401 - a fixture
+from tests.support.fixtures.wheel_install import install_wheel, wheel  # noqa: F401 - a fixture
 
 APPLICATION = """
 import os, signal, sys
@@ -18,18 +18,18 @@ with palclient.checkout("F") as lease:
 
 
 def test_the_seat_is_kept_through_a_failover(wheel, tmp_path):
-    installed = install(wheel, frozenset({"", "server"}), tmp_path)
+    installed = install_wheel(wheel, frozenset({"", "server"}), tmp_path)
     with ManagedEtcdTriad(tmp_path, program=("-I", "-m", "palserver")) as triad:
         for node in triad.nodes:
-            node.command[0] = installed.programs / "python"
+            node.command[0] = installed.scripts_dir / "python"
             node.command += ["--ttl", 40]
         triad.start()
         wait_until_healthy(triad)
         servers = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
-        (installed.elsewhere / "palclient.ini").write_text(f"[License]\nSERVERNAME={servers}\n")
+        (installed.working_dir / "palclient.ini").write_text(f"[License]\nSERVERNAME={servers}\n")
         pids = {node.port: node.pid for node in triad.nodes}
-        (installed.elsewhere / "app.py").write_text(APPLICATION.format(pids=pids))
-        output = installed.run(installed.programs / "python", "app.py", limit_s=120)
+        (installed.working_dir / "app.py").write_text(APPLICATION.format(pids=pids))
+        output = installed.run(installed.scripts_dir / "python", "app.py", timeout_s=120)
         assert output == "True True True\n"
         assert sum(node.is_running for node in triad.nodes) == 2
         assert triad.pool()["in_use"] == 0

@@ -2,7 +2,7 @@
 
 from palclient import checkout, find_servername
 from palclient.dialog.controller.dialog_controller import ButtonAction, DialogController, PageKind
-from tests.support.fixtures.dialogs import environ, finish, reach  # noqa: F401
+from tests.support.fixtures.dialogs import environ, wait_for_lease, wait_for_page  # noqa: F401
 
 KEY = "the-key-of-the-site-0123"
 
@@ -15,10 +15,13 @@ def test_one_name_leads_to_all_three_and_then_to_the_key(triad, tmp_path):
     with DialogController("F", None, {}) as dialog:
         for node in triad.nodes:
             dialog.press(ButtonAction.CONNECT, node.servername)
-            assert reach(dialog, PageKind.SERVER, "three-server cluster").server == triad.servername
+            assert (
+                wait_for_page(dialog, PageKind.SERVER, "three-server cluster").server
+                == triad.servername
+            )
         dialog.press(ButtonAction.CONNECT, triad.servername)
-        reach(dialog, PageKind.REFUSED, "Access key:")
+        wait_for_page(dialog, PageKind.REFUSED, "Access key:")
         dialog.press(ButtonAction.USE_ACCESS_KEY, KEY)
-        finish(dialog).checkin()
+        wait_for_lease(dialog).checkin()
     assert str(find_servername().servername) == triad.servername
     checkout("F").checkin()

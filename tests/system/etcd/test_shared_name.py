@@ -7,7 +7,7 @@ import trustme
 from palclient import AsyncClient, Client
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.server_tls import wait_for_renewal
-from tests.support.stubs.dns import define_host
+from tests.support.stubs.dns import stub_dns_name
 
 
 def test_lease_survives_failovers_behind_one_name(triad, tmp_path, monkeypatch):
@@ -28,7 +28,7 @@ def test_lease_survives_failovers_behind_one_name(triad, tmp_path, monkeypatch):
         node.license_file.write_text("\n".join([*server_lines, *other_lines, ""]))
     first_master = triad.start()
     # The tertiary, which is never the master, comes first. Nothing listens on IPv6.
-    define_host(monkeypatch, "pool.test", ["::1", *reversed(hosts)])
+    stub_dns_name(monkeypatch, "pool.test", ["::1", *reversed(hosts)])
     servername = f"{port}@pool.test"
 
     async def check_out_async():

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 from examples.shop import Shop
 from palclient.issuing import Feature
-from tests.support.fixtures.dialogs import sign
-from tests.support.fixtures.example_shop import serving
+from tests.support.fixtures.dialogs import start_signed_server
+from tests.support.fixtures.example_shop import serve_shop
 from tests.support.processes.children import wait_until
 from tests.support.processes.servers import ServerProcess
 
@@ -18,8 +18,10 @@ def publisher(folder, local_license):
     """Yield a shop, a site's server, and the arguments and the trial of the example."""
     shop = Shop(str(folder / "shop.db"), local_license.key)
     day = datetime.now(UTC).date() + timedelta(200)
-    with serving(shop) as url, ServerProcess(folder / "server") as server:
-        sign(server, local_license, Feature("SKETCH", seats=1, expires=day, borrow_hours=336))
+    with serve_shop(shop) as url, ServerProcess(folder / "server") as server:
+        start_signed_server(
+            server, local_license, Feature("SKETCH", seats=1, expires=day, borrow_hours=336)
+        )
         yield SimpleNamespace(
             shop=shop,
             server=server,

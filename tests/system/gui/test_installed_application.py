@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.etcd.cluster import ETCD
 from tests.support.etcd.managed_triad import ManagedEtcdTriad, wait_until_healthy
-from tests.support.fixtures.wheel_install import install, wheel  # noqa: F401 - a fixture
+from tests.support.fixtures.wheel_install import install_wheel, wheel  # noqa: F401 - a fixture
 from tests.support.processes.children import PythonProcess
 from tests.system.gui.programs import PYQT5, QT_WATCHER, User
 
@@ -39,10 +39,10 @@ application.exec()
 
 @pytest.mark.parametrize("toolkit", [PYQT5], indirect=True)
 def test_the_seat_survives_a_failover_and_is_released_on_sigterm(toolkit, wheel, home, tmp_path):
-    installed = install(wheel, frozenset({"", "server"}), tmp_path)
-    (installed.packages / toolkit).symlink_to(find_spec(toolkit).submodule_search_locations[0])
-    (script := installed.elsewhere / "app.py").write_text(APPLICATION)
-    python = installed.programs / "python"
+    installed = install_wheel(wheel, frozenset({"", "server"}), tmp_path)
+    (installed.site_packages / toolkit).symlink_to(find_spec(toolkit).submodule_search_locations[0])
+    (script := installed.working_dir / "app.py").write_text(APPLICATION)
+    python = installed.scripts_dir / "python"
     with ManagedEtcdTriad(tmp_path, program=("-I", "-m", "palserver")) as triad:
         for node in triad.nodes:
             node.command[0] = python

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.fixtures.license_sources import start_site
+from tests.support.fixtures.license_sources import start_one_seat_server
 from tests.support.processes.children import PythonProcess
 from tests.support.processes.virtual_screen import require_gui
 from tests.support.releases import home_environment
@@ -41,7 +41,7 @@ with Client(trial_file=trial, publisher_keys=[key]) as client:
 def test_each_change_of_the_source_is_a_signal(binding, watched, local_license, tmp_path):
     require_gui(binding)
     trial = local_license.write_trial("CAM", shipped=True)
-    with start_site(tmp_path / "site", local_license.key) as site:
+    with start_one_seat_server(tmp_path / "site", local_license.key) as site:
         arguments = (str(trial), local_license.key.public, site.servername, watched)
         with PythonProcess(
             PROGRAM.format(binding=binding), *arguments, environment=home_environment(tmp_path)

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.fixtures.wheel_install import (
-    Installed,
-    install,
+    WheelVirtualenv,
+    install_wheel,
     wheel,  # noqa: F401 - a fixture
 )
 
@@ -22,27 +22,30 @@ pytestmark = [pytest.mark.long, pytest.mark.real]
 
 
 @pytest.fixture(scope="module")
-def plain(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Installed:
+def plain(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> WheelVirtualenv:
     """Without any extra."""
-    return install(wheel, frozenset({""}), tmp_path_factory.mktemp("plain"))
+    return install_wheel(wheel, frozenset({""}), tmp_path_factory.mktemp("plain"))
 
 
-def test_both_packages_are_installed_with_their_types(plain: Installed) -> None:
+def test_both_packages_are_installed_with_their_types(plain: WheelVirtualenv) -> None:
     """Type checkers read both packages (PEP 561)."""
-    found = plain.python("""
+    found = plain.run_python("""
         from importlib.util import find_spec
         for name in ("palclient", "fakeserver"):
             print(*find_spec(name).submodule_search_locations)
     """).split()
-    assert found == [str(plain.packages / "palclient"), str(plain.packages / "fakeserver")]
+    assert found == [
+        str(plain.site_packages / "palclient"),
+        str(plain.site_packages / "fakeserver"),
+    ]
     assert all(
-        (plain.packages / name / "py.typed").is_file() for name in ("palclient", "fakeserver")
+        (plain.site_packages / name / "py.typed").is_file() for name in ("palclient", "fakeserver")
     )
 
 
-def test_the_wheel_contains_nothing_else(plain: Installed) -> None:
+def test_the_wheel_contains_nothing_else(plain: WheelVirtualenv) -> None:
     """No tests and no tools."""
-    (record,) = plain.packages.glob("palclient-*.dist-info/RECORD")
+    (record,) = plain.site_packages.glob("palclient-*.dist-info/RECORD")
     tops = {
         line.partition(",")[0].partition("/")[0]
         for line in record.read_text(encoding="utf-8").splitlines()
@@ -52,9 +55,9 @@ def test_the_wheel_contains_nothing_else(plain: Installed) -> None:
     assert tops - {"__pycache__"} == {*ours, record.parent.name}
 
 
-def test_every_module_of_the_client_imports_without_an_extra(plain: Installed) -> None:
+def test_every_module_of_the_client_imports_without_an_extra(plain: WheelVirtualenv) -> None:
     """Only ``palclient.qt``, the pytest plugin and the integrations need more."""
-    names = plain.python("""
+    names = plain.run_python("""
         import importlib, palclient, pkgutil, sys
         foreign = ".platforms.posix" if sys.platform == "win32" else ".platforms.windows."
         for module in pkgutil.walk_packages(palclient.__path__, "palclient."):
@@ -75,14 +78,14 @@ def test_every_module_of_the_client_imports_without_an_extra(plain: Installed) -
     assert {"palclient.client.client", "palclient.cli.demo"} <= set(names)
 
 
-def test_the_console_script_prints_its_help(plain: Installed) -> None:
+def test_the_console_script_prints_its_help(plain: WheelVirtualenv) -> None:
     """Without any extra."""
-    assert "demo" in plain.run(plain.programs / "palclient", "--help")
+    assert "demo" in plain.run(plain.scripts_dir / "palclient", "--help")
 
 
-def test_an_installed_client_and_triad_work_together(plain: Installed) -> None:
+def test_an_installed_client_and_triad_work_together(plain: WheelVirtualenv) -> None:
     """With the triad's processes."""
-    said = plain.python("""
+    said = plain.run_python("""
         from fakeserver import FakeTriad
         from palclient import checkout
 

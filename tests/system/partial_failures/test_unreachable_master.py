@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.etcd.cluster import RestartableProcess
-from tests.support.fixtures.wheel_install import install, wheel  # noqa: F401 - a fixture
+from tests.support.fixtures.wheel_install import install_wheel, wheel  # noqa: F401 - a fixture
 from tests.support.releases import release_source
 from tests.system.partial_failures.faults import TO_LICENSE_PORT
 from tests.system.partial_failures.triad import LICENSE_PORT, SERVERNAME, wait_for
@@ -41,8 +41,8 @@ def current_term(triad):
 
 
 def test_installed_application_keeps_seat_through_handover_and_failback(triad, wheel, tmp_path):
-    installed = install(wheel, frozenset({""}), tmp_path)
-    command = str(installed.programs / "python"), "-I", "-c", APPLICATION, SERVERNAME
+    installed = install_wheel(wheel, frozenset({""}), tmp_path)
+    command = str(installed.scripts_dir / "python"), "-I", "-c", APPLICATION, SERVERNAME
     first_pc, second_pc = triad.clients
     triad.start()
     holder = RestartableProcess(first_pc.command(*command, "--hold"), tmp_path / "holder")

@@ -18,7 +18,12 @@ from palclient import atomic_write, checkout, install_license
 from palclient.atomic_write import create_file, ensure_writable, replace_file
 from palclient.file_in_use import RETRY_DELAYS_S, is_locked
 from palserver.state_dir.json_file import write_json
-from tests.support.privileges import as_nobody, give_away, open_folder, room_for
+from tests.support.privileges import (
+    as_nobody,
+    change_owner,
+    file_size_limit,
+    unprivileged_directory,
+)
 from tests.support.systems import needs_linux, needs_posix
 
 posix = needs_posix("symbolic links, modes and owners")
@@ -104,7 +109,7 @@ def test_the_mode_is_carried_over(tmp_path: Path, mode: int) -> None:
 def test_the_owner_is_carried_over_with_the_set_user_bit(tmp_path: Path) -> None:
     """R1, R4: a change of owner clears the bit, so it comes first."""
     path = ini(tmp_path)
-    give_away(path, 65534, 65533)
+    change_owner(path, 65534, 65533)
     path.chmod(0o4750)
     replace_file(str(path), b"new")
     status = path.stat()
@@ -323,7 +328,7 @@ def test_a_new_file_is_complete_and_never_replaces_another(tmp_path: Path) -> No
 def test_a_full_disk_leaves_the_old_file(tmp_path: Path) -> None:
     """The limit of 4 KiB a file has the effect of a full disk."""
     path = ini(tmp_path)
-    with room_for(4096), pytest.raises(OSError, match=r".") as caught:
+    with file_size_limit(4096), pytest.raises(OSError, match=r".") as caught:
         replace_file(str(path), b"n" * 5000)
     assert caught.value.errno == errno.EFBIG
     assert path.read_bytes() == b"old"
@@ -334,7 +339,7 @@ def test_a_full_disk_leaves_the_old_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize("locked", ["file", "folder"])
 def test_a_file_that_may_not_be_written_is_not_replaced_by_a_rename(locked: str) -> None:
     """R4: a rename needs the folder's permission only, and must not bypass the file's."""
-    with open_folder() as folder, as_nobody():
+    with unprivileged_directory() as folder, as_nobody():
         path = ini(folder)
         (path if locked == "file" else folder).chmod(0o444 if locked == "file" else 0o555)
         with pytest.raises(PermissionError, match="read-only for this user"):
@@ -352,7 +357,7 @@ def test_a_file_that_may_not_be_written_is_not_replaced_by_a_rename(locked: str)
 )
 def test_a_file_whose_owner_cannot_be_kept_is_unchanged() -> None:
     """R1: the owner must not change."""
-    with open_folder() as folder:
+    with unprivileged_directory() as folder:
         path = ini(folder)
         path.chmod(0o666)
         with as_nobody(), pytest.raises(PermissionError):

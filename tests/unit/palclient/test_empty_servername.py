@@ -15,7 +15,7 @@ from palclient import (
 from palclient.config import APP, INI_NAMES, ServerOverride, find_site_config
 from palclient.formats.access_key import AccessKey
 from palclient.user_settings import save_override
-from tests.support.fixtures.user_settings import environ, write  # noqa: F401 - a fixture
+from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401 - a fixture
 
 PATHS = {
     "application": "application/palclient.ini",
@@ -31,7 +31,7 @@ each_location = pytest.mark.parametrize("location", ["application", "user", "fir
 def write_ini(tmp_path):
     def write_ini(location, servername="", settings=""):
         content = f"[License]\nSERVERNAME={servername}\n{settings}"
-        return write(tmp_path, content.encode(), PATHS[location])
+        return write_ini_file(tmp_path, content.encode(), PATHS[location])
 
     return write_ini
 
@@ -128,7 +128,7 @@ def test_blank_settings_do_not_hide_site_settings(write_ini, location):
 @pytest.mark.parametrize("has_site", [True, False])
 def test_saving_fills_in_empty_value(write_ini, tmp_path, encoding, has_site):
     text = "; Büro\r\n[Net]\r\n servername = '{}'\r\n{}Color=grün"
-    path = write(tmp_path / "user", text.format("", "").encode(encoding))
+    path = write_ini_file(tmp_path / "user", text.format("", "").encode(encoding))
     if has_site:
         write_ini("site", "1@site")
     save_servername("1@entered")

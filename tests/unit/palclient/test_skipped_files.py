@@ -9,8 +9,8 @@ from palclient import ConfigError, IniError, find_servername, parse_servername, 
 from palclient.config import ServerOverride
 from palclient.directories import SITE_DIRECTORY, USER_DIRECTORY
 from palclient.environment import Environment
-from tests.support.fixtures.user_settings import environ, write  # noqa: F401 - a fixture
-from tests.support.privileges import as_nobody, open_folder
+from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401 - a fixture
+from tests.support.privileges import as_nobody, unprivileged_directory
 
 SITE, OWN = b"[License]\nSERVERNAME=27000@site\n", b"[License]\nSERVERNAME=27000@own\n"
 ZEROS = bytes(58)
@@ -18,7 +18,7 @@ ZEROS = bytes(58)
 
 @pytest.fixture
 def site(tmp_path):
-    return write(tmp_path / "site", SITE)
+    return write_ini_file(tmp_path / "site", SITE)
 
 
 @pytest.mark.parametrize(
@@ -34,7 +34,7 @@ def site(tmp_path):
     ids=["zeros", "one zero", "half a value", "comment", "BOM", "UTF-16"],
 )
 def test_a_zero_filled_file_is_skipped_and_saving_replaces_it(tmp_path, site, caplog, content):
-    own = write(tmp_path / "user", content)
+    own = write_ini_file(tmp_path / "user", content)
     config = find_servername()
     [warning] = caplog.messages
     assert config.path == str(site)
@@ -60,13 +60,13 @@ def test_a_zero_filled_file_is_skipped_and_saving_replaces_it(tmp_path, site, ca
     ids=["server", "TLS", "no BOM", "UTF-32", "semicolons"],
 )
 def test_a_file_with_a_setting_remains_an_error(tmp_path, content):
-    write(tmp_path / "user", content)
+    write_ini_file(tmp_path / "user", content)
     with pytest.raises(ConfigError):
         find_servername()
 
 
 def test_a_damaged_file_of_the_application_remains_an_error(tmp_path, site):
-    write(tmp_path / "application", ZEROS, site.name)
+    write_ini_file(tmp_path / "application", ZEROS, site.name)
     with pytest.raises(IniError):
         find_servername()
 
@@ -74,7 +74,7 @@ def test_a_damaged_file_of_the_application_remains_an_error(tmp_path, site):
 def test_each_damage_gets_one_warning_and_its_own_copy(tmp_path, site, caplog):
     site.write_bytes(SITE + b"TLS=yes\n")
     for size in (1, 2):
-        own = write(tmp_path / "user", bytes(size))
+        own = write_ini_file(tmp_path / "user", bytes(size))
         assert find_servername() == find_servername()
         save_servername("27000@new")
         assert find_servername().tls.wanted
@@ -83,7 +83,7 @@ def test_each_damage_gets_one_warning_and_its_own_copy(tmp_path, site, caplog):
 
 
 def test_without_another_file_the_error_names_the_damage(tmp_path):
-    own = write(tmp_path / "user", ZEROS)
+    own = write_ini_file(tmp_path / "user", ZEROS)
     with pytest.raises(IniError, match=r"is damaged.*no other file") as caught:
         find_servername()
     assert caught.value.path == str(own)
@@ -92,7 +92,7 @@ def test_without_another_file_the_error_names_the_damage(tmp_path):
 
 @pytest.mark.usefixtures("site")
 def test_a_running_process_keeps_tls(tmp_path):
-    own = write(tmp_path / "user", OWN + "CAFILE=証明書.pem\n".encode())
+    own = write_ini_file(tmp_path / "user", OWN + "CAFILE=証明書.pem\n".encode())
     trusted = find_servername().tls.argument
     own.write_bytes(ZEROS)
     with pytest.raises(IniError, match="would turn TLS off"):
@@ -105,7 +105,7 @@ def test_a_running_process_keeps_tls(tmp_path):
 
 @pytest.mark.parametrize("reason", ["site has TLS", "turned off before", "variable"])
 def test_the_site_file_is_used_if_the_damage_turns_nothing_off(tmp_path, site, environ, reason):
-    own = write(tmp_path / "user", OWN + b"TLS=yes\n")
+    own = write_ini_file(tmp_path / "user", OWN + b"TLS=yes\n")
     find_servername()
     if reason == "site has TLS":
         site.write_bytes(SITE + b"TLS=yes\n")
@@ -120,8 +120,8 @@ def test_the_site_file_is_used_if_the_damage_turns_nothing_off(tmp_path, site, e
 
 @pytest.mark.skipif(sys.platform == "win32", reason="POSIX permissions")
 def test_an_inaccessible_home_is_skipped_but_an_unreadable_file_is_not(caplog):
-    with open_folder() as folder, as_nobody():
-        own, site = write(folder / "home", OWN), write(folder / "site", SITE)
+    with unprivileged_directory() as folder, as_nobody():
+        own, site = write_ini_file(folder / "home", OWN), write_ini_file(folder / "site", SITE)
         folders = ((USER_DIRECTORY, str(own.parent)), (SITE_DIRECTORY, str(site.parent)))
         environment = Environment(
             environ={},

@@ -12,7 +12,7 @@ from palclient.formats.access_key import parse_access_key
 from palclient.user_settings import save_override
 from tests.support.fixtures.user_settings import (
     environ,  # noqa: F401 - a fixture
-    write,
+    write_ini_file,
 )
 
 SITE = b"[License]\nSERVERNAME=27000@old\nTLS=yes\nCAFILE=ca.pem\nPROXY=http://proxy:3128\n"
@@ -32,8 +32,8 @@ def test_the_first_save_creates_the_file_that_the_application_searches(tmp_path)
 def test_no_other_byte_changes(tmp_path, encoding, old):
     text = "; Büro\r\n[Net]\r\n servername = '{}'\r\nColor=grün"
     name = "palclient/Palisade_NetworkClient.ini"
-    path = write(tmp_path / "user", text.format(old).encode(encoding), name)
-    write(tmp_path / "site", SITE)
+    path = write_ini_file(tmp_path / "user", text.format(old).encode(encoding), name)
+    write_ini_file(tmp_path / "site", SITE)
     assert save("27000@new") == path
     assert path.read_bytes() == text.format("27000@new").encode(encoding)
     # This file has hidden that of the site all along.
@@ -41,8 +41,8 @@ def test_no_other_byte_changes(tmp_path, encoding, old):
 
 
 def test_the_file_in_force_is_changed_and_not_an_earlier_one_without_the_key(tmp_path):
-    other = write(tmp_path / "user", b"[View]\n", "palclient/Palisade_NetworkClient.ini")
-    path = write(tmp_path / "user", SITE)
+    other = write_ini_file(tmp_path / "user", b"[View]\n", "palclient/Palisade_NetworkClient.ini")
+    path = write_ini_file(tmp_path / "user", SITE)
     assert save("27000@new") == path
     assert other.read_bytes() == b"[View]\n"
 
@@ -50,9 +50,9 @@ def test_the_file_in_force_is_changed_and_not_an_earlier_one_without_the_key(tmp
 @pytest.mark.parametrize("own", [None, b"[License]\r\nTLS=no", "[View]\nA=1".encode("utf-16")])
 @pytest.mark.parametrize("old", [b"27000@old", b"a;b;c"])
 def test_the_settings_of_the_site_stay_in_force(tmp_path, own, old):
-    site = write(tmp_path / "site", SITE.replace(b"27000@old", old))
+    site = write_ini_file(tmp_path / "site", SITE.replace(b"27000@old", old))
     if own:
-        write(tmp_path / "user", own)
+        write_ini_file(tmp_path / "user", own)
     tried = find_servername(servers=ServerOverride(servername=parse_servername("27000@new")))
     save("27000@first")
     save("27000@new")
@@ -65,11 +65,11 @@ def test_the_settings_of_the_site_stay_in_force(tmp_path, own, old):
 
 
 def test_a_later_change_of_the_site_counts(tmp_path):
-    write(tmp_path / "site", SITE)
+    write_ini_file(tmp_path / "site", SITE)
     save("27000@new")
     config = find_servername()
     assert not config.is_outdated()
-    write(tmp_path / "site", SITE.replace(b"ca.pem", b"next.pem"))
+    write_ini_file(tmp_path / "site", SITE.replace(b"ca.pem", b"next.pem"))
     assert config.is_outdated()
     assert find_servername().tls.ca_file.endswith("next.pem")
 
@@ -77,7 +77,9 @@ def test_a_later_change_of_the_site_counts(tmp_path):
 @pytest.mark.parametrize("source", ["PALCLIENT_SERVERNAME", "PALCLIENT_INI", "application"])
 def test_a_source_that_outranks_the_file_is_named_and_nothing_is_written(tmp_path, environ, source):
     if source == "application":
-        source = str(write(tmp_path / "application", b"[A]\nSERVERNAME=a;b", "palclient.ini"))
+        source = str(
+            write_ini_file(tmp_path / "application", b"[A]\nSERVERNAME=a;b", "palclient.ini")
+        )
     else:
         environ[source] = "elsewhere"
     with pytest.raises(ConfigError) as raised:
@@ -88,7 +90,7 @@ def test_a_source_that_outranks_the_file_is_named_and_nothing_is_written(tmp_pat
 
 
 def test_a_variable_that_names_the_users_file_does_not_outrank_it(tmp_path, environ):
-    environ["PALCLIENT_INI"] = str(write(tmp_path / "user", SITE))
+    environ["PALCLIENT_INI"] = str(write_ini_file(tmp_path / "user", SITE))
     save("27000@new")
     assert str(find_servername().servername) == "27000@new"
 
@@ -102,7 +104,7 @@ def test_a_wrong_value_is_not_saved(tmp_path, value):
 
 @pytest.mark.parametrize("content", [b"[A]\nSERVERNAME=a\n[B]\nSERVERNAME=b\n", b"\0\1\2"])
 def test_a_file_that_cannot_be_edited_stays(tmp_path, content):
-    path = write(tmp_path / "user", content)
+    path = write_ini_file(tmp_path / "user", content)
     with pytest.raises(ConfigError, match=r"palclient\.ini"):
         save("27000@new")
     assert path.read_bytes() == content
@@ -133,7 +135,7 @@ def save_with(key=None, *, tls=False):
 )
 def test_tls_and_a_key_are_saved_in_a_private_file(tmp_path, old, key):
     if old:
-        write(tmp_path / "user", old)
+        write_ini_file(tmp_path / "user", old)
     path = save_with(key, tls=True)
     save("27000@newer")
     config = find_servername()
@@ -144,7 +146,7 @@ def test_tls_and_a_key_are_saved_in_a_private_file(tmp_path, old, key):
 
 
 def test_what_the_user_entered_overrules_the_site_whose_other_settings_stay(tmp_path):
-    site = write(tmp_path / "site", SITE.replace(b"TLS=yes", b"TLS=no"))
+    site = write_ini_file(tmp_path / "site", SITE.replace(b"TLS=yes", b"TLS=no"))
     save_with(tls=True)
     assert find_servername().access_key == parse_access_key("the-key-of-the-site")
     save_with("my-key")

@@ -7,7 +7,7 @@ import uuid
 from typing import Any
 
 from fakeserver import FakeNode, FakeTriad
-from tests.support.probing import ASKED, LIMIT_S, ask_node
+from tests.support.probing import CHECKOUT_BODY, WAIT_TIMEOUT_S, request_node
 
 SILENCE_S = 0.15  # a node that answers does so within a few milliseconds
 STATUS = b"GET /v1/status HTTP/1.1\r\nhost: [::1]\r\n\r\n"
@@ -18,16 +18,16 @@ def take(
     name: str | None = None,
     *,
     after: object = 0,
-    timeout: float = LIMIT_S,
+    timeout: float = WAIT_TIMEOUT_S,
     **changes: object,
 ) -> tuple[int, dict[str, Any]]:
     """Request a seat of X. The request is parked until a master has a term above ``after``."""
     headers = {"Prefer": "wait=10", "After-Term": str(after)}
-    return ask_node(
+    return request_node(
         node,
         "PUT",
         f"/v1/checkouts/{name or uuid.uuid4()}",
-        ASKED | changes,
+        CHECKOUT_BODY | changes,
         timeout=timeout,
         **headers,
     )
@@ -40,7 +40,7 @@ def in_use(triad: FakeTriad, feature: str = "X") -> int:
     )
 
 
-def connected(node: FakeNode, timeout: float = LIMIT_S) -> socket.socket:
+def connected(node: FakeNode, timeout: float = WAIT_TIMEOUT_S) -> socket.socket:
     """Return a plain TCP connection to the node."""
     return socket.create_connection((node.host, node.port), timeout=timeout)
 
@@ -53,4 +53,4 @@ def read_on(client: socket.socket, got: list[bytes]) -> None:
 
 def answers(node: FakeNode) -> bool:
     """Whether the node answers a status request correctly."""
-    return (node.status(timeout=LIMIT_S) or {}).get("role") == node.role
+    return (node.status(timeout=WAIT_TIMEOUT_S) or {}).get("role") == node.role

@@ -27,7 +27,7 @@ from palclient import Client, TriadUnavailable
 from palserver.model.requests import Request
 from palserver.wire.codec import Refused
 from tests.integration.fakeserver.faults.outside import answers
-from tests.support.probing import LIMIT_S, ask_node
+from tests.support.probing import WAIT_TIMEOUT_S, request_node
 from tests.support.processes.children import SLOW_HEARTBEAT_S
 
 pytestmark = pytest.mark.real
@@ -145,16 +145,16 @@ def test_a_fault_that_a_test_defines_is_played(monkeypatch: pytest.MonkeyPatch) 
     """docs/project/add-a-fault.md: a fault needs one file and one line."""
     monkeypatch.setitem(FAULTS, "moved", Moved)
     with FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         with pytest.raises(ValueError, match="moved requires to"):
             triad.primary.play("moved")
         triad.primary.play("moved", to="27000@new")
         assert triad.primary.faults == (Moved("27000@new"),)
-        status, problem = ask_node(triad.primary, "GET", "/v1/usage")
+        status, problem = request_node(triad.primary, "GET", "/v1/usage")
         assert status == 421
         assert problem["detail"] == "primary has MOVED to 27000@new."
         triad.primary.heal("moved")
-        assert ask_node(triad.primary, "GET", "/v1/usage")[0] == 200
+        assert request_node(triad.primary, "GET", "/v1/usage")[0] == 200
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,7 +8,7 @@ from datetime import datetime
 import pytest
 
 from fakeserver import FakeTriad
-from tests.support.probing import ask_node, wait_for
+from tests.support.probing import request_node, wait_for
 
 pytestmark = pytest.mark.real
 
@@ -17,7 +17,7 @@ def test_a_clock_that_runs_too_fast(triad: FakeTriad) -> None:
     """The node's dates drift. After ``heal`` the rate is normal, without a jump."""
 
     def server_s() -> float:
-        date = ask_node(triad.tertiary, "GET", "/v1/status")[1]["server_time"]
+        date = request_node(triad.tertiary, "GET", "/v1/status")[1]["server_time"]
         return datetime.fromisoformat(date).timestamp()
 
     triad.tertiary.clock_rate(100)

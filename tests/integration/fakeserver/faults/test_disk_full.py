@@ -8,7 +8,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.integration.fakeserver.faults.outside import take
-from tests.support.probing import ask_node, wait_for
+from tests.support.probing import request_node, wait_for
 
 pytestmark = pytest.mark.real
 
@@ -21,7 +21,7 @@ def test_a_full_disk_keeps_a_node_from_granting_until_there_is_room(triad: FakeT
     name, pid = str(uuid.uuid4()), triad.primary.pid
     term = take(triad.primary, name)[1]["term"]
     triad.primary.disk_full()
-    node_status = ask_node(triad.primary, "GET", "/v1/status")[1]
+    node_status = request_node(triad.primary, "GET", "/v1/status")[1]
     assert node_status["state"] == "no_quorum"
     assert node_status["quorum"] is False
     assert node_status["master"] is None

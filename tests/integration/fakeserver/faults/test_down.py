@@ -7,12 +7,12 @@ import pytest
 from fakeserver import FakeTriad
 from tests.integration.fakeserver.faults.outside import STATUS, answers, connected, read_on
 from tests.support.probing import wait_for
-from tests.support.systems import wine_gap
+from tests.support.systems import skip_on_wine
 
 pytestmark = pytest.mark.real
 
 
-@wine_gap("it sends a FIN before each reset")
+@skip_on_wine("it sends a FIN before each reset")
 def test_a_port_refuses_connections_until_heal(triad: FakeTriad) -> None:
     """New connections are refused, open ones are reset, and the process continues."""
     pid = triad.primary.pid

@@ -8,7 +8,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.integration.fakeserver.faults.outside import take
-from tests.support.probing import ask_node
+from tests.support.probing import request_node
 
 pytestmark = pytest.mark.real
 
@@ -24,7 +24,7 @@ def test_an_expired_license_keeps_existing_leases(triad: FakeTriad) -> None:
     assert problem["code"] == -10
     assert take(triad.primary, name)[0] == 200
     assert (
-        ask_node(triad.primary, "POST", "/v1/renewals", {"ids": [name]})[1]["results"][name][
+        request_node(triad.primary, "POST", "/v1/renewals", {"ids": [name]})[1]["results"][name][
             "ttl_s"
         ]
         == 30.0

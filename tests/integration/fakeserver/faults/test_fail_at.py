@@ -15,7 +15,7 @@ import pytest
 from fakeserver import FakeNode, FakeTriad, FakeTriadError
 from fakeserver.faults.failpoints import PLACES
 from fakeserver.runtime.clock import now_s
-from tests.support.probing import ASKED, LIMIT_S, ask_node, wait_for
+from tests.support.probing import CHECKOUT_BODY, WAIT_TIMEOUT_S, request_node, wait_for
 from tests.support.processes.children import FAST_HEARTBEAT_S
 
 pytestmark = pytest.mark.real
@@ -37,14 +37,14 @@ def shared() -> Iterator[FakeTriad]:
 def triad(shared: FakeTriad) -> FakeTriad:
     """The triad in its initial state."""
     shared.reset()
-    shared.wait_until_serving(LIMIT_S)
+    shared.wait_until_serving(WAIT_TIMEOUT_S)
     return shared
 
 
 def put(node: FakeNode, name: str) -> int | None:
     """Return the status of a checkout at a node, or None if there is no answer."""
     try:
-        return ask_node(node, "PUT", f"/v1/checkouts/{name}", ASKED)[0]
+        return request_node(node, "PUT", f"/v1/checkouts/{name}", CHECKOUT_BODY)[0]
     except (OSError, http.client.HTTPException):
         return None
 
@@ -65,7 +65,7 @@ def in_use(triad: FakeTriad) -> int:
 
     def read_features():
         # The master may hand over just now.
-        return (triad.wait_for_master(LIMIT_S).inside("/v1/usage") or {}).get("features")
+        return (triad.wait_for_master(WAIT_TIMEOUT_S).inside("/v1/usage") or {}).get("features")
 
     return int(wait_for(read_features, "usage")[0]["in_use"])
 
@@ -95,7 +95,7 @@ def test_a_master_killed_during_a_grant_gives_the_client_one_seat(
     triad.primary.fail_at(place)
     assert triad.primary.is_master  # nothing has happened yet
     assert put(triad.primary, name) is None
-    triad.primary.wait_down(LIMIT_S)
+    triad.primary.wait_down(WAIT_TIMEOUT_S)
     assert was_killed_at(triad, triad.primary, place)
     status = take_somewhere(triad, name)
     assert status == (200 if place == "after_replicate_before_reply" else 201)
@@ -110,7 +110,7 @@ def test_a_follower_is_killed_between_writing_and_acknowledging(triad: FakeTriad
     """The acknowledgement of the other follower is enough."""
     triad.tertiary.fail_at("after_persist_before_acknowledge")
     assert put(triad.primary, str(uuid.uuid4())) == 201
-    triad.tertiary.wait_down(LIMIT_S)
+    triad.tertiary.wait_down(WAIT_TIMEOUT_S)
     assert was_killed_at(triad, triad.tertiary, "after_persist_before_acknowledge")
     assert in_use(triad) == 1
 
@@ -125,7 +125,7 @@ def test_a_new_master_is_killed_in_its_recovery_barrier(triad: FakeTriad, place:
     assert put(triad.primary, name) == 201
     triad.secondary.fail_at(place)
     triad.primary.kill()
-    triad.secondary.wait_down(LIMIT_S)
+    triad.secondary.wait_down(WAIT_TIMEOUT_S)
     assert was_killed_at(triad, triad.secondary, place)
     triad.primary.restart()
     assert take_somewhere(triad, name) == 200
@@ -139,7 +139,7 @@ def test_a_voter_is_killed_before_it_sends_its_vote(triad: FakeTriad) -> None:
     assert put(triad.primary, name) == 201
     triad.tertiary.fail_at("after_vote_before_answer")
     triad.primary.kill()
-    triad.tertiary.wait_down(LIMIT_S)
+    triad.tertiary.wait_down(WAIT_TIMEOUT_S)
     assert not triad.secondary.is_master  # it has only its own vote
     triad.tertiary.restart()
     assert take_somewhere(triad, name) == 200
@@ -157,7 +157,7 @@ def test_a_node_is_killed_during_a_handover(place: str, role: str) -> None:
     """
     name = str(uuid.uuid4())
     with FakeTriad(features={"X": 5}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         assert put(triad.primary, name) == 201
         (serving,) = triad.journal.named("serving")
         wait_for(
@@ -166,7 +166,7 @@ def test_a_node_is_killed_during_a_handover(place: str, role: str) -> None:
         )
         triad.node(role).fail_at(place)
         triad.primary.stop()
-        triad.node(role).wait_down(LIMIT_S)
+        triad.node(role).wait_down(WAIT_TIMEOUT_S)
         assert was_killed_at(triad, triad.node(role), place)
         triad.node(role).restart()
         assert take_somewhere(triad, name) == 200

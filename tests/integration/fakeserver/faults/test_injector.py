@@ -10,7 +10,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.integration.fakeserver.faults.outside import STATUS, answers, connected, in_use, take
-from tests.support.probing import LIMIT_S, ask_node
+from tests.support.probing import WAIT_TIMEOUT_S, request_node
 
 pytestmark = pytest.mark.real
 
@@ -41,10 +41,10 @@ def test_a_fault_waits_for_a_node_that_is_down_or_frozen(triad: FakeTriad) -> No
     triad.tertiary.overloaded()
     triad.tertiary.lose_reply()
     triad.secondary.resume()
-    assert ask_node(triad.secondary, "GET", "/v1/status")[0] == 400
+    assert request_node(triad.secondary, "GET", "/v1/status")[0] == 400
     triad.tertiary.restart()
     assert [fault.name for fault in triad.tertiary.faults] == ["overloaded"]
-    assert ask_node(triad.tertiary, "GET", "/v1/usage")[1]["code"] == -106
+    assert request_node(triad.tertiary, "GET", "/v1/usage")[1]["code"] == -106
     triad.tertiary.kill()
     triad.secondary.pause()
     triad.heal()
@@ -71,7 +71,7 @@ def test_a_reset_keeps_only_the_cluster_and_the_processes(triad: FakeTriad) -> N
     name = str(uuid.uuid4())
     first = take(triad.primary, name)[1]
     pids = [node.pid for node in triad.nodes]
-    assert ask_node(triad.primary, "DELETE", f"/v1/checkouts/{name}")[0] == 200
+    assert request_node(triad.primary, "DELETE", f"/v1/checkouts/{name}")[0] == 200
     assert take(triad.primary)[0] == 201
     triad.isolate("primary")
     triad.primary.slow(0.05)
@@ -91,11 +91,11 @@ def test_a_node_that_was_down_during_a_reset_restores_nothing() -> None:
     """Its stored state is replaced, too. Otherwise it would win the next election."""
     with FakeTriad(features={"X": 1}, start=("primary",), ttl_s=30.0) as triad:
         triad.secondary.restart()
-        term = take(triad.wait_until_serving(LIMIT_S))[1]["term"]
+        term = take(triad.wait_until_serving(WAIT_TIMEOUT_S))[1]["term"]
         triad.secondary.kill()
         triad.reset()
         triad.secondary.restart()
-        status, grant = take(triad.wait_until_serving(LIMIT_S))
+        status, grant = take(triad.wait_until_serving(WAIT_TIMEOUT_S))
         assert status == 201
         assert in_use(triad) == 1
         assert grant["term"] > term

@@ -6,13 +6,13 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.integration.fakeserver.faults.outside import STATUS, answers, connected, read_on
-from tests.support.systems import wine_gap
+from tests.support.systems import skip_on_wine
 
 pytestmark = pytest.mark.real
 
 
 @pytest.mark.parametrize("after_bytes", [None, 9])
-@wine_gap("it sends a FIN before each reset")
+@skip_on_wine("it sends a FIN before each reset")
 def test_a_reply_is_interrupted(triad: FakeTriad, after_bytes: int | None) -> None:
     """A part of the reply arrives, then the connection is reset."""
     triad.primary.limit_data(after_bytes, clients_only=True)

@@ -8,7 +8,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.integration.fakeserver.faults.outside import in_use, take
-from tests.support.probing import ASKED, ask_node, wait_for
+from tests.support.probing import CHECKOUT_BODY, request_node, wait_for
 
 pytestmark = pytest.mark.real
 
@@ -19,7 +19,9 @@ def test_an_isolated_node_refuses_and_the_others_serve(triad: FakeTriad) -> None
     triad.isolate("primary")
     assert take(triad.secondary, after=term)[0] == 201
     wait_for(lambda: triad.primary.state == "no_quorum", "the primary sees that it is alone")
-    status, problem = ask_node(triad.primary, "PUT", f"/v1/checkouts/{uuid.uuid4()}", ASKED)
+    status, problem = request_node(
+        triad.primary, "PUT", f"/v1/checkouts/{uuid.uuid4()}", CHECKOUT_BODY
+    )
     assert status == 503
     assert problem["type"] == "urn:palclient:problem:no-quorum"
     triad.heal()

@@ -8,7 +8,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.integration.fakeserver.faults.outside import in_use, take
-from tests.support.probing import LIMIT_S, ask_node
+from tests.support.probing import WAIT_TIMEOUT_S, request_node
 
 pytestmark = pytest.mark.real
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.real
 def test_a_deposed_master_still_claims_to_serve(triad: FakeTriad) -> None:
     """F, stale_master; protocol: it serves in a lower term, and its grants are not stored."""
     triad.secondary.stale_master()
-    node_status = ask_node(triad.secondary, "GET", "/v1/status")[1]
+    node_status = request_node(triad.secondary, "GET", "/v1/status")[1]
     assert node_status["state"] == "master"
     assert node_status["quorum"] is True
     assert node_status["master"] == "secondary"
@@ -27,13 +27,13 @@ def test_a_deposed_master_still_claims_to_serve(triad: FakeTriad) -> None:
     assert grant["id"] == name
     assert grant["term"] == node_status["term"]
     assert (
-        ask_node(triad.secondary, "POST", "/v1/renewals", {"ids": [name]})[1]["results"][name][
+        request_node(triad.secondary, "POST", "/v1/renewals", {"ids": [name]})[1]["results"][name][
             "ttl_s"
         ]
         > 0
     )
-    assert ask_node(triad.secondary, "DELETE", f"/v1/checkouts/{name}")[1]["returned"] is True
-    assert triad.wait_for_master(LIMIT_S) is triad.primary
+    assert request_node(triad.secondary, "DELETE", f"/v1/checkouts/{name}")[1]["returned"] is True
+    assert triad.wait_for_master(WAIT_TIMEOUT_S) is triad.primary
     assert in_use(triad) == 0
     triad.heal()
     assert take(triad.secondary)[0] == 421

@@ -8,7 +8,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.integration.fakeserver.faults.outside import SILENCE_S, STATUS, connected, in_use, take
-from tests.support.probing import LIMIT_S, wait_for
+from tests.support.probing import WAIT_TIMEOUT_S, wait_for
 
 pytestmark = pytest.mark.real
 
@@ -39,6 +39,6 @@ def test_a_node_ignores_its_peers_too(triad: FakeTriad) -> None:
     term = triad.primary.term
     triad.primary.timeout()
     assert take(triad.secondary, after=term)[0] == 201
-    assert triad.wait_for_master(LIMIT_S) is triad.secondary
+    assert triad.wait_for_master(WAIT_TIMEOUT_S) is triad.secondary
     triad.heal()
     wait_for(lambda: triad.primary.is_master, "the primary is back")

@@ -6,7 +6,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.integration.fakeserver.faults.outside import answers, take
-from tests.support.probing import ask_node
+from tests.support.probing import request_node
 
 pytestmark = pytest.mark.real
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.real
 def test_a_node_of_another_version(triad: FakeTriad) -> None:
     """F, wrong_version; protocol: unsupported-version, -83."""
     triad.primary.wrong_version(clients_only=True)
-    for status, problem in (ask_node(triad.primary, "GET", "/v1/status"), take(triad.primary)):
+    for status, problem in (request_node(triad.primary, "GET", "/v1/status"), take(triad.primary)):
         assert status == 400
         assert problem["type"] == "urn:palclient:problem:unsupported-version"
         assert problem["code"] == -83

@@ -25,7 +25,7 @@ from fakeserver.runtime.state_lines import InvalidStateError
 from fakeserver.runtime.storage import NodeStorage, read_cluster_id
 from palserver.model.roles import Role
 from palserver.model.seats import INITIAL_VERSION, RecordVersion, SeatGrant, SeatRecord
-from tests.support.privileges import room_for
+from tests.support.privileges import file_size_limit
 from tests.support.simulated.fake_triad import SimulatedFakeTriad
 
 BALLOT = SaveBallot(cluster="c1", term=7, voted_for=Role.SECONDARY, incarnation=3)
@@ -251,7 +251,10 @@ def test_a_copy_on_a_full_disk_leaves_the_log_as_it_is(folder: Path, room_bytes:
     with closing(disk(folder)) as own:
         own.load()
         own.open_log()
-        with room_for(room_bytes), pytest.raises(OSError, match=r"too large|could be written"):
+        with (
+            file_size_limit(room_bytes),
+            pytest.raises(OSError, match=r"too large|could be written"),
+        ):
             compacted(own)
         own.table.abort_compaction()
     assert load(folder) == WHOLE

@@ -28,7 +28,7 @@ from palclient.licenses.file.signing import (
     write_key,
 )
 from palclient.licenses.file.text_signing import sign_license
-from tests.support.doc_pages import REFERENCE, examples
+from tests.support.doc_pages import REFERENCE_DIR, read_doc_examples
 
 NEW = [
     "--servers",
@@ -505,7 +505,7 @@ def test_show_prints_every_line_of_a_license(
 def test_the_reference_page_has_every_option(capsys: pytest.CaptureFixture[str]) -> None:
     """docs/reference/cli.md: and no option that does not exist."""
     section = (
-        (REFERENCE / "cli.md")
+        (REFERENCE_DIR / "cli.md")
         .read_text("utf-8")
         .partition("\n## palclient license\n")[2]
         .partition("\n## ")[0]
@@ -549,6 +549,6 @@ def test_the_example_in_the_docs_is_what_new_writes() -> None:
     """
     private = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
     key = SigningKey(private=private, public=private.public_key().public_bytes_raw())
-    specimen = examples("license-file.md", "license")[0]
+    specimen = read_doc_examples("license-file.md", "license")[0]
     plain = specimen.partition(" \\\n")[0] + "\n"
     assert sign_license(plain, key) == specimen

@@ -12,9 +12,9 @@ from palclient.redirect.registry_edit import plan_value_change
 from palclient.redirect.request import ServerNameEditOptions
 from tests.support.releases import RELEASES, home_environment, release_source
 from tests.support.stubs.registry import (
-    ANN,
-    BOB,
-    StandIn,
+    ANN_SID,
+    BOB_SID,
+    FakeRegistry,
 )
 
 NAME, NEW, TRIAD = "ACME_LICENSE_FILE", "1@n1,1@n2,1@n3", "1@a,1@b,1@c"
@@ -38,7 +38,7 @@ def registry(tmp_path, monkeypatch):
     for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
     Path("a.ini").write_bytes(INI)
-    stand_in = StandIn()
+    stand_in = FakeRegistry()
     monkeypatch.setattr(system, "get_registry", lambda: stand_in)
     return stand_in
 
@@ -110,19 +110,19 @@ def test_other_values_stay_and_are_named(registry, capsys, *, old, options, code
 def test_all_keys_and_a_file_are_changed_with_one_journal(registry, capsys):
     """Other vendors and users keep their values."""
     before = {"Acme_License_File": "1@a", "OTHER_LICENSE_FILE": "1@a"}
-    for key in (*KEYS, rf"HKU\{BOB}\{FLEX}"):
+    for key in (*KEYS, rf"HKU\{BOB_SID}\{FLEX}"):
         registry[key].update(before)
     assert redirect("a.ini") == 0
     said = capsys.readouterr()
     assert "1 file and 5 registry values: 6 changed" in said.out
     assert "warning" not in said.err
     assert [registry[key] for key in KEYS] == [before | {"Acme_License_File": NEW}] * 5
-    assert registry[rf"HKU\{BOB}\{FLEX}"] == before
-    assert registry.announced == 1
+    assert registry[rf"HKU\{BOB_SID}\{FLEX}"] == before
+    assert registry.broadcast_count == 1
     assert undo() == 0
     assert [registry[key] for key in KEYS] == [before] * 5
     assert Path("a.ini").read_bytes() == INI
-    assert registry.announced == 2
+    assert registry.broadcast_count == 2
 
 
 def test_no_value_is_created(registry, capsys):
@@ -149,13 +149,13 @@ def test_a_dry_run_shows_the_values(registry, capsys):
 
 def test_each_user_gets_the_own_value_back_whoever_undoes(registry):
     """HKCU is another key for each."""
-    for user in (ANN, BOB):
+    for user in (ANN_SID, BOB_SID):
         registry[rf"HKU\{user}\{FLEX}"][NAME] = f"1@{user}"
     assert redirect("--every-user") == 0
-    assert [registry[rf"HKU\{user}\{FLEX}"][NAME] for user in (ANN, BOB)] == [NEW, NEW]
-    registry.user = BOB
+    assert [registry[rf"HKU\{user}\{FLEX}"][NAME] for user in (ANN_SID, BOB_SID)] == [NEW, NEW]
+    registry.user = BOB_SID
     assert undo() == 0
-    assert all(registry[rf"HKU\{user}\{FLEX}"][NAME] == f"1@{user}" for user in (ANN, BOB))
+    assert all(registry[rf"HKU\{user}\{FLEX}"][NAME] == f"1@{user}" for user in (ANN_SID, BOB_SID))
 
 
 def test_undoing_keeps_what_somebody_has_changed(registry):
@@ -197,12 +197,12 @@ def test_a_killed_run_is_reported_and_undone(registry, capsys):
 def test_a_denied_key_fails_and_is_retried_from_the_report(registry, capsys):
     """Its row is not taken for a file."""
     registry[KEYS[0]][NAME] = registry[KEYS[3]][NAME] = "1@a"
-    registry.denied = "HKLM"
+    registry.read_only_prefix = "HKLM"
     assert redirect("--report", "r.csv") == 1
     assert "as an administrator" in capsys.readouterr().err
     assert registry[KEYS[0]][NAME] == "1@a"
     assert registry[KEYS[3]][NAME] == NEW
-    registry.denied = "-"
+    registry.read_only_prefix = "-"
     assert main(["redirect", "--to", NEW, "--only-failed", "r.csv"]) == 2
     assert redirect("--only-failed", "r.csv") == 0
     assert registry[KEYS[0]][NAME] == NEW

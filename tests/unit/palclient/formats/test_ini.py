@@ -13,7 +13,7 @@ import pytest
 
 from palclient.errors import IniError, PalError, ServerNameError
 from palclient.formats.ini import SIZE_LIMIT_BYTES, IniDocument, read_ini
-from tests.support.privileges import named_pipe
+from tests.support.privileges import make_named_pipe
 
 NEW = "27001@new1,27001@new2,27001@new3"
 
@@ -300,7 +300,7 @@ def test_an_unreadable_file_is_an_ini_error_with_its_path(tmp_path: Path) -> Non
 @pytest.mark.skipif(not hasattr(os, "mkfifo"), reason="Windows has no named pipes in folders")
 def test_a_named_pipe_does_not_block_the_reader(tmp_path: Path) -> None:
     """Every wait is bounded."""
-    named_pipe(tmp_path / "pipe.ini")
+    make_named_pipe(tmp_path / "pipe.ini")
     with pytest.raises(IniError, match="not a file"):
         read_ini(tmp_path / "pipe.ini")
 

@@ -13,7 +13,7 @@ from palclient.client.sources.local.key_store import edit_keys, read_keys
 from palclient.dialog.controller.dialog_controller import ButtonAction
 from palclient.keys import keyring
 from palclient.keys.shop import redact_key, release_activation
-from tests.support.fixtures.dialogs import environ, set_site  # noqa: F401
+from tests.support.fixtures.dialogs import environ, write_site_servername  # noqa: F401
 from tests.support.simulated.subscriber_window import UNPAID, deactivate, read_window
 from tests.support.simulated.subscribers import DAY, HOUR, computer  # noqa: F401
 

@@ -9,7 +9,7 @@ from palclient.dialog.services.key_service import LicenseKeyService
 from palclient.dialog.services.reminder_schedule import is_add_on_reminder_due
 from palclient.dialog.services.seat_service import SeatCheckoutService
 from palclient.keys.renewer import BackgroundKeyRenewer
-from tests.support.fixtures.dialogs import environ, set_site  # noqa: F401
+from tests.support.fixtures.dialogs import environ, write_site_servername  # noqa: F401
 from tests.support.simulated.subscriber_window import UNPAID, day, facts, read_window
 from tests.support.simulated.subscribers import DAY, HOUR, MINUTE, computer  # noqa: F401
 
@@ -114,7 +114,7 @@ def test_try_again_makes_one_call_for_a_key_with_two_modules(computer, days):
 
 
 def test_the_page_tells_of_the_key_of_the_module(computer, tmp_path, monkeypatch):
-    set_site(tmp_path, "1@127.0.0.1")
+    write_site_servername(tmp_path, "1@127.0.0.1")
     monkeypatch.setattr(SeatCheckoutService, "query_site_feature", lambda _: True)
     sell(computer, "PROGRAM", F=None)
     sell(computer, "MODULE", G=30)

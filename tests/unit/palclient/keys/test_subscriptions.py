@@ -27,7 +27,7 @@ from palclient.dialog.local_terms import claim_reminder
 from palclient.dialog.services.seat_service import SeatCheckoutService
 from palclient.keys import api, renewer
 from palclient.keys.keyring import Keyring
-from tests.support.fixtures.dialogs import environ, set_site  # noqa: F401
+from tests.support.fixtures.dialogs import environ, write_site_servername  # noqa: F401
 from tests.support.simulated.subscriber_window import (
     UNPAID,
     advance,
@@ -465,7 +465,7 @@ def test_a_subscriber_who_is_back_on_the_trial_is_not_told_to_buy(user):
 
 
 def test_a_subscriber_whose_site_has_seats_is_not_sent_to_pay(user, tmp_path, monkeypatch):
-    set_site(tmp_path, "1@127.0.0.1")
+    write_site_servername(tmp_path, "1@127.0.0.1")
     monkeypatch.setattr(SeatCheckoutService, "query_site_feature", lambda _: True)
     user.fail(UNPAID)
     user.move_clock(DAY)
@@ -533,7 +533,7 @@ def test_a_publisher_without_pools_offers_no_server(computer, tmp_path, case, of
         computer.fail(UNPAID)
         computer.move_clock(40 * DAY if case == "ended" else 0)
     if case == "wrong name":
-        set_site(tmp_path, "a;b;c")
+        write_site_servername(tmp_path, "a;b;c")
     if case == "licensed":
         page = read_window(computer)
     else:

@@ -25,7 +25,7 @@ from palclient.licenses.file.signing import (
 )
 from palclient.licenses.options import reader as options_file
 from palclient.text.diagnostics import MAX_DIAGNOSTICS, Diagnostic, format_diagnostic
-from tests.support.doc_pages import check_page, examples
+from tests.support.doc_pages import assert_documented_output, read_doc_examples
 
 SERVERS = """SERVER lic1 0A0027000001 27000 PRIMARY_IS_MASTER HEARTBEAT_INTERVAL=10
 SERVER lic2 0A0027000002 27000
@@ -952,12 +952,12 @@ def seen(text: str) -> str:
 
 def test_the_page_of_license_files_shows_the_real_messages() -> None:
     """The messages are the product."""
-    check_page("license-file.md", "license", seen)
+    assert_documented_output("license-file.md", "license", seen)
 
 
 def test_the_page_has_no_duplicate_examples() -> None:
     """A page without examples would pass the test above."""
-    shown = examples("license-file.md", "license")
+    shown = read_doc_examples("license-file.md", "license")
     assert len(shown) == len(set(shown)) >= 18
 
 

@@ -10,8 +10,8 @@ from palclient import read_license_file
 from palclient.licenses.file import line_restorer
 from palclient.licenses.file.repair import find_repair_limit_warning
 from tests.support.mailed_licenses import (
-    SOLD,
-    SOLD_SIGNS,
+    NEW_LICENSE,
+    NEW_SIGNATURES,
     check_install,
     check_repair,
     installed_license,
@@ -41,8 +41,8 @@ def test_any_mishaps_are_installed_or_refused_within_the_bound(raw):
 @FEW
 @given(st.integers(0, 150), st.integers(0, 280))
 def test_a_license_without_its_start_or_end_is_whole_or_the_user_is_told(start, end):
-    added, is_told = check_install(SOLD[start : len(SOLD) - end].encode())
-    assert (added == SOLD_SIGNS) != is_told
+    added, is_told = check_install(NEW_LICENSE[start : len(NEW_LICENSE) - end].encode())
+    assert (added == NEW_SIGNATURES) != is_told
 
 
 COSTLY = {

@@ -16,7 +16,7 @@ from palclient.licenses.options.reader import (
     read_options_file,
 )
 from palclient.text.diagnostics import format_diagnostic
-from tests.support.doc_pages import check_page, examples
+from tests.support.doc_pages import assert_documented_output, read_doc_examples
 
 
 def read(text: str) -> OptionsFile:
@@ -420,12 +420,12 @@ def seen(text: str) -> str:
 
 def test_the_page_of_options_files_shows_the_real_messages() -> None:
     """The messages are the product."""
-    check_page("options-file.md", "options", seen)
+    assert_documented_output("options-file.md", "options", seen)
 
 
 def test_the_page_has_no_duplicate_examples() -> None:
     """A page without examples would pass the test above."""
-    shown = examples("options-file.md", "options")
+    shown = read_doc_examples("options-file.md", "options")
     assert len(shown) == len(set(shown)) >= 4
 
 

@@ -5,7 +5,7 @@ import socket
 import struct
 
 from palclient.platforms.loops import new_server_loop
-from tests.support.stubs.faulty_servers import LINGER
+from tests.support.stubs.faulty_servers import LINGER_FORMAT
 
 
 def test_a_port_outlives_connections_that_are_reset(caplog):
@@ -23,7 +23,9 @@ def test_a_port_outlives_connections_that_are_reset(caplog):
             address = server.sockets[0].getsockname()
             for _ in range(20):
                 with socket.create_connection(address) as sock:
-                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack(LINGER, 1, 0))
+                    sock.setsockopt(
+                        socket.SOL_SOCKET, socket.SO_LINGER, struct.pack(LINGER_FORMAT, 1, 0)
+                    )
             reader, writer = await asyncio.open_connection(*address)
             said = await reader.read()
             writer.close()

@@ -13,14 +13,14 @@ import pytest
 from palclient.redirect.discovery import CandidatePath, get_host_or_directory, is_unc, visit_path
 from palclient.redirect.plan import plan_redirect
 from palclient.redirect.results import Status
-from tests.support.privileges import as_nobody, open_folder
+from tests.support.privileges import as_nobody, unprivileged_directory
 
 
 @pytest.mark.skipif(os.name != "posix", reason="POSIX only: modes")
 @pytest.mark.parametrize("pattern", ["*/app/x.ini", "*/*/x.ini", "**/x.ini"])
 def test_a_pattern_reports_what_it_could_not_search(pattern: str) -> None:
     """R6: the failed path stands for the same files in the next run, and for no others."""
-    with open_folder() as fleet, as_nobody():
+    with unprivileged_directory() as fleet, as_nobody():
         machine = fleet / "pc[1]"
         (machine / "app").mkdir(parents=True)
         for name in ("x.ini", "other.ini"):

@@ -8,7 +8,7 @@ import pytest
 from palclient.cli.redirect import main
 from palclient.errors import ConfigError
 from palclient.redirect import RedirectPlan, Why, plan_redirect
-from tests.support.redirect_fleet import NEW, SCANNER, write_file
+from tests.support.redirect_fleet import NEW_SERVERNAME, UNRELATED_INI, write_file
 
 
 @pytest.fixture(autouse=True)
@@ -17,7 +17,9 @@ def _working_directory(tmp_path, monkeypatch):
 
 
 def redirect(*arguments):
-    return main(["--to", NEW, "--journal", "journal", "--ini-name", "cam.ini", *arguments])
+    return main(
+        ["--to", NEW_SERVERNAME, "--journal", "journal", "--ini-name", "cam.ini", *arguments]
+    )
 
 
 @pytest.mark.parametrize("directory", ["pcs", "pcs/*"])
@@ -25,7 +27,9 @@ def test_search_reads_only_selected_names(directory):
     names = ["CAM.INI", "app[1].cfg", "Bu\u0308ro.ini"]
     for name in [*names, "webcam.ini", "app1.cfg", "palclient.ini"]:
         write_file(f"pcs/pc1/{name}")
-    plan = plan_redirect(directory, to=NEW, ini_names=["cam.ini", "app[1].cfg", "B\xdcRO.ini"])
+    plan = plan_redirect(
+        directory, to=NEW_SERVERNAME, ini_names=["cam.ini", "app[1].cfg", "B\xdcRO.ini"]
+    )
     assert {Path(change.path).name for change in plan.changes} == set(names)
     assert plan.outcomes == ()
     assert plan.notes == ()
@@ -33,25 +37,25 @@ def test_search_reads_only_selected_names(directory):
 
 @pytest.mark.parametrize("arguments", ["pcs/scan.ini", "--list list", "**/*.[iI][nN][iI]"])
 def test_explicit_files_are_not_filtered(arguments):
-    file = write_file("pcs/scan.ini", SCANNER)
+    file = write_file("pcs/scan.ini", UNRELATED_INI)
     write_file("list", "pcs/scan.ini\n")
     assert redirect(*arguments.split()) == 0
-    assert NEW in file.read_text()
+    assert NEW_SERVERNAME in file.read_text()
 
 
 def test_check_ignores_other_files():
     write_file("pcs/Cam.ini")
-    scanner = write_file("pcs/scan.ini", SCANNER)
+    scanner = write_file("pcs/scan.ini", UNRELATED_INI)
     assert redirect("pcs", "--check") == 3
     assert redirect("pcs") == 0
     assert redirect("pcs", "--check") == 0
-    assert scanner.read_text() == SCANNER
+    assert scanner.read_text() == UNRELATED_INI
 
 
 def test_retry_filters_only_searched_files(capsys):
     for machine in "abcd":
         write_file(f"{machine}/Cam.ini")
-        write_file(f"{machine}/scan.ini", SCANNER)
+        write_file(f"{machine}/scan.ini", UNRELATED_INI)
     searched = ["a", "b/*.[iI][nN][iI]", "c/Cam.ini", "c/scan.ini", "offline"]
     rows = "".join(f"{path},failed,search\n" for path in searched)
     write_file("report.csv", f"path,status,found_by\n{rows}d/scan.ini,failed,name\n")
@@ -84,8 +88,8 @@ def test_empty_retry_does_not_warn(capsys):
 )
 def test_name_overrides_lone_key_with_warning(keys):
     write_file("pcs/Cam.ini", f"[Settings]\nSERVERNAME=lic1\n{keys}\n")
-    assert plan_redirect("pcs", to=NEW).changes == ()
-    (change,) = plan_redirect("pcs", to=NEW, ini_names="cam.ini").changes
+    assert plan_redirect("pcs", to=NEW_SERVERNAME).changes == ()
+    (change,) = plan_redirect("pcs", to=NEW_SERVERNAME, ini_names="cam.ini").changes
     assert "because section [Settings]" in change.warnings[0].message
 
 
@@ -106,7 +110,7 @@ def test_name_overrides_lone_key_with_warning(keys):
 )
 def test_name_does_not_override_stronger_evidence(text):
     write_file("pcs/settings.ini", text)
-    plan = plan_redirect("pcs", to=NEW, ini_names="settings.ini", add="License")
+    plan = plan_redirect("pcs", to=NEW_SERVERNAME, ini_names="settings.ini", add="License")
     assert [outcome.why for outcome in plan.foreseen()] == [Why.UNRELATED]
 
 
@@ -120,7 +124,7 @@ def test_name_does_not_override_stronger_evidence(text):
 )
 def test_missing_name_is_reported(names, missing):
     write_file("pcs/Cam.ini")
-    report = plan_redirect("pcs", to=NEW, ini_names=names).apply(journal="journal")
+    report = plan_redirect("pcs", to=NEW_SERVERNAME, ini_names=names).apply(journal="journal")
     assert [note.split("'")[1] for note in report.notes] == missing
 
 
@@ -133,7 +137,7 @@ def test_search_without_match_warns_and_exits_with_4(capsys):
 @pytest.mark.parametrize("names", ["", "app/Cam.ini", "app\\Cam.ini", "*.ini", [None], 7])
 def test_invalid_name_is_rejected(names):
     with pytest.raises(ConfigError, match="file name"):
-        plan_redirect(".", to=NEW, ini_names=names)
+        plan_redirect(".", to=NEW_SERVERNAME, ini_names=names)
 
 
 def test_undo_rejects_ini_name(capsys):
@@ -144,6 +148,6 @@ def test_undo_rejects_ini_name(capsys):
 def test_plan_pickled_without_notes_can_be_applied():
     file = write_file("Cam.ini")
     plan = RedirectPlan.__new__(RedirectPlan)
-    plan.__setstate__(plan_redirect(file, to=NEW).__getstate__()[:5])
+    plan.__setstate__(plan_redirect(file, to=NEW_SERVERNAME).__getstate__()[:5])
     assert plan.apply(journal="journal").notes == ()
-    assert NEW in file.read_text()
+    assert NEW_SERVERNAME in file.read_text()

@@ -36,7 +36,14 @@ from palclient.redirect.results import (
 )
 from palclient.redirect.run_history import clean_up_killed_runs, list_runs, register_run
 from palclient.redirect.undo_journal import UndoJournal, get_journal_directory, new_journal_path
-from tests.support.privileges import NOBODY, as_nobody, give_away, named_pipe, open_folder, room_for
+from tests.support.privileges import (
+    NOBODY,
+    as_nobody,
+    change_owner,
+    file_size_limit,
+    make_named_pipe,
+    unprivileged_directory,
+)
 from tests.support.systems import needs_posix
 
 OLD, NEW = "27000@old1,27000@old2,27000@old3", "27000@new1,27000@new2,27000@new3"
@@ -575,7 +582,7 @@ def test_failures_do_not_keep_other_files_from_being_changed() -> None:
 
     Unreadable, read-only and missing files, a link loop, a folder, a pipe, a name that is no UTF-8.
     """
-    with open_folder() as folder, as_nobody():
+    with unprivileged_directory() as folder, as_nobody():
         good = [ini(folder, f"good{number}.ini") for number in range(3)]
         strange = Path(os.fsdecode(os.fsencode(folder) + b"/\xff\xfe\n.ini"))
         try:
@@ -586,7 +593,7 @@ def test_failures_do_not_keep_other_files_from_being_changed() -> None:
         ini(folder, "readonly.ini").chmod(0o444)
         (folder / "loop.ini").symlink_to("loop.ini")
         (folder / "nowhere.ini").symlink_to("gone.ini")
-        named_pipe(folder / "pipe.ini")
+        make_named_pipe(folder / "pipe.ini")
         ini(folder / "closed", "x.ini")
         (folder / "closed").chmod(0)
         report = plan_redirect([folder, folder / "missing.ini"], to=NEW).apply(
@@ -705,7 +712,7 @@ def test_a_file_is_not_replaced_after_its_timeout(tmp_path: Path) -> None:
 @posix
 def test_planning_finds_read_only_files() -> None:
     """R3: a dry run reports them."""
-    with open_folder() as folder, as_nobody():
+    with unprivileged_directory() as folder, as_nobody():
         ini(folder).chmod(0o444)
         plan = plan_redirect(folder, to=NEW)
         assert [outcome.reason for outcome in plan.outcomes] == ["it is read-only for this user"]
@@ -788,7 +795,7 @@ def test_the_diff_equals_that_of_the_standard_library(
 )
 def test_planning_warns_of_an_owner_that_cannot_be_kept() -> None:
     """R3, R4: any user may write these files, but only some may give them to their owner."""
-    with open_folder() as folder:
+    with unprivileged_directory() as folder:
         for name, user, group in (
             ("own.ini", NOBODY, 0),
             ("other.ini", 0, 0),
@@ -797,8 +804,8 @@ def test_planning_warns_of_an_owner_that_cannot_be_kept() -> None:
         ):
             path = ini(folder, name)
             path.chmod(0o666)
-            give_away(path, user, group)
-        give_away(folder / "shared", NOBODY, 4711)
+            change_owner(path, user, group)
+        change_owner(folder / "shared", NOBODY, 4711)
         (folder / "shared").chmod(0o2777)
         with as_nobody():
             plan = plan_redirect(folder, to=NEW)
@@ -825,10 +832,10 @@ def test_planning_warns_of_an_owner_that_cannot_be_kept() -> None:
 )
 def test_a_file_whose_group_cannot_be_kept_is_changed_if_that_is_allowed() -> None:
     """R1, R4: with a warning; the owner is always kept."""
-    with open_folder() as folder:
+    with unprivileged_directory() as folder:
         for name, user in (("own.ini", NOBODY), ("other.ini", 0)):
             ini(folder, name).chmod(0o666)
-            give_away(folder / name, user, 4711)
+            change_owner(folder / name, user, 4711)
         with as_nobody():
             plan = plan_redirect(folder, to=NEW, allow_group_change=True)
             assert [bool(outcome.warnings) for outcome in plan.foreseen()] == [True, False]
@@ -1207,7 +1214,7 @@ def test_a_full_disk_leaves_the_journal_of_earlier_runs_as_it_was(tmp_path: Path
     for number in range(30):
         ini(tmp_path, f"{number}.ini")
     plan = plan_redirect(tmp_path, to=NEW)
-    with room_for(4096), pytest.raises(ConfigError, match="No INI file was changed"):
+    with file_size_limit(4096), pytest.raises(ConfigError, match="No INI file was changed"):
         plan.apply(journal=journal)
     assert journal.read_bytes() == before
 
@@ -1272,7 +1279,7 @@ def test_a_folder_of_journals_that_belongs_to_somebody_else_stops_no_run(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """R5: ``sudo`` with the user's HOME leaves such a folder."""
-    with open_folder() as folder:
+    with unprivileged_directory() as folder:
         for name in ("XDG_STATE_HOME", "HOME"):
             monkeypatch.setenv(name, str(folder))
         private = get_journal_directory()
@@ -1346,7 +1353,7 @@ def test_nothing_is_changed_if_the_disk_is_full(tmp_path: Path) -> None:
     for number in range(30):
         ini(tmp_path, f"{number}.ini")
     plan = plan_redirect(tmp_path, to=NEW)
-    with room_for(4096), pytest.raises(ConfigError, match="No INI file was changed"):
+    with file_size_limit(4096), pytest.raises(ConfigError, match="No INI file was changed"):
         plan.apply(journal=tmp_path / "journal")
     assert not (tmp_path / "journal").exists()
     assert {path.read_bytes() for path in tmp_path.glob("*.ini")} == {TEXT.encode()}

@@ -13,7 +13,7 @@ from palclient.cli import main
 from palclient.redirect import FileOutcome, plan_redirect, search_gaps
 from palclient.redirect.results import Advisory
 from palclient.redirect.worker_pool import TimeoutResult
-from tests.support.redirect_fleet import CLIENT, NEW, SCANNER, write_file
+from tests.support.redirect_fleet import CLIENT_INI, NEW_SERVERNAME, UNRELATED_INI, write_file
 
 TRIAD = "6200@elm,6200@oak,6200@ash"
 needs_symlinks = pytest.mark.skipif(os.name != "posix", reason="POSIX only: symbolic links")
@@ -24,7 +24,7 @@ def redirect(tmp_path, monkeypatch, capsys):
     """Run a successful redirect of ``pcs``, and return both output streams."""
     monkeypatch.chdir(tmp_path)
 
-    def run(*arguments, to=NEW):
+    def run(*arguments, to=NEW_SERVERNAME):
         assert main(["redirect", "pcs", *arguments, "--to", to, "--journal", "journal"]) == 0
         out, err = capsys.readouterr()
         if "--dry-run" in arguments:
@@ -44,8 +44,8 @@ def find_lines(output, kind):
 )
 def test_changes_without_evidence_are_grouped_by_name_and_section(redirect, arguments):
     write_file("pcs/a/client.ini")
-    write_file("pcs/a/scan.ini", SCANNER)
-    write_file("pcs/b/SCAN.INI", SCANNER.upper() + "[FTP]\nServerName=lic1\n")
+    write_file("pcs/a/scan.ini", UNRELATED_INI)
+    write_file("pcs/b/SCAN.INI", UNRELATED_INI.upper() + "[FTP]\nServerName=lic1\n")
     output = redirect(*arguments.split())
     scanner, ftp = find_lines(output, "warning")
     assert scanner.startswith("warning: scan.ini [Scanner] (2 files), such as pcs/a/scan.ini, ")
@@ -63,8 +63,8 @@ def test_equal_warnings_keep_their_sections(redirect):
 
 def test_report_pickles_compares_and_prints_as_released_classes(tmp_path):
     write_file(tmp_path / "odbc.ini", "[Sales]\nServername=db1\n")
-    write_file(tmp_path / "scan.ini", SCANNER)
-    report = plan_redirect([tmp_path], to=NEW).apply(journal=tmp_path / "journal")
+    write_file(tmp_path / "scan.ini", UNRELATED_INI)
+    report = plan_redirect([tmp_path], to=NEW_SERVERNAME).apply(journal=tmp_path / "journal")
     loaded = pickle.loads(pickle.dumps(report))  # noqa: S301
     skipped, changed = loaded.outcomes
     assert type(skipped) is FileOutcome
@@ -78,7 +78,7 @@ def test_report_pickles_compares_and_prints_as_released_classes(tmp_path):
 def test_unrelated_file_selected_by_value_is_named(redirect):
     file = write_file("pcs/odbc.ini", "[Sales]\nServername=db1\n")
     assert "warning: odbc.ini [Sales]" in redirect("--from", "db1")
-    assert NEW in file.read_text()
+    assert NEW_SERVERNAME in file.read_text()
 
 
 def test_skipped_files_are_grouped_with_old_server_as_example(redirect):
@@ -123,7 +123,9 @@ def test_triad_warning_has_no_command_without_one_new_member(redirect, host, to)
     assert note.endswith("undo this run and list all three servers in --to.")
 
 
-@pytest.mark.parametrize("old, new", [(TRIAD, NEW), ("6200@oak", "6200@yew"), ("6200@oak", NEW)])
+@pytest.mark.parametrize(
+    "old, new", [(TRIAD, NEW_SERVERNAME), ("6200@oak", "6200@yew"), ("6200@oak", NEW_SERVERNAME)]
+)
 def test_no_triad_warning_unless_three_servers_become_one(redirect, old, new):
     write_file("pcs/Cam.ini", f"[License]\nSERVERNAME={old}\n")
     assert "warning:" not in redirect("--from-host", "oak", to=new)
@@ -139,7 +141,7 @@ def test_only_links_out_of_searched_trees_are_named(redirect):
         Path("pcs", name).symlink_to(target)
     (warning,) = find_lines(redirect(), "warning")
     assert warning.startswith("warning: pcs/App was not searched")
-    assert outside.read_text() == CLIENT
+    assert outside.read_text() == CLIENT_INI
     assert len(json.loads(redirect("--check", "--json"))["notes"]) == 1
     assert "warning:" not in redirect("pcs/App")
 
@@ -151,10 +153,10 @@ def test_unresponsive_link_does_not_fail_run(redirect, monkeypatch):
     timeout = TimeoutResult(was_attempted=True)
     monkeypatch.setattr(search_gaps, "_resolve_directory", lambda _: timeout)
     assert "link to a location that does not respond" in redirect()
-    assert NEW in client.read_text()
+    assert NEW_SERVERNAME in client.read_text()
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "latin-1"])
 def test_diff_shows_non_ascii_comments(tmp_path, encoding):
-    (tmp_path / "Cam.ini").write_text(f"; Büro Århus\x9b\n{CLIENT}", encoding=encoding)
-    assert "\n ; Büro Århus\\x9b\n" in plan_redirect(tmp_path, to=NEW).diff()
+    (tmp_path / "Cam.ini").write_text(f"; Büro Århus\x9b\n{CLIENT_INI}", encoding=encoding)
+    assert "\n ; Büro Århus\\x9b\n" in plan_redirect(tmp_path, to=NEW_SERVERNAME).diff()

@@ -14,7 +14,7 @@ from palserver.cli import service_settings
 from palserver.config.host import machine
 from palserver.config.message_context import replace_flags_with_ini_keys
 from palserver.process import LicenseServer, load_server_files
-from tests.support.privileges import as_nobody, open_folder
+from tests.support.privileges import as_nobody, unprivileged_directory
 from tests.support.processes.console import ConsoleClient
 from tests.support.processes.servers import HOST, ServerProcess
 from tests.support.simulated.configured_server import (
@@ -24,7 +24,7 @@ from tests.support.simulated.configured_server import (
     write_settings,
 )
 from tests.support.simulated.server import SimulatedServer
-from tests.support.systems import needs_linux, wine_gap
+from tests.support.systems import needs_linux, skip_on_wine
 
 
 @pytest.fixture(autouse=True)
@@ -124,7 +124,7 @@ def test_the_log_of_a_start_names_each_key_that_a_flag_outranks(site):
     [
         "license.dat",
         "license.dat/a/b",
-        pytest.param("x" * 300, marks=wine_gap("it reports an overlong name as missing")),
+        pytest.param("x" * 300, marks=skip_on_wine("it reports an overlong name as missing")),
         pytest.param("/proc/a", marks=needs_linux("it")),
     ],
     ids=["file", "in a file", "long", "proc"],
@@ -245,7 +245,7 @@ def test_only_flags_that_the_file_decides_become_keys(ini):
 
 @needs_linux("accounts")
 def test_an_order_that_the_account_cannot_read_is_named_with_that_account():
-    with open_folder() as folder, SimulatedServer(folder, "1.0 permanent 5") as site:
+    with unprivileged_directory() as folder, SimulatedServer(folder, "1.0 permanent 5") as site:
         start(site, "state-dir = state")
         (folder / "order.lic").touch(0)
         for path in folder / "palserver.ini", site.license:
