@@ -25,7 +25,7 @@ from tests.support.processes.children import (
 from tests.support.processes.servers import ServerProcess
 from tests.support.releases import home_environment
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.scripted_nodes import StubMaster
 
 pytestmark = pytest.mark.real
 

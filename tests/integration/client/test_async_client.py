@@ -54,7 +54,7 @@ from tests.support.processes.children import (
 )
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.null_node import NullLicenseServer, build_response
-from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.scripted_nodes import StubMaster
 
 pytestmark = pytest.mark.real
 

@@ -15,7 +15,7 @@ from palclient.client.client import default_client
 from palclient.platforms.clock import monotonic
 from tests.support.processes.children import wait_until
 from tests.support.stubs.faulty_servers import StubServer
-from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.scripted_nodes import StubMaster
 
 LIMIT_S = 20.0
 

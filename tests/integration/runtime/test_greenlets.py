@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.support.processes.children import PythonProcess
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.scripted_nodes import StubMaster
 from tests.support.systems import IS_WINDOWS
 
 COMPUTING = """

@@ -23,7 +23,7 @@ from palclient.events import Event
 from palclient.values import Value
 from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.scripted_nodes import StubMaster
 
 pytestmark = pytest.mark.long
 

@@ -32,7 +32,7 @@ from tests.support.processes.children import (
     wait_until,
 )
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.scripted_nodes import StubMaster
 from tests.support.stubs.thread_limit import failing_thread_start
 from tests.support.transport.async_calls import (
     SHORT_TIMEOUT_S,

@@ -26,7 +26,7 @@ from tests.support.processes.children import (
     wait_until,
 )
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.scripted_nodes import StubMaster
 
 if sys.platform == "win32":
     pytest.skip("POSIX only: fork and signals", allow_module_level=True)

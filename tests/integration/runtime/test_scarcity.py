@@ -19,7 +19,7 @@ from palclient.runtime.event_dispatch import MAX_QUEUED_EVENTS
 from tests.support.event_loops import yield_to_loop
 from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.scripted_nodes import StubMaster
 from tests.support.stubs.thread_limit import (
     failing_thread_start,
 )

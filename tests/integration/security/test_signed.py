@@ -30,7 +30,7 @@ from palclient.licenses.file.text_signing import sign_license
 from tests.support.processes.children import SLOW_HEARTBEAT_S, wait_until
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.null_node import build_response
-from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.scripted_nodes import StubMaster
 
 PUBLISHER, SERVER = new_key(), new_key()
 

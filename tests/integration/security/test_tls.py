@@ -24,7 +24,7 @@ from palclient import AsyncClient, Client, ConfigError, NoServerReachable, find_
 from palclient.transport.tls import TlsHandshake
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.scripted_nodes import StubMaster
 from tests.support.systems import skip_without_tcp_resets
 from tests.support.transport.tls import (
     CA,

@@ -14,7 +14,7 @@ import pytest
 from palclient import AsyncClient, Client, Event, LeaseState, Lost
 from tests.support.processes.children import wait_until
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.scripted_nodes import StubMaster
 
 TTL_S = b"4.0"
 

@@ -23,7 +23,7 @@ from palclient.events import Event
 from palclient.platforms.clock import monotonic
 from palclient.transport.httpx_adapter import HttpxTransport
 from tests.support.processes.children import wait_until
-from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.scripted_nodes import StubMaster
 from tests.support.transport.httpx_calls import (
     LONG_TIMEOUT_S,
     Handler,

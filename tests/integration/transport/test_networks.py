@@ -23,7 +23,7 @@ from palclient.transport.tls import TlsHandshake, TlsTrustStore
 from palclient.transport.wakeup import ThreadWaker
 from tests.support.processes.children import wait_until
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.scripted_nodes import StubMaster
 from tests.support.transport.calls import expect_response, make_request
 from tests.support.transport.httpx_calls import send_to_mock
 from tests.support.transport.tls import CA, trusted_server_context, with_tls

@@ -13,7 +13,7 @@ from tests.support.simulated.scripted_triad import problem_body
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.dns import stub_dns_name
 from tests.support.stubs.null_node import build_response
-from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.scripted_nodes import StubMaster
 
 FIRST, SECOND, THIRD = "127.0.0.1", "127.0.0.2", "127.0.0.3"
 TIMEOUT_S = 30

@@ -10,7 +10,7 @@ import pytest
 from fakeserver.http.ports import bind_socket
 from palclient import Client
 from tests.support.stubs import faulty_servers
-from tests.support.stubs.stub_master import StubMaster
+from tests.support.stubs.scripted_nodes import StubMaster
 
 
 def test_sockets_work_without_times_for_keep_alive(monkeypatch: pytest.MonkeyPatch) -> None:
