@@ -34,7 +34,7 @@ from tests.system.chaos.resources import ResourceUsage
 from tests.system.chaos.tables import FAILOVER_KINDS, TABLE_FOOTER, TABLE_HEADER, summarize_by_kind
 
 DEFAULT_EPISODES = 36
-NOTHING = ResourceUsage(0, 0, 0)
+NO_GROWTH = ResourceUsage(0, 0, 0)
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -79,26 +79,31 @@ def main(argv: list[str] | None = None) -> int:
     )
     options = parser.parse_args(argv)
     kinds = [kind for kind in options.kinds.split(",") if kind]
-    if strangers := [kind for kind in kinds if kind not in KINDS]:
-        parser.error(f"unknown kind {strangers[0]!r}; must be one of {', '.join(KINDS)}")
-    directory, started_at = Path(tempfile.mkdtemp(prefix="palclient-chaos-")), time.monotonic()
-    mixed = list(islice(shuffled_kinds(options.seed, kinds), options.episodes))
-    losses = list(
+    if unknown_kinds := [kind for kind in kinds if kind not in KINDS]:
+        parser.error(f"unknown kind {unknown_kinds[0]!r}; must be one of {', '.join(KINDS)}")
+    directory = Path(tempfile.mkdtemp(prefix="palclient-chaos-"))
+    started_at = time.monotonic()
+    mixed_kinds = list(islice(shuffled_kinds(options.seed, kinds), options.episodes))
+    failover_kinds = list(
         islice(
             shuffled_kinds(options.seed, FAILOVER_KINDS), options.failovers * len(FAILOVER_KINDS)
         )
     )
-    parts = {
-        "episodes": part(
-            options.seed, directory / "episodes", options.clients or len(CLIENT_KINDS), mixed
+    batches = {
+        "episodes": run_batch(
+            options.seed, directory / "episodes", options.clients or len(CLIENT_KINDS), mixed_kinds
         ),
-        "failovers": part(options.seed, directory / "failovers", options.clients or 1, losses),
+        "failovers": run_batch(
+            options.seed, directory / "failovers", options.clients or 1, failover_kinds
+        ),
     }
     violation_messages = [
-        line for each in parts.values() for line in describe_violations(each.results, each.grown)
+        line
+        for batch in batches.values()
+        for line in describe_violations(batch.results, batch.leaks)
     ]
-    show = show_json if options.json else show_tables
-    show(options.seed, time.monotonic() - started_at, parts, violation_messages)
+    print_report = print_json if options.json else print_tables
+    print_report(options.seed, time.monotonic() - started_at, batches, violation_messages)
     if violation_messages:
         print(f"the clients' histories are kept in {directory}", file=sys.stderr)
         return 1
@@ -107,82 +112,92 @@ def main(argv: list[str] | None = None) -> int:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Part:
-    """The episodes of one set of clients: results, largest growth of a process, violations."""
+class BatchResult:
+    """The results of a series of episodes that ran on the same triad and clients."""
 
     results: Sequence[EpisodeResult] = ()
-    most: ResourceUsage = NOTHING
-    grown: Sequence[Violation] = ()
+    max_growth: ResourceUsage = NO_GROWTH
+    leaks: Sequence[Violation] = ()
 
 
-def part(seed: int, directory: Path, client_count: int, kinds: Sequence[str]) -> Part:
-    """Run these episodes with ``clients`` client processes."""
+def run_batch(seed: int, directory: Path, client_count: int, kinds: Sequence[str]) -> BatchResult:
+    """Start a fake triad and its clients, run one episode per item of ``kinds``, and find leaks."""
     if not kinds:
-        return Part()
+        return BatchResult()
     directory.mkdir()
     client_kinds = list(islice(cycle(CLIENT_KINDS), client_count))
     with ChaosController(
         seed, directory, make_triad(directory), KINDS, client_kinds=client_kinds
     ) as controller:
-        results = tuple(played(controller, kinds))
-        return Part(
+        results = tuple(run_episodes(controller, kinds))
+        return BatchResult(
             results=results,
-            most=controller.resource_monitor.max_growth(),
-            grown=tuple(
+            max_growth=controller.resource_monitor.max_growth(),
+            leaks=tuple(
                 Violation("grows", text) for text in controller.resource_monitor.find_leaks()
             ),
         )
 
 
-def played(controller: ChaosController[T], kinds: Sequence[str]) -> Iterator[EpisodeResult]:
-    """Run them in order until one gets stuck."""
-    failed = 0
+def run_episodes(controller: ChaosController[T], kinds: Sequence[str]) -> Iterator[EpisodeResult]:
+    """Yield each episode's result. Stop early if the triad or a client fails to recover."""
+    failure_count = 0
     for number, kind in enumerate(kinds):
-        progress(number / len(kinds), f"{number} of {len(kinds)} episodes, {failed} failed: {kind}")
+        progress(
+            number / len(kinds),
+            f"{number} of {len(kinds)} episodes, {failure_count} failed: {kind}",
+        )
         result = controller.run_episode(number, kind)
-        failed += bool(result.violations)
+        failure_count += bool(result.violations)
         yield result
         if any(violation.checker == "stuck" for violation in result.violations):
             break
     progress(None, "")
 
 
-def show_tables(
-    seed: int, elapsed_s: float, parts: Mapping[str, Part], violation_messages: Sequence[str]
+def print_tables(
+    seed: int,
+    elapsed_s: float,
+    batches: Mapping[str, BatchResult],
+    violation_messages: Sequence[str],
 ) -> None:
-    """Print the tables."""
+    """Print a summary table for each batch of episodes, followed by any violations."""
     print(
-        f"{sum(len(each.results) for each in parts.values())} episodes in {elapsed_s:.0f} s, seed"
+        f"{sum(len(batch.results) for batch in batches.values())} episodes in {elapsed_s:.0f} s, seed"
         f" {seed}"
     )
-    for name, each in parts.items():
-        if each.results:
+    for name, batch in batches.items():
+        if batch.results:
             print(f"\n{name}\n{TABLE_HEADER}")
-            print("\n".join(row.line() for row in summarize_by_kind(each.results)))
+            print("\n".join(row.format() for row in summarize_by_kind(batch.results)))
             print(TABLE_FOOTER)
             print(
-                f"largest growth of a process: {each.most.descriptors} descriptors,"
-                f" {each.most.threads} threads, {each.most.memory_kib / 1024:.1f} MiB"
+                f"largest growth of a process: {batch.max_growth.descriptors} descriptors,"
+                f" {batch.max_growth.threads} threads,"
+                f" {batch.max_growth.memory_kib / 1024:.1f} MiB"
             )
     print(f"\n{chr(10).join(violation_messages) or 'no violation'}")
 
 
-def show_json(
-    seed: int, elapsed_s: float, parts: Mapping[str, Part], violation_messages: Sequence[str]
+def print_json(
+    seed: int,
+    elapsed_s: float,
+    batches: Mapping[str, BatchResult],
+    violation_messages: Sequence[str],
 ) -> None:
     """Print the results as JSON."""
     rows = {
-        name: [asdict(row) for row in summarize_by_kind(each.results)]
-        for name, each in parts.items()
+        name: [asdict(row) for row in summarize_by_kind(batch.results)]
+        for name, batch in batches.items()
     }
-    most = {name: asdict(each.most) for name, each in parts.items()}
+    max_growth = {name: asdict(batch.max_growth) for name, batch in batches.items()}
     print(
         json.dumps(
             {
                 "seed": seed,
                 "took_s": elapsed_s,
                 **rows,
-                "grew_most": most,
+                "grew_most": max_growth,
                 "violations": list(violation_messages),
             },
             indent=1,
@@ -191,9 +206,9 @@ def show_json(
 
 
 def describe_violations(
-    results: Sequence[EpisodeResult], grown: Sequence[Violation]
+    results: Sequence[EpisodeResult], leaks: Sequence[Violation]
 ) -> Iterator[str]:
-    """Describe each violation: its meaning and the command that repeats its episode."""
+    """Yield one line for each failed checker of each episode, and one for each resource leak."""
     for result in results:
         for checker in dict.fromkeys(violation.checker for violation in result.violations):
             details = [
@@ -205,7 +220,7 @@ def describe_violations(
                 f"episode {result.number}, {result.kind} ({result.note}): {checker},"
                 f" {CHECKERS[checker]}: {len(details)}, first {details[0]}"
             )
-    for violation in grown:
+    for violation in leaks:
         yield f"{violation.checker}: {violation.detail}"
 
 

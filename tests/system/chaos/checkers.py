@@ -1,4 +1,4 @@
-"""Check the guarantees on the clients' histories of an episode."""
+"""Check the clients' histories of an episode against the licensing guarantees."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.system.chaos.history import CheckoutRecord, to_operations
 from tests.system.chaos.linearizability import NEVER, SearchLimitError, is_linearizable
 from tests.system.chaos.load_profiles import FEATURES, PAIR
 
-LATE_S = 1.0  # our choice: the time that a process may wait for a processor core
+SCHEDULING_MARGIN_S = 1.0  # how long a process may have to wait for a CPU
 
 CHECKERS = {
     "over-issued": "clients held more seats at one instant than the pool has (G1)",
@@ -37,17 +37,19 @@ class Violation:
 
 def find_violations(checkouts: Sequence[CheckoutRecord]) -> Iterator[Violation]:
     """Return all violations in one episode's history."""
-    for feature, pool in FEATURES.items():
+    for feature, seats in FEATURES.items():
         held = peak_seats_held(checkout for checkout in checkouts if checkout.feature == feature)
-        if held > pool:
-            yield Violation("over-issued", f"{held} of {pool} seats of {feature} were held at once")
-    yield from _fencing(checkouts)
-    yield from _single(checkouts)
-    yield from _counting(checkouts)
+        if held > seats:
+            yield Violation(
+                "over-issued", f"{held} of {seats} seats of {feature} were held at once"
+            )
+    yield from _check_fencing_tokens(checkouts)
+    yield from _check_availability(checkouts)
+    yield from _check_linearizability(checkouts)
 
 
-def _counting(checkouts: Sequence[CheckoutRecord]) -> Iterator[Violation]:
-    """Check that the pool without a queue behaves as one counter."""
+def _check_linearizability(checkouts: Sequence[CheckoutRecord]) -> Iterator[Violation]:
+    """Yield a violation unless the PAIR pool, for which nobody queues, acts as a single counter."""
     history = [
         operation
         for number, checkout in enumerate(checkouts)
@@ -55,76 +57,88 @@ def _counting(checkouts: Sequence[CheckoutRecord]) -> Iterator[Violation]:
         for operation in to_operations(checkout, f"turn {number}")
     ]
     try:
-        verdict = (
+        problem = (
             ""
             if is_linearizable(history, FEATURES[PAIR.feature])
             else f"no order explains the {len(history)} operations at {PAIR.feature}"
         )
     except SearchLimitError as error:
-        verdict = f"undecided: {error}"
-    if verdict:
-        yield Violation("no counter", verdict)
+        problem = f"undecided: {error}"
+    if problem:
+        yield Violation("no counter", problem)
 
 
 def peak_seats_held(checkouts: Iterable[CheckoutRecord]) -> int:
     """Return the largest number of seats that clients held at one instant."""
-    steps = [
+    changes = [
         (at, change)
         for checkout in checkouts
         for start, stop in checkout.held_intervals()
         if start < stop
         for at, change in ((start, checkout.count), (stop, -checkout.count))
     ]
-    most = held = 0
-    for _, change in sorted(steps):  # at the same instant, ends come before starts
+    peak = held = 0
+    for _, change in sorted(changes):  # at the same instant, ends come before starts
         held += change
-        most = max(most, held)
-    return most
+        peak = max(peak, held)
+    return peak
 
 
-def _fencing(checkouts: Sequence[CheckoutRecord]) -> Iterator[Violation]:
-    """Check that each seq belongs to one lease, and that later checkouts get higher ones."""
+def _check_fencing_tokens(checkouts: Sequence[CheckoutRecord]) -> Iterator[Violation]:
+    """Yield a violation for each grant whose sequence number is duplicated or out of order."""
     granted = sorted(
         (checkout for checkout in checkouts if checkout.granted_at < NEVER),
         key=lambda checkout: checkout.granted_at,
     )
     owners: dict[int, CheckoutRecord] = {}
     for checkout in granted:
-        other = owners.setdefault(checkout.seq, checkout)
-        if other is not checkout:
+        owner = owners.setdefault(checkout.seq, checkout)
+        if owner is not checkout:
             yield Violation(
                 "twice",
-                f"seq {checkout.seq} belongs to {other.client_name} for {other.lease} and to {checkout.client_name} for"
-                f" {checkout.lease}",
+                f"seq {checkout.seq} belongs to {owner.client_name} for {owner.lease}"
+                f" and to {checkout.client_name} for {checkout.lease}",
             )
-    highest, position = 0, 0
+    # A grant's seq must exceed that of every grant received before it was requested.
+    highest_seq = 0
+    index = 0
     for checkout in sorted(granted, key=lambda checkout: checkout.requested_at):
-        while granted[position].granted_at < checkout.requested_at:
-            highest, position = max(highest, granted[position].seq), position + 1
-        if checkout.seq <= highest:
+        while granted[index].granted_at < checkout.requested_at:
+            highest_seq = max(highest_seq, granted[index].seq)
+            index = index + 1
+        if checkout.seq <= highest_seq:
             yield Violation(
-                "twice", f"{checkout.client_name} got seq {checkout.seq} after {highest}"
+                "twice", f"{checkout.client_name} got seq {checkout.seq} after {highest_seq}"
             )
 
 
-def _single(checkouts: Sequence[CheckoutRecord]) -> Iterator[Violation]:
-    """Check one checkout on its own."""
+def _check_availability(checkouts: Sequence[CheckoutRecord]) -> Iterator[Violation]:
+    """Yield a violation for each unexpected error, lost lease or exceeded checkout timeout.
+
+    Clients that were frozen or terminated at the time are exempt.
+    """
     for checkout in checkouts:
         if checkout.was_interrupted:
             continue
         if checkout.failed_at < NEVER and not checkout.is_denied:
             yield Violation(
                 "error",
-                f"{checkout.client_name} after {checkout.failed_at - checkout.requested_at:.3f} s: {checkout.failure}",
+                f"{checkout.client_name} after {checkout.failed_at - checkout.requested_at:.3f} s:"
+                f" {checkout.failure}",
             )
         if checkout.lost_at < NEVER:
             yield Violation(
                 "lost", f"{checkout.client_name} lost {checkout.lease} at {checkout.lost_at:.3f}"
             )
-        # a process that never becomes idle is stuck
-        if checkout.max_wait_s + LATE_S < checkout.completed_at - checkout.requested_at < NEVER:
+        # A checkout that never completes is reported by the controller instead.
+        if (
+            checkout.max_wait_s + SCHEDULING_MARGIN_S
+            < checkout.completed_at - checkout.requested_at
+            < NEVER
+        ):
             yield Violation(
                 "overtime",
-                f"{checkout.client_name} was answered after {checkout.completed_at - checkout.requested_at:.3f} s of"
+                f"{checkout.client_name} was answered after"
+                f" {checkout.completed_at - checkout.requested_at:.3f} s of"
                 f" {checkout.max_wait_s:.3f}",
             )

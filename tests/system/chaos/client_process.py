@@ -1,4 +1,4 @@
-"""Client processes under the controller's command: start, order, kill, freeze, read history."""
+"""Start and control the client processes of a chaos run, and read their histories."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from typing import Any
 from palclient.platforms.clock import monotonic
 
 ROOT = Path(__file__).resolve().parents[3]
-EXIT_LIMIT_S = 10.0
+EXIT_TIMEOUT_S = 10.0
 
 
 class StuckError(Exception):
@@ -27,30 +27,27 @@ class StuckError(Exception):
 
 @dataclass(slots=True, eq=False)
 class ClientProcess:
-    """One client process."""
+    """A handle on one process that runs ``worker.py``."""
 
     name: str
     kind: str
-    path: Path
+    history_path: Path
     process: subprocess.Popen[bytes]
     frozen: list[tuple[float, float]] = field(default_factory=list)  # intervals on the shared clock
-    ended_at: float | None = None  # killed, or ordered to exit
+    ended_at: float | None = None  # when it was killed or sent ``exit``
     _frozen_at: float | None = None
-    _read: int = 0
+    _history_offset: int = 0
 
-    def send_command(self, word: str) -> None:
-        """Send an order.
-
-        If the process has ended by itself, ``wait_until_idle`` reports it.
-        """
+    def send_command(self, command: str) -> None:
+        """Write a command to the client's stdin. A crash is reported by ``wait_until_idle``."""
         assert self.process.stdin is not None
         with suppress(BrokenPipeError):
-            self.process.stdin.write(word.encode() + b"\n")
+            self.process.stdin.write(command.encode() + b"\n")
 
     def wait_until_idle(self, deadline: float) -> None:
-        """Block until the client holds no seat and requests none.
+        """Block until the client reports that it has no leases or pending checkouts.
 
-        Raises StuckError at the deadline, of ``time.monotonic``.
+        Raises StuckError if it exits, or if ``time.monotonic()`` reaches the deadline.
         """
         assert self.process.stdout is not None
         if not select.select([self.process.stdout], [], [], max(0.0, deadline - time.monotonic()))[
@@ -60,26 +57,26 @@ class ClientProcess:
         if os.read(self.process.stdout.fileno(), 100) != b"resting\n":
             raise StuckError(
                 f"{self.name} ended by itself:"
-                f" {self.path.with_suffix('.err').read_text(encoding='utf-8')[-2000:]}"
+                f" {self.history_path.with_suffix('.err').read_text(encoding='utf-8')[-2000:]}"
             )
 
     def count_checkins(self) -> int:
-        """Return how many seats it has returned since the last ``news()``."""
-        with open(self.path, "rb") as history:
-            history.seek(self._read)
+        """Return how many check-ins the client has logged since the last ``read_new_entries()``."""
+        with open(self.history_path, "rb") as history:
+            history.seek(self._history_offset)
             return history.read().count(b'"returned"')
 
     def kill(self) -> None:
-        """Kill the process as SIGKILL does, with all its leases."""
+        """Send SIGKILL, so that the client cannot check in its leases."""
         self.ended_at = monotonic()
         self.process.kill()
-        self.process.wait(EXIT_LIMIT_S)
+        self.process.wait(EXIT_TIMEOUT_S)
 
     def exit(self) -> None:
-        """End the program without returning its leases."""
+        """Make the client exit normally, without explicitly checking in its leases."""
         self.ended_at = monotonic()
         self.send_command("exit")
-        self.process.wait(EXIT_LIMIT_S)
+        self.process.wait(EXIT_TIMEOUT_S)
 
     def freeze(self) -> None:
         """Freeze the process (SIGSTOP)."""
@@ -94,22 +91,22 @@ class ClientProcess:
             self._frozen_at = None
 
     def close(self) -> None:
-        """End the process, whatever its state."""
+        """Kill the process if it is still running, and close its pipes."""
         if self.process.poll() is None:
             self.process.kill()
-            self.process.wait(EXIT_LIMIT_S)
+            self.process.wait(EXIT_TIMEOUT_S)
         for pipe in (self.process.stdin, self.process.stdout):
             if pipe is not None:
                 pipe.close()
 
     def read_new_entries(self) -> Iterator[dict[str, Any]]:
-        """Return the complete lines written since the last call."""
-        with open(self.path, "rb") as history:
-            history.seek(self._read)
+        """Yield the history entries that the client has fully written since the last call."""
+        with open(self.history_path, "rb") as history:
+            history.seek(self._history_offset)
             for line in history:
                 if not line.endswith(b"\n"):
                     break
-                self._read += len(line)
+                self._history_offset += len(line)
                 yield json.loads(line)
 
 
@@ -117,25 +114,24 @@ def start_client_process(
     name: str,
     kind: str,
     directory: Path,
-    worker: Sequence[str],
-    *more: str,
+    module_args: Sequence[str],
+    *extra_args: str,
     command_prefix: Sequence[str] = (),
 ) -> ClientProcess:
-    """Start a client process, which stays idle until it receives ``go``.
+    """Start a client process, which stays idle until it receives the ``go`` command.
 
-    Its command line is ``worker`` (a module and its arguments), the path of its history file, then
-    ``more``. ``through`` is a command that runs another one in its own process. The
-    client may still be loading when this returns: see ``wait_until_idle``.
+    Its history and stderr go to files in ``directory``. A ``command_prefix`` must exec the command
+    that follows it. Use ``wait_until_idle`` to wait for start-up to finish.
     """
-    path = directory / f"{name}.jsonl"
-    path.touch()
-    with open(path.with_suffix(".err"), "wb") as errors:
+    history_path = directory / f"{name}.jsonl"
+    history_path.touch()
+    with open(history_path.with_suffix(".err"), "wb") as stderr:
         process = subprocess.Popen(
-            [*command_prefix, sys.executable, "-m", *worker, str(path), *more],
+            [*command_prefix, sys.executable, "-m", *module_args, str(history_path), *extra_args],
             bufsize=0,
             cwd=ROOT,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            stderr=errors,
+            stderr=stderr,
         )
-    return ClientProcess(name=name, kind=kind, path=path, process=process)
+    return ClientProcess(name=name, kind=kind, history_path=history_path, process=process)

@@ -27,9 +27,9 @@ from tests.system.chaos.load_profiles import FEATURES, HEARTBEAT_S, WIDE
 from tests.system.chaos.resources import ResourceMonitor
 
 CLIENT_KINDS = ("threads", "tasks", "threads", "tasks")
-WARMUP_S = (0.4, 0.8)  # of work before the fault
-REST_S = 25.0  # a checkout, a queue wait and a return, on a busy machine
-SLACK_S = 0.5
+WARMUP_S = (0.4, 0.8)  # range of time for which clients run before the fault
+IDLE_TIMEOUT_S = 25.0  # enough for a checkout, a queue wait and a check-in on a busy machine
+EXPIRY_MARGIN_S = 0.5
 
 
 @dataclass(slots=True, kw_only=True)
@@ -43,8 +43,8 @@ class EpisodeResult:
     # For each client's first seat after the fault, seconds from the end of the election, or from
     # the request if that was later.
     client_delays_s: list[float] = field(default_factory=list)
-    # sent by the client for that seat since the fault, according to its log
-    requests: list[int] = field(default_factory=list)
+    # How many requests each client logged between the fault and that seat.
+    request_counts: list[int] = field(default_factory=list)
     checkouts: int = 0
     errors: int = 0
     lost: int = 0
@@ -53,7 +53,7 @@ class EpisodeResult:
 
 
 def shuffled_kinds(seed: int, kinds: Sequence[str]) -> Iterator[str]:
-    """Yield all kinds in a shuffled order, again and again."""
+    """Yield episode kinds forever, reshuffling after each complete round."""
     rng = random.Random(f"deck {seed}")
     while True:
         yield from rng.sample(list(kinds), len(kinds))
@@ -65,17 +65,17 @@ def make_triad(
     heartbeat_s: float = HEARTBEAT_S,
     grants: Literal["replicated", "flexnet"] = "replicated",
 ) -> FakeTriad:
-    """Return a triad with the pools of the clients, on this machine."""
+    """Return a fake triad that serves the features used by the chaos clients."""
     return FakeTriad(
         features=FEATURES, heartbeat_s=heartbeat_s, state_dir=directory / "triad", grants=grants
     )
 
 
 class ChaosController(Generic[T]):
-    """A triad and its clients, for the time of a ``with`` block.
+    """A context manager that starts a triad and client processes, and runs episodes on them.
 
-    ``kinds`` are the episodes that it can play. ``through`` is a command that runs the program of a
-    client in its own process.
+    ``kinds`` maps each kind of episode to the function that injects its fault. ``command_prefix``
+    is prepended to each client's command line, and must exec it.
     """
 
     def __init__(
@@ -93,24 +93,24 @@ class ChaosController(Generic[T]):
     ) -> None:
         self._seed = seed
         self._directory = directory
-        self._plays = kinds
-        self._kinds = client_kinds
+        self._faults = kinds
+        self._client_kinds = client_kinds
         self._clients_per_process = clients_per_process
         self._warmup_s = warmup_s
         self._election_s = failover_s(heartbeat_s)
         self._triad = triad
         self._command_prefix = command_prefix
         self._clients: list[ClientProcess] = []
-        self._started = 0
+        self._clients_started = 0
         self._healed_at = 0.0
         self.resource_monitor = ResourceMonitor()
 
     def __enter__(self) -> Self:
         self._triad.__enter__()
         self._triad.wait_until_serving(WAIT_TIMEOUT_S)
-        self._clients = [self._start_client(kind) for kind in self._kinds]
+        self._clients = [self._start_client(kind) for kind in self._client_kinds]
         for client in self._clients:
-            self._admit(client)
+            self._monitor_client(client)
         return self
 
     def __exit__(
@@ -124,93 +124,103 @@ class ChaosController(Generic[T]):
         self._triad.close()
 
     def _start_client(self, kind: str) -> ClientProcess:
-        self._started += 1
-        worker = ("tests.system.chaos.worker", kind, self._triad.servername)
+        """Start a client process with a unique name and seed. ``kind`` is "threads" or "tasks"."""
+        self._clients_started += 1
+        module_args = ("tests.system.chaos.worker", kind, self._triad.servername)
         return start_client_process(
-            f"client-{self._started}-{kind}",
+            f"client-{self._clients_started}-{kind}",
             kind,
             self._directory,
-            worker,
-            str(self._seed * 1000 + self._started),
+            module_args,
+            str(self._seed * 1000 + self._clients_started),
             str(self._clients_per_process),
             command_prefix=self._command_prefix,
         )
 
-    def _admit(self, client: ClientProcess) -> None:
-        """Wait until a new process is ready. Each client may keep two threads: renewals, events."""
-        client.wait_until_idle(time.monotonic() + REST_S)
-        pid, more = client.process.pid, 2 * self._clients_per_process
-        self.resource_monitor.limit_idle_threads(client.name, pid, extra_threads=more)
+    def _monitor_client(self, client: ClientProcess) -> None:
+        """Wait until a new client process is ready, and set its limit for thread leaks."""
+        client.wait_until_idle(time.monotonic() + IDLE_TIMEOUT_S)
+        # An idle client may keep one thread for renewals and one for events.
+        pid = client.process.pid
+        extra_threads = 2 * self._clients_per_process
+        self.resource_monitor.limit_idle_threads(client.name, pid, extra_threads=extra_threads)
 
     def list_pids(self) -> list[int | None]:
         """Return the process ids of the nodes and the clients; None for a node that is down."""
-        return [each.pid for each in (*self._triad.nodes, *(m.process for m in self._clients))]
+        return [
+            process.pid
+            for process in (*self._triad.nodes, *(client.process for client in self._clients))
+        ]
 
     def run_episode(self, number: int, kind: str) -> EpisodeResult:
-        """Run one episode.
+        """Inject one fault while the clients are running, heal it, and check their histories.
 
-        A timeout is a violation and ends the run.
+        A timeout is reported as a "stuck" violation, after which the caller should stop.
         """
         result = EpisodeResult(number=number, kind=kind)
         episode = EpisodeContext(
             self._triad, self._clients, random.Random(f"{self._seed} {number}"), self._election_s
         )
         try:
-            self._act(episode, kind)
-            result.orphaned = self._settle()
+            self._inject_and_heal(episode, kind)
+            result.orphaned = self._drain_seats()
         except (StuckError, FakeTriadError) as error:
             result.violations.append(Violation("stuck", f"{error}"))
         result.note = episode.note
-        self._judge(result, episode)
-        self._gauge()
+        self._check_histories(result, episode)
+        self._prepare_next_episode()
         return result
 
-    def _act(self, episode: EpisodeContext[T], kind: str) -> None:
-        """Let the clients work, inject and heal the fault, and let them work again.
+    def _inject_and_heal(self, episode: EpisodeContext[T], kind: str) -> None:
+        """Start the clients' checkout loops, inject the fault, and restore the triad.
 
-        Wait for slow machines, so that every history covers both sides of the fault.
+        Waiting for check-ins before and after the fault ensures that every history covers both
+        periods, even on a slow machine.
         """
         for client in self._clients:
             client.send_command("go")
-        self._wait_all_work(episode)
+        self._wait_for_checkins(episode)
         episode.sleep_between(*self._warmup_s)
-        self._plays[kind](episode)
+        self._faults[kind](episode)
         self._healed_at = monotonic()
         self._triad.heal()
         for node in self._triad.nodes:
             if not node.is_running:
                 node.restart()
         episode.wait_until_master(self._triad.primary)
-        self._wait_all_work(episode)
+        self._wait_for_checkins(episode)
         episode.sleep_between(0.2, 0.4)
 
-    def _wait_all_work(self, episode: EpisodeContext[T]) -> None:
-        """Block until every living client has returned another seat."""
-        before = {
+    def _wait_for_checkins(self, episode: EpisodeContext[T]) -> None:
+        """Block until every running client has checked in at least one more seat."""
+        initial_counts = {
             client.name: client.count_checkins()
             for client in self._clients
             if client.ended_at is None
         }
         episode.wait_until(
             lambda: all(
-                m.count_checkins() > before[m.name] for m in self._clients if m.ended_at is None
+                client.count_checkins() > initial_counts[client.name]
+                for client in self._clients
+                if client.ended_at is None
             ),
             "every client works",
         )
 
-    def _settle(self) -> int:
-        """Stop the clients and wait until all seats are free; the others count as orphaned."""
-        living = [client for client in self._clients if client.ended_at is None]
-        for client in living:
+    def _drain_seats(self) -> int:
+        """Pause the clients, wait for all leases to expire, and return how many remain."""
+        running_clients = [client for client in self._clients if client.ended_at is None]
+        for client in running_clients:
             client.send_command("rest")
-        for client in living:
-            client.wait_until_idle(time.monotonic() + REST_S)
-        deadline = time.monotonic() + self._triad.ttl_s + self._election_s + SLACK_S
-        while (left := self._holders()) and time.monotonic() < deadline:
+        for client in running_clients:
+            client.wait_until_idle(time.monotonic() + IDLE_TIMEOUT_S)
+        deadline = time.monotonic() + self._triad.ttl_s + self._election_s + EXPIRY_MARGIN_S
+        while (holders := self._list_holders()) and time.monotonic() < deadline:
             time.sleep(0.02)
-        return len(left)
+        return len(holders)
 
-    def _holders(self) -> list[dict[str, Any]]:
+    def _list_holders(self) -> list[dict[str, Any]]:
+        """Return the master's list of current checkouts, across all features."""
         self._triad.wait_for_master(WAIT_TIMEOUT_S)  # a busy machine may have caused an election
         return [
             holder for feature in self._triad.usage()["features"] for holder in feature["holders"]
@@ -218,36 +228,41 @@ class ChaosController(Generic[T]):
 
     # --- checks -----------------------------------------------------------------------------------
 
-    def _judge(self, result: EpisodeResult, episode: EpisodeContext[T]) -> None:
-        """Read the histories, count, and record the violations."""
-        read: list[CheckoutRecord] = []
-        served_at = self._served_at(episode.fault_at)
+    def _check_histories(self, result: EpisodeResult, episode: EpisodeContext[T]) -> None:
+        """Check what the clients logged, and add the counts and violations to ``result``."""
+        checkouts: list[CheckoutRecord] = []
+        elected_at = self._find_election_time(episode.fault_at)
         for client in self._clients:
-            lines = list(client.read_new_entries())
+            entries = list(client.read_new_entries())
             result.violations += [
-                Violation("child", f"of {client.name}: {line}")
-                for line in lines
-                if line["what"] == "child ended" and line["status"]
+                Violation("child", f"of {client.name}: {entry}")
+                for entry in entries
+                if entry["what"] == "child ended" and entry["status"]
             ]
-            own = parse_checkouts(client.name, lines, client.frozen, client.ended_at)
-            read += own
-            if served_at is not None:
-                _measure(result, own, lines, (episode.fault_at, served_at))
+            client_checkouts = parse_checkouts(client.name, entries, client.frozen, client.ended_at)
+            checkouts += client_checkouts
+            if elected_at is not None:
+                _record_client_delay(
+                    result, client_checkouts, entries, (episode.fault_at, elected_at)
+                )
         result.orphaned += len(episode.leaked_lease_ids)
-        found = list(find_violations(read))
-        result.election_s = None if served_at is None else served_at - episode.fault_at
-        result.checkouts = len(read)
-        result.errors = sum(violation.checker == "error" for violation in found)
-        result.lost = sum(violation.checker == "lost" for violation in found)
-        excused = {"error", "lost"} if result.kind in DOUBLE_FAULT_KINDS else set()
-        result.violations += [violation for violation in found if violation.checker not in excused]
+        violations = list(find_violations(checkouts))
+        result.election_s = None if elected_at is None else elected_at - episode.fault_at
+        result.checkouts = len(checkouts)
+        result.errors = sum(violation.checker == "error" for violation in violations)
+        result.lost = sum(violation.checker == "lost" for violation in violations)
+        # Errors and lost leases are expected when two nodes fail together.
+        tolerated = {"error", "lost"} if result.kind in DOUBLE_FAULT_KINDS else set()
+        result.violations += [
+            violation for violation in violations if violation.checker not in tolerated
+        ]
         if result.orphaned:
             result.violations.append(
                 Violation("orphaned", f"{result.orphaned} seats have no holder")
             )
 
-    def _served_at(self, fault_at: float) -> float | None:
-        """Return when the next master began to serve; None if that was not before the repair."""
+    def _find_election_time(self, fault_at: float) -> float | None:
+        """Return when a new master started serving, or None if none did during the fault."""
         times = [
             entry.at_s
             for entry in self._triad.journal.named("serving")
@@ -255,41 +270,44 @@ class ChaosController(Generic[T]):
         ]
         return times[0] if times and fault_at else None
 
-    def _gauge(self) -> None:
-        """Measure all processes while the clients are idle; replace the clients that have ended."""
+    def _prepare_next_episode(self) -> None:
+        """Sample the resource usage of the idle processes, and replace clients that have exited."""
         self.resource_monitor.sample({node.role: node.pid for node in self._triad.nodes})
         self.resource_monitor.sample(
             {client.name: client.process.pid for client in self._clients if client.ended_at is None}
         )
-        for position, client in enumerate(self._clients):
+        for index, client in enumerate(self._clients):
             client.frozen.clear()
             if client.ended_at is not None:
                 client.close()
-                self._clients[position] = self._start_client(client.kind)
-                self._admit(self._clients[position])
+                self._clients[index] = self._start_client(client.kind)
+                self._monitor_client(self._clients[index])
 
 
-def _measure(
+def _record_client_delay(
     result: EpisodeResult,
-    own: Sequence[CheckoutRecord],
-    lines: Sequence[dict[str, Any]],
+    client_checkouts: Sequence[CheckoutRecord],
+    entries: Sequence[dict[str, Any]],
     window: tuple[float, float],
 ) -> None:
-    """Measure the time that the client added to an election.
+    """Record how long a client took to get a seat after a failover, and with how many requests.
 
-    It is that of its first seat of the wide pool after the fault, from the end of the election, or
-    from the request if that was later.
+    The delay starts at the end of the election, or at the checkout call if that was later. Only the
+    WIDE pool is measured, because it is never full.
     """
-    fault_at, served_at = window
-    requests = [line["at"] for line in lines if line["what"] == "request"]
-    wide = (
+    fault_at, elected_at = window
+    request_times = [entry["at"] for entry in entries if entry["what"] == "request"]
+    later_grants = (
         checkout
-        for checkout in own
-        if checkout.feature == WIDE.feature and served_at < checkout.granted_at < NEVER
+        for checkout in client_checkouts
+        if checkout.feature == WIDE.feature and elected_at < checkout.granted_at < NEVER
     )
-    first = min(wide, key=lambda checkout: checkout.granted_at, default=None)
+    first = min(later_grants, key=lambda checkout: checkout.granted_at, default=None)
     if first is not None and not first.was_interrupted:
-        result.client_delays_s.append(first.granted_at - max(served_at, first.requested_at))
-        result.requests.append(
-            sum(max(fault_at, first.requested_at) < at <= first.granted_at for at in requests)
+        result.client_delays_s.append(first.granted_at - max(elected_at, first.requested_at))
+        result.request_counts.append(
+            sum(
+                max(fault_at, first.requested_at) < logged_at <= first.granted_at
+                for logged_at in request_times
+            )
         )

@@ -1,7 +1,8 @@
-"""The faults that an episode can inject into a triad and its clients, by name.
+"""The faults that an episode can inject into a triad and its clients.
 
-Each runs on a ``Setup``; the controller heals everything afterwards. A lost seat is a violation,
-so a fault that leaves the master in office is sized by the ttl: a right client can outlast it.
+The primary is the master when an episode starts, and the controller heals all faults afterwards. A
+lost seat is a violation, so faults that cause no failover are scaled to the TTL, such that a
+correct client survives them.
 """
 
 from __future__ import annotations
@@ -24,19 +25,19 @@ from palserver.model.roles import ROLES
 from tests.system.chaos.client_process import ClientProcess, StuckError
 
 WAIT_TIMEOUT_S = 20.0
-POLL_S = 0.02
+POLL_INTERVAL_S = 0.02
 
 MAX_RESPONSE_TTL_FRACTION = 0.2
-"""The share of the ttl that an answer of the master may take.
+"""The fraction of the TTL that a response from the master may take.
 
-A lease has 0.6 of its ttl left when its renewal is due. That must suffice for two renewals, since
-one of other leases may be under way, and for a first attempt of ttl/12 before each.
+A lease has 0.6 TTL left when its renewal is due. That must cover two renewals, since one for other
+leases may be in progress, and a first attempt of TTL/12 before each.
 """
 MAX_RESPONSE_BYTES = 600
 
 
 class NodeProtocol(Protocol):
-    """What every episode needs of a node."""
+    """The node interface that episodes rely on."""
 
     @property
     def role(self) -> str:
@@ -51,7 +52,7 @@ class NodeProtocol(Protocol):
         """Return whether there is a process, even a frozen one."""
 
     def restart(self) -> None:
-        """Start the node, and wait until it answers."""
+        """Start the node, and wait until it responds."""
 
     def kill(self) -> None:
         """Send SIGKILL."""
@@ -64,7 +65,7 @@ class NodeProtocol(Protocol):
 
 
 class TriadProtocol(Protocol):
-    """What every episode needs of a triad, on this machine or on others."""
+    """The triad interface that episodes rely on, whether the nodes are local or remote."""
 
     @property
     def nodes(self) -> Sequence[NodeProtocol]:
@@ -110,15 +111,15 @@ T = TypeVar("T", bound=TriadProtocol)
 
 @dataclass(slots=True)
 class EpisodeContext(Generic[T]):
-    """One episode: the triad, the clients, the random numbers, and the time of the fault."""
+    """The state and helpers that are passed to an episode's fault function."""
 
     triad: T
     clients: list[ClientProcess]
     rng: random.Random
-    election_s: float  # E
+    election_s: float  # the failover time
     fault_at: float = 0.0
     note: str = ""
-    # leases still taken after the program that took them has ended
+    # Leases that the master still listed after their client had exited.
     leaked_lease_ids: frozenset[str] = frozenset()
 
     def inject(self, fault: Callable[[], object]) -> None:
@@ -126,20 +127,20 @@ class EpisodeContext(Generic[T]):
         self.fault_at = monotonic()
         fault()
 
-    def sleep_between(self, least_s: float, most_s: float) -> None:
+    def sleep_between(self, min_s: float, max_s: float) -> None:
         """Wait for a random time between the two limits."""
-        threading.Event().wait(self.rng.uniform(least_s, most_s))
+        threading.Event().wait(self.rng.uniform(min_s, max_s))
 
-    def wait_until(self, is_so: Callable[[], bool], what: str) -> None:
+    def wait_until(self, condition: Callable[[], bool], description: str) -> None:
         """Block until the condition is true.
 
         Raises StuckError.
         """
         deadline = time.monotonic() + WAIT_TIMEOUT_S
-        while not is_so():
+        while not condition():
             if time.monotonic() > deadline:
-                raise StuckError(f"timeout after {WAIT_TIMEOUT_S:g} s: {what}")
-            threading.Event().wait(POLL_S)
+                raise StuckError(f"timeout after {WAIT_TIMEOUT_S:g} s: {description}")
+            threading.Event().wait(POLL_INTERVAL_S)
 
     def wait_until_master(self, node: NodeProtocol) -> None:
         """Block until this node serves and all other running nodes follow it."""
@@ -147,13 +148,13 @@ class EpisodeContext(Generic[T]):
             lambda: self.triad.wait_until_serving(WAIT_TIMEOUT_S) is node, f"the {node.role} serves"
         )
 
-    def wait_for_election(self, more_s: float = 1.0) -> None:
-        """Wait for the time of an election, and up to ``more_s`` longer."""
-        self.sleep_between(1.3 * self.election_s, 1.3 * self.election_s + more_s)
+    def wait_for_election(self, max_extra_s: float = 1.0) -> None:
+        """Sleep for longer than a failover takes, then wait until there is a master."""
+        self.sleep_between(1.3 * self.election_s, 1.3 * self.election_s + max_extra_s)
         self.triad.wait_for_master(WAIT_TIMEOUT_S)
 
     def wait_for_failpoint(self, node: FakeNode) -> bool:
-        """Return whether the node reaches its failpoint within four elections."""
+        """Wait for a node to crash at its failpoint; return False after four failover times."""
         try:
             node.wait_down(4 * self.election_s)
         except FakeTriadError:
@@ -176,7 +177,7 @@ def kill(episode: EpisodeContext[T]) -> None:
 
 
 def freeze(episode: EpisodeContext[T]) -> None:
-    """Freeze the master for longer than a lease, then continue it."""
+    """Freeze the master for longer than the lease TTL, then resume it."""
     episode.inject(episode.triad.primary.pause)
     episode.sleep_between(1.1 * episode.triad.ttl_s, 1.6 * episode.triad.ttl_s)
     episode.triad.primary.resume()
@@ -184,13 +185,13 @@ def freeze(episode: EpisodeContext[T]) -> None:
 
 
 def stop(episode: FakeTriadContext) -> None:
-    """Stop the master in order."""
+    """Shut the master down gracefully."""
     episode.inject(episode.triad.primary.stop)
     episode.wait_for_election(0.5)
 
 
 def handover(episode: FakeTriadContext) -> None:
-    """Restart the primary, which takes the mastership back from the secondary."""
+    """Restart the primary, which takes the master role back from the secondary."""
     episode.triad.primary.stop()
     episode.wait_until_master(episode.triad.secondary)
     episode.sleep_between(0.2, 0.5)
@@ -200,11 +201,11 @@ def handover(episode: FakeTriadContext) -> None:
 
 
 def partition(episode: FakeTriadContext) -> None:
-    """Cut one link, in one or both directions."""
-    one, other = episode.rng.choice(list(permutations(ROLES, 2)))
+    """Cut the link between two random nodes, in one or both directions."""
+    source, target = episode.rng.choice(list(permutations(ROLES, 2)))
     one_way = episode.rng.random() < 0.5
-    episode.note = f"{one} {'to' if one_way else 'and'} {other}"
-    episode.inject(lambda: episode.triad.partition(one, other, one_way=one_way))
+    episode.note = f"{source} {'to' if one_way else 'and'} {target}"
+    episode.inject(lambda: episode.triad.partition(source, target, one_way=one_way))
     episode.wait_for_election()
 
 
@@ -215,19 +216,20 @@ def isolate(episode: FakeTriadContext) -> None:
 
 
 def lose_reply(episode: FakeTriadContext) -> None:
-    """Execute some requests without sending the reply."""
-    n, clients_only = episode.rng.randint(1, 6), episode.rng.random() < 0.7
-    episode.note = f"{n}{' of clients' if clients_only else ''}"
-    episode.inject(lambda: episode.triad.primary.lose_reply(n, clients_only=clients_only))
+    """Make the master process a few requests but drop its responses."""
+    count = episode.rng.randint(1, 6)
+    clients_only = episode.rng.random() < 0.7
+    episode.note = f"{count}{' of clients' if clients_only else ''}"
+    episode.inject(lambda: episode.triad.primary.lose_reply(count, clients_only=clients_only))
     episode.wait_for_election()
 
 
 def slow(episode: FakeTriadContext) -> None:
-    """Delay all data that a node sends."""
+    """Add latency to everything that a random node sends, but too little to expire a lease."""
     node = episode.rng.choice(episode.triad.nodes)
-    share = MAX_RESPONSE_TTL_FRACTION if node is episode.triad.primary else 0.3
+    ttl_fraction = MAX_RESPONSE_TTL_FRACTION if node is episode.triad.primary else 0.3
     # The jitter adds up to half of the latency.
-    latency_s = episode.rng.uniform(0.05, 1.0) * share * episode.triad.ttl_s / 1.5
+    latency_s = episode.rng.uniform(0.05, 1.0) * ttl_fraction * episode.triad.ttl_s / 1.5
     clients_only = episode.rng.random() < 0.5
     episode.note = f"{node.role} by {latency_s:.2f} s{' to clients' if clients_only else ''}"
     episode.inject(lambda: node.slow(latency_s, latency_s / 2, clients_only=clients_only))
@@ -235,12 +237,16 @@ def slow(episode: FakeTriadContext) -> None:
 
 
 def drip(episode: FakeTriadContext) -> None:
-    """Send a node's answers one byte at a time."""
-    node, clients_only = episode.rng.choice(episode.triad.nodes[:2]), episode.rng.random() < 0.5
+    """Make the primary or the secondary send its responses one byte at a time."""
+    node = episode.rng.choice(episode.triad.nodes[:2])
+    clients_only = episode.rng.random() < 0.5
     episode.note = f"{node.role}{' to clients' if clients_only else ''}"
-    # A master that drips to the other nodes as well is replaced, so no lease needs its answers.
-    share = MAX_RESPONSE_TTL_FRACTION if node is episode.triad.primary and clients_only else 1.5
-    interval_s = share * episode.triad.ttl_s / MAX_RESPONSE_BYTES
+    # A master that is slow only for clients stays master, so renewals must still finish in time. If
+    # it is slow for its peers too, it is replaced.
+    ttl_fraction = (
+        MAX_RESPONSE_TTL_FRACTION if node is episode.triad.primary and clients_only else 1.5
+    )
+    interval_s = ttl_fraction * episode.triad.ttl_s / MAX_RESPONSE_BYTES
     episode.inject(lambda: node.drip(interval_s, clients_only=clients_only))
     episode.wait_for_election()
 
@@ -252,18 +258,18 @@ def disk_full(episode: FakeTriadContext) -> None:
 
 
 def failpoint(episode: FakeTriadContext) -> None:
-    """Kill the master during a grant or a return."""
-    place = episode.rng.choice(
+    """Crash the master at a random step of storing a checkout or check-in."""
+    failpoint_name = episode.rng.choice(
         ["before_persist", "after_persist_before_replicate", "after_replicate_before_reply"]
     )
-    episode.note = place
-    episode.inject(lambda: episode.triad.primary.fail_at(place))
+    episode.note = failpoint_name
+    episode.inject(lambda: episode.triad.primary.fail_at(failpoint_name))
     episode.wait_for_failpoint(episode.triad.primary)
     episode.wait_for_election()
 
 
 def failpoint_follower(episode: FakeTriadContext) -> None:
-    """Kill a follower between writing and acknowledging a record; the master goes on."""
+    """Crash a follower between writing and acknowledging a record; the master keeps serving."""
     node = episode.rng.choice(episode.triad.nodes[1:])
     episode.note = node.role
     episode.inject(lambda: node.fail_at("after_persist_before_acknowledge"))
@@ -272,18 +278,20 @@ def failpoint_follower(episode: FakeTriadContext) -> None:
 
 
 def failpoint_election(episode: FakeTriadContext) -> None:
-    """Kill the master, and the next master (or its voter) during the election.
+    """Kill the master, then crash the candidate or its voter at a random step of the election.
 
-    The second node is restarted at once.
+    The second node is restarted immediately, to restore the quorum.
     """
-    place = episode.rng.choice(
+    failpoint_name = episode.rng.choice(
         ["after_vote_before_answer", "before_barrier", "mid_barrier", "before_serving"]
     )
     node = (
-        episode.triad.tertiary if place == "after_vote_before_answer" else episode.triad.secondary
+        episode.triad.tertiary
+        if failpoint_name == "after_vote_before_answer"
+        else episode.triad.secondary
     )
-    episode.note = place
-    node.fail_at(place)
+    episode.note = failpoint_name
+    node.fail_at(failpoint_name)
     episode.inject(episode.triad.primary.kill)
     if episode.wait_for_failpoint(node):
         node.restart()
@@ -291,28 +299,29 @@ def failpoint_election(episode: FakeTriadContext) -> None:
 
 
 def failpoint_handover(episode: FakeTriadContext) -> None:
-    """Kill one of the two nodes while the mastership returns to the primary."""
-    triad, leaves = episode.triad, episode.rng.random() < 0.5
+    """Crash the old or the new master during a handover from the secondary to the primary."""
+    triad = episode.triad
+    kill_old_master = episode.rng.random() < 0.5
     node, episode.note = (
         (triad.secondary, "before_transfer")
-        if leaves
+        if kill_old_master
         else (triad.primary, "after_transfer_before_answer")
     )
     triad.primary.stop()
     episode.wait_until_master(triad.secondary)
-    if leaves:
+    if kill_old_master:
         node.fail_at(episode.note)
     episode.inject(triad.primary.restart)
-    if not leaves:
+    if not kill_old_master:
         node.fail_at(episode.note)
     episode.wait_for_failpoint(node)
     episode.wait_for_election()
 
 
 def shattered(episode: FakeTriadContext) -> None:
-    """Cut all links, so that no node serves, for less time than callers wait."""
-    for one, other in combinations(ROLES, 2):
-        episode.inject(partial(episode.triad.partition, one, other))
+    """Partition all three nodes from each other, for less than the clients' checkout timeout."""
+    for source, target in combinations(ROLES, 2):
+        episode.inject(partial(episode.triad.partition, source, target))
     episode.sleep_between(0.3 * episode.election_s, 1.2 * episode.election_s)
     episode.triad.heal()
     episode.wait_for_election(0.3)
@@ -321,27 +330,25 @@ def shattered(episode: FakeTriadContext) -> None:
 def unreachable(episode: FakeTriadContext) -> None:
     """Refuse connections to a node, or drop its SYNs, for clients and peers."""
     node = episode.rng.choice(episode.triad.nodes)
-    how = episode.rng.choice(["refuse", "drop_syn"] if sys.platform == "linux" else ["refuse"])
-    episode.note = f"{node.role} {how}"
-    episode.inject(lambda: node.play(how))
+    fault = episode.rng.choice(["refuse", "drop_syn"] if sys.platform == "linux" else ["refuse"])
+    episode.note = f"{node.role} {fault}"
+    episode.inject(lambda: node.play(fault))
     episode.wait_for_election()
 
 
 def client_link(episode: FakeTriadContext) -> None:
     """Cut clients off from a follower, or briefly from the master; the nodes stay connected."""
-    node, how = (
-        episode.rng.choice(episode.triad.nodes),
-        episode.rng.choice(["blackhole", "cut", "overloaded"]),
-    )
-    episode.note = f"{node.role} {how}"
-    episode.inject(lambda: node.play(how, clients_only=True))
+    node = episode.rng.choice(episode.triad.nodes)
+    fault = episode.rng.choice(["blackhole", "cut", "overloaded"])
+    episode.note = f"{node.role} {fault}"
+    episode.inject(lambda: node.play(fault, clients_only=True))
     episode.sleep_between(0.1 * episode.triad.ttl_s, 0.3 * episode.triad.ttl_s)
     if node is not episode.triad.primary:
         episode.wait_for_election()
 
 
 def deaf_voter(episode: FakeTriadContext) -> None:
-    """Kill the master while the tertiary reads clients' requests and answers none."""
+    """Kill the master while the tertiary, which still votes, ignores all client requests."""
     episode.triad.tertiary.blackhole(clients_only=True)
     episode.inject(episode.triad.primary.kill)
     episode.wait_for_election()
@@ -363,18 +370,20 @@ def client_freeze(episode: FakeTriadContext) -> None:
 
 
 def client_exit(episode: FakeTriadContext) -> None:
-    """End a client's program while it holds leases; its seats must be free afterwards."""
+    """Make a client exit while it holds leases, and record any that it fails to release."""
     victim = episode.random_client()
     episode.inject(victim.exit)
-    holders = [each for feature in episode.triad.usage()["features"] for each in feature["holders"]]
+    leases = [
+        lease for feature in episode.triad.usage()["features"] for lease in feature["holders"]
+    ]
     episode.leaked_lease_ids = frozenset(
-        each["id"] for each in holders if each["holder"]["pid"] == victim.process.pid
+        lease["id"] for lease in leases if lease["holder"]["pid"] == victim.process.pid
     )
     episode.sleep_between(0.2, 0.5)
 
 
 def client_exit_in_election(episode: FakeTriadContext) -> None:
-    """Kill the master, then end a client's program during its checkouts."""
+    """Kill the master, then make a client exit before the election is over."""
     victim = episode.random_client()
     episode.inject(episode.triad.primary.kill)
     episode.sleep_between(0.05, 0.8 * episode.election_s)
@@ -393,7 +402,7 @@ def client_fork(episode: FakeTriadContext) -> None:
 
 
 def client_and_master(episode: FakeTriadContext) -> None:
-    """Freeze a client, kill the master, and continue the client after its leases have expired."""
+    """Freeze a client, kill the master, and resume the client after its leases have expired."""
     victim = episode.random_client()
     victim.freeze()
     episode.inject(episode.triad.primary.kill)
@@ -406,8 +415,8 @@ def client_and_master(episode: FakeTriadContext) -> None:
 
 
 KINDS: Mapping[str, Callable[[FakeTriadContext], None]] = {
-    play.__name__: play
-    for play in (
+    fault.__name__: fault
+    for fault in (
         *(
             kill,
             freeze,
@@ -439,5 +448,5 @@ KINDS: Mapping[str, Callable[[FakeTriadContext], None]] = {
 DOUBLE_FAULT_KINDS = frozenset({"failpoint_election", "failpoint_handover"})
 """Episodes in which two nodes fail together or in succession.
 
-No seat is guaranteed then: errors and lost leases are counted but are no violations.
+No seat is guaranteed then, so errors and lost leases are counted but are not violations.
 """

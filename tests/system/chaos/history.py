@@ -1,4 +1,4 @@
-"""Combine what the client processes recorded: one ``Turn`` per checkout."""
+"""Parse the history that a client process logs into one ``CheckoutRecord`` per checkout."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ class CheckoutRecord:
     client_name: str
     feature: str
     requested_at: float
-    max_wait_s: float  # timeout and wait
-    ended_at: float  # of the process
+    max_wait_s: float  # the checkout's timeout plus its queue wait
+    ended_at: float  # when the process exited or was killed
     frozen: tuple[Interval, ...]
     granted_at: float = NEVER
     lease: str = ""
     seq: int = 0
     count: int = 0
-    # from the first instant to the second, the client believed that it held the seat
+    # Each sample is the time when the client inspected the lease, and the expiry time that it saw.
     samples: list[Interval] = field(default_factory=list)
     checkin_started_at: float = NEVER
     checked_in_at: float = NEVER
@@ -41,111 +41,111 @@ class CheckoutRecord:
 
     @property
     def completed_at(self) -> float:
-        """Return when the checkout ended, with a seat or without."""
+        """Return when the checkout call returned or raised."""
         return min(self.granted_at, self.failed_at)
 
     @property
     def was_interrupted(self) -> bool:
-        """Return whether the process was frozen or ended meanwhile; then nothing is guaranteed."""
+        """Return whether the client was frozen or terminated during this checkout or its lease."""
         end = min(self.checked_in_at, self.lost_at, self.failed_at)
         return self.ended_at < end or any(
             start <= end and stop >= self.requested_at for start, stop in self.frozen
         )
 
     def held_intervals(self) -> list[Interval]:
-        """Return the intervals in which the client believed that it held the seat.
+        """Return the intervals in which the client considered its lease valid.
 
-        The readings are samples, so the intervals may be too short but never too long.
+        They are based on samples, so they may be too short but never too long.
         """
         end = min(self.checkin_started_at, self.lost_at)
-        nexts = [at for at, _ in self.samples[1:]] + [end]
+        cutoffs = [sampled_at for sampled_at, _ in self.samples[1:]] + [end]
         return [
-            (at, min(until, following))
-            for (at, until), following in zip(self.samples, nexts, strict=False)
+            (sampled_at, min(valid_until, cutoff))
+            for (sampled_at, valid_until), cutoff in zip(self.samples, cutoffs, strict=False)
         ]
 
 
 def parse_checkouts(
     client_name: str,
-    lines: Iterable[HistoryEntry],
+    history: Iterable[HistoryEntry],
     frozen: Iterable[Interval],
     killed_at: float | None,
 ) -> list[CheckoutRecord]:
-    """Return the checkouts of one process.
+    """Group the entries that one client process logged into one record per checkout.
 
-    A killed process counts as a holder until its leases expire, as for its server; one that exits
-    has returned its leases.
+    ``frozen`` lists when the process was suspended. A killed process holds its seats until they
+    expire, as its server assumes. A normal exit checks them in.
     """
-    recorded = list(lines)
-    exits_at = min((line["at"] for line in recorded if line["what"] == "exiting"), default=NEVER)
-    ended_at = min(exits_at, NEVER if killed_at is None else killed_at)
-    found: dict[int, CheckoutRecord] = {}
-    for line in recorded:
-        if line["what"] == "asked":
-            max_wait_s = line["timeout_s"] + line["wait_s"]
+    entries = list(history)
+    exited_at = min((entry["at"] for entry in entries if entry["what"] == "exiting"), default=NEVER)
+    ended_at = min(exited_at, NEVER if killed_at is None else killed_at)
+    checkouts: dict[int, CheckoutRecord] = {}
+    for entry in entries:
+        # An "asked" entry starts a checkout, and "op" links later entries to it.
+        if entry["what"] == "asked":
+            max_wait_s = entry["timeout_s"] + entry["wait_s"]
             checkout = CheckoutRecord(
                 client_name=client_name,
-                feature=line["feature"],
-                requested_at=line["at"],
+                feature=entry["feature"],
+                requested_at=entry["at"],
                 max_wait_s=max_wait_s,
                 ended_at=ended_at,
                 frozen=tuple(frozen),
             )
-            found[line["op"]] = checkout
-        elif "op" in line and line["at"] < exits_at:
-            _add(found[line["op"]], line)
-    confirmed = {
-        line["id"] for line in recorded if line["what"] == "event" and line.get("confirmed")
+            checkouts[entry["op"]] = checkout
+        elif "op" in entry and entry["at"] < exited_at:
+            _apply_entry(checkouts[entry["op"]], entry)
+    confirmed_ids = {
+        entry["id"] for entry in entries if entry["what"] == "event" and entry.get("confirmed")
     }
-    for checkout in found.values():
-        checkout.is_confirmed = checkout.lease in confirmed
-        checkout.checkin_started_at = min(checkout.checkin_started_at, exits_at)
-    return list(found.values())
+    for checkout in checkouts.values():
+        checkout.is_confirmed = checkout.lease in confirmed_ids
+        checkout.checkin_started_at = min(checkout.checkin_started_at, exited_at)
+    return list(checkouts.values())
 
 
-def _add(checkout: CheckoutRecord, line: HistoryEntry) -> None:
-    """Add one line."""
-    match line["what"]:
+def _apply_entry(checkout: CheckoutRecord, entry: HistoryEntry) -> None:
+    """Update a checkout's record from one entry of the client's log."""
+    match entry["what"]:
         case "granted":
-            checkout.granted_at, checkout.lease, checkout.seq, checkout.count = (
-                line["at"],
-                line["id"],
-                line["seq"],
-                line["count"],
-            )
-            checkout.samples += [(line["at"], line["until"])] if line["until"] else []
+            checkout.granted_at = entry["at"]
+            checkout.lease = entry["id"]
+            checkout.seq = entry["seq"]
+            checkout.count = entry["count"]
+            checkout.samples += [(entry["at"], entry["until"])] if entry["until"] else []
         case "reading":
-            checkout.samples.append((line["at"], line["until"]))
+            checkout.samples.append((entry["at"], entry["until"]))
         case "returning":
-            checkout.checkin_started_at = line["at"]
+            checkout.checkin_started_at = entry["at"]
         case "returned":
-            checkout.checked_in_at = line["at"]
+            checkout.checked_in_at = entry["at"]
         case "lost":
-            checkout.lost_at = line["at"]
+            checkout.lost_at = entry["at"]
         case "error":
-            checkout.failed_at, checkout.failure, checkout.is_denied = (
-                line["at"],
-                f"{line['kind']}: {line['text']}",
-                line["is_denial"],
-            )
+            checkout.failed_at = entry["at"]
+            checkout.failure = f"{entry['kind']}: {entry['text']}"
+            checkout.is_denied = entry["is_denial"]
 
 
-def to_operations(checkout: CheckoutRecord, name: str) -> list[Operation]:
-    """Return the operations that the pool's counter saw, with NEVER for an unknown end."""
+def to_operations(checkout: CheckoutRecord, fallback_id: str) -> list[Operation]:
+    """Convert a checkout into grant, denial and check-in operations for the linearizability check.
+
+    A time of NEVER means that the event was not observed.
+    """
     if checkout.is_denied:
         return [
             Operation(
                 kind=OperationKind.DENIAL,
-                lease=name,
+                lease=fallback_id,
                 started_at=checkout.requested_at,
                 finished_at=checkout.failed_at,
             )
         ]
-    lease, ends_at = (
-        checkout.lease or name,
-        min(checkout.checkin_started_at, checkout.lost_at, checkout.failed_at, checkout.ended_at),
+    lease = checkout.lease or fallback_id
+    abandoned_at = min(
+        checkout.checkin_started_at, checkout.lost_at, checkout.failed_at, checkout.ended_at
     )
-    taken = Operation(
+    grant = Operation(
         kind=OperationKind.GRANT,
         lease=lease,
         started_at=checkout.requested_at,
@@ -158,7 +158,7 @@ def to_operations(checkout: CheckoutRecord, name: str) -> list[Operation]:
         and not checkout.was_interrupted
     ):
         return [
-            taken,
+            grant,
             Operation(
                 kind=OperationKind.CHECKIN,
                 lease=lease,
@@ -166,11 +166,13 @@ def to_operations(checkout: CheckoutRecord, name: str) -> list[Operation]:
                 finished_at=checkout.checked_in_at,
             ),
         ]
-    # The lease expires or is cancelled: from the end of the process or the start of the return on.
-    # For a lease that was lost or frozen, the time is unknown.
-    since = checkout.requested_at if checkout.frozen or checkout.lost_at < NEVER else ends_at
+    # Without a confirmed check-in, the server may free the seat at any time after the client stops
+    # using it. If the lease was lost or the client frozen, it may have done so even earlier.
+    earliest_release = (
+        checkout.requested_at if checkout.frozen or checkout.lost_at < NEVER else abandoned_at
+    )
     return (
-        [taken, Operation(kind=OperationKind.CHECKIN, lease=lease, started_at=since)]
-        if since < NEVER
-        else [taken]
+        [grant, Operation(kind=OperationKind.CHECKIN, lease=lease, started_at=earliest_release)]
+        if earliest_release < NEVER
+        else [grant]
     )

@@ -8,14 +8,13 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import astuple, dataclass, field
 from pathlib import Path
 
-MAX_DESCRIPTOR_GROWTH, THREADS_MORE, MEMORY_MORE_KIB = 24, 4, 24 * 1024
-"""Growth that counts as a leak (our choice).
-
-It is what a process typically uses in the second half of a run, beyond its maximum in the first. A
-leak of one per request amounts to hundreds.
-"""
-# How long the idle workers of a client may take to end, on a busy machine.
-DRAIN_S = 30.0
+# A process leaks if its median usage in the second half of a run exceeds its peak in the first half
+# by more than these arbitrary margins. Leaking once per request would add hundreds.
+MAX_DESCRIPTOR_GROWTH = 24
+MAX_THREAD_GROWTH = 4
+MAX_MEMORY_GROWTH_KIB = 24 * 1024
+# How long a client's idle worker threads may take to exit on a busy machine.
+THREAD_EXIT_TIMEOUT_S = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,14 +27,14 @@ class ResourceUsage:
 
 
 def read_resource_usage(pid: int) -> ResourceUsage | None:
-    """Return the current use; None if the process has ended or the system does not report it."""
-    home = Path("/proc") / str(pid)
+    """Return a process's current usage, or None if it has exited or /proc is unavailable."""
+    proc_dir = Path("/proc") / str(pid)
     try:
         status = dict(
             line.split(":", 1)
-            for line in (home / "status").read_text(encoding="utf-8").splitlines()
+            for line in (proc_dir / "status").read_text(encoding="utf-8").splitlines()
         )
-        descriptors = sum(1 for _ in (home / "fd").iterdir())
+        descriptors = sum(1 for _ in (proc_dir / "fd").iterdir())
         return ResourceUsage(descriptors, int(status["Threads"]), int(status["VmRSS"].split()[0]))
     except (OSError, KeyError):
         return None
@@ -43,65 +42,75 @@ def read_resource_usage(pid: int) -> ResourceUsage | None:
 
 @dataclass(slots=True)
 class ResourceMonitor:
-    """The readings of each process in order, by name and pid."""
+    """Detects leaks from a series of usage samples, which are keyed by process name and pid."""
 
     samples: dict[tuple[str, int], list[ResourceUsage]] = field(default_factory=dict)
-    _threads_at_rest: dict[tuple[str, int], int] = field(default_factory=dict)
+    _idle_thread_limits: dict[tuple[str, int], int] = field(default_factory=dict)
 
     def limit_idle_threads(self, name: str, pid: int, *, extra_threads: int) -> None:
-        """Require that a process at rest comes back to its present threads, and so many more.
+        """Report a leak if the idle process later has over ``extra_threads`` more threads than now.
 
-        This replaces the comparison of its readings: they count idle workers, whose number tells
-        only how many nodes were asked at once in the last seconds.
+        Its sampled thread counts are then ignored. They include pooled worker threads, whose number
+        only reflects how many requests recently ran in parallel.
         """
-        now = read_resource_usage(pid)
-        if now is not None:
-            self._threads_at_rest[name, pid] = now.threads + extra_threads
+        usage = read_resource_usage(pid)
+        if usage is not None:
+            self._idle_thread_limits[name, pid] = usage.threads + extra_threads
 
     def sample(self, pids: Mapping[str, int | None]) -> None:
-        """Read all processes; the clients must be idle."""
+        """Record the resource usage of each running process. The clients must be idle."""
         for name, pid in pids.items():
-            now = None if pid is None else read_resource_usage(pid)
-            if pid is not None and now is not None:
-                self.samples.setdefault((name, pid), []).append(now)
+            usage = None if pid is None else read_resource_usage(pid)
+            if pid is not None and usage is not None:
+                self.samples.setdefault((name, pid), []).append(usage)
 
-    def find_leaks(self, timeout_s: float = DRAIN_S) -> Iterator[str]:
-        """Return the processes that use more than they should. Waits for idle workers to end."""
-        until = time.monotonic() + timeout_s
-        for (name, pid), most in self._threads_at_rest.items():
-            while (now := read_resource_usage(pid)) and now.threads > most:
-                if time.monotonic() >= until:
-                    yield f"{name} (process {pid}): {now.threads} threads at rest, not {most}"
+    def find_leaks(self, timeout_s: float = THREAD_EXIT_TIMEOUT_S) -> Iterator[str]:
+        """Yield a message for each process that leaks descriptors, threads or memory.
+
+        Waits up to ``timeout_s`` for idle worker threads to exit.
+        """
+        deadline = time.monotonic() + timeout_s
+        for (name, pid), limit in self._idle_thread_limits.items():
+            while (usage := read_resource_usage(pid)) and usage.threads > limit:
+                if time.monotonic() >= deadline:
+                    yield f"{name} (process {pid}): {usage.threads} threads at rest, not {limit}"
                     break
                 time.sleep(0.1)
-        for (name, pid), taken in self.samples.items():
-            before, after = _halves(taken)
-            more = _more(before, after)
+        for (name, pid), samples in self.samples.items():
+            before, after = _early_peak_and_late_median(samples)
+            growth = _growth(before, after)
             if (
-                more.descriptors > MAX_DESCRIPTOR_GROWTH
-                or (more.threads > THREADS_MORE and (name, pid) not in self._threads_at_rest)
-                or more.memory_kib > MEMORY_MORE_KIB
+                growth.descriptors > MAX_DESCRIPTOR_GROWTH
+                or (
+                    growth.threads > MAX_THREAD_GROWTH
+                    and (name, pid) not in self._idle_thread_limits
+                )
+                or growth.memory_kib > MAX_MEMORY_GROWTH_KIB
             ):
                 yield f"{name} (process {pid}): at most {before}, then usually {after}"
 
     def max_growth(self) -> ResourceUsage:
         """Return the largest growth of each resource."""
-        grown = [_more(*_halves(taken)) for taken in self.samples.values()]
-        return _each(max, [ResourceUsage(0, 0, 0), *grown])
+        growths = [
+            _growth(*_early_peak_and_late_median(samples)) for samples in self.samples.values()
+        ]
+        return _aggregate(max, [ResourceUsage(0, 0, 0), *growths])
 
 
-def _halves(taken: Sequence[ResourceUsage]) -> tuple[ResourceUsage, ResourceUsage]:
-    """Return the maximum of the first half of the readings and the median of the second.
+def _early_peak_and_late_median(
+    samples: Sequence[ResourceUsage],
+) -> tuple[ResourceUsage, ResourceUsage]:
+    """Return the maximum of the first half of the samples and the median of the second.
 
-    The number of open connections depends on the last fault. A leak exceeds every limit sooner or
-    later and stays above it.
+    Comparing these ignores the fluctuating number of open connections, which depends on the last
+    fault, but still reveals steady growth.
     """
-    return _each(max, taken[: (len(taken) + 1) // 2]), _each(
-        statistics.median, taken[len(taken) // 2 :]
+    return _aggregate(max, samples[: (len(samples) + 1) // 2]), _aggregate(
+        statistics.median, samples[len(samples) // 2 :]
     )
 
 
-def _more(before: ResourceUsage, after: ResourceUsage) -> ResourceUsage:
+def _growth(before: ResourceUsage, after: ResourceUsage) -> ResourceUsage:
     return ResourceUsage(
         after.descriptors - before.descriptors,
         after.threads - before.threads,
@@ -109,5 +118,10 @@ def _more(before: ResourceUsage, after: ResourceUsage) -> ResourceUsage:
     )
 
 
-def _each(of: Callable[[Sequence[int]], float], taken: Sequence[ResourceUsage]) -> ResourceUsage:
-    return ResourceUsage(*(int(of(values)) for values in zip(*map(astuple, taken), strict=True)))
+def _aggregate(
+    statistic: Callable[[Sequence[int]], float], samples: Sequence[ResourceUsage]
+) -> ResourceUsage:
+    """Apply a statistic, such as ``max``, to each resource separately."""
+    return ResourceUsage(
+        *(int(statistic(values)) for values in zip(*map(astuple, samples), strict=True))
+    )

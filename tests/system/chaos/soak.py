@@ -30,27 +30,25 @@ from tests.system.chaos.controller import (
 from tests.system.chaos.episodes import KINDS, T
 from tests.system.chaos.resources import ResourceMonitor
 
-DEFAULT_SECONDS, DEFAULT_CLIENTS = 1800.0, 200
+DEFAULT_SECONDS = 1800.0
+DEFAULT_CLIENTS = 200
 WARMUP_S = (4.0, 8.0)
 # With a fifth of that, 200 simultaneous renewals on two cores take longer than a client's request
 # timeout.
 HEARTBEAT_S = 1.0
-LASTING = (
+NON_FATAL_KINDS = (
     "freeze partition isolate shattered unreachable lose_reply slow drip disk_full client_link"
 ).split()
-"""Faults that end no process.
-
-They fill the second half of the run, in which the living processes are measured.
-"""
-ENDING = "kill stop handover deaf_voter".split()
-"""Faults that end a master's process; they run in the first half, with the others.
+"""Faults that terminate no process. Only these run in the second half, when leaks are measured."""
+FATAL_KINDS = "kill stop handover deaf_voter".split()
+"""Faults that terminate the master. They run in the first half, along with the others.
 
 Afterwards most clients have connected to every node, and keep a connection to each.
 """
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Return 0 if no guarantee was violated and no process grew."""
+    """Run the soak test; return 0 if no guarantee was violated and no process leaked."""
     parser = argparse.ArgumentParser(
         prog="make soak", description=__doc__.splitlines()[0] if __doc__ else ""
     )
@@ -70,7 +68,8 @@ def main(argv: list[str] | None = None) -> int:
         "--seed", type=int, default=1, help="seed of the random numbers (default 1)"
     )
     options = parser.parse_args(argv)
-    directory, started_at = Path(tempfile.mkdtemp(prefix="palclient-soak-")), time.monotonic()
+    directory = Path(tempfile.mkdtemp(prefix="palclient-soak-"))
+    started_at = time.monotonic()
     with ChaosController(
         options.seed,
         directory,
@@ -80,78 +79,82 @@ def main(argv: list[str] | None = None) -> int:
         heartbeat_s=HEARTBEAT_S,
         warmup_s=WARMUP_S,
     ) as controller:
-        results = list(soaked(controller, options.seed, options.seconds))
-        grown = [Violation("grows", text) for text in controller.resource_monitor.find_leaks()]
-    report(results, controller.resource_monitor, time.monotonic() - started_at, options.clients)
-    violation_messages = list(describe_violations(results, grown))
-    say("\n".join(violation_messages) or "no violation and no growth")
+        results = list(run_soak_episodes(controller, options.seed, options.seconds))
+        leaks = [Violation("grows", text) for text in controller.resource_monitor.find_leaks()]
+    print_report(
+        results, controller.resource_monitor, time.monotonic() - started_at, options.clients
+    )
+    violation_messages = list(describe_violations(results, leaks))
+    print_line("\n".join(violation_messages) or "no violation and no growth")
     if violation_messages:
-        say(f"the clients' histories are kept in {directory}")
+        print_line(f"the clients' histories are kept in {directory}")
         return 1
     shutil.rmtree(directory)
     return 0
 
 
-def say(line: str) -> None:
-    """Print a line."""
+def print_line(line: str) -> None:
     sys.stdout.write(f"{line}\n")
     sys.stdout.flush()
 
 
-def soaked(controller: ChaosController[T], seed: int, seconds: float) -> Iterator[EpisodeResult]:
-    """Run episodes until the time is up or one gets stuck.
+def run_soak_episodes(
+    controller: ChaosController[T], seed: int, seconds: float
+) -> Iterator[EpisodeResult]:
+    """Run episodes until the time is up, or the triad or a client fails to recover.
 
-    Discard the measurements of the first half.
+    The first half is a warm-up, whose resource samples are discarded. The second half kills no
+    process, so that leaks can accumulate.
     """
-    started_at, failed = time.monotonic(), 0
-    every, lasting, is_warm = (
-        shuffled_kinds(seed, LASTING + ENDING),
-        shuffled_kinds(seed, LASTING),
-        False,
-    )
+    started_at = time.monotonic()
+    failure_count = 0
+    all_kinds = shuffled_kinds(seed, NON_FATAL_KINDS + FATAL_KINDS)
+    non_fatal_kinds = shuffled_kinds(seed, NON_FATAL_KINDS)
+    is_warm = False
     for number in count():
-        passed_s = time.monotonic() - started_at
-        if passed_s > seconds:
+        elapsed_s = time.monotonic() - started_at
+        if elapsed_s > seconds:
             break
-        if not is_warm and passed_s > seconds / 2:
+        if not is_warm and elapsed_s > seconds / 2:
             controller.resource_monitor.samples.clear()
             is_warm = True
-        kind = next(lasting if is_warm else every)
+        kind = next(non_fatal_kinds if is_warm else all_kinds)
         progress(
-            passed_s / seconds,
-            f"{passed_s:.0f} of {seconds:.0f} s, {number} episodes, {failed} failed: {kind}",
+            elapsed_s / seconds,
+            f"{elapsed_s:.0f} of {seconds:.0f} s, {number} episodes,"
+            f" {failure_count} failed: {kind}",
         )
         result = controller.run_episode(number, kind)
-        failed += bool(result.violations)
+        failure_count += bool(result.violations)
         yield result
         if any(violation.checker == "stuck" for violation in result.violations):
             break
     progress(None, "")
 
 
-def report(
+def print_report(
     results: list[EpisodeResult], resource_monitor: ResourceMonitor, elapsed_s: float, clients: int
 ) -> None:
-    """Return the counts of the run and the resources that each idle process used.
-
-    They are those at the beginning, in the middle and at the end of the second half.
-    """
+    """Print the run's totals, and the first, middle and last resource sample of each process."""
     kinds = ", ".join(
         f"{kind} {count}"
         for kind, count in sorted(Counter(result.kind for result in results).items())
     )
-    say(f"{clients} clients, {elapsed_s:.0f} s, {len(results)} episodes ({kinds})")
-    say(
-        f"{sum(o.checkouts for o in results)} checkouts, {sum(o.errors for o in results)} errors,"
-        f" {sum(o.lost for o in results)} seats lost\n"
+    print_line(f"{clients} clients, {elapsed_s:.0f} s, {len(results)} episodes ({kinds})")
+    print_line(
+        f"{sum(result.checkouts for result in results)} checkouts,"
+        f" {sum(result.errors for result in results)} errors,"
+        f" {sum(result.lost for result in results)} seats lost\n"
     )
-    say(f"{'process':<20} {'readings':>9} {'descriptors':>18} {'threads':>18} {'memory, MiB':>24}")
-    for (name, _), taken in resource_monitor.samples.items():
-        three = taken[0], taken[len(taken) // 2], taken[-1]
-        descriptors = " ".join(f"{each.descriptors:>5}" for each in three)
-        threads = " ".join(f"{each.threads:>5}" for each in three)
-        memory = " ".join(f"{each.memory_kib / 1024:>7.1f}" for each in three)
-        say(f"{name:<20} {len(taken):>9} {descriptors:>18} {threads:>18} {memory:>24}")
+    print_line(
+        f"{'process':<20} {'readings':>9} {'descriptors':>18} {'threads':>18} {'memory, MiB':>24}"
+    )
+    for (name, _), samples in resource_monitor.samples.items():
+        snapshots = samples[0], samples[len(samples) // 2], samples[-1]
+        descriptors = " ".join(f"{usage.descriptors:>5}" for usage in snapshots)
+        threads = " ".join(f"{usage.threads:>5}" for usage in snapshots)
+        memory = " ".join(f"{usage.memory_kib / 1024:>7.1f}" for usage in snapshots)
+        print_line(f"{name:<20} {len(samples):>9} {descriptors:>18} {threads:>18} {memory:>24}")
 
 
 if __name__ == "__main__":

@@ -10,13 +10,13 @@ from contextlib import suppress
 from pathlib import Path
 
 MIN_STALL_S = 0.05
-"""A few such waits use up what a lease of two seconds has to spare after two lost renewals."""
-SAMPLE_S = 0.1
+"""A few such stalls use up the margin that a two-second lease has after two lost renewals."""
+SAMPLE_INTERVAL_S = 0.1
 
 
 def read_thread_waits(pid):
-    """Yield each thread's id, its total wait for a core, and whether it waits for the disk now."""
-    with suppress(OSError):  # the process or a thread has ended
+    """Yield (thread ID, total seconds spent waiting for a CPU, is blocked on disk) per thread."""
+    with suppress(OSError):  # the process or a thread has exited
         for thread in Path(f"/proc/{pid}/task").iterdir():
             state = (thread / "stat").read_bytes().rpartition(b")")[2].split()[0]
             queued_ns = int((thread / "schedstat").read_bytes().split()[1])
@@ -29,34 +29,38 @@ class StallMonitor:
     A thread that sleeps, waits for a lock, computes or is stopped by a signal is not stalled.
     """
 
-    def __init__(self, list_pids, read=read_thread_waits):
+    def __init__(self, list_pids, read_waits=read_thread_waits):
         self.longest_s = 0.0
-        self._list_pids, self._read = list_pids, read
-        self._queued_s, self._at_disk_since = {}, {}
-        self._is_over = threading.Event()
-        self._thread = threading.Thread(target=self._watch, name="stalls", daemon=True)
+        self._list_pids = list_pids
+        self._read_waits = read_waits
+        self._queued_s = {}
+        self._disk_wait_since = {}
+        self._stopped = threading.Event()
+        self._thread = threading.Thread(
+            target=self._sample_until_stopped, name="stalls", daemon=True
+        )
 
     def __enter__(self):
         self._thread.start()
         return self
 
     def __exit__(self, *_):
-        self._is_over.set()
+        self._stopped.set()
         self._thread.join()
 
-    def _watch(self):
+    def _sample_until_stopped(self):
         self.sample(time.monotonic())
-        while not self._is_over.wait(SAMPLE_S):
+        while not self._stopped.wait(SAMPLE_INTERVAL_S):
             self.sample(time.monotonic())
 
     def sample(self, now):
-        """Compare each thread with its last sample."""
+        """Update ``longest_s``, the longest time that a thread waited for a CPU or the disk."""
         for pid in self._list_pids():
-            for thread, queued_s, is_at_disk in self._read(pid):
+            for thread, queued_s, in_disk_wait in self._read_waits(pid):
                 waited_s = queued_s - self._queued_s.get(thread, queued_s)
                 self._queued_s[thread] = queued_s
-                if is_at_disk:
-                    waited_s = max(waited_s, now - self._at_disk_since.setdefault(thread, now))
+                if in_disk_wait:
+                    waited_s = max(waited_s, now - self._disk_wait_since.setdefault(thread, now))
                 else:
-                    self._at_disk_since.pop(thread, None)
+                    self._disk_wait_since.pop(thread, None)
                 self.longest_s = max(self.longest_s, waited_s)

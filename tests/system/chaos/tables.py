@@ -1,4 +1,4 @@
-"""One row per kind of episode, for the table and for JSON."""
+"""Summarize the results by kind of episode, for table and JSON output."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.system.chaos.episodes import DOUBLE_FAULT_KINDS, KINDS
 FAILOVER_KINDS = ("kill", "freeze", "isolate", "stop", "handover")
 """The ways in which a master loses its role.
 
-Of the partitions, this is the one that always deposes the master.
+``isolate`` is the only partition that always deposes the master.
 """
 
 TABLE_HEADER = (
@@ -29,15 +29,16 @@ TABLE_FOOTER = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SummaryRow:
-    """The results of the episodes of one kind.
+    """The results of all episodes of one kind. The field names are the keys of the JSON output.
 
-    Times in seconds; None where nothing was measured.
+    ``beyond_*`` is the time that clients took to get a seat after the election. None means that
+    nothing was measured.
     """
 
     kind: str
     episodes: int
     election_s: float | None
-    waiting: int  # clients that got a seat after it
+    waiting: int  # clients that got a seat after the election
     beyond_median_s: float | None
     beyond_99_s: float | None
     beyond_worst_s: float | None
@@ -49,49 +50,53 @@ class SummaryRow:
     over_issued: int
     orphaned: int
 
-    def line(self) -> str:
-        """Return the row of the table."""
+    def format(self) -> str:
+        """Return this row as aligned text. An asterisk marks episodes in which two nodes fail."""
         name = f"{self.kind}{' *' if self.kind in DOUBLE_FAULT_KINDS else ''}"
         requests = "-" if self.requests_median is None else f"{self.requests_median:g}"
         return (
-            f"{name:<24} {self.episodes:>3} {_ms(self.election_s):>9} {self.waiting:>20}"
-            f" {_ms(self.beyond_median_s):>8} {_ms(self.beyond_99_s):>8}"
-            f" {_ms(self.beyond_worst_s):>8} {requests:>9} {self.checkouts:>10} {self.errors:>7}"
+            f"{name:<24} {self.episodes:>3} {_format_ms(self.election_s):>9} {self.waiting:>20}"
+            f" {_format_ms(self.beyond_median_s):>8} {_format_ms(self.beyond_99_s):>8}"
+            f" {_format_ms(self.beyond_worst_s):>8} {requests:>9} {self.checkouts:>10}"
+            f" {self.errors:>7}"
             f" {self.lost:>5} {self.over_issued:>12} {self.orphaned:>9}"
         )
 
 
 def summarize_by_kind(results: Sequence[EpisodeResult]) -> Iterator[SummaryRow]:
-    """Return the figures of each kind that was run."""
+    """Yield a summary row for each kind of episode that was run."""
     for kind in KINDS:
-        rows = [result for result in results if result.kind == kind]
-        if rows:
-            yield _of_kind(kind, rows)
+        matching = [result for result in results if result.kind == kind]
+        if matching:
+            yield _summarize(kind, matching)
 
 
-def _of_kind(kind: str, rows: Sequence[EpisodeResult]) -> SummaryRow:
-    elections = [result.election_s for result in rows if result.election_s is not None]
-    shares = sorted(share for result in rows for share in result.client_delays_s)
-    requests = [each for result in rows for each in result.requests]
+def _summarize(kind: str, results: Sequence[EpisodeResult]) -> SummaryRow:
+    """Aggregate episodes of one kind. ``beyond_*`` are the clients' delays after the election."""
+    elections = [result.election_s for result in results if result.election_s is not None]
+    delays = sorted(delay for result in results for delay in result.client_delays_s)
+    requests = [count for result in results for count in result.request_counts]
     return SummaryRow(
         kind=kind,
-        episodes=len(rows),
+        episodes=len(results),
         election_s=statistics.median(elections) if elections else None,
-        waiting=len(shares),
-        beyond_median_s=statistics.median(shares) if shares else None,
-        beyond_99_s=shares[-(len(shares) // 100) - 1] if shares else None,
-        beyond_worst_s=shares[-1] if shares else None,
+        waiting=len(delays),
+        beyond_median_s=statistics.median(delays) if delays else None,
+        beyond_99_s=delays[-(len(delays) // 100) - 1] if delays else None,
+        beyond_worst_s=delays[-1] if delays else None,
         requests_median=statistics.median(requests) if requests else None,
         requests_most=max(requests, default=None),
-        checkouts=sum(result.checkouts for result in rows),
-        errors=sum(result.errors for result in rows),
-        lost=sum(result.lost for result in rows),
+        checkouts=sum(result.checkouts for result in results),
+        errors=sum(result.errors for result in results),
+        lost=sum(result.lost for result in results),
         over_issued=sum(
-            violation.checker == "over-issued" for result in rows for violation in result.violations
+            violation.checker == "over-issued"
+            for result in results
+            for violation in result.violations
         ),
-        orphaned=sum(result.orphaned for result in rows),
+        orphaned=sum(result.orphaned for result in results),
     )
 
 
-def _ms(seconds: float | None) -> str:
+def _format_ms(seconds: float | None) -> str:
     return "-" if seconds is None else f"{seconds * 1000:.1f}"

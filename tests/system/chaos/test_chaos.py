@@ -1,4 +1,4 @@
-"""Some chaos episodes, with real servers and clients; the clients' histories are checked."""
+"""Run chaos episodes on a fake triad with real client processes."""
 
 from __future__ import annotations
 
@@ -10,9 +10,7 @@ import pytest
 
 from tests.system.chaos.controller import ChaosController, make_triad, shuffled_kinds
 from tests.system.chaos.episodes import KINDS
-from tests.system.chaos.retry import (
-    run_episode_with_retries,
-)
+from tests.system.chaos.retry import run_episode_with_retries
 
 pytestmark = [
     pytest.mark.real,
@@ -23,60 +21,61 @@ pytestmark = [
 ]
 
 
-def play(directory: Path, seed: int, first: int, count: int) -> list[str]:
-    """Run consecutive episodes of the seed; return the violations."""
+def collect_violations(directory: Path, seed: int, first: int, count: int) -> list[str]:
+    """Run ``count`` episodes of the seed's fault sequence; return all violations and leaks."""
     kinds = enumerate(shuffled_kinds(seed, list(KINDS)))
     with ChaosController(
         seed, directory, make_triad(directory), KINDS, client_kinds=("threads", "tasks")
     ) as controller:
         results = [
-            run_episode_with_retries(controller, *each)
-            for each in islice(kinds, first, first + count)
+            run_episode_with_retries(controller, *number_and_kind)
+            for number_and_kind in islice(kinds, first, first + count)
         ]
-        grown = list(controller.resource_monitor.find_leaks())
-    # each before and after the fault, or else the episode is "stuck"
+        leaks = list(controller.resource_monitor.find_leaks())
+    # Every episode waits for a checkout before the fault and another after it.
     assert all(result.checkouts >= 2 for result in results), "the clients did not work"
     return [
         f"{result.kind} ({result.note}): {violation}"
         for result in results
         for violation in result.violations
-    ] + grown
+    ] + leaks
 
 
-# Two classes, since the tests of one class run on one worker, and an episode waits three seconds.
-
-
-@pytest.mark.long
-@pytest.mark.timeout(300)
-class TestTenEpisodes:
-    """G1 to G4, T1, T4, T5, T7: the clients' histories show no violation, whatever fails."""
-
-    def test_break_no_guarantee(self, tmp_path: Path) -> None:
-        """Each kind of episode is in these ten or in the next."""
-        assert not play(tmp_path, 2, 0, 10)
+# Each episode takes about three seconds. Separate classes can run on separate pytest workers.
 
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-class TestTenMoreEpisodes:
-    """The same for the other kinds."""
+class TestFirstTenEpisodes:
+    """Episodes 0 to 9. The checkers cover rules G1 to G4, T1, T4, T5 and T7."""
 
-    def test_break_no_guarantee(self, tmp_path: Path) -> None:
-        """See TestTenEpisodes."""
-        assert not play(tmp_path, 2, 10, 10)
+    def test_faults_violate_no_guarantee(self, tmp_path: Path) -> None:
+        """Ten kinds of fault must not over-issue, lose or leak a seat."""
+        assert not collect_violations(tmp_path, 2, 0, 10)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+class TestNextTenEpisodes:
+    """Episodes 10 to 19."""
+
+    def test_faults_violate_no_guarantee(self, tmp_path: Path) -> None:
+        """Ten more kinds of fault must not over-issue, lose or leak a seat."""
+        assert not collect_violations(tmp_path, 2, 10, 10)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(120)
-def test_over_issue_after_the_loss_of_the_lease_table_is_detected(tmp_path: Path) -> None:
-    """G5, E9: under ``grants="flexnet"`` a new master grants seats that are still held.
+def test_checkers_detect_over_issue_by_unreplicated_triad(tmp_path: Path) -> None:
+    """Validate the checkers against a triad that is known to be unsafe.
 
-    The checkers must find that in the histories of real clients.
+    With ``grants="flexnet"``, a new master grants seats that are still held (G5, E9).
     """
     with ChaosController(3, tmp_path, make_triad(tmp_path, grants="flexnet"), KINDS) as controller:
-        found = {
+        failed_checkers = {
             violation.checker
             for number in range(3)
             for violation in controller.run_episode(number, "kill").violations
         }
-    assert found & {"over-issued", "no counter"}
+    # "no counter" is the linearizability checker.
+    assert failed_checkers & {"over-issued", "no counter"}

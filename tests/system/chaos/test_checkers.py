@@ -1,4 +1,4 @@
-"""Each checker, on a history with its violation and on one that only just has none."""
+"""Test each checker on a history that violates it, and on a similar one that does not."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from tests.system.chaos.checkers import find_violations, peak_seats_held
 from tests.system.chaos.history import CheckoutRecord, HistoryEntry, parse_checkouts
 
 
-def asked(op: int, at: float, feature: str = "RACE") -> HistoryEntry:
-    """A checkout begins; its timeout is two seconds."""
+def requested(op: int, at: float, feature: str = "RACE") -> HistoryEntry:
+    """Return the history entry for the start of a checkout with a two-second timeout."""
     return {
         "what": "asked",
         "op": op,
@@ -21,7 +21,7 @@ def asked(op: int, at: float, feature: str = "RACE") -> HistoryEntry:
 
 
 def granted(op: int, at: float, seq: int, *, until: float, count: int = 1) -> HistoryEntry:
-    """The checkout got its seat."""
+    """Return the history entry for a grant whose lease expires at ``until``."""
     return {
         "what": "granted",
         "op": op,
@@ -34,14 +34,14 @@ def granted(op: int, at: float, seq: int, *, until: float, count: int = 1) -> Hi
     }
 
 
-def line(what: str, op: int, at: float, **facts: Any) -> HistoryEntry:
-    """Any other line."""
-    return {"what": what, "op": op, "at": at, **facts}
+def entry(entry_type: str, op: int, at: float, **fields: Any) -> HistoryEntry:
+    """Return an entry of a client's history."""
+    return {"what": entry_type, "op": op, "at": at, **fields}
 
 
-def error(op: int, at: float, *, is_denial: bool = False) -> HistoryEntry:
-    """The checkout ended without a seat."""
-    return line(
+def failed(op: int, at: float, *, is_denial: bool = False) -> HistoryEntry:
+    """Return the history entry for a checkout that raised an error."""
+    return entry(
         "error",
         op,
         at,
@@ -51,106 +51,114 @@ def error(op: int, at: float, *, is_denial: bool = False) -> HistoryEntry:
     )
 
 
-def checkers(found: list[CheckoutRecord]) -> set[str]:
-    """Return the names of the violations in a history."""
-    return {violation.checker for violation in find_violations(found)}
+def failed_checkers(checkouts: list[CheckoutRecord]) -> set[str]:
+    """Return the names of the checkers that report a violation."""
+    return {violation.checker for violation in find_violations(checkouts)}
 
 
-def test_a_seat_is_held_until_it_expires_or_is_returned() -> None:
-    """G1: the client computes how long it holds a seat.
-
-    That ends with the return, or at the time of the last reading.
-    """
+def test_seat_counts_as_held_only_until_lease_expires() -> None:
+    """The first lease expires at time 4, before its check-in, so the second does not overlap it."""
     first = parse_checkouts(
         "a",
         [
-            asked(1, 0),
+            requested(1, 0),
             granted(1, 1, 1, until=3),
-            line("reading", 1, 2, until=4),
-            line("returning", 1, 5),
+            entry("reading", 1, 2, until=4),
+            entry("returning", 1, 5),
         ],
         [],
         None,
     )
     assert first[0].held_intervals() == [(1, 2), (2, 4)]
     then = parse_checkouts(
-        "b", [asked(1, 3), granted(1, 4, 2, until=9), line("returning", 1, 6)], [], None
+        "b", [requested(1, 3), granted(1, 4, 2, until=9), entry("returning", 1, 6)], [], None
     )
     assert peak_seats_held(first + then) == 1
 
 
-def test_an_over_issued_seat_is_detected() -> None:
-    """G1: four clients hold seats of a pool of three, if only for a moment."""
+def test_over_issued_seat_is_detected() -> None:
+    """The pool has three seats, so four overlapping leases are one too many."""
     some = [
-        parse_checkouts(f"c{seq}", [asked(1, 0), granted(1, 1 + seq / 2, seq, until=5.5)], [], None)
+        parse_checkouts(
+            f"c{seq}", [requested(1, 0), granted(1, 1 + seq / 2, seq, until=5.5)], [], None
+        )
         for seq in range(1, 5)
     ]
-    assert checkers([checkout for each in some for checkout in each]) == {"over-issued"}
-    assert not checkers([checkout for each in some[1:] for checkout in each])
+    assert failed_checkers([checkout for each in some for checkout in each]) == {"over-issued"}
+    assert not failed_checkers([checkout for each in some[1:] for checkout in each])
 
 
-def test_a_killed_client_holds_its_seats_until_they_expire() -> None:
-    """G1: the server cannot know that a client was killed; one that exits returns its seats."""
-    lines = [asked(1, 0), granted(1, 1, 1, until=5, count=3)]
-    other = parse_checkouts("b", [asked(1, 2), granted(1, 3, 2, until=9)], [], None)
-    assert checkers(parse_checkouts("a", lines, [], 2.0) + other) == {"over-issued"}
-    assert not checkers(
-        parse_checkouts("a", [*lines, {"what": "exiting", "at": 2.0}], [], None) + other
+def test_seats_stay_held_after_kill_but_not_after_exit() -> None:
+    """The server cannot tell that a client was killed, so it must wait for the lease to expire."""
+    history = [requested(1, 0), granted(1, 1, 1, until=5, count=3)]
+    other = parse_checkouts("b", [requested(1, 2), granted(1, 3, 2, until=9)], [], None)
+    assert failed_checkers(parse_checkouts("a", history, [], 2.0) + other) == {"over-issued"}
+    assert not failed_checkers(
+        parse_checkouts("a", [*history, {"what": "exiting", "at": 2.0}], [], None) + other
     )
 
 
-def test_a_repeated_or_decreasing_seq_is_detected() -> None:
-    """G3: seq is the fencing token."""
-    first = parse_checkouts("a", [asked(1, 0), granted(1, 1, 7, until=2)], [], None)
-    assert checkers(
-        first + parse_checkouts("b", [asked(1, 0), granted(1, 1, 7, until=2)], [], None)
+def test_duplicate_or_decreasing_seq_is_detected() -> None:
+    """``seq`` is the fencing token, which the checker named "twice" verifies."""
+    first = parse_checkouts("a", [requested(1, 0), granted(1, 1, 7, until=2)], [], None)
+    assert failed_checkers(
+        first + parse_checkouts("b", [requested(1, 0), granted(1, 1, 7, until=2)], [], None)
     ) == {"twice"}
-    assert checkers(
-        first + parse_checkouts("b", [asked(1, 1.5), granted(1, 3, 6, until=4)], [], None)
+    assert failed_checkers(
+        first + parse_checkouts("b", [requested(1, 1.5), granted(1, 3, 6, until=4)], [], None)
     ) == {"twice"}
-    assert not checkers(
-        first + parse_checkouts("b", [asked(1, 0.5), granted(1, 3, 6, until=4)], [], None)
+    assert not failed_checkers(
+        first + parse_checkouts("b", [requested(1, 0.5), granted(1, 3, 6, until=4)], [], None)
     )
 
 
-def test_answers_that_one_counter_would_not_give_are_detected() -> None:
-    """G1, G6: a client is denied by a pool of two in which one seat is taken."""
-    one = parse_checkouts("a", [asked(1, 0, "PAIR"), granted(1, 1, 1, until=9)], [], None)
-    other = parse_checkouts("b", [asked(1, 2, "PAIR"), granted(1, 3, 2, until=9)], [], None)
-    refused = parse_checkouts("c", [asked(1, 4, "PAIR"), error(1, 5, is_denial=True)], [], None)
-    assert checkers(one + refused) == {"no counter"}
-    assert not checkers(one + other + refused)
+def test_denial_with_free_seat_is_detected() -> None:
+    """The PAIR pool has two seats. "no counter" is the linearizability checker."""
+    one = parse_checkouts("a", [requested(1, 0, "PAIR"), granted(1, 1, 1, until=9)], [], None)
+    other = parse_checkouts("b", [requested(1, 2, "PAIR"), granted(1, 3, 2, until=9)], [], None)
+    refused = parse_checkouts(
+        "c", [requested(1, 4, "PAIR"), failed(1, 5, is_denial=True)], [], None
+    )
+    assert failed_checkers(one + refused) == {"no counter"}
+    assert not failed_checkers(one + other + refused)
 
 
-def test_a_seat_that_expired_in_a_frozen_process_is_free_from_then_on() -> None:
-    """G1: the return after the process continues is confirmed, and frees nothing."""
+def test_expired_seat_of_frozen_client_may_be_granted_again() -> None:
+    """Two other clients get both PAIR seats before the first client checks its seat in.
+
+    Unless that client was frozen, the linearizability checker ("no counter") must object.
+    """
     frozen = [
-        asked(1, 0, "PAIR"),
+        requested(1, 0, "PAIR"),
         granted(1, 1, 1, until=3),
-        line("returning", 1, 8),
-        line("returned", 1, 9),
+        entry("returning", 1, 8),
+        entry("returned", 1, 9),
     ]
     event = {"what": "event", "at": 9, "event": "Returned", "id": "id1", "confirmed": True}
     others = [
         checkout
         for n in (2, 3)
         for checkout in parse_checkouts(
-            f"b{n}", [asked(1, 4, "PAIR"), granted(1, 5, n, until=7)], [], None
+            f"b{n}", [requested(1, 4, "PAIR"), granted(1, 5, n, until=7)], [], None
         )
     ]
-    assert not checkers(parse_checkouts("a", [*frozen, event], [(2, 7)], None) + others)
-    assert checkers(parse_checkouts("a", [*frozen, event], [], None) + others) == {"no counter"}
-
-
-def test_errors_losses_and_late_answers_count_unless_the_process_was_frozen() -> None:
-    """G2 and the time limits of a checkout; nothing is guaranteed to a frozen process."""
-    cases = {
-        "error": [asked(1, 0), error(1, 2)],
-        "lost": [asked(1, 0), granted(1, 1, 1, until=2), line("lost", 1, 2.5)],
-        "overtime": [asked(1, 0), granted(1, 4, 1, until=9)],
+    assert not failed_checkers(parse_checkouts("a", [*frozen, event], [(2, 7)], None) + others)
+    assert failed_checkers(parse_checkouts("a", [*frozen, event], [], None) + others) == {
+        "no counter"
     }
-    for checker, lines in cases.items():
-        assert checkers(parse_checkouts("a", lines, [], None)) == {checker}
+
+
+def test_errors_lost_leases_and_timeouts_are_detected() -> None:
+    """Errors and lost leases are tolerated in a frozen client, and a denial is not an error."""
+    cases = {
+        "error": [requested(1, 0), failed(1, 2)],
+        "lost": [requested(1, 0), granted(1, 1, 1, until=2), entry("lost", 1, 2.5)],
+        "overtime": [requested(1, 0), granted(1, 4, 1, until=9)],
+    }
+    for checker, history in cases.items():
+        assert failed_checkers(parse_checkouts("a", history, [], None)) == {checker}
         if checker != "overtime":
-            assert not checkers(parse_checkouts("a", lines, [(0.5, 1.5)], None))
-    assert not checkers(parse_checkouts("a", [asked(1, 0), error(1, 2, is_denial=True)], [], None))
+            assert not failed_checkers(parse_checkouts("a", history, [(0.5, 1.5)], None))
+    assert not failed_checkers(
+        parse_checkouts("a", [requested(1, 0), failed(1, 2, is_denial=True)], [], None)
+    )

@@ -16,124 +16,126 @@ from tests.system.chaos.linearizability import (
 )
 
 
-def taken(lease: str, started_at: float, finished_at: float = NEVER) -> Operation:
-    """A checkout that got its seat."""
+def grant(lease: str, started_at: float, finished_at: float = NEVER) -> Operation:
+    """Return a successful checkout, or one without a response if ``finished_at`` is omitted."""
     return Operation(
         kind=OperationKind.GRANT, lease=lease, started_at=started_at, finished_at=finished_at
     )
 
 
-def refused(started_at: float, finished_at: float) -> Operation:
+def denial(started_at: float, finished_at: float) -> Operation:
     """A checkout that was denied because the pool was full."""
     return Operation(
         kind=OperationKind.DENIAL, lease="?", started_at=started_at, finished_at=finished_at
     )
 
 
-def back(lease: str, started_at: float, finished_at: float = NEVER) -> Operation:
-    """A return."""
+def checkin(lease: str, started_at: float, finished_at: float = NEVER) -> Operation:
+    """Return a check-in, which got no response if ``finished_at`` is omitted."""
     return Operation(
         kind=OperationKind.CHECKIN, lease=lease, started_at=started_at, finished_at=finished_at
     )
 
 
-RIGHT = {
+VALID_HISTORIES = {
     "nothing happened": [],
-    "one after another": [taken("a", 0, 1), back("a", 2, 3), taken("b", 4, 5)],
-    "the second was refused": [taken("a", 0, 1), refused(2, 3)],
-    "refused while the seat was being taken": [refused(0, 9), taken("a", 1, 8)],
-    "granted while it was being returned": [taken("a", 0, 1), back("a", 2, 9), taken("b", 3, 8)],
-    "refused while it was being returned": [taken("a", 0, 1), back("a", 2, 9), refused(3, 8)],
+    "one after another": [grant("a", 0, 1), checkin("a", 2, 3), grant("b", 4, 5)],
+    "the second was refused": [grant("a", 0, 1), denial(2, 3)],
+    "refused while the seat was being taken": [denial(0, 9), grant("a", 1, 8)],
+    "granted while it was being returned": [grant("a", 0, 1), checkin("a", 2, 9), grant("b", 3, 8)],
+    "refused while it was being returned": [grant("a", 0, 1), checkin("a", 2, 9), denial(3, 8)],
     "granted and refused in one return": [
-        taken("a", 0, 1),
-        back("a", 2, 9),
-        taken("b", 3, 8),
-        refused(3, 8),
+        grant("a", 0, 1),
+        checkin("a", 2, 9),
+        grant("b", 3, 8),
+        denial(3, 8),
     ],
-    "a return without an answer took effect": [taken("a", 0, 1), back("a", 2), taken("b", 8, 9)],
-    "a return without an answer took no effect": [taken("a", 0, 1), back("a", 2), refused(8, 9)],
-    "a checkout without an answer took effect": [taken("a", 0), refused(8, 9)],
+    "a return without an answer took effect": [grant("a", 0, 1), checkin("a", 2), grant("b", 8, 9)],
+    "a return without an answer took no effect": [grant("a", 0, 1), checkin("a", 2), denial(8, 9)],
+    "a checkout without an answer took effect": [grant("a", 0), denial(8, 9)],
     "a checkout without an answer took effect late": [
-        taken("a", 0),
-        taken("b", 1, 2),
-        back("b", 3, 4),
-        refused(8, 9),
+        grant("a", 0),
+        grant("b", 1, 2),
+        checkin("b", 3, 4),
+        denial(8, 9),
     ],
 }
-WRONG = {
-    "two on one seat": [taken("a", 0, 1), taken("b", 2, 3)],
-    "two on one seat at once": [taken("a", 0, 9), taken("b", 0, 9)],
-    "refused by an empty pool": [refused(0, 1)],
-    "refused after the return": [taken("a", 0, 1), back("a", 2, 3), refused(4, 5)],
-    "returned by one who holds nothing": [back("a", 0, 1)],
+INVALID_HISTORIES = {
+    "two on one seat": [grant("a", 0, 1), grant("b", 2, 3)],
+    "two on one seat at once": [grant("a", 0, 9), grant("b", 0, 9)],
+    "refused by an empty pool": [denial(0, 1)],
+    "refused after the return": [grant("a", 0, 1), checkin("a", 2, 3), denial(4, 5)],
+    "returned by one who holds nothing": [checkin("a", 0, 1)],
     "one lease granted twice": [
-        taken("a", 0, 1),
-        back("a", 2, 3),
-        refused(2.5, 3.5),
-        refused(4, 5),
+        grant("a", 0, 1),
+        checkin("a", 2, 3),
+        denial(2.5, 3.5),
+        denial(4, 5),
     ],
     "a silent checkout cannot be refused and granted": [
-        taken("a", 0),
-        refused(1, 2),
-        taken("b", 3, 4),
+        grant("a", 0),
+        denial(1, 2),
+        grant("b", 3, 4),
     ],
-    "a return in the future does not help": [taken("a", 0, 1), taken("b", 2, 3), back("a", 4, 5)],
+    "a return in the future does not help": [
+        grant("a", 0, 1),
+        grant("b", 2, 3),
+        checkin("a", 4, 5),
+    ],
 }
 
 
-@pytest.mark.parametrize("story", RIGHT)
-def test_a_history_of_one_counter_is_linearizable(story: str) -> None:
-    """G1, G3: a pool of one seat behaves as one counter."""
-    assert is_linearizable(RIGHT[story], 1)
+@pytest.mark.parametrize("scenario", VALID_HISTORIES)
+def test_valid_history_is_linearizable(scenario: str) -> None:
+    assert is_linearizable(VALID_HISTORIES[scenario], 1)
 
 
-@pytest.mark.parametrize("story", WRONG)
-def test_a_history_impossible_for_one_counter_is_not_linearizable(story: str) -> None:
-    """G1, G3: an answer too many, or too early, is detected."""
-    assert not is_linearizable(WRONG[story], 1)
-
-
-@pytest.mark.parametrize("seed", range(20))
-def test_calls_served_by_one_counter_are_linearizable(seed: int) -> None:
-    """Each call spans the instant at which a counter of three seats served it.
-
-    So a valid order exists by construction.
-    """
-    assert is_linearizable(_served(random.Random(seed), calls=60), 3)
+@pytest.mark.parametrize("scenario", INVALID_HISTORIES)
+def test_invalid_history_is_not_linearizable(scenario: str) -> None:
+    assert not is_linearizable(INVALID_HISTORIES[scenario], 1)
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_one_grant_too_many_in_a_long_history_is_found(seed: int) -> None:
-    """G1: a fourth seat of three is found anywhere in a history, however long the history is."""
+def test_random_history_of_correct_pool_is_linearizable(seed: int) -> None:
+    """The history is generated from a sequential counter, so a valid order must exist."""
+    assert is_linearizable(random_valid_history(random.Random(seed), calls=60), 3)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_extra_grant_in_long_history_is_detected(seed: int) -> None:
+    """Four leases overlap in a pool of three seats, followed by 60 valid calls."""
     history = (
-        [taken(f"x{number}", -5, -4) for number in range(3)]
-        + [taken("x3", -3, -2)]
-        + [back(f"x{number}", -1.9, -1) for number in range(4)]
+        [grant(f"x{number}", -5, -4) for number in range(3)]
+        + [grant("x3", -3, -2)]
+        + [checkin(f"x{number}", -1.9, -1) for number in range(4)]
     )
-    assert not is_linearizable(history + _served(random.Random(seed), calls=60), 3)
+    assert not is_linearizable(history + random_valid_history(random.Random(seed), calls=60), 3)
 
 
-def test_the_search_stops_at_its_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_search_raises_at_state_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """The search is bounded, and an undecided history does not count as correct."""
     monkeypatch.setattr(linearizability, "MAX_STATES", 10)
     with pytest.raises(SearchLimitError):
-        is_linearizable([*(taken(f"a{number}", 0, 9) for number in range(8)), refused(0, 9)], 8)
+        is_linearizable([*(grant(f"a{number}", 0, 9) for number in range(8)), denial(0, 9)], 8)
 
 
-def _served(rng: random.Random, *, calls: int) -> list[Operation]:
-    """Return calls served by a counter of three seats, one per second.
+def random_valid_history(rng: random.Random, *, calls: int) -> list[Operation]:
+    """Return overlapping calls that a correct pool of three seats served, one per second.
 
-    Callers wait up to two seconds before and after.
+    Each call starts up to two seconds before it is served, and finishes up to two seconds after.
     """
     history: list[Operation] = []
     holders: list[str] = []
     for number in range(calls):
-        started_at, finished_at = number - 2 * rng.random(), number + 2 * rng.random()
+        started_at = number - 2 * rng.random()
+        finished_at = number + 2 * rng.random()
         if holders and rng.random() < 0.4:
-            history.append(back(holders.pop(rng.randrange(len(holders))), started_at, finished_at))
+            history.append(
+                checkin(holders.pop(rng.randrange(len(holders))), started_at, finished_at)
+            )
         elif len(holders) < 3:
             holders.append(f"n{number}")
-            history.append(taken(f"n{number}", started_at, finished_at))
+            history.append(grant(f"n{number}", started_at, finished_at))
         else:
-            history.append(refused(started_at, finished_at))
+            history.append(denial(started_at, finished_at))
     return history

@@ -1,4 +1,4 @@
-"""Which growth of a process the chaos suite reports as a leak."""
+"""Test the leak detection of the chaos suite."""
 
 from __future__ import annotations
 
@@ -18,26 +18,25 @@ from tests.system.chaos.resources import (
 
 
 def monitor_with_descriptors(*descriptors: int) -> ResourceMonitor:
-    """Return the gauges of one process with these numbers of descriptors."""
+    """Return a monitor that has sampled these file descriptor counts from one process."""
     return ResourceMonitor(
-        {("primary", 7): [ResourceUsage(each, 2, 30_000) for each in descriptors]}
+        {("primary", 7): [ResourceUsage(count, 2, 30_000) for count in descriptors]}
     )
 
 
-def test_steady_growth_is_reported_and_fluctuation_is_not() -> None:
-    """A leak exceeds every limit and stays above it; the number of idle connections varies."""
-    (grown,) = monitor_with_descriptors(
+def test_steady_descriptor_growth_is_leak_but_fluctuation_is_not() -> None:
+    """The number of idle connections varies, which must not be reported as a leak."""
+    (leak,) = monitor_with_descriptors(
         *range(100, 100 + 12 * MAX_DESCRIPTOR_GROWTH, MAX_DESCRIPTOR_GROWTH)
     ).find_leaks()
-    assert grown.startswith("primary (process 7): at most ")
+    assert leak.startswith("primary (process 7): at most ")
     assert not list(monitor_with_descriptors(100, 400, 100, 100, 390, 400).find_leaks())
     assert not list(monitor_with_descriptors(100).find_leaks())
 
 
-def test_threads_and_memory_are_measured_too() -> None:
-    """Each has a limit of its own."""
-    threads = [ResourceUsage(10, each, 30_000) for each in (2, 2, 9, 9)]
-    memory = [ResourceUsage(10, 2, each) for each in (30_000, 30_000, 70_000, 70_000)]
+def test_thread_and_memory_growth_are_leaks() -> None:
+    threads = [ResourceUsage(10, count, 30_000) for count in (2, 2, 9, 9)]
+    memory = [ResourceUsage(10, 2, count) for count in (30_000, 30_000, 70_000, 70_000)]
     assert (
         len(
             list(
@@ -55,37 +54,40 @@ def test_threads_and_memory_are_measured_too() -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="Linux only: counts in /proc")
-def test_a_running_process_can_be_measured_and_an_ended_one_cannot() -> None:
-    """No exception: a process may end between two readings."""
-    now = read_resource_usage(os.getpid())
-    assert now is not None
-    assert now.descriptors > 2
-    assert now.memory_kib > 1000
+def test_resource_usage_is_none_only_for_missing_process() -> None:
+    """A process may exit between two samples, which must not raise an error."""
+    usage = read_resource_usage(os.getpid())
+    assert usage is not None
+    assert usage.descriptors > 2
+    assert usage.memory_kib > 1000
+    # This pid is above Linux's maximum.
     assert read_resource_usage(2**22 + 1) is None
 
 
-THREE_THREADS = """
+THREAD_STARTER = """
 import sys, threading
-ended = threading.Event()
+stop = threading.Event()
 print(flush=True), input()
 for _ in range(3):
-    threading.Thread(target=ended.wait, daemon=True).start()
+    threading.Thread(target=stop.wait, daemon=True).start()
 print(flush=True), input()
-ended.set(), sys.stdin.read()
+stop.set(), sys.stdin.read()
 """
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="Linux only: counts in /proc")
-def test_threads_that_stay_at_rest_are_a_leak_and_those_that_end_are_not() -> None:
-    """One too many is enough."""
-    command, pipe = [sys.executable, "-c", THREE_THREADS], subprocess.PIPE
+def test_threads_above_idle_limit_are_leak_until_they_exit() -> None:
+    command = [sys.executable, "-c", THREAD_STARTER]
+    pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as process:
-        watched = ResourceMonitor()
+        monitor = ResourceMonitor()
         process.stdout.readline()
-        watched.limit_idle_threads("client", process.pid, extra_threads=2)
-        print(file=process.stdin, flush=True)
+        monitor.limit_idle_threads("client", process.pid, extra_threads=2)
+
+        print(file=process.stdin, flush=True)  # the child starts three more threads
         process.stdout.readline()
-        (grown,) = watched.find_leaks(timeout_s=0.0)
-        assert grown.endswith("4 threads at rest, not 3")
-        print(file=process.stdin, flush=True)
-        assert not list(watched.find_leaks(WAIT_TIMEOUT_S))
+        (leak,) = monitor.find_leaks(timeout_s=0.0)
+        assert leak.endswith("4 threads at rest, not 3")
+
+        print(file=process.stdin, flush=True)  # the threads exit
+        assert not list(monitor.find_leaks(WAIT_TIMEOUT_S))

@@ -1,4 +1,4 @@
-"""Only a measured stall of the machine lets an episode be played again, and only for lateness."""
+"""Test stall detection, and the retries that it allows."""
 
 import os
 from contextlib import nullcontext
@@ -21,28 +21,37 @@ from tests.system.chaos.stalls import StallMonitor, read_thread_waits
         ([(0, True), (0, False), (0, True)], 0),
     ],
 )
-def test_the_longest_wait_is_kept(samples, longest_s):
-    left = iter(samples)
-    stalls = StallMonitor(lambda: [1], lambda _: [("thread", *next(left))])
+def test_stall_monitor_records_longest_wait(samples, longest_s):
+    """Each sample is (total seconds waited for a CPU, is blocked on disk), one second apart."""
+    remaining_samples = iter(samples)
+    monitor = StallMonitor(lambda: [1], lambda _: [("thread", *next(remaining_samples))])
     for now in range(len(samples)):
-        stalls.sample(now)
-    assert stalls.longest_s == longest_s
+        monitor.sample(now)
+    assert monitor.longest_s == longest_s
 
 
 @pytest.mark.skipif(not Path("/proc/self/schedstat").exists(), reason="Linux only: schedstat")
-def test_the_kernel_reports_this_process_and_none_that_is_down():
+def test_read_thread_waits_lists_threads_of_running_process_only():
+    # The first field is the thread ID, which equals the pid for the main thread.
     assert next(read_thread_waits(os.getpid()))[0] == str(os.getpid())
+    # A node that is down has no pid.
     assert not list(read_thread_waits(None))
 
 
 @pytest.mark.parametrize(
-    "checkers, stall_s, plays",
+    "failed_checkers, stall_s, expected_attempts",
     [([], 9, 1), (["lost"], 0.01, 1), (["lost", "over-issued"], 9, 1), (["lost"], 9, 3)],
 )
-def test_an_episode_is_repeated(monkeypatch, checkers, stall_s, plays):
-    played, stalls = [], nullcontext(SimpleNamespace(longest_s=stall_s))
-    result = SimpleNamespace(violations=[Violation(each, "") for each in checkers])
-    controller = SimpleNamespace(list_pids=list, run_episode=lambda *_: played.append(1) or result)
-    monkeypatch.setattr(retry, "StallMonitor", lambda _: stalls)
+def test_episode_is_retried_only_for_timing_violations_during_stall(
+    monkeypatch, failed_checkers, stall_s, expected_attempts
+):
+    """An overloaded machine can explain a lost lease, but never an over-issued seat."""
+    attempts = []
+    monitor = nullcontext(SimpleNamespace(longest_s=stall_s))
+    result = SimpleNamespace(violations=[Violation(checker, "") for checker in failed_checkers])
+    controller = SimpleNamespace(
+        list_pids=list, run_episode=lambda *_: attempts.append(1) or result
+    )
+    monkeypatch.setattr(retry, "StallMonitor", lambda _: monitor)
     assert retry.run_episode_with_retries(controller, 0, "kill") is result
-    assert len(played) == plays
+    assert len(attempts) == expected_attempts

@@ -1,12 +1,15 @@
-"""A chaos client process: check out seats, hold them, return them, and record everything.
+"""A chaos client process, which checks seats out and in, and logs everything to a history file.
 
 python -m tests.system.chaos.worker threads|tasks SERVERNAME HISTORY SEED CLIENTS
 
-One client runs all three load profiles; several run one each.
+A single client runs all three load profiles. Multiple clients each run the CROWD profile.
 
-It prints ``resting`` when it is ready, and reads orders from standard input: ``go``, ``rest`` (it
-prints ``resting`` again when it holds nothing), ``fork`` (a child checks out seats of its own),
-``exit`` (without returning its leases).
+The process prints ``resting`` when it is ready, and reads commands from standard input:
+
+- ``go``: start the checkout loops.
+- ``rest``: pause them, and print ``resting`` once no seat is held.
+- ``fork``: fork a child that makes its own checkouts.
+- ``exit``: exit without explicitly checking in.
 """
 
 from __future__ import annotations
@@ -33,162 +36,169 @@ from palclient.platforms.clock import monotonic
 from tests.system.chaos.load_profiles import CROWD, PROFILES, SAMPLE_INTERVAL_S, WIDE, LoadProfile
 
 C = TypeVar("C")
-CHILD_NUMBERS = 1_000_000  # more than a parent has checkouts
-CHILD_TURNS = 4
-CHILD_LIMIT_S = 30
-CLAIMED = 3  # exit status of a child that takes its parent's seats for its own
+OP_IDS_PER_PROCESS = 1_000_000  # more than a parent has checkouts
+CHILD_CHECKOUTS = 4
+CHILD_TIMEOUT_S = 30
+EXIT_INHERITED_LEASE = 3  # exit status of a child in which a parent's lease is still usable
 
 
-class Recorder:
+class HistoryRecorder:
     """Record what this process observes, one JSON object per line.
 
     Each line is a single write, so that SIGKILL leaves no partial line.
     """
 
     def __init__(self, path: Path) -> None:
-        # Open until the process ends.
+        # Stays open until the process exits.
         self._file = open(path, "ab", buffering=0)  # noqa: SIM115
-        self._numbers = count(1)
-        self.held: dict[int, Lease | AsyncLease] = {}
+        self._op_ids = count(1)
+        self.leases: dict[int, Lease | AsyncLease] = {}
 
-    def continue_as_child(self, number: int) -> None:
-        """Continue the history as that of a forked child, with its own numbers and no leases."""
-        self._numbers = count(number * CHILD_NUMBERS)
-        self.held.clear()
+    def after_fork(self, child_number: int) -> None:
+        """Drop the parent's leases, and switch to operation IDs that the parent does not use."""
+        self._op_ids = count(child_number * OP_IDS_PER_PROCESS)
+        self.leases.clear()
 
-    def note(self, what: str, **facts: object) -> None:
-        """Write a line with the current time of the clock that all processes share."""
-        self._file.write(json.dumps({"at": monotonic(), "what": what, **facts}).encode() + b"\n")
+    def record(self, entry_type: str, **fields: object) -> None:
+        """Append an entry to the history, timestamped with the clock that all processes share."""
+        self._file.write(
+            json.dumps({"at": monotonic(), "what": entry_type, **fields}).encode() + b"\n"
+        )
 
-    def asked(self, profile: LoadProfile) -> int:
-        """Record the start of a checkout; return its number."""
-        number = next(self._numbers)
-        self.note(
+    def record_checkout_start(self, profile: LoadProfile) -> int:
+        """Record the start of a checkout, and return the ID for its later entries."""
+        op_id = next(self._op_ids)
+        self.record(
             "asked",
-            op=number,
+            op=op_id,
             feature=profile.feature,
             timeout_s=profile.timeout_s,
             wait_s=profile.wait_s,
         )
-        return number
+        return op_id
 
-    def granted(self, number: int, lease: Lease | AsyncLease) -> None:
-        """Record a checkout that got a seat."""
-        self.held[number] = lease
-        self.note(
+    def record_grant(self, op_id: int, lease: Lease | AsyncLease) -> None:
+        """Record a successful checkout, and track its lease."""
+        self.leases[op_id] = lease
+        self.record(
             "granted",
-            op=number,
+            op=op_id,
             id=lease.id,
             seq=lease.grant.seq,
             term=lease.grant.term,
             count=lease.count,
-            until=_until(lease),
+            until=_valid_until(lease),
         )
 
-    def failed(self, number: int, error: PalError) -> None:
-        """Record a checkout that failed."""
-        self.note(
+    def record_error(self, op_id: int, error: PalError) -> None:
+        """Record a checkout that was denied or failed."""
+        self.record(
             "error",
-            op=number,
+            op=op_id,
             kind=type(error).__name__,
             is_denial=isinstance(error, CheckoutDenied),
             text=str(error),
         )
 
-    def reads(self, number: int, lease: Lease | AsyncLease) -> bool:
-        """Read the state of the lease and record it; return whether it is held."""
-        until = _until(lease)
-        if until is None:
-            self.note("lost", op=number, state=lease.state.value)
+    def sample_lease(self, op_id: int, lease: Lease | AsyncLease) -> bool:
+        """Record the lease's current expiry time, or its loss. Return whether it is still valid."""
+        valid_until = _valid_until(lease)
+        if valid_until is None:
+            self.record("lost", op=op_id, state=lease.state.value)
         else:
-            self.note("reading", op=number, until=until)
-        return until is not None
+            self.record("reading", op=op_id, until=valid_until)
+        return valid_until is not None
 
-    def gives_back(self, number: int) -> None:
-        """Record the start of a return."""
-        self.held.pop(number, None)
-        self.note("returning", op=number)
+    def record_checkin_start(self, op_id: int) -> None:
+        """Record that a lease is about to be checked in, and stop tracking it."""
+        self.leases.pop(op_id, None)
+        self.record("returning", op=op_id)
 
     def record_event(self, event: Event) -> None:
-        """Record an event of the client."""
+        """Record an ``on_event`` notification, and whether the server confirmed a check-in."""
         confirmed = {"confirmed": event.confirmed} if isinstance(event, Returned) else {}
-        self.note(
+        self.record(
             "event", event=type(event).__name__, id=getattr(event, "lease_id", None), **confirmed
         )
 
 
-def _until(lease: Lease | AsyncLease) -> float | None:
-    """Return until when the client believes that it holds the seat; None when it does not.
-
-    The time may be too early, never too late.
-    """
+def _valid_until(lease: Lease | AsyncLease) -> float | None:
+    """Return a lower bound on the lease's expiry time, or None if it has expired."""
     now = monotonic()
-    left_s = lease.expires_in()
-    return now + left_s if left_s > 0 else None
+    remaining_s = lease.expires_in()
+    return now + remaining_s if remaining_s > 0 else None
 
 
-class Requests(logging.Handler):
+class RequestLogHandler(logging.Handler):
     """Record the end of every request that the client logs."""
 
-    def __init__(self, recorder: Recorder) -> None:
+    def __init__(self, recorder: HistoryRecorder) -> None:
         super().__init__(logging.DEBUG)
         self._recorder = recorder
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Record a log line about a request."""
+        """Copy debug messages, which palclient logs for each request, to the history."""
         if record.levelno == logging.DEBUG:
-            self._recorder.note("request", text=record.getMessage())
+            self._recorder.record("request", text=record.getMessage())
 
 
 @dataclass(slots=True)
-class Orders:
-    """The controller's current order, and how many loops are idle."""
+class PauseGate:
+    """Pauses and resumes the checkout loops, and counts how many are idle."""
 
-    loops: int
+    loop_count: int
     changed: threading.Condition = field(default_factory=threading.Condition)
-    may_go: bool = False
-    resting: int = 0
+    is_open: bool = False
+    idle_loops: int = 0
 
-    def set(self, *, may_go: bool) -> None:
+    def set(self, *, is_open: bool) -> None:
         """Let all loops run, or make them stop after their current checkout."""
         with self.changed:
-            self.may_go = may_go
+            self.is_open = is_open
             self.changed.notify_all()
 
-    def wait_all_rest(self) -> None:
+    def wait_until_all_idle(self) -> None:
         """Block until no loop holds a lease; the controller enforces the deadline."""
         with self.changed:
-            self.changed.wait_for(lambda: self.resting == self.loops)
+            self.changed.wait_for(lambda: self.idle_loops == self.loop_count)
 
-    def rest_until_go(self) -> None:
-        """Count one more idle loop and block until it may run."""
+    def wait_until_open(self) -> None:
+        """Block the calling checkout loop until the gate opens, counting it as idle meanwhile."""
         with self.changed:
-            self.resting += 1
+            self.idle_loops += 1
             self.changed.notify_all()
-            self.changed.wait_for(lambda: self.may_go)
-            self.resting -= 1
+            self.changed.wait_for(lambda: self.is_open)
+            self.idle_loops -= 1
 
 
-def obey(orders: Orders, recorder: Recorder, run_child: Callable[[], None]) -> None:
-    """Execute orders until ``exit`` or until the controller closes the pipe."""
-    children = Children(recorder, run_child)
-    say_resting(orders)
+def handle_commands(
+    gate: PauseGate, recorder: HistoryRecorder, run_child: Callable[[], None]
+) -> None:
+    """Execute the controller's commands from stdin until ``exit`` or EOF.
+
+    ``go`` starts the checkout loops, and ``rest`` pauses them.
+    """
+    children = ForkManager(recorder, run_child)
+    report_idle(gate)
     for line in sys.stdin:
         match line.strip():
             case "exit":
                 break
             case "fork":
                 children.fork()
-            case word:
-                orders.set(may_go=word == "go")
-                if word == "rest":
-                    children.wait_gone()
-                    say_resting(orders)
-    recorder.note("exiting")
+            case command:
+                gate.set(is_open=command == "go")
+                if command == "rest":
+                    children.reap()
+                    report_idle(gate)
+    recorder.record("exiting")
 
 
-def loops_of(clients: Sequence[C]) -> list[tuple[C, LoadProfile]]:
-    """Return the loops to run."""
+def assign_profiles(clients: Sequence[C]) -> list[tuple[C, LoadProfile]]:
+    """Return a (client, load profile) pair for each checkout loop to run.
+
+    A single client runs every standard profile. Multiple clients each run the soak test's profile.
+    """
     return [
         (client, profile)
         for client in clients
@@ -196,29 +206,25 @@ def loops_of(clients: Sequence[C]) -> list[tuple[C, LoadProfile]]:
     ]
 
 
-def say_resting(orders: Orders) -> None:
-    """Report to the controller when all loops are idle."""
-    orders.wait_all_rest()
+def report_idle(gate: PauseGate) -> None:
+    """Wait until all checkout loops are idle, then notify the controller on stdout."""
+    gate.wait_until_all_idle()
     sys.stdout.write("resting\n")
     sys.stdout.flush()
 
 
-class Children:
-    """Forked children.
+class ForkManager:
+    """Forks and reaps children, which verify that they cannot use their parent's leases."""
 
-    Each checks that it does not take over its parent's leases, checks out some seats of its own,
-    and ends.
-    """
-
-    def __init__(self, recorder: Recorder, run: Callable[[], None]) -> None:
+    def __init__(self, recorder: HistoryRecorder, run_checkouts: Callable[[], None]) -> None:
         self._recorder = recorder
-        self._run = run
-        self._living: list[int] = []
-        self._forked = 0
+        self._run_checkouts = run_checkouts
+        self._pids: list[int] = []
+        self._fork_count = 0
 
     def fork(self) -> None:
         """Fork a child."""
-        self._forked += 1
+        self._fork_count += 1
         pid = os.fork()
         if pid == 0:
             status = 1
@@ -226,188 +232,204 @@ class Children:
                 status = self._run_child()
             finally:
                 os._exit(status)
-        self._living.append(pid)
+        self._pids.append(pid)
 
     def _run_child(self) -> int:
-        """Run the child; return its exit status."""
-        signal.alarm(CHILD_LIMIT_S)
-        claimed = sum(
+        """Run checkouts in a forked child. Return nonzero if it inherited a usable lease."""
+        signal.alarm(CHILD_TIMEOUT_S)
+        usable_leases = sum(
             lease.valid or lease.state is not LeaseState.FOREIGN
-            for lease in self._recorder.held.values()
+            for lease in self._recorder.leases.values()
         )
-        self._recorder.continue_as_child(self._forked)
-        self._run()
-        return CLAIMED if claimed else 0
+        self._recorder.after_fork(self._fork_count)
+        self._run_checkouts()
+        return EXIT_INHERITED_LEASE if usable_leases else 0
 
-    def wait_gone(self) -> None:
-        """Block until all children have ended, and record how."""
-        while self._living:
-            _, status = os.waitpid(self._living.pop(), 0)
-            self._recorder.note("child ended", status=os.waitstatus_to_exitcode(status))
+    def reap(self) -> None:
+        """Wait for all children to exit, and record their exit statuses."""
+        while self._pids:
+            _, status = os.waitpid(self._pids.pop(), 0)
+            self._recorder.record("child ended", status=os.waitstatus_to_exitcode(status))
 
 
 # --- threads --------------------------------------------------------------------------------------
 
 
-def run_loop_on_thread(
-    client: Client, profile: LoadProfile, orders: Orders, recorder: Recorder, rng: random.Random
+def run_checkout_loop(
+    client: Client,
+    profile: LoadProfile,
+    gate: PauseGate,
+    recorder: HistoryRecorder,
+    rng: random.Random,
 ) -> None:
-    """Run one loop on a thread."""
+    """Check seats out and in forever, pausing while the gate is closed."""
     while True:
-        if not orders.may_go:
-            orders.rest_until_go()
-        take_turn(client, profile, orders, recorder, rng.uniform(*profile.hold_s))
+        if not gate.is_open:
+            gate.wait_until_open()
+        run_checkout(client, profile, gate, recorder, rng.uniform(*profile.hold_s))
         threading.Event().wait(profile.pause_s)
 
 
-def take_turn(
-    client: Client, profile: LoadProfile, orders: Orders, recorder: Recorder, hold_s: float
+def run_checkout(
+    client: Client, profile: LoadProfile, gate: PauseGate, recorder: HistoryRecorder, hold_s: float
 ) -> None:
-    """Check out once, hold the seat and return it."""
-    number = recorder.asked(profile)
+    """Check out a seat, hold it for up to ``hold_s``, and check it in, recording each step."""
+    op_id = recorder.record_checkout_start(profile)
     try:
         lease = client.checkout(profile.feature, timeout=profile.timeout_s, wait=profile.wait_s)
     except PalError as error:
-        recorder.failed(number, error)
+        recorder.record_error(op_id, error)
         return
-    recorder.granted(number, lease)
-    until = monotonic() + hold_s
-    while orders.may_go and monotonic() < until and recorder.reads(number, lease):
+    recorder.record_grant(op_id, lease)
+    deadline = monotonic() + hold_s
+    while gate.is_open and monotonic() < deadline and recorder.sample_lease(op_id, lease):
         lease.wait_lost(SAMPLE_INTERVAL_S)
-    recorder.gives_back(number)
+    recorder.record_checkin_start(op_id)
     lease.checkin()
-    recorder.note("returned", op=number)
+    recorder.record("returned", op=op_id)
 
 
 def run_threads(
-    servername: str, crowd: int, orders: Orders, recorder: Recorder, rng: random.Random
+    servername: str,
+    client_count: int,
+    gate: PauseGate,
+    recorder: HistoryRecorder,
+    rng: random.Random,
 ) -> None:
-    """Run the loops on threads; exit without returning the leases."""
-    clients = [Client(servername, on_event=recorder.record_event) for _ in range(crowd)]
-    for client, profile in loops_of(clients):
-        own_rng = random.Random(rng.random())
+    """Run the checkout loops on daemon threads until the controller sends ``exit``."""
+    clients = [Client(servername, on_event=recorder.record_event) for _ in range(client_count)]
+    for client, profile in assign_profiles(clients):
+        loop_rng = random.Random(rng.random())
         threading.Thread(
-            target=run_loop_on_thread,
-            args=(client, profile, orders, recorder, own_rng),
+            target=run_checkout_loop,
+            args=(client, profile, gate, recorder, loop_rng),
             name=f"chaos {profile.feature}",
             daemon=True,
         ).start()
 
-    def run_child_turns() -> None:
-        for _ in range(CHILD_TURNS):
-            take_turn(clients[0], WIDE, orders, recorder, 0.0)
+    def run_child_checkouts() -> None:
+        for _ in range(CHILD_CHECKOUTS):
+            run_checkout(clients[0], WIDE, gate, recorder, 0.0)
 
-    obey(orders, recorder, run_child_turns)
+    handle_commands(gate, recorder, run_child_checkouts)
 
 
 # --- tasks ----------------------------------------------------------------------------------------
 
 
-async def run_loop_as_task(
+async def run_async_checkout_loop(
     client: AsyncClient,
     profile: LoadProfile,
-    orders: Orders,
-    recorder: Recorder,
+    gate: PauseGate,
+    recorder: HistoryRecorder,
     rng: random.Random,
 ) -> None:
-    """Run one loop as a task."""
+    """Check seats out and in forever, pausing while the gate is closed."""
     while True:
-        if not orders.may_go:
-            await _in_thread(orders.rest_until_go)
-        await take_async_turn(client, profile, orders, recorder, rng.uniform(*profile.hold_s))
+        if not gate.is_open:
+            await _run_in_daemon_thread(gate.wait_until_open)
+        await run_async_checkout(client, profile, gate, recorder, rng.uniform(*profile.hold_s))
         await asyncio.sleep(profile.pause_s)
 
 
-async def take_async_turn(
-    client: AsyncClient, profile: LoadProfile, orders: Orders, recorder: Recorder, hold_s: float
+async def run_async_checkout(
+    client: AsyncClient,
+    profile: LoadProfile,
+    gate: PauseGate,
+    recorder: HistoryRecorder,
+    hold_s: float,
 ) -> None:
-    """Check out once, hold the seat and return it."""
-    number = recorder.asked(profile)
+    """Check out a seat, hold it for up to ``hold_s``, and check it in, recording each step."""
+    op_id = recorder.record_checkout_start(profile)
     try:
         lease = await client.checkout(
             profile.feature, timeout=profile.timeout_s, wait=profile.wait_s
         )
     except PalError as error:
-        recorder.failed(number, error)
+        recorder.record_error(op_id, error)
         return
-    recorder.granted(number, lease)
-    until = monotonic() + hold_s
-    while orders.may_go and monotonic() < until and recorder.reads(number, lease):
+    recorder.record_grant(op_id, lease)
+    deadline = monotonic() + hold_s
+    while gate.is_open and monotonic() < deadline and recorder.sample_lease(op_id, lease):
         await lease.wait_lost(SAMPLE_INTERVAL_S)
-    recorder.gives_back(number)
+    recorder.record_checkin_start(op_id)
     await lease.checkin()
-    recorder.note("returned", op=number)
+    recorder.record("returned", op=op_id)
 
 
 async def run_tasks(
-    servername: str, crowd: int, orders: Orders, recorder: Recorder, rng: random.Random
+    servername: str,
+    client_count: int,
+    gate: PauseGate,
+    recorder: HistoryRecorder,
+    rng: random.Random,
 ) -> None:
-    """Run the loops as tasks; exit without returning the leases."""
-    clients = [AsyncClient(servername, on_event=recorder.record_event) for _ in range(crowd)]
+    """Run the checkout loops as asyncio tasks until the controller sends ``exit``."""
+    clients = [AsyncClient(servername, on_event=recorder.record_event) for _ in range(client_count)]
     tasks = [
         asyncio.create_task(
-            run_loop_as_task(client, profile, orders, recorder, random.Random(rng.random()))
+            run_async_checkout_loop(client, profile, gate, recorder, random.Random(rng.random()))
         )
-        for client, profile in loops_of(clients)
+        for client, profile in assign_profiles(clients)
     ]
-    await _in_thread(
-        lambda: obey(
-            orders, recorder, lambda: asyncio.run(run_child_turns(clients[0], orders, recorder))
+    await _run_in_daemon_thread(
+        lambda: handle_commands(
+            gate, recorder, lambda: asyncio.run(run_child_checkouts(clients[0], gate, recorder))
         )
     )
     for task in tasks:
         task.cancel()
 
 
-async def run_child_turns(client: AsyncClient, orders: Orders, recorder: Recorder) -> None:
-    """Use the parent's client for some checkouts, on the child's own event loop."""
-    for _ in range(CHILD_TURNS):
-        await take_async_turn(client, WIDE, orders, recorder, 0.0)
+async def run_child_checkouts(
+    client: AsyncClient, gate: PauseGate, recorder: HistoryRecorder
+) -> None:
+    """Make a few checkouts in a forked child, using the client inherited from its parent."""
+    for _ in range(CHILD_CHECKOUTS):
+        await run_async_checkout(client, WIDE, gate, recorder, 0.0)
 
 
-def _in_thread(work: Callable[[], None]) -> Awaitable[None]:
+def _run_in_daemon_thread(function: Callable[[], None]) -> Awaitable[None]:
     """Run a blocking function on a thread that does not keep the process alive."""
     loop = asyncio.get_running_loop()
-    done: asyncio.Future[None] = loop.create_future()
+    future: asyncio.Future[None] = loop.create_future()
 
-    def end() -> None:
-        if not done.done():
-            done.set_result(None)
+    def resolve_future() -> None:
+        if not future.done():
+            future.set_result(None)
 
     def run() -> None:
-        work()
-        with suppress(RuntimeError):  # the loop has ended
-            loop.call_soon_threadsafe(end)
+        function()
+        with suppress(RuntimeError):  # the event loop is closed
+            loop.call_soon_threadsafe(resolve_future)
 
     threading.Thread(target=run, name="chaos orders", daemon=True).start()
-    return done
+    return future
 
 
 def warm_up(servername: str) -> None:
-    """Load the modules that palclient imports at its first checkout, without taking a seat.
+    """Trigger palclient's lazy imports with a checkout that takes no seat.
 
-    On a busy machine these imports take seconds, which would count as a late answer.
+    On a busy machine they take seconds, which would be reported as an exceeded timeout.
     """
     with Client(servername) as client, suppress(PalError):
         client.checkout("NOT_LICENSED")
 
 
 def main(kind: str, servername: str, history: str, seed: str, clients: str) -> None:
-    """Run until ordered to exit."""
-    crowd = int(clients)
-    recorder, orders, rng = (
-        Recorder(Path(history)),
-        Orders(loops=len(loops_of([None] * crowd))),
-        random.Random(int(seed)),
-    )
+    """Run sync ("threads") or async clients, and log their checkouts to ``history``."""
+    client_count = int(clients)
+    recorder = HistoryRecorder(Path(history))
+    gate = PauseGate(loop_count=len(assign_profiles([None] * client_count)))
+    rng = random.Random(int(seed))
     warm_up(servername)
-    logging.getLogger("palclient").addHandler(Requests(recorder))
+    logging.getLogger("palclient").addHandler(RequestLogHandler(recorder))
     logging.getLogger("palclient").setLevel(logging.DEBUG)
-    recorder.note("began", kind=kind)
+    recorder.record("began", kind=kind)
     if kind == "threads":
-        run_threads(servername, crowd, orders, recorder, rng)
+        run_threads(servername, client_count, gate, recorder, rng)
     else:
-        asyncio.run(run_tasks(servername, crowd, orders, recorder, rng))
+        asyncio.run(run_tasks(servername, client_count, gate, recorder, rng))
 
 
 if __name__ == "__main__":
