@@ -16,11 +16,11 @@ CHECKERS = {
     "twice": "one seq for two leases, or a later grant with a lower one (G3)",
     "two masters": "two servers were master at the same time (T7)",
     "forgotten": "a later master does not know an acknowledged grant (G2)",
-    "no counter": "the answers of a pool are not those of one counter",
+    "no counter": "a pool's history is not linearizable",
     "error": "an error to a caller whose timeout allows for the election",
     "lost": "a running client lost a seat",
     "overtime": "a checkout took longer than timeout and wait",
-    "orphaned": "a seat is still taken a lease time after all clients returned theirs or ended",
+    "orphaned": "a seat is still in use one TTL after all clients checked in or exited",
     "stuck": "the triad or a client did not recover in time",
     "child": "a forked child used its parent's leases, or failed",
     "grows": "descriptors, threads or memory of a process grow",
@@ -54,18 +54,15 @@ def _check_linearizability(checkouts: Sequence[CheckoutRecord]) -> Iterator[Viol
         operation
         for number, checkout in enumerate(checkouts)
         if checkout.feature == PAIR.feature
-        for operation in to_operations(checkout, f"turn {number}")
+        for operation in to_operations(checkout, f"checkout {number}")
     ]
     try:
-        problem = (
-            ""
-            if is_linearizable(history, FEATURES[PAIR.feature])
-            else f"no order explains the {len(history)} operations at {PAIR.feature}"
-        )
+        if is_linearizable(history, FEATURES[PAIR.feature]):
+            return
+        problem = f"no order explains the {len(history)} operations at {PAIR.feature}"
     except SearchLimitError as error:
         problem = f"undecided: {error}"
-    if problem:
-        yield Violation("no counter", problem)
+    yield Violation("no counter", problem)
 
 
 def peak_seats_held(checkouts: Iterable[CheckoutRecord]) -> int:
@@ -105,7 +102,7 @@ def _check_fencing_tokens(checkouts: Sequence[CheckoutRecord]) -> Iterator[Viola
     for checkout in sorted(granted, key=lambda checkout: checkout.requested_at):
         while granted[index].granted_at < checkout.requested_at:
             highest_seq = max(highest_seq, granted[index].seq)
-            index = index + 1
+            index += 1
         if checkout.seq <= highest_seq:
             yield Violation(
                 "twice", f"{checkout.client_name} got seq {checkout.seq} after {highest_seq}"
@@ -138,7 +135,7 @@ def _check_availability(checkouts: Sequence[CheckoutRecord]) -> Iterator[Violati
         ):
             yield Violation(
                 "overtime",
-                f"{checkout.client_name} was answered after"
+                f"{checkout.client_name} got a response after"
                 f" {checkout.completed_at - checkout.requested_at:.3f} s of"
                 f" {checkout.max_wait_s:.3f}",
             )

@@ -50,9 +50,9 @@ class ClientProcess:
         Raises StuckError if it exits, or if ``time.monotonic()`` reaches the deadline.
         """
         assert self.process.stdout is not None
-        if not select.select([self.process.stdout], [], [], max(0.0, deadline - time.monotonic()))[
-            0
-        ]:
+        timeout_s = max(0.0, deadline - time.monotonic())
+        readable, _, _ = select.select([self.process.stdout], [], [], timeout_s)
+        if not readable:
             raise StuckError(f"{self.name} is not idle in time")
         if os.read(self.process.stdout.fileno(), 100) != b"resting\n":
             raise StuckError(

@@ -181,13 +181,13 @@ def freeze(episode: EpisodeContext[T]) -> None:
     episode.inject(episode.triad.primary.pause)
     episode.sleep_between(1.1 * episode.triad.ttl_s, 1.6 * episode.triad.ttl_s)
     episode.triad.primary.resume()
-    episode.wait_for_election(0.3)
+    episode.wait_for_election(max_extra_s=0.3)
 
 
 def stop(episode: FakeTriadContext) -> None:
     """Shut the master down gracefully."""
     episode.inject(episode.triad.primary.stop)
-    episode.wait_for_election(0.5)
+    episode.wait_for_election(max_extra_s=0.5)
 
 
 def handover(episode: FakeTriadContext) -> None:
@@ -324,7 +324,7 @@ def shattered(episode: FakeTriadContext) -> None:
         episode.inject(partial(episode.triad.partition, source, target))
     episode.sleep_between(0.3 * episode.election_s, 1.2 * episode.election_s)
     episode.triad.heal()
-    episode.wait_for_election(0.3)
+    episode.wait_for_election(max_extra_s=0.3)
 
 
 def unreachable(episode: FakeTriadContext) -> None:
@@ -388,7 +388,7 @@ def client_exit_in_election(episode: FakeTriadContext) -> None:
     episode.inject(episode.triad.primary.kill)
     episode.sleep_between(0.05, 0.8 * episode.election_s)
     victim.exit()
-    episode.wait_for_election(0.3)
+    episode.wait_for_election(max_extra_s=0.3)
 
 
 def client_fork(episode: FakeTriadContext) -> None:
@@ -411,37 +411,36 @@ def client_and_master(episode: FakeTriadContext) -> None:
         1.6 * episode.triad.ttl_s + episode.election_s,
     )
     victim.resume()
-    episode.wait_for_election(0.3)
+    episode.wait_for_election(max_extra_s=0.3)
 
 
 KINDS: Mapping[str, Callable[[FakeTriadContext], None]] = {
     fault.__name__: fault
     for fault in (
-        *(
-            kill,
-            freeze,
-            stop,
-            handover,
-            partition,
-            isolate,
-            shattered,
-            unreachable,
-            lose_reply,
-            slow,
-            drip,
-            disk_full,
-        ),
-        *(failpoint, failpoint_follower, failpoint_election, failpoint_handover),
-        *(
-            client_link,
-            deaf_voter,
-            client_kill,
-            client_freeze,
-            client_exit,
-            client_exit_in_election,
-            client_fork,
-            client_and_master,
-        ),
+        kill,
+        freeze,
+        stop,
+        handover,
+        partition,
+        isolate,
+        shattered,
+        unreachable,
+        lose_reply,
+        slow,
+        drip,
+        disk_full,
+        failpoint,
+        failpoint_follower,
+        failpoint_election,
+        failpoint_handover,
+        client_link,
+        deaf_voter,
+        client_kill,
+        client_freeze,
+        client_exit,
+        client_exit_in_election,
+        client_fork,
+        client_and_master,
     )
 }
 

@@ -68,8 +68,8 @@ class CheckoutRecord:
 def parse_checkouts(
     client_name: str,
     history: Iterable[HistoryEntry],
-    frozen: Iterable[Interval],
-    killed_at: float | None,
+    frozen: Iterable[Interval] = (),
+    killed_at: float | None = None,
 ) -> list[CheckoutRecord]:
     """Group the entries that one client process logged into one record per checkout.
 
@@ -112,7 +112,8 @@ def _apply_entry(checkout: CheckoutRecord, entry: HistoryEntry) -> None:
             checkout.lease = entry["id"]
             checkout.seq = entry["seq"]
             checkout.count = entry["count"]
-            checkout.samples += [(entry["at"], entry["until"])] if entry["until"] else []
+            if entry["until"]:
+                checkout.samples.append((entry["at"], entry["until"]))
         case "reading":
             checkout.samples.append((entry["at"], entry["until"]))
         case "returning":

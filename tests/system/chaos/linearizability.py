@@ -25,9 +25,9 @@ Holders = frozenset[str]
 class OperationKind(Enum):
     """What a caller observed."""
 
-    GRANT = "taken"
-    DENIAL = "refused"
-    CHECKIN = "given back"
+    GRANT = "grant"
+    DENIAL = "denial"
+    CHECKIN = "check-in"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

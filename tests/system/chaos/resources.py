@@ -105,9 +105,9 @@ def _early_peak_and_late_median(
     Comparing these ignores the fluctuating number of open connections, which depends on the last
     fault, but still reveals steady growth.
     """
-    return _aggregate(max, samples[: (len(samples) + 1) // 2]), _aggregate(
-        statistics.median, samples[len(samples) // 2 :]
-    )
+    first_half = samples[: (len(samples) + 1) // 2]
+    second_half = samples[len(samples) // 2 :]
+    return _aggregate(max, first_half), _aggregate(statistics.median, second_half)
 
 
 def _growth(before: ResourceUsage, after: ResourceUsage) -> ResourceUsage:

@@ -16,14 +16,14 @@ FAILOVER_KINDS = ("kill", "freeze", "isolate", "stop", "handover")
 """
 
 TABLE_HEADER = (
-    f"{'episode':<24} {'n':>3} {'election':>9} {'client beyond it: n':>20} {'median':>8}"
+    f"{'episode':<24} {'n':>3} {'election':>9} {'client delay: n':>20} {'median':>8}"
     f" {'99 %':>8} {'worst':>8} {'requests':>9} {'checkouts':>10} {'errors':>7} {'lost':>5}"
     f" {'over-issued':>12} {'orphaned':>9}"
 )
 TABLE_FOOTER = (
-    "times in ms, elections are medians; beyond it: from its end to each client's first seat (from"
-    " its asking, where that is later); requests: all that the client sent meanwhile, the median; *"
-    " two nodes are lost, and errors and losses are no violation"
+    "times in ms; election: median; client delay: from the end of the election (or the checkout"
+    " call, if later) to each client's first seat; requests: median sent meanwhile; *: two nodes"
+    " fail, so errors and lost leases are not violations"
 )
 
 

@@ -28,8 +28,8 @@ def collect_violations(directory: Path, seed: int, first: int, count: int) -> li
         seed, directory, make_triad(directory), KINDS, client_kinds=("threads", "tasks")
     ) as controller:
         results = [
-            run_episode_with_retries(controller, *number_and_kind)
-            for number_and_kind in islice(kinds, first, first + count)
+            run_episode_with_retries(controller, number, kind)
+            for number, kind in islice(kinds, first, first + count)
         ]
         leaks = list(controller.resource_monitor.find_leaks())
     # Every episode waits for a checkout before the fault and another after it.
@@ -51,7 +51,7 @@ class TestFirstTenEpisodes:
 
     def test_faults_violate_no_guarantee(self, tmp_path: Path) -> None:
         """Ten kinds of fault must not over-issue, lose or leak a seat."""
-        assert not collect_violations(tmp_path, 2, 0, 10)
+        assert not collect_violations(tmp_path, seed=2, first=0, count=10)
 
 
 @pytest.mark.long
@@ -61,7 +61,7 @@ class TestNextTenEpisodes:
 
     def test_faults_violate_no_guarantee(self, tmp_path: Path) -> None:
         """Ten more kinds of fault must not over-issue, lose or leak a seat."""
-        assert not collect_violations(tmp_path, 2, 10, 10)
+        assert not collect_violations(tmp_path, seed=2, first=10, count=10)
 
 
 @pytest.mark.slow

@@ -22,14 +22,16 @@ def test_injected_delay_leaves_time_for_two_renewals(fault, ttl_s, monkeypatch):
     nodes = [Mock(), Mock(), Mock()]
     triad = Mock(nodes=nodes, primary=nodes[0], ttl_s=ttl_s)
     for seed in range(200):
-        fault(EpisodeContext(triad, [], random.Random(seed), ttl_s / 2.5))
+        fault(EpisodeContext(triad, [], random.Random(seed), election_s=ttl_s / 2.5))
 
     # Only delays limited to clients matter: a master that is slow for its peers is replaced.
     calls = getattr(triad.primary, fault.__name__).call_args_list
     slowest_response_s = max(
         RESPONSE_TIME_S[fault](*call.args) for call in calls if call.kwargs["clients_only"]
     )
-    renewal_window_s = valid_until(0.0, ttl_s, 0.0) - renewal_due_at(0.0, ttl_s, 1.0)
+    renewal_window_s = valid_until(0.0, ttl_s, waited_s=0.0) - renewal_due_at(
+        0.0, ttl_s, jitter=1.0
+    )
     assert (
         attempt_timeout_s(ttl_s)
         < slowest_response_s

@@ -40,20 +40,24 @@ def checkin(lease: str, started_at: float, finished_at: float = NEVER) -> Operat
 VALID_HISTORIES = {
     "nothing happened": [],
     "one after another": [grant("a", 0, 1), checkin("a", 2, 3), grant("b", 4, 5)],
-    "the second was refused": [grant("a", 0, 1), denial(2, 3)],
-    "refused while the seat was being taken": [denial(0, 9), grant("a", 1, 8)],
+    "the second was denied": [grant("a", 0, 1), denial(2, 3)],
+    "denied while the seat was being taken": [denial(0, 9), grant("a", 1, 8)],
     "granted while it was being returned": [grant("a", 0, 1), checkin("a", 2, 9), grant("b", 3, 8)],
-    "refused while it was being returned": [grant("a", 0, 1), checkin("a", 2, 9), denial(3, 8)],
-    "granted and refused in one return": [
+    "denied while it was being returned": [grant("a", 0, 1), checkin("a", 2, 9), denial(3, 8)],
+    "granted and denied in one return": [
         grant("a", 0, 1),
         checkin("a", 2, 9),
         grant("b", 3, 8),
         denial(3, 8),
     ],
-    "a return without an answer took effect": [grant("a", 0, 1), checkin("a", 2), grant("b", 8, 9)],
-    "a return without an answer took no effect": [grant("a", 0, 1), checkin("a", 2), denial(8, 9)],
-    "a checkout without an answer took effect": [grant("a", 0), denial(8, 9)],
-    "a checkout without an answer took effect late": [
+    "a return without a response took effect": [
+        grant("a", 0, 1),
+        checkin("a", 2),
+        grant("b", 8, 9),
+    ],
+    "a return without a response took no effect": [grant("a", 0, 1), checkin("a", 2), denial(8, 9)],
+    "a checkout without a response took effect": [grant("a", 0), denial(8, 9)],
+    "a checkout without a response took effect late": [
         grant("a", 0),
         grant("b", 1, 2),
         checkin("b", 3, 4),
@@ -63,16 +67,16 @@ VALID_HISTORIES = {
 INVALID_HISTORIES = {
     "two on one seat": [grant("a", 0, 1), grant("b", 2, 3)],
     "two on one seat at once": [grant("a", 0, 9), grant("b", 0, 9)],
-    "refused by an empty pool": [denial(0, 1)],
-    "refused after the return": [grant("a", 0, 1), checkin("a", 2, 3), denial(4, 5)],
+    "denied by an empty pool": [denial(0, 1)],
+    "denied after the return": [grant("a", 0, 1), checkin("a", 2, 3), denial(4, 5)],
     "returned by one who holds nothing": [checkin("a", 0, 1)],
-    "one lease granted twice": [
+    "denied during and after the return": [
         grant("a", 0, 1),
         checkin("a", 2, 3),
         denial(2.5, 3.5),
         denial(4, 5),
     ],
-    "a silent checkout cannot be refused and granted": [
+    "a silent checkout cannot be denied and granted": [
         grant("a", 0),
         denial(1, 2),
         grant("b", 3, 4),
@@ -87,36 +91,44 @@ INVALID_HISTORIES = {
 
 @pytest.mark.parametrize("scenario", VALID_HISTORIES)
 def test_valid_history_is_linearizable(scenario: str) -> None:
-    assert is_linearizable(VALID_HISTORIES[scenario], 1)
+    assert is_linearizable(VALID_HISTORIES[scenario], seats=1)
 
 
 @pytest.mark.parametrize("scenario", INVALID_HISTORIES)
 def test_invalid_history_is_not_linearizable(scenario: str) -> None:
-    assert not is_linearizable(INVALID_HISTORIES[scenario], 1)
+    assert not is_linearizable(INVALID_HISTORIES[scenario], seats=1)
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_random_history_of_correct_pool_is_linearizable(seed: int) -> None:
     """The history is generated from a sequential counter, so a valid order must exist."""
-    assert is_linearizable(random_valid_history(random.Random(seed), calls=60), 3)
+    assert is_linearizable(random_valid_history(random.Random(seed), calls=60), seats=3)
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_extra_grant_in_long_history_is_detected(seed: int) -> None:
     """Four leases overlap in a pool of three seats, followed by 60 valid calls."""
     history = (
-        [grant(f"x{number}", -5, -4) for number in range(3)]
-        + [grant("x3", -3, -2)]
-        + [checkin(f"x{number}", -1.9, -1) for number in range(4)]
+        [grant(f"x{number}", started_at=-5, finished_at=-4) for number in range(3)]
+        + [grant("x3", started_at=-3, finished_at=-2)]
+        + [checkin(f"x{number}", started_at=-1.9, finished_at=-1) for number in range(4)]
     )
-    assert not is_linearizable(history + random_valid_history(random.Random(seed), calls=60), 3)
+    assert not is_linearizable(
+        history + random_valid_history(random.Random(seed), calls=60), seats=3
+    )
 
 
 def test_search_raises_at_state_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """The search is bounded, and an undecided history does not count as correct."""
     monkeypatch.setattr(linearizability, "MAX_STATES", 10)
     with pytest.raises(SearchLimitError):
-        is_linearizable([*(grant(f"a{number}", 0, 9) for number in range(8)), denial(0, 9)], 8)
+        is_linearizable(
+            [
+                *(grant(f"a{number}", started_at=0, finished_at=9) for number in range(8)),
+                denial(0, 9),
+            ],
+            seats=8,
+        )
 
 
 def random_valid_history(rng: random.Random, *, calls: int) -> list[Operation]:

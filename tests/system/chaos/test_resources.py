@@ -20,36 +20,40 @@ from tests.system.chaos.resources import (
 def monitor_with_descriptors(*descriptors: int) -> ResourceMonitor:
     """Return a monitor that has sampled these file descriptor counts from one process."""
     return ResourceMonitor(
-        {("primary", 7): [ResourceUsage(count, 2, 30_000) for count in descriptors]}
+        {
+            ("primary", 7): [
+                ResourceUsage(count, threads=2, memory_kib=30_000) for count in descriptors
+            ]
+        }
     )
 
 
 def test_steady_descriptor_growth_is_leak_but_fluctuation_is_not() -> None:
     """The number of idle connections varies, which must not be reported as a leak."""
-    (leak,) = monitor_with_descriptors(
-        *range(100, 100 + 12 * MAX_DESCRIPTOR_GROWTH, MAX_DESCRIPTOR_GROWTH)
-    ).find_leaks()
+    growing_counts = range(100, 100 + 12 * MAX_DESCRIPTOR_GROWTH, MAX_DESCRIPTOR_GROWTH)
+    (leak,) = monitor_with_descriptors(*growing_counts).find_leaks()
     assert leak.startswith("primary (process 7): at most ")
+
     assert not list(monitor_with_descriptors(100, 400, 100, 100, 390, 400).find_leaks())
     assert not list(monitor_with_descriptors(100).find_leaks())
 
 
 def test_thread_and_memory_growth_are_leaks() -> None:
-    threads = [ResourceUsage(10, count, 30_000) for count in (2, 2, 9, 9)]
-    memory = [ResourceUsage(10, 2, count) for count in (30_000, 30_000, 70_000, 70_000)]
-    assert (
-        len(
-            list(
-                ResourceMonitor(
-                    {("a", 1): threads, ("b", 2): memory, ("c", 3): threads[:2]}
-                ).find_leaks()
-            )
-        )
-        == 2
-    )
-    assert ResourceMonitor({("a", 1): threads, ("b", 2): memory}).max_growth() == ResourceUsage(
-        0, 7, 40_000
-    )
+    thread_leak = [
+        ResourceUsage(descriptors=10, threads=count, memory_kib=30_000) for count in (2, 2, 9, 9)
+    ]
+    memory_leak = [
+        ResourceUsage(descriptors=10, threads=2, memory_kib=size)
+        for size in (30_000, 30_000, 70_000, 70_000)
+    ]
+    stable = thread_leak[:2]
+
+    # Samples are keyed by process name and pid.
+    monitor = ResourceMonitor({("a", 1): thread_leak, ("b", 2): memory_leak, ("c", 3): stable})
+    assert len(list(monitor.find_leaks())) == 2
+
+    monitor = ResourceMonitor({("a", 1): thread_leak, ("b", 2): memory_leak})
+    assert monitor.max_growth() == ResourceUsage(descriptors=0, threads=7, memory_kib=40_000)
     assert ResourceMonitor().max_growth() == ResourceUsage(0, 0, 0)
 
 
