@@ -163,8 +163,8 @@ def print_tables(
 ) -> None:
     """Print a summary table for each batch of episodes, followed by any violations."""
     print(
-        f"{sum(len(batch.results) for batch in batches.values())} episodes in {elapsed_s:.0f} s, seed"
-        f" {seed}"
+        f"{sum(len(batch.results) for batch in batches.values())} episodes in {elapsed_s:.0f} s,"
+        f" seed {seed}"
     )
     for name, batch in batches.items():
         if batch.results:

@@ -1,4 +1,4 @@
-"""Run the recipes of docs/howto/clusters.md, and compare its table with what the servers see."""
+"""Run the recipes in docs/howto/clusters.md, and check its table of when seats are released."""
 
 from __future__ import annotations
 
@@ -17,79 +17,86 @@ from fakeserver import FakeTriad
 from tests.support.processes.children import FAST_HEARTBEAT_S, PythonProcess, wait_until
 from tools.markdown import ROOT, blocks
 
-PAGE = ROOT / "docs" / "howto" / "clusters.md"
+GUIDE_PATH = ROOT / "docs" / "howto" / "clusters.md"
 FEATURE = "RISK_IND80"
-# A seat that nobody returns is free after 600 s, unless its holder has asked for a shorter ttl.
-TRIAD = pytest.mark.triad(features={FEATURE: 3}, ttl_s=600, heartbeat_s=FAST_HEARTBEAT_S)
+# An abandoned seat expires only after 600 s, unless its holder requested a shorter TTL.
+THREE_SEAT_TRIAD = pytest.mark.triad(features={FEATURE: 3}, ttl_s=600, heartbeat_s=FAST_HEARTBEAT_S)
 
 
-def recipe(name: str, folder: Path) -> Path:
-    """Write the program of the page that begins with this file name; with the shortest ttl."""
-    (found,) = (block.text for block in blocks(PAGE) if block.text.startswith(f'"""{name}"""'))
-    path = folder / name
-    path.write_text(found.replace("ttl=30", "ttl=1"), encoding="utf-8")
+def write_recipe(name: str, directory: Path) -> Path:
+    """Extract the named example script from the cluster guide, shortening its TTL to one second."""
+    (source,) = (
+        block.text for block in blocks(GUIDE_PATH) if block.text.startswith(f'"""{name}"""')
+    )
+    path = directory / name
+    path.write_text(source.replace("ttl=30", "ttl=1"), encoding="utf-8")
     return path
 
 
-def start(
+def start_module(
     triad: FakeTriad,
-    folder: Path,
+    directory: Path,
     module: str,
     *arguments: str,
     through: Sequence[str] = (),
-    **more: str,
+    **extra_env: str,
 ) -> PythonProcess:
-    """Return a child that runs a module, which may be a file in ``folder``."""
+    """Return a ``python -m module`` process that uses the triad and imports from ``directory``."""
     environment = {
         "PALCLIENT_SERVERNAME": triad.servername,
-        "PYTHONPATH": os.pathsep.join([str(folder), str(ROOT)]),
-        **more,
+        "PYTHONPATH": os.pathsep.join([str(directory), str(ROOT)]),
+        **extra_env,
     }
     return PythonProcess(
         module, *arguments, module=True, environment=environment, command_prefix=through
     )
 
 
-def hold(budget: Any, path: str) -> None:
-    """Hold a seat of a budget from when this file has the process id until it is removed."""
+def hold_until_removed(budget: Any, pid_file: str) -> None:
+    """Take a seat from the budget, write this process's pid to a file, and wait for its removal."""
     with budget.seat():
-        Path(path).write_text(f"{os.getpid()}\n")
-        while Path(path).exists():
+        Path(pid_file).write_text(f"{os.getpid()}\n")
+        while Path(pid_file).exists():
             time.sleep(0.02)
 
 
 @contextmanager
-def paused(path: Path) -> Iterator[None]:
-    """Pause the process that runs ``hold``, and let it end afterwards."""
-    wait_until(lambda: path.exists() and path.read_text().endswith("\n"), "the task has a seat")
-    process_id = int(path.read_text())
-    os.kill(process_id, signal.SIGSTOP)
+def suspend_task(pid_file: Path) -> Iterator[None]:
+    """Suspend the task that runs ``hold_until_removed``; afterwards resume it and let it finish."""
+    wait_until(
+        lambda: pid_file.exists() and pid_file.read_text().endswith("\n"), "the task has a seat"
+    )
+    pid = int(pid_file.read_text())
+    os.kill(pid, signal.SIGSTOP)
     try:
         yield
     finally:
-        path.unlink()
-        os.kill(process_id, signal.SIGCONT)
+        pid_file.unlink()
+        os.kill(pid, signal.SIGCONT)
 
 
-def in_use(triad: FakeTriad) -> int:
+def seats_in_use(triad: FakeTriad) -> int:
     """Return the number of seats in use, as the master counts them."""
     return int(triad.usage()["features"][0]["in_use"])
 
 
-def holders(triad: FakeTriad) -> set[int]:
+def holder_pids(triad: FakeTriad) -> set[int]:
     """Return the ids of the processes that hold seats."""
-    return {each["holder"]["pid"] for each in triad.usage()["features"][0]["holders"]}
+    return {lease["holder"]["pid"] for lease in triad.usage()["features"][0]["holders"]}
 
 
-def check_ending(triad: FakeTriad, engine: str, event: str) -> None:
-    """Wait until no seat is taken, and compare with the table how that came about."""
-    wait_until(lambda: in_use(triad) == 0, "all seats are free")
+def assert_released_as_documented(triad: FakeTriad, framework: str, event: str) -> None:
+    """Wait until all seats are free, and check that they were released as the cluster guide says.
+
+    Its table states, for each framework and event, whether seats expire or are checked in.
+    """
+    wait_until(lambda: seats_in_use(triad) == 0, "all seats are free")
     is_expired = bool(triad.journal.named("expired"))
-    assert is_expired == table()[engine, event].startswith("after the TTL")
+    assert is_expired == documented_releases()[framework, event].startswith("after the TTL")
 
 
-def table() -> dict[tuple[str, str], str]:
-    """Return the last column of the table, by the other two."""
-    text = PAGE.read_text(encoding="utf-8").partition("## When seats are released")[2]
+def documented_releases() -> dict[tuple[str, str], str]:
+    """Parse the cluster guide's table into {(framework, event): when the seat is released}."""
+    text = GUIDE_PATH.read_text(encoding="utf-8").partition("## When seats are released")[2]
     rows = re.findall(r"^\| (.+?) \| (.+?) \| (.+?) \|$", text, flags=re.MULTILINE)
-    return {(engine, event): words for engine, event, words in rows[1:]}
+    return {(framework, event): timing for framework, event, timing in rows[1:]}

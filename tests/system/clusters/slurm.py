@@ -1,6 +1,6 @@
-"""Run Slurm on one machine, in a folder and on ports of its own.
+"""Run a private single-node Slurm cluster.
 
-Its programs must be installed, on Debian by ``apt install slurm-wlm munge``.
+Slurm must be installed, on Debian with ``apt install slurm-wlm munge``.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from typing import Self
 from tests.support.ports import free_ports
 from tests.support.processes.children import clean_environment, wait_until
 
-PROGRAMS = ("munged", "slurmctld", "slurmd")
-SEARCHED = os.pathsep.join([os.environ.get("PATH", os.defpath), "/usr/sbin", "/usr/local/sbin"])
-IS_INSTALLED = all(shutil.which(each, path=SEARCHED) for each in PROGRAMS)
+DAEMONS = ("munged", "slurmctld", "slurmd")
+SEARCH_PATH = os.pathsep.join([os.environ.get("PATH", os.defpath), "/usr/sbin", "/usr/local/sbin"])
+IS_INSTALLED = all(shutil.which(daemon, path=SEARCH_PATH) for daemon in DAEMONS)
 KILL_WAIT_S = 2
 """Seconds between SIGTERM and SIGKILL. Slurm's default is 30."""
 
-# No cgroups, since containers often have none. Eight processors, so that the license servers and
-# not the machine are the limit. The partition "urgent" takes the processors of the other.
+# No cgroups, since containers often have none. Eight CPUs, so that jobs are limited by seats and
+# not by the machine. Jobs in the "urgent" partition preempt the others.
 CONFIGURATION = """
 ClusterName=palclient
 SlurmctldHost={host}(127.0.0.1)
@@ -36,12 +36,12 @@ CommunicationParameters=NoCtldInAddrAny,NoInAddrAny
 SlurmUser={user}
 SlurmdUser={user}
 AuthType=auth/munge
-AuthInfo=socket={folder}/munge.socket
+AuthInfo=socket={directory}/munge.socket
 CredType=cred/munge
-StateSaveLocation={folder}/state
-SlurmdSpoolDir={folder}/spool
-SlurmctldPidFile={folder}/slurmctld.pid
-SlurmdPidFile={folder}/slurmd.pid
+StateSaveLocation={directory}/state
+SlurmdSpoolDir={directory}/spool
+SlurmctldPidFile={directory}/slurmctld.pid
+SlurmdPidFile={directory}/slurmd.pid
 MailProg=/bin/true
 MpiDefault=none
 ProctrackType=proctrack/linuxproc
@@ -59,43 +59,50 @@ PartitionName=urgent Nodes=node PriorityTier=2 PreemptMode=OFF
 """
 
 
-class Slurm:
-    """A controller and one node.  Use it as a context manager."""
+class SlurmCluster:
+    """A context manager that runs a Slurm controller and one compute node."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self._exits = ExitStack()
-        self.environment = {"SLURM_CONF": str(folder / "slurm.conf")}
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._exit_stack = ExitStack()
+        self.environment = {"SLURM_CONF": str(directory / "slurm.conf")}
 
     def __enter__(self) -> Self:
-        folder = self._folder
+        """Write the configuration, start munge and the Slurm daemons, and wait for the node."""
+        directory = self._directory
         for name in ("state", "spool"):
-            (folder / name).mkdir()
-        key = folder / "munge.key"
+            (directory / name).mkdir()
+        key = directory / "munge.key"
         key.write_bytes(os.urandom(128))
         key.chmod(0o600)
         controller_port, node_port = free_ports(2)
-        (folder / "slurm.conf").write_text(
+        (directory / "slurm.conf").write_text(
             CONFIGURATION.format(
                 host=socket.gethostname().partition(".")[0],
                 user=getpass.getuser(),
-                folder=folder,
+                directory=directory,
                 controller_port=controller_port,
                 node_port=node_port,
                 kill_wait_s=KILL_WAIT_S,
             )
         )
-        with self._exits:
-            munge = [f"--{name}-file={folder}/munge.{name}" for name in ("key", "pid", "seed")]
-            # --force: the folders of pytest may be closed to other users.
-            self._start(
-                "munged", "--foreground", "--force", f"--socket={folder}/munge.socket", *munge
+        with self._exit_stack:
+            munge_options = [
+                f"--{name}-file={directory}/munge.{name}" for name in ("key", "pid", "seed")
+            ]
+            # --force: other users may have no access to pytest's directories.
+            self._start_daemon(
+                "munged",
+                "--foreground",
+                "--force",
+                f"--socket={directory}/munge.socket",
+                *munge_options,
             )
-            wait_until((folder / "munge.socket").exists, "munged listens")
-            self._start("slurmctld", "-D")
-            self._start("slurmd", "-D", "-N", "node")
+            wait_until((directory / "munge.socket").exists, "munged listens")
+            self._start_daemon("slurmctld", "-D")
+            self._start_daemon("slurmd", "-D", "-N", "node")
             wait_until(lambda: "idle" in self.run("sinfo", "-h", "-o", "%T"), "the node is ready")
-            self._exits = self._exits.pop_all()
+            self._exit_stack = self._exit_stack.pop_all()
         return self
 
     def __exit__(
@@ -105,13 +112,13 @@ class Slurm:
         trace: TracebackType | None,
     ) -> None:
         self.run("scancel", "--signal=KILL", "--full", f"--user={getpass.getuser()}")
-        self._exits.close()
+        self._exit_stack.close()
 
     def run(self, *command: str, environment: Mapping[str, str] | None = None) -> str:
-        """Run a program of Slurm, and return its output."""
+        """Run a Slurm command against this cluster, and return its output."""
         return subprocess.run(
             command,
-            cwd=self._folder,
+            cwd=self._directory,
             env=clean_environment(self.environment | dict(environment or {})),
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
@@ -124,27 +131,27 @@ class Slurm:
         """Submit a batch script, and return the id of the job."""
         return self.run("sbatch", "--parsable", *arguments, environment=environment).strip()
 
-    def job(self, job_id: str) -> dict[str, str]:
-        """Return what the controller tells about a job, or an element of an array."""
+    def job_info(self, job_id: str) -> dict[str, str]:
+        """Return the ``scontrol show job`` fields of a job or array element."""
         return dict(re.findall(r"(\S+?)=(\S*)", self.run("scontrol", "show", "job", job_id)))
 
-    def wait_ended(self, job_id: str, state: str) -> str:
-        """Wait until a job is in this state, and return its exit code and signal."""
-        wait_until(lambda: self.job(job_id).get("JobState") == state, f"the job is {state}")
-        return self.job(job_id)["ExitCode"]
+    def wait_for_state(self, job_id: str, state: str) -> str:
+        """Wait until a job reaches a state, and return its "exit code:signal"."""
+        wait_until(lambda: self.job_info(job_id).get("JobState") == state, f"the job is {state}")
+        return self.job_info(job_id)["ExitCode"]
 
-    def _start(self, program: str, *arguments: str) -> None:
-        path = shutil.which(program, path=SEARCHED)
+    def _start_daemon(self, daemon: str, *arguments: str) -> None:
+        path = shutil.which(daemon, path=SEARCH_PATH)
         assert path is not None
-        log = self._exits.enter_context((self._folder / f"{program}.log").open("wb"))
+        log = self._exit_stack.enter_context((self._directory / f"{daemon}.log").open("wb"))
         process = subprocess.Popen(
             [path, *arguments], env=clean_environment(self.environment), stdout=log, stderr=log
         )
-        self._exits.callback(end, process)
+        self._exit_stack.callback(stop_process, process)
 
 
-def end(process: subprocess.Popen[bytes]) -> None:
-    """Terminate a program, and kill it if that takes more than 10 s."""
+def stop_process(process: subprocess.Popen[bytes]) -> None:
+    """Terminate a process, and kill it if that takes more than 10 s."""
     process.terminate()
     try:
         process.wait(10)

@@ -1,8 +1,9 @@
-"""``palclient exec`` under the signals that batch systems send.
+"""Test ``palclient exec`` with the signals that batch systems send.
 
-LSF cannot run here. By its documentation it signals all processes of a job: by SIGINT, SIGTERM and
-SIGKILL, ten seconds apart (``bkill``); before them by SIGUSR2 at a run limit, or SIGXCPU at a CPU
-limit; by SIGSTOP and SIGCONT to suspend it. Slurm itself runs in ``test_slurm.py``.
+LSF is not available here. According to its documentation, it signals all of a job's processes.
+``bkill`` sends SIGINT, SIGTERM and SIGKILL, ten seconds apart. These are preceded by SIGUSR2 at a
+run limit, or SIGXCPU at a CPU limit. Suspension uses SIGSTOP and SIGCONT. For real Slurm, see
+``test_slurm.py``.
 """
 
 from __future__ import annotations
@@ -16,17 +17,23 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.support.processes.children import WAIT_FOR_STDIN_CODE, PythonProcess, wait_until
-from tests.system.clusters.recipes import FEATURE, TRIAD, check_ending, in_use, start
+from tests.system.clusters.recipes import (
+    FEATURE,
+    THREE_SEAT_TRIAD,
+    assert_released_as_documented,
+    seats_in_use,
+    start_module,
+)
 
 pytestmark = [
     pytest.mark.real,
     pytest.mark.skipif(sys.platform != "linux", reason="Linux only: the scripts of batch systems"),
-    TRIAD,
+    THREE_SEAT_TRIAD,
 ]
 
 PROGRAM = "import os; print(os.getpid(), flush=True)" + WAIT_FOR_STDIN_CODE
 # print() fails in a signal handler that has interrupted another print().
-SAVING = """
+SIGNAL_HANDLERS = """
 import os, signal
 save = lambda number, frame: os.write(1, f"got {signal.Signals(number).name}\\n".encode())
 signal.signal(signal.SIGUSR2, save)
@@ -34,77 +41,89 @@ signal.signal(signal.SIGINT, save)
 """
 
 
-def job(triad: FakeTriad, folder: Path, program: str = PROGRAM) -> PythonProcess:
-    """Return a job as on the page, with a program that runs until it gets a line."""
-    own = ["exec", FEATURE, "--wait", "inf", "--ttl", "1", "--on-loss", "warn", "--"]
-    # The job has a process group of its own.
-    return start(
-        triad, folder, "palclient", *own, sys.executable, "-c", program, command_prefix=["setsid"]
+def start_job(triad: FakeTriad, directory: Path, program: str = PROGRAM) -> PythonProcess:
+    """Run a program under ``palclient exec``. By default it prints its pid and waits for input."""
+    exec_args = ["exec", FEATURE, "--wait", "inf", "--ttl", "1", "--on-loss", "warn", "--"]
+    # setsid gives the job a separate process group.
+    return start_module(
+        triad,
+        directory,
+        "palclient",
+        *exec_args,
+        sys.executable,
+        "-c",
+        program,
+        command_prefix=["setsid"],
     )
 
 
-@pytest.mark.parametrize("name", ["SIGTERM", "SIGINT", "SIGUSR1", "SIGUSR2", "SIGXCPU"])
-def test_a_signal_ends_the_job_and_returns_its_seat(
-    name: str, triad: FakeTriad, tmp_path: Path
+@pytest.mark.parametrize("signal_name", ["SIGTERM", "SIGINT", "SIGUSR1", "SIGUSR2", "SIGXCPU"])
+def test_signal_terminates_job_and_releases_seat(
+    signal_name: str, triad: FakeTriad, tmp_path: Path
 ) -> None:
-    """The batch system gets the exit code that a shell would give it."""
-    with job(triad, tmp_path) as child:
+    """``palclient exec`` reports the signal as a shell would, with exit code 128 + its number."""
+    with start_job(triad, tmp_path) as child:
         child.wait_for_line("")
-        assert in_use(triad) == 1
-        child.process.send_signal(signal.Signals[name])
-        # Python itself ends with 130 or -2 after SIGINT.
-        assert child.wait_for_exit() == 128 + signal.Signals[name]
-        check_ending(triad, "`palclient exec`", "SIGTERM or another signal that can be caught")
+        assert seats_in_use(triad) == 1
+        child.process.send_signal(signal.Signals[signal_name])
+        # Python itself exits with 130 or -2 after SIGINT.
+        assert child.wait_for_exit() == 128 + signal.Signals[signal_name]
+        assert_released_as_documented(
+            triad, "`palclient exec`", "SIGTERM or another signal that can be caught"
+        )
 
 
-def test_a_job_reaches_its_run_limit(triad: FakeTriad, tmp_path: Path) -> None:
-    """The program can save its results after the first signals of LSF, and keeps its seat."""
-    with job(triad, tmp_path, SAVING + PROGRAM) as child:
+def test_job_keeps_seat_while_handling_warning_signals(triad: FakeTriad, tmp_path: Path) -> None:
+    """At a run limit, LSF sends SIGUSR2 and SIGINT before SIGTERM, so the job can save its work."""
+    with start_job(triad, tmp_path, SIGNAL_HANDLERS + PROGRAM) as child:
         child.wait_for_line("")
-        for name in ("SIGUSR2", "SIGINT"):
-            os.killpg(child.pid, signal.Signals[name])
-            child.wait_for_line(f"got {name}")
-            assert in_use(triad) == 1
+        for signal_name in ("SIGUSR2", "SIGINT"):
+            os.killpg(child.pid, signal.Signals[signal_name])
+            child.wait_for_line(f"got {signal_name}")
+            assert seats_in_use(triad) == 1
         os.killpg(child.pid, signal.SIGTERM)
         assert child.wait_for_exit() == 128 + signal.SIGTERM
-        check_ending(triad, "`palclient exec`", "SIGTERM or another signal that can be caught")
+        assert_released_as_documented(
+            triad, "`palclient exec`", "SIGTERM or another signal that can be caught"
+        )
 
 
-def test_each_element_of_an_array_has_a_seat_of_its_own(triad: FakeTriad, tmp_path: Path) -> None:
-    """The fourth of three waits until one of the others has ended."""
+def test_queued_job_starts_when_another_job_exits(triad: FakeTriad, tmp_path: Path) -> None:
+    """The pool has three seats. Each job prints a line on start-up, and exits when it reads one."""
     with (
-        job(triad, tmp_path) as first,
-        job(triad, tmp_path) as second,
-        job(triad, tmp_path) as third,
+        start_job(triad, tmp_path) as first,
+        start_job(triad, tmp_path) as second,
+        start_job(triad, tmp_path) as third,
     ):
         for child in (first, second, third):
             child.wait_for_line("")
-        with job(triad, tmp_path) as fourth:
+        with start_job(triad, tmp_path) as fourth:
             wait_until(lambda: triad.usage()["features"][0]["queued"] == 1, "the fourth waits")
             first.send_line()
             assert first.wait_for_exit() == 0
             fourth.wait_for_line("")
-            assert in_use(triad) == 3
+            assert seats_in_use(triad) == 3
             for child in (second, third, fourth):
                 child.send_line()
                 assert child.wait_for_exit() == 0
 
 
-def test_a_killed_job(triad: FakeTriad, tmp_path: Path) -> None:
-    """A batch system kills all processes of a job, at last by SIGKILL."""
-    with job(triad, tmp_path) as child:
+def test_seat_of_killed_job_expires(triad: FakeTriad, tmp_path: Path) -> None:
+    """As a last resort, a batch system sends SIGKILL to the job's whole process group."""
+    with start_job(triad, tmp_path) as child:
         child.wait_for_line("")
         os.killpg(child.pid, signal.SIGKILL)
-        check_ending(triad, "`palclient exec`", "SIGKILL, or the machine fails")
+        assert_released_as_documented(triad, "`palclient exec`", "SIGKILL, or the machine fails")
 
 
-def test_a_suspended_job(triad: FakeTriad, tmp_path: Path) -> None:
-    """Others can have its seat; when it resumes it takes one again."""
-    with job(triad, tmp_path) as child:
+def test_suspended_job_loses_seat_and_reclaims_it_on_resume(
+    triad: FakeTriad, tmp_path: Path
+) -> None:
+    with start_job(triad, tmp_path) as child:
         child.wait_for_line("")
         os.killpg(child.pid, signal.SIGSTOP)
-        check_ending(triad, "`palclient exec`", "the job is suspended (SIGSTOP)")
+        assert_released_as_documented(triad, "`palclient exec`", "the job is suspended (SIGSTOP)")
         os.killpg(child.pid, signal.SIGCONT)
-        wait_until(lambda: in_use(triad) == 1, "the job has a seat again")
+        wait_until(lambda: seats_in_use(triad) == 1, "the job has a seat again")
         child.send_line()
         assert child.wait_for_exit() == 0

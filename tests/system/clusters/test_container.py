@@ -1,8 +1,8 @@
-"""``palclient exec`` in a container, as Kubernetes starts and ends it.
+"""Test ``palclient exec`` in a container that is started and stopped as in Kubernetes.
 
-No cluster runs here. The conditions are those of its documentation: the command is process 1, the
-root file system is read-only, the user has neither a name nor a home. To end a container, kubelet
-runs the ``preStop`` hook in it, sends SIGTERM to process 1, and later SIGKILL.
+Linux namespaces imitate the documented conditions: the command is PID 1, the root file system is
+read-only, and the user has no name or home directory. To stop a container, kubelet runs its
+``preStop`` hook, sends SIGTERM to PID 1, and later sends SIGKILL.
 """
 
 from __future__ import annotations
@@ -19,9 +19,15 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import Client
 from tests.support.processes.children import WAIT_FOR_STDIN_CODE, PythonProcess, wait_until
-from tests.system.clusters.recipes import FEATURE, TRIAD, check_ending, in_use, start
+from tests.system.clusters.recipes import (
+    FEATURE,
+    THREE_SEAT_TRIAD,
+    assert_released_as_documented,
+    seats_in_use,
+    start_module,
+)
 
-IN_CONTAINER = (
+CONTAINER_PREFIX = (
     *("env", "--unset=HOME", "unshare"),
     *("--mount", "--pid", "--mount-proc", "--fork", "--kill-child"),
     *("sh", "-c", 'mount -o remount,bind,ro / && exec "$@"', "sh"),
@@ -34,7 +40,7 @@ def has_containers() -> bool:
     """Whether this user can create the namespaces of a container."""
     return (
         sys.platform == "linux"
-        and subprocess.run([*IN_CONTAINER, "true"], capture_output=True, check=False).returncode
+        and subprocess.run([*CONTAINER_PREFIX, "true"], capture_output=True, check=False).returncode
         == 0
     )
 
@@ -42,7 +48,7 @@ def has_containers() -> bool:
 pytestmark = [
     pytest.mark.real,
     pytest.mark.skipif("not has_containers()", reason="needs Linux, and root for its namespaces"),
-    TRIAD,
+    THREE_SEAT_TRIAD,
 ]
 
 PROGRAM = (
@@ -59,7 +65,7 @@ print(os.getppid(), os.getuid(), os.access("/", os.W_OK), "HOME" in os.environ, 
     + WAIT_FOR_STDIN_CODE
     + """
 if sys.argv[1] == "orphan":
-    # The shell ends before the process that it has started.
+    # The shell exits before its background process does.
     command = ["sh", "-c", "sleep 0.1 >/dev/null & echo $!"]
     orphan = subprocess.run(command, stdout=subprocess.PIPE, text=True).stdout.strip()
     while os.path.exists(f"/proc/{orphan}"):
@@ -68,71 +74,83 @@ if sys.argv[1] == "orphan":
 )
 
 
-def container(triad: FakeTriad, folder: Path, kind: str = "") -> PythonProcess:
-    """Return a container with the command of the page."""
-    own = ["exec", FEATURE, "--wait", "inf", "--ttl", "1", "--on-loss", "stop", "--"]
-    return start(
+def start_container(triad: FakeTriad, directory: Path, behavior: str = "") -> PythonProcess:
+    """Run the test application under ``palclient exec``, which is PID 1 of a new container.
+
+    With ``behavior`` "stubborn" it ignores SIGTERM, and with "orphan" it orphans a process.
+    """
+    exec_args = ["exec", FEATURE, "--wait", "inf", "--ttl", "1", "--on-loss", "stop", "--"]
+    return start_module(
         triad,
-        folder,
+        directory,
         "palclient",
-        *own,
+        *exec_args,
         sys.executable,
         "-c",
         PROGRAM,
-        kind,
-        command_prefix=IN_CONTAINER,
+        behavior,
+        command_prefix=CONTAINER_PREFIX,
     )
 
 
-def process_1(child: PythonProcess) -> int:
-    """Return the process id that process 1 of the container has outside."""
+def init_pid(child: PythonProcess) -> int:
+    """Return the host's pid for the container's PID 1."""
     children = Path(f"/proc/{child.pid}/task/{child.pid}/children")
     wait_until(lambda: bool(children.read_text()), "the container has a process")
     return int(children.read_text())
 
 
-def test_a_container_is_ended(triad: FakeTriad, tmp_path: Path) -> None:
-    """SIGTERM has no default action for process 1, so palclient has to pass it on."""
-    with container(triad, tmp_path) as child:
+def test_exec_as_pid_1_forwards_signals_and_releases_seat(triad: FakeTriad, tmp_path: Path) -> None:
+    """SIGTERM has no default action for PID 1, so palclient has to forward it."""
+    with start_container(triad, tmp_path) as child:
+        # The application prints its parent pid, its uid, and whether / is writable and HOME is set.
         assert child.wait_for_line("") == "1 12345 False False"
-        assert in_use(triad) == 1
-        # A preStop hook: it can tell the program to save its results.
-        inside = ["nsenter", f"--target={process_1(child)}", "--pid", "--mount"]
-        subprocess.run([*inside, "sh", "-c", "kill -USR1 1"], check=True)
+        assert seats_in_use(triad) == 1
+
+        # Imitate a preStop hook that tells the application to save its results.
+        enter_container = ["nsenter", f"--target={init_pid(child)}", "--pid", "--mount"]
+        subprocess.run([*enter_container, "sh", "-c", "kill -USR1 1"], check=True)
         child.wait_for_line("got SIGUSR1")
-        assert in_use(triad) == 1
-        os.kill(process_1(child), signal.SIGTERM)
+        assert seats_in_use(triad) == 1
+
+        # The application exits with 3 on SIGTERM.
+        os.kill(init_pid(child), signal.SIGTERM)
         assert child.wait_for_exit() == 3
-        check_ending(triad, "`palclient exec`", "SIGTERM or another signal that can be caught")
+        assert_released_as_documented(
+            triad, "`palclient exec`", "SIGTERM or another signal that can be caught"
+        )
 
 
-def test_a_container_exceeds_its_grace_period(triad: FakeTriad, tmp_path: Path) -> None:
-    """All its processes end with process 1."""
-    with container(triad, tmp_path, "stubborn") as child:
+def test_seat_expires_when_container_is_killed_after_grace_period(
+    triad: FakeTriad, tmp_path: Path
+) -> None:
+    """The application ignores SIGTERM. Killing PID 1 then kills every process in the container."""
+    with start_container(triad, tmp_path, "stubborn") as child:
         child.wait_for_line("")
-        os.kill(process_1(child), signal.SIGTERM)
+        os.kill(init_pid(child), signal.SIGTERM)
         child.wait_for_line("got SIGTERM")
-        os.kill(process_1(child), signal.SIGKILL)
-        check_ending(triad, "`palclient exec`", "SIGKILL, or the machine fails")
+        os.kill(init_pid(child), signal.SIGKILL)
+        assert_released_as_documented(triad, "`palclient exec`", "SIGKILL, or the machine fails")
 
 
 @pytest.mark.triad(features={FEATURE: 1})
-def test_a_container_that_waits_for_a_seat_is_ended(triad: FakeTriad, tmp_path: Path) -> None:
-    """It gives up its place in the queue."""
+def test_terminated_container_leaves_queue(triad: FakeTriad, tmp_path: Path) -> None:
+    """The container is waiting for the only seat, which another client holds."""
     with (
-        Client(triad.servername) as colleague,
-        colleague.checkout(FEATURE),
-        container(triad, tmp_path) as second,
+        Client(triad.servername) as other_client,
+        other_client.checkout(FEATURE),
+        start_container(triad, tmp_path) as queued_container,
     ):
         wait_until(lambda: triad.usage()["features"][0]["queued"] == 1, "the second waits")
-        os.kill(process_1(second), signal.SIGTERM)
-        assert second.wait_for_exit() == 128 + signal.SIGTERM
+        os.kill(init_pid(queued_container), signal.SIGTERM)
+        assert queued_container.wait_for_exit() == 128 + signal.SIGTERM
         assert triad.usage()["features"][0]["queued"] == 0
 
 
-def test_process_1_reaps_what_the_program_leaves_behind(triad: FakeTriad, tmp_path: Path) -> None:
-    """Else ended processes would fill the process table of the container."""
-    with container(triad, tmp_path, "orphan") as child:
+def test_exec_as_pid_1_reaps_orphans(triad: FakeTriad, tmp_path: Path) -> None:
+    """Otherwise zombies would fill the container's process table."""
+    with start_container(triad, tmp_path, "orphan") as child:
         child.wait_for_line("")
+        # The application now orphans a process, and exits only once that has been reaped.
         child.send_line()
         assert child.wait_for_exit() == 0

@@ -1,4 +1,4 @@
-"""Seats in the workers of Dask: one for each, or a budget that they share."""
+"""Test the Dask integration: one seat per worker, or a budget that all tasks share."""
 
 from __future__ import annotations
 
@@ -19,71 +19,73 @@ from palclient.redirect import plan_redirect
 from tests.support.processes.children import wait_until
 from tests.system.clusters.recipes import (
     FEATURE,
-    TRIAD,
-    check_ending,
-    hold,
-    holders,
-    in_use,
-    paused,
-    recipe,
-    start,
-    table,
+    THREE_SEAT_TRIAD,
+    assert_released_as_documented,
+    documented_releases,
+    hold_until_removed,
+    holder_pids,
+    seats_in_use,
+    start_module,
+    suspend_task,
+    write_recipe,
 )
 
 pytestmark = [
     pytest.mark.real,
     pytest.mark.filterwarnings("ignore"),
-    TRIAD,
+    THREE_SEAT_TRIAD,
 ]
 
-LOAN_S = 2.0
+DASK_LEASE_TIMEOUT_S = 2.0
 """Dask's lease-timeout in the tests that wait for it."""
 
 
 @contextmanager
-def cluster(workers: int, threads: int = 1, loan_s: float = 30.0, **more: Any) -> Iterator[Any]:
-    """Start a scheduler and workers, and return a client of them."""
+def dask_cluster(
+    workers: int, threads: int = 1, lease_timeout_s: float = 30.0, **options: Any
+) -> Iterator[Any]:
+    """Start a local Dask scheduler and workers, and yield a connected Dask client."""
     import dask
     from distributed import Client as DaskClient
     from distributed import LocalCluster
 
-    locks = {"lease-timeout": f"{loan_s}s", "lease-validation-interval": "200ms"}
+    locks = {"lease-timeout": f"{lease_timeout_s}s", "lease-validation-interval": "200ms"}
     with (
         dask.config.set({"distributed.scheduler.locks": locks}),
         LocalCluster(
-            n_workers=workers, threads_per_worker=threads, dashboard_address=None, **more
+            n_workers=workers, threads_per_worker=threads, dashboard_address=None, **options
         ) as cluster,
         DaskClient(cluster) as client,
     ):
         yield client
 
 
-def work(_: int) -> int:
-    """Return the process that runs this task."""
+def get_worker_pid(_: int) -> int:
+    """A short task that returns the pid of the worker that runs it."""
     time.sleep(0.02)
     return os.getpid()
 
 
-def borrow(number: int, budget: Any, duration_s: float = 0.0) -> int:
-    """Hold a seat of the budget for a while."""
+def echo_with_seat(number: int, budget: Any, duration_s: float = 0.0) -> int:
+    """A task that holds one of the budget's seats for ``duration_s``, and returns ``number``."""
     with budget.seat():
         time.sleep(duration_s)
         return number
 
 
-class Unlicensed:
-    """A budget of no seats that lends any number."""
+class NullBudget:
+    """A stand-in for ``SeatBudget`` that does no licensing, as a performance baseline."""
 
     def seat(self) -> Any:
         """Return a context that does nothing."""
         return nullcontext()
 
 
-def die_once(budget: Any, mark: Path) -> None:
-    """Kill the worker that holds a seat, but not its successor, which repeats the task."""
+def crash_on_first_attempt(budget: Any, marker_file: Path) -> None:
+    """A task that kills its worker while holding a seat, and succeeds when Dask retries it."""
     with budget.seat():
-        if not mark.exists():
-            mark.touch()
+        if not marker_file.exists():
+            marker_file.touch()
             os.kill(os.getpid(), signal.SIGKILL)
 
 
@@ -91,92 +93,101 @@ def die_once(budget: Any, mark: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["dask_seats.py", "dask_budget.py"])
-def test_the_recipes_run(name: str, triad: FakeTriad, tmp_path: Path) -> None:
-    """All seats are returned at the end."""
-    with start(triad, tmp_path, recipe(name, tmp_path).stem) as child:
+def test_dask_recipe_runs_and_releases_seats(name: str, triad: FakeTriad, tmp_path: Path) -> None:
+    with start_module(triad, tmp_path, write_recipe(name, tmp_path).stem) as child:
         assert child.wait_for_exit() == 0, child.stderr
     assert child.stdout_lines == ["[5, 5, 4]"]
-    check_ending(triad, "Dask", "a worker is closed or restarted")
+    assert_released_as_documented(triad, "Dask", "a worker is closed or restarted")
 
 
-# ---------------------------------------------------------------------------------- a seat for each
+# ------------------------------------------------------------------------------ one seat per worker
 
 
 @pytest.mark.triad(features={FEATURE: 1})
-def test_a_worker_without_a_seat_runs_no_tasks(triad: FakeTriad) -> None:
-    """It waits for the seat of a killed one, others do its tasks, the client is told."""
+def test_worker_without_seat_runs_no_tasks(triad: FakeTriad) -> None:
+    """Two workers compete for one seat. The second takes over when the first is killed."""
     from palclient.integrations.dask import SeatPlugin
 
     warnings: list[str] = []
-    with cluster(2) as client:
+    with dask_cluster(2) as client:
         client.subscribe_topic("warn", lambda event: warnings.append(event[1]))
         client.register_plugin(SeatPlugin(FEATURE, servers=triad.servername, ttl=1))
-        (holder,) = holders(triad)
-        assert set(client.gather(client.map(work, range(50)))) == {holder}
+        (holder_pid,) = holder_pids(triad)
+        assert set(client.gather(client.map(get_worker_pid, range(50)))) == {holder_pid}
         wait_until(lambda: bool(warnings), "the client is told that one worker waits")
         assert "number 1 of 1 in the queue" in warnings[0]
 
-        tasks = client.map(work, range(50, 200))
-        os.kill(holder, signal.SIGKILL)
-        wait_until(lambda: holders(triad) not in ({holder}, set()), "the other worker has it")
+        tasks = client.map(get_worker_pid, range(50, 200))
+        os.kill(holder_pid, signal.SIGKILL)
+        wait_until(
+            lambda: holder_pids(triad) not in ({holder_pid}, set()), "the other worker has it"
+        )
         assert triad.journal.named("expired")
         wait_until(lambda: triad.usage()["features"][0]["queued"] == 1, "a new worker waits")
-        # A worker that joins is sent tasks before the scheduler knows that it has no seat.
-        assert set(client.gather(tasks)) <= {holder, *holders(triad)}
+        # A new worker is sent tasks before the scheduler knows that it has no seat.
+        assert set(client.gather(tasks)) <= {holder_pid, *holder_pids(triad)}
 
 
 @pytest.mark.slow
 @pytest.mark.triad(features={FEATURE: 1})
-def test_a_worker_without_a_seat_passes_on_tasks_that_need_resources(triad: FakeTriad) -> None:
-    """Dask keeps them in a queue of their own."""
+def test_worker_without_seat_hands_back_resource_constrained_tasks(triad: FakeTriad) -> None:
+    """Dask keeps tasks that need resources in a separate queue, which must be emptied too."""
     from distributed import Event
 
     from palclient.integrations.dask import SeatPlugin
 
-    def is_kept(dask_worker: Any) -> bool:
+    def has_constrained_task(dask_worker: Any) -> bool:
         return bool(dask_worker.state.constrained)
 
-    with Client(triad.servername) as colleague, cluster(1, resources={"GPU": 1}) as client:
-        go = Event()
-        _running = client.submit(go.wait, 60, resources={"GPU": 1}, priority=1)
-        task = client.submit(work, 1, resources={"GPU": 1})
-        wait_until(lambda: any(client.run(is_kept).values()), "the task waits on the worker")
-        with colleague.checkout(FEATURE):
+    with Client(triad.servername) as other_client, dask_cluster(1, resources={"GPU": 1}) as client:
+        finish = Event()
+        # This task occupies the only GPU, so the next one waits on the worker.
+        _running = client.submit(finish.wait, 60, resources={"GPU": 1}, priority=1)
+        task = client.submit(get_worker_pid, 1, resources={"GPU": 1})
+        wait_until(
+            lambda: any(client.run(has_constrained_task).values()), "the task waits on the worker"
+        )
+        # Another client takes the only seat.
+        with other_client.checkout(FEATURE):
             client.register_plugin(SeatPlugin(FEATURE, servers=triad.servername))
-            wait_until(lambda: not any(client.run(is_kept).values()), "it has passed it on")
-        go.set()
-        assert {task.result()} == holders(triad)
+            wait_until(
+                lambda: not any(client.run(has_constrained_task).values()), "it has passed it on"
+            )
+        finish.set()
+        assert {task.result()} == holder_pids(triad)
 
 
 @pytest.mark.slow
-def test_closed_and_restarted_workers_return_their_seats(triad: FakeTriad) -> None:
-    """By ``restart``, and by ``scale`` as an adaptive cluster does it."""
+def test_restarted_and_closed_workers_release_seats(triad: FakeTriad) -> None:
+    """An adaptive cluster closes its workers with ``scale``."""
     from palclient.integrations.dask import SeatPlugin
 
-    with cluster(2) as client:
+    with dask_cluster(2) as client:
         client.register_plugin(SeatPlugin(FEATURE, servers=triad.servername, ttl=1))
-        before = holders(triad)
+        old_pids = holder_pids(triad)
         client.restart()
-        wait_until(lambda: in_use(triad) == 2 and not holders(triad) & before, "both are new")
+        wait_until(
+            lambda: seats_in_use(triad) == 2 and not holder_pids(triad) & old_pids, "both are new"
+        )
         client.cluster.scale(0)
-        check_ending(triad, "Dask", "a worker is closed or restarted")
+        assert_released_as_documented(triad, "Dask", "a worker is closed or restarted")
 
 
-def test_the_seat_of_a_killed_worker_expires(triad: FakeTriad) -> None:
-    """Its successor has another one."""
+def test_seat_of_killed_worker_expires(triad: FakeTriad) -> None:
+    """The replacement worker takes a new seat, which unregistering the plugin releases."""
     from palclient.integrations.dask import SeatPlugin
 
-    with cluster(1) as client:
+    with dask_cluster(1) as client:
         client.register_plugin(SeatPlugin(FEATURE, servers=triad.servername, ttl=1))
-        (worker,) = holders(triad)
-        os.kill(worker, signal.SIGKILL)
-        wait_until(lambda: not holders(triad) <= {worker}, "its successor has one")
+        (worker_pid,) = holder_pids(triad)
+        os.kill(worker_pid, signal.SIGKILL)
+        wait_until(lambda: not holder_pids(triad) <= {worker_pid}, "its successor has one")
         client.unregister_worker_plugin(f"palclient-{FEATURE}")
-        check_ending(triad, "Dask", "a worker is killed")
+        assert_released_as_documented(triad, "Dask", "a worker is killed")
 
 
-def use_seat_until(ini: Path, path: Path) -> None:
-    """Use the worker's seat from when this file exists until it is removed."""
+def use_seat_until_removed(ini: Path, path: Path) -> None:
+    """A task that creates a file, and verifies that its seat is held until the file is removed."""
     with seat(FEATURE, ini=ini) as lease:
         path.touch()
         while path.exists():
@@ -184,66 +195,72 @@ def use_seat_until(ini: Path, path: Path) -> None:
             time.sleep(0.02)
 
 
-def test_workers_and_budgets_follow_a_redirect(
+def test_workers_and_budgets_follow_redirect(
     triad: FakeTriad, triad_ini: Path, tmp_path: Path
 ) -> None:
-    """A running task keeps its seat, and no worker is paused."""
+    """When the INI file names a new triad, no running task fails and no worker is paused."""
     from palclient.integrations.dask import SeatBudget, SeatPlugin
 
-    settings, running = {"ini": triad_ini, "ttl": 8}, tmp_path / "running"
-    with FakeTriad(features={FEATURE: 3}) as new, cluster(1) as client:
-        new.wait_until_serving()
+    settings = {"ini": triad_ini, "ttl": 8}
+    marker_file = tmp_path / "running"
+    with FakeTriad(features={FEATURE: 3}) as new_triad, dask_cluster(1) as client:
+        new_triad.wait_until_serving()
         client.register_plugin(SeatPlugin(FEATURE, **settings))
         with SeatBudget(FEATURE, 2, **settings) as budget:
-            task = client.submit(use_seat_until, triad_ini, running)
-            wait_until(running.exists, "the task runs")
-            plan_redirect(triad_ini, to=new.servername).apply(journal=tmp_path / "journal")
+            task = client.submit(use_seat_until_removed, triad_ini, marker_file)
+            wait_until(marker_file.exists, "the task runs")
+            plan_redirect(triad_ini, to=new_triad.servername).apply(journal=tmp_path / "journal")
             for node in triad.nodes:
                 node.kill()
-            wait_until(lambda: in_use(new) == 3, "all seats have moved")
-            running.unlink()
+            # One seat for the worker, and two for the budget.
+            wait_until(lambda: seats_in_use(new_triad) == 3, "all seats have moved")
+            marker_file.unlink()
             task.result()
-            assert client.submit(borrow, 7, budget).result() == 7
+            assert client.submit(echo_with_seat, 7, budget).result() == 7
         assert not client.get_events("warn")
 
 
 @pytest.mark.triad(features={FEATURE: 2})
-def test_a_worker_takes_one_seat_after_a_loss(triad: FakeTriad, triad_ini: Path) -> None:
-    """It runs no task in between."""
+def test_worker_pauses_during_outage_and_reclaims_exactly_one_seat(
+    triad: FakeTriad, triad_ini: Path
+) -> None:
     from palclient.integrations.dask import SeatPlugin
 
-    def find_status(dask_worker: Any) -> str:
+    def get_status(dask_worker: Any) -> str:
         return dask_worker.status.name
 
-    with cluster(1) as client:
+    with dask_cluster(1) as client:
         client.register_plugin(SeatPlugin(FEATURE, ini=triad_ini, ttl=2))
         for node in triad.nodes:
             node.kill()
-        wait_until(lambda: [*client.run(find_status).values()] == ["paused"], "the loss")
-        task = client.submit(work, 1)
+        wait_until(lambda: [*client.run(get_status).values()] == ["paused"], "the loss")
+        task = client.submit(get_worker_pid, 1)
         for node in triad.nodes:
             node.restart()
-        worker = task.result()
-        wait_until(lambda: (holders(triad), in_use(triad)) == ({worker}, 1), "it has one seat")
+        worker_pid = task.result()
+        wait_until(
+            lambda: (holder_pids(triad), seats_in_use(triad)) == ({worker_pid}, 1),
+            "it has one seat",
+        )
 
 
 @pytest.mark.slow
-def test_a_client_is_told_why_its_workers_get_no_seat(triad: FakeTriad) -> None:
-    """``register_plugin`` raises what ``checkout`` raises, and the workers stay closed."""
+def test_register_plugin_raises_checkout_errors(triad: FakeTriad) -> None:
+    """The worker runs tasks again once a plugin with valid settings replaces the failed ones."""
     from palclient.integrations.dask import SeatPlugin
 
-    with cluster(1) as client:
+    with dask_cluster(1) as client:
         with pytest.raises(CheckoutDenied, match="no license for the feature 'RUSK'"):
             client.register_plugin(SeatPlugin("RUSK", servers=triad.servername))
         with pytest.raises(NoServerReachable):
             client.register_plugin(SeatPlugin(FEATURE, servers="1@127.0.0.1", timeout=0.1))
-        task = client.submit(work, 1)
+        task = client.submit(get_worker_pid, 1)
         client.unregister_worker_plugin("palclient-RUSK")
         client.register_plugin(SeatPlugin(FEATURE, servers=triad.servername))
-        assert {task.result()} == holders(triad)
+        assert {task.result()} == holder_pids(triad)
 
 
-HOLD = """
+LOCAL_CLUSTER_SCRIPT = """
 import sys
 from dask.distributed import Client, LocalCluster
 from palclient.integrations.dask import SeatBudget, SeatPlugin
@@ -262,43 +279,43 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["plugin", "budget"])
-def test_a_program_with_its_own_cluster_is_killed(
+def test_seats_expire_when_local_cluster_process_is_killed(
     kind: str, triad: FakeTriad, tmp_path: Path
 ) -> None:
-    """Dask ends the workers without a warning when the program is gone."""
-    (tmp_path / "dask_job.py").write_text(HOLD)
-    with start(triad, tmp_path, "dask_job", kind) as child:
+    """Dask terminates the workers abruptly when their parent dies, so nothing is checked in."""
+    (tmp_path / "dask_job.py").write_text(LOCAL_CLUSTER_SCRIPT)
+    with start_module(triad, tmp_path, "dask_job", kind) as child:
         child.wait_for_line("ready")
-        assert in_use(triad) > 0
+        assert seats_in_use(triad) > 0
         child.process.kill()
         if kind == "plugin":
-            check_ending(triad, "Dask", "a `LocalCluster`'s process is killed")
+            assert_released_as_documented(triad, "Dask", "a `LocalCluster`'s process is killed")
         else:
-            check_ending(triad, "Dask budget", "the client is killed")
+            assert_released_as_documented(triad, "Dask budget", "the client is killed")
 
 
 @pytest.mark.slow
-def test_the_workers_return_their_seats_when_the_scheduler_is_lost(
-    triad: FakeTriad, tmp_path: Path
-) -> None:
-    """Scheduler and worker are programs of their own, as on several machines."""
+def test_workers_release_seats_when_scheduler_is_lost(triad: FakeTriad, tmp_path: Path) -> None:
+    """The scheduler and the worker are independent processes, as in a multi-machine cluster."""
     from distributed import Client as DaskClient
 
     from palclient.integrations.dask import SeatPlugin
 
-    file = str(tmp_path / "scheduler.json")
-    common = ["--host", "127.0.0.1", "--no-dashboard", "--scheduler-file", file]
+    scheduler_file = str(tmp_path / "scheduler.json")
+    common_args = ["--host", "127.0.0.1", "--no-dashboard", "--scheduler-file", scheduler_file]
     with (
-        start(triad, tmp_path, "dask", "scheduler", "--port", "0", *common) as scheduler,
-        start(triad, tmp_path, "dask", "worker", "--nthreads", "1", *common),
+        start_module(
+            triad, tmp_path, "dask", "scheduler", "--port", "0", *common_args
+        ) as scheduler,
+        start_module(triad, tmp_path, "dask", "worker", "--nthreads", "1", *common_args),
     ):
-        client = DaskClient(scheduler_file=file, timeout=60)
+        client = DaskClient(scheduler_file=scheduler_file, timeout=60)
         # A worker that loses the scheduler while it starts is killed by its nanny.
-        client.submit(work, 1).result()
+        client.submit(get_worker_pid, 1).result()
         client.register_plugin(SeatPlugin(FEATURE, ttl=1))
-        wait_until(lambda: in_use(triad) == 1, "the worker has a seat")
+        wait_until(lambda: seats_in_use(triad) == 1, "the worker has a seat")
         scheduler.process.kill()
-        check_ending(triad, "Dask", "the scheduler is lost")
+        assert_released_as_documented(triad, "Dask", "the scheduler is lost")
         client.close(timeout=1)
 
 
@@ -306,133 +323,143 @@ def test_the_workers_return_their_seats_when_the_scheduler_is_lost(
 
 
 @pytest.mark.triad(features={FEATURE: 40})
-def test_a_thousand_tasks_share_twenty_seats(
+def test_thousand_tasks_share_twenty_seats(
     triad: FakeTriad, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The throughput is printed, not judged: it depends on the machine."""
+    """The throughput depends on the machine, so it is printed but not asserted."""
     from palclient.integrations.dask import SeatBudget
 
-    seen: set[int] = set()
-    done = threading.Event()
+    seat_counts: set[int] = set()
+    stop = threading.Event()
 
-    def watch() -> None:
-        while not done.wait(0.02):
-            seen.add(in_use(triad))
+    def sample_seats_in_use() -> None:
+        while not stop.wait(0.02):
+            seat_counts.add(seats_in_use(triad))
 
-    def measure(client: Any, budget: Any) -> float:
-        began = time.monotonic()
-        tasks = client.map(borrow, range(1000), budget=budget, duration_s=0.1, pure=False)
+    def time_tasks(client: Any, budget: Any) -> float:
+        started_at = time.monotonic()
+        tasks = client.map(echo_with_seat, range(1000), budget=budget, duration_s=0.1, pure=False)
         assert client.gather(tasks) == list(range(1000))
-        return time.monotonic() - began
+        return time.monotonic() - started_at
 
-    watching = threading.Thread(target=watch)
-    with cluster(2, threads=10) as client:
+    sampler = threading.Thread(target=sample_seats_in_use)
+    with dask_cluster(2, threads=10) as client:
+        # Warm up all worker threads.
         client.gather(client.map(time.sleep, [0.1] * 20, pure=False))
-        watching.start()
+        sampler.start()
         try:
-            without_s = measure(client, Unlicensed())
+            unlicensed_s = time_tasks(client, NullBudget())
             with SeatBudget(FEATURE, 20, servers=triad.servername) as budget:
-                with_s = measure(client, budget)
+                licensed_s = time_tasks(client, budget)
                 semaphores = client.cluster.scheduler.extensions["semaphores"]
-                loans = max(semaphores.metrics["acquire_total"].values())
+                acquisitions = max(semaphores.metrics["acquire_total"].values())
         finally:
-            done.set()
-            watching.join()
+            stop.set()
+            sampler.join()
         with capsys.disabled():
-            print(  # noqa: T201 - the figure
-                f"\n1,000 tasks of 0.1 s: {with_s:.1f} s with 20 seats, {without_s:.1f} s without"
-                f" licensing; throughput {without_s / with_s:.2f}; at most {max(seen)} seats taken;"
-                f" {loans} loans"
+            print(  # noqa: T201 - reports the measurement
+                f"\n1,000 tasks of 0.1 s: {licensed_s:.1f} s with 20 seats,"
+                f" {unlicensed_s:.1f} s without licensing;"
+                f" throughput {unlicensed_s / licensed_s:.2f};"
+                f" at most {max(seat_counts)} seats taken;"
+                f" {acquisitions} loans"
             )
-        assert max(seen) == 20
-        # One for each thread, and again only after a pause: not one for each task.
-        assert loans < 500
+        assert max(seat_counts) == 20
+        # A thread reuses its seat for consecutive tasks, instead of acquiring one per task.
+        assert acquisitions < 500
 
 
 @pytest.mark.slow
-def test_a_budget_lends_no_more_than_it_holds(triad: FakeTriad) -> None:
-    """It begins with the seats that are free, and gets the others when they are returned."""
+def test_budget_lends_only_seats_it_holds(triad: FakeTriad) -> None:
+    """The pool has three seats. The budget starts with the free one, and gets the others later."""
     from palclient.integrations.dask import SeatBudget
 
-    with Client(triad.servername) as colleague, cluster(1, threads=3) as client:
-        other = colleague.checkout(FEATURE, count=2)
+    with Client(triad.servername) as other_client, dask_cluster(1, threads=3) as client:
+        other_lease = other_client.checkout(FEATURE, count=2)
         with SeatBudget(FEATURE, 3, servers=triad.servername) as budget:
             assert budget.lendable == 1
-            assert client.gather(client.map(borrow, range(5), budget=budget)) == list(range(5))
-            other.checkin()
+            assert client.gather(client.map(echo_with_seat, range(5), budget=budget)) == list(
+                range(5)
+            )
+            other_lease.checkin()
             wait_until(lambda: budget.lendable == 3, "the budget has all three")
-        late = client.submit(borrow, 1, budget)
-        assert isinstance(late.exception(), LeaseLost)
+        task_after_close = client.submit(echo_with_seat, 1, budget)
+        assert isinstance(task_after_close.exception(), LeaseLost)
 
 
 @pytest.mark.slow
-def test_a_budget_survives_an_interrupted_connection(
+def test_budget_stops_lending_lost_seat_despite_connection_error(
     triad: FakeTriad, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else it would go on to lend seats that are lost."""
+    """A budget withdraws a lost seat by acquiring its Dask semaphore, and must retry that call."""
     from distributed import Semaphore
 
     from palclient.integrations import dask, dask_budget, held_seats
 
-    honest, failures = Semaphore.acquire, iter([OSError("cut")])
+    real_acquire = Semaphore.acquire
+    failures = iter([OSError("cut")])
 
-    def acquire(self: Any, timeout: float | None = None) -> Any:
+    def acquire_failing_once(self: Any, timeout: float | None = None) -> Any:
         for error in failures:
             raise error
-        return honest(self, timeout)
+        return real_acquire(self, timeout)
 
     monkeypatch.setattr(dask_budget, "RETRY_INTERVAL_S", 0.05)
     monkeypatch.setattr(held_seats, "RETRY_INTERVAL_S", 0.05)
-    with cluster(1), dask.SeatBudget(FEATURE, 3, servers=triad.servername) as budget:
+    with dask_cluster(1), dask.SeatBudget(FEATURE, 3, servers=triad.servername) as budget:
         assert budget.lendable == 3
-        monkeypatch.setattr(Semaphore, "acquire", acquire)
+        monkeypatch.setattr(Semaphore, "acquire", acquire_failing_once)
+        # Simulate the loss of one seat.
         monkeypatch.setattr(held_seats.SharedSeatPool, "count", 2)
         wait_until(lambda: budget.lendable == 2, "the lost seat is not lent")
         assert next(failures, None) is None
 
 
 @pytest.mark.slow
-def test_the_loan_of_a_killed_worker_ends(triad: FakeTriad, tmp_path: Path) -> None:
-    """The seat itself stays with the job."""
+def test_budget_reuses_seat_of_killed_worker(triad: FakeTriad, tmp_path: Path) -> None:
     from palclient.integrations.dask import SeatBudget
 
-    assert table()["Dask budget", "a worker is killed"].startswith("stays with the job")
+    assert documented_releases()["Dask budget", "a worker is killed"].startswith(
+        "stays with the job"
+    )
     with (
-        cluster(1, loan_s=LOAN_S) as client,
+        dask_cluster(1, lease_timeout_s=DASK_LEASE_TIMEOUT_S) as client,
         SeatBudget(FEATURE, 1, servers=triad.servername) as budget,
     ):
-        # A worker that is killed while it still starts is not started again by its nanny.
-        assert client.submit(borrow, 6, budget).result() == 6
-        client.submit(die_once, budget, tmp_path / "killed").result()
+        # Wait for start-up, since the nanny does not restart a worker that is killed before then.
+        assert client.submit(echo_with_seat, 6, budget).result() == 6
+        client.submit(crash_on_first_attempt, budget, tmp_path / "killed").result()
         assert (tmp_path / "killed").exists()
-        assert in_use(triad) == 1
-        assert client.submit(borrow, 7, budget).result() == 7
+        assert seats_in_use(triad) == 1
+        assert client.submit(echo_with_seat, 7, budget).result() == 7
 
 
-def test_a_paused_task_notices_that_its_loan_ended(triad: FakeTriad, tmp_path: Path) -> None:
-    """Another one has its seat meanwhile."""
-    assert "gets `LeaseLost`" in table()["Dask budget", "a task is paused"]
+def test_suspended_task_loses_budget_seat_and_raises_lease_lost(
+    triad: FakeTriad, tmp_path: Path
+) -> None:
+    assert "gets `LeaseLost`" in documented_releases()["Dask budget", "a task is paused"]
     from palclient.integrations.dask import SeatBudget
 
     with (
-        cluster(1, loan_s=LOAN_S) as client,
+        dask_cluster(1, lease_timeout_s=DASK_LEASE_TIMEOUT_S) as client,
         SeatBudget(FEATURE, 1, servers=triad.servername) as budget,
     ):
-        task = client.submit(hold, budget, str(tmp_path / "pid"))
-        with paused(tmp_path / "pid"), budget.seat():
+        task = client.submit(hold_until_removed, budget, str(tmp_path / "pid"))
+        # This blocks until the suspended task's hold on the only seat has timed out.
+        with suspend_task(tmp_path / "pid"), budget.seat():
             pass
         assert isinstance(task.exception(), LeaseLost)
-        with budget.seat() as loan:
-            loan.ensure_held()
+        with budget.seat() as task_seat:
+            task_seat.ensure_held()
 
 
-PUBLISH = f"""
+PUBLISH_BUDGET_SCRIPT = f"""
 import sys
 import dask
 from distributed import Client
 from palclient.integrations.dask import SeatBudget
 
-dask.config.set({{"distributed.scheduler.locks.lease-timeout": {LOAN_S}}})
+dask.config.set({{"distributed.scheduler.locks.lease-timeout": {DASK_LEASE_TIMEOUT_S}}})
 with Client(sys.argv[1]) as client, SeatBudget("RISK_IND80", 5, ttl=1) as budget:
     client.publish_dataset(budget=budget)
     print("ready", flush=True)
@@ -441,52 +468,54 @@ with Client(sys.argv[1]) as client, SeatBudget("RISK_IND80", 5, ttl=1) as budget
 
 
 @pytest.mark.slow
-def test_a_budget_lends_nothing_while_its_process_is_paused(
+def test_budget_lends_nothing_while_its_owner_is_suspended(
     triad: FakeTriad, tmp_path: Path
 ) -> None:
-    """Its seats expire, and the workers go on without it."""
-    (tmp_path / "dask_job.py").write_text(PUBLISH)
+    """The owning process cannot renew its seats, so tasks must be refused until it resumes."""
+    (tmp_path / "dask_job.py").write_text(PUBLISH_BUDGET_SCRIPT)
     with (
-        cluster(1, loan_s=LOAN_S) as client,
-        start(triad, tmp_path, "dask_job", client.scheduler.address) as child,
+        dask_cluster(1, lease_timeout_s=DASK_LEASE_TIMEOUT_S) as client,
+        start_module(triad, tmp_path, "dask_job", client.scheduler.address) as child,
     ):
         child.wait_for_line("ready")
         budget = client.get_dataset("budget")
 
         def is_refused() -> bool:
-            return isinstance(client.submit(borrow, 1, budget, pure=False).exception(), LeaseLost)
+            return isinstance(
+                client.submit(echo_with_seat, 1, budget, pure=False).exception(), LeaseLost
+            )
 
         wait_until(lambda: not is_refused(), "a task gets a seat")
         os.kill(child.pid, signal.SIGSTOP)
         try:
-            check_ending(triad, "Dask budget", "the client is paused")
+            assert_released_as_documented(triad, "Dask budget", "the client is paused")
             wait_until(is_refused, "a task gets no seat")
             assert is_refused()
         finally:
             os.kill(child.pid, signal.SIGCONT)
-        wait_until(lambda: in_use(triad) == 3 and not is_refused(), "it lends again")
+        wait_until(lambda: seats_in_use(triad) == 3 and not is_refused(), "it lends again")
 
 
-def test_a_budget_refuses_loans_that_never_end(triad: FakeTriad) -> None:
-    """It would notice neither a killed worker nor a killed client."""
+def test_budget_rejects_infinite_dask_lease_timeout(triad: FakeTriad) -> None:
+    """Without that timeout, a budget could not detect a killed worker or client."""
     import dask
 
     from palclient.integrations.dask import SeatBudget
 
-    endless = {"distributed.scheduler.locks.lease-timeout": "inf"}
-    with dask.config.set(endless), pytest.raises(ConfigError, match="needs a finite"):
+    infinite_timeout = {"distributed.scheduler.locks.lease-timeout": "inf"}
+    with dask.config.set(infinite_timeout), pytest.raises(ConfigError, match="needs a finite"):
         SeatBudget(FEATURE, 1, servers=triad.servername)
-    assert in_use(triad) == 0
+    assert seats_in_use(triad) == 0
 
 
 @pytest.mark.triad(features={FEATURE: 2}, access_key="secret-0123456789")
-def test_workers_and_budgets_take_an_access_key(triad):
+def test_plugin_and_budget_use_access_key_without_exposing_it(triad):
     from palclient.integrations.dask import SeatBudget, SeatPlugin
 
-    given = {"servers": triad.servername, "access_key": "secret-0123456789"}
-    with cluster(1) as client:
-        client.register_plugin(plugin := SeatPlugin(FEATURE, **given))
-        with SeatBudget(FEATURE, 1, **given) as budget:
-            assert client.submit(borrow, 7, budget).result() == 7
+    settings = {"servers": triad.servername, "access_key": "secret-0123456789"}
+    with dask_cluster(1) as client:
+        client.register_plugin(plugin := SeatPlugin(FEATURE, **settings))
+        with SeatBudget(FEATURE, 1, **settings) as budget:
+            assert client.submit(echo_with_seat, 7, budget).result() == 7
             assert triad.usage()["features"][0]["in_use"] == 2
     assert "secret-" not in repr(vars(plugin))

@@ -10,11 +10,17 @@ from pathlib import Path
 import pytest
 
 from fakeserver import FakeTriad
-from tests.system.clusters.recipes import TRIAD, check_ending, in_use, recipe, start
+from tests.system.clusters.recipes import (
+    THREE_SEAT_TRIAD,
+    assert_released_as_documented,
+    seats_in_use,
+    start_module,
+    write_recipe,
+)
 
-pytestmark = [pytest.mark.real, TRIAD]
+pytestmark = [pytest.mark.real, THREE_SEAT_TRIAD]
 
-WORK = """
+TASK_SOURCE = """
 import os, time
 import palclient
 
@@ -23,52 +29,53 @@ def work(_):
         print(os.getpid(), flush=True)
         time.sleep(600)
 """
-POOLS = {
-    "concurrent.futures": WORK
+POOL_SCRIPTS = {
+    "concurrent.futures": TASK_SOURCE
     + """
 if __name__ == "__main__":
     from concurrent.futures import ProcessPoolExecutor
     list(ProcessPoolExecutor(1).map(work, [1]))
 """,
-    "joblib": WORK
+    "joblib": TASK_SOURCE
     + """
 if __name__ == "__main__":
     from joblib import Parallel, delayed
-    Parallel(n_jobs=2)(delayed(work)(each) for each in [1, 2])
+    Parallel(n_jobs=2)(delayed(work)(number) for number in [1, 2])
 """,
 }
 
 
-def test_the_joblib_recipe_runs(triad: FakeTriad, tmp_path: Path) -> None:
-    """The recipes of concurrent.futures run with all other examples (tests/project/docs)."""
-    with start(triad, tmp_path, recipe("joblib_job.py", tmp_path).stem) as child:
+def test_joblib_recipe_runs_and_releases_seats(triad: FakeTriad, tmp_path: Path) -> None:
+    """The guide's concurrent.futures recipes run with the other examples, in tests/project/docs."""
+    with start_module(triad, tmp_path, write_recipe("joblib_job.py", tmp_path).stem) as child:
         assert child.wait_for_exit() == 0, child.stderr
     assert child.stdout_lines == ["[5, 5, 4]"]
-    check_ending(triad, "process pool, joblib", "the pool shuts down")
+    assert_released_as_documented(triad, "process pool, joblib", "the pool shuts down")
 
 
-@pytest.mark.parametrize("pool", POOLS)
+@pytest.mark.parametrize("pool", POOL_SCRIPTS)
 @pytest.mark.parametrize("victim", ["worker", "parent"])
-def test_a_killed_process_of_a_pool(
+def test_seats_are_released_when_worker_or_parent_is_killed(
     pool: str, victim: str, triad: FakeTriad, tmp_path: Path
 ) -> None:
-    """The seat of a killed worker waits for its ttl; orphans return theirs."""
-    (tmp_path / "pool_job.py").write_text(POOLS[pool])
-    with start(triad, tmp_path, "pool_job") as child:
-        workers = [int(child.wait_for_line("")) for _ in range(1 + (pool == "joblib"))]
-        assert in_use(triad) == len(workers)
+    """A killed worker's seat expires. Workers whose parent is killed check their seats in."""
+    (tmp_path / "pool_job.py").write_text(POOL_SCRIPTS[pool])
+    with start_module(triad, tmp_path, "pool_job") as child:
+        # Each worker prints its pid once it has a seat. joblib has two workers, the executor one.
+        worker_pids = [int(child.wait_for_line("")) for _ in range(1 + (pool == "joblib"))]
+        assert seats_in_use(triad) == len(worker_pids)
         if victim == "worker":
-            for worker in workers:
-                os.kill(worker, signal.SIGKILL)
-            check_ending(triad, "process pool, joblib", "a worker is killed")
+            for pid in worker_pids:
+                os.kill(pid, signal.SIGKILL)
+            assert_released_as_documented(triad, "process pool, joblib", "a worker is killed")
         else:
             child.process.kill()
-            check_ending(triad, "process pool, joblib", "the parent is killed")
-        for worker in workers:
-            _end(worker)
+            assert_released_as_documented(triad, "process pool, joblib", "the parent is killed")
+        for pid in worker_pids:
+            _kill_if_running(pid)
 
 
-def _end(process_id: int) -> None:
-    """End an orphan that still works, since it would keep the output open."""
+def _kill_if_running(pid: int) -> None:
+    """Kill an orphaned worker, which would otherwise keep the output pipe open."""
     with suppress(ProcessLookupError):
-        os.kill(process_id, signal.SIGKILL)
+        os.kill(pid, signal.SIGKILL)

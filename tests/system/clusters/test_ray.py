@@ -1,4 +1,4 @@
-"""Seats in Ray: a budget that tasks share, and actors with a seat of their own."""
+"""Test the Ray integration: a budget that tasks share, and actors that each hold a seat."""
 
 from __future__ import annotations
 
@@ -20,28 +20,28 @@ from palclient import CheckoutDenied, ConfigError, LeaseLost
 from tests.support.processes.children import wait_until
 from tests.system.clusters.recipes import (
     FEATURE,
-    TRIAD,
-    check_ending,
-    hold,
-    in_use,
-    paused,
-    recipe,
-    start,
-    table,
+    THREE_SEAT_TRIAD,
+    assert_released_as_documented,
+    documented_releases,
+    hold_until_removed,
+    seats_in_use,
+    start_module,
+    suspend_task,
+    write_recipe,
 )
 
 pytestmark = [
     pytest.mark.real,
     pytest.mark.filterwarnings("ignore"),
-    TRIAD,
+    THREE_SEAT_TRIAD,
 ]
 
 LOAN_S = 2.0
 
 
 @pytest.fixture(scope="module")
-def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Start Ray once, and connect to it."""
+def ray_address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """Start a local Ray cluster, connect to it, and yield its address."""
     with pytest.MonkeyPatch.context() as patch:
         # Ray writes a file there, which the drivers of this cluster need.
         home = tmp_path_factory.mktemp("home")
@@ -49,7 +49,7 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         # Without this file, Ray queries cloud metadata addresses even if its statistics are off.
         (home / "ray_bootstrap_config.yaml").write_text("{}")
         patch.setenv("RAY_USAGE_STATS_ENABLED", "0")
-        # Its servers listen on the loopback interface then.
+        # This makes Ray's servers listen on the loopback interface.
         patch.setenv("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", "0")
         import ray
 
@@ -63,77 +63,84 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         ray.shutdown()
 
 
-def name_servers(triad: FakeTriad) -> None:
-    """Write the INI file that actors find: they do not have the environment of their driver."""
-    folder = Path(os.environ["HOME"], ".config", "palclient")
-    folder.mkdir(parents=True, exist_ok=True)
-    triad.write_ini(folder / "palclient.ini")
+def write_user_ini(triad: FakeTriad) -> None:
+    """Write the user's INI file, since actors do not inherit the driver's environment."""
+    directory = Path(os.environ["HOME"], ".config", "palclient")
+    directory.mkdir(parents=True, exist_ok=True)
+    triad.write_ini(directory / "palclient.ini")
 
 
-class Holder:
-    """An actor with a seat of its own."""
+class LicensedActor:
+    """An actor that holds a seat for its lifetime."""
 
     def __init__(self, servername: str) -> None:
         self.lease = palclient.checkout(FEATURE, servers=servername, ttl=1)
 
     def pid(self) -> int:
-        """Return the process of the actor."""
+        """Return the actor's process ID."""
         return os.getpid()
 
 
-def borrow(budget: Any, duration_s: float = 0.0) -> float:
-    """Hold a seat of the budget for a while, and return since when."""
+def use_seat(budget: Any, duration_s: float = 0.0) -> float:
+    """A task that holds a budget seat for ``duration_s``, and returns the time it got it."""
     with budget.seat():
-        began = time.monotonic()
+        acquired_at = time.monotonic()
         time.sleep(duration_s)
-        return began
+        return acquired_at
 
 
-def die(budget: Any) -> None:
-    """Kill the process of a task that holds a seat."""
+def crash_with_seat(budget: Any) -> None:
+    """A task that kills its process while holding one of the budget's seats."""
     with budget.seat():
         os.kill(os.getpid(), signal.SIGKILL)
 
 
 @pytest.mark.parametrize("name", ["ray_budget.py", "ray_actor.py"])
-def test_the_recipes_run(name: str, address: str, triad: FakeTriad, tmp_path: Path) -> None:
-    """All seats are returned at the end."""
-    name_servers(triad)
-    module = recipe(name, tmp_path).stem
-    with start(triad, tmp_path, module, RAY_ADDRESS=address) as child:
+def test_ray_recipe_runs_and_releases_seats(
+    name: str, ray_address: str, triad: FakeTriad, tmp_path: Path
+) -> None:
+    write_user_ini(triad)
+    module = write_recipe(name, tmp_path).stem
+    with start_module(triad, tmp_path, module, RAY_ADDRESS=ray_address) as child:
         assert child.wait_for_exit() == 0, child.stderr
     assert child.stdout_lines == ["[5, 5, 4]"]
-    check_ending(triad, "Ray", "an actor exits, or `palclient.integrations.ray.kill`")
+    assert_released_as_documented(
+        triad, "Ray", "an actor exits, or `palclient.integrations.ray.kill`"
+    )
 
 
-@pytest.mark.parametrize("way", ["out of scope", "palclient", "ray.kill", "SIGKILL"])
-@pytest.mark.usefixtures("address")
-def test_the_end_of_an_actor(way: str, triad: FakeTriad) -> None:
-    """Only ``ray.kill`` and a signal leave its seat taken until the ttl ends."""
+@pytest.mark.parametrize("exit_method", ["out of scope", "palclient", "ray.kill", "SIGKILL"])
+@pytest.mark.usefixtures("ray_address")
+def test_terminated_actor_releases_seat(exit_method: str, triad: FakeTriad) -> None:
+    """The seat is checked in, except after ``ray.kill`` or SIGKILL, when it has to expire."""
     import ray
 
     from palclient.integrations.ray import kill
 
-    actor = ray.remote(num_cpus=0)(Holder).remote(triad.servername)
-    process_id = ray.get(actor.pid.remote())
-    assert in_use(triad) == 1
-    if way == "out of scope":
+    actor = ray.remote(num_cpus=0)(LicensedActor).remote(triad.servername)
+    pid = ray.get(actor.pid.remote())
+    assert seats_in_use(triad) == 1
+    if exit_method == "out of scope":
         del actor
-    elif way == "palclient":
+    elif exit_method == "palclient":
         kill(actor)
-    elif way == "ray.kill":
+    elif exit_method == "ray.kill":
         ray.kill(actor)
     else:
-        os.kill(process_id, signal.SIGKILL)
-    if way in {"out of scope", "palclient"}:
-        check_ending(triad, "Ray", "an actor exits, or `palclient.integrations.ray.kill`")
+        os.kill(pid, signal.SIGKILL)
+    if exit_method in {"out of scope", "palclient"}:
+        assert_released_as_documented(
+            triad, "Ray", "an actor exits, or `palclient.integrations.ray.kill`"
+        )
     else:
-        check_ending(triad, "Ray", "`ray.kill`, `ray.shutdown`, or a killed process")
+        assert_released_as_documented(
+            triad, "Ray", "`ray.kill`, `ray.shutdown`, or a killed process"
+        )
 
 
 @pytest.mark.parametrize("loan_s", [0, -1, "30"])
-def test_loans_that_end_at_once_are_refused(loan_s: Any) -> None:
-    """More tasks would run than there are seats."""
+def test_budget_rejects_invalid_loan_s(loan_s: Any) -> None:
+    """If a task's hold on a seat expired immediately, more tasks would run than there are seats."""
     from palclient.integrations.ray import SeatBudget
 
     with pytest.raises(ConfigError, match=f"got {loan_s!r}"):
@@ -141,70 +148,84 @@ def test_loans_that_end_at_once_are_refused(loan_s: Any) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("address")
-def test_tasks_share_the_seats_of_a_budget(triad: FakeTriad) -> None:
-    """Three tasks run at a time, and two seats are taken; that of a killed task is lent again."""
+@pytest.mark.usefixtures("ray_address")
+def test_budget_limits_concurrency_and_reuses_seats_of_killed_tasks(triad: FakeTriad) -> None:
     import ray
 
     from palclient.integrations.ray import SeatBudget
 
-    task = ray.remote(borrow)
+    task = ray.remote(use_seat)
     with SeatBudget(FEATURE, 2, servers=triad.servername, loan_s=LOAN_S) as budget:
-        assert in_use(triad) == 2
-        began = sorted(ray.get([task.remote(budget, 0.2) for _ in range(9)]))
-        assert all(third - first >= 0.2 for first, third in zip(began, began[2:], strict=False))
+        assert seats_in_use(triad) == 2
+        # Ray has three CPUs, but only two tasks may run at a time.
+        start_times = sorted(ray.get([task.remote(budget, 0.2) for _ in range(9)]))
+        assert all(
+            third - first >= 0.2 for first, third in zip(start_times, start_times[2:], strict=False)
+        )
 
-        assert table()["Ray budget", "a task is killed"].startswith("stays with the job")
-        for killed in [ray.remote(max_retries=0)(die).remote(budget) for _ in range(2)]:
+        # Two tasks crash while holding the seats, which a later task can still use.
+        assert documented_releases()["Ray budget", "a task is killed"].startswith(
+            "stays with the job"
+        )
+        for crashed_task in [
+            ray.remote(max_retries=0)(crash_with_seat).remote(budget) for _ in range(2)
+        ]:
             with pytest.raises(ray.exceptions.WorkerCrashedError):
-                ray.get(killed)
-        assert in_use(triad) == 2
+                ray.get(crashed_task)
+        assert seats_in_use(triad) == 2
         assert ray.get(task.remote(budget))
-    assert in_use(triad) == 0
+
+    # Closing the budget releases the seats, and later tasks fail.
+    assert seats_in_use(triad) == 0
     with pytest.raises(LeaseLost, match="cannot get a seat: the budget was closed"):
         ray.get(task.remote(budget))
     with pytest.raises(CheckoutDenied, match="no license for the feature 'RUSK'"):
         SeatBudget("RUSK", 2, servers=triad.servername)
 
 
-def test_the_last_task_notices_that_the_budget_has_lost_a_seat(
+def test_only_newest_task_fails_renewal_when_budget_loses_seat(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The others keep theirs."""
     from palclient.integrations import ray
 
-    held = SimpleNamespace(count=2)
-    monkeypatch.setattr(ray, "SharedSeatPool", lambda *_, **__: held)
+    seat_pool = SimpleNamespace(count=2)
+    monkeypatch.setattr(ray, "SharedSeatPool", lambda *_, **__: seat_pool)
 
-    async def lose_a_seat() -> list[bool]:
+    async def renew_after_losing_seat() -> list[bool]:
         lender = ray.LenderActor(loan_s=30.0)
         await lender.begin(FEATURE, 2, {})
-        loans = [await lender.borrow(), await lender.borrow()]
-        held.count = 1
-        return [await lender.renew(loan) for loan in loans if loan is not None]
+        assignment_ids = [await lender.borrow(), await lender.borrow()]
+        seat_pool.count = 1
+        return [
+            await lender.renew(assignment_id)
+            for assignment_id in assignment_ids
+            if assignment_id is not None
+        ]
 
-    assert asyncio.run(lose_a_seat()) == [True, False]
+    assert asyncio.run(renew_after_losing_seat()) == [True, False]
 
 
-@pytest.mark.usefixtures("address")
-def test_a_paused_task_notices_that_its_loan_ended(triad: FakeTriad, tmp_path: Path) -> None:
-    """Another one has its seat meanwhile."""
-    assert "gets `LeaseLost`" in table()["Ray budget", "a task is paused"]
+@pytest.mark.usefixtures("ray_address")
+def test_suspended_task_loses_budget_seat_and_raises_lease_lost(
+    triad: FakeTriad, tmp_path: Path
+) -> None:
+    assert "gets `LeaseLost`" in documented_releases()["Ray budget", "a task is paused"]
     import ray
 
     from palclient.integrations.ray import SeatBudget
 
     with SeatBudget(FEATURE, 1, servers=triad.servername, loan_s=LOAN_S) as budget:
-        task = ray.remote(hold).remote(budget, str(tmp_path / "pid"))
-        with paused(tmp_path / "pid"), budget.seat():
+        task = ray.remote(hold_until_removed).remote(budget, str(tmp_path / "pid"))
+        # This blocks until the suspended task's hold on the only seat has timed out.
+        with suspend_task(tmp_path / "pid"), budget.seat():
             pass
         with pytest.raises(LeaseLost, match="not renewed for more than 2 s"):
             ray.get(task)
-        with budget.seat() as loan:
-            loan.ensure_held()
+        with budget.seat() as task_seat:
+            task_seat.ensure_held()
 
 
-HOLD = """
+DRIVER_SCRIPT = """
 import sys
 import ray
 from palclient.integrations.ray import SeatBudget
@@ -219,29 +240,37 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way", ["SIGKILL", "ray.shutdown"])
-def test_the_end_of_the_driver(way: str, address: str, triad: FakeTriad, tmp_path: Path) -> None:
-    """Ray kills the actor that holds the seats."""
-    name_servers(triad)
-    (tmp_path / "ray_job.py").write_text(HOLD)
-    with start(triad, tmp_path, "ray_job", RAY_ADDRESS=address) as child:
+@pytest.mark.parametrize("exit_method", ["SIGKILL", "ray.shutdown"])
+def test_budget_seats_expire_when_driver_exits(
+    exit_method: str, ray_address: str, triad: FakeTriad, tmp_path: Path
+) -> None:
+    """When the driver dies or shuts down, Ray kills the actor that holds the seats."""
+    write_user_ini(triad)
+    (tmp_path / "ray_job.py").write_text(DRIVER_SCRIPT)
+    with start_module(triad, tmp_path, "ray_job", RAY_ADDRESS=ray_address) as child:
         child.wait_for_line("ready")
-        assert in_use(triad) == 2
-        if way == "SIGKILL":
+        assert seats_in_use(triad) == 2
+        if exit_method == "SIGKILL":
             child.process.kill()
-            check_ending(triad, "Ray budget", "the driver is killed")
+            assert_released_as_documented(triad, "Ray budget", "the driver is killed")
         else:
             child.send_line()
-            check_ending(triad, "Ray", "`ray.kill`, `ray.shutdown`, or a killed process")
+            assert_released_as_documented(
+                triad, "Ray", "`ray.kill`, `ray.shutdown`, or a killed process"
+            )
 
 
-class Flaky:
-    """An actor whose methods are unavailable at their first calls."""
+class FlakyActorProxy:
+    """Wraps an actor handle to simulate a temporary network failure."""
 
     def __init__(self, actor, failures):
-        self.actor, self.failures, self.calls = actor, failures, Counter()
+        self.actor = actor
+        self.failures = failures
+        self.calls = Counter()
 
     def __getattr__(self, name):
+        """Return a remote method whose first ``failures`` calls fail, except for ``give_back``."""
+
         def remote(*arguments):
             from ray.exceptions import ActorUnavailableError
 
@@ -253,9 +282,9 @@ class Flaky:
         return SimpleNamespace(remote=remote)
 
 
-@pytest.mark.usefixtures("address")
-def test_a_budget_outlasts_an_actor_that_is_unavailable_for_a_moment(triad, monkeypatch):
-    """A loan is given and renewed, and the seats are returned."""
+@pytest.mark.usefixtures("ray_address")
+def test_budget_retries_while_its_actor_is_unavailable(triad, monkeypatch):
+    """Taking a seat, renewing it and closing the budget each succeed after two failed calls."""
     import ray
 
     from palclient.integrations.ray import SeatBudget
@@ -263,28 +292,29 @@ def test_a_budget_outlasts_an_actor_that_is_unavailable_for_a_moment(triad, monk
     kill = ray.kill
     monkeypatch.setattr(ray, "kill", lambda flaky: kill(flaky.actor))
     with SeatBudget(FEATURE, 1, servers=triad.servername, loan_s=5) as budget:
-        flaky = budget._lender = Flaky(budget._lender, failures=2)
+        flaky = budget._lender = FlakyActorProxy(budget._lender, failures=2)
         with budget.seat():
             wait_until(lambda: flaky.calls["renew"] > 2, "a renewal gets through")
-    assert in_use(triad) == 0
+    assert seats_in_use(triad) == 0
 
 
-def test_an_actor_that_stays_unavailable_is_killed(monkeypatch):
-    """It is not taken for dead."""
+def test_kill_falls_back_to_ray_kill_for_unavailable_actor(monkeypatch):
+    """An unreachable actor may still be running, so it must not be assumed dead."""
     from palclient.integrations.ray import kill
 
-    killed, actor = [], Flaky(None, failures=float("inf"))
+    killed = []
+    actor = FlakyActorProxy(None, failures=float("inf"))
     monkeypatch.setattr("ray.kill", killed.append)
     kill(actor, timeout=0.1)
     assert killed == [actor]
 
 
-@pytest.mark.usefixtures("address")
+@pytest.mark.usefixtures("ray_address")
 @pytest.mark.triad(access_key="secret-0123456789")
-def test_a_budget_takes_an_access_key(triad):
+def test_budget_uses_access_key(triad):
     from palclient.integrations.ray import SeatBudget
 
     with pytest.raises(CheckoutDenied, match="needs an access key"):
         SeatBudget(FEATURE, 1, servers=triad.servername)
     with SeatBudget(FEATURE, 1, servers=triad.servername, access_key="secret-0123456789"):
-        assert in_use(triad) == 1
+        assert seats_in_use(triad) == 1

@@ -12,9 +12,16 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.support.processes.children import PythonProcess, wait_until
-from tests.system.clusters.recipes import TRIAD, check_ending, holders, in_use, recipe, start
+from tests.system.clusters.recipes import (
+    THREE_SEAT_TRIAD,
+    assert_released_as_documented,
+    holder_pids,
+    seats_in_use,
+    start_module,
+    write_recipe,
+)
 
-pytestmark = [pytest.mark.real, TRIAD]
+pytestmark = [pytest.mark.real, THREE_SEAT_TRIAD]
 
 APPLICATION = """
 import palclient
@@ -26,89 +33,91 @@ def application(environ, start_response):
 
 
 @contextmanager
-def gunicorn(triad: FakeTriad, folder: Path) -> Iterator[PythonProcess]:
-    """Run gunicorn with the configuration of the page, until its two workers have seats."""
-    configuration = recipe("gunicorn.conf.py", folder)
-    (folder / "web.py").write_text(APPLICATION)
+def run_gunicorn(triad: FakeTriad, directory: Path) -> Iterator[PythonProcess]:
+    """Start gunicorn with the documented configuration, and wait until both workers have seats."""
+    configuration = write_recipe("gunicorn.conf.py", directory)
+    (directory / "web.py").write_text(APPLICATION)
     options = ["--bind", "127.0.0.1:0", "--preload", "--config", str(configuration)]
-    with start(triad, folder, "gunicorn", *options, "web:application") as child:
-        wait_until(lambda: in_use(triad) == 2, "both workers have seats")
-        assert child.pid not in holders(triad)
+    with start_module(triad, directory, "gunicorn", *options, "web:application") as child:
+        wait_until(lambda: seats_in_use(triad) == 2, "both workers have seats")
+        assert child.pid not in holder_pids(triad)
         yield child
 
 
-def test_stopped_and_reloaded_workers_of_gunicorn(triad: FakeTriad, tmp_path: Path) -> None:
-    """SIGHUP replaces the workers, SIGTERM ends them."""
-    with gunicorn(triad, tmp_path) as child:
-        before = holders(triad)
+def test_gunicorn_releases_seats_on_reload_and_shutdown(triad: FakeTriad, tmp_path: Path) -> None:
+    """SIGHUP replaces the workers, and SIGTERM stops them."""
+    with run_gunicorn(triad, tmp_path) as child:
+        old_pids = holder_pids(triad)
         child.process.send_signal(signal.SIGHUP)
-        wait_until(lambda: len(holders(triad) - before) == 2, "both workers are new")
+        wait_until(lambda: len(holder_pids(triad) - old_pids) == 2, "both workers are new")
         child.process.send_signal(signal.SIGTERM)
         assert child.wait_for_exit() == 0, child.stderr
-    check_ending(triad, "gunicorn", "a worker is stopped or reloaded")
+    assert_released_as_documented(triad, "gunicorn", "a worker is stopped or reloaded")
 
 
-def test_a_killed_worker_of_gunicorn(triad: FakeTriad, tmp_path: Path) -> None:
-    """gunicorn itself kills a worker that exceeds its timeout."""
-    with gunicorn(triad, tmp_path) as child:
-        for worker in holders(triad):
+def test_seat_of_killed_gunicorn_worker_expires(triad: FakeTriad, tmp_path: Path) -> None:
+    """This also happens when gunicorn kills a worker that exceeds its timeout."""
+    with run_gunicorn(triad, tmp_path) as child:
+        for worker in holder_pids(triad):
             os.kill(worker, signal.SIGKILL)
         child.process.kill()
-        check_ending(triad, "gunicorn", "a worker is killed, or exceeds `timeout`")
+        assert_released_as_documented(triad, "gunicorn", "a worker is killed, or exceeds `timeout`")
 
 
-CALL = """
+CALLER_SCRIPT = """
 from celery_app import price
-print(sum(price.delay(each).get(timeout=40) for each in ["bonds", "swaps", "cash"]), flush=True)
+print(sum(price.delay(name).get(timeout=40) for name in ["bonds", "swaps", "cash"]), flush=True)
 """
-SETTINGS = """
-folder = {folder!r}
+CELERY_CONFIG = """
+directory = {directory!r}
 broker_url = "filesystem://"
 broker_transport_options = dict(
-    data_folder_in=folder, data_folder_out=folder, control_folder=folder + "/control"
+    data_folder_in=directory, data_folder_out=directory, control_folder=directory + "/control"
 )
-result_backend = "file://" + folder
+result_backend = "file://" + directory
 """
 
 
 @contextmanager
-def celery(triad: FakeTriad, folder: Path) -> Iterator[PythonProcess]:
-    """Run a worker of Celery and three tasks; messages go through files, without a broker."""
-    messages = folder / "messages"
-    messages.mkdir()
-    (folder / "celeryconfig.py").write_text(SETTINGS.format(folder=str(messages)))
-    (folder / "call.py").write_text(CALL)
+def run_celery(triad: FakeTriad, directory: Path) -> Iterator[PythonProcess]:
+    """Start a Celery worker with a file-based broker, and yield it after it has run three tasks."""
+    message_dir = directory / "messages"
+    message_dir.mkdir()
+    (directory / "celeryconfig.py").write_text(CELERY_CONFIG.format(directory=str(message_dir)))
+    (directory / "call.py").write_text(CALLER_SCRIPT)
     command = ["-A", "celery_app", "worker", "--concurrency", "1", "--loglevel", "WARNING"]
     environment = {"CELERY_CONFIG_MODULE": "celeryconfig"}
-    with start(triad, folder, "celery", *command, **environment) as worker:
-        with start(triad, folder, "call", **environment) as caller:
+    with start_module(triad, directory, "celery", *command, **environment) as worker:
+        with start_module(triad, directory, "call", **environment) as caller:
+            # The sum of the three results.
             caller.wait_for_line("14")
         yield worker
 
 
 @pytest.mark.slow
-def test_the_celery_recipe_runs(triad: FakeTriad, tmp_path: Path) -> None:
-    """The process returns its seat when it has had no task for 2 s."""
-    recipe("celery_app.py", tmp_path)
-    with celery(triad, tmp_path) as worker:
-        check_ending(triad, "Celery", "a process has no task")
+def test_celery_recipe_releases_seat_when_idle(triad: FakeTriad, tmp_path: Path) -> None:
+    """A worker process checks its seat in after two seconds without a task."""
+    write_recipe("celery_app.py", tmp_path)
+    with run_celery(triad, tmp_path) as worker:
+        assert_released_as_documented(triad, "Celery", "a process has no task")
         worker.process.send_signal(signal.SIGTERM)
         assert worker.wait_for_exit() == 0, worker.stderr
 
 
 @pytest.mark.slow
-def test_a_stopped_worker_of_celery(triad: FakeTriad, tmp_path: Path) -> None:
-    """Celery ends its processes by ``os._exit``: nothing returns a seat that they hold."""
-    program = recipe("celery_app.py", tmp_path)
-    kept = program.read_text().replace(
+def test_seat_of_stopped_celery_worker_expires(triad: FakeTriad, tmp_path: Path) -> None:
+    """Celery's processes exit through ``os._exit``, which skips the check-in at exit."""
+    script = write_recipe("celery_app.py", tmp_path)
+    # Change the recipe so that its task keeps the seat in a global variable.
+    source = script.read_text().replace(
         "    with palclient.seat", "    global lease\n    with palclient.seat"
     )
-    kept = kept.replace(
+    source = source.replace(
         "        return len", '        lease = palclient.seat("RISK_IND80")\n        return len'
     )
-    program.write_text(kept)
-    with celery(triad, tmp_path) as worker:
-        assert in_use(triad) == 1
+    script.write_text(source)
+    with run_celery(triad, tmp_path) as worker:
+        assert seats_in_use(triad) == 1
         worker.process.send_signal(signal.SIGTERM)
         assert worker.wait_for_exit() == 0, worker.stderr
-        check_ending(triad, "Celery", "a worker is stopped, replaced or killed")
+        assert_released_as_documented(triad, "Celery", "a worker is stopped, replaced or killed")

@@ -1,4 +1,4 @@
-"""The recipe for Slurm, run by Slurm itself on this machine."""
+"""Run the documented Slurm recipe on a real single-node Slurm cluster."""
 
 from __future__ import annotations
 
@@ -11,18 +11,23 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.support.processes.children import wait_until
-from tests.system.clusters.recipes import PAGE, TRIAD, check_ending, in_use
-from tests.system.clusters.slurm import IS_INSTALLED, Slurm
+from tests.system.clusters.recipes import (
+    GUIDE_PATH,
+    THREE_SEAT_TRIAD,
+    assert_released_as_documented,
+    seats_in_use,
+)
+from tests.system.clusters.slurm import IS_INSTALLED, SlurmCluster
 from tools.markdown import blocks
 
 pytestmark = [
     pytest.mark.real,
     pytest.mark.skipif(not IS_INSTALLED, reason="needs slurmctld, slurmd and munged"),
-    TRIAD,
+    THREE_SEAT_TRIAD,
 ]
 
-# The simulation of the recipe. It ends with 0 when there is a file "go", and with 3 after a signal.
-SIMULATE = f"""#!{sys.executable}
+# The recipe's application. It exits with 0 once the file "go" exists, or with 3 after a signal.
+APPLICATION = f"""#!{sys.executable}
 import os, signal, sys
 signals = {{signal.SIGTERM, signal.SIGUSR1}}
 signal.pthread_sigmask(signal.SIG_BLOCK, signals)
@@ -36,38 +41,40 @@ while not os.path.exists("go"):
 
 
 @pytest.fixture(scope="module")
-def slurm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Slurm]:
-    """Start Slurm once."""
-    with Slurm(tmp_path_factory.mktemp("slurm")) as slurm:
+def slurm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SlurmCluster]:
+    """Yield a running Slurm cluster that the module's tests share."""
+    with SlurmCluster(tmp_path_factory.mktemp("slurm")) as slurm:
         yield slurm
 
 
-class Job:
-    """The recipe of the page, submitted in a folder of its own."""
+class SlurmJob:
+    """A submitted job that runs the batch script from the cluster guide."""
 
     def __init__(
         self,
-        slurm: Slurm,
+        slurm: SlurmCluster,
         triad: FakeTriad,
-        folder: Path,
+        directory: Path,
         *arguments: str,
-        is_step: bool = False,
+        use_srun: bool = False,
         **environment: str,
     ) -> None:
-        self._slurm, self._folder = slurm, folder
-        (script,) = (each.text for each in blocks(PAGE) if "#SBATCH" in each.text)
-        if is_step:
+        """Write the documented batch script and a stub application, and submit them with sbatch."""
+        self._slurm = slurm
+        self._directory = directory
+        (script,) = (block.text for block in blocks(GUIDE_PATH) if "#SBATCH" in block.text)
+        if use_srun:
             script = script.replace("exec palclient", "srun palclient")
-        # The shortest ttl, so that the tests need not wait.
-        (folder / "job.sh").write_text(script.replace("--ttl 30", "--ttl 1"))
-        (folder / "simulate").write_text(SIMULATE)
-        (folder / "simulate").chmod(0o700)
+        # Use the shortest TTL, so that seats expire quickly.
+        (directory / "job.sh").write_text(script.replace("--ttl 30", "--ttl 1"))
+        (directory / "simulate").write_text(APPLICATION)
+        (directory / "simulate").chmod(0o700)
         # Options on the command line take precedence over those in the script.
         self.id = slurm.submit(
-            f"--chdir={folder}",
+            f"--chdir={directory}",
             "--output=%a.out",
             *arguments,
-            str(folder / "job.sh"),
+            str(directory / "job.sh"),
             environment={
                 "PALCLIENT_SERVERNAME": triad.servername,
                 "PATH": os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]]),
@@ -75,97 +82,113 @@ class Job:
             },
         )
 
-    def said(self, element: int = 1) -> str:
-        """Return what an element of the array has printed."""
-        path = self._folder / f"{element}.out"
+    def output(self, element: int = 1) -> str:
+        """Return what an element of the job array has printed so far."""
+        path = self._directory / f"{element}.out"
         return path.read_text() if path.exists() else ""
 
     def wait_started(self, element: int = 1) -> None:
-        """Wait until the simulation runs."""
-        wait_until(lambda: "started" in self.said(element), "the simulation runs")
+        """Wait until the job's application is running."""
+        wait_until(lambda: "started" in self.output(element), "the simulation runs")
 
-    def wait_ended(self, state: str, element: int = 1) -> str:
-        """Wait until an element of the array is in this state, and return its exit code."""
-        return self._slurm.wait_ended(f"{self.id}_{element}", state)
+    def wait_for_state(self, state: str, element: int = 1) -> str:
+        """Wait until an array element reaches a state, and return its "exit code:signal"."""
+        return self._slurm.wait_for_state(f"{self.id}_{element}", state)
 
-    def go(self) -> None:
-        """Let the simulations end."""
-        (self._folder / "go").touch()
+    def finish(self) -> None:
+        """Make the job's applications exit successfully, by creating the file they poll for."""
+        (self._directory / "go").touch()
 
 
-def test_each_element_of_an_array_has_a_seat_of_its_own(
-    slurm: Slurm, triad: FakeTriad, tmp_path: Path
+def test_array_elements_queue_for_seats_and_all_complete(
+    slurm: SlurmCluster, triad: FakeTriad, tmp_path: Path
 ) -> None:
-    """Two of five wait in the queue of the license servers."""
-    job = Job(slurm, triad, tmp_path, "--array=1-5")
+    """Five array elements compete for three seats."""
+    job = SlurmJob(slurm, triad, tmp_path, "--array=1-5")
     wait_until(lambda: triad.usage()["features"][0]["queued"] == 2, "two of them wait")
-    assert in_use(triad) == 3
-    job.go()
-    assert [job.wait_ended("COMPLETED", element) for element in range(1, 6)] == ["0:0"] * 5
-    assert in_use(triad) == 0
+    assert seats_in_use(triad) == 3
+    job.finish()
+    assert [job.wait_for_state("COMPLETED", element) for element in range(1, 6)] == ["0:0"] * 5
+    assert seats_in_use(triad) == 0
 
 
-def test_a_cancelled_job(slurm: Slurm, triad: FakeTriad, tmp_path: Path) -> None:
+def test_cancelled_job_releases_seat(slurm: SlurmCluster, triad: FakeTriad, tmp_path: Path) -> None:
     """``scancel`` sends SIGTERM to all processes of the job."""
-    job = Job(slurm, triad, tmp_path, "--array=1")
+    job = SlurmJob(slurm, triad, tmp_path, "--array=1")
     job.wait_started()
     slurm.run("scancel", job.id)
-    job.wait_ended("CANCELLED")
-    assert "got SIGTERM" in job.said()
-    check_ending(triad, "`palclient exec`", "SIGTERM or another signal that can be caught")
+    job.wait_for_state("CANCELLED")
+    assert "got SIGTERM" in job.output()
+    assert_released_as_documented(
+        triad, "`palclient exec`", "SIGTERM or another signal that can be caught"
+    )
 
 
-def test_a_cancelled_job_that_does_not_end(slurm: Slurm, triad: FakeTriad, tmp_path: Path) -> None:
-    """Slurm kills all its processes after ``KillWait``."""
-    job = Job(slurm, triad, tmp_path, "--array=1", IS_STUBBORN="1")
+def test_seat_expires_when_cancelled_job_ignores_sigterm(
+    slurm: SlurmCluster, triad: FakeTriad, tmp_path: Path
+) -> None:
+    """Slurm sends SIGKILL to all of the job's processes after ``KillWait``."""
+    job = SlurmJob(slurm, triad, tmp_path, "--array=1", IS_STUBBORN="1")
     job.wait_started()
     slurm.run("scancel", job.id)
-    job.wait_ended("CANCELLED")
-    check_ending(triad, "`palclient exec`", "SIGKILL, or the machine fails")
+    job.wait_for_state("CANCELLED")
+    assert_released_as_documented(triad, "`palclient exec`", "SIGKILL, or the machine fails")
 
 
-def test_a_job_that_makes_way(slurm: Slurm, triad: FakeTriad, tmp_path: Path) -> None:
-    """It returns its seat, and takes another one when it runs again."""
-    job = Job(slurm, triad, tmp_path, "--array=1", "--requeue")
+def test_preempted_job_releases_seat_and_gets_another_when_requeued(
+    slurm: SlurmCluster, triad: FakeTriad, tmp_path: Path
+) -> None:
+    job = SlurmJob(slurm, triad, tmp_path, "--array=1", "--requeue")
     job.wait_started()
-    urgent = slurm.submit(
+    # A higher-priority job that needs all eight CPUs preempts the first.
+    urgent_job_id = slurm.submit(
         "--partition=urgent", "--ntasks=8", f"--chdir={tmp_path}", "--wrap=exit 5", environment={}
     )
-    assert slurm.wait_ended(urgent, "FAILED") == "5:0"
-    assert slurm.job(job.id)["Restarts"] == "1"
-    check_ending(triad, "`palclient exec`", "SIGTERM or another signal that can be caught")
-    # Slurm would wait for two minutes.
+    assert slurm.wait_for_state(urgent_job_id, "FAILED") == "5:0"
+    assert slurm.job_info(job.id)["Restarts"] == "1"
+    assert_released_as_documented(
+        triad, "`palclient exec`", "SIGTERM or another signal that can be caught"
+    )
+
+    # Skip the two minutes that Slurm waits before restarting a job.
     slurm.run("scontrol", "update", f"JobId={job.id}", "StartTime=now")
-    wait_until(lambda: in_use(triad) == 1, "it has a seat again")
-    job.go()
-    assert job.wait_ended("COMPLETED") == "0:0"
+    wait_until(lambda: seats_in_use(triad) == 1, "it has a seat again")
+    job.finish()
+    assert job.wait_for_state("COMPLETED") == "0:0"
 
 
-def test_a_signal_before_the_time_limit(slurm: Slurm, triad: FakeTriad, tmp_path: Path) -> None:
-    """``scancel --batch`` sends it as ``--signal=B:`` does, without the wait for a time limit."""
-    job = Job(slurm, triad, tmp_path, "--array=1")
+def test_time_limit_warning_signal_reaches_application(
+    slurm: SlurmCluster, triad: FakeTriad, tmp_path: Path
+) -> None:
+    """``scancel --batch`` delivers the signal as ``--signal=B:`` would before a time limit."""
+    job = SlurmJob(slurm, triad, tmp_path, "--array=1")
     job.wait_started()
     slurm.run("scancel", "--batch", "--signal=USR1", job.id)
-    assert job.wait_ended("FAILED") == "3:0"
-    assert "got SIGUSR1" in job.said()
-    assert in_use(triad) == 0
+    # The application exits with 3 after a signal.
+    assert job.wait_for_state("FAILED") == "3:0"
+    assert "got SIGUSR1" in job.output()
+    assert seats_in_use(triad) == 0
 
 
-def test_a_suspended_job(slurm: Slurm, triad: FakeTriad, tmp_path: Path) -> None:
-    """With ``--on-loss stop`` it ends when it resumes."""
-    job = Job(slurm, triad, tmp_path, "--array=1")
+def test_suspended_job_loses_seat_and_fails_on_resume(
+    slurm: SlurmCluster, triad: FakeTriad, tmp_path: Path
+) -> None:
+    """The batch script uses ``--on-loss stop``."""
+    job = SlurmJob(slurm, triad, tmp_path, "--array=1")
     job.wait_started()
     slurm.run("scontrol", "suspend", job.id)
-    check_ending(triad, "`palclient exec`", "the job is suspended (SIGSTOP)")
+    assert_released_as_documented(triad, "`palclient exec`", "the job is suspended (SIGSTOP)")
     slurm.run("scontrol", "resume", job.id)
-    assert job.wait_ended("FAILED") == "1:0"
+    assert job.wait_for_state("FAILED") == "1:0"
 
 
-def test_the_steps_of_a_job(slurm: Slurm, triad: FakeTriad, tmp_path: Path) -> None:
-    """``srun`` gives each task of a step a seat, and returns the highest exit code."""
-    job = Job(slurm, triad, tmp_path, "--array=1", "--ntasks=2", is_step=True)
-    wait_until(lambda: job.said().count("started") == 2, "both tasks run")
-    assert in_use(triad) == 2
+def test_each_srun_task_holds_separate_seat(
+    slurm: SlurmCluster, triad: FakeTriad, tmp_path: Path
+) -> None:
+    job = SlurmJob(slurm, triad, tmp_path, "--array=1", "--ntasks=2", use_srun=True)
+    wait_until(lambda: job.output().count("started") == 2, "both tasks run")
+    assert seats_in_use(triad) == 2
     slurm.run("scancel", "--signal=USR1", job.id)
-    assert job.wait_ended("FAILED") == "3:0"
-    assert in_use(triad) == 0
+    # Each task exits with 3 after a signal, and srun reports the highest exit code.
+    assert job.wait_for_state("FAILED") == "3:0"
+    assert seats_in_use(triad) == 0

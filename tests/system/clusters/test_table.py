@@ -1,14 +1,18 @@
-"""Each line of the table in docs/howto/clusters.md is measured by a test."""
+"""Check that the seat release table in docs/howto/clusters.md is backed by tests."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from tests.system.clusters.recipes import table
+from tests.system.clusters.recipes import documented_releases
 
 
-def test_each_line_of_the_table_has_a_test() -> None:
-    """The tests name the first two columns; they run by ``make test-clusters``."""
-    tests = "\n".join(path.read_text("utf-8") for path in Path(__file__).parent.glob("test_*.py"))
-    assert len(table()) > 10
-    assert [row for row in table() if f'"{row[0]}", "{row[1]}"' not in tests] == []
+def test_every_documented_release_event_has_test() -> None:
+    """A test must quote the framework and event of each row in the cluster guide's table."""
+    test_sources = "\n".join(
+        path.read_text("utf-8") for path in Path(__file__).parent.glob("test_*.py")
+    )
+    assert len(documented_releases()) > 10
+    assert [
+        row for row in documented_releases() if f'"{row[0]}", "{row[1]}"' not in test_sources
+    ] == []
