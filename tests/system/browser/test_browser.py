@@ -1,4 +1,4 @@
-"""Use the page of a fake triad in Chromium, as a person would.
+"""Test the fake triad's dashboard in Chromium.
 
 ``PALCLIENT_REWRITE=1 make test-browser`` updates the images of docs/howto/fake-triad-dashboard.md.
 """
@@ -23,14 +23,14 @@ playwright = pytest.importorskip(
     "playwright.sync_api", reason="needs Playwright: make test-browser"
 )
 
-PICTURES = ROOT / "docs" / "howto"
+SCREENSHOT_DIR = ROOT / "docs" / "howto"
 FEATURES = {"RISK_IND80": 5, "FLOW_3D": 120}
-HOSTILE = Holder(user="<img src=x onerror=alert(1)>", host="<script>alert(1)</script>")
+XSS_HOLDER = Holder(user="<img src=x onerror=alert(1)>", host="<script>alert(1)</script>")
 
 
 @pytest.fixture
 def triad() -> Iterator[FakeTriad]:
-    """Return a triad whose failover can be watched."""
+    """Yield a serving triad whose leases easily outlast a failover."""
     with FakeTriad(features=FEATURES, ttl_s=30.0) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
@@ -38,117 +38,117 @@ def triad() -> Iterator[FakeTriad]:
 
 @pytest.fixture
 def page(browser: Any, triad: FakeTriad) -> Iterator[Any]:
-    """Open the page. In the end it must have reported no error."""
+    """Open the dashboard. On teardown, fail on any console message, script error or alert."""
     with Control(triad) as control:
         page = browser.new_page(viewport={"width": 1280, "height": 800})
         page.set_default_timeout(10000)
-        complaints: list[str] = []
-        page.on("console", lambda message: complaints.append(message.text))
-        refused = "Failed to load resource"  # which the page explains itself
-        page.on("pageerror", lambda error: complaints.append(str(error)))
-        page.on("dialog", lambda dialog: complaints.append(dialog.message))
+        errors: list[str] = []
+        page.on("console", lambda message: errors.append(message.text))
+        network_error = "Failed to load resource"  # the dashboard reports these itself
+        page.on("pageerror", lambda error: errors.append(str(error)))
+        page.on("dialog", lambda dialog: errors.append(dialog.message))
         page.goto(control.page)
-        status(page, "The primary is master in term 1.")
+        wait_for_status(page, "The primary is master in term 1.")
         yield page
         page.close()
-    assert [text for text in complaints if not text.startswith(refused)] == []
+    assert [text for text in errors if not text.startswith(network_error)] == []
 
 
-def status(page: Any, text: str) -> None:
-    """Wait until the page says this about the triad, also to a screen reader."""
+def wait_for_status(page: Any, text: str) -> None:
+    """Wait until the dashboard's ARIA status region contains the text."""
     page.get_by_role("status").get_by_text(text).wait_for()
 
 
-def card(page: Any, role: str) -> Any:
-    """Return the part of the page about one node."""
+def node_card(page: Any, role: str) -> Any:
+    """Return the locator of a node's card on the dashboard."""
     return page.get_by_role("article", name=role)
 
 
-def test_the_master_is_killed_by_the_button_and_the_seat_is_kept(
-    page: Any, triad: FakeTriad
-) -> None:
+def test_kill_button_triggers_failover_and_lease_survives(page: Any, triad: FakeTriad) -> None:
+    """The holder's name contains HTML, which the dashboard must show as text."""
     events: list[object] = []
     with (
-        Client(triad.servername, holder=HOSTILE, on_event=events.append) as client,
+        Client(triad.servername, holder=XSS_HOLDER, on_event=events.append) as client,
         client.checkout("RISK_IND80") as lease,
     ):
-        holder = page.get_by_role("row").filter(has_text=HOSTILE.user)
-        holder.filter(has_text=HOSTILE.host).wait_for()
-        card(page, "primary").get_by_role("button", name="Kill").click()
-        status(page, "The secondary is master in term 2.")
-        card(page, "primary").get_by_text("down", exact=True).wait_for()
+        holder_row = page.get_by_role("row").filter(has_text=XSS_HOLDER.user)
+        holder_row.filter(has_text=XSS_HOLDER.host).wait_for()
+
+        node_card(page, "primary").get_by_role("button", name="Kill").click()
+        wait_for_status(page, "The secondary is master in term 2.")
+        node_card(page, "primary").get_by_text("down", exact=True).wait_for()
         page.get_by_role("listitem").filter(has_text="killed").wait_for()
         page.get_by_text("1 of 5").wait_for()
-        assert holder.count() == 1
+        assert holder_row.count() == 1
+
+        # Filter the event log: the seat was checked out only once.
         page.get_by_label("Show").select_option("seats")
         page.get_by_role("listitem").filter(has_text="killed").wait_for(state="hidden")
         assert page.get_by_role("listitem").filter(has_text="OUT: RISK_IND80").count() == 1
         assert lease.valid
         assert not [event for event in events if isinstance(event, Lost | Reacquired)]
-        card(page, "primary").get_by_role("button", name="Start").click()
-        status(page, "The primary is master in term 3.")
+
+        node_card(page, "primary").get_by_role("button", name="Start").click()
+        wait_for_status(page, "The primary is master in term 3.")
     page.get_by_text("0 of 5").wait_for()
-    holder.wait_for(state="detached")
+    holder_row.wait_for(state="detached")
 
 
-def test_everything_works_with_the_keyboard(page: Any, triad: FakeTriad) -> None:
-    """A fault is chosen, played and healed. The focus is never lost."""
+def test_fault_can_be_injected_and_healed_by_keyboard(page: Any, triad: FakeTriad) -> None:
 
-    def press(name: str, key: str = "Enter") -> None:
+    def tab_to_and_press(name: str, key: str = "Enter") -> None:
         for _ in range(200):
             page.keyboard.press("Tab")
-            focus = page.evaluate(
+            focused_label = page.evaluate(
                 "(document.activeElement.ariaLabel ?? document.activeElement.textContent).trim()"
             )
-            if focus == name:
+            if focused_label == name:
                 page.keyboard.press(key)
                 return
         raise AssertionError(f"Tab does not reach {name!r}")
 
-    press("Faults on all nodes…")
-    press("latency")
-    # A needed setting is missing, so the form stays and its field has the focus.
+    tab_to_and_press("Faults on all nodes…")
+    tab_to_and_press("latency")
+    # A required value is missing, so the form stays open and focuses that field.
     page.keyboard.type("0.01")
     page.keyboard.press("Enter")
-    heal = page.get_by_role("button", name="Heal latency latency_s=0.01")
-    playwright.expect(heal).to_have_count(3)
+    heal_buttons = page.get_by_role("button", name="Heal latency latency_s=0.01")
+    playwright.expect(heal_buttons).to_have_count(3)
     assert [fault.name for node in triad.nodes for fault in node.faults] == ["latency"] * 3
-    press("Heal latency latency_s=0.01", " ")
-    playwright.expect(heal).to_have_count(2)
+    tab_to_and_press("Heal latency latency_s=0.01", " ")
+    playwright.expect(heal_buttons).to_have_count(2)
+    # The pressed button is gone, so the focus must have moved to another.
     assert page.evaluate("document.activeElement.tagName") == "BUTTON"
-    press("Heal all")
-    playwright.expect(heal).to_have_count(0)
+    tab_to_and_press("Heal all")
+    playwright.expect(heal_buttons).to_have_count(0)
 
 
-def test_every_fault_has_a_button(page: Any) -> None:
-    """Made from the catalog."""
-    card(page, "tertiary").get_by_role("button", name="Faults…").click()
+def test_every_fault_in_catalog_has_button(page: Any) -> None:
+    node_card(page, "tertiary").get_by_role("button", name="Faults…").click()
     dialog = page.get_by_role("dialog", name="Faults on the tertiary")
     names = {name for name in FAULTS if dialog.get_by_role("button", name=name, exact=True).count()}
     assert {FAULTS[name] for name in names} == set(FAULTS.values())
     dialog.get_by_role("button", name="disk_full").click()
-    card(page, "tertiary").get_by_role("button", name="Heal disk_full").click()
-    playwright.expect(card(page, "tertiary").get_by_role("listitem")).to_have_count(0)
+    node_card(page, "tertiary").get_by_role("button", name="Heal disk_full").click()
+    playwright.expect(node_card(page, "tertiary").get_by_role("listitem")).to_have_count(0)
 
 
-def test_links_pools_and_refusals(page: Any) -> None:
-    """A link is cut and restored, a pool filled and freed, and a refused command explained."""
+def test_link_can_be_cut_and_restored(page: Any) -> None:
     page.get_by_role("button", name="Cut the link between primary and tertiary").click()
     page.get_by_role("button", name="Restore the link between primary and tertiary").click()
     page.get_by_role("button", name="Cut the link between primary and tertiary").wait_for()
-    fill = page.get_by_role("row", name="FLOW_3D").get_by_role("button", name="fill")
-    fill.click()
+    fill_button = page.get_by_role("row", name="FLOW_3D").get_by_role("button", name="fill")
+    fill_button.click()
     page.get_by_text("120 of 120").wait_for()
-    fill.and_(page.locator("[aria-pressed=true]")).click()
+    fill_button.and_(page.locator("[aria-pressed=true]")).click()
     page.get_by_text("0 of 120").wait_for()
-    card(page, "primary").get_by_role("button", name="Faults…").click()
+    node_card(page, "primary").get_by_role("button", name="Faults…").click()
     page.get_by_label("rate", exact=True).fill("-1")
     page.get_by_role("button", name="clock_rate").click()
     page.get_by_role("alert").get_by_text("rate must be a number from 0 to").wait_for()
 
 
-def test_holders_are_shown_page_by_page(page: Any, triad: FakeTriad) -> None:
-    """The document stays small, however many there are."""
+def test_holders_are_paginated(page: Any, triad: FakeTriad) -> None:
     with Client(triad.servername) as client:
         leases = [client.checkout("FLOW_3D") for _ in range(101)]
         page.get_by_role("button", name="FLOW_3D").click()
@@ -163,23 +163,23 @@ def test_holders_are_shown_page_by_page(page: Any, triad: FakeTriad) -> None:
         assert all(lease.valid for lease in leases)
 
 
-def test_a_page_connects_again(browser: Any, triad: FakeTriad) -> None:
-    """After the control port was away, for example when a laptop slept."""
+def test_dashboard_reconnects_after_control_port_outage(browser: Any, triad: FakeTriad) -> None:
+    """The connection can drop, for example, while a laptop sleeps."""
     with Control(triad) as control:
         port = control.port
         page = browser.new_page()
         page.goto(control.page)
-        status(page, "The primary is master")
-    status(page, "No connection to the triad. Trying again.")
+        wait_for_status(page, "The primary is master")
+    wait_for_status(page, "No connection to the triad. Trying again.")
     with Control(triad, port=port):
-        status(page, "The primary is master")
+        wait_for_status(page, "The primary is master")
         page.close()
 
 
 @pytest.mark.skipif("PALCLIENT_REWRITE" not in os.environ, reason="PALCLIENT_REWRITE is not set")
-def test_pictures_for_the_documentation(browser: Any) -> None:
-    """After a failover: a seat of each of four people, two faults."""
-    people = {"ann": "pc7", "bob": "pc12", "chen": "ws-3", "dora": "pc9"}
+def test_regenerate_dashboard_screenshots(browser: Any) -> None:
+    """Rewrite the docs' screenshots, which show four holders, a dead primary and a slow master."""
+    hosts_by_user = {"ann": "pc7", "bob": "pc12", "chen": "ws-3", "dora": "pc9"}
     with ExitStack() as stack:
         triad = stack.enter_context(
             FakeTriad(features=FEATURES, ttl_s=30.0, ports=(27000, 27001, 27002))
@@ -187,7 +187,7 @@ def test_pictures_for_the_documentation(browser: Any) -> None:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         control = stack.enter_context(Control(triad))
         leases: list[Lease] = []
-        for user, host in people.items():
+        for user, host in hosts_by_user.items():
             holder = Holder(user=user, host=host, app="risk", pid=4711)
             client = stack.enter_context(Client(triad.servername, holder=holder))
             leases.append(client.checkout("RISK_IND80"))
@@ -203,6 +203,6 @@ def test_pictures_for_the_documentation(browser: Any) -> None:
             page.goto(control.page)
             page.get_by_role("cell", name="dora").wait_for()
             page.get_by_role("button", name="Heal latency latency_s=0.02", exact=True).wait_for()
-            page.screenshot(path=PICTURES / f"page-{scheme}.png")
+            page.screenshot(path=SCREENSHOT_DIR / f"page-{scheme}.png")
             page.close()
         wait_until(lambda: all(lease.valid for lease in leases), "the seats are held")

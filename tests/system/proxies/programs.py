@@ -12,70 +12,78 @@ import pytest
 
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 
-PASSWORD = "open-sesame"  # noqa: S105 - of these tests
+PASSWORD = "open-sesame"  # noqa: S105 - a test credential
 
 
-def find(name):
-    """Return the path of a program, or skip the test."""
-    found = shutil.which(name) or shutil.which(name, path="/usr/sbin")
-    if found is None:
-        missing = pytest.fail if os.environ.get("REQUIRE_PROXIES") else pytest.skip
-        missing(f"{name} is not installed: make test-proxies")
-    return found
+def find_executable(name):
+    """Return an executable's path. If it is missing, skip, or fail if REQUIRE_PROXIES is set."""
+    path = shutil.which(name) or shutil.which(name, path="/usr/sbin")
+    if path is None:
+        fail_or_skip = pytest.fail if os.environ.get("REQUIRE_PROXIES") else pytest.skip
+        fail_or_skip(f"{name} is not installed: make test-proxies")
+    return path
 
 
 @contextmanager
-def running(name, options, configuration):
-    """Run a program whose configuration has ``$PORT`` and ``$DIR``; yield its port and its log."""
-    program = find(name)
-    with tempfile.TemporaryDirectory() as folder, socket.socket() as holder:
-        # Bound, but not listening: the program may share the port, and nobody else is given it.
-        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        holder.bind(("127.0.0.1", 0))
-        port = holder.getsockname()[1]
-        file, log = Path(folder, "configuration"), Path(folder, "log")
-        file.write_text(configuration.replace("$PORT", str(port)).replace("$DIR", folder))
-        with log.open("wb") as output:
-            process = subprocess.Popen([program, *options, file], stdout=output, stderr=output)
+def run_proxy(name, options, configuration):
+    """Run a proxy, and yield its port and log file once it is listening.
 
-        def listens():
+    ``$PORT`` and ``$DIR`` in the configuration become a free port and a temporary directory.
+    """
+    executable = find_executable(name)
+    with tempfile.TemporaryDirectory() as directory, socket.socket() as port_reservation:
+        # Binding without listening reserves the port, while still letting the proxy bind it.
+        port_reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        port_reservation.bind(("127.0.0.1", 0))
+        port = port_reservation.getsockname()[1]
+        config_file = Path(directory, "configuration")
+        log = Path(directory, "log")
+        config_file.write_text(configuration.replace("$PORT", str(port)).replace("$DIR", directory))
+        with log.open("wb") as output:
+            process = subprocess.Popen(
+                [executable, *options, config_file], stdout=output, stderr=output
+            )
+
+        def is_listening():
             assert process.poll() is None, log.read_text()
             with socket.socket() as probe:
                 return probe.connect_ex(("127.0.0.1", port)) == 0
 
         try:
-            wait_until(listens, f"{name} listens")
+            wait_until(is_listening, f"{name} listens")
             yield port, log
         finally:
             process.kill()
             process.wait(WAIT_TIMEOUT_S)
 
 
-def tinyproxy(more=""):
-    """Run a forward proxy that admits ann."""
-    lines = f"Listen 127.0.0.1\nPort $PORT\nMaxClients 100\nBasicAuth ann {PASSWORD}\n{more}\n"
-    return running("tinyproxy", ["-d", "-c"], lines)
+def tinyproxy(extra_config=""):
+    """Run a forward proxy that requires basic authentication. Yields its port and log file."""
+    configuration = (
+        f"Listen 127.0.0.1\nPort $PORT\nMaxClients 100\nBasicAuth ann {PASSWORD}\n{extra_config}\n"
+    )
+    return run_proxy("tinyproxy", ["-d", "-c"], configuration)
 
 
 def nginx(server, http=""):
-    """Run one virtual server with these directives."""
+    """Run nginx with these ``server`` and ``http`` directives. Yields its port and log file."""
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-    folders = " ".join(f"{kind}_temp_path $DIR;" for kind in kinds)
+    temp_paths = " ".join(f"{kind}_temp_path $DIR;" for kind in kinds)
     configuration = f"""
         daemon off; master_process off; pid $DIR/pid; events {{}}
         http {{
-            {folders} access_log $DIR/log; {http}
+            {temp_paths} access_log $DIR/log; {http}
             server {{ listen 127.0.0.1:$PORT; {server} }}
         }}"""
-    return running("nginx", ["-e", "stderr", "-c"], configuration)
+    return run_proxy("nginx", ["-e", "stderr", "-c"], configuration)
 
 
-def haproxy(ports, mode="http", more="", bind=""):
-    """Run a load balancer that takes turns."""
+def haproxy(ports, mode="http", extra_config="", bind=""):
+    """Run a round-robin load balancer for these local ports. Yields its port and log file."""
     servers = "".join(f" server s{port} 127.0.0.1:{port}\n" for port in ports)
     configuration = (
         f"global\n maxconn 200\nlisten licenses\n bind 127.0.0.1:$PORT {bind}\n mode {mode}\n"
         " balance roundrobin\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n"
-        f"{more}\n{servers}"
+        f"{extra_config}\n{servers}"
     )
-    return running("haproxy", ["-db", "-f"], configuration)
+    return run_proxy("haproxy", ["-db", "-f"], configuration)
