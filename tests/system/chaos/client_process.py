@@ -34,7 +34,7 @@ class ClientProcess:
     history_path: Path
     process: subprocess.Popen[bytes]
     frozen: list[tuple[float, float]] = field(default_factory=list)  # intervals on the shared clock
-    ended_at: float | None = None  # when it was killed or sent ``exit``
+    terminated_at: float | None = None  # when it was killed or sent ``exit``
     _frozen_at: float | None = None
     _history_offset: int = 0
 
@@ -68,13 +68,13 @@ class ClientProcess:
 
     def kill(self) -> None:
         """Send SIGKILL, so that the client cannot check in its leases."""
-        self.ended_at = monotonic()
+        self.terminated_at = monotonic()
         self.process.kill()
         self.process.wait(EXIT_TIMEOUT_S)
 
     def exit(self) -> None:
         """Make the client exit normally, without explicitly checking in its leases."""
-        self.ended_at = monotonic()
+        self.terminated_at = monotonic()
         self.send_command("exit")
         self.process.wait(EXIT_TIMEOUT_S)
 

@@ -196,20 +196,20 @@ class ChaosController(Generic[T]):
         initial_counts = {
             client.name: client.count_checkins()
             for client in self._clients
-            if client.ended_at is None
+            if client.terminated_at is None
         }
         episode.wait_until(
             lambda: all(
                 client.count_checkins() > initial_counts[client.name]
                 for client in self._clients
-                if client.ended_at is None
+                if client.terminated_at is None
             ),
             "every client works",
         )
 
     def _drain_seats(self) -> int:
         """Pause the clients, wait for all leases to expire, and return how many remain."""
-        running_clients = [client for client in self._clients if client.ended_at is None]
+        running_clients = [client for client in self._clients if client.terminated_at is None]
         for client in running_clients:
             client.send_command("rest")
         for client in running_clients:
@@ -239,7 +239,9 @@ class ChaosController(Generic[T]):
                 for entry in entries
                 if entry["what"] == "child ended" and entry["status"]
             ]
-            client_checkouts = parse_checkouts(client.name, entries, client.frozen, client.ended_at)
+            client_checkouts = parse_checkouts(
+                client.name, entries, client.frozen, client.terminated_at
+            )
             checkouts += client_checkouts
             if elected_at is not None:
                 _record_client_delay(
@@ -274,11 +276,15 @@ class ChaosController(Generic[T]):
         """Sample the resource usage of the idle processes, and replace clients that have exited."""
         self.resource_monitor.sample({node.role: node.pid for node in self._triad.nodes})
         self.resource_monitor.sample(
-            {client.name: client.process.pid for client in self._clients if client.ended_at is None}
+            {
+                client.name: client.process.pid
+                for client in self._clients
+                if client.terminated_at is None
+            }
         )
         for index, client in enumerate(self._clients):
             client.frozen.clear()
-            if client.ended_at is not None:
+            if client.terminated_at is not None:
                 client.close()
                 self._clients[index] = self._start_client(client.kind)
                 self._monitor_client(self._clients[index])

@@ -23,7 +23,7 @@ class CheckoutRecord:
     feature: str
     requested_at: float
     max_wait_s: float  # the checkout's timeout plus its queue wait
-    ended_at: float  # when the process exited or was killed
+    terminated_at: float  # when the process exited or was killed
     frozen: tuple[Interval, ...]
     granted_at: float = NEVER
     lease: str = ""
@@ -48,7 +48,7 @@ class CheckoutRecord:
     def was_interrupted(self) -> bool:
         """Return whether the client was frozen or terminated during this checkout or its lease."""
         end = min(self.checked_in_at, self.lost_at, self.failed_at)
-        return self.ended_at < end or any(
+        return self.terminated_at < end or any(
             start <= end and stop >= self.requested_at for start, stop in self.frozen
         )
 
@@ -78,7 +78,7 @@ def parse_checkouts(
     """
     entries = list(history)
     exited_at = min((entry["at"] for entry in entries if entry["what"] == "exiting"), default=NEVER)
-    ended_at = min(exited_at, NEVER if killed_at is None else killed_at)
+    terminated_at = min(exited_at, NEVER if killed_at is None else killed_at)
     checkouts: dict[int, CheckoutRecord] = {}
     for entry in entries:
         # An "asked" entry starts a checkout, and "op" links later entries to it.
@@ -89,7 +89,7 @@ def parse_checkouts(
                 feature=entry["feature"],
                 requested_at=entry["at"],
                 max_wait_s=max_wait_s,
-                ended_at=ended_at,
+                terminated_at=terminated_at,
                 frozen=tuple(frozen),
             )
             checkouts[entry["op"]] = checkout
@@ -144,7 +144,7 @@ def to_operations(checkout: CheckoutRecord, fallback_id: str) -> list[Operation]
         ]
     lease = checkout.lease or fallback_id
     abandoned_at = min(
-        checkout.checkin_started_at, checkout.lost_at, checkout.failed_at, checkout.ended_at
+        checkout.checkin_started_at, checkout.lost_at, checkout.failed_at, checkout.terminated_at
     )
     grant = Operation(
         kind=OperationKind.GRANT,

@@ -1,4 +1,4 @@
-"""A restart never helps: histories with processes of ``palserver``, sockets and TLS."""
+"""Check with real servers, sockets and TLS that an application never needs a restart."""
 
 import pytest
 
@@ -14,21 +14,28 @@ pytestmark = [
 ]
 
 
-def test_a_stranger_then_tls_with_a_key_and_a_proxy_and_then_a_new_authority():
-    """Each of these is a connection or a handshake that the program could keep for too long."""
+def test_application_recovers_from_dns_tls_and_proxy_changes():
+    """Each change invalidates a connection or TLS session that the client might keep using.
+
+    After each group of changes, the running application must work as well as a fresh one.
+    """
     steps = [
+        # Hold a seat on server 0 with a sync client, and another with an async client.
         ("redirect", "site", 0),
         ("hold", "sync keys", "F"),
         ("hold", "async named", "M"),
+        # The server restarts while its name resolves to a web server. Then DNS is fixed.
         ("point", 0, "web"),
         ("start", 0),
         ("wait", 50),
         ("point", 0, 0),
         ("compare", 0),
+        # The site adopts TLS, an access key and a proxy, and updates the clients' settings.
         ("certify", 0, "a", True),
         ("demand_key", 0, 1, True),
         ("route", 0, True),
         ("compare", 1),
+        # The server's certificate is replaced with one from another CA.
         ("certify", 0, "b", True),
         ("compare", 2),
     ]
@@ -37,5 +44,6 @@ def test_a_stranger_then_tls_with_a_key_and_a_proxy_and_then_a_new_authority():
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_running_program_can_do_what_a_new_one_can(seed):
+def test_application_needs_no_restart_after_random_changes(seed):
+    """After random server and network changes, it must work as well as a fresh process."""
     check_seed(seed, RealWorld, shrinks=False)

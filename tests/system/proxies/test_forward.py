@@ -18,7 +18,7 @@ from tests.support.processes.children import (
     wait_until,
 )
 from tests.support.stubs import faulty_servers
-from tests.system.proxies.programs import PASSWORD, haproxy, tinyproxy
+from tests.system.proxies.proxy_servers import PASSWORD, haproxy, tinyproxy
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]
 

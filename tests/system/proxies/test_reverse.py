@@ -12,7 +12,7 @@ from fakeserver import FakeTriad
 from palclient import Client, NoServerReachable, Verdict, doctor
 from tests.support.processes.children import FAST_HEARTBEAT_S, WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import ProtocolClient, ServerProcess
-from tests.system.proxies.programs import haproxy, nginx
+from tests.system.proxies.proxy_servers import haproxy, nginx
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]
 
