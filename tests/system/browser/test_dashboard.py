@@ -137,11 +137,17 @@ def test_link_can_be_cut_and_restored(page: Any) -> None:
     page.get_by_role("button", name="Cut the link between primary and tertiary").click()
     page.get_by_role("button", name="Restore the link between primary and tertiary").click()
     page.get_by_role("button", name="Cut the link between primary and tertiary").wait_for()
+
+
+def test_fill_button_fills_and_frees_pool(page: Any) -> None:
     fill_button = page.get_by_role("row", name="FLOW_3D").get_by_role("button", name="fill")
     fill_button.click()
     page.get_by_text("120 of 120").wait_for()
     fill_button.and_(page.locator("[aria-pressed=true]")).click()
     page.get_by_text("0 of 120").wait_for()
+
+
+def test_invalid_fault_setting_shows_alert(page: Any) -> None:
     node_card(page, "primary").get_by_role("button", name="Faults…").click()
     page.get_by_label("rate", exact=True).fill("-1")
     page.get_by_role("button", name="clock_rate").click()

@@ -56,7 +56,7 @@ class ClientProcess:
             raise StuckError(f"{self.name} is not idle in time")
         if os.read(self.process.stdout.fileno(), 100) != b"resting\n":
             raise StuckError(
-                f"{self.name} ended by itself:"
+                f"{self.name} exited unexpectedly:"
                 f" {self.history_path.with_suffix('.err').read_text(encoding='utf-8')[-2000:]}"
             )
 

@@ -204,7 +204,7 @@ class ChaosController(Generic[T]):
                 for client in self._clients
                 if client.terminated_at is None
             ),
-            "every client works",
+            "every client checks in a seat",
         )
 
     def _drain_seats(self) -> int:

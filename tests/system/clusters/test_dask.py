@@ -109,18 +109,18 @@ def test_worker_without_seat_runs_no_tasks(triad: FakeTriad) -> None:
     from palclient.integrations.dask import SeatPlugin
 
     warnings: list[str] = []
-    with dask_cluster(2) as client:
+    with dask_cluster(workers=2) as client:
         client.subscribe_topic("warn", lambda event: warnings.append(event[1]))
         client.register_plugin(SeatPlugin(FEATURE, servers=triad.servername, ttl=1))
         (holder_pid,) = holder_pids(triad)
         assert set(client.gather(client.map(get_worker_pid, range(50)))) == {holder_pid}
-        wait_until(lambda: bool(warnings), "the client is told that one worker waits")
+        wait_until(lambda: bool(warnings), "the client is warned about the queued worker")
         assert "number 1 of 1 in the queue" in warnings[0]
 
         tasks = client.map(get_worker_pid, range(50, 200))
         os.kill(holder_pid, signal.SIGKILL)
         wait_until(
-            lambda: holder_pids(triad) not in ({holder_pid}, set()), "the other worker has it"
+            lambda: holder_pids(triad) not in ({holder_pid}, set()), "the other worker has the seat"
         )
         assert triad.journal.named("expired")
         wait_until(lambda: triad.usage()["features"][0]["queued"] == 1, "a new worker waits")
@@ -139,7 +139,10 @@ def test_worker_without_seat_hands_back_resource_constrained_tasks(triad: FakeTr
     def has_constrained_task(dask_worker: Any) -> bool:
         return bool(dask_worker.state.constrained)
 
-    with Client(triad.servername) as other_client, dask_cluster(1, resources={"GPU": 1}) as client:
+    with (
+        Client(triad.servername) as other_client,
+        dask_cluster(workers=1, resources={"GPU": 1}) as client,
+    ):
         finish = Event()
         # This task occupies the only GPU, so the next one waits on the worker.
         _running = client.submit(finish.wait, 60, resources={"GPU": 1}, priority=1)
@@ -151,7 +154,8 @@ def test_worker_without_seat_hands_back_resource_constrained_tasks(triad: FakeTr
         with other_client.checkout(FEATURE):
             client.register_plugin(SeatPlugin(FEATURE, servers=triad.servername))
             wait_until(
-                lambda: not any(client.run(has_constrained_task).values()), "it has passed it on"
+                lambda: not any(client.run(has_constrained_task).values()),
+                "the task is handed back",
             )
         finish.set()
         assert {task.result()} == holder_pids(triad)
@@ -162,12 +166,13 @@ def test_restarted_and_closed_workers_release_seats(triad: FakeTriad) -> None:
     """An adaptive cluster closes its workers with ``scale``."""
     from palclient.integrations.dask import SeatPlugin
 
-    with dask_cluster(2) as client:
+    with dask_cluster(workers=2) as client:
         client.register_plugin(SeatPlugin(FEATURE, servers=triad.servername, ttl=1))
         old_pids = holder_pids(triad)
         client.restart()
         wait_until(
-            lambda: seats_in_use(triad) == 2 and not holder_pids(triad) & old_pids, "both are new"
+            lambda: seats_in_use(triad) == 2 and not holder_pids(triad) & old_pids,
+            "both new workers have seats",
         )
         client.cluster.scale(0)
         assert_released_as_documented(triad, "Dask", "a worker is closed or restarted")
@@ -177,11 +182,13 @@ def test_seat_of_killed_worker_expires(triad: FakeTriad) -> None:
     """The replacement worker takes a new seat, which unregistering the plugin releases."""
     from palclient.integrations.dask import SeatPlugin
 
-    with dask_cluster(1) as client:
+    with dask_cluster(workers=1) as client:
         client.register_plugin(SeatPlugin(FEATURE, servers=triad.servername, ttl=1))
         (worker_pid,) = holder_pids(triad)
         os.kill(worker_pid, signal.SIGKILL)
-        wait_until(lambda: not holder_pids(triad) <= {worker_pid}, "its successor has one")
+        wait_until(
+            lambda: not holder_pids(triad) <= {worker_pid}, "the replacement worker has a seat"
+        )
         client.unregister_worker_plugin(f"palclient-{FEATURE}")
         assert_released_as_documented(triad, "Dask", "a worker is killed")
 
@@ -203,7 +210,7 @@ def test_workers_and_budgets_follow_redirect(
 
     settings = {"ini": triad_ini, "ttl": 8}
     marker_file = tmp_path / "running"
-    with FakeTriad(features={FEATURE: 3}) as new_triad, dask_cluster(1) as client:
+    with FakeTriad(features={FEATURE: 3}) as new_triad, dask_cluster(workers=1) as client:
         new_triad.wait_until_serving()
         client.register_plugin(SeatPlugin(FEATURE, **settings))
         with SeatBudget(FEATURE, 2, **settings) as budget:
@@ -229,18 +236,18 @@ def test_worker_pauses_during_outage_and_reclaims_exactly_one_seat(
     def get_status(dask_worker: Any) -> str:
         return dask_worker.status.name
 
-    with dask_cluster(1) as client:
+    with dask_cluster(workers=1) as client:
         client.register_plugin(SeatPlugin(FEATURE, ini=triad_ini, ttl=2))
         for node in triad.nodes:
             node.kill()
-        wait_until(lambda: [*client.run(get_status).values()] == ["paused"], "the loss")
+        wait_until(lambda: [*client.run(get_status).values()] == ["paused"], "the worker is paused")
         task = client.submit(get_worker_pid, 1)
         for node in triad.nodes:
             node.restart()
         worker_pid = task.result()
         wait_until(
             lambda: (holder_pids(triad), seats_in_use(triad)) == ({worker_pid}, 1),
-            "it has one seat",
+            "the worker has one seat",
         )
 
 
@@ -249,7 +256,7 @@ def test_register_plugin_raises_checkout_errors(triad: FakeTriad) -> None:
     """The worker runs tasks again once a plugin with valid settings replaces the failed ones."""
     from palclient.integrations.dask import SeatPlugin
 
-    with dask_cluster(1) as client:
+    with dask_cluster(workers=1) as client:
         with pytest.raises(CheckoutDenied, match="no license for the feature 'RUSK'"):
             client.register_plugin(SeatPlugin("RUSK", servers=triad.servername))
         with pytest.raises(NoServerReachable):
@@ -343,7 +350,7 @@ def test_thousand_tasks_share_twenty_seats(
         return time.monotonic() - started_at
 
     sampler = threading.Thread(target=sample_seats_in_use)
-    with dask_cluster(2, threads=10) as client:
+    with dask_cluster(workers=2, threads=10) as client:
         # Warm up all worker threads.
         client.gather(client.map(time.sleep, [0.1] * 20, pure=False))
         sampler.start()
@@ -374,7 +381,7 @@ def test_budget_lends_only_seats_it_holds(triad: FakeTriad) -> None:
     """The pool has three seats. The budget starts with the free one, and gets the others later."""
     from palclient.integrations.dask import SeatBudget
 
-    with Client(triad.servername) as other_client, dask_cluster(1, threads=3) as client:
+    with Client(triad.servername) as other_client, dask_cluster(workers=1, threads=3) as client:
         other_lease = other_client.checkout(FEATURE, count=2)
         with SeatBudget(FEATURE, 3, servers=triad.servername) as budget:
             assert budget.lendable == 1
@@ -406,7 +413,7 @@ def test_budget_stops_lending_lost_seat_despite_connection_error(
 
     monkeypatch.setattr(dask_budget, "RETRY_INTERVAL_S", 0.05)
     monkeypatch.setattr(held_seats, "RETRY_INTERVAL_S", 0.05)
-    with dask_cluster(1), dask.SeatBudget(FEATURE, 3, servers=triad.servername) as budget:
+    with dask_cluster(workers=1), dask.SeatBudget(FEATURE, 3, servers=triad.servername) as budget:
         assert budget.lendable == 3
         monkeypatch.setattr(Semaphore, "acquire", acquire_failing_once)
         # Simulate the loss of one seat.
@@ -423,7 +430,7 @@ def test_budget_reuses_seat_of_killed_worker(triad: FakeTriad, tmp_path: Path) -
         "stays with the job"
     )
     with (
-        dask_cluster(1, lease_timeout_s=DASK_LEASE_TIMEOUT_S) as client,
+        dask_cluster(workers=1, lease_timeout_s=DASK_LEASE_TIMEOUT_S) as client,
         SeatBudget(FEATURE, 1, servers=triad.servername) as budget,
     ):
         # Wait for start-up, since the nanny does not restart a worker that is killed before then.
@@ -441,7 +448,7 @@ def test_suspended_task_loses_budget_seat_and_raises_lease_lost(
     from palclient.integrations.dask import SeatBudget
 
     with (
-        dask_cluster(1, lease_timeout_s=DASK_LEASE_TIMEOUT_S) as client,
+        dask_cluster(workers=1, lease_timeout_s=DASK_LEASE_TIMEOUT_S) as client,
         SeatBudget(FEATURE, 1, servers=triad.servername) as budget,
     ):
         task = client.submit(hold_until_removed, budget, str(tmp_path / "pid"))
@@ -474,7 +481,7 @@ def test_budget_lends_nothing_while_its_owner_is_suspended(
     """The owning process cannot renew its seats, so tasks must be refused until it resumes."""
     (tmp_path / "dask_job.py").write_text(PUBLISH_BUDGET_SCRIPT)
     with (
-        dask_cluster(1, lease_timeout_s=DASK_LEASE_TIMEOUT_S) as client,
+        dask_cluster(workers=1, lease_timeout_s=DASK_LEASE_TIMEOUT_S) as client,
         start_module(triad, tmp_path, "dask_job", client.scheduler.address) as child,
     ):
         child.wait_for_line("ready")
@@ -493,7 +500,7 @@ def test_budget_lends_nothing_while_its_owner_is_suspended(
             assert is_refused()
         finally:
             os.kill(child.pid, signal.SIGCONT)
-        wait_until(lambda: seats_in_use(triad) == 3 and not is_refused(), "it lends again")
+        wait_until(lambda: seats_in_use(triad) == 3 and not is_refused(), "tasks get seats again")
 
 
 def test_budget_rejects_infinite_dask_lease_timeout(triad: FakeTriad) -> None:
@@ -513,7 +520,7 @@ def test_plugin_and_budget_use_access_key_without_exposing_it(triad):
     from palclient.integrations.dask import SeatBudget, SeatPlugin
 
     settings = {"servers": triad.servername, "access_key": "secret-0123456789"}
-    with dask_cluster(1) as client:
+    with dask_cluster(workers=1) as client:
         client.register_plugin(plugin := SeatPlugin(FEATURE, **settings))
         with SeatBudget(FEATURE, 1, **settings) as budget:
             assert client.submit(echo_with_seat, 7, budget).result() == 7

@@ -13,6 +13,9 @@ def test_every_documented_release_event_has_test() -> None:
         path.read_text("utf-8") for path in Path(__file__).parent.glob("test_*.py")
     )
     assert len(documented_releases()) > 10
-    assert [
-        row for row in documented_releases() if f'"{row[0]}", "{row[1]}"' not in test_sources
-    ] == []
+    untested = [
+        (framework, event)
+        for framework, event in documented_releases()
+        if f'"{framework}", "{event}"' not in test_sources
+    ]
+    assert untested == [], "add a test that calls assert_released_as_documented for each row"

@@ -56,10 +56,8 @@ def test_checkout_through_dns_alias_needs_no_server_setting(master_port, monkeyp
                 assert lease.valid
             # Without palclient's header, an unknown host name is refused as possible DNS rebinding.
             for host, status in (("192.0.2.9:27000", 200), (ALIAS, 403)):
-                assert (
-                    ProtocolClient(port).request("GET", "/v1/usage", headers={"Host": host}).status
-                    == status
-                )
+                response = ProtocolClient(port).request("GET", "/v1/usage", headers={"Host": host})
+                assert response.status == status
 
 
 def doctor_verdicts(servers):
