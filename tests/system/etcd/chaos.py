@@ -1,7 +1,7 @@
-r"""Kill, freeze and cut off license servers and etcd members, under the clients of the chaos tests.
+r"""Kill, freeze and partition license servers and etcd members while chaos clients are running.
 
 python -m tests.system.etcd.chaos --episodes 200 --seed 7
-python -m tests.system.etcd.chaos --server-keys  # each server runs its member, as in the guide
+python -m tests.system.etcd.chaos --server-keys  # with managed etcd, as in the guide
 python -m tests.system.etcd.chaos --episodes 6 --kinds cut_master freeze_master \
     --without-fencing  # fails
 """
@@ -36,13 +36,13 @@ from tests.system.chaos.load_profiles import FEATURES
 from tests.system.etcd import witness
 
 TTL_S = 16
-PATIENT_S = 15
+CLIENT_TIMEOUT_S = 15
 POOLS = {**FEATURES, witness.FEATURE: witness.SEATS}
-VICTIMS = (
+TARGETS = (
     "master standby leader master_and_leader master_and_follower two_servers two_members".split()
 )
 
-WITHOUT_FENCING = """
+SERVER_WITHOUT_FENCING = """
 import sys
 from palserver.cli import main
 from palserver.triad.replication.replica import SeatTableReplica
@@ -56,11 +56,11 @@ SeatTableReplica._commit = commit
 EtcdStore.is_master = lambda self: self._elector.fence is not None
 sys.exit(main())
 """
-"""A server whose writes have no guard, and which serves without a deadline."""
+"""A broken server: its writes are not fenced, and it keeps serving after its lease expires."""
 
 
 class ChaosTriad(PalserverTriad):
-    """What `ChaosController` needs of a triad."""
+    """A real triad with the interface that `ChaosController` expects."""
 
     ttl_s = TTL_S
     journal = None
@@ -68,22 +68,25 @@ class ChaosTriad(PalserverTriad):
     def __enter__(self):
         self.prepare()
         self.start()
-        self.journal = witness.Witness(self.nodes)
+        self.journal = witness.TriadMonitor(self.nodes)
         return self
 
     def prepare(self):
-        """Write the files."""
+        """Write a license for the chaos clients' features."""
         lines = {name: f"permanent {seats} BORROW" for name, seats in POOLS.items()}
         self.write_license("PRIMARY_IS_MASTER", **lines)
 
     def close(self):
-        """Kill the servers."""
+        """Kill the servers, and stop the monitor."""
         super().close()
         if self.journal:
             self.journal.close()
 
     def heal(self):
-        """End all faults. On a busy machine, a start takes longer than `ChaosController` would wait."""
+        """Resume or restart all processes, and wait until the primary is the master again.
+
+        On a busy machine, this takes longer than `ChaosController` itself would wait.
+        """
         for node in self.nodes:
             node.resume() if node.is_running else node.restart()
         self.etcd.heal()
@@ -92,153 +95,156 @@ class ChaosTriad(PalserverTriad):
         )
 
 
-class OwnMember:
-    """The etcd process that a server has last started."""
+class ManagedEtcdMember:
+    """Sends signals to the etcd process that a server started most recently."""
 
     def __init__(self, node):
-        self.kill, self.pause, self.resume = (
-            partial(self._signal, node, each)
-            for each in (signal.SIGKILL, signal.SIGSTOP, signal.SIGCONT)
-        )
+        self.kill = partial(self._signal, node, signal.SIGKILL)
+        self.pause = partial(self._signal, node, signal.SIGSTOP)
+        self.resume = partial(self._signal, node, signal.SIGCONT)
 
     @staticmethod
-    def _signal(node, number):
+    def _signal(node, signum):
         with suppress(ProcessLookupError):
-            os.kill(started_etcd_pids(node)[-1], number)
+            os.kill(started_etcd_pids(node)[-1], signum)
 
 
-class OwnMembers:
-    """What the episodes need of a `Cluster`, for the members that the servers run."""
+class ManagedEtcdCluster:
+    """The etcd members that the servers run, with the interface of `EtcdCluster`."""
 
     def __init__(self, triad):
         self._triad = triad
-        self.members = [OwnMember(node) for node in triad.nodes]
+        self.members = [ManagedEtcdMember(node) for node in triad.nodes]
 
-    def leader(self):
-        """Return the number of the leader."""
-        found = []
+    def leader_index(self):
+        """Wait for a Raft leader, and return its index."""
+        leaders = []
 
-        def is_found():
-            for number, node in enumerate(self._triad.nodes):
+        def has_leader():
+            for index, node in enumerate(self._triad.nodes):
                 status = self._triad.call_etcd(node, "maintenance/status")
                 if "leader" in status and status["leader"] == status["header"]["member_id"]:
-                    found.append(number)
-            return bool(found)
+                    leaders.append(index)
+            return bool(leaders)
 
-        wait_until(is_found, "etcd has a leader", TRIAD_TIMEOUT_S)
-        return found[0]
+        wait_until(has_leader, "etcd has a leader", TRIAD_TIMEOUT_S)
+        return leaders[0]
 
     def heal(self):
-        """End all faults. The servers start killed members again."""
+        """Resume paused members, and wait until the servers have restarted any killed ones."""
         for member in self.members:
             member.resume()
         wait_until_healthy(self._triad)
 
 
-class KeyChaosTriad(ChaosTriad, ServerKeyTriad):
-    """A triad whose license is all that its etcd needs."""
+class ServerKeyChaosTriad(ChaosTriad, ServerKeyTriad):
+    """A chaos triad with managed etcd, whose members authenticate with the server keys."""
 
     features = tuple(Feature(name, seats=seats, borrow_hours=720) for name, seats in POOLS.items())
     server_options = " PRIMARY_IS_MASTER"
 
     def prepare(self):
-        """See `ChaosTriad`."""
-        self.etcd = OwnMembers(self)
+        """Give episodes access to the managed etcd members, and set the lease TTL."""
+        self.etcd = ManagedEtcdCluster(self)
         for node in self.nodes:
             node.command += ["--ttl", TTL_S]
 
 
-def _victims(setup, whom):
-    """Return programs by their names on the network."""
-    triad, leader = setup.triad, setup.triad.etcd.leader_index()
-    other = (leader + setup.rng.choice([1, 2])) % 3
-    servers, started_etcd_pids = {
+def _choose_victims(episode, target):
+    """Return the servers and etcd members that ``target`` selects, by endpoint name."""
+    triad = episode.triad
+    leader = triad.etcd.leader_index()
+    follower = (leader + episode.rng.choice([1, 2])) % 3
+    # Every episode starts with server 0, the primary, as the master.
+    server_indexes, member_indexes = {
         "master": ([0], []),
-        "standby": ([setup.rng.choice([1, 2])], []),
+        "standby": ([episode.rng.choice([1, 2])], []),
         "leader": ([], [leader]),
         "master_and_leader": ([0], [leader]),
-        "master_and_follower": ([0], [other]),
-        "two_servers": (setup.rng.sample(range(3), 2), []),
-        "two_members": ([], [leader, other]),
-    }[whom]
+        "master_and_follower": ([0], [follower]),
+        "two_servers": (episode.rng.sample(range(3), 2), []),
+        "two_members": ([], [leader, follower]),
+    }[target]
     return {
-        **{triad.nodes[number].role: triad.nodes[number] for number in servers},
-        **{f"etcd{number}": triad.etcd.members[number] for number in started_etcd_pids},
+        **{triad.nodes[index].role: triad.nodes[index] for index in server_indexes},
+        **{f"etcd{index}": triad.etcd.members[index] for index in member_indexes},
     }
 
 
-def lose(how, whom, setup):
-    """Hurt some programs, mostly until their leases have ended."""
-    victims = _victims(setup, whom)
-    setup.note = " ".join(victims)
-    for name, program in victims.items():
-        if how == "cut":
-            setup.inject(partial(setup.triad.etcd.relays.isolated.add, name))
+def inject_fault(fault, target, episode):
+    """Kill, freeze or partition the target processes, usually for longer than an election takes."""
+    victims = _choose_victims(episode, target)
+    episode.note = " ".join(victims)
+    for name, process in victims.items():
+        if fault == "cut":
+            episode.inject(partial(episode.triad.etcd.relays.isolated.add, name))
         else:
-            setup.inject(program.kill if how == "kill" else program.pause)
-    if whom.startswith("two"):
-        setup.sleep_between(0.5 * setup.election_s, 1.4 * setup.election_s)
+            episode.inject(process.kill if fault == "kill" else process.pause)
+    if target.startswith("two"):
+        episode.sleep_between(0.5 * episode.election_s, 1.4 * episode.election_s)
     else:
-        setup.wait_for_election(0.5)
-        setup.sleep_between(0.5, 1.0)
+        episode.wait_for_election(0.5)
+        episode.sleep_between(0.5, 1.0)
 
 
-def stop_master(setup):
-    """Hand over in order."""
-    setup.inject(setup.triad.primary.stop)
-    setup.triad.wait_for_master()
+def stop_master(episode):
+    """Stop the master gracefully, and wait for the handover."""
+    episode.inject(episode.triad.primary.stop)
+    episode.triad.wait_for_master()
 
 
-def replace_machine(setup):
-    """Lose the tertiary with its key, so that the other two must restart their members."""
-    triad, lost = setup.triad, setup.triad.nodes[2]
-    setup.inject(lost.kill)
-    wait_until(lambda: not running_etcd_pids(lost), "its member ends", TRIAD_TIMEOUT_S)
-    shutil.rmtree(lost.state_dir)
-    (lost.directory / "server.pem").unlink()
-    triad.run_init(lost)
+def replace_machine(episode):
+    """Replace the tertiary's state and server key, which makes its peers restart their members."""
+    triad = episode.triad
+    tertiary = triad.nodes[2]
+    episode.inject(tertiary.kill)
+    wait_until(lambda: not running_etcd_pids(tertiary), "its member ends", TRIAD_TIMEOUT_S)
+    shutil.rmtree(tertiary.state_dir)
+    (tertiary.directory / "server.pem").unlink()
+    triad.run_init(tertiary)
     triad.write_license()
-    done = triad.primary.run_command("reread")
-    assert "accepts a new key" in triad.primary.output, done.stderr
+    result = triad.primary.run_command("reread")
+    assert "accepts a new key" in triad.primary.output, result.stderr
 
 
 KINDS = {
-    f"{how}_{whom}": partial(lose, how, whom)
-    for how in ("kill", "freeze", "cut")
-    for whom in VICTIMS
+    f"{fault}_{target}": partial(inject_fault, fault, target)
+    for fault in ("kill", "freeze", "cut")
+    for target in TARGETS
 } | {"stop_master": stop_master}
 
-# These machines have no relays; tests/system/hosts cuts their links. A server takes its
-# member with it, so the master and another member would be two of the three.
-KEY_KINDS = {
+# Managed members have no relays, so tests/system/hosts tests their partitions. Killing a server
+# also kills its member, so losing the master and another member would cost the quorum.
+MANAGED_ETCD_KINDS = {
     name: kind for name, kind in KINDS.items() if "cut" not in name and "_and_" not in name
 } | {"replace_machine": replace_machine}
 
 
-def play(folder, seed, kinds, *, is_fenced=True, has_keys=False):
-    """Yield the outcome of each episode, until one gets stuck."""
-    program = ("-m", "palserver") if is_fenced else ("-c", WITHOUT_FENCING)
+def run_episodes(directory, seed, kinds, *, is_fenced=True, use_server_keys=False):
+    """Run one chaos episode for each of ``kinds``, and yield its result. Stop if one gets stuck."""
+    program = ("-m", "palserver") if is_fenced else ("-c", SERVER_WITHOUT_FENCING)
     with ExitStack() as stack:
-        if has_keys:
-            triad = KeyChaosTriad(folder, program=program)
+        if use_server_keys:
+            triad = ServerKeyChaosTriad(directory, program=program)
         else:
             relays = stack.enter_context(closing(RelayNetwork()))
-            etcd = stack.enter_context(EtcdCluster(folder, relays=relays))
-            triad = ChaosTriad(folder, etcd, "--ttl", TTL_S, program=program)
-        run = ChaosController(
+            etcd = stack.enter_context(EtcdCluster(directory, relays=relays))
+            triad = ChaosTriad(directory, etcd, "--ttl", TTL_S, program=program)
+        controller = ChaosController(
             seed,
-            folder,
+            directory,
             triad,
-            KINDS | KEY_KINDS,
+            KINDS | MANAGED_ETCD_KINDS,
+            # The controller derives the election time, one etcd lease, from this heartbeat.
             heartbeat_s=DEFAULT_LEASE_S / 3.95,
-            command_prefix=["env", f"CHAOS_PATIENT_S={PATIENT_S}"],
+            command_prefix=["env", f"CHAOS_PATIENT_S={CLIENT_TIMEOUT_S}"],
         )
-        with closing(triad), run:
+        with closing(triad), controller:
             for number, kind in enumerate(kinds):
-                outcome = run.run_episode(number, kind)
-                is_stuck = any(each.checker == "stuck" for each in outcome.violations)
+                outcome = controller.run_episode(number, kind)
+                is_stuck = any(violation.checker == "stuck" for violation in outcome.violations)
                 if not is_stuck:
-                    outcome.violations += triad.journal.verdicts(triad.send_to_master)
+                    outcome.violations += triad.journal.collect_violations(triad.send_to_master)
                 yield outcome
                 if is_stuck:
                     return
@@ -247,33 +253,41 @@ def play(folder, seed, kinds, *, is_fenced=True, has_keys=False):
 
 
 def main():
-    """Print a line for each episode; return 0 if no guarantee was violated."""
+    """Run the episodes and print a line for each. Return 1 if any guarantee was violated."""
     parser = argparse.ArgumentParser(prog="python -m tests.system.etcd.chaos")
     parser.add_argument("--episodes", type=at_least(1), default=len(KINDS))
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--kinds", nargs="+", choices=KINDS | KEY_KINDS, metavar="KIND")
+    parser.add_argument("--kinds", nargs="+", choices=KINDS | MANAGED_ETCD_KINDS, metavar="KIND")
     parser.add_argument("--server-keys", action="store_true")
     parser.add_argument("--without-fencing", action="store_true")
     options = parser.parse_args()
-    folder, outcomes = Path(tempfile.mkdtemp(prefix="palserver-chaos-")), []
-    possible = KEY_KINDS if options.server_keys else KINDS
-    if unfit := {*(options.kinds or ())} - {*possible}:
-        parser.error(f"this triad cannot play {', '.join(sorted(unfit))}; see --server-keys")
-    kinds = islice(shuffled_kinds(options.seed, options.kinds or list(possible)), options.episodes)
-    how = {"is_fenced": not options.without_fencing, "has_keys": options.server_keys}
-    say = partial(print, flush=True)
-    for outcome in play(folder, options.seed, kinds, **how):
+
+    directory = Path(tempfile.mkdtemp(prefix="palserver-chaos-"))
+    outcomes = []
+    supported = MANAGED_ETCD_KINDS if options.server_keys else KINDS
+    if unsupported := {*(options.kinds or ())} - {*supported}:
+        parser.error(f"this triad cannot play {', '.join(sorted(unsupported))}; see --server-keys")
+    kinds = islice(shuffled_kinds(options.seed, options.kinds or list(supported)), options.episodes)
+    triad_options = {
+        "is_fenced": not options.without_fencing,
+        "use_server_keys": options.server_keys,
+    }
+    report = partial(print, flush=True)
+    for outcome in run_episodes(directory, options.seed, kinds, **triad_options):
         outcomes.append(outcome)
-        say(f"{outcome.number:4} {outcome.kind:28} {outcome.note:20} {outcome.checkouts} checkouts")
+        report(
+            f"{outcome.number:4} {outcome.kind:28} {outcome.note:20} {outcome.checkouts} checkouts"
+        )
         for line in describe_violations([outcome], ()):
-            say(line)
-    failed = sum(bool(each.violations) for each in outcomes)
-    checkouts = sum(each.checkouts for each in outcomes)
-    say(f"{len(outcomes)} episodes, {checkouts} checkouts, {failed} episodes with a violation")
+            report(line)
+
+    failed = sum(bool(episode.violations) for episode in outcomes)
+    checkouts = sum(episode.checkouts for episode in outcomes)
+    report(f"{len(outcomes)} episodes, {checkouts} checkouts, {failed} episodes with a violation")
     if failed:
-        say(f"Histories and logs are kept in {folder}")
+        report(f"Histories and logs are kept in {directory}")
         return 1
-    shutil.rmtree(folder)
+    shutil.rmtree(directory)
     return 0
 
 

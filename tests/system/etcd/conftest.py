@@ -10,7 +10,7 @@ from tests.support.etcd.triad import PalserverTriad
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
-    """Keep them out of ``make test``."""
+    """Mark this directory's tests as slow, so that ``make test`` omits them, and require etcd."""
     for item in items:
         if item.path.is_relative_to(Path(__file__).parent):
             item.add_marker(pytest.mark.slow)
@@ -21,7 +21,7 @@ def pytest_collection_modifyitems(items):
 
 @pytest.fixture
 def etcd(tmp_path):
-    """A cluster of one member."""
+    """A running single-member etcd cluster."""
     with EtcdCluster(tmp_path, 1) as cluster:
         yield cluster
 
@@ -29,5 +29,5 @@ def etcd(tmp_path):
 @pytest.fixture
 def triad(tmp_path, etcd):
     """Three servers with five seats of F, not started yet."""
-    with PalserverTriad(tmp_path, etcd) as made:
-        yield made
+    with PalserverTriad(tmp_path, etcd) as triad:
+        yield triad

@@ -9,28 +9,33 @@ from tests.support.processes.console import ConsoleClient
 from tests.support.processes.released_servers import install_version, versioned_triad
 from tests.support.releases import CURRENT_SOURCE, SERVER_RELEASES, release_source
 
-OLD, NEW = "old-0123456789abcdef", "new-0123456789abcdef"
+OLD_KEY = "old-0123456789abcdef"
+NEW_KEY = "new-0123456789abcdef"
 
 
-def test_each_server_refuses_strangers_and_the_keys_of_the_master_count(triad):
-    files = {node: node.license_file.with_name("keys") for node in triad.nodes}
-    for node, path in files.items():
-        path.write_text(OLD)
+def test_all_servers_require_access_key_and_master_keys_take_effect(triad):
+    key_files = {node: node.license_file.with_name("keys") for node in triad.nodes}
+    for node, path in key_files.items():
+        path.write_text(OLD_KEY)
         node.command += ["--access-keys", path]
     master, tertiary = triad.start(), triad.nodes[2]
-    answers = {node: node.checkout() for node in triad.nodes}
-    assert {answer.status for answer in answers.values()} == {401}
-    # Clients of 0.2.0 must see one master.
-    assert [node for node, answer in answers.items() if answer.body["term"]] == [master]
+
+    # Every server rejects a checkout without a key.
+    responses = {node: node.checkout() for node in triad.nodes}
+    assert {response.status for response in responses.values()} == {401}
+    # Only the master reports a term, because 0.2.0 clients must see exactly one master.
+    assert [node for node, response in responses.items() if response.body["term"]] == [master]
     assert "differ" not in master.warnings()
 
-    files[master].write_text(f"{OLD}\n{NEW}")
+    # A key that only the master has causes a warning, but works even through a standby.
+    key_files[master].write_text(f"{OLD_KEY}\n{NEW_KEY}")
     assert "access keys differ" in master.run_command("reread").stderr
     wait_until(lambda: "access keys differ" in tertiary.warnings(), "all warn")
     standby_first = ",".join(node.servername for node in reversed(triad.nodes))
-    with Client(standby_first, access_key=NEW) as client, client.checkout("F") as lease:
-        for path in files.values():
-            path.write_text(f"{OLD}{NEW}")
+    with Client(standby_first, access_key=NEW_KEY) as client, client.checkout("F") as lease:
+        # Replacing the keys everywhere rejects new checkouts, but not renewals.
+        for path in key_files.values():
+            path.write_text(f"{OLD_KEY}{NEW_KEY}")
         assert tertiary.run_command("reread").returncode == 0
         wait_until(lambda: "differ" not in master.warnings(), "the warning ends")
         assert master.renews(lease.id)
@@ -39,14 +44,15 @@ def test_each_server_refuses_strangers_and_the_keys_of_the_master_count(triad):
     assert len(master.status()["configuration"]) == 3
 
 
-def test_keys_come_to_a_released_triad_one_server_at_a_time(tmp_path):
-    (keys := tmp_path / "keys").write_text(NEW)
+def test_access_keys_can_be_enabled_during_rolling_upgrade(tmp_path):
+    """Only the secondary has access keys, so they are required once it becomes the master."""
+    (key_file := tmp_path / "keys").write_text(NEW_KEY)
     with versioned_triad(tmp_path, release_source(SERVER_RELEASES[0])) as triad:
         primary, secondary, tertiary = triad.nodes
         install_version(CURRENT_SOURCE, secondary, tertiary)
-        secondary.command += ["--access-keys", keys]
+        secondary.command += ["--access-keys", key_file]
         assert triad.start() is primary
-        held = triad.checkout(user="alice").body["id"]
+        checkout_id = triad.checkout(user="alice").body["id"]
         wait_until(
             lambda: "access keys differ" in secondary.warnings(), "it warns", TRIAD_TIMEOUT_S
         )
@@ -58,9 +64,9 @@ def test_keys_come_to_a_released_triad_one_server_at_a_time(tmp_path):
 
         primary.kill()
         assert triad.wait_until_serving() is secondary
-        assert triad.renews(held) is True
+        assert triad.renews(checkout_id) is True
         assert triad.checkout().status == 401
-        # It has no keys itself, but the master would not tell this visitor.
+        # The tertiary has no keys, but its console hides the holders because the master does.
         page = ConsoleClient(tertiary).get_text()
         assert "alice" not in page
         assert "Log in to see" in page

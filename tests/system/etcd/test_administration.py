@@ -1,4 +1,4 @@
-"""What an administrator does with a triad over the years."""
+"""The reread, remove and report commands on a triad."""
 
 import json
 import shlex
@@ -14,44 +14,54 @@ from tests.support.processes.children import wait_until
 from tests.support.processes.servers import new_checkout_id, run_palserver
 
 
-def test_reread_at_one_server_reaches_all(triad):
-    """Until their files are the same, they say so."""
+def test_reread_on_one_server_reloads_license_on_all(triad):
     master, tertiary = triad.start(), triad.nodes[2]
-    held = triad.checkout().body
+    grant = triad.checkout().body
+
+    # Licenses that differ cause a warning.
     triad.write_license(to=[tertiary], F="permanent 9")
     assert f"{master.servername} has other licenses" in tertiary.run_command("reread").stderr
     wait_until(lambda: f"{tertiary.servername} has other licenses" in master.output, "it is logged")
+
+    # An invalid license on the master fails the reread, and the original five seats remain.
     master.license_file.write_text("SERVER")
     refused = tertiary.run_command("reread")
     assert refused.returncode == 2
     assert triad.pool()["total"] == 5
     assert master.servername in refused.stderr
+
+    # With the same license everywhere, the new seat count takes effect.
     triad.write_license(F="permanent 9")
-    done = tertiary.run_command("reread")
-    assert done.returncode == 0
+    result = tertiary.run_command("reread")
+    assert result.returncode == 0
     assert triad.pool()["total"] == 9
-    assert "differ" not in done.stderr
-    assert triad.renews(held["id"])
+    assert "differ" not in result.stderr
+    assert triad.renews(grant["id"])
 
 
-def test_a_reread_names_the_settings_that_wait_on_another_server(triad):
+def test_reread_names_settings_that_need_restart_on_another_server(triad):
     primary, secondary, _ = triad.nodes
     (ini := secondary.directory / "palserver.ini").write_text("[palserver]\n")
     secondary.command += ["--config", ini]
     triad.start()
     assert "restart" not in primary.run_command("reread").stderr
     ini.write_text("[palserver]\nmax-connections = 99\n")
-    said = primary.run_command("reread").stderr
-    assert f"On {secondary.servername}, these settings require a restart: max-connections." in said
+    stderr = primary.run_command("reread").stderr
+    assert (
+        f"On {secondary.servername}, these settings require a restart: max-connections." in stderr
+    )
 
 
-def test_a_reread_fails_unless_it_reaches_all(triad):
-    """A server that has never run is no reason: it cannot have old files."""
+def test_reread_fails_unless_it_reaches_every_known_server(triad):
     primary, secondary, tertiary = triad.nodes
     triad.start(primary, secondary)
-    done = primary.run_command("reread")
-    assert done.returncode == 0
-    assert f"{tertiary.servername} has never" in done.stderr
+
+    # A server that has never run cannot have stale files, so it only causes a warning.
+    result = primary.run_command("reread")
+    assert result.returncode == 0
+    assert f"{tertiary.servername} has never" in result.stderr
+
+    # A frozen server fails the command, although the others do reread.
     triad.start(tertiary)
     tertiary.pause()
     triad.write_license(F="permanent 9")
@@ -63,46 +73,49 @@ def test_a_reread_fails_unless_it_reaches_all(triad):
     triad.wait_until_serving()
     wait_until(lambda: "tertiary" in primary.status()["hears"], "it is back")
     assert primary.run_command("reread").returncode == 0
+
+    # Without etcd, the command cannot reach the other servers.
     triad.etcd.members[0].kill()
     assert primary.run_command("reread").returncode == 1
 
 
-def test_remove_and_report_work_at_any_server(triad):
-    """A removal outlasts its master, and so does the history."""
-    first, tertiary = triad.start(), triad.nodes[2]
+def test_remove_and_report_work_on_standby_and_survive_failover(triad):
+    primary, tertiary = triad.start(), triad.nodes[2]
     stuck = triad.checkout(user="bob").body
     assert "Removed bob@pc7" in tertiary.run_command("remove", "F", "bob").stdout
-    first.stop()
+    primary.stop()
+    # The new master knows that the checkout was removed.
     assert triad.checkout(stuck["id"], user="bob").problem == "id-returned"
     triad.checkout(user="eve")
 
-    def report():
-        found = json.loads(tertiary.run_command("report", "--json").stdout)
-        return {name for name in ("bob", "eve") if f'"{name}"' in json.dumps(found)}, found[
-            "missing"
-        ]
+    def users_and_gaps():
+        report = json.loads(tertiary.run_command("report", "--json").stdout)
+        users = {name for name in ("bob", "eve") if f'"{name}"' in json.dumps(report)}
+        return users, report["missing"]
 
-    assert report() == ({"bob", "eve"}, [])
-    triad.start(first)
-    assert report() == ({"bob", "eve"}, [])
+    assert users_and_gaps() == ({"bob", "eve"}, [])
+    triad.start(primary)
+    assert users_and_gaps() == ({"bob", "eve"}, [])
+
+    # On a stopped server, the report warns that it is incomplete.
     tertiary.stop()
-    assert "other two servers" in report()[1][0]
+    assert "other two servers" in users_and_gaps()[1][0]
 
 
 @pytest.mark.parametrize("lost", ["machine", "disk"])
-def test_the_history_survives_the_loss_of_a_machine(triad, lost):
-    """It is counted once, also when the old state folder turns up again."""
-    first, secondary, tertiary = triad.nodes
-    triad.start(first, tertiary)
+def test_usage_history_survives_loss_of_machine_or_disk(triad, lost):
+    primary, secondary, tertiary = triad.nodes
+    triad.start(primary, tertiary)
     triad.checkout(user="bob")
 
-    def report():
-        found = json.loads(secondary.run_command("report", "--json").stdout)
-        return [(line["user"], line["checkouts"]) for line in found["users"]], found["missing"]
+    def checkouts_and_gaps():
+        usage = json.loads(secondary.run_command("report", "--json").stdout)
+        return [(line["user"], line["checkouts"]) for line in usage["users"]], usage["missing"]
 
-    first.stop()
+    # Both servers that were running during the checkout lose their state, one after the other.
+    primary.stop()
     triad.start(secondary)
-    saved = first.state_dir.rename(first.directory / "saved")
+    saved = primary.state_dir.rename(primary.directory / "saved")
     if lost == "machine":
         triad.nodes[0] = triad.new_server("primary")
         triad.write_license()
@@ -111,84 +124,93 @@ def test_the_history_survives_the_loss_of_a_machine(triad, lost):
     tertiary.stop()
     shutil.rmtree(tertiary.state_dir)
     triad.start(tertiary)
-    assert report() == ([("bob", 1)], [])
+    assert checkouts_and_gaps() == ([("bob", 1)], [])
+
+    # The checkout is not counted twice when the lost state directory reappears.
     tertiary.stop()
     shutil.rmtree(tertiary.state_dir)
     saved.rename(tertiary.state_dir)
     triad.start(tertiary)
-    assert report() == ([("bob", 1)], [])
+    assert checkouts_and_gaps() == ([("bob", 1)], [])
 
 
-def test_a_dead_machine_is_replaced_by_one_of_a_new_name(triad):
-    """Held and borrowed seats survive that, and later restarts."""
+def test_grants_survive_replacing_dead_server_with_new_address(triad):
     master = triad.start()
+    # Four of the five seats: one checked out and three borrowed.
     grants = triad.checkout().body, triad.checkout(count=3, for_s=3600).body
     master.kill()
     triad.wait_until_serving()
-    old = triad.primary
+
+    old_primary = triad.primary
     triad.nodes[0] = triad.new_server("primary")
     triad.write_license("PRIMARY_IS_MASTER")
     assert triad.nodes[2].run_command("reread").returncode == 0
     triad.primary.restart()
     wait_until(lambda: triad.wait_until_serving() is triad.primary, "the new machine serves")
     assert_grants_preserved(triad, *grants)
+
+    # They also survive a restart of all servers.
     triad.start()
     assert_grants_preserved(triad, *grants)
     assert triad.checkout(count=2).problem == "seats-taken"
-    # The old machine was not dead after all, and still has the old license.
+
+    # If the old primary comes back with the old license, it must not serve.
     triad.primary.stop()
-    old.restart()
-    wait_until(lambda: "licenses have different SERVER lines" in old.warnings(), "it waits")
-    assert old.checkout().problem == "no-quorum"
+    old_primary.restart()
+    wait_until(lambda: "licenses have different SERVER lines" in old_primary.warnings(), "it waits")
+    assert old_primary.checkout().problem == "no-quorum"
     assert_grants_preserved(triad, *grants)
 
 
-@pytest.mark.parametrize("asked", [0, 1])
-def test_the_survivors_keep_their_lines_when_these_move_up(triad, asked):
-    """Their --node now names the line of another server."""
+@pytest.mark.parametrize("reread_index", [0, 1])
+def test_surviving_servers_change_roles_when_server_lines_move_up(triad, reread_index):
+    """The dead primary's line is removed, so each survivor's --node flag names the wrong role."""
     triad.start()
     grants = triad.checkout().body, triad.checkout(count=3, for_s=3600).body
     triad.primary.kill()
     triad.wait_until_serving()
+
     triad.nodes = [*triad.nodes[1:], triad.new_server("tertiary")]
     triad.write_license()
-    done = triad.nodes[asked].run_command("reread")
+    result = triad.nodes[reread_index].run_command("reread")
     roles = ["primary", "secondary"]
-    assert done.returncode == 0
-    assert f"Use --node {roles[asked]}" in done.stderr
+    assert result.returncode == 0
+    assert f"Use --node {roles[reread_index]}" in result.stderr
     wait_until(lambda: [node.status()["role"] for node in triad.nodes[:2]] == roles, "new roles")
     assert_grants_preserved(triad, *grants)
     triad.start(triad.nodes[2])
     assert_grants_preserved(triad, *grants)
 
 
-def test_a_master_that_is_replaced_while_it_runs_steps_down(triad):
-    """No client of the new license would find it."""
-    old = triad.start()
+def test_master_steps_down_when_removed_from_license(triad):
+    """Clients that use the new list of servers could not find it."""
+    old_master = triad.start()
     grant = triad.checkout().body
     triad.nodes[0] = triad.new_server("primary")
     triad.write_license()
     assert triad.nodes[2].run_command("reread").returncode == 0
     assert_grants_preserved(triad, grant)
-    assert old.status()["state"] == "no_quorum"
+    assert old_master.status()["state"] == "no_quorum"
 
 
-def test_the_printed_configuration_runs_etcd_with_client_certificates(triad, tmp_path):
-    """A server without a certificate stays out. A member that has lost its disk joins again."""
+def test_etcd_config_sets_up_mutual_tls_and_rejoins_wiped_member(triad, tmp_path):
+    # Reserve a client port and a peer port for each of the three members.
     port, *_ = (free_port() for _ in range(6))
-    first, stranger = triad.primary, triad.nodes[2]
+    primary, tertiary = triad.primary, triad.nodes[2]
     assert (
         run_palserver(
-            "etcd-certificates", "--license", first.license_file, first.directory
+            "etcd-certificates", "--license", primary.license_file, primary.directory
         ).returncode
         == 0
     )
 
-    def configure(node, *more):
+    def write_etcd_config(node, *extra_flags):
         flags = "--node", node.role, "--port", port, "--data-dir", tmp_path / node.role / "data"
-        printed = run_palserver("etcd-config", "--license", first.license_file, *flags, *more)
-        (tmp_path / node.role / "etcd.yaml").write_text(printed.stdout)
-        return printed.stderr
+        result = run_palserver(
+            "etcd-config", "--license", primary.license_file, *flags, *extra_flags
+        )
+        (tmp_path / node.role / "etcd.yaml").write_text(result.stdout)
+        return result.stderr
 
     with ExitStack() as stack:
         members = []
@@ -196,33 +218,41 @@ def test_the_printed_configuration_runs_etcd_with_client_certificates(triad, tmp
             members.append(
                 RestartableProcess([ETCD, "--config-file", "etcd.yaml"], tmp_path / node.role)
             )
-            node.command += shlex.split(configure(node).partition("palserver run")[2])
+            # The command prints the flags for "palserver run".
+            node.command += shlex.split(write_etcd_config(node).partition("palserver run")[2])
             stack.callback(members[-1].kill)
             members[-1].restart()
         triad.start(*triad.nodes[:2])
         grant = triad.checkout().body
-        stranger.command += ["--etcd-ca", first.directory / "etcd-ca.pem"]
-        stranger.restart()
-        wait_until(lambda: "certificate" in stranger.warnings(), "it names the cause")
-        assert stranger.status()["state"] == "no_quorum"
-        stranger.kill()
 
-        assert "already contains" in configure(stranger, "--join")
-        assert "still running" in configure(stranger, "--join", "--data-dir", tmp_path / "empty")
+        # With --etcd-ca but no client certificate, a server cannot connect.
+        tertiary.command += ["--etcd-ca", primary.directory / "etcd-ca.pem"]
+        tertiary.restart()
+        wait_until(lambda: "certificate" in tertiary.warnings(), "it names the cause")
+        assert tertiary.status()["state"] == "no_quorum"
+        tertiary.kill()
+
+        # --join is refused until the old member has stopped and its data is gone.
+        assert "already contains" in write_etcd_config(tertiary, "--join")
+        assert "still running" in write_etcd_config(
+            tertiary, "--join", "--data-dir", tmp_path / "empty"
+        )
         members[2].kill()
         shutil.rmtree(members[2].directory / "data")
-        assert "Removed the member" in configure(stranger, "--join")
-        assert "waiting for the new member" in configure(stranger, "--join")
+        assert "Removed the member" in write_etcd_config(tertiary, "--join")
+        assert "waiting for the new member" in write_etcd_config(tertiary, "--join")
         members[2].restart()
         wait_until(lambda: "ready to serve client" in members[2].output, "it has joined")
+
+        # The rejoined member counts toward the quorum.
         members[0].kill()
         assert triad.checkin(grant["id"]).status == 200
         assert triad.pool()["in_use"] == 0
 
 
-def test_an_existing_cluster_with_users(etcd, tmp_path):
-    """The user may use only our keys. A restart of etcd ends its tokens."""
-    for words in (
+def test_triad_logs_in_to_etcd_again_after_etcd_restart(etcd, tmp_path):
+    """The etcd user may only access the triad's prefix. A restart invalidates its auth token."""
+    for command in (
         "user add root:secret",
         "user grant-role root root",
         "role add pal",
@@ -231,7 +261,7 @@ def test_an_existing_cluster_with_users(etcd, tmp_path):
         "user grant-role pal pal",
         "auth enable",
     ):
-        etcd.etcdctl(*words.split())
+        etcd.etcdctl(*command.split())
     (tmp_path / "login").write_text("pal:word\n")
     flags = "--etcd-prefix", "/ours", "--etcd-login", tmp_path / "login"
     with PalserverTriad(tmp_path, etcd, *flags) as triad:
@@ -241,37 +271,39 @@ def test_an_existing_cluster_with_users(etcd, tmp_path):
         assert triad.checkout(count=2).body["count"] == 2
 
 
-def test_thousands_of_checkouts_are_removed_in_one_term(triad):
-    """They do not fit into one transaction of etcd."""
+def test_removing_thousands_of_checkouts_causes_no_failover(triad):
+    """The removals do not fit into one etcd transaction."""
     triad.write_license("HEARTBEAT_INTERVAL=3", F="permanent 3000")
     master = triad.start()
     with ThreadPoolExecutor(8) as pool:
         grants = list(pool.map(lambda _: master.checkout().body, range(2100)))
     user, term = triad.pool()["holders"][0]["holder"]["user"], master.status()["term"]
-    done = master.run_command("remove", "F", user)
-    assert done.returncode == 0, done.stderr
+    result = master.run_command("remove", "F", user)
+    assert result.returncode == 0, result.stderr
     assert triad.pool()["in_use"] == 0
     assert master.status()["term"] == term
     assert not triad.renews(grants[-1]["id"])
 
 
-def test_thousands_of_rules_and_holders_are_counted_within_a_term(triad):
-    """Also by the next master."""
+def test_thousands_of_option_rules_are_enforced_across_failover(triad):
     triad.write_license(F="permanent 9000 BORROW")
     master = triad.start()
+    # 300 users borrow a seat each, retrying if an election intervenes.
     for number in range(300):
-        asked = {"checkout_id": new_checkout_id(), "user": f"u{number}", "for_s": 3600}
-        assert master.checkout(**asked).status == 201 or triad.checkout(**asked).status in {
+        request = {"checkout_id": new_checkout_id(), "user": f"u{number}", "for_s": 3600}
+        assert master.checkout(**request).status == 201 or triad.checkout(**request).status in {
             200,
             201,
         }
     rules = "".join(f"MAX 1 F USER u{n}\nRESERVE 1 F USER u{n}\n" for n in range(2_500))
     for node in triad.nodes:
         node.license_file.with_name(f"{triad.vendor}.opt").write_text(rules)
+
     master = triad.wait_until_serving()
     assert master.run_command("reread").returncode == 0
     assert triad.checkout(user="u7").problem == "over-max"
     master.kill()
     assert triad.checkout(user="u8").problem == "over-max"
     assert triad.checkout(user="u999").status == 201
+    # 301 of the 2,500 reserved seats are in use.
     assert triad.pool()["reserved"] == 2_199

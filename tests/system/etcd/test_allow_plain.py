@@ -1,4 +1,4 @@
-"""TLS is turned on in a triad, on one server after the other."""
+"""Enabling TLS on a running triad, one server at a time."""
 
 from contextlib import suppress
 
@@ -8,16 +8,18 @@ from tests.support.processes.children import wait_until
 from tests.support.processes.server_tls import wait_for_renewal, write_certificate
 
 
-def test_no_program_loses_its_seat(triad, tmp_path):
-    flags, ca_file = write_certificate(tmp_path)
+def test_leases_survive_rolling_switch_to_tls(triad, tmp_path):
+    tls_flags, ca_file = write_certificate(tmp_path)
     for node in triad.nodes:
         node.command += ["--ttl", 30]
     triad.start()
     events = []
-    with Client(triad.servername, on_event=events.append) as old:
-        lease = old.checkout("F")
+
+    # Enable TLS with --allow-plain. The master warns of the remaining plain HTTP client.
+    with Client(triad.servername, on_event=events.append) as plain_client:
+        lease = plain_client.checkout("F")
         for node in triad.nodes:
-            node.command += [*flags, "--allow-plain"]
+            node.command += [*tls_flags, "--allow-plain"]
             node.stop()
             triad.start(node)
         wait_until(
@@ -25,20 +27,22 @@ def test_no_program_loses_its_seat(triad, tmp_path):
         )
         assert "Check the master" in triad.nodes[2].warnings()
         assert lease.valid
-    with Client(triad.servername, tls=str(ca_file), on_event=events.append) as new:
 
-        def is_whole():
+    # Remove --allow-plain while a TLS client holds a seat.
+    with Client(triad.servername, tls=str(ca_file), on_event=events.append) as tls_client:
+
+        def all_servers_ready():
             with suppress(PalError):
-                states = sorted(each.state for each in new.status().nodes)
+                states = sorted(server.state for server in tls_client.status().nodes)
                 return states == ["master", "standby", "standby"]
 
-        lease = new.checkout("F")
+        lease = tls_client.checkout("F")
         for node in triad.nodes:
             node.command.remove("--allow-plain")
             node.stop()
             node.restart()
-            wait_until(is_whole, "all three serve", TRIAD_TIMEOUT_S)
-        wait_for_renewal(new)
+            wait_until(all_servers_ready, "all three serve", TRIAD_TIMEOUT_S)
+        wait_for_renewal(tls_client)
         assert lease.valid
-        assert "--allow-plain" not in str(new.status())
-    assert "Lost" not in {type(each).__name__ for each in events}
+        assert "--allow-plain" not in str(tls_client.status())
+    assert "Lost" not in {type(event).__name__ for event in events}

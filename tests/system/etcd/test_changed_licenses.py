@@ -1,4 +1,7 @@
-"""A license with other SERVER lines and a restart, where the guides say reread or stop first."""
+"""Split-brain protection when a server is restarted with different SERVER lines.
+
+The guides say to reread, or to stop the other servers first. These tests skip that step.
+"""
 
 import shutil
 
@@ -16,20 +19,20 @@ from tests.support.systems import needs_linux
 
 pytestmark = needs_linux("several loopback addresses")
 
-HOLDS = "this server is not accepting checkouts"
-WAITS = "The triad is suspended"
+NOT_ACCEPTING_CHECKOUTS = "this server is not accepting checkouts"
+TRIAD_SUSPENDED = "The triad is suspended"
 
 
 @pytest.fixture
 def triad(tmp_path):
-    """Not started yet. Each machine runs its own member of etcd."""
-    with ManagedEtcdTriad(tmp_path, program=SERVER_PROGRAM) as made:
-        run_with(CURRENT_SOURCE, *made.nodes)
-        yield made
+    """A triad with managed etcd and five seats of F, not started yet."""
+    with ManagedEtcdTriad(tmp_path, program=SERVER_PROGRAM) as triad:
+        use_version(CURRENT_SOURCE, *triad.nodes)
+        yield triad
 
 
-def run_with(source, *nodes):
-    """Give machines this version of palserver, from their next start on."""
+def use_version(source, *nodes):
+    """Make servers run this version of palserver from their next start."""
     for node in nodes:
         node.environment = {
             "PATH": ETCD_SEARCH_PATH,
@@ -38,225 +41,251 @@ def run_with(source, *nodes):
         }
 
 
-def license_alone(triad, node):
-    """Give a machine a license for one server. Returns what puts the earlier one back."""
+def make_standalone(triad, node):
+    """Give a server a single-server license and flags. Return a function that undoes this."""
     command, text = node.command, node.license_file.read_text()
-    # A license runs once for each host ID, so each server needs a host ID of its own.
+    # Only one server can run a license per host ID, so each needs a different one.
     lines = [f"SERVER {node.host} INTERNET={node.host} {node.port}", f"VENDOR {triad.vendor}"]
     feature = f"FEATURE F {triad.vendor} 1.0 permanent 5 BORROW SIGN=0123ABCD"
     node.license_file.write_text("\n".join([*lines, feature, ""]))
     node.command = command[: command.index("--node")]
 
-    def undo():
+    def restore_triad_license():
         node.command = command
         node.license_file.write_text(text)
 
-    return undo
+    return restore_triad_license
 
 
-def check(node):
-    """Return the exit code and the errors of ``palserver check``."""
-    done = run_installed_palserver(
+def run_check(node):
+    """Return the exit code and stderr of ``palserver check``."""
+    result = run_installed_palserver(
         node, "check", "--license", node.license_file, "--state-dir", node.state_dir
     )
-    return done.returncode, done.stderr
+    return result.returncode, result.stderr
 
 
-def assert_holds_back(node):
-    """It says why in the status and the log, to a client, and in the console."""
-    wait_for_logged_warning(node, HOLDS)
+def assert_refuses_checkouts(node):
+    """Assert that a server refuses checkouts, and says so in its status, log and console."""
+    wait_for_logged_warning(node, NOT_ACCEPTING_CHECKOUTS)
     refused = node.checkout()
     assert refused.status == 503
-    assert HOLDS in refused.body["detail"]
-    assert HOLDS in node.request("GET", "/", headers={"Accept": "text/html"}).body
+    assert NOT_ACCEPTING_CHECKOUTS in refused.body["detail"]
+    assert NOT_ACCEPTING_CHECKOUTS in node.request("GET", "/", headers={"Accept": "text/html"}).body
 
 
 def wait_until_master(node):
-    """Wait until a single server serves."""
     wait_until(lambda: node.try_status().get("state") == "master", "it serves", TRIAD_TIMEOUT_S)
 
 
-def test_a_license_for_one_on_the_primary_of_a_triad_of_0_5_0(triad):
-    """The state folder and the partners are of that release. The way back loses nothing."""
-    first, second, third = triad.nodes
-    run_with(release_source("4c794396"), *triad.nodes)
+def test_standalone_server_refuses_checkouts_while_old_triad_serves(triad):
+    """The primary of a 0.5.0 triad is upgraded and restarted with a single-server license."""
+    primary, secondary, tertiary = triad.nodes
+    use_version(release_source("4c794396"), *triad.nodes)
     triad.start()
     wait_until_healthy(triad)
-    returned, kept = triad.checkout().body, triad.checkout().body
-    first.stop()
-    run_with(CURRENT_SOURCE, first)
-    undo = license_alone(triad, first)
-    wait_until_master(second)
-    code, said = check(first)
-    assert code == 2
-    assert HOLDS in said
-    for _ in range(2):
-        first.restart()
-        wait_until(lambda: HOLDS in first.warnings(), "it holds back", TRIAD_TIMEOUT_S)
-        assert_holds_back(first)
-    names = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
-    with Client(names, timeout=TRIAD_TIMEOUT_S) as client, client.checkout("F", count=3):
-        assert second.pool()["in_use"] == 5
-    assert "granted twice" not in third.warnings()
+    returned, held = triad.checkout().body, triad.checkout().body
 
-    second.checkin(returned["id"])
-    undo()
-    triad.start(first)
-    assert triad.renews(kept["id"]) is True
+    primary.stop()
+    use_version(CURRENT_SOURCE, primary)
+    restore_triad_license = make_standalone(triad, primary)
+    wait_until_master(secondary)
+    exit_code, stderr = run_check(primary)
+    assert exit_code == 2
+    assert NOT_ACCEPTING_CHECKOUTS in stderr
+    for _ in range(2):
+        primary.restart()
+        wait_until(
+            lambda: NOT_ACCEPTING_CHECKOUTS in primary.warnings(), "it holds back", TRIAD_TIMEOUT_S
+        )
+        assert_refuses_checkouts(primary)
+
+    # Clients still get the remaining three seats from the triad.
+    servername = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
+    with Client(servername, timeout=TRIAD_TIMEOUT_S) as client, client.checkout("F", count=3):
+        assert secondary.pool()["in_use"] == 5
+    assert "granted twice" not in tertiary.warnings()
+
+    # With its triad license restored, the primary rejoins and no change is lost.
+    secondary.checkin(returned["id"])
+    restore_triad_license()
+    triad.start(primary)
+    assert triad.renews(held["id"]) is True
     assert triad.pool()["in_use"] == 1
 
 
-def test_a_shrink_in_the_wrong_order_and_partners_that_come_back(triad):
-    """The single server follows without a restart, and with a term that clients accept."""
-    first, second, third = triad.nodes
+def test_standalone_server_takes_over_once_old_triad_loses_quorum(triad):
+    primary, secondary, tertiary = triad.nodes
     triad.start()
     wait_until_healthy(triad)
     grant = triad.checkout().body
-    license_alone(triad, first)
-    first.restart()
-    assert_holds_back(first)
-    wait_until_master(second)
-    assert check(first)[0] == 2
-    wait_for_logged_warning(
-        second, f"{first.port}@{first.host} is running with a different license"
-    )
-    term = second.status()["term"]
-    third.stop()
-    wait_until_master(first)
-    assert first.status()["term"] > term
-    assert first.renews(grant["id"]) is True
-    wait_for_logged_warning(first, f"{second.port}@{second.host} previously served the same seats")
 
-    third.restart()
-    wait_for_logged_warning(second, WAITS)
-    code, said = check(second)
-    assert code == 2
-    assert WAITS in said
-    for node in second, third:
+    # The primary gets a single-server license while its peers are still serving.
+    make_standalone(triad, primary)
+    primary.restart()
+    assert_refuses_checkouts(primary)
+    wait_until_master(secondary)
+    assert run_check(primary)[0] == 2
+    wait_for_logged_warning(
+        secondary, f"{primary.port}@{primary.host} is running with a different license"
+    )
+
+    # It takes over without a restart, and with a higher term, so that clients accept it.
+    term = secondary.status()["term"]
+    tertiary.stop()
+    wait_until_master(primary)
+    assert primary.status()["term"] > term
+    assert primary.renews(grant["id"]) is True
+    wait_for_logged_warning(
+        primary, f"{secondary.port}@{secondary.host} previously served the same seats"
+    )
+
+    # If the old triad regains its quorum, it is the triad that must wait.
+    tertiary.restart()
+    wait_for_logged_warning(secondary, TRIAD_SUSPENDED)
+    exit_code, stderr = run_check(secondary)
+    assert exit_code == 2
+    assert TRIAD_SUSPENDED in stderr
+
+    # Unresponsive peers do not keep the standalone server from restarting.
+    for node in secondary, tertiary:
         node.pause()
-    first.restart()
-    wait_until_master(first)
-    assert first.renews(grant["id"]) is True
-    assert check(first)[0] == 0
-    assert first.warnings() == ""
+    primary.restart()
+    wait_until_master(primary)
+    assert primary.renews(grant["id"]) is True
+    assert run_check(primary)[0] == 0
+    assert primary.warnings() == ""
 
 
 @pytest.mark.parametrize("line, case", [(1, "empty"), (2, "today"), (0, "old")])
-def test_partners_that_come_back_wait_for_the_server_that_serves_alone(triad, line, case):
-    """Also through its restart. With the right license it brings its seats and its loan."""
-    lone = triad.nodes[line]
-    partners = [node for node in triad.nodes if node is not lone]
+def test_restarted_peers_stay_suspended_while_standalone_server_runs(triad, line, case):
+    standalone = triad.nodes[line]
+    peers = [node for node in triad.nodes if node is not standalone]
     triad.start()
     wait_until_healthy(triad)
     for node in triad.nodes:
         node.stop()
-    undo = license_alone(triad, lone)
-    if case == "old":
-        run_with(release_source("3781744a"), lone)  # 0.6.0, which writes no waits.json
-    elif case == "empty":
-        shutil.rmtree(lone.state_dir)
-    lone.restart()
-    wait_until_master(lone)
-    grants = lone.checkout().body, lone.checkout(count=2, for_s=3600).body
-    for node in partners:
-        node.restart()
-    for node in partners:
-        wait_for_logged_warning(node, WAITS)
-        wait_until(
-            lambda node=node: node.try_status().get("quorum"), "two servers run", TRIAD_TIMEOUT_S
-        )
-    # On a loaded machine, the restart can take longer than the partners wait for a silent server.
-    for node in partners:
-        node.pause()
-    lone.stop()
-    lone.restart()
-    wait_until_master(lone)
-    for node in partners:
-        node.resume()
-    for node in partners:
-        wait_until(
-            lambda node=node: node.try_status().get("quorum"), "two servers run", TRIAD_TIMEOUT_S
-        )
-    refused = partners[0].checkout(headers={"Prefer": "wait=9"})
-    assert refused.status == 503
-    assert WAITS in refused.body["detail"]
-    names = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
-    with Client(names, timeout=TRIAD_TIMEOUT_S) as client, client.checkout("F", count=2):
-        assert lone.pool()["in_use"] == 5
 
-    lone.stop()
-    run_with(CURRENT_SOURCE, lone)
-    undo()
-    triad.start(lone)
+    # One server of the stopped triad runs standalone, and grants three of the five seats.
+    restore_triad_license = make_standalone(triad, standalone)
+    if case == "old":
+        use_version(release_source("3781744a"), standalone)  # 0.6.0, which writes no waits.json
+    elif case == "empty":
+        shutil.rmtree(standalone.state_dir)
+    standalone.restart()
+    wait_until_master(standalone)
+    grants = standalone.checkout().body, standalone.checkout(count=2, for_s=3600).body
+
+    for node in peers:
+        node.restart()
+    for node in peers:
+        wait_for_logged_warning(node, TRIAD_SUSPENDED)
+        wait_until(
+            lambda node=node: node.try_status().get("quorum"), "two servers run", TRIAD_TIMEOUT_S
+        )
+
+    # The peers stay suspended while it restarts. They are paused because on a busy machine,
+    # the restart can take longer than they wait for an unresponsive server.
+    for node in peers:
+        node.pause()
+    standalone.stop()
+    standalone.restart()
+    wait_until_master(standalone)
+    for node in peers:
+        node.resume()
+    for node in peers:
+        wait_until(
+            lambda node=node: node.try_status().get("quorum"), "two servers run", TRIAD_TIMEOUT_S
+        )
+    refused = peers[0].checkout(headers={"Prefer": "wait=9"})
+    assert refused.status == 503
+    assert TRIAD_SUSPENDED in refused.body["detail"]
+    servername = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
+    with Client(servername, timeout=TRIAD_TIMEOUT_S) as client, client.checkout("F", count=2):
+        assert standalone.pool()["in_use"] == 5
+
+    # When it rejoins the triad, it brings its held and borrowed seats.
+    standalone.stop()
+    use_version(CURRENT_SOURCE, standalone)
+    restore_triad_license()
+    triad.start(standalone)
     assert triad.renews(grants[0]["id"]) is True
     assert triad.pool()["in_use"] == 3
 
 
-def test_a_former_master_ignores_its_stale_key_when_its_partners_return(triad):
-    """It could not delete the key, because etcd had lost its quorum."""
+def test_standalone_server_ignores_its_stale_master_key_in_etcd(triad):
+    """The master stops last, so etcd has no quorum to delete its master key.
+
+    When the peers return, that key must not be mistaken for a triad that is still serving.
+    """
     triad.start()
     wait_until_healthy(triad)
-    single = triad.wait_for_master()
-    partners = [node for node in triad.nodes if node is not single]
-    for node in *partners, single:
+    standalone = triad.wait_for_master()
+    peers = [node for node in triad.nodes if node is not standalone]
+    for node in *peers, standalone:
         node.stop()
-    license_alone(triad, single)
-    single.restart()
-    wait_until_master(single)
-    assert single.checkout(for_s=3600).status == 201
-    for node in partners:
+    make_standalone(triad, standalone)
+    standalone.restart()
+    wait_until_master(standalone)
+    assert standalone.checkout(for_s=3600).status == 201
+
+    for node in peers:
         node.restart()
-    for node in partners:
-        wait_for_logged_warning(node, WAITS)
-    assert HOLDS not in single.output
-    wait_until_master(single)
-    assert [single.checkout(count=count).status for count in (4, 1)] == [201, 409]
-    assert [node.checkout().status for node in partners] == [503, 503]
+    for node in peers:
+        wait_for_logged_warning(node, TRIAD_SUSPENDED)
+    assert NOT_ACCEPTING_CHECKOUTS not in standalone.output
+    wait_until_master(standalone)
+    # Four of the five seats are free.
+    assert [standalone.checkout(count=count).status for count in (4, 1)] == [201, 409]
+    assert [node.checkout().status for node in peers] == [503, 503]
 
 
-def test_a_moved_server_waits_for_the_old_machine_only_once(triad):
-    """Its state folder is a copy."""
+def test_moved_server_waits_for_old_machine_only_on_first_start(triad):
     old, new, _ = triad.nodes
     for node in old, new:
-        license_alone(triad, node)
+        make_standalone(triad, node)
     old.restart()
     wait_until_master(old)
     grant = old.checkout().body
     old.stop()
     shutil.copytree(old.state_dir, new.state_dir)
+
+    # The new machine has a copy of the state, and waits while the old one serves.
     old.restart()
     wait_until_master(old)
     new.restart()
-    assert_holds_back(new)
+    assert_refuses_checkouts(new)
     assert "redirect --to" in new.warnings()
     old.stop()
     wait_until_master(new)
     assert new.renews(grant["id"])
 
+    # Once it has served, a returning old machine only causes a warning.
     for node in old, new:
         node.restart()
         wait_for_logged_warning(new, f"also served by {old.port}@{old.host}")
         wait_until_master(new)
         assert new.renews(grant["id"])
-    assert check(new)[0] == 0
+    assert run_check(new)[0] == 0
     assert new.pool()["in_use"] == 1
 
 
-def test_a_new_primary_replaces_a_dead_one_by_restarts(triad):
-    """The two that stay warn of the new name, and do not wait for each other."""
-    dead, second, third = triad.nodes
+def test_dead_primary_can_be_replaced_by_restarts_without_reread(triad):
+    """The two remaining servers warn about the new address, but do not wait for each other."""
+    dead, secondary, tertiary = triad.nodes
     triad.start()
     wait_until_healthy(triad)
     grant = triad.checkout().body
     dead.kill()
     triad.nodes[0] = new = triad.new_server("primary")
-    run_with(CURRENT_SOURCE, new)
+    use_version(CURRENT_SOURCE, new)
     triad.write_license()
+
     warning = f"{new.port}@{new.host} is a new address for the primary"
-    done = run_installed_palserver(second, "check", "--state-dir", second.state_dir)
-    assert done.returncode == 0
-    assert warning in done.stderr
-    for node in third, second:
+    result = run_installed_palserver(secondary, "check", "--state-dir", secondary.state_dir)
+    assert result.returncode == 0
+    assert warning in result.stderr
+    for node in tertiary, secondary:
         triad.start(node)
         wait_for_logged_warning(node, warning)
     triad.start(new)

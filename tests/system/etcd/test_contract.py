@@ -1,4 +1,4 @@
-"""The contract that the simulation's stand-in keeps, against a real etcd."""
+"""Run the etcd contract tests against real etcd. The simulated etcd must pass them too."""
 
 import asyncio
 
@@ -10,7 +10,7 @@ from tests.support.etcd.contract import *  # noqa: F403
 
 @pytest.fixture
 def run(etcd):
-    """Run a check with a timeout so long that no request is sent twice."""
+    """Return a function that runs ``check(client)``. The long timeout avoids retries."""
 
     async def run_check(check):
         client = EtcdClient(etcd.urls, "/test/", timeout_s=300)

@@ -1,4 +1,4 @@
-"""Whatever happens to etcd: no over-issue, ``doctor`` names the cause, and service returns."""
+"""When etcd fails, no seat is granted twice, ``doctor`` names the cause, and service resumes."""
 
 import asyncio
 import time
@@ -21,16 +21,16 @@ from tests.support.processes.children import PythonProcess, wait_until
 from tests.support.processes.servers import new_checkout_id
 
 
-def assert_serves_again(triad, free):
-    """Exactly so many seats can be had."""
-    assert triad.checkout(count=free).status in {200, 201}
+def assert_recovers(triad, free_seats):
+    """Assert that the triad is serving again, and grants exactly ``free_seats`` more seats."""
+    assert triad.checkout(count=free_seats).status in {200, 201}
     assert triad.checkout().problem == "seats-taken"
     triad.wait_until_serving()
 
 
 @pytest.fixture
-def relayed(tmp_path):
-    """A triad whose links to etcd can be cut."""
+def relayed_triad(tmp_path):
+    """A triad whose connections to etcd can be partitioned or delayed, not started yet."""
     with (
         closing(RelayNetwork()) as relays,
         EtcdCluster(tmp_path, 1, relays=relays) as etcd,
@@ -39,64 +39,77 @@ def relayed(tmp_path):
         yield triad
 
 
-def test_without_a_quorum(tmp_path):
-    """The loss of one member is only a warning."""
+def test_triad_refuses_checkouts_only_while_etcd_has_no_quorum(tmp_path):
     with EtcdCluster(tmp_path) as etcd, PalserverTriad(tmp_path, etcd) as triad:
         triad.start()
         held = triad.checkout(count=2).body
         triad.checkout(count=2)
+
+        # Losing one of three members only causes a warning.
         etcd.members[0].kill()
         assert_doctor_reports(triad, f"Cannot reach etcd at {etcd.urls[0]}:")
         assert triad.checkin(new_checkout_id()).status == 200
+
         etcd.members[1].kill()
         assert_doctor_reports(triad, "etcd has no quorum")
         for node in triad.nodes:
             wait_until(
                 lambda n=node: "etcd has no quorum" in n.checkout().body["detail"], "a refusal"
             )
+
         etcd.heal()
         assert triad.checkin(held["id"]).status == 200
-        assert_serves_again(triad, 3)
+        assert_recovers(triad, 3)
 
 
-def test_a_write_without_an_answer_is_neither_granted_nor_counted(relayed):
-    """Its client hears that it may have acted, and no other is denied because of it (G6)."""
-    relayed.write_license("HEARTBEAT_INTERVAL=2")
-    master, ids = relayed.start(), [new_checkout_id(), new_checkout_id()]
-    relayed.etcd.relays.isolated = {master.role}
+def test_unconfirmed_etcd_write_neither_grants_nor_denies_checkout(relayed_triad):
+    """Two requests for three of the five seats reach a master that is cut off from etcd.
+
+    Neither may be denied because of the other's pending write (G6).
+    """
+    relayed_triad.write_license("HEARTBEAT_INTERVAL=2")
+    master, ids = relayed_triad.start(), [new_checkout_id(), new_checkout_id()]
+    relayed_triad.etcd.relays.isolated = {master.role}
     with ThreadPoolExecutor() as threads:
-        answers = list(threads.map(lambda each: master.checkout(each, count=3), ids))
-    assert [(each.status, each.body["may_have_acted"]) for each in answers] == [(503, True)] * 2
-    relayed.etcd.heal()
-    assert [relayed.checkin(each).status for each in ids] == [200, 200]
-    assert_serves_again(relayed, 5)
+        responses = list(threads.map(lambda lease_id: master.checkout(lease_id, count=3), ids))
+    outcomes = [(response.status, response.body["may_have_acted"]) for response in responses]
+    assert outcomes == [(503, True)] * 2
+
+    relayed_triad.etcd.heal()
+    assert [relayed_triad.checkin(lease_id).status for lease_id in ids] == [200, 200]
+    assert_recovers(relayed_triad, 5)
 
 
-def test_out_of_space(tmp_path):
-    """Held seats are renewed meanwhile. The history of another application is not touched."""
+def test_full_etcd_blocks_checkouts_but_not_renewals(tmp_path):
     flags = ["--quota-backend-bytes=2000000"]
     with EtcdCluster(tmp_path, 1, flags=flags) as etcd, PalserverTriad(tmp_path, etcd) as triad:
         triad.write_license("HEARTBEAT_INTERVAL=3")
         master = triad.start()
         held = triad.checkout(count=2).body
+
+        # Another application fills etcd.
         junk = {"key": to_base64("other"), "value": to_base64("x" * 200_000)}
         wait_until(lambda: "header" not in etcd.call("kv/put", **junk), "etcd is full")
         assert master.checkout().status >= 429
         assert_doctor_reports(triad, "etcd is out of space")
         assert triad.renews(held["id"])
         assert master.checkout().status >= 429
+        # The master must not compact that application's history.
         assert "header" in etcd.call("kv/range", key=junk["key"], revision=1)
-        # Now all keys are ours, so the master frees the space.
+
+        # Once only its own keys are left, the master frees the space.
         etcd.etcdctl("del", "other")
-        assert_serves_again(triad, 3)
+        assert_recovers(triad, 3)
 
 
-def test_far_beyond_its_quota_at_a_start(triad, etcd):
-    """No server gets a lease, and one of them frees the space."""
+def test_triad_starts_when_etcd_is_far_over_quota(triad, etcd):
+    """No server can get an etcd lease, so one must free the space without being elected."""
     triad.start()
     triad.checkout(count=2, for_s=3600)
     for node in triad.nodes:
         node.stop()
+
+    # Leave 3 MB of old revisions, then lower the quota to 2 MB.
     for value in ["x" * 200_000] * 15 + ["x"]:
         etcd.call(
             "kv/put", key=to_base64(f"/palserver/{triad.vendor}/junk"), value=to_base64(value)
@@ -105,50 +118,53 @@ def test_far_beyond_its_quota_at_a_start(triad, etcd):
     etcd.members[0].command.append("--quota-backend-bytes=2000000")
     etcd.heal()
     triad.start()
-    assert_serves_again(triad, 3)
+    assert_recovers(triad, 3)
 
 
-def test_slow(relayed):
-    """A request may then be sent twice, and counts once."""
-    relayed.start()
-    relayed.etcd.relays.delay_s = 0.55
-    held = new_checkout_id()
-    relayed.primary.checkout(held, count=2)
-    assert_doctor_reports(relayed, "etcd is slow")
-    relayed.etcd.heal()
-    assert relayed.checkout(held, count=2).status in {200, 201}
-    assert_serves_again(relayed, 3)
+def test_slow_etcd_is_reported_and_retried_checkout_counts_once(relayed_triad):
+    relayed_triad.start()
+    relayed_triad.etcd.relays.delay_s = 0.55
+    checkout_id = new_checkout_id()
+    relayed_triad.primary.checkout(checkout_id, count=2)
+    assert_doctor_reports(relayed_triad, "etcd is slow")
+    relayed_triad.etcd.heal()
+    assert relayed_triad.checkout(checkout_id, count=2).status in {200, 201}
+    assert_recovers(relayed_triad, 3)
 
 
-def test_compacted_while_the_standby_was_away(relayed):
-    """It loads the table again, in pages."""
-    relayed.write_license(F="permanent 5", G="permanent 1100")
-    master, etcd = relayed.start(), relayed.etcd
-    gone = relayed.checkout().body
+def test_standby_reloads_seat_table_after_missing_compacted_changes(relayed_triad):
+    """The 1,100 seats of G make the reload span several pages."""
+    relayed_triad.write_license(F="permanent 5", G="permanent 1100")
+    master, etcd = relayed_triad.start(), relayed_triad.etcd
+    returned = relayed_triad.checkout().body
+
+    # Restarting etcd closes the secondary's watch, so it misses the following changes.
     etcd.relays.isolated = {"secondary"}
     etcd.members[0].restart()
-    assert relayed.checkin(gone["id"]).status == 200
-    relayed.checkout(count=2)
+    assert relayed_triad.checkin(returned["id"]).status == 200
+    relayed_triad.checkout(count=2)
     with ThreadPoolExecutor(32) as threads:
         list(threads.map(lambda _: master.checkout(feature="G"), range(1100)))
-    granted = relayed.pool("G")["in_use"]
+    granted = relayed_triad.pool("G")["in_use"]
     etcd.etcdctl("compact", etcd.call("kv/range", key="AA==")["header"]["revision"])
+
     etcd.heal()
     master.stop()
-    assert_serves_again(relayed, 3)
-    assert relayed.pool("G")["in_use"] == granted > 1000
+    assert_recovers(relayed_triad, 3)
+    assert relayed_triad.pool("G")["in_use"] == granted > 1000
 
 
 @pytest.mark.parametrize(
     "case", ["servers run", "servers killed", "one machine left", "no snapshot"]
 )
-def test_restored_from_a_snapshot(triad, etcd, tmp_path, case):
-    """What was borrowed and returned since the snapshot comes back from a server's copy."""
+def test_grants_survive_restoring_etcd_from_older_snapshot(triad, etcd, tmp_path, case):
+    """Seats borrowed and returned since the snapshot are recovered from a server's local copy."""
     master = triad.start()
-    gone = triad.checkout(for_s=3600).body
+    returned = triad.checkout(for_s=3600).body
     etcd.etcdctl("snapshot", "save", tmp_path / "snapshot")
-    triad.checkin(gone["id"])
-    kept = triad.checkout(count=2, for_s=3600).body
+    triad.checkin(returned["id"])
+    borrowed = triad.checkout(count=2, for_s=3600).body
+
     if case == "one machine left":
         assert triad.nodes[2].run_command("reread").returncode == 0
         master.stop()
@@ -164,30 +180,33 @@ def test_restored_from_a_snapshot(triad, etcd, tmp_path, case):
         etcd.restore(tmp_path / "snapshot")
     if case != "servers run":
         triad.start(triad.nodes[2], triad.primary)
+
     assert_doctor_reports(triad, "etcd was restored")
-    again = triad.checkout(kept["id"], count=2, for_s=3600).body
-    assert again["seq"] == kept["seq"]
-    assert again["cluster"] == kept["cluster"]
-    assert again["term"] > kept["term"]
-    assert_serves_again(triad, 3)
+    repeated = triad.checkout(borrowed["id"], count=2, for_s=3600).body
+    assert repeated["seq"] == borrowed["seq"]
+    assert repeated["cluster"] == borrowed["cluster"]
+    assert repeated["term"] > borrowed["term"]
+    assert_recovers(triad, 3)
 
 
-def test_a_master_whose_key_went_early_has_stopped_before_the_next_begins(relayed):
-    """T7. It is cut off, and so does not learn of it."""
-    old = relayed.start()
-    relayed.etcd.relays.isolated = {old.role}
-    live = f"/palserver/{relayed.vendor}/live"
-    relayed.etcd.call("kv/deleterange", key=to_base64(f"{live}/"), range_end=to_base64(f"{live}0"))
-    wait_until(lambda: relayed.nodes[1].status()["state"] == "master", "the secondary serves")
-    assert old.status()["state"] != "master"
+def test_partitioned_master_stops_before_successor_if_key_is_deleted(relayed_triad):
+    """The master cannot see that its election key was deleted, so the successor must wait (T7)."""
+    old_master = relayed_triad.start()
+    relayed_triad.etcd.relays.isolated = {old_master.role}
+    live = f"/palserver/{relayed_triad.vendor}/live"
+    relayed_triad.etcd.call(
+        "kv/deleterange", key=to_base64(f"{live}/"), range_end=to_base64(f"{live}0")
+    )
+    wait_until(lambda: relayed_triad.nodes[1].status()["state"] == "master", "the secondary serves")
+    assert old_master.status()["state"] != "master"
 
 
-def test_etcd_refuses_the_write_of_a_deposed_master(etcd, tmp_path):
-    """G4, whatever its clock says."""
+def test_etcd_rejects_write_from_deposed_master(etcd, tmp_path):
+    """Fencing does not depend on the master's clock or on its noticing the change (G4)."""
 
-    async def run(copy):
+    async def run(local_copy):
         client = EtcdClient(etcd.urls, "/test/", timeout_s=10)
-        session, replica = EtcdSession(client), SeatTableReplica(client, copy, 60)
+        session, replica = EtcdSession(client), SeatTableReplica(client, local_copy, 60)
         try:
             await session.renew(60)
             lineage = SeatTableLineage().with_new_term(1, [], time.time(), SeatTableLineage().meta)
@@ -198,6 +217,8 @@ def test_etcd_refuses_the_write_of_a_deposed_master(etcd, tmp_path):
                 [CheckoutTombstone(id="a", version=RecordVersion(1, 1))],
                 session.fencing_condition(),
             )
+
+            # Another server takes over the master key.
             await client.transact([client.put_op(MASTER_KEY, None)])
             await client.transact([client.put_op(MASTER_KEY, b"new")])
             with pytest.raises(EtcdError, match="no longer the master"):
@@ -208,12 +229,12 @@ def test_etcd_refuses_the_write_of_a_deposed_master(etcd, tmp_path):
         finally:
             await client.close()
 
-    with closing(LocalSeatTableCopy(tmp_path)) as copy:
-        asyncio.run(run(copy))
+    with closing(LocalSeatTableCopy(tmp_path)) as local_copy:
+        asyncio.run(run(local_copy))
 
 
-def test_doctor_advises_on_an_old_etcd_without_a_warning(triad):
-    """It is served, and calls nobody."""
+def test_etcd_3_4_causes_doctor_advice_but_no_status_warning(triad):
+    """That version is still supported, so it must not trigger monitoring alerts."""
     if not triad.etcd.call("maintenance/status")["version"].startswith("3.4."):
         pytest.skip("this etcd is newer")
     triad.start()
@@ -221,6 +242,6 @@ def test_doctor_advises_on_an_old_etcd_without_a_warning(triad):
     assert "Upgrade" not in triad.primary.warnings()
     with PythonProcess("palclient", "doctor", "--servers", triad.servername, module=True) as doctor:
         doctor.wait_for_exit()
-    said = " ".join(" ".join(doctor.stdout_lines).split())
-    assert "to the latest 3.5 release" in said
-    assert "or 3.6" not in said
+    output = " ".join(" ".join(doctor.stdout_lines).split())
+    assert "to the latest 3.5 release" in output
+    assert "or 3.6" not in output

@@ -1,4 +1,4 @@
-"""The grown ttl in a triad whose successor is of release 0.3.0."""
+"""A lease TTL that the master has raised survives a failover to a 0.3.0 server."""
 
 from contextlib import ExitStack
 
@@ -8,7 +8,7 @@ from tests.support.processes.children import wait_until
 from tests.support.processes.server_tls import write_certificate
 from tests.support.releases import release_source
 
-# Two desktops take as long as a campus.
+# Makes two clients look as slow to reconnect as a large site.
 SLOW_HANDSHAKES = """
 import sys, palserver.cli
 from palserver.web import reconnect_estimate
@@ -17,33 +17,37 @@ sys.exit(palserver.cli.main())
 """
 
 
-def test_a_successor_of_the_last_release_knows_the_grown_ttl(triad, tmp_path):
-    first, *others = triad.nodes
-    first.command[1:3] = "-c", SLOW_HANDSHAKES
-    first.command += [*write_certificate(tmp_path)[0], "--allow-plain"]
-    for node in others:
+def test_raised_ttl_survives_failover_to_older_release(triad, tmp_path):
+    """The master raises the default TTL if its clients would take too long to reconnect."""
+    primary, *peers = triad.nodes
+    primary.command[1:3] = "-c", SLOW_HANDSHAKES
+    primary.command += [*write_certificate(tmp_path)[0], "--allow-plain"]
+    for node in peers:
         node.environment = {
             "PYTHONPATH": str(release_source("3c9e8fe3").directory),
             "PYTHONSAFEPATH": "1",
         }
     triad.write_license("PRIMARY_IS_MASTER")
     triad.start()
-    wait_until(lambda: triad.wait_for_master() is first, "the primary serves", TRIAD_TIMEOUT_S)
+    wait_until(lambda: triad.wait_for_master() is primary, "the primary serves", TRIAD_TIMEOUT_S)
+    # The second lease requests an explicit TTL, which is never raised.
     ids = [triad.checkout().body["id"], triad.checkout(ttl_s=120).body["id"]]
 
-    def ttls():
-        answer = triad.send_to_master(
+    def renewed_ttls():
+        response = triad.send_to_master(
             lambda master: master.request("POST", "/v1/renewals", {"ids": ids})
         )
-        return [answer.body["results"][each]["ttl_s"] for each in ids]
+        return [response.body["results"][checkout_id]["ttl_s"] for checkout_id in ids]
 
-    assert ttls() == [120, 120]
+    assert renewed_ttls() == [120, 120]
+    # Two open client connections are enough, given the patched handshake time.
     with ExitStack() as stack:
-        for each in ids:
-            load.ask(stack.enter_context(first.connect()), load.renewal_request([each]))
-        wait_until(lambda: ttls() == [360, 120], "the ttl grows", TRIAD_TIMEOUT_S)
-    assert first.status()["configuration"] == others[0].status()["configuration"]
-    first.kill()
-    assert ttls() == [360, 120]
-    assert others[0].status()["software"] == "palserver/0.3.0"
+        for checkout_id in ids:
+            load.ask(stack.enter_context(primary.connect()), load.renewal_request([checkout_id]))
+        wait_until(lambda: renewed_ttls() == [360, 120], "the ttl grows", TRIAD_TIMEOUT_S)
+    assert primary.status()["configuration"] == peers[0].status()["configuration"]
+
+    primary.kill()
+    assert renewed_ttls() == [360, 120]
+    assert peers[0].status()["software"] == "palserver/0.3.0"
     assert "_ttl" not in str(triad.usage())

@@ -57,7 +57,10 @@ def long_poll_standby(triad, method, path, body, *, headers, wait_s):
 
 
 def strand_checkout(triad, *, wait_s, send_traffic):
-    """Return the status code of a stranded checkout. Calls ``send_traffic`` while it waits."""
+    """Long-poll a standby for a checkout, as if the master were unreachable. Return the status.
+
+    ``send_traffic`` is called repeatedly until the response arrives.
+    """
     path = f"/v1/checkouts/{new_checkout_id()}"
     with ThreadPoolExecutor() as pool:
         response = pool.submit(
@@ -68,7 +71,7 @@ def strand_checkout(triad, *, wait_s, send_traffic):
     return response.result().status_code
 
 
-def test_requests_without_access_key_do_not_move_master(triad):
+def test_requests_without_access_key_do_not_trigger_handover(triad):
     long_poll = partial(long_poll_standby, triad, headers={}, wait_s=OBSERVATION_S)
     assert long_poll("PUT", f"/v1/checkouts/{new_checkout_id()}", CHECKOUT).status_code == 401
     # Renewals need no key, so this one is held until it times out.
@@ -76,13 +79,14 @@ def test_requests_without_access_key_do_not_move_master(triad):
     assert triad.primary.status()["state"] == "master"
 
 
-def test_license_requests_on_new_connections_keep_master(triad):
+def test_checkouts_on_new_connections_prevent_handover(triad):
+    """One client is stuck at a standby, but the others prove that the master is reachable."""
     checkout = partial(triad.primary.checkout, new_checkout_id(), headers=AUTHORIZATION)
     assert strand_checkout(triad, wait_s=OBSERVATION_S, send_traffic=checkout) == 503
     assert triad.primary.status()["state"] == "master"
 
 
-def test_other_traffic_does_not_keep_master(triad):
+def test_monitoring_and_unauthorized_requests_do_not_prevent_handover(triad):
     primary, secondary, tertiary = triad.nodes
 
     def send_traffic():
@@ -90,6 +94,7 @@ def test_other_traffic_does_not_keep_master(triad):
         primary.request("GET", "/v1/usage", headers=AUTHORIZATION)
         primary.checkout()  # Without the access key.
 
+    # The checkout waits at the secondary, which grants it after taking over.
     assert strand_checkout(triad, wait_s=30, send_traffic=send_traffic) == 201
     assert primary.request("GET", "/healthz").status == 503
     warning = f"{primary.servername} stepped aside as master"
@@ -101,7 +106,8 @@ def test_other_traffic_does_not_keep_master(triad):
     assert "pc1 (127.0.0.1) cannot connect" in primary.output
 
 
-def test_pooled_connection_neither_keeps_master_nor_prevents_failback(triad):
+def test_pooled_connection_prevents_neither_handover_nor_failback(triad):
+    """A proxy's old connection does not prove that new clients can reach the master."""
     with connect(triad.primary, AUTHORIZATION) as proxy:
         checkout = partial(proxy.put, f"/v1/checkouts/{new_checkout_id()}", json=CHECKOUT)
         first_term = checkout().json()["term"]

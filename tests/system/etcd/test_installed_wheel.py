@@ -17,7 +17,7 @@ with palclient.checkout("F") as lease:
 """
 
 
-def test_the_seat_is_kept_through_a_failover(wheel, tmp_path):
+def test_installed_application_keeps_seat_through_failover(wheel, tmp_path):
     installed = install_wheel(wheel, frozenset({"", "server"}), tmp_path)
     with ManagedEtcdTriad(tmp_path, program=("-I", "-m", "palserver")) as triad:
         for node in triad.nodes:
@@ -29,6 +29,9 @@ def test_the_seat_is_kept_through_a_failover(wheel, tmp_path):
         (installed.working_dir / "palclient.ini").write_text(f"[License]\nSERVERNAME={servers}\n")
         pids = {node.port: node.pid for node in triad.nodes}
         (installed.working_dir / "app.py").write_text(APPLICATION.format(pids=pids))
+
+        # The application kills the master. It then prints whether its lease is valid, the term has
+        # increased, and the grant is unchanged.
         output = installed.run(installed.scripts_dir / "python", "app.py", timeout_s=120)
         assert output == "True True True\n"
         assert sum(node.is_running for node in triad.nodes) == 2

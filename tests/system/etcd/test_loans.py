@@ -1,11 +1,11 @@
-"""A held seat becomes a loan on three servers."""
+"""Borrowing a checked-out seat from a triad."""
 
 from palclient import Client
 from tests.support.processes.servers import DAY_S
 from tests.support.releases import home_environment
 
 
-def test_a_seat_that_became_a_loan_outlasts_its_master(triad, tmp_path, monkeypatch):
+def test_seat_borrowed_from_lease_survives_failover(triad, tmp_path, monkeypatch):
     for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
     triad.write_license(F="permanent 2 BORROW=720")
@@ -18,23 +18,26 @@ def test_a_seat_that_became_a_loan_outlasts_its_master(triad, tmp_path, monkeypa
         pool = triad.pool()
         assert pool["in_use"] == 2
         assert pool["holders"] == []
+        # The usage report lists borrowed seats as lingering.
         assert len(pool["lingering"]) == 1
         client.return_borrowed("F")
         assert triad.pool()["in_use"] == 0
 
 
-def test_a_loan_is_extended_and_handed_back_at_the_next_master(triad, tmp_path, monkeypatch):
+def test_borrowed_seat_can_be_extended_and_returned_after_failover(triad, tmp_path, monkeypatch):
     for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
     triad.write_license(F="permanent 1 BORROW=720")
     master = triad.start()
     with Client(triad.servername, timeout=120) as client, client.checkout("F") as lease:
-        first = lease.borrow(for_s=DAY_S, timeout=120)
+        first_borrow = lease.borrow(for_s=DAY_S, timeout=120)
         lease.return_borrowed(timeout=120)
         lease.borrow(for_s=DAY_S, timeout=120)
         master.kill()
-        assert lease.borrow(for_s=2 * DAY_S, timeout=120).until > first.until
+        assert lease.borrow(for_s=2 * DAY_S, timeout=120).until > first_borrow.until
         lease.return_borrowed(timeout=120)
+
+        # The lease continues as an ordinary checkout.
         pool = triad.pool()
         assert lease.valid is True
         assert pool["in_use"] == 1

@@ -1,4 +1,4 @@
-"""The steps of docs/howto/server-maintenance.md, with signed licenses and a running program."""
+"""The procedures in docs/howto/server-maintenance.md, while an application holds a seat."""
 # ruff: noqa: F811 - fixtures
 
 import shutil
@@ -17,62 +17,64 @@ from tools.markdown import ROOT, blocks
 pytestmark = needs_linux("several loopback addresses")
 
 
-def assert_goes_on(signed_triad, client, lease):
-    """The program gets another seat, and the server knows the one that it has."""
+def assert_client_unaffected(signed_triad, client, lease):
+    """Assert that the client can check out another seat, and that its lease is still renewed."""
     client.checkout("F", offline="never").checkin()
     assert lease.valid
     assert signed_triad.renews(lease.grant.id)
 
 
-def checkouts_of_ann(node):
-    """Return the number in the machine's report."""
+def reported_checkouts(node):
+    """Return the checkouts of F by the default user, ann, in a server's ``palserver report``."""
     rows = map(str.split, node.run_command("report").stdout.splitlines())
     return sum(int(row[4]) for row in rows if row[:2] == ["F", "ann"])
 
 
-def test_a_second_order_and_a_move(signed_triad):
-    """A copy of the order adds nothing. The new machine has another key."""
+def test_single_server_keeps_seats_through_add_on_and_machine_move(signed_triad):
     old = signed_triad.primary
     signed_triad.shrink_to(old)
     signed_triad.start()
     with signed_triad.hold_seat() as (client, lease):
-        loan = signed_triad.checkout(for_s=3600).body
+        borrowed = signed_triad.checkout(for_s=3600).body
+
+        # The add-on raises five seats to seven. A copy of it adds nothing.
         signed_triad.install_license("order-2.lic", seats=2, add=True)
         shutil.copy(old.directory / "order-2.lic", old.directory / "copy.lic")
         assert old.run_command("check", "--license", old.directory).returncode == 0
         assert old.run_command("reread").returncode == 0
         assert signed_triad.pool()["total"] == 7
 
+        # The new machine has the same address, but a different server key.
         new = signed_triad.new_server("primary", address_of=old)
         signed_triad.shrink_to(new)
         old.stop()
         shutil.copytree(old.state_dir, new.state_dir)
         signed_triad.start()
-        assert_goes_on(signed_triad, client, lease)
-    assert_grants_preserved(signed_triad, loan)
-    assert checkouts_of_ann(new) == 1
+        assert_client_unaffected(signed_triad, client, lease)
+    assert_grants_preserved(signed_triad, borrowed)
+    assert reported_checkouts(new) == 1
     assert "loan" in new.run_command("events").stdout
 
 
-def test_from_three_servers_to_one(signed_triad):
-    """The standby that stays has the seats, but not the history of the master."""
+def test_shrinking_triad_to_standby_keeps_seats_but_not_history(signed_triad):
     signed_triad.start()
     wait_until_healthy(signed_triad)
-    first, second, third = signed_triad.nodes
+    primary, secondary, tertiary = signed_triad.nodes
     with signed_triad.hold_seat() as (client, lease):
-        loan = signed_triad.checkout(for_s=3600).body
+        borrowed = signed_triad.checkout(for_s=3600).body
         wait_until(
-            lambda: checkouts_of_ann(second) == 1, "the report of the triad", TRIAD_TIMEOUT_S
+            lambda: reported_checkouts(secondary) == 1, "the report of the triad", TRIAD_TIMEOUT_S
         )
-        for node in third, first, second:
+
+        for node in tertiary, primary, secondary:
             node.stop()
-        signed_triad.shrink_to(second)
+        signed_triad.shrink_to(secondary)
         signed_triad.start()
-        assert_goes_on(signed_triad, client, lease)
-    assert "no seats are checked out" not in second.output
-    assert checkouts_of_ann(first) == 1
-    assert checkouts_of_ann(second) == 0
-    assert_grants_preserved(signed_triad, loan)
+        assert_client_unaffected(signed_triad, client, lease)
+    assert "no seats are checked out" not in secondary.output
+    assert reported_checkouts(primary) == 1
+    assert reported_checkouts(secondary) == 0
+    assert_grants_preserved(signed_triad, borrowed)
 
 
 def run_guide_commands(command, node):
@@ -91,35 +93,36 @@ def run_guide_commands(command, node):
     )
 
 
-def test_a_triad_is_restored_from_the_backups_of_its_machines(signed_triad):
-    """The backups have no data of etcd. A program goes on, although it has seen later masters."""
+def test_triad_restored_from_backups_keeps_serving_running_client(signed_triad):
+    """The backups contain no etcd data, and the client has seen later terms than they record."""
     signed_triad.start()
-    loan = signed_triad.checkout(for_s=3600).body
+    borrowed = signed_triad.checkout(for_s=3600).body
 
-    def restart(node, meanwhile=lambda: None):
+    def restart(node, while_stopped=lambda: None):
         wait_until_healthy(signed_triad)
         node.stop()
-        meanwhile()
+        while_stopped()
         signed_triad.start(node)
 
     with signed_triad.hold_seat() as (client, lease):
         for node in signed_triad.nodes:
             restart(node, partial(run_guide_commands, "tar -czf", node))
-        assert_goes_on(signed_triad, client, lease)
+        assert_client_unaffected(signed_triad, client, lease)
+        # Each failover increases the term.
         for _ in range(3):
             restart(signed_triad.wait_for_master())
-        later = client.checkout("F", offline="never")
+        lease_after_backup = client.checkout("F", offline="never")
 
         signed_triad.close()
         for node in signed_triad.nodes:
             run_guide_commands("tar -xzf", node)
             assert not (node.state_dir / "etcd").exists()
-        assert signed_triad.start().status()["term"] > later.grant.term
-        assert_grants_preserved(signed_triad, loan)
-        assert checkouts_of_ann(signed_triad.primary) == 1
-        assert_goes_on(signed_triad, client, lease)
-        with client.checkout("F", offline="never") as last:
-            assert last.grant.seq > later.grant.seq
+        assert signed_triad.start().status()["term"] > lease_after_backup.grant.term
+        assert_grants_preserved(signed_triad, borrowed)
+        assert reported_checkouts(signed_triad.primary) == 1
+        assert_client_unaffected(signed_triad, client, lease)
+        with client.checkout("F", offline="never") as lease_after_restore:
+            assert lease_after_restore.grant.seq > lease_after_backup.grant.seq
         for node in signed_triad.nodes:
             assert "restore is complete" in node.warnings()
             assert "delete the etcd" not in node.warnings()

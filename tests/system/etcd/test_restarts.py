@@ -1,4 +1,4 @@
-"""A restart, weeks after a change, finds the same triad."""
+"""How a triad finds its key prefix in etcd, and stays out of other triads' prefixes."""
 
 import shutil
 
@@ -10,63 +10,67 @@ from tests.support.processes.children import wait_until
 
 
 def rename_vendor(triad):
-    """Reread a license whose vendor sorts first, and that lacks the old name."""
+    """Reread a license with a new vendor name, which changes the default etcd prefix."""
     triad.vendor = f"a{triad.vendor}"
     triad.write_license()
     assert triad.primary.run_command("reread", "--force").returncode == 0
 
 
-def test_a_triad_keeps_its_prefix_when_the_vendor_changes(triad):
-    """One server remembers it, one was upgraded from a release that did not, and one is new."""
+def test_triad_keeps_etcd_prefix_when_vendor_changes(triad):
     triad.start()
-    loan = triad.checkout(for_s=3600).body
-    first, second, third = triad.nodes
-    wait_until((second.state_dir / PREFIX_FILE).exists, "the memory", TRIAD_TIMEOUT_S)
+    borrowed = triad.checkout(for_s=3600).body
+    primary, secondary, tertiary = triad.nodes
+    wait_until((secondary.state_dir / PREFIX_FILE).exists, "the memory", TRIAD_TIMEOUT_S)
     prefix = f"/palserver/{triad.vendor}/"
     rename_vendor(triad)
     triad.close()
-    (second.state_dir / PREFIX_FILE).unlink()
-    shutil.rmtree(third.state_dir)
-    second.restart()
-    second_alone = f"etcd key prefix {prefix}"
-    wait_until(lambda: second_alone in second.output, "it finds its table", TRIAD_TIMEOUT_S)
-    triad.start(third)
-    triad.start(first)
-    assert_grants_preserved(triad, loan)
-    assert all(prefix in (node.state_dir / PREFIX_FILE).read_text() for node in (second, third))
+
+    # Only the primary keeps its stored prefix. The secondary imitates an upgrade from a release
+    # that stored none, and the tertiary a new machine.
+    (secondary.state_dir / PREFIX_FILE).unlink()
+    shutil.rmtree(tertiary.state_dir)
+    secondary.restart()
+    log_message = f"etcd key prefix {prefix}"
+    wait_until(lambda: log_message in secondary.output, "it finds its table", TRIAD_TIMEOUT_S)
+    triad.start(tertiary)
+    triad.start(primary)
+    assert_grants_preserved(triad, borrowed)
+    assert all(
+        prefix in (node.state_dir / PREFIX_FILE).read_text() for node in (secondary, tertiary)
+    )
 
 
-def test_a_new_server_that_starts_first_joins_the_others_later(triad):
-    """Only the state folders of two servers have the prefix, as after a restore."""
+def test_new_server_that_starts_first_adopts_prefix_of_peers(triad):
+    """Only the peers' state directories record the original prefix, as after a restore."""
     triad.start()
-    first, second, third = triad.nodes
-    for node in first, second:
+    primary, secondary, tertiary = triad.nodes
+    for node in primary, secondary:
         wait_until((node.state_dir / PREFIX_FILE).exists, "the memory", TRIAD_TIMEOUT_S)
     rename_vendor(triad)
     triad.close()
-    shutil.rmtree(third.state_dir)
-    third.restart()
-    wait_until(third.try_status, "it starts", TRIAD_TIMEOUT_S)
-    triad.start(first, second)
-    assert third.try_status()["state"] == "standby"
+    shutil.rmtree(tertiary.state_dir)
+    tertiary.restart()
+    wait_until(tertiary.try_status, "it starts", TRIAD_TIMEOUT_S)
+    triad.start(primary, secondary)
+    assert tertiary.try_status()["state"] == "standby"
 
 
-def test_the_triad_of_another_vendor_on_the_same_machines_is_not_joined(triad, etcd, tmp_path):
-    """The killed servers stay present in etcd for their whole lease, here of 239 s."""
+def test_other_vendor_on_same_addresses_forms_separate_cluster(triad, etcd, tmp_path):
+    """The killed servers stay registered in etcd until their leases expire, here after 239 s."""
     triad.write_license("HEARTBEAT_INTERVAL=60")
     triad.start()
     cluster = triad.checkout().body["cluster"]
     triad.close()
-    with PalserverTriad(tmp_path / "other", etcd) as other:
-        for node, earlier in zip(other.nodes, triad.nodes, strict=True):
-            node.port = earlier.port
-        other.write_license()
-        other.start()
-        assert other.pool()["in_use"] == 0
-        assert other.checkout().body["cluster"] != cluster
+    with PalserverTriad(tmp_path / "other", etcd) as other_triad:
+        for node, old_node in zip(other_triad.nodes, triad.nodes, strict=True):
+            node.port = old_node.port
+        other_triad.write_license()
+        other_triad.start()
+        assert other_triad.pool()["in_use"] == 0
+        assert other_triad.checkout().body["cluster"] != cluster
 
 
-def test_a_new_heartbeat_waits_for_the_restart_of_the_member(signed_triad):  # noqa: F811
+def test_changed_heartbeat_warns_until_etcd_member_restarts(signed_triad):  # noqa: F811
     signed_triad.start()
     node = signed_triad.nodes[2]
     node.license_file.write_text(
@@ -77,14 +81,14 @@ def test_a_new_heartbeat_waits_for_the_restart_of_the_member(signed_triad):  # n
     assert "etcd member needs a restart" not in node.warnings()
 
 
-def test_a_reset_of_all_machines_to_snapshots_is_warned_of(signed_triad):  # noqa: F811
-    """The program has seen no master fail. It recovers; the remedy for older ones also works."""
+def test_reverting_all_servers_to_snapshots_warns_and_client_recovers(signed_triad):  # noqa: F811
     signed_triad.start()
     wait_until_healthy(signed_triad)
     signed_triad.close()
     for node in signed_triad.nodes:
         shutil.copytree(node.state_dir, node.state_dir.with_name("snapshot"))
     signed_triad.start()
+    # Each restart of the master raises the term beyond that of the snapshots.
     for _ in range(3):
         signed_triad.start(signed_triad.wait_for_master())
 
@@ -101,6 +105,8 @@ def test_a_reset_of_all_machines_to_snapshots_is_warned_of(signed_triad):  # noq
         assert signed_triad.start().status()["term"] < term
         wait_until(lambda: "master as outdated" in warnings(), "the warning", TRIAD_TIMEOUT_S)
         wait_until(lambda: lease.valid and lease.grant.term < term, "the recovery", TRIAD_TIMEOUT_S)
+
+        # Older clients do not recover automatically. The remedy for them is to rebuild etcd.
         signed_triad.close()
         for node in signed_triad.nodes:
             shutil.rmtree(node.state_dir / "etcd")

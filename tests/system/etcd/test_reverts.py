@@ -1,4 +1,4 @@
-"""Two or more machines with the managed etcd are reverted to copies of their state directories."""
+"""Servers with managed etcd are reverted to snapshots of their state directories."""
 
 import json
 import shutil
@@ -20,7 +20,7 @@ pytestmark = needs_linux("several loopback addresses, and /proc")
 
 @pytest.fixture
 def triad(tmp_path):
-    """A running triad."""
+    """A running triad whose etcd members are allowed to diverge."""
     with ManagedEtcdTriad(tmp_path) as triad:
         triad.may_diverge = True
         triad.start()
@@ -31,7 +31,7 @@ def take_snapshot(node):
     shutil.copytree(node.state_dir, node.directory / "snapshot")
 
 
-def revert(node):
+def revert_to_snapshot(node):
     shutil.rmtree(node.state_dir)
     shutil.copytree(node.directory / "snapshot", node.state_dir)
 
@@ -41,7 +41,7 @@ def checkpoint_files(node):
 
 
 def wait_for_checkpoint(node):
-    """Wait until the server has written another checkpoint."""
+    """Wait until the server saves a new checkpoint, which it uses to detect a diverged etcd."""
 
     def read():
         saved = [json.loads(path.read_text()) for path in checkpoint_files(node)]
@@ -51,11 +51,11 @@ def wait_for_checkpoint(node):
     wait_until(lambda: any(read()) and read() != before, "a checkpoint", TRIAD_TIMEOUT_S)
 
 
-def count_reports(triad):
+def count_divergence_warnings(triad):
     return sum(node.output.count(DIVERGED_WARNING) for node in triad.nodes)
 
 
-def run_command(triad, command):
+def run_palclient(triad, command):
     """Return the exit status and the output of a ``palclient`` command."""
     servers = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
     with PythonProcess(
@@ -65,23 +65,29 @@ def run_command(triad, command):
     return child.process.returncode, " ".join(" ".join([*child.stdout_lines, child.stderr]).split())
 
 
-def assert_reported(triad):
+def assert_divergence_reported(triad):
+    """Wait until a server, ``palclient status`` and ``doctor`` report that etcd has diverged."""
     wait_until(
         lambda: any(DIVERGED_WARNING in n.warnings() for n in triad.nodes),
         "a warning",
         TRIAD_TIMEOUT_S,
     )
-    wait_until(lambda: "rebuild etcd" in run_command(triad, "status")[1], "status", TRIAD_TIMEOUT_S)
+    wait_until(
+        lambda: "rebuild etcd" in run_palclient(triad, "status")[1], "status", TRIAD_TIMEOUT_S
+    )
 
     def doctor_fails():
-        status, output = run_command(triad, "doctor")
+        status, output = run_palclient(triad, "doctor")
         return status != 0 and "PAL-D10 failure" in output and "rebuild etcd" in output
 
     wait_until(doctor_fails, "doctor fails", TRIAD_TIMEOUT_S)
 
 
 def rebuild_etcd(triad, newest):
-    """Follow "Restore a triad" in the maintenance guide."""
+    """Delete all etcd data and restart, beginning with the server that has the newest state.
+
+    This follows "Restore a triad" in the maintenance guide.
+    """
     triad.close()
     for node in triad.nodes:
         shutil.rmtree(node.state_dir / "etcd")
@@ -91,10 +97,11 @@ def rebuild_etcd(triad, newest):
     wait_until_healthy(triad)
 
 
-def test_snapshots_of_different_ages_are_reported_and_a_rebuild_repairs_them(triad):
-    first, second, newest = triad.nodes
+def test_snapshots_of_different_ages_are_reported_and_fixed_by_rebuild(triad):
+    primary, secondary, newest = triad.nodes
+    # Each server's snapshot contains one more grant than the previous one.
     grants = []
-    for node in first, second:
+    for node in primary, secondary:
         grants.append(triad.checkout().body)
         node.stop()
         take_snapshot(node)
@@ -103,33 +110,38 @@ def test_snapshots_of_different_ages_are_reported_and_a_rebuild_repairs_them(tri
     wait_for_checkpoint(newest)
     triad.close()
     take_snapshot(newest)
-    assert count_reports(triad) == 0
+    assert count_divergence_warnings(triad) == 0
 
+    # The older two form a quorum. The newest detects the conflict and does not start its member.
     for node in triad.nodes:
-        revert(node)
-    triad.start(first, second)
-    started = started_etcd_pids(newest)
+        revert_to_snapshot(node)
+    triad.start(primary, secondary)
+    pids_before = started_etcd_pids(newest)
     newest.restart()
-    assert_reported(triad)
+    assert_divergence_reported(triad)
     assert "conflicts with both peers" in newest.warnings()
-    assert started_etcd_pids(newest) == started
+    assert started_etcd_pids(newest) == pids_before
 
     rebuild_etcd(triad, newest)
-    reports = count_reports(triad)
+    warning_count = count_divergence_warnings(triad)
     assert_grants_preserved(triad, *grants)
 
     # A single machine still rejoins automatically, even with a snapshot from before the rebuild.
     wait_for_checkpoint(newest)
     newest.stop()
-    revert(newest)
+    revert_to_snapshot(newest)
     triad.start(newest)
-    first.kill()
+    primary.kill()
+    # Two of the five seats are free.
     assert [triad.checkout().status for _ in range(3)] == [201, 201, 409]
-    assert count_reports(triad) == reports
+    assert count_divergence_warnings(triad) == warning_count
 
 
-def test_two_reverted_machines_are_reported_even_without_saved_checkpoints(triad):
-    """The third member starts, so it either stops replicating or continues with other data."""
+def test_two_reverted_servers_are_reported_without_saved_checkpoints(triad):
+    """Without checkpoints, the third server starts its etcd member despite the conflict.
+
+    That member then either stops replicating or continues with different data.
+    """
     newest, *reverted = triad.nodes
     triad.close()
     for node in reverted:
@@ -138,14 +150,15 @@ def test_two_reverted_machines_are_reported_even_without_saved_checkpoints(triad
     earlier = triad.checkout().body
     triad.close()
     for node in reverted:
-        revert(node)
+        revert_to_snapshot(node)
     for path in checkpoint_files(newest):
         path.unlink()
     triad.start(*reverted)
     later = triad.checkout().body
     newest.restart()
-    assert_reported(triad)
+    assert_divergence_reported(triad)
 
+    # The rebuild keeps the grants from both sides.
     rebuild_etcd(triad, newest)
     assert triad.renews(earlier["id"])
     assert triad.renews(later["id"])

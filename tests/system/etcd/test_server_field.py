@@ -1,17 +1,18 @@
-"""The dialog's field for the server, against three servers that want an access key."""
+"""The license dialog's server field, against a triad that requires an access key."""
 
 from palclient import checkout, find_servername
 from palclient.dialog.controller.dialog_controller import ButtonAction, DialogController, PageKind
 from tests.support.fixtures.dialogs import environ, wait_for_lease, wait_for_page  # noqa: F401
 
-KEY = "the-key-of-the-site-0123"
+ACCESS_KEY = "the-key-of-the-site-0123"
 
 
-def test_one_name_leads_to_all_three_and_then_to_the_key(triad, tmp_path):
-    (keys := tmp_path / "keys").write_text(KEY)
+def test_dialog_expands_one_server_to_triad_then_prompts_for_access_key(triad, tmp_path):
+    (key_file := tmp_path / "keys").write_text(ACCESS_KEY)
     for node in triad.nodes:
-        node.command += ["--access-keys", keys]
+        node.command += ["--access-keys", key_file]
     triad.start()
+
     with DialogController("F", None, {}) as dialog:
         for node in triad.nodes:
             dialog.press(ButtonAction.CONNECT, node.servername)
@@ -21,7 +22,9 @@ def test_one_name_leads_to_all_three_and_then_to_the_key(triad, tmp_path):
             )
         dialog.press(ButtonAction.CONNECT, triad.servername)
         wait_for_page(dialog, PageKind.REFUSED, "Access key:")
-        dialog.press(ButtonAction.USE_ACCESS_KEY, KEY)
+        dialog.press(ButtonAction.USE_ACCESS_KEY, ACCESS_KEY)
         wait_for_lease(dialog).checkin()
+
+    # The dialog has saved both the servers and the key.
     assert str(find_servername().servername) == triad.servername
     checkout("F").checkin()

@@ -1,4 +1,4 @@
-"""A triad without a setting or a certificate for etcd: the keys in its license open etcd."""
+"""Managed etcd without certificate files: members authenticate with the license's server keys."""
 
 import shutil
 import socket
@@ -25,30 +25,29 @@ pytestmark = needs_linux("several loopback addresses, and /proc")
 
 @pytest.fixture
 def triad(tmp_path):
-    """Not started yet."""
-    with ServerKeyTriad(tmp_path) as made:
-        yield made
+    """A triad with five seats of F, not started yet."""
+    with ServerKeyTriad(tmp_path) as triad:
+        yield triad
 
 
-def opens(triad, node, by):
-    """Whether the key of one server opens the member of another."""
-    return "header" in triad.call_etcd(node, "kv/range", caller=by, key="AA==")
+def etcd_accepts(triad, node, caller):
+    """Whether the etcd member of ``node`` accepts the server key of ``caller``."""
+    return "header" in triad.call_etcd(node, "kv/range", caller=caller, key="AA==")
 
 
-def warns_of_a_member(node):
+def has_etcd_warning(node):
     """Whether a server reports a faulty or unreachable etcd member."""
     warnings = node.warnings()
     return "etcd member" in warnings or "Cannot reach etcd" in warnings
 
 
-def test_a_dead_machine_is_replaced_by_a_license_alone(triad):
-    """First the publisher leaves out the wrong machine, and the new one starts too early."""
+def test_new_license_replaces_dead_server_and_revokes_its_etcd_access(triad):
     triad.start()
     wait_until_healthy(triad)
-    first, second, dead = triad.nodes
+    primary, secondary, dead = triad.nodes
     new = triad.new_server(ROLES[2])
-    assert opens(triad, first, by=dead)
-    assert not opens(triad, first, by=new)
+    assert etcd_accepts(triad, primary, caller=dead)
+    assert not etcd_accepts(triad, primary, caller=new)
     client = Client(
         triad.servername,
         publisher_keys=[PUBLISHER_KEY.public],
@@ -56,60 +55,68 @@ def test_a_dead_machine_is_replaced_by_a_license_alone(triad):
         timeout=TRIAD_TIMEOUT_S,
     )
     with client, client.checkout("F", count=4) as lease:
-        loan = triad.checkout(for_s=3600).body
+        # All five seats are now in use.
+        borrowed = triad.checkout(for_s=3600).body
         dead.kill()
 
-        triad.write_license(first, dead, new, to=[first])
+        # A license that omits a running server instead of the dead one is refused.
+        triad.write_license(primary, dead, new, to=[primary])
         for command in "check", "reread":
-            refused = first.run_command(command)
+            refused = primary.run_command(command)
             assert refused.returncode == 2
-            assert f"{second.host} is running and would be locked out" in refused.stderr
-            assert second.license_request.key in refused.stderr
+            assert f"{secondary.host} is running and would be locked out" in refused.stderr
+            assert secondary.license_request.key in refused.stderr
 
+        # With the correct license, the new server is rejected until its peers reread.
         triad.nodes[2] = new
         triad.write_license()
         new.restart()
-        wait_for_warning(new, f"member on {first.host} rejects {new.host}")
-        done = second.run_command("reread")
-        assert done.returncode == 0, done.stderr
+        wait_for_warning(new, f"member on {primary.host} rejects {new.host}")
+        result = secondary.run_command("reread")
+        assert result.returncode == 0, result.stderr
         assert (
-            f"no longer accepts the key for {dead.host}: {dead.license_request.key}" in done.stdout
+            f"no longer accepts the key for {dead.host}: {dead.license_request.key}"
+            in result.stdout
         )
-        assert f"new key for {new.host}: {new.license_request.key}" in done.stdout
+        assert f"new key for {new.host}: {new.license_request.key}" in result.stdout
         assert triad.checkout().problem == "seats-taken"
         wait_until_healthy(triad)
-        assert [len(started_etcd_pids(each)) for each in (first, second)] == [2, 2]
-        for node in first, second:
-            assert opens(triad, node, by=new)
-            assert not opens(triad, node, by=dead)
-            wait_until(lambda n=node: not warns_of_a_member(n), "no warning", TRIAD_TIMEOUT_S)
+        # Each peer has restarted its etcd member once, to load the new keys.
+        assert [len(started_etcd_pids(server)) for server in (primary, secondary)] == [2, 2]
+        for node in primary, secondary:
+            assert etcd_accepts(triad, node, caller=new)
+            assert not etcd_accepts(triad, node, caller=dead)
+            wait_until(lambda n=node: not has_etcd_warning(n), "no warning", TRIAD_TIMEOUT_S)
             assert "restart" not in node.warnings()
 
-        # The second server was never restarted, and now needs the new member.
-        first.kill()
+        # The secondary was never restarted, and now needs the new member for a quorum.
+        primary.kill()
         assert triad.renews(lease.grant.id)
-        assert_grants_preserved(triad, loan)
+        assert_grants_preserved(triad, borrowed)
         assert triad.checkout().problem == "seats-taken"
 
 
-def test_the_key_of_a_running_server_is_dropped_only_by_force(triad):
-    """The machine is rebuilt under its name, and afterwards all three set up etcd anew."""
+def test_reread_needs_force_to_revoke_key_of_running_server(triad):
     triad.start()
     wait_until_healthy(triad)
     grant = triad.checkout().body
-    first, second, third = triad.nodes
-    (third.directory / "server.pem").unlink()
-    triad.run_init(third)
-    triad.write_license(to=[first, second])
-    assert "would be locked out" in first.run_command("reread").stderr
-    assert len(started_etcd_pids(first)) == 1
-    first.run_command("reread", "--force")  # it fails at the third, whose files do not fit
-    wait_for_warning(third, f"rejects {third.host}")
-    wait_for_warning(first, f"member on {third.host} uses a key that does not match")
+    primary, secondary, tertiary = triad.nodes
+
+    # The tertiary gets a new key under the same name, but still runs with the old one.
+    (tertiary.directory / "server.pem").unlink()
+    triad.run_init(tertiary)
+    triad.write_license(to=[primary, secondary])
+    assert "would be locked out" in primary.run_command("reread").stderr
+    assert len(started_etcd_pids(primary)) == 1
+    # This fails on the tertiary, whose license does not match its new key.
+    primary.run_command("reread", "--force")
+    wait_for_warning(tertiary, f"rejects {tertiary.host}")
+    wait_for_warning(primary, f"member on {tertiary.host} uses a key that does not match")
     triad.write_license()
-    triad.start(third)
+    triad.start(tertiary)
     wait_until_healthy(triad)
 
+    # etcd can also be rebuilt from scratch with the new key.
     triad.close()
     for node in triad.nodes:
         shutil.rmtree(node.state_dir / "etcd")
@@ -117,40 +124,45 @@ def test_the_key_of_a_running_server_is_dropped_only_by_force(triad):
     assert_grants_preserved(triad, grant)
 
 
-def test_one_server_grows_with_a_license_and_a_restart(triad):
+def test_standalone_server_joins_triad_with_new_license_and_restart(triad):
     old, *new = triad.nodes
-    # With the host ID of the others it would need the lock that one of them has.
-    alone = replace(old.license_request, hostid=f"HOSTNAME={socket.gethostname()}")
+    # With the same host ID as the other two servers, it would compete for their lock.
+    standalone_request = replace(old.license_request, hostid=f"HOSTNAME={socket.gethostname()}")
     text = issue_license(
-        PUBLISHER_KEY, vendor=triad.vendor, servers=[alone], features=triad.features
+        PUBLISHER_KEY, vendor=triad.vendor, servers=[standalone_request], features=triad.features
     )
     old.license_file.write_text(text)
     triad.start(old)
-    loan = triad.checkout(for_s=3600).body
+    borrowed = triad.checkout(for_s=3600).body
+
     triad.write_license()
     assert "then restart the server" in old.run_command("reread").stderr
     old.stop()
     old.restart()
     wait_until(lambda: started_etcd_pids(old), "its member runs", TRIAD_TIMEOUT_S)
     triad.start(*new)
-    assert_grants_preserved(triad, loan)
+    assert_grants_preserved(triad, borrowed)
 
 
-def test_a_server_without_the_files_of_its_peers_says_so(triad):
-    """One peer runs 0.4.0. With the files, the server joins."""
-    first, second, third = triad.nodes
-    triad.install_certificates(first, second)
-    first.environment["PYTHONPATH"] = str(release_source("a2207699").directory)
-    first.command.append("--with-etcd")
-    triad.start(first, second)
-    assert first.status()["software"] == "palserver/0.4.0"
-    third.restart()
-    wait_for_warning(third, f"{third.host} is missing the etcd certificate files that {first.host}")
-    wait_for_warning(second, f"{third.host} is missing the etcd certificate files")
-    triad.install_certificates(third)
-    assert "started without them" in third.run_command("reread").stderr
-    triad.start(third)
+def test_server_warns_when_missing_etcd_certificates_that_peers_use(triad):
+    primary, secondary, tertiary = triad.nodes
+    triad.install_certificates(primary, secondary)
+    primary.environment["PYTHONPATH"] = str(release_source("a2207699").directory)
+    primary.command.append("--with-etcd")
+    triad.start(primary, secondary)
+    assert primary.status()["software"] == "palserver/0.4.0"
+    tertiary.restart()
+    wait_for_warning(
+        tertiary, f"{tertiary.host} is missing the etcd certificate files that {primary.host}"
+    )
+    wait_for_warning(secondary, f"{tertiary.host} is missing the etcd certificate files")
+
+    # With the files installed, it joins after a restart.
+    triad.install_certificates(tertiary)
+    assert "started without them" in tertiary.run_command("reread").stderr
+    triad.start(tertiary)
     wait_until_healthy(triad)
-    for path in third.directory.glob("*etcd*.pem"):
+
+    for path in tertiary.directory.glob("*etcd*.pem"):
         path.unlink()
-    assert "Restore the files" in third.run_command("reread").stderr
+    assert "Restore the files" in tertiary.run_command("reread").stderr

@@ -42,6 +42,7 @@ def test_lease_survives_failovers_behind_one_name(triad, tmp_path, monkeypatch):
         first_master.pause()
         wait_for_renewal(client)
         assert lease.valid
+        # Restart the frozen server, and kill whichever server is the master then.
         triad.start(first_master).kill()
         wait_for_renewal(client)
         assert lease.valid

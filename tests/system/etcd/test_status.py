@@ -1,4 +1,4 @@
-"""The status says whether a machine may be stopped, and why nobody serves."""
+"""A server's status shows whether a machine can be stopped, and why the triad is not serving."""
 
 import shutil
 
@@ -16,73 +16,80 @@ pytestmark = needs_linux("several loopback addresses, and /proc")
 
 
 @pytest.fixture
-def triad(tmp_path):
-    """Not started yet."""
-    with ServerKeyTriad(tmp_path) as made:
-        yield made
+def keyed_triad(tmp_path):
+    """A triad with managed etcd and server keys, not started yet."""
+    with ServerKeyTriad(tmp_path) as triad:
+        yield triad
 
 
-def give_program(node, text):
-    """Let a server run a script in place of etcd; return the script."""
+def use_etcd_script(node, script):
+    """Make a server run a shell script instead of etcd, and return the script's path."""
     program = node.directory / "etcd"
-    program.write_text(f"#!/bin/sh\n{text}\n")
+    program.write_text(f"#!/bin/sh\n{script}\n")
     program.chmod(0o755)
     node.command += ["--etcd-program", program]
     return program
 
 
-def test_the_master_may_be_stopped_as_soon_as_a_new_machine_is_a_standby(triad):
-    """The new machine starts before the reread, and its member is held up."""
-    master = triad.start()
-    loan = triad.checkout(for_s=3600).body
-    triad.nodes[2].kill()
-    # Its member may have led etcd. A reread without a quorum fails, so the election must be over.
+def test_new_server_reports_standby_only_once_its_etcd_member_votes(keyed_triad):
+    """Administrators take "standby" to mean that the master can be stopped safely."""
+    master = keyed_triad.start()
+    borrowed = keyed_triad.checkout(for_s=3600).body
+    keyed_triad.nodes[2].kill()
+    # Its member may have been the etcd leader. A reread would fail during the election.
     wait_for_warning(master, "is down")
-    triad.nodes[2] = new = triad.new_server(ROLES[2])
-    triad.write_license()
-    wait = 'while [ "$1" != --version -a ! -e go ]; do sleep 0.1; done'
-    give_program(new, f'{wait}; exec {ETCD} "$@"')
+
+    # The replacement's etcd member does not start until the file "go" exists.
+    keyed_triad.nodes[2] = new = keyed_triad.new_server(ROLES[2])
+    keyed_triad.write_license()
+    wait_for_go_file = 'while [ "$1" != --version -a ! -e go ]; do sleep 0.1; done'
+    use_etcd_script(new, f'{wait_for_go_file}; exec {ETCD} "$@"')
     new.restart()
-    done = master.run_command("reread")
-    assert done.returncode == 0, done.stderr
+    result = master.run_command("reread")
+    assert result.returncode == 0, result.stderr
     wait_for_warning(new, "is not voting")
     wait_until(lambda: new.try_status().get("master"), "it follows the master", TRIAD_TIMEOUT_S)
     assert new.try_status()["state"] != "standby"
     wait_until(
         lambda: new.checkout().problem == "not-master", "it names the master", TRIAD_TIMEOUT_S
     )
+
     (new.directory / "go").touch()
-    triad.wait_until_serving().stop()
-    assert_grants_preserved(triad, loan)
+    keyed_triad.wait_until_serving().stop()
+    assert_grants_preserved(keyed_triad, borrowed)
 
 
-def test_the_survivor_of_two_lost_machines_names_a_recipe_that_works(triad):
-    """The survivor rereads the license for itself and two empty machines."""
-    triad.start()
-    loan = triad.checkout(for_s=3600).body
-    survivor, *lost = triad.nodes
+def test_sole_survivor_advises_rebuild_after_both_peers_are_replaced(keyed_triad):
+    keyed_triad.start()
+    borrowed = keyed_triad.checkout(for_s=3600).body
+    survivor, *lost = keyed_triad.nodes
+
+    # While the peers may still return, the warning only points to the etcd ports.
     for node in lost:
         node.kill()
     wait_for_warning(survivor, "etcd has no quorum")
-    assert f"{triad.etcd_port} and {triad.etcd_port + 1}" in survivor.warnings()
+    assert f"{keyed_triad.etcd_port} and {keyed_triad.etcd_port + 1}" in survivor.warnings()
     assert "delete" not in survivor.warnings()
-    triad.nodes[1:] = [triad.new_server(role) for role in ROLES[1:]]
-    triad.write_license()
+
+    keyed_triad.nodes[1:] = [keyed_triad.new_server(role) for role in ROLES[1:]]
+    keyed_triad.write_license()
     assert "Restore a triad" in survivor.run_command("reread").stderr
     wait_for_warning(survivor, REBUILD_ADVICE)
     assert "Cannot reach any etcd member" not in survivor.warnings()
+
+    # Following the advice restores the seats.
     survivor.stop()
     shutil.rmtree(survivor.state_dir / "etcd")
     survivor.restart()
     wait_until(survivor.try_status, "the survivor runs", TRIAD_TIMEOUT_S)
-    triad.start(*triad.nodes[1:])
-    assert_grants_preserved(triad, loan)
+    keyed_triad.start(*keyed_triad.nodes[1:])
+    assert_grants_preserved(keyed_triad, borrowed)
 
 
-def test_a_member_that_cannot_read_its_certificate_is_explained(triad):
-    """The script ends as a build with Go 1.12 does."""
-    node = triad.primary
-    give_program(node, '[ "$1" = --version ] && exec echo "etcd Version: 3.4.18"; exit 1')
+def test_etcd_without_ed25519_support_is_explained_in_status(keyed_triad):
+    """The script exits at startup, like an etcd that was built with Go 1.12."""
+    node = keyed_triad.primary
+    use_etcd_script(node, '[ "$1" = --version ] && exec echo "etcd Version: 3.4.18"; exit 1')
     node.restart()
     wait_for_warning(node, "etcd 3.4.18 cannot read Ed25519 certificates")
     wait_until(

@@ -1,4 +1,4 @@
-"""A triad of a release is upgraded one server at a time, as docs/upgrade.md says."""
+"""Upgrading a triad one server at a time, as described in docs/upgrade.md."""
 
 import json
 import time
@@ -20,45 +20,51 @@ from tests.support.systems import needs_linux
 
 
 def switch_version(source, node):
-    """Like `install`, but keep the rest of the environment: a managed etcd is found on the PATH."""
+    """Select a server's version for its next start, keeping the PATH on which it finds etcd."""
     environment = node.environment
     install_version(source, node)
     node.environment = environment | node.environment
 
 
-class Site:
-    """A triad in use: each master lends a seat and grants one, and a program holds a lease."""
+class RollingUpgrade:
+    """Restarts a triad's servers with other versions, and checks that no seat is lost."""
 
     def __init__(self, triad, lease):
         self.triad, self.lease, self.grants = triad, lease, []
 
-    def use(self):
-        """Check the triad as it is now, and take seats. Return whether the master is today's."""
+    def check_seats(self):
+        """Check that earlier grants survive and the lease is renewed, and add two more grants.
+
+        Return whether the master runs the current version.
+        """
         triad, lease = self.triad, self.lease
         master = triad.wait_until_serving()
         term = master.status()["term"]
-        assert_grants_preserved(triad, *(each for each in self.grants if each["term"] < term))
+        assert_grants_preserved(triad, *(grant for grant in self.grants if grant["term"] < term))
         self.grants += [triad.checkout().body, triad.checkout(for_s=3600).body]
+        # The extra seat is that of the client's lease.
         assert triad.pool()["in_use"] == len(self.grants) + 1
-        ends = time.monotonic() + lease.expires_in()
+        expires_at = time.monotonic() + lease.expires_in()
         wait_until(
-            lambda: time.monotonic() + lease.expires_in() > ends + 1, "a renewal", TRIAD_TIMEOUT_S
+            lambda: time.monotonic() + lease.expires_in() > expires_at + 1,
+            "a renewal",
+            TRIAD_TIMEOUT_S,
         )
         assert not any("differ" in node.warnings() for node in triad.nodes if node.is_running)
         return master.status()["software"] == f"palserver/{__version__}"
 
-    def administer(self, node):
-        """The commands of one server reach the other two, whatever their versions."""
+    def check_admin_commands(self, node):
+        """Check that remove, reread and report on one server reach its peers of any version."""
         assert self.triad.checkout(user="gus").status == 201
         run_admin_command(node, "remove", "F", "gus")
         run_admin_command(node, "reread")
         report = json.loads(run_admin_command(node, "report", "--json"))
         assert report["missing"] == []
-        checkouts = sum(each["checkouts"] for each in report["users"] if each["user"] == "ann")
+        checkouts = sum(row["checkouts"] for row in report["users"] if row["user"] == "ann")
         assert checkouts == len(self.grants)
 
     def restart(self, node, source):
-        """Stop a server, let the others serve, and start it with this version."""
+        """Stop a server, wait until its peers are serving, and start it with another version."""
         node.stop()
         self.triad.wait_until_serving()
         switch_version(source, node)
@@ -66,59 +72,59 @@ class Site:
 
 
 @pytest.mark.parametrize("commit", SERVER_RELEASES)
-def test_a_rolling_upgrade_keeps_held_and_borrowed_seats(commit, tmp_path):
-    """On the way the master is an old server, a new one, an old one again, and a new one."""
-    old = release_source(commit)
-    with versioned_triad(tmp_path, old) as triad:
+def test_rolling_upgrade_keeps_held_and_borrowed_seats(commit, tmp_path):
+    """The master role moves back and forth between the old and the current version."""
+    old_release = release_source(commit)
+    with versioned_triad(tmp_path, old_release) as triad:
         triad.write_license(F="permanent 20 BORROW=720")
         primary, secondary, tertiary = triad.nodes
         triad.start()
         client = Client(triad.servername, timeout=TRIAD_TIMEOUT_S, reacquire="never")
         with client, client.checkout("F", ttl=20) as lease:
-            site, seq = Site(triad, lease), lease.grant.seq
-            assert not site.use()
+            upgrade, seq = RollingUpgrade(triad, lease), lease.grant.seq
+            assert not upgrade.check_seats()
 
-            site.restart(tertiary, CURRENT_SOURCE)
-            site.restart(secondary, CURRENT_SOURCE)
-            assert not site.use()
-            site.administer(tertiary)
+            upgrade.restart(tertiary, CURRENT_SOURCE)
+            upgrade.restart(secondary, CURRENT_SOURCE)
+            assert not upgrade.check_seats()
+            upgrade.check_admin_commands(tertiary)
 
-            # The primary's machine restarts before its turn.
-            site.restart(primary, old)
-            assert site.use()
-            site.administer(primary)
+            # The primary reboots before it is upgraded.
+            upgrade.restart(primary, old_release)
+            assert upgrade.check_seats()
+            upgrade.check_admin_commands(primary)
 
-            # The new master is killed, and goes back to the release.
+            # The new master is killed and downgraded.
             secondary.kill()
-            assert not site.use()
-            install_version(old, secondary)
+            assert not upgrade.check_seats()
+            install_version(old_release, secondary)
             triad.start(secondary)
-            site.restart(primary, CURRENT_SOURCE)
-            assert not site.use()
+            upgrade.restart(primary, CURRENT_SOURCE)
+            assert not upgrade.check_seats()
 
-            site.restart(secondary, CURRENT_SOURCE)
-            assert site.use()
-            site.administer(secondary)
+            upgrade.restart(secondary, CURRENT_SOURCE)
+            assert upgrade.check_seats()
+            upgrade.check_admin_commands(secondary)
             assert lease.valid is True
             assert lease.grant.seq == seq
 
 
 @needs_linux("several loopback addresses, and /proc")
-def test_a_triad_with_the_managed_etcd_is_upgraded_and_downgraded(tmp_path):
-    old = release_source(SERVER_RELEASES[-1])
+def test_managed_etcd_triad_keeps_seats_through_upgrade_and_downgrade(tmp_path):
+    old_release = release_source(SERVER_RELEASES[-1])
     with ServerKeyTriad(tmp_path) as triad:
         triad.features = (Feature("F", seats=20, borrow_hours=720),)
         triad.write_license()
         for node in triad.nodes:
-            switch_version(old, node)
+            switch_version(old_release, node)
         triad.start()
         client = Client(triad.servername, timeout=TRIAD_TIMEOUT_S, reacquire="never")
         with client, client.checkout("F", ttl=45) as lease:
-            site = Site(triad, lease)
-            assert not site.use()
-            for source in (CURRENT_SOURCE, old):
+            upgrade = RollingUpgrade(triad, lease)
+            assert not upgrade.check_seats()
+            for source in (CURRENT_SOURCE, old_release):
                 for node in reversed(triad.nodes):
-                    site.restart(node, source)
-                assert site.use() is (source is CURRENT_SOURCE)
-                site.administer(triad.primary)
+                    upgrade.restart(node, source)
+                assert upgrade.check_seats() is (source is CURRENT_SOURCE)
+                upgrade.check_admin_commands(triad.primary)
             assert lease.valid

@@ -1,4 +1,4 @@
-"""The known rules of docs/explanation/high-availability.md."""
+"""The election and failover rules of docs/explanation/high-availability.md."""
 
 import re
 
@@ -9,67 +9,75 @@ from tests.support.etcd.triad import PalserverTriad
 from tests.support.processes.children import wait_until
 
 
-def wait_alone(node):
-    """T1, T9: it answers, and grants nothing, though etcd is healthy."""
+def assert_no_quorum(node):
+    """Assert that a server without peers responds but grants nothing, although etcd is healthy."""
     wait_until(lambda: node.try_status().get("state") == "no_quorum", "it is alone")
     assert node.checkout().problem == "no-quorum"
     assert node.request("GET", "/healthz").status == 503
 
 
-@pytest.mark.parametrize("keyword", ["", "PRIMARY_IS_MASTER"])
-def test_the_table_of_who_serves(triad, keyword):
-    """T1 to T5: each set of running servers. The seat is the same throughout (G2)."""
-    triad.write_license(keyword)
+@pytest.mark.parametrize("server_option", ["", "PRIMARY_IS_MASTER"])
+def test_expected_master_is_elected_as_servers_stop_and_start(triad, server_option):
+    """The primary takes the master role back only with PRIMARY_IS_MASTER (T1 to T5).
+
+    Every master must know the seat that the first one granted (G2).
+    """
+    triad.write_license(server_option)
     primary, secondary, tertiary = triad.nodes
-    preferred = primary if keyword else secondary
+    preferred = primary if server_option else secondary
     assert triad.start() is primary
     grant = triad.checkout().body
 
-    def served_by(node):
+    def assert_served_by(node):
         wait_until(lambda: triad.wait_until_serving() is node, f"the {node.role} serves")
-        again = triad.checkout(grant["id"]).body
-        assert again["seq"] == grant["seq"]
-        assert again["cluster"] == grant["cluster"]
+        repeated = triad.checkout(grant["id"]).body
+        assert repeated["seq"] == grant["seq"]
+        assert repeated["cluster"] == grant["cluster"]
 
     primary.kill()
-    served_by(secondary)
+    assert_served_by(secondary)
     assert tertiary.checkout().status == 421
     assert tertiary.status()["master"] == "secondary"
     assert tertiary.request("GET", "/healthz").status == 200
     primary.restart()
-    served_by(preferred)
+    assert_served_by(preferred)
     tertiary.stop()
-    served_by(preferred)
+    assert_served_by(preferred)
+
+    # No server serves on its own.
     primary.stop()
-    wait_alone(secondary)
+    assert_no_quorum(secondary)
     secondary.stop()
     tertiary.restart()
-    wait_alone(tertiary)
+    assert_no_quorum(tertiary)
     primary.restart()
-    served_by(primary)
+    assert_served_by(primary)
     tertiary.kill()
-    wait_alone(primary)
-    # T6, T14
+    assert_no_quorum(primary)
+
+    # Only a master logs checkouts and connections, in FLEXnet's format (T6, T14).
     assert not re.search("OUT:|CONNECTED|Connected to", tertiary.output)
-    for words in "Connected to", "CONNECTED, master is", 'OUT: "F"', "Lost conn", "Lost quorum":
-        assert words in primary.output
+    for text in "Connected to", "CONNECTED, master is", 'OUT: "F"', "Lost conn", "Lost quorum":
+        assert text in primary.output
 
 
-def test_an_orderly_stop_waits_for_no_lease(triad):
-    """T10: the lease is longer than this test waits, and the default ttl fits it."""
+def test_graceful_stop_hands_over_without_waiting_for_failover_time(triad):
+    """The long heartbeat makes an ordinary failover take longer than this test waits (T10)."""
     triad.write_license("HEARTBEAT_INTERVAL=20")
     master = triad.start()
     status = master.status()
     assert status["heartbeat_interval_s"] == 20
     assert status["failover_s"] == 94.5
+    # The default TTL is raised to outlast a failover.
     assert master.checkout().body["ttl_s"] == 158
+
     master.stop()
     assert master.process.returncode == 0
     assert triad.wait_until_serving().pool()["in_use"] == 1
 
 
-def test_a_client_keeps_all_it_has_through_a_kill(triad):
-    """Checkouts beyond the limits of one transaction, a place in the queue, and a returned id."""
+def test_seats_queue_and_returned_ids_survive_master_crash(triad):
+    """The batch of returns and the seat counts exceed the limits of one etcd transaction."""
     triad.write_license(F="permanent 11000", G="permanent 400")
     triad.start()
     returned = [triad.checkout(feature="G").body["id"] for _ in range(300)]
@@ -87,40 +95,43 @@ def test_a_client_keeps_all_it_has_through_a_kill(triad):
         assert triad.checkout(returned[-1], feature="G").problem == "id-returned"
 
 
-def test_lines_without_ports_in_different_orders(triad):
-    """T11, T13."""
+def test_mismatched_server_line_order_falls_back_to_alphabetical(triad):
+    """The SERVER lines have no ports, so each server uses the default, 27000 (T11, T13)."""
     hosts = [f"127.30.{triad.primary.port % 250}.{number}" for number in (1, 2, 3)]
+    # Each string gives the order of the hosts in one server's license.
     for node, host, order in zip(triad.nodes, hosts, ("201", "201", "021"), strict=True):
-        own = [hosts[int(each)] for each in order]
-        rest = node.license_file.read_text().splitlines()[3:]
+        listed_hosts = [hosts[int(index)] for index in order]
+        other_lines = node.license_file.read_text().splitlines()[3:]
         node.license_file.write_text(
-            "\n".join([*(f"SERVER {each} ANY" for each in own), *rest, ""])
+            "\n".join([*(f"SERVER {name} ANY" for name in listed_hosts), *other_lines, ""])
         )
-        # One lock of this machine for each position in the file.
+        # Distinct features keep servers at the same position from sharing this machine's lock.
         node.license_file.write_text(
             node.license_file.read_text().replace("FEATURE F", f"FEATURE {node.role}")
         )
-        node.command[node.command.index("--node") + 1] = triad.nodes[own.index(host)].role
+        node.command[node.command.index("--node") + 1] = triad.nodes[listed_hosts.index(host)].role
         node.host, node.port = host, 27000
+
     triad.start()
-    names = [f"27000@{host}" for host in hosts]
+    addresses = [f"27000@{host}" for host in hosts]
     for node in triad.nodes:
-        wait_until(lambda node=node: node.status()["triad"] == names, "the order is alphabetical")
+        wait_until(
+            lambda node=node: node.status()["triad"] == addresses, "the order is alphabetical"
+        )
         assert node.status()["role"] == node.role
         assert "SERVER line order mismatch. Using alphabetical order" in node.warnings()
     wait_until(lambda: triad.wait_until_serving().role != "tertiary", "T2")
 
 
-def test_a_second_triad_keeps_off_the_keys_of_the_first(triad, etcd, tmp_path):
-    """It says what to do."""
+def test_second_triad_on_same_prefix_does_not_serve_during_failover(triad, etcd, tmp_path):
     master = triad.start()
     with PalserverTriad(
         tmp_path / "other", etcd, "--etcd-prefix", f"/palserver/{triad.vendor}"
-    ) as other:
-        for node in other.nodes[:2]:
+    ) as other_triad:
+        for node in other_triad.nodes[:2]:
             node.restart()
-        wait_until(lambda: other.primary.try_status().get("quorum"), "both run")
+        wait_until(lambda: other_triad.primary.try_status().get("quorum"), "both run")
         master.stop()
         triad.wait_until_serving()
-        assert "--etcd-prefix" in other.primary.warnings()
-        assert other.primary.checkout().status == 503
+        assert "--etcd-prefix" in other_triad.primary.warnings()
+        assert other_triad.primary.checkout().status == 503

@@ -26,30 +26,29 @@ pytestmark = needs_linux("several loopback addresses, and /proc")
 
 @pytest.fixture
 def triad(tmp_path):
-    """Not started yet."""
-    with ManagedEtcdTriad(tmp_path) as made:
-        yield made
+    """A triad with managed etcd and five seats of F, not started yet."""
+    with ManagedEtcdTriad(tmp_path) as triad:
+        yield triad
 
 
-def test_a_member_is_started_again_and_ends_with_its_server(triad):
-    """Whether the server is stopped or killed."""
+def test_etcd_member_is_restarted_after_crash_and_exits_with_server(triad):
     triad.start()
     wait_until_healthy(triad)
     grant = triad.checkout().body
-    first, second, third = triad.nodes
+    primary, secondary, tertiary = triad.nodes
 
-    os.kill(started_etcd_pids(first)[-1], signal.SIGKILL)
-    wait_until(lambda: f"member on {first.host} exited" in first.warnings(), "the warning")
-    wait_until(lambda: len(started_etcd_pids(first)) == 2, "the member is started again")
-    wait_until(lambda: "exited" not in first.warnings(), "the warning ends")
+    os.kill(started_etcd_pids(primary)[-1], signal.SIGKILL)
+    wait_until(lambda: f"member on {primary.host} exited" in primary.warnings(), "the warning")
+    wait_until(lambda: len(started_etcd_pids(primary)) == 2, "the member is started again")
+    wait_until(lambda: "exited" not in primary.warnings(), "the warning ends")
     wait_until_healthy(triad)
 
-    assert started_etcd_pids(second)[-1] in running_etcd_pids(second)
-    second.kill()
-    wait_until(lambda: not running_etcd_pids(second), "the member of a killed server ends")
+    assert started_etcd_pids(secondary)[-1] in running_etcd_pids(secondary)
+    secondary.kill()
+    wait_until(lambda: not running_etcd_pids(secondary), "the member of a killed server ends")
     assert triad.renews(grant["id"])
 
-    for node in first, third:
+    for node in primary, tertiary:
         node.stop()
         assert node.process.returncode == 0
         assert started_etcd_pids(node)[-1] not in running_etcd_pids(node)
@@ -57,37 +56,38 @@ def test_a_member_is_started_again_and_ends_with_its_server(triad):
     assert_grants_preserved(triad, grant)
 
 
-def test_a_lost_disk_and_a_new_machine_need_no_other_command(triad):
-    """Afterwards the new member counts: the triad survives another loss."""
+def test_wiped_and_replaced_servers_rejoin_etcd_automatically(triad):
     triad.start()
     wait_until_healthy(triad)
     grant = triad.checkout().body
-    first, second, third = triad.nodes
+    primary, secondary, tertiary = triad.nodes
 
-    second.stop()
-    shutil.rmtree(second.state_dir)
-    triad.start(second)
+    secondary.stop()
+    shutil.rmtree(secondary.state_dir)
+    triad.start(secondary)
     wait_until_healthy(triad)
-    assert "Removed the member" in second.output
+    assert "Removed the member" in secondary.output
 
-    third.kill()
+    tertiary.kill()
     triad.nodes[2] = new = triad.new_server(ROLES[2])
     triad.write_license()
-    for node in first, second:
+    for node in primary, secondary:
         node.process.send_signal(signal.SIGHUP)
     triad.start(new)
     wait_until_healthy(triad)
-    first.kill()
+
+    # The new members form a quorum without the primary.
+    primary.kill()
     assert triad.renews(grant["id"])
     assert triad.checkout().status == 201
 
 
-def test_a_new_machine_that_first_reaches_nobody_joins_later(triad):
-    """As behind a closed firewall: it begins a cluster of its own, and is restarted with that."""
+def test_new_server_joins_etcd_after_first_starting_in_isolation(triad):
+    """Unable to reach its peers, as behind a firewall, it first creates its own etcd cluster."""
     triad.start()
     wait_until_healthy(triad)
     grant = triad.checkout().body
-    first, second, _ = triad.nodes
+    primary, secondary, _ = triad.nodes
     for node in triad.nodes:
         node.stop()
     triad.nodes[2] = new = triad.new_server(ROLES[2])
@@ -97,82 +97,87 @@ def test_a_new_machine_that_first_reaches_nobody_joins_later(triad):
         lambda: any(new.state_dir.glob("etcd/*/member/wal/*.wal")), "it has begun", TRIAD_TIMEOUT_S
     )
     new.stop()
-    triad.start(new, first, second)
+
+    triad.start(new, primary, secondary)
     wait_until_healthy(triad)
-    first.kill()
+    # The quorum now depends on the new member.
+    primary.kill()
     assert triad.renews(grant["id"])
 
 
-def test_a_machine_that_is_reset_to_a_snapshot_joins_again(triad):
-    """etcd ends if its leader knows that the member has had more."""
+def test_server_reverted_to_snapshot_rejoins_etcd(triad):
+    """etcd exits if its log is shorter than the leader remembers, so the server must repair it."""
     triad.start()
     wait_until_healthy(triad)
-    first, _, third = triad.nodes
-    third.stop()
-    snapshot = shutil.copytree(third.state_dir, third.directory / "snapshot")
-    triad.start(third)
+    primary, _, tertiary = triad.nodes
+    tertiary.stop()
+    snapshot = shutil.copytree(tertiary.state_dir, tertiary.directory / "snapshot")
+    triad.start(tertiary)
     wait_until_healthy(triad)
     grant = triad.checkout().body
-    third.stop()
-    shutil.rmtree(third.state_dir)
-    snapshot.rename(third.state_dir)
-    triad.start(third)
+
+    tertiary.stop()
+    shutil.rmtree(tertiary.state_dir)
+    snapshot.rename(tertiary.state_dir)
+    triad.start(tertiary)
     wait_until_healthy(triad)
-    first.kill()
+    # The quorum now depends on the reverted member.
+    primary.kill()
     assert triad.renews(grant["id"])
 
 
-def test_one_server_grows_to_three(triad):
-    """In the order of the guide. The old one brings its seats."""
-    old = TriadMigration(triad)
-    old.run_standalone()
-    grant = old.node.checkout().body
-    old.join_triad()
-    wait_until(lambda: started_etcd_pids(old.node), "its member runs", TRIAD_TIMEOUT_S)
-    triad.start(*old.new_nodes)
+def test_standalone_server_keeps_grants_when_migrated_to_triad(triad):
+    migration = TriadMigration(triad)
+    migration.run_standalone()
+    grant = migration.node.checkout().body
+    migration.join_triad()
+    wait_until(lambda: started_etcd_pids(migration.node), "its member runs", TRIAD_TIMEOUT_S)
+    triad.start(*migration.new_nodes)
     assert_grants_preserved(triad, grant)
 
 
-def test_slips_are_refused_before_anything_starts(triad, tmp_path):
-    """A taken port, no program, no certificate."""
+def test_busy_port_missing_etcd_and_missing_certificate_are_rejected(triad, tmp_path):
     node = triad.primary
+    # Everything after "python -m palserver run".
     flags = node.command[4:]
 
-    def refusal(command, path=ETCD_SEARCH_PATH):
-        done = run_palserver(command, *flags, env={"PATH": path})
-        assert done.returncode == 2, done.stderr
-        return done.stderr
+    def run_expecting_error(command, path=ETCD_SEARCH_PATH):
+        result = run_palserver(command, *flags, env={"PATH": path})
+        assert result.returncode == 2, result.stderr
+        return result.stderr
 
     assert "Would serve" in run_palserver("check", *flags, env={"PATH": ETCD_SEARCH_PATH}).stdout
     assert not node.state_dir.exists()
     with socket.create_server((node.host, triad.etcd_port + 1)):
-        assert "different --etcd-port" in refusal("run")
-    assert "or on the PATH" in refusal("check", path=str(tmp_path))
+        assert "different --etcd-port" in run_expecting_error("run")
+    assert "or on the PATH" in run_expecting_error("check", path=str(tmp_path))
     (node.directory / f"{node.host}-etcd.pem").unlink()
-    assert "palserver etcd-certificates" in refusal("check")
+    assert "palserver etcd-certificates" in run_expecting_error("check")
 
 
-def test_a_service_gets_the_program_that_its_installer_has_found(triad):
-    """systemd has another PATH."""
+def test_service_unit_contains_absolute_path_of_etcd(triad):
+    """systemd's PATH differs from that of the administrator who installs the service."""
     unit = run_palserver(
         "service", *triad.primary.command[4:], env={"PATH": ETCD_SEARCH_PATH}
     ).stdout
     assert f" --with-etcd --etcd-program {ETCD} --etcd-port {triad.etcd_port}\n" in unit
 
 
-def test_a_program_that_skips_a_minor_version_is_not_started(triad, tmp_path):
-    """It would crash the other two. The right program is found without a restart."""
+def test_etcd_that_skips_minor_version_is_not_started(triad, tmp_path):
+    """It would crash the other two members."""
     triad.start()
-    third, program = triad.nodes[2], tmp_path / "etcd"
-    third.stop()
+    tertiary, program = triad.nodes[2], tmp_path / "etcd"
+    tertiary.stop()
     program.write_text(f'#!/bin/sh\n[ "$1" = --version ] && exec echo 3.99.1\nexec {ETCD} "$@"\n')
     program.chmod(0o755)
-    third.command += ["--etcd-program", program]
-    started = started_etcd_pids(third)
-    third.restart()
+    tertiary.command += ["--etcd-program", program]
+    pids_before = started_etcd_pids(tertiary)
+    tertiary.restart()
     cause = "3.99.1 is installed, but the other members run 3."
-    wait_until(lambda: cause in third.warnings(), "the cause")
-    assert started_etcd_pids(third) == started
+    wait_until(lambda: cause in tertiary.warnings(), "the cause")
+    assert started_etcd_pids(tertiary) == pids_before
     assert triad.checkout().status == 201
+
+    # The server picks up a compatible etcd without a restart.
     program.write_text(f'#!/bin/sh\nexec {ETCD} "$@"\n')
     wait_until_healthy(triad)

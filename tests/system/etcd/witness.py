@@ -1,4 +1,4 @@
-"""Watch a triad from outside: who says that it is master, and which grants were acknowledged."""
+"""Monitor a triad from outside for two simultaneous masters and for lost grants."""
 
 import json
 import threading
@@ -12,84 +12,93 @@ from tests.system.chaos.checkers import Violation
 
 FEATURE = "WITNESS"
 SEATS = 100_000
-PAUSE_S = 0.1
-BORROW = {"feature": FEATURE, "for_s": 86_400}
+POLL_INTERVAL_S = 0.1
+BORROW_FIELDS = {"feature": FEATURE, "for_s": 86_400}
 
 
-class Claim(NamedTuple):
-    """A server was master at some instant from ``asked_at`` to ``at_s``."""
+class MasterClaim(NamedTuple):
+    """A server reported being the master at some time between ``requested_at`` and ``at_s``."""
 
     term: int
     at_s: float
-    asked_at: float
+    requested_at: float
     role: str
 
 
-def two_masters(claims):
-    """T7: a term has one master, which serves no more once a later one has served."""
-    first = {}
+def find_split_brain(claims):
+    """Yield a violation if two servers claim one term, or one serves after a later term began."""
+    first_claim_by_term = {}
     for claim in sorted(claims):
-        first.setdefault(claim.term, claim)
+        first_claim_by_term.setdefault(claim.term, claim)
     for claim in claims:
-        for other in first.values():
-            is_late = other.term > claim.term and other.at_s < claim.asked_at
-            if other.role != claim.role and (is_late or other.term == claim.term):
+        for other in first_claim_by_term.values():
+            is_superseded = other.term > claim.term and other.at_s < claim.requested_at
+            if other.role != claim.role and (is_superseded or other.term == claim.term):
                 yield Violation("two masters", f"{claim} and {other}")
 
 
-class Witness:
-    """Asks each server for its status, and borrows seats: no client would claim those again."""
+class TriadMonitor:
+    """Polls each server's status, and keeps borrowing seats.
+
+    Unlike held seats, borrowed seats are never reclaimed by a client, which would hide a lost
+    grant.
+    """
 
     def __init__(self, nodes):
-        self.claims, self._grants = [], []
+        self.claims = []
+        self._grants = []
         self._stop = threading.Event()
         self._threads = [
-            threading.Thread(target=self._repeat, args=(ask, node), daemon=True)
+            threading.Thread(target=self._poll_until_stopped, args=(probe, node), daemon=True)
             for node in nodes
-            for ask in (self._ask_status, self._borrow)
+            for probe in (self._record_master_claim, self._borrow_seat)
         ]
         for thread in self._threads:
             thread.start()
 
     def close(self):
-        """Stop asking."""
+        """Stop the polling threads."""
         self._stop.set()
         for thread in self._threads:
             thread.join(60)
 
     def named(self, _name):
-        """Return the first sign of each term, as the journal of a fake triad has ``serving``."""
+        """Return the first master claim of each term.
+
+        `ChaosController` calls this in place of a fake triad's ``journal.named("serving")``.
+        """
         return sorted({claim.term: claim for claim in reversed(self.claims[:])}.values())
 
-    def verdicts(self, send_to_master):
-        """Judge what was seen since the last call, and return the seats."""
+    def collect_violations(self, send_to_master):
+        """Yield any split-brain or lost grant since the last call, and free the seats."""
         claims, self.claims = self.claims, []
         grants, self._grants = self._grants, []
-        yield from two_masters(claims)
+        yield from find_split_brain(claims)
         for grant in grants:
-            again = send_to_master(
-                lambda master, grant=grant: master.checkout(grant["id"], **BORROW)
+            # Repeating a request that the master remembers gives the same sequence number.
+            repeated = send_to_master(
+                lambda master, grant=grant: master.checkout(grant["id"], **BORROW_FIELDS)
             )
-            if again.body.get("seq") != grant["seq"]:
-                yield Violation("forgotten", f"{grant} became {again.body}")
+            if repeated.body.get("seq") != grant["seq"]:
+                yield Violation("forgotten", f"{grant} became {repeated.body}")
         ids = {"ids": [grant["id"] for grant in grants[:1000]] or [new_checkout_id()]}
         send_to_master(lambda master: master.request("POST", "/v1/returns", ids))
 
-    def _repeat(self, ask, node):
-        while not self._stop.wait(PAUSE_S):
+    def _poll_until_stopped(self, probe, node):
+        while not self._stop.wait(POLL_INTERVAL_S):
             with suppress(OSError, HTTPException):
-                ask(node)
+                probe(node)
 
-    def _ask_status(self, node):
-        # A short timeout, so that a frozen server wakes up to a recent question.
+    def _record_master_claim(self, node):
+        # The timeout is short, so that a frozen server responds to a recent request on resuming.
         with closing(HTTPConnection(node.host, node.port, 0.5)) as connection:
-            asked_at = monotonic()
+            requested_at = monotonic()
             connection.request("GET", "/v1/status")
             status = json.load(connection.getresponse())
         if status["state"] == "master":
-            self.claims.append(Claim(status["term"], monotonic(), asked_at, node.role))
+            self.claims.append(MasterClaim(status["term"], monotonic(), requested_at, node.role))
 
-    def _borrow(self, node):
-        answer = node.checkout(**BORROW)
-        if answer.status == 201:
-            self._grants.append(answer.body)
+    def _borrow_seat(self, node):
+        response = node.checkout(**BORROW_FIELDS)
+        if response.status == 201:
+            self._grants.append(response.body)

@@ -1,7 +1,4 @@
-"""The faults of a real network that an episode can inject, and those of nodes.
-
-All clients are programs of one machine.
-"""
+"""Network and server faults for chaos episodes. All clients run on one machine."""
 
 from __future__ import annotations
 
@@ -13,141 +10,148 @@ from tests.system.hosts.machines import NETWORK
 from tests.system.hosts.servers import Triad
 
 CLIENT = "pc1"
-DEAD = f"{NETWORK}200"  # no machine has this address
-FREE_NUMBERS = range(100, 200)
+UNUSED_ADDRESS = f"{NETWORK}200"  # no machine has this address
+FREE_HOST_NUMBERS = range(100, 200)
 
-Setup = EpisodeContext[Triad]
-Way = tuple[str, str]
-
-
-def ways(setup: Setup, one: str, others: list[str]) -> list[Way]:
-    """Return the ways between a machine and others: in both directions, or in one."""
-    address = {name: machine.address for name, machine in setup.triad.network.machines.items()}
-    there = [(address[one], address[other]) for other in others]
-    back = [(address[other], address[one]) for other in others]
-    direction = setup.rng.choice(["both", "to", "from"])
-    setup.note += f"{direction} {one}"
-    return {"both": there + back, "to": back, "from": there}[direction]
+Episode = EpisodeContext[Triad]
+AddressPair = tuple[str, str]
 
 
-def servers(setup: Setup) -> list[str]:
-    """Return the names of the servers' machines."""
-    return [node.machine.name for node in setup.triad.nodes]
+def choose_address_pairs(episode: Episode, host: str, others: list[str]) -> list[AddressPair]:
+    """Return (source, destination) pairs between a host and others, in random directions."""
+    address = {name: machine.address for name, machine in episode.triad.network.machines.items()}
+    outbound = [(address[host], address[other]) for other in others]
+    inbound = [(address[other], address[host]) for other in others]
+    direction = episode.rng.choice(["both", "to", "from"])
+    episode.note += f"{direction} {host}"
+    return {"both": outbound + inbound, "to": inbound, "from": outbound}[direction]
 
 
-def kill_follower(setup: Setup) -> None:
-    """Kill a node that does not serve; the firewall forgets all connections as well."""
-    node = setup.rng.choice(setup.triad.nodes[1:])
-    setup.note = node.role
-    setup.inject(node.kill)
-    setup.triad.network.firewall.forget()
-    setup.wait_for_election()
+def server_hosts(episode: Episode) -> list[str]:
+    """Return the servers' host names, starting with the primary."""
+    return [node.machine.name for node in episode.triad.nodes]
 
 
-def freeze_briefly(setup: Setup) -> None:
+def kill_standby(episode: Episode) -> None:
+    """Kill a standby, and make the firewall drop all established connections."""
+    node = episode.rng.choice(episode.triad.nodes[1:])
+    episode.note = node.role
+    episode.inject(node.kill)
+    episode.triad.network.firewall.forget()
+    episode.wait_for_election()
+
+
+def freeze_briefly(episode: Episode) -> None:
     """Freeze a node for about as long as an election takes."""
-    node = setup.rng.choice(setup.triad.nodes)
-    setup.note = node.role
-    setup.inject(node.pause)
-    setup.sleep_between(0.5 * setup.election_s, 1.5 * setup.election_s)
+    node = episode.rng.choice(episode.triad.nodes)
+    episode.note = node.role
+    episode.inject(node.pause)
+    episode.sleep_between(0.5 * episode.election_s, 1.5 * episode.election_s)
     node.resume()
-    setup.wait_for_election(0.3)
+    episode.wait_for_election(0.3)
 
 
-def unplug(setup: Setup) -> None:
-    """Pull the network cable of a node."""
-    node = setup.rng.choice(setup.triad.nodes)
-    setup.note = node.role
-    setup.inject(lambda: node.machine.set_link("down"))
-    setup.wait_for_election()
+def unplug_server(episode: Episode) -> None:
+    """Take a random server's network link down."""
+    node = episode.rng.choice(episode.triad.nodes)
+    episode.note = node.role
+    episode.inject(lambda: node.machine.set_link("down"))
+    episode.wait_for_election()
 
 
-def cut(setup: Setup) -> None:
+def partition_two_servers(episode: Episode) -> None:
     """Drop all packets between two nodes, or those in one direction."""
-    one, other = setup.rng.choice(list(permutations(servers(setup), 2)))
-    setup.note = f"{other}: "
-    silent = ways(setup, one, [other])
-    setup.inject(lambda: setup.triad.network.firewall.add("silent", *silent))
-    setup.wait_for_election()
+    host, other = episode.rng.choice(list(permutations(server_hosts(episode), 2)))
+    episode.note = f"{other}: "
+    pairs = choose_address_pairs(episode, host, [other])
+    episode.inject(lambda: episode.triad.network.firewall.add("silent", *pairs))
+    episode.wait_for_election()
 
 
-def isolate(setup: Setup) -> None:
+def isolate_master(episode: Episode) -> None:
     """Drop all packets between the master and the other nodes, or those in one direction."""
-    primary, *others = servers(setup)
-    silent = ways(setup, primary, others)
-    setup.inject(lambda: setup.triad.network.firewall.add("silent", *silent))
-    setup.wait_for_election()
+    primary, *others = server_hosts(episode)
+    pairs = choose_address_pairs(episode, primary, others)
+    episode.inject(lambda: episode.triad.network.firewall.add("silent", *pairs))
+    episode.wait_for_election()
 
 
-def reject(setup: Setup) -> None:
-    """Refuse all packets to a node, so that the senders are told."""
-    fault, node = setup.rng.choice(["refused", "cut"]), setup.rng.choice(servers(setup))
-    setup.note = f"{fault} to {node}"
-    machines = setup.triad.network.machines
-    others = [each for each in machines.values() if each.name != node]
-    refused = [(each.address, machines[node].address) for each in others]
-    setup.inject(lambda: setup.triad.network.firewall.add(fault, *refused))
-    setup.wait_for_election()
+def reject_packets(episode: Episode) -> None:
+    """Reject all packets to a random server with an ICMP error or a TCP reset."""
+    fault, node = episode.rng.choice(["refused", "cut"]), episode.rng.choice(server_hosts(episode))
+    episode.note = f"{fault} to {node}"
+    machines = episode.triad.network.machines
+    others = [machine for machine in machines.values() if machine.name != node]
+    pairs = [(machine.address, machines[node].address) for machine in others]
+    episode.inject(lambda: episode.triad.network.firewall.add(fault, *pairs))
+    episode.wait_for_election()
 
 
-def lose_packets(setup: Setup) -> None:
-    """Lose some of the packets between a node and all others."""
-    node = setup.rng.choice(servers(setup))
-    others = [name for name in setup.triad.network.machines if name != node]
-    lossy = ways(setup, node, others)
-    setup.inject(lambda: setup.triad.network.firewall.add("lossy", *lossy))
-    setup.wait_for_election()
+def lose_packets(episode: Episode) -> None:
+    """Randomly drop some of the packets between one server and all other machines."""
+    node = episode.rng.choice(server_hosts(episode))
+    others = [name for name in episode.triad.network.machines if name != node]
+    pairs = choose_address_pairs(episode, node, others)
+    episode.inject(lambda: episode.triad.network.firewall.add("lossy", *pairs))
+    episode.wait_for_election()
 
 
-def forget(setup: Setup) -> None:
-    """Let the firewall forget all connections; half of the time, kill the master too."""
-    setup.inject(setup.triad.network.firewall.forget)
-    if setup.rng.random() < 0.5:
-        setup.note = "and the master is killed"
-        setup.inject(setup.triad.primary.kill)
-    setup.wait_for_election()
+def drop_connections(episode: Episode) -> None:
+    """Make the firewall drop all established connections. Half of the time, kill the master too."""
+    episode.inject(episode.triad.network.firewall.forget)
+    if episode.rng.random() < 0.5:
+        episode.note = "and the master is killed"
+        episode.inject(episode.triad.primary.kill)
+    episode.wait_for_election()
 
 
-def narrow(setup: Setup) -> None:
-    """Drop large packets of the clients, and of the nodes to them."""
-    narrow = ways(setup, CLIENT, servers(setup))
-    setup.inject(lambda: setup.triad.network.firewall.add("narrow", *narrow))
-    setup.wait_for_election()
+def drop_large_packets(episode: Episode) -> None:
+    """Drop large packets between the clients and the servers, like an MTU black hole."""
+    pairs = choose_address_pairs(episode, CLIENT, server_hosts(episode))
+    episode.inject(lambda: episode.triad.network.firewall.add("narrow", *pairs))
+    episode.wait_for_election()
 
 
-def silence_clients(setup: Setup) -> None:
-    """Drop all packets between the clients and a follower, or briefly those with the master."""
-    node = setup.rng.choice(servers(setup))
-    setup.note = f"{node}: "
-    silent = ways(setup, CLIENT, [node])
-    setup.inject(lambda: setup.triad.network.firewall.add("silent", *silent))
-    setup.sleep_between(0.2, 0.6)
-    if node != servers(setup)[0]:
-        setup.wait_for_election()
+def partition_clients(episode: Episode) -> None:
+    """Drop all packets between the clients and one server, only briefly if it is the master."""
+    node = episode.rng.choice(server_hosts(episode))
+    episode.note = f"{node}: "
+    pairs = choose_address_pairs(episode, CLIENT, [node])
+    episode.inject(lambda: episode.triad.network.firewall.add("silent", *pairs))
+    episode.sleep_between(0.2, 0.6)
+    if node != server_hosts(episode)[0]:
+        episode.wait_for_election()
 
 
-def change_address(setup: Setup) -> None:
-    """Give the clients' machine another address; its connections are dead."""
-    client = setup.triad.network.machines[CLIENT]
-    numbers = [each for each in FREE_NUMBERS if not client.address.endswith(f".{each}")]
-    setup.inject(lambda: client.move(setup.rng.choice(numbers)))
-    setup.wait_for_election()
+def change_client_address(episode: Episode) -> None:
+    """Give the clients' machine a new IP address, which breaks its open connections."""
+    client = episode.triad.network.machines[CLIENT]
+    numbers = [number for number in FREE_HOST_NUMBERS if not client.address.endswith(f".{number}")]
+    episode.inject(lambda: client.move(episode.rng.choice(numbers)))
+    episode.wait_for_election()
 
 
-def name_dead_addresses(setup: Setup) -> None:
-    """Let the names of the nodes have an address that nobody has, before the right one."""
-    network = setup.triad.network
-    dead = [(DEAD, name) for name in servers(setup)]
+def resolve_to_dead_address(episode: Episode) -> None:
+    """Make each server's name resolve to an unreachable address first, and force reconnections."""
+    network = episode.triad.network
+    dead = [(UNUSED_ADDRESS, name) for name in server_hosts(episode)]
     network.machines[CLIENT].write_hosts([*dead, *network.addresses()])
-    setup.inject(network.firewall.forget)
-    setup.wait_for_election()
+    episode.inject(network.firewall.forget)
+    episode.wait_for_election()
 
 
-KINDS: Mapping[str, Callable[[Setup], None]] = {
-    play.__name__: play
-    for play in (
-        *(kill, freeze, kill_follower, freeze_briefly),
-        *(unplug, cut, isolate, reject, lose_packets, forget),
-        *(narrow, silence_clients, change_address, name_dead_addresses),
+KINDS: Mapping[str, Callable[[Episode], None]] = {
+    inject_fault.__name__: inject_fault
+    for inject_fault in (
+        *(kill, freeze, kill_standby, freeze_briefly),
+        *(
+            unplug_server,
+            partition_two_servers,
+            isolate_master,
+            reject_packets,
+            lose_packets,
+            drop_connections,
+        ),
+        *(drop_large_packets, partition_clients, change_client_address, resolve_to_dead_address),
     )
 }

@@ -4,24 +4,22 @@ from __future__ import annotations
 
 import subprocess
 
-COMMAND_LIMIT_S = 60.0
-NARROW_BYTES = 1200
+COMMAND_TIMEOUT_S = 60.0
+MAX_PACKET_BYTES = 1200
 
 FAULTS = {
     "silent": "drop",
     "lossy": "numgen random mod 100 < 15 drop",
-    "narrow": f"ip length > {NARROW_BYTES} drop",
+    "narrow": f"ip length > {MAX_PACKET_BYTES} drop",
     "refused": "reject with icmp type admin-prohibited",
     "cut": "meta l4proto tcp reject with tcp reset",
 }
-"""What can happen to packets from one address to another, as statements of nft(8).
-
-``silent``: they are dropped; ``lossy``: 15 % of them; ``narrow``: those that the path is too narrow
-for, without a word to the sender; ``refused`` and ``cut``: the sender is told.
-"""
+"""The nft(8) statement that each fault applies to packets from one address to another."""
 
 SETS = "\n".join(f"set {name} {{ type ipv4_addr . ipv4_addr; }}" for name in FAULTS)
-VERDICTS = "\n".join(f"ip saddr . ip daddr @{name} {what}" for name, what in FAULTS.items())
+VERDICTS = "\n".join(
+    f"ip saddr . ip daddr @{name} {statement}" for name, statement in FAULTS.items()
+)
 RULES = f"""
 table ip firewall {{
 {SETS}
@@ -37,9 +35,9 @@ ct state new meta l4proto icmp accept
 
 
 class Firewall:
-    """The firewall of the router in the network namespace ``space``.
+    """The firewall of the router, which has its own network namespace.
 
-    It lets each machine connect to each other one, and packets of known connections pass.
+    By default, it allows new connections between any machines, and packets of tracked connections.
     """
 
     def __init__(self, space: str) -> None:
@@ -47,33 +45,33 @@ class Firewall:
 
     def run(self, *command: str, text: str | None = None) -> None:
         """Run a command on the router, with ``text`` as its input."""
-        done = subprocess.run(
+        result = subprocess.run(
             ["ip", "netns", "exec", self.space, *command],
             input=text,
             capture_output=True,
             text=True,
-            timeout=COMMAND_LIMIT_S,
+            timeout=COMMAND_TIMEOUT_S,
             check=False,
         )
-        assert done.returncode == 0, f"{' '.join(command)}: {done.stderr}"
+        assert result.returncode == 0, f"{' '.join(command)}: {result.stderr}"
 
     def set_up(self) -> None:
-        """Start to filter."""
+        """Load the nftables rules, and enable strict connection tracking."""
         self.run("nft", "-f", "-", text=RULES)
-        # A packet from the middle of a connection that was forgotten does not make it known again.
+        # Otherwise the next packet of a flushed connection would make it tracked again.
         self.run("sysctl", "-qw", "net.netfilter.nf_conntrack_tcp_loose=0")
 
-    def add(self, fault: str, *ways: tuple[str, str]) -> None:
-        """Play one of ``FAULTS`` on the ways from one address to another."""
-        pairs = ", ".join(" . ".join(way) for way in ways)
-        self.run("nft", "add", "element", "ip", "firewall", fault, f"{{ {pairs} }}")
+    def add(self, fault: str, *address_pairs: tuple[str, str]) -> None:
+        """Apply one of ``FAULTS`` to the packets of each (source, destination) address pair."""
+        elements = ", ".join(" . ".join(pair) for pair in address_pairs)
+        self.run("nft", "add", "element", "ip", "firewall", fault, f"{{ {elements} }}")
 
     def heal(self) -> None:
-        """End all faults."""
+        """Remove all injected faults."""
         self.run(
             "nft", "-f", "-", text="".join(f"flush set ip firewall {name}\n" for name in FAULTS)
         )
 
     def forget(self) -> None:
-        """Forget all connections: their packets are dropped from now on, without a word."""
+        """Flush the connection table, so that packets of open connections are silently dropped."""
         self.run("conntrack", "--flush")

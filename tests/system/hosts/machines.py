@@ -1,8 +1,8 @@
-"""Machines for tests: network namespaces, each with its own hosts file, and a router between them.
+"""Virtual hosts: network namespaces with their own hosts files, connected by a router.
 
-The router is also a firewall, see ``tests.system.hosts.firewall``. Everything is removed at the end
-of the ``with`` block. If the test program was killed, its programs end with it, and the next run
-removes the rest.
+The router is also a firewall; see ``tests.system.hosts.firewall``. Everything is removed at the end
+of the ``with`` block. If the test process is killed, its children die with it, and the next run
+removes the namespaces.
 """
 
 from __future__ import annotations
@@ -19,43 +19,43 @@ from pathlib import Path
 
 from tests.system.hosts.firewall import Firewall
 
-PREFIX = "palclient-"
-OWN_FILES = Path("/etc/netns")
-"""``ip netns exec`` shows the files of a machine here in place of those in /etc."""
+NAMESPACE_PREFIX = "palclient-"
+NETNS_CONFIG_DIR = Path("/etc/netns")
+"""``ip netns exec`` mounts a namespace's files in this directory over those in /etc."""
 
 NETWORK = "10.77.0."
 ROUTER = f"{NETWORK}254"
-COMMANDS = ("ip", "setpriv", "sysctl", "nft", "conntrack")
-COMMAND_LIMIT_S = 60.0
+REQUIRED_COMMANDS = ("ip", "setpriv", "sysctl", "nft", "conntrack")
+COMMAND_TIMEOUT_S = 60.0
 CLONE_NEWNET = 0x40000000
 
 
-def ip(*words: str) -> str:
+def ip(*arguments: str) -> str:
     """Run ``ip``, and return what it prints."""
-    done = subprocess.run(
-        ["ip", *words], capture_output=True, text=True, timeout=COMMAND_LIMIT_S, check=False
+    result = subprocess.run(
+        ["ip", *arguments], capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False
     )
-    assert done.returncode == 0, f"ip {' '.join(words)}: {done.stderr}"
-    return done.stdout
+    assert result.returncode == 0, f"ip {' '.join(arguments)}: {result.stderr}"
+    return result.stdout
 
 
 def why_not() -> str:
-    """Return why this machine cannot make others, or an empty text."""
-    if missing := [name for name in COMMANDS if shutil.which(name) is None]:
+    """Return why network namespaces cannot be used here, or an empty string if they can."""
+    if missing := [name for name in REQUIRED_COMMANDS if shutil.which(name) is None]:
         return f"needs Linux, with the commands {', '.join(missing)}"
     if os.geteuid() != 0:
         return "needs root, to create network namespaces"
-    name = f"{PREFIX}{os.getpid()}-try"
+    name = f"{NAMESPACE_PREFIX}{os.getpid()}-try"
     try:
         ip("netns", "add", name)
-    except AssertionError as refused:
-        return f"cannot create network namespaces here: {refused}"
+    except AssertionError as error:
+        return f"cannot create network namespaces here: {error}"
     ip("netns", "delete", name)
     return ""
 
 
 class Machine:
-    """A machine with one network adapter, ``eth0``."""
+    """A network namespace with one interface, ``eth0``."""
 
     def __init__(self, name: str, space: str, number: int, router: Firewall) -> None:
         self.name = name
@@ -64,30 +64,30 @@ class Machine:
         self.address = f"{NETWORK}{number}"
         self.hostid = f"0A00270000{number:02X}"
 
-    def command(self, *words: str) -> list[str]:
-        """Return the command that runs ``words`` on this machine.
+    def command(self, *arguments: str) -> list[str]:
+        """Return a command line that runs ``arguments`` on this machine.
 
-        It has the id of the process that is started, and is killed when this program ends.
+        The command keeps the PID of the started process, and is killed when the test process exits.
         """
-        return ["ip", "netns", "exec", self.space, "setpriv", "--pdeathsig", "KILL", *words]
+        return ["ip", "netns", "exec", self.space, "setpriv", "--pdeathsig", "KILL", *arguments]
 
     def run(self, *command: str) -> str:
         """Run a command on this machine, and return its output."""
         return ip("netns", "exec", self.space, *command)
 
     def set_link(self, state: str) -> None:
-        """Pull the network cable, or plug it in: ``down`` or ``up``."""
+        """Set the network link ``down`` or ``up``."""
         ip("-n", self.space, "link", "set", "eth0", state)
 
     def connect(self) -> None:
         """Connect the machine to the router."""
-        hardware = ":".join(re.findall("..", self.hostid))
+        mac_address = ":".join(re.findall("..", self.hostid))
         ip(
-            *("-n", self.space, "link", "add", "eth0", "address", hardware),
+            *("-n", self.space, "link", "add", "eth0", "address", mac_address),
             *("type", "veth", "peer", "name", self.name, "netns", self._router.space),
         )
         ip("-n", self._router.space, "link", "set", "dev", self.name, "up")
-        # The machines see one network: the router answers when one asks for the address of another.
+        # Proxy ARP makes the machines appear to share a subnet, although all traffic is routed.
         self._router.run(
             *("sysctl", "-qw", f"net.ipv4.conf.{self.name}.proxy_arp=1"),
             f"net.ipv4.neigh.{self.name}.proxy_delay=0",
@@ -97,22 +97,23 @@ class Machine:
         self._change_address("add")
 
     def move(self, number: int) -> None:
-        """Give the machine another address. Its connections have the old one, and are dead."""
+        """Change the last byte of the machine's IP address, which breaks its open connections."""
         self._change_address("delete")
         self.address = f"{NETWORK}{number}"
         self._change_address("add")
 
-    def _change_address(self, verb: str) -> None:
-        ip("-n", self.space, "address", verb, f"{self.address}/24", "dev", "eth0")
+    def _change_address(self, action: str) -> None:
+        """``add`` or ``delete`` the machine's IP address, and the router's route to it."""
+        ip("-n", self.space, "address", action, f"{self.address}/24", "dev", "eth0")
         route = (self.address, "dev", self.name, "src", ROUTER)
-        ip("-n", self._router.space, "route", verb, *route)
+        ip("-n", self._router.space, "route", action, *route)
 
     def write_hosts(self, addresses: Iterable[tuple[str, str]]) -> None:
-        """Replace the names that this machine knows, also for programs that run."""
+        """Replace the machine's hosts file with these (address, name) pairs."""
         lines = [("127.0.0.1", "localhost"), *addresses]
         text = "".join(f"{address} {name}\n" for address, name in lines)
-        # Written in place: programs see this very file.
-        (OWN_FILES / self.space / "hosts").write_text(text, "ascii")
+        # Write in place, because running processes have this file bind-mounted.
+        (NETNS_CONFIG_DIR / self.space / "hosts").write_text(text, "ascii")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,10 +125,10 @@ class Network:
 
     def addresses(self) -> list[tuple[str, str]]:
         """Return the address and the name of each machine."""
-        return [(each.address, each.name) for each in self.machines.values()]
+        return [(machine.address, machine.name) for machine in self.machines.values()]
 
     def heal(self) -> None:
-        """Repair what the tests break. Each machine keeps its address."""
+        """Remove firewall faults, and restore links and hosts files. Changed addresses remain."""
         self.firewall.heal()
         for machine in self.machines.values():
             machine.set_link("up")
@@ -136,55 +137,55 @@ class Network:
 
 @contextmanager
 def network(*names: str) -> Iterator[Network]:
-    """Create machines that know each other by name."""
+    """Create a router and one network namespace per host name, and remove them afterwards."""
     _remove_leftovers()
-    run = f"{PREFIX}{os.getpid()}"
-    router = f"{run}-router"
-    with ExitStack() as removed:
-        OWN_FILES.mkdir(exist_ok=True)  # Never removed, because parallel tests share it.
-        _add_space(router, removed)
+    prefix = f"{NAMESPACE_PREFIX}{os.getpid()}"
+    router = f"{prefix}-router"
+    with ExitStack() as cleanup:
+        NETNS_CONFIG_DIR.mkdir(exist_ok=True)  # Never removed, because parallel tests share it.
+        _add_namespace(router, cleanup)
         firewall = Firewall(router)
         firewall.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
         firewall.set_up()
         ip("-n", router, "link", "set", "lo", "up")
         ip("-n", router, "address", "add", ROUTER, "dev", "lo")
-        made = {
-            name: Machine(name, f"{run}-{name}", number, firewall)
+        machines = {
+            name: Machine(name, f"{prefix}-{name}", number, firewall)
             for number, name in enumerate(names, start=1)
         }
-        joined = Network(machines=made, firewall=firewall)
-        for machine in made.values():
-            _add_space(machine.space, removed)
-            files = OWN_FILES / machine.space
-            removed.callback(shutil.rmtree, files)
-            files.mkdir()
-            machine.write_hosts(joined.addresses())
+        virtual_network = Network(machines=machines, firewall=firewall)
+        for machine in machines.values():
+            _add_namespace(machine.space, cleanup)
+            config_dir = NETNS_CONFIG_DIR / machine.space
+            cleanup.callback(shutil.rmtree, config_dir)
+            config_dir.mkdir()
+            machine.write_hosts(virtual_network.addresses())
             machine.connect()
-        yield joined
+        yield virtual_network
 
 
 @contextmanager
 def enter_namespace(space: str) -> Iterator[None]:
     """Let this thread open sockets in a network namespace. They stay there."""
     libc = ctypes.CDLL(None, use_errno=True)
-    with open("/proc/thread-self/ns/net") as home, open(f"/run/netns/{space}") as away:
-        assert libc.setns(away.fileno(), CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
+    with open("/proc/thread-self/ns/net") as original, open(f"/run/netns/{space}") as target:
+        assert libc.setns(target.fileno(), CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
         try:
             yield
         finally:
-            assert libc.setns(home.fileno(), CLONE_NEWNET) == 0
+            assert libc.setns(original.fileno(), CLONE_NEWNET) == 0
 
 
-def _add_space(name: str, removed: ExitStack) -> None:
+def _add_namespace(name: str, cleanup: ExitStack) -> None:
     ip("netns", "add", name)
-    removed.callback(ip, "netns", "delete", name)
+    cleanup.callback(ip, "netns", "delete", name)
 
 
 def _remove_leftovers() -> None:
-    """Remove the machines of test programs that no longer run."""
+    """Delete the network namespaces of test processes that no longer exist."""
     for line in ip("netns", "list").splitlines():
-        ours = re.match(rf"{PREFIX}(\d+)-\S+", line)
-        if ours and not Path("/proc", ours[1]).exists():
+        match = re.match(rf"{NAMESPACE_PREFIX}(\d+)-\S+", line)
+        if match and not Path("/proc", match[1]).exists():
             with suppress(AssertionError):  # A parallel test may have been faster.
-                ip("netns", "delete", ours[0])
-            shutil.rmtree(OWN_FILES / ours[0], ignore_errors=True)
+                ip("netns", "delete", match[0])
+            shutil.rmtree(NETNS_CONFIG_DIR / match[0], ignore_errors=True)

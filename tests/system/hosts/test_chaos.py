@@ -1,4 +1,4 @@
-"""Chaos episodes on a real network: three servers and the clients on machines of their own."""
+"""Chaos episodes on a real network, with each server and the clients in separate namespaces."""
 
 from __future__ import annotations
 
@@ -24,34 +24,36 @@ if not SEED.isdecimal():
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(600)]
 
 
-def play(seed: int, folder: Path) -> list[EpisodeResult]:
-    """Run the episodes of this seed until one gets stuck."""
+def run_episodes(seed: int, directory: Path) -> list[EpisodeResult]:
+    """Run this seed's chaos episodes and return their results. Stop early if one gets stuck."""
     outcomes: list[EpisodeResult] = []
-    with network("lic1", "lic2", "lic3", CLIENT) as joined:
-        triad = Triad(joined, FEATURES, HEARTBEAT_S, folder)
-        through = joined.machines[CLIENT].command()
-        with ChaosController(seed, folder, triad, KINDS, command_prefix=through) as run:
+    with network("lic1", "lic2", "lic3", CLIENT) as virtual_network:
+        triad = Triad(virtual_network, FEATURES, HEARTBEAT_S, directory)
+        command_prefix = virtual_network.machines[CLIENT].command()
+        with ChaosController(
+            seed, directory, triad, KINDS, command_prefix=command_prefix
+        ) as controller:
             for number, kind in enumerate(islice(shuffled_kinds(seed, list(KINDS)), EPISODES)):
-                outcomes.append(run.run_episode(number, kind))
+                outcomes.append(controller.run_episode(number, kind))
                 if any(violation.checker == "stuck" for violation in outcomes[-1].violations):
                     break
     return outcomes
 
 
-def test_no_fault_of_a_network_breaks_a_guarantee(
+def test_network_faults_violate_no_guarantee(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """G1 to G4: servers get SIGKILL and SIGSTOP; packets are dropped, refused and forgotten.
+    """No seat is lost or granted twice while servers fail and packets are dropped (G1 to G4).
 
-    The environment variable SEED selects other episodes. The growth of processes is not judged: a
-    server keeps a connection that the firewall has forgotten for some minutes.
+    Set the SEED environment variable to run other episodes. Resource growth is not checked, because
+    a server keeps a connection for minutes after the firewall has dropped it.
     """
     if reason := why_not():
         pytest.skip(reason)
-    outcomes = play(int(SEED), tmp_path)
+    outcomes = run_episodes(int(SEED), tmp_path)
     checkouts = sum(outcome.checkouts for outcome in outcomes)
     with capsys.disabled():
         sys.stdout.write(f"\n{len(outcomes)} episodes, seed {SEED}: {checkouts} checkouts\n")
-    complaints = "\n".join(describe_violations(outcomes, ()))
-    assert not complaints, f"SEED={SEED}\n{complaints}"
+    violations = "\n".join(describe_violations(outcomes, ()))
+    assert not violations, f"SEED={SEED}\n{violations}"
     assert len(outcomes) == EPISODES

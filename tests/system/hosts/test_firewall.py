@@ -1,4 +1,4 @@
-"""A client with idle connections behind a stateful firewall, a narrow path, or a new address."""
+"""A client's idle connections are broken by a firewall, an MTU black hole or an address change."""
 
 from __future__ import annotations
 
@@ -12,28 +12,31 @@ from tests.system.hosts.machines import Network, network, why_not
 from tests.system.hosts.servers import Triad
 
 HEARTBEAT_S = 0.5
-ATTEMPT_S = 1.0
-"""More than the first attempt at a renewal takes, which is a twelfth of the ttl of 5 s."""
+RENEWAL_ATTEMPT_S = 1.0
+"""An upper bound for the first renewal attempt, which times out after 1/12 of the 5 s TTL."""
 
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(120)]
 
-HOLDER = """
+SEAT_HOLDER_SCRIPT = """
 import json, sys, time
 from pathlib import Path
 from unittest.mock import patch
 from palclient import Client, Lost, Recovered, Returned, Suspect
 from palclient.transport import pool
 
-servers, held, connections, ttl_s = sys.argv[1], *map(int, sys.argv[2:4]), float(sys.argv[4])
+servers = sys.argv[1]
+held, connections = map(int, sys.argv[2:4])
+ttl_s = float(sys.argv[4])
 events = []
 # Otherwise a renewal before the fault would close the idle connections on a slow machine.
 pool.SURPLUS_IDLE_TIMEOUT_S = float("inf")
 
 def open_connections():
+    # State 01 is ESTABLISHED.
     return sum(line.split()[3] == "01" for line in Path("/proc/net/tcp").open())
 
-# Each request gets a new connection. A burst of threads would leave as many only if no answer
-# came before its last request.
+# Force a new connection for each request. Concurrent threads would only open as many if no response
+# arrived before the last request.
 @patch.object(pool.ConnectionPool, "acquire_idle", lambda *_: None)
 def open_idle_connections():
     for _ in range(2 * connections):
@@ -41,7 +44,7 @@ def open_idle_connections():
             client.usage()
     assert open_connections() >= connections, open_connections()
 
-def of(kind):
+def events_of(kind):
     return [(at, event.lease_id) for at, event in events if isinstance(event, kind)]
 
 with Client(servers, on_event=lambda event: events.append((time.monotonic(), event))) as client:
@@ -52,75 +55,83 @@ with Client(servers, on_event=lambda event: events.append((time.monotonic(), eve
     sys.stdin.readline()
     leases[0].wait_lost(1.3 * ttl_s)
     valid = sum(lease.valid for lease in leases)
-    began = {lease: at for at, lease in of(Suspect)}
-    suspect_s = [at - began.get(lease, 0) for at, lease in of(Recovered)]
-    lost = len(of(Lost))
-until = time.monotonic() + 10
-while len(of(Returned)) < held and time.monotonic() < until:
+    suspect_since = {lease: at for at, lease in events_of(Suspect)}
+    suspect_s = [at - suspect_since.get(lease, 0) for at, lease in events_of(Recovered)]
+    lost = len(events_of(Lost))
+deadline = time.monotonic() + 10
+while len(events_of(Returned)) < held and time.monotonic() < deadline:
     time.sleep(0.01)  # another thread reports them
 returned = sum(event.confirmed for _, event in events if isinstance(event, Returned))
-print(json.dumps({"valid": valid, "lost": lost, "suspects": len(began), "returned": returned,
-    "suspect_s": max(suspect_s, default=0)}), flush=True)
+print(json.dumps({"valid": valid, "lost": lost, "suspects": len(suspect_since),
+    "returned": returned, "suspect_s": max(suspect_s, default=0)}), flush=True)
 """
-"""Holds seats with some connections, and reports what became of them after the next line."""
+"""Holds seats and idle connections. After a line of input, it reports how its leases fared."""
 
 
 @pytest.fixture(scope="module")
 def triad(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Triad]:
-    """Three servers, and a client's machine."""
+    """A running triad in network namespaces, with the client machine pc1."""
     if reason := why_not():
         pytest.skip(reason)
-    folder = tmp_path_factory.mktemp("triad")
+    directory = tmp_path_factory.mktemp("triad")
     with (
-        network("lic1", "lic2", "lic3", "pc1") as joined,
-        Triad(joined, {"F": 100}, HEARTBEAT_S, folder) as triad,
+        network("lic1", "lic2", "lic3", "pc1") as virtual_network,
+        Triad(virtual_network, {"F": 100}, HEARTBEAT_S, directory) as triad,
     ):
         triad.wait_until_serving(20)
         yield triad
 
 
-def forget(joined: Network) -> None:
-    """Let the firewall lose its table."""
-    joined.firewall.forget()
+def drop_connections(virtual_network: Network) -> None:
+    """Make the firewall silently drop all established connections."""
+    virtual_network.firewall.forget()
 
 
-def change_address(joined: Network) -> None:
+def change_address(virtual_network: Network) -> None:
     """Give the client's machine a new address."""
-    joined.machines["pc1"].move(77)
+    virtual_network.machines["pc1"].move(77)
 
 
-def narrow(joined: Network) -> None:
-    """Drop packets of more than 1,200 bytes, without a word to their sender."""
-    client = joined.machines["pc1"].address
-    servers = [joined.machines[name].address for name in ("lic1", "lic2", "lic3")]
-    ways = [way for server in servers for way in ((client, server), (server, client))]
-    joined.firewall.add("narrow", *ways)
+def drop_large_packets(virtual_network: Network) -> None:
+    """Silently drop packets of more than 1,200 bytes between the client and the servers."""
+    client = virtual_network.machines["pc1"].address
+    servers = [virtual_network.machines[name].address for name in ("lic1", "lic2", "lic3")]
+    pairs = [pair for server in servers for pair in ((client, server), (server, client))]
+    virtual_network.firewall.add("narrow", *pairs)
 
 
 @pytest.mark.parametrize(
-    "fault, held, connections, attempts",
+    "fault, seats, connections, max_failed_attempts",
     [
-        (forget, 1, 1, 1),
-        (forget, 1, 8, 1),
-        (forget, 1, 32, 1),
+        (drop_connections, 1, 1, 1),
+        (drop_connections, 1, 8, 1),
+        (drop_connections, 1, 32, 1),
         (change_address, 1, 8, 1),
-        # Batches of 40, 20 and 10 do not pass: the answers are longer than the requests.
-        (narrow, 40, 1, 3),
+        # The responses to batches of 40, 20 and 10 renewals are all too large.
+        (drop_large_packets, 40, 1, 3),
     ],
 )
-def test_a_client_keeps_its_seats(
-    triad: Triad, fault: Callable[[Network], None], held: int, connections: int, attempts: int
+def test_client_keeps_seats_when_connections_silently_break(
+    triad: Triad,
+    fault: Callable[[Network], None],
+    seats: int,
+    connections: int,
+    max_failed_attempts: int,
 ) -> None:
-    """So many attempts are lost at most."""
-    arguments = (triad.servername, f"{held}", f"{connections}", f"{triad.ttl_s}")
-    through = triad.network.machines["pc1"].command()
-    with PythonProcess(HOLDER, *arguments, command_prefix=through) as program:
-        program.wait_for_line("holds")
+    arguments = (triad.servername, f"{seats}", f"{connections}", f"{triad.ttl_s}")
+    command_prefix = triad.network.machines["pc1"].command()
+    with PythonProcess(
+        SEAT_HOLDER_SCRIPT, *arguments, command_prefix=command_prefix
+    ) as application:
+        application.wait_for_line("holds")
         fault(triad.network)
-        program.send_line()
-        kept = json.loads(program.wait_for_line("{"))
+        # The application now waits for longer than one TTL, checks in, and reports.
+        application.send_line()
+        report = json.loads(application.wait_for_line("{"))
         triad.heal()
-    assert kept["valid"] == held, kept
-    assert kept["lost"] == 0, kept
-    assert kept["returned"] == held, kept
-    assert kept["suspect_s"] < attempts * ATTEMPT_S, kept
+
+    assert report["valid"] == seats, report
+    assert report["lost"] == 0, report
+    assert report["returned"] == seats, report
+    # The longest time for which a lease was overdue for renewal.
+    assert report["suspect_s"] < max_failed_attempts * RENEWAL_ATTEMPT_S, report

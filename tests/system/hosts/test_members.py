@@ -1,4 +1,4 @@
-"""Members of etcd on machines with two addresses, whose SERVER hosts end in a dot."""
+"""etcd members on machines with two IP addresses, whose SERVER host names end in a dot."""
 
 import shutil
 import sys
@@ -12,17 +12,18 @@ from tests.support.etcd.cluster import ETCD, ETCD_SEARCH_PATH, RestartableProces
 from tests.support.processes.children import wait_until
 from tests.system.hosts.machines import NETWORK, ip, network, why_not
 
-LIMIT_S = 120.0
+TIMEOUT_S = 120.0
 
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(600)]
 
 
-def test_a_second_address_is_named_and_the_advice_lets_the_triad_form(tmp_path):
+def test_unlisted_source_address_is_reported_and_fixed_by_hosts_entry(tmp_path):
+    """Each machine sends from a second address, which etcd rejects until the name has it too."""
     if reason := why_not() or ("" if ETCD else "needs etcd"):
         pytest.skip(reason)
-    with network("lic1", "lic2", "lic3") as made, ExitStack() as stack:
-        machines = list(made.machines.values())
-        lines = [f"SERVER {each.name}.example. ANY 27000" for each in machines]
+    with network("lic1", "lic2", "lic3") as virtual_network, ExitStack() as stack:
+        machines = list(virtual_network.machines.values())
+        lines = [f"SERVER {host.name}.example. ANY 27000" for host in machines]
         lines += ["VENDOR dotted", "FEATURE F dotted 1.0 permanent 5 SIGN=0123ABCD", ""]
         (license_file := tmp_path / "license.dat").write_text("\n".join(lines))
         assert (
@@ -32,31 +33,38 @@ def test_a_second_address_is_named_and_the_advice_lets_the_triad_form(tmp_path):
             shutil.copy(path, tmp_path)
 
         # Unlike DNS, a hosts file needs the name with and without its dot.
-        names = {each: f"{each.name}.example {each.name}.example." for each in machines}
-        first = [(each.address, names[each]) for each in machines]
-        second = [(f"{NETWORK}{number}", names[each]) for number, each in enumerate(machines, 11)]
+        names = {host: f"{host.name}.example {host.name}.example." for host in machines}
+        listed_entries = [(host.address, names[host]) for host in machines]
+        source_entries = [
+            (f"{NETWORK}{number}", names[host]) for number, host in enumerate(machines, 11)
+        ]
         servers = []
-        for role, machine, (address, _) in zip(ROLES, machines, second, strict=True):
-            machine.write_hosts(first)
+        for role, machine, (address, _) in zip(ROLES, machines, source_entries, strict=True):
+            machine.write_hosts(listed_entries)
             ip("-n", machine.space, "address", "add", address, "dev", "eth0")
             route = f"{NETWORK}0/24", "dev", "eth0", "src", address
             ip("-n", machine.space, "route", "replace", *route)
-            ip("-n", made.firewall.space, "route", "add", address, "dev", machine.name)
-            run = "run", "--license", license_file, "--state-dir", ".", "--with-etcd"
-            command = machine.command(sys.executable, "-m", "palserver", *run, "--node", role)
+            ip("-n", virtual_network.firewall.space, "route", "add", address, "dev", machine.name)
+            arguments = "run", "--license", license_file, "--state-dir", ".", "--with-etcd"
+            command = machine.command(sys.executable, "-m", "palserver", *arguments, "--node", role)
             servers.append(server := RestartableProcess(command, tmp_path / role))
             server.environment = {"PATH": ETCD_SEARCH_PATH}
             stack.callback(server.kill)
             server.restart()
 
-        def said():
-            assert all(each.is_running for each in servers), [each.output for each in servers]
-            return "".join(each.output for each in servers)
+        def server_output():
+            outputs = [server.output for server in servers]
+            assert all(server.is_running for server in servers), outputs
+            return "".join(outputs)
 
-        cause = f"lic1.example. is rejecting connections from {second[1][0]}, {second[2][0]}"
-        wait_until(lambda: cause in said(), "the cause is named", LIMIT_S)
-        assert "CONNECTED" not in said()
+        rejected = f"{source_entries[1][0]}, {source_entries[2][0]}"
+        cause = f"lic1.example. is rejecting connections from {rejected}"
+        wait_until(lambda: cause in server_output(), "the cause is named", TIMEOUT_S)
+        assert "CONNECTED" not in server_output()
+
         for machine in machines:
-            machine.write_hosts(first + second)
-        wait_until(lambda: "CONNECTED" in said(), "the triad forms", LIMIT_S)
-        wait_until(lambda: "etcd warnings have cleared" in servers[0].output, "no warning", LIMIT_S)
+            machine.write_hosts(listed_entries + source_entries)
+        wait_until(lambda: "CONNECTED" in server_output(), "the triad forms", TIMEOUT_S)
+        wait_until(
+            lambda: "etcd warnings have cleared" in servers[0].output, "no warning", TIMEOUT_S
+        )

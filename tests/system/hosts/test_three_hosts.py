@@ -1,4 +1,4 @@
-"""Three license servers on machines of their own, by the commands of docs/howto/run-a-triad.md."""
+"""Run the commands of docs/howto/run-a-triad.md and external-etcd.md on separate virtual hosts."""
 
 import json
 import os
@@ -19,9 +19,9 @@ from tools.markdown import ROOT, blocks
 
 PAGES = ROOT / "docs" / "howto"
 BLOCKS = [*blocks(PAGES / "run-a-triad.md"), *blocks(PAGES / "external-etcd.md")]
-OLD, NEW = ("lic1", "lic2", "lic3"), ("lic2", "lic3", "lic4")
-SERVICE = "service --install"
-COMMAND_LIMIT_S = 90.0
+ORIGINAL_SERVERS, SERVERS_AFTER_REPLACEMENT = ("lic1", "lic2", "lic3"), ("lic2", "lic3", "lic4")
+INSTALL_SERVICE = "service --install"
+COMMAND_TIMEOUT_S = 90.0
 
 APPLICATION = """
 import json, sys
@@ -40,182 +40,204 @@ with Client(timeout=40, reacquire="never") as client, client.checkout("RISK_IND8
         nodes = {node.endpoint.host: node.state for node in client.status().nodes}
         print(json.dumps({"in_use": seats_in_use(), **nodes}), flush=True)
 """
-"""Holds a seat, and reports how it is for each line that it reads."""
+"""Holds a seat. For each line of input, it prints the seats in use and the servers' states."""
 
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(600)]
 
 
-def block(words):
-    """Return the first commands of the page that contain ``words``."""
-    return next(each for each in BLOCKS if each.kind == "sh" and words in each.text)
+def guide_block(text):
+    """Return the first shell block in the guides that contains ``text``."""
+    return next(block for block in BLOCKS if block.kind == "sh" and text in block.text)
 
 
-class Host:
-    """A machine with a folder, in which it runs commands of the page."""
+class GuideCommandRunner:
+    """Runs commands from the guides on one virtual host, in its own directory."""
 
-    def __init__(self, machine, folder, stack):
-        self.machine, self.folder, self.programs = machine, folder, {}
+    def __init__(self, machine, directory, stack):
+        self.machine, self.directory, self.processes = machine, directory, {}
         self._environment = {
             "PATH": os.pathsep.join([str(Path(sys.executable).parent), ETCD_SEARCH_PATH]),
-            "XDG_STATE_HOME": str(folder / "state"),
+            "XDG_STATE_HOME": str(directory / "state"),
         }
-        folder.mkdir()
-        stack.callback(self.each, RestartableProcess.kill)
+        directory.mkdir()
+        stack.callback(self.for_each_process, RestartableProcess.kill)
 
-    def run(self, text):
-        """Return what the commands print."""
-        done = subprocess.run(
-            self.machine.command("sh", "-ec", text.replace("/etc/palserver", ".")),
-            cwd=self.folder,
+    def run(self, script):
+        """Run a shell script on this host, and return its output. It must succeed."""
+        result = subprocess.run(
+            self.machine.command("sh", "-ec", script.replace("/etc/palserver", ".")),
+            cwd=self.directory,
             env=clean_environment(self._environment),
             capture_output=True,
-            text=True,
-            timeout=COMMAND_LIMIT_S,
+            script=True,
+            timeout=COMMAND_TIMEOUT_S,
             check=False,
         )
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
 
     def launch(self, line):
-        """Start etcd or palserver, in place of the one that runs."""
+        """Start a guide's etcd or palserver command, replacing any running instance."""
         name = line.split()[0]
+        # There is no systemd here, so run the server directly.
         line = re.sub(r"service --install .*", "run --config palserver.ini", line)
-        if name in self.programs:
-            self.programs[name].stop()
+        if name in self.processes:
+            self.processes[name].stop()
         command = self.machine.command("sh", "-c", f"exec {line.removesuffix(' &')}")
-        self.programs[name] = RestartableProcess(command, self.folder)
-        self.programs[name].environment = self._environment
-        self.programs[name].restart()
+        self.processes[name] = RestartableProcess(command, self.directory)
+        self.processes[name].environment = self._environment
+        self.processes[name].restart()
 
     def set_up(self, certificates, commands):
-        """Start it; with an etcd of its own after it has taken the ``certificates``."""
+        """Copy any etcd certificates to this host, and run a guide's block of startup commands."""
         for path in certificates.glob("*.pem"):
-            shutil.copy(path, self.folder)
+            shutil.copy(path, self.directory)
         for line in commands.text.replace("\\\n", "").splitlines():
             if "etcd-config" in line:
                 self.run(line.replace(" > ", " --data-dir data > "))
             else:
                 self.launch(line)
 
-    def signal(self, number):
-        """Send a signal to the server, and to the member of etcd that it has started."""
-        server = self.programs["palserver"]
+    def signal(self, signum):
+        """Send a signal to the server and its managed etcd member."""
+        server = self.processes["palserver"]
         for pid in server.pid, re.findall(r"etcd as process (\d+)", server.output)[-1]:
-            os.kill(int(pid), number)
+            os.kill(int(pid), signum)
 
-    def each(self, act):
-        """Do something to both programs."""
-        for program in self.programs.values():
-            act(program)
+    def for_each_process(self, action):
+        """Call ``action`` with the server's process and, if there is one, the external etcd's."""
+        for process in self.processes.values():
+            action(process)
 
 
-def issue(hosts, names, start):
-    """Write the license on the client; return the folder of the certificates, if any are needed."""
-    text, client = block("license new").text, hosts["pc1"]
-    for name, file in zip(names, OLD, strict=True):
-        hosts[name].run(block("palserver init").text.replace("lic1", name))
+def issue_license(hosts, names, start_command):
+    """Issue and install a license for the servers in ``names``, with pc1 as the publisher.
+
+    Return the directory of the etcd certificates, which are only created for external etcd.
+    """
+    script, publisher = guide_block("license new").text, hosts["pc1"]
+    for name, name_in_guide in zip(names, ORIGINAL_SERVERS, strict=True):
+        hosts[name].run(guide_block("palserver init").text.replace("lic1", name))
         shutil.copy(
-            hosts[name].folder / f"request-{name}.json", client.folder / f"request-{file}.json"
+            hosts[name].directory / f"request-{name}.json",
+            publisher.directory / f"request-{name_in_guide}.json",
         )
-    (client.folder / "license.dat").unlink(missing_ok=True)
-    client.run(text)
-    if start != SERVICE:
-        client.run(block("etcd-certificates").text)
+    (publisher.directory / "license.dat").unlink(missing_ok=True)
+    publisher.run(script)
+    if start_command != INSTALL_SERVICE:
+        publisher.run(guide_block("etcd-certificates").text)
     for name in names:
-        shutil.copy(client.folder / "license.dat", hosts[name].folder)
-    return client.folder / "certificates"
+        shutil.copy(publisher.directory / "license.dat", hosts[name].directory)
+    return publisher.directory / "certificates"
 
 
 @pytest.fixture
-def start():
-    """Words of the commands that start a machine."""
-    return SERVICE
+def start_command():
+    """Text that selects the guide's block of commands for starting a server."""
+    return INSTALL_SERVICE
 
 
 @pytest.fixture
-def hosts(tmp_path, start):
-    """The triad of the page, a spare machine, and a client with the INI file of the page."""
+def hosts(tmp_path, start_command):
+    """The guide's running triad, the spare machine lic4, and the configured client pc1, by name."""
     if reason := why_not() or ("" if ETCD else "needs etcd: make test-hosts"):
         pytest.skip(reason)
-    with network(*OLD, "lic4", "pc1") as made, ExitStack() as stack:
-        hosts = {name: Host(each, tmp_path / name, stack) for name, each in made.machines.items()}
-        (ini,) = (each.text for each in BLOCKS if each.kind == "ini")
-        (hosts["pc1"].folder / "palclient.ini").write_text(ini, "ascii")
+    with network(*ORIGINAL_SERVERS, "lic4", "pc1") as virtual_network, ExitStack() as stack:
+        hosts = {
+            name: GuideCommandRunner(machine, tmp_path / name, stack)
+            for name, machine in virtual_network.machines.items()
+        }
+        (ini,) = (block.text for block in BLOCKS if block.kind == "ini")
+        (hosts["pc1"].directory / "palclient.ini").write_text(ini, "ascii")
         hosts["pc1"].run("palclient license keygen publisher.pem")
-        for name, machine in made.machines.items():
+        for name, machine in virtual_network.machines.items():
             # As on Debian, a machine's own name is a loopback address.
-            others = [each for each in made.addresses() if each[1] != name]
+            others = [entry for entry in virtual_network.addresses() if entry[1] != name]
             machine.write_hosts([("127.0.1.1", name), *others])
-        certificates = issue(hosts, OLD, start)
-        for name in reversed(OLD):
-            hosts[name].set_up(certificates, block(start))
+        certificates = issue_license(hosts, ORIGINAL_SERVERS, start_command)
+        for name in reversed(ORIGINAL_SERVERS):
+            hosts[name].set_up(certificates, guide_block(start_command))
         yield hosts
 
 
-def application(hosts):
-    """Return a program that holds a seat of the servers in the client's INI file."""
+def seat_holder(hosts):
+    """Return an application on pc1 that holds a seat from the servers in its INI file."""
     client = hosts["pc1"]
-    names = {"PALCLIENT_INI": str(client.folder / "palclient.ini")}
-    return PythonProcess(APPLICATION, environment=names, command_prefix=client.machine.command())
+    environment = {"PALCLIENT_INI": str(client.directory / "palclient.ini")}
+    return PythonProcess(
+        APPLICATION, environment=environment, command_prefix=client.machine.command()
+    )
 
 
-def wait_until_served(program, master, seats=1, **states):
-    """Wait for this master and these states of others. The program ends if it has lost its seat."""
+def wait_until_served(client, master, seats=1, **states):
+    """Wait until the application sees this master, these seats in use and these server states.
+
+    This fails if the application loses its seat, because it then exits.
+    """
 
     def is_served():
-        program.send_line()
-        answer = json.loads(program.wait_for_line("{"))
-        assert answer["in_use"] in {seats, None}, answer
-        return (states | {master: "master", "in_use": seats}).items() <= answer.items()
+        client.send_line()
+        response = json.loads(client.wait_for_line("{"))
+        assert response["in_use"] in {seats, None}, response
+        return (states | {master: "master", "in_use": seats}).items() <= response.items()
 
-    wait_until(is_served, f"{seats} seats at the master {master}, {states}", COMMAND_LIMIT_S)
+    wait_until(is_served, f"{seats} seats at the master {master}, {states}", COMMAND_TIMEOUT_S)
 
 
-def test_the_loss_of_any_machine_loses_no_seat(hosts):
-    """Killed, frozen or unplugged, with its etcd member: the seat is counted once (G2)."""
-    losses = [
+def test_seat_survives_killing_freezing_or_unplugging_any_machine(hosts):
+    faults = [
         (
-            lambda host: host.each(RestartableProcess.kill),
-            lambda host: host.each(RestartableProcess.restart),
+            lambda host: host.for_each_process(RestartableProcess.kill),
+            lambda host: host.for_each_process(RestartableProcess.restart),
         ),
         (lambda host: host.signal(signal.SIGSTOP), lambda host: host.signal(signal.SIGCONT)),
         (lambda host: host.machine.set_link("down"), lambda host: host.machine.set_link("up")),
     ]
-    with application(hosts) as program:
-        wait_until_served(program, "lic1", lic2="standby", lic3="standby")
-        status = block("palclient status")
+    with seat_holder(hosts) as client:
+        wait_until_served(client, "lic1", lic2="standby", lic3="standby")
+        status = guide_block("palclient status")
         # On a busy machine there may have been another election.
         assert re.sub(r"term \d+", "term 1", hosts["pc1"].run(status.text)) == status.prints
-        for lose, restore in losses:
-            for name in OLD:
-                lose(hosts[name])
+        for inject, restore in faults:
+            for name in ORIGINAL_SERVERS:
+                inject(hosts[name])
                 master = "lic2" if name == "lic1" else "lic1"
-                wait_until_served(program, master, **{name: "unreachable"})
+                wait_until_served(client, master, **{name: "unreachable"})
                 restore(hosts[name])
-                wait_until_served(program, "lic1", lic2="standby", lic3="standby")
+                wait_until_served(client, "lic1", lic2="standby", lic3="standby")
 
 
-@pytest.mark.parametrize("start, joins", [(SERVICE, SERVICE), ("etcd-config", "--join")])
-def test_a_dead_machine_is_replaced(hosts, start, joins):
-    """A program that knows only the old names keeps its seat, also if another machine is lost."""
-    join = block(joins)
-    with application(hosts) as before:
-        wait_until_served(before, "lic1", lic2="standby", lic3="standby")
-        hosts["lic1"].each(RestartableProcess.kill)
+@pytest.mark.parametrize(
+    "start_command, join_command", [(INSTALL_SERVICE, INSTALL_SERVICE), ("etcd-config", "--join")]
+)
+def test_seat_survives_replacing_dead_machine_and_losing_another(
+    hosts, start_command, join_command
+):
+    """The running application knows only the original server names."""
+    join_block = guide_block(join_command)
+    with seat_holder(hosts) as old_client:
+        wait_until_served(old_client, "lic1", lic2="standby", lic3="standby")
+        hosts["lic1"].for_each_process(RestartableProcess.kill)
         hosts["lic1"].machine.set_link("down")
-        wait_until_served(before, "lic2")
-        certificates = issue(hosts, NEW, start)
+        wait_until_served(old_client, "lic2")
+
+        # Replace lic1 with lic4.
+        certificates = issue_license(hosts, SERVERS_AFTER_REPLACEMENT, start_command)
         hosts["lic3"].run("palserver reread")
-        hosts["lic4"].set_up(certificates, join)
-        if start == SERVICE:  # a member needs both others to take its place
-            new = hosts["lic4"].programs["palserver"]
-            wait_until(lambda: "etcd as process" in new.output, "its member", COMMAND_LIMIT_S)
-        for name in () if start == SERVICE else ("lic2", "lic3"):
-            hosts[name].launch(join.text.replace("\\\n", "").splitlines()[-1])
-            wait_until_served(before, "lic2", lic3="standby")
-        hosts["pc1"].run(block("palclient redirect").text)
-        with application(hosts) as after:
-            wait_until_served(after, "lic2", 2, lic3="standby", lic4="standby")
-            hosts["lic2"].each(RestartableProcess.kill)
-            for program in before, after:
-                wait_until_served(program, "lic3", 2)
+        hosts["lic4"].set_up(certificates, join_block)
+        if start_command == INSTALL_SERVICE:  # A new member needs both peers in order to join.
+            new_server = hosts["lic4"].processes["palserver"]
+            wait_until(
+                lambda: "etcd as process" in new_server.output, "its member", COMMAND_TIMEOUT_S
+            )
+        # With external etcd, the remaining servers are restarted with the new endpoints.
+        for name in () if start_command == INSTALL_SERVICE else ("lic2", "lic3"):
+            hosts[name].launch(join_block.text.replace("\\\n", "").splitlines()[-1])
+            wait_until_served(old_client, "lic2", lic3="standby")
+
+        hosts["pc1"].run(guide_block("palclient redirect").text)
+        with seat_holder(hosts) as new_client:
+            wait_until_served(new_client, "lic2", 2, lic3="standby", lic4="standby")
+            hosts["lic2"].for_each_process(RestartableProcess.kill)
+            for client in old_client, new_client:
+                wait_until_served(client, "lic3", 2)

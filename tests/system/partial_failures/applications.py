@@ -16,6 +16,7 @@ MAX_RUN_TIME_S = 900
 
 
 def report(kind, at, detail=""):
+    """Print an event in a single write, so that the lines of different threads do not mix."""
     os.write(1, f"{kind} {at:.2f} {detail!r}\n".encode())
 
 
@@ -28,6 +29,7 @@ def run_new_application(servers):
 
 
 def compete(servers):
+    """Keep requesting a seat of the full pool, and report any grant, which exceeds the license."""
     with Client(servers) as client:
         for _ in range(MAX_RUN_TIME_S):
             with suppress(PalError), client.checkout("POOL"):
@@ -36,6 +38,7 @@ def compete(servers):
 
 
 def main(servers, seats):
+    """Hold ``seats`` seats. Every second, try a new checkout and report the state of the leases."""
     clients = [Client(servers, reacquire="never", timeout=60) for _ in range(seats)]
     leases = [client.checkout("POOL") for client in clients]
     if leases:

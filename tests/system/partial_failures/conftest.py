@@ -26,7 +26,7 @@ def triad(tmp_path, ttl_s):
 
 @pytest.fixture
 def watch(record_property):
-    """`Workload.watch`, which also adds the outcome to the table."""
+    """Return a function that calls `Workload.watch` and records the outcome for the summary."""
 
     def watch_and_record(workload, **limits):
         outcome = workload.watch(**limits)
@@ -37,6 +37,7 @@ def watch(record_property):
 
 
 def pytest_terminal_summary(terminalreporter):
+    """Print each test's longest gap between successful checkouts."""
     reports = terminalreporter.getreports("passed") + terminalreporter.getreports("failed")
     rows = [
         f"{value}  {report.head_line}"

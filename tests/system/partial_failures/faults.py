@@ -38,7 +38,7 @@ def _repeat(triad, action, pause_s):
     triad.cleanup.callback(stopped.set)
 
 
-def _boot(triad, server):
+def _start_as_etcd_leader(triad, server):
     server.restart()
     wait_for(server.status, "the server listens")
     triad.move_etcd_leader(server)
@@ -74,7 +74,7 @@ def reinstall_with_closed_port(triad, server):
     server.stop()
     shutil.rmtree(server.state)
     server.filter_packets(f"{TO_LICENSE_PORT} drop")
-    _boot(triad, server)
+    _start_as_etcd_leader(triad, server)
 
 
 def reboot_behind(rule):
@@ -83,22 +83,23 @@ def reboot_behind(rule):
     def reboot(triad, server):
         server.stop()
         server.filter_packets(rule)
-        _boot(triad, server)
+        _start_as_etcd_leader(triad, server)
 
     return reboot
 
 
-def _cut(triad, server, peer):
+def _partition(triad, server, peer):
     addresses = server.machine.address, peer.machine.address
     triad.network.firewall.add("silent", addresses, addresses[::-1])
 
 
 def cut_from_other_candidate(triad, _server):
-    _cut(triad, triad.primary, triad.secondary)
+    """Partition the primary from the secondary, the only two servers that can be the master."""
+    _partition(triad, triad.primary, triad.secondary)
 
 
 def cut_from_tertiary(triad, server):
-    _cut(triad, server, triad.tertiary)
+    _partition(triad, server, triad.tertiary)
 
 
 def flap_link(triad, server):
@@ -129,13 +130,14 @@ def expire_certificate(triad, server):
 def install_certificate_for_other_name(triad, server):
     server.stop()
     triad.write_certificate(server, "other.example")
-    _boot(triad, server)
+    _start_as_etcd_leader(triad, server)
 
 
 def install_older_license(triad, server):
+    """Restart the server with a license that is missing the SPARE feature."""
     server.stop()
     triad.write_license(server, POOL=POOL_SEATS)
-    _boot(triad, server)
+    _start_as_etcd_leader(triad, server)
 
 
 def use_access_keys(triad, _server):
@@ -149,7 +151,7 @@ def use_access_keys(triad, _server):
 def install_other_access_keys(triad, server):
     server.stop()
     (server.directory / "keys").write_text("other-0123456789abcdef")
-    _boot(triad, server)
+    _start_as_etcd_leader(triad, server)
 
 
 # --- Processes ---

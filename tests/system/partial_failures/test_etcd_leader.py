@@ -21,7 +21,7 @@ def wait_for_quorum_loss(server):
 
 
 @pytest.mark.parametrize("verdict", ["drop", REJECT], ids=["dropped", "rejected"])
-def test_new_triad_with_blocked_ports_recovers_each_time(triad, watch, verdict):
+def test_leader_with_blocked_etcd_ports_transfers_leadership_each_time(triad, watch, verdict):
     triad.primary.filter_packets(f"{TO_ETCD_PORTS} {verdict}")
     triad.start()
     workload = Workload(triad)
@@ -71,6 +71,7 @@ def test_no_transfer_while_peers_are_frozen_stopped_or_starting(triad):
 
 
 def test_servers_without_peers_do_not_pass_leadership_around(triad):
+    """Each server has a different etcd prefix, so no transfer could give it a quorum."""
     for server in triad.servers:
         server.command += ["--etcd-prefix", f"/{server.machine.name}"]
         server.restart()
@@ -95,6 +96,7 @@ def start_external_member(triad, server):
 
 
 def test_external_etcd_keeps_its_unreachable_leader(triad):
+    """palserver only transfers the leadership of etcd members that it manages."""
     triad.primary.filter_packets(f"{TO_ETCD_PORTS} drop")
     urls = ",".join(f"https://{host}:{ETCD_PORT}" for host in SERVER_HOSTS)
     for server in triad.servers:

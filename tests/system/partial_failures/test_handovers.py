@@ -13,6 +13,7 @@ MAX_GAP_S = 40
 
 @pytest.fixture
 def ttl_s():
+    """A lease TTL that outlasts a handover on a busy CI machine."""
     return 60
 
 

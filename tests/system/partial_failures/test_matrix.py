@@ -76,7 +76,7 @@ FAULTS = {
 
 @pytest.mark.parametrize("role", ["master", "standby"])
 @pytest.mark.parametrize("name", FAULTS)
-def test_fault(triad, watch, name, role):
+def test_triad_survives_fault(triad, watch, name, role):
     fault = FAULTS[name]
     server = triad.primary if role == "master" else triad.secondary
     if fault.prepare:
@@ -89,6 +89,7 @@ def test_fault(triad, watch, name, role):
     outcome = watch(workload, min_s=fault.min_watch_s)
 
     if role in fault.unhandled_on:
+        # An outage is allowed here, but a seat may only be granted again if its holder lost it.
         assert outcome.extra_grants == 0 or outcome.lost_leases > 0
     else:
         outcome.assert_served(MAX_GAP_S)

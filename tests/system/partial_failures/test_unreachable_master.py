@@ -67,7 +67,7 @@ def test_installed_application_keeps_seat_through_handover_and_failback(triad, w
     assert STEPPED_ASIDE not in str(triad.secondary.status())
 
 
-def test_released_clients_cause_handover(triad, watch):
+def test_older_clients_trigger_handover_when_master_is_unreachable(triad, watch):
     triad.start()
     workload = Workload(triad, source=release_source(RELEASE_0_8_0))
     block_license_port(triad.primary, *triad.clients)
@@ -86,6 +86,7 @@ def test_primary_fails_back_once_with_port_closed_between_servers(triad, watch):
     triad.primary.restart()
     triad.wait_for_states("master", "standby", "standby")
     watch(workload).assert_served(MAX_GAP_S)
+    # One failover and one failback.
     assert current_term(triad) == term + 2
 
 
@@ -114,8 +115,8 @@ def test_master_behind_tcp_proxy_stays_until_its_proxy_fails(triad, watch):
 
 
 @pytest.mark.parametrize("ttl_s", [60])
-def test_master_does_not_hand_over_to_released_secondary(triad):
-    """That release reports no stranded clients, but it still takes over after a crash."""
+def test_master_does_not_hand_over_to_older_secondary(triad):
+    """Release 0.8.0 does not report stranded clients, but it still takes over after a crash."""
     triad.secondary.environment["PYTHONPATH"] = str(release_source(RELEASE_0_8_0).directory)
     triad.start()
     assert "palserver/0.8.0" in triad.secondary.output
@@ -141,6 +142,7 @@ def test_one_blocked_client_does_not_move_master(triad, watch):
 
 
 def test_handover_for_one_client_is_undone_if_it_strands_others(triad):
+    """pc2 cannot reach the primary, and pc1, which starts later, cannot reach the secondary."""
     block_license_port(triad.secondary, triad.clients[0])
     block_license_port(triad.primary, triad.clients[1])
     triad.start()

@@ -75,6 +75,7 @@ class Workload:
         )
 
     def _gaps(self, since):
+        """Return the (start, end) intervals between successful checkouts, from ``since`` to now."""
         grants = [at for at in self.times_of("granted") if at > since]
         return pairwise([since, *grants, time.monotonic()])
 
