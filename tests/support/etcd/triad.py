@@ -30,7 +30,7 @@ class TriadServer(RestartableProcess, ProtocolClient):
         return run_palserver(*arguments, "--state-dir", self.state_dir)
 
     def try_status(self):
-        """Return the server's status, or ``{}`` if it is not listening yet. Fail if it has exited."""
+        """Return the server's status, or ``{}`` if it is not listening. Fail if it has exited."""
         try:
             return self.status()
         except (OSError, HTTPException):

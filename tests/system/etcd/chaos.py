@@ -33,11 +33,11 @@ from tests.support.processes.children import wait_until
 from tests.system.chaos.__main__ import describe_violations
 from tests.system.chaos.controller import ChaosController, shuffled_kinds
 from tests.system.chaos.load_profiles import FEATURES
-from tests.system.etcd import witness
+from tests.system.etcd import monitor
 
 TTL_S = 16
 CLIENT_TIMEOUT_S = 15
-POOLS = {**FEATURES, witness.FEATURE: witness.SEATS}
+POOLS = {**FEATURES, monitor.FEATURE: monitor.SEATS}
 TARGETS = (
     "master standby leader master_and_leader master_and_follower two_servers two_members".split()
 )
@@ -68,7 +68,7 @@ class ChaosTriad(PalserverTriad):
     def __enter__(self):
         self.prepare()
         self.start()
-        self.journal = witness.TriadMonitor(self.nodes)
+        self.journal = monitor.TriadMonitor(self.nodes)
         return self
 
     def prepare(self):

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.etcd.cluster import ETCD, EtcdCluster
+from tests.support.etcd.signed_triad import SignedLicenseTriad
 from tests.support.etcd.triad import PalserverTriad
 
 
@@ -30,4 +31,11 @@ def etcd(tmp_path):
 def triad(tmp_path, etcd):
     """Three servers with five seats of F, not started yet."""
     with PalserverTriad(tmp_path, etcd) as triad:
+        yield triad
+
+
+@pytest.fixture
+def signed_triad(tmp_path):
+    """A triad with a signed license for five seats of F, not started yet."""
+    with SignedLicenseTriad(tmp_path) as triad:
         yield triad

@@ -1,13 +1,9 @@
 """The procedures in docs/howto/server-maintenance.md, while an application holds a seat."""
-# ruff: noqa: F811 - fixtures
 
 import shutil
 import subprocess
 from functools import partial
 
-from tests.support.etcd.maintenance import (
-    signed_triad,  # noqa: F401 - a fixture
-)
 from tests.support.etcd.managed_triad import wait_until_healthy
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until

@@ -12,7 +12,7 @@ from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
 from tests.support.systems import needs_linux
 
-pytestmark = needs_linux("several loopback addresses, and /proc")
+linux_only = needs_linux("several loopback addresses, and /proc")
 
 
 @pytest.fixture
@@ -31,6 +31,7 @@ def use_etcd_script(node, script):
     return program
 
 
+@linux_only
 def test_new_server_reports_standby_only_once_its_etcd_member_votes(keyed_triad):
     """Administrators take "standby" to mean that the master can be stopped safely."""
     master = keyed_triad.start()
@@ -59,6 +60,7 @@ def test_new_server_reports_standby_only_once_its_etcd_member_votes(keyed_triad)
     assert_grants_preserved(keyed_triad, borrowed)
 
 
+@linux_only
 def test_sole_survivor_advises_rebuild_after_both_peers_are_replaced(keyed_triad):
     keyed_triad.start()
     borrowed = keyed_triad.checkout(for_s=3600).body
@@ -86,6 +88,7 @@ def test_sole_survivor_advises_rebuild_after_both_peers_are_replaced(keyed_triad
     assert_grants_preserved(keyed_triad, borrowed)
 
 
+@linux_only
 def test_etcd_without_ed25519_support_is_explained_in_status(keyed_triad):
     """The script exits at startup, like an etcd that was built with Go 1.12."""
     node = keyed_triad.primary
@@ -95,3 +98,23 @@ def test_etcd_without_ed25519_support_is_explained_in_status(keyed_triad):
     wait_until(
         lambda: "Ed25519" in node.checkout().body["detail"], "clients hear it too", TRIAD_TIMEOUT_S
     )
+
+
+def test_dead_standby_is_reported_and_ignores_empty_database_on_restart(triad):
+    """``sqlite3 seats.db .backup`` creates an empty seats.db, which must not be imported."""
+    master = triad.start()
+    triad.checkout(for_s=3600)
+    standby = triad.nodes[2]
+    wait_until(lambda: not master.warnings(), "all is well", TRIAD_TIMEOUT_S)
+
+    standby.kill()
+    wait_until(
+        lambda: f"{standby.servername} is down" in master.warnings(), "the warning", TRIAD_TIMEOUT_S
+    )
+    assert master.request("GET", "/healthz").status == 200
+
+    (standby.state_dir / "seats.db").touch()
+    triad.start(standby)
+    wait_until(lambda: not master.warnings(), "its end", TRIAD_TIMEOUT_S)
+    assert "Migrated the" not in standby.output
+    assert triad.pool()["in_use"] == 1

@@ -6,14 +6,14 @@ from collections.abc import Callable, Mapping
 from itertools import permutations
 
 from tests.system.chaos.episodes import EpisodeContext, freeze, kill
-from tests.system.hosts.machines import NETWORK
-from tests.system.hosts.servers import Triad
+from tests.system.hosts.machines import SUBNET_PREFIX
+from tests.system.hosts.servers import NamespaceFakeTriad
 
 CLIENT = "pc1"
-UNUSED_ADDRESS = f"{NETWORK}200"  # no machine has this address
+UNUSED_ADDRESS = f"{SUBNET_PREFIX}200"  # no machine has this address
 FREE_HOST_NUMBERS = range(100, 200)
 
-Episode = EpisodeContext[Triad]
+Episode = EpisodeContext[NamespaceFakeTriad]
 AddressPair = tuple[str, str]
 
 
@@ -37,7 +37,7 @@ def kill_standby(episode: Episode) -> None:
     node = episode.rng.choice(episode.triad.nodes[1:])
     episode.note = node.role
     episode.inject(node.kill)
-    episode.triad.network.firewall.forget()
+    episode.triad.network.firewall.flush_connections()
     episode.wait_for_election()
 
 
@@ -64,7 +64,7 @@ def partition_two_servers(episode: Episode) -> None:
     host, other = episode.rng.choice(list(permutations(server_hosts(episode), 2)))
     episode.note = f"{other}: "
     pairs = choose_address_pairs(episode, host, [other])
-    episode.inject(lambda: episode.triad.network.firewall.add("silent", *pairs))
+    episode.inject(lambda: episode.triad.network.firewall.add_fault("drop_all", *pairs))
     episode.wait_for_election()
 
 
@@ -72,18 +72,21 @@ def isolate_master(episode: Episode) -> None:
     """Drop all packets between the master and the other nodes, or those in one direction."""
     primary, *others = server_hosts(episode)
     pairs = choose_address_pairs(episode, primary, others)
-    episode.inject(lambda: episode.triad.network.firewall.add("silent", *pairs))
+    episode.inject(lambda: episode.triad.network.firewall.add_fault("drop_all", *pairs))
     episode.wait_for_election()
 
 
 def reject_packets(episode: Episode) -> None:
     """Reject all packets to a random server with an ICMP error or a TCP reset."""
-    fault, node = episode.rng.choice(["refused", "cut"]), episode.rng.choice(server_hosts(episode))
+    fault, node = (
+        episode.rng.choice(["reject_icmp", "reject_reset"]),
+        episode.rng.choice(server_hosts(episode)),
+    )
     episode.note = f"{fault} to {node}"
     machines = episode.triad.network.machines
     others = [machine for machine in machines.values() if machine.name != node]
     pairs = [(machine.address, machines[node].address) for machine in others]
-    episode.inject(lambda: episode.triad.network.firewall.add(fault, *pairs))
+    episode.inject(lambda: episode.triad.network.firewall.add_fault(fault, *pairs))
     episode.wait_for_election()
 
 
@@ -92,13 +95,13 @@ def lose_packets(episode: Episode) -> None:
     node = episode.rng.choice(server_hosts(episode))
     others = [name for name in episode.triad.network.machines if name != node]
     pairs = choose_address_pairs(episode, node, others)
-    episode.inject(lambda: episode.triad.network.firewall.add("lossy", *pairs))
+    episode.inject(lambda: episode.triad.network.firewall.add_fault("drop_some", *pairs))
     episode.wait_for_election()
 
 
 def drop_connections(episode: Episode) -> None:
     """Make the firewall drop all established connections. Half of the time, kill the master too."""
-    episode.inject(episode.triad.network.firewall.forget)
+    episode.inject(episode.triad.network.firewall.flush_connections)
     if episode.rng.random() < 0.5:
         episode.note = "and the master is killed"
         episode.inject(episode.triad.primary.kill)
@@ -108,7 +111,7 @@ def drop_connections(episode: Episode) -> None:
 def drop_large_packets(episode: Episode) -> None:
     """Drop large packets between the clients and the servers, like an MTU black hole."""
     pairs = choose_address_pairs(episode, CLIENT, server_hosts(episode))
-    episode.inject(lambda: episode.triad.network.firewall.add("narrow", *pairs))
+    episode.inject(lambda: episode.triad.network.firewall.add_fault("drop_large", *pairs))
     episode.wait_for_election()
 
 
@@ -117,7 +120,7 @@ def partition_clients(episode: Episode) -> None:
     node = episode.rng.choice(server_hosts(episode))
     episode.note = f"{node}: "
     pairs = choose_address_pairs(episode, CLIENT, [node])
-    episode.inject(lambda: episode.triad.network.firewall.add("silent", *pairs))
+    episode.inject(lambda: episode.triad.network.firewall.add_fault("drop_all", *pairs))
     episode.sleep_between(0.2, 0.6)
     if node != server_hosts(episode)[0]:
         episode.wait_for_election()
@@ -127,7 +130,7 @@ def change_client_address(episode: Episode) -> None:
     """Give the clients' machine a new IP address, which breaks its open connections."""
     client = episode.triad.network.machines[CLIENT]
     numbers = [number for number in FREE_HOST_NUMBERS if not client.address.endswith(f".{number}")]
-    episode.inject(lambda: client.move(episode.rng.choice(numbers)))
+    episode.inject(lambda: client.change_address(episode.rng.choice(numbers)))
     episode.wait_for_election()
 
 
@@ -136,7 +139,7 @@ def resolve_to_dead_address(episode: Episode) -> None:
     network = episode.triad.network
     dead = [(UNUSED_ADDRESS, name) for name in server_hosts(episode)]
     network.machines[CLIENT].write_hosts([*dead, *network.addresses()])
-    episode.inject(network.firewall.forget)
+    episode.inject(network.firewall.flush_connections)
     episode.wait_for_election()
 
 

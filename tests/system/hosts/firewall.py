@@ -8,11 +8,11 @@ COMMAND_TIMEOUT_S = 60.0
 MAX_PACKET_BYTES = 1200
 
 FAULTS = {
-    "silent": "drop",
-    "lossy": "numgen random mod 100 < 15 drop",
-    "narrow": f"ip length > {MAX_PACKET_BYTES} drop",
-    "refused": "reject with icmp type admin-prohibited",
-    "cut": "meta l4proto tcp reject with tcp reset",
+    "drop_all": "drop",
+    "drop_some": "numgen random mod 100 < 15 drop",
+    "drop_large": f"ip length > {MAX_PACKET_BYTES} drop",
+    "reject_icmp": "reject with icmp type admin-prohibited",
+    "reject_reset": "meta l4proto tcp reject with tcp reset",
 }
 """The nft(8) statement that each fault applies to packets from one address to another."""
 
@@ -40,13 +40,13 @@ class Firewall:
     By default, it allows new connections between any machines, and packets of tracked connections.
     """
 
-    def __init__(self, space: str) -> None:
-        self.space = space
+    def __init__(self, namespace: str) -> None:
+        self.namespace = namespace
 
     def run(self, *command: str, text: str | None = None) -> None:
         """Run a command on the router, with ``text`` as its input."""
         result = subprocess.run(
-            ["ip", "netns", "exec", self.space, *command],
+            ["ip", "netns", "exec", self.namespace, *command],
             input=text,
             capture_output=True,
             text=True,
@@ -61,7 +61,7 @@ class Firewall:
         # Otherwise the next packet of a flushed connection would make it tracked again.
         self.run("sysctl", "-qw", "net.netfilter.nf_conntrack_tcp_loose=0")
 
-    def add(self, fault: str, *address_pairs: tuple[str, str]) -> None:
+    def add_fault(self, fault: str, *address_pairs: tuple[str, str]) -> None:
         """Apply one of ``FAULTS`` to the packets of each (source, destination) address pair."""
         elements = ", ".join(" . ".join(pair) for pair in address_pairs)
         self.run("nft", "add", "element", "ip", "firewall", fault, f"{{ {elements} }}")
@@ -72,6 +72,6 @@ class Firewall:
             "nft", "-f", "-", text="".join(f"flush set ip firewall {name}\n" for name in FAULTS)
         )
 
-    def forget(self) -> None:
+    def flush_connections(self) -> None:
         """Flush the connection table, so that packets of open connections are silently dropped."""
         self.run("conntrack", "--flush")

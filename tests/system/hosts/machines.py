@@ -23,8 +23,8 @@ NAMESPACE_PREFIX = "palclient-"
 NETNS_CONFIG_DIR = Path("/etc/netns")
 """``ip netns exec`` mounts a namespace's files in this directory over those in /etc."""
 
-NETWORK = "10.77.0."
-ROUTER = f"{NETWORK}254"
+SUBNET_PREFIX = "10.77.0."
+ROUTER = f"{SUBNET_PREFIX}254"
 REQUIRED_COMMANDS = ("ip", "setpriv", "sysctl", "nft", "conntrack")
 COMMAND_TIMEOUT_S = 60.0
 CLONE_NEWNET = 0x40000000
@@ -39,7 +39,7 @@ def ip(*arguments: str) -> str:
     return result.stdout
 
 
-def why_not() -> str:
+def namespace_skip_reason() -> str:
     """Return why network namespaces cannot be used here, or an empty string if they can."""
     if missing := [name for name in REQUIRED_COMMANDS if shutil.which(name) is None]:
         return f"needs Linux, with the commands {', '.join(missing)}"
@@ -54,14 +54,14 @@ def why_not() -> str:
     return ""
 
 
-class Machine:
+class VirtualHost:
     """A network namespace with one interface, ``eth0``."""
 
-    def __init__(self, name: str, space: str, number: int, router: Firewall) -> None:
+    def __init__(self, name: str, namespace: str, number: int, router: Firewall) -> None:
         self.name = name
-        self.space = space
+        self.namespace = namespace
         self._router = router
-        self.address = f"{NETWORK}{number}"
+        self.address = f"{SUBNET_PREFIX}{number}"
         self.hostid = f"0A00270000{number:02X}"
 
     def command(self, *arguments: str) -> list[str]:
@@ -69,58 +69,58 @@ class Machine:
 
         The command keeps the PID of the started process, and is killed when the test process exits.
         """
-        return ["ip", "netns", "exec", self.space, "setpriv", "--pdeathsig", "KILL", *arguments]
+        return ["ip", "netns", "exec", self.namespace, "setpriv", "--pdeathsig", "KILL", *arguments]
 
     def run(self, *command: str) -> str:
         """Run a command on this machine, and return its output."""
-        return ip("netns", "exec", self.space, *command)
+        return ip("netns", "exec", self.namespace, *command)
 
     def set_link(self, state: str) -> None:
         """Set the network link ``down`` or ``up``."""
-        ip("-n", self.space, "link", "set", "eth0", state)
+        ip("-n", self.namespace, "link", "set", "eth0", state)
 
     def connect(self) -> None:
         """Connect the machine to the router."""
         mac_address = ":".join(re.findall("..", self.hostid))
         ip(
-            *("-n", self.space, "link", "add", "eth0", "address", mac_address),
-            *("type", "veth", "peer", "name", self.name, "netns", self._router.space),
+            *("-n", self.namespace, "link", "add", "eth0", "address", mac_address),
+            *("type", "veth", "peer", "name", self.name, "netns", self._router.namespace),
         )
-        ip("-n", self._router.space, "link", "set", "dev", self.name, "up")
+        ip("-n", self._router.namespace, "link", "set", "dev", self.name, "up")
         # Proxy ARP makes the machines appear to share a subnet, although all traffic is routed.
         self._router.run(
             *("sysctl", "-qw", f"net.ipv4.conf.{self.name}.proxy_arp=1"),
             f"net.ipv4.neigh.{self.name}.proxy_delay=0",
         )
         for link in ("lo", "eth0"):
-            ip("-n", self.space, "link", "set", link, "up")
-        self._change_address("add")
+            ip("-n", self.namespace, "link", "set", link, "up")
+        self._configure_address("add")
 
-    def move(self, number: int) -> None:
+    def change_address(self, number: int) -> None:
         """Change the last byte of the machine's IP address, which breaks its open connections."""
-        self._change_address("delete")
-        self.address = f"{NETWORK}{number}"
-        self._change_address("add")
+        self._configure_address("delete")
+        self.address = f"{SUBNET_PREFIX}{number}"
+        self._configure_address("add")
 
-    def _change_address(self, action: str) -> None:
+    def _configure_address(self, action: str) -> None:
         """``add`` or ``delete`` the machine's IP address, and the router's route to it."""
-        ip("-n", self.space, "address", action, f"{self.address}/24", "dev", "eth0")
+        ip("-n", self.namespace, "address", action, f"{self.address}/24", "dev", "eth0")
         route = (self.address, "dev", self.name, "src", ROUTER)
-        ip("-n", self._router.space, "route", action, *route)
+        ip("-n", self._router.namespace, "route", action, *route)
 
     def write_hosts(self, addresses: Iterable[tuple[str, str]]) -> None:
         """Replace the machine's hosts file with these (address, name) pairs."""
         lines = [("127.0.0.1", "localhost"), *addresses]
         text = "".join(f"{address} {name}\n" for address, name in lines)
         # Write in place, because running processes have this file bind-mounted.
-        (NETNS_CONFIG_DIR / self.space / "hosts").write_text(text, "ascii")
+        (NETNS_CONFIG_DIR / self.namespace / "hosts").write_text(text, "ascii")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Network:
+class VirtualNetwork:
     """Machines by name, and the firewall between them."""
 
-    machines: Mapping[str, Machine]
+    machines: Mapping[str, VirtualHost]
     firewall: Firewall
 
     def addresses(self) -> list[tuple[str, str]]:
@@ -136,7 +136,7 @@ class Network:
 
 
 @contextmanager
-def network(*names: str) -> Iterator[Network]:
+def create_network(*names: str) -> Iterator[VirtualNetwork]:
     """Create a router and one network namespace per host name, and remove them afterwards."""
     _remove_leftovers()
     prefix = f"{NAMESPACE_PREFIX}{os.getpid()}"
@@ -150,13 +150,13 @@ def network(*names: str) -> Iterator[Network]:
         ip("-n", router, "link", "set", "lo", "up")
         ip("-n", router, "address", "add", ROUTER, "dev", "lo")
         machines = {
-            name: Machine(name, f"{prefix}-{name}", number, firewall)
+            name: VirtualHost(name, f"{prefix}-{name}", number, firewall)
             for number, name in enumerate(names, start=1)
         }
-        virtual_network = Network(machines=machines, firewall=firewall)
+        virtual_network = VirtualNetwork(machines=machines, firewall=firewall)
         for machine in machines.values():
-            _add_namespace(machine.space, cleanup)
-            config_dir = NETNS_CONFIG_DIR / machine.space
+            _add_namespace(machine.namespace, cleanup)
+            config_dir = NETNS_CONFIG_DIR / machine.namespace
             cleanup.callback(shutil.rmtree, config_dir)
             config_dir.mkdir()
             machine.write_hosts(virtual_network.addresses())
@@ -165,10 +165,10 @@ def network(*names: str) -> Iterator[Network]:
 
 
 @contextmanager
-def enter_namespace(space: str) -> Iterator[None]:
+def enter_namespace(namespace: str) -> Iterator[None]:
     """Let this thread open sockets in a network namespace. They stay there."""
     libc = ctypes.CDLL(None, use_errno=True)
-    with open("/proc/thread-self/ns/net") as original, open(f"/run/netns/{space}") as target:
+    with open("/proc/thread-self/ns/net") as original, open(f"/run/netns/{namespace}") as target:
         assert libc.setns(target.fileno(), CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
         try:
             yield

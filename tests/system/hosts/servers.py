@@ -19,10 +19,10 @@ from fakeserver.model.timing import default_ttl_s
 from fakeserver.runtime.journal import Journal, merge_journals, read_entries
 from palserver.model.roles import ROLES
 from tests.support.processes.children import clean_environment
-from tests.system.hosts.machines import Machine, Network, enter_namespace
+from tests.system.hosts.machines import VirtualHost, VirtualNetwork, enter_namespace
 
 PORT = 27000
-START_LIMIT_S = 20.0
+START_TIMEOUT_S = 20.0
 REQUEST_TIMEOUT_S = 1.0
 MAX_USAGE_ATTEMPTS = 10
 POLL_INTERVAL_S = 0.02
@@ -38,7 +38,7 @@ class FakeServerProcess:
     def __init__(
         self,
         role: str,
-        machine: Machine,
+        machine: VirtualHost,
         command: Sequence[str],
         directory: Path,
         **environment: str,
@@ -83,7 +83,7 @@ class FakeServerProcess:
         """Send SIGKILL, if it runs or is frozen."""
         if self._process is not None:
             self._process.kill()
-            self._process.communicate(timeout=START_LIMIT_S)
+            self._process.communicate(timeout=START_TIMEOUT_S)
             self._process = None
 
     def pause(self) -> None:
@@ -99,11 +99,15 @@ class FakeServerProcess:
         self._process.send_signal(signum)
 
 
-class Triad:
+class NamespaceFakeTriad:
     """Three servers with the same license, on the first three machines of a network."""
 
     def __init__(
-        self, network: Network, features: Mapping[str, int], heartbeat_s: float, directory: Path
+        self,
+        network: VirtualNetwork,
+        features: Mapping[str, int],
+        heartbeat_s: float,
+        directory: Path,
     ) -> None:
         self.network = network
         self.ttl_s = default_ttl_s(heartbeat_s)
@@ -160,7 +164,7 @@ class Triad:
     def usage(self) -> dict[str, Any]:
         """Return the master's report of the seats in use."""
         for _ in range(MAX_USAGE_ATTEMPTS):
-            report = self._get_json(self.wait_for_master(START_LIMIT_S), "/v1/usage")
+            report = self._get_json(self.wait_for_master(START_TIMEOUT_S), "/v1/usage")
             if "features" in report:
                 return report
         raise FakeTriadError("No master reports which seats are in use.")
@@ -202,7 +206,7 @@ class Triad:
             node.machine.address, PORT, timeout=REQUEST_TIMEOUT_S
         )
         try:
-            with enter_namespace(self.network.firewall.space):
+            with enter_namespace(self.network.firewall.namespace):
                 connection.connect()
             connection.request("GET", path)
             response: dict[str, Any] = json.loads(connection.getresponse().read())

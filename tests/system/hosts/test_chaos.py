@@ -13,8 +13,8 @@ from tests.system.chaos.__main__ import describe_violations
 from tests.system.chaos.controller import ChaosController, EpisodeResult, shuffled_kinds
 from tests.system.chaos.load_profiles import FEATURES, HEARTBEAT_S
 from tests.system.hosts.episodes import CLIENT, KINDS
-from tests.system.hosts.machines import network, why_not
-from tests.system.hosts.servers import Triad
+from tests.system.hosts.machines import create_network, namespace_skip_reason
+from tests.system.hosts.servers import NamespaceFakeTriad
 
 EPISODES = 3 * len(KINDS)
 SEED = os.environ.get("SEED") or "1"
@@ -27,8 +27,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(600)]
 def run_episodes(seed: int, directory: Path) -> list[EpisodeResult]:
     """Run this seed's chaos episodes and return their results. Stop early if one gets stuck."""
     outcomes: list[EpisodeResult] = []
-    with network("lic1", "lic2", "lic3", CLIENT) as virtual_network:
-        triad = Triad(virtual_network, FEATURES, HEARTBEAT_S, directory)
+    with create_network("lic1", "lic2", "lic3", CLIENT) as virtual_network:
+        triad = NamespaceFakeTriad(virtual_network, FEATURES, HEARTBEAT_S, directory)
         command_prefix = virtual_network.machines[CLIENT].command()
         with ChaosController(
             seed, directory, triad, KINDS, command_prefix=command_prefix
@@ -48,7 +48,7 @@ def test_network_faults_violate_no_guarantee(
     Set the SEED environment variable to run other episodes. Resource growth is not checked, because
     a server keeps a connection for minutes after the firewall has dropped it.
     """
-    if reason := why_not():
+    if reason := namespace_skip_reason():
         pytest.skip(reason)
     outcomes = run_episodes(int(SEED), tmp_path)
     checkouts = sum(outcome.checkouts for outcome in outcomes)

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.support.processes.children import PythonProcess
-from tests.system.hosts.machines import Network, network, why_not
-from tests.system.hosts.servers import Triad
+from tests.system.hosts.machines import VirtualNetwork, create_network, namespace_skip_reason
+from tests.system.hosts.servers import NamespaceFakeTriad
 
 HEARTBEAT_S = 0.5
 RENEWAL_ATTEMPT_S = 1.0
@@ -69,35 +69,35 @@ print(json.dumps({"valid": valid, "lost": lost, "suspects": len(suspect_since),
 
 
 @pytest.fixture(scope="module")
-def triad(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Triad]:
+def triad(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NamespaceFakeTriad]:
     """A running triad in network namespaces, with the client machine pc1."""
-    if reason := why_not():
+    if reason := namespace_skip_reason():
         pytest.skip(reason)
     directory = tmp_path_factory.mktemp("triad")
     with (
-        network("lic1", "lic2", "lic3", "pc1") as virtual_network,
-        Triad(virtual_network, {"F": 100}, HEARTBEAT_S, directory) as triad,
+        create_network("lic1", "lic2", "lic3", "pc1") as virtual_network,
+        NamespaceFakeTriad(virtual_network, {"F": 100}, HEARTBEAT_S, directory) as triad,
     ):
         triad.wait_until_serving(20)
         yield triad
 
 
-def drop_connections(virtual_network: Network) -> None:
+def drop_connections(virtual_network: VirtualNetwork) -> None:
     """Make the firewall silently drop all established connections."""
-    virtual_network.firewall.forget()
+    virtual_network.firewall.flush_connections()
 
 
-def change_address(virtual_network: Network) -> None:
+def change_address(virtual_network: VirtualNetwork) -> None:
     """Give the client's machine a new address."""
-    virtual_network.machines["pc1"].move(77)
+    virtual_network.machines["pc1"].change_address(77)
 
 
-def drop_large_packets(virtual_network: Network) -> None:
+def drop_large_packets(virtual_network: VirtualNetwork) -> None:
     """Silently drop packets of more than 1,200 bytes between the client and the servers."""
     client = virtual_network.machines["pc1"].address
     servers = [virtual_network.machines[name].address for name in ("lic1", "lic2", "lic3")]
     pairs = [pair for server in servers for pair in ((client, server), (server, client))]
-    virtual_network.firewall.add("narrow", *pairs)
+    virtual_network.firewall.add_fault("drop_large", *pairs)
 
 
 @pytest.mark.parametrize(
@@ -112,8 +112,8 @@ def drop_large_packets(virtual_network: Network) -> None:
     ],
 )
 def test_client_keeps_seats_when_connections_silently_break(
-    triad: Triad,
-    fault: Callable[[Network], None],
+    triad: NamespaceFakeTriad,
+    fault: Callable[[VirtualNetwork], None],
     seats: int,
     connections: int,
     max_failed_attempts: int,

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.etcd.cluster import ETCD
-from tests.system.hosts.machines import why_not
+from tests.system.hosts.machines import namespace_skip_reason
 from tests.system.partial_failures.triad import NamespaceTriad
 
 
@@ -16,7 +16,7 @@ def ttl_s():
 @pytest.fixture
 def triad(tmp_path, ttl_s):
     """A triad that has not been started. Each machine's log is in ``tmp_path``."""
-    if reason := why_not():
+    if reason := namespace_skip_reason():
         pytest.skip(reason)
     if not ETCD:
         pytest.skip("needs etcd; run `make etcd`")

@@ -90,7 +90,7 @@ def reboot_behind(rule):
 
 def _partition(triad, server, peer):
     addresses = server.machine.address, peer.machine.address
-    triad.network.firewall.add("silent", addresses, addresses[::-1])
+    triad.network.firewall.add_fault("drop_all", addresses, addresses[::-1])
 
 
 def cut_from_other_candidate(triad, _server):

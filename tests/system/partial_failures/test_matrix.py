@@ -22,7 +22,7 @@ from tests.system.partial_failures.workload import MAX_GAP_S, Workload
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(400)]
 
 
-class Fault(NamedTuple):
+class FaultCase(NamedTuple):
     """A row of the matrix.
 
     Attributes:
@@ -38,39 +38,41 @@ class Fault(NamedTuple):
 
 
 FAULTS = {
-    "port_dropped": Fault(firewall(f"{TO_LICENSE_PORT} drop")),
-    "port_rejected": Fault(firewall(f"{TO_LICENSE_PORT} {REJECT}")),
-    "port_dropped_for_clients": Fault(firewall(f"ip saddr {{clients}} {TO_LICENSE_PORT} drop")),
-    "port_rejected_for_clients": Fault(
+    "port_dropped": FaultCase(firewall(f"{TO_LICENSE_PORT} drop")),
+    "port_rejected": FaultCase(firewall(f"{TO_LICENSE_PORT} {REJECT}")),
+    "port_dropped_for_clients": FaultCase(firewall(f"ip saddr {{clients}} {TO_LICENSE_PORT} drop")),
+    "port_rejected_for_clients": FaultCase(
         firewall(f"ip saddr {{clients}} {TO_LICENSE_PORT} {REJECT}")
     ),
-    "port_dropped_after_reinstall": Fault(faults.reinstall_with_closed_port),
-    "etcd_ports_dropped": Fault(reboot_behind(f"{TO_ETCD_PORTS} drop")),
-    "new_inbound_blocked": Fault(firewall("ct state new drop")),
-    "inbound_blocked_from_boot": Fault(reboot_behind("ct state new drop")),
-    "outbound_blocked": Fault(firewall("ct direction original drop", "output")),
-    "cut_from_other_candidate": Fault(faults.cut_from_other_candidate),
-    "cut_from_tertiary": Fault(faults.cut_from_tertiary),
-    "flapping_link": Fault(faults.flap_link, min_watch_s=45),
-    "large_packets_dropped": Fault(both_directions("ip length > 1200 drop"), faults.use_tls),
-    "packet_loss": Fault(
+    "port_dropped_after_reinstall": FaultCase(faults.reinstall_with_closed_port),
+    "etcd_ports_dropped": FaultCase(reboot_behind(f"{TO_ETCD_PORTS} drop")),
+    "new_inbound_blocked": FaultCase(firewall("ct state new drop")),
+    "inbound_blocked_from_boot": FaultCase(reboot_behind("ct state new drop")),
+    "outbound_blocked": FaultCase(firewall("ct direction original drop", "output")),
+    "cut_from_other_candidate": FaultCase(faults.cut_from_other_candidate),
+    "cut_from_tertiary": FaultCase(faults.cut_from_tertiary),
+    "flapping_link": FaultCase(faults.flap_link, min_watch_s=45),
+    "large_packets_dropped": FaultCase(both_directions("ip length > 1200 drop"), faults.use_tls),
+    "packet_loss": FaultCase(
         both_directions("numgen random mod 100 < 30 drop"),
         min_watch_s=45,
         unhandled_on=("master", "standby"),
     ),
-    "certificate_expired": Fault(faults.expire_certificate, faults.use_tls),
-    "certificate_for_other_name": Fault(faults.install_certificate_for_other_name, faults.use_tls),
-    "older_license": Fault(faults.install_older_license, unhandled_on=("master",)),
-    "other_access_keys": Fault(
+    "certificate_expired": FaultCase(faults.expire_certificate, faults.use_tls),
+    "certificate_for_other_name": FaultCase(
+        faults.install_certificate_for_other_name, faults.use_tls
+    ),
+    "older_license": FaultCase(faults.install_older_license, unhandled_on=("master",)),
+    "other_access_keys": FaultCase(
         faults.install_other_access_keys, faults.use_access_keys, unhandled_on=("master",)
     ),
-    "no_file_descriptors": Fault(faults.exhaust_file_descriptors),
-    "etcd_frozen": Fault(faults.freeze_etcd),
-    "crash_loop": Fault(faults.crash_repeatedly, min_watch_s=45),
-    "starved_cpu": Fault(faults.starve_cpu, min_watch_s=45),
-    "disk_full": Fault(faults.fill_disk, faults.use_own_volume),
-    "disk_read_only": Fault(faults.make_disk_read_only, faults.use_own_volume),
-    "disk_hung": Fault(faults.hang_disk, faults.use_own_volume),
+    "no_file_descriptors": FaultCase(faults.exhaust_file_descriptors),
+    "etcd_frozen": FaultCase(faults.freeze_etcd),
+    "crash_loop": FaultCase(faults.crash_repeatedly, min_watch_s=45),
+    "starved_cpu": FaultCase(faults.starve_cpu, min_watch_s=45),
+    "disk_full": FaultCase(faults.fill_disk, faults.use_own_volume),
+    "disk_read_only": FaultCase(faults.make_disk_read_only, faults.use_own_volume),
+    "disk_hung": FaultCase(faults.hang_disk, faults.use_own_volume),
 }
 
 

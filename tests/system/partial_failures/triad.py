@@ -16,7 +16,7 @@ from palserver.triad.configuration import load_client_tls
 from palserver.triad.etcd.member_config import DEFAULT_PORT as ETCD_PORT
 from tests.support.etcd.cluster import ETCD, ETCD_SEARCH_PATH, RestartableProcess
 from tests.support.etcd.managed_triad import running_etcd_pids
-from tests.system.hosts.machines import enter_namespace, network
+from tests.system.hosts.machines import create_network, enter_namespace
 
 LICENSE_PORT = 27000
 SERVER_HOSTS = ("lic1", "lic2", "lic3")
@@ -99,7 +99,7 @@ class ServerMachine(RestartableProcess):
 
     def _request(self, method, url, tls, **options):
         with (
-            enter_namespace(self.machine.space),
+            enter_namespace(self.machine.namespace),
             httpx.Client(verify=tls, trust_env=False, timeout=3) as http,
             suppress(httpx.HTTPError),
         ):
@@ -125,7 +125,9 @@ class NamespaceTriad:
         self._authority = trustme.CA()
 
     def __enter__(self):
-        self.network = self.final_cleanup.enter_context(network(*SERVER_HOSTS, *CLIENT_HOSTS))
+        self.network = self.final_cleanup.enter_context(
+            create_network(*SERVER_HOSTS, *CLIENT_HOSTS)
+        )
         machines = self.network.machines
         self.clients = [machines[host] for host in CLIENT_HOSTS]
         self.servers = [

@@ -21,7 +21,7 @@ STEADY_PERIOD_S = 12.0
 MAX_STEADY_GAP_S = 2.5
 
 
-class Outcome(NamedTuple):
+class WorkloadResult(NamedTuple):
     """What the applications experienced.
 
     Attributes:
@@ -68,7 +68,7 @@ class Workload:
         time.sleep(min_s)
         while time.monotonic() < since + max_s and not self._is_steady(since):
             time.sleep(POLL_INTERVAL_S)
-        return Outcome(
+        return WorkloadResult(
             gap_s=max(end - start for start, end in self._gaps(self._started_at)),
             lost_leases=len(self.times_of("lost")),
             extra_grants=len(self.times_of("overdrawn")),

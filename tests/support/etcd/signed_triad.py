@@ -2,8 +2,6 @@
 
 from contextlib import contextmanager
 
-import pytest
-
 from palclient import Client
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from tests.support.etcd.managed_triad import ManagedEtcdTriad
@@ -56,10 +54,3 @@ class SignedLicenseTriad(ManagedEtcdTriad):
             servername, publisher_keys=[PUBLISHER_KEY.public], timeout=TRIAD_TIMEOUT_S
         ) as client:
             yield client, client.checkout("F", offline="never")
-
-
-@pytest.fixture
-def signed_triad(tmp_path):
-    """A triad with a signed license for five seats of F, not started yet."""
-    with SignedLicenseTriad(tmp_path) as triad:
-        yield triad

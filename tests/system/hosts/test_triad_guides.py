@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.etcd.cluster import ETCD, ETCD_SEARCH_PATH, RestartableProcess
 from tests.support.processes.children import PythonProcess, clean_environment, wait_until
-from tests.system.hosts.machines import network, why_not
+from tests.system.hosts.machines import create_network, namespace_skip_reason
 from tools.markdown import ROOT, blocks
 
 PAGES = ROOT / "docs" / "howto"
@@ -140,9 +140,9 @@ def start_command():
 @pytest.fixture
 def hosts(tmp_path, start_command):
     """The guide's running triad, the spare machine lic4, and the configured client pc1, by name."""
-    if reason := why_not() or ("" if ETCD else "needs etcd: make test-hosts"):
+    if reason := namespace_skip_reason() or ("" if ETCD else "needs etcd: make test-hosts"):
         pytest.skip(reason)
-    with network(*ORIGINAL_SERVERS, "lic4", "pc1") as virtual_network, ExitStack() as stack:
+    with create_network(*ORIGINAL_SERVERS, "lic4", "pc1") as virtual_network, ExitStack() as stack:
         hosts = {
             name: GuideCommandRunner(machine, tmp_path / name, stack)
             for name, machine in virtual_network.machines.items()

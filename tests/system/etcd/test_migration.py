@@ -7,7 +7,7 @@ import pytest
 
 from palclient import Client, ConfigError, LeaseState
 from palclient.redirect import plan_redirect
-from tests.support.etcd.growth import (
+from tests.support.etcd.migration import (
     TriadMigration,
     wait_for_logged_warning,
 )

@@ -9,8 +9,8 @@ import pytest
 
 from palclient import Client
 from tests.support.etcd.cluster import ETCD_SEARCH_PATH
-from tests.support.etcd.growth import wait_for_logged_warning
 from tests.support.etcd.managed_triad import ManagedEtcdTriad, wait_until_healthy
+from tests.support.etcd.migration import wait_for_logged_warning
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
 from tests.support.processes.released_servers import SERVER_PROGRAM, run_installed_palserver

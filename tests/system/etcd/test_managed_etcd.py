@@ -9,13 +9,13 @@ import pytest
 
 from palserver.model.roles import ROLES
 from tests.support.etcd.cluster import ETCD, ETCD_SEARCH_PATH
-from tests.support.etcd.growth import TriadMigration
 from tests.support.etcd.managed_triad import (
     ManagedEtcdTriad,
     running_etcd_pids,
     started_etcd_pids,
     wait_until_healthy,
 )
+from tests.support.etcd.migration import TriadMigration
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
 from tests.support.processes.servers import run_palserver
@@ -181,3 +181,14 @@ def test_etcd_that_skips_minor_version_is_not_started(triad, tmp_path):
     # The server picks up a compatible etcd without a restart.
     program.write_text(f'#!/bin/sh\nexec {ETCD} "$@"\n')
     wait_until_healthy(triad)
+
+
+def test_changed_heartbeat_warns_until_etcd_member_restarts(signed_triad):
+    signed_triad.start()
+    node = signed_triad.nodes[2]
+    node.license_file.write_text(
+        node.license_file.read_text().replace("KEY=", "HEARTBEAT_INTERVAL=4 KEY=", 1)
+    )
+    assert "etcd member needs a restart" in node.run_command("reread").stderr
+    signed_triad.start(node)
+    assert "etcd member needs a restart" not in node.warnings()

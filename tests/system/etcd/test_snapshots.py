@@ -164,3 +164,37 @@ def test_two_reverted_servers_are_reported_without_saved_checkpoints(triad):
     assert triad.renews(later["id"])
     assert triad.pool()["in_use"] == 2
     assert not any(DIVERGED_WARNING in node.warnings() for node in triad.nodes)
+
+
+def test_reverting_all_servers_to_snapshots_warns_and_client_recovers(signed_triad):
+    signed_triad.start()
+    wait_until_healthy(signed_triad)
+    signed_triad.close()
+    for node in signed_triad.nodes:
+        shutil.copytree(node.state_dir, node.state_dir.with_name("snapshot"))
+    signed_triad.start()
+    # Each restart of the master raises the term beyond that of the snapshots.
+    for _ in range(3):
+        signed_triad.start(signed_triad.wait_for_master())
+
+    def warnings():
+        return " ".join(node.warnings() for node in signed_triad.nodes)
+
+    with signed_triad.hold_seat() as (client, lease):
+        assert "snapshots" not in warnings()
+        signed_triad.close()
+        for node in signed_triad.nodes:
+            shutil.rmtree(node.state_dir)
+            node.state_dir.with_name("snapshot").rename(node.state_dir)
+        term = lease.grant.term
+        assert signed_triad.start().status()["term"] < term
+        wait_until(lambda: "master as outdated" in warnings(), "the warning", TRIAD_TIMEOUT_S)
+        wait_until(lambda: lease.valid and lease.grant.term < term, "the recovery", TRIAD_TIMEOUT_S)
+
+        # Older clients do not recover automatically. The remedy for them is to rebuild etcd.
+        signed_triad.close()
+        for node in signed_triad.nodes:
+            shutil.rmtree(node.state_dir / "etcd")
+        signed_triad.start()
+        client.checkout("F", offline="never").checkin()
+        assert "master as outdated" not in warnings()

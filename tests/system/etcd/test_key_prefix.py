@@ -3,8 +3,7 @@
 import shutil
 
 from palserver.triad.prefix import PREFIX_FILE
-from tests.support.etcd.maintenance import signed_triad  # noqa: F401
-from tests.support.etcd.managed_triad import wait_until_healthy
+from tests.support.etcd.cluster import free_port
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, PalserverTriad, assert_grants_preserved
 from tests.support.processes.children import wait_until
 
@@ -70,46 +69,54 @@ def test_other_vendor_on_same_addresses_forms_separate_cluster(triad, etcd, tmp_
         assert other_triad.checkout().body["cluster"] != cluster
 
 
-def test_changed_heartbeat_warns_until_etcd_member_restarts(signed_triad):  # noqa: F811
-    signed_triad.start()
-    node = signed_triad.nodes[2]
-    node.license_file.write_text(
-        node.license_file.read_text().replace("KEY=", "HEARTBEAT_INTERVAL=4 KEY=", 1)
-    )
-    assert "etcd member needs a restart" in node.run_command("reread").stderr
-    signed_triad.start(node)
-    assert "etcd member needs a restart" not in node.warnings()
+def test_second_triad_cannot_take_over_prefix_while_owner_is_down(triad, etcd, tmp_path):
+    triad.start()
+    grant = triad.checkout(for_s=3600).body
+    with PalserverTriad(
+        tmp_path / "other", etcd, "--etcd-prefix", f"/palserver/{triad.vendor}"
+    ) as other_triad:
+        for node in other_triad.nodes[:2]:
+            node.restart()
+        wait_until(
+            lambda: "--etcd-prefix" in other_triad.primary.warnings(), "it waits", TRIAD_TIMEOUT_S
+        )
+        for node in triad.nodes:
+            node.stop()
+        # The long poll outlasts any election.
+        assert other_triad.primary.checkout(headers={"Prefer": "wait=8"}).status == 503
+        assert "--etcd-prefix" in other_triad.primary.warnings()
+        triad.start()
+        assert_grants_preserved(triad, grant)
+
+        # With its own prefix, the second triad starts without any of the owner's seats.
+        for node in other_triad.nodes:
+            node.command += ["--etcd-prefix", "/other"]
+            node.kill()
+        other_triad.start()
+        assert other_triad.pool()["in_use"] == 0
 
 
-def test_reverting_all_servers_to_snapshots_warns_and_client_recovers(signed_triad):  # noqa: F811
-    signed_triad.start()
-    wait_until_healthy(signed_triad)
-    signed_triad.close()
-    for node in signed_triad.nodes:
-        shutil.copytree(node.state_dir, node.state_dir.with_name("snapshot"))
-    signed_triad.start()
-    # Each restart of the master raises the term beyond that of the snapshots.
-    for _ in range(3):
-        signed_triad.start(signed_triad.wait_for_master())
+def test_triad_keeps_seat_table_when_all_ports_change(triad):
+    """The state directories, not the addresses, identify the owner of the table in etcd."""
+    triad.start()
+    grant = triad.checkout(for_s=3600).body
+    for node in triad.nodes:
+        node.stop()
+        node.port = free_port()
+    triad.write_license()
+    triad.start()
+    assert_grants_preserved(triad, grant)
 
-    def warnings():
-        return " ".join(node.warnings() for node in signed_triad.nodes)
 
-    with signed_triad.hold_seat() as (client, lease):
-        assert "snapshots" not in warnings()
-        signed_triad.close()
-        for node in signed_triad.nodes:
-            shutil.rmtree(node.state_dir)
-            node.state_dir.with_name("snapshot").rename(node.state_dir)
-        term = lease.grant.term
-        assert signed_triad.start().status()["term"] < term
-        wait_until(lambda: "master as outdated" in warnings(), "the warning", TRIAD_TIMEOUT_S)
-        wait_until(lambda: lease.valid and lease.grant.term < term, "the recovery", TRIAD_TIMEOUT_S)
-
-        # Older clients do not recover automatically. The remedy for them is to rebuild etcd.
-        signed_triad.close()
-        for node in signed_triad.nodes:
-            shutil.rmtree(node.state_dir / "etcd")
-        signed_triad.start()
-        client.checkout("F", offline="never").checkin()
-        assert "master as outdated" not in warnings()
+def test_second_triad_on_same_prefix_does_not_serve_during_failover(triad, etcd, tmp_path):
+    master = triad.start()
+    with PalserverTriad(
+        tmp_path / "other", etcd, "--etcd-prefix", f"/palserver/{triad.vendor}"
+    ) as other_triad:
+        for node in other_triad.nodes[:2]:
+            node.restart()
+        wait_until(lambda: other_triad.primary.try_status().get("quorum"), "both run")
+        master.stop()
+        triad.wait_until_serving()
+        assert "--etcd-prefix" in other_triad.primary.warnings()
+        assert other_triad.primary.checkout().status == 503

@@ -5,7 +5,6 @@ import re
 import pytest
 
 from palclient import Client
-from tests.support.etcd.triad import PalserverTriad
 from tests.support.processes.children import wait_until
 
 
@@ -121,17 +120,3 @@ def test_mismatched_server_line_order_falls_back_to_alphabetical(triad):
         assert node.status()["role"] == node.role
         assert "SERVER line order mismatch. Using alphabetical order" in node.warnings()
     wait_until(lambda: triad.wait_until_serving().role != "tertiary", "T2")
-
-
-def test_second_triad_on_same_prefix_does_not_serve_during_failover(triad, etcd, tmp_path):
-    master = triad.start()
-    with PalserverTriad(
-        tmp_path / "other", etcd, "--etcd-prefix", f"/palserver/{triad.vendor}"
-    ) as other_triad:
-        for node in other_triad.nodes[:2]:
-            node.restart()
-        wait_until(lambda: other_triad.primary.try_status().get("quorum"), "both run")
-        master.stop()
-        triad.wait_until_serving()
-        assert "--etcd-prefix" in other_triad.primary.warnings()
-        assert other_triad.primary.checkout().status == 503

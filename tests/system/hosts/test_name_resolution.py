@@ -6,22 +6,22 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.hosts.machines import network, why_not
-from tests.system.hosts.servers import START_LIMIT_S, Triad
+from tests.system.hosts.machines import create_network, namespace_skip_reason
+from tests.system.hosts.servers import START_TIMEOUT_S, NamespaceFakeTriad
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]
 
 
 def test_failover_works_without_name_resolution(tmp_path: Path) -> None:
     """The DNS server may have been running on the failed master's machine (T4)."""
-    if reason := why_not():
+    if reason := namespace_skip_reason():
         pytest.skip(reason)
     with (
-        network("dns1", "dns2", "dns3") as virtual_network,
-        Triad(virtual_network, {"F": 1}, 0.2, tmp_path) as triad,
+        create_network("dns1", "dns2", "dns3") as virtual_network,
+        NamespaceFakeTriad(virtual_network, {"F": 1}, 0.2, tmp_path) as triad,
     ):
-        master = triad.wait_until_serving(START_LIMIT_S)
+        master = triad.wait_until_serving(START_TIMEOUT_S)
         for machine in virtual_network.machines.values():
             machine.write_hosts([])
         master.kill()
-        assert triad.wait_until_serving(START_LIMIT_S) is not master
+        assert triad.wait_until_serving(START_TIMEOUT_S) is not master

@@ -10,7 +10,7 @@ from palserver.cli import main
 from palserver.model.roles import ROLES
 from tests.support.etcd.cluster import ETCD, ETCD_SEARCH_PATH, RestartableProcess
 from tests.support.processes.children import wait_until
-from tests.system.hosts.machines import NETWORK, ip, network, why_not
+from tests.system.hosts.machines import SUBNET_PREFIX, create_network, ip, namespace_skip_reason
 
 TIMEOUT_S = 120.0
 
@@ -19,9 +19,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(600)]
 
 def test_unlisted_source_address_is_reported_and_fixed_by_hosts_entry(tmp_path):
     """Each machine sends from a second address, which etcd rejects until the name has it too."""
-    if reason := why_not() or ("" if ETCD else "needs etcd"):
+    if reason := namespace_skip_reason() or ("" if ETCD else "needs etcd"):
         pytest.skip(reason)
-    with network("lic1", "lic2", "lic3") as virtual_network, ExitStack() as stack:
+    with create_network("lic1", "lic2", "lic3") as virtual_network, ExitStack() as stack:
         machines = list(virtual_network.machines.values())
         lines = [f"SERVER {host.name}.example. ANY 27000" for host in machines]
         lines += ["VENDOR dotted", "FEATURE F dotted 1.0 permanent 5 SIGN=0123ABCD", ""]
@@ -36,15 +36,23 @@ def test_unlisted_source_address_is_reported_and_fixed_by_hosts_entry(tmp_path):
         names = {host: f"{host.name}.example {host.name}.example." for host in machines}
         listed_entries = [(host.address, names[host]) for host in machines]
         source_entries = [
-            (f"{NETWORK}{number}", names[host]) for number, host in enumerate(machines, 11)
+            (f"{SUBNET_PREFIX}{number}", names[host]) for number, host in enumerate(machines, 11)
         ]
         servers = []
         for role, machine, (address, _) in zip(ROLES, machines, source_entries, strict=True):
             machine.write_hosts(listed_entries)
-            ip("-n", machine.space, "address", "add", address, "dev", "eth0")
-            route = f"{NETWORK}0/24", "dev", "eth0", "src", address
-            ip("-n", machine.space, "route", "replace", *route)
-            ip("-n", virtual_network.firewall.space, "route", "add", address, "dev", machine.name)
+            ip("-n", machine.namespace, "address", "add", address, "dev", "eth0")
+            route = f"{SUBNET_PREFIX}0/24", "dev", "eth0", "src", address
+            ip("-n", machine.namespace, "route", "replace", *route)
+            ip(
+                "-n",
+                virtual_network.firewall.namespace,
+                "route",
+                "add",
+                address,
+                "dev",
+                machine.name,
+            )
             arguments = "run", "--license", license_file, "--state-dir", ".", "--with-etcd"
             command = machine.command(sys.executable, "-m", "palserver", *arguments, "--node", role)
             servers.append(server := RestartableProcess(command, tmp_path / role))

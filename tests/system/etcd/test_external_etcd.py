@@ -1,0 +1,143 @@
+"""Certificates and logins for an etcd cluster that palserver does not manage."""
+
+import shlex
+import shutil
+from contextlib import ExitStack
+from datetime import timedelta
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from palserver.triad.etcd import certificates
+from tests.support.etcd.cluster import ETCD, HOST, RestartableProcess, free_port
+from tests.support.etcd.triad import TRIAD_TIMEOUT_S, PalserverTriad
+from tests.support.processes.children import wait_until
+from tests.support.processes.servers import run_palserver
+
+
+def test_etcd_config_sets_up_mutual_tls_and_rejoins_wiped_member(triad, tmp_path):
+    # Reserve a client port and a peer port for each of the three members.
+    port, *_ = (free_port() for _ in range(6))
+    primary, tertiary = triad.primary, triad.nodes[2]
+    assert (
+        run_palserver(
+            "etcd-certificates", "--license", primary.license_file, primary.directory
+        ).returncode
+        == 0
+    )
+
+    def write_etcd_config(node, *extra_flags):
+        flags = "--node", node.role, "--port", port, "--data-dir", tmp_path / node.role / "data"
+        result = run_palserver(
+            "etcd-config", "--license", primary.license_file, *flags, *extra_flags
+        )
+        (tmp_path / node.role / "etcd.yaml").write_text(result.stdout)
+        return result.stderr
+
+    with ExitStack() as stack:
+        members = []
+        for node in triad.nodes:
+            members.append(
+                RestartableProcess([ETCD, "--config-file", "etcd.yaml"], tmp_path / node.role)
+            )
+            # The command prints the flags for "palserver run".
+            node.command += shlex.split(write_etcd_config(node).partition("palserver run")[2])
+            stack.callback(members[-1].kill)
+            members[-1].restart()
+        triad.start(*triad.nodes[:2])
+        grant = triad.checkout().body
+
+        # With --etcd-ca but no client certificate, a server cannot connect.
+        tertiary.command += ["--etcd-ca", primary.directory / "etcd-ca.pem"]
+        tertiary.restart()
+        wait_until(lambda: "certificate" in tertiary.warnings(), "it names the cause")
+        assert tertiary.status()["state"] == "no_quorum"
+        tertiary.kill()
+
+        # --join is refused until the old member has stopped and its data is gone.
+        assert "already contains" in write_etcd_config(tertiary, "--join")
+        assert "still running" in write_etcd_config(
+            tertiary, "--join", "--data-dir", tmp_path / "empty"
+        )
+        members[2].kill()
+        shutil.rmtree(members[2].directory / "data")
+        assert "Removed the member" in write_etcd_config(tertiary, "--join")
+        assert "waiting for the new member" in write_etcd_config(tertiary, "--join")
+        members[2].restart()
+        wait_until(lambda: "ready to serve client" in members[2].output, "it has joined")
+
+        # The rejoined member counts toward the quorum.
+        members[0].kill()
+        assert triad.checkin(grant["id"]).status == 200
+        assert triad.pool()["in_use"] == 0
+
+
+def test_triad_logs_in_to_etcd_again_after_etcd_restart(etcd, tmp_path):
+    """The etcd user may only access the triad's prefix. A restart invalidates its auth token."""
+    for command in (
+        "user add root:secret",
+        "user grant-role root root",
+        "role add pal",
+        "role grant-permission pal readwrite --prefix /ours/",
+        "user add pal:word",
+        "user grant-role pal pal",
+        "auth enable",
+    ):
+        etcd.etcdctl(*command.split())
+    (tmp_path / "login").write_text("pal:word\n")
+    flags = "--etcd-prefix", "/ours", "--etcd-login", tmp_path / "login"
+    with PalserverTriad(tmp_path, etcd, *flags) as triad:
+        triad.start()
+        assert triad.checkout().body["count"] == 1
+        etcd.members[0].restart()
+        assert triad.checkout(count=2).body["count"] == 2
+
+
+def test_expired_etcd_certificate_is_reported_and_replaced_by_reread(triad, tmp_path, monkeypatch):
+    # Reserve a client port and a peer port for each of the three members.
+    port, *_ = (free_port() for _ in range(6))
+    primary, client_cert = triad.primary, tmp_path / "client.pem"
+    assert (
+        run_palserver(
+            "etcd-certificates", "--license", primary.license_file, primary.directory
+        ).returncode
+        == 0
+    )
+    issuer = x509.load_pem_x509_certificate(
+        (primary.directory / "etcd-ca.pem").read_bytes()
+    ).subject
+    signer = load_pem_private_key((primary.directory / "etcd-ca.key").read_bytes(), None)
+
+    def write_client_cert(lifetime_hours):
+        monkeypatch.setattr(certificates, "LIFETIME", timedelta(hours=lifetime_hours))
+        client_cert.write_bytes(certificates._issue_certificate(HOST, issuer, signer))
+
+    write_client_cert(-1)
+    with ExitStack() as stack:
+        for node in triad.nodes[:2]:
+            flags = "--node", node.role, "--port", port, "--data-dir", tmp_path / node.role / "data"
+            result = run_palserver("etcd-config", "--license", primary.license_file, *flags)
+            member = RestartableProcess([ETCD, "--config-file", "etcd.yaml"], tmp_path / node.role)
+            (member.directory / "etcd.yaml").write_text(result.stdout)
+            stack.callback(member.kill)
+            member.restart()
+            # The command prints the flags for "palserver run".
+            node.command += shlex.split(result.stderr.partition("palserver run")[2])[2:]
+            node.command += [
+                "--etcd-ca",
+                primary.directory / "etcd-ca.pem",
+                "--etcd-cert",
+                client_cert,
+            ]
+            node.restart()
+        for node in triad.nodes[:2]:
+            wait_until(
+                lambda n=node: "etcd certificate expired" in n.warnings(), "warned", TRIAD_TIMEOUT_S
+            )
+        assert primary.status()["state"] == "no_quorum"
+
+        write_client_cert(24 * 365)
+        for node in triad.nodes[:2]:
+            node.run_command("reread")
+        assert triad.checkout().status == 201
+        assert "etcd certificate" not in primary.warnings()
