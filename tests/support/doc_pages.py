@@ -39,7 +39,7 @@ def assert_documented_output(
         )
         if os.environ.get("PALCLIENT_REWRITE"):
             path.write_text(regenerated, "utf-8", newline="\n")
-        assert regenerated == page
+        assert regenerated == page, f"{path} is outdated. Rerun with PALCLIENT_REWRITE=1."
 
 
 def _example_pattern(language: str) -> re.Pattern[str]:
