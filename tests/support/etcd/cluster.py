@@ -157,7 +157,10 @@ class EtcdCluster:
             self.relays.isolated = set()
             self.relays.delay_s = 0.0
         for member in self.members:
-            member.resume() if member.is_running else member.restart()
+            if member.is_running:
+                member.resume()
+            else:
+                member.restart()
         for index in range(len(self.members)):
             wait_until(partial(self._is_serving, index), "etcd serves")
 

@@ -46,7 +46,7 @@ class ManagedEtcdTriad(PalserverTriad):
         super().close()
         wait_until(
             lambda: not any(map(running_etcd_pids, self._all_servers)),
-            "the members end",
+            "etcd exits",
             TRIAD_TIMEOUT_S,
         )
 

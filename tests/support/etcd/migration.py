@@ -27,7 +27,11 @@ class TriadMigration:
         server_line = lines[self._line].replace("ANY", f"HOSTNAME={socket.gethostname()}")
         node.license_file.write_text("".join([server_line, *lines[3:]]))
         node.restart()
-        wait_until(lambda: node.try_status().get("state") == "master", "it serves", TRIAD_TIMEOUT_S)
+        wait_until(
+            lambda: node.try_status().get("state") == "master",
+            "the server is the master",
+            TRIAD_TIMEOUT_S,
+        )
 
     def start_with_grants(self):
         """Start the server standalone, check out one seat, borrow two, and return both grants."""

@@ -119,9 +119,10 @@ class PalserverTriad:
 
         def has_final_response():
             responses[:] = [send_request(self.wait_for_master())]
+            # Retry if the server is no longer the master, is overloaded or has no quorum.
             return responses[0].status not in {421, 429, 503}
 
-        wait_until(has_final_response, "a master answers", TRIAD_TIMEOUT_S)
+        wait_until(has_final_response, "a master responds", TRIAD_TIMEOUT_S)
         return responses[0]
 
     def checkout(self, checkout_id=None, **fields):
@@ -154,7 +155,7 @@ class PalserverTriad:
     def wait_until_serving(self, timeout=TRIAD_TIMEOUT_S):
         """Wait until all running servers but the master are standbys, and return the master."""
         return self._wait_for_states(
-            lambda s: sorted(s) == ["master", *["standby"] * (len(s) - 1)], timeout
+            lambda states: sorted(states) == ["master", *["standby"] * (len(states) - 1)], timeout
         )
 
     def _wait_for_states(self, is_ready, timeout):

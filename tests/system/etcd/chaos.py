@@ -88,7 +88,10 @@ class ChaosTriad(PalserverTriad):
         On a busy machine, this takes longer than `ChaosController` itself would wait.
         """
         for node in self.nodes:
-            node.resume() if node.is_running else node.restart()
+            if node.is_running:
+                node.resume()
+            else:
+                node.restart()
         self.etcd.heal()
         wait_until(
             lambda: self.wait_until_serving() is self.primary, "the primary serves", TRIAD_TIMEOUT_S
@@ -198,7 +201,7 @@ def replace_machine(episode):
     triad = episode.triad
     tertiary = triad.nodes[2]
     episode.inject(tertiary.kill)
-    wait_until(lambda: not running_etcd_pids(tertiary), "its member ends", TRIAD_TIMEOUT_S)
+    wait_until(lambda: not running_etcd_pids(tertiary), "etcd exits", TRIAD_TIMEOUT_S)
     shutil.rmtree(tertiary.state_dir)
     (tertiary.directory / "server.pem").unlink()
     triad.run_init(tertiary)

@@ -23,7 +23,7 @@ def pytest_collection_modifyitems(items):
 @pytest.fixture
 def etcd(tmp_path):
     """A running single-member etcd cluster."""
-    with EtcdCluster(tmp_path, 1) as cluster:
+    with EtcdCluster(tmp_path, size=1) as cluster:
         yield cluster
 
 

@@ -18,7 +18,8 @@ def test_all_servers_require_access_key_and_master_keys_take_effect(triad):
     for node, path in key_files.items():
         path.write_text(OLD_KEY)
         node.command += ["--access-keys", path]
-    master, tertiary = triad.start(), triad.nodes[2]
+    master = triad.start()
+    tertiary = triad.nodes[2]
 
     # Every server rejects a checkout without a key.
     responses = {node: node.checkout() for node in triad.nodes}
@@ -30,14 +31,14 @@ def test_all_servers_require_access_key_and_master_keys_take_effect(triad):
     # A key that only the master has causes a warning, but works even through a standby.
     key_files[master].write_text(f"{OLD_KEY}\n{NEW_KEY}")
     assert "access keys differ" in master.run_command("reread").stderr
-    wait_until(lambda: "access keys differ" in tertiary.warnings(), "all warn")
+    wait_until(lambda: "access keys differ" in tertiary.warnings(), "the standby warns")
     standby_first = ",".join(node.servername for node in reversed(triad.nodes))
     with Client(standby_first, access_key=NEW_KEY) as client, client.checkout("F") as lease:
         # Replacing the keys everywhere rejects new checkouts, but not renewals.
         for path in key_files.values():
             path.write_text(f"{OLD_KEY}{NEW_KEY}")
         assert tertiary.run_command("reread").returncode == 0
-        wait_until(lambda: "differ" not in master.warnings(), "the warning ends")
+        wait_until(lambda: "differ" not in master.warnings(), "the warning clears")
         assert master.renews(lease.id)
         with pytest.raises(CheckoutDenied, match="not valid"):
             client.checkout("F")
@@ -46,7 +47,8 @@ def test_all_servers_require_access_key_and_master_keys_take_effect(triad):
 
 def test_access_keys_can_be_enabled_during_rolling_upgrade(tmp_path):
     """Only the secondary has access keys, so they are required once it becomes the master."""
-    (key_file := tmp_path / "keys").write_text(NEW_KEY)
+    key_file = tmp_path / "keys"
+    key_file.write_text(NEW_KEY)
     with versioned_triad(tmp_path, release_source(SERVER_RELEASES[0])) as triad:
         primary, secondary, tertiary = triad.nodes
         install_version(CURRENT_SOURCE, secondary, tertiary)
@@ -54,11 +56,11 @@ def test_access_keys_can_be_enabled_during_rolling_upgrade(tmp_path):
         assert triad.start() is primary
         checkout_id = triad.checkout(user="alice").body["id"]
         wait_until(
-            lambda: "access keys differ" in secondary.warnings(), "it warns", TRIAD_TIMEOUT_S
+            lambda: "access keys differ" in secondary.warnings(), "the warning", TRIAD_TIMEOUT_S
         )
         wait_until(
             lambda: "alice" in ConsoleClient(tertiary).get_text(),
-            "all may see the seats",
+            "the console lists the holder",
             TRIAD_TIMEOUT_S,
         )
 

@@ -8,13 +8,17 @@ from tests.support.processes.servers import new_checkout_id
 
 
 def test_reread_on_one_server_reloads_license_on_all(triad):
-    master, tertiary = triad.start(), triad.nodes[2]
+    master = triad.start()
+    tertiary = triad.nodes[2]
     grant = triad.checkout().body
 
     # Licenses that differ cause a warning.
     triad.write_license(to=[tertiary], F="permanent 9")
     assert f"{master.servername} has other licenses" in tertiary.run_command("reread").stderr
-    wait_until(lambda: f"{tertiary.servername} has other licenses" in master.output, "it is logged")
+    wait_until(
+        lambda: f"{tertiary.servername} has other licenses" in master.output,
+        "the master logs the mismatch",
+    )
 
     # An invalid license on the master fails the reread, and the original five seats remain.
     master.license_file.write_text("SERVER")
@@ -34,7 +38,8 @@ def test_reread_on_one_server_reloads_license_on_all(triad):
 
 def test_reread_names_settings_that_need_restart_on_another_server(triad):
     primary, secondary, _ = triad.nodes
-    (ini := secondary.directory / "palserver.ini").write_text("[palserver]\n")
+    ini = secondary.directory / "palserver.ini"
+    ini.write_text("[palserver]\n")
     secondary.command += ["--config", ini]
     triad.start()
     assert "restart" not in primary.run_command("reread").stderr
@@ -64,7 +69,7 @@ def test_reread_fails_unless_it_reaches_every_known_server(triad):
     assert triad.pool()["total"] == 9
     tertiary.resume()
     triad.wait_until_serving()
-    wait_until(lambda: "tertiary" in primary.status()["hears"], "it is back")
+    wait_until(lambda: "tertiary" in primary.status()["hears"], "the tertiary reconnects")
     assert primary.run_command("reread").returncode == 0
 
     # Without etcd, the command cannot reach the other servers.
@@ -73,7 +78,8 @@ def test_reread_fails_unless_it_reaches_every_known_server(triad):
 
 
 def test_remove_and_report_work_on_standby_and_survive_failover(triad):
-    primary, tertiary = triad.start(), triad.nodes[2]
+    primary = triad.start()
+    tertiary = triad.nodes[2]
     stuck = triad.checkout(user="bob").body
     assert "Removed bob@pc7" in tertiary.run_command("remove", "F", "bob").stdout
     primary.stop()
@@ -101,7 +107,8 @@ def test_removing_thousands_of_checkouts_causes_no_failover(triad):
     master = triad.start()
     with ThreadPoolExecutor(8) as pool:
         grants = list(pool.map(lambda _: master.checkout().body, range(2100)))
-    user, term = triad.pool()["holders"][0]["holder"]["user"], master.status()["term"]
+    user = triad.pool()["holders"][0]["holder"]["user"]
+    term = master.status()["term"]
     result = master.run_command("remove", "F", user)
     assert result.returncode == 0, result.stderr
     assert triad.pool()["in_use"] == 0

@@ -23,7 +23,9 @@ def test_leases_survive_rolling_switch_to_tls(triad, tmp_path):
             node.stop()
             triad.start(node)
         wait_until(
-            lambda: "1 client is" in triad.wait_for_master().warnings(), "a count", TRIAD_TIMEOUT_S
+            lambda: "1 client is" in triad.wait_for_master().warnings(),
+            "the plain HTTP warning",
+            TRIAD_TIMEOUT_S,
         )
         assert "Check the master" in triad.nodes[2].warnings()
         assert lease.valid

@@ -38,12 +38,16 @@ def test_master_with_fast_clock_does_not_expire_borrowed_seats(tmp_path, etcd):
         primary.kill()
         assert triad.wait_for_master() is secondary
         # The sweep that expires the unrenewed lease would also remove an expired borrowed seat.
-        wait_until(lambda: not triad.pool()["holders"], "the end of the lease", TRIAD_TIMEOUT_S)
+        wait_until(lambda: not triad.pool()["holders"], "the lease expires", TRIAD_TIMEOUT_S)
         assert triad.pool()["in_use"] == 1
 
         set_clock_offset(secondary, 0)
         for node in secondary, tertiary:
-            wait_until(lambda node=node: "clock" not in node.warnings(), "its end", TRIAD_TIMEOUT_S)
+            wait_until(
+                lambda node=node: "clock" not in node.warnings(),
+                "the warning clears",
+                TRIAD_TIMEOUT_S,
+            )
         assert triad.pool()["in_use"] == 1
 
 
@@ -55,7 +59,8 @@ def test_renewal_license_takes_effect_on_all_servers_at_start_date(tmp_path, etc
         triad.write_license(F=f"permanent 3 START={last_day + timedelta(days=1):%d-%b-%Y}")
         triad.nodes[0].license_file.replace(flags[1])
         triad.write_license(F=f"{last_day:%d-%b-%Y} 2")
-        master, checkout_id = triad.start(), new_checkout_id()
+        master = triad.start()
+        checkout_id = new_checkout_id()
         assert triad.checkout(checkout_id).status == 201
         assert triad.pool()["total"] == 2
         assert "expires" not in master.warnings()
@@ -85,10 +90,12 @@ def test_license_expiry_follows_majority_of_clocks(tmp_path, etcd):
         # Reset it first, or it would form a majority with the first peer whose clock jumps.
         set_clock_offset(master, 0)
         wait_until(
-            lambda: "according to that time" not in master.warnings(), "its end", TRIAD_TIMEOUT_S
+            lambda: "according to that time" not in master.warnings(),
+            "the warning clears",
+            TRIAD_TIMEOUT_S,
         )
         for node in triad.nodes:
             set_clock_offset(node, 0 if node is master else 365 * DAY_S)
-        wait_until(lambda: "expired" in master.warnings(), "the license has ended", TRIAD_TIMEOUT_S)
+        wait_until(lambda: "expired" in master.warnings(), "the license expires", TRIAD_TIMEOUT_S)
         # -10 is FLEXnet's code for an expired feature.
         wait_until(lambda: triad.checkout().body.get("code") == -10, "the denial", TRIAD_TIMEOUT_S)

@@ -71,7 +71,7 @@ def test_seats_events_and_password_are_shared_across_failover(triad):
     primary_admin = ConsoleClient(primary)
     wait_until(
         lambda: "No password" not in primary_admin.get_text("/console/login"),
-        "it has it",
+        "the primary receives the password",
         TRIAD_TIMEOUT_S,
     )
     assert primary_admin.log_in().status == 303
@@ -125,7 +125,8 @@ def test_upgraded_standby_console_works_with_older_master(tmp_path):
 
 def test_every_console_warns_of_expiring_certificate_on_secondary(triad, tmp_path):
     primary, secondary, tertiary = triad.nodes
-    authority, expiry = trustme.CA(), datetime.now(UTC) + timedelta(days=3)
+    authority = trustme.CA()
+    expiry = datetime.now(UTC) + timedelta(days=3)
     for node in triad.nodes:
         pem = tmp_path / f"{node.role}.pem"
         certificate = authority.issue_cert(

@@ -10,7 +10,7 @@ from tests.support.processes.children import wait_until
 
 def assert_no_quorum(node):
     """Assert that a server without peers responds but grants nothing, although etcd is healthy."""
-    wait_until(lambda: node.try_status().get("state") == "no_quorum", "it is alone")
+    wait_until(lambda: node.try_status().get("state") == "no_quorum", "the quorum is lost")
     assert node.checkout().problem == "no-quorum"
     assert node.request("GET", "/healthz").status == 503
 
@@ -109,7 +109,8 @@ def test_mismatched_server_line_order_falls_back_to_alphabetical(triad):
             node.license_file.read_text().replace("FEATURE F", f"FEATURE {node.role}")
         )
         node.command[node.command.index("--node") + 1] = triad.nodes[listed_hosts.index(host)].role
-        node.host, node.port = host, 27000
+        node.host = host
+        node.port = 27000
 
     triad.start()
     addresses = [f"27000@{host}" for host in hosts]
@@ -119,4 +120,6 @@ def test_mismatched_server_line_order_falls_back_to_alphabetical(triad):
         )
         assert node.status()["role"] == node.role
         assert "SERVER line order mismatch. Using alphabetical order" in node.warnings()
-    wait_until(lambda: triad.wait_until_serving().role != "tertiary", "T2")
+    wait_until(
+        lambda: triad.wait_until_serving().role != "tertiary", "the tertiary is not the master"
+    )

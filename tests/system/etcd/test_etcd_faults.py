@@ -33,7 +33,7 @@ def relayed_triad(tmp_path):
     """A triad whose connections to etcd can be partitioned or delayed, not started yet."""
     with (
         closing(RelayNetwork()) as relays,
-        EtcdCluster(tmp_path, 1, relays=relays) as etcd,
+        EtcdCluster(tmp_path, size=1, relays=relays) as etcd,
         PalserverTriad(tmp_path, etcd) as triad,
     ):
         yield triad
@@ -59,7 +59,7 @@ def test_triad_refuses_checkouts_only_while_etcd_has_no_quorum(tmp_path):
 
         etcd.heal()
         assert triad.checkin(held["id"]).status == 200
-        assert_recovers(triad, 3)
+        assert_recovers(triad, free_seats=3)
 
 
 def test_unconfirmed_etcd_write_neither_grants_nor_denies_checkout(relayed_triad):
@@ -68,7 +68,8 @@ def test_unconfirmed_etcd_write_neither_grants_nor_denies_checkout(relayed_triad
     Neither may be denied because of the other's pending write (G6).
     """
     relayed_triad.write_license("HEARTBEAT_INTERVAL=2")
-    master, ids = relayed_triad.start(), [new_checkout_id(), new_checkout_id()]
+    master = relayed_triad.start()
+    ids = [new_checkout_id(), new_checkout_id()]
     relayed_triad.etcd.relays.isolated = {master.role}
     with ThreadPoolExecutor() as threads:
         responses = list(threads.map(lambda lease_id: master.checkout(lease_id, count=3), ids))
@@ -77,12 +78,15 @@ def test_unconfirmed_etcd_write_neither_grants_nor_denies_checkout(relayed_triad
 
     relayed_triad.etcd.heal()
     assert [relayed_triad.checkin(lease_id).status for lease_id in ids] == [200, 200]
-    assert_recovers(relayed_triad, 5)
+    assert_recovers(relayed_triad, free_seats=5)
 
 
 def test_full_etcd_blocks_checkouts_but_not_renewals(tmp_path):
     flags = ["--quota-backend-bytes=2000000"]
-    with EtcdCluster(tmp_path, 1, flags=flags) as etcd, PalserverTriad(tmp_path, etcd) as triad:
+    with (
+        EtcdCluster(tmp_path, size=1, flags=flags) as etcd,
+        PalserverTriad(tmp_path, etcd) as triad,
+    ):
         triad.write_license("HEARTBEAT_INTERVAL=3")
         master = triad.start()
         held = triad.checkout(count=2).body
@@ -99,7 +103,7 @@ def test_full_etcd_blocks_checkouts_but_not_renewals(tmp_path):
 
         # Once only its own keys are left, the master frees the space.
         etcd.etcdctl("del", "other")
-        assert_recovers(triad, 3)
+        assert_recovers(triad, free_seats=3)
 
 
 def test_triad_starts_when_etcd_is_far_over_quota(triad, etcd):
@@ -118,7 +122,7 @@ def test_triad_starts_when_etcd_is_far_over_quota(triad, etcd):
     etcd.members[0].command.append("--quota-backend-bytes=2000000")
     etcd.heal()
     triad.start()
-    assert_recovers(triad, 3)
+    assert_recovers(triad, free_seats=3)
 
 
 def test_slow_etcd_is_reported_and_retried_checkout_counts_once(relayed_triad):
@@ -129,13 +133,14 @@ def test_slow_etcd_is_reported_and_retried_checkout_counts_once(relayed_triad):
     assert_doctor_reports(relayed_triad, "etcd is slow")
     relayed_triad.etcd.heal()
     assert relayed_triad.checkout(checkout_id, count=2).status in {200, 201}
-    assert_recovers(relayed_triad, 3)
+    assert_recovers(relayed_triad, free_seats=3)
 
 
 def test_standby_reloads_seat_table_after_missing_compacted_changes(relayed_triad):
     """The 1,100 seats of G make the reload span several pages."""
     relayed_triad.write_license(F="permanent 5", G="permanent 1100")
-    master, etcd = relayed_triad.start(), relayed_triad.etcd
+    master = relayed_triad.start()
+    etcd = relayed_triad.etcd
     returned = relayed_triad.checkout().body
 
     # Restarting etcd closes the secondary's watch, so it misses the following changes.
@@ -150,7 +155,7 @@ def test_standby_reloads_seat_table_after_missing_compacted_changes(relayed_tria
 
     etcd.heal()
     master.stop()
-    assert_recovers(relayed_triad, 3)
+    assert_recovers(relayed_triad, free_seats=3)
     assert relayed_triad.pool("G")["in_use"] == granted > 1000
 
 
@@ -186,7 +191,7 @@ def test_grants_survive_restoring_etcd_from_older_snapshot(triad, etcd, tmp_path
     assert repeated["seq"] == borrowed["seq"]
     assert repeated["cluster"] == borrowed["cluster"]
     assert repeated["term"] > borrowed["term"]
-    assert_recovers(triad, 3)
+    assert_recovers(triad, free_seats=3)
 
 
 def test_partitioned_master_stops_before_successor_if_key_is_deleted(relayed_triad):
@@ -206,7 +211,8 @@ def test_etcd_rejects_write_from_deposed_master(etcd, tmp_path):
 
     async def run(local_copy):
         client = EtcdClient(etcd.urls, "/test/", timeout_s=10)
-        session, replica = EtcdSession(client), SeatTableReplica(client, local_copy, 60)
+        session = EtcdSession(client)
+        replica = SeatTableReplica(client, local_copy, 60)
         try:
             await session.renew(60)
             lineage = SeatTableLineage().with_new_term(1, [], time.time(), SeatTableLineage().meta)

@@ -18,7 +18,8 @@ from tests.support.processes.servers import run_palserver
 def test_etcd_config_sets_up_mutual_tls_and_rejoins_wiped_member(triad, tmp_path):
     # Reserve a client port and a peer port for each of the three members.
     port, *_ = (free_port() for _ in range(6))
-    primary, tertiary = triad.primary, triad.nodes[2]
+    primary = triad.primary
+    tertiary = triad.nodes[2]
     assert (
         run_palserver(
             "etcd-certificates", "--license", primary.license_file, primary.directory
@@ -50,7 +51,7 @@ def test_etcd_config_sets_up_mutual_tls_and_rejoins_wiped_member(triad, tmp_path
         # With --etcd-ca but no client certificate, a server cannot connect.
         tertiary.command += ["--etcd-ca", primary.directory / "etcd-ca.pem"]
         tertiary.restart()
-        wait_until(lambda: "certificate" in tertiary.warnings(), "it names the cause")
+        wait_until(lambda: "certificate" in tertiary.warnings(), "the certificate warning")
         assert tertiary.status()["state"] == "no_quorum"
         tertiary.kill()
 
@@ -64,7 +65,7 @@ def test_etcd_config_sets_up_mutual_tls_and_rejoins_wiped_member(triad, tmp_path
         assert "Removed the member" in write_etcd_config(tertiary, "--join")
         assert "waiting for the new member" in write_etcd_config(tertiary, "--join")
         members[2].restart()
-        wait_until(lambda: "ready to serve client" in members[2].output, "it has joined")
+        wait_until(lambda: "ready to serve client" in members[2].output, "the member rejoins")
 
         # The rejoined member counts toward the quorum.
         members[0].kill()
@@ -96,7 +97,8 @@ def test_triad_logs_in_to_etcd_again_after_etcd_restart(etcd, tmp_path):
 def test_expired_etcd_certificate_is_reported_and_replaced_by_reread(triad, tmp_path, monkeypatch):
     # Reserve a client port and a peer port for each of the three members.
     port, *_ = (free_port() for _ in range(6))
-    primary, client_cert = triad.primary, tmp_path / "client.pem"
+    primary = triad.primary
+    client_cert = tmp_path / "client.pem"
     assert (
         run_palserver(
             "etcd-certificates", "--license", primary.license_file, primary.directory
@@ -132,7 +134,9 @@ def test_expired_etcd_certificate_is_reported_and_replaced_by_reread(triad, tmp_
             node.restart()
         for node in triad.nodes[:2]:
             wait_until(
-                lambda n=node: "etcd certificate expired" in n.warnings(), "warned", TRIAD_TIMEOUT_S
+                lambda n=node: "etcd certificate expired" in n.warnings(),
+                "the expiry warning",
+                TRIAD_TIMEOUT_S,
             )
         assert primary.status()["state"] == "no_quorum"
 

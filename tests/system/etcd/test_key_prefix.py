@@ -19,7 +19,7 @@ def test_triad_keeps_etcd_prefix_when_vendor_changes(triad):
     triad.start()
     borrowed = triad.checkout(for_s=3600).body
     primary, secondary, tertiary = triad.nodes
-    wait_until((secondary.state_dir / PREFIX_FILE).exists, "the memory", TRIAD_TIMEOUT_S)
+    wait_until((secondary.state_dir / PREFIX_FILE).exists, "the prefix is stored", TRIAD_TIMEOUT_S)
     prefix = f"/palserver/{triad.vendor}/"
     rename_vendor(triad)
     triad.close()
@@ -30,7 +30,9 @@ def test_triad_keeps_etcd_prefix_when_vendor_changes(triad):
     shutil.rmtree(tertiary.state_dir)
     secondary.restart()
     log_message = f"etcd key prefix {prefix}"
-    wait_until(lambda: log_message in secondary.output, "it finds its table", TRIAD_TIMEOUT_S)
+    wait_until(
+        lambda: log_message in secondary.output, "the original prefix is found", TRIAD_TIMEOUT_S
+    )
     triad.start(tertiary)
     triad.start(primary)
     assert_grants_preserved(triad, borrowed)
@@ -44,12 +46,12 @@ def test_new_server_that_starts_first_adopts_prefix_of_peers(triad):
     triad.start()
     primary, secondary, tertiary = triad.nodes
     for node in primary, secondary:
-        wait_until((node.state_dir / PREFIX_FILE).exists, "the memory", TRIAD_TIMEOUT_S)
+        wait_until((node.state_dir / PREFIX_FILE).exists, "the prefix is stored", TRIAD_TIMEOUT_S)
     rename_vendor(triad)
     triad.close()
     shutil.rmtree(tertiary.state_dir)
     tertiary.restart()
-    wait_until(tertiary.try_status, "it starts", TRIAD_TIMEOUT_S)
+    wait_until(tertiary.try_status, "the server responds", TRIAD_TIMEOUT_S)
     triad.start(primary, secondary)
     assert tertiary.try_status()["state"] == "standby"
 
@@ -78,7 +80,9 @@ def test_second_triad_cannot_take_over_prefix_while_owner_is_down(triad, etcd, t
         for node in other_triad.nodes[:2]:
             node.restart()
         wait_until(
-            lambda: "--etcd-prefix" in other_triad.primary.warnings(), "it waits", TRIAD_TIMEOUT_S
+            lambda: "--etcd-prefix" in other_triad.primary.warnings(),
+            "the server refuses to serve",
+            TRIAD_TIMEOUT_S,
         )
         for node in triad.nodes:
             node.stop()
@@ -115,7 +119,9 @@ def test_second_triad_on_same_prefix_does_not_serve_during_failover(triad, etcd,
     ) as other_triad:
         for node in other_triad.nodes[:2]:
             node.restart()
-        wait_until(lambda: other_triad.primary.try_status().get("quorum"), "both run")
+        wait_until(
+            lambda: other_triad.primary.try_status().get("quorum"), "the second triad has a quorum"
+        )
         master.stop()
         triad.wait_until_serving()
         assert "--etcd-prefix" in other_triad.primary.warnings()

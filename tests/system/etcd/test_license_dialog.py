@@ -8,7 +8,8 @@ ACCESS_KEY = "the-key-of-the-site-0123"
 
 
 def test_dialog_expands_one_server_to_triad_then_prompts_for_access_key(triad, tmp_path):
-    (key_file := tmp_path / "keys").write_text(ACCESS_KEY)
+    key_file = tmp_path / "keys"
+    key_file.write_text(ACCESS_KEY)
     for node in triad.nodes:
         node.command += ["--access-keys", key_file]
     triad.start()

@@ -40,12 +40,12 @@ def test_etcd_member_is_restarted_after_crash_and_exits_with_server(triad):
     os.kill(started_etcd_pids(primary)[-1], signal.SIGKILL)
     wait_until(lambda: f"member on {primary.host} exited" in primary.warnings(), "the warning")
     wait_until(lambda: len(started_etcd_pids(primary)) == 2, "the member is started again")
-    wait_until(lambda: "exited" not in primary.warnings(), "the warning ends")
+    wait_until(lambda: "exited" not in primary.warnings(), "the warning clears")
     wait_until_healthy(triad)
 
     assert started_etcd_pids(secondary)[-1] in running_etcd_pids(secondary)
     secondary.kill()
-    wait_until(lambda: not running_etcd_pids(secondary), "the member of a killed server ends")
+    wait_until(lambda: not running_etcd_pids(secondary), "etcd exits with its server")
     assert triad.renews(grant["id"])
 
     for node in primary, tertiary:
@@ -94,7 +94,9 @@ def test_new_server_joins_etcd_after_first_starting_in_isolation(triad):
     triad.write_license()
     new.restart()
     wait_until(
-        lambda: any(new.state_dir.glob("etcd/*/member/wal/*.wal")), "it has begun", TRIAD_TIMEOUT_S
+        lambda: any(new.state_dir.glob("etcd/*/member/wal/*.wal")),
+        "etcd creates its log",
+        TRIAD_TIMEOUT_S,
     )
     new.stop()
 
@@ -131,7 +133,7 @@ def test_standalone_server_keeps_grants_when_migrated_to_triad(triad):
     migration.run_standalone()
     grant = migration.node.checkout().body
     migration.join_triad()
-    wait_until(lambda: started_etcd_pids(migration.node), "its member runs", TRIAD_TIMEOUT_S)
+    wait_until(lambda: started_etcd_pids(migration.node), "etcd starts", TRIAD_TIMEOUT_S)
     triad.start(*migration.new_nodes)
     assert_grants_preserved(triad, grant)
 
@@ -166,7 +168,8 @@ def test_service_unit_contains_absolute_path_of_etcd(triad):
 def test_etcd_that_skips_minor_version_is_not_started(triad, tmp_path):
     """It would crash the other two members."""
     triad.start()
-    tertiary, program = triad.nodes[2], tmp_path / "etcd"
+    tertiary = triad.nodes[2]
+    program = tmp_path / "etcd"
     tertiary.stop()
     program.write_text(f'#!/bin/sh\n[ "$1" = --version ] && exec echo 3.99.1\nexec {ETCD} "$@"\n')
     program.chmod(0o755)
@@ -174,7 +177,7 @@ def test_etcd_that_skips_minor_version_is_not_started(triad, tmp_path):
     pids_before = started_etcd_pids(tertiary)
     tertiary.restart()
     cause = "3.99.1 is installed, but the other members run 3."
-    wait_until(lambda: cause in tertiary.warnings(), "the cause")
+    wait_until(lambda: cause in tertiary.warnings(), "the version warning")
     assert started_etcd_pids(tertiary) == pids_before
     assert triad.checkout().status == 201
 

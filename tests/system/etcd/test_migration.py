@@ -17,7 +17,7 @@ from tests.support.processes.children import wait_until
 
 def assert_waits_for(node, awaited):
     """Assert that ``node`` has a quorum, but refuses checkouts until ``awaited`` joins."""
-    wait_until(lambda: node.try_status().get("quorum"), "two servers run", TRIAD_TIMEOUT_S)
+    wait_until(lambda: node.try_status().get("quorum"), "a quorum", TRIAD_TIMEOUT_S)
     # The long poll outlasts any election.
     refused = node.checkout(headers={"Prefer": "wait=9"})
     assert refused.status == 503
@@ -25,7 +25,8 @@ def assert_waits_for(node, awaited):
 
 
 def test_lease_survives_migration_redirect_and_loss_of_old_server(triad, tmp_path):
-    migration, ini = TriadMigration(triad), tmp_path / "site.ini"
+    migration = TriadMigration(triad)
+    ini = tmp_path / "site.ini"
     migration.run_standalone()
     ini.write_text(f"[License]\nSERVERNAME={migration.node.servername}\n")
     with Client(ini=ini) as client, client.checkout("F", ttl=60) as lease:
@@ -37,7 +38,9 @@ def test_lease_survives_migration_redirect_and_loss_of_old_server(triad, tmp_pat
         migration.node.kill()
 
         wait_until(
-            lambda: client.config.servername.is_triad, "the program follows", 2 * TRIAD_TIMEOUT_S
+            lambda: client.config.servername.is_triad,
+            "the client reloads SERVERNAME",
+            2 * TRIAD_TIMEOUT_S,
         )
         wait_until(lambda: lease.state is LeaseState.HELD, "the seat is renewed", TRIAD_TIMEOUT_S)
         assert lease.grant == grant
@@ -50,7 +53,9 @@ def test_grants_survive_migration_to_triad_and_back(triad):
     grants = migration.start_with_grants()
     migration.join_triad()
     wait_until(
-        lambda: migration.node.try_status().get("state") == "no_quorum", "it waits", TRIAD_TIMEOUT_S
+        lambda: migration.node.try_status().get("state") == "no_quorum",
+        "the server refuses to serve",
+        TRIAD_TIMEOUT_S,
     )
     triad.start(*migration.new_nodes)
     assert_grants_preserved(triad, *grants)
@@ -86,7 +91,7 @@ def test_new_servers_wait_for_standalone_server_to_join(triad, line):
     assert triad.checkout(count=3).problem == "seats-taken"
     wait_until(
         lambda: "triad warnings have cleared" in early_node.output,
-        "the log says so",
+        "the recovery is logged",
         TRIAD_TIMEOUT_S,
     )
     # If the old server is not on the first SERVER line, the new primary must be confirmed.
@@ -118,7 +123,11 @@ def test_new_servers_wait_for_old_server_with_wrong_etcd_prefix(triad):
     migration.join_triad()
     migration.node.command = [*migration.node.command, "--etcd-prefix", "/mistyped"]
     migration.node.restart()
-    wait_until(lambda: migration.node.try_status().get("term"), "it answers", TRIAD_TIMEOUT_S)
+    wait_until(
+        lambda: migration.node.try_status().get("term"),
+        "the server reports a term",
+        TRIAD_TIMEOUT_S,
+    )
     for node in migration.new_nodes:
         node.restart()
     assert_waits_for(migration.new_nodes[0], migration.node)

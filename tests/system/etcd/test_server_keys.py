@@ -139,7 +139,7 @@ def test_standalone_server_joins_triad_with_new_license_and_restart(triad):
     assert "then restart the server" in old.run_command("reread").stderr
     old.stop()
     old.restart()
-    wait_until(lambda: started_etcd_pids(old), "its member runs", TRIAD_TIMEOUT_S)
+    wait_until(lambda: started_etcd_pids(old), "etcd starts", TRIAD_TIMEOUT_S)
     triad.start(*new)
     assert_grants_preserved(triad, borrowed)
 

@@ -64,7 +64,10 @@ def test_grants_survive_replacing_dead_server_with_new_address(triad):
     # If the old primary comes back with the old license, it must not serve.
     triad.primary.stop()
     old_primary.restart()
-    wait_until(lambda: "licenses have different SERVER lines" in old_primary.warnings(), "it waits")
+    wait_until(
+        lambda: "licenses have different SERVER lines" in old_primary.warnings(),
+        "the server refuses to serve",
+    )
     assert old_primary.checkout().problem == "no-quorum"
     assert_grants_preserved(triad, *grants)
 

@@ -43,7 +43,8 @@ def use_version(source, *nodes):
 
 def make_standalone(triad, node):
     """Give a server a single-server license and flags. Return a function that undoes this."""
-    command, text = node.command, node.license_file.read_text()
+    command = node.command
+    text = node.license_file.read_text()
     # Only one server can run a license per host ID, so each needs a different one.
     lines = [f"SERVER {node.host} INTERNET={node.host} {node.port}", f"VENDOR {triad.vendor}"]
     feature = f"FEATURE F {triad.vendor} 1.0 permanent 5 BORROW SIGN=0123ABCD"
@@ -75,7 +76,11 @@ def assert_refuses_checkouts(node):
 
 
 def wait_until_master(node):
-    wait_until(lambda: node.try_status().get("state") == "master", "it serves", TRIAD_TIMEOUT_S)
+    wait_until(
+        lambda: node.try_status().get("state") == "master",
+        "the server is the master",
+        TRIAD_TIMEOUT_S,
+    )
 
 
 def test_standalone_server_refuses_checkouts_while_old_triad_serves(triad):
@@ -84,7 +89,8 @@ def test_standalone_server_refuses_checkouts_while_old_triad_serves(triad):
     use_version(release_source("4c794396"), *triad.nodes)
     triad.start()
     wait_until_healthy(triad)
-    returned, held = triad.checkout().body, triad.checkout().body
+    returned = triad.checkout().body
+    held = triad.checkout().body
 
     primary.stop()
     use_version(CURRENT_SOURCE, primary)
@@ -96,7 +102,7 @@ def test_standalone_server_refuses_checkouts_while_old_triad_serves(triad):
     for _ in range(2):
         primary.restart()
         wait_until(
-            lambda: NOT_ACCEPTING_CHECKOUTS in primary.warnings(), "it holds back", TRIAD_TIMEOUT_S
+            lambda: NOT_ACCEPTING_CHECKOUTS in primary.warnings(), "the warning", TRIAD_TIMEOUT_S
         )
         assert_refuses_checkouts(primary)
 
@@ -180,9 +186,7 @@ def test_restarted_peers_stay_suspended_while_standalone_server_runs(triad, line
         node.restart()
     for node in peers:
         wait_for_logged_warning(node, TRIAD_SUSPENDED)
-        wait_until(
-            lambda node=node: node.try_status().get("quorum"), "two servers run", TRIAD_TIMEOUT_S
-        )
+        wait_until(lambda node=node: node.try_status().get("quorum"), "a quorum", TRIAD_TIMEOUT_S)
 
     # The peers stay suspended while it restarts. They are paused because on a busy machine,
     # the restart can take longer than they wait for an unresponsive server.
@@ -194,9 +198,7 @@ def test_restarted_peers_stay_suspended_while_standalone_server_runs(triad, line
     for node in peers:
         node.resume()
     for node in peers:
-        wait_until(
-            lambda node=node: node.try_status().get("quorum"), "two servers run", TRIAD_TIMEOUT_S
-        )
+        wait_until(lambda node=node: node.try_status().get("quorum"), "a quorum", TRIAD_TIMEOUT_S)
     refused = peers[0].checkout(headers={"Prefer": "wait=9"})
     assert refused.status == 503
     assert TRIAD_SUSPENDED in refused.body["detail"]

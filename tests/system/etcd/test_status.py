@@ -96,7 +96,9 @@ def test_etcd_without_ed25519_support_is_explained_in_status(keyed_triad):
     node.restart()
     wait_for_warning(node, "etcd 3.4.18 cannot read Ed25519 certificates")
     wait_until(
-        lambda: "Ed25519" in node.checkout().body["detail"], "clients hear it too", TRIAD_TIMEOUT_S
+        lambda: "Ed25519" in node.checkout().body["detail"],
+        "refusals give the cause",
+        TRIAD_TIMEOUT_S,
     )
 
 
@@ -105,7 +107,7 @@ def test_dead_standby_is_reported_and_ignores_empty_database_on_restart(triad):
     master = triad.start()
     triad.checkout(for_s=3600)
     standby = triad.nodes[2]
-    wait_until(lambda: not master.warnings(), "all is well", TRIAD_TIMEOUT_S)
+    wait_until(lambda: not master.warnings(), "no warnings", TRIAD_TIMEOUT_S)
 
     standby.kill()
     wait_until(
@@ -115,6 +117,6 @@ def test_dead_standby_is_reported_and_ignores_empty_database_on_restart(triad):
 
     (standby.state_dir / "seats.db").touch()
     triad.start(standby)
-    wait_until(lambda: not master.warnings(), "its end", TRIAD_TIMEOUT_S)
+    wait_until(lambda: not master.warnings(), "the warning clears", TRIAD_TIMEOUT_S)
     assert "Migrated the" not in standby.output
     assert triad.pool()["in_use"] == 1

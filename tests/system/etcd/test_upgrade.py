@@ -30,14 +30,17 @@ class RollingUpgrade:
     """Restarts a triad's servers with other versions, and checks that no seat is lost."""
 
     def __init__(self, triad, lease):
-        self.triad, self.lease, self.grants = triad, lease, []
+        self.triad = triad
+        self.lease = lease
+        self.grants = []
 
-    def check_seats(self):
+    def check_seats(self, *, master_is_upgraded):
         """Check that earlier grants survive and the lease is renewed, and add two more grants.
 
-        Return whether the master runs the current version.
+        ``master_is_upgraded`` says whether the master should be running the current version.
         """
-        triad, lease = self.triad, self.lease
+        triad = self.triad
+        lease = self.lease
         master = triad.wait_until_serving()
         term = master.status()["term"]
         assert_grants_preserved(triad, *(grant for grant in self.grants if grant["term"] < term))
@@ -51,7 +54,8 @@ class RollingUpgrade:
             TRIAD_TIMEOUT_S,
         )
         assert not any("differ" in node.warnings() for node in triad.nodes if node.is_running)
-        return master.status()["software"] == f"palserver/{__version__}"
+        runs_current_version = master.status()["software"] == f"palserver/{__version__}"
+        assert runs_current_version is master_is_upgraded
 
     def check_admin_commands(self, node):
         """Check that remove, reread and report on one server reach its peers of any version."""
@@ -81,29 +85,30 @@ def test_rolling_upgrade_keeps_held_and_borrowed_seats(commit, tmp_path):
         triad.start()
         client = Client(triad.servername, timeout=TRIAD_TIMEOUT_S, reacquire="never")
         with client, client.checkout("F", ttl=20) as lease:
-            upgrade, seq = RollingUpgrade(triad, lease), lease.grant.seq
-            assert not upgrade.check_seats()
+            upgrade = RollingUpgrade(triad, lease)
+            seq = lease.grant.seq
+            upgrade.check_seats(master_is_upgraded=False)
 
             upgrade.restart(tertiary, CURRENT_SOURCE)
             upgrade.restart(secondary, CURRENT_SOURCE)
-            assert not upgrade.check_seats()
+            upgrade.check_seats(master_is_upgraded=False)
             upgrade.check_admin_commands(tertiary)
 
             # The primary reboots before it is upgraded.
             upgrade.restart(primary, old_release)
-            assert upgrade.check_seats()
+            upgrade.check_seats(master_is_upgraded=True)
             upgrade.check_admin_commands(primary)
 
             # The new master is killed and downgraded.
             secondary.kill()
-            assert not upgrade.check_seats()
+            upgrade.check_seats(master_is_upgraded=False)
             install_version(old_release, secondary)
             triad.start(secondary)
             upgrade.restart(primary, CURRENT_SOURCE)
-            assert not upgrade.check_seats()
+            upgrade.check_seats(master_is_upgraded=False)
 
             upgrade.restart(secondary, CURRENT_SOURCE)
-            assert upgrade.check_seats()
+            upgrade.check_seats(master_is_upgraded=True)
             upgrade.check_admin_commands(secondary)
             assert lease.valid is True
             assert lease.grant.seq == seq
@@ -121,10 +126,10 @@ def test_managed_etcd_triad_keeps_seats_through_upgrade_and_downgrade(tmp_path):
         client = Client(triad.servername, timeout=TRIAD_TIMEOUT_S, reacquire="never")
         with client, client.checkout("F", ttl=45) as lease:
             upgrade = RollingUpgrade(triad, lease)
-            assert not upgrade.check_seats()
+            upgrade.check_seats(master_is_upgraded=False)
             for source in (CURRENT_SOURCE, old_release):
                 for node in reversed(triad.nodes):
                     upgrade.restart(node, source)
-                assert upgrade.check_seats() is (source is CURRENT_SOURCE)
+                upgrade.check_seats(master_is_upgraded=source is CURRENT_SOURCE)
                 upgrade.check_admin_commands(triad.primary)
             assert lease.valid

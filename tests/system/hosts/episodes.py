@@ -78,10 +78,8 @@ def isolate_master(episode: Episode) -> None:
 
 def reject_packets(episode: Episode) -> None:
     """Reject all packets to a random server with an ICMP error or a TCP reset."""
-    fault, node = (
-        episode.rng.choice(["reject_icmp", "reject_reset"]),
-        episode.rng.choice(server_hosts(episode)),
-    )
+    fault = episode.rng.choice(["reject_icmp", "reject_reset"])
+    node = episode.rng.choice(server_hosts(episode))
     episode.note = f"{fault} to {node}"
     machines = episode.triad.network.machines
     others = [machine for machine in machines.values() if machine.name != node]

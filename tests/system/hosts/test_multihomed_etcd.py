@@ -25,7 +25,8 @@ def test_unlisted_source_address_is_reported_and_fixed_by_hosts_entry(tmp_path):
         machines = list(virtual_network.machines.values())
         lines = [f"SERVER {host.name}.example. ANY 27000" for host in machines]
         lines += ["VENDOR dotted", "FEATURE F dotted 1.0 permanent 5 SIGN=0123ABCD", ""]
-        (license_file := tmp_path / "license.dat").write_text("\n".join(lines))
+        license_file = tmp_path / "license.dat"
+        license_file.write_text("\n".join(lines))
         assert (
             main(["etcd-certificates", "--license", str(license_file), str(tmp_path / "ca")]) == 0
         )
@@ -55,7 +56,8 @@ def test_unlisted_source_address_is_reported_and_fixed_by_hosts_entry(tmp_path):
             )
             arguments = "run", "--license", license_file, "--state-dir", ".", "--with-etcd"
             command = machine.command(sys.executable, "-m", "palserver", *arguments, "--node", role)
-            servers.append(server := RestartableProcess(command, tmp_path / role))
+            server = RestartableProcess(command, tmp_path / role)
+            servers.append(server)
             server.environment = {"PATH": ETCD_SEARCH_PATH}
             stack.callback(server.kill)
             server.restart()

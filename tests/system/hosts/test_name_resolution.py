@@ -18,7 +18,7 @@ def test_failover_works_without_name_resolution(tmp_path: Path) -> None:
         pytest.skip(reason)
     with (
         create_network("dns1", "dns2", "dns3") as virtual_network,
-        NamespaceFakeTriad(virtual_network, {"F": 1}, 0.2, tmp_path) as triad,
+        NamespaceFakeTriad(virtual_network, {"F": 1}, heartbeat_s=0.2, directory=tmp_path) as triad,
     ):
         master = triad.wait_until_serving(START_TIMEOUT_S)
         for machine in virtual_network.machines.values():

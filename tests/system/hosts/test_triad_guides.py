@@ -19,7 +19,8 @@ from tools.markdown import ROOT, blocks
 
 PAGES = ROOT / "docs" / "howto"
 BLOCKS = [*blocks(PAGES / "run-a-triad.md"), *blocks(PAGES / "external-etcd.md")]
-ORIGINAL_SERVERS, SERVERS_AFTER_REPLACEMENT = ("lic1", "lic2", "lic3"), ("lic2", "lic3", "lic4")
+ORIGINAL_SERVERS = ("lic1", "lic2", "lic3")
+SERVERS_AFTER_REPLACEMENT = ("lic2", "lic3", "lic4")
 INSTALL_SERVICE = "service --install"
 COMMAND_TIMEOUT_S = 90.0
 
@@ -54,7 +55,9 @@ class GuideCommandRunner:
     """Runs commands from the guides on one virtual host, in its own directory."""
 
     def __init__(self, machine, directory, stack):
-        self.machine, self.directory, self.processes = machine, directory, {}
+        self.machine = machine
+        self.directory = directory
+        self.processes = {}
         self._environment = {
             "PATH": os.pathsep.join([str(Path(sys.executable).parent), ETCD_SEARCH_PATH]),
             "XDG_STATE_HOME": str(directory / "state"),
@@ -115,7 +118,8 @@ def issue_license(hosts, names, start_command):
 
     Return the directory of the etcd certificates, which are only created for external etcd.
     """
-    script, publisher = guide_block("license new").text, hosts["pc1"]
+    script = guide_block("license new").text
+    publisher = hosts["pc1"]
     for name, name_in_guide in zip(names, ORIGINAL_SERVERS, strict=True):
         hosts[name].run(guide_block("palserver init").text.replace("lic1", name))
         shutil.copy(
@@ -194,7 +198,7 @@ def test_seat_survives_killing_freezing_or_unplugging_any_machine(hosts):
         (lambda host: host.machine.set_link("down"), lambda host: host.machine.set_link("up")),
     ]
     with seat_holder(hosts) as client:
-        wait_until_served(client, "lic1", lic2="standby", lic3="standby")
+        wait_until_served(client, master="lic1", lic2="standby", lic3="standby")
         status = guide_block("palclient status")
         # On a busy machine there may have been another election.
         assert re.sub(r"term \d+", "term 1", hosts["pc1"].run(status.text)) == status.prints
@@ -204,7 +208,7 @@ def test_seat_survives_killing_freezing_or_unplugging_any_machine(hosts):
                 master = "lic2" if name == "lic1" else "lic1"
                 wait_until_served(client, master, **{name: "unreachable"})
                 restore(hosts[name])
-                wait_until_served(client, "lic1", lic2="standby", lic3="standby")
+                wait_until_served(client, master="lic1", lic2="standby", lic3="standby")
 
 
 @pytest.mark.parametrize(
@@ -216,10 +220,10 @@ def test_seat_survives_replacing_dead_machine_and_losing_another(
     """The running application knows only the original server names."""
     join_block = guide_block(join_command)
     with seat_holder(hosts) as old_client:
-        wait_until_served(old_client, "lic1", lic2="standby", lic3="standby")
+        wait_until_served(old_client, master="lic1", lic2="standby", lic3="standby")
         hosts["lic1"].for_each_process(RestartableProcess.kill)
         hosts["lic1"].machine.set_link("down")
-        wait_until_served(old_client, "lic2")
+        wait_until_served(old_client, master="lic2")
 
         # Replace lic1 with lic4.
         certificates = issue_license(hosts, SERVERS_AFTER_REPLACEMENT, start_command)
@@ -228,16 +232,17 @@ def test_seat_survives_replacing_dead_machine_and_losing_another(
         if start_command == INSTALL_SERVICE:  # A new member needs both peers in order to join.
             new_server = hosts["lic4"].processes["palserver"]
             wait_until(
-                lambda: "etcd as process" in new_server.output, "its member", COMMAND_TIMEOUT_S
+                lambda: "etcd as process" in new_server.output, "etcd starts", COMMAND_TIMEOUT_S
             )
-        # With external etcd, the remaining servers are restarted with the new endpoints.
-        for name in () if start_command == INSTALL_SERVICE else ("lic2", "lic3"):
-            hosts[name].launch(join_block.text.replace("\\\n", "").splitlines()[-1])
-            wait_until_served(old_client, "lic2", lic3="standby")
+        else:
+            # With external etcd, the remaining servers are restarted with the new endpoints.
+            for name in ("lic2", "lic3"):
+                hosts[name].launch(join_block.text.replace("\\\n", "").splitlines()[-1])
+                wait_until_served(old_client, master="lic2", lic3="standby")
 
         hosts["pc1"].run(guide_block("palclient redirect").text)
         with seat_holder(hosts) as new_client:
-            wait_until_served(new_client, "lic2", 2, lic3="standby", lic4="standby")
+            wait_until_served(new_client, master="lic2", seats=2, lic3="standby", lic4="standby")
             hosts["lic2"].for_each_process(RestartableProcess.kill)
             for client in old_client, new_client:
-                wait_until_served(client, "lic3", 2)
+                wait_until_served(client, master="lic3", seats=2)

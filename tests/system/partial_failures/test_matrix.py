@@ -52,27 +52,29 @@ FAULTS = {
     "cut_from_other_candidate": FaultCase(faults.cut_from_other_candidate),
     "cut_from_tertiary": FaultCase(faults.cut_from_tertiary),
     "flapping_link": FaultCase(faults.flap_link, min_watch_s=45),
-    "large_packets_dropped": FaultCase(both_directions("ip length > 1200 drop"), faults.use_tls),
+    "large_packets_dropped": FaultCase(
+        both_directions("ip length > 1200 drop"), prepare=faults.use_tls
+    ),
     "packet_loss": FaultCase(
         both_directions("numgen random mod 100 < 30 drop"),
         min_watch_s=45,
         unhandled_on=("master", "standby"),
     ),
-    "certificate_expired": FaultCase(faults.expire_certificate, faults.use_tls),
+    "certificate_expired": FaultCase(faults.expire_certificate, prepare=faults.use_tls),
     "certificate_for_other_name": FaultCase(
-        faults.install_certificate_for_other_name, faults.use_tls
+        faults.install_certificate_for_other_name, prepare=faults.use_tls
     ),
     "older_license": FaultCase(faults.install_older_license, unhandled_on=("master",)),
     "other_access_keys": FaultCase(
-        faults.install_other_access_keys, faults.use_access_keys, unhandled_on=("master",)
+        faults.install_other_access_keys, prepare=faults.use_access_keys, unhandled_on=("master",)
     ),
     "no_file_descriptors": FaultCase(faults.exhaust_file_descriptors),
     "etcd_frozen": FaultCase(faults.freeze_etcd),
     "crash_loop": FaultCase(faults.crash_repeatedly, min_watch_s=45),
     "starved_cpu": FaultCase(faults.starve_cpu, min_watch_s=45),
-    "disk_full": FaultCase(faults.fill_disk, faults.use_own_volume),
-    "disk_read_only": FaultCase(faults.make_disk_read_only, faults.use_own_volume),
-    "disk_hung": FaultCase(faults.hang_disk, faults.use_own_volume),
+    "disk_full": FaultCase(faults.fill_disk, prepare=faults.use_own_volume),
+    "disk_read_only": FaultCase(faults.make_disk_read_only, prepare=faults.use_own_volume),
+    "disk_hung": FaultCase(faults.hang_disk, prepare=faults.use_own_volume),
 }
 
 
