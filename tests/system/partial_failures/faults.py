@@ -72,7 +72,7 @@ def both_directions(rule):
 
 def reinstall_with_closed_port(triad, server):
     server.stop()
-    shutil.rmtree(server.state)
+    shutil.rmtree(server.state_dir)
     server.filter_packets(f"{TO_LICENSE_PORT} drop")
     _start_as_etcd_leader(triad, server)
 
@@ -193,26 +193,26 @@ def starve_cpu(triad, server):
 def use_own_volume(triad, server):
     """Put the state directory on a small file system, so that disk faults affect nothing else."""
     image = server.directory / "volume.img"
-    server.state.mkdir()
+    server.state_dir.mkdir()
     triad.final_cleanup.callback(image.unlink, missing_ok=True)
     try:
         _run("mkfs.ext4", "-q", "-m0", image, "256M")
-        _run("mount", "-o", "loop", image, server.state)
+        _run("mount", "-o", "loop", image, server.state_dir)
     except (OSError, subprocess.CalledProcessError) as error:
         pytest.skip(f"cannot mount an ext4 image here: {error}")
-    triad.final_cleanup.callback(_run, "umount", "--lazy", server.state)
-    server.state.chmod(0o700)
+    triad.final_cleanup.callback(_run, "umount", "--lazy", server.state_dir)
+    server.state_dir.chmod(0o700)
 
 
 def _volume(server):
-    assert server.state.is_mount(), "disk faults need use_own_volume"
-    return server.state
+    assert server.state_dir.is_mount(), "disk faults need use_own_volume"
+    return server.state_dir
 
 
 def fill_disk(_triad, server):
     with (_volume(server) / "filler").open("wb") as filler, suppress(OSError):
-        os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(server.state).total)
-    assert shutil.disk_usage(server.state).free < 4096
+        os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(server.state_dir).total)
+    assert shutil.disk_usage(server.state_dir).free < 4096
 
 
 def make_disk_read_only(_triad, server):

@@ -88,7 +88,7 @@ def start_external_member(triad, server):
     )
     config = server.machine.run(
         *(sys.executable, "-m", "palserver", "etcd-config"),
-        *(f"--license={server.license}", f"--data-dir={directory / 'data'}"),
+        *(f"--license={server.license_file}", f"--data-dir={directory / 'data'}"),
     )
     (directory / "etcd.yaml").write_text(config)
     triad.cleanup.callback(member.kill)

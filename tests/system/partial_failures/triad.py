@@ -41,13 +41,13 @@ class ServerMachine(RestartableProcess):
 
     def __init__(self, machine, directory, ttl_s):
         self.machine = machine
-        self.state = directory / "state"
-        self.license = directory / "license.dat"
+        self.state_dir = directory / "state"
+        self.license_file = directory / "license.dat"
         self.scheme = "http"
         # Linux shares the CPU among sessions. Without its own, the server would lose to etcd.
         command = machine.command(
-            *("setsid", sys.executable, "-m", "palserver", "run", "--license", self.license),
-            *("--state-dir", self.state, "--ttl", ttl_s),
+            *("setsid", sys.executable, "-m", "palserver", "run", "--license", self.license_file),
+            *("--state-dir", self.state_dir, "--ttl", ttl_s),
         )
         super().__init__(command, directory)
         self.environment["PATH"] = os.pathsep.join([str(Path(ETCD).parent), ETCD_SEARCH_PATH])
@@ -157,11 +157,16 @@ class NamespaceTriad:
         lines.append("VENDOR acme")
         for feature, seats in seats_by_feature.items():
             lines.append(f"FEATURE {feature} acme 1.0 permanent {seats} SIGN=0123ABCD")
-        server.license.write_text("\n".join([*lines, ""]))
+        server.license_file.write_text("\n".join([*lines, ""]))
 
     def _write_etcd_certificates(self):
         directory = self.directory / "certificates"
-        arguments = ["etcd-certificates", "--license", str(self.primary.license), str(directory)]
+        arguments = [
+            "etcd-certificates",
+            "--license",
+            str(self.primary.license_file),
+            str(directory),
+        ]
         assert main(arguments) == 0
         for server in self.servers:
             for path in directory.glob("*.pem"):
