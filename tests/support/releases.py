@@ -1,4 +1,4 @@
-"""The source of each release, taken from git, and programs that run on it."""
+"""Extract earlier releases from git, and run programs against them."""
 
 import io
 import os
@@ -33,49 +33,53 @@ RELEASES = (
 """Oldest first. The first two both report version 0.1.0, so all are named by commit."""
 
 SERVER_RELEASES = RELEASES[2:]
-"""Those with palserver."""
+"""Releases that include palserver."""
 
 DESKTOP_RELEASES = RELEASES[3:]
-"""Those with the dialog, local licenses, the console and access keys."""
+"""Releases with the dialog, node-locked licenses, the console and access keys."""
 
 SETTINGS_FILE_RELEASES = RELEASES[4:]
-"""Those with ``palserver.ini``, the use by group, shared loans and ``computer_id()``."""
+"""Releases with ``palserver.ini``, usage by group, shared borrowed seats and ``computer_id()``."""
 
 KEY_RELEASES = RELEASES[5:]
-"""Those that keep the keys of a shop, and whose triad opens etcd with the keys in its license."""
+"""Releases that store license keys, and whose triads authenticate to etcd with server keys."""
 
 PREVIOUS_SERVER_RELEASES = RELEASES[6:]
-"""Those whose servers remember the servers of an earlier license."""
+"""Releases that record the servers of a previous license."""
 
 CHECKPOINT_RELEASES = RELEASES[8:]
-"""Those that write checkpoints to a managed etcd, and have the module ``pytest_palclient``."""
+"""Releases that write checkpoints to a managed etcd, and include ``pytest_palclient``."""
 
 COMPARED_RELEASES = (*RELEASES[:4], RELEASES[-1])
-"""Those whose outputs are compared with today's, which takes long.
+"""Releases whose output is compared with the current source's, which is slow.
 
-The latest release gives all outputs of those since 0.4.0, so comparing with it covers them too.
+The latest release produces every output of the releases since 0.4.0, so it covers those too.
 """
 
 
 @dataclass(frozen=True)
 class SourceTree:
-    """A directory with the packages. They run with the libraries of this environment."""
+    """One version's packages. They run with the dependencies installed in this environment."""
 
     directory: Path
 
-    def env(self, **more):
-        """The environment in which Python imports from here, and finds no setting of the user."""
-        own = ("PALCLIENT_", "FAKESERVER_")
-        kept = {name: value for name, value in os.environ.items() if not name.startswith(own)}
-        return {**kept, "PYTHONPATH": str(self.directory), "PYTHONSAFEPATH": "1", **more}
+    def env(self, **overrides):
+        """Return an environment that imports this version and omits the user's settings."""
+        setting_prefixes = ("PALCLIENT_", "FAKESERVER_")
+        inherited = {
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith(setting_prefixes)
+        }
+        return {**inherited, "PYTHONPATH": str(self.directory), "PYTHONSAFEPATH": "1", **overrides}
 
     def command(self, program, *arguments):
-        """The command line of a file in ``programs``."""
+        """Return the command line for a script in ``tests/compat/programs``."""
         return [sys.executable, str(PROGRAMS_DIR / f"{program}.py"), *map(str, arguments)]
 
     def run(self, program, *arguments, cwd=None, **env):
-        """Run a file in ``programs``, which must succeed, and return its output."""
-        done = subprocess.run(
+        """Run a script in ``tests/compat/programs`` against this version, and return its stdout."""
+        result = subprocess.run(
             self.command(program, *arguments),
             env=self.env(**env),
             cwd=cwd,
@@ -85,8 +89,8 @@ class SourceTree:
             timeout=170,
             check=False,
         )
-        assert done.returncode == 0, f"{program} failed on {self.directory}:\n{done.stderr}"
-        return done.stdout
+        assert result.returncode == 0, f"{program} failed on {self.directory}:\n{result.stderr}"
+        return result.stdout
 
 
 CURRENT_SOURCE = SourceTree(ROOT)
@@ -94,53 +98,57 @@ CURRENT_SOURCE = SourceTree(ROOT)
 
 @cache
 def release_source(commit):
-    """Return the source of a release. Without its commit, fail in CI and skip elsewhere."""
+    """Return a release's source tree. If the commit is missing, skip the test, or fail in CI."""
     packages = ["palclient", "fakeserver"] + ["palserver"] * (commit in SERVER_RELEASES)
     if commit in CHECKPOINT_RELEASES:
         packages.append("pytest_palclient.py")
-    directory = _unpack(commit, packages, commit)
-    # Otherwise Python would find today's packages, and compare them with themselves.
+    directory = _extract_cached(commit, packages, commit)
+    # If it were missing, Python would import the current packages and compare them to themselves.
     assert (directory / "palclient" / "__init__.py").exists()
     return SourceTree(directory)
 
 
 def release_docs_dir(commit):
-    """Return the directory ``docs`` of a release."""
-    return _unpack(commit, ["docs"], f"{commit}-manual") / "docs"
+    """Extract a release's ``docs`` directory, and return its path."""
+    return _extract_cached(commit, ["docs"], f"{commit}-manual") / "docs"
 
 
 def release_examples_dir(commit):
-    """Return the directory ``examples`` of a release."""
-    return _unpack(commit, ["examples"], f"{commit}-examples") / "examples"
+    """Extract a release's ``examples`` directory, and return its path."""
+    return _extract_cached(commit, ["examples"], f"{commit}-examples") / "examples"
 
 
-def _unpack(commit, paths, name):
+def _extract_cached(commit, paths, name):
+    """Extract ``paths`` from a commit to ``build/releases/<name>``, unless that already exists."""
     directory = ROOT / "build" / "releases" / name
     if not directory.exists():
-        archive = zipfile.ZipFile(io.BytesIO(_archive(commit, paths)))
+        archive = zipfile.ZipFile(io.BytesIO(_git_archive(commit, paths)))
         directory.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=directory.parent) as scratch:
-            archive.extractall(Path(scratch, commit))
+        with tempfile.TemporaryDirectory(dir=directory.parent) as temp_dir:
+            archive.extractall(Path(temp_dir, commit))
             with suppress(OSError):  # another worker was faster
-                Path(scratch, commit).rename(directory)
+                Path(temp_dir, commit).rename(directory)
     return directory
 
 
-def _archive(commit, paths):
+def _git_archive(commit, paths):
+    """Return a ZIP archive of ``paths`` at a commit. If git fails, skip the test, or fail in CI."""
     command = ["git", "archive", "--format=zip", commit, *paths]
     try:
         return subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError):
-        end = pytest.fail if os.environ.get("CI") else pytest.skip
-    gap = "gap of Wine: it has no git; `make test-compat` unpacks the releases. " if IS_WINE else ""
-    return end(
-        f"{gap}Release {commit} is not in the git history of this directory."
+        skip_or_fail = pytest.fail if os.environ.get("CI") else pytest.skip
+    wine_hint = (
+        "gap of Wine: it has no git; `make test-compat` unpacks the releases. " if IS_WINE else ""
+    )
+    return skip_or_fail(
+        f"{wine_hint}Release {commit} is not in the git history of this directory."
         " Use a full clone, or run `git fetch --unshallow`."
     )
 
 
 def home_environment(directory):
-    """The variables that move the user's state and configuration into ``directory``."""
+    """Return environment variables that put the user's state and settings in ``directory``."""
     names = "HOME XDG_STATE_HOME XDG_CONFIG_HOME LOCALAPPDATA WIN_PD_OVERRIDE_LOCAL_APPDATA"
     return dict.fromkeys(names.split(), str(directory))
 

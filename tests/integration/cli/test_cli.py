@@ -550,7 +550,8 @@ def test_the_demo_keeps_every_promise(tmp_path: Path) -> None:
     # With its own heartbeat the seat is lost if this machine stalls for half a second.
     calm = (
         "import fakeserver, functools\n"
-        f"fakeserver.FakeTriad = functools.partial(fakeserver.FakeTriad, heartbeat_s={FAST_HEARTBEAT_S})\n"
+        f"fakeserver.FakeTriad = functools.partial(fakeserver.FakeTriad,"
+        f" heartbeat_s={FAST_HEARTBEAT_S})\n"
     )
     with PythonProcess(
         calm + MAIN, "demo", "--json", *page, environment={"BROWSER": str(browser)}

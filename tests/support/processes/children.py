@@ -1,9 +1,7 @@
-"""Run programs that use palclient as child processes and observe them from outside.
+"""Run Python programs in child processes, and wait for their effects.
 
-Tests see what a child prints and the seats that the servers count.
-
-A child reports its progress by printing lines, which ``wait_for_line`` reads. It continues when it gets
-a line on its standard input.
+A child reports its progress by printing lines, which the test reads with ``wait_for_line``. A child
+that pauses on standard input continues when the test calls ``send_line``.
 """
 
 from __future__ import annotations
@@ -23,12 +21,12 @@ ROOT = Path(__file__).resolve().parents[3]
 WAIT_TIMEOUT_S = 45.0
 POLL_INTERVAL_S = 0.005
 
-# At the default heartbeat a triad loses its master, and soon its leases, when a busy machine stalls
-# for 0.4 s. Tests of other things choose one of these.
+# With the default heartbeat interval, a 0.4 s stall on a busy machine costs a fake triad its
+# master, and soon its leases. Tests that are not about that interval use one of these instead.
 SLOW_HEARTBEAT_S = 2.0
-"""A heartbeat for tests that wait for no failover, renewal or expiry."""
+"""The heartbeat interval for tests that do not wait for a failover, renewal or expiry."""
 FAST_HEARTBEAT_S = 0.4
-"""A heartbeat for tests that do; a failover takes 1.6 s."""
+"""The heartbeat interval for tests that wait for such an event. A failover takes 1.6 s."""
 
 WAIT_FOR_STDIN_CODE = """
 import select, sys
@@ -36,37 +34,39 @@ while not select.select([sys.stdin], [], [], 0.05)[0]:
     pass
 sys.stdin.readline()
 """
-"""Source that waits for a line, for a program that gets signals meanwhile. POSIX only.
+"""Code that waits for a line on standard input while staying responsive to signals. POSIX only.
 
-If a signal comes just before a blocking call, Python runs its handler only after the call.
+It polls because Python delays the handler of a signal that arrives just before a blocking call.
 """
 
 
 def wait_until(
     condition: Callable[[], bool], description: str, timeout_s: float = WAIT_TIMEOUT_S
 ) -> None:
-    """Poll a condition until a deadline."""
+    """Poll ``condition`` until it is true. On timeout, fail with ``description``."""
     deadline = time.monotonic() + timeout_s
     while not condition():
-        assert time.monotonic() < deadline, f"not within {timeout_s:g} s: {description}"
+        assert time.monotonic() < deadline, f"timed out after {timeout_s:g} s: {description}"
         time.sleep(POLL_INTERVAL_S)
 
 
-def clean_environment(more: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Return our environment without palclient's variables and with the sources on the path."""
-    kept = {
+def clean_environment(overrides: Mapping[str, str] | None = None) -> dict[str, str]:
+    """Return a child's environment: no palclient settings, and this repository on PYTHONPATH."""
+    inherited = {
         name: value
         for name, value in os.environ.items()
         if not name.startswith(("PALCLIENT_", "NO_COLOR", "FORCE_COLOR"))
     }
-    # Benchmarks run outside pytest, and must measure the start of a program as users have it.
-    folders = [ROOT, ROOT / "tests/support/child_site"] if "PYTEST_VERSION" in kept else [ROOT]
-    path = os.pathsep.join(map(str, folders))
-    return kept | {"PYTHONPATH": path, "PYTHONUNBUFFERED": "1"} | dict(more or {})
+    # Benchmarks run outside pytest. They omit child_site to measure the startup that users get.
+    directories = (
+        [ROOT, ROOT / "tests/support/child_site"] if "PYTEST_VERSION" in inherited else [ROOT]
+    )
+    python_path = os.pathsep.join(map(str, directories))
+    return inherited | {"PYTHONPATH": python_path, "PYTHONUNBUFFERED": "1"} | dict(overrides or {})
 
 
 def hold_until_lost(servername: str) -> None:
-    """Hold a seat until its lease ends: the work of a process pool's worker."""
+    """Check out a seat and block until the lease is lost. Used as a process pool task."""
     from palclient import checkout
 
     lease = checkout("F", servers=servername)
@@ -75,20 +75,23 @@ def hold_until_lost(servername: str) -> None:
     lease.wait_lost(2 * WAIT_TIMEOUT_S)
 
 
-def pytest_basetemp_option(folder: Path) -> str:
-    """Return the option that keeps the temporary files of a child's pytest in ``folder``.
+def pytest_basetemp_option(directory: Path) -> str:
+    """Return the option that puts a nested pytest run's temporary files under ``directory``.
 
-    Without it, the child ends by deleting what earlier runs of pytest have left on this machine.
-    After ``make test`` those are so many files that the child can exceed its time limit.
+    Without it, pytest deletes the files of earlier runs when it exits. After ``make test``, there
+    are so many that the nested run can time out.
     """
-    return f"--basetemp={folder / 'temporary'}"
+    return f"--basetemp={directory / 'temporary'}"
 
 
 class PythonProcess:
-    """A running Python program. The end of the ``with`` block kills it if it still runs.
+    """A Python child process with captured output. Leaving the ``with`` block kills it.
 
-    ``program`` is its source, or with ``module`` the name of a module to run; ``said`` holds its
-    lines so far. ``command_prefix`` is a command that runs another one in its own process.
+    ``program`` is source code, or a module name if ``module`` is true. ``command_prefix`` is a
+    wrapper such as ``env`` or ``setsid`` that execs Python in the same process.
+
+    ``stdout_lines`` holds the lines read so far. It and ``stderr`` are complete after
+    `wait_for_exit`.
     """
 
     def __init__(
@@ -115,79 +118,81 @@ class PythonProcess:
         )
         self.stdout_lines: list[str] = []
         self.stderr = ""
-        self._lines: queue.SimpleQueue[str | None] = queue.SimpleQueue()
-        self._threads = [
+        self._unread_lines: queue.SimpleQueue[str | None] = queue.SimpleQueue()
+        self._reader_threads = [
             threading.Thread(target=read, name="child-output", daemon=True)
-            for read in (self._read_lines, self._read_talk)
+            for read in (self._read_stdout, self._read_stderr)
         ]
 
     def __enter__(self) -> Self:
-        for thread in self._threads:
+        for thread in self._reader_threads:
             thread.start()
         return self
 
     def __exit__(
         self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
+        exc_type: type[BaseException] | None,
+        exc_value: BaseException | None,
+        traceback: TracebackType | None,
     ) -> None:
         self.process.kill()
         self.wait_for_exit()
 
     @property
     def pid(self) -> int:
-        """The process id."""
+        """The child's process ID."""
         return self.process.pid
 
-    def wait_for_line(self, words: str) -> str:
-        """Return the next line that contains these words."""
+    def wait_for_line(self, text: str) -> str:
+        """Read standard output until a line contains ``text``, and return that line."""
         deadline = time.monotonic() + WAIT_TIMEOUT_S
         while True:
             try:
-                line = self._lines.get(timeout=max(0.01, deadline - time.monotonic()))
+                line = self._unread_lines.get(timeout=max(0.01, deadline - time.monotonic()))
             except queue.Empty:
                 raise AssertionError(
-                    f"it did not say {words!r}; it said {self.stdout_lines}"
+                    f"timed out waiting for {text!r}; stdout: {self.stdout_lines}"
                 ) from None
             assert line is not None, (
-                f"it ended before {words!r}; it said {self.stdout_lines} and complained: {self._talk()}"
+                f"exited before printing {text!r}; stdout: {self.stdout_lines};"
+                f" stderr: {self._wait_for_stderr()}"
             )
             self.stdout_lines.append(line)
-            if words in line:
+            if text in line:
                 return line
 
     def send_line(self, line: str = "") -> None:
-        """Write one line to its standard input."""
+        """Write a line to the child's standard input."""
         assert self.process.stdin is not None
         self.process.stdin.write(f"{line}\n")
         self.process.stdin.flush()
 
     def wait_for_exit(self, timeout_s: float = WAIT_TIMEOUT_S) -> int:
-        """Wait for its end and return the exit code."""
-        code = self.process.wait(timeout_s)
-        self._talk()
+        """Wait for the child to exit, collect its remaining output, and return its exit code."""
+        exit_code = self.process.wait(timeout_s)
+        self._wait_for_stderr()
         for stream in (self.process.stdin, self.process.stdout, self.process.stderr):
             assert stream is not None
             stream.close()
-        while not self._lines.empty() and (line := self._lines.get()) is not None:
+        while not self._unread_lines.empty() and (line := self._unread_lines.get()) is not None:
             self.stdout_lines.append(line)
-        return code
+        return exit_code
 
-    def _talk(self) -> str:
-        for thread in self._threads:
+    def _wait_for_stderr(self) -> str:
+        """Wait until both output pipes reach EOF, and return the standard error text."""
+        for thread in self._reader_threads:
             thread.join(WAIT_TIMEOUT_S)
             assert not thread.is_alive(), (
-                f"{thread.name} did not end: somebody still holds the child's output"
+                f"{thread.name} is still reading: another process holds the child's output open"
             )
         return self.stderr
 
-    def _read_lines(self) -> None:
+    def _read_stdout(self) -> None:
         assert self.process.stdout is not None
         for line in self.process.stdout:
-            self._lines.put(line.rstrip("\n"))
-        self._lines.put(None)
+            self._unread_lines.put(line.rstrip("\n"))
+        self._unread_lines.put(None)  # marks EOF
 
-    def _read_talk(self) -> None:
+    def _read_stderr(self) -> None:
         assert self.process.stderr is not None
         self.stderr = self.process.stderr.read()

@@ -1,4 +1,4 @@
-"""Kill a single server under load, and compare what it knows with what it has acknowledged."""
+"""Repeatedly kill a server under load, and check that it preserves all acknowledged grants."""
 
 import random
 import threading
@@ -11,79 +11,94 @@ from http.client import HTTPException
 from tests.support.processes.children import wait_until
 from tests.support.processes.servers import new_checkout_id
 
-SEATS, CLIENTS = 20, 8
+SEATS = 20
+CLIENTS = 8
 
 
-class Ledger:
-    """The grants that were acknowledged, and whose return has not been sent."""
+class GrantTracker:
+    """Generates load, and tracks the acknowledged grants that have not been checked in."""
 
     def __init__(self, server):
-        self.server, self.found = server, Counter()
-        self.held, self.in_doubt, self.numbers = {}, set(), set()
+        self.server = server
+        self.counts = Counter()
+        self.held = {}  # checkout ID -> (request fields, sequence number)
+        self.unacknowledged_ids = set()
+        self.seen_seqs = set()
         self.lock = threading.Lock()
 
-    def work(self, seed):
-        """Take and return seats until the server is gone."""
-        chance = random.Random(seed)
+    def run_client(self, seed):
+        """Check out, borrow and check in seats at random until the server is killed."""
+        rng = random.Random(seed)
         with suppress(OSError, HTTPException):
             while True:
-                asked = {"count": chance.choice([1, 1, 3])} | chance.choice([{}, {"for_s": 3600}])
-                if not self._take(new_checkout_id(), asked):
-                    self._give_back(chance)
+                fields = {"count": rng.choice([1, 1, 3])} | rng.choice([{}, {"for_s": 3600}])
+                if not self._try_checkout(new_checkout_id(), fields):
+                    self._checkin_random_grant(rng)
 
-    def check(self):
-        """After a restart: each grant is known with its seq, and no other seat is taken."""
-        while self.in_doubt:
-            assert self.server.checkin(self.in_doubt.pop()).status == 200
-        for checkout_id, (asked, seq) in self.held.items():
-            answer = self.server.checkout(checkout_id, **asked)
-            self.found["checked"] += 1
-            self.found["lost"] += (answer.status, answer.body.get("seq")) != (200, seq)
-        self.found["lost"] += self.server.pool()["in_use"] != self._seats()
+    def verify_after_restart(self):
+        """Count a loss for each grant that the server forgot, and for a wrong seat total."""
+        # Requests that the kill interrupted may or may not have taken effect.
+        while self.unacknowledged_ids:
+            assert self.server.checkin(self.unacknowledged_ids.pop()).status == 200
+        for checkout_id, (fields, seq) in self.held.items():
+            response = self.server.checkout(checkout_id, **fields)
+            self.counts["checked"] += 1
+            self.counts["lost"] += (response.status, response.body.get("seq")) != (200, seq)
+        self.counts["lost"] += self.server.pool()["in_use"] != self._held_seat_count()
 
-    def _seats(self):
-        return sum(asked["count"] for asked, _ in self.held.values())
+    def _held_seat_count(self):
+        return sum(fields["count"] for fields, _ in self.held.values())
 
-    def _take(self, checkout_id, asked):
-        self.in_doubt.add(checkout_id)
-        answer = self.server.checkout(checkout_id, **asked)
-        self.in_doubt.remove(checkout_id)
-        assert answer.status in {201, 409}, answer
-        if answer.status == 201:
+    def _try_checkout(self, checkout_id, fields):
+        """Request seats, record any grant or over-issue, and return whether they were granted."""
+        self.unacknowledged_ids.add(checkout_id)
+        response = self.server.checkout(checkout_id, **fields)
+        self.unacknowledged_ids.remove(checkout_id)
+        assert response.status in {201, 409}, response
+        if response.status == 201:
             with self.lock:
-                seq = answer.body["seq"]
-                self.held[checkout_id] = asked, seq
-                self.found["granted"] += 1
-                self.found["over-issued"] += self._seats() > SEATS or seq in self.numbers
-                self.numbers.add(seq)
-        return answer.status == 201
+                seq = response.body["seq"]
+                self.held[checkout_id] = fields, seq
+                self.counts["granted"] += 1
+                self.counts["over-issued"] += (
+                    self._held_seat_count() > SEATS or seq in self.seen_seqs
+                )
+                self.seen_seqs.add(seq)
+        return response.status == 201
 
-    def _give_back(self, chance):
+    def _checkin_random_grant(self, rng):
         with self.lock:
             if len(self.held) < 2:
                 return
-            checkout_id = chance.choice(list(self.held))
+            checkout_id = rng.choice(list(self.held))
             del self.held[checkout_id]
-        self.in_doubt.add(checkout_id)
+        self.unacknowledged_ids.add(checkout_id)
         assert self.server.checkin(checkout_id).body["returned"]
-        self.in_doubt.remove(checkout_id)
+        self.unacknowledged_ids.remove(checkout_id)
 
 
-def kill_under_load(server, kills):
-    """Return how many grants were ``granted``, ``checked``, ``lost`` and ``over-issued``."""
+def kill_under_load(server, kill_count):
+    """Repeatedly kill and restart the server while clients check seats out and in.
+
+    Returns the grant counts ``granted``, ``checked``, ``lost`` and ``over-issued``.
+    """
     server.write_license(F=f"permanent {SEATS} BORROW=24")
-    ledger, chance = Ledger(server.start(discard_log=True)), random.Random(kills)
+    tracker = GrantTracker(server.start(discard_log=True))
+    rng = random.Random(kill_count)
     with ThreadPoolExecutor(CLIENTS) as pool:
-        for _ in range(kills):
-            wanted = ledger.found["granted"] + SEATS
-            clients = [pool.submit(ledger.work, chance.random()) for _ in range(CLIENTS)]
+        for _ in range(kill_count):
+            target_grants = tracker.counts["granted"] + SEATS
+            clients = [pool.submit(tracker.run_client, rng.random()) for _ in range(CLIENTS)]
             try:
-                wait_until(lambda wanted=wanted: ledger.found["granted"] >= wanted, "the load")
-                time.sleep(chance.uniform(0, 0.02))
+                wait_until(
+                    lambda target_grants=target_grants: tracker.counts["granted"] >= target_grants,
+                    "the load",
+                )
+                time.sleep(rng.uniform(0, 0.02))
             finally:
                 server.kill()
             for client in clients:
                 client.result()
             server.start(discard_log=True)
-            ledger.check()
-    return ledger.found
+            tracker.verify_after_restart()
+    return tracker.counts

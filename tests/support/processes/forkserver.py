@@ -1,10 +1,10 @@
-"""Start ``palserver`` as a fork of a process that has imported it, which is most of a start.
+"""Start ``palserver`` quickly by forking a process that has already imported it.
 
-The fork becomes a child of the test's process, and runs and ends as a new Python would. It gets the
-arguments, environment, working folder, umask and standard streams. Other commands than
-``python -m`` and ``python -c``, and all on other systems than Linux, get a new process.
+The fork becomes a child of the test process, and runs and exits like a new interpreter. It receives
+the arguments, environment, working directory, umask and standard streams. Only ``python -m`` and
+``python -c`` commands on Linux are forked; all others start normally.
 
-This file is also the program of the *forker*, the process that has done the imports.
+When run as a script, this file is the fork server.
 """
 
 import atexit
@@ -25,47 +25,62 @@ from pathlib import Path
 from types import ModuleType
 
 PR_SET_CHILD_SUBREAPER = 36
-MESSAGE_BYTES = 200_000
-READ_AT_START = ("PYTHON", "LC_", "LANG")
-"""Variables that only a new Python obeys. Each choice of their values has a forker."""
+MAX_MESSAGE_BYTES = 200_000
+STARTUP_ENV_PREFIXES = ("PYTHON", "LC_", "LANG")
+"""Environment variables that Python reads only at startup. Each combination needs a fork server."""
 
-PRELOADED = ("palserver.cli", "palserver.process", "encodings.idna", "platformdirs", "uvloop")
+PRELOADED_MODULES = (
+    "palserver.cli",
+    "palserver.process",
+    "encodings.idna",
+    "platformdirs",
+    "uvloop",
+)
 
 _lock = threading.Lock()
 
 
-class Process(subprocess.Popen):
-    """A ``Popen`` for programs that import palserver. It needs ``env``."""
+class ForkedProcess(subprocess.Popen):
+    """A ``Popen`` that uses the fork server where possible. The ``env`` argument is required."""
 
-    def _execute_child(self, command, *settings):
+    def _execute_child(self, command, *popen_args):
+        """Override ``Popen``'s private spawn method to request a fork from the fork server."""
         python, flag, *_ = command
         if sys.platform != "linux" or python != sys.executable or flag not in {"-m", "-c"}:
-            super()._execute_child(command, *settings)
+            super()._execute_child(command, *popen_args)
             return
-        folder, environment, pipes = settings[4], settings[5], settings[9:15]
-        sys.audit("subprocess.Popen", python, command, folder, environment)  # for no_processes.py
-        os.umask(umask := os.umask(0o077))
-        request = json.dumps([command[1:], str(folder or Path.cwd()), environment, umask])
-        theirs = pipes[0], pipes[3], pipes[5]
-        streams = [standard if each == -1 else each for standard, each in enumerate(theirs)]
-        fixed = frozenset(each for each in environment.items() if each[0].startswith(READ_AT_START))
-        with _lock, _adopting():
-            channel = _start_forker(fixed)
+
+        cwd = popen_args[4]
+        environment = popen_args[5]
+        pipes = popen_args[9:15]  # the read and write ends for stdin, stdout and stderr
+        sys.audit("subprocess.Popen", python, command, cwd, environment)  # for no_processes.py
+        os.umask(umask := os.umask(0o077))  # the umask can only be read by setting it
+        request = json.dumps([command[1:], str(cwd or Path.cwd()), environment, umask])
+        child_fds = pipes[0], pipes[3], pipes[5]
+        # -1 means that the stream is inherited.
+        stdio_fds = [standard_fd if fd == -1 else fd for standard_fd, fd in enumerate(child_fds)]
+        startup_env = frozenset(
+            item for item in environment.items() if item[0].startswith(STARTUP_ENV_PREFIXES)
+        )
+
+        with _lock, _adopt_orphans():
+            channel = _get_fork_server(startup_env)
             try:
-                socket.send_fds(channel, [request.encode()], streams)
-                self.pid = int(channel.recv(MESSAGE_BYTES))
+                socket.send_fds(channel, [request.encode()], stdio_fds)
+                self.pid = int(channel.recv(MAX_MESSAGE_BYTES))
             except BaseException:
-                _start_forker.cache_clear()  # or the next start would get this answer
+                # Otherwise, the next request would read this request's response.
+                _get_fork_server.cache_clear()
                 raise
         self._child_created = True
         self._close_pipe_fds(*pipes)
 
 
-def run(command, *, timeout, input=None, **settings):  # noqa: A002 - as in subprocess.run
-    """Run a `Process` to its end, and capture its output."""
+def run(command, *, timeout, input=None, **popen_options):  # noqa: A002 - as in subprocess.run
+    """Like ``subprocess.run`` with captured output, but using the fork server."""
     stdin = subprocess.DEVNULL if input is None else subprocess.PIPE
     pipe = subprocess.PIPE
-    with Process(command, stdin=stdin, stdout=pipe, stderr=pipe, **settings) as process:
+    with ForkedProcess(command, stdin=stdin, stdout=pipe, stderr=pipe, **popen_options) as process:
         try:
             output = process.communicate(input, timeout)
         finally:
@@ -74,10 +89,10 @@ def run(command, *, timeout, input=None, **settings):  # noqa: A002 - as in subp
 
 
 @contextmanager
-def _adopting():
-    """Become the parent of the orphans among our descendants.
+def _adopt_orphans():
+    """Become the parent of orphaned descendants for the duration of the block.
 
-    Only for the block: other tests need the system to remove the orphans that have ended.
+    This is temporary because other tests rely on the system to reap orphans.
     """
     prctl = ctypes.CDLL(None).prctl
     assert prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1)) == 0
@@ -88,24 +103,29 @@ def _adopting():
 
 
 @cache
-def _start_forker(variables):
-    """Start a forker, and return the channel to it. It ends when the channel is closed."""
-    ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
-    others = {name: text for name, text in os.environ.items() if not name.startswith(READ_AT_START)}
-    with theirs:
-        # Python notes at its start whether a stream can seek. A socket cannot, as a pipe cannot.
-        streams = dict.fromkeys(["stdin", "stdout", "stderr"], theirs)
-        command, environment = [sys.executable, "-P", __file__], others | dict(variables)
-        forker = subprocess.Popen(command, env=environment, **streams)
-    atexit.register(lambda: (ours.close(), forker.kill(), forker.wait()))
-    return ours
+def _get_fork_server(startup_env):
+    """Start a fork server and return a socket to it. The server exits when the socket closes."""
+    client_socket, server_socket = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    inherited = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(STARTUP_ENV_PREFIXES)
+    }
+    with server_socket:
+        # Python checks at startup whether its streams are seekable. Like a pipe, a socket is not.
+        stdio = dict.fromkeys(["stdin", "stdout", "stderr"], server_socket)
+        command = [sys.executable, "-P", __file__]
+        environment = inherited | dict(startup_env)
+        fork_server = subprocess.Popen(command, env=environment, **stdio)
+    atexit.register(lambda: (client_socket.close(), fork_server.kill(), fork_server.wait()))
+    return client_socket
 
 
 def _preload():
     """Import the modules and compile the templates that each fork would otherwise load again."""
     from palserver.console.page_request import _TEMPLATES
 
-    for name in PRELOADED:
+    for name in PRELOADED_MODULES:
         with suppress(ImportError):  # uvloop is optional
             import_module(name)
     for name in _TEMPLATES.list_templates(["html"]):
@@ -113,42 +133,45 @@ def _preload():
 
 
 def _fork_on_request():
-    """Serve the channel. Only a fork returns: with its request and its standard streams."""
+    """Run the fork server's loop: double-fork for each request, and respond with the new PID.
+
+    Returns only in the forked process, with the request and its standard stream descriptors.
+    """
     _preload()
-    gc.freeze()  # or each fork would copy these objects in its first collection
+    gc.freeze()  # avoids copying these objects in each fork's first collection
     with socket.socket(fileno=os.dup(0)) as channel:
         while True:
-            request, streams, _, _ = socket.recv_fds(channel, MESSAGE_BYTES, 3)
+            request, stdio_fds, _, _ = socket.recv_fds(channel, MAX_MESSAGE_BYTES, 3)
             if not request:
                 os._exit(0)
-            reader, writer = os.pipe()
-            if not (between := os.fork()):
+            pid_reader, pid_writer = os.pipe()
+            if not (intermediate_pid := os.fork()):
                 if pid := os.fork():
-                    os.write(writer, b"%d" % pid)
-                    os._exit(0)  # the fork is an orphan now, and the test's process adopts it
-                os.close(writer)
-                os.close(reader)
-                return json.loads(request), streams
-            for each in (writer, *streams):
-                os.close(each)
-            os.waitpid(between, 0)
-            channel.send(os.read(reader, MESSAGE_BYTES))
-            os.close(reader)
+                    os.write(pid_writer, b"%d" % pid)
+                    os._exit(0)  # orphans the fork, so that the test process adopts it
+                os.close(pid_writer)
+                os.close(pid_reader)
+                return json.loads(request), stdio_fds
+            for fd in (pid_writer, *stdio_fds):
+                os.close(fd)
+            os.waitpid(intermediate_pid, 0)
+            channel.send(os.read(pid_reader, MAX_MESSAGE_BYTES))
+            os.close(pid_reader)
 
 
-def _become(request, streams):
-    """Run the requested program in this process."""
-    (flag, program, *arguments), folder, environment, umask = request
-    for standard, each in enumerate(streams):
-        os.dup2(each, standard)
-        os.close(each)
-    os.chdir(folder)
+def _run_requested_program(request, stdio_fds):
+    """Take over the request's streams and environment, and run it like ``python -m`` or ``-c``."""
+    (flag, program, *arguments), cwd, environment, umask = request
+    for standard_fd, fd in enumerate(stdio_fds):
+        os.dup2(fd, standard_fd)
+        os.close(fd)
+    os.chdir(cwd)
     os.umask(umask)
     os.environ.clear()
     os.environ.update(environment)
     time.tzset()
     sys.argv = [flag, *arguments]
-    sys.path.insert(0, folder)
+    sys.path.insert(0, cwd)
     if flag == "-m":
         runpy.run_module(program, run_name="__main__", alter_sys=True)
     else:
@@ -157,4 +180,4 @@ def _become(request, streams):
 
 
 if __name__ == "__main__":
-    _become(*_fork_on_request())
+    _run_requested_program(*_fork_on_request())

@@ -1,4 +1,4 @@
-"""Type the commands of the guides for publishers and administrators, in a directory of the test."""
+"""Run the commands of the how-to guides in a temporary directory."""
 
 import os
 import re
@@ -14,8 +14,8 @@ from tests.support.processes.console import ConsoleClient
 from tests.support.processes.servers import HOST, ProtocolClient
 from tools.markdown import ROOT, run_blocks
 
-# tests/system/gui/test_shop_guide.py runs the same program with its windows.
-WITHOUT_WINDOWS = """
+# tests/system/gui/test_shop_guide.py runs the same application with real dialogs.
+RUN_WITHOUT_DIALOGS = """
 import runpy, sys, types, palclient
 sys.modules["palclient.tk"] = types.SimpleNamespace(
     acquire=lambda parent, feature, product, **arguments: palclient.checkout(feature, **arguments),
@@ -29,128 +29,143 @@ EVALUATION_BLOCK_COUNT = 3
 
 
 class GuideRunner:
-    """Only the host, the port and the root directory are not those of the page.
+    """Runs a guide's commands, replacing only the host names, ports and root directory.
 
-    The commands that install are left out: ``programs`` is the directory that they would make. In
-    place of systemd, it starts the command of the unit itself.
+    Installation commands are skipped, because ``bin_dir`` already contains the programs. A systemd
+    unit is not installed; its command is started directly.
     """
 
-    def __init__(self, programs, directory, stack):
-        self.directory, self._stack = directory, stack
-        self.port, self._shop_port = self._find_port(), self._find_port()
-        self._programs = programs
+    def __init__(self, bin_dir, directory, stack):
+        self.directory = directory
+        self._stack = stack
+        self.port = self._reserve_port()
+        self._shop_port = self._reserve_port()
+        self._bin_dir = bin_dir
         self._environment = {
-            "PATH": f"{programs}{os.pathsep}{os.defpath}",
+            "PATH": f"{bin_dir}{os.pathsep}{os.defpath}",
             "HOME": str(directory / "home"),
         }
-        self.said = {}
-        self.commands_to_a_seat = 0
-        self.server = self.systemd_unit = None
+        self._outputs = {}
+        self.commands_until_checkout = 0
+        self.server = None
+        self.systemd_unit = None
 
-    def _find_port(self):
+    def _reserve_port(self):
         reserved = self._stack.enter_context(closing(ReservedPort(HOST, 0)))
         port = reserved.address[1]
         if not CAN_RESERVE:
             reserved.close()
         return port
 
-    def follow(self, page, after=lambda _: None, block_range=slice(None)):
-        """Save the files and run the commands of a page; ``after`` is called with each command.
+    def follow(self, page, after_command=lambda _: None, block_range=slice(None)):
+        """Write a guide's files, run its commands, and compare their output with the guide's.
 
-        ``block_range`` selects a range of the page's code blocks.
+        ``after_command`` is called with each command. ``block_range`` selects the code blocks.
         """
         blocks = []
         run_blocks(ROOT / "docs" / "howto" / page, blocks.append)
         for block in blocks[block_range]:
             if block.kind in {"py", "ini"}:
-                (self.directory / block.text.split()[1]).write_text(self._here(block.text))
+                # The block starts with a comment that gives the file name.
+                (self.directory / block.text.split()[1]).write_text(self._adapt_to_test(block.text))
             elif block.kind == "sh":
                 for command in block.text.replace("\\\n", "").splitlines():
-                    self.said[command] = self._type(command)
-                    after(command)
+                    self._outputs[command] = self._run_guide_command(command)
+                    after_command(command)
                 if block.prints:
-                    assert self.said[command] == block.prints
-                    self.commands_to_a_seat = len(self.said)
+                    assert self._outputs[command] == block.prints
+                    self.commands_until_checkout = len(self._outputs)
 
-    def _type(self, command):
+    def _run_guide_command(self, command):
+        """Run a guide's command, or a substitute that needs no installer, systemd or display."""
         if command.startswith(("pip install", "unzip")):
             return ""
         if "service --install" in command:
             self.systemd_unit = self.run(re.sub(r" --install| --user \w+", "", command))
-            return self._start(re.search("ExecStart=(.*)", self.systemd_unit)[1])
+            return self._start_server(re.search("ExecStart=(.*)", self.systemd_unit)[1])
         if command.startswith("python sketch"):
             return self.run_application(command.split()[1])
         if "shop.py serve" in command:
-            return self._start(self._here(command[:-1]), "shop.log", "running on")
+            return self._start_server(self._adapt_to_test(command[:-1]), "shop.log", "running on")
         if command.endswith("&"):
-            return self._start(self._here(command[:-1]))
+            return self._start_server(self._adapt_to_test(command[:-1]))
         return self.run(f"{command} --port 27000" if "palserver init" in command else command)
 
     def run_application(self, name):
-        """Return the output of the publisher's program, whose user only closes its window."""
-        return self.run(f"python -c {shlex.quote(WITHOUT_WINDOWS)} {name}")
+        """Run the guide's application with its license dialogs stubbed out, and return stdout."""
+        return self.run(f"python -c {shlex.quote(RUN_WITHOUT_DIALOGS)} {name}")
 
     def run(self, command):
-        """Return the output of a command, which must succeed."""
-        shell = ["sh", "-c", self._here(command)]
-        done = subprocess.run(
-            shell, capture_output=True, timeout=WAIT_TIMEOUT_S, check=False, **self._how
+        """Run a shell command, assert that it succeeds, and return stdout."""
+        shell = ["sh", "-c", self._adapt_to_test(command)]
+        result = subprocess.run(
+            shell, capture_output=True, timeout=WAIT_TIMEOUT_S, check=False, **self._popen_options
         )
-        assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
-        return done.stdout
+        assert result.returncode == 0, f"{command}\n{result.stdout}{result.stderr}"
+        return result.stdout
 
-    def _start(self, command, log_name="stderr", ready="listens on"):
+    def _start_server(self, command, log_name="stderr", ready_text="listens on"):
+        """Start a background command, and wait until it logs ``ready_text``. Returns no output."""
         log = self.directory / log_name
         with log.open("w") as file:
-            server = subprocess.Popen(["sh", "-c", f"exec {command}"], stderr=file, **self._how)
+            server = subprocess.Popen(
+                ["sh", "-c", f"exec {command}"], stderr=file, **self._popen_options
+            )
         self.server = self._stack.enter_context(server)
         self._stack.callback(server.kill)
-        wait_until(lambda: ready in log.read_text() or server.poll(), "the start")
+        wait_until(lambda: ready_text in log.read_text() or server.poll(), "the start")
         assert server.poll() is None, log.read_text()
         return ""
 
     @property
-    def _how(self):
+    def _popen_options(self):
         return {"cwd": self.directory, "env": self._environment, "text": True}
 
-    def output_of(self, words):
-        """Return what the one command with these words has printed."""
-        (output,) = [output for command, output in self.said.items() if words in command]
+    def output_of(self, command_part):
+        """Return the output of the only executed command that contains ``command_part``."""
+        (output,) = [output for command, output in self._outputs.items() if command_part in command]
         return output.strip()
 
-    def _here(self, text):
+    def _adapt_to_test(self, text):
+        """Replace the guide's ports, host names and system paths with the test's."""
         ports = {"27000": str(self.port), "8000": str(self._shop_port)}
         text = re.sub(r"\b(27000|8000)\b", lambda port: ports[port[0]], text)
         text = re.sub("lic1|localhost", HOST, text)
-        return text.replace("/opt/palserver", str(self._programs)).replace("/etc/", "etc/")
+        return text.replace("/opt/palserver", str(self._bin_dir)).replace("/etc/", "etc/")
 
 
-def issue_requested_license(request, vendor="acme"):
-    """Return the publisher's public key, and a license for five seats of SKETCH."""
-    key, servers = PublisherKey.generate(), [Server.from_request(request)]
-    sold = [Feature("SKETCH", seats=5)]
-    return key.public, issue_license(key, vendor=vendor, servers=servers, features=sold)
+def issue_requested_license(request_file, vendor="acme"):
+    """Issue five seats of SKETCH for a license request. Return the public key and the license."""
+    key = PublisherKey.generate()
+    servers = [Server.from_request(request_file)]
+    features = [Feature("SKETCH", seats=5)]
+    return key.public, issue_license(key, vendor=vendor, servers=servers, features=features)
 
 
 def follow_publisher_guide(guide_runner):
-    """Follow that page, with the two examples that it tells the reader to copy."""
+    """Follow ship-an-application.md, after copying the two example files that it requires."""
     for name in ("shop.py", "activation.py"):
         shutil.copy(ROOT / "examples" / name, guide_runner.directory)
     guide_runner.follow("ship-an-application.md")
 
 
 def follow_and_check_server_guide(guide_runner):
-    """Follow that page. The test is the publisher, and the stuck user."""
-    site = guide_runner.directory / "etc" / "palserver"
+    """Follow run-a-server.md from the installation onward, and check each command's effect."""
+    config_dir = guide_runner.directory / "etc" / "palserver"
 
-    def after(command):
+    def after_command(command):
+        """Act as the publisher who sends the license, and the user whose seat is removed."""
         if "palserver init" in command:
-            (site / "license.dat").write_text(issue_requested_license(site / "request.json")[1])
+            (config_dir / "license.dat").write_text(
+                issue_requested_license(config_dir / "request.json")[1]
+            )
         elif "reread" in command:
             assert ProtocolClient(guide_runner.port).checkout(feature="SKETCH").status == 201
 
-    guide_runner.follow("run-a-server.md", after, slice(EVALUATION_BLOCK_COUNT, None))
-    assert guide_runner.commands_to_a_seat == 3 + 1  # the last one is the client's
+    guide_runner.follow("run-a-server.md", after_command, slice(EVALUATION_BLOCK_COUNT, None))
+
+    # The first checkout takes three commands on the server and one on the client.
+    assert guide_runner.commands_until_checkout == 3 + 1
     assert not ProtocolClient(guide_runner.port).status().get("warnings")
     assert "acme.opt" in guide_runner.output_of("palserver check")
     assert "acme.opt" in guide_runner.output_of("reread")

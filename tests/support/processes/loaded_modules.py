@@ -7,10 +7,11 @@ from tests.support.releases import home_environment
 
 ALWAYS_LOADED = {f"palclient.transport.{name}" for name in ("lazy", "sockets", "wakeup")}
 
-BEGIN = """
+PRELUDE = """
 import json, sys
 import palclient
-arguments, ignored_modules = json.loads(sys.argv[1]), set()
+arguments = json.loads(sys.argv[1])
+ignored_modules = set()
 def report_imports(lease):
     prefixes = ("palclient.transport.", "http", "h11", "ssl", "urllib.request", "tenacity")
     prefixes += ("logging",)
@@ -22,11 +23,15 @@ def report_imports(lease):
 """
 
 
-def start_application(program, arguments, folder, **variables):
-    given = json.dumps(arguments, default=str)
-    return PythonProcess(BEGIN + program, given, environment=home_environment(folder) | variables)
+def start_application(program, arguments, home_dir, **environment):
+    """Run ``program`` in a child process, with ``arguments`` and ``report_imports`` defined."""
+    arguments_json = json.dumps(arguments, default=str)
+    return PythonProcess(
+        PRELUDE + program, arguments_json, environment=home_environment(home_dir) | environment
+    )
 
 
 def read_import_report(child):
+    """Return whether the child's lease is local, and which avoidable modules it has imported."""
     report = json.loads(child.wait_for_line("loaded"))
     return report["is_local"], set(report["loaded"]) - ALWAYS_LOADED

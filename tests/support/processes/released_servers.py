@@ -1,4 +1,4 @@
-"""``palserver`` of any version, seen from outside: its commands, its port and its keys in etcd."""
+"""Run ``palserver`` from any release, and inspect it through its commands, port and etcd keys."""
 
 import os
 import subprocess
@@ -21,13 +21,13 @@ FEATURES = {"F": "permanent 4 BORROW=720", "G": "31-dec-2099 1"}
 
 
 def install_version(source, *nodes, clock_offset_s=0.0):
-    """Give machines this version, for their commands and from their next start on."""
+    """Make the nodes use the source tree ``source`` for later commands and restarts."""
     for node in nodes:
         node.environment = {"PYTHONPATH": str(source.directory), "AHEAD_S": str(clock_offset_s)}
 
 
 def run_installed_palserver(node, *arguments, stdin_text=""):
-    """Run a command of the version that a machine has."""
+    """Run a ``palserver`` command with the node's version, and return the completed process."""
     return subprocess.run(
         [sys.executable, *map(str, [*SERVER_PROGRAM, *arguments])],
         env=os.environ | node.environment | {"PYTHONUTF8": "1"},
@@ -41,30 +41,32 @@ def run_installed_palserver(node, *arguments, stdin_text=""):
 
 
 def run_admin_command(node, *arguments):
-    """Return the output of an administrator's command, which must succeed."""
-    done = run_installed_palserver(node, *arguments, "--state-dir", node.state_dir)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+    """Run a command on the node's state directory, assert that it succeeds, and return stdout."""
+    result = run_installed_palserver(node, *arguments, "--state-dir", node.state_dir)
+    assert result.returncode == 0, result.stderr
+    return result.stdout
 
 
 def set_password(node):
-    """Give the console its password, with the version that a machine has."""
-    done = run_installed_palserver(
+    """Set the console password, using the node's version of ``palserver``."""
+    result = run_installed_palserver(
         node, "password", "--state-dir", node.state_dir, stdin_text=f"{PASSWORD}\n"
     )
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr
 
 
 class VersionedServer(TriadServer):
-    """A server with one SERVER line and `FEATURES`, not started yet."""
+    """A single server that runs the version in ``source`` with `FEATURES`. Call `start` first."""
 
-    def __init__(self, folder, source, *flags, clock_offset_s=0.0):
-        super().__init__(folder, "primary", (), SERVER_PROGRAM)
-        run = ["run", "--license", self.license_file, "--state-dir", self.state_dir, *flags]
-        self.command = [sys.executable, *SERVER_PROGRAM, *run]
+    def __init__(self, directory, source, *flags, clock_offset_s=0.0):
+        super().__init__(directory, "primary", (), SERVER_PROGRAM)
+        arguments = ["run", "--license", self.license_file, "--state-dir", self.state_dir, *flags]
+        self.command = [sys.executable, *SERVER_PROGRAM, *arguments]
         self.vendor = vendor = f"v{uuid.uuid4().hex[:9]}"
         lines = [f"SERVER {HOST} ANY {self.port}", f"VENDOR {vendor}"]
-        lines += [f"FEATURE {n} {vendor} 1.0 {rest} SIGN=0123ABCD" for n, rest in FEATURES.items()]
+        lines += [
+            f"FEATURE {name} {vendor} 1.0 {terms} SIGN=0123ABCD" for name, terms in FEATURES.items()
+        ]
         self.license_file.write_text("\n".join([*lines, ""]))
         install_version(source, self, clock_offset_s=clock_offset_s)
 
@@ -75,20 +77,21 @@ class VersionedServer(TriadServer):
         self.kill()
 
     def start(self):
-        """Start it, after a kill if it runs, and wait until it serves."""
+        """Start or restart the server, and wait until it is the master."""
         self.restart()
         wait_until(lambda: self.try_status().get("state") == "master", "it serves", TRIAD_TIMEOUT_S)
         return self
 
 
 @contextmanager
-def versioned_triad(folder, source, clock_offset_s=0.0):
-    """Three servers with `FEATURES` and an etcd of their own, not started yet."""
+def versioned_triad(directory, source, clock_offset_s=0.0):
+    """Yield an unstarted triad that runs the version in ``source`` on a single-member etcd."""
     if not ETCD:
-        (pytest.fail if os.environ.get("CI") else pytest.skip)("needs etcd: make test-compat")
+        skip_or_fail = pytest.fail if os.environ.get("CI") else pytest.skip
+        skip_or_fail("needs etcd: make test-compat")
     with (
-        EtcdCluster(folder, 1) as etcd,
-        PalserverTriad(folder, etcd, "--ttl=600", program=SERVER_PROGRAM) as triad,
+        EtcdCluster(directory, 1) as etcd,
+        PalserverTriad(directory, etcd, "--ttl=600", program=SERVER_PROGRAM) as triad,
     ):
         triad.write_license(**FEATURES)
         install_version(source, *triad.nodes, clock_offset_s=clock_offset_s)
@@ -96,59 +99,72 @@ def versioned_triad(folder, source, clock_offset_s=0.0):
 
 
 def read_etcd_keys(triad, revision=0):
-    """Return etcd's entries by their keys, without the default prefix, and the latest revision."""
-    answer = triad.etcd.call("kv/range", key="AA==", range_end="AA==", revision=revision)
+    """Return ``{key: (value, has_lease)}`` for all of etcd, and the latest revision.
+
+    Keys are relative to the triad's prefix.
+    """
+    # "AA==" is a zero byte in Base64. Using it for both bounds selects all keys.
+    response = triad.etcd.call("kv/range", key="AA==", range_end="AA==", revision=revision)
     entries = {
-        b64decode(each["key"]).decode().removeprefix(f"/palserver/{triad.vendor}/"): (
-            b64decode(each.get("value", "")),
-            "lease" in each,
+        b64decode(entry["key"]).decode().removeprefix(f"/palserver/{triad.vendor}/"): (
+            b64decode(entry.get("value", "")),
+            "lease" in entry,
         )
-        for each in answer.get("kvs", ())
+        for entry in response.get("kvs", ())
     }
-    return entries, int(answer["header"]["revision"])
+    return entries, int(response["header"]["revision"])
 
 
 def write_etcd_keys(triad, values):
-    """Put texts into etcd, below the default prefix."""
+    """Write string values to etcd, under the triad's key prefix."""
     for key, value in values.items():
-        whole = f"/palserver/{triad.vendor}/{key}"
+        full_key = f"/palserver/{triad.vendor}/{key}"
         content = b64encode(value.encode(errors="surrogateescape")).decode()
-        assert "header" in triad.etcd.call("kv/put", key=to_base64(whole), value=content)
+        assert "header" in triad.etcd.call("kv/put", key=to_base64(full_key), value=content)
 
 
 def create_sample_records(server):
-    """Leave a record of each kind at a server or a triad. Return what `assert_filled` needs."""
-    returned = server.checkout(user="cy").body["id"]
+    """Create held, borrowed, checked-in and queued checkouts on a server or triad.
+
+    Pass the result to `assert_sample_records_preserved` after a restart or upgrade.
+    """
+    checked_in_id = server.checkout(user="cy").body["id"]
     held = server.checkout(user="usér", count=2).body
     borrowed = server.checkout(user="bob", for_s=86_400).body
-    assert server.checkin(returned).status < 300
+    assert server.checkin(checked_in_id).status < 300
+
+    # G has one seat, so further requests are denied or queued.
     assert server.checkout(user="dee", feature="G").status == 201
     assert server.checkout(user="eve", feature="G").problem == "seats-taken"
-    queued = [new_checkout_id(), new_checkout_id()]
-    for position, each in enumerate(queued, 1):
-        assert (
-            server.checkout(each, user="fay", feature="G", queue=True).body["position"] == position
-        )
-    return {"held": held, "borrowed": borrowed, "returned": returned, "queued": queued}
+    queued_ids = [new_checkout_id(), new_checkout_id()]
+    for position, checkout_id in enumerate(queued_ids, 1):
+        response = server.checkout(checkout_id, user="fay", feature="G", queue=True)
+        assert response.body["position"] == position
+    return {"held": held, "borrowed": borrowed, "returned": checked_in_id, "queued": queued_ids}
 
 
-def assert_sample_records_preserved(server, facts):
-    """All that `fill` left is there, in the same cluster and a later term."""
-    held, borrowed = facts["held"], facts["borrowed"]
+def assert_sample_records_preserved(server, records):
+    """Assert that the checkouts from `create_sample_records` survived a restart or upgrade."""
+    held = records["held"]
+    borrowed = records["borrowed"]
     pool = server.pool("F")
-    assert pool["in_use"] == 3
+    assert pool["in_use"] == 3  # two held seats and one borrowed seat
     assert server.pool("G")["queued"] == 2
-    assert [(each["holder"]["user"], each["count"]) for each in pool["holders"]] == [("usér", 2)]
-    assert [each["borrowed_until"] for each in pool["lingering"]] == [borrowed["borrowed_until"]]
+    assert [(entry["holder"]["user"], entry["count"]) for entry in pool["holders"]] == [("usér", 2)]
+    assert [entry["borrowed_until"] for entry in pool["lingering"]] == [borrowed["borrowed_until"]]
     assert server.renews(held["id"])
-    again = server.checkout(held["id"], user="usér", count=2).body
-    assert again["seq"] == held["seq"]
-    assert again["cluster"] == held["cluster"]
-    assert again["term"] > held["term"]
-    last = server.checkout(facts["queued"][-1], user="fay", feature="G", queue=True)
-    assert last.body["position"] == 2
-    assert server.checkout(facts["returned"], user="cy").status >= 400
+
+    # Repeated requests return the original grant and queue position.
+    repeated = server.checkout(held["id"], user="usér", count=2).body
+    assert repeated["seq"] == held["seq"]
+    assert repeated["cluster"] == held["cluster"]
+    assert repeated["term"] > held["term"]
+    last_queued = server.checkout(records["queued"][-1], user="fay", feature="G", queue=True)
+    assert last_queued.body["position"] == 2
+
+    # A checked-in ID cannot be reused, and exactly one of F's four seats is free.
+    assert server.checkout(records["returned"], user="cy").status >= 400
     assert server.checkout(user="cy", count=2).problem == "seats-taken"
-    new = server.checkout(user="cy").body
-    assert new["seq"] > borrowed["seq"]
-    assert server.checkin(new["id"]).status < 300
+    new_grant = server.checkout(user="cy").body
+    assert new_grant["seq"] > borrowed["seq"]
+    assert server.checkin(new_grant["id"]).status < 300

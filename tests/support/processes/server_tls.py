@@ -1,4 +1,4 @@
-"""Turn on TLS at a running palserver."""
+"""Helpers for tests that enable TLS on a running server."""
 
 import trustme
 
@@ -6,15 +6,17 @@ from tests.support.processes.children import wait_until
 from tests.support.processes.servers import HOST
 
 
-def write_certificate(folder):
-    """Return the flags of a server with TLS, and the file of its authority."""
-    authority, pem, ca_file = trustme.CA(), folder / "tls.pem", folder / "ca.pem"
-    authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(pem)
+def write_certificate(directory):
+    """Write a server certificate, and return the palserver flags that use it and the CA file."""
+    authority = trustme.CA()
+    cert_file = directory / "tls.pem"
+    ca_file = directory / "ca.pem"
+    authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(cert_file)
     authority.cert_pem.write_to_path(ca_file)
-    return ["--tls-cert", pem], ca_file
+    return ["--tls-cert", cert_file], ca_file
 
 
 def wait_for_renewal(client):
     """Wait until the client has renewed its lease once more."""
-    before = client.counters.renewals
-    wait_until(lambda: client.counters.renewals > before, "a renewal", 90)
+    initial_count = client.counters.renewals
+    wait_until(lambda: client.counters.renewals > initial_count, "a renewal", 90)

@@ -1,4 +1,4 @@
-"""Run ``palserver`` in a process of its own, and speak the protocol to any server."""
+"""A ``palserver`` process, and a minimal client for the license protocol."""
 
 import http.client
 import json
@@ -19,27 +19,31 @@ from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment, 
 HOST = "127.0.0.1"
 DAY_S = 86_400
 
-# Each line on standard input is a statement, for the clock and for limits that take long to reach.
-# Raising clock_offset_s lets time pass; wall_clock_jump_s sets the wall clock alone.
+# Runs palserver and executes each line of standard input as Python, so that tests can change the
+# clock or lower a limit. clock_offset_s advances both clocks; wall_clock_jump_s moves only the wall
+# clock.
 CONTROLLABLE_PALSERVER = """
 import os, sys, threading, time
 import palserver.cli, palserver.process
 from palserver import clock
-clock_offset_s, wall_clock_jump_s, true_time, real_elapsed_s = float(sys.argv.pop(1)), 0.0, time.time, clock.elapsed_s
-time.time = lambda: true_time() + clock_offset_s + wall_clock_jump_s
+clock_offset_s = float(sys.argv.pop(1))
+wall_clock_jump_s = 0.0
+real_time = time.time
+real_elapsed_s = clock.elapsed_s
+time.time = lambda: real_time() + clock_offset_s + wall_clock_jump_s
 clock.elapsed_s = lambda: real_elapsed_s() + clock_offset_s
-def obey():
+def exec_stdin_lines():
     while line := os.read(0, 4096):
         exec(line, globals())
         os.write(1, b"done\\n")
-threading.Thread(target=obey, daemon=True).start()
+threading.Thread(target=exec_stdin_lines, daemon=True).start()
 sys.exit(palserver.cli.main())
 """
 
 
 @dataclass(frozen=True)
 class ServerResponse:
-    """A reply; ``body`` is decoded if it is JSON."""
+    """An HTTP response, with lowercase header names. A JSON ``body`` is already parsed."""
 
     status: int
     headers: dict
@@ -47,70 +51,78 @@ class ServerResponse:
 
     @property
     def problem(self):
-        """The name of the problem; empty for none."""
+        """The error's problem type, such as "seats-taken", or "" if the response has none."""
         return self.body.get("type", "").rpartition(":")[2]
 
 
 class ProtocolClient:
-    """Sends each request on a new connection to a port of the loopback interface."""
+    """Sends raw protocol requests to one server, each on a new connection and without retries."""
 
     def __init__(self, port, host=HOST):
-        self.host, self.port = host, port
+        self.host = host
+        self.port = port
         self.servername = f"{port}@{host}"
 
     def connect(self):
-        """Return a connected socket."""
+        """Open a TCP connection to the server."""
         return socket.create_connection((self.host, self.port), WAIT_TIMEOUT_S)
 
     def request(self, method, path, body=None, headers=None):
-        """Return the answer to a request."""
+        """Send an HTTP request and return the response. A dict ``body`` is sent as JSON."""
         content = json.dumps(body).encode() if isinstance(body, dict) else body
         with closing(
             http.client.HTTPConnection(self.host, self.port, WAIT_TIMEOUT_S)
         ) as connection:
             connection.request(method, path, content, headers or {})
-            reply = connection.getresponse()
-            fields, text = {k.lower(): v for k, v in reply.getheaders()}, reply.read().decode()
-        is_json = text and "json" in fields["content-type"]
-        return ServerResponse(reply.status, fields, json.loads(text) if is_json else text)
+            response = connection.getresponse()
+            response_headers = {name.lower(): value for name, value in response.getheaders()}
+            text = response.read().decode()
+        is_json = text and "json" in response_headers["content-type"]
+        return ServerResponse(
+            response.status, response_headers, json.loads(text) if is_json else text
+        )
 
-    def checkout(self, checkout_id=None, *, user="ann", host="pc7", headers=None, **members):
-        """Check out a seat of F; with ``for_s``, borrow it."""
+    def checkout(self, checkout_id=None, *, user="ann", host="pc7", headers=None, **fields):
+        """Request one seat of feature F, and return the response.
+
+        ``fields`` are merged into the request body. Passing ``for_s`` borrows the seat.
+        """
         body = {
             "feature": "F",
             "version": "1.0",
             "count": 1,
             "holder": {"user": user, "host": host},
         }
-        path = f"/v1/{'borrows' if 'for_s' in members else 'checkouts'}/{checkout_id or new_checkout_id()}"
-        return self.request("PUT", path, body | members, headers)
+        collection = "borrows" if "for_s" in fields else "checkouts"
+        path = f"/v1/{collection}/{checkout_id or new_checkout_id()}"
+        return self.request("PUT", path, body | fields, headers)
 
     def checkin(self, checkout_id):
-        """Return a seat."""
+        """Check in a seat, and return the response."""
         return self.request("DELETE", f"/v1/checkouts/{checkout_id}")
 
     def renews(self, checkout_id):
-        """Whether the server renews this lease."""
-        answer = self.request("POST", "/v1/renewals", {"ids": [checkout_id]})
-        return "ttl_s" in answer.body["results"][checkout_id]
+        """Send a renewal request, and return whether the server renewed the lease."""
+        response = self.request("POST", "/v1/renewals", {"ids": [checkout_id]})
+        return "ttl_s" in response.body["results"][checkout_id]
 
     def status(self):
-        """Return the status."""
+        """Return the server's status report."""
         return self.request("GET", "/v1/status").body
 
     def pool(self, feature="F"):
-        """Return the usage of a feature."""
+        """Return a feature's entry in the server's usage report."""
         pools = self.request("GET", "/v1/usage").body["features"]
         return next(pool for pool in pools if pool["feature"] == feature)
 
 
 def new_checkout_id():
-    """Return a checkout id."""
+    """Return a random checkout ID."""
     return str(uuid.uuid4())
 
 
 def run_palserver(*arguments, env=None):
-    """Run a command to its end."""
+    """Run a ``palserver`` command, and return the completed process."""
     return forkserver.run(
         [sys.executable, "-m", "palserver", *map(str, arguments)],
         env=clean_environment({"PYTHONUTF8": "1", **(env or {})}),
@@ -120,21 +132,24 @@ def run_palserver(*arguments, env=None):
 
 
 class ServerProcess(ProtocolClient):
-    """A license, a state folder and a port, and the process that serves them after `start`.
+    """A single server with its own license file, state directory and port. Call `start` first.
 
-    Each has a vendor of its own, since one license runs only once on a machine.
+    The default license has three borrowable seats of F. Each instance has a unique vendor name,
+    because a machine can run only one server per license.
     """
 
-    def __init__(self, folder):
-        self._reserved = ReservedPort(HOST, 0 if CAN_RESERVE else free_ports(1)[0])
-        super().__init__(self._reserved.address[1])
+    def __init__(self, directory):
+        self._reserved_port = ReservedPort(HOST, 0 if CAN_RESERVE else free_ports(1)[0])
+        super().__init__(self._reserved_port.address[1])
         if not CAN_RESERVE:
-            self._reserved.close()
-        folder.mkdir(exist_ok=True)
+            self._reserved_port.close()
+        directory.mkdir(exist_ok=True)
         self.vendor = f"v{uuid.uuid4().hex[:9]}"
-        self.license_file, self.state_dir = folder / "license.dat", folder / "state"
-        self.options_file = folder / f"{self.vendor}.opt"
-        self.process = self._reader = None
+        self.license_file = directory / "license.dat"
+        self.state_dir = directory / "state"
+        self.options_file = directory / f"{self.vendor}.opt"
+        self.process = None
+        self._log_reader = None
         self.log = ""
         self.write_license()
 
@@ -148,15 +163,18 @@ class ServerProcess(ProtocolClient):
             with suppress(subprocess.TimeoutExpired):
                 self.process.wait(5)
             self.kill()
-            self.log = log  # without coverage's own errors, such as on a simulated full disk
+            self.log = log  # drops coverage's own errors, such as on a simulated full disk
         self.kill()
-        self._reserved.close()
+        self._reserved_port.close()
 
     def write_license(self, hostid="ANY", **features):
-        """Write the license. A feature is given as the end of its line: ``F="permanent 5"``."""
+        """Write the license file, with a FEATURE line for each keyword.
+
+        The value gives the expiry date, seat count and options, as in ``F="permanent 5"``.
+        """
         lines = [f"SERVER {HOST} {hostid} {self.port}", f"VENDOR {self.vendor}"]
-        for name, rest in (features or {"F": "permanent 3 BORROW=720"}).items():
-            lines.append(f"FEATURE {name} {self.vendor} 1.0 {rest} SIGN=0123ABCD")
+        for name, terms in (features or {"F": "permanent 3 BORROW=720"}).items():
+            lines.append(f"FEATURE {name} {self.vendor} 1.0 {terms} SIGN=0123ABCD")
         self.license_file.write_text("\n".join([*lines, ""]))
 
     def start(
@@ -167,64 +185,68 @@ class ServerProcess(ProtocolClient):
         discard_log=False,
         pass_default_paths=True,
     ):
-        """Start it, and wait until it serves. ``clock_offset_s`` sets its clock, and allows `exec_python`."""
+        """Start the server, and wait until it accepts requests.
+
+        Any ``clock_offset_s``, even 0, shifts the server's clock and enables `exec_python`.
+        Standard error is collected in ``log`` unless ``discard_log`` is true.
+        """
         program = (
             ["-m", "palserver"]
             if clock_offset_s is None
             else ["-c", CONTROLLABLE_PALSERVER, clock_offset_s]
         )
-        own = (
+        path_flags = (
             ["--license", self.license_file, "--state-dir", self.state_dir]
             if pass_default_paths
             else []
         )
-        run = ["run", *own, *flags]
+        arguments = ["run", *path_flags, *flags]
         self.log = ""
-        self.process = forkserver.Process(
-            [*command_prefix, sys.executable, *map(str, program + run)],
+        self.process = forkserver.ForkedProcess(
+            [*command_prefix, sys.executable, *map(str, program + arguments)],
             env=clean_environment({"PYTHONUTF8": "1"}),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL if discard_log else subprocess.PIPE,
             encoding="utf-8",
         )
-        self._reader = threading.Thread(target=self._read_log, daemon=True)
-        self._reader.start()
+        self._log_reader = threading.Thread(target=self._read_log, daemon=True)
+        self._log_reader.start()
         if discard_log:
-            wait_until(self._is_healthy, "the start")
+            wait_until(self._is_healthy, "the server is healthy")
         else:
             self.wait_for_log("listens on")
         return self
 
     def start_expecting_error(self, *flags, env=None):
-        """Return why it does not start."""
-        done = run_palserver(
+        """Assert that the server refuses to start, without a traceback, and return its stderr."""
+        result = run_palserver(
             "run", "--license", self.license_file, "--state-dir", self.state_dir, *flags, env=env
         )
-        assert done.returncode == 2, done.stderr
-        assert "Traceback" not in done.stderr
-        return done.stderr
+        assert result.returncode == 2, result.stderr
+        assert "Traceback" not in result.stderr
+        return result.stderr
 
     def run_command(self, *arguments):
-        """Run an administrator's command."""
+        """Run a ``palserver`` command on this server's state directory."""
         return run_palserver(*arguments, "--state-dir", self.state_dir)
 
     def exec_python(self, statement):
-        """Run a statement in the server."""
+        """Execute Python code inside a server that was started with ``clock_offset_s``."""
         print(statement, file=self.process.stdin, flush=True)
         assert self.process.stdout.readline() == "done\n"
 
-    def wait_for_log(self, words):
-        """Wait until standard error has these words."""
-        wait_until(lambda: words in self.log or not self._reader.is_alive(), words)
-        assert words in self.log
+    def wait_for_log(self, text):
+        """Wait until the server logs ``text``. Fail if it exits first."""
+        wait_until(lambda: text in self.log or not self._log_reader.is_alive(), text)
+        assert text in self.log
 
     def kill(self):
-        """End the process at once, if it runs."""
+        """Kill the server if it is running, and wait for the rest of its log."""
         if self.process is not None:
             with self.process:
                 self.process.kill()
-                self._reader.join(WAIT_TIMEOUT_S)
+                self._log_reader.join(WAIT_TIMEOUT_S)
 
     def _is_healthy(self):
         assert self.process.poll() is None

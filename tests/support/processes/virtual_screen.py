@@ -1,4 +1,4 @@
-"""A virtual screen for the tests of programs with windows."""
+"""Virtual X displays for GUI tests."""
 
 import os
 import shlex
@@ -14,48 +14,53 @@ from tests.support.processes.children import wait_until
 
 
 def require_gui(module, *programs):
-    """Skip the test if one of these is missing; with REQUIRE_DESKTOP, fail it."""
+    """Skip the test if a GUI module or program is missing. Fail if REQUIRE_DESKTOP is set."""
     missing = [name for name in programs if sys.platform != "linux" or not shutil.which(name)]
     if module and not has_module("_tkinter" if module == "tkinter" else module):
         missing.append(module)
     if missing:
-        end = pytest.fail if os.environ.get("REQUIRE_DESKTOP") else pytest.skip
-        end(f"needs Linux with {', '.join(missing)}: make test-dialogs")
+        skip_or_fail = pytest.fail if os.environ.get("REQUIRE_DESKTOP") else pytest.skip
+        skip_or_fail(f"needs Linux with {', '.join(missing)}: make test-dialogs")
 
 
 @contextmanager
 def virtual_screen(scale=1):
-    """Yield the environment of a new screen, which has no window manager."""
+    """Run Xvfb without a window manager, and yield the environment variables that select it."""
     require_gui(None, "Xvfb")
     reader, writer = os.pipe()
     command = ["Xvfb", "-displayfd", str(writer), "-nolisten", "tcp", "-noreset"]
     command += ["-dpi", str(96 * scale), "-screen", "0", f"{1280 * scale}x{1024 * scale}x24"]
-    # A machine that stalls while a key is down would otherwise repeat that key.
+    # Disable auto-repeat, which would trigger if the machine stalled during a key press.
     command.append("-r")
-    server = subprocess.Popen(command, pass_fds=[writer], stderr=subprocess.DEVNULL)
+    xvfb = subprocess.Popen(command, pass_fds=[writer], stderr=subprocess.DEVNULL)
     os.close(writer)
     try:
-        with os.fdopen(reader) as numbers:
-            yield {"DISPLAY": f":{numbers.readline().strip()}", "QT_QPA_PLATFORM": "xcb"}
+        with os.fdopen(reader) as display_pipe:
+            yield {"DISPLAY": f":{display_pipe.readline().strip()}", "QT_QPA_PLATFORM": "xcb"}
     finally:
-        server.terminate()
-        server.wait()
+        xvfb.terminate()
+        xvfb.wait()
 
 
 @contextmanager
-def screen_with_window_manager(folder):
-    """Yield the environment of a new screen with the window manager Openbox."""
+def screen_with_window_manager(directory):
+    """Run Xvfb with Openbox, and yield the environment variables that select the display."""
     require_gui(None, "openbox")
     with virtual_screen() as environment:
-        own = dict.fromkeys(("XDG_CONFIG_HOME", "XDG_CACHE_HOME"), str(folder))
+        xdg_environment = dict.fromkeys(("XDG_CONFIG_HOME", "XDG_CACHE_HOME"), str(directory))
         manager = subprocess.Popen(
-            ["openbox", "--sm-disable", "--startup", shlex.join(["touch", str(folder / "ready")])],
-            env=os.environ | environment | own,
+            [
+                "openbox",
+                "--sm-disable",
+                "--startup",
+                shlex.join(["touch", str(directory / "ready")]),
+            ],
+            env=os.environ | environment | xdg_environment,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
         )
         try:
-            wait_until((folder / "ready").exists, "the window manager")
+            wait_until((directory / "ready").exists, "the window manager")
             yield environment
         finally:
             manager.kill()

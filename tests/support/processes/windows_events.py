@@ -1,4 +1,4 @@
-"""Send a child process what Windows sends at Ctrl-C, at a closed console and at logoff."""
+"""Simulate Windows events for a child process: Ctrl-C, a closed console and logoff."""
 
 import ctypes
 import signal
@@ -6,7 +6,14 @@ from contextlib import contextmanager
 
 from tests.support.systems import IS_WINDOWS
 
-CTRL_C, CTRL_BREAK, CLOSE, LOGOFF, SHUTDOWN = 0, 1, 2, 5, 6
+# Console control events, as defined in wincon.h.
+CTRL_C = 0
+CTRL_BREAK = 1
+CLOSE = 2
+LOGOFF = 5
+SHUTDOWN = 6
+
+ENDSESSION_LOGOFF = 0x80000000
 WAIT_TIMEOUT_MS = 45_000
 
 if IS_WINDOWS:
@@ -19,7 +26,7 @@ if IS_WINDOWS:
 
 
 def interrupt(process):
-    """Press Ctrl-C for one process, on any system."""
+    """Send Ctrl-C to a single process, on any platform."""
     if IS_WINDOWS:
         send_console_event(process.pid, CTRL_C)
     else:
@@ -27,7 +34,7 @@ def interrupt(process):
 
 
 def request_shutdown(process):
-    """Send SIGTERM, or on Windows Ctrl-C."""
+    """Request a graceful shutdown with SIGTERM, or with Ctrl-C on Windows."""
     if IS_WINDOWS:
         interrupt(process)
     else:
@@ -35,7 +42,7 @@ def request_shutdown(process):
 
 
 def is_running(pid):
-    """Whether a process of Windows has not ended. ``os.kill(pid, 0)`` would send it Ctrl-C."""
+    """Return whether a Windows process is running. ``os.kill(pid, 0)`` would send it Ctrl-C."""
     try:
         process = win32api.OpenProcess(win32con.SYNCHRONIZE, False, pid)
     except win32api.error:
@@ -44,7 +51,7 @@ def is_running(pid):
 
 
 def send_console_event(pid, event):
-    """Run the console handlers of a process on a new thread, as its console does, and wait."""
+    """Run a process's console control handlers on a new thread, as Windows does, and wait."""
     # System libraries have the same address in all processes.
     routine = ctypes.cast(ctypes.WinDLL("kernelbase").CtrlRoutine, ctypes.c_void_p).value
     process = win32api.OpenProcess(win32con.PROCESS_ALL_ACCESS, False, pid)
@@ -53,18 +60,20 @@ def send_console_event(pid, event):
 
 
 def log_off(pid, *, is_cancelled=False):
-    """Tell the windows of a process that the session ends, and wait for their answers."""
+    """Send the logoff messages to each window of a process, and wait until they are handled."""
     windows = []
     win32gui.EnumWindows(lambda window, _: windows.append(window), None)
     for window in windows:
         if win32process.GetWindowThreadProcessId(window)[1] == pid:
-            assert win32gui.SendMessage(window, win32con.WM_QUERYENDSESSION, 0, 0x80000000)
-            win32gui.SendMessage(window, win32con.WM_ENDSESSION, int(not is_cancelled), 0x80000000)
+            assert win32gui.SendMessage(window, win32con.WM_QUERYENDSESSION, 0, ENDSESSION_LOGOFF)
+            win32gui.SendMessage(
+                window, win32con.WM_ENDSESSION, int(not is_cancelled), ENDSESSION_LOGOFF
+            )
 
 
 @contextmanager
 def open_exclusively(path):
-    """Hold a file open without sharing it. Yield a function that closes it early."""
+    """Open a file so that no other process can open it. Yield a function that closes it early."""
     handle = win32file.CreateFile(
         str(path), win32con.GENERIC_READ, 0, None, win32con.OPEN_EXISTING, 0, None
     )
