@@ -19,8 +19,15 @@ from palclient.client import wall_clock
 from palclient.client.sources.borrowed.files import get_owner, iter_stored_seats
 from palclient.core.lease_table import TRIAL_CLAIM_INTERVAL_S
 from palclient.issuing import Feature, issue_on
-from tests.support.simulated.clients import SERVERNAME, TTL_S, Computer, Killed, Office, Program
-from tests.support.simulated.migration import Administrator, own_default_clients  # noqa: F401 - a fixture
+from tests.support.simulated.clients import (
+    SERVERNAME,
+    TTL_S,
+    ClientSimulation,
+    ProcessKilled,
+    SimulatedComputer,
+    SimulatedProcess,
+)
+from tests.support.simulated.migration import SimulatedAdministrator, isolated_default_clients  # noqa: F401 - a fixture
 from tests.support.simulated.server import DAY_S
 
 SEATS, BORROW_HOURS, IDLE_S, MOST_PROGRAMS = 2, 48, 100, 5
@@ -44,9 +51,9 @@ MOVING_STEPS.update(redirect=5, rename=5, secure=2, switch_off=6, go_idle=2, com
 class Days:
     """Each method whose name is in ``STEPS`` or ``WINDOW_STEPS`` does one thing."""
 
-    def __init__(self, office, rng, folder, dup_group=""):
-        self.office, self.rng, self.dup_group = office, rng, dup_group
-        self.computers = [Computer(name, folder / name) for name in ("ann", "bob", "cy")]
+    def __init__(self, simulation, rng, folder, dup_group=""):
+        self.simulation, self.rng, self.dup_group = simulation, rng, dup_group
+        self.computers = [SimulatedComputer(name, folder / name) for name in ("ann", "bob", "cy")]
         self.users = {computer: computer.name for computer in self.computers}
         if dup_group == "U":
             self.users[self.computers[1]] = "ann"
@@ -58,58 +65,62 @@ class Days:
         self.trial.write_text(
             self.issue(None, trial_days=30, expires=day_of(self.trial_ends_s - 1))
         )
-        office.site.options.write_text(f"TIMEOUT F {IDLE_S}\n")
-        office.check = self.check
+        simulation.server.options.write_text(f"TIMEOUT F {IDLE_S}\n")
+        simulation.after_request = self.check
 
     def midnight_s(self, days):
         """Return the end of today, or of a later day."""
-        return (self.office.wall_s // DAY_S + 1 + days) * DAY_S
+        return (self.simulation.wall_s // DAY_S + 1 + days) * DAY_S
 
     def issue(self, hostid, **terms):
         """Return a local license."""
         features = [Feature("F", **terms)]
-        return issue_on(None, self.office.key, vendor="acme", features=features, hostid=hostid)
+        return issue_on(
+            None, self.simulation.publisher_key, vendor="acme", features=features, hostid=hostid
+        )
 
     def step(self, steps):
         """Do one thing."""
         [name] = self.rng.choices(list(steps), list(steps.values()))
         self.story.append(name)
         getattr(self, name)()
-        self.office.wait(self.rng.choice([0.0, 0.1, 3.0]))
+        self.simulation.advance(self.rng.choice([0.0, 0.1, 3.0]))
         self.check()
 
     # --- what must hold ---
 
     def check(self):
         """Compare what the computers count on with what the server and the licenses give."""
-        office, caller = self.office, self.office.running
-        if abs((office.wall_s + 1) % DAY_S - 1) < 0.0001:
+        simulation, caller = self.simulation, self.simulation.current_process
+        if abs((simulation.wall_s + 1) % DAY_S - 1) < 0.0001:
             return  # the client's two clocks round differently, so this may be on either day
-        if office.site.true_time_s < office.wall_s:
-            office.tick()
+        if simulation.server.true_time_s < simulation.wall_s:
+            simulation.sync_server_clocks()
         relied_on = len(set().union(*map(self.name_seats, self.computers)))
-        assert relied_on <= office.site.seats_in_use() <= SEATS, "a seat is held by two"
+        assert relied_on <= simulation.server.seats_in_use() <= SEATS, "a seat is held by two"
         for program in self.programs:
-            office.running, lease = program, program.lease
+            simulation.current_process, lease = program, program.lease
             has_license = self.has_license(program.computer)
             if lease.valid and lease.is_local:
-                is_covered = office.wall_s < self.trial_ends_s if lease.is_trial else has_license
+                is_covered = (
+                    simulation.wall_s < self.trial_ends_s if lease.is_trial else has_license
+                )
                 assert is_covered, "a grant exceeds its license"
                 self.was_local.add(program)
             elif program in self.was_local:
                 assert lease.valid or not has_license, "a license in the file does not take over"
                 self.was_local.remove(program)
             assert not lease.is_borrowed or lease.expires_in() <= BORROW_HOURS * 3600
-        office.running = caller
+        simulation.current_process = caller
 
     def name_seats(self, computer):
         """Return a name for each seat on which the programs and the loans of a computer count."""
-        office, leases = self.office, []
+        simulation, leases = self.simulation, []
         for program in self.programs:
-            office.running = program
+            simulation.current_process = program
             if program.computer is computer and program.lease.valid and not program.lease.is_local:
                 leases.append(program.lease)
-        office.running = Program(computer)
+        simulation.current_process = SimulatedProcess(computer)
         files = [each.content for each in iter_stored_seats()]
         loans = sum(
             not each.explain_unusable(get_owner(each), wall_clock.read_clock()) for each in files
@@ -124,34 +135,40 @@ class Days:
 
     def has_license(self, computer):
         """Return whether a license that the computer has bought covers this moment."""
-        return any(begin <= self.office.wall_s < end for begin, end in self.bought[computer])
+        return any(begin <= self.simulation.wall_s < end for begin, end in self.bought[computer])
 
     # --- calls, with bad luck ---
 
     def choose(self, wanted=lambda _: True):
         """Return a running program, which then acts; None if there is none."""
         fitting = [each for each in self.programs if wanted(each.lease)]
-        self.office.running = self.rng.choice(fitting) if fitting else None
-        return self.office.running
+        self.simulation.current_process = self.rng.choice(fitting) if fitting else None
+        return self.simulation.current_process
 
     def attempt(self, program, name, call):
         """Make a call whose answer may be lost or late, and which may be cancelled or killed."""
-        office, rng, computer = self.office, self.rng, program.computer
+        simulation, rng, computer = self.simulation, self.rng, program.computer
         luck = rng.choices(["", "deaf", "slow"], [1, 0, 0] if self.is_lucky else [5, 2, 2])[0]
         if luck:
-            computer.trouble, computer.trouble_until = luck, office.now + rng.choice([1.5, 4, 20])
-        error = rng.choices([None, KeyboardInterrupt, Killed], [7, 1, 1])[0]
+            computer.network_fault, computer.network_fault_until = (
+                luck,
+                simulation.now + rng.choice([1.5, 4, 20]),
+            )
+        error = rng.choices([None, KeyboardInterrupt, ProcessKilled], [7, 1, 1])[0]
         error = None if self.is_lucky else error
-        office.interruption = error and (office.now + rng.choice([0.003, 0.007, 0.5]), error)
-        office.running, outcome = program, "done"
+        simulation.next_interruption = error and (
+            simulation.now + rng.choice([0.003, 0.007, 0.5]),
+            error,
+        )
+        simulation.current_process, outcome = program, "done"
         try:
             call()
         except (PalError, KeyboardInterrupt) as failure:
             outcome = type(failure).__name__
-        except Killed:
+        except ProcessKilled:
             outcome = "killed"
             self.forget(program)
-        office.interruption = None
+        simulation.next_interruption = None
         self.story.append(f"  {computer.name}: {name} {luck}: {outcome}")
         self.seen[name] += outcome == "done"
 
@@ -168,11 +185,11 @@ class Days:
             SERVERNAME,
             timeout=2,
             holder=Holder(user=user, host=computer.name, display=display, pid=pid),
-            publisher_keys=[self.office.key.public],
-            license_file=computer.folder / "license.lic",
+            publisher_keys=[self.simulation.publisher_key.public],
+            license_file=computer.state_dir / "license.lic",
             trial_file=self.trial,
         )
-        return Program(computer, client)
+        return SimulatedProcess(computer, client)
 
     # --- the steps ---
 
@@ -185,7 +202,9 @@ class Days:
         offline = self.rng.choice(["auto", "prefer"])
 
         def check_out():
-            program.lease = self.office.keep(program.client.checkout("F", offline=offline))
+            program.lease = self.simulation.track_lease(
+                program.client.checkout("F", offline=offline)
+            )
             self.programs.append(program)
             self.begin_work(program)
 
@@ -207,21 +226,21 @@ class Days:
         """Kill a program."""
         if program := self.choose():
             self.forget(program)
-            self.office.kill(program)
+            self.simulation.kill(program)
 
     def borrow(self):
         """Borrow the seat of a lease, or extend its loan."""
         if program := self.choose(lambda lease: not lease.is_local):
             for_s = self.rng.choice([40, 300, DAY_S, 5 * DAY_S])
             name = "extend" if program.lease.is_borrowed else "borrow"
-            in_use = self.office.site.seats_in_use()
+            in_use = self.simulation.server.seats_in_use()
             self.attempt(program, name, lambda: program.lease.borrow(for_s=for_s, timeout=2))
             here = [each.lease for each in self.programs if each.computer is program.computer]
             is_online = any(e.valid and not (e.is_borrowed or e.is_local) for e in here)
             if (
                 is_online
                 and program.lease.is_borrowed
-                and self.office.site.seats_in_use() <= in_use
+                and self.simulation.server.seats_in_use() <= in_use
             ):
                 self.seen[f"{name} beside a window"] += 1
 
@@ -246,7 +265,7 @@ class Days:
     def begin_work(self, program):
         """Keep the user of a program active."""
         if program not in self.work:
-            self.office.running = program
+            self.simulation.current_process = program
             self.work[program] = program.lease.busy()
             self.work[program].__enter__()
 
@@ -254,7 +273,7 @@ class Days:
         """Let a user stop working."""
         if (program := self.choose()) in self.work:
             self.work.pop(program).__exit__(None, None, None)
-            self.office.wait(self.rng.choice([0, IDLE_S + 1]))
+            self.simulation.advance(self.rng.choice([0, IDLE_S + 1]))
 
     def come_back(self):
         """Let all users work again."""
@@ -264,81 +283,81 @@ class Days:
     def leave_network(self):
         """Take a computer off the network for a while."""
         computer = self.rng.choice(self.computers)
-        computer.trouble, computer.trouble_until = (
+        computer.network_fault, computer.network_fault_until = (
             "away",
-            self.office.now + self.rng.choice([20, 90]),
+            self.simulation.now + self.rng.choice([20, 90]),
         )
 
     def restart_server(self):
         """Let the server go on with nothing but what it has stored."""
-        self.office.site.stop()
-        self.office.site.start()
+        self.simulation.server.stop()
+        self.simulation.server.start()
 
     def install(self):
         """Install a license for today, a renewal for tomorrow, or both."""
         computer = self.rng.choice(self.computers[:2])
-        self.office.running = Program(computer)
+        self.simulation.current_process = SimulatedProcess(computer)
         for days in self.rng.choice([[0], [0], [1], [0, 1]]):
             day = day_of(self.midnight_s(days) - 1)
             install_license(
                 self.issue(computer_id(), starts=day, expires=day),
-                license_file=computer.folder / "license.lic",
-                publisher_keys=[self.office.key.public],
+                license_file=computer.state_dir / "license.lic",
+                publisher_keys=[self.simulation.publisher_key.public],
             )
             self.bought[computer].append((self.midnight_s(days - 1), self.midnight_s(days)))
         for program in self.programs:
             if program.computer is computer and self.has_license(computer):
-                self.office.running = program
+                self.simulation.current_process = program
                 if self.rng.random() < 0.7 and program.lease._record.borrow_operation is None:
                     program.lease.refresh()
                     assert program.lease.valid, "refresh() does not find the license"
 
     def reach_midnight(self):
         """Sleep until licenses and trials are about to end, and watch them end."""
-        office = self.office
-        office.sleep(max(0.0, self.midnight_s(0) - office.wall_s - 30))
-        office.wait(max(0.0, self.midnight_s(0) - office.wall_s - 11))
-        is_calm = not office.in_flight and all(
-            each.trouble_until < office.now for each in self.computers
+        simulation = self.simulation
+        simulation.suspend_clients(max(0.0, self.midnight_s(0) - simulation.wall_s - 30))
+        simulation.advance(max(0.0, self.midnight_s(0) - simulation.wall_s - 11))
+        is_calm = not simulation.requests_in_flight and all(
+            each.network_fault_until < simulation.now for each in self.computers
         )
         # Nothing but these programs can take a seat before midnight.
         seatless = 0
         for program in self.programs:
-            office.running = program
+            simulation.current_process = program
             seatless += program.lease.is_local or not program.lease.valid
-        is_free = office.site.seats_in_use() + seatless <= SEATS
+        is_free = simulation.server.seats_in_use() + seatless <= SEATS
         local = [each for each in self.programs if each.lease.is_local and each in self.was_local]
-        office.wait(self.midnight_s(0) - office.wall_s + 0.001)
+        simulation.advance(self.midnight_s(0) - simulation.wall_s + 0.001)
         for program in local if is_calm and is_free else ():
-            office.running = program
+            simulation.current_process = program
             assert program.lease.valid, "a free seat does not take over"
 
     def wait(self):
         """Let time pass."""
-        self.office.wait(self.rng.choice([5, 25, TTL_S + 10]))
+        self.simulation.advance(self.rng.choice([5, 25, TTL_S + 10]))
 
     def calm_down(self):
         """Repair the network, and let everybody work."""
-        office = self.office
+        simulation = self.simulation
         for computer in self.computers:
-            computer.trouble = ""
+            computer.network_fault = ""
         self.come_back()
-        office.wait(2 * TTL_S)
+        simulation.advance(2 * TTL_S)
         for program in self.programs:
-            office.running = program
+            simulation.current_process = program
             # A seat that has just come free is claimed within a few seconds.
             if not program.lease.valid and self.has_source(program):
-                office.wait(15)
+                simulation.advance(15)
                 assert program.lease.valid or not self.has_source(program), "it stays invalid"
             if program.lease.is_trial and self.has_source(program):
-                office.wait(TRIAL_CLAIM_INTERVAL_S + 5)
+                simulation.advance(TRIAL_CLAIM_INTERVAL_S + 5)
                 is_left = not program.lease.is_trial or not self.has_source(program)
                 assert is_left, "the trial hides what was bought"
 
     def has_source(self, program):
         """Return whether a license or a free seat is there for a program."""
-        self.office.tick()
-        return self.has_license(program.computer) or self.office.site.seats_in_use() < SEATS
+        self.simulation.sync_server_clocks()
+        return self.has_license(program.computer) or self.simulation.server.seats_in_use() < SEATS
 
     def end_trips(self, is_leaving=lambda lease: lease.is_borrowed):
         """End the programs that use loans, and return all loans."""
@@ -346,81 +365,83 @@ class Days:
             self.forget(program)
             program.client.close()
         for computer in self.computers:
-            self.office.running = self.new_program(computer)
-            with self.office.running.client as client, suppress(PalError):
+            self.simulation.current_process = self.new_program(computer)
+            with self.simulation.current_process.client as client, suppress(PalError):
                 client.return_borrowed("F")
 
     def end(self):
         """End all programs, and return all loans."""
-        office = self.office
+        simulation = self.simulation
         self.calm_down()
         self.end_trips(lambda _: True)
-        office.wait(3 * TTL_S)
-        office.tick()
-        assert office.site.seats_in_use() == 0, "a seat is missing"
+        simulation.advance(3 * TTL_S)
+        simulation.sync_server_clocks()
+        assert simulation.server.seats_in_use() == 0, "a seat is missing"
 
 
 class MovingDays(Days):
     """Days without bad luck, at a site whose pools are large enough for all."""
 
-    def __init__(self, office, rng, folder):
-        super().__init__(office, rng, folder)
-        self.is_lucky, self.admin = True, Administrator(office, folder)
+    def __init__(self, simulation, rng, folder):
+        super().__init__(simulation, rng, folder)
+        self.is_lucky, self.admin = True, SimulatedAdministrator(simulation, folder)
         # The parts of one process that use ``seat()``.
-        self.parts, self.uses = Program(Computer("dee", folder / "dee")), []
+        self.parts, self.uses = SimulatedProcess(SimulatedComputer("dee", folder / "dee")), []
         self.pids = itertools.count(10**7)
 
     def check(self):
         """No process has two seats of a pool, and a lease is invalid only when its user is idle."""
-        office, caller = self.office, self.office.running
-        for site in office.sites:
-            assert max(self.admin.count_seats(site).values(), default=0) <= 1, "two seats"
+        simulation, caller = self.simulation, self.simulation.current_process
+        for site in simulation.servers:
+            assert max(self.admin.checkouts_by_pid(site).values(), default=0) <= 1, "two seats"
         for program in self.programs:
-            office.running = program
-            assert program.lease.valid or program.reused_connection, "a lease has an invalid moment"
-            program.reused_connection &= not (program.lease.valid and program in self.work)
-        office.running = self.parts
+            simulation.current_process = program
+            assert program.lease.valid or program.may_be_idle, "a lease has an invalid moment"
+            program.may_be_idle &= not (program.lease.valid and program in self.work)
+        simulation.current_process = self.parts
         assert all(use.valid for use in self.uses), "a shared seat has an invalid moment"
-        office.running = caller
+        simulation.current_process = caller
 
     def new_program(self, computer, _display=None):
         """Return a program that reads the site's file."""
         holder = Holder(user=computer.name, host=computer.name, pid=next(self.pids))
-        return Program(computer, Client(holder=holder, **self.admin.arguments))
+        return SimulatedProcess(computer, Client(holder=holder, **self.admin.client_options))
 
     def use_seat(self):
         """Let another part of a process use its seat, or the first part end."""
-        self.office.running = self.parts
-        self.uses.append(self.office.keep(seat("F", offline="never", **self.admin.arguments)))
-        self.office.keep(self.uses[-1]._shared.lease)
+        self.simulation.current_process = self.parts
+        self.uses.append(
+            self.simulation.track_lease(seat("F", offline="never", **self.admin.client_options))
+        )
+        self.simulation.track_lease(self.uses[-1]._shared.lease)
         if self.rng.random() < 0.5:
             self.uses.pop(0).checkin()
 
     def go_idle(self):
         """Let a user stop working."""
         if (program := self.choose()) in self.work:
-            program.reused_connection = True
+            program.may_be_idle = True
             self.work.pop(program).__exit__(None, None, None)
 
     def redirect(self):
         """Move to another server; the old one may crash before that."""
         if self.rng.random() < 0.4:
-            self.admin.site.is_off = True
-            self.office.wait(3)
-        self.admin.move(MOVING_POOL, f"TIMEOUT F {IDLE_S}\n")
+            self.admin.server.is_down = True
+            self.simulation.advance(3)
+        self.admin.redirect_to_new_server(MOVING_POOL, f"TIMEOUT F {IDLE_S}\n")
 
     def rename(self):
         """Give the server three new names."""
-        self.admin.rename(keeps_old_names=self.rng.random() < 0.5)
+        self.admin.rename_server(keep_old_names=self.rng.random() < 0.5)
 
     def secure(self):
         """Turn on TLS, and a new access key."""
-        self.admin.secure()
+        self.admin.secure_server()
 
     def switch_off(self):
         """Switch the servers off that the file no longer names."""
-        for site in self.office.sites:
-            site.is_off = site is not self.admin.site
+        for site in self.simulation.servers:
+            site.is_down = site is not self.admin.server
 
 
 def day_of(at_s):
@@ -431,9 +452,9 @@ def day_of(at_s):
 def story(seed, folder, patch, dup_group):
     """Yield the days of a new office. A failure tells what happened last."""
     sold = {"seats": SEATS, "borrow_hours": BORROW_HOURS, "dup_group": dup_group or None}
-    office = Office(folder, patch, Random(seed), sold)
-    days = Days(office, Random(seed), folder, dup_group)
-    with office:
+    simulation = ClientSimulation(folder, patch, Random(seed), sold)
+    days = Days(simulation, Random(seed), folder, dup_group)
+    with simulation:
         try:
             yield days
         except AssertionError as error:
@@ -471,21 +492,21 @@ def test_no_loan_doubles_a_seat_that_windows_share(seed, tmp_path, monkeypatch):
 
 
 @pytest.mark.long
-@pytest.mark.usefixtures("own_default_clients")
+@pytest.mark.usefixtures("isolated_default_clients")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_move_of_the_site_doubles_a_seat_or_interrupts_a_program(seed, tmp_path, monkeypatch):
-    with Office(tmp_path, monkeypatch.setattr, Random(seed), MOVING_POOL) as office:
-        days = MovingDays(office, Random(seed), tmp_path)
+    with ClientSimulation(tmp_path, monkeypatch.setattr, Random(seed), MOVING_POOL) as simulation:
+        days = MovingDays(simulation, Random(seed), tmp_path)
         try:
             for _ in range(50):
                 days.step(MOVING_STEPS)
             days.switch_off()
-            office.wait(2 * TTL_S)
+            simulation.advance(2 * TTL_S)
         except AssertionError as error:
             error.add_note("\n".join(days.story[-25:]))
             raise
         served = [each for each in days.programs if each.lease.valid and not each.lease.is_borrowed]
-        at_the_site = days.admin.count_seats(days.admin.site)
+        at_the_site = days.admin.checkouts_by_pid(days.admin.server)
         assert sum(at_the_site.values()) == len(served) + bool(days.uses)
     assert days.seen["start"]
 
@@ -493,80 +514,91 @@ def test_no_move_of_the_site_doubles_a_seat_or_interrupts_a_program(seed, tmp_pa
 @pytest.fixture
 def days(tmp_path, monkeypatch):
     """An office for a story that is not left to chance."""
-    office = Office(tmp_path, monkeypatch.setattr, Random(0), {"seats": SEATS})
-    days = Days(office, Random(0), tmp_path)
-    with office:
-        office.running = days.new_program(days.computers[0])
+    simulation = ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), {"seats": SEATS})
+    days = Days(simulation, Random(0), tmp_path)
+    with simulation:
+        simulation.current_process = days.new_program(days.computers[0])
         yield days
 
 
 def test_a_lost_seat_goes_on_with_the_trial_until_the_server_is_back(days):
-    office, program = days.office, days.office.running
-    lease = office.keep(program.client.checkout("F"))
-    program.computer.trouble, program.computer.trouble_until = "away", office.now + 2 * TTL_S
+    simulation, program = days.simulation, days.simulation.current_process
+    lease = simulation.track_lease(program.client.checkout("F"))
+    program.computer.network_fault, program.computer.network_fault_until = (
+        "away",
+        simulation.now + 2 * TTL_S,
+    )
     for _ in range(int(2 * TTL_S)):
-        office.wait(1)
+        simulation.advance(1)
         assert lease.valid
     assert lease.is_trial
-    office.wait(TRIAL_CLAIM_INTERVAL_S + 5)
+    simulation.advance(TRIAL_CLAIM_INTERVAL_S + 5)
     assert lease.valid is True
     assert lease.is_local is False
-    assert office.site.seats_in_use() == 1
+    assert simulation.server.seats_in_use() == 1
 
 
 def test_a_computer_that_has_slept_does_not_begin_the_trial(days):
-    office, program = days.office, days.office.running
-    lease = office.keep(program.client.checkout("F"))
-    office.wait(1)
-    office.sleep(10 * TTL_S)
+    simulation, program = days.simulation, days.simulation.current_process
+    lease = simulation.track_lease(program.client.checkout("F"))
+    simulation.advance(1)
+    simulation.suspend_clients(10 * TTL_S)
     assert not lease.valid
-    office.wait(5)
+    simulation.advance(5)
     assert lease.valid is True
     assert lease.is_trial is False
 
 
 def run_trial_to_its_end(days):
     """Return a lease whose trial ends in 30 s, and whose computer is back in the network."""
-    office, program = days.office, days.office.running
-    program.computer.trouble, program.computer.trouble_until = "away", office.now + 5
-    lease = office.keep(program.client.checkout("F"))
+    simulation, program = days.simulation, days.simulation.current_process
+    program.computer.network_fault, program.computer.network_fault_until = (
+        "away",
+        simulation.now + 5,
+    )
+    lease = simulation.track_lease(program.client.checkout("F"))
     lease.touch()
-    office.sleep(days.trial_ends_s - office.wall_s - 30)
+    simulation.suspend_clients(days.trial_ends_s - simulation.wall_s - 30)
     return lease
 
 
 def test_the_time_on_the_trial_does_not_count_as_idle(days):
-    office = days.office
+    simulation = days.simulation
     lease = run_trial_to_its_end(days)
-    office.wait(31)
+    simulation.advance(31)
     assert lease.valid is True
     assert lease.is_local is False
-    office.wait(IDLE_S)
+    simulation.advance(IDLE_S)
     assert not lease.valid
 
 
 def test_a_lease_that_is_returned_in_the_queue_leaves_it(days):
-    office, site = days.office, days.office.site
+    simulation, site = days.simulation, days.simulation.server
     lease = run_trial_to_its_end(days)
     assert site.checkout("theirs", count=SEATS) == 201
-    office.wait(29)
+    simulation.advance(29)
     assert lease.valid is True
     assert lease.is_trial is True
-    office.wait(8)
+    simulation.advance(8)
     assert not lease.valid
     lease.checkin()
-    office.wait(1)
+    simulation.advance(1)
     site.checkin("theirs")
     assert site.checkout("others", count=SEATS) == 201
 
 
 def test_refresh_waits_for_a_loan_that_is_not_settled(tmp_path, monkeypatch):
-    office = Office(tmp_path, monkeypatch.setattr, Random(0), {"seats": 1, "borrow_hours": 1})
-    days = Days(office, Random(0), tmp_path)
-    with office:
-        office.running = program = days.new_program(days.computers[0])
-        lease = office.keep(program.client.checkout("F"))
-        program.computer.trouble, program.computer.trouble_until = "deaf", office.now + 5
+    simulation = ClientSimulation(
+        tmp_path, monkeypatch.setattr, Random(0), {"seats": 1, "borrow_hours": 1}
+    )
+    days = Days(simulation, Random(0), tmp_path)
+    with simulation:
+        simulation.current_process = program = days.new_program(days.computers[0])
+        lease = simulation.track_lease(program.client.checkout("F"))
+        program.computer.network_fault, program.computer.network_fault_until = (
+            "deaf",
+            simulation.now + 5,
+        )
         with pytest.raises(PalError):
             lease.borrow(for_s=600, timeout=1)
         with pytest.raises(PalError, match="being borrowed or returned"):
@@ -574,18 +606,18 @@ def test_refresh_waits_for_a_loan_that_is_not_settled(tmp_path, monkeypatch):
         lease.refresh(timeout=30)
         assert lease.valid is True
         assert lease.is_local is False
-        assert office.site.seats_in_use() == 1
+        assert simulation.server.seats_in_use() == 1
 
 
 def test_a_loan_does_not_let_two_displays_use_one_seat(tmp_path, monkeypatch):
     sold = {"seats": 1, "borrow_hours": 1, "dup_group": "UHD"}
-    with Office(tmp_path, monkeypatch.setattr, Random(0), sold) as office:
-        days = Days(office, Random(0), tmp_path, "UHD")
+    with ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), sold) as simulation:
+        days = Days(simulation, Random(0), tmp_path, "UHD")
 
         def open_window(display):
-            office.running = Program(days.computers[0])
-            office.running = program = days.new_program(days.computers[0], display)
-            program.lease = office.keep(program.client.checkout("F"))
+            simulation.current_process = SimulatedProcess(days.computers[0])
+            simulation.current_process = program = days.new_program(days.computers[0], display)
+            program.lease = simulation.track_lease(program.client.checkout("F"))
             return program
 
         stays, leaves = open_window(":0"), open_window(":0")
@@ -603,55 +635,65 @@ def borrow(tmp_path, monkeypatch):
 
     def open_windows(windows, *, seats, reacquire="auto"):
         sold = {"seats": seats, "borrow_hours": 1, "dup_group": "UH"}
-        office = stack.enter_context(Office(tmp_path, monkeypatch.setattr, Random(0), sold))
-        days = Days(office, Random(0), tmp_path, "UH")
+        simulation = stack.enter_context(
+            ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), sold)
+        )
+        days = Days(simulation, Random(0), tmp_path, "UH")
         for _ in range(windows):
-            office.running = Program(days.computers[0])
-            office.running = program = days.new_program(days.computers[0])
-            program.lease = office.keep(program.client.checkout("F", reacquire=reacquire))
+            simulation.current_process = SimulatedProcess(days.computers[0])
+            simulation.current_process = program = days.new_program(days.computers[0])
+            program.lease = simulation.track_lease(
+                program.client.checkout("F", reacquire=reacquire)
+            )
             if not days.programs:
                 program.lease.borrow(for_s=300)
             days.programs.append(program)
-        return office, [program.lease for program in days.programs]
+        return simulation, [program.lease for program in days.programs]
 
     with ExitStack() as stack:
         yield open_windows
 
 
-def count_losses(office, leases, seconds):
+def count_losses(simulation, leases, seconds):
     """Let time pass; return how often a lease was not valid when the server got a request."""
-    losses, check = [], office.check
-    office.check = lambda: (check(), losses.extend(each for each in leases if not each.valid))
-    office.wait(seconds)
+    losses, check = [], simulation.after_request
+    simulation.after_request = lambda: (
+        check(),
+        losses.extend(each for each in leases if not each.valid),
+    )
+    simulation.advance(seconds)
     return len(losses)
 
 
 @pytest.mark.parametrize("windows, seats", [(1, 1), (2, 2)])
 def test_a_loan_ends_in_a_seat_without_an_invalid_moment(borrow, windows, seats):
-    office, leases = borrow(windows, seats=seats)
-    assert count_losses(office, leases, 305) == 0
+    simulation, leases = borrow(windows, seats=seats)
+    assert count_losses(simulation, leases, 305) == 0
     assert [(each.valid, each.is_borrowed) for each in leases] == [(True, False)] * windows
-    assert office.site.seats_in_use() == 1
+    assert simulation.server.seats_in_use() == 1
     assert list(iter_stored_seats()) == []
 
 
 @pytest.mark.parametrize("reacquire, trouble", [("auto", "away"), ("never", "")])
 def test_a_loan_that_no_seat_follows_lasts_to_its_end(borrow, reacquire, trouble):
-    office, [lease] = borrow(1, seats=1, reacquire=reacquire)
-    office.running.computer.trouble, office.running.computer.trouble_until = trouble, inf
-    office.wait(298)
+    simulation, [lease] = borrow(1, seats=1, reacquire=reacquire)
+    (
+        simulation.current_process.computer.network_fault,
+        simulation.current_process.computer.network_fault_until,
+    ) = trouble, inf
+    simulation.advance(298)
     assert lease.valid is True
     assert lease.is_borrowed is True
-    office.wait(3)
+    simulation.advance(3)
     assert not (lease.valid and lease.is_borrowed)
 
 
 @pytest.mark.parametrize("at_s", [100, 290.001])
 def test_a_loan_that_another_window_has_extended_is_not_ended(borrow, at_s):
-    office, [first, second] = borrow(2, seats=2)
-    office.wait(first.expires_in() - 300 + at_s - 0.002)
+    simulation, [first, second] = borrow(2, seats=2)
+    simulation.advance(first.expires_in() - 300 + at_s - 0.002)
     until = second.borrow(for_s=3000).until
     second.checkin()
-    assert count_losses(office, [first], 400) == 0
+    assert count_losses(simulation, [first], 400) == 0
     assert first.borrowed_until == until.replace(microsecond=0)
-    assert office.site.seats_in_use() == 1
+    assert simulation.server.seats_in_use() == 1

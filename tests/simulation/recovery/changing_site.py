@@ -408,11 +408,11 @@ class ChangingSite:
 
     def wait(self, seconds):
         """Let the program run."""
-        self.world.wait(self.world.scale(seconds))
+        self.world.advance(self.world.scale(seconds))
 
     def sleep(self, seconds):
         """Let the program's computer sleep."""
-        self.world.sleep(seconds)
+        self.world.suspend_clients(seconds)
 
     def mend(self, server):
         """Put right all that a new process needs to reach a server, and nothing else."""

@@ -1,4 +1,4 @@
-"""The private names of palclient that these tests need, besides those of ``virtual_office``."""
+"""The private names of palclient that these tests need, besides those of `ClientSimulation`."""
 
 import importlib
 import pkgutil

@@ -11,14 +11,14 @@ from palclient.dialog.controller import (
     settings_monitor,
 )
 from palclient.dialog.controller.dialog_controller import ButtonAction, DialogController, PageKind
-from tests.support.simulated.subscribers import Call
+from tests.support.simulated.subscribers import InlineBackgroundCall
 
 
 class OpenDialog:
     """Its calls block, so it does not queue. ``lease`` is the result once it has closed."""
 
     def __init__(self, world, patch, caller):
-        patch(background, "BackgroundCall", Call)
+        patch(background, "BackgroundCall", InlineBackgroundCall)
         for module in (checkout, background, lease_observer, settings_monitor, dialog_controller):
             patch(module, "monotonic", lambda: world.now)
         patch(dialog_controller, "QUIET_S", 0.0)

@@ -234,7 +234,7 @@ class Program:
         One call may repair what another would have met, so ``seed`` chooses their order.
         """
         world, rng = self.world, Random(seed)
-        world.wait(max(0.0, self.site.trouble_until - world.now))
+        world.advance(max(0.0, self.site.trouble_until - world.now))
         self._quiet_since = world.now
         self._check_dialogs()
         self._expect(self._check_leases)
@@ -253,7 +253,7 @@ class Program:
         self._quiet_since = world.now
         self._new_results.clear()
         # A seat is given up at the latest after the promised time, and then ends within a ttl.
-        world.wait(world.ttl_s)
+        world.advance(world.ttl_s)
         self._expect(self._check_leases, PROMISED_S + world.ttl_s)
         self._expect(self._check_seats, PROMISED_S + world.ttl_s)
 
@@ -265,7 +265,7 @@ class Program:
             with suppress(BrokenPromise):
                 return check()
             self._new_results.clear()
-            self.world.wait(0.5)
+            self.world.advance(0.5)
         return check()
 
     def _allow_for_rollback(self, check):
@@ -274,7 +274,7 @@ class Program:
         except BrokenPromise:
             if not self.site.was_rolled_back:
                 raise
-            self.world.wait(ROLLBACK_S)
+            self.world.advance(ROLLBACK_S)
             self._new_results.clear()
             check()
 
@@ -312,7 +312,7 @@ class Program:
         for dialog in self._dialogs:
             dialog.retry_refusal()
         while self._dialogs and self.world.now < self._quiet_since + PROMISED_S:
-            self.world.wait(1.0)
+            self.world.advance(1.0)
             self.advance_dialogs()
         while self._dialogs:
             (dialog := self._dialogs.pop()).close()

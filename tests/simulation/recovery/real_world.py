@@ -87,14 +87,14 @@ class RealWorld:
         """Return how long a duration of a history lasts here, where a ttl is shorter."""
         return min(seconds / 10, self.ttl_s + 1)
 
-    def wait(self, seconds):
+    def advance(self, seconds):
         """Let the program run."""
         time.sleep(seconds)
 
     def settle(self, until):
         """Do not wait: a check is repeated until that time instead."""
 
-    def sleep(self, seconds):
+    def suspend_clients(self, seconds):
         """Let the network be away."""
         self._site.disturb("away", seconds)
         self._site.wait(seconds)

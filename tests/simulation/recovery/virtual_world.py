@@ -29,7 +29,12 @@ from tests.simulation.recovery.changing_site import (
     get_server_context,
 )
 from tests.simulation.recovery.program import BrokenPromise
-from tests.support.simulated.clients import LATENCY_S, Computer, Office, Program
+from tests.support.simulated.clients import (
+    LATENCY_S,
+    ClientSimulation,
+    SimulatedComputer,
+    SimulatedProcess,
+)
 from tests.support.simulated.server import SimulatedServer
 
 
@@ -37,7 +42,7 @@ class Silence(BaseException):
     """No answer comes, so the call ends at its deadline."""
 
 
-class VirtualWorld(Office):
+class VirtualWorld(ClientSimulation):
     """See `ChangingSite` and `Program` for what they ask of a world."""
 
     port, step_timeout_s, timeout_s, waits_for_trials = 27000, 2.0, 3.0, True
@@ -46,9 +51,9 @@ class VirtualWorld(Office):
         self._close_clients = internals.isolate_clients(patch)
         super().__init__(folder / "office", patch, Random(seed), {"seats": 1})
         self.ttl_s = (60.0, 20.0)[seed % 2]
-        self.running = Program(Computer("pc", folder / "pc"))
+        self.current_process = SimulatedProcess(SimulatedComputer("pc", folder / "pc"))
         # The servers of the history replace the one that each office has.
-        self.sites.pop().__exit__()
+        self.servers.pop().__exit__()
         self._callers_flow, self._is_in_background = None, False
         self.changing, self.streams, self._sites = None, [], {}
         # The users of the clients that must keep TLS, and the requests that broke a rule.
@@ -58,17 +63,18 @@ class VirtualWorld(Office):
         def submit(exchange, fetch):
             context = copy_context()
             context.run(is_urgent.set, self._is_in_background)
-            self.in_flight.append((self.now + LATENCY_S, exchange, fetch, context))
+            self.requests_in_flight.append((self.now + LATENCY_S, exchange, fetch, context))
 
         async def call(flow, transport, *_):
-            return self._call(flow, transport)
+            return self.run_flow(flow, transport)
 
         internals.replace_threads(patch, now=lambda: self.now, submit=submit, run_on_loop=call)
         patch(httpcore.SyncBackend, "connect_tcp", lambda _, host, *__: Stream(self, host))
 
-    def _call(self, flow, *rest):
+    def run_flow(self, flow, *rest):
+        """Run a blocking call, and record its flow to tell it from background flows."""
         self._callers_flow = flow
-        return super()._call(flow, *rest)
+        return super().run_flow(flow, *rest)
 
     def _advance(self, task, error=None):
         self._is_in_background = task.run._flow is not self._callers_flow
@@ -83,7 +89,7 @@ class VirtualWorld(Office):
 
     def __exit__(self, *_):
         self._close_clients()
-        self.sites = list(self._sites.values())
+        self.servers = list(self._sites.values())
         super().__exit__()
         for stream in self.streams:
             stream.hang_up()
@@ -104,11 +110,11 @@ class VirtualWorld(Office):
 
     def settle(self, until):
         """Let the program run until a time."""
-        self.wait(max(0.0, until - self.now))
+        self.advance(max(0.0, until - self.now))
 
-    def sleep(self, seconds):
+    def suspend_clients(self, seconds):
         """Let time pass without the program. A router forgets its connections meanwhile."""
-        super().sleep(seconds)
+        super().suspend_clients(seconds)
         for stream in self.streams:
             stream.is_forgotten |= seconds > 60
 
@@ -138,12 +144,12 @@ class VirtualWorld(Office):
             server_key=folder / "server.pem",
             access_keys=machine.access_key and folder / "keys",
         )
-        self.sites.append(site.start())
+        self.servers.append(site.start())
 
     def stop(self, machine):
         """Stop a server."""
         site = self._sites[machine]
-        self.sites.remove(site)
+        self.servers.remove(site)
         site.stop()
 
     def listen(self, address):
@@ -157,7 +163,7 @@ class VirtualWorld(Office):
 
     def read_usage(self, machine):
         """Return the usage report of a server."""
-        self.tick()
+        self.sync_server_clocks()
         self._sites[machine].request(Usage())
         site = self._sites[machine]
         return site.last_response | site.node.common_response_fields()

@@ -33,35 +33,35 @@ from tests.support.simulated.server import SimulatedServer
 SERVERNAME = "27000@127.0.0.1"
 TTL_S = 60.0
 LATENCY_S = 0.002
-EVENT_LIMIT = 20_000
+MAX_EVENTS = 20_000
 
 
-class Killed(BaseException):
+class ProcessKilled(BaseException):
     """Ends the call of a program that is killed, without its flows learning of it."""
 
 
 @dataclass(eq=False)
-class Computer:
+class SimulatedComputer:
     """A folder, and a network that is ``away``, ``deaf`` to answers or ``slow`` for a time."""
 
     name: str
-    folder: Path
-    trouble: str = ""
-    trouble_until: float = 0.0
+    state_dir: Path
+    network_fault: str = ""
+    network_fault_until: float = 0.0
 
 
 @dataclass(eq=False)
-class Program:
+class SimulatedProcess:
     """A process."""
 
-    computer: Computer
+    computer: SimulatedComputer
     client: object = None
     lease: object = None
     is_killed: bool = False
-    reused_connection: bool = False
+    may_be_idle: bool = False
 
 
-class Exchange:
+class SimulatedExchange:
     """A call, and how it ends at ``next_deadline``."""
 
     def __init__(self, call, now):
@@ -75,7 +75,7 @@ class Exchange:
             request_id=self.pending.id, now=at, kind=outcome, sent=sent, detail=""
         )
 
-    def answer(self, at, reply):
+    def respond(self, at, reply):
         """Let the call end with a reply."""
         headers = {name.lower(): value.decode() for name, value in reply.headers}
         self.next_deadline = at
@@ -97,25 +97,29 @@ class Exchange:
         """Do nothing: a request that has left still arrives."""
 
 
-class Network:
+class SimulatedTransport:
     """The transport of a program."""
 
-    def __init__(self, office, *, has_tls):
-        self._office, self._computer, self._has_tls = office, office.running.computer, has_tls
+    def __init__(self, simulation, *, has_tls):
+        self._office, self._computer, self._has_tls = (
+            simulation,
+            simulation.current_process.computer,
+            has_tls,
+        )
         self.last_sent = 0
         self.drop_connections = self.after_fork = self.close = lambda: None
 
     def exchange(self, call, _wakeup):
         """Send a call."""
-        office, computer = self._office, self._computer
-        exchange = Exchange(call, office.now)
-        trouble = computer.trouble if office.now < computer.trouble_until else ""
+        simulation, computer = self._office, self._computer
+        exchange = SimulatedExchange(call, simulation.now)
+        trouble = computer.network_fault if simulation.now < computer.network_fault_until else ""
         if trouble == "away":
-            exchange.fail(office.now + LATENCY_S, FailureKind.UNREACHABLE, sent=False)
+            exchange.fail(simulation.now + LATENCY_S, FailureKind.UNREACHABLE, sent=False)
             return exchange
-        site = office.hosts.get(call.endpoint.host)
-        if site is None or site.is_off or site.has_tls != self._has_tls:
-            is_off = site is None or site.is_off
+        site = simulation.servers_by_host.get(call.endpoint.host)
+        if site is None or site.is_down or site.has_tls != self._has_tls:
+            is_off = site is None or site.is_down
             outcome = (
                 FailureKind.REFUSED
                 if is_off
@@ -123,19 +127,25 @@ class Network:
                 if self._has_tls
                 else FailureKind.RESET
             )
-            exchange.fail(office.now + LATENCY_S, outcome, sent=False)
+            exchange.fail(simulation.now + LATENCY_S, outcome, sent=False)
             return exchange
         self.last_sent += 1
-        arrives_at = computer.trouble_until if trouble == "slow" else office.now + LATENCY_S
-        office.in_flight.append((arrives_at, exchange, not trouble, site))
+        arrives_at = (
+            computer.network_fault_until if trouble == "slow" else simulation.now + LATENCY_S
+        )
+        simulation.requests_in_flight.append((arrives_at, exchange, not trouble, site))
         return exchange
 
 
-class Thread:
+class SimulatedFlowScheduler:
     """Stands in for the ``Loop`` of a renewal thread."""
 
-    def __init__(self, office, transport):
-        self._office, self._transport, self._program = office, transport, office.running
+    def __init__(self, simulation, transport):
+        self._office, self._transport, self._program = (
+            simulation,
+            transport,
+            simulation.current_process,
+        )
         self._tasks = []
 
     def submit(self, flow, on_done):
@@ -150,7 +160,7 @@ class Thread:
             task.is_stopped = True
 
 
-class Office:
+class ClientSimulation:
     """The servers, the clock, and the flows of all programs.
 
     Attributes:
@@ -161,29 +171,31 @@ class Office:
     """
 
     def __init__(self, folder, patch, rng, sold):
-        self.key, self.sites, self.hosts = PublisherKey.generate(), [], {}
-        self.site = site = self.add_site(folder, "127.0.0.1", sold)
+        self.publisher_key, self.servers, self.servers_by_host = PublisherKey.generate(), [], {}
+        self.server = site = self.add_server(folder, "127.0.0.1", sold)
         self.now, self._epoch_s = 1000.0, site.true_time_s - 1000.0
-        self.in_flight, self._tasks, self._frozen, self._leases = [], [], [], []
+        self.requests_in_flight, self._tasks, self._frozen, self._leases = [], [], [], []
         self._locks = []
-        self.running = self.interruption = None
-        self.check = lambda: None
+        self.current_process = self.next_interruption = None
+        self.after_request = lambda: None
         self._replace_system(patch, rng)
 
-    def add_site(self, folder, host, sold):
+    def add_server(self, folder, host, sold):
         """Return another server with a license of its own, which is not started yet."""
         site, server_key = SimulatedServer(folder, ttl_s=TTL_S), PublisherKey.generate()
-        site.is_off = site.has_tls = False
+        site.is_down = site.has_tls = False
         server_key.save(folder / "server.pem")
         site.settings = replace(site.settings, server_key=folder / "server.pem")
         servers = [Server(name="127.0.0.1", hostid="ANY", port=27000, key=server_key.public)]
         features = [Feature("F", **sold)]
         site.license.write_text(
-            issue_license(self.key, vendor=site.vendor, servers=servers, features=features)
+            issue_license(
+                self.publisher_key, vendor=site.vendor, servers=servers, features=features
+            )
         )
-        site.true_time_s = self.wall_s if self.sites else site.true_time_s
-        self.sites.append(site)
-        self.hosts[host] = site
+        site.true_time_s = self.wall_s if self.servers else site.true_time_s
+        self.servers.append(site)
+        self.servers_by_host[host] = site
         return site
 
     def _replace_system(self, patch, rng):
@@ -193,8 +205,8 @@ class Office:
         swaps = {
             clock.monotonic: lambda: self.now,
             wall_clock.read_clock: lambda: self.wall_s,
-            blocking_runner.run: self._call,
-            directories.find_state_directory: lambda _: self.running.computer.folder,
+            blocking_runner.run: self.run_flow,
+            directories.find_state_directory: lambda _: self.current_process.computer.state_dir,
             arguments.new_checkout_id: lambda: format_id(f"{rng.getrandbits(128):032x}"),
             route.random_fraction: rng.random,
             # Simulated threads share one stack, so their calls would look reentrant.
@@ -208,7 +220,7 @@ class Office:
         try_lock = borrowed_files.try_lock
 
         def lock(file, **how):
-            self._locks.append((self.running, file))
+            self._locks.append((self.current_process, file))
             return try_lock(file, **how)
 
         def fail(error):
@@ -222,27 +234,35 @@ class Office:
         patch(file_io, "submit_job", _submit_to_new_thread)
         patch(process_exit, "register", lambda _: None)
         patch(session.ClusterSession, "close_later", lambda _: False)
-        patch(renewal_thread, "FlowScheduler", lambda transport, **_: Thread(self, transport))
+        patch(
+            renewal_thread,
+            "FlowScheduler",
+            lambda transport, **_: SimulatedFlowScheduler(self, transport),
+        )
         patch(renewal_thread, "start_thread", lambda *_: None)
         patch(renewal_thread, "_log_restart", fail)
         patch(renewal_thread.RenewalThread, "join", lambda *_: None)
 
     def _replace_transport(self, patch):
-        patch(route, "_make_transport", lambda trust, _: Network(self, has_tls=trust is not None))
+        patch(
+            route,
+            "_make_transport",
+            lambda trust, _: SimulatedTransport(self, has_tls=trust is not None),
+        )
 
     def __enter__(self):
-        self.site.start()
+        self.server.start()
         return self
 
     def __exit__(self, *_):
         for task in (*self._tasks, *self._frozen):
-            self.running = task.program
+            self.current_process = task.program
             task.run.close()
         for lease in self._leases:
             lease._record.phase = LeasePhase.RETURNED
         for _, file in self._locks:
             file.close()
-        for site in reversed(self.sites):
+        for site in reversed(self.servers):
             site.__exit__()
 
     @property
@@ -259,7 +279,7 @@ class Office:
             if owner is program:
                 file.close()
 
-    def keep(self, lease):
+    def track_lease(self, lease):
         """Note a lease, so that it does not warn when it is dropped after the test."""
         self._leases.append(lease)
         return lease
@@ -273,33 +293,33 @@ class Office:
         self._tasks.append(task)
         return task
 
-    def wait(self, seconds):
+    def advance(self, seconds):
         """Let the programs run."""
         until = self.now + seconds
         self._run_while(lambda: self.now < until, until)
 
-    def sleep(self, seconds):
+    def suspend_clients(self, seconds):
         """Let time pass while all computers sleep."""
-        self.wait(max((at for at, *_ in self.in_flight), default=self.now) - self.now)
+        self.advance(max((at for at, *_ in self.requests_in_flight), default=self.now) - self.now)
         self.now += seconds
-        self.tick()
+        self.sync_server_clocks()
 
-    def tick(self):
+    def sync_server_clocks(self):
         """Bring the servers to the present time."""
-        for site in self.sites:
+        for site in self.servers:
             site.advance(self.wall_s - site.true_time_s)
 
-    def _call(self, flow, transport, *_):
+    def run_flow(self, flow, transport, *_):
         """Stand in for ``blocking_runner.run``: the other programs run while the call blocks."""
-        program, ends = self.running, []
-        at, error = self.interruption or (inf, None)
-        self.interruption = None
+        program, ends = self.current_process, []
+        at, error = self.next_interruption or (inf, None)
+        self.next_interruption = None
         task = self.add_task(program, flow, transport, lambda *end: ends.append(end))
         self._advance(task)
         self._run_while(lambda: not ends and self.now < at, at)
-        if not ends and error is Killed:
+        if not ends and error is ProcessKilled:
             self.kill(program)
-            raise Killed
+            raise ProcessKilled
         if not ends:
             self._advance(task, error())
             self._run_while(lambda: not ends, inf)
@@ -309,25 +329,25 @@ class Office:
         return result
 
     def _run_while(self, condition, until):
-        caller = self.running
-        for _ in range(EVENT_LIMIT):
+        caller = self.current_process
+        for _ in range(MAX_EVENTS):
             if not condition():
-                self.running = caller
+                self.current_process = caller
                 return
             task = min(self._tasks, key=_get_due, default=None)
-            request = min(self.in_flight, key=lambda each: each[0], default=(inf,))
+            request = min(self.requests_in_flight, key=lambda each: each[0], default=(inf,))
             task_at = inf if task is None else _get_due(task)
             self.now = max(self.now, min(task_at, request[0], until))
             if request[0] <= self.now:
-                self.in_flight.remove(request)
+                self.requests_in_flight.remove(request)
                 self._serve(*request[1:])
-                self.check()
+                self.after_request()
             elif task_at <= self.now:
                 self._advance(task)
         raise AssertionError("the flows do not come to rest")
 
     def _advance(self, task, error=None):
-        self.running = task.program
+        self.current_process = task.program
         try:
             if task.is_stopped:
                 self._tasks.remove(task)
@@ -347,7 +367,7 @@ class Office:
             task.on_done(None, failure)
 
     def _serve(self, exchange, is_heard, site):
-        self.tick()
+        self.sync_server_clocks()
         asked, node = exchange.pending.request, site.node
         headers = [(name.lower().encode(), value.encode()) for name, value in asked.headers]
         call = codec.decode_request(
@@ -362,7 +382,7 @@ class Office:
 
         reply = site.run(answer())
         if is_heard:
-            exchange.answer(self.now + LATENCY_S, reply)
+            exchange.respond(self.now + LATENCY_S, reply)
 
 
 @cache

@@ -8,35 +8,35 @@ from palclient import (
 from palclient.client.sources.local.license import read_today
 from palclient.dialog.controller.dialog_controller import ButtonAction, DialogController
 
-UNPAID = ActivationRefused("Your card was declined.")
+PAYMENT_DECLINED = ActivationRefused("Your card was declined.")
 
 
-def day(days):
+def days_from_today(days):
     return read_today() + timedelta(days)
 
 
-def facts(page):
+def page_facts(page):
     return {row.label: row.value for row in page.facts}
 
 
-def advance(dialog):
+def settle_dialog(dialog):
     return [dialog.advance() for _ in range(5)][-1]
 
 
-def show_license(computer, program):
-    return DialogController.for_lease(program.lease, None, computer.product)
+def open_license_window(subscriber, app):
+    return DialogController.for_lease(app.lease, None, subscriber.product)
 
 
-def read_window(computer):
-    program = computer.start()
-    program.dismiss()
-    with show_license(computer, program) as window:
-        return advance(window)
+def start_and_read_license_window(subscriber):
+    app = subscriber.start_app()
+    app.dismiss_reminder()
+    with open_license_window(subscriber, app) as window:
+        return settle_dialog(window)
 
 
-def deactivate(computer, program):
-    with show_license(computer, program) as window:
-        assert ButtonAction.DEACTIVATE in advance(window).offers
+def deactivate_in_license_window(subscriber, app):
+    with open_license_window(subscriber, app) as window:
+        assert ButtonAction.DEACTIVATE in settle_dialog(window).offers
         window.press(ButtonAction.DEACTIVATE)
         window.press(ButtonAction.CONFIRM_DEACTIVATION)
-        return advance(window)
+        return settle_dialog(window)

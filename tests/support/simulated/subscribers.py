@@ -19,11 +19,11 @@ from palclient.keys import api, keyring, renewer
 from tests.support.publisher_clock import freeze_issuing_clock
 from tests.support.simulated.license_cache import cache_license_checks
 
-MINUTE, HOUR, DAY = 60, 3600, 86_400
-START = datetime(2031, 3, 3, 9, tzinfo=UTC).timestamp()
+MINUTE_S, HOUR_S, DAY_S = 60, 3600, 86_400
+START_S = datetime(2031, 3, 3, 9, tzinfo=UTC).timestamp()
 
 
-class Call:
+class InlineBackgroundCall:
     """A ``BackgroundCall`` that runs at once, or else when ``queue`` is worked off."""
 
     def __init__(self, call, discard=lambda _: None, *, queue=None):
@@ -52,11 +52,11 @@ class Call:
             self._discard(self._result)
 
 
-class Window:
+class StubReminderWindow:
     """The ``View`` of a reminder."""
 
-    def __init__(self, program):
-        self.pressed, self._program, self.is_closed = deque(), program, False
+    def __init__(self, app):
+        self.pressed, self._program, self.is_closed = deque(), app, False
         self.page = None
 
     def is_open(self):
@@ -67,7 +67,7 @@ class Window:
 
     def draw(self, _title, page):
         if self.page is None:
-            self._program.computer.reminders.append(self._program.computer.now)
+            self._program.subscriber.reminder_times.append(self._program.subscriber.now)
         self.page = page
 
     def read_field(self):
@@ -77,159 +77,164 @@ class Window:
         self.is_closed = True
 
 
-class Program:
+class SimulatedApplication:
     """A program that calls ``acquire``. ``page`` is what that shows, until there is a ``lease``."""
 
-    def __init__(self, computer, feature, product, **arguments):
-        self.computer, self.lease, self.page, self.window = computer, None, None, None
-        arguments = computer.local.arguments | arguments
+    def __init__(self, subscriber, feature, product, **arguments):
+        self.subscriber, self.lease, self.page, self.reminder_window = subscriber, None, None, None
+        arguments = subscriber.local_license.arguments | arguments
         self.dialog = DialogController(feature, None, arguments, product).__enter__()
         self.reminder = None
-        self.step()
+        self.process_events()
 
-    def step(self):
+    def process_events(self):
         """Let the program's event loop run until nothing changes. The user closes no window."""
         for _ in range(6):
             if self.reminder is not None:
                 self.reminder.step()
             elif not self.dialog.is_done:
                 before, self.page = self.page, self.dialog.advance()
-                if self.shows(PageKind.LEASE) and (
+                if self.shows_page(PageKind.LEASE) and (
                     before is None or before.state is not PageKind.LEASE
                 ):
-                    self.computer.reminders.append(self.computer.now)
+                    self.subscriber.reminder_times.append(self.subscriber.now)
             else:
                 self.lease, self.page = self.dialog.take_lease(), None
                 self.dialog.__exit__()
                 self.reminder = reminder.ExpiryReminder(self.dialog, self._open_window)
-        if self.window is not None and self.window.is_closed:
-            self.window = None
+        if self.reminder_window is not None and self.reminder_window.is_closed:
+            self.reminder_window = None
 
-    def shows(self, state):
+    def shows_page(self, state):
         return self.page is not None and self.page.state is state
 
     def _open_window(self):
-        self.window = Window(self)
-        return self.window
+        self.reminder_window = StubReminderWindow(self)
+        return self.reminder_window
 
     def press(self, action, text=""):
         """Press a button of the reminder, or else of the dialog of ``acquire``."""
-        if self.window is not None:
-            self.window.pressed.append(action)
+        if self.reminder_window is not None:
+            self.reminder_window.pressed.append(action)
         else:
             self.dialog.press(action, text)
-        self.step()
+        self.process_events()
 
-    def dismiss(self):
+    def dismiss_reminder(self):
         """Close a reminder, if there is one."""
-        if self.window is not None or self.shows(PageKind.LEASE):
+        if self.reminder_window is not None or self.shows_page(PageKind.LEASE):
             self.press(ButtonAction.CLOSE)
 
     @property
     def is_licensed(self):
         return self.lease is not None and self.lease.valid
 
-    def end(self):
-        self.computer.programs.remove(self)
+    def exit(self):
+        self.subscriber.apps.remove(self)
         self.dialog.__exit__()
         if self.lease is not None:
             self.lease.checkin()
             self.reminder.step()
 
 
-class Computer:
+class SimulatedSubscriber:
     """``shop(key)`` answers for the publisher. ``calls`` has the time and key of each call."""
 
     def __init__(self, local_license, monkeypatch):
-        self.local, self.now = local_license, START
-        self.shop = lambda _key: local_license.issue("F", days=30)
-        self.free = lambda _key: None
-        self.calls, self.reminders, self.programs, self.opened = [], [], [], []
+        self.local_license, self.now = local_license, START_S
+        self.shop_handler = lambda _key: local_license.issue("F", days=30)
+        self.deactivation_handler = lambda _key: None
+        self.shop_requests, self.reminder_times, self.apps, self.opened_links = [], [], [], []
         self._ticks, self._checks = [], deque()
         monkeypatch.setattr(wall_clock, "read_clock", lambda: self.now)
         freeze_issuing_clock(monkeypatch.setattr)
         monkeypatch.setattr(settings_monitor, "monotonic", lambda: self.now)
         # Reading the settings at every step would slow the simulated years down.
-        monkeypatch.setattr(settings_monitor, "POLL_INTERVAL_S", 6 * HOUR)
+        monkeypatch.setattr(settings_monitor, "POLL_INTERVAL_S", 6 * HOUR_S)
         for module in (background, reminder, keyring, api):
-            monkeypatch.setattr(module, "BackgroundCall", Call)
+            monkeypatch.setattr(module, "BackgroundCall", InlineBackgroundCall)
         # A check of the keys runs only after ``acquire`` has returned, as with a slow shop.
-        monkeypatch.setattr(renewer, "BackgroundCall", lambda call: Call(call, queue=self._checks))
+        monkeypatch.setattr(
+            renewer, "BackgroundCall", lambda call: InlineBackgroundCall(call, queue=self._checks)
+        )
         monkeypatch.setattr(renewer, "repeat", lambda tick, *_: self._ticks.append(tick))
         monkeypatch.setattr(renewer, "STARTUP_RENEWAL_WAIT_S", 0.0)
         # A stall of the machine is no sleep.
         monkeypatch.setattr(renewer, "DELAY_AFTER_WAKE_S", 3600.0)
-        monkeypatch.setattr(desktop, "open_link", lambda link: not self.opened.append(link))
+        monkeypatch.setattr(desktop, "open_link", lambda link: not self.opened_links.append(link))
         cache_license_checks(monkeypatch.setattr)
         self.product = self.make_product()
 
     def make_product(self, **members):
         usual = {"buy_url": "https://shop.test/buy", "renews": True, "activate": self._activate}
-        usual["deactivate"] = lambda key, _: self.free(key)
+        usual["deactivate"] = lambda key, _: self.deactivation_handler(key)
         return Product("Sketch", **(usual | members))
 
     def _activate(self, key, _computer):
-        self.calls.append((self.now, key))
-        return self.shop(key)
+        self.shop_requests.append((self.now, key))
+        return self.shop_handler(key)
 
-    def fail(self, error):
+    def fail_shop_requests(self, error):
         def shop(_key):
             raise error
 
-        self.shop = shop
+        self.shop_handler = shop
 
     @property
-    def _files(self):
-        return {"license_file": self.local.path, "publisher_keys": self.local.publisher_keys}
+    def license_options(self):
+        return {
+            "license_file": self.local_license.path,
+            "publisher_keys": self.local_license.publisher_keys,
+        }
 
-    def activate(self, key="KEY-12345"):
-        activate_license(key, product=self.product, **self._files)
+    def activate_key(self, key="KEY-12345"):
+        activate_license(key, product=self.product, **self.license_options)
 
-    def renew(self):
-        return renew_license(product=self.product, **self._files)
+    def renew_license(self):
+        return renew_license(product=self.product, **self.license_options)
 
-    def start(self, feature="F", *, settles=True, **arguments):
-        self.programs.append(program := Program(self, feature, self.product, **arguments))
-        if settles:
-            self.settle()
-        return program
+    def start_app(self, feature="F", *, run_due_work=True, **arguments):
+        self.apps.append(app := SimulatedApplication(self, feature, self.product, **arguments))
+        if run_due_work:
+            self.run_due_work()
+        return app
 
-    def move_clock(self, seconds):
+    def jump_clock(self, seconds):
         self.now += seconds
-        self.local.move_clock(days=seconds / DAY)
+        self.local_license.move_clock(days=seconds / DAY_S)
 
-    def tick(self):
+    def queue_renewal_checks(self):
         """Let the renewal threads start the checks that are due, which do not run yet."""
         self._ticks = [tick for tick in self._ticks if tick()]
 
-    def settle(self):
+    def run_due_work(self):
         """Let the threads and event loops of all programs do what is due now."""
-        self.tick()
+        self.queue_renewal_checks()
         for _ in range(2):
-            self.run_checks()
-            for program in self.programs:
-                program.step()
+            self.run_renewal_checks()
+            for app in self.apps:
+                app.process_events()
 
-    def run_checks(self):
+    def run_renewal_checks(self):
         while self._checks:
             (check := self._checks.popleft()).run()
             check.pop_result()
 
-    def drop_checks(self):
+    def drop_renewal_checks(self):
         """Forget the checks that have not run, as when their program exits at once."""
         self._checks.clear()
 
-    def wait(self, seconds, step=MINUTE):
-        for _ in range(int(seconds // step)):
-            self.move_clock(step)
-            self.settle()
+    def advance(self, seconds, step_s=MINUTE_S):
+        for _ in range(int(seconds // step_s)):
+            self.jump_clock(step_s)
+            self.run_due_work()
 
-    def end_programs(self):
-        for program in tuple(self.programs):
-            program.end()
+    def exit_apps(self):
+        for app in tuple(self.apps):
+            app.exit()
 
 
 @pytest.fixture
-def computer(local_license, monkeypatch):
-    yield (computer := Computer(local_license, monkeypatch))
-    computer.end_programs()
+def subscriber(local_license, monkeypatch):
+    yield (subscriber := SimulatedSubscriber(local_license, monkeypatch))
+    subscriber.exit_apps()

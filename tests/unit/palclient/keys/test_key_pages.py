@@ -7,75 +7,77 @@ from palclient import checkout
 from palclient.dialog.pages.model import ButtonAction, PageKind
 from palclient.issuing import Feature, issue_license
 from tests.support.fixtures.dialogs import environ  # noqa: F401
-from tests.support.simulated.subscriber_window import advance, show_license
-from tests.support.simulated.subscribers import DAY, computer  # noqa: F401
+from tests.support.simulated.subscriber_window import open_license_window, settle_dialog
+from tests.support.simulated.subscribers import DAY_S, subscriber  # noqa: F401
 
 
 @pytest.fixture(autouse=True)
-def _sell_each_feature(computer):
-    computer.shop = lambda key: computer.local.issue(key.removeprefix("KEY-"), days=30)
+def _sell_each_feature(subscriber):
+    subscriber.shop_handler = lambda key: subscriber.local_license.issue(
+        key.removeprefix("KEY-"), days=30
+    )
 
 
 def enter_key(window, key):
-    advance(window)
+    settle_dialog(window)
     window.press(ButtonAction.ENTER_LICENSE)
     window.press(ButtonAction.ACTIVATE, key)
-    return advance(window)
+    return settle_dialog(window)
 
 
 @pytest.mark.parametrize("renews", [False, True])
-def test_the_license_window_installs_and_names_an_add_on(computer, renews):
-    computer.product = computer.make_product(renews=renews)
-    computer.activate("KEY-F")
-    program = computer.start()
+def test_the_license_window_installs_and_names_an_add_on(subscriber, renews):
+    subscriber.product = subscriber.make_product(renews=renews)
+    subscriber.activate_key("KEY-F")
+    app = subscriber.start_app()
     for name in ("RENDER", "EXPORT"):
-        with show_license(computer, program) as window:
+        with open_license_window(subscriber, app) as window:
             page = enter_key(window, f"KEY-{name}")
         assert page.state == PageKind.CONFIRMATION
         assert name in page.text
         assert page.facts == ()
-    computer.wait(40 * DAY if renews else 0, step=20 * DAY)
+    subscriber.advance(40 * DAY_S if renews else 0, step_s=20 * DAY_S)
     for name in ("F", "RENDER", "EXPORT"):
-        checkout(name, **computer.local.arguments).checkin()
+        checkout(name, **subscriber.local_license.arguments).checkin()
 
 
-def test_an_add_on_entered_first_is_kept_and_the_main_key_is_asked_for(computer):
-    program = computer.start()
-    program.press(ButtonAction.ACTIVATE, "KEY-RENDER")
-    computer.wait(DAY / 2, step=DAY / 4)  # the dialog notices the changed license file
-    assert (
-        "RENDER is installed. This key does not include a license for Sketch"
-        in program.page.problem
+def test_an_add_on_entered_first_is_kept_and_the_main_key_is_asked_for(subscriber):
+    app = subscriber.start_app()
+    app.press(ButtonAction.ACTIVATE, "KEY-RENDER")
+    subscriber.advance(DAY_S / 2, step_s=DAY_S / 4)  # the dialog notices the changed license file
+    assert "RENDER is installed. This key does not include a license for Sketch" in app.page.problem
+    assert app.page.default is ButtonAction.ACTIVATE
+    app.press(ButtonAction.ACTIVATE, "KEY-F")
+    assert "Sketch is ready" in app.page.text
+    checkout("RENDER", **subscriber.local_license.arguments).checkin()
+
+
+def test_an_add_on_for_another_computer_is_refused(subscriber):
+    subscriber.shop_handler = lambda _: issue_license(
+        subscriber.local_license.key,
+        vendor="acme",
+        hostid="0200DEADBEEF",
+        features=[Feature("RENDER")],
     )
-    assert program.page.default is ButtonAction.ACTIVATE
-    program.press(ButtonAction.ACTIVATE, "KEY-F")
-    assert "Sketch is ready" in program.page.text
-    checkout("RENDER", **computer.local.arguments).checkin()
+    (app := subscriber.start_app()).press(ButtonAction.ACTIVATE, "KEY-RENDER")
+    assert "another computer" in app.page.problem
 
 
-def test_an_add_on_for_another_computer_is_refused(computer):
-    computer.shop = lambda _: issue_license(
-        computer.local.key, vendor="acme", hostid="0200DEADBEEF", features=[Feature("RENDER")]
-    )
-    (program := computer.start()).press(ButtonAction.ACTIVATE, "KEY-RENDER")
-    assert "another computer" in program.page.problem
-
-
-def test_no_payment_is_asked_for_before_the_shop_responds(computer):
-    unchanged = computer.local.issue("F", days=30)
-    computer.activate("KEY-F")
-    program = computer.start()
+def test_no_payment_is_asked_for_before_the_shop_responds(subscriber):
+    unchanged = subscriber.local_license.issue("F", days=30)
+    subscriber.activate_key("KEY-F")
+    app = subscriber.start_app()
     pages = []
 
     def read_page():
-        with show_license(computer, program) as window:
-            pages.append(advance(window))
+        with open_license_window(subscriber, app) as window:
+            pages.append(settle_dialog(window))
 
-    computer.shop = lambda _: read_page() or unchanged
+    subscriber.shop_handler = lambda _: read_page() or unchanged
     for days in (25, 2):
-        computer.move_clock(days * DAY)
+        subscriber.jump_clock(days * DAY_S)
         read_page()
-        computer.renew()
+        subscriber.renew_license()
         read_page()
     assert ["payment" in page.text for page in pages] == [False, False, True] * 2
     assert [page.default is ButtonAction.RENEW for page in pages] == [False, False, True] * 2

@@ -14,22 +14,26 @@ from palclient.dialog.controller.dialog_controller import ButtonAction
 from palclient.keys import keyring
 from palclient.keys.shop import redact_key, release_activation
 from tests.support.fixtures.dialogs import environ, write_site_servername  # noqa: F401
-from tests.support.simulated.subscriber_window import UNPAID, deactivate, read_window
-from tests.support.simulated.subscribers import DAY, HOUR, computer  # noqa: F401
+from tests.support.simulated.subscriber_window import (
+    PAYMENT_DECLINED,
+    deactivate_in_license_window,
+    start_and_read_license_window,
+)
+from tests.support.simulated.subscribers import DAY_S, HOUR_S, subscriber  # noqa: F401
 
 
 @pytest.fixture
-def user(computer):
+def user(subscriber):
     """A computer whose key is due."""
-    computer.activate()
-    computer.calls.clear()
-    computer.move_clock(DAY)
-    return computer
+    subscriber.activate_key()
+    subscriber.shop_requests.clear()
+    subscriber.jump_clock(DAY_S)
+    return subscriber
 
 
 def during_the_call(user, act):
-    shop = user.shop
-    user.shop = lambda key: (act(), shop(key))[1]
+    shop = user.shop_handler
+    user.shop_handler = lambda key: (act(), shop(key))[1]
 
 
 def fill_disk(monkeypatch):
@@ -41,63 +45,63 @@ def fill_disk(monkeypatch):
 
 def test_a_call_that_cannot_be_counted_waits_for_the_last_day(user, monkeypatch, caplog):
     fill_disk(monkeypatch)
-    user.move_clock(28 * DAY)
-    assert user.renew() is False
-    assert user.calls == []
+    user.jump_clock(28 * DAY_S)
+    assert user.renew_license() is False
+    assert user.shop_requests == []
     assert "No space left" in caplog.text
-    user.move_clock(DAY)
-    assert user.renew()
-    user.move_clock(2 * DAY)
-    assert user.renew() is False
-    assert len(user.calls) == 1
+    user.jump_clock(DAY_S)
+    assert user.renew_license()
+    user.jump_clock(2 * DAY_S)
+    assert user.renew_license() is False
+    assert len(user.shop_requests) == 1
     # The new line also counts in a new process, which does not know that the key has brought it.
     monkeypatch.setattr(key_store, "_unsaved_changes", {})
-    assert user.renew() is False
-    assert len(user.calls) == 1
+    assert user.renew_license() is False
+    assert len(user.shop_requests) == 1
 
 
 def test_a_running_program_keeps_its_subscription_on_a_full_disk(user, monkeypatch):
-    program = user.start()
+    app = user.start_app()
     fill_disk(monkeypatch)
     for _ in range(130):
-        user.wait(DAY / 2, step=DAY / 2)
-        assert program.is_licensed
-    assert len(user.calls) == 3
+        user.advance(DAY_S / 2, step_s=DAY_S / 2)
+        assert app.is_licensed
+    assert len(user.shop_requests) == 3
 
 
 def test_a_deleted_license_comes_back_although_no_call_can_be_counted(user, monkeypatch):
     # As after an upgrade from release 0.5.0, which stores only the features of a key.
-    next(key_store._find_file(str(user.local.path)).parent.glob("*.notes")).unlink()
-    user.local.path.unlink()
+    next(key_store._find_file(str(user.local_license.path)).parent.glob("*.notes")).unlink()
+    user.local_license.path.unlink()
     fill_disk(monkeypatch)
-    assert user.renew()
+    assert user.renew_license()
 
 
 def test_a_module_that_has_ended_is_asked_for_although_no_call_can_be_counted(
-    computer, monkeypatch
+    subscriber, monkeypatch
 ):
-    issue = computer.local.issue
-    computer.shop = lambda _key: issue("F") + issue("G", days=3)
-    computer.activate()
-    computer.shop = lambda _key: issue("F")
-    computer.move_clock(5 * DAY)
-    computer.renew()
+    issue = subscriber.local_license.issue
+    subscriber.shop_handler = lambda _key: issue("F") + issue("G", days=3)
+    subscriber.activate_key()
+    subscriber.shop_handler = lambda _key: issue("F")
+    subscriber.jump_clock(5 * DAY_S)
+    subscriber.renew_license()
     # Only the stored key still knows of the module.
-    computer.local.path.write_text(issue("F"))
+    subscriber.local_license.path.write_text(issue("F"))
     fill_disk(monkeypatch)
-    computer.shop = lambda _key: issue("F") + issue("G", days=3)
-    computer.move_clock(HOUR)
-    assert computer.renew()
+    subscriber.shop_handler = lambda _key: issue("F") + issue("G", days=3)
+    subscriber.jump_clock(HOUR_S)
+    assert subscriber.renew_license()
 
 
 def test_calls_that_cannot_be_counted_are_an_hour_apart(user, monkeypatch):
     fill_disk(monkeypatch)
-    user.fail(ActivationRefused("Your card was declined."))
-    user.move_clock(40 * DAY)
+    user.fail_shop_requests(ActivationRefused("Your card was declined."))
+    user.jump_clock(40 * DAY_S)
     for _ in range(7):
-        user.renew()
-        user.move_clock(HOUR / 3)
-    assert len(user.calls) == 3
+        user.renew_license()
+        user.jump_clock(HOUR_S / 3)
+    assert len(user.shop_requests) == 3
 
 
 @pytest.fixture(params=["make_private_directory", "replace_file"], ids=["read-only", "full"])
@@ -110,58 +114,58 @@ def disk(request, user, monkeypatch):  # noqa: ARG001 - the key is stored first
 
 @pytest.mark.parametrize("days", [0, 2])
 def test_deactivation_removes_the_lines_that_came_while_no_key_could_be_stored(user, disk, days):
-    program = user.start()
-    user.wait(65 * DAY, step=DAY)
+    app = user.start_app()
+    user.advance(65 * DAY_S, step_s=DAY_S)
     disk.undo()
-    user.wait(days * DAY, step=DAY)
-    assert "has been deactivated" in deactivate(user, program).text
-    assert not user.local.path.exists()
+    user.advance(days * DAY_S, step_s=DAY_S)
+    assert "has been deactivated" in deactivate_in_license_window(user, app).text
+    assert not user.local_license.path.exists()
 
 
 @pytest.mark.usefixtures("disk")
 def test_a_renewal_that_cannot_be_stored_is_no_failure(user, caplog):
-    user.move_clock(29 * DAY)
-    assert user.renew()
+    user.jump_clock(29 * DAY_S)
+    assert user.renew_license()
     assert "not renewed" not in caplog.text
-    assert "renews automatically" in read_window(user).text
+    assert "renews automatically" in start_and_read_license_window(user).text
 
 
 @pytest.mark.parametrize(
     "error, words, main",
     [
         (OSError(), "not be reached", ButtonAction.RETRY),
-        (UNPAID, UNPAID.user_message, ButtonAction.RENEW),
+        (PAYMENT_DECLINED, PAYMENT_DECLINED.user_message, ButtonAction.RENEW),
     ],
 )
 @pytest.mark.usefixtures("disk")
 def test_the_pages_tell_of_a_failure_that_cannot_be_stored(user, error, words, main):
-    user.fail(error)
-    user.move_clock(29 * DAY)
-    pages = [read_window(user)]
-    user.end_programs()
-    user.move_clock(2 * DAY)
-    pages.append(user.start().page)
+    user.fail_shop_requests(error)
+    user.jump_clock(29 * DAY_S)
+    pages = [start_and_read_license_window(user)]
+    user.exit_apps()
+    user.jump_clock(2 * DAY_S)
+    pages.append(user.start_app().page)
     assert [(words in page.text, page.default) for page in pages] == [(True, main)] * 2
 
 
-def test_a_module_that_is_paid_again_comes_back_within_the_hour(computer):
-    issue = computer.local.issue
-    both = computer.shop = lambda _key: issue("F") + issue("G", days=3)
-    computer.activate()
-    computer.start()
-    computer.shop = lambda _key: issue("F")
-    computer.wait(5 * DAY + HOUR, step=HOUR)
+def test_a_module_that_is_paid_again_comes_back_within_the_hour(subscriber):
+    issue = subscriber.local_license.issue
+    both = subscriber.shop_handler = lambda _key: issue("F") + issue("G", days=3)
+    subscriber.activate_key()
+    subscriber.start_app()
+    subscriber.shop_handler = lambda _key: issue("F")
+    subscriber.advance(5 * DAY_S + HOUR_S, step_s=HOUR_S)
     with pytest.raises(PalError):
-        checkout("G", **computer.local.arguments)
-    computer.shop = both
-    computer.wait(HOUR)
-    with checkout("G", **computer.local.arguments) as module:
+        checkout("G", **subscriber.local_license.arguments)
+    subscriber.shop_handler = both
+    subscriber.advance(HOUR_S)
+    with checkout("G", **subscriber.local_license.arguments) as module:
         assert module.is_local
 
 
 def test_a_paid_license_is_installed_although_the_keys_cannot_be_written(user, monkeypatch):
     during_the_call(user, lambda: fill_disk(monkeypatch))
-    assert user.renew()
+    assert user.renew_license()
 
 
 def test_an_installation_that_fails_is_not_repeated_and_is_kept_as_a_failure(user, monkeypatch):
@@ -172,16 +176,16 @@ def test_an_installation_that_fails_is_not_repeated_and_is_kept_as_a_failure(use
         raise ConfigError("The license file is read-only.")
 
     monkeypatch.setattr(keyring, "install_into_file", refuse)
-    assert user.renew() is False
+    assert user.renew_license() is False
     assert tried == [1]
-    assert "read-only" in read_keys(str(user.local.path))["KEY-12345"].detail
+    assert "read-only" in read_keys(str(user.local_license.path))["KEY-12345"].detail
 
 
 def test_a_refusal_that_cannot_be_stored_is_known_to_the_user_who_waits(user, monkeypatch):
-    user.fail(ActivationRefused("Your card was declined."))
+    user.fail_shop_requests(ActivationRefused("Your card was declined."))
     during_the_call(user, lambda: fill_disk(monkeypatch))
-    keys = (bytes.fromhex(user.local.key.public),)
-    ring = keyring.Keyring(user.product, str(user.local.path), keys, "F")
+    keys = (bytes.fromhex(user.local_license.key.public),)
+    ring = keyring.Keyring(user.product, str(user.local_license.path), keys, "F")
     ring.renew_now()
     assert [(each.outcome, each.user_message) for each in ring.keys] == [
         (ActivationOutcome.REFUSED, "Your card was declined.")
@@ -190,12 +194,12 @@ def test_a_refusal_that_cannot_be_stored_is_known_to_the_user_who_waits(user, mo
 
 def test_the_license_of_a_key_that_was_deactivated_during_the_call_is_not_installed(user):
     def remove_key():
-        with edit_keys(str(user.local.path)) as stored:
+        with edit_keys(str(user.local_license.path)) as stored:
             stored.clear()
 
     during_the_call(user, remove_key)
-    assert user.renew() is False
-    assert read_keys(str(user.local.path)) == {}
+    assert user.renew_license() is False
+    assert read_keys(str(user.local_license.path)) == {}
 
 
 @pytest.mark.parametrize(
@@ -212,98 +216,100 @@ def test_a_key_is_hidden_unless_it_is_so_short_that_words_would_be(key, text, sh
 
 @pytest.mark.parametrize("is_on_trial, calls", [(False, 1), (True, 3)])
 def test_only_a_program_without_its_license_asks_hourly_after_a_refusal(user, is_on_trial, calls):
-    user.fail(ActivationRefused("Your card was declined."))
+    user.fail_shop_requests(ActivationRefused("Your card was declined."))
     if is_on_trial:
-        user.local.write_trial("F", shipped=True, version="9.0")
-    user.start(version="2.0" if is_on_trial else "0")
-    user.wait(2.5 * HOUR, step=HOUR / 4)
-    assert len(user.calls) == calls
+        user.local_license.write_trial("F", shipped=True, version="9.0")
+    user.start_app(version="2.0" if is_on_trial else "0")
+    user.advance(2.5 * HOUR_S, step_s=HOUR_S / 4)
+    assert len(user.shop_requests) == calls
 
 
-def test_a_refused_deactivation_does_not_show_the_key(computer):
+def test_a_refused_deactivation_does_not_show_the_key(subscriber):
     def refuse(*_):
         raise ActivationRefused("KEY-12345 is unknown.")
 
     with pytest.raises(ActivationRefused) as caught:
-        release_activation(computer.make_product(deactivate=refuse), "KEY-12345")
+        release_activation(subscriber.make_product(deactivate=refuse), "KEY-12345")
     assert caught.value.user_message == "*** is unknown."
 
 
 def test_a_key_that_was_typed_into_two_products_is_renewed_by_each(user):
     products = [user.product, replace(user.product, name="Sketch Viewer")]
     user.product = products[1]
-    user.activate()
+    user.activate_key()
     for user.product in products * 2:
-        user.move_clock(DAY)
-        assert user.renew()
-    user.move_clock(DAY)
+        user.jump_clock(DAY_S)
+        assert user.renew_license()
+    user.jump_clock(DAY_S)
     user.product = replace(user.product, name="Another program")
-    assert not user.renew()
+    assert not user.renew_license()
 
 
 def test_a_key_stays_with_its_product_when_an_older_program_takes_it_for_another(user, tmp_path):
     [path] = tmp_path.rglob("keys/*.json")
     path.write_text(path.read_text().replace('"Sketch"', '"Sketch Viewer"'))
-    assert user.renew()
+    assert user.renew_license()
 
 
-def test_a_module_that_is_paid_again_comes_within_the_hour(computer):
-    both = computer.shop = lambda _: computer.local.issue("F") + computer.local.issue("G", days=30)
-    computer.activate()
-    computer.shop = lambda _: computer.local.issue("F")
-    computer.move_clock(32 * DAY)
-    computer.renew()
-    computer.shop = both
-    computer.move_clock(HOUR)
-    assert computer.renew()
+def test_a_module_that_is_paid_again_comes_within_the_hour(subscriber):
+    both = subscriber.shop_handler = lambda _: (
+        subscriber.local_license.issue("F") + subscriber.local_license.issue("G", days=30)
+    )
+    subscriber.activate_key()
+    subscriber.shop_handler = lambda _: subscriber.local_license.issue("F")
+    subscriber.jump_clock(32 * DAY_S)
+    subscriber.renew_license()
+    subscriber.shop_handler = both
+    subscriber.jump_clock(HOUR_S)
+    assert subscriber.renew_license()
 
 
 def test_a_license_that_a_corrected_clock_has_spoilt_is_asked_for_each_hour(user):
-    same = user.local.issue("F", days=30)
-    user.shop = lambda _: same
-    user.renew()
-    user.move_clock(20 * DAY)
-    checkout("F", **user.local.arguments).checkin()
-    user.move_clock(-20 * DAY + HOUR)
-    user.shop = lambda _: user.local.issue("F", days=31)
-    assert user.renew()
-    checkout("F", **user.local.arguments).checkin()
+    same = user.local_license.issue("F", days=30)
+    user.shop_handler = lambda _: same
+    user.renew_license()
+    user.jump_clock(20 * DAY_S)
+    checkout("F", **user.local_license.arguments).checkin()
+    user.jump_clock(-20 * DAY_S + HOUR_S)
+    user.shop_handler = lambda _: user.local_license.issue("F", days=31)
+    assert user.renew_license()
+    checkout("F", **user.local_license.arguments).checkin()
 
 
 @pytest.mark.parametrize("answer", ["<html>Log in to the Wi-Fi</html>", "", "# no lines"])
-def test_an_answer_that_is_no_license_is_told_as_a_shop_out_of_reach(computer, answer):
-    computer.shop = lambda _: answer
+def test_an_answer_that_is_no_license_is_told_as_a_shop_out_of_reach(subscriber, answer):
+    subscriber.shop_handler = lambda _: answer
     with pytest.raises(PalError) as caught:
-        computer.activate()
+        subscriber.activate_key()
     assert "could not be reached" in caught.value.user_message
 
 
-def test_the_window_tells_a_login_page_from_the_key_of_another_feature(computer):
-    program = computer.start()
+def test_the_window_tells_a_login_page_from_the_key_of_another_feature(subscriber):
+    app = subscriber.start_app()
     for answer, told in (
         ("<html>", "not be reached"),
-        (computer.local.issue("G"), "does not include a license for"),
+        (subscriber.local_license.issue("G"), "does not include a license for"),
     ):
-        computer.shop = lambda _, answer=answer: answer
-        program.press(ButtonAction.ACTIVATE, "KEY-12345")
-        assert told in program.page.problem
+        subscriber.shop_handler = lambda _, answer=answer: answer
+        app.press(ButtonAction.ACTIVATE, "KEY-12345")
+        assert told in app.page.problem
 
 
 def test_a_shop_function_that_exits_is_a_failure(user):
-    user.fail(SystemExit(3))
-    assert not user.renew()
-    assert "SystemExit: 3" in read_keys(str(user.local.path))["KEY-12345"].detail
+    user.fail_shop_requests(SystemExit(3))
+    assert not user.renew_license()
+    assert "SystemExit: 3" in read_keys(str(user.local_license.path))["KEY-12345"].detail
 
 
 @pytest.mark.parametrize("path", ["", ".", "a\0b"])
-def test_a_path_that_can_be_no_file_takes_no_place_at_the_shop(computer, path):
-    arguments = {**computer.local.arguments, "license_file": path}
+def test_a_path_that_can_be_no_file_takes_no_place_at_the_shop(subscriber, path):
+    arguments = {**subscriber.local_license.arguments, "license_file": path}
     with pytest.raises(ConfigError, match="license_file must"):
-        activate_license("KEY-12345", product=computer.product, **arguments)
-    assert computer.calls == []
+        activate_license("KEY-12345", product=subscriber.product, **arguments)
+    assert subscriber.shop_requests == []
 
 
 def test_a_key_too_long_to_keep_costs_no_other_key(user, monkeypatch):
     monkeypatch.setattr(key_store, "_MAX_FILE_BYTES", 2000)
-    user.activate("x" * 2000)
-    assert list(read_keys(str(user.local.path))) == ["KEY-12345"]
+    user.activate_key("x" * 2000)
+    assert list(read_keys(str(user.local_license.path))) == ["KEY-12345"]

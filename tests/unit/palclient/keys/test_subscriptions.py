@@ -29,353 +29,370 @@ from palclient.keys import api, renewer
 from palclient.keys.keyring import Keyring
 from tests.support.fixtures.dialogs import environ, write_site_servername  # noqa: F401
 from tests.support.simulated.subscriber_window import (
-    UNPAID,
-    advance,
-    day,
-    deactivate,
-    facts,
-    read_window,
-    show_license,
+    PAYMENT_DECLINED,
+    days_from_today,
+    deactivate_in_license_window,
+    open_license_window,
+    page_facts,
+    settle_dialog,
+    start_and_read_license_window,
 )
-from tests.support.simulated.subscribers import DAY, HOUR, MINUTE, computer  # noqa: F401
+from tests.support.simulated.subscribers import DAY_S, HOUR_S, MINUTE_S, subscriber  # noqa: F401
 
 
-def list_lines(computer):
-    lines = read_license_file(computer.local.path).features if computer.local.path.exists() else ()
+def list_lines(subscriber):
+    lines = (
+        read_license_file(subscriber.local_license.path).features
+        if subscriber.local_license.path.exists()
+        else ()
+    )
     return sorted((each.name, each.version, str(each.expiry)) for each in lines)
 
 
-def list_keys(computer):
-    return list(read_keys(str(computer.local.path)))
+def list_keys(subscriber):
+    return list(read_keys(str(subscriber.local_license.path)))
 
 
-def list_pauses(computer):
-    return [later - earlier for (earlier, _), (later, _) in pairwise(computer.calls)]
+def list_pauses(subscriber):
+    return [later - earlier for (earlier, _), (later, _) in pairwise(subscriber.shop_requests)]
 
 
 @pytest.fixture
-def user(computer):
+def user(subscriber):
     """A computer whose key has just brought a license for 30 days."""
-    computer.activate()
-    computer.calls.clear()
-    return computer
+    subscriber.activate_key()
+    subscriber.shop_requests.clear()
+    return subscriber
 
 
 # -------------------------------------------------------------------------------------- the renewal
 
 
 def test_a_program_that_starts_before_the_network_renews_that_morning(user):
-    paid = user.shop
-    user.move_clock(DAY)
-    user.fail(OSError("Network is unreachable"))
-    program = user.start()
-    user.wait(5 * MINUTE, step=30)
-    user.shop = paid
-    user.wait(10 * MINUTE, step=30)
-    assert program.lease.license_expires == day(30)
+    paid = user.shop_handler
+    user.jump_clock(DAY_S)
+    user.fail_shop_requests(OSError("Network is unreachable"))
+    app = user.start_app()
+    user.advance(5 * MINUTE_S, step_s=30)
+    user.shop_handler = paid
+    user.advance(10 * MINUTE_S, step_s=30)
+    assert app.lease.license_expires == days_from_today(30)
     assert list_pauses(user)[:2] == [60, 120]
-    assert len(user.calls) == 4
+    assert len(user.shop_requests) == 4
     # The license has ended the run of failures.
-    user.fail(OSError())
-    user.move_clock(DAY)
-    user.wait(2 * MINUTE)
-    assert list_pauses(user)[-1] == MINUTE
+    user.fail_shop_requests(OSError())
+    user.jump_clock(DAY_S)
+    user.advance(2 * MINUTE_S)
+    assert list_pauses(user)[-1] == MINUTE_S
 
 
 def test_a_call_that_is_due_between_two_checks_is_not_delayed(user):
-    user.fail(OSError())
-    user.move_clock(DAY)
-    user.renew()
-    user.move_clock(40)
-    user.start()
-    user.wait(20, step=10)
-    assert list_pauses(user) == [MINUTE]
+    user.fail_shop_requests(OSError())
+    user.jump_clock(DAY_S)
+    user.renew_license()
+    user.jump_clock(40)
+    user.start_app()
+    user.advance(20, step_s=10)
+    assert list_pauses(user) == [MINUTE_S]
 
 
 def test_a_hung_call_that_fails_does_not_undo_a_later_license(user):
-    paid = user.shop
+    paid = user.shop_handler
 
     def hang(_key):
-        user.shop = paid
-        user.move_clock(2 * MINUTE)
-        user.renew()
+        user.shop_handler = paid
+        user.jump_clock(2 * MINUTE_S)
+        user.renew_license()
         raise OSError
 
-    user.shop = hang
-    user.move_clock(DAY)
-    user.renew()
-    user.move_clock(HOUR)
-    user.renew()
-    assert len(user.calls) == 2
+    user.shop_handler = hang
+    user.jump_clock(DAY_S)
+    user.renew_license()
+    user.jump_clock(HOUR_S)
+    user.renew_license()
+    assert len(user.shop_requests) == 2
 
 
 def test_try_again_goes_on_to_the_next_key_only_until_one_brings_a_license(user):
-    paid = user.shop
+    paid = user.shop_handler
     for key in ("KEY-22222", "KEY-33333"):
-        user.activate(key)
-    user.shop = lambda key: paid(key) if key == "KEY-22222" else "<html>"
-    user.move_clock(40 * DAY)
-    assert user.start(settles=False).is_licensed
-    assert [key for _, key in user.calls[2:]] == ["KEY-33333", "KEY-22222"]
+        user.activate_key(key)
+    user.shop_handler = lambda key: paid(key) if key == "KEY-22222" else "<html>"
+    user.jump_clock(40 * DAY_S)
+    assert user.start_app(run_due_work=False).is_licensed
+    assert [key for _, key in user.shop_requests[2:]] == ["KEY-33333", "KEY-22222"]
 
 
 @pytest.mark.parametrize("is_running", [False, True])
 def test_a_locked_user_who_pays_and_waits_is_unlocked_within_the_hour(user, is_running):
-    paid, program = user.shop, user.start() if is_running else None
-    user.fail(UNPAID)
-    user.wait(32 * DAY, step=32 * DAY)
-    program = program or user.start()
-    user.shop = paid
-    user.wait(50 * MINUTE, step=10 * MINUTE)
-    assert not program.is_licensed
-    user.wait(10 * MINUTE, step=10 * MINUTE)
-    assert program.is_licensed is True
-    assert len(user.calls) == 2
+    paid, app = user.shop_handler, user.start_app() if is_running else None
+    user.fail_shop_requests(PAYMENT_DECLINED)
+    user.advance(32 * DAY_S, step_s=32 * DAY_S)
+    app = app or user.start_app()
+    user.shop_handler = paid
+    user.advance(50 * MINUTE_S, step_s=10 * MINUTE_S)
+    assert not app.is_licensed
+    user.advance(10 * MINUTE_S, step_s=10 * MINUTE_S)
+    assert app.is_licensed is True
+    assert len(user.shop_requests) == 2
 
 
 def test_a_locked_user_is_unlocked_a_minute_after_renew(user):
     user.product = user.make_product(renew_url="https://shop.test/card?pc={computer_id}")
-    paid = user.shop
-    user.fail(UNPAID)
-    user.move_clock(32 * DAY)
-    (program := user.start()).press(program.page.default)
-    assert user.opened == [f"https://shop.test/card?pc={computer_id()}"]
-    user.wait(3 * MINUTE)
-    user.shop = paid
-    user.wait(MINUTE)
-    assert program.is_licensed is True
-    assert list_pauses(user) == [MINUTE] * 4
+    paid = user.shop_handler
+    user.fail_shop_requests(PAYMENT_DECLINED)
+    user.jump_clock(32 * DAY_S)
+    (app := user.start_app()).press(app.page.default)
+    assert user.opened_links == [f"https://shop.test/card?pc={computer_id()}"]
+    user.advance(3 * MINUTE_S)
+    user.shop_handler = paid
+    user.advance(MINUTE_S)
+    assert app.is_licensed is True
+    assert list_pauses(user) == [MINUTE_S] * 4
 
 
 def test_after_renew_all_programs_together_call_for_a_quarter_of_an_hour(user):
-    user.fail(UNPAID)
-    user.move_clock(10 * DAY)
-    program, _ = user.start(), user.start()
-    with show_license(user, program) as window:
-        window.press(advance(window).default)
-    user.wait(17 * MINUTE)
-    assert user.opened == ["https://shop.test/buy"]
-    assert list_pauses(user) == [MINUTE] * 15
+    user.fail_shop_requests(PAYMENT_DECLINED)
+    user.jump_clock(10 * DAY_S)
+    app, _ = user.start_app(), user.start_app()
+    with open_license_window(user, app) as window:
+        window.press(settle_dialog(window).default)
+    user.advance(17 * MINUTE_S)
+    assert user.opened_links == ["https://shop.test/buy"]
+    assert list_pauses(user) == [MINUTE_S] * 15
 
 
 def test_the_page_of_the_purchase_gives_way_to_the_new_license(user):
-    paid = user.shop
-    user.fail(UNPAID)
-    user.move_clock(10 * DAY)
-    program = user.start()
-    with show_license(user, program) as window:
-        window.press(advance(window).default)
-        user.shop = paid
-        user.move_clock(MINUTE)
-        advance(window)
+    paid = user.shop_handler
+    user.fail_shop_requests(PAYMENT_DECLINED)
+    user.jump_clock(10 * DAY_S)
+    app = user.start_app()
+    with open_license_window(user, app) as window:
+        window.press(settle_dialog(window).default)
+        user.shop_handler = paid
+        user.jump_clock(MINUTE_S)
+        settle_dialog(window)
         window._observer._poll_lease_at = 0.0
-        assert "renews automatically" in advance(window).text
+        assert "renews automatically" in settle_dialog(window).text
 
 
 def test_a_renewal_does_not_take_the_page_from_a_user_who_types(user):
-    paid = user.shop
-    user.fail(UNPAID)
-    user.move_clock(32 * DAY)
-    (program := user.start()).press(ButtonAction.ENTER_LICENSE)
-    user.shop = paid
-    user.wait(HOUR, step=HOUR)
-    assert program.shows(PageKind.LICENSE_ENTRY) is True
-    assert len(user.calls) == 2
+    paid = user.shop_handler
+    user.fail_shop_requests(PAYMENT_DECLINED)
+    user.jump_clock(32 * DAY_S)
+    (app := user.start_app()).press(ButtonAction.ENTER_LICENSE)
+    user.shop_handler = paid
+    user.advance(HOUR_S, step_s=HOUR_S)
+    assert app.shows_page(PageKind.LICENSE_ENTRY) is True
+    assert len(user.shop_requests) == 2
 
 
-def test_a_subscribed_module_beside_a_permanent_program_is_renewed(computer):
-    computer.shop = lambda _: computer.local.issue("F") + computer.local.issue("G", days=30)
-    computer.activate()
-    computer.move_clock(2 * DAY)
-    computer.start("F")
-    assert list_lines(computer) == [("F", "1.0", "None"), ("G", "1.0", str(day(30)))]
+def test_a_subscribed_module_beside_a_permanent_program_is_renewed(subscriber):
+    subscriber.shop_handler = lambda _: (
+        subscriber.local_license.issue("F") + subscriber.local_license.issue("G", days=30)
+    )
+    subscriber.activate_key()
+    subscriber.jump_clock(2 * DAY_S)
+    subscriber.start_app("F")
+    assert list_lines(subscriber) == [("F", "1.0", "None"), ("G", "1.0", str(days_from_today(30)))]
 
 
-def test_a_module_whose_line_has_left_the_file_is_still_asked_for(computer):
-    both = computer.shop = lambda _: computer.local.issue("F") + computer.local.issue("G", days=30)
-    computer.activate()
-    computer.move_clock(40 * DAY)
-    computer.local.path.unlink()
-    computer.shop = lambda _: computer.local.issue("F")
-    assert computer.renew()
-    computer.move_clock(DAY)
-    computer.shop = both
-    assert computer.renew()
+def test_a_module_whose_line_has_left_the_file_is_still_asked_for(subscriber):
+    both = subscriber.shop_handler = lambda _: (
+        subscriber.local_license.issue("F") + subscriber.local_license.issue("G", days=30)
+    )
+    subscriber.activate_key()
+    subscriber.jump_clock(40 * DAY_S)
+    subscriber.local_license.path.unlink()
+    subscriber.shop_handler = lambda _: subscriber.local_license.issue("F")
+    assert subscriber.renew_license()
+    subscriber.jump_clock(DAY_S)
+    subscriber.shop_handler = both
+    assert subscriber.renew_license()
 
 
-def test_a_renewal_with_a_dated_upgrade_deletes_no_permanent_line(computer):
-    computer.shop = lambda _: computer.local.issue("F")
-    computer.activate()
-    computer.shop = lambda _: computer.local.issue("F", version="2.0", days=30)
-    assert computer.start(version="2.0").is_licensed
-    assert list_lines(computer) == [("F", "1.0", "None"), ("F", "2.0", str(day(30)))]
+def test_a_renewal_with_a_dated_upgrade_deletes_no_permanent_line(subscriber):
+    subscriber.shop_handler = lambda _: subscriber.local_license.issue("F")
+    subscriber.activate_key()
+    subscriber.shop_handler = lambda _: subscriber.local_license.issue("F", version="2.0", days=30)
+    assert subscriber.start_app(version="2.0").is_licensed
+    assert list_lines(subscriber) == [("F", "1.0", "None"), ("F", "2.0", str(days_from_today(30)))]
 
 
 def test_an_evaluation_key_leaves_the_paid_key_and_goes_after_90_days_of_refusals(user):
-    paid, evaluation = user.shop, user.local.issue("F", days=14) + user.local.issue("G", days=14)
+    paid, evaluation = (
+        user.shop_handler,
+        user.local_license.issue("F", days=14) + user.local_license.issue("G", days=14),
+    )
 
     def shop(key):
-        if key == "EVALUATION" and len(user.calls) > 1:
+        if key == "EVALUATION" and len(user.shop_requests) > 1:
             raise ActivationRefused("The evaluation is over.")
         return evaluation if key == "EVALUATION" else paid(key)
 
-    user.shop = shop
-    user.activate("EVALUATION")
+    user.shop_handler = shop
+    user.activate_key("EVALUATION")
     for days in (10, 94, 1):
         assert list_keys(user) == ["KEY-12345", "EVALUATION"]
-        user.move_clock(days * DAY)
-        assert user.renew()
-        assert "renews automatically" in read_window(user).text
-        user.end_programs()
+        user.jump_clock(days * DAY_S)
+        assert user.renew_license()
+        assert "renews automatically" in start_and_read_license_window(user).text
+        user.exit_apps()
     assert list_keys(user) == ["KEY-12345"]
 
 
 def test_a_license_ends_the_90_days_of_refusals(user):
-    paid = user.shop
-    for days, error in ((40, UNPAID), (50, None), (200, UNPAID), (89, OSError()), (0.5, UNPAID)):
-        user.move_clock(days * DAY)
-        user.shop = paid
+    paid = user.shop_handler
+    for days, error in (
+        (40, PAYMENT_DECLINED),
+        (50, None),
+        (200, PAYMENT_DECLINED),
+        (89, OSError()),
+        (0.5, PAYMENT_DECLINED),
+    ):
+        user.jump_clock(days * DAY_S)
+        user.shop_handler = paid
         if error:
-            user.fail(error)
-        user.renew()
+            user.fail_shop_requests(error)
+        user.renew_license()
         assert list_keys(user)
-    user.move_clock(DAY)
-    user.renew()
+    user.jump_clock(DAY_S)
+    user.renew_license()
     assert list_keys(user) == []
 
 
-def test_a_key_that_brings_a_trial_has_an_end(computer):
-    trial = computer.local.write_trial("F", days=14).read_text()
-    computer.local.path.unlink()
-    computer.shop = lambda _: trial
-    computer.activate()
-    computer.start().end()
+def test_a_key_that_brings_a_trial_has_an_end(subscriber):
+    trial = subscriber.local_license.write_trial("F", days=14).read_text()
+    subscriber.local_license.path.unlink()
+    subscriber.shop_handler = lambda _: trial
+    subscriber.activate_key()
+    subscriber.start_app().exit()
     for days in (1 / 24, 1, 14, 1 / 24):
-        computer.move_clock(round(days * DAY))
-        computer.renew()
-    assert list_pauses(computer) == [25 * HOUR, 14 * DAY, HOUR]
+        subscriber.jump_clock(round(days * DAY_S))
+        subscriber.renew_license()
+    assert list_pauses(subscriber) == [25 * HOUR_S, 14 * DAY_S, HOUR_S]
 
 
-def test_keys_in_another_alphabet_are_not_taken_for_one(computer):
+def test_keys_in_another_alphabet_are_not_taken_for_one(subscriber):
     for key in ("ключ-1", "другой-1", "ДРУГОЙ 1"):
-        computer.activate(key)
-    assert list_keys(computer) == ["ключ-1", "ДРУГОЙ 1"]
+        subscriber.activate_key(key)
+    assert list_keys(subscriber) == ["ключ-1", "ДРУГОЙ 1"]
 
 
 # ------------------------------------------------------------------------------------- the reminder
 
 
 def test_a_reminder_is_shown_when_a_slow_refusal_arrives(user):
-    user.fail(UNPAID)
-    user.move_clock(27 * DAY)
-    program = user.start(settles=False)
-    assert program.is_licensed is True
-    assert user.reminders == []
-    user.settle()
-    assert program.window.page.text == UNPAID.message
-    assert len(user.reminders) == 1
-    assert program.window.page.offers == (ButtonAction.RETRY, ButtonAction.ENTER_LICENSE)
+    user.fail_shop_requests(PAYMENT_DECLINED)
+    user.jump_clock(27 * DAY_S)
+    app = user.start_app(run_due_work=False)
+    assert app.is_licensed is True
+    assert user.reminder_times == []
+    user.run_due_work()
+    assert app.reminder_window.page.text == PAYMENT_DECLINED.message
+    assert len(user.reminder_times) == 1
+    assert app.reminder_window.page.offers == (ButtonAction.RETRY, ButtonAction.ENTER_LICENSE)
 
 
 def test_no_reminder_is_shown_when_a_slow_renewal_arrives(user):
-    paid = user.shop
-    user.fail(OSError())
-    user.move_clock(26 * DAY)
-    user.start().end()
-    user.shop = paid
-    user.move_clock(DAY)
-    assert user.start().lease.license_expires == day(30)
-    assert len(user.reminders) == 1
+    paid = user.shop_handler
+    user.fail_shop_requests(OSError())
+    user.jump_clock(26 * DAY_S)
+    user.start_app().exit()
+    user.shop_handler = paid
+    user.jump_clock(DAY_S)
+    assert user.start_app().lease.license_expires == days_from_today(30)
+    assert len(user.reminder_times) == 1
 
 
 def test_a_computer_that_wakes_asks_the_shop_before_it_reminds(user):
-    program = user.start(settles=False)
-    user.run_checks()
-    user.move_clock(27 * DAY)
-    program.step()
-    user.settle()
-    assert program.lease.license_expires == day(30)
-    assert user.reminders == []
+    app = user.start_app(run_due_work=False)
+    user.run_renewal_checks()
+    user.jump_clock(27 * DAY_S)
+    app.process_events()
+    user.run_due_work()
+    assert app.lease.license_expires == days_from_today(30)
+    assert user.reminder_times == []
 
 
 def test_it_does_not_remind_while_the_thread_of_that_call_starts(user, monkeypatch):
-    program, start_check = user.start(settles=False), renewer.BackgroundCall
-    user.run_checks()
+    app, start_check = user.start_app(run_due_work=False), renewer.BackgroundCall
+    user.run_renewal_checks()
 
     def start_slowly(call):
-        program.step()
+        app.process_events()
         return start_check(call)
 
     monkeypatch.setattr(renewer, "BackgroundCall", start_slowly)
-    user.move_clock(27 * DAY)
-    user.settle()
-    assert program.lease.license_expires == day(30)
-    assert user.reminders == []
+    user.jump_clock(27 * DAY_S)
+    user.run_due_work()
+    assert app.lease.license_expires == days_from_today(30)
+    assert user.reminder_times == []
 
 
 def test_a_shop_that_hangs_delays_the_reminder_by_a_minute(user):
-    user.move_clock(27 * DAY)
-    program = user.start(settles=False)
-    user.drop_checks()
-    user.move_clock(MINUTE)
-    user.tick()
-    program.step()
-    assert "expires in 4 days" in program.window.page.heading
+    user.jump_clock(27 * DAY_S)
+    app = user.start_app(run_due_work=False)
+    user.drop_renewal_checks()
+    user.jump_clock(MINUTE_S)
+    user.queue_renewal_checks()
+    app.process_events()
+    assert "expires in 4 days" in app.reminder_window.page.heading
 
 
 def test_a_reminder_that_the_program_has_missed_comes_at_the_next_start(user):
-    user.fail(UNPAID)
-    user.move_clock(25 * DAY)
-    user.renew()
-    user.move_clock(DAY)
-    assert user.start(settles=False).shows(PageKind.LEASE)
+    user.fail_shop_requests(PAYMENT_DECLINED)
+    user.jump_clock(25 * DAY_S)
+    user.renew_license()
+    user.jump_clock(DAY_S)
+    assert user.start_app(run_due_work=False).shows_page(PageKind.LEASE)
 
 
 @pytest.mark.parametrize("remind_days", [pytest.param(7, marks=pytest.mark.long), 2, 0])
 def test_a_program_that_stays_open_warns_on_each_of_the_last_days(user, remind_days):
     user.product = user.make_product(remind_days=remind_days)
-    user.fail(UNPAID)
-    user.move_clock((29 - remind_days) * DAY)
-    program = user.start()
-    for step in (DAY, 23 * HOUR, HOUR, *[DAY] * remind_days):
-        user.wait(step, step=step)
-        program.dismiss()
-    assert len(user.reminders) == remind_days
-    assert program.is_licensed is False
-    assert all(later - earlier >= DAY for earlier, later in pairwise(user.reminders))
+    user.fail_shop_requests(PAYMENT_DECLINED)
+    user.jump_clock((29 - remind_days) * DAY_S)
+    app = user.start_app()
+    for step in (DAY_S, 23 * HOUR_S, HOUR_S, *[DAY_S] * remind_days):
+        user.advance(step, step_s=step)
+        app.dismiss_reminder()
+    assert len(user.reminder_times) == remind_days
+    assert app.is_licensed is False
+    assert all(later - earlier >= DAY_S for earlier, later in pairwise(user.reminder_times))
 
 
 def test_a_reminder_closes_with_its_lease_and_for_the_license_window(user, monkeypatch):
-    user.fail(UNPAID)
-    user.move_clock(26 * DAY)
-    program = user.start()
+    user.fail_shop_requests(PAYMENT_DECLINED)
+    user.jump_clock(26 * DAY_S)
+    app = user.start_app()
     monkeypatch.setattr(loop, "_open_dialogs", ["show_license"])
-    user.wait(DAY, step=DAY)
-    assert program.window is None
-    assert len(user.reminders) == 1
+    user.advance(DAY_S, step_s=DAY_S)
+    assert app.reminder_window is None
+    assert len(user.reminder_times) == 1
     loop._open_dialogs.clear()
-    user.settle()
-    window = program.window
-    program.end()
+    user.run_due_work()
+    window = app.reminder_window
+    app.exit()
     assert window.is_closed is True
-    assert program.reminder.step() is None
+    assert app.reminder.step() is None
 
 
-def test_a_user_who_has_just_activated_is_reminded_only_the_next_day(computer):
-    computer.shop = lambda _: computer.local.issue("F", days=5)
-    (program := computer.start()).press(ButtonAction.ACTIVATE, "KEY-12345")
-    assert facts(program.page) == {"Valid until:": str(day(5))}
-    program.press(ButtonAction.CONTINUE)
-    computer.wait(HOUR, step=HOUR)
-    assert computer.reminders == []
-    computer.wait(DAY, step=DAY)
-    assert len(computer.reminders) == 1
+def test_a_user_who_has_just_activated_is_reminded_only_the_next_day(subscriber):
+    subscriber.shop_handler = lambda _: subscriber.local_license.issue("F", days=5)
+    (app := subscriber.start_app()).press(ButtonAction.ACTIVATE, "KEY-12345")
+    assert page_facts(app.page) == {"Valid until:": str(days_from_today(5))}
+    app.press(ButtonAction.CONTINUE)
+    subscriber.advance(HOUR_S, step_s=HOUR_S)
+    assert subscriber.reminder_times == []
+    subscriber.advance(DAY_S, step_s=DAY_S)
+    assert len(subscriber.reminder_times) == 1
 
 
-def test_a_reminder_under_a_wrong_clock_does_not_silence_the_next(computer):
-    computer.move_clock(400 * DAY)
+def test_a_reminder_under_a_wrong_clock_does_not_silence_the_next(subscriber):
+    subscriber.jump_clock(400 * DAY_S)
     assert claim_reminder("Sketch")
-    computer.move_clock(-400 * DAY)
+    subscriber.jump_clock(-400 * DAY_S)
     assert claim_reminder("Sketch") is True
     assert claim_reminder("Sketch") is False
 
@@ -385,81 +402,81 @@ def test_a_reminder_under_a_wrong_clock_does_not_silence_the_next(computer):
 
 @pytest.mark.parametrize("is_refunded", [True, False])
 def test_deactivation_tries_each_key_and_keeps_one_that_fails_unless_refunded(user, is_refunded):
-    paid, tried = user.shop, []
-    user.fail(ActivationRefused("Refunded.") if is_refunded else OSError())
-    user.move_clock(DAY)
-    user.renew()
-    user.shop = paid
-    user.activate("NEW-KEY")
+    paid, tried = user.shop_handler, []
+    user.fail_shop_requests(ActivationRefused("Refunded.") if is_refunded else OSError())
+    user.jump_clock(DAY_S)
+    user.renew_license()
+    user.shop_handler = paid
+    user.activate_key("NEW-KEY")
 
     def free(key):
         tried.append(key)
         if key == "KEY-12345":
             raise ActivationRefused(f"The key {key} is blocked.")
 
-    user.free = free
-    page = deactivate(user, program := user.start())
+    user.deactivation_handler = free
+    page = deactivate_in_license_window(user, app := user.start_app())
     assert tried == ["NEW-KEY", "KEY-12345"]
     assert "KEY" not in str(page)
     if is_refunded:
         assert list_lines(user) == []
         assert list_keys(user) == []
-        assert program.is_licensed is False
+        assert app.is_licensed is False
     else:
         assert list_keys(user) == ["KEY-12345"]
         assert page.problem == "The key *** is blocked."
-        assert list_lines(user) == [("F", "1.0", str(program.lease.license_expires))]
+        assert list_lines(user) == [("F", "1.0", str(app.lease.license_expires))]
 
 
 def test_a_failed_deactivation_stops_no_other_and_keeps_a_line_of_both_keys(user):
-    user.activate("NEW-KEY")
+    user.activate_key("NEW-KEY")
 
     def free(key):
         if key == "NEW-KEY":
             raise OSError
 
-    user.free = free
-    page = deactivate(user, program := user.start())
+    user.deactivation_handler = free
+    page = deactivate_in_license_window(user, app := user.start_app())
     assert list_keys(user) == ["NEW-KEY"]
     assert len(list_lines(user)) == 1
-    assert program.is_licensed is True
+    assert app.is_licensed is True
     assert page.problem == "Your supplier could not be reached. Try again later."
 
 
 # ---------------------------------------------------------------------------------------- the pages
 
 
-def test_a_subscriber_is_thanked_without_a_date(computer):
-    (program := computer.start()).press(ButtonAction.ACTIVATE, "KEY-12345")
-    assert "renews automatically" in program.page.status
-    assert program.page.facts == ()
-    page = read_window(computer)
+def test_a_subscriber_is_thanked_without_a_date(subscriber):
+    (app := subscriber.start_app()).press(ButtonAction.ACTIVATE, "KEY-12345")
+    assert "renews automatically" in app.page.status
+    assert app.page.facts == ()
+    page = start_and_read_license_window(subscriber)
     assert page.icon == "success"
-    assert facts(page) == {"Works offline until:": str(day(30))}
+    assert page_facts(page) == {"Works offline until:": str(days_from_today(30))}
 
 
 @pytest.mark.parametrize("days, is_refused", [(2, True), (26, True), (26, False)])
 def test_the_page_of_an_unpaid_subscription_says_one_thing(user, days, is_refused):
-    same = user.local.issue("F", days=30)
-    user.shop = lambda _: same
+    same = user.local_license.issue("F", days=30)
+    user.shop_handler = lambda _: same
     if is_refused:
-        user.fail(UNPAID)
-    user.move_clock(days * DAY)
-    page = read_window(user)
+        user.fail_shop_requests(PAYMENT_DECLINED)
+    user.jump_clock(days * DAY_S)
+    page = start_and_read_license_window(user)
     in_grace = "The license was not renewed. A payment may be due. Renew it to keep using Sketch."
-    assert page.text == (UNPAID.message if is_refused else in_grace)
+    assert page.text == (PAYMENT_DECLINED.message if is_refused else in_grace)
     assert page.icon == "warning"
     assert page.note == ""
     assert page.default == ButtonAction.RENEW
-    assert facts(page) == {"The program works until:": str(day(30 - days))}
+    assert page_facts(page) == {"The program works until:": str(days_from_today(30 - days))}
     assert page.offers == (ButtonAction.RETRY, ButtonAction.ENTER_LICENSE, ButtonAction.DEACTIVATE)
 
 
 def test_a_subscriber_who_is_back_on_the_trial_is_not_told_to_buy(user):
-    user.local.write_trial("F", days=30, shipped=True)
-    user.fail(UNPAID)
-    user.move_clock(40 * DAY)
-    page = user.start().page
+    user.local_license.write_trial("F", days=30, shipped=True)
+    user.fail_shop_requests(PAYMENT_DECLINED)
+    user.jump_clock(40 * DAY_S)
+    page = user.start_app().page
     assert page.text == "To continue after the trial, renew your license."
     assert page.default == ButtonAction.RENEW
 
@@ -467,81 +484,81 @@ def test_a_subscriber_who_is_back_on_the_trial_is_not_told_to_buy(user):
 def test_a_subscriber_whose_site_has_seats_is_not_sent_to_pay(user, tmp_path, monkeypatch):
     write_site_servername(tmp_path, "1@127.0.0.1")
     monkeypatch.setattr(SeatCheckoutService, "query_site_feature", lambda _: True)
-    user.fail(UNPAID)
-    user.move_clock(DAY)
-    page = read_window(user)
+    user.fail_shop_requests(PAYMENT_DECLINED)
+    user.jump_clock(DAY_S)
+    page = start_and_read_license_window(user)
     assert page.default == ButtonAction.CLOSE
     assert ButtonAction.CHANGE_SERVER in page.offers
 
 
-@pytest.mark.parametrize("error", [UNPAID, OSError()])
+@pytest.mark.parametrize("error", [PAYMENT_DECLINED, OSError()])
 def test_a_longer_license_by_mail_is_not_said_to_renew_or_to_be_unpaid(user, error):
-    install_license(user.local.issue("F", days=365), **user.local.arguments)
-    user.fail(error)
-    user.move_clock(DAY)
-    page = read_window(user)
+    install_license(user.local_license.issue("F", days=365), **user.local_license.arguments)
+    user.fail_shop_requests(error)
+    user.jump_clock(DAY_S)
+    page = start_and_read_license_window(user)
     assert page.icon == "success"
     assert page.text == ""
-    assert facts(page) == {"Valid until:": str(day(364))}
+    assert page_facts(page) == {"Valid until:": str(days_from_today(364))}
 
 
 def test_the_trouble_of_the_paid_key_is_told_before_the_refusal_of_another(user):
-    user.activate("EVALUATION")
+    user.activate_key("EVALUATION")
 
     def shop(key):
         raise ActivationRefused("Over.") if key == "EVALUATION" else OSError()
 
-    user.shop = shop
-    user.move_clock(40 * DAY)
-    assert "could not be reached" in user.start().page.text
+    user.shop_handler = shop
+    user.jump_clock(40 * DAY_S)
+    assert "could not be reached" in user.start_app().page.text
 
 
 @pytest.mark.parametrize("days", [None, 26, 40])
-def test_a_shop_that_is_away_is_not_blamed_on_the_user_who_hears_of_mail(computer, days):
+def test_a_shop_that_is_away_is_not_blamed_on_the_user_who_hears_of_mail(subscriber, days):
     if days:
-        computer.activate()
-        computer.move_clock(days * DAY)
-    computer.fail(OSError())
-    program = computer.start()
+        subscriber.activate_key()
+        subscriber.jump_clock(days * DAY_S)
+    subscriber.fail_shop_requests(OSError())
+    app = subscriber.start_app()
     if not days:
-        program.press(ButtonAction.ACTIVATE, "KEY-12345")
-    page = program.page or program.window.page
+        app.press(ButtonAction.ACTIVATE, "KEY-12345")
+    page = app.page or app.reminder_window.page
     assert "email its ID" in page.text + page.problem
     assert "internet" not in str(page)
     assert [row.value for row in page.contacts] == [computer_id()]
     assert ButtonAction.RENEW not in page.buttons
 
 
-def test_renew_needs_no_buy_url_and_buy_does_not_open_renew_url(computer):
-    computer.product = computer.make_product(buy_url=None, renew_url="https://shop.test/card")
-    assert {ButtonAction.BUY, ButtonAction.RENEW}.isdisjoint(computer.start().page.buttons)
-    computer.activate()
-    computer.local.path.unlink()
-    computer.fail(UNPAID)
-    assert computer.start().page.default is ButtonAction.RENEW
-    computer.product = computer.make_product(renew_url="https://shop.test/card")
-    computer.start().press(ButtonAction.BUY)
-    assert computer.opened == ["https://shop.test/buy"]
+def test_renew_needs_no_buy_url_and_buy_does_not_open_renew_url(subscriber):
+    subscriber.product = subscriber.make_product(buy_url=None, renew_url="https://shop.test/card")
+    assert {ButtonAction.BUY, ButtonAction.RENEW}.isdisjoint(subscriber.start_app().page.buttons)
+    subscriber.activate_key()
+    subscriber.local_license.path.unlink()
+    subscriber.fail_shop_requests(PAYMENT_DECLINED)
+    assert subscriber.start_app().page.default is ButtonAction.RENEW
+    subscriber.product = subscriber.make_product(renew_url="https://shop.test/card")
+    subscriber.start_app().press(ButtonAction.BUY)
+    assert subscriber.opened_links == ["https://shop.test/buy"]
 
 
 @pytest.mark.parametrize("case", ["first start", "no file", "wrong name", "licensed", "ended"])
 @pytest.mark.parametrize("offers_servers", [True, False])
-def test_a_publisher_without_pools_offers_no_server(computer, tmp_path, case, offers_servers):
-    computer.product = computer.make_product(offers_servers=offers_servers, buy_url=None)
+def test_a_publisher_without_pools_offers_no_server(subscriber, tmp_path, case, offers_servers):
+    subscriber.product = subscriber.make_product(offers_servers=offers_servers, buy_url=None)
     if case in ("licensed", "ended"):
-        computer.activate()
-        computer.fail(UNPAID)
-        computer.move_clock(40 * DAY if case == "ended" else 0)
+        subscriber.activate_key()
+        subscriber.fail_shop_requests(PAYMENT_DECLINED)
+        subscriber.jump_clock(40 * DAY_S if case == "ended" else 0)
     if case == "wrong name":
         write_site_servername(tmp_path, "a;b;c")
     if case == "licensed":
-        page = read_window(computer)
+        page = start_and_read_license_window(subscriber)
     else:
-        program = computer.start(**({"license_file": None} if case == "no file" else {}))
+        app = subscriber.start_app(**({"license_file": None} if case == "no file" else {}))
         if case == "first start":
-            assert ("server" in program.page.text) is offers_servers
-            program.press(ButtonAction.OTHER_WAYS)
-        page = program.page
+            assert ("server" in app.page.text) is offers_servers
+            app.press(ButtonAction.OTHER_WAYS)
+        page = app.page
     ways = {ButtonAction.USE_SERVER, ButtonAction.CHANGE_SERVER, ButtonAction.CONNECT}
     assert (not ways.isdisjoint(page.buttons)) == offers_servers
     assert bool(page.default) is True
@@ -551,64 +568,68 @@ def test_a_publisher_without_pools_offers_no_server(computer, tmp_path, case, of
 
 
 def test_renew_license_tells_whether_the_file_has_changed_and_raises_no_failure(user):
-    assert user.renew() is False
-    assert user.calls == []
-    user.move_clock(DAY)
-    assert user.renew()
-    same = user.local.issue("F", days=30)
+    assert user.renew_license() is False
+    assert user.shop_requests == []
+    user.jump_clock(DAY_S)
+    assert user.renew_license()
+    same = user.local_license.issue("F", days=30)
     for answer in (same, "<html>Log in</html>", None):
-        user.shop = lambda _, answer=answer: answer
-        user.move_clock(DAY)
-        assert not user.renew()
-    assert len(user.calls) == 4
-    assert "activate returned NoneType" in read_keys(str(user.local.path))["KEY-12345"].detail
+        user.shop_handler = lambda _, answer=answer: answer
+        user.jump_clock(DAY_S)
+        assert not user.renew_license()
+    assert len(user.shop_requests) == 4
+    assert (
+        "activate returned NoneType" in read_keys(str(user.local_license.path))["KEY-12345"].detail
+    )
 
 
 def test_renew_license_calls_only_for_a_product_that_renews(user):
-    user.move_clock(2 * DAY)
+    user.jump_clock(2 * DAY_S)
     user.product = user.make_product(renews=False)
-    assert user.renew() is False
-    assert user.calls == []
+    assert user.renew_license() is False
+    assert user.shop_requests == []
 
 
-def test_activate_license_tidies_the_key_and_raises_what_the_window_shows(computer, monkeypatch):
-    computer.activate(" KEY-12345\N{ZERO WIDTH SPACE}\n")
-    assert list_keys(computer) == ["KEY-12345"]
+def test_activate_license_tidies_the_key_and_raises_what_the_window_shows(subscriber, monkeypatch):
+    subscriber.activate_key(" KEY-12345\N{ZERO WIDTH SPACE}\n")
+    assert list_keys(subscriber) == ["KEY-12345"]
     with pytest.raises(ActivationRefused, match="Enter the key"):
-        computer.activate(" ")
-    computer.shop = lambda _: computer.local.issue("F", days=-2)
+        subscriber.activate_key(" ")
+    subscriber.shop_handler = lambda _: subscriber.local_license.issue("F", days=-2)
     with pytest.raises(LocalLicenseRefused) as ended:
-        computer.activate("OTHER-KEY")
+        subscriber.activate_key("OTHER-KEY")
     assert "Sketch has expired" in ended.value.user_message
-    computer.fail(OSError("GET /?key=OTHER-KEY"))
+    subscriber.fail_shop_requests(OSError("GET /?key=OTHER-KEY"))
     with pytest.raises(PalError, match=r"key=\*\*\*") as away:
-        computer.activate("OTHER-KEY")
+        subscriber.activate_key("OTHER-KEY")
     assert "email its ID" in away.value.user_message
-    assert list_keys(computer) == ["KEY-12345"]
-    computer.shop = lambda _: computer.local.issue("F") + computer.local.issue("G").rstrip()[:-1]
+    assert list_keys(subscriber) == ["KEY-12345"]
+    subscriber.shop_handler = lambda _: (
+        subscriber.local_license.issue("F") + subscriber.local_license.issue("G").rstrip()[:-1]
+    )
     with pytest.warns(RuntimeWarning, match="damaged at line"):
-        computer.activate()
+        subscriber.activate_key()
     monkeypatch.setattr(api, "wait_until", lambda *_: False)
     with pytest.raises(PalError, match="not respond within 60 s"):
-        computer.activate()
+        subscriber.activate_key()
 
 
 @pytest.mark.parametrize(
     "wrong", [{"product": "Sketch"}, {"license_file": None}, {"publisher_keys": []}]
 )
-def test_a_wrong_argument_is_named(computer, wrong):
-    arguments = {"product": computer.product, **computer.local.arguments, **wrong}
+def test_a_wrong_argument_is_named(subscriber, wrong):
+    arguments = {"product": subscriber.product, **subscriber.local_license.arguments, **wrong}
     for call in (lambda: renew_license(**arguments), lambda: activate_license("K", **arguments)):
         with pytest.raises(ConfigError, match=next(iter(wrong))):
             call()
 
 
-def test_activate_license_needs_a_shop_and_a_text(computer):
+def test_activate_license_needs_a_shop_and_a_text(subscriber):
     with pytest.raises(ConfigError, match="must be a str"):
-        computer.activate(b"KEY")
-    computer.product = Product("Sketch")
+        subscriber.activate_key(b"KEY")
+    subscriber.product = Product("Sketch")
     with pytest.raises(ConfigError, match="an activate function"):
-        computer.activate()
+        subscriber.activate_key()
 
 
 @pytest.mark.parametrize("wrong", [{"renew_url": "file:///bin/sh"}, {"offers_servers": "no"}])
@@ -628,36 +649,36 @@ def test_the_file_of_keys_keeps_its_format_and_the_notes_have_no_key(user, tmp_p
     assert list(stored["keys"][0]) == [*members.split(), "outcome", "words", "detail"]
     assert "KEY-12345" not in notes.read_text()
     assert sys.platform == "win32" or stat.S_IMODE(notes.stat().st_mode) == 0o600
-    deactivate(user, user.start())
+    deactivate_in_license_window(user, user.start_app())
     assert not notes.exists()
 
 
 @pytest.mark.parametrize("content", [None, "", "[]", '{"keys": 5}', "\0" * 9])
 def test_a_key_without_notes_is_renewed_and_its_refusals_count(user, tmp_path, content):
-    user.fail(UNPAID)
-    user.move_clock(40 * DAY)
-    user.renew()
+    user.fail_shop_requests(PAYMENT_DECLINED)
+    user.jump_clock(40 * DAY_S)
+    user.renew_license()
     [notes] = tmp_path.rglob("keys/*.notes")
     notes.unlink() if content is None else notes.write_text(content)
-    user.move_clock(90 * DAY)
-    user.renew()
-    assert len(user.calls) == 2
+    user.jump_clock(90 * DAY_S)
+    user.renew_license()
+    assert len(user.shop_requests) == 2
     assert list_keys(user) == []
 
 
 def test_a_license_that_an_older_program_has_fetched_outdates_the_notes(user, tmp_path):
-    for error in (UNPAID, *[OSError()] * 4):
-        user.fail(error)
-        user.move_clock(40 * DAY)
-        user.renew()
+    for error in (PAYMENT_DECLINED, *[OSError()] * 4):
+        user.fail_shop_requests(error)
+        user.jump_clock(40 * DAY_S)
+        user.renew_license()
     [path] = tmp_path.rglob("keys/*.json")
     path.write_text(path.read_text().replace('"unreachable"', '"accepted"'))
-    user.move_clock(DAY)
-    user.renew()
-    user.fail(UNPAID)
-    user.move_clock(MINUTE)
-    user.renew()
-    assert list_pauses(user)[-1] == MINUTE
+    user.jump_clock(DAY_S)
+    user.renew_license()
+    user.fail_shop_requests(PAYMENT_DECLINED)
+    user.jump_clock(MINUTE_S)
+    user.renew_license()
+    assert list_pauses(user)[-1] == MINUTE_S
     assert list_keys(user) == ["KEY-12345"]
 
 
@@ -672,5 +693,5 @@ def test_a_deactivation_ends_the_lease_although_the_renewal_thread_reads_the_key
         keyring.keys = read_before
 
     monkeypatch.setattr(Keyring, "deactivate", overtake_a_read)
-    deactivate(user, program := user.start())
-    assert not program.is_licensed
+    deactivate_in_license_window(user, app := user.start_app())
+    assert not app.is_licensed
