@@ -1,6 +1,6 @@
-# Targets that need .venv create it first. Nothing outside this folder is changed, except that
+# Targets that need .venv create it first. Nothing outside this directory is changed, except that
 # some test-* targets install Debian packages when run as root.
-# Needs GNU make 3.81 (macOS) or later. docs/install.md needs no make.
+# Requires GNU make 3.81 (macOS) or later. To install without make, see docs/install.md.
 
 PYTHON ?= python3
 
@@ -8,7 +8,7 @@ VENV  := .venv
 BIN   := $(VENV)/bin
 READY := $(VENV)/.ready
 
-# The tests start hundreds of programs, and each would compile palclient again without bytecode.
+# The tests start hundreds of processes. Without cached bytecode, each would recompile palclient.
 unexport PYTHONDONTWRITEBYTECODE
 
 # Delete a .venv whose Python was upgraded or removed, so that it is created again.
@@ -26,11 +26,11 @@ Usage: make TARGET      Each target installs what it needs. Times are for two co
   test                run the linters and the main test suite (4 to 5 min)
   test-unit           run only the unit tests (1 min)
   test-long           run the long simulations and property tests (7 min)
-  test-compat         test the programs and stored files of earlier releases (5 min)
+  test-compat         test compatibility with earlier releases and their files (5 min)
   test-triad          test three real servers on etcd (15 min)
   test-gui            test the Tk and Qt dialogs on a virtual screen
   test-browser        test the web console in Chromium
-  test-python-latest  run test and a real triad on the newest Python and dependencies
+  test-python-latest  run `make test` and a real triad on the newest Python and dependencies
   coverage            measure the branch coverage of the main test suite
   lint                run ruff, import-linter and mypy
   format              format the code, and apply ruff's fixes
@@ -76,49 +76,49 @@ $(READY): $(REQUIREMENTS) pyproject.toml
 
 # ---------------------------------------------------------------------------------------------- run
 
-# The part of .venv that runs palclient. The targets for development add the rest.
+# Installs only the runtime dependencies into .venv. Development targets add the rest.
 venv-demo:
 	@$(MAKE) -s --no-print-directory READY=$(READY)-demo REQUIREMENTS=requirements/demo.txt venv
 
 demo: venv-demo
 	@$(BIN)/palclient demo
 
-# mypy runs beside the tests.
+# mypy runs in parallel with the tests.
 test: lint-style
 	@$(MAKE) --no-print-directory -j2 lint-types test-short
 
-# `test` and `test-long` leave out the folders that .ci/run covers with other targets.
-OTHERS   := $(addprefix --ignore=tests/,compat $(addprefix system/,browser clusters etcd gui proxies))
+# `test` and `test-long` skip the directories that .ci/run covers with other targets.
+IGNORES   := $(addprefix --ignore=tests/,compat $(addprefix system/,browser clusters etcd gui proxies))
 PARALLEL := $(BIN)/python -m pytest -n auto --dist loadscope --no-loadscope-reorder
 
 test-short: $(VENV)/.compiled
-	$(PARALLEL) $(OTHERS) -m 'not slow and not long'
+	$(PARALLEL) $(IGNORES) -m 'not slow and not long'
 
 test-long: $(VENV)/.compiled
-	$(BIN)/python -m pytest -n auto $(OTHERS) -m 'long and not slow'
+	$(BIN)/python -m pytest -n auto $(IGNORES) -m 'long and not slow'
 
-# Otherwise all workers would compile all tests, at the same time. They report any error.
+# Compile the tests once, instead of in every worker. The workers report any collection errors.
 $(VENV)/.compiled: $(READY)
-	@$(BIN)/python -m pytest --collect-only $(OTHERS) >/dev/null 2>&1; touch $@
+	@$(BIN)/python -m pytest --collect-only $(IGNORES) >/dev/null 2>&1; touch $@
 
 test-unit: $(READY)
 	$(BIN)/python -m pytest -n auto -p tests.support.plugins.no_processes \
 	    -m 'not (slow or long or real)' tests/unit
 
-# Takes the source of each release from the git history.
+# Extracts each release's source from the git history.
 test-compat: $(READY) etcd
 	$(BIN)/python -m pytest -n 2 --dist loadscope tests/compat
 
 etcd:
 	@sh tools/install_etcd.sh '$(CURDIR)/build/etcd'
 
-# These tests mostly wait for leases. EPISODES=200 adds chaos episodes, SEED=7 selects others.
+# These tests mostly wait for leases. EPISODES=200 adds chaos episodes, and SEED=7 varies them.
 test-triad: $(READY) etcd
 	$(BIN)/python -m pytest -n 2 --dist loadfile -k etcd \
 	    tests/system/etcd tests/integration/protocol
 	@$(if $(EPISODES),$(BIN)/python -m tests.system.etcd.chaos --episodes $(EPISODES) $(SEED:%=--seed %))
 
-# Qt and the tools that freeze programs are large, so they are not in .venv.
+# Qt, PyInstaller and cx_Freeze are large, so they have a separate environment.
 DESKTOP := $(VENV)-desktop
 
 $(DESKTOP)/.ready: requirements/dev.txt requirements/desktop.txt pyproject.toml
@@ -129,7 +129,7 @@ $(DESKTOP)/.ready: requirements/dev.txt requirements/desktop.txt pyproject.toml
 desktop-tools: $(DESKTOP)/.ready
 	@PYTHON=$(DESKTOP)/bin/python sh tools/install_desktop.sh
 
-# PICTURES=folder saves a picture of each state.
+# PICTURES=DIRECTORY saves a screenshot of each dialog state.
 test-gui: desktop-tools etcd
 	REQUIRE_DESKTOP=1 $(DESKTOP)/bin/python -m pytest -n 2 tests/system/gui
 
@@ -140,7 +140,7 @@ $(PAGE)/.ready: requirements/dev.txt requirements/page.txt pyproject.toml
 	@$(PAGE)/bin/python -m $(PIP_INSTALL) --require-hashes -r requirements/page.txt
 	@touch $@
 
-# PALCLIENT_REWRITE=1 also takes the pictures of docs/howto again.
+# PALCLIENT_REWRITE=1 also updates the screenshots in docs/howto.
 test-browser: $(PAGE)/.ready etcd
 	@command -v chromium >/dev/null || command -v google-chrome >/dev/null || \
 	    command -v chrome >/dev/null || \
@@ -160,10 +160,10 @@ test-python-latest: etcd
 	@$(MAKE) --no-print-directory VENV=$(LATEST) test
 	$(LATEST)/bin/python -m pytest tests/system/etcd/test_installed_wheel.py
 
-# Not a gate: the report is printed even if a test fails.
+# The report is printed even if a test fails.
 coverage: $(VENV)/.compiled
 	@rm -rf build/coverage
-	-$(subst /python ,/coverage run ,$(PARALLEL)) $(OTHERS) -m 'not slow and not long'
+	-$(subst /python ,/coverage run ,$(PARALLEL)) $(IGNORES) -m 'not slow and not long'
 	@$(BIN)/coverage combine --quiet
 	@$(BIN)/coverage html --directory build/coverage/html
 	@$(BIN)/coverage report
@@ -177,17 +177,17 @@ lint-style: $(READY)
 	$(BIN)/ruff format --check
 	$(BIN)/lint-imports
 
-# Prints its output in one piece, since the tests print theirs at the same time.
+# Buffers mypy's output, so that it does not interleave with the output of the tests.
 lint-types: $(READY)
-	@said=$$($(BIN)/mypy 2>&1); status=$$?; printf '\nmypy: %s\n' "$$said"; exit $$status
-	@said=$$($(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 2>&1); status=$$?; \
-	    printf '\nmypy for Windows: %s\n' "$$said"; exit $$status
+	@output=$$($(BIN)/mypy 2>&1); status=$$?; printf '\nmypy: %s\n' "$$output"; exit $$status
+	@output=$$($(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 2>&1); status=$$?; \
+	    printf '\nmypy for Windows: %s\n' "$$output"; exit $$status
 
 format: $(READY)
 	$(BIN)/ruff check --fix-only
 	$(BIN)/ruff format
 
-# The pages of docs as a site. -W: a warning, such as a broken link, is an error.
+# Builds the documentation site. -W turns warnings, such as broken links, into errors.
 DOCS := $(VENV)-docs
 
 docs:

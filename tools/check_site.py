@@ -1,6 +1,6 @@
-"""Check that the search of the built site finds every error, number, exit code and check.
+"""Check that the documentation site's search finds every error, exit code and doctor check.
 
-The site's own search runs in Node.js. Without Node.js nothing is checked, and a line says so.
+The site's search code runs in Node.js. Without Node.js, the check is skipped with a message.
 """
 
 from __future__ import annotations
@@ -16,43 +16,43 @@ from palclient.cli.exit_codes import ExitCode
 from palclient.diagnosis.checks import CHECKS
 from palserver.model.problems import PROBLEMS
 
-SEARCH = Path(__file__).with_name("search_site.js")
-SEARCH_LIMIT_S = 60
+SEARCH_SCRIPT = Path(__file__).with_name("search_site.js")
+SEARCH_TIMEOUT_S = 60
 
 
 def pages_by_query() -> dict[str, str]:
-    """Return what people search for, and the page that has to be the best result or the next."""
+    """Map each search query to the page that must be among its top results."""
     errors = [
         value
         for name in palclient.__all__
         if isinstance(value := getattr(palclient, name), type)
         and issubclass(value, palclient.PalError)
     ]
-    raised = {error.code for error in errors if error.code is not None}
+    error_codes = {error.code for error in errors if error.code is not None}
     expected = {str(problem.code): "reference/" for problem in PROBLEMS.values()}
-    expected |= {str(number): "reference/errors" for number in raised}
+    expected |= {str(number): "reference/errors" for number in error_codes}
     expected |= {f"exit code {code.value}": "reference/errors#exit-codes" for code in ExitCode}
     expected |= {error.__name__: "reference/errors#classes" for error in errors}
     return expected | {kind.code: "reference/doctor" for kind, _ in CHECKS}
 
 
 def main(site: str) -> int:
-    """Search for each of them; return 1 if one is not found."""
+    """Run every query against the built site. Return 1 if an expected page is not found."""
     node = shutil.which("node")
     if node is None:
         print("The search was not checked: Node.js is not installed.")
         return 0
     expected = pages_by_query()
-    done = subprocess.run(
-        [node, SEARCH, site, *expected],
+    process = subprocess.run(
+        [node, SEARCH_SCRIPT, site, *expected],
         capture_output=True,
         text=True,
-        timeout=SEARCH_LIMIT_S,
+        timeout=SEARCH_TIMEOUT_S,
         check=True,
     )
     missing = [
         query
-        for (query, page), results in zip(expected.items(), json.loads(done.stdout), strict=True)
+        for (query, page), results in zip(expected.items(), json.loads(process.stdout), strict=True)
         if not any(result.startswith(page) for result in results)
     ]
     if missing:

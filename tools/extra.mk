@@ -13,45 +13,45 @@ Build
   bundle                the server as a zip that needs no Python, in dist; ETCD=PATH adds etcd
   pyz                   the redirect tool as one file, for Python 3.11 or later
 
-Test one part; each target installs the tools that it needs
-  test-portable         every test without the mark "slow" (15 min)
-  test-hosts            three servers on virtual hosts of their own (Linux, root; 5 min)
-  test-partial-failures 25 faults of one machine of a triad (Linux, root; 25 min)
+Specialized tests; each target installs the tools that it needs
+  test-portable         every test that is not marked "slow" (15 min)
+  test-hosts            three servers in separate network namespaces (Linux, root; 5 min)
+  test-partial-failures 25 faults that affect one machine of a triad (Linux, root; 25 min)
   test-handovers        only an unreachable master and an unreachable etcd leader (2 min)
   test-proxies          checkouts through tinyproxy, nginx and haproxy
-  test-restart          running programs against new ones, with real servers and TLS (Linux; 1 min)
-  test-desktop          the dialogs, and the example programs with windows
-  test-frozen           frozen programs (PyInstaller, cx_Freeze)
+  test-restart          running clients recover as well as restarted ones (Linux; 1 min)
+  test-desktop          the dialogs and the GUI examples
+  test-frozen           frozen applications (PyInstaller, cx_Freeze)
   test-clusters         process pools, Dask, Ray, gunicorn and Celery (5 min), and Slurm
                         if it is installed (Debian: apt install slurm-wlm munge)
-  test-bundle           the zip for Linux
-  test-systemd          that zip in an emulated Debian, through a reboot (root; 10 min)
+  test-bundle           the server bundle for Linux
+  test-systemd          that bundle in a Debian VM, including a reboot (root; 10 min)
 
-Test for Windows; all but the last two run under Wine
+Windows tests; all but the last two run under Wine
   test-windows          test-portable
-  test-windows-system   only those that touch the operating system
+  test-windows-system   only the tests that depend on the operating system
   test-dialogs-windows  the frozen Tk and Qt examples
-  test-bundle-windows   the zip for Windows
+  test-bundle-windows   the server bundle for Windows
   test-powershell       the scripts for Intune, in PowerShell 7
-  test-refusals         test-portable, where a closed port refuses after 2 s (Linux, root)
+  test-refusals         test-portable, with connection refusals delayed by 2 s (Linux, root)
 
-Look for rare faults
+Find rare bugs
   prove                 simulate thousands of failure histories, and test the checkers (25 min)
-  prove-triad           only those of palserver on etcd (15 min)
+  prove-triad           simulate only palserver on etcd (15 min)
   mutants               plant bugs in the code for seats, borrowing and keys; list survivors
   races                 run test-portable with delayed threads, to find flaky tests (25 min)
-  soak                  run two hundred clients with failing servers, look for leaks (30 min)
+  soak                  run 200 clients against failing servers, to find leaks (30 min)
 
 Measure
   compare               compare the failovers of palserver with Redis and etcd (20 min)
 
 Prepare a release
   test-all              run all checks and all tests
-  test-lowest           run test-portable with the oldest packages that pyproject.toml admits
+  test-lowest           run test-portable with the oldest packages that pyproject.toml allows
   test-newest           the same with the newest packages
-  test-pythons          the same with the other Pythons of this machine
-  linkcheck             check the links of the manual to other sites (needs the internet)
-  release-check         build the packages, and try them in new environments
+  test-pythons          the same with the other installed Python versions
+  linkcheck             check the documentation's external links (needs internet access)
+  release-check         build the packages, and test them in fresh environments
   lock                  update the pinned requirements
 endef
 
@@ -59,7 +59,7 @@ help-all: export HELP_ALL_TEXT = $(HELP_ALL)
 help-all: help
 	@printf '%s\n' "$$HELP_ALL_TEXT"
 
-# Names that earlier releases documented.
+# Aliases for target names that earlier releases documented.
 fast: test-portable
 fmt: format
 quick: lint-style
@@ -77,7 +77,7 @@ test-portable: $(READY)
 test-all: lint docs
 	$(BIN)/python -m pytest
 
-# -------------------------------------------------------------------------------------- rare faults
+# ---------------------------------------------------------------------------------------- rare bugs
 
 $(VENV)-mutants/.ready: $(VENV)-%/.ready: requirements/%.txt
 	@echo 'Installing $< into $(@D).'
@@ -91,16 +91,16 @@ compare: $(READY) etcd
 	@$(BIN)/python -m benchmarks.compare $(EPISODES:%=--episodes %)
 	@$(BIN)/python -m benchmarks.triad $(ROUNDS:%=--rounds %)
 
-# Options of the simulation: SECONDS=60 or HISTORIES=40000, and SEED=7.
-# Those two limit the fake triad; TRIAD_HISTORIES=500 limits palserver on etcd (5,000).
-# make prints its exit status: "Error 1" is a broken guarantee, "Error 3" a mutation not caught.
+# Options: SEED=7, and SECONDS=60 or HISTORIES=40000 to limit the fake triad's simulation.
+# TRIAD_HISTORIES=500 limits the simulation of palserver on etcd (default: 5,000).
+# In make's output, "Error 1" means a violated guarantee, and "Error 3" an undetected mutation.
 # EPISODES=300 adds chaos tests with real processes, and FAILOVERS=50 failovers of each kind.
 FAILOVERS ?= 50
 CHAOS = $(BIN)/python -m tests.system.chaos --episodes $(EPISODES) --failovers $(FAILOVERS) \
         $(SEED:%=--seed %)
 
 prove: $(READY)
-	@# --help checks the numbers before the simulation starts.
+	@# --help validates the chaos options before the simulation starts.
 	@$(if $(EPISODES),$(CHAOS) --help >/dev/null)
 	@$(BIN)/python -m tests.simulation.etcd_triad.prove \
 	    $(TRIAD_HISTORIES:%=--histories %) $(SEED:%=--seed %)
@@ -128,8 +128,8 @@ soak: $(READY)
 
 # ---------------------------------------------------------------------------------------- packaging
 
-# A program needs the C library that it was built for, or a later one. conda-forge builds its Python
-# for an old one, so the zip gets that Python where micromamba can fetch it.
+# A binary needs at least the glibc version that it was built for. conda-forge's Python targets an
+# old one, so the bundle uses that Python if micromamba is available.
 # `|| true`: dash exits with 127 for a missing command, and make then prints the output.
 ifeq ($(shell uname -s; command -v micromamba >/dev/null && echo micromamba || true),Linux micromamba)
 BUNDLE        := $(VENV)-bundle-conda
@@ -146,7 +146,7 @@ BUNDLE        := $(VENV)-bundle
 BUNDLE_PYTHON := $(PYTHON)
 endif
 
-# Its environment has no development tools, so none of them can get into the zip.
+# The bundle's environment has no development tools, so they cannot end up in the zip.
 # Options: ETCD=path/to/etcd GLIBC=2.34
 bundle:
 	@PYTHONPATH='$(CURDIR)/tools/bundle/old_wheels' $(MAKE) -s --no-print-directory \
@@ -211,10 +211,10 @@ $(UV): requirements/lock.txt
 	@$(VENV)-lock/bin/python -m $(PIP_INSTALL) --require-hashes -r requirements/lock.txt
 	@touch $@
 
-# Each set of versions has an environment of its own, beside .venv.
+# Each set of versions has its own environment, next to .venv.
 TEST_WITH = $(MAKE) --no-print-directory test-portable VENV=$(VENV)
 
-# Development tools are not held down: only the versions in pyproject.toml are promised to users.
+# Only the dependencies in pyproject.toml use their lowest versions, not the development tools.
 test-lowest: $(UV)
 	@mkdir -p build
 	$(RESOLVE) --upgrade --resolution lowest-direct --all-extras pyproject.toml \
@@ -228,26 +228,26 @@ test-newest: $(UV)
 	$(RESOLVE) --upgrade --all-extras pyproject.toml requirements/dev.in -o build/newest.txt
 	@$(TEST_WITH)-newest REQUIREMENTS=build/newest.txt
 
-# Names on the PATH, or paths: PYTHONS=/path/to/python3.14. What pyenv puts on the PATH fails for
-# versions that are not selected, so its folder is searched as well.
+# Accepts commands or paths: PYTHONS=/path/to/python3.14. pyenv's shims fail for versions that are
+# not selected, so its versions directory is searched too.
 PYTHONS    ?= python3.12 python3.13 python3.14 python3.15
 PYENV_ROOT ?= $(HOME)/.pyenv
-FIND_PYTHON = found=; \
+FIND_PYTHON = executable=; \
 	for python in $$name $(PYENV_ROOT)/versions/$${name\#python}.*/bin/python3; do \
-	    if $$python -c '' 2>/dev/null; then found=$$python; break; fi; \
+	    if $$python -c '' 2>/dev/null; then executable=$$python; break; fi; \
 	done
 
 test-pythons:
 	@status=0; for name in $(PYTHONS); do \
 	    $(FIND_PYTHON); \
-	    if test -z "$$found"; then echo "$$name was not found, and is not tested."; continue; fi; \
-	    version=$$($$found -c 'import sys; print("%d.%d" % sys.version_info[:2])'); \
-	    $(TEST_WITH)-$$version PYTHON=$$found || status=1; \
+	    if test -z "$$executable"; then echo "$$name was not found, and is not tested."; continue; fi; \
+	    version=$$($$executable -c 'import sys; print("%d.%d" % sys.version_info[:2])'); \
+	    $(TEST_WITH)-$$version PYTHON=$$executable || status=1; \
 	done; exit $$status
 
 # --------------------------------------------------------------------- other platforms and programs
 
-# In a Wine of its own, since the test changes its screen and restarts it.
+# Uses a separate Wine installation, because the test changes its display and restarts it.
 test-dialogs-windows: export WINE_HOME = $(CURDIR)/$(VENV)-wine-dialogs
 test-dialogs-windows: desktop-tools
 	@PYTHON='$(PYTHON)' tools/wine.sh setup qt
@@ -260,7 +260,7 @@ test-desktop: test-gui
 test-frozen: desktop-tools
 	$(DESKTOP)/bin/python -m pytest tests/system/packaging/frozen
 
-# HISTORIES=50 SEED=100 adds so many histories. Without --real, the command uses a virtual clock.
+# HISTORIES=50 SEED=100 adds random histories. Without --real, they would use a virtual clock.
 test-restart: $(READY)
 	$(BIN)/python -m pytest -n 2 tests/system/chaos/test_recovery.py
 	$(if $(HISTORIES),$(BIN)/python -m tests.simulation.recovery --real --histories $(HISTORIES) $(SEED:%=--seed %))
@@ -276,7 +276,7 @@ test-windows:
 	@PYTHON='$(PYTHON)' tools/wine.sh setup
 	tools/wine.sh python -m pytest -m 'not slow' --timeout 900 $(TESTS)
 
-# The tests that touch the operating system. None may depend on a heartbeat of 0.1 s.
+# The tests that depend on the operating system. None may rely on a 0.1 s heartbeat.
 SYSTEM_TESTS := tests/unit/palclient/platforms tests/unit/palclient/redirect \
     tests/unit/palclient/test_config.py tests/unit/palclient/test_atomic_write.py \
     tests/integration/platforms tests/integration/transport/test_transport.py \
@@ -307,7 +307,7 @@ host-tools:
 	    ! command -v apt-get >/dev/null || \
 	    { apt-get update -qq && apt-get install -qq -y --no-install-recommends $(HOST_TOOLS); } || true
 
-# These three create network namespaces, and remove them. SEED=7 selects other faults.
+# The next three targets use temporary network namespaces. SEED=7 varies the faults.
 test-hosts: $(READY) etcd host-tools
 	$(BIN)/python -m pytest tests/system/hosts
 
@@ -321,23 +321,23 @@ test-handovers: $(READY) etcd host-tools
 linkcheck: docs
 	$(DOCS)/bin/sphinx-build -q -b linkcheck -d build/doctrees docs build/linkcheck
 
-# Uploads nothing. build/release has the packages afterwards.
+# Writes the packages to build/release, and uploads nothing.
 RELEASE := $(VENV)-release
 
 release-check:
 	@$(MAKE) -s --no-print-directory VENV=$(RELEASE) REQUIREMENTS=requirements/release.txt venv
 	@set --; for name in $(PYTHON) $(PYTHONS); do \
 	    $(FIND_PYTHON); \
-	    if test -n "$$found"; then set -- "$$@" "$$found"; \
+	    if test -n "$$executable"; then set -- "$$@" "$$executable"; \
 	    else echo "$$name was not found, and is not tested."; fi; \
 	done; $(RELEASE)/bin/python -m tools.release_check "$$@"
 
-# Cluster engines, without the development tools. With CI set, the slow tests are left out.
+# Installs the cluster engines without the development tools. Slow tests are skipped if CI is set.
 ENGINES := $(VENV)-engines
 
 test-clusters:
 	@$(MAKE) -s --no-print-directory VENV=$(ENGINES) REQUIREMENTS=requirements/engines.txt venv || \
-	    { echo 'The packages of requirements/engines.txt could not be installed, so no engine was' \
-	        'tested. They need a package index, which pip must reach.' >&2; exit 1; }
+	    { echo 'Could not install requirements/engines.txt, so no cluster engine was tested.' \
+	        'Check that pip can reach a package index.' >&2; exit 1; }
 	sh tools/isolate_network.sh \
 	    $(ENGINES)/bin/python -m pytest tests/system/clusters $(if $(CI),-m 'not slow')

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Install what the tests of the dialogs need: a virtual screen, a keyboard and a window manager for
-# it, ImageMagick to read its pixels, a font, gettext, and the libraries of Qt and Tk. PYTHON is the
-# Python that runs the tests.
+# Install the GUI tests' dependencies: Xvfb, xdotool, a window manager, ImageMagick for screenshots,
+# a font, gettext, and the system libraries for Qt and Tk.
+# PYTHON is the interpreter that runs the tests.
 set -eu
 packages='xvfb xdotool openbox imagemagick gettext binutils fonts-dejavu-core libfontconfig1
     libdbus-1-3 libegl1 libgl1 libxkbcommon-x11-0 libxcb-cursor0 libxcb-icccm4 libxcb-keysyms1
@@ -11,7 +11,7 @@ missing=
 for package in $packages; do
     dpkg -s "$package" 2>/dev/null | grep -q '^Status: install ok' || missing="$missing $package"
 done
-# Newer releases have it under another name, which provides this one.
+# Check for the library itself, because newer Debian releases have renamed its package.
 PATH=$PATH:/sbin:/usr/sbin ldconfig -p | grep -q libglib-2.0 || missing="$missing libglib2.0-0"
 "${PYTHON:-python3}" -c 'import tkinter' 2>/dev/null || missing="$missing python3-tk"
 test -n "$missing" || exit 0

@@ -1,9 +1,9 @@
 #!/bin/sh
-# Put etcd and etcdctl into FOLDER/bin, unless they are on the PATH. Debian's packages are only
+# Put etcd and etcdctl into DIRECTORY/bin, unless they are on the PATH. Debian's packages are only
 # unpacked, because installing them starts a service.
 set -eu
-folder=$1
-PATH=$PATH:$folder/bin
+directory=$1
+PATH=$PATH:$directory/bin
 if command -v etcd >/dev/null && command -v etcdctl >/dev/null; then exit 0; fi
 
 work=$(mktemp -d)
@@ -11,7 +11,7 @@ trap 'rm -rf "$work"' EXIT
 
 from_debian() (
     command -v apt-get >/dev/null && cd "$work" && mkdir -p lists/partial || exit 1
-    # With lists of its own, apt needs no root.
+    # With a private directory for its package lists, apt does not need root.
     set -- -qq -o "Dir::State::lists=$work/lists" -o "Dir::Cache=$work" -o APT::Sandbox::User=root
     apt-get "$@" update
     apt-get "$@" download etcd-server etcd-client || exit 1
@@ -19,10 +19,10 @@ from_debian() (
 )
 
 if from_debian; then
-    mkdir -p "$folder/bin"
-    mv "$work"/usr/bin/* "$folder/bin"
+    mkdir -p "$directory/bin"
+    mv "$work"/usr/bin/* "$directory/bin"
 elif command -v micromamba >/dev/null; then
-    micromamba create -q -y -p "$folder" --override-channels -c conda-forge 'etcd>=3.4'
+    micromamba create -q -y -p "$directory" --override-channels -c conda-forge 'etcd>=3.4'
 else
     echo 'Install etcd 3.4 or later, and put etcd and etcdctl on the PATH.' >&2
     exit 1

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Print the command for Python VERSION. If it is not on the PATH, install it under FOLDER.
+# Print the command for Python VERSION. If it is not on the PATH, install it under DIRECTORY.
 set -eu
 version=$1
 prefix=$2/python$version

@@ -1,6 +1,6 @@
-"""Write the manual page from the parsers: ``python tools/man_page.py > docs/palclient.1``.
+"""Generate the man page from the CLI parsers: ``python tools/man_page.py > docs/palclient.1``.
 
-A test compares both. The wheel installs the page, so that ``man palclient`` shows it.
+A test checks that the committed page is current. The wheel installs it for ``man palclient``.
 """
 
 from __future__ import annotations
@@ -29,35 +29,35 @@ ENVIRONMENT = {
 
 
 def man_page() -> str:
-    """Return the page as roff."""
+    """Return palclient's man page in roff format."""
     program, *commands = describe_commands(new_parser())
     lines = [
         f'.TH PALCLIENT 1 "" "palclient {__version__}" "User Commands"',
         ".SH NAME",
-        f"palclient \\- {_text(program.help[:1].lower() + program.help[1:].rstrip('.'))}",
+        f"palclient \\- {_escape(program.help[:1].lower() + program.help[1:].rstrip('.'))}",
         ".SH SYNOPSIS",
         ".B palclient",
         ".I COMMAND",
         "[\\fIOPTION\\fR]...",
-        *_options(program),
+        *_format_options(program),
         ".SH COMMANDS",
     ]
     for command in commands:
         lines += [
-            f".SS {_synopsis(command)}",
-            f"{_text(command.help[:1].upper() + command.help[1:])}.",
-            *_options(command),
+            f".SS {_format_synopsis(command)}",
+            f"{_escape(command.help[:1].upper() + command.help[1:])}.",
+            *_format_options(command),
         ]
     lines.append(".SH EXIT STATUS")
-    lines += _items(_exit_codes())
+    lines += _format_definitions(_read_exit_codes())
     lines.append(".SH ENVIRONMENT")
-    lines += _items(ENVIRONMENT.items())
+    lines += _format_definitions(ENVIRONMENT.items())
     return "\n".join([*lines, ""])
 
 
-def _synopsis(command: CommandSpec) -> str:
-    positional = [each.value for each in command.arguments if not each.flags]
-    return _text(
+def _format_synopsis(command: CommandSpec) -> str:
+    positional = [argument.value for argument in command.arguments if not argument.flags]
+    return _escape(
         " ".join(
             [
                 "palclient",
@@ -69,30 +69,32 @@ def _synopsis(command: CommandSpec) -> str:
     )
 
 
-def _options(command: CommandSpec) -> Iterator[str]:
+def _format_options(command: CommandSpec) -> Iterator[str]:
+    """Yield the roff lines for a command's options. ``--help`` is listed only at the top level."""
     for argument in command.arguments:
         if command.full_name and "--help" in argument.flags:
             continue
-        value = f" \\fI{_text(argument.value)}\\fR" if argument.value else ""
-        flags = ", ".join(f"\\fB{_text(flag)}\\fR" for flag in argument.flags)
-        yield from (".TP", f"{flags}{value}".strip(), _text(argument.help))
+        value = f" \\fI{_escape(argument.value)}\\fR" if argument.value else ""
+        flags = ", ".join(f"\\fB{_escape(flag)}\\fR" for flag in argument.flags)
+        yield from (".TP", f"{flags}{value}".strip(), _escape(argument.help))
 
 
-def _exit_codes() -> Iterator[tuple[str, str]]:
-    """Yield the rows of the table in the reference."""
+def _read_exit_codes() -> Iterator[tuple[str, str]]:
+    """Yield (exit code, meaning) from the table in the error reference, without Markdown links."""
     page = (ROOT / "docs" / "reference" / "errors.md").read_text("utf-8")
     table = page.partition("| Exit code | Meaning |")[2].partition("\n\n")[0]
     for codes, meaning in re.findall(r"^\| (\d+) \| ([^|]+) \|", table, flags=re.MULTILINE):
         yield codes, re.sub(r"\[`?([^]`]+)`?\]\([^)]*\)", r"\1", meaning)
 
 
-def _items(items: Iterable[tuple[str, str]]) -> Iterator[str]:
+def _format_definitions(items: Iterable[tuple[str, str]]) -> Iterator[str]:
+    """Yield the roff lines for a list of terms and their meanings."""
     for name, meaning in items:
-        yield from (".TP", f"\\fB{_text(name)}\\fR", _text(meaning))
+        yield from (".TP", f"\\fB{_escape(name)}\\fR", _escape(meaning))
 
 
-def _text(text: str) -> str:
-    """Escape what roff would interpret."""
+def _escape(text: str) -> str:
+    """Escape roff's special characters, and drop Markdown backticks."""
     escaped = text.replace("\\", "\\e").replace("-", "\\-").replace("`", "")
     return f"\\&{escaped}" if escaped[:1] in {".", "'"} else escaped
 

@@ -22,10 +22,10 @@ class Block:
     """A fenced block of a page.
 
     Attributes:
-        place: The page and the line of the fence, such as ``docs/tutorial.md:35``.
-        kind: The word after the fence, such as ``python``.
-        text: What is between the fences.
-        prints: The ``text`` block right after it, None if there is none.
+        location: The page and line of the opening fence, such as ``docs/tutorial.md:35``.
+        kind: The block's language, such as ``python``.
+        text: The block's content.
+        expected_output: The content of a ``text`` block that follows immediately, or None.
     """
 
     place: str
@@ -34,8 +34,8 @@ class Block:
     prints: str | None
 
 
-def _fences(document: Document) -> Iterator[Region]:
-    """Yield the fenced blocks that sybil finds, each parsed as a ``Block``."""
+def _parse_code_blocks(document: Document) -> Iterator[Region]:
+    """A sybil parser that yields each fenced code block, with the output shown below it."""
     page = Path(document.path).relative_to(ROOT).as_posix()
     regions = list(FencedCodeBlockLexer(r"\w*")(document))
     outputs = {
@@ -54,13 +54,13 @@ def _fences(document: Document) -> Iterator[Region]:
 
 
 def blocks(page: Path) -> list[Block]:
-    """Return the fenced blocks of a page, also those that it marks to be skipped."""
-    return [example.parsed for example in Document.parse(str(page), _fences)]
+    """Return a page's fenced code blocks, including those marked to be skipped."""
+    return [example.parsed for example in Document.parse(str(page), _parse_code_blocks)]
 
 
 def run_blocks(page: Path, run: Callable[[Block], None]) -> None:
-    """Let sybil call ``run`` for each block, but not after ``<!-- skip: next "the reason" -->``."""
-    document = Document.parse(str(page), _fences, SkipParser())
+    """Call ``run`` for each code block, except those after ``<!-- skip: next "reason" -->``."""
+    document = Document.parse(str(page), _parse_code_blocks, SkipParser())
     document.namespace["run"] = run
     for example in document:
         with suppress(SkipTest):
@@ -68,7 +68,7 @@ def run_blocks(page: Path, run: Callable[[Block], None]) -> None:
 
 
 def links(page: Path) -> Iterator[str]:
-    """Yield the targets of the links and images of a page, but for those with a scheme."""
+    """Yield the targets of a page's relative links and images."""
     content = page.read_text(encoding="utf-8")
     prose = re.sub(r"^```.*?^```$", "", content, flags=re.MULTILINE | re.DOTALL)
     for target in re.findall(r'(?:\]\(|<img src=")([^)"\s]+)[)"]', prose):

@@ -1,7 +1,7 @@
-"""Build the redirect tool as one file: ``python tools/pyz.py palclient-redirect.pyz`` (R9).
+"""Build the redirect tool as a single file: ``python tools/pyz.py palclient-redirect.pyz``.
 
-The file contains palclient without the commands that borrow or start a fake triad, and its
-dependencies as they are installed for this Python, each with its license in ``*.dist-info``.
+The archive contains palclient, without the borrow and fake triad commands. It also contains the
+dependencies installed for this Python, with their licenses in ``*.dist-info``.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from pathlib import Path, PurePath
 from shutil import copy
 
 ROOT = Path(__file__).resolve().parents[1]
-LEFT_OUT = ("palclient/cli/borrow.py", "palclient/cli/demo.py", "palclient/cli/triad.py")
-# httpx needs it for asynchronous requests, which no command sends.
-UNUSED = ("anyio",)
+EXCLUDED_FILES = ("palclient/cli/borrow.py", "palclient/cli/demo.py", "palclient/cli/triad.py")
+# httpx only needs anyio for asynchronous requests, which no command sends.
+EXCLUDED_PACKAGES = ("anyio",)
 MAIN = """\
 import sys
 if sys.version_info < (3, 11):
@@ -40,17 +40,17 @@ palclient.cli.import_commands()
 
 
 def find_packages(requirements: Iterable[str]) -> Iterator[Distribution]:
-    """Yield the installed packages that these requirements lead to, without extras."""
+    """Yield the installed packages for these requirements, recursively, ignoring extras."""
     for requirement in requirements:
         name = re.split(r"[^\w.-]", requirement)[0]
-        if name not in UNUSED and "extra" not in requirement.partition(";")[2]:
+        if name not in EXCLUDED_PACKAGES and "extra" not in requirement.partition(";")[2]:
             package = distribution(name)
             yield package
             yield from find_packages(package.requires or ())
 
 
 def list_files(package: Distribution) -> dict[PurePath, Path]:
-    """Return the files of a package by their names in the archive."""
+    """Map archive paths to a package's files. Exit unless it is pure Python and has a license."""
     if "-none-any" not in (package.read_text("WHEEL") or ""):
         sys.exit(f"{package.name} cannot be bundled: it is not pure Python.")
     files = [
@@ -62,10 +62,10 @@ def list_files(package: Distribution) -> dict[PurePath, Path]:
 
 
 def list_contents() -> dict[PurePath, Path]:
-    """Return all files of the tool by their names in the archive."""
+    """Map archive paths to the files of palclient and its dependencies."""
     contents = {PurePath("LICENSE"): ROOT / "LICENSE"}
     for file in (ROOT / "palclient").rglob("*.py"):
-        if (name := file.relative_to(ROOT)).as_posix() not in LEFT_OUT:
+        if (name := file.relative_to(ROOT)).as_posix() not in EXCLUDED_FILES:
             contents[name] = file
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
     for package in find_packages(project["dependencies"]):
@@ -74,22 +74,24 @@ def list_contents() -> dict[PurePath, Path]:
 
 
 def build(target: Path) -> None:
-    """Write the tool to ``target``. Fails if a command needs a package that is not in it."""
-    with tempfile.TemporaryDirectory() as folder:
+    """Write the zipapp to ``target``, and check that its commands import without site-packages."""
+    with tempfile.TemporaryDirectory() as directory:
         for name, file in list_contents().items():
-            Path(folder, name).parent.mkdir(parents=True, exist_ok=True)
-            copy(file, Path(folder, name))
+            Path(directory, name).parent.mkdir(parents=True, exist_ok=True)
+            copy(file, Path(directory, name))
             if name.suffix == ".py":
                 # Python caches no bytecode for an archive. Other versions ignore this file.
                 py_compile.compile(
                     str(file),
-                    cfile=str(Path(folder, name).with_suffix(".pyc")),
+                    cfile=str(Path(directory, name).with_suffix(".pyc")),
                     dfile=name.as_posix(),
                     doraise=True,
                     invalidation_mode=py_compile.PycInvalidationMode.CHECKED_HASH,
                 )
-        Path(folder, "__main__.py").write_text(MAIN, encoding="utf-8")
-        zipapp.create_archive(folder, target, interpreter="/usr/bin/env python3", compressed=True)
+        Path(directory, "__main__.py").write_text(MAIN, encoding="utf-8")
+        zipapp.create_archive(
+            directory, target, interpreter="/usr/bin/env python3", compressed=True
+        )
     subprocess.run([sys.executable, "-I", "-S", "-c", IMPORT_ALL, target], check=True)
 
 

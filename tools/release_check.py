@@ -1,8 +1,8 @@
-"""Build the packages of a release, and try them in new environments.
+"""Build the release packages, and test them in fresh virtual environments.
 
-The wheel and the source package are installed with each given Python, and the programs of the
-tutorial run from there, outside this folder. ``build/release`` has the packages, a list of their
-parts (SBOM, in the form of CycloneDX), and a list of licenses.
+The wheel and the sdist are installed with each Python on the command line, and the tutorial's
+examples run outside the repository. The packages, a CycloneDX SBOM and a list of licenses are
+written to ``build/release``.
 """
 
 from __future__ import annotations
@@ -26,41 +26,41 @@ from tools.markdown import ROOT, blocks, links
 OUTPUT = ROOT / "build" / "release"
 PINS = ROOT / "requirements" / "dev.txt"
 SCRIPTS = "Scripts" if os.name == "nt" else "bin"
-STEP_LIMIT_S = 600
-TYPED = """\
+COMMAND_TIMEOUT_S = 600
+CHECK_INSTALLATION = """\
 import importlib.resources as r, palclient
 assert all((r.files(name) / "py.typed").is_file() for name in ("palclient", "fakeserver"))
 print(palclient.__version__)
 """
 
 
-def run(*command: str | Path, folder: Path = ROOT) -> str:
-    """Run a command without the settings of this environment; end with its output if it fails."""
-    clean = {
+def run(*command: str | Path, directory: Path = ROOT) -> str:
+    """Run a command in a clean environment, and return its output. Exit if it fails."""
+    environment = {
         name: value
         for name, value in os.environ.items()
         if not name.startswith(("PYTHON", "PALCLIENT", "MAKE", "VIRTUAL_ENV"))
     }
-    done = subprocess.run(
+    process = subprocess.run(
         command,
-        cwd=folder,
-        env=clean | {"PIP_CONSTRAINT": str(OUTPUT / "constraints.txt")},
+        cwd=directory,
+        env=environment | {"PIP_CONSTRAINT": str(OUTPUT / "constraints.txt")},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        timeout=STEP_LIMIT_S,
+        timeout=COMMAND_TIMEOUT_S,
         check=False,
     )
-    if done.returncode:
-        sys.exit(f"{done.stdout}\nFailed ({done.returncode}): {' '.join(map(str, command))}")
-    return done.stdout
+    if process.returncode:
+        sys.exit(f"{process.stdout}\nFailed ({process.returncode}): {' '.join(map(str, command))}")
+    return process.stdout
 
 
 # ----------------------------------------------------------------------------------------- packages
 
 
-def build() -> tuple[Path, Path]:
-    """Build the source package, and the wheel from it; return both."""
+def build_packages() -> tuple[Path, Path]:
+    """Build the sdist and, from it, the wheel. Return (wheel, sdist)."""
     shutil.rmtree(OUTPUT, ignore_errors=True)
     OUTPUT.mkdir(parents=True)
     # pip refuses hashes here, because the wheel itself has none.
@@ -68,120 +68,121 @@ def build() -> tuple[Path, Path]:
     (OUTPUT / "constraints.txt").write_text("\n".join([*pins, ""]), "utf-8")
     run(sys.executable, "-m", "build", "--no-isolation", "--outdir", OUTPUT)
     run(sys.executable, "-m", "twine", "check", "--strict", *OUTPUT.glob("palclient-*"))
-    (wheel,), (source,) = OUTPUT.glob("*.whl"), OUTPUT.glob("*.tar.gz")
-    return wheel, source
+    (wheel,) = OUTPUT.glob("*.whl")
+    (sdist,) = OUTPUT.glob("*.tar.gz")
+    return wheel, sdist
 
 
 def check_metadata(wheel: Path) -> email.message.Message:
-    """Compare the metadata of the wheel with the code and the changelog; return it."""
-    with zipfile.ZipFile(wheel) as files:
-        (name,) = (name for name in files.namelist() if name.endswith(".dist-info/METADATA"))
-        metadata = email.message_from_bytes(files.read(name))
+    """Check that the changelog has the wheel's version, print reminders, and return metadata."""
+    with zipfile.ZipFile(wheel) as archive:
+        (name,) = (name for name in archive.namelist() if name.endswith(".dist-info/METADATA"))
+        metadata = email.message_from_bytes(archive.read(name))
     version = metadata["Version"]
-    changes = (ROOT / "CHANGELOG.md").read_text("utf-8")
-    heading = re.search(rf"^## {re.escape(version)} - (.*)$", changes, flags=re.MULTILINE)
+    changelog = (ROOT / "CHANGELOG.md").read_text("utf-8")
+    heading = re.search(rf"^## {re.escape(version)} - (.*)$", changelog, flags=re.MULTILINE)
     if heading is None:
         sys.exit(f"CHANGELOG.md has no heading for {version}.")
     if heading[1] == "unreleased":
-        print(f"  To do before an upload: write the date of {version} into CHANGELOG.md.")
+        print(f"  Before uploading: add the release date of {version} to CHANGELOG.md.")
     links = {url.partition(",")[0] for url in metadata.get_all("Project-URL", [])}
     if "Source" not in links:
         print(
-            "  To do before an upload: add the project's address as Source to [project.urls] in"
-            " pyproject.toml, and make the links of README.md absolute. A package index does not"
-            " know where they lead."
+            "  Before uploading: add the project's URL as Source to [project.urls] in"
+            " pyproject.toml, and make the links in README.md absolute. A package index cannot"
+            " resolve relative links."
         )
     return metadata
 
 
-def check_source_links(source: Path) -> None:
-    """Check that the pages in the source package link only to files that it has."""
-    with tempfile.TemporaryDirectory() as folder, tarfile.open(source) as files:
-        files.extractall(folder, filter="data")
-        (top,) = Path(folder).iterdir()
+def check_sdist_links(sdist: Path) -> None:
+    """Check that the sdist includes every file that its Markdown pages link to."""
+    with tempfile.TemporaryDirectory() as directory, tarfile.open(sdist) as archive:
+        archive.extractall(directory, filter="data")
+        (sdist_root,) = Path(directory).iterdir()
         missing = [
-            f"{page.relative_to(top)}: {target}"
-            for page in [*top.glob("*.md"), *(top / "docs").rglob("*.md")]
+            f"{page.relative_to(sdist_root)}: {target}"
+            for page in [*sdist_root.glob("*.md"), *(sdist_root / "docs").rglob("*.md")]
             for target in links(page)
             if not (page.parent / target.partition("#")[0]).exists()
         ]
     if missing:
-        sys.exit("The source package lacks files to which its pages link:\n" + "\n".join(missing))
+        sys.exit("The sdist is missing files that its pages link to:\n" + "\n".join(missing))
 
 
 # ------------------------------------------------------------------------------------- environments
 
 
-def try_package(package: Path, python: str, version: str, folder: Path) -> None:
+def check_installation(package: Path, python: str, version: str, directory: Path) -> None:
     """Install a package into a new environment, and run the tutorial from there."""
-    run(python, "-m", "venv", folder / "env")
-    programs = folder / "env" / SCRIPTS
-    run(programs / "python", "-m", "pip", "install", "--quiet", package, folder=folder)
-    run(programs / "python", "-m", "pip", "check", folder=folder)
-    if run(programs / "python", "-c", TYPED, folder=folder).strip() != version:
-        sys.exit(f"palclient.__version__ is not {version}, as the metadata says.")
+    run(python, "-m", "venv", directory / "env")
+    bin_dir = directory / "env" / SCRIPTS
+    run(bin_dir / "python", "-m", "pip", "install", "--quiet", package, directory=directory)
+    run(bin_dir / "python", "-m", "pip", "check", directory=directory)
+    if run(bin_dir / "python", "-c", CHECK_INSTALLATION, directory=directory).strip() != version:
+        sys.exit(f"palclient.__version__ does not match the metadata version, {version}.")
     if package.suffix == ".whl":
-        run(programs / "palclient", "demo", folder=folder)
-    run(programs / "python", "-m", "pip", "install", "--quiet", "pytest", folder=folder)
+        run(bin_dir / "palclient", "demo", directory=directory)
+    run(bin_dir / "python", "-m", "pip", "install", "--quiet", "pytest", directory=directory)
     for number, block in enumerate(blocks(ROOT / "docs" / "tutorial.md")):
         if block.kind != "python":
             continue
         is_test = "import pytest" in block.text
-        program = folder / f"{'test_' if is_test else ''}step_{number}.py"
+        program = directory / f"{'test_' if is_test else ''}step_{number}.py"
         program.write_text(block.text, "utf-8")
-        how = ["-m", "pytest", "-q"] if is_test else []
-        output = run(programs / "python", *how, program, folder=folder)
+        runner_args = ["-m", "pytest", "-q"] if is_test else []
+        output = run(bin_dir / "python", *runner_args, program, directory=directory)
         if block.prints not in {None, output}:
-            sys.exit(f"{block.place} prints something else than the page says:\n{output}")
+            sys.exit(f"The output of {block.place} differs from the documented output:\n{output}")
 
 
 # ------------------------------------------------------------------------------------- dependencies
 
 
-def list_dependencies(wheel: Path, metadata: email.message.Message) -> None:
+def write_sbom(wheel: Path, metadata: email.message.Message) -> None:
     """Write the SBOM and the licenses of palclient with all extras, at the pinned versions."""
     extras = ",".join(metadata.get_all("Provides-Extra", []))
-    with tempfile.TemporaryDirectory() as folder:
-        run(sys.executable, "-m", "venv", "--without-pip", folder)
-        python = Path(folder) / SCRIPTS / "python"
+    with tempfile.TemporaryDirectory() as directory:
+        run(sys.executable, "-m", "venv", "--without-pip", directory)
+        python = Path(directory) / SCRIPTS / "python"
         pip: list[str | Path] = [sys.executable, "-m", "pip", "--python", python]
         run(*pip, "install", "--quiet", f"{wheel}[{extras}]")
         target = OUTPUT / "sbom.json"
         cyclonedx = [sys.executable, "-m", "cyclonedx_py", "environment", "--output-reproducible"]
         run(*cyclonedx, "--pyproject", "pyproject.toml", "--output-file", target, python)
-    parts = json.loads(target.read_text("utf-8"))["components"]
+    components = json.loads(target.read_text("utf-8"))["components"]
     rows = sorted(
-        f"{part['name']} {part['version']}: {license_of(part)}"
-        for part in parts
-        if part["name"] != "palclient"
+        f"{component['name']} {component['version']}: {license_of(component)}"
+        for component in components
+        if component["name"] != "palclient"
     )
     (OUTPUT / "licenses.txt").write_text("\n".join([*rows, ""]), "utf-8")
 
 
-def license_of(part: dict[str, Any]) -> str:
-    """Return the license of a component of the SBOM; a second entry repeats the first in words."""
-    for entry in part.get("licenses", []):
-        named = entry.get("license", {})
-        return str(entry.get("expression") or named.get("id") or named.get("name"))
+def license_of(component: dict[str, Any]) -> str:
+    """Return an SBOM component's first license entry. Later entries only restate it."""
+    for entry in component.get("licenses", []):
+        details = entry.get("license", {})
+        return str(entry.get("expression") or details.get("id") or details.get("name"))
     return "unknown"
 
 
 def main(*pythons: str) -> int:
-    """Run all checks; each prints a line."""
+    """Build the packages, and check them with each of these Python interpreters."""
     print("Building the packages.")
-    wheel, source = build()
+    wheel, sdist = build_packages()
     metadata = check_metadata(wheel)
-    check_source_links(source)
+    check_sdist_links(sdist)
     for python in pythons:
-        for package in (wheel, source):
+        for package in (wheel, sdist):
             name = run(python, "-V").strip()
-            print(f"Trying {package.name} with {name}.", flush=True)
+            print(f"Testing {package.name} with {name}.", flush=True)
             classifier = f"Programming Language :: {name.replace(' ', ' :: ').rpartition('.')[0]}"
             if classifier not in metadata.get_all("Classifier", []):
-                sys.exit(f"pyproject.toml lacks the classifier {classifier!r}.")
-            with tempfile.TemporaryDirectory() as folder:
-                try_package(package, python, metadata["Version"], Path(folder))
-    list_dependencies(wheel, metadata)
+                sys.exit(f"Add the classifier {classifier!r} to pyproject.toml.")
+            with tempfile.TemporaryDirectory() as directory:
+                check_installation(package, python, metadata["Version"], Path(directory))
+    write_sbom(wheel, metadata)
     print(f"All checks passed. {OUTPUT.relative_to(ROOT)} has the packages, an SBOM and licenses.")
     return 0
 

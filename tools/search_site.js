@@ -18,11 +18,11 @@ for (const file of ["_static/language_data.js", "_static/searchtools.js", "searc
   vm.runInContext(fs.readFileSync(path.join(site, file), "utf-8"), page);
 }
 page.queries = queries;
-const found = vm.runInContext(
+const resultsByQuery = vm.runInContext(
   "queries.map((query) => Search._performSearch(...Search._parseQuery(query)).slice(-3))",
   page,
 );
 // The best result is the last one.
 console.log(
-  JSON.stringify(found.map((results) => results.reverse().map(([name, , id]) => name + id))),
+  JSON.stringify(resultsByQuery.map((results) => results.reverse().map(([name, , id]) => name + id))),
 );

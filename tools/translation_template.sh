@@ -1,5 +1,5 @@
 #!/bin/sh
-# Print the template for translators, with the texts that `mark` and `translate` are given.
+# Print the gettext template, which lists the strings passed to `mark` and `translate`.
 set -eu
 cd "$(dirname "$0")/.."
 cat <<'HEADER'

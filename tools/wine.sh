@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Python for Windows, from conda-forge, under Wine. For Linux on x86-64.
+# Run conda-forge's Windows Python under Wine. Requires Linux on x86-64.
 #
 #   tools/wine.sh setup                 install what is missing; `setup qt` adds PySide6
 #   tools/wine.sh screen                restart Wine with its windows on DISPLAY, at WINE_DPI
 #   tools/wine.sh python -m pytest ...  run a Windows program on the sources of this checkout
 #
-# WINE_HOME is the folder of the installation; several checkouts can share one.
+# WINE_HOME is the installation directory, which several checkouts can share.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -17,16 +17,16 @@ export WINEPREFIX=$home/prefix WINEARCH=win64 WINEDEBUG=${WINEDEBUG:--all}
 export WINEPATH='C:\Python;C:\Python\Scripts;C:\Python\Library\bin'
 # No installers, debugger or menu entries; Microsoft's C runtime instead of Wine's.
 export WINEDLLOVERRIDES='mscoree=;mshtml=;winedbg.exe=;winemenubuilder.exe=;ucrtbase=n,b'
-WINEDLLOVERRIDES+=';mountmgr.sys=' # each stat() would ask it, which slows imports by a third
+WINEDLLOVERRIDES+=';mountmgr.sys=' # every stat() would query it, slowing imports by a third
 export LC_ALL=C.UTF-8 # Wine decodes file names with it
 
-# Wine's background processes would keep the pipes of the first program open.
+# Start Wine's background processes now, or they would hold the first program's pipes open.
 boot() {
-    wineserver -p20 || true # fails if it runs already
+    wineserver -p20 || true # fails if it is already running
     wine cmd /c exit
 } </dev/null >/dev/null 2>&1
 
-# So would its desktop, which starts on demand and runs while a program uses it.
+# Likewise for Wine's desktop process, which starts on demand and runs while a program uses it.
 keep_desktop() {
     coproc wine python -I -S -c \
         'import ctypes; print(ctypes.windll.user32.GetDesktopWindow(), flush=True); input()' 2>&1
@@ -35,9 +35,9 @@ keep_desktop() {
 
 run() {
     boot
-    keep_desktop # until this shell ends
-    # Programs inherit the environment, in which these name files of Linux. Python does not start
-    # with a file of Linux as its output.
+    keep_desktop # until this shell exits
+    # Unset the environment variables that hold Linux paths. Pipe the output, because Python fails
+    # to start if its stdout is a Linux file.
     env -u TMPDIR -u SSL_CERT_FILE -u SSL_CERT_DIR -u PIP_CERT -u PIP_FIND_LINKS \
         -u PYTHONDONTWRITEBYTECODE \
         PYTHONPATH="Z:${root//\//\\}" PYTHONPYCACHEPREFIX='C:\pycache' \
@@ -87,7 +87,7 @@ install_packages() {
         --target "$packages" --require-hashes -r "$root/requirements/wine.txt"
     (cd "$root" && run python -m pip --isolated install -qq --no-index --no-deps \
         --no-build-isolation --editable .)
-    wanted >"$home/installed"
+    requirements_checksum >"$home/installed"
 }
 
 install_qt() {
@@ -96,29 +96,29 @@ install_qt() {
         --target "$packages" --require-hashes -r "$root/requirements/wine-qt.txt"
 }
 
-# Wine reads these settings when it starts. This ends all programs of the installation.
+# Wine reads these settings at startup, so this restarts it, killing all of its programs.
 set_screen() {
     local fonts='HKLM\Software\Microsoft\Windows NT\CurrentVersion\FontSubstitutes'
-    wineserver --kill || true # fails if it does not run
+    wineserver --kill || true # fails if it is not running
     wine reg add 'HKCU\Software\Wine\Drivers' /v Graphics /d x11,null /f
-    # A virtual screen has no window manager that would give a window the keyboard.
+    # The virtual screen has no window manager to assign the keyboard focus.
     wine reg add 'HKCU\Software\Wine\X11 Driver' /v Managed /d N /f
     wine reg add 'HKCU\Control Panel\Desktop' /v LogPixels /t REG_DWORD /d "${WINE_DPI:-96}" /f
-    # Without the fonts of Windows, Qt would take one with serifs.
+    # Without the Windows fonts, Qt would fall back to a serif font.
     wine reg add "$fonts" /v 'MS Shell Dlg 2' /d 'DejaVu Sans' /f
     wine reg add 'HKCU\Software\Wine\Fonts\Replacements' /v Tahoma /d 'DejaVu Sans' /f
     wineserver --kill || true
     wineserver --wait
 } </dev/null >/dev/null 2>&1
 
-wanted() {
+requirements_checksum() {
     cat "$root/requirements/wine.txt" "$root/pyproject.toml" | cksum
 }
 
-if [[ ${1:?Name a program, or say: setup} == setup ]]; then
+if [[ ${1:?Expected setup, screen, or a program to run} == setup ]]; then
     command -v wine >/dev/null || install_wine
     [[ -e $home/created ]] || install_python
-    wanted | cmp --silent - "$home/installed" || install_packages
+    requirements_checksum | cmp --silent - "$home/installed" || install_packages
     [[ ${2:-} != qt || -e $packages/PySide6 ]] || install_qt
 elif [[ $1 == screen ]]; then
     set_screen

@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets: # those of .ci/run
+        targets: # the same targets as .ci/run
           - test docs test-long
           - test-python-latest
           - test-compat test-restart
@@ -87,7 +87,7 @@ jobs:
       - uses: actions/setup-python@v7
         with:
           python-version: "3.13"
-      # The Python of the runner would tie the zip to the runner's C library.
+      # The runner's Python would make the bundle depend on the runner's glibc.
       - if: runner.os == 'Linux'
         uses: mamba-org/setup-micromamba@v3
       - if: runner.os == 'Linux'

@@ -1,1 +1,1 @@
-"""The server as one folder that needs no Python."""
+"""Package the server as a self-contained directory that runs without Python installed."""

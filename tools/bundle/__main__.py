@@ -1,4 +1,4 @@
-"""Build ``dist/palserver-VERSION-SYSTEM.zip`` for the system that runs this: ``make bundle``."""
+"""``make bundle``: build ``dist/palserver-VERSION-SYSTEM.zip`` for the current platform."""
 
 from __future__ import annotations
 
@@ -14,46 +14,52 @@ import sys
 from pathlib import Path
 
 from palclient import __version__
-from tools.bundle.glibc import OLDEST, find_too_new
-from tools.bundle.licenses import Part, describe_etcd, find_parts, write_licenses
+from tools.bundle.glibc import MIN_GLIBC, find_incompatible_binaries
+from tools.bundle.licenses import BundledPackage, describe_etcd, find_parts, write_licenses
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 
 
 def name_system() -> str:
-    """Return ``linux`` or ``windows``; on other processors than x86-64, with the processor."""
-    system, processor = platform.system().lower(), platform.machine().lower()
-    return system if processor in {"x86_64", "amd64", ""} else f"{system}-{processor}"
+    """Return ``linux`` or ``windows``, followed by the architecture unless it is x86-64."""
+    system = platform.system().lower()
+    architecture = platform.machine().lower()
+    return system if architecture in {"x86_64", "amd64", ""} else f"{system}-{architecture}"
 
 
-def write_zip(folder: Path, target: Path) -> str:
-    """Pack a folder so that the account of a service can read it, whatever the builder's umask."""
-    for path in (folder, *folder.rglob("*")):
+def write_zip(directory: Path, target: Path) -> str:
+    """Zip a directory with modes that let a service account read it, regardless of the umask."""
+    for path in (directory, *directory.rglob("*")):
         path.chmod(0o755 if path.stat().st_mode & stat.S_IXUSR else 0o644)
-    return shutil.make_archive(str(target), "zip", folder.parent, folder.name)
+    return shutil.make_archive(str(target), "zip", directory.parent, directory.name)
 
 
-def find_etcd(given: Path) -> tuple[Path, Part]:
-    """Return the program etcd, which may be given by its folder, and its license. Exits."""
-    program = Path(shutil.which("etcd", path=given) or given).absolute()
+def find_etcd(path: Path) -> tuple[Path, BundledPackage]:
+    """Return the etcd executable at or in ``path``, and its license details. Exit if invalid."""
+    program = Path(shutil.which("etcd", path=path) or path).absolute()
     try:
-        said = subprocess.run([program, "--version"], capture_output=True, timeout=60, check=False)
+        result = subprocess.run(
+            [program, "--version"], capture_output=True, timeout=60, check=False
+        )
     except (OSError, subprocess.TimeoutExpired) as error:
-        sys.exit(f"ETCD must be the program etcd for this system, or its folder: {error}")
-    if not (version := re.match(rb"etcd Version: (\S+)", said.stdout)):
+        sys.exit(f"ETCD must be the program etcd for this system, or its directory: {error}")
+    if not (version := re.match(rb"etcd Version: (\S+)", result.stdout)):
         sys.exit(f"ETCD must be the program etcd, and {program} does not call itself so.")
     return program, describe_etcd(program, version[1].decode())
 
 
-def check_glibc(folder: Path, required: str | None) -> None:
-    """Exit if the bundle needs a newer glibc than ``required``; without that, only warn."""
-    if too_new := find_too_new(folder, required or OLDEST):
+def check_glibc(directory: Path, required: str | None) -> None:
+    """Exit if the bundle needs a newer glibc than ``required``.
+
+    If ``required`` is None, compare with the oldest supported version, and only warn.
+    """
+    if too_new := find_incompatible_binaries(directory, required or MIN_GLIBC):
         lines = "\n".join(f"    {line}" for line in too_new)
         problem = (
-            f"The zip would not start with glibc {required or OLDEST}:\n{lines}\n"
-            "With micromamba on the PATH, `make bundle` takes a Python that fits. Take etcd from"
-            " its own release, not from a package of this system. Or accept a newer C library:"
+            f"The zip would not start with glibc {required or MIN_GLIBC}:\n{lines}\n"
+            "With micromamba on the PATH, `make bundle` uses a compatible Python. Use an official"
+            " etcd release instead of a system package. To accept a newer glibc, run:"
             " make bundle GLIBC=VERSION"
         )
         if required:
@@ -61,47 +67,56 @@ def check_glibc(folder: Path, required: str | None) -> None:
         print(f"Warning: {problem}", file=sys.stderr)
 
 
-def read_arguments() -> argparse.Namespace:
-    """Read the command line."""
+def parse_arguments() -> argparse.Namespace:
+    """Parse and validate the command line."""
     parser = argparse.ArgumentParser(prog="python -m tools.bundle", description=__doc__)
     parser.add_argument("--etcd", type=Path, metavar="PATH", help="put this etcd into the zip")
     parser.add_argument("--glibc", metavar="VERSION", help="fail if a newer C library is needed")
-    given = parser.parse_args()
-    if given.glibc and not re.fullmatch(r"\d+\.\d+", given.glibc):
-        parser.error(f"GLIBC must be a version such as {OLDEST}, got {given.glibc!r}.")
-    return given
+    options = parser.parse_args()
+    if options.glibc and not re.fullmatch(r"\d+\.\d+", options.glibc):
+        parser.error(f"GLIBC must be a version such as {MIN_GLIBC}, got {options.glibc!r}.")
+    return options
 
 
 def main() -> None:
     """Freeze the programs, add the licenses, and write the zip."""
-    given = read_arguments()
-    etcd = find_etcd(given.etcd.expanduser()) if given.etcd else None
-    work = ROOT / "build" / f"bundle-{name_system()}"
-    shutil.rmtree(work, ignore_errors=True)
-    places = ["--workpath", str(work / "work"), "--distpath", str(work)]
-    freeze = [sys.executable, "-m", "PyInstaller", *places, str(HERE / "bundle.spec")]
+    options = parse_arguments()
+    etcd = find_etcd(options.etcd.expanduser()) if options.etcd else None
+    build_dir = ROOT / "build" / f"bundle-{name_system()}"
+    shutil.rmtree(build_dir, ignore_errors=True)
+    path_flags = ["--workpath", str(build_dir / "work"), "--distpath", str(build_dir)]
+    freeze = [sys.executable, "-m", "PyInstaller", *path_flags, str(HERE / "bundle.spec")]
     env = os.environ | {"PYI_LOG_LEVEL": "WARN"}
     if sys.platform == "linux" and Path(sys.base_prefix, "conda-meta").exists():
-        # Wheels need libgcc, which PyInstaller would take from this system, not from conda. It
-        # also warns twenty times that a virtual environment is no environment of conda.
+        # Wheels need libgcc, which PyInstaller would copy from the system instead of conda. It also
+        # warns repeatedly that the virtual environment is not a conda environment.
         env |= {"LD_LIBRARY_PATH": f"{sys.base_prefix}/lib", "PYI_LOG_LEVEL": "ERROR"}
     subprocess.run(freeze, env=env, check=True)
 
-    own = [work, HERE, *(ROOT / name for name in ("palclient", "palserver", "fakeserver"))]
-    sources = map(Path, json.loads((work / "sources.json").read_bytes()))
-    foreign = [each for each in sources if not any(map(each.is_relative_to, own))]
-    parts = [Part("palclient", __version__, "MIT", (ROOT / "LICENSE",)), *find_parts(foreign)]
+    project_dirs = [
+        build_dir,
+        HERE,
+        *(ROOT / name for name in ("palclient", "palserver", "fakeserver")),
+    ]
+    sources = map(Path, json.loads((build_dir / "sources.json").read_bytes()))
+    third_party_files = [
+        source for source in sources if not any(map(source.is_relative_to, project_dirs))
+    ]
+    packages = [
+        BundledPackage("palclient", __version__, "MIT", (ROOT / "LICENSE",)),
+        *find_parts(third_party_files),
+    ]
     if etcd is not None:
-        # The server looks for this name beside itself.
-        shutil.copy(etcd[0], work / "palserver" / f"etcd{'.exe' * (sys.platform == 'win32')}")
-        parts.append(etcd[1])
+        # The server looks for etcd next to its own executable.
+        shutil.copy(etcd[0], build_dir / "palserver" / f"etcd{'.exe' * (sys.platform == 'win32')}")
+        packages.append(etcd[1])
     if sys.platform == "linux":
-        check_glibc(work / "palserver", given.glibc)
-    write_licenses(parts, work / "palserver" / "licenses")
-    shutil.copy(HERE / "README.txt", work / "palserver")
+        check_glibc(build_dir / "palserver", options.glibc)
+    write_licenses(packages, build_dir / "palserver" / "licenses")
+    shutil.copy(HERE / "README.txt", build_dir / "palserver")
 
     target = ROOT / "dist" / f"palserver-{__version__}-{name_system()}"
-    print(f"{write_zip(work / 'palserver', target)} is ready.")
+    print(f"{write_zip(build_dir / 'palserver', target)} is ready.")
 
 
 if __name__ == "__main__":

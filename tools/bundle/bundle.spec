@@ -1,4 +1,4 @@
-"""PyInstaller's part of ``make bundle``: two programs that share one folder of libraries."""
+"""The PyInstaller spec for ``make bundle``: two executables that share their libraries."""
 
 import json
 from pathlib import Path
@@ -7,35 +7,35 @@ from PyInstaller.utils.hooks import collect_data_files
 
 HERE = Path(SPECPATH)
 PROGRAMS = ("palserver", "palclient")
-OWN = (*PROGRAMS, "fakeserver")
+PACKAGES = (*PROGRAMS, "fakeserver")
 
-# What a library or a module of ours would use if it were there. readline is under the GPL.
-UNUSED = """
+# Optional imports of this project and its dependencies. readline is licensed under the GPL.
+EXCLUDED_MODULES = """
     PyQt6 PySide6 _pytest dask distributed gevent greenlet gunicorn pygments pytest ray
     readline setuptools tkinter trustme werkzeug yaml
 """.split()
 
-found = Analysis(
+analysis = Analysis(
     [str(HERE / f"start_{name}.py") for name in PROGRAMS],
     pathex=[str(HERE.parents[1])],
-    datas=[each for name in OWN for each in collect_data_files(name)],
+    datas=[item for name in PACKAGES for item in collect_data_files(name)],
     runtime_hooks=[str(HERE / "restore_environment.py")],
-    excludes=UNUSED,
+    excludes=EXCLUDED_MODULES,
 )
-modules = PYZ(found.pure)
+modules = PYZ(analysis.pure)
 programs = [
     EXE(
         modules,
-        [each for each in found.scripts if each[0] == own or not each[0].startswith("start_")],
+        [item for item in analysis.scripts if item[0] == script or not item[0].startswith("start_")],
         name=name,
         exclude_binaries=True,
         upx=False,
     )
     for name in PROGRAMS
-    for own in [f"start_{name}"]
+    for script in [f"start_{name}"]
 ]
-COLLECT(*programs, found.binaries, found.datas, name="palserver", upx=False)
+COLLECT(*programs, analysis.binaries, analysis.datas, name="palserver", upx=False)
 
-parts = [*found.scripts, *found.pure, *found.binaries, *found.datas]
-sources = [source for _, source, kind in parts if kind != "SYMLINK" and source not in {None, "-"}]
+entries = [*analysis.scripts, *analysis.pure, *analysis.binaries, *analysis.datas]
+sources = [source for _, source, kind in entries if kind != "SYMLINK" and source not in {None, "-"}]
 Path(DISTPATH, "sources.json").write_text(json.dumps(sources), "utf-8")

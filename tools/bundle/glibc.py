@@ -1,4 +1,4 @@
-"""Find out which version of the C library the programs of the bundle need on Linux."""
+"""Determine which glibc version the bundle's Linux binaries require."""
 
 from __future__ import annotations
 
@@ -7,35 +7,37 @@ import re
 import subprocess
 from pathlib import Path
 
-OLDEST = "2.28"
-"""That of RHEL 8, the oldest system on which the zip should start."""
+MIN_GLIBC = "2.28"
+"""The glibc of RHEL 8, the oldest system that the bundle supports."""
 
 
-def find_too_new(folder: Path, oldest: str) -> list[str]:
-    """Return a line for each binary that does not load with this version of glibc."""
-    found = []
-    for path in sorted(filter(_is_binary, folder.rglob("*"))):
-        needed = max([oldest, *_list_needed(path)], key=_order)
+def find_incompatible_binaries(directory: Path, oldest: str) -> list[str]:
+    """Return a message for each binary that requires a newer glibc than ``oldest``."""
+    messages = []
+    for path in sorted(filter(_is_elf_file, directory.rglob("*"))):
+        needed = max([oldest, *_list_required_versions(path)], key=_parse_version)
         if needed != oldest:
-            found.append(f"{path.relative_to(folder)} needs glibc {needed}")
-    return found
+            messages.append(f"{path.relative_to(directory)} needs glibc {needed}")
+    return messages
 
 
-def _is_binary(path: Path) -> bool:
+def _is_elf_file(path: Path) -> bool:
     if not path.is_file():
         return False
     with path.open("rb") as file:
         return file.read(4) == b"\x7fELF"
 
 
-def _list_needed(path: Path) -> list[str]:
-    # PyInstaller needs objdump too.
-    command, env = ["objdump", "--private-headers", str(path)], os.environ | {"LC_ALL": "C"}
+def _list_required_versions(path: Path) -> list[str]:
+    """Return the glibc versions that a binary's symbols refer to."""
+    # objdump is available, since PyInstaller requires it too.
+    command = ["objdump", "--private-headers", str(path)]
+    env = os.environ | {"LC_ALL": "C"}
     headers = subprocess.run(command, env=env, capture_output=True, text=True, check=True).stdout
     references = headers.partition("Version References:")[2]
-    # glibc 2.36 has introduced packed relocations, and their version has no number.
+    # GLIBC_ABI_DT_RELR (packed relocations) has no version number. It was added in glibc 2.36.
     return re.findall(r"\bGLIBC_(\d+\.\d+)", references.replace("GLIBC_ABI_DT_RELR", "GLIBC_2.36"))
 
 
-def _order(version: str) -> list[int]:
+def _parse_version(version: str) -> list[int]:
     return [int(part) for part in version.split(".")]

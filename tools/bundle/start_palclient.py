@@ -1,4 +1,4 @@
-"""The program ``palclient`` of the bundle."""
+"""Entry point of the bundled ``palclient`` executable."""
 
 import sys
 

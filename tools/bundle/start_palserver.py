@@ -1,4 +1,4 @@
-"""The program ``palserver`` of the bundle."""
+"""Entry point of the bundled ``palserver`` executable."""
 
 import sys
 

@@ -1,11 +1,10 @@
-"""Fuzz the parsers with coverage guidance: ``python -m tools.fuzz [READER] [SECONDS]``.
+"""Coverage-guided fuzzing of the parsers: ``python -m tools.fuzz [PARSER] [SECONDS]``.
 
-Needs atheris (``pip install atheris``), which is not among the requirements.
+Requires atheris (``pip install atheris``), which is not in the requirements files.
 
-For any input, a parser raises only documented errors, an edit changes no byte outside the value's
-span, and undoing it restores the file; ``mailed.py`` says what holds for a license that came by
-mail. ``tests/unit`` checks the same with hypothesis in each test run; this program runs for
-SECONDS.
+For any input, a parser must raise only documented errors, an edit must change no byte outside the
+value, and undoing it must restore the file. ``tests/support/mailed_licenses.py`` has the properties
+of emailed licenses. The unit tests check the same properties briefly, with Hypothesis.
 """
 
 from __future__ import annotations
@@ -23,98 +22,104 @@ from palclient.licenses.options.reader import read_options_file
 from palclient.models import ServerName
 from tests.support.mailed_licenses import installed_license, mailed_license
 
-VALUES = ("27000@new1,27000@new2,27000@new3", "@n")
+NEW_VALUES = ("27000@new1,27000@new2,27000@new3", "@n")
 
 
-def servername(raw: bytes) -> None:
-    """N6: a value whose canonical text parses to itself, or an error with a valid position."""
+def fuzz_servername(raw: bytes) -> None:
+    """Check that a SERVERNAME round-trips, or fails with a printable error at a valid position."""
     text = raw.decode("utf-8", "surrogateescape")
-    found = _result(text)
-    if isinstance(found, ServerName):
-        assert parse_servername(str(found)) == found
+    result = _parse_or_return_error(text)
+    if isinstance(result, ServerName):
+        assert parse_servername(str(result)) == result
     else:
-        assert 0 <= found.position <= len(text)
-        assert all(char.isprintable() or char in "\n\t" for char in str(found))
+        assert 0 <= result.position <= len(text)
+        assert all(char.isprintable() or char in "\n\t" for char in str(result))
 
 
-def _result(text: str) -> ServerName | ServerNameError:
+def _parse_or_return_error(text: str) -> ServerName | ServerNameError:
     try:
         return parse_servername(text)
     except ServerNameError as error:
         return error
 
 
-def ini(raw: bytes) -> None:
-    """R1: edit and undo, also with a key in the middle, which random bytes rarely contain."""
+def fuzz_ini(raw: bytes) -> None:
+    """Check INI edits on the input, also with a SERVERNAME key inserted in the middle."""
     half = len(raw) // 2
     for content in (
         raw,
         b"[A]\n" + raw[:half] + b"\nServerName" + raw[half:],
         raw[:half] + b"\n[B]\nSERVERNAME=" + raw[half:],
     ):
-        _there_and_back(content)
+        _check_edit_and_undo(content)
 
 
-def _there_and_back(raw: bytes) -> None:
+def _check_edit_and_undo(raw: bytes) -> None:
+    """Check that replacing SERVERNAME changes no other byte, and that undoing restores the file."""
     try:
         document = read_ini(raw)
         entry = document.servername_entry()
     except ConfigError:
         return
-    for value in VALUES:
+    for value in NEW_VALUES:
         changed = document.spliced(entry, value)
-        again = read_ini(changed)
-        back = again.find(section=entry.section)
-        assert back is not None
-        assert back.value == value
+        new_document = read_ini(changed)
+        new_entry = new_document.find(section=entry.section)
+        assert new_entry is not None
+        assert new_entry.value == value
         assert (
-            changed[: entry.span[0]] + changed[back.span[1] :]
+            changed[: entry.span[0]] + changed[new_entry.span[1] :]
             == raw[: entry.span[0]] + raw[entry.span[1] :]
         )
         try:
-            restored = again.spliced(back, entry.value)
+            restored = new_document.spliced(new_entry, entry.value)
         except IniError:
             continue  # the journal stores a value that is not plain text as bytes
         assert restored == raw
 
 
-def license_file(raw: bytes) -> None:
-    """A license file and its problems, each at a valid position."""
+def fuzz_license_file(raw: bytes) -> None:
+    """Check that every problem in a license file has a valid position and can be explained."""
     try:
-        found = read_license_file(raw)
+        result = read_license_file(raw)
     except ConfigError:
         return
-    for problem in found.problems:
+    for problem in result.problems:
         assert problem.line >= 1
         assert problem.column >= 1
-        found.explain(problem)
+        result.explain(problem)
 
 
-def options_file(raw: bytes) -> None:
+def fuzz_options_file(raw: bytes) -> None:
+    """Check that every problem in an options file has a valid position."""
     try:
-        found = read_options_file(raw)
+        result = read_options_file(raw)
     except ConfigError:
         return
-    assert all(problem.line >= 1 and problem.column >= 1 for problem in found.problems)
+    assert all(problem.line >= 1 and problem.column >= 1 for problem in result.problems)
 
 
-READERS: dict[str, Callable[[bytes], None]] = {
-    function.__name__: function
-    for function in (servername, ini, license_file, options_file, mailed_license, installed_license)
+FUZZ_TARGETS: dict[str, Callable[[bytes], None]] = {
+    "servername": fuzz_servername,
+    "ini": fuzz_ini,
+    "license_file": fuzz_license_file,
+    "options_file": fuzz_options_file,
+    "mailed_license": mailed_license,
+    "installed_license": installed_license,
 }
 
 
 def main(name: str = "ini", seconds: str = "60") -> None:
-    """Fuzz one parser for this many seconds.
+    """Fuzz one parser, then exit the process.
 
-    Ends the process: with 0 if no error was found, else after writing the input to ``crash-...``.
+    The exit code is 0 if nothing failed. Otherwise, the failing input is saved as ``crash-...``.
     """
     try:
         atheris: Any = importlib.import_module("atheris")
     except ImportError:
         sys.exit("atheris is not installed here: pip install atheris")
     atheris.instrument_all()
-    atheris.Setup([sys.argv[0], f"-max_total_time={seconds}", "-max_len=4096"], READERS[name])
+    atheris.Setup([sys.argv[0], f"-max_total_time={seconds}", "-max_len=4096"], FUZZ_TARGETS[name])
     atheris.Fuzz()
 
 

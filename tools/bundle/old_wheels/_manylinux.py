@@ -1,6 +1,6 @@
-"""With this folder on PYTHONPATH, pip takes only wheels that run with glibc 2.28 (PEP 600).
+"""With this directory on PYTHONPATH, pip only installs wheels for glibc 2.28 or older (PEP 600).
 
-Otherwise it prefers the newest that the building machine can run.
+Otherwise, it prefers the newest wheels that the build machine supports.
 """
 
 
