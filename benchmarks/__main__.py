@@ -1,7 +1,7 @@
-"""``make bench``: measure the cost of palclient against the plain way of doing the same.
+"""``make bench``: run the benchmarks, and print the results next to their targets.
 
-Both are measured in turn in one run. Ratios are medians of pairs, so that a machine whose speed
-drifts does not change them. These are no tests: no figure makes the run fail.
+A comparison alternates between its two subjects and reports the median ratio of the pairs, so that
+drift in the machine's speed cancels out. Missing a target does not fail the run.
 """
 
 from __future__ import annotations
@@ -23,23 +23,23 @@ from benchmarks import (
     startup,
     waits,
 )
-from benchmarks.pairs import HEADING, Figure, Row
+from benchmarks.pairs import HEADING, TimingRow, ValueRow
 from tests.simulation.fake_triad.prove import at_least
 
-PARTS: dict[str, Callable[[int], Sequence[Row | Figure]]] = {
-    "startup": startup.starts,
-    "waits": waits.waits,
-    "move": move.moves,
-    "inputs": inputs.growth,
-    "rules": rules.growth,
-    "server": server.durable,
-    "server-signed": campus.signed_answers,
-    "campus": campus.desktops,
-    "reconnect": outage.reconnections,
-    "outage": outage.outages,
-    "runaways": runaways.beside_one_server,
-    "runaways-triad": runaways.beside_a_triad,
-    "baseline-warm": baseline.warm_calls,
+PARTS: dict[str, Callable[[int], Sequence[TimingRow | ValueRow]]] = {
+    "startup": startup.measure_startup,
+    "waits": waits.measure_waits,
+    "move": move.measure_migration,
+    "inputs": inputs.measure_scaling,
+    "rules": rules.measure_scaling,
+    "server": server.measure_durable_checkouts,
+    "server-signed": campus.measure_signed_responses,
+    "campus": campus.measure_client_scaling,
+    "reconnect": outage.measure_reconnects,
+    "outage": outage.measure_outages,
+    "runaways": runaways.measure_single_server,
+    "runaways-triad": runaways.measure_triad,
+    "baseline-warm": baseline.measure_warm_calls,
 }
 
 
@@ -51,7 +51,7 @@ def main(argv: list[str] | None = None) -> int:
         "parts", nargs="*", choices=[[], *names], help="what to measure (default: all)"
     )
     parser.add_argument(
-        "--rounds", type=at_least(1), default=20, help="pairs or episodes per figure (default 20)"
+        "--rounds", type=at_least(1), default=20, help="measurements per result (default: 20)"
     )
     options = parser.parse_args(argv)
     print(HEADING, flush=True)
@@ -59,10 +59,10 @@ def main(argv: list[str] | None = None) -> int:
         if sys.stderr.isatty():
             print(f"measuring {name} ...", end="\r", file=sys.stderr, flush=True)
         if name in plain.PARTS:
-            plain.run(name, options.rounds)
+            plain.run_part(name, options.rounds)
             continue
         for row in PARTS[name](options.rounds):
-            print(row.line(), flush=True)
+            print(row.format(), flush=True)
     return 0
 
 

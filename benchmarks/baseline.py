@@ -1,6 +1,6 @@
-"""This build against an earlier one: ``make bench BASELINE=55a01205``.
+"""Compare this build with an earlier commit: ``make bench BASELINE=55a01205``.
 
-The variable BASELINE_PYTHON names the Python in which the earlier build is installed.
+The BASELINE_PYTHON environment variable is the interpreter that has the earlier build installed.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from benchmarks.pairs import Row, in_turn, null_node
+from benchmarks.pairs import TimingRow, measure_pairs, null_node
 
-# For each line of its input, it prints the CPU time of one step.
-WARM = """
+# For each line on stdin, runs one measurement and prints the CPU time per operation.
+WORKER_PROGRAM = """
 import sys, time
 from palclient import Client, checkout, seat
 servers, ini = sys.argv[1:]
@@ -26,47 +26,57 @@ def repeat(call):
         call().checkin()
     return 50
 def renew():
-    before = sum(each.counters.renewals for each in clients)
+    before = sum(client.counters.renewals for client in clients)
     time.sleep(1)
-    return sum(each.counters.renewals for each in clients) - before
-{before}
+    return sum(client.counters.renewals for client in clients) - before
+{setup}
 for _ in sys.stdin:
-    began = time.process_time()
+    started_at = time.process_time()
     steps = {steps}
-    print((time.process_time() - began) / steps, flush=True)
+    print((time.process_time() - started_at) / steps, flush=True)
 """
-HOLD = "clients = [{} for _ in range(20)]; kept = [each.checkout('X') for each in clients]"
-# What the program does first, what it measures, and the ttl in seconds.
-WARM_STEPS = {
+HOLD_LEASES = """
+clients = [{} for _ in range(20)]
+leases = [client.checkout('X') for client in clients]
+"""
+# Label: (set-up code, measured expression that returns its operation count, TTL in seconds).
+CASES = {
     "warm checkout, Client(servers)": ("", "repeat(lambda: by_servers.checkout('X'))", 180),
     "warm checkout, Client(ini=)": ("", "repeat(lambda: by_ini.checkout('X'))", 180),
     "warm checkout(ini=)": ("", "repeat(lambda: checkout('X', ini=ini))", 180),
-    "a further use of seat(ini=)": ("", "repeat(lambda: seat('X', ini=ini))", 180),
-    "renewal, Client(servers)": (HOLD.format("Client(servers)"), "renew()", 3),
-    "renewal, Client(ini=)": (HOLD.format("Client(ini=ini)"), "renew()", 3),
+    "repeated seat(ini=)": ("", "repeat(lambda: seat('X', ini=ini))", 180),
+    "renewal, Client(servers)": (HOLD_LEASES.format("Client(servers)"), "renew()", 3),
+    "renewal, Client(ini=)": (HOLD_LEASES.format("Client(ini=ini)"), "renew()", 3),
 }
 
 
-def warm_calls(rounds: int) -> Iterator[Row]:
-    """Measure the CPU time of a warm checkout and of a renewal; nothing without a baseline."""
-    earlier = os.environ.get("BASELINE_PYTHON")
-    if not earlier:
+def measure_warm_calls(rounds: int) -> Iterator[TimingRow]:
+    """Compare the CPU time of warm checkouts and renewals with the baseline build, if any."""
+    baseline_python = os.environ.get("BASELINE_PYTHON")
+    if not baseline_python:
         return
-    for what, (before, steps, ttl_s) in WARM_STEPS.items():
-        program = WARM.format(before=before, steps=steps)
+    for label, (setup, steps, ttl_s) in CASES.items():
+        program = WORKER_PROGRAM.format(setup=setup, steps=steps)
         with (
             null_node(ttl_s=ttl_s) as port,
-            _run_warm(sys.executable, program, port) as ours,
-            _run_warm(earlier, program, port) as theirs,
+            _start_worker(sys.executable, program, port) as measure_current,
+            _start_worker(baseline_python, program, port) as measure_baseline,
         ):
-            yield in_turn(rounds, ours, theirs, what=f"{what}, CPU : the baseline", goal="1.03")
+            yield measure_pairs(
+                rounds,
+                measure_current,
+                measure_baseline,
+                label=f"{label}, CPU : baseline",
+                target="1.03",
+            )
 
 
 @contextmanager
-def _run_warm(python: str, program: str, port: int) -> Iterator[Callable[[], float]]:
-    """Start a program of `WARM`, and yield the function that has it measure once."""
-    with tempfile.TemporaryDirectory() as folder:
-        servername, ini = f"{port}@127.0.0.1", Path(folder, "palclient.ini")
+def _start_worker(python: str, program: str, port: int) -> Iterator[Callable[[], float]]:
+    """Start a benchmark process. Yield a function that makes it report one CPU time measurement."""
+    with tempfile.TemporaryDirectory() as directory:
+        servername = f"{port}@127.0.0.1"
+        ini = Path(directory, "palclient.ini")
         ini.write_text(f"[License]\nSERVERNAME={servername}\n", encoding="ascii")
         command = [python, "-P", "-c", program, servername, str(ini)]
         with subprocess.Popen(
@@ -78,5 +88,5 @@ def _run_warm(python: str, program: str, port: int) -> Iterator[Callable[[], flo
                 print(file=process.stdin, flush=True)
                 return float(process.stdout.readline())
 
-            measure()  # the first call imports and connects
+            measure()  # Warm up: the first call imports modules and connects.
             yield measure

@@ -1,4 +1,4 @@
-"""What a server's work costs in CPU time and memory, also with many desktops. Linux only."""
+"""Measure a server's CPU time and memory, with up to 15,000 clients. Linux only."""
 
 import sys
 import time
@@ -8,99 +8,126 @@ from itertools import cycle, islice, repeat
 from statistics import median
 
 from benchmarks import load, sites
-from benchmarks.pairs import Figure, Row, in_turn
+from benchmarks.pairs import TimingRow, ValueRow, measure_pairs
 from palserver.web.listener import TRANSIENT_DESCRIPTORS, raise_descriptor_limit
 from tests.system.chaos.resources import read_resource_usage
 
 TTL_S = 3_600
 CONNECTIONS = 16
-FEW, MANY = 1_500, 15_000
-RENEWALS, PAGES, CHECKOUTS = 1_500, 48, 800
-"""In each round."""
+FEW_CLIENTS = 1_500
+MANY_CLIENTS = 15_000
+# Operations per round.
+RENEWALS = 1_500
+PAGES = 48
+CHECKOUTS = 800
 
 
-def signed_answers(rounds):
-    """Measure signed renewals, full pages of the usage report, and checkouts."""
-    with sites.one_server("--ttl", TTL_S) as running:
-        renewals = cycle([load.renewal_request([lease_id]) for lease_id in running.fill(2_000)])
+def measure_signed_responses(rounds):
+    """Measure the server's CPU time per signed renewal, usage report page, and checkout."""
+    with sites.run_single_server("--ttl", TTL_S) as deployment:
+        renewals = cycle(
+            [load.renewal_request([lease_id]) for lease_id in deployment.checkout_seats(2_000)]
+        )
         checkouts = [load.checkouts(number, returns=True) for number in range(CONNECTIONS)]
+        # Label: (one request stream per connection, operations, requests per operation).
         cases = {
             "renewal": ([renewals] * CONNECTIONS, RENEWALS, 1),
             "page of 500 holders": ([repeat(load.USAGE)] * CONNECTIONS, PAGES, 1),
             "checkout and check-in": (checkouts, CHECKOUTS, 2),
         }
-        for what, case in cases.items():
-            cost_s = median(_operation_s(running, *case) for _ in range(rounds))
-            yield Row(what=f"CPU for a signed {what}", ours_s=cost_s)
+        for label, case in cases.items():
+            cost_s = median(_measure_operation_cpu_s(deployment, *case) for _ in range(rounds))
+            yield TimingRow(label=f"CPU per signed {label}", time_s=cost_s)
 
 
-def _operation_s(running, clients, operations, requests_per_operation):
-    """Divide ``operations`` among the clients, and return the server's CPU time for each."""
+def _measure_operation_cpu_s(deployment, clients, operations, requests_per_operation):
+    """Divide ``operations`` among the clients, and return the server's CPU time per operation."""
     per_client = operations // len(clients)
-    sign = partial(load.with_fields, fields=running.site.fields)
-    limit = per_client * requests_per_operation
-    signed = [map(sign, islice(requests, limit)) for requests in clients]
-    before_s = running.cpu_s()
-    for reply in load.answers(running.master.port, signed):
-        assert b"palclient-signature" in reply
-    return (running.cpu_s() - before_s) / (per_client * len(clients))
+    request_signature = partial(load.add_headers, headers=deployment.site.signature_headers)
+    requests_per_client = per_client * requests_per_operation
+    request_streams = [
+        map(request_signature, islice(requests, requests_per_client)) for requests in clients
+    ]
+    before_s = deployment.cpu_s()
+    for response in load.answers(deployment.master.port, request_streams):
+        assert b"palclient-signature" in response
+    return (deployment.cpu_s() - before_s) / (per_client * len(clients))
 
 
-def desktops(rounds):
-    """Measure renewals by TLS in a circle, each desktop with a connection of its own."""
-    if raise_descriptor_limit() < MANY + TRANSIENT_DESCRIPTORS:
-        print("campus is left out: it needs `ulimit -Hn` of 18,000.", file=sys.stderr)
+def measure_client_scaling(rounds):
+    """Measure how renewal cost and server memory grow with the number of TLS clients."""
+    if raise_descriptor_limit() < MANY_CLIENTS + TRANSIENT_DESCRIPTORS:
+        print("Skipped campus: `ulimit -Hn` must be at least 18,000.", file=sys.stderr)
         return []
     with ExitStack() as stack:
-        few, many = Campus(stack, FEW), Campus(stack, MANY)
+        small_fleet = ClientFleet(stack, FEW_CLIENTS)
+        large_fleet = ClientFleet(stack, MANY_CLIENTS)
         rows = [
-            in_turn(
+            measure_pairs(
                 rounds,
-                many.renewal_s,
-                few.renewal_s,
-                what=f"CPU for a renewal, {MANY:,} desktops on TLS : {FEW:,}",
-                goal="<= 1.5",
+                large_fleet.measure_renewal_cpu_s,
+                small_fleet.measure_renewal_cpu_s,
+                label=f"CPU per renewal, {MANY_CLIENTS:,} TLS clients : {FEW_CLIENTS:,}",
+                target="<= 1.5",
             )
         ]
-        each_kib = round((many.memory_kib() - few.memory_kib()) / (MANY - FEW), 1)
-        rows.append(Figure(what="memory for a desktop, KiB", ours=each_kib, goal="<= 64"))
-        limit = FEW * 9 // 10
-        beyond = Campus(stack, FEW, "--max-connections", limit)
-        what = f"the same, {FEW:,} with --max-connections {limit} : without"
-        return [*rows, in_turn(rounds, beyond.renewal_s, few.renewal_s, what=what, goal="")]
+        kib_per_client = round(
+            (large_fleet.memory_kib() - small_fleet.memory_kib()) / (MANY_CLIENTS - FEW_CLIENTS), 1
+        )
+        rows.append(ValueRow(label="memory per client, KiB", value=kib_per_client, target="<= 64"))
+
+        # With more clients than connections, some have to reconnect for every renewal.
+        max_connections = FEW_CLIENTS * 9 // 10
+        limited_fleet = ClientFleet(stack, FEW_CLIENTS, "--max-connections", max_connections)
+        label = f"the same, {FEW_CLIENTS:,} with --max-connections {max_connections} : without"
+        return [
+            *rows,
+            measure_pairs(
+                rounds,
+                limited_fleet.measure_renewal_cpu_s,
+                small_fleet.measure_renewal_cpu_s,
+                label=label,
+                target="",
+            ),
+        ]
 
 
-class Campus:
-    """A server, and desktops that each hold a seat and have renewed it once."""
+class ClientFleet:
+    """A server and its simulated clients, each with one seat and its own TLS connection."""
 
     def __init__(self, stack, size, *flags):
-        self._running = stack.enter_context(sites.one_server("--ttl", TTL_S, *flags, has_tls=True))
-        fields = self._running.site.fields
-        self._requests = [load.renewal_request([each], fields) for each in self._running.fill(size)]
+        self._deployment = stack.enter_context(
+            sites.run_single_server("--ttl", TTL_S, *flags, has_tls=True)
+        )
+        headers = self._deployment.site.signature_headers
+        lease_ids = self._deployment.checkout_seats(size)
+        self._requests = [load.renewal_request([lease_id], headers) for lease_id in lease_ids]
         self._sockets = {}
-        stack.callback(lambda: [each.close() for each in self._sockets.values()])
-        self._circle = cycle(range(size))
-        # The server learns that the connections of `fill` have ended.
+        stack.callback(lambda: [sock.close() for sock in self._sockets.values()])
+        self._client_numbers = cycle(range(size))
+        # Let the server notice that the connections used for the checkouts have closed.
         time.sleep(0.1)
         self._renew(size)
 
-    def renewal_s(self):
-        """Let the next desktops renew, and return the server's CPU time for each."""
-        before_s = self._running.cpu_s()
+    def measure_renewal_cpu_s(self):
+        """Send one round of renewals, and return the server's CPU time per renewal."""
+        before_s = self._deployment.cpu_s()
         self._renew(RENEWALS)
-        return (self._running.cpu_s() - before_s) / RENEWALS
+        return (self._deployment.cpu_s() - before_s) / RENEWALS
 
     def memory_kib(self):
         """Return the server's resident memory."""
-        return read_resource_usage(self._running.master.process.pid).memory_kib
+        return read_resource_usage(self._deployment.master.process.pid).memory_kib
 
-    def _renew(self, desktops):
-        port, trust = self._running.master.port, self._running.site.trust
-        for number in islice(self._circle, desktops):
+    def _renew(self, measure_client_scaling):
+        """Renew the leases of the next ``count`` clients, round-robin, connecting as needed."""
+        port = self._deployment.master.port
+        tls_context = self._deployment.site.trust
+        for number in islice(self._client_numbers, measure_client_scaling):
             if number not in self._sockets:
-                source = f"127.1.{number // 250}.{number % 250 + 1}"
-                self._sockets[number] = load.connect(port, trust, source)
-            reply = load.ask(self._sockets[number], self._requests[number])
-            assert b'"ttl_s"' in reply, reply
-            if b"connection: close" in reply:
+                source_address = f"127.1.{number // 250}.{number % 250 + 1}"
+                self._sockets[number] = load.connect(port, tls_context, source_address)
+            response = load.ask(self._sockets[number], self._requests[number])
+            assert b'"ttl_s"' in response, response
+            if b"connection: close" in response:
                 self._sockets.pop(number).close()

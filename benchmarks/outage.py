@@ -1,10 +1,10 @@
-"""A campus loses its server: count the leases that end before their desktops are back. Linux only.
+"""Kill a large site's master, and count the leases that expire before clients reconnect.
 
-The model has a share of 50,000 desktops, and gives each server that share of a core, so that the
-load generator has CPU time to spare. All responses are signed. Each simulated desktop has its own
-connection, and follows palclient's timing. It also has its own address, unless it is in an office
-behind NAT. Real clients of this version and of earlier releases run among them, and share one
-address. Each episode takes 10 to 15 minutes.
+Linux only. The model runs a fraction of 50,000 clients and limits each server to the same fraction
+of a core, so that the load generator has CPU time to spare. All responses are signed. Each
+simulated client has its own connection and follows palclient's timing. It also has its own address,
+unless it is in an office behind NAT. Real clients of this version and of earlier releases run
+alongside, and share one address. Each episode takes 10 to 15 minutes.
 
 ``python -m benchmarks.outage restart ecdsa`` runs one episode.
 """
@@ -28,8 +28,8 @@ from unittest.mock import patch
 import trustme
 
 from benchmarks import load, sites
-from benchmarks.pairs import ROOT, Figure
-from benchmarks.sites import KEY_EXCHANGE, OWN_SESSION, Site
+from benchmarks.pairs import ROOT, ValueRow
+from benchmarks.sites import KEY_EXCHANGE, NEW_SESSION_PREFIX, Site
 from palclient.core.lease_timing import attempt_timeout_s, renewal_due_at, valid_until
 from palclient.core.protocol import MAX_LONG_POLL_S
 from palclient.core.retry import RetryPolicy
@@ -41,9 +41,9 @@ from tests.support.etcd.triad import PalserverTriad
 from tests.support.processes.servers import HOST, ServerProcess
 from tests.support.releases import CURRENT_SOURCE, release_source
 
-CAMPUS = 50_000
+FULL_SCALE_CLIENTS = 50_000
 SHARE = 0.1
-"""With much less, a server's fixed costs use up its share before all desktops have a seat."""
+"""The model's scale. Much lower, and a server's fixed costs would use up its CPU share."""
 
 KEY_TYPES = {"rsa": trustme.KeyType.RSA, "ecdsa": trustme.KeyType.ECDSA}
 REAL_CLIENTS = 20
@@ -51,27 +51,26 @@ RELEASES = ("3c9e8fe3", "4e4238f4")
 
 OFFICES = 10
 OFFICE_PERCENT = 80
-"""With ``--offices``, this percentage of the desktops shares one address per office."""
+"""With ``--offices``, this percentage of the clients shares one address per office."""
 
 ARRIVAL_S = 400.0
-"""The desktops take their seats evenly over this time, or more slowly if the server is busy."""
+"""The initial checkouts are spread over this time, or longer if the server is busy."""
 
-REAL_PAUSE_S = 4.0
-"""Real clients arrive early, before the desktops can saturate the server."""
+REAL_CLIENT_INTERVAL_S = 4.0
+"""Real clients start early, before the simulated ones can saturate the server."""
 
-MAX_ARRIVING = 8
-"""Checkouts in progress. Without a limit, they could overload the server before the outage."""
+MAX_CONCURRENT_CHECKOUTS = 8
+"""Without a limit, the initial checkouts could overload the server before the outage."""
 
-SETTLING_S = 200.0
-"""The longest wait until all leases have been renewed with the same ttl."""
+SETTLE_TIMEOUT_S = 200.0
+"""How long to wait for all leases to be renewed with the same TTL."""
 
-DOWN_S = 5.0
-"""From the end of a single server to its next start."""
+DOWNTIME_S = 5.0
+"""The time between killing a single server and restarting it."""
 
-RETURN_LIMIT_S = 900.0
+RECOVERY_TIMEOUT_S = 900.0
 
-RECONNECTING = 100
-"""The desktops whose new connections are timed in each round of `reconnections`."""
+RECONNECTS_PER_ROUND = 100
 
 # Checking the certificate would cost the load generator more than the server's whole handshake.
 CLIENT_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -80,15 +79,15 @@ CLIENT_TLS.verify_mode = ssl.CERT_NONE
 CLIENT_TLS.set_ecdh_curve(KEY_EXCHANGE)
 
 
-def outages(_rounds):
-    """Run each episode once with each kind of certificate, and a restart with offices."""
-    yield from episode("restart", KEY_TYPES["rsa"], has_offices=True)
+def measure_outages(_rounds):
+    """Run a restart with clients behind NAT, then each outage with each certificate type."""
+    yield from run_episode("restart", KEY_TYPES["rsa"], has_offices=True)
     for key_type in KEY_TYPES.values():
         for name in EPISODES:
-            yield from episode(name, key_type)
+            yield from run_episode(name, key_type)
 
 
-def reconnections(rounds):
+def measure_reconnects(rounds):
     """Measure the server's CPU time for a client that reconnects and renews its lease.
 
     The adaptive TTL is based on the handshake alone, which is therefore reported too.
@@ -97,140 +96,193 @@ def reconnections(rounds):
         server_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         server_tls.set_ecdh_curve(KEY_EXCHANGE)
         trustme.CA(key_type=key_type).issue_cert(HOST, key_type=key_type).configure_cert(server_tls)
-        handshake_s = median(_handshake_cpu_s(CLIENT_TLS, server_tls) for _ in range(RECONNECTING))
-        with sites.one_server(has_tls=True, key_type=key_type) as running:
-            ids = running.fill(RECONNECTING)
-            cost_s = median(_reconnect_s(running, ids) for _ in range(rounds))
-        what = f"CPU for a reconnect and renewal, {key_type.name}, {KEY_EXCHANGE}"
-        yield Figure(what=what, ours=round(cost_s * 1000, 2), unit="ms")
-        yield Figure(what="  the handshake alone", ours=round(handshake_s * 1000, 2), unit="ms")
+        handshake_s = median(
+            _handshake_cpu_s(CLIENT_TLS, server_tls) for _ in range(RECONNECTS_PER_ROUND)
+        )
+        with sites.run_single_server(has_tls=True, key_type=key_type) as deployment:
+            lease_ids = deployment.checkout_seats(RECONNECTS_PER_ROUND)
+            cost_s = median(_measure_reconnect_cpu_s(deployment, lease_ids) for _ in range(rounds))
+        label = f"CPU per reconnect and renewal, {key_type.name}, {KEY_EXCHANGE}"
+        yield ValueRow(label=label, value=round(cost_s * 1000, 2), unit="ms")
+        yield ValueRow(label="  the handshake alone", value=round(handshake_s * 1000, 2), unit="ms")
 
 
-def _reconnect_s(running, ids):
-    site = running.site
-    renewals = [iter([load.renewal_request([lease_id], site.fields)]) for lease_id in ids]
-    before_s = running.cpu_s()
-    for _ in load.answers(running.master.port, renewals, site.trust):
+def _measure_reconnect_cpu_s(deployment, lease_ids):
+    """Renew each lease on a new TLS connection, and return the server's CPU time per lease."""
+    site = deployment.site
+    renewals = [
+        iter([load.renewal_request([lease_id], site.signature_headers)]) for lease_id in lease_ids
+    ]
+    before_s = deployment.cpu_s()
+    for _ in load.answers(deployment.master.port, renewals, site.trust):
         pass
-    return (running.cpu_s() - before_s) / len(ids)
+    return (deployment.cpu_s() - before_s) / len(lease_ids)
 
 
-def episode(name, key_type, *, campus=CAMPUS, share=SHARE, flags=(), has_offices=False):
-    """Return the figures of an episode. ``flags`` are passed to the servers."""
+def run_episode(
+    name,
+    key_type,
+    *,
+    full_scale_clients=FULL_SCALE_CLIENTS,
+    share=SHARE,
+    flags=(),
+    has_offices=False,
+):
+    """Run one outage ("restart" or "failover"), and return result rows on the leases lost.
+
+    ``share`` scales both the number of clients and the servers' CPU time. ``flags`` are passed to
+    the servers.
+    """
     raise_descriptor_limit()
-    size = round(campus * share)
-    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
-        site = Site(Path(folder), has_tls=True, key_type=key_type)
-        ports, fail = EPISODES[name](stack, Path(folder), site, flags, share)
-        sources = {"today": CURRENT_SOURCE} | {each: release_source(each) for each in RELEASES}
-        real = {key: _start_real(stack, each, site, ports) for key, each in sources.items()}
+    size = round(full_scale_clients * share)
+    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+        site = Site(Path(directory), has_tls=True, key_type=key_type)
+        ports, kill_master = EPISODES[name](stack, Path(directory), site, flags, share)
+        sources = {"current": CURRENT_SOURCE} | {
+            commit: release_source(commit) for commit in RELEASES
+        }
+        real_processes = {
+            version: _start_real_clients(stack, source, site, ports)
+            for version, source in sources.items()
+        }
         addresses = [_choose_address(number, has_offices) for number in range(size)]
-        desktops = [
-            Desktop(number, address, ports[:2], site.fields)
+        clients = [
+            SimulatedClient(number, address, ports[:2], site.signature_headers)
             for number, address in enumerate(addresses)
         ]
-        ttl_s = asyncio.run(_play(desktops, real.values(), fail))
-        lost = {key: int(process.stdout.readline()) for key, process in real.items()}
-    left_s = min(each.least_left_s for each in desktops)
-    what = f"{name}, {key_type.name}, {KEY_EXCHANGE}, {size:,} desktops on {share:g} cores: ttl"
-    goal = "" if flags else "0"
+        ttl_s = asyncio.run(_simulate_outage(clients, real_processes.values(), kill_master))
+        lost = {
+            version: int(process.stdout.readline()) for version, process in real_processes.items()
+        }
+    min_remaining_s = min(client.min_remaining_s for client in clients)
+    label = f"{name}, {key_type.name}, {KEY_EXCHANGE}, {size:,} clients on {share:g} cores: TTL"
+    target = "" if flags else "0"
     return [
-        Figure(what=what, ours=ttl_s, unit="s"),
-        Figure(what="  client addresses", ours=len(set(addresses))),
-        Figure(what="  leases lost", ours=sum(each.is_lost for each in desktops), goal=goal),
-        Figure(what="  least time left of a lease", ours=round(left_s), unit="s"),
+        ValueRow(label=label, value=ttl_s, unit="s"),
+        ValueRow(label="  client addresses", value=len(set(addresses))),
+        ValueRow(
+            label="  leases lost", value=sum(client.is_lost for client in clients), target=target
+        ),
+        ValueRow(label="  minimum time to expiry", value=round(min_remaining_s), unit="s"),
         *(
-            Figure(what=f"  lost of {REAL_CLIENTS} real clients, {key}", ours=number, goal=goal)
-            for key, number in lost.items()
+            ValueRow(
+                label=f"  lost of {REAL_CLIENTS} real clients, {version}",
+                value=number,
+                target=target,
+            )
+            for version, number in lost.items()
         ),
     ]
 
 
 def _choose_address(number, has_offices):
+    """Return a client's loopback source address: its office's shared one, or a unique one."""
     if has_offices and number % 100 < OFFICE_PERCENT:
         return f"127.2.0.{number % OFFICES + 1}"
     return f"127.1.{number // 250}.{number % 250 + 1}"
 
 
-async def _play(desktops, real, fail):
-    """Let the desktops arrive, lose their server and come back. Return their shortest ttl."""
-    pause_s = ARRIVAL_S / len(desktops)
-    arriving = asyncio.Semaphore(MAX_ARRIVING)
+async def _simulate_outage(clients, real_processes, kill_master):
+    """Start the clients, kill the master, and wait until every lease is renewed or lost.
+
+    Returns the shortest TTL granted before the outage.
+    """
+    pause_s = ARRIVAL_S / len(clients)
+    checkout_slots = asyncio.Semaphore(MAX_CONCURRENT_CHECKOUTS)
     async with asyncio.TaskGroup() as group:
         tasks = [
-            group.create_task(desktop.run(number * pause_s, arriving))
-            for number, desktop in enumerate(desktops)
+            group.create_task(client.run(number * pause_s, checkout_slots))
+            for number, client in enumerate(clients)
         ]
-        await _until(lambda: all(each.ttl_s for each in desktops), 3 * ARRIVAL_S)
-        for process in real:
+        await _wait_until(lambda: all(client.ttl_s for client in clients), 3 * ARRIVAL_S)
+        for process in real_processes:
             assert await asyncio.to_thread(process.stdout.readline) == "ready\n"
         with suppress(TimeoutError):
-            await _until(lambda: len({each.ttl_s for each in desktops}) == 1, SETTLING_S)
-        ttl_s = min(each.ttl_s for each in desktops)
-        await asyncio.to_thread(fail, lambda: [print(file=e.stdin, flush=True) for e in real])
-        for each in desktops:
-            each.is_back, each.least_left_s = False, inf
-        await _until(lambda: all(e.is_back or e.is_lost for e in desktops), RETURN_LIMIT_S)
+            await _wait_until(
+                lambda: len({client.ttl_s for client in clients}) == 1, SETTLE_TIMEOUT_S
+            )
+        ttl_s = min(client.ttl_s for client in clients)
+
+        def notify_real_clients():
+            for process in real_processes:
+                print(file=process.stdin, flush=True)
+
+        await asyncio.to_thread(kill_master, notify_real_clients)
+        for client in clients:
+            client.has_renewed = False
+            client.min_remaining_s = inf
+        await _wait_until(
+            lambda: all(client.has_renewed or client.is_lost for client in clients),
+            RECOVERY_TIMEOUT_S,
+        )
         for task in tasks:
             task.cancel()
     return ttl_s
 
 
-async def _until(condition, limit_s):
-    async with asyncio.timeout(limit_s):
-        while not condition():  # noqa: ASYNC110 - of thousands of desktops
+async def _wait_until(condition, timeout_s):
+    async with asyncio.timeout(timeout_s):
+        while not condition():  # noqa: ASYNC110 - the condition spans thousands of clients
             await asyncio.sleep(1)
 
 
-class Desktop:
-    """Holds one seat, and never claims it again. It asks the next port when one fails."""
+class SimulatedClient:
+    """Holds one seat and never reclaims it. Tries the next server when one fails."""
 
-    def __init__(self, number, address, ports, fields):
+    def __init__(self, number, address, ports, headers):
         self._address = address
-        self._number, self._ports, self._fields = number, list(ports), fields
-        self._id = load.lease_id_of(1, number)
+        self._number = number
+        self._ports = list(ports)
+        self._headers = headers
+        self._lease_id = load.make_lease_id(1, number)
         self._reader = self._writer = None
-        self.ttl_s, self.least_left_s = None, inf
-        self.is_back = self.is_lost = False
+        self.ttl_s = None
+        self.min_remaining_s = inf
+        self.has_renewed = self.is_lost = False
 
-    async def run(self, after_s, arriving):
-        """Take the seat, and renew it until it is lost."""
-        await asyncio.sleep(after_s)
-        body = load.BODY.replace(b"ann", b"user%d" % self._number)
-        checkout = load.with_fields(load.checkout_request(self._id, body), self._fields)
-        renewal = load.renewal_request([self._id], self._fields)
+    async def run(self, delay_s, checkout_slots):
+        """Check out a seat, and renew it until it is lost. Track the minimum time to expiry."""
+        await asyncio.sleep(delay_s)
+        body = load.CHECKOUT_BODY.replace(b"ann", b"user%d" % self._number)
+        checkout = load.add_headers(load.checkout_request(self._lease_id, body), self._headers)
+        renewal = load.renewal_request([self._lease_id], self._headers)
         try:
-            async with arriving:
-                sent_at, grant = await self._ask_master(checkout)
+            async with checkout_slots:
+                sent_at, grant = await self._send_to_master(checkout)
             while "ttl_s" in grant:
-                self.ttl_s, self.is_back = grant["ttl_s"], True
-                ends_at = valid_until(sent_at, self.ttl_s, 0.0)
+                self.ttl_s = grant["ttl_s"]
+                self.has_renewed = True
+                expires_at = valid_until(sent_at, self.ttl_s, 0.0)
                 due_at = renewal_due_at(sent_at, self.ttl_s, random.random())
                 await asyncio.sleep(due_at - time.monotonic())
                 try:
-                    async with asyncio.timeout(ends_at - time.monotonic()):
-                        sent_at, reply = await self._ask_master(renewal)
-                    grant = reply["results"][self._id]
+                    async with asyncio.timeout(expires_at - time.monotonic()):
+                        sent_at, response = await self._send_to_master(renewal)
+                    grant = response["results"][self._lease_id]
                 except TimeoutError:
                     grant = {}
-                self.least_left_s = min(self.least_left_s, ends_at - time.monotonic())
+                self.min_remaining_s = min(self.min_remaining_s, expires_at - time.monotonic())
             self.is_lost = True
         finally:
-            self._hang_up()
+            self._disconnect()
 
-    async def _ask_master(self, request):
-        """Like palclient, let a server that has answered, but is not master, hold the request."""
-        may_park = False
+    async def _send_to_master(self, request):
+        """Retry a request until a master accepts it. Return the send time and the JSON body.
+
+        Like palclient, it switches to a long poll after a server responds with an error.
+        """
+        use_long_poll = False
         while True:
-            asked, limit_s = request, attempt_timeout_s(self.ttl_s, failures=2)
-            if may_park:
-                asked = load.with_fields(request, b"prefer: wait=%d\r\n" % MAX_LONG_POLL_S)
-                limit_s = MAX_LONG_POLL_S + 1
-            may_park = False
+            next_request = request
+            timeout_s = attempt_timeout_s(self.ttl_s, failures=2)
+            if use_long_poll:
+                next_request = load.add_headers(request, b"prefer: wait=%d\r\n" % MAX_LONG_POLL_S)
+                timeout_s = MAX_LONG_POLL_S + 1
+            use_long_poll = False
             try:
-                async with asyncio.timeout(limit_s):
-                    sent_at, head, body = await self._ask(asked)
-                may_park = True
+                async with asyncio.timeout(timeout_s):
+                    sent_at, head, body = await self._send(next_request)
+                use_long_poll = True
                 if head.startswith(b"HTTP/1.1 20"):
                     assert b"palclient-signature" in head
                     return sent_at, json.loads(body)
@@ -239,12 +291,13 @@ class Desktop:
             except ConnectionRefusedError:
                 self._switch_server()
             except (OSError, EOFError):
-                self._hang_up()
+                self._disconnect()
             await asyncio.sleep(RetryPolicy().delay_s(1, random.random))
 
-    async def _ask(self, request):
+    async def _send(self, request):
+        """Send a request, reconnecting if necessary. Return the send time, headers and body."""
         if self._reader is None or self._reader.at_eof():
-            self._hang_up()
+            self._disconnect()
             self._reader, self._writer = await asyncio.open_connection(
                 HOST, self._ports[0], ssl=CLIENT_TLS, local_addr=(self._address, 0)
             )
@@ -255,43 +308,42 @@ class Desktop:
         return sent_at, head, await self._reader.readexactly(length)
 
     def _switch_server(self):
-        self._hang_up()
+        self._disconnect()
         self._ports.append(self._ports.pop(0))
 
-    def _hang_up(self):
+    def _disconnect(self):
         if self._writer:
             self._writer.transport.abort()
         self._reader = self._writer = None
 
 
-# Each of these two returns the ports, and a function that kills the master and calls `on_killed`.
-
-
-def _one_server(stack, folder, site, flags, share):
-    server = stack.enter_context(ServerProcess(folder))
+def _start_single_server(stack, directory, site, flags, share):
+    """Start a CPU-throttled server. Return its ports and a function that kills and restarts it."""
+    server = stack.enter_context(ServerProcess(directory))
     site.write_license([server], server.vendor)
 
     def start():
-        # A quiet start waits for a health check, and would serve desktops unthrottled until then.
+        # A quiet start waits for a health check, and would serve clients unthrottled until then.
         site.start(server, *flags, discard_log=False)
         _throttle(stack, server.process.pid, share)
 
     def restart(on_killed):
         server.kill()
         on_killed()
-        time.sleep(DOWN_S)
+        time.sleep(DOWNTIME_S)
         start()
 
     start()
     return [server.port], restart
 
 
-def _triad(stack, folder, site, flags, share):
+def _start_triad(stack, directory, site, flags, share):
+    """Start a CPU-throttled triad. Return its ports, master first, and a function to kill that."""
     stack.enter_context(
-        patch.object(members, "DIE_WITH_PARENT", OWN_SESSION + members.DIE_WITH_PARENT)
+        patch.object(members, "DIE_WITH_PARENT", NEW_SESSION_PREFIX + members.DIE_WITH_PARENT)
     )
-    etcd = stack.enter_context(EtcdCluster(folder))
-    triad = stack.enter_context(PalserverTriad(folder, etcd, *site.flags, *flags))
+    etcd = stack.enter_context(EtcdCluster(directory))
+    triad = stack.enter_context(PalserverTriad(directory, etcd, *site.flags, *flags))
     site.write_license(triad.nodes, triad.vendor)
     for node in triad.nodes:
         node.environment = site.environment
@@ -299,58 +351,73 @@ def _triad(stack, folder, site, flags, share):
     for node in triad.nodes:
         _throttle(stack, node.pid, share)
 
-    def kill(on_killed):
+    def kill_master(on_killed):
         triad.wait_for_master().kill()
         on_killed()
 
-    return [each.port for each in sorted(triad.nodes, key=lambda each: each is not master)], kill
+    return [
+        node.port for node in sorted(triad.nodes, key=lambda node: node is not master)
+    ], kill_master
 
 
 def _throttle(stack, pid, share):
-    command = [*OWN_SESSION, sys.executable, "-m", "benchmarks.throttle", str(pid), str(share)]
-    _own(stack, subprocess.Popen(command, cwd=ROOT))
+    """Limit a process to ``share`` of a core until ``stack`` closes."""
+    command = [
+        *NEW_SESSION_PREFIX,
+        sys.executable,
+        "-m",
+        "benchmarks.throttle",
+        str(pid),
+        str(share),
+    ]
+    _kill_on_exit(stack, subprocess.Popen(command, cwd=ROOT))
 
 
-def _start_real(stack, source, site, ports):
+def _start_real_clients(stack, source, site, ports):
+    """Start a process that runs real clients, using the palclient release in ``source``."""
     servername = ",".join(f"{port}@{HOST}" for port in ports)
-    command = [sys.executable, Path(__file__).with_name("real_desktops.py"), servername]
-    command += [site.ca_file, site.publisher.public.hex(), REAL_CLIENTS, REAL_PAUSE_S]
+    command = [sys.executable, Path(__file__).with_name("real_clients.py"), servername]
+    command += [site.ca_file, site.publisher.public.hex(), REAL_CLIENTS, REAL_CLIENT_INTERVAL_S]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     environment = source.env(**site.environment)
-    return _own(stack, subprocess.Popen(list(map(str, command)), env=environment, **pipes))
+    return _kill_on_exit(stack, subprocess.Popen(list(map(str, command)), env=environment, **pipes))
 
 
-def _own(stack, process):
+def _kill_on_exit(stack, process):
     stack.enter_context(process)
     stack.callback(process.kill)
     return process
 
 
-EPISODES = {"restart": _one_server, "failover": _triad}
+EPISODES = {"restart": _start_single_server, "failover": _start_triad}
 
 
 def main():
-    """Run one episode, and print its figures."""
+    """Run one episode, and print its results."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.outage")
     parser.add_argument("episode", choices=EPISODES)
     parser.add_argument("certificate", choices=KEY_TYPES)
-    parser.add_argument("--desktops", type=int, default=CAMPUS, help="at full scale")
-    parser.add_argument("--share", type=float, default=SHARE, help="of the desktops and of a core")
-    parser.add_argument("--ttl", help="of the servers (default: adaptive)")
     parser.add_argument(
-        "--offices", action="store_true", help=f"put most desktops behind {OFFICES} addresses"
+        "--desktops", type=int, default=FULL_SCALE_CLIENTS, help="number of clients at full scale"
+    )
+    parser.add_argument(
+        "--share", type=float, default=SHARE, help="fraction of the clients, and of a core, to use"
+    )
+    parser.add_argument("--ttl", help="lease TTL in seconds (default: adaptive)")
+    parser.add_argument(
+        "--offices", action="store_true", help=f"put most clients behind {OFFICES} addresses"
     )
     options = parser.parse_args()
-    figures = episode(
+    rows = run_episode(
         options.episode,
         KEY_TYPES[options.certificate],
-        campus=options.desktops,
+        full_scale_clients=options.desktops,
         share=options.share,
         flags=["--ttl", options.ttl] if options.ttl else [],
         has_offices=options.offices,
     )
-    for figure in figures:
-        print(figure.line())
+    for row in rows:
+        print(row.format())
 
 
 if __name__ == "__main__":

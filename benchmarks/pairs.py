@@ -1,4 +1,4 @@
-"""Measure two things in turn."""
+"""Paired measurements, and the rows of the results table."""
 
 from __future__ import annotations
 
@@ -12,75 +12,77 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-HEADING = f"{'what':<58} {'ours':>11} {'other':>11} {'ratio':>7}  {'goal':>10}"
+HEADING = f"{'benchmark':<58} {'result':>11} {'reference':>11} {'ratio':>7}  {'target':>10}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Row:
-    """A line of the table: two median times in seconds, their median ratio, and its goal.
+class TimingRow:
+    """A median time in seconds, optionally with a reference time and the median ratio to it."""
 
-    A single time has no ``other``.
-    """
-
-    what: str
-    ours_s: float
-    other_s: float | None = None
+    label: str
+    time_s: float
+    reference_s: float | None = None
     ratio: float | None = None
-    goal: str = ""
+    target: str = ""
 
-    def line(self) -> str:
-        """Return the line as text."""
-        other = "" if self.other_s is None else f"{self.other_s * 1000:8.3f} ms"
+    def format(self) -> str:
+        """Format the row for the results table, in milliseconds."""
+        reference = "" if self.reference_s is None else f"{self.reference_s * 1000:8.3f} ms"
         ratio = "" if self.ratio is None else f"{self.ratio:.2f}"
-        return (
-            f"{self.what:<58} {self.ours_s * 1000:8.3f} ms {other:>11} {ratio:>7}  {self.goal:>10}"
-        )
+        result = f"{self.time_s * 1000:8.3f} ms"
+        return f"{self.label:<58} {result} {reference:>11} {ratio:>7}  {self.target:>10}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Figure:
-    """A line of the table for a count, a size or a share."""
+class ValueRow:
+    """A result that is a single value, such as a count, a size or a ratio."""
 
-    what: str
-    ours: float
+    label: str
+    value: float
     unit: str = ""
-    goal: str = ""
+    target: str = ""
 
-    def line(self) -> str:
-        """Return the line as text, under the same headings."""
-        return f"{self.what:<58} {self.ours:>8.7g} {self.unit:<2} {'':>11} {'':>7}  {self.goal:>10}"
+    def format(self) -> str:
+        """Format the row for the results table."""
+        result = f"{self.value:>8.7g} {self.unit:<2}"
+        return f"{self.label:<58} {result} {'':>11} {'':>7}  {self.target:>10}"
 
 
-def in_turn(
-    rounds: int, ours: Callable[[], float], other: Callable[[], float], *, what: str, goal: str
-) -> Row:
-    """Measure in the order A B B A A B ..., so that each is first as often as second."""
+def measure_pairs(
+    rounds: int,
+    measure: Callable[[], float],
+    measure_reference: Callable[[], float],
+    *,
+    label: str,
+    target: str,
+) -> TimingRow:
+    """Compare two timing functions, alternating which runs first to cancel out order effects."""
     pairs = []
     for number in range(rounds):
         if number % 2:
-            b = other()
-            a = ours()
+            reference_s = measure_reference()
+            time_s = measure()
         else:
-            a = ours()
-            b = other()
-        pairs.append((a, b))
-    return row_of(pairs, what=what, goal=goal)
+            time_s = measure()
+            reference_s = measure_reference()
+        pairs.append((time_s, reference_s))
+    return summarize_pairs(pairs, label=label, target=target)
 
 
-def row_of(pairs: list[tuple[float, float]], *, what: str, goal: str) -> Row:
-    """Return the row of pairs that were measured in turn."""
-    return Row(
-        what=what,
-        ours_s=statistics.median(a for a, _ in pairs),
-        other_s=statistics.median(b for _, b in pairs),
-        ratio=statistics.median(a / b for a, b in pairs),
-        goal=goal,
+def summarize_pairs(pairs: list[tuple[float, float]], *, label: str, target: str) -> TimingRow:
+    """Return the median times and the median ratio of (time, reference time) pairs."""
+    return TimingRow(
+        label=label,
+        time_s=statistics.median(time_s for time_s, _ in pairs),
+        reference_s=statistics.median(reference_s for _, reference_s in pairs),
+        ratio=statistics.median(time_s / reference_s for time_s, reference_s in pairs),
+        target=target,
     )
 
 
 @contextmanager
 def null_node(*, ttl_s: int = 180) -> Iterator[int]:
-    """Run a canned server in a process of its own; yield its port."""
+    """Run a stub server with canned responses in a subprocess, and yield its port."""
     process = subprocess.Popen(
         [sys.executable, "-m", "tests.support.stubs.null_node"],
         stdin=subprocess.PIPE,

@@ -1,4 +1,4 @@
-"""How a server's CPU time grows with the lines of its options file and its holders."""
+"""Measure how a server's CPU time scales with the number of options rules and holders."""
 
 import gc
 import io
@@ -8,13 +8,15 @@ import time
 from contextlib import redirect_stderr
 from pathlib import Path
 
-from benchmarks.pairs import Figure
+from benchmarks.pairs import ValueRow
 from tests.support.simulated.orders import MultiOrderHarness
 from tests.support.simulated.server import SimulatedServer
 
-LINES, HOLDERS, CHECKOUTS = 400, 100, 100
+LINES = 400
+HOLDERS = 100
+CHECKOUTS = 100
 
-# The line for each user, and the seats of the license for each line.
+# Label: (options rules for each user, licensed seats per user). "#" is the user's number.
 CASES = {
     "MAX": ("MAX 2 F USER u#\n", 5),
     "RESERVE of all seats": ("RESERVE 1 F USER u#\n", 1),
@@ -22,30 +24,45 @@ CASES = {
     "INCLUDE with wildcards": ("INCLUDE F USER u#*\n", 5),
     "groups": ("GROUP g# u#\nMAX 2 F GROUP g#\n", 5),
 }
-SHARED_CASES = {"a window of the higher version": {"version": "2.0"}, "a loan": {"for_s": 60}}
-GOALS = {"reread": "12", "takeover": "12", "checkout": "1.5"}
+SHARED_CASES = {"upgrade": {"version": "2.0"}, "borrow": {"for_s": 60}}
+TARGETS = {"reread": "12", "takeover": "12", "checkout": "1.5"}
 
 
-def growth(rounds):
-    """Measure each case, and the same with ten times the lines and holders."""
-    figures = []
+def measure_scaling(rounds):
+    """Report how much more CPU time each case needs with ten times the rules and holders."""
+    rows = []
     with redirect_stderr(io.StringIO()):
         for name, case in CASES.items():
-            pairs = [(_measure(*case, 1), _measure(*case, 10)) for _ in range(min(rounds, 5))]
-            for what, goal in GOALS.items():
-                ratio = statistics.median(large[what] / small[what] for small, large in pairs)
-                title = f"{name}, 10 times the lines and holders: {what}"
-                figures.append(Figure(what=title, ours=round(ratio, 1), unit="x", goal=goal))
-        for name, ask in SHARED_CASES.items():
-            pairs = [(_measure_shared(ask, 1), _measure_shared(ask, 10)) for _ in range(rounds)]
+            pairs = [
+                (_measure_operations(*case, 1), _measure_operations(*case, 10))
+                for _ in range(min(rounds, 5))
+            ]
+            for operation, target in TARGETS.items():
+                ratio = statistics.median(
+                    large[operation] / small[operation] for small, large in pairs
+                )
+                label = f"{name}, 10 times the lines and holders: {operation}"
+                rows.append(ValueRow(label=label, value=round(ratio, 1), unit="x", target=target))
+        for name, checkout_options in SHARED_CASES.items():
+            pairs = [
+                (
+                    _measure_shared_seats(checkout_options, 1),
+                    _measure_shared_seats(checkout_options, 10),
+                )
+                for _ in range(rounds)
+            ]
             ratio = statistics.median(large / small for small, large in pairs)
-            title = f"shared seats of two versions, 10 times the holders: {name}"
-            figures.append(Figure(what=title, ours=round(ratio, 1), unit="x", goal="1.5"))
-    return figures
+            label = f"shared seats of two versions, 10 times the holders: {name}"
+            rows.append(ValueRow(label=label, value=round(ratio, 1), unit="x", target="1.5"))
+    return rows
 
 
-def _measure_shared(ask, factor):
-    """Each holder runs version 1.0 in two windows, and an upgrade has seats to spare."""
+def _measure_shared_seats(checkout_options, factor):
+    """Return the CPU time of further checkouts by users who already hold a shared seat.
+
+    Each user has two checkouts of version 1.0 on one seat, and version 2.0 has free seats.
+    ``factor`` scales the number of users.
+    """
     holders = 5 * HOLDERS * factor
     master = MultiOrderHarness(
         [
@@ -59,38 +76,39 @@ def _measure_shared(ask, factor):
 
     def check_out():
         number = next(numbers)
-        assert master.checkout(f"new{number}", f"u{number}", **ask) == 201
+        assert master.checkout(f"new{number}", f"u{number}", **checkout_options) == 201
 
-    return _cpu_s(*[check_out] * CHECKOUTS)
+    return _measure_cpu_s(*[check_out] * CHECKOUTS)
 
 
-def _measure(line, seats, factor):
+def _measure_operations(rule_template, seats_per_user, factor):
+    """Return the CPU time of a reread, a restart and checkouts, scaled by ``factor``."""
     users = [f"{number:06}" for number in range(LINES * factor)]
     with (
-        tempfile.TemporaryDirectory() as folder,
-        SimulatedServer(Path(folder), f"1.0 permanent {seats * len(users)}") as site,
+        tempfile.TemporaryDirectory() as directory,
+        SimulatedServer(Path(directory), f"1.0 permanent {seats_per_user * len(users)}") as site,
     ):
-        site.options.write_text("".join(line.replace("#", user) for user in users))
+        site.options.write_text("".join(rule_template.replace("#", user) for user in users))
         site.start()
-        new = iter(users)
+        remaining_users = iter(users)
 
         def check_out():
-            """As a client does, it asks again while the server counts."""
-            user = next(new)
-            answers = (site.checkout(user, f"u{user}") for _ in range(1_000))
-            assert next(each for each in answers if each != "overloaded") == 201
+            """Check out for the next user, retrying like a client while the server is overloaded."""
+            user = next(remaining_users)
+            results = (site.checkout(user, f"u{user}") for _ in range(1_000))
+            assert next(result for result in results if result != "overloaded") == 201
 
         for _ in range(HOLDERS * factor):
             check_out()
-        costs = {"reread": _cpu_s(lambda: site.run(site.admin.reread()), check_out)}
+        costs = {"reread": _measure_cpu_s(lambda: site.run(site.admin.reread()), check_out)}
         site.stop()
-        costs["takeover"] = _cpu_s(site.start, check_out)
-        return costs | {"checkout": _cpu_s(*[check_out] * CHECKOUTS)}
+        costs["takeover"] = _measure_cpu_s(site.start, check_out)
+        return costs | {"checkout": _measure_cpu_s(*[check_out] * CHECKOUTS)}
 
 
-def _cpu_s(*steps):
+def _measure_cpu_s(*steps):
     gc.collect()
-    began = time.process_time()
+    started_at = time.process_time()
     for step in steps:
         step()
-    return time.process_time() - began
+    return time.process_time() - started_at

@@ -1,7 +1,7 @@
-"""A good client beside a program that loops on a server and ignores ``Retry-After``. Linux only.
+"""Measure a well-behaved client while another floods the server and ignores ``Retry-After``.
 
-``python -m benchmarks.runaways KIND PORT SECONDS FIELDS RUN`` is that program. It runs against a
-port of this machine, and prints how many answers it got of each status.
+Linux only. ``python -m benchmarks.runaways KIND PORT SECONDS HEADERS RUN`` is the flooding client.
+It connects to a loopback port, and prints the number of responses with each status.
 """
 
 import asyncio
@@ -17,119 +17,130 @@ from contextlib import suppress
 from itertools import count, repeat
 
 from benchmarks import load, sites
-from benchmarks.pairs import ROOT, Figure, Row
+from benchmarks.pairs import ROOT, TimingRow, ValueRow
 from palclient import PalError
 from palclient.events import Lost
 from tests.support.etcd.cluster import ETCD
 
-SOURCE = "127.0.0.2"
+FLOOD_ADDRESS = "127.0.0.2"
 CONNECTIONS = 200
-HELD = 500
-"""A full page of the usage report."""
+HELD_SEATS = 500
+"""Enough to fill a page of the usage report."""
 
 TTL_S = 6
 PAUSE_S = 0.05
-STATUS = b"GET /v1/status HTTP/1.1\r\nhost: [::1]\r\n\r\n"
+STATUS_REQUEST = b"GET /v1/status HTTP/1.1\r\nhost: [::1]\r\n\r\n"
 
 
-def _denials(number):
+def _denied_checkouts(client_number):
+    """Yield checkout requests by different users for ONE, a feature whose only seat is in use."""
     for serial in count():
-        body = load.BODY.replace(b'"X"', b'"ONE"').replace(b"ann", b"u%d" % serial)
-        yield load.checkout_request(load.lease_id_of(number, serial), body)
+        body = load.CHECKOUT_BODY.replace(b'"X"', b'"ONE"').replace(b"ann", b"u%d" % serial)
+        yield load.checkout_request(load.make_lease_id(client_number, serial), body)
 
 
-KINDS = {
+FLOODS = {
     "usage": lambda _: repeat(load.USAGE),
     "checkouts": lambda number: load.checkouts(number, returns=True),
-    "denials": _denials,
-    "handshakes": lambda _: repeat(STATUS),
+    "denials": _denied_checkouts,
+    "handshakes": lambda _: repeat(STATUS_REQUEST),
     "unknown ids": lambda number: repeat(
-        load.renewal_request([load.lease_id_of(number, 2**40 + each) for each in range(1_000)])
+        load.renewal_request(
+            [load.make_lease_id(number, 2**40 + serial) for serial in range(1_000)]
+        )
     ),
 }
 
 
-def beside_one_server(rounds):
-    """Measure beside each kind for half as many seconds as there are rounds."""
-    with sites.one_server("--ttl", TTL_S, has_tls=True) as running:
-        return _measure(running, "one server", rounds / 2)
+def measure_single_server(rounds):
+    """Measure checkouts on a single server during each kind of flood, for 0.5 s per round."""
+    with sites.run_single_server("--ttl", TTL_S, has_tls=True) as deployment:
+        return _measure_floods(deployment, "one server", rounds / 2)
 
 
-def beside_a_triad(rounds):
-    """The same on a triad; nothing without etcd (``make etcd``)."""
+def measure_triad(rounds):
+    """Measure checkouts on a triad during each kind of flood. Skipped without etcd."""
     if not ETCD:
-        print("runaways-triad is left out: it needs etcd. Run `make etcd`.", file=sys.stderr)
+        print("Skipped runaways-triad: it needs etcd. Run `make etcd`.", file=sys.stderr)
         return []
-    with sites.three_servers("--ttl", TTL_S, has_tls=True) as running:
-        return _measure(running, "triad", rounds / 2)
+    with sites.run_triad("--ttl", TTL_S, has_tls=True) as deployment:
+        return _measure_floods(deployment, "triad", rounds / 2)
 
 
-def _measure(running, name, seconds):
-    rows, events, failed = [], [], []
-    with running.client(on_event=events.append) as client:
-        leases = [client.checkout("ONE"), *(client.checkout("X") for _ in range(HELD))]
-        term = running.master.status()["term"]
-        for number, kind in enumerate(KINDS):
-            quiet_s = _checkout_s(client, seconds / 4, failed)
-            command = [sys.executable, "-m", "benchmarks.runaways", kind, running.master.port]
-            command += [seconds, running.site.fields.decode(), number]
+def _measure_floods(deployment, name, seconds):
+    """Compare checkout latency with and without each flood, and count errors and lost leases."""
+    rows = []
+    events = []
+    errors = []
+    with deployment.client(on_event=events.append) as client:
+        leases = [client.checkout("ONE"), *(client.checkout("X") for _ in range(HELD_SEATS))]
+        term = deployment.master.status()["term"]
+        for number, kind in enumerate(FLOODS):
+            quiet_s = _measure_checkout_s(client, seconds / 4, errors)
+            command = [sys.executable, "-m", "benchmarks.runaways", kind, deployment.master.port]
+            command += [seconds, deployment.site.signature_headers.decode(), number]
             with subprocess.Popen(
                 list(map(str, command)), cwd=ROOT, stdout=subprocess.PIPE
-            ) as loop:
-                loop.stdout.readline()
-                beside_s = _checkout_s(client, seconds, failed)
-                answers = Counter(json.load(loop.stdout))
-            what = f"{name}, checkout beside {kind} : quiet"
+            ) as flooder:
+                flooder.stdout.readline()  # Wait until it has connected.
+                flooded_s = _measure_checkout_s(client, seconds, errors)
+                statuses = Counter(json.load(flooder.stdout))
+            label = f"{name}, checkout in a flood of {kind} : idle"
             rows += [
-                Row(
-                    what=what,
-                    ours_s=beside_s,
-                    other_s=quiet_s,
-                    ratio=beside_s / quiet_s,
-                    goal="<= 5",
+                TimingRow(
+                    label=label,
+                    time_s=flooded_s,
+                    reference_s=quiet_s,
+                    ratio=flooded_s / quiet_s,
+                    target="<= 5",
                 ),
-                Figure(what="  answers to the loop", ours=answers.total()),
-                Figure(what="  of them `overloaded`", ours=answers["503"]),
+                ValueRow(label="  responses to the flood", value=statuses.total()),
+                ValueRow(label="  rejected as `overloaded`", value=statuses["503"]),
             ]
         lost = {event.lease_id for event in events if isinstance(event, Lost)}
         lost |= {lease.id for lease in leases if not lease.valid}
-        terms = running.master.status()["term"] - term
+        term_changes = deployment.master.status()["term"] - term
     return [
         *rows,
-        Figure(what=f"{name}, failed checkouts", ours=len(failed), goal="0"),
-        Figure(what=f"{name}, lost leases of {len(leases)}", ours=len(lost), goal="0"),
-        Figure(what=f"{name}, changes of term", ours=terms, goal="0"),
+        ValueRow(label=f"{name}, failed checkouts", value=len(errors), target="0"),
+        ValueRow(label=f"{name}, lost leases of {len(leases)}", value=len(lost), target="0"),
+        ValueRow(label=f"{name}, term changes", value=term_changes, target="0"),
     ]
 
 
-def _checkout_s(client, seconds, failed):
-    taken_s, until = [], time.perf_counter() + seconds
-    while (began := time.perf_counter()) < until:
+def _measure_checkout_s(client, seconds, errors):
+    """Check out repeatedly, and return the median latency. Failures are appended to ``errors``."""
+    durations_s = []
+    deadline = time.perf_counter() + seconds
+    while (started_at := time.perf_counter()) < deadline:
         try:
             with client.checkout("X"):
-                taken_s.append(time.perf_counter() - began)
+                durations_s.append(time.perf_counter() - started_at)
         except PalError as error:
-            failed.append(error)
-            taken_s.append(time.perf_counter() - began)
+            errors.append(error)
+            durations_s.append(time.perf_counter() - started_at)
         time.sleep(PAUSE_S)
-    return statistics.median(taken_s)
+    return statistics.median(durations_s)
 
 
-async def _run_away(kind, port, seconds, fields, run):
-    tls, statuses = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), Counter()
-    # The loop needs its CPU time for the load.
-    tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+async def _flood_server(kind, port, seconds, headers, run):
+    """Flood the benchmark's server, print the response counts by status, and exit the process."""
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    statuses = Counter()
+    # Skip certificate verification, to leave more CPU time for generating load.
+    tls.check_hostname = False
+    tls.verify_mode = ssl.CERT_NONE
     tls.set_ecdh_curve(sites.KEY_EXCHANGE)
     connected = asyncio.Semaphore(0)
 
-    async def use_one_connection(requests):
+    async def send_on_new_connection(requests):
         reader, writer = await asyncio.open_connection(
-            "127.0.0.1", port, ssl=tls, local_addr=(SOURCE, 0), limit=2**20
+            "127.0.0.1", port, ssl=tls, local_addr=(FLOOD_ADDRESS, 0), limit=2**20
         )
         connected.release()
         try:
             for request in requests:
-                writer.write(load.with_fields(request, fields))
+                writer.write(load.add_headers(request, headers))
                 head = await reader.readuntil(b"\r\n\r\n")
                 await reader.readexactly(int(head.split(b"content-length: ")[1].split(b"\r")[0]))
                 statuses[head[9:12].decode()] += 1
@@ -138,13 +149,16 @@ async def _run_away(kind, port, seconds, fields, run):
         finally:
             writer.transport.abort()
 
-    async def loop(requests):
+    async def reconnect_forever(requests):
         while True:
             with suppress(OSError, EOFError):
-                await use_one_connection(requests)
+                await send_on_new_connection(requests)
 
-    first = int(run) * CONNECTIONS
-    tasks = [asyncio.create_task(loop(KINDS[kind](first + n))) for n in range(CONNECTIONS)]
+    first_client = int(run) * CONNECTIONS
+    tasks = [
+        asyncio.create_task(reconnect_forever(FLOODS[kind](first_client + n)))
+        for n in range(CONNECTIONS)
+    ]
     with suppress(TimeoutError):
         async with asyncio.timeout(10):
             for _ in tasks:
@@ -152,12 +166,12 @@ async def _run_away(kind, port, seconds, fields, run):
     print("looping", flush=True)
     await asyncio.sleep(seconds)
     print(json.dumps(statuses), flush=True)
-    # uvloop complains of each TLS connection that is cancelled.
+    # Skip cleanup: uvloop would log an error for every cancelled TLS connection.
     os._exit(0)
 
 
 if __name__ == "__main__":
     import uvloop
 
-    kind, port, seconds, fields, run = sys.argv[1:]
-    uvloop.run(_run_away(kind, int(port), float(seconds), fields.encode(), run))
+    kind, port, seconds, headers, run = sys.argv[1:]
+    uvloop.run(_flood_server(kind, int(port), float(seconds), headers.encode(), run))

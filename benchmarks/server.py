@@ -1,4 +1,4 @@
-"""palserver beside the fake triad with ``fsync=True``."""
+"""Compare palserver's checkout speed with that of the fake triad with ``fsync=True``."""
 
 import shutil
 import statistics
@@ -10,74 +10,76 @@ from itertools import count
 from pathlib import Path
 
 from benchmarks import load
-from benchmarks.pairs import in_turn
+from benchmarks.pairs import measure_pairs
 from fakeserver import FakeTriad
 from palclient import Client
 from tests.support.processes.servers import ServerProcess
 
 CLIENTS = 64
-PAIRS = 25
+SAMPLES = 25
 SEATS = 200_000
 TTL_S = 3_600
 LOAD_S = 1.0
-REST_S = 0.5
-"""Virtual disks allow so many writes a second, and then delay each one."""
+COOLDOWN_S = 0.5
+"""Virtual disks throttle writes once their per-second allowance is used up."""
 
-_numbers = count()
+_client_numbers = count()
 
 
-def durable(rounds):
-    """Measure a checkout and its return, for one client and for many."""
-    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
-        server = _start(stack, Path(folder, "server"))
+def measure_durable_checkouts(rounds):
+    """Compare palserver and the fake triad on checkouts flushed to disk, alone and under load."""
+    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+        server = _start_server(stack, Path(directory, "server"))
         triad = FakeTriad(
             features={"X": CLIENTS * (rounds + 1)},
             heartbeat_s=0.5,
             ttl_s=TTL_S,
             fsync=True,
-            state_dir=Path(folder, "triad"),
+            state_dir=Path(directory, "triad"),
         )
         master = stack.enter_context(triad).wait_until_serving(30)
-        clients = [stack.enter_context(Client(each.servername)) for each in (server, triad)]
+        clients = [stack.enter_context(Client(backend.servername)) for backend in (server, triad)]
         return [
-            in_turn(
+            measure_pairs(
                 rounds,
-                *(partial(_pair_s, client) for client in clients),
-                what="palserver, durable checkout and return : fake triad",
-                goal="<= 1.0",
+                *(partial(_measure_latency_s, client) for client in clients),
+                label="palserver, durable checkout and check-in : fake triad",
+                target="<= 1.0",
             ),
-            in_turn(
+            measure_pairs(
                 rounds,
-                *(partial(_loaded_s, each.port) for each in (server, master)),
-                what=f"the same by {CLIENTS} clients at once, time for each",
-                goal="<= 1.0",
+                *(partial(_measure_under_load_s, backend.port) for backend in (server, master)),
+                label=f"the same with {CLIENTS} concurrent clients",
+                target="<= 1.0",
             ),
         ]
 
 
-def _start(stack, folder):
-    server = stack.enter_context(ServerProcess(folder))
+def _start_server(stack, directory):
+    server = stack.enter_context(ServerProcess(directory))
     server.write_license(X=f"permanent {SEATS}")
-    # Linux shares the processors by session, and each node of the fake triad has its own.
-    through = ["setsid"] if shutil.which("setsid") else []
-    return server.start("--ttl", TTL_S, discard_log=True, command_prefix=through)
+    # Linux divides CPU time by session, and each node of the fake triad has its own.
+    launcher = ["setsid"] if shutil.which("setsid") else []
+    return server.start("--ttl", TTL_S, discard_log=True, command_prefix=launcher)
 
 
-def _pair_s(client):
-    return _median_s(lambda: client.checkout("X").checkin())
+def _measure_latency_s(client):
+    """Return the median duration of a checkout and check-in."""
+    return _median_duration_s(lambda: client.checkout("X").checkin())
 
 
-def _median_s(pair):
-    time.sleep(REST_S)
-    taken_s = []
-    for _ in range(PAIRS):
-        began = time.perf_counter()
-        pair()
-        taken_s.append(time.perf_counter() - began)
-    return statistics.median(taken_s)
+def _median_duration_s(operation):
+    time.sleep(COOLDOWN_S)
+    durations_s = []
+    for _ in range(SAMPLES):
+        started_at = time.perf_counter()
+        operation()
+        durations_s.append(time.perf_counter() - started_at)
+    return statistics.median(durations_s)
 
 
-def _loaded_s(port):
-    time.sleep(REST_S)
-    clients = [load.checkouts(next(_numbers), returns=True) for _ in range(CLIENTS)]
-    return 2 / load.answers_a_second(port, clients, LOAD_S)
+def _measure_under_load_s(port):
+    """Return the time per checkout and check-in (two requests) with many concurrent clients."""
+    time.sleep(COOLDOWN_S)
+    clients = [load.checkouts(next(_client_numbers), returns=True) for _ in range(CLIENTS)]
+    return 2 / load.measure_response_rate(port, clients, LOAD_S)

@@ -1,6 +1,6 @@
-"""The CPU time that a new process needs to get its seat, against a script with ``httpx.Client``.
+"""Compare the CPU time from process start to checkout with that of an ``httpx.Client`` script.
 
-Both programs run at once on one core, so that a busy machine slows them equally. They run in
+Both programs run concurrently on one core, so that a busy machine slows them equally. They run in
 PLAIN_PYTHON (see plain.py), with cryptography from this environment. To add a case, add it to
 `CASES`. To measure only some, run ``python -m benchmarks.startup ROUNDS CASE...``.
 """
@@ -19,8 +19,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from unittest.mock import patch
 
-from benchmarks.pairs import ROOT, Row, row_of
-from benchmarks.sites import one_server
+from benchmarks.pairs import ROOT, TimingRow, summarize_pairs
+from benchmarks.sites import run_single_server
 from palclient import computer_id
 from palclient.issuing import Feature, PublisherKey, issue_license
 from tests.support.processes.children import clean_environment
@@ -56,7 +56,7 @@ TK_ROOT = "import tkinter; root = tkinter.Tk(); root.update()\n"
 TK_ACQUIRE = """
 from palclient.tk import acquire
 # A busy machine would exceed the half second after which the dialog appears.
-for name in ("palclient.dialog.startup", "palclient.dialog.states"):  # the second in a baseline
+for name in ("palclient.dialog.startup", "palclient.dialog.states"):  # current and older name
     if name in sys.modules:
         sys.modules[name].QUIET_S = 60
 with acquire(root, "X"):
@@ -73,57 +73,63 @@ finally:
 
 
 @dataclass(frozen=True)
-class Case:
+class StartupCase:
     """A program to measure. With ``has_server``, it finds a palclient.ini that names a server.
 
     With ``has_window``, both it and the httpx script first create a Tk root.
     """
 
-    what: str
+    label: str
     program: str
-    goal: str = ""
+    target: str = ""
     has_server: bool = True
     has_window: bool = False
 
 
 CASES = {
-    "import": Case("from palclient import checkout", "from palclient import checkout; report()"),
-    "server": Case("start on a server", CHECKOUT.format(arguments="", is_local=False)),
-    "signed": Case(
+    "import": StartupCase(
+        "from palclient import checkout", "from palclient import checkout; report()"
+    ),
+    "server": StartupCase("start on a server", CHECKOUT.format(arguments="", is_local=False)),
+    "signed": StartupCase(
         "start on a server, signed",
         CHECKOUT.format(arguments="publisher_keys=KEYS", is_local=False),
     ),
-    "node-locked": Case("start on a node-locked license", NODE_LOCKED, "0.85", has_server=False),
-    "node-locked-server": Case("the same, with a server configured", NODE_LOCKED, "0.85"),
-    "trial": Case("start on a trial", TRIAL, has_server=False),
-    "tk": Case("palclient.tk.acquire with a free seat", TK_ACQUIRE, "1.2", has_window=True),
-    "help": Case("palclient --help", HELP, "0.45"),
+    "node-locked": StartupCase(
+        "start on a node-locked license", NODE_LOCKED, "0.85", has_server=False
+    ),
+    "node-locked-server": StartupCase("the same, with a server configured", NODE_LOCKED, "0.85"),
+    "trial": StartupCase("start on a trial", TRIAL, has_server=False),
+    "tk": StartupCase("palclient.tk.acquire with a free seat", TK_ACQUIRE, "1.2", has_window=True),
+    "help": StartupCase("palclient --help", HELP, "0.45"),
 }
 
 
-def starts(rounds: int, names: Sequence[str] = ()) -> Iterator[Row]:
-    """Compare each case with the httpx script, and with the baseline if there is one."""
+def measure_startup(rounds: int, names: Sequence[str] = ()) -> Iterator[TimingRow]:
+    """Compare each case's startup CPU time with an httpx script, and with any baseline build."""
     baseline_python = os.environ.get("BASELINE_PYTHON")
-    with _install() as installation, _open_screen() as has_screen:
+    with _start_server() as installer, _open_screen() as has_screen:
         for name in names or CASES:
             case = CASES[name]
             if case.has_window and not has_screen:
                 print(f"Skipped {name}: it needs Tk, and a display or Xvfb.", file=sys.stderr)
                 continue
-            ours = installation.write_program(name, case)
-            script_case = Case("", HTTPX_SCRIPT, has_window=case.has_window)
-            script = installation.write_program("script", script_case)
-            yield _compare(rounds, ours, script, what=f"{case.what} : httpx", goal=case.goal)
+            program = installer.write_program(name, case)
+            script_case = StartupCase("", HTTPX_SCRIPT, has_window=case.has_window)
+            script = installer.write_program("script", script_case)
+            yield _compare(
+                rounds, program, script, label=f"{case.label} : httpx", target=case.target
+            )
             if baseline_python:
                 source = Path(baseline_python).parents[2]
-                baseline = installation.write_program(f"{name}-baseline", case, source)
-                what = f"{case.what} : the baseline"
-                yield _compare(rounds, ours, baseline, what=what, goal="1.03")
+                baseline = installer.write_program(f"{name}-baseline", case, source)
+                label = f"{case.label} : baseline"
+                yield _compare(rounds, program, baseline, label=label, target="1.03")
 
 
 @dataclass(frozen=True)
-class Program:
-    """A ``start.py`` in a directory that is also its user's home."""
+class StartupScript:
+    """A ``start.py`` whose directory also serves as its home directory."""
 
     directory: Path
     source: Path
@@ -149,14 +155,14 @@ class Program:
 
 
 @dataclass(frozen=True)
-class Installation:
-    """A running server and its publisher's key, with a directory for the programs."""
+class ScriptInstaller:
+    """Writes the scripts to measure, with licenses and settings for a running server."""
 
     directory: Path
     port: int
     key: PublisherKey
 
-    def write_program(self, name: str, case: Case, source: Path = ROOT) -> Program:
+    def write_program(self, name: str, case: StartupCase, source: Path = ROOT) -> StartupScript:
         """Write the program and its license files. It imports palclient from ``source``."""
         directory = Path(tempfile.mkdtemp(prefix=name, dir=self.directory))
         window = TK_ROOT if case.has_window else ""
@@ -171,13 +177,16 @@ class Installation:
             settings = f"[License]\nSERVERNAME={self.port}@127.0.0.1\n"
             (directory / "palclient.ini").write_text(settings)
         _link_cryptography(directory)
-        return Program(directory, source, (f"http://127.0.0.1:{self.port}", self.key.public))
+        return StartupScript(directory, source, (f"http://127.0.0.1:{self.port}", self.key.public))
 
 
 @contextmanager
-def _install() -> Iterator[Installation]:
-    with one_server() as running, tempfile.TemporaryDirectory() as name:
-        yield Installation(Path(name), running.master.port, PublisherKey(running.site.publisher))
+def _start_server() -> Iterator[ScriptInstaller]:
+    """Run a server, and yield an installer for scripts that use it."""
+    with run_single_server() as deployment, tempfile.TemporaryDirectory() as directory:
+        yield ScriptInstaller(
+            Path(directory), deployment.master.port, PublisherKey(deployment.site.publisher)
+        )
 
 
 @contextmanager
@@ -192,7 +201,10 @@ def _open_screen() -> Iterator[bool]:
 
 
 def _link_cryptography(directory: Path) -> None:
-    """Put it beside the program. In this environment, httpx would load optional packages too."""
+    """Symlink cryptography into a script's directory.
+
+    Putting this whole environment on the path would make httpx import its optional packages too.
+    """
     for name in ("cryptography", "_cffi_backend"):
         spec = find_spec(name)
         assert spec is not None
@@ -200,16 +212,20 @@ def _link_cryptography(directory: Path) -> None:
         (directory / source.name).symlink_to(source)
 
 
-def _compare(rounds: int, ours: Program, other: Program, *, what: str, goal: str) -> Row:
+def _compare(
+    rounds: int, program: StartupScript, reference: StartupScript, *, label: str, target: str
+) -> TimingRow:
+    """Run both scripts concurrently in each round, and summarize their CPU times."""
     pairs = []
     for _ in range(rounds + 1):
-        with ours.start() as first, other.start() as second:
+        with program.start() as first, reference.start() as second:
             pairs.append((_read_cpu_s(first), _read_cpu_s(second)))
     # The first round writes the bytecode and begins the trial.
-    return row_of(pairs[1:], what=what, goal=goal)
+    return summarize_pairs(pairs[1:], label=label, target=target)
 
 
 def _read_cpu_s(process: subprocess.Popen[str]) -> float:
+    """Wait for a script to exit, and parse the "CPU <seconds>" line of its output."""
     output, _ = process.communicate()
     if process.returncode:
         raise subprocess.CalledProcessError(process.returncode, process.args, output)
@@ -217,5 +233,5 @@ def _read_cpu_s(process: subprocess.Popen[str]) -> float:
 
 
 if __name__ == "__main__":
-    for row in starts(int(sys.argv[1]), sys.argv[2:]):
-        print(row.line(), flush=True)
+    for row in measure_startup(int(sys.argv[1]), sys.argv[2:]):
+        print(row.format(), flush=True)

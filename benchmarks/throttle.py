@@ -1,6 +1,6 @@
-"""``python -m benchmarks.throttle PID SHARE``: give a process that share of a core. Linux only.
+"""``python -m benchmarks.throttle PID SHARE``: limit a process to a share of a core. Linux only.
 
-It works like a container's limit on CPU time, but needs no rights. It ends with that process.
+It works like a container's CPU limit, but needs no privileges. It exits when the process does.
 """
 
 import os
@@ -10,9 +10,9 @@ import time
 from contextlib import suppress
 
 PERIOD_S = 0.1
-"""For how long an idle process can save up its share."""
+"""An idle process accumulates CPU credit for at most this long."""
 
-LEAST_SLEEP_S = 0.005
+MIN_SLEEP_S = 0.005
 
 
 def process_cpu_s(pid):
@@ -21,15 +21,18 @@ def process_cpu_s(pid):
 
 
 def throttle(pid, share):
-    """Stop the process whenever it has used more than its share."""
+    """Suspend the process whenever it has used more than ``share`` of a core, until it exits."""
     credit_s = 0.0
     with suppress(OSError):
         while True:
-            began, cpu_before_s = time.monotonic(), process_cpu_s(pid)
+            started_at = time.monotonic()
+            cpu_before_s = process_cpu_s(pid)
             os.kill(pid, signal.SIGCONT if credit_s > 0 else signal.SIGSTOP)
-            time.sleep(max(credit_s, LEAST_SLEEP_S) if credit_s > 0 else PERIOD_S / 2)
+            time.sleep(max(credit_s, MIN_SLEEP_S) if credit_s > 0 else PERIOD_S / 2)
             used_s = process_cpu_s(pid) - cpu_before_s
-            credit_s = min(credit_s + share * (time.monotonic() - began) - used_s, share * PERIOD_S)
+            credit_s = min(
+                credit_s + share * (time.monotonic() - started_at) - used_s, share * PERIOD_S
+            )
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The waits that users notice: for a seat that is handed over, and for an exit without servers."""
+"""Measure delays that users notice: waiting for a seat, and exiting while the server is frozen."""
 
 from __future__ import annotations
 
@@ -8,12 +8,13 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from benchmarks.pairs import Figure
-from benchmarks.sites import Running, one_server
+from benchmarks.pairs import ValueRow
+from benchmarks.sites import Deployment, run_single_server
 from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess
 
-TASKS, TASK_S = 8, 0.5
-HOLDER = """
+TASKS = 8
+TASK_S = 0.5
+HOLDER_PROGRAM = """
 import contextlib, sys
 from palclient import Client, checkout
 with contextlib.ExitStack() as stack:
@@ -24,45 +25,55 @@ with contextlib.ExitStack() as stack:
 """
 CHECKOUTS = {
     "checkout()": "checkout('X', servers=sys.argv[1])",
-    "a Client each": "stack.enter_context(Client(sys.argv[1])).checkout('X')",
+    "one Client per lease": "stack.enter_context(Client(sys.argv[1])).checkout('X')",
 }
 
 
-def waits(_rounds: int) -> Iterator[Figure]:
-    """Time each case once, since timers decide the results."""
-    with one_server() as running:
-        for workers, goal in ((2, "8"), (4, "")):
-            what = f"{workers} workers share a seat for {TASKS} tasks of {TASK_S} s"
-            yield Figure(what=what, ours=_share_seat_s(running, workers), unit="s", goal=goal)
+def measure_waits(_rounds: int) -> Iterator[ValueRow]:
+    """Time queueing for a seat and exiting. One round is enough, since timers dominate both."""
+    with run_single_server() as deployment:
+        for workers, target in ((2, "8"), (4, "")):
+            label = f"{workers} workers share a seat for {TASKS} tasks of {TASK_S} s"
+            yield ValueRow(
+                label=label,
+                value=_measure_seat_sharing_s(deployment, workers),
+                unit="s",
+                target=target,
+            )
         for name, checkout in CHECKOUTS.items():
             for leases in (1, 3):
-                took_s = _exit_s(running, HOLDER.format(leases=leases, checkout=checkout))
-                what = f"exit with a silent server, {name}, leases: {leases}"
-                yield Figure(what=what, ours=took_s, unit="s", goal="2.5")
+                elapsed_s = _measure_exit_s(
+                    deployment, HOLDER_PROGRAM.format(leases=leases, checkout=checkout)
+                )
+                label = f"exit with a silent server, {name}, leases: {leases}"
+                yield ValueRow(label=label, value=elapsed_s, unit="s", target="2.5")
 
 
-def _share_seat_s(running: Running, workers: int) -> float:
+def _measure_seat_sharing_s(deployment: Deployment, workers: int) -> float:
+    """Return how long the workers take to finish all tasks when they queue for a single seat."""
+
     def work(_worker: int) -> None:
-        with running.client() as client:
+        with deployment.client() as client:
             for _ in range(TASKS // workers):
                 with client.checkout("ONE", wait=None):
                     time.sleep(TASK_S)
 
-    began = time.perf_counter()
+    started_at = time.perf_counter()
     with ThreadPoolExecutor(workers) as pool:
         list(pool.map(work, range(workers)))
-    return round(time.perf_counter() - began, 2)
+    return round(time.perf_counter() - started_at, 2)
 
 
-def _exit_s(running: Running, program: str) -> float:
+def _measure_exit_s(deployment: Deployment, program: str) -> float:
+    """Return how long a program that holds leases takes to exit while the server is frozen."""
     assert sys.platform != "win32", "freezing the server needs SIGSTOP"
-    with PythonProcess(program, running.servername) as child:
+    with PythonProcess(program, deployment.servername) as child:
         child.wait_for_line("held")
-        running.master.process.send_signal(signal.SIGSTOP)
+        deployment.master.process.send_signal(signal.SIGSTOP)
         try:
-            began = time.perf_counter()
+            started_at = time.perf_counter()
             child.send_line("")
             child.process.wait(WAIT_TIMEOUT_S)
-            return round(time.perf_counter() - began, 2)
+            return round(time.perf_counter() - started_at, 2)
         finally:
-            running.master.process.send_signal(signal.SIGCONT)
+            deployment.master.process.send_signal(signal.SIGCONT)

@@ -1,4 +1,4 @@
-"""The cost of a checkout and its return on a warm connection."""
+"""Measure the CPU time of a checkout and check-in on an open connection."""
 
 from __future__ import annotations
 
@@ -8,18 +8,19 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from benchmarks.pairs import Row, in_turn, null_node
+from benchmarks.pairs import TimingRow, measure_pairs, null_node
 
-# Calls of each kind per pair, and pairs per round: short pairs follow the speed of the machine.
-CALLS, PAIRS = 4, 2
+# Samples are short, so that the machine's speed changes little within a pair.
+CALLS_PER_SAMPLE = 4
+PAIRS_PER_ROUND = 2
 # Applications do some work between their checkouts, so that caches are cold and threads asleep.
 PAUSE_S = 0.07
 
 
-def checkouts(rounds: int) -> list[Row]:
-    """Measure the CPU time of a checkout and check-in, against two calls of ``httpx.Client``.
+def measure_warm_checkouts(rounds: int) -> list[TimingRow]:
+    """Compare the CPU time of a checkout and check-in with two ``httpx.Client`` requests.
 
-    Both send the same bodies to the same canned server.
+    Both send the same bodies to the same stub server.
     """
     import httpx
 
@@ -29,7 +30,7 @@ def checkouts(rounds: int) -> list[Row]:
         null_node() as port,
         tempfile.TemporaryDirectory() as directory,
         Client(f"{port}@127.0.0.1") as client,
-        httpx.Client() as other,
+        httpx.Client() as httpx_client,
     ):
         ini = Path(directory, "palclient.ini")
         ini.write_text(f"[License]\nSERVERNAME={port}@127.0.0.1\n", encoding="ascii")
@@ -45,8 +46,8 @@ def checkouts(rounds: int) -> list[Row]:
         }
 
         def send_with_httpx() -> None:
-            other.put(url, json=body).json()
-            other.delete(url).json()
+            httpx_client.put(url, json=body).json()
+            httpx_client.delete(url).json()
 
         cases = {
             "checkout(ini=)": lambda: checkout("X", ini=ini).checkin(),
@@ -55,12 +56,12 @@ def checkouts(rounds: int) -> list[Row]:
         for warm_up in (*cases.values(), send_with_httpx):
             warm_up()
         return [
-            in_turn(
-                PAIRS * rounds,
+            measure_pairs(
+                PAIRS_PER_ROUND * rounds,
                 partial(_measure_cpu_s, call),
                 partial(_measure_cpu_s, send_with_httpx),
-                what=f"{name} and check-in, {PAUSE_S * 1000:.0f} ms apart : httpx",
-                goal="1.2",
+                label=f"{name} and check-in, {PAUSE_S * 1000:.0f} ms apart : httpx",
+                target="1.2",
             )
             for name, call in cases.items()
         ]
@@ -68,8 +69,8 @@ def checkouts(rounds: int) -> list[Row]:
 
 def _measure_cpu_s(call: Callable[[], None]) -> float:
     """Return the CPU time of one call, including background work in the pause after it."""
-    began = time.process_time()
-    for _ in range(CALLS):
+    started_at = time.process_time()
+    for _ in range(CALLS_PER_SAMPLE):
         call()
         time.sleep(PAUSE_S)
-    return (time.process_time() - began) / CALLS
+    return (time.process_time() - started_at) / CALLS_PER_SAMPLE

@@ -1,6 +1,6 @@
-"""How long a window does not react while its license is taken, kept, lost and returned.
+"""Measure how long a Qt window freezes during checkout, failover, lease loss and check-in.
 
-Needs PySide6: ``make test-desktop`` runs it.
+Requires PySide6. ``make test-client`` runs it.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ import time
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
-from benchmarks.pairs import ROOT, Row
+from benchmarks.pairs import ROOT, TimingRow
 
 if TYPE_CHECKING:
     from fakeserver import FakeTriad
 
-# With this goal for the longest gap beyond that of a window that has nothing to do.
-GOAL = "idle + 50 ms"
-# Each is longer than what happens in it.
+# The longest acceptable gap between timer events, relative to an idle window.
+TARGET = "idle + 50 ms"
+# Long enough for the events of any phase to complete.
 PHASE_S = 2.0
-MOST_ROUNDS = 5
+MAX_ROUNDS = 5
 
 PROGRAM = """
 import json, sys, threading, time
@@ -35,15 +35,18 @@ import qt
 application = QApplication(sys.argv)
 idle = QMainWindow()
 idle.show()
-longest, phase, last, window = {}, "idle", time.perf_counter(), None
+longest_gaps_s = {}
+phase = "idle"
+last_tick_at = time.perf_counter()
+window = None
 
 def tick():
-    global last
+    global last_tick_at
     now = time.perf_counter()
-    longest[phase] = max(longest.get(phase, 0.0), now - last)
-    last = now
+    longest_gaps_s[phase] = max(longest_gaps_s.get(phase, 0.0), now - last_tick_at)
+    last_tick_at = now
 
-def begin():
+def enter_phase():
     global window
     if phase == "start":
         window = qt.Editor()
@@ -53,40 +56,40 @@ def begin():
         idle.close()
         window.close()
 
-def read():
+def read_phases():
     global phase
     for line in sys.stdin:
         phase = line.strip()
-        QTimer.singleShot(0, application, begin)
+        QTimer.singleShot(0, application, enter_phase)
 
-threading.Thread(target=read, daemon=True).start()
+threading.Thread(target=read_phases, daemon=True).start()
 timer = QTimer(interval=20, timerType=Qt.TimerType.PreciseTimer)
 timer.timeout.connect(tick)
 timer.start()
 application.exec()
 tick()
-print(json.dumps(longest), flush=True)
+print(json.dumps(longest_gaps_s), flush=True)
 """
 
 
-def gaps(rounds: int) -> list[Row]:
+def measure_timer_gaps(rounds: int) -> list[TimingRow]:
     """Measure the longest gap between two events of a 20 ms timer in ``examples/qt.py``."""
     gaps_s: defaultdict[str, list[float]] = defaultdict(list)
-    for _ in range(min(rounds, MOST_ROUNDS)):
-        for phase, gap_s in _episode().items():
+    for _ in range(min(rounds, MAX_ROUNDS)):
+        for phase, gap_s in _run_episode().items():
             gaps_s[phase].append(gap_s)
     return [
-        Row(
-            what=f"longest gap of a window's 20 ms timer: {phase}",
-            ours_s=statistics.median(each),
-            goal="" if phase == "idle" else GOAL,
+        TimingRow(
+            label=f"longest gap of a window's 20 ms timer: {phase}",
+            time_s=statistics.median(samples),
+            target="" if phase == "idle" else TARGET,
         )
-        for phase, each in gaps_s.items()
+        for phase, samples in gaps_s.items()
     ]
 
 
-def _episode() -> dict[str, float]:
-    """Return the longest gap of each phase, in seconds."""
+def _run_episode() -> dict[str, float]:
+    """Run the Qt example against a fake triad, and return each phase's longest UI freeze."""
     from fakeserver import FakeTriad
 
     with FakeTriad(features={"SKETCH": 1}) as triad:
@@ -98,37 +101,37 @@ def _episode() -> dict[str, float]:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
-        ) as program:
-            return _play(triad, program)
+        ) as process:
+            return _run_phases(triad, process)
 
 
-def _play(triad: FakeTriad, program: subprocess.Popen[str]) -> dict[str, float]:
-    """Lead the program through all phases; return the longest gap of each, in seconds."""
-    assert program.stdin is not None
-    assert program.stdout is not None
+def _run_phases(triad: FakeTriad, process: subprocess.Popen[str]) -> dict[str, float]:
+    """Drive the window through all phases, and return each phase's longest UI freeze in seconds."""
+    assert process.stdin is not None
+    assert process.stdout is not None
     time.sleep(PHASE_S)
-    print("start", file=program.stdin, flush=True)
-    program.stdout.readline()
+    print("start", file=process.stdin, flush=True)
+    process.stdout.readline()
     time.sleep(PHASE_S)
-    print("failover", file=program.stdin, flush=True)
+    print("failover", file=process.stdin, flush=True)
     triad.primary.kill()
     time.sleep(PHASE_S)
-    print("loss", file=program.stdin, flush=True)
+    print("loss", file=process.stdin, flush=True)
     for node in triad.nodes[1:]:
         node.pause()
     time.sleep(PHASE_S)
-    print("close", file=program.stdin, flush=True)
-    for line in program.stdout:
+    print("close", file=process.stdin, flush=True)
+    for line in process.stdout:
         if line.startswith("{"):
-            longest: dict[str, float] = json.loads(line)
-            return longest
-    raise RuntimeError("The window ended without its figures.")
+            longest_gaps_s: dict[str, float] = json.loads(line)
+            return longest_gaps_s
+    raise RuntimeError("The window process exited without printing its results.")
 
 
 def main() -> None:
-    """Print the rows."""
-    for row in gaps(MOST_ROUNDS):
-        print(row.line(), flush=True)
+    """Run the benchmark, and print the results."""
+    for row in measure_timer_gaps(MAX_ROUNDS):
+        print(row.format(), flush=True)
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
-"""palserver's triad beside pools of seats on Redis and etcd, while the leading machine fails.
+"""Compare a palserver triad with seat pools on Redis and etcd while the leader fails.
 
 python -m benchmarks.compare --episodes 3
 
-Three clients hold all seats of a small pool, and a fourth keeps asking for one. A fifth takes and
-returns a seat of a large pool ten times a second.
+Three clients fill a small pool, and a fourth keeps requesting a seat from it.
+A fifth checks out a seat from a large pool, and releases it, ten times a second.
 """
 
 import argparse
@@ -19,99 +19,114 @@ from itertools import pairwise
 from pathlib import Path
 from statistics import median
 
-from benchmarks.compare.recipes import POOLS, TTL_S
+from benchmarks.compare.pool_clients import POOLS, TTL_S
 from benchmarks.compare.systems import SYSTEMS
 from tests.simulation.fake_triad.prove import at_least
 
+# Fault: (the process method that causes it, the method that repairs it).
 FAULTS = {"killed": ("kill", "restart"), "frozen": ("pause", "resume")}
-FAULT_S, AFTER_S = TTL_S + 2, TTL_S / 3 + 2
-"""A fault outlasts a lease, and each holder renews once more after it."""
-PAUSE_S, PAIRS = 0.1, 100
+FAULT_S = TTL_S + 2
+RECOVERY_S = TTL_S / 3 + 2
+"""A fault lasts longer than the TTL, and every holder renews once during the recovery."""
+POLL_INTERVAL_S = 0.1
+LATENCY_SAMPLES = 100
 
 HEADING = """\
-| system | take and return | outage, killed | outage, frozen | errors | seats lost | over-issues |
+| system | checkout + check-in | outage, killed | outage, frozen | errors | seats lost | excess |
 |---|---|---|---|---|---|---|"""
 
 
-def pair_s(client):
-    """Return how long it takes to get a seat and give it back."""
-    began = time.monotonic()
-    assert client.take("MANY")
-    client.give_back()
-    return time.monotonic() - began
+def measure_latency_s(client):
+    """Return the duration of one checkout and check-in."""
+    started_at = time.monotonic()
+    assert client.checkout("MANY")
+    client.checkin()
+    return time.monotonic() - started_at
 
 
-def outage_s(client, is_over, counts):
-    """Return the longest time between two seats."""
-    times = [time.monotonic()]
-    while not is_over.wait(PAUSE_S):
+def measure_outage_s(client, stop_event, counts):
+    """Check out repeatedly until stopped, and return the longest gap between two grants."""
+    grant_times = [time.monotonic()]
+    while not stop_event.wait(POLL_INTERVAL_S):
         try:
-            assert client.take("MANY")
-            times.append(time.monotonic())
-            client.give_back()
+            assert client.checkout("MANY")
+            grant_times.append(time.monotonic())
+            client.checkin()
         except TimeoutError:
             counts["errors"] += 1
-    return max(later - earlier for earlier, later in pairwise([*times, time.monotonic()]))
+    return max(later - earlier for earlier, later in pairwise([*grant_times, time.monotonic()]))
 
 
-def is_over_issued(client, holders, is_over):
-    """Whether a further client gets a seat while all holders believe in theirs."""
-    while not is_over.wait(PAUSE_S):
+def detect_excess_seat(client, holders, stop_event):
+    """Poll the full pool. Return whether it grants a seat while all existing leases are valid."""
+    while not stop_event.wait(POLL_INTERVAL_S):
         with suppress(TimeoutError):
-            if client.take("FEW"):
-                is_extra = all(each.is_valid for each in holders)
-                client.give_back()
+            if client.checkout("FEW"):
+                is_extra = all(holder.is_valid for holder in holders)
+                client.checkin()
                 return is_extra
     return False
 
 
-def episode(system, fault, counts):
-    """Let the leading machine fail and come back. Return the outage."""
-    machine, is_over = system.machines[system.leader()], threading.Event()
+def run_episode(system, fault, counts):
+    """Inject a fault into the leader's machine, repair it, and return the outage in seconds.
+
+    Errors, lost seats and excess seats are added to ``counts``.
+    """
+    machine = system.machines[system.wait_for_leader()]
+    stop_event = threading.Event()
     with ExitStack() as stack, ThreadPoolExecutor() as pool:
-        clients = [stack.enter_context(closing(system.client())) for _ in range(POOLS["FEW"] + 2)]
-        user, rival, *holders = clients
-        assert all(each.take("FEW") for each in holders)
+        clients = [
+            stack.enter_context(closing(system.new_client())) for _ in range(POOLS["FEW"] + 2)
+        ]
+        outage_probe, excess_probe, *holders = clients
+        assert all(holder.checkout("FEW") for holder in holders)
         try:
-            outage = pool.submit(outage_s, user, is_over, counts)
-            over_issue = pool.submit(is_over_issued, rival, holders, is_over)
-            time.sleep(random.uniform(1, 2))  # anywhere between two heartbeats
-            for step, wait_s in zip(FAULTS[fault], (FAULT_S, AFTER_S), strict=True):
-                for program in machine:
-                    getattr(program, step)()
+            outage = pool.submit(measure_outage_s, outage_probe, stop_event, counts)
+            excess_seat = pool.submit(detect_excess_seat, excess_probe, holders, stop_event)
+            time.sleep(random.uniform(1, 2))  # Fail at a random point between two heartbeats.
+            for method_name, wait_s in zip(FAULTS[fault], (FAULT_S, RECOVERY_S), strict=True):
+                for process in machine:
+                    getattr(process, method_name)()
                 time.sleep(wait_s)
         finally:
-            is_over.set()
-        counts["over-issues"] += over_issue.result()
-        for each in holders:
-            counts["lost"] += not each.is_valid
-            each.give_back()
+            stop_event.set()
+        counts["excess"] += excess_seat.result()
+        for holder in holders:
+            counts["lost"] += not holder.is_valid
+            holder.checkin()
         return outage.result()
 
 
-def measure(kind, episodes):
-    """Return the row of a system."""
+def measure_system(system_class, episodes):
+    """Measure one system's latency and outages, and return its row of the Markdown table."""
     counts = Counter()
-    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
-        system = kind(Path(folder), stack)
-        system.leader()
-        with closing(system.client()) as client:
-            cells = [f"{median(pair_s(client) for _ in range(PAIRS)) * 1000:.1f} ms"]
+    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+        system = system_class(Path(directory), stack)
+        system.wait_for_leader()
+        with closing(system.new_client()) as client:
+            cells = [
+                f"{median(measure_latency_s(client) for _ in range(LATENCY_SAMPLES)) * 1000:.1f} ms"
+            ]
         for fault in FAULTS:
-            outages = [episode(system, fault, counts) for _ in range(episodes)]
+            outages = [run_episode(system, fault, counts) for _ in range(episodes)]
             cells.append(f"{median(outages):.1f} s")
-    cells += [str(counts[name]) for name in ("errors", "lost", "over-issues")]
-    return f"| {' | '.join([kind.name, *cells])} |"
+    cells += [str(counts[name]) for name in ("errors", "lost", "excess")]
+    return f"| {' | '.join([system_class.name, *cells])} |"
 
 
 def main():
-    """Print the table."""
+    """Measure each installed system, and print a Markdown table."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.compare")
-    parser.add_argument("--episodes", type=at_least(1), default=3, help="of each fault")
+    parser.add_argument("--episodes", type=at_least(1), default=3, help="episodes per fault")
     episodes = parser.parse_args().episodes
     sys.stdout.write(f"{HEADING}\n")
-    for kind in SYSTEMS:
-        row = f"| {kind.name} | needs {kind.lacks} |" if kind.lacks else measure(kind, episodes)
+    for system_class in SYSTEMS:
+        row = (
+            f"| {system_class.name} | needs {system_class.missing_tools} |"
+            if system_class.missing_tools
+            else measure_system(system_class, episodes)
+        )
         sys.stdout.write(f"{row}\n")
         sys.stdout.flush()
 
