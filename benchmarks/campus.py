@@ -28,11 +28,13 @@ def measure_signed_responses(rounds):
         renewals = cycle(
             [load.renewal_request([lease_id]) for lease_id in deployment.checkout_seats(2_000)]
         )
-        checkouts = [load.checkouts(number, returns=True) for number in range(CONNECTIONS)]
+        checkouts = [
+            load.checkout_requests(number, with_checkins=True) for number in range(CONNECTIONS)
+        ]
         # Label: (one request stream per connection, operations, requests per operation).
         cases = {
             "renewal": ([renewals] * CONNECTIONS, RENEWALS, 1),
-            "page of 500 holders": ([repeat(load.USAGE)] * CONNECTIONS, PAGES, 1),
+            "page of 500 holders": ([repeat(load.USAGE_REQUEST)] * CONNECTIONS, PAGES, 1),
             "checkout and check-in": (checkouts, CHECKOUTS, 2),
         }
         for label, case in cases.items():
@@ -49,7 +51,7 @@ def _measure_operation_cpu_s(deployment, clients, operations, requests_per_opera
         map(request_signature, islice(requests, requests_per_client)) for requests in clients
     ]
     before_s = deployment.cpu_s()
-    for response in load.answers(deployment.master.port, request_streams):
+    for response in load.send_concurrently(deployment.master.port, request_streams):
         assert b"palclient-signature" in response
     return (deployment.cpu_s() - before_s) / (per_client * len(clients))
 
@@ -122,12 +124,12 @@ class ClientFleet:
     def _renew(self, measure_client_scaling):
         """Renew the leases of the next ``count`` clients, round-robin, connecting as needed."""
         port = self._deployment.master.port
-        tls_context = self._deployment.site.trust
+        tls_context = self._deployment.site.client_tls
         for number in islice(self._client_numbers, measure_client_scaling):
             if number not in self._sockets:
                 source_address = f"127.1.{number // 250}.{number % 250 + 1}"
                 self._sockets[number] = load.connect(port, tls_context, source_address)
-            response = load.ask(self._sockets[number], self._requests[number])
+            response = load.send_request(self._sockets[number], self._requests[number])
             assert b'"ttl_s"' in response, response
             if b"connection: close" in response:
                 self._sockets.pop(number).close()

@@ -22,7 +22,7 @@ CHECKOUT_BODY = json.dumps(
 ).encode("ascii")
 WARM_UP_S = 0.5
 TIMEOUT_S = 30.0
-USAGE = b"GET /v1/usage HTTP/1.1\r\nhost: [::1]\r\n\r\n"
+USAGE_REQUEST = b"GET /v1/usage HTTP/1.1\r\nhost: [::1]\r\n\r\n"
 
 
 def connect(port: int, tls: ssl.SSLContext | None = None, source: str = "") -> socket.socket:
@@ -33,7 +33,7 @@ def connect(port: int, tls: ssl.SSLContext | None = None, source: str = "") -> s
     return tls.wrap_socket(sock, server_hostname="127.0.0.1") if tls else sock
 
 
-def ask(sock: socket.socket, request: bytes) -> bytes:
+def send_request(sock: socket.socket, request: bytes) -> bytes:
     """Send a raw HTTP request, and return the raw response."""
     sock.sendall(request)
     return _read_response(sock)
@@ -44,7 +44,7 @@ def add_headers(request: bytes, headers: bytes) -> bytes:
     return request.replace(b"\r\n", b"\r\n" + headers, 1)
 
 
-def answers(
+def send_concurrently(
     port: int, clients: Sequence[Iterator[bytes]], tls: ssl.SSLContext | None = None
 ) -> Generator[bytes, None, None]:
     """Send each client's requests on a separate connection, and yield the responses.
@@ -75,7 +75,7 @@ def measure_response_rate(port: int, clients: Sequence[Iterator[bytes]], seconds
     """Send the clients' requests for ``seconds`` after a warm-up. Return responses per second."""
     response_count = 0
     started_at = time.perf_counter() + WARM_UP_S
-    with closing(answers(port, clients)) as responses:
+    with closing(send_concurrently(port, clients)) as responses:
         while next(responses) and (now := time.perf_counter()) < started_at + seconds:
             response_count += now >= started_at
     return response_count / seconds
@@ -94,12 +94,12 @@ def _read_response(sock: socket.socket) -> bytes:
     raise RuntimeError(f"truncated response: {response[:300]!r}")
 
 
-def checkouts(client_number: int, *, returns: bool = False) -> Iterator[bytes]:
+def checkout_requests(client_number: int, *, with_checkins: bool = False) -> Iterator[bytes]:
     """Yield checkout requests forever, optionally each followed by its check-in."""
     for serial in count():
         lease_id = make_lease_id(client_number, serial)
         yield checkout_request(lease_id)
-        if returns:
+        if with_checkins:
             yield b"DELETE /v1/checkouts/%b HTTP/1.1\r\nhost: [::1]\r\n\r\n" % lease_id.encode()
 
 

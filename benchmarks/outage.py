@@ -29,7 +29,7 @@ import trustme
 
 from benchmarks import load, sites
 from benchmarks.pairs import ROOT, ValueRow
-from benchmarks.sites import KEY_EXCHANGE, NEW_SESSION_PREFIX, Site
+from benchmarks.sites import KEY_EXCHANGE, NEW_SESSION_PREFIX, SiteCredentials
 from palclient.core.lease_timing import attempt_timeout_s, renewal_due_at, valid_until
 from palclient.core.protocol import MAX_LONG_POLL_S
 from palclient.core.retry import RetryPolicy
@@ -114,7 +114,7 @@ def _measure_reconnect_cpu_s(deployment, lease_ids):
         iter([load.renewal_request([lease_id], site.signature_headers)]) for lease_id in lease_ids
     ]
     before_s = deployment.cpu_s()
-    for _ in load.answers(deployment.master.port, renewals, site.trust):
+    for _ in load.send_concurrently(deployment.master.port, renewals, site.client_tls):
         pass
     return (deployment.cpu_s() - before_s) / len(lease_ids)
 
@@ -136,7 +136,7 @@ def run_episode(
     raise_descriptor_limit()
     size = round(full_scale_clients * share)
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
-        site = Site(Path(directory), has_tls=True, key_type=key_type)
+        site = SiteCredentials(Path(directory), has_tls=True, key_type=key_type)
         ports, kill_master = EPISODES[name](stack, Path(directory), site, flags, share)
         sources = {"current": CURRENT_SOURCE} | {
             commit: release_source(commit) for commit in RELEASES

@@ -40,8 +40,8 @@ def _denied_checkouts(client_number):
 
 
 FLOODS = {
-    "usage": lambda _: repeat(load.USAGE),
-    "checkouts": lambda number: load.checkouts(number, returns=True),
+    "usage": lambda _: repeat(load.USAGE_REQUEST),
+    "checkouts": lambda number: load.checkout_requests(number, with_checkins=True),
     "denials": _denied_checkouts,
     "handshakes": lambda _: repeat(STATUS_REQUEST),
     "unknown ids": lambda number: repeat(

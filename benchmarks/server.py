@@ -81,5 +81,7 @@ def _median_duration_s(operation):
 def _measure_under_load_s(port):
     """Return the time per checkout and check-in (two requests) with many concurrent clients."""
     time.sleep(COOLDOWN_S)
-    clients = [load.checkouts(next(_client_numbers), returns=True) for _ in range(CLIENTS)]
+    clients = [
+        load.checkout_requests(next(_client_numbers), with_checkins=True) for _ in range(CLIENTS)
+    ]
     return 2 / load.measure_response_rate(port, clients, LOAD_S)

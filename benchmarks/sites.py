@@ -49,7 +49,7 @@ Groups = {KEY_EXCHANGE}
 """
 
 
-class Site:
+class SiteCredentials:
     """The signing keys, license and TLS certificate for a site's servers.
 
     Child processes need ``environment`` to use `KEY_EXCHANGE`.
@@ -69,14 +69,14 @@ class Site:
         key_file.write_bytes(self._server_key.private.private_bytes(*unencrypted_pem))
         key_file.chmod(0o600)
         self.flags = ["--server-key", key_file]
-        self.trust = None
+        self.client_tls = None
         self.signature_headers = b""
         self.environment = {}
         if has_tls:
             authority = trustme.CA(key_type=key_type)
-            self.trust = ssl.create_default_context()
-            authority.configure_trust(self.trust)
-            self.trust.set_ecdh_curve(KEY_EXCHANGE)
+            self.client_tls = ssl.create_default_context()
+            authority.configure_trust(self.client_tls)
+            self.client_tls.set_ecdh_curve(KEY_EXCHANGE)
             openssl_conf = directory / "openssl.cnf"
             openssl_conf.write_text(OPENSSL_CONF)
             self.environment["OPENSSL_CONF"] = str(openssl_conf)
@@ -106,14 +106,14 @@ class Site:
         text = sign_license("\n".join(lines), self.publisher)
         for server in servers:
             server.license_file.write_text(text)
-            if self.trust:
+            if self.client_tls:
                 server.request = partial(self._request_over_tls, server.port)
         digest = sha256(text.encode()).hexdigest().encode()
         self.signature_headers = b"nonce: %b\r\nknown-license: %b\r\n" % (b"0" * 32, digest)
 
     def _request_over_tls(self, port, method, path):
         with closing(
-            HTTPSConnection(HOST, port, timeout=WAIT_TIMEOUT_S, context=self.trust)
+            HTTPSConnection(HOST, port, timeout=WAIT_TIMEOUT_S, context=self.client_tls)
         ) as connection:
             connection.request(method, path)
             response = connection.getresponse()
@@ -124,7 +124,7 @@ class Site:
 class Deployment:
     """A running server or triad. ``master`` is the server that was master at startup."""
 
-    site: Site
+    site: SiteCredentials
     servername: str
     master: ProtocolClient
 
@@ -132,7 +132,7 @@ class Deployment:
         """Return a client that accepts only signed responses."""
         keys = [self.site.publisher.public.hex()]
         return Client(
-            self.servername, tls=self.site.trust or False, publisher_keys=keys, **arguments
+            self.servername, tls=self.site.client_tls or False, publisher_keys=keys, **arguments
         )
 
     def checkout_seats(self, seats):
@@ -140,7 +140,9 @@ class Deployment:
         lease_ids = [load.make_lease_id(2**31, number) for number in range(seats)]
         bodies = (load.CHECKOUT_BODY.replace(b"ann", b"user%d" % number) for number in range(seats))
         requests = map(load.checkout_request, lease_ids, bodies)
-        for _ in load.answers(self.master.port, [requests] * min(seats, 16), self.site.trust):
+        for _ in load.send_concurrently(
+            self.master.port, [requests] * min(seats, 16), self.site.client_tls
+        ):
             pass
         return lease_ids
 
@@ -151,9 +153,9 @@ class Deployment:
 
 @contextmanager
 def run_single_server(*flags, **site_options):
-    """Run a server with a signed license. ``site_options`` are passed to `Site`."""
+    """Run a server with a signed license. ``site_options`` are passed to `SiteCredentials`."""
     with tempfile.TemporaryDirectory() as directory, ServerProcess(Path(directory)) as server:
-        site = Site(Path(directory), **site_options)
+        site = SiteCredentials(Path(directory), **site_options)
         site.write_license([server], server.vendor)
         site.start(server, *flags)
         yield Deployment(site, server.servername, server)
@@ -163,7 +165,7 @@ def run_single_server(*flags, **site_options):
 def run_triad(*flags, **site_options):
     """Run a triad with a signed license on a three-member etcd cluster."""
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
-        site = Site(Path(directory), **site_options)
+        site = SiteCredentials(Path(directory), **site_options)
         stack.enter_context(
             patch.object(members, "DIE_WITH_PARENT", NEW_SESSION_PREFIX + members.DIE_WITH_PARENT)
         )

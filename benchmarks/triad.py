@@ -85,7 +85,9 @@ def measure_failover_s(triad, *, with_leader=False):
 def measure_under_load_s(triad):
     """Return the time per checkout and check-in (two requests) with many concurrent clients."""
     time.sleep(1.5)
-    clients = [load.checkouts(next(_client_numbers), returns=True) for _ in range(CLIENTS)]
+    clients = [
+        load.checkout_requests(next(_client_numbers), with_checkins=True) for _ in range(CLIENTS)
+    ]
     return 2 / load.measure_response_rate(
         triad.wait_until_serving(TRIAD_TIMEOUT_S).port, clients, 2.0
     )
@@ -97,9 +99,10 @@ def start_triad_with_seats(seats, directory, etcd, stack):
     triad.write_license(X=f"permanent {POOL_SIZE}")
     clients = min(seats, 200)
     requests = [
-        islice(load.checkouts(next(_client_numbers)), seats // clients) for _ in range(clients)
+        islice(load.checkout_requests(next(_client_numbers)), seats // clients)
+        for _ in range(clients)
     ]
-    deque(load.answers(triad.start().port, requests), maxlen=0)
+    deque(load.send_concurrently(triad.start().port, requests), maxlen=0)
     return triad
 
 

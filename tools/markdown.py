@@ -18,7 +18,7 @@ PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class Block:
+class CodeBlock:
     """A fenced block of a page.
 
     Attributes:
@@ -28,10 +28,10 @@ class Block:
         expected_output: The content of a ``text`` block that follows immediately, or None.
     """
 
-    place: str
+    location: str
     kind: str
     text: str
-    prints: str | None
+    expected_output: str | None
 
 
 def _parse_code_blocks(document: Document) -> Iterator[Region]:
@@ -43,22 +43,22 @@ def _parse_code_blocks(document: Document) -> Iterator[Region]:
     }
     for region in regions:
         line = document.text.count("\n", 0, region.start) + 1
-        region.parsed = Block(
-            place=f"{page}:{line}",
+        region.parsed = CodeBlock(
+            location=f"{page}:{line}",
             kind=region.lexemes["language"],
             text=region.lexemes["source"].text,
-            prints=outputs.get(region.end + len("\n\n")),
+            expected_output=outputs.get(region.end + len("\n\n")),
         )
         region.evaluator = lambda example: example.namespace["run"](example.parsed)
         yield region
 
 
-def blocks(page: Path) -> list[Block]:
+def blocks(page: Path) -> list[CodeBlock]:
     """Return a page's fenced code blocks, including those marked to be skipped."""
     return [example.parsed for example in Document.parse(str(page), _parse_code_blocks)]
 
 
-def run_blocks(page: Path, run: Callable[[Block], None]) -> None:
+def run_blocks(page: Path, run: Callable[[CodeBlock], None]) -> None:
     """Call ``run`` for each code block, except those after ``<!-- skip: next "reason" -->``."""
     document = Document.parse(str(page), _parse_code_blocks, SkipParser())
     document.namespace["run"] = run

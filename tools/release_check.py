@@ -132,8 +132,10 @@ def check_installation(package: Path, python: str, version: str, directory: Path
         program.write_text(block.text, "utf-8")
         runner_args = ["-m", "pytest", "-q"] if is_test else []
         output = run(bin_dir / "python", *runner_args, program, directory=directory)
-        if block.prints not in {None, output}:
-            sys.exit(f"The output of {block.place} differs from the documented output:\n{output}")
+        if block.expected_output not in {None, output}:
+            sys.exit(
+                f"The output of {block.location} differs from the documented output:\n{output}"
+            )
 
 
 # ------------------------------------------------------------------------------------- dependencies

@@ -15,13 +15,13 @@ from pathlib import Path
 
 from palclient import __version__
 from tools.bundle.glibc import MIN_GLIBC, find_incompatible_binaries
-from tools.bundle.licenses import BundledPackage, describe_etcd, find_parts, write_licenses
+from tools.bundle.licenses import BundledPackage, describe_etcd, find_packages, write_licenses
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 
 
-def name_system() -> str:
+def platform_name() -> str:
     """Return ``linux`` or ``windows``, followed by the architecture unless it is x86-64."""
     system = platform.system().lower()
     architecture = platform.machine().lower()
@@ -82,7 +82,7 @@ def main() -> None:
     """Freeze the programs, add the licenses, and write the zip."""
     options = parse_arguments()
     etcd = find_etcd(options.etcd.expanduser()) if options.etcd else None
-    build_dir = ROOT / "build" / f"bundle-{name_system()}"
+    build_dir = ROOT / "build" / f"bundle-{platform_name()}"
     shutil.rmtree(build_dir, ignore_errors=True)
     path_flags = ["--workpath", str(build_dir / "work"), "--distpath", str(build_dir)]
     freeze = [sys.executable, "-m", "PyInstaller", *path_flags, str(HERE / "bundle.spec")]
@@ -104,7 +104,7 @@ def main() -> None:
     ]
     packages = [
         BundledPackage("palclient", __version__, "MIT", (ROOT / "LICENSE",)),
-        *find_parts(third_party_files),
+        *find_packages(third_party_files),
     ]
     if etcd is not None:
         # The server looks for etcd next to its own executable.
@@ -115,7 +115,7 @@ def main() -> None:
     write_licenses(packages, build_dir / "palserver" / "licenses")
     shutil.copy(HERE / "README.txt", build_dir / "palserver")
 
-    target = ROOT / "dist" / f"palserver-{__version__}-{name_system()}"
+    target = ROOT / "dist" / f"palserver-{__version__}-{platform_name()}"
     print(f"{write_zip(build_dir / 'palserver', target)} is ready.")
 
 

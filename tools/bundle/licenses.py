@@ -30,7 +30,7 @@ class BundledPackage:
     texts: tuple[Path, ...]
 
 
-def find_parts(sources: Iterable[Path]) -> list[BundledPackage]:
+def find_packages(sources: Iterable[Path]) -> list[BundledPackage]:
     """Return the packages that these files come from. Exits if one has no known license."""
     owners = {_normalize(file): package for file, package in (*_list_conda(), *_list_wheels())}
     python = _describe_python()

@@ -71,10 +71,10 @@ def test_memory_and_database_stay_flat(server):
     """After the tables of returned ids are full, more checkouts and connections add nothing."""
     server.write_license(X="permanent 100")
     server.start(clock_offset_s=0, discard_log=True)
-    clients = [load.checkouts(number, returns=True) for number in range(32)]
+    clients = [load.checkout_requests(number, with_checkins=True) for number in range(32)]
     counted, blocks, sizes = server.state_dir / "blocks", [], []
     for _ in range(3):
-        for _ in load.answers(server.port, [islice(each, 800) for each in clients]):
+        for _ in load.send_concurrently(server.port, [islice(each, 800) for each in clients]):
             pass
         for _ in range(300):
             with server.connect() as connection:

@@ -71,7 +71,7 @@ def test_only_what_can_wait_is_refused(server):
 
 def test_a_client_that_wants_signatures_believes_the_refusal(server, tmp_path):
     """It would take an unsigned one for no answer."""
-    site = sites.Site(tmp_path, has_tls=False)
+    site = sites.SiteCredentials(tmp_path, has_tls=False)
     site.write_license([server], server.vendor)
     start_refusing(server, *site.flags)
     keys = [site.publisher.public.hex()]
@@ -90,14 +90,18 @@ def test_a_loop_on_the_report_is_refused_while_checkouts_succeed(server):
     """With the real limits. The loop ignores ``Retry-After``."""
     server.write_license(X="permanent 600")
     server.start(discard_log=True)
-    list(load.answers(server.port, [islice(load.checkouts(each), 50) for each in range(10)]))
+    list(
+        load.send_concurrently(
+            server.port, [islice(load.checkout_requests(each), 50) for each in range(10)]
+        )
+    )
     refusals, until = 0, time.monotonic() + WAIT_TIMEOUT_S
     with ExitStack() as stack:
         loop = [stack.enter_context(server.connect()) for _ in range(200)]
         while not refusals:
             assert time.monotonic() < until
             for each in loop:
-                each.sendall(load.USAGE * 3)
+                each.sendall(load.USAGE_REQUEST * 3)
             assert server.checkin(server.checkout(feature="X").body["id"]).body["returned"]
             for each in loop:
                 with each.makefile("rb") as replies:
@@ -149,7 +153,7 @@ def test_a_connection_that_no_lease_needs_gives_up_its_place(server):
 
 def test_a_handshake_that_waits_is_not_lost(server, tmp_path):
     """Many more arrive at once than begin in one turn; a client that leaves stops nobody."""
-    site = sites.Site(tmp_path, has_tls=True)
+    site = sites.SiteCredentials(tmp_path, has_tls=True)
     site.write_license([server], server.vendor)
     server.start(*site.flags)
     with ExitStack() as stack:
@@ -157,14 +161,14 @@ def test_a_handshake_that_waits_is_not_lost(server, tmp_path):
         for each in plain[::2]:
             each.shutdown(socket.SHUT_RDWR)
         for each in plain[1::2]:
-            secured = stack.enter_context(site.trust.wrap_socket(each, server_hostname=HOST))
+            secured = stack.enter_context(site.client_tls.wrap_socket(each, server_hostname=HOST))
             assert answer(secured, STATUS)[0].status == 200
 
 
 @needs_linux("all of 127.0.0.0/8")
 def test_a_new_client_does_not_wait_behind_the_handshakes_of_a_loop(server, tmp_path):
     """Its connections came first, and never get their turn."""
-    site = sites.Site(tmp_path, has_tls=True)
+    site = sites.SiteCredentials(tmp_path, has_tls=True)
     site.write_license([server], server.vendor)
     server.start(*site.flags, clock_offset_s=0)
     server.exec_python(
@@ -178,13 +182,15 @@ def test_a_new_client_does_not_wait_behind_the_handshakes_of_a_loop(server, tmp_
         ]
         for each in loop:
             each.sendall(b"not TLS: a handshake would close this connection\n")
-        assert answer(stack.enter_context(load.connect(server.port, site.trust)), STATUS)[0].status
+        assert answer(stack.enter_context(load.connect(server.port, site.client_tls)), STATUS)[
+            0
+        ].status
         assert not select.select(loop, [], [], 0)[0]
 
 
 def test_silent_connection_takes_neither_handshake_turn_nor_slot(server, tmp_path):
     """Handshakes that were admitted in advance could all start together."""
-    site = sites.Site(tmp_path, has_tls=True)
+    site = sites.SiteCredentials(tmp_path, has_tls=True)
     site.write_license([server], server.vendor)
     server.start(*site.flags, clock_offset_s=0)
     # There is one slot and one turn, and no timeout frees the slot.
@@ -195,7 +201,7 @@ def test_silent_connection_takes_neither_handshake_turn_nor_slot(server, tmp_pat
         "turns = iter([True]); scheduler.RequestScheduler.wait_for_handshake ="
         " lambda *_: asyncio.sleep(0, next(turns, False))"
     )
-    with server.connect(), load.connect(server.port, site.trust) as connection:
+    with server.connect(), load.connect(server.port, site.client_tls) as connection:
         response, _ = answer(connection, STATUS)
     assert response.status == 200
 

@@ -33,7 +33,7 @@ from tests.support.processes.children import (
     pytest_basetemp_option,
 )
 from tests.support.systems import IS_WINDOWS
-from tools.markdown import PAGES, ROOT, Block, anchors, blocks, links, run_blocks
+from tools.markdown import PAGES, ROOT, CodeBlock, anchors, blocks, links, run_blocks
 
 CORE, DIALOG, KEYS, TOOLS, FAKE, CLI, REDIRECT = (
     (ROOT / "docs" / "reference" / f"{name}.md").read_text(encoding="utf-8")
@@ -48,13 +48,13 @@ SHIPPED = ["pyproject.toml", *BUILD["targets"]["sdist"]["include"]]
 PRELUDE = "import builtins\nbuiltins.run_the_application = lambda lease: lease.ensure_held()\n"
 
 
-def all_blocks(*kinds: str) -> list[Block]:
+def all_blocks(*kinds: str) -> list[CodeBlock]:
     """Return all blocks of these kinds."""
     return [block for page in PAGES for block in blocks(page) if block.kind in kinds]
 
 
 PYTHON = all_blocks("python")
-PYTHON_PAGES = sorted({block.place.partition(":")[0] for block in PYTHON})
+PYTHON_PAGES = sorted({block.location.partition(":")[0] for block in PYTHON})
 
 SHELLS = {"sh", "console", "bat", "powershell"}
 RUN_BY = {
@@ -106,11 +106,11 @@ def test_the_examples_run(page: str, triad: FakeTriad, tmp_path: Path) -> None:
     run_blocks(ROOT / page, lambda block: run_python(block, triad, tmp_path))
 
 
-def run_python(block: Block, triad: FakeTriad, parent: Path) -> None:
+def run_python(block: CodeBlock, triad: FakeTriad, parent: Path) -> None:
     """Run a block in a new folder, if it is Python."""
     if block.kind != "python":
         return
-    folder = parent / block.place.partition(":")[2]
+    folder = parent / block.location.partition(":")[2]
     folder.mkdir()
     is_test = "import pytest" in block.text
     program = folder / ("test_example.py" if is_test else "example.py")
@@ -141,21 +141,21 @@ def run_python(block: Block, triad: FakeTriad, parent: Path) -> None:
         timeout=RUN_LIMIT_S,
         check=False,
     )
-    assert done.returncode == 0, f"{block.place}\n{done.stdout}{done.stderr}"
-    assert done.stderr == "", f"{block.place}\n{done.stdout}{done.stderr}"
-    if block.prints is not None:
-        assert done.stdout == block.prints, block.place
+    assert done.returncode == 0, f"{block.location}\n{done.stdout}{done.stderr}"
+    assert done.stderr == "", f"{block.location}\n{done.stdout}{done.stderr}"
+    if block.expected_output is not None:
+        assert done.stdout == block.expected_output, block.location
 
 
 def test_there_are_examples() -> None:
     """The search for examples finds some."""
     assert {"README.md", "docs/tutorial.md", "docs/reference/tools-api.md"} <= set(PYTHON_PAGES)
-    assert sum(block.prints is not None for block in PYTHON) >= 2
+    assert sum(block.expected_output is not None for block in PYTHON) >= 2
 
 
 def test_all_code_runs_or_says_why_not() -> None:
     """No example is unchecked by accident."""
-    reached: list[Block] = []
+    reached: list[CodeBlock] = []
     for path in PAGES:
         run_blocks(path, reached.append)
         text = path.read_text("utf-8")
@@ -163,10 +163,10 @@ def test_all_code_runs_or_says_why_not() -> None:
             f"{path}: some tests miss indented blocks"
         )
     assert not [
-        block.place
+        block.location
         for block in reached
         if block.kind in {"py", "pycon", *SHELLS}
-        and (block.place.partition(":")[0], block.kind) not in RUN_BY
+        and (block.location.partition(":")[0], block.kind) not in RUN_BY
     ]
     # sybil also accepts a skip without a reason, and one for many blocks.
     text = "".join(path.read_text("utf-8") for path in PAGES)

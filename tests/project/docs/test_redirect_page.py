@@ -12,7 +12,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.support.processes.children import FAST_HEARTBEAT_S, WAIT_TIMEOUT_S
-from tools.markdown import ROOT, Block, run_blocks
+from tools.markdown import ROOT, CodeBlock, run_blocks
 
 PAGE = ROOT / "docs" / "howto" / "redirect-clients.md"
 OLD = "27000@lic1,27000@lic2,27000@lic3"
@@ -57,11 +57,11 @@ def run(command: str, folder: Path, names: Mapping[str, str]) -> tuple[int, str]
 
 def commands() -> Iterator[tuple[str, str | None]]:
     """Yield each command of the page, and the output that the page shows, or None."""
-    blocks: list[Block] = []
+    blocks: list[CodeBlock] = []
     run_blocks(PAGE, blocks.append)
     for block in blocks:
         if block.kind == "sh":
-            yield block.text, block.prints
+            yield block.text, block.expected_output
 
 
 @pytest.mark.real

@@ -72,8 +72,8 @@ class GuideRunner:
                 for command in block.text.replace("\\\n", "").splitlines():
                     self._outputs[command] = self._run_guide_command(command)
                     after_command(command)
-                if block.prints:
-                    assert self._outputs[command] == block.prints
+                if block.expected_output:
+                    assert self._outputs[command] == block.expected_output
                     self.commands_until_checkout = len(self._outputs)
 
     def _run_guide_command(self, command):

@@ -43,7 +43,9 @@ def test_raised_ttl_survives_failover_to_older_release(triad, tmp_path):
     # Two open client connections are enough, given the patched handshake time.
     with ExitStack() as stack:
         for checkout_id in ids:
-            load.ask(stack.enter_context(primary.connect()), load.renewal_request([checkout_id]))
+            load.send_request(
+                stack.enter_context(primary.connect()), load.renewal_request([checkout_id])
+            )
         wait_until(lambda: renewed_ttls() == [360, 120], "the ttl grows", TRIAD_TIMEOUT_S)
     assert primary.status()["configuration"] == peers[0].status()["configuration"]
 

@@ -201,7 +201,9 @@ def test_seat_survives_killing_freezing_or_unplugging_any_machine(hosts):
         wait_until_served(client, master="lic1", lic2="standby", lic3="standby")
         status = guide_block("palclient status")
         # On a busy machine there may have been another election.
-        assert re.sub(r"term \d+", "term 1", hosts["pc1"].run(status.text)) == status.prints
+        assert (
+            re.sub(r"term \d+", "term 1", hosts["pc1"].run(status.text)) == status.expected_output
+        )
         for inject, restore in faults:
             for name in ORIGINAL_SERVERS:
                 inject(hosts[name])

@@ -7,7 +7,7 @@ import pytest
 
 from palclient import __version__
 from tests.support.processes.children import ROOT
-from tools.bundle.__main__ import name_system
+from tools.bundle.__main__ import platform_name
 
 
 @pytest.fixture(scope="session")
@@ -15,7 +15,7 @@ def archive():
     """The zip. Other runs of the tests must not take an old one for the present code."""
     if not os.environ.get("TEST_BUNDLE"):
         pytest.skip("needs the bundle: make test-bundle")
-    return ROOT / "dist" / f"palserver-{__version__}-{name_system()}.zip"
+    return ROOT / "dist" / f"palserver-{__version__}-{platform_name()}.zip"
 
 
 @pytest.fixture(scope="session")

@@ -15,7 +15,7 @@ from palserver.config.files import tls
 from palserver.triad.configuration import load_client_tls
 from tests.support.systems import needs_linux, needs_posix
 from tools.bundle.__main__ import check_glibc, find_etcd, write_zip
-from tools.bundle.licenses import find_parts, write_licenses
+from tools.bundle.licenses import find_packages, write_licenses
 
 
 @needs_posix("modes of files")
@@ -85,7 +85,7 @@ def test_libuv_gets_its_notices_where_uvloop_is_packed(tmp_path, monkeypatch):
     wheel = metadata.distribution("uvloop")
     monkeypatch.setattr(metadata, "distributions", lambda: [wheel])
     monkeypatch.setattr(metadata, "distribution", lambda _: metadata.Distribution.from_name("idna"))
-    assert "libuv" not in [part.name for part in find_parts([])]
-    write_licenses(find_parts([Path(uvloop.loop.__file__)]), tmp_path)
+    assert "libuv" not in [part.name for part in find_packages([])]
+    write_licenses(find_packages([Path(uvloop.loop.__file__)]), tmp_path)
     assert "\nlibuv 1." in (tmp_path / "INDEX.txt").read_text()
     assert "libuv project contributors" in (tmp_path / "libuv" / "LICENSE").read_text()
