@@ -6,9 +6,7 @@ import pytest
 
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.retry import RetryPolicy
-from palclient.errors import (
-    TriadUnavailable,
-)
+from palclient.errors import TriadUnavailable
 from palclient.models import Endpoint, Grant, Probe
 from tests.support.simulated.scripted_triad import (
     CLUSTER_ID,
@@ -29,7 +27,7 @@ def make_probe(
     took_s: float = 0.01,
     port: int = 27000,
 ) -> Probe:
-    """Return the log entry of one request."""
+    """Return the attempt log's entry for one checkout request to ``host``."""
     return Probe(
         endpoint=Endpoint(host=host, port=port),
         asked="checkout",
@@ -44,38 +42,42 @@ def make_probe(
 def make_lease_record(
     *, ttl_s: float = 180.0, waited_s: float = 0.0, sent_at: float = 100.0
 ) -> LeaseRecord:
-    """A lease that was just granted."""
-    own = Grant(
+    """Return the lease table's record of a newly granted lease with the ID "a"."""
+    grant = Grant(
         **grant_body("a", ttl_s=ttl_s, waited_s=waited_s),
         node="27000@lic1",
         role=None,
         cluster=CLUSTER_ID,
         term=7,
     )
-    return LeaseRecord(own, make_checkout_request(), sent_at=sent_at)
+    return LeaseRecord(grant, make_checkout_request(), sent_at=sent_at)
 
 
+# Lets a fixture check every triad that a test created with `make_triad`.
 CREATED_TRIADS: list[ScriptedTriad] = []
 
 
 def make_triad(
-    *parts: NodeBehavior,
+    *behaviors: NodeBehavior,
     servers: str = "27000@lic1,27001@lic2,27002@lic3",
     random: float = 0.0,
     policy: RetryPolicy | None = None,
 ) -> ScriptedTriad:
-    """A triad whose first nodes behave like this."""
-    made = ScriptedTriad(servers=servers, random=random, policy=policy)
-    CREATED_TRIADS.append(made)
-    for name, part in zip(ROLE_NAMES, parts, strict=False):
-        made.set_behavior(name, part)
-    return made
+    """Return a triad with these behaviors for its primary, secondary and tertiary, in that order.
+
+    Omitted nodes keep their default: the primary is master in term 7, and the others follow it.
+    """
+    triad = ScriptedTriad(servers=servers, random=random, policy=policy)
+    CREATED_TRIADS.append(triad)
+    for role, behavior in zip(ROLE_NAMES, behaviors, strict=False):
+        triad.set_behavior(role, behavior)
+    return triad
 
 
 def checkout_expecting_unavailable(
-    one: ScriptedTriad, *, timeout_s: float = 10.0, wait_s: float = 0.0
+    triad: ScriptedTriad, *, timeout_s: float = 10.0, wait_s: float = 0.0
 ) -> TriadUnavailable:
-    """Return the error of a checkout that finds no master."""
-    with pytest.raises(TriadUnavailable) as caught:
-        one.checkout(timeout_s=timeout_s, wait_s=wait_s)
-    return caught.value
+    """Run a checkout that must raise `TriadUnavailable`, and return the error."""
+    with pytest.raises(TriadUnavailable) as exc_info:
+        triad.checkout(timeout_s=timeout_s, wait_s=wait_s)
+    return exc_info.value

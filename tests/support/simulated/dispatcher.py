@@ -1,4 +1,4 @@
-"""A license service on a table of its own, with a virtual clock."""
+"""The server's `LicenseRequestDispatcher` with an in-memory seat table and a virtual clock."""
 
 import json
 from datetime import UTC, datetime
@@ -19,23 +19,28 @@ DAY_S = 24 * 3600.0
 
 
 class DispatcherHarness:
-    """Serves license ``lines`` from 1 January 2030 on. It is its own write log."""
+    """Serves the license ``lines`` under the rules in ``options``, starting on 2030-01-01.
 
-    def __init__(self, lines, options="", *, ttl_s=120.0, **policy):
-        self.now, self.term, self.usage_events = 0.0, 0, []
-        self._ttl_s, self._policy = ttl_s, policy
-        self._read(lines, options)
+    The harness also acts as the dispatcher's write log, and stores every write immediately.
+    """
+
+    def __init__(self, lines, options="", *, ttl_s=120.0, **dispatcher_options):
+        self.now = 0.0
+        self.term = 0
+        self.usage_events = []
+        self._ttl_s = ttl_s
+        self._dispatcher_options = dispatcher_options
+        self._load_files(lines, options)
         self.table = SeatTable({}, now=0.0)
         self.restart()
 
-    def _read(self, lines, options):
-        read, rules = (
-            read_license_file((LICENSE_HEADER + lines).encode()),
-            read_options_file(options.encode()),
-        )
-        assert read.errors + rules.errors == ()
-        pools = build_pool_lines(read)
-        self.rules = build_option_rules(rules, pools) if options else None
+    def _load_files(self, lines, options):
+        """Build the node's config and rules from the text of the license and options files."""
+        license_file = read_license_file((LICENSE_HEADER + lines).encode())
+        options_file = read_options_file(options.encode())
+        assert license_file.errors + options_file.errors == ()
+        pools = build_pool_lines(license_file)
+        self.rules = build_option_rules(options_file, pools) if options else None
         self.config = NodeConfig(
             role=Role.PRIMARY,
             triad=("27000@lic1",),
@@ -46,7 +51,7 @@ class DispatcherHarness:
         )
 
     def restart(self):
-        """Begin a new term with nothing but the stored records."""
+        """Start a new term from the serialized seat records alone, as after a failover."""
         stored = json.loads(json.dumps(records_to_json(self.table.records())))
         self.table = SeatTable(self.config.features, records_from_json(stored), now=self.now)
         self.term += 1
@@ -58,65 +63,86 @@ class DispatcherHarness:
             failover_s=0.0,
             now=self.now,
             rules=self.rules,
-            **self._policy,
+            **self._dispatcher_options,
         )
 
     def reread(self, lines, options=""):
-        """Continue with other files."""
-        self._read(lines, options)
+        """Replace the license lines and the options without restarting."""
+        self._load_files(lines, options)
         self.service.reconfigure(self.config, self.rules)
 
     def count_pending_records(self):
-        """Every write is safe at once."""
+        """Report no unstored records to the dispatcher, since writes complete immediately."""
         return 0
 
-    def _write(self, records, usage):
+    def _apply_records(self, records, usage_events):
+        """Write records to the seat table, and collect their usage events."""
         self.table.apply(records, self.now)
         self.next_version = RecordVersion(self.term, self.next_version.op + 1)
-        self.usage_events += usage
+        self.usage_events += usage_events
 
     def request(self, request):
-        """Return the status or the name of the problem; `body` has the rest."""
+        """Dispatch a request, and store the response body in `last_response`.
+
+        Return the HTTP status on success, or else the problem name, such as "seats-taken".
+        """
         decision = self.service.handle_request(request, waited_s=0.0, now=self.now)
-        self._write(decision.records, decision.usage_events)
+        self._apply_records(decision.records, decision.usage_events)
         self.last_response = decision.response.body
         return (
             str(self.last_response.get("type", "")).rpartition(":")[2] or decision.response.status
         )
 
-    def checkout(self, name, holder="ann", feature="A", count=1, version="0", **more):
-        """Return the status, or the name of the problem. ``holder`` is ``user[@host[@display]]``."""
-        fields = {"host": "pc"} | dict(
+    def checkout(self, lease_id, holder="ann", feature="A", count=1, version="0", **fields):
+        """Request seats for ``holder``, given as ``user[@host[@display]]``.
+
+        Return 201 if granted, 202 if queued, or else the problem name. Pass ``for_s`` to borrow.
+        """
+        holder_fields = {"host": "pc"} | dict(
             zip(("user", "host", "display"), holder.split("@"), strict=False)
         )
         return self.request(
-            Checkout(id=name, feature=feature, version=version, count=count, holder=fields, **more)
+            Checkout(
+                id=lease_id,
+                feature=feature,
+                version=version,
+                count=count,
+                holder=holder_fields,
+                **fields,
+            )
         )
 
     def checkin(self, *ids):
-        """Return these checkouts in one request."""
+        """Check in the leases with these IDs in one request."""
         assert self.request(Return(ids=ids)) == 200
 
     def renew(self, *ids):
-        """Return the ids that are still held."""
+        """Renew leases, and return the IDs of those that were renewed."""
         self.request(Renew(ids=ids))
-        return [name for name, result in self.last_response["results"].items() if "ttl_s" in result]
+        return [
+            lease_id
+            for lease_id, result in self.last_response["results"].items()
+            if "ttl_s" in result
+        ]
 
     def remove(self, feature, user, host=None, *, force=False):
-        """Return how many checkouts were removed, and how many stay borrowed."""
+        """Remove a user's checkouts, as an administrator does.
+
+        Return how many were removed, and how many remain borrowed.
+        """
         ids = self.service.find_checkout_ids(feature, user, host)
         decision = self.service.remove_checkouts(ids, force=force, now=self.now)
-        self._write(decision.records, decision.usage_events)
+        self._apply_records(decision.records, decision.usage_events)
         return {name: len(entries) for name, entries in decision.response.body.items()}
 
     def advance(self, seconds):
-        """Let time pass, and free what has expired."""
+        """Advance the virtual clock, and process every expiry that is due."""
         self.now += seconds
         for _ in range(1_000):
             if self.service.next_expiry > self.now:
                 return
-            self._write(*self.service.expire(self.now))
-        raise AssertionError("the service stays due")
+            self._apply_records(*self.service.expire(self.now))
+        raise AssertionError("an expiry is still due after 1,000 calls of expire()")
 
     def seats_in_use(self):
         """Return the seats in use by feature."""

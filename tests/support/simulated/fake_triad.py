@@ -1,7 +1,7 @@
-"""Three nodes in virtual time: their messages, disks, clocks and processes.
+"""The fake triad's three node state machines, with simulated disks, clocks and network.
 
-Nothing waits: a second of the triad takes a few milliseconds. This module is small on purpose;
-random histories are in ``history``.
+A virtual second takes a few milliseconds. This module is deliberately small; the randomized
+simulation is in ``tests/simulation/fake_triad``.
 """
 
 from __future__ import annotations
@@ -51,12 +51,12 @@ HOLDER = {"user": "ann", "host": "pc7"}
 
 
 class SplitBrainError(AssertionError):
-    """Two nodes would have served at one instant (T7)."""
+    """Two nodes were ready to serve as master at the same time, which rule T7 forbids."""
 
 
 @dataclass(slots=True, kw_only=True)
 class SimulatedHost:
-    """The machine of one node: the disk outlives the process."""
+    """A node's machine, whose disk survives restarts of the node."""
 
     config: FakeNodeConfig
     disk: DiskImage = field(default_factory=DiskImage)
@@ -64,7 +64,7 @@ class SimulatedHost:
     node: NodeStateMachine | None = None
     start_count: int = 0
     paused: bool = False
-    rate: float = 1.0
+    clock_rate: float = 1.0
     backlog: list[Callable[[], None]] = field(default_factory=list)
 
 
@@ -76,7 +76,7 @@ def _replay_log(disk: DiskImage) -> TableLogReplayer:
 
 
 def _write_log(host: SimulatedHost, effect: LogEntry | OpenLog) -> None:
-    """Write to the log of a node. `CompactLog` would not change its state."""
+    """Apply a write to a host's table log and disk. `CompactLog` would change neither."""
     if isinstance(effect, OpenLog):
         host.log = _replay_log(DiskImage() if effect.is_new else host.disk)
     else:
@@ -86,9 +86,10 @@ def _write_log(host: SimulatedHost, effect: LogEntry | OpenLog) -> None:
 
 
 class SimulatedFakeTriad:
-    """The three hosts and the network between them.
+    """Three hosts and their network, by default with two seats of feature RISK.
 
-    ``now`` is true time in seconds; a host's own clock runs at its ``rate``.
+    ``now`` is the virtual time in seconds; each host's clock runs at its ``clock_rate``. Every
+    event is followed by a check for split-brain.
     """
 
     def __init__(
@@ -114,21 +115,21 @@ class SimulatedFakeTriad:
             for role in Role
         }
         self.cut_links: set[tuple[Role, Role]] = set()
-        self.message_delays: Callable[[], Iterable[float]] = lambda: (
-            0.001,
-        )  # one entry per copy: none is a loss, two are a duplicate
+        # Returns a delay for each copy of a peer message: none drops it, and two duplicate it.
+        self.message_delays: Callable[[], Iterable[float]] = lambda: (0.001,)
         self.responses: dict[int, Answer] = {}
         self.journal: list[tuple[float, Role, JournalLine]] = []
         self.debug_lines: list[tuple[float, Role, str]] = []
         self.report_lines: list[tuple[float, Role, Mapping[str, object]]] = []
         self.halt_reasons: dict[Role, str] = {}
-        self._agenda: list[tuple[float, int, Callable[[], None]]] = []
-        self._ticks: dict[Role, float] = {}
-        self._order = count()
+        self._scheduled: list[tuple[float, int, Callable[[], None]]] = []
+        self._next_tick_at: dict[Role, float] = {}
+        self._sequence = count()
         self._tokens = count(1)
-        self._asked: dict[int, tuple[Role, int, Role]] = {}
+        # By token: the requester, its start count and the responder.
+        self._peer_requests: dict[int, tuple[Role, int, Role]] = {}
 
-    # --- actions of a test ------------------------------------------------------------------------
+    # --- Actions ---
 
     def start(self, *roles: Role) -> None:
         """Start nodes from the contents of their disks."""
@@ -138,42 +139,45 @@ class SimulatedFakeTriad:
             host.start_count += 1
             host.paused = False
             host.backlog.clear()
-            self._ticks[role] = self.now
+            self._next_tick_at[role] = self.now
 
     def crash(self, role: Role) -> None:
         """Kill the process as SIGKILL does; its disk keeps what was written."""
         self.hosts[role].node = None
 
     def wipe_disk(self, role: Role) -> None:
-        """Erase the disk too."""
+        """Kill a node and erase its disk."""
         self.crash(role)
         self.hosts[role].disk = DiskImage()
 
     def pause(self, role: Role) -> None:
-        """Stop the process as SIGSTOP does: the clock runs on, messages wait."""
+        """Suspend a node as SIGSTOP does: its clock keeps running, and its messages are queued."""
         self.hosts[role].paused = True
 
     def resume(self, role: Role) -> None:
-        """Continue the process as SIGCONT does; it first reads the waiting messages."""
+        """Resume a node as SIGCONT does. It handles the queued messages first."""
         host = self.hosts[role]
         host.paused = False
-        backlog, host.backlog = host.backlog, []
+        backlog = host.backlog
+        host.backlog = []
         for deliver in backlog:
             deliver()
-        self._ticks[role] = self.now
+        self._next_tick_at[role] = self.now
 
     def stop(self, role: Role) -> None:
-        """Shut down in order."""
+        """Shut down a node gracefully."""
         self._handle(role, Stop())
 
-    def cut_link(self, one: Role, other: Role, *, bidirectional: bool = True) -> None:
-        """Lose all messages from ``one`` to ``other``; with ``bidirectional``, in both directions."""
-        self.cut_links |= {(one, other), (other, one)} if bidirectional else {(one, other)}
+    def cut_link(self, source: Role, target: Role, *, bidirectional: bool = True) -> None:
+        """Drop messages from ``source`` to ``target``, and by default in the other direction."""
+        self.cut_links |= (
+            {(source, target), (target, source)} if bidirectional else {(source, target)}
+        )
 
     def isolate(self, role: Role) -> None:
         """Cut both links of a node."""
-        for other in PEER_ROLES[role]:
-            self.cut_link(role, other)
+        for peer in PEER_ROLES[role]:
+            self.cut_link(role, peer)
 
     def heal(self) -> None:
         """Restore all links."""
@@ -182,7 +186,7 @@ class SimulatedFakeTriad:
     def send_request(
         self, role: Role, request: Request, *, park_s: float = 0.0, after_term: int = 0
     ) -> int:
-        """Send a client's request; ``answers`` has its answer under the returned token."""
+        """Send a client request to a node, and return its token, the key in `responses`."""
         token = next(self._tokens)
         self._handle(
             role, ClientCall(token=token, request=request, park_s=park_s, after_term=after_term)
@@ -190,58 +194,60 @@ class SimulatedFakeTriad:
         return token
 
     def disconnect_client(self, role: Role, token: int) -> None:
-        """Close the client's connection of a request."""
+        """Close the connection of the client that sent the request with this token."""
         self._handle(role, ClientGone(token=token))
 
     def advance(self, seconds: float) -> None:
-        """Advance the virtual time."""
-        end = self.now + seconds
+        """Advance the virtual clock, delivering messages and firing node timers in time order."""
+        deadline = self.now + seconds
         while True:
-            tick_at, ticking = self._next_tick()
-            at = self._agenda[0][0] if self._agenda else end
-            if min(at, tick_at) >= end:
+            tick_at, tick_role = self._next_tick()
+            due_at = self._scheduled[0][0] if self._scheduled else deadline
+            if min(due_at, tick_at) >= deadline:
                 break
-            self.now = max(self.now, min(at, tick_at))
-            if ticking is None or at <= tick_at:
-                heapq.heappop(self._agenda)[2]()
+            self.now = max(self.now, min(due_at, tick_at))
+            if tick_role is None or due_at <= tick_at:
+                heapq.heappop(self._scheduled)[2]()
             else:
-                self._handle(ticking, Tick())
-        self.now = end
-        self._check()
+                self._handle(tick_role, Tick())
+        self.now = deadline
+        self._check_single_master()
 
     def _next_tick(self) -> tuple[float, Role | None]:
-        """Return which running node has the next timer, and when."""
-        tick_at, ticking = float("inf"), None
-        for role, at in self._ticks.items():
-            if at < tick_at and self._runs(role):
-                tick_at, ticking = at, role
-        return tick_at, ticking
+        """Return the time of the earliest timer of a running node, and that node's role."""
+        tick_at = float("inf")
+        tick_role = None
+        for role, due_at in self._next_tick_at.items():
+            if due_at < tick_at and self._is_running(role):
+                tick_at = due_at
+                tick_role = role
+        return tick_at, tick_role
 
-    def advance_until(self, has_happened: Callable[[], object], step_s: float = 0.001) -> None:
+    def advance_until(self, condition: Callable[[], object], step_s: float = 0.001) -> None:
         """Run in steps until a condition holds; raise AssertionError after 10 virtual seconds."""
-        end = self.now + 10.0
-        while not has_happened():
-            assert self.now < end, "it did not happen in time"
+        deadline = self.now + 10.0
+        while not condition():
+            assert self.now < deadline, "the condition is still false after 10 virtual seconds"
             self.advance(step_s)
 
     def advance_until_serving(self, limit_s: float) -> Role:
-        """Run until a node serves; raise AssertionError if none does within ``limit_s``."""
-        end = self.now + limit_s
-        while self.now < end:
+        """Advance until a node serves as master, and return its role. Fail after ``limit_s``."""
+        deadline = self.now + limit_s
+        while self.now < deadline:
             master = self.master()
             if master is not None:
                 return master
             self.advance(0.001)
         raise AssertionError(f"no node serves after {limit_s} s")
 
-    # --- state that a test reads ------------------------------------------------------------------
+    # --- Inspection ---
 
     def clock(self, role: Role) -> float:
         """Return the time on a host's monotonic clock."""
-        return 1000.0 + self.now * self.hosts[role].rate
+        return 1000.0 + self.now * self.hosts[role].clock_rate
 
     def serving_roles(self) -> list[Role]:
-        """Return the nodes that would answer as master at this instant."""
+        """Return the roles of the nodes that would currently respond as master."""
         return [
             role
             for role, host in self.hosts.items()
@@ -249,7 +255,7 @@ class SimulatedFakeTriad:
         ]
 
     def master(self) -> Role | None:
-        """Return the one node that serves."""
+        """Return the role of the serving master, or None."""
         return next(iter(self.serving_roles()), None)
 
     def status(self, role: Role) -> dict[str, object]:
@@ -263,31 +269,33 @@ class SimulatedFakeTriad:
         return node
 
     def events_of(self, name: str) -> list[tuple[float, Role, JournalLine]]:
-        """Return the journal's entries of this name: time, node and facts."""
+        """Return (time, role, journal line) for each journal event with this name."""
         return [entry for entry in self.journal if entry[2].name == name]
 
-    # --- implementation ---------------------------------------------------------------------------
+    # --- Scheduling and message delivery ---
 
-    def call_later(self, delay_s: float, do: Callable[[], None]) -> None:
+    def call_later(self, delay_s: float, action: Callable[[], None]) -> None:
         """Schedule an action."""
-        heapq.heappush(self._agenda, (self.now + delay_s, next(self._order), do))
+        heapq.heappush(self._scheduled, (self.now + delay_s, next(self._sequence), action))
 
     def _would_serve(self, role: Role, node: NodeStateMachine) -> bool:
+        """Return whether a node acts as master, and its master lease is valid by its own clock."""
         replica = node._replica
         return (
             replica.state in {ReplicaState.SERVING, ReplicaState.DRAINING}
             and self.clock(role) < replica.lease_until
         )
 
-    def _runs(self, role: Role) -> bool:
+    def _is_running(self, role: Role) -> bool:
         return self.hosts[role].node is not None and not self.hosts[role].paused
 
-    def _check(self) -> None:
+    def _check_single_master(self) -> None:
         serving = self.serving_roles()
         if len(serving) > 1:
             raise SplitBrainError(f"{self.now:.4f}: {', '.join(role.value for role in serving)}")
 
     def _handle(self, role: Role, event: Event) -> None:
+        """Pass an event to a node and apply the effects. A paused node queues the event."""
         host = self.hosts[role]
         if host.node is None:
             return
@@ -300,12 +308,13 @@ class SimulatedFakeTriad:
         for effect in host.node.handle(event, self.clock(role)):
             self._apply_effect(role, host, effect)
         if host.node is not None:
-            self._ticks[role] = (
-                self.now + max(0.0, (host.node.wake_at - self.clock(role)) / host.rate) + 1e-9
+            self._next_tick_at[role] = (
+                self.now + max(0.0, (host.node.wake_at - self.clock(role)) / host.clock_rate) + 1e-9
             )
-        self._check()
+        self._check_single_master()
 
     def _apply_effect(self, role: Role, host: SimulatedHost, effect: Effect) -> None:
+        """Simulate the network, disk or log operation that a node requested."""
         match effect:
             case PeerSend():
                 self._send_peer_request(role, effect.to, effect.message)
@@ -320,12 +329,12 @@ class SimulatedFakeTriad:
             case JournalLine():
                 self.journal.append((self.now, role, effect))
             case DebugLine() | ReportLine():
-                self._log(role, effect)
+                self._record_log_line(role, effect)
             case Halt():
                 self.halt_reasons[role] = effect.reason
                 host.node = None
 
-    def _log(self, role: Role, line: DebugLine | ReportLine) -> None:
+    def _record_log_line(self, role: Role, line: DebugLine | ReportLine) -> None:
         if isinstance(line, DebugLine):
             self.debug_lines.append((self.now, role, line.text))
         else:
@@ -339,19 +348,26 @@ class SimulatedFakeTriad:
             )
 
     def _deliver_request(self, sender: Role, start_count: int, to: Role, message: Message) -> None:
+        """Deliver a peer request, unless the link is cut or the receiver is down."""
         if (sender, to) in self.cut_links or self.hosts[to].node is None:
             return
         token = next(self._tokens)
-        self._asked[token] = sender, start_count, to
+        self._peer_requests[token] = sender, start_count, to
         self._handle(to, PeerCall(token=token, message=message))
 
     def _send_peer_response(self, effect: PeerAnswer) -> None:
-        asker, start_count, answerer = self._asked.pop(effect.token)
+        requester, start_count, responder = self._peer_requests.pop(effect.token)
         for delay_s in self.message_delays():
             self.call_later(
-                delay_s, lambda: self._return(asker, start_count, answerer, effect.message)
+                delay_s,
+                lambda: self._deliver_response(requester, start_count, responder, effect.message),
             )
 
-    def _return(self, asker: Role, start_count: int, answerer: Role, message: Message) -> None:
-        if (answerer, asker) not in self.cut_links and self.hosts[asker].start_count == start_count:
-            self._handle(asker, PeerReply(message=message))
+    def _deliver_response(
+        self, requester: Role, start_count: int, responder: Role, message: Message
+    ) -> None:
+        """Deliver a peer response, unless the link is cut or the requester has restarted."""
+        if (responder, requester) not in self.cut_links and self.hosts[
+            requester
+        ].start_count == start_count:
+            self._handle(requester, PeerReply(message=message))

@@ -21,25 +21,32 @@ from tests.support.simulated.scripted_triad import (
     request_kind,
 )
 
-CREATED_RENEWERS: list[SimulatedRenewer] = []  # for those who look at all that a test made
+# Lets a fixture check every renewer that a test created.
+CREATED_RENEWERS: list[SimulatedRenewer] = []
 
 
 class SimulatedRenewer:
-    """The renewal thread without a thread: four flows, the lease table, and the events."""
+    """Runs the flows of the client's renewal thread against a `ScriptedTriad`, without a thread.
+
+    The client already knows the master. Times are in seconds since the start.
+    """
 
     def __init__(self, *, ttl_s: float = 180.0, random: float = 0.0) -> None:
         self.triad = ScriptedTriad(random=random)
         self.runner = self.triad.runner
         self.started_at = self.runner.now
         self.ttl_s = ttl_s
-        for name, part in zip(ROLE_NAMES, self.triad.behaviors, strict=True):
-            self.triad.set_behavior(name, replace(part, ttl_s=ttl_s))
+        for role, behavior in zip(ROLE_NAMES, self.triad.behaviors, strict=True):
+            self.triad.set_behavior(role, replace(behavior, ttl_s=ttl_s))
         self.triad.set_known_master()
         self.triad.on_replaced = self._wake
         self.events: list[tuple[float, Event]] = []
-        self._is_woken = False
-        self.leases = LeaseTable(nullcontext(), lambda: self.triad.random, self._emit, self._wake)
-        now, context = self.runner.now, self.triad.context
+        self._is_wakeup_scheduled = False
+        self.leases = LeaseTable(
+            nullcontext(), lambda: self.triad.random, self._record_event, self._wake
+        )
+        now = self.runner.now
+        context = self.triad.context
         self.tasks: list[Any] = []
         self.tasks += [
             self.triad.spawn(renewal_loop(self.leases, context, now=now)),
@@ -53,29 +60,34 @@ class SimulatedRenewer:
 
     def add_leases(
         self,
-        first: str,
-        *more: str,
+        first_id: str,
+        *other_ids: str,
         ttl_s: float | None = None,
         reacquire: bool = True,
         seq: int = 42,
         cluster: str = CLUSTER_ID,
     ) -> LeaseRecord:
-        """Add leases that are granted now; return the record of the first."""
-        for lease_id in (first, *more):
-            own = Grant(
+        """Add newly granted leases to the lease table, and return the record of the first."""
+        for lease_id in (first_id, *other_ids):
+            grant = Grant(
                 **grant_body(lease_id, ttl_s=ttl_s or self.ttl_s, seq=seq),
                 node="27000@lic1",
                 role=None,
                 cluster=cluster,
                 term=7,
             )
-            asked = make_checkout_request(lease_id=lease_id)
-            self.leases.add(LeaseRecord(own, asked, sent_at=self.runner.now, reacquire=reacquire))
-        return self.leases._records[first]
+            request = make_checkout_request(lease_id=lease_id)
+            self.leases.add(
+                LeaseRecord(grant, request, sent_at=self.runner.now, reacquire=reacquire)
+            )
+        return self.leases._records[first_id]
 
-    def advance_to(self, after_s: float) -> None:
-        """Run the flows until this time."""
-        self.runner.run_until(self.started_at + after_s)
+    def advance_to(self, elapsed_s: float) -> None:
+        """Run the flows until ``elapsed_s`` after the start, and check for failed or stuck ones.
+
+        A flow is stuck if it has work to do, but neither a timer nor a pending request.
+        """
+        self.runner.run_until(self.started_at + elapsed_s)
         assert [task.error for task in self.tasks] == [None] * 4
         assert all(
             task.wake_at is not None or task.pending_requests or self._is_idle(index)
@@ -83,8 +95,9 @@ class SimulatedRenewer:
         )
 
     def _is_idle(self, index: int) -> bool:
-        """Return whether the flow waits for nothing but a wake-up."""
+        """Return whether the lease table has no work for the flow at this index of `tasks`."""
         phases = {record.phase for record in self.leases._records.values()}
+        # In the order of `tasks`: renewal, expiry, claim and check-in.
         has_work = (
             not phases.isdisjoint(RENEWABLE),
             not phases.isdisjoint(RENEWABLE),
@@ -94,27 +107,27 @@ class SimulatedRenewer:
         return not has_work[index]
 
     def requests_of_kind(self, kind: str) -> list[tuple[float, PendingRequest]]:
-        """Return the times of all calls of one kind."""
+        """Return (seconds since the start, request) for requests of a kind, such as "renewals"."""
         return [
-            (round(one.at - self.started_at, 4), one.request)
-            for one in self.runner.sent_requests
-            if request_kind(one.request) == kind
+            (round(entry.at - self.started_at, 4), entry.request)
+            for entry in self.runner.sent_requests
+            if request_kind(entry.request) == kind
         ]
 
-    def event_times(self, kind: type[Event]) -> list[float]:
-        """Return the times of all events of one type."""
-        return [at for at, event in self.events if type(event) is kind]
+    def event_times(self, event_type: type[Event]) -> list[float]:
+        """Return when events of this type were emitted, in seconds since the start."""
+        return [at for at, event in self.events if type(event) is event_type]
 
-    def _emit(self, event: Event) -> None:
+    def _record_event(self, event: Event) -> None:
         self.events.append((round(self.runner.now - self.started_at, 4), event))
 
     def _wake(self) -> None:
-        """Wake all flows soon, and once however often this is called before, as the thread does."""
-        if not self._is_woken:
-            self._is_woken = True
+        """Schedule a wakeup of all flows. Repeated calls are coalesced, as in the real thread."""
+        if not self._is_wakeup_scheduled:
+            self._is_wakeup_scheduled = True
             self.runner.call_later(0.0, self._wake_all)
 
     def _wake_all(self) -> None:
-        self._is_woken = False
+        self._is_wakeup_scheduled = False
         for task in self.tasks:
             self.runner.wake(task)

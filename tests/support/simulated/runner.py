@@ -1,12 +1,11 @@
-"""Run flows with functions as nodes on a virtual clock, without sockets and sleeps.
+"""Run the client's flows on a virtual clock, without sockets or sleeps.
 
-A node is a function ``node(call, now)`` that returns the end of a call: a ``Reply`` or a
-``Failure``, each ``after_s`` from now, or ``NO_RESPONSE``. A node that parks a request keeps the call
-and says ``NO_RESPONSE``; ``VirtualRunner.end`` answers it later.
+Each server is a function ``node(request, now)`` that returns a `ScriptedResponse`, a
+`ScriptedFailure` or `NO_RESPONSE`. In the last case the request times out, unless
+`VirtualFlowRunner.complete_request` completes it first.
 
-    net = VirtualRunner([primary, secondary, tertiary])
-    net.at(1.0, lambda: net.nodes.__setitem__(0, refuses))
-    lease = net.run(checkout_flow)
+    runner = VirtualFlowRunner([scripted_node(CONNECTION_REFUSED), secondary, tertiary])
+    result = runner.run(checkout_flow)
 """
 
 from __future__ import annotations
@@ -30,15 +29,12 @@ from palclient.core.flow import (
     TimerFired,
 )
 
-MAX_STEPS = 100_000  # a flow that never comes to an end fails its test instead of hanging it
+MAX_STEPS = 100_000  # An endless flow fails its test instead of hanging it.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScriptedResponse:
-    """A whole HTTP answer, ``after_s`` seconds from now.
-
-    A body that is a mapping is sent as JSON.
-    """
+    """An HTTP response that arrives after ``after_s`` seconds. A mapping body is sent as JSON."""
 
     status: int = 200
     body: Mapping[str, Any] | bytes = b""
@@ -48,16 +44,16 @@ class ScriptedResponse:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScriptedFailure:
-    """No whole answer, ``after_s`` seconds from now."""
+    """A transport failure that occurs after ``after_s`` seconds."""
 
-    outcome: FailureKind
+    kind: FailureKind
     after_s: float = 0.0
     sent: bool = True
     detail: str = "scripted"
 
 
 CONNECTION_REFUSED = ScriptedFailure(
-    outcome=FailureKind.REFUSED, sent=False, detail="Connection refused (errno 111)"
+    kind=FailureKind.REFUSED, sent=False, detail="Connection refused (errno 111)"
 )
 NO_RESPONSE = None
 
@@ -65,20 +61,20 @@ ScriptedOutcome = ScriptedResponse | ScriptedFailure | None
 NodeHandler = Callable[[PendingRequest, float], ScriptedOutcome]
 
 
-def scripted_node(*fates: ScriptedOutcome) -> NodeHandler:
-    """A node that does this with its calls, in turn, and the last for ever."""
-    left = list(fates)
-    return lambda _call, _now: left.pop(0) if len(left) > 1 else left[0]
+def scripted_node(*outcomes: ScriptedOutcome) -> NodeHandler:
+    """Return a node that gives each request the next outcome, and then repeats the last one."""
+    remaining = list(outcomes)
+    return lambda _request, _now: remaining.pop(0) if len(remaining) > 1 else remaining[0]
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class FlowTask(Generic[Result]):
-    """One flow under the virtual clock."""
+    """The state and result of a spawned flow."""
 
     flow: Flow[Result]
     pending_requests: dict[int, PendingRequest] = field(default_factory=dict)
     wake_at: float | None = None
-    resumed: int = 0
+    resume_count: int = 0
     is_done: bool = False
     result: Any = None
     error: Exception | None = None
@@ -86,197 +82,209 @@ class FlowTask(Generic[Result]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoggedRequest:
-    """A call that a flow started, and when."""
+    """A request, and the time at which it was sent or cancelled."""
 
     at: float
     request: PendingRequest
 
 
 class VirtualFlowRunner:
-    """The clock, the nodes, and the flows.
-
-    ``asked`` lists every call that was started, ``cancelled`` every one that was given up.
-    """
+    """Drives flows against scripted nodes, moving the clock straight to the next event."""
 
     def __init__(self, nodes: Sequence[NodeHandler], *, now: float = 1000.0) -> None:
         self.nodes = list(nodes)
         self.now = now
-        # The next call to these nodes uses a connection that was idle.
+        # The next request to these nodes uses a connection that was idle.
         self.has_idle_connection: set[int] = set()
-        # The nodes whose answers a flow has disowned.
+        # The nodes whose connection a flow discarded after a response.
         self.discarded_connections: set[int] = set()
         self.sent_requests: list[LoggedRequest] = []
         self.cancelled_requests: list[LoggedRequest] = []
-        self._agenda: list[tuple[float, int, Callable[[], None]]] = []
-        self._order = count()
+        self._scheduled: list[tuple[float, int, Callable[[], None]]] = []
+        self._sequence = count()
 
-    def call_at(self, instant: float, action: Callable[[], None]) -> None:
-        """Do this when the clock reads ``instant`` (or at once, if that has passed).
+    def call_at(self, when: float, action: Callable[[], None]) -> None:
+        """Schedule an action for virtual time ``when``, or for now if that has passed.
 
-        Actions of one instant are done in the order they were given.
+        Actions with the same time run in the order in which they were scheduled.
         """
-        heapq.heappush(self._agenda, (max(instant, self.now), next(self._order), action))
+        heapq.heappush(self._scheduled, (max(when, self.now), next(self._sequence), action))
 
     def call_later(self, delay_s: float, action: Callable[[], None]) -> None:
-        """Do this so many seconds from now."""
+        """Schedule an action for ``delay_s`` seconds from now."""
         self.call_at(self.now + delay_s, action)
 
     def spawn(self, flow: Flow[Result]) -> FlowTask[Result]:
-        """Begin a flow now; ``run_until`` and ``run`` carry it on."""
+        """Run the first step of a flow, which then continues whenever the clock advances."""
         task = FlowTask(flow=flow)
         self._resume(task, None)
         return task
 
     def run(self, flow: Flow[Result]) -> Result:
-        """Drive a flow to its end, and with it all others.
-
-        Returns its result or raises its error.
-        """
+        """Run a flow to completion, and return its result. Other spawned flows also advance."""
         return self.run_until_complete(self.spawn(flow))
 
     def run_until_complete(self, task: FlowTask[Result]) -> Result:
-        """The same for a flow that has begun."""
+        """Advance until the task is done, then return its result or raise its error."""
         for _ in range(MAX_STEPS):
             if task.is_done:
                 break
-            assert self._agenda, (
-                "the flow waits for something that never comes: no call is open and it set no"
+            assert self._scheduled, (
+                "the flow waits for something that never comes: no request is pending and it set no"
                 " wake_at"
             )
-            self._next()
-        assert task.is_done, f"the flow did not end within {MAX_STEPS} events"
+            self._run_next_action()
+        assert task.is_done, f"the flow did not finish within {MAX_STEPS} events"
         if task.error is not None:
             raise task.error
         result: Result = task.result
         return result
 
-    def run_until(self, instant: float) -> None:
-        """Let time pass until ``instant``."""
+    def run_until(self, when: float) -> None:
+        """Advance the clock to ``when``, running the actions that become due."""
         for _ in range(MAX_STEPS):
-            if not self._agenda or self._agenda[0][0] > instant:
+            if not self._scheduled or self._scheduled[0][0] > when:
                 break
-            self._next()
+            self._run_next_action()
         else:
-            raise AssertionError(f"more than {MAX_STEPS} events before {instant}")
-        self.now = max(self.now, instant)
+            raise AssertionError(f"more than {MAX_STEPS} events before {when}")
+        self.now = max(self.now, when)
 
     def wake(self, task: FlowTask[Any]) -> None:
-        """Resume a flow early."""
+        """Resume a flow without waiting for its timer."""
         self.call_later(0.0, lambda: self._resume(task, TimerFired(now=self.now)))
 
     def close(self, task: FlowTask[Any]) -> None:
-        """End a flow from outside, as Ctrl-C does."""
-        self._end(task)
+        """Interrupt a flow, as Ctrl-C does."""
+        self._mark_done(task)
         task.flow.close()
 
     def complete_request(
-        self, task: FlowTask[Any], call: PendingRequest, fate: ScriptedResponse | ScriptedFailure
+        self,
+        task: FlowTask[Any],
+        request: PendingRequest,
+        outcome: ScriptedResponse | ScriptedFailure,
     ) -> None:
-        """End a call that got NO_RESPONSE (a parked one) in this way, ``after_s`` from now.
+        """Deliver the outcome of a request after ``outcome.after_s`` seconds.
 
-        Nothing happens if it has ended or was cancelled.
+        Nothing happens if the request has completed or been cancelled by then.
         """
-        sent_at = next(asked.at for asked in reversed(self.sent_requests) if asked.request is call)
+        sent_at = next(
+            entry.at for entry in reversed(self.sent_requests) if entry.request is request
+        )
         self.call_later(
-            fate.after_s, lambda: self._over(task, call, self._event(call, fate, sent_at))
+            outcome.after_s,
+            lambda: self._deliver_if_pending(
+                task, request, self._make_event(request, outcome, sent_at)
+            ),
         )
 
     def complete_requests(
-        self, task: FlowTask[Any], node: int, fate: ScriptedResponse | ScriptedFailure
+        self, task: FlowTask[Any], node: int, outcome: ScriptedResponse | ScriptedFailure
     ) -> None:
-        """The same for every open call of a flow at one node."""
-        for call in [call for call in task.pending_requests.values() if call.node == node]:
-            self.complete_request(task, call, fate)
+        """Deliver this outcome for each of the task's pending requests to one node."""
+        for request in [
+            request for request in task.pending_requests.values() if request.node == node
+        ]:
+            self.complete_request(task, request, outcome)
 
-    def _next(self) -> None:
-        self.now, _, action = heapq.heappop(self._agenda)
+    def _run_next_action(self) -> None:
+        self.now, _, action = heapq.heappop(self._scheduled)
         action()
 
     def _resume(self, task: FlowTask[Any], event: FlowEvent | None) -> None:
+        """Send an event to the flow (None starts it), and apply the step that it yields."""
         if task.is_done:
             return
-        task.resumed += 1
+        task.resume_count += 1
         try:
             step = next(task.flow) if event is None else task.flow.send(event)
-        except StopIteration as end:
-            task.result = end.value
-            self._end(task)
+        except StopIteration as stop:
+            task.result = stop.value
+            self._mark_done(task)
         except Exception as error:  # noqa: BLE001
-            # Run() raises it again; a test that only spawns looks at task.error.
+            # `run` re-raises it. Tests that use `spawn` check `task.error`.
             task.error = error
-            self._end(task)
+            self._mark_done(task)
         else:
-            self._carry_out(task, step)
+            self._apply_step(task, step)
 
-    def _end(self, task: FlowTask[Any]) -> None:
-        """As a runner does: whatever a flow left open is cancelled."""
+    def _mark_done(self, task: FlowTask[Any]) -> None:
+        """Finish a task and cancel its pending requests, as the real runners do."""
         task.is_done = True
         self.cancelled_requests += [
-            LoggedRequest(at=self.now, request=call) for call in task.pending_requests.values()
+            LoggedRequest(at=self.now, request=request)
+            for request in task.pending_requests.values()
         ]
         task.pending_requests.clear()
 
-    def _carry_out(self, task: FlowTask[Any], step: FlowStep) -> None:
+    def _apply_step(self, task: FlowTask[Any], step: FlowStep) -> None:
+        """Cancel and send the requests that a flow's step lists, and set its timer."""
         for request_id in step.cancel:
-            call = task.pending_requests.pop(request_id, None)
-            if call is not None:
-                self.cancelled_requests.append(LoggedRequest(at=self.now, request=call))
-        for call in step.start:
-            assert call.id not in task.pending_requests, f"call id {call.id} is in use"
-            self._start(task, call)
+            request = task.pending_requests.pop(request_id, None)
+            if request is not None:
+                self.cancelled_requests.append(LoggedRequest(at=self.now, request=request))
+        for request in step.start:
+            assert request.id not in task.pending_requests, f"request ID {request.id} is in use"
+            self._send_request(task, request)
         task.wake_at = step.wake_at
         if step.wake_at is not None:
-            resumed = task.resumed
-            self.call_at(step.wake_at, lambda: self._wake_if(task, resumed))
+            resume_count = task.resume_count
+            self.call_at(step.wake_at, lambda: self._fire_timer(task, resume_count))
 
-    def _wake_if(self, task: FlowTask[Any], resumed: int) -> None:
-        """``wake_at`` holds until the flow is resumed."""
-        if task.resumed == resumed:
+    def _fire_timer(self, task: FlowTask[Any], resume_count: int) -> None:
+        """Wake the flow, unless it has been resumed since the timer was set."""
+        if task.resume_count == resume_count:
             self._resume(task, TimerFired(now=self.now))
 
-    def _start(self, task: FlowTask[Any], call: PendingRequest) -> None:
-        task.pending_requests[call.id] = call
-        self.sent_requests.append(LoggedRequest(at=self.now, request=call))
-        fate = self.nodes[call.node](call, self.now)
-        late = RequestFailure(
-            request_id=call.id,
-            now=call.response_deadline,
+    def _send_request(self, task: FlowTask[Any], request: PendingRequest) -> None:
+        """Pass a request to its node, and schedule both its timeout and the node's outcome."""
+        task.pending_requests[request.id] = request
+        self.sent_requests.append(LoggedRequest(at=self.now, request=request))
+        outcome = self.nodes[request.node](request, self.now)
+        timeout = RequestFailure(
+            request_id=request.id,
+            now=request.response_deadline,
             kind=FailureKind.TIMED_OUT,
             sent=True,
             detail="no answer",
-            reused_connection=call.node in self.has_idle_connection,
+            reused_connection=request.node in self.has_idle_connection,
         )
-        self.has_idle_connection.discard(call.node)
-        self.call_at(call.response_deadline, lambda: self._over(task, call, late))
-        if fate is not None:
-            self.complete_request(task, call, fate)
+        self.has_idle_connection.discard(request.node)
+        self.call_at(
+            request.response_deadline, lambda: self._deliver_if_pending(task, request, timeout)
+        )
+        if outcome is not None:
+            self.complete_request(task, request, outcome)
 
-    def _over(
-        self, task: FlowTask[Any], call: PendingRequest, event: HttpResponse | RequestFailure
+    def _deliver_if_pending(
+        self, task: FlowTask[Any], request: PendingRequest, event: HttpResponse | RequestFailure
     ) -> None:
-        if task.pending_requests.get(call.id) is call:
-            del task.pending_requests[call.id]
+        if task.pending_requests.get(request.id) is request:
+            del task.pending_requests[request.id]
             self._resume(task, event)
 
-    def _event(
-        self, call: PendingRequest, fate: ScriptedResponse | ScriptedFailure, sent_at: float
+    def _make_event(
+        self, request: PendingRequest, outcome: ScriptedResponse | ScriptedFailure, sent_at: float
     ) -> HttpResponse | RequestFailure:
-        """The end of a call, at the instant when it comes."""
-        if isinstance(fate, ScriptedFailure):
+        """Convert a scripted outcome to the event that a flow receives at the current time."""
+        if isinstance(outcome, ScriptedFailure):
             return RequestFailure(
-                request_id=call.id,
+                request_id=request.id,
                 now=self.now,
-                kind=fate.outcome,
-                sent=fate.sent,
-                detail=fate.detail,
+                kind=outcome.kind,
+                sent=outcome.sent,
+                detail=outcome.detail,
             )
-        body = fate.body if isinstance(fate.body, bytes) else json.dumps(fate.body).encode()
+        body = (
+            outcome.body if isinstance(outcome.body, bytes) else json.dumps(outcome.body).encode()
+        )
         return HttpResponse(
-            request_id=call.id,
+            request_id=request.id,
             now=self.now,
             sent_at=sent_at,
-            status=fate.status,
-            content_type=fate.content_type,
+            status=outcome.status,
+            content_type=outcome.content_type,
             body=body,
-            discard_connection=lambda: self.discarded_connections.add(call.node),
+            discard_connection=lambda: self.discarded_connections.add(request.node),
         )

@@ -1,12 +1,9 @@
-"""A scripted triad: three nodes that answer as the protocol page says, on the virtual clock.
+"""Three scripted nodes that follow the client protocol, on a virtual clock.
 
-    triad = ScriptedTriad()                                  # the primary is master of term 7
-    triad.says("primary", down())
-    triad.net.at(triad.start + 0.4, lambda: triad.says("secondary", master(8)))
-    taken = triad.checkout(timeout_s=10.0)
-
-A node is a ``Part``: what it does with a request that it does not serve, and with one that it
-serves. A changed part answers what was parked.
+triad = ScriptedTriad()  # The primary is master in term 7.
+triad.set_behavior("primary", down())
+triad.set_behavior_at(0.4, "secondary", master(8))
+result = triad.checkout(timeout_s=10.0)
 """
 
 from __future__ import annotations
@@ -73,7 +70,7 @@ STATUS_BY_PROBLEM = {
 def make_checkout_request(
     *, count: int = 1, lease_id: str = "id-1", queue: bool = False
 ) -> CheckoutRequest:
-    """A checkout of one seat."""
+    """Return a request for seats of feature CAD."""
     return CheckoutRequest(
         id=lease_id,
         feature="CAD",
@@ -88,32 +85,32 @@ def make_checkout_request(
 def sender_fields(
     *, term: int = 7, role: str | None = "primary", cluster: str = CLUSTER_ID
 ) -> Body:
-    """Return the members that every reply has about its sender."""
+    """Return the JSON fields that identify the sender of every response."""
     return {"node": f"27000@{role}", "role": role, "cluster": cluster, "term": term}
 
 
 def make_node_info(
     *, term: int = 7, role: Role | None = Role.PRIMARY, cluster: str = CLUSTER_ID
 ) -> NodeInfo:
-    """The same, decoded."""
+    """Return the decoded sender of a response, by default the primary in term 7."""
     return NodeInfo(node="27000@lic", role=role, cluster=cluster, term=term)
 
 
-def problem_body(name: str, **more: Any) -> Body:
-    """A problem's own members."""
+def problem_body(name: str, **fields: Any) -> Body:
+    """Return the JSON body of an error response, without the sender's fields."""
     return {
         "type": f"urn:palclient:problem:{name}",
         "title": name,
         "status": STATUS_BY_PROBLEM.get(name, 500),
         "code": -1,
-        **more,
+        **fields,
     }
 
 
 def grant_body(
     lease_id: str, *, seq: int = 42, ttl_s: float = TTL_S, count: int = 1, waited_s: float = 0.0
 ) -> Body:
-    """A grant's own members."""
+    """Return the JSON body of a granted checkout, without the sender's fields."""
     return {
         "id": lease_id,
         "feature": "CAD",
@@ -131,7 +128,7 @@ def grant_body(
 def make_http_response(
     body: Mapping[str, Any] | bytes, *, status: int = 200, now: float = 0.001, sent_at: float = 0.0
 ) -> HttpResponse:
-    """Return an answer as the transport reports it."""
+    """Return a response as the transport passes it to a flow."""
     data = body if isinstance(body, bytes) else json.dumps(body).encode()
     return HttpResponse(
         request_id=1,
@@ -143,17 +140,20 @@ def make_http_response(
     )
 
 
-# --- the parts that a node can play ---------------------------------------------------------------
+# --- Node behaviors ---
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeBehavior:
-    """``serve`` answers as master; without it the node refuses with ``refusal``.
+    """How a scripted node responds to requests.
 
-    ``known_term``: it knows another master, of this term.
-
-    ``parks_requests`` is False for a node that does not play by the rule of parking. ``fate``: it does this
-    with every call, whatever it asks.
+    Attributes:
+        serve: The request handler of a master, or None for any other node.
+        rejection: The problem body that the node sends if it is not master.
+        known_term: The term of the master that the node follows, or -1.
+        parks_requests: Whether it honors long polls, instead of rejecting them immediately.
+        fixed_outcome: If set, the outcome of every request.
+        is_frozen: Whether it accepts requests but never responds.
     """
 
     term: int = 0
@@ -168,23 +168,23 @@ class NodeBehavior:
 
 
 def down() -> NodeBehavior:
-    """No process listens."""
+    """A node that refuses connections."""
     return NodeBehavior(fixed_outcome=CONNECTION_REFUSED)
 
 
 def frozen() -> NodeBehavior:
-    """It accepts requests and never answers."""
+    """A node that accepts requests but never responds."""
     return NodeBehavior(is_frozen=True)
 
 
 def unrelated_service(body: bytes = b"<html>It works!</html>") -> NodeBehavior:
-    """It answers with HTTP that is not the protocol."""
+    """An HTTP server that is not a license server, and responds with 200 and this body."""
     return NodeBehavior(fixed_outcome=ScriptedResponse(body=body, after_s=RTT_S))
 
 
-def failing_with(outcome: FailureKind, *, sent: bool, after_s: float = RTT_S) -> NodeBehavior:
-    """Every call fails like this."""
-    return NodeBehavior(fixed_outcome=ScriptedFailure(outcome=outcome, sent=sent, after_s=after_s))
+def failing_with(kind: FailureKind, *, sent: bool, after_s: float = RTT_S) -> NodeBehavior:
+    """A node to which every request fails with this kind of transport error."""
+    return NodeBehavior(fixed_outcome=ScriptedFailure(kind=kind, sent=sent, after_s=after_s))
 
 
 def master(
@@ -194,40 +194,42 @@ def master(
     cluster: str = CLUSTER_ID,
     ttl_s: float = TTL_S,
 ) -> NodeBehavior:
-    """It serves every request, or answers as given."""
+    """A master whose responses come from ``serve``. By default, every request succeeds."""
     return NodeBehavior(
         term=term, serve=serve or respond_with_success, cluster=cluster, ttl_s=ttl_s
     )
 
 
 def master_dropping_batches_over(max_ids: int, *, ttl_s: float = TTL_S) -> NodeBehavior:
-    """A master on a network that drops requests with more ids than this."""
+    """A master whose responses never arrive if the request has more than ``max_ids`` lease IDs."""
 
-    def serve(part: NodeBehavior, call: PendingRequest, now: float) -> ScriptedResponse:
-        reply = respond_with_success(part, call, now)
-        return replace(reply, after_s=1e6) if len(lease_ids_of(call)) > max_ids else reply
+    def serve(behavior: NodeBehavior, request: PendingRequest, now: float) -> ScriptedResponse:
+        response = respond_with_success(behavior, request, now)
+        return replace(response, after_s=1e6) if len(lease_ids_of(request)) > max_ids else response
 
     return master(7, serve, ttl_s=ttl_s)
 
 
-def denying_master(term: int, name: str, *, cluster: str = CLUSTER_ID, **more: Any) -> NodeBehavior:
-    """A master that answers everything with this problem."""
+def denying_master(
+    term: int, name: str, *, cluster: str = CLUSTER_ID, **fields: Any
+) -> NodeBehavior:
+    """A master that responds to every request with the problem ``name``, such as "seats-taken"."""
     return master(
         term,
-        lambda _part, _call, _now: ScriptedResponse(
-            status=STATUS_BY_PROBLEM.get(name, 500), body=problem_body(name, **more)
+        lambda _behavior, _request, _now: ScriptedResponse(
+            status=STATUS_BY_PROBLEM.get(name, 500), body=problem_body(name, **fields)
         ),
         cluster=cluster,
     )
 
 
 def standby(
-    of: str | None, term: int, *, parks_requests: bool = True, cluster: str = CLUSTER_ID
+    master_role: str | None, term: int, *, parks_requests: bool = True, cluster: str = CLUSTER_ID
 ) -> NodeBehavior:
-    """It follows the master in this role."""
+    """A standby that redirects clients to the node with ``master_role``."""
     return NodeBehavior(
         term=term,
-        rejection=problem_body("not-master", master=of),
+        rejection=problem_body("not-master", master=master_role),
         known_term=term,
         parks_requests=parks_requests,
         cluster=cluster,
@@ -235,21 +237,21 @@ def standby(
 
 
 def electing(term: int, *, parks_requests: bool = True) -> NodeBehavior:
-    """It sees another node, and no master."""
+    """A node that has a quorum, but no master yet."""
     return NodeBehavior(
         term=term, rejection=problem_body("electing", master=None), parks_requests=parks_requests
     )
 
 
 def no_quorum(term: int, *, parks_requests: bool = True) -> NodeBehavior:
-    """It sees neither of the others."""
+    """A node that cannot reach either of its peers."""
     return NodeBehavior(
         term=term, rejection=problem_body("no-quorum", master=None), parks_requests=parks_requests
     )
 
 
 def overloaded(term: int, retry_after_s: float) -> NodeBehavior:
-    """It reports overload."""
+    """A node that immediately rejects every request with status 429."""
     return NodeBehavior(
         term=term,
         rejection=problem_body("overloaded", retry_after_s=retry_after_s),
@@ -257,18 +259,23 @@ def overloaded(term: int, retry_after_s: float) -> NodeBehavior:
     )
 
 
-def respond_with_success(part: NodeBehavior, call: PendingRequest, _now: float) -> ScriptedResponse:
-    """Grant, renew and return everything."""
-    method, target = call.request.method, call.request.target
+def respond_with_success(
+    behavior: NodeBehavior, request: PendingRequest, _now: float
+) -> ScriptedResponse:
+    """Return a master's successful response to any kind of request."""
+    method = request.request.method
+    target = request.request.target
     if target == "/v1/renewals":
         return ScriptedResponse(
             body={
-                "results": {lease_id: {"ttl_s": part.ttl_s} for lease_id in lease_ids_of(call)},
+                "results": {
+                    lease_id: {"ttl_s": behavior.ttl_s} for lease_id in lease_ids_of(request)
+                },
                 "waited_s": 0.0,
             }
         )
     if target == "/v1/returns":
-        return ScriptedResponse(body={"results": dict.fromkeys(lease_ids_of(call), True)})
+        return ScriptedResponse(body={"results": dict.fromkeys(lease_ids_of(request), True)})
     if target.startswith("/v1/usage"):
         return ScriptedResponse(body={"features": []})
     if target == "/v1/status":
@@ -280,48 +287,57 @@ def respond_with_success(part: NodeBehavior, call: PendingRequest, _now: float) 
     return ScriptedResponse(
         status=201,
         body=grant_body(
-            lease_ids_of(call)[0], ttl_s=part.ttl_s, count=json.loads(call.request.body)["count"]
+            lease_ids_of(request)[0],
+            ttl_s=behavior.ttl_s,
+            count=json.loads(request.request.body)["count"],
         ),
     )
 
 
-def lease_ids_of(call: PendingRequest) -> tuple[str, ...]:
-    """Return the lease ids in a call."""
-    if call.request.target in ("/v1/renewals", "/v1/returns"):
-        return tuple(json.loads(call.request.body)["ids"])
-    return (call.request.target.rpartition("/")[2],)
+def lease_ids_of(request: PendingRequest) -> tuple[str, ...]:
+    """Return the lease IDs in the body of a batch request, or else the one in the URL."""
+    if request.request.target in ("/v1/renewals", "/v1/returns"):
+        return tuple(json.loads(request.request.body)["ids"])
+    return (request.request.target.rpartition("/")[2],)
 
 
-def get_header(call: PendingRequest, name: str) -> str | None:
-    """Return a header of a call."""
-    return dict(call.request.headers).get(name)
+def get_header(request: PendingRequest, name: str) -> str | None:
+    return dict(request.request.headers).get(name)
 
 
-def request_kind(call: PendingRequest) -> str:
-    """Return the kind of request of a call."""
-    path = call.request.target.split("/")[2]
+def request_kind(request: PendingRequest) -> str:
+    """Return "checkout", "claim", "return", or else the path after /v1/, such as "renewals"."""
+    path = request.request.target.split("/")[2]
     return {
-        "PUT": "claim" if b'"reclaim"' in call.request.body else "checkout",
+        "PUT": "claim" if b'"reclaim"' in request.request.body else "checkout",
         "DELETE": "return",
-    }.get(call.request.method, path)
+    }.get(request.request.method, path)
 
 
-# --- the triad ------------------------------------------------------------------------------------
+# --- The triad ---
 
 
 @dataclass(frozen=True, slots=True)
 class _ParkedRequest:
-    call: PendingRequest
+    request: PendingRequest
     node: int
-    began: float
+    received_at: float
     after_term: int
-    until: float
+    deadline: float
 
 
 class ScriptedTriad:
-    """Three nodes (or one), a client's knowledge of them, and the runner.
+    """Scripted nodes, and the routing state of one client that sends requests to them.
 
-    ``log`` lists every request and how long it may be parked.
+    Initially the primary is master in term 7 and the others are standbys. The client does not
+    know the master yet.
+
+    Attributes:
+        listening_ports: Each node's port, for a SERVERNAME without ports. None accepts any port.
+        wrong_port_outcome: The outcome of a request to any other port.
+        random: The value that the client's random number generator always returns.
+        trace: One line of text per request, including how long it may be parked.
+        elapsed_s: When the last `run` or `checkout` finished, in seconds since the start.
     """
 
     def __init__(
@@ -338,20 +354,21 @@ class ScriptedTriad:
             standby("primary", 7),
             standby("primary", 7),
         ][: len(servername.endpoints)]
-        self.listening_ports: list[int | None] = [None] * len(
-            self.behaviors
-        )  # the one port on which a node without a port in SERVERNAME is
-        self.wrong_port_outcome: ScriptedFailure | None = (
-            CONNECTION_REFUSED  # what becomes of a call to another of its ports
+        self.listening_ports: list[int | None] = [None] * len(self.behaviors)
+        self.wrong_port_outcome: ScriptedFailure | None = CONNECTION_REFUSED
+        self.runner = VirtualFlowRunner(
+            [self._make_node(index) for index in range(len(self.behaviors))]
         )
-        self.runner = VirtualFlowRunner([self._node(index) for index in range(len(self.behaviors))])
         self.started_at = self.runner.now
         self.tasks: list[FlowTask[Any]] = []
         self.parked: list[_ParkedRequest] = []
         self.master_changes: list[MasterChanged] = []
         self.on_replaced: Callable[[], None] = lambda: None
         self.tracker = TopologyTracker(
-            new_topology(servername), nullcontext(), self.master_changes.append, self._tell_replaced
+            new_topology(servername),
+            nullcontext(),
+            self.master_changes.append,
+            self._notify_replaced,
         )
         self.random = random
         self.context = RequestRoutingContext(
@@ -365,24 +382,24 @@ class ScriptedTriad:
         self.trace: list[str] = []
         self.elapsed_s = 0.0
 
-    # --- playing ---
+    # --- Actions ---
 
-    def set_behavior(self, name: str, part: NodeBehavior) -> None:
-        """Let a node play this part from now on; it answers what is parked there if it can."""
-        index = ROLE_NAMES.index(name)
-        self.behaviors[index] = part
+    def set_behavior(self, role: str, behavior: NodeBehavior) -> None:
+        """Change a node's behavior, and apply it to the requests that are parked there."""
+        index = ROLE_NAMES.index(role)
+        self.behaviors[index] = behavior
         for entry in [entry for entry in self.parked if entry.node == index]:
-            self._release(entry)
+            self._retry_parked(entry)
 
-    def set_behavior_at(self, after_s: float, name: str, part: NodeBehavior) -> None:
-        """The same, so long after the start."""
-        self.runner.call_at(self.started_at + after_s, lambda: self.set_behavior(name, part))
+    def set_behavior_at(self, after_s: float, role: str, behavior: NodeBehavior) -> None:
+        """Schedule a change of a node's behavior for ``after_s`` seconds after the start."""
+        self.runner.call_at(self.started_at + after_s, lambda: self.set_behavior(role, behavior))
 
     def set_known_master(
-        self, name: str = "primary", term: int = 7, *, cluster: str = CLUSTER_ID
+        self, role: str = "primary", term: int = 7, *, cluster: str = CLUSTER_ID
     ) -> None:
-        """Record that the client knows this master."""
-        index = ROLE_NAMES.index(name)
+        """Make the client treat this node as master, as if it had already responded."""
+        index = ROLE_NAMES.index(role)
         port = self.tracker.topology.nodes[index].port
         self.tracker.update(
             NodeResponded(
@@ -394,26 +411,26 @@ class ScriptedTriad:
         )
 
     def spawn(self, flow: Flow[Result]) -> FlowTask[Result]:
-        """Start a flow whose parked calls this triad can answer."""
+        """Start a flow, and track it so that its parked requests can be completed later."""
         task = self.runner.spawn(flow)
         self.tasks.append(task)
         return task
 
     def run(self, flow: Flow[Result], *, limit_s: float = 1000.0) -> Result:
-        """Run a flow to its end."""
-        task = self.spawn(self._timed(flow))
+        """Run a flow to completion, and return its result or raise its error."""
+        task = self.spawn(self._record_elapsed(flow))
         while not task.is_done and self.runner.now < self.started_at + limit_s:
             self.runner.run_until(min(self.runner.now + 0.1, self.started_at + limit_s))
-        assert task.is_done, f"the flow did not end within {limit_s} s"
+        assert task.is_done, f"the flow did not finish within {limit_s} s"
         if task.error is not None:
             raise task.error
         result: Result = task.result
         return result
 
-    def _tell_replaced(self) -> None:
+    def _notify_replaced(self) -> None:
         self.on_replaced()
 
-    def _timed(self, flow: Flow[Result]) -> Flow[Result]:
+    def _record_elapsed(self, flow: Flow[Result]) -> Flow[Result]:
         try:
             return (yield from flow)
         finally:
@@ -422,12 +439,12 @@ class ScriptedTriad:
     def checkout_flow(
         self, *, timeout_s: float = 10.0, wait_s: float = 0.0, count: int = 1
     ) -> Flow[CheckoutResult]:
-        """The flow of a checkout."""
-        limits = CheckoutTimeouts(timeout_s=timeout_s, wait_s=wait_s)
+        """Return the client's checkout flow for this triad, without starting it."""
+        timeouts = CheckoutTimeouts(timeout_s=timeout_s, wait_s=wait_s)
         return checkout(
             make_checkout_request(count=count),
             self.context,
-            limits,
+            timeouts,
             self.progress,
             now=self.runner.now,
             on_waiting=self.waiting_events.append,
@@ -436,115 +453,133 @@ class ScriptedTriad:
     def checkout(
         self, *, timeout_s: float = 10.0, wait_s: float = 0.0, count: int = 1
     ) -> CheckoutResult:
-        """Run a checkout to its end."""
+        """Run a checkout to completion."""
         return self.run(self.checkout_flow(timeout_s=timeout_s, wait_s=wait_s, count=count))
 
-    # --- looking back ---
+    # --- Request history ---
 
     @property
     def request_log(self) -> list[tuple[float, str]]:
-        """When each node was asked, from the start, in milliseconds' precision."""
+        """The time of each request, in seconds since the start, and the role of its target node."""
         return [
-            (round(asked.at - self.started_at, 4), ROLE_NAMES[asked.request.node])
-            for asked in self.runner.sent_requests
+            (round(entry.at - self.started_at, 4), ROLE_NAMES[entry.request.node])
+            for entry in self.runner.sent_requests
         ]
 
-    def requests_to(self, name: str) -> list[PendingRequest]:
-        """The calls to one node."""
+    def requests_to(self, role: str) -> list[PendingRequest]:
+        """Return the requests sent to one node."""
         return [
-            asked.request
-            for asked in self.runner.sent_requests
-            if ROLE_NAMES[asked.request.node] == name
+            entry.request
+            for entry in self.runner.sent_requests
+            if ROLE_NAMES[entry.request.node] == role
         ]
 
-    def request_times(self, name: str) -> list[float]:
-        """When one node was asked, from the start."""
-        return [at for at, node in self.request_log if node == name]
+    def request_times(self, role: str) -> list[float]:
+        """Return when requests were sent to one node, in seconds since the start."""
+        return [at for at, node in self.request_log if node == role]
 
     def peak_request_rate(self) -> int:
-        """Return the most requests to one address in any second, which shows a storm."""
-        worst = 0
-        latest: defaultdict[Endpoint, deque[float]] = defaultdict(deque)
-        for asked in self.runner.sent_requests:
-            times = latest[asked.request.endpoint]
-            times.append(asked.at)
-            while times[0] <= asked.at - 1.0:
+        """Return the most requests sent to one address within a second, to detect retry storms."""
+        peak = 0
+        recent_times: defaultdict[Endpoint, deque[float]] = defaultdict(deque)
+        for entry in self.runner.sent_requests:
+            times = recent_times[entry.request.endpoint]
+            times.append(entry.at)
+            while times[0] <= entry.at - 1.0:
                 times.popleft()
-            worst = max(worst, len(times))
-        return worst
+            peak = max(peak, len(times))
+        return peak
 
     def request_counts(self) -> Counter[str]:
-        """How often each node was asked."""
-        return Counter(name for _, name in self.request_log)
+        """Return the number of requests sent to each node, by role."""
+        return Counter(role for _, role in self.request_log)
 
-    # --- a node ---
+    # --- Request handling ---
 
-    def _node(self, index: int) -> Callable[[PendingRequest, float], ScriptedOutcome]:
-        return lambda call, now: self._meets(index, call, now)
+    def _make_node(self, index: int) -> Callable[[PendingRequest, float], ScriptedOutcome]:
+        return lambda request, now: self._handle_request(index, request, now)
 
-    def _meets(self, index: int, call: PendingRequest, now: float) -> ScriptedOutcome:
-        part = self.behaviors[index]
-        prefer = get_header(call, "Prefer") or "wait=0"
-        held = (
+    def _handle_request(self, index: int, request: PendingRequest, now: float) -> ScriptedOutcome:
+        """Trace a request to node ``index``, and return its outcome or park it as a long poll."""
+        behavior = self.behaviors[index]
+        prefer = get_header(request, "Prefer") or "wait=0"
+        parking_note = (
             ""
             if prefer == "wait=0"
-            else f" (may hold it for {prefer[5:]} s, after term {get_header(call, 'After-Term')})"
+            else f" (may hold it for {prefer[5:]} s,"
+            f" after term {get_header(request, 'After-Term')})"
         )
-        many = (
-            f" of {len(lease_ids_of(call))}"
-            if request_kind(call) in ("renewals", "returns")
+        batch_note = (
+            f" of {len(lease_ids_of(request))}"
+            if request_kind(request) in ("renewals", "returns")
             else ""
         )
         self.trace.append(
-            f"{now - self.started_at:8.3f} {ROLE_NAMES[index]:9} {request_kind(call)}{many}{held}"
+            f"{now - self.started_at:8.3f} {ROLE_NAMES[index]:9}"
+            f" {request_kind(request)}{batch_note}{parking_note}"
         )
-        if self.listening_ports[index] not in (None, call.endpoint.port):
+        if self.listening_ports[index] not in (None, request.endpoint.port):
             return self.wrong_port_outcome
-        if part.is_frozen:
+        if behavior.is_frozen:
             return NO_RESPONSE
-        if part.fixed_outcome is not None:
-            return part.fixed_outcome
+        if behavior.fixed_outcome is not None:
+            return behavior.fixed_outcome
         entry = _ParkedRequest(
-            call, index, now, int(get_header(call, "After-Term") or 0), now + float(prefer[5:])
+            request,
+            index,
+            now,
+            int(get_header(request, "After-Term") or 0),
+            now + float(prefer[5:]),
         )
-        reply = self._reply(entry, now)
-        if reply is not None:
-            return replace(reply, after_s=reply.after_s or RTT_S)
+        response = self._make_response(entry, now)
+        if response is not None:
+            return replace(response, after_s=response.after_s or RTT_S)
         self.parked.append(entry)
-        self.runner.call_at(entry.until, lambda: self._release(entry))
+        self.runner.call_at(entry.deadline, lambda: self._retry_parked(entry))
         return NO_RESPONSE
 
-    def _reply(self, entry: _ParkedRequest, now: float) -> ScriptedResponse | None:
-        """The protocol page, Parking: the first of these that fits."""
-        part = self.behaviors[entry.node]
-        if part.serve is not None:
-            reply = part.serve(part, entry.call, now)
-        elif not part.parks_requests or part.known_term > entry.after_term or now >= entry.until:
-            reply = ScriptedResponse(
-                status=STATUS_BY_PROBLEM[part.rejection["type"].rpartition(":")[2]],
-                body=part.rejection,
+    def _make_response(self, entry: _ParkedRequest, now: float) -> ScriptedResponse | None:
+        """Return the node's response, or None if the request stays parked.
+
+        A node that is not master parks a request until it learns of a master in a later term than
+        the After-Term header, or until the wait expires.
+        """
+        behavior = self.behaviors[entry.node]
+        if behavior.serve is not None:
+            response = behavior.serve(behavior, entry.request, now)
+        elif (
+            not behavior.parks_requests
+            or behavior.known_term > entry.after_term
+            or now >= entry.deadline
+        ):
+            response = ScriptedResponse(
+                status=STATUS_BY_PROBLEM[behavior.rejection["type"].rpartition(":")[2]],
+                body=behavior.rejection,
             )
         else:
             return None
-        if isinstance(reply.body, bytes):
-            return reply
+        if isinstance(response.body, bytes):
+            return response
         body = {
-            **sender_fields(term=part.term, role=ROLE_NAMES[entry.node], cluster=part.cluster),
-            **reply.body,
+            **sender_fields(
+                term=behavior.term, role=ROLE_NAMES[entry.node], cluster=behavior.cluster
+            ),
+            **response.body,
         }
         if "waited_s" in body and not body["waited_s"]:
-            body["waited_s"] = now - entry.began
-        return replace(reply, body=body)
+            body["waited_s"] = now - entry.received_at
+        return replace(response, body=body)
 
-    def _release(self, entry: _ParkedRequest) -> None:
-        part = self.behaviors[entry.node]
-        if entry not in self.parked or part.is_frozen:
+    def _retry_parked(self, entry: _ParkedRequest) -> None:
+        """Complete a parked request if its node now has a response or failure for it."""
+        behavior = self.behaviors[entry.node]
+        if entry not in self.parked or behavior.is_frozen:
             return
-        fate = part.fixed_outcome or self._reply(entry, self.runner.now)
-        if fate is None:
+        outcome = behavior.fixed_outcome or self._make_response(entry, self.runner.now)
+        if outcome is None:
             return
         self.parked.remove(entry)
         for task in self.tasks:
             self.runner.complete_request(
-                task, entry.call, replace(fate, after_s=fate.after_s or RTT_S)
+                task, entry.request, replace(outcome, after_s=outcome.after_s or RTT_S)
             )
