@@ -307,11 +307,11 @@ def get_header(request: PendingRequest, name: str) -> str | None:
 
 def request_kind(request: PendingRequest) -> str:
     """Return "checkout", "claim", "return", or else the path after /v1/, such as "renewals"."""
-    path = request.request.target.split("/")[2]
-    return {
-        "PUT": "claim" if b'"reclaim"' in request.request.body else "checkout",
-        "DELETE": "return",
-    }.get(request.request.method, path)
+    if request.request.method == "PUT":
+        return "claim" if b'"reclaim"' in request.request.body else "checkout"
+    if request.request.method == "DELETE":
+        return "return"
+    return request.request.target.split("/")[2]
 
 
 # --- The triad ---
@@ -502,34 +502,30 @@ class ScriptedTriad:
     def _handle_request(self, index: int, request: PendingRequest, now: float) -> ScriptedOutcome:
         """Trace a request to node ``index``, and return its outcome or park it as a long poll."""
         behavior = self.behaviors[index]
-        prefer = get_header(request, "Prefer") or "wait=0"
-        parking_note = (
-            ""
-            if prefer == "wait=0"
-            else f" (may hold it for {prefer[5:]} s,"
-            f" after term {get_header(request, 'After-Term')})"
-        )
-        batch_note = (
-            f" of {len(lease_ids_of(request))}"
-            if request_kind(request) in ("renewals", "returns")
-            else ""
-        )
-        self.trace.append(
-            f"{now - self.started_at:8.3f} {ROLE_NAMES[index]:9}"
-            f" {request_kind(request)}{batch_note}{parking_note}"
-        )
+        wait_s = (get_header(request, "Prefer") or "wait=0").removeprefix("wait=")
+        after_term = get_header(request, "After-Term")
+        kind = request_kind(request)
+
+        line = f"{now - self.started_at:8.3f} {ROLE_NAMES[index]:9} {kind}"
+        if kind in ("renewals", "returns"):
+            line += f" of {len(lease_ids_of(request))}"
+        if wait_s != "0":
+            line += f" (may hold it for {wait_s} s, after term {after_term})"
+        self.trace.append(line)
+
         if self.listening_ports[index] not in (None, request.endpoint.port):
             return self.wrong_port_outcome
         if behavior.is_frozen:
             return NO_RESPONSE
         if behavior.fixed_outcome is not None:
             return behavior.fixed_outcome
+
         entry = _ParkedRequest(
             request,
-            index,
-            now,
-            int(get_header(request, "After-Term") or 0),
-            now + float(prefer[5:]),
+            node=index,
+            received_at=now,
+            after_term=int(after_term or 0),
+            deadline=now + float(wait_s),
         )
         response = self._make_response(entry, now)
         if response is not None:
