@@ -1,6 +1,6 @@
 """Elections: single rules, then whole elections in a virtual triad (T4, T5, E1 to E3, E5, E6).
 
-The driver raises TwoMasters when two nodes serve at the same time, so all these tests also test T7.
+The triad raises SplitBrainError if two nodes serve at the same time, so every test also checks T7.
 """
 
 from __future__ import annotations
