@@ -45,6 +45,13 @@ FULL_SCALE_CLIENTS = 50_000
 SHARE = 0.1
 """The model's scale. Much lower, and a server's fixed costs would use up its CPU share."""
 
+REFERENCE_HANDSHAKE_S = 0.001
+"""The CPU time of an RSA handshake on a core that can serve the full number of clients.
+
+On a slower machine, the servers get proportionally more CPU time. Otherwise the model would exceed
+the documented capacity, and overload them before the outage.
+"""
+
 KEY_TYPES = {"rsa": trustme.KeyType.RSA, "ecdsa": trustme.KeyType.ECDSA}
 REAL_CLIENTS = 20
 RELEASES = ("3c9e8fe3", "4e4238f4")
@@ -93,18 +100,20 @@ def measure_reconnects(rounds):
     The adaptive TTL is based on the handshake alone, which is therefore reported too.
     """
     for key_type in KEY_TYPES.values():
-        server_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        server_tls.set_ecdh_curve(KEY_EXCHANGE)
-        trustme.CA(key_type=key_type).issue_cert(HOST, key_type=key_type).configure_cert(server_tls)
-        handshake_s = median(
-            _handshake_cpu_s(CLIENT_TLS, server_tls) for _ in range(RECONNECTS_PER_ROUND)
-        )
+        handshake_s = _measure_handshake_cpu_s(key_type)
         with sites.run_single_server(has_tls=True, key_type=key_type) as deployment:
             lease_ids = deployment.checkout_seats(RECONNECTS_PER_ROUND)
             cost_s = median(_measure_reconnect_cpu_s(deployment, lease_ids) for _ in range(rounds))
         label = f"CPU per reconnect and renewal, {key_type.name}, {KEY_EXCHANGE}"
         yield ValueRow(label=label, value=round(cost_s * 1000, 2), unit="ms")
         yield ValueRow(label="  the handshake alone", value=round(handshake_s * 1000, 2), unit="ms")
+
+
+def _measure_handshake_cpu_s(key_type):
+    server_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server_tls.set_ecdh_curve(KEY_EXCHANGE)
+    trustme.CA(key_type=key_type).issue_cert(HOST, key_type=key_type).configure_cert(server_tls)
+    return median(_handshake_cpu_s(CLIENT_TLS, server_tls) for _ in range(RECONNECTS_PER_ROUND))
 
 
 def _measure_reconnect_cpu_s(deployment, lease_ids):
@@ -135,9 +144,11 @@ def run_episode(
     """
     raise_descriptor_limit()
     size = round(full_scale_clients * share)
+    slowdown = max(1, _measure_handshake_cpu_s(KEY_TYPES["rsa"]) / REFERENCE_HANDSHAKE_S)
+    cores = min(1, share * slowdown)
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
         site = SiteCredentials(Path(directory), has_tls=True, key_type=key_type)
-        ports, kill_master = EPISODES[name](stack, Path(directory), site, flags, share)
+        ports, kill_master = EPISODES[name](stack, Path(directory), site, flags, cores)
         sources = {"current": CURRENT_SOURCE} | {
             commit: release_source(commit) for commit in RELEASES
         }
@@ -155,7 +166,7 @@ def run_episode(
             version: int(process.stdout.readline()) for version, process in real_processes.items()
         }
     min_remaining_s = min(client.min_remaining_s for client in clients)
-    label = f"{name}, {key_type.name}, {KEY_EXCHANGE}, {size:,} clients on {share:g} cores: TTL"
+    label = f"{name}, {key_type.name}, {KEY_EXCHANGE}, {size:,} clients on {cores:.2f} cores: TTL"
     target = "" if flags else "0"
     return [
         ValueRow(label=label, value=ttl_s, unit="s"),
