@@ -17,7 +17,7 @@ from palserver.node.master import ResponseFuture
 from palserver.node.node import LicenseServerNode
 from palserver.web.body_io import read_body, send_response
 from palserver.web.fair_queue import Priority
-from palserver.web.scheduler import RequestScheduler
+from palserver.web.scheduler import SLOW_REQUEST_S, RequestScheduler
 from palserver.wire import codec
 
 OVERLOADED = problem_response(
@@ -35,9 +35,6 @@ NEW_CONNECTION_KEY = "is_new_connection"
 Later requests do not show that clients can connect, since an established connection outlives a new
 firewall rule or an expired certificate.
 """
-
-SLOW_CHECKOUT_S = 1.0
-"""After this long, a standby reports the waiting client as unable to reach the master."""
 
 
 class LicenseApiEndpoint:
@@ -69,7 +66,9 @@ class LicenseApiEndpoint:
                 method=method, path=path, headers=headers, body=body, address=address
             )
             priority = self._prioritize(call, started_at)
-            if NEW_CONNECTION_KEY in scope:
+            # A handover during a reconnect storm would make every client reconnect again.
+            has_backlog = started_at < self._scheduler.handshake_backlog_until
+            if NEW_CONNECTION_KEY in scope or has_backlog:
                 node.record_contact(call, headers)
         except codec.Refused as error:
             call = encode_rejection(node, error)
@@ -94,7 +93,7 @@ class LicenseApiEndpoint:
                     return
                 started_at = perf_counter()
             response = encode_outcome(node, future.result())
-        if not is_admitted or started_at > queued_at + SLOW_CHECKOUT_S:
+        if not is_admitted or started_at > queued_at + SLOW_REQUEST_S:
             self._record_delayed_request(call, headers)
         if node.guard.signer:
             response = node.guard.signer.sign((method, path, body), headers, response)

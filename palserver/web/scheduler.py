@@ -7,7 +7,7 @@ from collections.abc import Callable
 from time import perf_counter
 from typing import NamedTuple
 
-from palserver.model.timing import NEVER
+from palserver.model.timing import LONG_AGO, NEVER
 from palserver.web.fair_queue import FairQueue, Priority, TokenBucket
 
 REJECTION_DELAY_S = 0.5
@@ -21,6 +21,12 @@ STORE_LAG_PAUSE_S = 0.1
 
 ITERATIONS_PER_HANDSHAKE = 16
 """How many event loop iterations admit no queued work after each TLS handshake."""
+
+SLOW_REQUEST_S = 1.0
+"""After this long, a standby reports the waiting client as unable to reach the master."""
+
+BACKLOG_WINDOW_S = 5.0
+"""How long a slow handshake indicates a backlog. Its client retries within this time."""
 
 
 class Admission(NamedTuple):
@@ -38,6 +44,8 @@ class RequestScheduler:
 
     Attributes:
         rejected_count: The number of requests rejected since startup.
+        handshake_backlog_until: The `perf_counter` time until which clients may fail to connect
+            only because too many TLS handshakes are queued.
     """
 
     def __init__(self, is_store_lagging: Callable[[], bool], write_cost_s: float) -> None:
@@ -45,6 +53,7 @@ class RequestScheduler:
         self._loop = asyncio.get_running_loop()
         self.fair_queue: FairQueue[Admission] = FairQueue(_resolve, write_cost_s, _is_stale)
         self.rejected_count = 0
+        self.handshake_backlog_until = LONG_AGO
         self._next_slice: asyncio.Handle | None = None
         self._next_slice_at = NEVER
         self._iterations_to_skip = 0
@@ -67,10 +76,14 @@ class RequestScheduler:
         bucket = self.fair_queue.get_bucket(Priority.HANDSHAKE, address)
         if is_stale():
             return False
-        if self.fair_queue.try_admit(bucket, now) or await self._enqueue(bucket, now, is_stale):
+        is_admitted = self.fair_queue.try_admit(bucket, now)
+        if not is_admitted:
+            is_admitted = await self._enqueue(bucket, now, is_stale)
+            if perf_counter() > now + SLOW_REQUEST_S:
+                self.handshake_backlog_until = perf_counter() + BACKLOG_WINDOW_S
+        if is_admitted:
             self._on_handshake()
-            return True
-        return False
+        return is_admitted
 
     def _enqueue(
         self, bucket: TokenBucket[Admission], now: float, is_stale: Callable[[], bool] | None = None
