@@ -76,11 +76,11 @@ class VirtualWorld(ClientSimulation):
         self._callers_flow = flow
         return super().run_flow(flow, *rest)
 
-    def _advance(self, task, error=None):
-        self._is_in_background = task.run._flow is not self._callers_flow
-        super()._advance(task, error)
+    def _step_task(self, task, error=None):
+        self._is_in_background = task.driver._flow is not self._callers_flow
+        super()._step_task(task, error)
 
-    def _serve(self, exchange, fetch, context):
+    def _deliver_request(self, exchange, fetch, context):
         if not exchange.is_cancelled and not isinstance(end := context.run(fetch), Silence):
             exchange.finish(end)
 

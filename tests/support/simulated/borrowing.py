@@ -25,29 +25,37 @@ HOUR_S = 3600
 
 
 class SimulatedBorrower:
-    """The computer of ann, whose programs borrow from the server of the office."""
+    """A user's computer, whose processes borrow feature F from the simulated server."""
 
-    def __init__(self, simulation, folder, monkeypatch):
+    def __init__(self, simulation, directory, monkeypatch):
         self.simulation, self.server, self._patch = (
             simulation,
             simulation.server,
             monkeypatch.setattr,
         )
-        self.computer, self._fault, self._pid = SimulatedComputer("pc", folder / "pc"), "", 0
-        send = SimulatedTransport.exchange
+        self.computer, self._next_put_fault, self._last_pid = (
+            SimulatedComputer("pc", directory / "pc"),
+            "",
+            0,
+        )
+        original_exchange = SimulatedTransport.exchange
 
-        def exchange(network, call, wakeup):
-            if self._fault and call.request.method == "PUT":
-                self.set_network_fault(self._fault, 20)
-                self._fault = ""
-            return send(network, call, wakeup)
+        def exchange(transport, pending_request, wakeup):
+            """Start the scheduled network fault when the client sends a checkout (PUT) request."""
+            if self._next_put_fault and pending_request.request.method == "PUT":
+                self.set_network_fault(self._next_put_fault, 20)
+                self._next_put_fault = ""
+            return original_exchange(transport, pending_request, wakeup)
 
         self._patch(SimulatedTransport, "exchange", exchange)
 
     def start_client(self, display=":0"):
-        """Start a program, and return its client."""
-        self.simulation.current_process, self._pid = SimulatedProcess(self.computer), self._pid + 1
-        holder = Holder(user="ann", host="pc", display=display, pid=self._pid)
+        """Start a new process, make it the current one, and return its client."""
+        self.simulation.current_process, self._last_pid = (
+            SimulatedProcess(self.computer),
+            self._last_pid + 1,
+        )
+        holder = Holder(user="ann", host="pc", display=display, pid=self._last_pid)
         keys = [self.simulation.publisher_key.public]
         self.simulation.current_process.client = Client(
             SERVERNAME, holder=holder, publisher_keys=keys
@@ -55,32 +63,38 @@ class SimulatedBorrower:
         return self.simulation.current_process.client
 
     def checkout(self, display=":0", **arguments):
-        """Start a program, and return its lease."""
+        """Check out feature F in a new process, and return the lease."""
         return self.simulation.track_lease(self.start_client(display).checkout("F", **arguments))
 
     def checkout_and_borrow(self):
-        """Return a lease on a loan of an hour."""
+        """Check out a seat in a new process, borrow it for one hour, and return the lease."""
         lease = self.checkout()
         lease.borrow(for_s=HOUR_S)
         return lease
 
-    def set_network_fault(self, kind, seconds=inf):
-        """Disturb the network; see ``Computer``."""
+    def set_network_fault(self, fault, seconds=inf):
+        """Start one of the network faults of `SimulatedComputer`. An empty string clears it."""
         self.computer.network_fault, self.computer.network_fault_until = (
-            kind,
+            fault,
             self.simulation.now + seconds,
         )
 
     def fail_with_fault(self, fault, call, timeout=1, **arguments):
-        """Make a call whose first change meets 20 s of trouble, and return its error."""
-        self._fault = fault
-        with pytest.raises(TriadUnavailable) as caught:
+        """Expect ``call`` to raise `TriadUnavailable`, and return the error.
+
+        The network fault starts with the call's first PUT request, and lasts 20 s.
+        """
+        self._next_put_fault = fault
+        with pytest.raises(TriadUnavailable) as exc_info:
             call(timeout=timeout, **arguments)
-        return caught.value
+        return exc_info.value
 
     def kill_during_fault(self, fault, call, **arguments):
-        """Kill the program while its change meets that trouble, and let the trouble pass."""
-        self._fault, self.simulation.next_interruption = (
+        """Kill the current process 0.5 s into ``call``, then wait for the network to recover.
+
+        The network fault starts with the call's first PUT request, and lasts 20 s.
+        """
+        self._next_put_fault, self.simulation.next_interruption = (
             fault,
             (self.simulation.now + 0.5, ProcessKilled),
         )
@@ -89,58 +103,65 @@ class SimulatedBorrower:
         self.simulation.advance(21)
 
     def disable_seat_replacement(self):
-        """Let the server, as older ones do, grant further seats where it should replace some."""
-        read_call = codec.decode_request
+        """Imitate an older server, which ignores ``replaces`` and grants additional seats."""
+        decode_request = codec.decode_request
 
-        def read_older(*, body, **rest):
-            known = {
-                name: each for name, each in json.loads(body or "{}").items() if name != "replaces"
+        def decode_without_replaces(*, body, **kwargs):
+            fields = {
+                name: value
+                for name, value in json.loads(body or "{}").items()
+                if name != "replaces"
             }
-            return read_call(body=body and json.dumps(known).encode(), **rest)
+            return decode_request(body=body and json.dumps(fields).encode(), **kwargs)
 
-        self._patch(codec, "decode_request", read_older)
+        self._patch(codec, "decode_request", decode_without_replaces)
 
     def used_and_borrowed_counts(self):
-        """Return how many seats the server counts, and how many loans."""
+        """Return the server's number of seats in use, and its number of borrowed checkouts."""
         self.server.request(Usage())
         [pool] = self.server.last_response["features"]
         return pool["in_use"], len(pool.get("lingering", ()))
 
     def stored_file_suffixes(self):
-        """Return the kinds of files in the folder of the loans."""
+        """Return the sorted suffixes of the files in the client's directory of borrowed seats."""
         return sorted(path.suffix for path in files.get_directory().glob("*"))
 
     def borrowed_hours_left(self):
-        """Return the whole hours that remain of each loan."""
-        ends = [
+        """Return the time left on each borrowed seat, rounded to hours and sorted."""
+        expiry_times = [
             seat.until.timestamp() for seat in self.simulation.current_process.client.borrowed()
         ]
-        return sorted(round((end - self.simulation.wall_s) / HOUR_S) for end in ends)
+        return sorted(round((expiry - self.simulation.wall_s) / HOUR_S) for expiry in expiry_times)
 
 
 @pytest.fixture
 def make_borrower(tmp_path, monkeypatch):
-    def open_with(seats=1, **terms):
-        sold = {"seats": seats, "borrow_hours": 9, **terms}
+    """A factory that starts a server with the given license terms, and returns a borrower."""
+
+    def factory(seats=1, **overrides):
+        license_terms = {"seats": seats, "borrow_hours": 9, **overrides}
         simulation = stack.enter_context(
-            ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), sold)
+            ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), license_terms)
         )
         return SimulatedBorrower(simulation, tmp_path, monkeypatch)
 
     with ExitStack() as stack:
-        yield open_with
+        yield factory
 
 
 @pytest.fixture
 def borrower(make_borrower):
+    """A borrower whose server has one seat, which can be borrowed for up to nine hours."""
     return make_borrower()
 
 
-def config_error_reason(call, *arguments, **more):
-    with pytest.raises(ConfigError) as caught:
-        call(*arguments, **more)
-    return caught.value.reason
+def config_error_reason(call, *args, **kwargs):
+    """Expect ``call`` to raise `ConfigError`, and return its reason code."""
+    with pytest.raises(ConfigError) as exc_info:
+        call(*args, **kwargs)
+    return exc_info.value.reason
 
 
 def full_disk():
+    """Return a context manager in which saving a borrowed seat fails with ENOSPC."""
     return patch.object(files, "replace_file", side_effect=OSError(28, "No space left"))

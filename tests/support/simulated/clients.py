@@ -1,6 +1,6 @@
-"""Programs with the real client, on computers that reach the real `Node`, all on a virtual clock.
+"""Real clients and real `LicenseServerNode` servers, run in one thread on a virtual clock.
 
-Only threads, sockets and clocks are replaced. Files, their locks and signatures are real.
+Only threads, sockets and clocks are replaced. Files, file locks and signatures are real.
 """
 
 import importlib
@@ -33,16 +33,24 @@ from tests.support.simulated.server import SimulatedServer
 SERVERNAME = "27000@127.0.0.1"
 TTL_S = 60.0
 LATENCY_S = 0.002
+# A call or `advance` that takes more events than this is treated as an endless loop.
 MAX_EVENTS = 20_000
 
 
 class ProcessKilled(BaseException):
-    """Ends the call of a program that is killed, without its flows learning of it."""
+    """Aborts the blocking call of a killed process, without letting its flows clean up."""
 
 
 @dataclass(eq=False)
 class SimulatedComputer:
-    """A folder, and a network that is ``away``, ``deaf`` to answers or ``slow`` for a time."""
+    """A client computer, whose processes share a state directory and a network.
+
+    Attributes:
+        network_fault: "offline" fails requests before they are sent. "drop-responses" delivers
+            them, but loses the responses. "delay-requests" delivers them when the fault ends,
+            and also loses the responses. An empty string means no fault.
+        network_fault_until: The simulation time at which the fault ends.
+    """
 
     name: str
     state_dir: Path
@@ -52,34 +60,35 @@ class SimulatedComputer:
 
 @dataclass(eq=False)
 class SimulatedProcess:
-    """A process."""
+    """A running application, which owns flows and file locks until it is killed."""
 
     computer: SimulatedComputer
     client: object = None
     lease: object = None
     is_killed: bool = False
+    # Set by tests while the idle timeout is allowed to invalidate the lease.
     may_be_idle: bool = False
 
 
 class SimulatedExchange:
-    """A call, and how it ends at ``next_deadline``."""
+    """An HTTP request in progress. It times out unless `respond` or `fail` is called."""
 
-    def __init__(self, call, now):
-        self.pending, self.sent_at = call, now
-        self.fail(call.response_deadline, FailureKind.TIMED_OUT, sent=True)
+    def __init__(self, pending_request, now):
+        self.pending, self.sent_at = pending_request, now
+        self.fail(pending_request.response_deadline, FailureKind.TIMED_OUT, sent=True)
 
-    def fail(self, at, outcome, *, sent):
-        """Let the call end without an answer."""
+    def fail(self, at, kind, *, sent):
+        """Schedule a failure of the request for the simulation time ``at``."""
         self.next_deadline = at
-        self.end = RequestFailure(
-            request_id=self.pending.id, now=at, kind=outcome, sent=sent, detail=""
+        self._result = RequestFailure(
+            request_id=self.pending.id, now=at, kind=kind, sent=sent, detail=""
         )
 
     def respond(self, at, reply):
-        """Let the call end with a reply."""
+        """Schedule the server's reply to reach the client at the simulation time ``at``."""
         headers = {name.lower(): value.decode() for name, value in reply.headers}
         self.next_deadline = at
-        self.end = HttpResponse(
+        self._result = HttpResponse(
             request_id=self.pending.id,
             now=at,
             sent_at=self.sent_at,
@@ -90,18 +99,18 @@ class SimulatedExchange:
         )
 
     def advance(self, now):
-        """See ``palclient.core.flow.Exchange``."""
-        return values.replace(self.end, now=now) if now >= self.next_deadline else None
+        """Return the response or failure once it is due, and None until then."""
+        return values.replace(self._result, now=now) if now >= self.next_deadline else None
 
     def cancel(self):
-        """Do nothing: a request that has left still arrives."""
+        """Do nothing, because a request that was already sent still reaches the server."""
 
 
 class SimulatedTransport:
-    """The transport of a program."""
+    """Replaces a client's HTTP transport, and applies its computer's network fault."""
 
     def __init__(self, simulation, *, has_tls):
-        self._office, self._computer, self._has_tls = (
+        self._simulation, self._computer, self._has_tls = (
             simulation,
             simulation.current_process.computer,
             has_tls,
@@ -109,39 +118,37 @@ class SimulatedTransport:
         self.last_sent = 0
         self.drop_connections = self.after_fork = self.close = lambda: None
 
-    def exchange(self, call, _wakeup):
-        """Send a call."""
-        simulation, computer = self._office, self._computer
-        exchange = SimulatedExchange(call, simulation.now)
-        trouble = computer.network_fault if simulation.now < computer.network_fault_until else ""
-        if trouble == "away":
+    def exchange(self, pending_request, _wakeup):
+        """Queue a request for its server, or fail it if no connection is possible."""
+        simulation, computer = self._simulation, self._computer
+        exchange = SimulatedExchange(pending_request, simulation.now)
+        fault = computer.network_fault if simulation.now < computer.network_fault_until else ""
+        if fault == "away":
             exchange.fail(simulation.now + LATENCY_S, FailureKind.UNREACHABLE, sent=False)
             return exchange
-        site = simulation.servers_by_host.get(call.endpoint.host)
-        if site is None or site.is_down or site.has_tls != self._has_tls:
-            is_off = site is None or site.is_down
-            outcome = (
+        server = simulation.servers_by_host.get(pending_request.endpoint.host)
+        if server is None or server.is_down or server.has_tls != self._has_tls:
+            is_down = server is None or server.is_down
+            failure_kind = (
                 FailureKind.REFUSED
-                if is_off
+                if is_down
                 else FailureKind.NO_TLS
                 if self._has_tls
                 else FailureKind.RESET
             )
-            exchange.fail(simulation.now + LATENCY_S, outcome, sent=False)
+            exchange.fail(simulation.now + LATENCY_S, failure_kind, sent=False)
             return exchange
         self.last_sent += 1
-        arrives_at = (
-            computer.network_fault_until if trouble == "slow" else simulation.now + LATENCY_S
-        )
-        simulation.requests_in_flight.append((arrives_at, exchange, not trouble, site))
+        arrives_at = computer.network_fault_until if fault == "slow" else simulation.now + LATENCY_S
+        simulation.requests_in_flight.append((arrives_at, exchange, not fault, server))
         return exchange
 
 
 class SimulatedFlowScheduler:
-    """Stands in for the ``Loop`` of a renewal thread."""
+    """Replaces a renewal thread's `FlowScheduler` by running its flows as simulation tasks."""
 
     def __init__(self, simulation, transport):
-        self._office, self._transport, self._program = (
+        self._simulation, self._transport, self._process = (
             simulation,
             transport,
             simulation.current_process,
@@ -149,60 +156,70 @@ class SimulatedFlowScheduler:
         self._tasks = []
 
     def submit(self, flow, on_done):
-        """Start a flow soon."""
-        task = self._office.add_task(self._program, flow, self._transport, on_done)
+        """Schedule a flow, and return its `FlowDriver`."""
+        task = self._simulation.add_task(self._process, flow, self._transport, on_done)
         self._tasks.append(task)
-        return task.run
+        return task.driver
 
     def stop(self):
-        """End all flows soon."""
+        """Mark this scheduler's flows to be closed when the simulation next runs."""
         for task in self._tasks:
             task.is_stopped = True
 
 
 class ClientSimulation:
-    """The servers, the clock, and the flows of all programs.
+    """Runs client processes against license servers on a virtual clock.
+
+    Entering the context starts the first server. ``patch`` is ``monkeypatch.setattr``.
 
     Attributes:
-        hosts: The server that each host name leads to. ``site`` is the first server.
-        running: The program on whose behalf code runs just now.
-        interruption: When the present call of a program is to end, and with which exception.
-        check: Called whenever the server or a program has done something.
+        now: The clients' monotonic time, in seconds.
+        server: The first server, which `SERVERNAME` refers to.
+        servers_by_host: The server that each host name resolves to.
+        requests_in_flight: Tuples of an arrival time and the arguments for `_deliver_request`.
+        current_process: The process that client calls are attributed to.
+        next_interruption: A time and an exception type with which to abort the next blocking call.
+        after_request: Called after each request that a server handles, to check invariants.
     """
 
-    def __init__(self, folder, patch, rng, sold):
+    def __init__(self, directory, patch, rng, license_terms):
         self.publisher_key, self.servers, self.servers_by_host = PublisherKey.generate(), [], {}
-        self.server = site = self.add_server(folder, "127.0.0.1", sold)
-        self.now, self._epoch_s = 1000.0, site.true_time_s - 1000.0
-        self.requests_in_flight, self._tasks, self._frozen, self._leases = [], [], [], []
+        self.server = server = self.add_server(directory, "127.0.0.1", license_terms)
+        self.now, self._epoch_s = 1000.0, server.true_time_s - 1000.0
+        self.requests_in_flight, self._tasks, self._killed_tasks, self._leases = [], [], [], []
         self._locks = []
         self.current_process = self.next_interruption = None
         self.after_request = lambda: None
-        self._replace_system(patch, rng)
+        self._patch_client_runtime(patch, rng)
 
-    def add_server(self, folder, host, sold):
-        """Return another server with a license of its own, which is not started yet."""
-        site, server_key = SimulatedServer(folder, ttl_s=TTL_S), PublisherKey.generate()
-        site.is_down = site.has_tls = False
-        server_key.save(folder / "server.pem")
-        site.settings = replace(site.settings, server_key=folder / "server.pem")
-        servers = [Server(name="127.0.0.1", hostid="ANY", port=27000, key=server_key.public)]
-        features = [Feature("F", **sold)]
-        site.license.write_text(
+    def add_server(self, directory, host, license_terms):
+        """Create a server with its own signed license for feature F, without starting it.
+
+        ``license_terms`` are keyword arguments of `Feature`. Tests can set the server's ``is_down``
+        to refuse connections, and its ``has_tls`` to require TLS.
+        """
+        server, server_key = SimulatedServer(directory, ttl_s=TTL_S), PublisherKey.generate()
+        server.is_down = server.has_tls = False
+        server_key.save(directory / "server.pem")
+        server.settings = replace(server.settings, server_key=directory / "server.pem")
+        server_lines = [Server(name="127.0.0.1", hostid="ANY", port=27000, key=server_key.public)]
+        features = [Feature("F", **license_terms)]
+        server.license.write_text(
             issue_license(
-                self.publisher_key, vendor=site.vendor, servers=servers, features=features
+                self.publisher_key, vendor=server.vendor, servers=server_lines, features=features
             )
         )
-        site.true_time_s = self.wall_s if self.servers else site.true_time_s
-        self.servers.append(site)
-        self.servers_by_host[host] = site
-        return site
+        server.true_time_s = self.wall_s if self.servers else server.true_time_s
+        self.servers.append(server)
+        self.servers_by_host[host] = server
+        return server
 
-    def _replace_system(self, patch, rng):
+    def _patch_client_runtime(self, patch, rng):
+        """Replace the client's clocks, randomness, threads and transport with simulated ones."""
         modules = _import_client_modules()
         cache_license_checks(patch)
         freeze_issuing_clock(patch)
-        swaps = {
+        replacements = {
             clock.monotonic: lambda: self.now,
             wall_clock.read_clock: lambda: self.wall_s,
             blocking_runner.run: self.run_flow,
@@ -212,22 +229,27 @@ class ClientSimulation:
             # Simulated threads share one stack, so their calls would look reentrant.
             reentry.is_reentrant: lambda: False,
         }
-        by_id = {id(real): virtual for real, virtual in swaps.items()}
+        # Modules import these functions by name, so each module's reference needs patching.
+        replacements_by_id = {id(real): replacement for real, replacement in replacements.items()}
         for module in (*modules, directories, file_io, renewal_thread):
             for name, value in tuple(vars(module).items()):
-                if id(value) in by_id:
-                    patch(module, name, by_id[id(value)])
+                if id(value) in replacements_by_id:
+                    patch(module, name, replacements_by_id[id(value)])
         try_lock = borrowed_files.try_lock
 
-        def lock(file, **how):
+        def lock_and_track(file, **options):
             self._locks.append((self.current_process, file))
-            return try_lock(file, **how)
+            return try_lock(file, **options)
 
-        def fail(error):
+        def fail_test(error):
             raise AssertionError("a flow of the renewal thread failed") from error
 
-        patch(borrowed_files, "try_lock", lock)
-        patch(borrowed_files, "wait_for_shared_lock", lambda file, _: lock(file, shared=True))
+        patch(borrowed_files, "try_lock", lock_and_track)
+        patch(
+            borrowed_files,
+            "wait_for_shared_lock",
+            lambda file, _: lock_and_track(file, shared=True),
+        )
         self._replace_transport(patch)
         for module in (config_loader, file_io):
             patch(module, "start_thread", lambda read, _: read())
@@ -240,7 +262,7 @@ class ClientSimulation:
             lambda transport, **_: SimulatedFlowScheduler(self, transport),
         )
         patch(renewal_thread, "start_thread", lambda *_: None)
-        patch(renewal_thread, "_log_restart", fail)
+        patch(renewal_thread, "_log_restart", fail_test)
         patch(renewal_thread.RenewalThread, "join", lambda *_: None)
 
     def _replace_transport(self, patch):
@@ -255,147 +277,164 @@ class ClientSimulation:
         return self
 
     def __exit__(self, *_):
-        for task in (*self._tasks, *self._frozen):
-            self.current_process = task.program
-            task.run.close()
+        """Close all flows, file locks and servers, and silence warnings about unreturned leases."""
+        for task in (*self._tasks, *self._killed_tasks):
+            self.current_process = task.process
+            task.driver.close()
         for lease in self._leases:
             lease._record.phase = LeasePhase.RETURNED
         for _, file in self._locks:
             file.close()
-        for site in reversed(self.servers):
-            site.__exit__()
+        for server in reversed(self.servers):
+            server.__exit__()
 
     @property
     def wall_s(self):
-        """The seconds since 1970."""
+        """The simulated wall-clock time, as a Unix timestamp."""
         return self._epoch_s + self.now
 
-    def kill(self, program):
-        """End a program at once."""
-        program.is_killed = True
-        self._frozen += [task for task in self._tasks if task.program is program]
-        self._tasks = [task for task in self._tasks if task.program is not program]
+    def kill(self, process):
+        """Imitate SIGKILL: stop the process's flows without cleanup, and release its file locks."""
+        process.is_killed = True
+        self._killed_tasks += [task for task in self._tasks if task.process is process]
+        self._tasks = [task for task in self._tasks if task.process is not process]
         for owner, file in self._locks:
-            if owner is program:
+            if owner is process:
                 file.close()
 
     def track_lease(self, lease):
-        """Note a lease, so that it does not warn when it is dropped after the test."""
+        """Register and return a lease, so that it does not warn if the test never checks it in."""
         self._leases.append(lease)
         return lease
 
-    def add_task(self, program, flow, transport, on_done):
-        """Start a flow soon."""
-        run = FlowDriver(flow, transport, SimpleNamespace(notify=lambda: None))
+    def add_task(self, process, flow, transport, on_done):
+        """Schedule a flow in a process. ``on_done(result, error)`` is called when it finishes."""
+        driver = FlowDriver(flow, transport, SimpleNamespace(notify=lambda: None))
         task = SimpleNamespace(
-            program=program, run=run, on_done=on_done, has_begun=False, is_stopped=False
+            process=process, driver=driver, on_done=on_done, has_started=False, is_stopped=False
         )
         self._tasks.append(task)
         return task
 
     def advance(self, seconds):
-        """Let the programs run."""
+        """Advance the virtual clock, running flows and delivering requests as they become due."""
         until = self.now + seconds
         self._run_while(lambda: self.now < until, until)
 
     def suspend_clients(self, seconds):
-        """Let time pass while all computers sleep."""
+        """Deliver pending requests, then skip time as if all client computers were asleep."""
         self.advance(max((at for at, *_ in self.requests_in_flight), default=self.now) - self.now)
         self.now += seconds
         self.sync_server_clocks()
 
     def sync_server_clocks(self):
-        """Bring the servers to the present time."""
-        for site in self.servers:
-            site.advance(self.wall_s - site.true_time_s)
+        """Advance each server to the simulation's current time."""
+        for server in self.servers:
+            server.advance(self.wall_s - server.true_time_s)
 
     def run_flow(self, flow, transport, *_):
-        """Stand in for ``blocking_runner.run``: the other programs run while the call blocks."""
-        program, ends = self.current_process, []
-        at, error = self.next_interruption or (inf, None)
+        """Run a blocking client call to completion, in place of ``blocking_runner.run``.
+
+        Other flows keep running meanwhile. If ``next_interruption`` comes first, it kills the
+        process or is raised inside the flow.
+        """
+        process, outcomes = self.current_process, []
+        interrupt_at, interrupt_type = self.next_interruption or (inf, None)
         self.next_interruption = None
-        task = self.add_task(program, flow, transport, lambda *end: ends.append(end))
-        self._advance(task)
-        self._run_while(lambda: not ends and self.now < at, at)
-        if not ends and error is ProcessKilled:
-            self.kill(program)
+        task = self.add_task(process, flow, transport, lambda *outcome: outcomes.append(outcome))
+        self._step_task(task)
+        self._run_while(lambda: not outcomes and self.now < interrupt_at, interrupt_at)
+        if not outcomes and interrupt_type is ProcessKilled:
+            self.kill(process)
             raise ProcessKilled
-        if not ends:
-            self._advance(task, error())
-            self._run_while(lambda: not ends, inf)
-        [(result, failure)] = ends
+        if not outcomes:
+            self._step_task(task, interrupt_type())
+            self._run_while(lambda: not outcomes, inf)
+        [(result, failure)] = outcomes
         if failure is not None:
             raise failure
         return result
 
     def _run_while(self, condition, until):
-        caller = self.current_process
+        """Deliver requests and step tasks in time order while ``condition()`` is true.
+
+        The clock never passes ``until``.
+        """
+        calling_process = self.current_process
         for _ in range(MAX_EVENTS):
             if not condition():
-                self.current_process = caller
+                self.current_process = calling_process
                 return
-            task = min(self._tasks, key=_get_due, default=None)
+            task = min(self._tasks, key=_next_step_time, default=None)
             request = min(self.requests_in_flight, key=lambda each: each[0], default=(inf,))
-            task_at = inf if task is None else _get_due(task)
-            self.now = max(self.now, min(task_at, request[0], until))
+            task_due_at = inf if task is None else _next_step_time(task)
+            self.now = max(self.now, min(task_due_at, request[0], until))
             if request[0] <= self.now:
                 self.requests_in_flight.remove(request)
-                self._serve(*request[1:])
+                self._deliver_request(*request[1:])
                 self.after_request()
-            elif task_at <= self.now:
-                self._advance(task)
+            elif task_due_at <= self.now:
+                self._step_task(task)
         raise AssertionError("the flows do not come to rest")
 
-    def _advance(self, task, error=None):
-        self.current_process = task.program
+    def _step_task(self, task, error=None):
+        """Run a task's flow until it next waits or finishes. ``error`` is raised inside it."""
+        self.current_process = task.process
         try:
             if task.is_stopped:
                 self._tasks.remove(task)
-                task.run.close()
-            elif not task.has_begun:
-                task.has_begun = True
-                task.run.start()
+                task.driver.close()
+            elif not task.has_started:
+                task.has_started = True
+                task.driver.start()
             elif error is not None:
-                task.run.throw(error)
+                task.driver.throw(error)
             else:
-                task.run.advance(self.now)
-        except StopIteration as end:
+                task.driver.advance(self.now)
+        except StopIteration as stop:
             self._tasks.remove(task)
-            task.on_done(end.value, None)
+            task.on_done(stop.value, None)
         except (palclient.PalError, KeyboardInterrupt) as failure:
             self._tasks.remove(task)
             task.on_done(None, failure)
 
-    def _serve(self, exchange, is_heard, site):
+    def _deliver_request(self, exchange, delivers_response, server):
+        """Have the server handle a request, and send its signed reply unless that is to be lost."""
         self.sync_server_clocks()
-        asked, node = exchange.pending.request, site.node
-        headers = [(name.lower().encode(), value.encode()) for name, value in asked.headers]
+        request, node = exchange.pending.request, server.node
+        headers = [(name.lower().encode(), value.encode()) for name, value in request.headers]
         call = codec.decode_request(
-            method=asked.method, path=asked.target, headers=headers, body=asked.body
+            method=request.method, path=request.target, headers=headers, body=request.body
         )
 
-        async def answer():
+        async def handle_request():
             reply = encode_outcome(
                 node, node.reject_if_unauthorized(call, headers) or await node.handle_call(call)
             )
-            return node.guard.signer.sign((asked.method, asked.target, asked.body), headers, reply)
+            return node.guard.signer.sign(
+                (request.method, request.target, request.body), headers, reply
+            )
 
-        reply = site.run(answer())
-        if is_heard:
+        reply = server.run(handle_request())
+        if delivers_response:
             exchange.respond(self.now + LATENCY_S, reply)
 
 
 @cache
 def _import_client_modules():
-    """Import them all: one that is imported later would keep the replacements after the test."""
-    found = pkgutil.walk_packages(palclient.client.__path__, "palclient.client.")
-    return [importlib.import_module(each.name) for each in found]
+    """Import every client module before patching.
+
+    A module that was first imported during a test would keep the patched functions afterwards.
+    """
+    modules = pkgutil.walk_packages(palclient.client.__path__, "palclient.client.")
+    return [importlib.import_module(module.name) for module in modules]
 
 
-def _get_due(task):
-    return task.run.next_deadline if task.has_begun and not task.is_stopped else 0.0
+def _next_step_time(task):
+    """Return when a task must run next. Starting and stopping are due immediately."""
+    return task.driver.next_deadline if task.has_started and not task.is_stopped else 0.0
 
 
 def _submit_to_new_thread(job, name):
-    """A simulated thread cannot wait for another job."""
+    """Give each file job its own thread, because a simulated worker cannot wait for more jobs."""
     file_io.start_thread(lambda: (job.function(), job.on_done()), name)

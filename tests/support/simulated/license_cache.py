@@ -8,6 +8,9 @@ PURE_FUNCTIONS = ((reader, reader._parse), (signing, signing._is_signed_by))
 
 
 def cache_license_checks(patch):
-    """Cache the pure functions. Files are still read, and dates and host IDs still checked."""
+    """Cache license parsing and signature verification to speed up a simulation.
+
+    Files are still read, and dates and host IDs are still checked.
+    """
     for module, function in PURE_FUNCTIONS:
         patch(module, function.__name__, lru_cache(function))

@@ -1,4 +1,4 @@
-"""The administrator of a virtual office, who moves its servers and redirects its INI file."""
+"""Server migrations in a `ClientSimulation`, with the matching changes to the clients' INI file."""
 
 import os
 from collections import Counter
@@ -13,72 +13,91 @@ from palserver.model.requests import Usage
 
 @pytest.fixture
 def isolated_default_clients(monkeypatch):
-    """Keep the clients and seats of ``checkout`` and ``seat`` out of other tests."""
+    """Give the test its own caches for ``palclient.checkout`` and ``palclient.seat``."""
     monkeypatch.setattr(default_clients, "_default_clients", {})
     monkeypatch.setattr(shared_lease, "_managers", {})
 
 
 class SimulatedAdministrator:
-    """``site`` is the server that the file names, and ``arguments`` lead a client to the file."""
+    """Replaces or reconfigures the server, and updates the clients' INI file to match.
 
-    def __init__(self, simulation, folder):
+    Attributes:
+        server: The server that the INI file currently points to.
+        client_options: Keyword arguments that make a `Client` use the INI file.
+    """
+
+    def __init__(self, simulation, directory):
         self.simulation, self.server, self.ini_path = (
             simulation,
             simulation.server,
-            folder / "site.ini",
+            directory / "site.ini",
         )
         self.client_options = {
             "ini": self.ini_path,
             "publisher_keys": [simulation.publisher_key.public],
         }
         self.hostnames, self.access_key = ["127.0.0.1"], ""
-        self._folder, self._numbers = folder, count(2)
+        self._directory, self._counter = directory, count(2)
         self.write_ini()
 
     def write_ini(self, text=None):
-        """Write the file, by default with the present settings."""
-        lines = ["[License]", "SERVERNAME=" + ",".join(f"27000@{name}" for name in self.hostnames)]
+        """Write the current server settings to the clients' INI file, or ``text`` if given."""
+        lines = [
+            "[License]",
+            "SERVERNAME=" + ",".join(f"27000@{hostname}" for hostname in self.hostnames),
+        ]
         lines += ["TLS=yes"] * self.server.has_tls + [
             f"LICENSE_ACCESS_KEY={self.access_key}"
         ] * bool(self.access_key)
         self.ini_path.write_text("\n".join([*lines, ""]) if text is None else text)
-        # The real clock may not move between two writes.
-        os.utime(self.ini_path, (0, next(self._numbers)))
+        # Force a new modification time, because the real clock may not tick between two writes.
+        os.utime(self.ini_path, (0, next(self._counter)))
 
-    def redirect_to_new_server(self, sold, options="", *, has_tls=None):
-        """Start another server with a license of its own, and redirect to it."""
-        name, had_tls = self._new_name(), self.server.has_tls
-        self.server = self.simulation.add_server(self._folder / name, name, sold)
+    def redirect_to_new_server(self, license_terms, options="", *, has_tls=None):
+        """Start and return a separately licensed server, and point the INI file to it.
+
+        The old server keeps running. ``options`` is the text of the new server's options file.
+        """
+        hostname, had_tls = self._new_hostname(), self.server.has_tls
+        self.server = self.simulation.add_server(
+            self._directory / hostname, hostname, license_terms
+        )
         self.server.options.write_text(options)
         self.server.has_tls = had_tls if has_tls is None else has_tls
         self.server.start()
-        self.hostnames = [name]
+        self.hostnames = [hostname]
         self.write_ini()
         return self.server
 
     def rename_server(self, *, keep_old_names=False):
-        """Redirect to three new names of the same server."""
-        for name in [] if keep_old_names else self.hostnames:
-            del self.simulation.servers_by_host[name]
-        self.hostnames = [self._new_name() for _ in range(3)]
+        """Give the server three new host names, and write them to the INI file."""
+        for hostname in [] if keep_old_names else self.hostnames:
+            del self.simulation.servers_by_host[hostname]
+        self.hostnames = [self._new_hostname() for _ in range(3)]
         self.simulation.servers_by_host |= dict.fromkeys(self.hostnames, self.server)
         self.write_ini()
 
     def secure_server(self, *, has_tls=True, key=None):
-        """Restart the server with a new access key, and TLS; write both into the file."""
-        site, self.access_key = self.server, key or f"key-{next(self._numbers):028}"
-        keys = site.license.with_name("keys")
-        keys.write_text(f"{self.access_key}\n")
-        site.settings, site.has_tls = replace(site.settings, access_keys=keys), has_tls
-        site.stop()
-        site.start()
+        """Restart the server with a new access key and, by default, TLS. Update the INI file."""
+        server, self.access_key = self.server, key or f"key-{next(self._counter):028}"
+        keys_path = server.license.with_name("keys")
+        keys_path.write_text(f"{self.access_key}\n")
+        server.settings, server.has_tls = replace(server.settings, access_keys=keys_path), has_tls
+        server.stop()
+        server.start()
         self.write_ini()
 
-    def checkouts_by_pid(self, site):
-        """Return the seats of each process at a server, without the borrowed ones."""
-        site.request(Usage())
-        holders = [each for pool in site.last_response["features"] for each in pool["holders"]]
-        return Counter(each["holder"]["pid"] for each in holders if not each.get("borrowed_until"))
+    def checkouts_by_pid(self, server):
+        """Count each process's checkouts on a server, excluding borrowed seats."""
+        server.request(Usage())
+        checkouts = [
+            checkout for pool in server.last_response["features"] for checkout in pool["holders"]
+        ]
+        return Counter(
+            checkout["holder"]["pid"]
+            for checkout in checkouts
+            if not checkout.get("borrowed_until")
+        )
 
-    def _new_name(self):
-        return f"lic{next(self._numbers)}.invalid"
+    def _new_hostname(self):
+        return f"lic{next(self._counter)}.invalid"

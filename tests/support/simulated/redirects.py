@@ -5,9 +5,7 @@ from random import Random
 import pytest
 
 import palclient
-from palclient import (
-    Client,
-)
+from palclient import Client
 from palclient.client.sessions import listeners
 from palclient.core.flow import FlowStep
 from palclient.issuing import Feature, issue_on
@@ -20,51 +18,63 @@ from tests.support.simulated.clients import (
 )
 from tests.support.simulated.migration import SimulatedAdministrator
 
+# License terms for feature F.
 ONE_SEAT, TWO_SEATS = {"seats": 1, "borrow_hours": 9}, {"seats": 2, "borrow_hours": 9}
 IDLE_TIMEOUT_S = 100
 
 
 class RedirectScenario:
-    """One program at a site with two seats, and all events of its leases."""
+    """A running application, and an administrator who can redirect it to other servers.
 
-    def __init__(self, simulation, folder):
-        self.simulation, self.old_server, self.directory = simulation, simulation.server, folder
-        self.admin, self.events = SimulatedAdministrator(simulation, folder), []
-        simulation.current_process = SimulatedProcess(SimulatedComputer("pc", folder / "pc"))
+    Attributes:
+        old_server: The server that the INI file points to at first.
+        events: The events of all leases, recorded by the `scenario` fixture.
+    """
+
+    def __init__(self, simulation, directory):
+        self.simulation, self.old_server, self.directory = simulation, simulation.server, directory
+        self.admin, self.events = SimulatedAdministrator(simulation, directory), []
+        simulation.current_process = SimulatedProcess(SimulatedComputer("pc", directory / "pc"))
         self.client = Client(**self.admin.client_options)
 
     def checkout(self, client=None, **arguments):
-        """Return a lease."""
+        """Check out feature F, by default with the scenario's client, and return the lease."""
         return self.simulation.track_lease((client or self.client).checkout("F", **arguments))
 
     def stays_valid_over_time(self, lease, seconds=2 * TTL_S):
-        """Let time pass; return whether the lease was valid all the time."""
+        """Advance the clock, and return whether the lease stayed valid. Clears earlier events."""
         self.events.clear()
         self.simulation.advance(seconds)
         return lease.valid and not self.events_of(palclient.Lost)
 
-    def events_of(self, kind):
-        """Return the events of a kind."""
-        return [each for each in self.events if isinstance(each, kind)]
+    def events_of(self, event_type):
+        """Return the recorded lease events of one type."""
+        return [event for event in self.events if isinstance(event, event_type)]
 
-    def call_later(self, seconds, act):
-        """Have something happen while a call blocks."""
+    def call_later(self, seconds, callback):
+        """Run ``callback`` after a simulated delay, even if the test is in a blocking call."""
 
         def flow():
             yield FlowStep(wake_at=self.simulation.now + seconds)
-            act()
+            callback()
 
         self.simulation.add_task(self.simulation.current_process, flow(), None, lambda *_: None)
 
     def make_client_with_trial(self):
-        """Return a client of a program that ships a trial."""
-        key, trial = self.simulation.publisher_key, self.directory / "trial.lic"
-        trial.write_text(issue_on(None, key, vendor="acme", features=[Feature("F", trial_days=30)]))
-        return Client(trial_file=trial, **self.admin.client_options)
+        """Return a client that uses the INI file and also has a 30-day trial of feature F."""
+        key, trial_path = self.simulation.publisher_key, self.directory / "trial.lic"
+        trial_path.write_text(
+            issue_on(None, key, vendor="acme", features=[Feature("F", trial_days=30)])
+        )
+        return Client(trial_file=trial_path, **self.admin.client_options)
 
 
 @pytest.fixture
 def scenario(tmp_path, monkeypatch):
+    """A `RedirectScenario` whose server has two seats and an idle timeout.
+
+    Lease events are recorded in ``events`` instead of being delivered to listeners.
+    """
     simulation = ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), TWO_SEATS)
     simulation.server.options.write_text(f"TIMEOUT F {IDLE_TIMEOUT_S}\n")
     with simulation:
@@ -75,15 +85,15 @@ def scenario(tmp_path, monkeypatch):
         yield scenario
 
 
-def drop_checkout_responses(monkeypatch, site):
-    """Let no answer to a checkout come back from a server; return the list of the lost ones."""
-    answer, lost = SimulatedExchange.respond, []
+def drop_checkout_responses(monkeypatch, host):
+    """Drop the host's responses to checkouts. Return a list that collects the time of each drop."""
+    original_respond, drop_times = SimulatedExchange.respond, []
 
-    def lose(exchange, at, reply):
-        is_lost = (
-            exchange.pending.request.method == "PUT" and exchange.pending.endpoint.host == site
+    def respond_or_drop(exchange, at, reply):
+        should_drop = (
+            exchange.pending.request.method == "PUT" and exchange.pending.endpoint.host == host
         )
-        lost.append(at) if is_lost else answer(exchange, at, reply)
+        drop_times.append(at) if should_drop else original_respond(exchange, at, reply)
 
-    monkeypatch.setattr(SimulatedExchange, "respond", lose)
-    return lost
+    monkeypatch.setattr(SimulatedExchange, "respond", respond_or_drop)
+    return drop_times

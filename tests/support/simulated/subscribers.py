@@ -1,8 +1,8 @@
-"""A subscriber's programs on a virtual clock, without threads of the dialog or of the renewal.
+"""A subscriber's applications on a virtual clock, without dialog or renewal threads.
 
-The keys, their files, the leases and the dialog's pages are real. Only the windows are left out.
+License keys, files, leases and dialog pages are real. The windows and the web shop are stubs.
 """
-# ruff: noqa: D102 - helpers of the tests
+# ruff: noqa: D102 - stub methods mirror the interfaces that they replace
 
 from collections import deque
 from datetime import UTC, datetime
@@ -24,7 +24,7 @@ START_S = datetime(2031, 3, 3, 9, tzinfo=UTC).timestamp()
 
 
 class InlineBackgroundCall:
-    """A ``BackgroundCall`` that runs at once, or else when ``queue`` is worked off."""
+    """A `BackgroundCall` without a thread. It runs immediately, unless it is put in ``queue``."""
 
     def __init__(self, call, discard=lambda _: None, *, queue=None):
         self._discard = discard
@@ -35,6 +35,7 @@ class InlineBackgroundCall:
             queue.append(self)
 
     def run(self):
+        """Call the function, and store its result or exception for `pop_result`."""
         self._result = self._error = None
         try:
             self._result = self._call()
@@ -48,15 +49,16 @@ class InlineBackgroundCall:
         return self._result
 
     def cancel(self):
+        """Pass an unwanted result to the ``discard`` callback for cleanup."""
         if self.is_done and self._error is None:
             self._discard(self._result)
 
 
 class StubReminderWindow:
-    """The ``View`` of a reminder."""
+    """The `View` of an expiry reminder, which records its page instead of displaying it."""
 
     def __init__(self, app):
-        self.pressed, self._program, self.is_closed = deque(), app, False
+        self.pressed, self._app, self.is_closed = deque(), app, False
         self.page = None
 
     def is_open(self):
@@ -66,8 +68,9 @@ class StubReminderWindow:
         pass
 
     def draw(self, _title, page):
+        """Store the page. On the first draw, record the time at which the reminder appeared."""
         if self.page is None:
-            self._program.subscriber.reminder_times.append(self._program.subscriber.now)
+            self._app.subscriber.reminder_times.append(self._app.subscriber.now)
         self.page = page
 
     def read_field(self):
@@ -78,7 +81,13 @@ class StubReminderWindow:
 
 
 class SimulatedApplication:
-    """A program that calls ``acquire``. ``page`` is what that shows, until there is a ``lease``."""
+    """An application that calls ``acquire``, and shows expiry reminders while it runs.
+
+    Attributes:
+        page: The page of the ``acquire`` dialog, or None once the dialog has finished.
+        lease: The result of ``acquire``, or None until then.
+        reminder_window: The open reminder of the running application, if any.
+    """
 
     def __init__(self, subscriber, feature, product, **arguments):
         self.subscriber, self.lease, self.page, self.reminder_window = subscriber, None, None, None
@@ -88,14 +97,15 @@ class SimulatedApplication:
         self.process_events()
 
     def process_events(self):
-        """Let the program's event loop run until nothing changes. The user closes no window."""
+        """Run the event loop long enough for the ``acquire`` dialog and reminders to settle."""
         for _ in range(6):
             if self.reminder is not None:
                 self.reminder.step()
             elif not self.dialog.is_done:
-                before, self.page = self.page, self.dialog.advance()
+                previous_page, self.page = self.page, self.dialog.advance()
+                # At startup, the dialog's lease page serves as the expiry reminder.
                 if self.shows_page(PageKind.LEASE) and (
-                    before is None or before.state is not PageKind.LEASE
+                    previous_page is None or previous_page.state is not PageKind.LEASE
                 ):
                     self.subscriber.reminder_times.append(self.subscriber.now)
             else:
@@ -105,15 +115,16 @@ class SimulatedApplication:
         if self.reminder_window is not None and self.reminder_window.is_closed:
             self.reminder_window = None
 
-    def shows_page(self, state):
-        return self.page is not None and self.page.state is state
+    def shows_page(self, page_kind):
+        """Return whether the ``acquire`` dialog is showing this kind of page."""
+        return self.page is not None and self.page.state is page_kind
 
     def _open_window(self):
         self.reminder_window = StubReminderWindow(self)
         return self.reminder_window
 
     def press(self, action, text=""):
-        """Press a button of the reminder, or else of the dialog of ``acquire``."""
+        """Press a button in the reminder window if it is open, or in the ``acquire`` dialog."""
         if self.reminder_window is not None:
             self.reminder_window.pressed.append(action)
         else:
@@ -121,7 +132,7 @@ class SimulatedApplication:
         self.process_events()
 
     def dismiss_reminder(self):
-        """Close a reminder, if there is one."""
+        """Close the expiry reminder, if one is showing."""
         if self.reminder_window is not None or self.shows_page(PageKind.LEASE):
             self.press(ButtonAction.CLOSE)
 
@@ -130,6 +141,7 @@ class SimulatedApplication:
         return self.lease is not None and self.lease.valid
 
     def exit(self):
+        """Close the dialog, check in the lease, and let the reminder notice the check-in."""
         self.subscriber.apps.remove(self)
         self.dialog.__exit__()
         if self.lease is not None:
@@ -138,14 +150,24 @@ class SimulatedApplication:
 
 
 class SimulatedSubscriber:
-    """``shop(key)`` answers for the publisher. ``calls`` has the time and key of each call."""
+    """A customer's computer, which activates and renews license keys at a stub web shop.
+
+    Attributes:
+        shop_handler: Takes a license key, and returns the license text or raises. By default,
+            it issues feature F for 30 days.
+        deactivation_handler: Called with each key that is deactivated.
+        shop_requests: The time and key of each activation or renewal request.
+        reminder_times: When each expiry reminder appeared.
+        apps: The running applications.
+        opened_links: The URLs that would have opened in a browser.
+    """
 
     def __init__(self, local_license, monkeypatch):
         self.local_license, self.now = local_license, START_S
         self.shop_handler = lambda _key: local_license.issue("F", days=30)
         self.deactivation_handler = lambda _key: None
         self.shop_requests, self.reminder_times, self.apps, self.opened_links = [], [], [], []
-        self._ticks, self._checks = [], deque()
+        self._renewer_ticks, self._queued_checks = [], deque()
         monkeypatch.setattr(wall_clock, "read_clock", lambda: self.now)
         freeze_issuing_clock(monkeypatch.setattr)
         monkeypatch.setattr(settings_monitor, "monotonic", lambda: self.now)
@@ -153,32 +175,41 @@ class SimulatedSubscriber:
         monkeypatch.setattr(settings_monitor, "POLL_INTERVAL_S", 6 * HOUR_S)
         for module in (background, reminder, keyring, api):
             monkeypatch.setattr(module, "BackgroundCall", InlineBackgroundCall)
-        # A check of the keys runs only after ``acquire`` has returned, as with a slow shop.
+        # Renewal checks run only after ``acquire`` has returned, as with a slow shop.
         monkeypatch.setattr(
-            renewer, "BackgroundCall", lambda call: InlineBackgroundCall(call, queue=self._checks)
+            renewer,
+            "BackgroundCall",
+            lambda call: InlineBackgroundCall(call, queue=self._queued_checks),
         )
-        monkeypatch.setattr(renewer, "repeat", lambda tick, *_: self._ticks.append(tick))
+        monkeypatch.setattr(renewer, "repeat", lambda tick, *_: self._renewer_ticks.append(tick))
         monkeypatch.setattr(renewer, "STARTUP_RENEWAL_WAIT_S", 0.0)
-        # A stall of the machine is no sleep.
+        # The renewer must not mistake a stalled test machine for waking from sleep.
         monkeypatch.setattr(renewer, "DELAY_AFTER_WAKE_S", 3600.0)
         monkeypatch.setattr(desktop, "open_link", lambda link: not self.opened_links.append(link))
         cache_license_checks(monkeypatch.setattr)
         self.product = self.make_product()
 
-    def make_product(self, **members):
-        usual = {"buy_url": "https://shop.test/buy", "renews": True, "activate": self._activate}
-        usual["deactivate"] = lambda key, _: self.deactivation_handler(key)
-        return Product("Sketch", **(usual | members))
+    def make_product(self, **overrides):
+        """Return a subscription `Product` whose callbacks go to the stub shop."""
+        defaults = {
+            "buy_url": "https://shop.test/buy",
+            "renews": True,
+            "activate": self._request_license,
+        }
+        defaults["deactivate"] = lambda key, _: self.deactivation_handler(key)
+        return Product("Sketch", **(defaults | overrides))
 
-    def _activate(self, key, _computer):
+    def _request_license(self, key, _computer_id):
         self.shop_requests.append((self.now, key))
         return self.shop_handler(key)
 
     def fail_shop_requests(self, error):
-        def shop(_key):
+        """Make all later activation and renewal requests raise ``error``."""
+
+        def raise_error(_key):
             raise error
 
-        self.shop_handler = shop
+        self.shop_handler = raise_error
 
     @property
     def license_options(self):
@@ -194,21 +225,23 @@ class SimulatedSubscriber:
         return renew_license(product=self.product, **self.license_options)
 
     def start_app(self, feature="F", *, run_due_work=True, **arguments):
+        """Start an application. With ``run_due_work=False``, its renewal check does not run yet."""
         self.apps.append(app := SimulatedApplication(self, feature, self.product, **arguments))
         if run_due_work:
             self.run_due_work()
         return app
 
     def jump_clock(self, seconds):
+        """Move the clock without running renewals or event loops."""
         self.now += seconds
         self.local_license.move_clock(days=seconds / DAY_S)
 
     def queue_renewal_checks(self):
-        """Let the renewal threads start the checks that are due, which do not run yet."""
-        self._ticks = [tick for tick in self._ticks if tick()]
+        """Tick each renewer so that it queues any due check. Remove renewers that have stopped."""
+        self._renewer_ticks = [tick for tick in self._renewer_ticks if tick()]
 
     def run_due_work(self):
-        """Let the threads and event loops of all programs do what is due now."""
+        """Run due renewal checks and every application's event loop, without moving the clock."""
         self.queue_renewal_checks()
         for _ in range(2):
             self.run_renewal_checks()
@@ -216,15 +249,17 @@ class SimulatedSubscriber:
                 app.process_events()
 
     def run_renewal_checks(self):
-        while self._checks:
-            (check := self._checks.popleft()).run()
+        """Run the queued renewal checks, and propagate their exceptions."""
+        while self._queued_checks:
+            (check := self._queued_checks.popleft()).run()
             check.pop_result()
 
     def drop_renewal_checks(self):
-        """Forget the checks that have not run, as when their program exits at once."""
-        self._checks.clear()
+        """Discard the queued renewal checks, as if the application had exited before they ran."""
+        self._queued_checks.clear()
 
     def advance(self, seconds, step_s=MINUTE_S):
+        """Advance the clock in whole steps, running renewals and event loops after each step."""
         for _ in range(int(seconds // step_s)):
             self.jump_clock(step_s)
             self.run_due_work()
@@ -236,5 +271,6 @@ class SimulatedSubscriber:
 
 @pytest.fixture
 def subscriber(local_license, monkeypatch):
+    """A `SimulatedSubscriber` who has not activated a key yet."""
     yield (subscriber := SimulatedSubscriber(local_license, monkeypatch))
     subscriber.exit_apps()
