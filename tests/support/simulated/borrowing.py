@@ -28,16 +28,12 @@ class SimulatedBorrower:
     """A user's computer, whose processes borrow feature F from the simulated server."""
 
     def __init__(self, simulation, directory, monkeypatch):
-        self.simulation, self.server, self._patch = (
-            simulation,
-            simulation.server,
-            monkeypatch.setattr,
-        )
-        self.computer, self._next_put_fault, self._last_pid = (
-            SimulatedComputer("pc", directory / "pc"),
-            "",
-            0,
-        )
+        self.simulation = simulation
+        self.server = simulation.server
+        self._patch = monkeypatch.setattr
+        self.computer = SimulatedComputer("pc", directory / "pc")
+        self._next_put_fault = ""
+        self._last_pid = 0
         original_exchange = SimulatedTransport.exchange
 
         def exchange(transport, pending_request, wakeup):
@@ -51,10 +47,8 @@ class SimulatedBorrower:
 
     def start_client(self, display=":0"):
         """Start a new process, make it the current one, and return its client."""
-        self.simulation.current_process, self._last_pid = (
-            SimulatedProcess(self.computer),
-            self._last_pid + 1,
-        )
+        self.simulation.current_process = SimulatedProcess(self.computer)
+        self._last_pid = self._last_pid + 1
         holder = Holder(user="ann", host="pc", display=display, pid=self._last_pid)
         keys = [self.simulation.publisher_key.public]
         self.simulation.current_process.client = Client(
@@ -74,10 +68,8 @@ class SimulatedBorrower:
 
     def set_network_fault(self, fault, seconds=inf):
         """Start one of the network faults of `SimulatedComputer`. An empty string clears it."""
-        self.computer.network_fault, self.computer.network_fault_until = (
-            fault,
-            self.simulation.now + seconds,
-        )
+        self.computer.network_fault = fault
+        self.computer.network_fault_until = self.simulation.now + seconds
 
     def fail_with_fault(self, fault, call, timeout=1, **arguments):
         """Expect ``call`` to raise `TriadUnavailable`, and return the error.
@@ -94,10 +86,8 @@ class SimulatedBorrower:
 
         The network fault starts with the call's first PUT request, and lasts 20 s.
         """
-        self._next_put_fault, self.simulation.next_interruption = (
-            fault,
-            (self.simulation.now + 0.5, ProcessKilled),
-        )
+        self._next_put_fault = fault
+        self.simulation.next_interruption = (self.simulation.now + 0.5, ProcessKilled)
         with pytest.raises(ProcessKilled):
             call(**arguments)
         self.simulation.advance(21)

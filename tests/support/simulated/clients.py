@@ -74,7 +74,8 @@ class SimulatedExchange:
     """An HTTP request in progress. It times out unless `respond` or `fail` is called."""
 
     def __init__(self, pending_request, now):
-        self.pending, self.sent_at = pending_request, now
+        self.pending = pending_request
+        self.sent_at = now
         self.fail(pending_request.response_deadline, FailureKind.TIMED_OUT, sent=True)
 
     def fail(self, at, kind, *, sent):
@@ -110,37 +111,36 @@ class SimulatedTransport:
     """Replaces a client's HTTP transport, and applies its computer's network fault."""
 
     def __init__(self, simulation, *, has_tls):
-        self._simulation, self._computer, self._has_tls = (
-            simulation,
-            simulation.current_process.computer,
-            has_tls,
-        )
+        self._simulation = simulation
+        self._computer = simulation.current_process.computer
+        self._has_tls = has_tls
         self.last_sent = 0
-        self.drop_connections = self.after_fork = self.close = lambda: None
+        self.drop_connections = lambda: None
+        self.after_fork = lambda: None
+        self.close = lambda: None
 
     def exchange(self, pending_request, _wakeup):
         """Queue a request for its server, or fail it if no connection is possible."""
-        simulation, computer = self._simulation, self._computer
+        simulation = self._simulation
+        computer = self._computer
         exchange = SimulatedExchange(pending_request, simulation.now)
         fault = computer.network_fault if simulation.now < computer.network_fault_until else ""
-        if fault == "away":
-            exchange.fail(simulation.now + LATENCY_S, FailureKind.UNREACHABLE, sent=False)
-            return exchange
         server = simulation.servers_by_host.get(pending_request.endpoint.host)
-        if server is None or server.is_down or server.has_tls != self._has_tls:
-            is_down = server is None or server.is_down
-            failure_kind = (
-                FailureKind.REFUSED
-                if is_down
-                else FailureKind.NO_TLS
-                if self._has_tls
-                else FailureKind.RESET
-            )
-            exchange.fail(simulation.now + LATENCY_S, failure_kind, sent=False)
-            return exchange
-        self.last_sent += 1
-        arrives_at = computer.network_fault_until if fault == "slow" else simulation.now + LATENCY_S
-        simulation.requests_in_flight.append((arrives_at, exchange, not fault, server))
+        arrives_at = simulation.now + LATENCY_S
+
+        if fault == "away":
+            exchange.fail(arrives_at, FailureKind.UNREACHABLE, sent=False)
+        elif server is None or server.is_down:
+            exchange.fail(arrives_at, FailureKind.REFUSED, sent=False)
+        elif server.has_tls != self._has_tls:
+            failure_kind = FailureKind.NO_TLS if self._has_tls else FailureKind.RESET
+            exchange.fail(arrives_at, failure_kind, sent=False)
+        else:
+            self.last_sent += 1
+            if fault == "slow":
+                arrives_at = computer.network_fault_until
+            delivers_response = not fault
+            simulation.requests_in_flight.append((arrives_at, exchange, delivers_response, server))
         return exchange
 
 
@@ -148,11 +148,9 @@ class SimulatedFlowScheduler:
     """Replaces a renewal thread's `FlowScheduler` by running its flows as simulation tasks."""
 
     def __init__(self, simulation, transport):
-        self._simulation, self._transport, self._process = (
-            simulation,
-            transport,
-            simulation.current_process,
-        )
+        self._simulation = simulation
+        self._transport = transport
+        self._process = simulation.current_process
         self._tasks = []
 
     def submit(self, flow, on_done):
@@ -183,12 +181,19 @@ class ClientSimulation:
     """
 
     def __init__(self, directory, patch, rng, license_terms):
-        self.publisher_key, self.servers, self.servers_by_host = PublisherKey.generate(), [], {}
-        self.server = server = self.add_server(directory, "127.0.0.1", license_terms)
-        self.now, self._epoch_s = 1000.0, server.true_time_s - 1000.0
-        self.requests_in_flight, self._tasks, self._killed_tasks, self._leases = [], [], [], []
+        self.publisher_key = PublisherKey.generate()
+        self.servers = []
+        self.servers_by_host = {}
+        self.server = self.add_server(directory, "127.0.0.1", license_terms)
+        self.now = 1000.0
+        self._epoch_s = self.server.true_time_s - self.now
+        self.requests_in_flight = []
+        self._tasks = []
+        self._killed_tasks = []
+        self._leases = []
         self._locks = []
-        self.current_process = self.next_interruption = None
+        self.current_process = None
+        self.next_interruption = None
         self.after_request = lambda: None
         self._patch_client_runtime(patch, rng)
 
@@ -198,8 +203,10 @@ class ClientSimulation:
         ``license_terms`` are keyword arguments of `Feature`. Tests can set the server's ``is_down``
         to refuse connections, and its ``has_tls`` to require TLS.
         """
-        server, server_key = SimulatedServer(directory, ttl_s=TTL_S), PublisherKey.generate()
-        server.is_down = server.has_tls = False
+        server = SimulatedServer(directory, ttl_s=TTL_S)
+        server_key = PublisherKey.generate()
+        server.is_down = False
+        server.has_tls = False
         server_key.save(directory / "server.pem")
         server.settings = replace(server.settings, server_key=directory / "server.pem")
         server_lines = [Server(name="127.0.0.1", hostid="ANY", port=27000, key=server_key.public)]
@@ -209,7 +216,8 @@ class ClientSimulation:
                 self.publisher_key, vendor=server.vendor, servers=server_lines, features=features
             )
         )
-        server.true_time_s = self.wall_s if self.servers else server.true_time_s
+        if self.servers:
+            server.true_time_s = self.wall_s
         self.servers.append(server)
         self.servers_by_host[host] = server
         return server
@@ -323,7 +331,8 @@ class ClientSimulation:
 
     def suspend_clients(self, seconds):
         """Deliver pending requests, then skip time as if all client computers were asleep."""
-        self.advance(max((at for at, *_ in self.requests_in_flight), default=self.now) - self.now)
+        arrival_times = [arrives_at for arrives_at, *_ in self.requests_in_flight]
+        self.advance(max(arrival_times, default=self.now) - self.now)
         self.now += seconds
         self.sync_server_clocks()
 
@@ -338,7 +347,8 @@ class ClientSimulation:
         Other flows keep running meanwhile. If ``next_interruption`` comes first, it kills the
         process or is raised inside the flow.
         """
-        process, outcomes = self.current_process, []
+        process = self.current_process
+        outcomes = []
         interrupt_at, interrupt_type = self.next_interruption or (inf, None)
         self.next_interruption = None
         task = self.add_task(process, flow, transport, lambda *outcome: outcomes.append(outcome))
@@ -368,14 +378,15 @@ class ClientSimulation:
             task = min(self._tasks, key=_next_step_time, default=None)
             request = min(self.requests_in_flight, key=lambda each: each[0], default=(inf,))
             task_due_at = inf if task is None else _next_step_time(task)
-            self.now = max(self.now, min(task_due_at, request[0], until))
-            if request[0] <= self.now:
+            arrives_at, *delivery_args = request
+            self.now = max(self.now, min(task_due_at, arrives_at, until))
+            if arrives_at <= self.now:
                 self.requests_in_flight.remove(request)
-                self._deliver_request(*request[1:])
+                self._deliver_request(*delivery_args)
                 self.after_request()
             elif task_due_at <= self.now:
                 self._step_task(task)
-        raise AssertionError("the flows do not come to rest")
+        raise AssertionError(f"still running after {MAX_EVENTS} events; a flow may be looping")
 
     def _step_task(self, task, error=None):
         """Run a task's flow until it next waits or finishes. ``error`` is raised inside it."""
@@ -401,7 +412,8 @@ class ClientSimulation:
     def _deliver_request(self, exchange, delivers_response, server):
         """Have the server handle a request, and send its signed reply unless that is to be lost."""
         self.sync_server_clocks()
-        request, node = exchange.pending.request, server.node
+        request = exchange.pending.request
+        node = server.node
         headers = [(name.lower().encode(), value.encode()) for name, value in request.headers]
         call = codec.decode_request(
             method=request.method, path=request.target, headers=headers, body=request.body

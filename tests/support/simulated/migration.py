@@ -27,17 +27,17 @@ class SimulatedAdministrator:
     """
 
     def __init__(self, simulation, directory):
-        self.simulation, self.server, self.ini_path = (
-            simulation,
-            simulation.server,
-            directory / "site.ini",
-        )
+        self.simulation = simulation
+        self.server = simulation.server
+        self.ini_path = directory / "site.ini"
         self.client_options = {
             "ini": self.ini_path,
             "publisher_keys": [simulation.publisher_key.public],
         }
-        self.hostnames, self.access_key = ["127.0.0.1"], ""
-        self._directory, self._counter = directory, count(2)
+        self.hostnames = ["127.0.0.1"]
+        self.access_key = ""
+        self._directory = directory
+        self._counter = count(2)
         self.write_ini()
 
     def write_ini(self, text=None):
@@ -46,9 +46,10 @@ class SimulatedAdministrator:
             "[License]",
             "SERVERNAME=" + ",".join(f"27000@{hostname}" for hostname in self.hostnames),
         ]
-        lines += ["TLS=yes"] * self.server.has_tls + [
-            f"LICENSE_ACCESS_KEY={self.access_key}"
-        ] * bool(self.access_key)
+        if self.server.has_tls:
+            lines.append("TLS=yes")
+        if self.access_key:
+            lines.append(f"LICENSE_ACCESS_KEY={self.access_key}")
         self.ini_path.write_text("\n".join([*lines, ""]) if text is None else text)
         # Force a new modification time, because the real clock may not tick between two writes.
         os.utime(self.ini_path, (0, next(self._counter)))
@@ -58,7 +59,8 @@ class SimulatedAdministrator:
 
         The old server keeps running. ``options`` is the text of the new server's options file.
         """
-        hostname, had_tls = self._new_hostname(), self.server.has_tls
+        hostname = self._new_hostname()
+        had_tls = self.server.has_tls
         self.server = self.simulation.add_server(
             self._directory / hostname, hostname, license_terms
         )
@@ -71,18 +73,21 @@ class SimulatedAdministrator:
 
     def rename_server(self, *, keep_old_names=False):
         """Give the server three new host names, and write them to the INI file."""
-        for hostname in [] if keep_old_names else self.hostnames:
-            del self.simulation.servers_by_host[hostname]
+        if not keep_old_names:
+            for hostname in self.hostnames:
+                del self.simulation.servers_by_host[hostname]
         self.hostnames = [self._new_hostname() for _ in range(3)]
         self.simulation.servers_by_host |= dict.fromkeys(self.hostnames, self.server)
         self.write_ini()
 
     def secure_server(self, *, has_tls=True, key=None):
         """Restart the server with a new access key and, by default, TLS. Update the INI file."""
-        server, self.access_key = self.server, key or f"key-{next(self._counter):028}"
+        server = self.server
+        self.access_key = key or f"key-{next(self._counter):028}"
         keys_path = server.license.with_name("keys")
         keys_path.write_text(f"{self.access_key}\n")
-        server.settings, server.has_tls = replace(server.settings, access_keys=keys_path), has_tls
+        server.settings = replace(server.settings, access_keys=keys_path)
+        server.has_tls = has_tls
         server.stop()
         server.start()
         self.write_ini()

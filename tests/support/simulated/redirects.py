@@ -19,7 +19,8 @@ from tests.support.simulated.clients import (
 from tests.support.simulated.migration import SimulatedAdministrator
 
 # License terms for feature F.
-ONE_SEAT, TWO_SEATS = {"seats": 1, "borrow_hours": 9}, {"seats": 2, "borrow_hours": 9}
+ONE_SEAT = {"seats": 1, "borrow_hours": 9}
+TWO_SEATS = {"seats": 2, "borrow_hours": 9}
 IDLE_TIMEOUT_S = 100
 
 
@@ -32,8 +33,11 @@ class RedirectScenario:
     """
 
     def __init__(self, simulation, directory):
-        self.simulation, self.old_server, self.directory = simulation, simulation.server, directory
-        self.admin, self.events = SimulatedAdministrator(simulation, directory), []
+        self.simulation = simulation
+        self.old_server = simulation.server
+        self.directory = directory
+        self.admin = SimulatedAdministrator(simulation, directory)
+        self.events = []
         simulation.current_process = SimulatedProcess(SimulatedComputer("pc", directory / "pc"))
         self.client = Client(**self.admin.client_options)
 
@@ -62,7 +66,8 @@ class RedirectScenario:
 
     def make_client_with_trial(self):
         """Return a client that uses the INI file and also has a 30-day trial of feature F."""
-        key, trial_path = self.simulation.publisher_key, self.directory / "trial.lic"
+        key = self.simulation.publisher_key
+        trial_path = self.directory / "trial.lic"
         trial_path.write_text(
             issue_on(None, key, vendor="acme", features=[Feature("F", trial_days=30)])
         )
@@ -87,13 +92,14 @@ def scenario(tmp_path, monkeypatch):
 
 def drop_checkout_responses(monkeypatch, host):
     """Drop the host's responses to checkouts. Return a list that collects the time of each drop."""
-    original_respond, drop_times = SimulatedExchange.respond, []
+    original_respond = SimulatedExchange.respond
+    drop_times = []
 
     def respond_or_drop(exchange, at, reply):
-        should_drop = (
-            exchange.pending.request.method == "PUT" and exchange.pending.endpoint.host == host
-        )
-        drop_times.append(at) if should_drop else original_respond(exchange, at, reply)
+        if exchange.pending.request.method == "PUT" and exchange.pending.endpoint.host == host:
+            drop_times.append(at)
+        else:
+            original_respond(exchange, at, reply)
 
     monkeypatch.setattr(SimulatedExchange, "respond", respond_or_drop)
     return drop_times

@@ -20,7 +20,9 @@ def page_facts(page):
 
 def settle_dialog(dialog):
     """Advance a dialog often enough to finish its background calls, and return its page."""
-    return [dialog.advance() for _ in range(5)][-1]
+    for _ in range(5):
+        page = dialog.advance()
+    return page
 
 
 def open_license_window(subscriber, app):

@@ -19,7 +19,9 @@ from palclient.keys import api, keyring, renewer
 from tests.support.publisher_clock import freeze_issuing_clock
 from tests.support.simulated.license_cache import cache_license_checks
 
-MINUTE_S, HOUR_S, DAY_S = 60, 3600, 86_400
+MINUTE_S = 60
+HOUR_S = 3600
+DAY_S = 86_400
 START_S = datetime(2031, 3, 3, 9, tzinfo=UTC).timestamp()
 
 
@@ -28,7 +30,8 @@ class InlineBackgroundCall:
 
     def __init__(self, call, discard=lambda _: None, *, queue=None):
         self._discard = discard
-        self._call, self.is_done = call, False
+        self._call = call
+        self.is_done = False
         if queue is None:
             self.run()
         else:
@@ -36,12 +39,14 @@ class InlineBackgroundCall:
 
     def run(self):
         """Call the function, and store its result or exception for `pop_result`."""
-        self._result = self._error = None
+        self._result = None
+        self._error = None
         try:
             self._result = self._call()
         except Exception as error:  # noqa: BLE001 - `pop_result` raises it
             self._error = error
-        self._call, self.is_done = None, True
+        self._call = None
+        self.is_done = True
 
     def pop_result(self):
         if self._error is not None:
@@ -58,7 +63,9 @@ class StubReminderWindow:
     """The `View` of an expiry reminder, which records its page instead of displaying it."""
 
     def __init__(self, app):
-        self.pressed, self._app, self.is_closed = deque(), app, False
+        self.pressed = deque()
+        self._app = app
+        self.is_closed = False
         self.page = None
 
     def is_open(self):
@@ -90,7 +97,10 @@ class SimulatedApplication:
     """
 
     def __init__(self, subscriber, feature, product, **arguments):
-        self.subscriber, self.lease, self.page, self.reminder_window = subscriber, None, None, None
+        self.subscriber = subscriber
+        self.lease = None
+        self.page = None
+        self.reminder_window = None
         arguments = subscriber.local_license.arguments | arguments
         self.dialog = DialogController(feature, None, arguments, product).__enter__()
         self.reminder = None
@@ -102,14 +112,14 @@ class SimulatedApplication:
             if self.reminder is not None:
                 self.reminder.step()
             elif not self.dialog.is_done:
-                previous_page, self.page = self.page, self.dialog.advance()
+                was_on_lease_page = self.shows_page(PageKind.LEASE)
+                self.page = self.dialog.advance()
                 # At startup, the dialog's lease page serves as the expiry reminder.
-                if self.shows_page(PageKind.LEASE) and (
-                    previous_page is None or previous_page.state is not PageKind.LEASE
-                ):
+                if self.shows_page(PageKind.LEASE) and not was_on_lease_page:
                     self.subscriber.reminder_times.append(self.subscriber.now)
             else:
-                self.lease, self.page = self.dialog.take_lease(), None
+                self.lease = self.dialog.take_lease()
+                self.page = None
                 self.dialog.__exit__()
                 self.reminder = reminder.ExpiryReminder(self.dialog, self._open_window)
         if self.reminder_window is not None and self.reminder_window.is_closed:
@@ -163,11 +173,16 @@ class SimulatedSubscriber:
     """
 
     def __init__(self, local_license, monkeypatch):
-        self.local_license, self.now = local_license, START_S
+        self.local_license = local_license
+        self.now = START_S
         self.shop_handler = lambda _key: local_license.issue("F", days=30)
         self.deactivation_handler = lambda _key: None
-        self.shop_requests, self.reminder_times, self.apps, self.opened_links = [], [], [], []
-        self._renewer_ticks, self._queued_checks = [], deque()
+        self.shop_requests = []
+        self.reminder_times = []
+        self.apps = []
+        self.opened_links = []
+        self._renewer_ticks = []
+        self._queued_checks = deque()
         monkeypatch.setattr(wall_clock, "read_clock", lambda: self.now)
         freeze_issuing_clock(monkeypatch.setattr)
         monkeypatch.setattr(settings_monitor, "monotonic", lambda: self.now)
@@ -226,7 +241,8 @@ class SimulatedSubscriber:
 
     def start_app(self, feature="F", *, run_due_work=True, **arguments):
         """Start an application. With ``run_due_work=False``, its renewal check does not run yet."""
-        self.apps.append(app := SimulatedApplication(self, feature, self.product, **arguments))
+        app = SimulatedApplication(self, feature, self.product, **arguments)
+        self.apps.append(app)
         if run_due_work:
             self.run_due_work()
         return app
@@ -251,7 +267,8 @@ class SimulatedSubscriber:
     def run_renewal_checks(self):
         """Run the queued renewal checks, and propagate their exceptions."""
         while self._queued_checks:
-            (check := self._queued_checks.popleft()).run()
+            check = self._queued_checks.popleft()
+            check.run()
             check.pop_result()
 
     def drop_renewal_checks(self):
@@ -272,5 +289,6 @@ class SimulatedSubscriber:
 @pytest.fixture
 def subscriber(local_license, monkeypatch):
     """A `SimulatedSubscriber` who has not activated a key yet."""
-    yield (subscriber := SimulatedSubscriber(local_license, monkeypatch))
+    subscriber = SimulatedSubscriber(local_license, monkeypatch)
+    yield subscriber
     subscriber.exit_apps()
