@@ -91,7 +91,7 @@ def test_a_client_lends_the_lease_that_waits_for_no_answer(make_borrower):
     borrower = make_borrower(seats=2)
     client = borrower.start_client()
     busy, free = (borrower.simulation.track_lease(client.checkout("F")) for _ in range(2))
-    borrower.fail_with_fault("deaf", busy.borrow, for_s=HOUR_S)
+    borrower.fail_with_fault("drop-responses", busy.borrow, for_s=HOUR_S)
     borrower.set_network_fault("")
     client.borrow("F", for_s=HOUR_S)
     assert busy.is_borrowed is False
@@ -119,7 +119,7 @@ def test_a_lease_whose_file_was_deleted_goes_on_with_a_new_loan(make_borrower):
     borrower = make_borrower(seats=2)
     lease = borrower.checkout()
     Path(lease.borrow(for_s=HOUR_S).path).unlink()
-    error = borrower.fail_with_fault("deaf", lease.borrow, for_s=2 * HOUR_S)
+    error = borrower.fail_with_fault("drop-responses", lease.borrow, for_s=2 * HOUR_S)
     assert "borrow --return F" in error.advice
     borrower.set_network_fault("")
     lease.borrow(for_s=2 * HOUR_S)
@@ -138,7 +138,9 @@ def test_a_loan_that_cannot_be_stored_is_given_back(borrower):
 
 
 def test_a_loan_without_an_answer_is_listed_until_the_end_that_was_asked_for(borrower):
-    borrower.fail_with_fault("deaf", borrower.start_client().borrow, feature="F", for_s=HOUR_S)
+    borrower.fail_with_fault(
+        "drop-responses", borrower.start_client().borrow, feature="F", for_s=HOUR_S
+    )
     assert borrower.borrowed_hours_left() == [1]
     borrower.set_network_fault("")
     borrower.start_client().return_borrowed("F")
@@ -148,7 +150,7 @@ def test_a_loan_without_an_answer_is_listed_until_the_end_that_was_asked_for(bor
 
 @pytest.mark.parametrize("timeout", [0, 0.5, 5])
 def test_a_loan_waits_for_the_servers_as_long_as_its_timeout(borrower, timeout):
-    borrower.set_network_fault("away")
+    borrower.set_network_fault("offline")
     began = borrower.simulation.now
     borrower.fail_with_fault("", borrower.start_client().borrow, timeout, feature="F", for_s=HOUR_S)
     assert borrower.simulation.now - began == pytest.approx(timeout, abs=0.1)
@@ -208,7 +210,7 @@ def test_a_lease_that_extends_an_unused_loan_holds_it_and_tells_the_program(make
 def test_a_loan_serves_no_later_version_than_it_was_borrowed_for(make_borrower):
     borrower = make_borrower(seats=3, dup_group="UH")
     borrower.checkout(version="0.5").borrow(for_s=HOUR_S)
-    borrower.set_network_fault("away")
+    borrower.set_network_fault("offline")
     with pytest.raises(TriadUnavailable, match="cannot be used"):
         borrower.checkout(version="1.0", timeout=1)
     borrower.set_network_fault("")
@@ -282,7 +284,7 @@ def test_a_window_does_not_return_the_ending_loan_that_another_extends(
     left_s = {"long before": 50, "just before": 10.001}.get(when, 9)
     borrower.simulation.advance(first.expires_in() - left_s)
     if when == "unanswered":
-        borrower.fail_with_fault("deaf", second.borrow, for_s=HOUR_S, timeout=0.1)
+        borrower.fail_with_fault("drop-responses", second.borrow, for_s=HOUR_S, timeout=0.1)
         borrower.simulation.kill(borrower.simulation.current_process)
         borrower.set_network_fault("")
     else:
@@ -300,7 +302,7 @@ def test_a_window_that_has_slept_goes_on_with_the_extension_of_another(make_borr
     first = borrower.checkout(offline=offline)
     first.borrow(for_s=HOUR_S)
     borrower.checkout().borrow(for_s=3 * HOUR_S)
-    borrower.set_network_fault("away")
+    borrower.set_network_fault("offline")
     borrower.simulation.suspend_clients(2 * HOUR_S)
     assert first.valid is True
     assert round(first.expires_in() / HOUR_S) == 1
@@ -322,7 +324,7 @@ def test_a_clock_that_is_set_back_revives_no_loan_that_has_run_out(
 ):
     borrower = make_borrower(**terms)
     lease = borrower.checkout_and_borrow()
-    borrower.set_network_fault("away")
+    borrower.set_network_fault("offline")
     set_clock_back(borrower, monkeypatch, 600)
     borrower.simulation.suspend_clients(HOUR_S + 1)
     assert not lease.valid
@@ -336,7 +338,7 @@ def test_a_loan_notices_a_clock_that_is_set_back_behind_its_last_use(
     borrower, monkeypatch, is_checked_in
 ):
     borrower.start_client().borrow("F", for_s=9 * HOUR_S)
-    borrower.set_network_fault("away")
+    borrower.set_network_fault("offline")
     borrower.simulation.suspend_clients(0 if is_checked_in else 2 * HOUR_S)
     lease = borrower.checkout(offline="prefer")
     if is_checked_in:
@@ -378,7 +380,7 @@ def test_a_shared_loan_stays_at_the_server_while_a_window_may_still_use_it(make_
 
 def test_a_loan_that_has_ended_under_its_lease_is_returned_without_a_server(borrower):
     borrower.checkout(reacquire="never").borrow(for_s=HOUR_S)
-    borrower.set_network_fault("away")
+    borrower.set_network_fault("offline")
     borrower.simulation.suspend_clients(HOUR_S + 1)
     borrower.simulation.current_process.client.return_borrowed("F", timeout=1)
     assert borrower.stored_file_suffixes() == []
@@ -391,7 +393,7 @@ def test_a_loan_that_has_ended_under_its_lease_is_returned_without_a_server(borr
 def test_a_change_first_settles_an_extension_that_was_not_answered(make_borrower, then):
     borrower = make_borrower(seats=2)
     lease = borrower.checkout_and_borrow()
-    borrower.fail_with_fault("deaf", lease.borrow, for_s=2 * HOUR_S)
+    borrower.fail_with_fault("drop-responses", lease.borrow, for_s=2 * HOUR_S)
     borrower.set_network_fault("")
     lease.borrow(for_s=3 * HOUR_S) if then == "extend" else lease.return_borrowed()
     assert (borrower.used_and_borrowed_counts(), borrower.borrowed_hours_left()) == (
@@ -404,7 +406,7 @@ def test_a_return_first_settles_the_extension_of_a_window_that_was_killed(make_b
     lease, program = borrower.checkout_and_borrow(), borrower.simulation.current_process
     second = borrower.checkout()
     borrower.simulation.advance(1)
-    borrower.kill_during_fault("deaf", second.borrow, for_s=2 * HOUR_S)
+    borrower.kill_during_fault("drop-responses", second.borrow, for_s=2 * HOUR_S)
     borrower.simulation.current_process = program
     lease.return_borrowed()
     assert lease.valid is True
@@ -413,7 +415,9 @@ def test_a_return_first_settles_the_extension_of_a_window_that_was_killed(make_b
 
 
 def test_an_extension_that_has_arrived_counts_after_the_former_end(borrower):
-    borrower.kill_during_fault("deaf", borrower.checkout_and_borrow().borrow, for_s=3 * HOUR_S)
+    borrower.kill_during_fault(
+        "drop-responses", borrower.checkout_and_borrow().borrow, for_s=3 * HOUR_S
+    )
     borrower.simulation.suspend_clients(2 * HOUR_S)
     assert borrower.checkout().is_borrowed is True
     assert borrower.borrowed_hours_left() == [1]
@@ -427,13 +431,13 @@ def test_a_checkout_is_denied_once_if_no_loan_is_to_be_settled(borrower, monkeyp
     assert [method for _, method in sent].count("PUT") == 1
 
 
-@pytest.mark.parametrize("seats, fault", [(2, "deaf"), (2, "away"), (1, "away")])
+@pytest.mark.parametrize("seats, fault", [(2, "drop-responses"), (2, "offline"), (1, "offline")])
 def test_an_unanswered_extension_leaves_one_loan_at_an_older_server(make_borrower, seats, fault):
     borrower = make_borrower(seats)
     lease = borrower.checkout_and_borrow()
     borrower.disable_seat_replacement()
     borrower.kill_during_fault(fault, lease.borrow, for_s=2 * HOUR_S)
-    assert borrower.checkout().is_borrowed is (fault == "away" and seats == 1)
+    assert borrower.checkout().is_borrowed is (fault == "offline" and seats == 1)
     borrower.simulation.advance(1)
     assert borrower.used_and_borrowed_counts()[1] == 1
     assert borrower.borrowed_hours_left() == [1]
@@ -446,7 +450,7 @@ def test_an_extension_is_one_request_and_a_failed_one_leaves_no_note(borrower, m
     borrower.simulation.advance(1)
     assert [method for _, method in sent] == ["PUT"]
     assert not next(files.iter_stored_seats()).lock_exclusive()
-    borrower.fail_with_fault("away", lease.borrow, for_s=3 * HOUR_S)
+    borrower.fail_with_fault("offline", lease.borrow, for_s=3 * HOUR_S)
     assert [each.read_extension() for each in files.iter_stored_seats()] == [None]
 
 
@@ -454,7 +458,7 @@ def test_a_return_that_reached_no_server_is_no_event_and_locks_nothing(make_borr
     borrower = make_borrower(dup_group="UH")
     lease = borrower.checkout_and_borrow()
     events.clear()
-    borrower.fail_with_fault("away", lease.return_borrowed)
+    borrower.fail_with_fault("offline", lease.return_borrowed)
     assert events == []
     borrower.set_network_fault("")
     second = borrower.checkout()
@@ -467,7 +471,7 @@ def test_a_return_that_reached_no_server_is_no_event_and_locks_nothing(make_borr
 
 def test_an_unused_loan_is_unusable_only_if_its_return_may_have_arrived(borrower):
     borrower.start_client().borrow("F", for_s=HOUR_S)
-    for trouble, is_usable in [("away", True), ("deaf", False)]:
+    for trouble, is_usable in [("offline", True), ("drop-responses", False)]:
         borrower.set_network_fault(trouble)
         borrower.fail_with_fault("", borrower.start_client().return_borrowed, feature="F")
         assert [not seat.problem for seat in borrower.start_client().borrowed()] == [is_usable]
@@ -475,7 +479,7 @@ def test_an_unused_loan_is_unusable_only_if_its_return_may_have_arrived(borrower
 
 def test_a_program_that_is_killed_during_a_return_leaves_no_usable_loan(borrower):
     borrower.start_client().borrow("F", for_s=HOUR_S)
-    borrower.set_network_fault("deaf", 5)
+    borrower.set_network_fault("drop-responses", 5)
     borrower.kill_during_fault("", borrower.start_client().return_borrowed, feature="F")
     assert borrower.used_and_borrowed_counts() == (0, 0)
     assert bool(borrower.start_client().borrowed()[0].problem) is True
@@ -486,9 +490,9 @@ def test_a_checkout_finishes_no_change_of_another_user(make_borrower, change):
     borrower = make_borrower(seats=2)
     lease = borrower.checkout_and_borrow()
     if change == "extend":
-        borrower.kill_during_fault("away", lease.borrow, for_s=2 * HOUR_S)
+        borrower.kill_during_fault("offline", lease.borrow, for_s=2 * HOUR_S)
     else:
-        borrower.kill_during_fault("away", lease.return_borrowed)
+        borrower.kill_during_fault("offline", lease.return_borrowed)
     [stored] = files.iter_stored_seats()
     before = stored.seat, stored.read_metadata()
     with patch.object(files, "read_user_id", return_value="other"):
@@ -517,8 +521,8 @@ def test_an_extension_is_repeated_at_growing_pauses_of_at_most_fifteen_seconds(
     borrower, monkeypatch
 ):
     lease = borrower.checkout_and_borrow()
-    borrower.fail_with_fault("deaf", lease.borrow, for_s=2 * HOUR_S)
-    borrower.set_network_fault("away")
+    borrower.fail_with_fault("drop-responses", lease.borrow, for_s=2 * HOUR_S)
+    borrower.set_network_fault("offline")
     sent = list_requests(borrower, monkeypatch)
     borrower.simulation.advance(150)
     assert 14 < max(later - at for (at, _), (later, _) in pairwise(sent)) < 17
@@ -529,7 +533,7 @@ def test_an_extension_is_repeated_at_growing_pauses_of_at_most_fifteen_seconds(
 
 def test_a_lease_takes_back_a_loan_that_arrives_after_the_lease_has_asked_for_that(borrower):
     lease = borrower.checkout()
-    borrower.fail_with_fault("slow", lease.borrow, for_s=HOUR_S)
+    borrower.fail_with_fault("delay-requests", lease.borrow, for_s=HOUR_S)
     borrower.set_network_fault("")
     borrower.simulation.advance(25)
     assert lease.valid is True
@@ -541,9 +545,13 @@ def test_a_lease_takes_back_a_loan_that_arrives_after_the_lease_has_asked_for_th
 @pytest.mark.parametrize("end", ["checkin", "close"])
 def test_a_lease_that_ends_before_its_change_is_settled_leaves_no_seat(borrower, change, end):
     if change == "borrow":
-        borrower.fail_with_fault("slow", (lease := borrower.checkout()).borrow, for_s=HOUR_S)
+        borrower.fail_with_fault(
+            "delay-requests", (lease := borrower.checkout()).borrow, for_s=HOUR_S
+        )
     else:
-        borrower.fail_with_fault("slow", (lease := borrower.checkout_and_borrow()).return_borrowed)
+        borrower.fail_with_fault(
+            "delay-requests", (lease := borrower.checkout_and_borrow()).return_borrowed
+        )
     borrower.set_network_fault("")
     lease.checkin() if end == "checkin" else borrower.simulation.current_process.client.close()
     borrower.simulation.advance(25)
@@ -554,7 +562,7 @@ def test_a_lease_is_lost_while_its_loan_cannot_be_returned_to_an_older_server(bo
     lease = borrower.checkout_and_borrow()
     borrower.disable_seat_replacement()
     borrower.simulation.after_request = lambda: (
-        "DENIED" in borrower.server.read_debug_log() and borrower.set_network_fault("away")
+        "DENIED" in borrower.server.read_debug_log() and borrower.set_network_fault("offline")
     )
     with pytest.raises(TriadUnavailable):
         lease.return_borrowed(timeout=1)
@@ -579,7 +587,7 @@ def test_with_a_free_seat_only_an_unconfirmed_loan_of_an_older_server_interrupts
     if is_confirmed:
         lease.return_borrowed()
     else:
-        borrower.fail_with_fault("deaf", lease.borrow, for_s=HOUR_S)
+        borrower.fail_with_fault("drop-responses", lease.borrow, for_s=HOUR_S)
         borrower.set_network_fault("")
         borrower.simulation.advance(3)
     assert (seen == {True}) == is_confirmed
@@ -588,7 +596,7 @@ def test_with_a_free_seat_only_an_unconfirmed_loan_of_an_older_server_interrupts
 
 
 def test_a_client_that_closes_leaves_its_unanswered_return_to_the_next_program(borrower):
-    borrower.fail_with_fault("deaf", borrower.checkout_and_borrow().return_borrowed)
+    borrower.fail_with_fault("drop-responses", borrower.checkout_and_borrow().return_borrowed)
     borrower.simulation.current_process.client.close(timeout=0)
     borrower.simulation.advance(1)
     borrower.set_network_fault("")
@@ -605,7 +613,9 @@ def test_a_return_that_the_disk_cannot_undo_is_finished_in_the_background(borrow
         replace_file(*arguments)
 
     with patch.object(files, "replace_file", side_effect=write_once) as write:
-        assert "in the background" in borrower.fail_with_fault("away", lease.return_borrowed).advice
+        assert (
+            "in the background" in borrower.fail_with_fault("offline", lease.return_borrowed).advice
+        )
     borrower.set_network_fault("")
     borrower.simulation.advance(3)
     assert lease.valid is True
@@ -615,7 +625,7 @@ def test_a_return_that_the_disk_cannot_undo_is_finished_in_the_background(borrow
 
 def test_refresh_waits_for_an_unsettled_change_until_its_timeout(borrower):
     lease = borrower.checkout()
-    borrower.fail_with_fault("deaf", lease.borrow, for_s=HOUR_S)
+    borrower.fail_with_fault("drop-responses", lease.borrow, for_s=HOUR_S)
     began = borrower.simulation.now
     with pytest.raises(PalError, match="being borrowed or returned"):
         lease.refresh(timeout=3)

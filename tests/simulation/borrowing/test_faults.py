@@ -23,18 +23,18 @@ from tests.support.simulated.clients import (
 # --- borrow ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("fault", ["away", "deaf", "slow"])
+@pytest.mark.parametrize("fault", ["offline", "drop-responses", "delay-requests"])
 def test_a_lease_keeps_its_seat_if_its_loan_is_not_answered(borrower, fault):
     lease = borrower.checkout()
     error = borrower.fail_with_fault(fault, lease.borrow, for_s=HOUR_S)
-    if fault != "away":
+    if fault != "offline":
         assert "undone automatically" in error.advice
         assert config_error_reason(lease.borrow, for_s=HOUR_S, timeout=1) == "loan-busy"
         assert (
             config_error_reason(borrower.start_client().return_borrowed, "F", timeout=1)
             == "loan-busy"
         )
-    assert bool(borrower.stored_file_suffixes()) is (fault != "away")
+    assert bool(borrower.stored_file_suffixes()) is (fault != "offline")
     for _ in range(8):
         borrower.simulation.advance(TTL_S / 4)
         assert lease.valid is True
@@ -50,7 +50,7 @@ def test_a_lease_keeps_its_seat_if_its_loan_is_not_answered(borrower, fault):
 @pytest.mark.parametrize("closes", [False, True])
 def test_a_lease_that_ends_frees_the_loan_that_was_not_answered(borrower, closes):
     lease = borrower.checkout()
-    borrower.fail_with_fault("deaf", lease.borrow, for_s=HOUR_S)
+    borrower.fail_with_fault("drop-responses", lease.borrow, for_s=HOUR_S)
     borrower.set_network_fault("")
     borrower.simulation.current_process.client.close() if closes else lease.checkin()
     borrower.simulation.advance(5)
@@ -60,7 +60,7 @@ def test_a_lease_that_ends_frees_the_loan_that_was_not_answered(borrower, closes
 @pytest.mark.parametrize("then", ["borrow", "checkout"])
 def test_a_new_loan_without_an_answer_is_returned_by_the_next_program(borrower, then):
     error = borrower.fail_with_fault(
-        "deaf", borrower.start_client().borrow, feature="F", for_s=HOUR_S
+        "drop-responses", borrower.start_client().borrow, feature="F", for_s=HOUR_S
     )
     assert "borrow --return F" in error.advice
     assert borrower.used_and_borrowed_counts() == (1, 1)
@@ -99,7 +99,7 @@ def test_a_client_lends_the_lease_with_as_many_seats(make_borrower, asked, is_ta
 
 def test_an_older_server_frees_the_seat_only_while_the_lease_is_not_valid(borrower, caplog):
     lease, seen = borrower.checkout(), set()
-    borrower.fail_with_fault("deaf", lease.borrow, for_s=HOUR_S)
+    borrower.fail_with_fault("drop-responses", lease.borrow, for_s=HOUR_S)
     borrower.disable_seat_replacement()
     borrower.simulation.after_request = lambda: seen.add(
         (borrower.server.seats_in_use(), lease.valid)
@@ -138,7 +138,9 @@ def test_a_loan_of_more_seats_is_not_extended_for_a_lease_that_does_not_use_it(m
     assert borrower.borrowed_hours_left() == [1, 2]
 
 
-@pytest.mark.parametrize("fault, hours", [("away", 1), ("deaf", 2), ("slow", 2)])
+@pytest.mark.parametrize(
+    "fault, hours", [("offline", 1), ("drop-responses", 2), ("delay-requests", 2)]
+)
 def test_a_lease_learns_what_became_of_its_extension(borrower, fault, hours):
     lease = borrower.checkout_and_borrow()
     error = borrower.fail_with_fault(fault, lease.borrow, for_s=2 * HOUR_S)
@@ -152,7 +154,7 @@ def test_a_lease_learns_what_became_of_its_extension(borrower, fault, hours):
     assert [each.read_extension() for each in files.iter_stored_seats()] == [None]
 
 
-@pytest.mark.parametrize("fault", ["deaf", "slow"])
+@pytest.mark.parametrize("fault", ["drop-responses", "delay-requests"])
 def test_a_return_after_an_unanswered_extension_ends_the_whole_loan(borrower, fault):
     borrower.kill_during_fault(fault, borrower.checkout_and_borrow().borrow, for_s=2 * HOUR_S)
     borrower.start_client().return_borrowed("F")
@@ -161,7 +163,9 @@ def test_a_return_after_an_unanswered_extension_ends_the_whole_loan(borrower, fa
 
 
 def test_a_loan_is_remembered_until_the_end_of_its_unanswered_extension(borrower):
-    borrower.kill_during_fault("deaf", borrower.checkout_and_borrow().borrow, for_s=2 * HOUR_S)
+    borrower.kill_during_fault(
+        "drop-responses", borrower.checkout_and_borrow().borrow, for_s=2 * HOUR_S
+    )
     client = borrower.start_client()
     for is_kept in (True, False):
         borrower.simulation.suspend_clients(HOUR_S)
@@ -246,8 +250,8 @@ def test_a_lease_returns_its_loan_to_an_older_server(make_borrower, seats):
 @pytest.mark.parametrize("is_away_at_first", [True, False])
 def test_a_return_that_reaches_no_server_leaves_the_loan(borrower, is_away_at_first):
     lease = borrower.checkout_and_borrow()
-    borrower.set_network_fault("away" if is_away_at_first else "", 20)
-    borrower.fail_with_fault("" if is_away_at_first else "away", lease.return_borrowed)
+    borrower.set_network_fault("offline" if is_away_at_first else "", 20)
+    borrower.fail_with_fault("" if is_away_at_first else "offline", lease.return_borrowed)
     borrower.simulation.advance(2 * TTL_S)
     assert lease.valid is True
     assert lease.is_borrowed is True
@@ -256,7 +260,7 @@ def test_a_return_that_reaches_no_server_leaves_the_loan(borrower, is_away_at_fi
     assert config_error_reason(borrower.start_client().return_borrowed, "F") == "loan-in-use"
 
 
-@pytest.mark.parametrize("fault", ["deaf", "slow"])
+@pytest.mark.parametrize("fault", ["drop-responses", "delay-requests"])
 def test_an_unanswered_return_leaves_the_lease_one_ttl_and_is_repeated(borrower, fault):
     lease = borrower.checkout_and_borrow()
     assert (
@@ -276,7 +280,7 @@ def test_only_its_user_returns_a_loan_and_one_that_has_ended_needs_no_server(bor
     with patch.object(files, "read_user_id", return_value="other"):
         assert config_error_reason(borrower.start_client().return_borrowed, "F") == "loan-foreign"
     assert config_error_reason(borrower.start_client().return_borrowed, "G") == "no-loan"
-    borrower.set_network_fault("away")
+    borrower.set_network_fault("offline")
     assert (
         "stays borrowed"
         in borrower.fail_with_fault("", borrower.start_client().return_borrowed, feature="F").advice
@@ -288,7 +292,12 @@ def test_only_its_user_returns_a_loan_and_one_that_has_ended_needs_no_server(bor
 
 @pytest.mark.parametrize(
     "change, fault, hours",
-    [("borrow", "deaf", 0), ("extend", "away", 1), ("extend", "deaf", 2), ("return", "away", 0)],
+    [
+        ("borrow", "drop-responses", 0),
+        ("extend", "offline", 1),
+        ("extend", "drop-responses", 2),
+        ("return", "offline", 0),
+    ],
 )
 def test_the_next_start_finishes_what_a_killed_program_began(borrower, change, fault, hours):
     lease = borrower.checkout() if change == "borrow" else borrower.checkout_and_borrow()
@@ -311,7 +320,7 @@ def test_windows_of_one_group_share_a_loan_and_take_no_free_seat(make_borrower):
     assert config_error_reason(second.return_borrowed) == "loan-in-use"
     assert second.valid is True
     assert second.is_borrowed is True
-    borrower.set_network_fault("away")
+    borrower.set_network_fault("offline")
     with pytest.raises(TriadUnavailable, match="another application is using it"):
         borrower.checkout(display=":1", timeout=1)
     with pytest.raises(TriadUnavailable, match="only 1 of the 2"):
@@ -340,7 +349,7 @@ def test_a_lease_that_loses_its_server_goes_on_with_an_unused_loan(make_borrower
     borrower = make_borrower(seats=2)
     borrower.start_client().borrow("F", for_s=HOUR_S)
     lease = borrower.checkout()
-    borrower.set_network_fault("away")
+    borrower.set_network_fault("offline")
     for _ in range(8):
         borrower.simulation.advance(TTL_S / 4)
         assert lease.valid
@@ -353,7 +362,7 @@ def test_a_shared_loan_that_runs_out_is_returned_by_its_last_user(make_borrower)
     first = borrower.checkout()
     first.borrow(for_s=100)
     second = borrower.checkout()
-    borrower.set_network_fault("away", 102)
+    borrower.set_network_fault("offline", 102)
     borrower.simulation.advance(101)
     assert first.valid is False
     assert second.valid is False
@@ -381,14 +390,14 @@ def test_the_next_checkout_ends_a_loan_that_the_administrator_has_removed(
     borrower = make_borrower(seats=2)
     lease = borrower.checkout_and_borrow()
     if is_extending:
-        borrower.kill_during_fault("deaf", lease.borrow, for_s=2 * HOUR_S)
+        borrower.kill_during_fault("drop-responses", lease.borrow, for_s=2 * HOUR_S)
     else:
         lease.checkin()
     borrower.server.run(
         borrower.server.admin.remove(feature="F", user="ann", host=None, force=True)
     )
     borrower.checkout().checkin()
-    borrower.set_network_fault("away")
+    borrower.set_network_fault("offline")
     with pytest.raises(TriadUnavailable):
         borrower.checkout(timeout=1)
 
@@ -444,7 +453,7 @@ def test_a_lease_goes_from_a_loan_that_ends_to_the_next_and_lets_go_of_the_first
     lease = borrower.checkout()
     lease.borrow(for_s=100)
     borrower.start_client().borrow("F", for_s=HOUR_S)
-    borrower.set_network_fault("away")
+    borrower.set_network_fault("offline")
     borrower.simulation.advance(110)
     assert lease.valid is True
     assert round(lease.expires_in() / HOUR_S) == 1
@@ -455,8 +464,8 @@ def test_a_lease_goes_from_a_loan_that_ends_to_the_next_and_lets_go_of_the_first
 @pytest.mark.parametrize("reacquire, seats", [("auto", 1), ("never", 0)])
 def test_a_lease_that_is_lost_before_its_loan_is_settled(borrower, reacquire, seats):
     lease = borrower.checkout(reacquire=reacquire)
-    borrower.fail_with_fault("deaf", lease.borrow, for_s=HOUR_S)
-    borrower.set_network_fault("away", TTL_S + 5)
+    borrower.fail_with_fault("drop-responses", lease.borrow, for_s=HOUR_S)
+    borrower.set_network_fault("offline", TTL_S + 5)
     borrower.simulation.advance(TTL_S + 2)
     assert not lease.valid
     borrower.simulation.advance(25)
@@ -467,7 +476,7 @@ def test_a_lease_that_is_lost_before_its_loan_is_settled(borrower, reacquire, se
         assert borrower.stored_file_suffixes() == []
 
 
-@pytest.mark.parametrize("fault, left_s", [("away", HOUR_S), ("deaf", 2 * HOUR_S)])
+@pytest.mark.parametrize("fault, left_s", [("offline", HOUR_S), ("drop-responses", 2 * HOUR_S)])
 def test_an_extension_that_is_settled_late_gains_no_time(borrower, fault, left_s):
     borrower.kill_during_fault(fault, borrower.checkout_and_borrow().borrow, for_s=2 * HOUR_S)
     began = borrower.simulation.now - 21.5
@@ -477,7 +486,7 @@ def test_an_extension_that_is_settled_late_gains_no_time(borrower, fault, left_s
 
 
 def test_an_extension_that_never_arrived_does_not_revive_a_loan_that_has_ended(borrower):
-    borrower.kill_during_fault("away", borrower.checkout_and_borrow().borrow, for_s=2 * HOUR_S)
+    borrower.kill_during_fault("offline", borrower.checkout_and_borrow().borrow, for_s=2 * HOUR_S)
     borrower.simulation.suspend_clients(HOUR_S)
     assert borrower.checkout().is_borrowed is False
     assert borrower.used_and_borrowed_counts() == (1, 0)

@@ -148,7 +148,9 @@ class Days:
     def attempt(self, program, name, call):
         """Make a call whose answer may be lost or late, and which may be cancelled or killed."""
         simulation, rng, computer = self.simulation, self.rng, program.computer
-        luck = rng.choices(["", "deaf", "slow"], [1, 0, 0] if self.is_lucky else [5, 2, 2])[0]
+        luck = rng.choices(
+            ["", "drop-responses", "delay-requests"], [1, 0, 0] if self.is_lucky else [5, 2, 2]
+        )[0]
         if luck:
             computer.network_fault, computer.network_fault_until = (
                 luck,
@@ -284,7 +286,7 @@ class Days:
         """Take a computer off the network for a while."""
         computer = self.rng.choice(self.computers)
         computer.network_fault, computer.network_fault_until = (
-            "away",
+            "offline",
             self.simulation.now + self.rng.choice([20, 90]),
         )
 
@@ -525,7 +527,7 @@ def test_a_lost_seat_goes_on_with_the_trial_until_the_server_is_back(days):
     simulation, program = days.simulation, days.simulation.current_process
     lease = simulation.track_lease(program.client.checkout("F"))
     program.computer.network_fault, program.computer.network_fault_until = (
-        "away",
+        "offline",
         simulation.now + 2 * TTL_S,
     )
     for _ in range(int(2 * TTL_S)):
@@ -553,7 +555,7 @@ def run_trial_to_its_end(days):
     """Return a lease whose trial ends in 30 s, and whose computer is back in the network."""
     simulation, program = days.simulation, days.simulation.current_process
     program.computer.network_fault, program.computer.network_fault_until = (
-        "away",
+        "offline",
         simulation.now + 5,
     )
     lease = simulation.track_lease(program.client.checkout("F"))
@@ -596,7 +598,7 @@ def test_refresh_waits_for_a_loan_that_is_not_settled(tmp_path, monkeypatch):
         simulation.current_process = program = days.new_program(days.computers[0])
         lease = simulation.track_lease(program.client.checkout("F"))
         program.computer.network_fault, program.computer.network_fault_until = (
-            "deaf",
+            "drop-responses",
             simulation.now + 5,
         )
         with pytest.raises(PalError):
@@ -674,7 +676,7 @@ def test_a_loan_ends_in_a_seat_without_an_invalid_moment(borrow, windows, seats)
     assert list(iter_stored_seats()) == []
 
 
-@pytest.mark.parametrize("reacquire, trouble", [("auto", "away"), ("never", "")])
+@pytest.mark.parametrize("reacquire, trouble", [("auto", "offline"), ("never", "")])
 def test_a_loan_that_no_seat_follows_lasts_to_its_end(borrow, reacquire, trouble):
     simulation, [lease] = borrow(1, seats=1, reacquire=reacquire)
     (

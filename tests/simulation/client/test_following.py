@@ -963,7 +963,10 @@ def test_an_extension_waits_for_its_lender_although_other_servers_answer(scenari
 def test_an_unanswered_extension_is_settled_after_a_new_access_key(scenario):
     lease, computer = scenario.checkout(), scenario.simulation.current_process.computer
     lease.borrow(for_s=300)
-    computer.network_fault, computer.network_fault_until = "deaf", scenario.simulation.now + 1
+    computer.network_fault, computer.network_fault_until = (
+        "drop-responses",
+        scenario.simulation.now + 1,
+    )
     with pytest.raises(TriadUnavailable):
         lease.borrow(for_s=3000, timeout=0.5)
     former = scenario.admin.ini_path.read_text()

@@ -31,7 +31,7 @@ def test_a_loan_whose_answer_was_lost_is_returned_in_the_background(admin, is_re
     simulation, old, client = admin.simulation, admin.server, Client(**admin.client_options)
     client.checkout("F").checkin()
     computer = simulation.current_process.computer
-    computer.network_fault, computer.network_fault_until = "deaf", simulation.now + 5
+    computer.network_fault, computer.network_fault_until = "drop-responses", simulation.now + 5
     with pytest.raises(TriadUnavailable):
         client.borrow("F", for_s=HOUR_S, timeout=2)
     assert old.seats_in_use() == 1

@@ -305,7 +305,7 @@ def test_refresh_of_a_loan_waits_two_seconds_for_new_servers_that_are_silent(des
     (
         desk.simulation.current_process.computer.network_fault,
         desk.simulation.current_process.computer.network_fault_until,
-    ) = "deaf", inf
+    ) = "drop-responses", inf
     began = desk.simulation.now
     lease.refresh(timeout=30)
     assert source_of(lease) == "loan"
@@ -431,7 +431,7 @@ def test_refresh_gives_a_new_seat_to_a_lease_that_the_administrator_has_removed(
 
 def test_refresh_tells_that_the_servers_have_kept_the_seat_of_a_lost_lease(desk):
     lease, computer = desk.checkout(), desk.simulation.current_process.computer
-    computer.network_fault, computer.network_fault_until = "deaf", inf
+    computer.network_fault, computer.network_fault_until = "drop-responses", inf
     desk.simulation.advance(TTL_S + 2)
     computer.network_fault = ""
     lease.refresh()
@@ -629,9 +629,9 @@ def test_refresh_takes_no_other_lease_to_the_servers_of_a_new_variable(desk, mon
 
 def test_a_lease_that_is_returned_after_an_unanswered_refresh_leaves_no_seat(desk):
     lease, computer = desk.checkout(reacquire="never"), desk.simulation.current_process.computer
-    computer.network_fault, computer.network_fault_until = "away", inf
+    computer.network_fault, computer.network_fault_until = "offline", inf
     desk.simulation.advance(3 * TTL_S)
-    computer.network_fault = "deaf"
+    computer.network_fault = "drop-responses"
     with pytest.raises(TriadUnavailable):
         lease.refresh(timeout=1)
     assert desk.server.seats_in_use() == 1

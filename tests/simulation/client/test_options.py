@@ -45,7 +45,10 @@ def time_failure(scenario, error, call):
 def cut_off(scenario, seconds=3600):
     """Drop the responses of the servers."""
     computer = scenario.simulation.current_process.computer
-    computer.network_fault, computer.network_fault_until = "deaf", scenario.simulation.now + seconds
+    computer.network_fault, computer.network_fault_until = (
+        "drop-responses",
+        scenario.simulation.now + seconds,
+    )
 
 
 @pytest.fixture(params=[Client, AsyncClient])

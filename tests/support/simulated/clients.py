@@ -128,7 +128,7 @@ class SimulatedTransport:
         server = simulation.servers_by_host.get(pending_request.endpoint.host)
         arrives_at = simulation.now + LATENCY_S
 
-        if fault == "away":
+        if fault == "offline":
             exchange.fail(arrives_at, FailureKind.UNREACHABLE, sent=False)
         elif server is None or server.is_down:
             exchange.fail(arrives_at, FailureKind.REFUSED, sent=False)
@@ -137,7 +137,7 @@ class SimulatedTransport:
             exchange.fail(arrives_at, failure_kind, sent=False)
         else:
             self.last_sent += 1
-            if fault == "slow":
+            if fault == "delay-requests":
                 arrives_at = computer.network_fault_until
             delivers_response = not fault
             simulation.requests_in_flight.append((arrives_at, exchange, delivers_response, server))
