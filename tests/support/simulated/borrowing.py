@@ -48,7 +48,7 @@ class SimulatedBorrower:
     def start_client(self, display=":0"):
         """Start a new process, make it the current one, and return its client."""
         self.simulation.current_process = SimulatedProcess(self.computer)
-        self._last_pid = self._last_pid + 1
+        self._last_pid += 1
         holder = Holder(user="ann", host="pc", display=display, pid=self._last_pid)
         keys = [self.simulation.publisher_key.public]
         self.simulation.current_process.client = Client(

@@ -344,7 +344,7 @@ class ClientSimulation:
     def run_flow(self, flow, transport, *_):
         """Run a blocking client call to completion, in place of ``blocking_runner.run``.
 
-        Other flows keep running meanwhile. If ``next_interruption`` comes first, it kills the
+        Other flows run during the call. If ``next_interruption`` comes first, it kills the
         process or is raised inside the flow.
         """
         process = self.current_process
@@ -376,7 +376,7 @@ class ClientSimulation:
                 self.current_process = calling_process
                 return
             task = min(self._tasks, key=_next_step_time, default=None)
-            request = min(self.requests_in_flight, key=lambda each: each[0], default=(inf,))
+            request = min(self.requests_in_flight, key=lambda entry: entry[0], default=(inf,))
             task_due_at = inf if task is None else _next_step_time(task)
             arrives_at, *delivery_args = request
             self.now = max(self.now, min(task_due_at, arrives_at, until))
