@@ -11,7 +11,7 @@ import pytest
 from palserver.config.split_brain import status_probe
 from palserver.config.split_brain.startup_gate import RESTART_GRACE_S
 from palserver.triad.election.roster import PublishedServerInfo
-from tests.simulation.etcd_triad.stepping import serving, start, wait
+from tests.simulation.etcd_triad.stepping import advance, running_triad, start_server
 from tests.support.releases import PREVIOUS_SERVER_RELEASES, STORED_FIXTURES_DIR
 from tests.support.simulated.server import SimulatedServer
 
@@ -110,19 +110,19 @@ def test_a_master_yields_only_to_a_primary_that_has_a_vote(
 ):
     presence = (stored / f"has-vote-{has_vote}.json").read_text()
     encode = PublishedServerInfo.encode
-    with serving(primary_is_master=True) as history:
+    with running_triad(primary_is_master=True) as history:
         primary, secondary, _ = history.nodes
         own = primary.node.store.local
         for old, new in zip(json.loads(presence)["servers"], own.servers, strict=True):
             presence = presence.replace(old, new)
         primary.stop()
-        wait(history, 2)
+        advance(history, 2)
         assert secondary.may_serve
         monkeypatch.setattr(
             PublishedServerInfo,
             "encode",
             lambda e: presence.encode() if e.server == own.server else encode(e),
         )
-        start(primary)
-        wait(history, 5)
+        start_server(primary)
+        advance(history, 5)
         assert secondary.may_serve is secondary_serves

@@ -1,4 +1,4 @@
-"""The checkers of the fake triad's simulation, and what only a triad on etcd can be asked."""
+"""Additional invariants for palserver on etcd."""
 
 from base64 import b64decode
 
@@ -16,8 +16,8 @@ CHECKERS = checks.CHECKERS | {
 }
 
 
-class TriadChecks(checks.Checks):
-    """Check one history."""
+class EtcdInvariantChecker(checks.InvariantChecker):
+    """Also checks new masters' tables, the fencing of writes, and the replicas."""
 
     term_began_at = 0.0
 
@@ -26,51 +26,58 @@ class TriadChecks(checks.Checks):
         self.term_began_at = self.world.now
         for client in self.clients:
             now, wall_s = client.local_now, client.wall_s
-            leases = [key for key, each in client.records.items() if each.is_valid(now)]
-            loans = [
+            lease_ids = [key for key, record in client.records.items() if record.is_valid(now)]
+            borrowed_ids = [
                 key
-                for key, each in client.borrowed.items()
-                if wall_s < each.until and not each.explain_unusable(client.owner, wall_s, None)
+                for key, borrowed in client.borrowed.items()
+                if wall_s < borrowed.until
+                and not borrowed.explain_unusable(client.owner, wall_s, None)
             ]
-            for key in (*leases, *loans):
+            for key in (*lease_ids, *borrowed_ids):
                 if not server.table.first_seat(key):
                     self.fail("lost grant", f"{server.name} begins a term without {key}")
-            for key in leases:
-                seat, heard_s = server.table.first_seat(key), client.records[key].ttl_s
-                if seat and seat.grant.ttl_s < heard_s:
-                    self.fail("unstored ttl", f"{key} has {seat.grant.ttl_s} s, not {heard_s} s")
+            for key in lease_ids:
+                seat, client_ttl_s = server.table.first_seat(key), client.records[key].ttl_s
+                if seat and seat.grant.ttl_s < client_ttl_s:
+                    self.fail(
+                        "unstored ttl", f"{key} has {seat.grant.ttl_s} s, not {client_ttl_s} s"
+                    )
 
     def on_write(self, etcd, sender, events):
-        """Check who changes seats."""
+        """Check that only the server that holds the master key writes seats to etcd."""
         if sender and any(key.startswith((PREFIX + HELD_PREFIX).encode()) for key, _ in events):
-            pair = etcd.state.pairs.get((PREFIX + MASTER_KEY).encode(), {"value": ""})
-            (server,) = [each for each in self.nodes if each.name == sender]
-            if not b64decode(pair["value"]).decode().startswith(f"{server.port}@"):
+            entry = etcd.state.pairs.get((PREFIX + MASTER_KEY).encode(), {"value": ""})
+            (server,) = [server for server in self.nodes if server.name == sender]
+            if not b64decode(entry["value"]).decode().startswith(f"{server.port}@"):
                 self.fail("unfenced", f"a write of {sender} has happened")
 
-    def copies_agree(self, etcd):
+    def check_replicas_match(self, etcd):
         """Check that a server that is up to date has the seats of etcd, in memory and on disk."""
         rows = {
-            key.decode().removeprefix(PREFIX): b64decode(pair["value"])
-            for key, pair in etcd.state.pairs.items()
+            key.decode().removeprefix(PREFIX): b64decode(entry["value"])
+            for key, entry in etcd.state.pairs.items()
             if key.startswith((PREFIX + TABLE_PREFIX).encode())
         }
         for server in self.nodes:
             store = server.node.store
-            copied, stored = store._local_copy.rows(), store._replica.cache
-            if stored and copied.get(TABLE_PREFIX + "mark") == rows.get(TABLE_PREFIX + "mark"):
-                wanted = _seats(_table_of(rows))
-                if not _seats(stored.table) == _seats(_table_of(copied)) == wanted:
-                    self.fail("copies differ", f"{server.name} has not {wanted}")
+            local_rows, cache = store._local_copy.rows(), store._replica.cache
+            if cache and local_rows.get(TABLE_PREFIX + "mark") == rows.get(TABLE_PREFIX + "mark"):
+                expected = _seats_by_checkout(_table_from_rows(rows))
+                if (
+                    not _seats_by_checkout(cache.table)
+                    == _seats_by_checkout(_table_from_rows(local_rows))
+                    == expected
+                ):
+                    self.fail("copies differ", f"{server.name} has not {expected}")
 
 
-def _table_of(rows):
-    stored = SeatTableCache()
-    stored.apply_rows(rows, INITIAL_VERSION, 0.0)
-    return stored.table
+def _table_from_rows(rows):
+    cache = SeatTableCache()
+    cache.apply_rows(rows, INITIAL_VERSION, 0.0)
+    return cache.table
 
 
-def _seats(table):
+def _seats_by_checkout(table):
     ids = [seat.grant.id for seat in table.held_checkouts()]
     return {
         key: sorted((seat.feature, seat.index) for seat in table.seats_held_by(key)) for key in ids

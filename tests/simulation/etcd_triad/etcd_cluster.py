@@ -1,7 +1,7 @@
-"""Three members around one `State`, their faults, and the way from a server to them.
+"""A fake three-member etcd cluster with fault injection, and a gateway to it.
 
-Raft is not simulated, only what a client sees of it: no answers while there is no leader, a new
-term with extended leases, and a deposed leader that still answers about leases.
+Only the visible effects of Raft are simulated: no responses without a leader, extended leases in a
+new term, and a deposed leader that still responds to lease requests.
 """
 
 import asyncio
@@ -9,51 +9,56 @@ from contextlib import suppress
 from functools import partial
 
 from palserver.triad.etcd.gateway import TIMEOUT_PREFIX, EtcdError
-from tests.simulation.etcd_triad.etcd_state import State
+from tests.simulation.etcd_triad.etcd_state import FakeEtcdState
 
 MEMBERS = ("etcd0", "etcd1", "etcd2")
 URLS = {f"http://127.0.0.1:{2379 + 2 * number}": name for number, name in enumerate(MEMBERS)}
 ELECTION_S = 0.5
-REVOKE_S = 0.5
+REVOKE_INTERVAL_S = 0.5
 NO_LEADER = "no leader", 14
 
 
-class Cluster:
-    """Each fault is a set of the names of servers, or of members, that it hits.
+class FakeEtcdCluster:
+    """Three members that share one state. Each fault is a set of the affected names.
 
     Attributes:
         down: Members that refuse connections.
-        deposed: Members that are cut off from the others, and still think that they lead.
-        unanswered: Servers whose writes happen, but get no answer.
-        late_writes: Servers whose writes wait, until `release_writes`.
-        late_answers: Servers whose answers take seconds.
-        gaps: Servers whose watches lose whole revisions, or single events.
-        sender: Whose request is being executed.
+        deposed: Partitioned members that still consider themselves the leader.
+        lost_responses: Servers whose writes are executed, but get no response.
+        late_writes: Servers whose writes are delayed until `release_writes`.
+        late_responses: Servers whose responses are delayed by seconds.
+        watch_gaps: Servers whose watches lose whole revisions or single events.
+        sender: The server whose request is being executed.
     """
 
     def __init__(self, world):
         self.world = world
-        self.state = State(lambda: world.now)
-        self.state.on_commit = self._committed
+        self.state = FakeEtcdState(lambda: world.now)
+        self.state.on_commit = self._on_commit
         self.on_write = lambda _sender, _events: None
         self.leader = MEMBERS[0]
         self.down, self.deposed = set(), {}
-        self.unanswered, self.late_writes, self.late_answers, self.gaps = set(), set(), set(), set()
+        self.lost_responses, self.late_writes, self.late_responses, self.watch_gaps = (
+            set(),
+            set(),
+            set(),
+            set(),
+        )
         self.sender = ""
         self.watches = []
-        self._held_back = []
+        self._pending_writes = []
         self._elections = 0
-        world.after(world.rng.random() * REVOKE_S, self._revoke)
+        world.after(world.rng.random() * REVOKE_INTERVAL_S, self._revoke_periodically)
 
-    def _revoke(self):
+    def _revoke_periodically(self):
         if self.leader:
-            self.state.revoke_ended()
-        self.world.after(REVOKE_S, self._revoke)
+            self.state.revoke_expired()
+        self.world.after(REVOKE_INTERVAL_S, self._revoke_periodically)
 
-    def _committed(self, events):
+    def _on_commit(self, events):
         self.on_write(self.sender, events)
         for watch in self.watches:
-            watch.nudge()
+            watch.schedule_delivery()
 
     # --- members ---
 
@@ -62,7 +67,7 @@ class Cluster:
         self.down.add(member)
         self._members_changed()
 
-    def depose(self):
+    def depose_leader(self):
         """Cut the leader off from the other members; return it."""
         member = self.leader
         if member:
@@ -78,16 +83,20 @@ class Cluster:
         self._members_changed()
 
     def _members_changed(self):
-        voters = [each for each in MEMBERS if each not in self.down and each not in self.deposed]
+        """Drop a leader that is lost or has no quorum, and schedule an election if possible."""
+        voters = [
+            member for member in MEMBERS if member not in self.down and member not in self.deposed
+        ]
         if len(voters) < 2 or self.leader not in voters:
             self.leader, self._elections = "", self._elections + 1
             if len(voters) >= 2:
                 elect = partial(self._elect, self._elections, self.world.rng.choice(voters))
                 self.world.after(ELECTION_S * (1 + self.world.rng.random()), elect)
         for watch in self.watches:
-            watch.nudge()
+            watch.schedule_delivery()
 
     def _elect(self, election, member):
+        """Make a member the leader, unless a later election has superseded this one."""
         if election == self._elections:
             self.leader = member
             self.state.elect(ELECTION_S)
@@ -95,140 +104,146 @@ class Cluster:
 
     # --- requests ---
 
-    def receive(self, server, ask, reply):
-        """Take a request. ``reply`` gets an answer or an EtcdError, or is never called."""
-        member = URLS[ask.url]
-        is_write = any("request_range" not in each for each in ask.body.get("success", ()))
+    def receive(self, server, request, reply):
+        """Handle a request. ``reply`` gets a response or an EtcdError, or is never called."""
+        member = URLS[request.url]
+        is_write = any(
+            "request_range" not in operation for operation in request.body.get("success", ())
+        )
         if member in self.down:
             reply(EtcdError("connection refused"))
         elif member in self.deposed:
-            self._answer_as_deposed(member, ask, reply)
+            self._respond_as_deposed_leader(member, request, reply)
         elif not self.leader:
             # A member that has not noticed yet forwards the request to the leader that is lost.
             if self.world.rng.random() < 0.5:
                 reply(EtcdError(*NO_LEADER))
         elif is_write and server in self.late_writes:
-            self._held_back.append((server, ask, reply))
+            self._pending_writes.append((server, request, reply))
         else:
-            answer = self._execute(server, ask)
-            if server in self.late_answers:
-                self.world.after(self.world.rng.random() * 4, partial(reply, answer))
-            elif not (is_write and server in self.unanswered):
-                reply(answer)
+            response = self._execute(server, request)
+            if server in self.late_responses:
+                self.world.after(self.world.rng.random() * 4, partial(reply, response))
+            elif not (is_write and server in self.lost_responses):
+                reply(response)
 
     def release_writes(self, server):
-        """Let the writes of a server arrive that were under way, in any order."""
+        """Deliver a server's delayed writes in random order."""
         self.late_writes.discard(server)
-        held_back, self._held_back = self._held_back, []
-        self.world.rng.shuffle(held_back)
-        for each in held_back:
-            self.receive(*each)
+        pending, self._pending_writes = self._pending_writes, []
+        self.world.rng.shuffle(pending)
+        for write in pending:
+            self.receive(*write)
 
-    def _execute(self, server, ask):
+    def _execute(self, server, request):
         self.sender = server
         try:
-            return self.state.execute(ask.path, ask.body)
+            return self.state.execute(request.path, request.body)
         except EtcdError as error:
             return error.with_traceback(None)
         finally:
             self.sender = ""
 
-    def _answer_as_deposed(self, member, ask, reply):
+    def _respond_as_deposed_leader(self, member, request, reply):
+        """Respond to lease requests from the member's stale state, and ignore all others."""
         header, leases = self.deposed[member]
-        if lease := leases.get(ask.body.get("ID")):
-            if ask.path == "lease/keepalive":
-                reply({"header": header, "ID": ask.body["ID"], "TTL": str(lease.ttl_s)})
-            elif ask.path == "lease/timetolive":
-                left_s = int(lease.ends_at - self.world.now)
-                reply({"header": header, "grantedTTL": str(lease.ttl_s), "TTL": str(left_s)})
+        if lease := leases.get(request.body.get("ID")):
+            if request.path == "lease/keepalive":
+                reply({"header": header, "ID": request.body["ID"], "TTL": str(lease.ttl_s)})
+            elif request.path == "lease/timetolive":
+                remaining_s = int(lease.expires_at - self.world.now)
+                reply({"header": header, "grantedTTL": str(lease.ttl_s), "TTL": str(remaining_s)})
 
 
-class Watch:
-    """A stream of events, in order. A cut link holds it up."""
+class FakeEtcdWatch:
+    """An ordered stream of events, which stalls while its link is cut."""
 
-    def __init__(self, cluster, server, ask, deliver):
+    def __init__(self, cluster, server, request, deliver):
         self._cluster, self._server, self._deliver = cluster, server, deliver
-        self._member, self._selected = URLS[ask.url], ask.body["create_request"]
-        self._next = self._selected["start_revision"]
-        self._is_due = False
+        self._member, self._key_range = URLS[request.url], request.body["create_request"]
+        self._next_revision = self._key_range["start_revision"]
+        self._is_scheduled = False
         cluster.watches.append(self)
-        self.nudge()
+        self.schedule_delivery()
 
     def close(self):
-        """Deliver nothing more."""
+        """Stop delivering events."""
         with suppress(ValueError):
             self._cluster.watches.remove(self)
 
-    def nudge(self, after_s=0.0):
-        """Deliver soon what is new."""
-        if not self._is_due:
-            self._is_due, world = True, self._cluster.world
-            world.after(after_s + world._delay_s(), self._pump)
+    def schedule_delivery(self, after_s=0.0):
+        """Deliver new events after a network delay, unless that is already scheduled."""
+        if not self._is_scheduled:
+            self._is_scheduled, world = True, self._cluster.world
+            world.after(after_s + world._delay_s(), self._deliver_new_events)
 
-    def _pump(self):
-        cluster, self._is_due = self._cluster, False
+    def _deliver_new_events(self):
+        """Send new events, or end the watch if its member, leader or revision is gone."""
+        cluster, self._is_scheduled = self._cluster, False
         if self not in cluster.watches or self._member in cluster.deposed:
             return
         if cluster.world.is_cut(self._member, self._server):
-            self.nudge(0.5)
+            self.schedule_delivery(0.5)
         elif self._member in cluster.down or not cluster.leader:
-            self._end(EtcdError(*NO_LEADER))
+            self.terminate(EtcdError(*NO_LEADER))
         else:
             try:
-                revisions = cluster.state.events(self._selected, max(2, self._next))
+                revisions = cluster.state.events(self._key_range, max(2, self._next_revision))
             except EtcdError:
-                self._end({"canceled": True})
+                self.terminate({"canceled": True})
                 return
-            self._next = max(self._next, cluster.state.revision + 1)
-            if self._server in cluster.gaps:
-                revisions = map(self._with_gap, revisions)
-            if events := [event for each in revisions for event in each]:
+            self._next_revision = max(self._next_revision, cluster.state.revision + 1)
+            if self._server in cluster.watch_gaps:
+                revisions = map(self._drop_random_events, revisions)
+            if events := [event for revision in revisions for event in revision]:
                 self._deliver({"events": events})
 
-    def _with_gap(self, events):
+    def _drop_random_events(self, events):
+        """Drop none, all or one of a revision's events."""
         rng = self._cluster.world.rng
         lost = rng.choice(([], events, events, [rng.choice(events)]))
-        return [each for each in events if each not in lost]
+        return [event for event in events if event not in lost]
 
-    def _end(self, last):
+    def terminate(self, final_result):
+        """Close the watch, and deliver a final error or cancellation."""
         self.close()
-        self._deliver(last)
+        self._deliver(final_result)
 
 
-class VirtualGateway:
-    """Takes the place of `Gateway` for a server that runs on ``loop``."""
+class SimulatedEtcdGateway:
+    """Replaces `GatewayTransport` for a server that runs on ``loop``."""
 
     def __init__(self, cluster, server, loop):
         self._cluster, self._server, self._loop = cluster, server, loop
 
-    async def post(self, ask):
-        """See `Gateway`."""
-        cluster, server, loop, member = self._cluster, self._server, self._loop, URLS[ask.url]
-        answer, send = loop.create_future(), cluster.world.send
+    async def post(self, request):
+        """Send a request over the simulated network. Raise EtcdError on failure or timeout."""
+        cluster, server, loop, member = self._cluster, self._server, self._loop, URLS[request.url]
+        response, send = loop.create_future(), cluster.world.send
 
-        def settle(result):
-            if not answer.done():
-                answer.set_result(result)
+        def resolve(result):
+            if not response.done():
+                response.set_result(result)
 
         def reply(result):
-            send(member, server, partial(loop.enter, settle, result))
+            send(member, server, partial(loop.run_callback, resolve, result))
 
         if not loop.is_closed():
-            send(server, member, partial(cluster.receive, server, ask, reply))
-        timer = loop.call_later(ask.timeout_s, settle, None)
+            send(server, member, partial(cluster.receive, server, request, reply))
+        timer = loop.call_later(request.timeout_s, resolve, None)
         try:
-            result = await answer
+            result = await response
         finally:
             timer.cancel()
         if isinstance(result, dict):
             return result
         raise result or EtcdError(f"{TIMEOUT_PREFIX} in time")
 
-    async def stream(self, ask):
-        """See `Gateway`."""
+    async def stream(self, request):
+        """Yield the results of a watch until it fails with an EtcdError."""
         results = asyncio.Queue()
-        deliver = partial(self._loop.enter, results.put_nowait)
-        watch = Watch(self._cluster, self._server, ask, deliver)
+        deliver = partial(self._loop.run_callback, results.put_nowait)
+        watch = FakeEtcdWatch(self._cluster, self._server, request, deliver)
         try:
             while isinstance(result := await results.get(), dict):
                 yield result
@@ -237,4 +252,4 @@ class VirtualGateway:
             watch.close()
 
     async def close(self):
-        """See `Gateway`."""
+        """Do nothing, as there are no connections."""

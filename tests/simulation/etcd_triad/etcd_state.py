@@ -1,6 +1,6 @@
-"""The part of etcd that palserver uses, in memory: requests and answers of its JSON gateway.
+"""An in-memory fake of the parts of etcd's JSON gateway that palserver uses.
 
-``etcd_contract.py`` holds it to the behavior of the real one.
+Contract tests confirm that it behaves like real etcd.
 """
 
 from base64 import b64decode
@@ -9,27 +9,27 @@ from typing import NamedTuple
 
 from palserver.triad.etcd.gateway import EtcdError
 
-OPERATIONS_LIMIT = 128
-REQUEST_LIMIT_BYTES = 1536 * 1024
+MAX_TXN_OPERATIONS = 128
+MAX_REQUEST_BYTES = 1536 * 1024
 NO_SPACE = "mvcc: database space exceeded", 8
 COMPACTED = "mvcc: required revision has been compacted", 11
 
-_decoded = lru_cache(maxsize=4096)(b64decode)
+_decode_key = lru_cache(maxsize=4096)(b64decode)
 
 
-class Lease(NamedTuple):
-    """``ends_at`` is on etcd's clock."""
+class EtcdLease(NamedTuple):
+    """A lease's TTL, and its expiry time on etcd's clock."""
 
     ttl_s: int
-    ends_at: float
+    expires_at: float
 
 
-class State:
-    """What the members agree on. ``now`` returns seconds.
+class FakeEtcdState:
+    """The replicated keys, revisions and leases. ``now`` returns the time in seconds.
 
     Attributes:
-        pairs: By key, as the gateway shows them.
-        log: For each revision from 2 on, its events by key, and the pairs that it has left.
+        pairs: The key-value pairs in the gateway's format, by key.
+        log: The events and resulting pairs of each revision, starting with revision 2.
         on_commit: Called with the events of each new revision.
     """
 
@@ -45,47 +45,52 @@ class State:
 
     @property
     def revision(self):
-        """That of the last change."""
+        """The revision of the last change."""
         return len(self.log) + 1
 
     def header(self):
-        """Return the header of an answer."""
+        """Return the header of a response."""
         return {"revision": str(self.revision), "raft_term": str(self.raft_term)}
 
     def execute(self, path, body):
-        """Return the answer to a request. Raises EtcdError."""
-        answer = _PATHS[path](self, body)
+        """Execute a request and return its response. Raises EtcdError."""
+        response = _PATHS[path](self, body)
         self._commit()
-        answer["header"] = self.header()
-        return answer
+        response["header"] = self.header()
+        return response
 
-    def events(self, selected, first):
-        """Return the events of the selected keys from a revision on, a list for each revision."""
-        if first < self.compacted:
+    def events(self, key_range, first_revision):
+        """Return a list of the key range's events for each revision since ``first_revision``."""
+        if first_revision < self.compacted:
             raise EtcdError(*COMPACTED)
-        is_in = _selection(selected)
-        found = [[e for key, e in events if is_in(key)] for events, _ in self.log[first - 2 :]]
-        return list(filter(None, found))
+        is_in_range = _key_predicate(key_range)
+        revisions = [
+            [event for key, event in events if is_in_range(key)]
+            for events, _ in self.log[first_revision - 2 :]
+        ]
+        return list(filter(None, revisions))
 
-    # --- what happens without a request ---
+    # --- cluster events ---
 
-    def revoke_ended(self):
-        """Revoke the leases that have run out."""
-        for lease in [key for key, each in self.leases.items() if each.ends_at <= self.now()]:
-            self.execute("lease/revoke", {"ID": lease})
+    def revoke_expired(self):
+        """Revoke all expired leases."""
+        for lease_id in [
+            key for key, lease in self.leases.items() if lease.expires_at <= self.now()
+        ]:
+            self.execute("lease/revoke", {"ID": lease_id})
 
     def elect(self, extra_s):
         """Begin the term of a new leader, which knows of no renewal and so extends all leases."""
         self.raft_term += 1
         for lease, (ttl_s, _) in self.leases.items():
-            self.leases[lease] = Lease(ttl_s, self.now() + ttl_s + extra_s)
+            self.leases[lease] = EtcdLease(ttl_s, self.now() + ttl_s + extra_s)
 
     def snapshot(self):
-        """Return what `restore` takes."""
+        """Return a copy of the state for `restore`."""
         return dict(self.pairs), self.log[:], dict(self.leases), self.compacted
 
     def restore(self, snapshot=({}, (), {}, 0)):
-        """Become a new cluster with the content of a snapshot, by default with none."""
+        """Reset to a new cluster with the contents of a snapshot, or to an empty one."""
         pairs, log, leases, self.compacted = snapshot
         self.pairs, self.log, self.leases = dict(pairs), list(log), dict(leases)
         self.raft_term, self.is_full = 1, False
@@ -99,6 +104,7 @@ class State:
             self.on_commit(events)
 
     def _range(self, request):
+        """Handle a range request, optionally at an earlier revision."""
         revision, pairs = int(request.get("revision", 0)), self.pairs
         if revision > self.revision:
             raise EtcdError("mvcc: required revision is a future revision", 11)
@@ -106,19 +112,19 @@ class State:
             raise EtcdError(*COMPACTED)
         if revision:
             pairs = self.log[revision - 2][1] if revision > 1 else {}
-        keys = _keys(request, pairs)
-        answer = {"count": str(len(keys))} if keys else {}
+        keys = _matching_keys(request, pairs)
+        response = {"count": str(len(keys))} if keys else {}
         if keys and not request.get("count_only"):
             limit = request.get("limit") or len(keys)
-            answer["kvs"] = [pairs[key] for key in keys[:limit]]
+            response["kvs"] = [pairs[key] for key in keys[:limit]]
             if request.get("keys_only"):
-                answer["kvs"] = [_without_value(pair) for pair in answer["kvs"]]
+                response["kvs"] = [_without_value(pair) for pair in response["kvs"]]
             if limit < len(keys):
-                answer["more"] = True
-        return answer
+                response["more"] = True
+        return response
 
     def _put(self, request):
-        key, revision = _decoded(request["key"]), str(self.revision + 1)
+        key, revision = _decode_key(request["key"]), str(self.revision + 1)
         created = self.pairs[key]["create_revision"] if key in self.pairs else revision
         pair = {name: value for name, value in request.items() if value}
         self.pairs[key] = pair | {"create_revision": created, "mod_revision": revision}
@@ -126,36 +132,40 @@ class State:
         return {}
 
     def _delete_range(self, request):
-        for key in _keys(request, self.pairs):
-            gone = {"key": self.pairs.pop(key)["key"], "mod_revision": str(self.revision + 1)}
-            self._events.append((key, {"type": "DELETE", "kv": gone}))
+        for key in _matching_keys(request, self.pairs):
+            deleted = {"key": self.pairs.pop(key)["key"], "mod_revision": str(self.revision + 1)}
+            self._events.append((key, {"type": "DELETE", "kv": deleted}))
         return {}
 
     def _transact(self, request):
-        puts = _check(request, OPERATIONS_LIMIT)
-        size = sum(len(each["key"]) + len(each["value"]) for each in puts) * 3 // 4
-        if size > REQUEST_LIMIT_BYTES:
+        """Enforce etcd's size limits and space quota, then run the transaction."""
+        puts = _collect_puts(request, MAX_TXN_OPERATIONS)
+        # Base64 encodes three bytes in four characters.
+        size = sum(len(put["key"]) + len(put["value"]) for put in puts) * 3 // 4
+        if size > MAX_REQUEST_BYTES:
             raise EtcdError("request is too large", 3)
         if puts and self.is_full:
             raise EtcdError(*NO_SPACE)
-        return self._txn(request)
+        return self._run_transaction(request)
 
-    def _txn(self, request):
-        is_true = all(map(self._holds, request.get("compare", ())))
-        operations = request.get("success" if is_true else "failure", ())
-        for each in operations:
-            lease = each.get("request_put", {}).get("lease")
+    def _run_transaction(self, request):
+        succeeded = all(map(self._evaluate_comparison, request.get("compare", ())))
+        operations = request.get("success" if succeeded else "failure", ())
+        for operation in operations:
+            lease = operation.get("request_put", {}).get("lease")
             if lease and lease not in self.leases:
                 raise EtcdError("requested lease not found", 5)
         responses = [
             {_OPERATIONS[kind][0]: _OPERATIONS[kind][1](self, body)}
-            for each in operations
-            for kind, body in each.items()
+            for operation in operations
+            for kind, body in operation.items()
         ]
-        return {"responses": responses, "succeeded": True} if is_true else {"responses": responses}
+        return (
+            {"responses": responses, "succeeded": True} if succeeded else {"responses": responses}
+        )
 
-    def _holds(self, condition):
-        pair = self.pairs.get(_decoded(condition["key"]))
+    def _evaluate_comparison(self, condition):
+        pair = self.pairs.get(_decode_key(condition["key"]))
         if condition["target"] == "CREATE":
             return condition["create_revision"] == (pair["create_revision"] if pair else "0")
         return pair is not None and pair.get("value", "") == condition["value"]
@@ -173,22 +183,25 @@ class State:
             raise EtcdError(*NO_SPACE)
         self._lease_ids += 1
         lease = str(self._lease_ids)
-        self.leases[lease] = Lease(request["TTL"], self.now() + request["TTL"])
+        self.leases[lease] = EtcdLease(request["TTL"], self.now() + request["TTL"])
         return {"ID": lease, "TTL": str(request["TTL"])}
 
     def _keep_alive(self, request):
         lease = self.leases.get(request["ID"])
-        if lease is None or lease.ends_at <= self.now():
+        if lease is None or lease.expires_at <= self.now():
             return {"ID": request["ID"]}
-        self.leases[request["ID"]] = Lease(lease.ttl_s, self.now() + lease.ttl_s)
+        self.leases[request["ID"]] = EtcdLease(lease.ttl_s, self.now() + lease.ttl_s)
         return {"ID": request["ID"], "TTL": str(lease.ttl_s)}
 
     def _time_to_live(self, request):
         lease = self.leases.get(request["ID"])
         if lease is None:
             return {"ID": request["ID"], "TTL": "-1"}
-        left_s = int(lease.ends_at - self.now())
-        return {"grantedTTL": str(lease.ttl_s), **({"TTL": str(left_s)} if left_s else {})}
+        remaining_s = int(lease.expires_at - self.now())
+        return {
+            "grantedTTL": str(lease.ttl_s),
+            **({"TTL": str(remaining_s)} if remaining_s else {}),
+        }
 
     def _revoke(self, request):
         if self.leases.pop(request["ID"], None) is None:
@@ -213,51 +226,52 @@ def _without_value(pair):
     return {name: value for name, value in pair.items() if name != "value"}
 
 
-def _selection(request):
-    first = _decoded(request["key"])
+def _key_predicate(request):
+    """Return a function that tests whether a key is in the request's range."""
+    first = _decode_key(request["key"])
     if "range_end" not in request:
         return first.__eq__
-    end = _decoded(request["range_end"])
+    end = _decode_key(request["range_end"])
     return first.__le__ if end == b"\0" else lambda key: first <= key < end
 
 
-def _keys(request, pairs):
+def _matching_keys(request, pairs):
     if "range_end" in request:
-        return sorted(filter(_selection(request), pairs))
-    key = _decoded(request["key"])
+        return sorted(filter(_key_predicate(request), pairs))
+    key = _decode_key(request["key"])
     return [key] if key in pairs else []
 
 
-def _check(request, limit):
-    """Refuse too many operations; return the puts of both branches."""
+def _collect_puts(request, limit):
+    """Return the puts in both branches of a transaction. Raise if it has too many operations."""
     branches = [request.get(name, ()) for name in ("compare", "success", "failure")]
     count = max(map(len, branches))
     if count > limit:
         raise EtcdError("too many operations in txn request", 3)
     puts = []
-    for each in (*branches[1], *branches[2]):
-        if "request_put" in each:
-            puts.append(each["request_put"])
-        elif "request_txn" in each:
-            puts += _check(each["request_txn"], limit - count)
+    for operation in (*branches[1], *branches[2]):
+        if "request_put" in operation:
+            puts.append(operation["request_put"])
+        elif "request_txn" in operation:
+            puts += _collect_puts(operation["request_txn"], limit - count)
     return puts
 
 
 _OPERATIONS = {
-    "request_range": ("response_range", State._range),
-    "request_put": ("response_put", State._put),
-    "request_delete_range": ("response_delete_range", State._delete_range),
-    "request_txn": ("response_txn", State._txn),
+    "request_range": ("response_range", FakeEtcdState._range),
+    "request_put": ("response_put", FakeEtcdState._put),
+    "request_delete_range": ("response_delete_range", FakeEtcdState._delete_range),
+    "request_txn": ("response_txn", FakeEtcdState._run_transaction),
 }
 _PATHS = {
-    "kv/range": State._range,
-    "kv/txn": State._transact,
-    "kv/compaction": State._compact,
-    "lease/grant": State._grant,
-    "lease/keepalive": State._keep_alive,
-    "lease/timetolive": State._time_to_live,
-    "lease/revoke": State._revoke,
-    "maintenance/status": State._status,
-    "maintenance/alarm": State._alarm,
+    "kv/range": FakeEtcdState._range,
+    "kv/txn": FakeEtcdState._transact,
+    "kv/compaction": FakeEtcdState._compact,
+    "lease/grant": FakeEtcdState._grant,
+    "lease/keepalive": FakeEtcdState._keep_alive,
+    "lease/timetolive": FakeEtcdState._time_to_live,
+    "lease/revoke": FakeEtcdState._revoke,
+    "maintenance/status": FakeEtcdState._status,
+    "maintenance/alarm": FakeEtcdState._alarm,
     "maintenance/defragment": lambda _state, _request: {},
 }

@@ -1,6 +1,6 @@
-"""What can happen to a triad on etcd. Each fault begins when it is called, and returns its end.
+"""Faults for palserver on etcd. Each starts when called, and returns the function that ends it.
 
-``rolls`` are four random numbers below 1. Most faults prefer the master, where they matter.
+``randoms`` holds four random numbers in [0, 1). Most faults prefer the master.
 """
 
 from functools import partial
@@ -12,203 +12,223 @@ from tests.simulation.fake_triad.history import FAULTS as OF_THE_FAKE
 PREFIX = "/palserver/acme/"
 
 
-def _pick(options, roll):
-    return options[int(roll * len(options))]
+def _pick(options, fraction):
+    return options[int(fraction * len(options))]
 
 
-def _victim(history, roll):
-    masters = [each for each in history.nodes if each.may_serve]
-    return _pick([*history.nodes, *masters * 3], roll)
+def _pick_server(history, fraction):
+    """Pick a server, with the master four times as likely as each of the others."""
+    masters = [server for server in history.nodes if server.may_serve]
+    return _pick([*history.nodes, *masters * 3], fraction)
 
 
-def _lasting():
+def _no_undo():
+    """Do nothing. Permanent faults return this as their undo function."""
     return None
 
 
 # --- machines ---
 
 
-def kill(history, rolls):
-    """Kill a server."""
-    server = _victim(history, rolls[0])
+def kill(history, randoms):
+    """Kill a random server. Return the function that restarts it."""
+    server = _pick_server(history, randoms[0])
     server.crash()
     return server.start
 
 
-def lose_disk(history, rolls):
-    """Give a server an empty state folder."""
-    server = _victim(history, rolls[0])
+def lose_disk(history, randoms):
+    """Kill a random server and empty its state directory. Return the function that restarts it."""
+    server = _pick_server(history, randoms[0])
     server.lose_disk()
     return server.start
 
 
-def stop(history, rolls):
-    """Stop a server in order."""
-    server = _victim(history, rolls[0])
+def stop(history, randoms):
+    """Shut a random server down gracefully. Return the function that restarts it."""
+    server = _pick_server(history, randoms[0])
     if server.is_up:
         server.stop()
     return server.start
 
 
-def pause(history, rolls, *, sleeps):
+def pause(history, randoms, *, sleeps):
     """Freeze a server, or suspend its machine."""
-    server = _victim(history, rolls[0])
+    server = _pick_server(history, randoms[0])
     server.pause(sleeps=sleeps)
-    return server.thaw
+    return server.resume
 
 
-def lose_machine(history, rolls):
-    """Kill a server, and the member beside it."""
-    server = _victim(history, rolls[0])
+def lose_machine(history, randoms):
+    """Kill a random server and its etcd member. Return the function that restarts both."""
+    server = _pick_server(history, randoms[0])
     member = MEMBERS[history.nodes.index(server)]
     server.crash()
     history.etcd.stop(member)
     return lambda: (server.start(), history.etcd.heal(member))
 
 
-def set_clock(history, rolls):
-    """Step the date of a machine, by less than a borrowed seat is kept after its end."""
-    _victim(history, rolls[0]).skew_s = (2 * rolls[1] - 1) * history.profile.skew_s
-    return _lasting
+def set_clock(history, randoms):
+    """Step a server's wall clock, by less than the grace period of an expired borrowed seat."""
+    _pick_server(history, randoms[0]).skew_s = (2 * randoms[1] - 1) * history.profile.skew_s
+    return _no_undo
 
 
-def reread(history, rolls):
-    """Give some machines another license, and reread at one of them."""
-    text = history.license(
-        seats=1 + int(rolls[1] * history.profile.seats),
-        primary_is_master=rolls[2] < 0.5,
-        interval=_pick([None, None, 1, 2], rolls[2] * 2 % 1),
+def reread(history, randoms):
+    """Install a random license on one or all servers, and run ``reread`` on one."""
+    text = history.build_license(
+        seats=1 + int(randoms[1] * history.profile.seats),
+        primary_is_master=randoms[2] < 0.5,
+        interval=_pick([None, None, 1, 2], randoms[2] * 2 % 1),
     )
-    first = _victim(history, rolls[0])
-    for server in history.nodes if rolls[3] < 0.7 else [first]:
-        server.install(text)
-    if first.is_up:
-        first.administer("reread", force=True)
-    return _lasting
+    target = _pick_server(history, randoms[0])
+    for server in history.nodes if randoms[3] < 0.7 else [target]:
+        server.install_license(text)
+    if target.is_up:
+        target.run_admin_command("reread", force=True)
+    return _no_undo
 
 
-def crowd(history, rolls):
-    """Let the servers find that leases must last longer, each by another time, or no longer."""
-    more_s = history.profile.grown_ttl_s - history.ttl_s
-    for server, roll in zip(history.nodes, rolls, strict=False):
+def extend_ttl(history, randoms):
+    """Give each server a different random TTL extension, as heavy load would."""
+    extension_s = history.profile.max_extended_ttl_s - history.ttl_s
+    for server, fraction in zip(history.nodes, randoms, strict=False):
         if server.node:
-            server.node.adaptive_ttl.extended_ttl_s = history.ttl_s + more_s * min(1, 1.5 * roll)
-    return _lasting
+            server.node.adaptive_ttl.extended_ttl_s = history.ttl_s + extension_s * min(
+                1, 1.5 * fraction
+            )
+    return _no_undo
 
 
-def block_license_port(history, rolls):
+def block_license_port(history, randoms):
     """Make a server unreachable for all clients, or for one, while it still reaches etcd."""
-    server = _victim(history, rolls[0])
-    clients = history.clients if rolls[1] < 0.7 else [_pick(history.clients, rolls[2])]
+    server = _pick_server(history, randoms[0])
+    clients = history.clients if randoms[1] < 0.7 else [_pick(history.clients, randoms[2])]
     server.connected_clients -= {client.name for client in clients}
-    return history._cut_links({(client.name, server.name) for client in clients})
+    return history.cut_links({(client.name, server.name) for client in clients})
 
 
 # --- between a server and etcd ---
 
 
-def cut_off(history, rolls):
+def cut_off(history, randoms):
     """Cut a server off from one member or from all, in one direction or both."""
-    server = _victim(history, rolls[0]).name
-    members = MEMBERS if rolls[1] < 0.75 else [_pick(MEMBERS, rolls[2])]
-    there, back = {(server, each) for each in members}, {(each, server) for each in members}
-    return history._cut_links(_pick([there | back, there | back, there, back], rolls[3]))
+    server = _pick_server(history, randoms[0]).name
+    members = MEMBERS if randoms[1] < 0.75 else [_pick(MEMBERS, randoms[2])]
+    outbound, inbound = (
+        {(server, member) for member in members},
+        {(member, server) for member in members},
+    )
+    return history.cut_links(
+        _pick([outbound | inbound, outbound | inbound, outbound, inbound], randoms[3])
+    )
 
 
-def _mark(name, history, rolls):
-    server, marked = _victim(history, rolls[0]).name, getattr(history.etcd, name)
+def _enable_etcd_fault(name, history, randoms):
+    """Add a random server to the fake etcd's fault set ``name``. Return the undo function."""
+    server, affected = _pick_server(history, randoms[0]).name, getattr(history.etcd, name)
     history.world.record("FAULT", f"{name} of {server}")
-    marked.add(server)
-    return partial(marked.discard, server)
+    affected.add(server)
+    return partial(affected.discard, server)
 
 
-def late_writes(history, rolls):
-    """Hold up the writes of a server. It may be killed while they are under way."""
-    server = _victim(history, rolls[0])
+def late_writes(history, randoms):
+    """Delay a server's writes to etcd, and sometimes kill it while they are in flight."""
+    server = _pick_server(history, randoms[0])
     history.world.record("FAULT", f"the writes of {server.name} are late")
     history.etcd.late_writes.add(server.name)
-    if rolls[1] < 0.4:
-        history.world.after(rolls[2] * 2, lambda: history.is_healed or server.crash())
+    if randoms[1] < 0.4:
+        history.world.after(randoms[2] * 2, lambda: history.is_healed or server.crash())
     return lambda: (history.etcd.release_writes(server.name), server.start())
 
 
-def gaps(history, _rolls):
+def watch_gaps(history, _randoms):
     """Let all watches lose events."""
-    history.etcd.gaps |= {server.name for server in history.nodes}
-    return history.etcd.gaps.clear
+    history.etcd.watch_gaps |= {server.name for server in history.nodes}
+    return history.etcd.watch_gaps.clear
 
 
 # --- etcd ---
 
 
-def stop_members(history, rolls):
-    """Kill the leader, or another member, or two."""
+def stop_members(history, randoms):
+    """Kill one or two etcd members, preferring the leader. Return the undo function."""
     etcd = history.etcd
-    members = {_pick([*MEMBERS, etcd.leader or MEMBERS[0]], rolls[0])}
-    members |= {_pick(MEMBERS, rolls[2])} if rolls[1] < 0.3 else set()
+    members = {_pick([*MEMBERS, etcd.leader or MEMBERS[0]], randoms[0])}
+    members |= {_pick(MEMBERS, randoms[2])} if randoms[1] < 0.3 else set()
     history.world.record("FAULT", f"{sorted(members)} are down")
     for member in sorted(members):
         etcd.stop(member)
     return partial(etcd.heal, *members)
 
 
-def depose(history, _rolls):
+def depose_leader(history, _randoms):
     """Cut the leader of etcd off from the other members."""
-    return partial(history.etcd.heal, history.etcd.depose())
+    return partial(history.etcd.heal, history.etcd.depose_leader())
 
 
-def revoke_early(history, rolls):
-    """Revoke all leases, as a leader does that was stuck; or delete the master key by hand."""
+def revoke_early(history, randoms):
+    """Revoke all etcd leases, as a stalled leader does, or delete the master key."""
     state = history.etcd.state
-    if rolls[0] < 0.5:
+    if randoms[0] < 0.5:
         for lease in list(state.leases):
             state.execute("lease/revoke", {"ID": lease})
     elif pair := state.pairs.get((PREFIX + MASTER_KEY).encode()):
         state.execute("kv/txn", {"success": [{"request_delete_range": {"key": pair["key"]}}]})
-    return _lasting
+    return _no_undo
 
 
-def compact(history, _rolls):
+def compact(history, _randoms):
     """Drop all earlier revisions."""
     history.etcd.state.compacted = history.etcd.state.revision
-    return _lasting
+    return _no_undo
 
 
-def fill(history, _rolls):
-    """Raise the alarm of a full database, until a server or the administrator clears it."""
+def fill_database(history, _randoms):
+    """Raise etcd's NOSPACE alarm, until a server or the returned function clears it."""
     history.etcd.state.is_full = True
     return partial(setattr, history.etcd.state, "is_full", False)
 
 
-def restore(history, rolls):
-    """Stop etcd, and start it from a snapshot, or empty. Mostly that takes less than a second."""
+def restore(history, randoms):
+    """Restart etcd from a random snapshot or with no data, usually within a second."""
     etcd = history.etcd
     for member in MEMBERS:
         etcd.stop(member)
     for watch in etcd.watches[:]:
-        watch._end({"canceled": True})
-    etcd.state.restore(*_pick([(), *[(each,) for each in history.snapshots]], rolls[0]))
-    if rolls[1] < 0.7:
-        history.world.after(rolls[2], partial(etcd.heal, *MEMBERS))
+        watch.terminate({"canceled": True})
+    etcd.state.restore(*_pick([(), *[(snapshot,) for snapshot in history.snapshots]], randoms[0]))
+    if randoms[1] < 0.7:
+        history.world.after(randoms[2], partial(etcd.heal, *MEMBERS))
     return partial(etcd.heal, *MEMBERS)
 
 
 FAULTS = {
     **{
-        each.__name__: each
-        for each in (
-            *(kill, lose_disk, stop, lose_machine, set_clock, reread, cut_off, late_writes, gaps),
-            *(stop_members, depose, revoke_early, compact, fill, restore),
+        member.__name__: member
+        for member in (
+            *(
+                kill,
+                lose_disk,
+                stop,
+                lose_machine,
+                set_clock,
+                reread,
+                cut_off,
+                late_writes,
+                watch_gaps,
+            ),
+            *(stop_members, depose_leader, revoke_early, compact, fill_database, restore),
         )
     },
-    "crowd": crowd,
+    "extend_ttl": extend_ttl,
     "block_license_port": block_license_port,
     "freeze": partial(pause, sleeps=False),
     "suspend": partial(pause, sleeps=True),
-    "unanswered": partial(_mark, "unanswered"),
-    "late_answers": partial(_mark, "late_answers"),
+    "lost_responses": partial(_enable_etcd_fault, "lost_responses"),
+    "late_responses": partial(_enable_etcd_fault, "late_responses"),
     **{
         name: OF_THE_FAKE[name]
-        for name in ("blackout", "storm", "cut_client", "client_sleep", "client_kill")
+        for name in ("blackout", "degrade_network", "cut_client", "client_sleep", "client_kill")
     },
 }

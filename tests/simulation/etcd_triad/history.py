@@ -1,7 +1,4 @@
-"""One history of three palservers on the stand-in for etcd, drawn from a seed and a profile.
-
-The clients, the network and the checkers are those of the fake triad's simulation.
-"""
+"""A history of three palservers on a fake etcd, generated from a seed and a profile."""
 
 import logging
 import os
@@ -15,39 +12,43 @@ from shutil import rmtree
 from unittest.mock import patch
 
 from palclient.models import Endpoint, ServerName
-from tests.simulation.etcd_triad.checks import TriadChecks
-from tests.simulation.etcd_triad.etcd_cluster import MEMBERS, Cluster
+from tests.simulation.etcd_triad.checks import EtcdInvariantChecker
+from tests.simulation.etcd_triad.etcd_cluster import MEMBERS, FakeEtcdCluster
 from tests.simulation.etcd_triad.faults import FAULTS
-from tests.simulation.etcd_triad.servers import HOST, PORTS, VirtualServer
-from tests.simulation.etcd_triad.shortcuts import shortcuts
-from tests.simulation.fake_triad.clients import VirtualClient
-from tests.simulation.fake_triad.history import FEATURE, WHOLE, History, outcome_of
-from tests.simulation.fake_triad.world import World
+from tests.simulation.etcd_triad.servers import HOST, PORTS, SimulatedPalserver
+from tests.simulation.etcd_triad.shortcuts import apply_shortcuts
+from tests.simulation.fake_triad.clients import SimulatedClient
+from tests.simulation.fake_triad.history import FEATURE, FULL_HISTORY, BaseHistory, build_outcome
+from tests.simulation.fake_triad.world import SimulatedWorld
 
-FAULTS_S = 18.0
-SETTLED_S = (7.0, 25.0)  # after the faults, at least and at most: for old leases and an election
-ASKED_S = 2.0
-TICK_S = 1.0  # of the housekeeping, which would otherwise be a tenth of the work
-GROWN_S = 7.0
+FAULT_PHASE_S = 18.0
+# The minimum and maximum wait after the faults, for old leases and an election.
+SETTLED_S = (7.0, 25.0)
+FINAL_CHECKOUTS_S = 2.0
+TICK_S = 1.0  # At its normal interval, housekeeping would be a tenth of the work.
+GROWTH_DEADLINE_S = 7.0
 
 
-def play(seed, profile, *, keeps_trace=False, kept=WHOLE):
-    """Run one history. ``kept`` leaves out faults and clients."""
+def run_history(seed, profile, *, keep_trace=False, subset=FULL_HISTORY):
+    """Run one history. ``subset`` leaves out faults and clients."""
     with (
-        prepared(seed, profile, keeps_trace=keeps_trace, kept=kept) as history,
+        create_history(seed, profile, keep_trace=keep_trace, subset=subset) as history,
         # Short enough for a server that steps aside to return within the history.
         patch("palserver.triad.election.handover.MIN_RETURN_DELAY_S", 2.0),
     ):
         history.run()
-        return outcome_of(seed, history)
+        return build_outcome(seed, history)
 
 
 @contextmanager
-def prepared(seed, profile, *, keeps_trace=False, kept=WHOLE):
+def create_history(seed, profile, *, keep_trace=False, subset=FULL_HISTORY):
     """Yield a history in which nothing has happened yet."""
-    with _empty_folder() as folder:
-        history = TriadHistory(seed, profile, folder, keeps_trace=keeps_trace, kept=kept)
-        with nullcontext() if history.uses_wire else shortcuts(), _isolated(history.world, seed):
+    with _empty_directory() as directory:
+        history = EtcdTriadHistory(seed, profile, directory, keep_trace=keep_trace, subset=subset)
+        with (
+            nullcontext() if history.use_codecs else apply_shortcuts(),
+            _isolate_product(history.world, seed),
+        ):
             try:
                 yield history
             finally:
@@ -56,26 +57,26 @@ def prepared(seed, profile, *, keeps_trace=False, kept=WHOLE):
 
 
 @cache
-def _folder_of(_process):
-    """Return a new path, in memory where that can be had."""
+def _directory_for_process(_pid):
+    """Return a unique temporary path, on a RAM disk if there is one."""
     parent = "/dev/shm" if os.access("/dev/shm", os.W_OK) else tempfile.gettempdir()  # noqa: S108
     return Path(parent, f"palserver-simulation-{uuid.uuid4().hex}")
 
 
 @contextmanager
-def _empty_folder():
+def _empty_directory():
     # Always the same path, so that the files need to be read only once.
-    folder = _folder_of(os.getpid())
-    folder.mkdir(mode=0o700)
+    directory = _directory_for_process(os.getpid())
+    directory.mkdir(mode=0o700)
     try:
-        yield folder
+        yield directory
     finally:
-        rmtree(folder, ignore_errors=True)
+        rmtree(directory, ignore_errors=True)
 
 
 @contextmanager
-def _isolated(world, seed):
-    """Let the product's random tokens follow from the seed, and its log go to a kept trace."""
+def _isolate_product(world, seed):
+    """Seed palserver's random tokens, disable its etcd transport, and send its log to the trace."""
     tokens, log = random.Random(seed), logging.getLogger("palserver")
     handler = logging.Handler()
     handler.emit = lambda record: world.trace.append(
@@ -90,46 +91,53 @@ def _isolated(world, seed):
         yield
 
 
-class TriadHistory(History):
-    """See `History`, whose clients it keeps."""
+class EtcdTriadHistory(BaseHistory):
+    """Three palservers, a fake etcd cluster, and their clients and faults."""
 
-    faults, faults_s = FAULTS, FAULTS_S
+    faults, fault_phase_s = FAULTS, FAULT_PHASE_S
 
-    def __init__(self, seed, profile, folder, *, keeps_trace, kept):
-        self.profile, self.kept, self.is_healed = profile, kept, False
-        self.world = world = World(seed, keeps_trace=keeps_trace)
+    def __init__(self, seed, profile, directory, *, keep_trace, subset):
+        self.profile, self.subset, self.is_healed = profile, subset, False
+        self.world = world = SimulatedWorld(seed, keep_trace=keep_trace)
         self.rng = rng = world.rng
-        self.ttl_s, self.uses_wire = profile.ttl_s, rng.random() < 0.1
+        self.ttl_s, self.use_codecs = profile.ttl_s, rng.random() < 0.1
         self.primary_is_master = rng.random() < 0.6
-        self.etcd = Cluster(world)
+        self.etcd = FakeEtcdCluster(world)
         self.snapshots = []
         self.nodes = tuple(
-            VirtualServer(
-                name, folder, self.etcd, self._clock(), ttl_s=self.ttl_s, uses_wire=self.uses_wire
+            SimulatedPalserver(
+                name,
+                directory,
+                self.etcd,
+                self._random_clock(),
+                ttl_s=self.ttl_s,
+                use_codecs=self.use_codecs,
             )
             for name in PORTS
         )
         endpoints = tuple(Endpoint(host=HOST, port=port) for port in PORTS.values())
         self.servername = ServerName(endpoints=endpoints)
         self.clients = [
-            VirtualClient(number, world, self.nodes, self.servername, self._clock())
+            SimulatedClient(number, world, self.nodes, self.servername, self._random_clock())
             for number in range(profile.clients)
         ]
-        longest_s = max(self.ttl_s, profile.grown_ttl_s)
-        calm_s = -1.0 if profile.spares_leases else SETTLED_S[0] + longest_s
-        self.checks = TriadChecks(world, profile.seats, self.nodes, self.clients, longest_s, calm_s)
-        self.checks.users_share = profile.windows > 1
+        max_ttl_s = max(self.ttl_s, profile.max_extended_ttl_s)
+        recovery_s = -1.0 if profile.forbids_lease_loss else SETTLED_S[0] + max_ttl_s
+        self.checks = EtcdInvariantChecker(
+            world, profile.seats, self.nodes, self.clients, max_ttl_s, recovery_s
+        )
+        self.checks.seats_shared_by_user = profile.clients_per_user > 1
         self.etcd.on_write = partial(self.checks.on_write, self.etcd)
         for server in self.nodes:
             server.peers, server.skew_s = self.nodes, rng.uniform(-1, 1) * profile.skew_s
-            server.after_turn, server.on_term = self.checks.after_node, self.checks.on_term
-            server.install(self.license())
+            server.after_step, server.on_term = self.checks.after_node, self.checks.on_term
+            server.install_license(self.build_license())
         for client in self.clients:
-            client.user = self.clients[client.number // profile.windows].name
-            self._watch(client)
-        self._set_network(stormy=False)
+            client.user = self.clients[client.number // profile.clients_per_user].name
+            self._attach_checks(client)
+        self._set_network(degraded=False)
 
-    def license(self, *, servers=3, seats=None, primary_is_master=None, interval=None):
+    def build_license(self, *, servers=3, seats=None, primary_is_master=None, interval=None):
         """Return the text of a license; by default the one with which the history begins."""
         lines = [f"SERVER {HOST} ANY {port}" for port in PORTS.values()][:servers]
         if self.primary_is_master if primary_is_master is None else primary_is_master:
@@ -137,41 +145,48 @@ class TriadHistory(History):
         if interval:
             lines[0] += f" HEARTBEAT_INTERVAL={interval}"
         terms = f"{seats or self.profile.seats} BORROW" + " DUP_GROUP=U" * (
-            self.profile.windows > 1
+            self.profile.clients_per_user > 1
         )
         feature = f"FEATURE {FEATURE} acme 1.0 permanent {terms} SIGN=0123ABCD"
         return "\n".join([*lines, "VENDOR acme", feature, ""])
 
-    def _weights(self):
-        return self.profile.kinds
+    def _fault_weights(self):
+        return self.profile.fault_weights
 
-    def _fault_at(self):
-        return self.rng.uniform(self.profile.calm_start_s, FAULTS_S)
+    def _random_fault_time(self):
+        return self.rng.uniform(self.profile.first_fault_s, FAULT_PHASE_S)
 
-    def _play(self):
+    def _simulate(self):
+        """Run the client load and the faults, wait for recovery, and perform the final checks."""
         world = self.world
-        self._grow() if self.profile.grows else self._start_nodes()
-        for client in self.clients * self.profile.strands:
+        if self.profile.starts_as_single_server:
+            self._grow_from_single_server()
+        else:
+            self._start_nodes()
+        for client in self.clients * self.profile.checkouts_per_client:
             first_at = self.rng.random() * 2
-            if self.kept.clients is None or client.number in self.kept.clients:
+            if self.subset.clients is None or client.number in self.subset.clients:
                 world.after(first_at, partial(self._next_checkout, client))
         for number in range(self.profile.faults):
             self._plan_fault(number)
         for _ in range(2):
-            world.at(self.rng.uniform(0, FAULTS_S / 2), self._take_snapshot)
-        world.at(FAULTS_S, self._heal)
-        healed_at = FAULTS_S + self.profile.grown_ttl_s
+            world.at(self.rng.uniform(0, FAULT_PHASE_S / 2), self._take_snapshot)
+        world.at(FAULT_PHASE_S, self._heal)
+        healed_at = FAULT_PHASE_S + self.profile.max_extended_ttl_s
         world.run_until(healed_at + SETTLED_S[0])
         while world.now < healed_at + SETTLED_S[1] and not self._has_settled():
             self._contact_primary()
             world.run_until(world.now + 1)
-        self._ask_everyone()
-        world.run_until(world.now + ASKED_S)
-        self.checks.at_the_end()
-        # The master's table is ahead of etcd during a write, such as that of a loan that ends now.
-        while world.now < healed_at + SETTLED_S[1] + 2 * ASKED_S and self._is_writing():
+        self._start_final_checkouts()
+        world.run_until(world.now + FINAL_CHECKOUTS_S)
+        self.checks.check_final_state()
+        # The master's table is ahead of etcd during a write, as when a borrowed seat expires.
+        while (
+            world.now < healed_at + SETTLED_S[1] + 2 * FINAL_CHECKOUTS_S
+            and self._is_master_writing()
+        ):
             world.run_until(world.now + 0.05)
-        self.checks.copies_agree(self.etcd)
+        self.checks.check_replicas_match(self.etcd)
 
     def _contact_primary(self):
         """Imitate a starting application, which a primary that stepped aside is waiting for.
@@ -182,51 +197,55 @@ class TriadHistory(History):
         if primary.node and primary.inspect(primary.node.is_awaiting_contact):
             primary.node.store.handover.record_contact("new client", primary.elapsed_s())
 
-    def _is_writing(self):
+    def _is_master_writing(self):
         return any(
-            each.may_serve and each.node.store._replica._lock.locked() for each in self.nodes
+            server.may_serve and server.node.store._replica._lock.locked() for server in self.nodes
         )
 
     def _has_settled(self):
-        """Whether one server has served for long enough, and the others follow it.
+        """Return whether there are two standbys and a master that has served for a full TTL.
 
-        By then a killed client has lost its seats, and its place in the queue. A place outlasts a
-        failover, which the short ttl of these histories does not.
+        By then, a killed client has lost its seats and its queue position. A position outlasts a
+        failover, which the short TTL of these histories does not.
         """
-        states = [each.inspect(each.node.state) for each in self.nodes if each.node]
+        states = [server.inspect(server.node.state) for server in self.nodes if server.node]
         if sorted(states) != ["master", "standby", "standby"]:
             return False
-        master = self.nodes[[each.may_serve for each in self.nodes].index(True)]
-        kept_s = max([self.ttl_s, *(seat.grant.ttl_s for seat in master.table.held_checkouts())])
-        return self.world.now > self.checks.term_began_at + 1.05 * kept_s
+        master = self.nodes[[server.may_serve for server in self.nodes].index(True)]
+        max_ttl_s = max([self.ttl_s, *(seat.grant.ttl_s for seat in master.table.held_checkouts())])
+        return self.world.now > self.checks.term_began_at + 1.05 * max_ttl_s
 
     def _take_snapshot(self):
         self.snapshots.append(self.etcd.state.snapshot())
 
-    def _grow(self):
-        """Let one server grant seats, and then join the others, which may have begun to wait."""
-        old, joins_at = self.nodes[0], self.rng.uniform(3, GROWN_S)
-        old.install(self.license(servers=1))
-        old.start()
+    def _grow_from_single_server(self):
+        """Start the primary as a single server, and later restart it as part of the triad."""
+        single_server, joins_at = self.nodes[0], self.rng.uniform(3, GROWTH_DEADLINE_S)
+        single_server.install_license(self.build_license(servers=1))
+        single_server.start()
 
         def join():
-            old.stop() if self.rng.random() < 0.5 else old.crash()
-            old.install(self.license())
-            self.world.after(self.rng.random(), old.start)
+            if self.rng.random() < 0.5:
+                single_server.stop()
+            else:
+                single_server.crash()
+            single_server.install_license(self.build_license())
+            self.world.after(self.rng.random(), single_server.start)
 
         self.world.at(joins_at, join)
-        for new in self.nodes[1:]:
-            self.world.at(self.rng.uniform(0, GROWN_S), new.start)
+        for new_server in self.nodes[1:]:
+            self.world.at(self.rng.uniform(0, GROWTH_DEADLINE_S), new_server.start)
 
     def _heal(self):
+        """End all faults, including etcd's, and restore the original license."""
         super()._heal()
         self.etcd.heal(*MEMBERS)
         for server in self.nodes:
             # A server may have the right file, and not have read it.
-            if server.license != self.license() or "reread" in self.profile.kinds:
-                server.install(self.license())
+            if server.license != self.build_license() or "reread" in self.profile.fault_weights:
+                server.install_license(self.build_license())
                 self.world.after(0.5, partial(self._reread, server))
 
     def _reread(self, server):
-        if server.accepts:
-            server.administer("reread", force=True)
+        if server.accepts_connections:
+            server.run_admin_command("reread", force=True)

@@ -1,18 +1,19 @@
-"""An asyncio event loop for one simulated process, driven by the virtual time of a `World`."""
+"""An asyncio event loop for one simulated process, driven by virtual time."""
 
 import asyncio
 import contextvars
 from collections import deque
 from functools import partial
 
-LATE_S = 1e-6  # a timer never rings early, not even by a rounding error
-STEPS_LIMIT = 100_000
+TIMER_MARGIN_S = 1e-6  # A timer must never fire early, even by a rounding error.
+MAX_STEPS = 100_000
 
 
-class VirtualLoop(asyncio.AbstractEventLoop):
-    """Runs callbacks in no time. An exception that nobody handles ends the history.
+class SimulatedEventLoop(asyncio.AbstractEventLoop):
+    """Runs callbacks in zero virtual time. An unhandled exception ends the history.
 
-    As on Linux, its timers stand still while the machine sleeps, but not while it is frozen.
+    As on Linux, its clock stops while the machine is suspended, but not while the process is
+    frozen.
     """
 
     def __init__(self, world, clock):
@@ -28,14 +29,14 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
     # --- for the simulation ---
 
-    def enter(self, callback, *arguments):
-        """Run a callback as part of this process: now, or when it runs again."""
+    def run_callback(self, callback, *arguments):
+        """Run a callback in this process, immediately or when the process resumes."""
         self.call_soon(callback, *arguments, context=self.context)
         self._drain()
 
-    def start(self, work):
-        """Return the task of a coroutine. If it raises, the history ends."""
-        task = self.create_task(work, context=self.context.copy())
+    def start(self, coroutine):
+        """Start a coroutine and return its task. If it raises, the history ends."""
+        task = self.create_task(coroutine, context=self.context.copy())
         task.add_done_callback(lambda _: task.cancelled() or task.result(), context=self.context)
         self._drain()
         return task
@@ -46,7 +47,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             self.is_paused, self._asleep_since = True, self.world.now if sleeps else None
 
     def resume(self):
-        """Run what has arrived, and then the timers that are due."""
+        """Run the queued callbacks, and then the overdue timers."""
         if self._asleep_since is not None:
             self._slept_s += (self.world.now - self._asleep_since) * self.clock.rate
         self.is_paused, self._asleep_since = False, None
@@ -56,7 +57,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._drain()
 
     def close(self):
-        """End all tasks now. Left to the garbage collector, they would end in another history."""
+        """Cancel all tasks now, so that they are not garbage collected during another history."""
         self._is_closed, self.is_paused = True, False
         for _ in range(100):
             for task in list(self._tasks):
@@ -68,10 +69,12 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
     def _schedule(self, timer):
         self.world.at(
-            self.clock.true(timer.when() + self._slept_s) + LATE_S, partial(self._ring, timer)
+            self.clock.to_true(timer.when() + self._slept_s) + TIMER_MARGIN_S,
+            partial(self._fire_timer, timer),
         )
 
-    def _ring(self, timer):
+    def _fire_timer(self, timer):
+        """Run a timer, or postpone it if the process is paused or its clock was suspended."""
         if timer.cancelled() or self._is_closed:
             return
         if self.is_paused:
@@ -83,13 +86,14 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             self._drain()
 
     def _drain(self):
+        """Run callbacks until none is ready."""
         if self.is_paused or self._is_draining:
             return
-        ready, outer = self._ready, asyncio._get_running_loop()
+        ready, outer_loop = self._ready, asyncio._get_running_loop()
         self._is_draining = True
         asyncio._set_running_loop(self)
         try:
-            for _ in range(STEPS_LIMIT):
+            for _ in range(MAX_STEPS):
                 if not ready:
                     return
                 handle = ready.popleft()
@@ -98,17 +102,17 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             raise AssertionError("a process runs without an end")
         finally:
             self._is_draining = False
-            asyncio._set_running_loop(outer)
+            asyncio._set_running_loop(outer_loop)
 
     # --- for asyncio ---
 
     def time(self):
-        """Return the clock that does not count sleep."""
+        """Return the monotonic time, which excludes time spent suspended."""
         now = self.world.now if self._asleep_since is None else self._asleep_since
-        return self.clock.local(now) - self._slept_s
+        return self.clock.to_local(now) - self._slept_s
 
     def call_soon(self, callback, *arguments, context=None):
-        """See asyncio."""
+        """Queue a callback."""
         handle = asyncio.Handle(callback, arguments, self, context)
         self._ready.append(handle)
         return handle
@@ -116,11 +120,11 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     call_soon_threadsafe = call_soon
 
     def call_later(self, delay, callback, *arguments, context=None):
-        """See asyncio."""
+        """Schedule a callback after a virtual delay."""
         return self.call_at(self.time() + delay, callback, *arguments, context=context)
 
     def call_at(self, when, callback, *arguments, context=None):
-        """See asyncio."""
+        """Schedule a callback at a virtual time."""
         timer = asyncio.TimerHandle(when, callback, arguments, self, context)
         self._schedule(timer)
         return timer
@@ -129,38 +133,38 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         pass
 
     def create_future(self):
-        """See asyncio."""
+        """Return a future that is attached to this loop."""
         return asyncio.Future(loop=self)
 
     def create_task(self, coro, **options):
-        """See asyncio."""
+        """Create a task, and track it so that `close` can cancel it."""
         task = asyncio.Task(coro, loop=self, **options)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         return task
 
     def run_in_executor(self, _executor, function, *arguments):
-        """Do the work of a thread at once."""
-        done = self.create_future()
+        """Run the function immediately instead of in a thread."""
+        future = self.create_future()
         try:
-            done.set_result(function(*arguments))
+            future.set_result(function(*arguments))
         except Exception as error:  # noqa: BLE001 - the caller gets it
-            done.set_exception(error)
-        return done
+            future.set_exception(error)
+        return future
 
     def get_debug(self):
-        """See asyncio."""
+        """Return False, as debug mode is not supported."""
         return False
 
     def is_running(self):
-        """See asyncio."""
+        """Return whether a callback is running."""
         return self._is_draining
 
     def is_closed(self):
-        """See asyncio."""
+        """Return whether the process has exited."""
         return self._is_closed
 
     def call_exception_handler(self, context):
-        """Raise what a callback has raised."""
+        """Re-raise a callback's exception, so that the history fails."""
         if "handle" in context and not self._is_closed:
             raise context["exception"]

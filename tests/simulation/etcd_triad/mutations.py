@@ -1,4 +1,4 @@
-"""Take one safeguard out of the product, from outside. Some history must then break a guarantee."""
+"""Patches that each disable one of palserver's safeguards, which a checker must then detect."""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -12,85 +12,96 @@ from palserver.triad.election.elector import MasterElector
 from palserver.triad.election.session import MASTER_KEY, EtcdSession
 from palserver.triad.replication import replica
 from palserver.triad.replication.lineage import LAST_WRITE_KEY
-from tests.simulation.etcd_triad.history import play
+from tests.simulation.etcd_triad.history import run_history
 from tests.simulation.etcd_triad.profiles import PROFILES
-from tests.simulation.etcd_triad.servers import VirtualServer
+from tests.simulation.etcd_triad.servers import SimulatedPalserver
 
-TRIES = 500
+MAX_HISTORIES = 500
 
 
-class Mutation(NamedTuple):
-    """``apply`` removes the safeguard for a block; ``profile`` has the faults that it is for."""
+class SafeguardMutation(NamedTuple):
+    """A patch that disables a safeguard, and the profile whose faults should expose that."""
 
     profile: str
     apply: Callable[[], AbstractContextManager]
 
 
 async def _commit_unfenced(self, rows, _last, _fence):
-    answer = await self._etcd.transact([self._etcd.put_op(*row) for row in rows.items()])
-    self._revision = replica.get_revision(answer)
+    """Write rows to etcd without checking that this server is still the master."""
+    response = await self._etcd.transact([self._etcd.put_op(*row) for row in rows.items()])
+    self._revision = replica.get_revision(response)
 
 
-def _trusts_the_watch(_lineage, changes):
+def _can_apply_ignoring_gaps(_lineage, changes):
+    """Accept watched changes without checking that they follow the last known write."""
     write_ids = [
-        replica.parse_lineage({LAST_WRITE_KEY: each}).last_write
-        for each in changes
-        if each.key == LAST_WRITE_KEY
+        replica.parse_lineage({LAST_WRITE_KEY: change}).last_write
+        for change in changes
+        if change.key == LAST_WRITE_KEY
     ]
     return bool(write_ids) and all(
         write_id.token and not write_id.is_repair for write_id in write_ids
     )
 
 
-def _stands_still_in_sleep(server):
+def _elapsed_excluding_sleep(server):
     return server.loop.time()
 
 
-def _renewing(**changes):
-    """Return `handle_renewal`, with these changes to a decision that writes."""
-    renew = service.handle_renewal
+def _renewal_handler_with(**changes):
+    """Wrap `handle_renewal`, overriding these fields of any decision that writes records."""
+    original = service.handle_renewal
 
-    def changed(*arguments):
-        decision = renew(*arguments)
+    def handle_renewal(*arguments):
+        decision = original(*arguments)
         return replace(decision, **changes) if decision.records else decision
 
-    return changed
+    return handle_renewal
 
 
-def _without(owner, name, replacement):
+def _patch_attribute(owner, name, replacement):
     return partial(patch.object, owner, name, replacement)
 
 
 MUTATIONS = {
-    "the fencing of writes": Mutation(
-        "writes", _without(replica.SeatTableReplica, "_commit", _commit_unfenced)
+    "the fencing of writes": SafeguardMutation(
+        "writes", _patch_attribute(replica.SeatTableReplica, "_commit", _commit_unfenced)
     ),
-    "the check for gaps in a watch": Mutation(
-        "watches", _without(replica, "_can_apply_incrementally", _trusts_the_watch)
+    "the check for gaps in a watch": SafeguardMutation(
+        "watches", _patch_attribute(replica, "_can_apply_incrementally", _can_apply_ignoring_gaps)
     ),
-    "the record of a longer ttl": Mutation(
-        "crowds", _without(service, "handle_renewal", _renewing(records=(), required_write=0))
+    "the record of a longer ttl": SafeguardMutation(
+        "crowds",
+        _patch_attribute(
+            service, "handle_renewal", _renewal_handler_with(records=(), required_write=0)
+        ),
     ),
-    "the wait for that record": Mutation(
-        "crowds", _without(service, "handle_renewal", _renewing(required_write=0))
+    "the wait for that record": SafeguardMutation(
+        "crowds",
+        _patch_attribute(service, "handle_renewal", _renewal_handler_with(required_write=0)),
     ),
-    "the master's own deadline": Mutation(
+    "the master's own deadline": SafeguardMutation(
         "pauses",
-        _without(MasterElector, "is_master", property(lambda self: self.fence is not None)),
+        _patch_attribute(MasterElector, "is_master", property(lambda self: self.fence is not None)),
     ),
-    "a clock that counts sleep": Mutation(
-        "pauses", _without(VirtualServer, "elapsed_s", _stands_still_in_sleep)
+    "a clock that counts sleep": SafeguardMutation(
+        "pauses", _patch_attribute(SimulatedPalserver, "elapsed_s", _elapsed_excluding_sleep)
     ),
-    "the wait after a master key went early": Mutation(
+    "the wait after a master key went early": SafeguardMutation(
         "pauses",
-        _without(EtcdSession, "is_takeover_safe", lambda self, _: MASTER_KEY not in self.entries),
+        _patch_attribute(
+            EtcdSession, "is_takeover_safe", lambda self, _: MASTER_KEY not in self.entries
+        ),
     ),
 }
 
 
-def first_catch(name, seed):
+def find_failing_history(name, first_seed):
     """Return the first history from a seed on that fails without this safeguard, or None."""
     mutation = MUTATIONS[name]
     with mutation.apply():
-        outcomes = (play(each, PROFILES[mutation.profile]) for each in range(seed, seed + TRIES))
+        outcomes = (
+            run_history(seed, PROFILES[mutation.profile])
+            for seed in range(first_seed, first_seed + MAX_HISTORIES)
+        )
         return next((outcome for outcome in outcomes if outcome.violations), None)

@@ -4,122 +4,164 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from tests.simulation.etcd_triad.faults import FAULTS
-from tests.simulation.fake_triad.profiles import Profile
+from tests.simulation.fake_triad.profiles import HistoryProfile
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TriadProfile(Profile):
-    """See `Profile`; ``kinds`` replaces its weights.
+class EtcdTriadProfile(HistoryProfile):
+    """The load and faults of a history of palserver on etcd.
 
-    The ttl is shorter than a failover, so that a seat is soon granted again. The dates of the
-    servers are wrong by up to ``skew_s``. No fault begins before ``calm_start_s``. With ``grows``,
-    the primary begins as a single server. The fault ``crowd`` lengthens the ttl, up to
-    ``grown_ttl_s``.
+    Attributes:
+        fault_weights: The relative frequency of each fault, by name.
+        ttl_s: By default shorter than a failover, so that seats are soon granted again.
+        max_extended_ttl_s: The longest TTL that the ``extend_ttl`` fault sets.
+        skew_s: The maximum error of the servers' wall clocks.
+        first_fault_s: No fault starts before this time.
+        starts_as_single_server: Whether the primary serves alone before it joins the triad.
     """
 
-    kinds: Mapping[str, float]
+    fault_weights: Mapping[str, float]
     ttl_s: float = 6.0
-    grown_ttl_s: float = 0.0
+    max_extended_ttl_s: float = 0.0
     skew_s: float = 2.0
-    calm_start_s: float = 0.0
-    grows: bool = False
+    first_fault_s: float = 0.0
+    starts_as_single_server: bool = False
     seats: int = 3
     faults: int = 5
     fault_s: tuple[float, float] = (0.2, 8.0)
     hold_s: float = 3.0
     think_s: float = 2.0
-    borrows: float = 0.15
+    borrow_rate: float = 0.15
     drift: float = 0.0099
-    loss: float = 0.003
-    slow_share: float = 0.005
+    loss_rate: float = 0.003
+    slow_rate: float = 0.005
 
 
-def _each(*names, **weights):
+def _fault_weights(*names, **weights):
+    """Return weights by fault name. Faults that are passed positionally get weight 1."""
     return dict.fromkeys(names, 1) | weights
 
 
-# After a restore the only copy of a grant may be on one server. So that none is lost, as the guide
-# demands, all servers must then be there.
-_SEPARATE_FAULTS = {"restore", "crowd", "block_license_port"}
-_ALL_BUT_RESTORE = _each(*[name for name in FAULTS if name not in _SEPARATE_FAULTS])
-_FAILOVERS = _each("kill", "stop", "cut_off", "freeze")
+# After a restore, only one server may have a copy of a grant. All servers must therefore be
+# running, as the guide requires.
+_SEPARATE_FAULTS = {"restore", "extend_ttl", "block_license_port"}
+_ALL_BUT_RESTORE = _fault_weights(*[name for name in FAULTS if name not in _SEPARATE_FAULTS])
+_FAILOVERS = _fault_weights("kill", "stop", "cut_off", "freeze")
 
 PROFILES = {
     profile.name: profile
     for profile in (
-        TriadProfile(name="mixed", kinds=_ALL_BUT_RESTORE, faults=8),
-        TriadProfile(
-            name="writes", kinds=_each("unanswered", "late_answers", late_writes=3, stop=1)
+        EtcdTriadProfile(name="mixed", fault_weights=_ALL_BUT_RESTORE, faults=8),
+        EtcdTriadProfile(
+            name="writes",
+            fault_weights=_fault_weights("lost_responses", "late_responses", late_writes=3, stop=1),
         ),
-        TriadProfile(
-            name="watches", kinds=_each("kill", "compact", "cut_off", stop=2, gaps=4), seats=4
+        EtcdTriadProfile(
+            name="watches",
+            fault_weights=_fault_weights("kill", "compact", "cut_off", stop=2, watch_gaps=4),
+            seats=4,
         ),
-        TriadProfile(
+        EtcdTriadProfile(
             name="pauses",
-            kinds=_each("freeze", "set_clock", "revoke_early", "depose", suspend=3, cut_off=3),
+            fault_weights=_fault_weights(
+                "freeze", "set_clock", "revoke_early", "depose_leader", suspend=3, cut_off=3
+            ),
             fault_s=(2.0, 12.0),
             faults=4,
         ),
-        TriadProfile(
+        EtcdTriadProfile(
             name="etcd",
-            kinds=_each("stop_members", "depose", "revoke_early", "compact", "fill", "cut_off"),
+            fault_weights=_fault_weights(
+                "stop_members",
+                "depose_leader",
+                "revoke_early",
+                "compact",
+                "fill_database",
+                "cut_off",
+            ),
         ),
-        TriadProfile(
+        EtcdTriadProfile(
             name="takeovers",
-            kinds=_each(
-                "suspend", "kill", "late_answers", "depose", revoke_early=4, freeze=2, cut_off=2
+            fault_weights=_fault_weights(
+                "suspend",
+                "kill",
+                "late_responses",
+                "depose_leader",
+                revoke_early=4,
+                freeze=2,
+                cut_off=2,
             ),
             faults=14,
             fault_s=(0.2, 4.0),
             clients=2,
         ),
-        TriadProfile(
+        EtcdTriadProfile(
             name="restores",
-            kinds=_each("gaps", "compact", "unanswered", "stop_members", restore=3),
+            fault_weights=_fault_weights(
+                "watch_gaps", "compact", "lost_responses", "stop_members", restore=3
+            ),
             faults=4,
         ),
-        TriadProfile(
+        EtcdTriadProfile(
             name="unreachable masters",
-            kinds=_FAILOVERS | _each("fill", "late_writes", "revoke_early", block_license_port=12),
+            fault_weights=_FAILOVERS
+            | _fault_weights("fill_database", "late_writes", "revoke_early", block_license_port=12),
             fault_s=(4.0, 12.0),
             faults=4,
         ),
-        TriadProfile(name="rereads", kinds=_FAILOVERS | {"reread": 5}),
-        TriadProfile(
+        EtcdTriadProfile(name="rereads", fault_weights=_FAILOVERS | {"reread": 5}),
+        EtcdTriadProfile(
             name="loans",
-            kinds=_FAILOVERS | _each("set_clock", "lose_disk", "blackout"),
-            borrows=0.6,
+            fault_weights=_FAILOVERS | _fault_weights("set_clock", "lose_disk", "blackout"),
+            borrow_rate=0.6,
         ),
-        TriadProfile(name="shared", kinds=_ALL_BUT_RESTORE, windows=2, clients=6, borrows=0.0),
-        TriadProfile(name="growth", kinds=_FAILOVERS, grows=True, calm_start_s=12.0, faults=2),
-        TriadProfile(
-            name="crowds",
-            kinds=_FAILOVERS | _each("blackout", "fill", late_writes=2, cut_client=3, crowd=6),
-            faults=14,
-            grown_ttl_s=20.0,
-            hold_s=10.0,
-            borrows=0.0,
-        ),
-        TriadProfile(
-            name="crowds, restored",
-            kinds=_each("gaps", "unanswered", restore=2, crowd=3),
-            faults=7,
-            grown_ttl_s=20.0,
-            hold_s=10.0,
-            windows=2,
+        EtcdTriadProfile(
+            name="shared",
+            fault_weights=_ALL_BUT_RESTORE,
+            clients_per_user=2,
             clients=6,
-            borrows=0.0,
+            borrow_rate=0.0,
         ),
-        TriadProfile(
+        EtcdTriadProfile(
+            name="growth",
+            fault_weights=_FAILOVERS,
+            starts_as_single_server=True,
+            first_fault_s=12.0,
+            faults=2,
+        ),
+        EtcdTriadProfile(
+            name="crowds",
+            fault_weights=_FAILOVERS
+            | _fault_weights(
+                "blackout", "fill_database", late_writes=2, cut_client=3, extend_ttl=6
+            ),
+            faults=14,
+            max_extended_ttl_s=20.0,
+            hold_s=10.0,
+            borrow_rate=0.0,
+        ),
+        EtcdTriadProfile(
+            name="crowds, restored",
+            fault_weights=_fault_weights("watch_gaps", "lost_responses", restore=2, extend_ttl=3),
+            faults=7,
+            max_extended_ttl_s=20.0,
+            hold_s=10.0,
+            clients_per_user=2,
+            clients=6,
+            borrow_rate=0.0,
+        ),
+        EtcdTriadProfile(
             name="one fault",
-            kinds=_each("kill", "stop", "freeze", "suspend", "lose_machine", "lose_disk", "depose"),
+            fault_weights=_fault_weights(
+                "kill", "stop", "freeze", "suspend", "lose_machine", "lose_disk", "depose_leader"
+            ),
             faults=1,
             ttl_s=16.0,
-            calm_start_s=6.0,
+            first_fault_s=6.0,
             hold_s=10.0,
-            loss=0.0,
-            slow_share=0.0,
-            spares_leases=True,
+            loss_rate=0.0,
+            slow_rate=0.0,
+            forbids_lease_loss=True,
         ),
     )
 }

@@ -1,4 +1,4 @@
-"""A machine that runs the code of palserver without its sockets, with a real state folder."""
+"""Runs palserver without sockets, on a virtual clock and with a real state directory."""
 
 import asyncio
 import shutil
@@ -13,41 +13,41 @@ from palserver import clock, process
 from palserver.config.settings import Settings
 from palserver.model.requests import Checkout, ClientCall, Status
 from palserver.wire import codec
-from tests.simulation.etcd_triad.etcd_cluster import URLS, VirtualGateway
-from tests.simulation.etcd_triad.loop import VirtualLoop
-from tests.simulation.fake_triad.clients import WALL_S
-from tests.simulation.fake_triad.descriptions import answered
-from tests.simulation.fake_triad.nodes import RESET, read_call
-from tests.simulation.fake_triad.shortcuts import Carried
+from tests.simulation.etcd_triad.etcd_cluster import URLS, SimulatedEtcdGateway
+from tests.simulation.etcd_triad.loop import SimulatedEventLoop
+from tests.simulation.fake_triad.clients import START_WALL_S
+from tests.simulation.fake_triad.descriptions import describe_response
+from tests.simulation.fake_triad.nodes import RESET, decode_call
+from tests.simulation.fake_triad.shortcuts import UnencodedRequest
 
 HOST = "127.0.0.1"
 PORTS = {"primary": 27001, "secondary": 27002, "tertiary": 27003}
 NO_LOCK = SimpleNamespace(acquire=lambda *_: None)
 NO_LOG = SimpleNamespace(write=lambda _: None, reopen=lambda: None)
 
-_files = {}
-"""By machine and license. To read them takes longer than to start a server."""
+_server_files_cache = {}
+"""By settings and license text. Loading the files takes longer than starting a server."""
 
 
-class VirtualServer:
-    """To clients and checkers it looks like the `VirtualNode` of a fake triad.
+class SimulatedPalserver:
+    """A palserver machine that implements `SimulatedNode`.
 
     Attributes:
         node: The product's `LicenseServerNode`, while the process exists.
-        skew_s: By how much its date is wrong.
+        skew_s: The error of its wall clock.
         on_term: Called when it begins to serve a term.
         connected_clients: The names of the clients that have a keep-alive connection to it.
     """
 
     disk = SimpleNamespace(has_lost_records=False)
 
-    def __init__(self, name, folder, etcd, own_clock, *, ttl_s, uses_wire):
-        self.name, self.etcd, self.world, self.clock = name, etcd, etcd.world, own_clock
-        self.port, self.uses_wire = PORTS[name], uses_wire
+    def __init__(self, name, directory, etcd, machine_clock, *, ttl_s, use_codecs):
+        self.name, self.etcd, self.world, self.clock = name, etcd, etcd.world, machine_clock
+        self.port, self.use_codecs = PORTS[name], use_codecs
         urls, first = list(URLS), list(PORTS).index(name)
         self._settings = Settings(
-            license=folder / name / "license.dat",
-            state_dir=folder / name / "state",
+            license=directory / name / "license.dat",
+            state_dir=directory / name / "state",
             ttl=ttl_s,
             node=name,
             etcd=",".join(urls[first:] + urls[:first]),
@@ -56,17 +56,17 @@ class VirtualServer:
         self.state_dir.mkdir(parents=True)
         self.node = self.admin = self.loop = self._master = self.license = None
         self.peers, self.skew_s = (), 0.0
-        self.after_turn = self.on_term = lambda *_: None
-        self.overtaken = set()
+        self.after_step = self.on_term = lambda *_: None
+        self.late_checkout_ids = set()
         self.connected_clients = set()
-        self._open, self._gone, self._asked = {}, set(), {}
+        self._open_requests, self._disconnected, self._checkout_ids = {}, set(), {}
         self._is_stopping = False
 
     # --- for the checkers ---
 
     @property
-    def accepts(self):
-        """Whether its port accepts connections; that of a frozen process does."""
+    def accepts_connections(self):
+        """Whether its port accepts connections, as it does even while the process is frozen."""
         return self.node is not None
 
     @property
@@ -76,7 +76,7 @@ class VirtualServer:
 
     @property
     def may_serve(self):
-        """Whether it would answer as master now, or, if it is paused, when it continues."""
+        """Whether it would respond as master now or, if paused, on resuming."""
         return self.node is not None and self.inspect(lambda: self.node.master) is not None
 
     @property
@@ -86,88 +86,96 @@ class VirtualServer:
 
     @property
     def table(self):
-        """The seats of that term."""
+        """The seat table of its current or last term as master."""
         return self._master._table
 
-    def inspect(self, look):
-        """Return what a function finds by the clocks of this machine."""
-        return self.loop.context.copy().run(look)
+    def inspect(self, function):
+        """Call a function with this machine's clocks in effect, and return its result."""
+        return self.loop.context.copy().run(function)
 
     def elapsed_s(self):
-        """Return the clock that counts sleep too."""
-        return self.clock.local(self.world.now)
+        """Return the monotonic time, including time spent suspended."""
+        return self.clock.to_local(self.world.now)
 
     def wall_s(self):
-        """Return the date."""
-        return WALL_S + self.skew_s + self.world.now * self.clock.rate
+        """Return this machine's wall-clock time."""
+        return START_WALL_S + self.skew_s + self.world.now * self.clock.rate
 
     # --- the process ---
 
-    def install(self, text):
+    def install_license(self, text):
         """Replace the license on the disk."""
         self.license = text
         self._settings.license.write_text(text)
 
     def start(self):
-        """Start the process from its files. One that is about to stop starts afterwards."""
+        """Start the process. If it is still shutting down, start it once it has exited."""
         if self.node is None:
             self.world.record(self.name, "starts")
-            self.loop, self._is_stopping = VirtualLoop(self.world, self.clock), False
+            self.loop, self._is_stopping = SimulatedEventLoop(self.world, self.clock), False
             self.loop.context.run(
                 clock.CLOCK_OVERRIDE.set, clock.Clock(self.wall_s, self.elapsed_s)
             )
-            self.loop.enter(self._open_node)
+            self.loop.run_callback(self._open_node)
             self.loop.start(self._serve())
         elif self._is_stopping:
             self.world.after(0.2, self.start)
 
     def _open_node(self):
+        """Create the product's node, and connect it to the fake etcd, its peers and the checks."""
         is_triad = self.license.count("SERVER") == 3
         settings = self._settings if is_triad else replace(self._settings, etcd=None, node=None)
-        if (key := (settings, self.license)) not in _files:
-            _files[key] = process.load_server_files(settings)
-        node, self.admin = process._create_node(settings, _files[key], NO_LOG, NO_LOCK, self.port)
+        if (key := (settings, self.license)) not in _server_files_cache:
+            _server_files_cache[key] = process.load_server_files(settings)
+        node, self.admin = process._create_node(
+            settings, _server_files_cache[key], NO_LOG, NO_LOCK, self.port
+        )
         if is_triad:
-            node.store.etcd.gateway = VirtualGateway(self.etcd, self.name, self.loop)
-            node.store.prober._fetch_status = self._look_at
+            node.store.etcd.gateway = SimulatedEtcdGateway(self.etcd, self.name, self.loop)
+            node.store.prober._fetch_status = self._probe_peer
             node.store.prober._has_same_features = partial(asyncio.sleep, 0.01)
-        node._record_usage = partial(self._publish, node._record_usage)
+        node._record_usage = partial(self._report_expiries, node._record_usage)
         node.history.begin_term = partial(self._begin_term, node.history.begin_term)
         self.node = node
 
     async def _serve(self):
+        """Run the node and its background tasks until it stops, then exit the process."""
         node = self.node
-        chores = [self.loop.start(each) for each in (node.tick_forever(), self.admin.sync_peers())]
+        background_tasks = [
+            self.loop.start(coroutine)
+            for coroutine in (node.tick_forever(), self.admin.sync_peers())
+        ]
         await node.run()
-        for chore in chores:
-            chore.cancel()
-        if hasattr(node.store, "etcd"):  # `_close` closes a single server's store, only once
+        for task in background_tasks:
+            task.cancel()
+        if hasattr(node.store, "etcd"):  # `_close_files` closes a single server's store.
             await node.store.close()
         await node.history.flush()
-        self.world.after(0.0, partial(self._end, self.loop, "has stopped"))
+        self.world.after(0.0, partial(self._exit_process, self.loop, "has stopped"))
 
     def stop(self):
-        """Shut down in order."""
+        """Shut down gracefully."""
         self.world.record(self.name, "is ordered to stop")
         self._is_stopping = True
-        self.loop.enter(self.node.stop)
+        self.loop.run_callback(self.node.stop)
 
     def crash(self):
         """Kill the process."""
-        self._end(self.loop, "is killed")
+        self._exit_process(self.loop, "is killed")
 
-    def _end(self, loop, how):
+    def _exit_process(self, loop, trace_message):
+        """Reset the connections and close the files, unless the process has already exited."""
         if self.node is None or loop is not self.loop:
             return
-        self.world.record(self.name, how)
+        self.world.record(self.name, trace_message)
         node, self.node = self.node, None
         self.connected_clients.clear()
-        waiting, self._open = self._open, {}
+        waiting, self._open_requests = self._open_requests, {}
         for reply, _ in waiting.values():
             reply(RESET, b"")
         # A closed loop sends nothing more, so this only closes the files.
         loop.close()
-        loop.start(_close(node))
+        loop.start(_close_files(node))
         loop.close()
 
     def lose_disk(self):
@@ -182,14 +190,14 @@ class VirtualServer:
             self.world.record(self.name, "sleeps" if sleeps else "is frozen")
             self.loop.pause(sleeps=sleeps)
 
-    def thaw(self):
-        """Let it run again."""
+    def resume(self):
+        """Resume a frozen process or suspended machine."""
         if self.node is not None and self.loop.is_paused:
             self.world.record(self.name, "runs again")
             self.loop.resume()
 
-    def administer(self, command, **arguments):
-        """Give it an administrator's command; return the task. A refusal gives None."""
+    def run_admin_command(self, command, **arguments):
+        """Start an admin command. Return its task, whose result is None if it is refused."""
 
         async def execute(admin):
             with suppress(PalError):
@@ -198,90 +206,94 @@ class VirtualServer:
         self.world.record(self.name, f"is told to {command}")
         return self.loop.start(execute(self.admin))
 
-    async def _look_at(self, line, _port):
+    async def _probe_peer(self, line, _port):
+        """Return the name and status of the peer on a SERVER line, as a status probe would."""
         await asyncio.sleep(0.01)
-        other = next((each for each in self.peers if each.port == line.port), None)
-        if other and self.world.is_cut(self.name, other.name):
+        peer = next((machine for machine in self.peers if machine.port == line.port), None)
+        if peer and self.world.is_cut(self.name, peer.name):
             await asyncio.Event().wait()  # The packets are dropped, so the probe times out.
-        if other is None or not other.is_up:
+        if peer is None or not peer.is_up:
             raise OSError("no answer")
-        status = other.inspect(
-            lambda: other.node.handle_call(ClientCall(request=Status())).result()
-        )
-        return other.name, other.inspect(other.node.common_response_fields) | status.body
+        status = peer.inspect(lambda: peer.node.handle_call(ClientCall(request=Status())).result())
+        return peer.name, peer.inspect(peer.node.common_response_fields) | status.body
 
     # --- clients ---
 
-    def ask(self, key, request, reply):
+    def receive_request(self, key, request, reply):
         """Receive a client's request."""
-        call = request.call if isinstance(request, Carried) else read_call(request)
+        call = request.call if isinstance(request, UnencodedRequest) else decode_call(request)
         token = object()
-        self._open[token] = reply, [key, None]
+        self._open_requests[token] = reply, [key, None]
         if isinstance(call.request, Checkout):
-            self._asked[key] = call.request.id
-        self.loop.enter(self._call, token, call, key[0])
-        if key in self._gone:
-            self.client_gone(key)
+            self._checkout_ids[key] = call.request.id
+        self.loop.run_callback(self._handle_call, token, call, key[0])
+        if key in self._disconnected:
+            self.on_disconnect(key)
 
-    def client_gone(self, key):
+    def on_disconnect(self, key):
         """Drop the parked request of a connection that has closed, as the web server does."""
-        self._gone.add(key)
+        self._disconnected.add(key)
         self.connected_clients.discard(key[0])
         if self.node is not None:
-            self.loop.enter(self._drop, key)
-        elif key in self._asked:
-            self.overtaken.add(self._asked[key])
+            self.loop.run_callback(self._cancel_parked_request, key)
+        elif key in self._checkout_ids:
+            self.late_checkout_ids.add(self._checkout_ids[key])
 
-    def _drop(self, key):
+    def _cancel_parked_request(self, key):
+        """Cancel a long poll, and record a checkout that it may be too late to cancel."""
         if self.node is None:
             return
         parked = [
-            answer
-            for _, (of, answer) in self._open.values()
-            if of == key and answer in self.node._long_poll_futures.values()
+            future
+            for _, (request_key, future) in self._open_requests.values()
+            if request_key == key and future in self.node._long_poll_futures.values()
         ]
-        if key in self._asked and (self.node.master or not parked):
-            self.overtaken.add(self._asked[key])
-        for answer in parked:
-            answer.cancel()
+        if key in self._checkout_ids and (self.node.master or not parked):
+            self.late_checkout_ids.add(self._checkout_ids[key])
+        for future in parked:
+            future.cancel()
 
-    def _call(self, token, call, client):
-        if token in self._open:
+    def _handle_call(self, token, call, client):
+        """Pass a request to the node, and report new connections as the web server does."""
+        if token in self._open_requests:
             if client not in self.connected_clients:
                 self.connected_clients.add(client)
                 self.node.record_contact(call, [])
             if self.node.is_awaiting_contact():
                 self.connected_clients.discard(client)
-            answer = self._open[token][1][1] = self.node.handle_call(call)
-            answer.add_done_callback(partial(self._answer, token))
+            future = self._open_requests[token][1][1] = self.node.handle_call(call)
+            future.add_done_callback(partial(self._send_response, token))
 
-    def _answer(self, token, answer):
-        reply, (key, _) = self._open.pop(token, (None, (None, None)))
-        if reply is None or answer.cancelled():
+    def _send_response(self, token, future):
+        """Trace and check a finished request's response, and send it to the client."""
+        reply, (key, _) = self._open_requests.pop(token, (None, (None, None)))
+        if reply is None or future.cancelled():
             return
         status, body = (
-            answer.result().status,
-            {**self.node.common_response_fields(), **answer.result().body},
+            future.result().status,
+            {**self.node.common_response_fields(), **future.result().body},
         )
-        self.world.record(self.name, answered(key[0], status, body))
-        self.after_turn(self, (Answer(token=0, status=status, body=body),))
-        reply(status, codec.write_reply(status, body).body if self.uses_wire else body)
+        self.world.record(self.name, describe_response(key[0], status, body))
+        self.after_step(self, (Answer(token=0, status=status, body=body),))
+        reply(status, codec.write_reply(status, body).body if self.use_codecs else body)
 
-    def _publish(self, publish, changes, events):
-        publish(changes, events)
+    def _report_expiries(self, record_usage, changes, events):
+        """Record usage as usual, and pass expired leases to the checks."""
+        record_usage(changes, events)
         for event in events if self.node else ():
             if event.reason == "EXPIRED":
                 members = {"reason": event.reason, "id": event.checkout.id, "holder": event.holder}
-                self.after_turn(self, (ReportLine(members=members),))
+                self.after_step(self, (ReportLine(members=members),))
 
     def _begin_term(self, begin_term, records):
+        """Call the original ``begin_term``, and notify the checks of the new master."""
         begin_term(records)
         self._master = self.node._master
         self.world.record(self.name, f"serves term {self.term}")
         self.on_term(self)
 
 
-async def _close(node):
+async def _close_files(node):
     if hasattr(node.store, "etcd"):
         node.store._local_copy.close()
     else:

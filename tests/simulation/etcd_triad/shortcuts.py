@@ -1,4 +1,4 @@
-"""What nine histories of ten leave out, or remember, to be cheap. No decision depends on it."""
+"""Patches that speed up nine histories in ten without affecting any decision."""
 
 from contextlib import ExitStack, contextmanager
 from functools import lru_cache
@@ -9,9 +9,9 @@ from palserver.triad.election.roster import PublishedServerInfo
 from palserver.triad.etcd.client import EtcdClient
 from palserver.triad.replication.lineage import LAST_WRITE_KEY, META_KEY, SeatTableLineage
 from palserver.triad.store import EtcdStore
-from tests.simulation.fake_triad.shortcuts import values_for_bytes
+from tests.simulation.fake_triad.shortcuts import skip_encoding
 
-_decode, _encode, _entry, _updated = (
+_decode, _encode, _parse_entry, _with_changes = (
     PublishedServerInfo.decode,
     PublishedServerInfo.encode,
     EtcdClient._parse_entry,
@@ -20,41 +20,42 @@ _decode, _encode, _entry, _updated = (
 
 
 @contextmanager
-def shortcuts():
-    """Word no warnings, pass clients' requests as values, and decode each stored value once."""
+def apply_shortcuts():
+    """Skip alerts and client message encoding, and cache the parsing of etcd values."""
     entries, encoded = {}, []
 
-    def entry(etcd, pair):
+    def cached_parse_entry(etcd, pair):
         if id(pair) not in entries:
-            entries[id(pair)] = _entry(etcd, pair), pair  # which keeps the id taken
+            # Keeping the pair alive prevents its id from being reused.
+            entries[id(pair)] = _parse_entry(etcd, pair), pair
         return entries[id(pair)][0]
 
-    def encode(presence):
-        for known, value in encoded:
-            if known == presence:
+    def cached_encode(server_info):
+        for cached_info, value in encoded:
+            if cached_info == server_info:
                 return value
-        encoded[:] = [(presence, _encode(presence)), *encoded[:5]]
+        encoded[:] = [(server_info, _encode(server_info)), *encoded[:5]]
         return encoded[0][1]
 
     read_lineage = lru_cache(maxsize=8)(
-        lambda write_id, meta: _updated(
+        lambda write_id, meta: _with_changes(
             SeatTableLineage(), {LAST_WRITE_KEY: write_id, META_KEY: meta}
         )
     )
 
-    def updated(lineage, rows):
+    def cached_with_changes(lineage, rows):
         write_id, meta = rows.get(LAST_WRITE_KEY), rows.get(META_KEY)
-        return read_lineage(write_id, meta) if write_id and meta else _updated(lineage, rows)
+        return read_lineage(write_id, meta) if write_id and meta else _with_changes(lineage, rows)
 
     with ExitStack() as stack:
-        stack.enter_context(values_for_bytes())
+        stack.enter_context(skip_encoding())
         for owner, name, shortcut in (
             (EtcdStore, "_collect_alerts", lambda *_: ()),
             (EtcdStore, "_expected_startup_warnings", lambda _: ()),
             (LicenseServerNode, "_log_alerts", lambda _: None),
-            (EtcdClient, "_parse_entry", entry),
-            (SeatTableLineage, "with_changes", updated),
-            (PublishedServerInfo, "encode", encode),
+            (EtcdClient, "_parse_entry", cached_parse_entry),
+            (SeatTableLineage, "with_changes", cached_with_changes),
+            (PublishedServerInfo, "encode", cached_encode),
             (PublishedServerInfo, "decode", staticmethod(lru_cache(maxsize=64)(_decode))),
         ):
             stack.enter_context(patch.object(owner, name, shortcut))

@@ -5,14 +5,14 @@ from unittest.mock import patch
 
 from palserver.triad.election import readiness
 from tests.simulation.etcd_triad.etcd_cluster import URLS
-from tests.simulation.etcd_triad.history import prepared
+from tests.simulation.etcd_triad.history import create_history
 from tests.simulation.etcd_triad.profiles import PROFILES
 
-WHOLE = ["master", "standby", "standby"]
+HEALTHY_STATES = ["master", "standby", "standby"]
 
 
-def start(server):
-    """Start a server whose machine has the member with its number."""
+def start_server(server):
+    """Start a server, and let it monitor the etcd member on its own machine."""
     server.start()
     store = server.node.store
     store.local_member = readiness.LocalEtcdMemberMonitor(
@@ -20,46 +20,51 @@ def start(server):
     )
 
 
-def status(server):
+def get_status(server):
     return server.inspect(server.node._build_status)
 
 
-def states(history):
+def server_states(history):
     return [server.inspect(server.node.state) for server in history.nodes if server.node]
 
 
-def warnings(server):
-    return [each["text"] for each in status(server)["warnings"]]
+def get_warnings(server):
+    return [warning["text"] for warning in get_status(server)["warnings"]]
 
 
-def wait(history, seconds):
+def advance(history, seconds):
     history.world.run_until(history.world.now + seconds)
 
 
 @contextmanager
-def unstarted():
+def unstarted_triad():
+    """Yield a simulated triad without faults, whose servers have not been started."""
     # The shortcuts would leave out the warnings.
     with (
-        patch("tests.simulation.etcd_triad.history.shortcuts", nullcontext),
-        prepared(1, PROFILES["one fault"]) as history,
+        patch("tests.simulation.etcd_triad.history.apply_shortcuts", nullcontext),
+        create_history(1, PROFILES["one fault"]) as history,
     ):
         yield history
 
 
 @contextmanager
-def serving(ends="permanent", *, primary_is_master=False):
-    with unstarted() as history:
-        text = history.license(primary_is_master=primary_is_master).replace("permanent", ends)
+def running_triad(expiry_date="permanent", *, primary_is_master=False):
+    """Yield a simulated triad whose primary is master and whose other servers are standbys."""
+    with unstarted_triad() as history:
+        text = history.build_license(primary_is_master=primary_is_master).replace(
+            "permanent", expiry_date
+        )
         for server in history.nodes:
-            server.install(text)
+            server.install_license(text)
             server.skew_s = 0.0
-            start(server)
-        run_until(history.world, lambda: states(history) == WHOLE)
+            start_server(server)
+        run_until(history.world, lambda: server_states(history) == HEALTHY_STATES)
         yield history
 
 
 def run_until(world, condition):
-    limit = world.now + 20
+    """Advance virtual time until the condition holds, and fail after 20 s."""
+    deadline = world.now + 20
     while not condition():
-        assert world.now < limit
+        assert world.now < deadline
         world.run_until(world.now + 0.005)

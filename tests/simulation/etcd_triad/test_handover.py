@@ -16,7 +16,7 @@ from palclient.models import ServerName
 from palserver.triad.election.handover import QUIET_PERIOD_S
 from tests.simulation.etcd_triad import stepping
 from tests.simulation.etcd_triad.profiles import PROFILES
-from tests.simulation.fake_triad.clients import VirtualClient
+from tests.simulation.fake_triad.clients import SimulatedClient
 from tests.simulation.fake_triad.history import FEATURE
 
 pytestmark = pytest.mark.long
@@ -29,58 +29,61 @@ class LoadBalancer:
     """One address that forwards each request to the server that ``choose_server`` returns."""
 
     name = "balancer"
-    accepts = True
+    accepts_connections = True
 
     def __init__(self, choose_server):
         self._choose_server = choose_server
         self._servers_by_request = {}
 
-    def ask(self, key, request, reply):
+    def receive_request(self, key, request, reply):
         """Forward a request."""
         server = self._choose_server()
         self._servers_by_request[key] = server
-        server.ask(key, request, reply)
+        server.receive_request(key, request, reply)
 
-    def client_gone(self, key):
+    def on_disconnect(self, key):
         """Close the forwarded connection."""
         if server := self._servers_by_request.get(key):
-            server.client_gone(key)
+            server.on_disconnect(key)
 
 
 class BackloggedServer:
     """A server as seen by a client whose connection it does not accept until ``accept_at``."""
 
-    accepts = True
+    accepts_connections = True
 
     def __init__(self, server, accept_at):
         self.name = server.name
-        self.client_gone = server.client_gone
+        self.on_disconnect = server.on_disconnect
         self._server = server
         self._accept_at = accept_at
 
-    def ask(self, key, request, reply):
+    def receive_request(self, key, request, reply):
         """Deliver a request once the connection is accepted."""
         world = self._server.world
-        world.at(max(world.now, self._accept_at), partial(self._server.ask, key, request, reply))
+        world.at(
+            max(world.now, self._accept_at),
+            partial(self._server.receive_request, key, request, reply),
+        )
 
 
-class SimulatedTriad:
+class FirewalledTriad:
     """A running triad whose primary is master, and a firewall between it and its clients."""
 
     def __init__(self, history):
         self.history = history
         self.world = history.world
         self.primary, self.secondary, self.tertiary = history.nodes
-        self.elected = []
+        self.new_masters = []
         self.events = []
         for server in history.nodes:
-            server.uses_wire = True
+            server.use_codecs = True
             server.on_term = self._record_election
-            server.after_turn = lambda *_: None
+            server.after_step = lambda *_: None
 
     def _record_election(self, winner):
         assert [server for server in self.history.nodes if server.may_serve] == [winner]
-        self.elected.append(winner.name)
+        self.new_masters.append(winner.name)
 
     @property
     def lost_leases(self):
@@ -91,8 +94,12 @@ class SimulatedTriad:
         """Start a client on a new machine. ``servers`` selects the entries of its SERVERNAME."""
         history = self.history
         servername = ServerName(endpoints=history.servername.endpoints[servers])
-        client = VirtualClient(
-            len(history.clients), self.world, history.nodes[servers], servername, history._clock()
+        client = SimulatedClient(
+            len(history.clients),
+            self.world,
+            history.nodes[servers],
+            servername,
+            history._random_clock(),
         )
         client.on_event = lambda _, event: self.events.append(event)
         history.clients.append(client)
@@ -107,7 +114,7 @@ class SimulatedTriad:
     def block(self, server, *senders):
         """Drop the senders' packets to a server's license port. Returns the undo function."""
         server.connected_clients -= {sender.name for sender in senders}
-        return self.history._cut_links({(sender.name, server.name) for sender in senders})
+        return self.history.cut_links({(sender.name, server.name) for sender in senders})
 
     def checkout(self, client, timeout_s=DEFAULT_TIMEOUT_S):
         """Return whether the client gets a seat, which it then holds."""
@@ -130,20 +137,20 @@ class SimulatedTriad:
 
         launch()
 
-    def strand_client(self, server):
-        """Let a new client that cannot reach the server check out a seat, and then exit."""
+    def force_handover_from(self, server):
+        """Make a master step aside, through a checkout by a client that cannot reach it."""
         client = self.add_client()
         self.block(server, client)
         assert self.checkout(client)
-        client.die()
+        client.kill()
 
     def advance(self, seconds):
         """Advance the virtual clock."""
-        stepping.wait(self.history, seconds)
+        stepping.advance(self.history, seconds)
 
     def states(self):
         """Return the states of the running servers, starting with the primary."""
-        return stepping.states(self.history)
+        return stepping.server_states(self.history)
 
 
 @pytest.fixture
@@ -152,8 +159,10 @@ def make_triad():
 
         def make(*, primary_is_master):
             stack.enter_context(patch.dict(PROFILES, {"one fault": PROFILE}))
-            history = stack.enter_context(stepping.serving(primary_is_master=primary_is_master))
-            return SimulatedTriad(history)
+            history = stack.enter_context(
+                stepping.running_triad(primary_is_master=primary_is_master)
+            )
+            return FirewalledTriad(history)
 
         yield make
 
@@ -173,52 +182,53 @@ def test_checkout_succeeds_within_default_timeout_when_master_is_blocked(triad):
     triad.block(triad.primary, holder, newcomer)
     assert triad.checkout(newcomer)
     triad.advance(130)
-    assert triad.elected == ["secondary"]
+    assert triad.new_masters == ["secondary"]
     assert holder.valid_seats() == 1
     assert triad.lost_leases == []
 
 
-def test_renewal_alone_causes_handover(triad):
+def test_blocked_renewal_causes_handover(triad):
     holder = triad.add_client()
     assert triad.checkout(holder)
     triad.block(triad.primary, holder)
     triad.advance(50)  # The renewal is due after 40 s.
-    assert triad.elected == ["secondary"]
+    assert triad.new_masters == ["secondary"]
     assert triad.lost_leases == []
 
 
-def test_every_server_names_the_one_that_stepped_aside(triad):
-    triad.strand_client(triad.primary)
+def test_all_servers_warn_about_master_that_stepped_aside(triad):
+    triad.force_handover_from(triad.primary)
     triad.advance(1)
     assert triad.states() == ["starting", "master", "standby"]
     for server in triad.history.nodes:
-        (warning,) = [text for text in stepping.warnings(server) if "stepped aside" in text]
+        (warning,) = [text for text in stepping.get_warnings(server) if "stepped aside" in text]
         assert warning.startswith(triad.primary.node.name)
 
 
-def test_primary_fails_back_a_minute_after_handover_if_a_client_reached_it(triad):
-    triad.strand_client(triad.primary)
+def test_primary_fails_back_after_one_minute_if_client_reached_it(triad):
+    triad.force_handover_from(triad.primary)
     assert triad.checkout(triad.add_client())
     triad.advance(55)
-    assert triad.elected == ["secondary"]
+    assert triad.new_masters == ["secondary"]
     triad.advance(10)
-    assert triad.elected == ["secondary", "primary"]
+    assert triad.new_masters == ["secondary", "primary"]
     assert triad.states() == ["master", "standby", "standby"]
 
 
-def test_server_becomes_standby_without_traffic_if_it_would_not_fail_back(make_triad):
+def test_old_master_becomes_standby_without_client_contact(make_triad):
+    """Without PRIMARY_IS_MASTER there is no failback, so it need not prove that it is reachable."""
     triad = make_triad(primary_is_master=False)
-    triad.strand_client(triad.primary)
+    triad.force_handover_from(triad.primary)
     triad.advance(65)
     assert triad.states() == ["standby", "master", "standby"]
-    assert triad.elected == ["secondary"]
+    assert triad.new_masters == ["secondary"]
 
 
 def test_server_that_stepped_aside_takes_over_when_successor_crashes(triad):
-    triad.strand_client(triad.primary)
+    triad.force_handover_from(triad.primary)
     triad.secondary.crash()
     assert triad.checkout(triad.add_client())
-    assert triad.elected == ["secondary", "primary"]
+    assert triad.new_masters == ["secondary", "primary"]
 
 
 def test_master_resumes_if_successor_freezes_during_handover(triad):
@@ -228,26 +238,26 @@ def test_master_resumes_if_successor_freezes_during_handover(triad):
     stepping.run_until(triad.world, lambda: not triad.primary.may_serve)
     triad.secondary.pause()
     assert triad.checkout(triad.add_client())
-    assert triad.elected == ["primary"]
+    assert triad.new_masters == ["primary"]
 
 
 def test_restarted_primary_with_blocked_port_steps_aside_again(triad):
-    triad.strand_client(triad.primary)
+    triad.force_handover_from(triad.primary)
     triad.primary.lose_disk()
-    stepping.start(triad.primary)
+    stepping.start_server(triad.primary)
     stepping.run_until(triad.world, lambda: triad.primary.may_serve)
-    triad.strand_client(triad.primary)
-    assert triad.elected == ["secondary", "primary", "secondary"]
+    triad.force_handover_from(triad.primary)
+    assert triad.new_masters == ["secondary", "primary", "secondary"]
 
 
-def test_alternating_faults_are_each_handled(make_triad):
+def test_master_role_moves_each_time_current_master_is_blocked(make_triad):
     triad = make_triad(primary_is_master=False)
     client = triad.add_client()
     for server in [triad.primary, triad.secondary] * 2:
         unblock = triad.block(server, client)
         assert triad.checkout(client)
         unblock()
-    assert triad.elected == ["secondary", "primary"] * 2
+    assert triad.new_masters == ["secondary", "primary"] * 2
 
 
 # --- false alarms ---
@@ -258,21 +268,22 @@ def test_one_blocked_client_does_not_move_master_that_others_connect_to(triad):
     misconfigured = triad.add_client()
     triad.block(triad.primary, misconfigured)
     assert not triad.checkout(misconfigured)
-    assert triad.elected == []
+    assert triad.new_masters == []
 
 
-def test_real_fault_after_false_alarm_is_handled_without_delay(triad):
-    triad.strand_client(triad.primary)
+def test_blocked_master_hands_over_again_right_after_failback(triad):
+    triad.force_handover_from(triad.primary)
     client = triad.add_client()
     assert triad.checkout(client)
-    triad.advance(65)
+    triad.advance(65)  # The primary fails back after a minute.
     triad.block(triad.primary, client)
     assert triad.checkout(client)
-    assert triad.elected == ["secondary", "primary", "secondary"]
+    assert triad.new_masters == ["secondary", "primary", "secondary"]
 
 
 @pytest.mark.parametrize("primary_is_master", [True, False])
 def test_handover_that_strands_other_clients_is_undone_once(make_triad, primary_is_master):
+    """Each client reaches only one of the two candidates, so the master role could flap forever."""
     triad = make_triad(primary_is_master=primary_is_master)
     holder = triad.add_client()
     misconfigured = triad.add_client()
@@ -281,7 +292,7 @@ def test_handover_that_strands_other_clients_is_undone_once(make_triad, primary_
     assert triad.checkout(holder)
     triad.launch_repeatedly(misconfigured)
     triad.advance(130)
-    assert triad.elected == ["secondary", "primary"]
+    assert triad.new_masters == ["secondary", "primary"]
     assert triad.lost_leases == []
 
     # Only the misconfigured client is ignored, so a real fault still moves the master.
@@ -290,32 +301,32 @@ def test_handover_that_strands_other_clients_is_undone_once(make_triad, primary_
     assert triad.checkout(holder)
 
 
-def test_elections_stop_when_each_candidate_is_blocked_for_many_clients(triad):
+def test_handovers_stop_after_four_in_quick_succession(triad):
     for server in [triad.primary, triad.secondary] * 2:
-        triad.strand_client(server)
+        triad.force_handover_from(server)
     client = triad.add_client()
     triad.block(triad.primary, client)
     assert not triad.checkout(client)
-    assert triad.elected == ["secondary", "primary"] * 2
+    assert triad.new_masters == ["secondary", "primary"] * 2
 
 
-def test_real_fault_after_repeated_false_alarms_costs_no_lease(triad):
+def test_lease_survives_blocked_master_after_repeated_handovers(triad):
     holder = triad.add_client()
     assert triad.checkout(holder)
     for server in [triad.primary, triad.secondary] * 2:
-        triad.strand_client(server)
+        triad.force_handover_from(server)
     triad.block(triad.primary, holder)
     triad.advance(120)
     assert triad.lost_leases == []
 
 
-def test_wrongly_undone_handover_costs_no_lease(triad):
+def test_lease_survives_handover_back_to_unreachable_primary(triad):
     holder = triad.add_client()
     triad.block(triad.primary, holder)
     assert triad.checkout(holder)
-    triad.strand_client(triad.secondary)
+    triad.force_handover_from(triad.secondary)
     triad.advance(120)
-    assert triad.elected == ["secondary", "primary", "secondary"]
+    assert triad.new_masters == ["secondary", "primary", "secondary"]
     assert triad.lost_leases == []
 
 
@@ -327,12 +338,12 @@ def test_dropped_idle_connection_causes_no_election(triad):
     stepping.run_until(triad.world, lambda: triad.secondary.node._long_polls.requests)
     unblock()  # Only the first attempt is lost.
     triad.advance(15)
-    assert triad.elected == []
+    assert triad.new_masters == []
 
 
 def test_client_that_lists_only_a_standby_causes_no_election(triad):
     assert not triad.checkout(triad.add_client(servers=slice(1, 2)))
-    assert triad.elected == []
+    assert triad.new_masters == []
 
 
 def test_round_robin_load_balancer_causes_no_election(triad):
@@ -340,22 +351,22 @@ def test_round_robin_load_balancer_causes_no_election(triad):
     assert triad.checkout(client)
     triad.advance(QUIET_PERIOD_S)
     assert triad.checkout(client)  # The master's address now leads to the standbys first.
-    assert triad.elected == []
+    assert triad.new_masters == []
 
 
-def test_load_balancer_that_notices_failback_late_causes_no_further_election(triad):
+def test_stale_load_balancer_after_failback_causes_no_election(triad):
     """A 0.8.0 client with one DNS name for all servers also keeps using the previous master."""
     triad.primary.stop()
     backend = triad.secondary
     client = triad.add_client_behind(LoadBalancer(lambda: backend))
     assert triad.checkout(client)
     stepping.run_until(triad.world, lambda: triad.primary.node is None)
-    stepping.start(triad.primary)
+    stepping.start_server(triad.primary)
     stepping.run_until(triad.world, lambda: triad.primary.may_serve)
     assert not triad.checkout(client)
     backend = triad.primary
     assert triad.checkout(client)
-    assert triad.elected == ["secondary", "primary"]
+    assert triad.new_masters == ["secondary", "primary"]
 
 
 def test_connection_backlog_causes_no_election(triad):
@@ -368,7 +379,7 @@ def test_connection_backlog_causes_no_election(triad):
     triad.advance(QUIET_PERIOD_S + 2)
     assert triad.secondary.node.store.handover.stranded_clients
     triad.advance(QUIET_PERIOD_S)
-    assert triad.elected == []
+    assert triad.new_masters == []
     assert [client.valid_seats() for client in clients] == [1] * len(clients)
 
 
@@ -377,10 +388,10 @@ def test_master_that_stalls_briefly_causes_no_election(triad):
     assert triad.checkout(client)
     triad.advance(QUIET_PERIOD_S)
     triad.primary.pause()
-    triad.world.after(1.8, triad.primary.thaw)
+    triad.world.after(1.8, triad.primary.resume)
     assert triad.checkout(client)
     triad.advance(3)
-    assert triad.elected == []
+    assert triad.new_masters == []
 
 
 def test_no_election_when_clients_reach_neither_candidate(triad):
@@ -388,16 +399,18 @@ def test_no_election_when_clients_reach_neither_candidate(triad):
     triad.block(triad.primary, client)
     triad.block(triad.secondary, client)
     assert not triad.checkout(client)
-    assert triad.elected == []
+    assert triad.new_masters == []
 
 
 def test_master_stays_when_standby_cannot_take_over(triad):
-    triad.secondary.loop.enter(triad.secondary.node.set_suspension, "A previous server is running.")
+    triad.secondary.loop.run_callback(
+        triad.secondary.node.set_suspension, "A previous server is running."
+    )
     client = triad.add_client()
     triad.block(triad.primary, client)
     assert not triad.checkout(client)
     assert triad.states()[0] == "master"
-    assert triad.elected == []
+    assert triad.new_masters == []
 
 
 def test_one_failback_when_license_port_is_closed_between_servers(triad):
@@ -405,6 +418,6 @@ def test_one_failback_when_license_port_is_closed_between_servers(triad):
         triad.block(server, *triad.history.nodes)
     triad.primary.crash()
     triad.advance(10)
-    stepping.start(triad.primary)
+    stepping.start_server(triad.primary)
     triad.advance(20)
-    assert triad.elected == ["secondary", "primary"]
+    assert triad.new_masters == ["secondary", "primary"]

@@ -1,4 +1,4 @@
-"""The quick set of the histories of palserver on etcd. ``make prove`` runs thousands."""
+"""A small sample of the histories of palserver on etcd. ``make prove`` runs thousands."""
 
 import os
 import subprocess
@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from tests.simulation.etcd_triad.faults import FAULTS
-from tests.simulation.etcd_triad.history import play
-from tests.simulation.etcd_triad.mutations import MUTATIONS, first_catch
+from tests.simulation.etcd_triad.history import run_history
+from tests.simulation.etcd_triad.mutations import MUTATIONS, find_failing_history
 from tests.simulation.etcd_triad.profiles import PROFILES
 from tests.support.processes.children import ROOT
 
@@ -17,11 +17,11 @@ SEEDS = range(1, 4)
 
 @pytest.mark.long
 @pytest.mark.parametrize("profile", PROFILES)
-def test_no_guarantee_is_broken(profile):
-    """And the histories do something."""
-    outcomes = [play(seed, PROFILES[profile]) for seed in SEEDS]
-    assert [(each.seed, each.violations) for each in outcomes if each.violations] == []
-    assert sum(each.grants for each in outcomes) > 5 * len(SEEDS)
+def test_random_faults_violate_no_invariant(profile):
+    outcomes = [run_history(seed, PROFILES[profile]) for seed in SEEDS]
+    assert [(outcome.seed, outcome.violations) for outcome in outcomes if outcome.violations] == []
+    # A history without grants would pass every check.
+    assert sum(outcome.grants for outcome in outcomes) > 5 * len(SEEDS)
 
 
 @pytest.mark.parametrize(
@@ -35,39 +35,41 @@ def test_no_guarantee_is_broken(profile):
         ("mixed", 2386),  # the simulator compared the copies during a write
         ("mixed", 826),  # the successor had not seen the last term, and did not wait for its master
         ("restores", 4802),  # the times in a snapshot were taken for the other servers' clocks
-        ("etcd", 1616),  # the master waited for a lost answer while it cleaned a full etcd
+        ("etcd", 1616),  # the master waited for a lost response while cleaning a full etcd
         ("unreachable masters", 8300683),  # the final checks ran during a failback
     ],
 )
 @pytest.mark.long
-def test_a_history_that_once_failed(profile, seed):
-    """A change of the servers or the simulator may turn it into another history."""
-    assert not play(seed, PROFILES[profile]).violations
+def test_regression_seed_violates_no_invariant(profile, seed):
+    """Each seed once exposed a bug, though code changes may since have altered its history."""
+    assert not run_history(seed, PROFILES[profile]).violations
 
 
-def test_each_fault_is_in_a_profile():
-    """Otherwise it would never occur."""
-    assert {kind for each in PROFILES.values() for kind in each.kinds} == set(FAULTS)
+def test_every_fault_is_used_by_some_profile():
+    assert {kind for profile in PROFILES.values() for kind in profile.fault_weights} == set(FAULTS)
 
 
 @pytest.mark.long
-def test_a_seed_determines_its_history():
-    """In another process too, where sets have another order."""
-    first, other = (play(seed, PROFILES["mixed"]).trace_hash for seed in (7, 8))
+def test_same_seed_gives_same_history_in_another_process():
+    """The other process has a different hash seed, so its sets iterate in a different order."""
+    trace_hash, other_seed_hash = (
+        run_history(seed, PROFILES["mixed"]).trace_hash for seed in (7, 8)
+    )
     program = (
-        "from tests.simulation.etcd_triad.prove import play_batch\n"
-        "print(play_batch([('mixed', 7)])[0][0].trace_hash)"
+        "from tests.simulation.etcd_triad.prove import run_batch\n"
+        "print(run_batch([('mixed', 7)])[0][0].trace_hash)"
     )
     environment = os.environ | {"PYTHONHASHSEED": "1"}
-    printed = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, env=environment)
-    assert printed.decode().strip() == first != other
+    output = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, env=environment)
+    assert output.decode().strip() == trace_hash != other_seed_hash
 
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", MUTATIONS)
-def test_the_removal_of_a_safeguard_is_caught(name):
-    """By a guarantee, not by an exception; and the same history is sound with the safeguard."""
-    caught = first_catch(name, 1)
-    assert {each.checker for each in caught.violations} - {"stopped"}
-    assert not play(caught.seed, PROFILES[caught.profile]).violations
+def test_disabled_safeguard_is_detected(name):
+    failure = find_failing_history(name, 1)
+    # "stopped" reports an exception, which does not count as detection.
+    assert {violation.checker for violation in failure.violations} - {"stopped"}
+    # The same history passes with the safeguard enabled.
+    assert not run_history(failure.seed, PROFILES[failure.profile]).violations

@@ -1,46 +1,46 @@
-"""Directed histories of a restored etcd."""
+"""Recovery after etcd is restored from a snapshot."""
 
 import pytest
 
 from palserver.triad.monitoring.clock_exchange import PUBLISH_INTERVAL_S, TOLERANCE_S
-from tests.simulation.etcd_triad.history import prepared
+from tests.simulation.etcd_triad.history import create_history
 from tests.simulation.etcd_triad.profiles import PROFILES
 from tests.simulation.fake_triad.history import FEATURE
 
 pytestmark = pytest.mark.long
 
 
-def test_a_repair_that_is_interrupted_brings_no_returned_seat_back():
-    """The snapshot has it. A borrowed one would stay taken for weeks."""
-    with prepared(1, PROFILES["one fault"]) as history:
+def test_interrupted_repair_does_not_revive_returned_seat():
+    """The restored snapshot still has the borrowed seat, which could stay in use for weeks."""
+    with create_history(1, PROFILES["one fault"]) as history:
         world, etcd, (client, *_) = history.world, history.etcd, history.clients
         for server in history.nodes:
             server.start()
         world.run_until(5)
-        seat = client.borrow(FEATURE, 3600, 5.0, lambda *_: None)
+        seat_id = client.borrow(FEATURE, 3600, 5.0, lambda *_: None)
         world.run_until(7)
         history.snapshots.append(etcd.state.snapshot())
-        assert history.nodes[0].table.first_seat(seat)
-        client.return_borrowed(seat)
+        assert history.nodes[0].table.first_seat(seat_id)
+        client.return_borrowed(seat_id)
         world.run_until(9)
 
-        def lose_the_answer(sender, events):
-            if any(key.endswith(b"table/meta") for key, _ in events) and not lost:
-                lost.append(sender)
-                etcd.unanswered.add(sender)
-                world.after(4, etcd.unanswered.clear)
+        def drop_first_repair_response(sender, events):
+            if any(key.endswith(b"table/meta") for key, _ in events) and not interrupted_servers:
+                interrupted_servers.append(sender)
+                etcd.lost_responses.add(sender)
+                world.after(4, etcd.lost_responses.clear)
 
-        lost, etcd.on_write = [], lose_the_answer
+        interrupted_servers, etcd.on_write = [], drop_first_repair_response
         history.faults["restore"](history, (0.9, 0.0, 0.5, 0.0))
         world.run_until(35)
-        (master,) = [each for each in history.nodes if each.may_serve]
-        assert lost
-        assert not master.table.first_seat(seat)
+        (master,) = [server for server in history.nodes if server.may_serve]
+        assert interrupted_servers
+        assert not master.table.first_seat(seat_id)
 
 
-def test_the_times_in_a_snapshot_are_not_taken_for_the_present():
-    """The master would keep ended loans, and warn of clocks that differ."""
-    with prepared(1, PROFILES["one fault"]) as history:
+def test_clock_readings_in_restored_snapshot_are_ignored():
+    """Otherwise the master would keep expired borrowed seats and warn about clock skew."""
+    with create_history(1, PROFILES["one fault"]) as history:
         world, (primary, *_) = history.world, history.nodes
         for server in history.nodes:
             server.start()
@@ -50,9 +50,7 @@ def test_the_times_in_a_snapshot_are_not_taken_for_the_present():
         history.faults["restore"](history, (0.9, 0.0, 0.5, 0.0))
         for _ in range(40):
             world.run_until(world.now + 0.5)
-            own, *others = (
-                primary.node.clock_monitor.local,
-                *primary.node.store.clock_exchange.offsets_by_server.values(),
-            )
-            assert all(abs(each.wall_s - own.wall_s) < TOLERANCE_S for each in others)
-        assert len(others) == len(history.nodes)
+            local_clock = primary.node.clock_monitor.local
+            clocks = list(primary.node.store.clock_exchange.offsets_by_server.values())
+            assert all(abs(clock.wall_s - local_clock.wall_s) < TOLERANCE_S for clock in clocks)
+        assert len(clocks) == len(history.nodes)

@@ -11,21 +11,32 @@ from palserver.config.split_brain import status_probe
 from palserver.config.split_brain.startup_gate import RESTART_GRACE_S
 from palserver.model.requests import Checkout, ClientCall
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
-from tests.simulation.etcd_triad.servers import HOST, PORTS, VirtualServer
-from tests.simulation.etcd_triad.stepping import run_until, status, unstarted, wait, warnings
+from tests.simulation.etcd_triad.servers import HOST, PORTS, SimulatedPalserver
+from tests.simulation.etcd_triad.stepping import (
+    advance,
+    get_status,
+    get_warnings,
+    run_until,
+    unstarted_triad,
+)
 
 SEATS = 3
-TWICE = "can be granted twice"
+SPLIT_BRAIN_WARNING = "can be granted twice"
 
 
-class Machines(dict):
-    """The machines ``a`` to ``d``. A license is a word with its servers, such as ``abc``."""
+class MachineGroup(dict):
+    """The machines ``a`` to ``d``. A string such as ``"abc"`` names several of them."""
 
-    def __init__(self, history, folder):
+    def __init__(self, history, directory):
         self.history = history
         self._ids = count()
-        spare = VirtualServer(
-            "tertiary", folder, history.etcd, history._clock(), ttl_s=history.ttl_s, uses_wire=False
+        spare = SimulatedPalserver(
+            "tertiary",
+            directory,
+            history.etcd,
+            history._random_clock(),
+            ttl_s=history.ttl_s,
+            use_codecs=False,
         )
         spare.port += 1
         history.nodes += (spare,)
@@ -34,65 +45,65 @@ class Machines(dict):
         history.etcd.on_write = lambda *_: None
         for server in history.nodes:
             server.peers = history.nodes
-            server.after_turn = server.on_term = lambda *_: None
+            server.after_step = server.on_term = lambda *_: None
 
-    async def ask(self, addresses, **_):
-        """Replaces `probe_servers`."""
-        found = []
+    async def probe_servers(self, addresses, **_):
+        """Return the statuses of the running servers at these addresses."""
+        statuses = []
         for server in self.values():
             if (address := f"{server.port}@{HOST}") in addresses:
                 with suppress(OSError):
-                    _, reply = await server._look_at(server, server.port)
-                    found.append(status_probe.parse_status(address, reply))
-        return found
+                    _, reply = await server._probe_peer(server, server.port)
+                    statuses.append(status_probe.parse_status(address, reply))
+        return statuses
 
-    def install(self, names, word, hostid="ANY"):
-        """Put a license on the disks of these machines."""
-        lines = [f"SERVER {HOST} {hostid} {self[each].port}" for each in word]
-        lines[0] += " PRIMARY_IS_MASTER" * (len(word) == 3)
+    def install_license(self, names, licensed, hostid="ANY"):
+        """Give the machines in ``names`` a license with a SERVER line for each of ``licensed``."""
+        lines = [f"SERVER {HOST} {hostid} {self[machine].port}" for machine in licensed]
+        lines[0] += " PRIMARY_IS_MASTER" * (len(licensed) == 3)
         lines += ["VENDOR acme", f"FEATURE F acme 1.0 permanent {SEATS} BORROW SIGN=0123ABCD", ""]
         for name in names:
             server = self[name]
-            server.install("\n".join(lines))
-            server._settings = replace(server._settings, node=[*PORTS][word.index(name)])
+            server.install_license("\n".join(lines))
+            server._settings = replace(server._settings, node=[*PORTS][licensed.index(name)])
 
-    def start(self, names, word="", hostid="ANY"):
+    def start(self, names, licensed="", hostid="ANY"):
         """Start or restart machines, with a new license if one is given."""
         self.stop(names)
-        if word:
-            self.install(names, word, hostid)
+        if licensed:
+            self.install_license(names, licensed, hostid)
         for server in map(self.get, names):
             server.start()
             server.loop.start(server.admin.previous_servers.watch())
-        wait(self.history, 2)
+        advance(self.history, 2)
 
     def stop(self, names):
         """Shut machines down."""
         running = [self[name] for name in names if self[name].node]
         for server in running:
             server.stop()
-        self.wait_until(lambda: not any(each.node for each in running))
+        self.wait_until(lambda: not any(machine.node for machine in running))
 
     def reread(self, name, **flags):
         """Run ``palserver reread``, which must succeed."""
-        task = self[name].administer("reread", **flags)
+        task = self[name].run_admin_command("reread", **flags)
         self.wait_until(task.done)
         assert task.result()
-        wait(self.history, 2)
+        advance(self.history, 2)
 
-    def copy(self, source, target):
-        """Copy a state folder."""
+    def copy_state(self, source, target):
+        """Copy one machine's state directory to another."""
         shutil.copytree(self[source].state_dir, self[target].state_dir, dirs_exist_ok=True)
 
     def wait_until(self, condition):
-        """Let virtual time pass."""
+        """Advance virtual time until the condition holds."""
         run_until(self.history.world, condition)
 
-    def serves(self, names):
+    def has_master(self, names):
         """Whether one of these machines is master."""
         return any(self[name].may_serve for name in names)
 
-    def borrow(self, names, attempts=SEATS + 1):
+    def borrow_seats(self, names, attempts=SEATS + 1):
         """Try to borrow seats from each of these machines, and count the grants."""
         replies = []
         for server in map(self.get, names * attempts):
@@ -101,35 +112,41 @@ class Machines(dict):
                 id=holder["user"], feature="F", version="1.0", count=1, holder=holder, for_s=9000
             )
             call = ClientCall(request=request)
-            server.loop.enter(lambda s=server, call=call: replies.append(s.node.handle_call(call)))
-        wait(self.history, 1)
-        return sum(each.result().status == 201 for each in replies)
+            server.loop.run_callback(
+                lambda s=server, call=call: replies.append(s.node.handle_call(call))
+            )
+        advance(self.history, 1)
+        return sum(reply.result().status == 201 for reply in replies)
 
-    def set_up(self, word, hostid="ANY"):
-        """Start a new site, and borrow one seat."""
-        self.start(word, word, hostid)
-        self.wait_until(lambda: self.serves(word))
-        assert self.borrow(word, 1) == 1
+    def start_with_one_borrowed_seat(self, licensed, hostid="ANY"):
+        """Start a new cluster on these machines, and borrow one seat."""
+        self.start(licensed, licensed, hostid)
+        self.wait_until(lambda: self.has_master(licensed))
+        assert self.borrow_seats(licensed, 1) == 1
 
 
 @pytest.fixture
 def site(monkeypatch):
-    with unstarted() as history:
-        machines = Machines(history, history.nodes[0].state_dir.parents[1] / "spare")
-        monkeypatch.setattr(status_probe, "probe_servers", machines.ask)
+    with unstarted_triad() as history:
+        machines = MachineGroup(history, history.nodes[0].state_dir.parents[1] / "spare")
+        monkeypatch.setattr(status_probe, "probe_servers", machines.probe_servers)
         yield machines
 
 
-def grow_from_a_copy(site):
-    site.set_up("d")
+def grow_from_copied_state(site):
+    """Replace the single server d with the triad a, b, c, copying d's state to a."""
+    site.start_with_one_borrowed_seat("d")
     site.stop("d")
-    site.copy("d", "a")
+    site.copy_state("d", "a")
     site.start("abc", "abc")
 
 
-def shrink_to_the_master(site):
-    """The etcd members stop too, so the master key is still there when they return."""
-    site.set_up("abc")
+def shrink_to_master(site):
+    """Shrink the triad a, b, c to its master, a.
+
+    The etcd members stop too, so the master key still exists when they return.
+    """
+    site.start_with_one_borrowed_seat("abc")
     for member in MEMBERS:
         site.history.etcd.stop(member)
     site.stop("bc")
@@ -137,112 +154,132 @@ def shrink_to_the_master(site):
     site.history.etcd.heal(*MEMBERS[1:])
 
 
-def shrink_to_the_tertiary(site):
-    site.set_up("abc")
+def shrink_to_tertiary(site):
+    """Shrink the triad a, b, c to the single server c."""
+    site.start_with_one_borrowed_seat("abc")
     site.stop("ab")
     site.start("c", "c")
 
 
-def shrink_to_a_new_machine(site):
-    site.set_up("abc")
+def shrink_to_new_machine(site):
+    """Replace the triad a, b, c with the single server d, copying a's state."""
+    site.start_with_one_borrowed_seat("abc")
     site.stop("abc")
-    site.copy("a", "d")
+    site.copy_state("a", "d")
     site.start("d", "d")
 
 
-def replace_by_restarts(site):
-    site.set_up("abc")
+def replace_member_by_restart(site):
+    """Replace machine a of the triad a, b, c with d, by restarting with a new license."""
+    site.start_with_one_borrowed_seat("abc")
     site.stop("a")
     site.start("bcd", "bcd")
 
 
-def replace_by_reread(site):
-    site.set_up("abc")
+def replace_member_by_reread(site):
+    """Replace machine c of the triad a, b, c with d, without restarting a and b."""
+    site.start_with_one_borrowed_seat("abc")
     site.stop("c")
-    site.install("ab", "abd")
+    site.install_license("ab", "abd")
     site.reread("a")
     site.start("d", "abd")
 
 
-def replace_and_reuse_for_tests(site):
-    replace_by_reread(site)
+def replace_member_and_reuse_standalone(site):
+    """Replace machine c with d, then force c to serve alone, like a test server."""
+    replace_member_by_reread(site)
     site.start("c", "c")
-    assert site.borrow("c") == 0
+    assert site.borrow_seats("c") == 0
     site.reread("c", force=True)
 
 
-def move(site):
-    site.set_up("a")
+def move_single_server(site):
+    """Move a single server and its state from machine a to d."""
+    site.start_with_one_borrowed_seat("a")
     site.stop("a")
-    site.copy("a", "d")
+    site.copy_state("a", "d")
     site.start("d", "d")
 
 
 @pytest.mark.parametrize(
-    "procedure, production, retired, both_serve",
+    "migrate, production, retired, both_serve",
     [
-        (grow_from_a_copy, "abc", "d", True),
-        (shrink_to_the_master, "a", "bc", False),
-        (shrink_to_the_tertiary, "c", "ab", False),
-        (shrink_to_a_new_machine, "d", "abc", True),
-        (replace_by_restarts, "bcd", "a", False),
-        (replace_by_reread, "abd", "c", False),
-        (replace_and_reuse_for_tests, "abd", "c", True),
-        (move, "d", "a", True),
+        (grow_from_copied_state, "abc", "d", True),
+        (shrink_to_master, "a", "bc", False),
+        (shrink_to_tertiary, "c", "ab", False),
+        (shrink_to_new_machine, "d", "abc", True),
+        (replace_member_by_restart, "bcd", "a", False),
+        (replace_member_by_reread, "abd", "c", False),
+        (replace_member_and_reuse_standalone, "abd", "c", True),
+        (move_single_server, "d", "a", True),
     ],
 )
-def test_production_outlasts_its_retired_machines(site, procedure, production, retired, both_serve):
-    procedure(site)
-    site.wait_until(lambda: site.serves(production))
+def test_production_keeps_serving_when_retired_machines_restart(
+    site, migrate, production, retired, both_serve
+):
+    """``migrate`` borrows one seat, and moves the site to the ``production`` machines."""
+    migrate(site)
+    site.wait_until(lambda: site.has_master(production))
     site.start(retired)
     for _ in range(int(RESTART_GRACE_S) + 3):
-        assert site.serves(production)
-        wait(site.history, 1)
-    assert site.borrow(production, 1) == 1
+        assert site.has_master(production)
+        advance(site.history, 1)
+    assert site.borrow_seats(production, 1) == 1
 
+    # Production also survives its own restart, and still counts both borrowed seats.
     site.start(production)
-    site.wait_until(lambda: site.serves(production))
-    assert site.borrow(production) == SEATS - 2
-    assert site.borrow(retired) == (SEATS - 1 if both_serve else 0)
-    assert any(TWICE in each for each in warnings(site[production[0]])) is both_serve
-    assert not any("gives_way_to" in status(site[name]) for name in production)
+    site.wait_until(lambda: site.has_master(production))
+    assert site.borrow_seats(production) == SEATS - 2
+    assert site.borrow_seats(retired) == (SEATS - 1 if both_serve else 0)
+    assert (
+        any(SPLIT_BRAIN_WARNING in warning for warning in get_warnings(site[production[0]]))
+        is both_serve
+    )
+    assert not any("gives_way_to" in get_status(site[name]) for name in production)
 
 
-def test_a_member_grants_nothing_with_the_single_license_that_it_once_served(site):
-    site.set_up("a")
+def test_member_with_old_single_license_waits_until_triad_stops(site):
+    """Machine a grows into the triad a, b, c, and is then restarted with its original license."""
+    site.start_with_one_borrowed_seat("a")
     for _ in range(2):
         site.start("abc", "abc")
-        site.wait_until(lambda: site.serves("abc"))
-        wait(site.history, 1)
+        site.wait_until(lambda: site.has_master("abc"))
+        advance(site.history, 1)
         for _ in range(2):
             site.start("a", "a")
-            site.wait_until(lambda: site.serves("b"))
-            assert site.borrow("a") == 0
+            site.wait_until(lambda: site.has_master("b"))
+            assert site.borrow_seats("a") == 0
         site.stop("bc")
-        site.wait_until(lambda: site.serves("a"))
-    assert site.borrow("a") == SEATS - 1
+        site.wait_until(lambda: site.has_master("a"))
+    assert site.borrow_seats("a") == SEATS - 1
 
 
-def test_a_new_wait_does_not_revive_an_earlier_one(site):
-    replace_and_reuse_for_tests(site)
+def test_shrinking_does_not_wait_for_previously_replaced_machine(site):
+    """Machine c left the triad earlier and serves alone, which must not suspend machine a."""
+    replace_member_and_reuse_standalone(site)
     site.stop("bd")
     site.start("a", "a")
-    assert site.borrow("a") == SEATS - 1
+    # One seat was borrowed during set-up.
+    assert site.borrow_seats("a") == SEATS - 1
 
 
-def test_a_reread_that_leaves_a_running_triad_begins_a_wait(site):
+def test_reread_into_another_triad_suspends_server_while_old_one_serves(site):
     """The server is still a standby of the old triad at that moment."""
-    site.set_up("abc")
+    site.start_with_one_borrowed_seat("abc")
     server = site["c"]
-    server.install(server.license.replace("27001", "27008").replace("27002", "27009"))
+    # Replace the other two SERVER lines.
+    server.install_license(server.license.replace("27001", "27008").replace("27002", "27009"))
     site.reread("c", force=True)
     assert "still serves" in server.node.suspension_reason
 
 
 @pytest.mark.parametrize("has_new_term", [True, False])
-def test_an_upgrade_ignores_a_replaced_machine(site, has_new_term):
-    """Under 0.5.0, only the seat table records the new SERVER lines, at the next election."""
-    replace_and_reuse_for_tests(site)
+def test_upgraded_triad_ignores_replaced_machine(site, has_new_term):
+    """Deleting waits.json and served.json imitates an upgrade of machines a, b and d from 0.5.0.
+
+    That release records new SERVER lines only in the seat table, at the next election.
+    """
+    replace_member_and_reuse_standalone(site)
     if has_new_term:
         site.start("a")
     for names in ["abd"] if has_new_term else "dba":
@@ -252,39 +289,45 @@ def test_an_upgrade_ignores_a_replaced_machine(site, has_new_term):
             (site[name].state_dir / "served.json").unlink(missing_ok=True)
         site.start(names)
         site.wait_until(
-            lambda: [status(site[e])["state"] for e in "abd"] == ["master", "standby", "standby"]
+            lambda: (
+                [get_status(site[machine])["state"] for machine in "abd"]
+                == ["master", "standby", "standby"]
+            )
         )
-    assert site.borrow("abd") == SEATS - 1
+    # One seat was borrowed during set-up.
+    assert site.borrow_seats("abd") == SEATS - 1
 
 
 def test_two_single_servers_from_one_triad_settle_on_different_terms(site):
-    shrink_to_the_tertiary(site)
+    """Former members a and c must not keep raising their terms to outdo each other."""
+    shrink_to_tertiary(site)
     site.stop("c")
     site.start("a", "a")
     site.start("c")
     terms = []
     for _ in range(2):
-        wait(site.history, 4)
+        advance(site.history, 4)
         terms.append({site[name].term for name in "ac"})
     assert terms[0] == terms[1]
     assert len(terms[0]) == 2
 
 
 @pytest.mark.parametrize(
-    "hostid, has_new_folder, is_unrelated",
+    "hostid, has_empty_state, is_unrelated",
     [("0000000b", True, True), ("0000000b", False, False), ("0000000a", True, False)],
 )
-def test_a_triad_ignores_only_an_unrelated_server_at_a_members_address(
-    site, monkeypatch, hostid, has_new_folder, is_unrelated
+def test_triad_ignores_server_at_member_address_only_if_unrelated(
+    site, monkeypatch, hostid, has_empty_state, is_unrelated
 ):
-    owned = ["0000000a", "0000000b"]
-    monkeypatch.setattr("palserver.config.files.loader.get_local_hostids", lambda _: owned)
-    site.set_up("abc", "0000000a")
+    """Machine c now serves alone. It is unrelated if both its host ID and its state are new."""
+    local_hostids = ["0000000a", "0000000b"]
+    monkeypatch.setattr("palserver.config.files.loader.get_local_hostids", lambda _: local_hostids)
+    site.start_with_one_borrowed_seat("abc", "0000000a")
     site.stop("abc")
-    if has_new_folder:
+    if has_empty_state:
         site["c"].lose_disk()
     site.start("c", "c", hostid)
     site.start("ab")
-    wait(site.history, 5)
-    assert site.borrow("ab") == (SEATS - 1 if is_unrelated else 0)
-    assert any("unrelated" in each for each in warnings(site["a"])) is is_unrelated
+    advance(site.history, 5)
+    assert site.borrow_seats("ab") == (SEATS - 1 if is_unrelated else 0)
+    assert any("unrelated" in warning for warning in get_warnings(site["a"])) is is_unrelated

@@ -1,22 +1,25 @@
-"""The contract of etcd, against the stand-in. tests/system/etcd runs it against etcd."""
+"""Runs the etcd contract tests against the fake. tests/system/etcd runs them against real etcd."""
 
 import pytest
 
 from palserver.triad.etcd.client import EtcdClient
-from tests.simulation.etcd_triad.etcd_cluster import URLS, Cluster, VirtualGateway
-from tests.simulation.etcd_triad.loop import VirtualLoop
-from tests.simulation.fake_triad.world import Clock, World
+from tests.simulation.etcd_triad.etcd_cluster import URLS, FakeEtcdCluster, SimulatedEtcdGateway
+from tests.simulation.etcd_triad.loop import SimulatedEventLoop
+from tests.simulation.fake_triad.world import DriftingClock, SimulatedWorld
 from tests.support.etcd.contract import *  # noqa: F403
 
 
 @pytest.fixture
 def run():
-    """Run a check on the virtual clock."""
+    """Return a function that runs an async check against the fake etcd, on a virtual clock."""
 
     def run_check(check):
-        world = World(1)
-        loop, etcd = VirtualLoop(world, Clock()), EtcdClient(list(URLS), "/test/", timeout_s=30)
-        etcd.gateway = VirtualGateway(Cluster(world), "server", loop)
+        world = SimulatedWorld(1)
+        loop, etcd = (
+            SimulatedEventLoop(world, DriftingClock()),
+            EtcdClient(list(URLS), "/test/", timeout_s=30),
+        )
+        etcd.gateway = SimulatedEtcdGateway(FakeEtcdCluster(world), "server", loop)
         task = loop.start(check(etcd))
         world.run_until(60)
         assert task.done()

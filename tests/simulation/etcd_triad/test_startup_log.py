@@ -7,18 +7,18 @@ import pytest
 from palserver.triad.monitoring.startup import SETTLE_S, STARTUP_GRACE_S
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
 from tests.simulation.etcd_triad.stepping import (
-    WHOLE,
-    serving,
-    start,
-    states,
-    unstarted,
-    wait,
-    warnings,
+    HEALTHY_STATES,
+    advance,
+    get_warnings,
+    running_triad,
+    server_states,
+    start_server,
+    unstarted_triad,
 )
 
 
 @pytest.fixture
-def logged(monkeypatch):
+def log_messages(monkeypatch):
     """The server's log messages by level. The simulation turns the real logger off."""
     messages = {"info": [], "warning": []}
     for level, lines in messages.items():
@@ -31,39 +31,41 @@ def logged(monkeypatch):
 
 
 @pytest.fixture
-def stopped():
+def stopped_triad():
     """A new triad whose servers and etcd members are not running yet."""
-    with unstarted() as history:
+    with unstarted_triad() as history:
         for server, member in zip(history.nodes, MEMBERS, strict=True):
             history.etcd.stop(member)
-            server.install(history.license(primary_is_master=False))
+            server.install_license(history.build_license(primary_is_master=False))
             server.skew_s = 0.0
         yield history
 
 
-def test_machines_that_start_one_by_one_log_no_warnings(stopped, logged):
-    for server, member in zip(stopped.nodes, MEMBERS, strict=True):
-        start(server)
-        wait(stopped, 5)
-        assert warnings(stopped.nodes[0])
-        stopped.etcd.heal(member)
-        wait(stopped, 10)
-    wait(stopped, STARTUP_GRACE_S)
-    assert sorted(states(stopped)) == WHOLE
-    assert any("have joined" in line for line in logged["info"])
-    assert [line for line in logged["warning"] if "Two servers are on" not in line] == []
+def test_staggered_startup_logs_no_warnings(stopped_triad, log_messages):
+    for server, member in zip(stopped_triad.nodes, MEMBERS, strict=True):
+        start_server(server)
+        advance(stopped_triad, 5)
+        # The status shows warnings during startup, although the log does not.
+        assert get_warnings(stopped_triad.nodes[0])
+        stopped_triad.etcd.heal(member)
+        advance(stopped_triad, 10)
+    advance(stopped_triad, STARTUP_GRACE_S)
+    assert sorted(server_states(stopped_triad)) == HEALTHY_STATES
+    assert any("have joined" in line for line in log_messages["info"])
+    # All simulated servers share one host, which causes an unrelated warning.
+    assert [line for line in log_messages["warning"] if "Two servers are on" not in line] == []
 
 
-def test_a_server_that_keeps_waiting_logs_the_cause(stopped, logged):
-    start(stopped.nodes[0])
-    wait(stopped, STARTUP_GRACE_S + 5)
-    assert sum("Waiting for etcd" in line for line in logged["info"]) == 1
-    assert sum("TCP ports" in line for line in logged["warning"]) == 1
+def test_server_waiting_for_etcd_warns_once_after_grace_period(stopped_triad, log_messages):
+    start_server(stopped_triad.nodes[0])
+    advance(stopped_triad, STARTUP_GRACE_S + 5)
+    assert sum("Waiting for etcd" in line for line in log_messages["info"]) == 1
+    assert sum("TCP ports" in line for line in log_messages["warning"]) == 1
 
 
-def test_a_failure_after_the_triad_has_formed_is_logged_promptly(logged):
-    with serving() as history:
-        wait(history, SETTLE_S + 1)
+def test_etcd_failure_after_startup_is_logged_promptly(log_messages):
+    with running_triad() as history:
+        advance(history, SETTLE_S + 1)
         history.etcd.stop(MEMBERS[2])
-        wait(history, 15)
-        assert any("Cannot reach etcd" in line for line in logged["warning"])
+        advance(history, 15)
+        assert any("Cannot reach etcd" in line for line in log_messages["warning"])

@@ -1,4 +1,4 @@
-"""What the status says about stopping a machine, and whose clock ends a license."""
+"""When a server reports that it is ready for a failover, and whose clock expires a license."""
 
 import pytest
 
@@ -7,142 +7,155 @@ from palserver.triad.election import readiness
 from palserver.triad.health_exchange import read_peer_health
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
 from tests.simulation.etcd_triad.stepping import (
-    WHOLE,
+    HEALTHY_STATES,
+    advance,
+    get_status,
+    get_warnings,
     run_until,
-    serving,
-    start,
-    states,
-    status,
-    wait,
-    warnings,
+    running_triad,
+    server_states,
+    start_server,
 )
 from tests.simulation.fake_triad.history import FEATURE
 
 YEAR_S = 365 * 86_400
 
 
-@pytest.mark.parametrize("number", [0, 1, 2], ids=["master", "secondary", "tertiary"])
-def test_a_server_whose_member_does_not_vote_is_no_standby_and_warns(number):
-    with serving() as history:
-        server = history.nodes[number]
-        history.etcd.stop(MEMBERS[number])
-        wait(history, 1.5)
-        assert readiness.MEMBER_NOT_VOTING_WARNING not in warnings(server)
-        wait(history, 6)
+@pytest.mark.parametrize("index", [0, 1, 2], ids=["master", "secondary", "tertiary"])
+def test_stopped_etcd_member_causes_warning_and_ends_standby_state(index):
+    """A server that is not ready for a failover reports "starting" instead of "standby"."""
+    with running_triad() as history:
+        server = history.nodes[index]
+        history.etcd.stop(MEMBERS[index])
+        advance(history, 1.5)
+        assert readiness.MEMBER_NOT_VOTING_WARNING not in get_warnings(server)
+        advance(history, 6)
         # Without the master's member, neither of the other two machines may be stopped.
-        wanted = ["master", *("starting" if number in {0, n} else "standby" for n in (1, 2))]
-        assert states(history) == wanted
-        assert status(server)["master"] == "primary"
-        assert status(server)["quorum"] is True
+        expected = [
+            "master",
+            *("starting" if index in {0, standby} else "standby" for standby in (1, 2)),
+        ]
+        assert server_states(history) == expected
+        assert get_status(server)["master"] == "primary"
+        assert get_status(server)["quorum"] is True
         assert [
-            each for each in history.nodes if readiness.MEMBER_NOT_VOTING_WARNING in warnings(each)
+            server
+            for server in history.nodes
+            if readiness.MEMBER_NOT_VOTING_WARNING in get_warnings(server)
         ] == [server]
-        history.etcd.heal(MEMBERS[number])
-        run_until(history.world, lambda: states(history) == WHOLE)
-        wait(history, 1)
-        assert readiness.MEMBER_NOT_VOTING_WARNING not in warnings(server)
+        history.etcd.heal(MEMBERS[index])
+        run_until(history.world, lambda: server_states(history) == HEALTHY_STATES)
+        advance(history, 1)
+        assert readiness.MEMBER_NOT_VOTING_WARNING not in get_warnings(server)
 
 
-def test_no_single_member_is_blamed_for_the_loss_of_the_quorum():
-    with serving() as history:
+def test_quorum_loss_is_not_reported_as_local_member_failure():
+    with running_triad() as history:
         history.etcd.stop(MEMBERS[0])
         history.etcd.stop(MEMBERS[2])
-        wait(history, 12)
+        advance(history, 12)
         secondary = history.nodes[1]
-        assert "etcd has no quorum" in warnings(secondary)[0]
-        assert readiness.MEMBER_NOT_VOTING_WARNING not in warnings(secondary)
+        assert "etcd has no quorum" in get_warnings(secondary)[0]
+        assert readiness.MEMBER_NOT_VOTING_WARNING not in get_warnings(secondary)
         history.etcd.heal(MEMBERS[0])
-        run_until(history.world, lambda: states(history)[2] == "starting")
-        assert readiness.MEMBER_NOT_VOTING_WARNING not in warnings(history.nodes[2])
+        run_until(history.world, lambda: server_states(history)[2] == "starting")
+        assert readiness.MEMBER_NOT_VOTING_WARNING not in get_warnings(history.nodes[2])
 
 
-def test_a_primary_takes_over_only_when_its_member_votes():
-    with serving(primary_is_master=True) as history:
+def test_primary_fails_back_only_when_its_etcd_member_votes():
+    with running_triad(primary_is_master=True) as history:
         primary = history.nodes[0]
         primary.crash()
         history.etcd.stop(MEMBERS[0])
-        run_until(history.world, lambda: states(history) == ["master", "standby"])
-        start(primary)
-        wait(history, 5)
-        assert states(history) == ["starting", "master", "standby"]
+        run_until(history.world, lambda: server_states(history) == ["master", "standby"])
+        start_server(primary)
+        advance(history, 5)
+        assert server_states(history) == ["starting", "master", "standby"]
         history.etcd.heal(MEMBERS[0])
-        run_until(history.world, lambda: states(history) == WHOLE)
+        run_until(history.world, lambda: server_states(history) == HEALTHY_STATES)
 
 
-def test_only_the_secondary_needs_the_table():
-    with serving() as history:
+def test_only_secondary_needs_seat_table_to_be_standby():
+    """The tertiary never becomes master, so it is ready even without watching the table."""
+    with running_triad() as history:
         for server in history.nodes[1:]:
             server.crash()
-            start(server)
+            start_server(server)
             server.node.store._table_watch.ensure_running = lambda: None
-        wait(history, 3)
-        assert states(history) == ["master", "starting", "standby"]
+        advance(history, 3)
+        assert server_states(history) == ["master", "starting", "standby"]
 
 
-def test_a_secondary_that_stays_behind_is_no_standby():
-    with serving() as history:
+def test_lagging_secondary_is_not_standby_until_it_catches_up():
+    with running_triad() as history:
         primary, secondary, _ = history.nodes
         store = secondary.node.store
-        follow, store._table_watch.ensure_running = store._table_watch.ensure_running, lambda: None
+        ensure_running, store._table_watch.ensure_running = (
+            store._table_watch.ensure_running,
+            lambda: None,
+        )
         secondary.loop.start(store._table_watch.stop())
-        wait(history, 0.1)
-        assert take(history, primary) == 201
-        wait(history, 2)
-        assert states(history) == WHOLE
-        wait(history, 3)
-        assert states(history)[1] == "starting"
-        assert warnings(secondary) == [readiness.REPLICA_LAG_WARNING]
-        store._table_watch.ensure_running = follow
-        run_until(history.world, lambda: states(history) == WHOLE)
+        advance(history, 0.1)
+        assert checkout_status(history, primary) == 201
+        advance(history, 2)
+        assert server_states(history) == HEALTHY_STATES
+        advance(history, 3)
+        assert server_states(history)[1] == "starting"
+        assert get_warnings(secondary) == [readiness.REPLICA_LAG_WARNING]
+        store._table_watch.ensure_running = ensure_running
+        run_until(history.world, lambda: server_states(history) == HEALTHY_STATES)
 
 
-def test_a_secondary_whose_license_lacks_the_running_tertiary_is_no_standby():
-    with serving() as history:
+def test_secondary_is_not_standby_if_its_license_omits_tertiary():
+    with running_triad() as history:
         _, secondary, tertiary = history.nodes
         secondary.crash()
-        secondary.install(secondary.license.replace(str(tertiary.port), "27009"))
-        start(secondary)
+        secondary.install_license(secondary.license.replace(str(tertiary.port), "27009"))
+        start_server(secondary)
         secondary.node.store.prober.server_lines = {}
-        wait(history, 3)
-        assert states(history) == ["master", "starting", "standby"]
+        advance(history, 3)
+        assert server_states(history) == ["master", "starting", "standby"]
         assert not secondary.inspect(secondary.node.store.view).is_ready
-        assert readiness.LICENSE_MISMATCH_WARNING in warnings(secondary)
+        assert readiness.LICENSE_MISMATCH_WARNING in get_warnings(secondary)
 
 
-def test_nobody_can_take_over_in_a_full_etcd():
-    with serving() as history:
+def test_secondary_is_not_ready_when_etcd_is_full():
+    with running_triad() as history:
         store = history.nodes[1].node.store
         store.etcd_health.is_full = True
         assert not history.nodes[1].inspect(store._build_view).is_ready
 
 
-def test_a_server_that_holds_back_for_a_former_server_is_no_standby():
-    with serving() as history:
+def test_suspended_secondary_is_not_standby():
+    with running_triad() as history:
         history.nodes[1].node.suspension_reason = "Another server serves these seats."
-        assert states(history) == ["master", "starting", "standby"]
+        assert server_states(history) == ["master", "starting", "standby"]
 
 
-def test_a_console_calls_no_server_a_standby_before_that_has_said_so():
-    with serving() as history:
+def test_peer_health_is_starting_until_peer_publishes_it():
+    """The triad has only just formed, so the standbys have not published their health yet."""
+    with running_triad() as history:
         primary = history.nodes[0]
-        heard = primary.inspect(lambda: read_peer_health(primary.node.store))
-        assert [each.health for each in heard.values()] == ["starting"] * 2
+        peer_health = primary.inspect(lambda: read_peer_health(primary.node.store))
+        assert [peer.health for peer in peer_health.values()] == ["starting"] * 2
 
 
-def take(history, server):
-    """Return the status with which a server answers a checkout."""
+def checkout_status(history, server):
+    """Send a checkout to a server, and return the HTTP status of its response."""
     holder = {"user": "ann", "host": "pc7"}
     request = Checkout(
         id=f"{history.world.now}", feature=FEATURE, version="0", count=1, holder=holder
     )
-    answers = []
-    server.loop.enter(lambda: answers.append(server.node.handle_call(ClientCall(request=request))))
-    run_until(history.world, lambda: answers and answers[0].done())
-    return answers[0].result().status
+    futures = []
+    server.loop.run_callback(
+        lambda: futures.append(server.node.handle_call(ClientCall(request=request)))
+    )
+    run_until(history.world, lambda: futures and futures[0].done())
+    return futures[0].result().status
 
 
 @pytest.mark.parametrize(
-    "years, is_served",
+    "years_ahead, is_served",
     [
         ((20, 0, 0), True),
         ((0, 20, 20), False),
@@ -152,33 +165,38 @@ def take(history, server):
         ((0, 20, 21), True),
     ],
 )
-def test_two_clocks_that_agree_decide_whether_the_license_has_ended(years, is_served):
-    with serving("31-dec-2035") as history:
-        for server, ahead in zip(history.nodes, years, strict=True):
-            server.skew_s = ahead * YEAR_S
-        wait(history, 4)
+def test_license_expiry_follows_majority_clock(years_ahead, is_served):
+    """A clock 20 years ahead is past the expiry date. If no two agree, the master uses its own."""
+    with running_triad("31-dec-2035") as history:
+        for server, years in zip(history.nodes, years_ahead, strict=True):
+            server.skew_s = years * YEAR_S
+        advance(history, 4)
         master = history.nodes[0]
-        assert (take(history, master) == 201) is is_served
+        assert (checkout_status(history, master) == 201) is is_served
         assert master.inspect(master.node.health) == ("master" if is_served else "unlicensed")
-        assert any("expired" in each for each in warnings(master)) is not is_served
-        is_outvoted = years[0] != years[1] == years[2]
-        assert any("according to that time" in each for each in warnings(master)) is is_outvoted
+        assert any("expired" in warning for warning in get_warnings(master)) is not is_served
+        is_outvoted = years_ahead[0] != years_ahead[1] == years_ahead[2]
+        assert (
+            any("according to that time" in warning for warning in get_warnings(master))
+            is is_outvoted
+        )
 
 
-def test_the_clock_of_a_lost_master_still_counts_against_its_successor():
-    with serving("31-dec-2035") as history:
+def test_crashed_masters_clock_still_outvotes_wrong_clock_of_successor():
+    with running_triad("31-dec-2035") as history:
         primary, secondary, _ = history.nodes
         secondary.skew_s = 20 * YEAR_S
-        wait(history, 2)
+        advance(history, 2)
         primary.crash()
         run_until(history.world, lambda: secondary.may_serve)
-        assert take(history, secondary) == 201
+        assert checkout_status(history, secondary) == 201
 
 
-def test_the_clocks_are_compared_before_a_new_master_serves_its_parked_requests():
-    with serving() as history:
+def test_cluster_change_compares_clocks_immediately():
+    """A new master must notice that its clock is wrong before it serves parked requests."""
+    with running_triad() as history:
         secondary = history.nodes[1]
-        wait(history, 1)
+        advance(history, 1)
         secondary.skew_s = 20 * YEAR_S
         secondary.inspect(secondary.node.on_cluster_change)
         assert secondary.node.clock_monitor.find_overruling_clock(
@@ -186,11 +204,11 @@ def test_the_clocks_are_compared_before_a_new_master_serves_its_parked_requests(
         )
 
 
-def test_a_master_that_restarts_with_a_wrong_clock_denies_nobody():
-    with serving("31-dec-2035", primary_is_master=True) as history:
+def test_master_restarted_with_clock_past_expiry_still_grants():
+    with running_triad("31-dec-2035", primary_is_master=True) as history:
         primary = history.nodes[0]
         primary.crash()
         primary.skew_s = 20 * YEAR_S
-        start(primary)
+        start_server(primary)
         run_until(history.world, lambda: primary.may_serve)
-        assert take(history, primary) == 201
+        assert checkout_status(history, primary) == 201

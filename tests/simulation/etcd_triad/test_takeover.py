@@ -1,9 +1,9 @@
-"""Directed histories of a master key that is revoked near the end of its lease."""
+"""After the master key is revoked early, a successor waits for the old master's deadline."""
 
 import pytest
 
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
-from tests.simulation.etcd_triad.history import prepared
+from tests.simulation.etcd_triad.history import create_history
 from tests.simulation.etcd_triad.profiles import PROFILES
 from tests.simulation.etcd_triad.stepping import (
     run_until,
@@ -12,33 +12,34 @@ from tests.simulation.etcd_triad.stepping import (
 
 @pytest.mark.parametrize("seed", range(1, 6))
 @pytest.mark.parametrize("is_renewed", [False, True], ids=["runs out", "is renewed just in time"])
-def test_a_standby_that_saw_the_last_second_waits_for_the_master(seed, is_renewed):
-    """The master is cut off when its key goes, so it serves until its own deadline."""
-    with prepared(seed, PROFILES["one fault"]) as history:
+def test_standby_waits_for_master_whose_key_is_revoked_near_expiry(seed, is_renewed):
+    """The master is cut off from etcd when its key is revoked, so it serves until its deadline."""
+    with create_history(seed, PROFILES["one fault"]) as history:
         world, (primary, secondary, _) = history.world, history.nodes
         for server in history.nodes:
             server.start()
         world.run_until(5)
-        own, other = primary.node.store, secondary.node.store
+        primary_store, secondary_store = primary.node.store, secondary.node.store
         links = {(primary.name, member) for member in MEMBERS}
-        heal = history._cut_links(links)
-        run_until(world, lambda: other.session._master_expiry.token)
+        heal = history.cut_links(links)
+        # Wait until the secondary sees that the master's etcd lease is in its last second.
+        run_until(world, lambda: secondary_store.session._master_expiry.token)
         if is_renewed:
             secondary.pause()
             heal()
-            primary.loop.start(own._poll())
-            valid_until = own._elector.lease_valid_until
-            run_until(world, lambda: own._elector.lease_valid_until > valid_until)
-            history._cut_links(links)
+            primary.loop.start(primary_store._poll())
+            valid_until = primary_store._elector.lease_valid_until
+            run_until(world, lambda: primary_store._elector.lease_valid_until > valid_until)
+            history.cut_links(links)
         history.faults["revoke_early"](history, (0.1,))
-        secondary.thaw()
+        secondary.resume()
         run_until(world, lambda: secondary.may_serve)
         assert not primary.may_serve
 
 
-def test_the_wait_begins_anew_after_a_term_that_the_successor_has_not_seen():
-    """It finds no master key before and after that term."""
-    with prepared(1, PROFILES["one fault"]) as history:
+def test_takeover_delay_restarts_after_term_that_successor_missed():
+    """The primary is frozen throughout the secondary's term, so it never sees that master key."""
+    with create_history(1, PROFILES["one fault"]) as history:
         world, (primary, secondary, _) = history.world, history.nodes
         for server in history.nodes:
             server.start()
@@ -51,6 +52,6 @@ def test_the_wait_begins_anew_after_a_term_that_the_successor_has_not_seen():
         run_until(world, lambda: secondary.may_serve)
         secondary.pause()
         history.faults["revoke_early"](history, (0.1,))
-        primary.thaw()
+        primary.resume()
         run_until(world, lambda: primary.may_serve)
         assert not secondary.may_serve

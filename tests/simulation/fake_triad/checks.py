@@ -17,19 +17,19 @@ from palclient.events import Event, Lost, Reacquired
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from tests.simulation.fake_triad.clients import VirtualClient
-    from tests.simulation.fake_triad.nodes import VirtualNode
-    from tests.simulation.fake_triad.world import World
+    from tests.simulation.fake_triad.clients import SimulatedClient
+    from tests.simulation.fake_triad.nodes import SimulatedFakeNode
+    from tests.simulation.fake_triad.world import SimulatedWorld
 
-from tests.simulation.fake_triad.nodes import may_serve, taken_seats, users_of_seats
+from tests.simulation.fake_triad.nodes import may_serve, seats_by_checkout, users_holding_seats
 
-CLOCK_MARGIN = 0.02  # of the protocol: a client counts its lease 2 % short
-SLOWEST_S = 10.0  # a request to borrow may be served so late
-FRAMES = 4  # of the traceback when a history stops
+CLOCK_MARGIN = 0.02  # The protocol has clients shorten their leases by 2%.
+MAX_BORROW_DELAY_S = 10.0  # How late a borrow request may still be served.
+TRACEBACK_FRAMES = 4
 
 CHECKERS = {
     "over-issue": ("clients hold more seats than the pool has, by the product's own `valid` (G1)"),
-    "exactly once": ("a checkout id holds more seats than requested, or any after its return (G3)"),
+    "exactly once": ("a checkout ID holds more seats than requested, or any after its return (G3)"),
     "lost grant": "a master does not know a lease that its client validly holds (G2)",
     "two serve": "a node serves while another may (T7)",
     "fencing": "`seq` decreases or identifies two grants, or `same_seat` is wrong (G3)",
@@ -47,7 +47,7 @@ CHECKERS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Violation:
+class InvariantViolation:
     """A broken invariant: which one, when, and the evidence."""
 
     checker: str
@@ -56,82 +56,84 @@ class Violation:
 
 
 @dataclass(slots=True)
-class Checks:
-    """Check one history."""
+class InvariantChecker:
+    """Observes the nodes and clients of a history, and records violated invariants."""
 
-    world: World
-    pool: int
-    nodes: tuple[VirtualNode, ...]
-    clients: list[VirtualClient]
+    world: SimulatedWorld
+    pool_size: int
+    nodes: tuple[SimulatedFakeNode, ...]
+    clients: list[SimulatedClient]
     ttl_s: float
-    calm_s: float  # everything must work this long after the last fault
-    violations: list[Violation] = field(default_factory=list)
-    users_share: bool = False  # DUP_GROUP=U
+    recovery_s: float  # everything must work this long after the last fault
+    violations: list[InvariantViolation] = field(default_factory=list)
+    seats_shared_by_user: bool = False  # DUP_GROUP=U
     grants: int = 0
     masters: int = 0
     last_fault_at: float = 0.0
     _deadlines: dict[str, float] = field(default_factory=dict)
     _returned: set[str] = field(default_factory=set)
-    _seq: int = 0  # of the newest grant
-    _seqs: dict[str, int] = field(default_factory=dict)  # per lease, as a master last confirmed it
-    _is_same_seat: bool = False  # the expected ``same_seat``, by the last answer
+    _highest_seq: int = 0
+    _confirmed_seqs: dict[str, int] = field(default_factory=dict)  # by lease ID
+    _expected_same_seat: bool = False  # according to the last response
     _last_master: tuple[str, object] = ("", 0)
-    _served_since: float = 0.0
+    _serving_since: float = 0.0
     _known_terms: dict[str, tuple[str | None, int]] = field(default_factory=dict)  # by client
-    _unserved: set[str] = field(default_factory=set)
+    _waiting_clients: set[str] = field(default_factory=set)
 
     def fail(self, checker: str, detail: str) -> None:
         """Record a violation."""
         self.world.record("VIOLATION", f"{checker}: {detail}")
-        self.violations.append(Violation(checker, self.world.now, detail))
+        self.violations.append(InvariantViolation(checker, self.world.now, detail))
 
-    def stopped(self, error: Exception) -> None:
+    def record_exception(self, error: Exception) -> None:
         """Record the exception that ended the history early, and where it was raised."""
-        frames = extract_tb(error.__traceback__)[-FRAMES:]
-        where = " < ".join(
+        frames = extract_tb(error.__traceback__)[-TRACEBACK_FRAMES:]
+        location = " < ".join(
             f"{frame.name} ({Path(frame.filename).name}:{frame.lineno})"
             for frame in reversed(frames)
         )
-        self.fail("stopped", f"{type(error).__name__}: {error}, in {where}")
+        self.fail("stopped", f"{type(error).__name__}: {error}, in {location}")
 
-    def note_fault(self) -> None:
+    def record_fault(self) -> None:
         """Record that a fault began or ended just now."""
         self.last_fault_at = self.world.now
 
     @property
-    def is_calm(self) -> bool:
-        """Return whether the last fault is so long ago that everything must work."""
-        conditions = self.world.conditions
+    def has_recovered(self) -> bool:
+        """Whether enough time has passed since the last fault that everything must work."""
+        network = self.world.network
         return (
-            conditions.slow_share < 0.1
-            and conditions.loss < 0.02
-            and self.world.now - self.last_fault_at > self.calm_s
+            network.slow_rate < 0.1
+            and network.loss_rate < 0.02
+            and self.world.now - self.last_fault_at > self.recovery_s
         )
 
-    # --- after a client did something ---
+    # --- after a client's step ---
 
-    def after_client(self, client: VirtualClient) -> None:
-        """Count the seats that clients believe they hold.
+    def after_client(self, client: SimulatedClient) -> None:
+        """Check a client's deadlines and term, and that valid leases do not exceed the pool.
 
-        That number grows only when a client receives something, so this is when to count.
+        The number of valid leases only grows when a client receives a response.
         """
-        self.deadlines_hold(client)
-        self._term_never_falls(client)
-        held = sum([each.valid_seats() for each in self.clients if each.records or each.borrowed])
-        if held > self.pool and self.users_share:
-            held = self._shared_seats()
-        if held > self.pool:
-            who = [client.name for client in self.clients if client.valid_seats()]
-            self.fail("over-issue", f"{held} of {self.pool} seats are held, by {who}")
+        self.check_deadlines(client)
+        self._check_term_never_decreases(client)
+        held = sum(
+            [client.valid_seats() for client in self.clients if client.records or client.borrowed]
+        )
+        if held > self.pool_size and self.seats_shared_by_user:
+            held = self._count_shared_seats()
+        if held > self.pool_size:
+            holders = [client.name for client in self.clients if client.valid_seats()]
+            self.fail("over-issue", f"{held} of {self.pool_size} seats are held, by {holders}")
 
-    def _term_never_falls(self, client: VirtualClient) -> None:
-        known = client.knowledge.topology
+    def _check_term_never_decreases(self, client: SimulatedClient) -> None:
+        topology = client.tracker.topology
         cluster, term = self._known_terms.get(client.name, (None, 0))
-        if known.cluster == cluster and known.term < term:
-            self.fail("false rollback", f"{client.name} went from term {term} to {known.term}")
-        self._known_terms[client.name] = known.cluster, known.term
+        if topology.cluster == cluster and topology.term < term:
+            self.fail("false rollback", f"{client.name} went from term {term} to {topology.term}")
+        self._known_terms[client.name] = topology.cluster, topology.term
 
-    def _shared_seats(self) -> int:
+    def _count_shared_seats(self) -> int:
         """Count the largest valid lease of each user."""
         largest = Counter[str]()
         for client in self.clients:
@@ -140,45 +142,49 @@ class Checks:
                     largest |= {client.user: record.grant.count}
         return largest.total()
 
-    def on_answer(self, client: VirtualClient, call: PendingRequest, answer: HttpResponse) -> None:
-        """Compute the latest deadline that an answer justifies.
+    def on_response(
+        self, client: SimulatedClient, call: PendingRequest, response: HttpResponse
+    ) -> None:
+        """Record confirmed check-ins, and the latest lease deadlines that a response allows.
 
-        The computation is independent of the product's. Also check for denials that contradict what
-        the master knows.
+        The deadlines are computed independently of the product. Also check denied renewals.
         """
-        if answer.status == 200 and (
+        if response.status == 200 and (
             call.request.method == "DELETE" or call.request.target == "/v1/returns"
         ):
-            results = _members(answer.body).get(
+            results = _parse_body(response.body).get(
                 "results", {call.request.target.rsplit("/", 1)[-1]: True}
             )
             self._returned.update(results)
             return
         is_about_leases = call.request.method == "PUT" or call.request.target == "/v1/renewals"
-        if answer.status >= 300 or not is_about_leases:
+        if response.status >= 300 or not is_about_leases:
             return
-        body = _members(answer.body)
+        body = _parse_body(response.body)
         if "seq" in body and body["id"] in client.records:
-            self._is_same_seat = client.records[body["id"]].grant.seq == body["seq"]
-        results = (
-            body["results"] if "results" in body else {body["id"]: body} if "seq" in body else {}
-        )
+            self._expected_same_seat = client.records[body["id"]].grant.seq == body["seq"]
+        if "results" in body:
+            results = body["results"]
+        elif "seq" in body:
+            results = {body["id"]: body}
+        else:
+            results = {}
         for lease_id, result in results.items():
             if "ttl_s" in result:
-                deadline = answer.sent_at + (1 - CLOCK_MARGIN) * (
+                deadline = response.sent_at + (1 - CLOCK_MARGIN) * (
                     result["ttl_s"] + body.get("waited_s", 0.0)
                 )
                 self._deadlines[lease_id] = max(deadline, self._deadlines.get(lease_id, 0.0))
-            elif result.get("code") == -41:
-                self._denied(client, lease_id, body, answer.sent_at)
+            elif result.get("code") == -41:  # unknown lease
+                self._check_denied_renewal(client, lease_id, body, response.sent_at)
 
-    def _denied(
-        self, client: VirtualClient, lease_id: str, body: dict[str, Any], sent_at: float
+    def _check_denied_renewal(
+        self, client: SimulatedClient, lease_id: str, body: dict[str, Any], sent_at: float
     ) -> None:
-        """Return whether the denial may refer to an earlier grant.
+        """Record a lost grant if the current master does not know a valid lease.
 
-        A request sent before the lease was last confirmed may have been answered before the lease
-        was granted again under the same id.
+        A request sent before the lease was last confirmed is ignored, because the lease may since
+        have been granted again under the same ID.
         """
         record = client.records.get(lease_id)
         if (
@@ -186,26 +192,26 @@ class Checks:
             and lease_id in client.leases._records
             and record.is_valid(client.local_now)
             and sent_at > record.confirmed_at
-            and body["term"] >= client.knowledge.topology.term
+            and body["term"] >= client.tracker.topology.term
         ):
             self.fail(
                 "lost grant", f"{body['node']} does not know {lease_id}, which {client.name} holds"
             )
 
-    def believed(self, client: VirtualClient, way: str) -> None:
-        """Record that a client has accepted a forged answer."""
-        self.fail("forgery", f"{client.name} believes {way}")
+    def record_forgery(self, client: SimulatedClient, forgery: str) -> None:
+        """Record that a client accepted a forged response."""
+        self.fail("forgery", f"{client.name} believes {forgery}")
 
-    def on_event(self, client: VirtualClient, event: Event) -> None:
-        """Check the reason for which a lease ended."""
-        if isinstance(event, Lost) and self.is_calm and not client.is_asleep:
+    def on_event(self, client: SimulatedClient, event: Event) -> None:
+        """Check that leases are only lost after a fault, and that ``same_seat`` is accurate."""
+        if isinstance(event, Lost) and self.has_recovered and not client.is_asleep:
             self.fail("needless loss", f"{client.name} lost {event.lease_id}: {event.reason}")
-        elif isinstance(event, Reacquired) and event.same_seat != self._is_same_seat:
+        elif isinstance(event, Reacquired) and event.same_seat != self._expected_same_seat:
             self.fail(
                 "fencing", f"{client.name} gets same_seat={event.same_seat} of {event.lease_id}"
             )
 
-    def deadlines_hold(self, client: VirtualClient) -> None:
+    def check_deadlines(self, client: SimulatedClient) -> None:
         """Check that no lease is valid for longer than its confirmed requests allow."""
         now = client.local_now
         for lease_id, record in client.records.items():
@@ -220,10 +226,10 @@ class Checks:
                     f" {deadline:.3f}",
                 )
 
-    # --- after a node did something ---
+    # --- after a node's step ---
 
-    def after_node(self, node: VirtualNode, effects: tuple[Effect, ...]) -> None:
-        """Check that at most one node answers as master."""
+    def after_node(self, node: SimulatedFakeNode, effects: tuple[Effect, ...]) -> None:
+        """Check the grants and expiries of a node's step, and that there is only one master."""
         term: object = None
         for effect in effects:
             if isinstance(effect, Answer):
@@ -234,67 +240,69 @@ class Checks:
             elif isinstance(effect, ReportLine) and effect.members.get("reason") == "EXPIRED":
                 self._check_expiry(node, effect.members)
         if term is not None:
-            self._serves(node, term)
+            self._check_single_master(node, term)
 
-    def _serves(self, node: VirtualNode, term: object) -> None:
+    def _check_single_master(self, node: SimulatedFakeNode, term: object) -> None:
         if (node.name, term) != self._last_master:
             self._last_master = (node.name, term)
             self.masters += 1
-            self._served_since = self.world.now
+            self._serving_since = self.world.now
         for other in self.nodes:
             if other is not node and may_serve(other):
                 self.fail("two serve", f"{node.name} answers while {other.name} may serve")
 
-    def _check_grant(self, node: VirtualNode, answer: Answer) -> None:
+    def _check_grant(self, node: SimulatedFakeNode, response: Answer) -> None:
         """Check the sequence number of a grant.
 
         A new grant must have the highest number so far, an older grant the number that it had
         before.
         """
-        lease_id: Any = answer.body["id"]
-        seq: Any = answer.body["seq"]
-        if answer.status == 201:
+        lease_id: Any = response.body["id"]
+        seq: Any = response.body["seq"]
+        if response.status == 201:
             self.grants += 1
-            if node.node and taken_seats(node).get(lease_id, 0) > answer.body["count"]:
+            if node.node and seats_by_checkout(node).get(lease_id, 0) > response.body["count"]:
                 self.fail("exactly once", f"{lease_id} holds more seats than it asked for")
-            users = users_of_seats(node) if self.users_share and node.node else []
+            users = users_holding_seats(node) if self.seats_shared_by_user and node.node else []
             if len(users) > len(set(users)):
                 self.fail("exactly once", f"{node.name} counts a user twice: {users}")
             if lease_id in self._returned:
                 self.fail("exactly once", f"{node.name} grants {lease_id}, which was returned")
-            if seq <= self._seq:
+            if seq <= self._highest_seq:
                 self.fail(
-                    "fencing", f"{node.name} grants {lease_id} with number {seq}, after {self._seq}"
+                    "fencing",
+                    f"{node.name} grants {lease_id} with number {seq}, after {self._highest_seq}",
                 )
-            self._seq = max(seq, self._seq)
-        elif seq < self._seqs.get(lease_id, 0):
+            self._highest_seq = max(seq, self._highest_seq)
+        elif seq < self._confirmed_seqs.get(lease_id, 0):
             self.fail(
                 "fencing",
-                f"{node.name} reports number {seq} for {lease_id}, not {self._seqs[lease_id]}",
+                f"{node.name} reports number {seq} for {lease_id},"
+                f" not {self._confirmed_seqs[lease_id]}",
             )
-        self._seqs[lease_id] = seq
+        self._confirmed_seqs[lease_id] = seq
 
-    def _check_expiry(self, node: VirtualNode, members: Any) -> None:
+    def _check_expiry(self, node: SimulatedFakeNode, fields: Any) -> None:
         """Check that no lease expires on a master because a running client forgot to return it.
 
         A confirmed return may be lost in a power cut, as a grant may (E2). A client cannot know of
         a request that the network duplicated, or that a second node serves before it learns that
         the first one denied it. Each of these costs a seat for one lease time.
         """
-        lease_id = members["id"]
-        client = next(client for client in self.clients if client.name == members["holder"]["host"])
+        lease_id = fields["id"]
+        client = next(client for client in self.clients if client.name == fields["holder"]["host"])
         is_known = (
             lease_id in client.leases.list_checkout_ids()
-            or lease_id in client.under_way
+            or lease_id in client.in_flight_ids
             or lease_id in client.borrowed
         )
-        is_back = lease_id in self._returned and any(
-            each.disk.has_lost_records for each in self.nodes
+        checkin_was_lost = lease_id in self._returned and any(
+            peer.disk.has_lost_records for peer in self.nodes
         )
-        is_late = lease_id in client.doubled or any(
-            lease_id in each.overtaken for each in self.nodes
+        is_late = lease_id in client.duplicated_ids or any(
+            lease_id in peer.late_checkout_ids for peer in self.nodes
         )
-        if not (client.is_dead or client.is_asleep or is_known or is_back or is_late):
+        if not (client.is_dead or client.is_asleep or is_known or checkin_was_lost or is_late):
             self.fail(
                 "abandoned", f"{node.name} frees {lease_id}, which {client.name} no longer knows"
             )
@@ -302,43 +310,44 @@ class Checks:
     # --- at the end ---
 
     def free_seats(self) -> int:
-        """Return the free seats on the serving master; record a violation if none serves."""
+        """Return the master's number of free seats, or record a violation if there is no master."""
         serving = [node for node in self.nodes if may_serve(node)]
         if not serving:
             self.fail("liveness", "no node serves long after all faults were healed")
             return 0
-        return self.pool - sum(taken_seats(serving[0]).values())
+        return self.pool_size - sum(seats_by_checkout(serving[0]).values())
 
-    def expects_service(self, names: Iterable[str]) -> None:
+    def expect_grants(self, names: Iterable[str]) -> None:
         """Record the clients that are about to request free seats."""
-        self._unserved = set(names)
+        self._waiting_clients = set(names)
 
-    def was_served(self, name: str, error: PalError | None) -> None:
-        """Record the result of one of these requests."""
-        self._unserved.discard(name)
+    def record_final_checkout(self, name: str, error: PalError | None) -> None:
+        """Record the result of a client's final checkout, which must succeed."""
+        self._waiting_clients.discard(name)
         if error is not None:
-            self._unserved.clear()
+            self._waiting_clients.clear()
             self.fail("liveness", f"after all faults were healed {name} was refused: {error}")
 
-    def at_the_end(self) -> None:
+    def check_final_state(self) -> None:
         """Check that all clients were served and that the master's table matches their leases."""
-        if self._unserved:
+        if self._waiting_clients:
             self.fail(
                 "liveness",
-                "no answer after all faults were healed to " + ", ".join(sorted(self._unserved)),
+                "no answer after all faults were healed to "
+                + ", ".join(sorted(self._waiting_clients)),
             )
         for client in self.clients:
-            self.deadlines_hold(client)
+            self.check_deadlines(client)
         for node in self.nodes:
             if may_serve(node):
-                self._check_taken_seats(node)
+                self._check_seat_table(node)
 
-    def _check_taken_seats(self, node: VirtualNode) -> None:
+    def _check_seat_table(self, node: SimulatedFakeNode) -> None:
         """Check that each seat in the table belongs to one lease of a living client.
 
         By now, seats of killed clients and returned seats must have been freed.
         """
-        living = {
+        live_ids = {
             lease_id
             for client in self.clients
             if not client.is_dead
@@ -347,24 +356,22 @@ class Checks:
             seat.id
             for client in self.clients
             for seat in client.borrowed.values()
-            # A request without an answer may have been served late.
-            if client.wall_s < seat.until + 2 * self.ttl_s + SLOWEST_S
+            # A request that timed out may have been served late.
+            if client.wall_s < seat.until + 2 * self.ttl_s + MAX_BORROW_DELAY_S
         }
-        is_known = self._last_master == (
-            node.name,
-            node.term,
-        )  # else this master has had no request yet, and the start of its service was not recorded
-        for lease_id, count in taken_seats(node).items():
+        # A master is only recorded once it has responded to a request.
+        is_start_known = self._last_master == (node.name, node.term)
+        for lease_id, count in seats_by_checkout(node).items():
             if (
-                lease_id not in living
-                and is_known
-                and self.world.now - self._served_since > self.ttl_s * 1.05
+                lease_id not in live_ids
+                and is_start_known
+                and self.world.now - self._serving_since > self.ttl_s * 1.05
             ):
                 self.fail(
                     "overstay",
                     f"{node.name} still counts {lease_id}, which has had no holder for a ttl",
                 )
-            asked = next(
+            requested = next(
                 (
                     client.records[lease_id].grant.count
                     for client in self.clients
@@ -372,9 +379,11 @@ class Checks:
                 ),
                 count,
             )
-            if count != asked and (count or not self.users_share):
-                self.fail("exactly once", f"{lease_id} holds {count} seats and asked for {asked}")
+            if count != requested and (count or not self.seats_shared_by_user):
+                self.fail(
+                    "exactly once", f"{lease_id} holds {count} seats and asked for {requested}"
+                )
 
 
-def _members(body: Any) -> dict[str, Any]:
+def _parse_body(body: Any) -> dict[str, Any]:
     return json.loads(body) if isinstance(body, bytes) else body  # type: ignore[no-any-return]

@@ -1,6 +1,6 @@
 """Simulated clients.
 
-They run the product's own flows, triad knowledge and lease table on a virtual clock and network.
+They run the product's flows, topology tracker and lease table on a virtual clock and network.
 """
 
 from __future__ import annotations
@@ -39,41 +39,38 @@ from palclient.values import replace
 from tests.simulation.fake_triad.nodes import RESET
 
 if TYPE_CHECKING:
-    from tests.simulation.fake_triad.nodes import VirtualNode
-    from tests.simulation.fake_triad.strangers import Judged, Wire
-    from tests.simulation.fake_triad.world import Clock, World
+    from tests.simulation.fake_triad.nodes import SimulatedFakeNode
+    from tests.simulation.fake_triad.strangers import SignedResponseChannel, VerifyCallback
+    from tests.simulation.fake_triad.world import DriftingClock, SimulatedWorld
 
-CLOSE_AGAIN_S = 0.5
-WALL_S = 1.7e9  # the date at which each history begins
-WALL_ERRORS_S = (0.0, -20.0, 5.0)
+CLOSE_RETRY_INTERVAL_S = 0.5
+START_WALL_S = 1.7e9  # the date at which each history begins
+WALL_CLOCK_SKEWS_S = (0.0, -20.0, 5.0)
 
 
 @dataclass(eq=False, slots=True)
-class Task:
+class FlowTask:
     """A running flow."""
 
     flow: Flow[Any]
     on_done: Callable[[Any, PalError | None], None]
-    # by call id: the call, and its name in the simulation
-    open: dict[int, tuple[PendingRequest, tuple[str, int]]] = field(default_factory=dict)
+    # By request ID: the request, and the key that identifies it to a node.
+    open_requests: dict[int, tuple[PendingRequest, tuple[str, int]]] = field(default_factory=dict)
     inbox: list[tuple[FlowEvent, PendingRequest | None]] = field(default_factory=list)
-    resumed: int = 0
-    is_over: bool = False
+    step_count: int = 0
+    is_finished: bool = False
 
 
-class VirtualClient:
-    """One client process.
-
-    ``beliefs`` lists every lease that it was ever granted, for the checkers.
-    """
+class SimulatedClient:
+    """A client process. ``records`` holds its leases by ID, including expired ones."""
 
     def __init__(
         self,
         number: int,
-        world: World,
-        nodes: tuple[VirtualNode, ...],
+        world: SimulatedWorld,
+        nodes: tuple[SimulatedFakeNode, ...],
         servername: ServerName,
-        clock: Clock,
+        clock: DriftingClock,
         *,
         reacquire: bool = True,
     ) -> None:
@@ -85,29 +82,31 @@ class VirtualClient:
         self.reacquire = reacquire
         self.is_dead = False
         self.is_asleep = False
-        self.ids = 0
-        self.calls = 0
+        self.checkout_count = 0
+        self.request_count = 0
         self.records: dict[str, LeaseRecord] = {}
-        self.wire: Wire | None = None  # for a client that checks signatures
-        self.owner = SeatOwnerId(machine=self.name, user=self.name)
-        self.borrowed: dict[str, BorrowedSeatRecord] = {}  # all that it ever asked for, by id
-        self.copied: list[BorrowedSeatRecord] = []  # borrowed by others
-        self.set_back_s = 0.0  # by how much its owner has set the date back
-        self.under_way: set[str] = set()  # ids with a checkout or a return in progress
-        self.doubled: set[str] = set()  # ids whose request the network duplicated
-        self.on_event: Callable[[VirtualClient, LeaseEvent], None] = lambda _client, _event: None
-        self.on_answer: Callable[[VirtualClient, PendingRequest, HttpResponse], None] = (
-            lambda _client, _call, _answer: None
+        self.signed_channel: SignedResponseChannel | None = (
+            None  # for a client that checks signatures
         )
-        self.after_turn: Callable[[VirtualClient], None] = lambda _client: None
+        self.owner = SeatOwnerId(machine=self.name, user=self.name)
+        self.borrowed: dict[str, BorrowedSeatRecord] = {}  # every requested seat, by ID
+        self.copied_seats: list[BorrowedSeatRecord] = []  # copied from other clients
+        self.set_back_s = 0.0  # how far its user has set the wall clock back
+        self.in_flight_ids: set[str] = set()  # IDs of running checkouts and check-ins
+        self.duplicated_ids: set[str] = set()  # IDs whose request the network duplicated
+        self.on_event: Callable[[SimulatedClient, LeaseEvent], None] = lambda _client, _event: None
+        self.on_response: Callable[[SimulatedClient, PendingRequest, HttpResponse], None] = (
+            lambda _client, _call, _response: None
+        )
+        self.after_step: Callable[[SimulatedClient], None] = lambda _client: None
         random = world.rng.random
-        self.knowledge = TopologyTracker(new_topology(servername), nullcontext(), self._emit)
+        self.tracker = TopologyTracker(new_topology(servername), nullcontext(), self._emit)
         self.leases = LeaseTable(nullcontext(), random, self._emit, self._wake)
         self.context = RequestRoutingContext(
-            tracker=self.knowledge, policy=RetryPolicy(), random=random
+            tracker=self.tracker, policy=RetryPolicy(), random=random
         )
-        self._renewal_tasks: list[Task] = []
-        self._tasks: list[Task] = []
+        self._renewal_tasks: list[FlowTask] = []
+        self._tasks: list[FlowTask] = []
         now = self.local_now
         for flow in (
             renewal_loop(self.leases, self.context, now=now),
@@ -115,12 +114,12 @@ class VirtualClient:
             claim_loop(self.leases, self.context, now=now),
             checkin_loop(self.leases, self.context, now=now),
         ):
-            self._renewal_tasks.append(self._begin(flow, self._renewal_ended))
+            self._renewal_tasks.append(self._start_flow(flow, self._fail_on_loop_exit))
 
     @property
     def local_now(self) -> float:
         """Return the time on this client's clock."""
-        return self.clock.local(self.world.now)
+        return self.clock.to_local(self.world.now)
 
     # --- application calls ---
 
@@ -133,20 +132,20 @@ class VirtualClient:
         on_done: Callable[[str, PalError | None], None],
     ) -> str:
         """Request seats; ``on_done`` receives the checkout id and the result."""
-        self.ids += 1
-        lease_id = f"00000000-0000-4000-8000-{self.number:06x}{self.ids:06x}"
+        self.checkout_count += 1
+        lease_id = f"00000000-0000-4000-8000-{self.number:06x}{self.checkout_count:06x}"
         holder = Holder(user=self.user, host=self.name)
         request = CheckoutRequest(
             id=lease_id, feature=feature, version="0", count=count, holder=holder, nonce=lease_id
         )
         progress = flows.CheckoutProgress()
-        limits = flows.CheckoutTimeouts(timeout_s=timeout_s, wait_s=wait_s)
+        timeouts = flows.CheckoutTimeouts(timeout_s=timeout_s, wait_s=wait_s)
 
-        def done(taken: flows.CheckoutResult | None, error: PalError | None) -> None:
-            self.under_way.discard(lease_id)
-            if taken is not None:
+        def finish(result: flows.CheckoutResult | None, error: PalError | None) -> None:
+            self.in_flight_ids.discard(lease_id)
+            if result is not None:
                 record = LeaseRecord(
-                    taken.grant, request, sent_at=taken.sent_at, reacquire=self.reacquire
+                    result.grant, request, sent_at=result.sent_at, reacquire=self.reacquire
                 )
                 self.records[lease_id] = record
                 self.leases.add(record)
@@ -155,17 +154,17 @@ class VirtualClient:
             self.world.record(
                 self.name,
                 f"checkout {lease_id}:"
-                f" {f'granted seq {taken.grant.seq}' if taken else type(error).__name__}",
+                f" {f'granted seq {result.grant.seq}' if result else type(error).__name__}",
             )
             on_done(lease_id, error)
 
-        self.under_way.add(lease_id)
+        self.in_flight_ids.add(lease_id)
         self.world.record(self.name, f"asks for {count} of {feature} as {lease_id}")
-        self._begin(
+        self._start_flow(
             flows.checkout(
-                request, self.context, limits, progress, now=self.local_now, on_waiting=self._emit
+                request, self.context, timeouts, progress, now=self.local_now, on_waiting=self._emit
             ),
-            done,
+            finish,
         )
         return lease_id
 
@@ -174,34 +173,34 @@ class VirtualClient:
         if self.leases.remove(lease_id) is None:
             return
         self.world.record(self.name, f"returns {lease_id}")
-        self.after_turn(self)
+        self.after_step(self)
         del self.records[lease_id]
-        self.under_way.add(lease_id)
+        self.in_flight_ids.add(lease_id)
 
-        def done(taken: flows.CheckinResult, _error: PalError | None) -> None:
-            self.under_way.discard(lease_id)
-            if not taken.ids:
+        def finish(result: flows.CheckinResult, _error: PalError | None) -> None:
+            self.in_flight_ids.discard(lease_id)
+            if not result.ids:
                 self.leases.queue_checkin(lease_id, now=self.local_now)
 
-        self._begin(
-            flows.send_checkin((lease_id,), self.context, now=self.local_now, timeout_s=2.0), done
+        self._start_flow(
+            flows.send_checkin((lease_id,), self.context, now=self.local_now, timeout_s=2.0), finish
         )
 
     # --- borrowed seats ---
 
     @property
     def wall_s(self) -> float:
-        """Return the date on this client's computer; some clocks are slow or fast by seconds."""
-        error_s = WALL_ERRORS_S[self.number % 3] - self.set_back_s
-        return WALL_S + self.world.now * self.clock.rate + error_s
+        """The wall-clock time of this client's computer, which may be off by seconds."""
+        skew_s = WALL_CLOCK_SKEWS_S[self.number % 3] - self.set_back_s
+        return START_WALL_S + self.world.now * self.clock.rate + skew_s
 
     def borrow(
         self, feature: str, for_s: float, timeout_s: float, on_done: Callable[[str, bool], None]
     ) -> str:
-        """Borrow a seat; ``on_done`` receives its id, and whether it was lent."""
-        self.ids += 1
-        seat_id = f"00000000-0000-4000-8000-{self.number:06x}{self.ids:06x}"
-        asked = CheckoutRequest(
+        """Borrow a seat; ``on_done`` receives its ID and whether the request succeeded."""
+        self.checkout_count += 1
+        seat_id = f"00000000-0000-4000-8000-{self.number:06x}{self.checkout_count:06x}"
+        checkout = CheckoutRequest(
             id=seat_id,
             feature=feature,
             version="0",
@@ -220,8 +219,10 @@ class VirtualClient:
         )
         self.borrowed[seat_id] = pending
 
-        def done(ended: MasterResponse | MasterUnavailableResult, _error: PalError | None) -> None:
-            reply = ended.reply if isinstance(ended, MasterResponse) else None
+        def finish(
+            result: MasterResponse | MasterUnavailableResult, _error: PalError | None
+        ) -> None:
+            reply = result.reply if isinstance(result, MasterResponse) else None
             if isinstance(reply, BorrowReply):
                 body: Any = reply.response.body
                 if not isinstance(body, bytes):
@@ -229,13 +230,15 @@ class VirtualClient:
                         reply, response=replace(reply.response, body=json.dumps(body).encode())
                     )
                 self.borrowed[seat_id] = pending.with_confirmation(reply, sent_at=sent_at)
-                self.after_turn(self)
+                self.after_step(self)
             self.world.record(self.name, f"borrows {seat_id}: {isinstance(reply, BorrowReply)}")
             on_done(seat_id, isinstance(reply, BorrowReply))
 
         now = self.local_now
-        request = BorrowRequest(checkout=asked, for_s=for_s)
-        self._begin(send_to_master(request, self.context, now=now, deadline=now + timeout_s), done)
+        request = BorrowRequest(checkout=checkout, for_s=for_s)
+        self._start_flow(
+            send_to_master(request, self.context, now=now, deadline=now + timeout_s), finish
+        )
         return seat_id
 
     def return_borrowed(self, seat_id: str, timeout_s: float = 2.0) -> None:
@@ -244,33 +247,42 @@ class VirtualClient:
         self.borrowed[seat_id] = replace(seat, is_returning=True)
         self.world.record(self.name, f"returns {seat_id}, which is borrowed")
 
-        def done(ended: MasterResponse | MasterUnavailableResult, _error: PalError | None) -> None:
-            left = seat.after_return(ended)
-            # An id without an answer is no seat, but remains known to the checks.
-            self.borrowed[seat_id] = replace(seat, answer="") if left is None else left
-            self.after_turn(self)
+        def finish(
+            result: MasterResponse | MasterUnavailableResult, _error: PalError | None
+        ) -> None:
+            updated_seat = seat.after_return(result)
+            # A record without a stored response is unusable, but stays known to the checks.
+            self.borrowed[seat_id] = (
+                replace(seat, answer="") if updated_seat is None else updated_seat
+            )
+            self.after_step(self)
 
         request, now = seat.build_return_request(), self.local_now
-        self._begin(send_to_master(request, self.context, now=now, deadline=now + timeout_s), done)
+        self._start_flow(
+            send_to_master(request, self.context, now=now, deadline=now + timeout_s), finish
+        )
 
     def borrowed_seats(self) -> int:
         """Return how many borrowed seats this client could use now."""
-        now, check = self.wall_s, None if self.wire is None else self.wire.explain_untrusted
-        seats = [seat for seat in (*self.borrowed.values(), *self.copied) if now < seat.until]
+        now, check = (
+            self.wall_s,
+            None if self.signed_channel is None else self.signed_channel.explain_untrusted,
+        )
+        seats = [seat for seat in (*self.borrowed.values(), *self.copied_seats) if now < seat.until]
         return sum(
             [seat.count for seat in seats if not seat.explain_unusable(self.owner, now, check)]
         )
 
     def set_clock_back(self, by_s: float) -> None:
-        """Set the date back, in order to use the borrowed seats for longer."""
-        # Their files note when they were used last.
+        """Set the wall clock back, like a user who wants to keep borrowed seats for longer."""
+        # Their files record when they were last used.
         self.borrowed = {
             seat_id: replace(seat, used_at=max(seat.used_at, self.wall_s))
             for seat_id, seat in self.borrowed.items()
         }
         self.set_back_s += by_s
 
-    def die(self) -> None:
+    def kill(self) -> None:
         """Kill the process: nothing is returned, and its connections close."""
         self.world.record(self.name, "is killed")
         self.is_dead = True
@@ -278,7 +290,7 @@ class VirtualClient:
             self._close(task)
 
     def sleep(self) -> None:
-        """Suspend the machine: its clock runs on, the process does not."""
+        """Suspend the machine: its clock keeps running, but the process does not."""
         self.world.record(self.name, "sleeps")
         self.is_asleep = True
 
@@ -305,13 +317,15 @@ class VirtualClient:
 
     # --- the runner ---
 
-    def _begin(self, flow: Flow[Any], on_done: Callable[[Any, PalError | None], None]) -> Task:
-        task = Task(flow, on_done)
+    def _start_flow(
+        self, flow: Flow[Any], on_done: Callable[[Any, PalError | None], None]
+    ) -> FlowTask:
+        task = FlowTask(flow, on_done)
         self._tasks.append(task)
         self._advance(task, lambda: next(flow))
         return task
 
-    def _renewal_ended(self, _result: object, error: PalError | None) -> None:
+    def _fail_on_loop_exit(self, _result: object, error: PalError | None) -> None:
         raise AssertionError(f"the renewal flow ended: {error!r}")
 
     def _emit(self, event: LeaseEvent) -> None:
@@ -322,66 +336,73 @@ class VirtualClient:
         for task in self._renewal_tasks:
             self.world.after(0.0, partial(self._wake_task, task))
 
-    def _wake_task(self, task: Task) -> None:
+    def _wake_task(self, task: FlowTask) -> None:
         self._post(task, TimerFired(now=self.local_now))
 
-    def _post(self, task: Task, event: FlowEvent, call: PendingRequest | None = None) -> None:
-        if self.is_dead or task.is_over:
+    def _post(self, task: FlowTask, event: FlowEvent, call: PendingRequest | None = None) -> None:
+        """Deliver an event to a flow, or queue it while the machine is suspended."""
+        if self.is_dead or task.is_finished:
             return
         task.inbox.append((event, call))
         if not self.is_asleep:
             self._drain(task)
 
-    def _drain(self, task: Task) -> None:
-        heard = False
-        while task.inbox and not task.is_over and not self.is_asleep:
+    def _drain(self, task: FlowTask) -> None:
+        """Feed a flow its queued events, and run the checks if any of them was a response."""
+        has_response = False
+        while task.inbox and not task.is_finished and not self.is_asleep:
             event, call = task.inbox.pop(0)
             if call is not None:
-                if task.open.get(call.id, (None,))[0] is not call:
+                if task.open_requests.get(call.id, (None,))[0] is not call:
                     continue  # cancelled while its result was queued here
-                del task.open[call.id]
+                del task.open_requests[call.id]
                 if isinstance(event, HttpResponse):
-                    self.on_answer(self, call, event)
-                    heard = True
+                    self.on_response(self, call, event)
+                    has_response = True
             now = self.local_now
             if event.now < now:  # after a resume, a message counts as received when it is read
                 event = replace(event, now=now)
             self._advance(task, partial(task.flow.send, event))
-        if heard:  # only an answer can extend what a client believes
-            self.after_turn(self)
+        if has_response:  # Only a response can extend a lease.
+            self.after_step(self)
 
-    def _advance(self, task: Task, resume: Callable[[], FlowStep]) -> None:
-        task.resumed += 1
+    def _advance(self, task: FlowTask, resume: Callable[[], FlowStep]) -> None:
+        """Run one step of a flow, and carry out its cancellations, requests and timer."""
+        task.step_count += 1
         try:
             step = resume()
-        except StopIteration as end:
+        except StopIteration as stop:
             self._close(task)
-            task.on_done(end.value, None)
+            task.on_done(stop.value, None)
             return
         except PalError as error:
             self._close(task)
             task.on_done(None, error)
             return
         for request_id in step.cancel:
-            found = task.open.pop(request_id, None)
-            if found is not None:
-                self._cancel(*found)
+            request = task.open_requests.pop(request_id, None)
+            if request is not None:
+                self._cancel(*request)
         for call in step.start:
-            self._start(task, call)
+            self._send_request(task, call)
         if step.wake_at is not None:
-            resumed, wake_at = task.resumed, step.wake_at
-            self.world.at(self.clock.true(wake_at), lambda: self._wake_if(task, resumed, wake_at))
+            step_count, wake_at = task.step_count, step.wake_at
+            self.world.at(
+                self.clock.to_true(wake_at), lambda: self._fire_timer(task, step_count, wake_at)
+            )
 
-    def _wake_if(self, task: Task, resumed: int, wake_at: float) -> None:
-        if task.resumed == resumed:
+    def _fire_timer(self, task: FlowTask, step_count: int, wake_at: float) -> None:
+        """Wake a flow, unless it has taken another step since the timer was set."""
+        if task.step_count == step_count:
             # the conversion to true time and back is inexact in the last bit
             self._post(task, TimerFired(now=max(self.local_now, wake_at)))
 
-    def _close(self, task: Task) -> None:
-        task.is_over = True
-        for call, key in task.open.values():
+    def _close(self, task: FlowTask) -> None:
+        """End a flow and cancel its open requests."""
+        task.is_finished = True
+        for call, key in task.open_requests.values():
             self._cancel(call, key)
-        task.open.clear()
+        task.open_requests.clear()
         task.flow.close()
         if task in self._tasks:
             self._tasks.remove(task)
@@ -389,38 +410,41 @@ class VirtualClient:
     def _cancel(self, call: PendingRequest, key: tuple[str, int]) -> None:
         """Close the connection; retry the notification until the other end receives it."""
         node = self.nodes[call.node]
-        if not self.world.send(self.name, node.name, lambda: node.client_gone(key)):
-            self.world.after(CLOSE_AGAIN_S, partial(self._cancel, call, key))
+        if not self.world.send(self.name, node.name, lambda: node.on_disconnect(key)):
+            self.world.after(CLOSE_RETRY_INTERVAL_S, partial(self._cancel, call, key))
 
-    # --- calls ---
+    # --- requests ---
 
-    def _start(self, task: Task, call: PendingRequest) -> None:
+    def _send_request(self, task: FlowTask, call: PendingRequest) -> None:
+        """Send a request over the simulated network, and post its response or failure."""
         node, sent_at = self.nodes[call.node], self.local_now
-        self.calls += 1
-        key = (self.name, self.calls)
-        task.open[call.id] = call, key
-        judged: Judged = (lambda event: event) if self.wire is None else self.wire.send(call)
+        self.request_count += 1
+        key = (self.name, self.request_count)
+        task.open_requests[call.id] = call, key
+        verify: VerifyCallback = (
+            (lambda event: event) if self.signed_channel is None else self.signed_channel.send(call)
+        )
         arrivals = 0
 
         def is_open() -> bool:
-            # a later call may have the same number; ignore answers to a cancelled one
-            return task.open.get(call.id, (None,))[0] is call
+            # A later request may reuse the ID of a cancelled one.
+            return task.open_requests.get(call.id, (None,))[0] is call
 
-        def fail(outcome: FailureKind, detail: str, *, sent: bool) -> None:
+        def fail(kind: FailureKind, detail: str, *, sent: bool) -> None:
             if is_open():
                 self._post(
                     task,
                     RequestFailure(
                         request_id=call.id,
                         now=self.local_now,
-                        kind=outcome,
+                        kind=kind,
                         sent=sent,
                         detail=detail,
                     ),
                     call,
                 )
 
-        def answer(status: int, body: Any) -> None:
+        def receive_response(status: int, body: Any) -> None:
             if status == RESET:
                 fail(FailureKind.RESET, "reset", sent=True)
             elif is_open():
@@ -433,28 +457,28 @@ class VirtualClient:
                     content_type="application/json",
                     body=body,
                 )
-                self._post(task, judged(event), call)
+                self._post(task, verify(event), call)
 
-        def arrive() -> None:
+        def deliver_request() -> None:
             nonlocal arrivals
             arrivals += 1
             if arrivals == 2:
-                self.doubled.add(call.request.target.rpartition("/")[2])
-            if not node.accepts:
+                self.duplicated_ids.add(call.request.target.rpartition("/")[2])
+            if not node.accepts_connections:
                 self.world.send(
                     node.name, self.name, lambda: fail(FailureKind.REFUSED, "refused", sent=False)
                 )
                 return
-            node.ask(
+            node.receive_request(
                 key,
                 call.request,
                 lambda status, body: self.world.send(
-                    node.name, self.name, lambda: answer(status, body)
+                    node.name, self.name, lambda: receive_response(status, body)
                 ),
             )
 
-        self.world.send(self.name, node.name, arrive)
+        self.world.send(self.name, node.name, deliver_request)
         self.world.at(
-            self.clock.true(call.response_deadline),
+            self.clock.to_true(call.response_deadline),
             lambda: fail(FailureKind.TIMED_OUT, "no answer", sent=True),
         )

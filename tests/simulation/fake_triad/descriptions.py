@@ -1,4 +1,4 @@
-"""Describe what a node does, for readers who do not know the code."""
+"""Readable trace lines for the responses of nodes."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 from fakeserver.model.events import JournalLine
 
-HAPPENED = {
+JOURNAL_TEMPLATES = {
     "stood": "asks for votes in term {term}",
     "voted": "votes for the {for} in term {term}",
     "elected": "has the votes for term {term} and sends its table to a second node",
@@ -18,14 +18,14 @@ HAPPENED = {
 }
 
 
-def happened(entry: JournalLine) -> str:
+def describe_journal_entry(entry: JournalLine) -> str:
     """Describe an entry of a node's journal."""
-    words = HAPPENED.get(entry.name)
-    return words.format_map(entry.facts) if words else f"{entry.name} {dict(entry.facts)}"
+    template = JOURNAL_TEMPLATES.get(entry.name)
+    return template.format_map(entry.facts) if template else f"{entry.name} {dict(entry.facts)}"
 
 
-def answered(client: object, status: int, body: Mapping[str, Any]) -> str:
-    """Describe a node's answer to a client."""
+def describe_response(client: object, status: int, body: Mapping[str, Any]) -> str:
+    """Return the trace line for a node's response to a client."""
     if status >= 400:
         return f"refuses {client}: {body['type'].rsplit(':', 1)[-1]}"
     if "state" in body:
@@ -40,11 +40,11 @@ def answered(client: object, status: int, body: Mapping[str, Any]) -> str:
     if "returned" in body:
         return f"takes a return from {client}"
     return f"answers {client}: " + ", ".join(
-        f"{lease_id} {_result(result)}" for lease_id, result in body["results"].items()
+        f"{lease_id} {_describe_result(result)}" for lease_id, result in body["results"].items()
     )
 
 
-def _result(result: Any) -> str:
+def _describe_result(result: Any) -> str:
     if isinstance(result, bool):
         return "returned"
     return f"renewed for {result['ttl_s']:.2f} s" if "ttl_s" in result else "is not known"

@@ -1,6 +1,6 @@
-"""Scenarios for the rules that random faults do not reach.
+"""Scripted election and replication scenarios that random faults rarely produce.
 
-Each returns the names of the checks that failed; none when the product is correct.
+Each returns its failed checks, so an empty tuple means that it passed.
 """
 
 from __future__ import annotations
@@ -12,84 +12,99 @@ from fakeserver.model.events import Effect, Event, JournalLine, PeerReply
 from fakeserver.model.peer_messages import AppendRequest, Message, TableChunkResponse
 from palclient.errors import PalError, SeatsTaken
 from palserver.model.timing import failover_s
-from tests.simulation.fake_triad.clients import VirtualClient
+from tests.simulation.fake_triad.clients import SimulatedClient
 from tests.simulation.fake_triad.directed_history import (
-    DirectedHistory,
-    apart_for,
-    ask_often,
+    ScriptedHistory,
     failed_checks,
     ignore_result,
+    partition_candidates,
+    send_steady_checkouts,
 )
-from tests.simulation.fake_triad.directed_service import QUEUE_AND_RECORDS
+from tests.simulation.fake_triad.directed_service import SERVICE_SCENARIOS
 from tests.simulation.fake_triad.history import FEATURE, HEARTBEAT_S
-from tests.simulation.fake_triad.nodes import Disk, VirtualNode, may_serve, taken_seats
-from tests.simulation.fake_triad.profiles import Profile
+from tests.simulation.fake_triad.nodes import (
+    SimulatedDisk,
+    SimulatedFakeNode,
+    may_serve,
+    seats_by_checkout,
+)
+from tests.simulation.fake_triad.profiles import HistoryProfile
 
-AfterTurn = Callable[[VirtualNode, tuple[Effect, ...]], None]
+StepCallback = Callable[[SimulatedFakeNode, tuple[Effect, ...]], None]
 
 
-def lost_reply() -> tuple[str, ...]:
-    """Lose the answer to a checkout; after its retry the client must hold one seat (G3)."""
-    sim = DirectedHistory()
-    client, primary = sim.clients[0], sim.nodes[0]
-    sim.world.conditions.cut.add((primary.name, client.name))
-    sim.world.after(0.5, sim.world.conditions.cut.clear)
-    sim.checkout(client)
-    held = sum(taken_seats(primary).values())
+def lost_checkout_response() -> tuple[str, ...]:
+    """Check that a checkout that is retried after a lost response holds only one seat (G3)."""
+    history = ScriptedHistory()
+    client, primary = history.clients[0], history.nodes[0]
+    history.world.network.cut_links.add((primary.name, client.name))
+    history.world.after(0.5, history.world.network.cut_links.clear)
+    history.checkout(client)
+    held = sum(seats_by_checkout(primary).values())
     return () if held == 1 else (f"exactly once: {held} seats for one checkout",)
 
 
-def full_pool() -> tuple[str, ...]:
-    """Take all seats; a client that is denied must not try the other nodes (G6)."""
-    sim = DirectedHistory()
-    first, second = sim.clients[0], sim.clients[1]
-    sim.checkout(first, count=sim.profile.seats)
-    asked: list[tuple[str, str]] = []
-    for node in sim.nodes:
-        original = node.ask
-        node.ask = _counted(asked, node.name, original)  # type: ignore[method-assign]
-    sim.world.run_until(sim.world.now + 0.1)
-    sim.checkout(second, timeout_s=1.0)
-    others = [name for name, client in asked if name != "primary" and client == second.name]
-    return (f"denial: {len(others)} requests to nodes that are not master",) if others else ()
+def denial_is_final() -> tuple[str, ...]:
+    """Check that a client does not try the other nodes after the master denies it (G6)."""
+    history = ScriptedHistory()
+    holder, denied_client = history.clients[0], history.clients[1]
+    history.checkout(holder, count=history.profile.seats)
+    request_log: list[tuple[str, str]] = []
+    for node in history.nodes:
+        original = node.receive_request
+        node.receive_request = _log_requests(request_log, node.name, original)  # type: ignore[method-assign]
+    history.world.run_until(history.world.now + 0.1)
+    history.checkout(denied_client, timeout_s=1.0)
+    standby_requests = [
+        name for name, client in request_log if name != "primary" and client == denied_client.name
+    ]
+    return (
+        (f"denial: {len(standby_requests)} requests to nodes that are not master",)
+        if standby_requests
+        else ()
+    )
 
 
-def _counted(
-    asked: list[tuple[str, str]], name: str, original: Callable[..., None]
+def _log_requests(
+    request_log: list[tuple[str, str]], name: str, original: Callable[..., None]
 ) -> Callable[..., None]:
-    def ask(key: tuple[str, int], request: object, reply: object) -> None:
-        asked.append((name, key[0]))
+    """Wrap a node's request handler so that it logs the node's and the client's name."""
+
+    def receive_request(key: tuple[str, int], request: object, reply: object) -> None:
+        request_log.append((name, key[0]))
         original(key, request, reply)
 
-    return ask
+    return receive_request
 
 
-def stale_master() -> tuple[str, ...]:
-    """Have a node claim to serve in an old term; clients must not believe it."""
-    sim = DirectedHistory()
-    client, primary = sim.clients[0], sim.nodes[0]
-    sim.checkout(client)
+def stale_master_grant() -> tuple[str, ...]:
+    """Check that a client rejects a grant from a deposed master in an old term."""
+    history = ScriptedHistory()
+    client, primary = history.clients[0], history.nodes[0]
+    history.checkout(client)
     lease_id = next(iter(client.records))
     client.checkin(lease_id)
     primary.pause()
-    sim.world.run_until(sim.world.now + 3 * failover_s(HEARTBEAT_S))
-    _, ended = sim.checkout(client)
-    if ended != [None] or client.knowledge.topology.term < 2:
+    history.world.run_until(history.world.now + 3 * failover_s(HEARTBEAT_S))
+    _, errors = history.checkout(client)
+    if errors != [None] or client.tracker.topology.term < 2:
         return ("liveness: no second master",)
-    _speak_for(primary, term=1)
+    _act_as_stale_master(primary, term=1)
     primary.is_paused = False
-    sim.nodes[1].pause()
-    _, ended = sim.checkout(client, timeout_s=1.0)
-    return ("stale master believed",) if ended == [None] else ()
+    history.nodes[1].pause()
+    _, errors = history.checkout(client, timeout_s=1.0)
+    return ("stale master believed",) if errors == [None] else ()
 
 
-def _speak_for(node: object, *, term: int) -> None:
-    """Have a node grant everything in an old term, as the fault ``stale_master`` does."""
+def _act_as_stale_master(node: object, *, term: int) -> None:
+    """Make a node grant every request in the given term."""
     import json
 
-    def ask(_key: object, request: object, reply: Callable[[int, bytes], object]) -> None:
+    def receive_request(
+        _key: object, request: object, reply: Callable[[int, bytes], object]
+    ) -> None:
         body = json.loads(request.body or b"{}")  # type: ignore[attr-defined]
-        speaker = {
+        node_fields = {
             "node": "27000@primary",
             "role": "primary",
             "cluster": "5eed0000-0000-4000-8000-000000000000",
@@ -106,386 +121,403 @@ def _speak_for(node: object, *, term: int) -> None:
         reply(
             201,
             json.dumps(
-                speaker
+                node_fields
                 | grant
                 | {"renew_s": 3.0, "granted_at": "", "nonce": body.get("nonce"), "waited_s": 0.0}
             ).encode(),
         )
 
-    node.ask = ask  # type: ignore[attr-defined]
+    node.receive_request = receive_request  # type: ignore[attr-defined]
 
 
-def apart() -> tuple[str, ...]:
-    """Kill the primary after a grant through the tertiary (G2, E3).
-
-    Before that, the link between primary and secondary is cut.
-    """
-    sim = DirectedHistory()
-    primary, secondary = sim.nodes[0], sim.nodes[1]
-    sim.world.conditions.cut |= {("primary", "secondary"), ("secondary", "primary")}
-    sim.world.run_until(sim.world.now + 2)
-    client = sim.clients[0]
-    _, ended = sim.checkout(client, timeout_s=0.5)
+def grant_known_only_to_tertiary() -> tuple[str, ...]:
+    """Check that a grant replicated only to the tertiary survives the primary's crash (G2, E3)."""
+    history = ScriptedHistory()
+    primary, secondary = history.nodes[0], history.nodes[1]
+    history.world.network.cut_links |= {("primary", "secondary"), ("secondary", "primary")}
+    history.world.run_until(history.world.now + 2)
+    client = history.clients[0]
+    _, errors = history.checkout(client, timeout_s=0.5)
     primary.crash()
-    sim.world.run_until(sim.world.now + 2 * failover_s(HEARTBEAT_S))
-    if ended != [None] or not may_serve(secondary):
+    history.world.run_until(history.world.now + 2 * failover_s(HEARTBEAT_S))
+    if errors != [None] or not may_serve(secondary):
         return ("liveness: the secondary does not serve",)
-    return tuple(violation.checker for violation in sim.checks.violations)
+    return tuple(violation.checker for violation in history.checks.violations)
 
 
-def long_transfer() -> tuple[str, ...]:
-    """Elect a node whose only partner needs several times E to fetch the table (E3)."""
+def slow_table_transfer() -> tuple[str, ...]:
+    """Check that an election succeeds if the table transfer outlasts the failover time (E3)."""
     seats = 1_500
-    sim = DirectedHistory(profile=Profile(seats=seats, piece_records=1))
-    primary, secondary, tertiary = sim.nodes
-    sim.checks.last_fault_at = float("inf")
+    history = ScriptedHistory(profile=HistoryProfile(seats=seats, chunk_size=1))
+    primary, secondary, tertiary = history.nodes
+    history.checks.last_fault_at = float("inf")
     tertiary.crash()
-    _, ended = sim.checkout(sim.clients[0], count=seats, timeout_s=30.0)
+    _, errors = history.checkout(history.clients[0], count=seats, timeout_s=30.0)
     primary.crash()
     tertiary.start()
-    sim.world.run_until(sim.world.now + 10 * failover_s(HEARTBEAT_S))
-    if ended != [None] or not may_serve(secondary):
+    history.world.run_until(history.world.now + 10 * failover_s(HEARTBEAT_S))
+    if errors != [None] or not may_serve(secondary):
         return ("liveness: the secondary does not serve",)
-    return failed_checks(sim)
+    return failed_checks(history)
 
 
-def own_records() -> tuple[str, ...]:
-    """Have two clients ask a master that reaches no other node, and the next master (E2).
+def unreplicated_grants() -> tuple[str, ...]:
+    """Check that a master that was partitioned drops its unreplicated grants on rejoining (E2).
 
-    The next one gives the second client the seat that the old master gave to the first. When that
-    returns, it must forget the seat that it had given to the second.
+    It allocates seats to two clients. The first times out, and the next master gives that seat to
+    the second, which must not end up with both.
     """
-    sim = DirectedHistory()
+    history = ScriptedHistory()
     others = ("secondary", "tertiary")
     cut = {("primary", other) for other in others} | {(other, "primary") for other in others}
-    sim.world.conditions.cut |= cut
-    sim.checks.last_fault_at = float("inf")
-    ended: list[PalError | None] = []
-    for client, timeout_s in zip(sim.clients, (0.3, 8.0), strict=False):
-        client.checkout(FEATURE, 1, timeout_s, 0.0, lambda _id, error: ended.append(error))
-        sim.world.run_until(sim.world.now + 0.05)
-    sim.world.run_until(sim.world.now + 1.5 * failover_s(HEARTBEAT_S))
-    sim.world.conditions.cut -= cut
-    sim.world.run_until(sim.world.now + 3 * sim.ttl_s)
-    if len(ended) != 2 or ended[0] is None or ended[1] is not None:
+    history.world.network.cut_links |= cut
+    history.checks.last_fault_at = float("inf")
+    errors: list[PalError | None] = []
+    for client, timeout_s in zip(history.clients, (0.3, 8.0), strict=False):
+        client.checkout(FEATURE, 1, timeout_s, 0.0, lambda _id, error: errors.append(error))
+        history.world.run_until(history.world.now + 0.05)
+    history.world.run_until(history.world.now + 1.5 * failover_s(HEARTBEAT_S))
+    history.world.network.cut_links -= cut
+    history.world.run_until(history.world.now + 3 * history.ttl_s)
+    if len(errors) != 2 or errors[0] is None or errors[1] is not None:
         return ("liveness: the second client has no seat, or the first has one",)
-    sim.checks.at_the_end()
-    return failed_checks(sim)
+    history.checks.check_final_state()
+    return failed_checks(history)
 
 
-def asleep() -> tuple[str, ...]:
-    """Suspend a client that holds the pool for longer than its leases last.
-
-    After the resume, `valid` must not report the leases as held.
-    """
-    sim = DirectedHistory()
-    first, second = sim.clients[0], sim.clients[1]
-    _, ended = sim.checkout(first, count=sim.profile.seats, timeout_s=0.5)
-    first.sleep()
-    granted: list[PalError | None] = []
-    second.checkout(FEATURE, 1, 8.0, 2 * sim.ttl_s, lambda _id, error: granted.append(error))
-    sim.world.run_until(sim.world.now + 2 * sim.ttl_s)
+def suspended_holder() -> tuple[str, ...]:
+    """Check that a suspended client's leases are invalid before its seats are granted again."""
+    history = ScriptedHistory()
+    sleeper, waiter = history.clients[0], history.clients[1]
+    _, errors = history.checkout(sleeper, count=history.profile.seats, timeout_s=0.5)
+    sleeper.sleep()
+    waiter_errors: list[PalError | None] = []
+    waiter.checkout(
+        FEATURE, 1, 8.0, 2 * history.ttl_s, lambda _id, error: waiter_errors.append(error)
+    )
+    history.world.run_until(history.world.now + 2 * history.ttl_s)
     return (
-        failed_checks(sim)
-        if [*ended, *granted] == [None, None]
+        failed_checks(history)
+        if [*errors, *waiter_errors] == [None, None]
         else ("liveness: the seats of a suspended client are never freed",)
     )
 
 
-def duel() -> tuple[str, ...]:
-    """Have primary and secondary request a vote for the same term from the tertiary (E1).
+def competing_candidates() -> tuple[str, ...]:
+    """Check that only one master is elected when two candidates compete for the same term (E1).
 
-    They cannot reach each other, and the second request arrives before the first candidate has used
-    its vote.
+    The primary and secondary cannot reach each other. The tertiary receives the second vote request
+    before the first candidate has used its vote.
     """
-    found: set[str] = set()
+    failures: set[str] = set()
     for tenths in range(0, 8, 2):
-        sim = DirectedHistory()
-        primary, client = sim.nodes[0], sim.clients[0]
-        sim.world.conditions.cut |= {("primary", "secondary"), ("secondary", "primary")}
-        sim.world.run_until(sim.world.now + failover_s(HEARTBEAT_S))
-        sim.world.conditions.delay_s = (0.5, 0.5)  # from here on the checks never assume calm
-        sim.checks.last_fault_at = float("inf")
-        sim.world.run_until(sim.world.now + 2)
+        history = ScriptedHistory()
+        primary, client = history.nodes[0], history.clients[0]
+        history.world.network.cut_links |= {("primary", "secondary"), ("secondary", "primary")}
+        history.world.run_until(history.world.now + failover_s(HEARTBEAT_S))
+        history.world.network.delay_s = (0.5, 0.5)
+        history.checks.last_fault_at = float("inf")
+        history.world.run_until(history.world.now + 2)
         primary.crash()
-        sim.world.after(tenths / 10, primary.start)
+        history.world.after(tenths / 10, primary.start)
         for number in range(8):
-            sim.world.after(number, partial(client.checkout, FEATURE, 1, 3.0, 0.0, ignore_result))
-        sim.world.run_until(sim.world.now + 4 * failover_s(HEARTBEAT_S))
-        found |= {violation.checker for violation in sim.checks.violations}
-    return tuple(sorted(found))
+            history.world.after(
+                number, partial(client.checkout, FEATURE, 1, 3.0, 0.0, ignore_result)
+            )
+        history.world.run_until(history.world.now + 4 * failover_s(HEARTBEAT_S))
+        failures |= {violation.checker for violation in history.checks.violations}
+    return tuple(sorted(failures))
 
 
-def restarted() -> tuple[str, ...]:
-    """Restart the tertiary after it has confirmed the primary's lease (E2).
+def restarted_voter() -> tuple[str, ...]:
+    """Check that a restarted tertiary does not vote while the primary's master lease runs (E2).
 
-    The secondary, which cannot reach the primary, then requests the tertiary's vote.
+    The secondary, which cannot reach the primary, would otherwise become a second master.
     """
-    sim = DirectedHistory()
-    # the secondary stands repeatedly, and the tertiary refuses
-    apart_for(sim, failover_s(HEARTBEAT_S) + 1)
-    tertiary = sim.nodes[2]
+    history = ScriptedHistory()
+    # The secondary keeps requesting votes, and the tertiary refuses.
+    partition_candidates(history, failover_s(HEARTBEAT_S) + 1)
+    tertiary = history.nodes[2]
     tertiary.crash()
-    sim.world.conditions.cut |= {("primary", "tertiary"), ("tertiary", "primary")}
+    history.world.network.cut_links |= {("primary", "tertiary"), ("tertiary", "primary")}
     tertiary.start()
-    ask_often(sim, failover_s(HEARTBEAT_S))
-    return failed_checks(sim)
+    send_steady_checkouts(history, failover_s(HEARTBEAT_S))
+    return failed_checks(history)
 
 
-def lost_records() -> tuple[str, ...]:
-    """Kill the primary after a grant through the tertiary, which loses unflushed records (E2)."""
-    return _without_records(_loses_power)
+def follower_loses_records() -> tuple[str, ...]:
+    """Check that no valid lease is lost if the master dies and its only follower loses power."""
+    return _lose_both_copies_of_grant(_restart_after_power_cut)
 
 
-def lost_twice() -> tuple[str, ...]:
-    """As `lost_records`, but the tertiary restarts again before it hears a master (E2, E7).
+def second_restart_after_data_loss() -> tuple[str, ...]:
+    """Check that a node that lost records still knows this after a second restart (E2, E7)."""
 
-    Its log is still incomplete.
-    """
-
-    def twice(tertiary: VirtualNode) -> None:
-        _loses_power(tertiary)
+    def restart_twice(tertiary: SimulatedFakeNode) -> None:
+        _restart_after_power_cut(tertiary)
         tertiary.world.run_until(tertiary.world.now + 0.1)
         tertiary.crash()
         tertiary.start()
 
-    return _without_records(twice)
+    return _lose_both_copies_of_grant(restart_twice)
 
 
-def late_message() -> tuple[str, ...]:
-    """As `lost_records`, but an old message of the lost master then reaches the tertiary (E2).
+def delayed_append_after_data_loss() -> tuple[str, ...]:
+    """Check that a delayed append does not convince a node that its log is complete (E2).
 
-    It follows on what the tertiary still has, and says nothing about what it lost.
+    The tertiary loses a grant in a power cut, and then receives an old message from the dead master
+    that happens to continue its truncated log.
     """
-    sim = DirectedHistory()
-    primary, _, tertiary = sim.nodes
-    call_peer, messages = tertiary.call_peer, list[Message]()
+    history = ScriptedHistory()
+    primary, _, tertiary = history.nodes
+    receive_peer_message, messages = tertiary.receive_peer_message, list[Message]()
 
-    def listen(message: Message, reply: Callable[[Message], None]) -> None:
+    def record_message(message: Message, reply: Callable[[Message], None]) -> None:
         messages.append(message)
-        call_peer(message, reply)
+        receive_peer_message(message, reply)
 
-    tertiary.call_peer = listen  # type: ignore[method-assign]
+    tertiary.receive_peer_message = record_message  # type: ignore[method-assign]
     tertiary.crash()
-    tertiary.disk = Disk(fsync=False)
+    tertiary.disk = SimulatedDisk(fsync=False)
     tertiary.start()
-    apart_for(sim, 2.0)
-    _, ended = sim.checkout(sim.clients[0], timeout_s=0.5)
+    partition_candidates(history, 2.0)
+    _, errors = history.checkout(history.clients[0], timeout_s=0.5)
     primary.crash()
-    _loses_power(tertiary)
+    _restart_after_power_cut(tertiary)
     for message in messages:
         if isinstance(message, AppendRequest):
-            call_peer(message, lambda _reply: None)
+            receive_peer_message(message, lambda _reply: None)
             break
-    sim.world.run_until(sim.world.now + 1.5 * sim.ttl_s)
-    return failed_checks(sim) if ended == [None] else ("liveness: no seat was granted",)
+    history.world.run_until(history.world.now + 1.5 * history.ttl_s)
+    return failed_checks(history) if errors == [None] else ("liveness: no seat was granted",)
 
 
-def wiped() -> tuple[str, ...]:
-    """As `lost_records`, but the tertiary's disk is replaced (E2).
-
-    A node without a log must respect the logs of the others.
-    """
-    return _without_records(_is_replaced)
+def follower_disk_wiped() -> tuple[str, ...]:
+    """Check that no valid lease is lost if the master dies and its follower is wiped (E2)."""
+    return _lose_both_copies_of_grant(_restart_with_empty_disk)
 
 
-def disks_in_turn() -> tuple[str, ...]:
-    """Lend the whole pool, then replace the disk of one node after the other (B6)."""
-    sim = DirectedHistory()
-    sim.checks.last_fault_at = float("inf")
-    client, other = sim.clients[:2]
-    for _ in range(sim.profile.seats):
+def rolling_disk_replacement() -> tuple[str, ...]:
+    """Check that borrowed seats survive the replacement of each node's disk in turn (B6)."""
+    history = ScriptedHistory()
+    history.checks.last_fault_at = float("inf")
+    client, other = history.clients[:2]
+    for _ in range(history.profile.seats):
         client.borrow(FEATURE, 600.0, 2.0, lambda *_: None)
-    sim.world.run_until(sim.world.now + 1)
-    ended: list[PalError | None] = []
-    for node in sim.nodes:
-        _is_replaced(node)
-        sim.world.run_until(sim.world.now + 3 * sim.ttl_s)
-        ended += sim.checkout(other, timeout_s=1.0)[1]
-    is_full = all(isinstance(error, SeatsTaken) for error in ended)
-    return failed_checks(sim) or (() if is_full else ("liveness: no master says that all is lent",))
+    history.world.run_until(history.world.now + 1)
+    errors: list[PalError | None] = []
+    for node in history.nodes:
+        _restart_with_empty_disk(node)
+        history.world.run_until(history.world.now + 3 * history.ttl_s)
+        errors += history.checkout(other, timeout_s=1.0)[1]
+    is_full = all(isinstance(error, SeatsTaken) for error in errors)
+    return failed_checks(history) or (
+        () if is_full else ("liveness: no master says that all is lent",)
+    )
 
 
-def half_written() -> tuple[str, ...]:
-    """As `lost_records`, but the tertiary is killed while it writes a master's update (E2, E7).
-
-    Its log is still incomplete.
-    """
+def crash_during_catch_up() -> tuple[str, ...]:
+    """Check that a node that crashes while catching up still treats its log as incomplete (E7)."""
     return tuple(
         sorted(
             {
-                each
-                for loses in (_loses_power, _is_replaced)
-                for kept in range(6)
-                for each in _half_written(loses, kept)
+                failure
+                for lose_records in (_restart_after_power_cut, _restart_with_empty_disk)
+                for surviving_writes in range(6)
+                for failure in _crash_during_catch_up(lose_records, surviving_writes)
             }
         )
     )
 
 
-def _half_written(lose: Callable[[VirtualNode], None], kept: int) -> tuple[str, ...]:
-    sim = DirectedHistory()
-    primary, _, tertiary = sim.nodes
-    apart_for(sim, 2.0)
-    _, ended = sim.checkout(sim.clients[0], timeout_s=0.5)
-    lose(tertiary)
+def _crash_during_catch_up(
+    lose_records: Callable[[SimulatedFakeNode], None], surviving_writes: int
+) -> tuple[str, ...]:
+    """Kill the tertiary partway through storing the master's table, then kill the master.
+
+    Return the failed checks.
+    """
+    history = ScriptedHistory()
+    primary, _, tertiary = history.nodes
+    partition_candidates(history, 2.0)
+    _, errors = history.checkout(history.clients[0], timeout_s=0.5)
+    lose_records(tertiary)
     handle = tertiary.handle
 
-    def fatal(event: Event, *, not_before: float = 0.0) -> None:
+    def crash_on_table_chunk(event: Event, *, not_before: float = 0.0) -> None:
         if isinstance(event, PeerReply) and isinstance(event.message, TableChunkResponse):
-            tertiary.crash_after = kept
+            tertiary.crash_after_effects = surviving_writes
         handle(event, not_before=not_before)
 
-    tertiary.handle = fatal  # type: ignore[method-assign]
-    sim.world.run_until(sim.world.now + 1)
+    tertiary.handle = crash_on_table_chunk  # type: ignore[method-assign]
+    history.world.run_until(history.world.now + 1)
     tertiary.handle = handle  # type: ignore[method-assign]
     primary.crash()
     tertiary.start()
-    sim.world.run_until(sim.world.now + 1.5 * sim.ttl_s)
+    history.world.run_until(history.world.now + 1.5 * history.ttl_s)
     return (
-        failed_checks(sim)
-        if ended == [None] and tertiary.start_count == 3
+        failed_checks(history)
+        if errors == [None] and tertiary.start_count == 3
         else ("liveness: no table arrived",)
     )
 
 
-def sent_before_flush() -> tuple[str, ...]:
-    """Have a master lose power while it flushes a grant that only the tertiary has (E7).
-
-    The next master is elected without the tertiary, so nobody may have been told of the grant.
-    """
-    sim = DirectedHistory()
-    primary, _, tertiary = sim.nodes
-    return _lost_in_flush(sim, loser=primary, other=tertiary)
+def master_power_cut_during_flush() -> tuple[str, ...]:
+    """Check that a master does not confirm a grant before its own flush has finished (E7)."""
+    history = ScriptedHistory()
+    primary, _, tertiary = history.nodes
+    return _cut_power_during_flush(history, unpowered=primary, other=tertiary)
 
 
-def acknowledged_before_flush() -> tuple[str, ...]:
-    """As `sent_before_flush`, but the tertiary loses power, and the primary is killed (E7)."""
-    sim = DirectedHistory()
-    primary, _, tertiary = sim.nodes
-    return _lost_in_flush(sim, loser=tertiary, other=primary)
+def follower_power_cut_during_flush() -> tuple[str, ...]:
+    """Check that a follower does not acknowledge a grant before its flush has finished (E7)."""
+    history = ScriptedHistory()
+    primary, _, tertiary = history.nodes
+    return _cut_power_during_flush(history, unpowered=tertiary, other=primary)
 
 
-def _lost_in_flush(
-    sim: DirectedHistory, *, loser: VirtualNode, other: VirtualNode
+def _cut_power_during_flush(
+    history: ScriptedHistory, *, unpowered: SimulatedFakeNode, other: SimulatedFakeNode
 ) -> tuple[str, ...]:
-    apart_for(sim, 2.0)
-    for node in sim.nodes:
+    """Cut one node's power while it flushes a grant, and kill the other node that has the grant.
+
+    The next master cannot know the grant, so no client may have received it. Return the failed
+    checks.
+    """
+    partition_candidates(history, 2.0)
+    for node in history.nodes:
         node.disk.fsync = True
         node.disk.flush()
-    loser.flush_s, loser.keep_in_flush = 0.5, 0
-    sim.checkout(sim.clients[0], timeout_s=0.5)
+    unpowered.flush_s, unpowered.entries_surviving_flush = 0.5, 0
+    history.checkout(history.clients[0], timeout_s=0.5)
     other.crash()
-    sim.world.conditions.cut.clear()
-    loser.start()
-    sim.world.run_until(sim.world.now + 1.5 * sim.ttl_s)
-    is_played = loser.start_count == 2 and any(map(may_serve, sim.nodes))
-    return failed_checks(sim) if is_played else ("liveness: no power cut, or no new master",)
-
-
-def complete_too_early() -> tuple[str, ...]:
-    """As `wiped`, but first the tertiary loses power while it writes the master's table (E2, E7).
-
-    A part of the table is left, or nothing.
-    """
-    return tuple(sorted({each for kept in range(3) for each in _complete_too_early(kept)}))
-
-
-def _complete_too_early(kept: int) -> tuple[str, ...]:
-    sim = DirectedHistory()
-    primary, _, tertiary = sim.nodes
-    apart_for(sim, 2.0)
-    _, ended = sim.checkout(sim.clients[0], timeout_s=0.5)
-    tertiary.crash()
-    tertiary.disk = Disk(fsync=True)
-    tertiary.flush_s = 0.02
-    handle = tertiary.handle
-
-    def fatal(event: Event, *, not_before: float = 0.0) -> None:
-        if isinstance(event, PeerReply) and isinstance(event.message, TableChunkResponse):
-            tertiary.keep_in_flush = kept
-        handle(event, not_before=not_before)
-
-    tertiary.handle = fatal  # type: ignore[method-assign]
-    tertiary.start()
-    sim.world.run_until(sim.world.now + 1)
-    tertiary.handle = handle  # type: ignore[method-assign]
-    primary.crash()
-    tertiary.start()
-    sim.world.run_until(sim.world.now + 1.5 * sim.ttl_s)
-    is_played = ended == [None] and tertiary.start_count == 3
-    return failed_checks(sim) if is_played else ("liveness: no table arrived",)
-
-
-def _is_replaced(tertiary: VirtualNode) -> None:
-    tertiary.crash()
-    tertiary.disk = Disk(fsync=False)
-    tertiary.start()
-
-
-def _loses_power(tertiary: VirtualNode) -> None:
-    tertiary.disk.fsync = False
-    tertiary.crash(power_cut=True)
-    tertiary.start()
-
-
-def _without_records(lose: Callable[[VirtualNode], None]) -> tuple[str, ...]:
-    sim = DirectedHistory()
-    primary, _, tertiary = sim.nodes
-    apart_for(sim, 2.0)
-    _, ended = sim.checkout(sim.clients[0], timeout_s=0.5)
-    primary.crash()
-    lose(tertiary)
-    sim.world.run_until(sim.world.now + 1.5 * sim.ttl_s)
-    return failed_checks(sim) if ended == [None] else ("liveness: no seat was granted",)
-
-
-def two_votes() -> tuple[str, ...]:
-    """Restart the tertiary between its vote for the primary and the first heartbeat (E1, E2).
-
-    The secondary then requests a vote for the same term.
-    """
-    found: set[str] = set()
-    for tenths in range(0, 10, 2):
-        sim = DirectedHistory()
-        primary, secondary, tertiary = sim.nodes
-        apart_for(sim, 0.1)
-        primary.crash()
-        secondary.crash()
-        sim.world.run_until(sim.world.now + failover_s(HEARTBEAT_S))
-        sim.world.conditions.delay_s = (0.3, 0.3)
-        primary.start()
-        sim.world.after(tenths / 10, secondary.start)
-        tertiary.after_turn = _starts_anew_after_vote(sim.checks.after_node)
-        ask_often(sim, 3 * failover_s(HEARTBEAT_S))
-        found |= set(failed_checks(sim))
-    return tuple(sorted(found))
-
-
-def half_acknowledged() -> tuple[str, ...]:
-    """Isolate the master between the acknowledgements of two operations (E4).
-
-    The first is acknowledged while the second is decided; the second must not be answered.
-    """
-    sim = DirectedHistory()
-    primary, first, second = sim.nodes[0], *sim.clients[:2]
-    sim.world.conditions.delay_s = (0.01, 0.01)
-    sim.world.run_until(sim.world.now + 0.3)
-    granted: list[str] = []
-    for client, after_s in ((first, 0.0), (second, 0.005)):
-        sim.world.after(after_s, partial(_ask, client, granted))
-    # the first is on its way to the others, the second has arrived
-    sim.world.run_until(sim.world.now + 0.018)
-    sim.world.conditions.cut |= {(primary.name, other.config.role.value) for other in sim.nodes[1:]}
-    sim.checks.last_fault_at = float("inf")
-    sim.world.run_until(sim.world.now + 0.5)
+    history.world.network.cut_links.clear()
+    unpowered.start()
+    history.world.run_until(history.world.now + 1.5 * history.ttl_s)
+    ran_as_planned = unpowered.start_count == 2 and any(map(may_serve, history.nodes))
     return (
-        *(() if granted == [first.name] else (f"E4: {granted} got a grant",)),
-        *failed_checks(sim),
+        failed_checks(history) if ran_as_planned else ("liveness: no power cut, or no new master",)
     )
 
 
-def _ask(client: VirtualClient, granted: list[str]) -> None:
+def power_cut_during_catch_up() -> tuple[str, ...]:
+    """Check that a node only marks its log complete after flushing the master's table (E2, E7)."""
+    return tuple(
+        sorted(
+            {
+                failure
+                for surviving_writes in range(3)
+                for failure in _cut_power_during_catch_up(surviving_writes)
+            }
+        )
+    )
+
+
+def _cut_power_during_catch_up(surviving_writes: int) -> tuple[str, ...]:
+    """Cut a wiped tertiary's power while it flushes the master's table, then kill the master.
+
+    Return the failed checks.
+    """
+    history = ScriptedHistory()
+    primary, _, tertiary = history.nodes
+    partition_candidates(history, 2.0)
+    _, errors = history.checkout(history.clients[0], timeout_s=0.5)
+    tertiary.crash()
+    tertiary.disk = SimulatedDisk(fsync=True)
+    tertiary.flush_s = 0.02
+    handle = tertiary.handle
+
+    def crash_on_table_chunk(event: Event, *, not_before: float = 0.0) -> None:
+        if isinstance(event, PeerReply) and isinstance(event.message, TableChunkResponse):
+            tertiary.entries_surviving_flush = surviving_writes
+        handle(event, not_before=not_before)
+
+    tertiary.handle = crash_on_table_chunk  # type: ignore[method-assign]
+    tertiary.start()
+    history.world.run_until(history.world.now + 1)
+    tertiary.handle = handle  # type: ignore[method-assign]
+    primary.crash()
+    tertiary.start()
+    history.world.run_until(history.world.now + 1.5 * history.ttl_s)
+    ran_as_planned = errors == [None] and tertiary.start_count == 3
+    return failed_checks(history) if ran_as_planned else ("liveness: no table arrived",)
+
+
+def _restart_with_empty_disk(node: SimulatedFakeNode) -> None:
+    node.crash()
+    node.disk = SimulatedDisk(fsync=False)
+    node.start()
+
+
+def _restart_after_power_cut(node: SimulatedFakeNode) -> None:
+    node.disk.fsync = False
+    node.crash(power_cut=True)
+    node.start()
+
+
+def _lose_both_copies_of_grant(
+    lose_records: Callable[[SimulatedFakeNode], None],
+) -> tuple[str, ...]:
+    """Replicate a grant only to the tertiary, kill the primary, and make the tertiary lose it.
+
+    No new master may serve until the lease has expired. Return the failed checks.
+    """
+    history = ScriptedHistory()
+    primary, _, tertiary = history.nodes
+    partition_candidates(history, 2.0)
+    _, errors = history.checkout(history.clients[0], timeout_s=0.5)
+    primary.crash()
+    lose_records(tertiary)
+    history.world.run_until(history.world.now + 1.5 * history.ttl_s)
+    return failed_checks(history) if errors == [None] else ("liveness: no seat was granted",)
+
+
+def restart_after_vote() -> tuple[str, ...]:
+    """Check that a node that restarts right after voting does not vote again in that term (E1)."""
+    failures: set[str] = set()
+    for tenths in range(0, 10, 2):
+        history = ScriptedHistory()
+        primary, secondary, tertiary = history.nodes
+        partition_candidates(history, 0.1)
+        primary.crash()
+        secondary.crash()
+        history.world.run_until(history.world.now + failover_s(HEARTBEAT_S))
+        history.world.network.delay_s = (0.3, 0.3)
+        primary.start()
+        history.world.after(tenths / 10, secondary.start)
+        tertiary.after_step = _restart_after_vote(history.checks.after_node)
+        send_steady_checkouts(history, 3 * failover_s(HEARTBEAT_S))
+        failures |= set(failed_checks(history))
+    return tuple(sorted(failures))
+
+
+def partial_acknowledgement() -> tuple[str, ...]:
+    """Check that the acknowledgement of one grant does not also confirm the next one (E4).
+
+    The master is partitioned after it has sent only the first grant to its followers.
+    """
+    history = ScriptedHistory()
+    primary, first, second = history.nodes[0], *history.clients[:2]
+    history.world.network.delay_s = (0.01, 0.01)
+    history.world.run_until(history.world.now + 0.3)
+    granted: list[str] = []
+    for client, after_s in ((first, 0.0), (second, 0.005)):
+        history.world.after(after_s, partial(_start_checkout, client, granted))
+    # The first grant is on its way to the followers, and the second request has arrived.
+    history.world.run_until(history.world.now + 0.018)
+    history.world.network.cut_links |= {
+        (primary.name, other.config.role.value) for other in history.nodes[1:]
+    }
+    history.checks.last_fault_at = float("inf")
+    history.world.run_until(history.world.now + 0.5)
+    return (
+        *(() if granted == [first.name] else (f"E4: {granted} got a grant",)),
+        *failed_checks(history),
+    )
+
+
+def _start_checkout(client: SimulatedClient, granted: list[str]) -> None:
+    """Request a seat, and append the client's name to ``granted`` if it gets one."""
     client.checkout(
         FEATURE,
         1,
@@ -495,105 +527,101 @@ def _ask(client: VirtualClient, granted: list[str]) -> None:
     )
 
 
-def slow_answers() -> tuple[str, ...]:
-    """Isolate the master while all messages are slow; the others are then fast again.
-
-    What the master receives late describes an old state (E5).
-    """
-    sim = DirectedHistory()
-    apart_s = failover_s(HEARTBEAT_S)
-    sim.checks.last_fault_at = float("inf")
-    sim.world.conditions.delay_s = (0.7, 0.7)
-    sim.world.run_until(sim.world.now + 2 * apart_s)
-    sim.world.conditions.cut |= {("primary", "secondary"), ("primary", "tertiary")}
-    sim.world.run_until(sim.world.now + 1.5)  # its last answers arrive
-    sim.world.conditions.cut |= {("secondary", "primary"), ("tertiary", "primary")}
-    sim.world.conditions.delay_s = (0.001, 0.01)
-    sim.world.run_until(sim.world.now + 0.7 * apart_s)
-    ask_often(sim, 0.5 * apart_s)  # now the others have elected a master
-    return failed_checks(sim)
+def delayed_heartbeat_responses() -> tuple[str, ...]:
+    """Check that delayed heartbeat responses do not extend a partitioned master's lease (E5)."""
+    history = ScriptedHistory()
+    failover_time_s = failover_s(HEARTBEAT_S)
+    history.checks.last_fault_at = float("inf")
+    history.world.network.delay_s = (0.7, 0.7)
+    history.world.run_until(history.world.now + 2 * failover_time_s)
+    history.world.network.cut_links |= {("primary", "secondary"), ("primary", "tertiary")}
+    history.world.run_until(history.world.now + 1.5)  # Its last responses arrive.
+    history.world.network.cut_links |= {("secondary", "primary"), ("tertiary", "primary")}
+    history.world.network.delay_s = (0.001, 0.01)
+    history.world.run_until(history.world.now + 0.7 * failover_time_s)
+    send_steady_checkouts(history, 0.5 * failover_time_s)  # now the others have elected a master
+    return failed_checks(history)
 
 
-def late_transfer() -> tuple[str, ...]:
-    """Freeze a successor while it receives the mastership (E6).
-
-    It resumes when another node is master; the two must not be in one term.
-    """
-    sim = DirectedHistory()
-    primary, secondary, _ = sim.nodes
+def frozen_successor() -> tuple[str, ...]:
+    """Check that a successor frozen during a handover does not become a second master (E6)."""
+    history = ScriptedHistory()
+    primary, secondary, _ = history.nodes
     primary.crash()
-    sim.world.run_until(sim.world.now + 1.5 * failover_s(HEARTBEAT_S))
-    after_turn = secondary.after_turn
+    history.world.run_until(history.world.now + 1.5 * failover_s(HEARTBEAT_S))
+    after_step = secondary.after_step
 
-    def watch(node: VirtualNode, effects: tuple[Effect, ...]) -> None:
-        after_turn(node, effects)
-        if any(isinstance(each, JournalLine) and each.name == "handed_over" for each in effects):
+    def freeze_primary_on_handover(node: SimulatedFakeNode, effects: tuple[Effect, ...]) -> None:
+        after_step(node, effects)
+        if any(
+            isinstance(effect, JournalLine) and effect.name == "handed_over" for effect in effects
+        ):
             primary.pause()
 
-    secondary.after_turn = watch
+    secondary.after_step = freeze_primary_on_handover
     primary.start()
-    sim.checks.last_fault_at = float("inf")
-    sim.world.run_until(sim.world.now + 2 * failover_s(HEARTBEAT_S))
-    secondary.after_turn = after_turn
+    history.checks.last_fault_at = float("inf")
+    history.world.run_until(history.world.now + 2 * failover_s(HEARTBEAT_S))
+    secondary.after_step = after_step
     if not (primary.is_paused and may_serve(secondary)):
         return ("liveness: the master waits for a frozen successor",)
-    sim.world.conditions.cut |= {("secondary", "primary"), ("primary", "secondary")}
-    primary.thaw()
-    ask_often(sim, failover_s(HEARTBEAT_S))
-    return failed_checks(sim)
+    history.world.network.cut_links |= {("secondary", "primary"), ("primary", "secondary")}
+    primary.resume()
+    send_steady_checkouts(history, failover_s(HEARTBEAT_S))
+    return failed_checks(history)
 
 
-def _starts_anew_after_vote(after_turn: AfterTurn) -> AfterTurn:
-    """Restart a node once, just after it has voted for the primary."""
+def _restart_after_vote(after_step: StepCallback) -> StepCallback:
+    """Wrap a step callback so that the node restarts once, right after voting for the primary."""
     voted: list[Effect] = []
 
-    def watch(node: VirtualNode, effects: tuple[Effect, ...]) -> None:
-        after_turn(node, effects)
+    def restart_on_first_vote(node: SimulatedFakeNode, effects: tuple[Effect, ...]) -> None:
+        after_step(node, effects)
         votes = [
-            each
-            for each in effects
-            if isinstance(each, JournalLine)
-            and each.name == "voted"
-            and each.facts["for"] == "primary"
+            effect
+            for effect in effects
+            if isinstance(effect, JournalLine)
+            and effect.name == "voted"
+            and effect.facts["for"] == "primary"
         ]
         if votes and not voted:
             voted.extend(votes)
             node.world.after(0.0, node.crash)
             node.world.after(0.0, node.start)
 
-    return watch
+    return restart_on_first_vote
 
 
-DIRECTED: dict[str, Callable[[], tuple[str, ...]]] = {
-    "lost reply": lost_reply,
-    "full pool": full_pool,
-    "stale master": stale_master,
-    "apart": apart,
-    "long transfer": long_transfer,
-    "own records": own_records,
-    "asleep": asleep,
-    "duel": duel,
-    "restarted": restarted,
-    "lost records": lost_records,
-    "lost twice": lost_twice,
-    "late message": late_message,
-    "wiped": wiped,
-    "disks in turn": disks_in_turn,
-    "half written": half_written,
-    "sent before flush": sent_before_flush,
-    "acknowledged before flush": acknowledged_before_flush,
-    "complete too early": complete_too_early,
-    "two votes": two_votes,
-    "half acknowledged": half_acknowledged,
-    "slow answers": slow_answers,
-    "late transfer": late_transfer,
-    **QUEUE_AND_RECORDS,
+SCENARIOS: dict[str, Callable[[], tuple[str, ...]]] = {
+    "lost_checkout_response": lost_checkout_response,
+    "denial_is_final": denial_is_final,
+    "stale_master_grant": stale_master_grant,
+    "grant_known_only_to_tertiary": grant_known_only_to_tertiary,
+    "slow_table_transfer": slow_table_transfer,
+    "unreplicated_grants": unreplicated_grants,
+    "suspended_holder": suspended_holder,
+    "competing_candidates": competing_candidates,
+    "restarted_voter": restarted_voter,
+    "follower_loses_records": follower_loses_records,
+    "second_restart_after_data_loss": second_restart_after_data_loss,
+    "delayed_append_after_data_loss": delayed_append_after_data_loss,
+    "follower_disk_wiped": follower_disk_wiped,
+    "rolling_disk_replacement": rolling_disk_replacement,
+    "crash_during_catch_up": crash_during_catch_up,
+    "master_power_cut_during_flush": master_power_cut_during_flush,
+    "follower_power_cut_during_flush": follower_power_cut_during_flush,
+    "power_cut_during_catch_up": power_cut_during_catch_up,
+    "restart_after_vote": restart_after_vote,
+    "partial_acknowledgement": partial_acknowledgement,
+    "delayed_heartbeat_responses": delayed_heartbeat_responses,
+    "frozen_successor": frozen_successor,
+    **SERVICE_SCENARIOS,
 }
 
 
-def found_by(scenario: str) -> tuple[str, ...]:
-    """Return what a scenario found; an exception in the product is a finding too."""
+def run_scenario(scenario: str) -> tuple[str, ...]:
+    """Run a scenario and return its failed checks. An exception counts as a failure."""
     try:
-        return DIRECTED[scenario]()
-    except Exception as error:  # noqa: BLE001  # any exception is a finding
+        return SCENARIOS[scenario]()
+    except Exception as error:  # noqa: BLE001 - reported as a failure
         return (f"stopped: {error!r}",)

@@ -1,6 +1,6 @@
-"""Scenarios about the queue, abandoned requests, and replicated or persisted records.
+"""Scripted scenarios for the queue, abandoned requests, persistence and borrowing.
 
-As in ``directed``, each returns the names of the checks that failed.
+Each returns its failed checks, so an empty tuple means that it passed.
 """
 
 from __future__ import annotations
@@ -14,65 +14,74 @@ from palclient.events import Waiting
 from palclient.licenses.options.reader import read_options_file
 from palclient.values import replace
 from palserver.model.timing import failover_s
-from tests.simulation.fake_triad.clients import VirtualClient
+from tests.simulation.fake_triad.clients import SimulatedClient
 from tests.simulation.fake_triad.directed_history import (
-    DirectedHistory,
+    ScriptedHistory,
     failed_checks,
     ignore_result,
 )
 from tests.simulation.fake_triad.history import FEATURE, HEARTBEAT_S
-from tests.simulation.fake_triad.nodes import VirtualNode, may_serve, taken_seats
+from tests.simulation.fake_triad.nodes import SimulatedFakeNode, may_serve, seats_by_checkout
 
-FAILED_OVER_S = 1.5 * failover_s(HEARTBEAT_S)
+FAILOVER_WAIT_S = 1.5 * failover_s(HEARTBEAT_S)
 
 
-def line() -> tuple[str, ...]:
-    """Kill the master while three clients are queued, one at a place that another gave up.
-
-    They must be served in the order of arrival.
-    """
+def queue_order_after_failover() -> tuple[str, ...]:
+    """Check that queued clients are served in arrival order, whenever the master crashes."""
     return tuple(
-        sorted({complaint for tenths in range(0, 8, 2) for complaint in _line(tenths / 10)})
+        sorted(
+            {failure for tenths in range(0, 8, 2) for failure in _fail_over_with_queue(tenths / 10)}
+        )
     )
 
 
-def _line(later_s: float) -> tuple[str, ...]:
-    sim = DirectedHistory()
-    holder, first, leaver, second, third = sim.clients
-    lease_id, _ = sim.checkout(holder, count=sim.profile.seats, timeout_s=0.5)
+def _fail_over_with_queue(crash_delay_s: float) -> tuple[str, ...]:
+    """Kill the master while three clients are queued, and check the order in which they get seats.
+
+    The last client reuses the queue slot of one that gave up. Return the failed checks.
+    """
+    history = ScriptedHistory()
+    holder, first, leaver, second, third = history.clients
+    lease_id, _ = history.checkout(holder, count=history.profile.seats, timeout_s=0.5)
     served: list[str] = []
     waiting: set[str] = set()
     for client, wait_s in ((first, 60.0), (leaver, 0.9), (second, 60.0)):
-        _stand_in_line(sim, client, wait_s, served, waiting)
-    sim.world.run_until(sim.world.now + 2)
-    _stand_in_line(sim, third, 60.0, served, waiting)
-    # longer than a queue place lasts without a request
-    sim.world.run_until(sim.world.now + 4 + later_s)
-    complaints = [] if len(waiting) == 4 else [f"line: only {waiting} learned their place"]
-    sim.nodes[0].crash()
-    sim.world.run_until(sim.world.now + FAILED_OVER_S)
+        _join_queue(history, client, wait_s, served, waiting)
+    history.world.run_until(history.world.now + 2)
+    _join_queue(history, third, 60.0, served, waiting)
+    # Longer than a queue position lasts without a request.
+    history.world.run_until(history.world.now + 4 + crash_delay_s)
+    failures = [] if len(waiting) == 4 else [f"line: only {waiting} learned their place"]
+    history.nodes[0].crash()
+    history.world.run_until(history.world.now + FAILOVER_WAIT_S)
+    # The holder frees both seats, and a new request must not overtake the queue.
     holder.checkin(lease_id)
-    sim.world.run_until(sim.world.now + 0.03)
-    passed: list[PalError | None] = []
-    leaver.checkout(FEATURE, 1, 1.0, 0.0, lambda _id, error: passed.append(error))
-    sim.world.run_until(sim.world.now + 2)
-    complaints += [] if passed != [None] else ["line: a new request overtook the queue"]
-    complaints += (
+    history.world.run_until(history.world.now + 0.03)
+    newcomer_errors: list[PalError | None] = []
+    leaver.checkout(FEATURE, 1, 1.0, 0.0, lambda _id, error: newcomer_errors.append(error))
+    history.world.run_until(history.world.now + 2)
+    failures += [] if newcomer_errors != [None] else ["line: a new request overtook the queue"]
+    failures += (
         []
         if sorted(served) == [first.name, second.name]
         else [f"line: {sorted(served)} were served first"]
     )
     for client in (first, second):
-        for each in list(client.records):
-            client.checkin(each)
-    sim.world.run_until(sim.world.now + 1)
-    complaints += [] if served[2:] == [third.name] else [f"line: {served[2:]} were served last"]
-    return (*complaints, *failed_checks(sim))
+        for lease_id in list(client.records):
+            client.checkin(lease_id)
+    history.world.run_until(history.world.now + 1)
+    failures += [] if served[2:] == [third.name] else [f"line: {served[2:]} were served last"]
+    return (*failures, *failed_checks(history))
 
 
-def _stand_in_line(
-    sim: DirectedHistory, client: VirtualClient, wait_s: float, served: list[str], waiting: set[str]
+def _join_queue(
+    history: ScriptedHistory,
+    client: SimulatedClient,
+    wait_s: float,
+    served: list[str],
+    waiting: set[str],
 ) -> None:
+    """Queue a checkout. Add the client to ``waiting`` once queued, and ``served`` once granted."""
     client.on_event = lambda _client, event: (
         waiting.add(client.name) if isinstance(event, Waiting) else None
     )
@@ -83,23 +92,23 @@ def _stand_in_line(
         wait_s,
         lambda _id, error: served.append(client.name) if error is None else None,
     )
-    sim.world.run_until(sim.world.now + 0.2)
+    history.world.run_until(history.world.now + 0.2)
 
 
-def lonely() -> tuple[str, ...]:
-    """Isolate the master: it must confirm no grant, no return and no queue place (E4).
+def partitioned_master() -> tuple[str, ...]:
+    """Check that a partitioned master confirms no grant, check-in or queue position (E4).
 
-    A client that it refuses in the end must cancel its request.
+    Clients that it finally refuses must cancel their requests, so that no seat leaks.
     """
-    sim = DirectedHistory()
-    holder, asker, waiter, hasty = sim.clients[:4]
-    lease_id, _ = sim.checkout(holder, timeout_s=0.5)
+    history = ScriptedHistory()
+    holder, requester, waiter, impatient = history.clients[:4]
+    lease_id, _ = history.checkout(holder, timeout_s=0.5)
     confirmed: list[str] = []
     waiter.on_event = lambda _client, event: (
         confirmed.append("a place") if isinstance(event, Waiting) else None
     )
-    _cut_off(sim, "primary", {"secondary", "tertiary"})
-    asker.checkout(
+    _partition(history, "primary", {"secondary", "tertiary"})
+    requester.checkout(
         FEATURE,
         1,
         2.6,
@@ -107,350 +116,359 @@ def lonely() -> tuple[str, ...]:
         lambda _id, error: confirmed.append("a grant") if error is None else None,
     )
     holder.checkin(lease_id)
-    sim.world.run_until(sim.world.now + 0.1)
+    history.world.run_until(history.world.now + 0.1)
     waiter.checkout(FEATURE, 2, 1.0, 2.0, ignore_result)
-    sim.world.run_until(sim.world.now + 2.4)
-    hasty.checkout(FEATURE, 1, 0.0, 0.0, ignore_result)
-    sim.world.run_until(sim.world.now + 0.1)
-    if lease_id in sim.checks._returned:
+    history.world.run_until(history.world.now + 2.4)
+    impatient.checkout(FEATURE, 1, 0.0, 0.0, ignore_result)
+    history.world.run_until(history.world.now + 0.1)
+    if lease_id in history.checks._returned:
         confirmed.append("a return")
     # Too late for this master, whose last heartbeat was lost, and early enough for the next.
-    sim.world.conditions.cut.clear()
-    sim.world.run_until(sim.world.now + FAILED_OVER_S)
-    left = [f"given up: {each} is still taken" for each in taken_seats(_master(sim))]
+    history.world.network.cut_links.clear()
+    history.world.run_until(history.world.now + FAILOVER_WAIT_S)
+    leaked = [
+        f"given up: {lease_id} is still taken"
+        for lease_id in seats_by_checkout(_find_master(history))
+    ]
     return (
-        *[f"E4: {what} was confirmed by one node alone" for what in confirmed],
-        *left,
-        *failed_checks(sim),
+        *[f"E4: {operation} was confirmed by one node alone" for operation in confirmed],
+        *leaked,
+        *failed_checks(history),
     )
 
 
-def given_up() -> tuple[str, ...]:
-    """Lose the reply to a checkout without retries, and the replies to two returns.
-
-    All seats must be free long before any lease expires.
-    """
-    sim = DirectedHistory()
-    asker, second, third = sim.clients[:3]
-    everybody = {node.name for node in sim.nodes}
-    ids = [sim.checkout(second, timeout_s=0.5)[0]]
-    sim.world.conditions.cut |= {(node, asker.name) for node in everybody}
-    sim.world.after(1.5, sim.world.conditions.cut.clear)
-    sim.checkout(asker, timeout_s=0.0)
-    sim.world.run_until(sim.world.now + 3)
-    complaints = (
+def lost_grant_and_checkins() -> tuple[str, ...]:
+    """Check that a lost grant response and lost check-ins free their seats well before the TTL."""
+    history = ScriptedHistory()
+    requester, second, third = history.clients[:3]
+    node_names = {node.name for node in history.nodes}
+    ids = [history.checkout(second, timeout_s=0.5)[0]]
+    history.world.network.cut_links |= {(node, requester.name) for node in node_names}
+    history.world.after(1.5, history.world.network.cut_links.clear)
+    history.checkout(requester, timeout_s=0.0)
+    history.world.run_until(history.world.now + 3)
+    failures = (
         ["given up: a seat whose reply was lost stays taken"]
-        if set(taken_seats(_master(sim))) - set(ids)
+        if set(seats_by_checkout(_find_master(history))) - set(ids)
         else []
     )
-    ids.append(sim.checkout(second, timeout_s=0.5)[0])
-    _cut_off(sim, second.name, everybody)
-    for each in ids:
-        second.checkin(each)
-    sim.world.after(4.2, sim.world.conditions.cut.clear)
-    sim.world.run_until(sim.world.now + 6.5)
-    sim.checkout(third, count=sim.profile.seats, timeout_s=0.5)
+    ids.append(history.checkout(second, timeout_s=0.5)[0])
+    _partition(history, second.name, node_names)
+    for lease_id in ids:
+        second.checkin(lease_id)
+    history.world.after(4.2, history.world.network.cut_links.clear)
+    history.world.run_until(history.world.now + 6.5)
+    history.checkout(third, count=history.profile.seats, timeout_s=0.5)
     granted = bool(third.records)
     return (
-        *complaints,
+        *failures,
         *([] if granted else ["given up: a lost return is not repeated"]),
-        *failed_checks(sim),
+        *failed_checks(history),
     )
 
 
-def left_line() -> tuple[str, ...]:
-    """Lose the answers to a queued client; it must give up its place actively.
-
-    The place must not last until the master removes it for silence.
-    """
-    sim = DirectedHistory()
-    holder, waiter = sim.clients[:2]
-    sim.checkout(holder, count=sim.profile.seats, timeout_s=0.5)
+def queued_client_times_out() -> tuple[str, ...]:
+    """Check that a queued client that times out cancels its position before that expires."""
+    history = ScriptedHistory()
+    holder, waiter = history.clients[:2]
+    history.checkout(holder, count=history.profile.seats, timeout_s=0.5)
     waiter.checkout(FEATURE, 1, 0.5, 20.0, ignore_result)
-    sim.world.run_until(sim.world.now + 0.3)
-    _cut_off(sim, waiter.name, {node.name for node in sim.nodes})
-    sim.world.after(2.0, sim.world.conditions.cut.clear)
-    sim.world.run_until(sim.world.now + 3.5)
-    master = _master(sim).node
+    history.world.run_until(history.world.now + 0.3)
+    _partition(history, waiter.name, {node.name for node in history.nodes})
+    history.world.after(2.0, history.world.network.cut_links.clear)
+    history.world.run_until(history.world.now + 3.5)
+    master = _find_master(history).node
     assert master is not None
-    in_line = master._service.state.queue.length(FEATURE) if master._service else 0
-    return (*(["left line: the place is kept"] if in_line else []), *failed_checks(sim))
+    queue_length = master._service.state.queue.length(FEATURE) if master._service else 0
+    return (*(["left line: the place is kept"] if queue_length else []), *failed_checks(history))
 
 
-def cut_off() -> tuple[str, ...]:
-    """Cut off a client that holds the pool (G1).
-
-    Its seats must not be granted while it may still believe that it holds them, and must be granted
-    soon after.
-    """
-    sim = DirectedHistory()
-    holder = sim.clients[0]
-    sim.checkout(holder, count=sim.profile.seats, timeout_s=0.5)
-    return _cut_off_while_all_ask(sim)
+def partitioned_holder() -> tuple[str, ...]:
+    """Check that a partitioned client's seats are freed when its lease expires, not before."""
+    history = ScriptedHistory()
+    holder = history.clients[0]
+    history.checkout(holder, count=history.profile.seats, timeout_s=0.5)
+    return _partition_holder_and_compete(history)
 
 
-def asked_again() -> tuple[str, ...]:
-    """As `cut_off`, for a client that lost its first answer and got a later one (G1, G3)."""
-    sim = DirectedHistory()
-    holder = sim.clients[0]
-    _cut_off(sim, holder.name, set())
-    sim.world.conditions.cut |= {(node.name, holder.name) for node in sim.nodes}
-    holder.checkout(FEATURE, sim.profile.seats, 8.0, 0.0, ignore_result)
-    sim.world.after(0.99, sim.world.conditions.cut.clear)  # the first attempt takes a second
+def retried_checkout() -> tuple[str, ...]:
+    """Check that a retried checkout also restarts the lease's TTL on the master (G1, G3)."""
+    history = ScriptedHistory()
+    holder = history.clients[0]
+    _partition(history, holder.name, set())
+    history.world.network.cut_links |= {(node.name, holder.name) for node in history.nodes}
+    holder.checkout(FEATURE, history.profile.seats, 8.0, 0.0, ignore_result)
+    history.world.after(
+        0.99, history.world.network.cut_links.clear
+    )  # the first attempt takes a second
     for _ in range(200):
-        sim.world.run_until(sim.world.now + 0.01)
+        history.world.run_until(history.world.now + 0.01)
         if holder.records:
             break
-    return _cut_off_while_all_ask(sim)
+    return _partition_holder_and_compete(history)
 
 
-def handed_over() -> tuple[str, ...]:
-    """As `cut_off`, for a client that renewed with the old master at the last moment (E3).
+def renewal_before_handover() -> tuple[str, ...]:
+    """Check that a new master honors a renewal made just before the handover (E3).
 
-    The new master may have received the table before that renewal, so it cannot know about it.
+    It may have received the seat table before that renewal, so it cannot know about it.
     """
-    sim = DirectedHistory()
-    primary, secondary, _ = sim.nodes
+    history = ScriptedHistory()
+    primary, secondary, _ = history.nodes
     primary.crash()
-    sim.world.run_until(sim.world.now + FAILED_OVER_S)
-    sim.checkout(sim.clients[0], count=sim.profile.seats, timeout_s=0.5)
+    history.world.run_until(history.world.now + FAILOVER_WAIT_S)
+    history.checkout(history.clients[0], count=history.profile.seats, timeout_s=0.5)
     primary.start()
     for _ in range(200):
-        sim.clients[0].leases.make_all_due(sim.clients[0].local_now)
-        sim.world.run_until(sim.world.now + 0.05)
+        history.clients[0].leases.make_all_due(history.clients[0].local_now)
+        history.world.run_until(history.world.now + 0.05)
         if not may_serve(secondary):
             break
-    return _cut_off_while_all_ask(sim)
+    return _partition_holder_and_compete(history)
 
 
-def _cut_off_while_all_ask(sim: DirectedHistory) -> tuple[str, ...]:
-    """Cut off the first client; the others request seats 20 times a second until one is granted."""
-    holder, *others = sim.clients
-    _cut_off(sim, holder.name, {node.name for node in sim.nodes})
+def _partition_holder_and_compete(history: ScriptedHistory) -> tuple[str, ...]:
+    """Partition the first client, and let the others request its seats until one succeeds.
+
+    Return the failed checks, such as an over-issue if the seats were freed too early.
+    """
+    holder, *others = history.clients
+    _partition(history, holder.name, {node.name for node in history.nodes})
     granted: list[float] = []
-    began = sim.world.now
-    while not granted and sim.world.now < began + 1.5 * sim.ttl_s:
+    started_at = history.world.now
+    while not granted and history.world.now < started_at + 1.5 * history.ttl_s:
         others[0].checkout(
             FEATURE,
             1,
             0.0,
             0.0,
-            lambda _id, error: granted.append(sim.world.now) if error is None else None,
+            lambda _id, error: granted.append(history.world.now) if error is None else None,
         )
-        sim.world.run_until(sim.world.now + 0.05)
+        history.world.run_until(history.world.now + 0.05)
         others.append(others.pop(0))
     return (
-        failed_checks(sim)
+        failed_checks(history)
         if granted
         else ("liveness: the seats of a silent client are never freed",)
     )
 
 
-def killed() -> tuple[str, ...]:
-    """Kill a client that renewed two leases in one request: both seats must expire in time."""
-    sim = DirectedHistory()
-    client, newcomer = sim.clients[:2]
-    for _ in range(sim.profile.seats):
+def killed_holder() -> tuple[str, ...]:
+    """Check that both seats of a killed client, which it renewed in one batch, expire in time."""
+    history = ScriptedHistory()
+    client, newcomer = history.clients[:2]
+    for _ in range(history.profile.seats):
         client.checkout(FEATURE, 1, 0.5, 0.0, ignore_result)
-    sim.world.run_until(sim.world.now + sim.ttl_s)
-    client.die()
-    sim.world.run_until(sim.world.now + 1.1 * sim.ttl_s)
-    sim.checkout(newcomer, count=sim.profile.seats, timeout_s=0.5)
+    history.world.run_until(history.world.now + history.ttl_s)
+    client.kill()
+    history.world.run_until(history.world.now + 1.1 * history.ttl_s)
+    history.checkout(newcomer, count=history.profile.seats, timeout_s=0.5)
     return (
-        failed_checks(sim)
+        failed_checks(history)
         if newcomer.records
         else ("overstay: the seat of a killed client is never freed",)
     )
 
 
-def late_try() -> tuple[str, ...]:
-    """Deliver the first attempt of an abandoned checkout late, to the next two masters (G3).
-
-    Both must refuse the id.
-    """
-    sim = DirectedHistory()
-    client = sim.clients[0]
-    lease_id, _ = sim.checkout(client, timeout_s=0.5)
+def delayed_duplicate_checkout() -> tuple[str, ...]:
+    """Check that the next two masters reject a delayed checkout whose ID was checked in (G3)."""
+    history = ScriptedHistory()
+    client = history.clients[0]
+    lease_id, _ = history.checkout(client, timeout_s=0.5)
     request = replace(client.leases._records[lease_id].build_claim_request(), reclaim=None)
     client.checkin(lease_id)
-    sim.world.run_until(sim.world.now + 0.1)
-    sim.nodes[0].crash()
-    answers: list[int] = []
+    history.world.run_until(history.world.now + 0.1)
+    history.nodes[0].crash()
+    statuses: list[int] = []
     for _ in range(2):
-        sim.world.run_until(sim.world.now + FAILED_OVER_S + sim.ttl_s)
-        _master(sim).ask(
-            (client.name, -1), encode(request), lambda status, _body: answers.append(status)
+        history.world.run_until(history.world.now + FAILOVER_WAIT_S + history.ttl_s)
+        _find_master(history).receive_request(
+            (client.name, -1), encode(request), lambda status, _body: statuses.append(status)
         )
-        sim.nodes[0].start()
-    sim.world.run_until(sim.world.now + 1)
+        history.nodes[0].start()
+    history.world.run_until(history.world.now + 1)
     return (
-        *(() if answers == [410, 410] else (f"exactly once: a dead id was answered {answers}",)),
-        *failed_checks(sim),
+        *(() if statuses == [410, 410] else (f"exactly once: a dead id was answered {statuses}",)),
+        *failed_checks(history),
     )
 
 
-def claimed() -> tuple[str, ...]:
-    """Cut off a client until its lease expires; it must get its seats back under the same id."""
-    sim = DirectedHistory()
-    client = sim.clients[0]
-    lease_id, _ = sim.checkout(client, timeout_s=0.5)
-    _cut_off(sim, client.name, {node.name for node in sim.nodes})
-    sim.world.run_until(sim.world.now + 1.2 * sim.ttl_s)
-    sim.world.conditions.cut.clear()
-    sim.world.run_until(sim.world.now + 0.5 * sim.ttl_s)
-    is_back = client.records[lease_id].is_valid(client.local_now) and taken_seats(_master(sim)) == {
-        lease_id: 1
-    }
+def reclaim_after_expiry() -> tuple[str, ...]:
+    """Check that a lease that expired during a partition is reclaimed under the same ID."""
+    history = ScriptedHistory()
+    client = history.clients[0]
+    lease_id, _ = history.checkout(client, timeout_s=0.5)
+    _partition(history, client.name, {node.name for node in history.nodes})
+    history.world.run_until(history.world.now + 1.2 * history.ttl_s)
+    history.world.network.cut_links.clear()
+    history.world.run_until(history.world.now + 0.5 * history.ttl_s)
+    is_reclaimed = client.records[lease_id].is_valid(client.local_now) and seats_by_checkout(
+        _find_master(history)
+    ) == {lease_id: 1}
     return (
-        *(() if is_back else ("claimed: an expired lease is not reacquired",)),
-        *failed_checks(sim),
+        *(() if is_reclaimed else ("claimed: an expired lease is not reacquired",)),
+        *failed_checks(history),
     )
 
 
-def gone() -> tuple[str, ...]:
-    """Freeze the master of a full pool for a moment, then kill it.
+def disconnected_long_poll() -> tuple[str, ...]:
+    """Check that a new master does not serve a parked request whose client has disconnected.
 
-    It has denied requests that the others hold parked; the next master must not serve them.
+    The old master freezes briefly, so the client also sends its checkout to the standbys. It closes
+    those connections when the old master denies the checkout.
     """
-    sim = DirectedHistory()
-    primary, holder, asker = sim.nodes[0], *sim.clients[:2]
-    lease_id, _ = sim.checkout(holder, count=sim.profile.seats, timeout_s=0.5)
+    history = ScriptedHistory()
+    primary, holder, requester = history.nodes[0], *history.clients[:2]
+    lease_id, _ = history.checkout(holder, count=history.profile.seats, timeout_s=0.5)
     primary.pause()
-    asker.checkout(FEATURE, 1, 8.0, 0.0, ignore_result)
-    sim.world.run_until(sim.world.now + 0.3)
-    primary.thaw()
-    sim.world.run_until(sim.world.now + 0.3)
+    requester.checkout(FEATURE, 1, 8.0, 0.0, ignore_result)
+    history.world.run_until(history.world.now + 0.3)
+    primary.resume()
+    history.world.run_until(history.world.now + 0.3)
     holder.checkin(lease_id)
-    sim.world.run_until(sim.world.now + 0.3)
+    history.world.run_until(history.world.now + 0.3)
     primary.crash()
-    sim.world.run_until(sim.world.now + FAILED_OVER_S)
+    history.world.run_until(history.world.now + FAILOVER_WAIT_S)
     return (
-        *[f"gone: {each} is taken without a holder" for each in taken_seats(_master(sim))],
-        *failed_checks(sim),
+        *[
+            f"gone: {lease_id} is taken without a holder"
+            for lease_id in seats_by_checkout(_find_master(history))
+        ],
+        *failed_checks(history),
     )
 
 
-def blackout() -> tuple[str, ...]:
-    """Kill all nodes at once, and again when they serve: no written record may be lost (E7)."""
-    sim = DirectedHistory()
-    client = sim.clients[0]
-    lease_id, ended = sim.checkout(client, count=sim.profile.seats, timeout_s=0.5)
+def all_nodes_crash() -> tuple[str, ...]:
+    """Check that a lease survives two simultaneous crashes of all nodes (E7)."""
+    history = ScriptedHistory()
+    client = history.clients[0]
+    lease_id, errors = history.checkout(client, count=history.profile.seats, timeout_s=0.5)
     for _ in range(2):
-        for node in sim.nodes:
+        for node in history.nodes:
             node.crash()
-        for node in sim.nodes:
+        for node in history.nodes:
             node.start()
-        sim.world.run_until(sim.world.now + FAILED_OVER_S)
-    kept = lease_id in client.records and client.records[lease_id].is_valid(client.local_now)
-    is_taken = taken_seats(_master(sim)) == {lease_id: sim.profile.seats}
-    complaints = (
+        history.world.run_until(history.world.now + FAILOVER_WAIT_S)
+    is_valid = lease_id in client.records and client.records[lease_id].is_valid(client.local_now)
+    is_taken = seats_by_checkout(_find_master(history)) == {lease_id: history.profile.seats}
+    failures = (
         []
-        if ended == [None] and kept and is_taken
+        if errors == [None] and is_valid and is_taken
         else ["blackout: a lease was lost although the disks were intact"]
     )
-    return (*complaints, *failed_checks(sim))
+    return (*failures, *failed_checks(history))
 
 
-def numbers() -> tuple[str, ...]:
-    """Lose the newest grants on two nodes: no sequence number may be given twice (E2).
+def fencing_tokens_after_data_loss() -> tuple[str, ...]:
+    """Check that no fencing token is reused after both copies of the newest grants are lost (E2).
 
-    One node is killed, the other loses its unflushed records in a power cut.
+    One node is killed, and the other loses its unflushed records in a power cut.
     """
-    sim = DirectedHistory()
-    primary, secondary, tertiary = sim.nodes
-    for node in sim.nodes:
+    history = ScriptedHistory()
+    primary, secondary, tertiary = history.nodes
+    for node in history.nodes:
         node.disk.fsync = False
     tertiary.crash()
-    for client in sim.clients[:2]:
-        lease_id, _ = sim.checkout(client, timeout_s=0.5)
+    for client in history.clients[:2]:
+        lease_id, _ = history.checkout(client, timeout_s=0.5)
         client.checkin(lease_id)
     primary.crash()
     secondary.crash(power_cut=True)
     for node in (secondary, tertiary):
         node.start()
-    sim.world.run_until(sim.world.now + FAILED_OVER_S + 1.5 * sim.ttl_s)
-    _, ended = sim.checkout(sim.clients[2], timeout_s=0.5)
-    return failed_checks(sim) if ended == [None] else ("liveness: nobody serves",)
+    history.world.run_until(history.world.now + FAILOVER_WAIT_S + 1.5 * history.ttl_s)
+    _, errors = history.checkout(history.clients[2], timeout_s=0.5)
+    return failed_checks(history) if errors == [None] else ("liveness: nobody serves",)
 
 
-def _cut_off(sim: DirectedHistory, name: str, others: set[str]) -> None:
-    """Cut all links between one client and the nodes; from here on the checks never assume calm."""
-    sim.checks.last_fault_at = float("inf")
-    sim.world.conditions.cut |= {(name, other) for other in others} | {
+def _partition(history: ScriptedHistory, name: str, others: set[str]) -> None:
+    """Cut the links between ``name`` and ``others`` in both directions, and allow lease losses."""
+    history.checks.last_fault_at = float("inf")
+    history.world.network.cut_links |= {(name, other) for other in others} | {
         (other, name) for other in others
     }
 
 
-def _master(sim: DirectedHistory) -> VirtualNode:
-    return next(node for node in sim.nodes if may_serve(node))
+def _find_master(history: ScriptedHistory) -> SimulatedFakeNode:
+    return next(node for node in history.nodes if may_serve(node))
 
 
-def borrowed_in_the_dark() -> tuple[str, ...]:
-    """Cut the power of all nodes after one has lent the whole pool (B1)."""
-    sim = DirectedHistory()
-    client, other = sim.clients[:2]
-    lent: list[bool] = []
-    for node in sim.nodes:
+def power_cut_after_borrowing() -> tuple[str, ...]:
+    """Check that borrowed seats are not granted again after all nodes lose power (B1)."""
+    history = ScriptedHistory()
+    client, other = history.clients[:2]
+    successes: list[bool] = []
+    for node in history.nodes:
         node.disk.fsync = False
-    for _ in range(sim.profile.seats):
-        client.borrow(FEATURE, 60.0, 2.0, lambda _id, is_lent: lent.append(is_lent))
-    sim.world.run_until(sim.world.now + 1)
-    for node in sim.nodes:
+    for _ in range(history.profile.seats):
+        client.borrow(FEATURE, 60.0, 2.0, lambda _id, succeeded: successes.append(succeeded))
+    history.world.run_until(history.world.now + 1)
+    for node in history.nodes:
         node.crash(power_cut=True)
         node.start()
-    sim.world.run_until(sim.world.now + 4 * sim.ttl_s)
-    sim.checkout(other, timeout_s=1.0)
-    return (*failed_checks(sim), *(() if all(lent) else ("liveness: nothing was lent",)))
+    history.world.run_until(history.world.now + 4 * history.ttl_s)
+    history.checkout(other, timeout_s=1.0)
+    return (*failed_checks(history), *(() if all(successes) else ("liveness: nothing was lent",)))
 
 
-def low_water() -> tuple[str, ...]:
-    """Borrow a seat from each of two masters, of which only one may be borrowed (B4)."""
-    sim = DirectedHistory()
-    client, other = sim.clients[:2]
-    lent: list[bool] = []
+def borrow_lowwater_after_failover() -> tuple[str, ...]:
+    """Check that BORROW_LOWWATER counts a seat that was borrowed from the previous master (B4)."""
+    history = ScriptedHistory()
+    client, other = history.clients[:2]
+    successes: list[bool] = []
+    # The pool has two seats, so only one may be borrowed.
     options = read_options_file(f"BORROW_LOWWATER {FEATURE} 1".encode())
-    for node in sim.nodes:
+    for node in history.nodes:
         node.handle(ReloadOptions(options=options))
     for _ in range(2):
-        client.borrow(FEATURE, 60.0, 2.0, lambda _id, is_lent: lent.append(is_lent))
-        sim.world.run_until(sim.world.now + 3)
-        if len(lent) == 1:
-            _master(sim).crash()
-            sim.world.run_until(sim.world.now + FAILED_OVER_S)
-    _, ended = sim.checkout(other)
-    complaints = [] if lent == [True, False] else [f"low water: {lent.count(True)} seats are lent"]
-    return (*failed_checks(sim), *complaints, *(() if ended == [None] else ("liveness: no seat",)))
+        client.borrow(FEATURE, 60.0, 2.0, lambda _id, succeeded: successes.append(succeeded))
+        history.world.run_until(history.world.now + 3)
+        if len(successes) == 1:
+            _find_master(history).crash()
+            history.world.run_until(history.world.now + FAILOVER_WAIT_S)
+    _, errors = history.checkout(other)
+    failures = (
+        [] if successes == [True, False] else [f"low water: {successes.count(True)} seats are lent"]
+    )
+    return (
+        *failed_checks(history),
+        *failures,
+        *(() if errors == [None] else ("liveness: no seat",)),
+    )
 
 
-def set_back() -> tuple[str, ...]:
-    """Borrow the whole pool and set the date back; others get the seats when they end (B5)."""
-    sim = DirectedHistory()
-    client, other = sim.clients[:2]
-    lent: list[bool] = []
-    for _ in range(sim.profile.seats):
-        client.borrow(FEATURE, 3.0, 2.0, lambda _id, is_lent: lent.append(is_lent))
-    sim.world.run_until(sim.world.now + 1)
+def client_clock_set_back() -> tuple[str, ...]:
+    """Check that setting a client's clock back does not extend its borrowed seats (B5)."""
+    history = ScriptedHistory()
+    client, other = history.clients[:2]
+    successes: list[bool] = []
+    for _ in range(history.profile.seats):
+        client.borrow(FEATURE, 3.0, 2.0, lambda _id, succeeded: successes.append(succeeded))
+    history.world.run_until(history.world.now + 1)
     client.set_clock_back(2 * 3600)
-    sim.world.run_until(sim.world.now + 3 + 2 * sim.ttl_s)
-    _, ended = sim.checkout(other, timeout_s=1.0)
-    return (*failed_checks(sim), *(() if all(lent) and ended == [None] else ("liveness: no seat",)))
+    history.world.run_until(history.world.now + 3 + 2 * history.ttl_s)
+    _, errors = history.checkout(other, timeout_s=1.0)
+    return (
+        *failed_checks(history),
+        *(() if all(successes) and errors == [None] else ("liveness: no seat",)),
+    )
 
 
-QUEUE_AND_RECORDS: dict[str, Callable[[], tuple[str, ...]]] = {
-    "line": line,
-    "cut off": cut_off,
-    "asked again": asked_again,
-    "handed over": handed_over,
-    "killed": killed,
-    "gone": gone,
-    "claimed": claimed,
-    "late try": late_try,
-    "lonely": lonely,
-    "given up": given_up,
-    "left line": left_line,
-    "blackout": blackout,
-    "numbers": numbers,
-    "borrowed in the dark": borrowed_in_the_dark,
-    "low water": low_water,
-    "set back": set_back,
+SERVICE_SCENARIOS: dict[str, Callable[[], tuple[str, ...]]] = {
+    "queue_order_after_failover": queue_order_after_failover,
+    "partitioned_holder": partitioned_holder,
+    "retried_checkout": retried_checkout,
+    "renewal_before_handover": renewal_before_handover,
+    "killed_holder": killed_holder,
+    "disconnected_long_poll": disconnected_long_poll,
+    "reclaim_after_expiry": reclaim_after_expiry,
+    "delayed_duplicate_checkout": delayed_duplicate_checkout,
+    "partitioned_master": partitioned_master,
+    "lost_grant_and_checkins": lost_grant_and_checkins,
+    "queued_client_times_out": queued_client_times_out,
+    "all_nodes_crash": all_nodes_crash,
+    "fencing_tokens_after_data_loss": fencing_tokens_after_data_loss,
+    "power_cut_after_borrowing": power_cut_after_borrowing,
+    "borrow_lowwater_after_failover": borrow_lowwater_after_failover,
+    "client_clock_set_back": client_clock_set_back,
 }

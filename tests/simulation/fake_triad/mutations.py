@@ -1,8 +1,7 @@
 """Disable each safety rule in turn, to prove that the checkers detect it.
 
-A mutation replaces a part of the *product* within a ``with`` block, from outside; the product has
-no flag for it. ``redundant`` names the rules whose absence no history can show, and the other rules
-that give the same guarantee.
+A mutation patches the product within a ``with`` block. For a rule whose absence no history can
+show, ``redundant`` names the other rule that gives the same guarantee.
 """
 
 from __future__ import annotations
@@ -57,85 +56,86 @@ from palserver.model.long_poll import LongPollQueue
 from palserver.model.seats import CheckoutTombstone, Record, SeatGrant, SeatTable
 from palserver.model.timing import LONG_AGO, NEVER
 from palserver.wire import guard
-from tests.simulation.fake_triad.directed import found_by
-from tests.simulation.fake_triad.history import play
-from tests.simulation.fake_triad.nodes import Disk, VirtualNode
+from tests.simulation.fake_triad.directed import run_scenario
+from tests.simulation.fake_triad.history import run_history
+from tests.simulation.fake_triad.nodes import SimulatedDisk, SimulatedFakeNode
 from tests.simulation.fake_triad.profiles import PROFILES
 
-Patched = Callable[[], Any]  # returns a context manager
+PatchFactory = Callable[[], Any]  # returns a context manager
 
-CATCH_LIMIT = 3000
+MAX_HISTORIES = 3000
 """Give up on a rule after this many histories.
 
 The rarest violation shows in one history of 180. So 3,000 histories miss it by chance once in ten
 million searches, and a fruitless search means a defect (docs/explanation/failure-testing.md).
 """
 
-HELD_HISTORIES = 100
+REDUNDANT_RULE_HISTORIES = 100
 """Histories run without a redundant rule, to check that the other rules still suffice."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Mutation:
+class SafeguardMutation:
     """A rule and how to disable it.
 
-    ``profiles`` make its violation likely; ``directed`` names a scenario for what random faults do
+    ``profiles`` make its violation likely; ``scenario`` names a scenario for what random faults do
     not reach.
     """
 
     rule: str
-    off: Patched
+    apply: PatchFactory
     profiles: tuple[str, ...] = ("mixed", "flapping", "frozen")
-    directed: str | None = None
+    scenario: str | None = None
     redundant: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Caught:
-    """The result of a mutation: which checkers complained, in ``broken`` of ``histories``."""
+class MutationResult:
+    """How many histories failed under a mutation, and which checkers reported them."""
 
     rule: str
     histories: int
-    broken: int
-    by: tuple[str, ...]
+    failed_histories: int
+    checkers: tuple[str, ...]
     redundant: str
 
     @property
     def is_missed(self) -> bool:
         """Return whether the checkers failed to detect the mutation."""
-        return not self.broken and not self.redundant
+        return not self.failed_histories and not self.redundant
 
-    def line(self) -> str:
-        """Return a row of the table."""
-        found = ", ".join(self.by) or "NOT CAUGHT"
+    def format_row(self) -> str:
+        """Return this result as a row of the ``make prove`` table."""
+        verdict = ", ".join(self.checkers) or "NOT CAUGHT"
         if self.redundant:
-            found = (
-                f"{f'CAUGHT by {found}, against' if self.by else 'not caught'}: {self.redundant}"
-            )
-        return f"{self.rule:<64} {f'{self.broken} of {self.histories}':>12}   {found}"
+            prefix = f"CAUGHT by {verdict}, against" if self.checkers else "not caught"
+            verdict = f"{prefix}: {self.redundant}"
+        return f"{self.rule:<64} {f'{self.failed_histories} of {self.histories}':>12}   {verdict}"
 
 
-def try_mutation(name: str, seed: int, wanted: int = 3) -> Caught:
-    """Run histories without the rule until ``wanted`` of them fail or the limit is reached."""
+def run_mutation(name: str, seed: int, max_failures: int = 3) -> MutationResult:
+    """Run histories without the rule until ``max_failures`` fail or the limit is reached."""
     mutation = MUTATIONS[name]
-    limit = HELD_HISTORIES if mutation.redundant else CATCH_LIMIT
-    histories = broken = 0
-    by: set[str] = set()
-    with mutation.off():
-        if mutation.directed is not None:
-            complaints = found_by(mutation.directed)
-            histories, broken, by = 1, int(bool(complaints)), set(complaints)
-        while mutation.directed is None and histories < limit and broken < wanted:
+    limit = REDUNDANT_RULE_HISTORIES if mutation.redundant else MAX_HISTORIES
+    histories = failed_histories = 0
+    checkers: set[str] = set()
+    with mutation.apply():
+        if mutation.scenario is not None:
+            failures = run_scenario(mutation.scenario)
+            histories, failed_histories, checkers = 1, int(bool(failures)), set(failures)
+        while mutation.scenario is None and histories < limit and failed_histories < max_failures:
             profile = PROFILES[mutation.profiles[(seed + histories) % len(mutation.profiles)]]
-            found = {violation.checker for violation in play(seed + histories, profile).violations}
+            violated = {
+                violation.checker for violation in run_history(seed + histories, profile).violations
+            }
             histories += 1
-            broken += bool(found)
-            by |= found
-    return Caught(
+            failed_histories += bool(violated)
+            checkers |= violated
+    return MutationResult(
         rule=mutation.rule,
         histories=histories,
-        broken=broken,
-        by=tuple(sorted(by)),
+        failed_histories=failed_histories,
+        checkers=tuple(sorted(checkers)),
         redundant=mutation.redundant,
     )
 
@@ -143,11 +143,13 @@ def try_mutation(name: str, seed: int, wanted: int = 3) -> Caught:
 # --- the rules ------------------------------------------------------------------------------------
 
 
-def _attribute(owner: Any, name: str, new: Any) -> Patched:
+def _patch_attribute(owner: Any, name: str, new: Any) -> PatchFactory:
     return lambda: patch.object(owner, name, new)
 
 
-def _forgets_votes(image: Callable[..., DiskImage]) -> Callable[..., DiskImage]:
+def _without_last_vote(image: Callable[..., DiskImage]) -> Callable[..., DiskImage]:
+    """Wrap a disk reader so that a restarted node forgets its last term and vote."""
+
     def replacement(self: Any) -> DiskImage:
         disk = image(self)
         ballot = disk.ballot and replace(
@@ -159,64 +161,67 @@ def _forgets_votes(image: Callable[..., DiskImage]) -> Callable[..., DiskImage]:
 
 
 @contextmanager
-def _votes_forgotten() -> Iterator[None]:
-    from tests.simulation.fake_triad.nodes import Disk
-
-    with patch.object(Disk, "image", _forgets_votes(Disk.image)):
+def _forget_votes_on_restart() -> Iterator[None]:
+    with patch.object(SimulatedDisk, "image", _without_last_vote(SimulatedDisk.image)):
         yield
 
 
 @contextmanager
-def _no_wait_after_start() -> Iterator[None]:
+def _skip_startup_delay() -> Iterator[None]:
+    """Let a restarted node vote immediately."""
     original = voting_rules.initial_voter_state
 
-    def replacement(*args: Any, **members: Any) -> VoterState:
-        return replace(original(*args, **members), startup_delay_until=LONG_AGO)
+    def replacement(*args: Any, **kwargs: Any) -> VoterState:
+        return replace(original(*args, **kwargs), startup_delay_until=LONG_AGO)
 
     with patch.object(voting_rules, "initial_voter_state", replacement):
         yield
 
 
 @contextmanager
-def _losses_forgotten() -> Iterator[None]:
+def _ignore_lost_records() -> Iterator[None]:
+    """Let a node that may have lost records vote as if its log were complete."""
     original = voting_rules.initial_voter_state
 
-    def replacement(*args: Any, **members: Any) -> VoterState:
-        return replace(original(*args, **members), may_have_lost_records=False, started_empty=False)
+    def replacement(*args: Any, **kwargs: Any) -> VoterState:
+        return replace(original(*args, **kwargs), may_have_lost_records=False, started_empty=False)
 
     with patch.object(voting_rules, "initial_voter_state", replacement):
         yield
 
 
 @contextmanager
-def _old_terms_accepted() -> Iterator[None]:
+def _accept_old_terms() -> Iterator[None]:
+    """Make followers acknowledge the appends and heartbeats of a deposed master."""
     original = Replica._on_append
 
-    def replacement(self: Replica, ask: AppendRequest, now: float) -> Any:
-        if ask.term < self.ballot.term:
+    def replacement(self: Replica, request: AppendRequest, now: float) -> Any:
+        if request.term < self.ballot.term:
             return AppendResponse(
                 sender=self.role,
                 cluster=self.ballot.cluster,
-                term=ask.term,
-                sent_at=ask.sent_at,
+                term=request.term,
+                sent_at=request.sent_at,
                 accepted=True,
-                op=ask.op,
+                op=request.op,
             )
-        return original(self, ask, now)
+        return original(self, request, now)
 
     with (
         patch.object(Replica, "_on_append", replacement),
-        patch.object(Replica, "_on_heartbeat", _loyal_heartbeat(Replica._on_heartbeat)),
+        patch.object(Replica, "_on_heartbeat", _accepting_old_heartbeats(Replica._on_heartbeat)),
     ):
         yield
 
 
-def _loyal_heartbeat(original: Any) -> Any:
-    def replacement(self: Replica, ask: Any, now: float) -> Any:
-        reply = original(self, ask, now)
+def _accepting_old_heartbeats(original: Any) -> Any:
+    """Wrap the heartbeat handler so that it acknowledges a master from an old term."""
+
+    def replacement(self: Replica, request: Any, now: float) -> Any:
+        reply = original(self, request, now)
         return (
-            replace(reply, accepted=True, term=ask.term, op=10**9)
-            if ask.leading and ask.term < self.ballot.term
+            replace(reply, accepted=True, term=request.term, op=10**9)
+            if request.leading and request.term < self.ballot.term
             else reply
         )
 
@@ -224,43 +229,47 @@ def _loyal_heartbeat(original: Any) -> Any:
 
 
 @contextmanager
-def _voters_tables_ignored() -> Iterator[None]:
+def _ignore_voter_tables() -> Iterator[None]:
+    """Let a new master start its term without fetching a voter's more recent seat table."""
     original = Replica._start_fetch
 
-    def start_fetch(self: Replica, source: Any, lineage: Any, now: float, **members: Any) -> None:
+    def start_fetch(self: Replica, source: Any, lineage: Any, now: float, **kwargs: Any) -> None:
         if self.state is ReplicaState.BARRIER:
             self._begin_term(now)
         else:
-            original(self, source, lineage, now, **members)
+            original(self, source, lineage, now, **kwargs)
 
     with patch.object(Replica, "_start_fetch", start_fetch):
         yield
 
 
 @contextmanager
-def _half_a_table_adopted() -> Iterator[None]:
+def _adopt_partial_table() -> Iterator[None]:
+    """Treat the first chunk of a seat table transfer as the whole table."""
     original = SnapshotFetcher.store_chunk
 
-    def take(self: SnapshotFetcher, piece: TableChunkResponse, now: float) -> bool:
-        return original(self, replace(piece, total=0), now)
+    def store_chunk(self: SnapshotFetcher, chunk: TableChunkResponse, now: float) -> bool:
+        return original(self, replace(chunk, total=0), now)
 
-    with patch.object(SnapshotFetcher, "store_chunk", take):
+    with patch.object(SnapshotFetcher, "store_chunk", store_chunk):
         yield
 
 
 @contextmanager
-def _own_records_kept() -> Iterator[None]:
+def _keep_unreplicated_records() -> Iterator[None]:
+    """Let a node that catches up keep records that the new master does not have."""
     original = SeatTable.copy_without
     with patch.object(SeatTable, "copy_without", lambda self, _records: original(self, ())):
         yield
 
 
 @contextmanager
-def _no_full_ttl() -> Iterator[None]:
+def _shorten_inherited_leases() -> Iterator[None]:
+    """Make a new master expire existing leases after 0.2 s instead of a full TTL."""
     original = MasterTermState.__init__
 
-    def replacement(self: MasterTermState, *args: Any, now: float, **members: Any) -> None:
-        original(self, *args, now=now, **members)
+    def replacement(self: MasterTermState, *args: Any, now: float, **kwargs: Any) -> None:
+        original(self, *args, now=now, **kwargs)
         for seat in self.table.held_checkouts():
             if seat.grant is not None:
                 self.expiry_schedule.set_expiry(seat.grant.id, now + 0.2)
@@ -270,7 +279,8 @@ def _no_full_ttl() -> Iterator[None]:
 
 
 @contextmanager
-def _answers_before_replication() -> Iterator[None]:
+def _respond_before_replication() -> Iterator[None]:
+    """Send each response immediately, as if every operation were already committed."""
     original = UncommittedResponseQueue.pop_committed
     with patch.object(
         UncommittedResponseQueue, "pop_committed", lambda self, _committed: original(self, 10**9)
@@ -279,20 +289,22 @@ def _answers_before_replication() -> Iterator[None]:
 
 
 @contextmanager
-def _deadline_from_receipt() -> Iterator[None]:
-    class SentWhenAnswered(server_selection.MasterResponse):
-        def __init__(self, **members: Any) -> None:
-            super().__init__(**members | {"sent_at": members["now"]})
+def _start_ttl_at_response() -> Iterator[None]:
+    """Make clients count the TTL from the response's arrival instead of from the request."""
+
+    class ResponseTimedFromReceipt(server_selection.MasterResponse):
+        def __init__(self, **kwargs: Any) -> None:
+            super().__init__(**kwargs | {"sent_at": kwargs["now"]})
 
     with (
-        patch.object(dispatch, "MasterResponse", SentWhenAnswered),
-        patch.object(server_selection, "MasterResponse", SentWhenAnswered),
+        patch.object(dispatch, "MasterResponse", ResponseTimedFromReceipt),
+        patch.object(server_selection, "MasterResponse", ResponseTimedFromReceipt),
     ):
         yield
 
 
 @contextmanager
-def _believes_every_master() -> Iterator[None]:
+def _accept_deposed_masters() -> Iterator[None]:
     with (
         patch.object(dispatch, "is_current", lambda *_: True),
         patch.object(server_selection, "is_current", lambda *_: True),
@@ -301,7 +313,8 @@ def _believes_every_master() -> Iterator[None]:
 
 
 @contextmanager
-def _new_id_each_time() -> Iterator[None]:
+def _use_new_id_per_attempt() -> Iterator[None]:
+    """Send each checkout attempt under a new ID, so that a retry takes another seat."""
     encode, decode, numbers = protocol.encode, protocol.decode, iter(range(1, 10**9))
 
     def encode_replacement(request: Any, parking: Any = None) -> Any:
@@ -312,14 +325,14 @@ def _new_id_each_time() -> Iterator[None]:
             else http
         )
 
-    def decode_replacement(request: Any, answer: Any) -> Any:
-        own_id = getattr(request, "id", None)
-        if own_id is None or b'"seq"' not in answer.body:
-            return decode(request, answer)
+    def decode_replacement(request: Any, response: Any) -> Any:
+        checkout_id = getattr(request, "id", None)
+        if checkout_id is None or b'"seq"' not in response.body:
+            return decode(request, response)
         import json
 
-        body = json.loads(answer.body) | {"id": own_id}
-        return decode(request, replace(answer, body=json.dumps(body).encode()))
+        body = json.loads(response.body) | {"id": checkout_id}
+        return decode(request, replace(response, body=json.dumps(body).encode()))
 
     with (
         patch.object(dispatch, "encode", encode_replacement),
@@ -330,18 +343,19 @@ def _new_id_each_time() -> Iterator[None]:
         yield
 
 
-def _is_flipped_only(record: LeaseRecord, _now: float) -> bool:
+def _is_valid_ignoring_deadline(record: LeaseRecord, _now: float) -> bool:
     return record.phase in (LeasePhase.HELD, LeasePhase.SUSPECT)
 
 
 @contextmanager
-def _flag_forgotten() -> Iterator[None]:
+def _forget_incomplete_log_flag() -> Iterator[None]:
+    """Make a restarted node ignore the stored flag that says that its log is incomplete."""
     original = voting_rules.initial_voter_state
 
-    def replacement(disk: DiskImage, **members: Any) -> VoterState:
+    def replacement(disk: DiskImage, **kwargs: Any) -> VoterState:
         return original(
             replace(disk, ballot=disk.ballot and replace(disk.ballot, may_lack_records=False)),
-            **members,
+            **kwargs,
         )
 
     with patch.object(voting_rules, "initial_voter_state", replacement):
@@ -349,18 +363,22 @@ def _flag_forgotten() -> Iterator[None]:
 
 
 @contextmanager
-def _dead_ids_kept_back() -> Iterator[None]:
+def _skip_tombstone_replication() -> Iterator[None]:
+    """Do not tell followers which checkout IDs have been checked in."""
     original = LogReplicator.add
 
     def add(self: LogReplicator, records: tuple[Record, ...]) -> None:
-        original(self, tuple([each for each in records if not isinstance(each, CheckoutTombstone)]))
+        original(
+            self, tuple([record for record in records if not isinstance(record, CheckoutTombstone)])
+        )
 
     with patch.object(LogReplicator, "add", add):
         yield
 
 
 @contextmanager
-def _vote_kept_back() -> Iterator[None]:
+def _skip_saving_handover_vote() -> Iterator[None]:
+    """Let a master that hands over forget that it has voted for its successor."""
     original = Replica._hand_over
 
     def hand_over(self: Replica, now: float) -> None:
@@ -372,20 +390,22 @@ def _vote_kept_back() -> Iterator[None]:
 
 
 @contextmanager
-def _lease_from_answer() -> Iterator[None]:
+def _start_master_lease_at_response() -> Iterator[None]:
+    """Count the master's lease from a heartbeat's response instead of from its sending."""
     original = Replica.handle_response
 
-    def answered(self: Replica, reply: Any, now: float) -> None:
+    def handle_response(self: Replica, reply: Any, now: float) -> None:
         original(self, reply, now)
         if self.replication is not None and isinstance(reply, HeartbeatResponse):
             self.replication.lease_start = now
 
-    with patch.object(Replica, "handle_response", answered):
+    with patch.object(Replica, "handle_response", handle_response):
         yield
 
 
 @contextmanager
-def _one_confirms_all() -> Iterator[None]:
+def _commit_all_on_any_ack() -> Iterator[None]:
+    """Treat any acknowledgement as confirming all pending operations."""
     original = LogReplicator._acknowledge
 
     def acknowledge(self: LogReplicator, *args: Any) -> None:
@@ -397,19 +417,21 @@ def _one_confirms_all() -> Iterator[None]:
 
 
 @contextmanager
-def _asked_again_in_vain() -> Iterator[None]:
+def _skip_renewal_on_retry() -> Iterator[None]:
+    """Confirm a retried checkout without extending its lease on the master."""
     original = CheckoutHandler._handle_retry
 
-    def repeat(self: CheckoutHandler, *args: Any) -> Any:
+    def handle_retry(self: CheckoutHandler, *args: Any) -> Any:
         with patch.object(MasterTermState, "extend_lease", lambda *_: None):
             return original(self, *args)
 
-    with patch.object(CheckoutHandler, "_handle_retry", repeat):
+    with patch.object(CheckoutHandler, "_handle_retry", handle_retry):
         yield
 
 
 @contextmanager
-def _renewed_late() -> Iterator[None]:
+def _renew_late() -> Iterator[None]:
+    """Make clients renew after 70% of the TTL, which leaves too little time for a failover."""
     original = LeaseTable._schedule
 
     def replacement(self: LeaseTable, record: LeaseRecord) -> None:
@@ -420,24 +442,29 @@ def _renewed_late() -> Iterator[None]:
         yield
 
 
-def _all_taken_back(self: LeaseTable, _ids: frozenset[str]) -> None:
+def _drop_all_pending_checkins(self: LeaseTable, _ids: frozenset[str]) -> None:
     self.pending_checkins.clear()
 
 
 @contextmanager
-def _nothing_written() -> Iterator[None]:
+def _skip_log_writes() -> Iterator[None]:
+    """Keep appended records in memory without writing them to disk."""
     original = DurableState.append
 
-    def add(self: DurableState, *args: Any, **members: Any) -> None:
-        original(self, *args, **members)
-        self.effects[:] = [each for each in self.effects if not isinstance(each, AppendRecords)]
+    def add(self: DurableState, *args: Any, **kwargs: Any) -> None:
+        original(self, *args, **kwargs)
+        self.effects[:] = [
+            effect for effect in self.effects if not isinstance(effect, AppendRecords)
+        ]
 
     with patch.object(DurableState, "append", add):
         yield
 
 
 @contextmanager
-def _groups_forgotten() -> Iterator[None]:
+def _forget_sharing_groups() -> Iterator[None]:
+    """Make a new master forget which checkouts own shared seats."""
+
     def without_owners(table: SeatTable) -> SharingGroupIndex:
         groups = SharingGroupIndex(table)
         groups._owners.clear()
@@ -447,12 +474,12 @@ def _groups_forgotten() -> Iterator[None]:
         yield
 
 
-def _extended_by_a_ttl(self: MasterTermState, grant: SeatGrant, now: float) -> None:
+def _extend_ignoring_borrow_period(self: MasterTermState, grant: SeatGrant, now: float) -> None:
     self.expiry_schedule.set_expiry(grant.id, now + timing.with_drift_margin_s(grant.ttl_s))
 
 
 @contextmanager
-def _borrowed_replicated_as_leases() -> Iterator[None]:
+def _replicate_borrowed_seats_as_leases() -> Iterator[None]:
     original = LogReplicator.add
 
     def as_lease(record: Record) -> Record:
@@ -467,467 +494,497 @@ def _borrowed_replicated_as_leases() -> Iterator[None]:
         yield
 
 
-def _not_signed(**known: Any) -> Patched:
-    """Leave a part of the answer out of the signed text, on both sides."""
+def _omit_from_signature(**constants: Any) -> PatchFactory:
+    """Return a patch that replaces parts of the signed payload with constants, on both sides."""
 
     @contextmanager
-    def off() -> Iterator[None]:
-        text = signatures.signed_payload
+    def apply() -> Iterator[None]:
+        original = signatures.signed_payload
 
-        def signed_answer(nonce: str, status: int, digest: str, body: bytes) -> bytes:
+        def signed_payload(nonce: str, status: int, digest: str, body: bytes) -> bytes:
             parts: dict[str, Any] = {
                 "subject": nonce,
                 "status": status,
                 "license_digest": digest,
                 "body": body,
             }
-            return text(**parts | known)
+            return original(**parts | constants)
 
         def sign(signer: Any, nonce: bytes, digest: bytes, reply: Any) -> Any:
             key = signer.key
-            content = signed_answer(nonce.decode(), reply.status, digest.decode(), reply.body)
+            content = signed_payload(nonce.decode(), reply.status, digest.decode(), reply.body)
             value = f"{digest.decode()}.{key.public_key().public_bytes_raw().hex()}."
             header = (b"palclient-signature", f"{value}{key.sign(content).hex()}".encode())
             return replace(reply, headers=(*reply.headers, header))
 
         with (
             patch.object(guard.ResponseSigner, "_add_signature", sign),
-            patch.object(signatures, "signed_payload", signed_answer),
+            patch.object(signatures, "signed_payload", signed_payload),
         ):
             yield
 
-    return off
+    return apply
 
 
-def _no_objection(words: str) -> Patched:
-    """Ignore one of the objections to a grant."""
+def _ignore_rejection(reason_part: str) -> PatchFactory:
+    """Return a patch that accepts grants whose rejection reason contains ``reason_part``."""
     original = signatures.SignedLicense.explain_rejection
 
-    def objection(self: signatures.SignedLicense, *args: Any) -> str:
-        found = original(self, *args)
-        return "" if words in found else found
+    def explain_rejection(self: signatures.SignedLicense, *args: Any) -> str:
+        reason = original(self, *args)
+        return "" if reason_part in reason else reason
 
-    return _attribute(signatures.SignedLicense, "explain_rejection", objection)
-
-
-def _unsigned_accepted(self: signatures.ResponseVerifier, answer: Any, nonce: str) -> str:
-    return _OBJECTION(self, answer, nonce) if answer.signature else ""
+    return _patch_attribute(signatures.SignedLicense, "explain_rejection", explain_rejection)
 
 
-def _unsigned_counts(self: signatures.ResponseVerifier, answer: Any, *asked: Any) -> Any:
-    return _CHECKED(self, answer, *asked) if answer.signature else answer
+def _explain_untrusted_only_if_signed(
+    self: signatures.ResponseVerifier, response: Any, nonce: str
+) -> str:
+    return _original_explain_untrusted(self, response, nonce) if response.signature else ""
 
 
-def _known_license_suffices(self: signatures.ResponseVerifier, answer: Any, subject: str) -> Any:
-    known = self._licenses.get(answer.signature.partition(".")[0])
-    return known or _LICENSE_OF(self, answer, subject)
+def _verify_only_if_signed(self: signatures.ResponseVerifier, response: Any, *args: Any) -> Any:
+    return _original_verify(self, response, *args) if response.signature else response
 
 
-def _evidence_not_checked(
+def _skip_verification_if_license_cached(
+    self: signatures.ResponseVerifier, response: Any, subject: str
+) -> Any:
+    cached_license = self._licenses.get(response.signature.partition(".")[0])
+    return cached_license or _original_verify_signature(self, response, subject)
+
+
+def _explain_unusable_ignoring_signature(
     self: BorrowedSeatRecord, owner: Any, now: float, _check: Any = None
 ) -> str:
-    return _SEAT_OBJECTION(self, owner, now)
+    return _original_explain_unusable(self, owner, now)
 
 
 @contextmanager
-def _every_key_accepted() -> Iterator[None]:
-    class Everything(frozenset[str]):
+def _accept_any_server_key() -> Iterator[None]:
+    """Make every signed license appear to list every server key."""
+
+    class UniversalSet(frozenset[str]):
         def __contains__(self, _key: object) -> bool:
             return True
 
-    read = signed.read_signed_license
+    original = signed.read_signed_license
 
     def read_signed_license(*args: Any) -> Any:
-        found = read(*args)
-        return found and values.replace(found, server_keys=Everything())
+        signed_license = original(*args)
+        return signed_license and values.replace(signed_license, server_keys=UniversalSet())
 
     with patch.object(signed, "read_signed_license", read_signed_license):
         yield
 
 
-def _both(*offs: Patched) -> Patched:
+def _combine_patches(*patches: PatchFactory) -> PatchFactory:
     @contextmanager
-    def all_off() -> Iterator[None]:
+    def apply_all() -> Iterator[None]:
         with ExitStack() as stack:
-            for off in offs:
-                stack.enter_context(off())
+            for apply in patches:
+                stack.enter_context(apply())
             yield
 
-    return all_off
+    return apply_all
 
 
-_OBJECTION = signatures.ResponseVerifier.explain_untrusted
-_CHECKED = signatures.ResponseVerifier.verify
-_LICENSE_OF = signatures.ResponseVerifier._verify_signature
-_SEAT_OBJECTION = BorrowedSeatRecord.explain_unusable
-_LEASE_ENDLESS: Patched = _attribute(
+_original_explain_untrusted = signatures.ResponseVerifier.explain_untrusted
+_original_verify = signatures.ResponseVerifier.verify
+_original_verify_signature = signatures.ResponseVerifier._verify_signature
+_original_explain_unusable = BorrowedSeatRecord.explain_unusable
+_ENDLESS_MASTER_LEASE: PatchFactory = _patch_attribute(
     Replica, "lease_until", property(lambda self: NEVER if self.replication else LONG_AGO)
 )
-_TABLE_DEAD: Patched = _attribute(SeatTable, "get_tombstone", lambda _self, _identity: None)
+_IGNORE_TOMBSTONES: PatchFactory = _patch_attribute(
+    SeatTable, "get_tombstone", lambda _self, _identity: None
+)
 
 _ALL = (
-    Mutation(
+    SafeguardMutation(
         rule="E1 a node remembers its votes after a restart",
-        off=_votes_forgotten,
+        apply=_forget_votes_on_restart,
         profiles=("reboots",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E1 and E2: votes are remembered, and a restarted node waits",
-        off=_both(_votes_forgotten, _no_wait_after_start),
-        directed="two votes",
+        apply=_combine_patches(_forget_votes_on_restart, _skip_startup_delay),
+        scenario="restart_after_vote",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E1 one vote per term",
-        off=_attribute(voting_rules, "can_vote_for", lambda *_: True),
-        directed="duel",
+        apply=_patch_attribute(voting_rules, "can_vote_for", lambda *_: True),
+        scenario="competing_candidates",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E1 voters respect a live master",
-        off=_attribute(VoterState, "master_alive_until", lambda *_args, **_members: LONG_AGO),
+        apply=_patch_attribute(
+            VoterState, "master_alive_until", lambda *_args, **_kwargs: LONG_AGO
+        ),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E2 a restarted node waits E before it votes",
-        off=_no_wait_after_start,
-        directed="restarted",
+        apply=_skip_startup_delay,
+        scenario="restarted_voter",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E2 a node that lost records waits a full ttl",
-        off=_losses_forgotten,
-        directed="lost records",
+        apply=_ignore_lost_records,
+        scenario="follower_loses_records",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E2 only a table without gaps is acknowledged",
-        off=_attribute(DurableState, "can_append", lambda *_: True),
+        apply=_patch_attribute(DurableState, "can_append", lambda *_: True),
         profiles=("pieces", "flapping"),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E2 another node's table counts when its last piece is there",
-        off=_half_a_table_adopted,
+        apply=_adopt_partial_table,
         profiles=("pieces",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E2 a piece that comes late or twice is ignored",
-        off=_attribute(SnapshotFetcher, "is_expected", lambda *_: True),
+        apply=_patch_attribute(SnapshotFetcher, "is_expected", lambda *_: True),
         profiles=("pieces",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E2 a node drops what no later master knows",
-        off=_own_records_kept,
-        directed="own records",
+        apply=_keep_unreplicated_records,
+        scenario="unreplicated_grants",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E2 after a loss, only later messages show that nothing is missing",
-        off=_attribute(DurableState, "_first_trusted_term", lambda *_: LONG_AGO),
-        directed="late message",
+        apply=_patch_attribute(DurableState, "_first_trusted_term", lambda *_: LONG_AGO),
+        scenario="delayed_append_after_data_loss",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E3 a new master continues from the furthest table of its voters",
-        off=_voters_tables_ignored,
-        directed="apart",
+        apply=_ignore_voter_tables,
+        scenario="grant_known_only_to_tertiary",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E3 the barrier lasts as long as a transfer advances",
-        off=_attribute(Replica, "_extend_barrier", lambda *_: None),
-        directed="long transfer",
+        apply=_patch_attribute(Replica, "_extend_barrier", lambda *_: None),
+        scenario="slow_table_transfer",
     ),
-    Mutation(rule="E3 every held seat gets a full ttl", off=_no_full_ttl),
-    Mutation(
+    SafeguardMutation(rule="E3 every held seat gets a full ttl", apply=_shorten_inherited_leases),
+    SafeguardMutation(
         rule='G2 a new master knows the leases (grants="flexnet")',
-        off=_attribute(replica, "FLEXNET", REPLICATED),
+        apply=_patch_attribute(replica, "FLEXNET", REPLICATED),
         profiles=("full", "mixed"),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E4 a second node has the record before the answer is sent",
-        off=_answers_before_replication,
+        apply=_respond_before_replication,
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E5 a master serves no longer than its lease",
-        off=_LEASE_ENDLESS,
+        apply=_ENDLESS_MASTER_LEASE,
     ),
-    Mutation(
+    SafeguardMutation(
         rule="G4 no acknowledgement for an older term",
-        off=_old_terms_accepted,
+        apply=_accept_old_terms,
         redundant="by E5 a master has stopped serving before another can be elected",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="G4 and E5 together",
-        off=_both(_old_terms_accepted, _LEASE_ENDLESS),
+        apply=_combine_patches(_accept_old_terms, _ENDLESS_MASTER_LEASE),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="G3 a repeated request takes one seat",
-        off=_attribute(
+        apply=_patch_attribute(
             CheckoutHandler,
             "_handle_retry",
-            lambda self, ask, _held, waited, now: self._handle_new(ask, waited, now),
+            lambda self, request, _held, waited, now: self._handle_new(request, waited, now),
         ),
     ),
-    Mutation(rule="dead ids stay dead", off=_TABLE_DEAD, profiles=("slow",)),
-    Mutation(
+    SafeguardMutation(rule="dead ids stay dead", apply=_IGNORE_TOMBSTONES, profiles=("slow",)),
+    SafeguardMutation(
         rule="a seat stays occupied for the whole ttl",
-        off=_attribute(timing, "with_drift_margin_s", lambda ttl_s: 0.8 * ttl_s),
-        directed="cut off",
+        apply=_patch_attribute(timing, "with_drift_margin_s", lambda ttl_s: 0.8 * ttl_s),
+        scenario="partitioned_holder",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="the client subtracts 2 % and a guard from the ttl",
-        off=_attribute(lease_record, "valid_until", lambda sent, ttl, waited: sent + waited + ttl),
+        apply=_patch_attribute(
+            lease_record, "valid_until", lambda sent, ttl, waited: sent + waited + ttl
+        ),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="the ttl starts when the request is sent",
-        off=_deadline_from_receipt,
+        apply=_start_ttl_at_response,
         profiles=("slow",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="`valid` is computed when it is read",
-        off=_attribute(LeaseRecord, "is_valid", _is_flipped_only),
-        directed="asleep",
+        apply=_patch_attribute(LeaseRecord, "is_valid", _is_valid_ignoring_deadline),
+        scenario="suspended_holder",
     ),
-    Mutation(rule="a checkout keeps one id for life", off=_new_id_each_time, directed="lost reply"),
-    Mutation(
+    SafeguardMutation(
+        rule="a checkout keeps one id for life",
+        apply=_use_new_id_per_attempt,
+        scenario="lost_checkout_response",
+    ),
+    SafeguardMutation(
         rule="a denied request is not sent to another node",
-        off=_attribute(protocol, "NOT_SERVING", protocol.NOT_SERVING | {"seats-taken"}),
-        directed="full pool",
+        apply=_patch_attribute(protocol, "NOT_SERVING", protocol.NOT_SERVING | {"seats-taken"}),
+        scenario="denial_is_final",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="answers of a deposed master are rejected",
-        off=_believes_every_master,
-        directed="stale master",
+        apply=_accept_deposed_masters,
+        scenario="stale_master_grant",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E4 each operation waits for its own acknowledgement",
-        off=_one_confirms_all,
-        directed="half acknowledged",
+        apply=_commit_all_on_any_ack,
+        scenario="partial_acknowledgement",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E5 the master's lease starts when a heartbeat is sent",
-        off=_lease_from_answer,
-        directed="slow answers",
+        apply=_start_master_lease_at_response,
+        scenario="delayed_heartbeat_responses",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E6 a vote for a successor is used up",
-        off=_vote_kept_back,
-        directed="late transfer",
+        apply=_skip_saving_handover_vote,
+        scenario="frozen_successor",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E2 a second restart does not hide that records are missing",
-        off=_flag_forgotten,
-        directed="lost twice",
+        apply=_forget_incomplete_log_flag,
+        scenario="second_restart_after_data_loss",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E2 a node without history respects the history of others",
-        off=_attribute(voting_rules, "has_history", lambda *_: False),
-        directed="wiped",
+        apply=_patch_attribute(voting_rules, "has_history", lambda *_: False),
+        scenario="follower_disk_wiped",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="the next master knows the dead ids",
-        off=_dead_ids_kept_back,
-        directed="late try",
+        apply=_skip_tombstone_replication,
+        scenario="delayed_duplicate_checkout",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="G3 a repeated request renews the lease",
-        off=_asked_again_in_vain,
-        directed="asked again",
+        apply=_skip_renewal_on_retry,
+        scenario="retried_checkout",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E3 no `seq` is used twice",
-        off=_attribute(durable_state, "first_fencing_token", lambda _term: 0),
-        directed="numbers",
+        apply=_patch_attribute(durable_state, "first_fencing_token", lambda _term: 0),
+        scenario="fencing_tokens_after_data_loss",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="a refusal says when the request may still take effect",
-        off=_attribute(node, "_mark_indeterminate", lambda refused: refused),
-        directed="lonely",
+        apply=_patch_attribute(node, "_mark_indeterminate", lambda refused: refused),
+        scenario="partitioned_master",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="first come, first served",
-        off=_attribute(allocator.SeatAllocator, "_queued_ahead", lambda *_: ()),
-        directed="line",
+        apply=_patch_attribute(allocator.SeatAllocator, "_queued_ahead", lambda *_: ()),
+        scenario="queue_order_after_failover",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="the wait queue survives a failover",
-        off=_attribute(term_state, "CheckoutWaitQueue", lambda _held: CheckoutWaitQueue(())),
-        directed="line",
+        apply=_patch_attribute(
+            term_state, "CheckoutWaitQueue", lambda _held: CheckoutWaitQueue(())
+        ),
+        scenario="queue_order_after_failover",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="a parked request is dropped with its client",
-        off=_attribute(LongPollQueue, "discard", lambda *_: None),
-        directed="gone",
+        apply=_patch_attribute(LongPollQueue, "discard", lambda *_: None),
+        scenario="disconnected_long_poll",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="a place in the wait queue can be given up",
-        off=_attribute(LeaseTable, "queue_checkin", lambda *_args, **_members: None),
-        directed="left line",
+        apply=_patch_attribute(LeaseTable, "queue_checkin", lambda *_args, **_kwargs: None),
+        scenario="queued_client_times_out",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E7 written records are read at the next start",
-        off=_nothing_written,
-        directed="blackout",
+        apply=_skip_log_writes,
+        scenario="all_nodes_crash",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E7 a master's own copy counts when it is flushed",
-        off=_attribute(VirtualNode, "is_blocked", False),
-        directed="sent before flush",
+        apply=_patch_attribute(SimulatedFakeNode, "is_blocked", False),
+        scenario="master_power_cut_during_flush",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E7 a node acknowledges records when they are flushed",
-        off=_attribute(driver, "_is_replication", lambda _effect: True),
-        directed="acknowledged before flush",
+        apply=_patch_attribute(driver, "_is_replication", lambda _effect: True),
+        scenario="follower_power_cut_during_flush",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="E7 a ballot follows the records that it calls complete",
-        off=_attribute(Disk, "save_ballot", lambda self, ballot: setattr(self, "ballot", ballot)),
-        directed="complete too early",
+        apply=_patch_attribute(
+            SimulatedDisk, "save_ballot", lambda self, ballot: setattr(self, "ballot", ballot)
+        ),
+        scenario="power_cut_during_catch_up",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="a return is repeated until a master confirms it",
-        off=_attribute(LeaseTable, "confirm_checkins", _all_taken_back),
-        directed="given up",
+        apply=_patch_attribute(LeaseTable, "confirm_checkins", _drop_all_pending_checkins),
+        scenario="lost_grant_and_checkins",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="K1 only the publisher's key makes a license",
-        off=_attribute(signed, "check_signature", lambda *_args, **_members: SignatureStatus.VALID),
+        apply=_patch_attribute(
+            signed, "check_signature", lambda *_args, **_kwargs: SignatureStatus.VALID
+        ),
         profiles=("strangers",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="K2 an answer is signed together with the nonce of its request",
-        off=_not_signed(subject="0"),
+        apply=_omit_from_signature(subject="0"),
         profiles=("strangers",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="K2 an answer is signed together with its status",
-        off=_not_signed(status=200),
+        apply=_omit_from_signature(status=200),
         profiles=("strangers",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="K2 the whole body of an answer is signed",
-        off=_not_signed(body=b""),
+        apply=_omit_from_signature(body=b""),
         profiles=("strangers",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="K3 an answer that fails a check counts as none",
-        off=_both(
-            _attribute(signatures.ResponseVerifier, "verify", lambda _self, answer, *_: answer),
-            _attribute(signatures.ResponseVerifier, "explain_untrusted", lambda *_: ""),
+        apply=_combine_patches(
+            _patch_attribute(
+                signatures.ResponseVerifier, "verify", lambda _self, response, *_: response
+            ),
+            _patch_attribute(signatures.ResponseVerifier, "explain_untrusted", lambda *_: ""),
         ),
         profiles=("strangers",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="K4 a client with keys believes no unsigned answer",
-        off=_both(
-            _attribute(signatures.ResponseVerifier, "verify", _unsigned_counts),
-            _attribute(signatures.ResponseVerifier, "explain_untrusted", _unsigned_accepted),
-        ),
-        profiles=("strangers",),
-    ),
-    Mutation(
-        rule="K5 only servers count that the publisher has licensed",
-        off=_every_key_accepted,
-        profiles=("strangers",),
-    ),
-    Mutation(
-        rule="K5 a grant is for a licensed feature",
-        off=_both(
-            _no_objection("no signed line"),
-            _attribute(
-                signatures.SignedLicense, "filter_unlicensed", lambda _self, answer, *_: answer
+        apply=_combine_patches(
+            _patch_attribute(signatures.ResponseVerifier, "verify", _verify_only_if_signed),
+            _patch_attribute(
+                signatures.ResponseVerifier, "explain_untrusted", _explain_untrusted_only_if_signed
             ),
         ),
         profiles=("strangers",),
     ),
-    Mutation(
-        rule="K5 a lease is renewed or denied by a server licensed for its feature",
-        off=_attribute(
-            signatures.SignedLicense, "filter_unlicensed", lambda _self, answer, *_: answer
+    SafeguardMutation(
+        rule="K5 only servers count that the publisher has licensed",
+        apply=_accept_any_server_key,
+        profiles=("strangers",),
+    ),
+    SafeguardMutation(
+        rule="K5 a grant is for a licensed feature",
+        apply=_combine_patches(
+            _ignore_rejection("no signed line"),
+            _patch_attribute(
+                signatures.SignedLicense, "filter_unlicensed", lambda _self, response, *_: response
+            ),
         ),
         profiles=("strangers",),
     ),
-    Mutation(
+    SafeguardMutation(
+        rule="K5 a lease is renewed or denied by a server licensed for its feature",
+        apply=_patch_attribute(
+            signatures.SignedLicense, "filter_unlicensed", lambda _self, response, *_: response
+        ),
+        profiles=("strangers",),
+    ),
+    SafeguardMutation(
         rule="K5 a grant is for a license that has not expired",
-        off=_no_objection("has expired"),
+        apply=_ignore_rejection("has expired"),
         profiles=("strangers",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="K5 a grant is for no more seats than the license has",
-        off=_no_objection("has only"),
+        apply=_ignore_rejection("has only"),
         profiles=("strangers",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="K6 only the check of the license is cached, not that of an answer",
-        off=_attribute(signatures.ResponseVerifier, "_verify_signature", _known_license_suffices),
+        apply=_patch_attribute(
+            signatures.ResponseVerifier, "_verify_signature", _skip_verification_if_license_cached
+        ),
         profiles=("strangers",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="K7 the servers of a test triad sign",
-        off=_attribute(
+        apply=_patch_attribute(
             guard.ResponseSigner, "_add_signature", lambda _signer, _subject, _digest, reply: reply
         ),
         profiles=("strangers",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="B1 a borrowed seat is kept until its end without renewals",
-        off=_both(
-            _attribute(MasterTermState, "extend_lease", _extended_by_a_ttl),
-            _attribute(MasterTermState, "is_within_borrow_period", lambda *_: False),
+        apply=_combine_patches(
+            _patch_attribute(MasterTermState, "extend_lease", _extend_ignoring_borrow_period),
+            _patch_attribute(MasterTermState, "is_within_borrow_period", lambda *_: False),
         ),
         profiles=("borrowed",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="B1 a borrowed seat is flushed before the answer is sent",
-        off=_attribute(seats, "has_borrowed_seat", lambda _records: False),
-        directed="borrowed in the dark",
+        apply=_patch_attribute(seats, "has_borrowed_seat", lambda _records: False),
+        scenario="power_cut_after_borrowing",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="B2 a borrowed seat is for one computer and one user",
-        off=_attribute(BorrowedSeatRecord, "explain_other_owner", lambda *_: ""),
+        apply=_patch_attribute(BorrowedSeatRecord, "explain_other_owner", lambda *_: ""),
         profiles=("borrowed",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="B2 the signature of a borrowed seat is checked at each use",
-        off=_attribute(BorrowedSeatRecord, "explain_unusable", _evidence_not_checked),
+        apply=_patch_attribute(
+            BorrowedSeatRecord, "explain_unusable", _explain_unusable_ignoring_signature
+        ),
         profiles=("strangers",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="B3 a seat whose return may have been served is not used",
-        off=_attribute(BorrowedSeatRecord, "after_return", lambda self, _ended: self),
+        apply=_patch_attribute(BorrowedSeatRecord, "after_return", lambda self, _result: self),
         profiles=("borrowed",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="B4 a new master, too, keeps BORROW_LOWWATER seats for the network",
-        off=_attribute(allocator, "check_borrow_lowwater", lambda *_: None),
-        directed="low water",
+        apply=_patch_attribute(allocator, "check_borrow_lowwater", lambda *_: None),
+        scenario="borrow_lowwater_after_failover",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="B5 a clock behind that of the servers gains no time",
-        off=_attribute(
+        apply=_patch_attribute(
             seat_files,
             "_compute_local_end",
             lambda body, _sent_at: read_time(body, "borrowed_until"),
         ),
         profiles=("borrowed",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="B5 a clock that was set back ends the use of a borrowed seat",
-        off=_attribute(seat_files, "CLOCK_SLACK_S", 1e12),
-        directed="set back",
+        apply=_patch_attribute(seat_files, "CLOCK_SLACK_S", 1e12),
+        scenario="client_clock_set_back",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="B6 a borrowed seat is still borrowed at the next master",
-        off=_borrowed_replicated_as_leases,
-        directed="disks in turn",
+        apply=_replicate_borrowed_seats_as_leases,
+        scenario="rolling_disk_replacement",
     ),
-    Mutation(
+    SafeguardMutation(
         rule="shared seats stay taken until the last window closes",
-        off=_attribute(SharingGroupIndex, "plan_ownership_transfer", lambda *_: ()),
+        apply=_patch_attribute(SharingGroupIndex, "plan_ownership_transfer", lambda *_: ()),
         profiles=("shared",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="the next master knows who shares seats",
-        off=_groups_forgotten,
+        apply=_forget_sharing_groups,
         profiles=("shared",),
     ),
-    Mutation(
+    SafeguardMutation(
         rule="renewals are so early that a failover fits into the rest",
-        off=_renewed_late,
+        apply=_renew_late,
         profiles=("one fault",),
     ),
 )
-MUTATIONS: dict[str, Mutation] = {mutation.rule: mutation for mutation in _ALL}
+MUTATIONS: dict[str, SafeguardMutation] = {mutation.rule: mutation for mutation in _ALL}

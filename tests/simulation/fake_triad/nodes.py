@@ -1,7 +1,4 @@
-"""The simulated triad: the product's own nodes.
-
-Each has a disk, a clock and a process that can crash or be stopped.
-"""
+"""Runs a fakeserver node with a simulated disk, clock and process."""
 
 from __future__ import annotations
 
@@ -44,26 +41,26 @@ from palserver.licensing.tracking.sharing import is_group_member
 from palserver.model import seats
 from palserver.model.requests import Checkout, ClientCall
 from palserver.wire import codec
-from tests.simulation.fake_triad.descriptions import answered, happened
-from tests.simulation.fake_triad.shortcuts import Carried
+from tests.simulation.fake_triad.descriptions import describe_journal_entry, describe_response
+from tests.simulation.fake_triad.shortcuts import UnencodedRequest
 
 if TYPE_CHECKING:
     from palclient.core.flow import HttpRequest
-    from tests.simulation.fake_triad.world import Clock, World
+    from tests.simulation.fake_triad.world import DriftingClock, SimulatedWorld
 
-SERVING = (ReplicaState.SERVING, ReplicaState.DRAINING)
-LOGGED = (OpenLog, AppendRecords, AppendPiece, AdoptPieces, CompactLog)
-RESET = 0  # in place of a status: the process died, and the system closed its connections
-Body = bytes | Mapping[str, object]  # a mapping where the wire's codecs are left out
-Reply = Callable[[int, Body], object]
-Key = tuple[str, int]  # a client's name and the number of its request
+SERVING_STATES = (ReplicaState.SERVING, ReplicaState.DRAINING)
+LOG_EFFECTS = (OpenLog, AppendRecords, AppendPiece, AdoptPieces, CompactLog)
+RESET = 0  # Used as a status when the process died and its connections were reset.
+ResponseBody = bytes | Mapping[str, object]  # a mapping if encoding is skipped
+ReplyCallback = Callable[[int, ResponseBody], object]
+RequestKey = tuple[str, int]  # a client's name and the number of its request
 
 
-class Disk:
+class SimulatedDisk:
     """The data that outlives a process.
 
-    ``flushed`` counts the entries of the log that a power cut leaves. With ``fsync`` it lacks only
-    those of a turn whose flush has not ended. The ballot is always flushed (E7).
+    ``flushed`` counts the log entries that survive a power cut. With ``fsync``, that is all but
+    those of a flush in progress. The ballot is always flushed (E7).
     """
 
     def __init__(self, *, fsync: bool) -> None:
@@ -76,9 +73,9 @@ class Disk:
         self.has_lost_records = False  # ever
 
     def write(self, effect: LogEntry | OpenLog | CompactLog) -> None:
-        """Continue the log, append to it, or replace it by the table.
+        """Open, append to or compact the log.
 
-        Without ``fsync`` a power cut may lose all of a new log.
+        Without ``fsync``, a power cut may lose all of a new log.
         """
         if isinstance(effect, OpenLog):
             self.may_lack_records = False
@@ -89,30 +86,30 @@ class Disk:
         elif not self.fsync:
             self.entries = [AppendRecords(records=effect.records, lineage=effect.lineage)]
             self.flushed = 0
-        # What is about borrowed seats is flushed in any case (B1).
+        # Borrowed seats are flushed even without fsync (B1).
         written = self.entries if isinstance(effect, AdoptPieces) else [effect]
         self.must_flush |= any(
             seats.has_borrowed_seat(getattr(entry, "records", ())) for entry in written
         )
 
     def save_ballot(self, ballot: SaveBallot) -> None:
-        """Replace the ballot, which may say that the log is complete."""
+        """Store the term and vote. Flush the log first, since the ballot may call it complete."""
         self.flush()
         self.ballot = ballot
 
     def flush(self) -> None:
-        """Flush the log, if a power cut must not lose what the last turn wrote."""
+        """Make the log durable if fsync is enabled or a borrowed seat was written."""
         if self.fsync or self.must_flush:
             self.flushed = len(self.entries)
         self.must_flush = False
 
     def lose_power(self, keep: int) -> None:
         """Reboot the machine: of the unflushed entries, the first ``keep`` are left."""
-        left = self.entries[: self.flushed + keep]
+        surviving = self.entries[: self.flushed + keep]
         if not self.fsync:
-            self.has_lost_records |= len(left) < len(self.entries)
+            self.has_lost_records |= len(surviving) < len(self.entries)
             self.may_lack_records = True
-        self.entries, self.flushed = left, len(left)
+        self.entries, self.flushed = surviving, len(surviving)
 
     def image(self) -> DiskImage:
         """Return what a process reads at its start."""
@@ -127,70 +124,71 @@ class Disk:
         )
 
 
-class VirtualNode:
-    """One node.
+class SimulatedFakeNode:
+    """A fakeserver node whose process can crash, freeze or lose power.
 
-    ``after_turn`` is called after each of its decisions; ``uses_wire`` sends answers and peer
-    messages through their codecs. A flush takes ``flush_s``, or down to half of it. Meanwhile the
-    new records are on their way to the other nodes, and the process does nothing else.
+    ``after_step`` is called after each event. ``use_codecs`` encodes responses and peer messages. A
+    flush takes 50% to 100% of ``flush_s``, during which new records travel to the other nodes and
+    the process is blocked.
     """
 
     def __init__(
         self,
         config: FakeNodeConfig,
-        world: World,
-        clock: Clock,
+        world: SimulatedWorld,
+        clock: DriftingClock,
         *,
         fsync: bool,
-        uses_wire: bool,
+        use_codecs: bool,
         flush_s: float = 0.0,
     ) -> None:
         self.config = config
         self.name = config.role.value
         self.world = world
         self.clock = clock
-        self.disk = Disk(fsync=fsync)
-        self.uses_wire = uses_wire
+        self.disk = SimulatedDisk(fsync=fsync)
+        self.use_codecs = use_codecs
         self.flush_s = flush_s
-        # Whether the next flush ends with a power cut, and how many of its entries are left.
-        self.keep_in_flush: int | None = None
-        self.peers: dict[object, VirtualNode] = {}
+        # If set, the next flush ends in a power cut that this many of its entries survive.
+        self.entries_surviving_flush: int | None = None
+        self.peers: dict[object, SimulatedFakeNode] = {}
         self.node: NodeStateMachine | None = None
         self.is_paused = False
         self.start_count = 0
-        # How many effects of the next turn are executed before the node crashes; None: no crash.
-        self.crash_after: int | None = None
-        self.after_turn: Callable[[VirtualNode, tuple[Effect, ...]], None] = (
+        # If set, the node crashes after this many effects of its next step.
+        self.crash_after_effects: int | None = None
+        self.after_step: Callable[[SimulatedFakeNode, tuple[Effect, ...]], None] = (
             lambda _node, _effects: None
         )
         self._inbox: list[Event] = []
-        # What waits for the end of a flush; None while there is none.
-        self._held_back: tuple[Effect, ...] | None = None
-        self._tokens = 0
-        self._clients: dict[int, tuple[Key, Reply]] = {}
-        self._gone: set[Key] = set()
-        self._asked: dict[Key, str] = {}
-        # Ids of checkouts that arrived or were served after their client had stopped waiting.
-        self.overtaken: set[str] = set()
-        self._callers: dict[int, Callable[[peer_messages.Message], None]] = {}
-        self._actions: dict[
-            type[Effect], Callable[[Any], None]
-        ] = {  # of what is missing here nothing is seen
-            PeerAnswer: self._answer_peer,
-            PeerSend: self._send,
-            Answer: self._answer,
+        # Effects that wait for the current flush, or None if there is no flush.
+        self._deferred_effects: tuple[Effect, ...] | None = None
+        self._last_token = 0
+        self._open_requests: dict[int, tuple[RequestKey, ReplyCallback]] = {}
+        self._disconnected: set[RequestKey] = set()
+        self._checkout_ids: dict[RequestKey, str] = {}
+        # IDs of checkouts that arrived or were served after their client had stopped waiting.
+        self.late_checkout_ids: set[str] = set()
+        self._peer_callbacks: dict[int, Callable[[peer_messages.Message], None]] = {}
+        # Other effects are ignored.
+        self._effect_handlers: dict[type[Effect], Callable[[Any], None]] = {
+            PeerAnswer: self._respond_to_peer,
+            PeerSend: self._send_to_peer,
+            Answer: self._respond_to_client,
             SaveBallot: self._save_ballot,
-            **dict.fromkeys(LOGGED, self._write),
+            **dict.fromkeys(LOG_EFFECTS, self._write),
             Halt: self._halt,
             DebugLine: lambda effect: self.world.record(self.name, f"log: {effect.text}"),
-            JournalLine: lambda effect: self.world.record(self.name, happened(effect)),
+            JournalLine: lambda effect: self.world.record(
+                self.name, describe_journal_entry(effect)
+            ),
         }
         self._timer_at = float("inf")
 
     @property
     def local_now(self) -> float:
         """Return the time on this node's clock."""
-        return self.clock.local(self.world.now)
+        return self.clock.to_local(self.world.now)
 
     @property
     def term(self) -> int:
@@ -199,20 +197,20 @@ class VirtualNode:
 
     @property
     def table(self) -> seats.SeatTable:
-        """Return the seats that it knows."""
+        """The node's seat table."""
         return self.node._replica.durable.table
 
     @property
     def may_serve(self) -> bool:
-        """See `may_serve`."""
+        """Whether the node would respond as master now or, if frozen, on resuming."""
         if self.node is None:
             return False
         replica = self.node._replica
-        return replica.state in SERVING and self.local_now < replica.lease_until
+        return replica.state in SERVING_STATES and self.local_now < replica.lease_until
 
     @property
-    def accepts(self) -> bool:
-        """Return whether its port accepts connections; that of a stopped process does."""
+    def accepts_connections(self) -> bool:
+        """Whether its port accepts connections, as it does even while the process is frozen."""
         return self.node is not None
 
     @property
@@ -223,7 +221,7 @@ class VirtualNode:
     @property
     def is_blocked(self) -> bool:
         """Return whether the process waits for its disk, and reads no message."""
-        return self._held_back is not None
+        return self._deferred_effects is not None
 
     # --- process ---
 
@@ -244,13 +242,13 @@ class VirtualNode:
         self.world.record(self.name, "loses power" if power_cut else "is killed")
         self.node = None
         self.is_paused = False
-        self._held_back = None
+        self._deferred_effects = None
         self._inbox.clear()
         if not power_cut:
-            for _, reply in self._clients.values():
+            for _, reply in self._open_requests.values():
                 reply(RESET, b"")
-        self._clients.clear()
-        self._callers.clear()
+        self._open_requests.clear()
+        self._peer_callbacks.clear()
         if power_cut:
             self.disk.lose_power(keep)
 
@@ -260,7 +258,7 @@ class VirtualNode:
             self.world.record(self.name, "is frozen")
             self.is_paused = True
 
-    def thaw(self) -> None:
+    def resume(self) -> None:
         """Continue the process as SIGCONT does.
 
         It reads everything that arrived meanwhile, at the current time of its clock.
@@ -273,7 +271,7 @@ class VirtualNode:
             self._read_inbox()
 
     def stop(self) -> None:
-        """Shut down in order (E6)."""
+        """Shut down gracefully, handing over the master role (E6)."""
         self.world.record(self.name, "is ordered to stop")
         self.handle(Stop())
 
@@ -281,48 +279,54 @@ class VirtualNode:
         inbox, self._inbox = self._inbox, []
         for event in inbox:
             self.handle(event)
-        self._ring(self.start_count)
+        self._fire_timer(self.start_count)
 
     # --- incoming requests and messages ---
 
-    def ask(self, key: Key, request: HttpRequest | Carried, reply: Reply) -> None:
+    def receive_request(
+        self, key: RequestKey, request: HttpRequest | UnencodedRequest, reply: ReplyCallback
+    ) -> None:
         """Receive a client's request."""
-        call = request.call if isinstance(request, Carried) else read_call(request)
-        self._tokens += 1
-        self._clients[self._tokens] = key, reply
-        token = self._tokens
+        call = request.call if isinstance(request, UnencodedRequest) else decode_call(request)
+        self._last_token += 1
+        self._open_requests[self._last_token] = key, reply
+        token = self._last_token
         self.handle(replace(call, token=token))
         if isinstance(call.request, Checkout):
-            self._asked[key] = call.request.id
-        if key in self._gone:  # its connection closes after it
-            self._close(key)
+            self._checkout_ids[key] = call.request.id
+        if key in self._disconnected:  # The client disconnected while the request was in transit.
+            self._close_connection(key)
 
-    def client_gone(self, key: Key) -> None:
+    def on_disconnect(self, key: RequestKey) -> None:
         """Handle the closed connection of a request, which may not have arrived yet."""
-        self._gone.add(key)
-        self._close(key)
+        self._disconnected.add(key)
+        self._close_connection(key)
 
-    def _close(self, key: Key) -> None:
-        tokens = [token for token, (of, _) in self._clients.items() if of == key]
+    def _close_connection(self, key: RequestKey) -> None:
+        """Report a disconnect to the node, and record a checkout that it is too late to cancel."""
+        tokens = [
+            token for token, (request_key, _) in self._open_requests.items() if request_key == key
+        ]
         if (
-            key in self._asked
+            key in self._checkout_ids
             and self.node is not None
             and not any(token in self.node._long_polls.requests for token in tokens)
         ):
-            self.overtaken.add(self._asked[key])
+            self.late_checkout_ids.add(self._checkout_ids[key])
         for token in tokens:
-            if self._clients.pop(token, None) is not None:  # a crash during a turn closes them all
+            # A crash during a step closes them all.
+            if self._open_requests.pop(token, None) is not None:
                 self.handle(ClientGone(token=token))
 
-    def call_peer(
+    def receive_peer_message(
         self, message: peer_messages.Message, reply: Callable[[peer_messages.Message], None]
     ) -> None:
         """Receive a peer's message."""
         if self.node is None:
             return
-        self._tokens += 1
-        self._callers[self._tokens] = reply
-        self.handle(PeerCall(token=self._tokens, message=self._over_wire(message)))
+        self._last_token += 1
+        self._peer_callbacks[self._last_token] = reply
+        self.handle(PeerCall(token=self._last_token, message=self._codec_round_trip(message)))
 
     def handle(self, event: Event, *, not_before: float = 0.0) -> None:
         """Pass an event to the node and execute the effects in order.
@@ -334,57 +338,61 @@ class VirtualNode:
         if self.is_paused or self.is_blocked:
             self._inbox.append(event)
             return
-        effects = self.node.handle(event, max(self.clock.local(self.world.now), not_before))
-        limit, self.crash_after = self.crash_after, None
+        effects = self.node.handle(event, max(self.clock.to_local(self.world.now), not_before))
+        limit, self.crash_after_effects = self.crash_after_effects, None
         if limit is not None:
-            self._carry_out(effects[:limit])
-        elif not any(isinstance(effect, LOGGED) for effect in effects):
-            self._carry_out(effects)
+            self._apply_effects(effects[:limit])
+        elif not any(isinstance(effect, LOG_EFFECTS) for effect in effects):
+            self._apply_effects(effects)
         elif self.flush_s:
             self._begin_flush(effects)
         else:
-            self._carry_out(effects)
+            self._apply_effects(effects)
             self.disk.flush()
-        self.after_turn(self, effects)
+        self.after_step(self, effects)
         if limit is not None:
             self.crash()
         elif self.node is not None:
             self._set_timer()
 
-    def _carry_out(self, effects: Iterable[Effect]) -> None:
+    def _apply_effects(self, effects: Iterable[Effect]) -> None:
         for effect in effects:
-            carry_out = self._actions.get(type(effect))
-            if carry_out is not None:
-                carry_out(effect)
+            handler = self._effect_handlers.get(type(effect))
+            if handler is not None:
+                handler(effect)
 
     def _begin_flush(self, effects: tuple[Effect, ...]) -> None:
         """Write, and send the new records, as the product's driver does before a flush."""
-        last = [effect for effect in effects if type(effect) in driver.OUTBOUND_EFFECTS]
-        self._carry_out(effect for effect in effects if type(effect) not in driver.OUTBOUND_EFFECTS)
-        self._carry_out(filter(driver._is_replication, last))
-        self._held_back = tuple(filterfalse(driver._is_replication, last))
+        outbound = [effect for effect in effects if type(effect) in driver.OUTBOUND_EFFECTS]
+        self._apply_effects(
+            effect for effect in effects if type(effect) not in driver.OUTBOUND_EFFECTS
+        )
+        self._apply_effects(filter(driver._is_replication, outbound))
+        self._deferred_effects = tuple(filterfalse(driver._is_replication, outbound))
         flush_s = self.flush_s * (1 + self.world.rng.random()) / 2
-        self.world.after(flush_s, partial(self._end_flush, self.start_count, self._held_back))
+        self.world.after(
+            flush_s, partial(self._end_flush, self.start_count, self._deferred_effects)
+        )
 
-    def _end_flush(self, start_count: int, held_back: tuple[Effect, ...]) -> None:
-        """Carry out what waited for the flush, unless the machine loses power before its end."""
+    def _end_flush(self, start_count: int, deferred: tuple[Effect, ...]) -> None:
+        """Apply the deferred effects, unless a power cut is scheduled for this flush."""
         if self.node is None or start_count != self.start_count:
             return
-        keep, self.keep_in_flush = self.keep_in_flush, None
+        keep, self.entries_surviving_flush = self.entries_surviving_flush, None
         if keep is not None:
             self.crash(power_cut=True, keep=keep)
         elif self.is_paused:
-            self.world.after(self.flush_s, partial(self._end_flush, start_count, held_back))
+            self.world.after(self.flush_s, partial(self._end_flush, start_count, deferred))
         else:
             self.disk.flush()
-            self._held_back = None
-            self._carry_out(held_back)
+            self._deferred_effects = None
+            self._apply_effects(deferred)
             self._read_inbox()
 
     # --- effects ---
 
-    def _answer_peer(self, effect: PeerAnswer) -> None:
-        self._callers.pop(effect.token)(effect.message)
+    def _respond_to_peer(self, effect: PeerAnswer) -> None:
+        self._peer_callbacks.pop(effect.token)(effect.message)
 
     def _write(self, effect: LogEntry | OpenLog | CompactLog) -> None:
         self.disk.write(effect)
@@ -396,33 +404,34 @@ class VirtualNode:
         self.world.record(self.name, f"halts {effect.reason}")
         self.node = None
 
-    def _answer(self, effect: Answer) -> None:
-        waiting = self._clients.pop(effect.token, None)
-        if waiting is not None:
-            content = (
-                codec.write_reply(effect.status, effect.body).body
-                if self.uses_wire
-                else effect.body
-            )
-            self.world.record(self.name, answered(waiting[0][0], effect.status, effect.body))
-            waiting[1](effect.status, content)
+    def _respond_to_client(self, effect: Answer) -> None:
+        if effect.token not in self._open_requests:
+            return
+        (client_name, _), reply = self._open_requests.pop(effect.token)
+        body = effect.body
+        if self.use_codecs:
+            body = codec.write_reply(effect.status, effect.body).body
+        self.world.record(self.name, describe_response(client_name, effect.status, effect.body))
+        reply(effect.status, body)
 
-    def _send(self, effect: PeerSend) -> None:
+    def _send_to_peer(self, effect: PeerSend) -> None:
         target = self.peers[effect.to]
 
         def reply(message: peer_messages.Message) -> None:
             self.world.send(
                 target.name,
                 self.name,
-                lambda: self.handle(PeerReply(message=self._over_wire(message))),
+                lambda: self.handle(PeerReply(message=self._codec_round_trip(message))),
             )
 
-        self.world.send(self.name, target.name, lambda: target.call_peer(effect.message, reply))
+        self.world.send(
+            self.name, target.name, lambda: target.receive_peer_message(effect.message, reply)
+        )
 
-    def _over_wire(self, message: peer_messages.Message) -> peer_messages.Message:
+    def _codec_round_trip(self, message: peer_messages.Message) -> peer_messages.Message:
         return (
             peer_messages.decode(message.kind, peer_messages.encode(message))
-            if self.uses_wire
+            if self.use_codecs
             else message
         )
 
@@ -431,9 +440,10 @@ class VirtualNode:
         wake_at = self.node.wake_at
         if wake_at < self._timer_at:
             self._timer_at = wake_at
-            self.world.at(self.clock.true(wake_at), partial(self._ring, self.start_count))
+            self.world.at(self.clock.to_true(wake_at), partial(self._fire_timer, self.start_count))
 
-    def _ring(self, start_count: int) -> None:
+    def _fire_timer(self, start_count: int) -> None:
+        """Tick the node if it is due. Timers from before a restart are ignored."""
         if self.node is None or start_count != self.start_count or self.is_paused:
             return
         self._timer_at = float("inf")
@@ -443,8 +453,8 @@ class VirtualNode:
             self._set_timer()
 
 
-def read_call(request: HttpRequest) -> ClientCall:
-    """Return what a server reads from the bytes of a client's request."""
+def decode_call(request: HttpRequest) -> ClientCall:
+    """Decode a client's HTTP request as a server does, and fail if it is rejected."""
     headers = [(name.lower().encode(), value.encode()) for name, value in request.headers]
     try:
         return codec.decode_request(
@@ -459,21 +469,25 @@ def read_call(request: HttpRequest) -> ClientCall:
 # --- read-only access for the checkers ------------------------------------------------------------
 
 
-def may_serve(node: VirtualNode) -> bool:
-    """Return whether the node would answer as master now, or, if frozen, when it continues."""
+def may_serve(node: SimulatedFakeNode) -> bool:
+    """Return whether the node would respond as master now or, if frozen, on resuming."""
     return node.may_serve
 
 
-def users_of_seats(node: VirtualNode) -> list[str]:
+def users_holding_seats(node: SimulatedFakeNode) -> list[str]:
     """Return the user of each checkout that has seats of its own."""
     table = node.table
-    return [table.first_seat(key).grant.holder["user"] for key, n in taken_seats(node).items() if n]
+    return [
+        table.first_seat(key).grant.holder["user"]
+        for key, count in seats_by_checkout(node).items()
+        if count
+    ]
 
 
-def taken_seats(node: VirtualNode) -> dict[str, int]:
-    """Return the number of seats that the node counts for each checkout id.
+def seats_by_checkout(node: SimulatedFakeNode) -> dict[str, int]:
+    """Return the number of seats that the node counts for each checkout ID.
 
-    A queue place is a record of the same table and counts no seat; nor does a group's sharer.
+    Queued checkouts are omitted, and members of a sharing group count as zero.
     """
     assert node.node is not None
     table = node.table

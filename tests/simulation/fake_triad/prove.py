@@ -1,8 +1,8 @@
 """``make prove``: run thousands of histories, then disable every safety rule in turn.
 
-make prove SECONDS=300        # or HISTORIES=40000, and SEED=1 to begin elsewhere
+make prove SECONDS=300        # or HISTORIES=40000; SEED=1 sets the first seed
 
-The exit status is 0, or VIOLATED, or NOT_CAUGHT; 2 is a mistake in the arguments.
+The exit status is 0, EXIT_VIOLATED or EXIT_NOT_CAUGHT, or 2 for invalid arguments.
 """
 
 from __future__ import annotations
@@ -18,107 +18,113 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 
 from tests.simulation.fake_triad.checks import CHECKERS
-from tests.simulation.fake_triad.history import Outcome, play
-from tests.simulation.fake_triad.mutations import MUTATIONS, Caught, try_mutation
-from tests.simulation.fake_triad.profiles import FLEXNET, PROFILES, Profile
-from tests.simulation.fake_triad.shortcuts import no_guards
-from tests.simulation.fake_triad.shrink import shrunk
+from tests.simulation.fake_triad.history import HistoryOutcome, run_history
+from tests.simulation.fake_triad.mutations import MUTATIONS, MutationResult, run_mutation
+from tests.simulation.fake_triad.profiles import FLEXNET, PROFILES, HistoryProfile
+from tests.simulation.fake_triad.shortcuts import unfrozen_dataclasses
+from tests.simulation.fake_triad.shrink import shrink_history
 from tests.support.cpus import count_cpus
 
-BATCH = 25  # histories per task; a small number keeps the progress display current
+BATCH_SIZE = 25  # histories per task; a small number keeps the progress display current
 FLEXNET_HISTORIES = 50  # with grants="flexnet", and as many replicated, from the same seeds
 DEFAULT_SECONDS = 300.0
-MODES = {grants: replace(FLEXNET, grants=grants) for grants in ("flexnet", "replicated")}
-STORIES = 3  # of failing seeds, printed
-VIOLATED = 1  # the product broke a guarantee
-NOT_CAUGHT = 3  # the checkers missed a disabled rule
+PROFILES_BY_GRANT_MODE = {
+    grants: replace(FLEXNET, grants=grants) for grants in ("flexnet", "replicated")
+}
+MAX_PRINTED_TRACES = 3
+EXIT_VIOLATED = 1  # the product broke a guarantee
+EXIT_NOT_CAUGHT = 3  # the checkers missed a disabled rule
 
 
 @dataclass(slots=True)
-class Tally:
-    """Counts of what was run and what was found."""
+class RunSummary:
+    """Totals over all histories of a run."""
 
     histories: Counter[str] = field(default_factory=Counter)
-    broken: Counter[str] = field(default_factory=Counter)
-    failed: list[tuple[Profile, int]] = field(default_factory=list)
+    violation_counts: Counter[str] = field(default_factory=Counter)
+    failed: list[tuple[HistoryProfile, int]] = field(default_factory=list)
     grants: int = 0
     masters: int = 0
-    busy_s: float = 0.0
+    cpu_s: float = 0.0
 
-    def take(self, outcomes: list[Outcome], busy_s: float) -> None:
-        """Add a batch."""
-        self.busy_s += busy_s
+    def add_batch(self, outcomes: list[HistoryOutcome], cpu_s: float) -> None:
+        """Add the results and CPU time of a batch of histories."""
+        self.cpu_s += cpu_s
         for outcome in outcomes:
             self.histories[outcome.profile] += 1
             self.grants += outcome.grants
             self.masters += outcome.masters
-            self.broken.update({violation.checker for violation in outcome.violations})
+            self.violation_counts.update({violation.checker for violation in outcome.violations})
             if outcome.violations:
                 self.failed.append((PROFILES[outcome.profile], outcome.seed))
 
 
-def play_batch(profile: str, first_seed: int, count: int) -> tuple[list[Outcome], float]:
+def run_batch(profile: str, first_seed: int, count: int) -> tuple[list[HistoryOutcome], float]:
     """Run consecutive histories; return the results and the CPU seconds used."""
-    began = time.process_time()
+    started_at = time.process_time()
     gc.freeze()  # exclude imported objects from garbage collection
     gc.disable()  # a history leaves reference cycles; collect them once per batch
-    with no_guards():
-        outcomes = [play(seed, PROFILES[profile]) for seed in range(first_seed, first_seed + count)]
+    with unfrozen_dataclasses():
+        outcomes = [
+            run_history(seed, PROFILES[profile]) for seed in range(first_seed, first_seed + count)
+        ]
     gc.enable()
     gc.collect()
-    return outcomes, time.process_time() - began
+    return outcomes, time.process_time() - started_at
 
 
-def batches(seed: int, histories: int | None) -> Iterator[tuple[str, int, int]]:
-    """Yield the batches, one profile after another, without end or up to ``histories``."""
+def plan_batches(seed: int, histories: int | None) -> Iterator[tuple[str, int, int]]:
+    """Yield (profile, first seed, count) for each profile in turn, up to ``histories`` if given."""
     planned = 0
     while histories is None or planned < histories:
         for profile in PROFILES:
-            count = BATCH if histories is None else min(BATCH, histories - planned)
+            count = BATCH_SIZE if histories is None else min(BATCH_SIZE, histories - planned)
             if count <= 0:
                 return
             yield profile, seed, count
             planned += count
-        seed += BATCH
+        seed += BATCH_SIZE
 
 
 def main(argv: list[str] | None = None) -> int:
     """Run everything and print the table; return the exit status."""
-    options = arguments(argv)
-    print(f"Seed {options.seed}; again: {again(options)}", flush=True)
-    began = time.monotonic()
+    options = parse_arguments(argv)
+    print(f"Seed {options.seed}; again: {format_rerun_command(options)}", flush=True)
+    started_at = time.monotonic()
     with ProcessPoolExecutor(options.jobs) as pool:
-        tally = run_histories(pool, options)
-        played_s = time.monotonic() - began
-        caught = [] if options.no_mutations else run_mutations(pool, options.seed)
+        summary = run_histories(pool, options)
+        elapsed_s = time.monotonic() - started_at
+        mutation_results = [] if options.no_mutations else run_mutations(pool, options.seed)
         over_issued = {} if options.no_mutations else run_flexnet(pool, options.seed)
-    show(tally, caught, over_issued, played_s)
-    tally.failed += [(MODES["replicated"], seed) for seed in over_issued.get("replicated", ())]
-    for profile, seed in tally.failed[:STORIES]:
+    print_report(summary, mutation_results, over_issued, elapsed_s)
+    summary.failed += [
+        (PROFILES_BY_GRANT_MODE["replicated"], seed) for seed in over_issued.get("replicated", ())
+    ]
+    for profile, seed in summary.failed[:MAX_PRINTED_TRACES]:
         print(f"\n--- profile {profile.name}, seed {seed}, as few faults as still break it ---")
-        print("\n".join(shrunk(seed, profile).trace))
-    status, verdict = judged(tally, caught, over_issued)
-    options.seconds, options.histories = None, sum(tally.histories.values())
-    print(f"\n{verdict} Seed {options.seed}; again: {again(options)}")
+        print("\n".join(shrink_history(seed, profile).trace))
+    status, verdict = summarize_result(summary, mutation_results, over_issued)
+    options.seconds, options.histories = None, sum(summary.histories.values())
+    print(f"\n{verdict} Seed {options.seed}; again: {format_rerun_command(options)}")
     return status
 
 
-def judged(
-    tally: Tally, caught: list[Caught], over_issued: dict[str, list[int]]
+def summarize_result(
+    summary: RunSummary, mutation_results: list[MutationResult], over_issued: dict[str, list[int]]
 ) -> tuple[int, str]:
     """Return the exit status and its meaning."""
-    missed = [f"{one.rule!r}" for one in caught if one.is_missed]
+    missed = [f"{result.rule!r}" for result in mutation_results if result.is_missed]
     if over_issued and not over_issued["flexnet"]:
         missed.append('grants="flexnet"')
-    if tally.failed:
-        count = len(tally.failed)
-        return VIOLATED, f"VIOLATED: the product violated a guarantee in {count} histories."
+    if summary.failed:
+        count = len(summary.failed)
+        return EXIT_VIOLATED, f"VIOLATED: the product violated a guarantee in {count} histories."
     if missed:
-        return NOT_CAUGHT, f"NOT CAUGHT: no checker complained without {', '.join(missed)}."
+        return EXIT_NOT_CAUGHT, f"NOT CAUGHT: no checker complained without {', '.join(missed)}."
     return 0, "No guarantee was violated, and every mutation was caught that can be."
 
 
-def again(options: argparse.Namespace) -> str:
+def format_rerun_command(options: argparse.Namespace) -> str:
     """Return the command that repeats this run."""
     length = (
         f"HISTORIES={options.histories}"
@@ -128,7 +134,7 @@ def again(options: argparse.Namespace) -> str:
     return f"make prove {length} SEED={options.seed}"
 
 
-def arguments(argv: list[str] | None) -> argparse.Namespace:
+def parse_arguments(argv: list[str] | None) -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(
         prog="make prove", description=__doc__.splitlines()[0] if __doc__ else ""
@@ -156,67 +162,72 @@ def arguments(argv: list[str] | None) -> argparse.Namespace:
     return parser.parse_args(argv)
 
 
-def at_least(least: int) -> Callable[[str], int]:
+def at_least(minimum: int) -> Callable[[str], int]:
     """Return an argparse type for whole numbers of at least ``least``."""
 
-    def number(text: str) -> int:
-        if not text.isdecimal() or int(text) < least:
-            raise argparse.ArgumentTypeError(f"must be an integer from {least}, got {text!a}")
+    def parse(text: str) -> int:
+        if not text.isdecimal() or int(text) < minimum:
+            raise argparse.ArgumentTypeError(f"must be an integer from {minimum}, got {text!a}")
         return int(text)
 
-    return number
+    return parse
 
 
-def run_histories(pool: ProcessPoolExecutor, options: argparse.Namespace) -> Tally:
+def run_histories(pool: ProcessPoolExecutor, options: argparse.Namespace) -> RunSummary:
     """Run histories on all cores until the time or the number is reached."""
-    tally = Tally()
+    summary = RunSummary()
     seconds = options.seconds or (DEFAULT_SECONDS if options.histories is None else None)
-    began = time.monotonic()
-    work = batches(options.seed, options.histories)
-    running = {pool.submit(play_batch, *task) for task in islice(work, options.jobs * 2)}
+    started_at = time.monotonic()
+    batch_plan = plan_batches(options.seed, options.histories)
+    running = {pool.submit(run_batch, *task) for task in islice(batch_plan, options.jobs * 2)}
     while running:
-        done = next(as_completed(running))
-        running.discard(done)
-        tally.take(*done.result())
-        is_time_up = seconds is not None and time.monotonic() - began > seconds
-        task = None if is_time_up else next(work, None)
+        future = next(as_completed(running))
+        running.discard(future)
+        summary.add_batch(*future.result())
+        is_time_up = seconds is not None and time.monotonic() - started_at > seconds
+        task = None if is_time_up else next(batch_plan, None)
         if task is not None:
-            running.add(pool.submit(play_batch, *task))
-        share = (
-            (time.monotonic() - began) / seconds
+            running.add(pool.submit(run_batch, *task))
+        fraction = (
+            (time.monotonic() - started_at) / seconds
             if seconds is not None
-            else sum(tally.histories.values()) / options.histories
+            else sum(summary.histories.values()) / options.histories
         )
-        progress(share, f"{sum(tally.histories.values())} histories, {len(tally.failed)} failed")
-        report_thousands(tally)
+        progress(
+            fraction, f"{sum(summary.histories.values())} histories, {len(summary.failed)} failed"
+        )
+        log_progress(summary)
     progress(None, "")
-    return tally
+    return summary
 
 
-def report_thousands(tally: Tally) -> None:
-    """In a pipe, print a line for every thousand histories: what a run that is killed leaves."""
-    total = sum(tally.histories.values())
-    if total % 1000 < BATCH and total >= 1000 and not sys.stderr.isatty():
-        print(f"{total} histories, {len(tally.failed)} failed", file=sys.stderr, flush=True)
+def log_progress(summary: RunSummary) -> None:
+    """Print a line per thousand histories if stderr is a pipe, in case the run is killed."""
+    total = sum(summary.histories.values())
+    if total % 1000 < BATCH_SIZE and total >= 1000 and not sys.stderr.isatty():
+        print(f"{total} histories, {len(summary.failed)} failed", file=sys.stderr, flush=True)
 
 
-def run_mutations(pool: ProcessPoolExecutor, seed: int) -> list[Caught]:
+def run_mutations(pool: ProcessPoolExecutor, seed: int) -> list[MutationResult]:
     """Disable each rule until some history fails."""
-    futures = {pool.submit(try_mutation, name, seed): name for name in MUTATIONS}
-    caught = {}
+    futures = {pool.submit(run_mutation, name, seed): name for name in MUTATIONS}
+    mutation_results = {}
     for number, future in enumerate(as_completed(futures), 1):
-        caught[futures[future]] = future.result()
+        mutation_results[futures[future]] = future.result()
         progress(number / len(futures), f"{number} of {len(futures)} mutations")
     progress(None, "")
-    return [caught[name] for name in MUTATIONS]
+    return [mutation_results[name] for name in MUTATIONS]
 
 
-def over_issues(profile: Profile, seed: int) -> list[int]:
+def find_over_issuing_seeds(profile: HistoryProfile, seed: int) -> list[int]:
     """Return the seeds at which clients hold more seats than there are."""
     return [
         number
         for number in range(seed, seed + FLEXNET_HISTORIES)
-        if any(each.checker == "over-issue" for each in play(number, profile).violations)
+        if any(
+            violation.checker == "over-issue"
+            for violation in run_history(number, profile).violations
+        )
     ]
 
 
@@ -225,50 +236,61 @@ def run_flexnet(pool: ProcessPoolExecutor, seed: int) -> dict[str, list[int]]:
 
     Both use a profile that makes over-issue likely: a pool of one seat.
     """
-    found = pool.map(over_issues, MODES.values(), [seed] * len(MODES))
-    return dict(zip(MODES, found, strict=True))
+    seeds_per_mode = pool.map(
+        find_over_issuing_seeds,
+        PROFILES_BY_GRANT_MODE.values(),
+        [seed] * len(PROFILES_BY_GRANT_MODE),
+    )
+    return dict(zip(PROFILES_BY_GRANT_MODE, seeds_per_mode, strict=True))
 
 
-def progress(share: float | None, text: str) -> None:
+def progress(fraction: float | None, text: str) -> None:
     """Show a progress bar on a terminal, nothing in a pipe; None clears it."""
     if not sys.stderr.isatty():
         return
-    if share is None:
+    if fraction is None:
         print("\r\x1b[K", end="", file=sys.stderr, flush=True)
     else:
-        done = int(30 * min(1.0, share))
+        filled = int(30 * min(1.0, fraction))
         print(
-            f"\r[{'#' * done}{'.' * (30 - done)}] {text}\x1b[K", end="", file=sys.stderr, flush=True
+            f"\r[{'#' * filled}{'.' * (30 - filled)}] {text}\x1b[K",
+            end="",
+            file=sys.stderr,
+            flush=True,
         )
 
 
-def show(
-    tally: Tally, caught: list[Caught], over_issued: dict[str, list[int]], took_s: float
+def print_report(
+    summary: RunSummary,
+    mutation_results: list[MutationResult],
+    over_issued: dict[str, list[int]],
+    elapsed_s: float,
 ) -> None:
-    """Print the table."""
-    total = sum(tally.histories.values())
+    """Print the totals, the violations per checker and the result of each mutation."""
+    total = sum(summary.histories.values())
     print(
-        f"{total} histories in {took_s:.0f} s, {total / max(tally.busy_s, 1e-9):.0f} a second and"
-        " core: ",
+        f"{total} histories in {elapsed_s:.0f} s, {total / max(summary.cpu_s, 1e-9):.0f} a second"
+        " and core: ",
         end="",
     )
-    print(", ".join(f"{profile} {count}" for profile, count in tally.histories.items()))
-    print(f"{tally.grants} grants, {tally.masters} changes of the serving node\n")
+    print(", ".join(f"{profile} {count}" for profile, count in summary.histories.items()))
+    print(f"{summary.grants} grants, {summary.masters} changes of the serving node\n")
     print(f"{'checker':<16} {'violated in':>12}   zero of N bounds the rate at 95 %")
     for checker in CHECKERS:
-        broken = tally.broken[checker]
-        bound = f"below 1 in {total / 3:.0f}" if not broken and total else ""
-        print(f"{checker:<16} {broken:>12}   {bound}")
-    if caught:
+        violations = summary.violation_counts[checker]
+        # The rule of three: no event in N trials bounds the rate below 3/N, at 95% confidence.
+        bound = f"below 1 in {total / 3:.0f}" if not violations and total else ""
+        print(f"{checker:<16} {violations:>12}   {bound}")
+    if mutation_results:
         print(f"\n{'rule switched off':<64} {'caught in':>12}   by")
-        for one in caught:
-            print(one.line())
+        for result in mutation_results:
+            print(result.line())
     if over_issued:
-        found = ", ".join(
+        comparison = ", ".join(
             f'grants="{mode}" in {len(seeds)} of {FLEXNET_HISTORIES}'
             for mode, seeds in over_issued.items()
         )
-        print(f"\nover-issue with the same seeds: {found}")
+        print(f"\nover-issue with the same seeds: {comparison}")
 
 
 if __name__ == "__main__":

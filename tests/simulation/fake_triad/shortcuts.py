@@ -1,7 +1,6 @@
-"""Shortcuts that nine histories of ten use: no wire encoding, no frozen dataclasses.
+"""Patches that speed up histories by skipping message encoding and frozen dataclasses.
 
-The events of a history stay the same (``test_a_history_is_the_same_without_shortcuts``). The
-product does not know about this.
+They change no event, which ``test_shortcuts_do_not_change_history`` checks.
 """
 
 from __future__ import annotations
@@ -19,16 +18,16 @@ from palclient.core.borrowing import BorrowRequest
 from palclient.core.protocol import CheckinRequest, CheckoutRequest, LongPoll, RenewRequest
 from palserver.model.requests import Checkout, ClientCall, Renew, Return
 
-PRODUCT = ("fakeserver", "palserver", "palclient")
-RECLAIMED = ("seq", "term", "cluster", "granted_at")
+PRODUCT_PACKAGES = ("fakeserver", "palserver", "palclient")
+RECLAIM_FIELDS = ("seq", "term", "cluster", "granted_at")
 
 
 # --- requests and replies as values ---------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Carried:
-    """Replace an ``HttpRequest``: the values that the node would read from its bytes."""
+class UnencodedRequest:
+    """Stands in for an ``HttpRequest``, and holds the call that a node would decode from it."""
 
     method: str
     target: str
@@ -36,49 +35,55 @@ class Carried:
 
 
 @contextmanager
-def values_for_bytes() -> Iterator[None]:
-    """Within the block, pass requests and answers as values, without encoding them.
-
-    Clients send ``Carried`` and receive the mapping that the node created as the body.
-    """
+def skip_encoding() -> Iterator[None]:
+    """Within the block, pass requests and responses as objects instead of bytes."""
     with (
-        patch.object(dispatch, "encode", carried),
-        patch.object(server_selection, "encode", carried),
+        patch.object(dispatch, "encode", _to_unencoded_request),
+        patch.object(server_selection, "encode", _to_unencoded_request),
         patch.object(protocol, "_parse_object", lambda body: body),
     ):
         yield
 
 
-def carried(request: protocol.Request, parking: LongPoll | None = None) -> Carried:
-    """Return the values that the node's ``decode_request`` reads from what the client encodes."""
-    method, target, read = _read(request)
+def _to_unencoded_request(
+    request: protocol.Request, long_poll: LongPoll | None = None
+) -> UnencodedRequest:
+    """Convert a client's request directly to the call that a node would decode."""
+    method, target, server_request = _to_server_request(request)
     call = (
-        ClientCall(request=read)
-        if parking is None
-        else ClientCall(request=read, park_s=float(parking.wait_s), after_term=parking.after_term)
+        ClientCall(request=server_request)
+        if long_poll is None
+        else ClientCall(
+            request=server_request, park_s=float(long_poll.wait_s), after_term=long_poll.after_term
+        )
     )
-    return Carried(method=method, target=target, call=call)
+    return UnencodedRequest(method=method, target=target, call=call)
 
 
-def _read(request: protocol.Request) -> tuple[str, str, Checkout | Renew | Return]:
+def _to_server_request(request: protocol.Request) -> tuple[str, str, Checkout | Renew | Return]:
+    """Return the HTTP method, path and server-side form of a client's request."""
     match request:
         case CheckoutRequest():
-            return "PUT", f"/v1/checkouts/{request.id}", _checkout(request)
-        case BorrowRequest(checkout=asked, for_s=for_s):
-            return "PUT", f"/v1/borrows/{asked.id}", replace(_checkout(asked), for_s=for_s)
+            return "PUT", f"/v1/checkouts/{request.id}", _to_server_checkout(request)
+        case BorrowRequest(checkout=checkout, for_s=for_s):
+            return (
+                "PUT",
+                f"/v1/borrows/{checkout.id}",
+                replace(_to_server_checkout(checkout), for_s=for_s),
+            )
         case RenewRequest():
             return "POST", "/v1/renewals", Renew(ids=request.ids)
         case CheckinRequest() if idle := request.idle.intersection(request.ids):
             return "POST", "/v1/returns", Return(ids=request.ids, idle=idle)
-        case CheckinRequest(ids=(only,)):
-            return "DELETE", f"/v1/checkouts/{only}", Return(ids=request.ids, single=True)
+        case CheckinRequest(ids=(lease_id,)):
+            return "DELETE", f"/v1/checkouts/{lease_id}", Return(ids=request.ids, single=True)
         case CheckinRequest():
             return "POST", "/v1/returns", Return(ids=request.ids)
     raise TypeError(f"simulated clients do not send this request: {request}")
 
 
-def _checkout(request: CheckoutRequest) -> Checkout:
-    holder, earlier = request.holder, request.reclaim
+def _to_server_checkout(request: CheckoutRequest) -> Checkout:
+    holder, reclaim = request.holder, request.reclaim
     return Checkout(
         id=request.id,
         feature=request.feature,
@@ -93,33 +98,34 @@ def _checkout(request: CheckoutRequest) -> Checkout:
         },
         queue=request.queue,
         nonce=request.nonce,
-        reclaim=None if earlier is None else {name: getattr(earlier, name) for name in RECLAIMED},
+        reclaim=None
+        if reclaim is None
+        else {name: getattr(reclaim, name) for name in RECLAIM_FIELDS},
     )
 
 
-# --- values without guards ------------------------------------------------------------------------
+# --- unfrozen dataclasses ---
 
 
 @contextmanager
-def no_guards() -> Iterator[None]:
-    """Within the block, create the product's frozen values by plain assignment.
-
-    That takes a sixth of the time.
-    """
-    guarded = [(cls, cls.__init__, cls.__setattr__) for cls in _frozen()]
-    for cls, _, _ in guarded:
+def unfrozen_dataclasses() -> Iterator[None]:
+    """Within the block, unfreeze the product's dataclasses, to create them six times as fast."""
+    originals = [(cls, cls.__init__, cls.__setattr__) for cls in _find_frozen_dataclasses()]
+    for cls, _, _ in originals:
         del cls.__setattr__
         cls.__init__ = _plain_init(cls)
     try:
         yield
     finally:
-        for cls, init, setter in guarded:
+        for cls, init, setter in originals:
             cls.__init__, cls.__setattr__ = init, setter
 
 
-def _frozen() -> list[Any]:
-    modules = [module for name, module in sys.modules.items() if name.partition(".")[0] in PRODUCT]
-    own = {
+def _find_frozen_dataclasses() -> list[Any]:
+    modules = [
+        module for name, module in sys.modules.items() if name.partition(".")[0] in PRODUCT_PACKAGES
+    ]
+    classes = {
         cls
         for module in modules
         for cls in vars(module).values()
@@ -127,9 +133,9 @@ def _frozen() -> list[Any]:
     }
     return [
         cls
-        for cls in own
+        for cls in classes
         if "__setattr__" in vars(cls)
-        and cls.__module__.partition(".")[0] in PRODUCT
+        and cls.__module__.partition(".")[0] in PRODUCT_PACKAGES
         and not hasattr(cls, "__post_init__")
     ]
 
@@ -137,17 +143,17 @@ def _frozen() -> list[Any]:
 @cache
 def _plain_init(cls: Any) -> Any:
     """Return the ``__init__`` of a dataclass with the same fields that is not frozen."""
-    members = [
+    field_specs = [
         (
-            each.name,
+            spec.name,
             object,
             field(
-                default=each.default,
-                default_factory=each.default_factory,
-                init=each.init,
-                kw_only=each.kw_only,
+                default=spec.default,
+                default_factory=spec.default_factory,
+                init=spec.init,
+                kw_only=spec.kw_only,
             ),
         )
-        for each in fields(cls)
+        for spec in fields(cls)
     ]
-    return vars(make_dataclass(cls.__name__, members))["__init__"]
+    return vars(make_dataclass(cls.__name__, field_specs))["__init__"]

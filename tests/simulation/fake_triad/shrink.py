@@ -7,60 +7,68 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 
 from tests.simulation.fake_triad.checks import CHECKERS
-from tests.simulation.fake_triad.history import Outcome, Subset, play
-from tests.simulation.fake_triad.profiles import Profile
+from tests.simulation.fake_triad.history import HistoryOutcome, HistorySubset, run_history
+from tests.simulation.fake_triad.profiles import HistoryProfile
 
-TRIES = 60  # histories that shrinking may run, for faults and for clients each
-ID = re.compile(r"00000000-0000-4000-8000-([0-9a-f]{6})([0-9a-f]{6})")
-DUPLICATES = ("log: OUT", "log: DENIED", "log: QUEUED", "log: CONNECTED")
-"""Trace entries that repeat what the answers and the journal contain."""
+MAX_ATTEMPTS = 60  # histories that shrinking may run, for faults and for clients each
+CHECKOUT_ID = re.compile(r"00000000-0000-4000-8000-([0-9a-f]{6})([0-9a-f]{6})")
+REDUNDANT_LINES = ("log: OUT", "log: DENIED", "log: QUEUED", "log: CONNECTED")
+"""Trace entries that repeat what the responses and the journal contain."""
 
 
-def shrunk(seed: int, profile: Profile, play: Callable[..., Outcome] = play) -> Outcome:
+def shrink_history(
+    seed: int, profile: HistoryProfile, run_history: Callable[..., HistoryOutcome] = run_history
+) -> HistoryOutcome:
     """Remove faults, then clients, one by one while the same checker still fails.
 
     Return the last failing history, with its trace.
     """
-    wanted = {violation.checker for violation in play(seed, profile).violations}
+    checkers = {violation.checker for violation in run_history(seed, profile).violations}
     faults, clients = frozenset(range(profile.faults)), frozenset(range(profile.clients))
 
-    def fails(kept: Subset) -> bool:
+    def still_fails(subset: HistorySubset) -> bool:
         return bool(
-            wanted & {violation.checker for violation in play(seed, profile, kept=kept).violations}
+            checkers
+            & {
+                violation.checker
+                for violation in run_history(seed, profile, subset=subset).violations
+            }
         )
 
-    for number in range(min(profile.faults, TRIES)):
-        if fails(Subset(faults=faults - {number}, clients=clients)):
+    for number in range(min(profile.faults, MAX_ATTEMPTS)):
+        if still_fails(HistorySubset(faults=faults - {number}, clients=clients)):
             faults -= {number}
-    for number in range(min(profile.clients, TRIES)):
-        if fails(Subset(faults=faults, clients=clients - {number})):
+    for number in range(min(profile.clients, MAX_ATTEMPTS)):
+        if still_fails(HistorySubset(faults=faults, clients=clients - {number})):
             clients -= {number}
-    outcome = play(seed, profile, keeps_trace=True, kept=Subset(faults=faults, clients=clients))
-    return replace(outcome, trace=describe_failure(outcome, wanted))
+    outcome = run_history(
+        seed, profile, keep_trace=True, subset=HistorySubset(faults=faults, clients=clients)
+    )
+    return replace(outcome, trace=describe_failure(outcome, checkers))
 
 
-def describe_failure(outcome: Outcome, wanted: Collection[str]) -> tuple[str, ...]:
-    """Return the trace of a failing history up to its last violation of a ``wanted`` kind.
-
-    The first lines contain what a reader must know.
-    """
+def describe_failure(outcome: HistoryOutcome, checkers: Collection[str]) -> tuple[str, ...]:
+    """Return a failing history's trace up to its last violation, with an explanatory header."""
     last = max(
         (number for number, line in enumerate(outcome.trace) if "VIOLATION" in line),
         default=len(outcome.trace) - 1,
     )
-    head = [f"seed {outcome.seed}, profile {outcome.profile!r}, shrunk"]
-    head += [
-        f"  broken: {name}: {CHECKERS.get(name, 'see its checker')}" for name in sorted(wanted)
+    header = [f"seed {outcome.seed}, profile {outcome.profile!r}, shrunk"]
+    header += [
+        f"  broken: {name}: {CHECKERS.get(name, 'see its checker')}" for name in sorted(checkers)
     ]
-    head.append(
+    header.append(
         "  Times are true seconds; c1-2 is the second checkout of client1; messages between nodes"
         " are left out."
     )
     lines = [
-        line for line in outcome.trace[: last + 1] if not any(word in line for word in DUPLICATES)
+        line
+        for line in outcome.trace[: last + 1]
+        if not any(marker in line for marker in REDUNDANT_LINES)
     ]
-    return (*head, *(ID.sub(_short, line) for line in lines))
+    return (*header, *(CHECKOUT_ID.sub(_abbreviate_checkout_id, line) for line in lines))
 
 
-def _short(found: re.Match[str]) -> str:
-    return f"c{int(found[1], 16)}-{int(found[2], 16)}"
+def _abbreviate_checkout_id(match: re.Match[str]) -> str:
+    """Return ``c<client number>-<checkout number>``."""
+    return f"c{int(match[1], 16)}-{int(match[2], 16)}"

@@ -1,7 +1,7 @@
-"""Signed answers between nodes and clients, and strangers who want seats for nothing (K1 to K5).
+"""Signs the responses to simulated clients, and optionally replaces them with forgeries.
 
-Both ends are the product's own: clients send through its ``SignatureVerifyingTransport``, and the
-answers of nodes are signed by its ``Signer``.
+Both ends are production code: clients use ``SignatureVerifyingTransport``, and responses are signed
+by ``ResponseSigner``. This tests rules K1 to K5.
 """
 
 from __future__ import annotations
@@ -23,84 +23,87 @@ from palclient.transport.signed import SignatureVerifyingTransport, VerifiedExch
 from palserver.wire.codec import Reply, write_reply
 from palserver.wire.guard import ResponseSigner
 
-SEATS = 5000  # of the license; no profile has more
+LICENSED_SEATS = 5000  # No profile has more.
 
-Judged = Callable[[HttpResponse], HttpResponse | RequestFailure]
+VerifyCallback = Callable[[HttpResponse], HttpResponse | RequestFailure]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Keys:
-    """The public key of the publisher, and the keys and licenses of those who sign."""
+class SigningKeys:
+    """The publisher's public key, the triad's signer, and signers that clients must reject."""
 
     publisher: bytes
     triad: ResponseSigner
-    strangers: dict[str, ResponseSigner]
+    forgers: dict[str, ResponseSigner]
 
 
 @cache
-def keys(feature: str) -> Keys:
-    """Create the keys, once for each process: that takes longer than a history."""
+def create_keys(feature: str) -> SigningKeys:
+    """Create the genuine and forged signers. This is cached, as it takes longer than a history."""
     publisher, other_publisher, server, other_server = (new_key() for _ in range(4))
 
-    def signer(
-        key: SigningKey, by: SigningKey, line: str, licensed: SigningKey = server
+    def make_signer(
+        key: SigningKey, issuer: SigningKey, line: str, licensed: SigningKey = server
     ) -> ResponseSigner:
         text = (
             f"SERVER lic1 001122334455 27000 KEY={licensed.public.hex()}\nVENDOR palisade\n"
             f"FEATURE {line}\n"
         )
-        return create_signer(key.private.private_bytes_raw().hex(), sign_license(text, by))
+        return create_signer(key.private.private_bytes_raw().hex(), sign_license(text, issuer))
 
-    sold = f"{feature} palisade 1.0 permanent {SEATS}"
-    return Keys(
+    feature_line = f"{feature} palisade 1.0 permanent {LICENSED_SEATS}"
+    return SigningKeys(
         publisher=publisher.public,
-        triad=signer(server, publisher, sold),
-        strangers={
-            "another server's key": signer(other_server, publisher, sold),
-            "another publisher's license": signer(
-                other_server, other_publisher, sold, other_server
+        triad=make_signer(server, publisher, feature_line),
+        forgers={
+            "another server's key": make_signer(other_server, publisher, feature_line),
+            "another publisher's license": make_signer(
+                other_server, other_publisher, feature_line, other_server
             ),
-            "a license for another feature": signer(
+            "a license for another feature": make_signer(
                 other_server, publisher, "OTHER palisade 1.0 permanent 5", other_server
             ),
-            "an expired license": signer(
-                other_server, publisher, sold.replace("permanent", "1-jan-2020"), other_server
+            "an expired license": make_signer(
+                other_server,
+                publisher,
+                feature_line.replace("permanent", "1-jan-2020"),
+                other_server,
             ),
-            "a license for no more than one seat": signer(
+            "a license for no more than one seat": make_signer(
                 other_server, publisher, f"{feature} palisade 1.0 permanent 1", other_server
             ),
         },
     )
 
 
-class Delivered:
-    """A call whose answer the simulated network brings; see ``Exchange``."""
+class StubExchange:
+    """An ``Exchange`` whose response is supplied by the simulation."""
 
     next_deadline = 0.0
 
     def __init__(self, call: PendingRequest) -> None:
         self.pending = call
-        self.answer: HttpResponse | None = None
+        self.response: HttpResponse | None = None
 
     def advance(self, _now: float) -> HttpResponse | None:
-        """Return the answer."""
-        return self.answer
+        """Return the response, if it has arrived."""
+        return self.response
 
     def cancel(self) -> None:
         """Do nothing: the simulation closes connections itself."""
 
 
-class Network:
-    """The transport below the signatures; see ``Transport``."""
+class StubTransport:
+    """A ``Transport`` that only records the last request."""
 
     last_sent: object = None
 
     def __init__(self) -> None:
-        self.sent: Delivered | None = None
+        self.sent: StubExchange | None = None
 
-    def exchange(self, call: PendingRequest, _wakeup: object) -> Delivered:
-        """Keep the call, whose request has now the headers that ask for a signature."""
-        self.sent = Delivered(call)
+    def exchange(self, call: PendingRequest, _wakeup: object) -> StubExchange:
+        """Record the request, which by now has the headers that ask for a signature."""
+        self.sent = StubExchange(call)
         return self.sent
 
     def drop_connections(self) -> None:
@@ -109,55 +112,57 @@ class Network:
     after_fork = close = drop_connections
 
 
-class Wire:
-    """The way of one client's requests.
+class SignedResponseChannel:
+    """Signs, optionally forges, and verifies the responses to one client.
 
     Attributes:
-        strangers: how a request to a node is answered by somebody else, by the node's index: a name
-            in ``FORGERIES``.
-        on_believed: called with that name if the client believes such an answer.
+        forgeries_by_node: The key in ``FORGERIES`` to apply, by node index.
+        on_forgery_accepted: Called with that key if the client accepts a forged response.
     """
 
-    def __init__(self, feature: str, on_believed: Callable[[str], None]) -> None:
-        self.keys = keys(feature)
-        self.strangers: dict[int, str] = {}
-        self.heard: dict[str, tuple[PendingRequest, Reply]] = {}
-        self.on_believed = on_believed
+    def __init__(self, feature: str, on_forgery_accepted: Callable[[str], None]) -> None:
+        self.keys = create_keys(feature)
+        self.forgeries_by_node: dict[int, str] = {}
+        self.last_exchanges: dict[str, tuple[PendingRequest, Reply]] = {}
+        self.on_forgery_accepted = on_forgery_accepted
         self.verifier = new_verifier([self.keys.publisher])
-        self._network = Network()
-        transport: Any = self._network
+        self._stub_transport = StubTransport()
+        transport: Any = self._stub_transport
         self._transport = SignatureVerifyingTransport(transport, self.verifier)
-        self._evidence: dict[bytes, str] = {}
+        self._rejection_cache: dict[bytes, str] = {}
 
-    def send(self, call: PendingRequest) -> Judged:
-        """Send a call with a nonce; the result returns what the client makes of an answer to it."""
+    def send(self, call: PendingRequest) -> VerifyCallback:
+        """Add a nonce to a request. Return the function that verifies its response."""
         wakeup: Any = None
-        exchange, sent = self._transport.exchange(call, wakeup), self._network.sent
+        exchange, sent = self._transport.exchange(call, wakeup), self._stub_transport.sent
         assert sent is not None
-        return partial(self._judged, exchange, sent)
+        return partial(self._sign_and_verify, exchange, sent)
 
-    def _judged(
-        self, exchange: VerifiedExchange, sent: Delivered, event: HttpResponse
+    def _sign_and_verify(
+        self, exchange: VerifiedExchange, sent: StubExchange, event: HttpResponse
     ) -> HttpResponse | RequestFailure:
+        """Pass a signed or forged response to the client's verifier, and return its result."""
         request = sent.pending.request
-        honest = self._reply(self.keys.triad, sent.pending, event.status, json.loads(event.body))
-        way = self.strangers.get(sent.pending.node, "")
-        forged = FORGERIES[way](self, sent.pending, honest) if way else None
-        self.heard[request.method] = sent.pending, honest
-        reply = forged or honest
-        sent.answer = values.replace(
+        genuine = self._sign_reply(
+            self.keys.triad, sent.pending, event.status, json.loads(event.body)
+        )
+        forgery = self.forgeries_by_node.get(sent.pending.node, "")
+        forged = FORGERIES[forgery](self, sent.pending, genuine) if forgery else None
+        self.last_exchanges[request.method] = sent.pending, genuine
+        reply = forged or genuine
+        sent.response = values.replace(
             event,
             status=reply.status,
             body=reply.body,
             signature=dict(reply.headers).get(b"palclient-signature", b"").decode(),
         )
-        ended = exchange.advance(event.now)
-        assert ended is not None
-        if forged is not None and isinstance(ended, HttpResponse):
-            self.on_believed(way)
-        return ended
+        result = exchange.advance(event.now)
+        assert result is not None
+        if forged is not None and isinstance(result, HttpResponse):
+            self.on_forgery_accepted(forgery)
+        return result
 
-    def _reply(
+    def _sign_reply(
         self, signer: ResponseSigner, call: PendingRequest, status: int, body: dict[str, Any]
     ) -> Reply:
         """Return the reply as a server with this key sends it."""
@@ -173,93 +178,111 @@ class Wire:
         _with_signature(replies.append, signer, request)(write_reply(status, body))
         return replies[0]
 
-    def grants(self, signer: ResponseSigner, call: PendingRequest, honest: Reply) -> Reply | None:
-        """Return a grant by somebody else for a request of seats."""
+    def forge_grant(
+        self, signer: ResponseSigner, call: PendingRequest, genuine: Reply
+    ) -> Reply | None:
+        """Return a grant signed by ``signer``, or None if the request is not a checkout."""
         if call.request.method != "PUT":
             return None
-        asked, answer = json.loads(call.request.body), json.loads(honest.body)
+        request_body, response_body = json.loads(call.request.body), json.loads(genuine.body)
         grant = {
-            **{name: answer[name] for name in ("node", "role", "cluster", "term")},
-            **{name: asked[name] for name in ("feature", "version", "count", "nonce")},
+            **{name: response_body[name] for name in ("node", "role", "cluster", "term")},
+            **{name: request_body[name] for name in ("feature", "version", "count", "nonce")},
             "id": call.request.target.rpartition("/")[2],
             "seq": 10**12,
             "ttl_s": 9.0,
         }
-        return self._reply(signer, call, 201, grant)
+        return self._sign_reply(signer, call, 201, grant)
 
-    def answers_renewal(
-        self, result: dict[str, Any], call: PendingRequest, honest: Reply
+    def forge_renewal(
+        self, result: dict[str, Any], call: PendingRequest, genuine: Reply
     ) -> Reply | None:
-        """Return this result for each lease, by a server that is licensed for another feature."""
+        """Return a renewal response from a server that is licensed for another feature.
+
+        Each lease gets ``result``. Return None if the request is not a renewal.
+        """
         if call.request.target != "/v1/renewals":
             return None
-        answer = json.loads(honest.body)
-        about = {name: answer[name] for name in ("node", "role", "cluster", "term")}
+        response_body = json.loads(genuine.body)
+        node_fields = {name: response_body[name] for name in ("node", "role", "cluster", "term")}
         results = dict.fromkeys(json.loads(call.request.body)["ids"], result)
-        signer = self.keys.strangers["a license for another feature"]
-        return self._reply(signer, call, 200, {**about, "results": results})
+        signer = self.keys.forgers["a license for another feature"]
+        return self._sign_reply(signer, call, 200, {**node_fields, "results": results})
 
-    def explain_untrusted(self, evidence: HttpResponse, nonce: str) -> str:
-        """Return why the answer in the file of a borrowed seat does not count."""
-        # Asked after each answer that any client gets.
-        if evidence.body not in self._evidence:
-            self._evidence[evidence.body] = self.verifier.explain_untrusted(evidence, nonce)
-        return self._evidence[evidence.body]
+    def explain_untrusted(self, response: HttpResponse, nonce: str) -> str:
+        """Return why a borrowed seat's stored response is rejected, or an empty string."""
+        # Cached, because the checks call this after every response to any client.
+        if response.body not in self._rejection_cache:
+            self._rejection_cache[response.body] = self.verifier.explain_untrusted(response, nonce)
+        return self._rejection_cache[response.body]
 
 
 # --- forgeries ------------------------------------------------------------------------------------
 
-Forgery = Callable[[Wire, PendingRequest, Reply], Reply | None]
-"""Returns what the client gets in place of the node's reply; None to leave that alone."""
+Forgery = Callable[[SignedResponseChannel, PendingRequest, Reply], Reply | None]
+"""Returns a replacement for the node's reply, or None to leave it unchanged."""
 
 
-def _replayed(wire: Wire, call: PendingRequest, _honest: Reply) -> Reply | None:
-    earlier, reply = wire.heard.get(call.request.method, (call, None))
-    # The network may bring one answer twice, and the nonce of a borrowed seat is its id.
+def _replay_previous_response(
+    channel: SignedResponseChannel, call: PendingRequest, _genuine: Reply
+) -> Reply | None:
+    """Return the response to an earlier request, unless it is valid for this one too."""
+    earlier, reply = channel.last_exchanges.get(call.request.method, (call, None))
+    # The network may duplicate a response, and the nonce of a borrowed seat is its ID.
     is_same = earlier is call or earlier.request.target == call.request.target != "/v1/renewals"
     return None if is_same else reply
 
 
-def _other_term(_wire: Wire, _call: PendingRequest, honest: Reply) -> Reply:
-    body = json.loads(honest.body)
-    return replace(honest, body=json.dumps({**body, "term": body["term"] + 1}).encode())
+def _tamper_with_term(
+    _channel: SignedResponseChannel, _call: PendingRequest, genuine: Reply
+) -> Reply:
+    body = json.loads(genuine.body)
+    return replace(genuine, body=json.dumps({**body, "term": body["term"] + 1}).encode())
 
 
-def _other_status(_wire: Wire, _call: PendingRequest, honest: Reply) -> Reply:
-    return replace(honest, status=200 if honest.status != 200 else 201)
+def _tamper_with_status(
+    _channel: SignedResponseChannel, _call: PendingRequest, genuine: Reply
+) -> Reply:
+    return replace(genuine, status=200 if genuine.status != 200 else 201)
 
 
-def _unsigned(_wire: Wire, _call: PendingRequest, honest: Reply) -> Reply:
-    headers = [field for field in honest.headers if field[0] != b"palclient-signature"]
-    return replace(honest, headers=tuple(headers))
+def _strip_signature(
+    _channel: SignedResponseChannel, _call: PendingRequest, genuine: Reply
+) -> Reply:
+    headers = [field for field in genuine.headers if field[0] != b"palclient-signature"]
+    return replace(genuine, headers=tuple(headers))
 
 
-def _by(name: str) -> Forgery:
-    return lambda wire, call, honest: wire.grants(wire.keys.strangers[name], call, honest)
+def _grant_signed_by(name: str) -> Forgery:
+    return lambda channel, call, genuine: channel.forge_grant(
+        channel.keys.forgers[name], call, genuine
+    )
 
 
-def _by_licensed_for_one(wire: Wire, call: PendingRequest, honest: Reply) -> Reply | None:
+def _grant_more_seats_than_licensed(
+    channel: SignedResponseChannel, call: PendingRequest, genuine: Reply
+) -> Reply | None:
     if call.request.method != "PUT" or json.loads(call.request.body)["count"] < 2:
         return None
-    return _by("a license for no more than one seat")(wire, call, honest)
+    return _grant_signed_by("a license for no more than one seat")(channel, call, genuine)
 
 
-def _renewal(**result: Any) -> Forgery:
-    return lambda wire, call, honest: wire.answers_renewal(result, call, honest)
+def _forged_renewal(**result: Any) -> Forgery:
+    return lambda channel, call, genuine: channel.forge_renewal(result, call, genuine)
 
 
 FORGERIES: dict[str, Forgery] = {
-    "an older answer": _replayed,
-    "another term": _other_term,
-    "another status": _other_status,
-    "no signature": _unsigned,
-    "another server's key": _by("another server's key"),
-    "another publisher's license": _by("another publisher's license"),
-    "a license for another feature": _by("a license for another feature"),
-    "an expired license": _by("an expired license"),
-    "a license for no more than one seat": _by_licensed_for_one,
-    "a renewal by a license for another feature": _renewal(ttl_s=9.0),
-    "a denial by a license for another feature": _renewal(
+    "an older answer": _replay_previous_response,
+    "another term": _tamper_with_term,
+    "another status": _tamper_with_status,
+    "no signature": _strip_signature,
+    "another server's key": _grant_signed_by("another server's key"),
+    "another publisher's license": _grant_signed_by("another publisher's license"),
+    "a license for another feature": _grant_signed_by("a license for another feature"),
+    "an expired license": _grant_signed_by("an expired license"),
+    "a license for no more than one seat": _grant_more_seats_than_licensed,
+    "a renewal by a license for another feature": _forged_renewal(ttl_s=9.0),
+    "a denial by a license for another feature": _forged_renewal(
         type="urn:palclient:problem:lease-unknown"
     ),
 }

@@ -1,4 +1,4 @@
-"""The part of the proof that fits the fast suite.
+"""A small sample of the fake triad's histories, scenarios and mutations.
 
 ``make prove`` runs thousands of histories (docs/explanation/failure-testing.md).
 """
@@ -17,42 +17,48 @@ import pytest
 from fakeserver.model.events import DiskImage
 from fakeserver.node.node import NodeStateMachine
 from tests.simulation.fake_triad.checks import CHECKERS
-from tests.simulation.fake_triad.directed import DIRECTED, found_by
-from tests.simulation.fake_triad.history import Outcome, play
-from tests.simulation.fake_triad.mutations import MUTATIONS, Caught, try_mutation
+from tests.simulation.fake_triad.directed import SCENARIOS, run_scenario
+from tests.simulation.fake_triad.history import HistoryOutcome, run_history
+from tests.simulation.fake_triad.mutations import MUTATIONS, MutationResult, run_mutation
 from tests.simulation.fake_triad.profiles import FLEXNET, PROFILES
-from tests.simulation.fake_triad.prove import NOT_CAUGHT, VIOLATED, Tally, judged, main
-from tests.simulation.fake_triad.shortcuts import no_guards
-from tests.simulation.fake_triad.shrink import shrunk
+from tests.simulation.fake_triad.prove import (
+    EXIT_NOT_CAUGHT,
+    EXIT_VIOLATED,
+    RunSummary,
+    main,
+    summarize_result,
+)
+from tests.simulation.fake_triad.shortcuts import unfrozen_dataclasses
+from tests.simulation.fake_triad.shrink import shrink_history
 
 # One worker runs this file, which takes longest: with this timeout it is the first to start.
 pytestmark = pytest.mark.timeout(300)
 
 HISTORIES = 5  # per profile
 # the rates of clients and faults when the first failures were found
-BUSY = {"think_s": 1.0, "blackout": 0.0}
-CALMER: dict[str, float] = {"think_s": 2.0}
+HEAVY_LOAD = {"think_s": 1.0, "blackout": 0.0}
+MODERATE_LOAD: dict[str, float] = {"think_s": 2.0}
 REGRESSIONS: tuple[tuple[str, int, dict[str, float]], ...] = (
     # a dropped parked request left its deadline behind, and the node's timer fired without end
-    ("mixed", 1, BUSY),
+    ("mixed", 1, HEAVY_LOAD),
     # After two power cuts the next master gives a restored seat a full ttl, and then frees it.
-    ("slow", 1003, BUSY),
+    ("slow", 1003, HEAVY_LOAD),
     # a node that lost power waits a whole lease time, and then a node serves
-    ("reboots", 1016, BUSY),
+    ("reboots", 1016, HEAVY_LOAD),
     # The checks counted a queue place, which is a record of the seat table, as a seat.
-    ("reboots", 600164, BUSY),
+    ("reboots", 600164, HEAVY_LOAD),
     # A renewal sent in the same clock tick as a claim, and served before it, ended the claimed
     # lease.
-    ("slow", 610365, BUSY),
+    ("slow", 610365, HEAVY_LOAD),
     # Killed before its first write: the simulated disk forgot that records may be missing, the
     # product's does not.
-    ("reboots", 621294, BUSY),
+    ("reboots", 621294, HEAVY_LOAD),
     # a deposed master refused a request it had recorded, and the client did not cancel the id
-    ("frozen", 3036, CALMER),
-    ("frozen", 3042, CALMER),  # the numbers of the newest grants were lost and given again
-    ("drift", 3075, CALMER),  # the same
+    ("frozen", 3036, MODERATE_LOAD),
+    ("frozen", 3042, MODERATE_LOAD),  # the numbers of the newest grants were lost and given again
+    ("drift", 3075, MODERATE_LOAD),  # the same
     # The last master had no request, and the check counted a seat restored from the previous term.
-    ("reboots", 1001657, CALMER),
+    ("reboots", 1001657, MODERATE_LOAD),
 )
 QUICK_MUTATIONS = (
     "E1 and E2: votes are remembered, and a restarted node waits",
@@ -127,7 +133,7 @@ FIRST_SEEDS = {
 
 
 @pytest.fixture(autouse=True)
-def _no_sweeping() -> Iterator[None]:
+def _disable_gc() -> Iterator[None]:
     """Disable garbage collection during a history, which would take a third of the time."""
     gc.disable()
     yield
@@ -135,119 +141,116 @@ def _no_sweeping() -> Iterator[None]:
 
 
 @cache
-def played(seed: int, profile: str) -> Outcome:
-    """Return the outcome of a history with all rules, which several tests look at."""
-    return play(seed, PROFILES[profile], uses_wire=seed == 0)
+def cached_history(seed: int, profile: str) -> HistoryOutcome:
+    """Return the result of a history without mutations. Only seed 0 encodes its messages."""
+    return run_history(seed, PROFILES[profile], use_codecs=seed == 0)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("profile", PROFILES)
-def test_no_history_violates_a_guarantee(profile: str) -> None:
-    """G1 to G4, T1, T7: no fault causes an over-issue, a loss or a duplicate grant.
-
-    After the faults are healed, every request is served.
-    """
+def test_random_faults_violate_no_invariant(profile: str) -> None:
+    """No fault may over-issue, lose or duplicate a grant, and service must resume afterwards."""
     for seed in range(HISTORIES):
-        outcome = played(seed, profile)
+        outcome = cached_history(seed, profile)
         assert not outcome.violations, f"seed {seed}:\n" + "\n".join(
-            shrunk(seed, PROFILES[profile]).trace
+            shrink_history(seed, PROFILES[profile]).trace
         )
 
 
-@pytest.mark.parametrize("profile, seed, was", REGRESSIONS)
+@pytest.mark.parametrize("profile, seed, load_settings", REGRESSIONS)
 @pytest.mark.long
-def test_seeds_that_once_failed_pass(profile: str, seed: int, was: dict[str, Any]) -> None:
-    """Run every seed that once failed again, with the same load as then."""
-    as_found = replace(PROFILES[profile], **was)
-    outcome = play(seed, as_found)
-    assert not outcome.violations, "\n".join(shrunk(seed, as_found).trace)
+def test_regression_seed_violates_no_invariant(
+    profile: str, seed: int, load_settings: dict[str, Any]
+) -> None:
+    """Each seed once exposed a bug, and is replayed with the load settings of that time."""
+    original_profile = replace(PROFILES[profile], **load_settings)
+    outcome = run_history(seed, original_profile)
+    assert not outcome.violations, "\n".join(shrink_history(seed, original_profile).trace)
 
 
-def test_only_flexnet_grants_are_over_issued() -> None:
-    """G5, E9: under the same faults only grants that are not replicated are over-issued."""
+def test_only_unreplicated_grants_are_over_issued() -> None:
+    """In "flexnet" mode a new master starts with an empty table, so it can grant seats twice."""
 
     def is_over_issued(seed: int, grants: str) -> bool:
-        outcome = play(seed, replace(FLEXNET, grants=grants))
-        return any(each.checker == "over-issue" for each in outcome.violations)
+        outcome = run_history(seed, replace(FLEXNET, grants=grants))
+        return any(violation.checker == "over-issue" for violation in outcome.violations)
 
     seed = next(seed for seed in range(4, 50) if is_over_issued(seed, "flexnet"))
     assert not is_over_issued(seed, "replicated")
 
 
-def test_a_seed_determines_the_history() -> None:
-    """Random numbers, clock and network come from one seed, so two runs have the same events."""
-    once, again = played(1, "mixed"), play(1, PROFILES["mixed"])
-    other = played(2, "mixed")
-    assert once.trace_hash == again.trace_hash
-    assert once.events == again.events
-    assert once.trace_hash != other.trace_hash
+def test_same_seed_gives_same_history() -> None:
+    first_run, second_run = cached_history(1, "mixed"), run_history(1, PROFILES["mixed"])
+    other_seed = cached_history(2, "mixed")
+    assert first_run.trace_hash == second_run.trace_hash
+    assert first_run.events == second_run.events
+    assert first_run.trace_hash != other_seed.trace_hash
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("profile", PROFILES)
-def test_a_history_is_the_same_without_shortcuts(profile: str) -> None:
-    """The shortcuts of nine histories of ten, no encoding and no frozen values, change no event."""
-    whole = played(0, profile)
-    with no_guards():
-        short = play(0, PROFILES[profile], uses_wire=False)
-    assert whole.trace_hash == short.trace_hash
+def test_shortcuts_do_not_change_history(profile: str) -> None:
+    """Skipping message encoding and unfreezing dataclasses must only affect speed."""
+    unoptimized = cached_history(0, profile)
+    with unfrozen_dataclasses():
+        optimized = run_history(0, PROFILES[profile], use_codecs=False)
+    assert unoptimized.trace_hash == optimized.trace_hash
 
 
-def test_values_are_frozen_again_after_the_shortcut() -> None:
-    """Frozen values are frozen again after the block."""
-    with no_guards():
+def test_dataclasses_are_frozen_again_after_shortcut() -> None:
+    with unfrozen_dataclasses():
         DiskImage()
     with pytest.raises(FrozenInstanceError):
         DiskImage().is_reset = True  # type: ignore[misc]
 
 
-def test_histories_contain_grants_and_changes_of_master() -> None:
-    """Histories without events would prove nothing: seats are granted, and the master changes."""
-    outcomes = [played(seed, "mixed") for seed in range(HISTORIES)]
+def test_histories_contain_grants_and_failovers() -> None:
+    """A history in which nothing happens would pass every check."""
+    outcomes = [cached_history(seed, "mixed") for seed in range(HISTORIES)]
     assert sum(outcome.grants for outcome in outcomes) > 5 * HISTORIES
     assert sum(outcome.masters for outcome in outcomes) > HISTORIES
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("scenario", DIRECTED)
-def test_a_directed_scenario_finds_nothing(scenario: str) -> None:
-    """G3, G6, E1, E2 and the refusal of a stale master, which random faults do not reach."""
-    assert found_by(scenario) == ()
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_directed_scenario_has_no_failed_checks(scenario: str) -> None:
+    """The scenarios script fault sequences that random histories rarely produce."""
+    assert run_scenario(scenario) == ()
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("rule", QUICK_MUTATIONS)
-def test_a_disabled_rule_is_detected(rule: str) -> None:
-    """The checkers must be able to fail: each of these rules is missed within a few histories."""
-    caught = try_mutation(rule, seed=FIRST_SEEDS.get(rule, 1), wanted=1)
-    assert caught.broken, f"{caught.histories} histories passed without {rule!r}"
+def test_disabled_safety_rule_is_detected(rule: str) -> None:
+    """With one of the product's safety rules patched out, a checker must report a violation."""
+    result = run_mutation(rule, seed=FIRST_SEEDS.get(rule, 1), max_failures=1)
+    assert result.failed_histories, f"{result.histories} histories passed without {rule!r}"
 
 
-def test_each_mutation_finds_what_it_replaces() -> None:
+def test_every_mutation_patches_existing_attributes() -> None:
     """Otherwise only ``make prove`` would notice that a patched name has been renamed."""
     for mutation in MUTATIONS.values():
-        with mutation.off():
+        with mutation.apply():
             pass
 
 
-def test_a_history_that_raises_an_exception_has_a_trace() -> None:
-    """An exception in the product must not stop the proof, whose table must name it."""
+def test_product_exception_is_reported_as_violation() -> None:
+    """The run must continue, and report the exception under the "stopped" checker."""
     with patch.object(NodeStateMachine, "_serve", side_effect=ZeroDivisionError("planted")):
-        (violation,) = play(1, PROFILES["mixed"]).violations
-        trace = shrunk(1, PROFILES["mixed"]).trace
+        (violation,) = run_history(1, PROFILES["mixed"]).violations
+        trace = shrink_history(1, PROFILES["mixed"]).trace
     assert violation.checker == "stopped"
     assert "ZeroDivisionError: planted, in " in violation.detail
     assert "VIOLATION" in trace[-1]
 
 
 @pytest.mark.long
-def test_the_trace_of_a_failure_contains_its_faults_and_its_violation() -> None:
-    """The trace of a failing seed contains few faults, and the violation."""
-    with MUTATIONS["E5 a master serves no longer than its lease"].off():
-        seed = next(seed for seed in range(50) if play(seed, PROFILES["mixed"]).violations)
-        outcome = shrunk(seed, PROFILES["mixed"])
+def test_shrunk_trace_shows_violation_and_no_extra_faults() -> None:
+    with MUTATIONS["E5 a master serves no longer than its lease"].apply():
+        seed = next(seed for seed in range(50) if run_history(seed, PROFILES["mixed"]).violations)
+        outcome = shrink_history(seed, PROFILES["mixed"])
     text = "\n".join(outcome.trace)
     assert "VIOLATION" in text
+    # Each injected fault is traced as "FAULT <number> <kind> for <duration>".
     assert (
         sum(" for " in line for line in outcome.trace if "FAULT" in line)
         <= PROFILES["mixed"].faults
@@ -255,29 +258,45 @@ def test_the_trace_of_a_failure_contains_its_faults_and_its_violation() -> None:
     assert {violation.checker for violation in outcome.violations} <= set(CHECKERS)
 
 
-def _caught(broken: int, redundant: str = "") -> Caught:
-    return Caught(rule="a rule", histories=600, broken=broken, by=(), redundant=redundant)
+def _mutation_result(failed_histories: int, redundant: str = "") -> MutationResult:
+    return MutationResult(
+        rule="a rule",
+        histories=600,
+        failed_histories=failed_histories,
+        checkers=(),
+        redundant=redundant,
+    )
 
 
 @pytest.mark.parametrize(
-    "failed, caught, over_issued, status",
+    "failed_histories, mutation_results, over_issued, status",
     [
-        ([], [_caught(3), _caught(0, "held by another")], {"flexnet": [5], "replicated": []}, 0),
-        ([], [_caught(1, "held by another")], {}, 0),
-        ([], [_caught(0)], {"flexnet": [5]}, NOT_CAUGHT),
-        ([], [_caught(3)], {"flexnet": []}, NOT_CAUGHT),
-        ([(PROFILES["mixed"], 7)], [_caught(0)], {}, VIOLATED),
+        (
+            [],
+            [_mutation_result(3), _mutation_result(0, "held by another")],
+            {"flexnet": [5], "replicated": []},
+            0,
+        ),
+        ([], [_mutation_result(1, "held by another")], {}, 0),
+        ([], [_mutation_result(0)], {"flexnet": [5]}, EXIT_NOT_CAUGHT),
+        ([], [_mutation_result(3)], {"flexnet": []}, EXIT_NOT_CAUGHT),
+        ([(PROFILES["mixed"], 7)], [_mutation_result(0)], {}, EXIT_VIOLATED),
     ],
 )
-def test_the_exit_status_separates_violations_from_missed_mutations(
-    failed: list[Any], caught: list[Caught], over_issued: dict[str, list[int]], status: int
+def test_exit_status_distinguishes_violation_from_missed_mutation(
+    failed_histories: list[Any],
+    mutation_results: list[MutationResult],
+    over_issued: dict[str, list[int]],
+    status: int,
 ) -> None:
-    """``make prove``: status 1 is a defect of the product, 3 a defect of the proof."""
-    assert judged(Tally(failed=failed), caught, over_issued)[0] == status
+    """``make prove`` exits with 1 for a bug in the product, and 3 for a gap in the checkers."""
+    assert (
+        summarize_result(RunSummary(failed=failed_histories), mutation_results, over_issued)[0]
+        == status
+    )
 
 
-def test_the_proof_prints_its_seed_first_and_last(capsys: pytest.CaptureFixture[str]) -> None:
-    """``make prove``: every result can be reproduced from the printed seed."""
+def test_prove_prints_rerun_command_first_and_last(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--histories", "2", "--seed", "83", "--jobs", "1", "--no-mutations"]) == 0
     first, *_, last = capsys.readouterr().out.splitlines()
     assert first.endswith("Seed 83; again: make prove HISTORIES=2 SEED=83")

@@ -27,28 +27,32 @@ from tests.support.truth_table import (
 )
 
 SETTLED_S = FAILOVER_S + 1.0
-"""Within E + 1 s of a change, the expected node serves, or none (T1)."""
+"""The expected node, if any, must serve within this time after a change (T1)."""
 
-APART_S = FAILOVER_S + 0.3
+START_INTERVAL_S = FAILOVER_S + 0.3
 """Seconds between two starts: enough for two nodes that may vote to elect a master."""
 
 
-def started(
-    order: tuple[Role, ...], up: frozenset[Role], cut: frozenset[Link], *, primary_is_master: bool
+def start_staggered(
+    order: tuple[Role, ...],
+    running: frozenset[Role],
+    cut_links: frozenset[Link],
+    *,
+    primary_is_master: bool,
 ) -> tuple[SimulatedFakeTriad, Role | None]:
     """Start the nodes of a new triad one after the other, with time for an election between them.
 
     Return the triad and the master from before the last start.
     """
     triad = SimulatedFakeTriad(primary_is_master=primary_is_master)
-    for link in cut:
+    for link in cut_links:
         triad.cut_link(*link)
     current_master = None
     for role in order:
-        if role in up:
+        if role in running:
             current_master = triad.master()
             triad.start(role)
-            triad.advance(APART_S)
+            triad.advance(START_INTERVAL_S)
     return triad, current_master
 
 
@@ -56,34 +60,42 @@ def started(
 @pytest.mark.parametrize(
     "order", [PRIMARY_FIRST, PRIMARY_LAST], ids=["primary_first", "primary_last"]
 )
-@pytest.mark.parametrize("up, cut", NETWORK_STATES, ids=format_case_id)
-def test_exactly_the_right_node_serves_after_a_start(
-    up: frozenset[Role], cut: frozenset[Link], order: tuple[Role, ...], *, primary_is_master: bool
+@pytest.mark.parametrize("running, cut_links", NETWORK_STATES, ids=format_case_id)
+def test_expected_master_is_elected_after_staggered_start(
+    running: frozenset[Role],
+    cut_links: frozenset[Link],
+    order: tuple[Role, ...],
+    *,
+    primary_is_master: bool,
 ) -> None:
-    """T1, T2, T4, T5, T7, T8, for nodes that start one by one."""
-    triad, current_master = started(order, up, cut, primary_is_master=primary_is_master)
-    triad.advance(SETTLED_S - APART_S)
-
-    want = expected_master(
-        up, cut, current_master=current_master, primary_is_master=primary_is_master
+    """Covers every combination of running nodes and cut links (T1, T2, T4, T5, T7, T8)."""
+    triad, current_master = start_staggered(
+        order, running, cut_links, primary_is_master=primary_is_master
     )
-    assert triad.serving_roles() == [want] * (want is not None)
+    triad.advance(SETTLED_S - START_INTERVAL_S)
+
+    expected = expected_master(
+        running, cut_links, current_master=current_master, primary_is_master=primary_is_master
+    )
+    assert triad.serving_roles() == [expected] * (expected is not None)
 
 
 @pytest.mark.parametrize("primary_is_master", [True, False], ids=["primary_is_master", "plain"])
-@pytest.mark.parametrize("up, cut", NETWORK_STATES, ids=format_case_id)
-def test_exactly_the_right_node_serves_when_all_start_at_once(
-    up: frozenset[Role], cut: frozenset[Link], *, primary_is_master: bool
+@pytest.mark.parametrize("running, cut_links", NETWORK_STATES, ids=format_case_id)
+def test_expected_master_is_elected_after_simultaneous_start(
+    running: frozenset[Role], cut_links: frozenset[Link], *, primary_is_master: bool
 ) -> None:
-    """T3, and T8 where no node was master before: the primary and its partner."""
+    """With no previous master, the primary wins if it can reach another node (T3, T8)."""
     triad = SimulatedFakeTriad(primary_is_master=primary_is_master)
-    for link in cut:
+    for link in cut_links:
         triad.cut_link(*link)
-    triad.start(*(role for role in Role if role in up))
+    triad.start(*(role for role in Role if role in running))
     triad.advance(SETTLED_S)
 
-    want = expected_master(up, cut, current_master=None, primary_is_master=primary_is_master)
-    assert triad.serving_roles() == [want] * (want is not None)
+    expected = expected_master(
+        running, cut_links, current_master=None, primary_is_master=primary_is_master
+    )
+    assert triad.serving_roles() == [expected] * (expected is not None)
 
 
 @pytest.mark.parametrize(
@@ -91,46 +103,53 @@ def test_exactly_the_right_node_serves_when_all_start_at_once(
     [(True, PRIMARY_LAST), (False, PRIMARY_FIRST), (False, PRIMARY_LAST)],
     ids=["primary_is_master", "plain, primary sits", "plain, secondary sits"],
 )
-@pytest.mark.parametrize("up, cut", NETWORK_STATES, ids=format_case_id)
-def test_exactly_the_right_node_serves_after_nodes_die_and_links_break(
-    up: frozenset[Role], cut: frozenset[Link], order: tuple[Role, ...], *, primary_is_master: bool
+@pytest.mark.parametrize("running, cut_links", NETWORK_STATES, ids=format_case_id)
+def test_expected_master_serves_after_faults_and_after_recovery(
+    running: frozenset[Role],
+    cut_links: frozenset[Link],
+    order: tuple[Role, ...],
+    *,
+    primary_is_master: bool,
 ) -> None:
-    """T1, T4, T5, T7, T8: from a complete triad to any state in one step, and back."""
-    triad, _ = started(order, frozenset(Role), frozenset(), primary_is_master=primary_is_master)
-    before = triad.master()
-    for role in frozenset(Role) - up:
+    """A healthy triad loses any combination of nodes and links, and then regains them."""
+    triad, _ = start_staggered(
+        order, frozenset(Role), frozenset(), primary_is_master=primary_is_master
+    )
+    previous_master = triad.master()
+    for role in frozenset(Role) - running:
         triad.crash(role)
-    for link in cut:
+    for link in cut_links:
         triad.cut_link(*link)
     triad.advance(SETTLED_S)
-    want = expected_master(up, cut, current_master=before, primary_is_master=primary_is_master)
-    assert triad.serving_roles() == [want] * (want is not None)
+    expected = expected_master(
+        running, cut_links, current_master=previous_master, primary_is_master=primary_is_master
+    )
+    assert triad.serving_roles() == [expected] * (expected is not None)
 
     triad.heal()
-    triad.start(*(role for role in Role if role not in up))
+    triad.start(*(role for role in Role if role not in running))
     triad.advance(SETTLED_S)
 
-    if want is None and not primary_is_master:
-        # no master to keep, and no fresh start: either node may win
+    if expected is None and not primary_is_master:
+        # There is no master to keep, and this is not a fresh start, so either node may win.
         assert len(triad.serving_roles()) == 1
     else:
         assert triad.serving_roles() == [
             expected_master(
                 frozenset(Role),
                 frozenset(),
-                current_master=want,
+                current_master=expected,
                 primary_is_master=primary_is_master,
             )
         ]
 
 
-@pytest.mark.parametrize("cut", subsets(LINKS), ids=format_case_id)
-def test_a_node_outside_the_quorum_answers_status_and_refuses_checkouts(
-    cut: frozenset[Link],
+@pytest.mark.parametrize("cut_links", subsets(LINKS), ids=format_case_id)
+def test_non_master_reports_status_but_refuses_checkouts(
+    cut_links: frozenset[Link],
 ) -> None:
-    """T9: a node that can be reached need not serve."""
-    triad, _ = started(PRIMARY_FIRST, frozenset(Role), frozenset(), primary_is_master=True)
-    for link in cut:
+    triad, _ = start_staggered(PRIMARY_FIRST, frozenset(Role), frozenset(), primary_is_master=True)
+    for link in cut_links:
         triad.cut_link(*link)
     triad.advance(SETTLED_S)
 
@@ -141,4 +160,5 @@ def test_a_node_outside_the_quorum_answers_status_and_refuses_checkouts(
             token = triad.send_request(
                 role, Checkout(id=role.value, feature="RISK", version="0", count=1, holder=HOLDER)
             )
+            # 421 redirects to the master, and 503 means that there is none (T9).
             assert triad.responses[token].status in {421, 503}

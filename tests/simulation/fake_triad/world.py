@@ -1,7 +1,7 @@
 """A single-threaded simulation: virtual time and an unreliable network, drawn from one seed.
 
 The network loses, duplicates, delays and reorders messages. Times are seconds of true time from 0;
-simulated processes read them only through a clock of their own (``Clock``).
+simulated processes read them only through a clock of their own (``DriftingClock``).
 """
 
 from __future__ import annotations
@@ -12,48 +12,48 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-EVENT_LIMIT = 100_000  # a history has a few thousand
-INSTANT_LIMIT = 5_000  # events without any time between them
+MAX_EVENTS = 100_000  # a history has a few thousand
+MAX_EVENTS_PER_INSTANT = 5_000  # events without any time between them
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Clock:
+class DriftingClock:
     """A clock that starts at ``offset_s`` and runs ``rate`` times as fast as true time."""
 
     offset_s: float = 0.0
     rate: float = 1.0
 
-    def local(self, true_s: float) -> float:
+    def to_local(self, true_s: float) -> float:
         """Return this clock's time at ``true_s``."""
         return self.offset_s + self.rate * true_s
 
-    def true(self, local_s: float) -> float:
+    def to_true(self, local_s: float) -> float:
         """Return the true time at which this clock shows ``local_s``."""
         return (local_s - self.offset_s) / self.rate
 
 
 @dataclass(slots=True, kw_only=True)
-class Conditions:
-    """How the network behaves; ``cut`` holds pairs (from, to), one direction each."""
+class NetworkConditions:
+    """How the network behaves; ``cut_links`` holds pairs (from, to), one direction each."""
 
     delay_s: tuple[float, float] = (0.001, 0.01)
-    slow_share: float = 0.0  # share of messages, delayed by up to slow_s
+    slow_rate: float = 0.0  # share of messages, delayed by up to slow_s
     slow_s: float = 0.0
-    loss: float = 0.0
-    double: float = 0.0
-    cut: set[tuple[str, str]] = field(default_factory=set)
+    loss_rate: float = 0.0
+    duplicate_rate: float = 0.0
+    cut_links: set[tuple[str, str]] = field(default_factory=set)
 
 
-class World:
+class SimulatedWorld:
     """The event queue, the random numbers, the network and the trace."""
 
-    def __init__(self, seed: int, *, keeps_trace: bool = False) -> None:
+    def __init__(self, seed: int, *, keep_trace: bool = False) -> None:
         self.now = 0.0
         self.rng = random.Random(seed)
-        self.conditions = Conditions()
+        self.network = NetworkConditions()
         self.events = 0
-        self.trace: list[str] | None = [] if keeps_trace else None
-        self._agenda: list[tuple[float, int, Callable[[], object]]] = []
+        self.trace: list[str] | None = [] if keep_trace else None
+        self._queue: list[tuple[float, int, Callable[[], object]]] = []
         self._order = 0
         self._trace: list[str] = []
 
@@ -65,7 +65,7 @@ class World:
         Actions due at the same instant run in the order in which they were scheduled.
         """
         self._order += 1
-        heapq.heappush(self._agenda, (max(self.now, when), self._order, action))
+        heapq.heappush(self._queue, (max(self.now, when), self._order, action))
 
     def after(self, delay_s: float, action: Callable[[], object]) -> None:
         """Run the action ``delay_s`` from now."""
@@ -73,12 +73,12 @@ class World:
 
     def run_until(self, end: float) -> None:
         """Run all actions that are due before ``end``."""
-        agenda, take = self._agenda, heapq.heappop
-        limit = min(EVENT_LIMIT, self.events + INSTANT_LIMIT)
-        while agenda and agenda[0][0] <= end:
-            if agenda[0][0] > self.now:
-                limit = min(EVENT_LIMIT, self.events + INSTANT_LIMIT)
-            self.now, _, action = take(agenda)
+        queue, pop = self._queue, heapq.heappop
+        limit = min(MAX_EVENTS, self.events + MAX_EVENTS_PER_INSTANT)
+        while queue and queue[0][0] <= end:
+            if queue[0][0] > self.now:
+                limit = min(MAX_EVENTS, self.events + MAX_EVENTS_PER_INSTANT)
+            self.now, _, action = pop(queue)
             self.events += 1
             if self.events > limit:
                 raise AssertionError(f"more than {limit} events by {self.now:.3f} s: endless loop")
@@ -89,34 +89,34 @@ class World:
 
     def send(self, source: str, target: str, deliver: Callable[[], None]) -> bool:
         """Deliver a message from one place to another, or lose it; return whether it is sent."""
-        conditions, rng = self.conditions, self.rng
-        if (conditions.cut and (source, target) in conditions.cut) or (
-            conditions.loss and rng.random() < conditions.loss
+        network, rng = self.network, self.rng
+        if (network.cut_links and (source, target) in network.cut_links) or (
+            network.loss_rate and rng.random() < network.loss_rate
         ):
             return False
         self._order += 1
-        heapq.heappush(self._agenda, (self.now + self._delay_s(), self._order, deliver))
-        if conditions.double and rng.random() < conditions.double:
+        heapq.heappush(self._queue, (self.now + self._delay_s(), self._order, deliver))
+        if network.duplicate_rate and rng.random() < network.duplicate_rate:
             self.after(self._delay_s(), deliver)
         return True
 
     def is_cut(self, source: str, target: str) -> bool:
         """Return whether messages in this direction are lost."""
-        return (source, target) in self.conditions.cut
+        return (source, target) in self.network.cut_links
 
     def _delay_s(self) -> float:
-        conditions, rng = self.conditions, self.rng
-        low, high = conditions.delay_s
+        network, rng = self.network, self.rng
+        low, high = network.delay_s
         delay_s = low + (high - low) * rng.random()
-        if conditions.slow_share and rng.random() < conditions.slow_share:
-            delay_s += conditions.slow_s * rng.random()
+        if network.slow_rate and rng.random() < network.slow_rate:
+            delay_s += network.slow_s * rng.random()
         return delay_s
 
     # --- the trace ---
 
-    def record(self, who: str, what: str) -> None:
+    def record(self, actor: str, message: str) -> None:
         """Add an entry to the trace's hash, and to the trace itself where it is kept."""
-        line = f"{self.now:9.4f}  {who:<10} {what}"
+        line = f"{self.now:9.4f}  {actor:<10} {message}"
         self._trace.append(line)
         if self.trace is not None:
             self.trace.append(line)
