@@ -24,7 +24,7 @@ from benchmarks import (
     waits,
 )
 from benchmarks.pairs import HEADING, TimingRow, ValueRow
-from tests.simulation.fake_triad.prove import at_least
+from tests.simulation.engine.cli import int_at_least
 
 PARTS: dict[str, Callable[[int], Sequence[TimingRow | ValueRow]]] = {
     "startup": startup.measure_startup,
@@ -51,7 +51,10 @@ def main(argv: list[str] | None = None) -> int:
         "parts", nargs="*", choices=[[], *names], help="what to measure (default: all)"
     )
     parser.add_argument(
-        "--rounds", type=at_least(1), default=20, help="measurements per result (default: 20)"
+        "--rounds",
+        type=int_at_least(1),
+        default=20,
+        help="measurements per result (default: 20)",
     )
     options = parser.parse_args(argv)
     print(HEADING, flush=True)

@@ -25,7 +25,7 @@ from palserver.triad.configuration import DEFAULT_LEASE_S
 from palserver.triad.election.roster import PublishedServerInfo
 from palserver.triad.election.session import SERVERS_PREFIX
 from palserver.triad.etcd.member_config import ELECTION_TIMEOUT_MS
-from tests.simulation.fake_triad.prove import at_least
+from tests.simulation.engine.cli import int_at_least
 from tests.support.etcd.cluster import ETCD, EtcdCluster, to_base64
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, PalserverTriad
 from tests.support.processes.children import wait_until
@@ -156,10 +156,10 @@ def measure_parts(options, directory, stack):
 def main():
     """Run the selected benchmarks, and print the results table."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.triad")
-    parser.add_argument("--rounds", type=at_least(1), default=8)
+    parser.add_argument("--rounds", type=int_at_least(1), default=8)
     parser.add_argument(
         "--election-ms",
-        type=at_least(100),
+        type=int_at_least(100),
         default=ELECTION_TIMEOUT_MS,
         help="etcd's election timeout",
     )

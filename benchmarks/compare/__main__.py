@@ -21,7 +21,7 @@ from statistics import median
 
 from benchmarks.compare.pool_clients import POOLS, TTL_S
 from benchmarks.compare.systems import SYSTEMS
-from tests.simulation.fake_triad.prove import at_least
+from tests.simulation.engine.cli import int_at_least
 
 # Fault: (the process method that causes it, the method that repairs it).
 FAULTS = {"killed": ("kill", "restart"), "frozen": ("pause", "resume")}
@@ -118,7 +118,7 @@ def measure_system(system_class, episodes):
 def main():
     """Measure each installed system, and print a Markdown table."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.compare")
-    parser.add_argument("--episodes", type=at_least(1), default=3, help="episodes per fault")
+    parser.add_argument("--episodes", type=int_at_least(1), default=3, help="episodes per fault")
     episodes = parser.parse_args().episodes
     sys.stdout.write(f"{HEADING}\n")
     for system_class in SYSTEMS:

@@ -11,7 +11,7 @@ import pytest
 from palserver.config.split_brain import status_probe
 from palserver.config.split_brain.startup_gate import RESTART_GRACE_S
 from palserver.triad.election.roster import PublishedServerInfo
-from tests.simulation.etcd_triad.stepping import advance, running_triad, start_server
+from tests.simulation.etcd_triad.triad_control import advance, running_triad, start_server
 from tests.support.releases import PREVIOUS_SERVER_RELEASES, STORED_FIXTURES_DIR
 from tests.support.simulated.server import SimulatedServer
 

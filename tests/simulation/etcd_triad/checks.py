@@ -6,8 +6,8 @@ from palserver.model.seats import INITIAL_VERSION
 from palserver.triad.election.session import MASTER_KEY
 from palserver.triad.replication.lineage import TABLE_PREFIX
 from palserver.triad.replication.rows import HELD_PREFIX, SeatTableCache
+from tests.simulation.engine import checks
 from tests.simulation.etcd_triad.faults import PREFIX
-from tests.simulation.fake_triad import checks
 
 CHECKERS = checks.CHECKERS | {
     "unfenced": "etcd takes seats from a server that does not hold the master key (G4)",

@@ -6,8 +6,8 @@
 from functools import partial
 
 from palserver.triad.election.session import MASTER_KEY
+from tests.simulation.engine.history import COMMON_FAULTS
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
-from tests.simulation.fake_triad.history import FAULTS as OF_THE_FAKE
 
 PREFIX = "/palserver/acme/"
 
@@ -24,7 +24,7 @@ def _pick_server(history, fraction):
 
 def _no_undo():
     """Do nothing. Permanent faults return this as their undo function."""
-    return None
+    return
 
 
 # --- machines ---
@@ -227,8 +227,5 @@ FAULTS = {
     "suspend": partial(pause, sleeps=True),
     "lost_responses": partial(_enable_etcd_fault, "lost_responses"),
     "late_responses": partial(_enable_etcd_fault, "late_responses"),
-    **{
-        name: OF_THE_FAKE[name]
-        for name in ("blackout", "degrade_network", "cut_client", "client_sleep", "client_kill")
-    },
+    **COMMON_FAULTS,
 }

@@ -12,14 +12,13 @@ from shutil import rmtree
 from unittest.mock import patch
 
 from palclient.models import Endpoint, ServerName
+from tests.simulation.engine.clients import SimulatedClient
+from tests.simulation.engine.history import FEATURE, FULL_HISTORY, BaseHistory, build_outcome
 from tests.simulation.etcd_triad.checks import EtcdInvariantChecker
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS, FakeEtcdCluster
 from tests.simulation.etcd_triad.faults import FAULTS
 from tests.simulation.etcd_triad.servers import HOST, PORTS, SimulatedPalserver
 from tests.simulation.etcd_triad.shortcuts import apply_shortcuts
-from tests.simulation.fake_triad.clients import SimulatedClient
-from tests.simulation.fake_triad.history import FEATURE, FULL_HISTORY, BaseHistory, build_outcome
-from tests.simulation.fake_triad.world import SimulatedWorld
 
 FAULT_PHASE_S = 18.0
 # The minimum and maximum wait after the faults, for old leases and an election.
@@ -97,9 +96,9 @@ class EtcdTriadHistory(BaseHistory):
     faults, fault_phase_s = FAULTS, FAULT_PHASE_S
 
     def __init__(self, seed, profile, directory, *, keep_trace, subset):
-        self.profile, self.subset, self.is_healed = profile, subset, False
-        self.world = world = SimulatedWorld(seed, keep_trace=keep_trace)
-        self.rng = rng = world.rng
+        super().__init__(seed, profile, keep_trace=keep_trace, subset=subset)
+        world = self.world
+        rng = self.rng
         self.ttl_s, self.use_codecs = profile.ttl_s, rng.random() < 0.1
         self.primary_is_master = rng.random() < 0.6
         self.etcd = FakeEtcdCluster(world)
@@ -163,12 +162,7 @@ class EtcdTriadHistory(BaseHistory):
             self._grow_from_single_server()
         else:
             self._start_nodes()
-        for client in self.clients * self.profile.checkouts_per_client:
-            first_at = self.rng.random() * 2
-            if self.subset.clients is None or client.number in self.subset.clients:
-                world.after(first_at, partial(self._next_checkout, client))
-        for number in range(self.profile.faults):
-            self._plan_fault(number)
+        self._schedule_load_and_faults()
         for _ in range(2):
             world.at(self.rng.uniform(0, FAULT_PHASE_S / 2), self._take_snapshot)
         world.at(FAULT_PHASE_S, self._heal)

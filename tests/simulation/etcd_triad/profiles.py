@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from tests.simulation.engine.profiles import HistoryProfile
 from tests.simulation.etcd_triad.faults import FAULTS
-from tests.simulation.fake_triad.profiles import HistoryProfile
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

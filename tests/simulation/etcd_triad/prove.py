@@ -14,19 +14,19 @@ from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from itertools import cycle, islice
 
+from tests.simulation.engine.cli import (
+    EXIT_NOT_CAUGHT,
+    EXIT_VIOLATED,
+    MAX_PRINTED_TRACES,
+    int_at_least,
+    show_progress,
+)
+from tests.simulation.engine.shortcuts import unfrozen_dataclasses
+from tests.simulation.engine.shrink import shrink_history
 from tests.simulation.etcd_triad.checks import CHECKERS
 from tests.simulation.etcd_triad.history import run_history
 from tests.simulation.etcd_triad.mutations import MUTATIONS, find_failing_history
 from tests.simulation.etcd_triad.profiles import PROFILES
-from tests.simulation.fake_triad.prove import (
-    EXIT_NOT_CAUGHT,
-    EXIT_VIOLATED,
-    MAX_PRINTED_TRACES,
-    at_least,
-    progress,
-)
-from tests.simulation.fake_triad.shortcuts import unfrozen_dataclasses
-from tests.simulation.fake_triad.shrink import shrink_history
 from tests.support.cpus import count_cpus
 
 DEFAULT_HISTORIES = 5_000
@@ -54,13 +54,13 @@ def run_histories(pool, options):
         run_batch, [plan[i : i + BATCH_SIZE] for i in range(0, len(plan), BATCH_SIZE)]
     ):
         outcomes, cpu_s = outcomes + batch_outcomes, cpu_s + batch_cpu_s
-        progress(len(outcomes) / len(plan), f"{len(outcomes)} histories")
+        show_progress(len(outcomes) / len(plan), f"{len(outcomes)} histories")
         for outcome in batch_outcomes:
             if outcome.violations:
                 print(
                     f"{outcome.profile!r}, seed {outcome.seed}: {outcome.violations[0]}", flush=True
                 )
-    progress(None, "")
+    show_progress(None, "")
     print(
         f"{len(outcomes)} histories of palserver on etcd, {len(outcomes) / cpu_s:.1f} a second and"
         f" core: {sum(outcome.grants for outcome in outcomes)} grants,"
@@ -94,9 +94,9 @@ def run_mutations(pool, seed):
 def main(argv=None):
     """Run everything; return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.etcd_triad.prove")
-    parser.add_argument("--histories", type=at_least(1), default=DEFAULT_HISTORIES)
+    parser.add_argument("--histories", type=int_at_least(1), default=DEFAULT_HISTORIES)
     parser.add_argument("--seed", type=int, default=1, help="the first one")
-    parser.add_argument("--jobs", type=at_least(1), default=count_cpus())
+    parser.add_argument("--jobs", type=int_at_least(1), default=count_cpus())
     parser.add_argument("--no-mutations", action="store_true")
     parser.add_argument("--replay", choices=PROFILES, metavar="PROFILE")
     options = parser.parse_args(argv)

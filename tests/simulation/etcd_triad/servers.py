@@ -13,12 +13,12 @@ from palserver import clock, process
 from palserver.config.settings import Settings
 from palserver.model.requests import Checkout, ClientCall, Status
 from palserver.wire import codec
+from tests.simulation.engine.clients import START_WALL_S
+from tests.simulation.engine.descriptions import describe_response
+from tests.simulation.engine.nodes import RESET, decode_call
+from tests.simulation.engine.shortcuts import UnencodedRequest
 from tests.simulation.etcd_triad.etcd_cluster import URLS, SimulatedEtcdGateway
 from tests.simulation.etcd_triad.loop import SimulatedEventLoop
-from tests.simulation.fake_triad.clients import START_WALL_S
-from tests.simulation.fake_triad.descriptions import describe_response
-from tests.simulation.fake_triad.nodes import RESET, decode_call
-from tests.simulation.fake_triad.shortcuts import UnencodedRequest
 
 HOST = "127.0.0.1"
 PORTS = {"primary": 27001, "secondary": 27002, "tertiary": 27003}

@@ -9,7 +9,7 @@ from palserver.triad.election.roster import PublishedServerInfo
 from palserver.triad.etcd.client import EtcdClient
 from palserver.triad.replication.lineage import LAST_WRITE_KEY, META_KEY, SeatTableLineage
 from palserver.triad.store import EtcdStore
-from tests.simulation.fake_triad.shortcuts import skip_encoding
+from tests.simulation.engine.shortcuts import skip_encoding
 
 _decode, _encode, _parse_entry, _with_changes = (
     PublishedServerInfo.decode,

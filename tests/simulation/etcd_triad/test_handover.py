@@ -14,10 +14,10 @@ import pytest
 from palclient.events import Lost
 from palclient.models import ServerName
 from palserver.triad.election.handover import QUIET_PERIOD_S
-from tests.simulation.etcd_triad import stepping
+from tests.simulation.engine.clients import SimulatedClient
+from tests.simulation.engine.history import FEATURE
+from tests.simulation.etcd_triad import triad_control
 from tests.simulation.etcd_triad.profiles import PROFILES
-from tests.simulation.fake_triad.clients import SimulatedClient
-from tests.simulation.fake_triad.history import FEATURE
 
 pytestmark = pytest.mark.long
 
@@ -120,7 +120,7 @@ class FirewalledTriad:
         """Return whether the client gets a seat, which it then holds."""
         errors = []
         client.checkout(FEATURE, 1, timeout_s, 0.0, lambda _, error: errors.append(error))
-        stepping.run_until(self.world, lambda: errors)
+        triad_control.run_until(self.world, lambda: errors)
         return errors == [None]
 
     def launch_repeatedly(self, client, interval_s=1.0):
@@ -146,11 +146,11 @@ class FirewalledTriad:
 
     def advance(self, seconds):
         """Advance the virtual clock."""
-        stepping.advance(self.history, seconds)
+        triad_control.advance(self.history, seconds)
 
     def states(self):
         """Return the states of the running servers, starting with the primary."""
-        return stepping.server_states(self.history)
+        return triad_control.server_states(self.history)
 
 
 @pytest.fixture
@@ -160,7 +160,7 @@ def make_triad():
         def make(*, primary_is_master):
             stack.enter_context(patch.dict(PROFILES, {"one fault": PROFILE}))
             history = stack.enter_context(
-                stepping.running_triad(primary_is_master=primary_is_master)
+                triad_control.running_triad(primary_is_master=primary_is_master)
             )
             return FirewalledTriad(history)
 
@@ -201,7 +201,9 @@ def test_all_servers_warn_about_master_that_stepped_aside(triad):
     triad.advance(1)
     assert triad.states() == ["starting", "master", "standby"]
     for server in triad.history.nodes:
-        (warning,) = [text for text in stepping.get_warnings(server) if "stepped aside" in text]
+        (warning,) = [
+            text for text in triad_control.get_warnings(server) if "stepped aside" in text
+        ]
         assert warning.startswith(triad.primary.node.name)
 
 
@@ -235,7 +237,7 @@ def test_master_resumes_if_successor_freezes_during_handover(triad):
     client = triad.add_client()
     triad.block(triad.primary, client)
     triad.launch_repeatedly(client)
-    stepping.run_until(triad.world, lambda: not triad.primary.may_serve)
+    triad_control.run_until(triad.world, lambda: not triad.primary.may_serve)
     triad.secondary.pause()
     assert triad.checkout(triad.add_client())
     assert triad.new_masters == ["primary"]
@@ -244,8 +246,8 @@ def test_master_resumes_if_successor_freezes_during_handover(triad):
 def test_restarted_primary_with_blocked_port_steps_aside_again(triad):
     triad.force_handover_from(triad.primary)
     triad.primary.lose_disk()
-    stepping.start_server(triad.primary)
-    stepping.run_until(triad.world, lambda: triad.primary.may_serve)
+    triad_control.start_server(triad.primary)
+    triad_control.run_until(triad.world, lambda: triad.primary.may_serve)
     triad.force_handover_from(triad.primary)
     assert triad.new_masters == ["secondary", "primary", "secondary"]
 
@@ -335,7 +337,7 @@ def test_dropped_idle_connection_causes_no_election(triad):
     assert triad.checkout(holder)
     triad.advance(30)
     unblock = triad.block(triad.primary, holder)
-    stepping.run_until(triad.world, lambda: triad.secondary.node._long_polls.requests)
+    triad_control.run_until(triad.world, lambda: triad.secondary.node._long_polls.requests)
     unblock()  # Only the first attempt is lost.
     triad.advance(15)
     assert triad.new_masters == []
@@ -360,9 +362,9 @@ def test_stale_load_balancer_after_failback_causes_no_election(triad):
     backend = triad.secondary
     client = triad.add_client_behind(LoadBalancer(lambda: backend))
     assert triad.checkout(client)
-    stepping.run_until(triad.world, lambda: triad.primary.node is None)
-    stepping.start_server(triad.primary)
-    stepping.run_until(triad.world, lambda: triad.primary.may_serve)
+    triad_control.run_until(triad.world, lambda: triad.primary.node is None)
+    triad_control.start_server(triad.primary)
+    triad_control.run_until(triad.world, lambda: triad.primary.may_serve)
     assert not triad.checkout(client)
     backend = triad.primary
     assert triad.checkout(client)
@@ -418,6 +420,6 @@ def test_one_failback_when_license_port_is_closed_between_servers(triad):
         triad.block(server, *triad.history.nodes)
     triad.primary.crash()
     triad.advance(10)
-    stepping.start_server(triad.primary)
+    triad_control.start_server(triad.primary)
     triad.advance(20)
     assert triad.new_masters == ["secondary", "primary"]

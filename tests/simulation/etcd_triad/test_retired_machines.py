@@ -12,7 +12,7 @@ from palserver.config.split_brain.startup_gate import RESTART_GRACE_S
 from palserver.model.requests import Checkout, ClientCall
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
 from tests.simulation.etcd_triad.servers import HOST, PORTS, SimulatedPalserver
-from tests.simulation.etcd_triad.stepping import (
+from tests.simulation.etcd_triad.triad_control import (
     advance,
     get_status,
     get_warnings,

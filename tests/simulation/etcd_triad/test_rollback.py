@@ -6,7 +6,9 @@ import pytest
 
 from fakeserver.faults.stale_master import respond_as_stale_master
 from palserver.wire import codec
-from tests.simulation.etcd_triad.stepping import (
+from tests.simulation.engine.history import FEATURE
+from tests.simulation.engine.nodes import decode_call
+from tests.simulation.etcd_triad.triad_control import (
     HEALTHY_STATES,
     advance,
     get_status,
@@ -15,8 +17,6 @@ from tests.simulation.etcd_triad.stepping import (
     server_states,
     start_server,
 )
-from tests.simulation.fake_triad.history import FEATURE
-from tests.simulation.fake_triad.nodes import decode_call
 
 pytestmark = pytest.mark.long
 

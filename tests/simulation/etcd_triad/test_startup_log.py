@@ -6,7 +6,7 @@ import pytest
 
 from palserver.triad.monitoring.startup import SETTLE_S, STARTUP_GRACE_S
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
-from tests.simulation.etcd_triad.stepping import (
+from tests.simulation.etcd_triad.triad_control import (
     HEALTHY_STATES,
     advance,
     get_warnings,

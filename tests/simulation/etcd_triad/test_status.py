@@ -5,8 +5,9 @@ import pytest
 from palserver.model.requests import Checkout, ClientCall
 from palserver.triad.election import readiness
 from palserver.triad.health_exchange import read_peer_health
+from tests.simulation.engine.history import FEATURE
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
-from tests.simulation.etcd_triad.stepping import (
+from tests.simulation.etcd_triad.triad_control import (
     HEALTHY_STATES,
     advance,
     get_status,
@@ -16,7 +17,6 @@ from tests.simulation.etcd_triad.stepping import (
     server_states,
     start_server,
 )
-from tests.simulation.fake_triad.history import FEATURE
 
 YEAR_S = 365 * 86_400
 

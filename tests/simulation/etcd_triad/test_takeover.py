@@ -5,7 +5,7 @@ import pytest
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
 from tests.simulation.etcd_triad.history import create_history
 from tests.simulation.etcd_triad.profiles import PROFILES
-from tests.simulation.etcd_triad.stepping import (
+from tests.simulation.etcd_triad.triad_control import (
     run_until,
 )
 

@@ -56,10 +56,10 @@ from palserver.model.long_poll import LongPollQueue
 from palserver.model.seats import CheckoutTombstone, Record, SeatGrant, SeatTable
 from palserver.model.timing import LONG_AGO, NEVER
 from palserver.wire import guard
-from tests.simulation.fake_triad.directed import run_scenario
 from tests.simulation.fake_triad.history import run_history
 from tests.simulation.fake_triad.nodes import SimulatedDisk, SimulatedFakeNode
 from tests.simulation.fake_triad.profiles import PROFILES
+from tests.simulation.fake_triad.scenarios import run_scenario
 
 PatchFactory = Callable[[], Any]  # returns a context manager
 

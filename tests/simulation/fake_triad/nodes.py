@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 from itertools import filterfalse
@@ -36,24 +36,28 @@ from fakeserver.model.node_config import FakeNodeConfig
 from fakeserver.model.table_log import LogEntry, TableLogReplayer
 from fakeserver.node.node import NodeStateMachine
 from fakeserver.runtime import driver
-from palserver.licensing.tracking.queue import is_queue_record
-from palserver.licensing.tracking.sharing import is_group_member
 from palserver.model import seats
-from palserver.model.requests import Checkout, ClientCall
+from palserver.model.requests import Checkout
 from palserver.wire import codec
-from tests.simulation.fake_triad.descriptions import describe_journal_entry, describe_response
-from tests.simulation.fake_triad.shortcuts import UnencodedRequest
+from tests.simulation.engine.descriptions import describe_response
+from tests.simulation.engine.nodes import RESET, ReplyCallback, RequestKey, decode_call
+from tests.simulation.engine.shortcuts import UnencodedRequest
 
 if TYPE_CHECKING:
     from palclient.core.flow import HttpRequest
-    from tests.simulation.fake_triad.world import DriftingClock, SimulatedWorld
+    from tests.simulation.engine.world import DriftingClock, SimulatedWorld
 
 SERVING_STATES = (ReplicaState.SERVING, ReplicaState.DRAINING)
 LOG_EFFECTS = (OpenLog, AppendRecords, AppendPiece, AdoptPieces, CompactLog)
-RESET = 0  # Used as a status when the process died and its connections were reset.
-ResponseBody = bytes | Mapping[str, object]  # a mapping if encoding is skipped
-ReplyCallback = Callable[[int, ResponseBody], object]
-RequestKey = tuple[str, int]  # a client's name and the number of its request
+JOURNAL_TEMPLATES = {
+    "stood": "asks for votes in term {term}",
+    "voted": "votes for the {for} in term {term}",
+    "elected": "has the votes for term {term} and sends its table to a second node",
+    "serving": "serves as master in term {term}",
+    "deposed": "stops being master in term {term}: {reason}",
+    "handed_over": "hands over to the {to}, which may lead in term {term}",
+    "expired": "frees {seats} expired seats",
+}
 
 
 class SimulatedDisk:
@@ -453,46 +457,7 @@ class SimulatedFakeNode:
             self._set_timer()
 
 
-def decode_call(request: HttpRequest) -> ClientCall:
-    """Decode a client's HTTP request as a server does, and fail if it is rejected."""
-    headers = [(name.lower().encode(), value.encode()) for name, value in request.headers]
-    try:
-        return codec.decode_request(
-            method=request.method, path=request.target, headers=headers, body=request.body
-        )
-    except codec.Refused as refused:
-        raise AssertionError(
-            f"the node rejects the client's request: {request} {refused}"
-        ) from refused
-
-
-# --- read-only access for the checkers ------------------------------------------------------------
-
-
-def may_serve(node: SimulatedFakeNode) -> bool:
-    """Return whether the node would respond as master now or, if frozen, on resuming."""
-    return node.may_serve
-
-
-def users_holding_seats(node: SimulatedFakeNode) -> list[str]:
-    """Return the user of each checkout that has seats of its own."""
-    table = node.table
-    return [
-        table.first_seat(key).grant.holder["user"]
-        for key, count in seats_by_checkout(node).items()
-        if count
-    ]
-
-
-def seats_by_checkout(node: SimulatedFakeNode) -> dict[str, int]:
-    """Return the number of seats that the node counts for each checkout ID.
-
-    Queued checkouts are omitted, and members of a sharing group count as zero.
-    """
-    assert node.node is not None
-    table = node.table
-    return {
-        seat.grant.id: 0 if is_group_member(seat) else len(table.seats_held_by(seat.grant.id))
-        for seat in table.held_checkouts()
-        if seat.grant is not None and not is_queue_record(seat)
-    }
+def describe_journal_entry(entry: JournalLine) -> str:
+    """Describe an entry of a node's journal."""
+    template = JOURNAL_TEMPLATES.get(entry.name)
+    return template.format_map(entry.facts) if template else f"{entry.name} {dict(entry.facts)}"

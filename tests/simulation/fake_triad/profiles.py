@@ -4,29 +4,24 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from tests.simulation.engine.profiles import HistoryProfile
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HistoryProfile:
-    """The load and network conditions of a history. Rates are fractions between 0 and 1.
+class FakeTriadProfile(HistoryProfile):
+    """The load and faults of a history of the fake triad.
 
     Attributes:
-        faults: How many faults are injected.
-        fault_s: The minimum and maximum duration of a fault.
-        drift: The maximum error in the rate of a clock.
-        hold_s: The mean time for which a client holds a lease.
-        think_s: The mean pause before its next checkout.
-        multi_seat_rate: How often a checkout requests ``multi_seat_count`` seats instead of one.
-        checkouts_per_client: How many checkouts each client runs concurrently.
-        forbids_lease_loss: Whether losing a lease is a violation even during a fault.
-        borrow_rate: How often a client borrows a seat instead of checking it out.
-        is_signed: Whether clients have the publisher's key and verify responses.
-        clients_per_user: If above one, a user's clients share seats (DUP_GROUP=U).
+        chunk_size: The number of records per message of a seat table transfer.
+        grants: The grants mode, "replicated" or "flexnet".
+        flush_s: If set, every record is flushed, which takes up to this long.
     """
 
-    name: str = "mixed"
-    clients: int = 5
-    seats: int = 2
-    faults: int = 8
+    chunk_size: int = 500
+    grants: str = "replicated"
+    flush_s: float = 0.0
+
+    # The relative frequency of each fault.
     kill: float = 3
     power_cut: float = 2
     crash_mid_step: float = 2
@@ -44,33 +39,17 @@ class HistoryProfile:
     clock_back: float = 0
     forge_responses: float = 0
     power_cut_in_flush: float = 0
-    drift: float = 0.008
-    loss_rate: float = 0.01
-    duplicate_rate: float = 0.01
-    slow_rate: float = 0.02
-    slow_s: float = 0.5
-    fault_s: tuple[float, float] = (0.2, 9.0)
-    hold_s: float = 4.0
-    think_s: float = 3.0
-    multi_seat_rate: float = 0.1
-    multi_seat_count: int = 2
-    chunk_size: int = 500
-    checkouts_per_client: int = 1
-    forbids_lease_loss: bool = False
-    grants: str = "replicated"
-    borrow_rate: float = 0.0
-    is_signed: bool = False
-    flush_s: float = 0.0
-    clients_per_user: int = 1
 
 
 PROFILES = {
     profile.name: profile
     for profile in (
-        HistoryProfile(),
-        HistoryProfile(name="drift", drift=0.0099, freeze=5, cut_link=5, faults=6),
-        HistoryProfile(name="slow", slow_rate=0.3, slow_s=2.0, loss_rate=0.03, duplicate_rate=0.05),
-        HistoryProfile(
+        FakeTriadProfile(),
+        FakeTriadProfile(name="drift", drift=0.0099, freeze=5, cut_link=5, faults=6),
+        FakeTriadProfile(
+            name="slow", slow_rate=0.3, slow_s=2.0, loss_rate=0.03, duplicate_rate=0.05
+        ),
+        FakeTriadProfile(
             name="reboots",
             power_cut=8,
             kill=5,
@@ -79,11 +58,11 @@ PROFILES = {
             faults=12,
             fault_s=(0.05, 5.0),
         ),
-        HistoryProfile(
+        FakeTriadProfile(
             name="flapping", cut_link=10, cut_one_way=10, isolate=5, faults=20, fault_s=(0.1, 4.5)
         ),
         # Tables travel one or two records at a time, while nodes and links fail.
-        HistoryProfile(
+        FakeTriadProfile(
             name="pieces",
             seats=12,
             chunk_size=1,
@@ -99,7 +78,7 @@ PROFILES = {
             hold_s=2.0,
             think_s=1.0,
         ),
-        HistoryProfile(
+        FakeTriadProfile(
             name="thousands",
             clients=3,
             seats=3_000,
@@ -112,7 +91,7 @@ PROFILES = {
             fault_s=(0.05, 5.0),
         ),
         # Borrowed seats must survive failovers, power cuts and lost returns.
-        HistoryProfile(
+        FakeTriadProfile(
             name="borrowed",
             borrow_rate=0.5,
             seats=3,
@@ -128,7 +107,7 @@ PROFILES = {
             think_s=1.0,
         ),
         # Responses are forged, and the files of borrowed seats are edited.
-        HistoryProfile(
+        FakeTriadProfile(
             name="strangers",
             is_signed=True,
             forge_responses=20,
@@ -142,7 +121,7 @@ PROFILES = {
             think_s=1.0,
         ),
         # A master's records reach the other nodes before its own disk has them.
-        HistoryProfile(
+        FakeTriadProfile(
             name="flushes",
             flush_s=0.05,
             power_cut_in_flush=12,
@@ -154,14 +133,14 @@ PROFILES = {
             think_s=1.0,
         ),
         # Shared seats pass between a user's clients while masters change.
-        HistoryProfile(
+        FakeTriadProfile(
             name="shared", clients_per_user=2, clients=6, multi_seat_rate=0.3, kill=6, think_s=1.0
         ),
-        HistoryProfile(
+        FakeTriadProfile(
             name="full", clients=8, seats=1, hold_s=8.0, think_s=0.2, multi_seat_rate=0.0
         ),
-        HistoryProfile(name="frozen", freeze=12, client_sleep=4, faults=10, fault_s=(1.0, 12.0)),
-        HistoryProfile(
+        FakeTriadProfile(name="frozen", freeze=12, client_sleep=4, faults=10, fault_s=(1.0, 12.0)),
+        FakeTriadProfile(
             name="one fault",
             clients=3,
             seats=4,
@@ -183,7 +162,7 @@ PROFILES = {
 }
 
 
-FLEXNET = HistoryProfile(
+FLEXNET = FakeTriadProfile(
     name="flexnet",
     grants="flexnet",
     clients=8,

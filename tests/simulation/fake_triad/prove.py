@@ -12,17 +12,25 @@ import gc
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from dataclasses import dataclass, field, replace
 from itertools import islice
 
-from tests.simulation.fake_triad.checks import CHECKERS
-from tests.simulation.fake_triad.history import HistoryOutcome, run_history
+from tests.simulation.engine.checks import CHECKERS
+from tests.simulation.engine.cli import (
+    EXIT_NOT_CAUGHT,
+    EXIT_VIOLATED,
+    MAX_PRINTED_TRACES,
+    int_at_least,
+    show_progress,
+)
+from tests.simulation.engine.history import HistoryOutcome
+from tests.simulation.engine.shortcuts import unfrozen_dataclasses
+from tests.simulation.engine.shrink import shrink_history
+from tests.simulation.fake_triad.history import run_history
 from tests.simulation.fake_triad.mutations import MUTATIONS, MutationResult, run_mutation
-from tests.simulation.fake_triad.profiles import FLEXNET, PROFILES, HistoryProfile
-from tests.simulation.fake_triad.shortcuts import unfrozen_dataclasses
-from tests.simulation.fake_triad.shrink import shrink_history
+from tests.simulation.fake_triad.profiles import FLEXNET, PROFILES, FakeTriadProfile
 from tests.support.cpus import count_cpus
 
 BATCH_SIZE = 25  # histories per task; a small number keeps the progress display current
@@ -31,9 +39,6 @@ DEFAULT_SECONDS = 300.0
 PROFILES_BY_GRANT_MODE = {
     grants: replace(FLEXNET, grants=grants) for grants in ("flexnet", "replicated")
 }
-MAX_PRINTED_TRACES = 3
-EXIT_VIOLATED = 1  # the product broke a guarantee
-EXIT_NOT_CAUGHT = 3  # the checkers missed a disabled rule
 
 
 @dataclass(slots=True)
@@ -42,7 +47,7 @@ class RunSummary:
 
     histories: Counter[str] = field(default_factory=Counter)
     violation_counts: Counter[str] = field(default_factory=Counter)
-    failed: list[tuple[HistoryProfile, int]] = field(default_factory=list)
+    failed: list[tuple[FakeTriadProfile, int]] = field(default_factory=list)
     grants: int = 0
     masters: int = 0
     cpu_s: float = 0.0
@@ -102,7 +107,7 @@ def main(argv: list[str] | None = None) -> int:
     ]
     for profile, seed in summary.failed[:MAX_PRINTED_TRACES]:
         print(f"\n--- profile {profile.name}, seed {seed}, as few faults as still break it ---")
-        print("\n".join(shrink_history(seed, profile).trace))
+        print("\n".join(shrink_history(seed, profile, run_history).trace))
     status, verdict = summarize_result(summary, mutation_results, over_issued)
     options.seconds, options.histories = None, sum(summary.histories.values())
     print(f"\n{verdict} Seed {options.seed}; again: {format_rerun_command(options)}")
@@ -147,30 +152,19 @@ def parse_arguments(argv: list[str] | None) -> argparse.Namespace:
     )
     parser.add_argument(
         "--histories",
-        type=at_least(1),
+        type=int_at_least(1),
         default=None,
         help="number of histories, instead of a duration",
     )
     parser.add_argument("--seed", type=int, default=1, help="first seed (default 1)")
     parser.add_argument(
         "--jobs",
-        type=at_least(1),
+        type=int_at_least(1),
         default=count_cpus(),
         help="processes (default: one per core)",
     )
     parser.add_argument("--no-mutations", action="store_true", help="histories only")
     return parser.parse_args(argv)
-
-
-def at_least(minimum: int) -> Callable[[str], int]:
-    """Return an argparse type for whole numbers of at least ``least``."""
-
-    def parse(text: str) -> int:
-        if not text.isdecimal() or int(text) < minimum:
-            raise argparse.ArgumentTypeError(f"must be an integer from {minimum}, got {text!a}")
-        return int(text)
-
-    return parse
 
 
 def run_histories(pool: ProcessPoolExecutor, options: argparse.Namespace) -> RunSummary:
@@ -193,11 +187,11 @@ def run_histories(pool: ProcessPoolExecutor, options: argparse.Namespace) -> Run
             if seconds is not None
             else sum(summary.histories.values()) / options.histories
         )
-        progress(
+        show_progress(
             fraction, f"{sum(summary.histories.values())} histories, {len(summary.failed)} failed"
         )
         log_progress(summary)
-    progress(None, "")
+    show_progress(None, "")
     return summary
 
 
@@ -214,12 +208,12 @@ def run_mutations(pool: ProcessPoolExecutor, seed: int) -> list[MutationResult]:
     mutation_results = {}
     for number, future in enumerate(as_completed(futures), 1):
         mutation_results[futures[future]] = future.result()
-        progress(number / len(futures), f"{number} of {len(futures)} mutations")
-    progress(None, "")
+        show_progress(number / len(futures), f"{number} of {len(futures)} mutations")
+    show_progress(None, "")
     return [mutation_results[name] for name in MUTATIONS]
 
 
-def find_over_issuing_seeds(profile: HistoryProfile, seed: int) -> list[int]:
+def find_over_issuing_seeds(profile: FakeTriadProfile, seed: int) -> list[int]:
     """Return the seeds at which clients hold more seats than there are."""
     return [
         number
@@ -242,22 +236,6 @@ def run_flexnet(pool: ProcessPoolExecutor, seed: int) -> dict[str, list[int]]:
         [seed] * len(PROFILES_BY_GRANT_MODE),
     )
     return dict(zip(PROFILES_BY_GRANT_MODE, seeds_per_mode, strict=True))
-
-
-def progress(fraction: float | None, text: str) -> None:
-    """Show a progress bar on a terminal, nothing in a pipe; None clears it."""
-    if not sys.stderr.isatty():
-        return
-    if fraction is None:
-        print("\r\x1b[K", end="", file=sys.stderr, flush=True)
-    else:
-        filled = int(30 * min(1.0, fraction))
-        print(
-            f"\r[{'#' * filled}{'.' * (30 - filled)}] {text}\x1b[K",
-            end="",
-            file=sys.stderr,
-            flush=True,
-        )
 
 
 def print_report(

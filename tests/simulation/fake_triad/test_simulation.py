@@ -16,20 +16,16 @@ import pytest
 
 from fakeserver.model.events import DiskImage
 from fakeserver.node.node import NodeStateMachine
-from tests.simulation.fake_triad.checks import CHECKERS
-from tests.simulation.fake_triad.directed import SCENARIOS, run_scenario
-from tests.simulation.fake_triad.history import HistoryOutcome, run_history
+from tests.simulation.engine.checks import CHECKERS
+from tests.simulation.engine.cli import EXIT_NOT_CAUGHT, EXIT_VIOLATED
+from tests.simulation.engine.history import HistoryOutcome
+from tests.simulation.engine.shortcuts import unfrozen_dataclasses
+from tests.simulation.engine.shrink import shrink_history
+from tests.simulation.fake_triad.history import run_history
 from tests.simulation.fake_triad.mutations import MUTATIONS, MutationResult, run_mutation
 from tests.simulation.fake_triad.profiles import FLEXNET, PROFILES
-from tests.simulation.fake_triad.prove import (
-    EXIT_NOT_CAUGHT,
-    EXIT_VIOLATED,
-    RunSummary,
-    main,
-    summarize_result,
-)
-from tests.simulation.fake_triad.shortcuts import unfrozen_dataclasses
-from tests.simulation.fake_triad.shrink import shrink_history
+from tests.simulation.fake_triad.prove import RunSummary, main, summarize_result
+from tests.simulation.fake_triad.scenarios import SCENARIOS, run_scenario
 
 # One worker runs this file, which takes longest: with this timeout it is the first to start.
 pytestmark = pytest.mark.timeout(300)
@@ -153,7 +149,7 @@ def test_random_faults_violate_no_invariant(profile: str) -> None:
     for seed in range(HISTORIES):
         outcome = cached_history(seed, profile)
         assert not outcome.violations, f"seed {seed}:\n" + "\n".join(
-            shrink_history(seed, PROFILES[profile]).trace
+            shrink_history(seed, PROFILES[profile], run_history).trace
         )
 
 
@@ -165,7 +161,9 @@ def test_regression_seed_violates_no_invariant(
     """Each seed once exposed a bug, and is replayed with the load settings of that time."""
     original_profile = replace(PROFILES[profile], **load_settings)
     outcome = run_history(seed, original_profile)
-    assert not outcome.violations, "\n".join(shrink_history(seed, original_profile).trace)
+    assert not outcome.violations, "\n".join(
+        shrink_history(seed, original_profile, run_history).trace
+    )
 
 
 def test_only_unreplicated_grants_are_over_issued() -> None:
@@ -237,7 +235,7 @@ def test_product_exception_is_reported_as_violation() -> None:
     """The run must continue, and report the exception under the "stopped" checker."""
     with patch.object(NodeStateMachine, "_serve", side_effect=ZeroDivisionError("planted")):
         (violation,) = run_history(1, PROFILES["mixed"]).violations
-        trace = shrink_history(1, PROFILES["mixed"]).trace
+        trace = shrink_history(1, PROFILES["mixed"], run_history).trace
     assert violation.checker == "stopped"
     assert "ZeroDivisionError: planted, in " in violation.detail
     assert "VIOLATION" in trace[-1]
@@ -247,7 +245,7 @@ def test_product_exception_is_reported_as_violation() -> None:
 def test_shrunk_trace_shows_violation_and_no_extra_faults() -> None:
     with MUTATIONS["E5 a master serves no longer than its lease"].apply():
         seed = next(seed for seed in range(50) if run_history(seed, PROFILES["mixed"]).violations)
-        outcome = shrink_history(seed, PROFILES["mixed"])
+        outcome = shrink_history(seed, PROFILES["mixed"], run_history)
     text = "\n".join(outcome.trace)
     assert "VIOLATION" in text
     # Each injected fault is traced as "FAULT <number> <kind> for <duration>".

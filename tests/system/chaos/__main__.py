@@ -20,7 +20,7 @@ from dataclasses import asdict, dataclass
 from itertools import cycle, islice
 from pathlib import Path
 
-from tests.simulation.fake_triad.prove import at_least, progress
+from tests.simulation.engine.cli import int_at_least, show_progress
 from tests.system.chaos.checkers import CHECKERS, Violation
 from tests.system.chaos.controller import (
     CLIENT_KINDS,
@@ -44,13 +44,13 @@ def main(argv: list[str] | None = None) -> int:
     )
     parser.add_argument(
         "--episodes",
-        type=at_least(0),
+        type=int_at_least(0),
         default=DEFAULT_EPISODES,
         help=f"number of episodes, of all kinds in turn (default {DEFAULT_EPISODES})",
     )
     parser.add_argument(
         "--failovers",
-        type=at_least(0),
+        type=int_at_least(0),
         default=0,
         help=(
             f"then this many episodes each of {', '.join(FAILOVER_KINDS)}, in a separate table"
@@ -65,7 +65,7 @@ def main(argv: list[str] | None = None) -> int:
     )
     parser.add_argument(
         "--clients",
-        type=at_least(1),
+        type=int_at_least(1),
         default=None,
         help=(
             f"client processes, half on threads, half on asyncio (default {len(CLIENT_KINDS)};"
@@ -143,7 +143,7 @@ def run_episodes(controller: ChaosController[T], kinds: Sequence[str]) -> Iterat
     """Yield each episode's result. Stop early if the triad or a client fails to recover."""
     failure_count = 0
     for number, kind in enumerate(kinds):
-        progress(
+        show_progress(
             number / len(kinds),
             f"{number} of {len(kinds)} episodes, {failure_count} failed: {kind}",
         )
@@ -152,7 +152,7 @@ def run_episodes(controller: ChaosController[T], kinds: Sequence[str]) -> Iterat
         yield result
         if any(violation.checker == "stuck" for violation in result.violations):
             break
-    progress(None, "")
+    show_progress(None, "")
 
 
 def print_tables(

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
 
-from tests.simulation.fake_triad.prove import at_least, progress
+from tests.simulation.engine.cli import int_at_least, show_progress
 from tests.system.chaos.__main__ import describe_violations
 from tests.system.chaos.checkers import Violation
 from tests.system.chaos.controller import (
@@ -60,7 +60,7 @@ def main(argv: list[str] | None = None) -> int:
     )
     parser.add_argument(
         "--clients",
-        type=at_least(len(CLIENT_KINDS)),
+        type=int_at_least(len(CLIENT_KINDS)),
         default=DEFAULT_CLIENTS,
         help=f"number of clients, in {len(CLIENT_KINDS)} processes (default {DEFAULT_CLIENTS})",
     )
@@ -119,7 +119,7 @@ def run_soak_episodes(
             controller.resource_monitor.samples.clear()
             is_warm = True
         kind = next(non_fatal_kinds if is_warm else all_kinds)
-        progress(
+        show_progress(
             elapsed_s / seconds,
             f"{elapsed_s:.0f} of {seconds:.0f} s, {number} episodes,"
             f" {failure_count} failed: {kind}",
@@ -129,7 +129,7 @@ def run_soak_episodes(
         yield result
         if any(violation.checker == "stuck" for violation in result.violations):
             break
-    progress(None, "")
+    show_progress(None, "")
 
 
 def print_report(

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from palclient.issuing import Feature
 from palserver.triad.configuration import DEFAULT_LEASE_S
-from tests.simulation.fake_triad.prove import at_least
+from tests.simulation.engine.cli import int_at_least
 from tests.support.etcd.cluster import EtcdCluster
 from tests.support.etcd.keyed_triad import ServerKeyTriad
 from tests.support.etcd.managed_triad import (
@@ -258,7 +258,7 @@ def run_episodes(directory, seed, kinds, *, is_fenced=True, use_server_keys=Fals
 def main():
     """Run the episodes and print a line for each. Return 1 if any guarantee was violated."""
     parser = argparse.ArgumentParser(prog="python -m tests.system.etcd.chaos")
-    parser.add_argument("--episodes", type=at_least(1), default=len(KINDS))
+    parser.add_argument("--episodes", type=int_at_least(1), default=len(KINDS))
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--kinds", nargs="+", choices=KINDS | MANAGED_ETCD_KINDS, metavar="KIND")
     parser.add_argument("--server-keys", action="store_true")

@@ -17,11 +17,11 @@ from palclient.events import Event, Lost, Reacquired
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from tests.simulation.fake_triad.clients import SimulatedClient
-    from tests.simulation.fake_triad.nodes import SimulatedFakeNode
-    from tests.simulation.fake_triad.world import SimulatedWorld
+    from tests.simulation.engine.clients import SimulatedClient
+    from tests.simulation.engine.nodes import SimulatedNode
+    from tests.simulation.engine.world import SimulatedWorld
 
-from tests.simulation.fake_triad.nodes import may_serve, seats_by_checkout, users_holding_seats
+from tests.simulation.engine.nodes import may_serve, seats_by_checkout, users_holding_seats
 
 CLOCK_MARGIN = 0.02  # The protocol has clients shorten their leases by 2%.
 MAX_BORROW_DELAY_S = 10.0  # How late a borrow request may still be served.
@@ -61,7 +61,7 @@ class InvariantChecker:
 
     world: SimulatedWorld
     pool_size: int
-    nodes: tuple[SimulatedFakeNode, ...]
+    nodes: tuple[SimulatedNode, ...]
     clients: list[SimulatedClient]
     ttl_s: float
     recovery_s: float  # everything must work this long after the last fault
@@ -228,7 +228,7 @@ class InvariantChecker:
 
     # --- after a node's step ---
 
-    def after_node(self, node: SimulatedFakeNode, effects: tuple[Effect, ...]) -> None:
+    def after_node(self, node: SimulatedNode, effects: tuple[Effect, ...]) -> None:
         """Check the grants and expiries of a node's step, and that there is only one master."""
         term: object = None
         for effect in effects:
@@ -242,7 +242,7 @@ class InvariantChecker:
         if term is not None:
             self._check_single_master(node, term)
 
-    def _check_single_master(self, node: SimulatedFakeNode, term: object) -> None:
+    def _check_single_master(self, node: SimulatedNode, term: object) -> None:
         if (node.name, term) != self._last_master:
             self._last_master = (node.name, term)
             self.masters += 1
@@ -251,7 +251,7 @@ class InvariantChecker:
             if other is not node and may_serve(other):
                 self.fail("two serve", f"{node.name} answers while {other.name} may serve")
 
-    def _check_grant(self, node: SimulatedFakeNode, response: Answer) -> None:
+    def _check_grant(self, node: SimulatedNode, response: Answer) -> None:
         """Check the sequence number of a grant.
 
         A new grant must have the highest number so far, an older grant the number that it had
@@ -282,7 +282,7 @@ class InvariantChecker:
             )
         self._confirmed_seqs[lease_id] = seq
 
-    def _check_expiry(self, node: SimulatedFakeNode, fields: Any) -> None:
+    def _check_expiry(self, node: SimulatedNode, fields: Any) -> None:
         """Check that no lease expires on a master because a running client forgot to return it.
 
         A confirmed return may be lost in a power cut, as a grant may (E2). A client cannot know of
@@ -342,7 +342,7 @@ class InvariantChecker:
             if may_serve(node):
                 self._check_seat_table(node)
 
-    def _check_seat_table(self, node: SimulatedFakeNode) -> None:
+    def _check_seat_table(self, node: SimulatedNode) -> None:
         """Check that each seat in the table belongs to one lease of a living client.
 
         By now, seats of killed clients and returned seats must have been freed.

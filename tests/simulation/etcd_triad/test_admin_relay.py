@@ -4,7 +4,7 @@ import asyncio
 from unittest.mock import AsyncMock
 
 from palserver.triad.admin.relay import RELAY_TIMEOUT_S
-from tests.simulation.etcd_triad.stepping import advance, running_triad
+from tests.simulation.etcd_triad.triad_control import advance, running_triad
 
 
 def relay_to_both_peers(history, secondary_handler, seconds):

@@ -10,10 +10,11 @@ from palserver.config.changes.comparison import ConfigSummary
 from palserver.config.split_brain.startup_gate import RESTART_GRACE_S
 from palserver.model.requests import Checkout, ClientCall
 from palserver.process import load_server_files
+from tests.simulation.engine.history import FEATURE
 from tests.simulation.etcd_triad.history import create_history
 from tests.simulation.etcd_triad.profiles import PROFILES
 from tests.simulation.etcd_triad.servers import SimulatedPalserver
-from tests.simulation.etcd_triad.stepping import (
+from tests.simulation.etcd_triad.triad_control import (
     advance,
     get_status,
     get_warnings,
@@ -21,7 +22,6 @@ from tests.simulation.etcd_triad.stepping import (
     running_triad,
     server_states,
 )
-from tests.simulation.fake_triad.history import FEATURE
 
 SUSPENDED_WARNING = "The triad is suspended"
 NOT_SERVING_WARNING = "is running with a different license and is not serving"

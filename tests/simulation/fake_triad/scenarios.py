@@ -12,23 +12,20 @@ from fakeserver.model.events import Effect, Event, JournalLine, PeerReply
 from fakeserver.model.peer_messages import AppendRequest, Message, TableChunkResponse
 from palclient.errors import PalError, SeatsTaken
 from palserver.model.timing import failover_s
-from tests.simulation.fake_triad.clients import SimulatedClient
-from tests.simulation.fake_triad.directed_history import (
+from tests.simulation.engine.clients import SimulatedClient
+from tests.simulation.engine.history import FEATURE
+from tests.simulation.engine.nodes import may_serve, seats_by_checkout
+from tests.simulation.fake_triad.history import HEARTBEAT_S
+from tests.simulation.fake_triad.nodes import SimulatedDisk, SimulatedFakeNode
+from tests.simulation.fake_triad.profiles import FakeTriadProfile
+from tests.simulation.fake_triad.scripted_history import (
     ScriptedHistory,
     failed_checks,
     ignore_result,
     partition_candidates,
     send_steady_checkouts,
 )
-from tests.simulation.fake_triad.directed_service import SERVICE_SCENARIOS
-from tests.simulation.fake_triad.history import FEATURE, HEARTBEAT_S
-from tests.simulation.fake_triad.nodes import (
-    SimulatedDisk,
-    SimulatedFakeNode,
-    may_serve,
-    seats_by_checkout,
-)
-from tests.simulation.fake_triad.profiles import HistoryProfile
+from tests.simulation.fake_triad.service_scenarios import SERVICE_SCENARIOS
 
 StepCallback = Callable[[SimulatedFakeNode, tuple[Effect, ...]], None]
 
@@ -148,7 +145,7 @@ def grant_known_only_to_tertiary() -> tuple[str, ...]:
 def slow_table_transfer() -> tuple[str, ...]:
     """Check that an election succeeds if the table transfer outlasts the failover time (E3)."""
     seats = 1_500
-    history = ScriptedHistory(profile=HistoryProfile(seats=seats, chunk_size=1))
+    history = ScriptedHistory(profile=FakeTriadProfile(seats=seats, chunk_size=1))
     primary, secondary, tertiary = history.nodes
     history.checks.last_fault_at = float("inf")
     tertiary.crash()

@@ -9,10 +9,10 @@ import pytest
 from palserver.history.report import build_report
 from palserver.history.usage_counter import UsageRow, local_day
 from palserver.triad.history import backup
+from tests.simulation.engine.clients import START_WALL_S
+from tests.simulation.engine.history import FEATURE
 from tests.simulation.etcd_triad.history import create_history
 from tests.simulation.etcd_triad.profiles import PROFILES
-from tests.simulation.fake_triad.clients import START_WALL_S
-from tests.simulation.fake_triad.history import FEATURE
 
 pytestmark = pytest.mark.long
 

@@ -5,24 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from fakeserver.model.events import JournalLine
-
-JOURNAL_TEMPLATES = {
-    "stood": "asks for votes in term {term}",
-    "voted": "votes for the {for} in term {term}",
-    "elected": "has the votes for term {term} and sends its table to a second node",
-    "serving": "serves as master in term {term}",
-    "deposed": "stops being master in term {term}: {reason}",
-    "handed_over": "hands over to the {to}, which may lead in term {term}",
-    "expired": "frees {seats} expired seats",
-}
-
-
-def describe_journal_entry(entry: JournalLine) -> str:
-    """Describe an entry of a node's journal."""
-    template = JOURNAL_TEMPLATES.get(entry.name)
-    return template.format_map(entry.facts) if template else f"{entry.name} {dict(entry.facts)}"
-
 
 def describe_response(client: object, status: int, body: Mapping[str, Any]) -> str:
     """Return the trace line for a node's response to a client."""

@@ -3,9 +3,9 @@
 import pytest
 
 from palserver.triad.monitoring.clock_exchange import PUBLISH_INTERVAL_S, TOLERANCE_S
+from tests.simulation.engine.history import FEATURE
 from tests.simulation.etcd_triad.history import create_history
 from tests.simulation.etcd_triad.profiles import PROFILES
-from tests.simulation.fake_triad.history import FEATURE
 
 pytestmark = pytest.mark.long
 

@@ -3,9 +3,9 @@
 import pytest
 
 from palserver.triad.etcd.client import EtcdClient
+from tests.simulation.engine.world import DriftingClock, SimulatedWorld
 from tests.simulation.etcd_triad.etcd_cluster import URLS, FakeEtcdCluster, SimulatedEtcdGateway
 from tests.simulation.etcd_triad.loop import SimulatedEventLoop
-from tests.simulation.fake_triad.world import DriftingClock, SimulatedWorld
 from tests.support.etcd.contract import *  # noqa: F403
 
 

@@ -36,12 +36,12 @@ from palclient.errors import PalError
 from palclient.events import Event as LeaseEvent
 from palclient.models import Holder, ServerName
 from palclient.values import replace
-from tests.simulation.fake_triad.nodes import RESET
+from tests.simulation.engine.nodes import RESET
 
 if TYPE_CHECKING:
-    from tests.simulation.fake_triad.nodes import SimulatedFakeNode
-    from tests.simulation.fake_triad.strangers import SignedResponseChannel, VerifyCallback
-    from tests.simulation.fake_triad.world import DriftingClock, SimulatedWorld
+    from tests.simulation.engine.forged_responses import SignedResponseChannel, VerifyCallback
+    from tests.simulation.engine.nodes import SimulatedNode
+    from tests.simulation.engine.world import DriftingClock, SimulatedWorld
 
 CLOSE_RETRY_INTERVAL_S = 0.5
 START_WALL_S = 1.7e9  # the date at which each history begins
@@ -68,7 +68,7 @@ class SimulatedClient:
         self,
         number: int,
         world: SimulatedWorld,
-        nodes: tuple[SimulatedFakeNode, ...],
+        nodes: tuple[SimulatedNode, ...],
         servername: ServerName,
         clock: DriftingClock,
         *,

@@ -6,15 +6,16 @@ from dataclasses import replace
 from functools import partial
 
 from palclient.errors import PalError
-from tests.simulation.fake_triad.clients import SimulatedClient
-from tests.simulation.fake_triad.history import FEATURE, BaseHistory
-from tests.simulation.fake_triad.profiles import PROFILES, HistoryProfile
+from tests.simulation.engine.clients import SimulatedClient
+from tests.simulation.engine.history import FEATURE
+from tests.simulation.fake_triad.history import FakeTriadHistory
+from tests.simulation.fake_triad.profiles import PROFILES, FakeTriadProfile
 
 
-class ScriptedHistory(BaseHistory):
+class ScriptedHistory(FakeTriadHistory):
     """A running triad without random faults, whose clients only act when a scenario says so."""
 
-    def __init__(self, seed: int = 1, profile: HistoryProfile = PROFILES["mixed"]) -> None:
+    def __init__(self, seed: int = 1, profile: FakeTriadProfile = PROFILES["mixed"]) -> None:
         faultless = replace(
             profile, faults=0, loss_rate=0.0, duplicate_rate=0.0, slow_rate=0.0, drift=0.0
         )

@@ -14,14 +14,16 @@ from palclient.events import Waiting
 from palclient.licenses.options.reader import read_options_file
 from palclient.values import replace
 from palserver.model.timing import failover_s
-from tests.simulation.fake_triad.clients import SimulatedClient
-from tests.simulation.fake_triad.directed_history import (
+from tests.simulation.engine.clients import SimulatedClient
+from tests.simulation.engine.history import FEATURE
+from tests.simulation.engine.nodes import may_serve, seats_by_checkout
+from tests.simulation.fake_triad.history import HEARTBEAT_S
+from tests.simulation.fake_triad.nodes import SimulatedFakeNode
+from tests.simulation.fake_triad.scripted_history import (
     ScriptedHistory,
     failed_checks,
     ignore_result,
 )
-from tests.simulation.fake_triad.history import FEATURE, HEARTBEAT_S
-from tests.simulation.fake_triad.nodes import SimulatedFakeNode, may_serve, seats_by_checkout
 
 FAILOVER_WAIT_S = 1.5 * failover_s(HEARTBEAT_S)
 
