@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from tests.simulation.engine.nodes import SimulatedNode
     from tests.simulation.engine.world import SimulatedWorld
 
-from tests.simulation.engine.nodes import may_serve, seats_by_checkout, users_holding_seats
+from tests.simulation.engine.nodes import seats_by_checkout, users_holding_seats
 
 CLOCK_MARGIN = 0.02  # The protocol has clients shorten their leases by 2%.
 MAX_BORROW_DELAY_S = 10.0  # How late a borrow request may still be served.
@@ -40,7 +40,7 @@ CHECKERS = {
     "valid too long": "`valid` after the deadline that the confirmed requests allow",
     "needless loss": "a lease expired without a fault, or with a single fault at the nodes",
     "liveness": "some time after all faults have ended, a client's request is not granted",
-    "forgery": "a client with the publisher's key accepts an answer that no node sent (K3)",
+    "forgery": "a client with the publisher's key accepts a response that no node sent (K3)",
     "false rollback": "a client accepts a lower term although no server was rolled back",
     "stopped": "the product or the simulator raised an exception",
 }
@@ -97,6 +97,10 @@ class InvariantChecker:
     def record_fault(self) -> None:
         """Record that a fault began or ended just now."""
         self.last_fault_at = self.world.now
+
+    def allow_lease_loss(self) -> None:
+        """Stop reporting lost leases, for scenarios whose faults never end."""
+        self.last_fault_at = float("inf")
 
     @property
     def has_recovered(self) -> bool:
@@ -200,7 +204,7 @@ class InvariantChecker:
 
     def record_forgery(self, client: SimulatedClient, forgery: str) -> None:
         """Record that a client accepted a forged response."""
-        self.fail("forgery", f"{client.name} believes {forgery}")
+        self.fail("forgery", f"{client.name} accepted a response with {forgery}")
 
     def on_event(self, client: SimulatedClient, event: Event) -> None:
         """Check that leases are only lost after a fault, and that ``same_seat`` is accurate."""
@@ -248,8 +252,8 @@ class InvariantChecker:
             self.masters += 1
             self._serving_since = self.world.now
         for other in self.nodes:
-            if other is not node and may_serve(other):
-                self.fail("two serve", f"{node.name} answers while {other.name} may serve")
+            if other is not node and other.may_serve:
+                self.fail("two serve", f"{node.name} responds while {other.name} may serve")
 
     def _check_grant(self, node: SimulatedNode, response: Answer) -> None:
         """Check the sequence number of a grant.
@@ -262,7 +266,7 @@ class InvariantChecker:
         if response.status == 201:
             self.grants += 1
             if node.node and seats_by_checkout(node).get(lease_id, 0) > response.body["count"]:
-                self.fail("exactly once", f"{lease_id} holds more seats than it asked for")
+                self.fail("exactly once", f"{lease_id} holds more seats than it requested")
             users = users_holding_seats(node) if self.seats_shared_by_user and node.node else []
             if len(users) > len(set(users)):
                 self.fail("exactly once", f"{node.name} counts a user twice: {users}")
@@ -311,7 +315,7 @@ class InvariantChecker:
 
     def free_seats(self) -> int:
         """Return the master's number of free seats, or record a violation if there is no master."""
-        serving = [node for node in self.nodes if may_serve(node)]
+        serving = [node for node in self.nodes if node.may_serve]
         if not serving:
             self.fail("liveness", "no node serves long after all faults were healed")
             return 0
@@ -333,13 +337,13 @@ class InvariantChecker:
         if self._waiting_clients:
             self.fail(
                 "liveness",
-                "no answer after all faults were healed to "
+                "no response after all faults were healed to "
                 + ", ".join(sorted(self._waiting_clients)),
             )
         for client in self.clients:
             self.check_deadlines(client)
         for node in self.nodes:
-            if may_serve(node):
+            if node.may_serve:
                 self._check_seat_table(node)
 
     def _check_seat_table(self, node: SimulatedNode) -> None:
@@ -381,7 +385,7 @@ class InvariantChecker:
             )
             if count != requested and (count or not self.seats_shared_by_user):
                 self.fail(
-                    "exactly once", f"{lease_id} holds {count} seats and asked for {requested}"
+                    "exactly once", f"{lease_id} holds {count} seats but requested {requested}"
                 )
 
 

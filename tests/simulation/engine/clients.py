@@ -159,7 +159,7 @@ class SimulatedClient:
             on_done(lease_id, error)
 
         self.in_flight_ids.add(lease_id)
-        self.world.record(self.name, f"asks for {count} of {feature} as {lease_id}")
+        self.world.record(self.name, f"requests {count} of {feature} as {lease_id}")
         self._start_flow(
             flows.checkout(
                 request, self.context, timeouts, progress, now=self.local_now, on_waiting=self._emit
@@ -257,17 +257,16 @@ class SimulatedClient:
             )
             self.after_step(self)
 
-        request, now = seat.build_return_request(), self.local_now
+        request = seat.build_return_request()
+        now = self.local_now
         self._start_flow(
             send_to_master(request, self.context, now=now, deadline=now + timeout_s), finish
         )
 
     def borrowed_seats(self) -> int:
         """Return how many borrowed seats this client could use now."""
-        now, check = (
-            self.wall_s,
-            None if self.signed_channel is None else self.signed_channel.explain_untrusted,
-        )
+        now = self.wall_s
+        check = None if self.signed_channel is None else self.signed_channel.explain_untrusted
         seats = [seat for seat in (*self.borrowed.values(), *self.copied_seats) if now < seat.until]
         return sum(
             [seat.count for seat in seats if not seat.explain_unusable(self.owner, now, check)]
@@ -386,7 +385,8 @@ class SimulatedClient:
         for call in step.start:
             self._send_request(task, call)
         if step.wake_at is not None:
-            step_count, wake_at = task.step_count, step.wake_at
+            step_count = task.step_count
+            wake_at = step.wake_at
             self.world.at(
                 self.clock.to_true(wake_at), lambda: self._fire_timer(task, step_count, wake_at)
             )
@@ -417,7 +417,8 @@ class SimulatedClient:
 
     def _send_request(self, task: FlowTask, call: PendingRequest) -> None:
         """Send a request over the simulated network, and post its response or failure."""
-        node, sent_at = self.nodes[call.node], self.local_now
+        node = self.nodes[call.node]
+        sent_at = self.local_now
         self.request_count += 1
         key = (self.name, self.request_count)
         task.open_requests[call.id] = call, key

@@ -18,10 +18,10 @@ def describe_response(client: object, status: int, body: Mapping[str, Any]) -> s
             f" {body['ttl_s']:.2f} s"
         )
     if "position" in body:
-        return f"has {body['id']} queued at place {body['position']} of {body['of']}"
+        return f"has {body['id']} queued at position {body['position']} of {body['of']}"
     if "returned" in body:
-        return f"takes a return from {client}"
-    return f"answers {client}: " + ", ".join(
+        return f"confirms a check-in from {client}"
+    return f"responds to {client}: " + ", ".join(
         f"{lease_id} {_describe_result(result)}" for lease_id, result in body["results"].items()
     )
 

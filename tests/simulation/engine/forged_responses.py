@@ -134,7 +134,8 @@ class SignedResponseChannel:
     def send(self, call: PendingRequest) -> VerifyCallback:
         """Add a nonce to a request. Return the function that verifies its response."""
         wakeup: Any = None
-        exchange, sent = self._transport.exchange(call, wakeup), self._stub_transport.sent
+        exchange = self._transport.exchange(call, wakeup)
+        sent = self._stub_transport.sent
         assert sent is not None
         return partial(self._sign_and_verify, exchange, sent)
 
@@ -184,7 +185,8 @@ class SignedResponseChannel:
         """Return a grant signed by ``signer``, or None if the request is not a checkout."""
         if call.request.method != "PUT":
             return None
-        request_body, response_body = json.loads(call.request.body), json.loads(genuine.body)
+        request_body = json.loads(call.request.body)
+        response_body = json.loads(genuine.body)
         grant = {
             **{name: response_body[name] for name in ("node", "role", "cluster", "term")},
             **{name: request_body[name] for name in ("feature", "version", "count", "nonce")},
@@ -272,7 +274,7 @@ def _forged_renewal(**result: Any) -> Forgery:
 
 
 FORGERIES: dict[str, Forgery] = {
-    "an older answer": _replay_previous_response,
+    "a replayed signature": _replay_previous_response,
     "another term": _tamper_with_term,
     "another status": _tamper_with_status,
     "no signature": _strip_signature,

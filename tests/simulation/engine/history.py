@@ -51,7 +51,8 @@ FULL_HISTORY = HistorySubset()
 
 def build_outcome(seed: int, history: BaseHistory) -> HistoryOutcome:
     """Return the result of a history that has run."""
-    world, checks = history.world, history.checks
+    world = history.world
+    checks = history.checks
     return HistoryOutcome(
         seed=seed,
         profile=history.profile.name,
@@ -143,14 +144,14 @@ class BaseHistory:
         """Start a random checkout or borrow request, and schedule its check-in and the next one."""
         if client.is_dead:
             return
-        rng, profile = self.rng, self.profile
+        rng = self.rng
+        profile = self.profile
         is_multi_seat = profile.seats > 1 and rng.random() < profile.multi_seat_rate
         count = profile.multi_seat_count if is_multi_seat else 1
-        timeout_s, wait_s = rng.choice((0.0, 0.5, 6.0, 12.0)), rng.choice((0.0, 0.0, 3.0))
-        hold_s, think_s = (
-            rng.expovariate(1 / profile.hold_s),
-            rng.expovariate(1 / profile.think_s),
-        )
+        timeout_s = rng.choice((0.0, 0.5, 6.0, 12.0))
+        wait_s = rng.choice((0.0, 0.0, 3.0))
+        hold_s = rng.expovariate(1 / profile.hold_s)
+        think_s = rng.expovariate(1 / profile.think_s)
 
         def on_done(lease_id: str, error: PalError | None) -> None:
             if error is not None:
@@ -176,10 +177,8 @@ class BaseHistory:
 
     def _borrow(self, client: SimulatedClient, think_s: float) -> None:
         """Borrow a seat for a random period, and possibly return it early."""
-        for_s, return_s = (
-            self.rng.uniform(1.0, MAX_BORROW_S),
-            self.rng.uniform(0.0, 2 * MAX_BORROW_S),
-        )
+        for_s = self.rng.uniform(1.0, MAX_BORROW_S)
+        return_s = self.rng.uniform(0.0, 2 * MAX_BORROW_S)
 
         def on_done(seat_id: str, succeeded: bool) -> None:  # noqa: FBT001 - a callback
             if succeeded:
@@ -190,7 +189,7 @@ class BaseHistory:
             if not (client.is_dead or client.is_asleep or self.world.now >= self.fault_phase_s):
                 client.return_borrowed(seat_id)
 
-        client.borrow(FEATURE, for_s, 2.0, on_done)
+        client.borrow(FEATURE, for_s=for_s, timeout_s=2.0, on_done=on_done)
 
     # --- faults ---
 
@@ -200,10 +199,12 @@ class BaseHistory:
         Each fault draws the same number of random values, whether it is kept or not, so that a
         history can be shrunk.
         """
-        rng, profile = self.rng, self.profile
+        rng = self.rng
+        profile = self.profile
         weights = self._fault_weights()
         kind = rng.choices(list(weights), list(weights.values()))[0]
-        at_s, duration_s = self._random_fault_time(), rng.uniform(*profile.fault_s)
+        at_s = self._random_fault_time()
+        duration_s = rng.uniform(*profile.fault_s)
         randoms = tuple(rng.random() for _ in range(4))
         if self.subset.faults is None or number in self.subset.faults:
             self.world.at(at_s, lambda: self._inject_fault(number, kind, duration_s, randoms))
@@ -241,7 +242,8 @@ class BaseHistory:
 
     def _cut_client(self, randoms: tuple[float, ...]) -> Callable[[], None]:
         """Cut a random client off from a node, in one or both directions. Return the undo."""
-        client, node = self._pick_client(randoms[0]).name, self._pick_node(randoms[1]).name
+        client = self._pick_client(randoms[0]).name
+        node = self._pick_node(randoms[1]).name
         requests = {(client, node)}
         responses = {(node, client)}
         if randoms[2] < 0.5:
@@ -279,7 +281,8 @@ class BaseHistory:
         return lambda: None
 
     def _set_network(self, *, degraded: bool) -> None:
-        profile, network = self.profile, self.world.network
+        profile = self.profile
+        network = self.world.network
         if self.is_healed:
             return
         network.loss_rate = 0.3 if degraded else profile.loss_rate
@@ -330,10 +333,10 @@ class BaseHistory:
             client = clients.pop(0)
             client.checkout(
                 FEATURE,
-                free if client.number == NEW_CLIENT_NUMBER else 1,
-                2.0,
-                1.0,
-                partial(self._on_final_checkout, client, clients),
+                count=free if client.number == NEW_CLIENT_NUMBER else 1,
+                timeout_s=2.0,
+                wait_s=1.0,
+                on_done=partial(self._on_final_checkout, client, clients),
             )
 
     def _on_final_checkout(

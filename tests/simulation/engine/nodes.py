@@ -62,19 +62,10 @@ def decode_call(request: HttpRequest) -> ClientCall:
         ) from refused
 
 
-def may_serve(node: SimulatedNode) -> bool:
-    """Return whether the node would respond as master now or, if frozen, on resuming."""
-    return node.may_serve
-
-
 def users_holding_seats(node: SimulatedNode) -> list[str]:
     """Return the user of each checkout that has seats of its own."""
-    table = node.table
-    return [
-        table.first_seat(key).grant.holder["user"]
-        for key, count in seats_by_checkout(node).items()
-        if count
-    ]
+    owner_ids = [checkout_id for checkout_id, count in seats_by_checkout(node).items() if count]
+    return [node.table.first_seat(owner_id).grant.holder["user"] for owner_id in owner_ids]
 
 
 def seats_by_checkout(node: SimulatedNode) -> dict[str, int]:

@@ -83,7 +83,8 @@ def _to_server_request(request: protocol.Request) -> tuple[str, str, Checkout | 
 
 
 def _to_server_checkout(request: CheckoutRequest) -> Checkout:
-    holder, reclaim = request.holder, request.reclaim
+    holder = request.holder
+    reclaim = request.reclaim
     return Checkout(
         id=request.id,
         feature=request.feature,
@@ -118,7 +119,8 @@ def unfrozen_dataclasses() -> Iterator[None]:
         yield
     finally:
         for cls, init, setter in originals:
-            cls.__init__, cls.__setattr__ = init, setter
+            cls.__init__ = init
+            cls.__setattr__ = setter
 
 
 def _find_frozen_dataclasses() -> list[Any]:

@@ -24,7 +24,8 @@ def shrink_history(
     Return the last failing history, with its trace.
     """
     checkers = {violation.checker for violation in run_history(seed, profile).violations}
-    faults, clients = frozenset(range(profile.faults)), frozenset(range(profile.clients))
+    faults = frozenset(range(profile.faults))
+    clients = frozenset(range(profile.clients))
 
     def still_fails(subset: HistorySubset) -> bool:
         return bool(

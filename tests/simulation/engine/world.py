@@ -60,7 +60,7 @@ class SimulatedWorld:
     # --- time ---
 
     def at(self, when: float, action: Callable[[], object]) -> None:
-        """Run the action at ``when``, or at once if that has passed.
+        """Run the action at ``when``, or immediately if that has passed.
 
         Actions due at the same instant run in the order in which they were scheduled.
         """
@@ -71,9 +71,14 @@ class SimulatedWorld:
         """Run the action ``delay_s`` from now."""
         self.at(self.now + delay_s, action)
 
+    def advance(self, seconds: float) -> None:
+        """Advance virtual time, running the actions that become due."""
+        self.run_until(self.now + seconds)
+
     def run_until(self, end: float) -> None:
         """Run all actions that are due before ``end``."""
-        queue, pop = self._queue, heapq.heappop
+        queue = self._queue
+        pop = heapq.heappop
         limit = min(MAX_EVENTS, self.events + MAX_EVENTS_PER_INSTANT)
         while queue and queue[0][0] <= end:
             if queue[0][0] > self.now:
@@ -89,7 +94,8 @@ class SimulatedWorld:
 
     def send(self, source: str, target: str, deliver: Callable[[], None]) -> bool:
         """Deliver a message from one place to another, or lose it; return whether it is sent."""
-        network, rng = self.network, self.rng
+        network = self.network
+        rng = self.rng
         if (network.cut_links and (source, target) in network.cut_links) or (
             network.loss_rate and rng.random() < network.loss_rate
         ):
@@ -105,7 +111,8 @@ class SimulatedWorld:
         return (source, target) in self.network.cut_links
 
     def _delay_s(self) -> float:
-        network, rng = self.network, self.rng
+        network = self.network
+        rng = self.rng
         low, high = network.delay_s
         delay_s = low + (high - low) * rng.random()
         if network.slow_rate and rng.random() < network.slow_rate:
@@ -115,7 +122,7 @@ class SimulatedWorld:
     # --- the trace ---
 
     def record(self, actor: str, message: str) -> None:
-        """Add an entry to the trace's hash, and to the trace itself where it is kept."""
+        """Add a line to the trace hash, and to the printable trace if that is enabled."""
         line = f"{self.now:9.4f}  {actor:<10} {message}"
         self._trace.append(line)
         if self.trace is not None:

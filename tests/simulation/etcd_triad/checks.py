@@ -10,8 +10,8 @@ from tests.simulation.engine import checks
 from tests.simulation.etcd_triad.faults import PREFIX
 
 CHECKERS = checks.CHECKERS | {
-    "unfenced": "etcd takes seats from a server that does not hold the master key (G4)",
-    "unstored ttl": "a new master would wait for less than the ttl that a client has heard",
+    "unfenced": "etcd accepts seat writes from a server that does not hold the master key (G4)",
+    "unstored ttl": "a new master would wait for less than the ttl that a client was given",
     "copies differ": "at rest, a server's table or its file differs from what etcd has",
 }
 
@@ -25,7 +25,8 @@ class EtcdInvariantChecker(checks.InvariantChecker):
         """Check that a new master knows each seat that a client may use (G2, B1)."""
         self.term_began_at = self.world.now
         for client in self.clients:
-            now, wall_s = client.local_now, client.wall_s
+            now = client.local_now
+            wall_s = client.wall_s
             lease_ids = [key for key, record in client.records.items() if record.is_valid(now)]
             borrowed_ids = [
                 key
@@ -37,7 +38,8 @@ class EtcdInvariantChecker(checks.InvariantChecker):
                 if not server.table.first_seat(key):
                     self.fail("lost grant", f"{server.name} begins a term without {key}")
             for key in lease_ids:
-                seat, client_ttl_s = server.table.first_seat(key), client.records[key].ttl_s
+                seat = server.table.first_seat(key)
+                client_ttl_s = client.records[key].ttl_s
                 if seat and seat.grant.ttl_s < client_ttl_s:
                     self.fail(
                         "unstored ttl", f"{key} has {seat.grant.ttl_s} s, not {client_ttl_s} s"
@@ -49,7 +51,7 @@ class EtcdInvariantChecker(checks.InvariantChecker):
             entry = etcd.state.pairs.get((PREFIX + MASTER_KEY).encode(), {"value": ""})
             (server,) = [server for server in self.nodes if server.name == sender]
             if not b64decode(entry["value"]).decode().startswith(f"{server.port}@"):
-                self.fail("unfenced", f"a write of {sender} has happened")
+                self.fail("unfenced", f"etcd accepted a write from {sender}")
 
     def check_replicas_match(self, etcd):
         """Check that a server that is up to date has the seats of etcd, in memory and on disk."""
@@ -60,7 +62,8 @@ class EtcdInvariantChecker(checks.InvariantChecker):
         }
         for server in self.nodes:
             store = server.node.store
-            local_rows, cache = store._local_copy.rows(), store._replica.cache
+            local_rows = store._local_copy.rows()
+            cache = store._replica.cache
             if cache and local_rows.get(TABLE_PREFIX + "mark") == rows.get(TABLE_PREFIX + "mark"):
                 expected = _seats_by_checkout(_table_from_rows(rows))
                 if (
@@ -68,7 +71,7 @@ class EtcdInvariantChecker(checks.InvariantChecker):
                     == _seats_by_checkout(_table_from_rows(local_rows))
                     == expected
                 ):
-                    self.fail("copies differ", f"{server.name} has not {expected}")
+                    self.fail("copies differ", f"{server.name} does not have {expected}")
 
 
 def _table_from_rows(rows):

@@ -37,13 +37,12 @@ class FakeEtcdCluster:
         self.state.on_commit = self._on_commit
         self.on_write = lambda _sender, _events: None
         self.leader = MEMBERS[0]
-        self.down, self.deposed = set(), {}
-        self.lost_responses, self.late_writes, self.late_responses, self.watch_gaps = (
-            set(),
-            set(),
-            set(),
-            set(),
-        )
+        self.down = set()
+        self.deposed = {}
+        self.lost_responses = set()
+        self.late_writes = set()
+        self.late_responses = set()
+        self.watch_gaps = set()
         self.sender = ""
         self.watches = []
         self._pending_writes = []
@@ -82,13 +81,22 @@ class FakeEtcdCluster:
             self.deposed.pop(member, None)
         self._members_changed()
 
+    def stop_and_restore(self, snapshot):
+        """Stop all members and watches, and replace the state with a snapshot."""
+        for member in MEMBERS:
+            self.stop(member)
+        for watch in self.watches[:]:
+            watch.terminate({"canceled": True})
+        self.state.restore(snapshot)
+
     def _members_changed(self):
         """Drop a leader that is lost or has no quorum, and schedule an election if possible."""
         voters = [
             member for member in MEMBERS if member not in self.down and member not in self.deposed
         ]
         if len(voters) < 2 or self.leader not in voters:
-            self.leader, self._elections = "", self._elections + 1
+            self.leader = ""
+            self._elections = self._elections + 1
             if len(voters) >= 2:
                 elect = partial(self._elect, self._elections, self.world.rng.choice(voters))
                 self.world.after(ELECTION_S * (1 + self.world.rng.random()), elect)
@@ -130,7 +138,8 @@ class FakeEtcdCluster:
     def release_writes(self, server):
         """Deliver a server's delayed writes in random order."""
         self.late_writes.discard(server)
-        pending, self._pending_writes = self._pending_writes, []
+        pending = self._pending_writes
+        self._pending_writes = []
         self.world.rng.shuffle(pending)
         for write in pending:
             self.receive(*write)
@@ -159,8 +168,11 @@ class FakeEtcdWatch:
     """An ordered stream of events, which stalls while its link is cut."""
 
     def __init__(self, cluster, server, request, deliver):
-        self._cluster, self._server, self._deliver = cluster, server, deliver
-        self._member, self._key_range = URLS[request.url], request.body["create_request"]
+        self._cluster = cluster
+        self._server = server
+        self._deliver = deliver
+        self._member = URLS[request.url]
+        self._key_range = request.body["create_request"]
         self._next_revision = self._key_range["start_revision"]
         self._is_scheduled = False
         cluster.watches.append(self)
@@ -174,12 +186,14 @@ class FakeEtcdWatch:
     def schedule_delivery(self, after_s=0.0):
         """Deliver new events after a network delay, unless that is already scheduled."""
         if not self._is_scheduled:
-            self._is_scheduled, world = True, self._cluster.world
+            self._is_scheduled = True
+            world = self._cluster.world
             world.after(after_s + world._delay_s(), self._deliver_new_events)
 
     def _deliver_new_events(self):
         """Send new events, or end the watch if its member, leader or revision is gone."""
-        cluster, self._is_scheduled = self._cluster, False
+        cluster = self._cluster
+        self._is_scheduled = False
         if self not in cluster.watches or self._member in cluster.deposed:
             return
         if cluster.world.is_cut(self._member, self._server):
@@ -214,12 +228,18 @@ class SimulatedEtcdGateway:
     """Replaces `GatewayTransport` for a server that runs on ``loop``."""
 
     def __init__(self, cluster, server, loop):
-        self._cluster, self._server, self._loop = cluster, server, loop
+        self._cluster = cluster
+        self._server = server
+        self._loop = loop
 
     async def post(self, request):
         """Send a request over the simulated network. Raise EtcdError on failure or timeout."""
-        cluster, server, loop, member = self._cluster, self._server, self._loop, URLS[request.url]
-        response, send = loop.create_future(), cluster.world.send
+        cluster = self._cluster
+        server = self._server
+        loop = self._loop
+        member = URLS[request.url]
+        response = loop.create_future()
+        send = cluster.world.send
 
         def resolve(result):
             if not response.done():

@@ -11,6 +11,8 @@ from palserver.triad.etcd.gateway import EtcdError
 
 MAX_TXN_OPERATIONS = 128
 MAX_REQUEST_BYTES = 1536 * 1024
+EMPTY_SNAPSHOT = {}, (), {}, 0
+# Errors, as a message and a gRPC status code.
 NO_SPACE = "mvcc: database space exceeded", 8
 COMPACTED = "mvcc: required revision has been compacted", 11
 
@@ -35,7 +37,9 @@ class FakeEtcdState:
 
     def __init__(self, now):
         self.now = now
-        self.pairs, self.log, self.leases = {}, [], {}
+        self.pairs = {}
+        self.log = []
+        self.leases = {}
         self.compacted = 0
         self.raft_term = 2
         self.is_full = False
@@ -79,6 +83,11 @@ class FakeEtcdState:
         ]:
             self.execute("lease/revoke", {"ID": lease_id})
 
+    def revoke_all_leases(self):
+        """Revoke every lease, which also deletes the master key."""
+        for lease_id in list(self.leases):
+            self.execute("lease/revoke", {"ID": lease_id})
+
     def elect(self, extra_s):
         """Begin the term of a new leader, which knows of no renewal and so extends all leases."""
         self.raft_term += 1
@@ -89,23 +98,28 @@ class FakeEtcdState:
         """Return a copy of the state for `restore`."""
         return dict(self.pairs), self.log[:], dict(self.leases), self.compacted
 
-    def restore(self, snapshot=({}, (), {}, 0)):
-        """Reset to a new cluster with the contents of a snapshot, or to an empty one."""
+    def restore(self, snapshot):
+        """Reset to a new cluster with the contents of a snapshot."""
         pairs, log, leases, self.compacted = snapshot
-        self.pairs, self.log, self.leases = dict(pairs), list(log), dict(leases)
-        self.raft_term, self.is_full = 1, False
+        self.pairs = dict(pairs)
+        self.log = list(log)
+        self.leases = dict(leases)
+        self.raft_term = 1
+        self.is_full = False
 
     # --- keys ---
 
     def _commit(self):
         if self._events:
-            events, self._events = self._events, []
+            events = self._events
+            self._events = []
             self.log.append((events, dict(self.pairs)))
             self.on_commit(events)
 
     def _range(self, request):
         """Handle a range request, optionally at an earlier revision."""
-        revision, pairs = int(request.get("revision", 0)), self.pairs
+        revision = int(request.get("revision", 0))
+        pairs = self.pairs
         if revision > self.revision:
             raise EtcdError("mvcc: required revision is a future revision", 11)
         if 0 < revision < self.compacted:
@@ -124,7 +138,8 @@ class FakeEtcdState:
         return response
 
     def _put(self, request):
-        key, revision = _decode_key(request["key"]), str(self.revision + 1)
+        key = _decode_key(request["key"])
+        revision = str(self.revision + 1)
         created = self.pairs[key]["create_revision"] if key in self.pairs else revision
         pair = {name: value for name, value in request.items() if value}
         self.pairs[key] = pair | {"create_revision": created, "mod_revision": revision}
@@ -155,11 +170,11 @@ class FakeEtcdState:
             lease = operation.get("request_put", {}).get("lease")
             if lease and lease not in self.leases:
                 raise EtcdError("requested lease not found", 5)
-        responses = [
-            {_OPERATIONS[kind][0]: _OPERATIONS[kind][1](self, body)}
-            for operation in operations
-            for kind, body in operation.items()
-        ]
+        responses = []
+        for operation in operations:
+            for kind, body in operation.items():
+                response_key, handler = _OPERATIONS[kind]
+                responses.append({response_key: handler(self, body)})
         return (
             {"responses": responses, "succeeded": True} if succeeded else {"responses": responses}
         )

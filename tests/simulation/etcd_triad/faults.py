@@ -8,6 +8,7 @@ from functools import partial
 from palserver.triad.election.session import MASTER_KEY
 from tests.simulation.engine.history import COMMON_FAULTS
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
+from tests.simulation.etcd_triad.etcd_state import EMPTY_SNAPSHOT
 
 PREFIX = "/palserver/acme/"
 
@@ -115,10 +116,8 @@ def cut_off(history, randoms):
     """Cut a server off from one member or from all, in one direction or both."""
     server = _pick_server(history, randoms[0]).name
     members = MEMBERS if randoms[1] < 0.75 else [_pick(MEMBERS, randoms[2])]
-    outbound, inbound = (
-        {(server, member) for member in members},
-        {(member, server) for member in members},
-    )
+    outbound = {(server, member) for member in members}
+    inbound = {(member, server) for member in members}
     return history.cut_links(
         _pick([outbound | inbound, outbound | inbound, outbound, inbound], randoms[3])
     )
@@ -126,7 +125,8 @@ def cut_off(history, randoms):
 
 def _enable_etcd_fault(name, history, randoms):
     """Add a random server to the fake etcd's fault set ``name``. Return the undo function."""
-    server, affected = _pick_server(history, randoms[0]).name, getattr(history.etcd, name)
+    server = _pick_server(history, randoms[0]).name
+    affected = getattr(history.etcd, name)
     history.world.record("FAULT", f"{name} of {server}")
     affected.add(server)
     return partial(affected.discard, server)
@@ -171,8 +171,7 @@ def revoke_early(history, randoms):
     """Revoke all etcd leases, as a stalled leader does, or delete the master key."""
     state = history.etcd.state
     if randoms[0] < 0.5:
-        for lease in list(state.leases):
-            state.execute("lease/revoke", {"ID": lease})
+        state.revoke_all_leases()
     elif pair := state.pairs.get((PREFIX + MASTER_KEY).encode()):
         state.execute("kv/txn", {"success": [{"request_delete_range": {"key": pair["key"]}}]})
     return _no_undo
@@ -193,34 +192,29 @@ def fill_database(history, _randoms):
 def restore(history, randoms):
     """Restart etcd from a random snapshot or with no data, usually within a second."""
     etcd = history.etcd
-    for member in MEMBERS:
-        etcd.stop(member)
-    for watch in etcd.watches[:]:
-        watch.terminate({"canceled": True})
-    etcd.state.restore(*_pick([(), *[(snapshot,) for snapshot in history.snapshots]], randoms[0]))
+    etcd.stop_and_restore(_pick([EMPTY_SNAPSHOT, *history.snapshots], randoms[0]))
     if randoms[1] < 0.7:
         history.world.after(randoms[2], partial(etcd.heal, *MEMBERS))
     return partial(etcd.heal, *MEMBERS)
 
 
+# The order determines which fault a seed selects.
 FAULTS = {
-    **{
-        member.__name__: member
-        for member in (
-            *(
-                kill,
-                lose_disk,
-                stop,
-                lose_machine,
-                set_clock,
-                reread,
-                cut_off,
-                late_writes,
-                watch_gaps,
-            ),
-            *(stop_members, depose_leader, revoke_early, compact, fill_database, restore),
-        )
-    },
+    "kill": kill,
+    "lose_disk": lose_disk,
+    "stop": stop,
+    "lose_machine": lose_machine,
+    "set_clock": set_clock,
+    "reread": reread,
+    "cut_off": cut_off,
+    "late_writes": late_writes,
+    "watch_gaps": watch_gaps,
+    "stop_members": stop_members,
+    "depose_leader": depose_leader,
+    "revoke_early": revoke_early,
+    "compact": compact,
+    "fill_database": fill_database,
+    "restore": restore,
     "extend_ttl": extend_ttl,
     "block_license_port": block_license_port,
     "freeze": partial(pause, sleeps=False),

@@ -22,7 +22,8 @@ from tests.simulation.etcd_triad.shortcuts import apply_shortcuts
 
 FAULT_PHASE_S = 18.0
 # The minimum and maximum wait after the faults, for old leases and an election.
-SETTLED_S = (7.0, 25.0)
+MIN_SETTLE_S = 7.0
+MAX_SETTLE_S = 25.0
 FINAL_CHECKOUTS_S = 2.0
 TICK_S = 1.0  # At its normal interval, housekeeping would be a tenth of the work.
 GROWTH_DEADLINE_S = 7.0
@@ -76,7 +77,8 @@ def _empty_directory():
 @contextmanager
 def _isolate_product(world, seed):
     """Seed palserver's random tokens, disable its etcd transport, and send its log to the trace."""
-    tokens, log = random.Random(seed), logging.getLogger("palserver")
+    tokens = random.Random(seed)
+    log = logging.getLogger("palserver")
     handler = logging.Handler()
     handler.emit = lambda record: world.trace.append(
         f"{world.now:9.4f}  log: {record.getMessage()}"
@@ -93,13 +95,15 @@ def _isolate_product(world, seed):
 class EtcdTriadHistory(BaseHistory):
     """Three palservers, a fake etcd cluster, and their clients and faults."""
 
-    faults, fault_phase_s = FAULTS, FAULT_PHASE_S
+    faults = FAULTS
+    fault_phase_s = FAULT_PHASE_S
 
     def __init__(self, seed, profile, directory, *, keep_trace, subset):
         super().__init__(seed, profile, keep_trace=keep_trace, subset=subset)
         world = self.world
         rng = self.rng
-        self.ttl_s, self.use_codecs = profile.ttl_s, rng.random() < 0.1
+        self.ttl_s = profile.ttl_s
+        self.use_codecs = rng.random() < 0.1
         self.primary_is_master = rng.random() < 0.6
         self.etcd = FakeEtcdCluster(world)
         self.snapshots = []
@@ -121,15 +125,17 @@ class EtcdTriadHistory(BaseHistory):
             for number in range(profile.clients)
         ]
         max_ttl_s = max(self.ttl_s, profile.max_extended_ttl_s)
-        recovery_s = -1.0 if profile.forbids_lease_loss else SETTLED_S[0] + max_ttl_s
+        recovery_s = -1.0 if profile.forbids_lease_loss else MIN_SETTLE_S + max_ttl_s
         self.checks = EtcdInvariantChecker(
             world, profile.seats, self.nodes, self.clients, max_ttl_s, recovery_s
         )
         self.checks.seats_shared_by_user = profile.clients_per_user > 1
         self.etcd.on_write = partial(self.checks.on_write, self.etcd)
         for server in self.nodes:
-            server.peers, server.skew_s = self.nodes, rng.uniform(-1, 1) * profile.skew_s
-            server.after_step, server.on_term = self.checks.after_node, self.checks.on_term
+            server.peers = self.nodes
+            server.skew_s = rng.uniform(-1, 1) * profile.skew_s
+            server.after_step = self.checks.after_node
+            server.on_term = self.checks.on_term
             server.install_license(self.build_license())
         for client in self.clients:
             client.user = self.clients[client.number // profile.clients_per_user].name
@@ -139,13 +145,15 @@ class EtcdTriadHistory(BaseHistory):
     def build_license(self, *, servers=3, seats=None, primary_is_master=None, interval=None):
         """Return the text of a license; by default the one with which the history begins."""
         lines = [f"SERVER {HOST} ANY {port}" for port in PORTS.values()][:servers]
-        if self.primary_is_master if primary_is_master is None else primary_is_master:
-            lines[0] += " PRIMARY_IS_MASTER" * (servers == 3)
+        if primary_is_master is None:
+            primary_is_master = self.primary_is_master
+        if primary_is_master and servers == 3:
+            lines[0] += " PRIMARY_IS_MASTER"
         if interval:
             lines[0] += f" HEARTBEAT_INTERVAL={interval}"
-        terms = f"{seats or self.profile.seats} BORROW" + " DUP_GROUP=U" * (
-            self.profile.clients_per_user > 1
-        )
+        terms = f"{seats or self.profile.seats} BORROW"
+        if self.profile.clients_per_user > 1:
+            terms += " DUP_GROUP=U"
         feature = f"FEATURE {FEATURE} acme 1.0 permanent {terms} SIGN=0123ABCD"
         return "\n".join([*lines, "VENDOR acme", feature, ""])
 
@@ -167,19 +175,19 @@ class EtcdTriadHistory(BaseHistory):
             world.at(self.rng.uniform(0, FAULT_PHASE_S / 2), self._take_snapshot)
         world.at(FAULT_PHASE_S, self._heal)
         healed_at = FAULT_PHASE_S + self.profile.max_extended_ttl_s
-        world.run_until(healed_at + SETTLED_S[0])
-        while world.now < healed_at + SETTLED_S[1] and not self._has_settled():
+        world.run_until(healed_at + MIN_SETTLE_S)
+        while world.now < healed_at + MAX_SETTLE_S and not self._has_settled():
             self._contact_primary()
-            world.run_until(world.now + 1)
+            world.advance(1)
         self._start_final_checkouts()
-        world.run_until(world.now + FINAL_CHECKOUTS_S)
+        world.advance(FINAL_CHECKOUTS_S)
         self.checks.check_final_state()
         # The master's table is ahead of etcd during a write, as when a borrowed seat expires.
         while (
-            world.now < healed_at + SETTLED_S[1] + 2 * FINAL_CHECKOUTS_S
+            world.now < healed_at + MAX_SETTLE_S + 2 * FINAL_CHECKOUTS_S
             and self._is_master_writing()
         ):
-            world.run_until(world.now + 0.05)
+            world.advance(0.05)
         self.checks.check_replicas_match(self.etcd)
 
     def _contact_primary(self):
@@ -205,7 +213,7 @@ class EtcdTriadHistory(BaseHistory):
         states = [server.inspect(server.node.state) for server in self.nodes if server.node]
         if sorted(states) != ["master", "standby", "standby"]:
             return False
-        master = self.nodes[[server.may_serve for server in self.nodes].index(True)]
+        master = next(server for server in self.nodes if server.may_serve)
         max_ttl_s = max([self.ttl_s, *(seat.grant.ttl_s for seat in master.table.held_checkouts())])
         return self.world.now > self.checks.term_began_at + 1.05 * max_ttl_s
 
@@ -214,7 +222,8 @@ class EtcdTriadHistory(BaseHistory):
 
     def _grow_from_single_server(self):
         """Start the primary as a single server, and later restart it as part of the triad."""
-        single_server, joins_at = self.nodes[0], self.rng.uniform(3, GROWTH_DEADLINE_S)
+        single_server = self.nodes[0]
+        joins_at = self.rng.uniform(3, GROWTH_DEADLINE_S)
         single_server.install_license(self.build_license(servers=1))
         single_server.start()
 

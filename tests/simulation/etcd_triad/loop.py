@@ -17,7 +17,8 @@ class SimulatedEventLoop(asyncio.AbstractEventLoop):
     """
 
     def __init__(self, world, clock):
-        self.world, self.clock = world, clock
+        self.world = world
+        self.clock = clock
         self.context = contextvars.Context()
         self.is_paused = False
         self._slept_s = 0.0
@@ -25,7 +26,8 @@ class SimulatedEventLoop(asyncio.AbstractEventLoop):
         self._ready = deque()
         self._overdue = []
         self._tasks = {}
-        self._is_draining = self._is_closed = False
+        self._is_draining = False
+        self._is_closed = False
 
     # --- for the simulation ---
 
@@ -44,21 +46,25 @@ class SimulatedEventLoop(asyncio.AbstractEventLoop):
     def pause(self, *, sleeps):
         """Freeze the process, or suspend its machine."""
         if not self.is_paused:
-            self.is_paused, self._asleep_since = True, self.world.now if sleeps else None
+            self.is_paused = True
+            self._asleep_since = self.world.now if sleeps else None
 
     def resume(self):
         """Run the queued callbacks, and then the overdue timers."""
         if self._asleep_since is not None:
             self._slept_s += (self.world.now - self._asleep_since) * self.clock.rate
-        self.is_paused, self._asleep_since = False, None
-        overdue, self._overdue = self._overdue, []
+        self.is_paused = False
+        self._asleep_since = None
+        overdue = self._overdue
+        self._overdue = []
         for timer in overdue:
             self._schedule(timer)
         self._drain()
 
     def close(self):
         """Cancel all tasks now, so that they are not garbage collected during another history."""
-        self._is_closed, self.is_paused = True, False
+        self._is_closed = True
+        self.is_paused = False
         for _ in range(100):
             for task in list(self._tasks):
                 task.cancel()
@@ -89,7 +95,8 @@ class SimulatedEventLoop(asyncio.AbstractEventLoop):
         """Run callbacks until none is ready."""
         if self.is_paused or self._is_draining:
             return
-        ready, outer_loop = self._ready, asyncio._get_running_loop()
+        ready = self._ready
+        outer_loop = asyncio._get_running_loop()
         self._is_draining = True
         asyncio._set_running_loop(self)
         try:

@@ -49,11 +49,13 @@ def run_histories(pool, options):
     """Run the histories and print the violations per checker. Return the failed histories."""
     seeds = range(options.seed, options.seed + options.histories)
     plan = list(zip(cycle(PROFILES), seeds))
-    outcomes, cpu_s = [], 0.0
+    outcomes = []
+    cpu_s = 0.0
     for batch_outcomes, batch_cpu_s in pool.map(
         run_batch, [plan[i : i + BATCH_SIZE] for i in range(0, len(plan), BATCH_SIZE)]
     ):
-        outcomes, cpu_s = outcomes + batch_outcomes, cpu_s + batch_cpu_s
+        outcomes = outcomes + batch_outcomes
+        cpu_s = cpu_s + batch_cpu_s
         show_progress(len(outcomes) / len(plan), f"{len(outcomes)} histories")
         for outcome in batch_outcomes:
             if outcome.violations:

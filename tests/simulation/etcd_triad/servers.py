@@ -3,7 +3,7 @@
 import asyncio
 import shutil
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from types import SimpleNamespace
 
@@ -15,7 +15,7 @@ from palserver.model.requests import Checkout, ClientCall, Status
 from palserver.wire import codec
 from tests.simulation.engine.clients import START_WALL_S
 from tests.simulation.engine.descriptions import describe_response
-from tests.simulation.engine.nodes import RESET, decode_call
+from tests.simulation.engine.nodes import RESET, ReplyCallback, RequestKey, decode_call
 from tests.simulation.engine.shortcuts import UnencodedRequest
 from tests.simulation.etcd_triad.etcd_cluster import URLS, SimulatedEtcdGateway
 from tests.simulation.etcd_triad.loop import SimulatedEventLoop
@@ -27,6 +27,15 @@ NO_LOG = SimpleNamespace(write=lambda _: None, reopen=lambda: None)
 
 _server_files_cache = {}
 """By settings and license text. Loading the files takes longer than starting a server."""
+
+
+@dataclass(slots=True)
+class OpenRequest:
+    """A client request without a response yet. ``future`` is set once the node has read it."""
+
+    key: RequestKey
+    reply: ReplyCallback
+    future: asyncio.Future | None = None
 
 
 class SimulatedPalserver:
@@ -42,9 +51,14 @@ class SimulatedPalserver:
     disk = SimpleNamespace(has_lost_records=False)
 
     def __init__(self, name, directory, etcd, machine_clock, *, ttl_s, use_codecs):
-        self.name, self.etcd, self.world, self.clock = name, etcd, etcd.world, machine_clock
-        self.port, self.use_codecs = PORTS[name], use_codecs
-        urls, first = list(URLS), list(PORTS).index(name)
+        self.name = name
+        self.etcd = etcd
+        self.world = etcd.world
+        self.clock = machine_clock
+        self.port = PORTS[name]
+        self.use_codecs = use_codecs
+        urls = list(URLS)
+        first = list(PORTS).index(name)
         self._settings = Settings(
             license=directory / name / "license.dat",
             state_dir=directory / name / "state",
@@ -54,12 +68,19 @@ class SimulatedPalserver:
         )
         self.state_dir = self._settings.state_dir
         self.state_dir.mkdir(parents=True)
-        self.node = self.admin = self.loop = self._master = self.license = None
-        self.peers, self.skew_s = (), 0.0
+        self.node = None
+        self.admin = None
+        self.loop = None
+        self._master = None
+        self.license = None
+        self.peers = ()
+        self.skew_s = 0.0
         self.after_step = self.on_term = lambda *_: None
         self.late_checkout_ids = set()
         self.connected_clients = set()
-        self._open_requests, self._disconnected, self._checkout_ids = {}, set(), {}
+        self._open_requests = {}
+        self._disconnected = set()
+        self._checkout_ids = {}
         self._is_stopping = False
 
     # --- for the checkers ---
@@ -112,7 +133,8 @@ class SimulatedPalserver:
         """Start the process. If it is still shutting down, start it once it has exited."""
         if self.node is None:
             self.world.record(self.name, "starts")
-            self.loop, self._is_stopping = SimulatedEventLoop(self.world, self.clock), False
+            self.loop = SimulatedEventLoop(self.world, self.clock)
+            self._is_stopping = False
             self.loop.context.run(
                 clock.CLOCK_OVERRIDE.set, clock.Clock(self.wall_s, self.elapsed_s)
             )
@@ -168,11 +190,13 @@ class SimulatedPalserver:
         if self.node is None or loop is not self.loop:
             return
         self.world.record(self.name, trace_message)
-        node, self.node = self.node, None
+        node = self.node
+        self.node = None
         self.connected_clients.clear()
-        waiting, self._open_requests = self._open_requests, {}
-        for reply, _ in waiting.values():
-            reply(RESET, b"")
+        waiting = self._open_requests
+        self._open_requests = {}
+        for request in waiting.values():
+            request.reply(RESET, b"")
         # A closed loop sends nothing more, so this only closes the files.
         loop.close()
         loop.start(_close_files(node))
@@ -223,7 +247,7 @@ class SimulatedPalserver:
         """Receive a client's request."""
         call = request.call if isinstance(request, UnencodedRequest) else decode_call(request)
         token = object()
-        self._open_requests[token] = reply, [key, None]
+        self._open_requests[token] = OpenRequest(key, reply)
         if isinstance(call.request, Checkout):
             self._checkout_ids[key] = call.request.id
         self.loop.run_callback(self._handle_call, token, call, key[0])
@@ -244,9 +268,9 @@ class SimulatedPalserver:
         if self.node is None:
             return
         parked = [
-            future
-            for _, (request_key, future) in self._open_requests.values()
-            if request_key == key and future in self.node._long_poll_futures.values()
+            request.future
+            for request in self._open_requests.values()
+            if request.key == key and request.future in self.node._long_poll_futures.values()
         ]
         if key in self._checkout_ids and (self.node.master or not parked):
             self.late_checkout_ids.add(self._checkout_ids[key])
@@ -261,21 +285,20 @@ class SimulatedPalserver:
                 self.node.record_contact(call, [])
             if self.node.is_awaiting_contact():
                 self.connected_clients.discard(client)
-            future = self._open_requests[token][1][1] = self.node.handle_call(call)
+            future = self.node.handle_call(call)
+            self._open_requests[token].future = future
             future.add_done_callback(partial(self._send_response, token))
 
     def _send_response(self, token, future):
         """Trace and check a finished request's response, and send it to the client."""
-        reply, (key, _) = self._open_requests.pop(token, (None, (None, None)))
-        if reply is None or future.cancelled():
+        request = self._open_requests.pop(token, None)
+        if request is None or future.cancelled():
             return
-        status, body = (
-            future.result().status,
-            {**self.node.common_response_fields(), **future.result().body},
-        )
-        self.world.record(self.name, describe_response(key[0], status, body))
+        status = future.result().status
+        body = {**self.node.common_response_fields(), **future.result().body}
+        self.world.record(self.name, describe_response(request.key[0], status, body))
         self.after_step(self, (Answer(token=0, status=status, body=body),))
-        reply(status, codec.write_reply(status, body).body if self.use_codecs else body)
+        request.reply(status, codec.write_reply(status, body).body if self.use_codecs else body)
 
     def _report_expiries(self, record_usage, changes, events):
         """Record usage as usual, and pass expired leases to the checks."""

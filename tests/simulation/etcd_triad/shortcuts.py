@@ -11,18 +11,17 @@ from palserver.triad.replication.lineage import LAST_WRITE_KEY, META_KEY, SeatTa
 from palserver.triad.store import EtcdStore
 from tests.simulation.engine.shortcuts import skip_encoding
 
-_decode, _encode, _parse_entry, _with_changes = (
-    PublishedServerInfo.decode,
-    PublishedServerInfo.encode,
-    EtcdClient._parse_entry,
-    SeatTableLineage.with_changes,
-)
+_decode = PublishedServerInfo.decode
+_encode = PublishedServerInfo.encode
+_parse_entry = EtcdClient._parse_entry
+_with_changes = SeatTableLineage.with_changes
 
 
 @contextmanager
 def apply_shortcuts():
     """Skip alerts and client message encoding, and cache the parsing of etcd values."""
-    entries, encoded = {}, []
+    entries = {}
+    encoded = []
 
     def cached_parse_entry(etcd, pair):
         if id(pair) not in entries:
@@ -44,7 +43,8 @@ def apply_shortcuts():
     )
 
     def cached_with_changes(lineage, rows):
-        write_id, meta = rows.get(LAST_WRITE_KEY), rows.get(META_KEY)
+        write_id = rows.get(LAST_WRITE_KEY)
+        meta = rows.get(META_KEY)
         return read_lineage(write_id, meta) if write_id and meta else _with_changes(lineage, rows)
 
     with ExitStack() as stack:

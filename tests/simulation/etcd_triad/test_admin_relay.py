@@ -29,7 +29,7 @@ def test_hanging_peer_times_out_without_losing_other_result():
 def test_peer_exception_is_returned_promptly_with_other_result():
     with running_triad() as history:
         secondary_outcome, tertiary_outcome = relay_to_both_peers(
-            history, AsyncMock(side_effect=OSError("bad disk")), 3
+            history, AsyncMock(side_effect=OSError("bad disk")), seconds=3
         )
         assert "bad disk" in secondary_outcome["error"]
         assert tertiary_outcome == {"result": {"done": True}}

@@ -15,10 +15,8 @@ def run():
 
     def run_check(check):
         world = SimulatedWorld(1)
-        loop, etcd = (
-            SimulatedEventLoop(world, DriftingClock()),
-            EtcdClient(list(URLS), "/test/", timeout_s=30),
-        )
+        loop = SimulatedEventLoop(world, DriftingClock())
+        etcd = EtcdClient(list(URLS), "/test/", timeout_s=30)
         etcd.gateway = SimulatedEtcdGateway(FakeEtcdCluster(world), "server", loop)
         task = loop.start(check(etcd))
         world.run_until(60)

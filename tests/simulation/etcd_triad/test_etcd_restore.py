@@ -6,21 +6,25 @@ from palserver.triad.monitoring.clock_exchange import PUBLISH_INTERVAL_S, TOLERA
 from tests.simulation.engine.history import FEATURE
 from tests.simulation.etcd_triad.history import create_history
 from tests.simulation.etcd_triad.profiles import PROFILES
+from tests.simulation.etcd_triad.triad_control import restore_etcd
 
 pytestmark = pytest.mark.long
 
 
 def test_interrupted_repair_does_not_revive_returned_seat():
     """The restored snapshot still has the borrowed seat, which could stay in use for weeks."""
-    with create_history(1, PROFILES["one fault"]) as history:
-        world, etcd, (client, *_) = history.world, history.etcd, history.clients
+    with create_history(seed=1, profile=PROFILES["one fault"]) as history:
+        world = history.world
+        etcd = history.etcd
+        client, *_ = history.clients
         for server in history.nodes:
             server.start()
         world.run_until(5)
-        seat_id = client.borrow(FEATURE, 3600, 5.0, lambda *_: None)
+        seat_id = client.borrow(FEATURE, for_s=3600, timeout_s=5.0, on_done=lambda *_: None)
         world.run_until(7)
-        history.snapshots.append(etcd.state.snapshot())
+        snapshot = etcd.state.snapshot()
         assert history.nodes[0].table.first_seat(seat_id)
+
         client.return_borrowed(seat_id)
         world.run_until(9)
 
@@ -30,8 +34,9 @@ def test_interrupted_repair_does_not_revive_returned_seat():
                 etcd.lost_responses.add(sender)
                 world.after(4, etcd.lost_responses.clear)
 
-        interrupted_servers, etcd.on_write = [], drop_first_repair_response
-        history.faults["restore"](history, (0.9, 0.0, 0.5, 0.0))
+        interrupted_servers = []
+        etcd.on_write = drop_first_repair_response
+        restore_etcd(history, snapshot)
         world.run_until(35)
         (master,) = [server for server in history.nodes if server.may_serve]
         assert interrupted_servers
@@ -40,16 +45,17 @@ def test_interrupted_repair_does_not_revive_returned_seat():
 
 def test_clock_readings_in_restored_snapshot_are_ignored():
     """Otherwise the master would keep expired borrowed seats and warn about clock skew."""
-    with create_history(1, PROFILES["one fault"]) as history:
-        world, (primary, *_) = history.world, history.nodes
+    with create_history(seed=1, profile=PROFILES["one fault"]) as history:
+        world = history.world
+        primary, *_ = history.nodes
         for server in history.nodes:
             server.start()
         world.run_until(5)
-        history.snapshots.append(history.etcd.state.snapshot())
+        snapshot = history.etcd.state.snapshot()
         world.run_until(PUBLISH_INTERVAL_S + 10)
-        history.faults["restore"](history, (0.9, 0.0, 0.5, 0.0))
+        restore_etcd(history, snapshot)
         for _ in range(40):
-            world.run_until(world.now + 0.5)
+            world.advance(0.5)
             local_clock = primary.node.clock_monitor.local
             clocks = list(primary.node.store.clock_exchange.offsets_by_server.values())
             assert all(abs(clock.wall_s - local_clock.wall_s) < TOLERANCE_S for clock in clocks)

@@ -119,7 +119,13 @@ class FirewalledTriad:
     def checkout(self, client, timeout_s=DEFAULT_TIMEOUT_S):
         """Return whether the client gets a seat, which it then holds."""
         errors = []
-        client.checkout(FEATURE, 1, timeout_s, 0.0, lambda _, error: errors.append(error))
+        client.checkout(
+            FEATURE,
+            count=1,
+            timeout_s=timeout_s,
+            wait_s=0.0,
+            on_done=lambda _, error: errors.append(error),
+        )
         triad_control.run_until(self.world, lambda: errors)
         return errors == [None]
 
@@ -133,7 +139,9 @@ class FirewalledTriad:
         def launch():
             for server in self.history.nodes:
                 server.connected_clients.discard(client.name)
-            client.checkout(FEATURE, 1, DEFAULT_TIMEOUT_S, 0.0, finish)
+            client.checkout(
+                FEATURE, count=1, timeout_s=DEFAULT_TIMEOUT_S, wait_s=0.0, on_done=finish
+            )
 
         launch()
 
@@ -292,6 +300,7 @@ def test_handover_that_strands_other_clients_is_undone_once(make_triad, primary_
     unblock_secondary = triad.block(triad.secondary, holder)
     triad.block(triad.primary, misconfigured)
     assert triad.checkout(holder)
+
     triad.launch_repeatedly(misconfigured)
     triad.advance(130)
     assert triad.new_masters == ["secondary", "primary"]
@@ -362,6 +371,7 @@ def test_stale_load_balancer_after_failback_causes_no_election(triad):
     backend = triad.secondary
     client = triad.add_client_behind(LoadBalancer(lambda: backend))
     assert triad.checkout(client)
+
     triad_control.run_until(triad.world, lambda: triad.primary.node is None)
     triad_control.start_server(triad.primary)
     triad_control.run_until(triad.world, lambda: triad.primary.may_serve)
@@ -377,9 +387,12 @@ def test_connection_backlog_causes_no_election(triad):
     for position, client in enumerate(clients):
         accept_at = triad.world.now + position / 2
         client.nodes = (BackloggedServer(triad.primary, accept_at), *client.nodes[1:])
-        client.checkout(FEATURE, 1, DEFAULT_TIMEOUT_S, 0.0, lambda *_: None)
+        client.checkout(
+            FEATURE, count=1, timeout_s=DEFAULT_TIMEOUT_S, wait_s=0.0, on_done=lambda *_: None
+        )
     triad.advance(QUIET_PERIOD_S + 2)
     assert triad.secondary.node.store.handover.stranded_clients
+
     triad.advance(QUIET_PERIOD_S)
     assert triad.new_masters == []
     assert [client.valid_seats() for client in clients] == [1] * len(clients)

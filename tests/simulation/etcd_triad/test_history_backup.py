@@ -11,8 +11,10 @@ from palserver.history.usage_counter import UsageRow, local_day
 from palserver.triad.history import backup
 from tests.simulation.engine.clients import START_WALL_S
 from tests.simulation.engine.history import FEATURE
+from tests.simulation.etcd_triad.etcd_state import EMPTY_SNAPSHOT
 from tests.simulation.etcd_triad.history import create_history
 from tests.simulation.etcd_triad.profiles import PROFILES
+from tests.simulation.etcd_triad.triad_control import restore_etcd
 
 pytestmark = pytest.mark.long
 
@@ -21,7 +23,8 @@ class UsageHistoryTriad:
     """Three running servers, with helpers to create and report usage."""
 
     def __init__(self, history):
-        self.history, self.etcd = history, history.etcd
+        self.history = history
+        self.etcd = history.etcd
         self.primary, self.secondary, self.tertiary = history.nodes
         for server in history.nodes:
             server.install_license(history.build_license(primary_is_master=True, seats=100))
@@ -30,12 +33,18 @@ class UsageHistoryTriad:
 
     def advance(self, seconds):
         """Advance the virtual clock."""
-        self.history.world.run_until(self.history.world.now + seconds)
+        self.history.world.advance(seconds)
 
     def record_checkouts(self, count):
         """Let ``count`` users check a seat out and in, and wait for the backup to etcd."""
         for client in self.history.clients[:count]:
-            client.checkout(FEATURE, 1, 12.0, 0.0, lambda key, _, c=client: c.checkin(key))
+            client.checkout(
+                FEATURE,
+                count=1,
+                timeout_s=12.0,
+                wait_s=0.0,
+                on_done=lambda key, _, c=client: c.checkin(key),
+            )
         self.advance(4)
 
     def report(self, server, since="", until=""):
@@ -60,7 +69,7 @@ class UsageHistoryTriad:
 @pytest.fixture
 def triad():
     """A running triad with 100 seats."""
-    with create_history(1, PROFILES["one fault"]) as history:
+    with create_history(seed=1, profile=PROFILES["one fault"]) as history:
         history.checks.pool_size = 100
         yield UsageHistoryTriad(history)
 
@@ -74,11 +83,14 @@ def test_usage_history_survives_loss_of_any_server(triad, lost_index):
     triad.record_checkouts(2)
     triad.primary.start()
     triad.advance(3)
-    lost_server, survivor = triad.history.nodes[lost_index], triad.history.nodes[lost_index - 1]
+    lost_server = triad.history.nodes[lost_index]
+    survivor = triad.history.nodes[lost_index - 1]
     assert triad.checkout_total_and_gaps(survivor) == (5, [])
+
     lost_server.lose_disk()
     triad.advance(8)
     assert triad.checkout_total_and_gaps(survivor) == (5, [])
+
     lost_server.start()
     triad.advance(3)
     triad.record_checkouts(1)
@@ -91,7 +103,7 @@ def test_usage_history_survives_loss_of_any_server(triad, lost_index):
 
 def test_history_is_backed_up_again_after_etcd_loses_its_data(triad):
     triad.record_checkouts(3)
-    triad.history.faults["restore"](triad.history, (0.0, 0.0, 0.5, 0.0))
+    restore_etcd(triad.history, EMPTY_SNAPSHOT)
     triad.advance(15)
     triad.primary.lose_disk()
     triad.advance(8)
@@ -108,6 +120,7 @@ def test_stale_backup_of_same_day_is_not_counted_twice(triad):
     triad.primary.lose_disk()
     triad.etcd.state.pairs |= stale_backup
     assert len(triad.backed_up_days()) == 2
+
     triad.advance(8)
     assert triad.checkout_total_and_gaps(triad.tertiary) == (5, [])
 
@@ -124,6 +137,7 @@ def test_checkouts_count_once_after_history_db_is_moved_away(triad):
         == triad.checkout_total_and_gaps(triad.tertiary)
         == (3, [])
     )
+
     triad.primary.lose_disk()
     triad.advance(8)
     assert triad.checkout_total_and_gaps(triad.tertiary) == (3, [])
@@ -146,6 +160,7 @@ def test_report_from_backup_matches_report_from_original_history(triad, monkeypa
         db.executemany("INSERT INTO days VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
     triad.tertiary.start()
     triad.advance(12)
+    # Older days are past the retention limit.
     assert len(set(triad.backed_up_days())) == 401
     periods = [(days[398], ""), (days[6], days[2])]
     originals = [triad.report(triad.secondary, *period) for period in periods]
@@ -165,6 +180,7 @@ def test_report_names_lost_server_whose_history_has_no_backup(triad):
     triad.advance(8)
     message = "The history of 27001@127.0.0.1 is missing. It did not respond."
     assert triad.checkout_total_and_gaps(triad.tertiary) == (0, [message])
+
     triad.primary.start()
     triad.advance(3)
     (gap,) = triad.report(triad.tertiary).missing

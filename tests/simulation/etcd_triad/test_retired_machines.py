@@ -122,7 +122,7 @@ class MachineGroup(dict):
         """Start a new cluster on these machines, and borrow one seat."""
         self.start(licensed, licensed, hostid)
         self.wait_until(lambda: self.has_master(licensed))
-        assert self.borrow_seats(licensed, 1) == 1
+        assert self.borrow_seats(licensed, attempts=1) == 1
 
 
 @pytest.fixture
@@ -138,7 +138,7 @@ def grow_from_copied_state(site):
     site.start_with_one_borrowed_seat("d")
     site.stop("d")
     site.copy_state("d", "a")
-    site.start("abc", "abc")
+    site.start("abc", licensed="abc")
 
 
 def shrink_to_master(site):
@@ -150,7 +150,7 @@ def shrink_to_master(site):
     for member in MEMBERS:
         site.history.etcd.stop(member)
     site.stop("bc")
-    site.start("a", "a")
+    site.start("a", licensed="a")
     site.history.etcd.heal(*MEMBERS[1:])
 
 
@@ -158,7 +158,7 @@ def shrink_to_tertiary(site):
     """Shrink the triad a, b, c to the single server c."""
     site.start_with_one_borrowed_seat("abc")
     site.stop("ab")
-    site.start("c", "c")
+    site.start("c", licensed="c")
 
 
 def shrink_to_new_machine(site):
@@ -166,29 +166,29 @@ def shrink_to_new_machine(site):
     site.start_with_one_borrowed_seat("abc")
     site.stop("abc")
     site.copy_state("a", "d")
-    site.start("d", "d")
+    site.start("d", licensed="d")
 
 
 def replace_member_by_restart(site):
     """Replace machine a of the triad a, b, c with d, by restarting with a new license."""
     site.start_with_one_borrowed_seat("abc")
     site.stop("a")
-    site.start("bcd", "bcd")
+    site.start("bcd", licensed="bcd")
 
 
 def replace_member_by_reread(site):
     """Replace machine c of the triad a, b, c with d, without restarting a and b."""
     site.start_with_one_borrowed_seat("abc")
     site.stop("c")
-    site.install_license("ab", "abd")
+    site.install_license("ab", licensed="abd")
     site.reread("a")
-    site.start("d", "abd")
+    site.start("d", licensed="abd")
 
 
 def replace_member_and_reuse_standalone(site):
     """Replace machine c with d, then force c to serve alone, like a test server."""
     replace_member_by_reread(site)
-    site.start("c", "c")
+    site.start("c", licensed="c")
     assert site.borrow_seats("c") == 0
     site.reread("c", force=True)
 
@@ -198,7 +198,7 @@ def move_single_server(site):
     site.start_with_one_borrowed_seat("a")
     site.stop("a")
     site.copy_state("a", "d")
-    site.start("d", "d")
+    site.start("d", licensed="d")
 
 
 @pytest.mark.parametrize(
@@ -224,7 +224,7 @@ def test_production_keeps_serving_when_retired_machines_restart(
     for _ in range(int(RESTART_GRACE_S) + 3):
         assert site.has_master(production)
         advance(site.history, 1)
-    assert site.borrow_seats(production, 1) == 1
+    assert site.borrow_seats(production, attempts=1) == 1
 
     # Production also survives its own restart, and still counts both borrowed seats.
     site.start(production)
@@ -242,11 +242,11 @@ def test_member_with_old_single_license_waits_until_triad_stops(site):
     """Machine a grows into the triad a, b, c, and is then restarted with its original license."""
     site.start_with_one_borrowed_seat("a")
     for _ in range(2):
-        site.start("abc", "abc")
+        site.start("abc", licensed="abc")
         site.wait_until(lambda: site.has_master("abc"))
         advance(site.history, 1)
         for _ in range(2):
-            site.start("a", "a")
+            site.start("a", licensed="a")
             site.wait_until(lambda: site.has_master("b"))
             assert site.borrow_seats("a") == 0
         site.stop("bc")
@@ -258,7 +258,7 @@ def test_shrinking_does_not_wait_for_previously_replaced_machine(site):
     """Machine c left the triad earlier and serves alone, which must not suspend machine a."""
     replace_member_and_reuse_standalone(site)
     site.stop("bd")
-    site.start("a", "a")
+    site.start("a", licensed="a")
     # One seat was borrowed during set-up.
     assert site.borrow_seats("a") == SEATS - 1
 
@@ -302,7 +302,7 @@ def test_two_single_servers_from_one_triad_settle_on_different_terms(site):
     """Former members a and c must not keep raising their terms to outdo each other."""
     shrink_to_tertiary(site)
     site.stop("c")
-    site.start("a", "a")
+    site.start("a", licensed="a")
     site.start("c")
     terms = []
     for _ in range(2):
@@ -322,11 +322,11 @@ def test_triad_ignores_server_at_member_address_only_if_unrelated(
     """Machine c now serves alone. It is unrelated if both its host ID and its state are new."""
     local_hostids = ["0000000a", "0000000b"]
     monkeypatch.setattr("palserver.config.files.loader.get_local_hostids", lambda _: local_hostids)
-    site.start_with_one_borrowed_seat("abc", "0000000a")
+    site.start_with_one_borrowed_seat("abc", hostid="0000000a")
     site.stop("abc")
     if has_empty_state:
         site["c"].lose_disk()
-    site.start("c", "c", hostid)
+    site.start("c", licensed="c", hostid=hostid)
     site.start("ab")
     advance(site.history, 5)
     assert site.borrow_seats("ab") == (SEATS - 1 if is_unrelated else 0)

@@ -47,7 +47,13 @@ def fail_over(history):
 def checkout_error(history, client, timeout_s=2.0):
     """Check out one seat. Return the error, or None on success."""
     errors = []
-    client.checkout(FEATURE, 1, timeout_s, 0.0, lambda _, error: errors.append(error))
+    client.checkout(
+        FEATURE,
+        count=1,
+        timeout_s=timeout_s,
+        wait_s=0.0,
+        on_done=lambda _, error: errors.append(error),
+    )
     advance(history, timeout_s + 1)
     return errors[0]
 
@@ -75,6 +81,7 @@ def test_leases_recover_after_all_three_disks_are_reverted(history, tmp_path, fa
     error = checkout_error(history, post_snapshot_client)
     assert "rollback" in error.message
     assert "firewall" not in error.advice
+
     advance(history, 25)
     assert pre_snapshot_client.valid_seats() == 1
     assert post_snapshot_client.valid_seats() == 1

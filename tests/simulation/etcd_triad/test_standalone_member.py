@@ -17,6 +17,7 @@ from tests.simulation.etcd_triad.servers import SimulatedPalserver
 from tests.simulation.etcd_triad.triad_control import (
     advance,
     get_status,
+    get_term,
     get_warnings,
     run_until,
     running_triad,
@@ -80,6 +81,7 @@ def test_triad_waits_for_standalone_member_and_keeps_its_borrowed_seat(index):
             server.start()
         advance(history, 2 * RESTART_GRACE_S)
         assert not any_became_master(peers)
+
         for server in peers:
             assert [SUSPENDED_WARNING in warning for warning in get_warnings(server)] == [True]
             assert SUSPENDED_WARNING in server.inspect(server.node._master_hint).cause
@@ -96,7 +98,7 @@ def test_triad_waits_for_standalone_member_and_keeps_its_borrowed_seat(index):
 
 def test_triad_resumes_in_higher_term_once_standalone_member_stays_down():
     with running_triad() as history:
-        standalone, peers = split_off_standalone(history, 1)
+        standalone, peers = split_off_standalone(history, index=1)
         for server in peers:
             server.start()
         # Outages shorter than the grace period count as restarts, so the peers keep waiting.
@@ -107,32 +109,30 @@ def test_triad_resumes_in_higher_term_once_standalone_member_stays_down():
             start_standalone(history, standalone)
         advance(history, 3)
         assert not any_became_master(peers)
-        term = standalone.inspect(standalone.node.common_response_fields)["term"]
+        term = get_term(standalone)
         standalone.crash()
         advance(history, RESTART_GRACE_S + 3)
         assert server_states(history) == ["master", "standby"]
-        assert [peer.inspect(peer.node.common_response_fields)["term"] for peer in peers] == [
-            term + 1
-        ] * 2
+        assert [get_term(peer) for peer in peers] == [term + 1] * 2
 
 
 def test_triad_remembers_term_of_standalone_member_across_restart():
     """Clients reject lower terms, so the triad must continue above the standalone server's."""
     with running_triad() as history:
-        standalone, peers = split_off_standalone(history, 1)
+        standalone, peers = split_off_standalone(history, index=1)
         start_standalone(history, standalone)
         for server in peers:
             server.start()
             server.loop.start(server.admin.previous_servers.watch())
         advance(history, 4)
-        term = standalone.inspect(standalone.node.common_response_fields)["term"]
+        term = get_term(standalone)
         for server in history.nodes:
             server.crash()
         for server in peers:
             server.start()
         advance(history, 8)
         assert server_states(history) == ["master", "standby"]
-        assert all(peer.inspect(peer.node.common_response_fields)["term"] > term for peer in peers)
+        assert all(get_term(peer) > term for peer in peers)
 
 
 def test_master_regaining_quorum_probes_for_standalone_member_first(monkeypatch):
@@ -149,11 +149,11 @@ def test_master_regaining_quorum_probes_for_standalone_member_first(monkeypatch)
         standalone.stop()
         tertiary.stop()
         advance(history, 15)
-        term = master.inspect(master.node.common_response_fields)["term"]
+        term = get_term(master)
         start_standalone(history, standalone)
         tertiary.start()
         advance(history, 8)
-        assert master.inspect(master.node.common_response_fields)["term"] == term
+        assert get_term(master) == term
         assert [get_status(server)["state"] for server in (master, tertiary)] == ["electing"] * 2
 
 
@@ -166,12 +166,10 @@ def test_serving_master_only_warns_about_standalone_member():
         master, standalone, tertiary = history.nodes
 
         def count_clusters():
-            return len(
-                {
-                    server.inspect(server.node.common_response_fields)["cluster"]
-                    for server in history.nodes
-                }
-            )
+            fields = [
+                server.inspect(server.node.common_response_fields) for server in history.nodes
+            ]
+            return len({response["cluster"] for response in fields})
 
         standalone.lose_disk()
         start_standalone(history, standalone)
@@ -183,6 +181,7 @@ def test_serving_master_only_warns_about_standalone_member():
         ]
         assert assess_reread(history, tertiary).blocked_reason == ""
         assert "gives_way_to" not in get_status(master)
+
         tertiary.stop()
         advance(history, 1)
         tertiary.start()
@@ -218,6 +217,7 @@ def test_suspended_member_is_reported_as_not_serving_instead_of_down():
         advance(history, 15)
         [detail] = [event.detail for event in events]
         assert detail.endswith(f"{suspended.node.name} {NOT_SERVING_WARNING}.")
+
         suspended.crash()
         advance(history, 5)
         assert ["is down" in warning for warning in get_warnings(primary)] == [True]
@@ -225,7 +225,7 @@ def test_suspended_member_is_reported_as_not_serving_instead_of_down():
 
 def test_restarted_peers_never_report_standalone_member_as_down():
     with running_triad() as history:
-        standalone, peers = split_off_standalone(history, 1)
+        standalone, peers = split_off_standalone(history, index=1)
         advance(history, 15)
         alert_texts = set()
         for server in peers:
@@ -248,21 +248,22 @@ def test_check_reports_suspension_unless_license_drops_standalone_member(monkeyp
         "palserver.config.split_brain.status_probe.probe_servers", AsyncMock(return_value=[])
     )
     with running_triad() as history:
-        standalone, peers = split_off_standalone(history, 1)
+        standalone, peers = split_off_standalone(history, index=1)
         for server in peers:
             server.start()
         advance(history, 5)
         assert [
             SUSPENDED_WARNING in assess_reread(history, peer).blocked_reason for peer in peers
         ] == [True, True]
+
         peers[0].install_license(peers[0].license.replace(str(standalone.port), "27009"))
         assert assess_reread(history, peers[0]).blocked_reason == ""
 
 
 def test_check_only_warns_while_new_triad_waits_for_single_server():
     """This is a normal step in growing from one server to three."""
-    with create_history(1, PROFILES["one fault"]) as history:
-        _, peers = split_off_standalone(history, 0)
+    with create_history(seed=1, profile=PROFILES["one fault"]) as history:
+        _, peers = split_off_standalone(history, index=0)
         for server in peers:
             server.install_license(history.build_license())
             server.start()

@@ -29,6 +29,7 @@ def test_stopped_etcd_member_causes_warning_and_ends_standby_state(index):
         history.etcd.stop(MEMBERS[index])
         advance(history, 1.5)
         assert readiness.MEMBER_NOT_VOTING_WARNING not in get_warnings(server)
+
         advance(history, 6)
         # Without the master's member, neither of the other two machines may be stopped.
         expected = [
@@ -43,6 +44,7 @@ def test_stopped_etcd_member_causes_warning_and_ends_standby_state(index):
             for server in history.nodes
             if readiness.MEMBER_NOT_VOTING_WARNING in get_warnings(server)
         ] == [server]
+
         history.etcd.heal(MEMBERS[index])
         run_until(history.world, lambda: server_states(history) == HEALTHY_STATES)
         advance(history, 1)
@@ -90,15 +92,15 @@ def test_lagging_secondary_is_not_standby_until_it_catches_up():
     with running_triad() as history:
         primary, secondary, _ = history.nodes
         store = secondary.node.store
-        ensure_running, store._table_watch.ensure_running = (
-            store._table_watch.ensure_running,
-            lambda: None,
-        )
+        ensure_running = store._table_watch.ensure_running
+        store._table_watch.ensure_running = lambda: None
         secondary.loop.start(store._table_watch.stop())
         advance(history, 0.1)
         assert checkout_status(history, primary) == 201
+
         advance(history, 2)
         assert server_states(history) == HEALTHY_STATES
+
         advance(history, 3)
         assert server_states(history)[1] == "starting"
         assert get_warnings(secondary) == [readiness.REPLICA_LAG_WARNING]
@@ -167,7 +169,7 @@ def checkout_status(history, server):
 )
 def test_license_expiry_follows_majority_clock(years_ahead, is_served):
     """A clock 20 years ahead is past the expiry date. If no two agree, the master uses its own."""
-    with running_triad("31-dec-2035") as history:
+    with running_triad(expiry_date="31-dec-2035") as history:
         for server, years in zip(history.nodes, years_ahead, strict=True):
             server.skew_s = years * YEAR_S
         advance(history, 4)
@@ -183,7 +185,7 @@ def test_license_expiry_follows_majority_clock(years_ahead, is_served):
 
 
 def test_crashed_masters_clock_still_outvotes_wrong_clock_of_successor():
-    with running_triad("31-dec-2035") as history:
+    with running_triad(expiry_date="31-dec-2035") as history:
         primary, secondary, _ = history.nodes
         secondary.skew_s = 20 * YEAR_S
         advance(history, 2)
@@ -205,7 +207,7 @@ def test_cluster_change_compares_clocks_immediately():
 
 
 def test_master_restarted_with_clock_past_expiry_still_grants():
-    with running_triad("31-dec-2035", primary_is_master=True) as history:
+    with running_triad(expiry_date="31-dec-2035", primary_is_master=True) as history:
         primary = history.nodes[0]
         primary.crash()
         primary.skew_s = 20 * YEAR_S

@@ -4,7 +4,7 @@ from contextlib import contextmanager, nullcontext
 from unittest.mock import patch
 
 from palserver.triad.election import readiness
-from tests.simulation.etcd_triad.etcd_cluster import URLS
+from tests.simulation.etcd_triad.etcd_cluster import MEMBERS, URLS
 from tests.simulation.etcd_triad.history import create_history
 from tests.simulation.etcd_triad.profiles import PROFILES
 
@@ -24,6 +24,11 @@ def get_status(server):
     return server.inspect(server.node._build_status)
 
 
+def get_term(server):
+    """Return the term that a server reports to clients."""
+    return server.inspect(server.node.common_response_fields)["term"]
+
+
 def server_states(history):
     return [server.inspect(server.node.state) for server in history.nodes if server.node]
 
@@ -33,7 +38,7 @@ def get_warnings(server):
 
 
 def advance(history, seconds):
-    history.world.run_until(history.world.now + seconds)
+    history.world.advance(seconds)
 
 
 @contextmanager
@@ -42,7 +47,7 @@ def unstarted_triad():
     # The shortcuts would leave out the warnings.
     with (
         patch("tests.simulation.etcd_triad.history.apply_shortcuts", nullcontext),
-        create_history(1, PROFILES["one fault"]) as history,
+        create_history(seed=1, profile=PROFILES["one fault"]) as history,
     ):
         yield history
 
@@ -62,9 +67,15 @@ def running_triad(expiry_date="permanent", *, primary_is_master=False):
         yield history
 
 
+def restore_etcd(history, snapshot):
+    """Stop etcd, and restart it from a snapshot half a second later."""
+    history.etcd.stop_and_restore(snapshot)
+    history.world.after(0.5, lambda: history.etcd.heal(*MEMBERS))
+
+
 def run_until(world, condition):
     """Advance virtual time until the condition holds, and fail after 20 s."""
     deadline = world.now + 20
     while not condition():
-        assert world.now < deadline
-        world.run_until(world.now + 0.005)
+        assert world.now < deadline, "timed out waiting for the condition"
+        world.advance(0.005)

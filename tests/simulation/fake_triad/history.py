@@ -115,7 +115,8 @@ class FakeTriadHistory(BaseHistory):
             if self.primary_is_master
             else "the current master stays master"
         )
-        world, failover = self.world, failover_s(HEARTBEAT_S)
+        world = self.world
+        failover = failover_s(HEARTBEAT_S)
         world.record(
             "triad",
             f"{self.profile.seats} seats; a lease lasts {self.ttl_s:.2f} s; a silent node is lost"
@@ -230,7 +231,8 @@ class FakeTriadHistory(BaseHistory):
 
     def _cut_one_way(self, randoms: tuple[float, ...]) -> Callable[[], None]:
         """Drop the messages from one random node to another. Return the undo function."""
-        source, target = self._pick_node(randoms[0]).name, self._pick_node(randoms[1]).name
+        source = self._pick_node(randoms[0]).name
+        target = self._pick_node(randoms[1]).name
         return self.cut_links(
             {(source, target)} if source != target else {("primary", "secondary")}
         )
@@ -273,7 +275,7 @@ class FakeTriadHistory(BaseHistory):
         forgeries.update(
             enumerate([choices[int(fraction * len(choices))] for fraction in randoms[1:]])
         )
-        self.world.record("FAULT", f"{client.name} gets in place of answers: {forgeries}")
+        self.world.record("FAULT", f"{client.name} receives forged responses: {forgeries}")
         return forgeries.clear
 
 

@@ -6,6 +6,7 @@ show, ``redundant`` names the other rule that gives the same guarantee.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
@@ -117,12 +118,15 @@ def run_mutation(name: str, seed: int, max_failures: int = 3) -> MutationResult:
     """Run histories without the rule until ``max_failures`` fail or the limit is reached."""
     mutation = MUTATIONS[name]
     limit = REDUNDANT_RULE_HISTORIES if mutation.redundant else MAX_HISTORIES
-    histories = failed_histories = 0
+    histories = 0
+    failed_histories = 0
     checkers: set[str] = set()
     with mutation.apply():
         if mutation.scenario is not None:
             failures = run_scenario(mutation.scenario)
-            histories, failed_histories, checkers = 1, int(bool(failures)), set(failures)
+            histories = 1
+            failed_histories = int(bool(failures))
+            checkers = set(failures)
         while mutation.scenario is None and histories < limit and failed_histories < max_failures:
             profile = PROFILES[mutation.profiles[(seed + histories) % len(mutation.profiles)]]
             violated = {
@@ -315,7 +319,9 @@ def _accept_deposed_masters() -> Iterator[None]:
 @contextmanager
 def _use_new_id_per_attempt() -> Iterator[None]:
     """Send each checkout attempt under a new ID, so that a retry takes another seat."""
-    encode, decode, numbers = protocol.encode, protocol.decode, iter(range(1, 10**9))
+    encode = protocol.encode
+    decode = protocol.decode
+    numbers = iter(range(1, 10**9))
 
     def encode_replacement(request: Any, parking: Any = None) -> Any:
         http = encode(request, parking)
@@ -329,7 +335,6 @@ def _use_new_id_per_attempt() -> Iterator[None]:
         checkout_id = getattr(request, "id", None)
         if checkout_id is None or b'"seq"' not in response.body:
             return decode(request, response)
-        import json
 
         body = json.loads(response.body) | {"id": checkout_id}
         return decode(request, replace(response, body=json.dumps(body).encode()))
@@ -638,12 +643,12 @@ _ALL = (
         profiles=("pieces", "flapping"),
     ),
     SafeguardMutation(
-        rule="E2 another node's table counts when its last piece is there",
+        rule="E2 another node's table counts when its last chunk is there",
         apply=_adopt_partial_table,
         profiles=("pieces",),
     ),
     SafeguardMutation(
-        rule="E2 a piece that comes late or twice is ignored",
+        rule="E2 a chunk that comes late or twice is ignored",
         apply=_patch_attribute(SnapshotFetcher, "is_expected", lambda *_: True),
         profiles=("pieces",),
     ),
@@ -674,7 +679,7 @@ _ALL = (
         profiles=("full", "mixed"),
     ),
     SafeguardMutation(
-        rule="E4 a second node has the record before the answer is sent",
+        rule="E4 a second node has the record before the response is sent",
         apply=_respond_before_replication,
     ),
     SafeguardMutation(
@@ -698,7 +703,9 @@ _ALL = (
             lambda self, request, _held, waited, now: self._handle_new(request, waited, now),
         ),
     ),
-    SafeguardMutation(rule="dead ids stay dead", apply=_IGNORE_TOMBSTONES, profiles=("slow",)),
+    SafeguardMutation(
+        rule="checked-in IDs are never granted again", apply=_IGNORE_TOMBSTONES, profiles=("slow",)
+    ),
     SafeguardMutation(
         rule="a seat stays occupied for the whole ttl",
         apply=_patch_attribute(timing, "with_drift_margin_s", lambda ttl_s: 0.8 * ttl_s),
@@ -731,7 +738,7 @@ _ALL = (
         scenario="denial_is_final",
     ),
     SafeguardMutation(
-        rule="answers of a deposed master are rejected",
+        rule="responses of a deposed master are rejected",
         apply=_accept_deposed_masters,
         scenario="stale_master_grant",
     ),
@@ -761,7 +768,7 @@ _ALL = (
         scenario="follower_disk_wiped",
     ),
     SafeguardMutation(
-        rule="the next master knows the dead ids",
+        rule="the next master knows the checked-in IDs",
         apply=_skip_tombstone_replication,
         scenario="delayed_duplicate_checkout",
     ),
@@ -798,7 +805,7 @@ _ALL = (
         scenario="disconnected_long_poll",
     ),
     SafeguardMutation(
-        rule="a place in the wait queue can be given up",
+        rule="a queued checkout can be cancelled",
         apply=_patch_attribute(LeaseTable, "queue_checkin", lambda *_args, **_kwargs: None),
         scenario="queued_client_times_out",
     ),
@@ -825,7 +832,7 @@ _ALL = (
         scenario="power_cut_during_catch_up",
     ),
     SafeguardMutation(
-        rule="a return is repeated until a master confirms it",
+        rule="a check-in is repeated until a master confirms it",
         apply=_patch_attribute(LeaseTable, "confirm_checkins", _drop_all_pending_checkins),
         scenario="lost_grant_and_checkins",
     ),
@@ -837,22 +844,22 @@ _ALL = (
         profiles=("strangers",),
     ),
     SafeguardMutation(
-        rule="K2 an answer is signed together with the nonce of its request",
+        rule="K2 a response is signed together with the nonce of its request",
         apply=_omit_from_signature(subject="0"),
         profiles=("strangers",),
     ),
     SafeguardMutation(
-        rule="K2 an answer is signed together with its status",
+        rule="K2 a response is signed together with its status",
         apply=_omit_from_signature(status=200),
         profiles=("strangers",),
     ),
     SafeguardMutation(
-        rule="K2 the whole body of an answer is signed",
+        rule="K2 the whole body of a response is signed",
         apply=_omit_from_signature(body=b""),
         profiles=("strangers",),
     ),
     SafeguardMutation(
-        rule="K3 an answer that fails a check counts as none",
+        rule="K3 a response that fails a check is ignored",
         apply=_combine_patches(
             _patch_attribute(
                 signatures.ResponseVerifier, "verify", lambda _self, response, *_: response
@@ -862,7 +869,7 @@ _ALL = (
         profiles=("strangers",),
     ),
     SafeguardMutation(
-        rule="K4 a client with keys believes no unsigned answer",
+        rule="K4 a client with keys accepts no unsigned response",
         apply=_combine_patches(
             _patch_attribute(signatures.ResponseVerifier, "verify", _verify_only_if_signed),
             _patch_attribute(
@@ -904,7 +911,7 @@ _ALL = (
         profiles=("strangers",),
     ),
     SafeguardMutation(
-        rule="K6 only the check of the license is cached, not that of an answer",
+        rule="K6 only the check of the license is cached, not that of a response",
         apply=_patch_attribute(
             signatures.ResponseVerifier, "_verify_signature", _skip_verification_if_license_cached
         ),
@@ -926,7 +933,7 @@ _ALL = (
         profiles=("borrowed",),
     ),
     SafeguardMutation(
-        rule="B1 a borrowed seat is flushed before the answer is sent",
+        rule="B1 a borrowed seat is flushed before the response is sent",
         apply=_patch_attribute(seats, "has_borrowed_seat", lambda _records: False),
         scenario="power_cut_after_borrowing",
     ),
@@ -972,7 +979,7 @@ _ALL = (
         scenario="rolling_disk_replacement",
     ),
     SafeguardMutation(
-        rule="shared seats stay taken until the last window closes",
+        rule="shared seats stay taken until the last group member checks in",
         apply=_patch_attribute(SharingGroupIndex, "plan_ownership_transfer", lambda *_: ()),
         profiles=("shared",),
     ),

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 SERVING_STATES = (ReplicaState.SERVING, ReplicaState.DRAINING)
 LOG_EFFECTS = (OpenLog, AppendRecords, AppendPiece, AdoptPieces, CompactLog)
 JOURNAL_TEMPLATES = {
-    "stood": "asks for votes in term {term}",
+    "stood": "requests votes in term {term}",
     "voted": "votes for the {for} in term {term}",
     "elected": "has the votes for term {term} and sends its table to a second node",
     "serving": "serves as master in term {term}",
@@ -84,7 +84,8 @@ class SimulatedDisk:
         if isinstance(effect, OpenLog):
             self.may_lack_records = False
             if effect.is_new:
-                self.entries, self.flushed = [], 0
+                self.entries = []
+                self.flushed = 0
         elif not isinstance(effect, CompactLog):
             self.entries.append(effect)
         elif not self.fsync:
@@ -113,7 +114,8 @@ class SimulatedDisk:
         if not self.fsync:
             self.has_lost_records |= len(surviving) < len(self.entries)
             self.may_lack_records = True
-        self.entries, self.flushed = surviving, len(surviving)
+        self.entries = surviving
+        self.flushed = len(surviving)
 
     def image(self) -> DiskImage:
         """Return what a process reads at its start."""
@@ -280,7 +282,8 @@ class SimulatedFakeNode:
         self.handle(Stop())
 
     def _read_inbox(self) -> None:
-        inbox, self._inbox = self._inbox, []
+        inbox = self._inbox
+        self._inbox = []
         for event in inbox:
             self.handle(event)
         self._fire_timer(self.start_count)
@@ -343,7 +346,8 @@ class SimulatedFakeNode:
             self._inbox.append(event)
             return
         effects = self.node.handle(event, max(self.clock.to_local(self.world.now), not_before))
-        limit, self.crash_after_effects = self.crash_after_effects, None
+        limit = self.crash_after_effects
+        self.crash_after_effects = None
         if limit is not None:
             self._apply_effects(effects[:limit])
         elif not any(isinstance(effect, LOG_EFFECTS) for effect in effects):
@@ -382,7 +386,8 @@ class SimulatedFakeNode:
         """Apply the deferred effects, unless a power cut is scheduled for this flush."""
         if self.node is None or start_count != self.start_count:
             return
-        keep, self.entries_surviving_flush = self.entries_surviving_flush, None
+        keep = self.entries_surviving_flush
+        self.entries_surviving_flush = None
         if keep is not None:
             self.crash(power_cut=True, keep=keep)
         elif self.is_paused:

@@ -109,7 +109,8 @@ def main(argv: list[str] | None = None) -> int:
         print(f"\n--- profile {profile.name}, seed {seed}, as few faults as still break it ---")
         print("\n".join(shrink_history(seed, profile, run_history).trace))
     status, verdict = summarize_result(summary, mutation_results, over_issued)
-    options.seconds, options.histories = None, sum(summary.histories.values())
+    options.seconds = None
+    options.histories = sum(summary.histories.values())
     print(f"\n{verdict} Seed {options.seed}; again: {format_rerun_command(options)}")
     return status
 

@@ -5,6 +5,7 @@ Each returns its failed checks, so an empty tuple means that it passed.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from functools import partial
 
@@ -14,7 +15,7 @@ from palclient.errors import PalError, SeatsTaken
 from palserver.model.timing import failover_s
 from tests.simulation.engine.clients import SimulatedClient
 from tests.simulation.engine.history import FEATURE
-from tests.simulation.engine.nodes import may_serve, seats_by_checkout
+from tests.simulation.engine.nodes import seats_by_checkout
 from tests.simulation.fake_triad.history import HEARTBEAT_S
 from tests.simulation.fake_triad.nodes import SimulatedDisk, SimulatedFakeNode
 from tests.simulation.fake_triad.profiles import FakeTriadProfile
@@ -33,7 +34,8 @@ StepCallback = Callable[[SimulatedFakeNode, tuple[Effect, ...]], None]
 def lost_checkout_response() -> tuple[str, ...]:
     """Check that a checkout that is retried after a lost response holds only one seat (G3)."""
     history = ScriptedHistory()
-    client, primary = history.clients[0], history.nodes[0]
+    client = history.clients[0]
+    primary = history.nodes[0]
     history.world.network.cut_links.add((primary.name, client.name))
     history.world.after(0.5, history.world.network.cut_links.clear)
     history.checkout(client)
@@ -44,13 +46,16 @@ def lost_checkout_response() -> tuple[str, ...]:
 def denial_is_final() -> tuple[str, ...]:
     """Check that a client does not try the other nodes after the master denies it (G6)."""
     history = ScriptedHistory()
-    holder, denied_client = history.clients[0], history.clients[1]
+    holder = history.clients[0]
+    denied_client = history.clients[1]
     history.checkout(holder, count=history.profile.seats)
+
     request_log: list[tuple[str, str]] = []
     for node in history.nodes:
         original = node.receive_request
         node.receive_request = _log_requests(request_log, node.name, original)  # type: ignore[method-assign]
-    history.world.run_until(history.world.now + 0.1)
+    history.world.advance(0.1)
+
     history.checkout(denied_client, timeout_s=1.0)
     standby_requests = [
         name for name, client in request_log if name != "primary" and client == denied_client.name
@@ -77,12 +82,15 @@ def _log_requests(
 def stale_master_grant() -> tuple[str, ...]:
     """Check that a client rejects a grant from a deposed master in an old term."""
     history = ScriptedHistory()
-    client, primary = history.clients[0], history.nodes[0]
+    client = history.clients[0]
+    primary = history.nodes[0]
     history.checkout(client)
+
     lease_id = next(iter(client.records))
     client.checkin(lease_id)
     primary.pause()
-    history.world.run_until(history.world.now + 3 * failover_s(HEARTBEAT_S))
+    history.world.advance(3 * failover_s(HEARTBEAT_S))
+
     _, errors = history.checkout(client)
     if errors != [None] or client.tracker.topology.term < 2:
         return ("liveness: no second master",)
@@ -90,12 +98,11 @@ def stale_master_grant() -> tuple[str, ...]:
     primary.is_paused = False
     history.nodes[1].pause()
     _, errors = history.checkout(client, timeout_s=1.0)
-    return ("stale master believed",) if errors == [None] else ()
+    return ("stale master: its grant was accepted",) if errors == [None] else ()
 
 
 def _act_as_stale_master(node: object, *, term: int) -> None:
     """Make a node grant every request in the given term."""
-    import json
 
     def receive_request(
         _key: object, request: object, reply: Callable[[int, bytes], object]
@@ -130,14 +137,17 @@ def _act_as_stale_master(node: object, *, term: int) -> None:
 def grant_known_only_to_tertiary() -> tuple[str, ...]:
     """Check that a grant replicated only to the tertiary survives the primary's crash (G2, E3)."""
     history = ScriptedHistory()
-    primary, secondary = history.nodes[0], history.nodes[1]
+    primary = history.nodes[0]
+    secondary = history.nodes[1]
     history.world.network.cut_links |= {("primary", "secondary"), ("secondary", "primary")}
-    history.world.run_until(history.world.now + 2)
+    history.world.advance(2)
+
     client = history.clients[0]
     _, errors = history.checkout(client, timeout_s=0.5)
     primary.crash()
-    history.world.run_until(history.world.now + 2 * failover_s(HEARTBEAT_S))
-    if errors != [None] or not may_serve(secondary):
+    history.world.advance(2 * failover_s(HEARTBEAT_S))
+
+    if errors != [None] or not secondary.may_serve:
         return ("liveness: the secondary does not serve",)
     return tuple(violation.checker for violation in history.checks.violations)
 
@@ -147,13 +157,15 @@ def slow_table_transfer() -> tuple[str, ...]:
     seats = 1_500
     history = ScriptedHistory(profile=FakeTriadProfile(seats=seats, chunk_size=1))
     primary, secondary, tertiary = history.nodes
-    history.checks.last_fault_at = float("inf")
+    history.checks.allow_lease_loss()
     tertiary.crash()
     _, errors = history.checkout(history.clients[0], count=seats, timeout_s=30.0)
+
     primary.crash()
     tertiary.start()
-    history.world.run_until(history.world.now + 10 * failover_s(HEARTBEAT_S))
-    if errors != [None] or not may_serve(secondary):
+    history.world.advance(10 * failover_s(HEARTBEAT_S))
+
+    if errors != [None] or not secondary.may_serve:
         return ("liveness: the secondary does not serve",)
     return failed_checks(history)
 
@@ -168,14 +180,21 @@ def unreplicated_grants() -> tuple[str, ...]:
     others = ("secondary", "tertiary")
     cut = {("primary", other) for other in others} | {(other, "primary") for other in others}
     history.world.network.cut_links |= cut
-    history.checks.last_fault_at = float("inf")
+    history.checks.allow_lease_loss()
     errors: list[PalError | None] = []
     for client, timeout_s in zip(history.clients, (0.3, 8.0), strict=False):
-        client.checkout(FEATURE, 1, timeout_s, 0.0, lambda _id, error: errors.append(error))
-        history.world.run_until(history.world.now + 0.05)
-    history.world.run_until(history.world.now + 1.5 * failover_s(HEARTBEAT_S))
+        client.checkout(
+            FEATURE,
+            count=1,
+            timeout_s=timeout_s,
+            wait_s=0.0,
+            on_done=lambda _id, error: errors.append(error),
+        )
+        history.world.advance(0.05)
+    history.world.advance(1.5 * failover_s(HEARTBEAT_S))
+
     history.world.network.cut_links -= cut
-    history.world.run_until(history.world.now + 3 * history.ttl_s)
+    history.world.advance(3 * history.ttl_s)
     if len(errors) != 2 or errors[0] is None or errors[1] is not None:
         return ("liveness: the second client has no seat, or the first has one",)
     history.checks.check_final_state()
@@ -185,14 +204,20 @@ def unreplicated_grants() -> tuple[str, ...]:
 def suspended_holder() -> tuple[str, ...]:
     """Check that a suspended client's leases are invalid before its seats are granted again."""
     history = ScriptedHistory()
-    sleeper, waiter = history.clients[0], history.clients[1]
+    sleeper = history.clients[0]
+    waiter = history.clients[1]
     _, errors = history.checkout(sleeper, count=history.profile.seats, timeout_s=0.5)
+
     sleeper.sleep()
     waiter_errors: list[PalError | None] = []
     waiter.checkout(
-        FEATURE, 1, 8.0, 2 * history.ttl_s, lambda _id, error: waiter_errors.append(error)
+        FEATURE,
+        count=1,
+        timeout_s=8.0,
+        wait_s=2 * history.ttl_s,
+        on_done=lambda _id, error: waiter_errors.append(error),
     )
-    history.world.run_until(history.world.now + 2 * history.ttl_s)
+    history.world.advance(2 * history.ttl_s)
     return (
         failed_checks(history)
         if [*errors, *waiter_errors] == [None, None]
@@ -209,19 +234,28 @@ def competing_candidates() -> tuple[str, ...]:
     failures: set[str] = set()
     for tenths in range(0, 8, 2):
         history = ScriptedHistory()
-        primary, client = history.nodes[0], history.clients[0]
+        primary = history.nodes[0]
+        client = history.clients[0]
         history.world.network.cut_links |= {("primary", "secondary"), ("secondary", "primary")}
-        history.world.run_until(history.world.now + failover_s(HEARTBEAT_S))
+        history.world.advance(failover_s(HEARTBEAT_S))
         history.world.network.delay_s = (0.5, 0.5)
-        history.checks.last_fault_at = float("inf")
-        history.world.run_until(history.world.now + 2)
+        history.checks.allow_lease_loss()
+        history.world.advance(2)
         primary.crash()
         history.world.after(tenths / 10, primary.start)
         for number in range(8):
             history.world.after(
-                number, partial(client.checkout, FEATURE, 1, 3.0, 0.0, ignore_result)
+                number,
+                partial(
+                    client.checkout,
+                    FEATURE,
+                    count=1,
+                    timeout_s=3.0,
+                    wait_s=0.0,
+                    on_done=ignore_result,
+                ),
             )
-        history.world.run_until(history.world.now + 4 * failover_s(HEARTBEAT_S))
+        history.world.advance(4 * failover_s(HEARTBEAT_S))
         failures |= {violation.checker for violation in history.checks.violations}
     return tuple(sorted(failures))
 
@@ -252,7 +286,7 @@ def second_restart_after_data_loss() -> tuple[str, ...]:
 
     def restart_twice(tertiary: SimulatedFakeNode) -> None:
         _restart_after_power_cut(tertiary)
-        tertiary.world.run_until(tertiary.world.now + 0.1)
+        tertiary.world.advance(0.1)
         tertiary.crash()
         tertiary.start()
 
@@ -267,7 +301,8 @@ def delayed_append_after_data_loss() -> tuple[str, ...]:
     """
     history = ScriptedHistory()
     primary, _, tertiary = history.nodes
-    receive_peer_message, messages = tertiary.receive_peer_message, list[Message]()
+    receive_peer_message = tertiary.receive_peer_message
+    messages = list[Message]()
 
     def record_message(message: Message, reply: Callable[[Message], None]) -> None:
         messages.append(message)
@@ -279,13 +314,14 @@ def delayed_append_after_data_loss() -> tuple[str, ...]:
     tertiary.start()
     partition_candidates(history, 2.0)
     _, errors = history.checkout(history.clients[0], timeout_s=0.5)
+
     primary.crash()
     _restart_after_power_cut(tertiary)
     for message in messages:
         if isinstance(message, AppendRequest):
             receive_peer_message(message, lambda _reply: None)
             break
-    history.world.run_until(history.world.now + 1.5 * history.ttl_s)
+    history.world.advance(1.5 * history.ttl_s)
     return failed_checks(history) if errors == [None] else ("liveness: no seat was granted",)
 
 
@@ -297,19 +333,20 @@ def follower_disk_wiped() -> tuple[str, ...]:
 def rolling_disk_replacement() -> tuple[str, ...]:
     """Check that borrowed seats survive the replacement of each node's disk in turn (B6)."""
     history = ScriptedHistory()
-    history.checks.last_fault_at = float("inf")
+    history.checks.allow_lease_loss()
     client, other = history.clients[:2]
     for _ in range(history.profile.seats):
-        client.borrow(FEATURE, 600.0, 2.0, lambda *_: None)
-    history.world.run_until(history.world.now + 1)
+        client.borrow(FEATURE, for_s=600.0, timeout_s=2.0, on_done=lambda *_: None)
+    history.world.advance(1)
+
     errors: list[PalError | None] = []
     for node in history.nodes:
         _restart_with_empty_disk(node)
-        history.world.run_until(history.world.now + 3 * history.ttl_s)
+        history.world.advance(3 * history.ttl_s)
         errors += history.checkout(other, timeout_s=1.0)[1]
     is_full = all(isinstance(error, SeatsTaken) for error in errors)
     return failed_checks(history) or (
-        () if is_full else ("liveness: no master says that all is lent",)
+        () if is_full else ("liveness: no master reports that all seats are borrowed",)
     )
 
 
@@ -338,6 +375,7 @@ def _crash_during_catch_up(
     primary, _, tertiary = history.nodes
     partition_candidates(history, 2.0)
     _, errors = history.checkout(history.clients[0], timeout_s=0.5)
+
     lose_records(tertiary)
     handle = tertiary.handle
 
@@ -347,11 +385,12 @@ def _crash_during_catch_up(
         handle(event, not_before=not_before)
 
     tertiary.handle = crash_on_table_chunk  # type: ignore[method-assign]
-    history.world.run_until(history.world.now + 1)
+    history.world.advance(1)
+
     tertiary.handle = handle  # type: ignore[method-assign]
     primary.crash()
     tertiary.start()
-    history.world.run_until(history.world.now + 1.5 * history.ttl_s)
+    history.world.advance(1.5 * history.ttl_s)
     return (
         failed_checks(history)
         if errors == [None] and tertiary.start_count == 3
@@ -385,13 +424,16 @@ def _cut_power_during_flush(
     for node in history.nodes:
         node.disk.fsync = True
         node.disk.flush()
-    unpowered.flush_s, unpowered.entries_surviving_flush = 0.5, 0
+    unpowered.flush_s = 0.5
+    unpowered.entries_surviving_flush = 0
     history.checkout(history.clients[0], timeout_s=0.5)
+
     other.crash()
     history.world.network.cut_links.clear()
     unpowered.start()
-    history.world.run_until(history.world.now + 1.5 * history.ttl_s)
-    ran_as_planned = unpowered.start_count == 2 and any(map(may_serve, history.nodes))
+    history.world.advance(1.5 * history.ttl_s)
+
+    ran_as_planned = unpowered.start_count == 2 and any(node.may_serve for node in history.nodes)
     return (
         failed_checks(history) if ran_as_planned else ("liveness: no power cut, or no new master",)
     )
@@ -419,6 +461,7 @@ def _cut_power_during_catch_up(surviving_writes: int) -> tuple[str, ...]:
     primary, _, tertiary = history.nodes
     partition_candidates(history, 2.0)
     _, errors = history.checkout(history.clients[0], timeout_s=0.5)
+
     tertiary.crash()
     tertiary.disk = SimulatedDisk(fsync=True)
     tertiary.flush_s = 0.02
@@ -431,11 +474,13 @@ def _cut_power_during_catch_up(surviving_writes: int) -> tuple[str, ...]:
 
     tertiary.handle = crash_on_table_chunk  # type: ignore[method-assign]
     tertiary.start()
-    history.world.run_until(history.world.now + 1)
+    history.world.advance(1)
+
     tertiary.handle = handle  # type: ignore[method-assign]
     primary.crash()
     tertiary.start()
-    history.world.run_until(history.world.now + 1.5 * history.ttl_s)
+    history.world.advance(1.5 * history.ttl_s)
+
     ran_as_planned = errors == [None] and tertiary.start_count == 3
     return failed_checks(history) if ran_as_planned else ("liveness: no table arrived",)
 
@@ -463,9 +508,10 @@ def _lose_both_copies_of_grant(
     primary, _, tertiary = history.nodes
     partition_candidates(history, 2.0)
     _, errors = history.checkout(history.clients[0], timeout_s=0.5)
+
     primary.crash()
     lose_records(tertiary)
-    history.world.run_until(history.world.now + 1.5 * history.ttl_s)
+    history.world.advance(1.5 * history.ttl_s)
     return failed_checks(history) if errors == [None] else ("liveness: no seat was granted",)
 
 
@@ -478,7 +524,7 @@ def restart_after_vote() -> tuple[str, ...]:
         partition_candidates(history, 0.1)
         primary.crash()
         secondary.crash()
-        history.world.run_until(history.world.now + failover_s(HEARTBEAT_S))
+        history.world.advance(failover_s(HEARTBEAT_S))
         history.world.network.delay_s = (0.3, 0.3)
         primary.start()
         history.world.after(tenths / 10, secondary.start)
@@ -494,19 +540,22 @@ def partial_acknowledgement() -> tuple[str, ...]:
     The master is partitioned after it has sent only the first grant to its followers.
     """
     history = ScriptedHistory()
-    primary, first, second = history.nodes[0], *history.clients[:2]
+    primary = history.nodes[0]
+    first, second = history.clients[:2]
     history.world.network.delay_s = (0.01, 0.01)
-    history.world.run_until(history.world.now + 0.3)
+    history.world.advance(0.3)
+
     granted: list[str] = []
     for client, after_s in ((first, 0.0), (second, 0.005)):
         history.world.after(after_s, partial(_start_checkout, client, granted))
     # The first grant is on its way to the followers, and the second request has arrived.
-    history.world.run_until(history.world.now + 0.018)
+    history.world.advance(0.018)
+
     history.world.network.cut_links |= {
         (primary.name, other.config.role.value) for other in history.nodes[1:]
     }
-    history.checks.last_fault_at = float("inf")
-    history.world.run_until(history.world.now + 0.5)
+    history.checks.allow_lease_loss()
+    history.world.advance(0.5)
     return (
         *(() if granted == [first.name] else (f"E4: {granted} got a grant",)),
         *failed_checks(history),
@@ -517,10 +566,10 @@ def _start_checkout(client: SimulatedClient, granted: list[str]) -> None:
     """Request a seat, and append the client's name to ``granted`` if it gets one."""
     client.checkout(
         FEATURE,
-        1,
-        1.0,
-        0.0,
-        lambda _id, error: granted.append(client.name) if error is None else None,
+        count=1,
+        timeout_s=1.0,
+        wait_s=0.0,
+        on_done=lambda _id, error: granted.append(client.name) if error is None else None,
     )
 
 
@@ -528,14 +577,16 @@ def delayed_heartbeat_responses() -> tuple[str, ...]:
     """Check that delayed heartbeat responses do not extend a partitioned master's lease (E5)."""
     history = ScriptedHistory()
     failover_time_s = failover_s(HEARTBEAT_S)
-    history.checks.last_fault_at = float("inf")
+    history.checks.allow_lease_loss()
     history.world.network.delay_s = (0.7, 0.7)
-    history.world.run_until(history.world.now + 2 * failover_time_s)
+    history.world.advance(2 * failover_time_s)
+
     history.world.network.cut_links |= {("primary", "secondary"), ("primary", "tertiary")}
-    history.world.run_until(history.world.now + 1.5)  # Its last responses arrive.
+    history.world.advance(1.5)  # Its last responses arrive.
     history.world.network.cut_links |= {("secondary", "primary"), ("tertiary", "primary")}
     history.world.network.delay_s = (0.001, 0.01)
-    history.world.run_until(history.world.now + 0.7 * failover_time_s)
+    history.world.advance(0.7 * failover_time_s)
+
     send_steady_checkouts(history, 0.5 * failover_time_s)  # now the others have elected a master
     return failed_checks(history)
 
@@ -545,7 +596,8 @@ def frozen_successor() -> tuple[str, ...]:
     history = ScriptedHistory()
     primary, secondary, _ = history.nodes
     primary.crash()
-    history.world.run_until(history.world.now + 1.5 * failover_s(HEARTBEAT_S))
+    history.world.advance(1.5 * failover_s(HEARTBEAT_S))
+
     after_step = secondary.after_step
 
     def freeze_primary_on_handover(node: SimulatedFakeNode, effects: tuple[Effect, ...]) -> None:
@@ -557,10 +609,11 @@ def frozen_successor() -> tuple[str, ...]:
 
     secondary.after_step = freeze_primary_on_handover
     primary.start()
-    history.checks.last_fault_at = float("inf")
-    history.world.run_until(history.world.now + 2 * failover_s(HEARTBEAT_S))
+    history.checks.allow_lease_loss()
+    history.world.advance(2 * failover_s(HEARTBEAT_S))
+
     secondary.after_step = after_step
-    if not (primary.is_paused and may_serve(secondary)):
+    if not (primary.is_paused and secondary.may_serve):
         return ("liveness: the master waits for a frozen successor",)
     history.world.network.cut_links |= {("secondary", "primary"), ("primary", "secondary")}
     primary.resume()

@@ -33,17 +33,21 @@ class ScriptedHistory(FakeTriadHistory):
         """
         errors: list[PalError | None] = []
         lease_id = client.checkout(
-            FEATURE, count, timeout_s, 0.0, lambda _id, error: errors.append(error)
+            FEATURE,
+            count=count,
+            timeout_s=timeout_s,
+            wait_s=0.0,
+            on_done=lambda _id, error: errors.append(error),
         )
-        self.world.run_until(self.world.now + timeout_s + 1)
+        self.world.advance(timeout_s + 1)
         return lease_id, errors
 
 
 def partition_candidates(history: ScriptedHistory, seconds: float) -> None:
     """Cut the link between the primary and secondary, allow lease losses, and advance time."""
     history.world.network.cut_links |= {("primary", "secondary"), ("secondary", "primary")}
-    history.checks.last_fault_at = float("inf")
-    history.world.run_until(history.world.now + seconds)
+    history.checks.allow_lease_loss()
+    history.world.advance(seconds)
 
 
 def send_steady_checkouts(history: ScriptedHistory, seconds: float) -> None:
@@ -51,9 +55,12 @@ def send_steady_checkouts(history: ScriptedHistory, seconds: float) -> None:
     for number in range(int(4 * seconds)):
         client = history.clients[number % len(history.clients)]
         history.world.after(
-            number / 4, partial(client.checkout, FEATURE, 1, 1.0, 0.0, ignore_result)
+            number / 4,
+            partial(
+                client.checkout, FEATURE, count=1, timeout_s=1.0, wait_s=0.0, on_done=ignore_result
+            ),
         )
-    history.world.run_until(history.world.now + seconds)
+    history.world.advance(seconds)
 
 
 def failed_checks(history: ScriptedHistory) -> tuple[str, ...]:

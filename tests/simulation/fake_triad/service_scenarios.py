@@ -16,7 +16,7 @@ from palclient.values import replace
 from palserver.model.timing import failover_s
 from tests.simulation.engine.clients import SimulatedClient
 from tests.simulation.engine.history import FEATURE
-from tests.simulation.engine.nodes import may_serve, seats_by_checkout
+from tests.simulation.engine.nodes import seats_by_checkout
 from tests.simulation.fake_triad.history import HEARTBEAT_S
 from tests.simulation.fake_triad.nodes import SimulatedFakeNode
 from tests.simulation.fake_triad.scripted_history import (
@@ -45,34 +45,47 @@ def _fail_over_with_queue(crash_delay_s: float) -> tuple[str, ...]:
     history = ScriptedHistory()
     holder, first, leaver, second, third = history.clients
     lease_id, _ = history.checkout(holder, count=history.profile.seats, timeout_s=0.5)
+
     served: list[str] = []
     waiting: set[str] = set()
     for client, wait_s in ((first, 60.0), (leaver, 0.9), (second, 60.0)):
         _join_queue(history, client, wait_s, served, waiting)
-    history.world.run_until(history.world.now + 2)
+    history.world.advance(2)
+
     _join_queue(history, third, 60.0, served, waiting)
     # Longer than a queue position lasts without a request.
-    history.world.run_until(history.world.now + 4 + crash_delay_s)
-    failures = [] if len(waiting) == 4 else [f"line: only {waiting} learned their place"]
+    history.world.advance(4 + crash_delay_s)
+
+    failures = [] if len(waiting) == 4 else [f"queue: only {waiting} learned their place"]
     history.nodes[0].crash()
-    history.world.run_until(history.world.now + FAILOVER_WAIT_S)
+    history.world.advance(FAILOVER_WAIT_S)
+
     # The holder frees both seats, and a new request must not overtake the queue.
     holder.checkin(lease_id)
-    history.world.run_until(history.world.now + 0.03)
+    history.world.advance(0.03)
+
     newcomer_errors: list[PalError | None] = []
-    leaver.checkout(FEATURE, 1, 1.0, 0.0, lambda _id, error: newcomer_errors.append(error))
-    history.world.run_until(history.world.now + 2)
-    failures += [] if newcomer_errors != [None] else ["line: a new request overtook the queue"]
-    failures += (
-        []
-        if sorted(served) == [first.name, second.name]
-        else [f"line: {sorted(served)} were served first"]
+    leaver.checkout(
+        FEATURE,
+        count=1,
+        timeout_s=1.0,
+        wait_s=0.0,
+        on_done=lambda _id, error: newcomer_errors.append(error),
     )
+    history.world.advance(2)
+
+    if newcomer_errors == [None]:
+        failures.append("queue: a new request overtook the queue")
+    if sorted(served) != [first.name, second.name]:
+        failures.append(f"queue: {sorted(served)} were served first")
+
     for client in (first, second):
         for lease_id in list(client.records):
             client.checkin(lease_id)
-    history.world.run_until(history.world.now + 1)
-    failures += [] if served[2:] == [third.name] else [f"line: {served[2:]} were served last"]
+    history.world.advance(1)
+
+    if served[2:] != [third.name]:
+        failures.append(f"queue: {served[2:]} were served last")
     return (*failures, *failed_checks(history))
 
 
@@ -89,12 +102,12 @@ def _join_queue(
     )
     client.checkout(
         FEATURE,
-        1,
-        12.0,
-        wait_s,
-        lambda _id, error: served.append(client.name) if error is None else None,
+        count=1,
+        timeout_s=12.0,
+        wait_s=wait_s,
+        on_done=lambda _id, error: served.append(client.name) if error is None else None,
     )
-    history.world.run_until(history.world.now + 0.2)
+    history.world.advance(0.2)
 
 
 def partitioned_master() -> tuple[str, ...]:
@@ -105,6 +118,7 @@ def partitioned_master() -> tuple[str, ...]:
     history = ScriptedHistory()
     holder, requester, waiter, impatient = history.clients[:4]
     lease_id, _ = history.checkout(holder, timeout_s=0.5)
+
     confirmed: list[str] = []
     waiter.on_event = lambda _client, event: (
         confirmed.append("a place") if isinstance(event, Waiting) else None
@@ -112,25 +126,27 @@ def partitioned_master() -> tuple[str, ...]:
     _partition(history, "primary", {"secondary", "tertiary"})
     requester.checkout(
         FEATURE,
-        1,
-        2.6,
-        0.0,
-        lambda _id, error: confirmed.append("a grant") if error is None else None,
+        count=1,
+        timeout_s=2.6,
+        wait_s=0.0,
+        on_done=lambda _id, error: confirmed.append("a grant") if error is None else None,
     )
     holder.checkin(lease_id)
-    history.world.run_until(history.world.now + 0.1)
-    waiter.checkout(FEATURE, 2, 1.0, 2.0, ignore_result)
-    history.world.run_until(history.world.now + 2.4)
-    impatient.checkout(FEATURE, 1, 0.0, 0.0, ignore_result)
-    history.world.run_until(history.world.now + 0.1)
+    history.world.advance(0.1)
+
+    waiter.checkout(FEATURE, count=2, timeout_s=1.0, wait_s=2.0, on_done=ignore_result)
+    history.world.advance(2.4)
+    impatient.checkout(FEATURE, count=1, timeout_s=0.0, wait_s=0.0, on_done=ignore_result)
+    history.world.advance(0.1)
+
     if lease_id in history.checks._returned:
         confirmed.append("a return")
     # Too late for this master, whose last heartbeat was lost, and early enough for the next.
     history.world.network.cut_links.clear()
-    history.world.run_until(history.world.now + FAILOVER_WAIT_S)
+    history.world.advance(FAILOVER_WAIT_S)
+
     leaked = [
-        f"given up: {lease_id} is still taken"
-        for lease_id in seats_by_checkout(_find_master(history))
+        f"leak: {lease_id} is still taken" for lease_id in seats_by_checkout(_find_master(history))
     ]
     return (
         *[f"E4: {operation} was confirmed by one node alone" for operation in confirmed],
@@ -145,26 +161,30 @@ def lost_grant_and_checkins() -> tuple[str, ...]:
     requester, second, third = history.clients[:3]
     node_names = {node.name for node in history.nodes}
     ids = [history.checkout(second, timeout_s=0.5)[0]]
+
     history.world.network.cut_links |= {(node, requester.name) for node in node_names}
     history.world.after(1.5, history.world.network.cut_links.clear)
     history.checkout(requester, timeout_s=0.0)
-    history.world.run_until(history.world.now + 3)
+    history.world.advance(3)
+
     failures = (
-        ["given up: a seat whose reply was lost stays taken"]
+        ["leak: a seat whose reply was lost stays taken"]
         if set(seats_by_checkout(_find_master(history))) - set(ids)
         else []
     )
     ids.append(history.checkout(second, timeout_s=0.5)[0])
+
     _partition(history, second.name, node_names)
     for lease_id in ids:
         second.checkin(lease_id)
     history.world.after(4.2, history.world.network.cut_links.clear)
-    history.world.run_until(history.world.now + 6.5)
+    history.world.advance(6.5)
+
     history.checkout(third, count=history.profile.seats, timeout_s=0.5)
     granted = bool(third.records)
     return (
         *failures,
-        *([] if granted else ["given up: a lost return is not repeated"]),
+        *([] if granted else ["leak: a lost return is not repeated"]),
         *failed_checks(history),
     )
 
@@ -174,15 +194,20 @@ def queued_client_times_out() -> tuple[str, ...]:
     history = ScriptedHistory()
     holder, waiter = history.clients[:2]
     history.checkout(holder, count=history.profile.seats, timeout_s=0.5)
-    waiter.checkout(FEATURE, 1, 0.5, 20.0, ignore_result)
-    history.world.run_until(history.world.now + 0.3)
+
+    waiter.checkout(FEATURE, count=1, timeout_s=0.5, wait_s=20.0, on_done=ignore_result)
+    history.world.advance(0.3)
     _partition(history, waiter.name, {node.name for node in history.nodes})
     history.world.after(2.0, history.world.network.cut_links.clear)
-    history.world.run_until(history.world.now + 3.5)
+    history.world.advance(3.5)
+
     master = _find_master(history).node
     assert master is not None
     queue_length = master._service.state.queue.length(FEATURE) if master._service else 0
-    return (*(["left line: the place is kept"] if queue_length else []), *failed_checks(history))
+    return (
+        *(["queue: the position was not cancelled"] if queue_length else []),
+        *failed_checks(history),
+    )
 
 
 def partitioned_holder() -> tuple[str, ...]:
@@ -197,14 +222,16 @@ def retried_checkout() -> tuple[str, ...]:
     """Check that a retried checkout also restarts the lease's TTL on the master (G1, G3)."""
     history = ScriptedHistory()
     holder = history.clients[0]
-    _partition(history, holder.name, set())
+    history.checks.allow_lease_loss()
     history.world.network.cut_links |= {(node.name, holder.name) for node in history.nodes}
-    holder.checkout(FEATURE, history.profile.seats, 8.0, 0.0, ignore_result)
+    holder.checkout(
+        FEATURE, count=history.profile.seats, timeout_s=8.0, wait_s=0.0, on_done=ignore_result
+    )
     history.world.after(
         0.99, history.world.network.cut_links.clear
     )  # the first attempt takes a second
     for _ in range(200):
-        history.world.run_until(history.world.now + 0.01)
+        history.world.advance(0.01)
         if holder.records:
             break
     return _partition_holder_and_compete(history)
@@ -218,13 +245,14 @@ def renewal_before_handover() -> tuple[str, ...]:
     history = ScriptedHistory()
     primary, secondary, _ = history.nodes
     primary.crash()
-    history.world.run_until(history.world.now + FAILOVER_WAIT_S)
+    history.world.advance(FAILOVER_WAIT_S)
+
     history.checkout(history.clients[0], count=history.profile.seats, timeout_s=0.5)
     primary.start()
     for _ in range(200):
         history.clients[0].leases.make_all_due(history.clients[0].local_now)
-        history.world.run_until(history.world.now + 0.05)
-        if not may_serve(secondary):
+        history.world.advance(0.05)
+        if not secondary.may_serve:
             break
     return _partition_holder_and_compete(history)
 
@@ -241,12 +269,12 @@ def _partition_holder_and_compete(history: ScriptedHistory) -> tuple[str, ...]:
     while not granted and history.world.now < started_at + 1.5 * history.ttl_s:
         others[0].checkout(
             FEATURE,
-            1,
-            0.0,
-            0.0,
-            lambda _id, error: granted.append(history.world.now) if error is None else None,
+            count=1,
+            timeout_s=0.0,
+            wait_s=0.0,
+            on_done=lambda _id, error: granted.append(history.world.now) if error is None else None,
         )
-        history.world.run_until(history.world.now + 0.05)
+        history.world.advance(0.05)
         others.append(others.pop(0))
     return (
         failed_checks(history)
@@ -260,10 +288,11 @@ def killed_holder() -> tuple[str, ...]:
     history = ScriptedHistory()
     client, newcomer = history.clients[:2]
     for _ in range(history.profile.seats):
-        client.checkout(FEATURE, 1, 0.5, 0.0, ignore_result)
-    history.world.run_until(history.world.now + history.ttl_s)
+        client.checkout(FEATURE, count=1, timeout_s=0.5, wait_s=0.0, on_done=ignore_result)
+    history.world.advance(history.ttl_s)
+
     client.kill()
-    history.world.run_until(history.world.now + 1.1 * history.ttl_s)
+    history.world.advance(1.1 * history.ttl_s)
     history.checkout(newcomer, count=history.profile.seats, timeout_s=0.5)
     return (
         failed_checks(history)
@@ -277,20 +306,27 @@ def delayed_duplicate_checkout() -> tuple[str, ...]:
     history = ScriptedHistory()
     client = history.clients[0]
     lease_id, _ = history.checkout(client, timeout_s=0.5)
+
     request = replace(client.leases._records[lease_id].build_claim_request(), reclaim=None)
     client.checkin(lease_id)
-    history.world.run_until(history.world.now + 0.1)
+    history.world.advance(0.1)
+
     history.nodes[0].crash()
     statuses: list[int] = []
     for _ in range(2):
-        history.world.run_until(history.world.now + FAILOVER_WAIT_S + history.ttl_s)
+        history.world.advance(FAILOVER_WAIT_S)
+        history.world.advance(history.ttl_s)
         _find_master(history).receive_request(
             (client.name, -1), encode(request), lambda status, _body: statuses.append(status)
         )
         history.nodes[0].start()
-    history.world.run_until(history.world.now + 1)
+    history.world.advance(1)
     return (
-        *(() if statuses == [410, 410] else (f"exactly once: a dead id was answered {statuses}",)),
+        *(
+            ()
+            if statuses == [410, 410]
+            else (f"exactly once: a checked-in ID got statuses {statuses}",)
+        ),
         *failed_checks(history),
     )
 
@@ -300,15 +336,17 @@ def reclaim_after_expiry() -> tuple[str, ...]:
     history = ScriptedHistory()
     client = history.clients[0]
     lease_id, _ = history.checkout(client, timeout_s=0.5)
+
     _partition(history, client.name, {node.name for node in history.nodes})
-    history.world.run_until(history.world.now + 1.2 * history.ttl_s)
+    history.world.advance(1.2 * history.ttl_s)
     history.world.network.cut_links.clear()
-    history.world.run_until(history.world.now + 0.5 * history.ttl_s)
+    history.world.advance(0.5 * history.ttl_s)
+
     is_reclaimed = client.records[lease_id].is_valid(client.local_now) and seats_by_checkout(
         _find_master(history)
     ) == {lease_id: 1}
     return (
-        *(() if is_reclaimed else ("claimed: an expired lease is not reacquired",)),
+        *(() if is_reclaimed else ("reclaim: an expired lease is not reacquired",)),
         *failed_checks(history),
     )
 
@@ -320,20 +358,24 @@ def disconnected_long_poll() -> tuple[str, ...]:
     those connections when the old master denies the checkout.
     """
     history = ScriptedHistory()
-    primary, holder, requester = history.nodes[0], *history.clients[:2]
+    primary = history.nodes[0]
+    holder, requester = history.clients[:2]
     lease_id, _ = history.checkout(holder, count=history.profile.seats, timeout_s=0.5)
+
     primary.pause()
-    requester.checkout(FEATURE, 1, 8.0, 0.0, ignore_result)
-    history.world.run_until(history.world.now + 0.3)
+    requester.checkout(FEATURE, count=1, timeout_s=8.0, wait_s=0.0, on_done=ignore_result)
+    history.world.advance(0.3)
+
     primary.resume()
-    history.world.run_until(history.world.now + 0.3)
+    history.world.advance(0.3)
     holder.checkin(lease_id)
-    history.world.run_until(history.world.now + 0.3)
+    history.world.advance(0.3)
+
     primary.crash()
-    history.world.run_until(history.world.now + FAILOVER_WAIT_S)
+    history.world.advance(FAILOVER_WAIT_S)
     return (
         *[
-            f"gone: {lease_id} is taken without a holder"
+            f"leak: {lease_id} is taken without a holder"
             for lease_id in seats_by_checkout(_find_master(history))
         ],
         *failed_checks(history),
@@ -350,7 +392,7 @@ def all_nodes_crash() -> tuple[str, ...]:
             node.crash()
         for node in history.nodes:
             node.start()
-        history.world.run_until(history.world.now + FAILOVER_WAIT_S)
+        history.world.advance(FAILOVER_WAIT_S)
     is_valid = lease_id in client.records and client.records[lease_id].is_valid(client.local_now)
     is_taken = seats_by_checkout(_find_master(history)) == {lease_id: history.profile.seats}
     failures = (
@@ -378,21 +420,22 @@ def fencing_tokens_after_data_loss() -> tuple[str, ...]:
     secondary.crash(power_cut=True)
     for node in (secondary, tertiary):
         node.start()
-    history.world.run_until(history.world.now + FAILOVER_WAIT_S + 1.5 * history.ttl_s)
+    history.world.advance(FAILOVER_WAIT_S + 1.5 * history.ttl_s)
+
     _, errors = history.checkout(history.clients[2], timeout_s=0.5)
     return failed_checks(history) if errors == [None] else ("liveness: nobody serves",)
 
 
 def _partition(history: ScriptedHistory, name: str, others: set[str]) -> None:
     """Cut the links between ``name`` and ``others`` in both directions, and allow lease losses."""
-    history.checks.last_fault_at = float("inf")
+    history.checks.allow_lease_loss()
     history.world.network.cut_links |= {(name, other) for other in others} | {
         (other, name) for other in others
     }
 
 
 def _find_master(history: ScriptedHistory) -> SimulatedFakeNode:
-    return next(node for node in history.nodes if may_serve(node))
+    return next(node for node in history.nodes if node.may_serve)
 
 
 def power_cut_after_borrowing() -> tuple[str, ...]:
@@ -403,14 +446,24 @@ def power_cut_after_borrowing() -> tuple[str, ...]:
     for node in history.nodes:
         node.disk.fsync = False
     for _ in range(history.profile.seats):
-        client.borrow(FEATURE, 60.0, 2.0, lambda _id, succeeded: successes.append(succeeded))
-    history.world.run_until(history.world.now + 1)
+        client.borrow(
+            FEATURE,
+            for_s=60.0,
+            timeout_s=2.0,
+            on_done=lambda _id, succeeded: successes.append(succeeded),
+        )
+    history.world.advance(1)
+
     for node in history.nodes:
         node.crash(power_cut=True)
         node.start()
-    history.world.run_until(history.world.now + 4 * history.ttl_s)
+    history.world.advance(4 * history.ttl_s)
+
     history.checkout(other, timeout_s=1.0)
-    return (*failed_checks(history), *(() if all(successes) else ("liveness: nothing was lent",)))
+    return (
+        *failed_checks(history),
+        *(() if all(successes) else ("liveness: nothing was borrowed",)),
+    )
 
 
 def borrow_lowwater_after_failover() -> tuple[str, ...]:
@@ -423,14 +476,22 @@ def borrow_lowwater_after_failover() -> tuple[str, ...]:
     for node in history.nodes:
         node.handle(ReloadOptions(options=options))
     for _ in range(2):
-        client.borrow(FEATURE, 60.0, 2.0, lambda _id, succeeded: successes.append(succeeded))
-        history.world.run_until(history.world.now + 3)
+        client.borrow(
+            FEATURE,
+            for_s=60.0,
+            timeout_s=2.0,
+            on_done=lambda _id, succeeded: successes.append(succeeded),
+        )
+        history.world.advance(3)
         if len(successes) == 1:
             _find_master(history).crash()
-            history.world.run_until(history.world.now + FAILOVER_WAIT_S)
+            history.world.advance(FAILOVER_WAIT_S)
     _, errors = history.checkout(other)
+
     failures = (
-        [] if successes == [True, False] else [f"low water: {successes.count(True)} seats are lent"]
+        []
+        if successes == [True, False]
+        else [f"low water: {successes.count(True)} seats are borrowed"]
     )
     return (
         *failed_checks(history),
@@ -445,10 +506,16 @@ def client_clock_set_back() -> tuple[str, ...]:
     client, other = history.clients[:2]
     successes: list[bool] = []
     for _ in range(history.profile.seats):
-        client.borrow(FEATURE, 3.0, 2.0, lambda _id, succeeded: successes.append(succeeded))
-    history.world.run_until(history.world.now + 1)
+        client.borrow(
+            FEATURE,
+            for_s=3.0,
+            timeout_s=2.0,
+            on_done=lambda _id, succeeded: successes.append(succeeded),
+        )
+    history.world.advance(1)
+
     client.set_clock_back(2 * 3600)
-    history.world.run_until(history.world.now + 3 + 2 * history.ttl_s)
+    history.world.advance(3 + 2 * history.ttl_s)
     _, errors = history.checkout(other, timeout_s=1.0)
     return (
         *failed_checks(history),

@@ -77,7 +77,7 @@ def test_expected_master_is_elected_after_staggered_start(
     expected = expected_master(
         running, cut_links, current_master=current_master, primary_is_master=primary_is_master
     )
-    assert triad.serving_roles() == [expected] * (expected is not None)
+    assert triad.serving_roles() == ([] if expected is None else [expected])
 
 
 @pytest.mark.parametrize("primary_is_master", [True, False], ids=["primary_is_master", "plain"])
@@ -95,13 +95,13 @@ def test_expected_master_is_elected_after_simultaneous_start(
     expected = expected_master(
         running, cut_links, current_master=None, primary_is_master=primary_is_master
     )
-    assert triad.serving_roles() == [expected] * (expected is not None)
+    assert triad.serving_roles() == ([] if expected is None else [expected])
 
 
 @pytest.mark.parametrize(
     "primary_is_master, order",
     [(True, PRIMARY_LAST), (False, PRIMARY_FIRST), (False, PRIMARY_LAST)],
-    ids=["primary_is_master", "plain, primary sits", "plain, secondary sits"],
+    ids=["primary_is_master", "plain, primary is master", "plain, secondary is master"],
 )
 @pytest.mark.parametrize("running, cut_links", NETWORK_STATES, ids=format_case_id)
 def test_expected_master_serves_after_faults_and_after_recovery(
@@ -124,7 +124,7 @@ def test_expected_master_serves_after_faults_and_after_recovery(
     expected = expected_master(
         running, cut_links, current_master=previous_master, primary_is_master=primary_is_master
     )
-    assert triad.serving_roles() == [expected] * (expected is not None)
+    assert triad.serving_roles() == ([] if expected is None else [expected])
 
     triad.heal()
     triad.start(*(role for role in Role if role not in running))
