@@ -7,8 +7,8 @@ show, ``redundant`` names the other rule that gives the same guarantee.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from typing import Any
 from unittest.mock import patch
@@ -50,7 +50,7 @@ from palserver.licensing import term_state
 from palserver.licensing.allocation import allocator
 from palserver.licensing.handlers.checkouts import CheckoutHandler
 from palserver.licensing.term_state import MasterTermState
-from palserver.licensing.tracking.queue import CheckoutWaitQueue
+from palserver.licensing.tracking.queue import is_queue_record
 from palserver.licensing.tracking.sharing import SharingGroupIndex
 from palserver.model import seats, timing
 from palserver.model.long_poll import LongPollQueue
@@ -114,6 +114,14 @@ class MutationResult:
         return f"{self.rule:<64} {f'{self.failed_histories} of {self.histories}':>12}   {verdict}"
 
 
+def _has_invariant_violation(failed_checks: Iterable[str]) -> bool:
+    """Return whether a check other than "stopped" failed.
+
+    An exception or endless loop may only mean that the patch is faulty, so it proves nothing.
+    """
+    return any(not check.startswith("stopped") for check in failed_checks)
+
+
 def run_mutation(name: str, seed: int, max_failures: int = 3) -> MutationResult:
     """Run histories without the rule until ``max_failures`` fail or the limit is reached."""
     mutation = MUTATIONS[name]
@@ -125,7 +133,7 @@ def run_mutation(name: str, seed: int, max_failures: int = 3) -> MutationResult:
         if mutation.scenario is not None:
             failures = run_scenario(mutation.scenario)
             histories = 1
-            failed_histories = int(bool(failures))
+            failed_histories = int(_has_invariant_violation(failures))
             checkers = set(failures)
         while mutation.scenario is None and histories < limit and failed_histories < max_failures:
             profile = PROFILES[mutation.profiles[(seed + histories) % len(mutation.profiles)]]
@@ -133,7 +141,7 @@ def run_mutation(name: str, seed: int, max_failures: int = 3) -> MutationResult:
                 violation.checker for violation in run_history(seed + histories, profile).violations
             }
             histories += 1
-            failed_histories += bool(violated)
+            failed_histories += _has_invariant_violation(violated)
             checkers |= violated
     return MutationResult(
         rule=mutation.rule,
@@ -368,16 +376,41 @@ def _forget_incomplete_log_flag() -> Iterator[None]:
 
 
 @contextmanager
-def _skip_tombstone_replication() -> Iterator[None]:
-    """Do not tell followers which checkout IDs have been checked in."""
+def _withhold_from_followers(is_withheld: Callable[[Record], bool]) -> Iterator[None]:
+    """Leave the matching records out of what the master replicates."""
     original = LogReplicator.add
 
     def add(self: LogReplicator, records: tuple[Record, ...]) -> None:
-        original(
-            self, tuple([record for record in records if not isinstance(record, CheckoutTombstone)])
-        )
+        original(self, tuple(record for record in records if not is_withheld(record)))
 
     with patch.object(LogReplicator, "add", add):
+        yield
+
+
+def _skip_tombstone_replication() -> AbstractContextManager[None]:
+    """Do not tell followers which checkout IDs have been checked in."""
+    return _withhold_from_followers(lambda record: isinstance(record, CheckoutTombstone))
+
+
+def _skip_queue_replication() -> AbstractContextManager[None]:
+    """Do not tell followers about queued checkouts, so that a new master's queue is empty."""
+    return _withhold_from_followers(
+        lambda record: not isinstance(record, CheckoutTombstone) and is_queue_record(record)
+    )
+
+
+@contextmanager
+def _keep_disconnected_long_polls() -> Iterator[None]:
+    """Keep a parked request after its client disconnects, so that a new master serves it."""
+    original_discard = LongPollQueue.discard
+    original_pop_oldest = LongPollQueue.pop_oldest
+
+    def pop_oldest(self: LongPollQueue, *args: Any) -> Any:
+        # Served requests must still be removed, or the master would serve them forever.
+        with patch.object(LongPollQueue, "discard", original_discard):
+            return original_pop_oldest(self, *args)
+
+    with patch.multiple(LongPollQueue, discard=lambda *_: None, pop_oldest=pop_oldest):
         yield
 
 
@@ -794,14 +827,12 @@ _ALL = (
     ),
     SafeguardMutation(
         rule="the wait queue survives a failover",
-        apply=_patch_attribute(
-            term_state, "CheckoutWaitQueue", lambda _held: CheckoutWaitQueue(())
-        ),
+        apply=_skip_queue_replication,
         scenario="queue_order_after_failover",
     ),
     SafeguardMutation(
         rule="a parked request is dropped with its client",
-        apply=_patch_attribute(LongPollQueue, "discard", lambda *_: None),
+        apply=_keep_disconnected_long_polls,
         scenario="disconnected_long_poll",
     ),
     SafeguardMutation(
@@ -911,7 +942,7 @@ _ALL = (
         profiles=("strangers",),
     ),
     SafeguardMutation(
-        rule="K6 only the check of the license is cached, not that of a response",
+        rule="K6 license checks are cached, but response checks are not",
         apply=_patch_attribute(
             signatures.ResponseVerifier, "_verify_signature", _skip_verification_if_license_cached
         ),

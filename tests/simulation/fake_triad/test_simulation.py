@@ -22,7 +22,12 @@ from tests.simulation.engine.history import HistoryOutcome
 from tests.simulation.engine.shortcuts import unfrozen_dataclasses
 from tests.simulation.engine.shrink import shrink_history
 from tests.simulation.fake_triad.history import run_history
-from tests.simulation.fake_triad.mutations import MUTATIONS, MutationResult, run_mutation
+from tests.simulation.fake_triad.mutations import (
+    MUTATIONS,
+    MutationResult,
+    SafeguardMutation,
+    run_mutation,
+)
 from tests.simulation.fake_triad.profiles import FLEXNET, PROFILES
 from tests.simulation.fake_triad.prove import RunSummary, main, summarize_result
 from tests.simulation.fake_triad.scenarios import SCENARIOS, run_scenario
@@ -223,6 +228,18 @@ def test_disabled_safety_rule_is_detected(rule: str) -> None:
     """With one of the product's safety rules patched out, a checker must report a violation."""
     result = run_mutation(rule, seed=FIRST_SEEDS.get(rule, 1), max_failures=1)
     assert result.failed_histories, f"{result.histories} histories passed without {rule!r}"
+
+
+def test_mutation_that_only_raises_exception_counts_as_missed() -> None:
+    crashing = SafeguardMutation(
+        rule="crash",
+        apply=lambda: patch.object(NodeStateMachine, "_serve", side_effect=ZeroDivisionError),
+        scenario="lost_checkout_response",
+    )
+    with patch.dict(MUTATIONS, crash=crashing):
+        result = run_mutation("crash", seed=1)
+    assert result.checkers == ("stopped: ZeroDivisionError()",)
+    assert result.is_missed
 
 
 def test_every_mutation_patches_existing_attributes() -> None:
