@@ -93,7 +93,7 @@ def _measure_operations(rule_template, seats_per_user, factor):
         remaining_users = iter(users)
 
         def check_out():
-            """Check out for the next user, retrying like a client while the server is overloaded."""
+            """Check out for the next user, retrying while the server is overloaded."""
             user = next(remaining_users)
             results = (site.checkout(user, f"u{user}") for _ in range(1_000))
             assert next(result for result in results if result != "overloaded") == 201
