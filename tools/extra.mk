@@ -38,7 +38,7 @@ Windows tests; all but the last two run under Wine
 Find rare bugs
   prove                 simulate thousands of failure histories, and test the checkers (25 min)
   prove-triad           simulate only palserver on etcd (15 min)
-  mutants               plant bugs in the code for seats, borrowing and keys; list survivors
+  mutants               plant bugs, and list those that the tests miss; AREAS=PATH selects the code
   races                 run test-portable with delayed threads, to find flaky tests (25 min)
   soak                  run 200 clients against failing servers, to find leaks (30 min)
 
@@ -117,10 +117,17 @@ races: $(READY)
 	$(BIN)/python -m pytest -n auto --dist loadscope -p tests.support.plugins.race_delays --late=tests -m 'not slow' $(TESTS)
 	$(BIN)/python -m pytest -n auto --dist loadscope -p tests.support.plugins.race_delays --late=threads -m 'not slow' $(TESTS)
 
-# Options: MUTANTS=40 (for each area) SEED=1 AREAS='loans triad-keys'
+BUBBLEWRAP := $(CURDIR)/build/bubblewrap
+
+# Options: MUTANTS=40 (per area) SEED=1 AREAS='loans palclient/formats/ini.py' TESTS=tests/unit
+# The default value of TESTS, which is meant for other targets, is ignored.
 mutants: $(READY) $(VENV)-mutants/.ready
-	@$(VENV)-mutants/bin/python tools/mutation/run.py \
-	    $(MUTANTS:%=--mutants %) $(SEED:%=--seed %) $(AREAS)
+	@command -v bwrap >/dev/null || test -x '$(BUBBLEWRAP)/bin/bwrap' || \
+	    test "$$(uname -s)" != Linux || ! command -v micromamba >/dev/null || \
+	    micromamba create -q -y -p '$(BUBBLEWRAP)' --override-channels -c conda-forge bubblewrap || true
+	@PATH="$$PATH:$(BUBBLEWRAP)/bin" $(VENV)-mutants/bin/python -m tools.mutation.run \
+	    $(MUTANTS:%=--mutants %) $(SEED:%=--seed %) $(AREAS:%='%') \
+	    $(if $(filter file,$(origin TESTS)),,$(TESTS:%=--tests '%'))
 
 # Options: SECONDS=1800 SEED=7
 soak: $(READY)

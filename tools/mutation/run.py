@@ -1,213 +1,203 @@
-"""Plant a seeded sample of bugs with cosmic-ray, and print those that the tests do not notice.
+"""``make mutants``: plant a seeded sample of bugs with cosmic-ray, and print those that survive.
 
-``make mutants`` runs this, on a copy of the source in ``build/mutants``. Only the tests of
-``make test`` count. A first run of an area's tests shows which of them reach each line, so that a
-mutant meets only those, the fastest first.
+The tests first run on the unmodified source, to trace which lines each of them executes. A mutant
+then runs only against the tests that reach it. Tests marked "slow" or "long" never run.
 """
 
 import argparse
 import ast
+import difflib
 import json
-import os
 import random
-import shlex
-import shutil
-import subprocess
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from pathlib import Path
-from typing import NamedTuple
+from statistics import mean
 
-from cosmic_ray.commands import init
-from cosmic_ray.mutating import mutate_and_test
-from cosmic_ray.work_db import WorkDB, use_db
+from cosmic_ray.ast import ast_nodes, get_ast
+from cosmic_ray.mutating import mutate_code
+from cosmic_ray.plugins import get_operator, operator_names
 
-ROOT = Path(__file__).resolve().parents[2]
-COPY = ROOT / "build" / "mutants"
-PYTEST = [str(ROOT / ".venv/bin/python"), "-m", "pytest", "-q", "-p", "no:xdist"]
-PYTEST += ["-m", "not slow and not long"]
-LIMIT_S = 300
+from tools.mutation.areas import AREAS, resolve_area
+from tools.mutation.workspace import (
+    COPY,
+    KILLED_EXIT_CODE,
+    TIMEOUT_EXIT_CODE,
+    TRACE_FILE,
+    Workspace,
+)
 
+# A time limit is a multiple of the traced duration, plus a margin for a busy machine.
+TIMEOUT_FACTOR = 3
+TEST_MARGIN_S = 5
+PROCESS_MARGIN_S = 60
+OUTCOMES = {0: "survived", KILLED_EXIT_CODE: "killed", TIMEOUT_EXIT_CODE: "timed out"}
 
-class Area(NamedTuple):
-    """Patterns for source files, and for their nearest tests, which ``make test`` must run.
-
-    ``is_traced`` is False if the tests run the source in other processes. All tests then meet each
-    mutant.
-    """
-
-    sources: list[str]
-    tests: list[str]
-    is_traced: bool = True
-
-
-CLIENT_TESTS = [
-    "tests/unit/palclient/client",
-    "tests/simulation/client/test_following.py",
-    "tests/simulation/client/test_changed_settings.py",
-    "tests/simulation/client/test_options.py",
-    "tests/simulation/borrowing",
-    "tests/simulation/client/test_moving.py",
-    "tests/integration/licenses/test_sources.py",
-]
-AREAS = {
-    "seats": Area(
-        ["palserver/licensing/**/[!u]*.py", "palserver/model/license_lines.py"],
-        ["tests/unit/palserver/licensing", "tests/unit/palserver/config/changes/test_lockouts.py"],
-    ),
-    "lines": Area(
-        [
-            "palclient/licenses/active_lines.py",
-            "palclient/licenses/overlapping_orders.py",
-            "palclient/licenses/file/packages.py",
-            "palclient/licenses/file/supersede.py",
-            "palclient/licenses/options/names.py",
-        ],
-        [
-            "tests/unit/palclient/licenses",
-            "tests/unit/palserver/licensing",
-            "tests/unit/palserver/config/files/test_renewals.py",
-            "tests/unit/palserver/config/files/test_overlapping_orders.py",
-        ],
-    ),
-    "login": Area(
-        ["palserver/console/app.py", "palserver/console/login.py", "palserver/wire/guard.py"],
-        [
-            "tests/unit/palserver/wire",
-            "tests/integration/palserver/test_login.py",
-            "tests/integration/palserver/test_access_keys.py",
-        ],
-        is_traced=False,
-    ),
-    "following": Area(
-        ["palclient/client/rerouting.py", "palclient/client/config_monitor.py"], CLIENT_TESTS
-    ),
-    "moving": Area(["palclient/client/sources/switching.py"], CLIENT_TESTS),
-    "loans": Area(
-        ["palclient/client/sources/borrowed/*.py"],
-        [*CLIENT_TESTS, "tests/integration/borrowing/test_borrow*.py"],
-    ),
-    "kept-keys": Area(
-        ["palclient/keys/*.py", "palclient/client/sources/local/ke*.py"],
-        ["tests/unit/palclient/keys", "tests/integration/licenses/test_key_renewal.py"],
-    ),
-    "triad-keys": Area(
-        ["palserver/triad/admin/key_rotation.py", "palserver/triad/etcd/key_certificates.py"],
-        [
-            "tests/unit/palserver/triad/admin/test_key_*.py",
-            "tests/unit/palserver/triad/managed_etcd/test_without_settings.py",
-        ],
-    ),
-}
+# A mutant of this code could search the whole disk, and rewrite the files that it finds.
+SANDBOX_ONLY = ("palclient/redirect/", "palclient/cli/redirect/", "palclient/atomic_write.py")
 
 
-def expand(patterns):
-    """Return the paths that match. A pattern without a match ends the run: its file has moved."""
-    found = [
-        sorted(Path().glob(pattern)) or sys.exit(f"No file is {pattern}.") for pattern in patterns
-    ]
-    return [path.as_posix() for paths in found for path in paths]
-
-
-def list_places(patterns):
-    """Return the possible mutations by their place, outside type annotations and decorators."""
-    paths = [Path(name) for name in expand(patterns)]
-    inert = {path: list(list_inert(path)) for path in paths}
-    places = defaultdict(list)
-    with use_db(":memory:", WorkDB.Mode.create) as session:
-        init(paths, session, {})
-        for (each,) in (item.mutations for item in session.work_items):
-            if not any(start <= each.start_pos < end for start, end in inert[each.module_path]):
-                places[each.module_path, each.start_pos].append(each)
-    return places
-
-
-def list_inert(path):
-    """Yield the start and the end of each annotation and decorator."""
-    for node in ast.walk(ast.parse(path.read_bytes())):
-        parts = [getattr(node, name, None) for name in ("annotation", "returns")]
-        for part in filter(None, parts + getattr(node, "decorator_list", [])):
+def find_ignored_ranges(code):
+    """Yield the start and end of each type annotation and decorator, which are not mutated."""
+    for node in ast.walk(ast.parse(code)):
+        annotations = [getattr(node, name, None) for name in ("annotation", "returns")]
+        for part in filter(None, annotations + getattr(node, "decorator_list", [])):
             yield (part.lineno, part.col_offset - 1), (part.end_lineno, part.end_col_offset)
 
 
-def trace(areas):
-    """Run the tests of these areas. Return the lines that each reaches, the fastest test first."""
-    sources = expand(pattern for area in areas for pattern in area.sources)
-    tests = dict.fromkeys(expand(pattern for area in areas for pattern in area.tests))
-    variables = {"REACH_SOURCES": json.dumps(sources), "REACH_RESULT": "reach.json"}
-    command = [*PYTEST, "-p", "tools.mutation.trace_plugin", *tests]
-    done = subprocess.run(
-        command, env=os.environ | variables, capture_output=True, text=True, check=False
-    )
-    if done.returncode:
-        print(f"These fail without a mutant:\n{done.stdout}{done.stderr}", flush=True)
-    if done.returncode not in {0, 1}:  # with 1, the other tests have run
-        sys.exit(done.returncode)
-    return json.loads(Path("reach.json").read_bytes())
+def find_mutations(code):
+    """Yield ((line, column), operator, occurrence) for each way that cosmic-ray can mutate code."""
+    ignored_ranges = list(find_ignored_ranges(code))
+    nodes = list(ast_nodes(get_ast(code)))
+    for operator_class in map(get_operator, sorted(operator_names())):
+        if operator_class.arguments():
+            continue  # This operator needs project-specific configuration.
+        operator = operator_class()
+        positions = (start for node in nodes for start, _ in operator.mutation_positions(node))
+        for occurrence, position in enumerate(positions):
+            if not any(start <= position < end for start, end in ignored_ranges):
+                yield position, operator, occurrence
 
 
-def select_tests(area, reached, place):
-    """Return the tests of an area that run the statement at a place."""
-    path, (line, _) = place
-    folders = tuple(expand(area.tests))
-    tests = [test for test in reached if test.startswith(folders)]
-    around = [
+def sample_mutants(code_by_source, count, rng):
+    """Yield (source path, line, mutated code). Every mutable position is equally likely."""
+    mutations = defaultdict(list)
+    for source, code in code_by_source.items():
+        for position, operator, occurrence in find_mutations(code):
+            mutations[source, position].append((operator, occurrence))
+    for source, position in sorted(rng.sample(sorted(mutations), min(count, len(mutations)))):
+        operator, occurrence = rng.choice(mutations[source, position])
+        yield source, position[0], mutate_code(code_by_source[source], operator, occurrence)
+
+
+def trace_tests(workspace, areas):
+    """Run the areas' tests without a mutant. Return each passing test's duration and lines."""
+    sources = [source for area in areas for source in area.sources]
+    test_files = sorted({file for area in areas for file in area.tests})
+    print(f"Tracing {len(test_files)} test file(s).", flush=True)
+    workspace.reset({"sources.json": json.dumps(sources).encode()})
+    exit_code, output = workspace.run_pytest(["--trace-sources=sources.json", *test_files])
+    if exit_code not in {0, 1} or not (COPY / TRACE_FILE).exists():
+        sys.exit(f"{output}\npytest could not run the tests, even without a mutant.")
+    if exit_code == 1:
+        print(f"{output}\nIgnoring the tests that fail without a mutant.", flush=True)
+    return json.loads((COPY / TRACE_FILE).read_bytes())
+
+
+def file_of(test_id):
+    return test_id.partition("::")[0]
+
+
+def select_tests(traces, source, code, line):
+    """Return the IDs of the tests that execute the statement at ``line``, or all if unknown.
+
+    Tracing misses code that runs at import time, and modules that only run in subprocesses.
+    """
+    *parents, statement = (
         node
-        for node in ast.walk(ast.parse(path.read_bytes()))
+        for node in ast.walk(ast.parse(code))
         if isinstance(node, ast.stmt) and node.lineno <= line <= node.end_lineno
+    )
+    is_in_function = any(
+        isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) for node in parents
+    )
+    if not is_in_function or not any(source in trace["lines"] for trace in traces.values()):
+        return list(traces)
+    lines = set(range(statement.lineno, statement.end_lineno + 1))
+    return [
+        test_id
+        for test_id, trace in traces.items()
+        if lines.intersection(trace["lines"].get(source, ()))
     ]
-    # What is outside functions runs once, at the import, and may matter to each test.
-    if not area.is_traced or not any(
-        isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) for node in around[:-1]
-    ):
-        return tests
-    statement = around[-1]
-    lines = {f"{path.as_posix()}:{n}" for n in range(statement.lineno, statement.end_lineno + 1)}
-    return [test for test in tests if not lines.isdisjoint(reached[test])]
 
 
-def try_area(name, count, luck, reached):
-    """Print the survivors of an area. Each place is as likely, however many mutations it has."""
-    places = list_places(AREAS[name].sources)
-    chosen, survivors = sorted(luck.sample(sorted(places), min(count, len(places)))), 0
-    for place in chosen:
-        mutation = luck.choice(sorted(places[place], key=lambda each: each.operator_name))
-        tests = select_tests(AREAS[name], reached, place)
-        Path("selected.txt").write_text("\n".join(tests), encoding="utf-8")
-        command = [*PYTEST, "-x", "--timeout=60", "@selected.txt"] if tests else ["true"]
-        result = mutate_and_test([mutation], shlex.join(command), LIMIT_S)
-        if "no tests ran" in (result.output or ""):
-            sys.exit(f"pytest does not find a test of {COPY}/selected.txt. Is its id random?")
-        if not result.is_killed:
-            survivors += 1
-            changed = [each for each in result.diff.splitlines()[3:] if each.startswith(("-", "+"))]
-            title = f"{place[0]}:{place[1][0]}, which {len(tests)} tests reach"
-            print(title, *changed, sep="\n", flush=True)
-    killed = len(chosen) - survivors
-    print(f"{name}: {killed} of {len(chosen)} mutants are killed.", flush=True)
+def split_into_batches(test_ids, traces, source):
+    """Yield the tests of the two most promising files, then the rest.
+
+    Most mutants fail the first batch, which saves collecting the other files. The module's own
+    test file comes first, followed by the files with the fastest tests.
+    """
+    tests_by_file = defaultdict(list)
+    for test_id in sorted(test_ids, key=lambda test_id: traces[test_id]["duration_s"]):
+        tests_by_file[file_of(test_id)].append(test_id)
+
+    def priority(file):
+        is_mirror = Path(file).name == f"test_{Path(source).name}"
+        return not is_mirror, mean(traces[test_id]["duration_s"] for test_id in tests_by_file[file])
+
+    files = sorted(tests_by_file, key=priority)
+    for batch in filter(None, (files[:2], files[2:])):
+        yield [test_id for file in batch for test_id in tests_by_file[file]]
+
+
+def run_mutant(workspace, source, mutated_code, test_ids, traces):
+    """Run tests against a mutant until one fails. Return the outcome and pytest's output."""
+    for batch in split_into_batches(test_ids, traces, source):
+        durations_s = [traces[test_id]["duration_s"] for test_id in batch]
+        test_timeout_s = TEST_MARGIN_S + TIMEOUT_FACTOR * max(durations_s)
+        files = sorted(set(map(file_of, batch)))
+        workspace.reset({source: mutated_code.encode(), "batch.json": json.dumps(batch).encode()})
+        exit_code, output = workspace.run_pytest(
+            ["--select-tests=batch.json", f"--timeout={test_timeout_s}", *files],
+            timeout_s=PROCESS_MARGIN_S + TIMEOUT_FACTOR * sum(durations_s),
+        )
+        if exit_code:
+            return OUTCOMES.get(exit_code, "error"), output
+    return "survived", ""
+
+
+def run_area(workspace, area, traces, count, rng):
+    """Test a sample of mutants, print those that no test failed on, and count the outcomes."""
+    traces = {test_id: trace for test_id, trace in traces.items() if file_of(test_id) in area.tests}
+    code_by_source = {source: workspace.snapshot[source].decode() for source in area.sources}
+    outcomes = Counter()
+    for source, line, mutated_code in sample_mutants(code_by_source, count, rng):
+        code = code_by_source[source]
+        test_ids = select_tests(traces, source, code, line) if area.is_traced else list(traces)
+        outcome, output = run_mutant(workspace, source, mutated_code, test_ids, traces)
+        outcomes[outcome] += 1
+        if outcome != "killed":
+            print(f"{source}:{line}: {outcome} ({len(test_ids)} tests selected)")
+            diff = list(difflib.unified_diff(code.splitlines(), mutated_code.splitlines(), n=0))
+            print(*diff[3:], sep="\n", flush=True)  # without the three header lines
+        if outcome == "error":
+            print(*output.strip().splitlines()[-5:], sep="\n", flush=True)
+    return outcomes
 
 
 def main():
-    """Try each area."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("areas", nargs="*", help=f"of {', '.join(AREAS)}; by default all")
-    parser.add_argument("--mutants", type=int, default=40, help="for each area")
+    """Test the mutants of each area or path on the command line, and print a summary of each."""
+    parser = argparse.ArgumentParser(prog="make mutants", description=__doc__)
+    parser.add_argument("areas", nargs="*", help=f"source paths, or any of: {', '.join(AREAS)}")
+    parser.add_argument("--tests", action="append", help="a test file or directory; repeatable")
+    parser.add_argument("--mutants", type=int, default=40, help="number of mutants per area")
     parser.add_argument("--seed", type=int, default=1)
-    given = parser.parse_args()
-    if unknown := set(given.areas) - set(AREAS):
-        parser.error(f"there is no area {min(unknown)}; there are {', '.join(AREAS)}")
-    shutil.rmtree(COPY, ignore_errors=True)
-    for name in "palclient palserver fakeserver tests benchmarks tools docs examples".split():
-        shutil.copytree(ROOT / name, COPY / name)
-    for name in ("pyproject.toml", "pytest_palclient.py"):
-        shutil.copy(ROOT / name, COPY)
-    os.chdir(COPY)
-    os.environ["PYTHONPATH"] = str(COPY)
-    names = given.areas or AREAS
-    reached = trace([AREAS[name] for name in names])
-    for name in names:
-        try_area(name, given.mutants, random.Random(given.seed), reached)
+    options = parser.parse_args()
+    if options.mutants < 1:
+        parser.error(f"MUTANTS must be at least 1, got {options.mutants}")
+    areas = {name: resolve_area(name, options.tests) for name in options.areas or AREAS}
+
+    workspace = Workspace()
+    if not workspace.sandbox_command:
+        for name, area in list(areas.items()):
+            if any(source.startswith(SANDBOX_ONLY) for source in area.sources):
+                message = f"Cannot mutate {name} without a sandbox. It requires bubblewrap (Linux)."
+                if options.areas:
+                    sys.exit(message)
+                print(message, file=sys.stderr)
+                del areas[name]
+        print("Warning: bubblewrap is unavailable, so mutants are not sandboxed.", file=sys.stderr)
+
+    traces = trace_tests(workspace, areas.values())
+    for name, area in areas.items():
+        outcomes = run_area(workspace, area, traces, options.mutants, random.Random(options.seed))
+        killed = outcomes["killed"] + outcomes["timed out"]
+        print(
+            f"{name}: killed {killed} of {killed + outcomes['survived']} mutants"
+            f" ({outcomes['timed out']} by timeout). Errors, not counted: {outcomes['error']}.",
+            flush=True,
+        )
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
