@@ -1,6 +1,6 @@
-"""An application's tests that freeze the time. ``test_frozen_time.py`` runs them in a new pytest.
+"""An application's tests that freeze time. ``test_frozen_time.py`` runs them in a subprocess.
 
-They import palclient and fakeserver late, so that the first import too meets a frozen clock.
+They import palclient and fakeserver late, so that the first import also sees a frozen clock.
 """
 
 import asyncio
@@ -19,27 +19,30 @@ FREEZERS = {
 freeze = FREEZERS[os.environ["FREEZER"]]
 YEAR = datetime.now(UTC).year
 PAST, FUTURE = "2001-02-03", f"{YEAR + 3}-02-03"
-# With the default ttl of 3 s, a busy machine could cost the seat that `fail_over` keeps.
+# With the default TTL of 3 s, a lease could expire during a failover on a busy machine.
 SETTINGS = {"features": {"F": 1}, "heartbeat_s": 0.3, "ttl_s": 60}
-LIMIT_S = 20.0
+WAIT_TIMEOUT_S = 20.0
 
-both_kinds = pytest.mark.parametrize("in_process", [True, False])
+with_both_backends = pytest.mark.parametrize("in_process", [True, False])
 
 
-def fail_over(triad):
-    """Keep a seat through a failover. Then see each wait time out."""
+def check_failover_and_timeouts(triad):
+    """Check that the only seat stays held through a failover, and that waits still time out."""
     from fakeserver import FakeTriadError, NotServing
     from palclient import Client, PalError, SeatsTaken
 
-    triad.wait_until_serving(LIMIT_S)
+    triad.wait_until_serving(WAIT_TIMEOUT_S)
     with Client(triad.servername, publisher_keys=triad.publisher_keys, tls=triad.ca_file) as client:
         with client.checkout("F"):
             triad.primary.kill()
-            assert triad.wait_for_master(LIMIT_S) is triad.secondary
+            assert triad.wait_for_master(WAIT_TIMEOUT_S) is triad.secondary
             with pytest.raises(SeatsTaken):
                 client.checkout("F", wait=0.1)
+
         with pytest.raises(FakeTriadError, match="still running"):
             triad.secondary.wait_down(0.05)
+
+        # These calls wait for the node, and must not hang either.
         triad.tertiary.pause()
         triad.tertiary.resume()
         triad.tertiary.stop()
@@ -51,64 +54,67 @@ def fail_over(triad):
             client.checkout("F", timeout=0.1)
 
 
-@both_kinds
-def test_frozen_before_the_start(in_process):
+@with_both_backends
+def test_triad_works_when_time_is_frozen_before_start(in_process):
     with freeze(FUTURE):
         from fakeserver import FakeTriad
 
         with FakeTriad(**SETTINGS, in_process=in_process, signed=True, tls=True) as triad:
+            # Only in-process nodes see the frozen date.
             assert triad.primary.status()["server_time"].startswith(FUTURE) is in_process
-            fail_over(triad)
+            check_failover_and_timeouts(triad)
 
 
-@both_kinds
-def test_frozen_after_the_start(in_process):
+@with_both_backends
+def test_triad_works_when_time_is_frozen_after_start(in_process):
     from fakeserver import FakeTriad
 
     with FakeTriad(**SETTINGS, in_process=in_process) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         with freeze(PAST):
-            fail_over(triad)
+            check_failover_and_timeouts(triad)
 
 
-def test_thawed_after_the_start():
+def test_triad_works_when_time_is_unfrozen_after_start():
     from fakeserver import FakeTriad
 
     with freeze(FUTURE):
         triad = FakeTriad(**SETTINGS, in_process=True).__enter__()
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
     try:
-        fail_over(triad)
+        check_failover_and_timeouts(triad)
     finally:
         triad.close()
 
 
 @pytest.fixture
-def _frozen():
+def _frozen_time():
     with freeze(FUTURE):
         yield
 
 
 @pytest.mark.triad(**SETTINGS)
-@pytest.mark.usefixtures("_frozen")
-@pytest.mark.parametrize("triad_is", ["started", "reset"])
-def test_the_fixtures(triad, triad_ini, triad_is):  # noqa: ARG001 - the second test reuses it
+@pytest.mark.usefixtures("_frozen_time")
+@pytest.mark.parametrize("triad_state", ["started", "reset"])
+def test_triad_fixtures_work_with_frozen_time(triad, triad_ini, triad_state):  # noqa: ARG001 - the second test reuses it
+    """Runs twice: with a newly started triad, and with the same one after a reset."""
     from palclient import acheckout, checkout
 
-    async def take_seat():
+    async def check_out_async():
         async with acheckout("F", ini=triad_ini) as lease:
             return lease.valid
 
     with checkout("F", ini=triad_ini) as lease:
         assert lease.valid
-    assert asyncio.run(take_seat())
+    assert asyncio.run(check_out_async())
+
     triad.primary.kill()
-    assert triad.wait_for_master(LIMIT_S) is triad.secondary
+    assert triad.wait_for_master(WAIT_TIMEOUT_S) is triad.secondary
 
 
 @pytest.fixture(scope="module")
-def licenses(tmp_path_factory):
-    """The arguments of a checkout by a trial and by a dated license, for several tests."""
+def checkout_arguments(tmp_path_factory):
+    """Write a trial and an expiring license; return the ``checkout`` arguments for each."""
     from fakeserver.local_licenses import LocalLicenses
 
     trial, dated = (LocalLicenses(tmp_path_factory.mktemp("local"), lambda *_: None) for _ in "ab")
@@ -120,20 +126,24 @@ def licenses(tmp_path_factory):
 @pytest.mark.parametrize("kind", ["trial", "dated"])
 @pytest.mark.parametrize("day", [FUTURE, PAST])
 @pytest.mark.usefixtures("local_license")
-def test_the_fixture_forgets_a_future_date(licenses, kind, day):
+def test_local_license_fixture_resets_clock_rollback_detection(checkout_arguments, kind, day):
+    """Runs with a future date and then a past one, which must not count as a clock rollback."""
     from palclient import checkout
 
-    with freeze(day), checkout("F", **licenses[kind]) as lease:
+    with freeze(day), checkout("F", **checkout_arguments[kind]) as lease:
         assert lease.valid
 
 
 @pytest.mark.parametrize("kind", ["trial", "dated"])
-def test_without_the_fixture_a_future_date_is_remembered(licenses, kind):
+def test_clock_rollback_is_detected_without_local_license_fixture(checkout_arguments, kind):
     from palclient import PalError, checkout
 
-    with checkout("F", **licenses[kind]) as lease:
+    with checkout("F", **checkout_arguments[kind]) as lease:
         assert lease.valid
-    with freeze(FUTURE), checkout("F", **licenses[kind]) as lease:
+
+    with freeze(FUTURE), checkout("F", **checkout_arguments[kind]) as lease:
         assert lease.valid
+
+    # After a checkout in the future, the real date looks like a rollback.
     with pytest.raises(PalError, match="set back"):
-        checkout("F", **licenses[kind])
+        checkout("F", **checkout_arguments[kind])

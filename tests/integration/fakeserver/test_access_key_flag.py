@@ -1,4 +1,4 @@
-"""``--access-key`` of the commands that run the fake."""
+"""The ``--access-key`` option of the commands that run a fake triad."""
 
 import pytest
 
@@ -7,18 +7,24 @@ from tests.support.processes.children import SLOW_HEARTBEAT_S, WAIT_TIMEOUT_S, P
 
 pytestmark = pytest.mark.real
 
-KEY = "key-0123456789abcdef"
+ACCESS_KEY = "key-0123456789abcdef"
 
 
 @pytest.mark.parametrize("command", ["palclient triad", "fakeserver"])
 @pytest.mark.long
-def test_the_commands_of_the_fake_demand_a_key_and_print_it_as_ini(tmp_path, command):
-    flags = "--feature=X=1", f"--heartbeat={SLOW_HEARTBEAT_S}", f"--access-key={KEY}"
+def test_access_key_is_printed_as_ini_setting_and_enforced(tmp_path, command):
+    flags = "--feature=X=1", f"--heartbeat={SLOW_HEARTBEAT_S}", f"--access-key={ACCESS_KEY}"
     with PythonProcess(*command.split(), *flags, module=True) as child:
-        lines = [child.wait_for_line(name) for name in ("SERVERNAME=", "LICENSE_ACCESS_KEY=")]
-        (ini := tmp_path / "a.ini").write_text("\n".join(["[Network]", *lines]))
+        ini_lines = [
+            child.wait_for_line(prefix) for prefix in ("SERVERNAME=", "LICENSE_ACCESS_KEY=")
+        ]
+        (ini := tmp_path / "a.ini").write_text("\n".join(["[Network]", *ini_lines]))
         with Client(ini=ini) as client, client.checkout("X", timeout=WAIT_TIMEOUT_S) as lease:
             assert lease.valid
-        with Client(ini=ini, access_key="other") as client, pytest.raises(CheckoutDenied) as denied:
+
+        with (
+            Client(ini=ini, access_key="other") as client,
+            pytest.raises(CheckoutDenied) as exc_info,
+        ):
             client.checkout("X", timeout=WAIT_TIMEOUT_S)
-        assert denied.value.reason == "unauthorized"
+        assert exc_info.value.reason == "unauthorized"

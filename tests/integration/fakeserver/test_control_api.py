@@ -1,6 +1,6 @@
-"""Test the control port and ``palclient triad``, which work from any language.
+"""The HTTP control API and ``palclient triad``, which drive a fake triad from any language.
 
-Specification: F, docs/reference/fault-injection.md.
+See docs/reference/fault-injection.md.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from tests.support.processes.windows_events import request_shutdown
 pytestmark = pytest.mark.real
 
 HOWTO = Path(__file__).resolve().parents[3] / "docs" / "howto" / "failover-with-curl.md"
-ID = "0f4e8a5e-0c53-4b2d-9a9e-3d5f7c1f2b60"
+CHECKOUT_ID = "0f4e8a5e-0c53-4b2d-9a9e-3d5f7c1f2b60"
 
 
 @pytest.fixture(scope="module")
@@ -46,86 +46,95 @@ def triad() -> Iterator[FakeTriad]:
 
 @pytest.fixture
 def control(triad: FakeTriad) -> Iterator[Control]:
-    """Return the control port; clear all faults afterwards."""
+    """Serve the control API, and reset the triad afterwards."""
     with Control(triad) as control:
         yield control
     triad.reset()
 
 
-def ask(
+def call_api(
     control: Control, method: str, path: str, body: object = None, **headers: str
 ) -> tuple[int, dict[str, Any]]:
-    """Send a request below ``/control`` and return the reply."""
+    """Send a request to a path under ``/control``; return the status and JSON body."""
     return probing.request_control(control, method, f"/control{path}", body, **headers)
 
 
-def test_faults_are_injected_and_cleared_over_http(triad: FakeTriad, control: Control) -> None:
-    """The reply arrives once the fault is active."""
-    status, reply = ask(
+def test_api_injects_and_clears_node_faults(triad: FakeTriad, control: Control) -> None:
+    status, body = call_api(
         control, "PUT", "/nodes/primary/faults/slow", {"latency_s": 0.2, "clients_only": True}
     )
     assert status == 200
-    assert [fault["name"] for fault in reply["faults"]] == ["slow"]
-    began = time.monotonic()
+    assert [fault["name"] for fault in body["faults"]] == ["slow"]
+
+    # The fault is already active when the API responds.
+    start_s = time.monotonic()
     assert triad.primary.status() is not None
-    assert time.monotonic() - began >= 0.2
-    assert ask(control, "PUT", "/nodes/primary/faults/overloaded")[0] == 200
+    assert time.monotonic() - start_s >= 0.2
+    assert call_api(control, "PUT", "/nodes/primary/faults/overloaded")[0] == 200
     assert (
-        ask(control, "DELETE", "/nodes/primary/faults/slow")[1]["faults"][0]["name"] == "overloaded"
+        call_api(control, "DELETE", "/nodes/primary/faults/slow")[1]["faults"][0]["name"]
+        == "overloaded"
     )
-    assert ask(control, "DELETE", "/nodes/primary/faults")[1]["faults"] == []
+    assert call_api(control, "DELETE", "/nodes/primary/faults")[1]["faults"] == []
 
 
-def test_processes_are_killed_frozen_and_started_over_http(
+def test_api_pauses_resumes_kills_restarts_and_stops_nodes(
     triad: FakeTriad, control: Control
 ) -> None:
-    """Kill, restart, pause, resume, stop; heal resumes frozen nodes and starts none."""
-    assert ask(control, "POST", "/nodes/tertiary/pause")[1]["state"] == "frozen"
-    assert ask(control, "POST", "/nodes/tertiary/resume")[1]["state"] in {
+    assert call_api(control, "POST", "/nodes/tertiary/pause")[1]["state"] == "frozen"
+    assert call_api(control, "POST", "/nodes/tertiary/resume")[1]["state"] in {
         "standby",
         "electing",
         "no_quorum",
     }
-    assert ask(control, "POST", "/nodes/tertiary/kill")[1]["state"] == "down"
-    assert ask(control, "POST", "/nodes/secondary/pause")[0] == 200
-    nodes = ask(control, "POST", "/heal")[1]["nodes"]
+    assert call_api(control, "POST", "/nodes/tertiary/kill")[1]["state"] == "down"
+    assert call_api(control, "POST", "/nodes/secondary/pause")[0] == 200
+
+    # Healing resumes frozen nodes, but does not restart killed ones.
+    nodes = call_api(control, "POST", "/heal")[1]["nodes"]
     assert nodes["tertiary"]["state"] == "down"
     assert nodes["tertiary"]["pid"] is None
     assert nodes["secondary"]["state"] != "frozen"
-    assert ask(control, "POST", "/nodes/tertiary/restart")[1]["pid"] == triad.tertiary.pid
-    assert ask(control, "POST", "/nodes/tertiary/stop")[1]["state"] == "down"
+    assert call_api(control, "POST", "/nodes/tertiary/restart")[1]["pid"] == triad.tertiary.pid
+    assert call_api(control, "POST", "/nodes/tertiary/stop")[1]["state"] == "down"
 
 
-def test_links_are_cut_and_restored_over_http(triad: FakeTriad, control: Control) -> None:
-    """Cut one link in one or both directions, or a node from both others."""
-    ask(control, "PUT", "/links/primary/secondary", {"one_way": True})
+def test_api_partitions_and_restores_links(triad: FakeTriad, control: Control) -> None:
+    call_api(control, "PUT", "/links/primary/secondary", {"one_way": True})
     assert [node.faults[0].name for node in (triad.primary, triad.secondary)] == ["partition"] * 2
-    assert ask(control, "DELETE", "/links/primary/secondary")[1]["nodes"]["primary"]["faults"] == []
-    assert len(ask(control, "PUT", "/nodes/primary/isolated")[1]["faults"]) == 2
+    assert (
+        call_api(control, "DELETE", "/links/primary/secondary")[1]["nodes"]["primary"]["faults"]
+        == []
+    )
+    # Isolating the master cuts both of its links. The journal and log show the failover.
+    assert len(call_api(control, "PUT", "/nodes/primary/isolated")[1]["faults"]) == 2
+
     wait_for(lambda: triad.secondary.is_master, "the secondary serves")
-    names = [entry["name"] for entry in ask(control, "GET", "/journal")[1]["journal"]]
-    assert {"partition", "elected", "serving"} <= set(names)
+    event_names = [entry["name"] for entry in call_api(control, "GET", "/journal")[1]["journal"]]
+    assert {"partition", "elected", "serving"} <= set(event_names)
     wait_for(
-        lambda: "Lost connection" in str(ask(control, "GET", "/nodes/secondary/log")[1]["log"]),
+        lambda: (
+            "Lost connection" in str(call_api(control, "GET", "/nodes/secondary/log")[1]["log"])
+        ),
         "the new master notices the cut",
     )
 
 
-def test_a_pool_is_filled_and_a_triad_reset_over_http(triad: FakeTriad, control: Control) -> None:
-    """Fill, expire, reset."""
+def test_api_injects_and_clears_triad_wide_faults(triad: FakeTriad, control: Control) -> None:
     triad.wait_until_serving(WAIT_TIMEOUT_S)
-    assert ask(control, "PUT", "/faults/fill", {"feature": "X"})[0] == 200
-    assert triad.usage()["features"][0]["in_use"] == 5
-    assert ask(control, "DELETE", "/faults/fill")[0] == 200
+    assert call_api(control, "PUT", "/faults/fill", {"feature": "X"})[0] == 200
+    assert triad.usage()["features"][0]["in_use"] == 5  # The whole pool.
+    assert call_api(control, "DELETE", "/faults/fill")[0] == 200
     assert triad.usage()["features"][0]["in_use"] == 0
-    assert ask(control, "PUT", "/faults/expire", {"feature": "X"})[0] == 200
-    nodes = ask(control, "POST", "/reset")[1]["nodes"]
+    assert call_api(control, "PUT", "/faults/expire", {"feature": "X"})[0] == 200
+
+    nodes = call_api(control, "POST", "/reset")[1]["nodes"]
     assert [node["faults"] for node in nodes.values()] == [[]] * 3
     assert nodes["primary"]["state"] == "master"
 
 
 @pytest.mark.parametrize(
-    "status, call, body, said",
+    "status, request_line, body, message",
     [
         (404, "GET /moon", None, "Unknown endpoint: GET"),
         (404, "POST /nodes/fourth/kill", None, "Unknown endpoint: POST"),
@@ -153,30 +162,32 @@ def test_a_pool_is_filled_and_a_triad_reset_over_http(triad: FakeTriad, control:
         (413, "POST /heal", b" " * 70_000, "at most"),
     ],
 )
-def test_an_invalid_request_is_refused_with_a_message(
-    control: Control, status: int, call: str, body: object, said: str
+def test_invalid_request_returns_error_and_injects_no_fault(
+    control: Control, status: int, request_line: str, body: object, message: str
 ) -> None:
-    """The reply is a problem, and nothing changes."""
-    method, path = call.split()
-    got, problem = ask(control, method, path, body)
-    assert got == status
+    method, path = request_line.split()
+    actual_status, problem = call_api(control, method, path, body)
+    assert actual_status == status
     assert problem["status"] == status
-    assert said in problem["detail"]
-    assert all(node["faults"] == [] for node in ask(control, "GET", "")[1]["nodes"].values())
+    assert message in problem["detail"]
+    assert all(node["faults"] == [] for node in call_api(control, "GET", "")[1]["nodes"].values())
 
 
-def test_web_pages_cannot_use_the_control_port(control: Control) -> None:
-    """Requests from another origin or with a foreign Host header are refused."""
-    assert ask(control, "POST", "/nodes/primary/kill", Origin="http://evil.example")[0] == 403
+def test_api_rejects_foreign_origin_or_host_header(control: Control) -> None:
+    """Otherwise any web page open in the developer's browser could control the triad."""
+    assert call_api(control, "POST", "/nodes/primary/kill", Origin="http://evil.example")[0] == 403
     assert (
-        ask(control, "POST", "/nodes/primary/kill", Host=f"evil.example:{control.port}")[0] == 403
+        call_api(control, "POST", "/nodes/primary/kill", Host=f"evil.example:{control.port}")[0]
+        == 403
     )
-    assert ask(control, "GET", "", Host="localhost")[1]["nodes"]["primary"]["state"] == "master"
+    assert (
+        call_api(control, "GET", "", Host="localhost")[1]["nodes"]["primary"]["state"] == "master"
+    )
 
 
-def test_a_port_in_use_is_reported_and_no_thread_is_left(triad: FakeTriad) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port = taken.getsockname()[1]
+def test_control_port_in_use_raises_and_no_thread_leaks(triad: FakeTriad) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = listener.getsockname()[1]
         with pytest.raises(FakeTriadError, match=f"Cannot bind control port {port}"):
             Control(triad, port=port)
     with Control(triad):
@@ -184,11 +195,11 @@ def test_a_port_in_use_is_reported_and_no_thread_is_left(triad: FakeTriad) -> No
     assert not any(thread.name == "fakeserver control" for thread in threading.enumerate())
 
 
-# --- typed commands -------------------------------------------------------------------------------
+# --- palclient triad ------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    "typed, means",
+    "command, expected_request",
     [
         ("kill primary", ("POST", "nodes/primary/kill", {})),
         (
@@ -221,26 +232,27 @@ def test_a_port_in_use_is_reported_and_no_thread_is_left(triad: FakeTriad) -> No
         ("status", ("GET", "", {})),
     ],
 )
-def test_a_typed_command_calls_the_control_api(
-    typed: str, means: tuple[str, str, dict[str, object]]
+def test_interactive_command_is_parsed_into_api_request(
+    command: str, expected_request: tuple[str, str, dict[str, object]]
 ) -> None:
-    """The same names."""
-    assert parse_command(typed.split()) == means
+    assert parse_command(command.split()) == expected_request
 
 
-def test_the_help_names_every_fault_of_a_node() -> None:
-    """The help lists all faults."""
-    named = help_text().partition("clients_only=true\n")[2].partition("fill FEATURE")[0].split()
-    assert {*named, "fill", "expire", "partition"} == set(FAULTS)
+def test_help_lists_every_fault() -> None:
+    # Node faults are listed between these strings. The other three are separate commands.
+    node_faults = (
+        help_text().partition("clients_only=true\n")[2].partition("fill FEATURE")[0].split()
+    )
+    assert {*node_faults, "fill", "expire", "partition"} == set(FAULTS)
 
 
-def test_an_unknown_typed_command_is_reported() -> None:
+def test_unknown_interactive_command_raises() -> None:
     with pytest.raises(ValueError, match=r"Unknown command 'fly me to moon'; type help\."):
         parse_command("fly me to moon".split())
 
 
-def run_palclient_triad(*arguments: str) -> subprocess.Popen[str]:
-    """``palclient triad``."""
+def start_palclient_triad(*arguments: str) -> subprocess.Popen[str]:
+    """Start ``palclient triad`` with pipes for its standard streams."""
     command = [
         sys.executable,
         "-c",
@@ -253,17 +265,17 @@ def run_palclient_triad(*arguments: str) -> subprocess.Popen[str]:
     )
 
 
-@pytest.mark.parametrize("leaves", ["quit", "exit"])
+@pytest.mark.parametrize("quit_command", ["quit", "exit"])
 @pytest.mark.long
-def test_palclient_triad_prints_an_ini_runs_typed_commands_and_quits(leaves: str) -> None:
-    """Use from other languages; API, command line."""
-    with run_palclient_triad("--feature", "X=1", "--heartbeat", "1") as hand:
-        out, err = hand.communicate(
+def test_palclient_triad_prints_ini_and_runs_commands_until_quit(quit_command: str) -> None:
+    with start_palclient_triad("--feature", "X=1", "--heartbeat", "1") as process:
+        out, err = process.communicate(
             "status\n\nkill tertiary\nsink primary\nslow"
-            f" primary\njournal\nhelp\n{leaves}\nstatus\n",
+            f" primary\njournal\nhelp\n{quit_command}\nstatus\n",
             timeout=WAIT_TIMEOUT_S,
         )
-    assert hand.returncode == 0
+
+    assert process.returncode == 0
     assert re.match(
         r"\[Network\]\nSERVERNAME=\d+@127\.0\.0\.1,\d+@127\.0\.0\.1,\d+@127\.0\.0\.1\n\nControl:"
         r" http://127\.0\.0\.1:\d+/control\n",
@@ -283,59 +295,60 @@ def test_palclient_triad_prints_an_ini_runs_typed_commands_and_quits(leaves: str
 @pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: a script of sh as BROWSER")
 @pytest.mark.parametrize("browser", [None, "missing", "browser"])
 @pytest.mark.long
-def test_palclient_triad_opens_its_page_where_there_is_a_browser(
+def test_page_option_opens_browser_if_available(
     browser: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """``--page`` never fails without one."""
+    """BROWSER is unset, a missing file, or a script that records its URL. None is an error."""
     for name in ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY"):
         monkeypatch.delenv(name, raising=False)
-    opened = tmp_path / "opened"
-    (tmp_path / "browser").write_text(f'#!/bin/sh\necho "$1" > {opened}\n', "ascii")
+    url_file = tmp_path / "opened"
+    (tmp_path / "browser").write_text(f'#!/bin/sh\necho "$1" > {url_file}\n', "ascii")
     (tmp_path / "browser").chmod(0o700)
     if browser:
         monkeypatch.setenv("BROWSER", str(tmp_path / browser))
-    with run_palclient_triad("--page", "--json") as hand:
+    with start_palclient_triad("--page", "--json") as process:
         if browser == "browser":
-            wait_for(lambda: opened.exists() and opened.read_text("ascii"), "it is opened")
-        out, err = hand.communicate("quit\n", timeout=WAIT_TIMEOUT_S)
-    assert hand.returncode == 0
+            wait_for(lambda: url_file.exists() and url_file.read_text("ascii"), "it is opened")
+        out, err = process.communicate("quit\n", timeout=WAIT_TIMEOUT_S)
+
+    assert process.returncode == 0
     assert err == ""
+
     addresses = json.loads(out)
     assert addresses["page"] == addresses["control"].removesuffix("control")
     if browser == "browser":
-        assert opened.read_text("ascii") == f"{addresses['page']}\n"
+        assert url_file.read_text("ascii") == f"{addresses['page']}\n"
 
 
 @pytest.mark.long
-def test_palclient_triad_prints_the_problems_of_its_options_file(tmp_path: Path) -> None:
-    """G7: once at the start and once after ``reread``. The triad runs without the faulty line."""
+def test_palclient_triad_reports_options_error_at_start_and_reread(tmp_path: Path) -> None:
     options = tmp_path / "options"
     options.write_text("EXCLUDE X USER ann\nMAX many X USER bob\n", encoding="ascii")
-    with run_palclient_triad("--feature", "X=1", "--options", str(options)) as process:
+    with start_palclient_triad("--feature", "X=1", "--options", str(options)) as process:
         _, err = process.communicate("reread\nquit\n", timeout=WAIT_TIMEOUT_S)
     assert process.returncode == 0
     assert err.count(f"{options}, line 2, column 5: error: ") == 2
 
 
-def test_palclient_triad_reloads_its_options_file(tmp_path: Path) -> None:
-    """G7, by a typed command: an unreadable file is reported, and the triad keeps running."""
+def test_reread_command_applies_changed_options_file(tmp_path: Path) -> None:
     options = tmp_path / "options"
     options.write_text("EXCLUDE X USER ann\n", encoding="ascii")
-    with run_palclient_triad("--feature", "X=1", "--options", str(options)) as hand:
-        assert hand.stdin is not None
-        assert hand.stdout is not None
-        endpoint = next(
-            line for line in hand.stdout if line.startswith("SERVERNAME=")
+    with start_palclient_triad("--feature", "X=1", "--options", str(options)) as process:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        servername = next(
+            line for line in process.stdout if line.startswith("SERVERNAME=")
         ).removeprefix("SERVERNAME=")
-        assert [hand.stdout.readline() for _ in range(2)][1].startswith("Control: ")
+        assert [process.stdout.readline() for _ in range(2)][1].startswith("Control: ")
 
-        def typed(order: str) -> str:
-            hand.stdin.write(f"{order}\n")  # type: ignore[union-attr]
-            hand.stdin.flush()  # type: ignore[union-attr]
-            return hand.stdout.readline()  # type: ignore[union-attr]
+        def send_command(command: str) -> str:
+            """Enter a command, and return the first line of its output."""
+            process.stdin.write(f"{command}\n")  # type: ignore[union-attr]
+            process.stdin.flush()  # type: ignore[union-attr]
+            return process.stdout.readline()  # type: ignore[union-attr]
 
-        port = endpoint.partition("@")[0]
-        asked = {
+        port = servername.partition("@")[0]
+        checkout_body = {
             "feature": "X",
             "version": "0",
             "count": 1,
@@ -343,63 +356,73 @@ def test_palclient_triad_reloads_its_options_file(tmp_path: Path) -> None:
             "nonce": "n",
         }
 
-        def take() -> int:
+        def checkout_as_ann() -> int:
             connection = http.client.HTTPConnection("127.0.0.1", int(port), timeout=WAIT_TIMEOUT_S)
             connection.request(
-                "PUT", f"/v1/checkouts/{ID}", body=json.dumps(asked), headers={"Prefer": "wait=10"}
+                "PUT",
+                f"/v1/checkouts/{CHECKOUT_ID}",
+                body=json.dumps(checkout_body),
+                headers={"Prefer": "wait=10"},
             )
             status = connection.getresponse().status
             connection.close()
             return status
 
-        assert take() == 403
+        assert checkout_as_ann() == 403
+
         options.write_text("", encoding="ascii")
-        assert typed("reread").startswith("primary ")
-        assert [hand.stdout.readline().split()[0] for _ in range(2)] == ["secondary", "tertiary"]
-        assert take() == 201
+        # The command prints one status line per node.
+        assert send_command("reread").startswith("primary ")
+        assert [process.stdout.readline().split()[0] for _ in range(2)] == ["secondary", "tertiary"]
+        assert checkout_as_ann() == 201
         assert [
-            json.loads(typed("report"))["event"],
-            *(json.loads(hand.stdout.readline())["event"] for _ in range(2)),
+            json.loads(send_command("report"))["event"],
+            *(json.loads(process.stdout.readline())["event"] for _ in range(2)),
         ] == [
             "CONNECTED",
             "DENIED",
             "OUT",
         ]
+
+        # A missing file is reported, but is not fatal.
         options.unlink()
-        _, err = hand.communicate("reread\nquit\n", timeout=WAIT_TIMEOUT_S)
-    assert hand.returncode == 0
+        _, err = process.communicate("reread\nquit\n", timeout=WAIT_TIMEOUT_S)
+
+    assert process.returncode == 0
     assert str(options) in err
 
 
-def test_without_a_terminal_end_of_input_does_not_quit() -> None:
-    """Other languages start it without input; it runs until SIGTERM."""
-    with run_palclient_triad() as hand:
-        assert hand.stdin is not None
-        assert hand.stdout is not None
-        hand.stdin.close()
-        hand.stdin = None
-        address = next(line for line in hand.stdout if line.startswith("Control:"))
-        port = address.rpartition(":")[2].partition("/")[0]
-        for verb in ("kill", "restart"):  # these take longer than detecting the end of input
+def test_palclient_triad_keeps_running_after_piped_stdin_closes() -> None:
+    """Test suites in other languages start it without input, and stop it with SIGTERM."""
+    with start_palclient_triad() as process:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        process.stdin.close()
+        process.stdin = None
+        control_line = next(line for line in process.stdout if line.startswith("Control:"))
+        port = control_line.rpartition(":")[2].partition("/")[0]
+        for action in ("kill", "restart"):  # these take longer than detecting the end of input
             assert (
                 probing.request_json(
                     "127.0.0.1",
                     int(port),
                     "POST",
-                    f"/control/nodes/tertiary/{verb}",
+                    f"/control/nodes/tertiary/{action}",
                     timeout=WAIT_TIMEOUT_S,
                 )[0]
                 == 200
             )
-        request_shutdown(hand)
-        out, err = hand.communicate(timeout=WAIT_TIMEOUT_S)
-    assert hand.returncode == 0
+
+        request_shutdown(process)
+        out, err = process.communicate(timeout=WAIT_TIMEOUT_S)
+
+    assert process.returncode == 0
     assert out == ""
     assert err == ""
 
 
 @pytest.mark.parametrize(
-    "words, says",
+    "arguments, message",
     [
         (["--heartbeat", "0"], "heartbeat"),
         (["--ttl", "0.001"], "ttl"),
@@ -407,16 +430,15 @@ def test_without_a_terminal_end_of_input_does_not_quit() -> None:
         (["--control", "65536"], "must be an integer from 0 to 65535"),
     ],
 )
-def test_an_invalid_value_is_a_usage_error(
-    words: list[str], says: str, capsys: pytest.CaptureFixture[str]
+def test_palclient_triad_invalid_option_is_usage_error(
+    arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """API, exit codes: 2, with the invalid word."""
-    with pytest.raises(SystemExit) as ended:
-        sys.exit(cli.main(["triad", *words]))
+    with pytest.raises(SystemExit) as exc_info:
+        sys.exit(cli.main(["triad", *arguments]))
     out, err = capsys.readouterr()
-    assert ended.value.code == 2
+    assert exc_info.value.code == 2
     assert out == ""
-    assert says in err
+    assert message in err
 
 
 @pytest.mark.skipif(
@@ -424,22 +446,26 @@ def test_an_invalid_value_is_a_usage_error(
     reason="POSIX only: sh, with curl",
 )
 @pytest.mark.long
-def test_the_documented_failover_with_curl_works(tmp_path: Path) -> None:
+def test_documented_curl_failover_keeps_seat(tmp_path: Path) -> None:
     """Run every command of docs/howto/failover-with-curl.md in order."""
-    start, *steps = re.findall(
+    start_command, *steps = re.findall(
         r"^```sh\n(.*?)^```$", HOWTO.read_text(encoding="utf-8"), flags=re.MULTILINE | re.DOTALL
     )
+
+    # Replace the page's control port, arguments[3], with a free one.
     port = str(*free_ports(1))
-    words = start.split()
-    assert words[:3] == ["palclient", "triad", "--control"]
-    with run_palclient_triad(
-        "--control", port, *words[4:], "--heartbeat", str(FAST_HEARTBEAT_S)
-    ) as hand:
-        assert hand.stdout is not None
-        while not hand.stdout.readline().startswith("Control:"):
-            assert hand.poll() is None
-        script = "\necho ---\n".join(step.replace(words[3], port) for step in steps)
-        done = subprocess.run(
+    arguments = start_command.split()
+
+    assert arguments[:3] == ["palclient", "triad", "--control"]
+
+    with start_palclient_triad(
+        "--control", port, *arguments[4:], "--heartbeat", str(FAST_HEARTBEAT_S)
+    ) as process:
+        assert process.stdout is not None
+        while not process.stdout.readline().startswith("Control:"):
+            assert process.poll() is None
+        script = "\necho ---\n".join(step.replace(arguments[3], port) for step in steps)
+        result = subprocess.run(
             ["sh", "-eu", "-c", script],
             cwd=tmp_path,
             capture_output=True,
@@ -447,21 +473,24 @@ def test_the_documented_failover_with_curl_works(tmp_path: Path) -> None:
             timeout=WAIT_TIMEOUT_S,
             check=False,
         )
-        request_shutdown(hand)
-        hand.communicate(timeout=WAIT_TIMEOUT_S)
-    assert done.returncode == 0
-    assert done.stderr == ""
-    _, grant, _, again, usage, *_ = done.stdout.split("---\n")
-    first, second = json.loads(grant), json.loads(again)
-    assert first["id"] == second["id"] == ID
-    assert second["seq"] == first["seq"]
-    assert second["role"] == "secondary"
-    assert second["term"] > first["term"] == 1
-    assert json.loads(usage)["features"][0]["in_use"] == 1
+        request_shutdown(process)
+        process.communicate(timeout=WAIT_TIMEOUT_S)
+
+    assert result.returncode == 0
+    assert result.stderr == ""
+
+    # The page checks out a seat, kills the master, repeats the checkout and queries usage.
+    _, grant_json, _, retry_json, usage_json, *_ = result.stdout.split("---\n")
+    before_failover, after_failover = json.loads(grant_json), json.loads(retry_json)
+    assert before_failover["id"] == after_failover["id"] == CHECKOUT_ID
+    assert after_failover["seq"] == before_failover["seq"]
+    assert after_failover["role"] == "secondary"
+    assert after_failover["term"] > before_failover["term"] == 1
+    assert json.loads(usage_json)["features"][0]["in_use"] == 1
 
 
-def test_the_control_port_opens_without_a_reverse_lookup(triad, monkeypatch):
+def test_control_port_opens_without_reverse_dns_lookup(triad, monkeypatch):
     """That lookup takes over 30 s on some Macs."""
     monkeypatch.setattr(socket, "getfqdn", lambda *_: pytest.fail("getfqdn was called"))
     with Control(triad) as control:
-        assert ask(control, "GET", "/faults")[0] == 200
+        assert call_api(control, "GET", "/faults")[0] == 200

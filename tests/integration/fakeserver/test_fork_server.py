@@ -1,6 +1,6 @@
-"""Test the fork server: the process from which all nodes of a program are forked.
+"""The fork server: a helper process from which all of an application's nodes are forked.
 
-There is one for all triads of a program. It is never the program itself, and ends with it.
+All triads of an application share it, and it exits with the application.
 """
 
 from __future__ import annotations
@@ -40,12 +40,11 @@ if shared_fork_server() is None:
 
 pytestmark = [pytest.mark.long, pytest.mark.real]
 
-LIMIT_S = 45.0
+WAIT_TIMEOUT_S = 45.0
 ROOT = Path(__file__).resolve().parents[3]
 
 
-def parent_of(pid: int | None) -> int:
-    """Return the parent of a process."""
+def parent_pid(pid: int | None) -> int:
     return int(Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()[1])
 
 
@@ -62,36 +61,40 @@ def is_alive(pid: int) -> bool:
 
 def current_fork_server() -> ForkServer:
     """Return the fork server of this process."""
-    found = shared_fork_server()
-    assert found is not None
-    return found
+    fork_server = shared_fork_server()
+    assert fork_server is not None
+    return fork_server
 
 
 def test_all_nodes_are_children_of_one_single_threaded_fork_server() -> None:
-    """The fork server is a single-threaded process."""
-    with FakeTriad() as one, FakeTriad() as other:
-        pid = current_fork_server().pid
-        assert {parent_of(node.pid) for triad in (one, other) for node in triad.nodes} == {pid}
-        assert parent_of(pid) == os.getpid()
-        assert len(list(Path(f"/proc/{pid}/task").iterdir())) == 1
-    assert current_fork_server().pid == pid
+    with FakeTriad() as first, FakeTriad() as second:
+        server_pid = current_fork_server().pid
+        assert {parent_pid(node.pid) for triad in (first, second) for node in triad.nodes} == {
+            server_pid
+        }
+        assert parent_pid(server_pid) == os.getpid()
+        assert len(list(Path(f"/proc/{server_pid}/task").iterdir())) == 1
+    assert current_fork_server().pid == server_pid
 
 
-def test_a_node_inherits_no_descriptor_of_the_fork_server() -> None:
+def test_nodes_share_no_socket_or_pipe_with_fork_server() -> None:
     """A frozen node could otherwise keep a port in use or the fork server alive."""
     with FakeTriad() as triad:
-        control = {
+        server_files = {
             link.readlink() for link in Path(f"/proc/{current_fork_server().pid}/fd").iterdir()
         }
         for node in triad.nodes:
             assert os.getsid(node.pid or 0) == node.pid
-            own = {link.readlink() for link in Path(f"/proc/{node.pid}/fd").iterdir()}
+
+            node_files = {link.readlink() for link in Path(f"/proc/{node.pid}/fd").iterdir()}
             assert not {
-                each for each in own & control if each.name.startswith(("socket:", "pipe:"))
+                file
+                for file in node_files & server_files
+                if file.name.startswith(("socket:", "pipe:"))
             }
 
 
-PARENT = """
+TRIAD_OWNER_PROGRAM = """
 import sys
 from fakeserver import FakeTriad
 from fakeserver.backends.fork_server import shared_fork_server
@@ -102,34 +105,38 @@ with FakeTriad() as triad:
 """
 
 
-@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+@pytest.mark.parametrize("signal_number", [signal.SIGKILL, signal.SIGTERM])
 @pytest.mark.usefixtures("child_tmpdir")
-def test_fork_server_and_nodes_end_with_their_owner(number: signal.Signals) -> None:
-    """Holds for each signal and for frozen nodes."""
+def test_fork_server_and_nodes_exit_when_owner_is_killed(signal_number: signal.Signals) -> None:
+    """The program starts a triad, freezes one node, and prints the fork server and node PIDs."""
     with subprocess.Popen(
-        [sys.executable, "-c", PARENT], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        [sys.executable, "-c", TRIAD_OWNER_PROGRAM],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
     ) as parent:
         assert parent.stdout is not None
         pids = [int(pid) for pid in parent.stdout.readline().split()]
         assert len(pids) == 4
         assert all(map(is_alive, pids))
-        parent.send_signal(number)
+
+        parent.send_signal(signal_number)
         wait_until(lambda: not any(map(is_alive, pids)), "fork server and nodes end")
 
 
-FORKING = """
+FORKING_PROGRAM = """
 import os, sys
 from fakeserver import FakeTriad
 from fakeserver.backends.fork_server import shared_fork_server
 with FakeTriad() as triad:
-    mine = shared_fork_server().pid
+    server_pid = shared_fork_server().pid
     if not os.fork():
         with FakeTriad() as other:
             other.wait_until_serving(10)
-            assert shared_fork_server().pid != mine
+            assert shared_fork_server().pid != server_pid
         sys.exit(0)
     assert os.wait()[1] == 0
-    assert shared_fork_server().pid == mine
+    assert shared_fork_server().pid == server_pid
     triad.primary.kill()
     triad.primary.restart()
     triad.wait_until_serving(10)
@@ -137,33 +144,36 @@ with FakeTriad() as triad:
         os.read(0, 1)  # outlives its parent and holds copies of its descriptors
         os._exit(0)
     if sys.argv[1] == "killed":
-        print(mine, flush=True)
+        print(server_pid, flush=True)
         os.kill(os.getpid(), 9)
-print(mine, flush=True)
+print(server_pid, flush=True)
 """
 
 
-@pytest.mark.parametrize("end", ["killed", "by itself"])
+@pytest.mark.parametrize("exit_mode", ["killed", "by itself"])
 @pytest.mark.usefixtures("child_tmpdir")
-def test_a_forked_program_starts_its_own_fork_server(end: str) -> None:
-    """Each fork server ends with its own program, not with a child of it."""
+def test_fork_server_exits_with_owner_despite_surviving_forked_child(exit_mode: str) -> None:
+    """The program checks that a forked child starts a separate fork server.
+
+    It then forks a child that outlives it, prints its fork server's PID, and exits or is killed.
+    """
     with subprocess.Popen(
-        [sys.executable, "-c", FORKING, end],
+        [sys.executable, "-c", FORKING_PROGRAM, exit_mode],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
     ) as parent:
         assert parent.stdin is not None
         assert parent.stdout is not None
-        pid = int(parent.stdout.readline())
-        wait_until(lambda: not is_alive(pid), "the fork server ends")
+        server_pid = int(parent.stdout.readline())
+        wait_until(lambda: not is_alive(server_pid), "the fork server ends")
         parent.stdin.close()
 
 
 @pytest.mark.skipif(
     sys.platform != "linux" or os.geteuid() != 0, reason="only the superuser may become another"
 )
-def test_another_user_id_gets_another_fork_server() -> None:
+def test_fork_server_is_not_shared_across_user_ids() -> None:
     """One user's process cannot kill processes of another user."""
     pid = current_fork_server().pid
     with as_nobody():
@@ -172,53 +182,60 @@ def test_another_user_id_gets_another_fork_server() -> None:
     assert current_fork_server().pid == pid
 
 
-def test_a_killed_fork_server_ends_its_nodes_and_is_replaced() -> None:
-    """Restarted nodes come from the new fork server."""
+def test_killed_fork_server_takes_nodes_down_and_is_replaced() -> None:
     with FakeTriad() as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         pid = current_fork_server().pid
         os.kill(pid, signal.SIGKILL)
         wait_until(lambda: not any(node.is_running for node in triad.nodes), "the nodes end")
         for node in triad.nodes:
             node.restart()
-        triad.wait_until_serving(LIMIT_S)
-        assert {parent_of(node.pid) for node in triad.nodes} == {current_fork_server().pid}
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
+
+        assert {parent_pid(node.pid) for node in triad.nodes} == {current_fork_server().pid}
         assert current_fork_server().pid != pid
 
 
-def test_the_exit_code_of_an_ended_node_is_available_to_each_caller() -> None:
-    """Also with several callers."""
-    own = ForkServer()
+def test_forked_process_reports_exit_code_like_popen() -> None:
+    fork_server = ForkServer()
     with socket.socket() as listener, open(os.devnull, "wb") as stderr:
-        node = own.spawn(stderr.fileno(), listener.fileno())
+        node = fork_server.spawn(stderr.fileno(), listener.fileno())
         assert node.poll() is None
+
         with pytest.raises(subprocess.TimeoutExpired):
             node.wait(0.0)
-        node.stdin.close()  # without settings it ends
-        assert node.wait(LIMIT_S) == 0
+
+        node.stdin.close()  # A node exits if stdin closes before it gets its settings.
+        assert node.wait(WAIT_TIMEOUT_S) == 0
         assert node.poll() == 0
-        killed = own.spawn(stderr.fileno(), listener.fileno())
-        killed.kill()
-        assert killed.wait(LIMIT_S) == KILLED_EXIT_CODE
-        killed.send_signal(signal.SIGKILL)  # must send nothing: the process id may be reused
-        assert killed.poll_state_change(os.WSTOPPED)
+
+        killed_node = fork_server.spawn(stderr.fileno(), listener.fileno())
+        killed_node.kill()
+        assert killed_node.wait(WAIT_TIMEOUT_S) == KILLED_EXIT_CODE
+
+        killed_node.send_signal(signal.SIGKILL)  # must send nothing: the process id may be reused
+        assert killed_node.poll_state_change(os.WSTOPPED)
+
+        # Reaping it twice fails, but only close() stops the fork server.
         with pytest.raises(ForkServerError):
-            own.request({"do": "reap", "pid": killed.pid})
-        lives = [own.is_alive]  # a failed request does not end it
-        own.close()
-        assert [*lives, own.is_alive] == [True, False]
+            fork_server.request({"do": "reap", "pid": killed_node.pid})
+
+        lives = [fork_server.is_alive]  # a failed request does not end it
+        fork_server.close()
+        assert [*lives, fork_server.is_alive] == [True, False]
+
         with pytest.raises(ForkServerError):
-            own.spawn(stderr.fileno(), listener.fileno())
-        for each in (node, killed):
-            each.stdin.close()
-            each.stdout.close()
+            fork_server.spawn(stderr.fileno(), listener.fileno())
+        for process in (node, killed_node):
+            process.stdin.close()
+            process.stdout.close()
 
 
-def test_without_a_fork_server_a_node_is_started_directly(tmp_path: Path) -> None:
-    """The case of every system but Linux, and of a fork server that fails."""
-    gone = ForkServer()
-    gone.close()
-    for find in (lambda: None, lambda: gone):
+def test_node_starts_as_direct_child_without_working_fork_server(tmp_path: Path) -> None:
+    """Only Linux has a fork server, and even there it can fail."""
+    closed_server = ForkServer()
+    closed_server.close()
+    for get_fork_server in (lambda: None, lambda: closed_server):
         port, spawner = ReservedPort("127.0.0.1", 0), SpawnerThread()
         settings = NodeSettings(
             role="primary",
@@ -232,11 +249,14 @@ def test_without_a_fork_server_a_node_is_started_directly(tmp_path: Path) -> Non
             fsync=False,
             software="test",
         )
-        node = SubprocessNode(settings, port, spawner=spawner, reaper=None, fork_server=find)
+        node = SubprocessNode(
+            settings, port, spawner=spawner, reaper=None, fork_server=get_fork_server
+        )
         try:
             node.launch()
             node.wait_ready()
-            assert parent_of(node.pid) == os.getpid()
+            assert parent_pid(node.pid) == os.getpid()
+
             node.pause()
             node.resume()
         finally:
@@ -248,106 +268,111 @@ def test_without_a_fork_server_a_node_is_started_directly(tmp_path: Path) -> Non
 @contextmanager
 def forked_node() -> Iterator[tuple[ForkServer, ForkedProcess]]:
     """Fork a node that waits for its settings; yield the fork server and the node."""
-    own = ForkServer()
+    fork_server = ForkServer()
     with ExitStack() as stack, socket.socket() as listener, open(os.devnull, "wb") as stderr:
-        stack.callback(own.close)
-        node = own.spawn(stderr.fileno(), listener.fileno())
+        stack.callback(fork_server.close)
+        node = fork_server.spawn(stderr.fileno(), listener.fileno())
         stack.enter_context(node.stdin)
         stack.enter_context(node.stdout)
-        yield own, node
+        yield fork_server, node
 
 
-def test_one_thread_may_poll_a_node_while_another_waits_for_it() -> None:
+def test_node_can_be_polled_while_another_thread_waits_for_it() -> None:
     """A test may read a triad's state while another thread stops a node."""
     with forked_node() as (_, node), ThreadPoolExecutor(1) as pool:
-        waiting = pool.submit(node.wait, LIMIT_S)
+        wait_future = pool.submit(node.wait, WAIT_TIMEOUT_S)
         assert {node.poll() for _ in range(10_000)} == {None}
         node.stdin.close()
-        assert waiting.result(LIMIT_S) == 0
+        assert wait_future.result(WAIT_TIMEOUT_S) == 0
 
 
 def open_descriptors() -> set[int]:
     """Return the open descriptors of this process."""
-    found = set()
-    for number in range(1024):
+    descriptors = set()
+    for fd in range(1024):
         with suppress(OSError):
-            os.fstat(number)
-            found.add(number)
-    return found
+            os.fstat(fd)
+            descriptors.add(fd)
+    return descriptors
 
 
-class Interrupted(Exception):
+class SignalInterruptError(Exception):
     """Raised by the signal handler of the test."""
 
 
-def test_an_interrupted_request_does_not_affect_the_next_one() -> None:
-    """Cover Ctrl-C and the alarm of a test's time limit.
+def test_interrupted_request_shuts_down_fork_server() -> None:
+    """Ctrl-C or a test timeout can interrupt a request.
 
-    The next node comes from a new fork server and does not get the number of an abandoned node.
+    If the fork server were reused, the next request would read the abandoned response.
     """
 
     def interrupt(*_: object) -> None:
-        raise Interrupted
+        raise SignalInterruptError
 
-    def signal_the_request(thread_id: int) -> None:
-        wait_until(own._lock.locked, "the request has begun")
+    def signal_during_request(thread_id: int) -> None:
+        wait_until(fork_server._lock.locked, "the request has begun")
         time.sleep(0.1)
         signal.pthread_kill(thread_id, signal.SIGUSR1)
 
-    with forked_node() as (own, node):
-        before = signal.signal(signal.SIGUSR1, interrupt)
-        os.kill(own.pid, signal.SIGSTOP)  # it must not reply before the interrupt
-        timer = threading.Thread(target=signal_the_request, args=(threading.get_ident(),))
+    with forked_node() as (fork_server, node):
+        previous_handler = signal.signal(signal.SIGUSR1, interrupt)
+        os.kill(fork_server.pid, signal.SIGSTOP)  # it must not reply before the interrupt
+        signal_thread = threading.Thread(
+            target=signal_during_request, args=(threading.get_ident(),)
+        )
         try:
-            timer.start()
-            with pytest.raises(Interrupted):
-                own.request({"do": "changed", "pid": node.pid, "flag": os.WSTOPPED})
+            signal_thread.start()
+            with pytest.raises(SignalInterruptError):
+                fork_server.request({"do": "changed", "pid": node.pid, "flag": os.WSTOPPED})
         finally:
-            timer.join()
-            signal.signal(signal.SIGUSR1, before)
-        assert not own.is_alive
+            signal_thread.join()
+            signal.signal(signal.SIGUSR1, previous_handler)
+
+        assert not fork_server.is_alive
+
         node.stdin.close()
-        assert (
-            node.wait(LIMIT_S) == KILLED_EXIT_CODE
-        )  # the fork server that knew the exit code is gone
+        # The real exit code was lost with the fork server.
+        assert node.wait(WAIT_TIMEOUT_S) == KILLED_EXIT_CODE
 
 
-def test_a_fork_that_fails_without_descriptors_leaks_none() -> None:
-    """No end of any pipe stays open."""
+def test_spawn_failing_at_descriptor_limit_leaks_no_descriptors() -> None:
     import resource  # not on Windows
 
-    with forked_node() as (own, _), socket.socket() as listener:
-        before = open_descriptors()
-        free = [number for number in range(1024) if number not in before]
+    with forked_node() as (fork_server, _), socket.socket() as listener:
+        open_before = open_descriptors()
+        free_fds = [fd for fd in range(1024) if fd not in open_before]
         limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-        for room in range(5):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (free[room], limits[1]))
+
+        # Allow 0 to 4 more descriptors, so that spawn() fails at each of its steps.
+        for available_count in range(5):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (free_fds[available_count], limits[1]))
             try:
                 with pytest.raises(OSError, match="Too many open files"):
-                    own.spawn(2, listener.fileno())
+                    fork_server.spawn(2, listener.fileno())
             finally:
                 resource.setrlimit(resource.RLIMIT_NOFILE, limits)
-            assert open_descriptors() == before
+            assert open_descriptors() == open_before
 
 
-PROGRAM = """
+UNUSUAL_OWNER_PROGRAM = """
 import os, pathlib, signal, sys
-{habit}
+{setup_code}
 from fakeserver import FakeTriad
 from fakeserver.backends.fork_server import shared_fork_server
 with FakeTriad() as triad:
     triad.wait_until_serving(10)
-    mine = shared_fork_server().pid
+    server_pid = shared_fork_server().pid
     stats = [pathlib.Path(f"/proc/{{node.pid}}/stat").read_text() for node in triad.nodes]
     node = triad.tertiary._process._process
     os.kill(node.pid, signal.SIGTERM)
     code = node.wait(10)
-print({{int(stat.rpartition(")")[2].split()[1]) for stat in stats}} == {{mine}}, code, flush=True)
+parent_pids = {{int(stat.rpartition(")")[2].split()[1]) for stat in stats}}
+print(parent_pids == {{server_pid}}, code, flush=True)
 """
 
 
 @pytest.mark.parametrize(
-    "habit",
+    "setup_code",
     [
         pytest.param("signal.signal(signal.SIGCHLD, signal.SIG_IGN)", id="ignores SIGCHLD"),
         pytest.param(
@@ -355,7 +380,7 @@ print({{int(stat.rpartition(")")[2].split()[1]) for stat in stats}} == {{mine}},
             id="blocks signals",
         ),
         pytest.param(
-            "sys.path[:] = [pathlib.Path('/x'), *(each for each in sys.path if each !="
+            "sys.path[:] = [pathlib.Path('/x'), *(path for path in sys.path if path !="
             " os.getcwd())]",
             id="imports from its working directory",
         ),
@@ -369,21 +394,22 @@ print({{int(stat.rpartition(")")[2].split()[1]) for stat in stats}} == {{mine}},
         ),
     ],
 )
-def test_nodes_do_not_depend_on_the_process_state_of_their_owner(habit: str) -> None:
-    """The fork server starts them, SIGTERM ends them, and their exit code is available."""
-    program = PROGRAM.format(habit=habit)
-    ran = subprocess.run(
+def test_fork_server_works_despite_unusual_owner_process_state(setup_code: str) -> None:
+    """The program runs ``setup_code``, starts a triad, and sends SIGTERM to one node."""
+    program = UNUSUAL_OWNER_PROGRAM.format(setup_code=setup_code)
+    result = subprocess.run(
         [sys.executable, "-W", "error", "-c", program],
         cwd=ROOT,
         capture_output=True,
         text=True,
-        timeout=LIMIT_S * 2,
+        timeout=WAIT_TIMEOUT_S * 2,
         check=False,
     )
-    assert (ran.stdout + ran.stderr).split() == ["True", "0"]
+    # It prints whether all nodes came from the fork server, and that node's exit code.
+    assert (result.stdout + result.stderr).split() == ["True", "0"]
 
 
-def test_a_command_to_a_dead_node_raises_no_broken_pipe() -> None:
+def test_command_to_dead_node_does_not_raise_broken_pipe() -> None:
     """A node may die at a failpoint just before it gets a command."""
     with FakeTriad() as triad:
         process, pid = triad.primary._process, triad.primary.pid
@@ -393,27 +419,27 @@ def test_a_command_to_a_dead_node_raises_no_broken_pipe() -> None:
         process.send("settle", limit_s=1)
         triad.primary.kill()
         triad.primary.restart()
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
 
 
-@pytest.mark.parametrize("missing", ["os.pidfd_open", "signal.pidfd_send_signal"])
-def test_a_python_without_pidfds_runs_a_triad(missing):
-    """It was built for an older Linux, as those of conda are."""
+@pytest.mark.parametrize("missing_function", ["os.pidfd_open", "signal.pidfd_send_signal"])
+def test_triad_works_on_python_without_pidfd_support(missing_function):
+    """Builds for older Linux versions, such as conda's, do not have these functions."""
     program = f"""
 import os, signal
-del {missing}
+del {missing_function}
 from fakeserver import FakeTriad
 from palclient import checkout
 with FakeTriad(features={{"X": 1}}) as triad:
     triad.primary.kill()
-    with checkout("X", servers=triad.servername, timeout={LIMIT_S}) as lease:
+    with checkout("X", servers=triad.servername, timeout={WAIT_TIMEOUT_S}) as lease:
         print(lease.feature)
 """
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", program],
         capture_output=True,
         text=True,
-        timeout=2 * LIMIT_S,
+        timeout=2 * WAIT_TIMEOUT_S,
         check=False,
     )
-    assert done.stdout == "X\n", done.stderr
+    assert result.stdout == "X\n", result.stderr

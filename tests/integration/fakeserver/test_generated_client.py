@@ -18,89 +18,102 @@ from tests.support.processes.children import FAST_HEARTBEAT_S
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
-DOCUMENT = Path(__file__).resolve().parents[3] / "docs" / "reference" / "openapi.yaml"
+OPENAPI_PATH = Path(__file__).resolve().parents[3] / "docs" / "reference" / "openapi.yaml"
 PACKAGE = "generated_from_openapi"
 FAILOVERS = 4
-ROLES = ("primary", "secondary")
+MASTER_ROLES = ("primary", "secondary")
 
 
 @pytest.fixture(scope="module")
-def package(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Return the import name of the generated package."""
-    folder = tmp_path_factory.mktemp("generated")
+def generated_package(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """Generate a client from the OpenAPI document, and yield its import name."""
+    output_dir = tmp_path_factory.mktemp("generated")
     command = [sys.executable, "-m", "openapi_python_client", "generate"]
-    options = ["--path", str(DOCUMENT), "--output-path", str(folder / PACKAGE), "--meta", "none"]
-    done = subprocess.run(
+    options = [
+        "--path",
+        str(OPENAPI_PATH),
+        "--output-path",
+        str(output_dir / PACKAGE),
+        "--meta",
+        "none",
+    ]
+    result = subprocess.run(
         [*command, *options], capture_output=True, text=True, check=False, timeout=50
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert (
-        "omitted" not in done.stdout
-    )  # printed for a response that the generator does not support
-    sys.path.insert(0, str(folder))
+    assert result.returncode == 0, result.stdout + result.stderr
+    # The generator prints this for a response that it does not support.
+    assert "omitted" not in result.stdout
+    sys.path.insert(0, str(output_dir))
     yield PACKAGE
-    sys.path.remove(str(folder))
+    sys.path.remove(str(output_dir))
     for name in [name for name in sys.modules if name.partition(".")[0] == PACKAGE]:
         del sys.modules[name]
 
 
-class Generated:
-    """Return the generated functions and models by name."""
+class GeneratedClient:
+    """Looks up the generated package's operations and models by name."""
 
-    def __init__(self, package: str) -> None:
-        self._package = package
+    def __init__(self, generated_package: str) -> None:
+        self._package = generated_package
 
-    def call(self, name: str, node: str, **arguments: Any) -> Any:
+    def call(self, operation: str, endpoint: str, **arguments: Any) -> Any:
         """Send one request to a node (``port@host``) and return the parsed reply."""
-        port, _, host = node.partition("@")
-        send = self._module(f"api.master.{name}").sync
+        port, _, host = endpoint.partition("@")
+        send = self._module(f"api.master.{operation}").sync
         with self._module("client").Client(
             base_url=f"http://{host}:{port}", timeout=10.0
         ) as client:
             return send(client=client, **arguments)
 
-    def value(self, module: str, fields: dict[str, object]) -> Any:
-        """Build the generated model of this name from its JSON."""
-        name = "".join(part.capitalize() for part in module.split("_"))
-        return getattr(self._module(f"models.{module}"), name).from_dict(fields)
+    def build_model(self, module: str, fields: dict[str, object]) -> Any:
+        """Build the model that the generated ``module`` defines from its JSON fields."""
+        class_name = "".join(part.capitalize() for part in module.split("_"))
+        return getattr(self._module(f"models.{module}"), class_name).from_dict(fields)
 
     def _module(self, name: str) -> ModuleType:
         return importlib.import_module(f"{self._package}.{name}")
 
 
-def test_a_generated_client_keeps_a_seat_through_four_failovers(package: str) -> None:
-    """The generated client parses renewals, refusals and terms above 3."""
-    generated, lease_id = Generated(package), str(uuid4())
-    asked = generated.value(
+def test_generated_client_keeps_seat_through_four_failovers(generated_package: str) -> None:
+    client, lease_id = GeneratedClient(generated_package), str(uuid4())
+    checkout_body = client.build_model(
         "checkout",
         {"feature": "X", "version": "1", "count": 1, "holder": {"user": "ann", "host": "pc7"}},
     )
-    ids = generated.value("ids", {"ids": [lease_id]})
+    renewal_body = client.build_model("ids", {"ids": [lease_id]})
     with FakeTriad(
         features={"X": 1}, ttl_s=30.0, primary_is_master=False, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:
         master = triad.wait_for_master(timeout=10)
-        grant = generated.call("take_seats", str(master.endpoint), id=lease_id, body=asked)
+        grant = client.call("take_seats", str(master.endpoint), id=lease_id, body=checkout_body)
         assert grant.id == lease_id
         assert grant.feature == "X"
         assert grant.count == 1
+
         terms = [grant.term]
         for _ in range(FAILOVERS):
             master.kill()
             successor = triad.wait_for_master(timeout=10)
-            renewed = generated.call("renew_leases", str(successor.endpoint), body=ids)
-            assert renewed.results.additional_properties[lease_id].ttl_s == 30.0
-            terms.append(renewed.term)
+            renewal = client.call("renew_leases", str(successor.endpoint), body=renewal_body)
+            assert renewal.results.additional_properties[lease_id].ttl_s == 30.0
+
+            terms.append(renewal.term)
             master.restart()
             master = triad.wait_until_serving(timeout=10)
-        assert terms == sorted(set(terms))
+        assert terms == sorted(set(terms))  # Strictly increasing.
         assert terms[-1] >= FAILOVERS
-        refusal = generated.call("renew_leases", str(triad.tertiary.endpoint), body=ids)
-        assert refusal.status == 421
-        assert refusal.type_ == "urn:palclient:problem:not-master"
-        assert refusal.master in ROLES
-        second = generated.call("take_seats", str(master.endpoint), id=str(uuid4()), body=asked)
-        assert second.status == 409
-        assert second.code == -4
-        given = generated.call("return_seats", str(master.endpoint), id=lease_id)
-        assert given.returned is True
+
+        # The client also parses errors: from a standby, and for a full pool.
+        standby_error = client.call("renew_leases", str(triad.tertiary.endpoint), body=renewal_body)
+        assert standby_error.status == 421
+        assert standby_error.type_ == "urn:palclient:problem:not-master"
+        assert standby_error.master in MASTER_ROLES
+
+        denial = client.call(
+            "take_seats", str(master.endpoint), id=str(uuid4()), body=checkout_body
+        )
+        assert denial.status == 409
+        assert denial.code == -4
+
+        checkin = client.call("return_seats", str(master.endpoint), id=lease_id)
+        assert checkin.returned is True

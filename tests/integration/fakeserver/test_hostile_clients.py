@@ -1,4 +1,4 @@
-"""Send invalid input to a node: it replies with a problem and keeps running."""
+"""A node responds to malformed input with a problem document, and keeps running."""
 
 from __future__ import annotations
 
@@ -21,55 +21,56 @@ from tests.support.processes.children import SLOW_HEARTBEAT_S
 
 pytestmark = [pytest.mark.long, pytest.mark.real]
 
-LIMIT_S = 45.0
-CHECKOUT = (
+WAIT_TIMEOUT_S = 45.0
+CHECKOUT_JSON = (
     b'{"feature":"X","version":"0","count":1,"holder":{"user":"ann","host":"pc7"},"nonce":"n"}'
 )
-KINDS = ("heartbeat", "vote", "append", "table", "transfer")
+PEER_MESSAGE_KINDS = ("heartbeat", "vote", "append", "table", "transfer")
 
 
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
-    """Share a triad."""
+    """Share a triad, and check afterwards that it kept its master and printed no errors."""
     with FakeTriad(features={"X": 5}, ttl_s=30.0, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
-        triad.wait_until_serving(LIMIT_S)
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
-        assert triad.wait_for_master(LIMIT_S) is triad.primary
+        assert triad.wait_for_master(WAIT_TIMEOUT_S) is triad.primary
         assert [node.last_words for node in triad.nodes] == [""] * 3
 
 
-def replies(triad: FakeTriad, content: bytes) -> list[tuple[int, dict[str, Any]]]:
-    """Send these bytes to the primary and return the status and body of each reply.
+def send_raw(triad: FakeTriad, content: bytes) -> list[tuple[int, dict[str, Any]]]:
+    """Send bytes to the primary; return the status and JSON body of each response.
 
-    Reads until the primary closes the connection or sends nothing more.
+    Reads until the primary closes the connection.
     """
-    # As a peer does: otherwise the node would refuse peer messages without reading them.
+    # Add the triad's secret, or the node would reject peer messages without parsing them.
     secret = triad.primary._process.settings.credentials.secret.encode("ascii")
     content = content.replace(
         b"\r\nhost: [::1]\r\n", b"\r\nhost: [::1]\r\ntriad-secret: %b\r\n" % secret
     )
     with socket.create_connection(
-        (triad.primary.host, triad.primary.port), timeout=LIMIT_S
+        (triad.primary.host, triad.primary.port), timeout=WAIT_TIMEOUT_S
     ) as client:
         client.sendall(content)
-        if b"connection: close\r\n" not in content:  # the request needs a second node's reply
+        # Half-close to make the node close too. Requests that may have to wait for replication send
+        # "connection: close" instead.
+        if b"connection: close\r\n" not in content:
             client.shutdown(socket.SHUT_WR)
-        got = b""
+        received = b""
         try:
-            while piece := client.recv(65536):
-                got += piece
+            while chunk := client.recv(65536):
+                received += chunk
         except ConnectionResetError:
             pass
-    found = re.findall(
+    responses = re.findall(
         rb"HTTP/1\.1 (\d+) [^\r]*\r\n(?:[^\r\n]+\r\n)*\r\n(\{.*?\})(?=HTTP/1\.1 |\Z)",
-        got,
+        received,
         flags=re.DOTALL,
     )
-    return [(int(status), json.loads(body)) for status, body in found]
+    return [(int(status), json.loads(body)) for status, body in responses]
 
 
-def post(path: str, content: bytes) -> bytes:
-    """Encode a POST request."""
+def encode_post(path: str, content: bytes) -> bytes:
     return b"POST %b HTTP/1.1\r\nhost: [::1]\r\ncontent-length: %d\r\n\r\n%b" % (
         path.encode(),
         len(content),
@@ -93,49 +94,46 @@ def post(path: str, content: bytes) -> bytes:
         ),
     ],
 )
-def test_invalid_http_gets_a_problem(triad: FakeTriad, content: bytes) -> None:
-    """Protocol, Problems: every reply identifies its node, and nothing is logged.
-
-    This includes the last reply on a connection.
-    """
-    ((status, problem),) = replies(triad, content)
+def test_malformed_http_gets_bad_request_problem(triad: FakeTriad, content: bytes) -> None:
+    ((status, problem),) = send_raw(triad, content)
     assert status == 400
     assert problem["type"] == "urn:palclient:problem:bad-request"
     assert problem["role"] == "primary"
-    assert triad.primary.last_words == ""
+    assert triad.primary.last_words == ""  # No error output.
 
 
-def test_bytes_after_the_last_request_of_a_connection_are_ignored() -> None:
-    """RFC 9112, 9.6; some clients of HTTP/1.0 end a body with an empty line (2.2).
-
-    The request itself is answered, and nothing is logged.
-    """
-    asked = (
+def test_bytes_after_final_request_on_connection_are_ignored() -> None:
+    """Some HTTP/1.0 clients send an empty line after the body (RFC 9112, 2.2 and 9.6)."""
+    request_template = (
         b"PUT /v1/checkouts/00000000-0000-4000-8000-%012d %bprefer: wait=10\r\ncontent-length:"
         b" %d\r\n\r\n%b"
     )
-    kinds = [b"HTTP/1.0\r\n", b"HTTP/1.1\r\nhost: [::1]\r\nconnection: close\r\n"]
+    closing_variants = [b"HTTP/1.0\r\n", b"HTTP/1.1\r\nhost: [::1]\r\nconnection: close\r\n"]
     with FakeTriad(features={"X": 5}, start=("primary",)) as triad, ExitStack() as stack:
         node = triad.primary
         clients = [
-            stack.enter_context(socket.create_connection((node.host, node.port), timeout=LIMIT_S))
-            for _ in kinds
+            stack.enter_context(
+                socket.create_connection((node.host, node.port), timeout=WAIT_TIMEOUT_S)
+            )
+            for _ in closing_variants
         ]
-        for number, (client, kind) in enumerate(zip(clients, kinds, strict=True)):
-            client.sendall(asked % (number, kind, len(CHECKOUT), CHECKOUT))
-        assert node.status() is not None  # both requests are parked now
+        for number, (client, variant) in enumerate(zip(clients, closing_variants, strict=True)):
+            client.sendall(request_template % (number, variant, len(CHECKOUT_JSON), CHECKOUT_JSON))
+        # After this round trip, the node has read both requests. They wait for a quorum.
+        assert node.status() is not None
         for client in clients:
             client.sendall(b"\r\n")
+
         assert node.status() is not None
         triad.secondary.restart()
         for client in clients:
             assert client.recv(65536).startswith(b"HTTP/1.1 201 ")
-        assert node.last_words == ""
+        assert node.last_words == ""  # No error output.
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", PEER_MESSAGE_KINDS)
 @pytest.mark.parametrize(
-    "members",
+    "invalid_fields",
     [
         {},
         {"reply": True},
@@ -153,14 +151,12 @@ def test_bytes_after_the_last_request_of_a_connection_are_ignored() -> None:
         {"lineage": [[1, 2, 3]]},
     ],
 )
-def test_invalid_peer_messages_are_refused(
-    triad: FakeTriad, kind: Kind, members: dict[str, object]
+def test_peer_message_with_invalid_field_is_rejected_without_crash(
+    triad: FakeTriad, kind: Kind, invalid_fields: dict[str, object]
 ) -> None:
-    """Peer protocol: the reply is bad-request, and the node keeps running.
-
-    Regression: numbers of 400 digits and replies to requests never sent used to end the node.
-    """
-    whole = {
+    """Covers 400-digit numbers, and responses to requests that were never sent."""
+    # This has the fields of all message kinds. Each kind ignores those that it does not use.
+    valid_message = {
         "reply": False,
         "sender": "tertiary",
         "cluster": "c",
@@ -171,7 +167,7 @@ def test_invalid_peer_messages_are_refused(
         "master_term": 0,
         "hears": [],
     }
-    whole |= {
+    valid_message |= {
         "asked_term": 0,
         "has_history": False,
         "base_op": 0,
@@ -180,17 +176,18 @@ def test_invalid_peer_messages_are_refused(
         "accepted": True,
         "granted": False,
     }
-    whole |= {"early": False, "retry_s": 0, "since": [0, 0], "has": [0, 0], "lineage": []}
-    whole |= {"number": 0, "start": 0, "newer": [], "configuration": ""}
-    ((status, answer),) = replies(
-        triad, post(f"/v1/peer/{kind}", json.dumps(whole | members).encode())
+    valid_message |= {"early": False, "retry_s": 0, "since": [0, 0], "has": [0, 0], "lineage": []}
+    valid_message |= {"number": 0, "start": 0, "newer": [], "configuration": ""}
+    ((status, response_body),) = send_raw(
+        triad, encode_post(f"/v1/peer/{kind}", json.dumps(valid_message | invalid_fields).encode())
     )
-    is_harmless = not members or not set(members) & MEMBERS[kind]
-    assert status == (200 if is_harmless else 400), answer
+    is_harmless = not invalid_fields or not set(invalid_fields) & FIELDS_READ_BY_KIND[kind]
+
+    assert status == (200 if is_harmless else 400), response_body
     assert triad.primary.is_running
 
 
-MEMBERS = {
+FIELDS_READ_BY_KIND = {
     "heartbeat": {"reply", "term", "sent_at"},
     "vote": {"reply", "term"},
     "append": {"reply", "term", "sent_at", "records", "lineage"},
@@ -198,7 +195,7 @@ MEMBERS = {
     "transfer": {"reply", "term", "lineage"},
 }
 
-anything = st.recursive(
+json_values = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=20),
     lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner),
 )
@@ -207,7 +204,7 @@ PATHS = [
     "/v1/renewals",
     "/v1/returns",
     "/v1/checkouts/0f4e8a5e-0c53-4b2d-9a9e-3d5f7c1f2b60",
-    *(f"/v1/peer/{kind}" for kind in KINDS),
+    *(f"/v1/peer/{kind}" for kind in PEER_MESSAGE_KINDS),
 ]
 
 
@@ -219,41 +216,41 @@ PATHS = [
 @given(
     method=st.sampled_from(["GET", "PUT", "POST", "DELETE", "BREW"]),
     path=st.sampled_from(PATHS),
-    body=anything | st.binary(max_size=200),
+    body=json_values | st.binary(max_size=200),
 )
-def test_any_request_gets_a_reply_of_the_protocol(
+def test_arbitrary_request_gets_well_formed_response_and_never_500(
     triad: FakeTriad, method: str, path: str, body: object
 ) -> None:
-    """Bad input: no status 500; each refusal is a problem with the node's name."""
     content = body if isinstance(body, bytes) else json.dumps(body).encode()
     request = (
-        post(path, content)
+        encode_post(path, content)
         .replace(b"POST", method.encode(), 1)
         .replace(b"\r\n", b"\r\nconnection: close\r\n", 1)
     )
-    ((status, answer),) = replies(triad, request)
+    ((status, response_body),) = send_raw(triad, request)
     assert status in {200, 400, 404, 405}
-    assert answer["role"] == "primary"
-    assert status == 200 or answer["type"].startswith("urn:palclient:problem:")
+    assert response_body["role"] == "primary"
+    assert status == 200 or response_body["type"].startswith("urn:palclient:problem:")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the size of a process is read from /proc")
 def test_many_invalid_requests_do_not_grow_memory(triad: FakeTriad) -> None:
-    """Bad input: memory does not grow after the first thousand requests."""
 
-    def kilobytes() -> int:
+    def read_rss_kb() -> int:
         text = Path(f"/proc/{triad.primary.pid}/status").read_text(encoding="ascii")
         return int(text.partition("VmRSS:")[2].split()[0])
 
-    bad = (
-        post("/v1/returns", b"[" * 500)
-        + post("/v1/peer/append", b'{"reply":true}')
+    invalid_requests = (
+        encode_post("/v1/returns", b"[" * 500)
+        + encode_post("/v1/peer/append", b'{"reply":true}')
         + b"GET /v1/%s HTTP/1.1\r\nhost: [::1]\r\n\r\n" % (b"z" * 500)
     )
-    flood = bad * 30 + b"rubbish\r\n\r\n"
+    flood = invalid_requests * 30 + b"rubbish\r\n\r\n"
+
+    # Warm up with about 1,000 requests, at 91 per batch.
     for _ in range(11):
-        replies(triad, flood)
-    before = kilobytes()
+        send_raw(triad, flood)
+    baseline_kb = read_rss_kb()
     for _ in range(11):
-        assert len(replies(triad, flood)) == 91
-    assert kilobytes() - before < 1024
+        assert len(send_raw(triad, flood)) == 91
+    assert read_rss_kb() - baseline_kb < 1024

@@ -1,4 +1,4 @@
-"""Run real triads from a license file (T10 to T13) and an options file (G7)."""
+"""Fake triads that run from a license file and an options file."""
 
 from __future__ import annotations
 
@@ -45,27 +45,27 @@ FEATURE STRANGE elsewhere 8.0 permanent 5
     new_key(),
 )
 START_OF_3000 = 32_503_680_000.0
-EVERYWHERE = [("127.0.0.1", "ANY"), ("127.0.0.2", "ANY"), ("127.0.0.3", "ANY")]
+LOOPBACK_SERVERS = [("127.0.0.1", "ANY"), ("127.0.0.2", "ANY"), ("127.0.0.3", "ANY")]
 needs_three_addresses = pytest.mark.skipif(
     sys.platform == "darwin", reason="macOS has no 127.0.0.2 unless somebody sets it up"
 )
 
 
-def written(folder: Path, text: str, name: str = "license.dat") -> Path:
-    """Write a license file with this text."""
-    (folder / name).write_text(text, encoding="utf-8")
-    return folder / name
+def write_license(directory: Path, text: str, name: str = "license.dat") -> Path:
+    """Write a license file, and return its path."""
+    (directory / name).write_text(text, encoding="utf-8")
+    return directory / name
 
 
-def code(node: FakeNode, user: str, *, feature: str = "X", version: str = "0") -> int:
-    """Check out one seat; return the status, or the code of the refusal."""
-    asked = {
+def checkout_code(node: FakeNode, user: str, *, feature: str = "X", version: str = "0") -> int:
+    """Request one seat; return 201 if it is granted, or the denial's negative error code."""
+    checkout_body = {
         **CHECKOUT_BODY,
         "feature": feature,
         "version": version,
         "holder": {"user": user, "host": "pc7"},
     }
-    status, body = request_node(node, "PUT", f"/v1/checkouts/{uuid.uuid4()}", asked)
+    status, body = request_node(node, "PUT", f"/v1/checkouts/{uuid.uuid4()}", checkout_body)
     return int(body.get("code", status))
 
 
@@ -73,16 +73,14 @@ def code(node: FakeNode, user: str, *, feature: str = "X", version: str = "0") -
 
 
 @needs_three_addresses
-def test_a_triad_runs_from_a_license_file(tmp_path: Path) -> None:
-    """T10, T12, -10, -21, -31: pools, versions and dates come from the file's lines.
-
-    An interval of 10 s is scaled. A node that finds the file altered does not start.
-    """
-    file = written(tmp_path, LICENSE)
+def test_triad_takes_timing_pools_and_dates_from_license_file(tmp_path: Path) -> None:
+    file = write_license(tmp_path, LICENSE)
     with FakeTriad(license_file=file, ports=(0, 0, 0)) as triad:
         assert [node.host for node in triad.nodes] == ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
+
         master = triad.wait_until_serving(15.0)
         status = triad.status()["primary"]
+        # The file's HEARTBEAT_INTERVAL of 10 s is scaled down for tests.
         assert status["heartbeat_interval_s"] == 0.05
         assert status["failover_s"] == pytest.approx(0.195)
         assert status["primary_is_master"] is True
@@ -91,40 +89,44 @@ def test_a_triad_runs_from_a_license_file(tmp_path: Path) -> None:
             ("OLD", 0),
             ("COMING", 0),
         ]
-        assert [code(master, "ann", version="8.5") for _ in range(2)] == [201, -4]
-        assert [code(master, "ann", version="8.0") for _ in range(3)] == [201, 201, -4]
+        # X has one seat for versions up to 9.0, and two more for versions up to 8.0.
+        assert [checkout_code(master, "ann", version="8.5") for _ in range(2)] == [201, -4]
+        assert [checkout_code(master, "ann", version="8.0") for _ in range(3)] == [201, 201, -4]
         assert [
-            code(master, "ann", version="9.1"),
-            code(master, "ann", feature="OLD"),
-            code(master, "ann", feature="COMING"),
+            checkout_code(master, "ann", version="9.1"),
+            checkout_code(master, "ann", feature="OLD"),
+            checkout_code(master, "ann", feature="COMING"),
         ] == [-21, -10, -31]
-        refused = request_node(
+
+        denial = request_node(
             master, "PUT", f"/v1/checkouts/{uuid.uuid4()}", {**CHECKOUT_BODY, "feature": "OLD"}
         )[1]
-        assert refused["detail"] == (
+        assert denial["detail"] == (
             f"The license for 'OLD' has expired. It was valid through 2020-12-31 UTC"
             f" ({file}, line 9). The server saw user 'ann', host 'pc7', display ':0',"
             " address 127.0.0.1, version 0."
         )
-        read, *_ = triad.journal.named("license")
-        assert read.facts["not_served"] == [
+
+        license_entry, *_ = triad.journal.named("license")
+        assert license_entry.facts["not_served"] == [
             "line 13: an uncounted license needs no server",
             "line 15: no VENDOR line names elsewhere",
         ]
         assert triad.write_license(tmp_path / "copy.dat").read_text(encoding="utf-8") == LICENSE
-        written(tmp_path, LICENSE.replace("permanent 2", "permanent 3", 1))
+
+        # Editing the file breaks its signature, so a node no longer starts.
+        write_license(tmp_path, LICENSE.replace("permanent 2", "permanent 3", 1))
         with pytest.raises(FakeTriadError, match=r"license\.dat, line 5: .*\(-8\)"):
             triad.tertiary.restart()
         assert triad.tertiary.state == "down"
 
 
-def test_reports_name_the_vendor_daemon_of_the_license_file(
+def test_usage_lmstat_and_debug_log_show_vendor_from_license(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The usage report, the lmstat report and the debug log."""
-    servers = "".join(LICENSE.splitlines(keepends=True)[:3])
+    server_lines = "".join(LICENSE.splitlines(keepends=True)[:3])
     features = "FEATURE X acme 1.0 permanent 2 SIGN=1\nFEATURE Y other 1.0 permanent 2 SIGN=1\n"
-    file = written(tmp_path, f"{servers}VENDOR acme\nVENDOR other\n{features}")
+    file = write_license(tmp_path, f"{server_lines}VENDOR acme\nVENDOR other\n{features}")
     hosts = ["127.0.0.1"] * 3
     with FakeTriad(
         license_file=file,
@@ -138,25 +140,28 @@ def test_reports_name_the_vendor_daemon_of_the_license_file(
             assert [pool.vendor for pool in client.usage()] == ["acme", "other"]
             assert cli.main(["status", "--servers", triad.servername, "--lmstat"]) == 0
         log = master.log_lines()
-    shown = capsys.readouterr().out
-    assert shown.index("\n  acme: UP v") < shown.index("Users of X")
-    assert shown.index("Users of X") < shown.index("\n  other: UP v") < shown.index("Users of Y")
-    assert '  "X" v1.0, vendor: acme, expiry: permanent' in shown
+    output = capsys.readouterr().out
+
+    assert output.index("\n  acme: UP v") < output.index("Users of X")
+    assert output.index("Users of X") < output.index("\n  other: UP v") < output.index("Users of Y")
+    assert '  "X" v1.0, vendor: acme, expiry: permanent' in output
     assert log
     assert all(" (acme) " in line for line in log)
 
 
 @needs_three_addresses
-def test_a_license_begins_when_the_wall_clock_is_set(
+def test_future_license_becomes_valid_when_wall_clock_jumps_forward(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A machine may get the right time only after it has started its servers."""
-    file = written(tmp_path, LICENSE)
+    file = write_license(tmp_path, LICENSE)
     with FakeTriad(license_file=file, ports=(0, 0, 0), in_process=True) as triad:
         master = triad.wait_until_serving(15.0)
-        assert code(master, "ann", feature="COMING") == -31
+        # The feature COMING starts in the year 2999.
+        assert checkout_code(master, "ann", feature="COMING") == -31
+
         monkeypatch.setattr(driver, "wall_s", lambda: START_OF_3000)
-        assert code(master, "ann", feature="COMING") == 201
+        assert checkout_code(master, "ann", feature="COMING") == 201
         assert str(triad.status()["primary"]["server_time"]).startswith("3000-01-01T00:00:0")
 
 
@@ -195,12 +200,12 @@ def test_a_license_begins_when_the_wall_clock_is_set(
         ),
     ],
 )
-def test_a_node_does_not_start_with_an_invalid_license(
+def test_node_with_invalid_license_exits_with_file_line_and_reason(
     old: str, new: str, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """T10, T12: exit code 2; the message has the file, line, reason and error number."""
     assert old in LICENSE
-    file = written(tmp_path, LICENSE.replace(old, new, 1))
+
+    file = write_license(tmp_path, LICENSE.replace(old, new, 1))
     assert (
         main(
             ["--license", str(file), "--node", "secondary", "--state-dir", str(tmp_path / "state")]
@@ -210,11 +215,10 @@ def test_a_node_does_not_start_with_an_invalid_license(
     assert f"{file}, {message}" in capsys.readouterr().err
 
 
-def test_a_node_does_not_start_with_a_license_for_other_machines(
+def test_unlicensed_host_id_prevents_start_of_node_and_triad(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """T12: -9 for a single node and for a machine of a triad."""
-    file = written(tmp_path, LICENSE)
+    file = write_license(tmp_path, LICENSE)
     assert (
         main(
             [
@@ -230,6 +234,7 @@ def test_a_node_does_not_start_with_a_license_for_other_machines(
         )
         == 2
     )
+
     reason = (
         f"{file}, line 1: No SERVER line matches the host ID of this machine (0A0027000009). (-9)"
     )
@@ -248,47 +253,53 @@ def test_a_node_does_not_start_with_a_license_for_other_machines(
         pass
 
 
-def test_license_files_are_read_in_alphabetical_order(
+def test_mismatched_server_line_order_falls_back_to_alphabetical(
     tmp_path: Path,
 ) -> None:
-    """T11: check the roles and the two log lines."""
     lines = [f"SERVER {host} ANY 27000\n" for host in ("gamma", "alpha", "beta")]
     rest = "VENDOR palisade\nFEATURE X palisade 1.0 permanent 1\n"
-    here, there = (
-        written(tmp_path, "".join([*order, rest]), name)
+    original, reordered = (
+        write_license(tmp_path, "".join([*order, rest]), name)
         for name, order in (("here.dat", lines), ("there.dat", lines[::-1]))
     )
     with FakeTriad(
-        license_file=[here, there, here], ports=(0, 0, 0), hosts=["127.0.0.1"] * 3
+        license_file=[original, reordered, original], ports=(0, 0, 0), hosts=["127.0.0.1"] * 3
     ) as triad:
         triad.wait_until_serving(15.0)
         for node in triad.nodes:
-            texts = [line.split(" ", 2)[2] for line in node.log_lines()]
-            assert texts[1:3] == [
+            messages = [line.split(" ", 2)[2] for line in node.log_lines()]
+            assert messages[1:3] == [
                 "License File SERVER line order mismatch.",
                 "Using alphabetical order",
             ]
-        alpha, *_ = [entry for entry in triad.journal.named("license") if entry.node == "primary"]
-        assert alpha.facts["file"] == str(there)  # alpha is the machine of the second SERVER line
+
+        primary_entry, *_ = [
+            entry for entry in triad.journal.named("license") if entry.node == "primary"
+        ]
+        # The primary is now alpha, the second machine, which was given the reordered file.
+        assert primary_entry.facts["file"] == str(reordered)
 
 
 @pytest.fixture
-def two_and_five(tmp_path: Path) -> tuple[Path, Path]:
-    """Two license files for one triad, with other numbers of seats."""
-    head = "".join(f"SERVER {host} ANY 27000\n" for host in ("a", "b", "c")) + "VENDOR palisade\n"
-    two, five = (
-        written(tmp_path, f"{head}FEATURE X palisade 1.0 permanent {seats}\n", f"{seats}.dat")
+def unequal_licenses(tmp_path: Path) -> tuple[Path, Path]:
+    """Write two license files for the same triad, with two and five seats of X."""
+    header = "".join(f"SERVER {host} ANY 27000\n" for host in ("a", "b", "c")) + "VENDOR palisade\n"
+    two_seats, five_seats = (
+        write_license(
+            tmp_path, f"{header}FEATURE X palisade 1.0 permanent {seats}\n", f"{seats}.dat"
+        )
         for seats in (2, 5)
     )
-    return two, five
+    return two_seats, five_seats
 
 
-def test_usage_adds_up_at_a_master_with_fewer_seats(two_and_five: tuple[Path, Path]) -> None:
-    """E8: held seats stay with their holders, so each of them is counted."""
-    two, five = two_and_five
+def test_usage_counts_all_holders_after_failover_to_smaller_license(
+    unequal_licenses: tuple[Path, Path],
+) -> None:
+    two_seats, five_seats = unequal_licenses
     with (
         FakeTriad(
-            license_file=[five, two, five],
+            license_file=[five_seats, two_seats, five_seats],
             ports=(0, 0, 0),
             hosts=["127.0.0.1"] * 3,
             in_process=True,
@@ -300,44 +311,49 @@ def test_usage_adds_up_at_a_master_with_fewer_seats(two_and_five: tuple[Path, Pa
         triad.primary.kill()
         triad.wait_for_master(WAIT_TIMEOUT_S)
         [pool] = client.usage()
+
         assert pool.total == 2
         assert pool.in_use == len(leases)
         assert len(pool.holders) == len(leases)
 
 
-def test_usage_has_the_seats_of_a_pool_that_the_new_master_lacks(
-    tmp_path: Path, two_and_five: tuple[Path, Path]
+def test_usage_lists_held_feature_missing_from_new_masters_license(
+    tmp_path: Path, unequal_licenses: tuple[Path, Path]
 ) -> None:
-    """Their holders keep them, so the report must show them."""
-    two, _ = two_and_five
-    more = written(tmp_path, f"{two.read_text()}FEATURE Y palisade 1.0 permanent 3\n", "more.dat")
+    """The holder keeps its seat after the failover, so the report must show it."""
+    two_seats, _ = unequal_licenses
+    with_feature_y = write_license(
+        tmp_path, f"{two_seats.read_text()}FEATURE Y palisade 1.0 permanent 3\n", "more.dat"
+    )
     hosts = ["127.0.0.1"] * 3
     with FakeTriad(
-        license_file=[more, two, two],
+        license_file=[with_feature_y, two_seats, two_seats],
         ports=(0, 0, 0),
         hosts=hosts,
         in_process=True,
         heartbeat_s=FAST_HEARTBEAT_S,
         ttl_s=60.0,
     ) as triad:
-        assert code(triad.wait_until_serving(WAIT_TIMEOUT_S), "ann", feature="Y") == 201
+        assert checkout_code(triad.wait_until_serving(WAIT_TIMEOUT_S), "ann", feature="Y") == 201
+
         triad.primary.kill()
         triad.wait_for_master(WAIT_TIMEOUT_S)
         with Client(triad.servername) as client:
             pools = client.usage()
-    shown = [(pool.feature, pool.total, pool.in_use, len(pool.holders)) for pool in pools]
-    assert shown == [("X", 2, 0, 0), ("Y", 0, 1, 1)]
+    summary = [(pool.feature, pool.total, pool.in_use, len(pool.holders)) for pool in pools]
+
+    assert summary == [("X", 2, 0, 0), ("Y", 0, 1, 1)]
 
 
-def test_the_master_and_status_tell_that_license_files_differ(
-    tmp_path: Path, two_and_five: tuple[Path, Path]
+def test_log_and_status_report_files_that_differ_between_nodes(
+    tmp_path: Path, unequal_licenses: tuple[Path, Path]
 ) -> None:
-    """Else clients learn of it only when the mastership moves, and seats are missing."""
-    two, five = two_and_five
+    """Otherwise nobody would notice until seats go missing after a failover."""
+    two_seats, five_seats = unequal_licenses
     options = tmp_path / "options.opt"
     options.write_text("LINGER X 5\n")
     with FakeTriad(
-        license_file=[five, five, two],
+        license_file=[five_seats, five_seats, two_seats],
         options_file=options,
         ports=(0, 0, 0),
         hosts=["127.0.0.1"] * 3,
@@ -345,36 +361,43 @@ def test_the_master_and_status_tell_that_license_files_differ(
         heartbeat_s=FAST_HEARTBEAT_S,
     ) as triad:
         master = triad.wait_until_serving(WAIT_TIMEOUT_S)
-        here, other, last = (f"{node.port}@127.0.0.1" for node in triad.nodes)
+        primary, secondary, tertiary = (f"{node.port}@127.0.0.1" for node in triad.nodes)
         wait_until(
-            lambda: f"{last} has other licenses than {here}" in "\n".join(master.log_lines()),
-            "the log says so",
+            lambda: (
+                f"{tertiary} has other licenses than {primary}" in "\n".join(master.log_lines())
+            ),
+            "the master logs the different licenses",
         )
         with Client(triad.servername) as client:
             findings = compare_configuration(client.status().nodes)
+
         assert [finding.message for finding in findings] == [
-            f"{last} has different licenses than {here}"
+            f"{tertiary} has different licenses than {primary}"
         ]
-        [compared] = triad.journal.named("compared")
-        assert compared.facts["differing"] == "licenses"
+
+        [comparison] = triad.journal.named("compared")
+        assert comparison.facts["differing"] == "licenses"
+
+        # Only the secondary rereads the changed options at first.
         options.write_text("# a comment\n\nLINGER X 6\n")
         triad.secondary.reread()
         wait_until(
-            lambda: f"{other} has another options file than" in "\n".join(master.log_lines()),
-            "the log says so",
+            lambda: f"{secondary} has another options file than" in "\n".join(master.log_lines()),
+            "the master logs the different options",
         )
         master.reread()
         wait_until(
-            lambda: f"{other} now has the same files as {here}" in "\n".join(master.log_lines()),
-            "the log says so",
+            lambda: (
+                f"{secondary} now has the same files as {primary}" in "\n".join(master.log_lines())
+            ),
+            "the master logs that the files match",
         )
 
 
 @needs_three_addresses
-def test_a_server_without_a_port_uses_the_first_free_port(tmp_path: Path) -> None:
-    """T13: clients that use @host find it."""
-    lines = "".join(f"SERVER {host} {hostid}\n" for host, hostid in EVERYWHERE)
-    file = written(tmp_path, f"{lines}VENDOR palisade\nFEATURE X palisade 1.0 permanent 1\n")
+def test_server_line_without_port_uses_default_port_range(tmp_path: Path) -> None:
+    lines = "".join(f"SERVER {host} {hostid}\n" for host, hostid in LOOPBACK_SERVERS)
+    file = write_license(tmp_path, f"{lines}VENDOR palisade\nFEATURE X palisade 1.0 permanent 1\n")
     with FakeTriad(license_file=file) as triad:
         triad.wait_until_serving(15.0)
         assert all(27000 <= node.port <= 27009 for node in triad.nodes)
@@ -382,32 +405,30 @@ def test_a_server_without_a_port_uses_the_first_free_port(tmp_path: Path) -> Non
             assert triad.usage()["features"][0]["in_use"] == 1
 
 
-def test_a_triads_generated_license_can_start_another_triad(tmp_path: Path) -> None:
-    """API: write_license writes a valid file; a triad started from it has the same SERVERNAME."""
+def test_written_license_starts_triad_with_same_servername(tmp_path: Path) -> None:
     with FakeTriad(
         features={"X": 3, "Y": 1}, primary_is_master=False, heartbeat_s=SLOW_HEARTBEAT_S
     ) as triad:
         file = triad.write_license(tmp_path / "license.dat")
-        read = read_license_file(file)
-        assert [(server.host, server.port) for server in read.servers] == [
+        parsed = read_license_file(file)
+        assert [(server.host, server.port) for server in parsed.servers] == [
             (node.host, node.port) for node in triad.nodes
         ]
-    assert read.errors == ()
-    assert read.primary_is_master is False
-    assert [(line.name, line.count, bool(line.sign)) for line in read.features] == [
+    assert parsed.errors == ()
+    assert parsed.primary_is_master is False
+    assert [(line.name, line.count, bool(line.sign)) for line in parsed.features] == [
         ("X", 3, True),
         ("Y", 1, True),
     ]
-    with FakeTriad(license_file=file, start=["primary"]) as again:
-        assert again.servername == triad.servername
+    with FakeTriad(license_file=file, start=["primary"]) as second_triad:
+        assert second_triad.servername == triad.servername
 
 
 @needs_three_addresses
 @pytest.mark.slow
-def test_three_nodes_that_were_started_one_by_one_find_each_other(tmp_path: Path) -> None:
-    """T12, T13: ``python -m fakeserver --license FILE --node ROLE``, and no port in the file."""
-    lines = "".join(f"SERVER {host} {hostid}\n" for host, hostid in EVERYWHERE)
-    file = written(tmp_path, f"{lines}VENDOR palisade\nFEATURE X palisade 1.0 permanent 1\n")
+def test_standalone_nodes_find_each_other_on_default_ports(tmp_path: Path) -> None:
+    lines = "".join(f"SERVER {host} {hostid}\n" for host, hostid in LOOPBACK_SERVERS)
+    file = write_license(tmp_path, f"{lines}VENDOR palisade\nFEATURE X palisade 1.0 permanent 1\n")
     with ExitStack() as stack:
         for role in ("primary", "secondary", "tertiary"):
             command = [
@@ -424,7 +445,8 @@ def test_three_nodes_that_were_started_one_by_one_find_each_other(tmp_path: Path
             node = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
             stack.callback(node.terminate)
             assert node.stdout is not None
-            assert node.stdout.readline().startswith(f"{role} 2700")
+
+            assert node.stdout.readline().startswith(f"{role} 2700")  # A port from 27000 to 27009.
         with (
             Client(servers="@127.0.0.1,@127.0.0.2,@127.0.0.3", timeout=20) as client,
             client.checkout("X"),
@@ -440,49 +462,59 @@ def test_three_nodes_that_were_started_one_by_one_find_each_other(tmp_path: Path
 # --- the options file -----------------------------------------------------------------------------
 
 
-def test_the_options_file_is_read_at_start_and_on_reload(tmp_path: Path) -> None:
-    """G7: codes -38, -39, -87, -101 over HTTP.
-
-    An unreadable file changes nothing. A reset keeps the options that were read last.
-    """
+def test_options_file_is_applied_at_start_and_on_reread(tmp_path: Path) -> None:
     file = tmp_path / "palisade.opt"
     file.write_text(
         "EXCLUDE X USER bob\nRESERVE 1 X USER ann\nMAX 1 X USER carl\nNOLOG IN\n",
         encoding="ascii",
     )
+
     # This test has no failover, so a slow heartbeat does not delay it.
     with FakeTriad(features={"X": 2, "Y": 1}, options_file=file, heartbeat_s=1.0) as triad:
         triad.wait_until_serving(15.0)
-        assert [code(triad.primary, user) for user in ("bob", "carl", "carl", "dora", "ann")] == [
+        assert [
+            checkout_code(triad.primary, user) for user in ("bob", "carl", "carl", "dora", "ann")
+        ] == [
             -38,
             201,
             -87,
             -101,
             201,
         ]
-        read, *_ = triad.journal.named("options")
-        assert read.facts["file"] == str(file)
-        assert read.facts["rules"] == 3
-        assert "NOLOG is parsed but not enforced" in str(read.facts["problems"])
+
+        options_entry, *_ = triad.journal.named("options")
+        assert options_entry.facts["file"] == str(file)
+        assert options_entry.facts["rules"] == 3
+        assert "NOLOG is parsed but not enforced" in str(options_entry.facts["problems"])
+
         file.unlink()
         with pytest.raises(ValueError, match=r"palisade\.opt"):
             triad.reread()
+
+        # A new rule takes effect only after a successful reread.
         file.write_text("INCLUDE Y USER ann\n", encoding="ascii")
-        assert code(triad.primary, "bob", feature="Y") == 201
+        assert checkout_code(triad.primary, "bob", feature="Y") == 201
+
         triad.reread()
-        assert code(triad.primary, "bob", feature="Y") == -39
+        assert checkout_code(triad.primary, "bob", feature="Y") == -39
+
+        # A reset keeps the most recently read options.
         triad.reset()
-        assert [code(triad.primary, "bob"), code(triad.primary, "bob", feature="Y")] == [201, -39]
+        assert [
+            checkout_code(triad.primary, "bob"),
+            checkout_code(triad.primary, "bob", feature="Y"),
+        ] == [201, -39]
 
 
-def test_seats_of_an_expired_line_fill_no_reservation(tmp_path: Path) -> None:
-    """Expired lines bring no seats; a denial has the numbers of the usage report."""
-    head = "".join(f"SERVER {host} ANY 27000\n" for host in ("a", "b", "c")) + "VENDOR palisade\n"
-    lines = (f"INCREMENT X palisade 1.0 {end} 2 SIGN=1\n" for end in ("1-jan-2020", "permanent"))
+def test_expired_seats_do_not_count_toward_reservation_or_total(tmp_path: Path) -> None:
+    header = "".join(f"SERVER {host} ANY 27000\n" for host in ("a", "b", "c")) + "VENDOR palisade\n"
+    lines = (
+        f"INCREMENT X palisade 1.0 {expiry} 2 SIGN=1\n" for expiry in ("1-jan-2020", "permanent")
+    )
     options = tmp_path / "options.opt"
     options.write_text("RESERVE 1 X USER ann\n")
     with FakeTriad(
-        license_file=written(tmp_path, head + "".join(lines), "x.dat"),
+        license_file=write_license(tmp_path, header + "".join(lines), "x.dat"),
         options_file=options,
         ports=(0, 0, 0),
         hosts=["127.0.0.1"] * 3,
@@ -490,7 +522,13 @@ def test_seats_of_an_expired_line_fill_no_reservation(tmp_path: Path) -> None:
         heartbeat_s=SLOW_HEARTBEAT_S,
     ) as triad:
         master = triad.wait_until_serving(WAIT_TIMEOUT_S)
-        assert [code(master, user) for user in ("bob", "bob", "ann", "ann")] == [201, -101, 201, -4]
+        # Two seats are valid, and one of them is reserved for ann.
+        assert [checkout_code(master, user) for user in ("bob", "bob", "ann", "ann")] == [
+            201,
+            -101,
+            201,
+            -4,
+        ]
         with (
             Client(triad.servername) as client,
             pytest.raises(CheckoutDenied, match="2 of 2 seats"),
@@ -498,8 +536,7 @@ def test_seats_of_an_expired_line_fill_no_reservation(tmp_path: Path) -> None:
             client.checkout("X")
 
 
-def test_a_node_does_not_start_without_its_options_file(tmp_path: Path) -> None:
-    """G7: the message names the file."""
+def test_missing_options_file_prevents_start(tmp_path: Path) -> None:
     with (
         pytest.raises(FakeTriadError, match=r"nowhere\.opt"),
         FakeTriad(features={"X": 1}, options_file=tmp_path / "nowhere.opt"),
@@ -507,16 +544,24 @@ def test_a_node_does_not_start_without_its_options_file(tmp_path: Path) -> None:
         pass
 
 
-@pytest.mark.parametrize("end", ["27005", "27000 PRIMARY_IS_MASTER", "27000 HEARTBEAT_INTERVAL=5"])
-def test_other_server_lines_are_told_and_are_no_other_order(tmp_path: Path, end: str) -> None:
-    """Also though the first file alone defines the machines."""
-    text = "SERVER c ANY {}\nSERVER a ANY 27000\nSERVER b ANY 27000\nVENDOR palisade\n"
-    here = written(tmp_path, text.format(27000), "here.dat")
-    there = written(tmp_path, text.format(end), "there.dat")
+@pytest.mark.parametrize(
+    "server_settings", ["27005", "27000 PRIMARY_IS_MASTER", "27000 HEARTBEAT_INTERVAL=5"]
+)
+def test_different_server_line_settings_are_reported_without_reordering(
+    tmp_path: Path, server_settings: str
+) -> None:
+    """Only the secondary's file differs, in a port or keyword. That must not change the roles."""
+    template = "SERVER c ANY {}\nSERVER a ANY 27000\nSERVER b ANY 27000\nVENDOR palisade\n"
+    original = write_license(tmp_path, template.format(27000), "here.dat")
+    modified = write_license(tmp_path, template.format(server_settings), "there.dat")
     with FakeTriad(
-        license_file=[here, there, here], ports=(0, 0, 0), hosts=["127.0.0.1"] * 3, in_process=True
+        license_file=[original, modified, original],
+        ports=(0, 0, 0),
+        hosts=["127.0.0.1"] * 3,
+        in_process=True,
     ) as triad:
         triad.wait_until_serving(15.0)
         with Client(triad.servername) as client:
             [finding] = compare_configuration(client.status().nodes)
+
         assert finding.message.startswith(f"{triad.secondary.endpoint} has different SERVER lines")

@@ -1,4 +1,4 @@
-"""Test the server around a node over real sockets, with a scripted node inside."""
+"""A node's driver and HTTP server over real sockets, with a scripted state machine."""
 
 from __future__ import annotations
 
@@ -55,9 +55,9 @@ from palserver.wire import codec
 from tests.support.stubs.faulty_servers import LINGER_FORMAT
 from tests.support.systems import needs_posix
 
-LIMIT_S = 45.0
-ID = "5f0c3a52-5b1e-4f8e-9a35-1f2f7f6e0001"
-IDENTITY = {"node": "1@127.0.0.1", "role": "primary", "cluster": "c", "term": 1}
+WAIT_TIMEOUT_S = 45.0
+CHECKOUT_ID = "5f0c3a52-5b1e-4f8e-9a35-1f2f7f6e0001"
+NODE_INFO = {"node": "1@127.0.0.1", "role": "primary", "cluster": "c", "term": 1}
 RECORD = SeatRecord(feature="X", index=0, version=RecordVersion(1, 1), seq=1, grant=None)
 HEARTBEAT = Heartbeat(
     sender=Role.SECONDARY,
@@ -69,7 +69,7 @@ HEARTBEAT = Heartbeat(
     master_term=0,
     hears=(),
 )
-BEAT_REPLY = HeartbeatResponse(
+HEARTBEAT_RESPONSE = HeartbeatResponse(
     sender=Role.PRIMARY, cluster="c", term=1, sent_at=1.0, accepted=False, op=0
 )
 
@@ -77,10 +77,7 @@ Script = Callable[[Event], Iterable[Effect] | None]
 
 
 class ScriptedNode:
-    """Replace the node: run the test's script, answer status and record every event.
-
-    It halts when it is stopped.
-    """
+    """Stands in for a node's state machine: records each event, and passes it to a script."""
 
     def __init__(self, script: Script) -> None:
         self._script = script
@@ -88,21 +85,24 @@ class ScriptedNode:
         self.events: list[Event] = []
 
     def handle(self, event: Event, now: float) -> tuple[Effect, ...]:
-        """Return the effects of the test's script."""
+        """Record the event, and return the script's effects.
+
+        If the script returns None, respond to status requests and peers, and halt on ``Stop``.
+        """
         assert now <= now_s()
         self.events.append(event)
         effects = self._script(event)
         if effects is not None:
             return tuple(effects)
         if isinstance(event, ClientCall) and isinstance(event.request, Status):
-            return (Answer(token=event.token, status=200, body=IDENTITY),)
+            return (Answer(token=event.token, status=200, body=NODE_INFO),)
         if isinstance(event, PeerCall):
-            return (PeerAnswer(token=event.token, message=BEAT_REPLY),)
+            return (PeerAnswer(token=event.token, message=HEARTBEAT_RESPONSE),)
         return (Halt(),) if isinstance(event, Stop) else ()
 
-    async def wait_event(self, kind: type[Event]) -> Event:
+    async def wait_for_event(self, kind: type[Event]) -> Event:
         """Wait for the first event of this kind."""
-        async with asyncio.timeout(LIMIT_S):
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
             while True:
                 for event in self.events:
                     if isinstance(event, kind):
@@ -111,19 +111,19 @@ class ScriptedNode:
                 await asyncio.sleep(0)
 
 
-class Client:
+class RawHttpClient:
     """Minimal HTTP client with one connection."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self.writer = writer
 
-    async def ask(
+    async def request(
         self, method: str, path: str, *, headers: str = "", body: bytes = b""
     ) -> tuple[int, dict[str, str], dict[str, object]]:
-        """Send a request and return status, headers and body of the reply."""
+        """Send a request, and read its response."""
         self.send(method, path, headers=headers, body=body)
-        return await self.reply()
+        return await self.read_response()
 
     def send(
         self, method: str, path: str, *, headers: str = "", body: bytes = b"", times: int = 1
@@ -131,72 +131,71 @@ class Client:
         """Send a request, or the same one several times."""
         length = "" if "chunked" in headers else f"content-length: {len(body)}\r\n"
         head = f"{method} {path} HTTP/1.1\r\nhost: [::1]\r\n{length}{headers}\r\n"
-        # In one write: asyncio of Python 3.12 looks at all earlier ones again at each.
+        # Write only once: in Python 3.12, each write scans all the buffered ones.
         self.writer.write((head.encode() + body) * times)
 
-    async def reply(self) -> tuple[int, dict[str, str], dict[str, object]]:
-        """Return status, headers and body of the next reply."""
-        status, headers = await self.head()
-        async with asyncio.timeout(LIMIT_S):
+    async def read_response(self) -> tuple[int, dict[str, str], dict[str, object]]:
+        """Read the next response, and parse its JSON body."""
+        status, headers = await self.read_head()
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
             body = await self._reader.readexactly(int(headers["content-length"]))
         return status, headers, json.loads(body)
 
-    async def end(self) -> None:
+    async def wait_closed(self) -> None:
         """Wait until the node closes the connection."""
-        async with asyncio.timeout(LIMIT_S):
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
             assert await self._reader.read() == b""
 
-    async def head(self) -> tuple[int, dict[str, str]]:
-        """Return status and headers of the next reply."""
-        async with asyncio.timeout(LIMIT_S):
-            first, *lines = (
+    async def read_head(self) -> tuple[int, dict[str, str]]:
+        """Read the status and headers of the next response."""
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
+            status_line, *header_lines = (
                 (await self._reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
             )
-        return int(first.split()[1]), dict(line.split(": ", 1) for line in lines)
+        return int(status_line.split()[1]), dict(line.split(": ", 1) for line in header_lines)
 
 
 @asynccontextmanager
-async def served(
-    folder: Path, script: Script = lambda _: None, *, recorder: NodeLogWriter | None = None
+async def serve_node(
+    state_dir: Path, script: Script = lambda _: None, *, log_writer: NodeLogWriter | None = None
 ) -> AsyncIterator[tuple[ScriptedNode, StateMachineDriver, tuple[str, int]]]:
-    """Serve a scripted node, which is its own peer, until the end of the block.
+    """Serve a scripted node over HTTP; yield the node, its driver and its address.
 
-    Afterwards no task or connection of it remains.
+    Messages to its peers loop back to the node itself. On exit, check that no task has leaked.
     """
     node = ScriptedNode(script)
     listener = bind_socket("127.0.0.1", 0)
     address: tuple[str, int] = listener.getsockname()
     driver = StateMachineDriver(
         node,
-        disk=NodeStorage(folder, cluster="c", boot="b", fsync=False),
-        log_writer=recorder or NodeLogWriter(folder),
+        disk=NodeStorage(state_dir, cluster="c", boot="b", fsync=False),
+        log_writer=log_writer or NodeLogWriter(state_dir),
         peers={Role.SECONDARY: address, Role.TERTIARY: address},
-        peer_timeout_s=LIMIT_S,
+        peer_timeout_s=WAIT_TIMEOUT_S,
     )
     ready = asyncio.Event()
-    serving = asyncio.create_task(serve(driver, listener, on_ready=ready.set), name="test serve")
-    async with asyncio.timeout(LIMIT_S):
+    serve_task = asyncio.create_task(serve(driver, listener, on_ready=ready.set), name="test serve")
+    async with asyncio.timeout(WAIT_TIMEOUT_S):
         await ready.wait()
         try:
             yield node, driver, address
         finally:
             driver.stop()
-            await serving
+            await serve_task
     assert {task for task in asyncio.all_tasks() if task is not asyncio.current_task()} == set()
 
 
 @asynccontextmanager
-async def connected(address: tuple[str, int]) -> AsyncIterator[Client]:
+async def connect(address: tuple[str, int]) -> AsyncIterator[RawHttpClient]:
     """Open a connection for the duration of the block."""
     reader, writer = await asyncio.open_connection(*address)
     try:
-        yield Client(reader, writer)
+        yield RawHttpClient(reader, writer)
     finally:
         writer.close()
 
 
-def test_a_request_reaches_the_node_and_its_answer_is_sent(tmp_path: Path) -> None:
-    """Events: a ClientCall's token selects its Answer; one connection carries many requests."""
+def test_node_results_are_sent_as_http_responses_on_one_connection(tmp_path: Path) -> None:
 
     def script(event: Event) -> Iterable[Effect] | None:
         if isinstance(event, ClientCall) and isinstance(event.request, Usage):
@@ -204,18 +203,19 @@ def test_a_request_reaches_the_node_and_its_answer_is_sent(tmp_path: Path) -> No
         return None
 
     async def main() -> None:
-        async with served(tmp_path, script) as (_, _, address), connected(address) as client:
-            assert (await client.ask("GET", "/v1/status"))[::2] == (200, IDENTITY)
-            status, headers, body = await client.ask("GET", "/v1/usage")
+        async with serve_node(tmp_path, script) as (_, _, address), connect(address) as client:
+            assert (await client.request("GET", "/v1/status"))[::2] == (200, NODE_INFO)
+
+            status, headers, body = await client.request("GET", "/v1/usage")
             assert status == 503
-            assert headers["retry-after"] == "2"
+            assert headers["retry-after"] == "2"  # 1.2 s, rounded up.
             assert body == {"retry_after_s": 1.2}
 
     asyncio.run(main())
 
 
-def test_a_record_is_on_disk_before_the_reply_that_depends_on_it(tmp_path: Path) -> None:
-    """E7: effects run in the order that the node returned them."""
+def test_record_is_written_to_disk_before_response_is_sent(tmp_path: Path) -> None:
+    """Each request appends a record for X, and returns the log as it was before the append."""
 
     def script(event: Event) -> Iterable[Effect] | None:
         if isinstance(event, Tick):
@@ -232,75 +232,75 @@ def test_a_record_is_on_disk_before_the_reply_that_depends_on_it(tmp_path: Path)
         return None
 
     async def main() -> None:
-        async with served(tmp_path, script) as (_, _, address), connected(address) as client:
-            before = (await client.ask("GET", "/v1/usage"))[2]["log"]
-            after = (await client.ask("GET", "/v1/usage"))[2]["log"]
+        async with serve_node(tmp_path, script) as (_, _, address), connect(address) as client:
+            before = (await client.request("GET", "/v1/usage"))[2]["log"]
+            after = (await client.request("GET", "/v1/usage"))[2]["log"]
             assert str(after).startswith(str(before))
             assert str(after).count('"X"') == 1
 
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("state, dates", [("master", 3), ("standby", 1)])
-def test_a_masters_log_has_the_date_after_each_hour_without_entries(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, state: str, dates: int
+@pytest.mark.parametrize("state, timestamp_count", [("master", 3), ("standby", 1)])
+def test_only_master_logs_timestamp_after_each_idle_hour(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, state: str, timestamp_count: int
 ) -> None:
-    """T14: with the next entry alone, a reader could not date a quiet night. T6: only a master."""
+    """Log lines carry only a time, so readers need TIMESTAMP lines to date a quiet period."""
     monkeypatch.setattr("fakeserver.runtime.driver.MAX_SLEEP_S", 0.0)
     hours = 0
 
     def script(event: Event) -> Iterable[Effect] | None:
         if isinstance(event, ClientCall) and isinstance(event.request, Status):
-            return [Answer(token=event.token, status=200, body={**IDENTITY, "state": state})]
+            return [Answer(token=event.token, status=200, body={**NODE_INFO, "state": state})]
         return None
 
     async def main() -> None:
         nonlocal hours
-        recorder = NodeLogWriter(tmp_path, wall_s=lambda: 1_767_268_800.0 + 3600 * hours)
-        recorder.debug("OUT")
-        async with served(tmp_path, script, recorder=recorder) as (_, driver, _):
+        log_writer = NodeLogWriter(tmp_path, wall_s=lambda: 1_767_268_800.0 + 3600 * hours)
+        log_writer.debug("OUT")
+        async with serve_node(tmp_path, script, log_writer=log_writer) as (_, driver, _):
             # From now on the timer fires at each turn of the loop.
             driver.restart_timer()
-            for hours in (1, 2):  # noqa: B007 - the recorder reads it
+            for hours in (1, 2):  # noqa: B007 - the log writer's clock reads it
                 for _ in range(3):
                     await asyncio.sleep(0)
                 driver.handle(Tick())
 
     asyncio.run(main())
-    words = [line.split()[2] for line in read_log_lines(tmp_path)]
-    assert words == ["TIMESTAMP", "OUT", *["TIMESTAMP"] * (dates - 1)]
+    line_types = [line.split()[2] for line in read_log_lines(tmp_path)]
+
+    assert line_types == ["TIMESTAMP", "OUT", *["TIMESTAMP"] * (timestamp_count - 1)]
 
 
-def test_a_log_is_compacted_while_the_node_answers(tmp_path: Path) -> None:
-    """E7: nothing waits for the copy, not even for its flush."""
+def test_node_keeps_responding_during_log_compaction(tmp_path: Path) -> None:
+    """The log starts with three copies of each record. A usage request triggers compaction."""
     records = tuple(replace(RECORD, index=index) for index in range(3 * COMPACTION_BATCH_SIZE))
-    written = AppendRecords(records=records, lineage=())
-    whole = CompactLog(records=records, lineage=())
+    append = AppendRecords(records=records, lineage=())
+    compact = CompactLog(records=records, lineage=())
 
     def script(event: Event) -> Iterable[Effect] | None:
         if isinstance(event, Tick):
-            return [OpenLog(), written, written, written]
+            return [OpenLog(), append, append, append]
         if isinstance(event, ClientCall) and isinstance(event.request, Usage):
-            return [whole, Answer(token=event.token, status=200, body={})]
+            return [compact, Answer(token=event.token, status=200, body={})]
         return None
 
     async def main() -> None:
         log = tmp_path / "table.log"
-        async with served(tmp_path, script) as (_, _, address), connected(address) as client:
-            before = log.stat().st_size
-            async with asyncio.timeout(LIMIT_S):
-                await client.ask("GET", "/v1/usage")
-                while log.stat().st_size == before:
-                    assert (await client.ask("GET", "/v1/status"))[0] == 200
-            assert log.stat().st_size < before / 2
+        async with serve_node(tmp_path, script) as (_, _, address), connect(address) as client:
+            initial_size = log.stat().st_size
+            async with asyncio.timeout(WAIT_TIMEOUT_S):
+                await client.request("GET", "/v1/usage")
+                while log.stat().st_size == initial_size:
+                    assert (await client.request("GET", "/v1/status"))[0] == 200
+            assert log.stat().st_size < initial_size / 2
 
     asyncio.run(main())
 
 
 @needs_posix("removing an open file")
-def test_no_reply_is_sent_after_a_failed_write(tmp_path: Path) -> None:
-    """G2, E7: the node stops, prints the reason and refuses pending requests."""
-    folder = tmp_path / "node"
+def test_failed_disk_write_halts_node_and_responds_503(tmp_path: Path) -> None:
+    state_dir = tmp_path / "node"
 
     def script(event: Event) -> Iterable[Effect] | None:
         if isinstance(event, ClientCall) and isinstance(event.request, Usage):
@@ -308,56 +308,61 @@ def test_no_reply_is_sent_after_a_failed_write(tmp_path: Path) -> None:
         return None
 
     async def main() -> None:
-        async with served(folder, script) as (_, driver, address), connected(address) as client:
-            await client.ask("GET", "/v1/status")
-            for file in folder.iterdir():
+        async with (
+            serve_node(state_dir, script) as (_, driver, address),
+            connect(address) as client,
+        ):
+            await client.request("GET", "/v1/status")
+            # Remove the state directory, so that the OpenLog before the 200 response fails.
+            for file in state_dir.iterdir():
                 file.unlink()
-            folder.rmdir()
-            assert (await client.ask("GET", "/v1/usage"))[0] == 503
-            end = await driver.wait_halted()
-            assert end.exit_code == 1
-            assert end.reason.partition(":")[0] == "Cannot write the node's state"
+            state_dir.rmdir()
+            assert (await client.request("GET", "/v1/usage"))[0] == 503
+
+            exit_status = await driver.wait_halted()
+            assert exit_status.exit_code == 1
+            assert exit_status.reason.partition(":")[0] == "Cannot write the node's state"
 
     asyncio.run(main())
 
 
-def _fail() -> Effect:
+def raise_internal_error() -> Effect:
     raise LookupError("a defect")
 
 
-def test_a_node_stops_on_an_internal_error(
+def test_internal_error_halts_node_and_is_logged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """G1: a node with an internal error grants nothing."""
 
     def script(event: Event) -> Iterable[Effect] | None:
         return (
-            [_fail()]
+            [raise_internal_error()]
             if isinstance(event, ClientCall) and isinstance(event.request, Usage)
             else None
         )
 
     async def main() -> None:
-        async with served(tmp_path, script) as (_, driver, address), connected(address) as client:
-            assert (await client.ask("GET", "/v1/usage"))[0] == 503
-            end = await driver.wait_halted()
-            assert end.exit_code == 1
-            assert "a bug" in end.reason
+        async with serve_node(tmp_path, script) as (_, driver, address), connect(address) as client:
+            assert (await client.request("GET", "/v1/usage"))[0] == 503
+
+            exit_status = await driver.wait_halted()
+            assert exit_status.exit_code == 1
+            assert "a bug" in exit_status.reason
 
     asyncio.run(main())
     assert "a defect" in caplog.text
 
 
-def test_an_internal_error_on_a_new_date_ends_the_node_before_the_event_that_noticed_it(
+def test_error_in_clock_change_handler_halts_before_next_event(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G1: as above. The driver tells the node of a clock that was set before it passes an event."""
+    """After a wall clock jump, the driver sends ClockSet first. If that fails, nothing follows."""
 
     def script(event: Event) -> Iterable[Effect] | None:
-        return [_fail()] if isinstance(event, ClockSet) else None
+        return [raise_internal_error()] if isinstance(event, ClockSet) else None
 
     async def main() -> None:
-        async with served(tmp_path, script) as (node, driver, _):
+        async with serve_node(tmp_path, script) as (node, driver, _):
             monkeypatch.setattr("fakeserver.runtime.driver.wall_s", lambda: 0.0)
             driver.handle(Expired(features=frozenset()))
             assert (await driver.wait_halted()).exit_code == 1
@@ -366,23 +371,23 @@ def test_an_internal_error_on_a_new_date_ends_the_node_before_the_event_that_not
     asyncio.run(main())
 
 
-def test_a_heartbeat_that_is_due_goes_before_the_requests_that_wait(tmp_path: Path) -> None:
-    """E5: a master must not lose its lease because many clients check out at once."""
+def test_due_timer_runs_before_queued_client_requests(tmp_path: Path) -> None:
+    """Otherwise a burst of checkouts could delay heartbeats until the master is deposed."""
 
     async def main() -> None:
-        async with served(tmp_path) as (node, driver, _):
+        async with serve_node(tmp_path) as (node, driver, _):
             for _ in range(2):
                 driver.submit(ClientCall(request=Status()), lambda _: None)
             node.wake_at = now_s()
             node.events.clear()
             await asyncio.sleep(0)
+
             assert [type(event) for event in node.events][:2] == [Tick, ClientCalls]
 
     asyncio.run(main())
 
 
-def test_a_halted_node_prints_its_reason(tmp_path: Path) -> None:
-    """One error line and exit code 2; neither on a normal stop."""
+def test_halt_with_reason_sets_exit_code_2(tmp_path: Path) -> None:
 
     def script(event: Event) -> Iterable[Effect] | None:
         return (
@@ -392,150 +397,155 @@ def test_a_halted_node_prints_its_reason(tmp_path: Path) -> None:
         )
 
     async def main() -> None:
-        async with served(tmp_path, script) as (_, driver, address), connected(address) as client:
-            assert (await client.ask("GET", "/v1/usage"))[0] == 503
+        async with serve_node(tmp_path, script) as (_, driver, address), connect(address) as client:
+            assert (await client.request("GET", "/v1/usage"))[0] == 503
             assert await driver.wait_halted() == NodeExitStatus(
                 reason="Not my cluster.", exit_code=2
             )
-        async with served(tmp_path) as (_, driver, _):
+        async with serve_node(tmp_path) as (_, driver, _):
             driver.stop()
             assert await driver.wait_halted() == NodeExitStatus(reason="", exit_code=0)
 
     asyncio.run(main())
 
 
-def test_an_idle_connection_is_closed_after_a_plain_request(
+def test_idle_connection_is_closed_after_keep_alive_timeout(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Bounds: the connection of a client that vanished is closed after a timeout."""
     monkeypatch.setattr(server, "KEEP_ALIVE_TIMEOUT_S", 0.001)
 
-    async def play() -> None:
-        async with served(tmp_path) as (_, _, address), connected(address) as client:
+    async def main() -> None:
+        async with serve_node(tmp_path) as (_, _, address), connect(address) as client:
             client.send("GET", "/v1/status")
-            assert (await client.reply())[0] == 200
-            await client.end()
+            assert (await client.read_response())[0] == 200
+            await client.wait_closed()
 
-    asyncio.run(play())
+    asyncio.run(main())
 
 
-def test_a_reset_connection_is_released(tmp_path: Path) -> None:
-    """Bounds: a cancelled request resets its connection, which is released at once.
+def test_reset_connection_is_freed_without_waiting_for_idle_timeout(tmp_path: Path) -> None:
+    """Clients reset their connection whenever they cancel a request."""
 
-    It is not kept until the server's timeout for idle connections.
-    """
-
-    def connections() -> list[HttpConnection]:
+    def live_connections() -> list[HttpConnection]:
         gc.collect()
-        return [each for each in gc.get_objects() if isinstance(each, HttpConnection)]
+        return [obj for obj in gc.get_objects() if isinstance(obj, HttpConnection)]
 
     async def main() -> None:
-        async with served(tmp_path) as (_, _, address), connected(address) as client:
+        async with serve_node(tmp_path) as (_, _, address), connect(address) as client:
             client.send("GET", "/v1/status")
-            assert (await client.reply())[0] == 200
-            assert len(connections()) == 1
+            assert (await client.read_response())[0] == 200
+            assert len(live_connections()) == 1
+
+            # With a linger time of zero, close() sends a TCP reset.
             client.writer.get_extra_info("socket").setsockopt(
                 socket.SOL_SOCKET, socket.SO_LINGER, struct.pack(LINGER_FORMAT, 1, 0)
             )
             client.writer.close()
-            async with asyncio.timeout(LIMIT_S):
-                while connections():  # noqa: ASYNC110 - the kernel brings it about
+            async with asyncio.timeout(WAIT_TIMEOUT_S):
+                while live_connections():  # noqa: ASYNC110 - no event to await
                     await asyncio.sleep(0)
 
     asyncio.run(main())
 
 
-def test_a_parked_request_waits_and_is_dropped_with_its_connection(tmp_path: Path) -> None:
-    """Protocol, parking: a parked request whose connection closes is never served."""
+def test_node_is_notified_when_long_poll_client_disconnects(tmp_path: Path) -> None:
 
     async def main() -> None:
-        async with served(tmp_path, _hold_usage) as (node, _, address):
-            async with connected(address) as client:
+        async with serve_node(tmp_path, leave_usage_pending) as (node, _, address):
+            async with connect(address) as client:
                 client.send("GET", "/v1/usage", headers="prefer: wait=30\r\nafter-term: 4\r\n")
-                call = await node.wait_event(ClientCall)
+                call = await node.wait_for_event(ClientCall)
                 assert isinstance(call, ClientCall)
                 assert call.park_s == 30.0
                 assert call.after_term == 4
-            assert await node.wait_event(ClientGone) == ClientGone(token=call.token)
+            assert await node.wait_for_event(ClientGone) == ClientGone(token=call.token)
 
     asyncio.run(main())
 
 
-def test_a_stopping_node_replies_to_parked_requests(tmp_path: Path) -> None:
-    """Protocol, parking: a stopping node replies 503 with the members of every reply."""
+def test_stopping_node_responds_503_to_pending_long_poll(tmp_path: Path) -> None:
 
     async def main() -> None:
         async with (
-            served(tmp_path, _hold_usage) as (node, driver, address),
-            connected(address) as client,
+            serve_node(tmp_path, leave_usage_pending) as (node, driver, address),
+            connect(address) as client,
         ):
             client.send("GET", "/v1/usage", headers="prefer: wait=30\r\n")
-            await node.wait_event(ClientCall)
+            await node.wait_for_event(ClientCall)
             driver.stop()
-            status, _, body = await client.reply()
+            status, _, body = await client.read_response()
+
             assert status == 503
             assert body["type"] == "urn:palclient:problem:no-quorum"
-            assert body.items() >= IDENTITY.items()
+            assert body.items() >= NODE_INFO.items()
 
     asyncio.run(main())
 
 
-def _hold_usage(event: Event) -> Iterable[Effect] | None:
+def leave_usage_pending(event: Event) -> Iterable[Effect] | None:
+    """A node script that never responds to usage requests, and handles the rest as usual."""
     return [] if isinstance(event, ClientCall) and isinstance(event.request, Usage) else None
 
 
-NEEDS_H11 = "te: trailers\r\n"  # forces the h11 parser
+H11_ONLY_HEADER = "te: trailers\r\n"  # forces the h11 parser
 
 
-@pytest.mark.parametrize("headers", ["", NEEDS_H11])
-def test_pipelined_requests_are_answered_in_order_and_bounded(tmp_path: Path, headers: str) -> None:
-    """Replies keep the order of the requests.
-
-    The number of pipelined requests that a node stores is bounded.
-    """
-    held: list[int] = []
+@pytest.mark.parametrize("headers", ["", H11_ONLY_HEADER])
+def test_pipelined_requests_get_ordered_responses_with_backpressure(
+    tmp_path: Path, headers: str
+) -> None:
+    """The script withholds the usage response until another client sends a renewal."""
+    pending_tokens: list[int] = []
 
     def script(event: Event) -> Iterable[Effect] | None:
         if isinstance(event, ClientCall) and isinstance(event.request, Usage):
-            held.append(event.token)
+            pending_tokens.append(event.token)
             return []
         if isinstance(event, ClientCall) and isinstance(event.request, Renew):
-            return [Answer(token=token, status=200, body={"usage": True}) for token in held]
+            return [
+                Answer(token=token, status=200, body={"usage": True}) for token in pending_tokens
+            ]
         return None
 
     async def main() -> None:
         async with (
-            served(tmp_path, script) as (node, _, address),
-            connected(address) as client,
-            connected(address) as other,
+            serve_node(tmp_path, script) as (node, _, address),
+            connect(address) as client,
+            connect(address) as other_client,
         ):
             client.send("GET", "/v1/usage", headers=headers)
-            await node.wait_event(ClientCall)
+            await node.wait_for_event(ClientCall)
             client.send("GET", "/v1/status", headers=headers)
             client.send("GET", "/v1/status", headers=f"x: {'y' * 1000}\r\n", times=20_000)
             for _ in range(1_000):
                 await asyncio.sleep(0)
+
+            # The server has stopped reading, instead of buffering 20 MB of requests.
             assert client.writer.transport.get_write_buffer_size() > 0
-            other.send("POST", "/v1/renewals", body=b'{"ids":[]}')
-            assert (await client.reply())[2] == {"usage": True}
-            assert (await client.reply())[2] == IDENTITY
-            assert (await client.reply())[2] == IDENTITY
+
+            other_client.send("POST", "/v1/renewals", body=b'{"ids":[]}')
+            assert (await client.read_response())[2] == {"usage": True}
+            assert (await client.read_response())[2] == NODE_INFO
+            assert (await client.read_response())[2] == NODE_INFO
             client.writer.transport.abort()
 
     asyncio.run(main())
 
 
-def test_events_are_handled_one_after_the_other(tmp_path: Path) -> None:
-    """Events: effects run in order, even if a reply releases the next request of its connection."""
-    held: list[int] = []
+def test_all_effects_of_event_run_before_next_pipelined_request(tmp_path: Path) -> None:
+    """A renewal releases a withheld usage response, and then writes a journal line.
+
+    The status request pipelined behind the usage request must already see that line.
+    """
+    pending_tokens: list[int] = []
 
     def script(event: Event) -> Iterable[Effect] | None:
         if isinstance(event, ClientCall) and isinstance(event.request, Usage):
-            held.append(event.token)
+            pending_tokens.append(event.token)
             return []
         if isinstance(event, ClientCall) and isinstance(event.request, Renew):
             return [
-                *(Answer(token=token, status=200, body={}) for token in held),
+                *(Answer(token=token, status=200, body={}) for token in pending_tokens),
                 JournalLine(name="released"),
             ]
         if isinstance(event, ClientCall):
@@ -543,31 +553,32 @@ def test_events_are_handled_one_after_the_other(tmp_path: Path) -> None:
                 Answer(
                     token=event.token,
                     status=200,
-                    body=IDENTITY | {"journal": (tmp_path / "journal.jsonl").read_text()},
+                    body=NODE_INFO | {"journal": (tmp_path / "journal.jsonl").read_text()},
                 )
             ]
         return None
 
     async def main() -> None:
         async with (
-            served(tmp_path, script) as (node, _, address),
-            connected(address) as client,
-            connected(address) as other,
+            serve_node(tmp_path, script) as (node, _, address),
+            connect(address) as client,
+            connect(address) as other_client,
         ):
             client.send("GET", "/v1/usage")
-            await node.wait_event(ClientCall)
+            await node.wait_for_event(ClientCall)
             client.send("GET", "/v1/status")
             for _ in range(200):
                 await asyncio.sleep(0)
-            other.send("POST", "/v1/renewals", body=b'{"ids":[]}')
-            assert (await client.reply())[2] == {}
-            assert "released" in str((await client.reply())[2])
+            other_client.send("POST", "/v1/renewals", body=b'{"ids":[]}')
+
+            assert (await client.read_response())[2] == {}
+            assert "released" in str((await client.read_response())[2])
 
     asyncio.run(main())
 
 
-def test_a_client_that_reads_no_replies_gets_no_more(tmp_path: Path) -> None:
-    """Memory is bounded."""
+def test_server_stops_processing_requests_when_client_does_not_read(tmp_path: Path) -> None:
+    """Otherwise unsent responses would use unbounded memory."""
 
     def script(event: Event) -> Iterable[Effect] | None:
         if isinstance(event, ClientCall) and isinstance(event.request, Usage):
@@ -575,7 +586,7 @@ def test_a_client_that_reads_no_replies_gets_no_more(tmp_path: Path) -> None:
         return None
 
     async def main() -> None:
-        async with served(tmp_path, script) as (node, _, address), connected(address) as client:
+        async with serve_node(tmp_path, script) as (node, _, address), connect(address) as client:
             for _ in range(20):
                 client.send("GET", "/v1/usage")
                 for _ in range(200):
@@ -586,48 +597,51 @@ def test_a_client_that_reads_no_replies_gets_no_more(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_a_body_that_looks_like_a_request_is_not_parsed_as_one(tmp_path: Path) -> None:
-    """The body arrives separately from its head, which h11 has already parsed.
-
-    Both parsers of the connection must agree on where the next request starts.
-    """
+def test_request_boundaries_are_kept_when_data_arrives_in_pieces(tmp_path: Path) -> None:
+    """The fast-path parser and h11 must agree on where the next request starts."""
 
     async def main() -> None:
-        async with served(tmp_path) as (node, _, address), connected(address) as client:
-            body = b"GET /v1/usage HTTP/1.1\r\nhost: [::1]\r\n\r\n"
+        async with serve_node(tmp_path) as (node, _, address), connect(address) as client:
+            # A body that looks like a request is only invalid JSON.
+            usage_request = b"GET /v1/usage HTTP/1.1\r\nhost: [::1]\r\n\r\n"
             client.writer.write(
                 b"POST /v1/renewals HTTP/1.1\r\nhost: [::1]\r\ncontent-length: %d\r\n\r\n"
-                % len(body)
+                % len(usage_request)
             )
             for _ in range(200):
                 await asyncio.sleep(0)
-            client.writer.write(body)
-            assert (await client.reply())[0] == 400
+            client.writer.write(usage_request)
+
+            assert (await client.read_response())[0] == 400
             assert not [
                 event
                 for event in node.events
                 if isinstance(event, ClientCall) and isinstance(event.request, Usage)
             ]
-            whole = body.replace(b"usage", b"status")
-            client.writer.write(whole[:10])
+
+            # A request that is split within its first line is reassembled.
+            status_request = usage_request.replace(b"usage", b"status")
+            client.writer.write(status_request[:10])
             for _ in range(200):
                 await asyncio.sleep(0)
-            client.writer.write(whole[10:])
-            assert (await client.reply())[0] == 200
+            client.writer.write(status_request[10:])
+            assert (await client.read_response())[0] == 200
+
+            # A header value that looks like a request is only a header value.
             client.writer.write(b"GET /v1/status HTTP/1.1\r\nx: ")
             for _ in range(200):
                 await asyncio.sleep(0)
-            client.writer.write(body)
-            assert (await client.reply())[0] == 200
+            client.writer.write(usage_request)
+            assert (await client.read_response())[0] == 200
 
     asyncio.run(main())
 
 
-def test_a_plain_request_over_the_limit_is_refused() -> None:
-    """Protocol: the limit for clients; messages between nodes may contain whole tables."""
-    replies: list[codec.Reply] = []
+def test_client_and_peer_requests_have_separate_size_limits() -> None:
+    """Peer messages may be larger, because they can contain a whole seat table."""
+    responses: list[codec.Reply] = []
 
-    class Nobody:
+    class NeverCalledEndpoint:
         def submit(self, call: ClientCall, _respond: object) -> Callable[[], None]:
             raise AssertionError(call)
 
@@ -635,68 +649,66 @@ def test_a_plain_request_over_the_limit_is_refused() -> None:
             raise AssertionError(message)
 
         def node_info(self) -> dict[str, object]:
-            return IDENTITY
+            return NODE_INFO
 
-    server = HttpServer(Nobody())
+    server = HttpServer(NeverCalledEndpoint())
     for path, limit in (
         ("/v1/renewals", codec.MAX_REQUEST_BYTES),
         ("/v1/peer/append", MAX_PEER_MESSAGE_BYTES),
     ):
         for size in (limit, limit + 1):
             request = HttpRequest(method="POST", path=path, headers=(), body=b" " * size)
-            assert server.handle_request(request, replies.append) is None
-    assert [reply.status for reply in replies] == [400, 413, 400, 413]
+            assert server.handle_request(request, responses.append) is None
+    # At the limit, the body is parsed and is invalid JSON. One byte more is too large.
+    assert [response.status for response in responses] == [400, 413, 400, 413]
 
 
-def test_a_body_over_the_limit_is_refused_and_the_connection_stays_open(tmp_path: Path) -> None:
-    """Protocol: requests have at most 64 KiB, with Content-Length or in chunks.
-
-    Each reply identifies its node.
-    """
+def test_oversized_body_gets_413_and_connection_stays_usable(tmp_path: Path) -> None:
+    """The limit of 64 KiB applies both with Content-Length and with chunked encoding."""
     body = b"x" * (64 * 1024 + 1)
-    in_chunks = b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
+    chunked_body = b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
 
     async def main() -> None:
-        async with served(tmp_path) as (_, _, address), connected(address) as client:
-            client.send("PUT", f"/v1/checkouts/{ID}", body=body)
+        async with serve_node(tmp_path) as (_, _, address), connect(address) as client:
+            client.send("PUT", f"/v1/checkouts/{CHECKOUT_ID}", body=body)
             client.send(
                 "PUT",
-                f"/v1/checkouts/{ID}",
+                f"/v1/checkouts/{CHECKOUT_ID}",
                 headers="transfer-encoding: chunked\r\n",
-                body=in_chunks,
+                body=chunked_body,
             )
             for _ in range(2):
-                status, _, problem = await client.reply()
+                status, _, problem = await client.read_response()
                 assert status == 413
                 assert problem["type"] == "urn:palclient:problem:too-large"
-                assert problem.items() >= IDENTITY.items()
-            assert (await client.ask("GET", "/v1/status"))[0] == 200
+                assert problem.items() >= NODE_INFO.items()
+            assert (await client.request("GET", "/v1/status"))[0] == 200
 
     asyncio.run(main())
 
 
-def test_head_is_answered_as_get_without_a_body(tmp_path: Path) -> None:
-    """RFC 9110, 9.3.2: HEAD is supported wherever GET is; the next reply follows directly."""
+def test_head_response_has_same_headers_as_get_and_no_body(tmp_path: Path) -> None:
+    """A body after the HEAD response would corrupt the pipelined GET response."""
 
     async def main() -> None:
-        async with served(tmp_path) as (_, _, address), connected(address) as client:
+        async with serve_node(tmp_path) as (_, _, address), connect(address) as client:
             client.send("HEAD", "/v1/status")
             client.send("GET", "/v1/status")
-            head = await client.head()
-            status, headers, body = await client.reply()
+            head = await client.read_head()
+            status, headers, body = await client.read_response()
+
             assert head[0] == 200
             assert head[1].keys() == headers.keys()
             assert head[1]["content-type"] == "application/json"
             assert status == 200
             assert headers["content-type"] == "application/json"
-            assert body.items() >= IDENTITY.items()
+            assert body.items() >= NODE_INFO.items()
 
     asyncio.run(main())
 
 
-def test_an_unsupported_request_is_refused_with_a_problem(tmp_path: Path) -> None:
-    """Protocol, problems: bad-request."""
-    wrong = [
+def test_invalid_method_path_or_body_gets_bad_request_problem(tmp_path: Path) -> None:
+    cases = [
         (405, "GET", "/v1/peer/heartbeat", b""),
         (400, "POST", "/v1/peer/heartbeat", b"{}"),
         (400, "POST", "/v1/peer/gossip", b"{}"),
@@ -707,65 +719,67 @@ def test_an_unsupported_request_is_refused_with_a_problem(tmp_path: Path) -> Non
     ]
 
     async def main() -> None:
-        async with served(tmp_path) as (_, _, address), connected(address) as client:
-            for expected, method, path, body in wrong:
-                status, headers, problem = await client.ask(method, path, body=body)
-                assert status == expected
+        async with serve_node(tmp_path) as (_, _, address), connect(address) as client:
+            for expected_status, method, path, body in cases:
+                status, headers, problem = await client.request(method, path, body=body)
+                assert status == expected_status
                 assert headers["content-type"] == "application/problem+json"
                 assert problem["type"] == "urn:palclient:problem:bad-request"
-                assert problem.items() >= IDENTITY.items()
+                assert problem.items() >= NODE_INFO.items()
 
     asyncio.run(main())
 
 
-def test_nodes_exchange_messages_and_replies_become_events(tmp_path: Path) -> None:
-    """Events: PeerSend, PeerCall, PeerAnswer, PeerReply, all over HTTP."""
+def test_peer_message_and_its_response_are_delivered_as_events(tmp_path: Path) -> None:
+    """The node is its own peer here, so it receives both its heartbeat and the response."""
 
     def script(event: Event) -> Iterable[Effect] | None:
         return [PeerSend(to=Role.SECONDARY, message=HEARTBEAT)] if isinstance(event, Tick) else None
 
     async def main() -> None:
-        async with served(tmp_path, script) as (node, _, _):
-            assert isinstance(call := await node.wait_event(PeerCall), PeerCall)
+        async with serve_node(tmp_path, script) as (node, _, _):
+            assert isinstance(call := await node.wait_for_event(PeerCall), PeerCall)
             assert call.message == HEARTBEAT
-            assert await node.wait_event(PeerReply) == PeerReply(message=BEAT_REPLY)
+            assert await node.wait_for_event(PeerReply) == PeerReply(message=HEARTBEAT_RESPONSE)
 
     asyncio.run(main())
 
 
-def test_a_node_gets_a_tick_at_its_requested_time(tmp_path: Path) -> None:
-    """Events: a Tick arrives at the requested `wake_at`, and only then."""
+def test_node_gets_tick_no_earlier_than_requested_wake_time(tmp_path: Path) -> None:
 
     async def main() -> None:
-        async with served(tmp_path) as (node, driver, _):
+        async with serve_node(tmp_path) as (node, driver, _):
             node.events.clear()
             node.wake_at = now_s() + 0.02
             driver.node_info()  # any event makes the server read `wake_at` again
-            await node.wait_event(Tick)
+            await node.wait_for_event(Tick)
+
             assert now_s() >= node.wake_at
 
     asyncio.run(main())
 
 
-def test_signals_stop_a_node_cleanly(tmp_path: Path) -> None:
-    """E6: SIGTERM stops a node cleanly."""
-    before = signal.getsignal(signal.SIGTERM), signal.getsignal(signal.SIGINT)
+def test_sigterm_stops_node_and_signal_handlers_are_restored(tmp_path: Path) -> None:
+    original_handlers = signal.getsignal(signal.SIGTERM), signal.getsignal(signal.SIGINT)
 
     async def main() -> None:
-        async with served(tmp_path) as (node, _, _):
+        async with serve_node(tmp_path) as (node, _, _):
             signal.raise_signal(signal.SIGTERM)
-            await node.wait_event(Stop)
+            await node.wait_for_event(Stop)
 
     try:
         asyncio.run(main())
     finally:
-        assert (signal.getsignal(signal.SIGTERM), signal.getsignal(signal.SIGINT)) == before
+        assert (
+            signal.getsignal(signal.SIGTERM),
+            signal.getsignal(signal.SIGINT),
+        ) == original_handlers
 
 
-def test_records_leave_before_the_own_flush_and_answers_after_it(
+def test_replication_starts_before_disk_flush_and_response_waits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """E4, E7: both disks work at the same time, and no answer promises what a power cut takes."""
+    """Both nodes can then write in parallel, and no response confirms data that could be lost."""
     append = AppendRequest(
         sender=Role.PRIMARY,
         cluster="c",
@@ -780,74 +794,84 @@ def test_records_leave_before_the_own_flush_and_answers_after_it(
 
     def script(event: Event) -> Iterable[Effect] | None:
         if isinstance(event, ClientCall) and isinstance(event.request, Usage):
-            answer = Answer(token=event.token, status=200, body={})
+            response = Answer(token=event.token, status=200, body={})
             records = AppendRecords(records=(RECORD,), lineage=())
-            return [records, answer, heartbeat, PeerSend(to=Role.SECONDARY, message=append)]
+            return [records, response, heartbeat, PeerSend(to=Role.SECONDARY, message=append)]
         return None
 
     async def main() -> None:
-        async with served(tmp_path, script) as (_, driver, address), connected(address) as client:
-            at_flush = list[tuple[set[str], int]]()
+        async with serve_node(tmp_path, script) as (_, driver, address), connect(address) as client:
+            states_at_flush = list[tuple[set[str], int]]()
 
-            def flush(_disk: NodeStorage) -> None:
-                at_flush.append(
+            def record_state(_disk: NodeStorage) -> None:
+                states_at_flush.append(
                     ({kind for _, kind in driver._peers._clients}, len(driver._response_callbacks))
                 )
 
             driver._disk.open_log(is_new=True)
-            monkeypatch.setattr(NodeStorage, "flush", flush)
-            assert (await client.ask("GET", "/v1/usage"))[0] == 200
-            assert ({"append"}, 1) in at_flush
+            monkeypatch.setattr(NodeStorage, "flush", record_state)
+
+            assert (await client.request("GET", "/v1/usage"))[0] == 200
+            # At the flush, only the append had been sent, and the client was still waiting.
+            assert ({"append"}, 1) in states_at_flush
 
     asyncio.run(main())
 
 
-def test_a_dead_heartbeat_connection_renews_the_others_to_this_peer(
+def test_stale_heartbeat_connection_reconnects_others_to_same_peer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A firewall has forgotten all of them, or none."""
-    renewed = list[PeerClient]()
+    """A firewall that has dropped one connection to a peer has dropped all of them."""
+    reconnected = list[PeerClient]()
 
-    def renew(link: PeerClient) -> None:
-        renewed.append(link)
+    def record_reconnect(client: PeerClient) -> None:
+        reconnected.append(client)
 
-    monkeypatch.setattr(PeerClient, "reconnect", renew)
+    monkeypatch.setattr(PeerClient, "reconnect", record_reconnect)
 
     async def main() -> None:
-        async with served(tmp_path) as (_, driver, _):
-            of_secondary = [
+        async with serve_node(tmp_path) as (_, driver, _):
+            secondary_clients = [
                 driver._peers._create_client(Role.SECONDARY, kind)
                 for kind in ("heartbeat", "append")
             ]
             driver._peers._create_client(Role.TERTIARY, "append")
-            assert [link._stale_timeout_s is None for link in of_secondary] == [False, True]
-            of_secondary[0]._on_reconnected()
-            assert renewed == of_secondary[1:]
+            assert [client._stale_timeout_s is None for client in secondary_clients] == [
+                False,
+                True,
+            ]
+
+            secondary_clients[0]._on_reconnected()
+            assert reconnected == secondary_clients[1:]
 
     asyncio.run(main())
 
 
 @pytest.mark.parametrize(
-    "senders, at_once", [((Role.SECONDARY, Role.TERTIARY), 1), ((Role.TERTIARY, Role.SECONDARY), 2)]
+    "senders, immediate_count",
+    [((Role.SECONDARY, Role.TERTIARY), 1), ((Role.TERTIARY, Role.SECONDARY), 2)],
 )
-def test_only_a_second_acknowledgement_of_the_tertiary_waits(
-    tmp_path: Path, senders: tuple[Role, Role], at_once: int
+def test_redundant_ack_is_delayed_only_if_from_tertiary(
+    tmp_path: Path, senders: tuple[Role, Role], immediate_count: int
 ) -> None:
-    """It is late, not lost, and no client waits for it."""
+    """The first ack commits a write, so no client waits for the second.
+
+    Delaying the tertiary's ack lets the master batch writes to it. The ack must still arrive.
+    """
 
     async def main() -> None:
-        replies: asyncio.Queue[Role] = asyncio.Queue()
+        delivered_acks: asyncio.Queue[Role] = asyncio.Queue()
 
         def script(event: Event) -> None:
             if isinstance(event, PeerReply):
-                replies.put_nowait(event.message.sender)
+                delivered_acks.put_nowait(event.message.sender)
 
-        async with served(tmp_path, script) as (_, driver, _):
+        async with serve_node(tmp_path, script) as (_, driver, _):
             for sender in senders:
-                about = {"reply": True, "sender": sender.value, "cluster": "c", "term": 1}
-                reply = about | {"sent_at": 0.0, "accepted": True, "op": 5}
-                driver._on_peer_response("append", json.dumps(reply).encode())
-            assert replies.qsize() == at_once
-            assert (await replies.get(), await replies.get()) == senders
+                envelope = {"reply": True, "sender": sender.value, "cluster": "c", "term": 1}
+                ack = envelope | {"sent_at": 0.0, "accepted": True, "op": 5}
+                driver._on_peer_response("append", json.dumps(ack).encode())
+            assert delivered_acks.qsize() == immediate_count
+            assert (await delivered_acks.get(), await delivered_acks.get()) == senders
 
     asyncio.run(main())

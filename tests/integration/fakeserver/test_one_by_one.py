@@ -1,4 +1,4 @@
-"""Nodes that are started one by one, with ``python -m fakeserver --node``."""
+"""Authentication between nodes that are started separately with ``fakeserver --node``."""
 
 from __future__ import annotations
 
@@ -22,73 +22,77 @@ ROLES = ("primary", "secondary", "tertiary")
 
 
 @contextmanager
-def nodes(
-    folder: Path,
+def run_nodes(
+    directory: Path,
     ports: Sequence[int],
-    given: Mapping[str, Sequence[str]],
+    arguments_by_role: Mapping[str, Sequence[str]],
     environment: Mapping[str, str],
 ) -> Iterator[list[PythonProcess]]:
-    """Start nodes, each with arguments of its own."""
+    """Run one node process per role. ``{}`` in an environment value is replaced by the role."""
     servers = ",".join(f"{port}@127.0.0.1" for port in ports)
     with ExitStack() as stack:
-        started = [
+        processes = [
             stack.enter_context(
                 PythonProcess(
                     "fakeserver",
                     *("--triad", servers, "--feature", "X=1", "--node", role),
-                    *("--state-dir", str(folder / role), *own),
+                    *("--state-dir", str(directory / role), *extra_arguments),
                     module=True,
-                    environment={each: text.format(role) for each, text in environment.items()},
+                    environment={
+                        name: template.format(role) for name, template in environment.items()
+                    },
                 )
             )
-            for role, own in given.items()
+            for role, extra_arguments in arguments_by_role.items()
         ]
-        for node in started:
+        for node in processes:
             node.wait_for_line("@127.0.0.1")
-        yield started
+        yield processes
 
 
-def wait_for_log(folder: Path, words: str) -> None:
-    """Wait until a node has written these words."""
-    log = folder / "debug.log"
-    wait_until(lambda: words in log.read_text("utf-8"), "a line in the log")
+def wait_for_log(directory: Path, message: str) -> None:
+    """Wait until the debug log in a node's state directory contains the message."""
+    log = directory / "debug.log"
+    wait_until(lambda: message in log.read_text("utf-8"), "a line in the log")
 
 
-def test_servers_with_different_secrets_are_told(tmp_path: Path) -> None:
-    """On standard error and in the log, not as a broken network."""
-    ports, given = free_ports(3), dict.fromkeys(ROLES[:2], ())
-    secrets = {"FAKESERVER_SECRET": "the secret of the {}"}
-    with nodes(tmp_path, ports, given, secrets) as started:
+def test_secret_mismatch_is_reported_once_without_revealing_secret(tmp_path: Path) -> None:
+    ports, arguments_by_role = free_ports(3), dict.fromkeys(ROLES[:2], ())
+    secrets = {"FAKESERVER_SECRET": "the secret of the {}"}  # Formatted with each role.
+    with run_nodes(tmp_path, ports, arguments_by_role, secrets) as processes:
         wait_for_log(tmp_path / "primary", "different secrets")
-        started[0].process.terminate()
-        started[0].wait_for_exit()
-    said = f"{ports[1]}@127.0.0.1 rejected this server because they have different secrets"
-    assert started[0].stderr.count(said) == 1
-    assert "the secret of" not in started[0].stderr
+        processes[0].process.terminate()
+        processes[0].wait_for_exit()
+    message = f"{ports[1]}@127.0.0.1 rejected this server because they have different secrets"
+
+    assert processes[0].stderr.count(message) == 1
+    assert "the secret of" not in processes[0].stderr
 
 
 # ----------------------------------------------------------------------------------- certificates
 
 
-def certificate(folder: Path, name: str, authority: trustme.CA, host: str) -> tuple[str, ...]:
-    """Write a certificate with its key in another file; return the arguments of its server."""
+def write_tls_files(
+    directory: Path, name: str, authority: trustme.CA, host: str
+) -> tuple[str, ...]:
+    """Write a certificate, its key and its CA; return the node options that use them."""
     issued, paths = (
         authority.issue_cert(host),
-        [folder / f"{name}.{kind}" for kind in ("crt", "key")],
+        [directory / f"{name}.{kind}" for kind in ("crt", "key")],
     )
     issued.cert_chain_pems[0].write_to_path(paths[0])
     issued.private_key_pem.write_to_path(paths[1])
-    authority.cert_pem.write_to_path(folder / f"{name}.ca")
-    ca_file = str(folder / f"{name}.ca")
+    authority.cert_pem.write_to_path(directory / f"{name}.ca")
+    ca_file = str(directory / f"{name}.ca")
     return ("--tls-cert", str(paths[0]), "--tls-key", str(paths[1]), "--tls-ca", ca_file)
 
 
-def status_of_heartbeat(port: int, authority: trustme.CA, own: trustme.LeafCert | None) -> int:
-    """Return how a node answers a message for peers from somebody with this certificate."""
+def post_heartbeat(port: int, authority: trustme.CA, client_cert: trustme.LeafCert | None) -> int:
+    """Send an empty peer heartbeat with an optional client certificate; return the status."""
     context = ssl.create_default_context()
     authority.configure_trust(context)
-    if own is not None:
-        own.configure_cert(context)
+    if client_cert is not None:
+        client_cert.configure_cert(context)
     connection = http.client.HTTPSConnection("127.0.0.1", port, context=context, timeout=10)
     connection.request("POST", "/v1/peer/heartbeat", b"{}")
     try:
@@ -97,56 +101,80 @@ def status_of_heartbeat(port: int, authority: trustme.CA, own: trustme.LeafCert 
         connection.close()
 
 
-def test_servers_know_each_other_by_their_certificates(tmp_path: Path) -> None:
-    """Without a secret, each with a certificate of its own; strangers are refused."""
+def test_nodes_authenticate_peers_by_certificate_without_secret(tmp_path: Path) -> None:
     authority, ports = trustme.CA(), free_ports(3)
-    beat = "--heartbeat", str(FAST_HEARTBEAT_S)
-    given = {role: [*certificate(tmp_path, role, authority, "127.0.0.1"), *beat] for role in ROLES}
+    heartbeat_option = "--heartbeat", str(FAST_HEARTBEAT_S)
+    arguments_by_role = {
+        role: [*write_tls_files(tmp_path, role, authority, "127.0.0.1"), *heartbeat_option]
+        for role in ROLES
+    }
     servers = ",".join(f"{port}@127.0.0.1" for port in ports)
     with (
-        nodes(tmp_path, ports, given, {}) as started,
+        run_nodes(tmp_path, ports, arguments_by_role, {}) as processes,
         Client(servers, tls=str(tmp_path / "primary.ca")) as client,
     ):
         client.checkout("X", timeout=30).checkin()
-        started[0].process.kill()
+        processes[0].process.kill()
         client.checkout("X", timeout=30).checkin()
-        assert status_of_heartbeat(ports[1], authority, None) == 403
-        assert status_of_heartbeat(ports[1], authority, authority.issue_cert("pc7")) == 403
-        # A message, but an empty one.
-        assert status_of_heartbeat(ports[1], authority, authority.issue_cert("127.0.0.1")) == 400
+        # Without a certificate for one of the triad's hosts, a peer message is forbidden.
+        assert post_heartbeat(ports[1], authority, None) == 403
+        assert post_heartbeat(ports[1], authority, authority.issue_cert("pc7")) == 403
+        # With one, it passes authentication, and fails only because it is empty.
+        assert post_heartbeat(ports[1], authority, authority.issue_cert("127.0.0.1")) == 400
 
 
-def test_servers_of_different_authorities_are_told(tmp_path: Path) -> None:
-    """On standard error and in the log, not as a broken network."""
+def test_nodes_with_different_cas_log_tls_failure(tmp_path: Path) -> None:
+    """Otherwise the mistake would look like a network failure."""
     ports = free_ports(3)
-    given = {role: certificate(tmp_path, role, trustme.CA(), "127.0.0.1") for role in ROLES[:2]}
-    with nodes(tmp_path, ports, given, {}):
+    arguments_by_role = {
+        role: write_tls_files(tmp_path, role, trustme.CA(), "127.0.0.1") for role in ROLES[:2]
+    }
+    with run_nodes(tmp_path, ports, arguments_by_role, {}):
         wait_for_log(tmp_path / "primary", f"TLS connection to {ports[1]}@127.0.0.1 failed: ")
 
 
-def test_servers_sign_with_the_keys_that_the_publisher_has_licensed(
+def test_nodes_require_licensed_server_key_and_client_verifies_it(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """K1: the steps of docs/explanation/security.md."""
+    """Follows the steps of docs/explanation/security.md."""
     monkeypatch.setenv("FAKESERVER_SECRET", "the same for all three")
     for name in ("publisher", *ROLES):
         assert cli.main(["license", "keygen", f"{tmp_path / name}.pem"]) == 0
-    publisher, *keys = capsys.readouterr().out.split()
-    file, servers = str(tmp_path / "a.dat"), ",".join(f"{at}@127.0.0.1" for at in free_ports(3))
-    sold = f"--servers {servers} --hostids ANY,ANY,ANY --server-keys {','.join(keys)} --feature X=1"
+
+    publisher_key, *server_keys = capsys.readouterr().out.split()
+    license_file, servers = (
+        str(tmp_path / "a.dat"),
+        ",".join(f"{port}@127.0.0.1" for port in free_ports(3)),
+    )
+    license_options = (
+        f"--servers {servers} --hostids ANY,ANY,ANY"
+        f" --server-keys {','.join(server_keys)} --feature X=1"
+    )
     assert (
-        cli.main(["license", "new", file, *sold.split(), f"--sign={tmp_path}/publisher.pem"]) == 0
+        cli.main(
+            [
+                "license",
+                "new",
+                license_file,
+                *license_options.split(),
+                f"--sign={tmp_path}/publisher.pem",
+            ]
+        )
+        == 0
     )
 
-    def arguments(role: str, key: str) -> list[str]:
-        own = [f"--state-dir={tmp_path / role}", f"--server-key={tmp_path / key}.pem"]
-        return ["--license", file, "--node", role, *own]
+    def node_arguments(role: str, key_name: str) -> list[str]:
+        path_options = [f"--state-dir={tmp_path / role}", f"--server-key={tmp_path / key_name}.pem"]
+        return ["--license", license_file, "--node", role, *path_options]
 
-    for key, words in (("publisher", "no SERVER line"), ("missing", "cannot be read")):
-        assert main(arguments("primary", key)) == 2
-        assert words in capsys.readouterr().err
+    # A node does not start with an unlicensed key or a missing key file.
+    for key_name, message in (("publisher", "no SERVER line"), ("missing", "cannot be read")):
+        assert main(node_arguments("primary", key_name)) == 2
+        assert message in capsys.readouterr().err
     with ExitStack() as stack:
         for role in ROLES:
-            stack.enter_context(PythonProcess("fakeserver", *arguments(role, role), module=True))
-        with Client(servers, publisher_keys=[publisher]) as client:
+            stack.enter_context(
+                PythonProcess("fakeserver", *node_arguments(role, role), module=True)
+            )
+        with Client(servers, publisher_keys=[publisher_key]) as client:
             client.checkout("X", timeout=30).checkin()

@@ -1,6 +1,6 @@
-"""Test what the page of a fake triad is made from: the HTML file, the events, the holders.
+"""The server side of the fake triad's dashboard: its HTML, event stream and holder list.
 
-``tests/system/browser`` opens it in a browser. Specification: docs/reference/fault-injection.md.
+``tests/system/browser`` opens it in a browser. See docs/reference/fault-injection.md.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from tests.support.processes.children import FAST_HEARTBEAT_S
 pytestmark = pytest.mark.real
 
 FEATURES = {"FIRST": 3, "a/b <i>&": 2 * HOLDERS_PER_PAGE + 10}
-HOSTILE = '<img src=x onerror="alert(1)">'
+HTML_USER_NAME = '<img src=x onerror="alert(1)">'
 
 
 @pytest.fixture(scope="module")
@@ -51,92 +51,94 @@ def triad() -> Iterator[FakeTriad]:
 
 @pytest.fixture
 def control(triad: FakeTriad) -> Iterator[Control]:
-    """Return the control port; clear the triad afterwards."""
+    """Serve the control API, and reset the triad afterwards."""
     with Control(triad) as control:
         yield control
     triad.reset()
 
 
-def open_events(control: Control) -> http.client.HTTPResponse:
-    """Open a stream as a page does. The reply owns the connection."""
+def open_event_stream(control: Control) -> http.client.HTTPResponse:
+    """Subscribe to the dashboard's server-sent events. Closing the response disconnects."""
     connection = http.client.HTTPConnection("127.0.0.1", control.port, timeout=WAIT_TIMEOUT_S)
     connection.request("GET", "/control/events")
     return connection.getresponse()
 
 
-class Page:
-    """What an open page knows: the latest state, and all entries of its timeline."""
+class DashboardClient:
+    """Reads the event stream like an open dashboard, and tracks its state and timeline."""
 
-    def __init__(self, reply: http.client.HTTPResponse) -> None:
-        self._lines = iter(reply)
+    def __init__(self, response: http.client.HTTPResponse) -> None:
+        self._lines = iter(response)
         self.state: dict[str, Any] = {}
         self.entries: list[dict[str, Any]] = []
 
-    def wait_for(self, is_wanted: Callable[[], object]) -> None:
+    def wait_for(self, condition: Callable[[], object]) -> None:
         """Read updates until a condition is true."""
         deadline = time.monotonic() + WAIT_TIMEOUT_S
-        while not is_wanted():
+        while not condition():
             assert time.monotonic() < deadline, self.state  # pings keep the read from timing out
             line = next(self._lines)
             if line.startswith(b"data: "):
                 self.state |= json.loads(line[6:])
                 self.entries += self.state["entries"]
 
-    def find(self, **members: str) -> dict[str, Any]:
-        """Wait for an entry with these members."""
+    def wait_for_entry(self, **fields: str) -> dict[str, Any]:
+        """Return the first timeline entry with these field values, waiting for it if necessary."""
 
         def matches() -> list[dict[str, Any]]:
-            return [entry for entry in self.entries if entry.items() >= members.items()]
+            return [entry for entry in self.entries if entry.items() >= fields.items()]
 
         self.wait_for(matches)
         return matches()[0]
 
-    def has_links(self, states: list[str]) -> bool:
-        """Whether these are the states of the links."""
+    def has_link_states(self, states: list[str]) -> bool:
+        """Compare the primary-secondary, primary-tertiary and secondary-tertiary links."""
         return [link["state"] for link in self.state["links"]] == states
 
 
 @pytest.fixture
-def page(control: Control) -> Iterator[Page]:
-    """Open a page, and wait until it shows the triad."""
-    with closing(open_events(control)) as reply:
-        assert reply.headers["Content-Type"] == "text/event-stream"
-        page = Page(reply)
+def page(control: Control) -> Iterator[DashboardClient]:
+    """Connect a dashboard client, and wait for its initial state."""
+    with closing(open_event_stream(control)) as response:
+        assert response.headers["Content-Type"] == "text/event-stream"
+        page = DashboardClient(response)
         page.wait_for(lambda: page.state)
         yield page
 
 
-def test_the_page_is_one_file_that_may_run_its_own_script_only(control: Control) -> None:
-    """Nothing from elsewhere."""
+def test_dashboard_csp_allows_only_its_inline_script_and_style(control: Control) -> None:
     connection = http.client.HTTPConnection("127.0.0.1", control.port, timeout=WAIT_TIMEOUT_S)
     with closing(connection):
         connection.request("GET", "/")
-        reply = connection.getresponse()
-        page = reply.read()
-    rules = dict(
-        rule.split(" ", 1) for rule in reply.headers["Content-Security-Policy"].split("; ")
+        response = connection.getresponse()
+        html = response.read()
+    csp = dict(
+        rule.split(" ", 1) for rule in response.headers["Content-Security-Policy"].split("; ")
     )
-    assert reply.status == 200
-    assert reply.headers.get_content_type() == "text/html"
+    assert response.status == 200
+    assert response.headers.get_content_type() == "text/html"
+
     for element in ("script", "style"):
-        (text,) = re.findall(rf"<{element}>(.*?)</{element}>".encode(), page, re.DOTALL)
+        (text,) = re.findall(rf"<{element}>(.*?)</{element}>".encode(), html, re.DOTALL)
         digest = b64encode(sha256(text).digest()).decode()
-        assert rules[f"{element}-src"] == f"'sha256-{digest}'"
-    assert rules["default-src"] == "'none'"
-    addresses = set(re.findall(rb"https?://[^'\"\s]+", page))
-    assert addresses == {b"http://www.w3.org/2000/svg"}  # a name, which is not loaded
+        assert csp[f"{element}-src"] == f"'sha256-{digest}'"
+    assert csp["default-src"] == "'none'"
+
+    urls = set(re.findall(rb"https?://[^'\"\s]+", html))
+    assert urls == {b"http://www.w3.org/2000/svg"}  # An XML namespace, which is never fetched.
 
 
 @pytest.mark.parametrize("path", ["/control/heal", "/control/nodes/primary/kill"])
-def test_only_the_own_page_may_send_commands(control: Control, path: str) -> None:
-    """Requests of its own origin only, also on this machine."""
-    own = f"http://127.0.0.1:{control.port}"
+def test_control_port_accepts_only_same_origin_browser_requests(
+    control: Control, path: str
+) -> None:
+    own_origin = f"http://127.0.0.1:{control.port}"
     for origin in (
         "http://evil.example",
         "http://127.0.0.1:1",
-        f"{own}0",
+        f"{own_origin}0",
         "null",
-        "https" + own[4:],
+        "https" + own_origin[4:],
     ):
         assert request_control(control, "POST", path, Origin=origin)[0] == 403
     assert request_control(control, "POST", path, **{"Sec-Fetch-Site": "same-site"})[0] == 403
@@ -145,30 +147,36 @@ def test_only_the_own_page_may_send_commands(control: Control, path: str) -> Non
         == 403
     )
     assert request_control(control, "GET", "/", Host=f"evil.example:{control.port}")[0] == 403
-    headers = {"Origin": own, "Sec-Fetch-Site": "same-origin"}
+
+    headers = {"Origin": own_origin, "Sec-Fetch-Site": "same-origin"}
     assert request_control(control, "POST", "/control/heal", **headers)[0] == 200
 
 
-def test_a_page_is_told_the_whole_state_and_then_what_changes(
-    triad: FakeTriad, control: Control, page: Page
+def test_event_stream_sends_initial_state_then_failover_and_checkout(
+    triad: FakeTriad, control: Control, page: DashboardClient
 ) -> None:
-    """A failover, from the command to the new master."""
     assert page.state["master"] == "primary"
     assert [node["state"] for node in page.state["nodes"]] == ["master", "standby", "standby"]
-    assert page.has_links(["connected"] * 3)
+    assert page.has_link_states(["connected"] * 3)
     assert {pool["feature"]: pool["total"] for pool in page.state["pools"]} == FEATURES
+
     request_control(control, "POST", "/control/nodes/primary/kill")
-    assert page.find(node="primary", name="killed")["kind"] == "event"
+    assert page.wait_for_entry(node="primary", name="killed")["kind"] == "event"
+
     page.wait_for(lambda: page.state["master"] == "secondary")
     assert page.state["nodes"][0]["state"] == "down"
-    holder = Holder(user=HOSTILE, host="pc7")
+
+    holder = Holder(user=HTML_USER_NAME, host="pc7")
     with Client(triad.servername, holder=holder) as client, client.checkout("FIRST"):
-        page.find(kind="seat", text=f"OUT: FIRST {HOSTILE}@pc7")
+        page.wait_for_entry(kind="seat", text=f"OUT: FIRST {HTML_USER_NAME}@pc7")
         page.wait_for(lambda: page.state["pools"][0]["in_use"] == 1)
 
 
-def test_links_and_faults_are_reported(control: Control, page: Page) -> None:
-    """Each kind of link: messages pass, are late, are lost one way, or both ways."""
+def test_event_stream_reports_link_states_and_node_faults(
+    control: Control, page: DashboardClient
+) -> None:
+    # Each step has a request, its body, and the expected states of the primary-secondary,
+    # primary-tertiary and secondary-tertiary links.
     changes: list[tuple[str, object, list[str]]] = [
         (
             "PUT links/tertiary/primary",
@@ -183,55 +191,64 @@ def test_links_and_faults_are_reported(control: Control, page: Page) -> None:
     for command, body, links in changes:
         method, path = command.split()
         assert request_control(control, method, f"/control/{path}", body)[0] == 200
-        page.wait_for(partial(page.has_links, links))
+        page.wait_for(partial(page.has_link_states, links))
     assert page.state["nodes"][2]["state"] == "frozen"
     assert [fault["name"] for fault in page.state["nodes"][2]["faults"]] == ["timeout"]
 
 
-def test_after_a_reset_the_earlier_entries_are_gone(control: Control, page: Page) -> None:
-    """As in the journal."""
+def test_reset_removes_earlier_timeline_entries(control: Control, page: DashboardClient) -> None:
     request_control(control, "PUT", "/control/nodes/tertiary/faults/latency", {"latency_s": 0})
-    entry = page.find(node="tertiary", name="latency")
-    assert entry["kind"] == "fault"
-    assert entry["text"] == "latency_s=0 jitter_s=0"
+    fault_entry = page.wait_for_entry(node="tertiary", name="latency")
+    assert fault_entry["kind"] == "fault"
+    assert fault_entry["text"] == "latency_s=0 jitter_s=0"
+
     request_control(control, "POST", "/control/reset")
-    page.wait_for(lambda: page.state["since_ms"] > entry["at_ms"])
-    with closing(open_events(control)) as reply:
-        later = Page(reply)
-        later.wait_for(lambda: later.state)
-    assert "latency" not in {each["name"] for each in later.entries}
+    page.wait_for(lambda: page.state["since_ms"] > fault_entry["at_ms"])
+    with closing(open_event_stream(control)) as response:
+        new_page = DashboardClient(response)
+        new_page.wait_for(lambda: new_page.state)
+
+    assert "latency" not in {entry["name"] for entry in new_page.entries}
 
 
-def test_a_reset_is_sent_although_nothing_happens_after_it(triad: FakeTriad, page: Page) -> None:
-    """The page may get the new election before ``reset`` has returned."""
+def test_reset_time_is_streamed_even_without_later_events(
+    triad: FakeTriad, page: DashboardClient
+) -> None:
+    """The new election may be streamed before ``reset`` returns, so that no event follows it."""
     page.wait_for(lambda: page.state)
-    # Twice: the first may be sent with the last events of the start.
+    # Move the reset time twice, since the first update may coincide with startup events.
     for _ in range(2):
-        sent_ms = page.state["since_ms"]
+        previous_reset_ms = page.state["since_ms"]
         triad._last_reset_s = max(triad._last_reset_s, now_s()) + 10
-        page.wait_for(partial(lambda old: page.state["since_ms"] > old + 1000, sent_ms))
+        page.wait_for(
+            partial(
+                lambda previous_ms: page.state["since_ms"] > previous_ms + 1000, previous_reset_ms
+            )
+        )
 
 
-def test_few_pages_can_be_open_and_a_closed_one_makes_room(control: Control) -> None:
-    """Streams are bounded: each has a thread."""
+def test_event_streams_are_limited_and_closing_one_frees_slot(control: Control) -> None:
+    """Each stream uses a thread."""
     with ExitStack() as stack:
-        pages = [stack.enter_context(closing(open_events(control))) for _ in range(MAX_STREAMS)]
-        assert [page.status for page in pages] == [200] * MAX_STREAMS
+        streams = [
+            stack.enter_context(closing(open_event_stream(control))) for _ in range(MAX_STREAMS)
+        ]
+        assert [stream.status for stream in streams] == [200] * MAX_STREAMS
         assert request_control(control, "GET", "/control/events") == (
             503,
             {"status": 503, "detail": "Too many dashboards are open. Close one and try again."},
         )
-        pages[0].close()
+
+        streams[0].close()
 
         def is_accepted() -> bool:
-            with closing(open_events(control)) as reply:
-                return reply.status == 200
+            with closing(open_event_stream(control)) as response:
+                return response.status == 200
 
         wait_for(is_accepted, "another page can be opened")
 
 
-def test_a_page_that_does_not_read_is_dropped() -> None:
-    """The queue of a stream is bounded, and its thread ends."""
+def test_event_stream_closes_when_unsent_queue_overflows() -> None:
     stream = EventStream()
     for _ in range(MAX_UNSENT_MESSAGES):
         stream.put(b"data")
@@ -241,23 +258,23 @@ def test_a_page_that_does_not_read_is_dropped() -> None:
     assert list(stream) == []
 
 
-def test_the_end_of_the_control_port_ends_the_streams(triad: FakeTriad) -> None:
-    """No thread waits for a page."""
+def test_closing_control_port_closes_event_streams(triad: FakeTriad) -> None:
     with Control(triad) as control:
-        reply = open_events(control)
+        response = open_event_stream(control)
         assert control.wait_for_page(WAIT_TIMEOUT_S)
-    with closing(reply):
-        assert all(line in {b"\n", b":\n"} or line.startswith(b"data: ") for line in reply)
+    with closing(response):
+        # Reading reaches EOF, after nothing but blank lines, pings and events.
+        assert all(line in {b"\n", b":\n"} or line.startswith(b"data: ") for line in response)
 
 
-def test_a_browser_that_leaves_in_the_middle_is_no_error(
+def test_connection_reset_by_browser_prints_no_error(
     control: Control, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """People close pages at any time."""
     for path in ("/", "/control/journal", "/control/events"):
-        with socket.create_connection(("127.0.0.1", control.port)) as page:
-            page.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
-            page.sendall(f"GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
+        with socket.create_connection(("127.0.0.1", control.port)) as browser:
+            # With a linger time of zero, closing sends a TCP reset.
+            browser.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
+            browser.sendall(f"GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
     assert request_control(control, "GET", "/control")[0] == 200
     assert capfd.readouterr().err == ""
 
@@ -266,7 +283,7 @@ def test_a_browser_that_leaves_in_the_middle_is_no_error(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TooEarly:
+class TooEarlyFault:
     """Refuse ``everything`` for a while.
 
     Only the first line is shown.
@@ -280,13 +297,14 @@ class TooEarly:
         return Behavior()
 
 
-def test_a_new_fault_of_the_catalog_has_a_form(
+def test_fault_list_describes_each_fault_once_with_settings_schema(
     control: Control, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Buttons for every fault, each once."""
-    monkeypatch.setitem(FAULTS, "too_early", TooEarly)
-    monkeypatch.setitem(FAULTS, "older_name", TooEarly)
+    """The dashboard builds its forms from this list. An alias must not add a second form."""
+    monkeypatch.setitem(FAULTS, "too_early", TooEarlyFault)
+    monkeypatch.setitem(FAULTS, "older_name", TooEarlyFault)
     faults = request_control(control, "GET", "/control/faults")[1]["faults"]
+
     assert len(faults) == len(set(FAULTS.values()))
     assert faults[-1] == {
         "name": "too_early",
@@ -294,6 +312,7 @@ def test_a_new_fault_of_the_catalog_has_a_form(
         "settings": {"ready_s": {"type": "number"}},
         "required": ["ready_s"],
     }
+
     settings = {fault["name"]: fault["settings"] for fault in faults}
     assert settings["overloaded"]["status"] == {
         "type": "integer",
@@ -305,57 +324,60 @@ def test_a_new_fault_of_the_catalog_has_a_form(
     assert settings["garbage"]["clients_only"] == {"type": "boolean", "default": False}
 
 
-def test_a_fault_is_played_at_all_nodes_and_healed_for_one_feature(
-    triad: FakeTriad, control: Control
-) -> None:
-    """The buttons of a pool."""
+def test_triad_wide_fault_can_be_healed_for_one_feature(triad: FakeTriad, control: Control) -> None:
+    # The features are "FIRST" and "a/b <i>&".
     for feature in FEATURES:
         assert (
             request_control(control, "PUT", "/control/faults/expire", {"feature": feature})[0]
             == 200
         )
     assert [len(node.faults) for node in triad.nodes] == [2, 2, 2]
+
     request_control(control, "DELETE", "/control/faults/expire", {"target": "FIRST"})
-    left = [getattr(fault, "feature", "") for node in triad.nodes for fault in node.faults]
-    assert left == ["a/b <i>&"] * 3
+    expired_features = [
+        getattr(fault, "feature", "") for node in triad.nodes for fault in node.faults
+    ]
+    assert expired_features == ["a/b <i>&"] * 3
 
 
-def test_holders_come_in_pages(triad: FakeTriad, control: Control) -> None:
-    """Each holder once, and those of one feature only."""
-    _, feature = FEATURES
+def test_holder_list_is_paginated_and_filtered_by_feature(
+    triad: FakeTriad, control: Control
+) -> None:
+    _, feature = FEATURES  # "a/b <i>&", which is URL-encoded below.
     with Client(triad.servername) as client, client.checkout("FIRST"):
         leases = [client.checkout(feature) for _ in range(2 * HOLDERS_PER_PAGE + 1)]
         pages = []
-        after: str | None = ""
-        while after is not None:
-            query = f"feature=a%2Fb+%3Ci%3E%26&after={after}"
+        cursor: str | None = ""
+        while cursor is not None:
+            query = f"feature=a%2Fb+%3Ci%3E%26&after={cursor}"
             pages.append(request_control(control, "GET", f"/control/holders?{query}")[1])
-            after = pages[-1]["next"]
-        held = sorted(lease.id for lease in leases)
+            cursor = pages[-1]["next"]
+        lease_ids = sorted(lease.id for lease in leases)
+
     assert [len(page["holders"]) for page in pages] == [HOLDERS_PER_PAGE, HOLDERS_PER_PAGE, 1]
-    assert sorted(holder["id"] for page in pages for holder in page["holders"]) == held
+    assert sorted(holder["id"] for page in pages for holder in page["holders"]) == lease_ids
 
 
-def test_the_queue_of_a_full_pool_is_reported(triad: FakeTriad, control: Control) -> None:
-    """First come, first served."""
-    triad.fill("FIRST")
-    waiting = [
+def test_holder_list_includes_queue_in_arrival_order(triad: FakeTriad, control: Control) -> None:
+    triad.fill("FIRST")  # One synthetic holder takes all three seats.
+    queued_checkouts = [
         {
             **probing.CHECKOUT_BODY,
             "feature": "FIRST",
             "queue": True,
             "holder": {"user": name, "host": "h"},
         }
-        for name in ("ann", HOSTILE)
+        for name in ("ann", HTML_USER_NAME)
     ]
-    for number, body in enumerate(waiting):
+    for number, body in enumerate(queued_checkouts):
         path = f"/v1/checkouts/0f4e8a5e-0c53-4b2d-9a9e-3d5f7c1f2b6{number}"
         assert probing.request_node(triad.primary, "PUT", path, body)[0] == 202
+
     page = request_control(control, "GET", "/control/holders?feature=FIRST")[1]
-    assert [entry["holder"]["user"] for entry in page["queue"]] == ["ann", HOSTILE]
+    assert [entry["holder"]["user"] for entry in page["queue"]] == ["ann", HTML_USER_NAME]
     assert [entry["count"] for entry in page["holders"]] == [3]
 
 
 @pytest.mark.parametrize("query", ["", "?feature=NONE", "?feature=FIRST&after=x"])
-def test_an_unknown_pool_or_place_is_refused(control: Control, query: str) -> None:
+def test_holder_list_rejects_invalid_feature_or_cursor(control: Control, query: str) -> None:
     assert request_control(control, "GET", f"/control/holders{query}")[0] == 400

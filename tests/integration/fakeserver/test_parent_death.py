@@ -22,25 +22,21 @@ pytestmark = [
     ),
 ]
 
-LIMIT_S = 45.0
-IDLE = [sys.executable, "-I", "-S", "-c", "import sys; sys.stdin.read()"]
+WAIT_TIMEOUT_S = 45.0
+IDLE_COMMAND = [sys.executable, "-I", "-S", "-c", "import sys; sys.stdin.read()"]
 
 
 @contextmanager
 def idle_process() -> Iterator[subprocess.Popen[bytes]]:
     """Run an idle process for the duration of the block."""
-    with subprocess.Popen(IDLE, stdin=subprocess.PIPE) as process:
+    with subprocess.Popen(IDLE_COMMAND, stdin=subprocess.PIPE) as process:
         try:
             yield process
         finally:
             process.kill()
 
 
-def test_the_parent_monitor_kills_only_the_remaining_nodes() -> None:
-    """No process is left behind.
-
-    A process that was removed is left alone.
-    """
+def test_closing_reaper_kills_only_processes_still_registered() -> None:
     with idle_process() as frozen, idle_process() as running, idle_process() as removed:
         os.kill(frozen.pid, signal.SIGSTOP)
         reaper = OrphanReaper()
@@ -48,37 +44,34 @@ def test_the_parent_monitor_kills_only_the_remaining_nodes() -> None:
             reaper.add(process.pid)
         reaper.remove(removed.pid)
         reaper.close()
-        assert frozen.wait(LIMIT_S) == -signal.SIGKILL
-        assert running.wait(LIMIT_S) == -signal.SIGKILL
+
+        assert frozen.wait(WAIT_TIMEOUT_S) == -signal.SIGKILL
+        assert running.wait(WAIT_TIMEOUT_S) == -signal.SIGKILL
         assert removed.poll() is None
 
 
-def test_commands_are_read_line_by_line_until_the_pipe_ends() -> None:
-    """A node reads its parent's commands; the reading thread ends with the pipe."""
-    reading, writing = os.pipe()
+def test_watch_commands_delivers_complete_lines_and_stops_at_eof() -> None:
+    read_fd, write_fd = os.pipe()
     lines: list[str] = []
-    ended = threading.Event()
-    thread = watch_commands(reading, on_line=lines.append, on_eof=ended.set)
-    os.write(writing, b"stop\nst")
-    os.write(writing, b"op\nunfinished")
-    os.close(writing)
-    thread.join(LIMIT_S)
-    os.close(reading)
+    eof_seen = threading.Event()
+    thread = watch_commands(read_fd, on_line=lines.append, on_eof=eof_seen.set)
+    os.write(write_fd, b"stop\nst")
+    os.write(write_fd, b"op\nunfinished")
+    os.close(write_fd)
+    thread.join(WAIT_TIMEOUT_S)
+    os.close(read_fd)
+
     assert lines == ["stop", "stop"]
-    assert ended.is_set() is True
+    assert eof_seen.is_set() is True
     assert thread.is_alive() is False
 
 
-def test_the_thread_that_starts_processes_ends_when_it_is_closed() -> None:
-    """Each thread has a name, an owner and a test that it ends.
-
-    What a start raises, the caller gets.
-    """
+def test_spawner_thread_runs_calls_propagates_errors_and_exits_on_close() -> None:
     spawner = SpawnerThread()
-    name = spawner.call(lambda: threading.current_thread().name)
-    assert name.startswith("fakeserver ")
-    assert name in {thread.name for thread in threading.enumerate()}
+    thread_name = spawner.call(lambda: threading.current_thread().name)
+    assert thread_name.startswith("fakeserver ")
+    assert thread_name in {thread.name for thread in threading.enumerate()}
     with pytest.raises(ZeroDivisionError):
         spawner.call(lambda: 1 / 0)
     spawner.close()
-    assert name not in {thread.name for thread in threading.enumerate()}
+    assert thread_name not in {thread.name for thread in threading.enumerate()}

@@ -1,4 +1,4 @@
-"""Test the messages between nodes over real sockets, with a scripted peer (T9)."""
+"""PeerClient, which sends messages between nodes, against a scripted peer on a real socket."""
 
 from __future__ import annotations
 
@@ -17,34 +17,33 @@ from fakeserver.http.ports import bind_socket
 from fakeserver.http.resolver import PeerResolver
 from tests.support.event_loops import run_on_loop
 
-LIMIT_S = 45.0
-SHORT_S = 0.3
+WAIT_TIMEOUT_S = 45.0
+SHORT_TIMEOUT_S = 0.3
 
-Answering = Callable[[asyncio.StreamReader, asyncio.StreamWriter, bytes], Awaitable[None]]
+RequestHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter, bytes], Awaitable[None]]
 
 
-def reply(body: bytes, status: bytes = b"200 OK") -> bytes:
-    """Encode a reply as a node does."""
+def encode_response(body: bytes, status: bytes = b"200 OK") -> bytes:
     return b"HTTP/1.1 %b\r\ncontent-length: %d\r\n\r\n%b" % (status, len(body), body)
 
 
-class Peer:
-    """Answer each request with the next of ``acts``, or with a default body when none is left.
+class ScriptedPeer:
+    """Passes each request to the next handler, and echoes once the handlers are used up.
 
-    Records each request and the connection it came on.
+    ``requests`` records the connection number and body of each request.
     """
 
-    def __init__(self, *acts: Answering) -> None:
-        self.acts = deque(acts)
-        self.asked: list[tuple[int, bytes]] = []
+    def __init__(self, *handlers: RequestHandler) -> None:
+        self.handlers = deque(handlers)
+        self.requests: list[tuple[int, bytes]] = []
         self.connections = 0
         self.address: tuple[str, int] = ("127.0.0.1", 0)
         self._writers: list[asyncio.StreamWriter] = []
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Serve one connection until it ends."""
+        """Record and handle the requests of one connection until it closes."""
         self.connections += 1
-        number = self.connections
+        connection_number = self.connections
         self._writers.append(writer)
         try:
             while True:
@@ -52,168 +51,181 @@ class Peer:
                 body = await reader.readexactly(
                     int(head.split(b"content-length: ")[1].split(b"\r\n")[0])
                 )
-                self.asked.append((number, body))
-                await (self.acts.popleft() if self.acts else echo)(reader, writer, body)
+                self.requests.append((connection_number, body))
+                await (self.handlers.popleft() if self.handlers else echo)(reader, writer, body)
         except (asyncio.IncompleteReadError, ConnectionError):
             writer.close()
 
-    def hang_up(self) -> None:
+    def close_connections(self) -> None:
         """Close all connections from the peer's side."""
         for writer in self._writers:
             writer.close()
 
-    def say(self, data: bytes) -> None:
-        """Send unsolicited bytes."""
+    def send_unsolicited(self, data: bytes) -> None:
+        """Write to the most recent connection without waiting for a request."""
         self._writers[-1].write(data)
 
     @property
     def bodies(self) -> list[bytes]:
         """Return the bodies of the requests received."""
-        return [body for _, body in self.asked]
+        return [body for _, body in self.requests]
 
 
 async def echo(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter, body: bytes) -> None:
     """Reply with the body of the request."""
-    writer.write(reply(body))
+    writer.write(encode_response(body))
 
 
-async def hang_up(
+async def disconnect(
     _reader: asyncio.StreamReader, writer: asyncio.StreamWriter, _body: bytes
 ) -> None:
     """Close the connection instead of replying."""
     writer.close()
 
 
-async def be_silent(
+async def never_respond(
     reader: asyncio.StreamReader, _writer: asyncio.StreamWriter, _body: bytes
 ) -> None:
-    """Do not reply until the other side closes."""
+    """Wait silently until the client closes the connection."""
     await reader.read()
 
 
-def saying(data: bytes) -> Answering:
-    """Build an act that sends these bytes."""
+def respond_with(data: bytes) -> RequestHandler:
+    """Return a request handler that sends these raw bytes."""
 
-    async def act(
+    async def handler(
         _reader: asyncio.StreamReader, writer: asyncio.StreamWriter, _body: bytes
     ) -> None:
         writer.write(data)
 
-    return act
+    return handler
 
 
-class Linked:
-    """A link and the replies it received."""
+class PeerClientHarness:
+    """Wraps a PeerClient, and records its responses, reconnects and authentication failures."""
 
     def __init__(
         self,
         address: tuple[str, int],
         *,
-        limit: int = 5,
-        timeout_s: float = LIMIT_S,
-        doubt_s: float | None = None,
+        max_queued: int = 5,
+        timeout_s: float = WAIT_TIMEOUT_S,
+        stale_timeout_s: float | None = None,
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        self.renewed = 0
-        self.replies: asyncio.Queue[bytes] = asyncio.Queue()
-        self.link = PeerClient(
+        self.reconnect_count = 0
+        self.responses: asyncio.Queue[bytes] = asyncio.Queue()
+        self.client = PeerClient(
             address,
             "heartbeat",
             resolver=PeerResolver(address[0]),
-            max_queued=limit,
+            max_queued=max_queued,
             timeout_s=timeout_s,
-            on_response=self._deliver,
-            on_auth_failure=lambda _reason: self.forbidden.append(address),
-            stale_timeout_s=doubt_s,
-            on_reconnected=self._count_renewal,
+            on_response=self._on_response,
+            on_auth_failure=lambda _reason: self.auth_failures.append(address),
+            stale_timeout_s=stale_timeout_s,
+            on_reconnected=self._on_reconnected,
             tls=tls,
         )
-        self.forbidden: list[tuple[str, int]] = []
-        self.send = self.link.send
+        self.auth_failures: list[tuple[str, int]] = []
+        self.send = self.client.send
 
-    def _count_renewal(self) -> None:
-        self.renewed += 1
+    def _on_reconnected(self) -> None:
+        self.reconnect_count += 1
 
-    def _deliver(self, kind: str, body: bytes) -> None:
+    def _on_response(self, kind: str, body: bytes) -> None:
         assert kind == "heartbeat"
-        self.replies.put_nowait(body)
+        self.responses.put_nowait(body)
 
-    async def next(self) -> bytes:
-        """Return the next reply."""
-        async with asyncio.timeout(LIMIT_S):
-            return await self.replies.get()
+    async def next_response(self) -> bytes:
+        """Wait for the next response, and return its body."""
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
+            return await self.responses.get()
 
-    async def idle(self) -> None:
+    async def wait_idle(self) -> None:
         """Wait until no message is in flight."""
-        async with asyncio.timeout(LIMIT_S):
-            while not self.link.is_idle:  # noqa: ASYNC110 - no event to await
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
+            while not self.client.is_idle:  # noqa: ASYNC110 - no event to await
                 await asyncio.sleep(0)
 
 
 @asynccontextmanager
-async def linked(
-    peer: Peer, *, limit: int = 5, timeout_s: float = LIMIT_S, doubt_s: float | None = None
-) -> AsyncIterator[Linked]:
-    """Open a link to a listening peer."""
+async def open_link(
+    peer: ScriptedPeer,
+    *,
+    max_queued: int = 5,
+    timeout_s: float = WAIT_TIMEOUT_S,
+    stale_timeout_s: float | None = None,
+) -> AsyncIterator[PeerClientHarness]:
+    """Start serving the scripted peer, and yield a client harness for it."""
     server = await asyncio.start_server(peer.serve, *peer.address)
     peer.address = server.sockets[0].getsockname()
     async with server:
-        link = Linked(peer.address, limit=limit, timeout_s=timeout_s, doubt_s=doubt_s)
+        link = PeerClientHarness(
+            peer.address,
+            max_queued=max_queued,
+            timeout_s=timeout_s,
+            stale_timeout_s=stale_timeout_s,
+        )
         try:
             yield link
         finally:
-            link.link.close()
-            peer.hang_up()
+            link.client.close()
+            peer.close_connections()
             await asyncio.sleep(0)
 
 
-def test_another_secret_is_reported_once() -> None:
-    """Else it looks like a broken network."""
-    peer = Peer(saying(reply(b"{}", b"503 Stopping")), *[saying(reply(b"{}", b"403 No"))] * 2)
+def test_repeated_403_reports_auth_failure_once() -> None:
+    """The peer responds with 503, 403 and 403, and then echoes the fourth message."""
+    peer = ScriptedPeer(
+        respond_with(encode_response(b"{}", b"503 Stopping")),
+        *[respond_with(encode_response(b"{}", b"403 No"))] * 2,
+    )
 
     async def main() -> None:
-        async with linked(peer) as link:
+        async with open_link(peer) as link:
             for number in range(4):
                 link.send(b"%d" % number)
                 if number == 1:
-                    await link.idle()
-                    assert link.forbidden == [peer.address]
-            assert await link.next() == b"3"
-            assert link.forbidden == [peer.address]
+                    await link.wait_idle()
+                    assert link.auth_failures == [peer.address]
+            assert await link.next_response() == b"3"
+            assert link.auth_failures == [peer.address]
 
     asyncio.run(main())
 
 
-def test_messages_are_sent_in_sequence_on_one_connection() -> None:
-    """T9: messages are sent in order, each after the reply to the previous one."""
-    peer = Peer()
+def test_messages_are_sent_in_order_on_one_connection() -> None:
+    peer = ScriptedPeer()
 
     async def main() -> None:
-        async with linked(peer) as link:
+        async with open_link(peer) as link:
             for number in range(4):
                 link.send(b"%d" % number)
-            assert [await link.next() for _ in range(4)] == [b"0", b"1", b"2", b"3"]
-            assert link.link.is_idle
+            assert [await link.next_response() for _ in range(4)] == [b"0", b"1", b"2", b"3"]
+            assert link.client.is_idle
 
     asyncio.run(main())
-    assert peer.asked == [(1, b"0"), (1, b"1"), (1, b"2"), (1, b"3")]
+    # Each request is (connection number, body).
+    assert peer.requests == [(1, b"0"), (1, b"1"), (1, b"2"), (1, b"3")]
 
 
-def test_a_message_is_sent_at_once() -> None:
-    """On an open connection, a message is written within the same turn of the loop."""
-    peer = Peer()
+def test_send_on_open_connection_writes_synchronously() -> None:
+    peer = ScriptedPeer()
 
     async def main() -> None:
-        async with linked(peer) as link:
+        async with open_link(peer) as link:
             link.send(b"first")
-            await link.next()
-            sent: list[int] = []
-            connection = link.link._connection
+            await link.next_response()
+            sent_sizes: list[int] = []
+            connection = link.client._connection
+
             assert connection is not None
-            record = lambda request: sent.append(len(request))  # noqa: E731
+            record = lambda request: sent_sizes.append(len(request))  # noqa: E731
             connection.send_request = record  # type: ignore[method-assign]
             link.send(b"second")
-            assert len(sent) == 1
+
+            assert len(sent_sizes) == 1
 
     asyncio.run(main())
 
@@ -221,174 +233,176 @@ def test_a_message_is_sent_at_once() -> None:
 @pytest.mark.parametrize(
     "pieces", [[slice(0, 20), slice(20, None)], [slice(0, -1), slice(-1, None)]]
 )
-def test_a_reply_may_arrive_in_pieces(pieces: list[slice]) -> None:
-    """TCP may split a reply within its head or its body."""
+def test_response_split_in_head_or_body_is_reassembled(pieces: list[slice]) -> None:
 
-    async def drip(
+    async def echo_in_pieces(
         _reader: asyncio.StreamReader, writer: asyncio.StreamWriter, body: bytes
     ) -> None:
         for piece in pieces:
-            writer.write(reply(body)[piece])
+            writer.write(encode_response(body)[piece])
             await asyncio.sleep(0.002)
 
     async def main() -> None:
-        async with linked(Peer(drip)) as link:
+        async with open_link(ScriptedPeer(echo_in_pieces)) as link:
             link.send(b"x" * 1000)
-            assert await link.next() == b"x" * 1000
+            assert await link.next_response() == b"x" * 1000
 
     asyncio.run(main())
 
 
-def test_a_link_survives_the_restart_of_its_peer() -> None:
-    """T9: a dead keep-alive connection costs only a new connection.
-
-    This holds whether it died before the message or during it.
-    """
-    peer = Peer(echo, hang_up)
+def test_client_reconnects_when_peer_closes_keep_alive_connection() -> None:
+    """The peer disconnects once during message 2, and again before message 3."""
+    peer = ScriptedPeer(echo, disconnect)
 
     async def main() -> None:
-        async with linked(peer) as link:
+        async with open_link(peer) as link:
             link.send(b"1")
-            await link.next()
+            await link.next_response()
             link.send(b"2")
-            assert await link.next() == b"2"
-            peer.hang_up()
+            assert await link.next_response() == b"2"
+
+            peer.close_connections()
             link.send(b"3")
-            assert await link.next() == b"3"
+            assert await link.next_response() == b"3"
 
     asyncio.run(main())
-    assert peer.asked == [(1, b"1"), (1, b"2"), (2, b"2"), (3, b"3")]
+
+    # Each request is (connection number, body).
+    assert peer.requests == [(1, b"1"), (1, b"2"), (2, b"2"), (3, b"3")]
 
 
-def test_a_message_is_retried_a_limited_number_of_times() -> None:
-    """T9: a peer that closes a new connection is unreachable; the next message is still sent."""
-    peer = Peer(echo, hang_up, hang_up)
+def test_message_is_dropped_after_one_failed_retry() -> None:
+    peer = ScriptedPeer(echo, disconnect, disconnect)
 
     async def main() -> None:
-        async with linked(peer) as link:
+        async with open_link(peer) as link:
             link.send(b"1")
-            await link.next()
+            await link.next_response()
             link.send(b"2")
             link.send(b"3")
-            assert await link.next() == b"3"
+
+            assert await link.next_response() == b"3"
 
     asyncio.run(main())
     assert peer.bodies == [b"1", b"2", b"2", b"3"]
 
 
-def test_a_silent_peer_is_abandoned_and_the_newest_heartbeat_is_sent() -> None:
-    """A frozen peer accepts connections and never replies.
-
-    The queue of waiting messages is bounded and drops the oldest first.
-    """
-    peer = Peer(be_silent)
+def test_unresponsive_peer_times_out_and_full_queue_drops_oldest() -> None:
+    """Message 1 times out. Meanwhile, message 3 replaces message 2 in the queue."""
+    peer = ScriptedPeer(never_respond)
 
     async def main() -> None:
-        async with linked(peer, limit=1, timeout_s=SHORT_S) as link:
+        async with open_link(peer, max_queued=1, timeout_s=SHORT_TIMEOUT_S) as link:
             for number in (b"1", b"2", b"3"):
                 link.send(number)
-            assert link.link.queue_size == 1
-            assert await link.next() == b"3"
+            assert link.client.queue_size == 1
+            assert await link.next_response() == b"3"
 
     asyncio.run(main())
-    assert peer.asked == [(1, b"1"), (2, b"3")]
+
+    # Each request is (connection number, body).
+    assert peer.requests == [(1, b"1"), (2, b"3")]
 
 
-def test_a_silent_peer_on_a_reused_connection_gets_the_message_once() -> None:
-    """One timeout bounds an exchange, whatever number of connections it uses.
-
-    A message without a reply in time is abandoned and its connection closed.
-    """
-    peer = Peer(echo, be_silent)
+def test_timed_out_message_on_reused_connection_is_not_retried() -> None:
+    """One timeout covers all attempts. The next message uses a new connection."""
+    peer = ScriptedPeer(echo, never_respond)
 
     async def main() -> None:
-        async with linked(peer, timeout_s=SHORT_S) as link:
+        async with open_link(peer, timeout_s=SHORT_TIMEOUT_S) as link:
             link.send(b"1")
-            await link.next()
+            await link.next_response()
             link.send(b"2")
-            await link.idle()
+            await link.wait_idle()
             link.send(b"3")
-            assert await link.next() == b"3"
+
+            assert await link.next_response() == b"3"
 
     asyncio.run(main())
-    assert peer.asked == [(1, b"1"), (1, b"2"), (2, b"3")]
+
+    # Each request is (connection number, body).
+    assert peer.requests == [(1, b"1"), (1, b"2"), (2, b"3")]
 
 
-def test_a_message_on_a_dead_connection_is_repeated_on_a_new_one() -> None:
-    """A firewall forgot the connection, and drops what belongs to it."""
-    peer = Peer(echo, be_silent)
+def test_message_on_stale_connection_is_retried_on_new_one() -> None:
+    """Imitates a firewall that silently drops the packets of an established connection."""
+    peer = ScriptedPeer(echo, never_respond)
 
     async def main() -> None:
-        async with linked(peer, doubt_s=0.001) as link:
+        async with open_link(peer, stale_timeout_s=0.001) as link:
             link.send(b"1")
-            await link.next()
-            assert link.renewed == 0
+            await link.next_response()
+            assert link.reconnect_count == 0
+
             link.send(b"2")
-            assert await link.next() == b"2"
-            assert link.renewed == 1
+            assert await link.next_response() == b"2"
+            assert link.reconnect_count == 1
 
     asyncio.run(main())
-    assert peer.asked == [(1, b"1"), (1, b"2"), (2, b"2")]
+
+    # Each request is (connection number, body).
+    assert peer.requests == [(1, b"1"), (1, b"2"), (2, b"2")]
 
 
 @pytest.mark.parametrize("is_busy", [True, False])
-def test_an_older_connection_can_be_renewed(*, is_busy: bool) -> None:
-    """The same: another link to this peer has found its connection dead."""
-    peer = Peer(echo, *[be_silent] * is_busy)
+def test_reconnect_replaces_idle_or_busy_connection(*, is_busy: bool) -> None:
+    peer = ScriptedPeer(echo, *[never_respond] * is_busy)
 
     async def main() -> None:
-        async with linked(peer) as link:
-            link.link.reconnect()
+        async with open_link(peer) as link:
+            link.client.reconnect()  # Harmless before the first connection.
             link.send(b"1")
-            await link.next()
+            await link.next_response()
             if not is_busy:
-                link.link.reconnect()
+                link.client.reconnect()
             link.send(b"2")
             if is_busy:
-                link.link.reconnect()
-            assert await link.next() == b"2"
+                link.client.reconnect()
+
+            assert await link.next_response() == b"2"
 
     asyncio.run(main())
-    assert peer.asked[-1] == (2, b"2")
+    # Each request is (connection number, body).
+    assert peer.requests[-1] == (2, b"2")
 
 
-def test_a_link_survives_a_peer_that_is_down() -> None:
-    """T9: a refused connection is no error; the next message connects again."""
-    with bind_socket("127.0.0.1", 0) as spare:
-        address = spare.getsockname()
+def test_client_connects_again_after_connection_refused() -> None:
+    with bind_socket("127.0.0.1", 0) as unused_socket:
+        address = unused_socket.getsockname()
 
     async def main() -> None:
-        link = Linked(address)
+        link = PeerClientHarness(address)
         link.send(b"lost")
-        await link.idle()
-        peer = Peer()
+        await link.wait_idle()
+        peer = ScriptedPeer()
         peer.address = address
         server = await asyncio.start_server(peer.serve, *address)
         async with server:
             link.send(b"found")
-            assert await link.next() == b"found"
-            link.link.close()
-            peer.hang_up()
+            assert await link.next_response() == b"found"
+
+            link.client.close()
+            peer.close_connections()
 
     asyncio.run(main())
 
 
-def test_a_refused_message_has_no_reply_and_keeps_the_connection() -> None:
-    """T9: a reply with a status other than 200 is discarded."""
-    peer = Peer(saying(reply(b"{}", b"503 Service Unavailable")))
+def test_error_response_is_discarded_and_connection_is_reused() -> None:
+    peer = ScriptedPeer(respond_with(encode_response(b"{}", b"503 Service Unavailable")))
 
     async def main() -> None:
-        async with linked(peer) as link:
+        async with open_link(peer) as link:
             link.send(b"1")
             link.send(b"2")
-            assert await link.next() == b"2"
+            assert await link.next_response() == b"2"
 
     asyncio.run(main())
-    assert peer.asked == [(1, b"1"), (1, b"2")]
+    # Each request is (connection number, body).
+    assert peer.requests == [(1, b"1"), (1, b"2")]
 
 
 @pytest.mark.parametrize(
-    "said",
+    "invalid_response",
     [
         pytest.param(b"HTTP/1.1 200 OK\r\n\r\n", id="no length"),
         pytest.param(b"220 mail ready\r\n\r\n", id="not HTTP"),
@@ -397,84 +411,92 @@ def test_a_refused_message_has_no_reply_and_keeps_the_connection() -> None:
             id="too large",
         ),
         pytest.param(b"HTTP/1.1 200 OK\r\n" + b"x" * MAX_HEADER_BYTES, id="a head without end"),
-        pytest.param(reply(b"old") + b"x", id="more than a reply"),
+        pytest.param(encode_response(b"old") + b"x", id="more than a reply"),
     ],
 )
-def test_an_invalid_reply_closes_the_connection(said: bytes) -> None:
-    """It would be read as the reply to the next message."""
-    peer = Peer(saying(said))
+def test_invalid_response_closes_connection(invalid_response: bytes) -> None:
+    """Leftover bytes would otherwise be read as the response to the next message."""
+    peer = ScriptedPeer(respond_with(invalid_response))
 
     async def main() -> None:
-        async with linked(peer) as link:
+        async with open_link(peer) as link:
             link.send(b"1")
             link.send(b"2")
-            assert await link.next() == b"2"
+            assert await link.next_response() == b"2"
 
     asyncio.run(main())
-    assert peer.asked == [(1, b"1"), (2, b"2")]
+
+    # Each request is (connection number, body).
+    assert peer.requests == [(1, b"1"), (2, b"2")]
 
 
-def test_an_unsolicited_reply_is_ignored() -> None:
-    """The same, between two messages."""
-    peer = Peer()
+def test_unsolicited_response_is_discarded_and_closes_connection() -> None:
+    peer = ScriptedPeer()
 
     async def main() -> None:
-        async with linked(peer) as link:
+        async with open_link(peer) as link:
             link.send(b"1")
-            await link.next()
-            peer.say(reply(b"unasked"))
-            async with asyncio.timeout(LIMIT_S):
-                while link.link._connection is not None:  # noqa: ASYNC110 - no event to await
+            await link.next_response()
+            peer.send_unsolicited(encode_response(b"unasked"))
+            async with asyncio.timeout(WAIT_TIMEOUT_S):
+                while link.client._connection is not None:  # noqa: ASYNC110 - no event to await
                     await asyncio.sleep(0)
             link.send(b"2")
-            assert await link.next() == b"2"
+
+            assert await link.next_response() == b"2"
 
     asyncio.run(main())
-    assert peer.asked == [(1, b"1"), (2, b"2")]
+    # Each request is (connection number, body).
+    assert peer.requests == [(1, b"1"), (2, b"2")]
 
 
-def test_messages_from_before_a_reset_get_no_reply() -> None:
-    """``forget`` drops the replies to messages in flight and in the queue; the connection stays."""
-    peer = Peer()
+def test_discard_pending_drops_queue_and_in_flight_response() -> None:
+    peer = ScriptedPeer()
 
     async def main() -> None:
-        async with linked(peer) as link:
+        async with open_link(peer) as link:
             link.send(b"old")
             link.send(b"in line")
-            link.link.discard_pending()
+            link.client.discard_pending()
             link.send(b"new")
-            assert await link.next() == b"new"
-            assert link.replies.empty()
+
+            assert await link.next_response() == b"new"
+            assert link.responses.empty()
 
     asyncio.run(main())
-    assert peer.asked == [(1, b"old"), (1, b"new")]
+    # Each request is (connection number, body).
+    assert peer.requests == [(1, b"old"), (1, b"new")]
 
 
-@pytest.mark.parametrize("when", ["connecting", "asking", "idle"])
-def test_a_closed_link_sends_nothing(when: str) -> None:
-    """The connection is closed, and a message delayed by ``slow`` opens none."""
-    peer = Peer(echo, be_silent)
+@pytest.mark.parametrize("state", ["connecting", "asking", "idle"])
+def test_closed_client_sends_nothing_and_leaks_no_task(state: str) -> None:
+    """A message that a latency fault has delayed may be sent after ``close``."""
+    peer = ScriptedPeer(echo, never_respond)
 
     async def main() -> None:
-        async with linked(peer) as link:
+        async with open_link(peer) as link:
             link.send(b"1")
-            if when != "connecting":
-                await link.next()
-            if when == "asking":
+            if state != "connecting":
+                await link.next_response()
+            if state == "asking":
                 link.send(b"2")
-                async with asyncio.timeout(LIMIT_S):
-                    while len(peer.asked) < 2:  # noqa: ASYNC110 - no event to await
+                async with asyncio.timeout(WAIT_TIMEOUT_S):
+                    while len(peer.requests) < 2:  # noqa: ASYNC110 - no event to await
                         await asyncio.sleep(0)
-            link.link.close()
+            link.client.close()
             link.send(b"late")
-            assert link.link.is_idle
+
+            assert link.client.is_idle
+
             await asyncio.sleep(0.01)
             assert not [task for task in asyncio.all_tasks() if task.get_name().startswith("link")]
-            async with asyncio.timeout(LIMIT_S):  # the peer sees the end of the connection
+            async with asyncio.timeout(WAIT_TIMEOUT_S):  # the peer sees the end of the connection
                 await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
-        assert link.replies.empty()
+        assert link.responses.empty()
 
-    run_on_loop(asyncio.SelectorEventLoop, main())  # that of Windows has a task for accepting
+    # The default loop on Windows has an accept task, which gather() would wait for.
+    run_on_loop(asyncio.SelectorEventLoop, main())
+
     assert b"late" not in peer.bodies
 
 
@@ -489,39 +511,51 @@ class ManualClockLoop(asyncio.SelectorEventLoop):
 
 
 @pytest.mark.parametrize(
-    "handshake_s, reply_s, is_answered",
-    [(2 * SHORT_S, 0, True), (2 * HANDSHAKE_TIMEOUT_S, 0, False), (0, 2 * SHORT_S, False)],
+    "handshake_s, response_s, expects_response",
+    [
+        (2 * SHORT_TIMEOUT_S, 0, True),
+        (2 * HANDSHAKE_TIMEOUT_S, 0, False),
+        (0, 2 * SHORT_TIMEOUT_S, False),
+    ],
 )
-def test_a_tls_handshake_has_a_time_limit_of_its_own(
-    handshake_s: float, reply_s: float, *, is_answered: bool
+def test_tls_handshake_has_timeout_separate_from_request_timeout(
+    handshake_s: float, response_s: float, *, expects_response: bool
 ) -> None:
-    """Under the limit of an exchange, a busy triad started its handshakes again for ever."""
+    """With only the short request timeout, a busy triad would restart handshakes forever."""
     loop, authority = ManualClockLoop(), trustme.CA()
-    ours, theirs = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    authority.configure_trust(ours)
-    authority.issue_cert("127.0.0.1").configure_cert(theirs)
+    client_context, server_context = (
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
+    )
+    authority.configure_trust(client_context)
+    authority.issue_cert("127.0.0.1").configure_cert(server_context)
 
     def delay_handshake(*_hello: object) -> None:
         loop.now_s += handshake_s
 
-    async def delay_reply(
+    async def delay_response(
         reader: asyncio.StreamReader, writer: asyncio.StreamWriter, body: bytes
     ) -> None:
-        loop.now_s += reply_s
+        loop.now_s += response_s
+        # Let any timeout that is now due fire first.
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         await echo(reader, writer, body)
         writer.transport.abort()
 
-    async def run() -> None:
-        theirs.sni_callback = delay_handshake
-        peer = Peer(delay_reply)
-        async with await asyncio.start_server(peer.serve, "127.0.0.1", 0, ssl=theirs) as server:
-            link = Linked(server.sockets[0].getsockname(), timeout_s=SHORT_S, tls=ours)
+    async def main() -> None:
+        server_context.sni_callback = delay_handshake
+        peer = ScriptedPeer(delay_response)
+        async with await asyncio.start_server(
+            peer.serve, "127.0.0.1", 0, ssl=server_context
+        ) as server:
+            link = PeerClientHarness(
+                server.sockets[0].getsockname(), timeout_s=SHORT_TIMEOUT_S, tls=client_context
+            )
             link.send(b"1")
-            await link.idle()
-            link.link.close()
-        assert link.replies.qsize() == is_answered
+            await link.wait_idle()
+            link.client.close()
+        assert link.responses.qsize() == expects_response
 
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
-        runner.run(run())
+        runner.run(main())

@@ -1,6 +1,6 @@
-"""Test the pytest plugin: a fresh triad for each test without restarting processes.
+"""The pytest plugin, which gives each test a clean triad without restarting processes.
 
-Also runs the example of the page that documents it.
+Also runs the examples in docs/howto/test-your-application.md.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ from tests.support.releases import home_environment
 pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).resolve().parents[3]
-PAGE = ROOT / "docs" / "howto" / "test-your-application.md"
-LIMIT_S = 50.0
+HOWTO = ROOT / "docs" / "howto" / "test-your-application.md"
+WAIT_TIMEOUT_S = 50.0
 
-IMPORT_AND_LOOK = """
+PRINT_NEW_MODULES_PROGRAM = """
 import json, sys
 sys.path.insert(0, sys.argv[1])
 import pytest
@@ -47,7 +47,7 @@ import pytest_palclient
 print(json.dumps(sorted(set(sys.modules) - before)))
 """
 
-FAILING = """
+FAILING_SUITE = """
 import palclient, pytest
 
 @pytest.mark.triad(features={"X": 1})
@@ -57,27 +57,27 @@ def test_that_fails(triad):
     assert triad.usage()["features"] == []
 
 @pytest.mark.triad({"X": 1})
-def test_with_a_wrong_marker(triad):
+def test_positional_marker_argument(triad):
     pass
 """
 
 
 @pytest.fixture
 def cache() -> Iterator[TriadCache]:
-    """The triads of a session."""
+    """Yield the cache through which the plugin reuses triads between tests."""
     cache = TriadCache()
     yield cache
     cache.close()
 
 
-def run_suite(
-    folder: Path,
+def run_pytest(
+    directory: Path,
     *options: str,
-    limit_s: float = LIMIT_S,
+    timeout_s: float = WAIT_TIMEOUT_S,
     plugins: tuple[str, ...] = ("fakeserver",),
-    **variables: str,
+    **extra_environment: str,
 ) -> subprocess.CompletedProcess[str]:
-    """Run pytest in a folder with our plugin only, found by its entry point."""
+    """Run pytest in a subprocess, with a minimal environment and only the given plugins."""
     command = [
         sys.executable,
         "-m",
@@ -87,45 +87,44 @@ def run_suite(
         "-p",
         "no:cacheprovider",
         "--rootdir",
-        str(folder),
-        pytest_basetemp_option(folder),
+        str(directory),
+        pytest_basetemp_option(directory),
         *options,
     ]
     environment = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(ROOT), "PATH": ""}
     return subprocess.run(
         command,
-        cwd=folder,
-        env=environment | variables,
+        cwd=directory,
+        env=environment | extra_environment,
         capture_output=True,
         text=True,
-        timeout=limit_s,
+        timeout=timeout_s,
         check=False,
     )
 
 
-# --- what it costs, and how it is found -----------------------------------------------------------
+# --- import cost and discovery --------------------------------------------------------------------
 
 
-def test_importing_the_plugin_loads_nothing_heavy() -> None:
+def test_importing_plugin_loads_no_other_modules() -> None:
     """Each session loads the plugin, so its import must be cheap."""
-    done = subprocess.run(
-        [sys.executable, "-c", IMPORT_AND_LOOK, str(ROOT)],
+    result = subprocess.run(
+        [sys.executable, "-c", PRINT_NEW_MODULES_PROGRAM, str(ROOT)],
         capture_output=True,
         text=True,
-        timeout=LIMIT_S,
+        timeout=WAIT_TIMEOUT_S,
         check=False,
     )
-    assert done.returncode == 0
-    assert done.stderr == ""
-    assert json.loads(done.stdout) == ["pytest_palclient"]
+    assert result.returncode == 0
+    assert result.stderr == ""
+    assert json.loads(result.stdout) == ["pytest_palclient"]
 
 
-def test_pytest_finds_the_plugin_by_its_entry_point() -> None:
-    """The entry point ``pytest11``."""
+def test_plugin_is_registered_as_pytest_entry_point() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     assert project["entry-points"]["pytest11"] == {"fakeserver": pytest_palclient.__name__}
-    (found,) = metadata.entry_points(group="pytest11", name="fakeserver")
-    assert found.load() is pytest_palclient
+    (entry_point,) = metadata.entry_points(group="pytest11", name="fakeserver")
+    assert entry_point.load() is pytest_palclient
 
 
 # --- a fresh triad for each test ------------------------------------------------------------------
@@ -133,20 +132,21 @@ def test_pytest_finds_the_plugin_by_its_entry_point() -> None:
 
 @pytest.mark.real
 @pytest.mark.triad(features={"X": 2})
-def test_a_test_gets_a_serving_triad_and_an_ini_file(triad: FakeTriad, triad_ini: Path) -> None:
-    """Use the fixtures in this session."""
+def test_fixtures_provide_serving_triad_and_matching_ini_file(
+    triad: FakeTriad, triad_ini: Path
+) -> None:
     assert triad.primary.is_master
     assert triad_ini.read_text(encoding="ascii") == f"[Network]\nSERVERNAME={triad.servername}\n"
-    assert triad.usage()["features"][0]["total"] == 2
+    assert triad.usage()["features"][0]["total"] == 2  # As set by this test's triad marker.
 
 
 @pytest.mark.real
-def test_the_next_test_gets_a_reset_triad(cache: TriadCache) -> None:
-    """Each test gets fresh state without a restart of processes."""
+def test_cache_resets_and_reuses_triad_with_same_settings(cache: TriadCache) -> None:
     settings: dict[str, Any] = {"features": {"X": 2}}
     triad = cache.fresh(settings)
     pids = [node.pid for node in triad.nodes]
     assert request_checkout(triad.primary, str(uuid.uuid4()))[0] == 201
+
     triad.tertiary.pause()
     triad.primary.refuse()
     assert cache.fresh(settings) is triad
@@ -154,6 +154,7 @@ def test_the_next_test_gets_a_reset_triad(cache: TriadCache) -> None:
     assert triad.primary.is_master
     assert count_seats_in_use(triad) == 0
     assert [node.faults for node in triad.nodes] == [(), (), ()]
+
     triad.primary.kill()
     assert cache.fresh(settings) is triad
     assert [node.state for node in triad.nodes] == ["master", "standby", "standby"]
@@ -161,8 +162,7 @@ def test_the_next_test_gets_a_reset_triad(cache: TriadCache) -> None:
 
 @pytest.mark.real
 @pytest.mark.slow
-def test_a_closed_triad_is_replaced_and_the_cache_is_bounded(cache: TriadCache) -> None:
-    """The cache is bounded; the next test gets a triad even if one was closed."""
+def test_cache_replaces_closed_triad_and_evicts_oldest(cache: TriadCache) -> None:
     first = cache.fresh({"features": {"X": 1}})
     first.close()
     triads = [cache.fresh({"features": {"X": seats}}) for seats in range(1, CACHE_LIMIT + 2)]
@@ -172,25 +172,26 @@ def test_a_closed_triad_is_replaced_and_the_cache_is_bounded(cache: TriadCache) 
     assert not any(triad.is_open for triad in triads)
 
 
-def test_the_closest_marker_wins() -> None:
-    """docs/howto/test-your-application.md."""
-    near, far = (
+def test_markers_are_merged_and_closest_wins() -> None:
+    function_marker, module_marker = (
         pytest.mark.triad(features={"X": 1}),
         pytest.mark.triad(features={"Y": 2}, heartbeat_s=0.2),
     )
-    item: Any = SimpleNamespace(nodeid="test_x", iter_markers=lambda _name: [near.mark, far.mark])
+    item: Any = SimpleNamespace(
+        nodeid="test_x", iter_markers=lambda _name: [function_marker.mark, module_marker.mark]
+    )
     assert settings_of(item) == {"features": {"X": 1}, "heartbeat_s": 0.2}
 
 
-# --- suites of others -----------------------------------------------------------------------------
+# --- application test suites ----------------------------------------------------------------------
 
 
 @pytest.mark.real
-def test_the_suite_on_the_page_passes(tmp_path: Path) -> None:
-    """Run the example suite of docs/howto/test-your-application.md as its author would."""
+def test_documented_example_suite_passes(tmp_path: Path) -> None:
+    """Extract the files in docs/howto/test-your-application.md, and run pytest on them."""
     files = re.findall(
         r'^```py\n("""(\w+\.py): .*?)^```$',
-        PAGE.read_text(encoding="utf-8"),
+        HOWTO.read_text(encoding="utf-8"),
         flags=re.MULTILINE | re.DOTALL,
     )
     assert [name for _, name in files] == [
@@ -199,44 +200,46 @@ def test_the_suite_on_the_page_passes(tmp_path: Path) -> None:
         "licensing.py",
         "test_licensing.py",
     ]
+
     for content, name in files:
         (tmp_path / name).write_text(content, encoding="utf-8")
-    done = run_suite(tmp_path, "-W", "error")
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert re.search(r"^7 passed in ", done.stdout, flags=re.MULTILINE), done.stdout
+    result = run_pytest(tmp_path, "-W", "error")
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert re.search(r"^7 passed in ", result.stdout, flags=re.MULTILINE), result.stdout
 
 
 @pytest.mark.real
-def test_the_report_of_a_failed_test_includes_the_triads_log(tmp_path: Path) -> None:
-    """Follow docs/howto/test-your-application.md; an invalid marker is an error, not a default."""
-    (tmp_path / "test_it.py").write_text(FAILING, encoding="utf-8")
-    done = run_suite(tmp_path)
-    assert done.returncode == 1, done.stdout + done.stderr
-    journal = done.stdout.partition("Journal of the triad")[2]
-    assert re.search(r"primary +serving term=\d+ ", journal), done.stdout
-    assert re.search(r"tertiary +paused", journal), done.stdout
-    assert re.search(r"primary +OUT feature=X count=1 ", journal), done.stdout
-    assert "only accepts keyword arguments" in done.stdout
-    assert "1 failed, 1 error" in done.stdout
+def test_pytest_output_shows_triad_journal_and_marker_error(tmp_path: Path) -> None:
+    """One inner test pauses a node, checks out a seat and fails. The other misuses the marker."""
+    (tmp_path / "test_it.py").write_text(FAILING_SUITE, encoding="utf-8")
+    result = run_pytest(tmp_path)
+    assert result.returncode == 1, result.stdout + result.stderr
+
+    journal = result.stdout.partition("Journal of the triad")[2]
+    assert re.search(r"primary +serving term=\d+ ", journal), result.stdout
+    assert re.search(r"tertiary +paused", journal), result.stdout
+    assert re.search(r"primary +OUT feature=X count=1 ", journal), result.stdout
+    assert "only accepts keyword arguments" in result.stdout
+    assert "1 failed, 1 error" in result.stdout
 
 
-SIDE_BY_SIDE = """
+PARALLEL_SUITE = """
 import os, time
 from pathlib import Path
 import pytest
 from palclient import Client
 
-MEETING = Path(__file__).parent / "met"
+BARRIER_DIR = Path(__file__).parent / "met"
 
 @pytest.mark.triad(features={"X": 1}, heartbeat_s=1.0)
 @pytest.mark.parametrize("number", range(20))
-def test_one_of_twenty(triad, number):
+def test_seat_survives_failover(triad, number):
     with Client(triad.servername, timeout=60.0) as client, client.checkout("X") as lease:
-        MEETING.mkdir(exist_ok=True)
-        (MEETING / os.environ["PYTEST_XDIST_WORKER"]).touch()
-        until = time.monotonic() + 60.0
-        while len(list(MEETING.iterdir())) < 20:
-            assert time.monotonic() < until, "twenty triads are not there at once"
+        BARRIER_DIR.mkdir(exist_ok=True)
+        (BARRIER_DIR / os.environ["PYTEST_XDIST_WORKER"]).touch()
+        deadline = time.monotonic() + 60.0
+        while len(list(BARRIER_DIR.iterdir())) < 20:
+            assert time.monotonic() < deadline, "twenty triads are not there at once"
             time.sleep(0.05)
         triad.primary.kill()
         triad.wait_for_master(timeout=60.0)
@@ -247,17 +250,26 @@ def test_one_of_twenty(triad, number):
 
 @pytest.mark.real
 @pytest.mark.slow
-def test_twenty_triads_serve_side_by_side(tmp_path: Path) -> None:
-    """Under pytest-xdist, each triad loses its master."""
-    (tmp_path / "test_it.py").write_text(SIDE_BY_SIDE, encoding="utf-8")
-    done = run_suite(
-        tmp_path, "-p", "xdist", "-n", "20", "--dist", "load", "--maxschedchunk", "1", limit_s=240.0
+def test_twenty_triads_fail_over_in_parallel_under_xdist(tmp_path: Path) -> None:
+    """The inner tests wait until all twenty hold a seat, and then each kills its master."""
+    (tmp_path / "test_it.py").write_text(PARALLEL_SUITE, encoding="utf-8")
+    result = run_pytest(
+        tmp_path,
+        "-p",
+        "xdist",
+        "-n",
+        "20",
+        "--dist",
+        "load",
+        "--maxschedchunk",
+        "1",
+        timeout_s=240.0,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "20 passed" in done.stdout
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "20 passed" in result.stdout
 
 
-AWAY = """
+BORROWING_SUITE = """
 import palclient, pytest
 
 def test_before():
@@ -275,70 +287,72 @@ test_after = test_before
 
 
 @pytest.mark.real
-def test_the_borrowed_seats_of_the_developer_are_left_alone(tmp_path, monkeypatch, cache):
+def test_triad_fixture_hides_and_preserves_developers_borrowed_seats(tmp_path, monkeypatch, cache):
+    """The inner tests see this borrowed seat before and after a triad test, but not during it."""
     for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
     with Client(cache.fresh({"features": {"X": 1}}).servername) as client:
         client.borrow("X", for_s=600)
-    (tmp_path / "test_it.py").write_text(AWAY, encoding="utf-8")
-    done = run_suite(tmp_path, **home_environment(tmp_path))
-    assert "3 passed" in done.stdout, done.stdout
+    (tmp_path / "test_it.py").write_text(BORROWING_SUITE, encoding="utf-8")
+    result = run_pytest(tmp_path, **home_environment(tmp_path))
+    assert "3 passed" in result.stdout, result.stdout
 
 
 # --- loading --------------------------------------------------------------------------------------
 
-USES_TRIAD = """
+TRIAD_FIXTURE_TEST = """
 import pytest
 
 @pytest.mark.triad(features={"X": 1}, in_process=True)
-def test_it(triad, triad_ini):
+def test_heartbeat_option_raises_ttl(triad, triad_ini):
     assert triad.ttl_s > 10
 """
-OLD_MODULE = "fakeserver.pytest_plugin"
+LEGACY_PLUGIN_MODULE = "fakeserver.pytest_plugin"
 
 
 @pytest.mark.real
 @pytest.mark.parametrize(
-    "plugins, in_conftest",
+    "plugins, conftest_plugins",
     [
-        ((OLD_MODULE,), []),
-        ((OLD_MODULE, "fakeserver"), []),
-        (("no:fakeserver", OLD_MODULE), []),
-        ((), [OLD_MODULE]),
-        (("palclient.pytest_plugin",), [OLD_MODULE]),
+        ((LEGACY_PLUGIN_MODULE,), []),
+        ((LEGACY_PLUGIN_MODULE, "fakeserver"), []),
+        (("no:fakeserver", LEGACY_PLUGIN_MODULE), []),
+        ((), [LEGACY_PLUGIN_MODULE]),
+        (("palclient.pytest_plugin",), [LEGACY_PLUGIN_MODULE]),
         (("fakeserver",), ["palclient.pytest_plugin", "pytest_palclient"]),
-        (("fakeserver",), [OLD_MODULE, "fakeserver"]),
+        (("fakeserver",), [LEGACY_PLUGIN_MODULE, "fakeserver"]),
     ],
 )
-def test_the_old_module_still_loads_the_plugin(tmp_path, plugins, in_conftest):
-    (tmp_path / "conftest.py").write_text(f"pytest_plugins = {in_conftest}")
-    (tmp_path / "test_it.py").write_text(USES_TRIAD)
-    done = run_suite(tmp_path, "-Werror", "--triad-heartbeat=2", plugins=plugins)
-    assert "1 passed" in done.stdout, done.stdout + done.stderr
+def test_legacy_module_loads_plugin_alone_or_with_other_names(tmp_path, plugins, conftest_plugins):
+    """The plugin's option and fixtures must work whether ``-p`` or conftest.py loads it."""
+    (tmp_path / "conftest.py").write_text(f"pytest_plugins = {conftest_plugins}")
+    (tmp_path / "test_it.py").write_text(TRIAD_FIXTURE_TEST)
+    result = run_pytest(tmp_path, "-Werror", "--triad-heartbeat=2", plugins=plugins)
+    assert "1 passed" in result.stdout, result.stdout + result.stderr
 
 
 @pytest.mark.real
-@pytest.mark.parametrize("folder", [".", "tests"])
-def test_a_project_may_have_its_own_fakeserver(tmp_path, folder):
+@pytest.mark.parametrize("directory", [".", "tests"])
+def test_shadowed_fakeserver_package_fails_only_tests_using_triad(tmp_path, directory):
     (tmp_path / "tests").mkdir()
-    (tmp_path / folder / "fakeserver.py").write_text("Server = 1")
+    (tmp_path / directory / "fakeserver.py").write_text("Server = 1")
     (tmp_path / "tests" / "test_it.py").write_text(
-        f"from fakeserver import Server\ndef test_own(): assert Server\n{USES_TRIAD}"
+        f"from fakeserver import Server\ndef test_own(): assert Server\n{TRIAD_FIXTURE_TEST}"
     )
-    done = run_suite(tmp_path)
-    assert "1 passed, 1 error" in done.stdout, done.stdout + done.stderr
-    assert "fakeserver.py shadows the fakeserver package" in done.stdout
+    result = run_pytest(tmp_path)
+    assert "1 passed, 1 error" in result.stdout, result.stdout + result.stderr
+    assert "fakeserver.py shadows the fakeserver package" in result.stdout
 
 
-STUBBED = "import palclient\ndef test_stub(): assert palclient.IS_STUB\n"
+STUB_IMPORT_TEST = "import palclient\ndef test_stub(): assert palclient.IS_STUB\n"
 
 
 @pytest.mark.real
 @pytest.mark.parametrize(
-    "name, content, plugin",
+    "config_name, config_text, plugin",
     [
         ("pytest.ini", "[pytest]\npythonpath = stubs", "fakeserver"),
-        ("conftest.py", "import sys; sys.path.insert(0, 'stubs')", OLD_MODULE),
+        ("conftest.py", "import sys; sys.path.insert(0, 'stubs')", LEGACY_PLUGIN_MODULE),
         (
             "conftest.py",
             "import sys, unittest.mock as m; sys.modules.setdefault('palclient', m.MagicMock())",
@@ -346,23 +360,26 @@ STUBBED = "import palclient\ndef test_stub(): assert palclient.IS_STUB\n"
         ),
     ],
 )
-def test_a_project_may_replace_palclient_with_a_stub(tmp_path, name, content, plugin):
+def test_stubbed_palclient_package_fails_only_tests_using_triad(
+    tmp_path, config_name, config_text, plugin
+):
     (tmp_path / "stubs").mkdir()
     (tmp_path / "stubs" / "palclient.py").write_text("IS_STUB = True")
-    (tmp_path / name).write_text(content)
-    (tmp_path / "test_it.py").write_text(STUBBED + USES_TRIAD)
-    done = run_suite(tmp_path, plugins=(plugin,))
-    assert "1 passed, 1 error" in done.stdout, done.stdout + done.stderr
-    assert "shadows the palclient package" in done.stdout
+    # This pytest.ini or conftest.py puts a stub in place of palclient.
+    (tmp_path / config_name).write_text(config_text)
+    (tmp_path / "test_it.py").write_text(STUB_IMPORT_TEST + TRIAD_FIXTURE_TEST)
+    result = run_pytest(tmp_path, plugins=(plugin,))
+    assert "1 passed, 1 error" in result.stdout, result.stdout + result.stderr
+    assert "shadows the palclient package" in result.stdout
 
 
-SHELL = {
+SHELL_ENVIRONMENT = {
     "PALCLIENT_SERVERNAME": "1@127.0.0.1",
     "PALCLIENT_INI": "shell.ini",
     "PALCLIENT_TLS": "yes",
     "PALCLIENT_ACCESS_KEY": "shared",
 }
-SEES_SHELL = """
+ENVIRONMENT_SUITE = """
 import os, palclient, pytest
 
 @pytest.fixture
@@ -384,23 +401,32 @@ def test_without_triad():
 
 @pytest.mark.real
 @pytest.mark.parametrize(
-    "options, in_conftest",
+    "options, conftest_plugins",
     [
         (["-pfakeserver"], []),
         (["-pfakeserver", "-pxdist", "-n1"], []),
-        pytest.param([], [OLD_MODULE], marks=pytest.mark.skipif("sys.platform != 'linux'")),
+        pytest.param(
+            [], [LEGACY_PLUGIN_MODULE], marks=pytest.mark.skipif("sys.platform != 'linux'")
+        ),
     ],
 )
-def test_the_triad_hides_the_shells_settings_but_not_the_projects(tmp_path, options, in_conftest):
+def test_triad_fixture_hides_shell_settings_but_keeps_conftest_settings(
+    tmp_path, options, conftest_plugins
+):
+    """The shell's PALCLIENT_* variables point at another server.
+
+    One inner test must still reach its triad. The other has no triad, and must see them.
+    """
     (tmp_path / "conftest.py").write_text(
-        f"import os\nos.environ['PALCLIENT_PROXY'] = 'system'\npytest_plugins = {in_conftest}"
+        f"import os\nos.environ['PALCLIENT_PROXY'] = 'system'\npytest_plugins = {conftest_plugins}"
     )
-    (tmp_path / "test_it.py").write_text(SEES_SHELL)
-    done = run_suite(tmp_path, *options, plugins=(), **SHELL)
-    assert "2 passed" in done.stdout, done.stdout + done.stderr
+    (tmp_path / "test_it.py").write_text(ENVIRONMENT_SUITE)
+    result = run_pytest(tmp_path, *options, plugins=(), **SHELL_ENVIRONMENT)
+
+    assert "2 passed" in result.stdout, result.stdout + result.stderr
 
 
-WRITES_SHELL_INI = """
+WRITE_INI_SUITE = """
 import os, palclient, pytest
 
 @pytest.mark.triad(features={"X": 1}, in_process=True, heartbeat_s=2)
@@ -413,7 +439,7 @@ def test_restored(triad, triad_ini, state):
     ini.write_text("[License]\\nSERVERNAME=1@127.0.0.1")
 
 @pytest.mark.triad(features={"X": 1}, in_process=True, heartbeat_s=2)
-def test_own_value_stays(triad, monkeypatch):
+def test_value_set_by_test_is_preserved(triad, monkeypatch):
     monkeypatch.setenv("PALCLIENT_INI", "own.ini")
     triad.write_ini("ci.ini")
     assert os.environ["PALCLIENT_INI"] == "own.ini"
@@ -422,15 +448,21 @@ def test_own_value_stays(triad, monkeypatch):
 
 @pytest.mark.real
 def test_write_ini_restores_hidden_ini_variable(tmp_path):
-    (tmp_path / "test_it.py").write_text(WRITES_SHELL_INI)
-    result = run_suite(tmp_path, "-pfakeserver", plugins=(), PALCLIENT_INI=str(tmp_path / "ci.ini"))
+    """The triad fixture hides the shell's PALCLIENT_INI until ``write_ini`` writes that file.
+
+    The inner tests check this, and that a value set by the test itself is kept.
+    """
+    (tmp_path / "test_it.py").write_text(WRITE_INI_SUITE)
+    result = run_pytest(
+        tmp_path, "-pfakeserver", plugins=(), PALCLIENT_INI=str(tmp_path / "ci.ini")
+    )
     assert "3 passed" in result.stdout, result.stdout + result.stderr
 
 
 # --- isolation ------------------------------------------------------------------------------------
 
-ONE_SEAT = {"features": {"X": 1}, "heartbeat_s": 10.0}
-WORKER = """
+ONE_SEAT_SETTINGS = {"features": {"X": 1}, "heartbeat_s": 10.0}
+WORKER_PROGRAM = """
 import palclient
 lease = palclient.checkout("X", servers=input(), timeout=45)
 print("holding", flush=True)
@@ -443,100 +475,111 @@ linux_only = pytest.mark.skipif(sys.platform != "linux", reason="lists processes
 
 
 @pytest.mark.real
-def test_a_leaked_lease_is_checked_in_and_nothing_else_is_touched(cache):
-    other = cache.fresh(ONE_SEAT | {"in_process": True})
-    with Client(other.servername) as elsewhere:
-        with cache.use(ONE_SEAT, 1.0) as test:
-            client = Client(test.triad.servername)
-            leaked, unrelated = client.checkout("X"), elsewhere.checkout("X")
+def test_teardown_checks_in_leaked_lease_only_on_its_own_triad(cache):
+    other_triad = cache.fresh(ONE_SEAT_SETTINGS | {"in_process": True})
+    with Client(other_triad.servername) as other_client:
+        # This block stands for a test that exits without checking in.
+        with cache.use(ONE_SEAT_SETTINGS, 1.0) as previous_test:
+            client = Client(previous_test.triad.servername)
+            leaked, unrelated = client.checkout("X"), other_client.checkout("X")
         with client:
             assert leaked.valid is False
             assert unrelated.valid is True
-            assert cache.fresh(ONE_SEAT) is test.triad
+            # The triad is reused, and its only seat is free again.
+            assert cache.fresh(ONE_SEAT_SETTINGS) is previous_test.triad
             client.checkout("X").checkin()
 
 
 @pytest.mark.real
-def test_a_queued_request_stays_with_its_own_triad(cache):
+def test_triad_with_leaked_queued_checkout_is_not_reused(cache):
+    """Otherwise the waiting checkout would take a seat during the next test."""
     with ThreadPoolExecutor(1) as pool, ExitStack() as stack:
-        pool.submit(int).result()  # the thread is older than the test
-        with cache.use(ONE_SEAT, 1.0) as test:
-            test.triad.fill("X")
-            client = stack.enter_context(Client(test.triad.servername))
+        pool.submit(int).result()  # Start the thread early, so that it does not count as leaked.
+        with cache.use(ONE_SEAT_SETTINGS, 1.0) as previous_test:
+            previous_test.triad.fill("X")
+            client = stack.enter_context(Client(previous_test.triad.servername))
             events = []
             request = pool.submit(client.checkout, "X", wait=None, on_event=events.append)
             wait_until(lambda: bool(events), "the request is queued")
+
         assert not request.done()
-        assert cache.fresh(ONE_SEAT).servername != test.triad.servername
+        assert cache.fresh(ONE_SEAT_SETTINGS).servername != previous_test.triad.servername
 
 
 @linux_only
 @pytest.mark.real
 @pytest.mark.parametrize("is_stopped", [False, True])
-def test_a_child_that_has_not_connected_yet_prevents_reuse_while_it_runs(cache, is_stopped):
-    with cache.use(ONE_SEAT, 1.0) as test:
+def test_triad_is_not_reused_while_leaked_child_process_runs(cache, is_stopped):
+    """A process that one test leaves running might connect during the next. It is not killed."""
+    with cache.use(ONE_SEAT_SETTINGS, 1.0) as previous_test:
         child = subprocess.Popen(["cat"], stdin=subprocess.PIPE, env={})
     with child:
         if is_stopped:
-            child.communicate(timeout=LIMIT_S)
-        assert (cache.fresh(ONE_SEAT) is test.triad) is is_stopped
+            child.communicate(timeout=WAIT_TIMEOUT_S)
+        assert (cache.fresh(ONE_SEAT_SETTINGS) is previous_test.triad) is is_stopped
         assert (child.poll() is not None) is is_stopped
 
 
 @pytest.mark.real
 @pytest.mark.parametrize("checks_in", [False, True])
-def test_an_older_process_prevents_reuse_unless_it_has_checked_in(cache, checks_in):
-    with PythonProcess(WORKER) as worker:
-        with cache.use(ONE_SEAT, 1.0) as test:
-            worker.send_line(test.triad.servername)
+def test_triad_is_reused_only_if_external_process_has_checked_in(cache, checks_in):
+    """The worker predates the test. It checks out a seat, and checks in on its next input line."""
+    with PythonProcess(WORKER_PROGRAM) as worker:
+        with cache.use(ONE_SEAT_SETTINGS, 1.0) as previous_test:
+            worker.send_line(previous_test.triad.servername)
             worker.wait_for_line("holding")
             if checks_in:
                 worker.send_line()
-            last = "IN" if checks_in else "OUT"
-            wait_until(lambda: test.triad.report()[-1]["event"] == last, "it is logged")
-            for node in test.triad.nodes:
+            expected_event = "IN" if checks_in else "OUT"
+            wait_until(
+                lambda: previous_test.triad.report()[-1]["event"] == expected_event, "it is logged"
+            )
+            for node in previous_test.triad.nodes:
                 node.kill()
-        assert (cache.fresh(ONE_SEAT) is test.triad) is checks_in
+
+        assert (cache.fresh(ONE_SEAT_SETTINGS) is previous_test.triad) is checks_in
 
 
 @linux_only
 @pytest.mark.real
-def test_retired_triads_are_bounded_and_keep_their_ports(cache):
+def test_oldest_retired_triad_is_closed_but_its_port_stays_reserved(cache):
+    """A test that leaks a thread retires its triad, since the thread might still connect to it."""
     triads, finished = [], threading.Event()
     for _ in range(MAX_RETIRED_TRIADS + 2):
-        with cache.use(ONE_SEAT | {"in_process": True}, 1.0) as test:
-            threading.Thread(target=finished.wait, args=(LIMIT_S,), daemon=True).start()
-            triads.append(test.triad)
+        with cache.use(ONE_SEAT_SETTINGS | {"in_process": True}, 1.0) as previous_test:
+            threading.Thread(target=finished.wait, args=(WAIT_TIMEOUT_S,), daemon=True).start()
+            triads.append(previous_test.triad)
     finished.set()
+
     assert [triad.is_open for triad in triads] == [False] + [True] * (MAX_RETIRED_TRIADS + 1)
-    with socket.socket() as other, pytest.raises(OSError, match="in use"):
-        other.bind((triads[0].primary.host, triads[0].primary.port))
+    with socket.socket() as sock, pytest.raises(OSError, match="in use"):
+        sock.bind((triads[0].primary.host, triads[0].primary.port))
 
 
 # --- slow machines --------------------------------------------------------------------------------
 
-SCALED = """
+SCALED_TIMING_SUITE = """
 import itertools, pytest
 from fakeserver import NotServing
 
-def check_wait(triad, monkeypatch, expected, *timeout):
+def assert_wait_times_out(triad, monkeypatch, expected, *timeout):
     monkeypatch.setattr("fakeserver.triad.now_s", itertools.count(0, 1000).__next__)
     with pytest.raises(NotServing, match=f"after {expected} s"):
         triad.wait_for_master(*timeout)
 
 pytestmark = pytest.mark.triad(features={"X": 1}, start=())
 
-def test_option(triad, monkeypatch):
+def test_option_scales_defaults(triad, monkeypatch):
     assert triad.ttl_s > 10
-    check_wait(triad, monkeypatch, 100)
-    check_wait(triad, monkeypatch, 5, 5.0)
+    assert_wait_times_out(triad, monkeypatch, 100)
+    assert_wait_times_out(triad, monkeypatch, 5, 5.0)
 
 @pytest.mark.triad(ttl_s=2)
-def test_marker(triad, monkeypatch):
+def test_marker_overrides_option(triad, monkeypatch):
     assert triad.ttl_s == 2
-    check_wait(triad, monkeypatch, 5)
+    assert_wait_times_out(triad, monkeypatch, 5)
 """
-STALLING = """
+STALLING_SUITE = """
 import pytest
 from fakeserver.fixtures import stalls
 
@@ -552,19 +595,21 @@ def test_with_stall(triad, monkeypatch):
 
 
 @pytest.mark.real
-def test_the_heartbeat_option_scales_the_defaults_unless_a_marker_sets_the_timing(tmp_path):
+def test_heartbeat_option_scales_defaults_unless_marker_sets_timing(tmp_path):
+    """The inner tests check the TTL and wait timeouts, with and without a ``ttl_s`` marker."""
     (tmp_path / "pytest.ini").write_text("[pytest]\ntriad_heartbeat = 2\n")
-    (tmp_path / "test_it.py").write_text(SCALED)
-    done = run_suite(tmp_path)
-    assert "2 passed" in done.stdout, done.stdout + done.stderr
-    done = run_suite(tmp_path, "--triad-heartbeat=nan")
-    assert "--triad-heartbeat must be a number of seconds above 0, got 'nan'" in done.stderr
+    (tmp_path / "test_it.py").write_text(SCALED_TIMING_SUITE)
+    result = run_pytest(tmp_path)
+    assert "2 passed" in result.stdout, result.stdout + result.stderr
+    result = run_pytest(tmp_path, "--triad-heartbeat=nan")
+    assert "--triad-heartbeat must be a number of seconds above 0, got 'nan'" in result.stderr
 
 
 @pytest.mark.real
-def test_only_a_failure_after_a_stall_names_the_option(tmp_path):
-    (tmp_path / "test_it.py").write_text(STALLING)
-    done = run_suite(tmp_path, "--triad-heartbeat=20", "--show-capture=no")
-    before, _, after = done.stdout.partition("_ test_with_stall _")
-    assert "stalled" not in before
-    assert re.search(r"stalled for .*\n.*--triad-heartbeat", after), done.stdout
+def test_failure_report_suggests_heartbeat_option_only_after_stall(tmp_path):
+    """Both inner tests fail. The second also advances the clock, as if the machine had stalled."""
+    (tmp_path / "test_it.py").write_text(STALLING_SUITE)
+    result = run_pytest(tmp_path, "--triad-heartbeat=20", "--show-capture=no")
+    normal_report, _, stalled_report = result.stdout.partition("_ test_with_stall _")
+    assert "stalled" not in normal_report
+    assert re.search(r"stalled for .*\n.*--triad-heartbeat", stalled_report), result.stdout

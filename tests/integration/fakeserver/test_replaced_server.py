@@ -1,4 +1,4 @@
-"""``python -m fakeserver --listen`` after a dead machine was replaced by one of a new name."""
+"""``python -m fakeserver --listen`` after a failed machine is replaced under a new name."""
 
 import sys
 import uuid
@@ -15,58 +15,69 @@ ROLES = ("primary", "secondary", "tertiary")
 
 
 @contextmanager
-def running(folder, numbers, port, way):
-    """Run a triad on 127.0.0.N, each node with a home of its own; yield a client of its master."""
-    lines = [f"SERVER 127.0.0.{number} ANY {port}" for number in numbers]
+def run_triad(directory, host_numbers, port, state_mode):
+    """Run a node on 127.0.0.N for each host number; yield an HTTP client for the master.
+
+    ``state_mode`` selects how nodes find their state: by directory, cluster ID or the default.
+    """
+    lines = [f"SERVER 127.0.0.{number} ANY {port}" for number in host_numbers]
     lines += ["VENDOR palisade", "FEATURE F palisade 1.0 permanent 5 BORROW", ""]
-    (folder / "license.dat").write_text("\n".join(lines), "ascii")
+    (directory / "license.dat").write_text("\n".join(lines), "ascii")
     with ExitStack() as stack:
-        for role, number in zip(ROLES, numbers, strict=True):
-            home = str(folder / str(number))
-            words = ["--listen", "--license", str(folder / "license.dat"), "--node", role]
-            words += {"folder": ["--state-dir", home], "id": ["--cluster", "ours"]}.get(way, [])
-            names = {"XDG_STATE_HOME": home, "FAKESERVER_SECRET": "sixteen-characters"}
+        for role, number in zip(ROLES, host_numbers, strict=True):
+            home = str(directory / str(number))
+            arguments = ["--listen", "--license", str(directory / "license.dat"), "--node", role]
+            arguments += {"folder": ["--state-dir", home], "id": ["--cluster", "ours"]}.get(
+                state_mode, []
+            )
+            environment = {"XDG_STATE_HOME": home, "FAKESERVER_SECRET": "sixteen-characters"}
             child = PythonProcess(
-                "fakeserver", *words, "--heartbeat=0.4", module=True, environment=names
+                "fakeserver", *arguments, "--heartbeat=0.4", module=True, environment=environment
             )
             stack.enter_context(child).wait_for_line(role)
         http = stack.enter_context(httpx.Client(trust_env=False))
 
-        def is_whole():
-            urls = [f"http://127.0.0.{number}:{port}/v1" for number in numbers]
+        def has_master_and_standbys():
+            urls = [f"http://127.0.0.{number}:{port}/v1" for number in host_numbers]
             states = [http.get(f"{url}/status").json()["state"] for url in urls]
             http.base_url = urls[states[1] == "master"]
             return sorted(states) == ["master", "standby", "standby"]
 
-        wait_until(is_whole, "all follow a master")
+        wait_until(has_master_and_standbys, "all follow a master")
         yield http
 
 
 @pytest.mark.slow
 @pytest.mark.real
 @pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses")
-@pytest.mark.parametrize("way", ["default", "as released", "folder", "id"])
-def test_borrowed_seats_survive_each_replacement_and_restart(tmp_path, way):
-    """So does the cluster id (B1)."""
+@pytest.mark.parametrize("state_mode", ["default", "as released", "folder", "id"])
+def test_borrowed_seats_and_cluster_id_survive_server_replacement(tmp_path, state_mode):
     (port,) = free_ports(1)
-    asked = {"feature": "F", "version": "0", "count": 3, "holder": {"user": "ann", "host": "pc"}}
-    with running(tmp_path, (2, 3, 4), port, way) as master:
-        grant = master.put(f"/borrows/{uuid.uuid4()}", json=asked | {"for_s": 3600}).json()
-    if way == "as released":
+    borrow_body = {
+        "feature": "F",
+        "version": "0",
+        "count": 3,
+        "holder": {"user": "ann", "host": "pc"},
+    }
+    with run_triad(tmp_path, (2, 3, 4), port, state_mode) as master:
+        grant = master.put(f"/borrows/{uuid.uuid4()}", json=borrow_body | {"for_s": 3600}).json()
+    if state_mode == "as released":
+        # Earlier releases did not record the server list.
         for path in tmp_path.rglob(SERVERS_FILE):
             path.unlink()
-    for numbers in (5, 3, 4), (5, 3, 4), (5, 6, 4):
-        with running(tmp_path, numbers, port, way) as master:
+
+    # The hosts are 127.0.0.N. Replace the primary, restart, and then replace the secondary.
+    for host_numbers in (5, 3, 4), (5, 3, 4), (5, 6, 4):
+        with run_triad(tmp_path, host_numbers, port, state_mode) as master:
             usage = master.get("/usage").json()
             assert usage["cluster"] == grant["cluster"]
             assert usage["features"][0]["in_use"] == 3
 
 
-def test_the_folder_of_another_triad_or_node_is_left_alone(tmp_path):
-    """One server in common is not enough."""
-    old, usual = tmp_path / "old" / "primary", tmp_path / "new" / "primary"
-    record_servers(old, "1@a", ["1@a", "1@b", "1@c"])
-    (old / "ballot.json").touch()
-    assert find_state_dir(usual, "1@a", ["1@a", "1@b", "1@d"], None) == old
-    assert find_state_dir(usual, "1@a", ["1@a", "1@d", "1@e"], None) == usual
-    assert find_state_dir(usual, "1@d", ["1@d", "1@b", "1@c"], None) == usual
+def test_state_dir_is_reused_only_by_same_node_with_two_common_servers(tmp_path):
+    previous_dir, default_dir = tmp_path / "old" / "primary", tmp_path / "new" / "primary"
+    record_servers(previous_dir, "1@a", ["1@a", "1@b", "1@c"])
+    (previous_dir / "ballot.json").touch()  # Marks the directory as used.
+    assert find_state_dir(default_dir, "1@a", ["1@a", "1@b", "1@d"], None) == previous_dir
+    assert find_state_dir(default_dir, "1@a", ["1@a", "1@d", "1@e"], None) == default_dir
+    assert find_state_dir(default_dir, "1@d", ["1@d", "1@b", "1@c"], None) == default_dir

@@ -17,18 +17,22 @@ from palclient.pytest_plugin import STATE_VARIABLE
 
 ORIGINAL = os.environ.get(STATE_VARIABLE)
 
-def test_moves_the_state(monkeypatch, local_license):
+def test_patches_variable(monkeypatch, local_license):
     monkeypatch.setenv(STATE_VARIABLE, "elsewhere")
 
-def test_next():
+def test_sees_original_value():
     assert os.environ.get(STATE_VARIABLE) == ORIGINAL
 """
 
 
 @pytest.mark.real
-def test_the_variable_is_restored_after_a_test_that_patches_it(tmp_path):
+def test_state_variable_is_restored_after_test_monkeypatches_it(tmp_path):
+    """Both ``local_license`` and the first inner test set the state directory variable.
+
+    The second inner test must see its original value.
+    """
     (tmp_path / "test_suite.py").write_text(SUITE)
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-m", "pytest", "-p", "fakeserver", pytest_basetemp_option(tmp_path)],
         cwd=tmp_path,
         env=clean_environment({"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}),
@@ -37,4 +41,4 @@ def test_the_variable_is_restored_after_a_test_that_patches_it(tmp_path):
         timeout=WAIT_TIMEOUT_S,
         check=False,
     )
-    assert "2 passed" in done.stdout
+    assert "2 passed" in result.stdout

@@ -1,8 +1,6 @@
-"""Test the fake triad as three real processes through kills, freezes and stops.
+"""A fake triad of three real processes, through kills, freezes and graceful stops.
 
-Covers which node serves, what happens to a seat, and that no process is left behind.
-
-No test sleeps; each waits for a condition with a deadline.
+Covers which node is master, what happens to seats, and that no process leaks.
 """
 
 from __future__ import annotations
@@ -41,10 +39,10 @@ pytestmark = [pytest.mark.long, pytest.mark.real]
 ROOT = Path(__file__).resolve().parents[3]
 
 
-def take_seat_somewhere(triad: FakeTriad, name: str) -> tuple[int, dict[str, Any]]:
-    """Ask until a master answers: the secondary serves only until a slow primary has started."""
+def checkout_on_master(triad: FakeTriad, checkout_id: str) -> tuple[int, dict[str, Any]]:
+    """Request a seat, retrying if the master changes, as it does when the primary starts late."""
     for _ in range(10):
-        status, body = request_checkout(triad.wait_for_master(REQUEST_TIMEOUT_S), name)
+        status, body = request_checkout(triad.wait_for_master(REQUEST_TIMEOUT_S), checkout_id)
         if status not in {421, 503}:
             break
     return status, body
@@ -64,175 +62,190 @@ def is_alive(pid: int) -> bool:
 
 
 @pytest.fixture(scope="module")
-def whole() -> Iterator[FakeTriad]:
-    """Share a triad."""
+def healthy_triad() -> Iterator[FakeTriad]:
+    """Share one triad among the tests that stop no node."""
     with FakeTriad(features={"X": 5}, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving(REQUEST_TIMEOUT_S)
         yield triad
 
 
-# --- a triad in good health -----------------------------------------------------------------------
+# --- normal operation -----------------------------------------------------------------------------
 
 
-def test_the_primary_of_a_new_triad_serves(whole: FakeTriad) -> None:
-    """T2, T3: with all three nodes up, the primary is master and the others follow."""
-    assert whole.wait_for_master(REQUEST_TIMEOUT_S) is whole.primary
-    assert [node.state for node in whole.nodes] == ["master", "standby", "standby"]
-    assert [node.is_master for node in whole.nodes] == [True, False, False]
-    assert {node.term for node in whole.nodes} == {whole.primary.term}
+def test_primary_is_master_of_new_triad(healthy_triad: FakeTriad) -> None:
+    assert healthy_triad.wait_for_master(REQUEST_TIMEOUT_S) is healthy_triad.primary
+    assert [node.state for node in healthy_triad.nodes] == ["master", "standby", "standby"]
+    assert [node.is_master for node in healthy_triad.nodes] == [True, False, False]
+    assert {node.term for node in healthy_triad.nodes} == {healthy_triad.primary.term}
 
 
-def test_the_primary_serves_first_although_it_starts_slowly(monkeypatch) -> None:
+def test_primary_is_elected_first_even_if_it_starts_slowly(monkeypatch) -> None:
     """Without a fork server each node starts an interpreter, which can outlast an election."""
-    slow = "import sys, time\ntime.sleep(3 * (sys.argv[1] == 'primary'))\n"
+    delay_code = "import sys, time\ntime.sleep(3 * (sys.argv[1] == 'primary'))\n"
     monkeypatch.setattr(launcher, "shared_fork_server", lambda: None)
-    monkeypatch.setattr(subprocess_node, "BOOTSTRAP_CODE", slow + subprocess_node.BOOTSTRAP_CODE)
+    monkeypatch.setattr(
+        subprocess_node, "BOOTSTRAP_CODE", delay_code + subprocess_node.BOOTSTRAP_CODE
+    )
     with FakeTriad(heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(REQUEST_TIMEOUT_S)
         assert triad.journal.named("elected")[0].node == "primary"
 
 
-def test_a_seat_is_checked_out_counted_and_returned(whole: FakeTriad) -> None:
-    """G3: two checkouts with the same id take one seat."""
-    name = str(uuid.uuid4())
-    assert request_checkout(whole.primary, name)[0] == 201
-    assert request_checkout(whole.primary, name)[0] == 200
-    assert count_seats_in_use(whole) == 1
-    assert request_node(whole.primary, "DELETE", f"/v1/checkouts/{name}")[1]["returned"] is True
-    assert count_seats_in_use(whole) == 0
+def test_repeated_checkout_uses_one_seat_and_checkin_frees_it(healthy_triad: FakeTriad) -> None:
+    checkout_id = str(uuid.uuid4())
+    assert request_checkout(healthy_triad.primary, checkout_id)[0] == 201
+    assert request_checkout(healthy_triad.primary, checkout_id)[0] == 200
+    assert count_seats_in_use(healthy_triad) == 1
+    assert (
+        request_node(healthy_triad.primary, "DELETE", f"/v1/checkouts/{checkout_id}")[1]["returned"]
+        is True
+    )
+    assert count_seats_in_use(healthy_triad) == 0
 
 
-def test_a_standby_node_names_the_master(whole: FakeTriad) -> None:
-    """T6; protocol: 421 with the master's role, at once even if parking is allowed."""
-    status, problem = request_checkout(whole.tertiary, str(uuid.uuid4()))
+def test_standby_rejects_checkout_and_names_master(healthy_triad: FakeTriad) -> None:
+    status, problem = request_checkout(healthy_triad.tertiary, str(uuid.uuid4()))
     assert status == 421
     assert problem["type"] == "urn:palclient:problem:not-master"
     assert problem["master"] == "primary"
 
 
-def test_the_triad_reports_its_configuration(whole: FakeTriad, tmp_path: Path) -> None:
-    """API, fake triad: servername, write_ini, status, log_lines, journal."""
-    assert whole.servername == ",".join(f"{node.port}@127.0.0.1" for node in whole.nodes)
-    assert f"SERVERNAME={whole.servername}\n" in whole.write_ini(
+def test_servername_and_ini_file_list_all_nodes(healthy_triad: FakeTriad, tmp_path: Path) -> None:
+    assert healthy_triad.servername == ",".join(
+        f"{node.port}@127.0.0.1" for node in healthy_triad.nodes
+    )
+    assert f"SERVERNAME={healthy_triad.servername}\n" in healthy_triad.write_ini(
         tmp_path / "palclient.ini"
     ).read_text(encoding="ascii")
-    status = whole.status()
-    assert {role: reply["role"] for role, reply in status.items()} == {
+
+    status = healthy_triad.status()
+    assert {role: node_status["role"] for role, node_status in status.items()} == {
         role: role for role in ("primary", "secondary", "tertiary")
     }
-    assert status["primary"]["triad"] == whole.servername.split(",")
-    assert any("CONNECTED, master is 127.0.0.1" in line for line in whole.primary.log_lines())
-    times = [entry.at_s for entry in whole.journal]
+    assert status["primary"]["triad"] == healthy_triad.servername.split(",")
+    assert any(
+        "CONNECTED, master is 127.0.0.1" in line for line in healthy_triad.primary.log_lines()
+    )
+
+    times = [entry.at_s for entry in healthy_triad.journal]
     assert times == sorted(times)
-    assert {entry.node for entry in whole.journal.named("started")} == {
+    assert {entry.node for entry in healthy_triad.journal.named("started")} == {
         "primary",
         "secondary",
         "tertiary",
     }
 
 
-def test_a_queue_position_survives_a_failover() -> None:
-    """First come, first served, also at the next master.
+def test_queue_position_survives_failover() -> None:
+    """The order in which the clients reach the new master must not matter."""
+    holder_id, first_id, second_id = (str(uuid.uuid4()) for _ in range(3))
 
-    The order in which clients find that master does not matter.
-    """
-    holding, first, second = (str(uuid.uuid4()) for _ in range(3))
-
-    def queue_up(node: FakeNode, name: str) -> tuple[int, dict[str, Any]]:
+    def checkout_or_queue(node: FakeNode, checkout_id: str) -> tuple[int, dict[str, Any]]:
         return request_node(
             node,
             "PUT",
-            f"/v1/checkouts/{name}",
+            f"/v1/checkouts/{checkout_id}",
             CHECKOUT_BODY | {"queue": True},
             **{"Prefer": "wait=10", "After-Term": str(term)},
         )
 
     with FakeTriad(features={"X": 1}, ttl_s=30, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(REQUEST_TIMEOUT_S)
-        term = request_checkout(triad.primary, holding)[1]["term"]
-        assert [queue_up(triad.primary, name)[1]["position"] for name in (first, second)] == [1, 2]
+        term = request_checkout(triad.primary, holder_id)[1]["term"]
+        assert [
+            checkout_or_queue(triad.primary, checkout_id)[1]["position"]
+            for checkout_id in (first_id, second_id)
+        ] == [1, 2]
+
         triad.primary.kill()
-        assert queue_up(triad.secondary, second)[1]["position"] == 2
-        request_node(triad.secondary, "DELETE", f"/v1/checkouts/{holding}")
-        assert [queue_up(triad.secondary, name)[0] for name in (second, first)] == [202, 201]
+        assert checkout_or_queue(triad.secondary, second_id)[1]["position"] == 2
+
+        # The freed seat goes to the first in the queue (201). The second keeps waiting (202).
+        request_node(triad.secondary, "DELETE", f"/v1/checkouts/{holder_id}")
+        assert [
+            checkout_or_queue(triad.secondary, checkout_id)[0]
+            for checkout_id in (second_id, first_id)
+        ] == [202, 201]
 
 
-def test_the_new_master_continues_both_logs(tmp_path: Path) -> None:
-    """T6, T14: only the master writes them; `report()` returns the triad's log in order."""
-    name = str(uuid.uuid4())
+def test_only_current_master_writes_debug_log_and_report(tmp_path: Path) -> None:
+    checkout_id = str(uuid.uuid4())
     with FakeTriad(features={"X": 1}, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(REQUEST_TIMEOUT_S)
-        term = request_checkout(triad.primary, name)[1]["term"]
+        term = request_checkout(triad.primary, checkout_id)[1]["term"]
         assert triad.secondary.log_lines() == ()
+
         triad.primary.kill()
-        request_checkout(triad.secondary, name, after_term=term)
-        request_node(triad.secondary, "DELETE", f"/v1/checkouts/{name}")
+        request_checkout(triad.secondary, checkout_id, after_term=term)
+        request_node(triad.secondary, "DELETE", f"/v1/checkouts/{checkout_id}")
         lines = triad.report()
         assert [(line["role"], line["event"]) for line in lines] == [
             ("primary", "CONNECTED"),
             ("primary", "OUT"),
         ] + [("secondary", event) for event in ("CONNECTED", "IN")]
-        assert [line["id"] for line in lines if "id" in line] == [name, name]
+        assert [line["id"] for line in lines if "id" in line] == [checkout_id, checkout_id]
         assert triad.tertiary.report() == ()
         assert triad.tertiary.log_lines() == ()
-        words = [line.split(" ", 2)[2] for line in triad.secondary.log_lines()]
-        assert words[0].startswith("TIMESTAMP ")
-        assert words[2:4] == ["Connected to 127.0.0.1", "CONNECTED, master is 127.0.0.1"]
+
+        messages = [line.split(" ", 2)[2] for line in triad.secondary.log_lines()]
+        assert messages[0].startswith("TIMESTAMP ")
+        assert messages[2:4] == ["Connected to 127.0.0.1", "CONNECTED, master is 127.0.0.1"]
+
         # The new master may still count the primary as alive, and then logs its loss later.
-        lost = " Lost connection to 127.0.0.1"
-        wait_until(lambda: any(e.endswith(lost) for e in triad.secondary.log_lines()), lost)
+        lost_message = " Lost connection to 127.0.0.1"
+        wait_until(
+            lambda: any(
+                log_line.endswith(lost_message) for log_line in triad.secondary.log_lines()
+            ),
+            lost_message,
+        )
+
     assert (
         len((tmp_path / "secondary" / "report.jsonl").read_text(encoding="utf-8").splitlines()) == 2
     )
 
 
 @needs_posix("sessions")
-def test_nodes_are_detached_from_the_users_terminal(whole: FakeTriad) -> None:
-    """Each node has its own session, so Ctrl-C reaches only the user's program.
-
-    The program may still have to return its seats.
-    """
-    assert all(node.pid is not None and os.getsid(node.pid) == node.pid for node in whole.nodes)
+def test_each_node_runs_in_its_own_session(healthy_triad: FakeTriad) -> None:
+    """Ctrl-C must reach only the application, which may still need to check in its seats."""
+    assert all(
+        node.pid is not None and os.getsid(node.pid) == node.pid for node in healthy_triad.nodes
+    )
 
 
 # --- losing a node --------------------------------------------------------------------------------
 
 
-def test_a_seat_survives_the_kill_and_restart_of_the_primary() -> None:
-    """T4, T5, G2, G3: the secondary takes over with the same seat; then the primary resumes.
-
-    The seat is counted exactly once throughout.
-    """
-    name = str(uuid.uuid4())
-    with FakeTriad(
-        features={"X": 5}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S
-    ) as triad:  # no client renews here, and the machine may be slow
+def test_seat_survives_kill_and_restart_of_primary() -> None:
+    checkout_id = str(uuid.uuid4())
+    # The TTL is long because nothing renews the lease.
+    with FakeTriad(features={"X": 5}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(REQUEST_TIMEOUT_S)
-        granted = request_checkout(triad.primary, name)[1]
+        grant = request_checkout(triad.primary, checkout_id)[1]
         triad.primary.kill()
         assert triad.primary.state == "down"
         assert triad.primary.pid is None
         assert triad.primary.term is None
         assert refuses_connections(triad.primary)
-        status, held = request_checkout(triad.secondary, name, after_term=granted["term"])
+
+        status, repeated_grant = request_checkout(
+            triad.secondary, checkout_id, after_term=grant["term"]
+        )
         assert status == 200
-        assert held["seq"] == granted["seq"]
-        assert held["role"] == "secondary"
-        assert held["term"] > granted["term"]
+        assert repeated_grant["seq"] == grant["seq"]
+        assert repeated_grant["role"] == "secondary"
+        assert repeated_grant["term"] > grant["term"]
         assert count_seats_in_use(triad) == 1
+
         triad.primary.restart()
-        wait_until(lambda: triad.primary.is_master, "the primary resumes (T5)")
+        wait_until(lambda: triad.primary.is_master, "the primary is master again")
         assert triad.wait_until_serving(REQUEST_TIMEOUT_S) is triad.primary
-        assert request_checkout(triad.primary, name)[1]["seq"] == granted["seq"]
+        assert request_checkout(triad.primary, checkout_id)[1]["seq"] == grant["seq"]
         assert count_seats_in_use(triad) == 1
 
 
-def test_without_primary_is_master_the_first_master_serves_until_it_freezes() -> None:
-    """T4, T5, T7, E5: without PRIMARY_IS_MASTER, a primary that starts later follows.
-
-    After a freeze, a master detects at once that its lease has expired.
-    """
-    name = str(uuid.uuid4())
+def test_without_primary_is_master_secondary_stays_master_until_frozen() -> None:
+    checkout_id = str(uuid.uuid4())
     with FakeTriad(
         features={"X": 5},
         primary_is_master=False,
@@ -241,36 +254,40 @@ def test_without_primary_is_master_the_first_master_serves_until_it_freezes() ->
     ) as triad:
         assert triad.primary.state == "down"
         assert triad.wait_for_master(REQUEST_TIMEOUT_S) is triad.secondary
+
         triad.primary.restart()
         assert triad.wait_until_serving(REQUEST_TIMEOUT_S) is triad.secondary
+
         term = triad.secondary.term or 0
         triad.secondary.pause()
         assert triad.secondary.state == "frozen"
-        assert request_checkout(triad.primary, name, after_term=term)[0] == 201
+        assert request_checkout(triad.primary, checkout_id, after_term=term)[0] == 201
         assert triad.wait_for_master(REQUEST_TIMEOUT_S) is triad.primary
+
+        # On resuming, the old master must know immediately that it has been deposed.
         triad.secondary.resume()
         status = triad.secondary.status()
         assert status is not None
         assert status["state"] != "master"
-        assert request_checkout(triad.secondary, name)[0] == 421
+        assert request_checkout(triad.secondary, checkout_id)[0] == 421
         assert triad.wait_until_serving(REQUEST_TIMEOUT_S) is triad.primary
 
 
-def test_a_cleanly_stopped_master_hands_over() -> None:
-    """E6: the seat survives the handover; the last remaining node does not serve (T1)."""
-    name = str(uuid.uuid4())
-    with FakeTriad(
-        features={"X": 5}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S
-    ) as triad:  # no client renews here, and the machine may be slow
+def test_seat_survives_handover_and_last_node_stops_serving() -> None:
+    checkout_id = str(uuid.uuid4())
+    # The TTL is long because nothing renews the lease.
+    with FakeTriad(features={"X": 5}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(REQUEST_TIMEOUT_S)
-        granted = request_checkout(triad.primary, name)[1]
+        grant = request_checkout(triad.primary, checkout_id)[1]
         triad.primary.stop()
         assert triad.primary.state == "down"
-        assert request_checkout(triad.secondary, name, after_term=granted["term"])[0] == 200
+        # 200 instead of 201: the new master already has this checkout.
+        assert request_checkout(triad.secondary, checkout_id, after_term=grant["term"])[0] == 200
+
         triad.tertiary.kill()
         wait_until(
             lambda: triad.secondary.state == "no_quorum",
-            "the secondary notices that it is alone (T1)",
+            "the secondary loses its quorum",
         )
         with pytest.raises(
             NotServing, match=r"primary \(.*\) is down, secondary \(.*\) is no_quorum"
@@ -281,21 +298,20 @@ def test_a_cleanly_stopped_master_hands_over() -> None:
 
 
 @pytest.mark.parametrize("in_process", [False, True], ids=["processes", "in_process"])
-# A parametrized value.
-def test_a_stopping_node_is_reported_as_standby_or_down(in_process: bool) -> None:  # noqa: FBT001
-    """While a node stops, its state can be read at any instant."""
+def test_stopping_node_is_always_reported_as_standby_or_down(in_process: bool) -> None:  # noqa: FBT001
     with (
         FakeTriad(in_process=in_process, heartbeat_s=SLOW_HEARTBEAT_S) as triad,
         ThreadPoolExecutor(1) as pool,
     ):
         triad.wait_until_serving(REQUEST_TIMEOUT_S)
-        stopping, seen = pool.submit(triad.tertiary.stop), set[str]()
-        while not stopping.done():
-            seen |= {triad.tertiary.state, triad.status()["tertiary"]["state"]}
+        stop_future, observed_states = pool.submit(triad.tertiary.stop), set[str]()
+        while not stop_future.done():
+            observed_states |= {triad.tertiary.state, triad.status()["tertiary"]["state"]}
             assert triad.tertiary.term in {1, None}
             triad.wait_until_serving(REQUEST_TIMEOUT_S)
-        stopping.result()
-        assert seen <= {"standby", "down"}
+        stop_future.result()
+
+        assert observed_states <= {"standby", "down"}
         assert triad.tertiary.state == "down"
 
 
@@ -303,39 +319,39 @@ def test_a_stopping_node_is_reported_as_standby_or_down(in_process: bool) -> Non
 
 
 @pytest.mark.parametrize("in_process", [False, True])
-def test_a_node_that_starts_is_down_for_other_threads(in_process: bool) -> None:  # noqa: FBT001
-    """Otherwise one that asks it would take the line by which the node reports that it is ready."""
+def test_query_to_starting_node_returns_none_until_it_is_ready(in_process: bool) -> None:  # noqa: FBT001
+    """Otherwise a query could consume the node's ready message from the control pipe."""
     with FakeTriad(in_process=in_process, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         primary = triad.primary
-        primary.latency(0)  # so that it is asked over the same pipe
-        receive = primary.looking_inside("/v1/status")
+        primary.latency(0)  # With any fault active, queries use the control pipe instead of HTTP.
+        receive_pending_status = primary.looking_inside("/v1/status")
         primary.kill()
         primary._process.launch(primary.faults)
-        assert receive() is None
+
+        assert receive_pending_status() is None
         assert in_process or primary.inside("/v1/status") is None
+
         primary._process.wait_ready()
         assert primary.inside("/v1/status") is not None
 
 
-def test_a_triad_restores_its_state(tmp_path: Path) -> None:
-    """E7: the term does not decrease, and a seat in use stays in use."""
-    name = str(uuid.uuid4())
+def test_restarted_triad_restores_seats_cluster_id_and_term(tmp_path: Path) -> None:
+    checkout_id = str(uuid.uuid4())
     with FakeTriad(
         features={"X": 5}, ttl_s=30.0, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:
-        first = take_seat_somewhere(triad, name)[1]
+        grant = checkout_on_master(triad, checkout_id)[1]
     with FakeTriad(
         features={"X": 5}, ttl_s=30.0, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:
-        status, again = take_seat_somewhere(triad, name)
+        status, repeated_grant = checkout_on_master(triad, checkout_id)
         assert status == 200
-        assert again["seq"] == first["seq"]
-        assert again["cluster"] == first["cluster"]
-        assert again["term"] > first["term"]
+        assert repeated_grant["seq"] == grant["seq"]
+        assert repeated_grant["cluster"] == grant["cluster"]
+        assert repeated_grant["term"] > grant["term"]
 
 
-def test_the_state_of_another_cluster_is_refused_with_a_reason(tmp_path: Path) -> None:
-    """The error gives the reason, and no node is left running."""
+def test_state_from_other_cluster_prevents_start(tmp_path: Path) -> None:
     for role, cluster in (("primary", "ours"), ("tertiary", "theirs")):
         NodeStorage(tmp_path / role, cluster=cluster, boot="b", fsync=False).save_ballot(
             SaveBallot(cluster=cluster, term=1, voted_for=None, incarnation=1)
@@ -352,11 +368,11 @@ def test_the_state_of_another_cluster_is_refused_with_a_reason(tmp_path: Path) -
         triad,
     ):
         pass
+
     assert [node.state for node in triad.nodes] == ["down"] * 3
 
 
-def test_swapped_folders_are_refused_with_a_reason(tmp_path: Path) -> None:
-    """The state of another node of the same cluster."""
+def test_swapped_state_directories_prevent_start(tmp_path: Path) -> None:
     with FakeTriad(features={"X": 5}, state_dir=tmp_path, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving(REQUEST_TIMEOUT_S)
     (tmp_path / "primary").rename(tmp_path / "kept")
@@ -376,9 +392,9 @@ def test_swapped_folders_are_refused_with_a_reason(tmp_path: Path) -> None:
         pass
 
 
-def test_a_port_in_use_is_reported() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port = taken.getsockname()[1]
+def test_port_in_use_prevents_start() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = listener.getsockname()[1]
         with (
             pytest.raises(FakeTriadError, match=rf"Cannot bind port {port} on 127\.0\.0\.1"),
             FakeTriad(ports=(0, port, 0)),
@@ -386,10 +402,9 @@ def test_a_port_in_use_is_reported() -> None:
             pass
 
 
-def test_a_second_instance_of_a_node_reports_the_conflict_and_stops(
-    whole: FakeTriad, tmp_path: Path
+def test_second_instance_of_node_exits_with_one_line_bind_error(
+    healthy_triad: FakeTriad, tmp_path: Path
 ) -> None:
-    """Exit code 2, one line on stderr, no traceback."""
     command = [
         sys.executable,
         "-m",
@@ -397,21 +412,21 @@ def test_a_second_instance_of_a_node_reports_the_conflict_and_stops(
         "--node",
         "primary",
         "--triad",
-        whole.servername,
+        healthy_triad.servername,
         "--state-dir",
         str(tmp_path),
     ]
-    done = subprocess.run(
+    result = subprocess.run(
         command, capture_output=True, text=True, timeout=REQUEST_TIMEOUT_S, check=False
     )
-    assert done.returncode == 2
-    assert done.stdout == ""
-    assert done.stderr.count("\n") == 1
-    assert f"Cannot bind port {whole.primary.port} on 127.0.0.1" in done.stderr
+    assert result.returncode == 2
+    assert result.stdout == ""
+    assert result.stderr.count("\n") == 1
+    assert f"Cannot bind port {healthy_triad.primary.port} on 127.0.0.1" in result.stderr
 
 
 @pytest.mark.parametrize(
-    "wrong, said",
+    "arguments, message",
     [
         ({"ttl_s": 0.5}, "ttl_s=0.5 is too short"),
         ({"heartbeat_s": 0.0}, "heartbeat_s"),
@@ -425,34 +440,30 @@ def test_a_second_instance_of_a_node_reports_the_conflict_and_stops(
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_invalid_triad_arguments_are_refused_before_any_node_starts(
-    wrong: dict[str, Any], said: str
-) -> None:
-    """Nodes listen on loopback only."""
-    with pytest.raises(ValueError, match=said):
-        FakeTriad(**wrong)
+def test_invalid_triad_arguments_raise_value_error(arguments: dict[str, Any], message: str) -> None:
+    with pytest.raises(ValueError, match=message):
+        FakeTriad(**arguments)
 
 
-def test_missing_packages_are_reported_with_the_extra_that_installs_them() -> None:
-    """Bad input: a missing dependency is reported before any process starts."""
+def test_missing_dependency_error_gives_pip_command() -> None:
     program = (
         "import sys; sys.path[:] = [p for p in sys.path if 'site-packages' not in p] +"
         f" [{str(ROOT)!r}]; from fakeserver import *; FakeTriad().__enter__()"
     )
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-I", "-S", "-c", program],
         capture_output=True,
         text=True,
         timeout=REQUEST_TIMEOUT_S,
         check=False,
     )
-    assert "The fake triad requires h11" in done.stderr
-    assert done.stderr.endswith("pip install h11\n")
+    assert "The fake triad requires h11" in result.stderr
+    assert result.stderr.endswith("pip install h11\n")
 
 
-# --- no process is left behind --------------------------------------------------------------------
+# --- process cleanup ------------------------------------------------------------------------------
 
-PARENT = """
+TRIAD_OWNER_PROGRAM = """
 import sys
 from fakeserver import FakeTriad
 with FakeTriad(features={"X": 5}) as triad:
@@ -463,60 +474,61 @@ with FakeTriad(features={"X": 5}) as triad:
 
 
 @pytest.mark.usefixtures("child_tmpdir")
-def test_no_node_outlives_its_parent_even_if_frozen() -> None:
-    """No process remains, whatever signal ends the parent."""
+def test_running_and_frozen_nodes_exit_when_parent_is_killed() -> None:
+    """The program starts a triad, freezes one node, and prints the PIDs of all three."""
     with subprocess.Popen(
-        [sys.executable, "-c", PARENT], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        [sys.executable, "-c", TRIAD_OWNER_PROGRAM],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
     ) as parent:
         assert parent.stdout is not None
         pids = [int(pid) for pid in parent.stdout.readline().split()]
         assert len(pids) == 3
         assert all(is_alive(pid) for pid in pids)
+
         parent.kill()
         wait_until(lambda: not any(map(is_alive, pids)), "the nodes end")
 
 
-def test_nodes_outlive_the_thread_that_started_them_but_not_the_triad() -> None:
-    """Linux ends a child with the thread that started it; this must not happen to nodes.
-
-    Closing the triad ends even a frozen node.
-    """
+def test_nodes_outlive_starting_thread_and_exit_on_close() -> None:
+    """Linux sends the parent-death signal when the spawning thread exits, not its process."""
     triad = FakeTriad(features={"X": 5})
     with ThreadPoolExecutor(1) as pool:
         pool.submit(triad.__enter__).result(REQUEST_TIMEOUT_S)
     try:
         assert triad.wait_for_master(REQUEST_TIMEOUT_S) is triad.primary
+
         pids = [node.pid for node in triad.nodes]
         triad.secondary.pause()
     finally:
         triad.close()
+
     assert [node.state for node in triad.nodes] == ["down"] * 3
     assert not any(is_alive(pid) for pid in pids if pid is not None)
 
 
-def test_palclient_triad_prints_its_servername_and_ends_on_a_signal() -> None:
-    """``python -m fakeserver``."""
+def test_fakeserver_command_prints_servername_and_exits_on_signal() -> None:
     command = [sys.executable, "-m", "fakeserver", "--feature", "X=5"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as by_hand:
-        assert by_hand.stdout is not None
-        section, value = by_hand.stdout.readline(), by_hand.stdout.readline()
-        port = int(value.removeprefix("SERVERNAME=").partition("@")[0])
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout is not None
+        section, servername_line = process.stdout.readline(), process.stdout.readline()
+        port = int(servername_line.removeprefix("SERVERNAME=").partition("@")[0])
         assert section == "[Network]\n"
+
         socket.create_connection(("127.0.0.1", port), timeout=REQUEST_TIMEOUT_S).close()
-        request_shutdown(by_hand)
-        assert by_hand.wait(REQUEST_TIMEOUT_S) == 0
+        request_shutdown(process)
+        assert process.wait(REQUEST_TIMEOUT_S) == 0
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(("127.0.0.1", port), timeout=REQUEST_TIMEOUT_S)
 
 
-def test_a_triad_without_replication_loses_its_grants_at_failover() -> None:
-    """G5, E9: with real processes, the next master starts with an empty pool.
-
-    The same seat is then granted to another client.
-    """
+def test_flexnet_mode_loses_grants_at_failover() -> None:
+    """This mode does not replicate grants, so the new master grants the only seat again."""
     with FakeTriad(features={"X": 1}, grants="flexnet", heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(REQUEST_TIMEOUT_S)
         assert request_checkout(triad.primary, str(uuid.uuid4()))[0] == 201
+
         triad.primary.kill()
         master = triad.wait_for_master(REQUEST_TIMEOUT_S)
         assert count_seats_in_use(triad) == 0

@@ -1,9 +1,7 @@
-"""Check the truth table with real processes (T1 to T8).
+"""Check the election truth table (T1 to T8) with real processes.
 
-For every set of running nodes and every set of cut links, ask each node over HTTP who serves.
-
-The expected results are in the simulation's table. The triads run in parallel, since the tests
-mostly wait.
+For each combination of running nodes and cut links, query every node for its state. The simulation
+uses the same table. The triads run in parallel, since they mostly wait.
 """
 
 from __future__ import annotations
@@ -33,31 +31,28 @@ from tests.support.truth_table import (
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 HEARTBEAT_S = 0.1
-HOLDS_S = 4 * HEARTBEAT_S + 1.0
-"""Time to reach the expected state after a change: E + 1 s (T1).
+STABLE_PERIOD_S = 4 * HEARTBEAT_S + 1.0
+"""How long the expected state must last: the failover time plus 1 s."""
 
-A correct state must then last as long without a further change.
-"""
+POLL_INTERVAL_S = 0.01
+STATUS_TIMEOUT_S = 1.0  # a node replies within 1 ms; one being killed never does
+NO_CUT_LINKS = frozenset[Link]()
 
-POLL_S = 0.01
-ANSWER_LIMIT_S = 1.0  # a node replies within 1 ms; one being killed never does
-WHOLE = frozenset[Link]()
-
-State = tuple[frozenset[Role], frozenset[Link]]
-Way = Callable[..., None]
-"""A way to reach a state."""
+NetworkState = tuple[frozenset[Role], frozenset[Link]]
+Scenario = Callable[..., None]
+"""A function that brings a triad into a network state, and checks its master."""
 
 
-TRIES = 3
+MAX_ATTEMPTS = 3
 """Attempts per state.
 
-A busy machine may delay a master for longer than E. Another node then takes over, correctly, and
-keeps the mastership without PRIMARY_IS_MASTER.
+A busy machine may stall a master for longer than the failover time. Another node then correctly
+takes over, and stays master unless PRIMARY_IS_MASTER is set.
 """
 
 
-class OtherServes(AssertionError):
-    """Raised if another node than the expected one serves."""
+class UnexpectedMasterError(AssertionError):
+    """The master is not the one that the truth table predicts."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,185 +76,212 @@ class TriadObserver:
         self._intervals: dict[tuple[Role, int], ServingInterval] = {}
 
     def serving_roles(self) -> list[Role]:
-        """Return the nodes that report to be master.
+        """Return the roles that currently claim to be master. Fail on a split-brain."""
+        return [role for role in Role if self._poll_is_master(role)]
 
-        A node whose answers before and after another's say so served at that instant, too: then
-        there were two (T7).
+    def _poll_is_master(self, role: Role) -> bool:
+        """Return whether the node claims to be master, and fail if another was at the same time.
+
+        A node was certainly master from its first such response in a term to the latest request.
         """
-        return [role for role in Role if self._is_seen_serving(role)]
-
-    def _is_seen_serving(self, role: Role) -> bool:
-        asked_s = time.monotonic()
+        requested_s = time.monotonic()
         try:
             status = request_node(
-                self.triad.node(role.value), "GET", "/v1/status", timeout=ANSWER_LIMIT_S
+                self.triad.node(role.value), "GET", "/v1/status", timeout=STATUS_TIMEOUT_S
             )[1]
         except (OSError, ValueError, http.client.HTTPException):
             return False
         if status["state"] != "master":  # a node without a quorum must not report master either
             return False
-        found = self._intervals.setdefault(
+        previous = self._intervals.setdefault(
             (role, status["term"]),
             ServingInterval(
-                role=role, term=status["term"], since_s=time.monotonic(), until_s=asked_s
+                role=role, term=status["term"], since_s=time.monotonic(), until_s=requested_s
             ),
         )
-        self._intervals[role, found.term] = mine = replace(found, until_s=asked_s)
-        others = [each for each in self._intervals.values() if each.role is not role]
-        both = [
-            each for each in others if mine.since_s <= each.until_s and each.since_s <= mine.until_s
+        self._intervals[role, previous.term] = interval = replace(previous, until_s=requested_s)
+        others = [other for other in self._intervals.values() if other.role is not role]
+        overlapping = [
+            other
+            for other in others
+            if interval.since_s <= other.until_s and other.since_s <= interval.until_s
         ]
-        assert not both, f"two serve at once: {mine} and {both}"
+        assert not overlapping, f"two serve at once: {interval} and {overlapping}"
         return True
 
-    def wait_for(self, want: Role | None, *, for_s: float, case: str) -> None:
-        """Wait until only ``want`` serves (None: no node), and has for ``for_s`` seconds."""
+    def wait_for_master(self, expected: Role | None, *, stable_s: float, case: str) -> None:
+        """Wait until ``expected`` (None for no node) has been the only master for ``stable_s``."""
         deadline_s = time.monotonic() + WAIT_TIMEOUT_S
-        right_since_s: float | None = None
-        while right_since_s is None or time.monotonic() < right_since_s + for_s:
-            seen = self.serving_roles()
-            if seen != [want] * (want is not None):
-                right_since_s = None
+        correct_since_s: float | None = None
+        while correct_since_s is None or time.monotonic() < correct_since_s + stable_s:
+            masters = self.serving_roles()
+            if masters != [expected] * (expected is not None):
+                correct_since_s = None
                 if time.monotonic() > deadline_s:
-                    raise OtherServes(
-                        f"{case}: {want} was to serve, and {seen} did.\n{self.triad.journal}"
+                    raise UnexpectedMasterError(
+                        f"{case}: expected master {expected}, got {masters}.\n{self.triad.journal}"
                     )
-            elif right_since_s is None:
-                right_since_s = time.monotonic()
-            time.sleep(POLL_S)
+            elif correct_since_s is None:
+                correct_since_s = time.monotonic()
+            time.sleep(POLL_INTERVAL_S)
 
-    def check_grants(self, want: Role | None, *, case: str) -> None:
-        """Check that this node grants a seat and no other does."""
-        granting = [
+    def check_grants(self, expected: Role | None, *, case: str) -> None:
+        """Check that only ``expected`` grants a seat, or that no node does if it is None."""
+        granting_roles = [
             role
             for role in Role
-            if self.triad.node(role.value).is_running and _grants(self.triad.node(role.value))
+            if self.triad.node(role.value).is_running
+            and grants_checkout(self.triad.node(role.value))
         ]
-        if granting != [want] * (want is not None):
-            raise OtherServes(f"{case}: {want} was to grant, and {granting} did")
+        if granting_roles != [expected] * (expected is not None):
+            raise UnexpectedMasterError(
+                f"{case}: expected a grant from {expected}, got {granting_roles}"
+            )
 
 
-def _grants(node: FakeNode) -> bool:
+def grants_checkout(node: FakeNode) -> bool:
     return request_node(node, "PUT", f"/v1/checkouts/{uuid.uuid4()}", CHECKOUT_BODY)[0] == 201
 
 
 def start_in_order(
     observer: TriadObserver,
-    order: Sequence[Role],
-    cut: frozenset[Link],
+    start_order: Sequence[Role],
+    cut_links: frozenset[Link],
     *,
     primary_is_master: bool,
     case: str,
 ) -> Role | None:
-    """Kill all nodes, cut these links, start the nodes in this order and return who serves.
+    """Kill all nodes, cut the links, start the nodes in order, and return the master's role.
 
-    Each node starts once the triad has reached the expected state.
+    After each start, wait for the master that the truth table predicts.
     """
     triad = observer.triad
     for node in triad.nodes:
         node.kill()
     triad.heal()
-    for link in cut:
+    for link in cut_links:
         triad.partition(*(role.value for role in link))
-    want: Role | None = None
-    for count, role in enumerate(order, start=1):
+    expected: Role | None = None
+    for count, role in enumerate(start_order, start=1):
         triad.node(role.value).restart()
-        want = expected_master(
-            frozenset(order[:count]),
-            frozenset(cut),
-            current_master=want,
+        expected = expected_master(
+            frozenset(start_order[:count]),
+            frozenset(cut_links),
+            current_master=expected,
             primary_is_master=primary_is_master,
         )
-        observer.wait_for(want, for_s=0.0, case=case)
-    return want
+        observer.wait_for_master(expected, stable_s=0.0, case=case)
+    return expected
 
 
-def start_one_by_one(
-    observer: TriadObserver, state: State, order: tuple[Role, ...], *, primary_is_master: bool
+def check_master_after_startup(
+    observer: TriadObserver,
+    state: NetworkState,
+    start_order: tuple[Role, ...],
+    *,
+    primary_is_master: bool,
 ) -> None:
-    """Reach a state by starting the nodes one by one with the links cut from the beginning."""
-    up, cut = state
+    """Start nodes one by one with the links already cut, and check which becomes master."""
+    running_roles, cut_links = state
     case = (
-        f"{order[0].value} first, up {format_case_id(up)},"
-        f" cut {format_case_id(cut)}, PRIMARY_IS_MASTER"
+        f"{start_order[0].value} first, up {format_case_id(running_roles)},"
+        f" cut {format_case_id(cut_links)}, PRIMARY_IS_MASTER"
         f" {primary_is_master}"
     )
-    want = start_in_order(
+    expected = start_in_order(
         observer,
-        [role for role in order if role in up],
-        cut,
+        [role for role in start_order if role in running_roles],
+        cut_links,
         primary_is_master=primary_is_master,
         case=case,
     )
-    observer.wait_for(want, for_s=HOLDS_S, case=case)
-    observer.check_grants(want, case=case)
+    observer.wait_for_master(expected, stable_s=STABLE_PERIOD_S, case=case)
+    observer.check_grants(expected, case=case)
 
 
-def break_whole_triad(
-    observer: TriadObserver, state: State, order: tuple[Role, ...], *, primary_is_master: bool
+def check_master_after_failures(
+    observer: TriadObserver,
+    state: NetworkState,
+    start_order: tuple[Role, ...],
+    *,
+    primary_is_master: bool,
 ) -> None:
-    """Reach a state from a complete triad: kill nodes and cut links at once."""
-    up, cut = state
+    """Start a healthy triad, then kill nodes and cut links, and check which node is master."""
+    running_roles, cut_links = state
     triad = observer.triad
     case = (
-        f"whole, {order[0].value} first, then up {format_case_id(up)},"
-        f" cut {format_case_id(cut)}, PRIMARY_IS_MASTER"
+        f"whole, {start_order[0].value} first, then up {format_case_id(running_roles)},"
+        f" cut {format_case_id(cut_links)}, PRIMARY_IS_MASTER"
         f" {primary_is_master}"
     )
-    master = start_in_order(observer, order, WHOLE, primary_is_master=primary_is_master, case=case)
+    master = start_in_order(
+        observer, start_order, NO_CUT_LINKS, primary_is_master=primary_is_master, case=case
+    )
     triad.wait_until_serving(WAIT_TIMEOUT_S)
-    for role in frozenset(Role) - up:
+    for role in frozenset(Role) - running_roles:
         triad.node(role.value).kill()
-    for link in cut:
+    for link in cut_links:
         triad.partition(*(role.value for role in link))
-    want = expected_master(up, cut, current_master=master, primary_is_master=primary_is_master)
-    observer.wait_for(want, for_s=HOLDS_S, case=case)
-    observer.check_grants(want, case=case)
+    expected = expected_master(
+        running_roles, cut_links, current_master=master, primary_is_master=primary_is_master
+    )
+    observer.wait_for_master(expected, stable_s=STABLE_PERIOD_S, case=case)
+    observer.check_grants(expected, case=case)
 
 
-def go_through_all(
-    way: Way, order: tuple[Role, ...], give_up: threading.Event, *, primary_is_master: bool
+def check_all_network_states(
+    scenario: Scenario,
+    start_order: tuple[Role, ...],
+    abort: threading.Event,
+    *,
+    primary_is_master: bool,
 ) -> None:
-    """Test all states of the table with one triad."""
+    """Run the scenario for each combination of running nodes and cut links, on one triad.
+
+    Retry after an unexpected master, since a busy machine can cause a legitimate failover.
+    """
     with FakeTriad(
         features={"X": 500}, primary_is_master=primary_is_master, heartbeat_s=HEARTBEAT_S
     ) as triad:
         observer = TriadObserver(triad)
         for state in NETWORK_STATES:
-            for left in reversed(range(TRIES)):
-                if give_up.is_set():
+            for attempts_left in reversed(range(MAX_ATTEMPTS)):
+                if abort.is_set():
                     return
                 try:
-                    way(observer, state, order, primary_is_master=primary_is_master)
+                    scenario(observer, state, start_order, primary_is_master=primary_is_master)
                     break
-                except OtherServes:
-                    if not left:
+                except UnexpectedMasterError:
+                    if not attempts_left:
                         raise
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("way", [start_one_by_one, break_whole_triad])
-def test_only_the_expected_node_serves_in_each_state(way: Way) -> None:
-    """T1, T2, T4, T5, T7, T8: both start orders, with and without PRIMARY_IS_MASTER.
+@pytest.mark.parametrize("scenario", [check_master_after_startup, check_master_after_failures])
+def test_only_expected_node_is_master_in_every_network_state(scenario: Scenario) -> None:
+    """A network state is a set of running nodes and cut links.
 
-    At no instant do two nodes serve.
+    Four triads run in parallel: both start orders, with and without PRIMARY_IS_MASTER.
     """
     assert len(NETWORK_STATES) == 18
-    give_up = threading.Event()
+
+    abort = threading.Event()
 
     # The pool passes positional arguments.
-    def run_triad(order: tuple[Role, ...], primary_is_master: bool) -> None:  # noqa: FBT001
+    def run_triad(start_order: tuple[Role, ...], primary_is_master: bool) -> None:  # noqa: FBT001
         try:
-            go_through_all(way, order, give_up, primary_is_master=primary_is_master)
+            check_all_network_states(
+                scenario, start_order, abort, primary_is_master=primary_is_master
+            )
         except BaseException:
-            give_up.set()
+            abort.set()
             raise
 
     with ThreadPoolExecutor(4) as pool:
-        done = [
-            pool.submit(run_triad, order, primary_is_master)
-            for order in (PRIMARY_FIRST, PRIMARY_LAST)
+        futures = [
+            pool.submit(run_triad, start_order, primary_is_master)
+            for start_order in (PRIMARY_FIRST, PRIMARY_LAST)
             for primary_is_master in (True, False)
         ]
-    for each in done:
-        each.result()
+    for future in futures:
+        future.result()

@@ -1,4 +1,4 @@
-"""The triad that the tests of single faults use."""
+"""The triad shared by the fault tests."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ from tests.support.processes.children import FAST_HEARTBEAT_S
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[FakeTriad]:
-    """One triad for all tests of a module."""
-    # No client renews leases here.
+def shared_triad() -> Iterator[FakeTriad]:
+    """Run one triad for all tests of a module."""
+    # The TTL is long because these tests do not renew their leases.
     with FakeTriad(features={"X": 5, "Y": 2}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         yield triad
 
 
 @pytest.fixture
-def triad(shared: FakeTriad) -> FakeTriad:
-    """The triad in its initial state: the primary serves, and no seat is taken."""
-    shared.reset()
+def triad(shared_triad: FakeTriad) -> FakeTriad:
+    """Reset the shared triad, so that the primary is master and all seats are free."""
+    shared_triad.reset()
     wait_for(
         lambda: (
-            shared.primary.is_master
-            and [node.state for node in shared.nodes] == ["master", "standby", "standby"]
+            shared_triad.primary.is_master
+            and [node.state for node in shared_triad.nodes] == ["master", "standby", "standby"]
         ),
-        "all in step",
+        "the primary is master and the others are standbys",
     )
-    return shared
+    return shared_triad

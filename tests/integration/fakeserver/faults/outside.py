@@ -1,4 +1,4 @@
-"""Access to a node over HTTP and plain sockets, as a client has it."""
+"""Query a node over HTTP or a plain socket, where injected faults take effect."""
 
 from __future__ import annotations
 
@@ -9,48 +9,51 @@ from typing import Any
 from fakeserver import FakeNode, FakeTriad
 from tests.support.probing import CHECKOUT_BODY, WAIT_TIMEOUT_S, request_node
 
-SILENCE_S = 0.15  # a node that answers does so within a few milliseconds
-STATUS = b"GET /v1/status HTTP/1.1\r\nhost: [::1]\r\n\r\n"
+SHORT_TIMEOUT_S = 0.15  # A healthy node responds within a few milliseconds.
+STATUS_REQUEST = b"GET /v1/status HTTP/1.1\r\nhost: [::1]\r\n\r\n"
 
 
-def take(
+def request_checkout(
     node: FakeNode,
-    name: str | None = None,
+    checkout_id: str | None = None,
     *,
-    after: object = 0,
+    after_term: object = 0,
     timeout: float = WAIT_TIMEOUT_S,
-    **changes: object,
+    **body_overrides: object,
 ) -> tuple[int, dict[str, Any]]:
-    """Request a seat of X. The request is parked until a master has a term above ``after``."""
-    headers = {"Prefer": "wait=10", "After-Term": str(after)}
+    """Request one seat of feature X; return the response's status and JSON body.
+
+    The request long-polls until there is a master with a term above ``after_term``.
+    """
+    headers = {"Prefer": "wait=10", "After-Term": str(after_term)}
     return request_node(
         node,
         "PUT",
-        f"/v1/checkouts/{name or uuid.uuid4()}",
-        CHECKOUT_BODY | changes,
+        f"/v1/checkouts/{checkout_id or uuid.uuid4()}",
+        CHECKOUT_BODY | body_overrides,
         timeout=timeout,
         **headers,
     )
 
 
-def in_use(triad: FakeTriad, feature: str = "X") -> int:
-    """Return the number of taken seats of a pool."""
+def count_seats_in_use(triad: FakeTriad, feature: str = "X") -> int:
+    """Return the number of a feature's seats in use, as reported by the master."""
     return next(
         int(pool["in_use"]) for pool in triad.usage()["features"] if pool["feature"] == feature
     )
 
 
-def connected(node: FakeNode, timeout: float = WAIT_TIMEOUT_S) -> socket.socket:
+def connect(node: FakeNode, timeout: float = WAIT_TIMEOUT_S) -> socket.socket:
     """Return a plain TCP connection to the node."""
     return socket.create_connection((node.host, node.port), timeout=timeout)
 
 
-def read_on(client: socket.socket, got: list[bytes]) -> None:
-    """Read until the connection ends."""
-    while piece := client.recv(65536):
-        got.append(piece)
+def read_until_closed(client: socket.socket, chunks: list[bytes]) -> None:
+    """Append received data to ``chunks``, so that the caller has it even after a reset."""
+    while chunk := client.recv(65536):
+        chunks.append(chunk)
 
 
-def answers(node: FakeNode) -> bool:
-    """Whether the node answers a status request correctly."""
+def responds_to_status(node: FakeNode) -> bool:
+    """Return whether the node sends a valid response to a status request."""
     return (node.status(timeout=WAIT_TIMEOUT_S) or {}).get("role") == node.role

@@ -1,4 +1,4 @@
-"""The list of faults: names, methods and invalid settings."""
+"""The fault catalog: names, aliases, validation and custom faults."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ from fakeserver.faults.settings import Text
 from palclient import Client, TriadUnavailable
 from palserver.model.requests import Request
 from palserver.wire.codec import Refused
-from tests.integration.fakeserver.faults.outside import answers
+from tests.integration.fakeserver.faults.outside import responds_to_status
 from tests.support.probing import WAIT_TIMEOUT_S, request_node
 from tests.support.processes.children import SLOW_HEARTBEAT_S
 
 pytestmark = pytest.mark.real
 
 ROOT = Path(__file__).resolve().parents[4]
-PAGE = (ROOT / "docs" / "reference" / "fault-injection.md").read_text(encoding="utf-8")
+REFERENCE_TEXT = (ROOT / "docs" / "reference" / "fault-injection.md").read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize(
@@ -58,20 +58,20 @@ PAGE = (ROOT / "docs" / "reference" / "fault-injection.md").read_text(encoding="
         ("fill", {"feature": ""}, "feature must be a string"),
     ],
 )
-def test_an_invalid_fault_is_refused_with_a_message(
+def test_invalid_fault_raises_and_leaves_node_unchanged(
     triad: FakeTriad, name: str, settings: dict[str, Any], message: str
 ) -> None:
-    """Numbers from outside have limits. An invalid fault changes nothing."""
     with pytest.raises(ValueError, match=message):
         triad.primary.play(name, **settings)
     assert triad.primary.faults == ()
-    assert answers(triad.primary)
+    assert responds_to_status(triad.primary)
 
 
-def test_every_fault_has_a_method_of_its_name(triad: FakeTriad) -> None:
-    """Api, the fake triad: each fault of F is a method."""
-    links = {"partition"}
-    assert {name for name in FAULTS if not callable(getattr(triad.primary, name, None))} == links
+def test_every_fault_except_partition_has_node_method(triad: FakeTriad) -> None:
+    link_faults = {"partition"}
+    assert {
+        name for name in FAULTS if not callable(getattr(triad.primary, name, None))
+    } == link_faults
     with pytest.raises(ValueError, match="Unknown role 'third'"):
         triad.partition("primary", "third")
     with pytest.raises(ValueError, match="two different nodes"):
@@ -79,7 +79,7 @@ def test_every_fault_has_a_method_of_its_name(triad: FakeTriad) -> None:
 
 
 @pytest.mark.parametrize(
-    "old, new",
+    "alias, name",
     [
         ("blackhole", "timeout"),
         ("slow", "latency"),
@@ -88,35 +88,37 @@ def test_every_fault_has_a_method_of_its_name(triad: FakeTriad) -> None:
         ("refuse", "down"),
     ],
 )
-def test_a_fault_with_two_names_is_one_fault(old: str, new: str) -> None:
-    """Layout, vocabulary: reports use the name given by the user. ``heal`` accepts both names."""
-    settings = {"latency_s": 1} if new == "latency" else {}
-    first, second = read_fault(old, settings), read_fault(new, settings)
-    assert first.name == old
-    assert second.name == new
-    assert with_fault([first], second) == (second,)
-    assert without_fault([first], new) == without_fault([second], old) == ()
+def test_alias_and_canonical_name_refer_to_same_fault(alias: str, name: str) -> None:
+    """A fault keeps the name it was created with, but either name replaces or removes it."""
+    settings = {"latency_s": 1} if name == "latency" else {}
+    by_alias, by_name = read_fault(alias, settings), read_fault(name, settings)
+    assert by_alias.name == alias
+    assert by_name.name == name
+    assert with_fault([by_alias], by_name) == (by_name,)
+    assert without_fault([by_alias], name) == without_fault([by_name], alias) == ()
 
 
 @pytest.mark.parametrize("name", sorted(FAULTS))
-def test_a_fault_has_its_own_file_and_is_documented(name: str) -> None:
-    """File and test have the name of the fault."""
-    shape = FAULTS[name]
-    own_name = str(next(each.default for each in fields(shape) if each.name == "name"))
-    assert shape.__module__ == f"fakeserver.faults.{own_name}"
-    assert FAULTS[own_name] is shape
-    assert Path(__file__).with_name(f"test_{own_name}.py").exists()
-    assert name == "partition" or re.search(rf"^\| `{own_name}`.*\|$", PAGE, flags=re.MULTILINE)
+def test_every_fault_has_module_test_file_and_docs_entry(name: str) -> None:
+    fault_class = FAULTS[name]
+    canonical_name = str(
+        next(setting.default for setting in fields(fault_class) if setting.name == "name")
+    )
+    assert fault_class.__module__ == f"fakeserver.faults.{canonical_name}"
+    assert FAULTS[canonical_name] is fault_class
+    assert Path(__file__).with_name(f"test_{canonical_name}.py").exists()
+    assert name == "partition" or re.search(
+        rf"^\| `{canonical_name}`.*\|$", REFERENCE_TEXT, flags=re.MULTILINE
+    )
 
 
-def test_a_fault_is_unchanged_after_json() -> None:
+def test_fault_survives_json_round_trip() -> None:
     """Faults are sent to the node as JSON."""
     fault = Overloaded(1.5, status=429)
     assert from_json(json.loads(json.dumps(to_json(fault)))) == fault
 
 
-def test_a_fault_object_is_validated_like_settings(triad: FakeTriad) -> None:
-    """Api, ``add``: a fault made by a test may be out of range, also while the node is down."""
+def test_add_validates_fault_even_while_node_is_down(triad: FakeTriad) -> None:
     triad.tertiary.kill()
     with pytest.raises(ValueError, match="status must be one of 503, 429"):
         triad.tertiary.add(Overloaded(status=500))
@@ -124,42 +126,46 @@ def test_a_fault_object_is_validated_like_settings(triad: FakeTriad) -> None:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Moved:
-    """Redirect every client to another node."""
+class MovedServerFault:
+    """A custom fault that rejects requests with the server's new address."""
 
     to: Text = field(kw_only=False)
     name: str = "moved"
 
     def behavior(self) -> Behavior:
-        """Refuse requests, and name the address."""
-        return Behavior(answer=self._refuse, deliver=self._repeat)
+        """Reject each request, and then alter the response's bytes, to exercise both hooks."""
+        return Behavior(answer=self._reject_request, deliver=self._uppercase_moved)
 
-    def _refuse(self, _request: Request, status: Mapping[str, object]) -> Refused:
+    def _reject_request(self, _request: Request, status: Mapping[str, object]) -> Refused:
         return Refused(f"{status['role']} has moved to {self.to}.", status=421)
 
-    def _repeat(self, delivery: Delivery) -> Delivery:
+    def _uppercase_moved(self, delivery: Delivery) -> Delivery:
         return replace(delivery, data=delivery.data.replace(b"moved", b"MOVED"))
 
 
-def test_a_fault_that_a_test_defines_is_played(monkeypatch: pytest.MonkeyPatch) -> None:
-    """docs/project/add-a-fault.md: a fault needs one file and one line."""
-    monkeypatch.setitem(FAULTS, "moved", Moved)
+def test_custom_fault_can_be_injected_and_healed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As docs/project/add-a-fault.md promises, an entry in FAULTS is all that a fault needs."""
+    monkeypatch.setitem(FAULTS, "moved", MovedServerFault)
     with FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         with pytest.raises(ValueError, match="moved requires to"):
             triad.primary.play("moved")
+
         triad.primary.play("moved", to="27000@new")
-        assert triad.primary.faults == (Moved("27000@new"),)
+        assert triad.primary.faults == (MovedServerFault("27000@new"),)
+
+        # The fault rejects requests with 421, and upper-cases "moved" in the response.
         status, problem = request_node(triad.primary, "GET", "/v1/usage")
         assert status == 421
         assert problem["detail"] == "primary has MOVED to 27000@new."
+
         triad.primary.heal("moved")
         assert request_node(triad.primary, "GET", "/v1/usage")[0] == 200
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Renamed:
-    """Show a certificate for ``host``."""
+class CertificateHostFault:
+    """A custom fault that presents a certificate for ``host``."""
 
     host: Text
     name: str = "renamed"
@@ -169,9 +175,9 @@ class Renamed:
         return Behavior(tls=Tls(host=self.host))
 
 
-def test_a_new_fault_can_describe_its_own_certificate(monkeypatch: pytest.MonkeyPatch) -> None:
-    """docs/project/add-a-fault.md: no other module knows it. A node that is down gets it later."""
-    monkeypatch.setitem(FAULTS, "renamed", Renamed)
+def test_custom_fault_can_replace_tls_certificate(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The fault is injected while the node is down, and takes effect when it starts."""
+    monkeypatch.setitem(FAULTS, "renamed", CertificateHostFault)
     with FakeTriad(features={"X": 1}, in_process=True, tls=True, start=()) as triad:
         triad.primary.play("renamed", host="new.example")
         triad.primary.restart()

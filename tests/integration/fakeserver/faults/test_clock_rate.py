@@ -13,19 +13,22 @@ from tests.support.probing import request_node, wait_for
 pytestmark = pytest.mark.real
 
 
-def test_a_clock_that_runs_too_fast(triad: FakeTriad) -> None:
-    """The node's dates drift. After ``heal`` the rate is normal, without a jump."""
+def test_clock_rate_speeds_up_server_time_until_healed(triad: FakeTriad) -> None:
 
-    def server_s() -> float:
-        date = request_node(triad.tertiary, "GET", "/v1/status")[1]["server_time"]
-        return datetime.fromisoformat(date).timestamp()
+    def read_server_time_s() -> float:
+        timestamp = request_node(triad.tertiary, "GET", "/v1/status")[1]["server_time"]
+        return datetime.fromisoformat(timestamp).timestamp()
 
     triad.tertiary.clock_rate(100)
-    began, first = time.monotonic(), server_s()
+    start_s, server_start_s = time.monotonic(), read_server_time_s()
     wait_for(
-        lambda: server_s() - first > time.monotonic() - began + 3, "the clock is seconds ahead"
+        lambda: read_server_time_s() - server_start_s > time.monotonic() - start_s + 3,
+        "the clock is seconds ahead",
     )
+
+    # Healing restores the normal rate without setting the clock back.
     triad.heal()
-    healed, again = time.monotonic(), server_s()
-    assert again > first
-    assert server_s() - again <= time.monotonic() - healed + 0.01
+    healed_s, server_healed_s = time.monotonic(), read_server_time_s()
+
+    assert server_healed_s > server_start_s
+    assert read_server_time_s() - server_healed_s <= time.monotonic() - healed_s + 0.01

@@ -7,32 +7,32 @@ import uuid
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import take
+from tests.integration.fakeserver.faults.outside import request_checkout
 from tests.support.probing import request_node, wait_for
 
 pytestmark = pytest.mark.real
 
 
-def test_a_full_disk_keeps_a_node_from_granting_until_there_is_room(triad: FakeTriad) -> None:
-    """F, disk_full; E7, T9: the node reports it, and the secondary serves.
-
-    When there is room again, the node continues as after a restart, in the same process.
-    """
-    name, pid = str(uuid.uuid4()), triad.primary.pid
-    term = take(triad.primary, name)[1]["term"]
+def test_full_disk_causes_failover_and_node_recovers_without_restart(triad: FakeTriad) -> None:
+    checkout_id, pid = str(uuid.uuid4()), triad.primary.pid
+    term = request_checkout(triad.primary, checkout_id)[1]["term"]
     triad.primary.disk_full()
     node_status = request_node(triad.primary, "GET", "/v1/status")[1]
+
     assert node_status["state"] == "no_quorum"
     assert node_status["quorum"] is False
     assert node_status["master"] is None
-    status, problem = take(triad.primary)
+
+    status, problem = request_checkout(triad.primary)
     assert status == 503
     assert problem["code"] == -97
     assert "node's disk is full" in problem["detail"]
-    assert take(triad.secondary, name, after=term)[0] == 200
+    # 200 instead of 201: the new master already has this checkout.
+    assert request_checkout(triad.secondary, checkout_id, after_term=term)[0] == 200
+
     triad.heal()
-    wait_for(lambda: triad.primary.is_master, "the primary is back (T5)")
-    assert take(triad.primary, name)[0] == 200
+    wait_for(lambda: triad.primary.is_master, "the primary is master again")
+    assert request_checkout(triad.primary, checkout_id)[0] == 200
     assert triad.primary.pid == pid
     assert [entry.name for entry in triad.journal if entry.name in {"disk_full", "disk_has_room"}][
         -1

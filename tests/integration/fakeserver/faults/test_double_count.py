@@ -7,18 +7,20 @@ import uuid
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import in_use, take
+from tests.integration.fakeserver.faults.outside import count_seats_in_use, request_checkout
 
 pytestmark = pytest.mark.real
 
 
-def test_a_client_that_asks_again_is_counted_twice(triad: FakeTriad) -> None:
-    """F, double_count; G3: without the fault, a repeated request takes one seat."""
-    name = str(uuid.uuid4())
-    assert take(triad.primary, name)[0] == 201
+def test_repeated_checkout_uses_second_seat_until_healed(triad: FakeTriad) -> None:
+    """Without the fault, repeating a request with the same ID uses no additional seat."""
+    checkout_id = str(uuid.uuid4())
+    assert request_checkout(triad.primary, checkout_id)[0] == 201
+
     triad.primary.double_count()
-    assert in_use(triad) == 1
-    assert take(triad.primary, name)[0] == 200
-    assert in_use(triad) == 2
+    assert count_seats_in_use(triad) == 1
+    assert request_checkout(triad.primary, checkout_id)[0] == 200
+    assert count_seats_in_use(triad) == 2
+
     triad.heal()
-    assert in_use(triad) == 1
+    assert count_seats_in_use(triad) == 1

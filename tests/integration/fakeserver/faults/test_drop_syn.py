@@ -1,4 +1,4 @@
-"""``drop_syn``: connection attempts get no answer."""
+"""``drop_syn``: connection attempts time out."""
 
 from __future__ import annotations
 
@@ -7,7 +7,12 @@ import sys
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import SILENCE_S, STATUS, answers, connected
+from tests.integration.fakeserver.faults.outside import (
+    SHORT_TIMEOUT_S,
+    STATUS_REQUEST,
+    connect,
+    responds_to_status,
+)
 
 pytestmark = pytest.mark.real
 
@@ -15,16 +20,17 @@ pytestmark = pytest.mark.real
 @pytest.mark.skipif(
     sys.platform != "linux", reason="other kernels have no way to leave a connection unanswered"
 )
-def test_a_port_drops_connection_attempts(triad: FakeTriad) -> None:
-    """Connecting blocks until a timeout, and open connections stall."""
-    with connected(triad.primary) as kept:
+def test_drop_syn_makes_new_and_open_connections_time_out(triad: FakeTriad) -> None:
+    with connect(triad.primary) as open_connection:
         triad.primary.drop_syn()
         for _ in range(2):
             with pytest.raises(TimeoutError):
-                connected(triad.primary, timeout=SILENCE_S)
-        kept.settimeout(SILENCE_S)
-        kept.sendall(STATUS)
+                connect(triad.primary, timeout=SHORT_TIMEOUT_S)
+
+        open_connection.settimeout(SHORT_TIMEOUT_S)
+        open_connection.sendall(STATUS_REQUEST)
         with pytest.raises(TimeoutError):
-            kept.recv(1)
+            open_connection.recv(1)
+
     triad.heal()
-    assert answers(triad.primary)
+    assert responds_to_status(triad.primary)

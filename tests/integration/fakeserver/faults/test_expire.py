@@ -7,31 +7,35 @@ import uuid
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import take
+from tests.integration.fakeserver.faults.outside import request_checkout
 from tests.support.probing import request_node
 
 pytestmark = pytest.mark.real
 
 
-def test_an_expired_license_keeps_existing_leases(triad: FakeTriad) -> None:
-    """F, expire; protocol: expired, -10. Existing leases stay valid, also at the next master."""
-    name = str(uuid.uuid4())
-    assert take(triad.primary, name)[0] == 201
+def test_expire_denies_new_checkouts_but_keeps_existing_leases(triad: FakeTriad) -> None:
+    checkout_id = str(uuid.uuid4())
+    assert request_checkout(triad.primary, checkout_id)[0] == 201
+
     triad.expire("X")
-    status, problem = take(triad.primary)
+    status, problem = request_checkout(triad.primary)
     assert status == 403
     assert problem["type"] == "urn:palclient:problem:expired"
     assert problem["code"] == -10
-    assert take(triad.primary, name)[0] == 200
+    # The existing checkout can still be repeated, and renewed for the full TTL.
+    assert request_checkout(triad.primary, checkout_id)[0] == 200
     assert (
-        request_node(triad.primary, "POST", "/v1/renewals", {"ids": [name]})[1]["results"][name][
-            "ttl_s"
-        ]
+        request_node(triad.primary, "POST", "/v1/renewals", {"ids": [checkout_id]})[1]["results"][
+            checkout_id
+        ]["ttl_s"]
         == 30.0
     )
+
+    # The same holds after a failover.
     term = triad.primary.term
     triad.primary.kill()
-    assert take(triad.secondary, after=term)[0] == 403
-    assert take(triad.secondary, name)[0] == 200
+    assert request_checkout(triad.secondary, after_term=term)[0] == 403
+    assert request_checkout(triad.secondary, checkout_id)[0] == 200
+
     triad.heal()
-    assert take(triad.secondary)[0] == 201
+    assert request_checkout(triad.secondary)[0] == 201

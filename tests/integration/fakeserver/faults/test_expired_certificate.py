@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from tests.integration.fakeserver.faults.rejections import tls_error
+from tests.integration.fakeserver.faults.rejections import checkout_error_with_tls_fault
 
 
-def test_a_client_rejects_an_expired_certificate() -> None:
-    """S3, S6: the error says what is wrong."""
-    assert "has expired" in tls_error("expired_certificate")
+def test_client_rejects_expired_certificate() -> None:
+    assert "has expired" in checkout_error_with_tls_fault("expired_certificate")

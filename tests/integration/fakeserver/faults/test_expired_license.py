@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from tests.integration.fakeserver.faults.rejections import signature_error
+from tests.integration.fakeserver.faults.rejections import checkout_error_with_signature_fault
 
 
-def test_a_client_rejects_an_expired_license() -> None:
-    """K7: the error says which check failed."""
-    assert "its license for F has expired" in signature_error("expired_license")
+def test_client_rejects_server_with_expired_license() -> None:
+    assert "its license for F has expired" in checkout_error_with_signature_fault("expired_license")

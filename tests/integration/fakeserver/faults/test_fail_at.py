@@ -1,6 +1,6 @@
-"""Nodes that are killed at failpoints (F). Replies stay true, and no seat is counted twice.
+"""``fail_at``: a node that crashes at a failpoint neither loses a seat nor counts it twice.
 
-Like every client, the tests repeat a request under the same id until it is answered.
+Like a real client, the tests retry a checkout with the same ID until they get a response.
 """
 
 from __future__ import annotations
@@ -21,163 +21,176 @@ from tests.support.processes.children import FAST_HEARTBEAT_S
 pytestmark = pytest.mark.real
 
 
-def slow(*values: str) -> Any:
+def slow_param(*values: str) -> Any:
     """Mark parameters that only ``make test-all`` runs, because each takes a failover or two."""
     return pytest.param(*values, marks=pytest.mark.slow)
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[FakeTriad]:
-    """One triad for all tests of this module."""
+def shared_triad() -> Iterator[FakeTriad]:
+    """Run one triad for all tests of this module."""
     with FakeTriad(features={"X": 5}, ttl_s=30.0) as triad:  # no client renews leases here
         yield triad
 
 
 @pytest.fixture
-def triad(shared: FakeTriad) -> FakeTriad:
-    """The triad in its initial state."""
-    shared.reset()
-    shared.wait_until_serving(WAIT_TIMEOUT_S)
-    return shared
+def triad(shared_triad: FakeTriad) -> FakeTriad:
+    """Reset the shared triad, and wait until it has a master."""
+    shared_triad.reset()
+    shared_triad.wait_until_serving(WAIT_TIMEOUT_S)
+    return shared_triad
 
 
-def put(node: FakeNode, name: str) -> int | None:
-    """Return the status of a checkout at a node, or None if there is no answer."""
+def try_checkout(node: FakeNode, checkout_id: str) -> int | None:
+    """Request a seat; return the HTTP status, or None if the node does not respond."""
     try:
-        return request_node(node, "PUT", f"/v1/checkouts/{name}", CHECKOUT_BODY)[0]
+        return request_node(node, "PUT", f"/v1/checkouts/{checkout_id}", CHECKOUT_BODY)[0]
     except (OSError, http.client.HTTPException):
         return None
 
 
-def take_somewhere(triad: FakeTriad, name: str) -> int:
-    """Ask the nodes in turn until one grants the seat, and return the status."""
+def checkout_on_any_node(triad: FakeTriad, checkout_id: str) -> int:
+    """Retry on all nodes until one grants the seat; return 201 if it is new, or 200 if not."""
 
-    def asked() -> int | None:
+    def try_all_nodes() -> int | None:
         return next(
-            (status for node in triad.nodes if (status := put(node, name)) in {200, 201}), None
+            (
+                status
+                for node in triad.nodes
+                if (status := try_checkout(node, checkout_id)) in {200, 201}
+            ),
+            None,
         )
 
-    return wait_for(asked, "the seat is granted") or 0
+    return wait_for(try_all_nodes, "the seat is granted") or 0
 
 
-def in_use(triad: FakeTriad) -> int:
-    """Return the number of taken seats at the master. Waits for a failover to end."""
+def count_seats_in_use(triad: FakeTriad) -> int:
+    """Return the number of seats in use, waiting for any failover to finish."""
 
     def read_features():
-        # The master may hand over just now.
+        # This is None if the master hands over in the meantime.
         return (triad.wait_for_master(WAIT_TIMEOUT_S).inside("/v1/usage") or {}).get("features")
 
     return int(wait_for(read_features, "usage")[0]["in_use"])
 
 
-def was_killed_at(triad: FakeTriad, node: FakeNode, place: str) -> bool:
-    """Whether the last journal entry of the node is this failpoint."""
+def was_killed_at(triad: FakeTriad, node: FakeNode, failpoint: str) -> bool:
+    """Return whether the journal shows that the node hit this failpoint and no other."""
     return [
         entry.facts["place"]
         for entry in triad.journal.named("failpoint")
         if entry.node == node.role
-    ] == [place]
+    ] == [failpoint]
 
 
 @pytest.mark.parametrize(
-    "place",
+    "failpoint",
     [
-        slow("before_persist"),
-        slow("after_persist_before_replicate"),
+        slow_param("before_persist"),
+        slow_param("after_persist_before_replicate"),
         "after_replicate_before_reply",
     ],
 )
-def test_a_master_killed_during_a_grant_gives_the_client_one_seat(
-    triad: FakeTriad, place: str
+def test_retry_after_master_crash_during_checkout_uses_one_seat(
+    triad: FakeTriad, failpoint: str
 ) -> None:
-    """F, G2, G3, E4, E7: the client got no reply. It repeats the request, and gets one seat."""
-    name = str(uuid.uuid4())
-    triad.primary.fail_at(place)
-    assert triad.primary.is_master  # nothing has happened yet
-    assert put(triad.primary, name) is None
+    checkout_id = str(uuid.uuid4())
+    triad.primary.fail_at(failpoint)
+    assert triad.primary.is_master  # The failpoint is armed, but not reached yet.
+    assert try_checkout(triad.primary, checkout_id) is None
+
     triad.primary.wait_down(WAIT_TIMEOUT_S)
-    assert was_killed_at(triad, triad.primary, place)
-    status = take_somewhere(triad, name)
-    assert status == (200 if place == "after_replicate_before_reply" else 201)
-    assert in_use(triad) == 1
+    assert was_killed_at(triad, triad.primary, failpoint)
+
+    status = checkout_on_any_node(triad, checkout_id)
+    # The new master already has the checkout (200) only if it was replicated.
+    assert status == (200 if failpoint == "after_replicate_before_reply" else 201)
+    assert count_seats_in_use(triad) == 1
+
     triad.primary.restart()
-    wait_for(lambda: triad.primary.is_master, "the primary is back (T5)")
-    assert put(triad.primary, name) == 200
-    assert in_use(triad) == 1
+    wait_for(lambda: triad.primary.is_master, "the primary is master again")
+    assert try_checkout(triad.primary, checkout_id) == 200
+    assert count_seats_in_use(triad) == 1
 
 
-def test_a_follower_is_killed_between_writing_and_acknowledging(triad: FakeTriad) -> None:
+def test_checkout_succeeds_when_one_follower_crashes_before_ack(triad: FakeTriad) -> None:
     """The acknowledgement of the other follower is enough."""
     triad.tertiary.fail_at("after_persist_before_acknowledge")
-    assert put(triad.primary, str(uuid.uuid4())) == 201
+    assert try_checkout(triad.primary, str(uuid.uuid4())) == 201
     triad.tertiary.wait_down(WAIT_TIMEOUT_S)
     assert was_killed_at(triad, triad.tertiary, "after_persist_before_acknowledge")
-    assert in_use(triad) == 1
-
-
-@pytest.mark.parametrize("place", [slow("before_barrier"), "mid_barrier", slow("before_serving")])
-def test_a_new_master_is_killed_in_its_recovery_barrier(triad: FakeTriad, place: str) -> None:
-    """F, E1, E3, G2: the seat survives a master that was elected and never served.
-
-    The triad serves again when two nodes run.
-    """
-    name = str(uuid.uuid4())
-    assert put(triad.primary, name) == 201
-    triad.secondary.fail_at(place)
-    triad.primary.kill()
-    triad.secondary.wait_down(WAIT_TIMEOUT_S)
-    assert was_killed_at(triad, triad.secondary, place)
-    triad.primary.restart()
-    assert take_somewhere(triad, name) == 200
-    assert in_use(triad) == 1
-
-
-@pytest.mark.slow
-def test_a_voter_is_killed_before_it_sends_its_vote(triad: FakeTriad) -> None:
-    """F, E1, E7: the vote is used up. After a restart the triad still elects a master."""
-    name = str(uuid.uuid4())
-    assert put(triad.primary, name) == 201
-    triad.tertiary.fail_at("after_vote_before_answer")
-    triad.primary.kill()
-    triad.tertiary.wait_down(WAIT_TIMEOUT_S)
-    assert not triad.secondary.is_master  # it has only its own vote
-    triad.tertiary.restart()
-    assert take_somewhere(triad, name) == 200
-    assert in_use(triad) == 1
+    assert count_seats_in_use(triad) == 1
 
 
 @pytest.mark.parametrize(
-    "place, role",
-    [("before_transfer", "primary"), slow("after_transfer_before_answer", "secondary")],
+    "failpoint", [slow_param("before_barrier"), "mid_barrier", slow_param("before_serving")]
 )
-def test_a_node_is_killed_during_a_handover(place: str, role: str) -> None:
-    """F, E6, G2: the master is stopped and hands over, and one of the two nodes is killed.
+def test_seat_survives_crash_of_new_master_before_it_serves(
+    triad: FakeTriad, failpoint: str
+) -> None:
+    checkout_id = str(uuid.uuid4())
+    assert try_checkout(triad.primary, checkout_id) == 201
 
-    The other one keeps the seat, and serves when there is a quorum.
-    """
-    name = str(uuid.uuid4())
+    triad.secondary.fail_at(failpoint)
+    triad.primary.kill()
+    triad.secondary.wait_down(WAIT_TIMEOUT_S)
+    assert was_killed_at(triad, triad.secondary, failpoint)
+
+    # Restore the quorum. Status 200 means that the checkout still exists.
+    triad.primary.restart()
+    assert checkout_on_any_node(triad, checkout_id) == 200
+    assert count_seats_in_use(triad) == 1
+
+
+@pytest.mark.slow
+def test_election_recovers_after_voter_crashes_before_sending_vote(triad: FakeTriad) -> None:
+    checkout_id = str(uuid.uuid4())
+    assert try_checkout(triad.primary, checkout_id) == 201
+
+    triad.tertiary.fail_at("after_vote_before_answer")
+    triad.primary.kill()
+    triad.tertiary.wait_down(WAIT_TIMEOUT_S)
+    assert not triad.secondary.is_master  # It has only its own vote.
+
+    triad.tertiary.restart()
+    # Status 200 means that the checkout still exists.
+    assert checkout_on_any_node(triad, checkout_id) == 200
+    assert count_seats_in_use(triad) == 1
+
+
+@pytest.mark.parametrize(
+    "failpoint, role",
+    [("before_transfer", "primary"), slow_param("after_transfer_before_answer", "secondary")],
+)
+def test_seat_survives_crash_of_either_node_during_handover(failpoint: str, role: str) -> None:
+    checkout_id = str(uuid.uuid4())
     with FakeTriad(features={"X": 5}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
-        assert put(triad.primary, name) == 201
-        (serving,) = triad.journal.named("serving")
+        assert try_checkout(triad.primary, checkout_id) == 201
+
+        (serving_entry,) = triad.journal.named("serving")
         wait_for(
-            lambda: now_s() > serving.at_s + 3 * FAST_HEARTBEAT_S,
-            "three heartbeats, after which both directions of each link are known to be whole",
+            lambda: now_s() > serving_entry.at_s + 3 * FAST_HEARTBEAT_S,
+            "three heartbeats have confirmed each link in both directions",
         )
-        triad.node(role).fail_at(place)
+        triad.node(role).fail_at(failpoint)
+
+        # A graceful stop starts the handover.
         triad.primary.stop()
         triad.node(role).wait_down(WAIT_TIMEOUT_S)
-        assert was_killed_at(triad, triad.node(role), place)
+        assert was_killed_at(triad, triad.node(role), failpoint)
+
+        # Restore the quorum. Status 200 means that the checkout still exists.
         triad.node(role).restart()
-        assert take_somewhere(triad, name) == 200
-        assert in_use(triad) == 1
+        assert checkout_on_any_node(triad, checkout_id) == 200
+        assert count_seats_in_use(triad) == 1
 
 
-def test_heal_disarms_a_failpoint_and_a_restart_has_none(triad: FakeTriad) -> None:
-    """A failpoint is used once."""
+def test_heal_and_restart_both_disarm_failpoint(triad: FakeTriad) -> None:
     triad.primary.fail_at("after_persist_before_replicate")
     triad.heal()
-    assert put(triad.primary, str(uuid.uuid4())) == 201
+    assert try_checkout(triad.primary, str(uuid.uuid4())) == 201
     triad.tertiary.fail_at("before_persist")
     triad.tertiary.restart()
     assert triad.tertiary.faults == ()
@@ -186,8 +199,7 @@ def test_heal_disarms_a_failpoint_and_a_restart_has_none(triad: FakeTriad) -> No
 
 
 def test_every_failpoint_is_tested() -> None:
-    """Each failpoint must have a test in which it kills a node."""
     here = __file__
     with open(here, encoding="utf-8") as file:
         text = file.read()
-    assert [place for place in PLACES if f'"{place}"' not in text] == []
+    assert [failpoint for failpoint in PLACES if f'"{failpoint}"' not in text] == []

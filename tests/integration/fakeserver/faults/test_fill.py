@@ -10,54 +10,62 @@ from fakeserver import FakeTriad
 from fakeserver.faults.synthetic_holders import SyntheticSeatHolder
 from fakeserver.model.events import Answer
 from palserver.model.requests import Checkout, Renew, Request
-from tests.integration.fakeserver.faults.outside import in_use, take
+from tests.integration.fakeserver.faults.outside import count_seats_in_use, request_checkout
 
 pytestmark = pytest.mark.real
 
 
-def test_a_pool_that_is_full_stays_full_over_a_failover(triad: FakeTriad) -> None:
-    """F, fill; G2: seats-taken with the numbers. After ``heal`` all seats are free."""
-    assert take(triad.primary)[0] == 201
+def test_filled_pool_stays_full_across_failover_until_healed(triad: FakeTriad) -> None:
+    # Feature X has five seats. One goes to a real checkout, and the fault fills the rest.
+    assert request_checkout(triad.primary)[0] == 201
+
     triad.fill("X")
-    status, problem = take(triad.primary)
+    status, problem = request_checkout(triad.primary)
     assert status == 409
     assert problem["code"] == -4
     assert problem["in_use"] == 5
     assert problem["total"] == 5
-    assert take(triad.primary, feature="Y")[0] == 201
+    assert request_checkout(triad.primary, feature="Y")[0] == 201
+
     term = triad.primary.term
     triad.primary.kill()
-    assert take(triad.secondary, after=term)[0] == 409
+    assert request_checkout(triad.secondary, after_term=term)[0] == 409
+
+    # Healing frees only the fault's seats, and restarts no node.
     triad.heal()
-    assert in_use(triad) == 1
+    assert count_seats_in_use(triad) == 1
     assert not triad.primary.is_running
 
 
-def test_a_pool_of_more_seats_than_one_checkout_takes_is_filled_and_freed() -> None:
-    """In several operations, between which the master sends its heartbeats."""
+def test_large_pool_is_filled_and_freed() -> None:
+    """The fault needs several checkouts for this, so that heartbeats can run in between."""
     with FakeTriad(features={"X": 10_500}, heartbeat_s=2.0) as triad:
         triad.wait_until_serving(30)
         triad.fill("X")
-        assert in_use(triad) == 10_500
+        assert count_seats_in_use(triad) == 10_500
         triad.heal()
-        assert in_use(triad) == 0
+        assert count_seats_in_use(triad) == 0
 
 
-def test_the_first_seats_are_renewed_while_a_large_pool_is_filled() -> None:
-    """It takes longer than a lease lasts."""
-    # By id: the checkouts since its last renewal.
+def test_fill_renews_earlier_leases_between_checkouts() -> None:
+    """Filling a large pool can take longer than the TTL, so the first leases could expire."""
+    # A lease's age is the number of checkouts since its last renewal.
     ages: dict[str, int] = {}
 
-    async def ask(request: Request) -> Answer:
+    async def stub_master(request: Request) -> Answer:
         results: dict[str, object] = {}
         if isinstance(request, Checkout):
-            ages.update({each: age + 1 for each, age in ages.items()} | {request.id: 0})
+            ages.update({lease_id: age + 1 for lease_id, age in ages.items()} | {request.id: 0})
             assert max(ages.values()) <= 1
         elif isinstance(request, Renew):
-            ages.update({each: 0 for each in request.ids if each in ages})
-            results = {each: {"ttl_s": 1} if each in ages else {} for each in request.ids}
+            ages.update({lease_id: 0 for lease_id in request.ids if lease_id in ages})
+            results = {
+                lease_id: {"ttl_s": 1} if lease_id in ages else {} for lease_id in request.ids
+            }
         pools = [{"feature": "X", "total": 5_000, "in_use": 0}]
         return Answer(token=0, status=200, body={"features": pools, "results": results})
 
-    asyncio.run(SyntheticSeatHolder(ask, ttl_s=60).fill("X", "a"))
+    asyncio.run(SyntheticSeatHolder(stub_master, ttl_s=60).fill("X", "a"))
+
+    # 5,000 seats at 1,000 per checkout.
     assert len(ages) == 5

@@ -1,4 +1,4 @@
-"""``garbage``: invalid replies."""
+"""``garbage``: malformed responses."""
 
 from __future__ import annotations
 
@@ -9,7 +9,11 @@ from typing import Any
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import answers, in_use, take
+from tests.integration.fakeserver.faults.outside import (
+    count_seats_in_use,
+    request_checkout,
+    responds_to_status,
+)
 
 pytestmark = pytest.mark.real
 
@@ -22,11 +26,13 @@ pytestmark = pytest.mark.real
         ("other_shape", KeyError),
     ],
 )
-def test_a_reply_is_invalid(triad: FakeTriad, kind: Any, error: type[Exception]) -> None:
-    """No HTTP, an HTML page, or JSON of another form. The request was executed."""
+def test_garbage_corrupts_response_but_checkout_takes_effect(
+    triad: FakeTriad, kind: Any, error: type[Exception]
+) -> None:
     triad.primary.garbage(kind, clients_only=True)
+    # Depending on the kind, parsing HTTP, parsing JSON or reading the field fails.
     with pytest.raises(error):
-        take(triad.primary)[1]["seq"]
-    assert in_use(triad) == 1
+        request_checkout(triad.primary)[1]["seq"]
+    assert count_seats_in_use(triad) == 1
     triad.heal()
-    assert answers(triad.primary)
+    assert responds_to_status(triad.primary)

@@ -7,24 +7,25 @@ import time
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import STATUS, answers, connected
+from tests.integration.fakeserver.faults.outside import STATUS_REQUEST, connect, responds_to_status
 
 pytestmark = pytest.mark.real
 
 
-def test_a_slow_node_answers_late_on_every_connection(triad: FakeTriad) -> None:
-    """The delay is in seconds. After ``heal``, delayed data is sent at once."""
-    with connected(triad.tertiary) as kept:
+def test_latency_delays_responses_on_open_and_new_connections(triad: FakeTriad) -> None:
+    with connect(triad.tertiary) as open_connection:
         triad.tertiary.latency(0.1, 0.02)
-        began = time.monotonic()
-        kept.sendall(STATUS)
-        assert kept.recv(12) == b"HTTP/1.1 200"
-        assert time.monotonic() - began >= 0.1
-        began = time.monotonic()
-        assert answers(triad.tertiary)
-        assert time.monotonic() - began >= 0.1
+        start_s = time.monotonic()
+        open_connection.sendall(STATUS_REQUEST)
+        assert open_connection.recv(12) == b"HTTP/1.1 200"
+        assert time.monotonic() - start_s >= 0.1
+
+        start_s = time.monotonic()
+        assert responds_to_status(triad.tertiary)
+        assert time.monotonic() - start_s >= 0.1
+
     triad.tertiary.latency(1000, clients_only=True)
-    with connected(triad.tertiary) as late:
-        late.sendall(STATUS)
+    with connect(triad.tertiary) as client:
+        client.sendall(STATUS_REQUEST)
         triad.heal()
-        assert late.recv(12) == b"HTTP/1.1 200"
+        assert client.recv(12) == b"HTTP/1.1 200"

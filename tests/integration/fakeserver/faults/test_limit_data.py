@@ -1,11 +1,16 @@
-"""``limit_data``: a reset in the middle of a reply."""
+"""``limit_data``: a connection reset in the middle of a response."""
 
 from __future__ import annotations
 
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import STATUS, answers, connected, read_on
+from tests.integration.fakeserver.faults.outside import (
+    STATUS_REQUEST,
+    connect,
+    read_until_closed,
+    responds_to_status,
+)
 from tests.support.systems import skip_on_wine
 
 pytestmark = pytest.mark.real
@@ -13,17 +18,20 @@ pytestmark = pytest.mark.real
 
 @pytest.mark.parametrize("after_bytes", [None, 9])
 @skip_on_wine("it sends a FIN before each reset")
-def test_a_reply_is_interrupted(triad: FakeTriad, after_bytes: int | None) -> None:
-    """A part of the reply arrives, then the connection is reset."""
+def test_limit_data_resets_connection_after_partial_response(
+    triad: FakeTriad, after_bytes: int | None
+) -> None:
     triad.primary.limit_data(after_bytes, clients_only=True)
-    pieces: list[bytes] = []
-    with connected(triad.primary) as client:
-        client.sendall(STATUS)
+    chunks: list[bytes] = []
+    with connect(triad.primary) as client:
+        client.sendall(STATUS_REQUEST)
         with pytest.raises(ConnectionResetError):
-            read_on(client, pieces)
-    got = b"".join(pieces)
-    assert got.startswith(b"HTTP/1.1 ")
-    assert after_bytes is None or len(got) <= after_bytes
-    assert b'"software"' not in got
+            read_until_closed(client, chunks)
+
+    received = b"".join(chunks)
+    assert received.startswith(b"HTTP/1.1 ")
+    assert after_bytes is None or len(received) <= after_bytes
+    assert b'"software"' not in received  # A field near the end of the full response.
+
     triad.heal()
-    assert answers(triad.primary)
+    assert responds_to_status(triad.primary)

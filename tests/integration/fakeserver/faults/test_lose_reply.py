@@ -1,4 +1,4 @@
-"""``lose_reply``: requests that are executed and not answered."""
+"""``lose_reply``: requests are processed, but their responses are dropped."""
 
 from __future__ import annotations
 
@@ -7,21 +7,27 @@ import uuid
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import SILENCE_S, answers, in_use, take
+from tests.integration.fakeserver.faults.outside import (
+    SHORT_TIMEOUT_S,
+    count_seats_in_use,
+    request_checkout,
+    responds_to_status,
+)
 
 pytestmark = pytest.mark.real
 
 
-def test_a_lost_reply_leaves_a_seat_that_is_found_again(triad: FakeTriad) -> None:
-    """F, lose_reply; G3: the seat is taken, and a repeated request gets the same one."""
-    name = str(uuid.uuid4())
+def test_checkout_retried_after_lost_responses_uses_one_seat(triad: FakeTriad) -> None:
+    checkout_id = str(uuid.uuid4())
     triad.primary.lose_reply(2)
-    assert answers(triad.primary)  # a status request changes nothing and is not counted
+    assert responds_to_status(triad.primary)  # Status requests do not count toward the two.
+
     for _ in range(2):
         with pytest.raises(TimeoutError):
-            take(triad.primary, name, timeout=SILENCE_S)
-    assert in_use(triad) == 1
-    assert take(triad.primary, name)[0] == 200
+            request_checkout(triad.primary, checkout_id, timeout=SHORT_TIMEOUT_S)
+    assert count_seats_in_use(triad) == 1
+    assert request_checkout(triad.primary, checkout_id)[0] == 200
+
     triad.primary.lose_reply(5)
     triad.heal()
-    assert take(triad.primary)[0] == 201
+    assert request_checkout(triad.primary)[0] == 201

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from tests.integration.fakeserver.faults.rejections import tls_error
+from tests.integration.fakeserver.faults.rejections import checkout_error_with_tls_fault
 
 
-def test_a_client_rejects_a_certificate_for_another_host() -> None:
-    """S3, S6: the error says what is wrong."""
-    assert "for other.example, not 127.0.0.1" in tls_error("other_name")
+def test_client_rejects_certificate_for_other_host() -> None:
+    assert "for other.example, not 127.0.0.1" in checkout_error_with_tls_fault("other_name")

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from tests.integration.fakeserver.faults.rejections import tls_error
+from tests.integration.fakeserver.faults.rejections import checkout_error_with_tls_fault
 
 
-def test_a_client_rejects_a_node_without_tls() -> None:
-    """S3, S6: the error says what is wrong."""
-    assert "does not speak TLS" in tls_error("plain")
+def test_client_rejects_node_without_tls() -> None:
+    assert "does not speak TLS" in checkout_error_with_tls_fault("plain")

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from tests.integration.fakeserver.faults.rejections import signature_error
+from tests.integration.fakeserver.faults.rejections import checkout_error_with_signature_fault
 
 
-def test_a_client_rejects_a_replayed_answer() -> None:
-    """K7: the error says which check failed."""
-    assert "does not match this answer and request" in signature_error("replay")
+def test_client_rejects_replayed_response() -> None:
+    assert "does not match this answer and request" in checkout_error_with_signature_fault("replay")

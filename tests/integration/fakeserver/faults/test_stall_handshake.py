@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import connected
-from tests.integration.fakeserver.faults.rejections import tls_error
+from tests.integration.fakeserver.faults.outside import connect
+from tests.integration.fakeserver.faults.rejections import checkout_error_with_tls_fault
 
 
-def test_a_client_gives_up_a_stalled_handshake() -> None:
-    """S3, S6: the error says what is wrong."""
-    assert "timed out" in tls_error("stall_handshake", timeout=0.4)
+def test_client_times_out_on_stalled_handshake() -> None:
+    assert "timed out" in checkout_error_with_tls_fault("stall_handshake", timeout=0.4)
 
 
-def test_healing_ends_the_stalled_handshakes() -> None:
-    """Otherwise the other nodes wait for them for seconds, and there is no quorum meanwhile."""
+def test_heal_closes_connections_with_stalled_handshakes() -> None:
+    """Otherwise peers would wait seconds for their handshakes, without a quorum meanwhile."""
     with FakeTriad(features={"F": 1}, in_process=True, tls=True, start=("primary",)) as triad:
         triad.primary.stall_handshake()
-        with connected(triad.primary) as peer:
+        with connect(triad.primary) as peer:
             peer.sendall(b"\x16\x03\x01")  # the start of a ClientHello
-            # Each command takes a turn of the node's loop, so it has then accepted and read that.
+            # Each query runs the node's event loop once, which lets it accept and read those bytes.
             for _ in range(10):
                 triad.primary.inside("/v1/status")
             triad.heal()

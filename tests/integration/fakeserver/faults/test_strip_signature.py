@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from tests.integration.fakeserver.faults.rejections import signature_error
+from tests.integration.fakeserver.faults.rejections import checkout_error_with_signature_fault
 
 
-def test_a_client_rejects_an_unsigned_answer() -> None:
-    """K7: the error says which check failed."""
-    assert "its answer is not signed" in signature_error("strip_signature")
+def test_client_rejects_unsigned_response() -> None:
+    assert "its answer is not signed" in checkout_error_with_signature_fault("strip_signature")

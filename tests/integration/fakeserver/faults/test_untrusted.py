@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from tests.integration.fakeserver.faults.rejections import tls_error
+from tests.integration.fakeserver.faults.rejections import checkout_error_with_tls_fault
 
 
-def test_a_client_rejects_an_unknown_authority() -> None:
-    """S3, S6: the error says what is wrong."""
-    assert "unknown issuer" in tls_error("untrusted")
+def test_client_rejects_certificate_from_unknown_ca() -> None:
+    assert "unknown issuer" in checkout_error_with_tls_fault("untrusted")

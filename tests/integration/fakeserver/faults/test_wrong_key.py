@@ -4,17 +4,16 @@ from __future__ import annotations
 
 from fakeserver import FakeTriad
 from palclient import Client
-from tests.integration.fakeserver.faults.rejections import signature_error
+from tests.integration.fakeserver.faults.rejections import checkout_error_with_signature_fault
 from tests.support.processes.children import SLOW_HEARTBEAT_S, WAIT_TIMEOUT_S
 
 
-def test_a_client_rejects_an_unlicensed_key() -> None:
-    """K7: the error says which check failed."""
-    assert "its key is not in the license" in signature_error("wrong_key")
+def test_client_rejects_server_key_missing_from_license() -> None:
+    assert "its key is not in the license" in checkout_error_with_signature_fault("wrong_key")
 
 
-def test_clients_without_keys_do_not_notice() -> None:
-    """K4: without publisher keys, signatures are not checked."""
+def test_client_without_publisher_keys_accepts_wrong_server_key() -> None:
+    """Without publisher keys, the client does not verify signatures."""
     with FakeTriad(
         features={"F": 2}, in_process=True, signed=True, heartbeat_s=SLOW_HEARTBEAT_S
     ) as triad:
