@@ -18,7 +18,8 @@ FREEZERS = {
 }
 freeze = FREEZERS[os.environ["FREEZER"]]
 YEAR = datetime.now(UTC).year
-PAST, FUTURE = "2001-02-03", f"{YEAR + 3}-02-03"
+PAST = "2001-02-03"
+FUTURE = f"{YEAR + 3}-02-03"
 # With the default TTL of 3 s, a lease could expire during a failover on a busy machine.
 SETTINGS = {"features": {"F": 1}, "heartbeat_s": 0.3, "ttl_s": 60}
 WAIT_TIMEOUT_S = 20.0
@@ -117,7 +118,8 @@ def checkout_arguments(tmp_path_factory):
     """Write a trial and an expiring license; return the ``checkout`` arguments for each."""
     from fakeserver.local_licenses import LocalLicenses
 
-    trial, dated = (LocalLicenses(tmp_path_factory.mktemp("local"), lambda *_: None) for _ in "ab")
+    trial = LocalLicenses(tmp_path_factory.mktemp("local"), lambda *_: None)
+    dated = LocalLicenses(tmp_path_factory.mktemp("local"), lambda *_: None)
     trial.write_trial("F", days=3000)
     dated.write("F", expires=date(YEAR + 6, 1, 1))
     return {"trial": trial.arguments, "dated": dated.arguments}

@@ -71,10 +71,9 @@ def test_api_injects_and_clears_node_faults(triad: FakeTriad, control: Control) 
     assert triad.primary.status() is not None
     assert time.monotonic() - start_s >= 0.2
     assert call_api(control, "PUT", "/nodes/primary/faults/overloaded")[0] == 200
-    assert (
-        call_api(control, "DELETE", "/nodes/primary/faults/slow")[1]["faults"][0]["name"]
-        == "overloaded"
-    )
+
+    _, body = call_api(control, "DELETE", "/nodes/primary/faults/slow")
+    assert body["faults"][0]["name"] == "overloaded"
     assert call_api(control, "DELETE", "/nodes/primary/faults")[1]["faults"] == []
 
 
@@ -281,10 +280,12 @@ def test_palclient_triad_prints_ini_and_runs_commands_until_quit(quit_command: s
         r" http://127\.0\.0\.1:\d+/control\n",
         out,
     )
-    assert (
-        len(re.findall(r"^primary +\d+@127\.0\.0\.1 +master +term 1$", out, flags=re.MULTILINE))
-        == 1
-    )  # commands after the end of input are ignored
+
+    # The second "status" comes after the quit command, and is ignored.
+    master_lines = re.findall(
+        r"^primary +\d+@127\.0\.0\.1 +master +term 1$", out, flags=re.MULTILINE
+    )
+    assert len(master_lines) == 1
     assert re.search(r"^\d+\.\d{3} tertiary  killed \{\}$", out, flags=re.MULTILINE)
     assert re.search(r"^tertiary +\d+@127\.0\.0\.1 +down", out, flags=re.MULTILINE)
     assert "Unknown fault 'sink'" in err
@@ -375,10 +376,13 @@ def test_reread_command_applies_changed_options_file(tmp_path: Path) -> None:
         assert send_command("reread").startswith("primary ")
         assert [process.stdout.readline().split()[0] for _ in range(2)] == ["secondary", "tertiary"]
         assert checkout_as_ann() == 201
-        assert [
-            json.loads(send_command("report"))["event"],
-            *(json.loads(process.stdout.readline())["event"] for _ in range(2)),
-        ] == [
+
+        report_lines = [
+            send_command("report"),
+            process.stdout.readline(),
+            process.stdout.readline(),
+        ]
+        assert [json.loads(line)["event"] for line in report_lines] == [
             "CONNECTED",
             "DENIED",
             "OUT",
@@ -402,16 +406,11 @@ def test_palclient_triad_keeps_running_after_piped_stdin_closes() -> None:
         control_line = next(line for line in process.stdout if line.startswith("Control:"))
         port = control_line.rpartition(":")[2].partition("/")[0]
         for action in ("kill", "restart"):  # these take longer than detecting the end of input
-            assert (
-                probing.request_json(
-                    "127.0.0.1",
-                    int(port),
-                    "POST",
-                    f"/control/nodes/tertiary/{action}",
-                    timeout=WAIT_TIMEOUT_S,
-                )[0]
-                == 200
+            path = f"/control/nodes/tertiary/{action}"
+            status, _ = probing.request_json(
+                "127.0.0.1", int(port), "POST", path, timeout=WAIT_TIMEOUT_S
             )
+            assert status == 200
 
         request_shutdown(process)
         out, err = process.communicate(timeout=WAIT_TIMEOUT_S)
@@ -479,9 +478,10 @@ def test_documented_curl_failover_keeps_seat(tmp_path: Path) -> None:
     assert result.returncode == 0
     assert result.stderr == ""
 
-    # The page checks out a seat, kills the master, repeats the checkout and queries usage.
+    # The page checks out a seat, freezes the master, repeats the checkout and queries usage.
     _, grant_json, _, retry_json, usage_json, *_ = result.stdout.split("---\n")
-    before_failover, after_failover = json.loads(grant_json), json.loads(retry_json)
+    before_failover = json.loads(grant_json)
+    after_failover = json.loads(retry_json)
     assert before_failover["id"] == after_failover["id"] == CHECKOUT_ID
     assert after_failover["seq"] == before_failover["seq"]
     assert after_failover["role"] == "secondary"

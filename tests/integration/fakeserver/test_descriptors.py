@@ -37,12 +37,12 @@ CHECKOUT_BODY = {
 @pytest.fixture(autouse=True)
 def _raise_descriptor_limit() -> Iterator[None]:
     """Let the test itself open more connections than the node may."""
-    before = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if before[1] < 2 * CONNECTION_COUNT:
-        pytest.skip(f"a process may only open {before[1]} files here")
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(before[0], 2 * CONNECTION_COUNT), before[1]))
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard < 2 * CONNECTION_COUNT:
+        pytest.skip(f"a process may only open {hard} files here")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 2 * CONNECTION_COUNT), hard))
     yield
-    resource.setrlimit(resource.RLIMIT_NOFILE, before)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
 def send_request(

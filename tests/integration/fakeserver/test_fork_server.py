@@ -219,10 +219,10 @@ def test_forked_process_reports_exit_code_like_popen() -> None:
         # Reaping it twice fails, but only close() stops the fork server.
         with pytest.raises(ForkServerError):
             fork_server.request({"do": "reap", "pid": killed_node.pid})
+        assert fork_server.is_alive is True
 
-        lives = [fork_server.is_alive]  # a failed request does not end it
         fork_server.close()
-        assert [*lives, fork_server.is_alive] == [True, False]
+        assert fork_server.is_alive is False
 
         with pytest.raises(ForkServerError):
             fork_server.spawn(stderr.fileno(), listener.fileno())
@@ -236,7 +236,8 @@ def test_node_starts_as_direct_child_without_working_fork_server(tmp_path: Path)
     closed_server = ForkServer()
     closed_server.close()
     for get_fork_server in (lambda: None, lambda: closed_server):
-        port, spawner = ReservedPort("127.0.0.1", 0), SpawnerThread()
+        port = ReservedPort("127.0.0.1", 0)
+        spawner = SpawnerThread()
         settings = NodeSettings(
             role="primary",
             triad=(port.address,) * 3,
@@ -412,7 +413,8 @@ def test_fork_server_works_despite_unusual_owner_process_state(setup_code: str) 
 def test_command_to_dead_node_does_not_raise_broken_pipe() -> None:
     """A node may die at a failpoint just before it gets a command."""
     with FakeTriad() as triad:
-        process, pid = triad.primary._process, triad.primary.pid
+        process = triad.primary._process
+        pid = triad.primary.pid
         assert pid is not None
         os.kill(pid, signal.SIGKILL)
         wait_until(lambda: not is_alive(pid), "the node ends")

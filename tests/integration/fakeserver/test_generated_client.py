@@ -57,7 +57,7 @@ class GeneratedClient:
         self._package = generated_package
 
     def call(self, operation: str, endpoint: str, **arguments: Any) -> Any:
-        """Send one request to a node (``port@host``) and return the parsed reply."""
+        """Send one request to a node (``port@host``) and return the parsed response."""
         port, _, host = endpoint.partition("@")
         send = self._module(f"api.master.{operation}").sync
         with self._module("client").Client(
@@ -75,7 +75,8 @@ class GeneratedClient:
 
 
 def test_generated_client_keeps_seat_through_four_failovers(generated_package: str) -> None:
-    client, lease_id = GeneratedClient(generated_package), str(uuid4())
+    client = GeneratedClient(generated_package)
+    lease_id = str(uuid4())
     checkout_body = client.build_model(
         "checkout",
         {"feature": "X", "version": "1", "count": 1, "holder": {"user": "ann", "host": "pc7"}},

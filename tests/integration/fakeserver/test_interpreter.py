@@ -40,7 +40,9 @@ except FakeTriadError as error:
 
 def write_stub_executable(directory: Path, name: str) -> tuple[Path, Path]:
     """Imitate an application that embeds Python; return its path and the log of its starts."""
-    log, program, executable = directory / "log", directory / "program.py", directory / name
+    log = directory / "log"
+    program = directory / "program.py"
+    executable = directory / name
     log.touch()
     program.write_text(PROGRAM, "utf-8")
     executable.write_text(

@@ -45,6 +45,18 @@ FEATURE STRANGE elsewhere 8.0 permanent 5
     new_key(),
 )
 START_OF_3000 = 32_503_680_000.0
+
+# Results of `checkout_code`.
+GRANTED = 201
+SEATS_TAKEN = -4
+EXPIRED = -10
+VERSION_NOT_COVERED = -21
+NOT_STARTED = -31
+EXCLUDED = -38
+NOT_INCLUDED = -39
+OVER_MAX = -87
+RESERVED = -101
+
 LOOPBACK_SERVERS = [("127.0.0.1", "ANY"), ("127.0.0.2", "ANY"), ("127.0.0.3", "ANY")]
 needs_three_addresses = pytest.mark.skipif(
     sys.platform == "darwin", reason="macOS has no 127.0.0.2 unless somebody sets it up"
@@ -90,13 +102,14 @@ def test_triad_takes_timing_pools_and_dates_from_license_file(tmp_path: Path) ->
             ("COMING", 0),
         ]
         # X has one seat for versions up to 9.0, and two more for versions up to 8.0.
-        assert [checkout_code(master, "ann", version="8.5") for _ in range(2)] == [201, -4]
-        assert [checkout_code(master, "ann", version="8.0") for _ in range(3)] == [201, 201, -4]
-        assert [
-            checkout_code(master, "ann", version="9.1"),
-            checkout_code(master, "ann", feature="OLD"),
-            checkout_code(master, "ann", feature="COMING"),
-        ] == [-21, -10, -31]
+        assert checkout_code(master, "ann", version="8.5") == GRANTED
+        assert checkout_code(master, "ann", version="8.5") == SEATS_TAKEN
+        assert checkout_code(master, "ann", version="8.0") == GRANTED
+        assert checkout_code(master, "ann", version="8.0") == GRANTED
+        assert checkout_code(master, "ann", version="8.0") == SEATS_TAKEN
+        assert checkout_code(master, "ann", version="9.1") == VERSION_NOT_COVERED
+        assert checkout_code(master, "ann", feature="OLD") == EXPIRED
+        assert checkout_code(master, "ann", feature="COMING") == NOT_STARTED
 
         denial = request_node(
             master, "PUT", f"/v1/checkouts/{uuid.uuid4()}", {**CHECKOUT_BODY, "feature": "OLD"}
@@ -158,10 +171,10 @@ def test_future_license_becomes_valid_when_wall_clock_jumps_forward(
     with FakeTriad(license_file=file, ports=(0, 0, 0), in_process=True) as triad:
         master = triad.wait_until_serving(15.0)
         # The feature COMING starts in the year 2999.
-        assert checkout_code(master, "ann", feature="COMING") == -31
+        assert checkout_code(master, "ann", feature="COMING") == NOT_STARTED
 
         monkeypatch.setattr(driver, "wall_s", lambda: START_OF_3000)
-        assert checkout_code(master, "ann", feature="COMING") == 201
+        assert checkout_code(master, "ann", feature="COMING") == GRANTED
         assert str(triad.status()["primary"]["server_time"]).startswith("3000-01-01T00:00:0")
 
 
@@ -204,14 +217,17 @@ def test_node_with_invalid_license_exits_with_file_line_and_reason(
     old: str, new: str, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert old in LICENSE
-
     file = write_license(tmp_path, LICENSE.replace(old, new, 1))
-    assert (
-        main(
-            ["--license", str(file), "--node", "secondary", "--state-dir", str(tmp_path / "state")]
-        )
-        == 2
-    )
+    arguments = [
+        "--license",
+        str(file),
+        "--node",
+        "secondary",
+        "--state-dir",
+        str(tmp_path / "state"),
+    ]
+
+    assert main(arguments) == 2
     assert f"{file}, {message}" in capsys.readouterr().err
 
 
@@ -219,21 +235,8 @@ def test_unlicensed_host_id_prevents_start_of_node_and_triad(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = write_license(tmp_path, LICENSE)
-    assert (
-        main(
-            [
-                "--license",
-                str(file),
-                "--node",
-                "primary",
-                "--hostid",
-                "0A0027000009",
-                "--state-dir",
-                str(tmp_path / "state"),
-            ]
-        )
-        == 2
-    )
+    arguments = ["--license", str(file), "--node", "primary", "--hostid", "0A0027000009"]
+    assert main([*arguments, "--state-dir", str(tmp_path / "state")]) == 2
 
     reason = (
         f"{file}, line 1: No SERVER line matches the host ID of this machine (0A0027000009). (-9)"
@@ -258,10 +261,9 @@ def test_mismatched_server_line_order_falls_back_to_alphabetical(
 ) -> None:
     lines = [f"SERVER {host} ANY 27000\n" for host in ("gamma", "alpha", "beta")]
     rest = "VENDOR palisade\nFEATURE X palisade 1.0 permanent 1\n"
-    original, reordered = (
-        write_license(tmp_path, "".join([*order, rest]), name)
-        for name, order in (("here.dat", lines), ("there.dat", lines[::-1]))
-    )
+    original = write_license(tmp_path, "".join([*lines, rest]), "here.dat")
+    reordered = write_license(tmp_path, "".join([*lines[::-1], rest]), "there.dat")
+
     with FakeTriad(
         license_file=[original, reordered, original], ports=(0, 0, 0), hosts=["127.0.0.1"] * 3
     ) as triad:
@@ -334,7 +336,9 @@ def test_usage_lists_held_feature_missing_from_new_masters_license(
         heartbeat_s=FAST_HEARTBEAT_S,
         ttl_s=60.0,
     ) as triad:
-        assert checkout_code(triad.wait_until_serving(WAIT_TIMEOUT_S), "ann", feature="Y") == 201
+        assert (
+            checkout_code(triad.wait_until_serving(WAIT_TIMEOUT_S), "ann", feature="Y") == GRANTED
+        )
 
         triad.primary.kill()
         triad.wait_for_master(WAIT_TIMEOUT_S)
@@ -472,15 +476,11 @@ def test_options_file_is_applied_at_start_and_on_reread(tmp_path: Path) -> None:
     # This test has no failover, so a slow heartbeat does not delay it.
     with FakeTriad(features={"X": 2, "Y": 1}, options_file=file, heartbeat_s=1.0) as triad:
         triad.wait_until_serving(15.0)
-        assert [
-            checkout_code(triad.primary, user) for user in ("bob", "carl", "carl", "dora", "ann")
-        ] == [
-            -38,
-            201,
-            -87,
-            -101,
-            201,
-        ]
+        assert checkout_code(triad.primary, "bob") == EXCLUDED
+        assert checkout_code(triad.primary, "carl") == GRANTED
+        assert checkout_code(triad.primary, "carl") == OVER_MAX
+        assert checkout_code(triad.primary, "dora") == RESERVED
+        assert checkout_code(triad.primary, "ann") == GRANTED
 
         options_entry, *_ = triad.journal.named("options")
         assert options_entry.facts["file"] == str(file)
@@ -493,17 +493,15 @@ def test_options_file_is_applied_at_start_and_on_reread(tmp_path: Path) -> None:
 
         # A new rule takes effect only after a successful reread.
         file.write_text("INCLUDE Y USER ann\n", encoding="ascii")
-        assert checkout_code(triad.primary, "bob", feature="Y") == 201
+        assert checkout_code(triad.primary, "bob", feature="Y") == GRANTED
 
         triad.reread()
-        assert checkout_code(triad.primary, "bob", feature="Y") == -39
+        assert checkout_code(triad.primary, "bob", feature="Y") == NOT_INCLUDED
 
         # A reset keeps the most recently read options.
         triad.reset()
-        assert [
-            checkout_code(triad.primary, "bob"),
-            checkout_code(triad.primary, "bob", feature="Y"),
-        ] == [201, -39]
+        assert checkout_code(triad.primary, "bob") == GRANTED
+        assert checkout_code(triad.primary, "bob", feature="Y") == NOT_INCLUDED
 
 
 def test_expired_seats_do_not_count_toward_reservation_or_total(tmp_path: Path) -> None:
@@ -524,10 +522,10 @@ def test_expired_seats_do_not_count_toward_reservation_or_total(tmp_path: Path) 
         master = triad.wait_until_serving(WAIT_TIMEOUT_S)
         # Two seats are valid, and one of them is reserved for ann.
         assert [checkout_code(master, user) for user in ("bob", "bob", "ann", "ann")] == [
-            201,
-            -101,
-            201,
-            -4,
+            GRANTED,
+            RESERVED,
+            GRANTED,
+            SEATS_TAKEN,
         ]
         with (
             Client(triad.servername) as client,

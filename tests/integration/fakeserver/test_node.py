@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from typing import NamedTuple, TypeGuard
 
 import pytest
 
@@ -76,6 +77,16 @@ HEARTBEAT_RESPONSE = HeartbeatResponse(
 Script = Callable[[Event], Iterable[Effect] | None]
 
 
+def is_usage_request(event: Event) -> TypeGuard[ClientCall]:
+    return isinstance(event, ClientCall) and isinstance(event.request, Usage)
+
+
+async def let_server_run(iterations: int = 200) -> None:
+    """Yield to the event loop, so that the server can process what has been sent so far."""
+    for _ in range(iterations):
+        await asyncio.sleep(0)
+
+
 class ScriptedNode:
     """Stands in for a node's state machine: records each event, and passes it to a script."""
 
@@ -111,6 +122,14 @@ class ScriptedNode:
                 await asyncio.sleep(0)
 
 
+class HttpResponse(NamedTuple):
+    """A response with its JSON body parsed."""
+
+    status: int
+    headers: dict[str, str]
+    body: dict[str, object]
+
+
 class RawHttpClient:
     """Minimal HTTP client with one connection."""
 
@@ -120,7 +139,7 @@ class RawHttpClient:
 
     async def request(
         self, method: str, path: str, *, headers: str = "", body: bytes = b""
-    ) -> tuple[int, dict[str, str], dict[str, object]]:
+    ) -> HttpResponse:
         """Send a request, and read its response."""
         self.send(method, path, headers=headers, body=body)
         return await self.read_response()
@@ -134,12 +153,12 @@ class RawHttpClient:
         # Write only once: in Python 3.12, each write scans all the buffered ones.
         self.writer.write((head.encode() + body) * times)
 
-    async def read_response(self) -> tuple[int, dict[str, str], dict[str, object]]:
+    async def read_response(self) -> HttpResponse:
         """Read the next response, and parse its JSON body."""
         status, headers = await self.read_head()
         async with asyncio.timeout(WAIT_TIMEOUT_S):
             body = await self._reader.readexactly(int(headers["content-length"]))
-        return status, headers, json.loads(body)
+        return HttpResponse(status, headers, json.loads(body))
 
     async def wait_closed(self) -> None:
         """Wait until the node closes the connection."""
@@ -198,13 +217,15 @@ async def connect(address: tuple[str, int]) -> AsyncIterator[RawHttpClient]:
 def test_node_results_are_sent_as_http_responses_on_one_connection(tmp_path: Path) -> None:
 
     def script(event: Event) -> Iterable[Effect] | None:
-        if isinstance(event, ClientCall) and isinstance(event.request, Usage):
+        if is_usage_request(event):
             return [Answer(token=event.token, status=503, body={"retry_after_s": 1.2})]
         return None
 
     async def main() -> None:
         async with serve_node(tmp_path, script) as (_, _, address), connect(address) as client:
-            assert (await client.request("GET", "/v1/status"))[::2] == (200, NODE_INFO)
+            status, _, body = await client.request("GET", "/v1/status")
+            assert status == 200
+            assert body == NODE_INFO
 
             status, headers, body = await client.request("GET", "/v1/usage")
             assert status == 503
@@ -220,7 +241,7 @@ def test_record_is_written_to_disk_before_response_is_sent(tmp_path: Path) -> No
     def script(event: Event) -> Iterable[Effect] | None:
         if isinstance(event, Tick):
             return [OpenLog()]
-        if isinstance(event, ClientCall) and isinstance(event.request, Usage):
+        if is_usage_request(event):
             return [
                 AppendRecords(records=(RECORD,), lineage=()),
                 Answer(
@@ -233,8 +254,8 @@ def test_record_is_written_to_disk_before_response_is_sent(tmp_path: Path) -> No
 
     async def main() -> None:
         async with serve_node(tmp_path, script) as (_, _, address), connect(address) as client:
-            before = (await client.request("GET", "/v1/usage"))[2]["log"]
-            after = (await client.request("GET", "/v1/usage"))[2]["log"]
+            before = (await client.request("GET", "/v1/usage")).body["log"]
+            after = (await client.request("GET", "/v1/usage")).body["log"]
             assert str(after).startswith(str(before))
             assert str(after).count('"X"') == 1
 
@@ -281,7 +302,7 @@ def test_node_keeps_responding_during_log_compaction(tmp_path: Path) -> None:
     def script(event: Event) -> Iterable[Effect] | None:
         if isinstance(event, Tick):
             return [OpenLog(), append, append, append]
-        if isinstance(event, ClientCall) and isinstance(event.request, Usage):
+        if is_usage_request(event):
             return [compact, Answer(token=event.token, status=200, body={})]
         return None
 
@@ -292,7 +313,7 @@ def test_node_keeps_responding_during_log_compaction(tmp_path: Path) -> None:
             async with asyncio.timeout(WAIT_TIMEOUT_S):
                 await client.request("GET", "/v1/usage")
                 while log.stat().st_size == initial_size:
-                    assert (await client.request("GET", "/v1/status"))[0] == 200
+                    assert (await client.request("GET", "/v1/status")).status == 200
             assert log.stat().st_size < initial_size / 2
 
     asyncio.run(main())
@@ -303,7 +324,7 @@ def test_failed_disk_write_halts_node_and_responds_503(tmp_path: Path) -> None:
     state_dir = tmp_path / "node"
 
     def script(event: Event) -> Iterable[Effect] | None:
-        if isinstance(event, ClientCall) and isinstance(event.request, Usage):
+        if is_usage_request(event):
             return [OpenLog(), Answer(token=event.token, status=200, body={})]
         return None
 
@@ -317,7 +338,7 @@ def test_failed_disk_write_halts_node_and_responds_503(tmp_path: Path) -> None:
             for file in state_dir.iterdir():
                 file.unlink()
             state_dir.rmdir()
-            assert (await client.request("GET", "/v1/usage"))[0] == 503
+            assert (await client.request("GET", "/v1/usage")).status == 503
 
             exit_status = await driver.wait_halted()
             assert exit_status.exit_code == 1
@@ -335,15 +356,11 @@ def test_internal_error_halts_node_and_is_logged(
 ) -> None:
 
     def script(event: Event) -> Iterable[Effect] | None:
-        return (
-            [raise_internal_error()]
-            if isinstance(event, ClientCall) and isinstance(event.request, Usage)
-            else None
-        )
+        return [raise_internal_error()] if is_usage_request(event) else None
 
     async def main() -> None:
         async with serve_node(tmp_path, script) as (_, driver, address), connect(address) as client:
-            assert (await client.request("GET", "/v1/usage"))[0] == 503
+            assert (await client.request("GET", "/v1/usage")).status == 503
 
             exit_status = await driver.wait_halted()
             assert exit_status.exit_code == 1
@@ -390,18 +407,20 @@ def test_due_timer_runs_before_queued_client_requests(tmp_path: Path) -> None:
 def test_halt_with_reason_sets_exit_code_2(tmp_path: Path) -> None:
 
     def script(event: Event) -> Iterable[Effect] | None:
-        return (
-            [Halt(reason="Not my cluster.")]
-            if isinstance(event, ClientCall) and isinstance(event.request, Usage)
-            else None
-        )
+        return [Halt(reason="Not my cluster.")] if is_usage_request(event) else None
 
     async def main() -> None:
         async with serve_node(tmp_path, script) as (_, driver, address), connect(address) as client:
-            assert (await client.request("GET", "/v1/usage"))[0] == 503
+            assert (await client.request("GET", "/v1/usage")).status == 503
             assert await driver.wait_halted() == NodeExitStatus(
                 reason="Not my cluster.", exit_code=2
             )
+
+    asyncio.run(main())
+
+
+def test_normal_stop_sets_exit_code_0(tmp_path: Path) -> None:
+    async def main() -> None:
         async with serve_node(tmp_path) as (_, driver, _):
             driver.stop()
             assert await driver.wait_halted() == NodeExitStatus(reason="", exit_code=0)
@@ -417,7 +436,7 @@ def test_idle_connection_is_closed_after_keep_alive_timeout(
     async def main() -> None:
         async with serve_node(tmp_path) as (_, _, address), connect(address) as client:
             client.send("GET", "/v1/status")
-            assert (await client.read_response())[0] == 200
+            assert (await client.read_response()).status == 200
             await client.wait_closed()
 
     asyncio.run(main())
@@ -433,7 +452,7 @@ def test_reset_connection_is_freed_without_waiting_for_idle_timeout(tmp_path: Pa
     async def main() -> None:
         async with serve_node(tmp_path) as (_, _, address), connect(address) as client:
             client.send("GET", "/v1/status")
-            assert (await client.read_response())[0] == 200
+            assert (await client.read_response()).status == 200
             assert len(live_connections()) == 1
 
             # With a linger time of zero, close() sends a TCP reset.
@@ -484,7 +503,7 @@ def test_stopping_node_responds_503_to_pending_long_poll(tmp_path: Path) -> None
 
 def leave_usage_pending(event: Event) -> Iterable[Effect] | None:
     """A node script that never responds to usage requests, and handles the rest as usual."""
-    return [] if isinstance(event, ClientCall) and isinstance(event.request, Usage) else None
+    return [] if is_usage_request(event) else None
 
 
 H11_ONLY_HEADER = "te: trailers\r\n"  # forces the h11 parser
@@ -498,7 +517,7 @@ def test_pipelined_requests_get_ordered_responses_with_backpressure(
     pending_tokens: list[int] = []
 
     def script(event: Event) -> Iterable[Effect] | None:
-        if isinstance(event, ClientCall) and isinstance(event.request, Usage):
+        if is_usage_request(event):
             pending_tokens.append(event.token)
             return []
         if isinstance(event, ClientCall) and isinstance(event.request, Renew):
@@ -517,16 +536,15 @@ def test_pipelined_requests_get_ordered_responses_with_backpressure(
             await node.wait_for_event(ClientCall)
             client.send("GET", "/v1/status", headers=headers)
             client.send("GET", "/v1/status", headers=f"x: {'y' * 1000}\r\n", times=20_000)
-            for _ in range(1_000):
-                await asyncio.sleep(0)
+            await let_server_run(iterations=1_000)
 
             # The server has stopped reading, instead of buffering 20 MB of requests.
             assert client.writer.transport.get_write_buffer_size() > 0
 
             other_client.send("POST", "/v1/renewals", body=b'{"ids":[]}')
-            assert (await client.read_response())[2] == {"usage": True}
-            assert (await client.read_response())[2] == NODE_INFO
-            assert (await client.read_response())[2] == NODE_INFO
+            assert (await client.read_response()).body == {"usage": True}
+            assert (await client.read_response()).body == NODE_INFO
+            assert (await client.read_response()).body == NODE_INFO
             client.writer.transport.abort()
 
     asyncio.run(main())
@@ -540,7 +558,7 @@ def test_all_effects_of_event_run_before_next_pipelined_request(tmp_path: Path) 
     pending_tokens: list[int] = []
 
     def script(event: Event) -> Iterable[Effect] | None:
-        if isinstance(event, ClientCall) and isinstance(event.request, Usage):
+        if is_usage_request(event):
             pending_tokens.append(event.token)
             return []
         if isinstance(event, ClientCall) and isinstance(event.request, Renew):
@@ -567,12 +585,11 @@ def test_all_effects_of_event_run_before_next_pipelined_request(tmp_path: Path) 
             client.send("GET", "/v1/usage")
             await node.wait_for_event(ClientCall)
             client.send("GET", "/v1/status")
-            for _ in range(200):
-                await asyncio.sleep(0)
+            await let_server_run()
             other_client.send("POST", "/v1/renewals", body=b'{"ids":[]}')
 
-            assert (await client.read_response())[2] == {}
-            assert "released" in str((await client.read_response())[2])
+            assert (await client.read_response()).body == {}
+            assert "released" in str((await client.read_response()).body)
 
     asyncio.run(main())
 
@@ -581,7 +598,7 @@ def test_server_stops_processing_requests_when_client_does_not_read(tmp_path: Pa
     """Otherwise unsent responses would use unbounded memory."""
 
     def script(event: Event) -> Iterable[Effect] | None:
-        if isinstance(event, ClientCall) and isinstance(event.request, Usage):
+        if is_usage_request(event):
             return [Answer(token=event.token, status=200, body={"much": "x" * 8_000_000})]
         return None
 
@@ -589,8 +606,7 @@ def test_server_stops_processing_requests_when_client_does_not_read(tmp_path: Pa
         async with serve_node(tmp_path, script) as (node, _, address), connect(address) as client:
             for _ in range(20):
                 client.send("GET", "/v1/usage")
-                for _ in range(200):
-                    await asyncio.sleep(0)
+                await let_server_run()
             assert sum(isinstance(event, ClientCall) for event in node.events) <= 2
             client.writer.transport.abort()
 
@@ -608,31 +624,24 @@ def test_request_boundaries_are_kept_when_data_arrives_in_pieces(tmp_path: Path)
                 b"POST /v1/renewals HTTP/1.1\r\nhost: [::1]\r\ncontent-length: %d\r\n\r\n"
                 % len(usage_request)
             )
-            for _ in range(200):
-                await asyncio.sleep(0)
+            await let_server_run()
             client.writer.write(usage_request)
 
-            assert (await client.read_response())[0] == 400
-            assert not [
-                event
-                for event in node.events
-                if isinstance(event, ClientCall) and isinstance(event.request, Usage)
-            ]
+            assert (await client.read_response()).status == 400
+            assert not [event for event in node.events if is_usage_request(event)]
 
             # A request that is split within its first line is reassembled.
             status_request = usage_request.replace(b"usage", b"status")
             client.writer.write(status_request[:10])
-            for _ in range(200):
-                await asyncio.sleep(0)
+            await let_server_run()
             client.writer.write(status_request[10:])
-            assert (await client.read_response())[0] == 200
+            assert (await client.read_response()).status == 200
 
             # A header value that looks like a request is only a header value.
             client.writer.write(b"GET /v1/status HTTP/1.1\r\nx: ")
-            for _ in range(200):
-                await asyncio.sleep(0)
+            await let_server_run()
             client.writer.write(usage_request)
-            assert (await client.read_response())[0] == 200
+            assert (await client.read_response()).status == 200
 
     asyncio.run(main())
 
@@ -682,7 +691,7 @@ def test_oversized_body_gets_413_and_connection_stays_usable(tmp_path: Path) -> 
                 assert status == 413
                 assert problem["type"] == "urn:palclient:problem:too-large"
                 assert problem.items() >= NODE_INFO.items()
-            assert (await client.request("GET", "/v1/status"))[0] == 200
+            assert (await client.request("GET", "/v1/status")).status == 200
 
     asyncio.run(main())
 
@@ -694,12 +703,12 @@ def test_head_response_has_same_headers_as_get_and_no_body(tmp_path: Path) -> No
         async with serve_node(tmp_path) as (_, _, address), connect(address) as client:
             client.send("HEAD", "/v1/status")
             client.send("GET", "/v1/status")
-            head = await client.read_head()
+            head_status, head_headers = await client.read_head()
             status, headers, body = await client.read_response()
 
-            assert head[0] == 200
-            assert head[1].keys() == headers.keys()
-            assert head[1]["content-type"] == "application/json"
+            assert head_status == 200
+            assert head_headers.keys() == headers.keys()
+            assert head_headers["content-type"] == "application/json"
             assert status == 200
             assert headers["content-type"] == "application/json"
             assert body.items() >= NODE_INFO.items()
@@ -793,7 +802,7 @@ def test_replication_starts_before_disk_flush_and_response_waits(
     heartbeat = PeerSend(to=Role.SECONDARY, message=HEARTBEAT)
 
     def script(event: Event) -> Iterable[Effect] | None:
-        if isinstance(event, ClientCall) and isinstance(event.request, Usage):
+        if is_usage_request(event):
             response = Answer(token=event.token, status=200, body={})
             records = AppendRecords(records=(RECORD,), lineage=())
             return [records, response, heartbeat, PeerSend(to=Role.SECONDARY, message=append)]
@@ -804,14 +813,14 @@ def test_replication_starts_before_disk_flush_and_response_waits(
             states_at_flush = list[tuple[set[str], int]]()
 
             def record_state(_disk: NodeStorage) -> None:
-                states_at_flush.append(
-                    ({kind for _, kind in driver._peers._clients}, len(driver._response_callbacks))
-                )
+                sent_kinds = {kind for _, kind in driver._peers._clients}
+                pending_responses = len(driver._response_callbacks)
+                states_at_flush.append((sent_kinds, pending_responses))
 
             driver._disk.open_log(is_new=True)
             monkeypatch.setattr(NodeStorage, "flush", record_state)
 
-            assert (await client.request("GET", "/v1/usage"))[0] == 200
+            assert (await client.request("GET", "/v1/usage")).status == 200
             # At the flush, only the append had been sent, and the client was still waiting.
             assert ({"append"}, 1) in states_at_flush
 
@@ -831,18 +840,15 @@ def test_stale_heartbeat_connection_reconnects_others_to_same_peer(
 
     async def main() -> None:
         async with serve_node(tmp_path) as (_, driver, _):
-            secondary_clients = [
-                driver._peers._create_client(Role.SECONDARY, kind)
-                for kind in ("heartbeat", "append")
-            ]
+            heartbeat_client = driver._peers._create_client(Role.SECONDARY, "heartbeat")
+            append_client = driver._peers._create_client(Role.SECONDARY, "append")
             driver._peers._create_client(Role.TERTIARY, "append")
-            assert [client._stale_timeout_s is None for client in secondary_clients] == [
-                False,
-                True,
-            ]
+            # Only the heartbeat client detects stale connections.
+            assert heartbeat_client._stale_timeout_s is not None
+            assert append_client._stale_timeout_s is None
 
-            secondary_clients[0]._on_reconnected()
-            assert reconnected == secondary_clients[1:]
+            heartbeat_client._on_reconnected()
+            assert reconnected == [append_client]
 
     asyncio.run(main())
 

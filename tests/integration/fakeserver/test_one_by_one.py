@@ -57,7 +57,8 @@ def wait_for_log(directory: Path, message: str) -> None:
 
 
 def test_secret_mismatch_is_reported_once_without_revealing_secret(tmp_path: Path) -> None:
-    ports, arguments_by_role = free_ports(3), dict.fromkeys(ROLES[:2], ())
+    ports = free_ports(3)
+    arguments_by_role = dict.fromkeys(ROLES[:2], ())
     secrets = {"FAKESERVER_SECRET": "the secret of the {}"}  # Formatted with each role.
     with run_nodes(tmp_path, ports, arguments_by_role, secrets) as processes:
         wait_for_log(tmp_path / "primary", "different secrets")
@@ -76,15 +77,14 @@ def write_tls_files(
     directory: Path, name: str, authority: trustme.CA, host: str
 ) -> tuple[str, ...]:
     """Write a certificate, its key and its CA; return the node options that use them."""
-    issued, paths = (
-        authority.issue_cert(host),
-        [directory / f"{name}.{kind}" for kind in ("crt", "key")],
-    )
-    issued.cert_chain_pems[0].write_to_path(paths[0])
-    issued.private_key_pem.write_to_path(paths[1])
-    authority.cert_pem.write_to_path(directory / f"{name}.ca")
+    cert_file = str(directory / f"{name}.crt")
+    key_file = str(directory / f"{name}.key")
     ca_file = str(directory / f"{name}.ca")
-    return ("--tls-cert", str(paths[0]), "--tls-key", str(paths[1]), "--tls-ca", ca_file)
+    certificate = authority.issue_cert(host)
+    certificate.cert_chain_pems[0].write_to_path(cert_file)
+    certificate.private_key_pem.write_to_path(key_file)
+    authority.cert_pem.write_to_path(ca_file)
+    return ("--tls-cert", cert_file, "--tls-key", key_file, "--tls-ca", ca_file)
 
 
 def post_heartbeat(port: int, authority: trustme.CA, client_cert: trustme.LeafCert | None) -> int:
@@ -102,7 +102,8 @@ def post_heartbeat(port: int, authority: trustme.CA, client_cert: trustme.LeafCe
 
 
 def test_nodes_authenticate_peers_by_certificate_without_secret(tmp_path: Path) -> None:
-    authority, ports = trustme.CA(), free_ports(3)
+    authority = trustme.CA()
+    ports = free_ports(3)
     heartbeat_option = "--heartbeat", str(FAST_HEARTBEAT_S)
     arguments_by_role = {
         role: [*write_tls_files(tmp_path, role, authority, "127.0.0.1"), *heartbeat_option]
@@ -142,26 +143,14 @@ def test_nodes_require_licensed_server_key_and_client_verifies_it(
         assert cli.main(["license", "keygen", f"{tmp_path / name}.pem"]) == 0
 
     publisher_key, *server_keys = capsys.readouterr().out.split()
-    license_file, servers = (
-        str(tmp_path / "a.dat"),
-        ",".join(f"{port}@127.0.0.1" for port in free_ports(3)),
-    )
+    license_file = str(tmp_path / "a.dat")
+    servers = ",".join(f"{port}@127.0.0.1" for port in free_ports(3))
     license_options = (
         f"--servers {servers} --hostids ANY,ANY,ANY"
         f" --server-keys {','.join(server_keys)} --feature X=1"
     )
-    assert (
-        cli.main(
-            [
-                "license",
-                "new",
-                license_file,
-                *license_options.split(),
-                f"--sign={tmp_path}/publisher.pem",
-            ]
-        )
-        == 0
-    )
+    sign_option = f"--sign={tmp_path}/publisher.pem"
+    assert cli.main(["license", "new", license_file, *license_options.split(), sign_option]) == 0
 
     def node_arguments(role: str, key_name: str) -> list[str]:
         path_options = [f"--state-dir={tmp_path / role}", f"--server-key={tmp_path / key_name}.pem"]

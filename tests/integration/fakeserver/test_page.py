@@ -327,10 +327,8 @@ def test_fault_list_describes_each_fault_once_with_settings_schema(
 def test_triad_wide_fault_can_be_healed_for_one_feature(triad: FakeTriad, control: Control) -> None:
     # The features are "FIRST" and "a/b <i>&".
     for feature in FEATURES:
-        assert (
-            request_control(control, "PUT", "/control/faults/expire", {"feature": feature})[0]
-            == 200
-        )
+        status, _ = request_control(control, "PUT", "/control/faults/expire", {"feature": feature})
+        assert status == 200
     assert [len(node.faults) for node in triad.nodes] == [2, 2, 2]
 
     request_control(control, "DELETE", "/control/faults/expire", {"target": "FIRST"})

@@ -52,7 +52,8 @@ class ScriptedPeer:
                     int(head.split(b"content-length: ")[1].split(b"\r\n")[0])
                 )
                 self.requests.append((connection_number, body))
-                await (self.handlers.popleft() if self.handlers else echo)(reader, writer, body)
+                handler = self.handlers.popleft() if self.handlers else echo
+                await handler(reader, writer, body)
         except (asyncio.IncompleteReadError, ConnectionError):
             writer.close()
 
@@ -346,7 +347,7 @@ def test_message_on_stale_connection_is_retried_on_new_one() -> None:
 
 @pytest.mark.parametrize("is_busy", [True, False])
 def test_reconnect_replaces_idle_or_busy_connection(*, is_busy: bool) -> None:
-    peer = ScriptedPeer(echo, *[never_respond] * is_busy)
+    peer = ScriptedPeer(echo, never_respond) if is_busy else ScriptedPeer(echo)
 
     async def main() -> None:
         async with open_link(peer) as link:
@@ -522,11 +523,10 @@ def test_tls_handshake_has_timeout_separate_from_request_timeout(
     handshake_s: float, response_s: float, *, expects_response: bool
 ) -> None:
     """With only the short request timeout, a busy triad would restart handshakes forever."""
-    loop, authority = ManualClockLoop(), trustme.CA()
-    client_context, server_context = (
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
-        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
-    )
+    loop = ManualClockLoop()
+    authority = trustme.CA()
+    client_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    server_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.configure_trust(client_context)
     authority.issue_cert("127.0.0.1").configure_cert(server_context)
 

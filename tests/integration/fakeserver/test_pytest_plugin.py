@@ -173,10 +173,8 @@ def test_cache_replaces_closed_triad_and_evicts_oldest(cache: TriadCache) -> Non
 
 
 def test_markers_are_merged_and_closest_wins() -> None:
-    function_marker, module_marker = (
-        pytest.mark.triad(features={"X": 1}),
-        pytest.mark.triad(features={"Y": 2}, heartbeat_s=0.2),
-    )
+    function_marker = pytest.mark.triad(features={"X": 1})
+    module_marker = pytest.mark.triad(features={"Y": 2}, heartbeat_s=0.2)
     item: Any = SimpleNamespace(
         nodeid="test_x", iter_markers=lambda _name: [function_marker.mark, module_marker.mark]
     )
@@ -479,9 +477,10 @@ def test_teardown_checks_in_leaked_lease_only_on_its_own_triad(cache):
     other_triad = cache.fresh(ONE_SEAT_SETTINGS | {"in_process": True})
     with Client(other_triad.servername) as other_client:
         # This block stands for a test that exits without checking in.
-        with cache.use(ONE_SEAT_SETTINGS, 1.0) as previous_test:
+        with cache.use(ONE_SEAT_SETTINGS, wait_scale=1.0) as previous_test:
             client = Client(previous_test.triad.servername)
-            leaked, unrelated = client.checkout("X"), other_client.checkout("X")
+            leaked = client.checkout("X")
+            unrelated = other_client.checkout("X")
         with client:
             assert leaked.valid is False
             assert unrelated.valid is True
@@ -495,7 +494,7 @@ def test_triad_with_leaked_queued_checkout_is_not_reused(cache):
     """Otherwise the waiting checkout would take a seat during the next test."""
     with ThreadPoolExecutor(1) as pool, ExitStack() as stack:
         pool.submit(int).result()  # Start the thread early, so that it does not count as leaked.
-        with cache.use(ONE_SEAT_SETTINGS, 1.0) as previous_test:
+        with cache.use(ONE_SEAT_SETTINGS, wait_scale=1.0) as previous_test:
             previous_test.triad.fill("X")
             client = stack.enter_context(Client(previous_test.triad.servername))
             events = []
@@ -511,7 +510,7 @@ def test_triad_with_leaked_queued_checkout_is_not_reused(cache):
 @pytest.mark.parametrize("is_stopped", [False, True])
 def test_triad_is_not_reused_while_leaked_child_process_runs(cache, is_stopped):
     """A process that one test leaves running might connect during the next. It is not killed."""
-    with cache.use(ONE_SEAT_SETTINGS, 1.0) as previous_test:
+    with cache.use(ONE_SEAT_SETTINGS, wait_scale=1.0) as previous_test:
         child = subprocess.Popen(["cat"], stdin=subprocess.PIPE, env={})
     with child:
         if is_stopped:
@@ -525,7 +524,7 @@ def test_triad_is_not_reused_while_leaked_child_process_runs(cache, is_stopped):
 def test_triad_is_reused_only_if_external_process_has_checked_in(cache, checks_in):
     """The worker predates the test. It checks out a seat, and checks in on its next input line."""
     with PythonProcess(WORKER_PROGRAM) as worker:
-        with cache.use(ONE_SEAT_SETTINGS, 1.0) as previous_test:
+        with cache.use(ONE_SEAT_SETTINGS, wait_scale=1.0) as previous_test:
             worker.send_line(previous_test.triad.servername)
             worker.wait_for_line("holding")
             if checks_in:
@@ -544,9 +543,10 @@ def test_triad_is_reused_only_if_external_process_has_checked_in(cache, checks_i
 @pytest.mark.real
 def test_oldest_retired_triad_is_closed_but_its_port_stays_reserved(cache):
     """A test that leaks a thread retires its triad, since the thread might still connect to it."""
-    triads, finished = [], threading.Event()
+    triads = []
+    finished = threading.Event()
     for _ in range(MAX_RETIRED_TRIADS + 2):
-        with cache.use(ONE_SEAT_SETTINGS | {"in_process": True}, 1.0) as previous_test:
+        with cache.use(ONE_SEAT_SETTINGS | {"in_process": True}, wait_scale=1.0) as previous_test:
             threading.Thread(target=finished.wait, args=(WAIT_TIMEOUT_S,), daemon=True).start()
             triads.append(previous_test.triad)
     finished.set()
@@ -601,6 +601,12 @@ def test_heartbeat_option_scales_defaults_unless_marker_sets_timing(tmp_path):
     (tmp_path / "test_it.py").write_text(SCALED_TIMING_SUITE)
     result = run_pytest(tmp_path)
     assert "2 passed" in result.stdout, result.stdout + result.stderr
+
+
+@pytest.mark.real
+def test_heartbeat_option_rejects_nan(tmp_path):
+    (tmp_path / "pytest.ini").write_text("[pytest]\ntriad_heartbeat = 2\n")
+    (tmp_path / "test_it.py").write_text(SCALED_TIMING_SUITE)
     result = run_pytest(tmp_path, "--triad-heartbeat=nan")
     assert "--triad-heartbeat must be a number of seconds above 0, got 'nan'" in result.stderr
 

@@ -27,9 +27,10 @@ def run_triad(directory, host_numbers, port, state_mode):
         for role, number in zip(ROLES, host_numbers, strict=True):
             home = str(directory / str(number))
             arguments = ["--listen", "--license", str(directory / "license.dat"), "--node", role]
-            arguments += {"folder": ["--state-dir", home], "id": ["--cluster", "ours"]}.get(
-                state_mode, []
-            )
+            if state_mode == "folder":
+                arguments += ["--state-dir", home]
+            elif state_mode == "id":
+                arguments += ["--cluster", "ours"]
             environment = {"XDG_STATE_HOME": home, "FAKESERVER_SECRET": "sixteen-characters"}
             child = PythonProcess(
                 "fakeserver", *arguments, "--heartbeat=0.4", module=True, environment=environment
@@ -40,7 +41,7 @@ def run_triad(directory, host_numbers, port, state_mode):
         def has_master_and_standbys():
             urls = [f"http://127.0.0.{number}:{port}/v1" for number in host_numbers]
             states = [http.get(f"{url}/status").json()["state"] for url in urls]
-            http.base_url = urls[states[1] == "master"]
+            http.base_url = urls[1] if states[1] == "master" else urls[0]
             return sorted(states) == ["master", "standby", "standby"]
 
         wait_until(has_master_and_standbys, "all follow a master")
@@ -75,9 +76,16 @@ def test_borrowed_seats_and_cluster_id_survive_server_replacement(tmp_path, stat
 
 
 def test_state_dir_is_reused_only_by_same_node_with_two_common_servers(tmp_path):
-    previous_dir, default_dir = tmp_path / "old" / "primary", tmp_path / "new" / "primary"
+    previous_dir = tmp_path / "old" / "primary"
+    default_dir = tmp_path / "new" / "primary"
     record_servers(previous_dir, "1@a", ["1@a", "1@b", "1@c"])
     (previous_dir / "ballot.json").touch()  # Marks the directory as used.
-    assert find_state_dir(default_dir, "1@a", ["1@a", "1@b", "1@d"], None) == previous_dir
+
+    assert (
+        find_state_dir(default_dir, node="1@a", servers=["1@a", "1@b", "1@d"], license_file=None)
+        == previous_dir
+    )
+    # Only one server in common.
     assert find_state_dir(default_dir, "1@a", ["1@a", "1@d", "1@e"], None) == default_dir
+    # Two servers in common, but a different node.
     assert find_state_dir(default_dir, "1@d", ["1@d", "1@b", "1@c"], None) == default_dir

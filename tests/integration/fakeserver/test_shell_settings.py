@@ -45,5 +45,5 @@ def test_only_environment_variables_compatible_with_triad_remain(tmp_path, monke
         for suffix, value, should_remain in cases:
             name = f"PALCLIENT_{suffix}"
             monkeypatch.setenv(name, str(value))
-            hide_mismatched_variables({name: str(value)}, triad, "ours")
+            hide_mismatched_variables({name: str(value)}, triad, access_key="ours")
             assert (name in os.environ) is should_remain, (name, value)

@@ -114,19 +114,22 @@ def test_servername_and_ini_file_list_all_nodes(healthy_triad: FakeTriad, tmp_pa
     assert healthy_triad.servername == ",".join(
         f"{node.port}@127.0.0.1" for node in healthy_triad.nodes
     )
-    assert f"SERVERNAME={healthy_triad.servername}\n" in healthy_triad.write_ini(
-        tmp_path / "palclient.ini"
-    ).read_text(encoding="ascii")
+    ini = healthy_triad.write_ini(tmp_path / "palclient.ini")
+    assert f"SERVERNAME={healthy_triad.servername}\n" in ini.read_text(encoding="ascii")
 
+
+def test_status_reports_roles_and_triad_members(healthy_triad: FakeTriad) -> None:
     status = healthy_triad.status()
     assert {role: node_status["role"] for role, node_status in status.items()} == {
         role: role for role in ("primary", "secondary", "tertiary")
     }
     assert status["primary"]["triad"] == healthy_triad.servername.split(",")
+
+
+def test_log_and_journal_record_startup(healthy_triad: FakeTriad) -> None:
     assert any(
         "CONNECTED, master is 127.0.0.1" in line for line in healthy_triad.primary.log_lines()
     )
-
     times = [entry.at_s for entry in healthy_triad.journal]
     assert times == sorted(times)
     assert {entry.node for entry in healthy_triad.journal.named("started")} == {
@@ -304,7 +307,8 @@ def test_stopping_node_is_always_reported_as_standby_or_down(in_process: bool) -
         ThreadPoolExecutor(1) as pool,
     ):
         triad.wait_until_serving(REQUEST_TIMEOUT_S)
-        stop_future, observed_states = pool.submit(triad.tertiary.stop), set[str]()
+        stop_future = pool.submit(triad.tertiary.stop)
+        observed_states = set[str]()
         while not stop_future.done():
             observed_states |= {triad.tertiary.state, triad.status()["tertiary"]["state"]}
             assert triad.tertiary.term in {1, None}
@@ -512,7 +516,8 @@ def test_fakeserver_command_prints_servername_and_exits_on_signal() -> None:
     command = [sys.executable, "-m", "fakeserver", "--feature", "X=5"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
-        section, servername_line = process.stdout.readline(), process.stdout.readline()
+        section = process.stdout.readline()
+        servername_line = process.stdout.readline()
         port = int(servername_line.removeprefix("SERVERNAME=").partition("@")[0])
         assert section == "[Network]\n"
 
@@ -528,10 +533,12 @@ def test_flexnet_mode_loses_grants_at_failover() -> None:
     with FakeTriad(features={"X": 1}, grants="flexnet", heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(REQUEST_TIMEOUT_S)
         assert request_checkout(triad.primary, str(uuid.uuid4()))[0] == 201
-
         triad.primary.kill()
         master = triad.wait_for_master(REQUEST_TIMEOUT_S)
         assert count_seats_in_use(triad) == 0
         assert request_checkout(master, str(uuid.uuid4()))[0] == 201
+
+
+def test_unknown_grants_mode_raises() -> None:
     with pytest.raises(ValueError, match="grants must be one of replicated, flexnet"):
         FakeTriad(grants="generous")  # type: ignore[arg-type]

@@ -99,14 +99,16 @@ class TriadObserver:
                 role=role, term=status["term"], since_s=time.monotonic(), until_s=requested_s
             ),
         )
-        self._intervals[role, previous.term] = interval = replace(previous, until_s=requested_s)
+        interval = replace(previous, until_s=requested_s)
+        self._intervals[role, interval.term] = interval
+
         others = [other for other in self._intervals.values() if other.role is not role]
         overlapping = [
             other
             for other in others
             if interval.since_s <= other.until_s and other.since_s <= interval.until_s
         ]
-        assert not overlapping, f"two serve at once: {interval} and {overlapping}"
+        assert not overlapping, f"two masters at the same time: {interval} and {overlapping}"
         return True
 
     def wait_for_master(self, expected: Role | None, *, stable_s: float, case: str) -> None:
@@ -115,7 +117,7 @@ class TriadObserver:
         correct_since_s: float | None = None
         while correct_since_s is None or time.monotonic() < correct_since_s + stable_s:
             masters = self.serving_roles()
-            if masters != [expected] * (expected is not None):
+            if masters != ([] if expected is None else [expected]):
                 correct_since_s = None
                 if time.monotonic() > deadline_s:
                     raise UnexpectedMasterError(
@@ -133,7 +135,7 @@ class TriadObserver:
             if self.triad.node(role.value).is_running
             and grants_checkout(self.triad.node(role.value))
         ]
-        if granting_roles != [expected] * (expected is not None):
+        if granting_roles != ([] if expected is None else [expected]):
             raise UnexpectedMasterError(
                 f"{case}: expected a grant from {expected}, got {granting_roles}"
             )
@@ -210,7 +212,7 @@ def check_master_after_failures(
     running_roles, cut_links = state
     triad = observer.triad
     case = (
-        f"whole, {start_order[0].value} first, then up {format_case_id(running_roles)},"
+        f"healthy, {start_order[0].value} first, then up {format_case_id(running_roles)},"
         f" cut {format_case_id(cut_links)}, PRIMARY_IS_MASTER"
         f" {primary_is_master}"
     )

@@ -72,6 +72,9 @@ def test_every_fault_except_partition_has_node_method(triad: FakeTriad) -> None:
     assert {
         name for name in FAULTS if not callable(getattr(triad.primary, name, None))
     } == link_faults
+
+
+def test_partition_rejects_unknown_or_identical_roles(triad: FakeTriad) -> None:
     with pytest.raises(ValueError, match="Unknown role 'third'"):
         triad.partition("primary", "third")
     with pytest.raises(ValueError, match="two different nodes"):
@@ -91,7 +94,8 @@ def test_every_fault_except_partition_has_node_method(triad: FakeTriad) -> None:
 def test_alias_and_canonical_name_refer_to_same_fault(alias: str, name: str) -> None:
     """A fault keeps the name it was created with, but either name replaces or removes it."""
     settings = {"latency_s": 1} if name == "latency" else {}
-    by_alias, by_name = read_fault(alias, settings), read_fault(name, settings)
+    by_alias = read_fault(alias, settings)
+    by_name = read_fault(name, settings)
     assert by_alias.name == alias
     assert by_name.name == name
     assert with_fault([by_alias], by_name) == (by_name,)
@@ -104,12 +108,14 @@ def test_every_fault_has_module_test_file_and_docs_entry(name: str) -> None:
     canonical_name = str(
         next(setting.default for setting in fields(fault_class) if setting.name == "name")
     )
-    assert fault_class.__module__ == f"fakeserver.faults.{canonical_name}"
-    assert FAULTS[canonical_name] is fault_class
-    assert Path(__file__).with_name(f"test_{canonical_name}.py").exists()
-    assert name == "partition" or re.search(
-        rf"^\| `{canonical_name}`.*\|$", REFERENCE_TEXT, flags=re.MULTILINE
-    )
+    module = f"fakeserver.faults.{canonical_name}"
+    test_file = Path(__file__).with_name(f"test_{canonical_name}.py")
+    docs_row = re.search(rf"^\| `{canonical_name}`.*\|$", REFERENCE_TEXT, flags=re.MULTILINE)
+
+    assert fault_class.__module__ == module, f"Move the fault to {module}."
+    assert FAULTS[canonical_name] is fault_class, f"Register it as {canonical_name} in FAULTS."
+    assert test_file.exists(), f"Test the fault in {test_file}."
+    assert name == "partition" or docs_row, "Add the fault to docs/reference/fault-injection.md."
 
 
 def test_fault_survives_json_round_trip() -> None:

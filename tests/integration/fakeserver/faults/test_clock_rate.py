@@ -20,7 +20,8 @@ def test_clock_rate_speeds_up_server_time_until_healed(triad: FakeTriad) -> None
         return datetime.fromisoformat(timestamp).timestamp()
 
     triad.tertiary.clock_rate(100)
-    start_s, server_start_s = time.monotonic(), read_server_time_s()
+    start_s = time.monotonic()
+    server_start_s = read_server_time_s()
     wait_for(
         lambda: read_server_time_s() - server_start_s > time.monotonic() - start_s + 3,
         "the clock is seconds ahead",
@@ -28,7 +29,8 @@ def test_clock_rate_speeds_up_server_time_until_healed(triad: FakeTriad) -> None
 
     # Healing restores the normal rate without setting the clock back.
     triad.heal()
-    healed_s, server_healed_s = time.monotonic(), read_server_time_s()
+    healed_s = time.monotonic()
+    server_healed_s = read_server_time_s()
 
     assert server_healed_s > server_start_s
     assert read_server_time_s() - server_healed_s <= time.monotonic() - healed_s + 0.01

@@ -14,7 +14,8 @@ pytestmark = pytest.mark.real
 
 
 def test_full_disk_causes_failover_and_node_recovers_without_restart(triad: FakeTriad) -> None:
-    checkout_id, pid = str(uuid.uuid4()), triad.primary.pid
+    checkout_id = str(uuid.uuid4())
+    pid = triad.primary.pid
     term = request_checkout(triad.primary, checkout_id)[1]["term"]
     triad.primary.disk_full()
     node_status = request_node(triad.primary, "GET", "/v1/status")[1]
@@ -34,6 +35,8 @@ def test_full_disk_causes_failover_and_node_recovers_without_restart(triad: Fake
     wait_for(lambda: triad.primary.is_master, "the primary is master again")
     assert request_checkout(triad.primary, checkout_id)[0] == 200
     assert triad.primary.pid == pid
-    assert [entry.name for entry in triad.journal if entry.name in {"disk_full", "disk_has_room"}][
-        -1
-    ] == "disk_has_room"
+
+    disk_events = [
+        entry.name for entry in triad.journal if entry.name in {"disk_full", "disk_has_room"}
+    ]
+    assert disk_events[-1] == "disk_has_room"

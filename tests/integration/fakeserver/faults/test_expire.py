@@ -24,12 +24,9 @@ def test_expire_denies_new_checkouts_but_keeps_existing_leases(triad: FakeTriad)
     assert problem["code"] == -10
     # The existing checkout can still be repeated, and renewed for the full TTL.
     assert request_checkout(triad.primary, checkout_id)[0] == 200
-    assert (
-        request_node(triad.primary, "POST", "/v1/renewals", {"ids": [checkout_id]})[1]["results"][
-            checkout_id
-        ]["ttl_s"]
-        == 30.0
-    )
+
+    _, renewal = request_node(triad.primary, "POST", "/v1/renewals", {"ids": [checkout_id]})
+    assert renewal["results"][checkout_id]["ttl_s"] == 30.0
 
     # The same holds after a failover.
     term = triad.primary.term

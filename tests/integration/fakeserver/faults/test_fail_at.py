@@ -8,6 +8,7 @@ from __future__ import annotations
 import http.client
 import uuid
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -53,14 +54,11 @@ def checkout_on_any_node(triad: FakeTriad, checkout_id: str) -> int:
     """Retry on all nodes until one grants the seat; return 201 if it is new, or 200 if not."""
 
     def try_all_nodes() -> int | None:
-        return next(
-            (
-                status
-                for node in triad.nodes
-                if (status := try_checkout(node, checkout_id)) in {200, 201}
-            ),
-            None,
-        )
+        for node in triad.nodes:
+            status = try_checkout(node, checkout_id)
+            if status in {200, 201}:
+                return status
+        return None
 
     return wait_for(try_all_nodes, "the seat is granted") or 0
 
@@ -199,7 +197,6 @@ def test_heal_and_restart_both_disarm_failpoint(triad: FakeTriad) -> None:
 
 
 def test_every_failpoint_is_tested() -> None:
-    here = __file__
-    with open(here, encoding="utf-8") as file:
-        text = file.read()
-    assert [failpoint for failpoint in PLACES if f'"{failpoint}"' not in text] == []
+    source = Path(__file__).read_text(encoding="utf-8")
+    untested = [failpoint for failpoint in PLACES if f'"{failpoint}"' not in source]
+    assert untested == [], "Add a test to this file that crashes a node at each of these."

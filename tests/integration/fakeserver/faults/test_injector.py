@@ -33,10 +33,14 @@ def test_clients_only_fault_does_not_affect_open_peer_connection(
             connection.sendall(data)
             return connection.recv(1) + connection.recv(65536)
 
-        before = exchange(peer, peer_request), exchange(client, STATUS_REQUEST)
+        peer_response = exchange(peer, peer_request)
+        client_response = exchange(client, STATUS_REQUEST)
+
         triad.tertiary.play(fault_name, clients_only=True)
-        assert exchange(peer, peer_request)[:12] == before[0][:12] == b"HTTP/1.1 403"
-        assert len(exchange(client, STATUS_REQUEST)) < len(before[1])
+
+        assert exchange(peer, peer_request)[:12] == peer_response[:12] == b"HTTP/1.1 403"
+        # Each of these faults shortens what the client receives at first.
+        assert len(exchange(client, STATUS_REQUEST)) < len(client_response)
 
 
 def test_fault_on_frozen_or_killed_node_applies_once_it_runs_again(triad: FakeTriad) -> None:

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.real
 
 def test_latency_delays_responses_on_open_and_new_connections(triad: FakeTriad) -> None:
     with connect(triad.tertiary) as open_connection:
-        triad.tertiary.latency(0.1, 0.02)
+        triad.tertiary.latency(0.1, jitter_s=0.02)
         start_s = time.monotonic()
         open_connection.sendall(STATUS_REQUEST)
         assert open_connection.recv(12) == b"HTTP/1.1 200"
@@ -24,6 +24,8 @@ def test_latency_delays_responses_on_open_and_new_connections(triad: FakeTriad) 
         assert responds_to_status(triad.tertiary)
         assert time.monotonic() - start_s >= 0.1
 
+
+def test_heal_sends_delayed_response_immediately(triad: FakeTriad) -> None:
     triad.tertiary.latency(1000, clients_only=True)
     with connect(triad.tertiary) as client:
         client.sendall(STATUS_REQUEST)

@@ -21,13 +21,14 @@ def test_checkout_retried_after_lost_responses_uses_one_seat(triad: FakeTriad) -
     checkout_id = str(uuid.uuid4())
     triad.primary.lose_reply(2)
     assert responds_to_status(triad.primary)  # Status requests do not count toward the two.
-
     for _ in range(2):
         with pytest.raises(TimeoutError):
             request_checkout(triad.primary, checkout_id, timeout=SHORT_TIMEOUT_S)
     assert count_seats_in_use(triad) == 1
     assert request_checkout(triad.primary, checkout_id)[0] == 200
 
+
+def test_heal_cancels_remaining_response_drops(triad: FakeTriad) -> None:
     triad.primary.lose_reply(5)
     triad.heal()
     assert request_checkout(triad.primary)[0] == 201

@@ -26,12 +26,9 @@ def test_stale_master_serves_in_old_term_without_storing_grants(triad: FakeTriad
     assert status == 201
     assert grant["id"] == checkout_id
     assert grant["term"] == node_status["term"]
-    assert (
-        request_node(triad.secondary, "POST", "/v1/renewals", {"ids": [checkout_id]})[1]["results"][
-            checkout_id
-        ]["ttl_s"]
-        > 0
-    )
+
+    _, renewal = request_node(triad.secondary, "POST", "/v1/renewals", {"ids": [checkout_id]})
+    assert renewal["results"][checkout_id]["ttl_s"] > 0
     assert (
         request_node(triad.secondary, "DELETE", f"/v1/checkouts/{checkout_id}")[1]["returned"]
         is True
