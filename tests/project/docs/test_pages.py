@@ -58,7 +58,10 @@ PYTHON_PAGES = sorted({block.location.partition(":")[0] for block in PYTHON})
 
 SHELLS = {"sh", "console", "bat", "powershell"}
 RUN_BY = {
-    ("docs/howto/failover-with-curl.md", "sh"): "tests/integration/fakeserver/test_control_api.py",
+    (
+        "docs/howto/failover-with-curl.md",
+        "sh",
+    ): "tests/integration/fakeserver/test_triad_command.py",
     ("docs/howto/redirect-clients.md", "sh"): "tests/project/docs/test_redirect_page.py",
     ("docs/howto/windows-deployment.md", "powershell"): "tests/project/docs/test_windows_page.py",
     ("docs/howto/run-a-triad.md", "sh"): "tests/system/hosts/test_triad_guides.py",

@@ -26,7 +26,7 @@ from fakeserver.faults.settings import Text
 from palclient import Client, TriadUnavailable
 from palserver.model.requests import Request
 from palserver.wire.codec import Refused
-from tests.integration.fakeserver.faults.outside import responds_to_status
+from tests.integration.fakeserver.faults.node_requests import responds_to_status
 from tests.support.probing import WAIT_TIMEOUT_S, request_node
 from tests.support.processes.children import SLOW_HEARTBEAT_S
 

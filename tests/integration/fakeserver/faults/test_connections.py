@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import STATUS_REQUEST, connect
+from tests.integration.fakeserver.faults.node_requests import STATUS_REQUEST, connect
 from tests.support.probing import WAIT_TIMEOUT_S, wait_for
 from tests.support.processes.children import SLOW_HEARTBEAT_S
 

@@ -7,7 +7,7 @@ import uuid
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import count_seats_in_use, request_checkout
+from tests.integration.fakeserver.faults.node_requests import count_seats_in_use, request_checkout
 
 pytestmark = pytest.mark.real
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import (
+from tests.integration.fakeserver.faults.node_requests import (
     STATUS_REQUEST,
     connect,
     read_until_closed,

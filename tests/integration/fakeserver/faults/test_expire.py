@@ -7,7 +7,7 @@ import uuid
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import request_checkout
+from tests.integration.fakeserver.faults.node_requests import request_checkout
 from tests.support.probing import request_node
 
 pytestmark = pytest.mark.real

@@ -10,7 +10,7 @@ from fakeserver import FakeTriad
 from fakeserver.faults.synthetic_holders import SyntheticSeatHolder
 from fakeserver.model.events import Answer
 from palserver.model.requests import Checkout, Renew, Request
-from tests.integration.fakeserver.faults.outside import count_seats_in_use, request_checkout
+from tests.integration.fakeserver.faults.node_requests import count_seats_in_use, request_checkout
 
 pytestmark = pytest.mark.real
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import (
+from tests.integration.fakeserver.faults.node_requests import (
     count_seats_in_use,
     request_checkout,
     responds_to_status,

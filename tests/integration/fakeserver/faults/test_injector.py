@@ -9,7 +9,7 @@ import uuid
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import (
+from tests.integration.fakeserver.faults.node_requests import (
     STATUS_REQUEST,
     connect,
     count_seats_in_use,

@@ -7,7 +7,11 @@ import time
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import STATUS_REQUEST, connect, responds_to_status
+from tests.integration.fakeserver.faults.node_requests import (
+    STATUS_REQUEST,
+    connect,
+    responds_to_status,
+)
 
 pytestmark = pytest.mark.real
 

@@ -7,7 +7,7 @@ import uuid
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import (
+from tests.integration.fakeserver.faults.node_requests import (
     SHORT_TIMEOUT_S,
     count_seats_in_use,
     request_checkout,

@@ -9,7 +9,7 @@ import uuid
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import request_checkout, responds_to_status
+from tests.integration.fakeserver.faults.node_requests import request_checkout, responds_to_status
 from tests.support.probing import CHECKOUT_BODY, WAIT_TIMEOUT_S
 
 pytestmark = pytest.mark.real

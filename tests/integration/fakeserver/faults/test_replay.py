@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.integration.fakeserver.faults.rejections import checkout_error_with_signature_fault
+from tests.integration.fakeserver.faults.checkout_errors import checkout_error_with_signature_fault
 
 
 def test_client_rejects_replayed_response() -> None:

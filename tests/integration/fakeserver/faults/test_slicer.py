@@ -7,7 +7,7 @@ import time
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import STATUS_REQUEST, connect
+from tests.integration.fakeserver.faults.node_requests import STATUS_REQUEST, connect
 
 pytestmark = pytest.mark.real
 

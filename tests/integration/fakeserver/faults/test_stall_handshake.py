@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import connect
-from tests.integration.fakeserver.faults.rejections import checkout_error_with_tls_fault
+from tests.integration.fakeserver.faults.checkout_errors import checkout_error_with_tls_fault
+from tests.integration.fakeserver.faults.node_requests import connect
 
 
 def test_client_times_out_on_stalled_handshake() -> None:

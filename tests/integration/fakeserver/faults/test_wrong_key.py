@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from fakeserver import FakeTriad
 from palclient import Client
-from tests.integration.fakeserver.faults.rejections import checkout_error_with_signature_fault
+from tests.integration.fakeserver.faults.checkout_errors import checkout_error_with_signature_fault
 from tests.support.processes.children import SLOW_HEARTBEAT_S, WAIT_TIMEOUT_S
 
 

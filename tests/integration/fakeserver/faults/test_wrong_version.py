@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.fakeserver.faults.outside import request_checkout, responds_to_status
+from tests.integration.fakeserver.faults.node_requests import request_checkout, responds_to_status
 from tests.support.probing import request_node
 
 pytestmark = pytest.mark.real

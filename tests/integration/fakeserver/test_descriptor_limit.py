@@ -93,12 +93,12 @@ def test_oldest_idle_connection_is_closed_at_descriptor_limit(max_descriptors: i
 
 
 @pytest.mark.parametrize(
-    "tls, request",
+    "tls, payload",
     [(True, b""), (False, b"POST /v1/peer/vote HTTP/1.1\r\nhost: localhost\r\n\r\n")],
     ids=["no handshake", "no peer"],
 )
 def test_unauthenticated_connections_cannot_exhaust_descriptors(
-    *, tls: bool, request: bytes
+    *, tls: bool, payload: bytes
 ) -> None:
     """The connections either never start their TLS handshake, or falsely claim to be a peer."""
     with FakeTriad(features={"X": 5}, tls=tls, heartbeat_s=2.0) as triad, ExitStack() as stack:
@@ -108,8 +108,8 @@ def test_unauthenticated_connections_cannot_exhaust_descriptors(
             sock = stack.enter_context(
                 socket.create_connection((master.host, master.port), WAIT_TIMEOUT_S)
             )
-            if request:
-                sock.sendall(request)
+            if payload:
+                sock.sendall(payload)
                 assert sock.recv(12) == b"HTTP/1.1 403"
         with Client(triad.servername, tls=triad.ca_file if tls else False) as client:
             client.checkout("X").checkin()

@@ -1,6 +1,8 @@
-"""The triad fixture hides the connection settings that pytest inherited from the shell."""
+"""The pytest plugin hides the shell's connection settings, and restores what it changes."""
 
 import os
+import subprocess
+import sys
 
 import pytest
 
@@ -8,6 +10,11 @@ import pytest_palclient
 from fakeserver import FakeTriad
 from fakeserver.fixtures.shell_settings import hide_mismatched_variables
 from palclient.connection_settings import VARIABLES
+from tests.support.processes.children import (
+    WAIT_TIMEOUT_S,
+    clean_environment,
+    pytest_basetemp_option,
+)
 
 pytestmark = pytest.mark.real
 
@@ -47,3 +54,35 @@ def test_only_environment_variables_compatible_with_triad_remain(tmp_path, monke
             monkeypatch.setenv(name, str(value))
             hide_mismatched_variables({name: str(value)}, triad, access_key="ours")
             assert (name in os.environ) is should_remain, (name, value)
+
+
+STATE_VARIABLE_SUITE = """
+import os
+from palclient.pytest_plugin import STATE_VARIABLE
+
+ORIGINAL = os.environ.get(STATE_VARIABLE)
+
+def test_patches_variable(monkeypatch, local_license):
+    monkeypatch.setenv(STATE_VARIABLE, "elsewhere")
+
+def test_sees_original_value():
+    assert os.environ.get(STATE_VARIABLE) == ORIGINAL
+"""
+
+
+def test_state_variable_is_restored_after_test_monkeypatches_it(tmp_path):
+    """Both ``local_license`` and the first inner test set the state directory variable.
+
+    The second inner test must see its original value.
+    """
+    (tmp_path / "test_suite.py").write_text(STATE_VARIABLE_SUITE)
+    result = subprocess.run(
+        [sys.executable, "-m", "pytest", "-p", "fakeserver", pytest_basetemp_option(tmp_path)],
+        cwd=tmp_path,
+        env=clean_environment({"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}),
+        capture_output=True,
+        text=True,
+        timeout=WAIT_TIMEOUT_S,
+        check=False,
+    )
+    assert "2 passed" in result.stdout
