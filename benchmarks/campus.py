@@ -121,11 +121,11 @@ class ClientFleet:
         """Return the server's resident memory."""
         return read_resource_usage(self._deployment.master.process.pid).memory_kib
 
-    def _renew(self, measure_client_scaling):
+    def _renew(self, count):
         """Renew the leases of the next ``count`` clients, round-robin, connecting as needed."""
         port = self._deployment.master.port
         tls_context = self._deployment.site.client_tls
-        for number in islice(self._client_numbers, measure_client_scaling):
+        for number in islice(self._client_numbers, count):
             if number not in self._sockets:
                 source_address = f"127.1.{number // 250}.{number % 250 + 1}"
                 self._sockets[number] = load.connect(port, tls_context, source_address)

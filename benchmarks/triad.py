@@ -55,7 +55,7 @@ def all_servers_ready(triad):
 
 
 def measure_failover_s(triad, *, with_leader=False):
-    """Kill the master, time the next checkout, and restart label was killed.
+    """Kill the master, time the next checkout, and restart the killed processes.
 
     ``with_leader`` also kills the etcd leader. The client uses its default timeout.
     """
