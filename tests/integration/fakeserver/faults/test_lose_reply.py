@@ -13,6 +13,7 @@ from tests.integration.fakeserver.faults.node_requests import (
     request_checkout,
     responds_to_status,
 )
+from tests.support.probing import request_node
 
 pytestmark = pytest.mark.real
 
@@ -32,3 +33,12 @@ def test_heal_cancels_remaining_response_drops(triad: FakeTriad) -> None:
     triad.primary.lose_reply(5)
     triad.heal()
     assert request_checkout(triad.primary)[0] == 201
+
+
+def test_usage_request_does_not_count_toward_dropped_responses(triad: FakeTriad) -> None:
+    triad.primary.lose_reply(1, clients_only=True)
+
+    assert request_node(triad.primary, "GET", "/v1/usage")[0] == 200
+    # The one dropped response is that of the next write request.
+    with pytest.raises(TimeoutError):
+        request_checkout(triad.primary, timeout=SHORT_TIMEOUT_S)
