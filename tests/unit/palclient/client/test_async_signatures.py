@@ -11,82 +11,86 @@ import pytest
 import palclient
 from palclient.client.async_client import Acquiring
 
-RENAMED = {
+SYNC_TO_ASYNC_NAMES = {
     "close": "aclose",
     "__enter__": "__aenter__",
     "__exit__": "__aexit__",
-}  # as everywhere on asyncio
-AWAITED = {
+}
+BLOCKING_METHODS = {
     *("status", "usage", "borrow", "borrowed", "return_borrowed", "aclose"),
     *("refresh", "wait_lost", "checkin", "__aenter__", "__aexit__"),
 }
-PAIRS = [(palclient.Client, palclient.AsyncClient), (palclient.Lease, palclient.AsyncLease)]
+CLASS_PAIRS = [(palclient.Client, palclient.AsyncClient), (palclient.Lease, palclient.AsyncLease)]
 
 
-def shape(function: Callable[..., Any]) -> list[tuple[str, object, object]]:
-    """The parameters of a function: name, kind and default."""
+def describe_parameters(function: Callable[..., Any]) -> list[tuple[str, object, object]]:
+    """Return the name, kind and default of each parameter."""
     return [
-        (one.name, one.kind, one.default) for one in inspect.signature(function).parameters.values()
+        (parameter.name, parameter.kind, parameter.default)
+        for parameter in inspect.signature(function).parameters.values()
     ]
 
 
-def members(kind: type) -> dict[str, object]:
-    """The public members of a class and its context manager methods."""
+def public_members(cls: type) -> dict[str, object]:
+    """Return a class's public members and context manager methods, including inherited ones."""
     return {
         name: member
-        for base in reversed(kind.__mro__[:-1])
+        for base in reversed(cls.__mro__[:-1])
         for name, member in vars(base).items()
-        if not name.startswith("_") or name in RENAMED or name in RENAMED.values()
+        if not name.startswith("_")
+        or name in SYNC_TO_ASYNC_NAMES
+        or name in SYNC_TO_ASYNC_NAMES.values()
     }
 
 
-@pytest.mark.parametrize("sync,awaited", PAIRS)
-def test_both_interfaces_have_the_same_names_and_signatures(sync: type, awaited: type) -> None:
-    """api.md: the same names, parameters and defaults."""
-    blocking, own = members(sync), members(awaited)
-    assert {RENAMED.get(name, name) for name in blocking} == set(own)
-    for name, member in blocking.items():
+@pytest.mark.parametrize("sync_class,async_class", CLASS_PAIRS)
+def test_sync_and_async_classes_have_same_members_and_signatures(
+    sync_class: type, async_class: type
+) -> None:
+    sync_members, async_members = public_members(sync_class), public_members(async_class)
+    assert {SYNC_TO_ASYNC_NAMES.get(name, name) for name in sync_members} == set(async_members)
+    for name, member in sync_members.items():
         if inspect.isfunction(member):
-            other = own[RENAMED.get(name, name)]
-            assert inspect.isfunction(other)
-            assert shape(member) == shape(other), name
+            async_member = async_members[SYNC_TO_ASYNC_NAMES.get(name, name)]
+            assert inspect.isfunction(async_member)
+            assert describe_parameters(member) == describe_parameters(async_member), name
         else:
-            assert type(member) is type(own[name]), name
+            assert type(member) is type(async_members[name]), name
 
 
-@pytest.mark.parametrize("awaited", [awaited for _, awaited in PAIRS])
-def test_only_methods_that_may_block_are_coroutines(awaited: type) -> None:
-    """api.md: reading the state of a lease sends no request."""
+@pytest.mark.parametrize("async_class", [async_class for _, async_class in CLASS_PAIRS])
+def test_only_methods_that_may_block_are_coroutines(async_class: type) -> None:
     coroutines = {
-        name for name, member in members(awaited).items() if inspect.iscoroutinefunction(member)
+        name
+        for name, member in public_members(async_class).items()
+        if inspect.iscoroutinefunction(member)
     }
-    assert coroutines == AWAITED & set(members(awaited))
+    assert coroutines == BLOCKING_METHODS & set(public_members(async_class))
 
 
-def test_acheckout_and_the_constructors_have_the_same_parameters() -> None:
-    """api, first table."""
-    assert shape(palclient.acheckout) == shape(palclient.checkout)
-    assert shape(palclient.AsyncClient) == shape(palclient.Client)
+def test_async_checkout_and_constructor_match_sync_parameters() -> None:
+    assert describe_parameters(palclient.acheckout) == describe_parameters(palclient.checkout)
+    assert describe_parameters(palclient.AsyncClient) == describe_parameters(palclient.Client)
 
 
-def test_a_checkout_is_a_coroutine_to_asyncio_and_to_type_checkers() -> None:
-    """``asyncio.create_task`` and a ``TaskGroup`` take coroutines only."""
+def test_async_checkout_wrapper_implements_coroutine_protocol() -> None:
+    """``AsyncClient.checkout`` returns `Acquiring`, which ``asyncio.create_task`` must accept."""
 
-    async def never() -> palclient.AsyncLease:
+    async def failing_checkout() -> palclient.AsyncLease:
         raise NotImplementedError
 
-    acquiring = Acquiring(never())
+    acquiring = Acquiring(failing_checkout())
     assert inspect.isawaitable(acquiring)
     with pytest.raises(NotImplementedError):
         acquiring.send(None)
-    closed = Acquiring(never())
+    closed = Acquiring(failing_checkout())
     closed.close()
     with pytest.raises(RuntimeError, match="cannot reuse"):
         closed.send(None)
 
 
-def test_pickling_a_lease_raises_an_error_with_advice() -> None:
-    """api.md: a lease belongs to one process."""
+def test_pickling_lease_raises_type_error_with_advice() -> None:
+    """A lease belongs to one process."""
     with pytest.raises(TypeError, match="Check out a new lease"):
-        # What it is asked here needs no lease.
+        # The method does not use ``self``.
         palclient.AsyncLease.__reduce__(None)  # type: ignore[arg-type]

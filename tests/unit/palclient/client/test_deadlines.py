@@ -1,4 +1,4 @@
-"""The time limits of the public calls, on the virtual clock."""
+"""The timeouts of the public methods, on the virtual clock."""
 
 import asyncio
 import inspect
@@ -27,19 +27,19 @@ FAULTS = {
     "electing": scripted_triad.electing(7),
     "overloaded": scripted_triad.overloaded(7, 30),
 }
-each_fault = pytest.mark.parametrize("fault", FAULTS.values(), ids=list(FAULTS))
-about = partial(pytest.approx, abs=0.02)
+parametrize_faults = pytest.mark.parametrize("fault", FAULTS.values(), ids=list(FAULTS))
+approx = partial(pytest.approx, abs=0.02)
 
 
-def serve(part, call, now):
-    """Grant everything, with the nonce of the request."""
-    reply = scripted_triad.respond_with_success(part, call, now)
-    nonce = json.loads(call.request.body or "{}").get("nonce")
-    return ScriptedResponse(status=reply.status, body={**reply.body, "nonce": nonce})
+def grant_all(behavior, request, now):
+    """Return a successful response that echoes the request's nonce."""
+    response = scripted_triad.respond_with_success(behavior, request, now)
+    nonce = json.loads(request.request.body or "{}").get("nonce")
+    return ScriptedResponse(status=response.status, body={**response.body, "nonce": nonce})
 
 
-def finish(result):
-    """Return the result of a call of either client."""
+def await_if_needed(result):
+    """Return ``result``, awaiting it first if it comes from the async client."""
 
     async def wait():
         return await result
@@ -47,25 +47,31 @@ def finish(result):
     return asyncio.run(wait()) if inspect.isawaitable(result) else result
 
 
-def took_s(triad, call, error=None):
+def duration_of(triad, call, error=None):
     """Return the virtual duration of a call, which must raise ``error`` if one is given."""
-    began = triad.runner.now
+    started_at = triad.runner.now
     if error is None:
-        finish(call())
+        await_if_needed(call())
     else:
         with pytest.raises(error):
-            finish(call())
-    return triad.runner.now - began
+            await_if_needed(call())
+    return triad.runner.now - started_at
 
 
 @pytest.fixture
 def triad(monkeypatch):
-    """Run the flows of this thread against a scripted triad. Nothing is renewed."""
-    triad, own = scripted_triad.ScriptedTriad(), threading.current_thread()
-    triad.set_behavior("primary", scripted_triad.master(7, serve, ttl_s=100))
+    """Return scripted servers that replace the client's network and clock in this thread.
 
-    def here(virtual, real):
-        return lambda *given: virtual(*given) if threading.current_thread() is own else real(*given)
+    Lease renewal, exit handlers and background closing are disabled.
+    """
+    triad, test_thread = scripted_triad.ScriptedTriad(), threading.current_thread()
+    triad.set_behavior("primary", scripted_triad.master(7, grant_all, ttl_s=100))
+
+    def select_by_thread(virtual, real):
+        """Return a function that calls ``virtual`` in the test's thread, and ``real`` in others."""
+        return lambda *args: (
+            virtual(*args) if threading.current_thread() is test_thread else real(*args)
+        )
 
     def run(flow, *_):
         return triad.runner.run_until_complete(triad.spawn(flow))
@@ -73,18 +79,20 @@ def triad(monkeypatch):
     async def run_async(flow, *_):
         return run(flow)
 
-    swaps = [
+    replacements = [
         ("monotonic", monotonic, lambda: triad.runner.now),
         ("run", blocking_runner.run, run),
         ("run", asyncio_runner.run, run_async),
     ]
-    clients = [
-        each for name, each in tuple(sys.modules.items()) if name.startswith("palclient.client.")
+    client_modules = [
+        module
+        for name, module in tuple(sys.modules.items())
+        if name.startswith("palclient.client.")
     ]
-    for module in (*clients, process_exit):
-        for name, real, virtual in swaps:
+    for module in (*client_modules, process_exit):
+        for name, real, virtual in replacements:
             if getattr(module, name, None) is real:
-                monkeypatch.setattr(module, name, here(virtual, real))
+                monkeypatch.setattr(module, name, select_by_thread(virtual, real))
     monkeypatch.setattr(RenewalThread, "start", lambda _: None)
     monkeypatch.setattr(process_exit, "register", lambda _: None)
     monkeypatch.setattr(
@@ -95,120 +103,124 @@ def triad(monkeypatch):
 
 @pytest.fixture(params=[Client, AsyncClient])
 def client(request, triad):  # noqa: ARG001 - it replaces the network
-    """A client of the scripted triad."""
+    """Return a sync or async client whose requests go to the scripted triad."""
     return request.param(scripted_triad.TRIAD_SERVERNAME)
 
 
-@each_fault
+@parametrize_faults
 @pytest.mark.parametrize("timeout", [0.2, 7])
-def test_a_checkout_fails_at_its_timeout(triad, client, fault, timeout):
-    """The timeout is an argument of the call, or an option of the client."""
+def test_checkout_fails_at_timeout_when_all_nodes_are_faulty(triad, client, fault, timeout):
+    """The timeout may be an argument of the call or an option of the client."""
     triad.behaviors[:] = [fault] * 3
     for checkout in (
         partial(client.checkout, timeout=timeout),
         client.with_options(timeout=timeout).checkout,
     ):
-        assert took_s(triad, partial(checkout, "CAD"), TriadUnavailable) == about(timeout)
+        assert duration_of(triad, partial(checkout, "CAD"), TriadUnavailable) == approx(timeout)
 
 
-def test_a_timeout_of_zero_does_not_wait(triad, client):
-    """Each node is asked once."""
+def test_checkout_with_zero_timeout_fails_immediately(triad, client):
     triad.behaviors[:] = [scripted_triad.down()] * 3
-    assert took_s(triad, lambda: client.checkout("CAD", timeout=0), TriadUnavailable) == about(0)
+    assert duration_of(
+        triad, lambda: client.checkout("CAD", timeout=0), TriadUnavailable
+    ) == approx(0)
 
 
-@each_fault
-def test_faulty_nodes_hardly_delay_a_master(triad, client, fault):
-    """One stagger for the checkout, none for the return."""
-    triad.behaviors[:] = [fault, scripted_triad.master(8, serve), fault]
-    assert took_s(triad, lambda: finish(client.checkout("CAD")).checkin()) < 0.07
+@parametrize_faults
+def test_faulty_nodes_barely_delay_checkout_from_healthy_master(triad, client, fault):
+    triad.behaviors[:] = [fault, scripted_triad.master(8, grant_all), fault]
+    # The checkout tries the second node within 50 ms. The check-in goes straight to it.
+    assert duration_of(triad, lambda: await_if_needed(client.checkout("CAD")).checkin()) < 0.07
 
 
-def test_a_denial_comes_at_once_or_after_wait(triad, client):
-    """The timeout does not prolong it."""
+def test_checkout_waits_only_if_pool_is_full_and_wait_is_set(triad, client):
     triad.set_behavior("primary", scripted_triad.denying_master(7, "seats-taken"))
-    assert took_s(triad, lambda: client.checkout("CAD"), SeatsTaken) == about(0)
-    assert took_s(triad, lambda: client.checkout("CAD", wait=3), SeatsTaken) == about(3)
+    assert duration_of(triad, lambda: client.checkout("CAD"), SeatsTaken) == approx(0)
+    assert duration_of(triad, lambda: client.checkout("CAD", wait=3), SeatsTaken) == approx(3)
     triad.set_behavior("primary", scripted_triad.denying_master(7, "feature-unknown"))
-    assert took_s(triad, lambda: client.checkout("CAD", wait=3), CheckoutDenied) == about(0)
+    assert duration_of(triad, lambda: client.checkout("CAD", wait=3), CheckoutDenied) == approx(0)
 
 
-@each_fault
-def test_checkin_and_close_give_up_after_2_s(triad, client, fault):
-    """Neither raises."""
-    for release in (lambda lease: lease.checkin(), lambda _: close(client)):
-        triad.set_behavior("primary", scripted_triad.master(7, serve))
-        lease = finish(client.checkout("CAD"))
+@parametrize_faults
+def test_checkin_and_close_return_after_2_s_when_all_nodes_are_faulty(triad, client, fault):
+    for release in (lambda lease: lease.checkin(), lambda _: close_client(client)):
+        triad.set_behavior("primary", scripted_triad.master(7, grant_all))
+        lease = await_if_needed(client.checkout("CAD"))
         triad.behaviors[:] = [fault] * 3
-        assert took_s(triad, partial(release, lease)) == about(2)
+        assert duration_of(triad, partial(release, lease)) == approx(2)
 
 
-def close(client, **options):
-    """Close a client of either kind."""
+def close_client(client, **options):
+    """Close a sync client, or return the coroutine that closes an async one."""
     return client.close(**options) if isinstance(client, Client) else client.aclose(**options)
 
 
 @pytest.mark.parametrize("fault", ["refusing", "silent", "garbled", "resetting"])
-def test_only_the_first_checkin_waits_for_silent_servers(triad, client, fault):
-    """The later ones are still sent, also by other clients."""
-    other = Client(scripted_triad.TRIAD_SERVERNAME)
-    leases = [finish(each.checkout("CAD")) for each in (client, client, other, client)]
+def test_only_first_checkin_waits_full_timeout_for_unresponsive_nodes(triad, client, fault):
+    """Later check-ins, even by other clients, are still sent but use a shorter timeout."""
+    other_client = Client(scripted_triad.TRIAD_SERVERNAME)
+    leases = [
+        await_if_needed(owner.checkout("CAD")) for owner in (client, client, other_client, client)
+    ]
     triad.behaviors[:] = [FAULTS[fault]] * 3
-    assert took_s(triad, leases[0].checkin) == about(2)
-    for release in (leases[1].checkin, leases[2].checkin, partial(close, client)):
-        requests = sum(triad.request_counts().values())
-        assert took_s(triad, release) == about(UNRESPONSIVE_CHECKIN_TIMEOUT_S)
-        assert sum(triad.request_counts().values()) > requests
+    assert duration_of(triad, leases[0].checkin) == approx(2)
+    for release in (leases[1].checkin, leases[2].checkin, partial(close_client, client)):
+        requests_before = sum(triad.request_counts().values())
+        assert duration_of(triad, release) == approx(UNRESPONSIVE_CHECKIN_TIMEOUT_S)
+        assert sum(triad.request_counts().values()) > requests_before
 
 
-def test_a_response_during_the_short_wait_restores_the_full_one(triad, client):
-    """A master may be elected soon."""
-    leases = [finish(client.checkout("CAD")) for _ in range(2)]
+def test_any_response_restores_full_checkin_timeout(triad, client):
+    leases = [await_if_needed(client.checkout("CAD")) for _ in range(2)]
     triad.behaviors[:] = [scripted_triad.down()] * 3
-    took_s(triad, leases[0].checkin)
+    # After this failure, check-ins use a shorter timeout than the usual 2 s.
+    duration_of(triad, leases[0].checkin)
+    # The nodes respond again, so they may elect a master soon.
     triad.behaviors[:] = [scripted_triad.no_quorum(7)] * 3
-    assert took_s(triad, leases[1].checkin) == about(2)
+    assert duration_of(triad, leases[1].checkin) == approx(2)
 
 
-def test_a_short_timeout_does_not_mark_the_servers_as_silent(triad, client):
-    """They may only be slow."""
-    other = Client(scripted_triad.TRIAD_SERVERNAME)
-    leases = [finish(each.checkout("CAD")) for each in (client, other)]
+def test_short_close_timeout_does_not_shorten_later_checkins(triad, client):
+    """Nodes that miss a 0.1 s timeout may only be slow, so the next check-in gets its full 2 s."""
+    other_client = Client(scripted_triad.TRIAD_SERVERNAME)
+    leases = [await_if_needed(owner.checkout("CAD")) for owner in (client, other_client)]
     triad.behaviors[:] = [scripted_triad.frozen()] * 3
-    took_s(triad, partial(close, client, timeout=0.1))
-    assert took_s(triad, leases[1].checkin) == about(2)
+    duration_of(triad, partial(close_client, client, timeout=0.1))
+    assert duration_of(triad, leases[1].checkin) == approx(2)
 
 
-def test_closing_in_the_background_keeps_trying_at_silent_servers(triad):
-    """Nobody waits for it, so it uses all of its time."""
+def test_background_close_uses_full_timeout_for_unresponsive_nodes(triad):
+    """A failed check-in shortens the usual 2 s timeout only for calls that block the caller."""
     client = Client(scripted_triad.TRIAD_SERVERNAME)
     leases = [client.checkout("CAD") for _ in range(2)]
     triad.behaviors[:] = [scripted_triad.down()] * 3
     leases[0].checkin()
     client.close()
     flow = leases[1]._session.close_flow(is_background=True)
-    assert took_s(triad, lambda: triad.runner.run_until_complete(triad.spawn(flow))) > 1.9
+    assert duration_of(triad, lambda: triad.runner.run_until_complete(triad.spawn(flow))) > 1.9
 
 
-@each_fault
-@pytest.mark.parametrize("clients, limit_s", [(1, 1), (5, 2)])
-def test_the_exit_takes_1_s_for_a_client_and_2_s_in_all(triad, fault, clients, limit_s):
-    """A signal returns the seats in the same way."""
-    leases = [Client(scripted_triad.TRIAD_SERVERNAME).checkout("CAD") for _ in range(clients)]
+@parametrize_faults
+@pytest.mark.parametrize("client_count, expected_s", [(1, 1), (5, 2)])
+def test_exit_waits_1_s_per_client_and_2_s_in_total(triad, fault, client_count, expected_s):
+    leases = [Client(scripted_triad.TRIAD_SERVERNAME).checkout("CAD") for _ in range(client_count)]
     triad.behaviors[:] = [fault] * 3
     sessions = [lease._session for lease in leases]
-    assert took_s(triad, lambda: process_exit.close_each(sessions)) == about(limit_s)
+    assert duration_of(triad, lambda: process_exit.close_each(sessions)) == approx(expected_s)
 
 
-def test_wait_lost_ends_at_its_timeout_or_before_the_ttl(triad, monkeypatch):
-    """It needs no renewal thread."""
+def test_wait_lost_returns_at_timeout_or_lease_expiry(triad, monkeypatch):
+    """Nothing renews the lease, so it expires at 97.75 s: its 100 s TTL minus safety margins."""
     with Client(scripted_triad.TRIAD_SERVERNAME).checkout("CAD") as lease:
-        net = triad.runner
+        runner = triad.runner
+        # Make waiting advance the virtual clock.
         monkeypatch.setattr(
-            lease._session.pool.events.condition, "wait", lambda s: net.run_until(net.now + s)
+            lease._session.pool.events.condition,
+            "wait",
+            lambda seconds: runner.run_until(runner.now + seconds),
         )
-        assert took_s(triad, lambda: lease.wait_lost(10)) == about(10)
-        assert took_s(triad, lease.wait_lost) == about(87.75)
-        with pytest.raises(LeaseLost) as caught:
+        assert duration_of(triad, lambda: lease.wait_lost(10)) == approx(10)
+        assert duration_of(triad, lease.wait_lost) == approx(87.75)
+        with pytest.raises(LeaseLost) as exc_info:
             lease.ensure_held()
-        assert caught.value.last_confirmed_s_ago == about(97.75)
+        assert exc_info.value.last_confirmed_s_ago == approx(97.75)

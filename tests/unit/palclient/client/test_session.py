@@ -23,8 +23,7 @@ from tests.support.simulated.scripted_triad import grant_body, make_checkout_req
 from tests.support.stubs import faulty_servers
 
 
-def test_leases_of_a_replaced_cluster_are_lost_at_once() -> None:
-    """Protocol, Identity: they are lost when two nodes report another cluster."""
+def test_lease_is_lost_once_two_nodes_report_new_cluster_id() -> None:
     client = Client("27000@lic1,27001@lic2,27002@lic3", reacquire="never")
     session = client._provider.open()
     record = LeaseRecord(
@@ -35,7 +34,7 @@ def test_leases_of_a_replaced_cluster_are_lost_at_once() -> None:
     session.leases.add(record)
     lease = Lease(session, record)
 
-    def hears(node: int, cluster: str) -> LeaseState:
+    def state_after_response(node: int, cluster: str) -> LeaseState:
         session.tracker.update(
             NodeResponded(
                 node=node,
@@ -46,61 +45,63 @@ def test_leases_of_a_replaced_cluster_are_lost_at_once() -> None:
         )
         return lease.state
 
-    assert [hears(0, "old"), hears(1, "new"), hears(2, "new")] == [
+    assert [
+        state_after_response(0, "old"),
+        state_after_response(1, "new"),
+        state_after_response(2, "new"),
+    ] == [
         LeaseState.HELD,
         LeaseState.HELD,
         LeaseState.LOST,
     ]
-    session.leases.remove("id-1")  # there is no server to return it to
+    session.leases.remove("id-1")  # There is no server to check it in to.
 
 
 class RecordingTransport(DefaultTransport):
-    """Records the calls of the test's thread; no server is reachable."""
+    """Records the requests that the test's thread sends."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.calls: list[PendingRequest] = []
+        self.requests: list[PendingRequest] = []
         self._thread = current_thread()
 
-    def exchange(self, call: PendingRequest, wakeup: Waker) -> BackgroundHttpRequest:
-        """Record the call. A renewal thread repeats returns, with time limits of its own."""
+    def exchange(self, request: PendingRequest, wakeup: Waker) -> BackgroundHttpRequest:
+        """Record the request, unless it is from the renewal thread, which has its own timeouts."""
         if current_thread() is self._thread:
-            self.calls.append(call)
-        return super().exchange(call, wakeup)
+            self.requests.append(request)
+        return super().exchange(request, wakeup)
 
 
-def keep_granted(session: ClusterSession) -> Lease:
-    """Have the session keep a lease that was granted just now."""
-    own = Grant(**grant_body("id-1"), node="27000@lic1", role=None, cluster="one", term=7)
-    record = LeaseRecord(own, make_checkout_request(), sent_at=monotonic())
+def start_granted_lease(session: ClusterSession) -> Lease:
+    """Start a lease with the ID "id-1" in the session, as if a server had just granted it."""
+    grant = Grant(**grant_body("id-1"), node="27000@lic1", role=None, cluster="one", term=7)
+    record = LeaseRecord(grant, make_checkout_request(), sent_at=monotonic())
     return session.start_lease(record, partial(Lease, session))
 
 
-def test_a_grant_after_close_raises_client_closed() -> None:
-    """Exactly once: ``close`` may have missed this lease, so the checkout returns it."""
+def test_grant_after_close_raises_client_closed() -> None:
     session = Client("1@127.0.0.1")._provider.open()
     run(session.close_flow(), session.transport)
     with pytest.raises(ClientClosed):
-        keep_granted(session)
-    assert session.leases.list_checkout_ids() == ("id-1",), (
-        "in the table, from which it is given up"
-    )
+        start_granted_lease(session)
+    # The ID stays in the lease table, so that the failed checkout can check its seat in.
+    assert session.leases.list_checkout_ids() == ("id-1",)
     assert session.counters.checkouts == 0
 
 
-def test_a_blocked_renewal_thread_does_not_delay_the_last_returns() -> None:
-    """At exit 1 s for each client, 2 s in all."""
+def test_stuck_renewal_thread_does_not_delay_checkin_on_close() -> None:
     with faulty_servers.closed_port() as port:
         session = Client(f"{port}@127.0.0.1")._provider.open()
         session.route._transport = transport = RecordingTransport()
-        lease = keep_granted(session)
-        at: list[float] = []
-        end = session.renewal_thread.stop
+        lease = start_granted_lease(session)
+        stop_times: list[float] = []
+        real_stop = session.renewal_thread.stop
         # The thread ignores the request to stop.
-        session.renewal_thread.stop = lambda: at.append(monotonic())  # type: ignore[method-assign]
+        session.renewal_thread.stop = lambda: stop_times.append(monotonic())  # type: ignore[method-assign]
         run(session.close_flow(0.05), session.transport)
-        end()
+        real_stop()
         session.renewal_thread.join(1)
-    assert transport.calls
+    assert transport.requests
     assert lease.state is LeaseState.RETURNED
-    assert all(call.response_deadline <= at[0] + 0.05 for call in transport.calls)
+    # The check-ins had to finish within the 0.05 s timeout of the close.
+    assert all(request.response_deadline <= stop_times[0] + 0.05 for request in transport.requests)

@@ -1,15 +1,14 @@
-"""Watching a client must not open its session: that would block the thread of a window."""
+"""Observing a client must not open its session, because that would block a GUI thread."""
 
 from palclient import Client
 
 
-def test_a_watcher_gets_the_session_once_another_has_opened_it():
-    """And at once if it is open."""
-    early, late = [], []
+def test_call_when_open_calls_back_once_and_does_not_open_session():
+    early_calls, late_calls = [], []
     with Client("1@a") as client:
-        client._provider.call_when_open(early.append)
-        assert early == []
+        client._provider.call_when_open(early_calls.append)
+        assert early_calls == []
         session = client._provider.open()
-        client._provider.call_when_open(late.append)
+        client._provider.call_when_open(late_calls.append)
         client._provider.open()
-    assert early == late == [session]
+    assert early_calls == late_calls == [session]

@@ -1,4 +1,4 @@
-"""The file of a borrowed seat, and each reason for which it is refused (B2, B5)."""
+"""The file that stores a borrowed seat, and each reason for rejecting it (B2, B5)."""
 
 from __future__ import annotations
 
@@ -14,28 +14,28 @@ from palclient.core.seat_files import BorrowedSeatRecord, SeatOwnerId, read_seat
 from palclient.models import Holder
 from palclient.values import replace
 
-ID = "0f4e8a5e-0c53-4b2d-9a9e-3d5f7c1f2b60"
+LEASE_ID = "0f4e8a5e-0c53-4b2d-9a9e-3d5f7c1f2b60"
 OWNER = SeatOwnerId(machine="laptop", user="1000")
-ASKED = CheckoutRequest(
-    id=ID,
+CHECKOUT_REQUEST = CheckoutRequest(
+    id=LEASE_ID,
     feature="CAD",
     version="1",
     count=2,
     holder=Holder(user="ann", host="laptop"),
-    nonce=OWNER.nonce(ID),
+    nonce=OWNER.nonce(LEASE_ID),
 )
-AT = 1_800_000_000.0  # 2027-01-15 08:00 UTC
+BORROWED_AT = 1_800_000_000.0  # 2027-01-15 08:00 UTC
 HOUR_S = 3600.0
 
 
-def answered(**members: object) -> HttpResponse:
-    """Return the answer of a master that lends the seats until 2027-01-16 08:00."""
+def make_borrow_response(**fields: object) -> HttpResponse:
+    """Return a response that grants two borrowed seats for 24 hours, with ``fields`` overridden."""
     body = {
         "node": "1@lic1",
         "role": "primary",
         "cluster": "c",
         "term": 1,
-        "id": ID,
+        "id": LEASE_ID,
         "feature": "CAD",
         "version": "1",
         "count": 2,
@@ -43,7 +43,7 @@ def answered(**members: object) -> HttpResponse:
         "ttl_s": 180,
         "renew_s": 60,
         "waited_s": 0,
-        "nonce": OWNER.nonce(ID),
+        "nonce": OWNER.nonce(LEASE_ID),
         "granted_at": "2027-01-15T08:00:00Z",
         "borrowed_until": "2027-01-16T08:00:00.000Z",
     }
@@ -53,62 +53,72 @@ def answered(**members: object) -> HttpResponse:
         sent_at=0.0,
         status=201,
         content_type="application/json",
-        body=json.dumps(body | members).encode(),
+        body=json.dumps(body | fields).encode(),
     )
 
 
-def borrowed(*, sent_at: float = AT, **members: object) -> BorrowedSeatRecord:
-    """Return the file of the seats after this answer."""
-    reply = decode(BorrowRequest(checkout=ASKED, for_s=10.0), answered(**members))
+def make_borrowed_seat(*, sent_at: float = BORROWED_AT, **fields: object) -> BorrowedSeatRecord:
+    """Return the client's record of a seat that the server has confirmed for 24 hours.
+
+    ``sent_at`` is the client's clock at the time of the request. ``fields`` override the response.
+    """
+    reply = decode(
+        BorrowRequest(checkout=CHECKOUT_REQUEST, for_s=10.0), make_borrow_response(**fields)
+    )
     assert isinstance(reply, BorrowReply)
     pending = BorrowedSeatRecord(
-        id=ID, feature="CAD", version="1", count=2, until=AT + 10, used_at=AT
+        id=LEASE_ID,
+        feature="CAD",
+        version="1",
+        count=2,
+        until=BORROWED_AT + 10,
+        used_at=BORROWED_AT,
     )
     return pending.with_confirmation(reply, sent_at=sent_at)
 
 
-def test_a_borrowed_seat_is_read_back_as_it_was_written() -> None:
-    """B2."""
-    seat = borrowed()
+def test_seat_file_round_trips_and_is_usable_for_borrowed_period() -> None:
+    seat = make_borrowed_seat()
     assert read_seat_file(seat.encode()) == seat
-    assert seat.explain_unusable(OWNER, AT + 23 * HOUR_S) == ""
-    assert seat.until == AT + 24 * HOUR_S
-    assert seat.make_grant(ASKED, 5.0).borrowed_until == "2027-01-16T08:00:00+00:00"
+    assert seat.explain_unusable(OWNER, BORROWED_AT + 23 * HOUR_S) == ""
+    assert seat.until == BORROWED_AT + 24 * HOUR_S
+    assert seat.make_grant(CHECKOUT_REQUEST, 5.0).borrowed_until == "2027-01-16T08:00:00+00:00"
 
 
-@pytest.mark.parametrize("member", ["until", "used_at", "answer", "id", "feature", "count"])
-def test_an_edited_file_is_refused(member: str) -> None:
-    """B2: whatever was edited."""
-    members = json.loads(borrowed().encode())
-    members[member] = members[member] * 2
-    assert read_seat_file(json.dumps(members).encode()) == (
+@pytest.mark.parametrize("field", ["until", "used_at", "answer", "id", "feature", "count"])
+def test_edited_seat_file_is_rejected(field: str) -> None:
+    fields = json.loads(make_borrowed_seat().encode())
+    fields[field] = fields[field] * 2
+    assert read_seat_file(json.dumps(fields).encode()) == (
         "it was changed after palclient had written it"
     )
 
 
-def test_an_answer_for_another_feature_is_refused() -> None:
-    """B2: also with a checksum that somebody has computed again."""
-    edited = replace(borrowed(), feature="CAM")
-    assert edited.explain_unusable(OWNER, AT) == "it was changed after palclient had written it"
+def test_seat_is_unusable_if_feature_differs_from_server_response() -> None:
+    """This detects an edit even if the file's checksum was recomputed."""
+    edited = replace(make_borrowed_seat(), feature="CAM")
+    assert (
+        edited.explain_unusable(OWNER, BORROWED_AT)
+        == "it was changed after palclient had written it"
+    )
 
 
 @pytest.mark.parametrize(
     "content", [b"", b"{", b"[]", b"null", b'{"format": 1}', b"\xff", b"[" * 100_000]
 )
-def test_a_damaged_file_is_refused(content: bytes) -> None:
-    """B2."""
+def test_damaged_seat_file_is_rejected(content: bytes) -> None:
     assert read_seat_file(content) == "it is damaged, or not a borrowed seat"
 
 
 @pytest.mark.parametrize(
-    "edited",
+    "invalid_fields",
     [
         {"until": float("nan")},
         {"until": 1e300},
         {"until": 253402300799},
         {"status": "é"},
         {"id": "é"},
-        {"answer": borrowed().answer.replace("lic1", "\ud800")},
+        {"answer": make_borrowed_seat().answer.replace("lic1", "\ud800")},
         {"until": "soon"},
         {"used_at": None},
         {"count": "2"},
@@ -119,47 +129,53 @@ def test_a_damaged_file_is_refused(content: bytes) -> None:
         {"answer": json.dumps({"borrowed_until": "2027-01-16T08:00:00Z"})},
     ],
 )
-def test_a_file_that_was_edited_with_care_is_refused(edited: dict[str, object]) -> None:
-    """B2: anybody can compute the checksum. NaN would never end, and other values were errors."""
-    members = {name: getattr(borrowed(), name) for name in BorrowedSeatRecord.__annotations__}
-    content = BorrowedSeatRecord(**members | edited).encode()
+def test_invalid_field_is_rejected_despite_valid_checksum(
+    invalid_fields: dict[str, object],
+) -> None:
+    """Anyone can recompute the checksum. An expiry time of NaN, for example, would never pass."""
+    fields = {
+        name: getattr(make_borrowed_seat(), name) for name in BorrowedSeatRecord.__annotations__
+    }
+    content = BorrowedSeatRecord(**fields | invalid_fields).encode()
     assert read_seat_file(content) == "it is damaged, or not a borrowed seat"
 
 
-def test_a_copy_is_refused_on_another_computer_and_for_another_user() -> None:
-    """B2: the master repeats, and signs, for whom the seat is."""
-    seat = borrowed()
-    other, eve = replace(OWNER, machine="pc"), replace(OWNER, user="1001")
-    assert seat.explain_unusable(other, AT) == "it was borrowed on another computer"
-    assert seat.explain_unusable(eve, AT) == "it was borrowed by another user"
+def test_seat_is_unusable_on_other_computer_or_for_other_user() -> None:
+    seat = make_borrowed_seat()
+    other_computer, other_user = replace(OWNER, machine="pc"), replace(OWNER, user="1001")
+    assert (
+        seat.explain_unusable(other_computer, BORROWED_AT) == "it was borrowed on another computer"
+    )
+    assert seat.explain_unusable(other_user, BORROWED_AT) == "it was borrowed by another user"
 
 
-def test_a_clock_that_was_set_back_ends_the_use() -> None:
-    """B5: by more than an hour; the words name both times."""
-    seat = replace(borrowed(), used_at=AT + 5 * HOUR_S)
-    assert seat.explain_unusable(OWNER, AT + 4 * HOUR_S) == ""
-    assert seat.explain_unusable(OWNER, AT + 3 * HOUR_S) == (
+def test_seat_is_unusable_after_clock_is_set_back_over_one_hour() -> None:
+    seat = replace(make_borrowed_seat(), used_at=BORROWED_AT + 5 * HOUR_S)
+    assert seat.explain_unusable(OWNER, BORROWED_AT + 4 * HOUR_S) == ""
+    assert seat.explain_unusable(OWNER, BORROWED_AT + 3 * HOUR_S) == (
         "the clock of this computer was set back: it shows 2027-01-15 11:00 UTC, but the seat was"
         " used at 2027-01-15 13:00 UTC"
     )
 
 
-def test_a_seat_ends_even_if_the_file_says_otherwise() -> None:
-    """B1, K2: the end in the master's answer counts, which may be signed."""
-    seat = replace(borrowed(), until=AT + 1000 * HOUR_S)
-    # A program that starts now would keep the seat until then.
-    assert seat.explain_unusable(OWNER, AT) == "it was changed after palclient had written it"
-    assert seat.explain_unusable(OWNER, AT + 24 * HOUR_S).startswith("it ended at ")
+def test_editing_expiry_time_does_not_extend_seat() -> None:
+    """The server's stored response, which may be signed, still says 24 hours."""
+    seat = replace(make_borrowed_seat(), until=BORROWED_AT + 1000 * HOUR_S)
+    # An application that starts now would otherwise keep the seat until the edited time.
+    assert (
+        seat.explain_unusable(OWNER, BORROWED_AT) == "it was changed after palclient had written it"
+    )
+    assert seat.explain_unusable(OWNER, BORROWED_AT + 24 * HOUR_S).startswith("it ended at ")
 
 
-def test_a_clock_behind_that_of_the_servers_gains_no_time() -> None:
-    """B6: the seat ends at the latest when the servers give it to others."""
-    assert borrowed(sent_at=AT - 5 * HOUR_S).until == AT + 19 * HOUR_S
-    assert borrowed(sent_at=AT + 5 * HOUR_S).until == AT + 24 * HOUR_S
+def test_client_clock_skew_does_not_extend_borrowed_period() -> None:
+    """The server frees the seat after 24 hours. ``sent_at`` is read from the client's clock."""
+    assert make_borrowed_seat(sent_at=BORROWED_AT - 5 * HOUR_S).until == BORROWED_AT + 19 * HOUR_S
+    assert make_borrowed_seat(sent_at=BORROWED_AT + 5 * HOUR_S).until == BORROWED_AT + 24 * HOUR_S
 
 
 @pytest.mark.parametrize(
-    "members",
+    "fields",
     [
         {"borrowed_until": "soon"},
         {"borrowed_until": None},
@@ -168,7 +184,6 @@ def test_a_clock_behind_that_of_the_servers_gains_no_time() -> None:
         {"count": 1},
     ],
 )
-def test_an_answer_that_is_not_in_the_protocol_lends_nothing(members: dict[str, object]) -> None:
-    """Protocol, Borrowing."""
+def test_invalid_borrow_response_is_rejected(fields: dict[str, object]) -> None:
     with pytest.raises(InvalidReplyError):
-        decode(BorrowRequest(checkout=ASKED, for_s=10.0), answered(**members))
+        decode(BorrowRequest(checkout=CHECKOUT_REQUEST, for_s=10.0), make_borrow_response(**fields))

@@ -1,4 +1,4 @@
-"""The errors of a failed checkout: the attempts, the answers and the advice."""
+"""The error of a failed checkout: its type, its list of attempts and its advice."""
 
 from __future__ import annotations
 
@@ -32,22 +32,24 @@ from tests.support.simulated.scripted_triad import (
 )
 
 
-def ended(*probes: Probe, answered: int = 0, master_named: bool = False) -> MasterUnavailableResult:
-    """Return the error of a call that no master answered."""
+def failed_search(
+    *probes: Probe, responding_nodes: int = 0, master_reported: bool = False
+) -> MasterUnavailableResult:
+    """Return the result of a 10 s search for the master that failed after these attempts."""
     return MasterUnavailableResult(
         probes=probes,
-        responding_nodes=answered,
-        master_reported=master_named,
+        responding_nodes=responding_nodes,
+        master_reported=master_reported,
         may_have_acted=False,
         took_s=10.0,
         now=0.0,
     )
 
 
-def test_every_server_has_a_line_in_the_order_in_which_it_was_asked() -> None:
+def test_error_lists_servers_in_order_of_first_attempt() -> None:
     error = error_messages.make_unavailable_error(
         make_checkout_request(),
-        ended(
+        failed_search(
             make_probe("lic2", "refused", "errno 111"),
             make_probe("lic1", "timed out"),
             make_probe("lic2", "reset"),
@@ -63,14 +65,16 @@ def test_every_server_has_a_line_in_the_order_in_which_it_was_asked() -> None:
     assert len(error.probes) == 3
 
 
-def test_ports_of_one_server_with_equal_outcomes_share_a_line() -> None:
-    """N2: a server without a port is asked on ten ports."""
-    searched = [
+def test_ports_of_one_host_with_same_outcome_share_one_line() -> None:
+    """If no port is configured, the client tries all ten default ports."""
+    port_probes = [
         make_probe("lic1", "name unknown", "no such host", port=port)
         for port in range(27000, 27010)
     ]
     lines = str(
-        error_messages.make_unavailable_error(make_checkout_request(), ended(*searched, *searched))
+        error_messages.make_unavailable_error(
+            make_checkout_request(), failed_search(*port_probes, *port_probes)
+        )
     ).splitlines()[1:-1]
     assert lines == [
         (
@@ -78,11 +82,13 @@ def test_ports_of_one_server_with_equal_outcomes_share_a_line() -> None:
             " asked 20 times"
         )
     ]
-    other = make_probe("lic1", "not HTTP", "SSH-2.0", port=27003)
+    ssh_probe = make_probe("lic1", "not HTTP", "SSH-2.0", port=27003)
     lines = str(
         error_messages.make_unavailable_error(
             make_checkout_request(),
-            ended(*searched[:3], other, *searched[4:], make_probe("lic2", "reset")),
+            failed_search(
+                *port_probes[:3], ssh_probe, *port_probes[4:], make_probe("lic2", "reset")
+            ),
         )
     ).splitlines()[1:-1]
     assert lines == [
@@ -95,27 +101,31 @@ def test_ports_of_one_server_with_equal_outcomes_share_a_line() -> None:
     ]
 
 
-def test_an_overloaded_master_is_no_problem_of_the_network() -> None:
-    """It has answered."""
-    busy = [
+def test_overloaded_master_gets_firewall_advice_only_after_timeout() -> None:
+    probes = [
         make_probe("lic1", "overloaded", answered=True),
         make_probe("lic2", "not-master", answered=True),
     ]
     error = error_messages.make_unavailable_error(
-        make_checkout_request(), ended(*busy, answered=2, master_named=True)
+        make_checkout_request(), failed_search(*probes, responding_nodes=2, master_reported=True)
     )
     assert error.message.startswith("The master license server is overloaded (tried")
     assert "firewall" not in str(error)
-    silent = ended(*busy, make_probe("lic1", "timed out"), answered=2, master_named=True)
-    assert "firewall" in str(error_messages.make_unavailable_error(make_checkout_request(), silent))
+    timed_out_search = failed_search(
+        *probes, make_probe("lic1", "timed out"), responding_nodes=2, master_reported=True
+    )
+    assert "firewall" in str(
+        error_messages.make_unavailable_error(make_checkout_request(), timed_out_search)
+    )
 
 
-def test_a_triad_on_one_host_has_a_line_for_each_server() -> None:
-    """Three entries of SERVERNAME are three servers, also where all say the same."""
+def test_three_servers_on_one_host_get_separate_lines() -> None:
     lines = str(
         error_messages.make_unavailable_error(
             make_checkout_request(),
-            ended(*(make_probe("lic1", "refused", port=port) for port in (27000, 27001, 27002))),
+            failed_search(
+                *(make_probe("lic1", "refused", port=port) for port in (27000, 27001, 27002))
+            ),
         )
     ).splitlines()[1:-1]
     assert [line.split(":")[0] for line in lines] == [
@@ -125,37 +135,38 @@ def test_a_triad_on_one_host_has_a_line_for_each_server() -> None:
     ]
 
 
-def test_an_answer_is_shown_rather_than_a_later_timeout() -> None:
-    """The answer is more informative."""
+def test_error_shows_response_instead_of_later_timeout() -> None:
     error = error_messages.make_unavailable_error(
         make_checkout_request(),
-        ended(
+        failed_search(
             make_probe("lic1", "no-quorum", "I see nobody.", answered=True),
             make_probe("lic1", "timed out"),
-            answered=1,
+            responding_nodes=1,
         ),
     )
     assert type(error) is NoQuorum
     assert "  27000@lic1: no-quorum after 0.01 s (I see nobody.), asked 2 times" in str(error)
 
 
-def test_three_causes_have_their_own_errors() -> None:
-    """api.md: none answered; some answered and none serves; the master stopped answering."""
-    some = make_probe("lic1", "not-master", answered=True)
+def test_error_type_depends_on_which_nodes_responded() -> None:
+    probe = make_probe("lic1", "not-master", answered=True)
     assert (
-        type(error_messages.make_unavailable_error(make_checkout_request(), ended(some)))
+        type(error_messages.make_unavailable_error(make_checkout_request(), failed_search(probe)))
         is NoServerReachable
     )
     assert (
         type(
-            error_messages.make_unavailable_error(make_checkout_request(), ended(some, answered=1))
+            error_messages.make_unavailable_error(
+                make_checkout_request(), failed_search(probe, responding_nodes=1)
+            )
         )
         is NoQuorum
     )
     assert (
         type(
             error_messages.make_unavailable_error(
-                make_checkout_request(), ended(some, answered=1, master_named=True)
+                make_checkout_request(),
+                failed_search(probe, responding_nodes=1, master_reported=True),
             )
         )
         is CheckoutTimeout
@@ -163,47 +174,43 @@ def test_three_causes_have_their_own_errors() -> None:
     assert (
         type(
             error_messages.make_unavailable_error(
-                make_checkout_request(), ended(some), master_responded=True
+                make_checkout_request(), failed_search(probe), master_responded=True
             )
         )
         is CheckoutTimeout
     )
 
 
-def test_the_longest_attempt_at_a_silent_server_is_shown() -> None:
-    """The deadline cuts the last attempt short."""
-    silent = [
+def test_error_shows_longest_of_several_timeouts() -> None:
+    """The last attempt is misleading, because the overall deadline cuts it short."""
+    timeouts = [
         make_probe("lic1", "timed out", f"no answer within {took_s:g} s", took_s=took_s)
         for took_s in (1.3, 3.0, 0.18)
     ]
     assert "27000@lic1: timed out after 3.00 s (no answer within 3 s), asked 3 times" in str(
-        error_messages.make_unavailable_error(make_checkout_request(), ended(*silent))
+        error_messages.make_unavailable_error(make_checkout_request(), failed_search(*timeouts))
     )
 
 
-def test_a_name_that_is_unknown_gets_advice_on_dns() -> None:
-    """Also when the other servers answer."""
-    unknown = [
-        make_probe(host, "name unknown", "no such host") for host in ("lic2", "lic3", "lic2")
-    ]
-    for answered in (0, 1):
+def test_unresolved_host_gets_dns_advice() -> None:
+    probes = [make_probe(host, "name unknown", "no such host") for host in ("lic2", "lic3", "lic2")]
+    for responding_nodes in (0, 1):
         error = error_messages.make_unavailable_error(
-            make_checkout_request(), ended(*unknown, answered=answered)
+            make_checkout_request(), failed_search(*probes, responding_nodes=responding_nodes)
         )
         assert "cannot resolve lic2, lic3. Check the spelling" in error.advice
     assert (
         "DNS"
         not in error_messages.make_unavailable_error(
-            make_checkout_request(), ended(make_probe("a", "refused"))
+            make_checkout_request(), failed_search(make_probe("a", "refused"))
         ).advice
     )
 
 
-def test_a_resolver_that_is_silent_gets_the_same_advice() -> None:
-    """No firewall between here and the license servers matters yet."""
+def test_dns_timeout_gets_dns_advice() -> None:
     detail = "the name lic2 was not resolved within 1.2 s"
     error = error_messages.make_unavailable_error(
-        make_checkout_request(), ended(make_probe("lic2", "timed out", detail))
+        make_checkout_request(), failed_search(make_probe("lic2", "timed out", detail))
     )
     assert "cannot resolve lic2" in error.advice
 
@@ -217,52 +224,50 @@ def test_a_resolver_that_is_silent_gets_the_same_advice() -> None:
         ("Too many open files (errno 24)", False),
     ],
 )
-def test_an_unreachable_host_may_be_a_firewall(detail: str, *, may_be_firewall: bool) -> None:
-    """A firewall that rejects answers EHOSTUNREACH."""
+def test_only_host_unreachable_error_gets_firewall_advice(
+    detail: str, *, may_be_firewall: bool
+) -> None:
+    """A firewall that rejects a connection causes EHOSTUNREACH."""
     error = error_messages.make_unavailable_error(
-        make_checkout_request(), ended(make_probe("lic1", "unreachable", detail))
+        make_checkout_request(), failed_search(make_probe("lic1", "unreachable", detail))
     )
     assert ("A firewall may have rejected the connection to lic1" in error.advice) is (
         may_be_firewall
     )
 
 
-def test_invalid_answers_are_not_reported_as_timeouts() -> None:
-    """The member, its value and the valid value are named."""
+def test_error_for_invalid_response_names_field_and_value() -> None:
     triad = ScriptedTriad()
-    for name in ROLE_NAMES:
+    for role in ROLE_NAMES:
         triad.set_behavior(
-            name, unrelated_service(json.dumps({**sender_fields(), "term": "seven"}).encode())
+            role, unrelated_service(json.dumps({**sender_fields(), "term": "seven"}).encode())
         )
-    with pytest.raises(NoServerReachable) as caught:
+    with pytest.raises(NoServerReachable) as exc_info:
         triad.checkout(timeout_s=2.0)
-    assert "No license server answered" not in str(caught.value)
+    assert "No license server answered" not in str(exc_info.value)
     assert 'not ours after 0.00 s (term must be an integer of at least 0, got "seven")' in str(
-        caught.value
+        exc_info.value
     )
 
 
-def test_an_invalid_answer_is_shown_rather_than_a_later_timeout() -> None:
-    """It is more informative than the last, shortened attempt."""
+def test_error_shows_invalid_response_instead_of_later_timeout() -> None:
     attempts = (
         make_probe("lic1", "not HTTP", "SSH-2.0"),
         make_probe("lic1", "timed out", took_s=3.0),
     )
     assert "27000@lic1: not HTTP after 0.01 s (SSH-2.0), asked 2 times" in str(
-        error_messages.make_unavailable_error(make_checkout_request(), ended(*attempts))
+        error_messages.make_unavailable_error(make_checkout_request(), failed_search(*attempts))
     )
 
 
-def test_an_error_about_another_request_names_it() -> None:
-    """What was tried."""
+def test_unavailable_error_names_request_type() -> None:
     assert "tried renewal" in str(
-        error_messages.make_unavailable_error(RenewRequest(ids=("a",)), ended())
+        error_messages.make_unavailable_error(RenewRequest(ids=("a",)), failed_search())
     )
 
 
 @pytest.mark.parametrize("name", STATUS_BY_PROBLEM)
-def test_the_error_for_a_problem_has_the_server_and_its_message(name: str) -> None:
-    """Protocol, Problems."""
+def test_denial_error_includes_server_code_and_detail(name: str) -> None:
     error = error_messages.make_denial_error(
         make_checkout_request(),
         ErrorReply(
@@ -282,8 +287,7 @@ def test_the_error_for_a_problem_has_the_server_and_its_message(name: str) -> No
 @pytest.mark.parametrize(
     "name", [name for name in STATUS_BY_PROBLEM if name in error_messages.ADVICE]
 )
-def test_every_denial_comes_with_advice(name: str) -> None:
-    """api.md: what to do next."""
+def test_denial_error_has_matching_type_and_advice(name: str) -> None:
     error = error_messages.make_denial_error(
         make_checkout_request(), ErrorReply(sender=make_node_info(), name=name, status=409)
     )
@@ -292,8 +296,7 @@ def test_every_denial_comes_with_advice(name: str) -> None:
     assert error.advice.endswith((".", ")."))
 
 
-def test_a_denial_without_a_message_is_named_by_its_type() -> None:
-    """A server may send the type alone."""
+def test_denial_without_detail_shows_problem_type() -> None:
     assert "seats-taken" in str(
         error_messages.make_denial_error(
             make_checkout_request(),
@@ -302,8 +305,7 @@ def test_a_denial_without_a_message_is_named_by_its_type() -> None:
     )
 
 
-def test_the_error_of_a_queued_checkout_has_the_position() -> None:
-    """api.md: SeatsTaken while queued."""
+def test_error_for_queued_checkout_includes_position() -> None:
     error = error_messages.make_denial_error(
         make_checkout_request(), QueuedReply(sender=make_node_info(), position=3, of=5, poll_s=2.0)
     )
@@ -313,10 +315,9 @@ def test_the_error_of_a_queued_checkout_has_the_position() -> None:
     assert "position 3 of 5" in str(error)
 
 
-def test_an_answer_of_another_kind_is_a_protocol_error() -> None:
-    """A peer broke the protocol."""
-    odd = QueuedReply(sender=make_node_info(), position=1, of=1, poll_s=1.0)
-    error = error_messages.make_unexpected_reply_error(RenewRequest(ids=("a",)), odd)
+def test_unexpected_reply_type_is_protocol_error() -> None:
+    reply = QueuedReply(sender=make_node_info(), position=1, of=1, poll_s=1.0)
+    error = error_messages.make_unexpected_reply_error(RenewRequest(ids=("a",)), reply)
     assert isinstance(error, ProtocolError)
     assert "renewal request with an unexpected reply type (QueuedReply)" in str(error)
     assert GrantReply.__name__ not in str(error)
@@ -324,13 +325,18 @@ def test_an_answer_of_another_kind_is_a_protocol_error() -> None:
 
 @pytest.mark.parametrize("outcome", ["not trusted", "no TLS"])
 @pytest.mark.parametrize("standby_count", [0, 2])
-def test_message_names_only_unusable_server(outcome: str, standby_count: int) -> None:
+def test_error_heading_names_only_server_with_tls_failure(outcome: str, standby_count: int) -> None:
     is_up = standby_count > 0
-    others = [
+    other_probes = [
         make_probe(host, "not-master" if is_up else "refused", answered=is_up)
         for host in ("lic1", "lic3")
     ]
-    result = ended(*others, make_probe("lic2", outcome), answered=standby_count, master_named=is_up)
+    result = failed_search(
+        *other_probes,
+        make_probe("lic2", outcome),
+        responding_nodes=standby_count,
+        master_reported=is_up,
+    )
     heading = str(
         error_messages.make_unavailable_error(make_checkout_request(), result)
     ).splitlines()[0]
@@ -339,7 +345,7 @@ def test_message_names_only_unusable_server(outcome: str, standby_count: int) ->
     assert "No license server" not in heading
 
 
-def test_message_names_no_server_when_all_certificates_are_untrusted() -> None:
-    result = ended(*(make_probe(host, "not trusted") for host in ("lic1", "lic2", "lic3")))
+def test_error_heading_is_generic_when_no_certificate_is_trusted() -> None:
+    result = failed_search(*(make_probe(host, "not trusted") for host in ("lic1", "lic2", "lic3")))
     error = error_messages.make_unavailable_error(make_checkout_request(), result)
     assert error.message.startswith("No license server has a certificate")

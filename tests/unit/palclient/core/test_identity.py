@@ -1,4 +1,4 @@
-"""Every way in which SERVERNAME can name the wrong servers, and servers that miss each other."""
+"""Detection of wrong servers in SERVERNAME, and of servers that cannot reach each other."""
 
 from __future__ import annotations
 
@@ -19,26 +19,32 @@ PRIMARY, SECONDARY, TERTIARY = ROLES
 TRIAD = ("1@a", "2@b", "3@c")
 
 
-def node(role: Role | None, cluster: str = "one", triad: tuple[str, ...] = TRIAD) -> NodeStatus:
-    """Return the status of a node that answers."""
+def node_status(
+    role: Role | None, cluster: str = "one", triad: tuple[str, ...] = TRIAD
+) -> NodeStatus:
+    """Return the status of a reachable standby with this role."""
     return NodeStatus(
         endpoint=Endpoint(host="x"), state="standby", role=role, cluster=cluster, triad=triad
     )
 
 
-SILENT = NodeStatus(endpoint=Endpoint(host="x"), state="unreachable", detail="refused")
-ODD = replace(SILENT, outcome="not HTTP")
-UNKNOWN = replace(SILENT, outcome="name unknown")
+UNREACHABLE = NodeStatus(endpoint=Endpoint(host="x"), state="unreachable", detail="refused")
+NOT_HTTP = replace(UNREACHABLE, outcome="not HTTP")
+UNRESOLVED = replace(UNREACHABLE, outcome="name unknown")
 
 
 @pytest.mark.parametrize(
-    "servername, nodes, wanted",
+    "servername, nodes, expected",
     [
-        ("1@a,2@b,3@c", [node(PRIMARY), node(SECONDARY), node(TERTIARY)], []),
-        ("1@A.corp,2@10.0.0.2,@c", [node(PRIMARY), node(SECONDARY), node(TERTIARY)], []),
+        ("1@a,2@b,3@c", [node_status(PRIMARY), node_status(SECONDARY), node_status(TERTIARY)], []),
+        (
+            "1@A.corp,2@10.0.0.2,@c",
+            [node_status(PRIMARY), node_status(SECONDARY), node_status(TERTIARY)],
+            [],
+        ),
         (
             "2@b,1@a,3@c",
-            [node(SECONDARY), node(PRIMARY), node(TERTIARY)],
+            [node_status(SECONDARY), node_status(PRIMARY), node_status(TERTIARY)],
             [
                 (
                     MismatchKind.WRONG_PLACE,
@@ -50,7 +56,7 @@ UNKNOWN = replace(SILENT, outcome="name unknown")
         ),
         (
             "1@a,2@b,1@alias",
-            [node(PRIMARY), node(SECONDARY), node(PRIMARY)],
+            [node_status(PRIMARY), node_status(SECONDARY), node_status(PRIMARY)],
             [
                 (
                     MismatchKind.SAME_SERVER,
@@ -61,7 +67,7 @@ UNKNOWN = replace(SILENT, outcome="name unknown")
         ),
         (
             "1@a,1@alias,1@other",
-            [node(PRIMARY), node(PRIMARY), node(PRIMARY)],
+            [node_status(PRIMARY), node_status(PRIMARY), node_status(PRIMARY)],
             [
                 (
                     MismatchKind.SAME_SERVER,
@@ -77,12 +83,12 @@ UNKNOWN = replace(SILENT, outcome="name unknown")
         ),
         (
             "1@10.0.0.1,2@b,3@10.0.0.3",
-            [node(PRIMARY), node(SECONDARY), SILENT],
+            [node_status(PRIMARY), node_status(SECONDARY), UNREACHABLE],
             [(MismatchKind.NO_ANSWER, 2, "3@10.0.0.3 does not answer")],
         ),
         (
             "1@a,2@b,3@c",
-            [node(PRIMARY, "two", ("1@a",)), node(SECONDARY), node(TERTIARY)],
+            [node_status(PRIMARY, "two", ("1@a",)), node_status(SECONDARY), node_status(TERTIARY)],
             [
                 (
                     MismatchKind.OTHER_TRIAD,
@@ -97,14 +103,18 @@ UNKNOWN = replace(SILENT, outcome="name unknown")
         # A new server whose ports for etcd are closed has the right license, but no cluster id yet.
         (
             "1@a,2@b,3@c",
-            [node(PRIMARY), node(SECONDARY), replace(node(TERTIARY, "two"), state="no_quorum")],
+            [
+                node_status(PRIMARY),
+                node_status(SECONDARY),
+                replace(node_status(TERTIARY, "two"), state="no_quorum"),
+            ],
             [(MismatchKind.OTHER_TRIAD, 2, "3@c has not joined this triad, and has no quorum")],
         ),
         # Two machines have lost their data. The survivor is not the one that must join.
         (
             "1@a,2@b,3@c",
             [
-                replace(node(role, role.value), state="no_quorum", term=term)
+                replace(node_status(role, role.value), state="no_quorum", term=term)
                 for role, term in zip(ROLES, (0, 0, 4), strict=True)
             ],
             [
@@ -115,9 +125,9 @@ UNKNOWN = replace(SILENT, outcome="name unknown")
         (
             "9@x,2@b,3@c",
             [
-                replace(node(PRIMARY, "two", ("9@x", "8@y", "7@z")), state="no_quorum"),
-                node(SECONDARY),
-                node(TERTIARY),
+                replace(node_status(PRIMARY, "two", ("9@x", "8@y", "7@z")), state="no_quorum"),
+                node_status(SECONDARY),
+                node_status(TERTIARY),
             ],
             [
                 (
@@ -129,7 +139,7 @@ UNKNOWN = replace(SILENT, outcome="name unknown")
         ),
         (
             "1@a,2@b,9@x",
-            [node(PRIMARY), node(SECONDARY), SILENT],
+            [node_status(PRIMARY), node_status(SECONDARY), UNREACHABLE],
             [
                 (
                     MismatchKind.OTHER_NAME,
@@ -143,19 +153,27 @@ UNKNOWN = replace(SILENT, outcome="name unknown")
         ),
         (
             "1@a,2@b,3@c.corp.example",
-            [node(PRIMARY), node(SECONDARY), SILENT],
+            [node_status(PRIMARY), node_status(SECONDARY), UNREACHABLE],
             [(MismatchKind.NO_ANSWER, 2, "3@c.corp.example does not answer")],
         ),
         # Two spellings of one address.
         (
             "1@a,2@b,3@[2001:db8:0::C]",
-            [node(PRIMARY, triad=(*TRIAD[:2], "3@[2001:db8::c]")), node(SECONDARY), SILENT],
+            [
+                node_status(PRIMARY, triad=(*TRIAD[:2], "3@[2001:db8::c]")),
+                node_status(SECONDARY),
+                UNREACHABLE,
+            ],
             [(MismatchKind.NO_ANSWER, 2, "3@[2001:db8:0::C] does not answer")],
         ),
         # An address may belong to any name, but not to one that cannot be resolved.
         (
             "1@a,2@b,3@x",
-            [node(PRIMARY, triad=(*TRIAD[:2], "3@10.0.0.3")), node(SECONDARY), UNKNOWN],
+            [
+                node_status(PRIMARY, triad=(*TRIAD[:2], "3@10.0.0.3")),
+                node_status(SECONDARY),
+                UNRESOLVED,
+            ],
             [
                 (
                     MismatchKind.OTHER_NAME,
@@ -170,12 +188,12 @@ UNKNOWN = replace(SILENT, outcome="name unknown")
         ),
         (
             "1@a,2@b,3@C",
-            [node(PRIMARY), node(SECONDARY), UNKNOWN],
+            [node_status(PRIMARY), node_status(SECONDARY), UNRESOLVED],
             [(MismatchKind.NO_ANSWER, 2, "3@C does not answer")],
         ),
         (
             "1@a",
-            [node(PRIMARY)],
+            [node_status(PRIMARY)],
             [
                 (
                     MismatchKind.PART_OF_TRIAD,
@@ -184,35 +202,43 @@ UNKNOWN = replace(SILENT, outcome="name unknown")
                 )
             ],
         ),
-        ("1@a", [node(None, triad=())], []),
-        ("1@a", [SILENT], [(MismatchKind.NO_ANSWER, 0, "1@a does not answer")]),
-        ("1@a", [ODD], [(MismatchKind.NO_ANSWER, 0, "1@a sent an invalid response")]),
-        ("1@a,2@b,3@c", [node(None), node(None), node(None)], []),
+        ("1@a", [node_status(None, triad=())], []),
+        ("1@a", [UNREACHABLE], [(MismatchKind.NO_ANSWER, 0, "1@a does not answer")]),
+        ("1@a", [NOT_HTTP], [(MismatchKind.NO_ANSWER, 0, "1@a sent an invalid response")]),
+        ("1@a,2@b,3@c", [node_status(None), node_status(None), node_status(None)], []),
     ],
 )
-def test_each_entry_that_is_another_server_is_found(
-    servername: str, nodes: list[NodeStatus], wanted: list[tuple[MismatchKind, int, str]]
+def test_servername_mismatches_are_found_from_node_statuses(
+    servername: str, nodes: list[NodeStatus], expected: list[tuple[MismatchKind, int, str]]
 ) -> None:
     findings = check_servername(parse_servername(servername), nodes)
-    assert [(each.mismatch, each.position, each.message) for each in findings] == wanted
+    assert [
+        (finding.mismatch, finding.position, finding.message) for finding in findings
+    ] == expected
 
 
-def hearing(role: Role, *others: Role, state: str = "standby") -> NodeStatus:
-    """Return the status of a node that these others answer."""
+def node_with_peers(role: Role, *peers: Role, state: str = "standby") -> NodeStatus:
+    """Return the status of a node that reports it can reach ``peers``."""
     endpoint = Endpoint(host=role.value)
-    return replace(node(role), endpoint=endpoint, state=state, hears=others)
+    return replace(node_status(role), endpoint=endpoint, state=state, hears=peers)
 
 
-def test_each_cut_link_is_found_once() -> None:
-    """All three answer this computer."""
-    nodes = [hearing(PRIMARY, SECONDARY, TERTIARY), hearing(SECONDARY), hearing(TERTIARY)]
-    assert [(each.mismatch, each.position, each.message) for each in compare_links(nodes)] == [
+def test_each_broken_link_between_servers_is_reported_once() -> None:
+    """The secondary and tertiary reach no peers. The link between them is not reported twice."""
+    nodes = [
+        node_with_peers(PRIMARY, SECONDARY, TERTIARY),
+        node_with_peers(SECONDARY),
+        node_with_peers(TERTIARY),
+    ]
+    assert [
+        (finding.mismatch, finding.position, finding.message) for finding in compare_links(nodes)
+    ] == [
         (
             MismatchKind.CUT_LINK,
             1,
-            f"@secondary cannot reach @{other}, although this computer can",
+            f"@secondary cannot reach @{peer}, although this computer can",
         )
-        for other in ("primary", "tertiary")
+        for peer in ("primary", "tertiary")
     ] + [
         (
             MismatchKind.CUT_LINK,
@@ -223,41 +249,57 @@ def test_each_cut_link_is_found_once() -> None:
 
 
 @pytest.mark.parametrize(
-    "other",
+    "peer",
     [
-        SILENT,
-        hearing(SECONDARY, PRIMARY, state="starting"),
-        replace(hearing(SECONDARY), cluster="two"),
-        replace(hearing(PRIMARY, TERTIARY), endpoint=Endpoint(host="x")),
+        UNREACHABLE,
+        node_with_peers(SECONDARY, PRIMARY, state="starting"),
+        replace(node_with_peers(SECONDARY), cluster="two"),
+        replace(node_with_peers(PRIMARY, TERTIARY), endpoint=Endpoint(host="x")),
     ],
     ids=["dead", "just started", "of another triad", "the same server"],
 )
-def test_a_server_that_cannot_answer_is_no_cut_link(other: NodeStatus) -> None:
-    """Another finding names it, or it passes."""
-    assert compare_links([hearing(PRIMARY, TERTIARY), other, hearing(TERTIARY, PRIMARY)]) == ()
+def test_no_broken_link_is_reported_for_inactive_or_wrong_peer(peer: NodeStatus) -> None:
+    """The peer is down, starting, in another triad, or a duplicate: no network fault."""
+    assert (
+        compare_links(
+            [node_with_peers(PRIMARY, TERTIARY), peer, node_with_peers(TERTIARY, PRIMARY)]
+        )
+        == ()
+    )
 
 
-def test_servers_that_do_not_say_whom_they_hear_have_no_cut_link() -> None:
-    """Such as those of another make."""
-    assert compare_links([node(PRIMARY), node(SECONDARY), node(TERTIARY)]) == ()
+def test_no_broken_link_is_reported_if_status_omits_peers() -> None:
+    """Other server implementations may not report which peers they reach."""
+    assert (
+        compare_links([node_status(PRIMARY), node_status(SECONDARY), node_status(TERTIARY)]) == ()
+    )
 
 
-def test_a_member_with_a_license_for_one_server_is_named_as_that():
-    alone = replace(node(PRIMARY, triad=("2@b",)), state="master", master=PRIMARY, hears=())
-    first = replace(node(PRIMARY), hears=(TERTIARY,))
-    nodes = [first, alone, replace(node(TERTIARY), hears=(PRIMARY,))]
-    found = check_servername(parse_servername("1@a,2@b,3@c"), nodes)
-    assert [each.message for each in found] == ["2@b is running with a single-server license"]
+def test_single_server_license_is_reported_instead_of_broken_link():
+    # The second server's license lists only itself. ``hears`` lists a node's reachable peers.
+    standalone = replace(
+        node_status(PRIMARY, triad=("2@b",)), state="master", master=PRIMARY, hears=()
+    )
+    primary = replace(node_status(PRIMARY), hears=(TERTIARY,))
+    nodes = [primary, standalone, replace(node_status(TERTIARY), hears=(PRIMARY,))]
+    findings = check_servername(parse_servername("1@a,2@b,3@c"), nodes)
+    assert [finding.message for finding in findings] == [
+        "2@b is running with a single-server license"
+    ]
     assert compare_links(nodes) == ()
 
 
-@pytest.mark.parametrize("second, wanted", [("1@a", [MismatchKind.SAME_SERVER]), ("2@b", [])])
-def test_two_answers_as_the_primary_are_from_one_server_only_under_one_name(second, wanted):
+@pytest.mark.parametrize(
+    "second_name, expected", [("1@a", [MismatchKind.SAME_SERVER]), ("2@b", [])]
+)
+def test_two_primaries_are_duplicates_only_if_they_report_same_name(second_name, expected):
     topology = new_topology(parse_servername("1@a,2@b,3@c"))
-    first, other, last = topology.nodes
+    first, second, third = topology.nodes
     nodes = (
         replace(first, name="1@a", role=PRIMARY),
-        replace(other, name=second, role=PRIMARY),
-        last,
+        replace(second, name=second_name, role=PRIMARY),
+        third,
     )
-    assert [each.mismatch for each in check_topology(replace(topology, nodes=nodes))] == wanted
+    assert [
+        finding.mismatch for finding in check_topology(replace(topology, nodes=nodes))
+    ] == expected

@@ -12,17 +12,17 @@ from tests.support.core_factories import (
     make_lease_record,
 )
 
-HELD = (LeasePhase.HELD, LeasePhase.SUSPECT)
+HELD_PHASES = (LeasePhase.HELD, LeasePhase.SUSPECT)
 
 
-def test_only_the_master_the_deadline_or_the_holder_ends_a_lease() -> None:
-    """A network error proves nothing, so it is no event."""
-    ends = {
+def test_only_definitive_events_end_held_lease() -> None:
+    """Only the servers, expiry or the application can end a lease. A network error cannot."""
+    ending_events = {
         event
-        for (phase, event), after in TRANSITIONS.items()
-        if phase in HELD and after not in HELD
+        for (phase, event), next_phase in TRANSITIONS.items()
+        if phase in HELD_PHASES and next_phase not in HELD_PHASES
     }
-    assert ends == {
+    assert ending_events == {
         LeaseEvent.UNKNOWN,
         LeaseEvent.EXPIRED,
         LeaseEvent.CLUSTER_REPLACED,
@@ -31,25 +31,22 @@ def test_only_the_master_the_deadline_or_the_holder_ends_a_lease() -> None:
     }
 
 
-def test_a_returned_lease_stays_returned() -> None:
-    """Exactly once: a late answer does not change it."""
-    assert {after for (phase, _), after in TRANSITIONS.items() if phase is LeasePhase.RETURNED} == {
-        LeasePhase.RETURNED
-    }
+def test_returned_lease_stays_returned() -> None:
+    assert {
+        next_phase for (phase, _), next_phase in TRANSITIONS.items() if phase is LeasePhase.RETURNED
+    } == {LeasePhase.RETURNED}
 
 
-def test_only_a_new_grant_restores_a_lost_lease() -> None:
-    """Never report held without a confirmation; the file of a borrowed seat has one."""
-    back = {
+def test_only_grant_or_borrowed_seat_restores_lost_lease() -> None:
+    restoring_events = {
         event
-        for (phase, event), after in TRANSITIONS.items()
-        if phase in (LeasePhase.LOST, LeasePhase.CLAIMING) and after in HELD
+        for (phase, event), next_phase in TRANSITIONS.items()
+        if phase in (LeasePhase.LOST, LeasePhase.CLAIMING) and next_phase in HELD_PHASES
     }
-    assert back == {LeaseEvent.GRANTED, LeaseEvent.BORROWED}
+    assert restoring_events == {LeaseEvent.GRANTED, LeaseEvent.BORROWED}
 
 
-def test_every_phase_can_be_returned() -> None:
-    """api.md: ``checkin`` in any state."""
+def test_lease_can_be_returned_in_every_phase() -> None:
     assert all(
         TRANSITIONS[phase, LeaseEvent.RETURNED] is LeasePhase.RETURNED for phase in LeasePhase
     )
@@ -58,9 +55,7 @@ def test_every_phase_can_be_returned() -> None:
 @pytest.mark.parametrize(
     "phase, event", sorted(set(product(LeasePhase, LeaseEvent)) - TRANSITIONS.keys(), key=str)
 )
-def test_other_transitions_raise_an_error_and_change_nothing(
-    phase: LeasePhase, event: LeaseEvent
-) -> None:
+def test_undefined_transition_raises_and_keeps_phase(phase: LeasePhase, event: LeaseEvent) -> None:
     lease = make_lease_record()
     lease.phase = phase
     with pytest.raises(KeyError):
@@ -69,15 +64,16 @@ def test_other_transitions_raise_an_error_and_change_nothing(
 
 
 @pytest.mark.parametrize("phase, event", TRANSITIONS)
-def test_each_transition_of_the_table(phase: LeasePhase, event: LeaseEvent) -> None:
+def test_transition_moves_lease_to_phase_in_table(phase: LeasePhase, event: LeaseEvent) -> None:
     lease = make_lease_record()
     lease.phase = phase
     lease.transition(event)
     assert lease.phase is TRANSITIONS[phase, event]
 
 
-def test_valid_and_state_are_computed_when_they_are_read() -> None:
-    """They depend on no flag that another thread must set."""
+def test_validity_and_state_are_computed_from_time_and_phase() -> None:
+    """Expiry must not depend on another thread setting a flag."""
+    # The lease is granted at time 100 and expires at 276.15.
     lease = make_lease_record()
     assert lease.is_valid(276.14) is True
     assert lease.state(276.14) == LeaseState.HELD
@@ -86,6 +82,7 @@ def test_valid_and_state_are_computed_when_they_are_read() -> None:
     lease.transition(LeaseEvent.OVERDUE)
     assert lease.is_valid(276.14) is True
     assert lease.state(276.14) == LeaseState.SUSPECT
+    # The master reports that it does not know the lease.
     lease.transition(LeaseEvent.UNKNOWN)
     assert lease.is_valid(100.0) is False
     assert lease.state(100.0) == LeaseState.LOST

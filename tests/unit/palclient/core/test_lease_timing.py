@@ -1,4 +1,4 @@
-"""The times that follow from a ttl: how long a lease is valid, and how long an attempt lasts."""
+"""Times derived from a lease's TTL: its expiry and its request timeouts."""
 
 from __future__ import annotations
 
@@ -12,34 +12,31 @@ from tests.support.core_factories import make_lease_record
 
 
 @pytest.mark.parametrize(
-    "ttl_s, waited_s, after_s",
+    "ttl_s, waited_s, valid_for_s",
     [(180.0, 0.0, 176.15), (180.0, 10.0, 185.95), (6.0, 0.0, 5.63), (1.0, 0.0, 0.93)],
 )
-def test_a_lease_is_valid_for_its_ttl_less_the_margins(
-    ttl_s: float, waited_s: float, after_s: float
+def test_lease_is_valid_for_ttl_minus_safety_margins(
+    ttl_s: float, waited_s: float, valid_for_s: float
 ) -> None:
-    """t_sent + 0.98 * (waited_s + ttl_s) - guard, guard = min(0.25 s, ttl/20)."""
-    assert valid_until(100.0, ttl_s, waited_s) == pytest.approx(100.0 + after_s)
+    """A lease requested at time 100 lasts 0.98 * (waited_s + ttl_s) - min(0.25, ttl_s / 20)."""
+    assert valid_until(100.0, ttl_s, waited_s) == pytest.approx(100.0 + valid_for_s)
     assert make_lease_record(ttl_s=ttl_s, waited_s=waited_s).valid_until == pytest.approx(
-        100.0 + after_s
+        100.0 + valid_for_s
     )
 
 
 @given(st.floats(0, 1e6), st.floats(0.05, 86400), st.floats(0, 30), st.floats(0.98, 1.02))
-def test_clock_errors_of_two_percent_do_not_make_seats_overlap(
-    sent_at: float, ttl_s: float, waited_s: float, rate: float
+def test_lease_expires_within_ttl_despite_2_percent_clock_drift(
+    sent_at: float, ttl_s: float, waited_s: float, clock_rate: float
 ) -> None:
-    """G1: the server frees a seat 2 % late."""
-    believed_s = valid_until(sent_at, ttl_s, waited_s) - sent_at
-    assert believed_s / 0.98 <= (waited_s + ttl_s) * 1.0000001
-    assert believed_s / rate <= (waited_s + ttl_s) * 1.0000001
+    """The client must stop using a seat before the server can grant it to someone else."""
+    valid_for_s = valid_until(sent_at, ttl_s, waited_s) - sent_at
+    assert valid_for_s / 0.98 <= (waited_s + ttl_s) * 1.0000001
+    assert valid_for_s / clock_rate <= (waited_s + ttl_s) * 1.0000001
 
 
 @pytest.mark.parametrize("ttl_s, expected", [(6.0, 0.5), (60.0, 5.0), (180.0, 5.0)])
-def test_an_attempt_lasts_a_twelfth_of_the_ttl_and_five_seconds_at_most(
-    ttl_s: float, expected: float
-) -> None:
-    """T = min(5 s, ttl/12)."""
+def test_attempt_timeout_is_twelfth_of_ttl_up_to_5_s(ttl_s: float, expected: float) -> None:
     assert base_attempt_timeout_s(ttl_s) == attempt_timeout_s(ttl_s) == expected
 
 
@@ -53,18 +50,21 @@ def test_an_attempt_lasts_a_twelfth_of_the_ttl_and_five_seconds_at_most(
         (48.0, [4.0, 5.0, 5.0, 5.0]),
     ],
 )
-def test_an_attempt_that_was_too_short_is_followed_by_longer_ones(
+def test_attempt_timeout_grows_with_consecutive_failures(
     ttl_s: float | None, expected: list[float]
 ) -> None:
-    """Otherwise a node on a slow network never answers in time; none ends as a SYN is repeated."""
+    """Otherwise a node on a slow network would never respond in time.
+
+    No timeout is exactly 1 s, which is when TCP retransmits a lost SYN.
+    """
     assert [attempt_timeout_s(ttl_s, failures) for failures in (0, 1, 2, 10_000)] == expected
 
 
 @pytest.mark.parametrize("ttl_s, expected", [(None, 2.8), (3.0, 1.25), (6.0, 1.5), (60.0, 5.0)])
-def test_an_attempt_lasts_as_long_as_the_measured_path_needs_within_the_ttl(
+def test_attempt_timeout_allows_for_measured_round_trip(
     ttl_s: float | None, expected: float
 ) -> None:
-    """Connecting and asking take a round trip of 0.6 s each."""
+    """The timeout covers one round trip to connect and one for the request, if the TTL allows."""
     assert attempt_timeout_s(ttl_s, round_trip_s=0.6) == pytest.approx(expected)
 
 

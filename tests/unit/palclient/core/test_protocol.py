@@ -1,4 +1,4 @@
-"""Requests and replies to and from bytes; arbitrary bytes are read or refused."""
+"""Encoding of requests and decoding of responses, including malformed ones."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ REQUESTS: list[Request] = [
     StatusRequest(),
     UsageRequest(),
 ]
-STATUS = {
+STATUS_BODY = {
     "state": "master",
     "quorum": True,
     "master": "primary",
@@ -61,34 +61,33 @@ STATUS = {
 }
 
 
-def read(asked: Request, body: dict[str, Any], status: int = 200) -> Any:
-    """Return the decoded answer, with the sender's members added."""
-    return decode(asked, make_http_response({**sender_fields(), **body}, status=status))
+def decode_body(request: Request, body: dict[str, Any], status: int = 200) -> Any:
+    """Decode a response to ``request``, after adding the fields that identify its sender."""
+    return decode(request, make_http_response({**sender_fields(), **body}, status=status))
 
 
-def refusal(asked: Request, body: dict[str, Any] | bytes, status: int = 200) -> str:
-    """Return why the answer is refused."""
-    with pytest.raises(InvalidReplyError) as caught:
-        decode(asked, make_http_response(body, status=status))
-    return str(caught.value)
+def decode_error(request: Request, body: dict[str, Any] | bytes, status: int = 200) -> str:
+    """Assert that decoding the response fails, and return the error message."""
+    with pytest.raises(InvalidReplyError) as exc_info:
+        decode(request, make_http_response(body, status=status))
+    return str(exc_info.value)
 
 
-# --- requests -------------------------------------------------------------------------------------
+# --- Requests ---
 
 
-def test_a_checkout_request_is_that_of_the_protocol_page() -> None:
-    """Protocol, Taking seats."""
-    http = encode(
+def test_checkout_request_encoding() -> None:
+    http_request = encode(
         replace(
             CHECKOUT,
             holder=Holder(user="ann", host="pc7", display=":0", pid=4711, app="risk"),
             queue=True,
         )
     )
-    assert http.method == "PUT"
-    assert http.target == "/v1/checkouts/id-1"
-    assert http.headers == ()
-    assert json.loads(http.body) == {
+    assert http_request.method == "PUT"
+    assert http_request.target == "/v1/checkouts/id-1"
+    assert http_request.headers == ()
+    assert json.loads(http_request.body) == {
         "feature": "CAD",
         "version": "0",
         "count": 1,
@@ -99,10 +98,9 @@ def test_a_checkout_request_is_that_of_the_protocol_page() -> None:
     assert json.loads(encode(replace(CHECKOUT, ttl_s=2.5)).body)["ttl_s"] == 2.5
 
 
-def test_a_claim_names_the_earlier_grant() -> None:
-    """Protocol: ``reclaim`` holds seq, term, cluster and granted_at."""
-    earlier = read(CHECKOUT, grant_body("id-1", seq=41)).grant
-    assert json.loads(encode(replace(CHECKOUT, reclaim=earlier)).body)["reclaim"] == {
+def test_reclaim_request_identifies_previous_grant() -> None:
+    previous_grant = decode_body(CHECKOUT, grant_body("id-1", seq=41)).grant
+    assert json.loads(encode(replace(CHECKOUT, reclaim=previous_grant)).body)["reclaim"] == {
         "seq": 41,
         "term": 7,
         "cluster": "9f1c",
@@ -110,8 +108,7 @@ def test_a_claim_names_the_earlier_grant() -> None:
     }
 
 
-def test_the_other_calls_are_those_of_the_table() -> None:
-    """Protocol, The calls."""
+def test_renewal_checkin_status_and_usage_request_encoding() -> None:
     assert encode(RenewRequest(ids=("a", "b"))) == HttpRequest(
         method="POST", target="/v1/renewals", body=b'{"ids":["a","b"]}'
     )
@@ -123,7 +120,7 @@ def test_the_other_calls_are_those_of_the_table() -> None:
     )
     assert encode(StatusRequest()) == HttpRequest(method="GET", target="/v1/status")
     assert encode(UsageRequest()) == HttpRequest(method="GET", target="/v1/usage?after=0")
-    assert [one.name for one in REQUESTS] == [
+    assert [request.name for request in REQUESTS] == [
         "checkout",
         "renewal",
         "return",
@@ -133,26 +130,23 @@ def test_the_other_calls_are_those_of_the_table() -> None:
     ]
 
 
-def test_parking_is_two_headers() -> None:
-    """Protocol, Parking."""
+def test_long_poll_adds_prefer_and_after_term_headers() -> None:
     assert encode(RenewRequest(ids=("a",)), LongPoll(wait_s=9, after_term=7)).headers == (
         ("Prefer", "wait=9"),
         ("After-Term", "7"),
     )
 
 
-def test_a_batch_of_a_thousand_ids_fits_into_a_request() -> None:
-    """Protocol: a request has at most 64 KiB and 1,000 ids."""
+def test_batch_of_1000_ids_fits_64_kib_request_limit() -> None:
     ids = tuple(f"0f4e8a5e-0c53-4b2d-9a9e-{number:012x}" for number in range(1000))
     assert len(encode(RenewRequest(ids=ids)).body) <= 64 * 1024
 
 
-# --- replies --------------------------------------------------------------------------------------
+# --- Responses ---
 
 
 @pytest.mark.parametrize("status", [200, 201])
-def test_all_members_of_a_grant_are_read(status: int) -> None:
-    """Protocol, Taking seats."""
+def test_all_grant_fields_are_decoded(status: int) -> None:
     reply = decode(
         CHECKOUT,
         make_http_response(
@@ -181,33 +175,33 @@ def test_all_members_of_a_grant_are_read(status: int) -> None:
     )
 
 
-def test_a_request_cannot_have_waited_for_longer_than_its_exchange_took() -> None:
-    """A lease counts from sent + waited_s: a wrong number would let it outlive its seat."""
+def test_reported_wait_is_capped_at_request_duration() -> None:
+    """``waited_s`` extends a lease, so an inflated value would let it outlive its seat."""
     body = {**sender_fields(), **grant_body("id-1", waited_s=1000.0)}
     reply = decode(CHECKOUT, make_http_response(body, now=12.0, sent_at=10.0))
     assert isinstance(reply, GrantReply)
     assert reply.grant.waited_s == 2.0
-    renewed = decode(
+    renew_reply = decode(
         RenewRequest(ids=("a",)),
         make_http_response(
             {**sender_fields(), "results": {}, "waited_s": 1e9}, now=12.0, sent_at=10.0
         ),
     )
-    assert isinstance(renewed, RenewReply)
-    assert renewed.waited_s == 2.0
+    assert isinstance(renew_reply, RenewReply)
+    assert renew_reply.waited_s == 2.0
 
 
 @pytest.mark.parametrize("changes", [{"id": "id-2"}, {"feature": "FEM"}, {"count": 2}])
-def test_a_grant_of_another_feature_is_refused(changes: dict[str, Any]) -> None:
+def test_grant_with_other_id_feature_or_count_is_rejected(changes: dict[str, Any]) -> None:
     """Otherwise the client would hold a seat that it did not request."""
     name, value = next(iter(changes.items()))
-    error = refusal(CHECKOUT, {**sender_fields(), **grant_body("id-1"), **changes})
+    error = decode_error(CHECKOUT, {**sender_fields(), **grant_body("id-1"), **changes})
     assert error.startswith(f"{name} must be ")
     assert error.endswith(f"got {json.dumps(value)}")
 
 
 @pytest.mark.parametrize(
-    "asked, granted, is_lower",
+    "requested, granted_version, is_lower",
     [
         ("0", "1.0", False),
         ("2.0", "1.0", True),
@@ -219,43 +213,48 @@ def test_a_grant_of_another_feature_is_refused(changes: dict[str, Any]) -> None:
         ("2026a", "1.0", False),
     ],
 )
-def test_a_grant_of_a_lower_version_is_a_mismatch(
-    asked: str, granted: str, *, is_lower: bool
+def test_grant_of_lower_version_is_mismatch(
+    requested: str, granted_version: str, *, is_lower: bool
 ) -> None:
-    """Versions compare as in a license file, if they are numbers."""
-    asks = replace(CHECKOUT, version=asked)
-    found = asks.describe_mismatch(read(asks, {**grant_body("id-1"), "version": granted}).grant)
-    assert found == (f'version must be at least {asked}, got "{granted}"' if is_lower else "")
+    """Numeric versions compare as in a license file, where 8.10 is lower than 8.2."""
+    request = replace(CHECKOUT, version=requested)
+    mismatch = request.describe_mismatch(
+        decode_body(request, {**grant_body("id-1"), "version": granted_version}).grant
+    )
+    assert mismatch == (
+        f'version must be at least {requested}, got "{granted_version}"' if is_lower else ""
+    )
 
 
 @pytest.mark.parametrize("nonce", ["x", ""])
-def test_a_grant_with_another_nonce_is_a_mismatch(nonce: str) -> None:
-    """It answers another request."""
-    found = CHECKOUT.describe_mismatch(read(CHECKOUT, {**grant_body("id-1"), "nonce": nonce}).grant)
-    assert found == f'nonce must be "n" as in the request, got "{nonce}"'
+def test_grant_with_other_nonce_is_mismatch(nonce: str) -> None:
+    mismatch = CHECKOUT.describe_mismatch(
+        decode_body(CHECKOUT, {**grant_body("id-1"), "nonce": nonce}).grant
+    )
+    assert mismatch == f'nonce must be "n" as in the request, got "{nonce}"'
 
 
 @pytest.mark.parametrize("ttl_s", [0, -1, MIN_VALID_TTL_S / 2, 1e10, "180", None, True])
-def test_a_lease_with_an_unusable_ttl_is_refused(ttl_s: object) -> None:
-    """Numbers from outside are bounded; a ttl of zero would cause a storm."""
-    assert "ttl_s" in refusal(CHECKOUT, {**sender_fields(), **grant_body("id-1"), "ttl_s": ttl_s})
+def test_grant_with_invalid_ttl_is_rejected(ttl_s: object) -> None:
+    """A TTL near zero, for example, would cause a storm of renewals."""
+    assert "ttl_s" in decode_error(
+        CHECKOUT, {**sender_fields(), **grant_body("id-1"), "ttl_s": ttl_s}
+    )
 
 
-def test_a_queue_position_is_read() -> None:
-    """Protocol: 202."""
-    reply = read(CHECKOUT, {"id": "id-1", "position": 2, "of": 5, "poll_s": 5}, 202)
+def test_queue_position_is_decoded_and_must_be_positive() -> None:
+    reply = decode_body(CHECKOUT, {"id": "id-1", "position": 2, "of": 5, "poll_s": 5}, 202)
     assert isinstance(reply, QueuedReply)
     assert reply.position == 2
     assert reply.of == 5
     assert reply.poll_s == 5.0
-    assert "position" in refusal(
+    assert "position" in decode_error(
         CHECKOUT, {**sender_fields(), "position": 0, "of": 5, "poll_s": 5}, 202
     )
 
 
-def test_each_id_of_a_renewal_has_a_ttl_or_the_name_of_a_problem() -> None:
-    """Protocol, Keeping and returning them."""
-    reply = read(
+def test_renewal_result_is_ttl_or_problem_name_per_lease() -> None:
+    reply = decode_body(
         RenewRequest(ids=("a", "b")),
         {"results": {"a": {"ttl_s": 180}, "b": problem_body("lease-unknown")}, "waited_s": 0.0},
     )
@@ -263,17 +262,15 @@ def test_each_id_of_a_renewal_has_a_ttl_or_the_name_of_a_problem() -> None:
     assert reply.results == {"a": 180.0, "b": "lease-unknown"}
 
 
-def test_returns_are_read_in_both_forms() -> None:
-    """Protocol: DELETE answers ``returned``, POST one word per id; False is no error."""
-    assert read(CheckinRequest(ids=("a",)), {"returned": False}).results == {"a": False}
-    reply = read(CheckinRequest(ids=("a", "b")), {"results": {"a": True, "b": False}})
+def test_single_and_batch_checkin_responses_are_decoded() -> None:
+    assert decode_body(CheckinRequest(ids=("a",)), {"returned": False}).results == {"a": False}
+    reply = decode_body(CheckinRequest(ids=("a", "b")), {"results": {"a": True, "b": False}})
     assert isinstance(reply, CheckinReply)
     assert reply.results == {"a": True, "b": False}
 
 
-def test_all_members_of_a_status_are_read() -> None:
-    """Protocol, Status."""
-    reply = read(StatusRequest(), STATUS)
+def test_status_fields_are_decoded() -> None:
+    reply = decode_body(StatusRequest(), STATUS_BODY)
     assert isinstance(reply, StatusReply)
     assert reply.state == "master"
     assert reply.quorum is True
@@ -282,8 +279,7 @@ def test_all_members_of_a_status_are_read() -> None:
     assert reply.triad == ("27000@lic1", "27000@lic2", "27000@lic3")
 
 
-def test_all_members_of_a_usage_report_are_read() -> None:
-    """Protocol, Usage."""
+def test_usage_report_fields_are_decoded() -> None:
     holder = {"user": "ann", "host": "pc7", "display": ":0", "pid": 4711, "app": "risk"}
     pool = {"feature": "CAD", "total": 5, "in_use": 1, "reserved": 0, "queued": 0}
     body = {
@@ -296,17 +292,16 @@ def test_all_members_of_a_usage_report_are_read() -> None:
             }
         ]
     }
-    reply = read(UsageRequest(), body)
+    reply = decode_body(UsageRequest(), body)
     assert isinstance(reply, UsageReply)
-    who = Holder(user="ann", host="pc7", display=":0", pid=4711, app="risk")
-    seat = SeatHolder(id="a", holder=who, count=1, since="2026-11-24T03:00:00.000Z")
+    expected_holder = Holder(user="ann", host="pc7", display=":0", pid=4711, app="risk")
+    seat = SeatHolder(id="a", holder=expected_holder, count=1, since="2026-11-24T03:00:00.000Z")
     assert reply.features == (
         FeatureUsage(feature="CAD", total=5, in_use=1, reserved=0, queued=0, holders=(seat,)),
     )
 
 
-def test_optional_members_of_a_usage_report_are_read() -> None:
-    """Protocol, Usage: versions, dates, and who waits, lingers or has a reservation."""
+def test_optional_usage_report_fields_are_decoded() -> None:
     seat = {"id": "a", "holder": {"user": "ann"}, "count": 2, "version": "8.0"}
     body = {
         "features": [
@@ -324,9 +319,11 @@ def test_optional_members_of_a_usage_report_are_read() -> None:
             }
         ]
     }
-    reply = read(UsageRequest(), body)
+    reply = decode_body(UsageRequest(), body)
     assert isinstance(reply, UsageReply)
-    ann = SeatHolder(id="a", holder=Holder(user="ann", host=""), count=2, since="", version="8.0")
+    expected_seat = SeatHolder(
+        id="a", holder=Holder(user="ann", host=""), count=2, since="", version="8.0"
+    )
     assert reply.features == (
         FeatureUsage(
             feature="CAD",
@@ -335,8 +332,8 @@ def test_optional_members_of_a_usage_report_are_read() -> None:
             reserved=0,
             queued=0,
             holders=(),
-            lingering=(replace(ann, linger_s=50.0, linger_total_s=60.0),),
-            queue=(ann,),
+            lingering=(replace(expected_seat, linger_s=50.0, linger_total_s=60.0),),
+            queue=(expected_seat,),
             reservations=(Reservation(type="USER", name="eve", count=1),),
             version="9.0",
             vendor="palisade",
@@ -345,9 +342,8 @@ def test_optional_members_of_a_usage_report_are_read() -> None:
     )
 
 
-def test_all_members_of_a_problem_are_read() -> None:
-    """RFC 9457 and the protocol page, Problems."""
-    reply = read(
+def test_error_response_fields_are_decoded() -> None:
+    reply = decode_body(
         CHECKOUT,
         problem_body(
             "seats-taken",
@@ -370,9 +366,8 @@ def test_all_members_of_a_problem_are_read() -> None:
     assert reply.description == "All 5 seats are taken."
 
 
-def test_unknown_members_and_roles_are_skipped() -> None:
-    """Protocol: members that the reader does not know are skipped."""
-    reply = read(
+def test_unknown_fields_and_roles_are_ignored() -> None:
+    reply = decode_body(
         CHECKOUT,
         {**problem_body("not-master", master="quaternary"), "color": "blue", "role": 4},
         421,
@@ -381,18 +376,19 @@ def test_unknown_members_and_roles_are_skipped() -> None:
     assert reply.sender.role is None
 
 
-def test_messages_of_a_server_are_escaped_and_shortened() -> None:
-    """They are printed on terminals and in logs."""
-    reply = read(
+def test_server_message_is_escaped_and_truncated() -> None:
+    """It is printed on terminals and in logs."""
+    reply = decode_body(
         CHECKOUT, problem_body("expired", detail="\x1b[2J\r\nok \ud800" + "x" * 10_000), 403
     )
     assert reply.description.startswith(r"\x1b[2J\r\nok \ud800xxx")
     assert len(reply.description) == MAX_TEXT
+    # Raises if the lone surrogate is still there.
     reply.description.encode()
 
 
 @pytest.mark.parametrize(
-    "body, says",
+    "body, expected_message",
     [
         (b"", "got an empty body"),
         (b"<html>", "must be JSON"),
@@ -420,24 +416,26 @@ def test_messages_of_a_server_are_escaped_and_shortened() -> None:
         ),
     ],
 )
-def test_the_error_for_an_invalid_reply_names_the_cause(body: bytes, says: str) -> None:
-    """Protocol: a reply without node, cluster and term counts as no answer."""
-    assert says in refusal(CHECKOUT, body)
+def test_error_for_invalid_response_names_cause(body: bytes, expected_message: str) -> None:
+    assert expected_message in decode_error(CHECKOUT, body)
 
 
 @pytest.mark.parametrize("status", [100, 204, 301, 302, 304, 399])
-@pytest.mark.parametrize("asked", REQUESTS, ids=lambda one: one.name)
-def test_an_unknown_status_code_is_refused(asked: Request, status: int) -> None:
-    """Protocol, The calls."""
-    assert f"status {status}" in refusal(asked, {**sender_fields(), **grant_body("id-1")}, status)
+@pytest.mark.parametrize(
+    "protocol_request", REQUESTS, ids=lambda protocol_request: protocol_request.name
+)
+def test_unexpected_status_code_is_rejected(protocol_request: Request, status: int) -> None:
+    assert f"status {status}" in decode_error(
+        protocol_request, {**sender_fields(), **grant_body("id-1")}, status
+    )
 
 
-def test_a_problem_of_a_foreign_type_is_refused() -> None:
-    """A gateway may also use RFC 9457."""
-    assert "about:blank" in refusal(CHECKOUT, {**sender_fields(), "type": "about:blank"}, 502)
+def test_problem_type_from_other_software_is_rejected() -> None:
+    """A gateway may also send RFC 9457 problem details."""
+    assert "about:blank" in decode_error(CHECKOUT, {**sender_fields(), "type": "about:blank"}, 502)
 
 
-# --- arbitrary bytes ------------------------------------------------------------------------------
+# --- Fuzzing ---
 
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=8),
@@ -446,17 +444,17 @@ JSON = st.recursive(
     ),
     max_leaves=8,
 )
-MEMBERS = (
+FIELD_NAMES = (
     "node role cluster term id feature version count seq ttl_s renew_s granted_at nonce waited_s"
     " position of poll_s results returned type code title detail master retry_after_s in_use total"
     " state quorum triad primary_is_master heartbeat_interval_s failover_s software features"
 ).split()
-ANSWERS: list[dict[str, Any]] = [
+VALID_BODIES: list[dict[str, Any]] = [
     grant_body("id-1"),
     {"position": 1, "of": 2, "poll_s": 1},
     {"results": {"a": {"ttl_s": 1}, "b": problem_body("lease-unknown")}, "waited_s": 0},
     {"returned": True},
-    STATUS,
+    STATUS_BODY,
     {
         "features": [
             {
@@ -471,44 +469,46 @@ ANSWERS: list[dict[str, Any]] = [
 ]
 
 
-def reads_or_refuses(asked: Request, body: bytes, status: int) -> None:
-    """Check that an answer is either read or refused."""
+def assert_decodes_or_rejects(request: Request, body: bytes, status: int) -> None:
+    """Check that decoding succeeds, or raises InvalidReplyError with a message valid in UTF-8."""
     try:
-        decode(asked, make_http_response(body, status=status))
+        decode(request, make_http_response(body, status=status))
     except InvalidReplyError as error:
         str(error).encode()
 
 
 @given(st.sampled_from(REQUESTS), st.binary(max_size=200), st.integers(100, 599))
-def test_arbitrary_bytes_are_read_or_refused(asked: Request, body: bytes, status: int) -> None:
-    """Input from outside raises no other exception."""
-    reads_or_refuses(asked, body, status)
+def test_arbitrary_bytes_raise_only_invalid_reply_error(
+    protocol_request: Request, body: bytes, status: int
+) -> None:
+    assert_decodes_or_rejects(protocol_request, body, status)
 
 
 @given(
     st.sampled_from(REQUESTS),
-    st.sampled_from(ANSWERS),
-    st.dictionaries(st.sampled_from(MEMBERS), JSON, max_size=3),
+    st.sampled_from(VALID_BODIES),
+    st.dictionaries(st.sampled_from(FIELD_NAMES), JSON, max_size=3),
     st.sampled_from([200, 201, 202, 404, 409, 421, 503]),
 )
-def test_answers_with_members_of_any_shape_are_read_or_refused(
-    asked: Request, body: dict[str, Any], odd: dict[str, Any], status: int
+def test_arbitrary_field_values_raise_only_invalid_reply_error(
+    protocol_request: Request, body: dict[str, Any], fuzzed_fields: dict[str, Any], status: int
 ) -> None:
-    """Each member may be anything that JSON has, NaN and lone surrogates included."""
-    reads_or_refuses(asked, json.dumps({**sender_fields(), **body, **odd}).encode(), status)
+    assert_decodes_or_rejects(
+        protocol_request, json.dumps({**sender_fields(), **body, **fuzzed_fields}).encode(), status
+    )
 
 
-def test_a_list_that_is_nested_deeply_is_refused() -> None:
-    """JSON allows depths that repr() does not survive."""
+def test_deeply_nested_list_is_rejected_without_recursion_error() -> None:
+    """The JSON parser accepts depths at which repr() fails."""
     for depth in (100, 900, 950, 980, 5000):
-        body = json.dumps({**sender_fields(), **STATUS, "triad": ["X"]}).replace(
+        body = json.dumps({**sender_fields(), **STATUS_BODY, "triad": ["X"]}).replace(
             '"X"', "[" * depth + "]" * depth
         )
-        refusal(StatusRequest(), body.encode())
+        decode_error(StatusRequest(), body.encode())
 
 
-def test_a_checkout_request_is_the_same_every_time_it_is_sent() -> None:
-    """Protocol: asking twice under one id takes one seat, if the request is the same."""
+def test_equal_checkout_requests_encode_identically() -> None:
+    """The server treats a retry as idempotent only if the request is the same."""
     assert encode(CHECKOUT) == encode(
         CheckoutRequest(
             id="id-1",
@@ -521,15 +521,15 @@ def test_a_checkout_request_is_the_same_every_time_it_is_sent() -> None:
     )
 
 
-def test_the_names_of_configuration_parts_are_escaped() -> None:
+def test_configuration_names_in_status_are_escaped() -> None:
     """``palclient status`` prints them when the servers differ."""
-    reply = read(StatusRequest(), {**STATUS, "configuration": {"\x1b[2J": "5f0c"}})
+    reply = decode_body(StatusRequest(), {**STATUS_BODY, "configuration": {"\x1b[2J": "5f0c"}})
     assert reply.configuration == ((r"\x1b[2J", "5f0c"),)
 
 
-def test_a_claim_asks_for_the_ttl_of_its_checkout() -> None:
-    """Otherwise a reacquired seat of a killed process stays taken for the server's longer ttl."""
+def test_reclaim_requests_ttl_of_original_checkout() -> None:
+    """Otherwise a killed process would block its reacquired seat for the server's longer TTL."""
     record = LeaseRecord(
-        read(CHECKOUT, grant_body("id-1")).grant, replace(CHECKOUT, ttl_s=30.0), sent_at=0.0
+        decode_body(CHECKOUT, grant_body("id-1")).grant, replace(CHECKOUT, ttl_s=30.0), sent_at=0.0
     )
     assert json.loads(encode(record.build_claim_request()).body).get("ttl_s") == 30.0

@@ -16,14 +16,15 @@ STAY, REFUSE, PROBE, SWITCH = (
 
 
 def make_route(host, trusted):
-    address = RouteKey(parse_servername(f"27000@{host}"), trusted)
-    return LicenseServerRoute(PLACEHOLDER_CONFIG, address, None, RetryPolicy())
+    """Return a route to one server. ``trusted`` is False (no TLS), True (TLS) or a CA file."""
+    key = RouteKey(parse_servername(f"27000@{host}"), trusted)
+    return LicenseServerRoute(PLACEHOLDER_CONFIG, key, None, RetryPolicy())
 
 
 PLAIN = make_route("old", trusted=False)
 SECURE = make_route("old", trusted=True)
 # Each kind of change, as pairs of the current and the configured route.
-CHANGES = {
+ROUTES_BY_CHANGE = {
     "nothing": [(PLAIN, PLAIN), (SECURE, SECURE), (PLAIN, None), (SECURE, None)],
     "access key": [
         (PLAIN, PLAIN.with_access_key(PLACEHOLDER_CONFIG)),
@@ -41,8 +42,8 @@ CHANGES = {
         (make_route("old", trusted="/etc/site-ca.pem"), PLAIN),
     ],
 }
-# The action for each kind of change, in the order of CHANGES.
-ACTIONS = {
+# The action for each kind of change, in the order of ROUTES_BY_CHANGE.
+EXPECTED_ACTIONS = {
     RedirectTrigger.FAILURE: (STAY, PROBE, PROBE, REFUSE),
     RedirectTrigger.DEFAULT_CLIENT_FAILURE: (STAY, PROBE, PROBE, SWITCH),
     RedirectTrigger.NO_MASTER: (STAY, STAY, SWITCH, REFUSE),
@@ -52,11 +53,13 @@ ACTIONS = {
 }
 
 
-@pytest.mark.parametrize("change", CHANGES)
+@pytest.mark.parametrize("change", ROUTES_BY_CHANGE)
 @pytest.mark.parametrize("trigger", RedirectTrigger)
-def test_the_action_for_a_change(trigger, change):
-    expected = dict(zip(CHANGES, ACTIONS[trigger], strict=True))[change]
+def test_redirect_action_depends_on_trigger_and_config_change(trigger, change):
+    """When its settings change, a client stays, probes the new servers, switches or refuses."""
+    expected = dict(zip(ROUTES_BY_CHANGE, EXPECTED_ACTIONS[trigger], strict=True))[change]
 
-    actions = {decide_redirect(*routes, trigger) for routes in CHANGES[change]}
+    # Each ``routes`` is a pair: the route in use, and the newly configured one.
+    actions = {decide_redirect(*routes, trigger) for routes in ROUTES_BY_CHANGE[change]}
 
     assert actions == {expected}

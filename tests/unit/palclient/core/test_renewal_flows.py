@@ -1,4 +1,4 @@
-"""When the renewal thread may end (``wait_until_empty``), in virtual time."""
+"""When the renewal thread may exit (``wait_until_empty``), in virtual time."""
 
 from __future__ import annotations
 
@@ -11,35 +11,35 @@ from palclient.core.lease_table import LeaseTable
 from palclient.core.renewal import IDLE_TIMEOUT_S, wait_until_empty
 
 
-def table() -> LeaseTable:
-    """Return an empty lease table."""
+def make_empty_lease_table() -> LeaseTable:
     return LeaseTable(nullcontext(), lambda: 0.5, lambda _event: None, lambda: None)
 
 
-def test_an_idle_renewal_thread_ends_after_a_while() -> None:
+def test_idle_renewal_thread_exits_after_idle_timeout() -> None:
     """A client that is dropped without close() must not leave its thread behind."""
-    flow = wait_until_empty(table(), now=100.0)
+    flow = wait_until_empty(make_empty_lease_table(), now=100.0)
     assert next(flow).wake_at == 100.0 + IDLE_TIMEOUT_S
+    # The idle period starts at the first wakeup that finds no leases.
     step = flow.send(TimerFired(now=100.0 + IDLE_TIMEOUT_S))
     assert step.wake_at == 100.0 + 2 * IDLE_TIMEOUT_S
     with pytest.raises(StopIteration):
         flow.send(TimerFired(now=100.0 + 2 * IDLE_TIMEOUT_S))
 
 
-def test_a_renewal_thread_that_is_woken_early_continues() -> None:
-    """A pause between two checkouts must not end it."""
-    flow = wait_until_empty(table(), now=100.0)
+def test_early_wakeups_neither_end_nor_extend_idle_period() -> None:
+    """The renewal thread must survive a pause between checkouts. It is first found idle at 101."""
+    flow = wait_until_empty(make_empty_lease_table(), now=100.0)
     next(flow)
     for now in (101.0, 102.0, 103.0):
         assert flow.send(TimerFired(now=now)).wake_at == 101.0 + IDLE_TIMEOUT_S
 
 
-def test_a_renewal_thread_with_an_open_return_continues() -> None:
-    """Protocol, Identity: an unconfirmed return is repeated."""
-    leases = table()
+def test_pending_checkin_keeps_renewal_thread_running() -> None:
+    leases = make_empty_lease_table()
     leases.queue_checkin("an id", now=100.0)
     flow = wait_until_empty(leases, now=100.0)
     next(flow)
+    # send() would raise StopIteration if the thread were allowed to exit.
     for number in range(1, 20):
         flow.send(TimerFired(now=100.0 + number * IDLE_TIMEOUT_S))
     leases.confirm_checkins(frozenset({"an id"}))

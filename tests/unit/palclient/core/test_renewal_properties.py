@@ -38,69 +38,71 @@ pytestmark = pytest.mark.long
 
 # Requests to one address in one second: four flows share it, and the shortest lease is renewed ten
 # times in a second.
-STORM = 100
+MAX_REQUESTS_PER_S = 100
 TTLS = st.sampled_from([1.0, 6.0, 12.0, 180.0])
 TERMS = st.integers(6, 10)
 
 
-class Promises:
-    """Record independently of the client what masters have granted."""
+class GrantLedger:
+    """Records when each lease expires according to the masters, independently of the client."""
 
     def __init__(self) -> None:
-        self.until: dict[str, float] = {}
+        self.expires_at: dict[str, float] = {}
 
-    def serve(self, ttl_s: float, whims: tuple[str, ...]) -> NodeBehavior:
-        """A master that grants ``ttl_s`` and reports these outcomes for the leases in turn."""
-        asked = iter(range(10**9))
+    def make_master(self, ttl_s: float, outcomes: tuple[str, ...]) -> NodeBehavior:
+        """Return a master that cycles through ``outcomes``, and records the leases it grants."""
+        counter = iter(range(10**9))
 
-        def answers(part: NodeBehavior, call: PendingRequest, now: float) -> ScriptedResponse:
-            whim = whims[next(asked) % len(whims)]
-            if request_kind(call) == "renewals":
+        def serve(behavior: NodeBehavior, request: PendingRequest, now: float) -> ScriptedResponse:
+            outcome = outcomes[next(counter) % len(outcomes)]
+            if request_kind(request) == "renewals":
                 return ScriptedResponse(
                     body={
                         "results": dict(
-                            self._word(one, whim, ttl_s, now)
-                            for one in lease_ids_of(call)
-                            if whim != "omits"
+                            self._renewal_result(lease_id, outcome, ttl_s, now)
+                            for lease_id in lease_ids_of(request)
+                            if outcome != "omits"
                         ),
                         "waited_s": 0.0,
                     }
                 )
-            if request_kind(call) in ("checkout", "claim") and whim != "denies":
-                self._promise(lease_ids_of(call)[0], now + ttl_s)
+            if request_kind(request) in ("checkout", "claim") and outcome != "denies":
+                self._extend_lease(lease_ids_of(request)[0], now + ttl_s)
                 return ScriptedResponse(
-                    status=200, body=grant_body(lease_ids_of(call)[0], ttl_s=ttl_s, seq=next(asked))
+                    status=200,
+                    body=grant_body(lease_ids_of(request)[0], ttl_s=ttl_s, seq=next(counter)),
                 )
-            if request_kind(call) in ("checkout", "claim"):
+            if request_kind(request) in ("checkout", "claim"):
                 return ScriptedResponse(status=409, body=problem_body("seats-taken"))
-            if whim == "omits":
+            if outcome == "omits":
                 return ScriptedResponse(body={"results": {}})
-            return respond_with_success(part, call, now)
+            return respond_with_success(behavior, request, now)
 
-        return NodeBehavior(term=7, serve=answers, ttl_s=ttl_s)
+        return NodeBehavior(term=7, serve=serve, ttl_s=ttl_s)
 
-    def _word(
-        self, lease_id: str, whim: str, ttl_s: float, now: float
+    def _renewal_result(
+        self, lease_id: str, outcome: str, ttl_s: float, now: float
     ) -> tuple[str, dict[str, object]]:
-        if whim == "renews":
-            self._promise(lease_id, now + ttl_s)
+        """Return one lease's entry in a renewal response, and record a successful renewal."""
+        if outcome == "renews":
+            self._extend_lease(lease_id, now + ttl_s)
             return lease_id, {"ttl_s": ttl_s}
         return lease_id, (
             {"ttl_s": 0.0}
-            if whim == "no time"
-            else problem_body("lease-unknown" if whim == "forgets" else "electing")
+            if outcome == "no time"
+            else problem_body("lease-unknown" if outcome == "forgets" else "electing")
         )
 
-    def _promise(self, lease_id: str, until: float) -> None:
-        self.until[lease_id] = max(until, self.until.get(lease_id, until))
+    def _extend_lease(self, lease_id: str, expires_at: float) -> None:
+        self.expires_at[lease_id] = max(expires_at, self.expires_at.get(lease_id, expires_at))
 
 
-WHIMS = st.lists(
+OUTCOMES = st.lists(
     st.sampled_from(["renews", "renews", "omits", "forgets", "denies", "no time", "hedges"]),
     min_size=1,
     max_size=3,
 ).map(tuple)
-PARTS = st.one_of(
+BEHAVIORS = st.one_of(
     st.builds(down),
     st.builds(frozen),
     st.builds(unrelated_service, st.binary(max_size=20)),
@@ -126,82 +128,86 @@ PARTS = st.one_of(
 )
 
 
-class RenewalFlows(RuleBasedStateMachine):
-    """No exception, no request storm, no lease valid too long, no stuck flow."""
+class RenewalStateMachine(RuleBasedStateMachine):
+    """Checks for exceptions, request storms, stuck flows, and leases that stay valid too long."""
 
     def __init__(self) -> None:
         super().__init__()
         self.renewer = SimulatedRenewer(ttl_s=6.0)
-        self.promises = Promises()
-        self.renewer.triad.set_behavior("primary", self.promises.serve(6.0, ("renews",)))
+        self.ledger = GrantLedger()
+        self.renewer.triad.set_behavior("primary", self.ledger.make_master(6.0, ("renews",)))
         self.now_s = 0.0
-        self.number = 0
+        self.lease_count = 0
         self.was_valid: dict[str, bool] = {}
-        self.checked = 0
+        self.checked_event_count = 0
 
-    @rule(name=st.sampled_from(ROLE_NAMES), part=PARTS)
-    def plays(self, name: str, part: NodeBehavior) -> None:
-        """Change the behavior of a node."""
-        if part.serve is respond_with_success:
-            part = replace(
-                self.promises.serve(180.0, ("renews",)), term=part.term, cluster=part.cluster
+    @rule(role=st.sampled_from(ROLE_NAMES), behavior=BEHAVIORS)
+    def change_node_behavior(self, role: str, behavior: NodeBehavior) -> None:
+        """Change a node's behavior. A plain master is replaced by one that records its grants."""
+        if behavior.serve is respond_with_success:
+            behavior = replace(
+                self.ledger.make_master(180.0, ("renews",)),
+                term=behavior.term,
+                cluster=behavior.cluster,
             )
-        self.renewer.triad.set_behavior(name, part)
+        self.renewer.triad.set_behavior(role, behavior)
 
-    @rule(name=st.sampled_from(ROLE_NAMES), term=TERMS, ttl_s=TTLS, whims=WHIMS)
-    def serves(self, name: str, term: int, ttl_s: float, whims: tuple[str, ...]) -> None:
-        """Make a node a master with varying outcomes."""
-        self.renewer.triad.set_behavior(name, replace(self.promises.serve(ttl_s, whims), term=term))
+    @rule(role=st.sampled_from(ROLE_NAMES), term=TERMS, ttl_s=TTLS, outcomes=OUTCOMES)
+    def promote_node(self, role: str, term: int, ttl_s: float, outcomes: tuple[str, ...]) -> None:
+        """Make a node a master whose responses cycle through ``outcomes``."""
+        self.renewer.triad.set_behavior(
+            role, replace(self.ledger.make_master(ttl_s, outcomes), term=term)
+        )
 
     @rule(ttl_s=TTLS, reacquire=st.booleans(), cluster=st.sampled_from(["9f1c", "9f1c", "other"]))
-    def holds(self, *, ttl_s: float, reacquire: bool, cluster: str) -> None:
-        """Grant a lease."""
-        self.number += 1
-        lease_id = f"lease-{self.number}"
-        self.promises.until[lease_id] = self.renewer.runner.now + ttl_s
+    def grant_lease(self, *, ttl_s: float, reacquire: bool, cluster: str) -> None:
+        """Give the client a new lease, and record when it expires on the server."""
+        self.lease_count += 1
+        lease_id = f"lease-{self.lease_count}"
+        self.ledger.expires_at[lease_id] = self.renewer.runner.now + ttl_s
         self.renewer.add_leases(lease_id, ttl_s=ttl_s, reacquire=reacquire, cluster=cluster)
 
-    @precondition(lambda self: self.number)
-    @rule(data=st.data(), how=st.sampled_from(["drop", "return", "give up"]))
-    def lets_go(self, data: st.DataObject, how: str) -> None:
-        """Return a lease, drop it, or abandon a checkout."""
-        lease_id = f"lease-{data.draw(st.integers(1, self.number))}"
+    @precondition(lambda self: self.lease_count)
+    @rule(data=st.data(), action=st.sampled_from(["drop", "return", "give up"]))
+    def release_lease(self, data: st.DataObject, action: str) -> None:
+        """Garbage-collect a random lease, check it in, or abandon its checkout."""
+        lease_id = f"lease-{data.draw(st.integers(1, self.lease_count))}"
         leases = self.renewer.leases
-        if how == "drop":
+        if action == "drop":
             leases.on_garbage_collected(lease_id)
-        elif how == "give up" or leases.remove(lease_id) is not None:
+        elif action == "give up" or leases.remove(lease_id) is not None:
             leases.queue_checkin(lease_id, now=self.renewer.runner.now)
 
     @rule(seconds=st.sampled_from([0.0005, 0.04, 0.3, 1.0, 2.0, 7.0, 40.0]))
-    def passes(self, seconds: float) -> None:
-        """Advance the clock."""
+    def advance_clock(self, seconds: float) -> None:
+        """Let the renewal loops run for this much virtual time."""
         self.now_s += seconds
         self.renewer.advance_to(self.now_s)
 
     @rule()
-    def sleeps(self) -> None:
-        """Sleep; afterwards all leases need confirmation."""
+    def resume_from_sleep(self) -> None:
+        """Simulate the computer waking up, after which all leases need renewal."""
         self.renewer.leases.make_all_due(self.renewer.runner.now)
 
     @rule()
-    def wakes(self) -> None:
-        """Wake the flows without a reason."""
+    def wake_spuriously(self) -> None:
+        """Wake the renewal loops although nothing has changed."""
         self.renewer.leases.wake()
 
     @invariant()
-    def believes_no_longer_than_a_master_promised(self) -> None:
-        """G1: a lease becomes valid again only through an event."""
+    def check_lease_validity(self) -> None:
+        """A lease never outlives its grant, and becomes valid again only with Reacquired."""
         now = self.renewer.runner.now
-        news = {
+        reacquired_ids = {
             event.lease_id
-            for _, event in self.renewer.events[self.checked :]
+            for _, event in self.renewer.events[self.checked_event_count :]
             if isinstance(event, Reacquired)
         }
-        self.checked = len(self.renewer.events)
+        self.checked_event_count = len(self.renewer.events)
         for lease_id, record in self.renewer.leases._records.items():
             is_valid = record.is_valid(now)
-            assert not is_valid or now < self.promises.until[lease_id]
-            assert not is_valid or self.was_valid.get(lease_id, True) or lease_id in news
+            assert not is_valid or now < self.ledger.expires_at[lease_id]
+            assert not is_valid or self.was_valid.get(lease_id, True) or lease_id in reacquired_ids
             self.was_valid[lease_id] = is_valid
         assert all(
             record.phase is not LeasePhase.RETURNED
@@ -210,8 +216,10 @@ class RenewalFlows(RuleBasedStateMachine):
 
     def teardown(self) -> None:
         """Check that the number of requests is bounded."""
-        assert self.renewer.triad.peak_request_rate() <= STORM
+        assert self.renewer.triad.peak_request_rate() <= MAX_REQUESTS_PER_S
 
 
-RenewalFlows.TestCase.settings = settings(max_examples=60, stateful_step_count=30, deadline=None)
-TestRenewalFlows = RenewalFlows.TestCase
+RenewalStateMachine.TestCase.settings = settings(
+    max_examples=60, stateful_step_count=30, deadline=None
+)
+TestRenewalStateMachine = RenewalStateMachine.TestCase

@@ -1,4 +1,4 @@
-"""The delays before a node that did not answer is asked again."""
+"""The delays before an unresponsive node is retried."""
 
 from __future__ import annotations
 
@@ -14,70 +14,66 @@ from palclient.core.retry import MIN_RETRY_DELAY_S, RetryPolicy
 from palclient.errors import ConfigError
 
 
-def highest() -> float:
-    """Draw the highest value."""
+def max_jitter() -> float:
+    """Stand in for ``random.random``, always returning the upper bound."""
     return 1.0
 
 
-def steady() -> float:
-    """Draw the lowest value."""
+def no_jitter() -> float:
+    """Stand in for ``random.random``, always returning the lower bound."""
     return 0.0
 
 
-def test_delays_double_from_the_probe_to_the_longest() -> None:
-    """Backoff applies while no node answers."""
-    assert [RetryPolicy().delay_s(failures, steady) for failures in range(1, 6)] == [
+def test_retry_delay_doubles_up_to_2_s() -> None:
+    assert [RetryPolicy().delay_s(failures, no_jitter) for failures in range(1, 6)] == [
         0.5,
         1.0,
         2.0,
         2.0,
         2.0,
     ]
-    assert RetryPolicy().delay_s(10_000, steady) == 2.0
+    assert RetryPolicy().delay_s(10_000, no_jitter) == 2.0
 
 
-def test_a_delay_is_lengthened_at_random_and_never_shortened() -> None:
-    """Jitter; probes at most every 0.5 s per node."""
-    assert RetryPolicy().delay_s(1, highest) == 0.625
-    assert RetryPolicy().delay_s(3, highest) == 2.5
+def test_jitter_lengthens_delay_by_up_to_25_percent() -> None:
+    # Without jitter, the delays after one and three failures are 0.5 s and 2 s.
+    assert RetryPolicy().delay_s(1, max_jitter) == 0.625
+    assert RetryPolicy().delay_s(3, max_jitter) == 2.5
 
 
-def test_a_wait_strategy_of_tenacity_rules_the_delays_but_not_below_the_probe() -> None:
-    """api.md: ``RetryPolicy(wait=...)``."""
+def test_tenacity_strategy_sets_delay_but_not_below_minimum() -> None:
     assert [
-        RetryPolicy(wait=wait_incrementing(start=1, increment=2)).delay_s(failures, steady)
+        RetryPolicy(wait=wait_incrementing(start=1, increment=2)).delay_s(failures, no_jitter)
         for failures in (1, 2, 3)
     ] == [1, 3, 5]
-    assert RetryPolicy(wait=wait_fixed(0)).delay_s(7, steady) == 0.5
+    assert RetryPolicy(wait=wait_fixed(0)).delay_s(7, no_jitter) == 0.5
 
 
 @pytest.mark.parametrize(
     "ttl_s, probe_s",
     [(180.0, 0.5), (6.0, 0.25), (1.0, 1 / 24), (0.05, MIN_RETRY_DELAY_S), (0.0, MIN_RETRY_DELAY_S)],
 )
-def test_renewals_probe_steadily_and_so_often_that_a_failover_fits_into_the_lease(
-    ttl_s: float, probe_s: float
-) -> None:
-    """P = min(0.5 s, ttl/24)."""
+def test_renewal_retry_delay_is_constant_and_scales_with_ttl(ttl_s: float, probe_s: float) -> None:
+    """It is min(0.5 s, TTL / 24) with any wait strategy, so that a lease outlasts a failover."""
     policy = RetryPolicy(wait=wait_fixed(60)).within(ttl_s)
-    assert [policy.delay_s(failures, steady) for failures in (1, 2, 9)] == [probe_s] * 3
+    assert [policy.delay_s(failures, no_jitter) for failures in (1, 2, 9)] == [probe_s] * 3
     assert policy.stagger_s <= policy.probe_s
 
 
-def test_numbers_of_any_type_are_accepted() -> None:
-    """Decimal and float cannot be multiplied, and that would fail in a thread."""
+def test_policy_converts_any_numeric_type_to_float() -> None:
+    """Multiplying a Decimal by a float would fail later, in a background thread."""
     policy = RetryPolicy(
         probe_s=Decimal("0.5"),  # type: ignore[arg-type]
         stagger_s=Fraction(1, 20),  # type: ignore[arg-type]
         longest_s=10**400,
     )
-    assert policy.delay_s(1, steady) == 0.5
+    assert policy.delay_s(1, no_jitter) == 0.5
     assert policy.stagger_s == 0.05
     assert policy.longest_s == float("inf")
 
 
 @pytest.mark.parametrize(
-    "policy",
+    "options",
     [
         {"probe_s": 0.0},
         {"probe_s": -1.0},
@@ -89,10 +85,9 @@ def test_numbers_of_any_type_are_accepted() -> None:
         {"stagger_s": True},
     ],
 )
-def test_a_policy_without_a_minimum_delay_is_refused(policy: dict[str, float]) -> None:
-    """api.md: invalid arguments raise ConfigError."""
+def test_invalid_delay_option_is_rejected(options: dict[str, float]) -> None:
     with pytest.raises(ConfigError, match="probe_s must be positive"):
-        RetryPolicy(**policy)  # type: ignore[arg-type]  # wait is not among them
+        RetryPolicy(**options)  # type: ignore[arg-type]  # wait is not among them
 
 
 @pytest.mark.parametrize(
@@ -105,9 +100,9 @@ def test_a_policy_without_a_minimum_delay_is_refused(policy: dict[str, float]) -
         lambda state: 3 * isinstance(state.outcome.exception(), ConnectionError),
     ],
 )
-def test_a_strategy_sees_the_attempt_its_outcome_and_the_time(wait):
-    """``wait_exception`` and functions of users read more than the number of the attempt."""
-    assert RetryPolicy(wait=wait).delay_s(2, steady, elapsed_s=6) == pytest.approx(3)
+def test_wait_strategy_receives_attempt_number_outcome_and_elapsed_time(wait):
+    """Each strategy computes 3 s from the retry state of a second failure after 6 s."""
+    assert RetryPolicy(wait=wait).delay_s(2, no_jitter, elapsed_s=6) == pytest.approx(3)
 
 
 @pytest.mark.parametrize(
@@ -121,8 +116,8 @@ def test_a_strategy_sees_the_attempt_its_outcome_and_the_time(wait):
         tenacity.Retrying(),
     ],
 )
-def test_what_is_no_wait_strategy_is_refused_at_once(wait):
-    """It would fail only during an outage."""
+def test_invalid_wait_strategy_is_rejected_immediately(wait):
+    """Otherwise it would fail only during an outage."""
     with pytest.raises(ConfigError, match="wait must be a tenacity wait strategy"):
         RetryPolicy(wait=wait)
 
@@ -136,7 +131,6 @@ def test_what_is_no_wait_strategy_is_refused_at_once(wait):
         lambda _: timedelta(seconds=1),
     ],
 )
-def test_a_strategy_that_gives_no_delay_is_a_config_error(wait):
-    """Callers catch PalError."""
+def test_failing_wait_strategy_raises_config_error(wait):
     with pytest.raises(ConfigError, match="failed after attempt 1"):
-        RetryPolicy(wait=wait).delay_s(1, steady)
+        RetryPolicy(wait=wait).delay_s(1, no_jitter)

@@ -1,4 +1,4 @@
-"""When a client that knows term 7 accepts a master of term 3."""
+"""When a client that knows term 7 accepts a master of term 3, as after a restore from backup."""
 
 import pytest
 
@@ -17,18 +17,28 @@ from tests.support.simulated.scripted_triad import (
 )
 
 
-def node(state, *, term=3, follows="primary", size=3, denies=False, delay_s=0.0, **more):
-    """Return a scripted node that also reports its status, with ``more`` members in it."""
+def restored_node(
+    state, *, term=3, follows="primary", cluster_size=3, denies=False, delay_s=0.0, **status_fields
+):
+    """Return a scripted node in an old term, whose status names ``follows`` as master.
 
-    def serve(part, call, now):
-        if call.request.target == "/v1/status":
-            status = {"state": state, "quorum": True, "master": follows, "triad": ROLE_NAMES[:size]}
-            return ScriptedResponse(body=status | more, after_s=delay_s)
+    ``delay_s`` delays only status responses. With ``denies``, a master reports a full pool.
+    """
+
+    def serve(behavior, request, now):
+        if request.request.target == "/v1/status":
+            status = {
+                "state": state,
+                "quorum": True,
+                "master": follows,
+                "triad": ROLE_NAMES[:cluster_size],
+            }
+            return ScriptedResponse(body=status | status_fields, after_s=delay_s)
         if state != "master":
             return ScriptedResponse(status=421, body=problem_body("not-master", master=follows))
         if denies:
             return ScriptedResponse(status=409, body=problem_body("seats-taken"))
-        return respond_with_success(part, call, now)
+        return respond_with_success(behavior, request, now)
 
     return master(term, serve)
 
@@ -36,112 +46,129 @@ def node(state, *, term=3, follows="primary", size=3, denies=False, delay_s=0.0,
 def electing(term):
     """Return a node that responds only to status requests."""
 
-    def serve(_part, call, _now):
+    def serve(_behavior, request, _now):
         return ScriptedResponse(
-            body={"state": "electing"}, after_s=0 if call.request.method == "GET" else 99
+            body={"state": "electing"}, after_s=0 if request.request.method == "GET" else 99
         )
 
     return master(term, serve)
 
 
-MASTER = node("master")
-STANDBY = node("standby")
+MASTER = restored_node("master")
+STANDBY = restored_node("standby")
 
 
-def reverted(*parts):
-    triad = ScriptedTriad(servers=TRIAD_SERVERNAME if len(parts) == 3 else "27000@lic1")
+def rolled_back_triad(*behaviors):
+    """Return nodes with these behaviors, whose client last saw a master fail in term 7."""
+    triad = ScriptedTriad(servers=TRIAD_SERVERNAME if len(behaviors) == 3 else "27000@lic1")
     triad.set_known_master("primary", 7)
     triad.tracker.update(NodeFailed(node=0, term=7))
-    triad.behaviors = list(parts)
+    triad.behaviors = list(behaviors)
     return triad
 
 
-def fail(triad, timeout_s):
-    with pytest.raises(TriadUnavailable) as caught:
+def expect_unavailable(triad, timeout_s):
+    """Run a checkout that must raise `TriadUnavailable`, and return the error."""
+    with pytest.raises(TriadUnavailable) as exc_info:
         triad.checkout(timeout_s=timeout_s)
-    return caught.value
+    return exc_info.value
 
 
 @pytest.mark.parametrize(
-    "parts",
+    "behaviors",
     [
-        [node("master", size=1)],
-        [node("master", size=1), down(), down()],
+        [restored_node("master", cluster_size=1)],
+        [restored_node("master", cluster_size=1), down(), down()],
         [MASTER, STANDBY, STANDBY],
         [MASTER, down(), STANDBY],
         [MASTER, frozen(), STANDBY],
-        [MASTER, node("master", term=2, follows="secondary"), STANDBY],
+        [MASTER, restored_node("master", term=2, follows="secondary"), STANDBY],
     ],
 )
-def test_a_majority_confirms_a_rollback_in_ten_seconds(parts):
-    triad = reverted(*parts)
+def test_lower_term_is_accepted_after_majority_confirms_for_10_s(behaviors):
+    """The client knows term 7, but the servers were restored from a backup of term 3."""
+    triad = rolled_back_triad(*behaviors)
     assert triad.checkout(timeout_s=60).grant.term == 3
     assert 10 <= triad.elapsed_s < 11
     assert triad.peak_request_rate() <= 8
-    # The failure of a request from before the rollback.
+    # A late failure of a request from before the rollback is ignored.
     assert triad.tracker.update(NodeFailed(node=0, term=7)).failed_term == 0
 
 
-UNCONFIRMED = {
+UNCONFIRMED_ROLLBACKS = {
     "one node of a triad": [MASTER, down(), frozen()],
-    "unknown size": [node("master", size=0)],
-    "one node under two names": [MASTER, node("standby", role="primary"), down()],
-    "another master": [MASTER, down(), node("standby", follows="secondary")],
-    "no master": [MASTER, node("electing", follows=None), down()],
-    "another term": [MASTER, node("standby", term=2), down()],
-    "another cluster": [MASTER, node("standby", cluster="other"), down()],
-    "the known term": [MASTER, STANDBY, node("standby", term=7, follows="secondary")],
-    "a term in between": [MASTER, STANDBY, node("standby", term=5)],
+    "unknown size": [restored_node("master", cluster_size=0)],
+    "one node under two names": [MASTER, restored_node("standby", role="primary"), down()],
+    "another master": [MASTER, down(), restored_node("standby", follows="secondary")],
+    "no master": [MASTER, restored_node("electing", follows=None), down()],
+    "another term": [MASTER, restored_node("standby", term=2), down()],
+    "another cluster": [MASTER, restored_node("standby", cluster="other"), down()],
+    "the known term": [MASTER, STANDBY, restored_node("standby", term=7, follows="secondary")],
+    "a term in between": [MASTER, STANDBY, restored_node("standby", term=5)],
     "a higher term at a node that parks requests": [MASTER, STANDBY, electing(7)],
-    "a rival": [MASTER, node("master", follows="secondary"), STANDBY],
+    "a rival": [MASTER, restored_node("master", follows="secondary"), STANDBY],
 }
 
 
-@pytest.mark.parametrize("case", UNCONFIRMED)
-def test_a_lower_term_stays_rejected(case):
-    triad = reverted(*UNCONFIRMED[case])
-    fail(triad, 40)
+@pytest.mark.parametrize("case", UNCONFIRMED_ROLLBACKS)
+def test_lower_term_stays_rejected_without_undisputed_majority(case):
+    """The client knows term 7. A master of term 3 may be deposed, not restored from a backup."""
+    triad = rolled_back_triad(*UNCONFIRMED_ROLLBACKS[case])
+    expect_unavailable(triad, 40)
     assert triad.tracker.topology.term == 7
 
 
-def test_the_error_behind_a_load_balancer_names_the_recovery_steps():
-    assert "load balancer), restart the application" in fail(reverted(MASTER), 40).advice
+def test_unconfirmed_rollback_behind_load_balancer_advises_restart():
+    """With one address for three servers, no majority can confirm a rollback."""
+    assert (
+        "load balancer), restart the application"
+        in expect_unavailable(rolled_back_triad(MASTER), 40).advice
+    )
 
 
 @pytest.mark.parametrize("timeout_s", [0, 0.5])
-def test_the_observations_may_come_from_different_calls(timeout_s):
-    triad = reverted(MASTER, STANDBY, down())
+def test_rollback_confirmation_spans_several_checkouts(timeout_s):
+    """The restored servers' lower term (3) is accepted 10 s after it was first seen."""
+    triad = rolled_back_triad(MASTER, STANDBY, down())
     for at_s in (9, 11):
-        fail(triad, timeout_s)
+        expect_unavailable(triad, timeout_s)
         triad.runner.run_until(triad.started_at + at_s)
     assert triad.checkout(timeout_s=timeout_s).grant.term == 3
 
 
-def test_a_higher_term_between_two_calls_discards_the_first_observation():
-    triad = reverted(MASTER, STANDBY, STANDBY)
-    fail(triad, 1)
+def test_higher_term_between_checkouts_restarts_rollback_confirmation():
+    triad = rolled_back_triad(MASTER, STANDBY, STANDBY)
+    expect_unavailable(triad, 1)
+    # A response in the pre-rollback term contradicts what the first checkout saw.
     triad.set_known_master("primary", 7)
     triad.runner.run_until(triad.started_at + 20)
     triad.checkout(timeout_s=60)
+    # The 10 s confirmation period started again at 20 s.
     assert triad.elapsed_s >= 30
 
 
-def test_a_higher_term_during_the_second_poll_discards_it():
-    triad = reverted(MASTER, node("standby", delay_s=0.2), down())
-    fail(triad, 1)
+def test_higher_term_during_confirming_poll_prevents_rollback():
+    """The status poll at 20 s would confirm the rollback, but term 7 is seen meanwhile."""
+    triad = rolled_back_triad(MASTER, restored_node("standby", delay_s=0.2), down())
+    expect_unavailable(triad, 1)
     triad.runner.run_until(triad.started_at + 20)
     triad.runner.call_at(triad.started_at + 20.1, lambda: triad.set_known_master("primary", 7))
-    fail(triad, 1)
+    expect_unavailable(triad, 1)
 
 
-def test_a_delayed_response_does_not_count_as_a_later_observation():
-    triad = reverted(MASTER, STANDBY, down())
-    triad.set_behavior_at(6, "secondary", node("standby", delay_s=4.5))
+def test_delayed_status_response_does_not_confirm_rollback():
+    """Confirmation needs two polls that start 10 s apart. A late arrival is not enough."""
+    triad = rolled_back_triad(MASTER, STANDBY, down())
+    triad.set_behavior_at(6, "secondary", restored_node("standby", delay_s=4.5))
     triad.set_behavior_at(9, "primary", down())
-    fail(triad, 30)
+    expect_unavailable(triad, 30)
+    # The client keeps the term from before the rollback.
     assert triad.tracker.topology.term == 7
 
 
-def test_a_denial_also_reveals_a_rollback():
+def test_denial_from_rolled_back_master_is_accepted():
+    """Like a grant, a denial in a lower term triggers the check for a restore from backup."""
     with pytest.raises(SeatsTaken):
-        reverted(node("master", size=1, denies=True)).checkout(timeout_s=60)
+        rolled_back_triad(restored_node("master", cluster_size=1, denies=True)).checkout(
+            timeout_s=60
+        )

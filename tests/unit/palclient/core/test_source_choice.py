@@ -4,31 +4,38 @@ import pytest
 
 from palclient.core.source_policy import AllowedSources, LicenseSource, NoSeatReason, choose_source
 
-ALL = {"has_file": True, "has_trial": True, "has_borrowed_seats": True}
+ALL_SOURCES = {"has_file": True, "has_trial": True, "has_borrowed_seats": True}
 
 
-def order(answer, **allowed):
-    """Return the sources that are tried if none gives a seat, and the servers always answer so."""
-    tried, last = [], None
-    while source := choose_source(AllowedSources(**allowed), tried, last):
+def sources_tried(server_failure, **allowed):
+    """Return the names of the license sources that are tried, in order, if none has a seat.
+
+    Every request to the servers fails with ``server_failure``.
+    """
+    tried, last_failure = [], None
+    while source := choose_source(AllowedSources(**allowed), tried, last_failure):
         tried.append(source)
-        last = answer if source in {LicenseSource.SERVER, LicenseSource.QUEUE} else last
+        last_failure = (
+            server_failure
+            if source in {LicenseSource.SERVER, LicenseSource.QUEUE}
+            else last_failure
+        )
     return " ".join(source.value for source in tried)
 
 
 @pytest.mark.parametrize(
-    "answer, allowed, expected",
+    "server_failure, allowed, expected",
     [
         (NoSeatReason.NO_RESPONSE, {}, "server"),
-        (NoSeatReason.NO_RESPONSE, ALL, "file server loan trial"),
-        (NoSeatReason.NO_RESPONSE, ALL | {"offline": "prefer"}, "file loan server trial"),
-        (NoSeatReason.NO_RESPONSE, ALL | {"offline": "never"}, "file server trial"),
-        (NoSeatReason.NOT_CONFIGURED, ALL, "file server trial"),
-        (NoSeatReason.UNLICENSED, ALL, "file server trial"),
-        (NoSeatReason.NOT_PURCHASED, ALL, "file server loan trial"),
-        (NoSeatReason.DENIED, ALL | {"may_wait": True}, "file server"),
-        (NoSeatReason.FULL, ALL, "file server loan"),
-        (NoSeatReason.FULL, ALL | {"may_wait": True}, "file server loan queue"),
+        (NoSeatReason.NO_RESPONSE, ALL_SOURCES, "file server loan trial"),
+        (NoSeatReason.NO_RESPONSE, ALL_SOURCES | {"offline": "prefer"}, "file loan server trial"),
+        (NoSeatReason.NO_RESPONSE, ALL_SOURCES | {"offline": "never"}, "file server trial"),
+        (NoSeatReason.NOT_CONFIGURED, ALL_SOURCES, "file server trial"),
+        (NoSeatReason.UNLICENSED, ALL_SOURCES, "file server trial"),
+        (NoSeatReason.NOT_PURCHASED, ALL_SOURCES, "file server loan trial"),
+        (NoSeatReason.DENIED, ALL_SOURCES | {"may_wait": True}, "file server"),
+        (NoSeatReason.FULL, ALL_SOURCES, "file server loan"),
+        (NoSeatReason.FULL, ALL_SOURCES | {"may_wait": True}, "file server loan queue"),
         (NoSeatReason.FULL, {"has_trial": True, "may_wait": True}, "queue"),
         (
             NoSeatReason.FULL,
@@ -37,25 +44,26 @@ def order(answer, **allowed):
         ),
         (
             NoSeatReason.NO_RESPONSE,
-            ALL | {"offline": "prefer", "current_source": LicenseSource.SERVER},
+            ALL_SOURCES | {"offline": "prefer", "current_source": LicenseSource.SERVER},
             "file server",
         ),
         (
             NoSeatReason.NO_RESPONSE,
-            ALL | {"current_source": LicenseSource.BORROWED},
+            ALL_SOURCES | {"current_source": LicenseSource.BORROWED},
             "file loan server",
         ),
         (
             NoSeatReason.NO_RESPONSE,
-            ALL | {"current_source": LicenseSource.FILE},
+            ALL_SOURCES | {"current_source": LicenseSource.FILE},
             "file server loan",
         ),
         (
             NoSeatReason.NO_RESPONSE,
-            ALL | {"current_source": LicenseSource.TRIAL},
+            ALL_SOURCES | {"current_source": LicenseSource.TRIAL},
             "file server loan trial",
         ),
     ],
 )
-def test_the_order_of_the_sources(answer, allowed, expected):
-    assert order(answer, **allowed) == expected
+def test_license_sources_are_tried_in_expected_order(server_failure, allowed, expected):
+    """The fallback order depends on which sources are allowed, and why the server gave no seat."""
+    assert sources_tried(server_failure, **allowed) == expected

@@ -35,11 +35,11 @@ from palclient.formats.servername import parse_servername
 from palclient.models import ROLES, Endpoint, Grant, Role
 from tests.support.simulated.scripted_triad import CLUSTER_ID, TRIAD_SERVERNAME, make_node_info
 
-TRIAD = new_topology(parse_servername(TRIAD_SERVERNAME))
-P, S, T = range(3)
+INITIAL_TOPOLOGY = new_topology(parse_servername(TRIAD_SERVERNAME))
+PRIMARY, SECONDARY, TERTIARY = range(3)
 
 
-def says(
+def response(
     node: int,
     term: int,
     *,
@@ -48,7 +48,10 @@ def says(
     role: Role | None = None,
     port: int | None = None,
 ) -> NodeResponded:
-    """Return the observation of an answer."""
+    """Return the observation that the node at this index responded in this term.
+
+    ``is_master`` is None if the response does not reveal whether the node is master.
+    """
     return NodeResponded(
         node=node,
         port=port or 27000 + node,
@@ -57,188 +60,219 @@ def says(
     )
 
 
-def after(*observations: Observation, of: Topology = TRIAD) -> Topology:
-    """Return the topology after these observations."""
+def topology_after(*observations: Observation, start: Topology = INITIAL_TOPOLOGY) -> Topology:
+    """Apply the observations to ``start``, and return the resulting topology."""
+    topology = start
     for observation in observations:
-        of = apply_observation(of, observation)
-    return of
+        topology = apply_observation(topology, observation)
+    return topology
 
 
-def test_at_first_only_the_roles_are_known() -> None:
-    """Protocol, Identity: the n-th entry has the n-th role."""
-    assert [node.role for node in TRIAD.nodes] == list(ROLES)
-    assert TRIAD.master is None
-    assert TRIAD.term == 0
-    assert TRIAD.cluster is None
+def test_new_topology_has_roles_by_position_and_no_master() -> None:
+    assert [node.role for node in INITIAL_TOPOLOGY.nodes] == list(ROLES)
+    assert INITIAL_TOPOLOGY.master is None
+    assert INITIAL_TOPOLOGY.term == 0
+    assert INITIAL_TOPOLOGY.cluster is None
     assert [node.role for node in new_topology(parse_servername("27000@lic1")).nodes] == [None]
 
 
-def test_the_node_that_served_in_the_highest_term_is_master() -> None:
-    """Protocol, Identity."""
-    known = after(says(P, 7, is_master=True), says(S, 8, is_master=True))
-    assert known.master == S
-    assert known.term == 8
-    assert after(says(P, 7, is_master=True), of=known) == known
-
-
-def test_a_higher_term_deposes_the_known_master() -> None:
-    """Otherwise the node would not know that term."""
-    known = after(says(P, 7, is_master=True), says(T, 8, is_master=False))
-    assert known.master is None
-    assert known.term == 8
-    assert after(says(P, 7, is_master=True), of=known).master is None
-
-
-def test_a_master_that_denies_it_is_not_master() -> None:
-    """In the same term, or in a lower one after a restart without its state."""
-    known = after(says(P, 7, is_master=True))
-    assert after(says(P, 7, is_master=False), of=known).master is None
-    assert after(says(P, 0, is_master=False), of=known).master is None
-    assert after(says(P, 0, is_master=False), of=known).term == 7
-    assert after(says(S, 7, is_master=False), of=known).master == P
-    assert after(says(P, 7, is_master=None), of=known).master == P
-
-
-def test_of_two_masters_in_one_term_neither_is_used_until_a_higher_term() -> None:
-    """Protocol, Identity."""
-    known = after(says(P, 7, is_master=True), says(S, 7, is_master=True))
-    assert known.master is None
-    assert known.disputed_term == 7
-    assert after(says(P, 7, is_master=True), of=known).master is None
-    assert after(says(P, 8, is_master=True), of=known).master == P
-
-
-def test_two_names_of_one_master_are_no_dispute() -> None:
-    """SERVERNAME may name a server twice; a triad has one server for each role."""
-    known = after(says(P, 7, is_master=True), says(T, 7, is_master=True, role=Role.PRIMARY))
-    assert known.master == P
-    assert known.disputed_term == -1
-    # By its first name it cannot be reached any more.
-    known = after(
-        NodeFailed(node=P, term=7), says(T, 7, is_master=True, role=Role.PRIMARY), of=known
+def test_master_with_highest_term_wins() -> None:
+    topology = topology_after(
+        response(PRIMARY, 7, is_master=True), response(SECONDARY, 8, is_master=True)
     )
-    assert known.master == T
-    assert known.disputed_term == -1
-    assert not known.is_in_order
+    assert topology.master == SECONDARY
+    assert topology.term == 8
+    assert topology_after(response(PRIMARY, 7, is_master=True), start=topology) == topology
 
 
-def test_a_second_master_in_one_term_is_noticed_after_a_timeout_of_the_first() -> None:
-    """A term has one master, even if it no longer answers; the same one may return."""
-    known = after(says(P, 7, is_master=True), NodeFailed(node=P, term=7))
-    assert after(says(S, 7, is_master=True), of=known).disputed_term == 7
-    assert after(says(P, 7, is_master=True), of=known).master == P
+def test_higher_term_from_any_node_deposes_known_master() -> None:
+    topology = topology_after(
+        response(PRIMARY, 7, is_master=True), response(TERTIARY, 8, is_master=False)
+    )
+    assert topology.master is None
+    assert topology.term == 8
+    assert topology_after(response(PRIMARY, 7, is_master=True), start=topology).master is None
 
 
-def test_a_late_failure_does_not_count_against_the_successor() -> None:
-    """The failure belongs to the term in which the call began."""
-    known = after(says(P, 7, is_master=True), says(S, 8, is_master=True))
-    assert after(NodeFailed(node=P, term=7), of=known).master == S
-    returned = after(says(P, 9, is_master=True), of=known)
-    assert after(NodeFailed(node=P, term=7), of=returned).master == P
-    assert after(NodeFailed(node=P, term=7), of=returned).failed_term == 7
+def test_master_is_cleared_when_it_reports_not_being_master() -> None:
+    """It may report this in the same term, or in a lower one after losing its state."""
+    topology = topology_after(response(PRIMARY, 7, is_master=True))
+    assert topology_after(response(PRIMARY, 7, is_master=False), start=topology).master is None
+    assert topology_after(response(PRIMARY, 0, is_master=False), start=topology).master is None
+    assert topology_after(response(PRIMARY, 0, is_master=False), start=topology).term == 7
+    # A standby's response, or one that does not reveal mastership, changes nothing.
+    assert topology_after(response(SECONDARY, 7, is_master=False), start=topology).master == PRIMARY
+    assert topology_after(response(PRIMARY, 7, is_master=None), start=topology).master == PRIMARY
 
 
-def test_a_master_that_does_not_answer_has_failed_with_its_term() -> None:
-    """Protocol, Parking: After-Term is the highest term that the client has seen fail."""
-    known = after(says(P, 7, is_master=True), NodeFailed(node=P, term=7))
-    assert known.master is None
-    assert known.failed_term == 7
-    assert known.term == 7
-    assert after(NodeFailed(node=S, term=3), of=known).failed_term == 7
+def test_two_masters_in_same_term_are_rejected_until_higher_term() -> None:
+    topology = topology_after(
+        response(PRIMARY, 7, is_master=True), response(SECONDARY, 7, is_master=True)
+    )
+    assert topology.master is None
+    assert topology.disputed_term == 7
+    assert topology_after(response(PRIMARY, 7, is_master=True), start=topology).master is None
+    assert topology_after(response(PRIMARY, 8, is_master=True), start=topology).master == PRIMARY
 
 
-def test_the_silence_of_a_node_that_was_not_master_proves_nothing() -> None:
-    """A network error proves nothing about who serves."""
-    known = after(says(P, 7, is_master=True))
-    assert after(NodeFailed(node=S, term=None), NodeFailed(node=P, term=None), of=known) == known
+def test_master_listed_under_two_names_is_not_split_brain() -> None:
+    """The first and third entries both report the primary role. -1 means no term is disputed."""
+    topology = topology_after(
+        response(PRIMARY, 7, is_master=True),
+        response(TERTIARY, 7, is_master=True, role=Role.PRIMARY),
+    )
+    assert topology.master == PRIMARY
+    assert topology.disputed_term == -1
+    # The first name becomes unreachable.
+    topology = topology_after(
+        NodeFailed(node=PRIMARY, term=7),
+        response(TERTIARY, 7, is_master=True, role=Role.PRIMARY),
+        start=topology,
+    )
+    assert topology.master == TERTIARY
+    assert topology.disputed_term == -1
+    assert not topology.is_in_order
 
 
-def test_a_found_port_is_dropped_when_the_node_does_not_answer() -> None:
-    """T13: a node takes the first free port at its start; a port in SERVERNAME is kept."""
+def test_second_master_in_same_term_is_disputed_after_first_fails() -> None:
+    """A term has only one master, even if it stops responding. That master may come back."""
+    topology = topology_after(
+        response(PRIMARY, 7, is_master=True), NodeFailed(node=PRIMARY, term=7)
+    )
+    assert topology_after(response(SECONDARY, 7, is_master=True), start=topology).disputed_term == 7
+    assert topology_after(response(PRIMARY, 7, is_master=True), start=topology).master == PRIMARY
+
+
+def test_late_failure_from_old_term_does_not_clear_new_master() -> None:
+    topology = topology_after(
+        response(PRIMARY, 7, is_master=True), response(SECONDARY, 8, is_master=True)
+    )
+    assert topology_after(NodeFailed(node=PRIMARY, term=7), start=topology).master == SECONDARY
+    reelected = topology_after(response(PRIMARY, 9, is_master=True), start=topology)
+    assert topology_after(NodeFailed(node=PRIMARY, term=7), start=reelected).master == PRIMARY
+    assert topology_after(NodeFailed(node=PRIMARY, term=7), start=reelected).failed_term == 7
+
+
+def test_master_failure_clears_master_and_records_highest_failed_term() -> None:
+    topology = topology_after(
+        response(PRIMARY, 7, is_master=True), NodeFailed(node=PRIMARY, term=7)
+    )
+    assert topology.master is None
+    assert topology.failed_term == 7
+    assert topology.term == 7
+    assert topology_after(NodeFailed(node=SECONDARY, term=3), start=topology).failed_term == 7
+
+
+def test_failure_outside_master_role_leaves_topology_unchanged() -> None:
+    """``term=None`` means that the node was not the known master when the request was sent."""
+    topology = topology_after(response(PRIMARY, 7, is_master=True))
+    assert (
+        topology_after(
+            NodeFailed(node=SECONDARY, term=None),
+            NodeFailed(node=PRIMARY, term=None),
+            start=topology,
+        )
+        == topology
+    )
+
+
+def test_node_failure_clears_discovered_port_but_not_configured_port() -> None:
+    """Without a configured port, a server may restart on any of the ten default ports."""
     portless = new_topology(parse_servername("@lic1"))
     assert len(portless.nodes[0].addresses) == 10
-    found = after(says(P, 7, is_master=True, port=27004), of=portless)
-    assert found.nodes[0].addresses == (Endpoint(host="lic1", port=27004),)
-    assert len(after(NodeFailed(node=P, term=None), of=found).nodes[0].addresses) == 10
-    assert after(NodeFailed(node=P, term=None)).nodes[0].port == 27000
-
-
-def test_a_single_node_of_another_cluster_is_ignored() -> None:
-    """Protocol, Identity."""
-    known = after(says(P, 7, is_master=True), says(S, 99, is_master=True, cluster="other"))
-    assert known.cluster == CLUSTER_ID
-    assert known.master == P
-    assert known.term == 7
-    assert known.generation == 0
-    assert known.nodes[S].other_cluster == "other"
-    assert after(says(S, 7, is_master=False), of=known).nodes[S].other_cluster is None
-
-
-def test_two_nodes_of_one_other_cluster_replace_the_triad() -> None:
-    """Protocol, Identity: all other knowledge is dropped."""
-    known = after(
-        says(P, 7, is_master=True),
-        NodeFailed(node=P, term=7),
-        says(S, 3, is_master=False, cluster="new"),
+    discovered = topology_after(response(PRIMARY, 7, is_master=True, port=27004), start=portless)
+    assert discovered.nodes[0].addresses == (Endpoint(host="lic1", port=27004),)
+    assert (
+        len(
+            topology_after(NodeFailed(node=PRIMARY, term=None), start=discovered).nodes[0].addresses
+        )
+        == 10
     )
-    replaced = after(says(T, 3, is_master=True, cluster="new"), of=known)
+    assert topology_after(NodeFailed(node=PRIMARY, term=None)).nodes[0].port == 27000
+
+
+def test_single_node_of_other_cluster_is_flagged_and_ignored() -> None:
+    topology = topology_after(
+        response(PRIMARY, 7, is_master=True),
+        response(SECONDARY, 99, is_master=True, cluster="other"),
+    )
+    assert topology.cluster == CLUSTER_ID
+    assert topology.master == PRIMARY
+    assert topology.term == 7
+    assert topology.generation == 0
+    assert topology.nodes[SECONDARY].other_cluster == "other"
+    assert (
+        topology_after(response(SECONDARY, 7, is_master=False), start=topology)
+        .nodes[SECONDARY]
+        .other_cluster
+        is None
+    )
+
+
+def test_two_nodes_reporting_same_new_cluster_reset_topology() -> None:
+    topology = topology_after(
+        response(PRIMARY, 7, is_master=True),
+        NodeFailed(node=PRIMARY, term=7),
+        response(SECONDARY, 3, is_master=False, cluster="new"),
+    )
+    replaced = topology_after(response(TERTIARY, 3, is_master=True, cluster="new"), start=topology)
     assert replaced.cluster == "new"
-    assert replaced.master == T
+    assert replaced.master == TERTIARY
     assert replaced.term == 3
     assert replaced.failed_term == 0
     assert replaced.generation == 1
     assert all(node.other_cluster is None for node in replaced.nodes)
 
 
-def test_two_nodes_of_two_other_clusters_replace_nothing() -> None:
-    """They must report the same other id."""
-    known = after(
-        says(P, 7, is_master=True),
-        says(S, 3, is_master=True, cluster="one"),
-        says(T, 3, is_master=True, cluster="two"),
+def test_two_nodes_reporting_different_clusters_keep_known_cluster() -> None:
+    topology = topology_after(
+        response(PRIMARY, 7, is_master=True),
+        response(SECONDARY, 3, is_master=True, cluster="one"),
+        response(TERTIARY, 3, is_master=True, cluster="two"),
     )
-    assert known.cluster == CLUSTER_ID
-    assert known.generation == 0
+    assert topology.cluster == CLUSTER_ID
+    assert topology.generation == 0
 
 
-def test_a_node_that_answers_twice_counts_once() -> None:
-    """Two different nodes must report it."""
-    known = after(
-        says(P, 7, is_master=True),
-        says(S, 3, is_master=True, cluster="one"),
-        says(S, 3, is_master=True, cluster="one"),
+def test_repeated_report_from_one_node_does_not_replace_cluster() -> None:
+    """It takes two different nodes. ``generation`` counts the replacements."""
+    topology = topology_after(
+        response(PRIMARY, 7, is_master=True),
+        response(SECONDARY, 3, is_master=True, cluster="one"),
+        response(SECONDARY, 3, is_master=True, cluster="one"),
     )
-    assert known.generation == 0
+    assert topology.generation == 0
 
 
-def test_a_single_server_can_report_another_cluster() -> None:
-    """There is no second node."""
-    known = after(
-        says(P, 7, is_master=True),
-        says(P, 1, is_master=True, cluster="new"),
-        of=new_topology(parse_servername("27000@lic1")),
+def test_single_server_reporting_new_cluster_resets_topology() -> None:
+    topology = topology_after(
+        response(PRIMARY, 7, is_master=True),
+        response(PRIMARY, 1, is_master=True, cluster="new"),
+        start=new_topology(parse_servername("27000@lic1")),
     )
-    assert known.cluster == "new"
-    assert known.master == 0
-    assert known.term == 1
-    assert known.generation == 1
+    assert topology.cluster == "new"
+    assert topology.master == 0
+    assert topology.term == 1
+    assert topology.generation == 1
 
 
-def test_roles_come_from_the_answers_of_the_nodes() -> None:
-    """Protocol: hints are roles, and SERVERNAME's order may differ from the license file's."""
-    swapped = after(
-        says(P, 7, is_master=False, role=Role.SECONDARY),
-        says(S, 7, is_master=True, role=Role.PRIMARY),
+def test_reported_roles_override_servername_order() -> None:
+    """SERVERNAME may list the servers in another order than the license file."""
+    swapped = topology_after(
+        response(PRIMARY, 7, is_master=False, role=Role.SECONDARY),
+        response(SECONDARY, 7, is_master=True, role=Role.PRIMARY),
     )
-    assert swapped.index_of_role(Role.PRIMARY) == S
-    assert swapped.index_of_role(Role.SECONDARY) == P
+    assert swapped.index_of_role(Role.PRIMARY) == SECONDARY
+    assert swapped.index_of_role(Role.SECONDARY) == PRIMARY
     assert swapped.index_of_role(None) is None
 
 
-def test_a_role_that_two_nodes_claim_leads_to_neither() -> None:
-    """A hint must not send a request to the wrong one."""
+def test_role_shared_by_two_nodes_resolves_to_neither() -> None:
+    """The first node reports the role that the second is assumed to have from its position."""
     assert (
-        after(says(P, 7, is_master=False, role=Role.SECONDARY)).index_of_role(Role.SECONDARY)
+        topology_after(response(PRIMARY, 7, is_master=False, role=Role.SECONDARY)).index_of_role(
+            Role.SECONDARY
+        )
         is None
     )
 
@@ -258,7 +292,7 @@ GRANT = Grant(
     cluster="",
     term=7,
 )
-STATUS = StatusReply(
+STATUS_REPLY = StatusReply(
     sender=make_node_info(),
     state="master",
     quorum=True,
@@ -279,30 +313,28 @@ STATUS = StatusReply(
         RenewReply(sender=make_node_info(), results={}, waited_s=0.0),
         CheckinReply(sender=make_node_info(), results={}),
         UsageReply(sender=make_node_info(), features=()),
-        STATUS,
+        STATUS_REPLY,
         *(
             ErrorReply(sender=make_node_info(), name=name, status=409)
             for name in ("seats-taken", "feature-unknown", "id-returned", "a-denial-of-2031")
         ),
     ],
 )
-def test_a_node_that_grants_or_denies_is_master(reply: Reply) -> None:
-    """T6: other nodes do neither."""
+def test_reply_that_only_master_sends_marks_node_as_master(reply: Reply) -> None:
     assert reply.is_master is True
-    call = PendingRequest(
+    request = PendingRequest(
         id=1,
-        node=P,
+        node=PRIMARY,
         endpoint=Endpoint(host="lic1", port=27000),
         request=HttpRequest(method="GET", target="/"),
         connect_deadline=0.0,
         response_deadline=0.0,
     )
-    assert make_observation(call, reply) == says(P, 7, is_master=True)
+    assert make_observation(request, reply) == response(PRIMARY, 7, is_master=True)
 
 
 @pytest.mark.parametrize("name", ["not-master", "no-quorum", "electing"])
-def test_a_node_that_may_not_serve_is_not_master(name: str) -> None:
-    """T9: reachable does not mean serving."""
+def test_redirect_or_election_error_marks_node_as_not_master(name: str) -> None:
     assert ErrorReply(sender=make_node_info(), name=name, status=503).is_master is False
 
 
@@ -310,11 +342,8 @@ def test_a_node_that_may_not_serve_is_not_master(name: str) -> None:
     "state, quorum",
     [("master", False), ("standby", True), ("no_quorum", False), ("dreaming", True)],
 )
-def test_a_status_counts_as_serving_only_as_master_with_a_quorum(
-    state: str, *, quorum: bool
-) -> None:
-    """Protocol, Status: an unknown state counts as not serving."""
-    assert replace(STATUS, state=state, quorum=quorum).is_master is False
+def test_status_is_not_master_without_master_state_and_quorum(state: str, *, quorum: bool) -> None:
+    assert replace(STATUS_REPLY, state=state, quorum=quorum).is_master is False
 
 
 @pytest.mark.parametrize(
@@ -327,36 +356,35 @@ def test_a_status_counts_as_serving_only_as_master_with_a_quorum(
         ("novel", 500),
     ],
 )
-def test_problems_that_any_node_may_send_do_not_identify_the_master(name: str, status: int) -> None:
-    """Protocol, Problems: they are sent before mastership is checked."""
+def test_generic_error_leaves_mastership_unknown(name: str, status: int) -> None:
+    """A node sends these errors before it checks whether it is master."""
     assert ErrorReply(sender=make_node_info(), name=name, status=status).is_master is None
 
 
 @pytest.mark.parametrize(
-    "observations, current",
+    "observations, expected",
     [
-        ([says(P, 7, is_master=True)], True),
-        ([says(P, 6, is_master=True)], True),
-        ([says(P, 8, is_master=True)], False),
-        ([says(P, 7, is_master=True), says(S, 7, is_master=True)], False),
-        ([says(P, 1, is_master=True, cluster="other")], False),
+        ([response(PRIMARY, 7, is_master=True)], True),
+        ([response(PRIMARY, 6, is_master=True)], True),
+        ([response(PRIMARY, 8, is_master=True)], False),
+        ([response(PRIMARY, 7, is_master=True), response(SECONDARY, 7, is_master=True)], False),
+        ([response(PRIMARY, 1, is_master=True, cluster="other")], False),
     ],
 )
-def test_a_master_counts_only_in_the_current_undisputed_term_of_the_cluster(
-    observations: list[Observation], *, current: bool
+def test_reply_is_current_unless_outdated_disputed_or_from_other_cluster(
+    observations: list[Observation], *, expected: bool
 ) -> None:
-    """Protocol, Identity."""
     assert (
         is_current(
-            after(*observations),
+            topology_after(*observations),
             ErrorReply(sender=make_node_info(term=7), name="seats-taken", status=409),
         )
-        is current
+        is expected
     )
 
 
 @pytest.mark.parametrize(
-    "answers_s, expected_s",
+    "durations_s, expected_s",
     [
         ([0.002, 0.009], 0.0),
         ([0.6], 0.6),
@@ -368,69 +396,68 @@ def test_a_master_counts_only_in_the_current_undisputed_term_of_the_cluster(
         ([4.0, 3.0], 1.0),
     ],
 )
-def test_the_round_trip_is_measured_from_recent_answers(
-    answers_s: list[float | None], expected_s: float
+def test_round_trip_is_estimated_from_recent_responses(
+    durations_s: list[float | None], expected_s: float
 ) -> None:
-    """Short ones change no limit, and parked requests are not counted."""
-    answers = [replace(says(P, 7, is_master=True), took_s=took_s) for took_s in answers_s]
-    assert after(*answers).round_trip_s == expected_s
+    """Very short durations count as 0. Long polls, whose duration is None, are ignored."""
+    responses = [
+        replace(response(PRIMARY, 7, is_master=True), took_s=took_s) for took_s in durations_s
+    ]
+    assert topology_after(*responses).round_trip_s == expected_s
 
 
-def test_a_change_of_master_is_reported_once() -> None:
-    """api.md: MasterChanged(old, new, term); not for the first master."""
-    reported: list[MasterChanged] = []
-    knowledge = TopologyTracker(TRIAD, nullcontext(), reported.append)
+def test_master_changed_is_emitted_once_per_term_after_first() -> None:
+    events: list[MasterChanged] = []
+    tracker = TopologyTracker(INITIAL_TOPOLOGY, nullcontext(), events.append)
     history: list[Observation] = [
-        says(P, 7, is_master=True),
-        says(P, 7, is_master=True),
-        NodeFailed(node=P, term=7),
-        says(S, 8, is_master=True),
+        response(PRIMARY, 7, is_master=True),
+        response(PRIMARY, 7, is_master=True),
+        NodeFailed(node=PRIMARY, term=7),
+        response(SECONDARY, 8, is_master=True),
     ]
     for observation in history:
-        knowledge.update(observation)
-    assert reported == [
+        tracker.update(observation)
+    assert events == [
         MasterChanged(
             old=Endpoint(host="lic1", port=27000), new=Endpoint(host="lic2", port=27001), term=8
         )
     ]
-    knowledge.update(says(S, 9, is_master=True))
-    assert reported[-1].term == 9
-    assert len(reported) == 2
+    tracker.update(response(SECONDARY, 9, is_master=True))
+    assert events[-1].term == 9
+    assert len(events) == 2
 
 
-def test_a_master_that_returns_in_its_term_is_no_change() -> None:
-    """It was only unreachable."""
-    reported: list[MasterChanged] = []
-    knowledge = TopologyTracker(TRIAD, nullcontext(), reported.append)
+def test_master_recovering_in_same_term_emits_no_event() -> None:
+    events: list[MasterChanged] = []
+    tracker = TopologyTracker(INITIAL_TOPOLOGY, nullcontext(), events.append)
     history: list[Observation] = [
-        says(P, 7, is_master=True),
-        NodeFailed(node=P, term=7),
-        says(P, 7, is_master=True),
+        response(PRIMARY, 7, is_master=True),
+        NodeFailed(node=PRIMARY, term=7),
+        response(PRIMARY, 7, is_master=True),
     ]
     for observation in history:
-        knowledge.update(observation)
-    assert reported == []
+        tracker.update(observation)
+    assert events == []
 
 
-def test_a_replaced_cluster_is_reported_at_once() -> None:
-    """Protocol, Identity: the leases of the old cluster are lost at once."""
-    reported: list[str] = []
-    knowledge = TopologyTracker(
-        TRIAD, nullcontext(), on_cluster_replaced=lambda: reported.append("replaced")
+def test_cluster_replacement_calls_callback() -> None:
+    events: list[str] = []
+    tracker = TopologyTracker(
+        INITIAL_TOPOLOGY, nullcontext(), on_cluster_replaced=lambda: events.append("replaced")
     )
     for observation in [
-        says(P, 7, is_master=True),
-        says(S, 1, is_master=False, cluster="new"),
-        says(T, 1, is_master=False, cluster="new"),
+        response(PRIMARY, 7, is_master=True),
+        response(SECONDARY, 1, is_master=False, cluster="new"),
+        response(TERTIARY, 1, is_master=False, cluster="new"),
     ]:
-        knowledge.update(observation)
-    assert reported == ["replaced"]
+        tracker.update(observation)
+    assert events == ["replaced"]
 
 
 OBSERVATIONS = st.lists(
     st.one_of(
         st.builds(
-            says,
+            response,
             st.integers(0, 2),
             st.integers(0, 4),
             is_master=st.sampled_from([True, False, None]),
@@ -445,16 +472,16 @@ OBSERVATIONS = st.lists(
 
 
 @given(OBSERVATIONS)
-def test_whatever_is_observed_terms_never_fall_within_a_cluster_and_no_disputed_master_is_used(
+def test_terms_never_decrease_and_disputed_master_is_never_used(
     observations: list[Observation],
 ) -> None:
-    """Protocol, Identity, over arbitrary histories; ``apply_observation`` raises nothing."""
-    known = TRIAD
+    """Terms may restart only when the cluster is replaced, which increments ``generation``."""
+    topology = INITIAL_TOPOLOGY
     for observation in observations:
-        before, known = known, apply_observation(known, observation)
-        assert known.generation - before.generation in (0, 1)
-        if known.generation == before.generation:
-            assert known.term >= before.term
-            assert known.failed_term >= before.failed_term
-        assert known.master is None or known.term != known.disputed_term
-        assert known.master in (None, known.last_master)
+        previous, topology = topology, apply_observation(topology, observation)
+        assert topology.generation - previous.generation in (0, 1)
+        if topology.generation == previous.generation:
+            assert topology.term >= previous.term
+            assert topology.failed_term >= previous.failed_term
+        assert topology.master is None or topology.term != topology.disputed_term
+        assert topology.master in (None, topology.last_master)

@@ -1,4 +1,4 @@
-"""Errors, ``status`` and ``doctor`` advise by the server's cause and by the size of the site."""
+"""Advice in errors, ``status`` and ``doctor`` fits the server's problem and the cluster size."""
 
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -24,98 +24,115 @@ from tests.support.simulated.scripted_triad import (
     standby,
 )
 
-SINGLE = "27000@lic1"
+SINGLE_SERVERNAME = "27000@lic1"
 CAUSE = "This server waits for a former server."
 
 
-def refusing(*, quorum, cause=""):
-    """Return a node that refuses in the words of palserver."""
+def rejecting_node(*, quorum, cause=""):
+    """Return a node that knows no master, and sends the real server's error response for that."""
     hint = MasterRedirectInfo(master=None, master_term=7, quorum=quorum, retry_s=0.1, cause=cause)
     return NodeBehavior(term=7, rejection=hint.redirect_or_reject().body, parks_requests=False)
 
 
-def fail(servers, part, kind=NoQuorum):
+def checkout_error(servers, behavior, error_type=NoQuorum):
+    """Return the error of a checkout when the first two nodes have this behavior."""
     triad = ScriptedTriad(servers=servers)
-    triad.behaviors = [part, part, down()]
-    with pytest.raises(kind) as caught:
+    triad.behaviors = [behavior, behavior, down()]
+    with pytest.raises(error_type) as exc_info:
         triad.checkout(timeout_s=2)
-    return caught.value
+    return exc_info.value
 
 
-def diagnose(**facts):
-    checks = run_checks(DiagnosticData(at=datetime.now(UTC), is_complete=True, **facts))
+def doctor_advice(**data_fields):
+    """Run doctor's checks on this data, and return their advice by reason code."""
+    checks = run_checks(DiagnosticData(at=datetime.now(UTC), is_complete=True, **data_fields))
     return {check.reason: check.advice for check in checks}
 
 
-@pytest.mark.parametrize("servers", [SINGLE, TRIAD_SERVERNAME])
+@pytest.mark.parametrize("servers", [SINGLE_SERVERNAME, TRIAD_SERVERNAME])
 @pytest.mark.parametrize(
-    "part, advice",
+    "behavior, advice",
     [
-        (refusing(quorum=False, cause=CAUSE), "Fix the problem"),
-        (refusing(quorum=True, cause=CAUSE), "Fix the problem"),
-        (refusing(quorum=True), "Try again shortly"),
+        (rejecting_node(quorum=False, cause=CAUSE), "Fix the problem"),
+        (rejecting_node(quorum=True, cause=CAUSE), "Fix the problem"),
+        (rejecting_node(quorum=True), "Try again shortly"),
         (overloaded(7, 1.0), "Try again later, and check the load"),
-        (refusing(quorum=False), "At least two of the three"),
+        (rejecting_node(quorum=False), "At least two of the three"),
     ],
 )
-def test_the_advice_of_an_error_follows_from_the_refusal(servers, part, advice):
-    assert fail(servers, part).advice.startswith(advice)
+def test_error_advice_matches_reason_for_rejection(servers, behavior, advice):
+    assert checkout_error(servers, behavior).advice.startswith(advice)
 
 
 @pytest.mark.parametrize(
-    "servers, size", [(SINGLE, 1), (TRIAD_SERVERNAME, 1), (TRIAD_SERVERNAME, 3)]
+    "servers, cluster_size", [(SINGLE_SERVERNAME, 1), (TRIAD_SERVERNAME, 1), (TRIAD_SERVERNAME, 3)]
 )
-def test_only_a_triad_is_told_to_run_two_of_three(servers, size):
+def test_no_quorum_advice_mentions_three_servers_only_for_triad(servers, cluster_size):
     config = find_servername(servers=servers)
     first, *others = config.servername.endpoints
     running = NodeStatus(
-        endpoint=first, state="no_quorum", triad=tuple(TRIAD_SERVERNAME.split(",")[:size])
+        endpoint=first, state="no_quorum", triad=tuple(TRIAD_SERVERNAME.split(",")[:cluster_size])
     )
-    stopped = [NodeStatus(endpoint=each, state="unreachable", outcome="refused") for each in others]
+    stopped = [
+        NodeStatus(endpoint=endpoint, state="unreachable", outcome="refused") for endpoint in others
+    ]
     status = TriadStatus(nodes=(running, *stopped), master=None)
-    advice = diagnose(config=config, status=status)
+    advice = doctor_advice(config=config, status=status)
     summary = _explain_no_master(status, is_from_file=False)
     for text in (advice["no-quorum"], advice["no-master"], summary):
-        assert ("three" in text) == (size == 3)
+        assert ("three" in text) == (cluster_size == 3)
     assert "SERVERNAME" not in summary
-    with_cause = diagnose(config=config, status=status, reasons={first: CAUSE})
+    # If the server reports a cause, the advice refers to that instead.
+    with_cause = doctor_advice(config=config, status=status, reasons={first: CAUSE})
     assert with_cause["no-quorum"].startswith("Fix the problem reported")
 
 
-def test_a_full_disk_is_not_blamed_on_load():
-    error = fail(
-        SINGLE,
+def test_doctor_distinguishes_full_disk_from_overload():
+    """A server reports both as "overloaded". READ_ONLY is its response when it cannot write."""
+    error = checkout_error(
+        SINGLE_SERVERNAME,
         NodeBehavior(term=7, rejection=READ_ONLY.body, parks_requests=False),
         CheckoutTimeout,
     )
-    assert "Free up space" in diagnose(seat_error=error)["overloaded"]
-    assert "load" in diagnose(seat_error=fail(SINGLE, overloaded(7, 1.0)))["overloaded"]
+    assert "Free up space" in doctor_advice(seat_error=error)["overloaded"]
+    assert (
+        "load"
+        in doctor_advice(seat_error=checkout_error(SINGLE_SERVERNAME, overloaded(7, 1.0)))[
+            "overloaded"
+        ]
+    )
 
 
-@pytest.mark.parametrize("size, shown", [(1, "waiting"), (3, "no_quorum")])
-def test_the_status_table_shows_a_single_server_as_waiting(size, shown, capsys):
-    (endpoint,) = find_servername(servers=SINGLE).servername.endpoints
+@pytest.mark.parametrize("cluster_size, expected_state", [(1, "waiting"), (3, "no_quorum")])
+def test_status_shows_no_quorum_as_waiting_for_single_server(cluster_size, expected_state, capsys):
+    (endpoint,) = find_servername(servers=SINGLE_SERVERNAME).servername.endpoints
     node = NodeStatus(
-        endpoint=endpoint, state="no_quorum", triad=tuple(TRIAD_SERVERNAME.split(",")[:size])
+        endpoint=endpoint,
+        state="no_quorum",
+        triad=tuple(TRIAD_SERVERNAME.split(",")[:cluster_size]),
     )
     _print_status(TriadStatus(nodes=(node,), master=None), is_from_file=False)
-    assert capsys.readouterr().out.splitlines()[0].endswith(shown)
+    assert capsys.readouterr().out.splitlines()[0].endswith(expected_state)
 
 
 @pytest.mark.parametrize(
     "primary, advice",
-    [(refusing(quorum=False), "Try again shortly"), (down(), "Check the network")],
+    [(rejecting_node(quorum=False), "Try again shortly"), (down(), "Check the network")],
 )
-def test_the_network_is_not_blamed_if_the_restarting_master_responds(primary, advice):
+def test_advice_blames_network_only_if_master_does_not_respond(primary, advice):
+    """The standbys still follow the primary, which is either restarting or unreachable."""
     triad = ScriptedTriad()
     triad.behaviors = [primary, *(standby("primary", 7, parks_requests=False) for _ in range(2))]
-    with pytest.raises(CheckoutTimeout) as caught:
+    with pytest.raises(CheckoutTimeout) as exc_info:
         triad.checkout(timeout_s=2)
-    assert caught.value.advice.startswith(advice)
+    assert exc_info.value.advice.startswith(advice)
 
 
-def without_quorum(terms):
-    """Return what doctor collects from three servers whose etcd members cannot connect."""
+def make_no_quorum_data(terms):
+    """Return doctor's data for three servers without a quorum, in these terms.
+
+    Term 0 means that a server has never joined. Each has two shared warnings and one of its own.
+    """
     config = find_servername(servers=TRIAD_SERVERNAME)
     endpoints = config.servername.endpoints
     nodes = tuple(
@@ -139,8 +156,9 @@ def without_quorum(terms):
     )
 
 
-def test_a_repeated_cause_is_printed_once_with_all_its_servers(capsys):
-    data = without_quorum((0, 0, 0))
+def test_shared_warning_is_printed_once_with_all_its_servers(capsys):
+    # All three servers report CAUSE and "Shared.", and each reports "Only <role>.".
+    data = make_no_quorum_data((0, 0, 0))
     _print_warnings(data.status)
     servers = TRIAD_SERVERNAME.replace(",", ", ")
     for output in (str(Diagnosis(checks=run_checks(data))), capsys.readouterr().err):
@@ -151,31 +169,34 @@ def test_a_repeated_cause_is_printed_once_with_all_its_servers(capsys):
 
 
 @pytest.mark.parametrize("terms, reason", [((0, 0, 0), "no-quorum"), ((1, 1, 0), "other-triad")])
-def test_servername_is_not_blamed_for_servers_that_have_not_joined(terms, reason):
-    failure = Diagnosis(checks=run_checks(without_quorum(terms))).first_failure
+def test_advice_does_not_blame_servername_for_unjoined_servers(terms, reason):
+    failure = Diagnosis(checks=run_checks(make_no_quorum_data(terms))).first_failure
     assert failure.reason == reason
     assert "SERVERNAME" not in failure.advice
 
 
-def test_a_checkout_from_a_new_triad_reports_its_cause_once():
+def test_checkout_error_from_unformed_triad_shows_shared_cause_once():
+    """Before its first election, each server has term 0 and a provisional cluster ID."""
     triad = ScriptedTriad(servers=TRIAD_SERVERNAME)
-    part = refusing(quorum=False, cause=CAUSE)
-    triad.behaviors = [replace(part, term=0, cluster=f"provisional-{n}") for n in range(3)]
-    with pytest.raises(NoQuorum) as caught:
+    behavior = rejecting_node(quorum=False, cause=CAUSE)
+    triad.behaviors = [
+        replace(behavior, term=0, cluster=f"provisional-{index}") for index in range(3)
+    ]
+    with pytest.raises(NoQuorum) as exc_info:
         triad.checkout(timeout_s=2)
-    text = str(caught.value)
+    text = str(exc_info.value)
     assert text.count(CAUSE) == 1
     assert text.count("same cause") == 2
     assert "SERVERNAME" not in text
-    assert caught.value.advice.startswith("Fix the problem")
+    assert exc_info.value.advice.startswith("Fix the problem")
 
 
 @pytest.mark.parametrize("term, finding_count", [(0, 0), (1, 1)])
-def test_another_cluster_id_is_a_mistake_only_after_an_election(term, finding_count):
+def test_cluster_id_mismatch_is_reported_only_after_first_election(term, finding_count):
     topology = new_topology(find_servername(servers=TRIAD_SERVERNAME).servername)
     nodes = tuple(
-        replace(node, name=str(node.endpoint), other_cluster=other)
-        for node, other in zip(topology.nodes, (None, None, "two"), strict=True)
+        replace(node, name=str(node.endpoint), other_cluster=cluster_id)
+        for node, cluster_id in zip(topology.nodes, (None, None, "two"), strict=True)
     )
     findings = check_topology(replace(topology, nodes=nodes, cluster="one", term=term))
     assert len(findings) == finding_count

@@ -1,4 +1,4 @@
-"""The checks that no running triad can fail: clocks, settings, lease times, signatures."""
+"""Doctor's checks of clocks, settings, TTLs and signatures, on constructed data."""
 
 from __future__ import annotations
 
@@ -48,33 +48,32 @@ GRANT = Grant(
 )
 
 
-def facts(nodes: tuple[NodeStatus, ...] = NODES, **more: object) -> DiagnosticData:
-    """Return the facts of a healthy triad, but for these."""
+def make_data(nodes: tuple[NodeStatus, ...] = NODES, **overrides: object) -> DiagnosticData:
+    """Return the diagnostic data of a healthy triad, with these fields overridden."""
     status = TriadStatus(nodes=nodes, master=nodes[0])
     healthy = DiagnosticData(at=NOW, config=CONFIG, status=status, grant=GRANT, is_complete=True)
-    return replace(healthy, **more)
+    return replace(healthy, **overrides)
 
 
-def changed(index: int, **more: object) -> tuple[NodeStatus, ...]:
-    """Return the nodes with another one in this place."""
+def nodes_with_change(index: int, **overrides: object) -> tuple[NodeStatus, ...]:
+    """Return three healthy node statuses, with fields overridden in the one at ``index``."""
     return tuple(
-        replace(node, **more) if number == index else node for number, node in enumerate(NODES)
+        replace(node, **overrides) if number == index else node for number, node in enumerate(NODES)
     )
 
 
-def late(node: NodeStatus, **by: float) -> NodeStatus:
-    """Return the node with another clock."""
-    return replace(node, server_time=(NOW + timedelta(**by)).isoformat())
+def with_clock_offset(node: NodeStatus, **offset: float) -> NodeStatus:
+    """Return the node's status with its clock shifted, for example by ``hours=1``."""
+    return replace(node, server_time=(NOW + timedelta(**offset)).isoformat())
 
 
-def found(given: DiagnosticData) -> list[Check]:
-    """Return the checks that are neither ok nor skipped."""
+def find_problems(data: DiagnosticData) -> list[Check]:
+    """Run doctor's checks, and return the warnings and failures."""
     good = {Verdict.OK, Verdict.SKIPPED}
-    return [check for check in run_checks(given) if check.verdict not in good]
+    return [check for check in run_checks(data) if check.verdict not in good]
 
 
-def pool(feature: str, total: int, in_use: int, expires: str = "permanent") -> FeatureUsage:
-    """Return a pool."""
+def make_usage(feature: str, total: int, in_use: int, expires: str = "permanent") -> FeatureUsage:
     return FeatureUsage(
         feature=feature,
         total=total,
@@ -86,112 +85,144 @@ def pool(feature: str, total: int, in_use: int, expires: str = "permanent") -> F
     )
 
 
-def test_a_healthy_triad_passes() -> None:
-    """The facts that the other tests change."""
-    assert found(facts()) == []
+def test_healthy_triad_passes_all_checks() -> None:
+    assert find_problems(make_data()) == []
 
 
 @pytest.mark.parametrize(
-    "given, code, reason, words",
+    "data, code, reason, expected_text",
     [
         (
-            facts((NODES[0], late(NODES[1], days=-2), NODES[2])),
+            make_data((NODES[0], with_clock_offset(NODES[1], days=-2), NODES[2])),
             "PAL-D13",
             "server-clock",
             "2@b is 2 days behind this computer",
         ),
         (
-            facts((NODES[0], late(NODES[1], seconds=30), late(NODES[2], seconds=306))),
+            make_data(
+                (
+                    NODES[0],
+                    with_clock_offset(NODES[1], seconds=30),
+                    with_clock_offset(NODES[2], seconds=306),
+                )
+            ),
             "PAL-D13",
             "server-clock",
             "3@c is 5.1 min ahead of this computer",
         ),
         (
-            facts(tuple(late(node, hours=1) for node in NODES)),
+            make_data(tuple(with_clock_offset(node, hours=1) for node in NODES)),
             "PAL-D13",
             "own-clock",
             "This computer is 1 h behind all servers",
         ),
         (
-            facts(changed(2, heartbeat_interval_s=30.0)),
+            make_data(nodes_with_change(2, heartbeat_interval_s=30.0)),
             "PAL-D10",
             "settings",
             "HEARTBEAT_INTERVAL: 20 at 1@a, 20 at 2@b, 30 at 3@c",
         ),
         (
-            facts(changed(2, triad=("1@a", "3@c", "2@b"))),
+            make_data(nodes_with_change(2, triad=("1@a", "3@c", "2@b"))),
             "PAL-D10",
             "settings",
             "server names: 1@a,2@b,3@c at 1@a",
         ),
-        (facts(changed(1, software="server/2")), "PAL-D10", "versions", "server/2 at 2@b"),
         (
-            facts(grant=replace(GRANT, ttl_s=100.0)),
+            make_data(nodes_with_change(1, software="server/2")),
+            "PAL-D10",
+            "versions",
+            "server/2 at 2@b",
+        ),
+        (
+            make_data(grant=replace(GRANT, ttl_s=100.0)),
             "PAL-D16",
             "short",
             "100 s, and a failover takes up to 79 s; the TTL must be",
         ),
         (
-            facts(
-                changed(1, state="unreachable", outcome="not signed", detail="no key"),
+            make_data(
+                nodes_with_change(1, state="unreachable", outcome="not signed", detail="no key"),
                 is_signed=True,
             ),
             "PAL-D07",
             "not-signed",
             "2@b: no key",
         ),
-        (facts(usage=(pool("X", 2, 2), pool("Y", 2, 0))), "PAL-D14", "some-full", "X: 2 of 2"),
-        (facts(usage=(pool("X", 2, 0, "2026-12-16"),)), "PAL-D14", "expired", "on 2026-12-16"),
-        (facts(feature="Z", usage=(pool("X", 2, 0),)), "PAL-D14", "unknown", "Available: X"),
-        (facts(changed(2, state="starting")), "PAL-D11", "not-ready", "3@c: starting"),
+        (
+            make_data(usage=(make_usage("X", 2, 2), make_usage("Y", 2, 0))),
+            "PAL-D14",
+            "some-full",
+            "X: 2 of 2",
+        ),
+        (
+            make_data(usage=(make_usage("X", 2, 0, "2026-12-16"),)),
+            "PAL-D14",
+            "expired",
+            "on 2026-12-16",
+        ),
+        (
+            make_data(feature="Z", usage=(make_usage("X", 2, 0),)),
+            "PAL-D14",
+            "unknown",
+            "Available: X",
+        ),
+        (
+            make_data(nodes_with_change(2, state="starting")),
+            "PAL-D11",
+            "not-ready",
+            "3@c: starting",
+        ),
     ],
 )
-def test_each_finding_has_its_words(
-    given: DiagnosticData, code: str, reason: str, words: str
+def test_problem_is_reported_with_code_reason_text_and_advice(
+    data: DiagnosticData, code: str, reason: str, expected_text: str
 ) -> None:
-    """What was found, and advice."""
-    (check,) = found(given)
+    (check,) = find_problems(data)
     assert check.code == code
     assert check.reason == reason
-    assert words in check.found
+    assert expected_text in check.found
     assert check.advice
 
 
-def test_failures_come_before_warnings_in_one_check() -> None:
-    """The reason of a check is the worst."""
-    usage = (pool("X", 2, 2, "2026-12-16"), pool("Y", 2, 0))
-    (check,) = found(facts(usage=usage))
+def test_failure_takes_precedence_over_warning_in_same_check() -> None:
+    # X has expired, which is a failure, and is fully used, which is a warning.
+    usage = (make_usage("X", 2, 2, "2026-12-16"), make_usage("Y", 2, 0))
+    (check,) = find_problems(make_data(usage=usage))
     assert check.verdict == Verdict.FAILURE
     assert check.reason == "expired"
     assert check.found == "X: expired on 2026-12-16\nX: 2 of 2 seats in use"
 
 
-def test_a_diverged_etcd_is_the_first_failure() -> None:
-    """It is the cause of two masters, whose usual advice would not help."""
+def test_diverged_etcd_is_reported_before_other_failures() -> None:
+    """Divergence also causes two masters, for which the usual advice would not help."""
     warnings = (("etcd-diverged", "etcd has diverged."),)
-    check, *_ = found(facts(changed(1, state="master", warnings=warnings)))
+    check, *_ = find_problems(make_data(nodes_with_change(1, state="master", warnings=warnings)))
     assert check.verdict == Verdict.FAILURE
     assert check.reason == "etcd-diverged"
     assert check.found == "2@b: etcd has diverged."
     assert "rebuild etcd" in check.advice
 
 
-def test_codes_are_in_order() -> None:
-    """The codes are stable: new checks get new numbers, and the order is that of the causes."""
-    codes = [kind.code for kind, _ in CHECKS]
+def test_check_codes_are_unique_and_sorted() -> None:
+    codes = [definition.code for definition, _ in CHECKS]
     assert codes == sorted(set(codes))
 
 
-@pytest.mark.parametrize("proxy, has_remark", [("none", False), ("http://gate:3128", True)])
-def test_through_a_proxy_an_open_port_may_be_that_of_the_proxy(proxy, has_remark):
+@pytest.mark.parametrize("proxy, mentions_proxy", [("none", False), ("http://gate:3128", True)])
+def test_port_check_mentions_proxy_only_if_configured(proxy, mentions_proxy):
+    """Through a proxy, a successful connection may only show that the proxy's port is open."""
     config = find_servername(servers="1@a,2@b,3@c", proxy=proxy)
-    (ports,) = (each for each in run_checks(facts(config=config)) if each.code == "PAL-D04")
-    assert ports.verdict is Verdict.OK
-    assert ("proxy" in ports.found) == has_remark
+    (port_check,) = (
+        check for check in run_checks(make_data(config=config)) if check.code == "PAL-D04"
+    )
+    assert port_check.verdict is Verdict.OK
+    assert ("proxy" in port_check.found) == mentions_proxy
 
 
-def test_a_configuration_that_is_not_read_in_time_blames_its_drive():
-    check = found(DiagnosticData(at=NOW))[0]
+def test_timeout_reading_config_advises_checking_drive():
+    # Data without a configuration or an error means that doctor timed out while reading it.
+    check = find_problems(DiagnosticData(at=NOW))[0]
     assert check.code == "PAL-D01"
     assert check.verdict == Verdict.FAILURE
     assert "could not be read in time. Check the drive" in check.found

@@ -1,4 +1,4 @@
-"""TLS, CAFILE and PROXY are never ignored in silence."""
+"""A TLS, CAFILE or PROXY setting that has no effect always causes a warning."""
 
 import logging
 from datetime import UTC, datetime
@@ -13,13 +13,13 @@ from palclient.diagnosis.data import DiagnosticData
 from palclient.errors import ConfigError
 from palclient.values import replace
 
-HEAD = "[Net]\nSERVERNAME=1@127.0.0.1\n"
+FIRST_TWO_LINES = "[Net]\nSERVERNAME=1@127.0.0.1\n"
 
 
 @pytest.fixture
 def ini(tmp_path):
-    """Return a file whose third line has no effect."""
-    (tmp_path / "palclient.ini").write_text(f"{HEAD}TLS: yes\n")
+    """Return an INI file whose third line is ignored, because it has a colon instead of "="."""
+    (tmp_path / "palclient.ini").write_text(f"{FIRST_TWO_LINES}TLS: yes\n")
     return tmp_path / "palclient.ini"
 
 
@@ -27,37 +27,37 @@ def ini(tmp_path):
 @pytest.mark.parametrize(
     "text, line, cause",
     [
-        (f"cafile=a.pem\n{HEAD}", 1, "above the first section"),
-        (f"{HEAD}TLS\xa0= yes", 3, "no-break space"),
-        (f"{HEAD}\xa0TLS=yes", 3, "no-break space"),
-        (f"{HEAD}TLS yes", 3, "no '='"),
-        (f"{HEAD}PROXY: http://ann:secret=@gate", 3, "no '='"),
-        (f"{HEAD}CA_FILE=a.pem", 3, "use CAFILE"),
-        (f"{HEAD}UseSSL=1", 3, "use TLS"),
-        (f"{HEAD}TLS=no\nTLS=yes", 4, "line 3"),
-        (f"{HEAD}TLS=\nyes", 3, "no value"),
-        (f"{HEAD}TLS=no\n[More]\nTLS=yes", 5, "line 3"),
-        (f"{HEAD}TLS=no\nCAFILE=a.pem", 4, "turns TLS off"),
-        (f"{HEAD}[net]\nPROXY=http://ann:secret@gate", 4, "same name"),
-        (f"{HEAD}[More] TLS=yes", 3, "section header"),
-        (f"{HEAD}LTS=yes", 3, "use TLS"),
-        (f"{HEAD}TLSS=on", 3, "use TLS"),
-        (f"{HEAD}Secure=true", 3, "use TLS"),
-        (f"{HEAD}sslmode=require", 3, "use TLS"),
-        (f"USE_TLS=yes\n{HEAD}", 1, "use TLS"),
-        (f"{HEAD}[More]\nexport PALCLIENT_TLS=yes", 4, "use TLS"),
-        (f"{HEAD}$env:PALCLIENT_CAFILE='a.pem'", 3, "use CAFILE"),
-        (f"{HEAD}[TLS]\nenabled=yes", 3, "a section"),
-        (f"{HEAD}CAFLIE=a.pem", 3, "use CAFILE"),
-        (f"{HEAD}Certificate=root.cer", 3, "use CAFILE"),
-        (f"{HEAD}CAFILE=\n  a.pem", 3, "next line"),
-        (f"{HEAD}PORXY=http://ann:secret@gate", 3, "use PROXY"),
-        (f"{HEAD}Color=red, tls = yes", 3, "start of its line"),
-        (f"{HEAD}Color=redTLS=yes ", 3, "start of its line"),
+        (f"cafile=a.pem\n{FIRST_TWO_LINES}", 1, "above the first section"),
+        (f"{FIRST_TWO_LINES}TLS\xa0= yes", 3, "no-break space"),
+        (f"{FIRST_TWO_LINES}\xa0TLS=yes", 3, "no-break space"),
+        (f"{FIRST_TWO_LINES}TLS yes", 3, "no '='"),
+        (f"{FIRST_TWO_LINES}PROXY: http://ann:secret=@gate", 3, "no '='"),
+        (f"{FIRST_TWO_LINES}CA_FILE=a.pem", 3, "use CAFILE"),
+        (f"{FIRST_TWO_LINES}UseSSL=1", 3, "use TLS"),
+        (f"{FIRST_TWO_LINES}TLS=no\nTLS=yes", 4, "line 3"),
+        (f"{FIRST_TWO_LINES}TLS=\nyes", 3, "no value"),
+        (f"{FIRST_TWO_LINES}TLS=no\n[More]\nTLS=yes", 5, "line 3"),
+        (f"{FIRST_TWO_LINES}TLS=no\nCAFILE=a.pem", 4, "turns TLS off"),
+        (f"{FIRST_TWO_LINES}[net]\nPROXY=http://ann:secret@gate", 4, "same name"),
+        (f"{FIRST_TWO_LINES}[More] TLS=yes", 3, "section header"),
+        (f"{FIRST_TWO_LINES}LTS=yes", 3, "use TLS"),
+        (f"{FIRST_TWO_LINES}TLSS=on", 3, "use TLS"),
+        (f"{FIRST_TWO_LINES}Secure=true", 3, "use TLS"),
+        (f"{FIRST_TWO_LINES}sslmode=require", 3, "use TLS"),
+        (f"USE_TLS=yes\n{FIRST_TWO_LINES}", 1, "use TLS"),
+        (f"{FIRST_TWO_LINES}[More]\nexport PALCLIENT_TLS=yes", 4, "use TLS"),
+        (f"{FIRST_TWO_LINES}$env:PALCLIENT_CAFILE='a.pem'", 3, "use CAFILE"),
+        (f"{FIRST_TWO_LINES}[TLS]\nenabled=yes", 3, "a section"),
+        (f"{FIRST_TWO_LINES}CAFLIE=a.pem", 3, "use CAFILE"),
+        (f"{FIRST_TWO_LINES}Certificate=root.cer", 3, "use CAFILE"),
+        (f"{FIRST_TWO_LINES}CAFILE=\n  a.pem", 3, "next line"),
+        (f"{FIRST_TWO_LINES}PORXY=http://ann:secret@gate", 3, "use PROXY"),
+        (f"{FIRST_TWO_LINES}Color=red, tls = yes", 3, "start of its line"),
+        (f"{FIRST_TWO_LINES}Color=redTLS=yes ", 3, "start of its line"),
     ],
 )
-def test_a_line_without_effect_is_named(ini, text, line, cause, codec):
-    """Without its value, which may have a password."""
+def test_ignored_setting_warns_with_line_and_cause_but_not_value(ini, text, line, cause, codec):
+    """The value may contain a password."""
     ini.write_text(text, codec)
     (warning,) = find_servername(ini=ini).warnings
     assert warning.line == line
@@ -65,15 +65,17 @@ def test_a_line_without_effect_is_named(ini, text, line, cause, codec):
     assert "secret" not in warning.message
 
 
-def test_what_cmd_appends_to_utf_16_is_named(ini):
-    """It reads as Chinese characters."""
-    ini.write_bytes(HEAD.encode("utf-16") + b"TLS=yes \r\n")
+def test_8_bit_line_appended_to_utf_16_file_causes_warning(ini):
+    """``echo TLS=yes >> file`` in cmd.exe writes such a line."""
+    ini.write_bytes(FIRST_TWO_LINES.encode("utf-16") + b"TLS=yes \r\n")
     assert "line 3: This TLS is ignored: it is 8-bit" in find_servername(ini=ini).ignored[0]
 
 
-def test_comments_and_keys_of_other_programs_give_no_warning(ini):
-    """The file belongs to the application."""
-    ini.write_text(f"{HEAD}TLS=yes\n; TLS=no\n#PROXY=x\nTLSVersion=3\n[Mail]\nSSL=1\nTLS=yes\n")
+def test_comments_and_unrelated_keys_cause_no_warning(ini):
+    """The application keeps its own settings in the same file."""
+    ini.write_text(
+        f"{FIRST_TWO_LINES}TLS=yes\n; TLS=no\n#PROXY=x\nTLSVersion=3\n[Mail]\nSSL=1\nTLS=yes\n"
+    )
     assert find_servername(ini=ini).ignored == ()
 
 
@@ -81,56 +83,60 @@ def test_comments_and_keys_of_other_programs_give_no_warning(ini):
     "lines",
     ["XLS=yes\nTTL=1\nCADFILE=a.dwg\nCAFILE=\nPROXY=\n;LTS=yes", "TLS=no\nSecure=1\n[TLS]"],
 )
-def test_a_similar_name_is_the_applications_if_its_value_or_the_real_key_says_so(ini, lines):
-    """Setting the real key ends a wrong guess."""
-    ini.write_text(HEAD + lines)
+def test_similar_key_is_not_always_reported_as_typo(ini, lines):
+    """There is no warning if its value does not fit the setting, or the correct key is also set."""
+    ini.write_text(FIRST_TWO_LINES + lines)
     assert find_servername(ini=ini).ignored == ()
 
 
-def test_a_cyrillic_letter_is_named(ini):
-    """It looks the same."""
-    ini.write_text(f"{HEAD}[More]\n\u0422LS=yes", "utf-8")
+def test_cyrillic_lookalike_in_key_causes_warning(ini):
+    ini.write_text(f"{FIRST_TWO_LINES}[More]\n\u0422LS=yes", "utf-8")
     assert "line 4: This TLS is ignored: it contains U+0422" in find_servername(ini=ini).ignored[0]
 
 
-def test_an_invalid_value_has_its_line(ini):
-    """A comment behind a value is part of it."""
-    ini.write_text(f"{HEAD}TLS=yes ; always")
+def test_inline_comment_in_tls_value_raises_error_with_line(ini):
+    ini.write_text(f"{FIRST_TWO_LINES}TLS=yes ; always")
     with pytest.raises(ConfigError, match="line 3: TLS must be"):
         find_servername(ini=ini)
 
 
-def test_a_setting_in_a_file_that_is_passed_over_is_named(ini):
-    """Because SERVERNAME comes from a variable, or from a later file."""
-    ini.write_text(f"{HEAD}TLS=yes")
+def test_setting_in_file_not_used_for_servername_causes_warning(ini):
+    ini.write_text(f"{FIRST_TWO_LINES}TLS=yes")
     environ = {"PALCLIENT_SERVERNAME": "2@127.0.0.1"}
-    here = replace(get_environment(), environ=environ, application_directory=lambda: ini.parent)
-    assert find_servername(environment=here).ignored[0].startswith(f"{ini}, line 3: This TLS")
+    environment = replace(
+        get_environment(), environ=environ, application_directory=lambda: ini.parent
+    )
+    assert (
+        find_servername(environment=environment).ignored[0].startswith(f"{ini}, line 3: This TLS")
+    )
+    # No warning if the environment enables TLS anyway.
     environ["PALCLIENT_TLS"] = "yes"
-    assert find_servername(environment=here).ignored == ()
+    assert find_servername(environment=environment).ignored == ()
+    # The first file is skipped, because it has no SERVERNAME.
     environ.clear()
     ini.with_name("first.ini").write_text("[Net]\nCAFILE=a.pem")
-    (message,) = find_servername(environment=here, ini_names=["first.ini", ini.name]).ignored
+    (message,) = find_servername(environment=environment, ini_names=["first.ini", ini.name]).ignored
     assert "first.ini, line 2: This CAFILE" in message
 
 
-def test_the_library_the_command_and_the_doctor_say_it(ini, caplog, capsys, monkeypatch):
-    """The library also in a program that has no log."""
-    said = "line 3: This TLS is ignored"
+def test_ignored_setting_is_reported_by_client_cli_and_doctor(ini, caplog, capsys, monkeypatch):
+    """Line 3 of the file is "TLS: yes", with a colon instead of "="."""
+    warning = "line 3: This TLS is ignored"
     with get_default_client(Client, ini=ini) as client:
         assert client.config.ignored
-    assert said in caplog.text
+    assert warning in caplog.text
     assert cli.main(["config", "--ini", str(ini)]) == 0
-    assert capsys.readouterr().err.count(said) == 1
+    assert capsys.readouterr().err.count(warning) == 1
+    # Without a log handler, the client issues a Python warning.
     monkeypatch.setattr(logging.getLogger("palclient"), "propagate", False)
     monkeypatch.setattr(logging.getLogger("palclient"), "handlers", [])
-    with pytest.warns(RuntimeWarning, match=said), Client(ini=ini) as client:
+    with pytest.warns(RuntimeWarning, match=warning), Client(ini=ini) as client:
         config = client.config
-    assert said in run_checks(DiagnosticData(at=datetime.now(UTC), config=config))[0].found
+    assert warning in run_checks(DiagnosticData(at=datetime.now(UTC), config=config))[0].found
 
 
-@pytest.mark.parametrize("sign", ["\uff1d", "\uff1a", "="])
-def test_a_line_in_full_width_characters_is_named(ini, sign):
-    """An East Asian input method types the sign so, too."""
-    ini.write_text(f"{HEAD}\uff34\uff2c\uff33{sign}yes", "utf-8")
+@pytest.mark.parametrize("separator", ["\uff1d", "\uff1a", "="])
+def test_full_width_key_causes_warning(ini, separator):
+    """An East Asian input method may type both "TLS" and the separator in full-width characters."""
+    ini.write_text(f"{FIRST_TWO_LINES}\uff34\uff2c\uff33{separator}yes", "utf-8")
     assert "This TLS is ignored: it contains U+FF34" in find_servername(ini=ini).ignored[0]

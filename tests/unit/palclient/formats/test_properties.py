@@ -26,8 +26,7 @@ HOSTS = (
 ENDPOINTS = st.builds(Endpoint, host=HOSTS, port=st.none() | st.integers(1, 65535))
 
 
-def differ(endpoints: list[Endpoint]) -> bool:
-    """Return whether all hosts differ, so that no entry duplicates another (N5)."""
+def has_distinct_hosts(endpoints: list[Endpoint]) -> bool:
     return len({endpoint.host.lower() for endpoint in endpoints}) == len(endpoints)
 
 
@@ -35,11 +34,11 @@ SERVERNAMES = st.builds(
     ServerName,
     endpoints=(
         st.lists(ENDPOINTS, min_size=1, max_size=1)
-        | st.lists(ENDPOINTS, min_size=3, max_size=3).filter(differ)
+        | st.lists(ENDPOINTS, min_size=3, max_size=3).filter(has_distinct_hosts)
     ).map(tuple),
 )
 
-#: Text that is nearly a SERVERNAME: the pieces of which real ones and real mistakes are made.
+# Fragments of valid SERVERNAME values and of common mistakes.
 PIECES = [
     "27000",
     "@",
@@ -83,39 +82,41 @@ PIECES += [
     "http://",
     "27000@lic3",
 ]
-NEARLY = st.lists(st.sampled_from(PIECES), max_size=14).map("".join)
-ANYTHING = NEARLY | st.text(max_size=60) | st.text(alphabet="27@ab.,;: []-", max_size=30)
+SERVERNAME_LIKE_TEXT = st.lists(st.sampled_from(PIECES), max_size=14).map("".join)
+ANY_TEXT = (
+    SERVERNAME_LIKE_TEXT | st.text(max_size=60) | st.text(alphabet="27@ab.,;: []-", max_size=30)
+)
 
 
 @given(SERVERNAMES)
-def test_formatting_and_parsing_round_trips(servername: ServerName) -> None:
-    """N6: format(parse(x)) == x for every canonical x."""
+def test_servername_round_trips_through_str(servername: ServerName) -> None:
     text = str(servername)
     assert parse_servername(text) == servername
     assert str(parse_servername(text)) == text
 
 
-def parsed(text: str) -> ServerName | ServerNameError:
-    """Return the value, or its error."""
+def parse_or_error(text: str) -> ServerName | ServerNameError:
+    """Parse a SERVERNAME, and return the error instead of raising it."""
     try:
         return parse_servername(text)
     except ServerNameError as error:
         return error
 
 
-@given(ANYTHING)
-def test_any_text_is_a_servername_or_an_error_that_points_into_it(text: str) -> None:
-    """N3, N6."""
-    found = parsed(text)
-    if isinstance(found, ServerName):
+@given(ANY_TEXT)
+def test_any_text_parses_or_raises_well_formed_error(text: str) -> None:
+    result = parse_or_error(text)
+    if isinstance(result, ServerName):
         assert ";" not in text
-        assert len(found.endpoints) in {1, 3}
-        assert parse_servername(str(found)) == found
+        assert len(result.endpoints) in {1, 3}
+        assert parse_servername(str(result)) == result
         return
-    assert found.value == text
-    assert 0 <= found.position <= len(text)
-    assert found.suggestion is None or str(parse_servername(found.suggestion)) == found.suggestion
-    assert all(char.isprintable() or char in "\n\t" for char in str(found))
+    assert result.value == text
+    assert 0 <= result.position <= len(text)
+    assert (
+        result.suggestion is None or str(parse_servername(result.suggestion)) == result.suggestion
+    )
+    assert all(char.isprintable() or char in "\n\t" for char in str(result))
 
 
 GROUPS = st.sampled_from(["1", "ab", "FFFF", "::", "::", ":", ":", "0", "0db8", "12345", "1.2.3.4"])
@@ -123,30 +124,27 @@ ADDRESSES = st.lists(GROUPS, min_size=1, max_size=17).map("".join) | st.ip_addre
 
 
 @given(st.lists(st.ip_addresses(v=6), min_size=3, max_size=3), st.sampled_from(["27000@", "@", ""]))
-def test_two_spellings_of_one_ipv6_address_are_one_server(
+def test_duplicate_ipv6_address_is_rejected_in_any_notation(
     addresses: list[ipaddress.IPv6Address], port: str
 ) -> None:
-    """N5."""
     spellings = (addresses[0].compressed, addresses[1].exploded, addresses[2].exploded.upper())
     text = ",".join(f"{port}[{spelling}]" for spelling in spellings)
-    assert isinstance(parsed(text), ServerName) == (len(set(addresses)) == 3)
+    assert isinstance(parse_or_error(text), ServerName) == (len(set(addresses)) == 3)
 
 
 @given(ADDRESSES | st.text(alphabet="0123456789abcdefF:.", max_size=40))
-def test_brackets_accept_the_addresses_that_ipaddress_accepts(address: str) -> None:
-    """N2."""
+def test_ipv6_validation_matches_ipaddress_module(address: str) -> None:
     try:
-        is_one = bool(ipaddress.IPv6Address(address))
+        is_valid = bool(ipaddress.IPv6Address(address))
     except ValueError:
-        is_one = False
-    assert isinstance(parsed(f"27000@[{address}]"), ServerName) == is_one
+        is_valid = False
+    assert isinstance(parse_or_error(f"27000@[{address}]"), ServerName) == is_valid
 
 
-@given(NEARLY.filter(lambda text: ";" not in text))
-def test_a_semicolon_anywhere_is_refused(text: str) -> None:
-    """N3."""
-    for at in range(len(text) + 1):
-        assert isinstance(parsed(f"{text[:at]};{text[at:]}"), ServerNameError)
+@given(SERVERNAME_LIKE_TEXT.filter(lambda text: ";" not in text))
+def test_semicolon_at_any_position_is_rejected(text: str) -> None:
+    for offset in range(len(text) + 1):
+        assert isinstance(parse_or_error(f"{text[:offset]};{text[offset:]}"), ServerNameError)
 
 
 LINES = st.sampled_from(
@@ -168,8 +166,8 @@ LINES = st.sampled_from(
         "SERVERNAME=a;b",
     ]
 )
-ENDS = st.sampled_from(["\n", "\r\n", "\r", "\n\n", " \x1a\n"])
-TEXTS = st.lists(st.tuples(LINES, ENDS), max_size=12).map(
+LINE_ENDINGS = st.sampled_from(["\n", "\r\n", "\r", "\n\n", " \x1a\n"])
+TEXTS = st.lists(st.tuples(LINES, LINE_ENDINGS), max_size=12).map(
     lambda pairs: "".join(line + end for line, end in pairs)
 )
 ENCODINGS = st.sampled_from(
@@ -184,12 +182,14 @@ ENCODINGS = st.sampled_from(
 
 
 @st.composite
-def contents(draw: st.DrawFn) -> bytes:
-    """Generate files that look like INI files, with some damage."""
+def damaged_ini_files(draw: st.DrawFn) -> bytes:
+    """Generate INI content with up to two bytes inserted, removed or replaced."""
     bom, codec = draw(ENCODINGS)
     content = bom + draw(TEXTS).encode(codec)
-    at = draw(st.integers(0, len(content)))
-    return content[:at] + draw(st.binary(max_size=2)) + content[at + draw(st.integers(0, 2)) :]
+    offset = draw(st.integers(0, len(content)))
+    return (
+        content[:offset] + draw(st.binary(max_size=2)) + content[offset + draw(st.integers(0, 2)) :]
+    )
 
 
 def lines_of(document: IniDocument) -> list[str]:
@@ -197,9 +197,8 @@ def lines_of(document: IniDocument) -> list[str]:
     return re.split(r"\r\n|\r|\n", document.text)
 
 
-@given(contents() | st.binary(max_size=60))
-def test_any_bytes_are_read_without_loss_or_raise_an_ini_error(content: bytes) -> None:
-    """I3."""
+@given(damaged_ini_files() | st.binary(max_size=60))
+def test_any_bytes_are_read_losslessly_or_raise_ini_error(content: bytes) -> None:
     try:
         document = read_ini(content)
     except IniError:
@@ -212,33 +211,32 @@ def test_any_bytes_are_read_without_loss_or_raise_an_ini_error(content: bytes) -
         assert "=" in line[: entry.column]
 
 
-@given(contents())
-def test_a_splice_changes_only_its_span_and_can_be_undone(content: bytes) -> None:
-    """R1."""
+@given(damaged_ini_files())
+def test_replacing_value_changes_only_its_span_and_is_reversible(content: bytes) -> None:
     try:
         document = read_ini(content)
     except IniError:
         return
-    new = "27001@new1,27001@new2,27001@new3"
-    for before in document.entries():
-        result = document.spliced(before, new)
-        start, end = before.span
+    new_value = "27001@new1,27001@new2,27001@new3"
+    for old_entry in document.entries():
+        result = document.spliced(old_entry, new_value)
+        start, end = old_entry.span
         assert result.startswith(content[:start])
         assert result.endswith(content[end:])
-        again = read_ini(result)
-        after = again.entries()[document.entries().index(before)]
-        assert after.value == new
-        assert after.line == before.line
-        assert after.shadowed_by == before.shadowed_by
-        if before.value.isascii() and before.value.isprintable():
-            assert again.spliced(after, before.value) == content
+        new_document = read_ini(result)
+        new_entry = new_document.entries()[document.entries().index(old_entry)]
+        assert new_entry.value == new_value
+        assert new_entry.line == old_entry.line
+        assert new_entry.shadowed_by == old_entry.shadowed_by
+        if old_entry.value.isascii() and old_entry.value.isprintable():
+            assert new_document.spliced(new_entry, old_entry.value) == content
 
 
-@given(contents())
-def test_any_file_has_a_servername_or_raises_a_documented_error(content: bytes) -> None:
-    """I2."""
+@given(damaged_ini_files())
+def test_any_ini_file_yields_valid_servername_or_documented_error(content: bytes) -> None:
     try:
-        found = str(read_ini(content).servername())
+        result = str(read_ini(content).servername())
     except (IniError, ServerNameError) as error:
-        found = str(error)
-    assert found.startswith("INI content") or str(parse_servername(found)) == found
+        result = str(error)
+    # Error messages start with "INI content" when there is no file name.
+    assert result.startswith("INI content") or str(parse_servername(result)) == result

@@ -1,4 +1,4 @@
-"""parse_servername: what is accepted, what is refused, and the attributes of the error.
+"""parse_servername: what is accepted, what is rejected, and the attributes of the error.
 
 tests/unit/palclient/scenarios has the messages.
 """
@@ -13,19 +13,18 @@ from palclient.errors import ConfigError, PalError, ServerNameError
 from palclient.formats.servername import parse_servername
 from palclient.models import Endpoint
 
-EDGES = " \t'\v\f\x1a\r\n"
+TRIMMED_CHARS = " \t'\v\f\x1a\r\n"
 TRIAD = "27000@lic1,27000@lic2,27000@lic3"
 
 
-def refused(text: str) -> ServerNameError:
-    """The error that ``text`` is refused with."""
-    with pytest.raises(ServerNameError) as caught:
+def parse_error(text: str) -> ServerNameError:
+    """Assert that ``text`` is an invalid SERVERNAME, and return the error."""
+    with pytest.raises(ServerNameError) as exc_info:
         parse_servername(text)
-    return caught.value
+    return exc_info.value
 
 
-def test_three_entries_are_primary_secondary_and_tertiary_in_that_order() -> None:
-    """N1."""
+def test_three_entries_are_primary_secondary_and_tertiary() -> None:
     servername = parse_servername("27000@a,27001@b,27002@c")
     assert servername.is_triad
     assert [servername.primary, servername.secondary, servername.tertiary] == list(
@@ -38,8 +37,7 @@ def test_three_entries_are_primary_secondary_and_tertiary_in_that_order() -> Non
     )
 
 
-def test_one_entry_is_a_single_server() -> None:
-    """N1."""
+def test_one_entry_is_single_server() -> None:
     servername = parse_servername("27000@lic1")
     assert not servername.is_triad
     assert servername.primary == Endpoint(host="lic1", port=27000)
@@ -48,9 +46,8 @@ def test_one_entry_is_a_single_server() -> None:
 
 
 @pytest.mark.parametrize("count", [2, 4, 5, 30])
-def test_any_other_number_of_entries_is_refused(count: int) -> None:
-    """N1: two, four or more are an error that says how many were found."""
-    error = refused(",".join(f"27000@lic{number}" for number in range(count)))
+def test_entry_count_other_than_one_or_three_is_rejected(count: int) -> None:
+    error = parse_error(",".join(f"27000@lic{number}" for number in range(count)))
     assert f"{count} servers are listed" in str(error)
 
 
@@ -88,10 +85,9 @@ def test_any_other_number_of_entries_is_refused(count: int) -> None:
         ),
     ],
 )
-def test_every_form_of_an_entry_is_accepted(text: str, host: str, port: int | None) -> None:
-    """N2."""
+def test_valid_entry_is_accepted_alone_and_in_triad(text: str, host: str, port: int | None) -> None:
     assert parse_servername(text).endpoints == (Endpoint(host=host, port=port),)
-    assert parse_servername(f"{text.strip(EDGES)},1@other1,1@other2").primary == Endpoint(
+    assert parse_servername(f"{text.strip(TRIMMED_CHARS)},1@other1,1@other2").primary == Endpoint(
         host=host, port=port
     )
 
@@ -129,9 +125,9 @@ def test_every_form_of_an_entry_is_accepted(text: str, host: str, port: int | No
         ("27000@lic1," * 500, 5499),
     ],
 )
-def test_an_invalid_port_or_host_is_refused_at_its_position(text: str, position: int) -> None:
-    """N2, N5, N6."""
-    error = refused(text)
+def test_invalid_port_or_host_is_rejected_with_position(text: str, position: int) -> None:
+    error = parse_error(text)
+    # An overlong value is rejected at the length limit.
     assert error.position == min(position, 1000)
     assert error.value == text
 
@@ -156,9 +152,11 @@ def test_an_invalid_port_or_host_is_refused_at_its_position(text: str, position:
         ("lic1:27000;lic2:27000;lic3:27000", "27000@lic1,27000@lic2,27000@lic3"),
     ],
 )
-def test_a_semicolon_is_always_refused_with_its_reason(text: str, suggestion: str | None) -> None:
-    """N3: never converted silently; the message has the corrected value if it is evident."""
-    error = refused(text)
+def test_semicolon_is_rejected_with_reason_and_suggestion(
+    text: str, suggestion: str | None
+) -> None:
+    """A semicolon is never converted silently. A correction is suggested only if it is obvious."""
+    error = parse_error(text)
     assert error.position == text.index(";")
     assert "independent servers" in str(error)
     assert error.suggestion == suggestion
@@ -166,7 +164,7 @@ def test_a_semicolon_is_always_refused_with_its_reason(text: str, suggestion: st
 
 
 @pytest.mark.parametrize(
-    "text, what, position, suggestion",
+    "text, expected_message, position, suggestion",
     [
         ("27000 @lic1, 27000 @lic2, 27000 @lic3", "space next to '@'", 5, TRIAD),
         ("@lic1 @lic2 @lic3", "a space does not separate servers", 5, "@lic1,@lic2,@lic3"),
@@ -203,33 +201,30 @@ def test_a_semicolon_is_always_refused_with_its_reason(text: str, suggestion: st
         ("27000@{{ host }}", "{{ host }} is a placeholder", 6, None),
     ],
 )
-def test_other_separators_and_notations_get_their_own_message(
-    text: str, what: str, position: int, suggestion: str | None
+def test_wrong_separator_or_notation_gets_specific_error(
+    text: str, expected_message: str, position: int, suggestion: str | None
 ) -> None:
-    """N4."""
-    error = refused(text)
-    assert what in str(error)
+    error = parse_error(text)
+    assert expected_message in str(error)
     assert error.position == position
     assert error.suggestion == suggestion
 
 
-def test_mixed_commas_and_semicolons_get_their_own_message() -> None:
-    """N3."""
-    assert "mixed" in str(refused("27000@a,27000@b;27000@c"))
-    assert "mixed" not in str(refused("27000@a;27000@b;27000@c"))
+def test_mixed_commas_and_semicolons_get_specific_error() -> None:
+    assert "mixed" in str(parse_error("27000@a,27000@b;27000@c"))
+    assert "mixed" not in str(parse_error("27000@a;27000@b;27000@c"))
 
 
-def test_a_semicolon_at_the_start_does_not_count_as_a_separator() -> None:
-    """N3: nor does a doubled one; the advice to keep one of two servers would be wrong."""
-    assert "before the first server" in str(refused("; 27000@a"))
-    assert "keep one" not in str(refused("27000@a;;27000@b;27000@c"))
+def test_leading_or_doubled_semicolon_is_not_counted_as_separator() -> None:
+    """The error must not advise keeping just one of the servers in these cases."""
+    assert "before the first server" in str(parse_error("; 27000@a"))
+    assert "keep one" not in str(parse_error("27000@a;;27000@b;27000@c"))
 
 
-def test_a_semicolon_before_a_comment_gets_the_rule_on_comments() -> None:
-    """I1, N3."""
-    assert "inline comments" in str(refused("27000@a ; old server"))
-    assert "inline comments" in str(refused("27000@a,27000@b,27000@c; old server"))
-    assert "comment" not in str(refused("27000@a;27000@b"))
+def test_semicolon_before_comment_gets_inline_comment_error() -> None:
+    assert "inline comments" in str(parse_error("27000@a ; old server"))
+    assert "inline comments" in str(parse_error("27000@a,27000@b,27000@c; old server"))
+    assert "comment" not in str(parse_error("27000@a;27000@b"))
 
 
 @pytest.mark.parametrize(
@@ -243,8 +238,7 @@ def test_a_semicolon_before_a_comment_gets_the_rule_on_comments() -> None:
         f"{TRIAD}\r\n",
     ],
 )
-def test_blanks_around_commas_and_one_pair_of_quotes_are_trimmed(text: str) -> None:
-    """N5."""
+def test_whitespace_and_surrounding_quotes_are_trimmed(text: str) -> None:
     assert str(parse_servername(text)) == TRIAD
 
 
@@ -262,30 +256,28 @@ def test_blanks_around_commas_and_one_pair_of_quotes_are_trimmed(text: str) -> N
         ("27000@a,027000@a,27000@c", 8),
     ],
 )
-def test_the_same_server_twice_is_refused_at_the_second(text: str, position: int) -> None:
-    """N5: the same host with the same port, or twice when one of the two has no port."""
-    error = refused(text)
+def test_duplicate_server_is_rejected_at_second_occurrence(text: str, position: int) -> None:
+    """Entries on one host are duplicates if their ports are equal, or if either has no port."""
+    error = parse_error(text)
     assert "twice" in str(error)
     assert error.position == position
 
 
-def test_the_name_of_a_license_file_is_not_a_host() -> None:
-    """N5: nor is it before a Ctrl-Z, the end of a DOS file."""
+def test_license_file_name_is_rejected_as_host() -> None:
+    # 0x1A is Ctrl-Z, the DOS end-of-file marker.
     for text in ("license.lic", "license.lic\x1a", "license.lic , lic2, lic3"):
-        assert "is a license file" in str(refused(text))
+        assert "is a license file" in str(parse_error(text))
 
 
-def test_one_host_may_serve_on_three_ports() -> None:
-    """N5: as a triad for tests does."""
+def test_same_host_with_different_ports_is_accepted() -> None:
     for text in ("27000@127.0.0.1,27001@127.0.0.1,27002@127.0.0.1", "27000@a,27000@b,27001@a"):
         assert str(parse_servername(text)) == text
 
 
-def test_an_error_carries_file_line_and_column_of_the_offending_character() -> None:
-    """N6."""
-    with pytest.raises(ServerNameError) as caught:
+def test_error_has_path_line_and_column_of_invalid_character() -> None:
+    with pytest.raises(ServerNameError) as exc_info:
         parse_servername("27000@lic1;27000@lic2", path="palclient.ini", line=3, column=12)
-    error = caught.value
+    error = exc_info.value
     assert error.path == "palclient.ini"
     assert error.line == 3
     assert error.column == 22
@@ -294,24 +286,24 @@ def test_an_error_carries_file_line_and_column_of_the_offending_character() -> N
 
 
 @pytest.mark.parametrize(
-    "before, gap", [("lic", "   "), ("l\tic", " \t  "), ("甲乙", "    "), ("e\u0301", " ")]
+    "prefix, caret_indent", [("lic", "   "), ("l\tic", " \t  "), ("甲乙", "    "), ("e\u0301", " ")]
 )
-def test_the_caret_stands_under_the_offending_character(before: str, gap: str) -> None:
-    """N6: also behind tabs, wide characters and accents."""
-    shown = refused(f"{before};27000@b").message.split("\n")
-    assert shown[1] == f"    {before};27000@b"
-    assert shown[2] == f"    {gap}^"
+def test_caret_aligns_after_tabs_wide_characters_and_accents(
+    prefix: str, caret_indent: str
+) -> None:
+    lines = parse_error(f"{prefix};27000@b").message.split("\n")
+    assert lines[1] == f"    {prefix};27000@b"
+    assert lines[2] == f"    {caret_indent}^"
 
 
-def test_an_error_has_no_control_characters_of_the_value() -> None:
-    """N6: the value may come from a file that anybody can write."""
+def test_error_message_escapes_control_characters() -> None:
+    """The value may come from a file that anyone can write."""
     for text in ("27000@a\x1b[2J", "\x1b]0;x\x07", "27000@a\x9b31m;", "27000@a\u202eb"):
-        assert all(char.isprintable() or char in "\n\t" for char in str(refused(text)))
+        assert all(char.isprintable() or char in "\n\t" for char in str(parse_error(text)))
 
 
 @pytest.mark.long
-def test_a_value_of_any_length_is_refused_quickly_and_shown_in_one_line() -> None:
-    """Every number from outside has a bound."""
+def test_huge_value_is_truncated_in_error_message() -> None:
     for text in (
         "27000@" + "a" * 1_000_000,
         ";" * 1_000_000,
@@ -319,20 +311,18 @@ def test_a_value_of_any_length_is_refused_quickly_and_shown_in_one_line() -> Non
         "[" * 1_000_000,
         "a." * 500_000 + "\x00",
     ):
-        assert max(map(len, refused(text).message.split("\n"))) < 130
+        assert max(map(len, parse_error(text).message.split("\n"))) < 130
 
 
-def test_the_result_names_its_source() -> None:
-    """N6: file and line, or what the caller passed."""
+def test_result_records_its_source() -> None:
     assert parse_servername("a", source="PALCLIENT_SERVERNAME").source == "PALCLIENT_SERVERNAME"
     assert parse_servername("a", path="x.ini", line=3, column=12).source == "x.ini, line 3"
     assert parse_servername("a", path="x.ini").source == "x.ini"
     assert parse_servername("a").source is None
 
 
-def test_the_error_is_a_value_error_and_survives_pickling() -> None:
-    """api.md: every error pickles and keeps its message."""
-    error = refused("27000@a;27000@b;27000@c")
+def test_error_survives_pickling() -> None:
+    error = parse_error("27000@a;27000@b;27000@c")
     assert isinstance(error, (ValueError, PalError, ConfigError))
     copy = pickle.loads(pickle.dumps(error))  # noqa: S301 - our own bytes
     assert str(copy) == str(error)
@@ -341,7 +331,7 @@ def test_the_error_is_a_value_error_and_survives_pickling() -> None:
 
 
 @pytest.mark.parametrize(
-    "sent, meant",
+    "pasted, suggestion",
     [
         ("27000@srv.test<mailto:27000@srv.test>", "27000@srv.test"),
         ("1@a <mailto:1@a>, 1@b [mailto:1@b], 1@c<mailto:1@c>", "1@a,1@b,1@c"),
@@ -352,7 +342,7 @@ def test_the_error_is_a_value_error_and_survives_pickling() -> None:
         ("\u200e\u206627000@srv\u2069\u200b", "27000@srv"),
     ],
 )
-def test_a_name_as_a_mail_delivers_it_is_corrected(sent, meant):
-    with pytest.raises(ServerNameError) as raised:
-        parse_servername(sent)
-    assert raised.value.suggestion == meant
+def test_value_pasted_from_email_or_browser_gets_suggestion(pasted, suggestion):
+    with pytest.raises(ServerNameError) as exc_info:
+        parse_servername(pasted)
+    assert exc_info.value.suggestion == suggestion

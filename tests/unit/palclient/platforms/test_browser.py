@@ -1,4 +1,4 @@
-"""A frozen program tries the browsers in turn."""
+"""A frozen application tries the installed browsers in order."""
 
 import subprocess
 import webbrowser
@@ -9,22 +9,24 @@ from palclient.platforms.browser import open_outside_bundle
 
 
 @pytest.mark.parametrize(
-    "names, tried, is_open",
+    "browsers, expected_attempts, expected_success",
     [("missing fails works other", 3, True), ("works fails", 1, True), ("fails missing", 2, False)],
 )
-def test_the_next_browser_is_tried_when_one_fails(monkeypatch, names, tried, is_open):
-    names, started = names.split(), []
+def test_next_browser_is_tried_when_one_fails(
+    monkeypatch, browsers, expected_attempts, expected_success
+):
+    browsers, commands = browsers.split(), []
 
-    def call(command, **_):
-        started.append(command)
+    def fake_call(command, **_):
+        commands.append(command)
         if command[0] == "missing":
             raise FileNotFoundError
         return int(command[0] == "fails")
 
-    monkeypatch.setattr(subprocess, "call", call)
+    monkeypatch.setattr(subprocess, "call", fake_call)
     monkeypatch.setattr(webbrowser, "_tryorder", [])
     monkeypatch.setattr(webbrowser, "_browsers", {})
-    for name in names:
+    for name in browsers:
         webbrowser.register(name, None, webbrowser.GenericBrowser(name))
-    assert open_outside_bundle("https://shop.example") is is_open
-    assert started == [[name, "https://shop.example"] for name in names[:tried]]
+    assert open_outside_bundle("https://shop.example") is expected_success
+    assert commands == [[name, "https://shop.example"] for name in browsers[:expected_attempts]]

@@ -1,4 +1,4 @@
-"""Escape sequences on a console of Windows, and waiting for a pipe."""
+"""ANSI escapes on a Windows console, and waiting for a pipe."""
 
 import os
 
@@ -10,8 +10,10 @@ from tests.support.systems import windows_only
 
 
 @windows_only
-@pytest.mark.parametrize("is_able, text", [(True, "\x1b[31mx\x1b[0m"), (False, "x")])
-def test_a_console_is_switched_to_escapes_or_gets_none(is_able, text, monkeypatch):
+@pytest.mark.parametrize("supports_ansi, expected", [(True, "\x1b[31mx\x1b[0m"), (False, "x")])
+def test_windows_console_gets_color_only_if_ansi_mode_can_be_enabled(
+    supports_ansi, expected, monkeypatch
+):
     """NUL, which claims to be a terminal, stands in for the console."""
     from palclient.platforms.windows import console
 
@@ -19,14 +21,14 @@ def test_a_console_is_switched_to_escapes_or_gets_none(is_able, text, monkeypatc
     for name in ("NO_COLOR", "TERM"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr(console, "_get_mode", lambda *_: True)
-    monkeypatch.setattr(console, "_set_mode", lambda _, mode: modes.append(mode) or is_able)
+    monkeypatch.setattr(console, "_set_mode", lambda _, mode: modes.append(mode) or supports_ansi)
     with open(os.devnull, "w") as terminal:
-        assert styled("x", "red", terminal) == text
+        assert styled("x", "red", terminal) == expected
+    # ENABLE_PROCESSED_OUTPUT | ENABLE_VIRTUAL_TERMINAL_PROCESSING
     assert modes == [5]
 
 
-def test_a_pipe_is_readable_with_data_and_at_its_end():
-    """Otherwise the wait ends at its limit."""
+def test_pipe_is_readable_only_with_data_or_at_eof():
     reader, writer = os.pipe()
     assert not wait_readable(reader, 0.01)
     os.write(writer, b"x")

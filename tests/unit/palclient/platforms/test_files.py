@@ -1,4 +1,4 @@
-"""Private files and folders, and locks."""
+"""Private files and directories, and file locks."""
 
 import os
 import sys
@@ -15,8 +15,7 @@ from palclient.platforms.files import (
 from tests.support.systems import is_private
 
 
-def test_a_new_file_is_private_and_an_old_one_is_kept(tmp_path):
-    """The opener honors the modes of ``open``, and translates no line ends."""
+def test_open_private_creates_private_file_and_honors_mode(tmp_path):
     path = tmp_path / "clé"
     for mode in ("xb", "ab"):
         with open(path, mode, opener=open_private) as file:
@@ -27,32 +26,29 @@ def test_a_new_file_is_private_and_an_old_one_is_kept(tmp_path):
     assert is_private(path)
 
 
-def test_a_new_folder_is_private(tmp_path):
-    """A second call is harmless; a file in its place is an error."""
-    folder = tmp_path / "site" / "state"
-    make_private_directory(folder)
-    (folder / "file").touch()
-    make_private_directory(folder)
-    assert is_private(folder)
+def test_make_private_directory_is_idempotent_and_rejects_file(tmp_path):
+    directory = tmp_path / "site" / "state"
+    make_private_directory(directory)
+    (directory / "file").touch()
+    make_private_directory(directory)
+    assert is_private(directory)
     with pytest.raises(FileExistsError):
-        make_private_directory(folder / "file")
+        make_private_directory(directory / "file")
 
 
-def test_what_exists_can_be_restricted(tmp_path):
-    """Its owner still reads it."""
+def test_make_private_restricts_existing_file_and_directory(tmp_path):
     path = tmp_path / "state" / "file"
     path.parent.mkdir()
     path.write_text("kept")
-    for each in (path.parent, path):
-        make_private(each)
-        assert is_private(each)
+    for target in (path.parent, path):
+        make_private(target)
+        assert is_private(target)
     assert path.read_text() == "kept"
     with pytest.raises(FileNotFoundError):
         make_private(tmp_path / "missing")
 
 
-def test_a_lock_lasts_until_the_file_is_closed(tmp_path):
-    """Meanwhile the file can be read."""
+def test_lock_is_held_until_close_and_allows_reading(tmp_path):
     path = tmp_path / "journal"
     path.write_bytes(b"text")
     with open(path, "r+b") as second:
@@ -65,15 +61,13 @@ def test_a_lock_lasts_until_the_file_is_closed(tmp_path):
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows does not fork")
 @pytest.mark.parametrize("is_child", [False, True])
-def test_a_lock_ends_with_its_block_although_a_forked_child_has_the_file(
-    tmp_path, monkeypatch, is_child
-):
-    """A copy of the descriptor is what a fork leaves. The child itself must not end the lock."""
-    with open(tmp_path / "lock", "ab") as other:
+def test_only_parent_releases_lock_shared_with_forked_child(tmp_path, monkeypatch, is_child):
+    """A duplicated descriptor simulates the fork, and a changed PID simulates being the child."""
+    with open(tmp_path / "lock", "ab") as contender:
         with open(tmp_path / "lock", "ab") as file, best_effort_lock(file, 0):
-            copy = os.dup(file.fileno())
-            assert try_lock(other) is False
+            inherited_fd = os.dup(file.fileno())
+            assert try_lock(contender) is False
             if is_child:
                 monkeypatch.setattr(os, "getpid", lambda: 1)
-        with open(copy, "ab"):
-            assert try_lock(other) is not is_child
+        with open(inherited_fd, "ab"):
+            assert try_lock(contender) is not is_child

@@ -8,17 +8,17 @@ from palclient.platforms.loops import new_server_loop
 from tests.support.stubs.faulty_servers import LINGER_FORMAT
 
 
-def test_a_port_outlives_connections_that_are_reset(caplog):
+def test_server_keeps_accepting_after_connection_resets(caplog):
     """A port scanner or a health check resets connections before they are accepted."""
 
-    class Greeter(asyncio.Protocol):
+    class GreetingProtocol(asyncio.Protocol):
         def connection_made(self, transport):
             transport.write(b"hello")
             transport.close()
 
     async def main():
         async with await asyncio.get_running_loop().create_server(
-            Greeter, "127.0.0.1", 0
+            GreetingProtocol, "127.0.0.1", 0
         ) as server:
             address = server.sockets[0].getsockname()
             for _ in range(20):
@@ -27,18 +27,18 @@ def test_a_port_outlives_connections_that_are_reset(caplog):
                         socket.SOL_SOCKET, socket.SO_LINGER, struct.pack(LINGER_FORMAT, 1, 0)
                     )
             reader, writer = await asyncio.open_connection(*address)
-            said = await reader.read()
+            greeting = await reader.read()
             writer.close()
             await writer.wait_closed()
-            return said
+            return greeting
 
     with asyncio.Runner(loop_factory=new_server_loop) as runner:
         assert runner.run(main()) == b"hello"
     assert not caplog.records
 
 
-def test_no_timer_runs_early():
-    """The clock of Windows ticks every 16 ms, and asyncio would not wait for less."""
+def test_short_sleep_advances_loop_clock():
+    """The Windows clock ticks every 16 ms, and plain asyncio would skip a shorter sleep."""
     with asyncio.Runner(loop_factory=new_server_loop) as runner:
         for _ in range(5):
             before = runner.get_loop().time()

@@ -1,4 +1,4 @@
-"""A call in the background whose owner has cancelled it leaves no result behind."""
+"""A cancelled background call passes its result to the discard callback."""
 
 import threading
 
@@ -6,16 +6,16 @@ from palclient.runtime.background import BackgroundCall
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 
 
-def test_a_seat_that_arrives_just_after_cancel_is_discarded():
-    arrives, discarded = threading.Event(), []
-    call = BackgroundCall(lambda: arrives.wait(WAIT_TIMEOUT_S) and "seat", discarded.append)
+def test_result_arriving_after_cancel_is_discarded():
+    may_finish, discarded = threading.Event(), []
+    call = BackgroundCall(lambda: may_finish.wait(WAIT_TIMEOUT_S) and "seat", discarded.append)
     call.cancel()
-    arrives.set()
+    may_finish.set()
     wait_until(lambda: call.is_done, "the call ends")
     assert discarded == ["seat"]
 
 
-def test_a_seat_that_arrived_just_before_cancel_is_discarded_once():
+def test_result_arriving_before_cancel_is_discarded_once():
     discarded = []
     call = BackgroundCall(lambda: "seat", discarded.append)
     wait_until(lambda: call.is_done, "the call ends")

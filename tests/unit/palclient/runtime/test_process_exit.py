@@ -1,4 +1,4 @@
-"""The return of the seats of many clients at the exit of the process."""
+"""Checking in the seats of all clients when the process exits."""
 
 from __future__ import annotations
 
@@ -18,37 +18,41 @@ from palclient.runtime.process_exit import (
 from palclient.transport.default import DefaultTransport
 
 
-class RecordingOwner:
-    """Holds seats, and records the time that it gets to return them."""
+class FailingSeatOwner:
+    """Stands in for a client whose check-in at exit fails, and records the timeout it was given."""
 
     def __init__(self) -> None:
-        self.given_s: list[float] = []
+        self.timeouts_s: list[float] = []
         self.transport = DefaultTransport()
 
     def after_fork(self) -> None:
-        """Do nothing."""
+        """Do nothing, since this stub has no state to reset after a fork."""
 
     def close_flow(self, timeout_s: float) -> Flow[None]:
         """Record the time limit, then fail."""
         yield FlowStep(wake_at=monotonic())
-        self.given_s.append(timeout_s)
+        self.timeouts_s.append(timeout_s)
         raise OSError("the network is gone")
 
 
-@pytest.mark.parametrize("clients", [1, 2, 3, 50])
-def test_a_client_with_silent_servers_leaves_time_for_the_others(clients: int) -> None:
-    """At exit 1 s for each client, 2 s in all."""
-    owners = [RecordingOwner() for _ in range(clients)]
+@pytest.mark.parametrize("client_count", [1, 2, 3, 50])
+def test_exit_timeout_is_divided_among_clients(client_count: int) -> None:
+    """A client with unreachable servers must not keep the others from checking in their seats."""
+    owners = [FailingSeatOwner() for _ in range(client_count)]
     close_each(list[SeatOwner](owners))
-    shares_s = [owner.given_s for owner in owners]
-    assert all(len(given_s) == 1 and given_s[0] <= OWNER_EXIT_TIMEOUT_S for given_s in shares_s)
-    assert shares_s[0][0] <= TOTAL_EXIT_TIMEOUT_S / clients
+    timeouts_by_owner = [owner.timeouts_s for owner in owners]
+    assert all(
+        len(timeouts_s) == 1 and timeouts_s[0] <= OWNER_EXIT_TIMEOUT_S
+        for timeouts_s in timeouts_by_owner
+    )
+    assert timeouts_by_owner[0][0] <= TOTAL_EXIT_TIMEOUT_S / client_count
 
 
-def test_a_closed_client_leaves_no_finalizer():
-    """One that is open needs its own, for the children of multiprocessing."""
-    before = set(util._finalizer_registry)
+def test_closing_client_removes_multiprocessing_finalizer():
+    """An open client needs the finalizer, because multiprocessing children skip atexit handlers."""
+    finalizers_before = set(util._finalizer_registry)
     with Client("1@127.0.0.1") as client:
+        # Reading the configuration opens the client.
         assert client.config
-        assert len(set(util._finalizer_registry) - before) == 1
-    assert set(util._finalizer_registry) <= before
+        assert len(set(util._finalizer_registry) - finalizers_before) == 1
+    assert set(util._finalizer_registry) <= finalizers_before

@@ -8,37 +8,40 @@ from typing import Any
 from palclient import Client, logs
 
 
-class StubLoop:
-    """The loop of a renewal thread, which runs a function instead."""
+class StubRenewalLoop:
+    """Replaces the renewal thread's main loop with a function."""
 
     def __init__(self, run: Any) -> None:
         self.run = run
 
 
-def test_a_thread_that_ends_late_leaves_the_log_records_of_its_successor_alone() -> None:
-    """Else the successor would wait for log handlers, and renew too late."""
-    has_begun, may_end = threading.Event(), threading.Event()
-    numbers: list[int] = []
+def test_exiting_thread_keeps_log_forwarder_of_its_successor() -> None:
+    """Without its forwarder, the new renewal thread could block in a log handler and renew late."""
+    second_started, second_may_exit = threading.Event(), threading.Event()
+    thread_ids: list[int] = []
 
     def run_second() -> None:
-        numbers.append(threading.get_ident())
-        has_begun.set()
-        may_end.wait(30)
+        thread_ids.append(threading.get_ident())
+        second_started.set()
+        second_may_exit.wait(30)
 
     def run_first() -> None:
-        numbers.append(threading.get_ident())
-        second.start()
-        assert has_begun.wait(30)
+        thread_ids.append(threading.get_ident())
+        second_thread.start()
+        assert second_started.wait(30)
 
     with Client("1@127.0.0.1") as client:
         renewal_thread: Any = client._provider.open().renewal_thread
-        second = threading.Thread(
-            target=renewal_thread._run, args=(StubLoop(run_second), threading.Event()), daemon=True
+        second_thread = threading.Thread(
+            target=renewal_thread._run,
+            args=(StubRenewalLoop(run_second), threading.Event()),
+            daemon=True,
         )
-        renewal_thread._run(StubLoop(run_first), threading.Event())
+        renewal_thread._run(StubRenewalLoop(run_first), threading.Event())
         try:
-            assert [number in logs.forwarders for number in numbers] == [False, True]
+            # The first thread has finished, and the second is still running.
+            assert [thread_id in logs.forwarders for thread_id in thread_ids] == [False, True]
         finally:
-            may_end.set()
-            second.join(30)
-        assert not logs.forwarders.keys() & set(numbers)
+            second_may_exit.set()
+            second_thread.join(30)
+        assert not logs.forwarders.keys() & set(thread_ids)

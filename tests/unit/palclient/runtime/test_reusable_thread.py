@@ -17,23 +17,23 @@ def _no_idle_threads(monkeypatch):
 
 
 def run_job():
-    """Return the thread that has run a job."""
+    """Submit an empty job, and return the thread that ran it."""
     threads = SimpleQueue()
     submit_job(Job(lambda: None, lambda: threads.put(threading.current_thread())), "test")
     return threads.get(timeout=WAIT_TIMEOUT_S)
 
 
-def test_a_thread_is_reused_unless_it_hangs():
-    first, release = run_job(), threading.Event()
-    assert run_job() is first
+def test_thread_is_reused_unless_busy():
+    first_thread, release = run_job(), threading.Event()
+    assert run_job() is first_thread
     submit_job(Job(lambda: release.wait(2 * WAIT_TIMEOUT_S), lambda: None), "test")
     try:
-        assert run_job() is not first
+        assert run_job() is not first_thread
     finally:
         release.set()
 
 
-def test_an_idle_thread_exits(monkeypatch):
+def test_idle_thread_exits(monkeypatch):
     monkeypatch.setattr(reusable_thread, "IDLE_S", 0.01)
     thread = run_job()
     thread.join(WAIT_TIMEOUT_S)
@@ -41,21 +41,22 @@ def test_an_idle_thread_exits(monkeypatch):
     assert run_job() is not thread
 
 
-def test_no_job_is_lost_while_a_thread_exits(monkeypatch):
+def test_no_job_is_lost_while_idle_thread_exits(monkeypatch):
+    """With no idle time, each job races with a thread's exit. ``run_job`` raises if it is lost."""
     monkeypatch.setattr(reusable_thread, "IDLE_S", 0)
     assert all(run_job().daemon for _ in range(200))
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
-def test_a_forked_child_starts_its_own_thread_and_exits_without_waiting_for_it():
+def test_forked_child_runs_job_and_exits_despite_idle_thread():
     program = """
 import os, threading
 from palclient.runtime import reusable_thread
 reusable_thread.IDLE_S = 3600
 def run_job():
-    done = threading.Event()
-    reusable_thread.submit_job(reusable_thread.Job(lambda: None, done.set), "test")
-    return done.wait(10)
+    finished = threading.Event()
+    reusable_thread.submit_job(reusable_thread.Job(lambda: None, finished.set), "test")
+    return finished.wait(10)
 run_job()
 if os.fork():
     print("status", os.wait()[1])

@@ -1,4 +1,4 @@
-"""Test how a running flow gets its events."""
+"""How `FlowDriver` delivers events to a flow."""
 
 from __future__ import annotations
 
@@ -9,34 +9,34 @@ from palclient.runtime.flow_driver import FlowDriver
 from palclient.transport.background_request import BackgroundHttpRequest, RawResponse
 
 
-class Nudges:
-    """Counts the nudges, as a wakeup that nobody waits for."""
+class CountingWaker:
+    """Counts wakeups instead of waking a thread."""
 
     def __init__(self) -> None:
         self.count = 0
 
     def notify(self) -> None:
-        """Count."""
+        """Count a wakeup."""
         self.count += 1
 
 
-class Elsewhere:
-    """A transport whose calls end when the test says so."""
+class ManualTransport:
+    """A transport whose requests stay in flight until the test finishes them."""
 
     def __init__(self) -> None:
-        self.ends: dict[int, BackgroundHttpRequest] = {}
+        self.in_flight: dict[int, BackgroundHttpRequest] = {}
 
-    def exchange(self, call: PendingRequest, wakeup: Waker) -> BackgroundHttpRequest:
-        """Create a call."""
-        return BackgroundHttpRequest(call, wakeup, self._send)
+    def exchange(self, request: PendingRequest, wakeup: Waker) -> BackgroundHttpRequest:
+        """Return a background request that is only recorded, not sent over the network."""
+        return BackgroundHttpRequest(request, wakeup, self._send)
 
     def _send(self, exchange: BackgroundHttpRequest) -> None:
-        self.ends[exchange.pending.id] = exchange
+        self.in_flight[exchange.pending.id] = exchange
 
 
-def test_one_nudge_for_two_calls_delivers_both() -> None:
-    """Else the second waits for its deadline: a status report took 2 s with a mocked triad."""
-    calls = [
+def test_simultaneous_responses_are_both_delivered_without_delay() -> None:
+    """Two responses may share one wakeup. The second must not wait until its deadline."""
+    requests = [
         PendingRequest(
             id=number,
             node=number,
@@ -50,24 +50,25 @@ def test_one_nudge_for_two_calls_delivers_both() -> None:
     events: list[FlowEvent] = []
 
     def flow() -> Flow[None]:
-        events.append((yield FlowStep(start=tuple(calls))))
+        events.append((yield FlowStep(start=tuple(requests))))
         events.append((yield FlowStep()))
         yield FlowStep()
 
-    transport = Elsewhere()
-    run = FlowDriver(flow(), transport, Nudges())
-    run.start()
-    assert not run.advance(1.0)
-    assert run.next_deadline == 50.0
-    for call in calls:
-        transport.ends[call.id].finish(RawResponse(200, "", b"", ""))
-    assert run.advance(2.0)
-    assert run.next_deadline <= 2.0
-    assert run.advance(2.0)
+    transport = ManualTransport()
+    driver = FlowDriver(flow(), transport, CountingWaker())
+    driver.start()
+    # advance(now) delivers at most one event, and returns whether it did.
+    assert not driver.advance(1.0)
+    assert driver.next_deadline == 50.0
+    for request in requests:
+        transport.in_flight[request.id].finish(RawResponse(200, "", b"", ""))
+    assert driver.advance(2.0)
+    assert driver.next_deadline <= 2.0
+    assert driver.advance(2.0)
     assert [(type(event), event.request_id) for event in events] == [
         (HttpResponse, 1),
         (HttpResponse, 2),
     ]
-    assert not run.advance(2.0)
-    assert run.next_deadline > 2.0
-    run.close()
+    assert not driver.advance(2.0)
+    assert driver.next_deadline > 2.0
+    driver.close()

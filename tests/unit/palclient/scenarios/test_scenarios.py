@@ -1,4 +1,4 @@
-"""Run the scenarios in the ``*.txt`` files of this folder.
+"""Run the scenarios in the ``*.txt`` files of this directory.
 
 Each consists of a command, its input, ``----`` and the expected output.
 
@@ -32,24 +32,24 @@ from palclient.formats.ini import read_ini
 from palclient.formats.servername import parse_servername
 
 REWRITE = bool(os.environ.get("PALCLIENT_REWRITE"))
-FILES = sorted(Path(__file__).parent.glob("*.txt"))
+SCENARIO_FILES = sorted(Path(__file__).parent.glob("*.txt"))
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Scenario:
-    """One scenario of a file: the line of its command, and its parts."""
+    """A command, its input and its expected output, and where they start in the scenario file."""
 
     line: int
-    remarks: str
+    comments: str
     command: str
-    given: str
+    input_text: str
     expected: str
 
 
-def scenarios(path: Path) -> Iterator[Scenario]:
-    """Yield the scenarios of a file in order."""
+def read_scenarios(path: Path) -> Iterator[Scenario]:
+    """Parse blocks of comments, a command, input lines, ``----`` and the expected output."""
     for match in re.finditer(
-        r"(?P<remarks>(?:#.*\n)*)(?P<command>.+)\n(?P<given>(?:.*\n)*?)"
+        r"(?P<comments>(?:#.*\n)*)(?P<command>.+)\n(?P<input_text>(?:.*\n)*?)"
         r"----\n(?P<expected>(?:.+\n)*)",
         path.read_text("utf-8"),
     ):
@@ -59,20 +59,23 @@ def scenarios(path: Path) -> Iterator[Scenario]:
         )
 
 
-def seen(command: str, given: str, folder: Path) -> str:
-    """Return the output that an administrator gets."""
+def run_scenario(command: str, input_text: str, directory: Path) -> str:
+    """Run a "servername", "ini" or "find" command, and return its output or error message."""
+    # Expand the placeholders for invisible characters.
     text = re.sub(
-        r"<U\+([0-9A-F]{4,6})>", lambda match: chr(int(match[1], 16)), given.replace("<TAB>", "\t")
+        r"<U\+([0-9A-F]{4,6})>",
+        lambda match: chr(int(match[1], 16)),
+        input_text.replace("<TAB>", "\t"),
     )
     verb, *options = command.split()
     try:
         if verb == "servername":
             return f"{parse_servername(text)}"
         if verb == "ini":
-            return _seen_in_ini(text, options)
-        return _seen_by_search(text, folder).replace(str(folder), "").replace("\\", "/")
+            return _run_ini_scenario(text, options)
+        return _run_find_scenario(text, directory).replace(str(directory), "").replace("\\", "/")
     except ConfigError as error:
-        message = str(error).replace(str(folder), "")
+        message = str(error).replace(str(directory), "")
         if verb == "find":
             message = message.replace("\\", "/")
         return (
@@ -82,65 +85,82 @@ def seen(command: str, given: str, folder: Path) -> str:
         )
 
 
-def _seen_in_ini(text: str, options: list[str]) -> str:
+def _run_ini_scenario(text: str, options: list[str]) -> str:
+    """Parse ``text`` as an INI file, and return its SERVERNAME and warnings as text.
+
+    ``options`` is empty, ``[ENCODING]`` or ``["bom", ENCODING]``.
+    """
     encoding = options[-1] if options else "latin-1"
     content = (("\ufeff" if options[:1] == ["bom"] else "") + text).encode(encoding)
     document = dataclasses.replace(read_ini(content), path="palclient.ini")
-    shown = [f"{document.servername()}  ({document.servername().source})"]
+    lines = [f"{document.servername()}  ({document.servername().source})"]
     return "\n".join(
-        shown
-        + [f"warning, line {w.line}, column {w.column}: {w.message}" for w in document.warnings()]
+        lines
+        + [
+            f"warning, line {warning.line}, column {warning.column}: {warning.message}"
+            for warning in document.warnings()
+        ]
     )
 
 
-def _seen_by_search(text: str, folder: Path) -> str:
+def _run_find_scenario(text: str, directory: Path) -> str:
+    """Search for SERVERNAME, and return the list of places searched as text.
+
+    Each line of ``text`` sets up ``variable NAME=VALUE`` or ``file PATH=CONTENT``.
+    """
     environ: dict[str, str] = {}
     for line in text.split("\n"):
-        what, _, rest = line.partition(" ")
+        kind, _, rest = line.partition(" ")
         name, _, value = rest.partition("=")
-        if what == "variable":
-            environ[name] = value.replace("FOLDER", str(folder))
-        elif what == "file":
-            (folder / name).parent.mkdir(exist_ok=True)
-            (folder / name).write_text(f"[License]\n{value}\n")
-    outside = Environment(
+        if kind == "variable":
+            environ[name] = value.replace("FOLDER", str(directory))
+        elif kind == "file":
+            (directory / name).parent.mkdir(exist_ok=True)
+            (directory / name).write_text(f"[License]\n{value}\n")
+    environment = Environment(
         environ=environ,
-        application_directory=lambda: str(folder / "app"),
+        application_directory=lambda: str(directory / "app"),
         config_directories=lambda app: (
-            ("config directory of the user", str(folder / "user" / app)),
-            ("config directory of the site", str(folder / "site")),
+            ("config directory of the user", str(directory / "user" / app)),
+            ("config directory of the site", str(directory / "site")),
         ),
         registry=lambda: (),
     )
     return "\n".join(
-        map(str, find_servername(ini_names=["palclient.ini"], environment=outside).trail)
+        map(str, find_servername(ini_names=["palclient.ini"], environment=environment).trail)
     )
 
 
-@pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_the_output_matches_the_scenario(path: Path, tmp_path: Path) -> None:
-    """N6: each error has the position, the problem, the reason and the correction."""
-    before = list(scenarios(path))
-    after = []
-    for number, scenario in enumerate(before):
-        folder = tmp_path / str(number)
-        folder.mkdir()
-        after.append(
-            dataclasses.replace(scenario, expected=seen(scenario.command, scenario.given, folder))
+@pytest.mark.parametrize("path", SCENARIO_FILES, ids=lambda path: path.stem)
+def test_config_parser_output_matches_scenario_file(path: Path, tmp_path: Path) -> None:
+    """Compare results and error messages with a golden file, which REWRITE mode updates."""
+    recorded = list(read_scenarios(path))
+    regenerated = []
+    for number, scenario in enumerate(recorded):
+        directory = tmp_path / str(number)
+        directory.mkdir()
+        regenerated.append(
+            dataclasses.replace(
+                scenario, expected=run_scenario(scenario.command, scenario.input_text, directory)
+            )
         )
     if REWRITE:
         blocks = [
-            "\n".join(filter(None, (s.remarks, s.command, s.given, "----", s.expected)))
-            for s in after
+            "\n".join(
+                filter(
+                    None, (entry.comments, entry.command, entry.input_text, "----", entry.expected)
+                )
+            )
+            for entry in regenerated
         ]
         path.write_text("\n\n".join(blocks) + "\n", "utf-8", newline="\n")
-    for scenario, now in zip(before, after, strict=True):
-        assert now.expected == scenario.expected, (
-            f"{path.name}, line {scenario.line}: {scenario.given!r}"
+    for scenario, actual in zip(recorded, regenerated, strict=True):
+        assert actual.expected == scenario.expected, (
+            f"{path.name}, line {scenario.line}: {scenario.input_text!r}"
         )
 
 
-def test_scenarios_exist() -> None:
-    """Guard against a moved folder, for which the test above would pass."""
-    assert len(FILES) >= 3
-    assert sum(len(list(scenarios(path))) for path in FILES) >= 60
+def test_scenario_files_exist() -> None:
+    """If the scenario files were moved, the test that runs them would check nothing."""
+    assert len(SCENARIO_FILES) >= 3
+    assert sum(len(list(read_scenarios(path))) for path in SCENARIO_FILES) >= 60
