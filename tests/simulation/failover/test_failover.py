@@ -5,14 +5,14 @@ Commands:
 
 - ``checkout [timeout=S] [wait=S] [known=NODE@TERM] [random=X] [servers=TEXT]``: one checkout;
   without ``known`` the client knows no master;
-- ``keep until=S [ttl=S] [leases=N] [reacquire=never] [random=X]``: renew leases that the primary
+- ``renew until=S [ttl=S] [leases=N] [reacquire=never] [random=X]``: renew leases that the primary
   granted in term 7 at 0.
 
 Each input line is ``[SECONDS] NODE BEHAVIOR``. Behaviors: ``down``, ``frozen``, ``garbage``,
 ``master TERM``, ``standby MASTER TERM``, ``electing TERM``, ``no-quorum TERM``,
-``overloaded TERM SECONDS``, ``denies TERM PROBLEM``, ``line TERM SECONDS``, ``slow TERM SECONDS``,
-``forgetful TERM [PROBLEM]`` (a master without leases, which denies claims with PROBLEM).
-With ``hasty`` before its behavior, a node rejects long polls immediately. With
+``overloaded TERM SECONDS``, ``denies TERM PROBLEM``, ``queueing TERM SECONDS``,
+``slow TERM SECONDS``, ``no-leases TERM [PROBLEM]`` (denies claims with PROBLEM).
+With ``no-long-poll`` before its behavior, a node rejects long polls immediately. With
 ``cluster=ID`` after it, the node belongs to another cluster.
 
 ``PALCLIENT_REWRITE=1`` in the environment rewrites the expected output; review the diff before you
@@ -105,8 +105,8 @@ def master_without_leases(term: int, denial: str = "") -> NodeBehavior:
 
 def parse_behavior(tokens: list[str], ttl_s: float) -> NodeBehavior:
     """Parse a scripted node's behavior, such as ``standby primary 7 cluster=new``."""
-    rejects_long_polls = tokens[0] == "hasty"
-    name, *args = tokens[rejects_long_polls:]
+    rejects_long_polls = tokens[0] == "no-long-poll"
+    name, *args = tokens[1:] if rejects_long_polls else tokens
     cluster_ids = [token.partition("=")[2] for token in args if token.startswith("cluster=")]
     args = [token for token in args if not token.startswith("cluster=")]
     factories: dict[str, Callable[[], NodeBehavior]] = {
@@ -119,9 +119,9 @@ def parse_behavior(tokens: list[str], ttl_s: float) -> NodeBehavior:
         "no-quorum": lambda: no_quorum(int(args[0])),
         "overloaded": lambda: overloaded(int(args[0]), float(args[1])),
         "denies": lambda: denying_master(int(args[0]), args[1]),
-        "line": lambda: queueing_master(int(args[0]), float(args[1])),
+        "queueing": lambda: queueing_master(int(args[0]), float(args[1])),
         "slow": lambda: slow_master(int(args[0]), float(args[1])),
-        "forgetful": lambda: master_without_leases(int(args[0]), *args[1:]),
+        "no-leases": lambda: master_without_leases(int(args[0]), *args[1:]),
     }
     behavior = factories[name]()
     behavior = replace(
@@ -210,7 +210,9 @@ def run_scenario(scenario: str) -> str:
     verb, *tokens = command.split()
     options = dict(token.split("=", 1) for token in tokens)
     return "\n".join(
-        {"checkout": run_checkout_scenario, "keep": run_renewal_scenario}[verb](node_lines, options)
+        {"checkout": run_checkout_scenario, "renew": run_renewal_scenario}[verb](
+            node_lines, options
+        )
     )
 
 

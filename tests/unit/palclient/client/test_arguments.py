@@ -87,6 +87,7 @@ def test_default_holder_sanitizes_names_from_environment(
     provider.open()
     holder = provider.holder
     check_holder(holder)
+
     assert holder.user == "ann?"
     assert holder.host == "unknown"
     assert holder.app == "two?lines"

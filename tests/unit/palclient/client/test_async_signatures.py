@@ -47,7 +47,8 @@ def public_members(cls: type) -> dict[str, object]:
 def test_sync_and_async_classes_have_same_members_and_signatures(
     sync_class: type, async_class: type
 ) -> None:
-    sync_members, async_members = public_members(sync_class), public_members(async_class)
+    sync_members = public_members(sync_class)
+    async_members = public_members(async_class)
     assert {SYNC_TO_ASYNC_NAMES.get(name, name) for name in sync_members} == set(async_members)
     for name, member in sync_members.items():
         if inspect.isfunction(member):
@@ -81,6 +82,7 @@ def test_async_checkout_wrapper_implements_coroutine_protocol() -> None:
 
     acquiring = Acquiring(failing_checkout())
     assert inspect.isawaitable(acquiring)
+
     with pytest.raises(NotImplementedError):
         acquiring.send(None)
     closed = Acquiring(failing_checkout())

@@ -38,10 +38,13 @@ async def sample_async_application(client: AsyncClient) -> str:
 def test_mocked_lease_attributes_can_be_set_and_read(lease_class: Any, *, spec_set: bool) -> None:
     lease = mock.create_autospec(lease_class, instance=True, spec_set=spec_set)
     assert isinstance(lease, lease_class)
+
     lease.state.value = "held"
     assert lease.state.value == "held"
+
     lease.state = LeaseState.SUSPECT
     assert lease.state.value == "suspect"
+
     # Raises AttributeError if the mock lacks any of these attributes.
     attrgetter("grant.seq", "master.host", "valid", "term", "id", "feature.upper")(lease)
     with pytest.raises(AttributeError):
@@ -58,10 +61,13 @@ def test_mocked_lease_rejects_unknown_argument(lease_class: Any) -> None:
 
 def test_application_runs_with_mocked_client() -> None:
     client = mock.create_autospec(Client, instance=True)
-    lease = client.checkout.return_value = mock.create_autospec(Lease, instance=True)
+    lease = mock.create_autospec(Lease, instance=True)
+    client.checkout.return_value = lease
     lease.__enter__.return_value = lease
     lease.configure_mock(feature="RISK", state=LeaseState.HELD, **{"grant.term": 3})
+
     assert sample_application(client) == "RISK: held, term 3"
+
     client.checkout.assert_called_once_with("RISK", wait=5.0)
     lease.__exit__.assert_called_once()
     client.checkout.side_effect = SeatsTaken(

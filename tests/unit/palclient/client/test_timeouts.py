@@ -23,9 +23,9 @@ FAULTS = {
     "silent": scripted_triad.frozen(),
     "garbled": scripted_triad.unrelated_service(),
     "resetting": scripted_triad.failing_with(FailureKind.RESET, sent=True),
-    "without quorum": scripted_triad.no_quorum(7),
-    "electing": scripted_triad.electing(7),
-    "overloaded": scripted_triad.overloaded(7, 30),
+    "without quorum": scripted_triad.no_quorum(term=7),
+    "electing": scripted_triad.electing(term=7),
+    "overloaded": scripted_triad.overloaded(term=7, retry_after_s=30),
 }
 parametrize_faults = pytest.mark.parametrize("fault", FAULTS.values(), ids=list(FAULTS))
 approx = partial(pytest.approx, abs=0.02)
@@ -64,7 +64,8 @@ def triad(monkeypatch):
 
     Lease renewal, exit handlers and background closing are disabled.
     """
-    triad, test_thread = scripted_triad.ScriptedTriad(), threading.current_thread()
+    triad = scripted_triad.ScriptedTriad()
+    test_thread = threading.current_thread()
     triad.set_behavior("primary", scripted_triad.master(7, grant_all, ttl_s=100))
 
     def select_by_thread(virtual, real):
@@ -176,7 +177,7 @@ def test_any_response_restores_full_checkin_timeout(triad, client):
     # After this failure, check-ins use a shorter timeout than the usual 2 s.
     duration_of(triad, leases[0].checkin)
     # The nodes respond again, so they may elect a master soon.
-    triad.behaviors[:] = [scripted_triad.no_quorum(7)] * 3
+    triad.behaviors[:] = [scripted_triad.no_quorum(term=7)] * 3
     assert duration_of(triad, leases[1].checkin) == approx(2)
 
 
@@ -197,6 +198,7 @@ def test_background_close_uses_full_timeout_for_unresponsive_nodes(triad):
     leases[0].checkin()
     client.close()
     flow = leases[1]._session.close_flow(is_background=True)
+
     assert duration_of(triad, lambda: triad.runner.run_until_complete(triad.spawn(flow))) > 1.9
 
 

@@ -34,6 +34,7 @@ def test_older_attempts_with_same_outcome_are_merged() -> None:
     log = FailedAttemptLog()
     log.add(make_probe("lic2", "timed out"))
     oldest, merged, *recent = log_refused_connections(MAX_RECENT_ATTEMPTS + 40, log).probes()
+
     assert oldest == make_probe("lic2", "timed out")
     assert merged == replace(make_probe("lic1", "refused", "39"), times=40)
     assert [probe.detail for probe in recent] == [
@@ -57,6 +58,7 @@ def test_error_after_15_minutes_of_retries_counts_every_request() -> None:
     request_count = sum(
         len(triad.request_times(role)) for role in ("primary", "secondary", "tertiary")
     )
+
     assert request_count > 1000
     assert sum(probe.times for probe in error.probes) == request_count
     # Older attempts are merged into one entry per node.

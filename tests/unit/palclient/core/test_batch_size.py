@@ -21,7 +21,8 @@ def after_successes(batch: AdaptiveBatchSize, count: int) -> AdaptiveBatchSize:
 
 def test_timeouts_halve_batch_limit_down_to_one() -> None:
     """The second timeout goes further, straight to a size that fits in one packet."""
-    batch, limits = UNLIMITED, []
+    batch = UNLIMITED
+    limits = []
     for size in (40, 20, 8, 4, 2, 1, 1):
         batch = batch.after_timeout(size)
         limits.append(batch.limit)
@@ -39,7 +40,8 @@ def test_batch_limit_doubles_after_enough_successes() -> None:
 
 def test_failed_increase_raises_success_threshold() -> None:
     """Each timeout at size 40 restores size 20, and requires more successes before the next try."""
-    batch, thresholds = UNLIMITED.after_timeout(40), []
+    batch = UNLIMITED.after_timeout(40)
+    thresholds = []
     for _ in range(6):
         batch = after_successes(batch, batch.success_threshold).after_timeout(40)
         assert batch.limit == 20

@@ -91,6 +91,7 @@ def test_denial_raises_server_message_without_trying_other_nodes(problem: str) -
     with pytest.raises(CheckoutDenied, match=r"CAD: \(-99\) Because\.") as exc_info:
         triad.checkout(wait_s=60.0)
     error = exc_info.value
+
     assert error.feature == "CAD"
     assert error.reason == problem
     assert error.code == -99
@@ -106,6 +107,7 @@ def test_full_pool_raises_retryable_seats_taken(problem: str) -> None:
     with pytest.raises(SeatsTaken) as exc_info:
         triad.checkout()
     error = exc_info.value
+
     assert error.reason == problem
     assert error.in_use == 5
     assert error.total == 5
@@ -147,6 +149,7 @@ def test_each_problem_type_raises_expected_error(problem: str) -> None:
     triad.set_behavior("tertiary", down())
     with pytest.raises(PalError) as exc_info:
         triad.checkout(timeout_s=2.0)
+
     assert type(exc_info.value) is ERROR_BY_PROBLEM[problem]
     # Requests per second and node: there was no retry storm.
     assert triad.peak_request_rate() <= 8
@@ -161,6 +164,7 @@ def test_denial_after_lost_response_still_requires_checkin() -> None:
     triad.set_behavior("tertiary", down())
     with pytest.raises(SeatsTaken):
         triad.checkout()
+
     assert triad.progress.may_hold_seats
 
 
@@ -172,15 +176,21 @@ def test_denial_requires_checkin_if_frozen_master_has_request() -> None:
     triad.set_behavior("secondary", denying_master(8, "seats-taken"))
     with pytest.raises(SeatsTaken):
         triad.checkout()
+
     assert triad.progress.may_hold_seats
-    long_poll_triad = ScriptedTriad()
-    long_poll_triad.set_known_master()
-    long_poll_triad.set_behavior("primary", down())
-    long_poll_triad.set_behavior("tertiary", electing(7))
-    long_poll_triad.set_behavior_at(0.3, "secondary", denying_master(8, "seats-taken"))
+
+
+def test_denial_needs_no_checkin_if_only_long_poll_is_pending() -> None:
+    """The tertiary drops its pending long poll when the client closes the connection."""
+    triad = ScriptedTriad()
+    triad.set_known_master()
+    triad.set_behavior("primary", down())
+    triad.set_behavior("tertiary", electing(term=7))
+    triad.set_behavior_at(0.3, "secondary", denying_master(8, "seats-taken"))
     with pytest.raises(SeatsTaken):
-        long_poll_triad.checkout()
-    assert not long_poll_triad.progress.may_hold_seats
+        triad.checkout()
+
+    assert not triad.progress.may_hold_seats
 
 
 def test_truncated_response_is_retried_with_same_checkout_id() -> None:
@@ -191,6 +201,7 @@ def test_truncated_response_is_retried_with_same_checkout_id() -> None:
     triad.set_behavior("secondary", down())
     triad.set_behavior("tertiary", down())
     result = triad.checkout()
+
     # A round trip of 1 ms, plus the retry delay of 0.5 s.
     assert result.sent_at == pytest.approx(triad.started_at + 0.501)
     assert [lease_ids_of(request) for request in triad.requests_to("primary")] == [
@@ -203,12 +214,13 @@ def test_truncated_response_is_retried_with_same_checkout_id() -> None:
 def test_long_poll_wait_is_capped() -> None:
     triad = ScriptedTriad()
     for role in ("primary", "secondary", "tertiary"):
-        triad.set_behavior(role, electing(7))
-    triad.set_behavior_at(200.0, "secondary", master(8))
+        triad.set_behavior(role, electing(term=7))
+    triad.set_behavior_at(200.0, "secondary", master(term=8))
     triad.checkout(timeout_s=300.0)
     waits = {
         dict(request.request.headers).get("Prefer") for request in triad.requests_to("secondary")
     }
+
     assert waits == {f"wait={MAX_LONG_POLL_S}"}
 
 
@@ -235,7 +247,9 @@ def test_checkout_without_wait_does_not_queue() -> None:
 
 def test_queued_checkout_polls_until_granted() -> None:
     """The poll interval shrinks as the checkout moves up the queue."""
-    triad = triad_with_master(master_responding(queued(3), queued(2), queued(1), GRANTED))
+    triad = triad_with_master(
+        master_responding(queued(position=3), queued(position=2), queued(position=1), GRANTED)
+    )
     triad.checkout(wait_s=60.0)
     assert triad.request_times("primary") == pytest.approx([0.0, 0.6, 1.0, 1.2], abs=0.01)
     assert triad.waiting_events == [
@@ -253,6 +267,7 @@ def test_queue_polling_backs_off_to_server_interval(position: int, max_extra_pol
         triad.checkout(wait_s=300.0)
     # The last poll is early, because the wait expires.
     times = triad.request_times("primary")[:-1]
+
     assert {round(later - earlier, 2) for earlier, later in pairwise(times) if earlier > 26} == {
         5.0
     }
@@ -262,13 +277,13 @@ def test_queue_polling_backs_off_to_server_interval(position: int, max_extra_pol
 
 def test_jitter_shortens_queue_poll_interval() -> None:
     """A late poll could lose the queue position, so maximum jitter cuts 5 s to 3.75 s."""
-    triad = triad_with_master(master_responding(queued(50), GRANTED), random=1.0)
+    triad = triad_with_master(master_responding(queued(position=50), GRANTED), random=1.0)
     triad.checkout(wait_s=60.0)
     assert triad.request_times("primary") == [0.0, 3.751]
 
 
 def test_queued_checkout_raises_seats_taken_when_wait_expires() -> None:
-    triad = triad_with_master(master_responding(queued(3)))
+    triad = triad_with_master(master_responding(queued(position=3)))
     with pytest.raises(SeatsTaken, match="position 3 of 5") as exc_info:
         triad.checkout(wait_s=12.0)
     assert triad.request_times("primary")[-1] == 12.0
@@ -281,7 +296,7 @@ def test_queued_checkout_raises_seats_taken_when_wait_expires() -> None:
 
 @pytest.mark.parametrize("poll_s", [0, 1e-9, 0.05])
 def test_tiny_poll_interval_from_server_causes_no_request_storm(poll_s: float) -> None:
-    triad = triad_with_master(master_responding(queued(3, poll_s=poll_s)))
+    triad = triad_with_master(master_responding(queued(position=3, poll_s=poll_s)))
     with pytest.raises(SeatsTaken):
         triad.checkout(wait_s=3.0)
     assert triad.peak_request_rate() <= 11
@@ -319,20 +334,22 @@ def test_polling_full_pool_stops_when_wait_expires() -> None:
 
 def test_checkout_with_unlimited_wait_survives_failover() -> None:
     """Each response to a queue poll restarts the 10 s timeout."""
-    triad = triad_with_master(master_responding(queued(1)))
+    triad = triad_with_master(master_responding(queued(position=1)))
     triad.set_behavior_at(100.0, "primary", down())
-    triad.set_behavior_at(104.0, "secondary", master(8))
+    triad.set_behavior_at(104.0, "secondary", master(term=8))
     result = triad.checkout(wait_s=float("inf"), timeout_s=10.0)
+
     assert result.grant.term == 8
     assert 104.0 < triad.elapsed_s < 105.0
 
 
 def test_outage_while_queued_raises_checkout_timeout() -> None:
-    triad = triad_with_master(master_responding(queued(1)))
+    triad = triad_with_master(master_responding(queued(position=1)))
     for role in ("primary", "secondary", "tertiary"):
         triad.set_behavior_at(1.0, role, down())
     with pytest.raises(CheckoutTimeout) as exc_info:
         triad.checkout(wait_s=60.0, timeout_s=10.0)
+
     assert exc_info.value.code == -7
     # The 10 s timeout starts with the outage, at 1 s.
     assert 11.0 <= triad.elapsed_s < 11.25
@@ -351,7 +368,9 @@ def test_checkout_that_reached_no_server_needs_no_checkin() -> None:
 
 def test_queued_checkout_is_denied_when_license_expires() -> None:
     triad = triad_with_master(
-        master_responding(queued(1), ScriptedResponse(status=403, body=problem_body("expired")))
+        master_responding(
+            queued(position=1), ScriptedResponse(status=403, body=problem_body("expired"))
+        )
     )
     with pytest.raises(CheckoutDenied) as exc_info:
         triad.checkout(wait_s=60.0)
@@ -364,10 +383,10 @@ def test_queued_checkout_is_denied_when_license_expires() -> None:
     [
         down(),
         frozen(),
-        no_quorum(7),
-        electing(7, parks_requests=False),
-        standby("secondary", 7),
-        master_responding(queued(2)),
+        no_quorum(term=7),
+        electing(term=7, parks_requests=False),
+        standby("secondary", term=7),
+        master_responding(queued(position=2)),
         master_responding(SEATS_TAKEN),
     ],
 )
@@ -400,6 +419,7 @@ def test_interrupted_checkout_cancels_request_and_requires_checkin() -> None:
     triad = ScriptedTriad()
     task = triad.spawn(triad.checkout_flow())
     assert triad.progress.may_hold_seats
+
     triad.runner.close(task)
     assert triad.progress.may_hold_seats
     assert [entry.request.id for entry in triad.runner.cancelled_requests] == [1]
@@ -416,7 +436,7 @@ def confirmed_checkins(triad: ScriptedTriad, *ids: str, timeout_s: float = 2.0) 
 
 
 def test_checkin_uses_delete_for_one_id_and_post_for_several() -> None:
-    triad = triad_with_master(master(7))
+    triad = triad_with_master(master(term=7))
     assert confirmed_checkins(triad, "a") == {"a"}
     assert confirmed_checkins(triad, "a", "b") == {"a", "b"}
     assert [request.request.method for request in triad.requests_to("primary")] == [
@@ -435,7 +455,7 @@ def test_failed_checkin_returns_within_2_s_without_raising() -> None:
     for behavior in (
         down(),
         frozen(),
-        no_quorum(7),
+        no_quorum(term=7),
         unrelated_service(),
         denying_master(7, "bad-request"),
         denying_master(7, "boiler-exploded"),
@@ -462,6 +482,6 @@ def test_checkin_of_seat_no_longer_held_counts_as_confirmed() -> None:
 
 def test_checkin_completes_as_soon_as_new_master_is_elected() -> None:
     triad = triad_with_master(down())
-    triad.set_behavior_at(0.4, "secondary", master(8))
+    triad.set_behavior_at(0.4, "secondary", master(term=8))
     assert confirmed_checkins(triad, "a") == {"a"}
     assert triad.elapsed_s == 0.401

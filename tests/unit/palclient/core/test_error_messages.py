@@ -16,6 +16,7 @@ from palclient.errors import (
     NoServerReachable,
     ProtocolError,
     SeatsTaken,
+    TriadUnavailable,
 )
 from palclient.models import Probe
 from tests.support.core_factories import (
@@ -46,9 +47,17 @@ def failed_search(
     )
 
 
+def checkout_error(
+    search: MasterUnavailableResult, *, master_responded: bool = False
+) -> TriadUnavailable:
+    """Return the error that a checkout raises after this failed search for the master."""
+    return error_messages.make_unavailable_error(
+        make_checkout_request(), search, master_responded=master_responded
+    )
+
+
 def test_error_lists_servers_in_order_of_first_attempt() -> None:
-    error = error_messages.make_unavailable_error(
-        make_checkout_request(),
+    error = checkout_error(
         failed_search(
             make_probe("lic2", "refused", "errno 111"),
             make_probe("lic1", "timed out"),
@@ -71,21 +80,17 @@ def test_ports_of_one_host_with_same_outcome_share_one_line() -> None:
         make_probe("lic1", "name unknown", "no such host", port=port)
         for port in range(27000, 27010)
     ]
-    lines = str(
-        error_messages.make_unavailable_error(
-            make_checkout_request(), failed_search(*port_probes, *port_probes)
-        )
-    ).splitlines()[1:-1]
+    lines = str(checkout_error(failed_search(*port_probes, *port_probes))).splitlines()[1:-1]
     assert lines == [
         (
             "  lic1, 10 ports from 27000 to 27009: name unknown after 0.01 s (no such host),"
             " asked 20 times"
         )
     ]
+
     ssh_probe = make_probe("lic1", "not HTTP", "SSH-2.0", port=27003)
     lines = str(
-        error_messages.make_unavailable_error(
-            make_checkout_request(),
+        checkout_error(
             failed_search(
                 *port_probes[:3], ssh_probe, *port_probes[4:], make_probe("lic2", "reset")
             ),
@@ -106,23 +111,19 @@ def test_overloaded_master_gets_firewall_advice_only_after_timeout() -> None:
         make_probe("lic1", "overloaded", answered=True),
         make_probe("lic2", "not-master", answered=True),
     ]
-    error = error_messages.make_unavailable_error(
-        make_checkout_request(), failed_search(*probes, responding_nodes=2, master_reported=True)
-    )
+    error = checkout_error(failed_search(*probes, responding_nodes=2, master_reported=True))
     assert error.message.startswith("The master license server is overloaded (tried")
     assert "firewall" not in str(error)
+
     timed_out_search = failed_search(
         *probes, make_probe("lic1", "timed out"), responding_nodes=2, master_reported=True
     )
-    assert "firewall" in str(
-        error_messages.make_unavailable_error(make_checkout_request(), timed_out_search)
-    )
+    assert "firewall" in str(checkout_error(timed_out_search))
 
 
 def test_three_servers_on_one_host_get_separate_lines() -> None:
     lines = str(
-        error_messages.make_unavailable_error(
-            make_checkout_request(),
+        checkout_error(
             failed_search(
                 *(make_probe("lic1", "refused", port=port) for port in (27000, 27001, 27002))
             ),
@@ -136,8 +137,7 @@ def test_three_servers_on_one_host_get_separate_lines() -> None:
 
 
 def test_error_shows_response_instead_of_later_timeout() -> None:
-    error = error_messages.make_unavailable_error(
-        make_checkout_request(),
+    error = checkout_error(
         failed_search(
             make_probe("lic1", "no-quorum", "I see nobody.", answered=True),
             make_probe("lic1", "timed out"),
@@ -150,35 +150,15 @@ def test_error_shows_response_instead_of_later_timeout() -> None:
 
 def test_error_type_depends_on_which_nodes_responded() -> None:
     probe = make_probe("lic1", "not-master", answered=True)
-    assert (
-        type(error_messages.make_unavailable_error(make_checkout_request(), failed_search(probe)))
-        is NoServerReachable
-    )
-    assert (
-        type(
-            error_messages.make_unavailable_error(
-                make_checkout_request(), failed_search(probe, responding_nodes=1)
-            )
-        )
-        is NoQuorum
-    )
-    assert (
-        type(
-            error_messages.make_unavailable_error(
-                make_checkout_request(),
-                failed_search(probe, responding_nodes=1, master_reported=True),
-            )
-        )
-        is CheckoutTimeout
-    )
-    assert (
-        type(
-            error_messages.make_unavailable_error(
-                make_checkout_request(), failed_search(probe), master_responded=True
-            )
-        )
-        is CheckoutTimeout
-    )
+    no_responses = failed_search(probe, responding_nodes=0)
+    no_master = failed_search(probe, responding_nodes=1)
+    unresponsive_master = failed_search(probe, responding_nodes=1, master_reported=True)
+
+    assert type(checkout_error(no_responses)) is NoServerReachable
+    assert type(checkout_error(no_master)) is NoQuorum
+    assert type(checkout_error(unresponsive_master)) is CheckoutTimeout
+    # The master responded earlier in the checkout, before this search.
+    assert type(checkout_error(no_responses, master_responded=True)) is CheckoutTimeout
 
 
 def test_error_shows_longest_of_several_timeouts() -> None:
@@ -188,30 +168,21 @@ def test_error_shows_longest_of_several_timeouts() -> None:
         for took_s in (1.3, 3.0, 0.18)
     ]
     assert "27000@lic1: timed out after 3.00 s (no answer within 3 s), asked 3 times" in str(
-        error_messages.make_unavailable_error(make_checkout_request(), failed_search(*timeouts))
+        checkout_error(failed_search(*timeouts))
     )
 
 
 def test_unresolved_host_gets_dns_advice() -> None:
     probes = [make_probe(host, "name unknown", "no such host") for host in ("lic2", "lic3", "lic2")]
     for responding_nodes in (0, 1):
-        error = error_messages.make_unavailable_error(
-            make_checkout_request(), failed_search(*probes, responding_nodes=responding_nodes)
-        )
+        error = checkout_error(failed_search(*probes, responding_nodes=responding_nodes))
         assert "cannot resolve lic2, lic3. Check the spelling" in error.advice
-    assert (
-        "DNS"
-        not in error_messages.make_unavailable_error(
-            make_checkout_request(), failed_search(make_probe("a", "refused"))
-        ).advice
-    )
+    assert "DNS" not in checkout_error(failed_search(make_probe("a", "refused"))).advice
 
 
 def test_dns_timeout_gets_dns_advice() -> None:
     detail = "the name lic2 was not resolved within 1.2 s"
-    error = error_messages.make_unavailable_error(
-        make_checkout_request(), failed_search(make_probe("lic2", "timed out", detail))
-    )
+    error = checkout_error(failed_search(make_probe("lic2", "timed out", detail)))
     assert "cannot resolve lic2" in error.advice
 
 
@@ -228,9 +199,7 @@ def test_only_host_unreachable_error_gets_firewall_advice(
     detail: str, *, may_be_firewall: bool
 ) -> None:
     """A firewall that rejects a connection causes EHOSTUNREACH."""
-    error = error_messages.make_unavailable_error(
-        make_checkout_request(), failed_search(make_probe("lic1", "unreachable", detail))
-    )
+    error = checkout_error(failed_search(make_probe("lic1", "unreachable", detail)))
     assert ("A firewall may have rejected the connection to lic1" in error.advice) is (
         may_be_firewall
     )
@@ -256,7 +225,7 @@ def test_error_shows_invalid_response_instead_of_later_timeout() -> None:
         make_probe("lic1", "timed out", took_s=3.0),
     )
     assert "27000@lic1: not HTTP after 0.01 s (SSH-2.0), asked 2 times" in str(
-        error_messages.make_unavailable_error(make_checkout_request(), failed_search(*attempts))
+        checkout_error(failed_search(*attempts))
     )
 
 
@@ -337,9 +306,8 @@ def test_error_heading_names_only_server_with_tls_failure(outcome: str, standby_
         responding_nodes=standby_count,
         master_reported=is_up,
     )
-    heading = str(
-        error_messages.make_unavailable_error(make_checkout_request(), result)
-    ).splitlines()[0]
+    heading = str(checkout_error(result)).splitlines()[0]
+
     assert "27000@lic2" in heading
     assert "lic1" not in heading
     assert "No license server" not in heading
@@ -347,5 +315,5 @@ def test_error_heading_names_only_server_with_tls_failure(outcome: str, standby_
 
 def test_error_heading_is_generic_when_no_certificate_is_trusted() -> None:
     result = failed_search(*(make_probe(host, "not trusted") for host in ("lic1", "lic2", "lic3")))
-    error = error_messages.make_unavailable_error(make_checkout_request(), result)
+    error = checkout_error(result)
     assert error.message.startswith("No license server has a certificate")

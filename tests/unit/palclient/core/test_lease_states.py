@@ -79,13 +79,16 @@ def test_validity_and_state_are_computed_from_time_and_phase() -> None:
     assert lease.state(276.14) == LeaseState.HELD
     assert lease.is_valid(276.16) is False
     assert lease.state(276.16) == LeaseState.LOST
+
     lease.transition(LeaseEvent.OVERDUE)
     assert lease.is_valid(276.14) is True
     assert lease.state(276.14) == LeaseState.SUSPECT
+
     # The master reports that it does not know the lease.
     lease.transition(LeaseEvent.UNKNOWN)
     assert lease.is_valid(100.0) is False
     assert lease.state(100.0) == LeaseState.LOST
+
     lease.transition(LeaseEvent.RETURNED)
     assert lease.is_valid(100.0) is False
     assert lease.state(999.0) == LeaseState.RETURNED

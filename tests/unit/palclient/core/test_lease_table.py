@@ -58,7 +58,7 @@ def master_responding(**body_by_kind: Any) -> NodeBehavior:
 
     Each value is a JSON body, or a function from the request to one. Other requests succeed.
     """
-    base_master = master(7)
+    base_master = master(term=7)
     assert base_master.serve is not None
     serve_default = base_master.serve
 
@@ -112,6 +112,7 @@ def test_renewal_interval_is_third_of_ttl_minus_jitter(random: float, expected: 
     renewer.add_leases("a")
     renewer.advance_to(400)
     times = [at for at, _ in renewer.requests_of_kind("renewals")]
+
     assert times[0] == expected
     assert {round(later - earlier, 4) for earlier, later in pairwise(times)} == {expected}
     assert renewer.events == []
@@ -125,23 +126,27 @@ def test_renewal_batches_leases_that_are_nearly_due() -> None:
     renewer.add_leases("b")
     renewer.advance_to(10.0)
     renewer.add_leases("c")
+
     renewer.advance_to(69.0)
     assert [
         (at, lease_ids_of(request)) for at, request in renewer.requests_of_kind("renewals")
     ] == [(60.0, ("a", "b"))]
+
     renewer.advance_to(70.0)
     assert renewer.requests_of_kind("renewals")[1][1].request.body == b'{"ids":["c"]}'
 
 
 def test_leases_checked_out_in_sequence_share_renewal_requests() -> None:
     """Separate jitter for each of the 1,000 leases would split every batch."""
-    renewer, random = SimulatedRenewer(), Random(4)
+    renewer = SimulatedRenewer()
+    random = Random(4)
     renewer.leases.random = random.random
     for number in range(1000):
         renewer.add_leases(f"lease-{number}")
         renewer.advance_to(number / 100)
     renewer.advance_to(500.0)
     times = [at for at, _ in renewer.requests_of_kind("renewals")]
+
     # First round: the checkouts span 10 s, and a renewal may wait up to 6 s for more leases.
     assert sum(at < 70 for at in times) <= 30
     # Then eight more rounds, of about ten requests at most.
@@ -152,6 +157,7 @@ def test_leases_checked_out_in_sequence_share_renewal_requests() -> None:
 def test_renewals_are_split_into_batches_of_max_ids() -> None:
     renewer = SimulatedRenewer()
     renewer.add_leases(*(f"lease-{number}" for number in range(2500)))
+
     # Renewals are due at 54 s and 108 s.
     renewer.advance_to(56.0)
     assert [len(lease_ids_of(request)) for _, request in renewer.requests_of_kind("renewals")] == [
@@ -159,6 +165,7 @@ def test_renewals_are_split_into_batches_of_max_ids() -> None:
         MAX_IDS,
         500,
     ]
+
     renewer.advance_to(107.0)
     assert len(renewer.requests_of_kind("renewals")) == 3
 
@@ -169,6 +176,7 @@ def test_new_short_lease_is_renewed_before_older_long_lease() -> None:
     renewer.advance_to(1.0)
     renewer.add_leases("short", ttl_s=6.0)
     renewer.advance_to(3.0)
+
     # Added at 1 s, and due after 30 % of its TTL.
     assert [at for at, _ in renewer.requests_of_kind("renewals")] == [2.8]
 
@@ -179,11 +187,12 @@ def test_validity_counts_from_send_time_of_successful_renewal() -> None:
     renewer.advance_to(50.0)
     renewer.triad.set_behavior("primary", frozen())
     renewer.runner.call_at(
-        renewer.started_at + 60.5, lambda: renewer.triad.set_behavior("secondary", master(8))
+        renewer.started_at + 60.5, lambda: renewer.triad.set_behavior("secondary", master(term=8))
     )
     renewer.advance_to(65.0)
     # The renewal went to the frozen primary at 54 s, and to the secondary 5 s later.
     sent_at = renewer.started_at + 59.0
+
     assert record.confirmed_at == pytest.approx(sent_at)
     # 98 % of the 1.5 s wait for the election and the 180 s TTL, minus a 0.25 s safety margin.
     assert record.valid_until == pytest.approx(sent_at + 0.98 * (1.5 + 180) - 0.25)
@@ -194,10 +203,12 @@ def test_renewal_waits_twelfth_of_ttl_before_trying_second_node() -> None:
     renewer = SimulatedRenewer(ttl_s=12.0)
     renewer.add_leases("a")
     renewer.triad.set_behavior("primary", frozen())
+
     renewer.advance_to(4.55)
     assert [(at, request.node) for at, request in renewer.requests_of_kind("renewals")] == [
         (3.6, 0)
     ]
+
     renewer.advance_to(4.65)
     assert [request.node for _, request in renewer.requests_of_kind("renewals")] == [0, 1]
 
@@ -212,6 +223,7 @@ def test_slow_master_gets_one_request_per_renewal(latency_s: float) -> None:
     )
     renewer.triad.set_behavior("primary", slow_master)
     renewer.advance_to(130.0)
+
     assert [request.node for _, request in renewer.requests_of_kind("renewals")] == [0, 0, 0]
     assert record.valid_until > renewer.started_at + 200
 
@@ -219,11 +231,13 @@ def test_slow_master_gets_one_request_per_renewal(latency_s: float) -> None:
 def test_shorter_ttl_in_renewal_response_takes_effect() -> None:
     renewer = SimulatedRenewer()
     record = renewer.add_leases("a")
-    renewer.triad.set_behavior("primary", replace(master(7), ttl_s=6.0))
+    renewer.triad.set_behavior("primary", replace(master(term=7), ttl_s=6.0))
+
     renewer.advance_to(55.0)
     # The renewal at 54 s cuts the TTL from 180 s to 6 s, less safety margins of 2 % and 0.25 s.
     assert record.valid_until == pytest.approx(renewer.started_at + 54.0 + 0.98 * 6 - 0.25)
     assert renewer.leases.ttl_s == 6.0
+
     renewer.advance_to(56.0)
     assert [at for at, _ in renewer.requests_of_kind("renewals")] == [54.0, 55.8]
 
@@ -233,9 +247,10 @@ def test_leases_survive_failover_with_one_request_to_new_master() -> None:
     renewer = SimulatedRenewer()
     renewer.add_leases("a", "b", "c")
     renewer.triad.set_behavior("primary", down())
-    renewer.triad.set_behavior_at(80.0, "secondary", master(8))
-    renewer.triad.set_behavior_at(80.0, "tertiary", standby("secondary", 8))
+    renewer.triad.set_behavior_at(80.0, "secondary", master(term=8))
+    renewer.triad.set_behavior_at(80.0, "tertiary", standby("secondary", term=8))
     renewer.advance_to(100.0)
+
     assert renewer.event_times(Lost) == []
     assert renewer.event_times(Suspect) == [59.0, 59.0, 59.0]
     assert renewer.event_times(Recovered) == [80.001, 80.001, 80.001]
@@ -251,15 +266,18 @@ def test_overdue_renewal_makes_lease_suspect_until_confirmed() -> None:
     record = renewer.add_leases("a")
     for role in ("primary", "secondary", "tertiary"):
         renewer.triad.set_behavior(role, down())
+
     renewer.advance_to(58.9)
     assert renewer.events == []
+
     renewer.advance_to(59.5)
     (event,) = [event for _, event in renewer.events]
     assert isinstance(event, Suspect)
     assert event.expires_in_s == pytest.approx(0.98 * 180 - 0.25 - 59)
     assert record.state(renewer.runner.now) == LeaseState.SUSPECT
     assert record.is_valid(renewer.runner.now) is True
-    renewer.triad.set_behavior("primary", master(7))
+
+    renewer.triad.set_behavior("primary", master(term=7))
     renewer.advance_to(62.0)
     assert renewer.event_times(Recovered) == [pytest.approx(60.0, abs=1.0)]
     assert record.state(renewer.runner.now) is LeaseState.HELD
@@ -273,10 +291,12 @@ def test_unrenewed_lease_expires_just_before_ttl(ttl_s: float) -> None:
         renewer.triad.set_behavior(role, frozen())
     # The client subtracts 2 % for clock drift, and a small safety margin.
     expires_at = 0.98 * ttl_s - min(0.25, ttl_s / 20)
+
     renewer.advance_to(expires_at - 0.001)
     assert record.is_valid(renewer.runner.now)
     assert renewer.event_times(Lost) == []
     assert not record.is_valid(renewer.started_at + expires_at + 1e-6)
+
     renewer.advance_to(expires_at + 0.001)
     assert renewer.event_times(Lost) == [pytest.approx(expires_at, abs=1e-3)]
     assert record.state(renewer.runner.now) is LeaseState.LOST
@@ -287,10 +307,12 @@ def test_renewal_response_after_expiry_does_not_revive_lease() -> None:
     """The lease expires at 5.63 s, while the response to its renewal is still in transit."""
     renewer = SimulatedRenewer(ttl_s=6.0)
     record = renewer.add_leases("a", reacquire=False)
-    serve = master(7).serve
+    serve = master(term=7).serve
+
     assert serve is not None
+
     slow_master = replace(
-        master(7),
+        master(term=7),
         serve=lambda behavior, request, now: replace(serve(behavior, request, now), after_s=0.4),
     )
     for role in ("secondary", "tertiary"):
@@ -317,10 +339,13 @@ def test_dropped_renewal_batch_is_halved(ttl_s: float) -> None:
         for _, request in renewer.requests_of_kind("renewals")
         if request.node == 0
     ]
+
     assert batch_sizes == [40, 20, 20]
+
     renewer.advance_to(50 * ttl_s)
     assert renewer.event_times(Lost) == []
     assert all(record.phase is LeasePhase.HELD for record in renewer.leases._records.values())
+
     # The full size is retried, but at growing intervals.
     batch_sizes = [
         len(lease_ids_of(request))
@@ -343,11 +368,13 @@ def test_renewal_batch_grows_again_after_network_recovers() -> None:
     renewer = SimulatedRenewer(random=0.5)
     renewer.triad.set_behavior("primary", master_dropping_batches_over(25))
     renewer.add_leases(*(f"id-{number}" for number in range(40)))
-    renewer.triad.set_behavior_at(100.0, "primary", master(7))
+    renewer.triad.set_behavior_at(100.0, "primary", master(term=7))
     renewer.advance_to(1000.0)
-    assert [len(lease_ids_of(request)) for _, request in renewer.requests_of_kind("renewals")][
-        -5:
-    ] == [40] * 5
+    batch_sizes = [
+        len(lease_ids_of(request)) for _, request in renewer.requests_of_kind("renewals")
+    ]
+
+    assert batch_sizes[-5:] == [40] * 5
 
 
 def test_checkins_complete_when_network_drops_large_batches() -> None:
@@ -367,6 +394,7 @@ def test_lease_survives_high_latency(rtt_s: float, ttl_s: float, random: float) 
     record = renewer.add_leases("a")
     renewer.triad.set_behavior("primary", high_latency_master(rtt_s, ttl_s=ttl_s))
     renewer.advance_to(20 * ttl_s)
+
     assert record.is_valid(renewer.runner.now)
     assert renewer.event_times(Lost) == []
     # Once the round trip is measured, slow responses no longer count as overdue.
@@ -380,6 +408,7 @@ def test_make_all_due_renews_all_leases_immediately() -> None:
     renewer.advance_to(10.0)
     renewer.leases.make_all_due(renewer.runner.now)
     renewer.advance_to(10.1)
+
     assert [
         (at, lease_ids_of(request)) for at, request in renewer.requests_of_kind("renewals")
     ] == [(10.0, ("a", "b"))]
@@ -393,11 +422,14 @@ def test_lease_unknown_to_master_is_reclaimed_immediately() -> None:
     renewer = SimulatedRenewer()
     record = renewer.add_leases("a")
     renewer.triad.set_behavior("primary", master_responding(renewals=all_leases_unknown))
+
     renewer.advance_to(54.0)
     assert record.is_valid(renewer.runner.now)
+
     renewer.advance_to(54.0015)
     assert record.phase == LeasePhase.CLAIMING
     assert record.is_valid(renewer.runner.now) is False
+
     renewer.advance_to(55.0)
     (at, claim), *later_claims = renewer.requests_of_kind("claim")
     assert at == 54.001
@@ -440,13 +472,16 @@ def test_denied_reclaim_loses_lease_and_retries_only_with_reacquire(*, reacquire
             renewals=all_leases_unknown, claim=problem_body("seats-taken", detail="All taken.")
         ),
     )
+
     renewer.advance_to(80.0)
     assert [event for _, event in renewer.events] == [Lost(lease_id="a", reason="All taken.")]
     assert record.lost_reason == "All taken."
+
     claim_times = [at for at, _ in renewer.requests_of_kind("claim")]
     # The first attempt follows the renewal at 54 s. Retries are 5 s apart.
     assert len(claim_times) == (6 if reacquire else 1)
     assert all(later - earlier >= 5.0 for earlier, later in pairwise(claim_times))
+
     # A seat becomes free.
     renewer.triad.set_behavior("primary", master_responding(renewals=all_leases_unknown))
     renewer.advance_to(90.0)
@@ -464,6 +499,7 @@ def test_lease_is_lost_when_reclaim_times_out() -> None:
 
     renewer.triad.set_behavior("primary", master_responding(renewals=reject_and_freeze_nodes))
     renewer.advance_to(70.0)
+
     # The reclaim follows the renewal at 54 s, and times out after 5 s.
     assert renewer.event_times(Lost) == [pytest.approx(59.001)]
 
@@ -474,7 +510,9 @@ def test_timed_out_reclaim_is_checked_in_when_reacquire_is_off() -> None:
     renewer.add_leases("a", reacquire=False)
     base_master = master_responding(renewals=all_leases_unknown)
     serve = base_master.serve
+
     assert serve is not None
+
     slow_master = replace(
         base_master,
         serve=lambda behavior, request, now: (
@@ -497,6 +535,7 @@ def test_reclaim_with_wrong_nonce_loses_lease_and_checks_in() -> None:
         "primary", master_responding(renewals=all_leases_unknown, claim=invalid_grant)
     )
     renewer.advance_to(100.0)
+
     assert not record.is_valid(renewer.runner.now)
     assert renewer.event_times(Reacquired) == []
     assert len(renewer.event_times(Lost)) == 1
@@ -511,6 +550,7 @@ def test_reclaim_is_not_retried_after_id_returned_error() -> None:
         "primary", master_responding(renewals=all_leases_unknown, claim=problem_body("id-returned"))
     )
     renewer.advance_to(300.0)
+
     assert len(renewer.requests_of_kind("claim")) == 1
     assert len(renewer.event_times(Lost)) == 1
 
@@ -531,6 +571,7 @@ def test_renewal_error_other_than_lease_unknown_keeps_lease(problem: str) -> Non
         ),
     )
     renewer.advance_to(100.0)
+
     assert record.phase is LeasePhase.SUSPECT
     assert renewer.requests_of_kind("claim") == []
 
@@ -540,9 +581,11 @@ def test_expired_lease_is_reacquired_after_outage() -> None:
     record = renewer.add_leases("a")
     for role in ("primary", "secondary", "tertiary"):
         renewer.triad.set_behavior(role, down())
+
     renewer.advance_to(60.0)
     assert len(renewer.event_times(Lost)) == 1
-    renewer.triad.set_behavior("primary", replace(master(9), ttl_s=6.0))
+
+    renewer.triad.set_behavior("primary", replace(master(term=9), ttl_s=6.0))
     renewer.advance_to(63.0)
     assert len(renewer.event_times(Reacquired)) == 1
     assert record.is_valid(renewer.runner.now)
@@ -555,9 +598,11 @@ def test_expired_lease_is_reacquired_on_slow_network() -> None:
     for role in ("primary", "secondary", "tertiary"):
         renewer.triad.set_behavior(role, down())
     renewer.advance_to(60.0)
-    slow_master = replace(master(9), ttl_s=6.0)
+    slow_master = replace(master(term=9), ttl_s=6.0)
     serve = slow_master.serve
+
     assert serve is not None
+
     renewer.triad.set_behavior(
         "primary",
         replace(
@@ -580,15 +625,19 @@ def test_renewal_sent_before_current_grant_is_ignored() -> None:
         sender=make_node_info(), results={"a": "lease-unknown"}, waited_s=0.0
     )
     renewer.leases.apply_renewal(("a",), renewer.started_at - 1.0, unknown_reply)
+
     assert record.is_valid(renewer.runner.now)
+
     # A stale success, with a TTL of 1 s, is ignored too.
     renewer.leases.apply_renewal(
         ("a",), renewer.started_at - 1.0, replace(unknown_reply, results={"a": 1.0})
     )
     assert record.ttl_s == 180.0
+
     # Within one clock tick, it is unknown which request the master handled first.
     renewer.leases.apply_renewal(("a",), renewer.started_at, unknown_reply)
     assert record.is_valid(renewer.runner.now)
+
     # A later renewal takes effect.
     renewer.leases.apply_renewal(("a",), renewer.started_at + 1.0, unknown_reply)
     assert record.phase is LeasePhase.CLAIMING
@@ -608,6 +657,7 @@ def test_lease_missing_from_response_is_retried_slowly_until_expiry(
     )
     renewer.advance_to(400.0)
     times = [at for at, _ in renewer.requests_of_kind("renewals")]
+
     assert all(later - earlier >= 0.5 for earlier, later in pairwise(times))
     # The 180 s TTL, minus the client's safety margins.
     assert renewer.event_times(Lost) == [pytest.approx(0.98 * 180 - 0.25)]
@@ -630,6 +680,7 @@ def test_lease_missing_from_responses_does_not_affect_others() -> None:
         ),
     )
     renewer.advance_to(400.0)
+
     assert [event.lease_id for _, event in renewer.events if isinstance(event, Lost)] == ["a"]
     assert other_record.is_valid(renewer.runner.now)
 
@@ -652,6 +703,7 @@ def test_near_zero_ttl_in_renewal_causes_no_request_storm(ttl_s: float) -> None:
         ),
     )
     renewer.advance_to(120.0)
+
     assert len(renewer.requests_of_kind("renewals")) == 3
     assert len(renewer.requests_of_kind("claim")) == 2
     assert other_record.is_valid(renewer.runner.now)
@@ -660,7 +712,7 @@ def test_near_zero_ttl_in_renewal_causes_no_request_storm(ttl_s: float) -> None:
 def test_renewal_honors_retry_after_of_overloaded_master() -> None:
     renewer = SimulatedRenewer()
     renewer.add_leases("a")
-    renewer.triad.set_behavior("primary", overloaded(7, 10.0))
+    renewer.triad.set_behavior("primary", overloaded(term=7, retry_after_s=10.0))
     renewer.advance_to(76.0)
     # The renewal is due at 54 s, and is then retried every 10 s.
     assert [at for at, _ in renewer.requests_of_kind("renewals")] == [54.0, 64.001, 74.002]
@@ -690,9 +742,11 @@ def test_lease_returned_during_reclaim_is_checked_in_again() -> None:
     renewer = SimulatedRenewer()
     record = renewer.add_leases("a")
     renewer.triad.set_behavior("primary", master_responding(renewals=all_leases_unknown))
+
     # The renewal at 54 s has been rejected, and the reclaim is in flight.
     renewer.advance_to(54.0015)
     assert len(renewer.requests_of_kind("claim")) == 1
+
     renewer.leases.remove("a")
     renewer.advance_to(60.0)
     assert record.phase is LeasePhase.RETURNED
@@ -712,6 +766,7 @@ def test_reclaim_denied_after_checkin_emits_no_event(denial: dict[str, Any]) -> 
     renewer.advance_to(54.0015)
     renewer.leases.remove("a")
     renewer.advance_to(60.0)
+
     assert record.phase == LeasePhase.RETURNED
     assert renewer.events == []
 
@@ -727,12 +782,15 @@ def test_garbage_collected_lease_is_checked_in() -> None:
     renewer = SimulatedRenewer()
     record = renewer.add_leases("a")
     renewer.leases.on_garbage_collected("a")
+
     assert renewer.leases.list_checkout_ids() == ("a",)
+
     renewer.advance_to(1.0)
     assert record.phase is LeasePhase.RETURNED
     assert [(at, lease_ids_of(request)) for at, request in renewer.requests_of_kind("return")] == [
         (0.0, ("a",))
     ]
+
     renewer.leases.on_garbage_collected("never-seen")
     renewer.advance_to(2.0)
     assert len(renewer.requests_of_kind("return")) == 1
@@ -743,11 +801,14 @@ def test_checkin_is_retried_until_master_confirms() -> None:
     for role in ("primary", "secondary", "tertiary"):
         renewer.triad.set_behavior(role, down())
     renewer.leases.queue_checkin("a", now=renewer.runner.now)
+
     renewer.advance_to(30.0)
     assert renewer.leases.pending_checkins
-    renewer.triad.set_behavior("secondary", master(8))
+
+    renewer.triad.set_behavior("secondary", master(term=8))
     renewer.advance_to(34.0)
     assert not renewer.leases.pending_checkins
+
     request_count = len(renewer.runner.sent_requests)
     renewer.advance_to(100.0)
     assert len(renewer.runner.sent_requests) == request_count
@@ -774,6 +835,7 @@ def test_checkins_are_split_into_batches_of_max_ids() -> None:
     for number in range(1500):
         renewer.leases.queue_checkin(f"lease-{number}", now=renewer.runner.now)
     renewer.advance_to(1.0)
+
     assert (
         sum(len(lease_ids_of(request)) for _, request in renewer.requests_of_kind("returns"))
         >= 1500
@@ -790,7 +852,7 @@ def test_checkin_missing_from_response_is_retried_with_delay(
     results: dict[str, bool],
 ) -> None:
     renewer = SimulatedRenewer()
-    renewer.triad.set_behavior("primary", master_responding(returns={"results": results}))
+    # "returns" is a batch check-in, and "return" a single one.
     renewer.triad.set_behavior(
         "primary",
         replace(
@@ -800,6 +862,7 @@ def test_checkin_missing_from_response_is_retried_with_delay(
     renewer.leases.queue_checkin("a", now=renewer.runner.now)
     renewer.leases.queue_checkin("b", now=renewer.runner.now)
     renewer.advance_to(10.0)
+
     assert len(renewer.runner.sent_requests) <= 7
     assert set(renewer.leases.pending_checkins) == {"a", "b"}
 
@@ -822,10 +885,11 @@ def test_successful_renewal_cancels_requests_to_other_nodes() -> None:
     renewer = SimulatedRenewer()
     renewer.add_leases("a")
     renewer.triad.set_behavior("primary", frozen())
-    renewer.triad.set_behavior("tertiary", electing(7))
+    renewer.triad.set_behavior("tertiary", electing(term=7))
     # By this time, the renewal is pending at all three nodes.
-    renewer.triad.set_behavior_at(64.3, "secondary", master(8))
+    renewer.triad.set_behavior_at(64.3, "secondary", master(term=8))
     renewer.advance_to(64.4)
+
     # None of the four background loops has a request left.
     assert [task.pending_requests for task in renewer.tasks] == [{}] * 4
     assert sorted(entry.request.node for entry in renewer.runner.cancelled_requests) == [0, 2]
@@ -852,12 +916,15 @@ def test_borrowed_seat_expires_without_any_request() -> None:
     renewer.add_leases("a")
     # Turn the lease into one on a seat that is borrowed for a day.
     record = renewer.leases._records.pop("a")
-    record.valid_until, record.reacquire = renewer.started_at + 86400.0, False
+    record.valid_until = renewer.started_at + 86400.0
+    record.reacquire = False
     record.grant = replace(record.grant, borrowed_until="2030-01-02T00:00:00+00:00")
     renewer.leases.add_offline_lease("a", StubOfflineLease(record=record))
+
     assert [lease.state(renewer.runner.now) for lease in renewer.leases.list_all()] == [
         LeaseState.HELD
     ]
+
     renewer.advance_to(86500.0)
     assert renewer.events == [
         (86400.0, Lost(lease_id="a", reason="the time for which it was borrowed is over"))
@@ -878,10 +945,11 @@ def test_cluster_replacement_loses_only_leases_of_old_cluster() -> None:
     old_record = renewer.add_leases("old", reacquire=False)
     new_record = renewer.add_leases("new", cluster="new")
     # The cluster counts as replaced once two nodes report the new ID.
-    renewer.triad.set_known_master("secondary", 1, cluster="new")
-    renewer.triad.set_known_master("primary", 1, cluster="new")
+    renewer.triad.set_known_master("secondary", term=1, cluster="new")
+    renewer.triad.set_known_master("primary", term=1, cluster="new")
     renewer._wake()
     renewer.advance_to(1.0)
+
     assert [event for _, event in renewer.events] == [
         Lost(lease_id="old", reason="the cluster was replaced by another")
     ]
@@ -892,16 +960,17 @@ def test_cluster_replacement_loses_only_leases_of_old_cluster() -> None:
 def test_lease_of_replaced_cluster_is_reacquired_as_new_seat() -> None:
     renewer = SimulatedRenewer()
     for role, behavior in (
-        ("primary", master(1, cluster="new")),
-        ("secondary", standby("primary", 1, cluster="new")),
+        ("primary", master(term=1, cluster="new")),
+        ("secondary", standby("primary", term=1, cluster="new")),
     ):
         renewer.triad.set_behavior(role, behavior)
     renewer.add_leases("a")
     # The cluster counts as replaced once two nodes report the new ID.
-    renewer.triad.set_known_master("secondary", 1, cluster="new")
-    renewer.triad.set_known_master("primary", 1, cluster="new")
+    renewer.triad.set_known_master("secondary", term=1, cluster="new")
+    renewer.triad.set_known_master("primary", term=1, cluster="new")
     renewer._wake()
     renewer.advance_to(10.0)
+
     assert [type(event) for _, event in renewer.events] == [Lost, Reacquired]
     assert [event.same_seat for _, event in renewer.events if isinstance(event, Reacquired)] == [
         False
@@ -912,10 +981,11 @@ def test_renewal_during_election_sends_one_long_poll_per_node() -> None:
     renewer = SimulatedRenewer()
     renewer.add_leases("a")
     renewer.triad.set_behavior("primary", down())
-    renewer.triad.set_behavior("secondary", electing(7))
-    renewer.triad.set_behavior("tertiary", electing(7))
+    renewer.triad.set_behavior("secondary", electing(term=7))
+    renewer.triad.set_behavior("tertiary", electing(term=7))
     # The renewal starts at 54 s, and a long poll lasts up to 30 s.
     renewer.advance_to(83.0)
+
     assert (
         renewer.triad.request_counts()["secondary"]
         == renewer.triad.request_counts()["tertiary"]
@@ -928,6 +998,7 @@ def test_leases_share_equal_field_values_to_save_memory() -> None:
     # float() creates a separate object for each lease.
     first, second = (renewer.add_leases(lease_id, ttl_s=float("60.5")) for lease_id in "ab")
     third = renewer.add_leases("c", ttl_s=90.5)
+
     assert second.grant.ttl_s is second.ttl_s is first.ttl_s
     assert second.grant.id == "b"
     assert third.grant.id == "c"

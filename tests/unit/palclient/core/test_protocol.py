@@ -181,6 +181,7 @@ def test_reported_wait_is_capped_at_request_duration() -> None:
     reply = decode(CHECKOUT, make_http_response(body, now=12.0, sent_at=10.0))
     assert isinstance(reply, GrantReply)
     assert reply.grant.waited_s == 2.0
+
     renew_reply = decode(
         RenewRequest(ids=("a",)),
         make_http_response(
@@ -293,7 +294,9 @@ def test_usage_report_fields_are_decoded() -> None:
         ]
     }
     reply = decode_body(UsageRequest(), body)
+
     assert isinstance(reply, UsageReply)
+
     expected_holder = Holder(user="ann", host="pc7", display=":0", pid=4711, app="risk")
     seat = SeatHolder(id="a", holder=expected_holder, count=1, since="2026-11-24T03:00:00.000Z")
     assert reply.features == (
@@ -320,7 +323,9 @@ def test_optional_usage_report_fields_are_decoded() -> None:
         ]
     }
     reply = decode_body(UsageRequest(), body)
+
     assert isinstance(reply, UsageReply)
+
     expected_seat = SeatHolder(
         id="a", holder=Holder(user="ann", host=""), count=2, since="", version="8.0"
     )

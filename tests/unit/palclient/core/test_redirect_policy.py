@@ -7,12 +7,10 @@ from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, deci
 from palclient.core.retry import RetryPolicy
 from palclient.formats.servername import parse_servername
 
-STAY, REFUSE, PROBE, SWITCH = (
-    RedirectAction.STAY,
-    RedirectAction.REFUSE_DOWNGRADE,
-    RedirectAction.PROBE,
-    RedirectAction.SWITCH,
-)
+STAY = RedirectAction.STAY
+REFUSE = RedirectAction.REFUSE_DOWNGRADE
+PROBE = RedirectAction.PROBE
+SWITCH = RedirectAction.SWITCH
 
 
 def make_route(host, trusted):

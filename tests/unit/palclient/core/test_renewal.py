@@ -44,6 +44,8 @@ def test_pending_checkin_keeps_renewal_thread_running() -> None:
         flow.send(TimerFired(now=100.0 + number * IDLE_TIMEOUT_S))
     leases.confirm_checkins(frozenset({"an id"}))
     now = 100.0 + 20 * IDLE_TIMEOUT_S
+
     assert flow.send(TimerFired(now=now)).wake_at == now + IDLE_TIMEOUT_S
+
     with pytest.raises(StopIteration):
         flow.send(TimerFired(now=now + IDLE_TIMEOUT_S))

@@ -87,18 +87,16 @@ class GrantLedger:
         if outcome == "renews":
             self._extend_lease(lease_id, now + ttl_s)
             return lease_id, {"ttl_s": ttl_s}
-        return lease_id, (
-            {"ttl_s": 0.0}
-            if outcome == "no time"
-            else problem_body("lease-unknown" if outcome == "forgets" else "electing")
-        )
+        if outcome == "zero ttl":
+            return lease_id, {"ttl_s": 0.0}
+        return lease_id, problem_body("lease-unknown" if outcome == "forgets" else "electing")
 
     def _extend_lease(self, lease_id: str, expires_at: float) -> None:
         self.expires_at[lease_id] = max(expires_at, self.expires_at.get(lease_id, expires_at))
 
 
 OUTCOMES = st.lists(
-    st.sampled_from(["renews", "renews", "omits", "forgets", "denies", "no time", "hedges"]),
+    st.sampled_from(["renews", "renews", "omits", "forgets", "denies", "zero ttl", "electing"]),
     min_size=1,
     max_size=3,
 ).map(tuple)
@@ -168,14 +166,14 @@ class RenewalStateMachine(RuleBasedStateMachine):
         self.renewer.add_leases(lease_id, ttl_s=ttl_s, reacquire=reacquire, cluster=cluster)
 
     @precondition(lambda self: self.lease_count)
-    @rule(data=st.data(), action=st.sampled_from(["drop", "return", "give up"]))
+    @rule(data=st.data(), action=st.sampled_from(["garbage-collect", "return", "abandon"]))
     def release_lease(self, data: st.DataObject, action: str) -> None:
         """Garbage-collect a random lease, check it in, or abandon its checkout."""
         lease_id = f"lease-{data.draw(st.integers(1, self.lease_count))}"
         leases = self.renewer.leases
-        if action == "drop":
+        if action == "garbage-collect":
             leases.on_garbage_collected(lease_id)
-        elif action == "give up" or leases.remove(lease_id) is not None:
+        elif action == "abandon" or leases.remove(lease_id) is not None:
             leases.queue_checkin(lease_id, now=self.renewer.runner.now)
 
     @rule(seconds=st.sampled_from([0.0005, 0.04, 0.3, 1.0, 2.0, 7.0, 40.0]))

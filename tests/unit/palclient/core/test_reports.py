@@ -27,25 +27,26 @@ from tests.support.simulated.scripted_triad import (
 
 def test_usage_request_follows_redirect_to_master() -> None:
     triad = ScriptedTriad()
-    triad.set_behavior("primary", standby("secondary", 8))
-    triad.set_behavior("secondary", master(8))
+    triad.set_behavior("primary", standby("secondary", term=8))
+    triad.set_behavior("secondary", master(term=8))
     assert triad.run(fetch_usage(triad.context, now=triad.runner.now, timeout_s=5.0)) == ()
     assert triad.request_counts() == {"primary": 1, "secondary": 1}
 
 
-def test_usage_request_raises_when_unreachable_or_denied() -> None:
+def test_usage_request_raises_when_no_server_is_reachable() -> None:
     triad = ScriptedTriad()
     for role in ("primary", "secondary", "tertiary"):
         triad.set_behavior(role, down())
     with pytest.raises(NoServerReachable, match="tried usage"):
         triad.run(fetch_usage(triad.context, now=triad.runner.now, timeout_s=1.0))
-    denying_triad = ScriptedTriad()
-    denying_triad.set_known_master()
-    denying_triad.set_behavior("primary", denying_master(7, "feature-unknown"))
+
+
+def test_denied_usage_request_raises_protocol_error() -> None:
+    triad = ScriptedTriad()
+    triad.set_known_master()
+    triad.set_behavior("primary", denying_master(7, "feature-unknown"))
     with pytest.raises(ProtocolError):
-        denying_triad.run(
-            fetch_usage(denying_triad.context, now=denying_triad.runner.now, timeout_s=1.0)
-        )
+        triad.run(fetch_usage(triad.context, now=triad.runner.now, timeout_s=1.0))
 
 
 def node_in_state(node_state: str, *, term: int = 7, quorum: bool = True) -> NodeBehavior:
@@ -83,19 +84,23 @@ def test_status_reports_unresponsive_nodes_as_unreachable() -> None:
 
 
 def test_status_prefers_master_with_higher_term() -> None:
-    assert (
-        query_status(node_in_state("master", term=7), node_in_state("master", term=8), down())[
-            1
-        ].master
-        == query_status(down(), node_in_state("master", term=8), down())[1].master
+    old_master = node_in_state("master", term=7)
+    new_master = node_in_state("master", term=8)
+    _, status_with_both = query_status(old_master, new_master, down())
+    _, status_with_new_only = query_status(down(), new_master, down())
+    assert status_with_both.master == status_with_new_only.master
+
+
+def test_status_has_no_master_if_two_claim_same_term() -> None:
+    _, status = query_status(node_in_state("master"), node_in_state("master"), down())
+    assert status.master is None
+
+
+def test_status_ignores_master_without_quorum_and_unknown_state() -> None:
+    _, status = query_status(
+        node_in_state("master", quorum=False), node_in_state("dreaming"), down()
     )
-    assert query_status(node_in_state("master"), node_in_state("master"), down())[1].master is None
-    assert (
-        query_status(node_in_state("master", quorum=False), node_in_state("dreaming"), down())[
-            1
-        ].master
-        is None
-    )
+    assert status.master is None
 
 
 def test_status_reports_invalid_responses_as_unreachable() -> None:
@@ -126,29 +131,28 @@ def test_status_finds_unspecified_port_and_rescans_after_failure() -> None:
     triad.listening_ports[0] = 27003
     triad.set_behavior("primary", node_in_state("master"))
     status = triad.run(fetch_status(triad.context, now=triad.runner.now, timeout_s=2.0))
+
     assert status.nodes[0].endpoint.port == 27003
     assert status.nodes[0].state == "master"
     assert triad.tracker.topology.nodes[0].port == 27003
+
     # The server restarts on another port. The first request still uses the cached one.
     triad.listening_ports[0] = 27004
-    assert (
-        triad.run(fetch_status(triad.context, now=triad.runner.now, timeout_s=2.0)).nodes[0].state
-        == "unreachable"
-    )
-    assert (
-        triad.run(fetch_status(triad.context, now=triad.runner.now, timeout_s=2.0))
-        .nodes[0]
-        .endpoint.port
-        == 27004
-    )
+    status = triad.run(fetch_status(triad.context, now=triad.runner.now, timeout_s=2.0))
+    assert status.nodes[0].state == "unreachable"
+
+    status = triad.run(fetch_status(triad.context, now=triad.runner.now, timeout_s=2.0))
+    assert status.nodes[0].endpoint.port == 27004
 
 
 def test_status_finds_server_when_other_default_ports_time_out() -> None:
     """Without a configured port, the client tries ten. A firewall may drop the other nine."""
     triad = ScriptedTriad(servers="@lic1")
-    triad.listening_ports[0], triad.wrong_port_outcome = 27003, NO_RESPONSE
+    triad.listening_ports[0] = 27003
+    triad.wrong_port_outcome = NO_RESPONSE
     triad.set_behavior("primary", node_in_state("master"))
     status = triad.run(fetch_status(triad.context, now=triad.runner.now, timeout_s=2.0))
+
     assert status.nodes[0].state == "master"
     assert status.nodes[0].endpoint.port == 27003
     assert triad.tracker.topology.nodes[0].port == 27003

@@ -61,7 +61,7 @@ STANDBY = restored_node("standby")
 def rolled_back_triad(*behaviors):
     """Return nodes with these behaviors, whose client last saw a master fail in term 7."""
     triad = ScriptedTriad(servers=TRIAD_SERVERNAME if len(behaviors) == 3 else "27000@lic1")
-    triad.set_known_master("primary", 7)
+    triad.set_known_master("primary", term=7)
     triad.tracker.update(NodeFailed(node=0, term=7))
     triad.behaviors = list(behaviors)
     return triad
@@ -105,7 +105,7 @@ UNCONFIRMED_ROLLBACKS = {
     "another cluster": [MASTER, restored_node("standby", cluster="other"), down()],
     "the known term": [MASTER, STANDBY, restored_node("standby", term=7, follows="secondary")],
     "a term in between": [MASTER, STANDBY, restored_node("standby", term=5)],
-    "a higher term at a node that parks requests": [MASTER, STANDBY, electing(7)],
+    "a higher term at a node that parks requests": [MASTER, STANDBY, electing(term=7)],
     "a rival": [MASTER, restored_node("master", follows="secondary"), STANDBY],
 }
 
@@ -140,9 +140,10 @@ def test_higher_term_between_checkouts_restarts_rollback_confirmation():
     triad = rolled_back_triad(MASTER, STANDBY, STANDBY)
     expect_unavailable(triad, 1)
     # A response in the pre-rollback term contradicts what the first checkout saw.
-    triad.set_known_master("primary", 7)
+    triad.set_known_master("primary", term=7)
     triad.runner.run_until(triad.started_at + 20)
     triad.checkout(timeout_s=60)
+
     # The 10 s confirmation period started again at 20 s.
     assert triad.elapsed_s >= 30
 
@@ -152,7 +153,7 @@ def test_higher_term_during_confirming_poll_prevents_rollback():
     triad = rolled_back_triad(MASTER, restored_node("standby", delay_s=0.2), down())
     expect_unavailable(triad, 1)
     triad.runner.run_until(triad.started_at + 20)
-    triad.runner.call_at(triad.started_at + 20.1, lambda: triad.set_known_master("primary", 7))
+    triad.runner.call_at(triad.started_at + 20.1, lambda: triad.set_known_master("primary", term=7))
     expect_unavailable(triad, 1)
 
 

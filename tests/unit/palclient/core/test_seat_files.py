@@ -142,7 +142,8 @@ def test_invalid_field_is_rejected_despite_valid_checksum(
 
 def test_seat_is_unusable_on_other_computer_or_for_other_user() -> None:
     seat = make_borrowed_seat()
-    other_computer, other_user = replace(OWNER, machine="pc"), replace(OWNER, user="1001")
+    other_computer = replace(OWNER, machine="pc")
+    other_user = replace(OWNER, user="1001")
     assert (
         seat.explain_unusable(other_computer, BORROWED_AT) == "it was borrowed on another computer"
     )

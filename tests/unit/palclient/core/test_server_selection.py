@@ -87,8 +87,8 @@ def long_poll_terms(triad: ScriptedTriad, role: str) -> list[str | None]:
 
 
 def test_known_master_gets_only_request() -> None:
-    triad = make_triad(standby("secondary", 8), master(8), standby("secondary", 8))
-    triad.set_known_master("secondary", 8)
+    triad = make_triad(standby("secondary", term=8), master(term=8), standby("secondary", term=8))
+    triad.set_known_master("secondary", term=8)
     assert triad.checkout().grant.term == 8
     assert triad.request_log == [(0.0, "secondary")]
     # The request is not a long poll.
@@ -103,7 +103,7 @@ def test_new_client_tries_first_listed_server() -> None:
 
 
 def test_slow_primary_triggers_long_poll_to_secondary() -> None:
-    triad = make_triad(frozen(), master(8), standby("secondary", 8))
+    triad = make_triad(frozen(), master(term=8), standby("secondary", term=8))
     assert triad.checkout().grant.term == 8
     # The default stagger is 50 ms.
     assert triad.request_log == [(0.0, "primary"), (0.05, "secondary")]
@@ -114,13 +114,13 @@ def test_slow_primary_triggers_long_poll_to_secondary() -> None:
 
 
 def test_delay_before_trying_second_node_is_configurable() -> None:
-    triad = make_triad(frozen(), master(8), policy=RetryPolicy(stagger_s=0.2))
+    triad = make_triad(frozen(), master(term=8), policy=RetryPolicy(stagger_s=0.2))
     triad.checkout()
     assert triad.request_times("secondary") == [0.2]
 
 
 def test_response_from_master_cancels_other_requests() -> None:
-    triad = make_triad(frozen(), electing(8), master(8))
+    triad = make_triad(frozen(), electing(term=8), master(term=8))
     triad.checkout()
     assert sorted(ROLE_NAMES[entry.request.node] for entry in triad.runner.cancelled_requests) == [
         "primary",
@@ -133,11 +133,12 @@ def test_response_from_master_cancels_other_requests() -> None:
 
 def test_dead_master_triggers_long_polls_to_both_standbys() -> None:
     """The long polls wait for a master newer than the failed one, whose term was 7."""
-    triad = make_triad(down(), standby("primary", 7), standby("primary", 7))
+    triad = make_triad(down(), standby("primary", term=7), standby("primary", term=7))
     triad.set_known_master()
-    triad.set_behavior_at(0.4, "secondary", master(8))
-    triad.set_behavior_at(0.4, "tertiary", standby("secondary", 8))
+    triad.set_behavior_at(0.4, "secondary", master(term=8))
+    triad.set_behavior_at(0.4, "tertiary", standby("secondary", term=8))
     result = triad.checkout()
+
     assert result.grant.term == 8
     assert triad.elapsed_s == 0.401
     assert triad.request_log == [(0.0, "primary"), (0.0, "secondary"), (0.05, "tertiary")]
@@ -152,7 +153,8 @@ def test_frozen_master_triggers_long_polls_to_both_standbys() -> None:
     """They wait for a term after the frozen master's (7), to avoid a redirect back to it."""
     triad = make_triad(frozen())
     triad.set_known_master()
-    triad.set_behavior_at(0.4, "secondary", master(8))
+    triad.set_behavior_at(0.4, "secondary", master(term=8))
+
     assert triad.checkout().grant.term == 8
     assert triad.request_log == [(0.0, "primary"), (0.05, "secondary"), (0.1, "tertiary")]
     assert long_poll_terms(triad, "secondary") == ["7"]
@@ -161,7 +163,7 @@ def test_frozen_master_triggers_long_polls_to_both_standbys() -> None:
 
 @pytest.mark.parametrize(
     "secondary, expected_roles",
-    [(master(8), ["primary", "secondary"]), (standby("tertiary", 8), list(ROLE_NAMES))],
+    [(master(term=8), ["primary", "secondary"]), (standby("tertiary", term=8), list(ROLE_NAMES))],
     ids=["successor", "follower"],
 )
 def test_search_stops_at_newly_elected_master(
@@ -169,7 +171,9 @@ def test_search_stops_at_newly_elected_master(
 ) -> None:
     # The new master is the secondary, or else the tertiary, to which the secondary redirects.
     triad = make_triad(
-        down(), secondary, master(8) if len(expected_roles) > 2 else standby("secondary", 8)
+        down(),
+        secondary,
+        master(term=8) if len(expected_roles) > 2 else standby("secondary", term=8),
     )
     triad.set_known_master()
     triad.checkout()
@@ -177,7 +181,7 @@ def test_search_stops_at_newly_elected_master(
 
 
 def test_refused_connection_moves_to_next_node_immediately() -> None:
-    triad = make_triad(down(), down(), master(8))
+    triad = make_triad(down(), down(), master(term=8))
     triad.checkout()
     assert triad.request_log == [(0.0, "primary"), (0.0, "secondary"), (0.0, "tertiary")]
 
@@ -190,26 +194,28 @@ def test_short_timeout_still_reaches_every_node() -> None:
 
 
 @pytest.mark.parametrize(
-    "behavior", [no_quorum(7, parks_requests=False), electing(7, parks_requests=False)]
+    "behavior", [no_quorum(term=7, parks_requests=False), electing(term=7, parks_requests=False)]
 )
 def test_master_stepping_down_triggers_long_polls_to_standbys(
     behavior: NodeBehavior,
 ) -> None:
     """The long polls wait for a term after 7, although the standbys still follow that master."""
-    triad = make_triad(behavior, standby("primary", 7), standby("primary", 7))
+    triad = make_triad(behavior, standby("primary", term=7), standby("primary", term=7))
     triad.set_known_master()
-    triad.set_behavior_at(0.4, "secondary", master(8))
+    triad.set_behavior_at(0.4, "secondary", master(term=8))
     result = triad.checkout()
+
     assert result.grant.term == 8
     assert triad.elapsed_s == 0.401
     assert long_poll_terms(triad, "secondary") == long_poll_terms(triad, "tertiary") == ["7"]
 
 
 def test_master_that_regains_quorum_serves_pending_long_poll() -> None:
-    triad = make_triad(no_quorum(7), standby("primary", 7), standby("primary", 7))
+    triad = make_triad(no_quorum(term=7), standby("primary", term=7), standby("primary", term=7))
     triad.set_known_master()
-    triad.set_behavior_at(0.4, "primary", master(7))
+    triad.set_behavior_at(0.4, "primary", master(term=7))
     result = triad.checkout()
+
     assert result.grant.term == 7
     assert triad.elapsed_s == 0.401
     # An ordinary request, then a long poll for a term after 6, since term 7 may resume.
@@ -218,12 +224,14 @@ def test_master_that_regains_quorum_serves_pending_long_poll() -> None:
 
 def test_frozen_master_is_retried_with_growing_timeouts() -> None:
     """The response timeouts are 1.3, 3 and 5 s, with at least 0.5 s between attempts."""
-    triad = make_triad(frozen(), electing(7), electing(7))
+    triad = make_triad(frozen(), electing(term=7), electing(term=7))
     triad.set_known_master()
     checkout_expecting_unavailable(triad, timeout_s=9.0)
     times = triad.request_times("primary")
+
     assert times[:2] == [0.0, 1.8]
     assert all(later - earlier >= 0.5 for earlier, later in pairwise(times))
+
     first, second, third = triad.requests_to("primary")[:3]
     assert first.connect_deadline == triad.started_at + 1.2
     assert first.response_deadline == triad.started_at + 1.3
@@ -244,7 +252,7 @@ def test_response_timeout_is_twelfth_of_ttl() -> None:
 def test_first_attempt_outlasts_syn_retransmission(ttl_s: float | None) -> None:
     """TCP resends a lost SYN after 1 s (RFC 6298). Meanwhile the other nodes are tried as usual."""
     triad = ScriptedTriad(ttl_s=ttl_s)
-    triad.set_behavior("primary", slow_master(1.05))
+    triad.set_behavior("primary", slow_master(delay_s=1.05))
     assert triad.checkout().grant.term == 7
     assert triad.elapsed_s == 1.05
     assert triad.request_times("primary") == [0.0]
@@ -254,9 +262,11 @@ def test_first_attempt_outlasts_syn_retransmission(ttl_s: float | None) -> None:
 
 def test_measured_latency_prevents_needless_requests_to_standbys() -> None:
     triad = ScriptedTriad()
-    triad.set_behavior("primary", slow_master(0.6))
+    triad.set_behavior("primary", slow_master(delay_s=0.6))
+
     triad.checkout()
     assert triad.tracker.topology.round_trip_s == pytest.approx(0.6)
+
     counts_before = triad.request_counts()
     triad.checkout()
     assert triad.request_counts() - counts_before == {"primary": 1}
@@ -265,7 +275,9 @@ def test_measured_latency_prevents_needless_requests_to_standbys() -> None:
 
 
 def test_slow_master_succeeds_on_retry_with_longer_timeout() -> None:
-    triad = make_triad(slow_master(2.0), standby("primary", 7), standby("primary", 7))
+    triad = make_triad(
+        slow_master(delay_s=2.0), standby("primary", term=7), standby("primary", term=7)
+    )
     assert triad.checkout(timeout_s=10.0).grant.term == 7
     # The first attempt times out after 1.3 s, and the retry follows 0.5 s later.
     assert triad.request_times("primary") == [0.0, 1.8]
@@ -273,7 +285,7 @@ def test_slow_master_succeeds_on_retry_with_longer_timeout() -> None:
 
 
 def test_error_distinguishes_pending_long_poll_from_frozen_node() -> None:
-    triad = make_triad(frozen(), electing(7), electing(7))
+    triad = make_triad(frozen(), electing(term=7), electing(term=7))
     detail_by_port = {
         probe.endpoint.port: probe.detail
         for probe in checkout_expecting_unavailable(triad, timeout_s=4.0).probes
@@ -285,18 +297,21 @@ def test_error_distinguishes_pending_long_poll_from_frozen_node() -> None:
     }
 
 
-def test_retry_interval_doubles_up_to_2_s_plus_jitter() -> None:
+def test_retry_interval_doubles_up_to_2_s() -> None:
     triad = make_triad(down(), down(), down())
     checkout_expecting_unavailable(triad, timeout_s=10.0)
     assert triad.request_times("primary") == [0.0, 0.5, 1.5, 3.5, 5.5, 7.5, 9.5]
-    jittered_triad = make_triad(down(), down(), down(), random=1.0)
-    checkout_expecting_unavailable(jittered_triad, timeout_s=10.0)
-    assert jittered_triad.request_times("primary")[1] == 0.625
+
+
+def test_jitter_lengthens_retry_interval_by_up_to_25_percent() -> None:
+    triad = make_triad(down(), down(), down(), random=1.0)
+    checkout_expecting_unavailable(triad, timeout_s=10.0)
+    assert triad.request_times("primary")[1] == 0.625
 
 
 def test_node_gets_long_poll_again_once_it_responds() -> None:
-    triad = make_triad(down(), down(), electing(7))
-    triad.set_behavior_at(1.0, "secondary", electing(7))
+    triad = make_triad(down(), down(), electing(term=7))
+    triad.set_behavior_at(1.0, "secondary", electing(term=7))
     checkout_expecting_unavailable(triad, timeout_s=4.0)
     assert triad.request_times("secondary") == [0.0, 0.5, 1.5, 1.501]
     # A failed long poll ("0"), ordinary retries (None) until one gets a response, a new long poll.
@@ -305,18 +320,19 @@ def test_node_gets_long_poll_again_once_it_responds() -> None:
 
 def test_failed_node_is_retried_without_long_poll() -> None:
     """A pending long poll would look the same as a dead node. None marks an ordinary request."""
-    triad = make_triad(down(), down(), electing(7))
+    triad = make_triad(down(), down(), electing(term=7))
     checkout_expecting_unavailable(triad, timeout_s=4.0)
     assert long_poll_terms(triad, "secondary")[0] == "0"
     assert set(long_poll_terms(triad, "secondary")[1:]) == {None}
 
 
 def test_previously_failed_master_is_tried_last() -> None:
-    triad = make_triad(electing(7), electing(7), electing(7))
+    triad = make_triad(electing(term=7), electing(term=7), electing(term=7))
     triad.set_known_master()
     triad.tracker.update(NodeFailed(node=0, term=7))
-    triad.set_behavior_at(0.3, "secondary", master(8))
+    triad.set_behavior_at(0.3, "secondary", master(term=8))
     triad.checkout()
+
     assert triad.request_log == [
         (0.0, "secondary"),
         (0.05, "tertiary"),
@@ -330,17 +346,18 @@ def test_previously_failed_master_is_tried_last() -> None:
 
 def test_master_is_found_again_after_brief_network_failure() -> None:
     """The master gets no long poll, which would take much longer to time out if it were dropped."""
-    triad = make_triad(frozen(), standby("primary", 7), standby("primary", 7))
+    triad = make_triad(frozen(), standby("primary", term=7), standby("primary", term=7))
     triad.set_known_master()
     triad.tracker.update(NodeFailed(node=0, term=7))
-    triad.set_behavior_at(0.5, "primary", master(7))
+    triad.set_behavior_at(0.5, "primary", master(term=7))
+
     assert triad.checkout(timeout_s=2.8).grant.term == 7
     assert triad.elapsed_s < 2
     assert set(long_poll_terms(triad, "primary")) == {None}
 
 
 def test_master_failure_is_recorded_in_shared_topology() -> None:
-    triad = make_triad(down(), electing(7), electing(7))
+    triad = make_triad(down(), electing(term=7), electing(term=7))
     triad.set_known_master()
     checkout_expecting_unavailable(triad, timeout_s=2.0)
     assert triad.tracker.topology.master is None
@@ -351,7 +368,7 @@ def test_master_failure_is_recorded_in_shared_topology() -> None:
 
 
 def test_redirect_to_new_master_is_followed_immediately() -> None:
-    triad = make_triad(standby("secondary", 8), master(8), standby("secondary", 8))
+    triad = make_triad(standby("secondary", term=8), master(term=8), standby("secondary", term=8))
     assert triad.checkout().grant.term == 8
     assert triad.request_log == [(0.0, "primary"), (0.001, "secondary")]
     # An ordinary request, not a long poll.
@@ -360,9 +377,9 @@ def test_redirect_to_new_master_is_followed_immediately() -> None:
 
 def test_circular_redirects_cause_no_request_storm() -> None:
     triad = make_triad(
-        standby("secondary", 8, parks_requests=False),
-        standby("primary", 8, parks_requests=False),
-        standby("primary", 8, parks_requests=False),
+        standby("secondary", term=8, parks_requests=False),
+        standby("primary", term=8, parks_requests=False),
+        standby("primary", term=8, parks_requests=False),
     )
     checkout_expecting_unavailable(triad, timeout_s=3.0)
     assert triad.request_log[:3] == [(0.0, "primary"), (0.001, "secondary"), (0.002, "primary")]
@@ -370,18 +387,19 @@ def test_circular_redirects_cause_no_request_storm() -> None:
 
 
 def test_redirect_to_node_with_pending_long_poll_sends_no_request() -> None:
-    triad = make_triad(down(), electing(7), electing(7))
+    triad = make_triad(down(), electing(term=7), electing(term=7))
     triad.set_known_master()
-    triad.set_behavior_at(0.4, "tertiary", standby("secondary", 8))
-    triad.set_behavior_at(0.5, "secondary", master(8))
+    triad.set_behavior_at(0.4, "tertiary", standby("secondary", term=8))
+    triad.set_behavior_at(0.5, "secondary", master(term=8))
+
     assert triad.checkout().grant.term == 8
     assert triad.request_times("secondary") == [0.0]
 
 
 def test_redirect_to_electing_node_does_not_mark_it_as_master() -> None:
-    triad = make_triad(down(), electing(7), electing(7))
+    triad = make_triad(down(), electing(term=7), electing(term=7))
     triad.set_known_master()
-    triad.set_behavior_at(0.4, "tertiary", standby("secondary", 8))
+    triad.set_behavior_at(0.4, "tertiary", standby("secondary", term=8))
     checkout_expecting_unavailable(triad)
     # When its long poll expires, it gets another one, which still waits for a term after 7.
     assert long_poll_terms(triad, "secondary") == ["7", "7"]
@@ -390,8 +408,9 @@ def test_redirect_to_electing_node_does_not_mark_it_as_master() -> None:
 def test_redirect_to_frozen_master_triggers_long_poll_for_next_term() -> None:
     """A new client knows no term (0), and learns the frozen master's term (7) from a standby."""
     triad = make_triad(frozen())
-    triad.set_behavior_at(0.4, "secondary", master(8))
-    triad.set_behavior_at(0.4, "tertiary", standby("secondary", 8))
+    triad.set_behavior_at(0.4, "secondary", master(term=8))
+    triad.set_behavior_at(0.4, "tertiary", standby("secondary", term=8))
+
     assert triad.checkout().grant.term == 8
     assert long_poll_terms(triad, "secondary") == ["0", "7"]
     assert long_poll_terms(triad, "tertiary") == ["7"]
@@ -401,7 +420,7 @@ def test_redirect_to_frozen_master_triggers_long_poll_for_next_term() -> None:
 
 def test_redirect_to_master_that_refused_connection_is_not_followed() -> None:
     triad = make_triad(down())
-    triad.set_behavior_at(0.3, "secondary", master(8))
+    triad.set_behavior_at(0.3, "secondary", master(term=8))
     triad.checkout()
     # The redirect reveals the dead master's term, 7, so the next long poll waits for a later one.
     assert long_poll_terms(triad, "secondary") == ["0", "7"]
@@ -424,11 +443,12 @@ def test_redirects_with_ever_higher_terms_cause_no_request_storm() -> None:
     triad.set_behavior("secondary", master(8, redirect_with_next_term))
     triad.set_behavior("tertiary", master(8, redirect_with_next_term))
     checkout_expecting_unavailable(triad, timeout_s=5.0)
+
     assert triad.peak_request_rate() <= MAX_REQUESTS_PER_S
 
 
 def test_redirect_to_unknown_role_falls_back_to_trying_all_nodes() -> None:
-    triad = make_triad(standby("nobody", 8), master(8), electing(8))
+    triad = make_triad(standby("nobody", term=8), master(term=8), electing(term=8))
     assert triad.checkout().grant.term == 8
     assert triad.request_log == [
         (0.0, "primary"),
@@ -446,9 +466,9 @@ def test_redirect_to_unknown_role_falls_back_to_trying_all_nodes() -> None:
 @pytest.mark.parametrize(
     "behavior",
     [
-        no_quorum(7, parks_requests=False),
-        electing(7, parks_requests=False),
-        standby(None, 7, parks_requests=False),
+        no_quorum(term=7, parks_requests=False),
+        electing(term=7, parks_requests=False),
+        standby(None, term=7, parks_requests=False),
     ],
 )
 def test_nodes_that_reject_long_polls_are_retried_with_delay(behavior: NodeBehavior) -> None:
@@ -461,7 +481,7 @@ def test_nodes_that_reject_long_polls_are_retried_with_delay(behavior: NodeBehav
 
 
 def test_expired_long_poll_is_repeated_immediately() -> None:
-    triad = make_triad(down(), electing(7), electing(7))
+    triad = make_triad(down(), electing(term=7), electing(term=7))
     checkout_expecting_unavailable(triad, timeout_s=35.0)
     # A long poll lasts at most 30 s.
     assert triad.request_times("secondary") == [0.0, 30.001]
@@ -469,39 +489,43 @@ def test_expired_long_poll_is_repeated_immediately() -> None:
 
 def test_timeout_on_reused_connection_is_retried_without_delay() -> None:
     """A firewall may have dropped the idle connection, while new ones still work."""
-    triad = make_triad(frozen(), standby("primary", 7), standby("primary", 7))
+    triad = make_triad(frozen(), standby("primary", term=7), standby("primary", term=7))
     triad.set_known_master()
     triad.runner.has_idle_connection.add(0)
-    triad.set_behavior_at(0.1, "primary", master(7))
+    triad.set_behavior_at(0.1, "primary", master(term=7))
     triad.checkout()
+
     # The first attempt times out after 1.3 s.
     assert triad.request_times("primary") == [0.0, 1.3]
 
 
 def test_master_restarted_with_lower_term_causes_no_request_storm() -> None:
-    triad = make_triad(no_quorum(0, parks_requests=False), electing(7), electing(7))
+    triad = make_triad(no_quorum(term=0, parks_requests=False), electing(term=7), electing(term=7))
     triad.set_known_master()
     checkout_expecting_unavailable(triad, timeout_s=5.0)
     assert triad.peak_request_rate() <= MAX_REQUESTS_PER_S
     assert triad.tracker.topology.master is None
 
 
-def test_overloaded_master_is_retried_after_retry_after_plus_jitter() -> None:
+def test_overloaded_master_is_retried_after_retry_after() -> None:
     """Overload causes no failover, so the other nodes are not tried."""
-    triad = make_triad(overloaded(7, 2.0))
+    triad = make_triad(overloaded(term=7, retry_after_s=2.0))
     triad.set_known_master()
-    triad.set_behavior_at(1.0, "primary", master(7))
+    triad.set_behavior_at(1.0, "primary", master(term=7))
     triad.checkout()
     assert triad.request_log == [(0.0, "primary"), (2.001, "primary")]
-    jittered_triad = make_triad(overloaded(7, 2.0), random=1.0)
-    jittered_triad.set_known_master()
-    jittered_triad.set_behavior_at(1.0, "primary", master(7))
-    jittered_triad.checkout()
-    assert jittered_triad.request_times("primary") == [0.0, 2.501]
+
+
+def test_jitter_lengthens_retry_after_by_up_to_25_percent() -> None:
+    triad = make_triad(overloaded(term=7, retry_after_s=2.0), random=1.0)
+    triad.set_known_master()
+    triad.set_behavior_at(1.0, "primary", master(term=7))
+    triad.checkout()
+    assert triad.request_times("primary") == [0.0, 2.501]
 
 
 def test_zero_retry_after_falls_back_to_default_interval() -> None:
-    triad = make_triad(overloaded(7, 0.0))
+    triad = make_triad(overloaded(term=7, retry_after_s=0.0))
     triad.set_known_master()
     checkout_expecting_unavailable(triad, timeout_s=3.0)
     assert triad.request_times("primary")[:3] == [0.0, 0.501, 1.002]
@@ -510,14 +534,16 @@ def test_zero_retry_after_falls_back_to_default_interval() -> None:
 
 def test_overloaded_standby_does_not_delay_finding_master() -> None:
     """Any node may report overload, so that response does not identify the master."""
-    triad = make_triad(overloaded(8, 3.0), master(8), standby("secondary", 8))
+    triad = make_triad(
+        overloaded(term=8, retry_after_s=3.0), master(term=8), standby("secondary", term=8)
+    )
     assert triad.checkout().grant.term == 8
     assert triad.elapsed_s < 0.1
 
 
 def test_redirect_to_overloaded_master_does_not_shorten_retry_after() -> None:
-    triad = make_triad(overloaded(7, 2.0))
-    triad.set_behavior_at(1.0, "primary", master(7))
+    triad = make_triad(overloaded(term=7, retry_after_s=2.0))
+    triad.set_behavior_at(1.0, "primary", master(term=7))
     triad.checkout()
     assert triad.request_times("primary") == [0.0, 2.001]
     # Each standby redirects to the primary, and is retried at most every 0.5 s for 2 s.
@@ -525,7 +551,7 @@ def test_redirect_to_overloaded_master_does_not_shorten_retry_after() -> None:
 
 
 def test_persistently_overloaded_master_raises_checkout_timeout() -> None:
-    triad = make_triad(overloaded(7, 1.0))
+    triad = make_triad(overloaded(term=7, retry_after_s=1.0))
     triad.set_known_master()
     error = checkout_expecting_unavailable(triad, timeout_s=3.0)
     assert isinstance(error, CheckoutTimeout)
@@ -534,7 +560,7 @@ def test_persistently_overloaded_master_raises_checkout_timeout() -> None:
 
 def test_denial_is_not_retried_on_other_nodes() -> None:
     """All nodes share one pool of seats."""
-    triad = make_triad(denying_master(7, "seats-taken"), master(8))
+    triad = make_triad(denying_master(7, "seats-taken"), master(term=8))
     with pytest.raises(SeatsTaken):
         triad.checkout()
     assert triad.request_log == [(0.0, "primary")]
@@ -542,12 +568,12 @@ def test_denial_is_not_retried_on_other_nodes() -> None:
 
 def test_unknown_server_error_moves_to_next_node() -> None:
     """The unknown problem type comes with status 500, which is a node failure and not a denial."""
-    triad = make_triad(denying_master(7, "boiler-exploded"), master(8))
+    triad = make_triad(denying_master(7, "boiler-exploded"), master(term=8))
     assert triad.checkout().grant.term == 8
 
 
 def test_bad_request_is_not_retried_on_other_nodes() -> None:
-    triad = make_triad(denying_master(7, "bad-request"), master(8))
+    triad = make_triad(denying_master(7, "bad-request"), master(term=8))
     with pytest.raises(ProtocolError, match="bad-request"):
         triad.checkout()
     assert triad.request_log == [(0.0, "primary")]
@@ -558,46 +584,54 @@ def test_bad_request_is_not_retried_on_other_nodes() -> None:
 
 def test_grant_from_master_with_lower_term_is_ignored() -> None:
     """The current master may have given the seat to someone else."""
-    triad = make_triad(master(6), standby("tertiary", 7), electing(7))
-    triad.set_known_master("secondary", 7)
+    triad = make_triad(master(term=6), standby("tertiary", term=7), electing(term=7))
+    triad.set_known_master("secondary", term=7)
     error = checkout_expecting_unavailable(triad, timeout_s=3.0)
+
     assert any(probe.outcome == "stale master" for probe in error.probes)
     assert triad.progress.may_hold_seats
     assert triad.peak_request_rate() <= MAX_REQUESTS_PER_S
 
 
 def test_two_masters_in_same_term_are_both_rejected() -> None:
-    triad = make_triad(frozen(), master(7), standby("secondary", 7))
-    triad.set_known_master("primary", 7)
+    triad = make_triad(frozen(), master(term=7), standby("secondary", term=7))
+    triad.set_known_master("primary", term=7)
     error = checkout_expecting_unavailable(triad, timeout_s=3.0)
+
     assert triad.tracker.topology.disputed_term == 7
     assert "stale master" in str(error)
     assert triad.peak_request_rate() <= MAX_REQUESTS_PER_S
 
 
 def test_higher_term_resolves_conflict_between_two_masters() -> None:
-    triad = make_triad(frozen(), master(7), standby("secondary", 7))
-    triad.set_known_master("primary", 7)
-    triad.set_behavior_at(1.0, "secondary", master(8))
+    triad = make_triad(frozen(), master(term=7), standby("secondary", term=7))
+    triad.set_known_master("primary", term=7)
+    triad.set_behavior_at(1.0, "secondary", master(term=8))
     assert triad.checkout().grant.term == 8
 
 
 def test_grant_from_single_node_of_other_cluster_is_ignored() -> None:
-    triad = make_triad(master(99, cluster="other"), master(8), standby("secondary", 8))
-    triad.set_known_master("secondary", 7)
+    triad = make_triad(
+        master(term=99, cluster="other"), master(term=8), standby("secondary", term=8)
+    )
+    triad.set_known_master("secondary", term=7)
     triad.set_behavior("secondary", down())
-    triad.set_behavior_at(1.0, "secondary", master(8))
+    triad.set_behavior_at(1.0, "secondary", master(term=8))
+
     assert triad.checkout().grant.cluster == CLUSTER_ID
     assert triad.tracker.topology.term == 8
 
 
 def test_error_from_node_of_other_cluster_is_ignored() -> None:
     triad = make_triad(
-        denying_master(99, "bad-request", cluster="other"), master(8), standby("secondary", 8)
+        denying_master(99, "bad-request", cluster="other"),
+        master(term=8),
+        standby("secondary", term=8),
     )
-    triad.set_known_master("secondary", 7)
+    triad.set_known_master("secondary", term=7)
     triad.set_behavior("secondary", down())
-    triad.set_behavior_at(0.6, "secondary", master(8))
+    triad.set_behavior_at(0.6, "secondary", master(term=8))
+
     assert triad.checkout().grant.term == 8
     # The connection to that node (index 0) is not reused.
     assert triad.runner.discarded_connections == {0}
@@ -606,12 +640,13 @@ def test_error_from_node_of_other_cluster_is_ignored() -> None:
 def test_new_cluster_is_accepted_once_two_nodes_report_it() -> None:
     """The old cluster's higher term no longer counts."""
     triad = make_triad(
-        master(3, cluster="new"),
-        standby("primary", 3, cluster="new"),
-        standby("primary", 3, cluster="new"),
+        master(term=3, cluster="new"),
+        standby("primary", term=3, cluster="new"),
+        standby("primary", term=3, cluster="new"),
     )
-    triad.set_known_master("primary", 100)
+    triad.set_known_master("primary", term=100)
     result = triad.checkout()
+
     assert result.grant.cluster == "new"
     assert result.grant.term == 3
     assert triad.tracker.topology.generation == 1
@@ -622,13 +657,14 @@ def test_cluster_replacement_resets_long_poll_term() -> None:
     """Terms compare only within a cluster, so the client must stop waiting for one after 100."""
     triad = make_triad(
         down(),
-        standby(None, 3, parks_requests=False, cluster="new"),
-        standby(None, 3, parks_requests=False, cluster="new"),
+        standby(None, term=3, parks_requests=False, cluster="new"),
+        standby(None, term=3, parks_requests=False, cluster="new"),
     )
-    triad.set_known_master("primary", 100)
-    triad.set_behavior_at(0.2, "secondary", replace(electing(3), cluster="new"))
-    triad.set_behavior_at(0.2, "tertiary", replace(electing(3), cluster="new"))
-    triad.set_behavior_at(1.5, "secondary", master(4, cluster="new"))
+    triad.set_known_master("primary", term=100)
+    triad.set_behavior_at(0.2, "secondary", replace(electing(term=3), cluster="new"))
+    triad.set_behavior_at(0.2, "tertiary", replace(electing(term=3), cluster="new"))
+    triad.set_behavior_at(1.5, "secondary", master(term=4, cluster="new"))
+
     assert triad.checkout().grant.term == 4
     assert triad.elapsed_s == 1.501
     assert long_poll_terms(triad, "secondary") == ["100", "0", "0"]
@@ -636,8 +672,8 @@ def test_cluster_replacement_resets_long_poll_term() -> None:
 
 def test_new_cluster_id_of_single_server_is_accepted() -> None:
     """There is no second node that could confirm it."""
-    triad = make_triad(master(1, cluster="new"), servers="27000@lic1")
-    triad.set_known_master("primary", 100)
+    triad = make_triad(master(term=1, cluster="new"), servers="27000@lic1")
+    triad.set_known_master("primary", term=100)
     assert triad.checkout().grant.cluster == "new"
 
 
@@ -645,7 +681,7 @@ def test_new_cluster_id_of_single_server_is_accepted() -> None:
     "body", [b"", b"<html></html>", b"[]", b'{"node": 1}', b"\xff\xfe\x00", b'{"results": {}}']
 )
 def test_response_from_unrelated_service_moves_to_next_node(body: bytes) -> None:
-    triad = make_triad(unrelated_service(body), master(8))
+    triad = make_triad(unrelated_service(body), master(term=8))
     assert triad.checkout().grant.term == 8
     assert triad.progress.may_hold_seats
 
@@ -658,7 +694,7 @@ def test_every_transport_failure_moves_to_next_node(failure_kind: FailureKind) -
         failing_with(
             failure_kind, sent=failure_kind.value in ("reset", "cut short", "not HTTP", "timed out")
         ),
-        master(8),
+        master(term=8),
     )
     assert triad.checkout().grant.term == 8
     assert triad.elapsed_s < 0.01
@@ -671,6 +707,7 @@ def test_no_server_reachable_error_lists_every_server() -> None:
     triad = make_triad(down(), failing_with(FailureKind.NAME_UNKNOWN, sent=False), frozen())
     error = checkout_expecting_unavailable(triad)
     assert isinstance(error, NoServerReachable)
+
     for text in (
         "27000@lic1: refused",
         "27001@lic2: name unknown",
@@ -706,14 +743,14 @@ def test_rejection_with_may_have_acted_flag_may_hold_seats() -> None:
         rejection=problem_body("electing", master=None, may_have_acted=True),
         parks_requests=False,
     )
-    triad = make_triad(deposed, electing(7), electing(7))
+    triad = make_triad(deposed, electing(term=7), electing(term=7))
     with pytest.raises(TriadUnavailable):
         triad.checkout(timeout_s=0.0)
     assert triad.progress.may_hold_seats
 
 
 def test_lone_surviving_node_raises_no_quorum() -> None:
-    triad = make_triad(down(), no_quorum(7), down())
+    triad = make_triad(down(), no_quorum(term=7), down())
     error = checkout_expecting_unavailable(triad)
     assert isinstance(error, NoQuorum)
     assert "27001@lic2: no-quorum" in str(error)
@@ -724,7 +761,7 @@ def test_lone_surviving_node_raises_no_quorum() -> None:
 def test_long_poll_expires_in_time_to_report_no_quorum() -> None:
     """Otherwise a node without a quorum looks the same as a dead one."""
     for is_master_known in (False, True):
-        triad = make_triad(down(), no_quorum(7), down())
+        triad = make_triad(down(), no_quorum(term=7), down())
         if is_master_known:
             triad.set_known_master()
         assert isinstance(checkout_expecting_unavailable(triad, timeout_s=5.0), NoQuorum)
@@ -739,27 +776,28 @@ def test_unresponsive_master_with_healthy_standbys_raises_timeout(
     if is_master_known:
         triad.set_known_master()
     error = checkout_expecting_unavailable(triad)
+
     assert isinstance(error, CheckoutTimeout)
     assert error.code == -7
     assert triad.elapsed_s == 10.0
 
 
 def test_frozen_master_and_lone_survivor_raise_no_quorum() -> None:
-    triad = make_triad(frozen(), no_quorum(7), down())
+    triad = make_triad(frozen(), no_quorum(term=7), down())
     triad.set_known_master()
     assert isinstance(checkout_expecting_unavailable(triad), NoQuorum)
 
 
 def test_checkout_fails_exactly_at_timeout() -> None:
     for timeout_s in (0.02, 0.3, 1.0, 2.5, 10.0, 65.0):
-        triad = make_triad(frozen(), electing(7), frozen())
+        triad = make_triad(frozen(), electing(term=7), frozen())
         checkout_expecting_unavailable(triad, timeout_s=timeout_s)
         assert triad.elapsed_s == timeout_s
 
 
 def test_infinite_timeout_waits_for_next_master() -> None:
-    triad = make_triad(down(), electing(7), electing(7))
-    triad.set_behavior_at(100.0, "secondary", master(8))
+    triad = make_triad(down(), electing(term=7), electing(term=7))
+    triad.set_behavior_at(100.0, "secondary", master(term=8))
     assert triad.checkout(timeout_s=float("inf")).grant.term == 8
 
 
@@ -767,24 +805,27 @@ def test_infinite_timeout_waits_for_next_master() -> None:
 
 
 def test_zero_timeout_tries_each_node_once_without_long_poll() -> None:
-    triad = make_triad(down(), electing(7), no_quorum(7))
+    triad = make_triad(down(), electing(term=7), no_quorum(term=7))
     assert isinstance(checkout_expecting_unavailable(triad, timeout_s=0.0), NoQuorum)
     assert triad.request_counts() == {"primary": 1, "secondary": 1, "tertiary": 1}
     assert [get_header(request, "Prefer") for request in triad.requests_to("secondary")] == [None]
 
 
-def test_zero_timeout_follows_redirects_only_to_untried_nodes() -> None:
-    triad = make_triad(standby("secondary", 8), master(8))
+def test_zero_timeout_follows_redirect() -> None:
+    triad = make_triad(standby("secondary", term=8), master(term=8))
     assert triad.checkout(timeout_s=0.0).grant.term == 8
-    circular_triad = make_triad(
-        standby("secondary", 8), standby("primary", 8), standby("primary", 8)
+
+
+def test_zero_timeout_tries_each_node_once_despite_circular_redirects() -> None:
+    triad = make_triad(
+        standby("secondary", term=8), standby("primary", term=8), standby("primary", term=8)
     )
-    checkout_expecting_unavailable(circular_triad, timeout_s=0.0)
-    assert circular_triad.request_counts() == {"primary": 1, "secondary": 1, "tertiary": 1}
+    checkout_expecting_unavailable(triad, timeout_s=0.0)
+    assert triad.request_counts() == {"primary": 1, "secondary": 1, "tertiary": 1}
 
 
 def test_zero_timeout_does_not_wait_for_overloaded_node() -> None:
-    triad = make_triad(overloaded(7, 30.0), electing(7), electing(7))
+    triad = make_triad(overloaded(term=7, retry_after_s=30.0), electing(term=7), electing(term=7))
     triad.set_known_master()
     checkout_expecting_unavailable(triad, timeout_s=0.0)
     assert triad.elapsed_s < 0.1
@@ -802,23 +843,27 @@ def test_zero_timeout_fails_after_one_attempt_at_frozen_nodes() -> None:
 
 
 def test_unspecified_port_is_found_among_ten_defaults_and_cached() -> None:
-    triad = make_triad(master(7), servers="@lic1,@lic2,@lic3")
+    triad = make_triad(master(term=7), servers="@lic1,@lic2,@lic3")
     triad.listening_ports[0] = 27004
+
     triad.checkout()
     assert sorted(request.endpoint.port or 0 for request in triad.requests_to("primary")) == list(
         range(27000, 27010)
     )
     assert triad.tracker.topology.nodes[0].port == 27004
     assert triad.request_counts() == {"primary": 10}
+
     triad.checkout()
     assert len(triad.requests_to("primary")) == 11
 
 
 def test_refused_ports_do_not_mark_node_as_failed_during_port_scan() -> None:
     """Without a configured port, the client tries 27000 to 27009, and nine of them refuse."""
-    triad = make_triad(electing(7), electing(7), electing(7), servers="@lic1,@lic2,@lic3")
+    triad = make_triad(
+        electing(term=7), electing(term=7), electing(term=7), servers="@lic1,@lic2,@lic3"
+    )
     triad.listening_ports[0] = 27009
-    triad.set_behavior_at(0.2, "primary", master(8))
+    triad.set_behavior_at(0.2, "primary", master(term=8))
     assert triad.checkout().grant.term == 8
     assert triad.elapsed_s < 0.3
 
@@ -826,28 +871,32 @@ def test_refused_ports_do_not_mark_node_as_failed_during_port_scan() -> None:
 def test_unresponsive_ports_do_not_delay_retry_on_discovered_port() -> None:
     """Once one of the ten default ports responds, the requests to the others are cancelled."""
     triad = make_triad(
-        electing(7, parks_requests=False), down(), down(), servers="@lic1,@lic2,@lic3"
+        electing(term=7, parks_requests=False), down(), down(), servers="@lic1,@lic2,@lic3"
     )
     triad.listening_ports[0] = 27004
     triad.wrong_port_outcome = NO_RESPONSE
-    triad.set_behavior_at(0.3, "primary", master(8))
+    triad.set_behavior_at(0.3, "primary", master(term=8))
+
     assert triad.checkout().grant.term == 8
     assert triad.elapsed_s < 0.6
 
 
 def test_server_restarted_on_other_default_port_is_found_again() -> None:
-    triad = make_triad(master(7), servers="@lic1")
+    triad = make_triad(master(term=7), servers="@lic1")
     triad.listening_ports[0] = 27000
     triad.checkout()
     triad.listening_ports[0] = 27001
     triad.checkout()
+
     assert triad.tracker.topology.nodes[0].port == 27001
 
 
 def test_port_scan_skips_server_of_other_cluster() -> None:
     """Another product's license server may run on the same host, and respond first."""
-    triad = make_triad(down(), electing(7), electing(7), servers="@lic1,27001@lic2,27002@lic3")
-    triad.set_known_master("secondary", 7)
+    triad = make_triad(
+        down(), electing(term=7), electing(term=7), servers="@lic1,27001@lic2,27002@lic3"
+    )
+    triad.set_known_master("secondary", term=7)
 
     def serve_by_port(
         behavior: NodeBehavior, request: PendingRequest, _now: float
@@ -864,6 +913,7 @@ def test_port_scan_skips_server_of_other_cluster() -> None:
 
     triad.set_behavior("primary", master(8, serve_by_port))
     triad.set_behavior("secondary", down())
+
     assert triad.checkout().grant.cluster == CLUSTER_ID
     assert triad.elapsed_s < 0.1
 
@@ -872,13 +922,14 @@ def test_port_scan_skips_server_of_other_cluster() -> None:
 
 
 def test_spurious_wakeups_cause_no_extra_requests() -> None:
-    triad = make_triad(down(), electing(7), electing(7))
+    triad = make_triad(down(), electing(term=7), electing(term=7))
     triad.set_known_master()
     task = triad.spawn(triad.checkout_flow())
     for tenth in range(1, 30):
         triad.runner.call_at(triad.started_at + tenth / 10, lambda: triad.runner.wake(task))
-    triad.set_behavior_at(3.0, "secondary", master(8))
+    triad.set_behavior_at(3.0, "secondary", master(term=8))
     triad.runner.run_until(triad.started_at + 4.0)
+
     assert task.is_done
     assert task.error is None
     assert triad.request_times("secondary") == [0.0]
@@ -891,6 +942,7 @@ def test_failure_of_unknown_request_id_is_ignored() -> None:
         make_checkout_request(), triad.context, now=triad.started_at, deadline=triad.started_at + 5
     )
     assert len(next(flow).start) == 1
+
     step = flow.send(
         RequestFailure(
             request_id=99, now=triad.started_at + 0.01, kind=FailureKind.RESET, sent=True, detail=""
@@ -904,8 +956,8 @@ def test_failure_of_unknown_request_id_is_ignored() -> None:
 
 def test_result_has_send_time_of_successful_request() -> None:
     """A lease counts from that time. Here the second request, sent after 50 ms, succeeds."""
-    triad = make_triad(frozen(), electing(7), electing(7))
-    triad.set_behavior_at(0.4, "secondary", master(8))
+    triad = make_triad(frozen(), electing(term=7), electing(term=7))
+    triad.set_behavior_at(0.4, "secondary", master(term=8))
     result = triad.run(
         send_to_master(
             RenewRequest(ids=("a",)),
@@ -914,6 +966,7 @@ def test_result_has_send_time_of_successful_request() -> None:
             deadline=triad.runner.now + 5,
         )
     )
+
     assert isinstance(result, MasterResponse)
     assert isinstance(result.reply, RenewReply)
     assert result.node == 1
@@ -947,5 +1000,6 @@ def test_error_omits_retry_that_had_no_time_to_connect(
     connect_timeout = failing_with(FailureKind.TIMED_OUT, sent=False, after_s=remaining_s / 2)
     triad.runner.call_later(0.1, lambda: triad.set_behavior("primary", connect_timeout))
     error = checkout_expecting_unavailable(triad, timeout_s=0.5 + remaining_s)
+
     assert len(triad.request_log) == 2
     assert [probe.outcome for probe in error.probes] == ["refused", *retry_outcomes]

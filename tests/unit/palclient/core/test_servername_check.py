@@ -283,6 +283,7 @@ def test_single_server_license_is_reported_instead_of_broken_link():
     primary = replace(node_status(PRIMARY), hears=(TERTIARY,))
     nodes = [primary, standalone, replace(node_status(TERTIARY), hears=(PRIMARY,))]
     findings = check_servername(parse_servername("1@a,2@b,3@c"), nodes)
+
     assert [finding.message for finding in findings] == [
         "2@b is running with a single-server license"
     ]

@@ -12,7 +12,8 @@ def sources_tried(server_failure, **allowed):
 
     Every request to the servers fails with ``server_failure``.
     """
-    tried, last_failure = [], None
+    tried = []
+    last_failure = None
     while source := choose_source(AllowedSources(**allowed), tried, last_failure):
         tried.append(source)
         last_failure = (

@@ -78,55 +78,63 @@ def test_new_topology_has_roles_by_position_and_no_master() -> None:
 
 def test_master_with_highest_term_wins() -> None:
     topology = topology_after(
-        response(PRIMARY, 7, is_master=True), response(SECONDARY, 8, is_master=True)
+        response(PRIMARY, term=7, is_master=True), response(SECONDARY, term=8, is_master=True)
     )
     assert topology.master == SECONDARY
     assert topology.term == 8
-    assert topology_after(response(PRIMARY, 7, is_master=True), start=topology) == topology
+    assert topology_after(response(PRIMARY, term=7, is_master=True), start=topology) == topology
 
 
 def test_higher_term_from_any_node_deposes_known_master() -> None:
     topology = topology_after(
-        response(PRIMARY, 7, is_master=True), response(TERTIARY, 8, is_master=False)
+        response(PRIMARY, term=7, is_master=True), response(TERTIARY, term=8, is_master=False)
     )
     assert topology.master is None
     assert topology.term == 8
-    assert topology_after(response(PRIMARY, 7, is_master=True), start=topology).master is None
+    assert topology_after(response(PRIMARY, term=7, is_master=True), start=topology).master is None
 
 
 def test_master_is_cleared_when_it_reports_not_being_master() -> None:
     """It may report this in the same term, or in a lower one after losing its state."""
-    topology = topology_after(response(PRIMARY, 7, is_master=True))
-    assert topology_after(response(PRIMARY, 7, is_master=False), start=topology).master is None
-    assert topology_after(response(PRIMARY, 0, is_master=False), start=topology).master is None
-    assert topology_after(response(PRIMARY, 0, is_master=False), start=topology).term == 7
+    topology = topology_after(response(PRIMARY, term=7, is_master=True))
+    assert topology_after(response(PRIMARY, term=7, is_master=False), start=topology).master is None
+    assert topology_after(response(PRIMARY, term=0, is_master=False), start=topology).master is None
+    assert topology_after(response(PRIMARY, term=0, is_master=False), start=topology).term == 7
     # A standby's response, or one that does not reveal mastership, changes nothing.
-    assert topology_after(response(SECONDARY, 7, is_master=False), start=topology).master == PRIMARY
-    assert topology_after(response(PRIMARY, 7, is_master=None), start=topology).master == PRIMARY
+    assert (
+        topology_after(response(SECONDARY, term=7, is_master=False), start=topology).master
+        == PRIMARY
+    )
+    assert (
+        topology_after(response(PRIMARY, term=7, is_master=None), start=topology).master == PRIMARY
+    )
 
 
 def test_two_masters_in_same_term_are_rejected_until_higher_term() -> None:
     topology = topology_after(
-        response(PRIMARY, 7, is_master=True), response(SECONDARY, 7, is_master=True)
+        response(PRIMARY, term=7, is_master=True), response(SECONDARY, term=7, is_master=True)
     )
     assert topology.master is None
     assert topology.disputed_term == 7
-    assert topology_after(response(PRIMARY, 7, is_master=True), start=topology).master is None
-    assert topology_after(response(PRIMARY, 8, is_master=True), start=topology).master == PRIMARY
+    assert topology_after(response(PRIMARY, term=7, is_master=True), start=topology).master is None
+    assert (
+        topology_after(response(PRIMARY, term=8, is_master=True), start=topology).master == PRIMARY
+    )
 
 
 def test_master_listed_under_two_names_is_not_split_brain() -> None:
     """The first and third entries both report the primary role. -1 means no term is disputed."""
     topology = topology_after(
-        response(PRIMARY, 7, is_master=True),
-        response(TERTIARY, 7, is_master=True, role=Role.PRIMARY),
+        response(PRIMARY, term=7, is_master=True),
+        response(TERTIARY, term=7, is_master=True, role=Role.PRIMARY),
     )
     assert topology.master == PRIMARY
     assert topology.disputed_term == -1
+
     # The first name becomes unreachable.
     topology = topology_after(
         NodeFailed(node=PRIMARY, term=7),
-        response(TERTIARY, 7, is_master=True, role=Role.PRIMARY),
+        response(TERTIARY, term=7, is_master=True, role=Role.PRIMARY),
         start=topology,
     )
     assert topology.master == TERTIARY
@@ -137,25 +145,30 @@ def test_master_listed_under_two_names_is_not_split_brain() -> None:
 def test_second_master_in_same_term_is_disputed_after_first_fails() -> None:
     """A term has only one master, even if it stops responding. That master may come back."""
     topology = topology_after(
-        response(PRIMARY, 7, is_master=True), NodeFailed(node=PRIMARY, term=7)
+        response(PRIMARY, term=7, is_master=True), NodeFailed(node=PRIMARY, term=7)
     )
-    assert topology_after(response(SECONDARY, 7, is_master=True), start=topology).disputed_term == 7
-    assert topology_after(response(PRIMARY, 7, is_master=True), start=topology).master == PRIMARY
+    assert (
+        topology_after(response(SECONDARY, term=7, is_master=True), start=topology).disputed_term
+        == 7
+    )
+    assert (
+        topology_after(response(PRIMARY, term=7, is_master=True), start=topology).master == PRIMARY
+    )
 
 
 def test_late_failure_from_old_term_does_not_clear_new_master() -> None:
     topology = topology_after(
-        response(PRIMARY, 7, is_master=True), response(SECONDARY, 8, is_master=True)
+        response(PRIMARY, term=7, is_master=True), response(SECONDARY, term=8, is_master=True)
     )
     assert topology_after(NodeFailed(node=PRIMARY, term=7), start=topology).master == SECONDARY
-    reelected = topology_after(response(PRIMARY, 9, is_master=True), start=topology)
+    reelected = topology_after(response(PRIMARY, term=9, is_master=True), start=topology)
     assert topology_after(NodeFailed(node=PRIMARY, term=7), start=reelected).master == PRIMARY
     assert topology_after(NodeFailed(node=PRIMARY, term=7), start=reelected).failed_term == 7
 
 
 def test_master_failure_clears_master_and_records_highest_failed_term() -> None:
     topology = topology_after(
-        response(PRIMARY, 7, is_master=True), NodeFailed(node=PRIMARY, term=7)
+        response(PRIMARY, term=7, is_master=True), NodeFailed(node=PRIMARY, term=7)
     )
     assert topology.master is None
     assert topology.failed_term == 7
@@ -165,7 +178,7 @@ def test_master_failure_clears_master_and_records_highest_failed_term() -> None:
 
 def test_failure_outside_master_role_leaves_topology_unchanged() -> None:
     """``term=None`` means that the node was not the known master when the request was sent."""
-    topology = topology_after(response(PRIMARY, 7, is_master=True))
+    topology = topology_after(response(PRIMARY, term=7, is_master=True))
     assert (
         topology_after(
             NodeFailed(node=SECONDARY, term=None),
@@ -180,7 +193,10 @@ def test_node_failure_clears_discovered_port_but_not_configured_port() -> None:
     """Without a configured port, a server may restart on any of the ten default ports."""
     portless = new_topology(parse_servername("@lic1"))
     assert len(portless.nodes[0].addresses) == 10
-    discovered = topology_after(response(PRIMARY, 7, is_master=True, port=27004), start=portless)
+
+    discovered = topology_after(
+        response(PRIMARY, term=7, is_master=True, port=27004), start=portless
+    )
     assert discovered.nodes[0].addresses == (Endpoint(host="lic1", port=27004),)
     assert (
         len(
@@ -193,8 +209,8 @@ def test_node_failure_clears_discovered_port_but_not_configured_port() -> None:
 
 def test_single_node_of_other_cluster_is_flagged_and_ignored() -> None:
     topology = topology_after(
-        response(PRIMARY, 7, is_master=True),
-        response(SECONDARY, 99, is_master=True, cluster="other"),
+        response(PRIMARY, term=7, is_master=True),
+        response(SECONDARY, term=99, is_master=True, cluster="other"),
     )
     assert topology.cluster == CLUSTER_ID
     assert topology.master == PRIMARY
@@ -202,7 +218,7 @@ def test_single_node_of_other_cluster_is_flagged_and_ignored() -> None:
     assert topology.generation == 0
     assert topology.nodes[SECONDARY].other_cluster == "other"
     assert (
-        topology_after(response(SECONDARY, 7, is_master=False), start=topology)
+        topology_after(response(SECONDARY, term=7, is_master=False), start=topology)
         .nodes[SECONDARY]
         .other_cluster
         is None
@@ -211,11 +227,13 @@ def test_single_node_of_other_cluster_is_flagged_and_ignored() -> None:
 
 def test_two_nodes_reporting_same_new_cluster_reset_topology() -> None:
     topology = topology_after(
-        response(PRIMARY, 7, is_master=True),
+        response(PRIMARY, term=7, is_master=True),
         NodeFailed(node=PRIMARY, term=7),
-        response(SECONDARY, 3, is_master=False, cluster="new"),
+        response(SECONDARY, term=3, is_master=False, cluster="new"),
     )
-    replaced = topology_after(response(TERTIARY, 3, is_master=True, cluster="new"), start=topology)
+    replaced = topology_after(
+        response(TERTIARY, term=3, is_master=True, cluster="new"), start=topology
+    )
     assert replaced.cluster == "new"
     assert replaced.master == TERTIARY
     assert replaced.term == 3
@@ -226,9 +244,9 @@ def test_two_nodes_reporting_same_new_cluster_reset_topology() -> None:
 
 def test_two_nodes_reporting_different_clusters_keep_known_cluster() -> None:
     topology = topology_after(
-        response(PRIMARY, 7, is_master=True),
-        response(SECONDARY, 3, is_master=True, cluster="one"),
-        response(TERTIARY, 3, is_master=True, cluster="two"),
+        response(PRIMARY, term=7, is_master=True),
+        response(SECONDARY, term=3, is_master=True, cluster="one"),
+        response(TERTIARY, term=3, is_master=True, cluster="two"),
     )
     assert topology.cluster == CLUSTER_ID
     assert topology.generation == 0
@@ -237,17 +255,17 @@ def test_two_nodes_reporting_different_clusters_keep_known_cluster() -> None:
 def test_repeated_report_from_one_node_does_not_replace_cluster() -> None:
     """It takes two different nodes. ``generation`` counts the replacements."""
     topology = topology_after(
-        response(PRIMARY, 7, is_master=True),
-        response(SECONDARY, 3, is_master=True, cluster="one"),
-        response(SECONDARY, 3, is_master=True, cluster="one"),
+        response(PRIMARY, term=7, is_master=True),
+        response(SECONDARY, term=3, is_master=True, cluster="one"),
+        response(SECONDARY, term=3, is_master=True, cluster="one"),
     )
     assert topology.generation == 0
 
 
 def test_single_server_reporting_new_cluster_resets_topology() -> None:
     topology = topology_after(
-        response(PRIMARY, 7, is_master=True),
-        response(PRIMARY, 1, is_master=True, cluster="new"),
+        response(PRIMARY, term=7, is_master=True),
+        response(PRIMARY, term=1, is_master=True, cluster="new"),
         start=new_topology(parse_servername("27000@lic1")),
     )
     assert topology.cluster == "new"
@@ -259,8 +277,8 @@ def test_single_server_reporting_new_cluster_resets_topology() -> None:
 def test_reported_roles_override_servername_order() -> None:
     """SERVERNAME may list the servers in another order than the license file."""
     swapped = topology_after(
-        response(PRIMARY, 7, is_master=False, role=Role.SECONDARY),
-        response(SECONDARY, 7, is_master=True, role=Role.PRIMARY),
+        response(PRIMARY, term=7, is_master=False, role=Role.SECONDARY),
+        response(SECONDARY, term=7, is_master=True, role=Role.PRIMARY),
     )
     assert swapped.index_of_role(Role.PRIMARY) == SECONDARY
     assert swapped.index_of_role(Role.SECONDARY) == PRIMARY
@@ -270,9 +288,9 @@ def test_reported_roles_override_servername_order() -> None:
 def test_role_shared_by_two_nodes_resolves_to_neither() -> None:
     """The first node reports the role that the second is assumed to have from its position."""
     assert (
-        topology_after(response(PRIMARY, 7, is_master=False, role=Role.SECONDARY)).index_of_role(
-            Role.SECONDARY
-        )
+        topology_after(
+            response(PRIMARY, term=7, is_master=False, role=Role.SECONDARY)
+        ).index_of_role(Role.SECONDARY)
         is None
     )
 
@@ -330,7 +348,7 @@ def test_reply_that_only_master_sends_marks_node_as_master(reply: Reply) -> None
         connect_deadline=0.0,
         response_deadline=0.0,
     )
-    assert make_observation(request, reply) == response(PRIMARY, 7, is_master=True)
+    assert make_observation(request, reply) == response(PRIMARY, term=7, is_master=True)
 
 
 @pytest.mark.parametrize("name", ["not-master", "no-quorum", "electing"])
@@ -364,11 +382,17 @@ def test_generic_error_leaves_mastership_unknown(name: str, status: int) -> None
 @pytest.mark.parametrize(
     "observations, expected",
     [
-        ([response(PRIMARY, 7, is_master=True)], True),
-        ([response(PRIMARY, 6, is_master=True)], True),
-        ([response(PRIMARY, 8, is_master=True)], False),
-        ([response(PRIMARY, 7, is_master=True), response(SECONDARY, 7, is_master=True)], False),
-        ([response(PRIMARY, 1, is_master=True, cluster="other")], False),
+        ([response(PRIMARY, term=7, is_master=True)], True),
+        ([response(PRIMARY, term=6, is_master=True)], True),
+        ([response(PRIMARY, term=8, is_master=True)], False),
+        (
+            [
+                response(PRIMARY, term=7, is_master=True),
+                response(SECONDARY, term=7, is_master=True),
+            ],
+            False,
+        ),
+        ([response(PRIMARY, term=1, is_master=True, cluster="other")], False),
     ],
 )
 def test_reply_is_current_unless_outdated_disputed_or_from_other_cluster(
@@ -401,7 +425,7 @@ def test_round_trip_is_estimated_from_recent_responses(
 ) -> None:
     """Very short durations count as 0. Long polls, whose duration is None, are ignored."""
     responses = [
-        replace(response(PRIMARY, 7, is_master=True), took_s=took_s) for took_s in durations_s
+        replace(response(PRIMARY, term=7, is_master=True), took_s=took_s) for took_s in durations_s
     ]
     assert topology_after(*responses).round_trip_s == expected_s
 
@@ -410,19 +434,21 @@ def test_master_changed_is_emitted_once_per_term_after_first() -> None:
     events: list[MasterChanged] = []
     tracker = TopologyTracker(INITIAL_TOPOLOGY, nullcontext(), events.append)
     history: list[Observation] = [
-        response(PRIMARY, 7, is_master=True),
-        response(PRIMARY, 7, is_master=True),
+        response(PRIMARY, term=7, is_master=True),
+        response(PRIMARY, term=7, is_master=True),
         NodeFailed(node=PRIMARY, term=7),
-        response(SECONDARY, 8, is_master=True),
+        response(SECONDARY, term=8, is_master=True),
     ]
     for observation in history:
         tracker.update(observation)
+
     assert events == [
         MasterChanged(
             old=Endpoint(host="lic1", port=27000), new=Endpoint(host="lic2", port=27001), term=8
         )
     ]
-    tracker.update(response(SECONDARY, 9, is_master=True))
+
+    tracker.update(response(SECONDARY, term=9, is_master=True))
     assert events[-1].term == 9
     assert len(events) == 2
 
@@ -431,9 +457,9 @@ def test_master_recovering_in_same_term_emits_no_event() -> None:
     events: list[MasterChanged] = []
     tracker = TopologyTracker(INITIAL_TOPOLOGY, nullcontext(), events.append)
     history: list[Observation] = [
-        response(PRIMARY, 7, is_master=True),
+        response(PRIMARY, term=7, is_master=True),
         NodeFailed(node=PRIMARY, term=7),
-        response(PRIMARY, 7, is_master=True),
+        response(PRIMARY, term=7, is_master=True),
     ]
     for observation in history:
         tracker.update(observation)
@@ -446,9 +472,9 @@ def test_cluster_replacement_calls_callback() -> None:
         INITIAL_TOPOLOGY, nullcontext(), on_cluster_replaced=lambda: events.append("replaced")
     )
     for observation in [
-        response(PRIMARY, 7, is_master=True),
-        response(SECONDARY, 1, is_master=False, cluster="new"),
-        response(TERTIARY, 1, is_master=False, cluster="new"),
+        response(PRIMARY, term=7, is_master=True),
+        response(SECONDARY, term=1, is_master=False, cluster="new"),
+        response(TERTIARY, term=1, is_master=False, cluster="new"),
     ]:
         tracker.update(observation)
     assert events == ["replaced"]
@@ -478,7 +504,8 @@ def test_terms_never_decrease_and_disputed_master_is_never_used(
     """Terms may restart only when the cluster is replaced, which increments ``generation``."""
     topology = INITIAL_TOPOLOGY
     for observation in observations:
-        previous, topology = topology, apply_observation(topology, observation)
+        previous = topology
+        topology = apply_observation(topology, observation)
         assert topology.generation - previous.generation in (0, 1)
         if topology.generation == previous.generation:
             assert topology.term >= previous.term

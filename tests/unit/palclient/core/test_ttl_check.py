@@ -37,11 +37,13 @@ def test_ttl_check_is_postponed_until_master_is_stable() -> None:
         )
     )
     for role in ("primary", "secondary", "tertiary"):
-        renewer.triad.set_behavior(role, electing(7))
-    renewer.triad.set_behavior_at(5.0, "secondary", replace(master(8), ttl_s=9.0))
+        renewer.triad.set_behavior(role, electing(term=7))
+    renewer.triad.set_behavior_at(5.0, "secondary", replace(master(term=8), ttl_s=9.0))
+
     # The check wakes every 3 s. From 6 to 9 s is the first period with an unchanged master.
     renewer.advance_to(8.9)
     assert renewer.requests_of_kind("status") == []
+
     renewer.advance_to(12.0)
     assert [at for at, _ in renewer.requests_of_kind("status")] == [9.0]
 
@@ -61,12 +63,15 @@ def test_ttl_is_checked_once_after_third_of_first_lease(
             now=renewer.runner.now,
         )
     )
+
     renewer.advance_to(1000.0)
     assert renewer.requests_of_kind("status") == []
+
     renewer.add_leases("id-1")
     renewer.runner.wake(task)
     renewer.advance_to(1000.0 + ttl_s / 3 - 0.1)
     assert renewer.requests_of_kind("status") == []
+
     renewer.advance_to(3000.0)
     assert [at for at, _ in renewer.requests_of_kind("status")] == [
         pytest.approx(1000.0 + ttl_s / 3)

@@ -51,6 +51,7 @@ def test_virtual_clock_jumps_to_each_timer_failure_and_timeout() -> None:
         return events
 
     timer, refused, timed_out = runner.run(flow())
+
     assert timer == TimerFired(now=1000.05)
     assert isinstance(refused, RequestFailure)
     assert refused.request_id == 1
@@ -78,6 +79,7 @@ def test_pending_request_can_be_completed_unless_cancelled() -> None:
         lambda: runner.complete_requests(task, 1, ScriptedResponse(body={"node": 1}, after_s=0.5)),
     )
     runner.run_until(10.0)
+
     assert task.result == HttpResponse(
         request_id=1,
         now=3.5,

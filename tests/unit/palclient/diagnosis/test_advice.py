@@ -56,7 +56,7 @@ def doctor_advice(**data_fields):
         (rejecting_node(quorum=False, cause=CAUSE), "Fix the problem"),
         (rejecting_node(quorum=True, cause=CAUSE), "Fix the problem"),
         (rejecting_node(quorum=True), "Try again shortly"),
-        (overloaded(7, 1.0), "Try again later, and check the load"),
+        (overloaded(term=7, retry_after_s=1.0), "Try again later, and check the load"),
         (rejecting_node(quorum=False), "At least two of the three"),
     ],
 )
@@ -81,7 +81,9 @@ def test_no_quorum_advice_mentions_three_servers_only_for_triad(servers, cluster
     summary = _explain_no_master(status, is_from_file=False)
     for text in (advice["no-quorum"], advice["no-master"], summary):
         assert ("three" in text) == (cluster_size == 3)
+
     assert "SERVERNAME" not in summary
+
     # If the server reports a cause, the advice refers to that instead.
     with_cause = doctor_advice(config=config, status=status, reasons={first: CAUSE})
     assert with_cause["no-quorum"].startswith("Fix the problem reported")
@@ -97,9 +99,9 @@ def test_doctor_distinguishes_full_disk_from_overload():
     assert "Free up space" in doctor_advice(seat_error=error)["overloaded"]
     assert (
         "load"
-        in doctor_advice(seat_error=checkout_error(SINGLE_SERVERNAME, overloaded(7, 1.0)))[
-            "overloaded"
-        ]
+        in doctor_advice(
+            seat_error=checkout_error(SINGLE_SERVERNAME, overloaded(term=7, retry_after_s=1.0))
+        )["overloaded"]
     )
 
 
@@ -122,7 +124,10 @@ def test_status_shows_no_quorum_as_waiting_for_single_server(cluster_size, expec
 def test_advice_blames_network_only_if_master_does_not_respond(primary, advice):
     """The standbys still follow the primary, which is either restarting or unreachable."""
     triad = ScriptedTriad()
-    triad.behaviors = [primary, *(standby("primary", 7, parks_requests=False) for _ in range(2))]
+    triad.behaviors = [
+        primary,
+        *(standby("primary", term=7, parks_requests=False) for _ in range(2)),
+    ]
     with pytest.raises(CheckoutTimeout) as exc_info:
         triad.checkout(timeout_s=2)
     assert exc_info.value.advice.startswith(advice)
@@ -158,7 +163,7 @@ def make_no_quorum_data(terms):
 
 def test_shared_warning_is_printed_once_with_all_its_servers(capsys):
     # All three servers report CAUSE and "Shared.", and each reports "Only <role>.".
-    data = make_no_quorum_data((0, 0, 0))
+    data = make_no_quorum_data(terms=(0, 0, 0))
     _print_warnings(data.status)
     servers = TRIAD_SERVERNAME.replace(",", ", ")
     for output in (str(Diagnosis(checks=run_checks(data))), capsys.readouterr().err):
@@ -185,6 +190,7 @@ def test_checkout_error_from_unformed_triad_shows_shared_cause_once():
     with pytest.raises(NoQuorum) as exc_info:
         triad.checkout(timeout_s=2)
     text = str(exc_info.value)
+
     assert text.count(CAUSE) == 1
     assert text.count("same cause") == 2
     assert "SERVERNAME" not in text

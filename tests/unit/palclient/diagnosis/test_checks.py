@@ -150,19 +150,21 @@ def test_healthy_triad_passes_all_checks() -> None:
             "2@b: no key",
         ),
         (
-            make_data(usage=(make_usage("X", 2, 2), make_usage("Y", 2, 0))),
+            make_data(
+                usage=(make_usage("X", total=2, in_use=2), make_usage("Y", total=2, in_use=0))
+            ),
             "PAL-D14",
             "some-full",
             "X: 2 of 2",
         ),
         (
-            make_data(usage=(make_usage("X", 2, 0, "2026-12-16"),)),
+            make_data(usage=(make_usage("X", total=2, in_use=0, expires="2026-12-16"),)),
             "PAL-D14",
             "expired",
             "on 2026-12-16",
         ),
         (
-            make_data(feature="Z", usage=(make_usage("X", 2, 0),)),
+            make_data(feature="Z", usage=(make_usage("X", total=2, in_use=0),)),
             "PAL-D14",
             "unknown",
             "Available: X",
@@ -187,7 +189,10 @@ def test_problem_is_reported_with_code_reason_text_and_advice(
 
 def test_failure_takes_precedence_over_warning_in_same_check() -> None:
     # X has expired, which is a failure, and is fully used, which is a warning.
-    usage = (make_usage("X", 2, 2, "2026-12-16"), make_usage("Y", 2, 0))
+    usage = (
+        make_usage("X", total=2, in_use=2, expires="2026-12-16"),
+        make_usage("Y", total=2, in_use=0),
+    )
     (check,) = find_problems(make_data(usage=usage))
     assert check.verdict == Verdict.FAILURE
     assert check.reason == "expired"

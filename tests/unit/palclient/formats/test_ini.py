@@ -92,6 +92,7 @@ def test_replacing_value_preserves_other_bytes_in_every_encoding(
     after = newline.join(["' \t", "SERVERNAME=b", "y = 2 ; é"])
     document = read_ini(bom + (before + "27000@a" + after).encode(codec))
     entry = document.servername_entry()
+
     assert entry.value == "27000@a"
     assert entry.line == 4
     assert entry.column == 17
@@ -108,6 +109,7 @@ def test_replaced_value_is_read_back(line: str) -> None:
     document = read_ini(f"[s]\r\n{line}\r\nz=1".encode())
     entry = document.find("k")
     assert entry is not None
+
     result = document.spliced(entry, NEW_VALUE)
     assert read_value(result, "K") == NEW_VALUE
     assert len(result) == len(document.raw) - (entry.span[1] - entry.span[0]) + len(NEW_VALUE)
@@ -257,12 +259,11 @@ def test_encoding_that_windows_misreads_causes_warning(
 ) -> None:
     document = read_ini(content)
     assert document.servername_entry().value == "a"
-    assert [
-        warning
-        for warning in document.warnings()
-        if expected_warning is None or expected_warning not in warning.message
-    ] == []
-    assert len(document.warnings()) == (expected_warning is not None)
+    if expected_warning is None:
+        assert not document.warnings()
+    else:
+        (warning,) = document.warnings()
+        assert expected_warning in warning.message
 
 
 def test_read_ini_accepts_str_and_path(tmp_path: Path) -> None:

@@ -106,12 +106,15 @@ def test_setting_in_file_not_used_for_servername_causes_warning(ini):
     environment = replace(
         get_environment(), environ=environ, application_directory=lambda: ini.parent
     )
+
     assert (
         find_servername(environment=environment).ignored[0].startswith(f"{ini}, line 3: This TLS")
     )
+
     # No warning if the environment enables TLS anyway.
     environ["PALCLIENT_TLS"] = "yes"
     assert find_servername(environment=environment).ignored == ()
+
     # The first file is skipped, because it has no SERVERNAME.
     environ.clear()
     ini.with_name("first.ini").write_text("[Net]\nCAFILE=a.pem")
@@ -127,6 +130,7 @@ def test_ignored_setting_is_reported_by_client_cli_and_doctor(ini, caplog, capsy
     assert warning in caplog.text
     assert cli.main(["config", "--ini", str(ini)]) == 0
     assert capsys.readouterr().err.count(warning) == 1
+
     # Without a log handler, the client issues a Python warning.
     monkeypatch.setattr(logging.getLogger("palclient"), "propagate", False)
     monkeypatch.setattr(logging.getLogger("palclient"), "handlers", [])

@@ -15,7 +15,8 @@ from palclient.platforms.browser import open_outside_bundle
 def test_next_browser_is_tried_when_one_fails(
     monkeypatch, browsers, expected_attempts, expected_success
 ):
-    browsers, commands = browsers.split(), []
+    browsers = browsers.split()
+    commands = []
 
     def fake_call(command, **_):
         commands.append(command)
@@ -28,5 +29,6 @@ def test_next_browser_is_tried_when_one_fails(
     monkeypatch.setattr(webbrowser, "_browsers", {})
     for name in browsers:
         webbrowser.register(name, None, webbrowser.GenericBrowser(name))
+
     assert open_outside_bundle("https://shop.example") is expected_success
     assert commands == [[name, "https://shop.example"] for name in browsers[:expected_attempts]]

@@ -24,6 +24,7 @@ def test_windows_console_gets_color_only_if_ansi_mode_can_be_enabled(
     monkeypatch.setattr(console, "_set_mode", lambda _, mode: modes.append(mode) or supports_ansi)
     with open(os.devnull, "w") as terminal:
         assert styled("x", "red", terminal) == expected
+
     # ENABLE_PROCESSED_OUTPUT | ENABLE_VIRTUAL_TERMINAL_PROCESSING
     assert modes == [5]
 
@@ -31,9 +32,12 @@ def test_windows_console_gets_color_only_if_ansi_mode_can_be_enabled(
 def test_pipe_is_readable_only_with_data_or_at_eof():
     reader, writer = os.pipe()
     assert not wait_readable(reader, 0.01)
+
     os.write(writer, b"x")
     assert wait_readable(reader, 0)
+
     os.read(reader, 1)
     os.close(writer)
     assert wait_readable(reader, 0)
+
     os.close(reader)

@@ -31,7 +31,9 @@ def test_make_private_directory_is_idempotent_and_rejects_file(tmp_path):
     make_private_directory(directory)
     (directory / "file").touch()
     make_private_directory(directory)
+
     assert is_private(directory)
+
     with pytest.raises(FileExistsError):
         make_private_directory(directory / "file")
 
@@ -43,7 +45,9 @@ def test_make_private_restricts_existing_file_and_directory(tmp_path):
     for target in (path.parent, path):
         make_private(target)
         assert is_private(target)
+
     assert path.read_text() == "kept"
+
     with pytest.raises(FileNotFoundError):
         make_private(tmp_path / "missing")
 
@@ -70,4 +74,5 @@ def test_only_parent_releases_lock_shared_with_forked_child(tmp_path, monkeypatc
             if is_child:
                 monkeypatch.setattr(os, "getpid", lambda: 1)
         with open(inherited_fd, "ab"):
-            assert try_lock(contender) is not is_child
+            is_parent = not is_child
+            assert try_lock(contender) is is_parent

@@ -89,6 +89,7 @@ def test_windows_lists_physical_adapters_before_virtual_ones(monkeypatch):
     from palclient.platforms.windows import machine as windows
 
     assert 24 in {row.type for row in windows._read_interfaces()}  # loopback
+
     # Types: 6 Ethernet, 71 Wi-Fi, 131 tunnel. Flags: 5 hardware with a connector, 2 filter.
     interfaces = [
         ("VPN", 6, 0, 1),
@@ -122,6 +123,7 @@ def test_windows_warns_about_randomized_and_vmware_mac_addresses(monkeypatch):
     monkeypatch.setattr("palclient.licenses.machine.sys", SimpleNamespace(platform="win32"))
     monkeypatch.setattr("palclient.licenses.machine.read_adapters", lambda: adapters)
     wired, wifi, vmware = machine_ids()
+
     assert not wired.warning
     assert "random" in wifi.warning
     assert "many computers" in vmware.warning

@@ -7,11 +7,13 @@ from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 
 
 def test_result_arriving_after_cancel_is_discarded():
-    may_finish, discarded = threading.Event(), []
+    may_finish = threading.Event()
+    discarded = []
     call = BackgroundCall(lambda: may_finish.wait(WAIT_TIMEOUT_S) and "seat", discarded.append)
     call.cancel()
     may_finish.set()
     wait_until(lambda: call.is_done, "the call ends")
+
     assert discarded == ["seat"]
 
 
@@ -19,7 +21,9 @@ def test_result_arriving_before_cancel_is_discarded_once():
     discarded = []
     call = BackgroundCall(lambda: "seat", discarded.append)
     wait_until(lambda: call.is_done, "the call ends")
+
     assert discarded == []
+
     call.cancel()
     call.cancel()
     assert discarded == ["seat"]

@@ -57,9 +57,11 @@ def test_simultaneous_responses_are_both_delivered_without_delay() -> None:
     transport = ManualTransport()
     driver = FlowDriver(flow(), transport, CountingWaker())
     driver.start()
+
     # advance(now) delivers at most one event, and returns whether it did.
     assert not driver.advance(1.0)
     assert driver.next_deadline == 50.0
+
     for request in requests:
         transport.in_flight[request.id].finish(RawResponse(200, "", b"", ""))
     assert driver.advance(2.0)
@@ -71,4 +73,5 @@ def test_simultaneous_responses_are_both_delivered_without_delay() -> None:
     ]
     assert not driver.advance(2.0)
     assert driver.next_deadline > 2.0
+
     driver.close()

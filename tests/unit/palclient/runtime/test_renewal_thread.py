@@ -17,7 +17,8 @@ class StubRenewalLoop:
 
 def test_exiting_thread_keeps_log_forwarder_of_its_successor() -> None:
     """Without its forwarder, the new renewal thread could block in a log handler and renew late."""
-    second_started, second_may_exit = threading.Event(), threading.Event()
+    second_started = threading.Event()
+    second_may_exit = threading.Event()
     thread_ids: list[int] = []
 
     def run_second() -> None:

@@ -24,7 +24,8 @@ def run_job():
 
 
 def test_thread_is_reused_unless_busy():
-    first_thread, release = run_job(), threading.Event()
+    first_thread = run_job()
+    release = threading.Event()
     assert run_job() is first_thread
     submit_job(Job(lambda: release.wait(2 * WAIT_TIMEOUT_S), lambda: None), "test")
     try:

@@ -63,14 +63,16 @@ def test_unusable_ca_file_raises_error_naming_cause(tmp_path, content, cause):
 
 @pytest.mark.parametrize("file_format", PEM_ENCODERS)
 def test_key_survives_reformatting_by_editors_shells_and_email(tmp_path, file_format):
-    key, path = new_key(), tmp_path / "key"
+    key = new_key()
+    path = tmp_path / "key"
     write_key(str(path), key)
     path.write_bytes(PEM_ENCODERS[file_format](path.read_text()))
     assert read_key(str(path)).public == key.public
 
 
 def test_unusable_private_key_file_raises_error_naming_cause(tmp_path):
-    key, pem = new_key(), serialization.Encoding.PEM
+    key = new_key()
+    pem = serialization.Encoding.PEM
     encryption = serialization.BestAvailableEncryption(b"x")
     content_by_cause = {
         "has a password": key.private.private_bytes(
@@ -107,7 +109,8 @@ def test_server_loads_chain_and_key_from_one_or_two_reformatted_files(tmp_path, 
 def test_invalid_server_certificate_or_key_raises_error_naming_cause(tmp_path):
     """Otherwise a truncated chain would fail only on the clients."""
     server_cert = trustme.CA().issue_cert("lic1")
-    chain, key = server_cert.cert_chain_pems[0].bytes(), server_cert.private_key_pem.bytes()
+    chain = server_cert.cert_chain_pems[0].bytes()
+    key = server_cert.private_key_pem.bytes()
     for cause, contents in {
         "PKCS #12": (b"\x30\x82\x09\x00\x02\x01\x03", key),
         "damaged": (chain + chain[:99], key),
@@ -127,5 +130,6 @@ def test_status_reports_unusable_ca_file_instead_of_server_outage(tmp_path, monk
     with socket.create_server(("127.0.0.1", 0)) as server:
         cli.main(["status", "--timeout", "20", "--servers", f"{server.getsockname()[1]}@127.0.0.1"])
     output = capsys.readouterr().out
+
     assert "PKCS #7" in output
     assert "No server is serving" not in output

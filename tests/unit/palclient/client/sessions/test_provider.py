@@ -4,7 +4,8 @@ from palclient import Client
 
 
 def test_call_when_open_calls_back_once_and_does_not_open_session():
-    early_calls, late_calls = [], []
+    early_calls = []
+    late_calls = []
     with Client("1@a") as client:
         client._provider.call_when_open(early_calls.append)
         assert early_calls == []

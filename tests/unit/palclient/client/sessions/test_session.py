@@ -45,15 +45,10 @@ def test_lease_is_lost_once_two_nodes_report_new_cluster_id() -> None:
         )
         return lease.state
 
-    assert [
-        state_after_response(0, "old"),
-        state_after_response(1, "new"),
-        state_after_response(2, "new"),
-    ] == [
-        LeaseState.HELD,
-        LeaseState.HELD,
-        LeaseState.LOST,
-    ]
+    assert state_after_response(node=0, cluster="old") == LeaseState.HELD
+    assert state_after_response(node=1, cluster="new") == LeaseState.HELD
+    assert state_after_response(node=2, cluster="new") == LeaseState.LOST
+
     session.leases.remove("id-1")  # There is no server to check it in to.
 
 
@@ -92,7 +87,8 @@ def test_grant_after_close_raises_client_closed() -> None:
 def test_stuck_renewal_thread_does_not_delay_checkin_on_close() -> None:
     with faulty_servers.closed_port() as port:
         session = Client(f"{port}@127.0.0.1")._provider.open()
-        session.route._transport = transport = RecordingTransport()
+        transport = RecordingTransport()
+        session.route._transport = transport
         lease = start_granted_lease(session)
         stop_times: list[float] = []
         real_stop = session.renewal_thread.stop
