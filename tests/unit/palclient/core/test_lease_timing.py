@@ -6,8 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from palclient.core.lease_timing import attempt_timeout_s, base_attempt_timeout_s, valid_until
+from palclient.core.lease_timing import (
+    attempt_timeout_s,
+    base_attempt_timeout_s,
+    renewal_due_at,
+    valid_until,
+)
 from palclient.core.retry import RetryPolicy
+from palclient.core.ttl_check import min_safe_ttl_s
 from tests.support.core_factories import make_lease_record
 
 
@@ -68,11 +74,14 @@ def test_attempt_timeout_allows_for_measured_round_trip(
     assert attempt_timeout_s(ttl_s, round_trip_s=0.6) == pytest.approx(expected)
 
 
-@pytest.mark.parametrize("ttl_s", [1.0, 6.0, 60.0, 133.0, 180.0])
-def test_a_failover_that_fits_the_numbers_ends_before_the_lease_does(ttl_s: float) -> None:
-    """0.646 * ttl >= E + T + 2P + spread leaves time for a renewal in a failover."""
-    left_s = 0.98 * ttl_s - min(0.25, ttl_s / 20) - ttl_s / 3
-    probe_s = RetryPolicy().within(ttl_s).probe_s
-    failover_s = 0.646 * ttl_s - base_attempt_timeout_s(ttl_s) - 2 * probe_s - min(1.0, ttl_s / 12)
-    assert failover_s > 0
-    assert failover_s + base_attempt_timeout_s(ttl_s) + 2 * probe_s * 1.25 <= left_s + 0.06 * ttl_s
+@pytest.mark.parametrize("failover_s", [0.4, 2.0, 30.0, 79.0, 110.0])
+def test_lease_with_minimum_safe_ttl_outlasts_failover(failover_s: float) -> None:
+    """In the worst case, the master fails just as the latest possible renewal is sent."""
+    ttl_s = min_safe_ttl_s(failover_s)
+    failed_at = renewal_due_at(confirmed_at=0.0, ttl_s=ttl_s, jitter=1.0)
+    max_retry_delay_s = RetryPolicy().within(ttl_s).delay_s(failures=1, random=lambda: 1.0)
+
+    # Allow for one timeout at the old master, and one retry at each of the other two nodes.
+    renewed_at = failed_at + failover_s + attempt_timeout_s(ttl_s) + 2 * max_retry_delay_s
+
+    assert renewed_at < valid_until(sent_at=0.0, ttl_s=ttl_s, waited_s=0.0)
