@@ -855,9 +855,7 @@ def test_checkin_missing_from_response_is_retried_with_delay(
     # "returns" is a batch check-in, and "return" a single one.
     renewer.triad.set_behavior(
         "primary",
-        replace(
-            master_responding(returns={"results": results}, **{"return": {"results": results}})
-        ),
+        master_responding(returns={"results": results}, **{"return": {"results": results}}),
     )
     renewer.leases.queue_checkin("a", now=renewer.runner.now)
     renewer.leases.queue_checkin("b", now=renewer.runner.now)
