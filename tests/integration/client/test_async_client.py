@@ -1,9 +1,6 @@
-"""Test the asynchronous client against three real servers and against faulty servers.
+"""Test the asynchronous client against a fake triad and against faulty servers.
 
-Includes cancellation at each turn of the event loop.
-
-Seats are counted from outside, by what the servers say. Each test waits for what it wants to see,
-with a deadline.
+Seat counts come from the servers, so they also reveal seats that the client has lost track of.
 """
 
 from __future__ import annotations
@@ -58,7 +55,7 @@ from tests.support.stubs.scripted_nodes import StubMaster
 
 pytestmark = pytest.mark.real
 
-TURNS = 24  # more turns of the loop than a checkout on a new connection takes
+MAX_LOOP_ITERATIONS = 24  # more than a checkout on a new connection takes
 
 
 @pytest.fixture(scope="module")
@@ -72,127 +69,134 @@ def triad() -> Iterator[FakeTriad]:
 
 
 @pytest.fixture
-def seats(triad: FakeTriad) -> Iterator[Callable[[str], int]]:
-    """Return the seats in use as reported by the master; check at the end that there are none."""
+def count_seats(triad: FakeTriad) -> Iterator[Callable[[str], int]]:
+    """Yield a function that counts a feature's seats in use plus its queued checkouts.
+
+    After the test, every pool must become empty.
+    """
     with Client(triad.servername) as client:
 
-        def in_use(feature: str) -> int:
+        def count_used_and_queued(feature: str) -> int:
             return next(
                 pool.in_use + pool.queued for pool in client.usage() if pool.feature == feature
             )
 
         def is_unused(feature: str) -> bool:
-            return in_use(feature) == 0
+            return count_used_and_queued(feature) == 0
 
-        yield in_use
+        yield count_used_and_queued
         for feature in ("X", "LONELY", "MANY"):
             wait_until(partial(is_unused, feature), f"{feature} is unused")
 
 
-async def until(condition: Callable[[], bool], what: str) -> None:
+async def async_wait_until(condition: Callable[[], bool], description: str) -> None:
     """Poll a condition without blocking the event loop."""
-    await asyncio.to_thread(wait_until, condition, what)
+    await asyncio.to_thread(wait_until, condition, description)
 
 
 def renewal_threads() -> set[threading.Thread]:
-    """Return the renewal threads."""
     return {thread for thread in threading.enumerate() if thread.name == "palclient-renewal"}
 
 
-# ----------------------------------------------------------------------------------- how it is used
+# --- basic use ------------------------------------------------------------------------------------
 
 
-def test_a_checkout_can_be_awaited_entered_or_made_a_task(
-    triad: FakeTriad, seats: Callable[[str], int]
+def test_acheckout_works_as_awaitable_context_manager_and_task(
+    triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-    """API: ``async with acheckout("X") as lease``, and ``lease = await acheckout("X")``."""
 
     async def main() -> None:
-        async with acheckout("X", servers=triad.servername) as entered:
-            awaited = await acheckout("X", servers=triad.servername)
-            task = await asyncio.create_task(acheckout("X", servers=triad.servername))
-            assert {type(lease) for lease in (entered, awaited, task)} == {AsyncLease}
-            assert await asyncio.to_thread(seats, "X") == 3
-            assert entered.feature == "X"
-            assert entered.version == "0"
-            assert entered.count == 1
-            assert entered.state == LeaseState.HELD
-            assert len({entered.id, awaited.id, task.id}) == 3
-            assert entered.valid
-            assert 0 < entered.expires_in() < 3600
-            entered.ensure_held()
-            assert entered.term >= 1
-            assert str(entered.master) in triad.servername
-            await awaited.checkin()
-            await awaited.checkin()  # a second return is a no-op
-            async with task:
+        async with acheckout("X", servers=triad.servername) as entered_lease:
+            awaited_lease = await acheckout("X", servers=triad.servername)
+            task_lease = await asyncio.create_task(acheckout("X", servers=triad.servername))
+            assert {type(lease) for lease in (entered_lease, awaited_lease, task_lease)} == {
+                AsyncLease
+            }
+            assert await asyncio.to_thread(count_seats, "X") == 3
+            assert entered_lease.feature == "X"
+            assert entered_lease.version == "0"
+            assert entered_lease.count == 1
+            assert entered_lease.state == LeaseState.HELD
+            assert len({entered_lease.id, awaited_lease.id, task_lease.id}) == 3
+            assert entered_lease.valid
+            assert 0 < entered_lease.expires_in() < 3600
+            entered_lease.ensure_held()
+            assert entered_lease.term >= 1
+            assert str(entered_lease.master) in triad.servername
+
+            await awaited_lease.checkin()
+            await awaited_lease.checkin()  # a second check-in is a no-op
+            async with task_lease:
                 pass
-        for lease in (entered, awaited, task):
+        for lease in (entered_lease, awaited_lease, task_lease):
             assert lease.state is LeaseState.RETURNED
             with pytest.raises(LeaseLost, match="returned"):
                 lease.ensure_held()
-        assert "returned" in repr(entered)
+        assert "returned" in repr(entered_lease)
 
     asyncio.run(main())
 
 
-def test_status_usage_and_config_equal_those_of_the_synchronous_client(triad: FakeTriad) -> None:
-    """API: the same names as in the synchronous client, awaited."""
+def test_status_and_usage_match_sync_client(triad: FakeTriad) -> None:
 
     async def main() -> None:
         async with AsyncClient(triad.servername) as client:
-            status, usage = await client.status(), await client.usage()
+            status = await client.status()
+            usage = await client.usage()
             assert str(client.config.servername) == triad.servername
-        with Client(triad.servername) as other:
+        with Client(triad.servername) as sync_client:
             assert {node.endpoint for node in status.nodes} == {
-                node.endpoint for node in other.status().nodes
+                node.endpoint for node in sync_client.status().nodes
             }
-            assert usage == other.usage()
+            assert usage == sync_client.usage()
 
     asyncio.run(main())
 
 
-def test_event_loops_share_the_default_client_and_leases_outlive_them(
-    triad: FakeTriad, seats: Callable[[str], int]
+def test_default_client_and_its_leases_work_across_event_loops(
+    triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-    """Event loops in sequence and in threads share the process-wide default client."""
+    """Each ``asyncio.run`` creates a new event loop. None may start another renewal thread."""
 
-    async def take() -> AsyncLease:
+    async def check_out() -> AsyncLease:
         return await acheckout("X", servers=triad.servername)
 
-    async def give(lease: AsyncLease) -> None:
+    async def check_in(lease: AsyncLease) -> None:
         assert lease.valid
         await lease.checkin()
 
-    leases = [asyncio.run(take()) for _ in range(3)]
-    before = renewal_threads()  # the threads of earlier tests may end meanwhile
-    assert seats("X") == 3
+    leases = [asyncio.run(check_out()) for _ in range(3)]
+    threads_before = renewal_threads()  # the threads of earlier tests may exit meanwhile
+    assert count_seats("X") == 3
+
     for lease in leases:
-        asyncio.run(give(lease))
+        asyncio.run(check_in(lease))
 
-    def in_a_thread() -> None:
+    def check_out_repeatedly() -> None:
         for _ in range(5):
-            asyncio.run(give(asyncio.run(take())))
+            asyncio.run(check_in(asyncio.run(check_out())))
 
-    threads = [threading.Thread(target=in_a_thread) for _ in range(4)]
+    threads = [threading.Thread(target=check_out_repeatedly) for _ in range(4)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join(WAIT_TIMEOUT_S)
         assert not thread.is_alive()
-    assert renewal_threads() <= before
+    assert renewal_threads() <= threads_before
 
 
-# --------------------------------------------------------------------------------------- cancelling
+# --- cancellation ---------------------------------------------------------------------------------
 
 
-async def cancelled_after(turns: int, coroutine: Coroutine[Any, Any, Any]) -> AsyncLease | None:
-    """Start the task, run this many turns of the loop and cancel it.
+async def run_and_cancel_after(
+    iterations: int, coroutine: Coroutine[Any, Any, Any]
+) -> AsyncLease | None:
+    """Run a coroutine as a task, and cancel it after this many event loop iterations.
 
-    Returns the lease if the checkout finished earlier.
+    Return its result if it finished first, or None if it was cancelled.
     """
     task = asyncio.create_task(coroutine)
-    for _ in range(turns):
+    for _ in range(iterations):
         await yield_to_loop()
     task.cancel()
     try:
@@ -202,134 +206,134 @@ async def cancelled_after(turns: int, coroutine: Coroutine[Any, Any, Any]) -> As
     return lease
 
 
-def test_a_cancelled_checkout_leaves_no_seat_taken(
-    triad: FakeTriad, seats: Callable[[str], int]
+def test_cancelled_checkout_leaks_no_seat(
+    triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-    """Cancelling a task during a checkout leaves no seat taken.
-
-    Holds for new and reused connections and for every turn of the loop.
-    """
+    """Cancel after each possible number of loop iterations, on new and reused connections."""
 
     async def main() -> None:
-        outcomes = []
+        leases = []
         async with AsyncClient(triad.servername) as client:
-            for turns in range(TURNS):
-                async with AsyncClient(triad.servername) as fresh:
-                    outcomes.append(await cancelled_after(turns, fresh.checkout("MANY")))
-                    outcomes.append(await cancelled_after(turns, client.checkout("MANY")))
-            for lease in outcomes:
+            for iterations in range(MAX_LOOP_ITERATIONS):
+                async with AsyncClient(triad.servername) as new_client:
+                    leases.append(
+                        await run_and_cancel_after(iterations, new_client.checkout("MANY"))
+                    )
+                    leases.append(await run_and_cancel_after(iterations, client.checkout("MANY")))
+            for lease in leases:
                 if lease is not None:
                     await lease.checkin()
-            await until(lambda: seats("MANY") == 0, "all were given up")
+            await async_wait_until(lambda: count_seats("MANY") == 0, "all seats are checked in")
 
     asyncio.run(main())
 
 
 @pytest.fixture
 def node() -> Iterator[NullLicenseServer]:
-    """Generate the replies of a node; its own port is not used."""
+    """Yield a license server stub whose ``respond`` builds responses. Its socket is not used."""
     node = NullLicenseServer()
     yield node
     node._listener.close()
     node._selector.close()
 
 
-class Slow:
-    """A node that delays each checkout reply until released, and counts seats.
+class DelayedGrantServer:
+    """A stub server behavior that tracks seats, and withholds grants until ``may_respond`` is set.
 
-    A test can thus cancel before or after the grant.
+    A test can thus cancel a checkout before or after its response arrives.
     """
 
     def __init__(self, node: NullLicenseServer) -> None:
         self.node = node
-        self.held: set[str] = set()
-        self.let_go = threading.Event()
+        self.checked_out_ids: set[str] = set()
+        self.may_respond = threading.Event()
 
-    def behave(self, visit: faulty_servers.StubConnection) -> None:
-        """Serve a connection."""
-        while request := visit.read_request():
+    def serve(self, connection: faulty_servers.StubConnection) -> None:
+        """Record checkouts (PUT) and check-ins (DELETE), delaying the response to checkouts."""
+        while request := connection.read_request():
             method, target, _ = request.split(b" ", 2)
             checkout_id = target.rpartition(b"/")[2].decode()
             if method == b"PUT":
-                self.held.add(checkout_id)
-                self.let_go.wait(WAIT_TIMEOUT_S)
+                self.checked_out_ids.add(checkout_id)
+                self.may_respond.wait(WAIT_TIMEOUT_S)
             elif method == b"DELETE":
-                self.held.discard(checkout_id)
-            visit.send(self.node.respond(request))
+                self.checked_out_ids.discard(checkout_id)
+            connection.send(self.node.respond(request))
 
 
-@pytest.mark.parametrize("turns_after_the_answer", range(6))
-def test_a_grant_received_after_cancellation_is_returned(
-    node: NullLicenseServer, turns_after_the_answer: int
+@pytest.mark.parametrize("iterations_before_cancel", range(6))
+def test_seat_granted_to_cancelled_checkout_is_checked_in(
+    node: NullLicenseServer, iterations_before_cancel: int
 ) -> None:
-    """Cancel while the granted reply is unsent, in transit, received, read or returned."""
-    slow = Slow(node)
+    """Depending on the iteration count, the grant is unsent, in transit or already read."""
+    master = DelayedGrantServer(node)
 
-    async def main(client: AsyncClient) -> None:
+    async def cancel_checkout(client: AsyncClient) -> None:
         task = asyncio.create_task(client.checkout("X"))
-        await until(lambda: bool(slow.held), "the seat is taken")
-        slow.let_go.set()
-        for _ in range(turns_after_the_answer):
+        await async_wait_until(lambda: bool(master.checked_out_ids), "the seat is taken")
+        master.may_respond.set()
+        for _ in range(iterations_before_cancel):
             await yield_to_loop()
         task.cancel()
-        [ended] = await asyncio.gather(task, return_exceptions=True)
-        if isinstance(ended, AsyncLease):  # the checkout finished before the cancellation
-            await ended.checkin()
-        await until(lambda: not slow.held, "the seat is returned")
+        [result] = await asyncio.gather(task, return_exceptions=True)
+        if isinstance(result, AsyncLease):  # the checkout finished before the cancellation
+            await result.checkin()
+        await async_wait_until(lambda: not master.checked_out_ids, "the seat is returned")
 
-    async def with_client() -> None:
+    async def run_client() -> None:
         async with AsyncClient(f"{server.port}@127.0.0.1") as client:
-            await main(client)
+            await cancel_checkout(client)
 
-    with faulty_servers.StubServer(slow.behave) as server:
-        asyncio.run(with_client())
+    with faulty_servers.StubServer(master.serve) as server:
+        asyncio.run(run_client())
 
 
-def test_a_cancelled_checkin_still_returns_the_seat(
-    triad: FakeTriad, seats: Callable[[str], int]
+def test_cancelled_checkin_still_returns_seat(
+    triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-    """The renewal thread repeats a return whose reply was lost."""
+    """The renewal thread retries a check-in that was not confirmed."""
 
     async def main() -> None:
         async with AsyncClient(triad.servername) as client:
-            for turns in range(1, 8):
+            for iterations in range(1, 8):
                 lease = await client.checkout("X")
-                await cancelled_after(turns, lease.checkin())
+                await run_and_cancel_after(iterations, lease.checkin())
                 assert lease.state is LeaseState.RETURNED
-                await until(lambda: seats("X") == 0, "it came back")
+                await async_wait_until(lambda: count_seats("X") == 0, "the seat is checked in")
 
     asyncio.run(main())
 
 
-def test_a_cancelled_queued_checkout_leaves_the_queue(
-    triad: FakeTriad, seats: Callable[[str], int]
+def test_cancelled_checkout_leaves_queue(
+    triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-    """Waiting is cancellable."""
 
     async def main() -> None:
+        # The feature LONELY has one seat.
         async with AsyncClient(triad.servername) as client, client.checkout("LONELY"):
             with pytest.raises(SeatsTaken):
                 await client.checkout("LONELY")
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.2):
+                    # wait=None queues indefinitely.
                     await client.checkout("LONELY", wait=None)
-            await until(lambda: seats("LONELY") == 1, "nobody stands in line")
+            await async_wait_until(lambda: count_seats("LONELY") == 1, "only the holder remains")
 
     asyncio.run(main())
 
 
-# ----------------------------------------------------------------------------------------- renewals
+# --- renewals and closing -------------------------------------------------------------------------
 
 
 @pytest.mark.long
-def test_a_blocked_event_loop_keeps_the_lease() -> None:
-    """The renewal thread renews leases while the event loop is blocked."""
+def test_lease_is_renewed_while_event_loop_is_blocked() -> None:
 
     async def main() -> None:
         async with AsyncClient(triad.servername) as client, client.checkout("X") as lease:
-            confirmed_at, ttl_s = lease._record.confirmed_at, lease.grant.ttl_s
-            until_s = time.monotonic() + ttl_s * 1.5
-            while time.monotonic() < until_s:  # block the event loop
+            confirmed_at = lease._record.confirmed_at
+            ttl_s = lease.grant.ttl_s
+            deadline = time.monotonic() + ttl_s * 1.5
+            while time.monotonic() < deadline:  # block the event loop
                 lease.ensure_held()
             assert lease._record.confirmed_at > confirmed_at
 
@@ -339,10 +343,9 @@ def test_a_blocked_event_loop_keeps_the_lease() -> None:
         assert triad.usage()["features"][0]["in_use"] == 0
 
 
-def test_a_garbage_collected_lease_is_returned_with_a_warning(
-    triad: FakeTriad, seats: Callable[[str], int]
+def test_garbage_collected_lease_warns_and_is_checked_in(
+    triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-    """API: a lease dropped without checkin is returned with a ResourceWarning."""
 
     async def main() -> None:
         async with AsyncClient(triad.servername) as client:
@@ -352,28 +355,30 @@ def test_a_garbage_collected_lease_is_returned_with_a_warning(
                 ResourceWarning, match=r"AsyncLease X x1 .* was dropped without checkin"
             ):
                 del lease
-            await until(lambda: seats("X") == 0, "it is returned")
+            await async_wait_until(lambda: count_seats("X") == 0, "the seat is checked in")
 
     asyncio.run(main())
 
 
-def test_closing_returns_all_seats_and_ends_pending_calls(
-    triad: FakeTriad, seats: Callable[[str], int]
+def test_aclose_checks_in_all_leases_and_aborts_queued_checkout(
+    triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-    """API: ``aclose`` returns all leases; afterwards ClientClosed."""
 
     async def main() -> None:
         client = AsyncClient(triad.servername)
         leases = [await client.checkout("X") for _ in range(3)]
-        lonely = await client.checkout("LONELY")
-        waiting = asyncio.create_task(client.checkout("LONELY", wait=None))
-        await until(lambda: seats("LONELY") == 2, "the second stands in line")
+        # The feature LONELY has one seat. The count includes queued checkouts.
+        last_seat = await client.checkout("LONELY")
+        queued_checkout = asyncio.create_task(client.checkout("LONELY", wait=None))
+        await async_wait_until(lambda: count_seats("LONELY") == 2, "the second checkout is queued")
+
         await client.aclose()
         with pytest.raises(ClientClosed):
-            await waiting
-        assert {lease.state for lease in (*leases, lonely)} == {LeaseState.RETURNED}
-        assert await asyncio.to_thread(seats, "X") == 0
-        assert await asyncio.to_thread(seats, "LONELY") == 0
+            await queued_checkout
+
+        assert {lease.state for lease in (*leases, last_seat)} == {LeaseState.RETURNED}
+        assert await asyncio.to_thread(count_seats, "X") == 0
+        assert await asyncio.to_thread(count_seats, "LONELY") == 0
         with pytest.raises(ClientClosed, match="closed"):
             await client.checkout("X")
         await client.aclose()
@@ -385,8 +390,7 @@ def test_closing_returns_all_seats_and_ends_pending_calls(
     )
 
 
-def test_closing_with_an_invalid_timeout_changes_nothing(triad: FakeTriad) -> None:
-    """API: ConfigError comes before any effect, so the seats can still be returned."""
+def test_aclose_with_invalid_timeout_leaves_client_open(triad: FakeTriad) -> None:
 
     async def main() -> None:
         async with AsyncClient(triad.servername) as client:
@@ -399,325 +403,325 @@ def test_closing_with_an_invalid_timeout_changes_nothing(triad: FakeTriad) -> No
     asyncio.run(main())
 
 
-def test_closing_does_not_fail_a_return_under_way(node: NullLicenseServer) -> None:
-    """API: ``checkin`` raises nothing, so it does not hide the error of a block that ends."""
-    returns: list[bytes] = []
+def test_aclose_does_not_make_pending_checkin_raise(node: NullLicenseServer) -> None:
+    """An error from ``checkin`` would mask the exception that ended an ``async with`` block."""
+    checkin_requests: list[bytes] = []
 
-    def withholds_first_return(visit: faulty_servers.StubConnection) -> None:
-        while request := visit.read_request():
+    def ignore_first_checkin(connection: faulty_servers.StubConnection) -> None:
+        while request := connection.read_request():
             if request.startswith(b"DELETE") or b"/v1/returns" in request:
-                returns.append(request)
-                if len(returns) == 1:
-                    visit.wait_for_disconnect()
+                checkin_requests.append(request)
+                if len(checkin_requests) == 1:
+                    connection.wait_for_disconnect()
                     return
-            visit.send(node.respond(request))
+            connection.send(node.respond(request))
 
     async def main() -> None:
         client = AsyncClient(f"{server.port}@127.0.0.1")
         lease = await client.checkout("X")
-        returning = asyncio.create_task(lease.checkin())
-        await until(lambda: bool(returns), "the return has arrived")
+        checkin_task = asyncio.create_task(lease.checkin())
+        await async_wait_until(lambda: bool(checkin_requests), "the check-in has arrived")
         await client.aclose()
-        await returning
+        await checkin_task
 
-    with faulty_servers.StubServer(withholds_first_return) as server:
+    with faulty_servers.StubServer(ignore_first_checkin) as server:
         asyncio.run(main())
 
 
-def withholding(node: NullLicenseServer) -> faulty_servers.Behavior:
-    """Leave checkouts without a reply and answer all other requests."""
+def make_behavior_ignoring_checkouts(node: NullLicenseServer) -> faulty_servers.Behavior:
+    """Return a stub server behavior that responds to everything except checkouts (PUT)."""
 
-    def withholds(visit: faulty_servers.StubConnection) -> None:
-        while request := visit.read_request():
+    def serve(connection: faulty_servers.StubConnection) -> None:
+        while request := connection.read_request():
             if request.startswith(b"PUT"):
-                visit.wait_for_disconnect()
+                connection.wait_for_disconnect()
                 return
-            visit.send(node.respond(request))
+            connection.send(node.respond(request))
 
-    return withholds
+    return serve
 
 
-def test_closing_does_not_wait_for_a_missing_reply(node: NullLicenseServer) -> None:
-    """API: ``aclose`` takes at most 2 s and ends a pending checkout without a timeout."""
+def test_aclose_aborts_pending_checkout_and_sends_checkin(node: NullLicenseServer) -> None:
 
     async def main() -> None:
         client = AsyncClient(f"{server.port}@127.0.0.1")
         task = asyncio.create_task(client.checkout("X", timeout=60))
-        await until(server.request_received.is_set, "the request has arrived")
+        await async_wait_until(server.request_received.is_set, "the request has arrived")
         await client.aclose()
         with pytest.raises(ClientClosed):
             await task
-        assert any(request.startswith(b"DELETE") for request in server.requests), "it was given up"
+        assert any(request.startswith(b"DELETE") for request in server.requests), "no check-in"
 
-    with faulty_servers.StubServer(withholding(node)) as server:
+    with faulty_servers.StubServer(make_behavior_ignoring_checkouts(node)) as server:
         asyncio.run(main())
 
 
-def test_a_signal_that_closes_the_client_gives_up_pending_checkouts() -> None:
-    """API: install_signal_handlers; a refused checkout id is no protocol error.
+def test_checkout_rejected_after_signal_shutdown_raises_client_closed() -> None:
+    """The signal handler checks in the ID of a pending checkout, so the master then rejects it.
 
-    The master refuses the id because the client has already given it up.
+    That rejection must not surface as a protocol error.
     """
-    master, gate = StubMaster(), threading.Event()
+    master = StubMaster()
+    may_respond = threading.Event()
 
-    def answers_late(visit: faulty_servers.StubConnection) -> None:
-        while request := visit.read_request():
-            is_late = request.startswith(b"PUT")
-            if is_late:
-                gate.wait(WAIT_TIMEOUT_S)
-            visit.send(master.id_returned_response if is_late else master.respond(request))
+    def reject_checkout_late(connection: faulty_servers.StubConnection) -> None:
+        while request := connection.read_request():
+            is_checkout = request.startswith(b"PUT")
+            if is_checkout:
+                may_respond.wait(WAIT_TIMEOUT_S)
+            connection.send(master.id_returned_response if is_checkout else master.respond(request))
 
     async def main() -> None:
         client = AsyncClient(f"{server.port}@127.0.0.1")
         task = asyncio.create_task(client.checkout("X"))
-        await until(server.request_received.is_set, "the request has arrived")
+        await async_wait_until(server.request_received.is_set, "the request has arrived")
+
         session = client._provider.open()
         run(session.close_flow(), session.transport)  # like the signal handler
-        gate.set()
+        may_respond.set()
         with pytest.raises(ClientClosed):
             await task
         assert [request.split(b" ", 1)[0] for request in server.requests[:2]] == [b"PUT", b"DELETE"]
 
-    with faulty_servers.StubServer(answers_late) as server:
+    with faulty_servers.StubServer(reject_checkout_late) as server:
         asyncio.run(main())
 
 
-def test_a_checkout_that_is_stopped_after_the_close_returns_its_own_seat() -> None:
-    """Exactly once: the renewal thread has ended, and the close got no reply to its return."""
-    master, is_closed = StubMaster(), threading.Event()
-    late_returns: list[bytes] = []
+def test_checkout_aborted_after_close_sends_its_own_checkin() -> None:
+    """The check-in sent during the close timed out, and no renewal thread is left to retry it."""
+    master = StubMaster()
+    is_closed = threading.Event()
+    requests_after_close: list[bytes] = []
 
-    def answers_after_the_close(visit: faulty_servers.StubConnection) -> None:
-        while request := visit.read_request():
+    def respond_only_after_close(connection: faulty_servers.StubConnection) -> None:
+        while request := connection.read_request():
             if not is_closed.is_set():
-                visit.wait_for_disconnect()
+                connection.wait_for_disconnect()
                 return
-            late_returns.append(request)
-            visit.send(master.respond(request))
+            requests_after_close.append(request)
+            connection.send(master.respond(request))
 
     async def main() -> None:
         client = AsyncClient(f"{server.port}@127.0.0.1")
         task = asyncio.create_task(client.checkout("X", timeout=60))
-        await until(server.request_received.is_set, "the request has arrived")
+        await async_wait_until(server.request_received.is_set, "the request has arrived")
+
         session = client._provider.open()
-        # Blocks this loop, so that the checkout is stopped only afterwards.
+        # Block the event loop while closing, so that the checkout is aborted only afterwards.
         run(session.close_flow(0.2), session.transport)
         is_closed.set()
         with pytest.raises(ClientClosed):
             await task
 
-    with faulty_servers.StubServer(answers_after_the_close) as server:
+    with faulty_servers.StubServer(respond_only_after_close) as server:
         asyncio.run(main())
-    assert [request.split(b" ", 1)[0] for request in late_returns] == [b"DELETE"]
+    assert [request.split(b" ", 1)[0] for request in requests_after_close] == [b"DELETE"]
 
 
-def test_closing_on_one_loop_ends_checkouts_on_another(node: NullLicenseServer) -> None:
-    """Closing a client does not wait for other loops; their tasks return their own seats."""
+def test_aclose_aborts_checkout_on_another_event_loop(node: NullLicenseServer) -> None:
+    """``aclose`` does not wait for other loops; their tasks send their own check-ins."""
 
-    async def asks() -> None:
+    async def check_out() -> None:
         with pytest.raises(ClientClosed):
             await client.checkout("X", timeout=60)
 
-    async def closes() -> None:
-        await until(server.request_received.is_set, "the request has arrived")
+    async def close_client() -> None:
+        await async_wait_until(server.request_received.is_set, "the request has arrived")
         await client.aclose()
 
-    with faulty_servers.StubServer(withholding(node)) as server:
+    with faulty_servers.StubServer(make_behavior_ignoring_checkouts(node)) as server:
         client = AsyncClient(f"{server.port}@127.0.0.1")
-        other = threading.Thread(target=asyncio.run, args=(asks(),))
-        other.start()
-        asyncio.run(closes())
-        other.join(WAIT_TIMEOUT_S)
-        assert not other.is_alive()
-        assert any(request.startswith(b"DELETE") for request in server.requests), "it was given up"
+        checkout_thread = threading.Thread(target=asyncio.run, args=(check_out(),))
+        checkout_thread.start()
+        asyncio.run(close_client())
+        checkout_thread.join(WAIT_TIMEOUT_S)
+        assert not checkout_thread.is_alive()
+        assert any(request.startswith(b"DELETE") for request in server.requests), "no check-in"
 
 
-def test_checkin_gives_up_without_a_reply(node: NullLicenseServer) -> None:
-    """API: ``checkin()`` returns within 2 s; the renewal thread repeats the request.
+def test_unconfirmed_checkin_returns_and_is_retried_in_background(node: NullLicenseServer) -> None:
+    checkin_returned = threading.Event()
+    retry_received = threading.Event()
 
-    This server accepts returns and does not reply.
-    """
-    gave_up, confirmed = threading.Event(), threading.Event()
-
-    def never_replies(visit: faulty_servers.StubConnection) -> None:
-        while request := visit.read_request():
+    def respond_only_to_retried_checkin(connection: faulty_servers.StubConnection) -> None:
+        while request := connection.read_request():
             if request.startswith(b"DELETE"):
-                if not gave_up.is_set():
-                    visit.wait_for_disconnect()
+                if not checkin_returned.is_set():
+                    connection.wait_for_disconnect()
                     return
-                confirmed.set()
-            visit.send(node.respond(request))
+                retry_received.set()
+            connection.send(node.respond(request))
 
     async def main() -> None:
         async with AsyncClient(f"{server.port}@127.0.0.1") as client:
             lease = await client.checkout("X")
             await lease.checkin()
             assert lease.state is LeaseState.RETURNED
-            gave_up.set()
-            await until(confirmed.is_set, "the renewal thread repeats the return")
+            checkin_returned.set()
+            await async_wait_until(retry_received.is_set, "the renewal thread retries the check-in")
 
-    with faulty_servers.StubServer(never_replies) as server:
+    with faulty_servers.StubServer(respond_only_to_retried_checkin) as server:
         asyncio.run(main())
 
 
-def test_wait_lost_wakes_at_the_loss_and_at_its_timeout(triad: FakeTriad) -> None:
-    """API: ``wait_lost(timeout)`` returns whether the seats are lost."""
+def test_wait_lost_returns_false_on_timeout_and_true_on_checkin(triad: FakeTriad) -> None:
 
     async def main() -> None:
         async with AsyncClient(triad.servername) as client:
             lease = await client.checkout("X")
             assert not await lease.wait_lost(0.02)
-            lost = asyncio.create_task(lease.wait_lost())
+            wait_task = asyncio.create_task(lease.wait_lost())
             await yield_to_loop()
             await lease.checkin()
-            assert await asyncio.wait_for(lost, WAIT_TIMEOUT_S)
+            assert await asyncio.wait_for(wait_task, WAIT_TIMEOUT_S)
             assert not lease._session.pool.events.wake_callbacks
 
     asyncio.run(main())
 
 
-FORKS = """
+FORK_PROGRAM = """
 import asyncio, os, sys
 from palclient import LeaseForked, LeaseState, acheckout
 
-async def take():
+async def check_out():
     return await acheckout("X", servers=sys.argv[1])
 
-async def in_the_child():
+async def run_child():
     assert lease.state is LeaseState.FOREIGN
     try:
         lease.ensure_held()
     except LeaseForked:
         pass
     await lease.checkin()  # no-op
-    async with acheckout("X", servers=sys.argv[1]) as own:
-        assert own.valid
+    async with acheckout("X", servers=sys.argv[1]) as child_lease:
+        assert child_lease.valid
 
 async def main():
     global lease
-    lease = await take()
-    child = os.fork()
-    if not child:
-        return child
-    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
+    lease = await check_out()
+    child_pid = os.fork()
+    if not child_pid:
+        return child_pid
+    assert os.waitstatus_to_exitcode(os.waitpid(child_pid, 0)[1]) == 0
     lease.ensure_held()
     await lease.checkin()
-    return child
+    return child_pid
 
 lease = None
 if not asyncio.run(main()):
-    asyncio.run(in_the_child())
+    asyncio.run(run_child())
 """
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no fork")
-def test_a_forked_child_owns_no_lease_and_can_check_out(
-    triad: FakeTriad, seats: Callable[[str], int]
+def test_forked_child_does_not_own_inherited_lease_but_can_check_out(
+    triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-    """After ``fork``, inherited leases are FOREIGN and returning them is a no-op.
-
-    The child can check out its own seats. Parent and child do not affect each other.
-    """
-    with PythonProcess(FORKS, triad.servername) as child:
+    """The program asserts that an inherited lease is FOREIGN, and that its check-in is a no-op."""
+    with PythonProcess(FORK_PROGRAM, triad.servername) as child:
         assert child.wait_for_exit() == 0, child.stderr
-    assert seats("X") == 0
+    assert count_seats("X") == 0
 
 
-# ------------------------------------------------------------------------------------------- events
+# --- events ---------------------------------------------------------------------------------------
 
 
-def test_events_are_delivered_on_the_loop_in_order(triad: FakeTriad) -> None:
-    """API: an AsyncClient delivers events on its loop; a callback that raises does no harm."""
+def test_events_arrive_in_order_on_loop_even_if_listeners_raise(triad: FakeTriad) -> None:
     received: list[tuple[str, Event]] = []
-    threads: set[int] = set()
+    listener_thread_ids: set[int] = set()
 
-    def listen(to: str) -> Callable[[Event], None]:
+    def make_failing_listener(scope: str) -> Callable[[Event], None]:
         def listener(event: Event) -> None:
-            received.append((to, event))
-            threads.add(threading.get_ident())
+            received.append((scope, event))
+            listener_thread_ids.add(threading.get_ident())
             raise ZeroDivisionError
 
         return listener
 
     async def main() -> None:
-        async with AsyncClient(triad.servername, on_event=listen("client")) as client:
+        async with AsyncClient(
+            triad.servername, on_event=make_failing_listener("client")
+        ) as client:
             for _ in range(3):
-                async with client.checkout("X", on_event=listen("lease")):
+                async with client.checkout("X", on_event=make_failing_listener("lease")):
                     pass
-        assert [type(event) for to, event in received if to == "lease"] == [Acquired, Returned] * 3
-        leases = [
+        assert [type(event) for scope, event in received if scope == "lease"] == [
+            Acquired,
+            Returned,
+        ] * 3
+        client_events = [
             event
-            for to, event in received
-            if to == "client" and isinstance(event, Acquired | Returned)
+            for scope, event in received
+            if scope == "client" and isinstance(event, Acquired | Returned)
         ]
-        assert [type(event) for event in leases] == [Acquired, Returned] * 3
-        assert len({event.lease_id for event in leases}) == 3
-        assert threads == {threading.get_ident()}
+        assert [type(event) for event in client_events] == [Acquired, Returned] * 3
+        assert len({event.lease_id for event in client_events}) == 3
+        assert listener_thread_ids == {threading.get_ident()}
 
     asyncio.run(main())
 
 
-def test_an_event_without_a_lease_is_delivered_once_per_callback(
+def test_client_wide_event_reaches_listener_of_several_leases_once(
     triad: FakeTriad,
 ) -> None:
-    """API, Events: one change of master is one event."""
-    heard: list[Event] = []
+    events: list[Event] = []
 
     async def main() -> None:
         async with AsyncClient(triad.servername) as client:
-            leases = [await client.checkout("X", on_event=heard.append) for _ in range(3)]
+            leases = [await client.checkout("X", on_event=events.append) for _ in range(3)]
+            # Resumed concerns the whole client, not a single lease.
             leases[0]._session._report(Resumed(gap_s=3))
-        assert [type(event) for event in heard].count(Returned) == 3
-        assert heard.count(Resumed(gap_s=3)) == 1
+        assert [type(event) for event in events].count(Returned) == 3
+        assert events.count(Resumed(gap_s=3)) == 1
 
     asyncio.run(main())
 
 
-def test_a_callback_may_start_a_task_that_calls_the_api(
-    triad: FakeTriad, seats: Callable[[str], int]
+def test_listener_can_start_task_that_checks_out(
+    triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-    """API: a callback may call the API."""
 
     async def main() -> None:
         tasks: list[asyncio.Task[None]] = []
 
-        async def another() -> None:
+        async def check_out_other_feature() -> None:
             async with client.checkout("LONELY"):
                 pass
 
         async with AsyncClient(triad.servername) as client:
             async with client.checkout(
-                "X", on_event=lambda _: tasks.append(asyncio.ensure_future(another()))
+                "X",
+                on_event=lambda _: tasks.append(asyncio.ensure_future(check_out_other_feature())),
             ):
                 await yield_to_loop()
                 await asyncio.gather(*tasks)
             assert tasks
 
     asyncio.run(main())
-    assert seats("LONELY") == 0
+    assert count_seats("LONELY") == 0
 
 
-# ------------------------------------------------------------------------------------------- errors
+# --- errors ---------------------------------------------------------------------------------------
 
 
-def denies(visit: faulty_servers.StubConnection) -> None:
-    """Send a valid problem of the protocol."""
-    while visit.read_request():
+def denies_unknown_feature(connection: faulty_servers.StubConnection) -> None:
+    """Respond to every request with a well-formed ``feature-unknown`` error."""
+    while connection.read_request():
         cluster = "00000000-0000-4000-8000-000000000000"
-        about = f'"node":"1@x","role":"primary","cluster":"{cluster}","term":1'
+        identity = f'"node":"1@x","role":"primary","cluster":"{cluster}","term":1'
         problem = (
             '"type":"urn:palclient:problem:feature-unknown","title":"no","status":404,"code":-5,'
             '"detail":"no such feature"'
         )
-        visit.send(
-            build_response(b"404 Not Found", f"{{{about},{problem}}}").replace(
+        connection.send(
+            build_response(b"404 Not Found", f"{{{identity},{problem}}}").replace(
                 b"application/json", b"application/problem+json"
             )
         )
 
 
-def visible_parts(error: BaseException) -> tuple[object, ...]:
-    """Return the attributes of an error that a program can read."""
+def public_error_fields(error: BaseException) -> tuple[object, ...]:
+    """Return an error's type, code, retryability and distinct request attempts, for comparison."""
     assert isinstance(error, PalError), error
     probes = (
         {(probe.asked, probe.outcome, probe.answered) for probe in error.probes}
@@ -727,7 +731,7 @@ def visible_parts(error: BaseException) -> tuple[object, ...]:
     return type(error), error.code, error.retryable, sorted(probes)
 
 
-MISBEHAVING = [
+FAULTY_BEHAVIORS = [
     faulty_servers.never_responds,
     faulty_servers.closes_without_response,
     faulty_servers.resets_connection,
@@ -735,49 +739,61 @@ MISBEHAVING = [
     faulty_servers.sends_ssh_banner,
     faulty_servers.sends_html_page,
     faulty_servers.truncates_body,
-    denies,
+    denies_unknown_feature,
 ]
 
 
-def differing(names: list[str], timeout_s: float) -> list[str]:
-    """Return the servers for which loop and thread raise different errors."""
+def find_error_mismatches(servernames: list[str], timeout_s: float) -> list[str]:
+    """Check out from each faulty server with AsyncClient and Client; list where the errors differ.
 
-    async def awaited(name: str) -> None:
-        async with AsyncClient(name) as client:
+    ``servernames`` has one entry per item of ``FAULTY_BEHAVIORS``.
+    """
+
+    async def check_out_async(servername: str) -> None:
+        async with AsyncClient(servername) as client:
             await client.checkout("X", timeout=timeout_s)
 
-    def threaded(name: str) -> None:
-        with Client(name) as client:
+    def check_out_sync(servername: str) -> None:
+        with Client(servername) as client:
             client.checkout("X", timeout=timeout_s)
 
     async def main() -> list[str]:
-        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(len(names)))
-        ours = asyncio.gather(*map(awaited, names), return_exceptions=True)
-        theirs = asyncio.gather(
-            *(asyncio.to_thread(threaded, name) for name in names), return_exceptions=True
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(len(servernames)))
+        async_errors = asyncio.gather(*map(check_out_async, servernames), return_exceptions=True)
+        sync_errors = asyncio.gather(
+            *(asyncio.to_thread(check_out_sync, servername) for servername in servernames),
+            return_exceptions=True,
         )
-        found = []
-        for behave, our, their in zip(MISBEHAVING, await ours, await theirs, strict=True):
-            assert our is not None, behave.__name__
-            assert their is not None, behave.__name__
-            if visible_parts(our) != visible_parts(their):
-                found.append(f"{behave.__name__}: {visible_parts(our)} and {visible_parts(their)}")
-        return found
+        mismatches = []
+        for behavior, async_error, sync_error in zip(
+            FAULTY_BEHAVIORS, await async_errors, await sync_errors, strict=True
+        ):
+            assert async_error is not None, behavior.__name__
+            assert sync_error is not None, behavior.__name__
+            if public_error_fields(async_error) != public_error_fields(sync_error):
+                mismatches.append(
+                    f"{behavior.__name__}: {public_error_fields(async_error)}"
+                    f" and {public_error_fields(sync_error)}"
+                )
+        return mismatches
 
     return asyncio.run(main())
 
 
-def test_errors_equal_those_of_the_synchronous_client() -> None:
-    """Each call raises the documented error before its deadline and fills ``.probes``."""
+def test_faulty_servers_cause_same_errors_as_in_sync_client() -> None:
     with ExitStack() as stack:
-        servers = [stack.enter_context(faulty_servers.StubServer(behave)) for behave in MISBEHAVING]
-        names = [f"{server.port}@127.0.0.1" for server in servers]
-        # On a busy machine, a faulty server may reply late.
-        assert not differing(names, 0.4) or not differing(names, 5.0)
+        servers = [
+            stack.enter_context(faulty_servers.StubServer(behavior))
+            for behavior in FAULTY_BEHAVIORS
+        ]
+        servernames = [f"{server.port}@127.0.0.1" for server in servers]
+        # Retry with a longer timeout, because a server may respond late on a busy machine.
+        assert not find_error_mismatches(servernames, 0.4) or not find_error_mismatches(
+            servernames, 5.0
+        )
 
 
-def test_timeout_0_tries_each_node_once_and_invalid_arguments_none() -> None:
-    """API: timeout, count, reacquire."""
+def test_zero_timeout_tries_once_and_invalid_arguments_raise() -> None:
 
     async def main() -> None:
         with faulty_servers.closed_port() as port:
@@ -794,60 +810,64 @@ def test_timeout_0_tries_each_node_once_and_invalid_arguments_none() -> None:
     asyncio.run(main())
 
 
-def test_a_silent_master_raises_a_timeout_error(node: NullLicenseServer) -> None:
-    """API: CheckoutTimeout is a TimeoutError; the deadline also holds on the event loop."""
+def test_checkout_times_out_when_master_stops_responding(node: NullLicenseServer) -> None:
 
-    def stops_replying(visit: faulty_servers.StubConnection) -> None:
-        while request := visit.read_request():
-            if request.startswith(b"PUT") and visit.server.requests.index(request) > 0:
-                visit.wait_for_disconnect()
+    def grant_only_first_checkout(connection: faulty_servers.StubConnection) -> None:
+        while request := connection.read_request():
+            if request.startswith(b"PUT") and connection.server.requests.index(request) > 0:
+                connection.wait_for_disconnect()
                 return
-            visit.send(node.respond(request))
+            connection.send(node.respond(request))
 
     async def main() -> None:
         async with AsyncClient(f"{server.port}@127.0.0.1") as client, client.checkout("X"):
             with pytest.raises((CheckoutTimeout, NoServerReachable)):
                 await client.checkout("X", timeout=0.3)
 
-    with faulty_servers.StubServer(stops_replying) as server:
+    with faulty_servers.StubServer(grant_only_first_checkout) as server:
         asyncio.run(main())
 
 
-# ----------------------------------------------------------------------------------------- failover
+# --- failover -------------------------------------------------------------------------------------
 
 
 @pytest.mark.long
-def test_checkouts_under_load_survive_a_failover(tmp_path: Path) -> None:
-    """API: callers see no error during a failover if the timeout is at least E + 2 s.
+def test_concurrent_checkouts_survive_failover(tmp_path: Path) -> None:
+    """Callers see no error if their timeout exceeds the failover time by 2 s.
 
-    Leases are kept, and each seat is counted once.
+    Existing leases stay valid, and each seat is counted once.
     """
 
     async def main(triad: FakeTriad) -> None:
         async with AsyncClient(triad.servername, timeout=10) as client:
-            kept = [await client.checkout("X") for _ in range(5)]
-            is_over = False
-            rounds = 0
+            held_leases = [await client.checkout("X") for _ in range(5)]
+            should_stop = False
+            checkouts = 0
 
             async def worker() -> None:
-                nonlocal rounds
-                while not is_over:
+                nonlocal checkouts
+                while not should_stop:
                     async with client.checkout("X") as lease:
                         lease.ensure_held()
-                        rounds += 1
+                        checkouts += 1
 
             async with asyncio.TaskGroup() as group:
                 for _ in range(16):
                     group.create_task(worker())
-                await until(lambda: rounds > 50, "checkouts succeed")
+                await async_wait_until(lambda: checkouts > 50, "checkouts succeed")
+
                 await asyncio.to_thread(triad.primary.kill)
                 await asyncio.to_thread(triad.wait_for_master, WAIT_TIMEOUT_S)
-                after = rounds
-                await until(lambda: rounds > after + 50, "checkouts succeed at the new master")
-                is_over = True
-            assert all(lease.valid for lease in kept)
+                checkouts_at_failover = checkouts
+                await async_wait_until(
+                    lambda: checkouts > checkouts_at_failover + 50,
+                    "checkouts succeed at the new master",
+                )
+                should_stop = True
+
+            assert all(lease.valid for lease in held_leases)
             assert sum(pool.in_use for pool in await client.usage()) == 5
-            for lease in kept:
+            for lease in held_leases:
                 await lease.checkin()
             assert sum(pool.in_use for pool in await client.usage()) == 0
 
@@ -856,66 +876,65 @@ def test_checkouts_under_load_survive_a_failover(tmp_path: Path) -> None:
         asyncio.run(main(triad))
 
 
-# ----------------------------------------------------------------------------------------- injected
+# --- injected transports --------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("is_client", [False, True], ids=["transport", "client"])
-def test_an_injected_transport_serves_checkout_renewal_and_return(
-    node: NullLicenseServer, *, is_client: bool
+@pytest.mark.parametrize("inject_client", [False, True], ids=["transport", "client"])
+def test_injected_transport_carries_checkout_renewal_and_checkin(
+    node: NullLicenseServer, *, inject_client: bool
 ) -> None:
-    """API: ``transport`` is an ``httpx.AsyncBaseTransport`` or ``httpx.AsyncClient``.
-
-    An injected client is left open.
-    """
-    seen: list[str] = []
+    """``transport`` also accepts an ``httpx.AsyncClient``, which ``aclose`` must leave open."""
+    methods: list[str] = []
 
     async def handler(request: httpx.Request) -> httpx.Response:
-        seen.append(request.method)
+        methods.append(request.method)
         head = (
             f"{request.method} {request.url.raw_path.decode()} HTTP/1.1\r\nContent-Length:"
             f" {len(request.content)}\r\n\r\n".encode()
         )
-        answer = node.respond(head + request.content)
-        status, _, body = answer.partition(b"\r\n\r\n")
+        raw_response = node.respond(head + request.content)
+        status, _, body = raw_response.partition(b"\r\n\r\n")
         return httpx.Response(
             int(status.split()[1]), headers={"Content-Type": "application/json"}, content=body
         )
 
     async def main() -> None:
         mock = httpx.MockTransport(handler)
-        owners = httpx.AsyncClient(transport=mock)
+        http_client = httpx.AsyncClient(transport=mock)
         async with (
-            owners,
-            AsyncClient("27000@lic1.example", transport=owners if is_client else mock) as client,
+            http_client,
+            AsyncClient(
+                "27000@lic1.example", transport=http_client if inject_client else mock
+            ) as client,
         ):
             async with client.checkout("X") as lease:
                 assert lease.valid
+
             lease = await client.checkout("X")
-            lease._session.leases.make_all_due(monotonic())  # renew at once, on this loop
-            await until(lambda: "POST" in seen, "it is renewed")
+            lease._session.leases.make_all_due(monotonic())  # force a renewal
+            await async_wait_until(lambda: "POST" in methods, "the lease is renewed")
             lease.ensure_held()
             await client.aclose()
-            assert not owners.is_closed
-        assert seen == ["PUT", "DELETE", "PUT", "POST", "DELETE"]
+            assert not http_client.is_closed
+        assert methods == ["PUT", "DELETE", "PUT", "POST", "DELETE"]
 
     asyncio.run(main())
 
 
-def test_synchronous_and_asynchronous_clients_see_the_same_pool(
-    triad: FakeTriad, seats: Callable[[str], int]
+def test_checkout_and_acheckout_take_seats_from_same_pool(
+    triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-    """The default clients for threads and for asyncio use the same servers."""
 
     async def main() -> None:
         async with acheckout("X", servers=triad.servername):
             with checkout("X", servers=triad.servername):
-                assert seats("X") == 2
+                assert count_seats("X") == 2
 
     asyncio.run(main())
 
 
-def test_without_asyncio_the_error_says_what_to_use() -> None:
-    """Under trio, also through anyio, coroutines run without an event loop of asyncio."""
+def test_use_without_asyncio_loop_suggests_blocking_client() -> None:
+    """Under trio, directly or through anyio, coroutines run without an asyncio event loop."""
 
     async def check_out() -> None:
         async with AsyncClient("27000@127.0.0.1") as client, client.checkout("X"):

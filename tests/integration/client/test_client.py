@@ -1,9 +1,6 @@
-"""Test the synchronous client against three real servers and against faulty servers.
+"""Test the synchronous client against a fake triad and against faulty servers.
 
-Includes processes that are interrupted or exit.
-
-Seats are counted from outside, by what the servers say. Nothing here sleeps: each test waits for
-what it wants to see, with a deadline.
+Seat counts come from the servers, so they also reveal seats that the client has lost track of.
 """
 
 from __future__ import annotations
@@ -65,14 +62,14 @@ pytestmark = pytest.mark.real
 Argument = TypeVar("Argument")
 Result = TypeVar("Result")
 
-POSIX = pytest.mark.skipif(
+needs_signals = pytest.mark.skipif(
     sys.platform == "win32", reason="Windows has no signals that one process sends another"
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Pool:
-    """A pool as its master reports it: seats in use, queued checkouts and the ids with seats."""
+class PoolUsage:
+    """A pool's seats in use, its queue length, and its holders' lease and process IDs."""
 
     in_use: int
     queued: int
@@ -80,45 +77,45 @@ class Pool:
     pids: tuple[int, ...]
 
 
-def pool(triad: FakeTriad, feature: str = "X") -> Pool:
-    """Return the pool of ``feature`` as reported by the master."""
-    (found,) = (one for one in triad.usage()["features"] if one["feature"] == feature)
-    holders = found["holders"]
-    return Pool(
-        in_use=found["in_use"],
-        queued=found["queued"],
+def pool_usage(triad: FakeTriad, feature: str = "X") -> PoolUsage:
+    """Return the usage of ``feature`` as reported by the master."""
+    (pool,) = (entry for entry in triad.usage()["features"] if entry["feature"] == feature)
+    holders = pool["holders"]
+    return PoolUsage(
+        in_use=pool["in_use"],
+        queued=pool["queued"],
         ids=tuple(holder["id"] for holder in holders),
         pids=tuple(holder["holder"]["pid"] for holder in holders),
     )
 
 
 @pytest.fixture(scope="module")
-def whole() -> Iterator[FakeTriad]:
-    """Share a triad; each test returns its seats."""
+def shared_triad() -> Iterator[FakeTriad]:
+    """Share one triad within the module. Each test must check in its seats."""
     with FakeTriad(features={"X": 3, "LONELY": 1}, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
 @pytest.fixture
-def ini(whole: FakeTriad, tmp_path: Path) -> Path:
-    """Write an INI file that names the whole triad."""
-    return whole.write_ini(tmp_path / "Palisade_NetworkClient.ini")
+def ini(shared_triad: FakeTriad, tmp_path: Path) -> Path:
+    """Write a client INI file that lists the triad's three servers."""
+    return shared_triad.write_ini(tmp_path / "Palisade_NetworkClient.ini")
 
 
-def at_the_same_time(
+def map_in_parallel(
     function: Callable[[Argument], Result], arguments: Collection[Argument]
 ) -> list[Result]:
-    """Run each argument on its own thread, since these tests mostly wait."""
-    with ThreadPoolExecutor(len(arguments)) as threads:
-        return list(threads.map(function, arguments))
+    """Call ``function`` with each argument on its own thread, so that the waits overlap."""
+    with ThreadPoolExecutor(len(arguments)) as executor:
+        return list(executor.map(function, arguments))
 
 
 @pytest.fixture
-def lost_cause() -> Iterator[Callable[[str], Client]]:
-    """Build clients of servers that never reply.
+def make_client() -> Iterator[Callable[[str], Client]]:
+    """Yield a factory for clients, which are closed after the test without waiting.
 
-    Closing such a client takes 2 s; the tests do not wait for it.
+    A normal close would wait 2 s for unresponsive servers to confirm the check-ins.
     """
     clients: list[Client] = []
 
@@ -132,23 +129,24 @@ def lost_cause() -> Iterator[Callable[[str], Client]]:
         run(session.close_flow(0.0), session.transport)
 
 
-# --- the main job ---------------------------------------------------------------------------------
+# --- checkout and failover ------------------------------------------------------------------------
 
 
-def test_a_checkout_takes_one_seat_until_the_end_of_the_block(whole: FakeTriad, ini: Path) -> None:
-    """API, first example; G3: the seat is counted once, under the lease's id."""
+def test_checkout_holds_one_seat_until_checkin(shared_triad: FakeTriad, ini: Path) -> None:
     with Client(ini=ini) as client, client.checkout("X") as lease:
         assert lease.state == LeaseState.HELD
         assert lease.valid is True
         assert lease.count == 1
         assert lease.feature == "X"
-        assert 0 < lease.expires_in() < whole.ttl_s
-        assert str(lease.master) == whole.primary.endpoint
-        assert pool(whole).in_use == 1
-        assert pool(whole).ids == (lease.id,)
+        assert 0 < lease.expires_in() < shared_triad.ttl_s
+        assert str(lease.master) == shared_triad.primary.endpoint
+        assert pool_usage(shared_triad).in_use == 1
+        assert pool_usage(shared_triad).ids == (lease.id,)
+
         lease.checkin()
         assert lease.state is LeaseState.RETURNED
-        assert pool(whole).in_use == 0
+        assert pool_usage(shared_triad).in_use == 0
+        # A second check-in is a no-op.
         lease.checkin()
         with pytest.raises(LeaseLost, match="it was returned"):
             lease.ensure_held()
@@ -156,19 +154,16 @@ def test_a_checkout_takes_one_seat_until_the_end_of_the_block(whole: FakeTriad, 
         client.checkout("X")
 
 
-LOSSES: list[tuple[Callable[[FakeNode], None], Callable[[FakeNode], None]]] = [
+FAULTS_AND_RECOVERIES: list[tuple[Callable[[FakeNode], None], Callable[[FakeNode], None]]] = [
     (FakeNode.kill, FakeNode.restart),
     (FakeNode.pause, FakeNode.resume),
 ]
 
 
-def test_a_seat_is_counted_once_through_each_failover(
+def test_lease_keeps_exactly_one_seat_through_failovers(
     tmp_path: Path,
 ) -> None:
-    """T4, T5, G2, G3: the master changes four times, the seat never.
-
-    The primary is killed, then frozen.
-    """
+    """The primary is killed and restarted, then paused and resumed: four changes of master."""
     events: list[Event] = []
     with (
         FakeTriad(features={"X": 3}) as triad,
@@ -176,30 +171,33 @@ def test_a_seat_is_counted_once_through_each_failover(
     ):
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         lease = client.checkout("X")
-        first = lease.grant
-        for lose, bring_back in LOSSES:
-            lose(triad.primary)
+        original_grant = lease.grant
+
+        for fail_node, recover_node in FAULTS_AND_RECOVERIES:
+            fail_node(triad.primary)
             wait_until(
                 lambda: lease.master is not None and str(lease.master) == triad.secondary.endpoint,
                 "the client has found the secondary",
             )
             assert lease.valid is True
-            assert pool(triad).in_use == 1
-            assert pool(triad).ids == (lease.id,)
-            bring_back(triad.primary)
+            assert pool_usage(triad).in_use == 1
+            assert pool_usage(triad).ids == (lease.id,)
+
+            recover_node(triad.primary)
             wait_until(lambda: triad.primary.is_master, "the primary is master again")
             wait_until(
                 lambda: str(lease.master) == triad.primary.endpoint,
                 "the client has found the primary",
             )
             assert lease.valid is True
-            assert pool(triad).in_use == 1
-            assert pool(triad).ids == (lease.id,)
+            assert pool_usage(triad).in_use == 1
+            assert pool_usage(triad).ids == (lease.id,)
+
         wait_until(lambda: client.counters.failovers >= 4, "the last change is reported")
-        assert lease.grant.seq == first.seq
+        assert lease.grant.seq == original_grant.seq
         lease.ensure_held()
         lease.checkin()
-        assert pool(triad).in_use == 0
+        assert pool_usage(triad).in_use == 0
         wait_until(
             lambda: any(isinstance(event, Returned) for event in events),
             "the last event is delivered",
@@ -208,8 +206,8 @@ def test_a_seat_is_counted_once_through_each_failover(
     assert len([event for event in events if isinstance(event, MasterChanged)]) == 4
 
 
-def test_a_checkout_during_a_failover_succeeds() -> None:
-    """API: callers see no error during a failover if the timeout is at least E + 2 s."""
+def test_checkout_during_failover_succeeds() -> None:
+    """Callers see no error if their timeout exceeds the failover time by 2 s."""
     with (
         FakeTriad(features={"X": 3}, heartbeat_s=FAST_HEARTBEAT_S) as triad,
         Client(triad.servername) as client,
@@ -218,12 +216,13 @@ def test_a_checkout_during_a_failover_succeeds() -> None:
         triad.primary.kill()
         with client.checkout("X", timeout=8) as lease:
             assert str(lease.master) == triad.secondary.endpoint
-            assert pool(triad).ids == (lease.id,)
+            assert pool_usage(triad).ids == (lease.id,)
 
 
-# --- what is wrong with the configuration ---------------------------------------------------------
+# --- invalid configuration ------------------------------------------------------------------------
 
-WRONG_INIS: list[tuple[str, str, type[ConfigError], tuple[int, int] | None, str]] = [
+# Case ID, INI text, error type, (line, column), and text that the message must contain.
+INVALID_INI_CASES: list[tuple[str, str, type[ConfigError], tuple[int, int] | None, str]] = [
     ("no SERVERNAME", "[License]\nSERVER=27000@lic1\n", IniError, None, "SERVERNAME"),
     (
         "empty",
@@ -250,40 +249,44 @@ WRONG_INIS: list[tuple[str, str, type[ConfigError], tuple[int, int] | None, str]
 
 
 @pytest.mark.parametrize(
-    "text,kind,place,advice", [row[1:] for row in WRONG_INIS], ids=[row[0] for row in WRONG_INIS]
+    "ini_text,error_type,position,advice",
+    [row[1:] for row in INVALID_INI_CASES],
+    ids=[row[0] for row in INVALID_INI_CASES],
 )
-def test_an_invalid_servername_is_reported_with_file_line_and_column(
-    text: str, kind: type[ConfigError], place: tuple[int, int] | None, advice: str, tmp_path: Path
+def test_invalid_servername_error_names_file_line_and_column(
+    ini_text: str,
+    error_type: type[ConfigError],
+    position: tuple[int, int] | None,
+    advice: str,
+    tmp_path: Path,
 ) -> None:
-    """N1, N3, N6: no request is sent."""
     path = tmp_path / "Palisade_NetworkClient.ini"
-    path.write_bytes(text.encode())
-    with Client(ini=path) as client, pytest.raises(kind) as caught:
+    path.write_bytes(ini_text.encode())
+
+    with Client(ini=path) as client, pytest.raises(error_type) as caught:
         client.checkout("X")
     error = caught.value
     assert error.path == str(path)
     assert str(path) in str(error)
-    if place is not None:
-        assert (error.line, error.column) == place
-        assert f"line {place[0]}, column {place[1]}" in str(error)
+    if position is not None:
+        assert (error.line, error.column) == position
+        assert f"line {position[0]}, column {position[1]}" in str(error)
     assert advice in str(error)
 
 
-def test_a_missing_ini_is_named(tmp_path: Path) -> None:
-    """I4: an explicitly given file is the only place searched."""
+def test_missing_ini_error_names_file(tmp_path: Path) -> None:
     with Client(ini=tmp_path / "none.ini") as client, pytest.raises(IniError) as caught:
         client.checkout("X")
     assert caught.value.path == str(tmp_path / "none.ini")
     assert "none.ini" in str(caught.value)
 
 
-def test_without_configuration_the_error_lists_each_searched_place(tmp_path: Path) -> None:
-    """I4: run in a child whose home folder is empty."""
+def test_missing_configuration_error_lists_searched_locations(tmp_path: Path) -> None:
     program = (
         "from palclient import checkout, ConfigError\ntry:\n    checkout('X')\nexcept ConfigError"
         " as error:\n    print(error)"
     )
-    home = {
+    empty_home = {
         name: str(tmp_path)
         for name in (
             "HOME",
@@ -294,7 +297,7 @@ def test_without_configuration_the_error_lists_each_searched_place(tmp_path: Pat
             "XDG_CONFIG_DIRS",
         )
     }
-    with PythonProcess(program, environment=home) as child:
+    with PythonProcess(program, environment=empty_home) as child:
         assert child.wait_for_exit() == 0
     output = "\n".join(child.stdout_lines)
     assert "PALCLIENT_SERVERNAME" in output
@@ -302,7 +305,7 @@ def test_without_configuration_the_error_lists_each_searched_place(tmp_path: Pat
     assert child.stderr == ""
 
 
-IMPOSSIBLE: list[Callable[[Client], object]] = [
+INVALID_CALLS: list[Callable[[Client], object]] = [
     lambda client: client.checkout("X", count=0),
     lambda client: client.checkout("X", timeout=-1),
     lambda client: client.checkout("X", timeout=float("nan")),
@@ -314,27 +317,26 @@ IMPOSSIBLE: list[Callable[[Client], object]] = [
 ]
 
 
-@pytest.mark.parametrize("use", IMPOSSIBLE)
-def test_invalid_arguments_are_refused_before_any_request(
-    use: Callable[[Client], object],
+@pytest.mark.parametrize("invalid_call", INVALID_CALLS)
+def test_invalid_argument_raises_before_any_request(
+    invalid_call: Callable[[Client], object],
 ) -> None:
-    """API: invalid arguments raise a palclient exception without any request to a server."""
     with (
         faulty_servers.StubServer(faulty_servers.never_responds) as server,
         Client(f"{server.port}@127.0.0.1") as client,
     ):
         with pytest.raises(ConfigError):
-            use(client)
+            invalid_call(client)
         assert server.requests == []
 
 
-# --- what is wrong with the servers ---------------------------------------------------------------
+# --- unavailable servers and denials --------------------------------------------------------------
 
 
-def check_each_server_is_listed(
+def assert_error_lists_all_servers(
     error: NoServerReachable | NoQuorum | CheckoutTimeout, servername: str
 ) -> None:
-    """Check that message and probes list each server and that the advice is actionable."""
+    """Assert that the error has an attempt and a message line per server, and is retryable."""
     endpoints = servername.split(",")
     assert {str(probe.endpoint) for probe in error.probes} == set(endpoints)
     for endpoint in endpoints:
@@ -343,8 +345,7 @@ def check_each_server_is_listed(
     assert error.retryable
 
 
-def test_unreachable_servers_are_reported_before_the_deadline(tmp_path: Path) -> None:
-    """The error lists each server with its outcome."""
+def test_unreachable_servers_are_listed_in_error(tmp_path: Path) -> None:
     with ExitStack() as stack:
         ports = [stack.enter_context(faulty_servers.closed_port()) for _ in range(3)]
         servername = ",".join(f"{port}@127.0.0.1" for port in ports)
@@ -353,23 +354,26 @@ def test_unreachable_servers_are_reported_before_the_deadline(tmp_path: Path) ->
         client = stack.enter_context(Client(ini=path))
         with pytest.raises(NoServerReachable) as caught:
             client.checkout("X", timeout=0.6)
-        check_each_server_is_listed(caught.value, servername)
-        assert caught.value.code == -15
+        assert_error_lists_all_servers(caught.value, servername)
+        assert caught.value.code == -15  # FLEXnet: cannot connect to the server
         # A checkout does not wait until Windows reports a refusal. Wine reports it immediately.
         is_refusal_slow = CONNECTION_REFUSED_DELAY_S > 0 and not IS_WINE
         outcome = "timed out" if is_refusal_slow else "refused"
-        assert {(each.outcome, each.answered) for each in caught.value.probes} == {(outcome, False)}
+        assert {(probe.outcome, probe.answered) for probe in caught.value.probes} == {
+            (outcome, False)
+        }
         assert ("too short for Windows" in str(caught.value)) == is_refusal_slow
         with pytest.raises(NoServerReachable):
             client.checkout("X", timeout=0)
 
 
-def test_silent_servers_are_abandoned_at_the_deadline(lost_cause: Callable[[str], Client]) -> None:
-    """Every wait has a deadline, with silent servers and with one that sends slowly."""
+def test_checkout_times_out_on_silent_and_slow_servers(
+    make_client: Callable[[str], Client],
+) -> None:
     with ExitStack() as stack:
         servers = [
-            stack.enter_context(faulty_servers.StubServer(behave))
-            for behave in (
+            stack.enter_context(faulty_servers.StubServer(behavior))
+            for behavior in (
                 faulty_servers.never_responds,
                 faulty_servers.sends_body_slowly,
                 faulty_servers.never_responds,
@@ -377,97 +381,97 @@ def test_silent_servers_are_abandoned_at_the_deadline(lost_cause: Callable[[str]
         ]
         servername = ",".join(f"{server.port}@127.0.0.1" for server in servers)
         with pytest.raises(NoServerReachable) as caught:
-            lost_cause(servername).checkout("X", timeout=0.8)
-        check_each_server_is_listed(caught.value, servername)
+            make_client(servername).checkout("X", timeout=0.8)
+        assert_error_lists_all_servers(caught.value, servername)
 
 
-def test_a_single_node_does_not_serve_and_gives_the_reason(
-    lost_cause: Callable[[str], Client],
+def test_checkout_raises_no_quorum_when_only_one_node_runs(
+    make_client: Callable[[str], Client],
 ) -> None:
-    """T1, T9: a reachable node need not serve."""
     with FakeTriad(features={"X": 3}, start=("secondary",)) as triad:
         with pytest.raises(NoQuorum) as caught:
-            lost_cause(triad.servername).checkout("X", timeout=0.8)
-        check_each_server_is_listed(caught.value, triad.servername)
-        assert caught.value.code == -97
-        answered = {str(probe.endpoint) for probe in caught.value.probes if probe.answered}
-        assert answered == {triad.secondary.endpoint}
+            make_client(triad.servername).checkout("X", timeout=0.8)
+        assert_error_lists_all_servers(caught.value, triad.servername)
+        assert caught.value.code == -97  # the FLEXnet error number
+        responding_servers = {
+            str(probe.endpoint) for probe in caught.value.probes if probe.answered
+        }
+        assert responding_servers == {triad.secondary.endpoint}
         assert "two of the three servers" in caught.value.advice
 
 
-def test_an_unreachable_master_that_others_report_is_a_timeout(
-    lost_cause: Callable[[str], Client],
+def test_silent_master_named_by_standbys_raises_checkout_timeout(
+    make_client: Callable[[str], Client],
 ) -> None:
-    """Errors: an unreachable serving master is a timeout; a triad without a master is not."""
+    """The standbys say that the primary is the master, so this is a timeout, not a lost quorum."""
     not_master = (
         '{"node":"n","role":"%s","cluster":"c","term":3,"master":"primary",'
         '"type":"urn:palclient:problem:not-master","status":421,"code":-23}'
     )
 
-    def points_to_the_primary(visit: faulty_servers.StubConnection, role: str) -> None:
-        while visit.read_request():
-            visit.send(build_response(b"421 Misdirected Request", not_master % role))
+    def respond_not_master(connection: faulty_servers.StubConnection, role: str) -> None:
+        while connection.read_request():
+            connection.send(build_response(b"421 Misdirected Request", not_master % role))
 
     with (
         faulty_servers.StubServer(faulty_servers.never_responds) as primary,
         faulty_servers.StubServer(
-            lambda visit: points_to_the_primary(visit, "secondary")
+            lambda connection: respond_not_master(connection, "secondary")
         ) as secondary,
         faulty_servers.StubServer(
-            lambda visit: points_to_the_primary(visit, "tertiary")
+            lambda connection: respond_not_master(connection, "tertiary")
         ) as tertiary,
     ):
         servername = ",".join(
             f"{server.port}@127.0.0.1" for server in (primary, secondary, tertiary)
         )
         with pytest.raises(CheckoutTimeout) as caught:
-            lost_cause(servername).checkout("X", timeout=0.8)
-        check_each_server_is_listed(caught.value, servername)
+            make_client(servername).checkout("X", timeout=0.8)
+        assert_error_lists_all_servers(caught.value, servername)
         assert isinstance(caught.value, TimeoutError)
 
 
-def test_a_full_pool_and_an_unknown_feature_have_their_own_errors(
-    whole: FakeTriad, ini: Path
-) -> None:
-    """G6; protocol, Problems: a denial by the master is final and has its own class and code."""
+def test_each_denial_has_its_own_error_details(shared_triad: FakeTriad, ini: Path) -> None:
+    """The pool of X has three seats. The codes are FLEXnet error numbers."""
     with Client(ini=ini) as client, client.checkout("X", count=3):
-        with pytest.raises(SeatsTaken) as taken:
+        with pytest.raises(SeatsTaken) as pool_full:
             client.checkout("X")
-        with pytest.raises(CheckoutDenied) as unknown:
+        with pytest.raises(CheckoutDenied) as unknown_feature:
             client.checkout("RISK_IND8")
-        with pytest.raises(CheckoutDenied) as too_many:
+        with pytest.raises(CheckoutDenied) as count_too_high:
             client.checkout("X", count=4)
-    assert taken.value.in_use == 3
-    assert taken.value.total == 3
-    assert taken.value.code == -4
-    assert taken.value.retryable is True
-    assert unknown.value.code == -5
-    assert unknown.value.reason == "feature-unknown"
-    assert unknown.value.retryable is False
-    assert too_many.value.code == -26
-    assert too_many.value.reason == "too-many-asked"
-    for error in (taken.value, unknown.value, too_many.value):
-        assert whole.primary.endpoint in str(error)  # the node that refused
+
+    assert pool_full.value.in_use == 3
+    assert pool_full.value.total == 3
+    assert pool_full.value.code == -4
+    assert pool_full.value.retryable is True
+    assert unknown_feature.value.code == -5
+    assert unknown_feature.value.reason == "feature-unknown"
+    assert unknown_feature.value.retryable is False
+    assert count_too_high.value.code == -26
+    assert count_too_high.value.reason == "too-many-asked"
+    for error in (pool_full.value, unknown_feature.value, count_too_high.value):
+        assert shared_triad.primary.endpoint in str(error)  # the node that denied the checkout
         assert error.advice in str(error)
-    assert pool(whole).in_use == 0
+    assert pool_usage(shared_triad).in_use == 0
 
 
-def test_a_queued_checkout_gets_a_free_seat_or_times_out(whole: FakeTriad, ini: Path) -> None:
-    """API: ``wait`` is the maximum time in the queue, in seconds."""
+def test_queued_checkout_times_out_or_gets_freed_seat(shared_triad: FakeTriad, ini: Path) -> None:
+    """LONELY has one seat. ``wait`` is the maximum time in the queue; None means no limit."""
     with Client(ini=ini) as client, client.checkout("LONELY") as lease:
         with pytest.raises(SeatsTaken):
             client.checkout("LONELY", wait=0.3)
-        giver = threading.Timer(0.1, lease.checkin)
-        giver.start()
-        with client.checkout("LONELY", wait=None) as next_one:
-            assert pool(whole, "LONELY").ids == (next_one.id,)
-        giver.join(WAIT_TIMEOUT_S)
-    wait_until(lambda: pool(whole, "LONELY").queued == 0, "nobody stands in line any more")
+        checkin_timer = threading.Timer(0.1, lease.checkin)
+        checkin_timer.start()
+        with client.checkout("LONELY", wait=None) as next_lease:
+            assert pool_usage(shared_triad, "LONELY").ids == (next_lease.id,)
+        checkin_timer.join(WAIT_TIMEOUT_S)
+    wait_until(lambda: pool_usage(shared_triad, "LONELY").queued == 0, "the queue is empty")
 
 
-# --- interrupted, dropped, ended ------------------------------------------------------------------
+# --- interrupts, process exit and check-ins -------------------------------------------------------
 
-WAIT_IN_BODY = """
+HOLD_SEAT_PROGRAM = """
 import sys
 from palclient import checkout
 with checkout("X", ini=sys.argv[1]):
@@ -475,15 +479,15 @@ with checkout("X", ini=sys.argv[1]):
     sys.stdin.readline()
 """
 
-WAIT_IN_LINE = """
+QUEUED_CHECKOUT_PROGRAM = """
 import sys
 from palclient import checkout
-def show(event):
+def print_event(event):
     print(type(event).__name__, flush=True)
-checkout("LONELY", ini=sys.argv[1], wait=None, on_event=show)
+checkout("LONELY", ini=sys.argv[1], wait=None, on_event=print_event)
 """
 
-GO_ON_AFTER_CTRL_C = """
+CATCH_CTRL_C_PROGRAM = """
 import sys
 from palclient import Client
 client = Client(sys.argv[1])
@@ -496,91 +500,94 @@ sys.stdin.readline()
 """
 
 
-@POSIX
-def test_ctrl_c_inside_the_with_block_returns_the_seat(whole: FakeTriad, ini: Path) -> None:
-    """KeyboardInterrupt propagates; the seat is returned before exit."""
-    with PythonProcess(WAIT_IN_BODY, str(ini)) as child:
+@needs_signals
+def test_ctrl_c_inside_with_block_checks_in_seat(shared_triad: FakeTriad, ini: Path) -> None:
+    with PythonProcess(HOLD_SEAT_PROGRAM, str(ini)) as child:
         child.wait_for_line("held")
-        assert pool(whole).pids == (child.pid,)
+        assert pool_usage(shared_triad).pids == (child.pid,)
         child.process.send_signal(signal.SIGINT)
         assert child.wait_for_exit() == -signal.SIGINT
-        assert pool(whole).in_use == 0
+        assert pool_usage(shared_triad).in_use == 0
     assert "KeyboardInterrupt" in child.stderr
     assert "Warning" not in child.stderr
 
 
-@POSIX
-def test_ctrl_c_while_queued_leaves_the_queue(whole: FakeTriad, ini: Path) -> None:
-    """An interrupted checkout leaves no seat taken, also later."""
+@needs_signals
+def test_ctrl_c_while_queued_leaves_queue(shared_triad: FakeTriad, ini: Path) -> None:
+    """LONELY has one seat, so the child queues. It must not get the seat after its exit."""
     with (
         Client(ini=ini) as client,
         client.checkout("LONELY"),
-        PythonProcess(WAIT_IN_LINE, str(ini)) as child,
+        PythonProcess(QUEUED_CHECKOUT_PROGRAM, str(ini)) as child,
     ):
         child.wait_for_line("Waiting")
-        assert pool(whole, "LONELY").queued == 1
+        assert pool_usage(shared_triad, "LONELY").queued == 1
+
         child.process.send_signal(signal.SIGINT)
         assert child.wait_for_exit() == -signal.SIGINT
-        assert pool(whole, "LONELY").queued == 0
-    assert pool(whole, "LONELY").in_use == 0
+        assert pool_usage(shared_triad, "LONELY").queued == 0
+    assert pool_usage(shared_triad, "LONELY").in_use == 0
 
 
-class Messenger:
-    """Relay between a client and a node that withholds the first reply to a checkout."""
+class GrantDroppingProxy:
+    """A stub server behavior that forwards requests to a node, but drops the first grant."""
 
     def __init__(self, node: FakeNode) -> None:
         self._node = node
-        self.has_withheld = threading.Event()
+        self.grant_dropped = threading.Event()
 
-    def __call__(self, visit: faulty_servers.StubConnection) -> None:
-        """Serve one connection of a ``faulty_servers.StubServer``."""
-        while request := visit.read_request():
-            answer = self._ask(request)
-            if request.startswith(b"PUT") and not self.has_withheld.is_set():
-                self.has_withheld.set()
-                visit.wait_for_disconnect()
-            visit.send(answer)
+    def __call__(self, connection: faulty_servers.StubConnection) -> None:
+        """Relay requests to the node, but drop the response to the first checkout (PUT)."""
+        while request := connection.read_request():
+            response = self._forward(request)
+            if request.startswith(b"PUT") and not self.grant_dropped.is_set():
+                self.grant_dropped.set()
+                connection.wait_for_disconnect()
+            connection.send(response)
 
-    def _ask(self, request: bytes) -> bytes:
+    def _forward(self, request: bytes) -> bytes:
+        """Send a raw HTTP request to the node, and return its complete response."""
         import socket
 
         with socket.create_connection(
             (self._node.host, self._node.port), timeout=WAIT_TIMEOUT_S
         ) as sock:
             sock.sendall(request)
-            answer = b""
-            while b"\r\n\r\n" not in answer or len(answer.partition(b"\r\n\r\n")[2]) < _length(
-                answer
-            ):
-                piece = sock.recv(65536)
-                assert piece, "the node has closed the connection"
-                answer += piece
-        return answer
+            response = b""
+            while b"\r\n\r\n" not in response or len(
+                response.partition(b"\r\n\r\n")[2]
+            ) < _parse_content_length(response):
+                chunk = sock.recv(65536)
+                assert chunk, "the node has closed the connection"
+                response += chunk
+        return response
 
 
-def _length(answer: bytes) -> int:
-    found = re.search(rb"content-length: (\d+)", answer, flags=re.IGNORECASE)
-    assert found
-    return int(found[1])
+def _parse_content_length(response: bytes) -> int:
+    match = re.search(rb"content-length: (\d+)", response, flags=re.IGNORECASE)
+    assert match
+    return int(match[1])
 
 
-@POSIX
-def test_ctrl_c_during_a_checkout_returns_a_seat_without_a_received_reply(whole: FakeTriad) -> None:
-    """Exactly once: the client never sees the grant; the renewal thread returns the id."""
-    messenger = Messenger(whole.primary)
+@needs_signals
+def test_ctrl_c_before_grant_arrives_checks_in_seat(shared_triad: FakeTriad) -> None:
+    """The server grants the seat, but its response is lost. The child catches the Ctrl-C."""
+    proxy = GrantDroppingProxy(shared_triad.primary)
     with (
-        faulty_servers.StubServer(messenger) as server,
-        PythonProcess(GO_ON_AFTER_CTRL_C, f"{server.port}@127.0.0.1") as child,
+        faulty_servers.StubServer(proxy) as server,
+        PythonProcess(CATCH_CTRL_C_PROGRAM, f"{server.port}@127.0.0.1") as child,
     ):
         child.wait_for_line("asking")
-        assert messenger.has_withheld.wait(WAIT_TIMEOUT_S)
-        assert pool(whole).pids == (child.pid,)
+        assert proxy.grant_dropped.wait(WAIT_TIMEOUT_S)
+        assert pool_usage(shared_triad).pids == (child.pid,)
+
         child.process.send_signal(signal.SIGINT)
         child.wait_for_line("interrupted")
+        # Wait less than the TTL, so that an expired lease cannot pass for a check-in.
         wait_until(
-            lambda: pool(whole).in_use == 0,
+            lambda: pool_usage(shared_triad).in_use == 0,
             "the seat is returned while the process runs",
-            timeout_s=whole.ttl_s * 0.9,
+            timeout_s=shared_triad.ttl_s * 0.9,
         )
         child.send_line()
         assert child.wait_for_exit() == 0
@@ -588,7 +595,9 @@ def test_ctrl_c_during_a_checkout_returns_a_seat_without_a_received_reply(whole:
 
 
 @contextmanager
-def bad_triad(master: StubMaster) -> Iterator[tuple[faulty_servers.StubServer, str]]:
+def triad_with_silent_standbys(
+    master: StubMaster,
+) -> Iterator[tuple[faulty_servers.StubServer, str]]:
     """Yield the master's server and a SERVERNAME with it as primary and two silent servers."""
     with (
         faulty_servers.StubServer(master) as primary,
@@ -601,88 +610,92 @@ def bad_triad(master: StubMaster) -> Iterator[tuple[faulty_servers.StubServer, s
         )
 
 
-def drip(visit: faulty_servers.StubConnection) -> None:
-    """Send an endless reply, one byte at a time."""
-    visit.send(b"HTTP/1.1 200 OK\r\nContent-Length: 4000000\r\n\r\n")
-    while visit.pause_between_bytes():
-        visit.send(b"x")
+def send_response_slowly(connection: faulty_servers.StubConnection) -> None:
+    """Send a 4 MB response one byte at a time."""
+    connection.send(b"HTTP/1.1 200 OK\r\nContent-Length: 4000000\r\n\r\n")
+    while connection.pause_between_bytes():
+        connection.send(b"x")
 
 
-def send_invalid_reply(visit: faulty_servers.StubConnection) -> None:
-    """Send valid JSON that is no reply of the protocol."""
-    visit.send(build_response(b"200 OK", "[]"))
+def send_invalid_response(connection: faulty_servers.StubConnection) -> None:
+    """Send valid JSON that is not a license server response."""
+    connection.send(build_response(b"200 OK", "[]"))
 
 
-WEATHERS = (
+NETWORK_FAULTS = (
     faulty_servers.StubConnection.wait_for_disconnect,
-    drip,
+    send_response_slowly,
     faulty_servers.StubConnection.reset,
-    send_invalid_reply,
+    send_invalid_response,
 )
 
-HOLD_THREE = """
+HOLD_THREE_SEATS_PROGRAM = """
 import sys
 from palclient import checkout
-held = [checkout("X", servers=sys.argv[1], version=str(n)) for n in range(3)]
-print("held", *(lease.id for lease in held), flush=True)
+leases = [checkout("X", servers=sys.argv[1], version=str(n)) for n in range(3)]
+print("held", *(lease.id for lease in leases), flush=True)
 sys.stdin.readline()
 """
 
 
-def test_interpreter_exit_returns_all_seats_in_one_request() -> None:
-    """At exit, the exiting thread sends one batch of returns."""
+def test_process_exit_checks_in_all_seats_in_one_request() -> None:
     master = StubMaster()
     with (
         faulty_servers.StubServer(master) as server,
         PythonProcess(
-            HOLD_THREE, f"{server.port}@127.0.0.1", environment={"PYTHONWARNINGS": "always"}
+            HOLD_THREE_SEATS_PROGRAM,
+            f"{server.port}@127.0.0.1",
+            environment={"PYTHONWARNINGS": "always"},
         ) as child,
     ):
-        ids = child.wait_for_line("held").split()[1:]
+        lease_ids = child.wait_for_line("held").split()[1:]
+
         child.send_line()
         assert child.wait_for_exit() == 0
         assert child.stderr == ""
-    last = [request for request in server.requests if not request.startswith(b"PUT")]
-    assert [request.split(b" ", 2)[:2] for request in last] == [[b"POST", b"/v1/returns"]]
-    assert all(lease_id.encode() in last[0] for lease_id in ids)
+    checkin_requests = [request for request in server.requests if not request.startswith(b"PUT")]
+    assert [request.split(b" ", 2)[:2] for request in checkin_requests] == [
+        [b"POST", b"/v1/returns"]
+    ]
+    assert all(lease_id.encode() in checkin_requests[0] for lease_id in lease_ids)
 
 
-THREAD_ASKS = """
+THREAD_CHECKOUT_PROGRAM = """
 import sys, threading
 from palclient import Client
 client = Client(sys.argv[1])
-held = client.checkout("X")
+lease = client.checkout("X")
 threading.Thread(target=client.checkout, args=("Y",), daemon=True).start()
 sys.stdin.readline()
 """
 
-TASK_ASKS = """
+TASK_CHECKOUT_PROGRAM = """
 import asyncio, sys
 from palclient import AsyncClient
 async def main():
-    global held, task
+    global lease, task
     client = AsyncClient(sys.argv[1])
-    held = await client.checkout("X")
+    lease = await client.checkout("X")
     task = asyncio.create_task(client.checkout("Y"))
     await asyncio.to_thread(sys.stdin.readline)
 asyncio.new_event_loop().run_until_complete(main())  # unlike asyncio.run, cancels no task
 """
 
 # As in early versions of Python 3.12.
-NO_THREAD_AT_EXIT = """
+FORBID_THREADS_AT_EXIT = """
 import atexit, threading
-def refuse(thread):
+def fail_to_start(thread):
     raise RuntimeError("can't create new thread at interpreter shutdown")
-atexit.register(setattr, threading.Thread, "start", refuse)
+atexit.register(setattr, threading.Thread, "start", fail_to_start)
 """
 
-LOOP_ASKS = """
+LOOP_THREAD_CHECKOUT_PROGRAM = """
 import asyncio, sys, threading
 from palclient import AsyncClient
 async def main():
-    global held
+    global lease
     client = AsyncClient(sys.argv[1])
-    held = await client.checkout("X")
+    lease = await client.checkout("X")
     await client.checkout("Y")
 threading.Thread(target=asyncio.run, args=(main(),), daemon=True).start()
 sys.stdin.readline()
@@ -691,76 +704,82 @@ sys.stdin.readline()
 
 @pytest.mark.parametrize(
     "program",
-    [THREAD_ASKS, TASK_ASKS, TASK_ASKS + NO_THREAD_AT_EXIT, LOOP_ASKS],
+    [
+        THREAD_CHECKOUT_PROGRAM,
+        TASK_CHECKOUT_PROGRAM,
+        TASK_CHECKOUT_PROGRAM + FORBID_THREADS_AT_EXIT,
+        LOOP_THREAD_CHECKOUT_PROGRAM,
+    ],
     ids=["daemon thread", "task", "task, and no new thread", "loop of a daemon thread"],
 )
-def test_interpreter_exit_gives_up_pending_checkouts_in_the_same_request(program: str) -> None:
-    """Exactly once: an abandoned checkout leaves no seat, even if its request is served later.
-
-    At exit one batch of returns.
-    """
+def test_process_exit_checks_in_pending_checkout_along_with_held_seat(program: str) -> None:
+    """The program holds X, and exits during its checkout of Y, which the server may still grant."""
     master = StubMaster()
 
-    def grants_x_only(visit: faulty_servers.StubConnection) -> None:
-        while request := visit.read_request():
+    def ignore_checkout_of_y(connection: faulty_servers.StubConnection) -> None:
+        while request := connection.read_request():
             if b'"Y"' in request:
-                claim_pending.set()
-                visit.wait_for_disconnect()
+                checkout_pending.set()
+                connection.wait_for_disconnect()
                 return
-            visit.send(master.respond(request))
+            connection.send(master.respond(request))
 
-    claim_pending = threading.Event()
+    checkout_pending = threading.Event()
     with (
-        faulty_servers.StubServer(grants_x_only) as server,
+        faulty_servers.StubServer(ignore_checkout_of_y) as server,
         PythonProcess(program, f"{server.port}@127.0.0.1") as child,
     ):
-        assert claim_pending.wait(WAIT_TIMEOUT_S)
-        asked = {request.split(b" ", 2)[1].rpartition(b"/")[2] for request in server.requests}
-        assert len(asked) == 2
+        assert checkout_pending.wait(WAIT_TIMEOUT_S)
+        # Each request starts with "PUT /v1/checkouts/<id>".
+        checkout_ids = {
+            request.split(b" ", 2)[1].rpartition(b"/")[2] for request in server.requests
+        }
+        assert len(checkout_ids) == 2
+
         child.send_line()
         assert child.wait_for_exit() == 0, child.stderr
-    returns = [request for request in server.requests if not request.startswith(b"PUT")]
-    assert [request.split(b" ", 2)[:2] for request in returns] == [[b"POST", b"/v1/returns"]]
-    assert all(lease_id in returns[0] for lease_id in asked)
+    checkin_requests = [request for request in server.requests if not request.startswith(b"PUT")]
+    assert [request.split(b" ", 2)[:2] for request in checkin_requests] == [
+        [b"POST", b"/v1/returns"]
+    ]
+    assert all(lease_id in checkin_requests[0] for lease_id in checkout_ids)
 
 
-def test_the_seats_of_an_ended_program_are_free(whole: FakeTriad) -> None:
-    """Seats are returned at exit, as counted by the servers."""
-    with PythonProcess(HOLD_THREE, whole.servername) as child:
+def test_process_exit_frees_seats_on_server(shared_triad: FakeTriad) -> None:
+    with PythonProcess(HOLD_THREE_SEATS_PROGRAM, shared_triad.servername) as child:
         child.wait_for_line("held")
-        assert pool(whole).in_use == 3
+        assert pool_usage(shared_triad).in_use == 3
         child.send_line()
         assert child.wait_for_exit() == 0
         assert child.stderr == ""
-        assert pool(whole).in_use == 0
+        assert pool_usage(shared_triad).in_use == 0
 
 
-def test_interpreter_exit_is_quiet_with_silent_nodes() -> None:
-    """The process ends without output, though no return is confirmed."""
+def test_process_exits_cleanly_when_checkins_time_out() -> None:
 
-    def check(fault: Callable[[faulty_servers.StubConnection], None]) -> None:
+    def assert_clean_exit(fault: Callable[[faulty_servers.StubConnection], None]) -> None:
         master = StubMaster()
-        with bad_triad(master) as (_, servername), PythonProcess(HOLD_THREE, servername) as child:
+        with (
+            triad_with_silent_standbys(master) as (_, servername),
+            PythonProcess(HOLD_THREE_SEATS_PROGRAM, servername) as child,
+        ):
             child.wait_for_line("held")
             master.fault = fault
             child.send_line()
             assert child.wait_for_exit() == 0
             assert child.stderr == ""
 
-    weathers = (faulty_servers.StubConnection.wait_for_disconnect, drip)
-    at_the_same_time(check, weathers)
+    faults = (faulty_servers.StubConnection.wait_for_disconnect, send_response_slowly)
+    map_in_parallel(assert_clean_exit, faults)
 
 
-def test_checkin_gives_up_without_a_reply() -> None:
-    """API: ``checkin()`` returns; the event reports the return as unconfirmed.
+def test_checkin_during_network_fault_is_reported_as_unconfirmed() -> None:
 
-    All faults are tested in parallel.
-    """
-
-    def check(fault: Callable[[faulty_servers.StubConnection], None]) -> None:
-        master, events = StubMaster(), list[Event]()
+    def assert_unconfirmed_checkin(fault: Callable[[faulty_servers.StubConnection], None]) -> None:
+        master = StubMaster()
+        events = list[Event]()
         with (
-            bad_triad(master) as (_, servername),
+            triad_with_silent_standbys(master) as (_, servername),
             Client(servername, on_event=events.append) as client,
         ):
             lease = client.checkout("X")
@@ -772,70 +791,72 @@ def test_checkin_gives_up_without_a_reply() -> None:
                 lambda: any(
                     isinstance(event, Returned) and not event.confirmed for event in events
                 ),
-                "the return is reported as unconfirmed",
+                "the check-in is reported as unconfirmed",
             )
             master.fault = None
 
-    at_the_same_time(check, WEATHERS)
+    map_in_parallel(assert_unconfirmed_checkin, NETWORK_FAULTS)
 
 
 @pytest.mark.slow
-def test_wait_lost_returns_at_once_when_a_checkin_starts() -> None:
-    """API, ``wait_lost``: the lease counts as lost from the start of ``checkin``.
-
-    The time that the servers take for the return does not matter.
-    """
+def test_wait_lost_returns_before_server_confirms_checkin() -> None:
     master = StubMaster()
     with faulty_servers.StubServer(master) as server, Client(f"{server.port}@127.0.0.1") as client:
         lease = client.checkout("X")
+        # The master stops responding, so the check-in blocks.
         master.fault = faulty_servers.StubConnection.wait_for_disconnect
-        heard: list[bool] = []
-        waiter = threading.Thread(target=lambda: heard.append(lease.wait_lost(WAIT_TIMEOUT_S)))
-        returner = threading.Thread(target=lease.checkin)
+        wait_results: list[bool] = []
+        waiter = threading.Thread(
+            target=lambda: wait_results.append(lease.wait_lost(WAIT_TIMEOUT_S))
+        )
+        checkin_thread = threading.Thread(target=lease.checkin)
+
         waiter.start()
-        returner.start()
+        checkin_thread.start()
         waiter.join(WAIT_TIMEOUT_S)
-        assert heard == [True]
-        assert returner.is_alive() is True
-        returner.join(WAIT_TIMEOUT_S)
+        assert wait_results == [True]
+        assert checkin_thread.is_alive() is True
+        checkin_thread.join(WAIT_TIMEOUT_S)
         master.fault = None
 
 
-def test_wait_lost_looks_at_the_clock_again_while_a_seat_lasts_for_years(
+def test_wait_lost_splits_very_long_wait_into_slices(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Borrowed seats do: one wait takes 49 days at most on Windows, and omits the machine's sleep.
+    """A borrowed seat can last for years, and no renewal thread reports its expiry.
 
-    No renewal thread reports their end.
+    On Windows, a single wait is limited to 49 days and does not count time spent suspended.
     """
     with (
         faulty_servers.StubServer(StubMaster()) as server,
         Client(f"{server.port}@127.0.0.1") as client,
     ):
         lease = client.checkout("X")
-        lease._record.valid_until += 1e8
-        waits: list[float] = []
+        lease._record.valid_until += 1e8  # about three years
+        timeouts: list[float] = []
 
-        def wait(timeout_s: float) -> None:
-            waits.append(timeout_s)
-            if len(waits) == 2:
+        def fake_wait(timeout_s: float) -> None:
+            timeouts.append(timeout_s)
+            if len(timeouts) == 2:
                 lease.checkin(wait=False)
 
-        monkeypatch.setattr(lease._session.pool.events.condition, "wait", wait)
+        monkeypatch.setattr(lease._session.pool.events.condition, "wait", fake_wait)
         assert lease.wait_lost()
-        assert waits == [min(MAX_WAIT_SLICE_S, MAX_WAIT_S)] * 2
+        assert timeouts == [min(MAX_WAIT_SLICE_S, MAX_WAIT_S)] * 2
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
-def test_another_renewal_thread_follows_one_that_an_error_ended(
+def test_next_checkout_restarts_crashed_renewal_thread(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """``select`` fails for high descriptors; the next checkout has all leases renewed again."""
-    others, wait = set(threading.enumerate()), flow_scheduler.SocketWaker.wait
+    """The thread crashes here because ``select`` rejects high file descriptors."""
+    threads_before = set(threading.enumerate())
+    real_wait = flow_scheduler.SocketWaker.wait
 
-    def fails(*arguments: object) -> None:
-        if threading.current_thread() in others:  # those of earlier tests' default clients
-            return wait(*arguments)
+    def failing_wait(*arguments: object) -> None:
+        # Spare the renewal threads left by earlier tests.
+        if threading.current_thread() in threads_before:
+            return real_wait(*arguments)
         raise ValueError("filedescriptor out of range in select()")
 
     with (
@@ -843,10 +864,11 @@ def test_another_renewal_thread_follows_one_that_an_error_ended(
         Client(f"{server.port}@127.0.0.1") as client,
     ):
         with monkeypatch.context() as patch:
-            patch.setattr(flow_scheduler.SocketWaker, "wait", fails)
+            patch.setattr(flow_scheduler.SocketWaker, "wait", failing_wait)
             first = client.checkout("X")
             renewal_thread = first._session.renewal_thread
-            wait_until(lambda: renewal_thread._scheduler is None, "the thread has ended")
+            wait_until(lambda: renewal_thread._scheduler is None, "the thread has crashed")
+
         second = client.checkout("X")
         first._session.leases.make_all_due(monotonic())
         wait_until(lambda: client.counters.renewals >= 2, "both are renewed")
@@ -854,63 +876,68 @@ def test_another_renewal_thread_follows_one_that_an_error_ended(
         second.checkin()
 
 
-def test_an_unconfirmed_return_is_repeated_by_the_renewal_thread() -> None:
-    """Exactly once: a return without a reply is repeated."""
+def test_unconfirmed_checkin_is_retried_when_servers_resume() -> None:
     with (
         FakeTriad(features={"X": 3}, heartbeat_s=SLOW_HEARTBEAT_S) as triad,
         Client(triad.servername) as client,
     ):
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         lease = client.checkout("X")
+
         for node in triad.nodes:
             node.pause()
         lease.checkin()
         for node in triad.nodes:
             node.resume()
+
         triad.wait_for_master(WAIT_TIMEOUT_S)
-        wait_until(lambda: pool(triad).in_use == 0, "the seat is returned")
+        wait_until(lambda: pool_usage(triad).in_use == 0, "the seat is returned")
 
 
-def test_a_garbage_collected_lease_is_returned_with_a_warning(whole: FakeTriad) -> None:
-    """API: a lease dropped without checkin is returned with a ResourceWarning."""
-    with Client(whole.servername) as client:
+def test_garbage_collected_lease_warns_and_is_checked_in(shared_triad: FakeTriad) -> None:
+    with Client(shared_triad.servername) as client:
         lease = client.checkout("X")
         with pytest.warns(ResourceWarning, match=r"X.*dropped without checkin"):
             del lease
-        wait_until(lambda: pool(whole).in_use == 0, "the seat is returned")
-        with client.checkout("X") as kept, warnings.catch_warnings():
+        wait_until(lambda: pool_usage(shared_triad).in_use == 0, "the seat is returned")
+        with client.checkout("X") as active_lease, warnings.catch_warnings():
             warnings.simplefilter("error")
-            del kept  # the with block still refers to it
+            del active_lease  # the with block still refers to it
 
 
 @pytest.mark.parametrize("is_refused", [False, True], ids=["granted", "refused"])
-def test_closing_a_client_during_a_checkout_leaves_no_seat_taken(*, is_refused: bool) -> None:
-    """Exactly once: closing stops the checkout with ClientClosed, and returns its id.
+def test_close_during_checkout_raises_client_closed_and_sends_checkin(*, is_refused: bool) -> None:
+    """The response arrives after the close. The checkout may then repeat the check-in (DELETE)."""
+    master = StubMaster()
+    may_respond = threading.Event()
 
-    A checkout that is stopped too late returns it once more.
-    """
-    master, gate = StubMaster(), threading.Event()
-
-    def answers_late(visit: faulty_servers.StubConnection) -> None:
-        while request := visit.read_request():
-            is_late = request.startswith(b"PUT")
-            if is_late:
-                gate.wait(WAIT_TIMEOUT_S)
-            visit.send(
-                master.id_returned_response if is_late and is_refused else master.respond(request)
+    def delay_checkout_response(connection: faulty_servers.StubConnection) -> None:
+        while request := connection.read_request():
+            is_checkout = request.startswith(b"PUT")
+            if is_checkout:
+                may_respond.wait(WAIT_TIMEOUT_S)
+            connection.send(
+                master.id_returned_response
+                if is_checkout and is_refused
+                else master.respond(request)
             )
 
-    def take() -> None:
+    def check_out() -> None:
         with pytest.raises(ClientClosed):
             client.checkout("X")
 
-    with faulty_servers.StubServer(answers_late) as server, ThreadPoolExecutor(1) as threads:
+    with (
+        faulty_servers.StubServer(delay_checkout_response) as server,
+        ThreadPoolExecutor(1) as executor,
+    ):
         client = Client(f"{server.port}@127.0.0.1")
-        taking = threads.submit(take)
+        checkout_future = executor.submit(check_out)
         assert server.request_received.wait(WAIT_TIMEOUT_S)
+
         client.close()
-        gate.set()
-        taking.result(WAIT_TIMEOUT_S)
+        may_respond.set()
+        checkout_future.result(WAIT_TIMEOUT_S)
+
         methods = [request.split(b" ", 1)[0] for request in server.requests]
         assert methods[:2] == [b"PUT", b"DELETE"]
         assert set(methods[2:]) <= {b"DELETE"}
@@ -919,25 +946,23 @@ def test_closing_a_client_during_a_checkout_leaves_no_seat_taken(*, is_refused: 
 # --- threads --------------------------------------------------------------------------------------
 
 
-def threads_of_ours() -> set[threading.Thread]:
-    """Return the threads of palclient."""
+def palclient_threads() -> set[threading.Thread]:
     return {thread for thread in threading.enumerate() if thread.name.startswith("palclient")}
 
 
-def test_all_threads_of_a_client_end_when_it_is_closed(whole: FakeTriad) -> None:
-    """Each thread has a name, an owner and a test that it ends."""
-    others = threads_of_ours()
-    with Client(whole.servername, on_event=lambda _: None) as client, client.checkout("X"):
-        assert {thread.name for thread in threads_of_ours() - others} == {
+def test_close_stops_all_client_threads(shared_triad: FakeTriad) -> None:
+    threads_before = palclient_threads()
+    with Client(shared_triad.servername, on_event=lambda _: None) as client, client.checkout("X"):
+        assert {thread.name for thread in palclient_threads() - threads_before} == {
             "palclient-call",
             "palclient-renewal",
             "palclient-events",
         }
-    wait_until(lambda: not threads_of_ours() - others, "all threads have ended")
+    wait_until(lambda: not palclient_threads() - threads_before, "all threads have ended")
 
 
-def test_renewals_continue_after_network_errors() -> None:
-    """A successful renewal restores a lease that was suspect."""
+def test_lease_is_suspect_during_network_fault_and_recovers() -> None:
+    """A suspect lease is still valid, but its renewal is overdue."""
 
     def check_recovery(fault: Callable[[faulty_servers.StubConnection], None]) -> None:
         master = StubMaster(ttl_s=b"1.5")
@@ -949,26 +974,27 @@ def test_renewals_continue_after_network_errors() -> None:
             master.fault = fault
             wait_until(
                 lambda: lease.state is LeaseState.SUSPECT,
-                f"a due renewal is unconfirmed ({fault.__name__})",
+                f"the renewal is overdue ({fault.__name__})",
             )
             assert lease.valid
+
             master.fault = None
             wait_until(
                 lambda: lease.state is LeaseState.HELD,
-                f"it is confirmed again ({fault.__name__})",
+                f"the lease is renewed ({fault.__name__})",
             )
 
-    at_the_same_time(check_recovery, WEATHERS)
+    map_in_parallel(check_recovery, NETWORK_FAULTS)
 
 
-def test_a_lease_without_renewals_is_lost_in_time_and_reported() -> None:
-    """``valid`` ends with the granted time; ``wait_lost`` needs no thread."""
+def test_lease_is_lost_when_ttl_expires_without_renewal() -> None:
     master = StubMaster(ttl_s=b"0.6")
     with (
-        bad_triad(master) as (_, servername),
+        triad_with_silent_standbys(master) as (_, servername),
         Client(servername) as client,
         client.checkout("X", reacquire="never") as lease,
     ):
+        # The master stops responding.
         master.fault = faulty_servers.StubConnection.wait_for_disconnect
         assert not lease.wait_lost(0.05)
         assert lease.wait_lost(WAIT_TIMEOUT_S)
@@ -980,7 +1006,7 @@ def test_a_lease_without_renewals_is_lost_in_time_and_reported() -> None:
         master.fault = None
 
 
-WITHOUT_GLOBALS = """
+CLEAR_MODULE_GLOBALS_PROGRAM = """
 import atexit, sys, threading
 from palclient import checkout
 from palclient.runtime.process_exit import close_all
@@ -988,7 +1014,7 @@ from palclient.runtime.process_exit import close_all
 lease = checkout("X", servers=sys.argv[1])
 close_all()
 atexit.unregister(close_all)
-for thread in threading.enumerate()[1:]:  # at a real end, no other thread runs any more
+for thread in threading.enumerate()[1:]:  # at a real exit, no other thread is running
     thread.join()
 for name, module in list(sys.modules.items()):
     if name.startswith("palclient"):
@@ -997,11 +1023,11 @@ del lease
 """
 
 
-def test_a_lease_that_outlives_the_globals_of_its_module_ends_silently() -> None:
-    """Some frozen programs clear the modules first at their end."""
+def test_lease_finalizer_is_silent_after_module_globals_are_cleared() -> None:
+    """Some frozen executables clear all modules at exit, before the last objects are finalized."""
     with (
         faulty_servers.StubServer(StubMaster()) as server,
-        PythonProcess(WITHOUT_GLOBALS, f"{server.port}@127.0.0.1") as child,
+        PythonProcess(CLEAR_MODULE_GLOBALS_PROGRAM, f"{server.port}@127.0.0.1") as child,
     ):
         assert child.wait_for_exit() == 0
     assert child.stderr == ""

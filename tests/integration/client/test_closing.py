@@ -1,4 +1,4 @@
-"""Closing a client ends what its other threads wait for, and returning need not block."""
+"""Closing a client aborts the calls of other threads, and check-ins need not block."""
 
 from __future__ import annotations
 
@@ -23,104 +23,112 @@ from tests.support.stubs import faulty_servers
 pytestmark = pytest.mark.real
 
 
-@pytest.mark.parametrize("name", ["checkout", "usage", "status"])
-def test_a_call_under_way_in_another_thread_ends(name: str) -> None:
-    """api, ``Client.close``: the call raises ClientClosed and does not wait for its own timeout."""
+@pytest.mark.parametrize("method_name", ["checkout", "usage", "status"])
+def test_close_aborts_call_blocked_in_another_thread(method_name: str) -> None:
     with faulty_servers.StubServer(faulty_servers.StubConnection.wait_for_disconnect) as server:
-        client, raised = Client(f"{server.port}@127.0.0.1"), list[Exception]()
+        client = Client(f"{server.port}@127.0.0.1")
+        errors = list[Exception]()
 
         def call() -> None:
-            arguments = ("X",) if name == "checkout" else ()
+            arguments = ("X",) if method_name == "checkout" else ()
             try:
-                getattr(client, name)(*arguments, timeout=3600)
+                getattr(client, method_name)(*arguments, timeout=3600)
             except ClientClosed as error:
-                raised.append(error)
+                errors.append(error)
 
         thread = threading.Thread(target=call)
         thread.start()
-        wait_until(lambda: bool(server.connections), "the server is asked")
+        wait_until(lambda: bool(server.connections), "the client has connected")
+
         client.close()
         thread.join(WAIT_TIMEOUT_S)
         assert not thread.is_alive()
-        assert len(raised) == 1
+        assert len(errors) == 1
 
 
-def test_no_seat_is_returned_whose_request_never_left(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Closing what holds nothing costs nothing, also while all servers are dead."""
-    returned = list[tuple[str, ...]]()
+def test_close_sends_no_checkin_for_checkout_that_never_connected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """No seat can have been granted, so closing must not wait for unreachable servers."""
+    checked_in_ids = list[tuple[str, ...]]()
 
-    def give_back(ids: tuple[str, ...], *_: object, **__: object) -> Flow[CheckinResult]:
-        returned.append(ids)
+    def record_checkin(ids: tuple[str, ...], *_: object, **__: object) -> Flow[CheckinResult]:
+        checked_in_ids.append(ids)
         raise NotImplementedError
 
-    monkeypatch.setattr(flows, "send_checkin", give_back)
+    monkeypatch.setattr(flows, "send_checkin", record_checkin)
     with faulty_servers.blackholed_port() as port:
         client = Client(f"{port}@127.0.0.1")
         thread = threading.Thread(target=partial(pytest.raises, ClientClosed, client.checkout, "X"))
         thread.start()
-        wait_until(lambda: bool(client._provider.open().active_flows), "the server is dialled")
+        wait_until(lambda: bool(client._provider.open().active_flows), "the checkout has started")
+
         client.close()
         thread.join(WAIT_TIMEOUT_S)
     assert not thread.is_alive()
-    assert returned == []
+    assert checked_in_ids == []
 
 
-def test_a_checkout_under_way_ends_before_its_seat_is_returned() -> None:
-    """api, ``Client.close(timeout=0)``: no thread of the application waits for a silent server."""
-    ended = list[bool]()
+def test_nonblocking_close_aborts_checkout_without_waiting_for_checkin() -> None:
+    """The thread in ``checkout`` must exit while the server still withholds its responses."""
+    thread_had_exited = list[bool]()
 
-    def serve(visit: faulty_servers.StubConnection) -> None:
-        if b"/v1/checkouts" in visit.read_request().partition(b"\r\n")[0] and not visit.number:
-            visit.wait_for_disconnect()
+    def serve(connection: faulty_servers.StubConnection) -> None:
+        # The first connection carries the checkout.
+        if (
+            b"/v1/checkouts" in connection.read_request().partition(b"\r\n")[0]
+            and not connection.number
+        ):
+            connection.wait_for_disconnect()
         else:
-            # The return of what the server may have granted.
+            # This is the check-in for the seat that the server may have granted.
             thread.join(1)
-            ended.append(not thread.is_alive())
+            thread_had_exited.append(not thread.is_alive())
 
     with faulty_servers.StubServer(serve) as server:
         client = Client(f"{server.port}@127.0.0.1")
         thread = threading.Thread(target=partial(pytest.raises, ClientClosed, client.checkout, "X"))
         thread.start()
         assert server.request_received.wait(WAIT_TIMEOUT_S)
+
         client.close(timeout=0)
-        wait_until(lambda: bool(ended), "the seat is returned")
+        wait_until(lambda: bool(thread_had_exited), "the check-in has arrived")
         thread.join(WAIT_TIMEOUT_S)
-    assert ended[0]
+    assert thread_had_exited[0]
 
 
 @pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=SLOW_HEARTBEAT_S)
-def test_a_checkin_without_waiting_returns_the_seat_soon(triad: FakeTriad) -> None:
-    """api, ``Lease.checkin(wait=False)``: the renewal thread returns it."""
+def test_nonblocking_checkin_returns_seat_in_background(triad: FakeTriad) -> None:
     with Client(triad.servername) as client:
         lease = client.checkout("X")
         lease.checkin(wait=False)
         assert not lease.valid
-        wait_until(lambda: triad.usage()["features"][0]["in_use"] == 0, "the seat is back")
+        wait_until(lambda: triad.usage()["features"][0]["in_use"] == 0, "the seat is free")
 
 
 @pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=SLOW_HEARTBEAT_S)
-def test_a_close_that_does_not_wait_returns_the_seat_soon(triad: FakeTriad) -> None:
-    """api, ``Client.close``: as the Cancel button of a desktop program calls it."""
+def test_nonblocking_close_returns_seat_in_background(triad: FakeTriad) -> None:
+    """A desktop application closes its client this way when the user clicks Cancel."""
     client = Client(triad.servername)
     lease = client.checkout("X")
     client.close(timeout=0)
     assert not lease.valid
-    wait_until(lambda: triad.usage()["features"][0]["in_use"] == 0, "the seat is back")
+    wait_until(lambda: triad.usage()["features"][0]["in_use"] == 0, "the seat is free")
 
 
 @pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=SLOW_HEARTBEAT_S)
-def test_an_exit_right_after_such_a_close_returns_the_seat(triad: FakeTriad) -> None:
-    """No thread has the time for it then."""
+def test_exit_right_after_nonblocking_close_returns_seat(triad: FakeTriad) -> None:
+    """No background thread gets to send the check-in, so the exit handler must send it."""
     program = """
 import sys, threading
 from palclient import Client
 
-def refuse(thread):
+def fail_to_start(thread):
     raise RuntimeError("can't start new thread")
 
 client = Client(sys.argv[1])
 lease = client.checkout("X")
-threading.Thread.start = refuse
+threading.Thread.start = fail_to_start
 client.close(timeout=0)
 """
     with PythonProcess(program, triad.servername) as child:

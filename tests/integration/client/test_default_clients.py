@@ -1,4 +1,4 @@
-"""However many paths and arguments a process has used, its threads and descriptors stay few."""
+"""The clients behind ``checkout`` and ``seat`` use a bounded number of threads and descriptors."""
 
 import os
 import subprocess
@@ -15,105 +15,126 @@ from palclient.runtime import event_dispatch
 from tests.support.fixtures.license_sources import _private_home  # noqa: F401 - a fixture
 from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment, wait_until
 
-FILES = 40
+CONFIG_COUNT = 40
 
 
 @pytest.fixture(scope="module")
 def triad():
-    with FakeTriad({"F": 2 * FILES}, in_process=True, heartbeat_s=1) as triad:
+    with FakeTriad({"F": 2 * CONFIG_COUNT}, in_process=True, heartbeat_s=1) as triad:
         triad.wait_until_serving(30)
         yield triad
 
 
 @pytest.fixture
-def files(triad, tmp_path, monkeypatch):
+def ini_files(triad, tmp_path, monkeypatch):
+    """Write many INI files that list the same servers, and limit the client caches to 4 entries."""
     for module in (default_clients, shared_lease):
         monkeypatch.setattr(module, "MAX_CACHE_ENTRIES", 4)
     # Seats that earlier tests have left in use would count too.
     monkeypatch.setattr(shared_lease, "_managers", {})
-    paths = [tmp_path / f"job{number}.ini" for number in range(FILES)]
+    paths = [tmp_path / f"job{number}.ini" for number in range(CONFIG_COUNT)]
     for path in paths:
         path.write_text(f"[License]\nSERVERNAME={triad.servername}\n")
     return paths
 
 
 def count_threads(name):
-    return sum(each.name == f"palclient-{name}" for each in threading.enumerate())
+    return sum(thread.name == f"palclient-{name}" for thread in threading.enumerate())
 
 
-def test_files_that_name_one_server_share_a_thread_and_a_connection(files):
-    before = count_threads("renewal")
-    leases = [palclient.checkout("F", ini=path) for path in files]
+def test_ini_files_with_same_servers_share_session_and_renewal_thread(ini_files):
+    threads_before = count_threads("renewal")
+    leases = [palclient.checkout("F", ini=path) for path in ini_files]
+
     assert len({lease._session for lease in leases}) == 1
-    assert count_threads("renewal") <= before + 1
+    assert count_threads("renewal") <= threads_before + 1
+    # The fixture limits the cache to 4 clients.
     assert len(default_clients._default_clients) == 4
     for lease in leases:
         assert lease.valid
         lease.checkin()
 
 
-def test_seat_remembers_only_the_latest_arguments(files):
-    with palclient.seat("F", ini=files[0]) as first:
-        for path in files:
+def test_seat_caches_are_bounded_but_keep_seat_in_use(ini_files):
+    """The fixture limits each cache to 4 entries. All 40 INI files list the same servers."""
+    with palclient.seat("F", ini=ini_files[0]) as held_lease:
+        for path in ini_files:
             with palclient.seat("F", ini=path) as lease:
-                assert lease.id == first.id
-        assert len(first._shared.keys) == 4
+                assert lease.id == held_lease.id
+        # Each INI path is a cache key for the same shared seat.
+        assert len(held_lease._shared.keys) == 4
+
+        # Each unknown feature creates a manager. These must not evict the one in use.
         for number in range(12):
             with pytest.raises(palclient.CheckoutDenied):
-                palclient.seat(f"G{number}", ini=files[0])
+                palclient.seat(f"G{number}", ini=ini_files[0])
         assert len(shared_lease._managers) <= 5
-        with palclient.seat("F", ini=files[1]) as lease:
-            assert lease.id == first.id
+        with palclient.seat("F", ini=ini_files[1]) as lease:
+            assert lease.id == held_lease.id
 
 
 @pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="it counts in /proc")  # noqa: PTH112
-def test_other_settings_for_each_call_leave_few_threads_and_descriptors(triad):
-    def count():
-        own = count_threads("renewal") + count_threads("call")
-        return own, len(os.listdir("/proc/self/fd"))  # noqa: PTH208
+def test_many_distinct_settings_leak_no_threads_or_descriptors(triad):
+    def count_threads_and_descriptors():
+        threads = count_threads("renewal") + count_threads("call")
+        return threads, len(os.listdir("/proc/self/fd"))  # noqa: PTH208
 
-    threads, descriptors = count()
-    for number in range(FILES):
+    threads_before, descriptors_before = count_threads_and_descriptors()
+    # Each access key needs its own session.
+    for number in range(CONFIG_COUNT):
         palclient.checkout("F", servers=triad.servername, access_key=f"key-{number:028}").checkin()
-    most = MAX_IDLE_SESSIONS + 1
+
+    max_sessions = MAX_IDLE_SESSIONS + 1
     # A connection has a descriptor at each end, and a renewal thread has two.
-    wait_until(lambda: count()[1] <= descriptors + 4 * most + 8, "the sessions are retired")
-    wait_until(lambda: count()[0] <= threads + 2 * most, "their threads have ended")
+    wait_until(
+        lambda: count_threads_and_descriptors()[1] <= descriptors_before + 4 * max_sessions + 8,
+        "the sessions are retired",
+    )
+    wait_until(
+        lambda: count_threads_and_descriptors()[0] <= threads_before + 2 * max_sessions,
+        "their threads have ended",
+    )
 
 
-@pytest.mark.parametrize("function", [palclient.checkout, palclient.seat])
-def test_a_blocked_listener_does_not_delay_another_clients_events(files, function):
-    release, heard, delayed = threading.Event(), [], []
+@pytest.mark.parametrize("check_out", [palclient.checkout, palclient.seat])
+def test_blocked_listener_does_not_delay_events_of_another_client(ini_files, check_out):
+    release = threading.Event()
+    events = []
+    delayed_event_types = []
 
-    def block(event):
+    def blocking_listener(event):
         release.wait(2 * WAIT_TIMEOUT_S)
-        delayed.append(type(event))
+        delayed_event_types.append(type(event))
 
     try:
+        # Each INI path has its own default client.
         for _ in range(2):
-            palclient.checkout("F", ini=files[0], on_event=block).checkin()
-        with function("F", ini=files[1], on_event=heard.append) as lease:
+            palclient.checkout("F", ini=ini_files[0], on_event=blocking_listener).checkin()
+        with check_out("F", ini=ini_files[1], on_event=events.append) as lease:
             lease._session._report(palclient.Resumed(gap_s=3))
-            wait_until(lambda: len(heard) >= 2, "the other listener has its events")
+            wait_until(lambda: len(events) >= 2, "the other listener has its events")
     finally:
         release.set()
-    wait_until(lambda: len(delayed) >= 4, "the blocked listener has caught up")
-    assert delayed == [palclient.Acquired, palclient.Returned] * 2
+
+    wait_until(lambda: len(delayed_event_types) >= 4, "the blocked listener has caught up")
+    assert delayed_event_types == [palclient.Acquired, palclient.Returned] * 2
 
 
-def test_few_listener_threads_stay_idle(files, monkeypatch):
+def test_idle_event_threads_are_limited(ini_files, monkeypatch):
     monkeypatch.setattr(event_dispatch, "IDLE_TIMEOUT_S", 2 * WAIT_TIMEOUT_S)
-    before, heard = count_threads("events"), []
-    for path in files[:8]:
-        palclient.checkout("F", ini=path, on_event=heard.append).checkin()
-    wait_until(lambda: len(heard) >= 16, "all events are delivered")
+    threads_before = count_threads("events")
+    events = []
+    # Each path gets its own client, which delivers two events: Acquired and Returned.
+    for path in ini_files[:8]:
+        palclient.checkout("F", ini=path, on_event=events.append).checkin()
+    wait_until(lambda: len(events) >= 16, "all events are delivered")
     wait_until(
-        lambda: count_threads("events") <= before + event_dispatch.MAX_IDLE_THREADS,
+        lambda: count_threads("events") <= threads_before + event_dispatch.MAX_IDLE_THREADS,
         "the other threads exit",
     )
 
 
-FORK_AFTER_CHDIR = """
+FORK_AFTER_CHDIR_PROGRAM = """
 import os, sys
 from palclient import Client
 client = Client(ini=sys.argv[1] or None)
@@ -129,13 +150,14 @@ os.wait()
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
-@pytest.mark.parametrize("is_variable", [False, True])
-def test_a_relative_path_survives_chdir_and_fork(files, is_variable):
-    ini = files[0]
+@pytest.mark.parametrize("use_environment", [False, True])
+def test_relative_ini_path_survives_chdir_and_fork(ini_files, use_environment):
+    """The program changes directory and forks. The child prints whether its new lease is valid."""
+    ini = ini_files[0]
     result = subprocess.run(
-        [sys.executable, "-c", FORK_AFTER_CHDIR, "" if is_variable else ini.name],
+        [sys.executable, "-c", FORK_AFTER_CHDIR_PROGRAM, "" if use_environment else ini.name],
         cwd=ini.parent,
-        env=clean_environment({"PALCLIENT_INI": ini.name} if is_variable else {}),
+        env=clean_environment({"PALCLIENT_INI": ini.name} if use_environment else {}),
         capture_output=True,
         text=True,
         timeout=WAIT_TIMEOUT_S,

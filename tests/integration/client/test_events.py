@@ -39,15 +39,15 @@ pytestmark = pytest.mark.real
 
 
 @contextmanager
-def master(ttl_s: bytes = b"180") -> Iterator[tuple[StubMaster, str]]:
-    """Yield a canned master and its SERVERNAME."""
-    canned = StubMaster(ttl_s)
-    with faulty_servers.StubServer(canned) as server:
-        yield canned, f"{server.port}@127.0.0.1"
+def run_stub_master(ttl_s: bytes = b"180") -> Iterator[tuple[StubMaster, str]]:
+    """Run a server that grants every checkout with this TTL; yield its behavior and SERVERNAME."""
+    stub_master = StubMaster(ttl_s)
+    with faulty_servers.StubServer(stub_master) as server:
+        yield stub_master, f"{server.port}@127.0.0.1"
 
 
-def event_thread() -> threading.Thread | None:
-    """Return the thread that delivers events."""
+def find_event_thread() -> threading.Thread | None:
+    """Return the thread that delivers events, or None if it is not running."""
     return next(
         (thread for thread in threading.enumerate() if thread.name == "palclient-events"), None
     )
@@ -56,156 +56,168 @@ def event_thread() -> threading.Thread | None:
 # --- listeners ------------------------------------------------------------------------------------
 
 
-def test_events_are_delivered_in_order_on_their_own_thread_to_their_callback() -> None:
-    """API, Events: delivered in order, never on the caller's thread.
+def test_events_reach_client_and_lease_listeners_in_order_on_event_thread() -> None:
+    """The client's listener gets all events; a checkout's listener gets only those of its lease."""
+    client_events: list[Event] = []
+    lease_events: list[Event] = []
+    thread_names: set[str] = set()
 
-    The callback of ``checkout`` receives the events of its lease, the client's callback all events.
-    """
-    of_all: list[Event] = []
-    of_one: list[Event] = []
-    threads: set[str] = set()
+    def listener(event: Event) -> None:
+        thread_names.add(threading.current_thread().name)
+        client_events.append(event)
 
-    def hear(event: Event) -> None:
-        threads.add(threading.current_thread().name)
-        of_all.append(event)
-
-    with master() as (_, servername), Client(servername, on_event=hear) as client:
-        with client.checkout("X", on_event=of_one.append) as one, client.checkout("X") as two:
+    with run_stub_master() as (_, servername), Client(servername, on_event=listener) as client:
+        with (
+            client.checkout("X", on_event=lease_events.append) as first,
+            client.checkout("X") as second,
+        ):
             pass
-        wait_until(lambda: len(of_all) + len(of_one) == 6, "all events are delivered")
+        wait_until(lambda: len(client_events) + len(lease_events) == 6, "all events are delivered")
+
     assert [
-        (type(event), event.lease_id) for event in of_all if isinstance(event, Acquired | Returned)
+        (type(event), event.lease_id)
+        for event in client_events
+        if isinstance(event, Acquired | Returned)
     ] == [
-        (Acquired, one.id),
-        (Acquired, two.id),
-        (Returned, two.id),
-        (Returned, one.id),
+        (Acquired, first.id),
+        (Acquired, second.id),
+        (Returned, second.id),
+        (Returned, first.id),
     ]
-    assert [type(event) for event in of_one] == [Acquired, Returned]
-    assert {event.lease_id for event in of_one if isinstance(event, Acquired | Returned)} == {
-        one.id
+    assert [type(event) for event in lease_events] == [Acquired, Returned]
+    assert {event.lease_id for event in lease_events if isinstance(event, Acquired | Returned)} == {
+        first.id
     }
-    assert threads == {"palclient-events"}
+    assert thread_names == {"palclient-events"}
 
 
-class Diary:
-    """A callback that is a method, and one that is a callable object."""
+class EventRecorder:
+    """An unhashable listener that can be passed as a callable object or as a bound method."""
 
-    __hash__ = None  # type: ignore[assignment]  # as of any dataclass that can be compared
+    __hash__ = None  # type: ignore[assignment]  # like a dataclass with eq=True
 
     def __init__(self) -> None:
-        self.heard: list[Event] = []
+        self.events: list[Event] = []
 
-    def note(self, event: Event) -> None:
-        """Record an event."""
-        self.heard.append(event)
+    def record(self, event: Event) -> None:
+        """Append the event to ``events``."""
+        self.events.append(event)
 
-    __call__ = note
+    __call__ = record
 
 
-def test_an_event_without_a_lease_is_delivered_once_per_callback() -> None:
-    """API, Events: one change of master is one event.
-
-    A thousand copies would push other events out of the bounded queue.
-    """
-    method, thing, other = Diary(), Diary(), Diary()
+def test_client_wide_event_reaches_listener_of_several_leases_once() -> None:
+    """``Resumed`` concerns no single lease. One copy per lease could overflow the event queue."""
+    via_method = EventRecorder()
+    via_call = EventRecorder()
+    via_client = EventRecorder()
     with (
-        master() as (_, servername),
-        Client(servername, on_event=other) as client,
+        run_stub_master() as (_, servername),
+        Client(servername, on_event=via_client) as client,
         ExitStack() as leases,
     ):
-        for listener in (method.note, thing, other, method.note, thing, other):
+        for listener in (
+            via_method.record,
+            via_call,
+            via_client,
+            via_method.record,
+            via_call,
+            via_client,
+        ):
             leases.enter_context(client.checkout("X", on_event=listener))
+
         client._provider.open()._report(Resumed(gap_s=3))
-        wait_until(lambda: Resumed(gap_s=3) in other.heard, "it is delivered")
+        wait_until(lambda: Resumed(gap_s=3) in via_client.events, "Resumed is delivered")
         leases.close()
         wait_until(
-            lambda: sum(len(each.heard) for each in (method, thing, other)) >= 23,
-            "the ends of all leases are delivered",
+            lambda: (
+                sum(len(recorder.events) for recorder in (via_method, via_call, via_client)) >= 23
+            ),
+            "all events are delivered",
         )
-    assert [each.heard.count(Resumed(gap_s=3)) for each in (method, thing, other)] == [1, 1, 1]
-    assert [len(each.heard) for each in (method, thing, other)] == [5, 5, 13]
+
+    assert [
+        recorder.events.count(Resumed(gap_s=3)) for recorder in (via_method, via_call, via_client)
+    ] == [1, 1, 1]
+    # Resumed, plus Acquired and Returned per lease. The client's listener sees all six leases.
+    assert [len(recorder.events) for recorder in (via_method, via_call, via_client)] == [5, 5, 13]
 
 
-def test_a_blocking_callback_delays_neither_calls_nor_renewals() -> None:
-    """API: a callback may be slow.
-
-    Renewals, checkouts, returns and closing the client are not delayed.
-    """
-    go_on = threading.Event()
-    with master(b"0.6") as (canned, servername):
+def test_blocked_listener_delays_neither_calls_nor_renewals() -> None:
+    unblock = threading.Event()
+    with run_stub_master(b"0.6") as (stub_master, servername):
         delivered: list[Event] = []
 
-        def block(event: Event) -> None:
-            go_on.wait(WAIT_TIMEOUT_S)
+        def blocking_listener(event: Event) -> None:
+            unblock.wait(WAIT_TIMEOUT_S)
             delivered.append(event)
 
-        client = Client(servername, on_event=block)
+        client = Client(servername, on_event=blocking_listener)
         with client.checkout("X") as lease:
             wait_until(
-                lambda: sum(target == "/v1/renewals" for _, _, target in canned.request_log) >= 3,
+                lambda: (
+                    sum(target == "/v1/renewals" for _, _, target in stub_master.request_log) >= 3
+                ),
                 "three renewals",
             )
             assert lease.valid
+
         client.close()
         assert not delivered
-        go_on.set()
+        unblock.set()
         wait_until(
-            lambda: event_thread() is None, "the event thread has delivered the rest, and ended"
+            lambda: find_event_thread() is None,
+            "the event thread has delivered the rest and exited",
         )
 
 
-def test_a_callback_that_raises_is_logged_and_gets_the_next_event(
+def test_listener_exception_is_logged_and_delivery_continues(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """API: an exception of a callback is logged and does no harm."""
-    heard: list[Event] = []
+    events: list[Event] = []
 
-    def fail(event: Event) -> None:
-        heard.append(event)
+    def failing_listener(event: Event) -> None:
+        events.append(event)
         raise ZeroDivisionError("mine")
 
     with (
         caplog.at_level(logging.INFO, logger="palclient"),
-        master() as (_, servername),
-        Client(servername, on_event=fail) as client,
+        run_stub_master() as (_, servername),
+        Client(servername, on_event=failing_listener) as client,
     ):
         with client.checkout("X"):
             pass
-        wait_until(lambda: len(heard) == 2, "both events are delivered")
+        wait_until(lambda: len(events) == 2, "both events are delivered")
+
     errors = [record for record in caplog.records if record.levelno == logging.ERROR]
     assert {str(record.exc_info[1]) for record in errors if record.exc_info} == {"mine"}
     assert "raised for Acquired" in caplog.text
 
 
-def test_a_callback_that_calls_sys_exit_gets_the_next_event(
+def test_sys_exit_in_listener_is_logged_and_delivery_continues(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """API: an exception of a callback is logged and does no harm.
+    events: list[Event] = []
 
-    ``sys.exit()`` would otherwise end the thread that delivers events.
-    """
-    heard: list[Event] = []
-
-    def leave(event: Event) -> None:
-        heard.append(event)
+    def exiting_listener(event: Event) -> None:
+        events.append(event)
         sys.exit("enough")
 
     with (
         caplog.at_level(logging.ERROR, logger="palclient"),
-        master() as (_, servername),
-        Client(servername, on_event=leave) as client,
+        run_stub_master() as (_, servername),
+        Client(servername, on_event=exiting_listener) as client,
     ):
         with client.checkout("X"):
             pass
-        wait_until(lambda: len(heard) == 2, "both events are delivered")
+        wait_until(lambda: len(events) == 2, "both events are delivered")
     assert [str(record.exc_info[1]) for record in caplog.records if record.exc_info] == [
         "enough",
         "enough",
     ]
 
 
-RAISING = """
+FAILING_LISTENER_PROGRAM = """
 import sys, threading
 from palclient import Client
 
@@ -217,55 +229,57 @@ def fail(event):
 client = Client(sys.argv[1], on_event=fail)
 client.checkout("X").checkin()
 calls.acquire()
-calls.acquire()  # the exception of the first call is written
+calls.acquire()  # by now, the first call's exception has been reported
 """
 
 
-@pytest.mark.parametrize("setup", ["", "import logging\n"])
-def test_an_exception_of_a_callback_is_visible_without_logging(setup: str) -> None:
-    """Otherwise a program would run on and never learn that its callback fails."""
-    with master() as (_, servername), PythonProcess(setup + RAISING, servername) as child:
+@pytest.mark.parametrize("preamble", ["", "import logging\n"])
+def test_listener_exception_goes_to_stderr_if_logging_is_unconfigured(preamble: str) -> None:
+    with (
+        run_stub_master() as (_, servername),
+        PythonProcess(preamble + FAILING_LISTENER_PROGRAM, servername) as child,
+    ):
         assert child.wait_for_exit() == 0
     assert "ZeroDivisionError: mine" in child.stderr
 
 
-def test_acquired_has_the_lease_and_does_not_keep_it() -> None:
-    """A callback may run before its caller has the lease; a kept event must not hold a seat."""
-    seen: list[tuple[str, bool]] = []
-    heard: list[Event] = []
+def test_acquired_event_has_weak_reference_to_lease() -> None:
+    """A listener may run before ``checkout`` returns, but a stored event must not hold the seat."""
+    lease_snapshots: list[tuple[str, bool]] = []
+    events: list[Event] = []
 
-    def hear(event: Event) -> None:
-        heard.append(event)
+    def listener(event: Event) -> None:
+        events.append(event)
         if isinstance(event, Acquired):
-            seen.append((event.lease.id, event.lease.valid))
+            lease_snapshots.append((event.lease.id, event.lease.valid))
 
-    with master() as (_, servername), Client(servername, on_event=hear) as client:
+    with run_stub_master() as (_, servername), Client(servername, on_event=listener) as client:
         lease = client.checkout("X")
-        wait_until(lambda: bool(seen), "the event is delivered")
-        assert seen == [(lease.id, True)]
-        acquired = heard[0]
+        wait_until(lambda: bool(lease_snapshots), "the event is delivered")
+        assert lease_snapshots == [(lease.id, True)]
+        acquired = events[0]
         assert isinstance(acquired, Acquired)
         assert pickle.loads(pickle.dumps(acquired)) == acquired  # noqa: S301 - our own
+
         lease.checkin()
         del lease
         gc.collect()
         assert acquired.lease is None
 
 
-def test_a_callback_may_call_the_api() -> None:
-    """API: a callback may call the API: check out, inspect and return a lease, close the client."""
+def test_listener_can_check_out_and_close_client() -> None:
     client: Client
-    done = threading.Event()
+    has_run = threading.Event()
 
-    def use(event: Event) -> None:
-        if isinstance(event, Acquired) and not done.is_set():
-            done.set()
+    def listener(event: Event) -> None:
+        if isinstance(event, Acquired) and not has_run.is_set():
+            has_run.set()
             with client.checkout("Y") as lease:
                 lease.ensure_held()
             client.close()
 
-    with master() as (_, servername):
-        client = Client(servername, on_event=use)
+    with run_stub_master() as (_, servername):
+        client = Client(servername, on_event=listener)
         lease = client.checkout("X")
         wait_until(
             lambda: client.is_closed and lease.state.value == "returned",
@@ -273,44 +287,47 @@ def test_a_callback_may_call_the_api() -> None:
         )
 
 
-def test_beyond_1000_events_the_oldest_are_dropped_and_counted() -> None:
-    """Queue of 1,000, the oldest dropped and counted."""
-    dispatcher, started, go_on = ThreadEventDispatcher(), threading.Event(), threading.Event()
-    heard: list[float] = []
+def test_full_event_queue_drops_and_counts_oldest_events() -> None:
+    dispatcher = ThreadEventDispatcher()
+    started = threading.Event()
+    unblock = threading.Event()
+    delivered_numbers: list[float] = []
 
-    def hear(event: Event) -> None:
+    def listener(event: Event) -> None:
         started.set()
-        go_on.wait(WAIT_TIMEOUT_S)
+        unblock.wait(WAIT_TIMEOUT_S)
         assert isinstance(event, Resumed)
-        heard.append(event.gap_s)
+        delivered_numbers.append(event.gap_s)
 
-    dispatcher.deliver([hear], Resumed(gap_s=-1))
+    # gap_s numbers the events. The first one blocks the listener, so the others queue up.
+    dispatcher.deliver([listener], Resumed(gap_s=-1))
     assert started.wait(WAIT_TIMEOUT_S)
+
     for number in range(MAX_QUEUED_EVENTS + 5):
-        dispatcher.deliver([hear], Resumed(gap_s=number))
+        dispatcher.deliver([listener], Resumed(gap_s=number))
     assert dispatcher.dropped == 5
+
     dispatcher.stop()
-    go_on.set()
-    wait_until(lambda: len(heard) == MAX_QUEUED_EVENTS + 1, "the rest is delivered")
-    assert heard == [-1, *range(5, MAX_QUEUED_EVENTS + 5)]
-    wait_until(lambda: event_thread() is None, "its thread has ended")
+    unblock.set()
+    wait_until(lambda: len(delivered_numbers) == MAX_QUEUED_EVENTS + 1, "the rest is delivered")
+    assert delivered_numbers == [-1, *range(5, MAX_QUEUED_EVENTS + 5)]
+    wait_until(lambda: find_event_thread() is None, "the event thread has exited")
 
 
-def test_without_a_callback_no_event_thread_starts() -> None:
-    """The event thread starts with the first event, if ``on_event`` was given."""
-    wait_until(lambda: event_thread() is None, "the thread of an earlier test has ended")
-    with master() as (_, servername), Client(servername) as client, client.checkout("X"):
-        assert event_thread() is None
+def test_no_event_thread_starts_without_listener() -> None:
+    wait_until(lambda: find_event_thread() is None, "the thread of an earlier test has ended")
+    with run_stub_master() as (_, servername), Client(servername) as client, client.checkout("X"):
+        assert find_event_thread() is None
 
 
-def test_a_garbage_collected_lease_reports_returned_and_drops_its_callback() -> None:
-    """API, Events: each ``Acquired`` is followed by a final event."""
-    heard: list[Event] = []
-    with master() as (_, servername), Client(servername) as client:
+def test_garbage_collected_lease_emits_returned_and_drops_listener() -> None:
+    events: list[Event] = []
+    with run_stub_master() as (_, servername), Client(servername) as client:
         with pytest.warns(ResourceWarning, match="dropped"):
-            client.checkout("X", on_event=heard.append)
+            client.checkout("X", on_event=events.append)
         wait_until(
-            lambda: [type(event) for event in heard] == [Acquired, Returned], "it is delivered"
+            lambda: [type(event) for event in events] == [Acquired, Returned],
+            "both events are delivered",
         )
         assert not client._provider.open()._listeners._lease_listeners
 
@@ -318,13 +335,13 @@ def test_a_garbage_collected_lease_reports_returned_and_drops_its_callback() -> 
 # --- counters, options, pickles -------------------------------------------------------------------
 
 
-def test_counters_are_correct_and_immutable() -> None:
-    """The counters are an immutable value."""
-    with master(b"0.6") as (canned, servername), Client(servername) as client:
+def test_counters_are_snapshots_of_checkouts_and_renewals() -> None:
+    with run_stub_master(b"0.6") as (stub_master, servername), Client(servername) as client:
         before = client.counters
         assert before == Counters()
         with client.checkout("X"), client.with_options(timeout=3).checkout("X"):
             wait_until(lambda: client.counters.renewals >= 4, "two leases were renewed twice")
+
         after = client.counters
         assert after.checkouts == 2
         assert after.failovers == 0
@@ -332,58 +349,66 @@ def test_counters_are_correct_and_immutable() -> None:
         assert after.spent_s > 0
         assert before == Counters()
         # A renewal that is in flight when its lease is checked in is not counted.
-        requests = sum(target == "/v1/renewals" for _, _, target in canned.request_log)
+        requests = sum(target == "/v1/renewals" for _, _, target in stub_master.request_log)
         assert requests <= after.renewals + 2
 
 
-def test_with_options_shares_connections_and_changes_the_defaults() -> None:
-    """API: ``with_options`` shares the connections; the first client keeps its own defaults."""
-    heard: list[Event] = []
-    ann = Holder(user="ann", host="pc7")
-    with master() as (canned, servername), Client(servername, timeout=9) as client:
-        other = client.with_options(
+def test_with_options_changes_defaults_but_shares_connection() -> None:
+    events: list[Event] = []
+    holder = Holder(user="ann", host="pc7")
+    with run_stub_master() as (stub_master, servername), Client(servername, timeout=9) as client:
+        derived = client.with_options(
             timeout=0.3,
-            holder=ann,
+            holder=holder,
             reacquire="never",
             retry=RetryPolicy(stagger_s=0.2),
-            on_event=heard.append,
+            on_event=events.append,
         )
-        with other.checkout("X"), client.checkout("X"):
-            wait_until(lambda: bool(heard), "the other client's callback got its lease's event")
-        assert {visit for visit, _, _ in canned.request_log} == {0}
-        wait_until(lambda: len(heard) == 2, "and the event of its return")
-        canned.fault = faulty_servers.StubConnection.wait_for_disconnect
+
+        with derived.checkout("X"), client.checkout("X"):
+            wait_until(lambda: bool(events), "Acquired is delivered")
+        assert {connection_number for connection_number, _, _ in stub_master.request_log} == {0}
+        wait_until(lambda: len(events) == 2, "Returned is delivered")
+
+        # When the master stops responding, the derived client's short timeout applies.
+        stub_master.fault = faulty_servers.StubConnection.wait_for_disconnect
         with pytest.raises(TriadUnavailable):
-            other.checkout("X")
-        canned.fault = None
-        assert other.with_options()._defaults == other._defaults
+            derived.checkout("X")
+        stub_master.fault = None
+
+        assert derived.with_options()._defaults == derived._defaults
         assert (
-            client._provider.open().create_request_context(other._defaults.retry).policy.stagger_s
+            client._provider.open().create_request_context(derived._defaults.retry).policy.stagger_s
             == 0.2
         )
         assert client._defaults.timeout_s == 9
+
         with pytest.raises(ConfigError):
             client.with_options(timeout=-1)
         with pytest.raises(ConfigError):
             client.with_options(reacquire="perhaps")
-        other.close()
+
+        derived.close()
         assert client.is_closed
 
 
-def test_pickling_a_client_or_a_lease_raises_with_advice() -> None:
-    """Pickling a lease or client raises with advice."""
-    with master() as (_, servername), Client(servername) as client, client.checkout("X") as lease:
-        for thing, advice in (
+def test_pickling_client_or_lease_raises_with_advice() -> None:
+    with (
+        run_stub_master() as (_, servername),
+        Client(servername) as client,
+        client.checkout("X") as lease,
+    ):
+        for unpicklable, advice in (
             (client, "Create a new client"),
             (lease, "Check out a new lease"),
         ):
             with pytest.raises(TypeError, match=advice):
-                pickle.dumps(thing)
+                pickle.dumps(unpicklable)
 
 
-# --- the log --------------------------------------------------------------------------------------
+# --- logging --------------------------------------------------------------------------------------
 
-SILENT = """
+PRINT_LOG_HANDLERS_PROGRAM = """
 import sys
 from palclient import Client
 with Client(sys.argv[1]) as client, client.checkout("X"):
@@ -391,34 +416,40 @@ with Client(sys.argv[1]) as client, client.checkout("X"):
 import logging
 with Client(sys.argv[1]) as client, client.checkout("X"):
     pass
-own = logging.getLogger("palclient").handlers
-print([type(handler).__name__ for handler in own], logging.getLogger().handlers)
+handlers = logging.getLogger("palclient").handlers
+print([type(handler).__name__ for handler in handlers], logging.getLogger().handlers)
 """
 
 
-def test_the_client_adds_one_null_handler() -> None:
-    """The root logger is left alone."""
-    with master() as (_, servername), PythonProcess(SILENT, servername) as child:
+def test_client_adds_one_null_handler_and_leaves_root_logger_alone() -> None:
+    with (
+        run_stub_master() as (_, servername),
+        PythonProcess(PRINT_LOG_HANDLERS_PROGRAM, servername) as child,
+    ):
         assert child.wait_for_exit() == 0
         assert child.stderr == ""
+    # The handlers of the "palclient" logger, then those of the root logger.
     assert child.stdout_lines == ["['NullHandler'] []"]
 
 
-@pytest.mark.parametrize("level, seen", [("debug", True), ("INFO", True), ("loud", False)])
-# A parametrized value.
-def test_palclient_log_prints_the_log_lines(level: str, seen: bool) -> None:  # noqa: FBT001
-    """``PALCLIENT_LOG=debug`` logs each call to standard error."""
+@pytest.mark.parametrize(
+    "level, is_valid_level", [("debug", True), ("INFO", True), ("loud", False)]
+)
+def test_palclient_log_variable_sets_stderr_log_level(level: str, *, is_valid_level: bool) -> None:
+    """The program checks out seats. Events are logged at INFO, and requests at DEBUG."""
     with (
-        master() as (_, servername),
-        PythonProcess(SILENT, servername, environment={"PALCLIENT_LOG": level}) as child,
+        run_stub_master() as (_, servername),
+        PythonProcess(
+            PRINT_LOG_HANDLERS_PROGRAM, servername, environment={"PALCLIENT_LOG": level}
+        ) as child,
     ):
         assert child.wait_for_exit() == 0
-    assert ("palclient INFO" in child.stderr and "X: checked out" in child.stderr) is seen
+    assert ("palclient INFO" in child.stderr and "X: checked out" in child.stderr) is is_valid_level
     assert ("PUT /v1/checkouts/" in child.stderr) is (level == "debug")
-    assert not child.stderr if not seen else ": 201" in child.stderr or level != "debug"
+    assert not child.stderr if not is_valid_level else ": 201" in child.stderr or level != "debug"
 
 
-LOCKED = """
+HOLD_LOGGING_LOCK_PROGRAM = """
 import sys, threading, time
 from palclient import Client
 if sys.argv[2] == "before":
@@ -427,45 +458,46 @@ with Client(sys.argv[1]) as client, client.checkout("X") as lease:
     import logging
     logging.basicConfig(level=logging.DEBUG)
     logging.getLogger("httpcore").setLevel(logging.INFO)
-    def renew_twice():
+    def wait_for_two_renewals():
         before = client.counters.renewals
         while client.counters.renewals < before + 2:
             time.sleep(0.01)
-    renew_twice()
-    is_held, go_on = threading.Event(), threading.Event()
-    def hold():
+    wait_for_two_renewals()
+    is_held, may_release = threading.Event(), threading.Event()
+    def hold_lock():
         with logging._lock if sys.argv[3] == "logging" else logging.root.handlers[0].lock:
             is_held.set()
-            go_on.wait()
-    threading.Thread(target=hold, daemon=True).start()
+            may_release.wait()
+    threading.Thread(target=hold_lock, daemon=True).start()
     is_held.wait()
-    renew_twice()
+    wait_for_two_renewals()
     print("renewed", flush=True)
-    go_on.set()
+    may_release.set()
 """
 
 
-@pytest.mark.parametrize("imported", ["before", "after"])
-@pytest.mark.parametrize("owner", ["logging", "handler"])
+@pytest.mark.parametrize("import_order", ["before", "after"])
+@pytest.mark.parametrize("lock_owner", ["logging", "handler"])
 @pytest.mark.long
-def test_renewals_do_not_wait_for_the_logging_lock(imported: str, owner: str) -> None:
-    """Ctrl-C inside ``getLogger`` leaves the logging lock held.
+def test_renewals_continue_while_logging_lock_is_held(import_order: str, lock_owner: str) -> None:
+    """The program holds the lock of the logging module or of a handler, and waits for renewals.
 
-    A handler holds its own lock while it writes, for example to a pipe that nobody reads.
+    Ctrl-C inside ``getLogger`` leaks the module's lock. A handler holds its lock while blocked on a
+    full pipe.
 
-    httpcore logs on the thread that sends, so its level is above DEBUG, as the manual advises. Its
-    logger takes the lock once after each change of a level.
+    httpcore logs on the sending thread, so the program sets its level above DEBUG, as the docs
+    advise. Its logger takes the lock once after each level change.
     """
     with (
-        master(b"0.9") as (_, servername),
-        PythonProcess(LOCKED, servername, imported, owner) as child,
+        run_stub_master(b"0.9") as (_, servername),
+        PythonProcess(HOLD_LOGGING_LOCK_PROGRAM, servername, import_order, lock_owner) as child,
     ):
         child.wait_for_line("renewed")
         assert child.wait_for_exit() == 0
     assert "POST /v1/renewals" in child.stderr
 
 
-LOUD = """
+BASIC_CONFIG_PROGRAM = """
 import logging, sys
 logging.basicConfig(level=logging.INFO, stream=getattr(sys, sys.argv[2]))
 from palclient import Client
@@ -475,61 +507,62 @@ with Client(sys.argv[1]) as client, client.checkout("X"):
 
 
 @pytest.mark.parametrize("stream", ["stderr", "stdout"])
-def test_log_lines_appear_once_on_standard_error(
+def test_palclient_log_variable_does_not_duplicate_lines_on_stderr(
     stream: str,
 ) -> None:
-    """``PALCLIENT_LOG=debug`` adds no second line on standard error.
-
-    An application that logs elsewhere still gets the lines on standard error.
-    """
+    """The program already logs to ``stream``, and checks out one seat."""
     with (
-        master() as (_, servername),
-        PythonProcess(LOUD, servername, stream, environment={"PALCLIENT_LOG": "debug"}) as child,
+        run_stub_master() as (_, servername),
+        PythonProcess(
+            BASIC_CONFIG_PROGRAM, servername, stream, environment={"PALCLIENT_LOG": "debug"}
+        ) as child,
     ):
         assert child.wait_for_exit() == 0
     assert child.stderr.count("PUT /v1/checkouts/") == 1
 
 
-def test_a_log_handler_that_raises_is_reported_and_leaks_no_seat(
+def test_failing_log_handler_is_reported_and_renewals_continue(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """An exception in a log handler does no harm on any thread."""
 
-    class Broken(logging.Handler):
+    class FailingHandler(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             raise ZeroDivisionError(record.levelname)
 
-    log, broken = logging.getLogger("palclient"), Broken()
-    log.addHandler(broken)
-    before = log.level
-    log.setLevel(logging.DEBUG)
+    logger = logging.getLogger("palclient")
+    handler = FailingHandler()
+    logger.addHandler(handler)
+    original_level = logger.level
+    logger.setLevel(logging.DEBUG)
     try:
         with (
-            master(b"0.6") as (_, servername),
+            run_stub_master(b"0.6") as (_, servername),
             Client(servername) as client,
             client.checkout("X") as lease,
         ):
             wait_until(lambda: client.counters.renewals >= 3, "three renewals")
             lease.ensure_held()
     finally:
-        log.removeHandler(broken)
-        log.setLevel(before)
+        logger.removeHandler(handler)
+        logger.setLevel(original_level)
     assert "ZeroDivisionError: DEBUG" in capsys.readouterr().err
 
 
-def test_a_loss_is_logged_as_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    """API: events are also logged; those that need an administrator are warnings."""
+def test_lost_lease_is_logged_as_warning_and_routine_events_as_info(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     with (
         caplog.at_level(logging.INFO, logger="palclient"),
-        master(b"0.3") as (canned, servername),
+        run_stub_master(b"0.3") as (stub_master, servername),
         Client(servername) as client,
     ):
         lease = client.checkout("X", reacquire="never")
-        canned.fault = faulty_servers.StubConnection.wait_for_disconnect
+        stub_master.fault = faulty_servers.StubConnection.wait_for_disconnect
         assert lease.wait_lost(WAIT_TIMEOUT_S)
         wait_until(lambda: "was lost" in caplog.text, "the loss is logged")
-        canned.fault = None
+        stub_master.fault = None
         lease.checkin()
+
     levels = [
         next(record.levelname for record in caplog.records if text in record.message)
         for text in ("X: the lease was lost", "X: the renewal is overdue", "X: checked out 1 seat")
@@ -537,26 +570,30 @@ def test_a_loss_is_logged_as_a_warning(caplog: pytest.LogCaptureFixture) -> None
     assert levels == ["WARNING", "INFO", "INFO"]
 
 
-def test_a_lease_that_expired_while_the_process_was_stalled_says_so(caplog, monkeypatch):
-    with master(b"180") as (_, servername), Client(servername) as client:
+def test_lease_lost_error_blames_stalled_process_after_clock_jump(caplog, monkeypatch):
+    """The clock jumps past the lease's expiry before any renewal is attempted."""
+    with run_stub_master(b"180") as (_, servername), Client(servername) as client:
         lease = client.checkout("X", reacquire="never")
-        later = lease._record.valid_until + 1
-        monkeypatch.setattr("palclient.client.lease_base.monotonic", lambda: later)
-        # The application may run before the renewal thread, or after it.
+        after_expiry = lease._record.valid_until + 1
+        monkeypatch.setattr("palclient.client.lease_base.monotonic", lambda: after_expiry)
+
+        # Check both before and after the renewal thread would update the lease's state.
         for _ in range(2):
             with pytest.raises(LeaseLost, match="process was not running") as caught:
                 lease.ensure_held()
             assert "unresponsive or suspended" in caught.value.user_message
             assert caught.value.reason == "no master confirmed it in time"
-            lease._session.leases.update_states(later)
+            lease._session.leases.update_states(after_expiry)
     assert "X: the lease was lost: this process was not running" in caplog.text
 
 
 @pytest.mark.parametrize("evidence", ["overdue renewal", "failed claim"])
-def test_a_silent_server_is_not_reported_as_a_stall(evidence):
-    with master(b"180") as (_, servername), Client(servername) as client:
+def test_lease_lost_error_blames_network_if_process_was_running(evidence):
+    """An overdue renewal or a failed reclaim shows that the process was not suspended."""
+    with run_stub_master(b"180") as (_, servername), Client(servername) as client:
         lease = client.checkout("X", reacquire="never")
-        record, table = lease._record, lease._session.leases
+        record = lease._record
+        table = lease._session.leases
         if evidence == "overdue renewal":
             table.update_states(record.valid_until - 1)
         table.update_states(record.valid_until)
@@ -564,45 +601,48 @@ def test_a_silent_server_is_not_reported_as_a_stall(evidence):
             table.on_claim_failed(
                 record, "no master answered", now=record.valid_until, is_final=False
             )
+
         with pytest.raises(LeaseLost) as caught:
             lease.ensure_held()
         assert "network" in caught.value.user_message
 
 
-def test_an_unchanged_queue_position_is_logged_once(caplog):
-    log = EventLogger()
-    log.add("a", "CAM")
+def test_unchanged_queue_position_is_logged_once(caplog):
+    event_logger = EventLogger()
+    event_logger.add("a", "CAM")
     with caplog.at_level(logging.INFO, logger="palclient"):
         for position, length in [(2, 2), (2, 2), (2, 3), (1, 2), (1, 2)]:
-            log.write(Waiting(lease_id="a", position=position, of=length))
-        log.write(Returned(lease_id="a", confirmed=True))
+            event_logger.write(Waiting(lease_id="a", position=position, of=length))
+        event_logger.write(Returned(lease_id="a", confirmed=True))
+
     assert [text for text in caplog.messages if text.startswith("CAM")] == [
         "CAM: waiting for a seat, at position 2 of 2 in the queue (lease a).",
         "CAM: waiting for a seat, at position 1 of 2 in the queue (lease a).",
         "CAM: checked in (lease a).",
     ]
-    assert not any(vars(log).values())
+    # The logger keeps no state for a lease that was checked in.
+    assert not any(vars(event_logger).values())
 
 
-def test_a_failover_longer_than_a_lease_is_warned_of_once(
+def test_ttl_shorter_than_failover_time_warns_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Warn if a failover lasts longer than a lease.
-
-    The canned node reports a failover time of 79 s and grants leases of half a second.
-    """
+    """The stub master reports a failover time of 79 s."""
     with (
         caplog.at_level(logging.WARNING, logger="palclient"),
-        master(b"0.6") as (canned, servername),
+        run_stub_master(b"0.6") as (stub_master, servername),
         Client(servername) as client,
     ):
         with client.checkout("X"), client.checkout("Y"):
             wait_until(lambda: "too short" in caplog.text, "the warning")
             wait_until(
-                lambda: sum(target == "/v1/renewals" for _, _, target in canned.request_log) >= 4,
+                lambda: (
+                    sum(target == "/v1/renewals" for _, _, target in stub_master.request_log) >= 4
+                ),
                 "four renewals",
             )
-        assert [target for _, _, target in canned.request_log].count("/v1/status") == 1
+        assert [target for _, _, target in stub_master.request_log].count("/v1/status") == 1
+
     (warning,) = (record.getMessage() for record in caplog.records)
     assert warning.startswith(
         "leases of 0.6 s are too short for a triad whose failover takes up to 79 s"
@@ -614,50 +654,53 @@ def test_a_failover_longer_than_a_lease_is_warned_of_once(
 
 
 @pytest.mark.long
-def test_hundreds_of_leases_share_a_thread_and_use_at_most_1_kib_each() -> None:
-    """Measured with 300 leases.
-
-    The tables of 300 leases have the same relative spare capacity as those of 10,000.
-    """
-    number = 300
-    others = set(threading.enumerate())
+def test_many_leases_share_renewal_thread_and_use_at_most_1_kib_each() -> None:
+    """With 300 leases, the tables have the same relative spare capacity as with 10,000."""
+    lease_count = 300
+    threads_before = set(threading.enumerate())
     with null_node() as port, Client(f"{port}@127.0.0.1") as client:
-        held: list[Lease] = [client.checkout("X")]
-        held = [held[0], *[held[0]] * number]  # do not count the memory of this list
+        leases: list[Lease] = [client.checkout("X")]
+        # Preallocate the list, so that it is not measured.
+        leases = [leases[0], *[leases[0]] * lease_count]
+
         gc.collect()
         tracemalloc.start()
         try:
-            for index in range(1, number + 1):
-                held[index] = client.checkout("X")
+            for index in range(1, lease_count + 1):
+                leases[index] = client.checkout("X")
             gc.collect()
             # On Windows the renewal thread has 144 KiB while it waits, for any number of leases.
-            waiting = tracemalloc.Filter(False, "*wakeup.py")
-            kept = tracemalloc.take_snapshot().filter_traces([waiting] * (sys.platform == "win32"))
-            each_bytes = sum(trace.size for trace in kept.traces) / number
+            exclude_wakeup = tracemalloc.Filter(False, "*wakeup.py")
+            snapshot = tracemalloc.take_snapshot().filter_traces(
+                [exclude_wakeup] * (sys.platform == "win32")
+            )
+            bytes_per_lease = sum(trace.size for trace in snapshot.traces) / lease_count
         finally:
             tracemalloc.stop()
+
         renewal_threads = [
             thread
             for thread in threading.enumerate()
-            if thread.name == "palclient-renewal" and thread not in others
+            if thread.name == "palclient-renewal" and thread not in threads_before
         ]
         assert len(renewal_threads) == 1
-        assert each_bytes <= 1024
-        assert sys.getsizeof(held[0]) <= 64
-    assert {lease.state.value for lease in held} == {"returned"}
+        assert bytes_per_lease <= 1024
+        assert sys.getsizeof(leases[0]) <= 64
+    assert {lease.state.value for lease in leases} == {"returned"}
 
 
-def test_an_event_is_delivered_that_arrives_as_the_idle_wait_times_out() -> None:
+def test_event_arriving_as_idle_wait_times_out_is_delivered() -> None:
     """A wait that has timed out must still reacquire the lock, and ``deliver`` may get it first."""
-    dispatcher, heard = ThreadEventDispatcher(), list[Event]()
+    dispatcher = ThreadEventDispatcher()
+    events = list[Event]()
     pending = [Resumed(gap_s=2)]
 
-    def time_out(_timeout: float) -> bool:
+    def deliver_then_time_out(_timeout: float) -> bool:
         if pending:
-            dispatcher.deliver([heard.append], pending.pop())
+            dispatcher.deliver([events.append], pending.pop())
         return False
 
-    with patch.object(dispatcher._has_changed, "wait", time_out):
-        dispatcher.deliver([heard.append], Resumed(gap_s=1))
+    with patch.object(dispatcher._has_changed, "wait", deliver_then_time_out):
+        dispatcher.deliver([events.append], Resumed(gap_s=1))
         dispatcher.join()
-    assert heard == [Resumed(gap_s=1), Resumed(gap_s=2)]
+    assert events == [Resumed(gap_s=1), Resumed(gap_s=2)]

@@ -1,4 +1,4 @@
-"""Test ``palclient.seat``: one seat for a process, whoever asks for it."""
+"""Test ``palclient.seat``, which shares one seat among all callers in a process."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from tests.support.processes.children import wait_until
 from tests.support.stubs.faulty_servers import StubServer
 from tests.support.stubs.scripted_nodes import StubMaster
 
-LIMIT_S = 20.0
+BARRIER_TIMEOUT_S = 20.0
 
 
 @pytest.fixture
 def master(monkeypatch: pytest.MonkeyPatch) -> Iterator[StubMaster]:
-    """Serve the default client of ``seat``; the linger is short."""
+    """Run a stub master for ``palclient.seat``. After the test, all seats must get checked in."""
     monkeypatch.setattr(shared_lease, "LINGER_S", 0.05)
     behavior = StubMaster()
     with StubServer(behavior) as server:
@@ -32,52 +32,51 @@ def master(monkeypatch: pytest.MonkeyPatch) -> Iterator[StubMaster]:
         wait_until(lambda: leases.is_empty, "every seat is returned")
 
 
-def checkouts(master: StubMaster) -> int:
-    """Count the checkouts."""
+def count_checkouts(master: StubMaster) -> int:
+    """Return the number of checkout requests that the master received."""
     return sum(method == "PUT" for _, method, _ in master.request_log)
 
 
-def test_all_uses_share_one_seat_which_the_last_one_returns(master: StubMaster) -> None:
-    """Counted users, returned with the last one after a short linger."""
-    gate = threading.Barrier(8, timeout=LIMIT_S)
+def test_concurrent_seat_calls_share_one_checkout(master: StubMaster) -> None:
+    barrier = threading.Barrier(8, timeout=BARRIER_TIMEOUT_S)
 
-    def work(_: int) -> str:
+    def use_seat(_: int) -> str:
         with palclient.seat("X") as lease:
-            gate.wait()
+            barrier.wait()
             assert lease.valid
             return lease.id
 
     with ThreadPoolExecutor(8) as pool:
-        assert len(set(pool.map(work, range(8)))) == 1
-    assert checkouts(master) == 1
+        assert len(set(pool.map(use_seat, range(8)))) == 1
+    assert count_checkouts(master) == 1
 
 
-def test_an_ended_use_is_over_and_the_others_go_on(master: StubMaster) -> None:
-    """``checkin`` twice counts once."""
-    first, second = palclient.seat("X"), palclient.seat("X")
+def test_double_checkin_does_not_release_seat_of_other_users(master: StubMaster) -> None:
+    first = palclient.seat("X")
+    second = palclient.seat("X")
     first.checkin()
     first.checkin()
     assert first.state == LeaseState.RETURNED
     assert first.valid is False
     with pytest.raises(LeaseLost, match="returned"):
         first.ensure_held()
+
     assert second.valid
     third = palclient.seat("X")
     assert third.id == second.id
     second.checkin()
     third.checkin()
-    assert checkouts(master) == 1
+    assert count_checkouts(master) == 1
 
 
-def test_a_dropped_use_ends_too(master: StubMaster) -> None:
-    """A task of a pool may forget to end its use; the fixture sees the seat returned."""
+def test_garbage_collected_lease_releases_shared_seat(master: StubMaster) -> None:
+    """The ``master`` fixture fails at teardown unless the seat is checked in."""
     lease = palclient.seat("X")
     del lease
-    assert checkouts(master) == 1
+    assert count_checkouts(master) == 1
 
 
-def test_other_seats_are_separate(master: StubMaster) -> None:
-    """The feature, the version and the count tell them apart."""
+def test_seats_with_different_feature_count_or_version_are_not_shared(master: StubMaster) -> None:
     leases = [
         palclient.seat("X"),
         palclient.seat("Y"),
@@ -87,47 +86,49 @@ def test_other_seats_are_separate(master: StubMaster) -> None:
     assert len({lease.id for lease in leases}) == 4
     for lease in leases:
         lease.checkin()
-    assert checkouts(master) == 4
+    assert count_checkouts(master) == 4
 
 
-def test_a_failed_use_leaves_nothing_behind(master: StubMaster) -> None:
-    """The next use tries again."""
-    granted = master.respond
-    refusal = master.id_returned_response.replace(b"410 Gone", b"409 Conflict").replace(
-        b"id-returned", b"seats-taken"
-    )
-    master.respond = lambda request: refusal  # noqa: ARG005 - called by name
+def test_seat_call_succeeds_after_earlier_denial(master: StubMaster) -> None:
+    respond_normally = master.respond
+    seats_taken_response = master.id_returned_response.replace(
+        b"410 Gone", b"409 Conflict"
+    ).replace(b"id-returned", b"seats-taken")
+    master.respond = lambda request: seats_taken_response  # noqa: ARG005 - called by name
     with pytest.raises(SeatsTaken):
         palclient.seat("X")
-    master.respond = granted
+
+    master.respond = respond_normally
     master.request_log.clear()
     with palclient.seat("X") as lease:
         assert lease.valid
 
 
-def test_a_lost_seat_that_was_replaced_is_returned_by_its_own_users(master: StubMaster) -> None:
-    """A lost lease may be reacquired; the fixture sees both seats returned."""
-    first = palclient.seat("X")
-    with first._session.leases.lock:  # else the first could be reacquired, and then be shared
-        first._session.leases.replace_cluster("another", monotonic())
-        second = palclient.seat("X")
-    assert second.id != first.id
-    first.checkin()
-    assert second.valid
-    second.checkin()
-    assert checkouts(master) >= 2
+def test_checkin_of_lost_seat_does_not_affect_its_replacement(master: StubMaster) -> None:
+    """The ``master`` fixture fails at teardown unless both seats are checked in."""
+    lost_lease = palclient.seat("X")
+    # Replacing the cluster loses the lease. The lock keeps it from being reacquired and shared.
+    with lost_lease._session.leases.lock:
+        lost_lease._session.leases.replace_cluster("another", monotonic())
+        new_lease = palclient.seat("X")
+    assert new_lease.id != lost_lease.id
+
+    lost_lease.checkin()
+    assert new_lease.valid
+    new_lease.checkin()
+    assert count_checkouts(master) >= 2
 
 
 @pytest.mark.parametrize("wait", [0, None])
-def test_threads_share_their_timeouts_rather_than_add_them(wait):
-    """The last of eight would fail after eight timeouts."""
+def test_concurrent_seat_calls_time_out_in_parallel(wait):
+    """If the threads took turns, the last one would fail only after eight timeouts."""
     timeout_s = 2.0
 
-    def fail(_):
-        began = monotonic()
+    def time_failing_call(_):
+        started_at = monotonic()
         with pytest.raises(palclient.NoServerReachable):
             palclient.seat("X", servers="1@127.0.0.1", timeout=timeout_s, wait=wait)
-        return monotonic() - began
+        return monotonic() - started_at
 
     with ThreadPoolExecutor(8) as pool:
-        assert max(pool.map(fail, range(8))) < 4 * timeout_s
+        assert max(pool.map(time_failing_call, range(8))) < 4 * timeout_s

@@ -9,54 +9,59 @@ from palclient.client.sources.borrowed import files as borrowed_files
 from palclient.directories import list_config_directories
 
 pwd = pytest.importorskip("pwd", reason="POSIX: the password database")
-USER_NAMES = "LOGNAME", "USER", "LNAME", "USERNAME"
-INI = "[License]\nSERVERNAME=1@old\n"
+USER_NAME_VARIABLES = "LOGNAME", "USER", "LNAME", "USERNAME"
+ORIGINAL_INI = "[License]\nSERVERNAME=1@old\n"
 
 
 @pytest.fixture(autouse=True)
-def _no_home(monkeypatch):
-    for name in ("HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME", *USER_NAMES):
+def _remove_home_directory(monkeypatch):
+    """Imitate a user without a home directory, a name or an entry in the password database."""
+    for name in ("HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME", *USER_NAME_VARIABLES):
         monkeypatch.delenv(name, raising=False)
-    monkeypatch.setattr(pwd, "getpwuid", lambda uid: {}[uid])
+    monkeypatch.setattr(pwd, "getpwuid", lambda uid: {}[uid])  # raises KeyError
 
 
-def test_the_site_is_still_searched():
-    """Only the user's folder is left out."""
-    assert {what for what, _ in list_config_directories("risk")} == {"config directory of the site"}
+def test_only_site_config_directory_is_searched_without_home():
+    assert {description for description, _ in list_config_directories("risk")} == {
+        "config directory of the site"
+    }
 
 
-def test_no_seat_is_borrowed_and_none_can_be():
-    """A checkout looks for borrowed seats, and must not fail for that."""
+def test_borrowed_seats_are_empty_and_cannot_be_stored_without_home():
+    """Every checkout lists the borrowed seats, so listing them must not raise."""
     assert list(borrowed_files.iter_stored_seats()) == []
     with pytest.raises(ConfigError, match="no home directory"):
         borrowed_files.get_directory()
 
 
-def test_palserver_needs_a_home_only_for_its_default_folder(tmp_path, capsys):
-    """Each error names the true cause."""
+def test_palserver_requires_state_dir_option_without_home(tmp_path, capsys):
     assert palserver.cli.main(["reread"]) == 2
     assert "no home directory" in capsys.readouterr().err
+    # This fails too, but only because no server uses that directory.
     assert palserver.cli.main(["reread", "--state-dir", str(tmp_path)]) != 0
     assert str(tmp_path) in capsys.readouterr().err
 
 
-def test_a_service_needs_the_name_of_its_account(tmp_path, capsys):
+def test_service_command_requires_user_option_if_user_name_is_unknown(tmp_path, capsys):
     flags = ["service", "--state-dir", str(tmp_path)]
     assert palserver.cli.main(flags) == 2
     assert "--user" in capsys.readouterr().err
     assert palserver.cli.main([*flags, "--user", "lic"]) == 0
 
 
-def test_redirect_needs_a_home_only_for_its_default_journal(tmp_path, capsys):
-    ini, journal = tmp_path / "a.ini", str(tmp_path / "run.jsonl")
-    ini.write_text(INI)
-    change = ["redirect", "--to", "2@new", str(ini)]
-    assert palclient.cli.main([*change, "--dry-run"]) == 0
-    for refused in (change, ["redirect", "--journals"]):
-        assert palclient.cli.main(refused) == 2
+def test_redirect_requires_explicit_journal_path_without_home(tmp_path, capsys):
+    ini = tmp_path / "a.ini"
+    journal = str(tmp_path / "run.jsonl")
+    ini.write_text(ORIGINAL_INI)
+    redirect_command = ["redirect", "--to", "2@new", str(ini)]
+    assert palclient.cli.main([*redirect_command, "--dry-run"]) == 0
+
+    for command in (redirect_command, ["redirect", "--journals"]):
+        assert palclient.cli.main(command) == 2
         assert "no home directory" in capsys.readouterr().err
-    assert ini.read_text() == INI
-    assert palclient.cli.main([*change, "--journal", journal]) == 0
+    assert ini.read_text() == ORIGINAL_INI
+
+    assert palclient.cli.main([*redirect_command, "--journal", journal]) == 0
     assert "2@new" in ini.read_text()
     assert palclient.cli.main(["redirect", "--undo", journal]) == 0
-    assert ini.read_text() == INI
+    assert ini.read_text() == ORIGINAL_INI

@@ -1,4 +1,4 @@
-"""Every form of the client sends the access key, and none shows it."""
+"""Every client API sends the access key, and none reveals it."""
 
 import asyncio
 import logging
@@ -18,20 +18,27 @@ from tests.support.releases import home_environment
 
 pytestmark = pytest.mark.real
 
-KEY, WRONG = "right-secret-0123456789", "wrong-secret-0123456789"
+# The tests detect a leaked key by searching for "-secret-".
+VALID_KEY = "right-secret-0123456789"
+WRONG_KEY = "wrong-secret-0123456789"
 
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("server")
-    (folder / "keys").write_text(f"{KEY}\n")
-    with ServerProcess(folder) as server:
+    """Run a license server that requires VALID_KEY."""
+    directory = tmp_path_factory.mktemp("server")
+    (directory / "keys").write_text(f"{VALID_KEY}\n")
+    with ServerProcess(directory) as server:
         server.write_license(F="permanent 30 BORROW=720")
-        yield server.start("--access-keys", folder / "keys")
+        yield server.start("--access-keys", directory / "keys")
 
 
 @pytest.fixture(autouse=True)
-def _shows_no_key(tmp_path, monkeypatch, capsys, caplog):
+def _assert_no_key_in_output(tmp_path, monkeypatch, capsys, caplog):
+    """Isolate the user's settings, and fail any test that prints or logs an access key.
+
+    Every key in these tests contains "-secret-".
+    """
     for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
     monkeypatch.delenv("PALCLIENT_ACCESS_KEY", raising=False)
@@ -41,173 +48,207 @@ def _shows_no_key(tmp_path, monkeypatch, capsys, caplog):
     assert "-secret-" not in "".join([*capsys.readouterr(), *logged])
 
 
-def write_ini(folder, server, more):
-    path = folder / "client.ini"
-    path.write_text(f"[Network]\nSERVERNAME={server.servername}{more}\n", "utf-8")
+def write_ini(directory, server, extra_text):
+    """Write a client INI file with ``extra_text`` right after the SERVERNAME value."""
+    path = directory / "client.ini"
+    path.write_text(f"[Network]\nSERVERNAME={server.servername}{extra_text}\n", "utf-8")
     return path
 
 
-@pytest.mark.parametrize("key, words", [(None, "needs an access key"), (WRONG, "is not valid")])
-def test_a_missing_or_wrong_key_is_denied_at_once(server, key, words):
-    began = time.monotonic()
+@pytest.mark.parametrize(
+    "key, expected_text", [(None, "needs an access key"), (WRONG_KEY, "is not valid")]
+)
+def test_missing_or_wrong_key_is_denied_immediately(server, key, expected_text):
+    """The key, which contains "-secret-", must not leak into errors or the config's repr."""
+    started_at = time.monotonic()
     with Client(server.servername, access_key=key, timeout=3 * WAIT_TIMEOUT_S) as client:
         for call in (
             lambda: client.checkout("F", wait=None),
             lambda: client.borrow("F", for_s=9),
             client.usage,
         ):
-            with pytest.raises(CheckoutDenied, match=words) as caught:
+            with pytest.raises(CheckoutDenied, match=expected_text) as caught:
                 call()
             assert caught.value.reason == "unauthorized"
             assert caught.value.retryable is False
             assert b"-secret-" not in pickle.dumps(caught.value)
+
+        # These calls need no key.
         assert client.borrowed() == ()
         assert client.status().master is not None
         assert "-secret-" not in repr(client.config)
-    assert time.monotonic() - began < WAIT_TIMEOUT_S
+    assert time.monotonic() - started_at < WAIT_TIMEOUT_S
 
 
-def test_the_argument_comes_before_the_variable_and_that_before_the_file(
-    server, tmp_path, monkeypatch
-):
-    ini = write_ini(tmp_path, server, f"\nlicense_access_key = {KEY}")
+def test_key_precedence_is_argument_then_environment_then_ini(server, tmp_path, monkeypatch):
+    ini = write_ini(tmp_path, server, f"\nlicense_access_key = {VALID_KEY}")
     palclient.checkout("F", ini=ini).checkin()
-    monkeypatch.setenv("PALCLIENT_ACCESS_KEY", WRONG)
+
+    monkeypatch.setenv("PALCLIENT_ACCESS_KEY", WRONG_KEY)
     with pytest.raises(CheckoutDenied):
         palclient.checkout("F", ini=ini)
-    palclient.checkout("F", ini=ini, access_key=f"{KEY}\n").checkin()
-    palclient.seat("F", ini=ini, access_key=KEY).checkin()
 
-    async def work():
-        async with palclient.acheckout("F", ini=ini, access_key=KEY) as lease:
+    palclient.checkout("F", ini=ini, access_key=f"{VALID_KEY}\n").checkin()
+    palclient.seat("F", ini=ini, access_key=VALID_KEY).checkin()
+
+    async def check_out_async():
+        async with palclient.acheckout("F", ini=ini, access_key=VALID_KEY) as lease:
             return lease.valid
 
-    assert asyncio.run(work())
+    assert asyncio.run(check_out_async())
 
 
-def test_a_key_in_another_section_is_not_sent(server, tmp_path):
-    ini = write_ini(tmp_path, server, f"\n[Other]\nLICENSE_ACCESS_KEY={KEY}")
+def test_key_in_another_ini_section_is_not_sent(server, tmp_path):
+    ini = write_ini(tmp_path, server, f"\n[Other]\nLICENSE_ACCESS_KEY={VALID_KEY}")
     with Client(ini=ini) as client:
         with pytest.raises(CheckoutDenied, match="needs an access key"):
             client.checkout("F")
         assert "line 4" in client.config.list_warnings()[0]
 
 
-def test_a_new_key_below_the_old_one_gets_a_warning(server, tmp_path):
-    ini = write_ini(tmp_path, server, f"\nLICENSE_ACCESS_KEY={WRONG}\nLICENSE_ACCESS_KEY={KEY}")
+def test_duplicate_key_line_warns_without_revealing_key(server, tmp_path):
+    ini = write_ini(
+        tmp_path, server, f"\nLICENSE_ACCESS_KEY={WRONG_KEY}\nLICENSE_ACCESS_KEY={VALID_KEY}"
+    )
     (warning,) = palclient.find_servername(ini=ini).list_warnings()
     assert "line 4" in warning
     assert "-secret-" not in warning
 
 
 @pytest.mark.parametrize(
-    "more",
+    "malformed_key_line",
     [
-        f"LICENSE_ACCESS_KEY={KEY}",
-        f"\nTLS=noLICENSE_ACCESS_KEY={KEY}",
+        f"LICENSE_ACCESS_KEY={VALID_KEY}",
+        f"\nTLS=noLICENSE_ACCESS_KEY={VALID_KEY}",
     ],
 )
-def test_no_slip_in_the_file_is_quoted(server, tmp_path, more):
+def test_ini_error_does_not_reveal_key_after_missing_newline(server, tmp_path, malformed_key_line):
+    """The key, which contains "-secret-", has become part of the previous setting's value."""
     with pytest.raises(ConfigError, match=r"line \d") as caught:
-        palclient.checkout("F", ini=write_ini(tmp_path, server, more))
+        palclient.checkout("F", ini=write_ini(tmp_path, server, malformed_key_line))
     assert "-secret-" not in str(caught.value)
 
 
-@pytest.mark.parametrize("key, code", [(KEY, 0), (WRONG, 7)])
-def test_the_commands(server, tmp_path, capsys, key, code):
-    ini = ["--ini", str(write_ini(tmp_path, server, f"\nLICENSE_ACCESS_KEY={key}"))]
-    assert cli.main(["status", *ini]) == 0
-    assert cli.main(["status", *ini, "--usage"]) == code
-    assert cli.main(["exec", *ini, "F", "--", sys.executable, "-c", ""]) == code
-    assert cli.main(["borrow", *ini, "F", "--for", "1h"]) == code
-    assert cli.main(["config", *ini]) == cli.main(["config", *ini, "--json"]) == 0
-    cli.main(["redirect", ini[1], "--to", "1@127.0.0.1", "--dry-run"])
-    cli.main(["doctor", *ini, "--timeout", "30", "--bundle", str(tmp_path / "bundle.zip")])
-    printed = "".join(capsys.readouterr())
-    assert "client.ini, line 3" in printed
-    assert " LICENSE_ACCESS_KEY=***" in printed
-    assert ("Ask the server administrator for an access key" in printed) == bool(code)
-    with zipfile.ZipFile(tmp_path / "bundle.zip") as file:
-        assert "-secret-" not in printed + str([file.read(name) for name in file.namelist()])
+@pytest.mark.parametrize("key, exit_code", [(VALID_KEY, 0), (WRONG_KEY, 7)])
+def test_cli_commands_send_key_and_never_reveal_it(server, tmp_path, capsys, key, exit_code):
+    """Commands that need the key exit with ``exit_code``. Every test key contains "-secret-"."""
+    ini_option = ["--ini", str(write_ini(tmp_path, server, f"\nLICENSE_ACCESS_KEY={key}"))]
+    assert cli.main(["status", *ini_option]) == 0
+    assert cli.main(["status", *ini_option, "--usage"]) == exit_code
+    assert cli.main(["exec", *ini_option, "F", "--", sys.executable, "-c", ""]) == exit_code
+    assert cli.main(["borrow", *ini_option, "F", "--for", "1h"]) == exit_code
+    assert cli.main(["config", *ini_option]) == cli.main(["config", *ini_option, "--json"]) == 0
+    cli.main(["redirect", ini_option[1], "--to", "1@127.0.0.1", "--dry-run"])
+    cli.main(["doctor", *ini_option, "--timeout", "30", "--bundle", str(tmp_path / "bundle.zip")])
+
+    output = "".join(capsys.readouterr())
+    assert "client.ini, line 3" in output
+    assert " LICENSE_ACCESS_KEY=***" in output
+    assert ("Ask the server administrator for an access key" in output) == bool(exit_code)
+    with zipfile.ZipFile(tmp_path / "bundle.zip") as bundle:
+        assert "-secret-" not in output + str([bundle.read(name) for name in bundle.namelist()])
 
 
-def test_the_fake_demands_a_key_and_signs_its_denial(tmp_path):
-    with FakeTriad({"X": 1}, access_key=KEY, signed=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
+def test_fake_triad_requires_access_key_on_every_node(tmp_path):
+    with FakeTriad(
+        {"X": 1}, access_key=VALID_KEY, signed=True, heartbeat_s=SLOW_HEARTBEAT_S
+    ) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
+
+        # A standby's denial is signed, so a client that verifies signatures accepts it.
         standby_first = ",".join(reversed(triad.servername.split(",")))
         with (
             Client(standby_first, publisher_keys=triad.publisher_keys) as client,
             pytest.raises(CheckoutDenied, match="needs an access key"),
         ):
             client.checkout("X")
+
+        # The triad's own helpers supply the key.
         with Client(ini=triad.write_ini(tmp_path / "a.ini")) as client, client.checkout("X"):
             assert triad.usage()["features"][0]["in_use"] == 1
             assert triad.primary.inside("/v1/usage")["features"][0]["in_use"] == 1
+
+        # Even without a quorum, the denial is immediate.
         triad.primary.kill()
         triad.secondary.kill()
         with Client(triad.servername) as client, pytest.raises(CheckoutDenied, match="access key"):
             client.checkout("X", timeout=3600)
 
 
-@pytest.mark.parametrize("first", [f"\nLICENSE_ACCESS_KEY={WRONG}", ""], ids=["other", "none"])
-@pytest.mark.parametrize("is_default", [True, False])
-def test_a_running_program_follows_the_key_in_its_file(tmp_path, first, is_default):
+@pytest.mark.parametrize(
+    "initial_key_line", [f"\nLICENSE_ACCESS_KEY={WRONG_KEY}", ""], ids=["other", "none"]
+)
+@pytest.mark.parametrize("use_default_client", [True, False])
+def test_running_client_reclaims_seat_with_rotated_key_from_ini(
+    tmp_path, initial_key_line, use_default_client
+):
     with ServerProcess(tmp_path / "server") as server:
+        # Seats are released after 1 s without touch(), and reclaimed by the next touch().
         server.options_file.write_text("TIMEOUTALL 1\n")
-        (keys := tmp_path / "keys").write_text(f"{WRONG}\n")
-        server.start(*(("--access-keys", keys) if first else ()))
-        ini = write_ini(tmp_path, server, first)
+        # Until the rotation, the server accepts WRONG_KEY, or requires no key.
+        (keys_file := tmp_path / "keys").write_text(f"{WRONG_KEY}\n")
+        server.start(*(("--access-keys", keys_file) if initial_key_line else ()))
+        ini = write_ini(tmp_path, server, initial_key_line)
         with Client(ini=ini) as client:
-            lease = palclient.checkout("F", ini=ini) if is_default else client.checkout("F")
+            lease = palclient.checkout("F", ini=ini) if use_default_client else client.checkout("F")
             lease.touch()
-            wait_until(lambda: not lease.valid, "it is idle")
-            write_ini(tmp_path, server, f"\nLICENSE_ACCESS_KEY={KEY}\n")
-            keys.write_text(f"{KEY}\n")
+            wait_until(lambda: not lease.valid, "the idle seat is released")
+
+            # Rotate the key on both sides.
+            write_ini(tmp_path, server, f"\nLICENSE_ACCESS_KEY={VALID_KEY}\n")
+            keys_file.write_text(f"{VALID_KEY}\n")
             server.kill()
-            server.start("--access-keys", keys)
-            wait_until(lambda: lease.touch() or lease.valid, "it has the seat again")
+            server.start("--access-keys", keys_file)
+
+            wait_until(lambda: lease.touch() or lease.valid, "the seat is reclaimed")
             lease.checkin()
 
 
-@pytest.mark.parametrize("first", [f"\nLICENSE_ACCESS_KEY={WRONG}", ""], ids=["other", "none"])
-def test_a_new_key_in_the_file_costs_no_second_shared_seat(tmp_path, first):
+@pytest.mark.parametrize(
+    "initial_key_line", [f"\nLICENSE_ACCESS_KEY={WRONG_KEY}", ""], ids=["other", "none"]
+)
+def test_seat_stays_shared_after_key_changes_in_ini(tmp_path, initial_key_line):
     with ServerProcess(tmp_path / "server") as server:
-        ini = write_ini(tmp_path, server.start(), first)
+        ini = write_ini(tmp_path, server.start(), initial_key_line)
         with palclient.seat("F", ini=ini) as before:
-            write_ini(tmp_path, server, f"\nLICENSE_ACCESS_KEY={KEY}\n")
+            write_ini(tmp_path, server, f"\nLICENSE_ACCESS_KEY={VALID_KEY}\n")
             with palclient.seat("F", ini=ini) as after:
                 assert after.id == before.id
                 assert server.pool()["in_use"] == 1
 
 
 @pytest.mark.parametrize(
-    "text",
+    "new_ini_text",
     [
-        f"[Network]\nSERVERNAME=1@127.0.0.1\nLICENSE_ACCESS_KEY={WRONG}\n",
-        f"[Network]\nSERVERNAME=OURS\nTLS=yes\nLICENSE_ACCESS_KEY={WRONG}\n",
-        f"[Network]\nSERVERNAME=OURS\nLICENSE_ACCESS_KEY={WRONG} half\n",
+        f"[Network]\nSERVERNAME=1@127.0.0.1\nLICENSE_ACCESS_KEY={WRONG_KEY}\n",
+        f"[Network]\nSERVERNAME=OURS\nTLS=yes\nLICENSE_ACCESS_KEY={WRONG_KEY}\n",
+        f"[Network]\nSERVERNAME=OURS\nLICENSE_ACCESS_KEY={WRONG_KEY} half\n",
         "",
     ],
     ids=["for other servers", "only for TLS", "unusable", "broken file"],
 )
-def test_a_running_program_keeps_its_key_if_the_new_one_is_not_for_it(server, tmp_path, text):
-    ini = write_ini(tmp_path, server, f"\nLICENSE_ACCESS_KEY={KEY}")
+def test_running_client_keeps_key_when_new_ini_does_not_apply(server, tmp_path, new_ini_text):
+    """The new file is invalid, or its key is meant for other servers or only for TLS."""
+    ini = write_ini(tmp_path, server, f"\nLICENSE_ACCESS_KEY={VALID_KEY}")
     with Client(ini=ini) as client:
         client.checkout("F").checkin()
-        ini.write_text(text.replace("OURS", server.servername))
+        # OURS is a placeholder for the current server.
+        ini.write_text(new_ini_text.replace("OURS", server.servername))
         with client.checkout("F") as lease:
             assert lease.valid
 
 
-def test_an_unusable_key_in_the_file_is_a_warning_until_a_server_asks(server, tmp_path, caplog):
-    """A program of 0.2.0 may have a line of that name for a purpose of its own."""
-    line = f"\nLICENSE_ACCESS_KEY={KEY} für Köln"
-    with ServerProcess(tmp_path / "open") as unguarded:
-        ini = write_ini(tmp_path, unguarded.start(), line)
+def test_malformed_key_is_only_warning_unless_server_requires_key(server, tmp_path, caplog):
+    """An application written for 0.2.0 may use LICENSE_ACCESS_KEY for its own purposes."""
+    malformed_line = f"\nLICENSE_ACCESS_KEY={VALID_KEY} für Köln"
+    with ServerProcess(tmp_path / "open") as open_server:
+        ini = write_ini(tmp_path, open_server.start(), malformed_line)
         with Client(ini=ini) as client, client.checkout("F") as lease:
             assert lease.valid
     assert "line 3: LICENSE_ACCESS_KEY is ignored" in caplog.text
-    with Client(ini=write_ini(tmp_path, server, line)) as client:
+
+    # This server requires a key.
+    with Client(ini=write_ini(tmp_path, server, malformed_line)) as client:
         for call in (lambda: client.checkout("F"), client.usage):
             with pytest.raises(CheckoutDenied, match="line 3: LICENSE_ACCESS_KEY is") as caught:
                 call()

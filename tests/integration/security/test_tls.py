@@ -1,4 +1,4 @@
-"""Test TLS: which servers are trusted, and what is said of the others."""
+"""Test which TLS servers the client trusts, and how it reports the others."""
 
 from __future__ import annotations
 
@@ -35,51 +35,56 @@ from tests.support.transport.tls import (
 
 LONG_AGO = dt.datetime(2020, 1, 1, tzinfo=dt.UTC)
 NEXT_CENTURY = dt.datetime(2101, 1, 1, tzinfo=dt.UTC)
-Context = Callable[[], ssl.SSLContext]
+ContextFactory = Callable[[], ssl.SSLContext]
 
 
 @pytest.fixture(scope="module")
 def ca_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Write the certificate of the tests' authority."""
+    """Write the test CA's certificate to a file."""
     path = tmp_path_factory.mktemp("tls") / "ca.pem"
     CA.cert_pem.write_to_path(path)
     return path
 
 
-def address_as_name(name: str = "127.0.0.1") -> ssl.SSLContext:
-    """Return the context of a server whose certificate has DNS:127.0.0.1, an easy mistake."""
+def server_context_with_dns_name(name: str = "127.0.0.1") -> ssl.SSLContext:
+    """Return a server context whose certificate lists ``name`` as a DNS name.
+
+    Listing an IP address this way is a common mistake, which trustme cannot reproduce.
+    """
     issued = CA.issue_cert("127.0.0.1")
-    right = x509.load_pem_x509_certificate(issued.cert_chain_pems[0].bytes())
-    key = serialization.load_pem_private_key(CA.private_key_pem.bytes(), None)
-    assert isinstance(key, ec.EllipticCurvePrivateKey)
-    wrong = (
+    template = x509.load_pem_x509_certificate(issued.cert_chain_pems[0].bytes())
+    ca_key = serialization.load_pem_private_key(CA.private_key_pem.bytes(), None)
+    assert isinstance(ca_key, ec.EllipticCurvePrivateKey)
+    certificate = (
         x509.CertificateBuilder()
-        .subject_name(right.subject)
-        .issuer_name(right.issuer)
-        .public_key(right.public_key())
+        .subject_name(template.subject)
+        .issuer_name(template.issuer)
+        .public_key(template.public_key())
         .serial_number(1)
         .not_valid_before(LONG_AGO)
         .not_valid_after(NEXT_CENTURY)
         .add_extension(x509.SubjectAlternativeName([x509.DNSName(name)]), critical=False)
-        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), False)
-        .sign(key, hashes.SHA256())
+        .add_extension(
+            x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), False
+        )
+        .sign(ca_key, hashes.SHA256())
     )
-    pem = wrong.public_bytes(serialization.Encoding.PEM)
+    pem = certificate.public_bytes(serialization.Encoding.PEM)
     return server_context(trustme.LeafCert(issued.private_key_pem.bytes(), pem, []))
 
 
 @contextmanager
-def master(context: ssl.SSLContext) -> Iterator[tuple[StubMaster, str]]:
+def run_tls_master(context: ssl.SSLContext) -> Iterator[tuple[StubMaster, str]]:
     """Run a master behind TLS; yield it with its SERVERNAME."""
     behavior = StubMaster()
     with faulty_servers.StubServer(with_tls(context, behavior)) as server:
         yield behavior, f"{server.port}@127.0.0.1"
 
 
-def refusal(context: ssl.SSLContext, ca_file: Path) -> str:
-    """Return what the error says of a server with this context."""
+def handshake_error_message(context: ssl.SSLContext, ca_file: Path) -> str:
+    """Attempt a checkout from a server with this TLS context; return the client's error message."""
     with (
-        master(context) as (behavior, servername),
+        run_tls_master(context) as (behavior, servername),
         Client(servername, tls=str(ca_file)) as client,
         pytest.raises(NoServerReachable) as caught,
     ):
@@ -88,11 +93,10 @@ def refusal(context: ssl.SSLContext, ca_file: Path) -> str:
     return str(caught.value)
 
 
-def test_seats_are_taken_renewed_and_returned_over_tls(ca_file: Path) -> None:
-    """S2: the address in SERVERNAME is what the certificate must be for."""
+def test_checkout_renewal_and_checkin_work_over_tls(ca_file: Path) -> None:
     context = trusted_server_context()
     with (
-        master(context) as (behavior, servername),
+        run_tls_master(context) as (behavior, servername),
         Client(servername, tls=str(ca_file)) as client,
     ):
         with client.checkout("X") as lease:
@@ -102,28 +106,27 @@ def test_seats_are_taken_renewed_and_returned_over_tls(ca_file: Path) -> None:
         assert [method for _, method, _ in behavior.request_log] == ["PUT", "POST", "DELETE"]
 
 
-def test_an_event_loop_uses_the_same_tls(ca_file: Path) -> None:
-    """S5: both runners share one implementation."""
+def test_async_checkouts_work_over_tls(ca_file: Path) -> None:
 
     async def check_out(servername: str) -> None:
         async with AsyncClient(servername, tls=str(ca_file)) as client:
             leases = await asyncio.gather(*(client.checkout("X") for _ in range(5)))
             assert all(lease.valid for lease in leases)
 
-    with master(trusted_server_context()) as (_, servername):
+    with run_tls_master(trusted_server_context()) as (_, servername):
         asyncio.run(check_out(servername))
 
 
-def test_a_second_connection_resumes_the_session(ca_file: Path) -> None:
-    """S4: a failover pays no full handshake where the server allows it."""
+def test_second_connection_resumes_tls_session(ca_file: Path) -> None:
     resumed: list[bool | None] = []
-    context, behavior = trusted_server_context(), StubMaster()
+    context = trusted_server_context()
+    behavior = StubMaster()
 
-    def serve(visit: faulty_servers.StubConnection) -> None:
-        with context.wrap_socket(visit.sock, server_side=True) as sock:
-            visit.sock = sock
+    def serve(connection: faulty_servers.StubConnection) -> None:
+        with context.wrap_socket(connection.sock, server_side=True) as sock:
+            connection.sock = sock
             resumed.append(sock.session_reused)
-            behavior(visit)
+            behavior(connection)
 
     with (
         faulty_servers.StubServer(serve) as server,
@@ -136,7 +139,7 @@ def test_a_second_connection_resumes_the_session(ca_file: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "context, words",
+    "make_server_context, expected_text",
     [
         pytest.param(
             lambda: server_context(trustme.CA().issue_cert("127.0.0.1")),
@@ -148,8 +151,10 @@ def test_a_second_connection_resumes_the_session(ca_file: Path) -> None:
             "its certificate is for lic2.example, 10.0.0.2, not 127.0.0.1",
             id="other name",
         ),
-        pytest.param(lambda: address_as_name("a\x1b[2J"), r"for a\x1b[2J, not", id="escape"),
-        pytest.param(address_as_name, r"(DNS:127.0.0.1)", id="address as a name"),
+        pytest.param(
+            lambda: server_context_with_dns_name("a\x1b[2J"), r"for a\x1b[2J, not", id="escape"
+        ),
+        pytest.param(server_context_with_dns_name, r"(DNS:127.0.0.1)", id="address as a name"),
         pytest.param(
             lambda: server_context(CA.issue_cert("127.0.0.1", not_after=LONG_AGO)),
             "has expired, or this computer's clock",
@@ -162,114 +167,110 @@ def test_a_second_connection_resumes_the_session(ca_file: Path) -> None:
         ),
     ],
 )
-def test_each_untrusted_certificate_has_its_own_words(
-    context: Context, words: str, ca_file: Path
+def test_certificate_error_states_specific_cause(
+    make_server_context: ContextFactory, expected_text: str, ca_file: Path
 ) -> None:
-    """S3."""
-    assert words in refusal(context(), ca_file)
+    assert expected_text in handshake_error_message(make_server_context(), ca_file)
 
 
-def test_both_names_are_told_with_the_context_of_an_application(ca_file: Path) -> None:
-    """S3: that context is not changed for it."""
-    own = ssl.create_default_context(cafile=ca_file)
+def test_hostname_mismatch_names_both_hosts_with_custom_context(ca_file: Path) -> None:
+    """Reading the certificate's names must not disable verification in the caller's context."""
+    client_context = ssl.create_default_context(cafile=ca_file)
     with (
-        master(server_context(CA.issue_cert("lic2.example"))) as (_, servername),
-        Client(servername, tls=own) as client,
+        run_tls_master(server_context(CA.issue_cert("lic2.example"))) as (_, servername),
+        Client(servername, tls=client_context) as client,
         pytest.raises(NoServerReachable, match=r"is for lic2\.example, not 127\.0\.0\.1"),
     ):
         client.checkout("X", timeout=0)
-    assert own.check_hostname
+    assert client_context.check_hostname
 
 
-def test_the_ca_file_may_be_a_path_object(ca_file: Path) -> None:
-    """S1."""
+def test_ca_file_can_be_path_object(ca_file: Path) -> None:
     with (
-        master(trusted_server_context()) as (_, servername),
+        run_tls_master(trusted_server_context()) as (_, servername),
         Client(servername, tls=ca_file) as client,
     ):
         client.checkout("X", timeout=5).checkin()
 
 
-def test_no_argument_switches_the_verification_off() -> None:
-    """S2: nor does a wrong one select the certificates of the system."""
-    careless = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    careless.check_hostname = False
-    for given in (careless, "", b"ca.pem"):
+def test_unverified_context_and_invalid_tls_values_are_rejected() -> None:
+    unverified_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    unverified_context.check_hostname = False
+    for tls_argument in (unverified_context, "", b"ca.pem"):
         with (
             pytest.raises(ConfigError, match="tls must be"),
-            Client("1@127.0.0.1", tls=given) as client,  # type: ignore[arg-type]
+            Client("1@127.0.0.1", tls=tls_argument) as client,  # type: ignore[arg-type]
         ):
             client.checkout("X", timeout=0)
 
 
-def test_a_server_that_wants_a_client_certificate_is_named(ca_file: Path) -> None:
-    """S3."""
+def test_required_client_certificate_is_reported(ca_file: Path) -> None:
     context = trusted_server_context()
     context.verify_mode = ssl.CERT_REQUIRED
     CA.configure_trust(context)
-    assert "client certificate" in refusal(context, ca_file)
+    assert "client certificate" in handshake_error_message(context, ca_file)
 
 
-def test_a_server_with_an_old_version_is_named(ca_file: Path) -> None:
-    """S3."""
+def test_tls_version_mismatch_is_reported(ca_file: Path) -> None:
     context = trusted_server_context()
     context.maximum_version = ssl.TLSVersion.TLSv1_2
-    wants = ssl.create_default_context(cafile=str(ca_file))
-    wants.minimum_version = ssl.TLSVersion.TLSv1_3
+    client_context = ssl.create_default_context(cafile=str(ca_file))
+    client_context.minimum_version = ssl.TLSVersion.TLSv1_3
     with (
-        master(context) as (_, servername),
-        Client(servername, tls=wants) as client,
+        run_tls_master(context) as (_, servername),
+        Client(servername, tls=client_context) as client,
         pytest.raises(NoServerReachable, match="no TLS version in common"),
     ):
         client.checkout("X", timeout=0)
 
 
-def test_plain_and_tls_are_told_apart(ca_file: Path) -> None:
-    """S2: never a downgrade, in either direction."""
+def test_tls_client_reports_plain_http_server(ca_file: Path) -> None:
 
-    def answers_anything(visit: faulty_servers.StubConnection) -> None:
-        visit.sock.recv(100)
-        visit.send(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n")
+    def respond_bad_request(connection: faulty_servers.StubConnection) -> None:
+        connection.sock.recv(100)
+        connection.send(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n")
 
-    with faulty_servers.StubServer(answers_anything) as plain:
-        servername = f"{plain.port}@127.0.0.1"
+    with faulty_servers.StubServer(respond_bad_request) as plain_server:
+        servername = f"{plain_server.port}@127.0.0.1"
         with (
             Client(servername, tls=str(ca_file)) as client,
             pytest.raises(NoServerReachable, match=r"no TLS.*does not speak TLS"),
         ):
             client.checkout("X", timeout=0)
+
     with (
-        master(trusted_server_context()) as (_, servername),
+        run_tls_master(trusted_server_context()) as (_, servername),
         Client(servername) as client,
         pytest.raises(NoServerReachable, match="set TLS=yes"),
     ):
         client.checkout("X", timeout=0)
 
 
-@pytest.mark.parametrize("place", [0, 1, 2])
-@pytest.mark.parametrize("wants_tls", [True, False])
-def test_one_node_of_the_other_kind_costs_no_seat(
-    place: int, *, wants_tls: bool, ca_file: Path
+@pytest.mark.parametrize("mismatched_index", [0, 1, 2])
+@pytest.mark.parametrize("use_tls", [True, False])
+def test_checkout_skips_node_with_mismatched_tls_mode(
+    mismatched_index: int, *, use_tls: bool, ca_file: Path
 ) -> None:
-    """S2, S3: one of three nodes speaks TLS and the others do not, or the other way round."""
-    plain, by_tls = StubMaster(), StubMaster()
-    tls = str(ca_file) if wants_tls else False
+    """One of three nodes uses plain HTTP although the client uses TLS, or the other way round."""
+    plain_master = StubMaster()
+    tls_master = StubMaster()
+    tls = str(ca_file) if use_tls else False
     with (
-        faulty_servers.StubServer(plain) as plain_server,
-        faulty_servers.StubServer(with_tls(trusted_server_context(), by_tls)) as tls_server,
+        faulty_servers.StubServer(plain_master) as plain_server,
+        faulty_servers.StubServer(with_tls(trusted_server_context(), tls_master)) as tls_server,
     ):
-        usable, other = (tls_server, plain_server) if wants_tls else (plain_server, tls_server)
-        entries = [f"{usable.port}@127.0.0.1", f"{usable.port}@localhost"]
-        entries.insert(place, f"{other.port}@127.0.0.1")
+        matching, mismatched = (tls_server, plain_server) if use_tls else (plain_server, tls_server)
+        entries = [f"{matching.port}@127.0.0.1", f"{matching.port}@localhost"]
+        entries.insert(mismatched_index, f"{mismatched.port}@127.0.0.1")
         with Client(",".join(entries), tls=tls) as client:
             client.checkout("X", timeout=5).checkin()
             nodes = client.status().nodes
-    assert [node.reachable for node in nodes] == [index != place for index in range(3)]
-    assert not (plain if wants_tls else by_tls).request_log
+
+    assert [node.reachable for node in nodes] == [index != mismatched_index for index in range(3)]
+    assert not (plain_master if use_tls else tls_master).request_log
 
 
-def test_a_silent_handshake_ends_at_the_deadline(ca_file: Path) -> None:
-    """S4: a black hole in a handshake costs what any black hole costs; nothing was sent."""
+def test_stalled_handshake_times_out(ca_file: Path) -> None:
     with (
         faulty_servers.StubServer(faulty_servers.never_responds) as server,
         Client(f"{server.port}@127.0.0.1", tls=str(ca_file)) as client,
@@ -280,11 +281,13 @@ def test_a_silent_handshake_ends_at_the_deadline(ca_file: Path) -> None:
     assert "did not complete the TLS handshake" in caught.value.probes[0].detail
 
 
-def test_a_bad_ca_file_is_named(tmp_path: Path) -> None:
-    """S3: the file, and what is wrong with it."""
+def test_missing_or_empty_ca_file_is_named_in_error(tmp_path: Path) -> None:
     empty = tmp_path / "empty.pem"
     empty.write_text("")
-    for path, words in ((tmp_path / "none.pem", "No such file"), (empty, "has no certificate")):
+    for path, expected_text in (
+        (tmp_path / "none.pem", "No such file"),
+        (empty, "has no certificate"),
+    ):
         with (
             Client("1@127.0.0.1", tls=str(path)) as client,
             faulty_servers.StubServer(faulty_servers.never_responds) as server,
@@ -292,20 +295,21 @@ def test_a_bad_ca_file_is_named(tmp_path: Path) -> None:
             pytest.raises(NoServerReachable) as caught,
         ):
             client.checkout("X", timeout=0)
-        assert words in str(caught.value)
+        assert expected_text in str(caught.value)
         assert path.name in str(caught.value)
 
 
-# --- where the settings come from -----------------------------------------------------------------
+# --- settings -------------------------------------------------------------------------------------
 
 
-def test_the_ini_file_can_require_tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """S1: beside SERVERNAME; CAFILE is relative to the INI file."""
+def test_ini_enables_tls_with_ca_file_relative_to_ini(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for variable in ("PALCLIENT_TLS", "PALCLIENT_CAFILE"):
         monkeypatch.delenv(variable, raising=False)
     CA.cert_pem.write_to_path(tmp_path / "ca.pem")
     ini = tmp_path / "client.ini"
-    with master(trusted_server_context()) as (_, servername):
+    with run_tls_master(trusted_server_context()) as (_, servername):
         ini.write_text(f"[License]\nSERVERNAME={servername}\nTLS=yes\nCAFILE=ca.pem\n")
         with Client(ini=ini) as client, client.checkout("X") as lease:
             assert lease.valid
@@ -316,38 +320,41 @@ def test_the_ini_file_can_require_tls(tmp_path: Path, monkeypatch: pytest.Monkey
     assert tls.ca_file == str(tmp_path / "ca.pem")
 
 
-def test_variables_outrank_the_ini_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """S1."""
+def test_tls_environment_variables_override_ini(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     ini = tmp_path / "client.ini"
     ini.write_text("[License]\nSERVERNAME=1@lic1\nTLS=yes\n")
     monkeypatch.setenv("PALCLIENT_TLS", "no")
     assert not find_servername(ini=ini).tls.wanted
+
     monkeypatch.setenv("PALCLIENT_CAFILE", "/etc/ca.pem")
     monkeypatch.delenv("PALCLIENT_TLS")
     assert find_servername(ini=ini).tls.ca_file == "/etc/ca.pem"
-    assert find_servername(servers="1@lic1").tls.wanted, "trusted certificates are to be checked"
+    assert find_servername(servers="1@lic1").tls.wanted, "a CA file implies TLS"
+
     monkeypatch.setenv("PALCLIENT_TLS", "maybe")
     with pytest.raises(ConfigError, match="TLS must be yes or no, got maybe"):
         find_servername(ini=ini)
 
 
-def test_a_connection_that_is_reset_before_its_handshake_is_closed():
-    """As when a server is killed between accepting a connection and reading from it."""
+def test_reset_before_handshake_leaks_no_socket():
+    """This happens when a server is killed between accepting a connection and reading from it."""
     skip_without_tcp_resets()
     is_connected = threading.Event()
 
-    def resets_at_once(visit):
+    def reset_connection(connection):
         is_connected.wait(WAIT_TIMEOUT_S)
-        visit.reset()
+        connection.reset()
 
     with (
-        faulty_servers.StubServer(resets_at_once) as server,
+        faulty_servers.StubServer(reset_connection) as server,
         socket.create_connection(("127.0.0.1", server.port), WAIT_TIMEOUT_S) as sock,
     ):
         is_connected.set()
         assert select.select([sock], [], [], WAIT_TIMEOUT_S)[0]
-        with warnings.catch_warnings(record=True, action="always") as unclosed:
+        with warnings.catch_warnings(record=True, action="always") as resource_warnings:
             with pytest.raises(ConnectionError):
                 TlsHandshake(ssl.create_default_context(), None).wrap_socket(sock, "localhost")
             gc.collect()
-    assert [str(each.message) for each in unclosed] == []
+    assert [str(warning.message) for warning in resource_warnings] == []

@@ -1,6 +1,6 @@
-"""All connections to a server fall silent at once, while new ones work.
+"""All existing connections to a server silently stop working, while new ones succeed.
 
-A firewall that lost its table does this, and a laptop that changed its address.
+This happens when a firewall loses its connection table, or a laptop changes its address.
 """
 
 from __future__ import annotations
@@ -19,83 +19,90 @@ from tests.support.stubs.scripted_nodes import StubMaster
 TTL_S = b"4.0"
 
 
-class ForgetfulFirewall:
-    """A master behind a firewall that drops what belongs to older connections."""
+class ConnectionDroppingFirewall:
+    """A stub master behind a firewall that can silently drop all established connections."""
 
     def __init__(self) -> None:
         self.master = StubMaster(TTL_S)
-        self.oldest = 0
-        self.dropped: list[str] = []
-        self.passed: list[str] = []
+        self.first_live_connection = 0
+        self.dropped_targets: list[str] = []
+        self.forwarded_targets: list[str] = []
 
-    def __call__(self, visit: faulty_servers.StubConnection) -> None:
-        """Serve one connection."""
-        while request := visit.read_request():
+    def __call__(self, connection: faulty_servers.StubConnection) -> None:
+        """Respond as the master, unless the firewall has dropped this connection."""
+        while request := connection.read_request():
             target = request.decode("ascii").split(" ", 2)[1]
-            if visit.number < self.oldest:
-                self.dropped.append(target)
-                visit.wait_for_disconnect()
+            if connection.number < self.first_live_connection:
+                self.dropped_targets.append(target)
+                connection.wait_for_disconnect()
                 return
-            self.passed.append(target)
-            visit.send(self.master.respond(request).replace(b'"ttl_s":180', b'"ttl_s":' + TTL_S))
+            self.forwarded_targets.append(target)
+            connection.send(
+                self.master.respond(request).replace(b'"ttl_s":180', b'"ttl_s":' + TTL_S)
+            )
 
-    def lose_table(self, server: faulty_servers.StubServer) -> None:
-        """Silence every connection that exists now."""
-        self.passed.clear()
-        self.oldest = len(server.connections)
+    def drop_existing_connections(self, server: faulty_servers.StubServer) -> None:
+        """Ignore all further requests on the server's current connections; new ones still work."""
+        self.forwarded_targets.clear()
+        self.first_live_connection = len(server.connections)
 
 
-@pytest.mark.parametrize("idle", [1, 8, 31])
-def test_a_lease_survives_with_one_attempt_lost(idle: int) -> None:
-    """One attempt is lost, the next dials."""
-    firewall, events = ForgetfulFirewall(), list[Event]()
+@pytest.mark.parametrize("idle_count", [1, 8, 31])
+def test_renewal_reconnects_after_one_attempt_on_dead_connection(idle_count: int) -> None:
+    """Trying every dead connection in the pool could take longer than the lease lasts."""
+    firewall = ConnectionDroppingFirewall()
+    events = list[Event]()
     with (
         faulty_servers.StubServer(firewall) as server,
         Client(f"{server.port}@127.0.0.1", on_event=events.append) as client,
     ):
-        at_once = threading.Barrier(idle + 1)
+        # Concurrent checkouts fill the connection pool.
+        barrier = threading.Barrier(idle_count + 1)
 
         def check_out() -> object:
-            at_once.wait(10)
+            barrier.wait(10)
             return client.checkout("X")
 
-        with ThreadPoolExecutor(idle + 1) as pool:
-            leases = [each.result() for each in [pool.submit(check_out) for _ in range(idle + 1)]]
-        lease, *others = leases
-        for other in others:
-            other.checkin()  # type: ignore[attr-defined]
-        firewall.lose_table(server)
-        wait_until(lambda: "/v1/renewals" in firewall.passed, "the lease is renewed")
-        assert firewall.dropped.count("/v1/renewals") == 1
+        with ThreadPoolExecutor(idle_count + 1) as executor:
+            leases = [
+                future.result()
+                for future in [executor.submit(check_out) for _ in range(idle_count + 1)]
+            ]
+        lease, *other_leases = leases
+        for other_lease in other_leases:
+            other_lease.checkin()  # type: ignore[attr-defined]
+
+        firewall.drop_existing_connections(server)
+        wait_until(lambda: "/v1/renewals" in firewall.forwarded_targets, "the lease is renewed")
+        assert firewall.dropped_targets.count("/v1/renewals") == 1
         assert lease.valid  # type: ignore[attr-defined]
         assert not [event for event in events if isinstance(event, Lost)]
 
 
-def test_a_status_finds_the_server() -> None:
-    """The same for ``Client.status``, which asks each server once: then on a new connection."""
-    firewall = ForgetfulFirewall()
+def test_status_reconnects_when_idle_connection_is_dead() -> None:
+    firewall = ConnectionDroppingFirewall()
     with (
         faulty_servers.StubServer(firewall) as server,
         Client(f"{server.port}@127.0.0.1") as client,
     ):
         assert client.status().nodes[0].reachable
-        firewall.lose_table(server)
+        firewall.drop_existing_connections(server)
         assert client.status(timeout=1).nodes[0].reachable
 
 
-def test_an_async_checkout_needs_one_attempt_more() -> None:
-    """The same on an event loop, for a checkout and a return."""
-    firewall = ForgetfulFirewall()
+def test_async_checkout_and_checkin_recover_from_dead_connections() -> None:
+    firewall = ConnectionDroppingFirewall()
 
-    async def check_out_twice(server: faulty_servers.StubServer) -> None:
+    async def check_out_around_connection_loss(server: faulty_servers.StubServer) -> None:
         async with AsyncClient(f"{server.port}@127.0.0.1") as client:
             first, second = await asyncio.gather(client.checkout("X"), client.checkout("X"))
             await first.checkin()
-            firewall.lose_table(server)
+            firewall.drop_existing_connections(server)
             third = await client.checkout("X")
             assert third.state is LeaseState.HELD
             await second.checkin()
 
     with faulty_servers.StubServer(firewall) as server:
-        asyncio.run(check_out_twice(server))
-    assert len([target for target in firewall.dropped if "checkouts" in target]) <= 2
+        asyncio.run(check_out_around_connection_loss(server))
+    # At most one wasted attempt each for the checkout and the check-in.
+    assert len([target for target in firewall.dropped_targets if "checkouts" in target]) <= 2

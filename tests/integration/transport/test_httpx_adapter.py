@@ -1,4 +1,4 @@
-"""Test calls through a transport that the user injects."""
+"""Test requests through an httpx transport or client that the application injects."""
 
 from __future__ import annotations
 
@@ -32,21 +32,22 @@ from tests.support.transport.httpx_calls import (
 )
 
 
-def test_a_mock_gets_the_request_and_its_reply_is_returned() -> None:
-    """API: an injected ``transport=`` replaces the built-in transport."""
-    seen: list[httpx.Request] = []
+def test_adapter_passes_request_and_response_through() -> None:
+    """``send_to_mock`` sends a fixed checkout request, with ID 7, to an httpx.MockTransport."""
+    requests: list[httpx.Request] = []
 
     def handler(request: httpx.Request) -> httpx.Response:
-        seen.append(request)
+        requests.append(request)
         return httpx.Response(201, json={"good": True})
 
-    end = send_to_mock(handler)
-    assert isinstance(end, HttpResponse)
-    assert end.request_id == 7
-    assert end.status == 201
-    assert end.content_type == "application/json"
-    assert end.body.replace(b" ", b"") == b'{"good":true}'
-    [request] = seen
+    result = send_to_mock(handler)
+    assert isinstance(result, HttpResponse)
+    assert result.request_id == 7
+    assert result.status == 201
+    assert result.content_type == "application/json"
+    assert result.body.replace(b" ", b"") == b'{"good":true}'
+
+    [request] = requests
     assert request.method == "PUT"
     assert str(request.url) == "http://lic1.example:27000/v1/checkouts/x"
     assert request.content == b"{}"
@@ -55,241 +56,229 @@ def test_a_mock_gets_the_request_and_its_reply_is_returned() -> None:
     assert request.headers["user-agent"].startswith("palclient/")
 
 
-def test_a_hanging_mock_is_abandoned_at_the_deadline() -> None:
-    """The deadline holds although an injected transport cannot be interrupted."""
-    gate = threading.Event()
+def test_hanging_transport_times_out_at_deadline() -> None:
+    """The deadline applies although an injected transport cannot be interrupted."""
+    unblock = threading.Event()
 
     def handler(_request: httpx.Request) -> httpx.Response:
-        gate.wait(30)
+        unblock.wait(30)
         return httpx.Response(200)
 
-    end = send_to_mock(handler, response_timeout_s=0.1)
-    gate.set()
-    assert isinstance(end, RequestFailure)
-    assert end.kind == FailureKind.TIMED_OUT
-    assert end.sent is True
+    result = send_to_mock(handler, response_timeout_s=0.1)
+    unblock.set()
+    assert isinstance(result, RequestFailure)
+    assert result.kind == FailureKind.TIMED_OUT
+    assert result.sent is True
 
 
-def refused(request: httpx.Request) -> httpx.Response:
-    """Raise like httpx: its own error, caused by the system's."""
+def raise_connection_refused(request: httpx.Request) -> httpx.Response:
+    """Raise a ConnectError that is caused by ECONNREFUSED, as httpx does."""
     error = httpx.ConnectError("Connection refused", request=request)
     error.__cause__ = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
     raise error
 
 
-def raising(kind: type[httpx.TransportError]) -> Handler:
-    """Build a handler that raises this error."""
+def make_failing_handler(error_type: type[httpx.TransportError]) -> Handler:
+    """Return an ``httpx.MockTransport`` handler that raises this error."""
 
     def handler(request: httpx.Request) -> httpx.Response:
-        raise kind("in its own words", request=request)
+        raise error_type("in its own words", request=request)
 
     return handler
 
 
-FAILURES: list[tuple[Handler, FailureKind, bool]] = [
-    (refused, FailureKind.REFUSED, False),
-    (raising(httpx.ConnectError), FailureKind.UNREACHABLE, False),
-    (raising(httpx.ConnectTimeout), FailureKind.TIMED_OUT, False),
-    (raising(httpx.ReadTimeout), FailureKind.TIMED_OUT, True),
-    (raising(httpx.ReadError), FailureKind.RESET, True),
-    (raising(httpx.RemoteProtocolError), FailureKind.CUT_SHORT, True),
+HTTPX_ERROR_CASES: list[tuple[Handler, FailureKind, bool]] = [
+    (raise_connection_refused, FailureKind.REFUSED, False),
+    (make_failing_handler(httpx.ConnectError), FailureKind.UNREACHABLE, False),
+    (make_failing_handler(httpx.ConnectTimeout), FailureKind.TIMED_OUT, False),
+    (make_failing_handler(httpx.ReadTimeout), FailureKind.TIMED_OUT, True),
+    (make_failing_handler(httpx.ReadError), FailureKind.RESET, True),
+    (make_failing_handler(httpx.RemoteProtocolError), FailureKind.CUT_SHORT, True),
 ]
 
 
-@pytest.mark.parametrize("handler,outcome,sent", FAILURES)
-def test_httpx_errors_become_outcomes(
+@pytest.mark.parametrize("handler,expected_kind,expected_sent", HTTPX_ERROR_CASES)
+def test_httpx_errors_map_to_failure_kinds(
     handler: Handler,
-    outcome: FailureKind,
-    sent: bool,  # noqa: FBT001 - a column of the table
+    expected_kind: FailureKind,
+    expected_sent: bool,  # noqa: FBT001 - parametrized
 ) -> None:
-    """Protocol page, "Problems", last row."""
-    end = send_to_mock(handler)
-    assert isinstance(end, RequestFailure)
-    assert end.kind == outcome
-    assert end.sent == sent
-    assert end.detail
+    result = send_to_mock(handler)
+    assert isinstance(result, RequestFailure)
+    assert result.kind == expected_kind
+    assert result.sent == expected_sent
+    assert result.detail
 
 
-def test_an_os_error_counts_as_a_network_error() -> None:
-    """``httpx.TransportError`` and ``OSError`` are network errors."""
+def test_plain_os_error_is_reported_as_network_failure() -> None:
 
     def handler(_request: httpx.Request) -> httpx.Response:
         raise ConnectionResetError(errno.ECONNRESET, "reset")
 
-    end = send_to_mock(handler)
-    assert isinstance(end, RequestFailure)
-    assert end.kind == FailureKind.RESET
-    assert end.sent is True
+    result = send_to_mock(handler)
+    assert isinstance(result, RequestFailure)
+    assert result.kind == FailureKind.RESET
+    assert result.sent is True
 
 
-class Mistaken:
-    """Reply like a master, but raise an error of the test's own for one kind of request.
+class BuggyMockHandler:
+    """An ``httpx.MockTransport`` handler that acts as a master, but has a bug.
 
-    The error is raised a limited number of times.
+    It raises ZeroDivisionError for the first ``times`` requests with the HTTP method ``method``.
     """
 
     def __init__(self, method: str, times: int) -> None:
         self.method = method
-        self.left = times
+        self.remaining_failures = times
         self.methods: list[str] = []
         self._master = StubMaster()
 
     def __call__(self, request: httpx.Request) -> httpx.Response:
-        """Handle a request of the mock."""
+        """Record the request, then raise the simulated bug or return the stub master's response."""
         self.methods.append(request.method)
-        if request.method == self.method and self.left:
-            self.left -= 1
+        if request.method == self.method and self.remaining_failures:
+            self.remaining_failures -= 1
             raise ZeroDivisionError("mine")
         head = (
             f"{request.method} {request.url.raw_path.decode()} HTTP/1.1\r\nContent-Length:"
             f" {len(request.content)}\r\n\r\n"
         )
-        answer = self._master.respond(head.encode() + request.content)
-        status, _, body = answer.partition(b"\r\n\r\n")
+        raw_response = self._master.respond(head.encode() + request.content)
+        status, _, body = raw_response.partition(b"\r\n\r\n")
         headers = {"Content-Type": "application/json"}
         return httpx.Response(int(status.split()[1]), headers=headers, content=body)
 
 
-def test_an_unexpected_error_of_the_users_transport_reaches_the_caller_unchanged() -> None:
-    """Such an error is no sign of a silent node.
-
-    No other node is asked, and the seat that may be taken is returned.
-    """
-    mistaken = Mistaken("PUT", 1)
-    with Client("1@a,2@b,3@c", transport=httpx.MockTransport(mistaken)) as client:
+def test_unexpected_transport_exception_propagates_without_failover() -> None:
+    """The checkout (PUT) may have been granted, so a check-in (DELETE) must follow."""
+    master = BuggyMockHandler("PUT", 1)
+    with Client("1@a,2@b,3@c", transport=httpx.MockTransport(master)) as client:
         with pytest.raises(ZeroDivisionError, match="mine"):
             client.checkout("X")
-        wait_until(lambda: "DELETE" in mistaken.methods, "it is given back")
-        assert mistaken.methods == ["PUT", "DELETE"]
+        wait_until(lambda: "DELETE" in master.methods, "the check-in is sent")
+        assert master.methods == ["PUT", "DELETE"]
 
 
-def test_an_unexpected_error_reaches_the_caller_on_an_event_loop() -> None:
-    """The same as on threads."""
-    mistaken = Mistaken("PUT", 1)
+def test_unexpected_transport_exception_propagates_from_async_checkout() -> None:
+    """The checkout (PUT) may have been granted, so a check-in (DELETE) must follow."""
+    master = BuggyMockHandler("PUT", 1)
 
     async def main() -> None:
-        async with AsyncClient("1@a,2@b,3@c", transport=httpx.MockTransport(mistaken)) as client:
+        async with AsyncClient("1@a,2@b,3@c", transport=httpx.MockTransport(master)) as client:
             with pytest.raises(ZeroDivisionError, match="mine"):
                 await client.checkout("X")
-        # ``aclose`` may repeat what the renewal thread is just returning; that is harmless.
-        assert mistaken.methods[0] == "PUT"
-        assert set(mistaken.methods[1:]) == {"DELETE"}
+        # ``aclose`` may harmlessly repeat the renewal thread's check-in.
+        assert master.methods[0] == "PUT"
+        assert set(master.methods[1:]) == {"DELETE"}
 
     asyncio.run(main())
 
 
-def test_an_unexpected_error_on_the_renewal_thread_is_logged_and_ends_no_lease(
+def test_unexpected_exception_during_renewal_is_logged_and_retried(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """The thread has no caller to raise to, and all renewals depend on it."""
-    mistaken = Mistaken("POST", 1)
-    heard: list[Event] = []
+    """The first renewal (POST) raises. The renewal thread must survive, as all leases need it."""
+    master = BuggyMockHandler("POST", 1)
+    events: list[Event] = []
     with (
         caplog.at_level(logging.ERROR, logger="palclient"),
-        Client("1@a", transport=httpx.MockTransport(mistaken)) as client,
-        client.checkout("X", on_event=heard.append) as lease,
+        Client("1@a", transport=httpx.MockTransport(master)) as client,
+        client.checkout("X", on_event=events.append) as lease,
     ):
         lease._session.leases.make_all_due(monotonic())
-        wait_until(lambda: client.counters.renewals == 1, "it is renewed all the same")
+        wait_until(lambda: client.counters.renewals == 1, "the lease is renewed")
         lease.ensure_held()
-    assert not [event for event in heard if isinstance(event, Lost)]
+    assert not [event for event in events if isinstance(event, Lost)]
     assert "ZeroDivisionError" in caplog.text
 
 
-def test_an_httpx_client_is_used_unchanged_and_left_open() -> None:
-    """An injected httpx transport or client.
-
-    We do not close it, never follow redirects, and apply our own deadline.
-    """
-    seen: list[httpx.Request] = []
+def test_injected_client_keeps_hooks_ignores_redirects_and_stays_open() -> None:
+    requests: list[httpx.Request] = []
 
     def handler(request: httpx.Request) -> httpx.Response:
-        seen.append(request)
+        requests.append(request)
         return httpx.Response(307, headers={"Location": "http://elsewhere/"})
 
-    def note(request: httpx.Request) -> None:
+    def add_test_header(request: httpx.Request) -> None:
         request.headers["X-Test"] = "1"
 
     with httpx.Client(
         transport=httpx.MockTransport(handler),
-        event_hooks={"request": [note]},
+        event_hooks={"request": [add_test_header]},
         follow_redirects=True,
-    ) as owners:
-        transport = HttpxTransport(owners)
-        end = send_through_adapter(transport)
+    ) as http_client:
+        transport = HttpxTransport(http_client)
+        result = send_through_adapter(transport)
         transport.close()
-        assert not owners.is_closed
-    assert isinstance(end, HttpResponse)
-    assert end.status == 307
-    assert [(str(request.url), request.headers["X-Test"]) for request in seen] == [
+        assert not http_client.is_closed
+    assert isinstance(result, HttpResponse)
+    assert result.status == 307
+    assert [(str(request.url), request.headers["X-Test"]) for request in requests] == [
         ("http://lic1.example:27000/v1/checkouts/x", "1")
     ]
-    assert seen[0].extensions["timeout"]["read"] > LONG_TIMEOUT_S - 5
+    # The request's deadline replaces httpx's default timeout.
+    assert requests[0].extensions["timeout"]["read"] > LONG_TIMEOUT_S - 5
 
 
-def test_a_transport_is_closed_with_the_client() -> None:
-    """API: ``transport``."""
+def test_closing_adapter_closes_injected_transport() -> None:
     closed: list[bool] = []
 
-    class Noted(httpx.MockTransport):
+    class CloseRecordingTransport(httpx.MockTransport):
         def close(self) -> None:
             closed.append(True)
 
-    HttpxTransport(Noted(lambda _: httpx.Response(200))).close()
+    HttpxTransport(CloseRecordingTransport(lambda _: httpx.Response(200))).close()
     assert closed == [True]
 
 
-def test_an_endless_body_is_cut_off_at_the_limit() -> None:
-    """Protocol page: replies have at most 4 MiB."""
+def test_endless_body_is_rejected_at_size_limit() -> None:
+    """A response over 4 MiB cannot come from a license server, and is classified as NOT_OURS."""
 
-    class Endless(httpx.SyncByteStream):
+    class EndlessStream(httpx.SyncByteStream):
         def __iter__(self) -> Iterator[bytes]:
             while True:
                 yield b"x" * 65536
 
-    end = send_to_mock(lambda _request: httpx.Response(200, stream=Endless()))
-    assert isinstance(end, RequestFailure)
-    assert end.kind is FailureKind.NOT_OURS
+    result = send_to_mock(lambda _request: httpx.Response(200, stream=EndlessStream()))
+    assert isinstance(result, RequestFailure)
+    assert result.kind is FailureKind.NOT_OURS
 
 
 @pytest.mark.parametrize("library", [httpx, httpx2])
-def test_transports_and_clients_of_both_libraries_are_accepted(library: Any) -> None:
-    """httpx2 continues httpx, and programs move to it."""
+def test_httpx_and_httpx2_transports_and_clients_are_accepted(library: Any) -> None:
     mock = library.MockTransport(fakeserver.answer({"X": 1}))
 
-    async def awaited() -> None:
-        async with library.AsyncClient(transport=mock) as http:
-            for transport in (mock, http):
+    async def check_out_async() -> None:
+        async with library.AsyncClient(transport=mock) as http_client:
+            for transport in (mock, http_client):
                 async with (
                     AsyncClient("1@a", transport=transport) as client,
                     client.checkout("X") as lease,
                 ):
                     assert lease.valid
 
-    with library.Client(transport=mock) as http:
-        for transport in (mock, http):
+    with library.Client(transport=mock) as http_client:
+        for transport in (mock, http_client):
             with Client("1@a", transport=transport) as client, client.checkout("X") as lease:
                 assert lease.valid
-    asyncio.run(awaited())
+    asyncio.run(check_out_async())
 
 
-def test_errors_of_both_libraries_are_network_errors() -> None:
-    """A mock may raise the errors of the library that its author knows."""
+def test_httpx2_error_is_network_failure_in_transport_of_either_library() -> None:
 
-    def refuses(request: httpx2.Request) -> httpx2.Response:
+    def raise_httpx2_error(request: httpx2.Request) -> httpx2.Response:
         raise httpx2.ConnectError("unplugged", request=request)
 
-    second = httpx.MockTransport(refuses)  # type: ignore[arg-type]
-    for mock in (httpx2.MockTransport(refuses), second):
-        end = send_through_adapter(HttpxTransport(mock))
-        assert isinstance(end, RequestFailure)
-        assert end.kind == FailureKind.UNREACHABLE
-        assert end.sent is False
-        assert end.detail == "unplugged"
+    httpx_mock = httpx.MockTransport(raise_httpx2_error)  # type: ignore[arg-type]
+    for mock in (httpx2.MockTransport(raise_httpx2_error), httpx_mock):
+        result = send_through_adapter(HttpxTransport(mock))
+        assert isinstance(result, RequestFailure)
+        assert result.kind == FailureKind.UNREACHABLE
+        assert result.sent is False
+        assert result.detail == "unplugged"
 
 
-def test_anything_else_is_refused_at_once() -> None:
-    """The constructor names what it takes; an asynchronous client is no blocking one."""
+def test_transport_of_wrong_type_raises_config_error() -> None:
     for transport in (httpx.AsyncClient(), "http://lic1", object()):
         with pytest.raises(ConfigError, match=r"httpx\.BaseTransport or an httpx\.Client"):
             Client("1@a", transport=transport)  # type: ignore[arg-type]
@@ -297,41 +286,45 @@ def test_anything_else_is_refused_at_once() -> None:
         AsyncClient("1@a", transport=httpx2.Client())  # type: ignore[arg-type]
 
 
-def test_no_library_is_imported_for_the_transport_of_another() -> None:
-    """A program on httpx2 does not load httpx as well, and none has httpx2 without need."""
+def test_httpx2_transport_does_not_import_httpx() -> None:
     program = """
 import sys, httpx2
 from palclient import Client
-def answer(request):
+def handler(request):
     return httpx2.Response(200, json={"node": "1@a", "role": "primary", "cluster": "c", "term": 1,
                                       "features": []})
-assert Client("1@a", transport=httpx2.MockTransport(answer)).usage() == ()
+assert Client("1@a", transport=httpx2.MockTransport(handler)).usage() == ()
 assert "httpx" not in sys.modules
 """
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, check=False
     )
-    assert done.returncode == 0
-    assert done.stderr == ""
+    assert result.returncode == 0
+    assert result.stderr == ""
 
 
-def test_a_grant_that_is_ignored_for_its_cluster_is_given_back() -> None:
-    """Before its first election, a server of a new triad names a cluster of its own."""
+def test_grant_rejected_for_cluster_mismatch_is_checked_in() -> None:
+    """Before its first election, a server reports a provisional cluster ID.
+
+    The client rejects its later grant, which has another ID, but must not leak that seat.
+    """
     methods = []
 
-    def answer(request: httpx.Request) -> httpx.Response:
+    def handler(request: httpx.Request) -> httpx.Response:
         if request.url.host != "a":
             raise httpx.ConnectError("refused")
         methods.append(request.method)
-        about = {"node": "1@a", "role": "primary", "cluster": "real", "term": 1}
+        identity = {"node": "1@a", "role": "primary", "cluster": "real", "term": 1}
         if len(methods) == 1:
             electing = {"type": "urn:palclient:problem:electing", "cluster": "none", "term": 0}
-            return httpx.Response(503, json=about | electing)
-        asked = json.loads(request.content or b"{}") | {"id": request.url.path.split("/")[-1]}
+            return httpx.Response(503, json=identity | electing)
+        echoed_fields = json.loads(request.content or b"{}") | {
+            "id": request.url.path.split("/")[-1]
+        }
         grant = {"seq": 1, "ttl_s": 60, "renew_s": 20, "granted_at": "2030-01-01T00:00:00Z"}
-        return httpx.Response(201, json=about | asked | grant | {"waited_s": 0})
+        return httpx.Response(201, json=identity | echoed_fields | grant | {"waited_s": 0})
 
-    with Client("1@a,2@b,3@c", transport=httpx.MockTransport(answer)) as client:
+    with Client("1@a,2@b,3@c", transport=httpx.MockTransport(handler)) as client:
         with pytest.raises(PalError):
             client.checkout("F", timeout=1)
-        wait_until(lambda: set(methods) - {"PUT"}, "the seat is returned")
+        wait_until(lambda: set(methods) - {"PUT"}, "a check-in follows the checkouts")

@@ -38,95 +38,98 @@ from tests.support.transport.calls import (
     send_request,
 )
 
-SHORT_S = 0.4
-TURNS = 9000  # bound of each loop in a test
-GROWING_S = (SHORT_S, 2.0, 8.0, 30.0)
-"""Deadlines that are to pass at a certain step of a call. A busy machine may not get that far."""
+SHORT_TIMEOUT_S = 0.4
+MAX_POLLS = 9000
+INCREASING_TIMEOUTS_S = (SHORT_TIMEOUT_S, 2.0, 8.0, 30.0)
+"""Timeouts to try in turn, because a busy machine may time out before the phase under test."""
 
 needs_linux = systems.needs_linux("dropping connection requests when the queue is full")
 needs_descriptors = systems.needs_linux("counting descriptors in /proc")
-GET = HttpRequest(method="GET", target="/v1/status")
+STATUS_REQUEST = HttpRequest(method="GET", target="/v1/status")
 
 
-def resolve_to(addresses: tuple[Address, ...]) -> Resolve:
+def make_static_resolver(addresses: tuple[Address, ...]) -> Resolve:
     """Build a resolver that returns these addresses for every name."""
     return lambda _host, _flags: addresses
 
 
 @pytest.fixture(params=["threads", "event loop"])
-def _each_runner(request, monkeypatch):
-    async def on_a_loop(flow, transport):
+def _select_runner(request, monkeypatch):
+    """Run the test once with the blocking runner, and once with the asyncio runner."""
+
+    async def run_async(flow, transport):
         return await asyncio_runner.run(flow, transport)
 
     if request.param == "event loop":
-        monkeypatch.setitem(globals(), "run", lambda *each: asyncio.run(on_a_loop(*each)))
+        monkeypatch.setitem(globals(), "run", lambda *arguments: asyncio.run(run_async(*arguments)))
 
 
-on_each_runner = pytest.mark.usefixtures("_each_runner")
+on_each_runner = pytest.mark.usefixtures("_select_runner")
 
 
 def advance_until(
-    exchange: Exchange, is_enough: Callable[[], bool]
+    exchange: Exchange, condition: Callable[[], bool]
 ) -> HttpResponse | RequestFailure | None:
-    """Advance one exchange manually until it ends or a condition holds."""
-    for _ in range(TURNS):
-        end = exchange.advance(monotonic())
-        if end is not None or is_enough():
-            return end
+    """Poll a request until it finishes or ``condition`` is true; return its result, if any."""
+    for _ in range(MAX_POLLS):
+        result = exchange.advance(monotonic())
+        if result is not None or condition():
+            return result
         ThreadWaker().wait(0.005)
-    raise AssertionError("neither ended nor enough")
+    raise AssertionError("the request did not finish, and the condition stayed false")
 
 
-def open_descriptors() -> int:
+def count_open_descriptors() -> int:
     """Return the number of open descriptors of this process."""
     # Path.iterdir would open one more descriptor.
     return len(os.listdir("/proc/self/fd"))  # noqa: PTH208
 
 
-def open_connections(transport: DefaultTransport) -> int:
+def count_open_connections(transport: DefaultTransport) -> int:
     """Return the number of sockets that the transport owns, including idle ones."""
     return len(transport.connections._all)
 
 
-def wait_closed(transport):
-    """Wait until the workers have closed every connection."""
-    wait_until(lambda: not open_connections(transport), "all connections are closed")
+def wait_until_connections_closed(transport):
+    """Fail unless the transport's worker threads soon close all its connections."""
+    wait_until(lambda: not count_open_connections(transport), "all connections are closed")
 
 
 @pytest.fixture
 def transport() -> Iterator[DefaultTransport]:
-    """Yield a transport that must own nothing once closed."""
+    """Yield a transport, and check afterwards that closing it leaves no connection open."""
     transport = DefaultTransport()
     yield transport
     transport.close()
-    wait_closed(transport)
+    wait_until_connections_closed(transport)
 
 
-# --------------------------------------------------------------------- how a call can end, one each
+# --- responses and failures -----------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    "behave,outcome,words", FAILURE_CASES, ids=[behave.__name__ for behave, _, _ in FAILURE_CASES]
+    "behavior,expected_kind,expected_text",
+    FAILURE_CASES,
+    ids=[behavior.__name__ for behavior, _, _ in FAILURE_CASES],
 )
 @on_each_runner
-def test_each_invalid_reply_has_its_outcome_and_reason(
-    transport: DefaultTransport, behave: faulty_servers.Behavior, outcome: FailureKind, words: str
+def test_invalid_response_fails_with_matching_kind_and_detail(
+    transport: DefaultTransport,
+    behavior: faulty_servers.Behavior,
+    expected_kind: FailureKind,
+    expected_text: str,
 ) -> None:
-    """Protocol page, "Problems", last row: an invalid reply is listed with its reason.
-
-    Replies are limited to 4 MiB.
-    """
-    faulty_servers.skip_if_unsupported(behave)
-    with faulty_servers.StubServer(behave) as server:
-        end = expect_failure(transport, make_request(server.port))
-    assert end.request_id == 7
-    assert end.kind == outcome
-    assert end.sent is True
-    assert words in end.detail
-    wait_closed(transport)
+    faulty_servers.skip_if_unsupported(behavior)
+    with faulty_servers.StubServer(behavior) as server:
+        failure = expect_failure(transport, make_request(server.port))
+    assert failure.request_id == 7  # set by make_request
+    assert failure.kind == expected_kind
+    assert failure.sent is True
+    assert expected_text in failure.detail
+    wait_until_connections_closed(transport)
 
 
-SLOW = [
+SLOW_BEHAVIORS = [
     faulty_servers.never_responds,
     faulty_servers.sends_body_slowly,
     faulty_servers.sends_headers_slowly,
@@ -134,55 +137,53 @@ SLOW = [
 ]
 
 
-@pytest.mark.parametrize("behave", SLOW, ids=[behave.__name__ for behave in SLOW])
+@pytest.mark.parametrize(
+    "behavior", SLOW_BEHAVIORS, ids=[behavior.__name__ for behavior in SLOW_BEHAVIORS]
+)
 @on_each_runner
-def test_slow_bytes_do_not_extend_the_deadline(
-    transport: DefaultTransport, behave: faulty_servers.Behavior
+def test_slow_response_does_not_extend_deadline(
+    transport: DefaultTransport, behavior: faulty_servers.Behavior
 ) -> None:
-    """The read loop checks the deadline of the call.
-
-    A byte from time to time does not extend it.
-    """
-    with faulty_servers.StubServer(behave) as server:
-        for response_timeout_s in GROWING_S:
-            call = make_request(server.port, response_timeout_s=response_timeout_s)
-            if (end := expect_failure(transport, call)).sent:
+    with faulty_servers.StubServer(behavior) as server:
+        # Retry if a busy machine times out before the request is sent.
+        for response_timeout_s in INCREASING_TIMEOUTS_S:
+            request = make_request(server.port, response_timeout_s=response_timeout_s)
+            if (failure := expect_failure(transport, request)).sent:
                 break
-    assert end.kind == FailureKind.TIMED_OUT
-    assert end.sent is True
-    assert end.now >= call.response_deadline
-    wait_closed(transport)
+    assert failure.kind == FailureKind.TIMED_OUT
+    assert failure.sent is True
+    assert failure.now >= request.response_deadline
+    wait_until_connections_closed(transport)
 
 
 @on_each_runner
-def test_a_refused_connection_has_the_systems_message_and_is_unsent(
+def test_refused_connection_reports_errno_and_unsent_request(
     transport: DefaultTransport,
 ) -> None:
-    """Protocol page, "Who answers what": a request that was never sent may go to the next node."""
+    """A request that was never sent can safely be retried on the next node."""
     with faulty_servers.closed_port() as port:
-        end = expect_failure(transport, make_request(port))
-    assert end.kind == FailureKind.REFUSED
-    assert end.sent is False
-    assert "errno" in end.detail
+        failure = expect_failure(transport, make_request(port))
+    assert failure.kind == FailureKind.REFUSED
+    assert failure.sent is False
+    assert "errno" in failure.detail
 
 
 @needs_linux
 @on_each_runner
-def test_a_node_that_drops_syns_is_abandoned_at_connect_by(
+def test_connect_times_out_at_connect_deadline(
     transport: DefaultTransport,
 ) -> None:
-    """Contract of a call: TIMED_OUT when it is not connected by ``connect_deadline``."""
     with faulty_servers.blackholed_port() as port:
-        call = make_request(port, connect_timeout_s=SHORT_S)
-        end = expect_failure(transport, call)
-    assert end.kind == FailureKind.TIMED_OUT
-    assert end.sent is False
-    assert call.connect_deadline <= end.now
-    wait_closed(transport)
+        request = make_request(port, connect_timeout_s=SHORT_TIMEOUT_S)
+        failure = expect_failure(transport, request)
+    assert failure.kind == FailureKind.TIMED_OUT
+    assert failure.sent is False
+    assert request.connect_deadline <= failure.now
+    wait_until_connections_closed(transport)
 
 
 @pytest.mark.parametrize(
-    "behave",
+    "behavior",
     [
         faulty_servers.sends_chunked_body,
         faulty_servers.sends_close_delimited_body,
@@ -192,17 +193,14 @@ def test_a_node_that_drops_syns_is_abandoned_at_connect_by(
     ],
 )
 @on_each_runner
-def test_any_complete_http_reply_is_returned(
-    transport: DefaultTransport, behave: faulty_servers.Behavior
+def test_any_complete_http_response_is_returned_unchanged(
+    transport: DefaultTransport, behavior: faulty_servers.Behavior
 ) -> None:
-    """The transport checks only HTTP; the flow interprets the reply.
-
-    Examples are a web page, a redirect, which is not followed, and an old server.
-    """
-    with faulty_servers.StubServer(behave) as server:
-        end = expect_response(transport, make_request(server.port))
+    """The transport neither validates the body nor follows redirects."""
+    with faulty_servers.StubServer(behavior) as server:
+        response = expect_response(transport, make_request(server.port))
         assert len(server.requests) == 1
-    assert (end.status, end.content_type, end.body) in {
+    assert (response.status, response.content_type, response.body) in {
         (200, "", b'{"a":1}'),
         (200, "", b'{"old":true}'),
         (200, "application/json", b'{"good":true}'),
@@ -211,22 +209,22 @@ def test_any_complete_http_reply_is_returned(
     }
 
 
-# ------------------------------------------------------------------------------ keeping connections
+# --- connection pooling ---------------------------------------------------------------------------
 
 
-def test_a_connection_is_reused(transport: DefaultTransport) -> None:
-    """A checkout at a known master is one request if connected."""
+def test_connection_is_reused_until_dropped(transport: DefaultTransport) -> None:
     with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         for _ in range(5):
             assert expect_response(transport, make_request(server.port)).body == b'{"good":true}'
         assert len(server.connections) == 1
+
         transport.drop_connections()
         expect_response(transport, make_request(server.port))
         assert len(server.connections) == 2
 
 
-def test_a_request_that_may_be_held_gets_a_new_connection(transport: DefaultTransport) -> None:
-    """An idle one may be dead, and would look like a node that holds it."""
+def test_long_poll_uses_new_connection(transport: DefaultTransport) -> None:
+    """A dead idle connection would look like a server that is still holding the long poll."""
     with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         expect_response(transport, make_request(server.port))
         expect_response(transport, replace(make_request(server.port), is_long_poll=True))
@@ -234,108 +232,106 @@ def test_a_request_that_may_be_held_gets_a_new_connection(transport: DefaultTran
 
 
 @pytest.mark.parametrize(
-    "behave", [faulty_servers.sends_connection_close, faulty_servers.sends_close_delimited_body]
+    "behavior", [faulty_servers.sends_connection_close, faulty_servers.sends_close_delimited_body]
 )
-def test_a_connection_marked_close_is_not_reused(
-    transport: DefaultTransport, behave: faulty_servers.Behavior
+def test_connection_is_closed_after_response_without_keep_alive(
+    transport: DefaultTransport, behavior: faulty_servers.Behavior
 ) -> None:
-    """RFC 9112, 9.3: no request follows ``Connection: close`` or a reply in HTTP/1.0."""
-    with faulty_servers.StubServer(behave) as server:
+    """No request may follow ``Connection: close`` or an HTTP/1.0 response (RFC 9112, 9.3)."""
+    with faulty_servers.StubServer(behavior) as server:
         expect_response(transport, make_request(server.port))
-        wait_closed(transport)
+        wait_until_connections_closed(transport)
 
 
-def test_a_connection_idle_beyond_the_limit_is_not_reused(transport: DefaultTransport) -> None:
-    """Some networks drop idle connections silently; a request on one would reach its deadline."""
+def test_connection_idle_beyond_limit_is_not_reused(transport: DefaultTransport) -> None:
+    """Some networks drop idle connections silently, so a request on one would time out."""
     with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         expect_response(transport, make_request(server.port))
         key = ("127.0.0.1", server.port)
         assert transport.connections.acquire_idle(key, monotonic() + MAX_IDLE_S) is None
-        wait_closed(transport)
+        wait_until_connections_closed(transport)
 
 
-def test_a_client_at_rest_keeps_one_connection(
+def test_idle_connection_to_previous_server_is_closed(
     transport: DefaultTransport,
 ) -> None:
-    """Bounds: after a failover, clients must not keep connections to the former master."""
-    stack = transport.connections
+    """After a failover, clients must not keep connections to the previous master."""
+    pool = transport.connections
     with (
-        faulty_servers.StubServer(faulty_servers.responds_ok) as one,
-        faulty_servers.StubServer(faulty_servers.responds_ok) as other,
+        faulty_servers.StubServer(faulty_servers.responds_ok) as old_server,
+        faulty_servers.StubServer(faulty_servers.responds_ok) as new_server,
     ):
-        expect_response(transport, make_request(one.port))
-        expect_response(transport, make_request(other.port))
-        warm = stack.acquire_idle(("127.0.0.1", other.port), monotonic())
-        assert warm is not None
-        stack.release(warm, monotonic() + SURPLUS_IDLE_TIMEOUT_S)
-        assert list(stack._all) == [warm]
+        expect_response(transport, make_request(old_server.port))
+        expect_response(transport, make_request(new_server.port))
+
+        active_connection = pool.acquire_idle(("127.0.0.1", new_server.port), monotonic())
+        assert active_connection is not None
+        # Releasing a connection also closes others that have been idle for this long.
+        pool.release(active_connection, monotonic() + SURPLUS_IDLE_TIMEOUT_S)
+        assert list(pool._all) == [active_connection]
 
 
 @on_each_runner
-def test_a_request_after_close_leaves_no_connection_open(transport: DefaultTransport) -> None:
-    """Closing a client gives up a pending checkout after the idle connections were closed."""
+def test_request_after_close_leaves_no_connection_open(transport: DefaultTransport) -> None:
+    """A closing client may still send a check-in after its idle connections were closed."""
     with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         transport.close()
         expect_response(transport, make_request(server.port))
-        wait_closed(transport)
+        wait_until_connections_closed(transport)
 
 
-def test_calls_that_may_be_held_leave_one_connection(transport):
-    """Each needs a new one. If they added up, each failover would leave some at the standbys."""
+def test_repeated_long_polls_leave_only_one_idle_connection(transport):
+    """Each long poll opens a connection. These must not pile up with every failover."""
     with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         for _ in range(5):
             expect_response(transport, replace(make_request(server.port), is_long_poll=True))
         assert len(server.connections) == 5
-        assert open_connections(transport) == 1
+        assert count_open_connections(transport) == 1
 
 
-def test_idle_connections_are_bounded_and_the_most_recent_is_reused(transport):
-    """Here all are in use at once."""
+def test_idle_pool_is_bounded_and_reuses_most_recent_connection(transport):
     with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
-        pool, key, used = transport.connections, ("127.0.0.1", server.port), []
+        pool = transport.connections
+        key = ("127.0.0.1", server.port)
+        connections = []
+        # Hold on to every connection, so that each request opens a new one.
         for _ in range(MAX_IDLE_PER_NODE + 3):
             expect_response(transport, make_request(server.port))
-            used.append(pool.acquire_idle(key, monotonic()))
+            connections.append(pool.acquire_idle(key, monotonic()))
+
         now = monotonic()
-        for each in used:
-            pool.release(each, now)
-        assert open_connections(transport) == MAX_IDLE_PER_NODE
-        taken = pool.acquire_idle(key, now)
-        assert taken is used[MAX_IDLE_PER_NODE - 1]
-        transport.connections.close(taken)
+        for connection in connections:
+            pool.release(connection, now)
+        assert count_open_connections(transport) == MAX_IDLE_PER_NODE
+
+        reused = pool.acquire_idle(key, now)
+        assert reused is connections[MAX_IDLE_PER_NODE - 1]
+        transport.connections.close(reused)
 
 
-def test_a_busy_connection_is_closed_after_all_were_dropped(
+def test_drop_connections_closes_active_connection_after_its_response(
     transport: DefaultTransport,
 ) -> None:
-    """After a sleep, all connections are dropped.
+    may_respond = threading.Event()
 
-    This includes a connection whose reply is just arriving.
-    """
-    are_dropped = threading.Event()
+    def respond_late(connection: faulty_servers.StubConnection) -> None:
+        while connection.read_request():
+            may_respond.wait(LONG_TIMEOUT_S)
+            connection.send(faulty_servers.OK_RESPONSE)
 
-    def answers_late(visit: faulty_servers.StubConnection) -> None:
-        while visit.read_request():
-            are_dropped.wait(LONG_TIMEOUT_S)
-            visit.send(faulty_servers.OK_RESPONSE)
-
-    with faulty_servers.StubServer(answers_late) as server:
+    with faulty_servers.StubServer(respond_late) as server:
         exchange = transport.exchange(make_request(server.port), ThreadWaker())
         advance_until(exchange, server.request_received.is_set)
         transport.drop_connections()
-        are_dropped.set()
+        may_respond.set()
         assert isinstance(advance_until(exchange, lambda: False), HttpResponse)
-        wait_closed(transport)
+        wait_until_connections_closed(transport)
 
 
 @on_each_runner
-def test_a_closed_idle_connection_causes_no_failure(
+def test_connection_closed_by_server_is_replaced_transparently(
     transport: DefaultTransport,
 ) -> None:
-    """Protocol page: a reused connection that fails before the first byte is replaced.
-
-    The request is sent again to the same node, and the failure does not count as an attempt.
-    """
     with faulty_servers.StubServer(faulty_servers.responds_then_closes) as server:
         for _ in range(5):
             expect_response(transport, make_request(server.port))
@@ -343,17 +339,16 @@ def test_a_closed_idle_connection_causes_no_failure(
 
 
 @on_each_runner
-def test_a_request_that_breaks_a_reused_connection_is_repeated_on_a_new_one(
+def test_request_is_retried_when_reused_connection_closes_without_response(
     transport: DefaultTransport,
 ) -> None:
-    """The same, but the server closes after it got the request."""
 
-    def breaks_at_the_second_request(visit: faulty_servers.StubConnection) -> None:
-        visit.read_request()
-        visit.send(faulty_servers.OK_RESPONSE)
-        visit.read_request()
+    def close_on_second_request(connection: faulty_servers.StubConnection) -> None:
+        connection.read_request()
+        connection.send(faulty_servers.OK_RESPONSE)
+        connection.read_request()
 
-    with faulty_servers.StubServer(breaks_at_the_second_request) as server:
+    with faulty_servers.StubServer(close_on_second_request) as server:
         expect_response(transport, make_request(server.port))
         second = expect_response(transport, make_request(server.port))
         assert len(server.connections) == 2
@@ -361,398 +356,399 @@ def test_a_request_that_breaks_a_reused_connection_is_repeated_on_a_new_one(
     assert second.body == b'{"good":true}'
 
 
-def test_a_request_sent_on_a_broken_connection_stays_sent_after_a_refusal(
+def test_request_stays_marked_sent_when_its_retry_is_refused(
     transport: DefaultTransport,
 ) -> None:
-    """``sent`` is False only if no byte was sent; here the first connection had accepted some."""
-    served = threading.Event()
+    """The server reads the second request and then goes down, so it may have processed it."""
+    has_shut_down = threading.Event()
 
-    def serve_one(listener: socket.socket) -> None:
+    def respond_once_then_shut_down(listener: socket.socket) -> None:
         sock, _ = listener.accept()
-        visit = faulty_servers.StubConnection(sock, idle_server, 0)
-        visit.read_request()
-        visit.send(faulty_servers.OK_RESPONSE)
-        visit.read_request()
+        connection = faulty_servers.StubConnection(sock, request_recorder, 0)
+        connection.read_request()
+        connection.send(faulty_servers.OK_RESPONSE)
+        connection.read_request()
         listener.close()
-        visit.reset()
-        served.set()
+        connection.reset()
+        has_shut_down.set()
 
-    idle_server = faulty_servers.StubServer(faulty_servers.never_responds)  # only records the visit
-    with idle_server:
+    # A StubConnection needs a server to record its requests.
+    request_recorder = faulty_servers.StubServer(faulty_servers.never_responds)
+    with request_recorder:
         listener = socket.create_server(("127.0.0.1", 0))
         port = listener.getsockname()[1]
-        thread = threading.Thread(target=serve_one, args=(listener,))
+        thread = threading.Thread(target=respond_once_then_shut_down, args=(listener,))
         thread.start()
         expect_response(transport, make_request(port))
-        end = expect_failure(transport, make_request(port))
-        assert served.wait(LONG_TIMEOUT_S)
+        failure = expect_failure(transport, make_request(port))
+        assert has_shut_down.wait(LONG_TIMEOUT_S)
         thread.join(LONG_TIMEOUT_S)
-    assert end.kind == FailureKind.REFUSED
-    assert end.sent is True
+    assert failure.kind == FailureKind.REFUSED
+    assert failure.sent is True
 
 
 @on_each_runner
-def test_bytes_after_a_reply_are_not_the_next_reply(
+def test_surplus_response_is_not_used_for_next_request(
     transport: DefaultTransport,
 ) -> None:
-    """A second reply to one request would be read as the reply to the next one.
-
-    That request may concern another lease.
-    """
+    """The server follows each response with a second one, whose body is ``{"good":false}``."""
     with faulty_servers.StubServer(faulty_servers.responds_twice) as server:
         for _ in range(3):
             assert expect_response(transport, make_request(server.port)).body == b'{"good":true}'
 
 
 @on_each_runner
-def test_bytes_received_while_idle_are_not_the_next_reply(
+def test_response_received_while_idle_is_not_used_for_next_request(
     transport: DefaultTransport,
 ) -> None:
-    """The same, but the second reply arrives later."""
     is_idle = threading.Event()
 
-    def answers_again_later(visit: faulty_servers.StubConnection) -> None:
-        visit.read_request()
-        visit.send(faulty_servers.OK_RESPONSE)
+    def send_extra_response_when_idle(connection: faulty_servers.StubConnection) -> None:
+        connection.read_request()
+        connection.send(faulty_servers.OK_RESPONSE)
         is_idle.wait(LONG_TIMEOUT_S)
-        visit.send(faulty_servers.OK_RESPONSE.replace(b"true", b"null"))
-        visit.wait_for_disconnect()
+        connection.send(faulty_servers.OK_RESPONSE.replace(b"true", b"null"))
+        connection.wait_for_disconnect()
 
-    with faulty_servers.StubServer(answers_again_later) as server:
+    with faulty_servers.StubServer(send_extra_response_when_idle) as server:
         expect_response(transport, make_request(server.port))
-        [idle] = transport.connections._all
+        [idle_connection] = transport.connections._all
         is_idle.set()
-        select.select([idle.sock], [], [], LONG_TIMEOUT_S)
+        select.select([idle_connection.sock], [], [], LONG_TIMEOUT_S)
         assert expect_response(transport, make_request(server.port)).body == b'{"good":true}'
         assert len(server.connections) == 2
 
 
 @pytest.mark.parametrize(
-    "beyond", [b"H", b"\r\n", faulty_servers.OK_RESPONSE[:-3]], ids=["H", "CRLF", "head"]
+    "trailing_bytes", [b"H", b"\r\n", faulty_servers.OK_RESPONSE[:-3]], ids=["H", "CRLF", "head"]
 )
-def test_a_fragment_after_a_reply_does_not_spoil_the_next(transport, beyond):
-    """Bytes read together with the reply are no longer in the socket."""
+def test_trailing_bytes_do_not_corrupt_next_response(transport, trailing_bytes):
+    """These bytes are read along with the response, so polling the socket does not reveal them."""
 
-    def says_more(visit):
-        while visit.read_request():
-            visit.send(faulty_servers.OK_RESPONSE + beyond)
+    def respond_with_trailing_bytes(connection):
+        while connection.read_request():
+            connection.send(faulty_servers.OK_RESPONSE + trailing_bytes)
 
-    with faulty_servers.StubServer(says_more) as server:
+    with faulty_servers.StubServer(respond_with_trailing_bytes) as server:
         for _ in range(3):
             assert expect_response(transport, make_request(server.port)).body == b'{"good":true}'
 
 
-def test_a_request_without_a_reply_on_a_reused_connection_is_not_repeated(
+def test_timeout_on_reused_connection_is_not_retried(
     transport: DefaultTransport,
 ) -> None:
-    """A request is repeated only after a failure, not after a timeout.
 
-    A node that hangs has received the request, and the deadline has passed.
-    """
+    def respond_once_then_hang(connection: faulty_servers.StubConnection) -> None:
+        connection.read_request()
+        connection.send(faulty_servers.OK_RESPONSE)
+        connection.read_request()
+        connection.wait_for_disconnect()
 
-    def answers_then_hangs(visit: faulty_servers.StubConnection) -> None:
-        visit.read_request()
-        visit.send(faulty_servers.OK_RESPONSE)
-        visit.read_request()
-        visit.wait_for_disconnect()
-
-    for response_timeout_s in GROWING_S:
-        with faulty_servers.StubServer(answers_then_hangs) as server:
+    # Repeat if a busy machine times out before the request is sent.
+    for response_timeout_s in INCREASING_TIMEOUTS_S:
+        with faulty_servers.StubServer(respond_once_then_hang) as server:
             expect_response(transport, make_request(server.port))
-            end = expect_failure(
+            failure = expect_failure(
                 transport, make_request(server.port, response_timeout_s=response_timeout_s)
             )
-        if end.sent:
+        if failure.sent:
             break
     assert len(server.connections) == 1
-    assert end.kind == FailureKind.TIMED_OUT
-    assert end.sent is True
-    assert end.detail.startswith("no response within")
+    assert failure.kind == FailureKind.TIMED_OUT
+    assert failure.sent is True
+    assert failure.detail.startswith("no response within")
 
 
 @needs_descriptors
-def test_a_thousand_exchanges_leak_nothing() -> None:
-    """Bounds: one connection serves all calls; no descriptor and no object leaks."""
+def test_thousand_requests_leak_no_descriptors_or_objects() -> None:
     transport = DefaultTransport()
     with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         expect_response(transport, make_request(server.port))
         gc.collect()
-        descriptors, objects = open_descriptors(), len(gc.get_objects())
+        descriptors_before = count_open_descriptors()
+        objects_before = len(gc.get_objects())
+
         for _ in range(1000):
             expect_response(transport, make_request(server.port))
         gc.collect()
         server.requests.clear()
-        assert open_descriptors() == descriptors
-        assert len(gc.get_objects()) - objects < 100
+        assert count_open_descriptors() == descriptors_before
+        assert len(gc.get_objects()) - objects_before < 100
         assert len(server.connections) == 1
     transport.close()
-    wait_closed(transport)
+    wait_until_connections_closed(transport)
 
 
 @needs_descriptors
 @pytest.mark.parametrize(
-    "behave",
+    "behavior",
     [
         faulty_servers.never_responds,
         faulty_servers.sends_body_slowly,
         faulty_servers.sends_endless_body,
     ],
 )
-def test_a_cancelled_call_closes_its_connection(
-    transport: DefaultTransport, behave: faulty_servers.Behavior
+def test_cancelled_request_closes_its_connection(
+    transport: DefaultTransport, behavior: faulty_servers.Behavior
 ) -> None:
-    """Protocol page, Parking: a server drops a parked request when its connection closes."""
-    before = open_descriptors()
-    with faulty_servers.StubServer(behave) as server:
+    """Closing the connection tells the server to abandon a long poll."""
+    descriptors_before = count_open_descriptors()
+    with faulty_servers.StubServer(behavior) as server:
         exchange = transport.exchange(make_request(server.port), ThreadWaker())
         advance_until(exchange, server.request_received.is_set)
         exchange.cancel()
-        wait_closed(transport)
-        if behave is faulty_servers.never_responds:
+        wait_until_connections_closed(transport)
+        if behavior is faulty_servers.never_responds:
             assert server.client_disconnected.wait(LONG_TIMEOUT_S)
-    assert open_descriptors() == before
+    assert count_open_descriptors() == descriptors_before
 
 
-def test_calls_on_one_thread_do_not_wait_for_each_other(transport: DefaultTransport) -> None:
-    """Run two exchanges in parallel: the second ends while the first is still open."""
+def test_pending_request_does_not_block_another_on_same_thread(transport: DefaultTransport) -> None:
     with (
-        faulty_servers.StubServer(faulty_servers.never_responds) as silent,
-        faulty_servers.StubServer(faulty_servers.responds_ok) as good,
+        faulty_servers.StubServer(faulty_servers.never_responds) as silent_server,
+        faulty_servers.StubServer(faulty_servers.responds_ok) as healthy_server,
     ):
-        first = transport.exchange(make_request(silent.port), ThreadWaker())
-        advance_until(first, silent.request_received.is_set)
-        assert expect_response(transport, make_request(good.port)).status == 200
-        assert first.advance(monotonic()) is None
-        first.cancel()
+        pending_exchange = transport.exchange(make_request(silent_server.port), ThreadWaker())
+        advance_until(pending_exchange, silent_server.request_received.is_set)
+        assert expect_response(transport, make_request(healthy_server.port)).status == 200
+        assert pending_exchange.advance(monotonic()) is None
+        pending_exchange.cancel()
 
 
-# --------------------------------------------------------------------------------- names, addresses
+# --- name resolution and connecting ---------------------------------------------------------------
 
 
 @on_each_runner
-def test_a_name_lookup_that_hangs_is_abandoned_at_the_deadline() -> None:
-    """A daemon thread resolves names; the deadline abandons it."""
-    gate = threading.Event()
+def test_hanging_dns_lookup_times_out_at_connect_deadline() -> None:
+    unblock = threading.Event()
 
-    def hangs(_host: str, _flags: int) -> tuple[Address, ...]:
-        gate.wait(LONG_TIMEOUT_S)
+    def hanging_resolver(_host: str, _flags: int) -> tuple[Address, ...]:
+        unblock.wait(LONG_TIMEOUT_S)
         raise OSError(0, "released at the end of the test")
 
-    transport = DefaultTransport(resolve=hangs)
-    for connect_timeout_s in GROWING_S:
-        call = make_request(27000, host="lic1.example", connect_timeout_s=connect_timeout_s)
-        if "no time was left" not in (end := expect_failure(transport, call)).detail:
+    transport = DefaultTransport(resolve=hanging_resolver)
+    # Retry if a busy machine times out before the lookup starts.
+    for connect_timeout_s in INCREASING_TIMEOUTS_S:
+        request = make_request(27000, host="lic1.example", connect_timeout_s=connect_timeout_s)
+        if "no time was left" not in (failure := expect_failure(transport, request)).detail:
             break
-    gate.set()
-    assert end.kind == FailureKind.TIMED_OUT
-    assert end.sent is False
-    assert "lic1.example" in end.detail
-    assert call.connect_deadline <= end.now
+    unblock.set()
+    assert failure.kind == FailureKind.TIMED_OUT
+    assert failure.sent is False
+    assert "lic1.example" in failure.detail
+    assert request.connect_deadline <= failure.now
 
 
-def test_a_finished_lookup_ends_the_wait_of_all_its_callers() -> None:
-    """One lookup per name at a time; its end wakes each caller."""
-    gate, asked = threading.Event(), []
+def test_concurrent_callers_share_one_lookup_and_are_notified() -> None:
+    unblock = threading.Event()
+    lookups = []
 
-    def waits(host: str, _flags: int) -> tuple[Address, ...]:
-        asked.append(host)
-        gate.wait(LONG_TIMEOUT_S)
+    def blocking_resolver(host: str, _flags: int) -> tuple[Address, ...]:
+        lookups.append(host)
+        unblock.wait(LONG_TIMEOUT_S)
         return ((socket.AF_INET, ("127.0.0.1", 0)),)
 
-    names = CachingResolver(waits)
-    first, second, third = Mock(), Mock(), Mock()
-    lookup = names.start_lookup("lic1.example", first)
-    assert names.start_lookup("lic1.example", second) is lookup
-    names.unsubscribe(names.start_lookup("lic1.example", third), third)
-    gate.set()
+    resolver = CachingResolver(blocking_resolver)
+    first_waiter = Mock()
+    second_waiter = Mock()
+    cancelled_waiter = Mock()
+    lookup = resolver.start_lookup("lic1.example", first_waiter)
+    assert resolver.start_lookup("lic1.example", second_waiter) is lookup
+    resolver.unsubscribe(resolver.start_lookup("lic1.example", cancelled_waiter), cancelled_waiter)
+
+    unblock.set()
     wait_until(
-        lambda: not lookup.running and first.notify.called and second.notify.called,
+        lambda: not lookup.running and first_waiter.notify.called and second_waiter.notify.called,
         "both are woken",
     )
     assert lookup.addresses
-    assert asked == ["lic1.example"] * 2, "one look-up for each address family"
-    assert not third.notify.called, "a cancelled caller is not woken"
+    assert lookups == ["lic1.example"] * 2, "one look-up for each address family"
+    assert not cancelled_waiter.notify.called, "a cancelled caller is not woken"
 
 
 @on_each_runner
-def test_an_unknown_name_has_the_resolvers_message() -> None:
-    """Protocol page, last row of "Problems": name unknown."""
+def test_unknown_host_failure_includes_resolver_message() -> None:
 
-    def finds_no_name(_host: str, _flags: int) -> tuple[Address, ...]:
+    def failing_resolver(_host: str, _flags: int) -> tuple[Address, ...]:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
-    end = expect_failure(
-        DefaultTransport(resolve=finds_no_name), make_request(27000, host="lic1.example")
+    failure = expect_failure(
+        DefaultTransport(resolve=failing_resolver), make_request(27000, host="lic1.example")
     )
-    assert end.kind == FailureKind.NAME_UNKNOWN
-    assert end.sent is False
-    assert end.detail == "lic1.example: Name or service not known"
+    assert failure.kind == FailureKind.NAME_UNKNOWN
+    assert failure.sent is False
+    assert failure.detail == "lic1.example: Name or service not known"
 
 
-def test_an_unexpected_resolver_error_ends_the_lookup() -> None:
-    """An unexpected exception goes to ``threading.excepthook``, and no caller hangs."""
+def test_unexpected_resolver_exception_is_reported_and_fails_request() -> None:
 
-    def breaks(_host: str, _flags: int) -> tuple[Address, ...]:
+    def buggy_resolver(_host: str, _flags: int) -> tuple[Address, ...]:
         raise ZeroDivisionError
 
     reported = threading.Semaphore(0)
-    threading.excepthook, hook = lambda _: reported.release(), threading.excepthook
+    original_hook = threading.excepthook
+    threading.excepthook = lambda _: reported.release()
     try:
-        end = expect_failure(
-            DefaultTransport(resolve=breaks), make_request(27000, host="lic1.example")
+        failure = expect_failure(
+            DefaultTransport(resolve=buggy_resolver), make_request(27000, host="lic1.example")
         )
-        # One for each address family.
+        # The IPv4 lookup and the IPv6 lookup each raise once.
         assert all(reported.acquire(timeout=LONG_TIMEOUT_S) for _ in range(2))
     finally:
-        threading.excepthook = hook
-    assert end.kind is FailureKind.NAME_UNKNOWN
+        threading.excepthook = original_hook
+    assert failure.kind is FailureKind.NAME_UNKNOWN
 
 
 @pytest.mark.parametrize("host", ["a..b", "x" * 64 + ".example", "caf\u00e9..x"])
-def test_an_invalid_name_is_reported_as_unknown(host: str) -> None:
-    """For invalid labels, the resolver raises other errors than for unknown names."""
+def test_malformed_host_name_is_reported_as_unknown(host: str) -> None:
+    """For an invalid label, ``getaddrinfo`` raises UnicodeError instead of ``gaierror``."""
 
-    def strict(host: str, _flags: int) -> tuple[Address, ...]:
+    def idna_resolver(host: str, _flags: int) -> tuple[Address, ...]:
         host.encode("idna")
         raise AssertionError("not a bad name")
 
     assert (
-        expect_failure(DefaultTransport(resolve=strict), make_request(27000, host=host)).kind
+        expect_failure(DefaultTransport(resolve=idna_resolver), make_request(27000, host=host)).kind
         is FailureKind.NAME_UNKNOWN
     )
 
 
-def test_known_addresses_are_used_while_the_resolver_is_slow(monkeypatch) -> None:
-    """Use the last working addresses while the resolver is slow."""
+def test_expired_addresses_are_used_while_dns_lookup_hangs(monkeypatch) -> None:
+    """Resolving a name takes two lookups, one per address family."""
     monkeypatch.setattr("palclient.transport.resolver.CACHE_TTL_S", LONG_TIMEOUT_S)
-    gate, asked = threading.Event(), []
+    unblock = threading.Event()
+    lookups = []
 
-    def slower_each_time(host: str, _flags: int) -> tuple[Address, ...]:
-        asked.append(host)
-        if len(asked) > 2:
-            gate.wait(LONG_TIMEOUT_S)
+    def hang_after_first_resolution(host: str, _flags: int) -> tuple[Address, ...]:
+        lookups.append(host)
+        if len(lookups) > 2:
+            unblock.wait(LONG_TIMEOUT_S)
         return ((socket.AF_INET, ("127.0.0.1", 0)),)
 
-    transport = DefaultTransport(resolve=slower_each_time)
+    transport = DefaultTransport(resolve=hang_after_first_resolution)
     with faulty_servers.StubServer(faulty_servers.sends_connection_close) as server:
         expect_response(transport, make_request(server.port, host="lic1.example"))
         wait_until(lambda: not transport.resolver._running, "both address families are looked up")
-        expect_response(
-            transport, make_request(server.port, host="lic1.example")
-        )  # fresh, so no second lookup
-        assert len(asked) == 2
+        # The cache entry is still fresh.
+        expect_response(transport, make_request(server.port, host="lic1.example"))
+        assert len(lookups) == 2
+
         transport.resolver.expire("lic1.example")
         expect_response(transport, make_request(server.port, host="lic1.example"))
-        wait_until(lambda: len(asked) == 4, "the name is looked up again")
+        wait_until(lambda: len(lookups) == 4, "the name is looked up again")
         assert transport.resolver._running["lic1.example"].running == 2
-    gate.set()
+    unblock.set()
 
 
 @on_each_runner
-def test_addresses_are_tried_in_turn_and_the_working_one_first_next_time() -> None:
-    """An address that refuses costs one round trip, once."""
-    good, bad = (socket.AF_INET, ("127.0.0.1", 0)), (socket.AF_INET, ("127.0.0.2", 0))
-    transport = DefaultTransport(resolve=lambda _host, _flags: (bad, good))
+def test_addresses_are_tried_in_order_and_working_one_moves_to_front() -> None:
+    working_address = (socket.AF_INET, ("127.0.0.1", 0))
+    closed_address = (socket.AF_INET, ("127.0.0.2", 0))
+    transport = DefaultTransport(resolve=lambda _host, _flags: (closed_address, working_address))
     with faulty_servers.StubServer(faulty_servers.sends_connection_close) as server:
         expect_response(transport, make_request(server.port, host="lic1.example"))
-        assert transport.resolver.get_cached("lic1.example") == (good, bad)
+        assert transport.resolver.get_cached("lic1.example") == (working_address, closed_address)
         expect_response(transport, make_request(server.port, host="lic1.example"))
         assert len(server.connections) == 2
-    end = expect_failure(transport, make_request(server.port, host="lic1.example"))
-    assert end.kind is FailureKind.REFUSED
-    assert end.detail.startswith("127.0.0.1: ")
-    assert "; 127.0.0.2: " in end.detail
+
+    # Once the server has stopped, the error lists both addresses in the new order.
+    failure = expect_failure(transport, make_request(server.port, host="lic1.example"))
+    assert failure.kind is FailureKind.REFUSED
+    assert failure.detail.startswith("127.0.0.1: ")
+    assert "; 127.0.0.2: " in failure.detail
 
 
-def test_a_refusal_outranks_other_failures(monkeypatch) -> None:
-    """A refusal is the most specific failure: a host exists, and no byte was sent."""
-    refuses, unreachable = ((socket.AF_INET, (host, 0)) for host in ("127.0.0.1", "127.0.0.2"))
+def test_refusal_takes_precedence_over_failure_of_other_address(monkeypatch) -> None:
+    """A refusal is the most specific failure: the host exists, and nothing was sent."""
+    refusing, unreachable = ((socket.AF_INET, (host, 0)) for host in ("127.0.0.1", "127.0.0.2"))
 
-    def connect(address, *_, **_more):
+    def connect(address, *_, **_kwargs):
         raise OSError(errno.ECONNREFUSED if address[0] == "127.0.0.1" else errno.ENETUNREACH, "no")
 
     monkeypatch.setattr(socket, "create_connection", connect)
-    for order in ((refuses, unreachable), (unreachable, refuses)):
-        transport = DefaultTransport(resolve=resolve_to(order))
+    for addresses in ((refusing, unreachable), (unreachable, refusing)):
+        transport = DefaultTransport(resolve=make_static_resolver(addresses))
         with faulty_servers.closed_port() as port:
-            end = expect_failure(transport, make_request(port, host="lic1.example"))
-        assert end.kind == FailureKind.REFUSED
-        assert end.sent is False
-        assert "127.0.0.2: " in end.detail
+            failure = expect_failure(transport, make_request(port, host="lic1.example"))
+        assert failure.kind == FailureKind.REFUSED
+        assert failure.sent is False
+        assert "127.0.0.2: " in failure.detail
 
 
-def test_addresses_of_one_family_do_not_wait_for_those_of_the_other() -> None:
-    """RFC 8305, 3: some resolvers never answer for IPv6, some never for IPv4."""
-    for silent in (socket.AF_INET6, socket.AF_INET):
-        gate = threading.Event()
+def test_hanging_lookup_of_one_address_family_does_not_block_other() -> None:
+    """Some resolvers never respond for IPv6, and others never for IPv4 (RFC 8305, section 3)."""
+    for hanging_family in (socket.AF_INET6, socket.AF_INET):
+        unblock = threading.Event()
 
-        def resolves_one(_host: str, family: int) -> tuple[Address, ...]:
-            if family == silent:  # noqa: B023 - called before the next turn
-                gate.wait(LONG_TIMEOUT_S)  # noqa: B023
+        def resolve(_host: str, family: int) -> tuple[Address, ...]:
+            if family == hanging_family:  # noqa: B023 - called before the next iteration
+                unblock.wait(LONG_TIMEOUT_S)  # noqa: B023
             return ((socket.AF_INET, ("127.0.0.1", 0)),)
 
-        transport = DefaultTransport(resolve=resolves_one)
+        transport = DefaultTransport(resolve=resolve)
         with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
             expect_response(transport, make_request(server.port, host="lic1.example"))
             assert transport.resolver._running["lic1.example"].running == 1
-        gate.set()
+        unblock.set()
         transport.close()
 
 
 @needs_linux
-def test_a_good_address_behind_many_dead_ones_is_reached() -> None:
-    """RFC 8305, 5: a few addresses at a time, so that all have their turn in one attempt."""
+def test_working_address_after_many_blackholed_ones_is_reached() -> None:
+    """Attempts overlap, so that every address is tried before the timeout (RFC 8305, section 5)."""
     hosts = [f"127.0.0.{number}" for number in range(2, 12)]
     addresses = tuple((socket.AF_INET, (host, 0)) for host in (*hosts, "127.0.0.1"))
-    with faulty_servers.StubServer(faulty_servers.responds_ok) as server, ExitStack() as dead:
+    with faulty_servers.StubServer(faulty_servers.responds_ok) as server, ExitStack() as stack:
         for host in hosts:
-            dead.enter_context(faulty_servers.blackholed_port(host, server.port))
-        for _ in range(5):  # a stall of this machine may take the last turn
-            with closing(DefaultTransport(resolve=resolve_to(addresses))) as transport:
-                end = send_request(
+            stack.enter_context(faulty_servers.blackholed_port(host, server.port))
+        for _ in range(5):  # a busy machine may time out before the last address
+            with closing(DefaultTransport(resolve=make_static_resolver(addresses))) as transport:
+                result = send_request(
                     transport, make_request(server.port, host="lic1.example", connect_timeout_s=2.0)
                 )
-            if isinstance(end, HttpResponse):
+            if isinstance(result, HttpResponse):
                 break
-    assert isinstance(end, HttpResponse), end
+    assert isinstance(result, HttpResponse), result
     assert transport.resolver.get_cached("lic1.example")[0] == addresses[-1]
 
 
 @needs_linux
-def test_the_address_that_had_the_least_time_is_tried_first_next_time() -> None:
-    """Over a long path, the last of many addresses has no time to answer in the first attempt."""
+def test_last_address_moves_to_front_after_connect_timeout() -> None:
+    """It had the least time to connect, which may not have been enough on a slow network."""
     addresses = tuple((socket.AF_INET, (f"127.0.0.{number}", 0)) for number in range(2, 5))
-    transport = DefaultTransport(resolve=resolve_to(addresses))
-    with faulty_servers.closed_port() as port, ExitStack() as dead:
+    transport = DefaultTransport(resolve=make_static_resolver(addresses))
+    with faulty_servers.closed_port() as port, ExitStack() as stack:
         for _, (host, _) in addresses:
-            dead.enter_context(faulty_servers.blackholed_port(host, port))
-        end = expect_failure(
+            stack.enter_context(faulty_servers.blackholed_port(host, port))
+        failure = expect_failure(
             transport, make_request(port, host="lic1.example", connect_timeout_s=2.0)
         )
-        assert end.kind is FailureKind.TIMED_OUT
+        assert failure.kind is FailureKind.TIMED_OUT
         assert transport.resolver.get_cached("lic1.example") == (addresses[-1], *addresses[:-1])
     transport.close()
 
 
 @needs_linux
-def test_a_silent_first_address_does_not_use_up_the_connect_time() -> None:
-    """The next address is tried beside it."""
-    bad, good = (socket.AF_INET, ("127.0.0.2", 0)), (socket.AF_INET, ("127.0.0.1", 0))
-    transport = DefaultTransport(resolve=lambda _host, _flags: (bad, good))
+def test_blackholed_first_address_falls_back_to_second() -> None:
+    blackholed_address = (socket.AF_INET, ("127.0.0.2", 0))
+    working_address = (socket.AF_INET, ("127.0.0.1", 0))
+    transport = DefaultTransport(
+        resolve=lambda _host, _flags: (blackholed_address, working_address)
+    )
     with (
         faulty_servers.StubServer(faulty_servers.responds_ok) as server,
         faulty_servers.blackholed_port("127.0.0.2", server.port),
     ):
-        call = make_request(
+        request = make_request(
             server.port,
             host="lic1.example",
         )
-        assert expect_response(transport, call).status == 200
+        assert expect_response(transport, request).status == 200
     transport.close()
 
 
 @needs_linux
-def test_a_self_connection_is_detected() -> None:
+def test_self_connection_is_detected() -> None:
     """On loopback, a request to a free ephemeral port can connect to itself.
 
     Kept open, the connection would hold the port of a node that wants to restart.
@@ -771,8 +767,7 @@ def test_a_self_connection_is_detected() -> None:
 
 
 @pytest.mark.skipif(not socket.has_ipv6, reason="no IPv6 in this Python")
-def test_ipv6_works_and_is_written_in_brackets(transport: DefaultTransport) -> None:
-    """RFC 9110, 7.2: the Host header has an IPv6 address in brackets."""
+def test_ipv6_address_is_bracketed_in_host_header(transport: DefaultTransport) -> None:
     try:
         server = faulty_servers.StubServer(faulty_servers.responds_ok, host="::1")
     except OSError:
@@ -782,20 +777,24 @@ def test_ipv6_works_and_is_written_in_brackets(transport: DefaultTransport) -> N
         assert f"Host: [::1]:{server.port}\r\n".encode() in server.requests[0]
 
 
-# -------------------------------------------------------------------------------------- the request
+# --- request format -------------------------------------------------------------------------------
 
 
-def test_the_request_has_only_the_required_headers(transport) -> None:
-    """RFC 9112 and the protocol page: JSON requests; JSON or problem details as replies."""
-    request = HttpRequest(
+def test_requests_have_only_required_headers(transport) -> None:
+    checkout_request = HttpRequest(
         method="PUT",
         target="/v1/checkouts/x",
         body=b"{}",
         headers=(("After-Term", "7"),),
     )
     with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
-        for each in (request, GET, HttpRequest(method="POST", target="/v1/returns")):
-            expect_response(transport, make_request(server.port, each))
+        for http_request in (
+            checkout_request,
+            STATUS_REQUEST,
+            HttpRequest(method="POST", target="/v1/returns"),
+        ):
+            expect_response(transport, make_request(server.port, http_request))
+
     put, get, post = server.requests
     assert put.split(b"\r\n") == [
         b"PUT /v1/checkouts/x HTTP/1.1",
@@ -813,13 +812,12 @@ def test_the_request_has_only_the_required_headers(transport) -> None:
     assert b"Content-Length: 0\r\n" in post
 
 
-def test_the_user_agent_contains_the_version() -> None:
-    """Protocol, Requests."""
+def test_user_agent_contains_version() -> None:
     assert f"palclient/{palclient.__version__}" == USER_AGENT
 
 
-def test_non_ascii_hosts_and_link_local_zones_are_encoded() -> None:
-    """RFC 5890 for names; RFC 6874: a zone is valid on this machine only."""
+def test_authority_uses_idna_and_omits_ipv6_zone() -> None:
+    """A zone is only meaningful on the local machine (RFC 6874)."""
     assert (
         format_authority(make_request(1, host="lizenz\u00e9.example")) == "xn--lizenz-gva.example:1"
     )
@@ -827,8 +825,8 @@ def test_non_ascii_hosts_and_link_local_zones_are_encoded() -> None:
 
 
 @pytest.mark.parametrize("target", ["/a\r\nX: y", "/a\nX: y", "/a\rb"])
-def test_a_line_break_cannot_be_injected_into_the_head(transport, target: str) -> None:
-    """RFC 9112, 11.1: a line break in a header value would start another request."""
+def test_target_with_line_break_is_not_sent(transport, target: str) -> None:
+    """A line break would allow header injection (RFC 9112, 11.1)."""
     with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         assert not expect_failure(
             transport, make_request(server.port, HttpRequest(method="GET", target=target))
@@ -836,10 +834,10 @@ def test_a_line_break_cannot_be_injected_into_the_head(transport, target: str) -
     assert not server.requests
 
 
-def test_a_request_larger_than_the_socket_buffers_is_sent_completely(
+def test_request_larger_than_socket_buffer_is_sent_completely(
     transport: DefaultTransport,
 ) -> None:
-    """Requests have at most 64 KiB; the system may accept them in parts."""
+    """Real requests have at most 64 KiB, but the system may accept even those in parts."""
     body = b"x" * 8_000_000
     with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         expect_response(
@@ -849,38 +847,39 @@ def test_a_request_larger_than_the_socket_buffers_is_sent_completely(
         assert server.requests[0].endswith(body)
 
 
-# ------------------------------------------------------------------------------------- after a fork
+# --- fork and clock -------------------------------------------------------------------------------
 
 
 @systems.needs_posix("fork")
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")
-def test_a_forked_child_does_not_touch_its_parents_connection(
+def test_forked_child_neither_uses_nor_closes_parent_connection(
     transport: DefaultTransport,
 ) -> None:
-    """After fork, the child neither uses nor shuts down a socket."""
     with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         expect_response(transport, make_request(server.port))
+
         pid = os.fork()
         if pid == 0:
-            with_status = 1
+            exit_code = 1
             try:
                 transport.after_fork()
-                with_status = int(
-                    open_connections(transport) != 0
+                exit_code = int(
+                    count_open_connections(transport) != 0
                     or not isinstance(
                         send_request(transport, make_request(server.port)), HttpResponse
                     )
                 )
                 transport.close()
             finally:
-                os._exit(with_status)
+                os._exit(exit_code)
+
         assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
         expect_response(transport, make_request(server.port))
         assert len(server.connections) == 2, (
-            "the child's own, and the parent's first one, still good"
+            "expected one connection each for the parent and the child"
         )
 
 
-def test_the_clock_is_monotonic() -> None:
+def test_clock_is_monotonic() -> None:
     readings = [monotonic() for _ in range(1000)]
     assert readings == sorted(readings)

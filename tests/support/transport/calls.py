@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+import pytest
+
+from palclient import Client, NoServerReachable
 from palclient.core.flow import (
     Flow,
     FlowStep,
@@ -68,3 +73,13 @@ def expect_failure(transport: DefaultTransport, request: PendingRequest) -> Requ
     outcome = send_request(transport, request)
     assert isinstance(outcome, RequestFailure), outcome
     return outcome
+
+
+def checkout_error_message(port: int, **options: Any) -> str:
+    """Attempt a checkout that must raise NoServerReachable, and return the error's message."""
+    with (
+        Client(f"{port}@127.0.0.1", **options) as client,
+        pytest.raises(NoServerReachable) as caught,
+    ):
+        client.checkout("X", timeout=0)
+    return str(caught.value)

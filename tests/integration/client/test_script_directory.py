@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment
 
-SCRIPT = """
+PRINT_SERVERNAME_SCRIPT = """
 import os, sys, threading
 sys.settrace(None), sys.setprofile(None)  # tracing the imports would be slow
 from palclient import find_servername
@@ -30,16 +30,16 @@ os._exit(0)
         "pdb -c continue sketch/app.py",
     ],
 )
-def test_the_file_beside_the_script_is_found(tmp_path, command):
+def test_ini_next_to_script_is_found_under_profiler_or_debugger(tmp_path, command):
     (tmp_path / "sketch").mkdir()
-    (tmp_path / "sketch/app.py").write_text(SCRIPT)
+    (tmp_path / "sketch/app.py").write_text(PRINT_SERVERNAME_SCRIPT)
     (tmp_path / "sketch/palclient.ini").write_text("[License]\nSERVERNAME=27000@beside\n")
     # Only trace removes the initial working directory from sys.path.
-    variables = {"PWD": str(tmp_path)} if command.startswith("trace") else {}
+    environment = {"PWD": str(tmp_path)} if command.startswith("trace") else {}
     result = subprocess.run(
         [sys.executable, "-W", "ignore", "-m", *command.split()],
         cwd=tmp_path,
-        env=clean_environment(variables),
+        env=clean_environment(environment),
         input="",
         capture_output=True,
         text=True,
@@ -49,11 +49,12 @@ def test_the_file_beside_the_script_is_found(tmp_path, command):
     assert "found 27000@beside" in result.stdout, result.stderr
 
 
-def run_python(tmp_path, *arguments, variables=None, stdin=""):
+def write_ini_and_run_python(tmp_path, *arguments, environment=None, stdin=""):
+    """Write an INI file with SERVERNAME 27000@beside to ``tmp_path``, then run the interpreter."""
     (tmp_path / "palclient.ini").write_text("[License]\nSERVERNAME=27000@beside\n")
     return subprocess.run(
         [sys.executable, *map(str, arguments)],
-        env=clean_environment(variables or {}),
+        env=clean_environment(environment or {}),
         input=stdin,
         capture_output=True,
         text=True,
@@ -62,7 +63,7 @@ def run_python(tmp_path, *arguments, variables=None, stdin=""):
     )
 
 
-def test_the_file_is_found_after_the_last_line_of_the_script(tmp_path):
+def test_ini_next_to_script_is_found_after_main_thread_exits(tmp_path):
     (tmp_path / "app.py").write_text(
         "import threading, palclient\n"
         "def work():\n"
@@ -70,16 +71,17 @@ def test_the_file_is_found_after_the_last_line_of_the_script(tmp_path):
         "    print(palclient.find_servername().servername)\n"
         "threading.Thread(target=work).start()\n"
     )
-    result = run_python(tmp_path, tmp_path / "app.py")
+    result = write_ini_and_run_python(tmp_path, tmp_path / "app.py")
     assert result.stdout == "27000@beside\n", result.stderr
 
 
-def test_the_startup_file_of_an_interactive_session_is_not_an_application(tmp_path):
+def test_ini_next_to_pythonstartup_file_is_ignored(tmp_path):
+    """An interactive session's startup file must not be mistaken for the application's script."""
     (tmp_path / "startup.py").write_text("import palclient\n")
-    result = run_python(
+    result = write_ini_and_run_python(
         tmp_path,
         "-i",
-        variables={"PYTHONSTARTUP": str(tmp_path / "startup.py")},
+        environment={"PYTHONSTARTUP": str(tmp_path / "startup.py")},
         stdin="palclient.find_servername()\n",
     )
     assert "SERVERNAME is not set" in result.stderr
