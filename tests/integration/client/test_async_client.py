@@ -104,7 +104,6 @@ def renewal_threads() -> set[threading.Thread]:
 def test_acheckout_works_as_awaitable_context_manager_and_task(
     triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-
     async def main() -> None:
         async with acheckout("X", servers=triad.servername) as entered_lease:
             awaited_lease = await acheckout("X", servers=triad.servername)
@@ -138,7 +137,6 @@ def test_acheckout_works_as_awaitable_context_manager_and_task(
 
 
 def test_status_and_usage_match_sync_client(triad: FakeTriad) -> None:
-
     async def main() -> None:
         async with AsyncClient(triad.servername) as client:
             status = await client.status()
@@ -307,7 +305,6 @@ def test_cancelled_checkin_still_returns_seat(
 def test_cancelled_checkout_leaves_queue(
     triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-
     async def main() -> None:
         # The feature LONELY has one seat.
         async with AsyncClient(triad.servername) as client, client.checkout("LONELY"):
@@ -327,7 +324,6 @@ def test_cancelled_checkout_leaves_queue(
 
 @pytest.mark.long
 def test_lease_is_renewed_while_event_loop_is_blocked() -> None:
-
     async def main() -> None:
         async with AsyncClient(triad.servername) as client, client.checkout("X") as lease:
             confirmed_at = lease._record.confirmed_at
@@ -346,7 +342,6 @@ def test_lease_is_renewed_while_event_loop_is_blocked() -> None:
 def test_garbage_collected_lease_warns_and_is_checked_in(
     triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-
     async def main() -> None:
         async with AsyncClient(triad.servername) as client:
             lease = await client.checkout("X")
@@ -363,7 +358,6 @@ def test_garbage_collected_lease_warns_and_is_checked_in(
 def test_aclose_checks_in_all_leases_and_aborts_queued_checkout(
     triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-
     async def main() -> None:
         client = AsyncClient(triad.servername)
         leases = [await client.checkout("X") for _ in range(3)]
@@ -391,7 +385,6 @@ def test_aclose_checks_in_all_leases_and_aborts_queued_checkout(
 
 
 def test_aclose_with_invalid_timeout_leaves_client_open(triad: FakeTriad) -> None:
-
     async def main() -> None:
         async with AsyncClient(triad.servername) as client:
             lease = await client.checkout("X")
@@ -442,7 +435,6 @@ def make_behavior_ignoring_checkouts(node: NullLicenseServer) -> faulty_servers.
 
 
 def test_aclose_aborts_pending_checkout_and_sends_checkin(node: NullLicenseServer) -> None:
-
     async def main() -> None:
         client = AsyncClient(f"{server.port}@127.0.0.1")
         task = asyncio.create_task(client.checkout("X", timeout=60))
@@ -565,7 +557,6 @@ def test_unconfirmed_checkin_returns_and_is_retried_in_background(node: NullLice
 
 
 def test_wait_lost_returns_false_on_timeout_and_true_on_checkin(triad: FakeTriad) -> None:
-
     async def main() -> None:
         async with AsyncClient(triad.servername) as client:
             lease = await client.checkout("X")
@@ -680,7 +671,6 @@ def test_client_wide_event_reaches_listener_of_several_leases_once(
 def test_listener_can_start_task_that_checks_out(
     triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-
     async def main() -> None:
         tasks: list[asyncio.Task[None]] = []
 
@@ -788,22 +778,28 @@ def test_faulty_servers_cause_same_errors_as_in_sync_client() -> None:
         ]
         servernames = [f"{server.port}@127.0.0.1" for server in servers]
         # Retry with a longer timeout, because a server may respond late on a busy machine.
-        assert not find_error_mismatches(servernames, 0.4) or not find_error_mismatches(
-            servernames, 5.0
-        )
+        if find_error_mismatches(servernames, timeout_s=0.4):
+            assert not find_error_mismatches(servernames, timeout_s=5.0)
 
 
-def test_zero_timeout_tries_once_and_invalid_arguments_raise() -> None:
-
+def test_zero_timeout_makes_single_attempt() -> None:
     async def main() -> None:
         with faulty_servers.closed_port() as port:
             async with AsyncClient(f"{port}@127.0.0.1") as client:
                 with pytest.raises(NoServerReachable) as caught:
                     await client.checkout("X", timeout=0)
                 assert len(caught.value.probes) == 1
+
+    asyncio.run(main())
+
+
+def test_invalid_arguments_raise_config_error() -> None:
+    async def main() -> None:
+        with faulty_servers.closed_port() as port:
+            async with AsyncClient(f"{port}@127.0.0.1") as client:
                 for arguments in ({"count": 0}, {"timeout": -1}, {"reacquire": "perhaps"}):
                     with pytest.raises(ConfigError):
-                        await client.checkout("X", **arguments)  # invalid on purpose
+                        await client.checkout("X", **arguments)
         with pytest.raises(ConfigError):
             AsyncClient(timeout=-1.0)
 
@@ -811,7 +807,6 @@ def test_zero_timeout_tries_once_and_invalid_arguments_raise() -> None:
 
 
 def test_checkout_times_out_when_master_stops_responding(node: NullLicenseServer) -> None:
-
     def grant_only_first_checkout(connection: faulty_servers.StubConnection) -> None:
         while request := connection.read_request():
             if request.startswith(b"PUT") and connection.server.requests.index(request) > 0:
@@ -924,7 +919,6 @@ def test_injected_transport_carries_checkout_renewal_and_checkin(
 def test_checkout_and_acheckout_take_seats_from_same_pool(
     triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-
     async def main() -> None:
         async with acheckout("X", servers=triad.servername):
             with checkout("X", servers=triad.servername):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import signal
+import socket
 import sys
 import threading
 import warnings
@@ -547,26 +548,26 @@ class GrantDroppingProxy:
 
     def _forward(self, request: bytes) -> bytes:
         """Send a raw HTTP request to the node, and return its complete response."""
-        import socket
-
         with socket.create_connection(
             (self._node.host, self._node.port), timeout=WAIT_TIMEOUT_S
         ) as sock:
             sock.sendall(request)
             response = b""
-            while b"\r\n\r\n" not in response or len(
-                response.partition(b"\r\n\r\n")[2]
-            ) < _parse_content_length(response):
+            while not _is_complete_response(response):
                 chunk = sock.recv(65536)
                 assert chunk, "the node has closed the connection"
                 response += chunk
         return response
 
 
-def _parse_content_length(response: bytes) -> int:
-    match = re.search(rb"content-length: (\d+)", response, flags=re.IGNORECASE)
-    assert match
-    return int(match[1])
+def _is_complete_response(response: bytes) -> bool:
+    """Return whether the headers and the whole body of an HTTP response have arrived."""
+    head, separator, body = response.partition(b"\r\n\r\n")
+    if not separator:
+        return False
+    content_length = re.search(rb"content-length: (\d+)", head, flags=re.IGNORECASE)
+    assert content_length
+    return len(body) >= int(content_length[1])
 
 
 @needs_signals
@@ -756,7 +757,6 @@ def test_process_exit_frees_seats_on_server(shared_triad: FakeTriad) -> None:
 
 
 def test_process_exits_cleanly_when_checkins_time_out() -> None:
-
     def assert_clean_exit(fault: Callable[[faulty_servers.StubConnection], None]) -> None:
         master = StubMaster()
         with (
@@ -774,10 +774,9 @@ def test_process_exits_cleanly_when_checkins_time_out() -> None:
 
 
 def test_checkin_during_network_fault_is_reported_as_unconfirmed() -> None:
-
     def assert_unconfirmed_checkin(fault: Callable[[faulty_servers.StubConnection], None]) -> None:
         master = StubMaster()
-        events = list[Event]()
+        events: list[Event] = []
         with (
             triad_with_silent_standbys(master) as (_, servername),
             Client(servername, on_event=events.append) as client,
@@ -870,7 +869,7 @@ def test_next_checkout_restarts_crashed_renewal_thread(
             wait_until(lambda: renewal_thread._scheduler is None, "the thread has crashed")
 
         second = client.checkout("X")
-        first._session.leases.make_all_due(monotonic())
+        first._session.leases.make_all_due(monotonic())  # force a renewal
         wait_until(lambda: client.counters.renewals >= 2, "both are renewed")
         first.checkin()
         second.checkin()
@@ -958,7 +957,7 @@ def test_close_stops_all_client_threads(shared_triad: FakeTriad) -> None:
             "palclient-renewal",
             "palclient-events",
         }
-    wait_until(lambda: not palclient_threads() - threads_before, "all threads have ended")
+    wait_until(lambda: not palclient_threads() - threads_before, "all threads have exited")
 
 
 def test_lease_is_suspect_during_network_fault_and_recovers() -> None:

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.real
 def test_close_aborts_call_blocked_in_another_thread(method_name: str) -> None:
     with faulty_servers.StubServer(faulty_servers.StubConnection.wait_for_disconnect) as server:
         client = Client(f"{server.port}@127.0.0.1")
-        errors = list[Exception]()
+        errors: list[Exception] = []
 
         def call() -> None:
             arguments = ("X",) if method_name == "checkout" else ()
@@ -50,7 +50,7 @@ def test_close_sends_no_checkin_for_checkout_that_never_connected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """No seat can have been granted, so closing must not wait for unreachable servers."""
-    checked_in_ids = list[tuple[str, ...]]()
+    checked_in_ids: list[tuple[str, ...]] = []
 
     def record_checkin(ids: tuple[str, ...], *_: object, **__: object) -> Flow[CheckinResult]:
         checked_in_ids.append(ids)
@@ -71,7 +71,7 @@ def test_close_sends_no_checkin_for_checkout_that_never_connected(
 
 def test_nonblocking_close_aborts_checkout_without_waiting_for_checkin() -> None:
     """The thread in ``checkout`` must exit while the server still withholds its responses."""
-    thread_had_exited = list[bool]()
+    thread_had_exited: list[bool] = []
 
     def serve(connection: faulty_servers.StubConnection) -> None:
         # The first connection carries the checkout.

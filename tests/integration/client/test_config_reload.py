@@ -36,7 +36,8 @@ def old_server(tmp_path):
 
 @pytest.fixture
 def ini(old_server, tmp_path):
-    (path := tmp_path / "site.ini").write_text(f"[License]\nSERVERNAME={old_server.servername}\n")
+    path = tmp_path / "site.ini"
+    path.write_text(f"[License]\nSERVERNAME={old_server.servername}\n")
     return path
 
 
@@ -47,11 +48,14 @@ def test_leases_of_every_api_move_to_new_server_after_redirect(
     events = []
     exec_started = threading.Event()
     exec_may_exit = threading.Event()
-    monkeypatch.setattr(
-        ChildProcess,
-        "run",
-        lambda child: exec_started.set() or exec_may_exit.wait() * child._stopped.is_set(),
-    )
+
+    def fake_run(child):
+        """Replace the command of `palclient exec`; exit with 1 if a lost lease stopped it."""
+        exec_started.set()
+        exec_may_exit.wait()
+        return int(child._stopped.is_set())
+
+    monkeypatch.setattr(ChildProcess, "run", fake_run)
     # Skip its signal handlers, which only the main thread can install.
     monkeypatch.setattr(ChildProcess, "__enter__", lambda child: child)
     command = ["exec", "F", "--ini", str(ini), "--on-loss", "stop", "--", sys.executable]
@@ -125,12 +129,13 @@ def test_lease_and_borrowed_seat_survive_switch_to_tls_and_access_key(old_server
 def test_hung_ini_reload_does_not_block_renewals(old_server, ini, monkeypatch):
     reload_started = threading.Event()
     reload_may_finish = threading.Event()
+
+    def hanging_reload(_loader):
+        reload_started.set()
+        return reload_may_finish.wait(3 * WAIT_TIMEOUT_S)
+
     with Client(ini=ini) as client, client.checkout("F") as lease:
-        monkeypatch.setattr(
-            config_loader.ConfigLoader,
-            "_reload",
-            lambda _: reload_started.set() or reload_may_finish.wait(3 * WAIT_TIMEOUT_S),
-        )
+        monkeypatch.setattr(config_loader.ConfigLoader, "_reload", hanging_reload)
         # Losing the server makes the client reload its INI file.
         old_server.kill()
         assert reload_started.wait(WAIT_TIMEOUT_S)

@@ -145,7 +145,7 @@ def test_client_wide_event_reaches_listener_of_several_leases_once() -> None:
 
 def test_blocked_listener_delays_neither_calls_nor_renewals() -> None:
     unblock = threading.Event()
-    with run_stub_master(b"0.6") as (stub_master, servername):
+    with run_stub_master(ttl_s=b"0.6") as (stub_master, servername):
         delivered: list[Event] = []
 
         def blocking_listener(event: Event) -> None:
@@ -315,7 +315,7 @@ def test_full_event_queue_drops_and_counts_oldest_events() -> None:
 
 
 def test_no_event_thread_starts_without_listener() -> None:
-    wait_until(lambda: find_event_thread() is None, "the thread of an earlier test has ended")
+    wait_until(lambda: find_event_thread() is None, "the thread of an earlier test has exited")
     with run_stub_master() as (_, servername), Client(servername) as client, client.checkout("X"):
         assert find_event_thread() is None
 
@@ -336,7 +336,7 @@ def test_garbage_collected_lease_emits_returned_and_drops_listener() -> None:
 
 
 def test_counters_are_snapshots_of_checkouts_and_renewals() -> None:
-    with run_stub_master(b"0.6") as (stub_master, servername), Client(servername) as client:
+    with run_stub_master(ttl_s=b"0.6") as (stub_master, servername), Client(servername) as client:
         before = client.counters
         assert before == Counters()
         with client.checkout("X"), client.with_options(timeout=3).checkout("X"):
@@ -446,7 +446,10 @@ def test_palclient_log_variable_sets_stderr_log_level(level: str, *, is_valid_le
         assert child.wait_for_exit() == 0
     assert ("palclient INFO" in child.stderr and "X: checked out" in child.stderr) is is_valid_level
     assert ("PUT /v1/checkouts/" in child.stderr) is (level == "debug")
-    assert not child.stderr if not is_valid_level else ": 201" in child.stderr or level != "debug"
+    if not is_valid_level:
+        assert not child.stderr
+    if level == "debug":
+        assert ": 201" in child.stderr  # the status of the checkout response
 
 
 HOLD_LOGGING_LOCK_PROGRAM = """
@@ -489,7 +492,7 @@ def test_renewals_continue_while_logging_lock_is_held(import_order: str, lock_ow
     advise. Its logger takes the lock once after each level change.
     """
     with (
-        run_stub_master(b"0.9") as (_, servername),
+        run_stub_master(ttl_s=b"0.9") as (_, servername),
         PythonProcess(HOLD_LOGGING_LOCK_PROGRAM, servername, import_order, lock_owner) as child,
     ):
         child.wait_for_line("renewed")
@@ -524,7 +527,6 @@ def test_palclient_log_variable_does_not_duplicate_lines_on_stderr(
 def test_failing_log_handler_is_reported_and_renewals_continue(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-
     class FailingHandler(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             raise ZeroDivisionError(record.levelname)
@@ -536,7 +538,7 @@ def test_failing_log_handler_is_reported_and_renewals_continue(
     logger.setLevel(logging.DEBUG)
     try:
         with (
-            run_stub_master(b"0.6") as (_, servername),
+            run_stub_master(ttl_s=b"0.6") as (_, servername),
             Client(servername) as client,
             client.checkout("X") as lease,
         ):
@@ -553,7 +555,7 @@ def test_lost_lease_is_logged_as_warning_and_routine_events_as_info(
 ) -> None:
     with (
         caplog.at_level(logging.INFO, logger="palclient"),
-        run_stub_master(b"0.3") as (stub_master, servername),
+        run_stub_master(ttl_s=b"0.3") as (stub_master, servername),
         Client(servername) as client,
     ):
         lease = client.checkout("X", reacquire="never")
@@ -572,7 +574,7 @@ def test_lost_lease_is_logged_as_warning_and_routine_events_as_info(
 
 def test_lease_lost_error_blames_stalled_process_after_clock_jump(caplog, monkeypatch):
     """The clock jumps past the lease's expiry before any renewal is attempted."""
-    with run_stub_master(b"180") as (_, servername), Client(servername) as client:
+    with run_stub_master(ttl_s=b"180") as (_, servername), Client(servername) as client:
         lease = client.checkout("X", reacquire="never")
         after_expiry = lease._record.valid_until + 1
         monkeypatch.setattr("palclient.client.lease_base.monotonic", lambda: after_expiry)
@@ -590,7 +592,7 @@ def test_lease_lost_error_blames_stalled_process_after_clock_jump(caplog, monkey
 @pytest.mark.parametrize("evidence", ["overdue renewal", "failed claim"])
 def test_lease_lost_error_blames_network_if_process_was_running(evidence):
     """An overdue renewal or a failed reclaim shows that the process was not suspended."""
-    with run_stub_master(b"180") as (_, servername), Client(servername) as client:
+    with run_stub_master(ttl_s=b"180") as (_, servername), Client(servername) as client:
         lease = client.checkout("X", reacquire="never")
         record = lease._record
         table = lease._session.leases
@@ -630,7 +632,7 @@ def test_ttl_shorter_than_failover_time_warns_once(
     """The stub master reports a failover time of 79 s."""
     with (
         caplog.at_level(logging.WARNING, logger="palclient"),
-        run_stub_master(b"0.6") as (stub_master, servername),
+        run_stub_master(ttl_s=b"0.6") as (stub_master, servername),
         Client(servername) as client,
     ):
         with client.checkout("X"), client.checkout("Y"):
@@ -670,10 +672,10 @@ def test_many_leases_share_renewal_thread_and_use_at_most_1_kib_each() -> None:
                 leases[index] = client.checkout("X")
             gc.collect()
             # On Windows the renewal thread has 144 KiB while it waits, for any number of leases.
-            exclude_wakeup = tracemalloc.Filter(False, "*wakeup.py")
-            snapshot = tracemalloc.take_snapshot().filter_traces(
-                [exclude_wakeup] * (sys.platform == "win32")
-            )
+            snapshot = tracemalloc.take_snapshot()
+            if sys.platform == "win32":
+                exclude_wakeup = tracemalloc.Filter(inclusive=False, filename_pattern="*wakeup.py")
+                snapshot = snapshot.filter_traces([exclude_wakeup])
             bytes_per_lease = sum(trace.size for trace in snapshot.traces) / lease_count
         finally:
             tracemalloc.stop()
@@ -692,7 +694,7 @@ def test_many_leases_share_renewal_thread_and_use_at_most_1_kib_each() -> None:
 def test_event_arriving_as_idle_wait_times_out_is_delivered() -> None:
     """A wait that has timed out must still reacquire the lock, and ``deliver`` may get it first."""
     dispatcher = ThreadEventDispatcher()
-    events = list[Event]()
+    events: list[Event] = []
     pending = [Resumed(gap_s=2)]
 
     def deliver_then_time_out(_timeout: float) -> bool:

@@ -120,7 +120,7 @@ def test_calls_time_out_on_hung_config_and_block_only_one_thread(
                 getattr(client_class(**arguments), method_name), timeout=SHORT_TIMEOUT_S, **options
             )
 
-    wait_until(lambda: network_share.blocked_threads, "the read has begun")
+    wait_until(lambda: network_share.blocked_threads, "the read has started")
     assert len(network_share.blocked_threads) == 1
 
 
@@ -189,7 +189,7 @@ def test_close_aborts_checkout_blocked_on_hung_ini(network_share):
     network_share.hang()
     with ThreadPoolExecutor() as executor, Client(ini=network_share.ini) as client:
         blocked_checkout = executor.submit(client.checkout, "F", timeout=2 * WAIT_TIMEOUT_S)
-        wait_until(lambda: network_share.blocked_threads, "the read has begun")
+        wait_until(lambda: network_share.blocked_threads, "the read has started")
     assert isinstance(blocked_checkout.exception(), ClientClosed)
 
 
@@ -200,7 +200,7 @@ def test_hung_ini_does_not_block_checkouts_with_other_settings(network_share, tr
         blocked_checkout = executor.submit(
             palclient.checkout, "F", ini=network_share.ini, timeout=2 * WAIT_TIMEOUT_S
         )
-        wait_until(lambda: network_share.blocked_threads, "the read has begun")
+        wait_until(lambda: network_share.blocked_threads, "the read has started")
         palclient.checkout("F", ini=local_ini).checkin()
         palclient.seat("F", servers=triad.servername).checkin()
         assert not blocked_checkout.done()
@@ -262,7 +262,7 @@ def test_hung_license_file_times_out_and_works_after_recovery(
     for function in (partial(client.checkout, "CAM"), lease.refresh):
         with pytest.raises(ConfigError, match=r"reading .*\.lic timed out"):
             call_sync_or_async(function, timeout=SHORT_TIMEOUT_S)
-    wait_until(lambda: network_share.blocked_threads, "the read has begun")
+    wait_until(lambda: network_share.blocked_threads, "the read has started")
     assert lease.valid is True
     assert len(network_share.blocked_threads) == 1
 

@@ -186,7 +186,8 @@ def test_running_client_reclaims_seat_with_rotated_key_from_ini(
         # Seats are released after 1 s without touch(), and reclaimed by the next touch().
         server.options_file.write_text("TIMEOUTALL 1\n")
         # Until the rotation, the server accepts WRONG_KEY, or requires no key.
-        (keys_file := tmp_path / "keys").write_text(f"{WRONG_KEY}\n")
+        keys_file = tmp_path / "keys"
+        keys_file.write_text(f"{WRONG_KEY}\n")
         server.start(*(("--access-keys", keys_file) if initial_key_line else ()))
         ini = write_ini(tmp_path, server, initial_key_line)
         with Client(ini=ini) as client:

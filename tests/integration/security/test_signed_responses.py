@@ -151,14 +151,13 @@ def test_license_is_sent_only_once_across_signed_responses() -> None:
     master = SigningStubMaster()
     with verifying_client(master) as client:
         with client.checkout("X") as lease:
-            lease._session.leases.make_all_due(0)
+            lease._session.leases.make_all_due(0)  # force a renewal
             wait_until(lambda: client.counters.renewals > 0, "the lease is renewed")
         client.checkout("X", count=5).checkin()
     assert master.licenses_sent == 1
 
 
 def test_async_client_verifies_signatures() -> None:
-
     async def check_out(servername: str, key: str, timeout_s: float = 30) -> bool:
         async with (
             AsyncClient(servername, publisher_keys=[key]) as client,
@@ -238,19 +237,23 @@ def test_json_escape_in_field_name_does_not_bypass_seat_limit() -> None:
 
 
 def test_unsigned_response_is_rejected() -> None:
-    plain = SigningStubMaster()
-    plain.tamper = lambda response: re.sub(rb"Palclient-Signature: \S+\r\n", b"", response)
-    assert checkout_rejection_reason(plain) == "its answer is not signed"
+    master = SigningStubMaster()
+    master.tamper = lambda response: re.sub(rb"Palclient-Signature: \S+\r\n", b"", response)
+    assert checkout_rejection_reason(master) == "its answer is not signed"
 
-    changed = SigningStubMaster()
-    changed.tamper = lambda response: response.replace(b'"ttl_s":180', b'"ttl_s":999').replace(
+
+def test_response_modified_after_signing_is_rejected() -> None:
+    master = SigningStubMaster()
+    master.tamper = lambda response: response.replace(b'"ttl_s":180', b'"ttl_s":999').replace(
         b'"ttl_s": 180', b'"ttl_s": 999'
     )
-    assert "does not match this answer" in checkout_rejection_reason(changed)
+    assert "does not match this answer" in checkout_rejection_reason(master)
 
-    replayed = SigningStubMaster()
-    replayed.signs_previous_nonce = True
-    assert "does not match this answer and request" in checkout_rejection_reason(replayed)
+
+def test_response_signed_for_previous_request_is_rejected() -> None:
+    master = SigningStubMaster()
+    master.signs_previous_nonce = True
+    assert "does not match this answer and request" in checkout_rejection_reason(master)
 
 
 def test_unsigned_renewal_neither_extends_nor_ends_lease() -> None:
@@ -260,7 +263,7 @@ def test_unsigned_renewal_neither_extends_nor_ends_lease() -> None:
 
         master.tamper = lambda response: re.sub(rb"Palclient-Signature: \S+\r\n", b"", response)
         requests_before = len(master.stub.request_log)
-        lease._session.leases.make_all_due(0)
+        lease._session.leases.make_all_due(0)  # force a renewal
         wait_until(lambda: len(master.stub.request_log) > requests_before, "a renewal is sent")
 
         assert lease._record.valid_until == original_expiry
@@ -318,7 +321,7 @@ def test_batch_renewal_extends_only_licensed_features() -> None:
 
         master.license_text = LICENSE_WITHOUT_X
         expiry_y = lease_y._record.valid_until
-        lease_y._session.leases.make_all_due(0)
+        lease_y._session.leases.make_all_due(0)  # force a renewal
         wait_until(
             lambda: lease_y._record.valid_until > expiry_y, "the licensed feature is renewed"
         )
@@ -390,7 +393,7 @@ def force_two_renewal_attempts(lease: Lease, master: SigningStubMaster) -> None:
         return [target for _, _, target in master.stub.request_log].count("/v1/renewals")
 
     renewals_before = count_renewals()
-    lease._session.leases.make_all_due(0)
+    lease._session.leases.make_all_due(0)  # force a renewal
     wait_until(lambda: count_renewals() > renewals_before + 1, "two renewals are sent")
 
 

@@ -101,13 +101,12 @@ def test_checkout_renewal_and_checkin_work_over_tls(ca_file: Path) -> None:
     ):
         with client.checkout("X") as lease:
             assert lease.valid
-            lease._session.leases.make_all_due(0)
+            lease._session.leases.make_all_due(0)  # force a renewal
             wait_until(lambda: client.counters.renewals > 0, "the lease is renewed")
         assert [method for _, method, _ in behavior.request_log] == ["PUT", "POST", "DELETE"]
 
 
 def test_async_checkouts_work_over_tls(ca_file: Path) -> None:
-
     async def check_out(servername: str) -> None:
         async with AsyncClient(servername, tls=str(ca_file)) as client:
             leases = await asyncio.gather(*(client.checkout("X") for _ in range(5)))
@@ -225,7 +224,6 @@ def test_tls_version_mismatch_is_reported(ca_file: Path) -> None:
 
 
 def test_tls_client_reports_plain_http_server(ca_file: Path) -> None:
-
     def respond_bad_request(connection: faulty_servers.StubConnection) -> None:
         connection.sock.recv(100)
         connection.send(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n")
@@ -238,6 +236,8 @@ def test_tls_client_reports_plain_http_server(ca_file: Path) -> None:
         ):
             client.checkout("X", timeout=0)
 
+
+def test_plain_client_suggests_enabling_tls_for_tls_server() -> None:
     with (
         run_tls_master(trusted_server_context()) as (_, servername),
         Client(servername) as client,
@@ -289,7 +289,6 @@ def test_missing_or_empty_ca_file_is_named_in_error(tmp_path: Path) -> None:
         (empty, "has no certificate"),
     ):
         with (
-            Client("1@127.0.0.1", tls=str(path)) as client,
             faulty_servers.StubServer(faulty_servers.never_responds) as server,
             Client(f"{server.port}@127.0.0.1", tls=str(path)) as client,
             pytest.raises(NoServerReachable) as caught,

@@ -106,9 +106,9 @@ def start_old_and_new_server(exit_stack, old_response):
     return old_server, exit_stack.enter_context(new_server)
 
 
-def make_transport(exit_stack, *arguments):
+def make_transport(exit_stack, **options):
     """Create a transport that is closed with ``exit_stack``."""
-    return exit_stack.enter_context(closing(DefaultTransport(*arguments)))
+    return exit_stack.enter_context(closing(DefaultTransport(**options)))
 
 
 # --- responses from the wrong service -------------------------------------------------------------
@@ -136,7 +136,7 @@ def test_response_from_wrong_service_triggers_new_dns_lookup(
     )
     # Make the stub the default resolver.
     monkeypatch.setattr(DefaultTransport.__init__, "__defaults__", (dns, None, None))
-    keys = [PublisherKey.generate().public] * (response_kind == "unsigned")
+    keys = [PublisherKey.generate().public] if response_kind == "unsigned" else []
 
     async def maybe_await(result):
         return await result if client_class is AsyncClient else result
@@ -170,17 +170,22 @@ def test_connection_discarded_while_in_use_does_not_return_to_pool(exit_stack):
 
 def test_verification_failure_for_missing_feature_keeps_connection():
     """The server is genuine, only unlicensed for this feature, so its connection is usable."""
-    fields = {
-        "request_id": 1,
-        "now": 0,
-        "sent_at": 0,
-        "status": 200,
-        "content_type": "",
-        "body": b"",
-    }
-    response = HttpResponse(**fields, discard_connection=Mock())
-    verifier = Mock(**{"verify.return_value": _make_failure(response, "", is_feature_missing=True)})
-    VerifiedExchange(Mock(**{"advance.return_value": response}), verifier, "").advance(0)
+    response = HttpResponse(
+        request_id=1,
+        now=0,
+        sent_at=0,
+        status=200,
+        content_type="",
+        body=b"",
+        discard_connection=Mock(),
+    )
+    exchange = Mock()
+    exchange.advance.return_value = response
+    verifier = Mock()
+    verifier.verify.return_value = _make_failure(response, "", is_feature_missing=True)
+
+    VerifiedExchange(exchange, verifier, "").advance(0)
+
     response.discard_connection.assert_not_called()
 
 
@@ -194,7 +199,9 @@ def test_only_renewals_reuse_connection_idle_for_over_30_s(
     server = exit_stack.enter_context(faulty_servers.StubServer(faulty_servers.responds_ok))
     transport = make_transport(exit_stack)
     # This context variable marks the requests of the renewal thread.
-    exit_stack.callback(is_urgent.reset, is_urgent.set(bool(is_renewal)))
+    token = is_urgent.set(bool(is_renewal))
+    exit_stack.callback(is_urgent.reset, token)
+
     expect_response(transport, make_request(server.port))
     clock.now += idle_s
     expect_response(transport, make_request(server.port, response_timeout_s=100))
@@ -215,7 +222,7 @@ def test_error_status_triggers_dns_check_that_finds_moved_server(
     old_server, new_server = start_old_and_new_server(
         exit_stack, build_response(b"%d -" % status, "{}")
     )
-    transport = make_transport(exit_stack, dns)
+    transport = make_transport(exit_stack, resolve=dns)
 
     def request_status_code():
         return expect_response(transport, make_request(old_server.port, host=HOST)).status
@@ -231,9 +238,12 @@ def test_error_status_triggers_dns_check_that_finds_moved_server(
     # Now the check is due. Only an error response triggers it.
     clock.now += 1
     assert [request_status_code(), request_status_code()] == later_statuses
-    assert (bool(new_server.requests), dns.lookup_count) == (
-        (False, 1) if status == 200 else (True, 2)
-    )
+    if status == 200:
+        assert not new_server.requests
+        assert dns.lookup_count == 1
+    else:
+        assert new_server.requests
+        assert dns.lookup_count == 2
 
 
 @pytest.mark.parametrize("addresses", [(IPV4_ADDRESS,), ()])
@@ -243,7 +253,7 @@ def test_error_status_is_not_retried_if_dns_is_unchanged_or_empty(
     server = exit_stack.enter_context(
         faulty_servers.StubServer(responds_with(build_response(b"409 -", "{}")))
     )
-    transport = make_transport(exit_stack, dns)
+    transport = make_transport(exit_stack, resolve=dns)
     for _ in range(4):
         assert expect_response(transport, make_request(server.port, host=HOST)).status == 409
         dns.addresses = addresses
@@ -318,7 +328,7 @@ def test_early_ipv6_result_waits_briefly_for_ipv4_lookup(
 def test_ipv4_stays_first_when_all_addresses_time_out(exit_stack, dns, monkeypatch):
     dns.addresses = (IPV4_ADDRESS, IPV6_ADDRESS)
     monkeypatch.setattr(socket, "create_connection", Mock(side_effect=TimeoutError))
-    transport = make_transport(exit_stack, dns)
+    transport = make_transport(exit_stack, resolve=dns)
     assert "::1" in expect_failure(transport, make_request(1, host=HOST)).detail
     assert transport.resolver.get_cached(HOST) == (IPV4_ADDRESS, IPV6_ADDRESS)
 
@@ -346,12 +356,12 @@ def test_new_transport_rereads_ca_file(exit_stack, tls_server, tmp_path):
     port, authority = tls_server
     path = str(tmp_path / "ca.pem")
     trustme.CA().cert_pem.write_to_path(path)
-    first_transport = make_transport(exit_stack, resolver.resolve_host, tls.TlsTrustStore(path))
+    first_transport = make_transport(exit_stack, trust=tls.TlsTrustStore(path))
     assert expect_failure(first_transport, make_request(port)).kind is FailureKind.NOT_TRUSTED
 
     authority.cert_pem.write_to_path(path)
     assert expect_response(
-        make_transport(exit_stack, resolver.resolve_host, tls.TlsTrustStore(path)),
+        make_transport(exit_stack, trust=tls.TlsTrustStore(path)),
         make_request(port),
     )
 
@@ -366,7 +376,8 @@ def test_system_certificates_are_reloaded_after_verification_failure(
     monkeypatch.setenv("SSL_CERT_FILE", path)
     # The transport loads an unrelated CA. The server's CA is installed only afterwards.
     trustme.CA().cert_pem.write_to_path(path)
-    transport = make_transport(exit_stack, resolver.resolve_host, trust := tls.TlsTrustStore(True))
+    trust = tls.TlsTrustStore(True)  # the system's certificates
+    transport = make_transport(exit_stack, trust=trust)
     authority.cert_pem.write_to_path(path)
 
     successes = []
@@ -404,9 +415,7 @@ def test_system_proxy_setting_is_reloaded_after_failure(
         ("proxy_bypass_registry", lambda _: False),
     ):
         monkeypatch.setattr(urllib.request, name, stub, raising=False)
-    transport = make_transport(
-        exit_stack, resolver.resolve_host, None, proxies.find_system_proxies("http")
-    )
+    transport = make_transport(exit_stack, proxies=proxies.find_system_proxies("http"))
     assert expect_failure(transport, make_request(closed_port))
 
     # Reloading an unsupported setting does not raise.
@@ -431,10 +440,10 @@ def test_direct_connection_is_not_reused_once_proxy_is_selected(exit_stack):
         exit_stack.enter_context(faulty_servers.StubServer(faulty_servers.responds_ok))
         for _ in range(2)
     )
-    proxy_selector = Mock(
-        **{"select.side_effect": [None, HttpProxy(f"http://127.0.0.1:{proxy.port}", "")]}
-    )
-    transport = make_transport(exit_stack, resolver.resolve_host, None, proxy_selector)
+    proxy_selector = Mock()
+    # The first request is direct, and the second uses the proxy.
+    proxy_selector.select.side_effect = [None, HttpProxy(f"http://127.0.0.1:{proxy.port}", "")]
+    transport = make_transport(exit_stack, proxies=proxy_selector)
     for _ in range(2):
         expect_response(transport, make_request(server.port))
     assert len(server.requests) == 1

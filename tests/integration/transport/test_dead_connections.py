@@ -51,7 +51,7 @@ class ConnectionDroppingFirewall:
 def test_renewal_reconnects_after_one_attempt_on_dead_connection(idle_count: int) -> None:
     """Trying every dead connection in the pool could take longer than the lease lasts."""
     firewall = ConnectionDroppingFirewall()
-    events = list[Event]()
+    events: list[Event] = []
     with (
         faulty_servers.StubServer(firewall) as server,
         Client(f"{server.port}@127.0.0.1", on_event=events.append) as client,
@@ -64,10 +64,8 @@ def test_renewal_reconnects_after_one_attempt_on_dead_connection(idle_count: int
             return client.checkout("X")
 
         with ThreadPoolExecutor(idle_count + 1) as executor:
-            leases = [
-                future.result()
-                for future in [executor.submit(check_out) for _ in range(idle_count + 1)]
-            ]
+            futures = [executor.submit(check_out) for _ in range(idle_count + 1)]
+            leases = [future.result() for future in futures]
         lease, *other_leases = leases
         for other_lease in other_leases:
             other_lease.checkin()  # type: ignore[attr-defined]

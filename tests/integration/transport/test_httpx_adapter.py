@@ -111,7 +111,6 @@ def test_httpx_errors_map_to_failure_kinds(
 
 
 def test_plain_os_error_is_reported_as_network_failure() -> None:
-
     def handler(_request: httpx.Request) -> httpx.Response:
         raise ConnectionResetError(errno.ECONNRESET, "reset")
 
@@ -151,7 +150,7 @@ class BuggyMockHandler:
 
 def test_unexpected_transport_exception_propagates_without_failover() -> None:
     """The checkout (PUT) may have been granted, so a check-in (DELETE) must follow."""
-    master = BuggyMockHandler("PUT", 1)
+    master = BuggyMockHandler("PUT", times=1)
     with Client("1@a,2@b,3@c", transport=httpx.MockTransport(master)) as client:
         with pytest.raises(ZeroDivisionError, match="mine"):
             client.checkout("X")
@@ -161,7 +160,7 @@ def test_unexpected_transport_exception_propagates_without_failover() -> None:
 
 def test_unexpected_transport_exception_propagates_from_async_checkout() -> None:
     """The checkout (PUT) may have been granted, so a check-in (DELETE) must follow."""
-    master = BuggyMockHandler("PUT", 1)
+    master = BuggyMockHandler("PUT", times=1)
 
     async def main() -> None:
         async with AsyncClient("1@a,2@b,3@c", transport=httpx.MockTransport(master)) as client:
@@ -178,14 +177,14 @@ def test_unexpected_exception_during_renewal_is_logged_and_retried(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """The first renewal (POST) raises. The renewal thread must survive, as all leases need it."""
-    master = BuggyMockHandler("POST", 1)
+    master = BuggyMockHandler("POST", times=1)
     events: list[Event] = []
     with (
         caplog.at_level(logging.ERROR, logger="palclient"),
         Client("1@a", transport=httpx.MockTransport(master)) as client,
         client.checkout("X", on_event=events.append) as lease,
     ):
-        lease._session.leases.make_all_due(monotonic())
+        lease._session.leases.make_all_due(monotonic())  # force a renewal
         wait_until(lambda: client.counters.renewals == 1, "the lease is renewed")
         lease.ensure_held()
     assert not [event for event in events if isinstance(event, Lost)]
@@ -265,7 +264,6 @@ def test_httpx_and_httpx2_transports_and_clients_are_accepted(library: Any) -> N
 
 
 def test_httpx2_error_is_network_failure_in_transport_of_either_library() -> None:
-
     def raise_httpx2_error(request: httpx2.Request) -> httpx2.Response:
         raise httpx2.ConnectError("unplugged", request=request)
 

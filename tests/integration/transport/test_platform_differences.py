@@ -44,7 +44,7 @@ def test_truststore_connects_during_stalled_handshake_without_resumption():
             make_request(silent_server.port, response_timeout_s=3600), ThreadWaker()
         )
         stalled_exchange.advance(monotonic())
-        wait_until(lambda: silent_server.connections, "the handshake has begun")
+        wait_until(lambda: silent_server.connections, "the handshake has started")
         for _ in range(3):
             expect_response(transport, make_request(server.port, host="localhost"))
         stalled_exchange.cancel()

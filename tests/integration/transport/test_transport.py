@@ -342,7 +342,6 @@ def test_connection_closed_by_server_is_replaced_transparently(
 def test_request_is_retried_when_reused_connection_closes_without_response(
     transport: DefaultTransport,
 ) -> None:
-
     def close_on_second_request(connection: faulty_servers.StubConnection) -> None:
         connection.read_request()
         connection.send(faulty_servers.OK_RESPONSE)
@@ -437,7 +436,6 @@ def test_trailing_bytes_do_not_corrupt_next_response(transport, trailing_bytes):
 def test_timeout_on_reused_connection_is_not_retried(
     transport: DefaultTransport,
 ) -> None:
-
     def respond_once_then_hang(connection: faulty_servers.StubConnection) -> None:
         connection.read_request()
         connection.send(faulty_servers.OK_RESPONSE)
@@ -568,7 +566,6 @@ def test_concurrent_callers_share_one_lookup_and_are_notified() -> None:
 
 @on_each_runner
 def test_unknown_host_failure_includes_resolver_message() -> None:
-
     def failing_resolver(_host: str, _flags: int) -> tuple[Address, ...]:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
@@ -581,7 +578,6 @@ def test_unknown_host_failure_includes_resolver_message() -> None:
 
 
 def test_unexpected_resolver_exception_is_reported_and_fails_request() -> None:
-
     def buggy_resolver(_host: str, _flags: int) -> tuple[Address, ...]:
         raise ZeroDivisionError
 
