@@ -30,6 +30,7 @@ from tests.support import systems
 from tests.support.processes.children import wait_until
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.failed_responses import FAILURE_CASES
+from tests.support.transport import calls
 from tests.support.transport.calls import (
     LONG_TIMEOUT_S,
     expect_failure,
@@ -61,7 +62,7 @@ def _select_runner(request, monkeypatch):
         return await asyncio_runner.run(flow, transport)
 
     if request.param == "event loop":
-        monkeypatch.setitem(globals(), "run", lambda *arguments: asyncio.run(run_async(*arguments)))
+        monkeypatch.setattr(calls, "run", lambda *arguments: asyncio.run(run_async(*arguments)))
 
 
 on_each_runner = pytest.mark.usefixtures("_select_runner")
