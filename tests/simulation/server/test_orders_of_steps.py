@@ -1,8 +1,8 @@
-"""Every order of the steps of growing, shrinking, replacing and moving, with restarts.
+"""Grow, shrink, replace and move a cluster, with the steps and restarts in every order.
 
-The memory of the state folders and the decisions are those of the product. etcd is a model: it
-keeps one master among the servers that have a partner. tests/system/etcd has the main orders with
-real processes.
+The membership history and the startup decisions are the product's code. etcd is modeled: it keeps
+one master among the servers that have a peer. tests/system/etcd runs the main sequences with real
+processes.
 """
 
 from functools import cache
@@ -21,159 +21,220 @@ STEP_S = 3
 
 @pytest.fixture(autouse=True)
 def _cache_name_comparisons(monkeypatch):
-    """The same five names are compared hundreds of thousands of times."""
-    is_among = cache(startup_gate.matches_any_server)
+    """Speed up the simulation, which compares the same five names very often."""
+    cached_match = cache(startup_gate.matches_any_server)
     monkeypatch.setattr(
-        startup_gate, "matches_any_server", lambda name, names: is_among(name, (*names,))
+        startup_gate, "matches_any_server", lambda name, names: cached_match(name, (*names,))
     )
 
 
-class Machine:
-    """``named`` has every other server in its folder's licenses since it last served."""
+class SimulatedMachine:
+    """One server's license and split-brain protection state."""
 
     def __init__(self, name):
-        self.name, self.license = f"1@{name}", ()
-        self.memory, self.named = MembershipHistory(cluster="ours"), set()
-        self.hold, self.lone = None, StandaloneServerTracker()
-        self.is_free = False
+        self.name = f"1@{name}"  # port@host
+        self.licensed_servers = ()
+        self.history = MembershipHistory(cluster="ours")
+        # Every server in the licenses that it has had since it last served.
+        self.known_servers = set()
+        self.gate = None  # The startup gate, or None while the server is stopped.
+        self.standalone_tracker = StandaloneServerTracker()
+        self.may_serve = False
 
 
-class World:
-    """Machines with one-letter names. A license is a word, such as ``abc``."""
+class SimulatedCluster:
+    """Five machines, a to e. A license is written as its hosts, such as ``abc`` for a triad."""
 
-    def __init__(self, first):
-        self.machines = {name: Machine(name) for name in "abcde"}
-        self.now, self.elected, self.is_cut = 0.0, None, False
+    def __init__(self, initial_hosts):
+        """Create machines a to e, and start ``initial_hosts`` with a license that lists them."""
+        self.machines = {name: SimulatedMachine(name) for name in "abcde"}
+        self.now = 0.0
+        self.elected = None
+        self.probes_blocked = False
         self._update_membership()
-        for name in first:
-            self.restart(name, first)
+        for name in initial_hosts:
+            self.restart(name, initial_hosts)
 
     def _update_membership(self):
-        """Record which servers run, and their peers. Only a start or a stop changes them."""
-        self.running = [each for each in self.machines.values() if each.hold]
+        """Record which servers run, and their peers: those whose licenses list each other."""
+        self.running = [server for server in self.machines.values() if server.gate]
         self._peers = {}
         for machine in self.machines.values():
-            named = [e for e in self.running if e is not machine and e.name in machine.license]
-            self._peers[machine] = [each for each in named if machine.name in each.license]
+            listed = [
+                server
+                for server in self.running
+                if server is not machine and server.name in machine.licensed_servers
+            ]
+            self._peers[machine] = [
+                server for server in listed if machine.name in server.licensed_servers
+            ]
 
-    def restart(self, name, word):
-        """Install a license, and start. It must not begin beside a master that it can know of."""
+    def restart(self, name, hosts):
+        """Restart a machine with a license that lists ``hosts``.
+
+        Assert that it does not start serving standalone while a server that it knows is master.
+        """
         machine = self.machines[name]
         self.stop(name)
-        machine.license = [f"1@{each}" for each in word]
-        own_first = sorted(machine.license, key=lambda each: each != machine.name)
-        machine.memory = machine.memory.with_current_servers(
-            [ServerIdentity(e, e) for e in own_first], self.now
+        machine.licensed_servers = [f"1@{host}" for host in hosts]
+        local_first = sorted(machine.licensed_servers, key=lambda host: host != machine.name)
+        machine.history = machine.history.with_current_servers(
+            [ServerIdentity(server, server) for server in local_first], self.now
         )
-        machine.named.update(machine.license)
-        machine.hold, machine.lone = (
-            StartupGate(machine.memory, self.now),
-            StandaloneServerTracker(),
-        )
+        machine.known_servers.update(machine.licensed_servers)
+        machine.gate = StartupGate(machine.history, self.now)
+        machine.standalone_tracker = StandaloneServerTracker()
         self._update_membership()
-        named = set(machine.named)
-        self.look(machine)
-        if len(word) == 1 and machine.is_free and not self.is_cut:
-            assert not [e for e in self.masters() if e is not machine and e.name in named]
+        known_servers = set(machine.known_servers)
+        self.probe_previous_servers(machine)
+        if len(hosts) == 1 and machine.may_serve and not self.probes_blocked:
+            assert not [
+                server
+                for server in self.masters()
+                if server is not machine and server.name in known_servers
+            ]
 
     def stop(self, name):
-        """Stop a server."""
+        """Stop a server, and let the others elect a master."""
         machine = self.machines[name]
-        machine.hold, machine.is_free = None, False
+        machine.gate = None
+        machine.may_serve = False
         self._update_membership()
         self.elect()
 
-    def copy(self, source, target):
-        """Copy the state folder."""
-        old, new = self.machines[source], self.machines[target]
-        if not new.hold:
-            new.memory, new.named = old.memory, set(old.named)
+    def copy_state_dir(self, source, target):
+        """Copy one machine's stored state to another, unless the target is running."""
+        original = self.machines[source]
+        clone = self.machines[target]
+        if not clone.gate:
+            clone.history = original.history
+            clone.known_servers = set(original.known_servers)
 
-    def cut(self):
-        """Let no server reach the status of another."""
-        self.is_cut = True
+    def block_probes(self):
+        """Make all status requests between servers fail."""
+        self.probes_blocked = True
 
     def peers(self, machine):
-        """Return the running servers with which it has a quorum."""
+        """Return the running servers with which ``machine`` has a quorum."""
         return self._peers[machine]
 
     def elect(self):
-        """Keep the triad's master, or elect one that does not hold back.
+        """Keep the triad's master, or elect a server that is not waiting for another to stop.
 
-        It must not begin beside a single server that its license names: those seats stay valid.
+        Assert that no server in a new master's license is granting the same seats standalone.
         """
         for machine in self.running:
-            machine.lone.update({name: name for name in self.serving_alone(machine)}, self.now)
+            machine.standalone_tracker.update(
+                {name: name for name in self.standalone_masters(machine)}, self.now
+            )
             for peer in self.peers(machine):
-                machine.lone.discard(peer.name)
-        able = [e for e in self.running if self.peers(e) and e.name in e.license[:2]]
-        if self.elected not in able:
-            self.elected = next((e for e in able if e.is_free and not e.lone.servers), None)
-            assert not (self.elected and self.serving_alone(self.elected))
+                machine.standalone_tracker.discard(peer.name)
+        # Only the primary and the secondary can be master, and only with a quorum.
+        candidates = [
+            server
+            for server in self.running
+            if self.peers(server) and server.name in server.licensed_servers[:2]
+        ]
+        if self.elected not in candidates:
+            self.elected = next(
+                (
+                    server
+                    for server in candidates
+                    if server.may_serve and not server.standalone_tracker.servers
+                ),
+                None,
+            )
+            assert not (self.elected and self.standalone_masters(self.elected))
+        # Servers that are now in service no longer wait for their predecessors.
         for master in self.masters():
-            for each in master, *self.peers(master):
-                if each.is_free or each.license == master.license:
-                    if each.memory.awaited:
-                        each.memory = each.memory.with_waits_cleared()
-                    each.named = set(each.license)
+            for member in master, *self.peers(master):
+                if member.may_serve or member.licensed_servers == master.licensed_servers:
+                    if member.history.awaited:
+                        member.history = member.history.with_waits_cleared()
+                    member.known_servers = set(member.licensed_servers)
 
-    def serving_alone(self, machine):
-        """Return the names of the machines in its license that answer as serving single servers."""
-        named = [e for e in self.running if e is not machine and e.name in machine.license]
-        return [e.name for e in named if len(e.license) == 1 and e.is_free and not self.is_cut]
+    def standalone_masters(self, machine):
+        """Return the names of the reachable servers in this machine's license that serve alone."""
+        listed = [
+            server
+            for server in self.running
+            if server is not machine and server.name in machine.licensed_servers
+        ]
+        return [
+            server.name
+            for server in listed
+            if len(server.licensed_servers) == 1 and server.may_serve and not self.probes_blocked
+        ]
 
     def masters(self):
         """Return the servers that grant seats."""
-        return [e for e in self.running if e.is_free and (len(e.license) == 1 or e is self.elected)]
+        return [
+            server
+            for server in self.running
+            if server.may_serve and (len(server.licensed_servers) == 1 or server is self.elected)
+        ]
 
     def status(self, machine):
-        """Return what a server answers."""
-        follows = self.elected in self.peers(machine)
-        master = machine if machine in self.masters() else self.elected if follows else None
+        """Return the status that ``machine`` reports when another server probes it."""
+        is_standby = self.elected in self.peers(machine)
+        master = machine if machine in self.masters() else self.elected if is_standby else None
         return ServerStatus(
             address=machine.name,
             node=machine.name,
-            triad=machine.license,
+            triad=machine.licensed_servers,
             cluster="ours",
             master=master.name if master else "",
             quorum=bool(master or self.peers(machine)),
-            defers_to=[*machine.hold.defers_to, *machine.lone.servers],
+            defers_to=[*machine.gate.defers_to, *machine.standalone_tracker.servers],
         )
 
-    def look(self, machine):
-        """Let a server ask its former servers."""
-        asked = [e for e in self.running if e.name in machine.memory.former and not self.is_cut]
-        if asked or machine.hold.defers_to or not machine.is_free:
-            own = self.status(machine)
-            answers = [*map(self.status, asked)]
-            machine.memory = machine.hold.update(own, machine.memory, answers, self.now)
-            machine.is_free = not machine.hold.blocked_by
+    def probe_previous_servers(self, machine):
+        """Probe the servers of this machine's earlier licenses, and decide whether it may serve."""
+        reachable = [
+            server
+            for server in self.running
+            if server.name in machine.history.former and not self.probes_blocked
+        ]
+        if reachable or machine.gate.defers_to or not machine.may_serve:
+            local_status = self.status(machine)
+            statuses = [*map(self.status, reachable)]
+            machine.history = machine.gate.update(local_status, machine.history, statuses, self.now)
+            machine.may_serve = not machine.gate.blocked_by
         self.elect()
 
     def settle(self):
-        """Let time pass, and return the masters. They must not keep changing."""
-        found = []
+        """Advance past the restart grace period, and return the masters, which must be stable."""
+        masters_by_step = []
         for _ in range(0, SETTLE_S + 2 * STEP_S, STEP_S):
             self.now += STEP_S
             for machine in self.running:
-                self.look(machine)
-            found.append(self.masters())
-        assert found[-1] == found[-2]
-        return found[-1]
+                self.probe_previous_servers(machine)
+            masters_by_step.append(self.masters())
+        assert masters_by_step[-1] == masters_by_step[-2]
+        return masters_by_step[-1]
 
 
-def assert_safe_and_live(world):
-    """If any server could serve, one does. A master warns of a former server that is master too."""
-    masters = world.settle()
-    for one, other in permutations(masters, 2) if not world.is_cut else ():
-        if other.name in one.memory.former:
-            assert other.name in [each.node for each in one.hold.previous_servers.competing]
-    able = [e for e in world.running if len(e.license) == 1 or world.peers(e)]
-    assert bool(masters) == bool(able)
+def assert_safe_and_live(cluster):
+    """Let the cluster settle, assert that it has a master if it can, and return the masters.
+
+    If there are several, each must have detected those that were in its earlier licenses.
+    """
+    masters = cluster.settle()
+    for master, other in permutations(masters, 2) if not cluster.probes_blocked else ():
+        if other.name in master.history.former:
+            assert other.name in [
+                competitor.node for competitor in master.gate.previous_servers.competing
+            ]
+    candidates = [
+        server
+        for server in cluster.running
+        if len(server.licensed_servers) == 1 or cluster.peers(server)
+    ]
+    assert bool(masters) == bool(candidates)
     return masters
 
 
-# "b=bcd" restarts b with the license for b, c and d. "-a" stops a, and "a>d" copies a's folder.
+# The initial hosts, and the steps in the notation of `apply_step`.
 PROCEDURES = {
     "grow": ("a", "a=abc b=abc c=abc a=abc"),
     "grow with clones": ("a", "a>b a>c a=abc b=abc c=abc"),
@@ -191,68 +252,79 @@ PROCEDURES = {
 }
 
 
-def take(world, step):
+def apply_step(cluster, step):
+    """Apply one step of an administrator's procedure.
+
+    "-a" stops a, "a>d" copies a's state to d, and "b=bcd" restarts b with a license for b, c and d.
+    """
     if step[0] == "-":
-        world.stop(step[1])
+        cluster.stop(step[1])
     elif step[1] == ">":
-        world.copy(step[0], step[2])
+        cluster.copy_state_dir(step[0], step[2])
     else:
-        world.restart(step[0], step[2:])
+        cluster.restart(step[0], step[2:])
 
 
-def assert_outlasts_retired_machines(world, master):
-    """Power on every stopped machine, and then restart the machines in production."""
-    production = [master, *world.peers(master)]
-    retired = [each for each in world.machines.values() if each.license and not each.hold]
+def assert_retired_machines_do_not_take_over(cluster, master):
+    """Start all stopped machines, then restart those in production, which must still serve."""
+    production = [master, *cluster.peers(master)]
+    retired = [
+        server
+        for server in cluster.machines.values()
+        if server.licensed_servers and not server.gate
+    ]
     for machine in *retired, *production:
-        world.restart(machine.name[-1], [each[-1] for each in machine.license])
-    assert {*assert_safe_and_live(world)} & {*production}
+        # The last character of a server's name is its host.
+        cluster.restart(machine.name[-1], [server[-1] for server in machine.licensed_servers])
+    assert {*assert_safe_and_live(cluster)} & {*production}
 
 
 @pytest.mark.parametrize("procedure", PROCEDURES)
-def test_in_each_order_one_master_remains(procedure):
-    first, steps = PROCEDURES[procedure]
+def test_membership_change_leaves_one_master_in_any_step_order(procedure):
+    initial_hosts, steps = PROCEDURES[procedure]
     for order in sorted({*permutations(steps.split())}):
-        world = World(first)
+        cluster = SimulatedCluster(initial_hosts)
         for step in order:
-            take(world, step)
-            masters = assert_safe_and_live(world)
+            apply_step(cluster, step)
+            masters = assert_safe_and_live(cluster)
         assert len(masters) == 1, order
         # In this model all machines share one etcd, where two retired ones can win an election.
         if procedure != "replace two":
-            assert_outlasts_retired_machines(world, masters[0])
+            assert_retired_machines_do_not_take_over(cluster, masters[0])
 
 
 @pytest.mark.parametrize("procedure", ["shrink", "split", "move", "replace the primary"])
-def test_servers_that_find_each_other_only_later_keep_serving(procedure):
-    first, steps = PROCEDURES[procedure]
+def test_master_remains_if_servers_discover_each_other_late(procedure):
+    """Status probes fail for the first steps of the procedure, and work from then on."""
+    initial_hosts, steps = PROCEDURES[procedure]
     for order in sorted({*permutations(steps.split())}):
         for healed_after in range(len(order)):
-            world = World(first)
-            world.cut()
+            cluster = SimulatedCluster(initial_hosts)
+            cluster.block_probes()
             for number, step in enumerate(order):
-                take(world, step)
+                apply_step(cluster, step)
                 if number == healed_after:
-                    world.settle()
-                    world.is_cut = False
-                masters = assert_safe_and_live(world)
+                    cluster.settle()
+                    cluster.probes_blocked = False
+                masters = assert_safe_and_live(cluster)
             assert masters, order
 
 
-@pytest.mark.parametrize("alone", "abc")
-def test_a_server_that_serves_alone_goes_on_through_each_restart(alone):
-    """Its partners have come back. They begin when it has stopped, and then go on too."""
-    steps = [f"{each}={each if each == alone else 'abc'}" for each in "abc"]
+@pytest.mark.parametrize("standalone", "abc")
+def test_standalone_server_stays_master_when_former_peers_restart(standalone):
+    """One server of the triad a, b, c gets a standalone license, and the other two come back."""
+    steps = [f"{host}={host if host == standalone else 'abc'}" for host in "abc"]
     for order in permutations(steps):
-        world = World("abc")
+        cluster = SimulatedCluster("abc")
         for name in "abc":
-            world.stop(name)
-        world.restart(alone, alone)
+            cluster.stop(name)
+        cluster.restart(standalone, standalone)
         for step in (*order, *order):
-            take(world, step)
-            assert world.elected is None
-            assert assert_safe_and_live(world) == [world.machines[alone]]
-        world.stop(alone)
-        assert assert_safe_and_live(world) == [world.elected]
-        world.restart(alone, alone)
-        assert {*assert_safe_and_live(world)} == {world.elected, world.machines[alone]}
+            apply_step(cluster, step)
+            assert cluster.elected is None
+            assert assert_safe_and_live(cluster) == [cluster.machines[standalone]]
+        # The other two take over once it stops, and keep serving when it returns.
+        cluster.stop(standalone)
+        assert assert_safe_and_live(cluster) == [cluster.elected]
+        cluster.restart(standalone, standalone)
+        assert {*assert_safe_and_live(cluster)} == {cluster.elected, cluster.machines[standalone]}

@@ -1,7 +1,7 @@
-"""A year of a single server, with the slips of its administrator, against a model.
+"""Simulate a year of a single server, with administrator mistakes, and compare it with a model.
 
-Use never grows above the license, nobody is refused a free seat that fits, nobody loses a seat
-without cause, and a server that cannot grant says so.
+Usage never grows beyond the license, no suitable free seat is denied, no seat is lost without
+cause, and a server that cannot grant seats reports that.
 """
 
 from collections import Counter
@@ -17,281 +17,321 @@ from palclient.errors import ConfigError
 from tests.support.simulated.server import DAY_S, HOUR_S, SimulatedServer
 
 TTL_S = 10 * DAY_S
-"""Programs renew at each step, and a step takes less than this."""
+"""Longer than any step, since leases are renewed only between steps."""
 
-USERS, VERSIONS = ("ann", "bob", "cy"), (1, 2, 3)
+USERS = ("ann", "bob", "cy")
+VERSIONS = (1, 2, 3)
 
-STEPS = Counter(check_out=30, borrow=8, give_back=18, wait=20, renew_license=3, limit=2)
-STEPS.update(slip=5, restart=4, jump=4)
-"""How often each happens."""
+STEP_WEIGHTS = Counter(check_out=30, borrow=8, check_in=18, wait=20, renew_license=3, change_max=2)
+STEP_WEIGHTS.update(reread_bad_file=5, restart=4, jump_clock=4)
+"""The relative frequency of each method of `ServerSimulation`."""
 
 
 @dataclass(frozen=True)
-class Order:
-    """The seats of each version, in the order of the file, and their end."""
+class LicenseOrder:
+    """The ``(version, seat count)`` of each license line, and the Unix time when all expire."""
 
     seats: tuple[tuple[int, int], ...]
     until_s: float
 
     def lines(self):
-        """Return the ends of its license lines."""
-        last = datetime.fromtimestamp(self.until_s - 1, UTC)
-        return [f"{version}.0 {last:%d-%b-%Y} {n} BORROW=480" for version, n in self.seats]
+        """Return the version, expiry date, seat count and keywords of each license line."""
+        last_day = datetime.fromtimestamp(self.until_s - 1, UTC)
+        return [
+            f"{version}.0 {last_day:%d-%b-%Y} {count} BORROW=480" for version, count in self.seats
+        ]
 
 
 @dataclass(frozen=True)
-class Held:
-    """A checkout; ``lent_until_s`` is 0 for a lease."""
+class ExpectedCheckout:
+    """A checkout that the server should hold. ``borrowed_until_s`` is 0 for a lease."""
 
     user: str
     version: int
     count: int
-    lent_until_s: float
+    borrowed_until_s: float
     licensed_until_s: float
 
 
-class Year:
-    """Each method whose name is in ``STEPS`` does one thing, and checks what the server says."""
+class ServerSimulation:
+    """Applies the random actions in `STEP_WEIGHTS` to a server, and checks it against a model."""
 
-    def __init__(self, site, rng):
-        self.site, self.rng = site, rng
-        self.held, self.seen, self.most = {}, Counter(), 99
+    def __init__(self, server, rng):
+        self.server = server
+        self.rng = rng
+        self.held = {}
+        self.result_counts = Counter()
+        self.max_per_user = 99
         self.order = self.new_order(days=120)
         self.restore_files()
-        site.start()
+        server.start()
 
     def new_order(self, days):
-        """Return three lines that last for these days."""
+        """Return an order of three random license lines that expire in ``days`` days."""
         seats = [(self.rng.choice(VERSIONS), self.rng.randint(1, 3)) for _ in range(3)]
-        return Order(tuple(seats), (self.site.true_time_s // DAY_S + days) * DAY_S)
+        return LicenseOrder(tuple(seats), (self.server.true_time_s // DAY_S + days) * DAY_S)
 
     def write_order(self, order):
-        """Write its lines into one file."""
-        self.site.write_license(*order.lines())
+        """Write all of the order's lines to one license file."""
+        self.server.write_license(*order.lines())
 
     def restore_files(self):
-        """Write the files as they should be."""
+        """Write valid license and options files that match the model."""
         self.write_order(self.order)
-        self.site.options.write_text(f"MAX {self.most} F USER ALL_USERS\n")
+        self.server.options.write_text(f"MAX {self.max_per_user} F USER ALL_USERS\n")
 
     def reread(self, **flags):
-        """Return whether the server has taken the files."""
+        """Make the server reload its files, and return whether it accepted them."""
         try:
-            self.site.run(self.site.admin.reread(**flags))
+            self.server.run(self.server.admin.reread(**flags))
         except ConfigError:
             return False
         return True
 
     def seats_above(self, version):
-        """Count the seats that can run a higher version at a time."""
-        return sum(seats for own, seats in self.order.seats if own > version)
+        """Count the licensed seats for versions newer than ``version``."""
+        return sum(seats for line_version, seats in self.order.seats if line_version > version)
 
     def valid_lines(self):
-        """Return version and seats of the lines that count, while the license lasts."""
+        """Return the ``(version, seat count)`` of each license line in effect."""
         return self.order.seats
 
-    def end_of_grant(self):
-        """Return when the line of the last grant ends."""
+    def last_grant_expiry_s(self):
+        """Return when the license line of the most recent grant expires."""
         return self.order.until_s
 
     def is_licensed(self):
-        """Whether the license lasts, by the server's clock."""
-        return self.site.wall_s() < self.order.until_s
+        """Whether the license is still valid according to the server's clock."""
+        return self.server.wall_s() < self.order.until_s
 
-    def fits(self, asked):
-        """Whether MAX allows it, and the lines have a seat for it and for all who could take it."""
-        held = [*self.held.values(), asked]
-        if sum(each.count for each in held if each.user == asked.user) > self.most:
+    def should_grant(self, requested):
+        """Whether a checkout is within the user's MAX quota and the licensed seats.
+
+        For each older version, the checkouts of newer versions must fit on the seats newer than it.
+        """
+        held = [*self.held.values(), requested]
+        if (
+            sum(checkout.count for checkout in held if checkout.user == requested.user)
+            > self.max_per_user
+        ):
             return False
-        lower = [0, *(version for version, _ in self.valid_lines() if version < asked.version)]
+        older_versions = [
+            0,
+            *(version for version, _ in self.valid_lines() if version < requested.version),
+        ]
         return self.is_licensed() and all(
-            sum(each.count for each in held if each.version > above) <= self.seats_above(above)
-            for above in lower
+            sum(checkout.count for checkout in held if checkout.version > older)
+            <= self.seats_above(older)
+            for older in older_versions
         )
 
     def check_out(self, for_s=0.0):
-        """It is granted if and only if it fits."""
-        site, rng, name = self.site, self.rng, f"id{self.rng.getrandbits(64)}"
-        user, version, count = rng.choice(USERS), rng.choice(VERSIONS), rng.choice((1, 1, 1, 2))
-        asked = Held(user, version, count, 0.0, 0.0)
-        fits = self.fits(asked) and any(version <= each for each, _ in self.valid_lines())
-        answer = site.checkout(name, user, f"{version}.0", count, for_s=for_s)
-        assert (answer == 201) == fits, (asked, site.last_response, self.order, self.held)
-        self.seen[answer] += 1
+        """Send a random checkout, and assert that it is granted exactly if the model has room."""
+        server = self.server
+        rng = self.rng
+        lease_id = f"id{self.rng.getrandbits(64)}"
+        user = rng.choice(USERS)
+        version = rng.choice(VERSIONS)
+        count = rng.choice((1, 1, 1, 2))
+        requested = ExpectedCheckout(user, version, count, 0.0, 0.0)
+        fits = self.should_grant(requested) and any(
+            version <= licensed for licensed, _ in self.valid_lines()
+        )
+        result = server.checkout(lease_id, user, f"{version}.0", count, for_s=for_s)
+        assert (result == 201) == fits, (requested, server.last_response, self.order, self.held)
+        self.result_counts[result] += 1
         if fits:
-            until_s = self.end_of_grant()
-            lent_until_s = for_s and site.true_time_s + min(for_s, until_s - site.wall_s())
-            self.held[name] = Held(user, version, count, lent_until_s, until_s)
+            until_s = self.last_grant_expiry_s()
+            borrowed_until_s = for_s and server.true_time_s + min(for_s, until_s - server.wall_s())
+            self.held[lease_id] = ExpectedCheckout(user, version, count, borrowed_until_s, until_s)
         else:
-            assert repr(user) in site.last_response["detail"]
+            assert repr(user) in server.last_response["detail"]
 
     def borrow(self):
-        """For up to twenty days."""
+        """Try to borrow seats for up to twenty days."""
         self.check_out(self.rng.randint(1, 20) * DAY_S)
 
-    def give_back(self):
-        """A lease or a loan."""
+    def check_in(self):
+        """Check in a random lease or borrowed seat."""
         if self.held:
-            name = self.rng.choice(sorted(self.held))
-            self.site.checkin(name)
-            del self.held[name]
+            lease_id = self.rng.choice(sorted(self.held))
+            self.server.checkin(lease_id)
+            del self.held[lease_id]
 
     def wait(self):
-        """For up to nine days."""
-        self.site.advance(self.rng.uniform(0, 9 * DAY_S))
+        """Advance the clock by up to nine days."""
+        self.server.advance(self.rng.uniform(0, 9 * DAY_S))
 
     def renew_license(self):
-        """It may have fewer seats, or other versions."""
+        """Install a new random license, which may have fewer seats or other versions."""
         self.order = self.new_order(days=self.rng.randint(30, 200))
         self.restore_files()
         assert self.reread() or self.reread(force=True)
 
-    def limit(self):
-        """Change MAX."""
-        self.most = self.rng.randint(2, 6)
+    def change_max(self):
+        """Apply a new random limit on the seats per user."""
+        self.max_per_user = self.rng.randint(2, 6)
         self.restore_files()
         assert self.reread() or self.reread(force=True)
 
-    def slip(self):
-        """The files in force stay, and a warning lasts until those on disk are right again."""
-        site, kind = self.site, self.rng.choice(("empty", "cut", "typo", "old"))
-        if kind == "typo":
-            site.options.write_text("MAX two F USER ann\n")
-        elif kind == "old" and self.held and self.is_licensed():
-            self.write_order(Order(self.order.seats, site.true_time_s - 300 * DAY_S))
+    def reread_bad_file(self):
+        """Break a file. The server must reject it, keep serving, and warn until it is fixed."""
+        server = self.server
+        mistake = self.rng.choice(("empty", "cut", "typo", "old"))
+        if mistake == "typo":
+            server.options.write_text("MAX two F USER ann\n")
+        elif mistake == "old" and self.held and self.is_licensed():
+            self.write_order(LicenseOrder(self.order.seats, server.true_time_s - 300 * DAY_S))
         else:
-            site.license.write_text(site.license.read_text()[: 0 if kind == "empty" else 30])
+            server.license.write_text(server.license.read_text()[: 0 if mistake == "empty" else 30])
         assert not self.reread()
-        assert site.warnings("files")
+        assert server.warnings("files")
         self.check_out()
         self.restore_files()
-        site.run(site.admin.file_monitor.poll())
-        assert not site.warnings("files")
+        server.run(server.admin.file_monitor.poll())
+        assert not server.warnings("files")
 
     def restart(self):
-        """The machine is down for up to an hour."""
-        self.site.stop()
-        self.site.true_time_s += self.rng.uniform(0, HOUR_S)
-        self.site.start()
+        """Restart the server after up to an hour of downtime."""
+        self.server.stop()
+        self.server.true_time_s += self.rng.uniform(0, HOUR_S)
+        self.server.start()
 
-    def jump(self):
-        """The clock is wrong for a while, in which the server may be restarted."""
-        site = self.site
-        site.set_clock_offset(self.rng.choice((-1, 1)) * self.rng.choice((3, 40, 500)) * DAY_S)
-        for step in self.rng.sample((self.restart, self.give_back, self.check_out), 2):
+    def jump_clock(self):
+        """Run two actions under a wrong clock. The server must warn until it is fixed."""
+        server = self.server
+        server.set_clock_offset(self.rng.choice((-1, 1)) * self.rng.choice((3, 40, 500)) * DAY_S)
+        for step in self.rng.sample((self.restart, self.check_in, self.check_out), 2):
             step()
-            site.advance(self.rng.uniform(0, 5 * HOUR_S))
-            assert site.warnings("clock")
-            self.check()
-        site.set_clock_offset(0)
-        assert not site.warnings("clock")
+            server.advance(self.rng.uniform(0, 5 * HOUR_S))
+            assert server.warnings("clock")
+            self.assert_matches_model()
+        server.set_clock_offset(0)
+        assert not server.warnings("clock")
 
-    def check(self):
-        """Renew the leases, and compare the seats with those of the model."""
-        site = self.site
-        leases = [name for name, each in self.held.items() if not each.lent_until_s]
-        lost = set(leases) - set(site.renew(*leases))
-        for name in lost:
+    def assert_matches_model(self):
+        """Renew all leases, and compare the server's usage and health with the model."""
+        server = self.server
+        leases = [
+            lease_id for lease_id, checkout in self.held.items() if not checkout.borrowed_until_s
+        ]
+        lost = set(leases) - set(server.renew(*leases))
+        # A lease may only be lost once its license has been expired for a day.
+        for lease_id in lost:
             assert (
-                min(self.held[name].licensed_until_s, self.order.until_s) + DAY_S
-                <= site.true_time_s
+                min(self.held[lease_id].licensed_until_s, self.order.until_s) + DAY_S
+                <= server.true_time_s
             )
-        for name, each in list(self.held.items()):
-            # The program lets a loan go at its end; the server keeps it for a ttl more.
-            if name in lost or 0 < each.lent_until_s < site.true_time_s:
-                site.checkin(name)
-                del self.held[name]
-        assert site.seats_in_use() == sum(each.count for each in self.held.values())
-        assert (site.health() == "master") == self.is_licensed()
-        assert self.is_licensed() or site.warnings("license")
+        for lease_id, checkout in list(self.held.items()):
+            # Check in expired borrows, which the server would keep for one more TTL.
+            if lease_id in lost or 0 < checkout.borrowed_until_s < server.true_time_s:
+                server.checkin(lease_id)
+                del self.held[lease_id]
+        assert server.seats_in_use() == sum(checkout.count for checkout in self.held.values())
+        assert (server.health() == "master") == self.is_licensed()
+        assert self.is_licensed() or server.warnings("license")
 
     def step(self):
-        """Do one thing."""
-        (name,) = self.rng.choices(list(STEPS), list(STEPS.values()))
-        getattr(self, name)()
-        self.check()
+        """Run one random action, and check the server against the model."""
+        (action,) = self.rng.choices(list(STEP_WEIGHTS), list(STEP_WEIGHTS.values()))
+        getattr(self, action)()
+        self.assert_matches_model()
 
 
-class YearOfRivals(Year):
-    """The license is a folder. Beside the add-on, two FEATURE lines are rival orders.
+class OverlappingOrdersSimulation(ServerSimulation):
+    """Uses a license directory with an add-on, two overlapping orders, and expired orders."""
 
-    The files of earlier orders stay in the folder once they have ended.
-    """
-
-    def __init__(self, site, rng):
-        site.settings = replace(site.settings, license=site.license.parent)
-        super().__init__(site, rng)
+    def __init__(self, server, rng):
+        """Configure the server to read every license file in its directory."""
+        server.settings = replace(server.settings, license=server.license.parent)
+        super().__init__(server, rng)
 
     def write_order(self, order):
-        """The first line is an INCREMENT, and each other one a FEATURE in a file of its own."""
-        add_on, *rivals = order.lines()
-        self.site.write_license(add_on)
-        for number, line in enumerate(rivals):
-            text = f"FEATURE F {self.site.vendor} {line} SIGN=FEA7{number:08X}\n"
-            self.site.license.with_name(f"order-{number}.lic").write_text(text)
+        """Write the first line as an add-on, and the others as overlapping orders in new files."""
+        add_on, *overlapping = order.lines()
+        self.server.write_license(add_on)
+        for number, line in enumerate(overlapping):
+            text = f"FEATURE F {self.server.vendor} {line} SIGN=FEA7{number:08X}\n"
+            self.server.license.with_name(f"order-{number}.lic").write_text(text)
 
     def renew_license(self):
-        """An order that has ended long ago is kept under another name."""
-        if self.order.until_s < self.site.true_time_s:
-            ended = replace(self.order, until_s=self.order.until_s - 600 * DAY_S).lines()[1]
-            text = f"FEATURE F {self.site.vendor} {ended} SIGN=0123ABCD\n"
-            self.site.license.with_name("ended.lic").write_text(text)
+        """Renew the license. If it had expired, leave an old order's file in the directory."""
+        if self.order.until_s < self.server.true_time_s:
+            expired_line = replace(self.order, until_s=self.order.until_s - 600 * DAY_S).lines()[1]
+            text = f"FEATURE F {self.server.vendor} {expired_line} SIGN=0123ABCD\n"
+            self.server.license.with_name("ended.lic").write_text(text)
         super().renew_license()
 
     def seats_above(self, version):
-        """The rivals together carry no more than the larger one."""
-        add_on, *rivals = [seats * (own > version) for own, seats in self.order.seats]
-        return add_on + min(sum(rivals), max(seats for _, seats in self.order.seats[1:]))
+        """Count the seats newer than ``version``. Overlapping orders are capped at the larger."""
+        add_on, *overlapping = [
+            seats * (line_version > version) for line_version, seats in self.order.seats
+        ]
+        return add_on + min(sum(overlapping), max(seats for _, seats in self.order.seats[1:]))
 
 
-class YearOfUpgrades(YearOfRivals):
+class UpgradeSimulation(OverlappingOrdersSimulation):
     """Permanent seats of version 1, and an upgrade for some months in a second file."""
 
     def write_order(self, order):
-        """An order that is not the present one is a slip: then both lines have ended."""
-        ended, upgrade = order.lines()
-        base = f"1.0 permanent {order.seats[0][1]} BORROW=480" if order is self.order else ended
-        head = f"SERVER 127.0.0.1 ANY 27000\nVENDOR {self.site.vendor}\n"
+        """Write the permanent license and its upgrade to separate files.
+
+        Any order but the current one imitates outdated files, so both of its lines get its expiry.
+        """
+        expired_base, upgrade = order.lines()
+        base = (
+            f"1.0 permanent {order.seats[0][1]} BORROW=480" if order is self.order else expired_base
+        )
+        header = f"SERVER 127.0.0.1 ANY 27000\nVENDOR {self.server.vendor}\n"
         for name, line in (("license.dat", base), ("upgrade.lic", upgrade)):
-            text = f"{head}FEATURE F {self.site.vendor} {line} SIGN=0123ABCD\n"
-            self.site.license.with_name(name).write_text(text)
+            text = f"{header}FEATURE F {self.server.vendor} {line} SIGN=0123ABCD\n"
+            self.server.license.with_name(name).write_text(text)
 
     def new_order(self, days):
-        """The upgrade may be for more or fewer seats than the permanent order."""
+        """Return an order for version 1 and an upgrade, which may have more or fewer seats."""
         seats = (1, self.rng.randint(2, 5)), (self.rng.choice((2, 3)), self.rng.randint(1, 6))
-        return Order(seats, (self.site.true_time_s // DAY_S + days // 3) * DAY_S)
+        return LicenseOrder(seats, (self.server.true_time_s // DAY_S + days // 3) * DAY_S)
 
     def valid_lines(self):
-        """After the end of the upgrade, the permanent order is left."""
+        """Return both license lines, or only the permanent one once the upgrade has expired."""
         return self.order.seats if super().is_licensed() else self.order.seats[:1]
 
     def seats_above(self, version):
-        """The orders together carry no more than the larger one."""
-        total = sum(seats for own, seats in self.valid_lines() if own > version)
+        """Count the seats newer than ``version``, capped at the size of the larger order."""
+        total = sum(seats for line_version, seats in self.valid_lines() if line_version > version)
         return min(total, max(seats for _, seats in self.valid_lines()))
 
-    def end_of_grant(self):
-        """The answer says which line it is of."""
+    def last_grant_expiry_s(self):
+        """Return when the license line of the most recent grant expires, going by its response."""
         return (
-            inf if self.site.last_response["license_expires"] == "permanent" else self.order.until_s
+            inf
+            if self.server.last_response["license_expires"] == "permanent"
+            else self.order.until_s
         )
 
     def is_licensed(self):
-        """The permanent order never ends."""
+        """Return True, because the base license is permanent."""
         return True
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "kind, seed", [*product([Year], range(4)), *product([YearOfRivals, YearOfUpgrades], range(2))]
+    "simulation_class, seed",
+    [
+        *product([ServerSimulation], range(4)),
+        *product([OverlappingOrdersSimulation, UpgradeSimulation], range(2)),
+    ],
 )
-def test_an_ordinary_year(tmp_path, kind, seed):
-    with SimulatedServer(tmp_path, ttl_s=TTL_S) as site:
-        year, began_s = kind(site, Random(seed)), site.true_time_s
+def test_server_matches_model_over_year_of_random_actions(tmp_path, simulation_class, seed):
+    with SimulatedServer(tmp_path, ttl_s=TTL_S) as server:
+        simulation = simulation_class(server, Random(seed))
+        started_s = server.true_time_s
         for _ in range(350):
-            year.step()
-        assert year.seen[201] > 20
-        assert year.seen["seats-taken"] > 5
-        days = (site.true_time_s - began_s) / DAY_S
-        assert len(site.seat_hours_by_day()) <= days + 2
-        assert max(site.seat_hours_by_day().values()) <= 9 * 25
+            simulation.step()
+        # Each step checks itself. Make sure that the run had both grants and denials.
+        assert simulation.result_counts[201] > 20
+        assert simulation.result_counts["seats-taken"] > 5
+        # Clock jumps must not add days or hours: at most 9 seats, for at most 25 hours a day.
+        days = (server.true_time_s - started_s) / DAY_S
+        assert len(server.seat_hours_by_day()) <= days + 2
+        assert max(server.seat_hours_by_day().values()) <= 9 * 25

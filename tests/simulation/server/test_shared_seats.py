@@ -1,4 +1,4 @@
-"""Crowded histories of one pool, against a search for any way to seat the holders.
+"""Random operations on a crowded pool, compared with a brute-force assignment of seats.
 
 ``python -m tests.simulation.server.test_shared_seats FIRST_SEED HISTORIES`` prints statistics.
 """
@@ -14,164 +14,223 @@ from tests.support.simulated.dispatcher import DAY_S
 from tests.support.simulated.orders import MultiOrderHarness
 
 STEPS = 40
-KINDS = {
+DUP_GROUPS_BY_SCENARIO = {
     "without DUP_GROUP": [""],
     "with one DUP_GROUP": ["UH"],
     "with several": ["UH", "UH", "U", ""],
 }
 
 
-class Line(NamedTuple):
-    """A license line, in a file of its own."""
+class LicenseLine(NamedTuple):
+    """A license line in its own file: an overlapping order (FEATURE) or an add-on (INCREMENT)."""
 
     version: int
     seats: int
-    lends: bool
+    is_borrowable: bool
     is_order: bool
-    letters: str
+    dup_group: str
     serial: int
-    end: str
+    expiry: str
 
     def __str__(self):
-        kind = "FEATURE" if self.is_order else "INCREMENT"
-        terms = " BORROW" * self.lends + f" DUP_GROUP={self.letters}" * bool(self.letters)
-        return f"{kind} A acme {self.version}.0 {self.end} {self.seats} SN={self.serial}{terms}"
+        keyword = "FEATURE" if self.is_order else "INCREMENT"
+        terms = " BORROW" * self.is_borrowable + f" DUP_GROUP={self.dup_group}" * bool(
+            self.dup_group
+        )
+        return (
+            f"{keyword} A acme {self.version}.0 {self.expiry} {self.seats} SN={self.serial}{terms}"
+        )
 
 
-class Window(NamedTuple):
-    """A checkout. ``loan`` names the loan that it is, or on whose seats it has stayed."""
+class ExpectedCheckout(NamedTuple):
+    """A checkout in the model. ``borrow_id`` is set if it borrows seats or shares borrowed ones."""
 
     user: str
     version: int
     count: int
-    loan: str = ""
+    borrow_id: str = ""
 
 
-def list_needs(windows, loans, is_shared):
-    """Return the version of each seat that is needed, and whether it is borrowed."""
+def list_required_seats(checkouts, borrow_ids, is_shared):
+    """Return ``(version, is_borrowed)`` for each seat that these checkouts need.
+
+    With sharing, a user needs as many seats as their largest checkout, each for the highest version
+    that runs on it. Borrowed seats form separate groups.
+    """
     groups = {}
-    for name, each in windows.items():
-        lent = each.loan if each.loan in loans else ""
-        group = (each.user, lent) if is_shared else name
-        groups.setdefault((group, bool(lent)), []).append(each)
+    for checkout_id, checkout in checkouts.items():
+        borrow_id = checkout.borrow_id if checkout.borrow_id in borrow_ids else ""
+        group = (checkout.user, borrow_id) if is_shared else checkout_id
+        groups.setdefault((group, bool(borrow_id)), []).append(checkout)
     return tuple(
         sorted(
-            (max(each.version for each in members if each.count > seat), is_lent)
-            for (_, is_lent), members in groups.items()
-            for seat in range(max(each.count for each in members))
+            (max(checkout.version for checkout in members if checkout.count > seat), is_borrowed)
+            for (_, is_borrowed), members in groups.items()
+            for seat in range(max(checkout.count for checkout in members))
         )
     )
 
 
-def count_unseated(lines, needs):
-    """Try every way to give each need a line, and return how few can be left without one."""
+def count_unseated(lines, required_seats):
+    """Assign the required seats to license lines in every way, and return the fewest left over.
 
-    @cache
-    def search(at, free, of_orders):
-        if at == len(needs):
-            return 0
-        version, is_lent = needs[at]
-        ways = [1 + search(at + 1, free, of_orders)]
-        for number, line in enumerate(lines):
-            fits = line.version >= version and line.lends >= is_lent
-            if fits and free[number] and of_orders >= line.is_order:
-                left = (*free[:number], free[number] - 1, *free[number + 1 :])
-                ways.append(search(at + 1, left, of_orders - line.is_order))
-        return min(ways)
-
-    largest = max((line.seats for line in lines if line.is_order), default=0)
-    return search(0, tuple(line.seats for line in lines), largest)
-
-
-class History:
-    """Checkouts, loans, returns, rereads and restarts. ``faults`` has what the server got wrong.
-
-    If the lines differ in DUP_GROUP, the search lets each user share on any line. That still finds
-    grants beyond the lines, but it cannot tell whether a denial was needless.
+    Overlapping orders together provide only as many seats as the largest of them.
     """
 
-    def __init__(self, seed, letters):
-        self.rng, self.letters, self.serial = Random(seed), letters, 0
-        self.has_ends = seed % 3 == 0
-        self.lines = [self._make_line() for _ in range(self.rng.randint(2, 3))]
+    @cache
+    def search(index, free_by_line, order_capacity):
+        """Return the fewest required seats, from ``index`` on, that fit on no license line.
+
+        ``order_capacity`` is what remains of the limit that the overlapping orders share.
+        """
+        if index == len(required_seats):
+            return 0
+        version, is_borrowed = required_seats[index]
+        outcomes = [1 + search(index + 1, free_by_line, order_capacity)]
+        for number, line in enumerate(lines):
+            fits = line.version >= version and line.is_borrowable >= is_borrowed
+            if fits and free_by_line[number] and order_capacity >= line.is_order:
+                remaining = (
+                    *free_by_line[:number],
+                    free_by_line[number] - 1,
+                    *free_by_line[number + 1 :],
+                )
+                outcomes.append(search(index + 1, remaining, order_capacity - line.is_order))
+        return min(outcomes)
+
+    largest_order = max((line.seats for line in lines if line.is_order), default=0)
+    return search(0, tuple(line.seats for line in lines), largest_order)
+
+
+class PoolSimulation:
+    """Runs random operations on one pool, and collects wrong decisions in ``violations``.
+
+    If the lines differ in DUP_GROUP, the search lets each user share on any line. That still finds
+    grants beyond the license, but cannot tell whether a denial was needless.
+    """
+
+    def __init__(self, seed, dup_groups):
+        """Create a random license, and run random operations on it, checking after each."""
+        self.rng = Random(seed)
+        self.dup_groups = dup_groups
+        self.serial = 0
+        self.orders_expire = seed % 3 == 0
+        self.lines = [self._make_random_line() for _ in range(self.rng.randint(2, 3))]
         self.master = MultiOrderHarness([*map(str, self.lines)], ttl_s=DAY_S)
-        self.windows, self.loans, self.faults, self.log = {}, set(), {}, [[*map(str, self.lines)]]
-        steps = [self._check_out, self._convert, self._give, self._reread, self._restart]
+        self.checkouts = {}
+        self.borrow_ids = set()
+        self.violations = {}
+        self.log = [[*map(str, self.lines)]]
+        steps = [self._check_out, self._convert, self._check_in, self._reread, self._restart]
         for number in range(STEPS):
             (step,) = self.rng.choices(steps, [12, 2, 5, 1, 1])
             step(f"id{number}")
             self._check_records()
 
-    def _make_line(self):
+    def _make_random_line(self):
         rng = self.rng
         self.serial += 1
-        version, seats, lends = rng.randint(1, 3), rng.randint(1, 3), rng.random() < 0.5
+        version = rng.randint(1, 3)
+        seats = rng.randint(1, 3)
+        is_borrowable = rng.random() < 0.5
         is_order = rng.random() < 0.5
-        end = f"1-jun-{rng.randint(2031, 2034)}" if is_order and self.has_ends else "permanent"
-        return Line(version, seats, lends, is_order, rng.choice(self.letters), self.serial, end)
+        expiry = (
+            f"1-jun-{rng.randint(2031, 2034)}" if is_order and self.orders_expire else "permanent"
+        )
+        return LicenseLine(
+            version,
+            seats,
+            is_borrowable,
+            is_order,
+            rng.choice(self.dup_groups),
+            self.serial,
+            expiry,
+        )
 
-    def _unseated(self, windows, loans):
-        return count_unseated(self.lines, list_needs(windows, loans, any(self.letters)))
+    def _count_unseated(self, checkouts, borrow_ids):
+        """Count the seats that these checkouts need beyond what the license can provide."""
+        return count_unseated(
+            self.lines, list_required_seats(checkouts, borrow_ids, any(self.dup_groups))
+        )
 
-    def _ask(self, name, window, replaces=""):
-        answer = self.master.checkout(
-            name,
-            window.user,
-            version=f"{window.version}.0",
-            count=window.count,
-            for_s=DAY_S * bool(window.loan),
+    def _send_checkout(self, checkout_id, checkout, replaces=""):
+        """Send a checkout to the master, log it, and return whether it was granted."""
+        result = self.master.checkout(
+            checkout_id,
+            checkout.user,
+            version=f"{checkout.version}.0",
+            count=checkout.count,
+            for_s=DAY_S * bool(checkout.borrow_id),
             replaces=replaces,
         )
-        self.log.append((name, *window, replaces, answer))
-        return answer == 201
+        self.log.append((checkout_id, *checkout, replaces, result))
+        return result == 201
 
-    def _judge(self, is_granted, windows, loans):
-        """After a reread the holders may exceed the lines. No grant must add to that."""
-        unseated = self._unseated(windows, loans)
+    def _verify_decision(self, is_granted, checkouts, borrow_ids):
+        """Record a violation if a grant exceeds the license, or a denied checkout would have fit.
+
+        ``checkouts`` and ``borrow_ids`` are the state if granted. Usage may already exceed the
+        license after a reread, so a grant is only wrong if it adds to the excess.
+        """
+        unseated = self._count_unseated(checkouts, borrow_ids)
         if is_granted:
-            if unseated and unseated > self._unseated(self.windows, self.loans):
-                self.faults.setdefault("beyond the lines", self.log.copy())
-            self.windows, self.loans = windows, loans
+            if unseated and unseated > self._count_unseated(self.checkouts, self.borrow_ids):
+                self.violations.setdefault("beyond the lines", self.log.copy())
+            self.checkouts = checkouts
+            self.borrow_ids = borrow_ids
         elif not unseated:
-            self.faults.setdefault("needless denial", self.log.copy())
+            self.violations.setdefault("needless denial", self.log.copy())
 
-    def _check_out(self, name):
+    def _check_out(self, checkout_id):
+        """Request a random lease or borrow, and verify the master's decision."""
         rng = self.rng
-        count, loan = 1 + (rng.random() < 0.15), name * (rng.random() < 0.15)
-        window = Window(rng.choice("abcd"), rng.randint(1, 3), count, loan)
-        loans = self.loans | {loan} - {""}
-        self._judge(self._ask(name, window), self.windows | {name: window}, loans)
+        count = 1 + (rng.random() < 0.15)
+        borrow_id = checkout_id * (rng.random() < 0.15)
+        checkout = ExpectedCheckout(rng.choice("abcd"), rng.randint(1, 3), count, borrow_id)
+        borrow_ids = self.borrow_ids | {borrow_id} - {""}
+        self._verify_decision(
+            self._send_checkout(checkout_id, checkout),
+            self.checkouts | {checkout_id: checkout},
+            borrow_ids,
+        )
 
-    def _convert(self, name):
-        """Make a lease a loan, or a loan a lease."""
-        if not self.windows:
+    def _convert(self, checkout_id):
+        """Convert a random lease to a borrow or the reverse, and verify the master's decision."""
+        if not self.checkouts:
             return
-        former = self.rng.choice(sorted(self.windows))
-        window = self.windows[former]._replace(loan="" if former in self.loans else name)
-        is_granted = self._ask(name, window, former)
-        windows, loans = self.windows | {name: window}, self.loans | {window.loan} - {""}
+        old_id = self.rng.choice(sorted(self.checkouts))
+        checkout = self.checkouts[old_id]._replace(
+            borrow_id="" if old_id in self.borrow_ids else checkout_id
+        )
+        is_granted = self._send_checkout(checkout_id, checkout, old_id)
+        checkouts = self.checkouts | {checkout_id: checkout}
+        borrow_ids = self.borrow_ids | {checkout.borrow_id} - {""}
         if self.master.last_response.get("replaced") or not is_granted:
-            del windows[former]
-            loans -= {former}
-        if is_granted and window.loan:
-            group = self.master.table.first_seat(name).grant.group
-            for sharer in self.master.service.state.groups.members(group):
-                windows[sharer.grant.id] = windows[sharer.grant.id]._replace(loan=name)
-        self._judge(is_granted, windows, loans)
+            del checkouts[old_id]
+            borrow_ids -= {old_id}
+        if is_granted and checkout.borrow_id:
+            # The leases that shared the seat now share the borrowed seat.
+            group = self.master.table.first_seat(checkout_id).grant.group
+            for member in self.master.service.state.groups.members(group):
+                checkouts[member.grant.id] = checkouts[member.grant.id]._replace(
+                    borrow_id=checkout_id
+                )
+        self._verify_decision(is_granted, checkouts, borrow_ids)
 
-    def _give(self, _):
-        if self.windows:
-            name = self.rng.choice(sorted(self.windows))
-            self.master.checkin(name)
-            del self.windows[name]
-            self.loans -= {name}
-            self.log.append(("return", name))
+    def _check_in(self, _):
+        """Check in a random checkout, on the master and in the model."""
+        if self.checkouts:
+            checkout_id = self.rng.choice(sorted(self.checkouts))
+            self.master.checkin(checkout_id)
+            del self.checkouts[checkout_id]
+            self.borrow_ids -= {checkout_id}
+            self.log.append(("return", checkout_id))
 
     def _reread(self, _):
-        """Add a line anywhere, or put one in the place of another."""
-        at = self.rng.randrange(len(self.lines))
+        """Insert or replace a random license line, and make the master reload the license."""
+        index = self.rng.randrange(len(self.lines))
         replaces = len(self.lines) > 3 or self.rng.random() < 0.5
-        self.lines[at : at + replaces] = [self._make_line()]
+        self.lines[index : index + replaces] = [self._make_random_line()]
         self.master.reread([*map(str, self.lines)])
         self.log.append([*map(str, self.lines)])
 
@@ -180,40 +239,46 @@ class History:
         self.log.append("restart")
 
     def _check_records(self):
-        """Each checkout has its seats, or is the sharer of a group that has at least as many."""
-        table, groups = self.master.table, self.master.service.state.groups
-        assert {seat.grant.id for seat in table.held_checkouts()} == set(self.windows), self.log
-        for name, window in self.windows.items():
-            seat = table.first_seat(name)
+        """Assert that each checkout holds its seats, or shares those of a large enough checkout."""
+        table = self.master.table
+        groups = self.master.service.state.groups
+        assert {seat.grant.id for seat in table.held_checkouts()} == set(self.checkouts), self.log
+        for checkout_id, checkout in self.checkouts.items():
+            seat = table.first_seat(checkout_id)
             if seat.feature == "A":
-                assert len(table.seats_held_by(name)) == window.count, self.log
+                assert len(table.seats_held_by(checkout_id)) == checkout.count, self.log
             else:
                 owner = groups.owner(seat.grant.group).grant
                 assert owner.holder == seat.grant.holder
-                assert owner.count >= window.count
+                assert owner.count >= checkout.count
 
 
-def find_faults(kind, seeds):
-    """Return the histories with a fault, by the fault and their seed."""
-    found = {"beyond the lines": {}, "needless denial": {}}
+def find_violations(scenario, seeds):
+    """Run one simulation per seed, and return the logs of wrong decisions by kind and seed."""
+    violations = {"beyond the lines": {}, "needless denial": {}}
     for seed in seeds:
-        for fault, log in History(seed, KINDS[kind]).faults.items():
-            found[fault][seed] = log
-    return found
+        for violation, log in PoolSimulation(
+            seed, DUP_GROUPS_BY_SCENARIO[scenario]
+        ).violations.items():
+            violations[violation][seed] = log
+    return violations
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("kind, histories", [*zip(KINDS, (20, 80, 20), strict=True)])
-def test_no_grant_exceeds_the_lines_and_few_denials_are_needless(kind, histories):
-    found = find_faults(kind, range(histories))
-    assert found["beyond the lines"] == {}
-    if len(KINDS[kind]) == 1:
-        assert len(found["needless denial"]) <= 0.05 * histories, found["needless denial"]
+@pytest.mark.parametrize(
+    "scenario, runs", [*zip(DUP_GROUPS_BY_SCENARIO, (20, 80, 20), strict=True)]
+)
+def test_grants_never_exceed_license_and_needless_denials_are_rare(scenario, runs):
+    violations = find_violations(scenario, range(runs))
+    assert violations["beyond the lines"] == {}
+    # The model can only identify needless denials if all lines have the same sharing rule.
+    if len(DUP_GROUPS_BY_SCENARIO[scenario]) == 1:
+        assert len(violations["needless denial"]) <= 0.05 * runs, violations["needless denial"]
 
 
 if __name__ == "__main__":
     first, histories = map(int, sys.argv[1:])
-    for kind in KINDS:
-        found = find_faults(kind, range(first, first + histories))
-        counts = {fault: len(seeds) for fault, seeds in found.items()}
-        sys.stdout.write(f"{kind}: {counts}\n")
+    for scenario in DUP_GROUPS_BY_SCENARIO:
+        violations = find_violations(scenario, range(first, first + histories))
+        counts = {violation: len(seeds) for violation, seeds in violations.items()}
+        sys.stdout.write(f"{scenario}: {counts}\n")

@@ -1,4 +1,4 @@
-"""The file of events stays bounded, and times are read as people write them."""
+"""The event database's size limit and user search."""
 
 from datetime import datetime
 
@@ -8,25 +8,29 @@ from palserver.events import file
 from palserver.events.event import AuditEvent, EventQuery, parse_time
 
 
-def test_a_flood_washes_out_only_its_own_sort(tmp_path, monkeypatch):
+def test_flood_of_checkins_does_not_evict_more_important_events(tmp_path, monkeypatch):
+    """At its size limit, the database drops the oldest checkouts and check-ins ("return") first."""
     monkeypatch.setattr(file, "MAX_DATABASE_BYTES", 300_000)
-    events = file.EventDatabase(tmp_path)
-    events.add(
-        [AuditEvent(n, kind) for n, kind in enumerate(["loan", "remove", "denial", "checkout"])]
+    database = file.EventDatabase(tmp_path)
+    database.add(
+        [
+            AuditEvent(index, kind)
+            for index, kind in enumerate(["loan", "remove", "denial", "checkout"])
+        ]
     )
     for start in range(10, 40_010, 1000):
-        events.add([AuditEvent(start + n, "return", "F", "u" * 60) for n in range(1000)])
-    assert sum(each.stat().st_size for each in tmp_path.iterdir()) < 1_200_000
-    events.close()
-    assert events.path.stat().st_size < 330_000
-    kept = file.read_events(tmp_path, EventQuery(limit=50_000))
-    assert kept[0]["at_us"] == 40_009
-    assert len(kept) > 2000
-    assert [each["kind"] for each in kept[-4:]] == ["return", "denial", "remove", "loan"]
+        database.add([AuditEvent(start + index, "return", "F", "u" * 60) for index in range(1000)])
+    assert sum(path.stat().st_size for path in tmp_path.iterdir()) < 1_200_000
+    database.close()
+    assert database.path.stat().st_size < 330_000
+    newest_first = file.read_events(tmp_path, EventQuery(limit=50_000))
+    assert newest_first[0]["at_us"] == 40_009
+    assert len(newest_first) > 2000
+    assert [event["kind"] for event in newest_first[-4:]] == ["return", "denial", "remove", "loan"]
 
 
 @pytest.mark.parametrize(
-    "asked, user",
+    "query, user",
     [
         ("ann@PC7", "ann"),
         ("ann@corp.example", "ann@corp.example"),
@@ -40,17 +44,21 @@ def test_a_flood_washes_out_only_its_own_sort(tmp_path, monkeypatch):
         ("w" * 250, "w" * 250),
     ],
 )
-def test_a_user_is_found_as_typed_and_as_printed(tmp_path, asked, user):
-    events = file.EventDatabase(tmp_path)
+def test_user_query_matches_name_variants_but_not_similar_users(tmp_path, query, user):
+    """A query may differ in case, include the host, or have "_" for a space, as in the log."""
+    database = file.EventDatabase(tmp_path)
     users = [user, "anne", "a", "ax?^", "Weis", "svc-cad-2", "w" * 251]
-    events.add([AuditEvent(n, "checkout", "F", each, "pc7") for n, each in enumerate(users)])
-    events.close()
-    assert [each["user"] for each in file.read_events(tmp_path, EventQuery(user=asked))] == [user]
+    database.add(
+        [AuditEvent(index, "checkout", "F", name, "pc7") for index, name in enumerate(users)]
+    )
+    database.close()
+    assert [event["user"] for event in file.read_events(tmp_path, EventQuery(user=query))] == [user]
+    # An oversized, unencodable query must not raise an error.
     assert file.read_events(tmp_path, EventQuery(user="\udcff\0" * 30_000)) == []
 
 
 @pytest.mark.parametrize(
-    "text, is_end, meant",
+    "text, is_end, expected",
     [
         ("2026-03-01", False, "2026-03-01T00:00"),
         ("2026-03-01", True, "2026-03-02T00:00"),
@@ -71,14 +79,17 @@ def test_a_user_is_found_as_typed_and_as_printed(tmp_path, asked, user):
         ("2026-03-01 08:41 UTC", True, "2026-03-01T08:42Z"),
     ],
 )
-def test_times(text, is_end, meant):
+def test_parse_time_accepts_absolute_and_relative_times(text, is_end, expected):
+    """The result is in microseconds. With ``is_end``, it is the end of the given day or minute."""
     now_s = datetime.fromisoformat("2026-06-15T12:00").timestamp()
-    assert parse_time(text, now_s, is_end=is_end) == datetime.fromisoformat(meant).timestamp() * 1e6
+    assert (
+        parse_time(text, now_s, is_end=is_end) == datetime.fromisoformat(expected).timestamp() * 1e6
+    )
 
 
 @pytest.mark.parametrize(
     "text", ["", "25:00", "2026-13-01", "9999-12-31", "1e9d", "31.01.2026", "2 months", "5ms"]
 )
-def test_what_is_no_time(text):
+def test_parse_time_rejects_invalid_text(text):
     with pytest.raises(ValueError, match="enter a time"):
         parse_time(text, 1.8e9, is_end=True)

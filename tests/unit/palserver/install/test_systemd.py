@@ -1,4 +1,4 @@
-"""The text of the service's file for systemd."""
+"""Rendering the systemd unit file."""
 
 from pathlib import Path
 
@@ -10,7 +10,7 @@ from tests.support.systems import needs_posix
 
 
 @needs_posix("an interpreter path that systemd accepts")
-def test_a_line_break_in_a_flag_is_refused_with_its_cause():
-    """It would begin another setting of the unit."""
+def test_argument_with_line_break_is_rejected():
+    """It would inject another setting into the unit file."""
     with pytest.raises(ConfigError, match=r"(?s)'a\\nUser=root' contains a line break.*Rename"):
         systemd.render_unit(["--license", "a\nUser=root"], Path("state"), "palserver")

@@ -1,4 +1,4 @@
-"""The license service: checkouts, renewals, returns, queue, usage (G2 to G4, G6, E3, E4)."""
+"""Checkouts, renewals, check-ins and queueing on a simulated triad (G2 to G4, G6, E3, E4)."""
 
 from __future__ import annotations
 
@@ -28,22 +28,22 @@ from tests.support.simulated.fake_triad import (
     SimulatedFakeTriad,
 )
 
-A = Checkout(id="a", feature="RISK", version="0", count=1, holder=HOLDER, nonce="n1")
-HELD_S = TTL_S * (1 + CLOCK_DRIFT_MARGIN)
+CHECKOUT_A = Checkout(id="a", feature="RISK", version="0", count=1, holder=HOLDER, nonce="n1")
+TTL_WITH_MARGIN_S = TTL_S * (1 + CLOCK_DRIFT_MARGIN)
 
 
 @pytest.fixture
 def triad() -> SimulatedFakeTriad:
     """A triad with a pool of two seats and the primary as master."""
-    made = SimulatedFakeTriad()
-    made.start(*Role)
-    made.advance_until_serving(0.1)
-    made.advance(0.5)
-    return made
+    cluster = SimulatedFakeTriad()
+    cluster.start(*Role)
+    cluster.advance_until_serving(0.1)
+    cluster.advance(0.5)
+    return cluster
 
 
-def do(triad: SimulatedFakeTriad, request: Request) -> Answer:
-    """Send a request to the master, and wait until a second node has acknowledged."""
+def call_master(triad: SimulatedFakeTriad, request: Request) -> Answer:
+    """Send a request to the master, allow time for replication, and return the response."""
     master = triad.master()
     assert master is not None
     token = triad.send_request(master, request)
@@ -51,54 +51,58 @@ def do(triad: SimulatedFakeTriad, request: Request) -> Answer:
     return triad.responses[token]
 
 
-def name(answer: Answer) -> str:
-    """Return the name of a problem, or the status of a success."""
-    return str(answer.body.get("type", answer.status)).rpartition(":")[2]
+def problem_name(response: Answer) -> str:
+    """Return an error response's problem name, such as "seats-taken", or else its status."""
+    return str(response.body.get("type", response.status)).rpartition(":")[2]
 
 
-def usage(triad: SimulatedFakeTriad) -> dict[str, object]:
-    """Return the usage of the only pool."""
-    features = do(triad, Usage()).body["features"]
+def pool_usage(triad: SimulatedFakeTriad) -> dict[str, object]:
+    """Request the usage report, and return the entry of its only feature."""
+    features = call_master(triad, Usage()).body["features"]
     assert isinstance(features, list)
     entry: dict[str, object] = features[0]
     return entry
 
 
-def keep(triad: SimulatedFakeTriad, identity: str, seconds: float) -> None:
+def keep_renewing(triad: SimulatedFakeTriad, lease_id: str, seconds: float) -> None:
     """Let time pass while a client renews its lease."""
     end = triad.now + seconds
     while triad.now < end:
-        do(triad, Renew(ids=(identity,)))
+        call_master(triad, Renew(ids=(lease_id,)))
         triad.advance(TTL_S / 4)
 
 
 # --- the logs -------------------------------------------------------------------------------------
 
 
-def report(triad: SimulatedFakeTriad) -> list[tuple[object, ...]]:
-    """Return node, term, event and id of all lines of all report logs, in order."""
+def report_log_entries(triad: SimulatedFakeTriad) -> list[tuple[object, ...]]:
+    """Return ``(node, term, event, checkout ID)`` for each line in the nodes' report logs."""
     return [
         (line["node"], line["term"], line["event"], line.get("id"))
         for _, _, line in triad.report_lines
     ]
 
 
-def test_the_report_log_has_the_events_of_the_debug_log(triad: SimulatedFakeTriad) -> None:
-    """T6, T14: the same events in the same order, with all known details."""
-    do(triad, A)
-    do(triad, replace(A, id="b"))
-    do(triad, replace(A, id="c"))
-    do(triad, replace(A, id="d", queue=True))
-    do(triad, Return(ids=("a",)))
-    do(triad, replace(A, id="d", queue=True))
-    triad.advance(2 * HELD_S)
-    words = ["OUT", "OUT", "DENIED", "QUEUED", "IN", "DEQUEUED", "OUT", "IN", "IN"]
+def test_report_log_and_debug_log_record_same_events(triad: SimulatedFakeTriad) -> None:
+    """The pool has two seats, so the third checkout is denied and the fourth is queued."""
+    call_master(triad, CHECKOUT_A)
+    call_master(triad, replace(CHECKOUT_A, id="b"))
+    call_master(triad, replace(CHECKOUT_A, id="c"))
+    call_master(triad, replace(CHECKOUT_A, id="d", queue=True))
+    call_master(triad, Return(ids=("a",)))
+    call_master(triad, replace(CHECKOUT_A, id="d", queue=True))
+    triad.advance(2 * TTL_WITH_MARGIN_S)
+    expected_events = ["OUT", "OUT", "DENIED", "QUEUED", "IN", "DEQUEUED", "OUT", "IN", "IN"]
     events = [line for _, _, line in triad.report_lines if line["event"] != "CONNECTED"]
-    texts = [text for _, _, text in triad.debug_lines]
-    assert [line["event"] for line in events] == words
-    assert [text.partition(":")[0] for text in texts if ': "RISK" ann@pc7' in text] == words
-    out, denied, expired = events[0], events[2], events[-1]
-    assert out == {
+    debug_lines = [text for _, _, text in triad.debug_lines]
+    assert [line["event"] for line in events] == expected_events
+    assert [
+        text.partition(":")[0] for text in debug_lines if ': "RISK" ann@pc7' in text
+    ] == expected_events
+    granted = events[0]
+    denied = events[2]
+    expired = events[-1]
+    assert granted == {
         "node": "27000@lic1",
         "role": "primary",
         "term": 1,
@@ -115,44 +119,42 @@ def test_the_report_log_has_the_events_of_the_debug_log(triad: SimulatedFakeTria
     assert denied["code"] == -4
     assert denied["reason"] == "All seats are taken"
     assert expired["reason"] == "EXPIRED"
-    assert 'IN: "RISK" ann@pc7  (EXPIRED)' in texts
-    assert 'DENIED: "RISK" ann@pc7  (All seats are taken. (-4,0))' in texts
+    assert 'IN: "RISK" ann@pc7  (EXPIRED)' in debug_lines
+    assert 'DENIED: "RISK" ann@pc7  (All seats are taken. (-4,0))' in debug_lines
 
 
-def test_the_new_masters_report_goes_on_after_a_failover(triad: SimulatedFakeTriad) -> None:
-    """T6: each master writes its own log, starting with its term."""
-    do(triad, A)
+def test_new_master_writes_report_log_under_its_own_term(triad: SimulatedFakeTriad) -> None:
+    call_master(triad, CHECKOUT_A)
     triad.crash(PRIMARY)
     triad.advance_until_serving(2.0)
-    do(triad, Return(ids=("a",)))
-    second = ("27001@lic2", 2)
-    assert report(triad) == [
+    call_master(triad, Return(ids=("a",)))
+    new_master_and_term = ("27001@lic2", 2)
+    assert report_log_entries(triad) == [
         ("27000@lic1", 1, "CONNECTED", None),
         ("27000@lic1", 1, "OUT", "a"),
-        (*second, "CONNECTED", None),
-        (*second, "IN", "a"),
+        (*new_master_and_term, "CONNECTED", None),
+        (*new_master_and_term, "IN", "a"),
     ]
 
 
-def test_what_was_granted_to_a_client_that_hung_up_is_in_the_logs(
+def test_grant_is_logged_even_if_client_disconnects(
     triad: SimulatedFakeTriad,
 ) -> None:
-    """T14: the seat stays taken until it expires, even if the client has disconnected."""
-    token = triad.send_request(PRIMARY, A)
+    """The seat stays taken until its lease expires."""
+    token = triad.send_request(PRIMARY, CHECKOUT_A)
     triad.disconnect_client(PRIMARY, token)
     triad.advance(0.005)
     assert token not in triad.responses
-    assert report(triad)[1:] == [("27000@lic1", 1, "OUT", "a")]
+    assert report_log_entries(triad)[1:] == [("27000@lic1", 1, "OUT", "a")]
 
 
 # --- checkouts ------------------------------------------------------------------------------------
 
 
-def test_a_grant_has_all_members_of_the_protocol(triad: SimulatedFakeTriad) -> None:
-    """Protocol: 201."""
-    answer = do(triad, A)
-    assert answer.status == 201
-    assert answer.body == {
+def test_grant_response_has_all_protocol_fields(triad: SimulatedFakeTriad) -> None:
+    response = call_master(triad, CHECKOUT_A)
+    assert response.status == 201
+    assert response.body == {
         "node": "27000@lic1",
         "role": "primary",
         "cluster": "c1",
@@ -164,288 +166,293 @@ def test_a_grant_has_all_members_of_the_protocol(triad: SimulatedFakeTriad) -> N
         "seq": 1,
         "ttl_s": TTL_S,
         "renew_s": pytest.approx(TTL_S / 3),
-        "granted_at": answer.body["granted_at"],
+        "granted_at": response.body["granted_at"],
         "nonce": "n1",
         "waited_s": 0.0,
         "borrow_limit_s": 7 * 24 * 3600.0,
     }
 
 
-def test_a_repeated_checkout_takes_one_seat_and_renews_it(triad: SimulatedFakeTriad) -> None:
-    """G3: 200 and the same seq, also after a failover."""
-    do(triad, A)
-    again = do(triad, A)
-    assert again.status == 200
-    assert again.body["seq"] == 1
-    assert again.body["ttl_s"] == TTL_S
+def test_checkout_retry_returns_same_grant_even_after_failover(triad: SimulatedFakeTriad) -> None:
+    call_master(triad, CHECKOUT_A)
+    retry = call_master(triad, CHECKOUT_A)
+    assert retry.status == 200
+    assert retry.body["seq"] == 1
+    assert retry.body["ttl_s"] == TTL_S
     triad.crash(PRIMARY)
     triad.advance_until_serving(1.0)
-    after = do(triad, A)
-    assert after.status == 200
-    assert after.body["seq"] == 1
-    assert after.body["role"] == "secondary"
-    assert usage(triad)["in_use"] == 1
+    retry_after_failover = call_master(triad, CHECKOUT_A)
+    assert retry_after_failover.status == 200
+    assert retry_after_failover.body["seq"] == 1
+    assert retry_after_failover.body["role"] == "secondary"
+    assert pool_usage(triad)["in_use"] == 1
 
 
 @pytest.mark.parametrize(
-    "other",
+    "conflicting_checkout",
     [
-        replace(A, count=2),
-        replace(A, version="1"),
-        replace(A, holder={"user": "bob", "host": "pc7"}),
-        replace(A, feature="OTHER"),
+        replace(CHECKOUT_A, count=2),
+        replace(CHECKOUT_A, version="1"),
+        replace(CHECKOUT_A, holder={"user": "bob", "host": "pc7"}),
+        replace(CHECKOUT_A, feature="OTHER"),
     ],
 )
-def test_another_request_with_an_active_id_is_refused(
-    triad: SimulatedFakeTriad, other: Checkout
+def test_different_checkout_with_id_of_active_lease_is_rejected(
+    triad: SimulatedFakeTriad, conflicting_checkout: Checkout
 ) -> None:
-    """Protocol, Identity: 422."""
-    do(triad, A)
-    assert name(do(triad, other)) == "other-request"
+    call_master(triad, CHECKOUT_A)
+    assert problem_name(call_master(triad, conflicting_checkout)) == "other-request"
 
 
-def test_a_full_pool_refuses_with_its_numbers(triad: SimulatedFakeTriad) -> None:
-    """G6, E8: a pool of two cannot hold three."""
-    do(triad, replace(A, count=2))
-    answer = do(triad, replace(A, id="b"))
-    assert answer.status == 409
-    assert answer.body["code"] == -4
-    assert answer.body["in_use"] == 2
-    assert answer.body["total"] == 2
+def test_full_pool_denial_reports_seat_counts(triad: SimulatedFakeTriad) -> None:
+    call_master(triad, replace(CHECKOUT_A, count=2))
+    response = call_master(triad, replace(CHECKOUT_A, id="b"))
+    assert response.status == 409
+    assert response.body["code"] == -4
+    assert response.body["in_use"] == 2
+    assert response.body["total"] == 2
 
 
 @pytest.mark.parametrize(
-    "request_, problem",
+    "invalid_request, problem",
     [
-        (replace(A, feature="NONE"), "feature-unknown"),
-        (replace(A, count=3), "too-many-asked"),
-        (replace(A, count=0), "bad-request"),
+        (replace(CHECKOUT_A, feature="NONE"), "feature-unknown"),
+        (replace(CHECKOUT_A, count=3), "too-many-asked"),
+        (replace(CHECKOUT_A, count=0), "bad-request"),
         (Renew(ids=tuple(str(number) for number in range(1001))), "bad-request"),
         (Return(ids=tuple(str(number) for number in range(1001))), "bad-request"),
     ],
 )
-def test_requests_that_can_never_be_granted_have_their_own_codes(
-    triad: SimulatedFakeTriad, request_: Request, problem: str
+def test_invalid_request_gets_specific_problem_type(
+    triad: SimulatedFakeTriad, invalid_request: Request, problem: str
 ) -> None:
-    """Protocol, Problems."""
-    assert name(do(triad, request_)) == problem
+    assert problem_name(call_master(triad, invalid_request)) == problem
 
 
-def test_seq_never_decreases_in_a_failover(triad: SimulatedFakeTriad) -> None:
-    """Protocol, Identity: the fencing token of a seat changes only with a new grant."""
-    do(triad, A)
-    do(triad, Return(ids=("a",)))
+def test_fencing_token_starts_in_new_terms_range_after_failover(triad: SimulatedFakeTriad) -> None:
+    """A grant's ``seq`` is a fencing token, so it must never decrease."""
+    call_master(triad, CHECKOUT_A)
+    call_master(triad, Return(ids=("a",)))
     triad.crash(PRIMARY)
     triad.advance_until_serving(1.0)
-    assert do(triad, replace(A, id="b")).body["seq"] == first_fencing_token(2) + 1
+    assert call_master(triad, replace(CHECKOUT_A, id="b")).body["seq"] == first_fencing_token(2) + 1
 
 
-def test_a_number_that_was_lost_with_its_grant_is_not_given_again(
+def test_fencing_token_increases_even_if_last_grant_is_lost(
     triad: SimulatedFakeTriad,
 ) -> None:
-    """E2: one node ends with the newest grant, another loses it, and the third never had it."""
+    """The primary stays down, the secondary loses its records, and the tertiary never had them."""
     triad.crash(TERTIARY)
-    first = do(triad, A).body["seq"]
+    lost_seq = call_master(triad, CHECKOUT_A).body["seq"]
     triad.crash(PRIMARY)
     triad.crash(SECONDARY)
     disk = triad.hosts[SECONDARY].disk
     triad.hosts[SECONDARY].disk = replace(disk, records=(), lineage=(), may_lack_records=True)
     triad.start(SECONDARY, TERTIARY)
-    triad.advance_until_serving(2 * HELD_S + FAILOVER_S)
-    second = do(triad, replace(A, id="b")).body["seq"]
-    assert isinstance(first, int)
-    assert isinstance(second, int)
-    assert second > first
+    triad.advance_until_serving(2 * TTL_WITH_MARGIN_S + FAILOVER_S)
+    new_seq = call_master(triad, replace(CHECKOUT_A, id="b")).body["seq"]
+    assert isinstance(lost_seq, int)
+    assert isinstance(new_seq, int)
+    assert new_seq > lost_seq
 
 
 # --- replicate before reply -----------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("request_", [A, Return(ids=("unknown",))], ids=["grant", "return"])
-def test_without_a_second_node_nothing_is_granted_or_returned(
+@pytest.mark.parametrize(
+    "request_", [CHECKOUT_A, Return(ids=("unknown",))], ids=["grant", "return"]
+)
+def test_isolated_master_cannot_confirm_checkout_or_checkin(
     triad: SimulatedFakeTriad, request_: Request
 ) -> None:
-    """E4, G4: a master that was just disconnected still has its lease, but cannot grant."""
+    """It is still master for a moment, but no second node can store the change."""
     triad.isolate(PRIMARY)
     token = triad.send_request(PRIMARY, request_)
     assert triad.serving_roles() == [PRIMARY]
     triad.advance(FAILOVER_S + 0.01)
     assert triad.responses[token].status == 503
-    assert (
-        triad.responses[token].body["may_have_acted"] is True
-    )  # the next master may get it from this node
+    # The next master may still receive the change from this node.
+    assert triad.responses[token].body["may_have_acted"] is True
 
 
-def test_a_grant_survives_the_loss_of_its_master_at_the_moment_of_the_answer(
+def test_grant_survives_master_crash_right_after_response(
     triad: SimulatedFakeTriad,
 ) -> None:
-    """G2: it is stored on two nodes before the reply is sent."""
-    token = triad.send_request(PRIMARY, A)
+    """It must be stored on two nodes before the response is sent."""
+    token = triad.send_request(PRIMARY, CHECKOUT_A)
     triad.advance_until(lambda: token in triad.responses, step_s=0.0001)
     triad.crash(PRIMARY)
     triad.advance_until_serving(1.0)
-    assert usage(triad)["in_use"] == 1
+    assert pool_usage(triad)["in_use"] == 1
 
 
-@pytest.mark.parametrize("gone", [SECONDARY, TERTIARY])
-def test_a_grant_that_one_of_the_two_followers_missed_survives_as_well(
-    triad: SimulatedFakeTriad, gone: Role
+@pytest.mark.parametrize("follower", [SECONDARY, TERTIARY])
+def test_grant_survives_failover_if_one_follower_missed_it(
+    triad: SimulatedFakeTriad, follower: Role
 ) -> None:
-    """G2, E2: the follower gets it from the other one, or from the master when that returns."""
-    triad.crash(gone)
-    do(triad, A)
-    triad.start(gone)
+    triad.crash(follower)
+    call_master(triad, CHECKOUT_A)
+    triad.start(follower)
     triad.advance(0.5)
     triad.crash(PRIMARY)
     triad.advance_until_serving(1.5)
-    assert usage(triad)["in_use"] == 1
+    assert pool_usage(triad)["in_use"] == 1
 
 
-def test_a_repeated_checkout_waits_for_the_same_acknowledgement(triad: SimulatedFakeTriad) -> None:
-    """E4: "held already" is as binding as "granted"."""
+def test_requests_depending_on_unreplicated_write_wait_for_it(triad: SimulatedFakeTriad) -> None:
+    """A retry or renewal writes nothing, but would confirm a change that a failover can lose."""
     triad.isolate(PRIMARY)
     tokens = [
         triad.send_request(PRIMARY, request)
-        for request in (A, A, Renew(ids=("a",)), Return(ids=("a",)), Return(ids=("a",)))
+        for request in (
+            CHECKOUT_A,
+            CHECKOUT_A,
+            Renew(ids=("a",)),
+            Return(ids=("a",)),
+            Return(ids=("a",)),
+        )
     ]
     assert not triad.responses.keys() & set(tokens)
     triad.advance(FAILOVER_S + 0.01)
     assert {triad.responses[token].status for token in tokens} == {503}
 
 
-def test_an_acknowledgement_of_an_old_term_confirms_nothing(triad: SimulatedFakeTriad) -> None:
-    """G4: the deposed master refuses the request, and the new master has the seat free."""
+def test_deposed_masters_unreplicated_grant_is_discarded(triad: SimulatedFakeTriad) -> None:
+    """The pool has two seats. The new master grants both, which holds after the old one rejoins."""
     triad.isolate(PRIMARY)
-    token = triad.send_request(PRIMARY, replace(A, count=2))
+    token = triad.send_request(PRIMARY, replace(CHECKOUT_A, count=2))
     triad.advance(FAILOVER_S + 0.1)
     assert triad.responses[token].status == 503
-    assert do(triad, replace(A, id="b", count=2)).status == 201
+    assert call_master(triad, replace(CHECKOUT_A, id="b", count=2)).status == 201
     triad.heal()
     triad.advance(1.0)
     assert triad.serving_roles() == [PRIMARY]
-    assert do(triad, replace(A, id="b", count=2)).status == 200
-    assert usage(triad)["in_use"] == 2
+    assert call_master(triad, replace(CHECKOUT_A, id="b", count=2)).status == 200
+    assert pool_usage(triad)["in_use"] == 2
 
 
-def test_a_late_append_of_an_older_master_is_refused(triad: SimulatedFakeTriad) -> None:
-    """E1: after its vote, a node refuses lower terms."""
-    do(triad, A)
+def test_delayed_write_from_previous_master_is_rejected(triad: SimulatedFakeTriad) -> None:
+    call_master(triad, CHECKOUT_A)
     triad.cut_link(PRIMARY, SECONDARY, bidirectional=False)
-    triad.message_delays = lambda: (0.6,)  # the primary sends this after the end of its term
-    late = triad.send_request(PRIMARY, replace(A, id="late"))
+    triad.message_delays = lambda: (0.6,)  # The write arrives after the next election.
+    late_token = triad.send_request(PRIMARY, replace(CHECKOUT_A, id="late"))
     triad.message_delays = lambda: (0.001,)
     triad.crash(PRIMARY)
     triad.advance_until_serving(1.0)
     triad.advance(0.5)
-    assert late not in triad.responses
-    assert usage(triad)["in_use"] == 1
+    assert late_token not in triad.responses
+    assert pool_usage(triad)["in_use"] == 1
 
 
 # --- leases ---------------------------------------------------------------------------------------
 
 
-def test_a_seat_is_freed_a_ttl_and_the_clock_margin_after_its_last_renewal(
+def test_lease_expires_one_ttl_plus_margin_after_last_renewal(
     triad: SimulatedFakeTriad,
 ) -> None:
-    """G1: not earlier, because the client's clock may be slow, and not much later."""
-    do(triad, A)
-    keep(triad, "a", 3.0)
-    do(triad, Renew(ids=("a",)))
+    """The margin allows for a slow client clock."""
+    call_master(triad, CHECKOUT_A)
+    keep_renewing(triad, "a", 3.0)
+    call_master(triad, Renew(ids=("a",)))
+    # The master handled the request 5 ms ago.
     renewed_at = triad.now - 0.005
-    triad.advance(HELD_S - 0.02)
-    assert usage(triad)["in_use"] == 1
-    triad.advance(renewed_at + HELD_S + 0.01 - triad.now)
-    assert usage(triad)["in_use"] == 0
-    results = do(triad, Renew(ids=("a",))).body["results"]
+    triad.advance(TTL_WITH_MARGIN_S - 0.02)
+    assert pool_usage(triad)["in_use"] == 1
+    triad.advance(renewed_at + TTL_WITH_MARGIN_S + 0.01 - triad.now)
+    assert pool_usage(triad)["in_use"] == 0
+    results = call_master(triad, Renew(ids=("a",))).body["results"]
     assert results == {
         "a": {"type": "urn:palclient:problem:lease-unknown", "status": 404, "code": -41}
     }
 
 
-def test_a_new_master_gives_every_held_seat_a_full_ttl(triad: SimulatedFakeTriad) -> None:
-    """E3: renewals are not replicated, so the old master may have renewed the lease just before."""
-    do(triad, A)
-    keep(triad, "a", 3.0)
-    do(triad, Renew(ids=("a",)))
+def test_new_master_gives_inherited_lease_full_ttl(triad: SimulatedFakeTriad) -> None:
+    """Renewals are not replicated, so the lease may have been renewed just before the failover."""
+    call_master(triad, CHECKOUT_A)
+    keep_renewing(triad, "a", 3.0)
+    call_master(triad, Renew(ids=("a",)))
     triad.crash(PRIMARY)
     triad.advance_until_serving(1.0)
-    triad.advance(HELD_S - 0.02)
-    assert usage(triad)["in_use"] == 1
+    triad.advance(TTL_WITH_MARGIN_S - 0.02)
+    assert pool_usage(triad)["in_use"] == 1
     triad.advance(0.05)
-    assert usage(triad)["in_use"] == 0
+    assert pool_usage(triad)["in_use"] == 0
 
 
-def test_a_lease_that_ran_out_can_be_taken_again_under_its_id_with_a_new_seq(
+def test_expired_id_can_be_reused_and_gets_new_fencing_token(
     triad: SimulatedFakeTriad,
 ) -> None:
-    """Protocol, Identity: an expired id can be used again."""
-    do(triad, A)
-    triad.advance(HELD_S + 0.1)
-    again = do(triad, A)
-    assert again.status == 201
-    assert again.body["seq"] == 2
+    call_master(triad, CHECKOUT_A)
+    triad.advance(TTL_WITH_MARGIN_S + 0.1)
+    response = call_master(triad, CHECKOUT_A)
+    assert response.status == 201
+    assert response.body["seq"] == 2
 
 
-@pytest.mark.parametrize("asked_s, given_s", [(150.0, 150.0), (1.0, 133.13), (999.0, 180.0)])
-def test_the_ttl_is_what_was_asked_for_as_far_as_it_outlives_a_failover(
-    asked_s: float, given_s: float
+@pytest.mark.parametrize("requested_s, expected_s", [(150.0, 150.0), (1.0, 133.13), (999.0, 180.0)])
+def test_requested_ttl_is_clamped_to_failover_minimum_and_server_ttl(
+    requested_s: float, expected_s: float
 ) -> None:
-    """The server's own ttl is the maximum (E2)."""
-    assert clamp_ttl_s(asked_s, ttl_s=180.0, failover_s=79.0) == pytest.approx(given_s, abs=0.01)
+    assert clamp_ttl_s(requested_s, ttl_s=180.0, failover_s=79.0) == pytest.approx(
+        expected_s, abs=0.01
+    )
 
 
 @pytest.mark.parametrize("failover_s", [0.1, 0.395, 4.0, 10.0, 31.0, 79.0, 400.0])
-def test_the_smallest_ttl_just_fits_and_a_smaller_one_does_not(failover_s: float) -> None:
+def test_min_ttl_leaves_exactly_enough_time_for_failover(failover_s: float) -> None:
 
     def spare_s(ttl_s: float) -> float:
-        attempt_s, probe_s, spread_s = min(5, ttl_s / 12), min(0.5, ttl_s / 24), min(1, ttl_s / 12)
-        return 0.646 * ttl_s - (failover_s + attempt_s + 2 * probe_s + spread_s)
+        """Return the lease time that is left after a failover and the client's overhead."""
+        request_s = min(5, ttl_s / 12)
+        probe_s = min(0.5, ttl_s / 24)
+        jitter_s = min(1, ttl_s / 12)
+        # At least 64.6 % of the TTL is left when a renewal finds the master down.
+        return 0.646 * ttl_s - (failover_s + request_s + 2 * probe_s + jitter_s)
 
-    smallest = min_ttl_for_failover_s(failover_s)
-    assert spare_s(smallest) == pytest.approx(0, abs=1e-9)
-    assert spare_s(smallest * 0.99) < 0 < spare_s(smallest * 1.01)
+    min_ttl_s = min_ttl_for_failover_s(failover_s)
+    assert spare_s(min_ttl_s) == pytest.approx(0, abs=1e-9)
+    assert spare_s(min_ttl_s * 0.99) < 0 < spare_s(min_ttl_s * 1.01)
 
 
-# --- returns --------------------------------------------------------------------------------------
+# --- check-ins ------------------------------------------------------------------------------------
 
 
-def test_a_returned_seat_is_free_and_its_id_is_dead(triad: SimulatedFakeTriad) -> None:
-    """Protocol, Identity: 410, also at the next master."""
-    do(triad, A)
-    assert do(triad, Return(ids=("a",))).body["results"] == {"a": True}
-    assert usage(triad)["in_use"] == 0
-    assert name(do(triad, A)) == "id-returned"
+def test_checkin_frees_seat_and_retires_id_across_failover(triad: SimulatedFakeTriad) -> None:
+    call_master(triad, CHECKOUT_A)
+    assert call_master(triad, Return(ids=("a",))).body["results"] == {"a": True}
+    assert pool_usage(triad)["in_use"] == 0
+    assert problem_name(call_master(triad, CHECKOUT_A)) == "id-returned"
     triad.crash(PRIMARY)
     triad.advance_until_serving(1.0)
-    assert name(do(triad, A)) == "id-returned"
+    assert problem_name(call_master(triad, CHECKOUT_A)) == "id-returned"
 
 
-def test_an_id_that_was_never_seen_is_dead_after_its_return(triad: SimulatedFakeTriad) -> None:
-    """Protocol, Identity: the first attempt may arrive late."""
-    assert do(triad, Return(ids=("a",), single=True)).body["returned"] is False
-    assert name(do(triad, A)) == "id-returned"
+def test_checkout_arriving_after_its_checkin_is_rejected(triad: SimulatedFakeTriad) -> None:
+    assert call_master(triad, Return(ids=("a",), single=True)).body["returned"] is False
+    assert problem_name(call_master(triad, CHECKOUT_A)) == "id-returned"
 
 
-def test_a_repeated_return_is_accepted(triad: SimulatedFakeTriad) -> None:
-    """Protocol: returned ids are accepted. The reply says for each id whether it was held."""
-    do(triad, A)
-    assert do(triad, Return(ids=("a", "a", "b"))).body["results"] == {"a": True, "b": False}
-    assert do(triad, Return(ids=("a",))).body["results"] == {"a": False}
+def test_checkin_is_idempotent_and_reports_which_ids_were_held(triad: SimulatedFakeTriad) -> None:
+    call_master(triad, CHECKOUT_A)
+    assert call_master(triad, Return(ids=("a", "a", "b"))).body["results"] == {
+        "a": True,
+        "b": False,
+    }
+    assert call_master(triad, Return(ids=("a",))).body["results"] == {"a": False}
 
 
-def test_a_dead_id_is_forgotten_after_a_minute(triad: SimulatedFakeTriad) -> None:
-    """Protocol, Identity: dead for max(ttl, 60 s)."""
-    do(triad, Return(ids=("a",)))
+def test_checked_in_id_can_be_reused_after_tombstone_expires(triad: SimulatedFakeTriad) -> None:
+    call_master(triad, Return(ids=("a",)))
     triad.advance(MIN_TOMBSTONE_LIFETIME_S)
-    assert name(do(triad, A)) == "id-returned"
+    assert problem_name(call_master(triad, CHECKOUT_A)) == "id-returned"
     triad.advance(2.0)
-    assert do(triad, A).status == 201
+    assert call_master(triad, CHECKOUT_A).status == 201
 
 
-def test_a_busy_node_forgets_dead_ids_too(
+def test_tombstones_expire_without_timer_ticks(
     triad: SimulatedFakeTriad, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Under constant load there may be no tick for minutes, so requests remove them, too."""
+    """A busy node may get no tick for minutes. Imitate that by replacing ticks with requests."""
     handle = triad._handle
     request = ClientCall(token=-1, request=Status())
     monkeypatch.setattr(
@@ -453,19 +460,20 @@ def test_a_busy_node_forgets_dead_ids_too(
         "_handle",
         lambda role, event: handle(role, request if isinstance(event, Tick) else event),
     )
-    do(triad, Return(ids=("a",)))
+    call_master(triad, Return(ids=("a",)))
     triad.advance(MIN_TOMBSTONE_LIFETIME_S + 2.0)
-    assert do(triad, A).status == 201
+    assert call_master(triad, CHECKOUT_A).status == 201
 
 
-# --- the line -------------------------------------------------------------------------------------
+# --- queueing -------------------------------------------------------------------------------------
 
 
-def full_with_a_line(triad: SimulatedFakeTriad) -> tuple[Checkout, Checkout]:
-    """Fill the pool, and queue two clients. The second one waits for two seats."""
-    do(triad, replace(A, count=2))
-    first, second = replace(A, id="b", queue=True), replace(A, id="c", count=2, queue=True)
-    assert [do(triad, each).body["position"] for each in (first, second)] == [1, 2]
+def fill_pool_and_queue_two(triad: SimulatedFakeTriad) -> tuple[Checkout, Checkout]:
+    """Grant both seats to "a", then queue and return checkouts "b" (one seat) and "c" (two)."""
+    call_master(triad, replace(CHECKOUT_A, count=2))
+    first = replace(CHECKOUT_A, id="b", queue=True)
+    second = replace(CHECKOUT_A, id="c", count=2, queue=True)
+    assert [call_master(triad, request).body["position"] for request in (first, second)] == [1, 2]
     return first, second
 
 
@@ -475,160 +483,166 @@ def fail_over(triad: SimulatedFakeTriad) -> None:
     assert triad.advance_until_serving(2.0) is SECONDARY
 
 
-def test_a_place_in_the_queue_survives_a_failover(triad: SimulatedFakeTriad) -> None:
-    """E4: a checkout keeps its position, in whatever order clients ask the new master."""
-    first, second = full_with_a_line(triad)
+def test_queue_position_survives_failover(triad: SimulatedFakeTriad) -> None:
+    """The order holds even if the second client is the first to poll the new master."""
+    first, second = fill_pool_and_queue_two(triad)
     fail_over(triad)
-    answer = do(triad, second)
-    assert answer.status == 202
-    assert answer.body["position"] == 2
-    assert answer.body["of"] == 2
-    assert name(do(triad, replace(second, count=1))) == "other-request"
-    do(triad, Return(ids=("a",)))
-    assert do(triad, second).status == 202
-    assert name(do(triad, replace(A, id="d"))) == "seats-taken"
-    assert do(triad, first).status == 201
-    do(triad, Return(ids=("b",)))
-    assert do(triad, second).status == 201
-    assert usage(triad)["queued"] == 0
+    response = call_master(triad, second)
+    assert response.status == 202
+    assert response.body["position"] == 2
+    assert response.body["of"] == 2
+    assert problem_name(call_master(triad, replace(second, count=1))) == "other-request"
+    # "a" frees both seats. They go to the first in the queue, "b", before anyone else.
+    call_master(triad, Return(ids=("a",)))
+    assert call_master(triad, second).status == 202
+    assert problem_name(call_master(triad, replace(CHECKOUT_A, id="d"))) == "seats-taken"
+    assert call_master(triad, first).status == 201
+    call_master(triad, Return(ids=("b",)))
+    assert call_master(triad, second).status == 201
+    assert pool_usage(triad)["queued"] == 0
 
 
-def test_a_seat_of_a_feature_with_a_blank_is_no_place_in_a_queue() -> None:
-    """G2: the new master reads its table, whatever the features are called."""
+def test_seat_of_feature_with_space_in_name_survives_failover() -> None:
+    """The pool names of queue records also contain spaces, and the two must not be confused."""
     triad = SimulatedFakeTriad(features={"RISK 80": 2})
     triad.start(*Role)
     triad.advance_until_serving(0.1)
     triad.advance(0.5)
-    seat = replace(A, feature="RISK 80")
-    do(triad, seat)
+    checkout = replace(CHECKOUT_A, feature="RISK 80")
+    call_master(triad, checkout)
     fail_over(triad)
-    assert do(triad, seat).status == 200
+    assert call_master(triad, checkout).status == 200
 
 
-def test_a_place_is_on_two_nodes_before_the_reply(triad: SimulatedFakeTriad) -> None:
-    """E4: without a second node, no client is queued."""
-    do(triad, replace(A, count=2))
+def test_queue_entry_is_not_confirmed_until_replicated(triad: SimulatedFakeTriad) -> None:
+    call_master(triad, replace(CHECKOUT_A, count=2))
     triad.isolate(PRIMARY)
-    token = triad.send_request(PRIMARY, replace(A, id="b", queue=True))
+    token = triad.send_request(PRIMARY, replace(CHECKOUT_A, id="b", queue=True))
     triad.advance(0.1)
     assert token not in triad.responses
 
 
-@pytest.mark.parametrize("given_up", ["returned", "silent"])
-def test_a_place_that_was_given_up_stays_so_after_a_failover(
-    triad: SimulatedFakeTriad, given_up: str
+@pytest.mark.parametrize("how_abandoned", ["returned", "silent"])
+def test_abandoned_queue_entry_is_not_restored_by_failover(
+    triad: SimulatedFakeTriad, how_abandoned: str
 ) -> None:
-    """The client returned the checkout, or stopped polling."""
-    first, second = full_with_a_line(triad)
-    if given_up == "returned":
-        do(triad, Return(ids=("b",)))
+    """The first client either cancels its checkout ("returned") or stops polling ("silent")."""
+    first, second = fill_pool_and_queue_two(triad)
+    if how_abandoned == "returned":
+        call_master(triad, Return(ids=("b",)))
     else:
         max_wait_s = 3 * queue_poll_interval_s(TTL_S) + FAILOVER_S
         for _ in range(20):
-            do(triad, second)
-            do(triad, Renew(ids=("a",)))
+            call_master(triad, second)
+            call_master(triad, Renew(ids=("a",)))
             triad.advance(1.1 * max_wait_s / 20)
     fail_over(triad)
-    assert usage(triad)["queued"] == 1
-    assert do(triad, second).body["position"] == 1
-    texts = [text for _, _, text in triad.debug_lines]
-    reason = "GIVEN UP" if given_up == "returned" else "SILENT"
-    assert f'DEQUEUED: "RISK" ann@pc7  ({reason})' in texts
-    assert (do(triad, first).body.get("position"), name(do(triad, first))) == (
-        (None, "id-returned") if given_up == "returned" else (2, "202")
-    )
+    assert pool_usage(triad)["queued"] == 1
+    assert call_master(triad, second).body["position"] == 1
+    debug_lines = [text for _, _, text in triad.debug_lines]
+    reason = "GIVEN UP" if how_abandoned == "returned" else "SILENT"
+    assert f'DEQUEUED: "RISK" ann@pc7  ({reason})' in debug_lines
+    assert (
+        call_master(triad, first).body.get("position"),
+        problem_name(call_master(triad, first)),
+    ) == ((None, "id-returned") if how_abandoned == "returned" else (2, "202"))
 
 
-def test_a_client_that_stopped_polling_leaves_the_queue_of_the_new_master(
+def test_inherited_queue_entries_expire_without_polling(
     triad: SimulatedFakeTriad,
 ) -> None:
-    """E3: a place gets its full time at the new master, like a seat, and no more."""
-    full_with_a_line(triad)
+    """The new master tolerates three missed polls and one failover time."""
+    fill_pool_and_queue_two(triad)
     fail_over(triad)
-    assert usage(triad)["queued"] == 2
+    assert pool_usage(triad)["queued"] == 2
     triad.advance(3 * queue_poll_interval_s(TTL_S) + FAILOVER_S + 0.01)
-    assert usage(triad)["queued"] == 0
+    assert pool_usage(triad)["queued"] == 0
 
 
-def test_queued_checkouts_hold_no_seat(triad: SimulatedFakeTriad) -> None:
-    """Protocol, usage: a queued checkout takes no seat and is not listed as a holder."""
-    full_with_a_line(triad)
-    reported = usage(triad)
-    holders = [each["id"] for each in reported["holders"]]  # type: ignore[attr-defined]
-    assert reported["in_use"] == 2
-    assert reported["queued"] == 2
+def test_queued_checkout_holds_no_seat_and_cannot_be_renewed(triad: SimulatedFakeTriad) -> None:
+    fill_pool_and_queue_two(triad)
+    pool = pool_usage(triad)
+    holders = [holder["id"] for holder in pool["holders"]]  # type: ignore[attr-defined]
+    assert pool["in_use"] == 2
+    assert pool["queued"] == 2
     assert holders == ["a"]
-    assert do(triad, Renew(ids=("b",))).body["results"]["b"]["code"] == -41  # type: ignore[index]
+    # "b" is queued, so its lease is unknown (-41).
+    assert call_master(triad, Renew(ids=("b",))).body["results"]["b"]["code"] == -41  # type: ignore[index]
 
 
-def test_a_queued_checkout_gets_the_seat_before_a_later_one(
+def test_freed_seats_go_to_queued_checkouts_in_arrival_order(
     triad: SimulatedFakeTriad,
 ) -> None:
-    """Protocol: 202. First come, first served."""
-    do(triad, replace(A, count=2))
-    queued = do(triad, replace(A, id="b", queue=True))
+    """The pool has two seats."""
+    call_master(triad, replace(CHECKOUT_A, count=2))
+    queued = call_master(triad, replace(CHECKOUT_A, id="b", queue=True))
     assert queued.status == 202
     assert queued.body["position"] == 1
     assert queued.body["of"] == 1
     assert queued.body["poll_s"] == queue_poll_interval_s(TTL_S)
-    assert do(triad, replace(A, id="c", count=2, queue=True)).body["position"] == 2
-    do(triad, Return(ids=("a",)))
-    assert name(do(triad, replace(A, id="d", count=1))) == "seats-taken"
-    assert do(triad, replace(A, id="c", count=2, queue=True)).status == 202
-    assert do(triad, replace(A, id="b", queue=True)).status == 201
-    assert usage(triad)["queued"] == 1
+    assert (
+        call_master(triad, replace(CHECKOUT_A, id="c", count=2, queue=True)).body["position"] == 2
+    )
+    call_master(triad, Return(ids=("a",)))
+    assert problem_name(call_master(triad, replace(CHECKOUT_A, id="d", count=1))) == "seats-taken"
+    assert call_master(triad, replace(CHECKOUT_A, id="c", count=2, queue=True)).status == 202
+    assert call_master(triad, replace(CHECKOUT_A, id="b", queue=True)).status == 201
+    assert pool_usage(triad)["queued"] == 1
 
 
-def test_a_place_in_the_queue_ends_without_polling_or_by_a_return(
+def test_queue_entry_is_removed_by_checkin_or_missed_polls(
     triad: SimulatedFakeTriad,
 ) -> None:
-    """Protocol: the place is given up when the client stops polling."""
-    do(triad, replace(A, count=2))
-    for identity in ("b", "c"):
-        do(triad, replace(A, id=identity, queue=True))
-    do(triad, Return(ids=("b",)))
-    assert usage(triad)["queued"] == 1
+    call_master(triad, replace(CHECKOUT_A, count=2))
+    for lease_id in ("b", "c"):
+        call_master(triad, replace(CHECKOUT_A, id=lease_id, queue=True))
+    call_master(triad, Return(ids=("b",)))
+    assert pool_usage(triad)["queued"] == 1
     triad.advance(3 * queue_poll_interval_s(TTL_S) + FAILOVER_S + HEARTBEAT_S)
-    assert usage(triad)["queued"] == 0
+    assert pool_usage(triad)["queued"] == 0
 
 
-def test_another_request_under_a_queued_id_is_refused(triad: SimulatedFakeTriad) -> None:
-    """Protocol, Identity: 422."""
-    do(triad, replace(A, count=2))
-    do(triad, replace(A, id="b", queue=True))
-    assert name(do(triad, replace(A, id="b", count=2, queue=True))) == "other-request"
+def test_different_checkout_with_id_of_queued_one_is_rejected(triad: SimulatedFakeTriad) -> None:
+    call_master(triad, replace(CHECKOUT_A, count=2))
+    call_master(triad, replace(CHECKOUT_A, id="b", queue=True))
+    assert (
+        problem_name(call_master(triad, replace(CHECKOUT_A, id="b", count=2, queue=True)))
+        == "other-request"
+    )
 
 
-# --- FLEXnet's own way ----------------------------------------------------------------------------
+# --- unreplicated grants --------------------------------------------------------------------------
 
 
-def test_with_flexnet_grants_a_new_master_starts_empty() -> None:
-    """G5, E9: a seat is granted twice while its first holder may use it; seq never decreases."""
+def test_new_master_starts_with_empty_table_in_flexnet_mode() -> None:
+    """Grants are not replicated, so a seat in use is granted again, with a higher ``seq``."""
     triad = SimulatedFakeTriad(features={"RISK": 1})
     for host in triad.hosts.values():
         host.config = replace(host.config, grants="flexnet")
     triad.start(*Role)
     triad.advance_until_serving(0.1)
     triad.advance(0.5)
-    first = do(triad, A)
+    first = call_master(triad, CHECKOUT_A)
     assert first.status == 201
-    do(triad, Return(ids=("gone",)))
+    call_master(triad, Return(ids=("gone",)))
     triad.crash(PRIMARY)
     triad.advance_until_serving(TTL_S)
-    assert triad.now < 0.5 + TTL_S  # the first holder's lease has not expired
-    renewed = do(triad, Renew(ids=("a",)))
+    assert triad.now < 0.5 + TTL_S  # The first lease has not expired yet.
+    renewed = call_master(triad, Renew(ids=("a",)))
     assert renewed.body["results"] == {
         "a": {"type": "urn:palclient:problem:lease-unknown", "status": 404, "code": -41}
     }
-    second = do(triad, replace(A, id="b"))
+    second = call_master(triad, replace(CHECKOUT_A, id="b"))
     assert second.status == 201
     assert second.body["seq"] == first_fencing_token(2) + 1
-    assert name(do(triad, replace(A, reclaim={"seq": 1}))) == "seats-taken"
-    do(triad, Return(ids=("b",)))
-    assert do(triad, replace(A, id="gone")).status == 201  # the return is forgotten, too
+    assert (
+        problem_name(call_master(triad, replace(CHECKOUT_A, reclaim={"seq": 1}))) == "seats-taken"
+    )
+    call_master(triad, Return(ids=("b",)))
+    # The check-in is lost too.
+    assert call_master(triad, replace(CHECKOUT_A, id="gone")).status == 201
+    # An orderly handover also loses the seats.
     triad.start(PRIMARY)
     triad.advance(1.0)
     assert triad.master() is PRIMARY
-    assert (
-        do(triad, replace(A, id="c")).status == 201
-    )  # handed over in good order, and still forgotten
+    assert call_master(triad, replace(CHECKOUT_A, id="c")).status == 201

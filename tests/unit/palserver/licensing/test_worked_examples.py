@@ -1,4 +1,4 @@
-"""The examples in the docstrings of the licensing rules are true."""
+"""Check the examples given in the docstrings of the licensing code."""
 
 import doctest
 from dataclasses import replace
@@ -15,17 +15,20 @@ from palserver.model.requests import Checkout
 from tests.support.simulated.dispatcher import DAY_S, DispatcherHarness
 
 
-def licensed(*terms, **policy):
-    return DispatcherHarness("\n".join(f"INCREMENT A acme {each}" for each in terms), **policy)
+def make_master(*terms, **harness_options):
+    """Return a master with a license line for each of ``terms``: "<version> <expiry> <seats>"."""
+    return DispatcherHarness(
+        "\n".join(f"INCREMENT A acme {line_terms}" for line_terms in terms), **harness_options
+    )
 
 
-def holders(master):
+def lease_ids_by_seat(master):
     return {
         seat.index: seat.grant.id for seat in master.table.held_checkouts() if seat.feature == "A"
     }
 
 
-def count_free(master, version):
+def count_free_seats(master, version):
     spans = all_spans(master.config.lines["A"])
     free_seats = FreeSeatCounter(master.table, master.service.state.groups, "A", spans, None)
     return free_seats.get_availability(
@@ -34,24 +37,25 @@ def count_free(master, version):
 
 
 @pytest.mark.parametrize("module", [addresses, names, reservations, seat_selector, pool_lines])
-def test_the_doctests_run(module):
-    tried = doctest.testmod(module)
-    assert tried.failed == 0
-    assert tried.attempted > 0
+def test_doctests_pass(module):
+    results = doctest.testmod(module)
+    assert results.failed == 0
+    assert results.attempted > 0
 
 
-def test_two_holders_move_for_one_checkout():
-    master = licensed("1.0 permanent 1", "2.0 permanent 1", "3.0 permanent 1")
-    for name, version in ("gone", "1.0"), ("ann", "1.0"), ("bob", "2.0"):
-        assert master.checkout(name, version=version) == 201
+def test_two_holders_are_relocated_to_free_highest_version_seat():
+    master = make_master("1.0 permanent 1", "2.0 permanent 1", "3.0 permanent 1")
+    for lease_id, version in ("gone", "1.0"), ("ann", "1.0"), ("bob", "2.0"):
+        assert master.checkout(lease_id, version=version) == 201
     master.checkin("gone")
-    assert holders(master) == {1: "ann", 2: "bob"}
+    assert lease_ids_by_seat(master) == {1: "ann", 2: "bob"}
     assert master.checkout("new", version="3.0") == 201
-    assert holders(master) == {0: "ann", 1: "bob", 2: "new"}
+    assert lease_ids_by_seat(master) == {0: "ann", 1: "bob", 2: "new"}
 
 
-def test_a_holder_leaves_rival_orders_that_carry_their_limit():
-    master = licensed("1.0 permanent 4")
+def test_holder_is_relocated_out_of_full_overlapping_orders():
+    """Seats 0, 1 and 3 share a limit of two users, so Ann must move to seat 2 to unblock 3."""
+    master = make_master("1.0 permanent 4")
     lines = (
         PoolLicenseLine(version="1.0", seats=2, overlap_group="A"),
         PoolLicenseLine(version="1.0", seats=1),
@@ -60,53 +64,57 @@ def test_a_holder_leaves_rival_orders_that_carry_their_limit():
     master.service.reconfigure(replace(master.config, lines={"A": lines}), None)
     assert master.checkout("ann") == 201
     assert master.checkout("bob") == 201
-    assert holders(master) == {0: "ann", 1: "bob"}
+    assert lease_ids_by_seat(master) == {0: "ann", 1: "bob"}
     assert master.checkout("new", version="2.0") == 201
-    assert holders(master) == {1: "bob", 2: "ann", 3: "new"}
+    assert lease_ids_by_seat(master) == {1: "bob", 2: "ann", 3: "new"}
 
 
-@pytest.mark.parametrize("kept, order", [(0, [0, 1, 2]), (1, [0, 2, 1])])
-def test_a_seat_that_is_kept_for_a_reservation_comes_last(kept, order):
-    master = licensed("2.0 permanent 2 sort=1", "1.0 permanent 1")
-    spans, state = all_spans(master.config.lines["A"]), master.service.state
+@pytest.mark.parametrize("reserved, expected_order", [(0, [0, 1, 2]), (1, [0, 2, 1])])
+def test_reserved_highest_version_seat_is_offered_last(reserved, expected_order):
+    """Seats 0 and 1 are for version 2.0, and seat 2 is for 1.0."""
+    master = make_master("2.0 permanent 2 sort=1", "1.0 permanent 1")
+    spans = all_spans(master.config.lines["A"])
+    state = master.service.state
     pool = {"feature": "A", "lines": master.config.lines, "licensed": spans, "eligible": spans}
-    choice = SeatSelector(table=master.table, groups=state.groups, holder={}, **pool)
-    assert list(choice.iter_free_seats(kept)) == order
+    selector = SeatSelector(table=master.table, groups=state.groups, holder={}, **pool)
+    assert list(selector.iter_free_seats(reserved)) == expected_order
 
 
-def test_a_lease_of_an_old_version_leaves_the_new_seat_free_but_a_loan_does_not():
-    master = licensed("1.0 permanent 5", "2.0 permanent 2 BORROW")
+def test_newer_seat_running_old_version_counts_as_free_unless_borrowed():
+    """A lease of 1.0 can be moved to a free 1.0 seat, but those seats cannot be borrowed."""
+    master = make_master("1.0 permanent 5", "2.0 permanent 2 BORROW")
     master.checkout("many", version="1.0", count=5)
     assert master.checkout("old", version="1.0") == 201
     assert master.checkout("new", version="2.0") == 201
     master.checkin("many")
-    assert count_free(master, "2.0") == 1
+    assert count_free_seats(master, "2.0") == 1
     master.checkin("old", "new")
     assert master.checkout("loans", version="1.0", count=2, for_s=60) == 201
-    assert count_free(master, "2.0") == 0
-    assert count_free(master, "1.0") == 5
+    assert count_free_seats(master, "2.0") == 0
+    assert count_free_seats(master, "1.0") == 5
 
 
-def test_only_the_leases_beyond_the_remaining_line_end():
-    master = licensed("1.0 1-jan-2030 5", "1.0 permanent 3", ttl_s=9 * DAY_S, grace_s=DAY_S)
-    assert [master.checkout(name) for name in "abcd"] == [201] * 4
+def test_line_expiry_revokes_only_leases_beyond_remaining_seats():
+    master = make_master("1.0 1-jan-2030 5", "1.0 permanent 3", ttl_s=9 * DAY_S, grace_s=DAY_S)
+    assert [master.checkout(lease_id) for lease_id in "abcd"] == [201] * 4
     master.advance(3 * DAY_S)
     assert master.renew(*"abcd") == ["b", "c", "d"]
 
 
-@pytest.mark.parametrize("step, answer", [(1, 201), (-1, "over-max")])
-def test_a_max_for_one_user_counts_only_above_the_max_for_all(step, answer):
-    options = "\n".join(["MAX 5 A USER ann", "MAX 2 A USER ALL_USERS"][::step])
-    assert licensed("1.0 permanent 9", options=options).checkout("a", count=5) == answer
+@pytest.mark.parametrize("direction, expected", [(1, 201), (-1, "over-max")])
+def test_user_max_overrides_all_users_max_only_if_listed_first(direction, expected):
+    options = "\n".join(["MAX 5 A USER ann", "MAX 2 A USER ALL_USERS"][::direction])
+    assert make_master("1.0 permanent 9", options=options).checkout("a", count=5) == expected
 
 
-@pytest.mark.parametrize("shares_suite, of_suite", [(False, 0), (True, 1)])
-def test_the_way_with_the_fewest_further_seats_is_taken(shares_suite, of_suite):
+@pytest.mark.parametrize("holds_suite_seat, expect_suite", [(False, 0), (True, 1)])
+def test_checkout_uses_suite_only_if_that_costs_no_extra_seat(holds_suite_seat, expect_suite):
+    """A is licensed alone and in suite S. A user who runs B already has a suite seat to share."""
     master = DispatcherHarness(
         'PACKAGE S acme 1 COMPONENTS="A B" OPTIONS=SUITE\n'
         "FEATURE S acme 1 permanent 5 SUITE_DUP_GROUP=U sort=1\nFEATURE A acme 1 permanent 5"
     )
-    if shares_suite:
+    if holds_suite_seat:
         assert master.checkout("b", feature="B") == 201
     assert master.checkout("a") == 201
-    assert bool(master.table.first_seat("suite:a")) == bool(of_suite)
+    assert bool(master.table.first_seat("suite:a")) == bool(expect_suite)

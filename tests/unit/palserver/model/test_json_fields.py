@@ -25,65 +25,65 @@ from palserver.model.json_fields import (
 )
 from palserver.model.limits import MAX_JSON_INTEGER
 
-COUNT = partial(read_int, minimum=1, maximum=9)
-NAME = printable(minimum=1, maximum=3)
+read_count = partial(read_int, minimum=1, maximum=9)
+read_name = printable(minimum=1, maximum=3)
 
 
 @pytest.mark.parametrize(
-    "read, value, result",
+    "read_field, value, expected",
     [
         (read_int, 0, 0),
         (read_int, 2.0, 2),
         (read_int, MAX_JSON_INTEGER, MAX_JSON_INTEGER),
-        (COUNT, 9, 9),
+        (read_count, 9, 9),
         (read_number, 1, 1.0),
         (read_number, -0.5, -0.5),
         (read_text, "", ""),
-        (NAME, "añ ", "añ "),
+        (read_name, "añ ", "añ "),
         (read_bool, False, False),
         (read_list, [1], [1]),
         (read_object, {"a": 1}, {"a": 1}),
     ],
 )
-def test_a_member_of_the_right_type_is_returned(
-    read: Callable[[object, str], Any], value: object, result: object
+def test_valid_field_is_returned_with_expected_type(
+    read_field: Callable[[object, str], Any], value: object, expected: object
 ) -> None:
     """1.0 is an integer, because JSON does not distinguish it from 1."""
-    found = read(value, "member")
-    assert found == result
-    assert type(found) is type(result)
+    actual = read_field(value, "member")
+    assert actual == expected
+    assert type(actual) is type(expected)
 
 
 @pytest.mark.parametrize(
-    "read, value, message",
+    "read_field, value, message",
     [
-        (COUNT, 0, "must be an integer from 1 to 9, got 0."),
-        (COUNT, 10, "must be an integer from 1 to 9, got 10."),
-        (COUNT, 1.5, "must be an integer from 1 to 9, got 1.5."),
-        (COUNT, True, "must be an integer from 1 to 9, got true."),
-        (COUNT, float("inf"), "must be an integer from 1 to 9, got Infinity."),
+        (read_count, 0, "must be an integer from 1 to 9, got 0."),
+        (read_count, 10, "must be an integer from 1 to 9, got 10."),
+        (read_count, 1.5, "must be an integer from 1 to 9, got 1.5."),
+        (read_count, True, "must be an integer from 1 to 9, got true."),
+        (read_count, float("inf"), "must be an integer from 1 to 9, got Infinity."),
         (partial(read_number, minimum=0, maximum=5), -1, "must be a number from 0 to 5, got -1."),
         (partial(read_number, maximum=5), float("nan"), "to 5, got NaN."),
         (read_number, False, "got false."),
         (read_text, None, "must be a string, got null."),
-        (NAME, "", 'must be a string of 1 to 3 characters, got "".'),
-        (NAME, "abcd", 'must be a string of 1 to 3 characters, got "abcd".'),
-        (NAME, "a\n", 'must be printable, got "a\\n".'),
-        (NAME, "\ud800", 'must be printable, got "\\ud800".'),
+        (read_name, "", 'must be a string of 1 to 3 characters, got "".'),
+        (read_name, "abcd", 'must be a string of 1 to 3 characters, got "abcd".'),
+        (read_name, "a\n", 'must be printable, got "a\\n".'),
+        (read_name, "\ud800", 'must be printable, got "\\ud800".'),
         (read_bool, 1, "must be true or false, got 1."),
         (read_list, {}, "must be a list, got an object."),
         (read_object, [[[]]], "must be an object, got a list."),
         (read_bool, "x" * 99, f'must be true or false, got "{"x" * 56}....'),
     ],
 )
-def test_any_other_member_is_refused_with_what_was_expected_and_what_came(
-    read: Callable[[object, str], Any], value: object, message: str
+def test_invalid_field_error_reports_expected_and_actual_value(
+    read_field: Callable[[object, str], Any], value: object, message: str
 ) -> None:
     """The form is "must be X, got Y". Long values are shortened."""
-    with pytest.raises(FieldError) as caught:
-        read(value, "member")
-    assert str(caught.value).startswith("member must be ")
-    assert str(caught.value).endswith(message)
+    with pytest.raises(FieldError) as exc_info:
+        read_field(value, "member")
+    assert str(exc_info.value).startswith("member must be ")
+    assert str(exc_info.value).endswith(message)
 
 
 # --- with and without msgspec ---------------------------------------------------------------------
@@ -96,11 +96,11 @@ VALUES = st.recursive(
 )
 
 
-def both_ways(function: Callable[[], object]) -> set[str]:
-    """Return the results or errors with msgspec and without it."""
+def outcomes_with_and_without_msgspec(function: Callable[[], object]) -> set[str]:
+    """Call ``function`` with each JSON backend, and return the distinct results or errors."""
     results = set()
-    for is_fast in (True, False):
-        with patch.object(json_fields, "HAS_MSGSPEC", is_fast):
+    for has_msgspec in (True, False):
+        with patch.object(json_fields, "HAS_MSGSPEC", has_msgspec):
             try:
                 results.add(repr(function()))
             except (ValueError, RecursionError) as error:
@@ -112,9 +112,16 @@ def both_ways(function: Callable[[], object]) -> set[str]:
 @example([float("nan")])
 @example({"user": "J\u00fcrgen"})
 @example(["\ud800", 2**70])
-def test_msgspec_changes_no_encoded_value(value: object) -> None:
-    """The text is ASCII, and NaN is refused."""
-    assert len(both_ways(lambda: json.loads(json_fields.to_json(value).encode("ascii")))) == 1
+def test_encoding_is_same_with_and_without_msgspec(value: object) -> None:
+    """Both must produce ASCII and reject NaN."""
+    assert (
+        len(
+            outcomes_with_and_without_msgspec(
+                lambda: json.loads(json_fields.to_json(value).encode("ascii"))
+            )
+        )
+        == 1
+    )
 
 
 @given(VALUES.map(lambda value: json.dumps(value).encode()) | st.binary(max_size=8))
@@ -125,11 +132,11 @@ def test_msgspec_changes_no_encoded_value(value: object) -> None:
 @example(b"\xef\xbb\xbf{}")
 @example(b"9" * 5000)
 @example(b"[" * 60_000)
-def test_msgspec_changes_no_decoded_value_and_no_error(content: bytes) -> None:
-    assert len(both_ways(lambda: json_fields.from_json(content))) == 1
+def test_decoding_is_same_with_and_without_msgspec(content: bytes) -> None:
+    assert len(outcomes_with_and_without_msgspec(lambda: json_fields.from_json(content))) == 1
 
 
-def test_the_report_log_has_spaces_either_way() -> None:
-    """People search it for ``"event": "OUT"``."""
-    line = partial(json_fields.to_json, {"event": "OUT", "a": [1, 2]}, spaced=True)
-    assert both_ways(line) == {repr('{"event": "OUT", "a": [1, 2]}')}
+def test_spaced_json_is_same_with_and_without_msgspec() -> None:
+    """Administrators search the report log for text such as ``"event": "OUT"``."""
+    encode = partial(json_fields.to_json, {"event": "OUT", "a": [1, 2]}, spaced=True)
+    assert outcomes_with_and_without_msgspec(encode) == {repr('{"event": "OUT", "a": [1, 2]}')}

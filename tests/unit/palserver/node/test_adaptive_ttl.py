@@ -1,4 +1,4 @@
-"""The default ttl grows with the desktops, and is stored before a client hears it."""
+"""The default TTL grows with the number of TLS clients, and is stored before it is reported."""
 
 import asyncio
 import sqlite3
@@ -17,195 +17,216 @@ from palserver.web import reconnect_estimate
 from tests.support.simulated.dispatcher import DAY_S, DispatcherHarness
 from tests.support.simulated.server import SimulatedServer
 
-CAMPUS_S = 50_000 * 0.00078
-"""The handshakes of a campus with an ECDSA certificate, for which the ttl is 360 s."""
+LARGE_SITE_HANDSHAKES_S = 50_000 * 0.00078
+"""The time for 50,000 handshakes with an ECDSA certificate, which requires a TTL of 360 s."""
 
 
 @pytest.fixture
-def site(tmp_path):
-    with SimulatedServer(tmp_path, "1.0 permanent 300 BORROW", ttl_s=None) as site:
-        yield site.start()
+def server(tmp_path):
+    """A running server without --ttl, so its default of 120 s can be extended."""
+    with SimulatedServer(tmp_path, "1.0 permanent 300 BORROW", ttl_s=None) as server:
+        yield server.start()
 
 
-def grow(site, handshakes_s=CAMPUS_S):
-    site.node.adaptive_ttl.update(handshakes_s, ttl_s=site.node.config.ttl_s, failover_s=0.0)
-    site.advance(0.25)
+def adapt_ttl(server, handshakes_s=LARGE_SITE_HANDSHAKES_S):
+    """Make the server adapt its TTL to clients that need ``handshakes_s`` to reconnect.
+
+    The default value extends the TTL from 120 s to 360 s.
+    """
+    server.node.adaptive_ttl.update(handshakes_s, ttl_s=server.node.config.ttl_s, failover_s=0.0)
+    server.advance(0.25)
 
 
-def renewed_for(site, *ids):
-    site.renew(*ids)
-    return [site.last_response["results"][each].get("ttl_s") for each in ids]
+def renewed_ttls(server, *ids):
+    """Renew these leases, and return the TTL of each, or None if it was not renewed."""
+    server.renew(*ids)
+    return [server.last_response["results"][lease_id].get("ttl_s") for lease_id in ids]
 
 
 @pytest.mark.parametrize(
-    "handshakes_s, ttl_s, is_given, grown_s, warning",
+    "handshakes_s, ttl_s, is_fixed, expected_ttl_s, warning",
     [
         (0, 120, False, 0, ""),
         (4_000 * 0.002, 120, False, 0, ""),
-        (CAMPUS_S, 120, False, 360, ""),
+        (LARGE_SITE_HANDSHAKES_S, 120, False, 360, ""),
         (74, 120, False, 600, ""),  # the basis of the limits in capacity.md
         (75, 120, False, 600, "A TTL of 600 s is too short"),
-        (CAMPUS_S, 700, False, 0, ""),
+        (LARGE_SITE_HANDSHAKES_S, 700, False, 0, ""),
         (0, 1, True, 0, ""),
-        (CAMPUS_S, 120, True, 0, "Remove --ttl, or set it to 360."),
-        (CAMPUS_S, 330, True, 0, ""),
-        (3 * CAMPUS_S, 120, True, 0, "set --ttl 960."),
+        (LARGE_SITE_HANDSHAKES_S, 120, True, 0, "Remove --ttl, or set it to 360."),
+        (LARGE_SITE_HANDSHAKES_S, 330, True, 0, ""),
+        (3 * LARGE_SITE_HANDSHAKES_S, 120, True, 0, "set --ttl 960."),
     ],
 )
-def test_the_ttl_and_its_warning(handshakes_s, ttl_s, is_given, grown_s, warning):
-    growing = AdaptiveLeaseTtl(fixed=is_given)
-    growing.update(handshakes_s, ttl_s=ttl_s, failover_s=6.5)
-    assert growing.extended_ttl_s == grown_s
-    assert [warning in each.text for each in growing.alerts] == [True] * bool(warning)
+def test_handshake_load_extends_ttl_or_causes_warning(
+    handshakes_s, ttl_s, is_fixed, expected_ttl_s, warning
+):
+    adaptive_ttl = AdaptiveLeaseTtl(fixed=is_fixed)
+    adaptive_ttl.update(handshakes_s, ttl_s=ttl_s, failover_s=6.5)
+    assert adaptive_ttl.extended_ttl_s == expected_ttl_s
+    assert [warning in alert.text for alert in adaptive_ttl.alerts] == [True] * bool(warning)
 
 
-def test_a_given_ttl_stays_and_gets_a_warning(tmp_path):
-    with SimulatedServer(tmp_path, "1.0 permanent 3", ttl_s=120.0) as site:
-        site.start().checkout("a")
-        grow(site)
-        assert renewed_for(site, "a") == [120]
-        assert "--ttl 120 is too short" in site.warnings("ttl")[0]
+def test_fixed_ttl_is_not_extended_but_causes_warning(tmp_path):
+    with SimulatedServer(tmp_path, "1.0 permanent 3", ttl_s=120.0) as server:
+        server.start().checkout("a")
+        adapt_ttl(server)
+        assert renewed_ttls(server, "a") == [120]
+        assert "--ttl 120 is too short" in server.warnings("ttl")[0]
 
 
-def test_held_and_new_leases_get_it_and_a_restart_waits_for_it(site):
-    site.checkout("held", count=3)
-    digests = site.node.digests
-    grow(site)
-    assert renewed_for(site, "held") == [360]
-    site.checkout("new")
-    assert site.last_response["ttl_s"] == 360
-    assert site.last_response["renew_s"] == 120
-    site.run(site.admin.execute("reread", {}))
-    assert site.node.digests == digests
-    site.stop()
-    site.start().advance(360)
-    assert site.seats_in_use() == 4
-    site.advance(10)
-    assert site.seats_in_use() == 0
-    assert sum(site.seat_hours_by_day().values()) * 3600 == pytest.approx(4 * 370, abs=5)
+def test_extended_ttl_applies_to_all_leases_and_survives_restart(server):
+    server.checkout("held", count=3)
+    digests = server.node.digests
+    adapt_ttl(server)
+    assert renewed_ttls(server, "held") == [360]
+    server.checkout("new")
+    assert server.last_response["ttl_s"] == 360
+    assert server.last_response["renew_s"] == 120
+    # The configuration digests, which servers compare, must not depend on it.
+    server.run(server.admin.execute("reread", {}))
+    assert server.node.digests == digests
+    server.stop()
+    server.start().advance(360)
+    assert server.seats_in_use() == 4
+    server.advance(10)
+    assert server.seats_in_use() == 0
+    assert sum(server.seat_hours_by_day().values()) * 3600 == pytest.approx(4 * 370, abs=5)
 
 
-def test_a_lease_keeps_it_when_the_site_shrinks(site):
-    grow(site)
-    site.checkout("old")
-    grow(site, 0)
-    site.checkout("new")
-    assert renewed_for(site, "old", "new") == [360, 120]
+def test_lease_keeps_extended_ttl_when_load_drops(server):
+    adapt_ttl(server)
+    server.checkout("old")
+    adapt_ttl(server, 0)
+    server.checkout("new")
+    assert renewed_ttls(server, "old", "new") == [360, 120]
 
 
-def test_a_ttl_that_a_client_asked_for_is_not_exceeded_also_after_a_restart(site):
-    for asked in (30, 120, 200, 1000):
-        site.checkout(f"asks {asked}", ttl_s=float(asked))
-    site.stop()
-    grow(site.start())
-    assert renewed_for(site, "asks 30", "asks 120", "asks 200", "asks 1000") == [30, 120, 200, 360]
-    site.checkout("later", ttl_s=120.0)
-    assert site.last_response["ttl_s"] == 120
-    site.request(Usage())
-    assert "_ttl" not in str(site.last_response)
+def test_extension_never_exceeds_requested_ttl_even_after_restart(server):
+    for requested_s in (30, 120, 200, 1000):
+        server.checkout(f"asks {requested_s}", ttl_s=float(requested_s))
+    server.stop()
+    adapt_ttl(server.start())
+    assert renewed_ttls(server, "asks 30", "asks 120", "asks 200", "asks 1000") == [
+        30,
+        120,
+        200,
+        360,
+    ]
+    server.checkout("later", ttl_s=120.0)
+    assert server.last_response["ttl_s"] == 120
+    # The stored request is internal, and must not appear in the usage report.
+    server.request(Usage())
+    assert "_ttl" not in str(server.last_response)
 
 
-def test_a_short_ttl_without_a_note_of_who_asked_for_it_stays(site):
-    """Such a record is what 0.3.0 stores for a client with its own ttl."""
-    site.stop()
-    site.settings = replace(site.settings, ttl=30.0)
-    site.start().checkout("a")
-    site.stop()
-    site.settings = replace(site.settings, ttl=None)
-    grow(site.start())
-    assert renewed_for(site, "a") == [30]
+def test_ttl_below_default_is_not_extended(server):
+    """Release 0.3.0 did not store the requested TTL, so a short one may be the client's choice."""
+    server.stop()
+    server.settings = replace(server.settings, ttl=30.0)
+    server.start().checkout("a")
+    server.stop()
+    server.settings = replace(server.settings, ttl=None)
+    adapt_ttl(server.start())
+    assert renewed_ttls(server, "a") == [30]
 
 
-def test_a_repeated_renewal_does_not_hear_it_before_it_is_stored(site):
-    site.checkout("a")
-    grow(site)
+def test_repeated_renewal_waits_until_extended_ttl_is_stored(server):
+    server.checkout("a")
+    adapt_ttl(server)
 
     async def renew_twice():
-        answers = [site.node.handle_call(ClientCall(request=Renew(ids=("a",)))) for _ in range(2)]
-        assert not any(each.done() for each in answers)
-        return [(await each).body["results"]["a"]["ttl_s"] for each in answers]
+        """Send two renewals, assert that both wait for the store, and return their TTLs."""
+        futures = [server.node.handle_call(ClientCall(request=Renew(ids=("a",)))) for _ in range(2)]
+        assert not any(future.done() for future in futures)
+        return [(await future).body["results"]["a"]["ttl_s"] for future in futures]
 
-    assert site.run(renew_twice()) == [360, 360]
-
-
-def test_a_loan_is_not_kept_for_longer(site):
-    grow(site)
-    assert site.checkout("loan", for_s=3600.0) == 201
-    assert renewed_for(site, "loan") == [None]
-    site.stop()
-    site.start().advance(3600 + 130)
-    assert site.seats_in_use() == 0
+    assert server.run(renew_twice()) == [360, 360]
 
 
-def test_no_client_hears_it_while_the_disk_is_full(site):
-    def refuse(*_):
+def test_borrowed_seat_does_not_get_extended_ttl(server):
+    adapt_ttl(server)
+    assert server.checkout("loan", for_s=3600.0) == 201
+    assert renewed_ttls(server, "loan") == [None]
+    server.stop()
+    # The seat is freed one default TTL (120 s) after the borrow period.
+    server.start().advance(3600 + 130)
+    assert server.seats_in_use() == 0
+
+
+def test_ttl_is_not_extended_while_disk_is_full(server):
+    def raise_disk_full(*_):
         raise sqlite3.OperationalError("database or disk is full")
 
-    site.checkout("a")
-    grow(site)
-    site.node.store._database.write = site.node.store._database.begin_term = refuse
-    assert site.request(Renew(ids=("a",))) == "electing"
+    server.checkout("a")
+    adapt_ttl(server)
+    server.node.store._database.write = server.node.store._database.begin_term = raise_disk_full
+    # The failed write ends the master's term.
+    assert server.request(Renew(ids=("a",))) == "electing"
     for _ in range(3):
-        site.advance(0.25)
-    assert site.health() == "read_only"
-    assert renewed_for(site, "a") == [120]
+        server.advance(0.25)
+    assert server.health() == "read_only"
+    assert renewed_ttls(server, "a") == [120]
 
 
-def test_many_leases_of_one_client_follow_in_several_writes(site):
+def test_extensions_per_renewal_are_limited_by_lease_count(server):
     ids = [f"lease {number}" for number in range(MAX_EXTENSIONS_PER_REQUEST + 5)]
-    for each in ids:
-        site.checkout(each)
-    grow(site)
-    assert renewed_for(site, *ids).count(360) == MAX_EXTENSIONS_PER_REQUEST
-    assert set(renewed_for(site, *ids)) == {360}
+    for lease_id in ids:
+        server.checkout(lease_id)
+    adapt_ttl(server)
+    assert renewed_ttls(server, *ids).count(360) == MAX_EXTENSIONS_PER_REQUEST
+    assert set(renewed_ttls(server, *ids)) == {360}
 
 
-def test_leases_with_many_seats_follow_in_several_writes(site, monkeypatch):
+def test_extensions_per_renewal_are_limited_by_seat_count(server, monkeypatch):
     monkeypatch.setattr(ttl_extension, "MAX_SEATS_PER_CHECKOUT", 5)
-    for each in "ab":
-        site.checkout(each, count=5)
-    grow(site)
-    assert renewed_for(site, "a", "b") == [360, 120]
-    assert renewed_for(site, "a", "b") == [360, 360]
+    for lease_id in "ab":
+        server.checkout(lease_id, count=5)
+    adapt_ttl(server)
+    assert renewed_ttls(server, "a", "b") == [360, 120]
+    assert renewed_ttls(server, "a", "b") == [360, 360]
 
 
-def test_a_lease_that_has_outlived_its_license_ends_instead():
+def test_lease_with_expired_license_is_revoked_instead_of_extended():
     master = DispatcherHarness("FEATURE A acme 1.0 1-jan-2030 1", ttl_s=9 * DAY_S, grace_s=60.0)
     assert master.checkout("a") == 201
     master.advance(5 * DAY_S)
     assert master.table.first_seat("a")
     master.service.state.extended_ttl_s = 10 * DAY_S
     decision = master.service.handle_request(Renew(ids=("a",)), waited_s=0.0, now=master.now)
-    assert [each.grant for each in decision.records if isinstance(each, SeatRecord)] == [None]
+    assert [record.grant for record in decision.records if isinstance(record, SeatRecord)] == [None]
 
 
-def test_it_waits_while_the_store_is_behind(site, monkeypatch):
-    site.checkout("a")
-    grow(site)
+def test_extension_is_deferred_while_write_backlog_is_full(server, monkeypatch):
+    server.checkout("a")
+    adapt_ttl(server)
     with monkeypatch.context() as patch:
         patch.setattr("palserver.licensing.handlers.renewals.MAX_PENDING_RECORDS", 0)
-        assert renewed_for(site, "a") == [120]
-    assert renewed_for(site, "a") == [360]
+        assert renewed_ttls(server, "a") == [120]
+    assert renewed_ttls(server, "a") == [360]
 
 
-def test_handshakes_are_measured_only_for_many_desktops_with_tls(monkeypatch):
-    tls, measured = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), []
+def test_handshake_is_measured_once_and_only_for_many_tls_clients(monkeypatch):
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    measured = []
     monkeypatch.setattr(
         reconnect_estimate, "measure_handshake_s", lambda tls: measured.append(tls) or 0.004
     )
 
-    async def follow(*steps):
-        desktops = reconnect_estimate.ReconnectTimeEstimator()
-        return [await desktops.estimate_s(*step) for step in steps]
+    async def estimate_each(*steps):
+        """Return one estimator's reconnect time for each ``(client count, TLS context)``."""
+        estimator = reconnect_estimate.ReconnectTimeEstimator()
+        return [await estimator.estimate_s(*step) for step in steps]
 
-    assert asyncio.run(follow((199, tls), (1000, None))) == [0, 0]
-    assert asyncio.run(follow((1000, tls), (2000, tls), (1999, tls))) == [4, 8, 8]
+    assert asyncio.run(estimate_each((199, tls), (1000, None))) == [0, 0]
+    assert asyncio.run(estimate_each((1000, tls), (2000, tls), (1999, tls))) == [4, 8, 8]
     assert measured == [tls]
 
 
-def test_a_server_with_a_part_of_a_core_counts_its_handshakes_as_slower(monkeypatch):
+def test_handshake_time_is_scaled_by_available_cpu_share(monkeypatch):
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     trustme.CA().issue_cert("lic").configure_cert(tls)
+    # The process gets 0.5 s of CPU in 2 s, a quarter of a core. The handshake costs 3 + 1 ms.
     for name, readings in {
         "perf_counter": [0.0, 2.0, 2.0],
         "process_time": [0.0, 0.5],

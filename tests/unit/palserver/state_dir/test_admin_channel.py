@@ -6,7 +6,7 @@ from palserver.state_dir.admin_channel import ADMIN_FILE, ServerNotRunningError,
 
 
 @pytest.mark.parametrize("text", ["[]", "null", "7", '"port"', "{}", "{"])
-def test_a_damaged_file_means_that_no_server_runs(tmp_path, text):
+def test_corrupt_admin_file_raises_server_not_running(tmp_path, text):
     (tmp_path / ADMIN_FILE).write_text(text)
     with pytest.raises(ServerNotRunningError, match="No palserver is running"):
         send_command(tmp_path, "served")

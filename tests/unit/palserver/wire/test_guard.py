@@ -1,4 +1,4 @@
-"""The names under which a browser may reach a server, and what a server always signs."""
+"""Host header checks and response signatures."""
 
 import json
 
@@ -9,7 +9,7 @@ from palserver.wire.codec import Refused, Reply
 from palserver.wire.guard import RequestAuthorizer, ResponseSigner
 
 
-def test_a_name_of_the_server_may_lack_its_domain_but_not_have_another():
+def test_host_header_may_omit_domain_but_not_name_another():
     guard = RequestAuthorizer(names={"lic1.campus.example"})
     for host in (b"lic1.campus.example:27000", b"LIC1:27000"):
         guard.check_host_and_origin([(b"host", host)])
@@ -19,8 +19,8 @@ def test_a_name_of_the_server_may_lack_its_domain_but_not_have_another():
 
 
 @pytest.mark.parametrize("status", [200, 201])
-def test_a_loan_is_signed_and_has_the_license_even_if_the_client_did_not_ask(status):
-    """The borrower keeps the answer, and checks it where no server answers."""
+def test_borrow_response_is_always_signed_and_includes_license(status):
+    """The borrower stores the response and verifies it offline."""
     signer = ResponseSigner(key=new_key().private, license_text="FEATURE F")
     reply = Reply(status=status, headers=(), body=b'{"id":"1"}')
     signed = signer.sign(("PUT", "/v1/borrows/1", b"{}"), [], reply)

@@ -9,10 +9,10 @@ from palserver.wire.guard import make_sign_function
 
 
 @pytest.mark.parametrize("content", [b"", b"an answer", bytes(range(256)) * 1_000], ids=len)
-def test_both_libraries_make_the_same_signature(content, monkeypatch):
+def test_libsodium_and_cryptography_produce_same_signature(content, monkeypatch):
     pytest.importorskip("nacl")
     key = Ed25519PrivateKey.generate()
-    fast = make_sign_function(key)
+    libsodium_sign = make_sign_function(key)
     monkeypatch.setitem(sys.modules, "nacl.bindings", None)
-    assert fast != make_sign_function(key) == key.sign
-    assert fast(content) == key.sign(content)
+    assert libsodium_sign != make_sign_function(key) == key.sign
+    assert libsodium_sign(content) == key.sign(content)

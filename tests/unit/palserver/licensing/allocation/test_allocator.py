@@ -7,63 +7,63 @@ import pytest
 from palserver.model.requests import Usage
 from tests.support.simulated.dispatcher import DAY_S, DispatcherHarness
 
-TEN = "FEATURE A acme 1.0 permanent 10 BORROW"
+TEN_SEAT_LICENSE = "FEATURE A acme 1.0 permanent 10 BORROW"
 
 
-def granted(master, who, **more):
-    """Take as many seats as this holder can get."""
-    return sum(master.checkout(f"{who}{n}", who, **more) == 201 for n in range(12))
+def count_grants(master, holder, **fields):
+    """Try 12 checkouts with the IDs ``<holder>0``, ``<holder>1``, ..., and count the grants."""
+    return sum(master.checkout(f"{holder}{index}", holder, **fields) == 201 for index in range(12))
 
 
-@pytest.mark.parametrize("other", ["", "\nINCREMENT A acme 1 permanent 5"])
-def test_after_a_license_shrinks_nothing_is_granted_until_use_is_below_it(other):
-    """The two seats in use have numbers that the smaller line lacks."""
-    master = DispatcherHarness("INCREMENT A acme 2 permanent 5" + other)
-    assert granted(master, "ann", version="2") == 5
+@pytest.mark.parametrize("extra_line", ["", "\nINCREMENT A acme 1 permanent 5"])
+def test_shrunk_license_grants_nothing_until_usage_drops_below_it(extra_line):
+    """The license shrinks from five seats to two while its fourth and fifth seats are held."""
+    master = DispatcherHarness("INCREMENT A acme 2 permanent 5" + extra_line)
+    assert count_grants(master, "ann", version="2") == 5
     master.checkin("ann0", "ann1", "ann2")
-    master.reread("INCREMENT A acme 2 permanent 2" + other)
-    assert granted(master, "bob", version="2") == 0
+    master.reread("INCREMENT A acme 2 permanent 2" + extra_line)
+    assert count_grants(master, "bob", version="2") == 0
     master.restart()
-    assert granted(master, "bob", version="2") == 0
+    assert count_grants(master, "bob", version="2") == 0
     assert master.renew("ann3", "ann4") == ["ann3", "ann4"]
     master.checkin("ann3")
-    assert granted(master, "bob", version="2") == 1
+    assert count_grants(master, "bob", version="2") == 1
 
 
-def test_seats_of_an_expired_line_count_against_its_successor():
+def test_seats_held_on_expired_line_count_against_its_successor():
     """A renewed license does not double the seats at midnight."""
     lines = "INCREMENT A acme 1 1-jan-2030 2\nINCREMENT A acme 1 permanent 3 START=2-jan-2030"
     master = DispatcherHarness(lines, ttl_s=9 * DAY_S)
-    assert granted(master, "ann") == 2
+    assert count_grants(master, "ann") == 2
     master.advance(DAY_S)
-    assert granted(master, "bob") == 1
+    assert count_grants(master, "bob") == 1
 
 
-def test_a_new_license_adds_seats_and_features_at_once():
-    """The new options count the seats that are held already."""
+def test_reread_adds_seats_and_features_immediately():
     master = DispatcherHarness("FEATURE A acme 1 permanent 1\nFEATURE OLD acme 1 permanent 1")
-    assert granted(master, "ann") == granted(master, "old", feature="OLD") == 1
-    master.reread(TEN + "\nFEATURE B acme 1 permanent 2", "MAX 3 A HOST pc")
-    assert granted(master, "bob") == 2
-    assert granted(master, "cy", feature="B") == 2
+    assert count_grants(master, "ann") == count_grants(master, "old", feature="OLD") == 1
+    master.reread(TEN_SEAT_LICENSE + "\nFEATURE B acme 1 permanent 2", "MAX 3 A HOST pc")
+    # Bob is on the same host as Ann, whose seat counts toward the new limit of three.
+    assert count_grants(master, "bob") == 2
+    assert count_grants(master, "cy", feature="B") == 2
     assert master.seats_in_use() == {"A": 3, "B": 2, "OLD": 1}
 
 
 @pytest.mark.parametrize(
-    "options, extra", [("", 3), ("MAX_OVERDRAFT A 1", 1), ("MAX_OVERDRAFT A 0", 0)]
+    "options, overdraft_seats", [("", 3), ("MAX_OVERDRAFT A 1", 1), ("MAX_OVERDRAFT A 0", 0)]
 )
-def test_overdraft_is_granted_but_not_lent(options, extra):
-    """MAX_OVERDRAFT lowers it."""
+def test_overdraft_seats_can_be_checked_out_but_not_borrowed(options, overdraft_seats):
+    """Overdraft seats are extras beyond the two purchased. The options file may limit them."""
     master = DispatcherHarness("FEATURE A acme 1.0 permanent 2 OVERDRAFT=3 BORROW", options)
-    assert granted(master, "ann", for_s=60) == 2
-    assert granted(master, "bob") == extra
+    assert count_grants(master, "ann", for_s=60) == 2
+    assert count_grants(master, "bob") == overdraft_seats
     (pool,) = master.service.summarize_pools(0.0)
-    assert pool["total"] == 2 + extra
-    assert pool.get("overdraft", 0) == extra
+    assert pool["total"] == 2 + overdraft_seats
+    assert pool.get("overdraft", 0) == overdraft_seats
 
 
 @pytest.mark.parametrize(
-    "options, seats",
+    "options, expected_grants",
     [
         ("MAX 2 A USER ALL_USERS", [2, 0, 2, 2]),
         ("MAX 3 A USER ann\nMAX 1 A USER ALL_USERS", [3, 0, 1, 1]),
@@ -72,18 +72,20 @@ def test_overdraft_is_granted_but_not_lent(options, extra):
         ("GROUP g ann\nGROUP h bob\nMAX 3 A GROUP g\nMAX 1 A GROUP ALL_GROUPS", [3, 0, 1, 6]),
     ],
 )
-def test_max_for_each_user_and_each_group(options, seats):
-    """An earlier line for a name replaces the limit for all; a later one can only lower it."""
-    master = DispatcherHarness(TEN, options)
-    first = granted(master, "ann")
+def test_default_max_rule_limits_each_user_or_group_separately(options, expected_grants):
+    """A MAX rule for one name overrides a later default, but can only lower an earlier one."""
+    master = DispatcherHarness(TEN_SEAT_LICENSE, options)
+    ann_grants = count_grants(master, "ann")
     master.restart()
-    assert [first, *[granted(master, who) for who in ("ann@lab", "bob", "cy")]] == seats
+    assert [
+        ann_grants,
+        *[count_grants(master, holder) for holder in ("ann@lab", "bob", "cy")],
+    ] == expected_grants
 
 
-def test_the_last_max_borrow_hours_counts():
-    """Neither the lowest nor the highest."""
+def test_last_max_borrow_hours_rule_takes_effect():
     master = DispatcherHarness(
-        TEN, "MAX_BORROW_HOURS A 1\nMAX_BORROW_HOURS A 9\nMAX_BORROW_HOURS A 5"
+        TEN_SEAT_LICENSE, "MAX_BORROW_HOURS A 1\nMAX_BORROW_HOURS A 9\nMAX_BORROW_HOURS A 5"
     )
     master.checkout("1", for_s=DAY_S)
     assert master.last_response["borrowed_until"] == "2030-01-01T05:00:00.000Z"
@@ -98,39 +100,41 @@ def test_the_last_max_borrow_hours_counts():
         ("8.1.1", "8", "8.2"),
     ],
 )
-def test_versions_have_one_order(licensed, covered, newer):
-    """However many parts the two versions have."""
+def test_license_covers_versions_up_to_its_own(licensed, covered, newer):
+    """The versions may have different numbers of parts, as in 8.1 and 8.0.1."""
     master = DispatcherHarness(f"FEATURE A acme {licensed} permanent 2")
     assert master.checkout("1", version=covered) == 201
     assert master.checkout("2", version=newer) == "version-not-covered"
 
 
-def test_rules_see_the_address_also_after_a_restart_and_reports_do_not():
-    """A host name cannot pose as an address, and a holder may change its network."""
-    master = DispatcherHarness(TEN, "INCLUDE A HOST 10.*\nMAX 1 A INTERNET 10.1.*")
+def test_client_address_is_used_by_rules_but_hidden_from_usage():
+    master = DispatcherHarness(TEN_SEAT_LICENSE, "INCLUDE A HOST 10.*\nMAX 1 A INTERNET 10.1.*")
+    # A host name that looks like an allowed address does not count.
     assert master.checkout("1", "eve@10.0.0.1", address="192.0.2.1") == "not-included"
     assert master.checkout("2", address="::ffff:10.1.0.1") == 201
     master.restart()
+    # The quota still includes the stored address of lease 2.
     assert master.checkout("3", "bob", address="10.1.0.2") == "over-max"
+    # A holder may retry its checkout from another network.
     assert master.checkout("2", address="10.2.0.1") == 200
     master.request(Usage())
     assert "10.1.0" not in str(master.last_response)
 
 
-def test_a_grant_names_the_end_and_the_vendor_string_of_its_line():
-    """A repeated request gets the same."""
+def test_grant_reports_expiry_and_vendor_string_of_its_line():
+    """Each checkout is sent twice, because a retry must report the same terms."""
     master = DispatcherHarness(
         'INCREMENT A acme 1 31-dec-2031 1 VENDOR_STRING="a b"\nINCREMENT A acme 1 permanent 1'
     )
-    for name, terms in [("1", ("2031-12-31", "a b")), ("2", ("permanent", ""))] * 2:
-        master.checkout(name)
+    for lease_id, terms in [("1", ("2031-12-31", "a b")), ("2", ("permanent", ""))] * 2:
+        master.checkout(lease_id)
         assert (
             master.last_response["license_expires"],
             master.last_response["vendor_string"],
         ) == terms
 
 
-def test_a_waiting_checkout_that_is_denied_keeps_no_seat_from_others():
+def test_denied_queued_checkout_does_not_block_later_checkouts():
     master = DispatcherHarness("FEATURE A acme 1.0 permanent 2")
     assert master.checkout("1") == 201
     assert master.checkout("2", "bob", count=2, queue=True) == 202
@@ -140,8 +144,8 @@ def test_a_waiting_checkout_that_is_denied_keeps_no_seat_from_others():
     assert master.checkout("3", "eve") == 201
 
 
-def test_a_held_seat_gets_the_terms_of_a_line_that_covers_it():
-    """The new license gives the number of the seat to a line of an older version."""
+def test_retry_after_reread_reports_line_that_covers_its_version():
+    """The new license file assigns the held seat's number to a line for an older version."""
     master = DispatcherHarness("INCREMENT A acme 2 31-dec-2031 1")
     master.checkout("1", version="2")
     master.reread("INCREMENT A acme 1 1-jan-2031 1\nINCREMENT A acme 2 31-dec-2031 1")
@@ -149,42 +153,48 @@ def test_a_held_seat_gets_the_terms_of_a_line_that_covers_it():
     assert master.last_response["license_expires"] == "2031-12-31"
 
 
-def test_after_a_restart_every_silent_lease_ends_also_beside_seats_of_a_suite():
+def test_unrenewed_suite_and_plain_leases_expire_after_restart():
     suite = 'PACKAGE S acme 1 COMPONENTS="A B" OPTIONS=SUITE\nINCREMENT S acme 1 permanent 3'
     master = DispatcherHarness(f"{suite}\nFEATURE Z acme 1 permanent 3")
-    assert {master.checkout(f"{name}{n}", feature=name) for n in range(3) for name in "AZ"} == {201}
+    assert {
+        master.checkout(f"{feature}{index}", feature=feature)
+        for index in range(3)
+        for feature in "AZ"
+    } == {201}
     master.restart()
+    # The TTL is 120 s.
     master.advance(300)
     assert set(master.seats_in_use().values()) == {0}
 
 
-def test_while_the_store_is_far_behind_only_checkouts_of_one_seat_are_granted():
-    master = DispatcherHarness(TEN)
+def test_write_backlog_defers_only_multi_seat_checkouts():
+    master = DispatcherHarness(TEN_SEAT_LICENSE)
     master.count_pending_records = lambda: 10**6
     assert [master.checkout("1", count=2), master.checkout("2")] == ["overloaded", 201]
 
 
-def test_the_report_shows_the_valid_lines_of_a_pool_or_else_the_ended_ones():
+def test_pool_summary_omits_expired_lines_unless_all_have_expired():
+    """The line for version 2 expires after one day, and the line for version 1 after two."""
     master = DispatcherHarness("INCREMENT A acme 2 1-jan-2030 1\nINCREMENT A acme 1 2-jan-2030 1")
-    for shown in (("2", 2), ("1", 1), ("2", 0)):
+    for version_and_total in (("2", 2), ("1", 1), ("2", 0)):
         (pool,) = master.service.summarize_pools(master.now)
-        assert (pool["version"], pool["total"], pool["vendor"]) == (*shown, "acme")
+        assert (pool["version"], pool["total"], pool["vendor"]) == (*version_and_total, "acme")
         master.advance(DAY_S)
 
 
-def test_a_denial_names_the_first_day_of_a_line_that_has_not_started():
+def test_not_started_denial_reports_start_date():
     master = DispatcherHarness("FEATURE A acme 1 permanent 1 START=17-feb-2030")
     assert master.checkout("1") == "not-started"
     assert "starts on 2030-02-17" in master.last_response["detail"]
 
 
-def test_a_loan_lasts_until_its_end_by_a_clock_that_was_set_back():
-    """The borrower's file is valid until then, so the seat must not be granted again."""
+def test_borrowed_seat_is_held_longer_after_clock_is_set_back():
+    """The borrower can use the seat until its wall-clock expiry, which is now 1800 s later."""
     master = DispatcherHarness("FEATURE A acme 1 permanent 1 BORROW")
     master.checkout("1", for_s=7200)
     master.advance(3600)
-    earlier = replace(master.config, wall_epoch_s=master.config.wall_epoch_s - 1800)
-    master.service.reconfigure(earlier, None)
+    set_back_config = replace(master.config, wall_epoch_s=master.config.wall_epoch_s - 1800)
+    master.service.reconfigure(set_back_config, None)
     master.advance(3600 + 900)
     assert master.checkout("2", "bob") == "seats-taken"
     master.advance(1800)

@@ -1,4 +1,8 @@
-"""Rival orders give the best of each, and never their sum: how their seats are counted."""
+"""Seat allocation when several orders (license files) cover the same feature.
+
+Overlapping orders do not add up: the largest sets the total, and each contributes its own terms.
+The order that expires last is preferred. Holders are relocated to make room for an upgrade.
+"""
 
 from collections import Counter
 from dataclasses import replace
@@ -17,21 +21,31 @@ from tests.support.simulated.orders import (
     package_lines,
 )
 
-OLD_10, NEW_2 = "FEATURE A acme 1.0 permanent 10", "FEATURE A acme 2.0 31-dec-2030 2"
+TEN_V1_SEATS = "FEATURE A acme 1.0 permanent 10"
+TWO_V2_SEATS = "FEATURE A acme 2.0 31-dec-2030 2"
 
 
 @pytest.mark.parametrize(
-    "versions, granted", [(("2.0", "1.0"), [2, 8]), (("1.0", "2.0"), [10, 0])], ids=["new", "old"]
+    "versions, expected_grants",
+    [(("2.0", "1.0"), [2, 8]), (("1.0", "2.0"), [10, 0])],
+    ids=["new", "old"],
 )
-@pytest.mark.parametrize("files", [[OLD_10, NEW_2], [NEW_2, OLD_10]], ids=["in order", "reversed"])
-def test_an_upgrade_of_some_seats_adds_none(files, versions, granted):
+@pytest.mark.parametrize(
+    "files",
+    [[TEN_V1_SEATS, TWO_V2_SEATS], [TWO_V2_SEATS, TEN_V1_SEATS]],
+    ids=["in order", "reversed"],
+)
+def test_partial_upgrade_does_not_increase_total_seats(files, versions, expected_grants):
+    """The license files have ten seats for version 1.0, and an upgrade of two to version 2.0."""
     master = MultiOrderHarness(files)
-    assert [master.checkout_until_denied(version=version) for version in versions] == granted
+    assert [
+        master.checkout_until_denied(version=version) for version in versions
+    ] == expected_grants
     assert master.pool_usage()["total"] == 10
     assert master.pool_usage()["in_use"] == 10
 
 
-def test_the_winner_is_used_first_and_each_seat_has_the_terms_of_its_line():
+def test_last_expiring_order_is_used_first_and_grants_report_terms():
     master = MultiOrderHarness(
         [
             "FEATURE A acme 1.0 30-jun-2030 3 VENDOR_STRING=old",
@@ -39,30 +53,33 @@ def test_the_winner_is_used_first_and_each_seat_has_the_terms_of_its_line():
         ]
     )
     terms = []
-    for name in "abc":
-        assert master.checkout(name, name, version="1.0") == 201
+    for user in "abc":
+        assert master.checkout(user, user, version="1.0") == 201
         terms.append(
             (master.last_response["vendor_string"], master.last_response["license_expires"])
         )
     assert terms == [("new", "2030-12-31")] * 2 + [("old", "2030-06-30")]
+    # The orders do not add up: the larger one sets the total.
     assert master.checkout("d") == "seats-taken"
 
 
-DATED_10 = "FEATURE A acme 1.0 2-jan-2030 10"
+TEN_EXPIRING_V1_SEATS = "FEATURE A acme 1.0 2-jan-2030 10"
 
 
-@pytest.mark.parametrize("end", ["31-dec-2030", "permanent"])
-def test_users_of_the_old_version_make_way_on_an_upgrade_that_outlasts_their_order(end):
-    master = MultiOrderHarness([DATED_10, f"FEATURE A acme 2.0 {end} 2"])
-    assert [master.checkout(name, name, version="1.0") for name in "abc"] == [201] * 3
+@pytest.mark.parametrize("expiry", ["31-dec-2030", "permanent"])
+def test_old_version_users_are_relocated_to_free_upgrade_seats(expiry):
+    """The first users get the two 2.0 seats, because that order expires last. The total is ten."""
+    master = MultiOrderHarness([TEN_EXPIRING_V1_SEATS, f"FEATURE A acme 2.0 {expiry} 2"])
+    assert [master.checkout(user, user, version="1.0") for user in "abc"] == [201] * 3
     assert master.checkout_until_denied(version="2.0") == 2
     assert master.checkout_until_denied(version="1.0") == 5
 
 
 @pytest.mark.parametrize("count", [1, 2, 3])
-def test_a_lease_that_made_way_ends_with_the_line_to_which_it_moved(count):
+def test_relocated_lease_expires_with_its_new_line(count):
+    """Users of 2.0 push the lease "old" from the permanent line to one that lasts two days."""
     master = MultiOrderHarness(
-        [DATED_10, f"FEATURE A acme 2.0 permanent {count}"], ttl_s=9 * DAY_S, grace_s=1
+        [TEN_EXPIRING_V1_SEATS, f"FEATURE A acme 2.0 permanent {count}"], ttl_s=9 * DAY_S, grace_s=1
     )
     assert master.checkout("old", count=count, version="1.0") == 201
     assert master.checkout_until_denied(version="2") == count
@@ -70,109 +87,137 @@ def test_a_lease_that_made_way_ends_with_the_line_to_which_it_moved(count):
     assert master.renew("old") == ["old"]
     assert master.seats_in_use() == {"A": 2 * count}
     master.advance(3 * DAY_S)
+    # "id1" is the first lease of version 2.
     assert master.renew("id1", "old") == ["id1"]
 
 
-SHARED = [f"{DATED_10} DUP_GROUP=U", "FEATURE A acme 2.0 permanent 1 DUP_GROUP=U"]
+SHARED = [f"{TEN_EXPIRING_V1_SEATS} DUP_GROUP=U", "FEATURE A acme 2.0 permanent 1 DUP_GROUP=U"]
 
 
-@pytest.mark.parametrize("restarts", [False, True])
-def test_the_windows_of_a_user_make_way_together_and_go_on_sharing(restarts):
+@pytest.mark.parametrize("restart", [False, True])
+def test_relocated_group_keeps_sharing_its_seat(restart):
+    """Bob needs the only 2.0 seat, so Ann's two checkouts move to a 1.0 seat together."""
     master = MultiOrderHarness(SHARED, ttl_s=9 * DAY_S, grace_s=1)
-    assert [master.checkout(name, "ann", version="1.0") for name in "ab"] == [201, 201]
+    assert [master.checkout(lease_id, "ann", version="1.0") for lease_id in "ab"] == [201, 201]
     assert master.checkout("new", "bob", version="2.0") == 201
-    if restarts:
+    if restart:
         master.restart()
     assert master.checkout("ann's new", "ann", version="2.0") == "seats-taken"
     assert master.checkout("c", "ann", version="1.0") == 201
     master.checkin("a", "c")
     assert master.renew("b") == ["b"]
     assert master.seats_in_use() == {"A": 2}
+    # The 1.0 line expires.
     master.advance(3 * DAY_S)
     assert master.renew("new", "b") == ["new"]
 
 
-def test_a_shared_seat_stays_if_one_of_its_windows_runs_the_new_version():
+def test_group_running_new_version_is_not_relocated():
+    """Ann runs both versions on the only 2.0 seat, so she cannot move to a 1.0 seat for Bob."""
     master = MultiOrderHarness(SHARED)
-    assert [master.checkout(v, "ann", version=v) for v in ("1.0", "2.0")] == [201, 201]
+    assert [master.checkout(version, "ann", version=version) for version in ("1.0", "2.0")] == [
+        201,
+        201,
+    ]
     assert master.checkout("new", "bob", version="2.0") == "seats-taken"
 
 
-def test_a_shared_seat_does_not_make_way_for_its_own_user():
+def test_group_is_not_relocated_for_its_own_checkout():
+    """Ann and Bob hold the two 2.0 seats. Moving Ann's 1.0 checkout cannot give her both."""
     master = MultiOrderHarness([SHARED[0], SHARED[1].replace("permanent 1", "permanent 2")])
     assert master.checkout("a", "ann", version="1.0") == 201
     assert master.checkout("b", "bob", version="2") == 201
     assert master.checkout("c", "ann", version="2.0", count=2) == "seats-taken"
 
 
-@pytest.mark.parametrize("windows, granted", [("a", 201), ("ab", "seats-taken")])
-def test_a_single_window_makes_way_to_a_line_that_shares_no_seats(windows, granted):
-    master = MultiOrderHarness([DATED_10, SHARED[1]])
-    assert {master.checkout(name, "ann", version="1.0") for name in windows} == {201}
-    assert master.checkout("new", "bob", version="2.0") == granted
-    assert master.renew(*windows) == list(windows)
+@pytest.mark.parametrize("lease_ids, expected", [("a", 201), ("ab", "seats-taken")])
+def test_only_unshared_seat_is_relocated_to_line_without_sharing(lease_ids, expected):
+    """Bob gets the 2.0 seat only if Ann has one checkout, as the 1.0 line has no DUP_GROUP."""
+    master = MultiOrderHarness([TEN_EXPIRING_V1_SEATS, SHARED[1]])
+    assert {master.checkout(lease_id, "ann", version="1.0") for lease_id in lease_ids} == {201}
+    assert master.checkout("new", "bob", version="2.0") == expected
+    assert master.renew(*lease_ids) == list(lease_ids)
 
 
-def test_a_window_does_not_make_way_for_a_larger_one_of_its_own_group():
-    master = MultiOrderHarness([DATED_10, SHARED[1]])
-    assert [master.checkout(f"a{n}", version="1.0", count=n) for n in (1, 2)] == [201, 201]
+def test_checkout_too_large_for_shared_line_takes_separate_seats():
+    """Ann holds the only seat that can be shared, and then requests two seats."""
+    master = MultiOrderHarness([TEN_EXPIRING_V1_SEATS, SHARED[1]])
+    assert [master.checkout(f"a{count}", version="1.0", count=count) for count in (1, 2)] == [
+        201,
+        201,
+    ]
     assert len(master.table.seats_held_by("a2")) == 2
     assert master.seats_in_use() == {"A": 3}
 
 
-@pytest.mark.parametrize("first", [1, 2])
-def test_a_group_of_several_seats_makes_way(first):
+@pytest.mark.parametrize("bob_seats", [1, 2])
+def test_multi_seat_group_is_relocated_and_keeps_sharing(bob_seats):
+    """Ann's 1.0 checkouts share both 2.0 seats, until users of 2.0 push them to the 1.0 line."""
     master = MultiOrderHarness([SHARED[0], SHARED[1].replace("permanent 1", "permanent 2")])
-    assert [master.checkout(f"a{n}", "ann", version="1.0", count=n) for n in (2, 1)] == [201, 201]
-    assert master.checkout("new", "bob", version="2.0", count=first) == 201
+    assert [
+        master.checkout(f"a{count}", "ann", version="1.0", count=count) for count in (2, 1)
+    ] == [201, 201]
+    assert master.checkout("new", "bob", version="2.0", count=bob_seats) == 201
     master.restart()
-    assert master.checkout_until_denied(version="2.0") == 2 - first
+    assert master.checkout_until_denied(version="2.0") == 2 - bob_seats
     assert master.checkout("ann's new", "ann", version="2.0") == "seats-taken"
     assert master.checkout("a3", "ann", version="1.0", count=2) == 201
     assert master.seats_in_use() == {"A": 4}
 
 
 @pytest.mark.parametrize(
-    "old, version, granted",
-    [(SHARED[0], "1.0", 201), (SHARED[0], "2.0", "seats-taken"), (DATED_10, "1.0", "seats-taken")],
+    "v1_line, member_version, expected",
+    [
+        (SHARED[0], "1.0", 201),
+        (SHARED[0], "2.0", "seats-taken"),
+        (TEN_EXPIRING_V1_SEATS, "1.0", "seats-taken"),
+    ],
 )
-def test_a_loan_makes_way_only_if_the_windows_on_its_seat_can(old, version, granted):
-    master = MultiOrderHarness([f"{old} BORROW", f"{SHARED[1]} BORROW"])
+def test_borrowed_seat_is_relocated_only_if_its_members_can_move(v1_line, member_version, expected):
+    """Bob needs the only 2.0 seat, which Ann has borrowed and still shares with lease "b".
+
+    She can move only if "b" runs 1.0 and the 1.0 line allows sharing.
+    """
+    master = MultiOrderHarness([f"{v1_line} BORROW", f"{SHARED[1]} BORROW"])
     assert master.checkout("a", version="1.0") == 201
-    assert master.checkout("b", version=version) == 201
+    assert master.checkout("b", version=member_version) == 201
     master.checkout("loan", version="1.0", for_s=60, replaces="a")
     assert master.last_response["replaced"] == "a"
-    assert master.checkout("new", "bob", version="2.0") == granted
+    assert master.checkout("new", "bob", version="2.0") == expected
 
 
-def test_the_windows_on_a_loan_that_made_way_end_with_the_line_to_which_it_moved():
+def test_member_of_relocated_borrowed_seat_expires_with_new_line():
+    """Bob pushes Ann's borrowed seat, which lease "b" shares, to a line that lasts two days."""
     master = MultiOrderHarness([f"{line} BORROW" for line in SHARED], ttl_s=9 * DAY_S, grace_s=1)
-    assert [master.checkout(name, version="1.0") for name in "ab"] == [201, 201]
+    assert [master.checkout(lease_id, version="1.0") for lease_id in "ab"] == [201, 201]
     assert master.checkout("loan", version="1.0", for_s=60, replaces="a") == 201
     assert master.checkout("new", "bob", version="2.0") == 201
+    # A new checkout cannot join a borrowed seat, so it takes a third.
     assert master.checkout("desk", "ann@desk", version="1.0") == 201
     assert master.seats_in_use() == {"A": 3}
-    for leaving in ("desk", "loan"):
-        master.checkin(leaving)
+    for released_id in ("desk", "loan"):
+        master.checkin(released_id)
         assert master.seats_in_use() == {"A": 2}
     master.advance(3 * DAY_S)
     assert master.renew("new", "b") == ["new"]
 
 
-def test_a_loan_does_not_move_to_a_line_that_ends_before_it():
-    master = MultiOrderHarness([f"{DATED_10} BORROW", f"{NEW_2} BORROW"])
+def test_borrowed_seat_is_not_relocated_to_line_that_expires_sooner():
+    """Both 2.0 seats are borrowed for five days, but the 1.0 line lasts only two."""
+    master = MultiOrderHarness([f"{TEN_EXPIRING_V1_SEATS} BORROW", f"{TWO_V2_SEATS} BORROW"])
     assert master.checkout("loan", count=2, version="1.0", for_s=5 * DAY_S) == 201
     assert master.checkout_until_denied(version="2.0") == 0
 
 
-def test_an_administrator_can_have_a_rival_used_first():
-    master = MultiOrderHarness(["FEATURE A acme 1.0 30-jun-2030 3 sort=1", NEW_2])
+def test_sort_keyword_overrides_preferred_order():
+    """With sort=1, a user of 1.0 takes a 1.0 seat, which leaves both 2.0 seats free."""
+    master = MultiOrderHarness(["FEATURE A acme 1.0 30-jun-2030 3 sort=1", TWO_V2_SEATS])
     assert master.checkout("a", version="1.0") == 201
     assert master.checkout_until_denied(version="2.0") == 2
 
 
 @pytest.mark.parametrize(
-    "old, new, is_advised",
+    "v1_keywords, v2_keywords, is_advised",
     [
         ("VENDOR_STRING=Ltd", "VENDOR_STRING=Ltd.", True),
         ("", "DUP_GROUP=U", True),
@@ -180,17 +225,22 @@ def test_an_administrator_can_have_a_rival_used_first():
         ("sort=1", "VENDOR_STRING=Ltd.", False),
     ],
 )
-def test_the_administrator_is_told_if_old_users_can_keep_an_upgrade_taken(old, new, is_advised):
+def test_sort_is_advised_if_old_version_users_can_block_upgrade(
+    v1_keywords, v2_keywords, is_advised
+):
+    """Users cannot be moved off the upgrade's seats if that changes vendor string or sharing."""
     files = [
         replace(read_license_file(f"{LICENSE_HEADER}{line}".encode()), path=f"{number}.lic")
-        for number, line in enumerate([f"{DATED_10} {old}", f"{NEW_2} {new}"])
+        for number, line in enumerate(
+            [f"{TEN_EXPIRING_V1_SEATS} {v1_keywords}", f"{TWO_V2_SEATS} {v2_keywords}"]
+        )
     ]
     findings = validate_files(files, today=date(2030, 1, 1)).findings
     assert ("add sort=1" in str(findings)) == is_advised
 
 
-def test_one_checkout_takes_no_more_than_the_largest_order():
-    master = MultiOrderHarness([OLD_10, NEW_2])
+def test_checkout_count_is_limited_to_largest_order_for_version():
+    master = MultiOrderHarness([TEN_V1_SEATS, TWO_V2_SEATS])
     assert master.checkout("a", count=11) == "too-many-asked"
     assert master.last_response["total"] == 10
     assert master.checkout("a", count=3, version="2") == "too-many-asked"
@@ -198,7 +248,8 @@ def test_one_checkout_takes_no_more_than_the_largest_order():
     assert master.checkout("a", count=10) == 201
 
 
-def test_an_add_on_of_the_old_version_does_not_raise_the_new_one():
+def test_old_version_add_on_adds_no_seats_for_newer_version():
+    """The two FEATURE orders overlap and give three seats. The INCREMENT adds two for 1.0."""
     master = MultiOrderHarness(
         [
             "FEATURE A acme 2.0 permanent 3",
@@ -211,9 +262,10 @@ def test_an_add_on_of_the_old_version_does_not_raise_the_new_one():
     assert master.checkout_until_denied(version="1.0") == 2
 
 
-def test_a_holder_moves_to_an_add_on_so_that_the_upgrade_can_be_used():
+def test_holder_is_relocated_to_add_on_to_free_upgrade_seats():
+    """The 1.0 order and its upgrade allow two users in total. The INCREMENT adds two for 1.0."""
     master = MultiOrderHarness(
-        ["FEATURE A acme 1.0 permanent 2", NEW_2, "INCREMENT A acme 1.0 permanent 2 SN=1"]
+        ["FEATURE A acme 1.0 permanent 2", TWO_V2_SEATS, "INCREMENT A acme 1.0 permanent 2 SN=1"]
     )
     assert master.checkout("old", count=2, version="1.0") == 201
     assert master.checkout_until_denied(version="2.0") == 2
@@ -225,13 +277,13 @@ def test_a_holder_moves_to_an_add_on_so_that_the_upgrade_can_be_used():
     assert master.seats_in_use() == {"A": 2}
 
 
-def test_only_the_line_with_borrow_lends():
-    files = [OLD_10, f"{NEW_2} BORROW=48"]
+def test_only_order_with_borrow_keyword_can_be_borrowed():
+    files = [TEN_V1_SEATS, f"{TWO_V2_SEATS} BORROW=48"]
     master = MultiOrderHarness(files)
     assert master.checkout("a", for_s=5 * DAY_S) == 201
     assert master.last_response["borrowed_until"].startswith("2030-01-03")
     assert master.checkout_until_denied(for_s=DAY_S) == 1
-    # The add-on gives the seats of the upgrade other numbers.
+    # The add-on renumbers the two borrowable seats, which must still count as borrowed.
     master.reread([*files, "INCREMENT A acme 1.0 permanent 3"])
     assert master.checkout("lease") == 201
     assert master.checkout("loan", for_s=DAY_S, replaces="lease") == "seats-taken"
@@ -239,8 +291,9 @@ def test_only_the_line_with_borrow_lends():
     assert master.checkout_until_denied() == 10
 
 
-def test_a_loan_takes_the_rival_only_if_that_lends_for_longer():
-    master = MultiOrderHarness([f"{OLD_10} BORROW=24", f"{NEW_2} BORROW=240"])
+def test_borrow_uses_non_preferred_order_only_for_longer_period():
+    """The permanent order is preferred, but allows borrowing for only 24 hours."""
+    master = MultiOrderHarness([f"{TEN_V1_SEATS} BORROW=24", f"{TWO_V2_SEATS} BORROW=240"])
     assert master.checkout("a", for_s=DAY_S) == 201
     assert master.last_response["license_expires"] == "permanent"
     assert master.checkout("b", for_s=5 * DAY_S) == 201
@@ -248,8 +301,8 @@ def test_a_loan_takes_the_rival_only_if_that_lends_for_longer():
     assert master.checkout_until_denied(for_s=DAY_S) == 8
 
 
-def test_a_lease_becomes_a_loan_of_the_rival_in_a_full_pool():
-    master = MultiOrderHarness([OLD_10, f"{NEW_2} BORROW"])
+def test_lease_converts_to_borrow_on_other_order_when_pool_is_full():
+    master = MultiOrderHarness([TEN_V1_SEATS, f"{TWO_V2_SEATS} BORROW"])
     assert master.checkout("lease") == 201
     assert master.checkout_until_denied() == 9
     assert master.checkout("loan", for_s=DAY_S, replaces="lease") == 201
@@ -258,27 +311,29 @@ def test_a_lease_becomes_a_loan_of_the_rival_in_a_full_pool():
 
 
 @pytest.mark.parametrize(
-    "options, asked, others",
+    "options, checkout_fields, seats_for_others",
     [("RESERVE 3 A USER ann", {}, 7), ("BORROW_LOWWATER A 4", {"for_s": DAY_S}, 6)],
     ids=["RESERVE", "BORROW_LOWWATER"],
 )
-def test_options_count_from_the_largest_order(options, asked, others):
-    master = MultiOrderHarness([f"{OLD_10} BORROW", f"{NEW_2} BORROW"], options)
-    assert master.checkout_until_denied(**asked) == others
-    assert master.checkout_until_denied("ann") == 10 - others
+def test_reserve_and_lowwater_are_subtracted_from_largest_order(
+    options, checkout_fields, seats_for_others
+):
+    master = MultiOrderHarness([f"{TEN_V1_SEATS} BORROW", f"{TWO_V2_SEATS} BORROW"], options)
+    assert master.checkout_until_denied(**checkout_fields) == seats_for_others
+    assert master.checkout_until_denied("ann") == 10 - seats_for_others
 
 
-def test_a_rule_for_the_version_of_an_upgrade_locks_nobody_out():
+def test_include_rule_for_upgrade_version_does_not_restrict_old_one():
     assert (
-        MultiOrderHarness([OLD_10, NEW_2], "INCLUDE A:VERSION=2.0 USER ann").checkout_until_denied(
-            version="1.0"
-        )
+        MultiOrderHarness(
+            [TEN_V1_SEATS, TWO_V2_SEATS], "INCLUDE A:VERSION=2.0 USER ann"
+        ).checkout_until_denied(version="1.0")
         == 10
     )
 
 
 @pytest.mark.parametrize(
-    "winner, rival, options, total, overdraft",
+    "preferred_order, other_order, options, total, overdraft",
     [
         ("5 OVERDRAFT=2", "8", "", 8, 0),
         ("5 OVERDRAFT=4", "8", "", 9, 1),
@@ -287,10 +342,13 @@ def test_a_rule_for_the_version_of_an_upgrade_locks_nobody_out():
         ("5 OVERDRAFT=2", "5 OVERDRAFT=3", "MAX_OVERDRAFT A 1", 6, 1),
     ],
 )
-def test_overdraft_belongs_to_its_line(winner, rival, options, total, overdraft):
+def test_overdraft_counts_only_toward_its_own_order(
+    preferred_order, other_order, options, total, overdraft
+):
+    """The total is the largest order including its overdraft, which cannot be borrowed."""
     files = [
-        f"FEATURE A acme 1.0 permanent {winner} BORROW",
-        f"FEATURE A acme 1.0 31-dec-2030 {rival} BORROW",
+        f"FEATURE A acme 1.0 permanent {preferred_order} BORROW",
+        f"FEATURE A acme 1.0 31-dec-2030 {other_order} BORROW",
     ]
     master = MultiOrderHarness(files, options)
     assert master.pool_usage()["total"] == total
@@ -299,24 +357,31 @@ def test_overdraft_belongs_to_its_line(winner, rival, options, total, overdraft)
     assert master.checkout_until_denied() == overdraft
 
 
-@pytest.mark.parametrize("terms, ends", [("", "permanent"), ("DUP_GROUP=U", "2030-12-31")])
-def test_a_rival_that_shares_no_seats_is_used_after_overdraft_that_does(terms, ends):
-    winner = "FEATURE A acme 1.0 permanent 1 OVERDRAFT=1 DUP_GROUP=U"
-    master = MultiOrderHarness([winner, f"FEATURE A acme 2.0 31-dec-2030 2 {terms}"])
-    assert [master.checkout(name, name[:3]) for name in ("ann", "bob", "bob 2")] == [201] * 3
-    assert master.last_response["license_expires"] == ends
+@pytest.mark.parametrize(
+    "dup_group, expected_expiry", [("", "permanent"), ("DUP_GROUP=U", "2030-12-31")]
+)
+def test_overdraft_is_used_before_order_that_cannot_share_seats(dup_group, expected_expiry):
+    """Bob's two checkouts must share a seat. The reported expiry shows which order he got."""
+    preferred_order = "FEATURE A acme 1.0 permanent 1 OVERDRAFT=1 DUP_GROUP=U"
+    master = MultiOrderHarness([preferred_order, f"FEATURE A acme 2.0 31-dec-2030 2 {dup_group}"])
+    assert [master.checkout(lease_id, lease_id[:3]) for lease_id in ("ann", "bob", "bob 2")] == [
+        201
+    ] * 3
+    assert master.last_response["license_expires"] == expected_expiry
     assert master.checkout_until_denied() == 0
 
 
-def test_each_component_has_the_best_of_the_packages():
+def test_component_gets_most_seats_of_any_overlapping_package():
+    """Two orders of package S overlap: 2 x (four A 1.0, one B) and 3 x (one A 2.0, one C)."""
     master = MultiOrderHarness(
         [package_lines("A:1.0:4 B", "30-jun-2030", 2), package_lines("A:2.0 C", "permanent", 3)]
     )
     assert master.checkout_until_denied(version="2.0") == 3
-    assert [master.checkout_until_denied(feature=name) for name in "ABCS"] == [5, 2, 3, 3]
+    assert [master.checkout_until_denied(feature=feature) for feature in "ABCS"] == [5, 2, 3, 3]
 
 
-def test_rival_suites_share_the_seats_of_the_suite():
+def test_overlapping_suite_orders_share_one_seat_limit():
+    """Orders of two and three suites allow three users in total, whichever component they use."""
     suite = "OPTIONS=SUITE"
     master = MultiOrderHarness(
         [package_lines("A B", "30-jun-2030", 2, suite), package_lines("A", "permanent", 3, suite)]
@@ -325,36 +390,40 @@ def test_rival_suites_share_the_seats_of_the_suite():
     assert master.checkout_until_denied(feature="A") == 1
 
 
-def suites(old_components, terms=""):
-    """Return four suites of version 1.0, and an upgrade of two that outlasts them."""
-    old = package_lines(old_components, "30-jun-2030", f"4 {terms}", "OPTIONS=SUITE")
-    new = package_lines("A B", "permanent", f"2 {terms}", "OPTIONS=SUITE")
-    return MultiOrderHarness([old, new.replace("1.0", "2.0")])
+def make_upgraded_suite(old_components, terms=""):
+    """Return a master with four expiring 1.0 suites, and a permanent upgrade of two to 2.0."""
+    old_order = package_lines(old_components, "30-jun-2030", f"4 {terms}", "OPTIONS=SUITE")
+    upgrade = package_lines("A B", "permanent", f"2 {terms}", "OPTIONS=SUITE")
+    return MultiOrderHarness([old_order, upgrade.replace("1.0", "2.0")])
 
 
 @pytest.mark.parametrize("feature", "AB")
 @pytest.mark.parametrize("terms", ["", "DUP_GROUP=U", "SUITE_DUP_GROUP=U"])
-def test_users_of_an_old_suite_make_way_on_its_upgrade(terms, feature):
-    master = suites("A B", terms)
-    assert [master.checkout(name, name, version="1.0") for name in "ab"] == [201, 201]
+def test_old_suite_users_are_relocated_to_free_upgrade_seats(terms, feature):
+    """Of four suite seats, two are upgraded to 2.0, and are the first to be granted."""
+    master = make_upgraded_suite("A B", terms)
+    assert [master.checkout(user, user, version="1.0") for user in "ab"] == [201, 201]
     assert master.checkout_until_denied(feature=feature, version="2.0") == 2
     master.restart()
     assert master.renew("a", "b") == ["a", "b"]
     assert master.checkout_until_denied(version="1.0") == 0
+    # "id1" and "id2" are the leases of version 2.0.
     master.checkin("a", "b", "id1", "id2")
     assert master.seats_in_use() == {"A": 0, "B": 0, "S": 0}
 
 
-@pytest.mark.parametrize("components, version", [("A", "1.0"), ("A B", "2.0")])
-def test_a_suite_stays_if_the_old_order_lacks_one_of_its_components_in_use(components, version):
-    master = suites(components, "SUITE_DUP_GROUP=U")
+@pytest.mark.parametrize("old_components, version", [("A", "1.0"), ("A B", "2.0")])
+def test_suite_is_not_relocated_to_order_missing_component_in_use(old_components, version):
+    """Ann and Bob hold both upgraded suites, and run a B that the old order does not cover."""
+    master = make_upgraded_suite(old_components, "SUITE_DUP_GROUP=U")
     for user in ("ann", "bob"):
         assert master.checkout(f"{user} A", user, version="1.0") == 201
         assert master.checkout(f"{user} B", user, feature="B", version=version) == 201
     assert master.checkout_until_denied(version="2.0") == 0
 
 
-def test_the_suite_of_the_winner_is_used_before_the_plain_package_of_a_rival():
+def test_preferred_suite_is_used_before_non_preferred_package():
+    """The permanent order is preferred, although it also costs a seat of the suite."""
     master = MultiOrderHarness(
         [package_lines("A", "30-jun-2030", 2), package_lines("A", "permanent", 2, "OPTIONS=SUITE")]
     )
@@ -363,78 +432,91 @@ def test_the_suite_of_the_winner_is_used_before_the_plain_package_of_a_rival():
     assert master.checkout_until_denied() == 1
 
 
-def test_the_suite_of_the_winner_is_used_before_a_rival_when_the_features_own_line_is_full():
+def test_preferred_suite_is_used_when_standalone_line_is_full():
+    """Ann takes the standalone seat. Only the suite lets Bob's two checkouts share a seat."""
     suite = package_lines("A:2.0", "permanent", 1, "OPTIONS=SUITE") + " DUP_GROUP=U"
     master = MultiOrderHarness(
         [package_lines("A B", "30-jun-2030", 1), suite, "FEATURE A acme 1.0 permanent 1"]
     )
-    assert [master.checkout(name, name[:3]) for name in ("ann", "bob", "bob 2")] == [201] * 3
+    assert [master.checkout(lease_id, lease_id[:3]) for lease_id in ("ann", "bob", "bob 2")] == [
+        201
+    ] * 3
 
 
-def test_no_holder_is_moved_to_a_rival_while_a_suite_has_a_seat():
-    winner, rival = "FEATURE A acme 2.0 permanent 1", "FEATURE A acme 1.0 1-feb-2030 2"
+def test_free_suite_seat_is_used_instead_of_relocating_holder():
+    preferred_order, other_order = (
+        "FEATURE A acme 2.0 permanent 1",
+        "FEATURE A acme 1.0 1-feb-2030 2",
+    )
     master = MultiOrderHarness(
-        [winner, rival, package_lines("A:2.0", "permanent", 1, "OPTIONS=SUITE")]
+        [preferred_order, other_order, package_lines("A:2.0", "permanent", 1, "OPTIONS=SUITE")]
     )
     assert master.checkout("a", version="1.0") == 201
     assert master.checkout("b", "bob", version="2.0") == 201
     assert master.seats_in_use() == {"A": 2, "S": 1}
 
 
-def test_after_the_end_of_an_add_on_as_many_leases_stay_as_the_largest_order_has():
-    files = [OLD_10, NEW_2, "INCREMENT A acme 1.0 1-jan-2030 2"]
+def test_add_on_expiry_revokes_leases_beyond_largest_order():
+    files = [TEN_V1_SEATS, TWO_V2_SEATS, "INCREMENT A acme 1.0 1-jan-2030 2"]
     master = MultiOrderHarness(files, ttl_s=9 * DAY_S, grace_s=DAY_S)
     assert master.checkout_until_denied() == 12
     master.advance(3 * DAY_S)
     assert len(master.renew(*(f"id{number}" for number in range(1, 13)))) == 10
 
 
-def can_be_seated(lines, asked):
-    """Try every way to give each checkout a line. Both are (version, lends), a line with more."""
-    largest = max(count for _, _, count, is_order in lines if is_order)
-    ways = [
-        [at for at, line in enumerate(lines) if line[0] >= version and line[1] >= is_loan]
-        for version, is_loan in asked
+def can_be_seated(lines, checkouts):
+    """Search by brute force for a way to assign every checkout to a license line.
+
+    The overlapping orders together may hold no more checkouts than the largest has seats.
+    """
+    largest_order = max(count for _, _, count, is_order in lines if is_order)
+    candidate_lines = [
+        [index for index, line in enumerate(lines) if line[0] >= version and line[1] >= is_borrow]
+        for version, is_borrow in checkouts
     ]
     return any(
-        all(count <= lines[at][2] for at, count in Counter(way).items())
-        and sum(lines[at][3] for at in way) <= largest
-        for way in product(*ways)
+        all(count <= lines[index][2] for index, count in Counter(assignment).items())
+        and sum(lines[index][3] for index in assignment) <= largest_order
+        for assignment in product(*candidate_lines)
     )
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("with_loans", [False, True], ids=["leases", "loans"])
-def test_random_orders_against_every_way_to_seat_the_holders(with_loans):
-    """Leases get a seat whenever there is a way. With loans, never when there is none."""
+@pytest.mark.parametrize("with_borrowing", [False, True], ids=["leases", "loans"])
+def test_random_checkouts_agree_with_brute_force_search(with_borrowing):
+    """No grant may exceed the license. Without borrowing, every feasible checkout is granted."""
     rng = Random(1)
     for _ in range(80):
         kinds = [True] * rng.randint(2, 3) + [False] * rng.randint(0, 2)
         lines = [
-            (rng.randint(1, 3), with_loans and rng.random() < 0.6, rng.randint(1, 2), is_order)
+            (rng.randint(1, 3), with_borrowing and rng.random() < 0.6, rng.randint(1, 2), is_order)
             for is_order in kinds
         ]
-        master, held = MultiOrderHarness(list(map(written, lines, range(9)))), {}
+        master, held = MultiOrderHarness(list(map(format_license_line, lines, range(9)))), {}
         for step in range(25):
             if held and rng.random() < 0.3:
-                master.checkin(name := rng.choice(sorted(held)))
-                del held[name]
+                master.checkin(lease_id := rng.choice(sorted(held)))
+                del held[lease_id]
                 continue
-            asked = rng.randint(1, 3), with_loans and rng.random() < 0.4
-            answer = master.checkout(f"id{step}", version=str(asked[0]), for_s=DAY_S * asked[1])
-            is_possible = can_be_seated(lines, [*held.values(), asked])
-            assert (answer == 201) == is_possible or (with_loans and is_possible), (lines, held)
-            if answer == 201:
-                held[f"id{step}"] = asked
+            checkout = rng.randint(1, 3), with_borrowing and rng.random() < 0.4
+            result = master.checkout(
+                f"id{step}", version=str(checkout[0]), for_s=DAY_S * checkout[1]
+            )
+            is_possible = can_be_seated(lines, [*held.values(), checkout])
+            assert (result == 201) == is_possible or (with_borrowing and is_possible), (lines, held)
+            if result == 201:
+                held[f"id{step}"] = checkout
             assert master.table.seats_in_use("A") == len(held)
             for line, seats in all_spans(master.config.lines["A"]):
-                grants = [e.grant for e in master.table.held_seats("A") if e.index in seats]
-                assert all(covers_version(line, each.version) for each in grants)
-                assert line.max_borrow_s or not any(each.borrowed_until for each in grants)
+                grants = [
+                    seat.grant for seat in master.table.held_seats("A") if seat.index in seats
+                ]
+                assert all(covers_version(line, grant.version) for grant in grants)
+                assert line.max_borrow_s or not any(grant.borrowed_until for grant in grants)
 
 
-def written(line, serial):
-    version, lends, count, is_order = line
+def format_license_line(line, serial):
+    version, is_borrowable, count, is_order = line
     kind = "FEATURE" if is_order else "INCREMENT"
-    end = ("1-jun-2030", "permanent", "1-jun-2031")[serial] if is_order else "permanent"
-    return f"{kind} A acme {version}.0 {end} {count} SN={serial}" + " BORROW" * lends
+    expiry = ("1-jun-2030", "permanent", "1-jun-2031")[serial] if is_order else "permanent"
+    return f"{kind} A acme {version}.0 {expiry} {count} SN={serial}" + " BORROW" * is_borrowable

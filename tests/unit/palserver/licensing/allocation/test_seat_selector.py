@@ -1,4 +1,4 @@
-"""Nobody is refused while a seat that fits is free."""
+"""Which seat a checkout gets, and when other holders are relocated to make room for it."""
 
 from dataclasses import replace
 from hashlib import sha256
@@ -8,71 +8,86 @@ import pytest
 from palserver.model.seats import GROUP_DIGITS, SeatTable, encode_holder
 from tests.support.simulated.dispatcher import DAY_S, DispatcherHarness
 
-OLD, NEW = "INCREMENT A acme 3.0 permanent 1", "INCREMENT A acme 4.5 permanent 1"
+ONE_V3_SEAT = "INCREMENT A acme 3.0 permanent 1"
+ONE_V4_5_SEAT = "INCREMENT A acme 4.5 permanent 1"
 SUITE = 'PACKAGE S acme 1.0 COMPONENTS="A B" OPTIONS=SUITE\nINCREMENT S acme 1.0 permanent '
 
 
-def lines(*each):
-    return "\n".join(each)
+def join_lines(*license_lines):
+    return "\n".join(license_lines)
 
 
-@pytest.mark.parametrize("order", [(OLD, NEW), (NEW, OLD)])
-def test_the_lowest_version_that_fits_is_taken(order):
-    master = DispatcherHarness(lines(*order))
+@pytest.mark.parametrize(
+    "license_lines", [(ONE_V3_SEAT, ONE_V4_5_SEAT), (ONE_V4_5_SEAT, ONE_V3_SEAT)]
+)
+def test_checkout_takes_lowest_version_seat_that_fits(license_lines):
+    """The license has one seat for version 3.0 and one for 4.5, in either order."""
+    master = DispatcherHarness(join_lines(*license_lines))
     assert [master.checkout("1", version="3"), master.checkout("2", "bob", version="4.5")] == [
         201,
         201,
     ]
 
 
-@pytest.mark.parametrize("new, old", [(" sort=99", ""), ("", " sort=101"), (" SORT=1", " sort=2")])
-def test_sort_comes_before_the_version(new, old):
-    master = DispatcherHarness(lines(OLD + old, NEW + new))
+@pytest.mark.parametrize(
+    "v4_sort, v3_sort", [(" sort=99", ""), ("", " sort=101"), (" SORT=1", " sort=2")]
+)
+def test_sort_keyword_takes_precedence_over_version(v4_sort, v3_sort):
+    """The 4.5 line has the lower sort= value, so a user of version 3 takes it and keeps it."""
+    master = DispatcherHarness(join_lines(ONE_V3_SEAT + v3_sort, ONE_V4_5_SEAT + v4_sort))
     assert master.checkout("1", version="3") == 201
     assert master.checkout("2", "bob", version="4") == "seats-taken"
     assert master.checkout("3", "bob", version="3") == 201
 
 
-def test_a_holder_makes_way_when_a_seat_of_its_own_version_is_free():
-    master = DispatcherHarness(lines(OLD, NEW))
+def test_holder_is_relocated_to_free_seat_and_keeps_its_grant():
+    """Bob runs version 3 on the 4.5 seat, and is moved to the freed 3.0 seat to make room."""
+    master = DispatcherHarness(join_lines(ONE_V3_SEAT, ONE_V4_5_SEAT))
     master.checkout("1", version="3")
     master.checkout("2", "bob", version="3")
-    granted = master.last_response
+    original_grant = master.last_response
     master.checkin("1")
     assert master.checkout("3", "cy", version="4") == 201
     master.restart()
     assert master.checkout("2", "bob", version="3") == 200
-    assert master.last_response == granted
+    assert master.last_response == original_grant
     assert master.seats_in_use() == {"A": 2}
     assert master.checkout("4", "dan") == "seats-taken"
 
 
 @pytest.mark.parametrize(
-    "old", [OLD.replace("permanent", "1-jan-2031"), OLD + " VENDOR_STRING=basic"]
+    "v3_line",
+    [ONE_V3_SEAT.replace("permanent", "1-jan-2031"), ONE_V3_SEAT + " VENDOR_STRING=basic"],
 )
-def test_nobody_is_moved_to_other_terms(old):
-    master = DispatcherHarness(lines(old, NEW))
+def test_holder_is_not_relocated_to_line_with_other_terms(v3_line):
+    """Bob stays on the 4.5 seat, as the free 3.0 line expires sooner or has a vendor string."""
+    master = DispatcherHarness(join_lines(v3_line, ONE_V4_5_SEAT))
     master.checkout("1", version="3")
     master.checkout("2", "bob", version="3")
     master.checkin("1")
     assert master.checkout("3", "cy", version="4") == "seats-taken"
 
 
-@pytest.mark.parametrize("terms", ["", " DUP_GROUP=U"])
-def test_a_new_line_above_the_old_one_is_free_at_once(terms):
-    """It has the numbers of the seats that are held."""
-    master = DispatcherHarness(OLD + terms)
+@pytest.mark.parametrize("dup_group", ["", " DUP_GROUP=U"])
+def test_line_inserted_before_held_line_is_usable_immediately(dup_group):
+    """The new line takes over the held seat's number, but must still count as free."""
+    master = DispatcherHarness(ONE_V3_SEAT + dup_group)
     master.checkout("1", version="3")
-    master.reread(lines(NEW + terms, OLD + terms))
+    master.reread(join_lines(ONE_V4_5_SEAT + dup_group, ONE_V3_SEAT + dup_group))
     assert master.checkout("2", "bob", version="4") == 201
-    assert master.checkout("3", version="3") == (201 if terms else "seats-taken")
+    assert master.checkout("3", version="3") == (201 if dup_group else "seats-taken")
     assert master.renew("1", "2") == ["1", "2"]
     assert master.seats_in_use() == {"A": 2}
 
 
-def test_holders_make_way_for_each_other():
-    master = DispatcherHarness(lines("INCREMENT A acme 2 permanent 1", OLD, NEW))
-    assert {master.checkout(str(n), version=version) for n, version in enumerate("223")} == {201}
+def test_chain_of_relocations_frees_highest_version_seat():
+    """When the version 2 seat is freed, both remaining holders must move down one line."""
+    master = DispatcherHarness(
+        join_lines("INCREMENT A acme 2 permanent 1", ONE_V3_SEAT, ONE_V4_5_SEAT)
+    )
+    assert {
+        master.checkout(str(index), version=version) for index, version in enumerate("223")
+    } == {201}
     master.checkin("0")
     assert master.checkout("new", version="4") == 201
     master.restart()
@@ -80,13 +95,14 @@ def test_holders_make_way_for_each_other():
     assert master.seats_in_use() == {"A": 3}
 
 
-def test_a_plain_checkout_leaves_the_seat_that_may_be_borrowed():
-    master = DispatcherHarness(lines(OLD + " BORROW", OLD))
+def test_lease_leaves_borrowable_seat_free():
+    master = DispatcherHarness(join_lines(ONE_V3_SEAT + " BORROW", ONE_V3_SEAT))
     assert [master.checkout("1"), master.checkout("2", "bob", for_s=60)] == [201, 201]
 
 
-def test_two_holders_exchange_their_seats_for_a_loan():
-    master = DispatcherHarness(lines(OLD + " BORROW", OLD))
+def test_holders_swap_seats_so_that_one_can_borrow():
+    """Ann wants to borrow her seat, but Bob holds the only one that allows borrowing."""
+    master = DispatcherHarness(join_lines(ONE_V3_SEAT + " BORROW", ONE_V3_SEAT))
     assert [master.checkout("1"), master.checkout("2", "bob")] == [201, 201]
     assert master.checkout("3", for_s=60, replaces="1") == 201
     master.restart()
@@ -95,9 +111,10 @@ def test_two_holders_exchange_their_seats_for_a_loan():
 
 
 @pytest.mark.parametrize("replaces", ["", "held"])
-def test_a_loan_is_limited_by_the_seats_that_it_takes(replaces):
+def test_borrow_period_is_capped_by_expiry_of_assigned_line(replaces):
+    """The first borrower gets the permanent seat, and the second one that lasts two days."""
     master = DispatcherHarness(
-        lines("INCREMENT A acme 3 2-jan-2030 2 BORROW=720", OLD + " BORROW=720")
+        join_lines("INCREMENT A acme 3 2-jan-2030 2 BORROW=720", ONE_V3_SEAT + " BORROW=720")
     )
     master.checkout("held")
     master.checkout("1", for_s=25 * DAY_S, replaces=replaces)
@@ -106,69 +123,82 @@ def test_a_loan_is_limited_by_the_seats_that_it_takes(replaces):
     assert master.last_response["borrowed_until"].startswith("2030-01-03")
 
 
-def test_a_short_loan_leaves_the_lasting_seat():
+def test_short_borrow_leaves_permanent_seat_for_long_borrow():
     master = DispatcherHarness(
-        lines(OLD + " BORROW=720", "INCREMENT A acme 3 2-jan-2030 1 BORROW=720")
+        join_lines(ONE_V3_SEAT + " BORROW=720", "INCREMENT A acme 3 2-jan-2030 1 BORROW=720")
     )
     master.checkout("1", for_s=60)
     master.checkout("2", "bob", for_s=25 * DAY_S)
     assert master.last_response["borrowed_until"].startswith("2030-01-26")
 
 
-def test_the_reservation_of_a_suite_keeps_a_seat_of_each_component():
+def test_suite_reservation_reserves_seat_of_each_component():
     master = DispatcherHarness(SUITE + "3 SUITE_DUP_GROUP=U", "RESERVE 1 S USER eve")
-    assert [master.checkout(name) for name in "123"] == [201, 201, "reserved"]
+    assert [master.checkout(lease_id) for lease_id in "123"] == [201, 201, "reserved"]
     assert [master.checkout("4", "eve"), master.checkout("5", "eve", "B")] == [201, 201]
 
 
 @pytest.mark.parametrize(
-    "pool", [(OLD, NEW), (NEW, OLD), (OLD, NEW + " sort=1"), (OLD + " OVERDRAFT=1", NEW)]
+    "license_lines",
+    [
+        (ONE_V3_SEAT, ONE_V4_5_SEAT),
+        (ONE_V4_5_SEAT, ONE_V3_SEAT),
+        (ONE_V3_SEAT, ONE_V4_5_SEAT + " sort=1"),
+        (ONE_V3_SEAT + " OVERDRAFT=1", ONE_V4_5_SEAT),
+    ],
 )
-def test_a_reservation_keeps_the_highest_version(pool):
-    master = DispatcherHarness(lines(*pool), "# for the lab\nRESERVE 1 A USER eve")
+def test_reservation_holds_back_highest_version_seat(license_lines):
+    """Eve's reservation names no version, so she must be able to get the only 4.5 seat."""
+    master = DispatcherHarness(join_lines(*license_lines), "# for the lab\nRESERVE 1 A USER eve")
     assert master.checkout("new", version="4") == "reserved"
     assert "line 2 of the options file" in master.last_response["detail"]
-    assert [master.checkout(name, version="3") for name in "123"][::2] == [201, "reserved"]
+    assert [master.checkout(lease_id, version="3") for lease_id in "123"][::2] == [201, "reserved"]
     assert master.checkout("4", "eve", version="4") == 201
 
 
-def test_a_reservation_for_a_version_leaves_the_higher_one():
-    master = DispatcherHarness(lines(OLD, NEW), "RESERVE 1 A:VERSION=3.0 USER eve")
+def test_reservation_for_old_version_leaves_newer_seat_available():
+    master = DispatcherHarness(
+        join_lines(ONE_V3_SEAT, ONE_V4_5_SEAT), "RESERVE 1 A:VERSION=3.0 USER eve"
+    )
     assert [master.checkout("1", version="4"), master.checkout("2", "eve", version="3")] == [
         201,
         201,
     ]
 
 
-def test_with_too_many_reservations_their_owners_get_what_there_is():
-    master = DispatcherHarness(OLD, "RESERVE 1 A USER bob\nRESERVE 1 A USER eve")
+def test_overbooked_seat_goes_to_first_user_with_reservation():
+    master = DispatcherHarness(ONE_V3_SEAT, "RESERVE 1 A USER bob\nRESERVE 1 A USER eve")
     assert [master.checkout("1"), master.checkout("2", "eve")] == ["reserved", 201]
 
 
-def test_who_has_two_reservations_makes_way_for_who_has_one():
+def test_user_with_own_reservation_leaves_group_reservation_free():
     rules = "GROUP g ann bob\nRESERVE 1 A GROUP g\nRESERVE 1 A USER ann"
     master = DispatcherHarness("FEATURE A acme 1 permanent 2", rules)
     assert [master.checkout("1"), master.checkout("2", "bob")] == [201, 201]
 
 
-def test_the_queue_for_a_version_holds_no_seat_that_it_cannot_use():
-    master = DispatcherHarness(lines(OLD, NEW))
-    assert [master.checkout(name, version="4", queue=True) for name in "123"] == [201, 202, 202]
+def test_queued_checkout_blocks_only_seats_of_its_version():
+    master = DispatcherHarness(join_lines(ONE_V3_SEAT, ONE_V4_5_SEAT))
+    assert [master.checkout(lease_id, version="4", queue=True) for lease_id in "123"] == [
+        201,
+        202,
+        202,
+    ]
     assert master.checkout("4", "bob", version="3") == 201
     master.checkin("1")
     assert master.checkout("5", "cy", version="3") == "seats-taken"
     assert master.checkout("2", version="4", queue=True) == 201
 
 
-def test_the_queue_holds_no_seat_that_is_reserved_for_another():
+def test_queued_checkout_does_not_block_reserved_seat():
     master = DispatcherHarness("FEATURE A acme 1 permanent 3", "RESERVE 1 A USER eve")
-    assert [master.checkout(name, count=2, queue=True) for name in "12"] == [201, 202]
+    assert [master.checkout(lease_id, count=2, queue=True) for lease_id in "12"] == [201, 202]
     assert master.checkout("3", "eve") == 201
 
 
-def test_a_denial_counts_the_seats_of_its_version():
-    master = DispatcherHarness(lines("INCREMENT A acme 3.0 permanent 7", NEW))
-    assert [master.checkout(name, version="4.1") for name in "12"] == [201, "seats-taken"]
+def test_denial_counts_only_seats_for_requested_version():
+    master = DispatcherHarness(join_lines("INCREMENT A acme 3.0 permanent 7", ONE_V4_5_SEAT))
+    assert [master.checkout(lease_id, version="4.1") for lease_id in "12"] == [201, "seats-taken"]
     assert master.last_response["detail"].startswith(
         "1 of 1 seats of 'A' for version 4.1 are in use"
     )
@@ -176,22 +206,27 @@ def test_a_denial_counts_the_seats_of_its_version():
     assert master.last_response["total"] == 1
 
 
-@pytest.mark.parametrize("letters", ["D", "UD"])
+@pytest.mark.parametrize("dup_group", ["D", "UD"])
 @pytest.mark.parametrize("display", ["", ":0", "localhost:10.0", "/dev/pts/1"])
-def test_a_display_without_a_host_is_shared_on_its_own_host_only(letters, display):
-    master = DispatcherHarness(f"FEATURE A acme 1 permanent 1 DUP_GROUP={letters}")
-    answers = [master.checkout(str(n), f"ann@{host}@{display}") for n, host in enumerate("xxy")]
-    assert answers == [201, 201, "seats-taken"]
+def test_local_display_shares_seat_only_on_same_host(dup_group, display):
+    """A display name such as ":0" is not unique across computers."""
+    master = DispatcherHarness(f"FEATURE A acme 1 permanent 1 DUP_GROUP={dup_group}")
+    results = [
+        master.checkout(str(index), f"ann@{host}@{display}") for index, host in enumerate("xxy")
+    ]
+    assert results == [201, 201, "seats-taken"]
 
 
-def test_a_display_with_a_host_is_shared_from_any():
+def test_remote_display_shares_seat_across_hosts():
+    """Bob runs on host y, but uses Ann's display, ":0" of host x."""
     master = DispatcherHarness("FEATURE A acme 1 permanent 1 DUP_GROUP=D")
     assert [master.checkout("1", "ann@x@:0"), master.checkout("2", "bob@y@x:0")] == [201, 201]
 
 
-def test_a_seat_that_an_earlier_release_shared_by_display_stays_with_its_host():
+def test_display_group_from_older_release_is_shared_only_on_its_host():
     master = DispatcherHarness("FEATURE A acme 1 permanent 1 DUP_GROUP=D")
     master.checkout("1", "ann@x")
+    # Store the seat under the group name of an older release, which did not include the host.
     group = sha256(b"('A', '1', '', [('display', '')])").hexdigest()[:GROUP_DIGITS]
     (seat,) = master.table.records()
     grant = replace(seat.grant, holder_json=encode_holder(seat.grant.holder, group, float("inf")))
@@ -204,22 +239,26 @@ def test_a_seat_that_an_earlier_release_shared_by_display_stays_with_its_host():
 
 
 @pytest.mark.parametrize("options", ["", "RESERVE 1 A USER eve"])
-def test_a_newcomer_does_not_jump_the_queue_for_a_version_while_older_seats_are_free(options):
-    master = DispatcherHarness(lines(OLD, OLD, NEW, NEW if options else ""), options)
-    assert [master.checkout(name, version="4", queue=True) for name in "12"] == [201, 202]
+def test_new_checkout_cannot_skip_queue_while_older_seats_are_free(options):
+    master = DispatcherHarness(
+        join_lines(ONE_V3_SEAT, ONE_V3_SEAT, ONE_V4_5_SEAT, ONE_V4_5_SEAT if options else ""),
+        options,
+    )
+    assert [master.checkout(lease_id, version="4", queue=True) for lease_id in "12"] == [201, 202]
     master.checkin("1")
     assert master.checkout("3", "cy", version="4") in {"seats-taken", "reserved"}
     assert master.checkout("2", version="4", queue=True) == 201
 
 
-def test_a_group_that_has_used_its_reservation_takes_no_seat_of_another():
+def test_group_cannot_exceed_its_reservation_into_another():
     rules = "GROUP g ann bob\nRESERVE 1 A GROUP g\nRESERVE 1 A USER eve"
     master = DispatcherHarness("FEATURE A acme 1 permanent 2", rules)
-    assert [master.checkout(who, who) for who in ("ann", "bob", "eve")] == [201, "reserved", 201]
+    assert [master.checkout(user, user) for user in ("ann", "bob", "eve")] == [201, "reserved", 201]
 
 
-@pytest.mark.parametrize("options, behind", [("", "seats-taken"), ("MAX 1 S USER ann", 201)])
-def test_who_waits_for_a_component_blocks_others_unless_the_suite_has_a_max(options, behind):
+@pytest.mark.parametrize("options, expected", [("", "seats-taken"), ("MAX 1 S USER ann", 201)])
+def test_queued_suite_checkout_blocks_others_unless_over_max(options, expected):
+    """Ann holds a seat and queues for another. Cy may pass her only if MAX limits her to one."""
     master = DispatcherHarness(SUITE + "2", options)
     assert [
         master.checkout("1"),
@@ -231,22 +270,25 @@ def test_who_waits_for_a_component_blocks_others_unless_the_suite_has_a_max(opti
         202,
     ]
     master.checkin("2")
-    assert master.checkout("4", "cy") == behind
+    assert master.checkout("4", "cy") == expected
 
 
-def test_a_holder_makes_way_to_a_line_that_lasts_longer_than_its_own():
-    master = DispatcherHarness(lines(OLD, NEW.replace("permanent", "1-jan-2031")))
-    assert [master.checkout(name, version="3") for name in "12"] == [201, 201]
+def test_holder_can_be_relocated_to_line_that_expires_later():
+    master = DispatcherHarness(
+        join_lines(ONE_V3_SEAT, ONE_V4_5_SEAT.replace("permanent", "1-jan-2031"))
+    )
+    assert [master.checkout(lease_id, version="3") for lease_id in "12"] == [201, 201]
     master.checkin("1")
     assert master.checkout("3", "cy", version="4") == 201
 
 
-def test_a_loan_takes_the_line_that_lends_longest_if_none_lasts_long_enough():
+def test_borrow_takes_line_with_longest_period_if_none_suffices():
+    """On 1 January, the lines allow borrowing for zero, two and four days."""
     master = DispatcherHarness(
-        lines(
+        join_lines(
             "INCREMENT A acme 3 31-dec-2029 1 BORROW",
             "INCREMENT A acme 3 2-jan-2030 1 BORROW=720",
-            OLD + " BORROW=96",
+            ONE_V3_SEAT + " BORROW=96",
         )
     )
     master.checkout("1", for_s=25 * DAY_S)

@@ -13,17 +13,18 @@ from palserver.licensing.checks.address_families import (
 )
 from tests.support.simulated.dispatcher import DispatcherHarness
 
-POOLS = "FEATURE A acme 2.0 permanent 5\nFEATURE B acme 2.0 permanent 5"
+LICENSE_LINES = "FEATURE A acme 2.0 permanent 5\nFEATURE B acme 2.0 permanent 5"
 
 
-def is_meant(pattern, address):
+def pattern_matches(pattern, address):
+    """Return whether an options file rule with this IP address pattern applies to ``address``."""
     options = read_options_file(f"EXCLUDE A INTERNET {pattern}".encode())
     assert options.problems == ()
     return options.is_meant(options.rules[0], user="ann", host="pc", address=address)
 
 
 @pytest.mark.parametrize(
-    "pattern, inside, outside",
+    "pattern, matching_address, other_address",
     [
         ("fd12:3456:0:0:*:*:*:*", "fd12:3456::9", "fd12:3456:0:1::9"),
         ("FD12:3456:00:0000:*:*:*:*", "fd12:3456::1:2:3:4", "fd12:3456:1::9"),
@@ -42,36 +43,40 @@ def is_meant(pattern, address):
         ("1::2::*", None, "1::2:0:0:3"),
     ],
 )
-def test_an_ipv6_pattern_is_compared_by_groups(pattern, inside, outside):
-    assert inside is None or is_meant(pattern, inside)
-    assert not is_meant(pattern, outside)
+def test_ipv6_pattern_matches_by_16_bit_groups(pattern, matching_address, other_address):
+    assert matching_address is None or pattern_matches(pattern, matching_address)
+    assert not pattern_matches(pattern, other_address)
 
 
 @pytest.mark.parametrize("rule", ["INTERNET {}", "HOST {}", "HOST_GROUP g\nHOST_GROUP g {}"])
-def test_each_type_that_takes_an_address_compares_by_groups(rule):
-    master = DispatcherHarness(POOLS, "EXCLUDE A " + rule.format("fd12:3456:0:0:*:*:*:*"))
+def test_ipv6_pattern_matches_compressed_address_in_every_rule_type(rule):
+    master = DispatcherHarness(LICENSE_LINES, "EXCLUDE A " + rule.format("fd12:3456:0:0:*:*:*:*"))
     assert master.checkout("1", address="fd12:3456::9") == "excluded"
     assert master.checkout("2", address="fd12:3456:0:1::9") == 201
 
 
-def test_a_display_is_no_address():
-    assert DispatcherHarness(POOLS, "EXCLUDE A DISPLAY *:00").checkout("1", "ann@pc@lab:0") == 201
+def test_display_pattern_is_not_normalized_like_ipv6_address():
+    """As IPv6 groups, "00" and "0" would be equal, and the display "lab:0" would be excluded."""
+    assert (
+        DispatcherHarness(LICENSE_LINES, "EXCLUDE A DISPLAY *:00").checkout("1", "ann@pc@lab:0")
+        == 201
+    )
 
 
-def test_a_pattern_that_matches_the_short_or_the_long_form_of_an_address_means_it():
-    chance = random.Random(1)
+def test_wildcard_in_compressed_or_exploded_address_matches_it():
+    rng = random.Random(1)
     for _ in range(300):
-        address = IPv6Address(":".join(chance.choices(["0", "0", "0", "1", "ab", "fd12"], k=8)))
-        text = chance.choice([address.compressed, address.exploded])
-        start = chance.randrange(len(text))
-        pattern = f"{text[:start]}*{text[start + chance.randrange(12) :]}"
+        address = IPv6Address(":".join(rng.choices(["0", "0", "0", "1", "ab", "fd12"], k=8)))
+        text = rng.choice([address.compressed, address.exploded])
+        start = rng.randrange(len(text))
+        pattern = f"{text[:start]}*{text[start + rng.randrange(12) :]}"
         assert fnmatchcase(text, pattern)
         options = read_options_file(f"EXCLUDE A HOST {pattern}".encode())
         assert options.is_meant(options.rules[0], user="", host="", address=str(address)), pattern
 
 
 @pytest.mark.parametrize(
-    "text, expected",
+    "options_text, expected",
     [
         ("INCLUDE A INTERNET 10.7.0.*", {"IPv4": [1]}),
         ("EXCLUDEALL INTERNET fd12:*", {"IPv6": [1]}),
@@ -89,16 +94,16 @@ def test_a_pattern_that_matches_the_short_or_the_long_form_of_an_address_means_i
         ("INCLUDE UNLICENSED INTERNET 10.*", {}),
     ],
 )
-def test_which_rules_name_only_one_family(text, expected):
+def test_rules_covering_only_ipv4_or_ipv6_are_reported_by_line(options_text, expected):
     assert (
         find_single_family_rules(
-            read_options_file(text.encode()), DispatcherHarness(POOLS).config.lines
+            read_options_file(options_text.encode()), DispatcherHarness(LICENSE_LINES).config.lines
         )
         == expected
     )
 
 
-def test_the_rules_of_a_package_are_judged_with_those_of_its_components():
+def test_ipv6_component_rule_complements_ipv4_package_rule():
     package = 'PACKAGE P acme 1 COMPONENTS="A"\nFEATURE P acme 1 permanent 5'
     pools = {"A": DispatcherHarness(package).config.lines["A"]}
     text = b"INCLUDE P INTERNET 10.*"
@@ -109,7 +114,7 @@ def test_the_rules_of_a_package_are_judged_with_those_of_its_components():
 
 
 @pytest.mark.parametrize(
-    "addresses, warns",
+    "listen_addresses, warns",
     [
         (["::"], True),
         (["10.7.0.1", "fd12::1"], True),
@@ -118,7 +123,7 @@ def test_the_rules_of_a_package_are_judged_with_those_of_its_components():
         (["fd12::1"], False),
     ],
 )
-def test_only_a_server_on_both_families_warns(addresses, warns):
-    texts = [each.text for each in address_family_alerts({"IPv4": [1, 4]}, addresses)]
-    words = "only IPv4 addresses (lines 1, 4), but the server also listens on IPv6"
-    assert [words in text for text in texts] == [True] * warns
+def test_ipv4_only_rules_cause_alert_only_on_dual_stack_server(listen_addresses, warns):
+    texts = [alert.text for alert in address_family_alerts({"IPv4": [1, 4]}, listen_addresses)]
+    expected_text = "only IPv4 addresses (lines 1, 4), but the server also listens on IPv6"
+    assert [expected_text in text for text in texts] == [True] * warns

@@ -20,43 +20,49 @@ from palserver.licensing.checks.license_check import (
 )
 from palserver.licensing.rules.pool_lines import build_pool_lines, find_unserved_lines
 
-PLAIN = """SERVER lic1 0A0027000001 27000 PRIMARY_IS_MASTER
+UNSIGNED_LICENSE = """SERVER lic1 0A0027000001 27000 PRIMARY_IS_MASTER
 SERVER lic2 0A0027000002 27000
 SERVER lic3 0A0027000003 27000
 VENDOR palisade
 FEATURE RISK_IND80 palisade 8.0 31-dec-2030 5
 INCREMENT RISK_IND80 palisade 8.0 permanent 2
 """
-SIGNED = sign_license(PLAIN, new_key())
+SIGNED_LICENSE = sign_license(UNSIGNED_LICENSE, new_key())
 
 
-def read(text: str) -> LicenseFile:
-    """Parse a license file."""
+def parse_license(text: str) -> LicenseFile:
     return read_license_file(text.encode())
 
 
-def code(text: str, *own: str) -> int | None:
-    """Return the error number with which a node refuses to start, or None."""
-    found = check_license_file(read(text), own or ("0A0027000002",))
-    return found.code if found else None
+def rejection_code(text: str, *local_hostids: str) -> int | None:
+    """Return the error code with which a server rejects this license, or None if it is accepted.
+
+    By default, the server has the host ID on the license's second SERVER line.
+    """
+    rejection = check_license_file(parse_license(text), local_hostids or ("0A0027000002",))
+    return rejection.code if rejection else None
 
 
-def test_a_node_starts_with_its_own_unaltered_license_file() -> None:
-    """T12."""
-    for own in ("0A0027000001", "0a0027000003"):
-        assert code(SIGNED, own) is None
-    assert code(SIGNED.replace("0A0027000002", "ANY"), "anything") == BAD_SIGNATURE
-    assert code(PLAIN.replace("0A0027000002", "ANY"), "anything") is None
+def test_unaltered_license_is_accepted_on_listed_hosts() -> None:
+    for hostid in ("0A0027000001", "0a0027000003"):
+        assert rejection_code(SIGNED_LICENSE, hostid) is None
+    # The host ID ANY matches every machine, but cannot be edited into a signed license.
+    assert (
+        rejection_code(SIGNED_LICENSE.replace("0A0027000002", "ANY"), "anything") == BAD_SIGNATURE
+    )
+    assert rejection_code(UNSIGNED_LICENSE.replace("0A0027000002", "ANY"), "anything") is None
 
 
-def test_a_node_refuses_a_file_for_other_machines() -> None:
-    """T12: -9."""
-    assert code(SIGNED, "0A0027000004") == WRONG_HOST
-    assert code("FEATURE A palisade 8.0 permanent uncounted HOSTID=ANY SIGN=1\n") == WRONG_HOST
-    found = check_license_file(read(SIGNED), ["b", "a"])
-    assert str(found).startswith("license file, line 1: No SERVER line")
-    assert "a or b" in str(found)
-    assert str(found).endswith("(-9)")
+def test_license_for_other_hosts_is_rejected() -> None:
+    assert rejection_code(SIGNED_LICENSE, "0A0027000004") == WRONG_HOST
+    assert (
+        rejection_code("FEATURE A palisade 8.0 permanent uncounted HOSTID=ANY SIGN=1\n")
+        == WRONG_HOST
+    )
+    rejection = check_license_file(parse_license(SIGNED_LICENSE), ["b", "a"])
+    assert str(rejection).startswith("license file, line 1: No SERVER line")
+    assert "a or b" in str(rejection)
+    assert str(rejection).endswith("(-9)")
 
 
 @pytest.mark.parametrize(
@@ -73,17 +79,21 @@ def test_a_node_refuses_a_file_for_other_machines() -> None:
         ("INCREMENT", "FEATURE"),
     ],
 )
-def test_a_node_refuses_an_altered_line(old: str, new: str) -> None:
-    """T12: -8."""
-    assert code(SIGNED.replace(old, new, 1)) == BAD_SIGNATURE
+def test_edit_to_signed_field_is_rejected(old: str, new: str) -> None:
+    assert rejection_code(SIGNED_LICENSE.replace(old, new, 1)) == BAD_SIGNATURE
 
 
-def test_any_digit_of_a_signature_counts() -> None:
-    """T12: -8."""
-    at = SIGNED.index("SIGN=ed25519:") + len("SIGN=ed25519:")
+def test_changed_signature_digit_is_rejected() -> None:
+    start = SIGNED_LICENSE.index("SIGN=ed25519:") + len("SIGN=ed25519:")
+    # The value has 64 hex digits of public key, a separator, and 128 digits of signature.
     for offset in [*range(0, 64, 7), *range(65, 193, 9), 192]:
-        digit = "0" if SIGNED[at + offset] != "0" else "1"
-        assert code(f"{SIGNED[: at + offset]}{digit}{SIGNED[at + offset + 1 :]}") == BAD_SIGNATURE
+        digit = "0" if SIGNED_LICENSE[start + offset] != "0" else "1"
+        assert (
+            rejection_code(
+                f"{SIGNED_LICENSE[: start + offset]}{digit}{SIGNED_LICENSE[start + offset + 1 :]}"
+            )
+            == BAD_SIGNATURE
+        )
 
 
 @pytest.mark.parametrize(
@@ -96,17 +106,16 @@ def test_any_digit_of_a_signature_counts() -> None:
         (" \\\n ", ""),
     ],
 )
-def test_an_administrator_may_change_what_is_not_signed(old: str, new: str) -> None:
-    """docs/reference/license-file.md, SIGN."""
-    assert old in SIGNED
-    assert code(SIGNED.replace(old, new)) is None
+def test_edit_to_unsigned_field_is_accepted(old: str, new: str) -> None:
+    """Administrators may change host names, ports and paths, for example."""
+    assert old in SIGNED_LICENSE
+    assert rejection_code(SIGNED_LICENSE.replace(old, new)) is None
 
 
-def test_the_order_of_the_server_lines_is_not_signed() -> None:
-    """T11, T12: the node handles files that differ in their order. This is not an alteration."""
-    lines = SIGNED.replace(" PRIMARY_IS_MASTER", "").splitlines(keepends=True)
+def test_reordered_server_lines_keep_signature_valid() -> None:
+    lines = SIGNED_LICENSE.replace(" PRIMARY_IS_MASTER", "").splitlines(keepends=True)
     for order in itertools.permutations(lines[:3]):
-        assert code("".join([*order, *lines[3:]])) is None
+        assert rejection_code("".join([*order, *lines[3:]])) is None
 
 
 @pytest.mark.parametrize(
@@ -119,37 +128,44 @@ def test_the_order_of_the_server_lines_is_not_signed() -> None:
         ("PRIMARY_IS_MASTER", "HEARTBEAT_INTERVAL=121", 1),
     ],
 )
-def test_a_node_refuses_server_lines_that_make_no_triad(old: str, new: str, line: int) -> None:
-    """T10, T12: not three SERVER lines, or PRIMARY_IS_MASTER on the wrong line."""
-    found = check_license_file(read(SIGNED.replace(old, new)), ["0A0027000002"])
-    assert found is not None
-    assert found.code == BAD_FILE
-    assert found.line == line
-    assert found.path is None
+def test_invalid_server_lines_are_rejected_with_line_number(old: str, new: str, line: int) -> None:
+    """Examples are two or four SERVER lines, or PRIMARY_IS_MASTER on the wrong line."""
+    rejection = check_license_file(
+        parse_license(SIGNED_LICENSE.replace(old, new)), ["0A0027000002"]
+    )
+    assert rejection is not None
+    assert rejection.code == BAD_FILE
+    assert rejection.line == line
+    assert rejection.path is None
 
 
-def test_an_invalid_feature_line_does_not_prevent_a_start() -> None:
-    """T12 lists the errors that prevent a start."""
-    assert code(f"{SIGNED}FEATURE B palisade x permanent 5 SIGN=1\nPAKAGE\n") is None
-
-
-def test_signatures_of_a_vendor_are_not_checked() -> None:
-    """docs/reference/license-file.md, SIGN: only the vendor can check its own signatures."""
-    assert code(PLAIN.replace("permanent 2", "permanent 2 SIGN=0123456789AB")) is None
+def test_invalid_feature_line_does_not_prevent_startup() -> None:
     assert (
-        code(
-            SIGNED.replace(
-                SIGNED[SIGNED.index("SIGN=") : SIGNED.index("\nINCR")], "SIGN=0123456789AB"
+        rejection_code(f"{SIGNED_LICENSE}FEATURE B palisade x permanent 5 SIGN=1\nPAKAGE\n") is None
+    )
+
+
+def test_foreign_signature_is_accepted_unless_mixed_with_ours() -> None:
+    """Only the vendor can verify its own signature format."""
+    assert (
+        rejection_code(UNSIGNED_LICENSE.replace("permanent 2", "permanent 2 SIGN=0123456789AB"))
+        is None
+    )
+    # Once any line has an Ed25519 signature, every line needs one.
+    assert (
+        rejection_code(
+            SIGNED_LICENSE.replace(
+                SIGNED_LICENSE[SIGNED_LICENSE.index("SIGN=") : SIGNED_LICENSE.index("\nINCR")],
+                "SIGN=0123456789AB",
             )
         )
         == BAD_SIGNATURE
-    )  # the other line has one of our signatures
+    )
 
 
-def test_without_the_extra_no_signature_is_checked(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The extra ``signing``."""
+def test_signatures_are_not_checked_without_cryptography(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "cryptography.exceptions", None)
-    assert find_tampered_lines(read(SIGNED.replace(" 5 ", " 6 "))) == []
+    assert find_tampered_lines(parse_license(SIGNED_LICENSE.replace(" 5 ", " 6 "))) == []
 
 
 @pytest.mark.parametrize(
@@ -162,29 +178,25 @@ def test_without_the_extra_no_signature_is_checked(monkeypatch: pytest.MonkeyPat
         ("permanent", "1-jan-2040"),
     ],
 )
-def test_signing_and_checking_agree(old: str, new: str) -> None:
-    """The signing and the checking code share nothing, and must agree."""
-    license_file = read(SIGNED.replace(old, new))
-    looked = [
+def test_client_and_server_detect_same_tampered_lines(old: str, new: str) -> None:
+    """The two verify signatures with independent code."""
+    license_file = parse_license(SIGNED_LICENSE.replace(old, new))
+    rejected_by_client = [
         line
         for line in license_file.features
         if check_signature(license_file, line) != SignatureStatus.VALID
     ]
-    assert looked == find_tampered_lines(license_file)
+    assert rejected_by_client == find_tampered_lines(license_file)
 
 
-# --- what is licensed -----------------------------------------------------------------------------
-
-
-def test_superseded_and_uncounted_lines_bring_no_seats() -> None:
-    """The parsed value says which line replaces which."""
-    license_file = read(
-        PLAIN.replace("FEATURE", "INCREMENT")
+def test_superseded_and_uncounted_lines_provide_no_seats() -> None:
+    license_file = parse_license(
+        UNSIGNED_LICENSE.replace("FEATURE", "INCREMENT")
         + "INCREMENT RISK_IND80 palisade 9.0 permanent 3 SUPERSEDE ISSUED=1-jan-2025\n"
         + "FEATURE FREE elsewhere 9.0 permanent uncounted HOSTID=ANY\n"
     )
     lines = build_pool_lines(license_file)
-    assert {name: [line.seats for line in each] for name, each in lines.items()} == {
+    assert {name: [line.seats for line in pool] for name, pool in lines.items()} == {
         "RISK_IND80": [3]
     }
     assert list(find_unserved_lines(license_file)) == [
@@ -194,21 +206,19 @@ def test_superseded_and_uncounted_lines_bring_no_seats() -> None:
     ]
 
 
-def test_the_feature_line_that_counts_is_the_first_in_force() -> None:
-    """A new FEATURE line replaces the old one."""
-    license_file = read(
-        f"{PLAIN}FEATURE RISK_IND80 palisade 9.0 permanent 3 SUPERSEDE START=1-jan-2025"
+def test_superseding_feature_line_replaces_earlier_lines() -> None:
+    license_file = parse_license(
+        f"{UNSIGNED_LICENSE}FEATURE RISK_IND80 palisade 9.0 permanent 3 SUPERSEDE START=1-jan-2025"
     )
     assert [line.seats for line in build_pool_lines(license_file)["RISK_IND80"]] == [3]
 
 
-def test_a_common_vendor_daemon_serves_lines_of_other_vendors() -> None:
-    """Lines with AUTH= need a VENDOR line, but not one of their vendor's name."""
-    other = "INCREMENT GAS elsewhere 9.0 permanent 3 AUTH={ elsewhere=( SIGN=12 ) }\n"
-    [line] = build_pool_lines(read(PLAIN + other))["GAS"]
+def test_common_vendor_daemon_serves_other_vendors_lines() -> None:
+    """A line with AUTH= needs a VENDOR line, but its name may differ."""
+    other_vendor_line = "INCREMENT GAS elsewhere 9.0 permanent 3 AUTH={ elsewhere=( SIGN=12 ) }\n"
+    [line] = build_pool_lines(parse_license(UNSIGNED_LICENSE + other_vendor_line))["GAS"]
     assert line.seats == 3
     assert line.vendor == "palisade"
-    assert "GAS" not in build_pool_lines(read(PLAIN.replace("VENDOR", "#") + other))
-
-
-# ---------------------------------------------------------------------------------------------- T11
+    assert "GAS" not in build_pool_lines(
+        parse_license(UNSIGNED_LICENSE.replace("VENDOR", "#") + other_vendor_line)
+    )

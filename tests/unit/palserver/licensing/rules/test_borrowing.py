@@ -1,4 +1,4 @@
-"""Borrowed seats at the servers (B1, B4, B6): who may borrow, until when, and what is kept."""
+"""Who may borrow seats, for how long, and how the servers keep them (B1, B4, B6)."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ HOUR_S = 3600.0
 DAY_S = 24 * HOUR_S
 
 
-class Borrowers:
-    """A virtual triad with a pool of two seats, and those who borrow from it."""
+class TriadBorrowClient:
+    """A client of its own simulated triad, which has two seats of RISK."""
 
     def __init__(
         self, *, lines: tuple[PoolLicenseLine, ...] = (), grants: str = "replicated"
@@ -41,97 +41,99 @@ class Borrowers:
         self.triad.advance_until_serving(0.1)
         self.triad.advance(0.5)
 
-    def ask(self, request: Checkout | Renew | Return | Usage) -> Answer:
-        """Send a request to the master, and wait for the answer."""
+    def request(self, request: Checkout | Renew | Return | Usage) -> Answer:
+        """Send a request to the master, and return its response."""
         master = self.triad.master()
         assert master is not None
         token = self.triad.send_request(master, request)
         self.triad.advance(0.005)
         return self.triad.responses[token]
 
-    def borrow(self, name: str, for_s: float = HOUR_S, user: str = "ann") -> Answer:
-        """Borrow a seat under an id."""
+    def borrow(self, checkout_id: str, for_s: float = HOUR_S, user: str = "ann") -> Answer:
+        """Request to borrow one seat for ``for_s`` seconds."""
         holder = {"user": user, "host": "pc"}
-        return self.ask(
-            Checkout(id=name, feature="RISK", version="0", count=1, holder=holder, for_s=for_s)
+        return self.request(
+            Checkout(
+                id=checkout_id, feature="RISK", version="0", count=1, holder=holder, for_s=for_s
+            )
         )
 
-    def take(self, name: str) -> int:
-        """Return the status of a checkout."""
+    def checkout(self, checkout_id: str) -> int:
+        """Request a lease for the user eve, and return the HTTP status."""
         holder = {"user": "eve", "host": "pc"}
-        return self.ask(
-            Checkout(id=name, feature="RISK", version="0", count=1, holder=holder)
+        return self.request(
+            Checkout(id=checkout_id, feature="RISK", version="0", count=1, holder=holder)
         ).status
 
-    def reload(self, *lines: str) -> None:
-        """Let all nodes apply an options file."""
+    def reload_options(self, *lines: str) -> None:
+        """Apply an options file with these lines on all nodes."""
         options = read_options_file("\n".join(lines).encode())
         assert not options.problems
         for role in Role:
             self.triad._handle(role, ReloadOptions(options=options))
 
 
-def borrowed_s(answer: Answer) -> float:
-    """Return for how long the seat was borrowed."""
-    assert answer.status == 201, answer.body
+def borrow_period_s(response: Answer) -> float:
+    """Assert that a borrow request was granted, and return its period in seconds."""
+    assert response.status == 201, response.body
     until, since = (
-        datetime.fromisoformat(str(answer.body[name])) for name in ("borrowed_until", "granted_at")
+        datetime.fromisoformat(str(response.body[field]))
+        for field in ("borrowed_until", "granted_at")
     )
     return (until - since).total_seconds()
 
 
-def test_a_borrowed_seat_needs_no_renewal_and_comes_back_at_its_end() -> None:
-    """B1: it leaves the pool until the instant that the server chose."""
-    borrowers = Borrowers()
-    assert borrowed_s(borrowers.borrow("a", 100)) == 100
-    assert borrowers.take("b") == 201
-    borrowers.triad.advance(50)
-    assert [borrowers.take("c"), borrowers.take("d")] == [201, 409]
-    # One ttl for clocks that differ.
-    borrowers.triad.advance(50 + with_drift_margin_s(TTL_S))
-    assert [borrowers.take("e"), borrowers.take("f")] == [201, 201]
+def test_borrowed_seat_is_held_without_renewal_until_expiry() -> None:
+    """The pool has two seats, and leases expire within seconds unless they are renewed."""
+    client = TriadBorrowClient()
+    assert borrow_period_s(client.borrow("a", 100)) == 100
+    assert client.checkout("b") == 201
+    client.triad.advance(50)
+    assert [client.checkout("c"), client.checkout("d")] == [201, 409]
+    # The server keeps the seat for one more TTL, in case the borrower's clock is behind.
+    client.triad.advance(50 + with_drift_margin_s(TTL_S))
+    assert [client.checkout("e"), client.checkout("f")] == [201, 201]
 
 
-def test_a_borrowed_seat_survives_failovers_and_restarts() -> None:
-    """B1, B6: also the loss of the master with its disk."""
-    borrowers = Borrowers()
-    triad = borrowers.triad
-    first = borrowers.borrow("a").body
+def test_borrowed_seat_survives_disk_loss_and_restart() -> None:
+    client = TriadBorrowClient()
+    triad = client.triad
+    original_grant = client.borrow("a").body
     triad.wipe_disk(PRIMARY)
     triad.advance_until_serving(5)
     triad.advance(3 * TTL_S)
-    again = borrowers.borrow("a")
-    assert again.status == 200
-    assert again.body["borrowed_until"] == first["borrowed_until"]
+    retry = client.borrow("a")
+    assert retry.status == 200
+    assert retry.body["borrowed_until"] == original_grant["borrowed_until"]
     triad.crash(SECONDARY)
     triad.crash(TERTIARY)
     triad.start(SECONDARY, TERTIARY)
     triad.advance_until_serving(10)
     triad.advance(3 * TTL_S)
-    assert [borrowers.take("b"), borrowers.take("c")] == [201, 409]
+    # One of the two seats is still borrowed.
+    assert [client.checkout("b"), client.checkout("c")] == [201, 409]
 
 
-def test_a_borrowed_seat_can_be_returned_early_but_not_renewed() -> None:
-    """B3."""
-    borrowers = Borrowers()
-    borrowers.borrow("a")
-    results = borrowers.ask(Renew(ids=("a",))).body["results"]
+def test_borrowed_seat_can_be_checked_in_but_not_renewed() -> None:
+    client = TriadBorrowClient()
+    client.borrow("a")
+    results = client.request(Renew(ids=("a",))).body["results"]
     assert isinstance(results, dict)
-    assert results["a"]["code"] == -41
-    assert borrowers.ask(Return(ids=("a",))).body["results"] == {"a": True}
-    assert [borrowers.take("b"), borrowers.take("c")] == [201, 201]
-    assert borrowers.borrow("a").status == 410
+    assert results["a"]["code"] == -41  # Unknown lease.
+    assert client.request(Return(ids=("a",))).body["results"] == {"a": True}
+    # Both seats are free again, and the ID cannot be reused.
+    assert [client.checkout("b"), client.checkout("c")] == [201, 201]
+    assert client.borrow("a").status == 410
 
 
-def test_a_lease_and_a_borrowed_seat_do_not_turn_into_each_other() -> None:
-    """G3: one id is one request."""
-    borrowers = Borrowers()
-    assert borrowers.take("a") == 201
-    assert borrowers.borrow("a", user="eve").status == 422
+def test_borrow_request_with_id_of_active_lease_is_rejected() -> None:
+    client = TriadBorrowClient()
+    assert client.checkout("a") == 201
+    assert client.borrow("a", user="eve").status == 422
 
 
 @pytest.mark.parametrize(
-    "option, code",
+    "option, error_code",
     [
         ("EXCLUDE_BORROW RISK USER ann", -38),
         ("INCLUDE_BORROW RISK USER bob", -39),
@@ -140,55 +142,56 @@ def test_a_lease_and_a_borrowed_seat_do_not_turn_into_each_other() -> None:
         ("EXCLUDE RISK USER ann", -38),
     ],
 )
-def test_the_options_file_says_who_may_borrow(option: str, code: int) -> None:
-    """B4: with FLEXnet's numbers."""
-    borrowers = Borrowers()
-    borrowers.reload(option)
-    assert borrowers.borrow("a").body["code"] == code
-    assert borrowers.take("b") == 201
+def test_options_rule_denies_borrow_but_not_other_users_lease(option: str, error_code: int) -> None:
+    client = TriadBorrowClient()
+    client.reload_options(option)
+    assert client.borrow("a").body["code"] == error_code
+    assert client.checkout("b") == 201
 
 
-def test_the_lowwater_mark_counts_borrowed_seats_only() -> None:
-    """B4: BORROW_LOWWATER."""
-    borrowers = Borrowers()
-    borrowers.reload("BORROW_LOWWATER RISK 1")
-    assert borrowers.borrow("a").status == 201
-    assert borrowers.borrow("b").body["code"] == -117
-    assert borrowers.take("c") == 201
+def test_borrow_lowwater_keeps_last_seat_for_leases() -> None:
+    """The pool has two seats. Error -117 means that the seat cannot be borrowed."""
+    client = TriadBorrowClient()
+    client.reload_options("BORROW_LOWWATER RISK 1")
+    assert client.borrow("a").status == 201
+    assert client.borrow("b").body["code"] == -117
+    assert client.checkout("c") == 201
 
 
-def test_the_shortest_time_counts() -> None:
-    """B1: what was asked, BORROW, MAX_BORROW_HOURS, and the end of the license."""
-    borrowers = Borrowers()
-    assert borrowed_s(borrowers.borrow("a", 30 * DAY_S)) == 7 * DAY_S
-    borrowers.ask(Return(ids=("a",)))
-    borrowers.reload("MAX_BORROW_HOURS RISK 5")
-    assert borrowed_s(borrowers.borrow("b", DAY_S)) == 5 * HOUR_S
+def test_borrow_period_is_capped_by_default_options_and_license() -> None:
+    client = TriadBorrowClient()
+    assert borrow_period_s(client.borrow("a", 30 * DAY_S)) == 7 * DAY_S
+    client.request(Return(ids=("a",)))
+    client.reload_options("MAX_BORROW_HOURS RISK 5")
+    assert borrow_period_s(client.borrow("b", DAY_S)) == 5 * HOUR_S
     line = PoolLicenseLine(version="9", seats=2, max_borrow_s=2 * HOUR_S)
-    assert borrowed_s(Borrowers(lines=(line,)).borrow("a", DAY_S)) == 2 * HOUR_S
-    ending = PoolLicenseLine(version="9", seats=2, max_borrow_s=DAY_S, until_s=2000.0)
-    assert borrowed_s(Borrowers(lines=(ending,)).borrow("a", DAY_S)) < 1000
+    assert borrow_period_s(TriadBorrowClient(lines=(line,)).borrow("a", DAY_S)) == 2 * HOUR_S
+    # The simulated wall clock is already past 1000 s.
+    expiring_line = PoolLicenseLine(version="9", seats=2, max_borrow_s=DAY_S, until_s=2000.0)
+    assert borrow_period_s(TriadBorrowClient(lines=(expiring_line,)).borrow("a", DAY_S)) < 1000
 
 
-def test_only_the_seats_of_lines_with_borrow_can_be_borrowed() -> None:
-    """B1: the keyword BORROW."""
-    plain = PoolLicenseLine(version="9", seats=1)
-    assert Borrowers(lines=(plain, plain)).borrow("a").body["code"] == -117
-    borrowers = Borrowers(lines=(plain, PoolLicenseLine(version="9", seats=1, max_borrow_s=DAY_S)))
-    assert borrowers.borrow("a").status == 201
-    assert borrowers.borrow("b").body["code"] == -4
+def test_only_seats_of_borrowable_lines_can_be_borrowed() -> None:
+    """Error -117 means that borrowing is not allowed, and -4 that all suitable seats are taken."""
+    plain_line = PoolLicenseLine(version="9", seats=1)
+    assert TriadBorrowClient(lines=(plain_line, plain_line)).borrow("a").body["code"] == -117
+    client = TriadBorrowClient(
+        lines=(plain_line, PoolLicenseLine(version="9", seats=1, max_borrow_s=DAY_S))
+    )
+    assert client.borrow("a").status == 201
+    assert client.borrow("b").body["code"] == -4
 
 
-def test_servers_that_forget_their_seats_lend_none() -> None:
-    """G5: the next master would grant the seat again."""
-    assert Borrowers(grants="flexnet").borrow("a").body["code"] == -117
+def test_borrowing_is_denied_when_grants_are_not_replicated() -> None:
+    """In "flexnet" mode a new master starts empty, so it would grant the borrowed seat again."""
+    assert TriadBorrowClient(grants="flexnet").borrow("a").body["code"] == -117
 
 
-def test_usage_shows_a_borrowed_seat_as_lingering() -> None:
-    """B4: as lmstat does."""
-    borrowers = Borrowers()
-    borrowers.borrow("a", 100)
-    pools = borrowers.ask(Usage(shows_ids=False)).body["features"]
+def test_usage_lists_borrowed_seat_as_lingering() -> None:
+    """FLEXnet's lmstat does the same."""
+    client = TriadBorrowClient()
+    client.borrow("a", 100)
+    pools = client.request(Usage(shows_ids=False)).body["features"]
     assert isinstance(pools, list)
     (seat,) = pools[0]["lingering"]
     assert pools[0]["in_use"] == 1
@@ -198,15 +201,14 @@ def test_usage_shows_a_borrowed_seat_as_lingering() -> None:
     assert seat["id"].startswith("seat-")
 
 
-def test_borrow_is_read_from_the_license_file() -> None:
-    """B1: ``BORROW`` alone is a week."""
+def test_borrow_keyword_is_parsed_as_hours_and_defaults_to_one_week() -> None:
     text = (
         "SERVER a ANY 1\nSERVER b ANY 2\nSERVER c ANY 3\nVENDOR v\nFEATURE A v 1 permanent 1\n"
         "FEATURE B v 1 permanent 1 BORROW\nFEATURE C v 1 permanent 1 BORROW=3\n"
     )
     lines = build_pool_lines(read_license_file(text.encode()))
-    assert [lines[name][0].max_borrow_s for name in "ABC"] == [0, 7 * DAY_S, 3 * HOUR_S]
-    wrong = read_license_file(text.replace("BORROW=3", "BORROW=long").encode())
-    assert [problem.message for problem in wrong.errors] == [
+    assert [lines[feature][0].max_borrow_s for feature in "ABC"] == [0, 7 * DAY_S, 3 * HOUR_S]
+    invalid_license = read_license_file(text.replace("BORROW=3", "BORROW=long").encode())
+    assert [problem.message for problem in invalid_license.errors] == [
         "BORROW must be a number of hours, got long."
     ]

@@ -1,15 +1,15 @@
-"""A rule works as its author meant, or is reported with its line."""
+"""How names in options file rules match clients, and warnings for names that cannot match."""
 
 import pytest
 
 from palclient import read_options_file
 from tests.support.simulated.dispatcher import DAY_S, DispatcherHarness
 
-POOL = "FEATURE A acme 2.0 permanent 5"
+LICENSE_LINE = "FEATURE A acme 2.0 permanent 5"
 
 
 @pytest.mark.parametrize(
-    "rule, who, is_meant",
+    "target, holder, matches",
     [
         ("HOST ws12", "ann@ws12.corp.example", True),
         ("HOST ws1*", "ann@ws12.corp.example", True),
@@ -34,17 +34,17 @@ POOL = "FEATURE A acme 2.0 permanent 5"
         ("GROUP g\nGROUP g bob \\\n  max linger \\\n  cy", "cy@pc", True),
     ],
 )
-def test_whom_a_name_means(rule, who, is_meant):
-    assert read_options_file(f"EXCLUDE A {rule}".encode()).problems == ()
-    assert DispatcherHarness(POOL, f"EXCLUDE A {rule}").checkout("1", who) == (
-        "excluded" if is_meant else 201
+def test_include_and_exclude_apply_only_to_matching_holder(target, holder, matches):
+    assert read_options_file(f"EXCLUDE A {target}".encode()).problems == ()
+    assert DispatcherHarness(LICENSE_LINE, f"EXCLUDE A {target}").checkout("1", holder) == (
+        "excluded" if matches else 201
     )
-    included = DispatcherHarness(POOL, f"INCLUDE A {rule}").checkout("1", who)
-    assert included == (201 if is_meant else "not-included")
+    include_result = DispatcherHarness(LICENSE_LINE, f"INCLUDE A {target}").checkout("1", holder)
+    assert include_result == (201 if matches else "not-included")
 
 
 @pytest.mark.parametrize("line", ["max 2 A USER bob", "MAX 2 A USER bob"])
-def test_an_option_after_a_stray_backslash_stays_an_option(line):
+def test_rule_after_stray_backslash_is_parsed_with_warning(line):
     options = read_options_file(f"GROUP g ann \\\n{line}".encode())
     assert options.members("GROUP", "g") == ("ann",)
     assert len(options.rules) == 1
@@ -52,7 +52,7 @@ def test_an_option_after_a_stray_backslash_stays_an_option(line):
 
 
 @pytest.mark.parametrize(
-    "line, words",
+    "line, expected_text",
     [
         (b"EXCLUDE A HOST 10.2.0.0/16", "Netmasks"),
         (b"HOST_GROUP h 10.2.0.1-10.2.0.40", "ranges"),
@@ -73,15 +73,15 @@ def test_an_option_after_a_stray_backslash_stays_an_option(line):
         ("EXCLUDE A USER s\u00f8ren\n# ".encode() + b"\xe5r", "UTF-8"),
     ],
 )
-def test_a_name_that_matches_nobody_is_a_warning_with_its_line(line, words):
-    """Not an error: the file has been served before."""
+def test_name_that_cannot_match_gives_warning_with_line_number(line, expected_text):
+    """It must not be an error, because earlier releases accepted such files."""
     (problem,) = read_options_file(b"GROUP staff ann bob\n" + line).problems
     assert problem.line == 2
     assert problem.severity == "warning"
-    assert words in str(problem)
+    assert expected_text in str(problem)
 
 
-def test_ordinary_names_get_no_warning():
+def test_valid_names_give_no_warning():
     text = (
         'GROUP ann ann "Bo Li" o\'neil a.b-c svc$ s\u00f8ren\n'
         "HOST_GROUP h pc-1-2 10-20 ws_1.corp.example 10.* *.*.*.* 10.0.0.1 fe80::1 fec0:* *\n"
@@ -94,8 +94,8 @@ def test_ordinary_names_get_no_warning():
 @pytest.mark.parametrize(
     "options", ["INCLUDE A USER cy", "EXCLUDEALL HOST ws*", "MAX 0 A USER Cy", "RESERVE 5 A USER x"]
 )
-def test_a_denial_names_its_line_and_what_the_server_saw(options):
-    master = DispatcherHarness(POOL, options)
+def test_denial_reports_options_line_and_client_identity(options):
+    master = DispatcherHarness(LICENSE_LINE, options)
     assert master.checkout("1", "Cy@ws12", version="1.5", address="::ffff:10.2.0.7") != 201
     assert "line 1" in master.last_response["detail"].lower()
     assert "user 'Cy', host 'ws12', address 10.2.0.7, version 1.5" in master.last_response["detail"]
@@ -104,14 +104,15 @@ def test_a_denial_names_its_line_and_what_the_server_saw(options):
 @pytest.mark.parametrize(
     "rule, address", [("10.2.0.7", "10.2.0.7:50123"), ("2001:db8::7", "[2001:db8::7]:50123")]
 )
-def test_a_port_that_a_proxy_adds_to_the_address_passes_no_rule(rule, address):
+def test_exclude_rule_matches_address_with_port(rule, address):
+    """A proxy may append the client's port to the forwarded address."""
     assert (
-        DispatcherHarness(POOL, f"EXCLUDE A INTERNET {rule}").checkout("1", address=address)
+        DispatcherHarness(LICENSE_LINE, f"EXCLUDE A INTERNET {rule}").checkout("1", address=address)
         == "excluded"
     )
 
 
-def test_the_last_day_of_a_license_is_said_to_be_in_utc():
+def test_expired_denial_reports_last_day_in_utc():
     master = DispatcherHarness("FEATURE A acme 1 1-jan-2030 5")
     master.advance(DAY_S + 1800)
     assert master.checkout("1") == "expired"

@@ -1,4 +1,4 @@
-"""Refusals by the options file (G7) and license lines: -10, -21, -31, -38, -39, -87, -101."""
+"""INCLUDE, EXCLUDE, MAX, RESERVE and LINGER rules in the options file (G7)."""
 
 from __future__ import annotations
 
@@ -23,37 +23,34 @@ from palserver.model.timing import with_drift_margin_s
 from tests.support.simulated.dispatcher import DispatcherHarness
 from tests.support.simulated.fake_triad import PRIMARY, SECONDARY, TTL_S, SimulatedFakeTriad
 
-POOL = "RISK"
+FEATURE = "RISK"
 
 
-def options(*lines: str) -> OptionsFile:
-    """Parse an options file without errors."""
-    read = read_options_file("\n".join(lines).encode())
-    assert not read.errors
-    return read
+def parse_options(*lines: str) -> OptionsFile:
+    """Parse these lines as an options file, and assert that it has no errors."""
+    options_file = read_options_file("\n".join(lines).encode())
+    assert not options_file.errors
+    return options_file
 
 
-def holder_of(text: str) -> dict[str, object]:
-    """Return the holder for ``user@host``."""
+def parse_holder(text: str) -> dict[str, object]:
+    """Convert ``user`` or ``user@host`` to the holder fields of a checkout."""
     user, _, host = text.partition("@")
     return {"user": user, "host": host or "pc"}
 
 
-# --- the lists ------------------------------------------------------------------------------------
-
-
-def barred(
-    lines: Iterable[str], holder: str, feature: str = POOL, versions: Iterable[str] = ()
+def access_error_code(
+    lines: Iterable[str], holder: str, feature: str = FEATURE, licensed_versions: Iterable[str] = ()
 ) -> object:
-    """Return the code of the refusal that does not depend on free seats, or None."""
-    refused = OptionsFileRuleIndex(options(*lines), {POOL: frozenset(versions)}).check_access(
-        feature, holder_of(holder)
-    )
-    return refused and refused.body["code"]
+    """Return the error code if these INCLUDE and EXCLUDE lines deny ``holder``, or else None."""
+    denial = OptionsFileRuleIndex(
+        parse_options(*lines), {FEATURE: frozenset(licensed_versions)}
+    ).check_access(feature, parse_holder(holder))
+    return denial and denial.body["code"]
 
 
 @pytest.mark.parametrize(
-    "lines, ann, bob",
+    "lines, ann_error, bob_error",
     [
         ([], None, None),
         (["EXCLUDE RISK USER ann"], -38, None),
@@ -73,22 +70,25 @@ def barred(
         (["EXCLUDE RISK INTERNET 10.*.*.*"], None, None),
     ],
 )
-def test_include_and_exclude_lists(lines: list[str], ann: object, bob: object) -> None:
-    """G7: EXCLUDE is checked first. An INCLUDE list excludes everyone who is not on it."""
-    assert barred(lines, "ann@pc7") == ann
-    assert barred(lines, "bob@pc8") == bob
+def test_include_and_exclude_lists_decide_access(
+    lines: list[str], ann_error: object, bob_error: object
+) -> None:
+    """EXCLUDE is checked first. An INCLUDE list denies everyone who is not on it."""
+    assert access_error_code(lines, "ann@pc7") == ann_error
+    assert access_error_code(lines, "bob@pc8") == bob_error
 
 
-def test_a_rule_for_one_version_holds_where_a_license_line_has_it() -> None:
-    """docs/reference/options-file.md."""
+def test_version_rule_applies_only_if_that_version_is_licensed() -> None:
     rule = ["EXCLUDE RISK:VERSION=8.0 USER ann"]
-    assert barred(rule, "ann", versions=["8.0", "9.0"]) == -38
-    assert barred(rule, "ann", versions=["9.0"]) is None
-    assert barred(["EXCLUDE RISK:KEY=8.0 USER ann"], "ann", versions=["8.0"]) is None
+    assert access_error_code(rule, "ann", licensed_versions=["8.0", "9.0"]) == -38
+    assert access_error_code(rule, "ann", licensed_versions=["9.0"]) is None
+    assert (
+        access_error_code(["EXCLUDE RISK:KEY=8.0 USER ann"], "ann", licensed_versions=["8.0"])
+        is None
+    )
 
 
-def test_max_counts_the_seats_of_all_users_it_applies_to() -> None:
-    """G7: MAX for a user, or for a group; -87."""
+def test_group_max_counts_seats_of_all_members() -> None:
     limits = "GROUP staff ann bob\nMAX 1 A USER ann\nMAX 2 A GROUP staff"
     master = DispatcherHarness(
         "FEATURE A acme 1 permanent 20\nFEATURE B acme 1 permanent 9", limits
@@ -98,15 +98,16 @@ def test_max_counts_the_seats_of_all_users_it_applies_to() -> None:
         201,
         "over-max",
     ]
-    assert [master.last_response[name] for name in ("code", "in_use", "total")] == [-87, 1, 1]
+    assert [master.last_response[field] for field in ("code", "in_use", "total")] == [-87, 1, 1]
     assert master.checkout("4", "bob") == "over-max"
     assert master.last_response["in_use"] == 2
+    # Other users and other features are not limited.
     assert master.checkout("5", "carl", count=9) == 201
     assert master.checkout("6", "ann", "B", 9) == 201
 
 
 @pytest.mark.parametrize(
-    "own, holders, kept",
+    "reserved_for_ann, holders, still_reserved",
     [
         (2, "", 3),
         (2, "ann ann ann carl", 0),
@@ -116,17 +117,17 @@ def test_max_counts_the_seats_of_all_users_it_applies_to() -> None:
         (1, "bob ann", 0),
     ],
 )
-def test_a_seat_uses_one_reservation_whoever_came_first(own: int, holders: str, kept: int) -> None:
-    """G7: ann could use both. Bob, who has one reservation, is served before her."""
-    rules = f"GROUP staff ann bob\nRESERVE 1 A GROUP staff\nRESERVE {own} A USER ann"
+def test_held_seat_uses_one_reservation_regardless_of_order(
+    reserved_for_ann: int, holders: str, still_reserved: int
+) -> None:
+    """Ann matches both rules and Bob only the group's, so Bob is charged to that one first."""
+    rules = f"GROUP staff ann bob\nRESERVE 1 A GROUP staff\nRESERVE {reserved_for_ann} A USER ann"
     master = DispatcherHarness("FEATURE A acme 1 permanent 9", rules)
     assert {201} >= {master.checkout(str(n), user) for n, user in enumerate(holders.split())}
-    assert master.service.summarize_pools(0.0)[0]["reserved"] == kept
+    assert master.service.summarize_pools(0.0)[0]["reserved"] == still_reserved
 
 
-# --- license lines --------------------------------------------------------------------------------
-
-LINES = (
+LICENSE_LINES = (
     PoolLicenseLine(version="8.0", seats=2, until_s=100),
     PoolLicenseLine(version="9.5", seats=1, from_s=50),
     PoolLicenseLine(version="8.0", seats=1),
@@ -134,7 +135,7 @@ LINES = (
 
 
 @pytest.mark.parametrize(
-    "version, now, seats",
+    "version, now, seat_mask",
     [
         ("0", 0, 0b1011),
         ("8.0", 60, 0b1111),
@@ -145,197 +146,201 @@ LINES = (
         ("8a", 60, 0),
     ],
 )
-def test_each_license_line_is_valid_for_its_versions_and_dates(
-    version: str, now: float, seats: int
+def test_seats_are_valid_only_for_their_versions_and_dates(
+    version: str, now: float, seat_mask: int
 ) -> None:
-    """-10, -21, -31, for each seat. Version 8.10 equals 8.1."""
-    spans = [span for span in valid_spans(LINES, now) if covers_version(span.line, version)]
-    assert sum(1 << index for span in spans for index in span.seats) == seats
-    assert (deny_if_unlicensed(POOL, LINES, version, now) is None) == bool(seats)
+    """Bit n of ``seat_mask`` is set if seat n can run ``version`` at the time ``now``."""
+    spans = [span for span in valid_spans(LICENSE_LINES, now) if covers_version(span.line, version)]
+    assert sum(1 << index for span in spans for index in span.seats) == seat_mask
+    assert (deny_if_unlicensed(FEATURE, LICENSE_LINES, version, now) is None) == bool(seat_mask)
 
 
-def test_lines_that_are_not_valid_now_issue_no_seats() -> None:
-    """A usage report counts neither expired nor future lines."""
-    assert [summarize_pool(LINES, now)["total"] for now in (0, 60, 100)] == [3, 4, 2]
+def test_pool_total_excludes_expired_and_future_lines() -> None:
+    """Two seats expire at time 100, one starts at 50, and one is always valid."""
+    assert [summarize_pool(LICENSE_LINES, now)["total"] for now in (0, 60, 100)] == [3, 4, 2]
 
 
 @pytest.mark.parametrize(
     "version, now, code", [("9.6", 60, -21), ("8.1", 0, -31), ("x", 60, -21), ("8.0", 60, None)]
 )
-def test_the_error_code_says_why_no_license_line_is_valid(
+def test_denial_code_gives_reason_why_no_line_is_valid(
     version: str, now: float, code: int | None
 ) -> None:
-    """-21 takes precedence over -31, and -31 over -10."""
-    refused = deny_if_unlicensed(POOL, LINES, version, now)
-    assert (refused and refused.body["code"]) == code
+    """Version too new (-21) takes precedence over not started (-31), and that over expired."""
+    denial = deny_if_unlicensed(FEATURE, LICENSE_LINES, version, now)
+    assert (denial and denial.body["code"]) == code
 
 
-def test_a_license_is_valid_until_the_end_of_its_last_day() -> None:
-    """-10."""
+def test_license_is_valid_until_end_of_last_day() -> None:
     line = PoolLicenseLine(version="1", seats=1, until_s=86400)
-    assert deny_if_unlicensed(POOL, [line], "1", 86399.9) is None
-    refused = deny_if_unlicensed(POOL, [line], "1", 86400)
-    assert refused is not None
-    assert refused.body["code"] == -10
-    assert "1970-01-01 UTC" in str(refused.body["detail"])
+    assert deny_if_unlicensed(FEATURE, [line], "1", 86399.9) is None
+    denial = deny_if_unlicensed(FEATURE, [line], "1", 86400)
+    assert denial is not None
+    assert denial.body["code"] == -10
+    assert "1970-01-01 UTC" in str(denial.body["detail"])
 
 
-# --- at a serving master --------------------------------------------------------------------------
-
-
-class Counter:
-    """Clients of a virtual triad with an options file and ``seats`` in the pool."""
+class TriadCheckoutClient:
+    """A client of its own simulated triad, which has these options ``lines`` and ``seats``."""
 
     def __init__(self, *lines: str, seats: int = 3) -> None:
-        self.triad = SimulatedFakeTriad(features={POOL: seats})
+        self.triad = SimulatedFakeTriad(features={FEATURE: seats})
         self.triad.start(*Role)
         self.triad.advance_until_serving(0.1)
         self.triad.advance(0.5)
         self.reread(*lines)
 
     def reread(self, *lines: str) -> None:
-        """Let all nodes read another options file."""
+        """Apply an options file with these lines on all nodes."""
         for role in Role:
-            self.triad._handle(role, ReloadOptions(options=options(*lines)))
+            self.triad._handle(role, ReloadOptions(options=parse_options(*lines)))
 
-    def do(self, request: Request) -> Answer:
-        """Send a request to the master, and wait for the answer."""
+    def request(self, request: Request) -> Answer:
+        """Send a request to the master, and return its response."""
         master = self.triad.master()
         assert master is not None
         token = self.triad.send_request(master, request)
         self.triad.advance(0.005)
         return self.triad.responses[token]
 
-    def take(self, name: str, holder: str, *, count: int = 1, queue: bool = False) -> int:
-        """Return the status of a checkout, or the code of its refusal."""
-        answer = self.do(
+    def checkout(self, lease_id: str, holder: str, *, count: int = 1, queue: bool = False) -> int:
+        """Request seats, and return the HTTP status, or the FLEXnet error code if denied."""
+        response = self.request(
             Checkout(
-                id=name,
-                feature=POOL,
+                id=lease_id,
+                feature=FEATURE,
                 version="0",
                 count=count,
-                holder=holder_of(holder),
+                holder=parse_holder(holder),
                 queue=queue,
             )
         )
-        code: Any = answer.body.get("code", answer.status)
+        code: Any = response.body.get("code", response.status)
         return int(code)
 
-    def give(self, name: str) -> Answer:
-        """Return a checkout to the pool."""
-        return self.do(Return(ids=(name,)))
+    def checkin(self, lease_id: str) -> Answer:
+        """Check in a lease, and return the response."""
+        return self.request(Return(ids=(lease_id,)))
 
     @property
-    def pool(self) -> dict[str, Any]:
-        """Return the usage of the pool."""
-        pools: Any = self.do(Usage()).body["features"]
+    def pool_usage(self) -> dict[str, Any]:
+        """Request the usage report, and return the entry of its only feature."""
+        pools: Any = self.request(Usage()).body["features"]
         return dict(pools[0])
 
 
-def test_the_rest_is_reserved_for_others() -> None:
-    """G7: -101 while seats are free, -4 when there are none."""
-    counter = Counter("RESERVE 2 RISK USER ann")
-    assert counter.pool["reserved"] == 2
-    assert counter.take("1", "bob") == 201
-    assert counter.take("2", "bob") == -101
-    assert [counter.take("3", "ann"), counter.take("4", "ann")] == [201, 201]
-    assert counter.pool["reserved"] == 0
-    assert counter.pool["in_use"] == 3
-    assert counter.take("5", "bob") == -4
+def test_reserved_seats_are_denied_to_other_users() -> None:
+    """The pool has three seats."""
+    client = TriadCheckoutClient("RESERVE 2 RISK USER ann")
+    assert client.pool_usage["reserved"] == 2
+    assert client.checkout("1", "bob") == 201
+    assert client.checkout("2", "bob") == -101
+    assert [client.checkout("3", "ann"), client.checkout("4", "ann")] == [201, 201]
+    assert client.pool_usage["reserved"] == 0
+    assert client.pool_usage["in_use"] == 3
+    assert client.checkout("5", "bob") == -4
 
 
-def test_nobody_holds_more_than_max() -> None:
-    """G7: -87, with the seats in use and the limit."""
-    counter = Counter("MAX 1 RISK USER ann")
+def test_max_rule_limits_concurrent_seats_of_user() -> None:
+    client = TriadCheckoutClient("MAX 1 RISK USER ann")
     assert [
-        counter.take("1", "ann"),
-        counter.take("1", "ann"),
-        counter.take("2", "ann"),
-        counter.take("3", "bob"),
+        client.checkout("1", "ann"),
+        client.checkout("1", "ann"),
+        client.checkout("2", "ann"),
+        client.checkout("3", "bob"),
     ] == [201, 200, -87, 201]
-    counter.give("1")
-    assert counter.take("4", "ann") == 201
+    client.checkin("1")
+    assert client.checkout("4", "ann") == 201
 
 
-def test_the_lists_are_checked_before_the_pool_and_existing_leases_stay() -> None:
-    """G7: -38 and -39 for new checkouts. An existing lease continues after a reread."""
-    counter = Counter(seats=1)
-    assert counter.take("1", "ann") == 201
-    counter.reread("EXCLUDE RISK USER ann", "INCLUDE RISK USER carl")
-    assert [counter.take("2", "ann"), counter.take("3", "bob"), counter.take("4", "carl")] == [
+def test_new_access_rules_deny_checkouts_but_keep_existing_leases() -> None:
+    client = TriadCheckoutClient(seats=1)
+    assert client.checkout("1", "ann") == 201
+    client.reread("EXCLUDE RISK USER ann", "INCLUDE RISK USER carl")
+    # The access lists are checked before the number of free seats.
+    assert [
+        client.checkout("2", "ann"),
+        client.checkout("3", "bob"),
+        client.checkout("4", "carl"),
+    ] == [
         -38,
         -39,
         -4,
     ]
-    assert counter.take("1", "ann") == 200
-    assert counter.do(Renew(ids=("1",))).body["results"] == {"1": {"ttl_s": TTL_S}}
-    counter.reread()
-    counter.give("1")
-    assert counter.take("5", "ann") == 201
+    assert client.checkout("1", "ann") == 200
+    assert client.request(Renew(ids=("1",))).body["results"] == {"1": {"ttl_s": TTL_S}}
+    client.reread()
+    client.checkin("1")
+    assert client.checkout("5", "ann") == 201
 
 
-def test_a_client_blocked_by_a_rule_does_not_block_the_queue() -> None:
-    """G7 and the queue: if MAX or RESERVE blocks the first client, the next ones are served."""
-    counter = Counter("RESERVE 1 RISK USER ann", "MAX 1 RISK USER bob", seats=3)
-    assert counter.take("1", "bob", queue=True) == 201
-    assert counter.take("2", "bob", queue=True) == 202
-    assert counter.take("3", "carl", queue=True) == 201
-    assert counter.take("4", "dora", queue=True) == 202
-    assert counter.take("5", "ann", queue=True) == 201
-    counter.give("3")
-    assert counter.take("2", "bob", queue=True) == 202
-    assert counter.take("4", "dora", queue=True) == 201
+def test_checkout_blocked_by_max_or_reserve_does_not_block_queue() -> None:
+    client = TriadCheckoutClient("RESERVE 1 RISK USER ann", "MAX 1 RISK USER bob", seats=3)
+    assert client.checkout("1", "bob", queue=True) == 201
+    assert client.checkout("2", "bob", queue=True) == 202
+    assert client.checkout("3", "carl", queue=True) == 201
+    assert client.checkout("4", "dora", queue=True) == 202
+    assert client.checkout("5", "ann", queue=True) == 201
+    client.checkin("3")
+    assert client.checkout("2", "bob", queue=True) == 202
+    assert client.checkout("4", "dora", queue=True) == 201
 
 
-def test_a_poll_at_a_full_pool_is_judged_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Judging the whole queue for each poll, a master had no time for heartbeats (MAX, RESERVE)."""
-    counter = Counter("MAX 9 RISK USER ann", seats=1)
-    clients = [str(number) for number in range(9)]
-    assert {counter.take(each, f"u{each}", queue=True) for each in clients} == {201, 202}
-    judged: set[str] = set()
-    kind = OptionsFileRuleIndex.get_quotas
+def test_poll_of_full_pool_evaluates_only_that_clients_quotas(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Evaluating the whole queue for each poll would leave the master no time for heartbeats."""
+    client = TriadCheckoutClient("MAX 9 RISK USER ann", seats=1)
+    lease_ids = [str(number) for number in range(9)]
+    assert {client.checkout(lease_id, f"u{lease_id}", queue=True) for lease_id in lease_ids} == {
+        201,
+        202,
+    }
+    evaluated_users: set[str] = set()
+    get_quotas = OptionsFileRuleIndex.get_quotas
 
-    def note(rules: OptionsFileRuleIndex, feature: str, holder: Any) -> HolderQuotas:
-        judged.add(holder["user"])
-        return kind(rules, feature, holder)
+    def recording_get_quotas(
+        rules: OptionsFileRuleIndex, feature: str, holder: Any
+    ) -> HolderQuotas:
+        evaluated_users.add(holder["user"])
+        return get_quotas(rules, feature, holder)
 
-    monkeypatch.setattr(OptionsFileRuleIndex, "get_quotas", note)
-    assert counter.take("8", "u8", queue=True) == 202
-    assert judged == {"u8"}
+    monkeypatch.setattr(OptionsFileRuleIndex, "get_quotas", recording_get_quotas)
+    assert client.checkout("8", "u8", queue=True) == 202
+    assert evaluated_users == {"u8"}
 
 
-def test_a_returned_seat_lingers() -> None:
-    """G7: LINGER. The same user gets it back at once, others later. It cannot be renewed."""
-    counter = Counter("LINGER RISK 2", seats=1)
-    assert counter.take("1", "ann@pc1") == 201
-    assert counter.give("1").body["results"] == {"1": True}
-    assert counter.pool["in_use"] == 1
-    assert counter.pool["holders"] == []
-    counter.triad.advance(0.5)
-    (seat,) = counter.pool["lingering"]
+def test_checked_in_seat_lingers_for_same_user_and_host() -> None:
+    """For two seconds, only the last holder can check the seat out. It cannot be renewed."""
+    client = TriadCheckoutClient("LINGER RISK 2", seats=1)
+    assert client.checkout("1", "ann@pc1") == 201
+    assert client.checkin("1").body["results"] == {"1": True}
+    assert client.pool_usage["in_use"] == 1
+    assert client.pool_usage["holders"] == []
+    client.triad.advance(0.5)
+    (seat,) = client.pool_usage["lingering"]
     assert seat["linger_s"] == pytest.approx(1.5, abs=0.1)
     assert seat["linger_total_s"] == 2
-    renewed: Any = counter.do(Renew(ids=("1",))).body["results"]
+    renewed: Any = client.request(Renew(ids=("1",))).body["results"]
     assert renewed["1"]["code"] == -41
-    assert counter.take("2", "ann@pc2") == -4
-    assert counter.take("3", "ann@pc1") == 201
-    counter.give("3")
-    counter.triad.advance(1.9)
-    assert counter.take("4", "bob") == -4
-    counter.triad.advance(0.2)
-    assert counter.take("5", "bob") == 201
-    assert not [line for _, _, line in counter.triad.debug_lines if "EXPIRED" in line]
+    assert client.checkout("2", "ann@pc2") == -4
+    assert client.checkout("3", "ann@pc1") == 201
+    client.checkin("3")
+    client.triad.advance(1.9)
+    assert client.checkout("4", "bob") == -4
+    client.triad.advance(0.2)
+    assert client.checkout("5", "bob") == 201
+    assert not [line for _, _, line in client.triad.debug_lines if "EXPIRED" in line]
 
 
-def test_the_next_master_applies_the_same_options() -> None:
-    """G7 with G2: rules and lingering seats survive a failover."""
-    counter = Counter("MAX 1 RISK USER ann", "LINGER RISK 60", seats=2)
-    assert counter.take("1", "ann") == 201
-    assert counter.take("2", "bob") == 201
-    counter.give("2")
-    counter.triad.crash(PRIMARY)
-    counter.triad.advance_until_serving(10 * with_drift_margin_s(TTL_S))
-    assert counter.triad.master() is SECONDARY
-    assert counter.take("3", "ann") == -87
-    assert counter.take("4", "carl") == -4
-    assert counter.take("5", "bob") == 201
+def test_max_counts_and_lingering_seats_survive_failover() -> None:
+    client = TriadCheckoutClient("MAX 1 RISK USER ann", "LINGER RISK 60", seats=2)
+    assert client.checkout("1", "ann") == 201
+    assert client.checkout("2", "bob") == 201
+    client.checkin("2")
+    client.triad.crash(PRIMARY)
+    client.triad.advance_until_serving(10 * with_drift_margin_s(TTL_S))
+    assert client.triad.master() is SECONDARY
+    assert client.checkout("3", "ann") == -87
+    assert client.checkout("4", "carl") == -4
+    assert client.checkout("5", "bob") == 201

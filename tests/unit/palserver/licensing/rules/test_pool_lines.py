@@ -1,4 +1,4 @@
-"""What a file says is enforced, or named by lint and at the start of a server."""
+"""Which license lines provide seats, and warnings about settings that are not enforced."""
 
 import pytest
 
@@ -10,16 +10,16 @@ from palclient.licenses.file.text_signing import sign_license
 from palserver.licensing.rules.pool_lines import build_pool_lines, find_unserved_lines
 from tests.support.simulated.dispatcher import LICENSE_HEADER
 
-LINE = "INCREMENT A acme 1.0 permanent 2 "
+INCREMENT_LINE = "INCREMENT A acme 1.0 permanent 2 "
 
 
-def read(lines):
-    """Return a license with these lines."""
+def parse_license(lines):
+    """Parse these lines as a license file, after adding SERVER and VENDOR lines."""
     return read_license_file((LICENSE_HEADER + lines).encode())
 
 
 @pytest.mark.parametrize(
-    "more, word",
+    "line_suffix, keyword",
     [
         ("USER_BASED", "USER_BASED"),
         ("host_based=2", "HOST_BASED"),
@@ -29,17 +29,18 @@ def read(lines):
         ("\nPACKAGE A acme COMPONENTS=B OPTIONS=SUITE_RESERVED", "SUITE_RESERVED"),
     ],
 )
-def test_a_line_with_a_restriction_is_served_only_by_the_fake(more, word):
-    """An unknown keyword may be a restriction."""
-    file = read(LINE + more)
-    assert "A" in build_pool_lines(file, strict=False)
-    assert build_pool_lines(file) == {}
-    assert word in dict(find_unserved_lines(file))[3]
-    assert word in list_unenforced_settings(file, None)[0]
+def test_unenforceable_restriction_disables_line_in_strict_mode(line_suffix, keyword):
+    """Unknown keywords count too, since they may be restrictions."""
+    license_file = parse_license(INCREMENT_LINE + line_suffix)
+    assert "A" in build_pool_lines(license_file, strict=False)
+    assert build_pool_lines(license_file) == {}
+    # The line is the third of the file.
+    assert keyword in dict(find_unserved_lines(license_file))[3]
+    assert keyword in list_unenforced_settings(license_file, None)[0]
 
 
 @pytest.mark.parametrize(
-    "more, options, words",
+    "line_suffix, options, expected_text",
     [
         ("USER_BASED", "", "USER_BASED of A"),
         ("DUP_GROUP=UV", "", "DUP_GROUP of A"),
@@ -60,43 +61,57 @@ def test_a_line_with_a_restriction_is_served_only_by_the_fake(more, word):
         ("", "MAX_BORROW_HOURS A 5\nMAX_BORROW_HOURS A 9", "Line 2 takes priority"),
     ],
 )
-def test_lint_and_servers_name_the_same(more, options, words, tmp_path, capsys):
-    """As warnings: another license server may enforce it."""
-    lic, opt = tmp_path / "a.lic", tmp_path / "a.opt"
-    lic.write_text(LICENSE_HEADER + LINE + more)
-    opt.write_text(options)
-    assert cli.main(["license", "lint", str(lic), "--options", str(opt)]) == 0
-    assert words in capsys.readouterr().out
-    (logged,) = list_unenforced_settings(read_license_file(lic), read_options_file(opt))
-    assert words in logged
+def test_lint_and_server_both_warn_about_unenforced_setting(
+    line_suffix, options, expected_text, tmp_path, capsys
+):
+    """It is not an error, because another license server may enforce the setting."""
+    license_path = tmp_path / "a.lic"
+    options_path = tmp_path / "a.opt"
+    license_path.write_text(LICENSE_HEADER + INCREMENT_LINE + line_suffix)
+    options_path.write_text(options)
+    assert cli.main(["license", "lint", str(license_path), "--options", str(options_path)]) == 0
+    assert expected_text in capsys.readouterr().out
+    (server_warning,) = list_unenforced_settings(
+        read_license_file(license_path), read_options_file(options_path)
+    )
+    assert expected_text in server_warning
 
 
-def test_what_is_enforced_or_only_describes_is_not_named():
-    """The line is served."""
-    file = read(LINE + "HOSTID=ANY DUP_GROUP=UH OVERDRAFT=1 BORROW NOTICE=x SN=1 sort=1 SIGN=12")
+def test_enforced_and_informational_keywords_give_no_warning():
+    license_file = parse_license(
+        INCREMENT_LINE + "HOSTID=ANY DUP_GROUP=UH OVERDRAFT=1 BORROW NOTICE=x SN=1 sort=1 SIGN=12"
+    )
     options = read_options_file(b"GROUP g x\nMAX_OVERDRAFT A 1\nMAX 1 A GROUP ALL_GROUPS")
     assert [
-        *list_unenforced_settings(file, options),
-        *find_unserved_lines(file),
+        *list_unenforced_settings(license_file, options),
+        *find_unserved_lines(license_file),
         *options.problems,
     ] == []
 
 
-def test_keywords_that_the_signature_does_not_cover_license_nothing():
-    """Anybody can add them in lower case."""
-    text = sign_license(f"{LICENSE_HEADER}{LINE}\nPACKAGE A acme 1.0 COMPONENTS=B\n", new_key())
-    edited = text.replace(LINE, LINE + "overdraft=9 dup_group=SITE borrow vendor_string=pro")
+def test_unsigned_lowercase_keywords_are_ignored_with_warning():
+    """The signature does not cover lowercase keywords, so anyone could add them."""
+    text = sign_license(
+        f"{LICENSE_HEADER}{INCREMENT_LINE}\nPACKAGE A acme 1.0 COMPONENTS=B\n", new_key()
+    )
+    edited = text.replace(
+        INCREMENT_LINE, INCREMENT_LINE + "overdraft=9 dup_group=SITE borrow vendor_string=pro"
+    )
     edited = read_license_file(edited.replace("COMP", "components=C COMP").encode())
     assert build_pool_lines(edited) == build_pool_lines(read_license_file(text.encode()))
     assert len(list_unenforced_settings(edited, None)) == 5
 
 
-def test_a_later_package_supersedes_and_components_are_bounded(monkeypatch):
-    """Components times enabling lines would grow with the square of the file."""
+def test_superseded_package_and_excess_components_are_not_served(monkeypatch):
+    """Without a limit, the number of component lines could be quadratic in the file size."""
     monkeypatch.setattr(packages, "MAX_COMPONENTS", 1)
-    file = read(
-        f"{LINE}\n{LINE}\nPACKAGE A acme COMPONENTS=OLD\n"
+    license_file = parse_license(
+        f"{INCREMENT_LINE}\n{INCREMENT_LINE}\nPACKAGE A acme COMPONENTS=OLD\n"
         "PACKAGE A acme COMPONENTS=NEW SUPERSEDE ISSUED=1-jan-2030"
     )
-    assert {name: len(pool) for name, pool in build_pool_lines(file).items()} == {"A": 2, "NEW": 1}
-    assert len(list_unenforced_settings(file, None)) == 2
+    # Both lines license package A, but only the first is expanded to its component.
+    assert {name: len(pool) for name, pool in build_pool_lines(license_file).items()} == {
+        "A": 2,
+        "NEW": 1,
+    }
+    assert len(list_unenforced_settings(license_file, None)) == 2

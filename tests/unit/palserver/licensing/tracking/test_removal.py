@@ -1,17 +1,17 @@
-"""Checkouts that the server ends."""
+"""Revoking checkouts at the administrator's request, or after their license expires."""
 
 import pytest
 
 from tests.support.simulated.dispatcher import DAY_S, DispatcherHarness
 
-ENDING = "INCREMENT A acme 1 1-jan-2030 3\n"
+THREE_SEATS_EXPIRING_TODAY = "INCREMENT A acme 1 1-jan-2030 3\n"
 
 
-def test_a_removed_id_is_refused_for_a_week_whatever_restarts():
-    """Its seat does not linger, and its tombstone does not stay for ever."""
+def test_removed_id_is_rejected_for_one_week_across_restarts():
+    """The seat is freed despite LINGER, and restarts do not prolong the ID's tombstone."""
     master = DispatcherHarness("FEATURE A acme 1 permanent 3", "LINGER A 60")
-    for who in ("ann@pc", "ann@lab", "bob@pc"):
-        master.checkout(who, who)
+    for holder in ("ann@pc", "ann@lab", "bob@pc"):
+        master.checkout(holder, holder)
     assert master.remove("A", "ann", "pc") == {"removed": 1, "borrowed": 0}
     assert master.usage_events[-1].text == 'IN: "A" ann@pc  (REMOVED)'
     assert master.seats_in_use() == {"A": 2}
@@ -24,8 +24,8 @@ def test_a_removed_id_is_refused_for_a_week_whatever_restarts():
     assert not list(master.table.held_checkouts())
 
 
-def test_a_borrowed_seat_is_removed_only_by_force():
-    """Its holder can go on using it offline."""
+def test_borrowed_seat_is_removed_only_with_force():
+    """Its holder can continue to use it offline."""
     master = DispatcherHarness("FEATURE A acme 1 permanent 1 BORROW")
     master.checkout("1", for_s=60)
     assert master.remove("A", "ann") == {"removed": 0, "borrowed": 1}
@@ -35,44 +35,45 @@ def test_a_borrowed_seat_is_removed_only_by_force():
 
 
 @pytest.mark.parametrize(
-    "later, kept",
+    "new_license, surviving_leases",
     [
-        (ENDING, 0),
+        (THREE_SEATS_EXPIRING_TODAY, 0),
         ("INCREMENT B acme 1 permanent 3", 0),
-        (ENDING + "INCREMENT A acme 1 permanent 2", 2),
-        (ENDING + "INCREMENT A acme 0.5 permanent 3", 0),
-        (ENDING + "INCREMENT A acme 1 permanent 3 START=1-jan-2031", 0),
+        (THREE_SEATS_EXPIRING_TODAY + "INCREMENT A acme 1 permanent 2", 2),
+        (THREE_SEATS_EXPIRING_TODAY + "INCREMENT A acme 0.5 permanent 3", 0),
+        (THREE_SEATS_EXPIRING_TODAY + "INCREMENT A acme 1 permanent 3 START=1-jan-2031", 0),
         ("INCREMENT A acme 1 1-jan-2031 3", 3),
     ],
 )
-def test_a_day_after_the_end_only_leases_that_another_line_covers_renew(later, kept):
-    """Deleting the ended line from the file does not help."""
-    master = DispatcherHarness(ENDING, ttl_s=9 * DAY_S, grace_s=DAY_S)
-    for name in "123":
-        master.checkout(name, version="1")
-    master.reread(later)
+def test_after_grace_period_only_leases_covered_by_other_line_renew(new_license, surviving_leases):
+    """Deleting the expired line from the license file must not keep its leases alive."""
+    master = DispatcherHarness(THREE_SEATS_EXPIRING_TODAY, ttl_s=9 * DAY_S, grace_s=DAY_S)
+    for lease_id in "123":
+        master.checkout(lease_id, version="1")
+    master.reread(new_license)
     master.restart()
+    # The line lasts one day, and the grace period another.
     master.advance(2 * DAY_S - 1)
     assert len(master.renew(*"123")) == 3
     master.advance(1)
-    assert master.checkout("1", version="1") == (200 if kept == 3 else "expired")
-    assert len(master.renew(*"123")) == master.table.seats_in_use("A") == kept
+    assert master.checkout("1", version="1") == (200 if surviving_leases == 3 else "expired")
+    assert len(master.renew(*"123")) == master.table.seats_in_use("A") == surviving_leases
 
 
-def test_without_a_cutoff_leases_outlive_their_license():
-    """The policy of the fake triad."""
-    master = DispatcherHarness(ENDING, ttl_s=9 * DAY_S)
+def test_lease_outlives_license_if_no_grace_period_is_set():
+    """The fake triad runs this way."""
+    master = DispatcherHarness(THREE_SEATS_EXPIRING_TODAY, ttl_s=9 * DAY_S)
     master.checkout("1")
     master.advance(5 * DAY_S)
     assert master.renew("1") == ["1"]
 
 
-def test_checkouts_that_share_a_seat_free_it_once_when_their_license_has_ended():
-    """Otherwise the server would count too few seats in use, and renew more than are licensed."""
-    ending = "INCREMENT A acme 1 1-jan-2030 3 DUP_GROUP=U"
-    master = DispatcherHarness(ending, ttl_s=9 * DAY_S, grace_s=DAY_S)
-    for name in ("ann1", "ann2", "ann3", "bob", "cy"):
-        assert master.checkout(name, name[:3]) == 201
+def test_license_expiry_counts_revoked_shared_seat_once():
+    """Three seats are in use, and one stays licensed. Ann's three leases free only one of them."""
+    expiring_line = "INCREMENT A acme 1 1-jan-2030 3 DUP_GROUP=U"
+    master = DispatcherHarness(expiring_line, ttl_s=9 * DAY_S, grace_s=DAY_S)
+    for lease_id in ("ann1", "ann2", "ann3", "bob", "cy"):
+        assert master.checkout(lease_id, lease_id[:3]) == 201
     master.reread("INCREMENT A acme 1 permanent 1")
     master.advance(2 * DAY_S)
     assert master.renew("ann2", "ann3", "ann1", "bob", "cy") == ["cy"]

@@ -1,4 +1,4 @@
-"""DUP_GROUP and packages."""
+"""Seats that checkouts share (DUP_GROUP), and the seats of packages and suites."""
 
 from collections import Counter
 from random import Random
@@ -12,43 +12,44 @@ SUITE = 'PACKAGE S acme 1.0 COMPONENTS="A B" OPTIONS=SUITE\nINCREMENT S acme 1.0
 
 
 @pytest.mark.parametrize(
-    "letters, sharing",
+    "dup_group, sharing_count",
     [("UHD", 1), ("uh", 2), ("U", 3), ("SITE", 4), ("NONE", 0), ("UV", 0)],
 )
-def test_who_shares_a_seat(letters, sharing):
-    """Each further holder differs in one more member."""
-    master = DispatcherHarness(f"FEATURE A acme 1.0 permanent 1 DUP_GROUP={letters}")
+def test_dup_group_decides_which_holders_share_seat(dup_group, sharing_count):
+    """Holders are ``user@host@display``. Each differs from the first in one more field."""
+    master = DispatcherHarness(f"FEATURE A acme 1.0 permanent 1 DUP_GROUP={dup_group}")
     assert master.checkout("first", "ann@pc@0") == 201
-    answers = [
-        master.checkout(who, who) for who in ("ann@pc@0", "ann@pc@1", "ann@lab@1", "bob@x@2")
+    results = [
+        master.checkout(holder, holder)
+        for holder in ("ann@pc@0", "ann@pc@1", "ann@lab@1", "bob@x@2")
     ]
-    assert answers == [201] * sharing + ["seats-taken"] * (4 - sharing)
+    assert results == [201] * sharing_count + ["seats-taken"] * (4 - sharing_count)
     assert master.seats_in_use() == {"A": 1}
 
 
-def test_the_seat_outlives_the_first_window_and_the_master():
-    """The second window inherits it with its own ``seq``."""
+def test_member_inherits_shared_seat_when_owner_expires():
+    """Two leases share the only seat across a restart. Only "2" is renewed within its 120 s TTL."""
     master = DispatcherHarness("FEATURE A acme 1.0 permanent 1 DUP_GROUP=UH")
     master.checkout("1")
     master.checkout("2")
-    granted = master.last_response
+    original_grant = master.last_response
     master.restart()
     master.advance(100)
     assert master.renew("2") == ["2"]
     master.advance(100)
     assert master.renew("1", "2") == ["2"]
     assert master.checkout("2") == 200
-    assert master.last_response == granted
+    assert master.last_response == original_grant
     assert master.checkout("3", "bob") == "seats-taken"
     master.request(Usage())
-    (listed,) = master.last_response["features"][0]["holders"]
-    assert listed["holder"] == {"user": "ann", "host": "pc"}
+    (entry,) = master.last_response["features"][0]["holders"]
+    assert entry["holder"] == {"user": "ann", "host": "pc"}
     master.advance(200)
     assert master.checkout("3", "bob") == 201
 
 
-def test_a_second_window_passes_the_queue_and_max_and_only_the_last_lingers():
-    """It takes nothing from anybody."""
+def test_sharing_checkout_bypasses_queue_and_max():
+    """It needs no additional seat."""
     master = DispatcherHarness(
         "FEATURE A acme 1.0 permanent 1 DUP_GROUP=U", "MAX 1 A USER ann\nLINGER A 30"
     )
@@ -61,6 +62,7 @@ def test_a_second_window_passes_the_queue_and_max_and_only_the_last_lingers():
         202,
         201,
     ]
+    # The seat starts to linger only when the last of Ann's checkouts is checked in.
     master.checkin("1", "b")
     master.advance(60)
     master.checkin("2")
@@ -68,8 +70,8 @@ def test_a_second_window_passes_the_queue_and_max_and_only_the_last_lingers():
     assert [master.checkout("3"), master.checkout("4")] == [201, 201]
 
 
-def test_sharing_a_seat_does_not_lift_a_user_over_max():
-    """The users of one host share."""
+def test_max_rule_limits_checkout_that_would_share_seats():
+    """All users are on the same host, so DUP_GROUP=H lets them share."""
     limits = "MAX 2 A USER bob\nMAX 0 A USER eve"
     master = DispatcherHarness("FEATURE A acme 1.0 permanent 9 DUP_GROUP=H", limits)
     assert master.checkout("1", "ann", count=2) == 201
@@ -79,24 +81,23 @@ def test_sharing_a_seat_does_not_lift_a_user_over_max():
     assert master.seats_in_use() == {"A": 2}
 
 
-def test_only_seats_of_a_line_that_allows_it_and_covers_the_version_are_shared():
-    """The line for version 2 has no DUP_GROUP."""
+def test_seat_is_shared_only_if_its_line_has_dup_group():
+    """One user runs each version twice. Only the checkouts of version 1 can share a seat."""
     master = DispatcherHarness(
         "INCREMENT A acme 1 permanent 1 DUP_GROUP=U\nINCREMENT A acme 2 permanent 1"
     )
-    answers = [master.checkout(str(n), version=version) for n, version in enumerate("1212")]
-    assert answers == [201, 201, 201, "seats-taken"]
+    results = [master.checkout(str(index), version=version) for index, version in enumerate("1212")]
+    assert results == [201, 201, 201, "seats-taken"]
 
 
-def test_a_borrowed_seat_is_not_shared():
-    """Neither as owner nor as guest."""
+def test_borrow_and_lease_of_same_user_take_separate_seats():
     master = DispatcherHarness("FEATURE A acme 1.0 permanent 2 DUP_GROUP=U BORROW")
     assert [master.checkout("1", for_s=60), master.checkout("2")] == [201, 201]
     assert master.checkout("3", for_s=60) == "seats-taken"
 
 
-def test_components_have_their_own_versions_and_multiplied_counts():
-    """A copy of the PACKAGE line adds nothing; options for the package cover its components."""
+def test_package_components_have_own_versions_and_multiplied_counts():
+    """A duplicate PACKAGE line adds nothing, and rules for the package apply to its components."""
     package = 'PACKAGE P acme 1.0 COMPONENTS="A:3.0:2 B"\n'
     master = DispatcherHarness(
         package * 2 + "INCREMENT P acme 1.00 permanent 2", "EXCLUDE P USER eve"
@@ -108,8 +109,8 @@ def test_components_have_their_own_versions_and_multiplied_counts():
     assert master.seats_in_use() == {"P": 0, "A": 4, "B": 0}
 
 
-def test_a_component_takes_a_seat_of_its_suite_for_as_long_as_it_is_held():
-    """Seats of the component's own line come first, and need none."""
+def test_component_holds_suite_seat_for_life_of_its_lease():
+    """Suite S has one seat for A or B. A also has a standalone seat, which Eve gets."""
     master = DispatcherHarness(SUITE + "1\nINCREMENT A acme 1.0 permanent 1", "EXCLUDE S USER eve")
     assert [master.checkout("own", "eve"), master.checkout("1")] == [201, 201]
     assert master.checkout("e", "eve", "B", queue=True) == "excluded"
@@ -119,22 +120,25 @@ def test_a_component_takes_a_seat_of_its_suite_for_as_long_as_it_is_held():
         master.renew("1")
     assert master.checkout("2", "bob", "B") == "seats-taken"
     assert "'S'" in master.last_response["detail"]
+    # Without renewals, the lease expires.
     master.advance(200)
     assert master.seats_in_use() == {"S": 0, "A": 0, "B": 0}
 
 
-def test_suite_dup_group_shares_the_suite_but_not_its_components():
-    """One user runs both components once."""
+def test_suite_dup_group_shares_suite_seat_but_not_component_seats():
+    """With one suite, a user can run each of its components, but only once."""
     master = DispatcherHarness(SUITE + "1 SUITE_DUP_GROUP=U")
-    assert [master.checkout(str(n), "ann", name) for n, name in enumerate("ABA")] == [
+    assert [
+        master.checkout(str(index), "ann", lease_id) for index, lease_id in enumerate("ABA")
+    ] == [
         201,
         201,
         "seats-taken",
     ]
 
 
-def test_the_components_of_a_suite_wait_in_one_order():
-    """First come, first served, across the queues."""
+def test_queues_of_suite_components_are_served_in_arrival_order():
+    """Bob waits for component B and then Cy for A. Both need the suite's only seat."""
     master = DispatcherHarness(SUITE + "1")
     master.checkout("1")
     assert [
@@ -148,40 +152,52 @@ def test_the_components_of_a_suite_wait_in_one_order():
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(10))
-def test_use_is_the_sum_of_each_groups_largest_checkout_whatever_happens(seed):
-    """Random checkouts, returns, expiries, removals and restarts, against a model."""
-    rng, held = Random(seed), {}
+def test_usage_is_sum_of_each_users_largest_checkout(seed):
+    """Compare random checkouts, check-ins, expiries, removals and restarts with a model.
+
+    Suite S has five seats, and the components A and B.
+    """
+    rng = Random(seed)
+    held = {}  # Lease ID -> (user, feature, count).
     master = DispatcherHarness(
         SUITE + "5 DUP_GROUP=U", "MAX 3 S USER ALL_USERS" if seed % 2 else ""
     )
 
-    def needed(checkouts):
+    def expected_usage(checkouts):
+        """Sum each user's largest checkout per pool. Every checkout also uses the suite, S."""
         largest = {pool: Counter() for pool in "SAB"}
         for user, feature, count in checkouts:
             for pool in ("S", feature):
                 largest[pool] |= {user: count}
         return {pool: seats.total() for pool, seats in largest.items()}
 
-    for name in map(str, range(200)):
-        step, gone = rng.random(), rng.sample(list(held), min(len(held), rng.randint(1, 3)))
-        if step < 0.7:
-            asked, gone = (rng.choice("xyz"), rng.choice("SAB"), rng.randint(1, 3)), []
-            fits = needed([*held.values(), asked])["S"] <= 5
-            assert master.checkout(name, *asked) == (201 if fits else "seats-taken")
-            held |= {name: asked} if fits else {}
-        elif step < 0.8:
-            master.checkin(*gone)
-        elif step < 0.9:
+    for lease_id in map(str, range(200)):
+        roll = rng.random()
+        released_ids = rng.sample(list(held), min(len(held), rng.randint(1, 3)))
+        if roll < 0.7:
+            checkout = (rng.choice("xyz"), rng.choice("SAB"), rng.randint(1, 3))
+            released_ids = []
+            fits = expected_usage([*held.values(), checkout])["S"] <= 5
+            assert master.checkout(lease_id, *checkout) == (201 if fits else "seats-taken")
+            held |= {lease_id: checkout} if fits else {}
+        elif roll < 0.8:
+            master.checkin(*released_ids)
+        elif roll < 0.9:
+            # Let some leases expire. The TTL is 120 s.
             master.advance(100)
-            master.renew(*held.keys() - gone)
+            master.renew(*held.keys() - released_ids)
             master.advance(100)
         else:
             master.remove("A", "x")
-            gone = [key for key, asked in held.items() if asked[:2] == ("x", "A")]
+            released_ids = [
+                held_id for held_id, checkout in held.items() if checkout[:2] == ("x", "A")
+            ]
             master.restart()
-        held = {key: asked for key, asked in held.items() if key not in gone}
-        assert master.renew(*held, *gone) == list(held)
-        assert master.seats_in_use() == needed(held.values())
+        held = {
+            held_id: checkout for held_id, checkout in held.items() if held_id not in released_ids
+        }
+        assert master.renew(*held, *released_ids) == list(held)
+        assert master.seats_in_use() == expected_usage(held.values())
     logged = dict.fromkeys("SAB", 0)
     for event in master.usage_events:
         seats = event.details.get("seats", event.checkout.count)
@@ -189,10 +205,10 @@ def test_use_is_the_sum_of_each_groups_largest_checkout_whatever_happens(seed):
     assert logged == master.seats_in_use()
 
 
-def test_each_window_is_logged_but_the_seat_counts_once():
-    """docs/reference/licensing-rules.md says so, for tools that add up the lines of the log."""
+def test_each_sharing_checkout_is_logged_but_seat_counts_once():
+    """Tools that add up the log's lines rely on this documented behavior."""
     master = DispatcherHarness("FEATURE A acme 1.0 permanent 2 DUP_GROUP=UH")
-    assert {master.checkout(name) for name in "123"} == {201}
+    assert {master.checkout(lease_id) for lease_id in "123"} == {201}
     master.checkin(*"123")
     assert [event.kind for event in master.usage_events] == ["OUT"] * 3 + ["IN"] * 3
     assert [event.details.get("seats", 1) for event in master.usage_events[:3]] == [1, 0, 0]

@@ -1,4 +1,7 @@
-"""Shared seats and loans on lines of several versions, also after a license has renumbered them."""
+"""Shared and borrowed seats in pools with several versions, also after a reread renumbers them.
+
+FEATURE lines in separate files are overlapping orders, whereas an INCREMENT line adds seats.
+"""
 
 import pytest
 
@@ -6,37 +9,41 @@ from palserver.licensing.tracking.sharing import MAX_REGROUPED_MEMBERS, group_na
 from tests.support.simulated.dispatcher import DAY_S
 from tests.support.simulated.orders import MultiOrderHarness, package_lines
 
-TAKEN = "seats-taken"
-each_kind = pytest.mark.parametrize("kind", ["FEATURE", "INCREMENT"])
+SEATS_TAKEN = "seats-taken"
+for_each_line_kind = pytest.mark.parametrize("kind", ["FEATURE", "INCREMENT"])
 
 
-def line(version, seats, terms="DUP_GROUP=UH", kind="FEATURE", end="permanent"):
-    return f"{kind} A acme {version} {end} {seats} {terms}"
+def license_line(version, seats, terms="DUP_GROUP=UH", kind="FEATURE", expiry="permanent"):
+    """Return a license line for feature A. By default, each user and host shares one seat."""
+    return f"{kind} A acme {version} {expiry} {seats} {terms}"
 
 
-def open_windows(master, users, version, **more):
-    """Return how many of the users get a further window."""
-    answers = [
-        master.checkout(f"{user} {version}", user, version=version, **more) for user in users
+def checkout_for_users(master, users, version, **fields):
+    """Check out ``version`` for each user as "<user> <version>", and count the grants."""
+    results = [
+        master.checkout(f"{user} {version}", user, version=version, **fields) for user in users
     ]
-    return answers.count(201)
+    return results.count(201)
 
 
-@each_kind
-@pytest.mark.parametrize("first, second", [("1.0", "2.0"), ("2.0", "1.0")])
-@pytest.mark.parametrize("old_terms", ["", "sort=1"])
-def test_two_versions_share_one_seat_in_either_order(old_terms, first, second, kind):
-    old = line("1.0", 1, f"DUP_GROUP=UH {old_terms}")
-    master = MultiOrderHarness([old, line("2.0", 1, kind=kind, end="31-dec-2030")])
-    assert [master.checkout(each, version=each) for each in (first, second)] == [201, 201]
+@for_each_line_kind
+@pytest.mark.parametrize("first_version, second_version", [("1.0", "2.0"), ("2.0", "1.0")])
+@pytest.mark.parametrize("v1_terms", ["", "sort=1"])
+def test_two_versions_share_one_seat_in_either_order(v1_terms, first_version, second_version, kind):
+    """One user starts 1.0 and 2.0. Both run on the 2.0 seat until the last is checked in."""
+    v1_line = license_line("1.0", 1, f"DUP_GROUP=UH {v1_terms}")
+    master = MultiOrderHarness([v1_line, license_line("2.0", 1, kind=kind, expiry="31-dec-2030")])
+    assert [
+        master.checkout(version, version=version) for version in (first_version, second_version)
+    ] == [201, 201]
     assert master.last_response["license_expires"] == "2030-12-31"
     assert master.seats_in_use() == {"A": 1}
     master.restart()
-    assert master.checkout("bob", "bob", version="2.0") == TAKEN
-    master.checkin(first)
-    assert master.renew(second) == [second]
+    assert master.checkout("bob", "bob", version="2.0") == SEATS_TAKEN
+    master.checkin(first_version)
+    assert master.renew(second_version) == [second_version]
     assert master.seats_in_use() == {"A": 1}
-    master.checkin(second)
+    master.checkin(second_version)
     assert master.seats_in_use() == {"A": 0}
     assert [
         event.details.get("seats", 1) for event in master.usage_events if event.kind == "OUT"
@@ -46,37 +53,44 @@ def test_two_versions_share_one_seat_in_either_order(old_terms, first, second, k
     ]
 
 
-@each_kind
-def test_the_seat_of_the_new_version_is_free_again_when_its_window_closes(kind):
-    master = MultiOrderHarness([line("1.0", 2), line("2.0", 1, kind=kind)])
-    assert [master.checkout(name, version=name[:3]) for name in ("1.0", "1.0 b", "2.0")] == [
-        201
-    ] * 3
+@for_each_line_kind
+def test_newer_seat_is_available_once_group_stops_using_that_version(kind):
+    """Ann's three checkouts share the 2.0 seat. Without her 2.0 checkout, a 1.0 seat suffices."""
+    master = MultiOrderHarness([license_line("1.0", 2), license_line("2.0", 1, kind=kind)])
+    assert [
+        master.checkout(lease_id, version=lease_id[:3]) for lease_id in ("1.0", "1.0 b", "2.0")
+    ] == [201] * 3
     master.checkin("2.0")
     assert master.checkout("bob", "bob", version="2.0") == 201
-    assert master.checkout("again", version="2.0") == TAKEN
+    assert master.checkout("again", version="2.0") == SEATS_TAKEN
     assert master.checkout("c", version="1.0") == 201
     assert master.seats_in_use() == {"A": 2}
 
 
-def test_a_group_is_named_by_the_line_that_it_is_on():
-    """Older servers of the same triad admit a checkout by that name alone."""
-    master = MultiOrderHarness([line("1.0", 1), line("2.0", 1, kind="INCREMENT")])
-    old, new = (
-        {group_name("A", e, {"user": "ann", "host": "pc"})} for e in master.config.lines["A"]
+def test_group_is_renamed_when_it_moves_to_another_line():
+    """Older servers in the same triad decide by the group's name alone who may share its seat."""
+    master = MultiOrderHarness([license_line("1.0", 1), license_line("2.0", 1, kind="INCREMENT")])
+    v1_group, v2_group = (
+        {group_name("A", pool_line, {"user": "ann", "host": "pc"})}
+        for pool_line in master.config.lines["A"]
     )
-    assert [master.checkout(name, version=name[:3]) for name in ("1.0", "1.0 b", "2.0")] == [
-        201
-    ] * 3
-    assert {seat.grant.group for seat in master.table.held_checkouts()} == new
+    assert [
+        master.checkout(lease_id, version=lease_id[:3]) for lease_id in ("1.0", "1.0 b", "2.0")
+    ] == [201] * 3
+    assert {seat.grant.group for seat in master.table.held_checkouts()} == v2_group
     master.checkin("2.0")
     assert master.checkout("bob", "bob", version="2.0") == 201
-    assert {master.table.first_seat(name).grant.group for name in ("1.0", "1.0 b")} == old
+    assert {
+        master.table.first_seat(lease_id).grant.group for lease_id in ("1.0", "1.0 b")
+    } == v1_group
 
 
 @pytest.mark.parametrize("options", ["", "MAX 1 A USER ann", "LINGER A 60", "RESERVE 1 A USER ann"])
-def test_a_window_of_a_higher_version_passes_the_queue_of_a_full_pool(options):
-    master = MultiOrderHarness([line("1.0", 1), line("2.0", 1, end="31-dec-2030")], options)
+def test_holder_starting_newer_version_bypasses_queue(options):
+    """The two lines allow one user in total. Ann only exchanges her seat, so Bob loses nothing."""
+    master = MultiOrderHarness(
+        [license_line("1.0", 1), license_line("2.0", 1, expiry="31-dec-2030")], options
+    )
     assert master.checkout("1", version="1.0") == 201
     assert master.checkout("waits", "bob", queue=True) == 202
     assert master.checkout("2", version="2.0") == 201
@@ -84,11 +98,16 @@ def test_a_window_of_a_higher_version_passes_the_queue_of_a_full_pool(options):
 
 
 @pytest.mark.parametrize("options", ["", "RESERVE 1 A USER bob"])
-def test_a_group_takes_no_seat_of_a_higher_version_that_is_kept_for_another(options):
-    master = MultiOrderHarness([line("1.0", 1), line("2.0", 1, kind="INCREMENT")], options)
+def test_group_cannot_upgrade_to_seat_reserved_or_queued_for_other(options):
+    """The only 2.0 seat is free, but Bob has reserved it or is waiting for it."""
+    master = MultiOrderHarness(
+        [license_line("1.0", 1), license_line("2.0", 1, kind="INCREMENT")], options
+    )
     assert master.checkout("1", version="1.0") == 201
     if not options:
-        assert [master.checkout(e, e, version="2.0", queue=True) for e in ("cy", "bob")] == [
+        assert [
+            master.checkout(user, user, version="2.0", queue=True) for user in ("cy", "bob")
+        ] == [
             201,
             202,
         ]
@@ -97,86 +116,98 @@ def test_a_group_takes_no_seat_of_a_higher_version_that_is_kept_for_another(opti
     assert master.checkout("bob", "bob", version="2.0", queue=True) == 201
 
 
-def test_windows_keep_the_line_of_their_vendor_string():
-    new = line("2.0", 1, "DUP_GROUP=UH VENDOR_STRING=pro", "INCREMENT")
-    master = MultiOrderHarness([line("1.0", 1), new])
-    assert [master.checkout(each, version=each) for each in ("1.0", "2.0")] == [201, 201]
+def test_versions_with_different_vendor_strings_do_not_share_seat():
+    v2_line = license_line("2.0", 1, "DUP_GROUP=UH VENDOR_STRING=pro", "INCREMENT")
+    master = MultiOrderHarness([license_line("1.0", 1), v2_line])
+    assert [master.checkout(version, version=version) for version in ("1.0", "2.0")] == [201, 201]
     assert master.last_response["vendor_string"] == "pro"
     assert master.seats_in_use() == {"A": 2}
 
 
-def test_windows_that_moved_up_end_with_their_new_line():
-    new = line("2.0", 1, kind="INCREMENT", end="2-jan-2030")
-    master = MultiOrderHarness([line("1.0", 1), new], ttl_s=9 * DAY_S, grace_s=1)
-    assert [master.checkout(name, version=name[:3]) for name in ("1.0", "1.0 b", "2.0")] == [
-        201
-    ] * 3
+def test_group_moved_to_newer_line_expires_with_that_line():
+    """Ann's checkouts move to the 2.0 seat, which lasts two days. Bob takes the permanent seat."""
+    v2_line = license_line("2.0", 1, kind="INCREMENT", expiry="2-jan-2030")
+    master = MultiOrderHarness([license_line("1.0", 1), v2_line], ttl_s=9 * DAY_S, grace_s=1)
+    assert [
+        master.checkout(lease_id, version=lease_id[:3]) for lease_id in ("1.0", "1.0 b", "2.0")
+    ] == [201] * 3
     assert master.checkout("bob", "bob", version="1.0") == 201
     master.advance(3 * DAY_S)
+    # A checkout that joins the group after the expiry is revoked with it.
     assert master.checkout("late", version="1.0") == 201
-    for name in ("1.0", "1.0 b", "2.0", "late"):
-        assert master.renew(name, "bob") == ["bob"]
+    for lease_id in ("1.0", "1.0 b", "2.0", "late"):
+        assert master.renew(lease_id, "bob") == ["bob"]
     assert master.seats_in_use() == {"A": 1}
 
 
-@pytest.mark.parametrize("order", [1, -1])
-def test_a_group_needs_the_higher_version_only_for_the_seats_that_run_it(order):
-    master = MultiOrderHarness([line("1.0", 2), line("2.0", 1, kind="INCREMENT")])
-    for version, count in [("1.0", 2), ("2.0", 1)][::order]:
+@pytest.mark.parametrize("direction", [1, -1])
+def test_group_upgrades_only_seats_that_run_newer_version(direction):
+    """One user runs 1.0 on two seats and 2.0 on one, which takes one seat of each version."""
+    master = MultiOrderHarness([license_line("1.0", 2), license_line("2.0", 1, kind="INCREMENT")])
+    for version, count in [("1.0", 2), ("2.0", 1)][::direction]:
         assert master.checkout(version, version=version, count=count) == 201
     assert master.checkout_until_denied(version="2.0") == 0
     assert master.checkout_until_denied(version="1.0") == 1
 
 
-def test_a_whole_site_moves_up_without_a_record_for_each_window():
+def test_large_group_upgrades_without_rewriting_each_member():
     terms = "DUP_GROUP=SITE"
-    master = MultiOrderHarness([line("1.0", 1, terms), line("2.0", 1, terms, end="31-dec-2030")])
+    master = MultiOrderHarness(
+        [license_line("1.0", 1, terms), license_line("2.0", 1, terms, expiry="31-dec-2030")]
+    )
     users = [f"u{number}" for number in range(MAX_REGROUPED_MEMBERS + 2)]
-    assert open_windows(master, users, "1.0") == len(users)
-    write = master.next_version
-    assert open_windows(master, users, "2.0") == len(users)
-    assert sum(record.version == write for record in master.table.records()) == 3
+    assert checkout_for_users(master, users, "1.0") == len(users)
+    upgrade_write = master.next_version
+    assert checkout_for_users(master, users, "2.0") == len(users)
+    # One record each for the new member, the new seat and the freed seat.
+    assert sum(record.version == upgrade_write for record in master.table.records()) == 3
     assert master.seats_in_use() == {"A": 1}
 
 
-@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("restart", [False, True])
 @pytest.mark.parametrize(
-    "renewed", [line("2.0", 1), line("1.00", 1), line("2.0", 1, "DUP_GROUP=U")]
+    "renewed_line",
+    [license_line("2.0", 1), license_line("1.00", 1), license_line("2.0", 1, "DUP_GROUP=U")],
 )
-def test_a_group_outlasts_the_renewal_of_its_line(renewed, restarts):
-    master = MultiOrderHarness([line("1.0", 1)])
+def test_seat_is_still_shared_after_its_line_is_renewed(renewed_line, restart):
+    master = MultiOrderHarness([license_line("1.0", 1)])
     assert master.checkout("1", version="1.0") == 201
-    master.reread([renewed])
-    if restarts:
+    master.reread([renewed_line])
+    if restart:
         master.restart()
-    assert master.checkout("2", version=renewed.split()[3]) == 201
+    assert master.checkout("2", version=renewed_line.split()[3]) == 201
     assert master.checkout_until_denied() == 0
 
 
-def test_nobody_joins_a_group_under_the_letters_of_another_line():
-    by_user, by_host = line("1.0", 1, "DUP_GROUP=U"), line("1.0", 1, "DUP_GROUP=H", "INCREMENT")
+def test_seat_shared_by_user_cannot_be_joined_by_host():
+    """Cy takes the seat that is shared by host, so Bob gets none, although he is on Ann's host."""
+    by_user = license_line("1.0", 1, "DUP_GROUP=U")
+    by_host = license_line("1.0", 1, "DUP_GROUP=H", "INCREMENT")
     master = MultiOrderHarness([by_user])
-    assert [master.checkout(who, who) for who in ("ann@pc", "ann@lab")] == [201, 201]
+    assert [master.checkout(holder, holder) for holder in ("ann@pc", "ann@lab")] == [201, 201]
     master.reread([by_user, by_host])
     assert master.checkout("cy", "cy@desk") == 201
-    assert master.checkout("bob", "bob@pc") == TAKEN
+    assert master.checkout("bob", "bob@pc") == SEATS_TAKEN
 
 
-def test_the_windows_that_stayed_on_a_loan_can_be_joined_after_it():
-    master = MultiOrderHarness([line("1.0", 1, "DUP_GROUP=UH BORROW")])
+def test_shared_seat_can_be_joined_again_after_borrow_ends():
+    master = MultiOrderHarness([license_line("1.0", 1, "DUP_GROUP=UH BORROW")])
     assert [
         master.checkout("a"),
         master.checkout("b"),
         master.checkout("loan", for_s=60, replaces="a"),
     ] == [201] * 3
-    assert master.checkout("c") == TAKEN
+    assert master.checkout("c") == SEATS_TAKEN
     master.checkin("loan")
     assert master.checkout("c") == 201
     assert master.seats_in_use() == {"A": 1}
 
 
-def test_a_shared_seat_is_exchanged_for_one_that_may_be_borrowed():
-    master = MultiOrderHarness([line("1.0", 1), line("1.0", 1, "DUP_GROUP=UH BORROW", "INCREMENT")])
+def test_shared_seat_is_swapped_for_borrowable_one():
+    """Ann wants to borrow the seat that her two leases share, but Bob holds the borrowable one."""
+    master = MultiOrderHarness(
+        [license_line("1.0", 1), license_line("1.0", 1, "DUP_GROUP=UH BORROW", "INCREMENT")]
+    )
     assert [master.checkout("a"), master.checkout("b"), master.checkout("bob", "bob")] == [201] * 3
     assert master.checkout("loan", for_s=60, replaces="b") == 201
     assert master.last_response["replaced"] == "b"
@@ -185,80 +216,101 @@ def test_a_shared_seat_is_exchanged_for_one_that_may_be_borrowed():
     assert master.seats_in_use() == {"A": 2}
 
 
-@each_kind
-@pytest.mark.parametrize("restarts", [False, True])
-@pytest.mark.parametrize("order", [1, -1])
-def test_after_a_reread_only_as_many_users_open_a_version_as_it_has_seats(order, restarts, kind):
-    master, users = MultiOrderHarness([line("2.0", 10)]), "abcdefghij"
-    assert open_windows(master, users, "1.0") == 10
-    master.reread([line("1.0", 10), line("2.0", 2, kind=kind)][::order])
-    assert open_windows(master, users[5:], "2.0") == 2
-    if restarts:
+@for_each_line_kind
+@pytest.mark.parametrize("restart", [False, True])
+@pytest.mark.parametrize("direction", [1, -1])
+def test_sharing_after_reread_does_not_exceed_seats_per_version(direction, restart, kind):
+    """Ten users run 1.0 on 2.0 seats. After the reread, only two of them may also start 2.0."""
+    master = MultiOrderHarness([license_line("2.0", 10)])
+    users = "abcdefghij"
+    assert checkout_for_users(master, users, "1.0") == 10
+    master.reread([license_line("1.0", 10), license_line("2.0", 2, kind=kind)][::direction])
+    assert checkout_for_users(master, users[5:], "2.0") == 2
+    if restart:
         master.restart()
-    assert open_windows(master, users[:5], "2.0") == 0
+    assert checkout_for_users(master, users[:5], "2.0") == 0
     assert master.checkout_until_denied(version="2.0") == 0
+    # User f closes version 2.0.
     master.checkin("f 2.0")
-    assert open_windows(master, users[:5], "2.0") == 1
+    assert checkout_for_users(master, users[:5], "2.0") == 1
 
 
-def test_guests_of_a_higher_version_count_for_it_after_a_reread():
-    master = MultiOrderHarness([line("2.0", 3)])
-    assert open_windows(master, "abc", "1.0") == 3
-    assert open_windows(master, "ab", "2.0") == 2
-    master.reread([line("1.0", 3), line("2.0", 2, kind="INCREMENT")])
-    assert open_windows(master, "cd", "2.0") == 0
-    assert open_windows(master, "a", "1.5") == 1
+def test_shared_seat_counts_under_highest_version_after_reread():
+    """Users a and b run both versions on one seat each, which fills the new 2.0 line."""
+    master = MultiOrderHarness([license_line("2.0", 3)])
+    assert checkout_for_users(master, "abc", "1.0") == 3
+    assert checkout_for_users(master, "ab", "2.0") == 2
+    master.reread([license_line("1.0", 3), license_line("2.0", 2, kind="INCREMENT")])
+    assert checkout_for_users(master, "cd", "2.0") == 0
+    assert checkout_for_users(master, "a", "1.5") == 1
     master.restart()
     assert master.checkout_until_denied(version="2.0") == 0
 
 
-def suite(version, seats, end, components="A B"):
-    text = package_lines(components, end, f"{seats} DUP_GROUP=UH", "OPTIONS=SUITE")
+def suite_lines(version, seats, expiry, components="A B"):
+    """Return the license lines of suite S, whose seats each user and host shares."""
+    text = package_lines(components, expiry, f"{seats} DUP_GROUP=UH", "OPTIONS=SUITE")
     return text.replace("1.0", version)
 
 
 @pytest.mark.parametrize("feature", "AB")
-def test_two_versions_share_one_seat_of_a_suite(feature):
-    master = MultiOrderHarness([suite("1.0", 2, "permanent"), suite("2.0", 1, "31-dec-2030")])
-    assert open_windows(master, "ab", "1.0") == 2
-    assert open_windows(master, "a", "2.0", feature=feature) == 1
-    assert [open_windows(master, "b", "2.0", feature=each) for each in "AB"] == [0, 0]
+def test_two_versions_share_one_suite_seat(feature):
+    """Users a and b hold both suite seats, of which only one is upgraded to 2.0."""
+    master = MultiOrderHarness(
+        [suite_lines("1.0", 2, "permanent"), suite_lines("2.0", 1, "31-dec-2030")]
+    )
+    assert checkout_for_users(master, "ab", "1.0") == 2
+    assert checkout_for_users(master, "a", "2.0", feature=feature) == 1
+    assert [checkout_for_users(master, "b", "2.0", feature=component) for component in "AB"] == [
+        0,
+        0,
+    ]
     assert master.seats_in_use()["S"] == 2
 
 
-def test_a_suite_is_not_exchanged_for_one_that_lacks_a_component_in_use():
-    master = MultiOrderHarness([suite("1.0", 1, "permanent"), suite("2.0", 1, "31-dec-2030", "B")])
-    assert open_windows(master, "a", "1.0") == 1
-    assert open_windows(master, "a", "2.0", feature="B") == 0
+def test_suite_seat_is_not_swapped_for_one_missing_component_in_use():
+    """The user runs component A, but the suite's upgrade contains only B."""
+    master = MultiOrderHarness(
+        [suite_lines("1.0", 1, "permanent"), suite_lines("2.0", 1, "31-dec-2030", "B")]
+    )
+    assert checkout_for_users(master, "a", "1.0") == 1
+    assert checkout_for_users(master, "a", "2.0", feature="B") == 0
 
 
 @pytest.mark.parametrize("replaces", ["", "held"])
 @pytest.mark.parametrize("terms", ["", "DUP_GROUP=UH"])
-def test_the_seat_of_an_add_on_is_lent_once_although_a_renewal_renumbers_it(terms, replaces):
-    add_on = line("1.0", 1, f"{terms} BORROW", "INCREMENT")
-    master = MultiOrderHarness([line("1.0", 3, terms), add_on])
+def test_renumbered_borrowed_seat_cannot_be_borrowed_twice(terms, replaces):
+    """Only the add-on's seat can be borrowed. A larger first line changes that seat's number."""
+    add_on = license_line("1.0", 1, f"{terms} BORROW", "INCREMENT")
+    master = MultiOrderHarness([license_line("1.0", 3, terms), add_on])
     assert master.checkout("first", "bob", for_s=DAY_S) == 201
-    master.reread([line("1.0", 4, terms), add_on])
+    master.reread([license_line("1.0", 4, terms), add_on])
     assert [master.checkout("held"), master.checkout("second window")] == [201, 201]
-    assert master.checkout("loan", for_s=DAY_S, replaces=replaces) == TAKEN
+    assert master.checkout("loan", for_s=DAY_S, replaces=replaces) == SEATS_TAKEN
+    # Bob can still extend his borrow period.
     assert master.checkout("longer", "bob", for_s=2 * DAY_S, replaces="first") == 201
     master.checkin("longer")
     assert master.checkout("loan", for_s=DAY_S, replaces=replaces) == 201
 
 
-def test_a_loan_of_an_old_version_keeps_the_only_seat_that_could_be_lent():
-    add_on = line("2.0", 1, "BORROW", "INCREMENT")
-    master = MultiOrderHarness([line("1.0", 3, ""), add_on])
+def test_old_version_borrow_keeps_newer_seat_after_renumbering():
+    """Only the 2.0 seat allows borrowing, so the borrower of 1.0 cannot be moved off it."""
+    add_on = license_line("2.0", 1, "BORROW", "INCREMENT")
+    master = MultiOrderHarness([license_line("1.0", 3, ""), add_on])
     assert master.checkout("loan", version="1.0", for_s=DAY_S) == 201
-    master.reread([line("1.0", 4, ""), add_on])
+    master.reread([license_line("1.0", 4, ""), add_on])
     assert master.checkout_until_denied(version="2.0") == 0
     assert master.checkout_until_denied(version="1.0") == 4
 
 
-def test_loans_beyond_a_new_license_keep_nobody_from_a_higher_version():
-    master = MultiOrderHarness([line("1.0", 3, "BORROW")])
+def test_excess_borrowed_seats_do_not_block_newer_version():
+    """Three seats are borrowed, but the new license allows borrowing only one."""
+    master = MultiOrderHarness([license_line("1.0", 3, "BORROW")])
     assert master.checkout_until_denied(version="1.0", for_s=DAY_S) == 3
-    others = [line("1.0", 1, "BORROW", "INCREMENT"), line("2.0", 2, "", "INCREMENT")]
-    master.reread([line("1.0", 3, ""), *others])
+    add_ons = [
+        license_line("1.0", 1, "BORROW", "INCREMENT"),
+        license_line("2.0", 2, "", "INCREMENT"),
+    ]
+    master.reread([license_line("1.0", 3, ""), *add_ons])
     assert master.checkout_until_denied(for_s=DAY_S) == 0
     assert master.checkout_until_denied(version="2.0") == 2
