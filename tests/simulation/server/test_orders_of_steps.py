@@ -176,8 +176,11 @@ class SimulatedCluster:
 
     def status(self, machine):
         """Return the status that ``machine`` reports when another server probes it."""
-        is_standby = self.elected in self.peers(machine)
-        master = machine if machine in self.masters() else self.elected if is_standby else None
+        master = None
+        if machine in self.masters():
+            master = machine
+        elif self.elected in self.peers(machine):
+            master = self.elected
         return ServerStatus(
             address=machine.name,
             node=machine.name,

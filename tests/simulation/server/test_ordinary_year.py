@@ -133,7 +133,9 @@ class ServerSimulation:
         user = rng.choice(USERS)
         version = rng.choice(VERSIONS)
         count = rng.choice((1, 1, 1, 2))
-        requested = ExpectedCheckout(user, version, count, 0.0, 0.0)
+        requested = ExpectedCheckout(
+            user, version, count, borrowed_until_s=0.0, licensed_until_s=0.0
+        )
         fits = self.should_grant(requested) and any(
             version <= licensed for licensed, _ in self.valid_lines()
         )
@@ -142,7 +144,9 @@ class ServerSimulation:
         self.result_counts[result] += 1
         if fits:
             until_s = self.last_grant_expiry_s()
-            borrowed_until_s = for_s and server.true_time_s + min(for_s, until_s - server.wall_s())
+            borrowed_until_s = 0.0
+            if for_s:
+                borrowed_until_s = server.true_time_s + min(for_s, until_s - server.wall_s())
             self.held[lease_id] = ExpectedCheckout(user, version, count, borrowed_until_s, until_s)
         else:
             assert repr(user) in server.last_response["detail"]
@@ -265,7 +269,7 @@ class OverlappingOrdersSimulation(ServerSimulation):
     def seats_above(self, version):
         """Count the seats newer than ``version``. Overlapping orders are capped at the larger."""
         add_on, *overlapping = [
-            seats * (line_version > version) for line_version, seats in self.order.seats
+            seats if line_version > version else 0 for line_version, seats in self.order.seats
         ]
         return add_on + min(sum(overlapping), max(seats for _, seats in self.order.seats[1:]))
 

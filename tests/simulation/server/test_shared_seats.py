@@ -34,9 +34,9 @@ class LicenseLine(NamedTuple):
 
     def __str__(self):
         keyword = "FEATURE" if self.is_order else "INCREMENT"
-        terms = " BORROW" * self.is_borrowable + f" DUP_GROUP={self.dup_group}" * bool(
-            self.dup_group
-        )
+        terms = " BORROW" if self.is_borrowable else ""
+        if self.dup_group:
+            terms += f" DUP_GROUP={self.dup_group}"
         return (
             f"{keyword} A acme {self.version}.0 {self.expiry} {self.seats} SN={self.serial}{terms}"
         )
@@ -88,7 +88,7 @@ def count_unseated(lines, required_seats):
         version, is_borrowed = required_seats[index]
         outcomes = [1 + search(index + 1, free_by_line, order_capacity)]
         for number, line in enumerate(lines):
-            fits = line.version >= version and line.is_borrowable >= is_borrowed
+            fits = line.version >= version and (line.is_borrowable or not is_borrowed)
             if fits and free_by_line[number] and order_capacity >= line.is_order:
                 remaining = (
                     *free_by_line[:number],
@@ -123,7 +123,7 @@ class PoolSimulation:
         self.log = [[*map(str, self.lines)]]
         steps = [self._check_out, self._convert, self._check_in, self._reread, self._restart]
         for number in range(STEPS):
-            (step,) = self.rng.choices(steps, [12, 2, 5, 1, 1])
+            (step,) = self.rng.choices(steps, weights=[12, 2, 5, 1, 1])
             step(f"id{number}")
             self._check_records()
 
@@ -160,7 +160,7 @@ class PoolSimulation:
             checkout.user,
             version=f"{checkout.version}.0",
             count=checkout.count,
-            for_s=DAY_S * bool(checkout.borrow_id),
+            for_s=DAY_S if checkout.borrow_id else 0.0,
             replaces=replaces,
         )
         self.log.append((checkout_id, *checkout, replaces, result))
@@ -184,8 +184,8 @@ class PoolSimulation:
     def _check_out(self, checkout_id):
         """Request a random lease or borrow, and verify the master's decision."""
         rng = self.rng
-        count = 1 + (rng.random() < 0.15)
-        borrow_id = checkout_id * (rng.random() < 0.15)
+        count = 2 if rng.random() < 0.15 else 1
+        borrow_id = checkout_id if rng.random() < 0.15 else ""
         checkout = ExpectedCheckout(rng.choice("abcd"), rng.randint(1, 3), count, borrow_id)
         borrow_ids = self.borrow_ids | {borrow_id} - {""}
         self._verify_decision(
@@ -229,8 +229,10 @@ class PoolSimulation:
     def _reread(self, _):
         """Insert or replace a random license line, and make the master reload the license."""
         index = self.rng.randrange(len(self.lines))
-        replaces = len(self.lines) > 3 or self.rng.random() < 0.5
-        self.lines[index : index + replaces] = [self._make_random_line()]
+        if len(self.lines) > 3 or self.rng.random() < 0.5:
+            self.lines[index] = self._make_random_line()
+        else:
+            self.lines.insert(index, self._make_random_line())
         self.master.reread([*map(str, self.lines)])
         self.log.append([*map(str, self.lines)])
 

@@ -21,8 +21,10 @@ def test_flood_of_checkins_does_not_evict_more_important_events(tmp_path, monkey
     for start in range(10, 40_010, 1000):
         database.add([AuditEvent(start + index, "return", "F", "u" * 60) for index in range(1000)])
     assert sum(path.stat().st_size for path in tmp_path.iterdir()) < 1_200_000
+
     database.close()
     assert database.path.stat().st_size < 330_000
+
     newest_first = file.read_events(tmp_path, EventQuery(limit=50_000))
     assert newest_first[0]["at_us"] == 40_009
     assert len(newest_first) > 2000

@@ -79,9 +79,11 @@ def test_flood_of_distinct_names_is_capped_per_address(field):
     assert other_denial in logged
     assert total_denials(logged) == len(counted) == 5_001
     assert len(logged) <= MAX_NEW_GROUPS + 4
+
     rows = Counter((entry.feature, entry.user) for entry in counted)
     assert len(rows) <= MAX_NEW_GROUPS + 3
     assert sum(entry.no_seat for entry in counted) <= MAX_NEW_GROUPS + 3
+
     if field == "feature":
         assert rows == {(UNLICENSED, None): 5_000, ("F", "bob"): 1}
     if field == "user":

@@ -99,6 +99,7 @@ def test_report_log_and_debug_log_record_same_events(triad: SimulatedFakeTriad) 
     assert [
         text.partition(":")[0] for text in debug_lines if ': "RISK" ann@pc7' in text
     ] == expected_events
+
     granted = events[0]
     denied = events[2]
     expired = events[-1]
@@ -111,7 +112,6 @@ def test_report_log_and_debug_log_record_same_events(triad: SimulatedFakeTriad) 
         "feature": "RISK",
         "version": "0",
         "count": 1,
-    } | {
         "holder": HOLDER,
         "seq": 1,
     }
@@ -179,6 +179,7 @@ def test_checkout_retry_returns_same_grant_even_after_failover(triad: SimulatedF
     assert retry.status == 200
     assert retry.body["seq"] == 1
     assert retry.body["ttl_s"] == TTL_S
+
     triad.crash(PRIMARY)
     triad.advance_until_serving(1.0)
     retry_after_failover = call_master(triad, CHECKOUT_A)
@@ -324,6 +325,7 @@ def test_deposed_masters_unreplicated_grant_is_discarded(triad: SimulatedFakeTri
     triad.advance(FAILOVER_S + 0.1)
     assert triad.responses[token].status == 503
     assert call_master(triad, replace(CHECKOUT_A, id="b", count=2)).status == 201
+
     triad.heal()
     triad.advance(1.0)
     assert triad.serving_roles() == [PRIMARY]
@@ -352,14 +354,17 @@ def test_lease_expires_one_ttl_plus_margin_after_last_renewal(
 ) -> None:
     """The margin allows for a slow client clock."""
     call_master(triad, CHECKOUT_A)
-    keep_renewing(triad, "a", 3.0)
+    keep_renewing(triad, "a", seconds=3.0)
     call_master(triad, Renew(ids=("a",)))
+
     # The master handled the request 5 ms ago.
     renewed_at = triad.now - 0.005
     triad.advance(TTL_WITH_MARGIN_S - 0.02)
     assert pool_usage(triad)["in_use"] == 1
+
     triad.advance(renewed_at + TTL_WITH_MARGIN_S + 0.01 - triad.now)
     assert pool_usage(triad)["in_use"] == 0
+
     results = call_master(triad, Renew(ids=("a",))).body["results"]
     assert results == {
         "a": {"type": "urn:palclient:problem:lease-unknown", "status": 404, "code": -41}
@@ -369,12 +374,13 @@ def test_lease_expires_one_ttl_plus_margin_after_last_renewal(
 def test_new_master_gives_inherited_lease_full_ttl(triad: SimulatedFakeTriad) -> None:
     """Renewals are not replicated, so the lease may have been renewed just before the failover."""
     call_master(triad, CHECKOUT_A)
-    keep_renewing(triad, "a", 3.0)
+    keep_renewing(triad, "a", seconds=3.0)
     call_master(triad, Renew(ids=("a",)))
     triad.crash(PRIMARY)
     triad.advance_until_serving(1.0)
     triad.advance(TTL_WITH_MARGIN_S - 0.02)
     assert pool_usage(triad)["in_use"] == 1
+
     triad.advance(0.05)
     assert pool_usage(triad)["in_use"] == 0
 
@@ -422,6 +428,7 @@ def test_checkin_frees_seat_and_retires_id_across_failover(triad: SimulatedFakeT
     assert call_master(triad, Return(ids=("a",))).body["results"] == {"a": True}
     assert pool_usage(triad)["in_use"] == 0
     assert problem_name(call_master(triad, CHECKOUT_A)) == "id-returned"
+
     triad.crash(PRIMARY)
     triad.advance_until_serving(1.0)
     assert problem_name(call_master(triad, CHECKOUT_A)) == "id-returned"
@@ -492,11 +499,13 @@ def test_queue_position_survives_failover(triad: SimulatedFakeTriad) -> None:
     assert response.body["position"] == 2
     assert response.body["of"] == 2
     assert problem_name(call_master(triad, replace(second, count=1))) == "other-request"
+
     # "a" frees both seats. They go to the first in the queue, "b", before anyone else.
     call_master(triad, Return(ids=("a",)))
     assert call_master(triad, second).status == 202
     assert problem_name(call_master(triad, replace(CHECKOUT_A, id="d"))) == "seats-taken"
     assert call_master(triad, first).status == 201
+
     call_master(triad, Return(ids=("b",)))
     assert call_master(triad, second).status == 201
     assert pool_usage(triad)["queued"] == 0
@@ -539,13 +548,18 @@ def test_abandoned_queue_entry_is_not_restored_by_failover(
     fail_over(triad)
     assert pool_usage(triad)["queued"] == 1
     assert call_master(triad, second).body["position"] == 1
+
     debug_lines = [text for _, _, text in triad.debug_lines]
     reason = "GIVEN UP" if how_abandoned == "returned" else "SILENT"
     assert f'DEQUEUED: "RISK" ann@pc7  ({reason})' in debug_lines
-    assert (
-        call_master(triad, first).body.get("position"),
-        problem_name(call_master(triad, first)),
-    ) == ((None, "id-returned") if how_abandoned == "returned" else (2, "202"))
+
+    # A canceled ID is rejected, whereas a client that went silent rejoins at the end.
+    if how_abandoned == "returned":
+        assert call_master(triad, first).body.get("position") is None
+        assert problem_name(call_master(triad, first)) == "id-returned"
+    else:
+        assert call_master(triad, first).body["position"] == 2
+        assert call_master(triad, first).status == 202
 
 
 def test_inherited_queue_entries_expire_without_polling(
@@ -566,6 +580,7 @@ def test_queued_checkout_holds_no_seat_and_cannot_be_renewed(triad: SimulatedFak
     assert pool["in_use"] == 2
     assert pool["queued"] == 2
     assert holders == ["a"]
+
     # "b" is queued, so its lease is unknown (-41).
     assert call_master(triad, Renew(ids=("b",))).body["results"]["b"]["code"] == -41  # type: ignore[index]
 
@@ -583,6 +598,7 @@ def test_freed_seats_go_to_queued_checkouts_in_arrival_order(
     assert (
         call_master(triad, replace(CHECKOUT_A, id="c", count=2, queue=True)).body["position"] == 2
     )
+
     call_master(triad, Return(ids=("a",)))
     assert problem_name(call_master(triad, replace(CHECKOUT_A, id="d", count=1))) == "seats-taken"
     assert call_master(triad, replace(CHECKOUT_A, id="c", count=2, queue=True)).status == 202
@@ -619,28 +635,34 @@ def test_new_master_starts_with_empty_table_in_flexnet_mode() -> None:
     triad = SimulatedFakeTriad(features={"RISK": 1})
     for host in triad.hosts.values():
         host.config = replace(host.config, grants="flexnet")
+
     triad.start(*Role)
     triad.advance_until_serving(0.1)
     triad.advance(0.5)
     first = call_master(triad, CHECKOUT_A)
     assert first.status == 201
+
     call_master(triad, Return(ids=("gone",)))
     triad.crash(PRIMARY)
     triad.advance_until_serving(TTL_S)
     assert triad.now < 0.5 + TTL_S  # The first lease has not expired yet.
+
     renewed = call_master(triad, Renew(ids=("a",)))
     assert renewed.body["results"] == {
         "a": {"type": "urn:palclient:problem:lease-unknown", "status": 404, "code": -41}
     }
+
     second = call_master(triad, replace(CHECKOUT_A, id="b"))
     assert second.status == 201
     assert second.body["seq"] == first_fencing_token(2) + 1
     assert (
         problem_name(call_master(triad, replace(CHECKOUT_A, reclaim={"seq": 1}))) == "seats-taken"
     )
+
     call_master(triad, Return(ids=("b",)))
     # The check-in is lost too.
     assert call_master(triad, replace(CHECKOUT_A, id="gone")).status == 201
+
     # An orderly handover also loses the seats.
     triad.start(PRIMARY)
     triad.advance(1.0)

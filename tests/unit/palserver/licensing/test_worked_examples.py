@@ -46,10 +46,10 @@ def test_doctests_pass(module):
 def test_two_holders_are_relocated_to_free_highest_version_seat():
     master = make_master("1.0 permanent 1", "2.0 permanent 1", "3.0 permanent 1")
     for lease_id, version in ("gone", "1.0"), ("ann", "1.0"), ("bob", "2.0"):
-        assert master.checkout(lease_id, version=version) == 201
+        assert master.checkout(lease_id, holder="ann", version=version) == 201
     master.checkin("gone")
     assert lease_ids_by_seat(master) == {1: "ann", 2: "bob"}
-    assert master.checkout("new", version="3.0") == 201
+    assert master.checkout("new", holder="ann", version="3.0") == 201
     assert lease_ids_by_seat(master) == {0: "ann", 1: "bob", 2: "new"}
 
 
@@ -62,10 +62,10 @@ def test_holder_is_relocated_out_of_full_overlapping_orders():
         PoolLicenseLine(version="2.0", seats=1, overlap_group="A", overlap_rank=1),
     )
     master.service.reconfigure(replace(master.config, lines={"A": lines}), None)
-    assert master.checkout("ann") == 201
-    assert master.checkout("bob") == 201
+    assert master.checkout("ann", holder="ann") == 201
+    assert master.checkout("bob", holder="ann") == 201
     assert lease_ids_by_seat(master) == {0: "ann", 1: "bob"}
-    assert master.checkout("new", version="2.0") == 201
+    assert master.checkout("new", holder="ann", version="2.0") == 201
     assert lease_ids_by_seat(master) == {1: "bob", 2: "ann", 3: "new"}
 
 
@@ -86,8 +86,10 @@ def test_newer_seat_running_old_version_counts_as_free_unless_borrowed():
     master.checkout("many", version="1.0", count=5)
     assert master.checkout("old", version="1.0") == 201
     assert master.checkout("new", version="2.0") == 201
+
     master.checkin("many")
     assert count_free_seats(master, "2.0") == 1
+
     master.checkin("old", "new")
     assert master.checkout("loans", version="1.0", count=2, for_s=60) == 201
     assert count_free_seats(master, "2.0") == 0
@@ -96,7 +98,11 @@ def test_newer_seat_running_old_version_counts_as_free_unless_borrowed():
 
 def test_line_expiry_revokes_only_leases_beyond_remaining_seats():
     master = make_master("1.0 1-jan-2030 5", "1.0 permanent 3", ttl_s=9 * DAY_S, grace_s=DAY_S)
-    assert [master.checkout(lease_id) for lease_id in "abcd"] == [201] * 4
+    assert master.checkout("a") == 201
+    assert master.checkout("b") == 201
+    assert master.checkout("c") == 201
+    assert master.checkout("d") == 201
+
     master.advance(3 * DAY_S)
     assert master.renew(*"abcd") == ["b", "c", "d"]
 

@@ -40,11 +40,13 @@ def test_corrected_clock_jump_loses_no_seats_or_history(server, jump_s, restart)
     assert warning in server.read_debug_log()
     assert server.renew("lease") == ["lease"]
     assert server.seats_in_use() == 3
+
     server.set_clock_offset(0)
     assert server.warnings("clock") == []
     assert server.seats_in_use() == 3
     assert min(server.seat_hours_by_day()) == min(days_before_jump)
     assert len(server.seat_hours_by_day()) <= 2
+
     # Three seats were held for 1 + 5 + 0.096 hours.
     assert sum(server.seat_hours_by_day().values()) == approx_hours(3 * 6.096)
 
@@ -56,6 +58,7 @@ def test_seat_borrowed_while_clock_was_ahead_expires_on_time(server):
     server.set_clock_offset(0)
     server.advance(1.9 * DAY_S)
     assert server.seats_in_use() == 1
+
     # The server keeps the seat for one TTL (three days) after the borrow period.
     server.advance(3.2 * DAY_S)
     assert server.seats_in_use() == 0
@@ -69,6 +72,7 @@ def test_correcting_initially_slow_clock_adds_no_seat_hours(server):
     server.advance(DAY_S)
     server.advance(HOUR_S)
     assert server.warnings("clock") == []
+
     # Two seats were held for 26 hours, starting on 2030-03-01.
     assert sum(server.seat_hours_by_day().values()) == approx_hours(2 * 26)
     assert max(server.seat_hours_by_day()) >= "2030-03-02"
@@ -82,10 +86,12 @@ def test_wrong_clock_at_boot_causes_warning_until_corrected(server, clock_error_
     server.clock_offset_s = clock_error_s
     server.start().advance(HOUR_S)
     assert len(server.warnings("clock")) == 1
+
     server.set_clock_offset(0)
     server.advance(4 * DAY_S)
     assert server.warnings("clock") == []
     assert server.seats_in_use() == 1
+
     # The history has the four days and one hour of uptime, under their true dates.
     assert sum(server.seat_hours_by_day().values()) == approx_hours(97)
     assert all(day.startswith("2030-0") for day in server.seat_hours_by_day())
@@ -99,8 +105,10 @@ def test_lasting_clock_jump_is_accepted_after_one_day_despite_restarts(server):
         server.advance(11 * HOUR_S)
         server.stop()
         assert len(server.start().warnings("clock")) == 1
+
     server.advance(3 * HOUR_S)
     assert server.warnings("clock") == []
+
     # By the new time, the borrow period is over. The seat is freed one TTL (three days) later.
     server.advance(3.1 * DAY_S)
     assert server.seats_in_use() == 0
@@ -126,21 +134,23 @@ def test_requested_ttl_is_raised_to_one_second(server):
 )
 def test_safe_time_is_never_ahead_of_local_clock_or_majority(peer_offsets, expected_offset_s):
     """The local clock's offset is 0. Each peer that differs also causes an alert."""
-    monitor = ClockJumpMonitor(0.0, 0.0)
+    monitor = ClockJumpMonitor(wall_s=0.0, elapsed_s=0.0)
     monitor.peers = {
-        f"lic{n}": ClockOffsets(offset_s, offset_s) for n, offset_s in enumerate(peer_offsets)
+        f"lic{n}": ClockOffsets(wall_s=offset_s, trusted_s=offset_s)
+        for n, offset_s in enumerate(peer_offsets)
     }
     assert monitor.safe_epoch_s == expected_offset_s
     assert len(list(monitor.alerts())) == sum(map(bool, peer_offsets))
 
 
 def test_jump_to_peers_time_is_accepted_unless_peer_also_jumped():
-    monitor = ClockJumpMonitor(DAY_S, 0.0)
-    monitor.peers = {"lic2": ClockOffsets(0.0, DAY_S)}
-    monitor.update(0.0, 0.0)
+    monitor = ClockJumpMonitor(wall_s=DAY_S, elapsed_s=0.0)
+    monitor.peers = {"lic2": ClockOffsets(wall_s=0.0, trusted_s=DAY_S)}
+    monitor.update(wall_s=0.0, elapsed_s=0.0)
     assert monitor.has_unconfirmed_jump
-    monitor.peers = {"lic2": ClockOffsets(0.0, 0.0)}
-    monitor.update(0.0, 0.0)
+
+    monitor.peers = {"lic2": ClockOffsets(wall_s=0.0, trusted_s=0.0)}
+    monitor.update(wall_s=0.0, elapsed_s=0.0)
     assert list(monitor.alerts()) == []
 
 
@@ -157,7 +167,7 @@ def test_jump_to_peers_time_is_accepted_unless_peer_also_jumped():
 )
 def test_two_agreeing_peers_overrule_local_clock(peer_offsets, expected_wall_s, expected_safe_s):
     """The local clock's offset is 0. Each peer has an actual and a trusted offset."""
-    monitor = ClockJumpMonitor(0.0, 0.0)
+    monitor = ClockJumpMonitor(wall_s=0.0, elapsed_s=0.0)
     monitor.last_known_peers = [ClockOffsets(*offsets) for offsets in peer_offsets]
     config = with_clock_state(
         NodeConfig(role=Role.PRIMARY, triad=(), features={}, ttl_s=1), monitor
@@ -182,12 +192,15 @@ def test_single_peer_overrules_clock_only_if_it_contradicts_jump(
     jump_s, peer_offset_s, expected_offset_s
 ):
     now_s = 50 * YEAR_S  # Windows cannot format a time before 1970.
-    monitor = ClockJumpMonitor(now_s, 0.0)
-    monitor.update(now_s + jump_s, 0.0)
-    monitor.last_known_peers = [ClockOffsets(now_s + peer_offset_s, now_s + peer_offset_s)]
+    monitor = ClockJumpMonitor(wall_s=now_s, elapsed_s=0.0)
+    monitor.update(wall_s=now_s + jump_s, elapsed_s=0.0)
+    monitor.last_known_peers = [
+        ClockOffsets(wall_s=now_s + peer_offset_s, trusted_s=now_s + peer_offset_s)
+    ]
     config = with_clock_state(
         NodeConfig(role=Role.PRIMARY, triad=(), features={}, ttl_s=1), monitor
     )
     assert config.wall_epoch_s == now_s + expected_offset_s
+
     has_alert = any("confirms the original time" in alert.text for alert in monitor.alerts())
     assert has_alert is (expected_offset_s != jump_s)

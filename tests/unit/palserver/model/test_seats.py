@@ -89,7 +89,8 @@ def test_seat_has_no_record_until_first_granted() -> None:
     seat_table = make_table()
     assert seat_table.records() == ()
     seat_table.apply(
-        seat_table.plan_grant(GRANT, "RISK", RecordVersion(1, 2), free_seats(seat_table)[:2]), 0.0
+        seat_table.plan_grant(GRANT, "RISK", RecordVersion(1, 2), free_seats(seat_table)[:2]),
+        now=0.0,
     )
     assert len(seat_table) == len(seat_table.records()) == 2
     assert free_seats(seat_table) == [2]
@@ -101,7 +102,7 @@ def test_seat_can_change_holder_within_one_batch() -> None:
     grant_a = seat_records("a", RecordVersion(1, 2))
     grant_b = seat_records("b", RecordVersion(1, 4), count=1, first_index=1)
     release_a = [replace(seat, version=RecordVersion(1, 3), grant=None) for seat in grant_a]
-    seat_table.apply((*grant_a, *release_a, *grant_b), 0.0)
+    seat_table.apply((*grant_a, *release_a, *grant_b), now=0.0)
     assert seat_table.first_seat("a") is None
     assert seat_table.first_seat("b") == grant_b[0]
     assert free_seats(seat_table) == [0, 2]
@@ -125,16 +126,17 @@ def test_copy_without_drops_records_and_leaves_original_unchanged() -> None:
 @pytest.mark.parametrize("count", [1, 2, 40])
 def test_free_seats_track_multi_seat_grant_and_release(count: int) -> None:
     seat_table = SeatTable({"RISK": 50}, now=0.0)
-    seat_table.apply(seat_records("a", RecordVersion(1, 2), count=count, first_index=5), 0.0)
-    assert free_seats(seat_table, 50) == [*range(5), *range(5 + count, 50)]
-    seat_table.apply(seat_table.plan_release("a", RecordVersion(1, 3)), 0.0)
-    assert free_seats(seat_table, 50) == [*range(50)]
+    seat_table.apply(seat_records("a", RecordVersion(1, 2), count=count, first_index=5), now=0.0)
+    assert free_seats(seat_table, total=50) == [*range(5), *range(5 + count, 50)]
+    seat_table.apply(seat_table.plan_release("a", RecordVersion(1, 3)), now=0.0)
+    assert free_seats(seat_table, total=50) == [*range(50)]
 
 
 def test_nonce_equal_to_id_shares_its_string_object() -> None:
     """This saves memory: palclient always sends such a nonce, and a node may hold 100,000."""
     checkout_id, nonce = (json.loads('"one id"') for _ in range(2))
     assert nonce is not checkout_id
+
     grant = new_grant(
         checkout_id,
         version="1.0",
@@ -147,6 +149,7 @@ def test_nonce_equal_to_id_shares_its_string_object() -> None:
     granted = make_table().plan_grant(grant, "RISK", RecordVersion(1, 2), [0])[0]
     decoded = record_from_json(json.loads(json.dumps(record_to_json(granted))))
     assert isinstance(decoded, SeatRecord)
+
     for stored_grant in (granted.grant, decoded.grant):
         assert stored_grant is not None
         assert stored_grant.nonce is stored_grant.id
@@ -180,7 +183,7 @@ def test_newest_seat_record_wins_in_any_arrival_order() -> None:
     for order in ((old, new), (new, old)):
         seat_table = make_table()
         for records in order:
-            seat_table.apply(records, 0.0)
+            seat_table.apply(records, now=0.0)
         assert seat_table.first_seat("old") is None
         assert seat_table.first_seat("new") is not None
 
@@ -188,7 +191,7 @@ def test_newest_seat_record_wins_in_any_arrival_order() -> None:
 def test_fencing_token_is_restored_from_released_seat() -> None:
     """The token, ``seq``, must never decrease, even if no seat is held."""
     seat_table = make_table(*seat_records("a", RecordVersion(1, 5), seq=7))
-    seat_table.apply(seat_table.plan_release("a", RecordVersion(1, 6)), 0.0)
+    seat_table.apply(seat_table.plan_release("a", RecordVersion(1, 6)), now=0.0)
     assert SeatTable(POOL_SIZES, seat_table.records(), now=0.0).seq == 7
 
 
@@ -199,7 +202,7 @@ def test_oldest_tombstone_is_evicted_at_limit() -> None:
             CheckoutTombstone(id=str(number), version=RecordVersion(1, number))
             for number in range(MAX_TOMBSTONES + 1)
         ],
-        0.0,
+        now=0.0,
     )
     assert seat_table.get_tombstone("0") is None
     assert seat_table.get_tombstone("1") is not None
@@ -209,8 +212,8 @@ def test_oldest_tombstone_is_evicted_at_limit() -> None:
 def test_seats_beyond_shrunk_pool_stay_held_but_are_not_reused() -> None:
     """A checkout holds two seats, but the pool now has only one."""
     seat_table = SeatTable({"RISK": 1}, seat_records("a", RecordVersion(1, 5)), now=0.0)
-    assert free_seats(seat_table, 1) == []
+    assert free_seats(seat_table, total=1) == []
     assert seat_table.seats_in_use("RISK") == len(seat_records("a", RecordVersion(1, 5))) > 1
-    seat_table.apply(seat_table.plan_release("a", RecordVersion(1, 6)), 0.0)
-    assert free_seats(seat_table, 1) == [0]
+    seat_table.apply(seat_table.plan_release("a", RecordVersion(1, 6)), now=0.0)
+    assert free_seats(seat_table, total=1) == [0]
     assert list(seat_table.held_indexes("RISK")) == []

@@ -28,11 +28,8 @@ def server(tmp_path):
         yield server.start()
 
 
-def adapt_ttl(server, handshakes_s=LARGE_SITE_HANDSHAKES_S):
-    """Make the server adapt its TTL to clients that need ``handshakes_s`` to reconnect.
-
-    The default value extends the TTL from 120 s to 360 s.
-    """
+def adapt_ttl(server, handshakes_s):
+    """Make the server adapt its TTL to clients that need ``handshakes_s`` to reconnect."""
     server.node.adaptive_ttl.update(handshakes_s, ttl_s=server.node.config.ttl_s, failover_s=0.0)
     server.advance(0.25)
 
@@ -64,13 +61,14 @@ def test_handshake_load_extends_ttl_or_causes_warning(
     adaptive_ttl = AdaptiveLeaseTtl(fixed=is_fixed)
     adaptive_ttl.update(handshakes_s, ttl_s=ttl_s, failover_s=6.5)
     assert adaptive_ttl.extended_ttl_s == expected_ttl_s
-    assert [warning in alert.text for alert in adaptive_ttl.alerts] == [True] * bool(warning)
+    assert len(adaptive_ttl.alerts) == (1 if warning else 0)
+    assert all(warning in alert.text for alert in adaptive_ttl.alerts)
 
 
 def test_fixed_ttl_is_not_extended_but_causes_warning(tmp_path):
     with SimulatedServer(tmp_path, "1.0 permanent 3", ttl_s=120.0) as server:
         server.start().checkout("a")
-        adapt_ttl(server)
+        adapt_ttl(server, LARGE_SITE_HANDSHAKES_S)
         assert renewed_ttls(server, "a") == [120]
         assert "--ttl 120 is too short" in server.warnings("ttl")[0]
 
@@ -78,26 +76,30 @@ def test_fixed_ttl_is_not_extended_but_causes_warning(tmp_path):
 def test_extended_ttl_applies_to_all_leases_and_survives_restart(server):
     server.checkout("held", count=3)
     digests = server.node.digests
-    adapt_ttl(server)
+    adapt_ttl(server, LARGE_SITE_HANDSHAKES_S)
     assert renewed_ttls(server, "held") == [360]
+
     server.checkout("new")
     assert server.last_response["ttl_s"] == 360
     assert server.last_response["renew_s"] == 120
+
     # The configuration digests, which servers compare, must not depend on it.
     server.run(server.admin.execute("reread", {}))
     assert server.node.digests == digests
+
     server.stop()
     server.start().advance(360)
     assert server.seats_in_use() == 4
+
     server.advance(10)
     assert server.seats_in_use() == 0
     assert sum(server.seat_hours_by_day().values()) * 3600 == pytest.approx(4 * 370, abs=5)
 
 
 def test_lease_keeps_extended_ttl_when_load_drops(server):
-    adapt_ttl(server)
+    adapt_ttl(server, LARGE_SITE_HANDSHAKES_S)
     server.checkout("old")
-    adapt_ttl(server, 0)
+    adapt_ttl(server, handshakes_s=0)
     server.checkout("new")
     assert renewed_ttls(server, "old", "new") == [360, 120]
 
@@ -106,15 +108,18 @@ def test_extension_never_exceeds_requested_ttl_even_after_restart(server):
     for requested_s in (30, 120, 200, 1000):
         server.checkout(f"asks {requested_s}", ttl_s=float(requested_s))
     server.stop()
-    adapt_ttl(server.start())
+    server.start()
+    adapt_ttl(server, LARGE_SITE_HANDSHAKES_S)
     assert renewed_ttls(server, "asks 30", "asks 120", "asks 200", "asks 1000") == [
         30,
         120,
         200,
         360,
     ]
+
     server.checkout("later", ttl_s=120.0)
     assert server.last_response["ttl_s"] == 120
+
     # The stored request is internal, and must not appear in the usage report.
     server.request(Usage())
     assert "_ttl" not in str(server.last_response)
@@ -127,13 +132,14 @@ def test_ttl_below_default_is_not_extended(server):
     server.start().checkout("a")
     server.stop()
     server.settings = replace(server.settings, ttl=None)
-    adapt_ttl(server.start())
+    server.start()
+    adapt_ttl(server, LARGE_SITE_HANDSHAKES_S)
     assert renewed_ttls(server, "a") == [30]
 
 
 def test_repeated_renewal_waits_until_extended_ttl_is_stored(server):
     server.checkout("a")
-    adapt_ttl(server)
+    adapt_ttl(server, LARGE_SITE_HANDSHAKES_S)
 
     async def renew_twice():
         """Send two renewals, assert that both wait for the store, and return their TTLs."""
@@ -145,7 +151,7 @@ def test_repeated_renewal_waits_until_extended_ttl_is_stored(server):
 
 
 def test_borrowed_seat_does_not_get_extended_ttl(server):
-    adapt_ttl(server)
+    adapt_ttl(server, LARGE_SITE_HANDSHAKES_S)
     assert server.checkout("loan", for_s=3600.0) == 201
     assert renewed_ttls(server, "loan") == [None]
     server.stop()
@@ -159,8 +165,9 @@ def test_ttl_is_not_extended_while_disk_is_full(server):
         raise sqlite3.OperationalError("database or disk is full")
 
     server.checkout("a")
-    adapt_ttl(server)
+    adapt_ttl(server, LARGE_SITE_HANDSHAKES_S)
     server.node.store._database.write = server.node.store._database.begin_term = raise_disk_full
+
     # The failed write ends the master's term.
     assert server.request(Renew(ids=("a",))) == "electing"
     for _ in range(3):
@@ -173,7 +180,7 @@ def test_extensions_per_renewal_are_limited_by_lease_count(server):
     ids = [f"lease {number}" for number in range(MAX_EXTENSIONS_PER_REQUEST + 5)]
     for lease_id in ids:
         server.checkout(lease_id)
-    adapt_ttl(server)
+    adapt_ttl(server, LARGE_SITE_HANDSHAKES_S)
     assert renewed_ttls(server, *ids).count(360) == MAX_EXTENSIONS_PER_REQUEST
     assert set(renewed_ttls(server, *ids)) == {360}
 
@@ -182,7 +189,7 @@ def test_extensions_per_renewal_are_limited_by_seat_count(server, monkeypatch):
     monkeypatch.setattr(ttl_extension, "MAX_SEATS_PER_CHECKOUT", 5)
     for lease_id in "ab":
         server.checkout(lease_id, count=5)
-    adapt_ttl(server)
+    adapt_ttl(server, LARGE_SITE_HANDSHAKES_S)
     assert renewed_ttls(server, "a", "b") == [360, 120]
     assert renewed_ttls(server, "a", "b") == [360, 360]
 
@@ -190,8 +197,10 @@ def test_extensions_per_renewal_are_limited_by_seat_count(server, monkeypatch):
 def test_lease_with_expired_license_is_revoked_instead_of_extended():
     master = DispatcherHarness("FEATURE A acme 1.0 1-jan-2030 1", ttl_s=9 * DAY_S, grace_s=60.0)
     assert master.checkout("a") == 201
+
     master.advance(5 * DAY_S)
     assert master.table.first_seat("a")
+
     master.service.state.extended_ttl_s = 10 * DAY_S
     decision = master.service.handle_request(Renew(ids=("a",)), waited_s=0.0, now=master.now)
     assert [record.grant for record in decision.records if isinstance(record, SeatRecord)] == [None]
@@ -199,7 +208,7 @@ def test_lease_with_expired_license_is_revoked_instead_of_extended():
 
 def test_extension_is_deferred_while_write_backlog_is_full(server, monkeypatch):
     server.checkout("a")
-    adapt_ttl(server)
+    adapt_ttl(server, LARGE_SITE_HANDSHAKES_S)
     with monkeypatch.context() as patch:
         patch.setattr("palserver.licensing.handlers.renewals.MAX_PENDING_RECORDS", 0)
         assert renewed_ttls(server, "a") == [120]

@@ -12,7 +12,9 @@ TEN_SEAT_LICENSE = "FEATURE A acme 1.0 permanent 10 BORROW"
 
 def count_grants(master, holder, **fields):
     """Try 12 checkouts with the IDs ``<holder>0``, ``<holder>1``, ..., and count the grants."""
-    return sum(master.checkout(f"{holder}{index}", holder, **fields) == 201 for index in range(12))
+    return sum(
+        master.checkout(f"{holder}{index}", holder=holder, **fields) == 201 for index in range(12)
+    )
 
 
 @pytest.mark.parametrize("extra_line", ["", "\nINCREMENT A acme 1 permanent 5"])
@@ -20,12 +22,15 @@ def test_shrunk_license_grants_nothing_until_usage_drops_below_it(extra_line):
     """The license shrinks from five seats to two while its fourth and fifth seats are held."""
     master = DispatcherHarness("INCREMENT A acme 2 permanent 5" + extra_line)
     assert count_grants(master, "ann", version="2") == 5
+
     master.checkin("ann0", "ann1", "ann2")
     master.reread("INCREMENT A acme 2 permanent 2" + extra_line)
     assert count_grants(master, "bob", version="2") == 0
+
     master.restart()
     assert count_grants(master, "bob", version="2") == 0
     assert master.renew("ann3", "ann4") == ["ann3", "ann4"]
+
     master.checkin("ann3")
     assert count_grants(master, "bob", version="2") == 1
 
@@ -77,15 +82,13 @@ def test_default_max_rule_limits_each_user_or_group_separately(options, expected
     master = DispatcherHarness(TEN_SEAT_LICENSE, options)
     ann_grants = count_grants(master, "ann")
     master.restart()
-    assert [
-        ann_grants,
-        *[count_grants(master, holder) for holder in ("ann@lab", "bob", "cy")],
-    ] == expected_grants
+    later_grants = [count_grants(master, holder) for holder in ("ann@lab", "bob", "cy")]
+    assert [ann_grants, *later_grants] == expected_grants
 
 
 def test_last_max_borrow_hours_rule_takes_effect():
     master = DispatcherHarness(
-        TEN_SEAT_LICENSE, "MAX_BORROW_HOURS A 1\nMAX_BORROW_HOURS A 9\nMAX_BORROW_HOURS A 5"
+        TEN_SEAT_LICENSE, options="MAX_BORROW_HOURS A 1\nMAX_BORROW_HOURS A 9\nMAX_BORROW_HOURS A 5"
     )
     master.checkout("1", for_s=DAY_S)
     assert master.last_response["borrowed_until"] == "2030-01-01T05:00:00.000Z"
@@ -108,15 +111,19 @@ def test_license_covers_versions_up_to_its_own(licensed, covered, newer):
 
 
 def test_client_address_is_used_by_rules_but_hidden_from_usage():
-    master = DispatcherHarness(TEN_SEAT_LICENSE, "INCLUDE A HOST 10.*\nMAX 1 A INTERNET 10.1.*")
+    master = DispatcherHarness(
+        TEN_SEAT_LICENSE, options="INCLUDE A HOST 10.*\nMAX 1 A INTERNET 10.1.*"
+    )
     # A host name that looks like an allowed address does not count.
-    assert master.checkout("1", "eve@10.0.0.1", address="192.0.2.1") == "not-included"
-    assert master.checkout("2", address="::ffff:10.1.0.1") == 201
+    assert master.checkout("1", holder="eve@10.0.0.1", address="192.0.2.1") == "not-included"
+    assert master.checkout("2", holder="ann", address="::ffff:10.1.0.1") == 201
+
     master.restart()
     # The quota still includes the stored address of lease 2.
-    assert master.checkout("3", "bob", address="10.1.0.2") == "over-max"
+    assert master.checkout("3", holder="bob", address="10.1.0.2") == "over-max"
+
     # A holder may retry its checkout from another network.
-    assert master.checkout("2", address="10.2.0.1") == 200
+    assert master.checkout("2", holder="ann", address="10.2.0.1") == 200
     master.request(Usage())
     assert "10.1.0" not in str(master.last_response)
 
@@ -126,22 +133,22 @@ def test_grant_reports_expiry_and_vendor_string_of_its_line():
     master = DispatcherHarness(
         'INCREMENT A acme 1 31-dec-2031 1 VENDOR_STRING="a b"\nINCREMENT A acme 1 permanent 1'
     )
-    for lease_id, terms in [("1", ("2031-12-31", "a b")), ("2", ("permanent", ""))] * 2:
+    for lease_id, expiry, vendor_string in [("1", "2031-12-31", "a b"), ("2", "permanent", "")] * 2:
         master.checkout(lease_id)
-        assert (
-            master.last_response["license_expires"],
-            master.last_response["vendor_string"],
-        ) == terms
+        assert master.last_response["license_expires"] == expiry
+        assert master.last_response["vendor_string"] == vendor_string
 
 
 def test_denied_queued_checkout_does_not_block_later_checkouts():
     master = DispatcherHarness("FEATURE A acme 1.0 permanent 2")
-    assert master.checkout("1") == 201
-    assert master.checkout("2", "bob", count=2, queue=True) == 202
+    assert master.checkout("1", holder="ann") == 201
+    assert master.checkout("2", holder="bob", count=2, queue=True) == 202
+
     master.reread("FEATURE A acme 1.0 permanent 1")
-    assert master.checkout("2", "bob", count=2, queue=True) == "too-many-asked"
+    assert master.checkout("2", holder="bob", count=2, queue=True) == "too-many-asked"
+
     master.reread("FEATURE A acme 1.0 permanent 2")
-    assert master.checkout("3", "eve") == 201
+    assert master.checkout("3", holder="eve") == 201
 
 
 def test_retry_after_reread_reports_line_that_covers_its_version():
@@ -156,11 +163,9 @@ def test_retry_after_reread_reports_line_that_covers_its_version():
 def test_unrenewed_suite_and_plain_leases_expire_after_restart():
     suite = 'PACKAGE S acme 1 COMPONENTS="A B" OPTIONS=SUITE\nINCREMENT S acme 1 permanent 3'
     master = DispatcherHarness(f"{suite}\nFEATURE Z acme 1 permanent 3")
-    assert {
-        master.checkout(f"{feature}{index}", feature=feature)
-        for index in range(3)
-        for feature in "AZ"
-    } == {201}
+    for index in range(3):
+        assert master.checkout(f"A{index}", feature="A") == 201
+        assert master.checkout(f"Z{index}", feature="Z") == 201
     master.restart()
     # The TTL is 120 s.
     master.advance(300)
@@ -170,15 +175,18 @@ def test_unrenewed_suite_and_plain_leases_expire_after_restart():
 def test_write_backlog_defers_only_multi_seat_checkouts():
     master = DispatcherHarness(TEN_SEAT_LICENSE)
     master.count_pending_records = lambda: 10**6
-    assert [master.checkout("1", count=2), master.checkout("2")] == ["overloaded", 201]
+    assert master.checkout("1", count=2) == "overloaded"
+    assert master.checkout("2") == 201
 
 
 def test_pool_summary_omits_expired_lines_unless_all_have_expired():
     """The line for version 2 expires after one day, and the line for version 1 after two."""
     master = DispatcherHarness("INCREMENT A acme 2 1-jan-2030 1\nINCREMENT A acme 1 2-jan-2030 1")
-    for version_and_total in (("2", 2), ("1", 1), ("2", 0)):
+    for version, total in (("2", 2), ("1", 1), ("2", 0)):
         (pool,) = master.service.summarize_pools(master.now)
-        assert (pool["version"], pool["total"], pool["vendor"]) == (*version_and_total, "acme")
+        assert pool["version"] == version
+        assert pool["total"] == total
+        assert pool["vendor"] == "acme"
         master.advance(DAY_S)
 
 
@@ -191,11 +199,12 @@ def test_not_started_denial_reports_start_date():
 def test_borrowed_seat_is_held_longer_after_clock_is_set_back():
     """The borrower can use the seat until its wall-clock expiry, which is now 1800 s later."""
     master = DispatcherHarness("FEATURE A acme 1 permanent 1 BORROW")
-    master.checkout("1", for_s=7200)
+    master.checkout("1", holder="ann", for_s=7200)
     master.advance(3600)
     set_back_config = replace(master.config, wall_epoch_s=master.config.wall_epoch_s - 1800)
     master.service.reconfigure(set_back_config, None)
     master.advance(3600 + 900)
-    assert master.checkout("2", "bob") == "seats-taken"
+    assert master.checkout("2", holder="bob") == "seats-taken"
+
     master.advance(1800)
-    assert master.checkout("3", "bob") == 201
+    assert master.checkout("3", holder="bob") == 201

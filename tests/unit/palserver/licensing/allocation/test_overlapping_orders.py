@@ -9,6 +9,7 @@ from dataclasses import replace
 from datetime import date
 from itertools import product
 from random import Random
+from typing import NamedTuple
 
 import pytest
 
@@ -54,7 +55,7 @@ def test_last_expiring_order_is_used_first_and_grants_report_terms():
     )
     terms = []
     for user in "abc":
-        assert master.checkout(user, user, version="1.0") == 201
+        assert master.checkout(user, holder=user, version="1.0") == 201
         terms.append(
             (master.last_response["vendor_string"], master.last_response["license_expires"])
         )
@@ -70,7 +71,9 @@ TEN_EXPIRING_V1_SEATS = "FEATURE A acme 1.0 2-jan-2030 10"
 def test_old_version_users_are_relocated_to_free_upgrade_seats(expiry):
     """The first users get the two 2.0 seats, because that order expires last. The total is ten."""
     master = MultiOrderHarness([TEN_EXPIRING_V1_SEATS, f"FEATURE A acme 2.0 {expiry} 2"])
-    assert [master.checkout(user, user, version="1.0") for user in "abc"] == [201] * 3
+    assert master.checkout("a", holder="a", version="1.0") == 201
+    assert master.checkout("b", holder="b", version="1.0") == 201
+    assert master.checkout("c", holder="c", version="1.0") == 201
     assert master.checkout_until_denied(version="2.0") == 2
     assert master.checkout_until_denied(version="1.0") == 5
 
@@ -83,30 +86,40 @@ def test_relocated_lease_expires_with_its_new_line(count):
     )
     assert master.checkout("old", count=count, version="1.0") == 201
     assert master.checkout_until_denied(version="2") == count
+
     master.restart()
     assert master.renew("old") == ["old"]
     assert master.seats_in_use() == {"A": 2 * count}
+
     master.advance(3 * DAY_S)
     # "id1" is the first lease of version 2.
     assert master.renew("id1", "old") == ["id1"]
 
 
-SHARED = [f"{TEN_EXPIRING_V1_SEATS} DUP_GROUP=U", "FEATURE A acme 2.0 permanent 1 DUP_GROUP=U"]
+TEN_SHARED_V1_SEATS = f"{TEN_EXPIRING_V1_SEATS} DUP_GROUP=U"
+ONE_SHARED_V2_SEAT = "FEATURE A acme 2.0 permanent 1 DUP_GROUP=U"
+TWO_SHARED_V2_SEATS = "FEATURE A acme 2.0 permanent 2 DUP_GROUP=U"
 
 
 @pytest.mark.parametrize("restart", [False, True])
 def test_relocated_group_keeps_sharing_its_seat(restart):
     """Bob needs the only 2.0 seat, so Ann's two checkouts move to a 1.0 seat together."""
-    master = MultiOrderHarness(SHARED, ttl_s=9 * DAY_S, grace_s=1)
-    assert [master.checkout(lease_id, "ann", version="1.0") for lease_id in "ab"] == [201, 201]
-    assert master.checkout("new", "bob", version="2.0") == 201
+    master = MultiOrderHarness(
+        [TEN_SHARED_V1_SEATS, ONE_SHARED_V2_SEAT], ttl_s=9 * DAY_S, grace_s=1
+    )
+    assert master.checkout("a", holder="ann", version="1.0") == 201
+    assert master.checkout("b", holder="ann", version="1.0") == 201
+    assert master.checkout("new", holder="bob", version="2.0") == 201
+
     if restart:
         master.restart()
-    assert master.checkout("ann's new", "ann", version="2.0") == "seats-taken"
-    assert master.checkout("c", "ann", version="1.0") == 201
+    assert master.checkout("ann's new", holder="ann", version="2.0") == "seats-taken"
+    assert master.checkout("c", holder="ann", version="1.0") == 201
+
     master.checkin("a", "c")
     assert master.renew("b") == ["b"]
     assert master.seats_in_use() == {"A": 2}
+
     # The 1.0 line expires.
     master.advance(3 * DAY_S)
     assert master.renew("new", "b") == ["new"]
@@ -114,38 +127,36 @@ def test_relocated_group_keeps_sharing_its_seat(restart):
 
 def test_group_running_new_version_is_not_relocated():
     """Ann runs both versions on the only 2.0 seat, so she cannot move to a 1.0 seat for Bob."""
-    master = MultiOrderHarness(SHARED)
-    assert [master.checkout(version, "ann", version=version) for version in ("1.0", "2.0")] == [
-        201,
-        201,
-    ]
-    assert master.checkout("new", "bob", version="2.0") == "seats-taken"
+    master = MultiOrderHarness([TEN_SHARED_V1_SEATS, ONE_SHARED_V2_SEAT])
+    assert master.checkout("1.0", holder="ann", version="1.0") == 201
+    assert master.checkout("2.0", holder="ann", version="2.0") == 201
+    assert master.checkout("new", holder="bob", version="2.0") == "seats-taken"
 
 
 def test_group_is_not_relocated_for_its_own_checkout():
     """Ann and Bob hold the two 2.0 seats. Moving Ann's 1.0 checkout cannot give her both."""
-    master = MultiOrderHarness([SHARED[0], SHARED[1].replace("permanent 1", "permanent 2")])
-    assert master.checkout("a", "ann", version="1.0") == 201
-    assert master.checkout("b", "bob", version="2") == 201
-    assert master.checkout("c", "ann", version="2.0", count=2) == "seats-taken"
+    master = MultiOrderHarness([TEN_SHARED_V1_SEATS, TWO_SHARED_V2_SEATS])
+    assert master.checkout("a", holder="ann", version="1.0") == 201
+    assert master.checkout("b", holder="bob", version="2") == 201
+    assert master.checkout("c", holder="ann", version="2.0", count=2) == "seats-taken"
 
 
 @pytest.mark.parametrize("lease_ids, expected", [("a", 201), ("ab", "seats-taken")])
 def test_only_unshared_seat_is_relocated_to_line_without_sharing(lease_ids, expected):
     """Bob gets the 2.0 seat only if Ann has one checkout, as the 1.0 line has no DUP_GROUP."""
-    master = MultiOrderHarness([TEN_EXPIRING_V1_SEATS, SHARED[1]])
-    assert {master.checkout(lease_id, "ann", version="1.0") for lease_id in lease_ids} == {201}
-    assert master.checkout("new", "bob", version="2.0") == expected
+    master = MultiOrderHarness([TEN_EXPIRING_V1_SEATS, ONE_SHARED_V2_SEAT])
+    assert {master.checkout(lease_id, holder="ann", version="1.0") for lease_id in lease_ids} == {
+        201
+    }
+    assert master.checkout("new", holder="bob", version="2.0") == expected
     assert master.renew(*lease_ids) == list(lease_ids)
 
 
 def test_checkout_too_large_for_shared_line_takes_separate_seats():
     """Ann holds the only seat that can be shared, and then requests two seats."""
-    master = MultiOrderHarness([TEN_EXPIRING_V1_SEATS, SHARED[1]])
-    assert [master.checkout(f"a{count}", version="1.0", count=count) for count in (1, 2)] == [
-        201,
-        201,
-    ]
+    master = MultiOrderHarness([TEN_EXPIRING_V1_SEATS, ONE_SHARED_V2_SEAT])
+    assert master.checkout("a1", holder="ann", version="1.0", count=1) == 201
+    assert master.checkout("a2", holder="ann", version="1.0", count=2) == 201
     assert len(master.table.seats_held_by("a2")) == 2
     assert master.seats_in_use() == {"A": 3}
 
@@ -153,23 +164,23 @@ def test_checkout_too_large_for_shared_line_takes_separate_seats():
 @pytest.mark.parametrize("bob_seats", [1, 2])
 def test_multi_seat_group_is_relocated_and_keeps_sharing(bob_seats):
     """Ann's 1.0 checkouts share both 2.0 seats, until users of 2.0 push them to the 1.0 line."""
-    master = MultiOrderHarness([SHARED[0], SHARED[1].replace("permanent 1", "permanent 2")])
-    assert [
-        master.checkout(f"a{count}", "ann", version="1.0", count=count) for count in (2, 1)
-    ] == [201, 201]
-    assert master.checkout("new", "bob", version="2.0", count=bob_seats) == 201
+    master = MultiOrderHarness([TEN_SHARED_V1_SEATS, TWO_SHARED_V2_SEATS])
+    assert master.checkout("a2", holder="ann", version="1.0", count=2) == 201
+    assert master.checkout("a1", holder="ann", version="1.0", count=1) == 201
+    assert master.checkout("new", holder="bob", version="2.0", count=bob_seats) == 201
+
     master.restart()
     assert master.checkout_until_denied(version="2.0") == 2 - bob_seats
-    assert master.checkout("ann's new", "ann", version="2.0") == "seats-taken"
-    assert master.checkout("a3", "ann", version="1.0", count=2) == 201
+    assert master.checkout("ann's new", holder="ann", version="2.0") == "seats-taken"
+    assert master.checkout("a3", holder="ann", version="1.0", count=2) == 201
     assert master.seats_in_use() == {"A": 4}
 
 
 @pytest.mark.parametrize(
     "v1_line, member_version, expected",
     [
-        (SHARED[0], "1.0", 201),
-        (SHARED[0], "2.0", "seats-taken"),
+        (TEN_SHARED_V1_SEATS, "1.0", 201),
+        (TEN_SHARED_V1_SEATS, "2.0", "seats-taken"),
         (TEN_EXPIRING_V1_SEATS, "1.0", "seats-taken"),
     ],
 )
@@ -178,23 +189,30 @@ def test_borrowed_seat_is_relocated_only_if_its_members_can_move(v1_line, member
 
     She can move only if "b" runs 1.0 and the 1.0 line allows sharing.
     """
-    master = MultiOrderHarness([f"{v1_line} BORROW", f"{SHARED[1]} BORROW"])
-    assert master.checkout("a", version="1.0") == 201
-    assert master.checkout("b", version=member_version) == 201
-    master.checkout("loan", version="1.0", for_s=60, replaces="a")
+    master = MultiOrderHarness([f"{v1_line} BORROW", f"{ONE_SHARED_V2_SEAT} BORROW"])
+    assert master.checkout("a", holder="ann", version="1.0") == 201
+    assert master.checkout("b", holder="ann", version=member_version) == 201
+    master.checkout("loan", holder="ann", version="1.0", for_s=60, replaces="a")
     assert master.last_response["replaced"] == "a"
-    assert master.checkout("new", "bob", version="2.0") == expected
+    assert master.checkout("new", holder="bob", version="2.0") == expected
 
 
 def test_member_of_relocated_borrowed_seat_expires_with_new_line():
     """Bob pushes Ann's borrowed seat, which lease "b" shares, to a line that lasts two days."""
-    master = MultiOrderHarness([f"{line} BORROW" for line in SHARED], ttl_s=9 * DAY_S, grace_s=1)
-    assert [master.checkout(lease_id, version="1.0") for lease_id in "ab"] == [201, 201]
-    assert master.checkout("loan", version="1.0", for_s=60, replaces="a") == 201
-    assert master.checkout("new", "bob", version="2.0") == 201
+    master = MultiOrderHarness(
+        [f"{TEN_SHARED_V1_SEATS} BORROW", f"{ONE_SHARED_V2_SEAT} BORROW"],
+        ttl_s=9 * DAY_S,
+        grace_s=1,
+    )
+    assert master.checkout("a", holder="ann", version="1.0") == 201
+    assert master.checkout("b", holder="ann", version="1.0") == 201
+    assert master.checkout("loan", holder="ann", version="1.0", for_s=60, replaces="a") == 201
+    assert master.checkout("new", holder="bob", version="2.0") == 201
+
     # A new checkout cannot join a borrowed seat, so it takes a third.
-    assert master.checkout("desk", "ann@desk", version="1.0") == 201
+    assert master.checkout("desk", holder="ann@desk", version="1.0") == 201
     assert master.seats_in_use() == {"A": 3}
+
     for released_id in ("desk", "loan"):
         master.checkin(released_id)
         assert master.seats_in_use() == {"A": 2}
@@ -270,9 +288,11 @@ def test_holder_is_relocated_to_add_on_to_free_upgrade_seats():
     assert master.checkout("old", count=2, version="1.0") == 201
     assert master.checkout_until_denied(version="2.0") == 2
     assert master.checkout_until_denied(version="1.0") == 0
+
     master.restart()
     assert master.renew("old") == ["old"]
     assert master.seats_in_use() == {"A": 4}
+
     master.checkin("old")
     assert master.seats_in_use() == {"A": 2}
 
@@ -283,6 +303,7 @@ def test_only_order_with_borrow_keyword_can_be_borrowed():
     assert master.checkout("a", for_s=5 * DAY_S) == 201
     assert master.last_response["borrowed_until"].startswith("2030-01-03")
     assert master.checkout_until_denied(for_s=DAY_S) == 1
+
     # The add-on renumbers the two borrowable seats, which must still count as borrowed.
     master.reread([*files, "INCREMENT A acme 1.0 permanent 3"])
     assert master.checkout("lease") == 201
@@ -324,12 +345,10 @@ def test_reserve_and_lowwater_are_subtracted_from_largest_order(
 
 
 def test_include_rule_for_upgrade_version_does_not_restrict_old_one():
-    assert (
-        MultiOrderHarness(
-            [TEN_V1_SEATS, TWO_V2_SEATS], "INCLUDE A:VERSION=2.0 USER ann"
-        ).checkout_until_denied(version="1.0")
-        == 10
+    master = MultiOrderHarness(
+        [TEN_V1_SEATS, TWO_V2_SEATS], options="INCLUDE A:VERSION=2.0 USER ann"
     )
+    assert master.checkout_until_denied(version="1.0") == 10
 
 
 @pytest.mark.parametrize(
@@ -364,9 +383,9 @@ def test_overdraft_is_used_before_order_that_cannot_share_seats(dup_group, expec
     """Bob's two checkouts must share a seat. The reported expiry shows which order he got."""
     preferred_order = "FEATURE A acme 1.0 permanent 1 OVERDRAFT=1 DUP_GROUP=U"
     master = MultiOrderHarness([preferred_order, f"FEATURE A acme 2.0 31-dec-2030 2 {dup_group}"])
-    assert [master.checkout(lease_id, lease_id[:3]) for lease_id in ("ann", "bob", "bob 2")] == [
-        201
-    ] * 3
+    assert master.checkout("ann", holder="ann") == 201
+    assert master.checkout("bob", holder="bob") == 201
+    assert master.checkout("bob 2", holder="bob") == 201
     assert master.last_response["license_expires"] == expected_expiry
     assert master.checkout_until_denied() == 0
 
@@ -374,17 +393,26 @@ def test_overdraft_is_used_before_order_that_cannot_share_seats(dup_group, expec
 def test_component_gets_most_seats_of_any_overlapping_package():
     """Two orders of package S overlap: 2 x (four A 1.0, one B) and 3 x (one A 2.0, one C)."""
     master = MultiOrderHarness(
-        [package_lines("A:1.0:4 B", "30-jun-2030", 2), package_lines("A:2.0 C", "permanent", 3)]
+        [
+            package_lines("A:1.0:4 B", "30-jun-2030", count=2),
+            package_lines("A:2.0 C", "permanent", count=3),
+        ]
     )
     assert master.checkout_until_denied(version="2.0") == 3
-    assert [master.checkout_until_denied(feature=feature) for feature in "ABCS"] == [5, 2, 3, 3]
+    assert master.checkout_until_denied(feature="A") == 5
+    assert master.checkout_until_denied(feature="B") == 2
+    assert master.checkout_until_denied(feature="C") == 3
+    assert master.checkout_until_denied(feature="S") == 3
 
 
 def test_overlapping_suite_orders_share_one_seat_limit():
     """Orders of two and three suites allow three users in total, whichever component they use."""
     suite = "OPTIONS=SUITE"
     master = MultiOrderHarness(
-        [package_lines("A B", "30-jun-2030", 2, suite), package_lines("A", "permanent", 3, suite)]
+        [
+            package_lines("A B", "30-jun-2030", count=2, attributes=suite),
+            package_lines("A", "permanent", count=3, attributes=suite),
+        ]
     )
     assert master.checkout_until_denied(feature="B") == 2
     assert master.checkout_until_denied(feature="A") == 1
@@ -392,8 +420,10 @@ def test_overlapping_suite_orders_share_one_seat_limit():
 
 def make_upgraded_suite(old_components, terms=""):
     """Return a master with four expiring 1.0 suites, and a permanent upgrade of two to 2.0."""
-    old_order = package_lines(old_components, "30-jun-2030", f"4 {terms}", "OPTIONS=SUITE")
-    upgrade = package_lines("A B", "permanent", f"2 {terms}", "OPTIONS=SUITE")
+    old_order = package_lines(
+        old_components, "30-jun-2030", count=f"4 {terms}", attributes="OPTIONS=SUITE"
+    )
+    upgrade = package_lines("A B", "permanent", count=f"2 {terms}", attributes="OPTIONS=SUITE")
     return MultiOrderHarness([old_order, upgrade.replace("1.0", "2.0")])
 
 
@@ -402,11 +432,14 @@ def make_upgraded_suite(old_components, terms=""):
 def test_old_suite_users_are_relocated_to_free_upgrade_seats(terms, feature):
     """Of four suite seats, two are upgraded to 2.0, and are the first to be granted."""
     master = make_upgraded_suite("A B", terms)
-    assert [master.checkout(user, user, version="1.0") for user in "ab"] == [201, 201]
+    assert master.checkout("a", holder="a", version="1.0") == 201
+    assert master.checkout("b", holder="b", version="1.0") == 201
     assert master.checkout_until_denied(feature=feature, version="2.0") == 2
+
     master.restart()
     assert master.renew("a", "b") == ["a", "b"]
     assert master.checkout_until_denied(version="1.0") == 0
+
     # "id1" and "id2" are the leases of version 2.0.
     master.checkin("a", "b", "id1", "id2")
     assert master.seats_in_use() == {"A": 0, "B": 0, "S": 0}
@@ -417,15 +450,18 @@ def test_suite_is_not_relocated_to_order_missing_component_in_use(old_components
     """Ann and Bob hold both upgraded suites, and run a B that the old order does not cover."""
     master = make_upgraded_suite(old_components, "SUITE_DUP_GROUP=U")
     for user in ("ann", "bob"):
-        assert master.checkout(f"{user} A", user, version="1.0") == 201
-        assert master.checkout(f"{user} B", user, feature="B", version=version) == 201
+        assert master.checkout(f"{user} A", holder=user, version="1.0") == 201
+        assert master.checkout(f"{user} B", holder=user, feature="B", version=version) == 201
     assert master.checkout_until_denied(version="2.0") == 0
 
 
 def test_preferred_suite_is_used_before_non_preferred_package():
     """The permanent order is preferred, although it also costs a seat of the suite."""
     master = MultiOrderHarness(
-        [package_lines("A", "30-jun-2030", 2), package_lines("A", "permanent", 2, "OPTIONS=SUITE")]
+        [
+            package_lines("A", "30-jun-2030", count=2),
+            package_lines("A", "permanent", count=2, attributes="OPTIONS=SUITE"),
+        ]
     )
     assert master.checkout("a") == 201
     assert master.last_response["license_expires"] == "permanent"
@@ -434,13 +470,15 @@ def test_preferred_suite_is_used_before_non_preferred_package():
 
 def test_preferred_suite_is_used_when_standalone_line_is_full():
     """Ann takes the standalone seat. Only the suite lets Bob's two checkouts share a seat."""
-    suite = package_lines("A:2.0", "permanent", 1, "OPTIONS=SUITE") + " DUP_GROUP=U"
-    master = MultiOrderHarness(
-        [package_lines("A B", "30-jun-2030", 1), suite, "FEATURE A acme 1.0 permanent 1"]
+    suite = (
+        package_lines("A:2.0", "permanent", count=1, attributes="OPTIONS=SUITE") + " DUP_GROUP=U"
     )
-    assert [master.checkout(lease_id, lease_id[:3]) for lease_id in ("ann", "bob", "bob 2")] == [
-        201
-    ] * 3
+    master = MultiOrderHarness(
+        [package_lines("A B", "30-jun-2030", count=1), suite, "FEATURE A acme 1.0 permanent 1"]
+    )
+    assert master.checkout("ann", holder="ann") == 201
+    assert master.checkout("bob", holder="bob") == 201
+    assert master.checkout("bob 2", holder="bob") == 201
 
 
 def test_free_suite_seat_is_used_instead_of_relocating_holder():
@@ -449,10 +487,14 @@ def test_free_suite_seat_is_used_instead_of_relocating_holder():
         "FEATURE A acme 1.0 1-feb-2030 2",
     )
     master = MultiOrderHarness(
-        [preferred_order, other_order, package_lines("A:2.0", "permanent", 1, "OPTIONS=SUITE")]
+        [
+            preferred_order,
+            other_order,
+            package_lines("A:2.0", "permanent", count=1, attributes="OPTIONS=SUITE"),
+        ]
     )
-    assert master.checkout("a", version="1.0") == 201
-    assert master.checkout("b", "bob", version="2.0") == 201
+    assert master.checkout("a", holder="ann", version="1.0") == 201
+    assert master.checkout("b", holder="bob", version="2.0") == 201
     assert master.seats_in_use() == {"A": 2, "S": 1}
 
 
@@ -464,19 +506,32 @@ def test_add_on_expiry_revokes_leases_beyond_largest_order():
     assert len(master.renew(*(f"id{number}" for number in range(1, 13)))) == 10
 
 
+class LicenseLine(NamedTuple):
+    """The terms of an overlapping order (FEATURE) or an add-on (INCREMENT)."""
+
+    version: int
+    is_borrowable: bool
+    seats: int
+    is_order: bool
+
+
 def can_be_seated(lines, checkouts):
     """Search by brute force for a way to assign every checkout to a license line.
 
     The overlapping orders together may hold no more checkouts than the largest has seats.
     """
-    largest_order = max(count for _, _, count, is_order in lines if is_order)
+    largest_order = max(line.seats for line in lines if line.is_order)
     candidate_lines = [
-        [index for index, line in enumerate(lines) if line[0] >= version and line[1] >= is_borrow]
+        [
+            index
+            for index, line in enumerate(lines)
+            if line.version >= version and (line.is_borrowable or not is_borrow)
+        ]
         for version, is_borrow in checkouts
     ]
     return any(
-        all(count <= lines[index][2] for index, count in Counter(assignment).items())
-        and sum(lines[index][3] for index in assignment) <= largest_order
+        all(count <= lines[index].seats for index, count in Counter(assignment).items())
+        and sum(lines[index].is_order for index in assignment) <= largest_order
         for assignment in product(*candidate_lines)
     )
 
@@ -489,24 +544,35 @@ def test_random_checkouts_agree_with_brute_force_search(with_borrowing):
     for _ in range(80):
         kinds = [True] * rng.randint(2, 3) + [False] * rng.randint(0, 2)
         lines = [
-            (rng.randint(1, 3), with_borrowing and rng.random() < 0.6, rng.randint(1, 2), is_order)
+            LicenseLine(
+                version=rng.randint(1, 3),
+                is_borrowable=with_borrowing and rng.random() < 0.6,
+                seats=rng.randint(1, 2),
+                is_order=is_order,
+            )
             for is_order in kinds
         ]
-        master, held = MultiOrderHarness(list(map(format_license_line, lines, range(9)))), {}
+        master = MultiOrderHarness(
+            [format_license_line(line, serial) for serial, line in enumerate(lines)]
+        )
+        held = {}
         for step in range(25):
             if held and rng.random() < 0.3:
                 master.checkin(lease_id := rng.choice(sorted(held)))
                 del held[lease_id]
                 continue
-            checkout = rng.randint(1, 3), with_borrowing and rng.random() < 0.4
-            result = master.checkout(
-                f"id{step}", version=str(checkout[0]), for_s=DAY_S * checkout[1]
-            )
+
+            version = rng.randint(1, 3)
+            is_borrow = with_borrowing and rng.random() < 0.4
+            checkout = (version, is_borrow)
+            result = master.checkout(f"id{step}", version=str(version), for_s=DAY_S * is_borrow)
             is_possible = can_be_seated(lines, [*held.values(), checkout])
             assert (result == 201) == is_possible or (with_borrowing and is_possible), (lines, held)
             if result == 201:
                 held[f"id{step}"] = checkout
             assert master.table.seats_in_use("A") == len(held)
+
+            # Every holder must be on a line that suits it.
             for line, seats in all_spans(master.config.lines["A"]):
                 grants = [
                     seat.grant for seat in master.table.held_seats("A") if seat.index in seats

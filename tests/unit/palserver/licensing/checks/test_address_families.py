@@ -50,7 +50,9 @@ def test_ipv6_pattern_matches_by_16_bit_groups(pattern, matching_address, other_
 
 @pytest.mark.parametrize("rule", ["INTERNET {}", "HOST {}", "HOST_GROUP g\nHOST_GROUP g {}"])
 def test_ipv6_pattern_matches_compressed_address_in_every_rule_type(rule):
-    master = DispatcherHarness(LICENSE_LINES, "EXCLUDE A " + rule.format("fd12:3456:0:0:*:*:*:*"))
+    master = DispatcherHarness(
+        LICENSE_LINES, options="EXCLUDE A " + rule.format("fd12:3456:0:0:*:*:*:*")
+    )
     assert master.checkout("1", address="fd12:3456::9") == "excluded"
     assert master.checkout("2", address="fd12:3456:0:1::9") == 201
 
@@ -58,7 +60,9 @@ def test_ipv6_pattern_matches_compressed_address_in_every_rule_type(rule):
 def test_display_pattern_is_not_normalized_like_ipv6_address():
     """As IPv6 groups, "00" and "0" would be equal, and the display "lab:0" would be excluded."""
     assert (
-        DispatcherHarness(LICENSE_LINES, "EXCLUDE A DISPLAY *:00").checkout("1", "ann@pc@lab:0")
+        DispatcherHarness(LICENSE_LINES, options="EXCLUDE A DISPLAY *:00").checkout(
+            "1", "ann@pc@lab:0"
+        )
         == 201
     )
 
@@ -95,12 +99,9 @@ def test_wildcard_in_compressed_or_exploded_address_matches_it():
     ],
 )
 def test_rules_covering_only_ipv4_or_ipv6_are_reported_by_line(options_text, expected):
-    assert (
-        find_single_family_rules(
-            read_options_file(options_text.encode()), DispatcherHarness(LICENSE_LINES).config.lines
-        )
-        == expected
-    )
+    options = read_options_file(options_text.encode())
+    pools = DispatcherHarness(LICENSE_LINES).config.lines
+    assert find_single_family_rules(options, pools) == expected
 
 
 def test_ipv6_component_rule_complements_ipv4_package_rule():
@@ -126,4 +127,5 @@ def test_ipv6_component_rule_complements_ipv4_package_rule():
 def test_ipv4_only_rules_cause_alert_only_on_dual_stack_server(listen_addresses, warns):
     texts = [alert.text for alert in address_family_alerts({"IPv4": [1, 4]}, listen_addresses)]
     expected_text = "only IPv4 addresses (lines 1, 4), but the server also listens on IPv6"
-    assert [expected_text in text for text in texts] == [True] * warns
+    assert len(texts) == (1 if warns else 0)
+    assert all(expected_text in text for text in texts)

@@ -87,13 +87,10 @@ def test_changed_signature_digit_is_rejected() -> None:
     start = SIGNED_LICENSE.index("SIGN=ed25519:") + len("SIGN=ed25519:")
     # The value has 64 hex digits of public key, a separator, and 128 digits of signature.
     for offset in [*range(0, 64, 7), *range(65, 193, 9), 192]:
-        digit = "0" if SIGNED_LICENSE[start + offset] != "0" else "1"
-        assert (
-            rejection_code(
-                f"{SIGNED_LICENSE[: start + offset]}{digit}{SIGNED_LICENSE[start + offset + 1 :]}"
-            )
-            == BAD_SIGNATURE
-        )
+        position = start + offset
+        digit = "0" if SIGNED_LICENSE[position] != "0" else "1"
+        tampered = SIGNED_LICENSE[:position] + digit + SIGNED_LICENSE[position + 1 :]
+        assert rejection_code(tampered) == BAD_SIGNATURE
 
 
 @pytest.mark.parametrize(
@@ -152,15 +149,9 @@ def test_foreign_signature_is_accepted_unless_mixed_with_ours() -> None:
         is None
     )
     # Once any line has an Ed25519 signature, every line needs one.
-    assert (
-        rejection_code(
-            SIGNED_LICENSE.replace(
-                SIGNED_LICENSE[SIGNED_LICENSE.index("SIGN=") : SIGNED_LICENSE.index("\nINCR")],
-                "SIGN=0123456789AB",
-            )
-        )
-        == BAD_SIGNATURE
-    )
+    first_signature = SIGNED_LICENSE[SIGNED_LICENSE.index("SIGN=") : SIGNED_LICENSE.index("\nINCR")]
+    mixed_license = SIGNED_LICENSE.replace(first_signature, "SIGN=0123456789AB")
+    assert rejection_code(mixed_license) == BAD_SIGNATURE
 
 
 def test_signatures_are_not_checked_without_cryptography(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,38 +6,42 @@ from tests.support.simulated.dispatcher import DAY_S, START_S, DispatcherHarness
 
 ONE_SEAT = "FEATURE A acme 1.0 permanent 1 BORROW=720 SIGN=AB\n"
 TWO_SEATS = "FEATURE A acme 1.0 permanent 2 BORROW=720 SIGN=AB\n"
+ONE_SEAT_SHARED_BY_USER = ONE_SEAT.replace("SIGN", "DUP_GROUP=U SIGN")
+TWO_SEATS_SHARED_BY_USER = TWO_SEATS.replace("SIGN", "DUP_GROUP=U SIGN")
 
 
-def convert_to_borrow(master, borrow_id="loan", replaces="held", for_s=DAY_S, **fields):
+def convert_to_borrow(master, borrow_id, *, replaces, for_s=DAY_S, **fields):
     """Request to borrow the seats of the checkout ``replaces``.
 
     Return the status or problem lease_id, and the ID that the server replaced (None if it did not).
     """
-    return master.checkout(
-        borrow_id, for_s=for_s, replaces=replaces, **fields
-    ), master.last_response.get("replaced")
+    result = master.checkout(borrow_id, for_s=for_s, replaces=replaces, **fields)
+    return result, master.last_response.get("replaced")
 
 
 @pytest.mark.parametrize("options", ["", "MAX 1 A USER ann", "LINGER A 600"])
 def test_lease_converts_to_borrow_ahead_of_queued_checkout(options):
     master = DispatcherHarness(ONE_SEAT, options)
-    assert master.checkout("held") == 201
-    assert master.checkout("waits", "bob", queue=True) == 202
-    assert convert_to_borrow(master) == (201, "held")
+    assert master.checkout("held", holder="ann") == 201
+    assert master.checkout("waits", holder="bob", queue=True) == 202
+    assert convert_to_borrow(master, "loan", replaces="held") == (201, "held")
     assert [(event.kind, event.reason) for event in master.usage_events[-2:]] == [
         ("IN", "NOW BORROWED"),
         ("OUT", ""),
     ]
+
     master.restart()
     # A retry gets the same result, and the old lease is gone.
-    assert convert_to_borrow(master) == (200, "held")
+    assert convert_to_borrow(master, "loan", replaces="held") == (200, "held")
     assert master.renew("held") == []
+
     master.checkin("held")
     # The seat stays borrowed for one day.
     master.advance(DAY_S / 2)
     assert master.seats_in_use() == {"A": 1}
+
     master.advance(DAY_S)
-    assert master.checkout("held again", "bob") == 201
+    assert master.checkout("held again", holder="bob") == 201
 
 
 @pytest.mark.parametrize(
@@ -53,27 +57,30 @@ def test_lease_converts_to_borrow_ahead_of_queued_checkout(options):
 )
 def test_denied_borrow_leaves_lease_intact(lines, options, problem):
     master = DispatcherHarness(ONE_SEAT)
-    master.checkout("held")
+    master.checkout("held", holder="ann")
     master.reread(lines, options)
-    assert convert_to_borrow(master) == (problem, None)
+    assert convert_to_borrow(master, "loan", replaces="held") == (problem, None)
     assert master.renew("held") == ["held"]
 
 
 def test_conversion_swaps_seat_for_borrowable_one_if_free():
     lines = "INCREMENT A acme 1.0 permanent 1 SIGN=AB\n" + ONE_SEAT.replace("FEATURE", "INCREMENT")
-    master = DispatcherHarness(lines, "MAX 1 A USER ann")
-    master.checkout("held")
-    assert convert_to_borrow(master) == (201, "held")
-    assert master.checkout("other", "bob") == 201
-    assert convert_to_borrow(master, "second", "other", holder="bob") == ("seats-taken", None)
+    master = DispatcherHarness(lines, options="MAX 1 A USER ann")
+    master.checkout("held", holder="ann")
+    assert convert_to_borrow(master, "loan", replaces="held") == (201, "held")
+    assert master.checkout("other", holder="bob") == 201
+    assert convert_to_borrow(master, "second", replaces="other", holder="bob") == (
+        "seats-taken",
+        None,
+    )
 
 
 @pytest.mark.parametrize("lease_id, host", [("owner", "pc"), ("guest", "laptop")])
 def test_borrow_takes_separate_seat_if_another_host_shares_lease(lease_id, host):
-    master = DispatcherHarness(TWO_SEATS.replace("SIGN", "DUP_GROUP=U SIGN"))
-    assert master.checkout("owner") == 201
-    assert master.checkout("guest", "ann@laptop") == 201
-    assert convert_to_borrow(master, replaces=lease_id, holder=f"ann@{host}") == (201, None)
+    master = DispatcherHarness(TWO_SEATS_SHARED_BY_USER)
+    assert master.checkout("owner", holder="ann") == 201
+    assert master.checkout("guest", holder="ann@laptop") == 201
+    assert convert_to_borrow(master, "loan", replaces=lease_id, holder=f"ann@{host}") == (201, None)
     assert master.renew("owner", "guest") == ["owner", "guest"]
     assert master.seats_in_use() == {"A": 2}
 
@@ -83,18 +90,24 @@ def test_borrow_takes_separate_seat_if_another_host_shares_lease(lease_id, host)
 @pytest.mark.parametrize("converted_id", ["a", "b", "c"])
 def test_group_members_keep_seat_during_and_after_borrow(converted_id, borrow_end, restart):
     """Three of Ann's leases share the only seat. One borrows it, and the other two continue."""
-    master = DispatcherHarness(
-        ONE_SEAT.replace("SIGN", "DUP_GROUP=U SIGN"), "MAX 1 A USER ann", ttl_s=2 * DAY_S
-    )
-    assert [master.checkout(lease_id) for lease_id in "abc"] == [201] * 3
+    master = DispatcherHarness(ONE_SEAT_SHARED_BY_USER, options="MAX 1 A USER ann", ttl_s=2 * DAY_S)
+    assert master.checkout("a", holder="ann") == 201
+    assert master.checkout("b", holder="ann") == 201
+    assert master.checkout("c", holder="ann") == 201
+
     member_ids = [lease_id for lease_id in "abc" if lease_id != converted_id]
-    assert convert_to_borrow(master, "first", converted_id, for_s=60) == (201, converted_id)
+    assert convert_to_borrow(master, "first", replaces=converted_id, for_s=60) == (
+        201,
+        converted_id,
+    )
+
     if restart:
         master.restart()
     # Extend the borrow period.
-    assert convert_to_borrow(master, "loan", "first", for_s=120) == (201, "first")
+    assert convert_to_borrow(master, "loan", replaces="first", for_s=120) == (201, "first")
     assert master.renew(*"abc") == member_ids
-    assert master.checkout("desk", "ann@desk") == "over-max"
+    assert master.checkout("desk", holder="ann@desk") == "over-max"
+
     # End the borrow by check-in, expiry or conversion back to a lease.
     if borrow_end == "return":
         master.checkin("loan")
@@ -103,65 +116,68 @@ def test_group_members_keep_seat_during_and_after_borrow(converted_id, borrow_en
         master.renew(*member_ids)
         master.advance(1.5 * DAY_S)
     else:
-        assert master.checkout("lease", replaces="loan") == 201
+        assert master.checkout("lease", holder="ann", replaces="loan") == 201
         assert master.last_response["replaced"] == "loan"
-        assert master.checkout("desk", "ann@desk") == 201
+        assert master.checkout("desk", holder="ann@desk") == 201
         master.checkin("lease", "desk")
     assert master.table.first_seat("loan") is None
+
     # The seat stays taken until the last member checks in.
     for member_id in member_ids:
         assert master.renew(member_id) == [member_id]
-        assert master.checkout("bob", "bob") == "seats-taken"
+        assert master.checkout("bob", holder="bob") == "seats-taken"
         master.checkin(member_id)
     assert master.seats_in_use() == {"A": 0}
+
     # The logged checkouts and check-ins must balance.
     logged_seats = [(event.kind, event.details.get("seats", 1)) for event in master.usage_events]
     assert sum(count * {"OUT": 1, "IN": -1}.get(kind, 0) for kind, count in logged_seats) == 0
 
 
 def test_lease_sharing_seats_of_larger_checkout_cannot_borrow_them():
-    master = DispatcherHarness(TWO_SEATS.replace("SIGN", "DUP_GROUP=U SIGN"))
+    master = DispatcherHarness(TWO_SEATS_SHARED_BY_USER)
     assert master.checkout("large", count=2) == 201
     assert master.checkout("held") == 201
-    assert convert_to_borrow(master) == ("seats-taken", None)
+    assert convert_to_borrow(master, "loan", replaces="held") == ("seats-taken", None)
 
 
 @pytest.mark.parametrize("other_holder", ["bob@pc", "ann@desk"])
 def test_seat_shared_with_other_user_or_host_cannot_be_borrowed(other_holder):
     master = DispatcherHarness(ONE_SEAT.replace("SIGN", "DUP_GROUP=SITE SIGN"))
-    assert (
-        master.checkout("held"),
-        master.checkout("mine"),
-        master.checkout("other", other_holder),
-    ) == (201,) * 3
-    assert convert_to_borrow(master) == ("seats-taken", None)
+    assert master.checkout("held", holder="ann") == 201
+    assert master.checkout("mine", holder="ann") == 201
+    assert master.checkout("other", holder=other_holder) == 201
+    assert convert_to_borrow(master, "loan", replaces="held") == ("seats-taken", None)
 
 
 @pytest.mark.parametrize("dup_group", ["UHD", "D"])
 def test_seat_shared_by_display_can_be_borrowed_only_when_unshared(dup_group):
     """A borrowed seat works on any display, so a second display could use it with the group."""
     master = DispatcherHarness(ONE_SEAT.replace("SIGN", f"DUP_GROUP={dup_group} SIGN"))
-    assert master.checkout("held", "ann@pc@:0") == 201
-    assert master.checkout("guest", "ann@pc@:0") == 201
-    assert convert_to_borrow(master, holder="ann@pc@:0") == ("seats-taken", None)
+    assert master.checkout("held", holder="ann@pc@:0") == 201
+    assert master.checkout("guest", holder="ann@pc@:0") == 201
+    assert convert_to_borrow(master, "loan", replaces="held", holder="ann@pc@:0") == (
+        "seats-taken",
+        None,
+    )
     master.checkin("guest")
-    assert convert_to_borrow(master, holder="ann@pc@:0") == (201, "held")
+    assert convert_to_borrow(master, "loan", replaces="held", holder="ann@pc@:0") == (201, "held")
 
 
 def test_lease_sharing_borrowed_seat_cannot_borrow_it_again():
-    master = DispatcherHarness(ONE_SEAT.replace("SIGN", "DUP_GROUP=U SIGN"))
+    master = DispatcherHarness(ONE_SEAT_SHARED_BY_USER)
     assert master.checkout("held") == 201
     assert master.checkout("guest") == 201
-    assert convert_to_borrow(master) == (201, "held")
-    assert convert_to_borrow(master, "second", "guest", for_s=60) == ("seats-taken", None)
+    assert convert_to_borrow(master, "loan", replaces="held") == (201, "held")
+    assert convert_to_borrow(master, "second", replaces="guest", for_s=60) == ("seats-taken", None)
 
 
 def test_new_checkout_cannot_join_group_on_borrowed_seat():
-    master = DispatcherHarness(ONE_SEAT.replace("SIGN", "DUP_GROUP=U SIGN"))
-    assert master.checkout("held") == 201
-    assert master.checkout("guest") == 201
-    assert convert_to_borrow(master) == (201, "held")
-    assert master.checkout("desk", "ann@desk") == "seats-taken"
+    master = DispatcherHarness(ONE_SEAT_SHARED_BY_USER)
+    assert master.checkout("held", holder="ann") == 201
+    assert master.checkout("guest", holder="ann") == 201
+    assert convert_to_borrow(master, "loan", replaces="held") == (201, "held")
+    assert master.checkout("desk", holder="ann@desk") == "seats-taken"
 
 
 @pytest.mark.parametrize("terms, version", [("", "0"), ("BORROW=720", "2.0")])
@@ -169,9 +185,13 @@ def test_shared_seat_is_not_borrowed_if_its_line_is_unsuitable(terms, version):
     """Ann's line has no BORROW keyword or too low a version, and Bob holds the other seat."""
     lines = f"INCREMENT A acme 1.0 permanent 1 {terms} DUP_GROUP=U SIGN=AB\n"
     master = DispatcherHarness(lines + "INCREMENT A acme 2.0 permanent 1 BORROW=720 SIGN=CD\n")
-    assert [master.checkout(lease_id) for lease_id in ("held", "guest")] == [201, 201]
-    assert master.checkout("bob", "bob") == 201
-    assert convert_to_borrow(master, version=version) == ("seats-taken", None)
+    assert master.checkout("held", holder="ann") == 201
+    assert master.checkout("guest", holder="ann") == 201
+    assert master.checkout("bob", holder="bob") == 201
+    assert convert_to_borrow(master, "loan", replaces="held", version=version) == (
+        "seats-taken",
+        None,
+    )
 
 
 @pytest.mark.parametrize(
@@ -183,11 +203,15 @@ def test_shared_seat_is_borrowed_unless_free_seat_lasts_longer(
 ):
     lines = [f"INCREMENT A acme 1.0 {one_day_terms}", "INCREMENT A acme 1.0 permanent 1 BORROW=720"]
     master = DispatcherHarness("".join(f"{line} DUP_GROUP=U SIGN=AB\n" for line in lines))
-    assert master.checkout("held") == 201
-    assert master.checkout("guest") == 201
+    assert master.checkout("held", holder="ann") == 201
+    assert master.checkout("guest", holder="ann") == 201
+
     if is_full:
-        master.checkout("bob", "bob")
-    assert convert_to_borrow(master, for_s=9 * DAY_S) == (201, expected_replaced)
+        master.checkout("bob", holder="bob")
+    assert convert_to_borrow(master, "loan", replaces="held", for_s=9 * DAY_S) == (
+        201,
+        expected_replaced,
+    )
     assert master.table.first_seat("loan").grant.borrowed_until == START_S + expected_days * DAY_S
 
 
@@ -196,56 +220,58 @@ def test_shared_borrowed_seat_is_not_relocated_to_expiring_line():
     expiring_line = "INCREMENT A acme 1.0 5-jan-2030 1 BORROW DUP_GROUP=U SIGN=AB\n"
     permanent_line = "INCREMENT A acme 2.0 permanent 1 BORROW DUP_GROUP=U SIGN=CD\n"
     master = DispatcherHarness(expiring_line + permanent_line)
-    assert [master.checkout("bob", "bob"), master.checkout("held"), master.checkout("guest")] == [
-        201
-    ] * 3
-    assert convert_to_borrow(master) == (201, "held")
+    assert master.checkout("bob", holder="bob") == 201
+    assert master.checkout("held", holder="ann") == 201
+    assert master.checkout("guest", holder="ann") == 201
+    assert convert_to_borrow(master, "loan", replaces="held") == (201, "held")
+
     master.checkin("bob")
-    assert master.checkout("upgrade", "cy", version="2.0") == "seats-taken"
+    assert master.checkout("upgrade", holder="cy", version="2.0") == "seats-taken"
+
     master.checkin("guest")
-    assert master.checkout("upgrade", "cy", version="2.0") == 201
+    assert master.checkout("upgrade", holder="cy", version="2.0") == 201
 
 
 def test_seat_shared_with_over_100_leases_cannot_be_borrowed():
     """Borrowing rewrites the record of each other lease, and all must fit in one write."""
-    master = DispatcherHarness(ONE_SEAT.replace("SIGN", "DUP_GROUP=U SIGN"))
+    master = DispatcherHarness(ONE_SEAT_SHARED_BY_USER)
     for lease_id in ("held", *map(str, range(101))):
         assert master.checkout(lease_id) == 201
-    assert convert_to_borrow(master) == ("seats-taken", None)
+    assert convert_to_borrow(master, "loan", replaces="held") == ("seats-taken", None)
     master.checkin("0")
-    assert convert_to_borrow(master) == (201, "held")
+    assert convert_to_borrow(master, "loan", replaces="held") == (201, "held")
 
 
 def test_borrowed_component_keeps_sharing_suite_seat():
     """Ann runs components A and B on one seat of suite S, and borrows A."""
     package = 'PACKAGE S acme 1.0 COMPONENTS="A B" OPTIONS=SUITE SIGN=AB\n'
-    master = DispatcherHarness(
-        package + TWO_SEATS.replace(" A ", " S ").replace("SIGN", "DUP_GROUP=U SIGN")
-    )
-    assert master.checkout("b", feature="B") == 201
-    assert master.checkout("held") == 201
-    assert convert_to_borrow(master) == (201, "held")
+    master = DispatcherHarness(package + TWO_SEATS_SHARED_BY_USER.replace(" A ", " S "))
+    assert master.checkout("b", holder="ann", feature="B") == 201
+    assert master.checkout("held", holder="ann") == 201
+    assert convert_to_borrow(master, "loan", replaces="held") == (201, "held")
     assert master.seats_in_use() == {"A": 1, "B": 1, "S": 1}
+
     # Borrowing B too would need another suite seat, but Bob takes the last one.
-    master.checkout("bob", "bob")
-    assert convert_to_borrow(master, "second", "b", feature="B") == ("seats-taken", None)
+    master.checkout("bob", holder="bob")
+    assert convert_to_borrow(master, "second", replaces="b", feature="B") == ("seats-taken", None)
+
     master.checkin("loan", "bob")
     assert master.renew("b") == ["b"]
     assert master.seats_in_use() == {"A": 0, "B": 1, "S": 1}
 
 
 def test_new_checkout_cannot_share_converted_seat():
-    master = DispatcherHarness(ONE_SEAT.replace("SIGN", "DUP_GROUP=U SIGN"))
+    master = DispatcherHarness(ONE_SEAT_SHARED_BY_USER)
     master.checkout("held")
-    assert convert_to_borrow(master) == (201, "held")
+    assert convert_to_borrow(master, "loan", replaces="held") == (201, "held")
     assert master.checkout("guest") == "seats-taken"
 
 
 @pytest.mark.parametrize("changed_fields", [{"holder": "bob"}, {"count": 2}])
 def test_borrow_with_other_holder_or_count_does_not_replace_lease(changed_fields):
     master = DispatcherHarness(ONE_SEAT.replace("permanent 1", "permanent 3"))
-    master.checkout("held")
-    assert convert_to_borrow(master, **changed_fields) == (201, None)
+    master.checkout("held", holder="ann")
+    assert convert_to_borrow(master, "loan", replaces="held", **changed_fields) == (201, None)
     assert master.renew("held") == ["held"]
 
 
@@ -253,19 +279,22 @@ def test_suite_seat_is_borrowed_and_released_with_its_component():
     package = 'PACKAGE S acme 1.0 COMPONENTS="A B" OPTIONS=SUITE SIGN=AB\n'
     master = DispatcherHarness(package + ONE_SEAT.replace(" A ", " S "))
     master.checkout("held")
-    assert convert_to_borrow(master) == (201, "held")
+    assert convert_to_borrow(master, "loan", replaces="held") == (201, "held")
+
     master.advance(DAY_S / 2)
     assert master.seats_in_use() == {"A": 1, "B": 0, "S": 1}
+
     master.checkin("loan")
     assert master.seats_in_use() == {"A": 0, "B": 0, "S": 0}
 
 
 def test_borrow_period_can_be_extended_but_not_shortened():
-    master = DispatcherHarness(TWO_SEATS, "BORROW_LOWWATER A 1")
+    master = DispatcherHarness(TWO_SEATS, options="BORROW_LOWWATER A 1")
     master.checkout("held", for_s=DAY_S)
-    assert convert_to_borrow(master, for_s=2 * DAY_S) == (201, "held")
+    assert convert_to_borrow(master, "loan", replaces="held", for_s=2 * DAY_S) == (201, "held")
+
     original_expiry = master.last_response["borrowed_until"]
-    assert convert_to_borrow(master, "short", "loan", for_s=60) == (201, "loan")
+    assert convert_to_borrow(master, "short", replaces="loan", for_s=60) == (201, "loan")
     assert master.last_response["borrowed_until"] == original_expiry
     assert master.seats_in_use() == {"A": 1}
 
@@ -294,9 +323,12 @@ def test_grant_reports_idle_timeout_for_leases_only(options, idle_s):
 
 def test_borrow_can_be_extended_from_other_display_but_not_other_host():
     master = DispatcherHarness(ONE_SEAT)
-    master.checkout("held", "ann@pc@:0", for_s=DAY_S)
-    assert convert_to_borrow(master, holder="ann@other") == ("seats-taken", None)
-    assert convert_to_borrow(master, holder="ann@pc@:1") == (201, "held")
+    master.checkout("held", holder="ann@pc@:0", for_s=DAY_S)
+    assert convert_to_borrow(master, "loan", replaces="held", holder="ann@other") == (
+        "seats-taken",
+        None,
+    )
+    assert convert_to_borrow(master, "loan", replaces="held", holder="ann@pc@:1") == (201, "held")
 
 
 def test_extension_under_stricter_options_keeps_original_expiry():
@@ -304,31 +336,33 @@ def test_extension_under_stricter_options_keeps_original_expiry():
     master.checkout("held", for_s=5 * DAY_S)
     original_expiry = master.last_response["borrowed_until"]
     master.reread(ONE_SEAT, "MAX_BORROW_HOURS A 1")
-    assert convert_to_borrow(master, for_s=9 * DAY_S) == (201, "held")
+    assert convert_to_borrow(master, "loan", replaces="held", for_s=9 * DAY_S) == (201, "held")
     assert master.last_response["borrowed_until"] == original_expiry
 
 
 @pytest.mark.parametrize("options", ["", "MAX 1 A USER ann", "LINGER A 600", "BORROW_LOWWATER A 1"])
 def test_borrow_converts_to_lease_ahead_of_queued_checkout(options):
     master = DispatcherHarness(ONE_SEAT)
-    master.checkout("loan", for_s=DAY_S)
+    master.checkout("loan", holder="ann", for_s=DAY_S)
     master.reread(ONE_SEAT, options)
-    assert master.checkout("waits", "bob", queue=True) == 202
+    assert master.checkout("waits", holder="bob", queue=True) == 202
+
     # The second request is a retry.
     for status in (201, 200):
-        assert master.checkout("lease", replaces="loan") == status
+        assert master.checkout("lease", holder="ann", replaces="loan") == status
         assert master.last_response["replaced"] == "loan"
         assert "borrowed_until" not in master.last_response
         master.restart()
     assert master.renew("lease") == ["lease"]
     assert master.seats_in_use() == {"A": 1}
+
     # A delayed duplicate of the borrow request is rejected.
-    assert master.checkout("loan", for_s=DAY_S) == "id-returned"
+    assert master.checkout("loan", holder="ann", for_s=DAY_S) == "id-returned"
     master.advance(700)
     assert master.seats_in_use() == {"A": 0}
 
 
-@pytest.mark.parametrize("lines", [ONE_SEAT, TWO_SEATS.replace("SIGN", "DUP_GROUP=U SIGN")])
+@pytest.mark.parametrize("lines", [ONE_SEAT, TWO_SEATS_SHARED_BY_USER])
 @pytest.mark.parametrize("borrow_arrived", [True, False])
 def test_lease_cancels_borrow_whether_or_not_request_arrived(lines, borrow_arrived):
     """A client that got no response to its borrow request converts it back to a lease."""
@@ -336,17 +370,18 @@ def test_lease_cancels_borrow_whether_or_not_request_arrived(lines, borrow_arriv
     master.checkout("held")
     master.checkout("guest")
     if borrow_arrived:
-        assert convert_to_borrow(master)[0] == 201
+        assert convert_to_borrow(master, "loan", replaces="held")[0] == 201
     assert master.checkout("held", replaces="loan") in {200, 201}
     assert master.last_response["replaced"] == "loan"
+
     # A late copy of the borrow request is rejected.
-    assert convert_to_borrow(master) == ("id-returned", None)
+    assert convert_to_borrow(master, "loan", replaces="held") == ("id-returned", None)
     assert master.renew("held") == ["held"]
     assert master.seats_in_use() == {"A": 1}
 
 
 def test_conversion_to_smaller_lease_frees_rest_and_allows_sharing():
-    master = DispatcherHarness(TWO_SEATS.replace("SIGN", "DUP_GROUP=U SIGN"))
+    master = DispatcherHarness(TWO_SEATS_SHARED_BY_USER)
     master.checkout("loan", for_s=DAY_S, count=2)
     assert master.checkout("lease", replaces="loan") == 201
     assert master.checkout("guest") == 201
@@ -355,10 +390,10 @@ def test_conversion_to_smaller_lease_frees_rest_and_allows_sharing():
 
 def test_lease_cannot_replace_lease_or_other_users_borrow():
     master = DispatcherHarness(TWO_SEATS)
-    master.checkout("held")
-    master.checkout("loan", "bob", for_s=DAY_S)
-    assert master.checkout("new", replaces="held") == "seats-taken"
-    assert master.checkout("new", replaces="loan") == "seats-taken"
+    master.checkout("held", holder="ann")
+    master.checkout("loan", holder="bob", for_s=DAY_S)
+    assert master.checkout("new", holder="ann", replaces="held") == "seats-taken"
+    assert master.checkout("new", holder="ann", replaces="loan") == "seats-taken"
 
 
 def test_converted_checkout_keeps_longer_original_ttl():
@@ -382,7 +417,7 @@ def test_converted_checkout_keeps_longer_original_ttl():
 )
 def test_grant_reports_max_borrow_period(lines, options, hours):
     master = DispatcherHarness(lines, options)
-    assert master.checkout("held") == 201
+    assert master.checkout("held", holder="ann") == 201
     assert master.last_response["borrow_limit_s"] == hours * 3600
 
 

@@ -26,6 +26,13 @@ from tests.support.simulated.fake_triad import (
 HOUR_S = 3600.0
 DAY_S = 24 * HOUR_S
 
+# FLEXnet's error codes.
+SEATS_TAKEN = -4
+EXCLUDED = -38
+NOT_INCLUDED = -39
+LEASE_UNKNOWN = -41
+NOT_BORROWABLE = -117
+
 
 class TriadBorrowClient:
     """A client of its own simulated triad, which has two seats of RISK."""
@@ -86,13 +93,17 @@ def borrow_period_s(response: Answer) -> float:
 def test_borrowed_seat_is_held_without_renewal_until_expiry() -> None:
     """The pool has two seats, and leases expire within seconds unless they are renewed."""
     client = TriadBorrowClient()
-    assert borrow_period_s(client.borrow("a", 100)) == 100
+    assert borrow_period_s(client.borrow("a", for_s=100)) == 100
     assert client.checkout("b") == 201
+
     client.triad.advance(50)
-    assert [client.checkout("c"), client.checkout("d")] == [201, 409]
+    assert client.checkout("c") == 201
+    assert client.checkout("d") == 409
+
     # The server keeps the seat for one more TTL, in case the borrower's clock is behind.
     client.triad.advance(50 + with_drift_margin_s(TTL_S))
-    assert [client.checkout("e"), client.checkout("f")] == [201, 201]
+    assert client.checkout("e") == 201
+    assert client.checkout("f") == 201
 
 
 def test_borrowed_seat_survives_disk_loss_and_restart() -> None:
@@ -105,13 +116,16 @@ def test_borrowed_seat_survives_disk_loss_and_restart() -> None:
     retry = client.borrow("a")
     assert retry.status == 200
     assert retry.body["borrowed_until"] == original_grant["borrowed_until"]
+
     triad.crash(SECONDARY)
     triad.crash(TERTIARY)
     triad.start(SECONDARY, TERTIARY)
     triad.advance_until_serving(10)
     triad.advance(3 * TTL_S)
+
     # One of the two seats is still borrowed.
-    assert [client.checkout("b"), client.checkout("c")] == [201, 409]
+    assert client.checkout("b") == 201
+    assert client.checkout("c") == 409
 
 
 def test_borrowed_seat_can_be_checked_in_but_not_renewed() -> None:
@@ -119,10 +133,12 @@ def test_borrowed_seat_can_be_checked_in_but_not_renewed() -> None:
     client.borrow("a")
     results = client.request(Renew(ids=("a",))).body["results"]
     assert isinstance(results, dict)
-    assert results["a"]["code"] == -41  # Unknown lease.
+    assert results["a"]["code"] == LEASE_UNKNOWN
     assert client.request(Return(ids=("a",))).body["results"] == {"a": True}
+
     # Both seats are free again, and the ID cannot be reused.
-    assert [client.checkout("b"), client.checkout("c")] == [201, 201]
+    assert client.checkout("b") == 201
+    assert client.checkout("c") == 201
     assert client.borrow("a").status == 410
 
 
@@ -135,11 +151,11 @@ def test_borrow_request_with_id_of_active_lease_is_rejected() -> None:
 @pytest.mark.parametrize(
     "option, error_code",
     [
-        ("EXCLUDE_BORROW RISK USER ann", -38),
-        ("INCLUDE_BORROW RISK USER bob", -39),
-        ("BORROW_LOWWATER RISK 2", -117),
-        ("MAX_BORROW_HOURS RISK 0", -117),
-        ("EXCLUDE RISK USER ann", -38),
+        ("EXCLUDE_BORROW RISK USER ann", EXCLUDED),
+        ("INCLUDE_BORROW RISK USER bob", NOT_INCLUDED),
+        ("BORROW_LOWWATER RISK 2", NOT_BORROWABLE),
+        ("MAX_BORROW_HOURS RISK 0", NOT_BORROWABLE),
+        ("EXCLUDE RISK USER ann", EXCLUDED),
     ],
 )
 def test_options_rule_denies_borrow_but_not_other_users_lease(option: str, error_code: int) -> None:
@@ -150,20 +166,23 @@ def test_options_rule_denies_borrow_but_not_other_users_lease(option: str, error
 
 
 def test_borrow_lowwater_keeps_last_seat_for_leases() -> None:
-    """The pool has two seats. Error -117 means that the seat cannot be borrowed."""
+    """The pool has two seats."""
     client = TriadBorrowClient()
     client.reload_options("BORROW_LOWWATER RISK 1")
     assert client.borrow("a").status == 201
-    assert client.borrow("b").body["code"] == -117
+    assert client.borrow("b").body["code"] == NOT_BORROWABLE
     assert client.checkout("c") == 201
 
 
-def test_borrow_period_is_capped_by_default_options_and_license() -> None:
+def test_borrow_period_is_capped_by_default_and_max_borrow_hours() -> None:
     client = TriadBorrowClient()
-    assert borrow_period_s(client.borrow("a", 30 * DAY_S)) == 7 * DAY_S
+    assert borrow_period_s(client.borrow("a", for_s=30 * DAY_S)) == 7 * DAY_S
     client.request(Return(ids=("a",)))
     client.reload_options("MAX_BORROW_HOURS RISK 5")
-    assert borrow_period_s(client.borrow("b", DAY_S)) == 5 * HOUR_S
+    assert borrow_period_s(client.borrow("b", for_s=DAY_S)) == 5 * HOUR_S
+
+
+def test_borrow_period_is_capped_by_license_limit_and_expiry() -> None:
     line = PoolLicenseLine(version="9", seats=2, max_borrow_s=2 * HOUR_S)
     assert borrow_period_s(TriadBorrowClient(lines=(line,)).borrow("a", DAY_S)) == 2 * HOUR_S
     # The simulated wall clock is already past 1000 s.
@@ -172,27 +191,30 @@ def test_borrow_period_is_capped_by_default_options_and_license() -> None:
 
 
 def test_only_seats_of_borrowable_lines_can_be_borrowed() -> None:
-    """Error -117 means that borrowing is not allowed, and -4 that all suitable seats are taken."""
+
     plain_line = PoolLicenseLine(version="9", seats=1)
-    assert TriadBorrowClient(lines=(plain_line, plain_line)).borrow("a").body["code"] == -117
+    assert (
+        TriadBorrowClient(lines=(plain_line, plain_line)).borrow("a").body["code"] == NOT_BORROWABLE
+    )
     client = TriadBorrowClient(
         lines=(plain_line, PoolLicenseLine(version="9", seats=1, max_borrow_s=DAY_S))
     )
     assert client.borrow("a").status == 201
-    assert client.borrow("b").body["code"] == -4
+    assert client.borrow("b").body["code"] == SEATS_TAKEN
 
 
 def test_borrowing_is_denied_when_grants_are_not_replicated() -> None:
     """In "flexnet" mode a new master starts empty, so it would grant the borrowed seat again."""
-    assert TriadBorrowClient(grants="flexnet").borrow("a").body["code"] == -117
+    assert TriadBorrowClient(grants="flexnet").borrow("a").body["code"] == NOT_BORROWABLE
 
 
 def test_usage_lists_borrowed_seat_as_lingering() -> None:
     """FLEXnet's lmstat does the same."""
     client = TriadBorrowClient()
-    client.borrow("a", 100)
+    client.borrow("a", for_s=100)
     pools = client.request(Usage(shows_ids=False)).body["features"]
     assert isinstance(pools, list)
+
     (seat,) = pools[0]["lingering"]
     assert pools[0]["in_use"] == 1
     assert pools[0]["holders"] == []

@@ -36,10 +36,12 @@ LICENSE_LINE = "FEATURE A acme 2.0 permanent 5"
 )
 def test_include_and_exclude_apply_only_to_matching_holder(target, holder, matches):
     assert read_options_file(f"EXCLUDE A {target}".encode()).problems == ()
-    assert DispatcherHarness(LICENSE_LINE, f"EXCLUDE A {target}").checkout("1", holder) == (
+    assert DispatcherHarness(LICENSE_LINE, options=f"EXCLUDE A {target}").checkout("1", holder) == (
         "excluded" if matches else 201
     )
-    include_result = DispatcherHarness(LICENSE_LINE, f"INCLUDE A {target}").checkout("1", holder)
+    include_result = DispatcherHarness(LICENSE_LINE, options=f"INCLUDE A {target}").checkout(
+        "1", holder
+    )
     assert include_result == (201 if matches else "not-included")
 
 
@@ -96,7 +98,7 @@ def test_valid_names_give_no_warning():
 )
 def test_denial_reports_options_line_and_client_identity(options):
     master = DispatcherHarness(LICENSE_LINE, options)
-    assert master.checkout("1", "Cy@ws12", version="1.5", address="::ffff:10.2.0.7") != 201
+    assert master.checkout("1", holder="Cy@ws12", version="1.5", address="::ffff:10.2.0.7") != 201
     assert "line 1" in master.last_response["detail"].lower()
     assert "user 'Cy', host 'ws12', address 10.2.0.7, version 1.5" in master.last_response["detail"]
 
@@ -107,7 +109,9 @@ def test_denial_reports_options_line_and_client_identity(options):
 def test_exclude_rule_matches_address_with_port(rule, address):
     """A proxy may append the client's port to the forwarded address."""
     assert (
-        DispatcherHarness(LICENSE_LINE, f"EXCLUDE A INTERNET {rule}").checkout("1", address=address)
+        DispatcherHarness(LICENSE_LINE, options=f"EXCLUDE A INTERNET {rule}").checkout(
+            "1", address=address
+        )
         == "excluded"
     )
 

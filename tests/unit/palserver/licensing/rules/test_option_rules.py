@@ -25,6 +25,14 @@ from tests.support.simulated.fake_triad import PRIMARY, SECONDARY, TTL_S, Simula
 
 FEATURE = "RISK"
 
+# FLEXnet's error codes.
+SEATS_TAKEN = -4
+EXCLUDED = -38
+NOT_INCLUDED = -39
+LEASE_UNKNOWN = -41
+OVER_MAX = -87
+RESERVED = -101
+
 
 def parse_options(*lines: str) -> OptionsFile:
     """Parse these lines as an options file, and assert that it has no errors."""
@@ -53,18 +61,22 @@ def access_error_code(
     "lines, ann_error, bob_error",
     [
         ([], None, None),
-        (["EXCLUDE RISK USER ann"], -38, None),
+        (["EXCLUDE RISK USER ann"], EXCLUDED, None),
         (["EXCLUDE OTHER USER ann"], None, None),
-        (["EXCLUDEALL USER ann"], -38, None),
-        (["INCLUDE RISK USER ann"], None, -39),
+        (["EXCLUDEALL USER ann"], EXCLUDED, None),
+        (["INCLUDE RISK USER ann"], None, NOT_INCLUDED),
         (["INCLUDE OTHER USER ann"], None, None),
-        (["INCLUDEALL USER ann"], None, -39),
-        (["INCLUDE RISK USER carl", "INCLUDEALL USER ann"], None, -39),
-        (["EXCLUDE RISK USER ann", "INCLUDE RISK USER ann"], -38, -39),
-        (["GROUP staff ann carl", "EXCLUDE RISK GROUP staff"], -38, None),
-        (["GROUP staff ANN", "EXCLUDE RISK GROUP staff", "GROUPCASEINSENSITIVE ON"], -38, None),
-        (["HOST_GROUP lab pc7", "INCLUDE RISK HOST_GROUP lab"], None, -39),
-        (["EXCLUDE RISK HOST pc7"], -38, None),
+        (["INCLUDEALL USER ann"], None, NOT_INCLUDED),
+        (["INCLUDE RISK USER carl", "INCLUDEALL USER ann"], None, NOT_INCLUDED),
+        (["EXCLUDE RISK USER ann", "INCLUDE RISK USER ann"], EXCLUDED, NOT_INCLUDED),
+        (["GROUP staff ann carl", "EXCLUDE RISK GROUP staff"], EXCLUDED, None),
+        (
+            ["GROUP staff ANN", "EXCLUDE RISK GROUP staff", "GROUPCASEINSENSITIVE ON"],
+            EXCLUDED,
+            None,
+        ),
+        (["HOST_GROUP lab pc7", "INCLUDE RISK HOST_GROUP lab"], None, NOT_INCLUDED),
+        (["EXCLUDE RISK HOST pc7"], EXCLUDED, None),
         (["EXCLUDE RISK USER Ann"], None, None),
         (["INCLUDE RISK INTERNET 127.*.*.*"], None, None),
         (["EXCLUDE RISK INTERNET 10.*.*.*"], None, None),
@@ -80,7 +92,7 @@ def test_include_and_exclude_lists_decide_access(
 
 def test_version_rule_applies_only_if_that_version_is_licensed() -> None:
     rule = ["EXCLUDE RISK:VERSION=8.0 USER ann"]
-    assert access_error_code(rule, "ann", licensed_versions=["8.0", "9.0"]) == -38
+    assert access_error_code(rule, "ann", licensed_versions=["8.0", "9.0"]) == EXCLUDED
     assert access_error_code(rule, "ann", licensed_versions=["9.0"]) is None
     assert (
         access_error_code(["EXCLUDE RISK:KEY=8.0 USER ann"], "ann", licensed_versions=["8.0"])
@@ -93,17 +105,18 @@ def test_group_max_counts_seats_of_all_members() -> None:
     master = DispatcherHarness(
         "FEATURE A acme 1 permanent 20\nFEATURE B acme 1 permanent 9", limits
     )
-    assert [master.checkout("1", "bob"), master.checkout("2"), master.checkout("3")] == [
-        201,
-        201,
-        "over-max",
-    ]
-    assert [master.last_response[field] for field in ("code", "in_use", "total")] == [-87, 1, 1]
-    assert master.checkout("4", "bob") == "over-max"
+    assert master.checkout("1", holder="bob") == 201
+    assert master.checkout("2", holder="ann") == 201
+    assert master.checkout("3", holder="ann") == "over-max"
+    assert master.last_response["code"] == OVER_MAX
+    assert master.last_response["in_use"] == 1
+    assert master.last_response["total"] == 1
+    assert master.checkout("4", holder="bob") == "over-max"
     assert master.last_response["in_use"] == 2
+
     # Other users and other features are not limited.
-    assert master.checkout("5", "carl", count=9) == 201
-    assert master.checkout("6", "ann", "B", 9) == 201
+    assert master.checkout("5", holder="carl", count=9) == 201
+    assert master.checkout("6", holder="ann", feature="B", count=9) == 201
 
 
 @pytest.mark.parametrize(
@@ -123,7 +136,8 @@ def test_held_seat_uses_one_reservation_regardless_of_order(
     """Ann matches both rules and Bob only the group's, so Bob is charged to that one first."""
     rules = f"GROUP staff ann bob\nRESERVE 1 A GROUP staff\nRESERVE {reserved_for_ann} A USER ann"
     master = DispatcherHarness("FEATURE A acme 1 permanent 9", rules)
-    assert {201} >= {master.checkout(str(n), user) for n, user in enumerate(holders.split())}
+    for index, user in enumerate(holders.split()):
+        assert master.checkout(str(index), holder=user) == 201
     assert master.service.summarize_pools(0.0)[0]["reserved"] == still_reserved
 
 
@@ -233,57 +247,54 @@ def test_reserved_seats_are_denied_to_other_users() -> None:
     """The pool has three seats."""
     client = TriadCheckoutClient("RESERVE 2 RISK USER ann")
     assert client.pool_usage["reserved"] == 2
-    assert client.checkout("1", "bob") == 201
-    assert client.checkout("2", "bob") == -101
-    assert [client.checkout("3", "ann"), client.checkout("4", "ann")] == [201, 201]
+    assert client.checkout("1", holder="bob") == 201
+    assert client.checkout("2", holder="bob") == RESERVED
+    assert client.checkout("3", holder="ann") == 201
+    assert client.checkout("4", holder="ann") == 201
     assert client.pool_usage["reserved"] == 0
     assert client.pool_usage["in_use"] == 3
-    assert client.checkout("5", "bob") == -4
+    assert client.checkout("5", holder="bob") == SEATS_TAKEN
 
 
 def test_max_rule_limits_concurrent_seats_of_user() -> None:
     client = TriadCheckoutClient("MAX 1 RISK USER ann")
-    assert [
-        client.checkout("1", "ann"),
-        client.checkout("1", "ann"),
-        client.checkout("2", "ann"),
-        client.checkout("3", "bob"),
-    ] == [201, 200, -87, 201]
+    assert client.checkout("1", holder="ann") == 201
+    assert client.checkout("1", holder="ann") == 200
+    assert client.checkout("2", holder="ann") == OVER_MAX
+    assert client.checkout("3", holder="bob") == 201
+
     client.checkin("1")
-    assert client.checkout("4", "ann") == 201
+    assert client.checkout("4", holder="ann") == 201
 
 
 def test_new_access_rules_deny_checkouts_but_keep_existing_leases() -> None:
     client = TriadCheckoutClient(seats=1)
-    assert client.checkout("1", "ann") == 201
+    assert client.checkout("1", holder="ann") == 201
+
     client.reread("EXCLUDE RISK USER ann", "INCLUDE RISK USER carl")
     # The access lists are checked before the number of free seats.
-    assert [
-        client.checkout("2", "ann"),
-        client.checkout("3", "bob"),
-        client.checkout("4", "carl"),
-    ] == [
-        -38,
-        -39,
-        -4,
-    ]
-    assert client.checkout("1", "ann") == 200
+    assert client.checkout("2", holder="ann") == EXCLUDED
+    assert client.checkout("3", holder="bob") == NOT_INCLUDED
+    assert client.checkout("4", holder="carl") == SEATS_TAKEN
+    assert client.checkout("1", holder="ann") == 200
     assert client.request(Renew(ids=("1",))).body["results"] == {"1": {"ttl_s": TTL_S}}
+
     client.reread()
     client.checkin("1")
-    assert client.checkout("5", "ann") == 201
+    assert client.checkout("5", holder="ann") == 201
 
 
 def test_checkout_blocked_by_max_or_reserve_does_not_block_queue() -> None:
     client = TriadCheckoutClient("RESERVE 1 RISK USER ann", "MAX 1 RISK USER bob", seats=3)
-    assert client.checkout("1", "bob", queue=True) == 201
-    assert client.checkout("2", "bob", queue=True) == 202
-    assert client.checkout("3", "carl", queue=True) == 201
-    assert client.checkout("4", "dora", queue=True) == 202
-    assert client.checkout("5", "ann", queue=True) == 201
+    assert client.checkout("1", holder="bob", queue=True) == 201
+    assert client.checkout("2", holder="bob", queue=True) == 202
+    assert client.checkout("3", holder="carl", queue=True) == 201
+    assert client.checkout("4", holder="dora", queue=True) == 202
+    assert client.checkout("5", holder="ann", queue=True) == 201
+
     client.checkin("3")
-    assert client.checkout("2", "bob", queue=True) == 202
-    assert client.checkout("4", "dora", queue=True) == 201
+    assert client.checkout("2", holder="bob", queue=True) == 202
+    assert client.checkout("4", holder="dora", queue=True) == 201
 
 
 def test_poll_of_full_pool_evaluates_only_that_clients_quotas(
@@ -292,10 +303,13 @@ def test_poll_of_full_pool_evaluates_only_that_clients_quotas(
     """Evaluating the whole queue for each poll would leave the master no time for heartbeats."""
     client = TriadCheckoutClient("MAX 9 RISK USER ann", seats=1)
     lease_ids = [str(number) for number in range(9)]
-    assert {client.checkout(lease_id, f"u{lease_id}", queue=True) for lease_id in lease_ids} == {
+    assert {
+        client.checkout(lease_id, holder=f"u{lease_id}", queue=True) for lease_id in lease_ids
+    } == {
         201,
         202,
     }
+
     evaluated_users: set[str] = set()
     get_quotas = OptionsFileRuleIndex.get_quotas
 
@@ -306,41 +320,46 @@ def test_poll_of_full_pool_evaluates_only_that_clients_quotas(
         return get_quotas(rules, feature, holder)
 
     monkeypatch.setattr(OptionsFileRuleIndex, "get_quotas", recording_get_quotas)
-    assert client.checkout("8", "u8", queue=True) == 202
+    assert client.checkout("8", holder="u8", queue=True) == 202
     assert evaluated_users == {"u8"}
 
 
 def test_checked_in_seat_lingers_for_same_user_and_host() -> None:
     """For two seconds, only the last holder can check the seat out. It cannot be renewed."""
     client = TriadCheckoutClient("LINGER RISK 2", seats=1)
-    assert client.checkout("1", "ann@pc1") == 201
+    assert client.checkout("1", holder="ann@pc1") == 201
     assert client.checkin("1").body["results"] == {"1": True}
     assert client.pool_usage["in_use"] == 1
     assert client.pool_usage["holders"] == []
+
     client.triad.advance(0.5)
     (seat,) = client.pool_usage["lingering"]
     assert seat["linger_s"] == pytest.approx(1.5, abs=0.1)
     assert seat["linger_total_s"] == 2
+
     renewed: Any = client.request(Renew(ids=("1",))).body["results"]
-    assert renewed["1"]["code"] == -41
-    assert client.checkout("2", "ann@pc2") == -4
-    assert client.checkout("3", "ann@pc1") == 201
+    assert renewed["1"]["code"] == LEASE_UNKNOWN
+    assert client.checkout("2", holder="ann@pc2") == SEATS_TAKEN
+    assert client.checkout("3", holder="ann@pc1") == 201
+
     client.checkin("3")
     client.triad.advance(1.9)
-    assert client.checkout("4", "bob") == -4
+    assert client.checkout("4", holder="bob") == SEATS_TAKEN
+
     client.triad.advance(0.2)
-    assert client.checkout("5", "bob") == 201
+    assert client.checkout("5", holder="bob") == 201
     assert not [line for _, _, line in client.triad.debug_lines if "EXPIRED" in line]
 
 
 def test_max_counts_and_lingering_seats_survive_failover() -> None:
     client = TriadCheckoutClient("MAX 1 RISK USER ann", "LINGER RISK 60", seats=2)
-    assert client.checkout("1", "ann") == 201
-    assert client.checkout("2", "bob") == 201
+    assert client.checkout("1", holder="ann") == 201
+    assert client.checkout("2", holder="bob") == 201
+
     client.checkin("2")
     client.triad.crash(PRIMARY)
     client.triad.advance_until_serving(10 * with_drift_margin_s(TTL_S))
     assert client.triad.master() is SECONDARY
-    assert client.checkout("3", "ann") == -87
-    assert client.checkout("4", "carl") == -4
-    assert client.checkout("5", "bob") == 201
+    assert client.checkout("3", holder="ann") == OVER_MAX
+    assert client.checkout("4", holder="carl") == SEATS_TAKEN
+    assert client.checkout("5", holder="bob") == 201

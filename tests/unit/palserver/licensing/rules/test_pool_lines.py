@@ -71,6 +71,7 @@ def test_lint_and_server_both_warn_about_unenforced_setting(
     options_path.write_text(options)
     assert cli.main(["license", "lint", str(license_path), "--options", str(options_path)]) == 0
     assert expected_text in capsys.readouterr().out
+
     (server_warning,) = list_unenforced_settings(
         read_license_file(license_path), read_options_file(options_path)
     )
@@ -82,11 +83,9 @@ def test_enforced_and_informational_keywords_give_no_warning():
         INCREMENT_LINE + "HOSTID=ANY DUP_GROUP=UH OVERDRAFT=1 BORROW NOTICE=x SN=1 sort=1 SIGN=12"
     )
     options = read_options_file(b"GROUP g x\nMAX_OVERDRAFT A 1\nMAX 1 A GROUP ALL_GROUPS")
-    assert [
-        *list_unenforced_settings(license_file, options),
-        *find_unserved_lines(license_file),
-        *options.problems,
-    ] == []
+    assert not list_unenforced_settings(license_file, options)
+    assert not list(find_unserved_lines(license_file))
+    assert not options.problems
 
 
 def test_unsigned_lowercase_keywords_are_ignored_with_warning():

@@ -9,17 +9,18 @@ THREE_SEATS_EXPIRING_TODAY = "INCREMENT A acme 1 1-jan-2030 3\n"
 
 def test_removed_id_is_rejected_for_one_week_across_restarts():
     """The seat is freed despite LINGER, and restarts do not prolong the ID's tombstone."""
-    master = DispatcherHarness("FEATURE A acme 1 permanent 3", "LINGER A 60")
+    master = DispatcherHarness("FEATURE A acme 1 permanent 3", options="LINGER A 60")
     for holder in ("ann@pc", "ann@lab", "bob@pc"):
-        master.checkout(holder, holder)
-    assert master.remove("A", "ann", "pc") == {"removed": 1, "borrowed": 0}
+        master.checkout(holder, holder=holder)
+    assert master.remove("A", user="ann", host="pc") == {"removed": 1, "borrowed": 0}
     assert master.usage_events[-1].text == 'IN: "A" ann@pc  (REMOVED)'
     assert master.seats_in_use() == {"A": 2}
     assert master.renew("ann@pc") == []
+
     for _ in range(7):
         master.restart()
         master.advance(DAY_S)
-        assert master.checkout("ann@pc") == "id-returned"
+        assert master.checkout("ann@pc", holder="ann") == "id-returned"
     master.advance(60)
     assert not list(master.table.held_checkouts())
 
@@ -27,10 +28,10 @@ def test_removed_id_is_rejected_for_one_week_across_restarts():
 def test_borrowed_seat_is_removed_only_with_force():
     """Its holder can continue to use it offline."""
     master = DispatcherHarness("FEATURE A acme 1 permanent 1 BORROW")
-    master.checkout("1", for_s=60)
-    assert master.remove("A", "ann") == {"removed": 0, "borrowed": 1}
+    master.checkout("1", holder="ann", for_s=60)
+    assert master.remove("A", user="ann") == {"removed": 0, "borrowed": 1}
     assert master.seats_in_use() == {"A": 1}
-    master.remove("A", "ann", force=True)
+    master.remove("A", user="ann", force=True)
     assert master.seats_in_use() == {"A": 0}
 
 
@@ -50,11 +51,14 @@ def test_after_grace_period_only_leases_covered_by_other_line_renew(new_license,
     master = DispatcherHarness(THREE_SEATS_EXPIRING_TODAY, ttl_s=9 * DAY_S, grace_s=DAY_S)
     for lease_id in "123":
         master.checkout(lease_id, version="1")
+
     master.reread(new_license)
     master.restart()
+
     # The line lasts one day, and the grace period another.
     master.advance(2 * DAY_S - 1)
     assert len(master.renew(*"123")) == 3
+
     master.advance(1)
     assert master.checkout("1", version="1") == (200 if surviving_leases == 3 else "expired")
     assert len(master.renew(*"123")) == master.table.seats_in_use("A") == surviving_leases
@@ -73,7 +77,7 @@ def test_license_expiry_counts_revoked_shared_seat_once():
     expiring_line = "INCREMENT A acme 1 1-jan-2030 3 DUP_GROUP=U"
     master = DispatcherHarness(expiring_line, ttl_s=9 * DAY_S, grace_s=DAY_S)
     for lease_id in ("ann1", "ann2", "ann3", "bob", "cy"):
-        assert master.checkout(lease_id, lease_id[:3]) == 201
+        assert master.checkout(lease_id, holder=lease_id[:3]) == 201
     master.reread("INCREMENT A acme 1 permanent 1")
     master.advance(2 * DAY_S)
     assert master.renew("ann2", "ann3", "ann1", "bob", "cy") == ["cy"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from random import Random
+from typing import NamedTuple
 
 import pytest
 
@@ -70,7 +71,17 @@ def checkout_request(
     )
 
 
-def verified_counts(triad: SimulatedFakeTriad) -> tuple[int, int, int, int, int]:
+class SeatCounts(NamedTuple):
+    """The seats charged to each user's quota, and how many are borrowed or linger for Bob."""
+
+    ann: int = 0
+    bob: int = 0
+    carl: int = 0
+    borrowed: int = 0
+    lingering_for_bob: int = 0
+
+
+def verified_counts(triad: SimulatedFakeTriad) -> SeatCounts:
     """Assert that the master's running seat counts match a fresh table scan, and return them."""
     service = triad.node(triad.advance_until_serving(5.0))._service
     assert service is not None
@@ -90,56 +101,62 @@ def verified_counts(triad: SimulatedFakeTriad) -> tuple[int, int, int, int, int]
     # Read each user's usage from the last MAX rule that applies to that user.
     limits = [running.rules.get_quotas(FEATURE, holder).limits[-1] for holder in (ANN, BOB, CARL)]
     ann, bob, carl = (running.count_toward_limit(FEATURE, limit, requester={}) for limit in limits)
-    return ann, bob, carl, borrowed, len(running.lingering_seats(FEATURE, BOB))
+    return SeatCounts(ann, bob, carl, borrowed, len(running.lingering_seats(FEATURE, BOB)))
 
 
 def test_counts_track_checkout_renewal_checkin_and_expiry() -> None:
     triad = make_triad()
-    assert verified_counts(triad) == (0, 0, 0, 0, 0)
+    assert verified_counts(triad) == SeatCounts()
     assert send(triad, checkout_request("1", ANN)) == 201
-    assert send(triad, checkout_request("2", BOB, 2)) == 201
+    assert send(triad, checkout_request("2", BOB, count=2)) == 201
     assert send(triad, checkout_request("3", CARL, for_s=60.0)) == 201
-    assert verified_counts(triad) == (1, 2, 1, 1, 0)
+    assert verified_counts(triad) == SeatCounts(ann=1, bob=2, carl=1, borrowed=1)
+
     # A retry and a renewal change nothing.
-    assert send(triad, checkout_request("2", BOB, 2)) == 200
+    assert send(triad, checkout_request("2", BOB, count=2)) == 200
     assert send(triad, Renew(ids=("1", "2"))) == 200
-    assert verified_counts(triad) == (1, 2, 1, 1, 0)
+    assert verified_counts(triad) == SeatCounts(ann=1, bob=2, carl=1, borrowed=1)
+
     # Checked-in seats linger, and count for their user until they expire or are reused.
     assert send(triad, Return(ids=("2", "3", "unknown"))) == 200
-    assert verified_counts(triad) == (1, 2, 1, 0, 2)
+    assert verified_counts(triad) == SeatCounts(ann=1, bob=2, carl=1, lingering_for_bob=2)
     assert send(triad, checkout_request("4", BOB)) == 201
-    assert verified_counts(triad) == (1, 2, 1, 0, 1)
+    assert verified_counts(triad) == SeatCounts(ann=1, bob=2, carl=1, lingering_for_bob=1)
+
     triad.advance(3 * TTL_S)
-    assert verified_counts(triad) == (0, 0, 0, 0, 0)
+    assert verified_counts(triad) == SeatCounts()
 
 
 def test_counts_are_rebuilt_after_failover_and_disk_wipe() -> None:
     """Checked-in seats linger, so they still count for their user."""
     triad = make_triad()
     assert send(triad, checkout_request("1", ANN, for_s=60.0)) == 201
-    assert send(triad, checkout_request("2", BOB, 2)) == 201
+    assert send(triad, checkout_request("2", BOB, count=2)) == 201
     assert send(triad, Return(ids=("2",))) == 200
+
     triad.crash(PRIMARY)
-    assert verified_counts(triad) == (1, 2, 0, 1, 2)
+    assert verified_counts(triad) == SeatCounts(ann=1, bob=2, borrowed=1, lingering_for_bob=2)
     assert send(triad, Return(ids=("1",))) == 200
-    assert verified_counts(triad) == (1, 2, 0, 0, 2)
+    assert verified_counts(triad) == SeatCounts(ann=1, bob=2, lingering_for_bob=2)
+
     for role in Role:
         triad.wipe_disk(role)
     start_triad(triad)
-    assert verified_counts(triad) == (0, 0, 0, 0, 0)
+    assert verified_counts(triad) == SeatCounts()
 
 
 def test_counts_are_rebuilt_after_options_reload() -> None:
     triad = make_triad(b"MAX 9 RISK USER ann\nMAX 9 RISK HOST pc2\nMAX 9 RISK HOST pc3\n")
     assert send(triad, checkout_request("1", ANN)) == 201
     assert send(triad, checkout_request("2", BOB)) == 201
-    assert verified_counts(triad)[:3] == (1, 1, 0)
+    assert verified_counts(triad) == SeatCounts(ann=1, bob=1)
+
     # Ann and Carl now share the quota of all hosts, which includes Bob's seats.
     new_options = read_options_file(b"MAX 9 RISK HOST pc*\nMAX 9 RISK USER bob*\n")
     triad._handle(PRIMARY, ReloadOptions(options=new_options))
-    assert verified_counts(triad)[:3] == (2, 1, 2)
+    assert verified_counts(triad) == SeatCounts(ann=2, bob=1, carl=2)
     assert send(triad, checkout_request("3", BOB)) == 201
-    assert verified_counts(triad)[:3] == (3, 2, 3)
+    assert verified_counts(triad) == SeatCounts(ann=3, bob=2, carl=3)
 
 
 def test_recount_after_failover_defers_only_checkouts(
@@ -150,6 +167,7 @@ def test_recount_after_failover_defers_only_checkouts(
     triad = make_triad()
     for number in range(7):
         assert send(triad, checkout_request(str(number), CARL)) == 201
+
     triad.crash(PRIMARY)
     master = triad.advance_until_serving(5.0)
     node = triad.node(master)
@@ -157,15 +175,18 @@ def test_recount_after_failover_defers_only_checkouts(
         triad.send_request(master, request)
         for request in (checkout_request("a", ANN), Renew(ids=("1",)))
     ]
+
     # Check in a seat that has not been counted yet.
     tokens.append(triad.send_request(master, Return(ids=("0",))))
     assert node._service is not None
     assert node._service.state.counts is not None
     assert not node._service.state.counts.is_complete
+
     triad.advance(0.01)
     assert [triad.responses[token].status for token in tokens] == [503, 200, 200]
+
     # The checked-in seat lingers, so it still counts.
-    assert verified_counts(triad) == (0, 0, 7, 0, 0)
+    assert verified_counts(triad) == SeatCounts(carl=7)
     assert send(triad, checkout_request("b", ANN)) == 201
 
 
@@ -197,13 +218,15 @@ def test_running_counts_match_table_scan_after_random_operations(seed: int) -> N
         holder = rng.choice((ANN, BOB, CARL))
         for_s = rng.choice((0.0, 0.0, 2.0))
         earlier_id = str(rng.randrange(number + 1))
-        action = rng.choice(("take", "take", "take", "again", "return", "wait", "kill"))
-        if action == "take":
+        action = rng.choice(
+            ("checkout", "checkout", "checkout", "retry", "return", "wait", "crash")
+        )
+        if action == "checkout":
             request = checkout_request(
-                str(number), holder, rng.randint(1, 3), for_s=for_s, queue=not for_s
+                str(number), holder, count=rng.randint(1, 3), for_s=for_s, queue=not for_s
             )
             granted += send(triad, request) == 201
-        elif action == "again":
+        elif action == "retry":
             send(triad, checkout_request(earlier_id, holder, queue=True))
         elif action == "return":
             send(triad, Return(ids=(earlier_id, str(number - 1))))

@@ -8,7 +8,11 @@ import pytest
 from palserver.model.requests import Usage
 from tests.support.simulated.dispatcher import DispatcherHarness
 
-SUITE = 'PACKAGE S acme 1.0 COMPONENTS="A B" OPTIONS=SUITE\nINCREMENT S acme 1.0 permanent '
+
+def suite_license(terms):
+    """Return a license for suite S of A and B. ``terms`` are the seat count and any keywords."""
+    package = 'PACKAGE S acme 1.0 COMPONENTS="A B" OPTIONS=SUITE'
+    return f"{package}\nINCREMENT S acme 1.0 permanent {terms}"
 
 
 @pytest.mark.parametrize(
@@ -18,9 +22,9 @@ SUITE = 'PACKAGE S acme 1.0 COMPONENTS="A B" OPTIONS=SUITE\nINCREMENT S acme 1.0
 def test_dup_group_decides_which_holders_share_seat(dup_group, sharing_count):
     """Holders are ``user@host@display``. Each differs from the first in one more field."""
     master = DispatcherHarness(f"FEATURE A acme 1.0 permanent 1 DUP_GROUP={dup_group}")
-    assert master.checkout("first", "ann@pc@0") == 201
+    assert master.checkout("first", holder="ann@pc@0") == 201
     results = [
-        master.checkout(holder, holder)
+        master.checkout(holder, holder=holder)
         for holder in ("ann@pc@0", "ann@pc@1", "ann@lab@1", "bob@x@2")
     ]
     assert results == [201] * sharing_count + ["seats-taken"] * (4 - sharing_count)
@@ -30,54 +34,53 @@ def test_dup_group_decides_which_holders_share_seat(dup_group, sharing_count):
 def test_member_inherits_shared_seat_when_owner_expires():
     """Two leases share the only seat across a restart. Only "2" is renewed within its 120 s TTL."""
     master = DispatcherHarness("FEATURE A acme 1.0 permanent 1 DUP_GROUP=UH")
-    master.checkout("1")
-    master.checkout("2")
+    master.checkout("1", holder="ann")
+    master.checkout("2", holder="ann")
     original_grant = master.last_response
     master.restart()
     master.advance(100)
     assert master.renew("2") == ["2"]
+
     master.advance(100)
     assert master.renew("1", "2") == ["2"]
-    assert master.checkout("2") == 200
+    assert master.checkout("2", holder="ann") == 200
     assert master.last_response == original_grant
-    assert master.checkout("3", "bob") == "seats-taken"
+    assert master.checkout("3", holder="bob") == "seats-taken"
+
     master.request(Usage())
     (entry,) = master.last_response["features"][0]["holders"]
     assert entry["holder"] == {"user": "ann", "host": "pc"}
+
     master.advance(200)
-    assert master.checkout("3", "bob") == 201
+    assert master.checkout("3", holder="bob") == 201
 
 
 def test_sharing_checkout_bypasses_queue_and_max():
     """It needs no additional seat."""
     master = DispatcherHarness(
-        "FEATURE A acme 1.0 permanent 1 DUP_GROUP=U", "MAX 1 A USER ann\nLINGER A 30"
+        "FEATURE A acme 1.0 permanent 1 DUP_GROUP=U", options="MAX 1 A USER ann\nLINGER A 30"
     )
-    assert [
-        master.checkout("1"),
-        master.checkout("b", "bob", queue=True),
-        master.checkout("2"),
-    ] == [
-        201,
-        202,
-        201,
-    ]
+    assert master.checkout("1", holder="ann") == 201
+    assert master.checkout("b", holder="bob", queue=True) == 202
+    assert master.checkout("2", holder="ann") == 201
+
     # The seat starts to linger only when the last of Ann's checkouts is checked in.
     master.checkin("1", "b")
     master.advance(60)
     master.checkin("2")
-    assert master.checkout("c", "bob") == "seats-taken"
-    assert [master.checkout("3"), master.checkout("4")] == [201, 201]
+    assert master.checkout("c", holder="bob") == "seats-taken"
+    assert master.checkout("3", holder="ann") == 201
+    assert master.checkout("4", holder="ann") == 201
 
 
 def test_max_rule_limits_checkout_that_would_share_seats():
     """All users are on the same host, so DUP_GROUP=H lets them share."""
     limits = "MAX 2 A USER bob\nMAX 0 A USER eve"
     master = DispatcherHarness("FEATURE A acme 1.0 permanent 9 DUP_GROUP=H", limits)
-    assert master.checkout("1", "ann", count=2) == 201
-    assert master.checkout("2", "bob", count=4) == "over-max"
-    assert master.checkout("3", "eve") == "over-max"
-    assert master.checkout("4", "bob", count=2) == 201
+    assert master.checkout("1", holder="ann", count=2) == 201
+    assert master.checkout("2", holder="bob", count=4) == "over-max"
+    assert master.checkout("3", holder="eve") == "over-max"
+    assert master.checkout("4", holder="bob", count=2) == 201
     assert master.seats_in_use() == {"A": 2}
 
 
@@ -86,13 +89,16 @@ def test_seat_is_shared_only_if_its_line_has_dup_group():
     master = DispatcherHarness(
         "INCREMENT A acme 1 permanent 1 DUP_GROUP=U\nINCREMENT A acme 2 permanent 1"
     )
-    results = [master.checkout(str(index), version=version) for index, version in enumerate("1212")]
-    assert results == [201, 201, 201, "seats-taken"]
+    assert master.checkout("0", version="1") == 201
+    assert master.checkout("1", version="2") == 201
+    assert master.checkout("2", version="1") == 201
+    assert master.checkout("3", version="2") == "seats-taken"
 
 
 def test_borrow_and_lease_of_same_user_take_separate_seats():
     master = DispatcherHarness("FEATURE A acme 1.0 permanent 2 DUP_GROUP=U BORROW")
-    assert [master.checkout("1", for_s=60), master.checkout("2")] == [201, 201]
+    assert master.checkout("1", for_s=60) == 201
+    assert master.checkout("2") == 201
     assert master.checkout("3", for_s=60) == "seats-taken"
 
 
@@ -100,26 +106,31 @@ def test_package_components_have_own_versions_and_multiplied_counts():
     """A duplicate PACKAGE line adds nothing, and rules for the package apply to its components."""
     package = 'PACKAGE P acme 1.0 COMPONENTS="A:3.0:2 B"\n'
     master = DispatcherHarness(
-        package * 2 + "INCREMENT P acme 1.00 permanent 2", "EXCLUDE P USER eve"
+        package * 2 + "INCREMENT P acme 1.00 permanent 2", options="EXCLUDE P USER eve"
     )
     assert master.config.features == {"P": 2, "A": 4, "B": 2}
-    assert master.checkout("1", count=4, version="3") == 201
-    assert master.checkout("2", feature="B", version="3") == "version-not-covered"
-    assert master.checkout("3", "eve", "B") == "excluded"
+    assert master.checkout("1", holder="ann", count=4, version="3") == 201
+    assert master.checkout("2", holder="ann", feature="B", version="3") == "version-not-covered"
+    assert master.checkout("3", holder="eve", feature="B") == "excluded"
     assert master.seats_in_use() == {"P": 0, "A": 4, "B": 0}
 
 
 def test_component_holds_suite_seat_for_life_of_its_lease():
     """Suite S has one seat for A or B. A also has a standalone seat, which Eve gets."""
-    master = DispatcherHarness(SUITE + "1\nINCREMENT A acme 1.0 permanent 1", "EXCLUDE S USER eve")
-    assert [master.checkout("own", "eve"), master.checkout("1")] == [201, 201]
-    assert master.checkout("e", "eve", "B", queue=True) == "excluded"
+    master = DispatcherHarness(
+        suite_license("1") + "\nINCREMENT A acme 1.0 permanent 1", options="EXCLUDE S USER eve"
+    )
+    assert master.checkout("own", holder="eve") == 201
+    assert master.checkout("1", holder="ann") == 201
+    assert master.checkout("e", holder="eve", feature="B", queue=True) == "excluded"
+
     master.restart()
     for _ in range(3):
         master.advance(100)
         master.renew("1")
-    assert master.checkout("2", "bob", "B") == "seats-taken"
+    assert master.checkout("2", holder="bob", feature="B") == "seats-taken"
     assert "'S'" in master.last_response["detail"]
+
     # Without renewals, the lease expires.
     master.advance(200)
     assert master.seats_in_use() == {"S": 0, "A": 0, "B": 0}
@@ -127,27 +138,22 @@ def test_component_holds_suite_seat_for_life_of_its_lease():
 
 def test_suite_dup_group_shares_suite_seat_but_not_component_seats():
     """With one suite, a user can run each of its components, but only once."""
-    master = DispatcherHarness(SUITE + "1 SUITE_DUP_GROUP=U")
-    assert [
-        master.checkout(str(index), "ann", lease_id) for index, lease_id in enumerate("ABA")
-    ] == [
-        201,
-        201,
-        "seats-taken",
-    ]
+    master = DispatcherHarness(suite_license("1 SUITE_DUP_GROUP=U"))
+    assert master.checkout("0", holder="ann", feature="A") == 201
+    assert master.checkout("1", holder="ann", feature="B") == 201
+    assert master.checkout("2", holder="ann", feature="A") == "seats-taken"
 
 
 def test_queues_of_suite_components_are_served_in_arrival_order():
     """Bob waits for component B and then Cy for A. Both need the suite's only seat."""
-    master = DispatcherHarness(SUITE + "1")
-    master.checkout("1")
-    assert [
-        master.checkout("2", "bob", "B", queue=True),
-        master.checkout("3", "cy", queue=True),
-    ] == [202] * 2
+    master = DispatcherHarness(suite_license("1"))
+    master.checkout("1", holder="ann")
+    assert master.checkout("2", holder="bob", feature="B", queue=True) == 202
+    assert master.checkout("3", holder="cy", queue=True) == 202
+
     master.checkin("1")
-    assert master.checkout("3", "cy", queue=True) == 202
-    assert master.checkout("2", "bob", "B", queue=True) == 201
+    assert master.checkout("3", holder="cy", queue=True) == 202
+    assert master.checkout("2", holder="bob", feature="B", queue=True) == 201
 
 
 @pytest.mark.long
@@ -160,7 +166,7 @@ def test_usage_is_sum_of_each_users_largest_checkout(seed):
     rng = Random(seed)
     held = {}  # Lease ID -> (user, feature, count).
     master = DispatcherHarness(
-        SUITE + "5 DUP_GROUP=U", "MAX 3 S USER ALL_USERS" if seed % 2 else ""
+        suite_license("5 DUP_GROUP=U"), options="MAX 3 S USER ALL_USERS" if seed % 2 else ""
     )
 
     def expected_usage(checkouts):
@@ -188,7 +194,7 @@ def test_usage_is_sum_of_each_users_largest_checkout(seed):
             master.renew(*held.keys() - released_ids)
             master.advance(100)
         else:
-            master.remove("A", "x")
+            master.remove("A", user="x")
             released_ids = [
                 held_id for held_id, checkout in held.items() if checkout[:2] == ("x", "A")
             ]
@@ -198,6 +204,7 @@ def test_usage_is_sum_of_each_users_largest_checkout(seed):
         }
         assert master.renew(*held, *released_ids) == list(held)
         assert master.seats_in_use() == expected_usage(held.values())
+
     logged = dict.fromkeys("SAB", 0)
     for event in master.usage_events:
         seats = event.details.get("seats", event.checkout.count)
@@ -208,7 +215,10 @@ def test_usage_is_sum_of_each_users_largest_checkout(seed):
 def test_each_sharing_checkout_is_logged_but_seat_counts_once():
     """Tools that add up the log's lines rely on this documented behavior."""
     master = DispatcherHarness("FEATURE A acme 1.0 permanent 2 DUP_GROUP=UH")
-    assert {master.checkout(lease_id) for lease_id in "123"} == {201}
+    assert master.checkout("1") == 201
+    assert master.checkout("2") == 201
+    assert master.checkout("3") == 201
+
     master.checkin(*"123")
     assert [event.kind for event in master.usage_events] == ["OUT"] * 3 + ["IN"] * 3
     assert [event.details.get("seats", 1) for event in master.usage_events[:3]] == [1, 0, 0]
