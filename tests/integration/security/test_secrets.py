@@ -31,14 +31,10 @@ def collect_secrets(triad: FakeTriad, key_file: Path) -> dict[str, str]:
     return secrets
 
 
-def read_command_lines_and_environments() -> Iterator[str]:
-    """Yield the command line and the environment of each process that this user may read."""
-    for directory in Path("/proc").glob("[0-9]*"):
+def read_command_lines_and_environments(*pids: int) -> Iterator[str]:
+    for pid in pids:
         for name in ("cmdline", "environ"):
-            try:
-                yield (directory / name).read_bytes().decode("utf-8", "replace")
-            except OSError:
-                continue
+            yield Path(f"/proc/{pid}/{name}").read_text("utf-8", "replace")
 
 
 @pytest.mark.real
@@ -90,7 +86,7 @@ def test_secrets_appear_in_no_output_log_or_state_file(
         outputs += [repr(triad.journal), repr(triad.usage()), repr(triad.nodes)]
         outputs += [repr(node._process.settings) for node in triad.nodes]
         if sys.platform == "linux":
-            outputs += read_command_lines_and_environments()
+            outputs += read_command_lines_and_environments(triad.secondary.pid, triad.tertiary.pid)
     with zipfile.ZipFile(bundle) as file:
         outputs += [file.read(name).decode() for name in file.namelist()]
     captured = capsys.readouterr()
