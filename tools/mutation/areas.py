@@ -35,7 +35,11 @@ SEARCH_MODULES = """
 AREAS = {
     "seats": Area(
         ["palserver/licensing/**/[!u]*.py", "palserver/model/license_lines.py"],
-        ["tests/unit/palserver/licensing", "tests/unit/palserver/config/changes"],
+        [
+            "tests/unit/palserver/licensing",
+            "tests/unit/palserver/model/test_license_lines.py",
+            "tests/unit/palserver/config/changes",
+        ],
     ),
     "lines": Area(
         [

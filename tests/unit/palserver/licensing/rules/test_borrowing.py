@@ -8,9 +8,7 @@ from datetime import datetime
 import pytest
 
 from fakeserver.model.events import Answer, ReloadOptions
-from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.options.reader import read_options_file
-from palserver.licensing.rules.pool_lines import build_pool_lines
 from palserver.model.license_lines import PoolLicenseLine
 from palserver.model.requests import Checkout, Renew, Return, Usage
 from palserver.model.roles import Role
@@ -221,16 +219,3 @@ def test_usage_lists_borrowed_seat_as_lingering() -> None:
     assert seat["holder"]["user"] == "ann"
     assert 99 < seat["linger_s"] < seat["linger_total_s"] == 100
     assert seat["id"].startswith("seat-")
-
-
-def test_borrow_keyword_is_parsed_as_hours_and_defaults_to_one_week() -> None:
-    text = (
-        "SERVER a ANY 1\nSERVER b ANY 2\nSERVER c ANY 3\nVENDOR v\nFEATURE A v 1 permanent 1\n"
-        "FEATURE B v 1 permanent 1 BORROW\nFEATURE C v 1 permanent 1 BORROW=3\n"
-    )
-    lines = build_pool_lines(read_license_file(text.encode()))
-    assert [lines[feature][0].max_borrow_s for feature in "ABC"] == [0, 7 * DAY_S, 3 * HOUR_S]
-    invalid_license = read_license_file(text.replace("BORROW=3", "BORROW=long").encode())
-    assert [problem.message for problem in invalid_license.errors] == [
-        "BORROW must be a number of hours, got long."
-    ]

@@ -10,6 +10,8 @@ from palclient.licenses.file.text_signing import sign_license
 from palserver.licensing.rules.pool_lines import build_pool_lines, find_unserved_lines
 from tests.support.simulated.dispatcher import LICENSE_HEADER
 
+HOUR_S = 3600.0
+DAY_S = 24 * HOUR_S
 INCREMENT_LINE = "INCREMENT A acme 1.0 permanent 2 "
 
 
@@ -114,3 +116,16 @@ def test_superseded_package_and_excess_components_are_not_served(monkeypatch):
         "NEW": 1,
     }
     assert len(list_unenforced_settings(license_file, None)) == 2
+
+
+def test_borrow_keyword_is_parsed_as_hours_and_defaults_to_one_week() -> None:
+    text = (
+        "SERVER a ANY 1\nSERVER b ANY 2\nSERVER c ANY 3\nVENDOR v\nFEATURE A v 1 permanent 1\n"
+        "FEATURE B v 1 permanent 1 BORROW\nFEATURE C v 1 permanent 1 BORROW=3\n"
+    )
+    lines = build_pool_lines(read_license_file(text.encode()))
+    assert [lines[feature][0].max_borrow_s for feature in "ABC"] == [0, 7 * DAY_S, 3 * HOUR_S]
+    invalid_license = read_license_file(text.replace("BORROW=3", "BORROW=long").encode())
+    assert [problem.message for problem in invalid_license.errors] == [
+        "BORROW must be a number of hours, got long."
+    ]

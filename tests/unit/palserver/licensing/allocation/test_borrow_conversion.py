@@ -299,28 +299,6 @@ def test_borrow_period_can_be_extended_but_not_shortened():
     assert master.seats_in_use() == {"A": 1}
 
 
-@pytest.mark.parametrize(
-    "options, idle_s",
-    [
-        ("", None),
-        ("TIMEOUT A 1", 1),
-        ("TIMEOUT B 5", None),
-        ("TIMEOUTALL 900", 900),
-        ("TIMEOUT A 60\nTIMEOUTALL 900", 60),
-        ("TIMEOUT A 0\nTIMEOUTALL 900", None),
-        ("TIMEOUT A 60\nTIMEOUT A:VERSION=1.0 70", 70),
-    ],
-)
-def test_grant_reports_idle_timeout_for_leases_only(options, idle_s):
-    master = DispatcherHarness(TWO_SEATS, options)
-    # The second request is a retry.
-    for status in (201, 200):
-        assert master.checkout("held") == status
-        assert master.last_response.get("idle_s") == idle_s
-    assert master.checkout("loan", for_s=DAY_S) == 201
-    assert master.last_response.get("idle_s") is None
-
-
 def test_borrow_can_be_extended_from_other_display_but_not_other_host():
     master = DispatcherHarness(ONE_SEAT)
     master.checkout("held", holder="ann@pc@:0", for_s=DAY_S)
@@ -404,28 +382,3 @@ def test_converted_checkout_keeps_longer_original_ttl():
     master.reread(ONE_SEAT)
     assert master.checkout("lease", replaces="loan") == 201
     assert master.last_response["ttl_s"] == 600.0
-
-
-@pytest.mark.parametrize(
-    "lines, options, hours",
-    [
-        (ONE_SEAT, "", 720),
-        (ONE_SEAT, "MAX_BORROW_HOURS A 48", 48),
-        (ONE_SEAT, "EXCLUDE_BORROW A USER ann", 0),
-        (ONE_SEAT.replace(" BORROW=720", ""), "", 0),
-    ],
-)
-def test_grant_reports_max_borrow_period(lines, options, hours):
-    master = DispatcherHarness(lines, options)
-    assert master.checkout("held", holder="ann") == 201
-    assert master.last_response["borrow_limit_s"] == hours * 3600
-
-
-@pytest.mark.parametrize(
-    "dup_group, expected_fields",
-    [("", None), ("DUP_GROUP=UH ", ["host", "user"]), ("DUP_GROUP=SITE ", [])],
-)
-def test_borrow_grant_reports_dup_group_fields(dup_group, expected_fields):
-    master = DispatcherHarness(ONE_SEAT.replace("SIGN", f"{dup_group}SIGN"))
-    assert master.checkout("loan", for_s=DAY_S) == 201
-    assert master.last_response["shared_by"] == expected_fields

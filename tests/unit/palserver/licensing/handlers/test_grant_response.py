@@ -1,0 +1,55 @@
+"""The policies that a grant reports to the client."""
+
+import pytest
+
+from tests.support.simulated.dispatcher import DAY_S, DispatcherHarness
+
+ONE_SEAT = "FEATURE A acme 1.0 permanent 1 BORROW=720 SIGN=AB\n"
+TWO_SEATS = "FEATURE A acme 1.0 permanent 2 BORROW=720 SIGN=AB\n"
+
+
+@pytest.mark.parametrize(
+    "options, idle_s",
+    [
+        ("", None),
+        ("TIMEOUT A 1", 1),
+        ("TIMEOUT B 5", None),
+        ("TIMEOUTALL 900", 900),
+        ("TIMEOUT A 60\nTIMEOUTALL 900", 60),
+        ("TIMEOUT A 0\nTIMEOUTALL 900", None),
+        ("TIMEOUT A 60\nTIMEOUT A:VERSION=1.0 70", 70),
+    ],
+)
+def test_grant_reports_idle_timeout_for_leases_only(options, idle_s):
+    master = DispatcherHarness(TWO_SEATS, options)
+    # The second request is a retry.
+    for status in (201, 200):
+        assert master.checkout("held") == status
+        assert master.last_response.get("idle_s") == idle_s
+    assert master.checkout("loan", for_s=DAY_S) == 201
+    assert master.last_response.get("idle_s") is None
+
+
+@pytest.mark.parametrize(
+    "lines, options, hours",
+    [
+        (ONE_SEAT, "", 720),
+        (ONE_SEAT, "MAX_BORROW_HOURS A 48", 48),
+        (ONE_SEAT, "EXCLUDE_BORROW A USER ann", 0),
+        (ONE_SEAT.replace(" BORROW=720", ""), "", 0),
+    ],
+)
+def test_grant_reports_max_borrow_period(lines, options, hours):
+    master = DispatcherHarness(lines, options)
+    assert master.checkout("held", holder="ann") == 201
+    assert master.last_response["borrow_limit_s"] == hours * 3600
+
+
+@pytest.mark.parametrize(
+    "dup_group, expected_fields",
+    [("", None), ("DUP_GROUP=UH ", ["host", "user"]), ("DUP_GROUP=SITE ", [])],
+)
+def test_borrow_grant_reports_dup_group_fields(dup_group, expected_fields):
+    master = DispatcherHarness(ONE_SEAT.replace("SIGN", f"{dup_group}SIGN"))
+    assert master.checkout("loan", for_s=DAY_S) == 201
+    assert master.last_response["shared_by"] == expected_fields
