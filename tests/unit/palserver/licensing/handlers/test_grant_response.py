@@ -53,3 +53,18 @@ def test_borrow_grant_reports_dup_group_fields(dup_group, expected_fields):
     master = DispatcherHarness(ONE_SEAT.replace("SIGN", f"{dup_group}SIGN"))
     assert master.checkout("loan", for_s=DAY_S) == 201
     assert master.last_response["shared_by"] == expected_fields
+
+
+def test_grant_reports_longest_borrow_period_of_any_line():
+    master = DispatcherHarness(
+        "INCREMENT A acme 1 permanent 1 BORROW=24\nINCREMENT A acme 1 permanent 1 BORROW=48"
+    )
+    master.checkout("a")
+    assert master.last_response["borrow_limit_s"] == 48 * 3600
+
+
+def test_borrow_on_two_lines_reports_sharing_fields_of_both():
+    line = "INCREMENT A acme 1 permanent 1 BORROW"
+    master = DispatcherHarness(f"{line} DUP_GROUP=U\n{line} DUP_GROUP=H")
+    master.checkout("a", count=2, for_s=DAY_S)
+    assert master.last_response["shared_by"] == ["host", "user"]

@@ -303,3 +303,18 @@ def test_max_counts_and_lingering_seats_survive_failover() -> None:
     assert client.checkout("3", holder="ann") == OVER_MAX
     assert client.checkout("4", holder="carl") == SEATS_TAKEN
     assert client.checkout("5", holder="bob") == 201
+
+
+def test_lowest_max_overdraft_rule_takes_effect():
+    options = parse_options("MAX_OVERDRAFT A 2", "MAX_OVERDRAFT A 1", "MAX_OVERDRAFT A 3")
+    assert OptionsFileRuleIndex(options, versions={}).max_overdraft("A") == 1
+
+
+def test_highest_borrow_lowwater_rule_takes_effect():
+    options = parse_options("BORROW_LOWWATER A 2", "BORROW_LOWWATER A 3", "BORROW_LOWWATER A 1")
+    assert OptionsFileRuleIndex(options, versions={}).borrow_lowwater("A").count == 3
+
+
+def test_first_linger_rule_takes_effect():
+    options = parse_options("LINGER A 20", "LINGER A 30", "LINGER A 10")
+    assert OptionsFileRuleIndex(options, versions={}).linger_s("A") == 20

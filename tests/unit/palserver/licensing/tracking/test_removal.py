@@ -81,3 +81,32 @@ def test_license_expiry_counts_revoked_shared_seat_once():
     master.reread("INCREMENT A acme 1 permanent 1")
     master.advance(2 * DAY_S)
     assert master.renew("ann2", "ann3", "ann1", "bob", "cy") == ["cy"]
+
+
+def test_each_of_several_removed_ids_stays_rejected():
+    master = DispatcherHarness("FEATURE A acme 1 permanent 3")
+    holders = ("ann@pc", "ann@lab", "bob@pc")
+    for holder in holders:
+        master.checkout(holder, holder=holder)
+    master.remove("A", user="ann")
+    master.remove("A", user="bob")
+    for holder in holders:
+        assert master.checkout(holder, holder=holder) == "id-returned"
+
+
+def test_removal_revokes_all_leases_that_share_users_seat():
+    master = DispatcherHarness("FEATURE A acme 1 permanent 1 DUP_GROUP=U")
+    master.checkout("owner", holder="ann")
+    master.checkout("member", holder="ann")
+    master.remove("A", user="ann")
+    assert master.renew("owner", "member") == []
+
+
+def test_license_expiry_counts_all_seats_of_revoked_lease():
+    """Revoking the two-seat lease is enough for the other to fit on the remaining seat."""
+    master = DispatcherHarness(THREE_SEATS_EXPIRING_TODAY, ttl_s=9 * DAY_S, grace_s=DAY_S)
+    master.checkout("large", count=2)
+    master.checkout("small")
+    master.reread("INCREMENT A acme 1 permanent 1")
+    master.advance(2 * DAY_S)
+    assert master.renew("large", "small") == ["small"]

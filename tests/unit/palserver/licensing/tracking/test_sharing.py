@@ -222,3 +222,21 @@ def test_each_sharing_checkout_is_logged_but_seat_counts_once():
     master.checkin(*"123")
     assert [event.kind for event in master.usage_events] == ["OUT"] * 3 + ["IN"] * 3
     assert [event.details.get("seats", 1) for event in master.usage_events[:3]] == [1, 0, 0]
+
+
+def test_largest_member_inherits_shared_seats():
+    master = DispatcherHarness("FEATURE A acme 1 permanent 3 DUP_GROUP=U")
+    master.checkout("owner", count=3)
+    master.checkout("large", count=2)
+    master.checkout("small", count=1)
+    master.checkin("owner")
+    assert master.seats_in_use() == {"A": 2}
+
+
+def test_member_checked_in_with_owner_does_not_inherit_seat():
+    master = DispatcherHarness("FEATURE A acme 1 permanent 1 DUP_GROUP=U")
+    for lease_id in ("owner", "staying", "leaving"):
+        master.checkout(lease_id)
+    master.checkin("owner", "leaving")
+    assert master.renew("owner", "staying", "leaving") == ["staying"]
+    assert master.seats_in_use() == {"A": 1}

@@ -1,0 +1,25 @@
+"""Scheduling the expiry of leases that a new master inherits."""
+
+from tests.support.simulated.dispatcher import DispatcherHarness
+
+
+def test_inherited_leases_beyond_first_batch_also_expire(monkeypatch):
+    monkeypatch.setattr("palserver.licensing.term_state.MAX_EXPIRY_CHECKS", 1)
+    master = DispatcherHarness("FEATURE A acme 1 permanent 3", ttl_s=120)
+    for lease_id in "abc":
+        master.checkout(lease_id)
+    master.restart()
+    master.advance(200)
+    assert master.seats_in_use() == {"A": 0}
+
+
+def test_late_scheduling_of_inherited_lease_keeps_its_renewal(monkeypatch):
+    monkeypatch.setattr("palserver.licensing.term_state.MAX_EXPIRY_CHECKS", 1)
+    master = DispatcherHarness("FEATURE A acme 1 permanent 2", ttl_s=120)
+    master.checkout("a")
+    master.checkout("b")
+    master.restart()
+    master.now += 100  # Unlike `advance`, this leaves the second batch unscheduled.
+    master.renew("a", "b")
+    master.advance(100)
+    assert master.renew("a", "b") == ["a", "b"]

@@ -1,0 +1,155 @@
+"""The master responds only after the writes that a response depends on are stored."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+from palserver.model.node_config import NodeConfig
+from palserver.model.requests import Checkout
+from palserver.model.roles import Role
+from palserver.model.seats import SeatTable
+from palserver.node.master import NOT_COMMITTED, MasterRequestProcessor
+from palserver.store.base import MasterTerm
+from tests.support.simulated.server import SimulatedServer
+
+
+class BlockingSeatStore:
+    """A seat store whose writes block until the test calls `finish_write`."""
+
+    def __init__(self):
+        self.is_deposed = False
+        self._write_permits = asyncio.Semaphore(0)
+
+    def is_master(self):
+        """Return True until the test sets `is_deposed`."""
+        return not self.is_deposed
+
+    def view(self):
+        """Return the only part of the cluster's state that the master reads."""
+        return SimpleNamespace(failover_s=0.0)
+
+    async def write(self, _records):
+        """Block until the test calls `finish_write`."""
+        await self._write_permits.acquire()
+
+    async def finish_write(self):
+        """Complete one write, and let the master send its responses."""
+        self._write_permits.release()
+        await run_ready_tasks()
+
+
+async def run_ready_tasks():
+    """Yield to the event loop often enough for the other tasks to block again."""
+    for _ in range(20):
+        await asyncio.sleep(0)
+
+
+@asynccontextmanager
+async def running_master(seats):
+    """Run a master with this many seats of feature A, and yield it with its blocking store."""
+    store = BlockingSeatStore()
+    config = NodeConfig(role=Role.PRIMARY, triad=(), features={"A": seats}, ttl_s=120.0)
+    term = MasterTerm(number=1, table=SeatTable({}, now=0.0))
+    master = MasterRequestProcessor(store, term, config, on_commit=lambda *_: None)
+    async with asyncio.TaskGroup() as tasks:
+        task = tasks.create_task(master.run())
+        yield master, store
+        task.cancel()
+
+
+async def start_checkout(master, lease_id):
+    """Request one seat, let the master start writing, and return the future of the response."""
+    future = asyncio.get_running_loop().create_future()
+    holder = {"user": "ann", "host": "pc"}
+    master.handle_request(
+        Checkout(id=lease_id, feature="A", version="0", count=1, holder=holder), future
+    )
+    await run_ready_tasks()
+    return future
+
+
+def test_checkout_during_write_waits_for_next_write():
+    async def scenario():
+        async with running_master(seats=2) as (master, store):
+            first = await start_checkout(master, "a")
+            second = await start_checkout(master, "b")
+            await store.finish_write()
+            assert first.result().status == 201
+            assert not second.done()
+            await store.finish_write()
+            assert second.result().status == 201
+
+    asyncio.run(scenario())
+
+
+def test_retry_is_not_confirmed_by_write_of_earlier_checkout():
+    async def scenario():
+        async with running_master(seats=2) as (master, store):
+            await start_checkout(master, "a")
+            await start_checkout(master, "b")
+            await store.finish_write()  # Stores only "a".
+            retry = await start_checkout(master, "b")
+            assert not retry.done()
+            await store.finish_write()
+            assert retry.result().status == 200
+
+    asyncio.run(scenario())
+
+
+def test_denial_waits_until_grant_of_last_seat_is_stored():
+    async def scenario():
+        async with running_master(seats=1) as (master, store):
+            await start_checkout(master, "a")
+            denial = await start_checkout(master, "b")
+            assert not denial.done()
+            await store.finish_write()
+            assert denial.result().status == 409
+
+    asyncio.run(scenario())
+
+
+def test_canceled_request_does_not_affect_others_in_same_write():
+    async def scenario():
+        async with running_master(seats=1) as (master, store):
+            original = await start_checkout(master, "a")
+            retry = await start_checkout(master, "a")
+            original.cancel()
+            await store.finish_write()
+            assert retry.result().status == 200
+
+    asyncio.run(scenario())
+
+
+def test_master_deposed_during_write_confirms_no_waiting_request():
+    async def scenario():
+        async with running_master(seats=1) as (master, store):
+            original = await start_checkout(master, "a")
+            retry = await start_checkout(master, "a")
+            original.cancel()  # A disconnected client must not keep the others waiting.
+            store.is_deposed = True
+            await store.finish_write()
+            assert retry.result() == NOT_COMMITTED
+
+    asyncio.run(scenario())
+
+
+def test_step_down_first_commits_pending_checkouts():
+    async def scenario():
+        async with running_master(seats=2) as (master, store):
+            await start_checkout(master, "a")
+            pending = await start_checkout(master, "b")
+            master.step_down()
+            await store.finish_write()
+            await store.finish_write()
+            assert pending.result().status == 201
+
+    asyncio.run(scenario())
+
+
+def test_short_lease_expires_on_time_after_longer_one_was_granted(tmp_path):
+    with SimulatedServer(tmp_path, "1.0 permanent 2") as server:
+        server.start()
+        server.checkout("long", ttl_s=120.0)
+        server.checkout("short", ttl_s=30.0)
+        server.advance(60)
+        assert server.renew("long", "short") == ["long"]
