@@ -13,7 +13,7 @@ TWO_SEATS_SHARED_BY_USER = TWO_SEATS.replace("SIGN", "DUP_GROUP=U SIGN")
 def convert_to_borrow(master, borrow_id, *, replaces, for_s=DAY_S, **fields):
     """Request to borrow the seats of the checkout ``replaces``.
 
-    Return the status or problem lease_id, and the ID that the server replaced (None if it did not).
+    Return the status or problem name, and the ID that the server replaced (None if it did not).
     """
     result = master.checkout(borrow_id, for_s=for_s, replaces=replaces, **fields)
     return result, master.last_response.get("replaced")
