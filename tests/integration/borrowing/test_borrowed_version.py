@@ -1,4 +1,4 @@
-"""Which version ``palclient borrow`` takes without ``--version``, at a site with several orders."""
+"""Which version ``palclient borrow`` chooses by default if there are several orders."""
 
 import json
 from datetime import UTC, datetime, timedelta
@@ -23,15 +23,16 @@ ORDERS = {
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
+    """A server with two license files per `ORDERS`. TAKEN's only 2.0 seat is checked out."""
     with ServerProcess(tmp_path_factory.mktemp("server")) as server:
-        head = server.license_file.read_text().partition("FEATURE")[0]
-        first = later = head
-        for name, (old, new) in ORDERS.items():
-            kind, terms = new.split(" ", 1)
-            first += f"FEATURE {name} {server.vendor} {old} SIGN=0123ABCD\n"
-            later += f"{kind} {name} {server.vendor} {terms} SIGN=0123ABCE\n"
-        server.license_file.write_text(first)
-        server.license_file.with_name("later.lic").write_text(later)
+        header = server.license_file.read_text().partition("FEATURE")[0]
+        first_order = later_order = header
+        for name, (first_terms, later_line) in ORDERS.items():
+            kind, terms = later_line.split(" ", 1)
+            first_order += f"FEATURE {name} {server.vendor} {first_terms} SIGN=0123ABCD\n"
+            later_order += f"{kind} {name} {server.vendor} {terms} SIGN=0123ABCE\n"
+        server.license_file.write_text(first_order)
+        server.license_file.with_name("later.lic").write_text(later_order)
         server.license_file = server.license_file.parent
         server.start()
         assert server.checkout(feature="TAKEN", version="2.0").status == 201
@@ -39,7 +40,7 @@ def server(tmp_path_factory):
 
 
 @pytest.mark.parametrize(
-    "feature, version, warns",
+    "feature, version, expects_warning",
     [
         ("RENEWED", "1.0", False),
         ("UPGRADED", "2.0", False),
@@ -48,15 +49,19 @@ def server(tmp_path_factory):
         ("TAKEN", "1.0", True),
     ],
 )
-@pytest.mark.usefixtures("local_license")  # for a state folder of its own
-def test_the_loan_serves_a_program_that_asks_for_a_version(server, feature, version, warns, capsys):
+@pytest.mark.usefixtures("local_license")  # Isolates the state directory.
+def test_borrow_defaults_to_highest_available_version(
+    server, feature, version, expects_warning, capsys
+):
+    """The command warns if 2.0 is licensed but only 1.0 can be borrowed."""
     assert cli.main(["borrow", feature, "--for=1d", "--json", "--servers", server.servername]) == 0
-    printed = capsys.readouterr()
-    assert [seat["version"] for seat in json.loads(printed.out)["seats"]] == [version]
-    assert ("If yours requests 2.0" in printed.err) == warns
-    assert bool(printed.err) == warns
+    captured = capsys.readouterr()
+    assert [seat["version"] for seat in json.loads(captured.out)["seats"]] == [version]
+    assert ("If yours requests 2.0" in captured.err) == expects_warning
+    assert bool(captured.err) == expects_warning
+    # The usage report lists borrowed seats as "lingering".
     assert len(server.pool(feature)["lingering"]) == 1
     with Client(server.servername) as client:
-        for asked in {"1.0", version}:
-            with client.checkout(feature, version=asked, offline="prefer") as lease:
+        for requested_version in {"1.0", version}:
+            with client.checkout(feature, version=requested_version, offline="prefer") as lease:
                 assert lease.is_borrowed

@@ -49,58 +49,60 @@ from tests.support.processes.children import (
     wait_until,
 )
 
-DEAD = "1@127.0.0.1"  # nothing listens there
+UNREACHABLE_SERVER = "1@127.0.0.1"
 DAY_S = 86400.0
 
 
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
-    """Share a triad that signs; each test returns its seats."""
+    """A shared fake triad that signs its responses. Each test must return its seats."""
     with FakeTriad(
         features={"X": 3}, in_process=True, signed=True, heartbeat_s=SLOW_HEARTBEAT_S
-    ) as made:
-        made.wait_for_master(WAIT_TIMEOUT_S)
-        yield made
+    ) as fake_triad:
+        fake_triad.wait_for_master(WAIT_TIMEOUT_S)
+        yield fake_triad
 
 
 @pytest.fixture(autouse=True)
-def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Keep the borrowed seats of each test in a directory of its own."""
+def state_dir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Store each test's borrowed seats in its own temporary directory."""
     for name in ("HOME", "XDG_STATE_HOME", "WIN_PD_OVERRIDE_LOCAL_APPDATA"):
         monkeypatch.setenv(name, str(tmp_path))
     return tmp_path
 
 
-def in_use(triad: FakeTriad) -> int:
-    """Return how many seats of X are taken."""
+def seats_in_use(triad: FakeTriad) -> int:
+    """Return the number of seats in use of the triad's only feature."""
     triad.wait_for_master(WAIT_TIMEOUT_S)  # a busy machine may have caused an election
     return int(triad.usage()["features"][0]["in_use"])
 
 
-def test_a_borrowed_seat_is_used_without_a_server(triad: FakeTriad) -> None:
-    """B1, B2, B3: by one lease at a time; then it is returned."""
-    with Client(triad.servername) as office:
-        seat = office.borrow("X", for_s=DAY_S)
+def test_borrowed_seat_serves_one_offline_lease_at_a_time_until_returned(triad: FakeTriad) -> None:
+    with Client(triad.servername) as online_client:
+        seat = online_client.borrow("X", for_s=DAY_S)
         assert seat.problem == ""
-        assert in_use(triad) == 1
-        with Client(DEAD) as away, away.checkout("X", timeout=0) as lease:
+        assert seats_in_use(triad) == 1
+        with (
+            Client(UNREACHABLE_SERVER) as offline_client,
+            offline_client.checkout("X", timeout=0) as lease,
+        ):
             assert lease.is_borrowed
             assert lease.valid
             assert lease.borrowed_until == seat.until.replace(microsecond=0)
             with pytest.raises(NoServerReachable, match="another application is using it"):
-                away.checkout("X", timeout=0)
+                offline_client.checkout("X", timeout=0)
             with pytest.raises(ConfigError, match="it is in use"):
-                office.return_borrowed("X")
+                online_client.return_borrowed("X")
         assert lease.expires_in() == 0
-        assert [one.path for one in office.return_borrowed("X")] == [seat.path]
-        assert office.borrowed() == ()
-        assert in_use(triad) == 0
+        assert [returned.path for returned in online_client.return_borrowed("X")] == [seat.path]
+        assert online_client.borrowed() == ()
+        assert seats_in_use(triad) == 0
         with pytest.raises(ConfigError, match="no borrowed X seat"):
-            office.return_borrowed("X")
+            online_client.return_borrowed("X")
 
 
-def test_a_program_is_told_when_its_borrowed_seat_ends() -> None:
-    """B2: no renewal can tell it."""
+def test_lease_emits_lost_event_when_borrowed_seat_expires() -> None:
+    """An offline lease has no renewals that would reveal the expiry."""
     events = list[Event]()
     with (
         FakeTriad(
@@ -110,19 +112,19 @@ def test_a_program_is_told_when_its_borrowed_seat_ends() -> None:
     ):
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         client.borrow("X", for_s=4.0)
-        # With "auto" it would be valid again at once, with a seat of the servers.
+        # With reacquire="auto", the lease would immediately get a seat from the servers.
         lease = client.checkout("X", offline="prefer", reacquire="never")
         wait_until(lambda: any(isinstance(event, Lost) for event in events), "its end is reported")
         assert not lease.valid
         with pytest.raises(LeaseLost, match="the time for which it was borrowed is over"):
             lease.ensure_held()
         lease.checkin()
-        wait_until(lambda: in_use(triad) == 0, "the servers have it back")
+        wait_until(lambda: seats_in_use(triad) == 0, "the servers have it back")
 
 
 @pytest.mark.filterwarnings("ignore:.*without checkin:ResourceWarning")
-def test_an_interrupted_checkout_lets_go_of_the_borrowed_seat(triad: FakeTriad) -> None:
-    """B2: else no program could use it until this one ends."""
+def test_interrupted_checkout_unlocks_borrowed_seat(triad: FakeTriad) -> None:
+    """Otherwise no application could use the seat until this process exits."""
     with Client(triad.servername) as client:
         client.borrow("X", for_s=DAY_S)
         with (
@@ -136,29 +138,31 @@ def test_an_interrupted_checkout_lets_go_of_the_borrowed_seat(triad: FakeTriad) 
         client.return_borrowed("X")
 
 
-def test_a_server_is_asked_first_unless_the_caller_prefers_the_borrowed_seat(
+def test_offline_option_selects_between_server_and_borrowed_seat(
     triad: FakeTriad,
 ) -> None:
-    """B2: ``offline``."""
     with Client(triad.servername) as client:
         client.borrow("X", for_s=DAY_S)
         with client.checkout("X") as online, client.checkout("X", offline="prefer") as borrowed:
             assert online.is_borrowed is False
             assert borrowed.is_borrowed is True
             assert online.borrowed_until is None
-        with Client(DEAD) as away, pytest.raises(NoServerReachable) as caught:
-            away.checkout("X", timeout=0, offline="never")
-        assert "borrowed" not in str(caught.value)
+        with (
+            Client(UNREACHABLE_SERVER) as offline_client,
+            pytest.raises(NoServerReachable) as exc_info,
+        ):
+            offline_client.checkout("X", timeout=0, offline="never")
+        assert "borrowed" not in str(exc_info.value)
         client.return_borrowed("X")
         with pytest.raises(ConfigError, match="offline must be"):
             client.checkout("X", offline="yes")
 
 
-def test_a_seat_whose_grant_was_lost_is_returned_if_a_borrowed_one_replaces_it() -> None:
-    """B2: never two seats for one checkout, also before the ttl ends."""
+def test_fallback_to_borrowed_seat_returns_grant_whose_response_was_lost() -> None:
+    """One checkout must not occupy two seats until the TTL expires."""
 
     def count_grants():
-        # The seats in use do not tell: the return may have been served already.
+        # Count log entries, because the extra seat may already have been returned.
         return sum(line["event"] == "OUT" for line in triad.report())
 
     with (
@@ -183,29 +187,26 @@ def test_a_seat_whose_grant_was_lost_is_returned_if_a_borrowed_one_replaces_it()
             assert lease.is_borrowed
             assert count_grants() > 1
             master.heal()
-            wait_until(lambda: in_use(triad) == 1, "the other seat is back")
+            wait_until(lambda: seats_in_use(triad) == 1, "the other seat is back")
             assert lease.valid
         client.return_borrowed("X")
 
 
-def test_a_dropped_lease_of_a_borrowed_seat_returns_nothing_to_the_triad(triad: FakeTriad) -> None:
-    """B1: the seat stays borrowed, and can be used again."""
+def test_garbage_collected_lease_leaves_seat_borrowed_and_usable(triad: FakeTriad) -> None:
     with Client(triad.servername) as client:
         client.borrow("X", for_s=DAY_S)
         lease = client.checkout("X", offline="prefer")
-        with pytest.warns(ResourceWarning):  # noqa: PT031 - some interpreters need the second
+        with pytest.warns(ResourceWarning):  # noqa: PT031 - some interpreters need gc.collect()
             del lease
             gc.collect()
         client.checkout("X", offline="prefer").checkin()
-        assert in_use(triad) == 1
+        assert seats_in_use(triad) == 1
         client.return_borrowed("X")
 
 
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_a_seat_that_is_taken_while_the_client_closes_is_free_again(
-    triad: FakeTriad, when: str
-) -> None:
-    """The client closes just before the seat is taken, or just after."""
+def test_closing_client_during_checkout_unlocks_borrowed_seat(triad: FakeTriad, when: str) -> None:
+    """The client closes just before or just after the checkout locks the seat."""
     with Client(triad.servername) as client:
         client.borrow("X", for_s=3600)
         session = client._provider.open()
@@ -214,13 +215,13 @@ def test_a_seat_that_is_taken_while_the_client_closes_is_free_again(
             id="1", feature="X", version="0", count=1, holder=holder, nonce="1"
         )
 
-        def new_lease(record: LeaseRecord) -> LeaseRecord:
+        def close_client_on_new_lease(record: LeaseRecord) -> LeaseRecord:
             client.close()
             return record
 
         if when == "before":
             client.close()
-        lease = checkout_borrowed_seat(session, request, new_lease, [], LeaseRecord)
+        lease = checkout_borrowed_seat(session, request, close_client_on_new_lease, [], LeaseRecord)
         with pytest.raises(ClientClosed):
             session.start_offline_lease(request.id, lease)
     assert session.leases._offline_leases == {}
@@ -229,35 +230,37 @@ def test_a_seat_that_is_taken_while_the_client_closes_is_free_again(
         client.return_borrowed("X")
 
 
-def test_an_application_with_publisher_keys_checks_the_borrowed_seat(triad: FakeTriad) -> None:
-    """K2, K3: the seat was borrowed on the command line, which has no keys."""
+def test_borrowed_seat_is_verified_against_publisher_keys_on_use(triad: FakeTriad) -> None:
+    """The seat is borrowed without keys, as ``palclient borrow`` does."""
     with Client(triad.servername) as client:
         client.borrow("X", for_s=DAY_S)
         keys = triad.publisher_keys
-        with Client(DEAD, publisher_keys=keys) as away:
-            away.checkout("X", timeout=0).checkin()
+        with Client(UNREACHABLE_SERVER, publisher_keys=keys) as offline_client:
+            offline_client.checkout("X", timeout=0).checkin()
         with (
-            Client(DEAD, publisher_keys=["ab" * 32]) as other,
+            Client(UNREACHABLE_SERVER, publisher_keys=["ab" * 32]) as wrong_key_client,
             pytest.raises(NoServerReachable, match="not signed by the publisher"),
         ):
-            other.checkout("X", timeout=0)
+            wrong_key_client.checkout("X", timeout=0)
         client.return_borrowed("X")
 
 
-def test_the_answer_to_another_request_with_the_same_nonce_is_none(triad: FakeTriad) -> None:
-    """K2, K3: somebody on the way changes the feature or the id, and an honest server signs."""
+def test_signed_response_to_tampered_request_is_rejected(triad: FakeTriad) -> None:
+    """A proxy changes the feature or checkout ID, and the real server signs its response."""
 
-    def relay(request: httpx.Request) -> httpx.Response:
+    def tampering_proxy(request: httpx.Request) -> httpx.Response:
         url, content = str(request.url), request.content.replace(b'"X"', b'"Z"')
         if request.method == "DELETE":
             url = url[:-12] + "0" * 12
-        return onward.request(request.method, url, content=content, headers=request.headers)
+        return upstream.request(request.method, url, content=content, headers=request.headers)
 
     master, keys = triad.wait_for_master(WAIT_TIMEOUT_S).endpoint, triad.publisher_keys
     with (
-        httpx.Client(trust_env=False) as onward,
-        Client(triad.servername) as office,
-        Client(master, publisher_keys=keys, transport=httpx.MockTransport(relay)) as client,
+        httpx.Client(trust_env=False) as upstream,
+        Client(triad.servername) as direct_client,
+        Client(
+            master, publisher_keys=keys, transport=httpx.MockTransport(tampering_proxy)
+        ) as client,
     ):
         calls: list[Callable[[], object]] = [
             lambda: client.checkout("X", timeout=0),
@@ -267,26 +270,25 @@ def test_the_answer_to_another_request_with_the_same_nonce_is_none(triad: FakeTr
         for call in calls:
             with pytest.raises(NoServerReachable, match="does not match this answer and request"):
                 call()
-        office.return_borrowed("X")
+        direct_client.return_borrowed("X")
 
 
-def test_a_signed_loan_is_extended_and_handed_back_to_its_lease(triad: FakeTriad) -> None:
-    """B9, K2: the file has the signed answer for the new id."""
+def test_lease_borrows_extends_and_returns_with_signature_verification(triad: FakeTriad) -> None:
+    """An extension has a new checkout ID, so its signed response must replace the stored one."""
     keys = triad.publisher_keys
     with Client(triad.servername, publisher_keys=keys) as client, client.checkout("X") as lease:
         lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
-        longer = lease.borrow(for_s=2 * DAY_S, timeout=WAIT_TIMEOUT_S)
-        assert longer.problem == ""
-        assert client.borrowed() == (longer,)
+        extended_seat = lease.borrow(for_s=2 * DAY_S, timeout=WAIT_TIMEOUT_S)
+        assert extended_seat.problem == ""
+        assert client.borrowed() == (extended_seat,)
         lease.return_borrowed(timeout=WAIT_TIMEOUT_S)
         assert lease.valid is True
         assert lease.is_borrowed is False
-        assert in_use(triad) == 1
-    assert in_use(triad) == 0
+        assert seats_in_use(triad) == 1
+    assert seats_in_use(triad) == 0
 
 
-def test_an_event_loop_borrows_too(triad: FakeTriad) -> None:
-    """api.md: the same names, awaited."""
+def test_async_client_borrows_uses_and_returns_seat(triad: FakeTriad) -> None:
 
     async def borrow() -> None:
         async with AsyncClient(triad.servername) as client:
@@ -297,11 +299,10 @@ def test_an_event_loop_borrows_too(triad: FakeTriad) -> None:
             await client.return_borrowed("X")
 
     asyncio.run(borrow())
-    assert in_use(triad) == 0
+    assert seats_in_use(triad) == 0
 
 
-def test_a_borrowed_seat_outlives_the_loss_of_each_node_in_turn() -> None:
-    """B1: each comes back with an empty disk, and nobody else gets the seat."""
+def test_borrowed_seat_survives_disk_loss_of_each_node_in_turn() -> None:
     with (
         FakeTriad(features={"X": 1}, in_process=True, signed=True) as triad,
         Client(triad.servername, publisher_keys=triad.publisher_keys) as client,
@@ -321,20 +322,18 @@ def test_a_borrowed_seat_outlives_the_loss_of_each_node_in_turn() -> None:
         client.checkout("X").checkin()
 
 
-def test_a_lost_triad_keeps_the_seat_borrowed(triad: FakeTriad) -> None:
-    """B3: the file stays, and the error says so."""
-    with Client(triad.servername) as client, Client(DEAD) as away:
+def test_seat_stays_borrowed_if_return_reaches_no_server(triad: FakeTriad) -> None:
+    with Client(triad.servername) as client, Client(UNREACHABLE_SERVER) as offline_client:
         client.borrow("X", for_s=DAY_S)
         with pytest.raises(NoServerReachable, match="The seat stays borrowed"):
-            away.return_borrowed("X", timeout=0)
-        assert len(away.borrowed()) == 1
+            offline_client.return_borrowed("X", timeout=0)
+        assert len(offline_client.borrowed()) == 1
         client.return_borrowed("X")
 
 
-def test_borrowed_seats_are_listed_without_a_servername(
+def test_borrow_list_works_with_missing_or_invalid_servername(
     triad: FakeTriad, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The list is on this computer; a wrong SERVERNAME must not hide it."""
     with Client(triad.servername) as client:
         client.borrow("X", for_s=DAY_S)
         for value in ("", "27000@a;27000@b"):
@@ -347,159 +346,166 @@ def test_borrowed_seats_are_listed_without_a_servername(
 
 
 @pytest.fixture
-def _mock_date_in_past(monkeypatch):
+def _mock_master_clock_in_past(monkeypatch):
+    """Set the mock master's clock back a day, so that briefly borrowed seats are expired."""
     monkeypatch.setattr("fakeserver.mock_master.time", lambda: time.time() - DAY_S)
 
 
-@pytest.mark.usefixtures("_mock_date_in_past")
-def test_a_seat_that_has_ended_is_told_once(state: Path) -> None:
-    """B3: then its file is gone."""
+@pytest.mark.usefixtures("_mock_master_clock_in_past")
+def test_expired_borrowed_seat_is_listed_once_then_deleted(state_dir: Path) -> None:
     transport = httpx.MockTransport(fakeserver.answer({"X": 1}))
     with Client("1@lic1", transport=transport) as client:
         client.borrow("X", for_s=0.001)
-        (ended,) = client.borrowed()
-        assert ended.problem.startswith("it ended at ")
+        (expired_seat,) = client.borrowed()
+        assert expired_seat.problem.startswith("it ended at ")
         assert client.borrowed() == ()
-    assert not [path for path in state.rglob("*") if path.is_file()]
+    assert not [path for path in state_dir.rglob("*") if path.is_file()]
 
 
-@pytest.mark.usefixtures("_mock_date_in_past")
-def test_each_command_tells_and_removes_a_seat_that_has_ended(
+@pytest.mark.usefixtures("_mock_master_clock_in_past")
+def test_borrow_and_return_commands_report_and_delete_expired_seat(
     triad: FakeTriad, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """B3."""
     with Client("1@lic1", transport=httpx.MockTransport(fakeserver.answer({"Y": 2}))) as client:
         for command in ("--for=1h", "--return"):
-            ended = client.borrow("Y", for_s=0.001)
+            expired_seat = client.borrow("Y", for_s=0.001)
             assert cli.main(["borrow", "X", command, "--servers", triad.servername]) == 0
             assert "seat of Y cannot be used: it ended at" in capsys.readouterr().err
-            assert not Path(ended.path).exists()
+            assert not Path(expired_seat.path).exists()
 
 
-def test_another_triad_does_not_take_back_a_seat(triad: FakeTriad) -> None:
-    """B3: after a redirect the file would be removed, while the seat stays taken for days."""
-    other = httpx.MockTransport(fakeserver.answer({"X": 1}))
-    with Client(triad.servername) as old, Client("1@lic1", transport=other) as new:
-        seat = old.borrow("X", for_s=DAY_S)
+def test_seat_cannot_be_returned_to_different_triad(triad: FakeTriad) -> None:
+    """Otherwise its file would be deleted, while the original triad keeps it borrowed for days."""
+    other_triad = httpx.MockTransport(fakeserver.answer({"X": 1}))
+    with (
+        Client(triad.servername) as original_client,
+        Client("1@lic1", transport=other_triad) as redirected_client,
+    ):
+        seat = original_client.borrow("X", for_s=DAY_S)
         with pytest.raises(ConfigError, match="borrowed from another triad"):
-            new.return_borrowed("X")
-        assert old.return_borrowed("X") == (seat,)
+            redirected_client.return_borrowed("X")
+        assert original_client.return_borrowed("X") == (seat,)
 
 
-def test_a_refused_seat_leaves_no_file(state: Path, triad: FakeTriad) -> None:
-    """B1."""
+def test_denied_borrow_leaves_no_file(state_dir: Path, triad: FakeTriad) -> None:
     with Client(triad.servername) as client, pytest.raises(CheckoutDenied):
         client.borrow("NONE", for_s=DAY_S)
-    assert not [path for path in state.rglob("*") if path.is_file()]
+    assert not [path for path in state_dir.rglob("*") if path.is_file()]
 
 
-def test_without_a_place_for_the_file_no_seat_is_taken(state: Path, triad: FakeTriad) -> None:
-    """Disks full while borrowing."""
-    (state / "palclient").write_text("")
+def test_borrow_takes_no_seat_if_state_directory_is_unusable(
+    state_dir: Path, triad: FakeTriad
+) -> None:
+    # A file is in the way of the directory.
+    (state_dir / "palclient").write_text("")
     with Client(triad.servername) as client, pytest.raises(ConfigError, match="could not save"):
         client.borrow("X", for_s=DAY_S)
-    assert in_use(triad) == 0
+    assert seats_in_use(triad) == 0
 
 
-def test_a_disk_that_fills_up_meanwhile_gives_the_seat_back(state: Path) -> None:
-    """Disks full while borrowing."""
-    answer, asked = fakeserver.answer({"X": 1}), []
+def test_borrow_returns_seat_if_saving_grant_fails(state_dir: Path) -> None:
+    mock_master, request_methods = fakeserver.answer({"X": 1}), []
 
-    def fill_up(request: httpx.Request) -> httpx.Response:
-        asked.append(request.method)
+    def break_directory_and_respond(request: httpx.Request) -> httpx.Response:
+        request_methods.append(request.method)
         if request.method == "PUT":
-            (state / "palclient").rename(state / "moved")
-            (state / "palclient").write_text("")
-        return answer(request)
+            (state_dir / "palclient").rename(state_dir / "moved")
+            (state_dir / "palclient").write_text("")
+        return mock_master(request)
 
     with (
-        Client("1@lic1", transport=httpx.MockTransport(fill_up)) as client,
+        Client("1@lic1", transport=httpx.MockTransport(break_directory_and_respond)) as client,
         pytest.raises(ConfigError, match="could not save"),
     ):
         client.borrow("X", for_s=DAY_S)
-    assert asked == ["PUT", "DELETE"]
+    assert request_methods == ["PUT", "DELETE"]
 
 
 @contextmanager
-def room_for(size: int, code: int = errno.ENOSPC) -> Iterator[None]:
-    """Let the disk have room for so many bytes; that nothing half-written stays is tested apart."""
+def limit_file_size(max_bytes: int, error_number: int = errno.ENOSPC) -> Iterator[None]:
+    """Make writes of borrowed seat files larger than ``max_bytes`` fail with ``error_number``."""
 
-    def limited(write: Callable[[str, bytes], object]) -> Callable[[str, bytes], None]:
-        def attempt(path: str, content: bytes) -> None:
-            if len(content) > size:
-                raise OSError(code, os.strerror(code), path)
+    def with_limit(write: Callable[[str, bytes], object]) -> Callable[[str, bytes], None]:
+        def limited_write(path: str, content: bytes) -> None:
+            if len(content) > max_bytes:
+                raise OSError(error_number, os.strerror(error_number), path)
             write(path, content)
 
-        return attempt
+        return limited_write
 
     with (
-        patch.object(borrowed_files, "create_file", limited(atomic_write.create_file)),
-        patch.object(borrowed_files, "replace_file", limited(atomic_write.replace_file)),
+        patch.object(borrowed_files, "create_file", with_limit(atomic_write.create_file)),
+        patch.object(borrowed_files, "replace_file", with_limit(atomic_write.replace_file)),
     ):
         yield
 
 
 @pytest.fixture
-def loan_file(triad: FakeTriad) -> Iterator[Path]:
-    with Client(triad.servername) as office:
-        yield Path(office.borrow("X", for_s=DAY_S).path)
-        office.return_borrowed("X")
+def borrowed_seat_file(triad: FakeTriad) -> Iterator[Path]:
+    """Borrow a seat of X for the duration of the test, and yield the path of its file."""
+    with Client(triad.servername) as online_client:
+        yield Path(online_client.borrow("X", for_s=DAY_S).path)
+        online_client.return_borrowed("X")
 
 
-@pytest.mark.usefixtures("loan_file")
-@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT, errno.EFBIG])
-def test_a_borrowed_seat_works_on_a_full_disk(code: int) -> None:
-    """The lock and the stored time of last use still apply."""
-    with Client(DEAD) as laptop, room_for(0, code):
-        with laptop.checkout("X", timeout=0) as lease:
+@pytest.mark.usefixtures("borrowed_seat_file")
+@pytest.mark.parametrize("error_number", [errno.ENOSPC, errno.EDQUOT, errno.EFBIG])
+def test_borrowed_seat_is_usable_on_full_disk(error_number: int) -> None:
+    """A seat is already borrowed. Locking and the detection of clock rollback must still work."""
+    with Client(UNREACHABLE_SERVER) as offline_client, limit_file_size(0, error_number):
+        with offline_client.checkout("X", timeout=0) as lease:
             assert lease.is_borrowed
             with pytest.raises(NoServerReachable, match="another application is using it"):
-                laptop.checkout("X", timeout=0)
+                offline_client.checkout("X", timeout=0)
         with pytest.raises(ConfigError, match="could not save"):
-            laptop.return_borrowed("X", timeout=0)
+            offline_client.return_borrowed("X", timeout=0)
         earlier_s = datetime.now(UTC).timestamp() - 9 * DAY_S
         with (
             patch("palclient.client.wall_clock.read_clock", lambda: earlier_s),
             pytest.raises(NoServerReachable, match="clock"),
         ):
-            laptop.checkout("X", timeout=0)
+            offline_client.checkout("X", timeout=0)
 
 
-@pytest.mark.parametrize("code, has_lock", [(errno.EACCES, True), (errno.ENOSPC, False)])
-def test_a_write_protected_or_unlockable_seat_is_not_used(loan_file, code, has_lock) -> None:
-    if not has_lock:
-        loan_file.with_suffix(".lock").unlink()
-        loan_file.with_suffix(".lock").mkdir()
+@pytest.mark.parametrize("error_number, is_lockable", [(errno.EACCES, True), (errno.ENOSPC, False)])
+def test_write_protected_or_unlockable_borrowed_seat_is_not_used(
+    borrowed_seat_file, error_number, is_lockable
+) -> None:
+    if not is_lockable:
+        borrowed_seat_file.with_suffix(".lock").unlink()
+        borrowed_seat_file.with_suffix(".lock").mkdir()
     with (
-        Client(DEAD) as laptop,
-        room_for(0, code),
+        Client(UNREACHABLE_SERVER) as offline_client,
+        limit_file_size(0, error_number),
         pytest.raises(NoServerReachable, match="could not save"),
     ):
-        laptop.checkout("X", timeout=0)
+        offline_client.checkout("X", timeout=0)
 
 
-@pytest.mark.parametrize("size, sent", [(100, []), (600, ["PUT", "DELETE"])])
-def test_a_full_disk_takes_no_seat(state: Path, size: int, sent: list[str]) -> None:
-    """The disk is full before the seat is taken, or when the answer is to be kept."""
-    answer, asked = fakeserver.answer({"X": 1}), []
+@pytest.mark.parametrize("max_bytes, expected_methods", [(100, []), (600, ["PUT", "DELETE"])])
+def test_borrow_on_full_disk_leaves_no_seat_or_file(
+    state_dir: Path, max_bytes: int, expected_methods: list[str]
+) -> None:
+    """Depending on the limit, saving fails before the request is sent or after the grant."""
+    mock_master, request_methods = fakeserver.answer({"X": 1}), []
 
-    def note(request: httpx.Request) -> httpx.Response:
-        asked.append(request.method)
-        return answer(request)
+    def record_request(request: httpx.Request) -> httpx.Response:
+        request_methods.append(request.method)
+        return mock_master(request)
 
-    with Client("1@lic1", transport=httpx.MockTransport(note)) as client:
-        with room_for(size), pytest.raises(ConfigError, match="could not save"):
+    with Client("1@lic1", transport=httpx.MockTransport(record_request)) as client:
+        with limit_file_size(max_bytes), pytest.raises(ConfigError, match="could not save"):
             client.borrow("X", for_s=DAY_S)
-        assert asked == sent
+        assert request_methods == expected_methods
         assert client.borrowed() == ()
-        assert not [path for path in state.rglob("*") if path.is_file()]
+        assert not [path for path in state_dir.rglob("*") if path.is_file()]
 
 
-class LostReturns(httpx.HTTPTransport):
-    """A network that loses the answers to returns."""
+class CheckinResponseDroppingTransport(httpx.HTTPTransport):
+    """Delivers check-in requests, but loses their responses."""
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
-        """Send the request, and lose the answer."""
+        """Send the request, and simulate a lost response if it is a check-in (DELETE)."""
         response = super().handle_request(request)
         if request.method == "DELETE":
             response.close()
@@ -507,29 +513,29 @@ class LostReturns(httpx.HTTPTransport):
         return response
 
 
-def test_a_seat_whose_return_may_have_been_served_is_not_used(triad: FakeTriad) -> None:
-    """B6: a master may have given it to somebody else."""
+def test_borrowed_seat_with_unconfirmed_return_is_unusable(triad: FakeTriad) -> None:
+    """The master may have processed the return and granted the seat to someone else."""
     with Client(triad.servername) as client:
         client.borrow("X", for_s=DAY_S)
         with (
-            Client(triad.servername, transport=LostReturns()) as lossy,
+            Client(triad.servername, transport=CheckinResponseDroppingTransport()) as lossy_client,
             pytest.raises(NoServerReachable),
         ):
-            lossy.return_borrowed("X", timeout=0)
-        assert in_use(triad) == 0
+            lossy_client.return_borrowed("X", timeout=0)
+        assert seats_in_use(triad) == 0
         assert "its return is not confirmed" in client.borrowed()[0].problem
         client.return_borrowed("X")
         assert client.borrowed() == ()
 
 
-def test_a_seat_without_an_answer_can_be_given_back_later(triad: FakeTriad) -> None:
-    """B1: the servers may have lent it, so its id is kept."""
+def test_unconfirmed_borrow_can_be_returned_later(triad: FakeTriad) -> None:
+    """The server may have granted the seat, so the client must store its ID."""
 
-    def lose_reply(request: httpx.Request) -> httpx.Response:
+    def drop_response(request: httpx.Request) -> httpx.Response:
         raise httpx.ReadError("lost", request=request)
 
     with (
-        Client("1@lic1", transport=httpx.MockTransport(lose_reply)) as client,
+        Client("1@lic1", transport=httpx.MockTransport(drop_response)) as client,
         pytest.raises(NoServerReachable, match="palclient borrow --return X"),
     ):
         client.borrow("X", for_s=DAY_S, timeout=0)
@@ -542,29 +548,28 @@ def test_a_seat_without_an_answer_can_be_given_back_later(triad: FakeTriad) -> N
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="POSIX only: fork")
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")
-def test_a_forked_child_does_not_keep_the_seat_in_use(triad: FakeTriad) -> None:
-    """A child owns nothing of its parent's."""
+def test_forked_child_does_not_keep_borrowed_seat_locked(triad: FakeTriad) -> None:
     with Client(triad.servername) as client:
         client.borrow("X", for_s=DAY_S)
         lease = client.checkout("X", offline="prefer")
         reader, writer = os.pipe()
-        child = os.fork()
-        if child == 0:
+        child_pid = os.fork()
+        if child_pid == 0:
+            # Stay alive until the parent closes the pipe.
             os.close(writer)
             os.read(reader, 1)
             os._exit(0)
         lease.checkin()
         client.checkout("X", offline="prefer").checkin()
         os.close(writer)
-        os.waitpid(child, 0)
+        os.waitpid(child_pid, 0)
         os.close(reader)
         client.return_borrowed("X")
 
 
-def test_the_command_line_borrows_lists_and_returns(
+def test_borrow_command_borrows_lists_and_returns_seat(
     triad: FakeTriad, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """B1, B3."""
     servers = ["--servers", triad.servername]
     assert cli.main(["borrow", "X", "--for", "3d", *servers]) == 0
     assert capsys.readouterr().out.startswith("Borrowed: X until ")
@@ -573,6 +578,7 @@ def test_the_command_line_borrows_lists_and_returns(
     assert seat["feature"] == "X"
     assert seat["count"] == 1
     assert seat["problem"] == ""
+    # The list also detects a tampered file.
     path = Path(seat["path"])
     path.write_text(path.read_text("utf-8").replace('"count": 1', '"count": 9'), "utf-8")
     assert cli.main(["borrow", "--list", *servers]) == 1
@@ -580,41 +586,42 @@ def test_the_command_line_borrows_lists_and_returns(
     path.write_text(path.read_text("utf-8").replace('"count": 9', '"count": 1'), "utf-8")
     assert cli.main(["borrow", "--return", "X", *servers]) == 0
     assert cli.main(["borrow", "--list", *servers]) == 0
-    assert in_use(triad) == 0
+    assert seats_in_use(triad) == 0
 
 
 @pytest.mark.parametrize(
     "arguments", [["X"], ["--for", "3d"], ["X", "--for", "3"], ["X", "--for", "1d", "--list"]]
 )
-def test_wrong_usage_is_refused(arguments: list[str]) -> None:
-    """Exit code 2."""
-    with pytest.raises(SystemExit) as caught:
+def test_borrow_usage_error_exits_with_2(arguments: list[str]) -> None:
+    with pytest.raises(SystemExit) as exc_info:
         cli.main(["borrow", *arguments])
-    assert caught.value.code == 2
+    assert exc_info.value.code == 2
 
 
-def test_another_process_uses_the_seat(triad: FakeTriad) -> None:
-    """B2: as the traveller's application does."""
-    code = f"import palclient; print(palclient.checkout('X', servers='{DEAD}', timeout=0).valid)"
+def test_another_process_can_use_borrowed_seat_offline(triad: FakeTriad) -> None:
+    code = (
+        "import palclient;"
+        f" print(palclient.checkout('X', servers='{UNREACHABLE_SERVER}', timeout=0).valid)"
+    )
     with Client(triad.servername) as client:
         client.borrow("X", for_s=DAY_S)
-        done = subprocess.run(
+        result = subprocess.run(
             [sys.executable, "-W", "ignore", "-c", code],
             capture_output=True,
             text=True,
             check=False,
             timeout=60,
         )
-        assert done.stdout == "True\n", done.stderr
+        assert result.stdout == "True\n", result.stderr
         client.return_borrowed("X")
 
 
-def test_doctor_does_not_count_a_borrowed_seat_as_a_checkout(triad: FakeTriad) -> None:
-    """The check is about the servers, here a master that stopped answering after its status."""
-    with Client(triad.servername) as office, Client(DEAD) as away:
-        office.borrow("X", for_s=DAY_S)
+def test_doctor_test_checkout_does_not_fall_back_to_borrowed_seat(triad: FakeTriad) -> None:
+    """That would hide a master that stopped responding after the status request."""
+    with Client(triad.servername) as online_client, Client(UNREACHABLE_SERVER) as offline_client:
+        online_client.borrow("X", for_s=DAY_S)
         facts = collector._try_checkout(
-            away, DiagnosticData(at=datetime.now(UTC), usage=office.usage()), 0.0
+            offline_client, DiagnosticData(at=datetime.now(UTC), usage=online_client.usage()), 0.0
         )
-        office.return_borrowed("X")
+        online_client.return_borrowed("X")
     assert isinstance(facts.seat_error, NoServerReachable)

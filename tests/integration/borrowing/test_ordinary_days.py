@@ -1,4 +1,4 @@
-"""Loans of running programs (B7, B8) and idle seats, against palserver."""
+"""How running leases switch to and from borrowed seats (B7, B8), against palserver."""
 
 import asyncio
 import signal
@@ -32,19 +32,19 @@ from tests.support.systems import needs_posix
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
 
-DEAD = "1@127.0.0.1"
-SHORT_TTL = "--ttl=3"
+UNREACHABLE_SERVER = "1@127.0.0.1"
+THREE_SECOND_TTL = "--ttl=3"
 
 
 @pytest.fixture(autouse=True)
-def _own_state(tmp_path, monkeypatch):
+def _isolated_home(tmp_path, monkeypatch):
     for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
 
 
 @pytest.fixture
 def server(tmp_path):
-    """One seat of F, not started yet."""
+    """An unstarted server with one borrowable seat of F. Its log must have no traceback."""
     with ServerProcess(tmp_path / "server") as server:
         server.write_license(F="permanent 1 BORROW=720")
         yield server
@@ -53,36 +53,40 @@ def server(tmp_path):
 
 @pytest.fixture
 def events():
+    """The list that collects the events of the ``client`` fixture."""
     return []
 
 
 @pytest.fixture
 def client(server, events):
+    """A client for the server, which records its lease events in ``events``."""
     with Client(server.servername, on_event=events.append, timeout=WAIT_TIMEOUT_S) as client:
         yield client
 
 
-def named(events, *kinds):
-    return [event for event in events if isinstance(event, kinds)]
+def events_of_type(events, *event_types):
+    return [event for event in events if isinstance(event, event_types)]
 
 
-def wait_for(events, kind, times=1):
-    wait_until(lambda: len(named(events, kind)) >= times, kind.__name__)
-    return named(events, kind)[times - 1]
+def wait_for_event(events, event_type, occurrence=1):
+    """Wait for the nth event of a type, counting from 1, and return it."""
+    wait_until(lambda: len(events_of_type(events, event_type)) >= occurrence, event_type.__name__)
+    return events_of_type(events, event_type)[occurrence - 1]
 
 
-def stays_valid(lease, seconds):
-    until = time.monotonic() + seconds
-    while time.monotonic() < until:
+def assert_stays_valid(lease, seconds):
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
         assert lease.valid
         time.sleep(0.001)
 
 
-# --- in the office --------------------------------------------------------------------------------
+# --- while the server is reachable ----------------------------------------------------------------
 
 
 @pytest.mark.parametrize("wait", [0, None])
-def test_who_has_borrowed_the_last_seat_uses_it(server, client, wait):
+def test_checkout_uses_borrowed_seat_when_pool_is_full(server, client, wait):
+    """The pool has one seat."""
     server.start()
     client.borrow("F", for_s=DAY_S)
     with client.checkout("F", wait=wait) as lease:
@@ -91,38 +95,48 @@ def test_who_has_borrowed_the_last_seat_uses_it(server, client, wait):
             client.checkout("F", wait=0.2)
     with pytest.raises(SeatsTaken):
         client.checkout("F", offline="never")
+    # Only the checkout that found the borrowed seat in use may have queued.
     assert (server.state_dir / "debug.log").read_text().count(" QUEUED") <= 1
 
 
-@pytest.mark.parametrize("by_lease", [True, False])
-def test_the_held_seat_becomes_the_borrowed_one(server, client, events, by_lease):
-    server.start(SHORT_TTL)
+@pytest.mark.parametrize("via_lease", [True, False])
+def test_borrow_converts_held_seat_without_interrupting_lease(server, client, events, via_lease):
+    server.start(THREE_SECOND_TTL)
     with client.checkout("F", version="0.5") as lease:
-        known_as = lease.id
-        seat = lease.borrow(for_s=DAY_S) if by_lease else client.borrow("F", for_s=DAY_S)
+        original_id = lease.id
+        seat = lease.borrow(for_s=DAY_S) if via_lease else client.borrow("F", for_s=DAY_S)
         assert lease.is_borrowed is True
-        assert lease.id == known_as
+        assert lease.id == original_id
         assert seat.version == "0.5"
-        with Client(server.servername) as other, pytest.raises(ConfigError, match="it is in use"):
-            other.return_borrowed("F")
-        longer = lease.borrow(for_s=2 * DAY_S) if by_lease else client.borrow("F", for_s=2 * DAY_S)
-        assert lease.borrowed_until == longer.until.replace(microsecond=0) > seat.until
-        stays_valid(lease, 3.5)
-    assert client.borrowed() == (longer,)
+        with (
+            Client(server.servername) as other_client,
+            pytest.raises(ConfigError, match="it is in use"),
+        ):
+            other_client.return_borrowed("F")
+        extended_seat = (
+            lease.borrow(for_s=2 * DAY_S) if via_lease else client.borrow("F", for_s=2 * DAY_S)
+        )
+        assert lease.borrowed_until == extended_seat.until.replace(microsecond=0) > seat.until
+        assert_stays_valid(lease, 3.5)
+    assert client.borrowed() == (extended_seat,)
     assert server.pool()["in_use"] == 1
-    wait_for(events, Reacquired, 2)  # the loan, and its extension
-    assert [type(each) for each in named(events, Lost, Reacquired)] == [Reacquired] * 2
+    wait_for_event(events, Reacquired, 2)  # One for the borrow, one for its extension.
+    assert [type(event) for event in events_of_type(events, Lost, Reacquired)] == [Reacquired] * 2
+    # After check-in the lease cannot borrow, but the seat remains usable offline.
     with pytest.raises(LeaseLost):
         lease.borrow(for_s=DAY_S)
-    with Client(DEAD) as away, away.checkout("F", version="0.5", timeout=0) as lease:
+    with (
+        Client(UNREACHABLE_SERVER) as offline_client,
+        offline_client.checkout("F", version="0.5", timeout=0) as lease,
+    ):
         assert lease.is_borrowed
     client.return_borrowed("F")
     assert server.pool()["in_use"] == 0
     assert list(borrowed_files.get_directory().iterdir()) == []
 
 
-def test_the_same_on_asyncio(server):
-    async def work():
+def test_async_borrow_converts_held_seat(server):
+    async def scenario():
         async with AsyncClient(server.servername) as client:
             async with client.checkout("F") as lease:
                 await lease.borrow(for_s=DAY_S)
@@ -136,11 +150,11 @@ def test_the_same_on_asyncio(server):
                 assert lease.is_borrowed
 
     server.start()
-    asyncio.run(work())
+    asyncio.run(scenario())
     assert server.pool()["in_use"] == 1
 
 
-def test_a_denied_loan_leaves_the_lease_as_it_is(server, client):
+def test_denied_borrow_leaves_lease_unchanged(server, client):
     server.options_file.write_text("BORROW_LOWWATER F 1\n")
     server.start()
     with client.checkout("F") as lease:
@@ -152,8 +166,8 @@ def test_a_denied_loan_leaves_the_lease_as_it_is(server, client):
     assert server.pool()["in_use"] == 0
 
 
-def test_a_lease_gets_its_seat_back_if_the_answer_to_its_loan_is_missed(server, client, events):
-    server.start(SHORT_TTL)
+def test_lease_reacquires_seat_if_borrow_is_interrupted_after_grant(server, client, events):
+    server.start(THREE_SECOND_TTL)
     with client.checkout("F") as lease:
         with (
             patch(
@@ -163,68 +177,69 @@ def test_a_lease_gets_its_seat_back_if_the_answer_to_its_loan_is_missed(server, 
             pytest.raises(KeyboardInterrupt),
         ):
             lease.borrow(for_s=DAY_S)
-        wait_for(events, Reacquired)
+        wait_for_event(events, Reacquired)
         assert lease.valid is True
         assert lease.is_borrowed is False
         assert server.renews(lease.id) is True
 
 
-def test_an_older_master_lends_a_second_seat(tmp_path):
+def test_borrow_from_old_server_takes_second_seat(tmp_path):
+    """Release 0.2 cannot convert a held seat into a borrowed one."""
     with (
-        VersionedServer(tmp_path / "old", release_source("4e4238f4")) as old,
-        Client(old.servername) as client,
+        VersionedServer(tmp_path / "old", release_source("4e4238f4")) as old_server,
+        Client(old_server.servername) as client,
     ):
-        old.start()
+        old_server.start()
         with client.checkout("F") as lease:
             seat = lease.borrow(for_s=DAY_S)
             assert seat.problem == ""
             assert lease.is_borrowed is False
-            assert old.pool()["in_use"] == 2
-            assert old.renews(lease.id)
+            assert old_server.pool()["in_use"] == 2
+            assert old_server.renews(lease.id)
             with client.checkout("F", offline="prefer") as second:
                 assert second.is_borrowed
-        assert old.pool()["in_use"] == 1
+        assert old_server.pool()["in_use"] == 1
 
 
-def test_a_seat_that_is_returned_before_it_is_locked_stays_returned(server, client):
+def test_checkout_does_not_use_borrowed_seat_returned_just_before_locking(server, client):
     server.start()
     client.borrow("F", for_s=DAY_S)
-    take = borrowed_files.BorrowedSeatStore.lock_exclusive
+    real_lock = borrowed_files.BorrowedSeatStore.lock_exclusive
 
-    def take_late(stored):
-        with patch.object(borrowed_files.BorrowedSeatStore, "lock_exclusive", take):
+    def return_then_lock(stored):
+        with patch.object(borrowed_files.BorrowedSeatStore, "lock_exclusive", real_lock):
             client.return_borrowed("F")
-        return take(stored)
+        return real_lock(stored)
 
     with (
-        patch.object(borrowed_files.BorrowedSeatStore, "lock_exclusive", take_late),
-        Client(DEAD) as away,
+        patch.object(borrowed_files.BorrowedSeatStore, "lock_exclusive", return_then_lock),
+        Client(UNREACHABLE_SERVER) as offline_client,
         pytest.raises(NoServerReachable),
     ):
-        away.checkout("F", timeout=0)
+        offline_client.checkout("F", timeout=0)
     assert list(borrowed_files.get_directory().iterdir()) == []
 
 
-# --- on the road ----------------------------------------------------------------------------------
+# --- switching between the server and a borrowed seat ---------------------------------------------
 
 
-def test_a_program_that_leaves_the_network_goes_on_with_the_borrowed_seat(server, client, events):
+def test_lease_switches_to_borrowed_seat_when_server_becomes_unreachable(server, client, events):
     server.write_license(F="permanent 3 BORROW=720")
-    server.start(SHORT_TTL)
-    with client.checkout("F") as lease, client.checkout("F", offline="never") as online:
-        with Client(server.servername) as command:
-            command.borrow("F", for_s=DAY_S)
+    server.start(THREE_SECOND_TTL)
+    with client.checkout("F") as lease, client.checkout("F", offline="never") as online_only_lease:
+        with Client(server.servername) as other_client:
+            other_client.borrow("F", for_s=DAY_S)
         server.kill()
         assert not lease.wait_lost(4)
         assert lease.is_borrowed is True
         assert lease.state == LeaseState.HELD
-        assert online.valid is False
-        assert wait_for(events, Lost).lease_id == online.id
-        assert len(named(events, Lost)) == 1
-        online.checkin(wait=False)
+        assert online_only_lease.valid is False
+        assert wait_for_event(events, Lost).lease_id == online_only_lease.id
+        assert len(events_of_type(events, Lost)) == 1
+        online_only_lease.checkin(wait=False)
 
 
-SLEEPER = """
+REPORT_LEASE_ON_INPUT_CODE = """
 import sys, palclient
 lease = palclient.checkout("F", servers=sys.argv[1])
 print(flush=True)
@@ -234,52 +249,55 @@ print(lease.valid, lease.is_borrowed, flush=True)
 
 
 @needs_posix("it stops a process")
-def test_a_laptop_that_wakes_elsewhere_sees_no_gap(server, client):
+def test_lease_uses_borrowed_seat_immediately_after_resuming_offline(server, client):
+    """SIGSTOP imitates a laptop that sleeps beyond its TTL and wakes up without a network."""
     server.write_license(F="permanent 2 BORROW=720")
-    server.start(SHORT_TTL)
+    server.start(THREE_SECOND_TTL)
     client.borrow("F", for_s=DAY_S)
     with subprocess.Popen(
-        [sys.executable, "-c", SLEEPER, server.servername],
+        [sys.executable, "-c", REPORT_LEASE_ON_INPUT_CODE, server.servername],
         env=clean_environment(),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
-    ) as program:
+    ) as process:
         try:
-            program.stdout.readline()
-            program.send_signal(signal.SIGSTOP)
+            process.stdout.readline()
+            process.send_signal(signal.SIGSTOP)
             wait_until(lambda: server.pool()["in_use"] == 1, "the lease has run out")
             server.kill()
-            print(file=program.stdin, flush=True)
-            program.send_signal(signal.SIGCONT)
-            assert program.stdout.readline() == "True True\n"
+            print(file=process.stdin, flush=True)
+            process.send_signal(signal.SIGCONT)
+            # The child prints lease.valid and lease.is_borrowed.
+            assert process.stdout.readline() == "True True\n"
         finally:
-            program.kill()
+            process.kill()
 
 
-def test_a_removed_lease_does_not_take_the_borrowed_seat(server, client, events):
+def test_lease_removed_by_administrator_does_not_switch_to_borrowed_seat(server, client, events):
     server.write_license(F="permanent 2 BORROW=720")
-    server.start(SHORT_TTL)
+    server.start(THREE_SECOND_TTL)
     client.borrow("F", for_s=DAY_S)
     with client.checkout("F") as lease:
         user = server.pool()["holders"][0]["holder"]["user"]
         server.run_command("remove", "F", user)
-        assert "administrator" in wait_for(events, Lost).reason
+        assert "administrator" in wait_for_event(events, Lost).reason
         time.sleep(1.5)
         assert not lease.valid
 
 
 @pytest.mark.parametrize("reacquire", ["auto", "never"])
-def test_the_servers_are_asked_when_a_loan_ends(server, client, events, reacquire):
+def test_expired_borrow_reacquires_server_seat_unless_disabled(server, client, events, reacquire):
     server.start()
     with client.checkout("F", reacquire=reacquire) as lease:
         path = Path(lease.borrow(for_s=2).path)
-        assert "borrowed is over" in wait_for(events, Lost).reason
+        assert "borrowed is over" in wait_for_event(events, Lost).reason
         if reacquire == "never":
             time.sleep(1)
             assert not lease.valid
             return
-        assert wait_for(events, Reacquired, 2).lease_id == lease.id
+        # The first Reacquired event came from the borrow itself.
+        assert wait_for_event(events, Reacquired, 2).lease_id == lease.id
         assert lease.valid is True
         assert lease.is_borrowed is False
         assert "it ended at" in client.borrowed()[0].problem
@@ -287,41 +305,41 @@ def test_the_servers_are_asked_when_a_loan_ends(server, client, events, reacquir
     assert path.exists() is False
 
 
-# --- idle seats -----------------------------------------------------------------------------------
-
-
-def test_an_idle_seat_is_given_back_and_a_touch_claims_it_again(server, client, events):
+def test_idle_lease_releases_seat_and_touch_reacquires_it(server, client, events):
     server.options_file.write_text("TIMEOUT F 2\n")
-    server.start(SHORT_TTL)
+    server.start(THREE_SECOND_TTL)
     with client.checkout("F") as lease:
-        known_as = lease.id
-        stays_valid(lease, 2.5)  # never touched, so never idle
-        for times in (1, 2):
+        original_id = lease.id
+        assert_stays_valid(lease, 2.5)  # The idle timer starts with the first touch().
+        for occurrence in (1, 2):
             lease.touch()
-            assert "idle for 2 s" in wait_for(events, Lost, times).reason
-            with pytest.raises(LeaseLost) as caught:
+            assert "idle for 2 s" in wait_for_event(events, Lost, occurrence).reason
+            with pytest.raises(LeaseLost) as exc_info:
                 lease.ensure_held()
-            assert "not used for a while" in caught.value.user_message
-            if times == 2:
+            assert "not used for a while" in exc_info.value.user_message
+            if occurrence == 2:
+                # Without activity, the lease does not reclaim the seat.
                 wait_until(lambda: server.pool()["in_use"] == 0, "the seat is free")
                 time.sleep(2.5)
                 assert server.pool()["in_use"] == 0
             lease.touch()
-            wait_for(events, Reacquired, times)
+            wait_for_event(events, Reacquired, occurrence)
+        # Regular activity keeps the seat beyond the timeout.
         for _ in range(35):
             lease.touch()
-            stays_valid(lease, 0.1)
-    assert wait_for(events, Returned).confirmed
+            assert_stays_valid(lease, 0.1)
+    assert wait_for_event(events, Returned).confirmed
     assert server.pool()["in_use"] == 0
-    assert {event.lease_id for event in events if hasattr(event, "lease_id")} == {known_as}
+    assert {event.lease_id for event in events if hasattr(event, "lease_id")} == {original_id}
 
 
-def test_a_user_who_comes_back_gets_the_next_free_seat(server, client, events):
+def test_idle_lease_reacquires_seat_once_other_user_checks_in(server, client, events):
+    """The pool has one seat, which the other client gets when the lease times out."""
     server.options_file.write_text("TIMEOUTALL 1\n")
-    server.start(SHORT_TTL)
+    server.start(THREE_SECOND_TTL)
     lease = client.checkout("F")
     lease.touch()
-    with Client(server.servername) as other, other.checkout("F", wait=WAIT_TIMEOUT_S):
+    with Client(server.servername) as other_client, other_client.checkout("F", wait=WAIT_TIMEOUT_S):
         for _ in range(5):
             lease.touch()
             time.sleep(0.1)
@@ -329,62 +347,65 @@ def test_a_user_who_comes_back_gets_the_next_free_seat(server, client, events):
     wait_until(lambda: lease.touch() or lease.valid, "it has the seat again")
     client.close()
     assert server.pool()["in_use"] == 0
-    assert wait_for(events, Returned).lease_id == lease.id
+    assert wait_for_event(events, Returned).lease_id == lease.id
 
 
-def test_a_borrowed_seat_is_never_idle(server, client):
+def test_idle_timeout_does_not_apply_to_borrowed_seat(server, client):
     server.options_file.write_text("TIMEOUTALL 1\n")
     server.start()
     with client.checkout("F") as lease:
         lease.borrow(for_s=DAY_S)
         lease.touch()
-        stays_valid(lease, 1.5)
+        assert_stays_valid(lease, 1.5)
 
 
-# --- loans that the administrator has removed -----------------------------------------------------
+# --- borrowed seats that the administrator has removed --------------------------------------------
 
 
-def remove_loan(server, client):
+def borrow_then_force_remove(server, client):
+    """Borrow a seat, then remove it on the server. The client still has its file."""
     client.borrow("F", for_s=DAY_S)
     user = server.pool()["lingering"][0]["holder"]["user"]
     assert server.run_command("remove", "F", user, "--force").returncode == 0
 
 
 @pytest.mark.parametrize("wait", [0, 0.2])
-def test_a_removed_loan_is_no_extra_seat_in_the_office(server, client, wait):
-    remove_loan(server.start(), client)
+def test_removed_borrowed_seat_is_not_used_when_pool_is_full(server, client, wait):
+    borrow_then_force_remove(server.start(), client)
     assert server.checkout().status == 201
     with pytest.raises(SeatsTaken):
         client.checkout("F", wait=wait)
     assert "it ended at" in client.borrowed()[0].problem
 
 
-def test_a_program_does_not_go_on_with_a_removed_loan(server, client, events):
-    remove_loan(server.start(SHORT_TTL), client)
+def test_lease_does_not_fall_back_to_removed_borrowed_seat(server, client, events):
+    borrow_then_force_remove(server.start(THREE_SECOND_TTL), client)
     with client.checkout("F") as lease:
         wait_until(lambda: all(seat.problem for seat in client.borrowed()), "the loan has ended")
         server.kill()
-        wait_for(events, Lost)
+        wait_for_event(events, Lost)
         assert not lease.valid
 
 
-def test_a_removed_loan_that_is_preferred_ends_with_its_use(server, client):
-    remove_loan(server.start(), client)
+def test_preferred_borrowed_seat_stops_being_used_after_removal(server, client):
+    """The first checkout still uses the seat, and discovers the removal in the background."""
+    borrow_then_force_remove(server.start(), client)
 
-    def is_served():
+    def checkout_uses_server():
         with client.checkout("F", offline="prefer") as lease:
-            stays_valid(lease, 0.3)
+            assert_stays_valid(lease, 0.3)
             return not lease.is_borrowed
 
-    assert not is_served()
-    wait_until(is_served, "the server gives the seat")
+    assert not checkout_uses_server()
+    wait_until(checkout_uses_server, "the server gives the seat")
     assert "it ended at" in client.borrowed()[0].problem
 
 
-# --- what the user reads --------------------------------------------------------------------------
+# --- user messages --------------------------------------------------------------------------------
 
 
-def explain_loss(lease):
+def loss_message(lease):
+    """Return the user message that explains why a lease was lost, or "" if it is still held."""
     try:
         lease.ensure_held()
     except LeaseLost as error:
@@ -392,16 +413,17 @@ def explain_loss(lease):
     return ""
 
 
-def test_a_lost_lease_tells_the_user_its_cause(server, client):
+def test_lease_lost_message_names_cause(server, client):
     server.options_file.write_text("TIMEOUTALL 1\n")
-    server.start(SHORT_TTL)
+    server.start(THREE_SECOND_TTL)
+    # The only seat goes to another lease while this one is idle.
     with client.checkout("F") as lease:
         lease.touch()
         with client.checkout("F", wait=WAIT_TIMEOUT_S):
-            wait_until(lambda: lease.touch() or "are in use" in explain_loss(lease), "a denial")
+            wait_until(lambda: lease.touch() or "are in use" in loss_message(lease), "a denial")
     with client.checkout("F") as lease:
         server.run_command("remove", "F", server.pool()["holders"][0]["holder"]["user"])
-        wait_until(lambda: "administrator has revoked" in explain_loss(lease), "the removal")
+        wait_until(lambda: "administrator has revoked" in loss_message(lease), "the removal")
     with client.checkout("F", reacquire="never") as lease:
         lease.borrow(for_s=2)
-        wait_until(lambda: "borrowed license has expired" in explain_loss(lease), "the end")
+        wait_until(lambda: "borrowed license has expired" in loss_message(lease), "the end")

@@ -1,7 +1,4 @@
-"""Test the output and exit codes of the commands, and that no process remains.
-
-``redirect``, ``exec`` and ``license`` have tests of their own.
-"""
+"""The output and exit codes of ``palclient status``, ``config`` and ``demo``, and usage errors."""
 
 from __future__ import annotations
 
@@ -41,19 +38,19 @@ from tests.support.stubs import faulty_servers
 
 pytestmark = pytest.mark.real
 
-POSIX = pytest.mark.skipif(
+needs_signals = pytest.mark.skipif(
     sys.platform == "win32", reason="Windows has no signals that one process sends another"
 )
-MAIN = "import sys; from palclient.cli import main; sys.exit(main())"
+CLI_MAIN_CODE = "import sys; from palclient.cli import main; sys.exit(main())"
 
 
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
-    """A healthy triad."""
+    """A healthy fake triad with two seats of X and one of Y."""
     with FakeTriad(features={"X": 2, "Y": 1}, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         wait_until(
-            lambda: all(len(each.get("hears", ())) == 2 for each in triad.status().values()),
+            lambda: all(len(status.get("hears", ())) == 2 for status in triad.status().values()),
             "each node has had an answer from both others",
         )
         yield triad
@@ -61,7 +58,7 @@ def triad() -> Iterator[FakeTriad]:
 
 @pytest.fixture(autouse=True)
 def no_configuration(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Remove all variables and files that configure servers."""
+    """Hide the environment variables and INI files that could configure license servers."""
     for name in [name for name in os.environ if name.startswith("PALCLIENT_")]:
         monkeypatch.delenv(name)
     for name in (
@@ -75,9 +72,9 @@ def no_configuration(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
         monkeypatch.setenv(name, str(tmp_path / "home"))
 
 
-# --- what a user gets wrong -----------------------------------------------------------------------
+# --- usage and configuration errors ---------------------------------------------------------------
 
-WRONG_USAGE = [
+USAGE_ERRORS = [
     [],
     ["chekout"],
     ["status", "--timeout", "soon"],
@@ -94,54 +91,52 @@ WRONG_USAGE = [
 ]
 
 
-@pytest.mark.parametrize("argv", WRONG_USAGE, ids=" ".join)
-def test_wrong_usage_exits_with_2_and_prints_the_usage(
+@pytest.mark.parametrize("argv", USAGE_ERRORS, ids=" ".join)
+def test_usage_error_exits_with_2_and_prints_usage(
     argv: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """API, exit codes: 2 for a usage error."""
-    with pytest.raises(SystemExit) as ended:
+    with pytest.raises(SystemExit) as exc_info:
         cli.main(argv)
-    printed = capsys.readouterr()
-    assert ended.value.code == 2
-    assert printed.err.startswith("usage: palclient")
-    check_failure_on_stdout(printed.out, argv)
+    captured = capsys.readouterr()
+    assert exc_info.value.code == 2
+    assert captured.err.startswith("usage: palclient")
+    assert_error_stdout(captured.out, argv)
 
 
 @pytest.mark.parametrize(
-    "argv", [argv for argv in WRONG_USAGE if argv[1:] and argv[0] in cli.COMMANDS], ids=" ".join
+    "argv", [argv for argv in USAGE_ERRORS if argv[1:] and argv[0] in cli.COMMANDS], ids=" ".join
 )
-def test_wrong_usage_of_a_command_prints_its_own_usage(
+def test_usage_error_in_subcommand_prints_subcommand_usage(
     argv: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The options of the command are what the user needs, also for an unknown one."""
     with pytest.raises(SystemExit):
         cli.main(argv)
     assert capsys.readouterr().err.startswith(f"usage: palclient {argv[0]} ")
 
 
-def check_failure_on_stdout(out: str, argv: list[str]) -> None:
-    """API: with ``--json`` there is one JSON document also for a failure, else nothing."""
+def assert_error_stdout(stdout: str, argv: list[str]) -> None:
+    """Assert that a failed command printed a JSON error with ``--json``, and nothing without."""
     if "--json" in argv:
-        failure = json.loads(out)
+        failure = json.loads(stdout)
         assert failure["exit_code"] == 2
         assert set(failure) == {"error", "code", "advice", "exit_code"}
         assert failure["error"]
     else:
-        assert out == ""
+        assert stdout == ""
 
 
 @pytest.mark.parametrize(
     "argv, commands",
     [(["config", "--servers", "a"], {"config"}), (["--help"], set()), (["confg"], set())],
 )
-def test_only_the_command_that_runs_is_loaded(argv, commands) -> None:
-    """They take longer to load than most commands to run."""
+def test_only_requested_subcommand_is_imported(argv, commands) -> None:
+    """Importing all subcommands takes longer than running most of them."""
     program = (
         "import contextlib, sys; from palclient.cli import main\n"
         f"with contextlib.suppress(SystemExit): main({argv})\n"
         "print(*(name for name in sys.modules if name.startswith('palclient.cli.')))"
     )
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", program],
         env=clean_environment(),
         capture_output=True,
@@ -149,11 +144,11 @@ def test_only_the_command_that_runs_is_loaded(argv, commands) -> None:
         check=True,
         timeout=WAIT_TIMEOUT_S,
     )
-    loaded = {name.rpartition(".")[2] for name in done.stdout.splitlines()[-1].split()}
+    loaded = {name.rpartition(".")[2] for name in result.stdout.splitlines()[-1].split()}
     assert loaded & set(cli.COMMANDS) == commands
 
 
-WRONG_CONFIGURATION: list[tuple[list[str], str]] = [
+CONFIG_ERRORS: list[tuple[list[str], str]] = [
     (["status"], "SERVERNAME"),
     (["status", "--servers", ""], "SERVERNAME"),
     (["status", "--servers", "27000@a;27000@b;27000@c"], "27000@a,27000@b,27000@c"),
@@ -171,91 +166,86 @@ WRONG_CONFIGURATION: list[tuple[list[str], str]] = [
 
 
 @pytest.mark.parametrize(
-    "argv, named", WRONG_CONFIGURATION, ids=[" ".join(argv) for argv, _ in WRONG_CONFIGURATION]
+    "argv, expected_error", CONFIG_ERRORS, ids=[" ".join(argv) for argv, _ in CONFIG_ERRORS]
 )
-def test_a_wrong_configuration_exits_with_2_and_advice(
-    argv: list[str], named: str, capsys: pytest.CaptureFixture[str]
+def test_config_error_exits_with_2_and_explains_without_traceback(
+    argv: list[str], expected_error: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """API, exit codes: the user never sees a traceback."""
     assert cli.main(argv) == 2
-    printed = capsys.readouterr()
-    check_failure_on_stdout(printed.out, argv)
-    assert named in printed.err
-    assert "Traceback" not in printed.err
+    captured = capsys.readouterr()
+    assert_error_stdout(captured.out, argv)
+    assert expected_error in captured.err
+    assert "Traceback" not in captured.err
 
 
-def test_an_internal_error_exits_with_1_and_without_a_traceback(
+def test_internal_error_exits_with_1_without_traceback(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """The log has the traceback."""
-    closed = io.StringIO()
-    closed.close()
+    closed_stream = io.StringIO()
+    closed_stream.close()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(
-            sys, "stdout", closed
-        )  # any output raises ValueError, which no command expects
+        # Any output now raises ValueError, which no command expects.
+        patch.setattr(sys, "stdout", closed_stream)
         assert cli.main(["config", "--servers", "27000@a"]) == 1
-    printed = capsys.readouterr().err
-    assert printed.startswith("Internal error in palclient: ValueError")
-    assert "Traceback" not in printed
+    stderr = capsys.readouterr().err
+    assert stderr.startswith("Internal error in palclient: ValueError")
+    assert "Traceback" not in stderr
 
 
 # --- status and config ----------------------------------------------------------------------------
 
 
-def test_status_shows_every_node_and_every_holder(
+def test_status_usage_shows_all_nodes_and_holders(
     triad: FakeTriad, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """API, exit codes: 0 if a master serves."""
     ini = triad.write_ini(tmp_path / "palclient.ini")
     with Client(ini=ini) as client, client.checkout("X"):
         assert cli.main(["status", "--ini", str(ini), "--usage"]) == 0
-    printed = capsys.readouterr()
-    assert str(ini) in printed.out
-    for node, says in zip(triad.nodes, ("master", "standby", "standby"), strict=True):
-        assert re.search(rf"{node.endpoint} +{node.role} +{says} \(term \d+\)", printed.out)
-    assert "X: 1 of 2 in use" in printed.out
-    assert f"pid {os.getpid()}" in printed.out
-    assert "Y: 0 of 1 in use" in printed.out
-    assert printed.err == ""
+    captured = capsys.readouterr()
+    assert str(ini) in captured.out
+    for node, state in zip(triad.nodes, ("master", "standby", "standby"), strict=True):
+        assert re.search(rf"{node.endpoint} +{node.role} +{state} \(term \d+\)", captured.out)
+    assert "X: 1 of 2 in use" in captured.out
+    assert f"pid {os.getpid()}" in captured.out
+    assert "Y: 0 of 1 in use" in captured.out
+    assert captured.err == ""
 
 
-def test_status_with_lmstat_has_a_line_for_each_node_and_each_user(
+def test_status_lmstat_lists_nodes_and_holders(
     triad: FakeTriad, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """--usage is implied."""
     with Client(triad.servername) as client, client.checkout("X"):
         assert cli.main(["status", "--servers", triad.servername, "--lmstat"]) == 0
-    printed = capsys.readouterr().out
-    # The three nodes are on one address.
-    assert re.search(r"(?m)^primary: license server UP \(MASTER\) v\d", printed)
-    assert re.search(r"(?m)^secondary: license server UP v\d", printed)
-    status, usage = read_lmstat(printed.encode())
+    stdout = capsys.readouterr().out
+    # The nodes share one address, so they are listed by role.
+    assert re.search(r"(?m)^primary: license server UP \(MASTER\) v\d", stdout)
+    assert re.search(r"(?m)^secondary: license server UP v\d", stdout)
+    status, usage = read_lmstat(stdout.encode())
     assert status.master is not None
     assert [(pool.feature, pool.total, pool.in_use) for pool in usage] == [("X", 2, 1), ("Y", 1, 0)]
     assert usage[0].holders[0].id == str(os.getpid())
 
 
-def test_status_prints_json(triad: FakeTriad, capsys: pytest.CaptureFixture[str]) -> None:
-    """API: ``--json`` everywhere."""
+def test_status_json_lists_nodes_and_holders(
+    triad: FakeTriad, capsys: pytest.CaptureFixture[str]
+) -> None:
     with Client(triad.servername) as client, client.checkout("Y"):
         assert cli.main(["status", "--servers", triad.servername, "--usage", "--json"]) == 0
-    printed = json.loads(capsys.readouterr().out)
-    assert [(node["endpoint"], node["role"], node["state"]) for node in printed["nodes"]] == [
+    report = json.loads(capsys.readouterr().out)
+    assert [(node["endpoint"], node["role"], node["state"]) for node in report["nodes"]] == [
         (node.endpoint, node.role, "master" if node.is_master else "standby")
         for node in triad.nodes
     ]
-    (pool,) = (pool for pool in printed["usage"] if pool["feature"] == "Y")
+    (pool,) = (pool for pool in report["usage"] if pool["feature"] == "Y")
     assert pool["in_use"] == 1
     assert pool["total"] == 1
     assert [holder["pid"] for holder in pool["holders"]] == [os.getpid()]
 
 
 @pytest.mark.parametrize("json_option", [[], ["--json"]], ids=["text", "json"])
-def test_status_exits_with_5_if_no_server_answers(
+def test_status_exits_with_5_and_lists_servers_if_none_responds(
     json_option: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """API, exit codes: the output names each server."""
     with ExitStack() as stack:
         ports = [stack.enter_context(faulty_servers.closed_port()) for _ in range(2)]
         ports.append(
@@ -270,15 +260,14 @@ def test_status_exits_with_5_if_no_server_answers(
             "--usage",
         ]
         assert cli.main(["status", *flags, *json_option]) == 5
-    printed = capsys.readouterr().out
-    assert all(f"{port}@127.0.0.1" in printed for port in ports)
-    assert printed.count("refused: ") == 2
-    assert printed.count("timed out: ") == 1
+    stdout = capsys.readouterr().out
+    assert all(f"{port}@127.0.0.1" in stdout for port in ports)
+    assert stdout.count("refused: ") == 2
+    assert stdout.count("timed out: ") == 1
 
 
-@POSIX
-def test_status_with_watch_shows_a_failover() -> None:
-    """Until Ctrl-C, then with the last exit code."""
+@needs_signals
+def test_status_watch_shows_failover_and_exits_cleanly_on_ctrl_c() -> None:
     with FakeTriad(features={"X": 1}, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         command = ["status", "--servers", triad.servername, "--watch", "0.05"]
@@ -287,64 +276,59 @@ def test_status_with_watch_shows_a_failover() -> None:
             env=clean_environment(),
             stdout=subprocess.PIPE,
             text=True,
-        ) as watching:
-            assert watching.stdout is not None
-            read_until(watching.stdout, " primary +master")
+        ) as process:
+            assert process.stdout is not None
+            read_until(process.stdout, " primary +master")
             triad.primary.kill()
-            # Twice: the exit code is that of the last picture that was complete.
-            read_until(watching.stdout, " secondary +master")
-            read_until(watching.stdout, " secondary +master")
-            watching.send_signal(signal.SIGINT)
-            watching.stdout.read()
-            assert watching.wait(WAIT_TIMEOUT_S) == 0
+            # Wait for two refreshes, because the exit code reflects the last complete one.
+            read_until(process.stdout, " secondary +master")
+            read_until(process.stdout, " secondary +master")
+            process.send_signal(signal.SIGINT)
+            process.stdout.read()
+            assert process.wait(WAIT_TIMEOUT_S) == 0
 
 
 def read_until(stream: IO[str], pattern: str) -> None:
-    """Read lines until one matches; the timeout of the test bounds it."""
+    """Read lines until one matches. Only the test's timeout limits the wait."""
     for line in stream:
         if re.search(pattern, line):
             return
     raise AssertionError(f"ended without {pattern!r}")
 
 
-def test_status_exits_with_6_without_a_quorum(capsys: pytest.CaptureFixture[str]) -> None:
-    """API, exit codes; T1, T9: reachable does not mean serving."""
-    with FakeTriad(features={"X": 1}, start=("primary",)) as alone:
-        assert cli.main(["status", "--servers", alone.servername, "--usage"]) == 6
+def test_status_exits_with_6_without_quorum(capsys: pytest.CaptureFixture[str]) -> None:
+    with FakeTriad(features={"X": 1}, start=("primary",)) as triad:
+        assert cli.main(["status", "--servers", triad.servername, "--usage"]) == 6
     assert "two of the three must be running" in capsys.readouterr().out
 
 
-def test_config_shows_which_servername_is_in_force_and_why(
+def test_config_shows_effective_servername_and_its_source(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """I4, I5: stderr lists settings that take precedence over it."""
+    """It also mentions LM_LICENSE_FILE, which FLEXnet applications would use instead."""
     ini = tmp_path / "palclient.ini"
     ini.write_text("[License]\nservername = 27000@lic1 , 27000@lic2,27000@lic3\n", encoding="ascii")
     monkeypatch.setenv("PALCLIENT_INI", str(ini))
     monkeypatch.setenv("LM_LICENSE_FILE", "27000@old")
     assert cli.main(["config"]) == 0
-    printed = capsys.readouterr()
-    assert printed.out.startswith(
+    captured = capsys.readouterr()
+    assert captured.out.startswith(
         f"SERVERNAME=27000@lic1,27000@lic2,27000@lic3\nfrom variable PALCLIENT_INI, file {ini}"
     )
-    assert "note: LM_LICENSE_FILE is 27000@old (environment)" in printed.err
+    assert "note: LM_LICENSE_FILE is 27000@old (environment)" in captured.err
     assert cli.main(["config", "--json"]) == 0
-    facts = json.loads(capsys.readouterr().out)
-    assert facts["servername"] == "27000@lic1,27000@lic2,27000@lic3"
-    assert facts["trail"][-1]["place"].endswith(str(ini))
-    assert {one["name"] for one in facts["outranking"]} == {"LM_LICENSE_FILE"}
+    report = json.loads(capsys.readouterr().out)
+    assert report["servername"] == "27000@lic1,27000@lic2,27000@lic3"
+    assert report["trail"][-1]["place"].endswith(str(ini))
+    assert {setting["name"] for setting in report["outranking"]} == {"LM_LICENSE_FILE"}
     assert cli.main(["config", "--servers", "27000@other"]) == 0
     assert capsys.readouterr().out.startswith("SERVERNAME=27000@other\n")
 
 
-def test_config_reports_what_outranks_a_missing_servername(
+def test_config_lists_flexnet_settings_when_servername_is_missing(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """I5: other programs may find their servers there.
-
-    The registry is read by a function that is passed in.
-    """
-    there = Environment(
+    environment = Environment(
         environ={"LM_LICENSE_FILE": "27000@old"},
         application_directory=lambda: None,
         config_directories=lambda app: (("config directory of the user", f"/none/{app}"),),
@@ -355,77 +339,75 @@ def test_config_reports_what_outranks_a_missing_servername(
     options = Namespace(
         servers=None, ini=None, app=None, program_dir=None, ini_name=None, json=False
     )
-    assert run_config(options, environment=there) == 2
-    printed = capsys.readouterr().err
+    assert run_config(options, environment=environment) == 2
+    stderr = capsys.readouterr().err
     assert (
         f"config directory of the user: /none/palclient{os.sep}palclient.ini: no such file"
-        in printed
+        in stderr
     )
-    assert "note: LM_LICENSE_FILE is 27000@old (environment); palclient ignores it" in printed
-    assert printed.endswith(
+    assert "note: LM_LICENSE_FILE is 27000@old (environment); palclient ignores it" in stderr
+    assert stderr.endswith(
         "note: HKLM\\SOFTWARE\\FLEXlm License Manager\\PALISADE_LICENSE_FILE is 27000@older"
         " (registry); palclient ignores it, but other programs on this machine may use it\n"
     )
 
 
-def test_config_shows_what_another_program_finds(
+def test_config_program_dir_finds_ini_file_of_another_application(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Not what the directory of this command has."""
     (tmp_path / "risk.ini").write_text("[L]\nSERVERNAME=27000@a\n", encoding="ascii")
     program = tmp_path / "risk.exe"
     program.touch()
     assert cli.main(["config", "--program-dir", str(tmp_path)]) == 2
-    printed = capsys.readouterr().err
-    assert f"directory of the application: {tmp_path / 'palclient.ini'}: no such file" in printed
-    for place in (tmp_path, program):
-        command = ["config", "--program-dir", str(place), "--ini-name", "risk.ini"]
+    captured = capsys.readouterr().err
+    assert f"directory of the application: {tmp_path / 'palclient.ini'}: no such file" in captured
+    for path in (tmp_path, program):
+        command = ["config", "--program-dir", str(path), "--ini-name", "risk.ini"]
         assert cli.main(command) == 0
-        printed = capsys.readouterr().out
-        assert printed.startswith("SERVERNAME=27000@a\nfrom directory of the application: ")
+        captured = capsys.readouterr().out
+        assert captured.startswith("SERVERNAME=27000@a\nfrom directory of the application: ")
     with pytest.raises(SystemExit):
         cli.main(["config", "--program-dir", str(tmp_path / "none")])
 
 
-def test_config_says_that_its_own_directory_is_not_that_of_an_application(
+def test_config_suggests_program_dir_when_nothing_is_found(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """Else an administrator edits the INI file beside an application, and `config` misses it."""
+    """By default, the command does not see an INI file that is next to an application."""
     assert cli.main(["config"]) == 2
     assert "Use --program-dir DIR" in capsys.readouterr().err
 
 
-def test_config_names_the_ini_file_that_a_variable_overrides(
+def test_config_names_ini_file_overridden_by_environment_variable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """I4: the reason for most edits that change nothing."""
+    """This is the usual reason why editing the file has no effect."""
     ini = tmp_path / "palclient.ini"
     ini.write_text("[L]\nSERVERNAME=27000@new\n", encoding="ascii")
     monkeypatch.setenv("PALCLIENT_SERVERNAME", "27000@old")
     command = ["config", "--program-dir", str(tmp_path)]
     assert cli.main(command) == 0
-    printed = capsys.readouterr()
-    assert printed.out.startswith("SERVERNAME=27000@old\n")
+    captured = capsys.readouterr()
+    assert captured.out.startswith("SERVERNAME=27000@old\n")
     overridden = f"note: {ini} sets SERVERNAME=27000@new, which variable PALCLIENT_SERVERNAME"
-    assert overridden in printed.err
+    assert overridden in captured.err
     assert cli.main([*command, "--json"]) == 0
-    facts = json.loads(capsys.readouterr().out)
-    assert facts["overridden"] == {"path": str(ini), "servername": "27000@new"}
+    report = json.loads(capsys.readouterr().out)
+    assert report["overridden"] == {"path": str(ini), "servername": "27000@new"}
     monkeypatch.setenv("PALCLIENT_SERVERNAME", "27000@new")
     assert cli.main(command) == 0
     assert "overrides" not in capsys.readouterr().err
 
 
-def test_status_names_what_outranks_the_ini_file(
+def test_status_mentions_conflicting_lm_license_file_variable(
     triad: FakeTriad, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """I5."""
     monkeypatch.setenv("LM_LICENSE_FILE", "27000@old")
     command = ["status", "--servers", triad.servername]
     assert cli.main(command) == 0
     assert "note: LM_LICENSE_FILE is 27000@old" in capsys.readouterr().err
     assert cli.main([*command, "--json"]) == 0
-    assert [one["name"] for one in json.loads(capsys.readouterr().out)["outranking"]] == [
+    assert [setting["name"] for setting in json.loads(capsys.readouterr().out)["outranking"]] == [
         "LM_LICENSE_FILE"
     ]
 
@@ -433,7 +415,6 @@ def test_status_names_what_outranks_the_ini_file(
 def test_config_prints_warnings_with_file_and_line(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """I1, N6."""
     ini = tmp_path / "x.ini"
     ini.write_text("[A]\nSERVERNAME=a\nSERVERNAME=b\n", encoding="ascii")
     assert cli.main(["config", "--ini", str(ini)]) == 0
@@ -450,31 +431,30 @@ def test_config_prints_warnings_with_file_and_line(
 # --- pipes, colors, interruptions ----------------------------------------------------------------
 
 
-class Terminal(io.StringIO):
+class FakeTerminal(io.StringIO):
     """A stream that reports itself as a terminal."""
 
     def isatty(self) -> bool:
-        """Report a terminal."""
+        """Pretend to be a terminal."""
         return True
 
 
 @pytest.mark.parametrize(
     "variables, stream, colored",
     [
-        ({}, Terminal(), True),
-        ({"NO_COLOR": ""}, Terminal(), True),  # an empty value does not count (no-color.org)
-        ({"NO_COLOR": "1"}, Terminal(), False),
-        ({"TERM": "dumb"}, Terminal(), False),
+        ({}, FakeTerminal(), True),
+        ({"NO_COLOR": ""}, FakeTerminal(), True),  # an empty value does not count (no-color.org)
+        ({"NO_COLOR": "1"}, FakeTerminal(), False),
+        ({"TERM": "dumb"}, FakeTerminal(), False),
         ({}, io.StringIO(), False),
     ],
 )
-def test_only_terminals_get_colors(
+def test_output_is_colored_only_on_terminal_that_allows_it(
     variables: dict[str, str],
     stream: io.StringIO,
     colored: bool,  # noqa: FBT001 - a column of the table
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """API: ``NO_COLOR``."""
     monkeypatch.delenv("NO_COLOR", raising=False)
     monkeypatch.setenv("TERM", "xterm")
     for name, value in variables.items():
@@ -482,10 +462,9 @@ def test_only_terminals_get_colors(
     assert output.styled("held", "green", stream) == ("\x1b[32mheld\x1b[0m" if colored else "held")
 
 
-def test_characters_that_a_terminal_lacks_are_replaced() -> None:
-    """A file name may be in any script."""
+def test_unencodable_characters_in_output_are_replaced() -> None:
     with PythonProcess(
-        MAIN,
+        CLI_MAIN_CODE,
         "config",
         "--ini",
         "Lizenz-\u00fc\u6f22.ini",
@@ -495,10 +474,18 @@ def test_characters_that_a_terminal_lacks_are_replaced() -> None:
     assert "Lizenz-??.ini" in child.stderr
 
 
-@POSIX
-def test_a_closed_pipe_exits_with_1_and_no_message(triad: FakeTriad) -> None:
+@needs_signals
+def test_closed_stdout_pipe_exits_silently_with_1(triad: FakeTriad) -> None:
     """As in ``palclient status | head -0``."""
-    command = [sys.executable, "-c", MAIN, "status", "--servers", triad.servername, "--json"]
+    command = [
+        sys.executable,
+        "-c",
+        CLI_MAIN_CODE,
+        "status",
+        "--servers",
+        triad.servername,
+        "--json",
+    ]
     reader, writer = os.pipe()
     os.close(reader)
     with subprocess.Popen(
@@ -510,12 +497,11 @@ def test_a_closed_pipe_exits_with_1_and_no_message(triad: FakeTriad) -> None:
         assert process.wait(WAIT_TIMEOUT_S) == 1
 
 
-@POSIX
-def test_ctrl_c_exits_with_130_and_one_word() -> None:
-    """API, exit codes; no traceback."""
+@needs_signals
+def test_ctrl_c_exits_with_130_without_traceback() -> None:
     with faulty_servers.StubServer(faulty_servers.never_responds) as server:
         with PythonProcess(
-            MAIN, "status", "--servers", f"{server.port}@127.0.0.1", "--timeout", "60"
+            CLI_MAIN_CODE, "status", "--servers", f"{server.port}@127.0.0.1", "--timeout", "60"
         ) as child:
             assert server.request_received.wait(WAIT_TIMEOUT_S)
             child.process.send_signal(signal.SIGINT)
@@ -526,7 +512,7 @@ def test_ctrl_c_exits_with_130_and_one_word() -> None:
 # --- the demo -------------------------------------------------------------------------------------
 
 
-BROWSER = """#!{python}
+STUB_BROWSER_SCRIPT = """#!{python}
 import sys
 from pathlib import Path
 from urllib.request import urlopen
@@ -537,35 +523,41 @@ with urlopen(sys.argv[1] + "control/events") as events:
 
 
 @pytest.mark.long
-def test_the_demo_keeps_every_promise(tmp_path: Path) -> None:
-    """API, the command line: exit code 0 only if every promise held.
+def test_demo_passes_all_its_checks_and_opens_browser(tmp_path: Path) -> None:
+    """The failover demo reports each check as a "promise", which is "kept" if it passes.
 
-    The number of promises is checked against the steps. With ``--page`` it waits for the browser,
-    and ends by itself without a terminal.
+    With ``--page`` it waits for the browser, and exits automatically if there is no terminal.
     """
     browser = tmp_path / "browser"
-    browser.write_text(BROWSER.format(python=sys.executable, seen=str(tmp_path / "seen")), "utf-8")
+    browser.write_text(
+        STUB_BROWSER_SCRIPT.format(python=sys.executable, seen=str(tmp_path / "seen")), "utf-8"
+    )
     browser.chmod(0o700)
-    page = [] if sys.platform == "win32" else ["--page"]  # there the system opens its browser
-    # With its own heartbeat the seat is lost if this machine stalls for half a second.
-    calm = (
+    # Windows would open its real browser.
+    page_flags = [] if sys.platform == "win32" else ["--page"]
+    # With the demo's default heartbeat, a stall of half a second would lose the seat.
+    set_heartbeat_code = (
         "import fakeserver, functools\n"
         f"fakeserver.FakeTriad = functools.partial(fakeserver.FakeTriad,"
         f" heartbeat_s={FAST_HEARTBEAT_S})\n"
     )
     with PythonProcess(
-        calm + MAIN, "demo", "--json", *page, environment={"BROWSER": str(browser)}
+        set_heartbeat_code + CLI_MAIN_CODE,
+        "demo",
+        "--json",
+        *page_flags,
+        environment={"BROWSER": str(browser)},
     ) as child:
         assert child.wait_for_exit(2 * WAIT_TIMEOUT_S) == 0, child.stdout_lines
-    if page:
+    if page_flags:
         assert re.fullmatch(r"Page: http://127\.0\.0\.1:\d+/\n", child.stderr)
         assert '"master": "primary"' in (tmp_path / "seen").read_text("utf-8")
-    printed = json.loads("\n".join(child.stdout_lines))
-    promises = [step for step in printed["steps"] if "promise" in step]
-    assert printed["kept"] is True
+    report = json.loads("\n".join(child.stdout_lines))
+    promises = [step for step in report["steps"] if "promise" in step]
+    assert report["kept"] is True
     assert len(promises) == 18
     assert all(step["kept"] is True for step in promises)
-    story = " ".join(step["step"] for step in printed["steps"] if "step" in step)
+    step_text = " ".join(step["step"] for step in report["steps"] if "step" in step)
     for word in (
         "SERVERNAME=",
         "checked out",
@@ -574,46 +566,46 @@ def test_the_demo_keeps_every_promise(tmp_path: Path) -> None:
         "SIGSTOP",
         "returned",
     ):
-        assert word in story
-    times = [step["at_ms"] for step in printed["steps"]]
+        assert word in step_text
+    times = [step["at_ms"] for step in report["steps"]]
     assert times == sorted(times)
 
 
-ENDS = (
+EXIT_CODES_BY_SIGNAL = (
     {signal.SIGINT: 130, signal.SIGTERM: -signal.SIGTERM, signal.SIGKILL: -signal.SIGKILL}
     if sys.platform != "win32"
     else {}
 )
 
 
-@POSIX
+@needs_signals
 @pytest.mark.slow
-@pytest.mark.parametrize("moment", ["primary killed", "primary frozen"])
-def test_an_interrupted_demo_leaves_no_process_behind(moment: str, tmp_path: Path) -> None:
-    """Not even a frozen primary, whatever signal ends the demo."""
+@pytest.mark.parametrize("trigger_line", ["primary killed", "primary frozen"])
+def test_interrupted_demo_leaves_no_server_running(trigger_line: str, tmp_path: Path) -> None:
+    """This includes a server that the demo has suspended with SIGSTOP."""
 
-    def end_by(number: signal.Signals) -> None:
-        folder = tmp_path / number.name
-        folder.mkdir()
-        with PythonProcess(MAIN, "demo", environment={"TMPDIR": str(folder)}) as child:
+    def interrupt_demo(signum: signal.Signals) -> None:
+        directory = tmp_path / signum.name
+        directory.mkdir()
+        with PythonProcess(CLI_MAIN_CODE, "demo", environment={"TMPDIR": str(directory)}) as child:
             servername = child.wait_for_line("SERVERNAME=").partition("SERVERNAME=")[2]
-            child.wait_for_line(moment)
-            child.process.send_signal(number)
-            assert child.wait_for_exit() == ENDS[number]
+            child.wait_for_line(trigger_line)
+            child.process.send_signal(signum)
+            assert child.wait_for_exit() == EXIT_CODES_BY_SIGNAL[signum]
         assert "Traceback" not in child.stderr
         ports = [int(entry.partition("@")[0]) for entry in servername.split(",")]
         wait_until(
-            lambda: all(map(is_free, ports)), f"nobody has any of {ports} after {number.name}"
+            lambda: all(map(is_port_free, ports)), f"nobody has any of {ports} after {signum.name}"
         )
-        if number == signal.SIGINT:
-            assert list(folder.iterdir()) == []
+        if signum == signal.SIGINT:
+            assert list(directory.iterdir()) == []
 
-    with ThreadPoolExecutor(len(ENDS)) as threads:
-        list(threads.map(end_by, ENDS))
+    with ThreadPoolExecutor(len(EXIT_CODES_BY_SIGNAL)) as executor:
+        list(executor.map(interrupt_demo, EXIT_CODES_BY_SIGNAL))
 
 
-def is_free(port: int) -> bool:
-    """Return whether no process, frozen or not, listens at ``port``."""
+def is_port_free(port: int) -> bool:
+    """Return whether no process, even a suspended one, listens on ``port``."""
     with socket.socket() as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:

@@ -1,4 +1,4 @@
-"""``doctor``: the first check that fails names the fault."""
+"""``palclient doctor``: the first failed check identifies the fault."""
 
 from __future__ import annotations
 
@@ -30,52 +30,54 @@ from tests.support.stubs import faulty_servers
 
 pytestmark = pytest.mark.real
 
-Play = Callable[[FakeTriad], None]
+FaultInjector = Callable[[FakeTriad], None]
 
-# With the nodes in this process a frozen one takes the whole time for the status: two fifths.
+# A frozen in-process node uses up the whole status budget, which is two fifths of this.
 TIMEOUT_S = 2.0
 
 
 @pytest.fixture(scope="module")
-def running() -> Iterator[FakeTriad]:
-    """A triad for all tests."""
+def shared_triad() -> Iterator[FakeTriad]:
+    """A fake triad with three seats of X, shared by the module's tests."""
     with FakeTriad(features={"X": 3}, in_process=True, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         yield triad
 
 
 @pytest.fixture
-def triad(running: FakeTriad) -> FakeTriad:
-    """The same triad as if it had just started."""
-    running.reset()
-    running.wait_until_serving(WAIT_TIMEOUT_S)
-    return running
+def triad(shared_triad: FakeTriad) -> FakeTriad:
+    """The shared fake triad, with all faults and checkouts cleared."""
+    shared_triad.reset()
+    shared_triad.wait_until_serving(WAIT_TIMEOUT_S)
+    return shared_triad
 
 
 @pytest.fixture(autouse=True)
 def no_settings(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Remove the variables that name license servers."""
+    """Unset the environment variables that configure license servers."""
     for name in list(os.environ):
         if name.startswith("PALCLIENT_") or name.endswith("LICENSE_FILE"):
             monkeypatch.delenv(name)
 
 
-def first(diagnosis: Diagnosis) -> tuple[str, str]:
-    """Return code and reason of the first failure."""
-    check = diagnosis.first_failure
-    assert check is not None, str(diagnosis)
-    assert check.advice
-    has_seat = any(each.name == "seat" and each.verdict is Verdict.OK for each in diagnosis.checks)
-    wanted = "This computer can get a seat" if has_seat else "Fix this first"
-    assert diagnosis.conclusion.startswith(wanted)
-    assert diagnosis.conclusion.endswith(f": {check.code}, {check.name}.")
-    return check.code, check.reason
+def first_failure(diagnosis: Diagnosis) -> tuple[str, str]:
+    """Return the first failed check's code and reason, and assert that the conclusion cites it."""
+    failure = diagnosis.first_failure
+    assert failure is not None, str(diagnosis)
+    assert failure.advice
+    has_seat = any(
+        check.name == "seat" and check.verdict is Verdict.OK for check in diagnosis.checks
+    )
+    expected_prefix = "This computer can get a seat" if has_seat else "Fix this first"
+    assert diagnosis.conclusion.startswith(expected_prefix)
+    assert diagnosis.conclusion.endswith(f": {failure.code}, {failure.name}.")
+    return failure.code, failure.reason
 
 
-def test_a_healthy_triad_passes_every_check(triad: FakeTriad) -> None:
-    """What a plain triad lacks is skipped, and no warning."""
-    steps: list[tuple[int, int]] = []
+def test_healthy_triad_passes_all_applicable_checks(triad: FakeTriad) -> None:
+    progress: list[tuple[int, int]] = []
     diagnosis = doctor(
-        servers=triad.servername, on_progress=lambda done, known: steps.append((done, known))
+        servers=triad.servername,
+        on_progress=lambda completed, total: progress.append((completed, total)),
     )
     assert diagnosis.is_healthy
     assert diagnosis.conclusion == "No failure."
@@ -84,7 +86,7 @@ def test_a_healthy_triad_passes_every_check(triad: FakeTriad) -> None:
     assert [check.code for check in diagnosis.checks] == [
         f"PAL-D{number:02}" for number in range(1, len(CHECKS) + 1)
     ]
-    assert steps[-1] == (5, 5)
+    assert progress[-1] == (5, 5)
     assert triad.usage()["features"][0]["in_use"] == 0
 
 
@@ -95,73 +97,91 @@ def isolate_all(triad: FakeTriad) -> None:
 
 
 def kill_all(triad: FakeTriad) -> None:
-    """Leave no node."""
     for node in triad.nodes:
         node.kill()
 
 
 def delay_all(triad: FakeTriad) -> None:
-    """Let each answer take longer than it should."""
+    """Add enough latency to every node for ``doctor`` to report it as slow."""
     for node in triad.nodes:
         node.latency(0.55, clients_only=True)
 
 
-FAULTS: dict[str, tuple[Play, str, str]] = {
-    "a node is killed": (lambda t: t.secondary.kill(), "PAL-D04", "refused"),
+FAULTS: dict[str, tuple[FaultInjector, str, str]] = {
+    "a node is killed": (lambda triad: triad.secondary.kill(), "PAL-D04", "refused"),
     "all nodes are killed": (kill_all, "PAL-D04", "refused"),
-    "a node is frozen": (lambda t: t.tertiary.pause(), "PAL-D06", "silent"),
-    "answers drip": (lambda t: t.secondary.slicer(), "PAL-D06", "silent"),
+    "a node is frozen": (lambda triad: triad.tertiary.pause(), "PAL-D06", "silent"),
+    "answers drip": (lambda triad: triad.secondary.slicer(), "PAL-D06", "silent"),
     "answers are late": (delay_all, "PAL-D06", "slow"),
-    "answers are cut off": (lambda t: t.secondary.limit_data(), "PAL-D06", "cut-off"),
-    "a mail server has the port": (lambda t: t.secondary.garbage(), "PAL-D06", "other-service"),
-    "a proxy answers": (lambda t: t.primary.garbage("not_json"), "PAL-D06", "other-service"),
-    "a node has another version": (lambda t: t.tertiary.wrong_version(), "PAL-D06", "refuses"),
-    "a node is cut off": (lambda t: t.isolate("tertiary"), "PAL-D11", "no-quorum"),
+    "answers are cut off": (lambda triad: triad.secondary.limit_data(), "PAL-D06", "cut-off"),
+    "a mail server has the port": (
+        lambda triad: triad.secondary.garbage(),
+        "PAL-D06",
+        "other-service",
+    ),
+    "a proxy answers": (
+        lambda triad: triad.primary.garbage("not_json"),
+        "PAL-D06",
+        "other-service",
+    ),
+    "a node has another version": (
+        lambda triad: triad.tertiary.wrong_version(),
+        "PAL-D06",
+        "refuses",
+    ),
+    "a node is cut off": (lambda triad: triad.isolate("tertiary"), "PAL-D11", "no-quorum"),
     "all links are cut": (isolate_all, "PAL-D11", "no-quorum"),
-    "a disk is full": (lambda t: t.tertiary.disk_full(), "PAL-D11", "no-quorum"),
-    "an old master is back": (lambda t: t.secondary.stale_master(), "PAL-D12", "two-masters"),
-    "the master has too much to do": (lambda t: t.primary.overloaded(), "PAL-D14", "overloaded"),
-    "all seats are taken": (lambda t: t.fill("X"), "PAL-D14", "full"),
-    "the license has expired": (lambda t: t.expire("X"), "PAL-D15", "expired"),
-    "a reply is lost": (lambda t: t.primary.lose_reply(9), "PAL-D15", "no-seat"),
+    "a disk is full": (lambda triad: triad.tertiary.disk_full(), "PAL-D11", "no-quorum"),
+    "an old master is back": (
+        lambda triad: triad.secondary.stale_master(),
+        "PAL-D12",
+        "two-masters",
+    ),
+    "the master has too much to do": (
+        lambda triad: triad.primary.overloaded(),
+        "PAL-D14",
+        "overloaded",
+    ),
+    "all seats are taken": (lambda triad: triad.fill("X"), "PAL-D14", "full"),
+    "the license has expired": (lambda triad: triad.expire("X"), "PAL-D15", "expired"),
+    "a reply is lost": (lambda triad: triad.primary.lose_reply(9), "PAL-D15", "no-seat"),
 }
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_the_first_failure_names_the_fault(fault: str, triad: FakeTriad) -> None:
-    """An unknown fault, and `doctor` alone."""
-    play, code, reason = FAULTS[fault]
-    play(triad)
+def test_first_failed_check_identifies_injected_fault(fault: str, triad: FakeTriad) -> None:
+    inject_fault, code, reason = FAULTS[fault]
+    inject_fault(triad)
     if reason == "no-quorum":
         # A node notices after the failover time.
-        nodes = triad.nodes if play is isolate_all else [triad.tertiary]
+        nodes = triad.nodes if inject_fault is isolate_all else [triad.tertiary]
         wait_until(lambda: all(node.state == "no_quorum" for node in nodes), fault)
     timeout_s = WAIT_TIMEOUT_S if reason == "refused" else TIMEOUT_S  # Windows takes 2 s to refuse
-    assert first(doctor(servers=triad.servername, timeout=timeout_s)) == (code, reason)
+    assert first_failure(doctor(servers=triad.servername, timeout=timeout_s)) == (code, reason)
 
 
-def test_two_servers_that_do_not_reach_each_other_are_named(triad: FakeTriad) -> None:
-    """Seats can be had, so this is a warning; one more loss would end the triad."""
+def test_partition_between_standbys_warns_and_names_both(triad: FakeTriad) -> None:
+    """Seats are still available, but one more failure could break the quorum."""
     triad.partition("secondary", "tertiary")
     with Client(triad.servername) as client:
         wait_until(lambda: bool(compare_links(client.status().nodes)), "the nodes notice")
     diagnosis = doctor(servers=triad.servername)
     assert diagnosis.is_healthy
-    [quorum] = [check for check in diagnosis.checks if check.verdict is Verdict.WARNING]
-    assert quorum.code == "PAL-D11"
-    assert quorum.reason == "cut-link"
+    [quorum_check] = [check for check in diagnosis.checks if check.verdict is Verdict.WARNING]
+    assert quorum_check.code == "PAL-D11"
+    assert quorum_check.reason == "cut-link"
     assert {str(triad.secondary.endpoint), str(triad.tertiary.endpoint)} <= set(
-        quorum.found.replace(",", "").split()
+        quorum_check.found.replace(",", "").split()
     )
 
 
-def test_a_server_without_a_quorum_is_asked_why(triad: FakeTriad) -> None:
-    """Its status does not tell that its disk is full."""
+def test_doctor_reports_full_disk_as_cause_of_lost_quorum(triad: FakeTriad) -> None:
+    """The node's status omits the cause, so ``doctor`` needs another request to find it."""
     triad.tertiary.disk_full()
     assert "node's disk is full" in str(doctor(servers=triad.servername))
 
 
-CONFIGURATIONS: dict[str, tuple[str, str, str]] = {
+WRONG_SERVERNAMES: dict[str, tuple[str, str, str]] = {
     "semicolons": ("{p};{s};{t}", "PAL-D01", "invalid"),
     "an unknown name": ("{p},{s},27000@nowhere.invalid", "PAL-D03", "other-name"),
     "a wrong port": ("{p},9@127.0.0.1,{t}", "PAL-D04", "other-name"),
@@ -170,50 +190,54 @@ CONFIGURATIONS: dict[str, tuple[str, str, str]] = {
 }
 
 
-@pytest.mark.parametrize("mistake", CONFIGURATIONS)
-def test_the_first_failure_names_a_wrong_servername(mistake: str, triad: FakeTriad) -> None:
-    text, code, reason = CONFIGURATIONS[mistake]
-    p, s, t = (node.endpoint for node in triad.nodes)
-    servers = text.format(p=p, s=s, t=t, alias=p.replace("127.0.0.1", "localhost"))
+@pytest.mark.parametrize("mistake", WRONG_SERVERNAMES)
+def test_first_failed_check_identifies_servername_mistake(mistake: str, triad: FakeTriad) -> None:
+    template, code, reason = WRONG_SERVERNAMES[mistake]
+    primary, secondary, tertiary = (node.endpoint for node in triad.nodes)
+    servers = template.format(
+        p=primary, s=secondary, t=tertiary, alias=primary.replace("127.0.0.1", "localhost")
+    )
     diagnosis = doctor(servers=servers, timeout=TIMEOUT_S)
-    assert first(diagnosis) == (code, reason)
+    assert first_failure(diagnosis) == (code, reason)
 
 
-def test_a_wrong_order_is_a_warning(triad: FakeTriad) -> None:
-    """Seats can be had."""
-    p, s, t = (node.endpoint for node in triad.nodes)
-    diagnosis = doctor(servers=f"{s},{p},{t}")
+def test_wrong_server_order_is_only_warning(triad: FakeTriad) -> None:
+    primary, secondary, tertiary = (node.endpoint for node in triad.nodes)
+    diagnosis = doctor(servers=f"{secondary},{primary},{tertiary}")
     assert diagnosis.is_healthy
-    warnings = [each for each in diagnosis.checks if each.verdict is Verdict.WARNING]
-    assert [(each.code, each.reason) for each in warnings] == [("PAL-D08", "wrong-place")]
+    warnings = [check for check in diagnosis.checks if check.verdict is Verdict.WARNING]
+    assert [(check.code, check.reason) for check in warnings] == [("PAL-D08", "wrong-place")]
 
 
-def test_servers_without_tls_fail_that_check(triad: FakeTriad, tmp_path: Path) -> None:
-    """A configuration with TLS, and servers without."""
+def test_tls_check_fails_if_client_requires_tls_and_servers_lack_it(
+    triad: FakeTriad, tmp_path: Path
+) -> None:
     ini = triad.write_ini(tmp_path / "x.ini")
     ini.write_text(f"{ini.read_text()}TLS=yes\n")
-    assert first(doctor(ini=ini, timeout=TIMEOUT_S))[0] == "PAL-D05"
+    assert first_failure(doctor(ini=ini, timeout=TIMEOUT_S))[0] == "PAL-D05"
 
 
-def test_a_triad_with_tls_and_signatures(tmp_path: Path) -> None:
-    """No check is skipped but that of the license file, and a frozen node is no closed port."""
+def test_doctor_diagnoses_triad_with_tls_and_signatures(tmp_path: Path) -> None:
     with FakeTriad(
         features={"X": 3}, in_process=True, tls=True, signed=True, heartbeat_s=SLOW_HEARTBEAT_S
     ) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         ini, keys = triad.write_ini(tmp_path / "x.ini"), triad.publisher_keys
         checks = doctor(ini=ini, publisher_keys=keys).checks
-        assert [each.name for each in checks if each.verdict is not Verdict.OK] == ["license file"]
-        others = doctor(ini=ini, publisher_keys=["ab" * 32], timeout=TIMEOUT_S)
-        assert first(others) == ("PAL-D07", "not-signed")
+        assert [check.name for check in checks if check.verdict is not Verdict.OK] == [
+            "license file"
+        ]
+        wrong_key_diagnosis = doctor(ini=ini, publisher_keys=["ab" * 32], timeout=TIMEOUT_S)
+        assert first_failure(wrong_key_diagnosis) == ("PAL-D07", "not-signed")
+        # A frozen node must be reported as unresponsive, not as a closed port.
         triad.tertiary.pause()
-        frozen = doctor(ini=ini, publisher_keys=keys, timeout=TIMEOUT_S)
-        assert first(frozen) == ("PAL-D06", "silent")
+        frozen_diagnosis = doctor(ini=ini, publisher_keys=keys, timeout=TIMEOUT_S)
+        assert first_failure(frozen_diagnosis) == ("PAL-D06", "silent")
 
 
-def test_a_server_without_a_quorum_is_asked_over_tls(tmp_path: Path, monkeypatch) -> None:
+def test_doctor_queries_cause_of_lost_quorum_over_tls(tmp_path: Path, monkeypatch) -> None:
     """The TLS settings of the INI file apply to every request."""
-    # A server that answered slowly is not asked.
+    # The query is skipped for a server that responded slowly, as on a busy machine.
     monkeypatch.setattr("palclient.diagnosis.collector.FAST_RESPONSE_S", WAIT_TIMEOUT_S)
     with FakeTriad(
         features={"X": 3}, in_process=True, tls=True, heartbeat_s=SLOW_HEARTBEAT_S
@@ -224,27 +248,25 @@ def test_a_server_without_a_quorum_is_asked_over_tls(tmp_path: Path, monkeypatch
         wait_until(lambda: "node's disk is full" in str(doctor(ini=ini)), "it gives a reason")
 
 
-def test_a_server_without_a_port_was_searched_on_ten() -> None:
-    """N2: the message says which."""
+def test_unreachable_server_without_port_reports_default_port_range() -> None:
     diagnosis = doctor(servers="@127.0.0.4", timeout=TIMEOUT_S)
-    assert first(diagnosis)[0] == "PAL-D04"
+    assert first_failure(diagnosis)[0] == "PAL-D04"
     assert "127.0.0.4, each port from 27000 to 27009: " in str(diagnosis)
 
 
-def test_what_outranks_the_ini_file_is_a_warning(
+def test_lm_license_file_warns_only_if_it_names_other_servers(
     triad: FakeTriad, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """I5: unless it names the same servers."""
     for value, verdict in ((triad.servername, Verdict.OK), ("27000@old", Verdict.WARNING)):
         monkeypatch.setenv("LM_LICENSE_FILE", value)
         checks = doctor(servers=triad.servername).checks
+        # The second check looks for conflicting settings.
         assert checks[1].verdict is verdict
 
 
-def test_an_ini_file_that_a_variable_overrides_is_a_warning(
+def test_doctor_reports_ini_file_overridden_by_environment_variable(
     triad: FakeTriad, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """I4: somebody has edited it, and nothing has changed."""
     ini = tmp_path / "x.ini"
     ini.write_text("[L]\nSERVERNAME=27000@new\n")
     monkeypatch.setenv("PALCLIENT_INI", str(ini))
@@ -253,23 +275,23 @@ def test_an_ini_file_that_a_variable_overrides_is_a_warning(
     assert check.verdict == Verdict.WARNING
     assert check.reason == "overridden"
     assert f"SERVERNAME=27000@new in {ini}: variable PALCLIENT_SERVERNAME overrides" in check.found
+    # If the overriding servers do not work, the warning becomes the first failure.
     monkeypatch.setenv("PALCLIENT_SERVERNAME", "27000@old.invalid")
-    assert first(doctor()) == ("PAL-D02", "hidden")
+    assert first_failure(doctor()) == ("PAL-D02", "hidden")
 
 
-def test_an_excluded_user_is_sent_to_the_options_file(tmp_path: Path) -> None:
-    """Another user may be let in, so whoever runs this may not see the problem."""
+def test_doctor_reports_user_excluded_by_options_file(tmp_path: Path) -> None:
     (tmp_path / "x.opt").write_text(f"EXCLUDE X USER {getuser()}\n")
     options = tmp_path / "x.opt"
     with FakeTriad(
         features={"X": 1}, options_file=options, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S
     ) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
-        assert first(doctor(servers=triad.servername)) == ("PAL-D15", "excluded")
+        assert first_failure(doctor(servers=triad.servername)) == ("PAL-D15", "excluded")
 
 
-def test_the_license_file_is_compared_with_servername(triad: FakeTriad, tmp_path: Path) -> None:
-    """Also of servers that do not answer."""
+def test_doctor_compares_license_file_with_servername(triad: FakeTriad, tmp_path: Path) -> None:
+    """The comparison also works if the servers are unreachable."""
     path = triad.write_license(tmp_path / "x.lic")
     diagnosis = doctor(servers=triad.servername, license_file=path)
     assert diagnosis.is_healthy
@@ -283,7 +305,7 @@ def test_the_license_file_is_compared_with_servername(triad: FakeTriad, tmp_path
 
 # --- FLEXnet --------------------------------------------------------------------------------------
 
-REPORT = """\
+LMSTAT_TEMPLATE = """\
 License server status: {servers}
     License file(s) on lic1: /opt/x.lic:
 lic1: license server UP (MASTER) v11.19.0
@@ -297,7 +319,7 @@ Users of CAD:  (Total of 2 licenses issued;  Total of {used} licenses in use)
 
 
 @pytest.mark.parametrize(
-    "change, code",
+    "overrides, expected_code",
     [
         ({}, None),
         ({"daemon": "The desired vendor daemon is down. (-97,121)"}, "PAL-D11"),
@@ -306,13 +328,20 @@ Users of CAD:  (Total of 2 licenses issued;  Total of {used} licenses in use)
     ],
     ids=["healthy", "vendor daemon down", "server down", "full"],
 )
-def test_flexnet_servers_are_judged_by_lmstat(
-    change: dict[str, str], code: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_flexnet_servers_are_diagnosed_from_lmstat_output(
+    overrides: dict[str, str],
+    expected_code: str | None,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """From a file, and from `lmutil` on the PATH."""
-    facts = {"third": "license server UP v11.19.0", "daemon": "UP v11.19.0", "used": "0"} | change
+    """The output comes from a file, or from running ``lmutil`` if it is on the PATH."""
+    fields = {
+        "third": "license server UP v11.19.0",
+        "daemon": "UP v11.19.0",
+        "used": "0",
+    } | overrides
     path = tmp_path / "lmstat.txt"
-    path.write_text(REPORT.format(servers="27000@lic1,27000@lic2,27000@lic3", **facts))
+    path.write_text(LMSTAT_TEMPLATE.format(servers="27000@lic1,27000@lic2,27000@lic3", **fields))
     with ExitStack() as stack:
         ports = [
             stack.enter_context(
@@ -321,108 +350,109 @@ def test_flexnet_servers_are_judged_by_lmstat(
             for _ in range(3)
         ]
         servers = ",".join(f"{port}@127.0.0.1" for port in ports)
-        found = [doctor(servers=servers, lmstat=path, timeout=TIMEOUT_S)]
+        diagnoses = [doctor(servers=servers, lmstat=path, timeout=TIMEOUT_S)]
         if sys.platform != "win32":
-            program = tmp_path / "lmutil"
-            program.write_text(f"#!/bin/sh\ncat '{path}'\n")
-            program.chmod(0o755)
+            lmutil = tmp_path / "lmutil"
+            lmutil.write_text(f"#!/bin/sh\ncat '{path}'\n")
+            lmutil.chmod(0o755)
             monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-            found.append(doctor(servers=servers, timeout=TIMEOUT_S))
-    for diagnosis in found:
+            diagnoses.append(doctor(servers=servers, timeout=TIMEOUT_S))
+    for diagnosis in diagnoses:
         failure = diagnosis.first_failure
-        assert (failure and failure.code) == code, str(diagnosis)
+        assert (failure and failure.code) == expected_code, str(diagnosis)
         assert "seat: these are FLEXnet servers" in str(diagnosis)
 
 
-def test_an_lmutil_that_cannot_start_is_like_none(
+def test_doctor_ignores_lmutil_that_cannot_start(
     triad: FakeTriad, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It may be for another processor, or need a loader that is not installed."""
+    """It may be built for another processor, or need a loader that is not installed."""
     (tmp_path / "lmutil").write_text("#!/no/such/loader\n")
     (tmp_path / "lmutil").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     assert doctor(servers=triad.servername).facts.grant is not None
 
 
-# --- time, files ----------------------------------------------------------------------------------
+# --- timeouts and support bundles -----------------------------------------------------------------
 
 
-class DeadShare:
-    """A path whose file system does not answer until the test is over."""
+class BlockingPath:
+    """A path that blocks like an unreachable network share, until ``unblocked`` is set."""
 
     def __init__(self) -> None:
-        self.is_back = threading.Event()
+        self.unblocked = threading.Event()
 
     def __fspath__(self) -> str:
-        self.is_back.wait()
+        """Block like a file on an unreachable network share."""
+        self.unblocked.wait()
         return "none"
 
 
-def test_a_file_that_blocks_for_ever_does_not_block_the_diagnosis() -> None:
-    """At most 5 s with any fault."""
-    path = DeadShare()
+def test_doctor_times_out_if_reading_license_file_blocks() -> None:
+    path = BlockingPath()
     try:
         diagnosis = doctor(servers="27000@a.invalid", license_file=path, timeout=0.1)
     finally:
-        path.is_back.set()
-    assert first(diagnosis) == ("PAL-D01", "invalid")
+        path.unblocked.set()
+    assert first_failure(diagnosis) == ("PAL-D01", "invalid")
     assert "ports: timed out" in str(diagnosis)
 
 
-def test_a_diagnosis_whose_time_ran_out_is_not_healthy(triad: FakeTriad) -> None:
-    """Neither before nor after the servers have told their status."""
+def test_timed_out_diagnosis_is_not_healthy(triad: FakeTriad) -> None:
+    """This holds whether or not the servers' status arrived before the timeout."""
     facts = replace(doctor(servers=triad.servername).facts, is_complete=False, grant=None, usage=())
-    for known in (facts, replace(facts, status=None)):
-        diagnosis = Diagnosis(checks=run_checks(known))
+    for partial_facts in (facts, replace(facts, status=None)):
+        diagnosis = Diagnosis(checks=run_checks(partial_facts))
         assert "features: timed out" in str(diagnosis)
         assert "late" in {check.reason for check in diagnosis.checks}
         assert not diagnosis.is_healthy
 
 
-def bundled(diagnosis: Diagnosis, folder: Path, *, redact: bool) -> str:
-    """Return all text of a bundle."""
-    diagnosis.save(folder / "bundle.zip", redact=redact)
-    with zipfile.ZipFile(folder / "bundle.zip") as file:
+def bundle_text(diagnosis: Diagnosis, directory: Path, *, redact: bool) -> str:
+    """Save a support bundle, and return the text of all its files."""
+    diagnosis.save(directory / "bundle.zip", redact=redact)
+    with zipfile.ZipFile(directory / "bundle.zip") as file:
         return "\n".join(file.read(name).decode() for name in file.namelist())
 
 
-def test_a_redacted_bundle_quotes_no_file_variable_or_certificate(
+def test_redacted_bundle_omits_names_from_files_environment_and_certificates(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No pattern finds the names in such text."""
+    """Names in free text cannot be recognized by a pattern, so such text must not be quoted."""
     (tmp_path / "x.lic").write_text("SERVER oldhost 001122334455\nstrayword\n")
     monkeypatch.setenv("LM_LICENSE_FILE", "Ann Smith.lic")
     with FakeTriad(
         features={"X": 1}, in_process=True, tls=True, heartbeat_s=SLOW_HEARTBEAT_S
     ) as triad:
         triad.tertiary.other_name()
-        served = doctor(ini=triad.write_ini(tmp_path / "x.ini"), timeout=WAIT_TIMEOUT_S)
+        wrong_certificate_diagnosis = doctor(
+            ini=triad.write_ini(tmp_path / "x.ini"), timeout=WAIT_TIMEOUT_S
+        )
     for diagnosis, names in (
-        (served, ["other.example", "Smith"]),
+        (wrong_certificate_diagnosis, ["other.example", "Smith"]),
         (doctor(servers="9@127.0.0.1", license_file=tmp_path / "x.lic"), ["oldhost", "strayword"]),
         (doctor(servers="27000@lic1 lic2"), ["lic2"]),
     ):
         for redact in (False, True):
-            text = bundled(diagnosis, tmp_path, redact=redact)
+            text = bundle_text(diagnosis, tmp_path, redact=redact)
             assert [name for name in names if name in text] == ([] if redact else names)
             assert diagnosis.conclusion in text
 
 
-def test_a_bundle_has_no_password_of_a_url(tmp_path: Path) -> None:
-    """The message for a wrong SERVERNAME quotes it."""
+def test_bundle_omits_password_in_url(tmp_path: Path) -> None:
+    """The error for an invalid SERVERNAME quotes its value."""
     diagnosis = doctor(servers="https://ann:sesame@lic1:27000")
-    assert "sesame" not in bundled(diagnosis, tmp_path, redact=False)
+    assert "sesame" not in bundle_text(diagnosis, tmp_path, redact=False)
 
 
-def test_the_bundle_has_no_names_and_no_secrets(
+def test_bundle_always_omits_signatures_and_redacts_names_on_request(
     triad: FakeTriad, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """``--redact``."""
-    folder = tmp_path / "Acme Corp"
-    folder.mkdir()
-    ini = triad.write_ini(folder / "Acme Risk.ini")
+    directory = tmp_path / "Acme Corp"
+    directory.mkdir()
+    ini = triad.write_ini(directory / "Acme Risk.ini")
     secrets = ["old.acme.example", 'SIGN="00AA', "7f00"]
-    monkeypatch.setenv("LM_LICENSE_FILE", f"27000@{secrets[0]}:{folder}/x.lic")
+    monkeypatch.setenv("LM_LICENSE_FILE", f"27000@{secrets[0]}:{directory}/x.lic")
     monkeypatch.setenv("ACME_LICENSE_FILE", f'{secrets[1]}{secrets[2]}"')
     for redact in (False, True):
         path = tmp_path / "bundle.zip"
@@ -430,30 +460,30 @@ def test_the_bundle_has_no_names_and_no_secrets(
         with zipfile.ZipFile(path) as file:
             texts = {name: file.read(name).decode() for name in file.namelist()}
         assert set(texts) == {"diagnosis.txt", "diagnosis.json", "servers.json", "system.json"}
-        everything = "\n".join(texts.values())
-        assert "PAL-D16" in everything
-        assert secrets[2] not in everything
+        all_text = "\n".join(texts.values())
+        assert "PAL-D16" in all_text
+        assert secrets[2] not in all_text
         names = ["acme.example", "Acme Corp", "Acme Risk", "127.0.0.1", str(tmp_path)]
         names += [name for name in (socket.gethostname(), getuser()) if name != "root"]
-        assert [name in everything for name in names[:5]] == [not redact] * 5
+        assert [name in all_text for name in names[:5]] == [not redact] * 5
         if redact:
-            assert not [name for name in names if name in everything]
-            # The same name is the same word everywhere.
+            assert not [name for name in names if name in all_text]
+            # A name gets the same placeholder in every file.
             nodes = json.loads(texts["servers.json"])["nodes"]
             assert len({node["endpoint"].partition("@")[2] for node in nodes}) == 1
             assert nodes[0]["endpoint"].partition("@")[2] in texts["diagnosis.txt"]
 
 
-def test_the_command_prints_text_or_json(
+def test_doctor_command_prints_text_or_json(
     triad: FakeTriad, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """API, the command line."""
     command = ["doctor", "--servers", triad.servername, "--feature", "X"]
     assert cli.main(command) == 0
-    printed = capsys.readouterr()
-    assert printed.out.startswith("PAL-D01 ok       configuration: SERVERNAME=")
-    assert printed.out.endswith("\nNo failure.\n")
-    assert printed.err == ""
+    captured = capsys.readouterr()
+    assert captured.out.startswith("PAL-D01 ok       configuration: SERVERNAME=")
+    assert captured.out.endswith("\nNo failure.\n")
+    assert captured.err == ""
+    # Feature Y is not licensed, so the feature check (PAL-D14) fails.
     path = tmp_path / "x.zip"
     assert cli.main([*command, "--json", "--feature", "Y", "--bundle", str(path)]) == 1
     results = json.loads(capsys.readouterr().out)
@@ -462,5 +492,6 @@ def test_the_command_prints_text_or_json(
     assert path.exists()
     assert cli.main([*command, "--json", "--license", str(tmp_path / "none")]) == 2
     assert json.loads(capsys.readouterr().out)["exit_code"] == 2
+    # --redact requires --bundle.
     with pytest.raises(SystemExit):
         cli.main([*command, "--redact"])

@@ -29,18 +29,18 @@ from tests.support.stubs.scripted_nodes import StubMaster
 
 pytestmark = pytest.mark.real
 
-POSIX = pytest.mark.skipif(
+needs_signals = pytest.mark.skipif(
     sys.platform == "win32", reason="Windows has no signals that one process sends another"
 )
-MAIN = "import sys; from palclient.cli import main; sys.exit(main())"
-SAY_AND_WAIT = "import sys; print('running', flush=True); sys.stdin.readline()"
+CLI_MAIN_CODE = "import sys; from palclient.cli import main; sys.exit(main())"
+WAIT_FOR_INPUT_CODE = "import sys; print('running', flush=True); sys.stdin.readline()"
 # Terminals send SIGINT, batch systems all of them.
 SIGNALS = [
     getattr(signal, name)
     for name in "SIGTERM SIGHUP SIGUSR1 SIGUSR2 SIGXCPU SIGALRM SIGINT".split()
     if hasattr(signal, name)
 ]
-SAY_SIGNALS = f"""
+PRINT_SIGNALS_CODE = f"""
 import os, signal, sys
 # print() fails in a signal handler that has interrupted another print().
 def report(number, frame):
@@ -62,51 +62,50 @@ def triad() -> Iterator[FakeTriad]:
         yield triad
 
 
-def in_use(triad: FakeTriad) -> int:
-    """Return the number of seats in use."""
+def seats_in_use(triad: FakeTriad) -> int:
     return int(triad.usage()["features"][0]["in_use"])
 
 
-def python(program: str) -> list[str]:
-    """Return the arguments that run ``program``."""
+def python_command(program: str) -> list[str]:
+    """Return the trailing arguments that make ``palclient exec`` run Python source code."""
     return ["--", sys.executable, "-c", program]
 
 
-def test_a_seat_is_held_while_the_command_runs_and_its_exit_code_is_passed_on(
+def test_exec_holds_seats_while_command_runs_and_returns_its_exit_code(
     triad: FakeTriad,
 ) -> None:
-    """API, command line: the command keeps its stdin and stdout."""
-    command = python("print('running', flush=True); import sys; sys.exit(int(input()))")
+    command = python_command("print('running', flush=True); import sys; sys.exit(int(input()))")
     with PythonProcess(
-        MAIN, "exec", "X", "--count", "2", "--servers", triad.servername, *command
+        CLI_MAIN_CODE, "exec", "X", "--count", "2", "--servers", triad.servername, *command
     ) as child:
         child.wait_for_line("running")
-        assert in_use(triad) == 2
+        assert seats_in_use(triad) == 2
         child.send_line("41")
         assert child.wait_for_exit() == 41
         assert child.stderr == ""
-        assert in_use(triad) == 0
+        assert seats_in_use(triad) == 0
 
 
 @pytest.mark.parametrize("is_feature_last", [False, True])
-def test_arguments_after_two_hyphens_belong_to_the_command(
+def test_arguments_after_double_dash_are_passed_to_command(
     is_feature_last: bool,  # noqa: FBT001 - a column of the table
     triad: FakeTriad,
     capfd: pytest.CaptureFixture[str],
 ) -> None:
-    """Also options that exec has, and further hyphens as in ``git checkout -- file``."""
-    words = ["--wait", "1", "--json", "--", "--count", "a b"]
-    command = [sys.executable, "-c", "import sys; print(sys.argv[1:])", *words]
-    own = (
+    """This includes exec's own options, and another ``--`` as in ``git checkout -- file``."""
+    arguments = ["--wait", "1", "--json", "--", "--count", "a b"]
+    command = [sys.executable, "-c", "import sys; print(sys.argv[1:])", *arguments]
+    exec_arguments = (
         ["--servers", triad.servername, "X"]
         if is_feature_last
         else ["X", "--servers", triad.servername]
     )
-    assert cli.main(["exec", *own, "--", *command]) == 0
-    assert capfd.readouterr().out == f"{words}{os.linesep}"
+    assert cli.main(["exec", *exec_arguments, "--", *command]) == 0
+    assert capfd.readouterr().out == f"{arguments}{os.linesep}"
 
 
-WRONG: list[tuple[list[str], int, str]] = [
+# 126 and 127 have the same meaning as in a shell.
+FAILURE_CASES: list[tuple[list[str], int, str]] = [
     (["X", "--", "/no/such/program"], 127, "/no/such/program: No such file"),
     (["X", "--", str(Path(__file__).parent)], 126, "Permission denied"),
     (["Y", "--", "true"], 7, "Y"),
@@ -118,17 +117,22 @@ WRONG: list[tuple[list[str], int, str]] = [
 
 
 @pytest.mark.parametrize(
-    "argv, code, message", WRONG, ids=[" ".join(argv[:3]) for argv, _, _ in WRONG]
+    "argv, exit_code, message",
+    FAILURE_CASES,
+    ids=[" ".join(argv[:3]) for argv, _, _ in FAILURE_CASES],
 )
-def test_failures_have_exit_codes_and_leave_no_seat_taken(
-    argv: list[str], code: int, message: str, triad: FakeTriad, capfd: pytest.CaptureFixture[str]
+def test_failed_exec_reports_error_and_leaks_no_seat(
+    argv: list[str],
+    exit_code: int,
+    message: str,
+    triad: FakeTriad,
+    capfd: pytest.CaptureFixture[str],
 ) -> None:
-    """API, exit codes; 126 and 127 are those of a shell."""
-    assert cli.main(["exec", "--servers", triad.servername, *argv]) == code
-    seen = capfd.readouterr()
-    assert message in seen.err
-    assert "Traceback" not in seen.err
-    assert in_use(triad) == 0
+    assert cli.main(["exec", "--servers", triad.servername, *argv]) == exit_code
+    captured = capfd.readouterr()
+    assert message in captured.err
+    assert "Traceback" not in captured.err
+    assert seats_in_use(triad) == 0
 
 
 @pytest.mark.parametrize(
@@ -141,35 +145,39 @@ def test_failures_have_exit_codes_and_leave_no_seat_taken(
         ["X", "--count", "two", "--", "true"],
     ],
 )
-def test_wrong_usage_exits_with_2(argv: list[str], capsys: pytest.CaptureFixture[str]) -> None:
-    """API, exit codes."""
-    with pytest.raises(SystemExit) as ended:
+def test_usage_error_exits_with_2(argv: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit) as exc_info:
         cli.main(["exec", *argv])
-    assert ended.value.code == 2
+    assert exc_info.value.code == 2
     assert "usage: palclient exec" in capsys.readouterr().err
 
 
-@POSIX
-def test_a_signal_during_the_start_of_the_command_is_forwarded(
+@needs_signals
+def test_signal_during_command_startup_is_forwarded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise the seat is returned, and the command runs without one."""
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
 
-        def start(_words: list[str]) -> subprocess.Popen[bytes]:
+        def popen_with_signal(_arguments: list[str]) -> subprocess.Popen[bytes]:
             signal.raise_signal(signal.SIGTERM)
             return process
 
-        monkeypatch.setattr(subprocess, "Popen", start)
+        monkeypatch.setattr(subprocess, "Popen", popen_with_signal)
         with ChildProcess(["cat"]) as command:
             assert command.run() == ExitCode.SIGNALED + signal.SIGTERM
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has process ids for threads")
-def test_a_signal_that_another_thread_receives_is_forwarded(triad: FakeTriad) -> None:
-    """The system may choose any thread. Then no call of the main thread is interrupted."""
+def test_signal_delivered_to_background_thread_is_forwarded(triad: FakeTriad) -> None:
+    """The kernel may pick any thread, in which case the main thread's wait is not interrupted."""
     with PythonProcess(
-        MAIN, "exec", "X", "--servers", triad.servername, *python(SAY_SIGNALS)
+        CLI_MAIN_CODE,
+        "exec",
+        "X",
+        "--servers",
+        triad.servername,
+        *python_command(PRINT_SIGNALS_CODE),
     ) as child:
         child.wait_for_line("running")
         threads = {int(task.name) for task in Path(f"/proc/{child.pid}/task").iterdir()}
@@ -178,160 +186,188 @@ def test_a_signal_that_another_thread_receives_is_forwarded(triad: FakeTriad) ->
             child.wait_for_line("got SIGTERM")
         finally:
             child.send_line()
-        assert child.wait_for_exit() == 7
+        assert child.wait_for_exit() == 7  # The command's normal exit code.
 
 
-@POSIX
-def test_signals_are_forwarded(triad: FakeTriad) -> None:
-    """API: also SIGINT, if no terminal sends it to both."""
+@needs_signals
+def test_signals_are_forwarded_to_command(triad: FakeTriad) -> None:
+    """This includes SIGINT, because there is no terminal to send it to both processes."""
     with PythonProcess(
-        MAIN, "exec", "X", "--servers", triad.servername, *python(SAY_SIGNALS)
+        CLI_MAIN_CODE,
+        "exec",
+        "X",
+        "--servers",
+        triad.servername,
+        *python_command(PRINT_SIGNALS_CODE),
     ) as child:
         child.wait_for_line("running")
-        for number in SIGNALS:
-            child.process.send_signal(number)
-            child.wait_for_line(f"got {number.name}")
-        assert in_use(triad) == 1
+        for signum in SIGNALS:
+            child.process.send_signal(signum)
+            child.wait_for_line(f"got {signum.name}")
+        assert seats_in_use(triad) == 1
         child.send_line()
-        assert child.wait_for_exit() == 7
+        assert child.wait_for_exit() == 7  # The command's normal exit code.
         assert child.stderr == ""
-        assert in_use(triad) == 0
+        assert seats_in_use(triad) == 0
 
 
-def test_a_seat_with_a_short_ttl_is_free_soon_after_a_kill() -> None:
+def test_short_ttl_frees_seat_soon_after_exec_is_killed() -> None:
     """Batch systems kill a job without a warning when its machine fails."""
     with FakeTriad(features={"X": 1}, ttl_s=600, in_process=True) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
-        own = ["exec", "X", "--ttl", "1", "--servers", triad.servername]
-        with PythonProcess(MAIN, *own, *python(SAY_AND_WAIT)) as child:
+        exec_arguments = ["exec", "X", "--ttl", "1", "--servers", triad.servername]
+        with PythonProcess(
+            CLI_MAIN_CODE, *exec_arguments, *python_command(WAIT_FOR_INPUT_CODE)
+        ) as child:
             child.wait_for_line("running")
             child.process.kill()
-            wait_until(lambda: in_use(triad) == 0, "the seat is free")
-            # The command goes on, and would keep the output of `child` open.
+            wait_until(lambda: seats_in_use(triad) == 0, "the seat is free")
+            # Let the orphaned command exit, or it would keep the output pipe open.
             child.send_line()
 
 
-@POSIX
-def test_a_signal_that_ends_the_command_gives_128_and_its_number(triad: FakeTriad) -> None:
-    """As in a shell; the seat is returned."""
+@needs_signals
+def test_command_killed_by_signal_exits_with_128_plus_signal_number(triad: FakeTriad) -> None:
     with PythonProcess(
-        MAIN, "exec", "X", "--servers", triad.servername, *python(SAY_AND_WAIT)
+        CLI_MAIN_CODE,
+        "exec",
+        "X",
+        "--servers",
+        triad.servername,
+        *python_command(WAIT_FOR_INPUT_CODE),
     ) as child:
         child.wait_for_line("running")
         child.process.send_signal(signal.SIGTERM)
         assert child.wait_for_exit() == ExitCode.SIGNALED + signal.SIGTERM
         assert child.stderr == ""
-        assert in_use(triad) == 0
+        assert seats_in_use(triad) == 0
 
 
-@POSIX
+@needs_signals
 @pytest.mark.parametrize(
-    "number", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.slow)]
+    "signum", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.slow)]
 )
-def test_a_signal_while_queued_leaves_the_queue(number: signal.Signals, triad: FakeTriad) -> None:
-    """Before the command has started, a signal ends exec itself."""
+def test_signal_while_queued_cancels_checkout_and_exits(
+    signum: signal.Signals, triad: FakeTriad
+) -> None:
+    """The first process holds both seats, so the second has not started its command yet."""
     with PythonProcess(
-        MAIN, "exec", "X", "--count", "2", "--servers", triad.servername, *python(SAY_AND_WAIT)
+        CLI_MAIN_CODE,
+        "exec",
+        "X",
+        "--count",
+        "2",
+        "--servers",
+        triad.servername,
+        *python_command(WAIT_FOR_INPUT_CODE),
     ) as holder:
         holder.wait_for_line("running")
         with PythonProcess(
-            MAIN, "exec", "X", "--wait", "inf", "--servers", triad.servername, *python(SAY_AND_WAIT)
+            CLI_MAIN_CODE,
+            "exec",
+            "X",
+            "--wait",
+            "inf",
+            "--servers",
+            triad.servername,
+            *python_command(WAIT_FOR_INPUT_CODE),
         ) as child:
             wait_until(lambda: triad.usage()["features"][0]["queued"] == 1, "it stands in line")
-            child.process.send_signal(number)
-            assert child.wait_for_exit() == ExitCode.SIGNALED + number
+            child.process.send_signal(signum)
+            assert child.wait_for_exit() == ExitCode.SIGNALED + signum
             assert "Traceback" not in child.stderr
         assert triad.usage()["features"][0]["queued"] == 0
         holder.send_line()
         assert holder.wait_for_exit() == 0
 
 
-@pytest.mark.parametrize("on_loss, code", [("warn", 3), ("stop", 1)])
-def test_a_loss_is_reported_and_may_end_the_command(on_loss: str, code: int) -> None:
-    """API: ``--on-loss warn|stop``."""
+@pytest.mark.parametrize("on_loss, exit_code", [("warn", 3), ("stop", 1)])
+def test_lost_seat_is_reported_and_on_loss_stop_terminates_command(
+    on_loss: str, exit_code: int
+) -> None:
     master = StubMaster(ttl_s=b"0.6")
     program = "import sys; print('running', flush=True); sys.exit(int(sys.stdin.readline()))"
     with (
         faulty_servers.StubServer(master) as server,
         PythonProcess(
-            MAIN,
+            CLI_MAIN_CODE,
             "exec",
             "X",
             "--on-loss",
             on_loss,
             "--servers",
             f"{server.port}@127.0.0.1",
-            *python(program),
+            *python_command(program),
         ) as child,
     ):
         child.wait_for_line("running")
         master.fault_prefix, master.fault = "/v1/renewals", faulty_servers.StubConnection.reset
         if on_loss == "warn":
-            claims = len(master.request_log)
+            request_count = len(master.request_log)
             wait_until(
-                lambda: any(method == "PUT" for _, method, _ in master.request_log[claims:]),
+                lambda: any(method == "PUT" for _, method, _ in master.request_log[request_count:]),
                 "the seat is claimed again, so it was lost",
             )
             child.send_line("3")
-        assert child.wait_for_exit() == code
+        assert child.wait_for_exit() == exit_code
     assert "palclient: lost the seat for X: no master confirmed it in time" in child.stderr
     assert ("terminating the command" in child.stderr) is (on_loss == "stop")
 
 
 @pytest.mark.parametrize("same_seat", [False, True])
-def test_a_seat_is_held_again_only_after_a_loss(same_seat, capsys) -> None:
-    """A move to a renewal, or from a loan to the pool, is a ``Reacquired`` without a ``Lost``."""
-    listen = make_loss_listener("X", None)
-    moved = Reacquired(lease_id="1", grant=None, same_seat=same_seat)
-    for event in (moved, Lost(lease_id="1", reason="it ran out"), moved, moved):
-        listen(event)
+def test_reacquired_message_is_printed_only_after_loss(same_seat, capsys) -> None:
+    """Switching to another license source emits ``Reacquired`` without a preceding ``Lost``."""
+    listener = make_loss_listener("X", None)
+    reacquired = Reacquired(lease_id="1", grant=None, same_seat=same_seat)
+    for event in (reacquired, Lost(lease_id="1", reason="it ran out"), reacquired, reacquired):
+        listener(event)
     assert capsys.readouterr().err.splitlines() == [
         "palclient: lost the seat for X: it ran out",
         "palclient: reacquired a seat for X",
     ]
 
 
-@POSIX
-def test_a_seat_that_is_lost_while_the_command_starts_ends_it(
+@needs_signals
+def test_seat_lost_during_command_startup_terminates_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """``--on-loss stop``: the listener runs on another thread, and finds no process yet."""
+    """With ``--on-loss stop``, another thread may call stop() before Popen has returned."""
     command = ChildProcess(
         [sys.executable, "-c", f"import time; time.sleep({WAIT_TIMEOUT_S})"], may_stop=True
     )
-    started: list[subprocess.Popen[bytes]] = []
+    processes: list[subprocess.Popen[bytes]] = []
     popen = subprocess.Popen
 
-    def start(words: list[str], **options) -> subprocess.Popen[bytes]:
-        started.append(popen(words, **options))
+    def popen_then_stop(arguments: list[str], **options) -> subprocess.Popen[bytes]:
+        processes.append(popen(arguments, **options))
         command.stop()
-        return started[0]
+        return processes[0]
 
-    monkeypatch.setattr(subprocess, "Popen", start)
+    monkeypatch.setattr(subprocess, "Popen", popen_then_stop)
     assert command.run() == ExitCode.FAILED
-    assert started[0].returncode == -signal.SIGTERM
+    assert processes[0].returncode == -signal.SIGTERM
 
 
-@POSIX
-def test_sigint_is_forwarded_without_a_standard_input(triad: FakeTriad) -> None:
-    """Python sets ``sys.stdin`` to None if the process is started with a closed one."""
-    main = f"import sys; sys.stdin = None; {MAIN}"
+@needs_signals
+def test_sigint_is_forwarded_when_stdin_is_closed(triad: FakeTriad) -> None:
+    """Python sets ``sys.stdin`` to None in that case."""
+    main = f"import sys; sys.stdin = None; {CLI_MAIN_CODE}"
     with PythonProcess(
-        main, "exec", "X", "--servers", triad.servername, *python(SAY_SIGNALS)
+        main, "exec", "X", "--servers", triad.servername, *python_command(PRINT_SIGNALS_CODE)
     ) as child:
         child.wait_for_line("running")
         try:
-            # The second signal comes after the start of the command for certain.
+            # The first signal may arrive during the command's startup; the second cannot.
             for _ in range(2):
                 child.process.send_signal(signal.SIGINT)
                 child.wait_for_line("got SIGINT")
         finally:
             child.send_line()
-        assert child.wait_for_exit() == 7
+        assert child.wait_for_exit() == 7  # The command's normal exit code.
         assert child.stderr == ""
 
 
-ON_A_TERMINAL = """
+CHECK_TERMINAL_IN_PTY_CODE = """
 import os, pty, sys
 from palclient.cli.exec import _shares_terminal
 child, terminal = pty.fork()
@@ -342,27 +378,27 @@ sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 """
 
 
-@POSIX
-def test_a_terminal_is_noticed_although_the_input_is_redirected() -> None:
-    """Otherwise the command gets each Ctrl-C twice."""
-    with PythonProcess(ON_A_TERMINAL) as child:
+@needs_signals
+def test_controlling_terminal_is_detected_when_stdin_is_redirected() -> None:
+    """Otherwise the command would get each Ctrl-C twice: from the terminal and from exec."""
+    with PythonProcess(CHECK_TERMINAL_IN_PTY_CODE) as child:
         assert child.wait_for_exit() == 0, child.stderr
 
 
-def test_a_version_a_publisher_and_a_borrowed_seat_can_be_asked_for(tmp_path, monkeypatch):
+def test_exec_honors_version_publisher_key_and_offline_options(tmp_path, monkeypatch):
     for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
     with ServerProcess(tmp_path) as server:
         server.start()
 
-        def run(*flags):
+        def run_exec(*flags):
             servers = ["--servers", server.servername]
             return cli.main(["exec", *servers, *flags, "F", "--", sys.executable, "-c", ""])
 
-        assert run("--version", "1.0") == 0
-        assert run("--version", "2.0") == ExitCode.DENIED
-        assert run("--publisher-key", "ab" * 32, "--timeout", "0") == ExitCode.UNREACHABLE
+        assert run_exec("--version", "1.0") == 0
+        assert run_exec("--version", "2.0") == ExitCode.DENIED
+        assert run_exec("--publisher-key", "ab" * 32, "--timeout", "0") == ExitCode.UNREACHABLE
         assert cli.main(["borrow", "--servers", server.servername, "F", "--for", "1h"]) == 0
         server.kill()
-        assert run("--offline", "prefer", "--timeout", "3600") == 0
-        assert run("--offline", "never", "--timeout", "0") == ExitCode.UNREACHABLE
+        assert run_exec("--offline", "prefer", "--timeout", "3600") == 0
+        assert run_exec("--offline", "never", "--timeout", "0") == ExitCode.UNREACHABLE

@@ -9,7 +9,7 @@ import pytest
 
 
 @pytest.mark.parametrize(
-    "words, expected",
+    "command_line, expected",
     [
         ("palclient status --ini=", "--ini: "),
         ("palclient config --ini-name=", "--ini-name: "),
@@ -18,8 +18,10 @@ import pytest
         ("fakeserver --feature F=1 --ttl 0.01", "--ttl 0.01 is too short for --heartbeat"),
     ],
 )
-def test_the_option_is_named(words: str, expected: str) -> None:
-    command = [sys.executable, "-m", *words.split()]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
-    assert done.returncode == 2
-    assert expected in done.stderr
+def test_error_names_command_line_option_instead_of_python_argument(
+    command_line: str, expected: str
+) -> None:
+    command = [sys.executable, "-m", *command_line.split()]
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
+    assert result.returncode == 2
+    assert expected in result.stderr

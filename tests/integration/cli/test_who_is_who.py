@@ -1,4 +1,4 @@
-"""One wrong, swapped or doubled name in SERVERNAME is named by each part that can notice it."""
+"""How ``status``, errors and the log report wrong, swapped or duplicate SERVERNAME entries."""
 
 from __future__ import annotations
 
@@ -23,14 +23,17 @@ def triad() -> Iterator[FakeTriad]:
         yield triad
 
 
-def filled(text: str, triad: FakeTriad) -> str:
-    """Return a text with the endpoints of the triad.
+def fill_endpoints(text: str, triad: FakeTriad) -> str:
+    """Replace ``{p}``, ``{s}`` and ``{t}`` with the primary, secondary and tertiary endpoints.
 
-    ``alias`` is another name of the primary, ``typo`` one of the tertiary that nobody knows.
+    ``{alias}`` is another name for the primary, and ``{typo}`` a misspelling of the tertiary.
     """
-    p, s, t = (node.endpoint for node in triad.nodes)
-    alias, typo = p.replace("127.0.0.1", "localhost"), t.replace("127.0.0.1", "lci3.invalid")
-    return text.format(p=p, s=s, t=t, alias=alias, typo=typo)
+    primary, secondary, tertiary = (node.endpoint for node in triad.nodes)
+    alias, typo = (
+        primary.replace("127.0.0.1", "localhost"),
+        tertiary.replace("127.0.0.1", "lci3.invalid"),
+    )
+    return text.format(p=primary, s=secondary, t=tertiary, alias=alias, typo=typo)
 
 
 @pytest.mark.parametrize(
@@ -76,83 +79,85 @@ def filled(text: str, triad: FakeTriad) -> str:
     ],
     ids=["swapped", "doubled", "typo last", "unknown name", "typo first"],
 )
-def test_status_says_which_entry_is_wrong(
+def test_status_warns_of_wrong_servername_entry(
     servername: str,
     exit_code: int,
     findings: dict[str, str],
     triad: FakeTriad,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """0 where seats can be had."""
-    command = ["status", "--servers", filled(servername, triad)]
-    messages = [filled(message, triad) for message in findings]
+    """``findings`` maps each expected warning to its code in the JSON output."""
+    command = ["status", "--servers", fill_endpoints(servername, triad)]
+    messages = [fill_endpoints(message, triad) for message in findings]
     assert cli.main(command) == exit_code
-    printed = capsys.readouterr()
-    assert printed.err == "".join(f"warning: {message}\n" for message in messages)
-    assert "No server is serving" not in printed.out
+    captured = capsys.readouterr()
+    assert captured.err == "".join(f"warning: {message}\n" for message in messages)
+    assert "No server is serving" not in captured.out
     assert cli.main([*command, "--json"]) == exit_code
-    told = json.loads(capsys.readouterr().out)["findings"]
-    assert [(one["message"], one["code"]) for one in told] == list(
+    json_findings = json.loads(capsys.readouterr().out)["findings"]
+    assert [(finding["message"], finding["code"]) for finding in json_findings] == list(
         zip(messages, findings.values(), strict=True)
     )
 
 
-def test_the_error_of_a_checkout_names_the_wrong_entry(triad: FakeTriad) -> None:
-    """The servers that answer know the right names."""
-    p, s, t = (node.endpoint for node in triad.nodes)
+def test_checkout_error_names_wrong_servername_entry(triad: FakeTriad) -> None:
+    """The primary's port is wrong, and the two standbys report the correct one."""
+    primary, secondary, tertiary = (node.endpoint for node in triad.nodes)
     with (
-        Client(f"9@127.0.0.1,{s},{t}") as client,
-        pytest.raises(CheckoutTimeout) as caught,
+        Client(f"9@127.0.0.1,{secondary},{tertiary}") as client,
+        pytest.raises(CheckoutTimeout) as exc_info,
     ):
         client.checkout("X", timeout=1)
-    assert caught.value.advice.startswith(
+    assert exc_info.value.advice.startswith(
         "Check SERVERNAME (palclient config):\n"
-        f"  the triad's first server is {p}, but SERVERNAME lists 9@127.0.0.1,"
+        f"  the triad's first server is {primary}, but SERVERNAME lists 9@127.0.0.1,"
         " which does not answer\n"
         f"The servers report their names as {triad.servername}.\nIf SERVERNAME is correct: "
     )
 
 
-def test_the_log_names_a_wrong_entry_once(
+def test_swapped_servername_entries_are_logged_once(
     triad: FakeTriad, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """However often the servers are asked."""
-    p, s, t = (node.endpoint for node in triad.nodes)
-    with caplog.at_level(logging.WARNING, "palclient"), Client(f"{s},{p},{t}") as client:
+    primary, secondary, tertiary = (node.endpoint for node in triad.nodes)
+    with (
+        caplog.at_level(logging.WARNING, "palclient"),
+        Client(f"{secondary},{primary},{tertiary}") as client,
+    ):
         for _ in range(3):
             client.status()
             client.checkout("X").checkin()
     assert sorted(caplog.messages) == sorted(
         [
-            f"SERVERNAME: {s} is the secondary, but SERVERNAME lists it first",
-            f"SERVERNAME: {p} is the primary, but SERVERNAME lists it second",
+            f"SERVERNAME: {secondary} is the secondary, but SERVERNAME lists it first",
+            f"SERVERNAME: {primary} is the primary, but SERVERNAME lists it second",
         ]
     )
 
 
-def test_the_log_names_an_entry_that_does_not_answer_once(
+def test_unreachable_servername_entry_is_logged_once(
     triad: FakeTriad, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """After a status, and after a checkout that failed: its server has another name."""
+    """Both status requests and failed checkouts detect the wrong entry."""
     with caplog.at_level(logging.WARNING, "palclient"):
-        with Client(filled("{p},{s},{typo}", triad)) as client:
+        with Client(fill_endpoints("{p},{s},{typo}", triad)) as client:
             for _ in range(2):
                 client.status()
-        with Client(filled("9@127.0.0.1,{s},{t}", triad)) as client:
+        with Client(fill_endpoints("9@127.0.0.1,{s},{t}", triad)) as client:
             for _ in range(2):
                 with pytest.raises(CheckoutTimeout):
                     client.checkout("X", timeout=0.6)
     assert caplog.messages == [
-        filled(f"SERVERNAME: the triad's {wrong}, which does not answer", triad)
-        for wrong in (
+        fill_endpoints(f"SERVERNAME: the triad's {mismatch}, which does not answer", triad)
+        for mismatch in (
             "third server is {t}, but SERVERNAME lists {typo}",
             "first server is {p}, but SERVERNAME lists 9@127.0.0.1",
         )
     ]
 
 
-def test_two_names_of_the_master_are_no_dispute(triad: FakeTriad) -> None:
-    """A client that has heard of the master by both names takes seats."""
-    with Client(filled("{p},{s},{alias}", triad)) as client:
+def test_checkout_succeeds_if_master_is_listed_under_two_names(triad: FakeTriad) -> None:
+    """The client must not mistake them for two competing masters."""
+    with Client(fill_endpoints("{p},{s},{alias}", triad)) as client:
         assert client.status().master is not None
         client.checkout("X", timeout=0).checkin()

@@ -1,4 +1,4 @@
-"""A server that is not started yet."""
+"""Fixtures for tests that run a real ``palserver`` process."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.support.processes.servers import ServerProcess
 
 @pytest.fixture
 def server(tmp_path):
-    """Three seats of F, which can be borrowed."""
+    """An unstarted server with three borrowable seats of F. Its log must have no traceback."""
     with ServerProcess(tmp_path) as server:
         yield server
     assert "Traceback" not in server.log

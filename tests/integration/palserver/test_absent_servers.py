@@ -1,4 +1,4 @@
-"""What a server of a triad learns about one that is absent. No etcd is needed."""
+"""How a triad's server probes a peer that has not joined the triad. No etcd is needed."""
 
 import asyncio
 
@@ -21,104 +21,111 @@ from tests.support.processes.console import ConsoleClient
 from tests.support.processes.servers import HOST, ServerProcess
 
 
-def asked(port, *, features=("F",), has_tls=False):
-    """Return a `MissingServerProber` that has asked the server ``old``."""
-    made = missing_servers.MissingServerProber()
-    made.server_lines = {"old": ServerLine(host=HOST, hostid="ANY", port=port)}
-    made.features, made.has_tls = features, has_tls
-    asyncio.run(made.probe(["old"]))
-    return made
+def run_prober(port, *, features=("F",), has_tls=False):
+    """Probe the server at ``port`` under the name "old", and return the prober with its results.
+
+    If ``port`` is None, the default ports are searched.
+    """
+    prober = missing_servers.MissingServerProber()
+    prober.server_lines = {"old": ServerLine(host=HOST, hostid="ANY", port=port)}
+    prober.features, prober.has_tls = features, has_tls
+    asyncio.run(prober.probe(["old"]))
+    return prober
 
 
 @pytest.fixture(autouse=True)
-def _patient(monkeypatch):
+def _long_probe_timeouts(monkeypatch):
     monkeypatch.setattr(missing_servers, "PROBE_TIMEOUT_S", 30)
     monkeypatch.setattr(status_probe, "PROBE_TIMEOUT_S", 30)
 
 
-@pytest.mark.parametrize("had_tls", [False, True])
-def test_a_single_server_is_found_with_and_without_tls(server, tmp_path, had_tls):
+@pytest.mark.parametrize("server_has_tls", [False, True])
+def test_prober_finds_standalone_server_regardless_of_tls_setting(server, tmp_path, server_has_tls):
     """Its seats are remembered when it stops."""
-    pem = tmp_path / "server.pem"
-    trustme.CA().issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(pem)
-    server.start(*(["--tls-cert", pem] if had_tls else []))
-    assert asked(server.port, has_tls=had_tls).serving_standalone == {"old"}
-    found = asked(server.port, has_tls=not had_tls)
-    assert found.serving_standalone == {"old"}
+    cert_file = tmp_path / "server.pem"
+    trustme.CA().issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(cert_file)
+    server.start(*(["--tls-cert", cert_file] if server_has_tls else []))
+    assert run_prober(server.port, has_tls=server_has_tls).serving_standalone == {"old"}
+    prober = run_prober(server.port, has_tls=not server_has_tls)
+    assert prober.serving_standalone == {"old"}
+    # A stopped server is still remembered, because its clients may hold seats.
     server.kill()
-    asyncio.run(found.probe(["old"]))
-    assert found.serving_standalone == set()
-    assert found.previous_masters == {"old"}
+    asyncio.run(prober.probe(["old"]))
+    assert prober.serving_standalone == set()
+    assert prober.previous_masters == {"old"}
 
 
 @pytest.mark.parametrize("has_keys", [False, True])
-def test_on_a_default_port_it_must_serve_one_of_our_features(server, monkeypatch, has_keys):
-    """Another vendor's server must not hold up a new triad."""
+def test_prober_ignores_server_with_other_features_on_default_port(server, monkeypatch, has_keys):
+    """Another vendor's server must not block the start of a new triad."""
     monkeypatch.setattr(missing_servers, "DEFAULT_PORTS", [server.port])
-    keys = server.license_file.with_name("keys")
-    keys.write_text("0123456789abcdef")
-    server.start(*(["--access-keys", keys] if has_keys else []))
-    assert asked(None).serving_standalone == {"old"}
-    assert asked(None, features=["G"]).previous_masters == set()
+    keys_file = server.license_file.with_name("keys")
+    keys_file.write_text("0123456789abcdef")
+    server.start(*(["--access-keys", keys_file] if has_keys else []))
+    # The server has feature F, which the prober looks for by default.
+    assert run_prober(None).serving_standalone == {"old"}
+    assert run_prober(None, features=["G"]).previous_masters == set()
 
 
-def test_the_administrator_is_told_on_whose_word_a_new_triad_waits(server):
-    """Nothing proves that the answer is from the old server."""
+def test_blocked_election_message_names_server_that_responded(server):
+    """A new triad waits for the old server to stop, but another one may be at that address."""
     server.start()
-    own = PublishedServerInfo(
+    local_info = PublishedServerInfo(
         server="new", name="", servers=["old", "new"], alphabetical=[], awaits=["old"]
     )
-    said = explain_blocked_election(
-        ClusterState(local=own), {"old": "27000@lic1"}, asked(server.port)
+    message = explain_blocked_election(
+        ClusterState(local=local_info), {"old": "27000@lic1"}, run_prober(server.port)
     )
-    assert f"http://{HOST}:{server.port} responded as {server.status()['node']}" in said
-    assert "If that is not your server, fix its SERVER line" in said
+    assert f"http://{HOST}:{server.port} responded as {server.status()['node']}" in message
+    assert "If that is not your server, fix its SERVER line" in message
 
 
-def test_a_triad_holds_back_only_for_a_valid_license_of_its_features(server):
+def test_prober_tracks_standalone_server_only_if_features_overlap(server):
+    """A triad must wait only for a server that grants the same seats, here those of F."""
     server.start()
-    found = asked(server.port)
-    assert found.standalone_tracker.servers == {"old": server.status()["node"]}
-    assert found.max_standalone_term == 1
-    assert asked(server.port, features=["G"]).standalone_tracker.servers == {}
+    prober = run_prober(server.port)
+    assert prober.standalone_tracker.servers == {"old": server.status()["node"]}
+    assert prober.max_standalone_term == 1
+    assert run_prober(server.port, features=["G"]).standalone_tracker.servers == {}
 
 
-def test_a_server_that_signs_is_identified_by_its_key(server, tmp_path):
+def test_status_probe_reports_public_key_of_signing_server(server, tmp_path):
     assert main(["init", str(tmp_path / "keys"), "--name", HOST]) == 0
     key = Server.from_request(tmp_path / "keys" / f"request-{HOST}.json").key
     server.license_file.write_text(
         server.license_file.read_text().replace("\n", f" KEY={key}\n", 1)
     )
     server.start("--server-key", tmp_path / "keys" / "server.pem")
-    [found] = asyncio.run(status_probe.probe_servers([server.servername], has_tls=False))
-    assert found.hostid == "ANY"
-    assert found.key == key
+    [probe_result] = asyncio.run(status_probe.probe_servers([server.servername], has_tls=False))
+    assert probe_result.hostid == "ANY"
+    assert probe_result.key == key
 
 
 @pytest.fixture
-def held(server, tmp_path):
-    """A server that waits for its former server."""
+def suspended_server(server, tmp_path):
+    """A server that grants no seats, because the server that it replaces is still running."""
     server.start()
-    with ServerProcess(tmp_path / "held") as held:
-        held.state_dir.mkdir()
-        memory = MembershipHistory(
+    with ServerProcess(tmp_path / "held") as suspended_server:
+        suspended_server.state_dir.mkdir()
+        history = MembershipHistory(
             lines=[ServerIdentity(f"{server.port}@{HOST}")], cluster=server.status()["cluster"]
         )
-        write_server_history(held.state_dir, memory)
-        held.start().wait_for_log("still serves")
-        yield held
+        write_server_history(suspended_server.state_dir, history)
+        suspended_server.start().wait_for_log("still serves")
+        yield suspended_server
 
 
-def test_a_server_that_holds_back_is_found_also_on_a_default_port(held, monkeypatch):
-    """It answers no question about its usage."""
-    monkeypatch.setattr(missing_servers, "DEFAULT_PORTS", [held.port])
-    for found in asked(held.port), asked(None):
-        assert found.suspended_standalone == {"old"}
-        assert found.serving_standalone == set()
-    assert asked(None, features=["G"]).suspended_standalone == set()
+def test_prober_finds_suspended_server_on_explicit_and_default_port(suspended_server, monkeypatch):
+    """A suspended server has no usage report, but must still be matched by its feature, F."""
+    monkeypatch.setattr(missing_servers, "DEFAULT_PORTS", [suspended_server.port])
+    for prober in run_prober(suspended_server.port), run_prober(None):
+        assert prober.suspended_standalone == {"old"}
+        assert prober.serving_standalone == set()
+    assert run_prober(None, features=["G"]).suspended_standalone == set()
 
 
-def test_the_console_of_a_waiting_server_names_the_cause_once(held):
-    page = ConsoleClient(held).get_text()
+def test_console_of_suspended_server_shows_cause_once(suspended_server):
+    """The server is suspended because the one that it replaces is still running."""
+    page = ConsoleClient(suspended_server).get_text()
     assert "Single server waiting" in page
-    assert [page.count(each) for each in ("still serves", "quorum", "`")] == [1, 0, 0]
+    assert [page.count(text) for text in ("still serves", "quorum", "`")] == [1, 0, 0]

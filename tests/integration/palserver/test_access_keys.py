@@ -1,89 +1,108 @@
-"""``--access-keys``, seen on the wire."""
+"""Client authorization with ``--access-keys``."""
 
 import pytest
 
 pytestmark = pytest.mark.real
 
-OLD, NEW = "old-0123456789abcdef", "new-0123456789abcdef"
+OLD_KEY, NEW_KEY = "old-0123456789abcdef", "new-0123456789abcdef"
 
 
-def bearer(key):
+def bearer_header(key):
     return {"Authorization": f"Bearer {key}"}
 
 
 @pytest.fixture
-def keys(tmp_path):
+def keys_file(tmp_path):
+    """A file with `OLD_KEY` as Notepad might save it: UTF-16, CRLF, a comment and stray spaces."""
     path = tmp_path / "keys.txt"
-    path.write_text(f"# the design office\r\n\r\n {OLD} \r\n", "utf-16")
+    path.write_text(f"# the design office\r\n\r\n {OLD_KEY} \r\n", "utf-16")
     return path
 
 
-def test_only_new_seats_and_the_usage_report_need_a_key(server, keys):
-    server.start("--access-keys", keys)
-    for headers in (None, bearer(NEW), bearer("# the design office"), {"Authorization": OLD}):
-        for refused in (
+def test_only_checkout_borrow_and_usage_require_access_key(server, keys_file):
+    server.start("--access-keys", keys_file)
+    # The file contains OLD_KEY and the comment "# the design office".
+    for headers in (
+        None,
+        bearer_header(NEW_KEY),
+        bearer_header("# the design office"),
+        {"Authorization": OLD_KEY},
+    ):
+        for response in (
             server.checkout(headers=headers),
             server.checkout(headers=headers, for_s=60),
             server.request("GET", "/v1/usage", headers=headers),
         ):
-            assert refused.status == 401
-            assert refused.problem == "unauthorized"
-            assert refused.headers["www-authenticate"] == "Bearer"
+            assert response.status == 401
+            assert response.problem == "unauthorized"
+            assert response.headers["www-authenticate"] == "Bearer"
     for path in ("/v1/status", "/healthz", "/metrics"):
         assert server.request("GET", path).status == 200
-    held = server.checkout(headers={"Authorization": f"bearer {OLD}"}).body["id"]
-    assert server.checkout(headers=bearer(OLD), for_s=60).status == 201
+    checkout_id = server.checkout(headers={"Authorization": f"bearer {OLD_KEY}"}).body["id"]
+    assert server.checkout(headers=bearer_header(OLD_KEY), for_s=60).status == 201
     assert (
-        server.request("GET", "/v1/usage", headers=bearer(OLD)).body["features"][0]["in_use"] == 2
+        server.request("GET", "/v1/usage", headers=bearer_header(OLD_KEY)).body["features"][0][
+            "in_use"
+        ]
+        == 2
     )
-    assert server.renews(held)
-    assert server.checkin(held).body["returned"]
-    assert [each["kind"] for each in server.status()["warnings"]] == ["access-keys"]
+    assert server.renews(checkout_id)
+    assert server.checkin(checkout_id).body["returned"]
+    # The server warns that keys are sent without TLS.
+    assert [warning["kind"] for warning in server.status()["warnings"]] == ["access-keys"]
     assert 'feature="F",reason="unauthorized"} 8.0' in server.request("GET", "/metrics").body
+    # Denials are recorded, but never with the key.
     server.kill()
-    stored = b"".join(each.read_bytes() for each in server.state_dir.rglob("*") if each.is_file())
+    stored = b"".join(path.read_bytes() for path in server.state_dir.rglob("*") if path.is_file())
     assert b'DENIED: "F" ann@pc7' in stored
     assert b"0123456789abcdef" not in stored + server.log.encode()
 
 
-def test_a_rotation_takes_no_seat_and_a_slip_opens_nothing(server, keys):
-    held = server.start("--access-keys", keys).checkout(headers=bearer(OLD)).body["id"]
-    keys.write_text("")
+def test_key_rotation_keeps_leases_and_rejects_empty_key_file(server, keys_file):
+    checkout_id = (
+        server.start("--access-keys", keys_file).checkout(headers=bearer_header(OLD_KEY)).body["id"]
+    )
+    keys_file.write_text("")
     assert server.run_command("reread").returncode == 2
     assert server.checkout().status == 401
-    assert server.checkout(headers=bearer(OLD)).status == 201
-    keys.write_text(NEW)
+    assert server.checkout(headers=bearer_header(OLD_KEY)).status == 201
+    keys_file.write_text(NEW_KEY)
     assert server.run_command("reread").returncode == 0
-    assert [server.checkout(headers=bearer(key)).status for key in (OLD, NEW)] == [401, 201]
-    assert server.renews(held)
+    assert [server.checkout(headers=bearer_header(key)).status for key in (OLD_KEY, NEW_KEY)] == [
+        401,
+        201,
+    ]
+    assert server.renews(checkout_id)
 
 
-def test_a_change_of_keys_is_announced_and_recorded(server, keys):
-    server.start("--access-keys", keys)
-    check = "check", "--license", server.license_file
-    assert "Access keys" not in server.run_command(*check).stdout
-    unchanged = server.run_command(*check, "--access-keys", keys)
+def test_check_reread_and_events_report_changed_access_keys(server, keys_file):
+    server.start("--access-keys", keys_file)
+    check_command = "check", "--license", server.license_file
+    assert "Access keys" not in server.run_command(*check_command).stdout
+    unchanged = server.run_command(*check_command, "--access-keys", keys_file)
     assert "Access keys:" not in unchanged.stdout
     assert "without TLS" in unchanged.stderr
-    keys.write_text(f"{NEW}\n{NEW}2")
-    for command in (*check, "--access-keys", keys), ["reread"], ["events"]:
+    keys_file.write_text(f"{NEW_KEY}\n{NEW_KEY}2")
+    for command in (*check_command, "--access-keys", keys_file), ["reread"], ["events"]:
         assert "Access keys: 2 new, 1 removed." in server.run_command(*command).stdout
 
 
-def test_the_events_tell_a_missing_key_from_a_wrong_one(server, keys):
-    server.start("--access-keys", keys).checkout(user="ann")
-    server.checkout(user="bob", headers=bearer(NEW))
-    ann, bob = server.run_command("events", "--denied").stdout.splitlines()
-    assert "The server needs an access key." in ann
-    assert "The access key is not valid." in bob
+def test_denial_events_distinguish_missing_key_from_wrong_key(server, keys_file):
+    server.start("--access-keys", keys_file).checkout(user="ann")
+    server.checkout(user="bob", headers=bearer_header(NEW_KEY))
+    missing_key_event, wrong_key_event = server.run_command(
+        "events", "--denied"
+    ).stdout.splitlines()
+    assert "The server needs an access key." in missing_key_event
+    assert "The access key is not valid." in wrong_key_event
 
 
 @pytest.mark.parametrize(
-    "text, words",
+    "text, expected_error",
     [
         (None, "cannot be read"),
         ("# only a comment here\n", "contains no access keys"),
-        (f"{OLD}\nsecret-01234567\n", "line 2: an access key must have at least 16"),
+        (f"{OLD_KEY}\nsecret-01234567\n", "line 2: an access key must have at least 16"),
         ("secret-0123456789 # office\n", "line 1: an access key may contain only ASCII"),
         (
             "LICENSE_ACCESS_KEY=secret-0123456789\n",
@@ -92,12 +111,14 @@ def test_the_events_tell_a_missing_key_from_a_wrong_one(server, keys):
         ('"secret-0123456789"\n', "line 1: an access key must not be quoted or prefixed"),
     ],
 )
-def test_a_file_without_good_keys_is_refused(server, tmp_path, text, words):
+def test_invalid_key_file_prevents_start_without_leaking_keys(
+    server, tmp_path, text, expected_error
+):
     if text is not None:
         (tmp_path / "bad").write_text(text)
-    said = server.start_expecting_error("--access-keys", tmp_path / "bad")
-    assert words in said
-    assert "secret-" not in said
+    stderr = server.start_expecting_error("--access-keys", tmp_path / "bad")
+    assert expected_error in stderr
+    assert "secret-" not in stderr
 
 
 @pytest.mark.parametrize(
@@ -108,12 +129,13 @@ def test_a_file_without_good_keys_is_refused(server, tmp_path, text, words):
         "--access-key secret-0123456789",
     ],
 )
-def test_a_key_in_place_of_the_file_is_not_shown(server, flags):
-    said = server.start_expecting_error(*flags.split())
-    assert "--access-key" in said
-    assert "secret-" not in said
+def test_key_passed_instead_of_file_name_is_not_echoed(server, flags):
+    stderr = server.start_expecting_error(*flags.split())
+    assert "--access-key" in stderr
+    assert "secret-" not in stderr
 
 
-def test_a_missing_file_is_named(server, tmp_path):
+def test_error_names_missing_key_file(server, tmp_path):
+    """These names are as long as a key, but must not be masked like one."""
     for name in ("the-keys-of-the-office.txt", tmp_path / "the-keys-of-the-office"):
         assert f"{name}: cannot be read" in server.start_expecting_error("--access-keys", name)

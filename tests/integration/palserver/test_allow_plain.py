@@ -1,4 +1,4 @@
-"""``--allow-plain``: TLS is turned on while programs run."""
+"""``--allow-plain``: enabling TLS while applications are running."""
 
 import http.client
 import ssl
@@ -19,77 +19,91 @@ from tests.support.processes.servers import HOST
 pytestmark = pytest.mark.real
 
 
-def warning(server, kind="plain"):
-    return " ".join(each["text"] for each in server.status()["warnings"] if each["kind"] == kind)
+def warning_text(server, kind="plain"):
+    """Return the text of the server's status warnings of one kind."""
+    return " ".join(
+        warning["text"] for warning in server.status()["warnings"] if warning["kind"] == kind
+    )
 
 
 @pytest.mark.long
-def test_tls_is_turned_on_step_by_step_and_no_program_loses_its_seat(server, tmp_path):
-    flags, ca_file = write_certificate(tmp_path)
+def test_gradual_migration_to_tls_loses_no_lease(server, tmp_path):
+    tls_flags, ca_file = write_certificate(tmp_path)
     ini, events = tmp_path / "site.ini", []
     ini.write_text(f"[license]\nSERVERNAME={server.servername}\n")
     server.start("--ttl", 15)
     with ExitStack() as stack:
-        old = stack.enter_context(Client(ini=ini, on_event=events.append))
-        old_lease = old.checkout("F")
+        plain_client = stack.enter_context(Client(ini=ini, on_event=events.append))
+        plain_lease = plain_client.checkout("F")
 
+        # Step 1: the server accepts both plain and TLS connections.
         server.kill()
-        server.start("--ttl", 15, *flags, "--allow-plain")
-        wait_until(lambda: "1 client is still connected without TLS" in warning(server), "a count")
+        server.start("--ttl", 15, *tls_flags, "--allow-plain")
+        wait_until(
+            lambda: "1 client is still connected without TLS" in warning_text(server), "a count"
+        )
         server.wait_for_log(f"The client at {HOST} is not using TLS")
 
+        # Step 2: the clients switch to TLS.
         ini.write_text(f"{ini.read_text()}TLS=yes\nCAFILE={ca_file}\n")
-        new = stack.enter_context(Client(ini=ini, on_event=events.append))
-        new_lease = new.checkout("F")
-        assert "1 client is" in warning(server)
-        assert old_lease.valid
-        old.close()
-        wait_until(lambda: "no clients without TLS since" in warning(server), "the last has left")
+        tls_client = stack.enter_context(Client(ini=ini, on_event=events.append))
+        tls_lease = tls_client.checkout("F")
+        assert "1 client is" in warning_text(server)
+        assert plain_lease.valid
+        plain_client.close()
+        wait_until(
+            lambda: "no clients without TLS since" in warning_text(server), "the last has left"
+        )
         assert server.log.count("--allow-plain is set") <= 1
 
+        # Step 3: the server requires TLS.
         server.kill()
-        server.start("--ttl", 15, *flags)
-        wait_for_renewal(new)
-        assert new_lease.valid
-        assert not new.status().master.warnings
-    assert "Lost" not in {type(each).__name__ for each in events}
-    with Client(server.servername) as late, pytest.raises(PalError, match="TLS=yes"):
-        late.checkout("F", timeout=1)
+        server.start("--ttl", 15, *tls_flags)
+        wait_for_renewal(tls_client)
+        assert tls_lease.valid
+        assert not tls_client.status().master.warnings
+    assert "Lost" not in {type(event).__name__ for event in events}
+    with Client(server.servername) as unmigrated_client, pytest.raises(PalError, match="TLS=yes"):
+        unmigrated_client.checkout("F", timeout=1)
 
 
 @pytest.mark.long
-def test_keys_and_passwords_are_not_taken_to_be_safe(server, tmp_path):
-    flags, ca_file = write_certificate(tmp_path)
-    (keys := tmp_path / "keys.txt").write_text("0123456789abcdef0123\n")
-    server.start(*flags, "--allow-plain", "--access-keys", keys, "--alias", "lic.example")
-    assert "remove --allow-plain" in warning(server, "access-keys")
+def test_allow_plain_warns_of_access_keys_and_refuses_remote_http_login(server, tmp_path):
+    tls_flags, ca_file = write_certificate(tmp_path)
+    (keys_file := tmp_path / "keys.txt").write_text("0123456789abcdef0123\n")
+    server.start(*tls_flags, "--allow-plain", "--access-keys", keys_file, "--alias", "lic.example")
+    assert "remove --allow-plain" in warning_text(server, "access-keys")
     assert server.checkout().problem == "unauthorized"
     assert set_password(server).returncode == 0
+    # A Host other than localhost makes the visitor remote. 303 is a successful login.
     assert ConsoleClient(server, Host="lic.example").log_in().status == 403
     assert ConsoleClient(server).log_in().status == 303
-    trust = ssl.create_default_context(cafile=ca_file)
-    with closing(http.client.HTTPSConnection(HOST, server.port, context=trust)) as https:
+    ssl_context = ssl.create_default_context(cafile=ca_file)
+    with closing(http.client.HTTPSConnection(HOST, server.port, context=ssl_context)) as connection:
         form = urlencode({"password": PASSWORD})
-        https.request("POST", "/console/login", form, {"Host": "lic.example"})
-        assert https.getresponse().status == 303
+        connection.request("POST", "/console/login", form, {"Host": "lic.example"})
+        assert connection.getresponse().status == 303
 
 
-def test_a_client_may_be_slow_to_begin_but_not_silent(server, tmp_path):
-    flags, ca_file = write_certificate(tmp_path)
-    server.start(*flags, "--allow-plain", clock_offset_s=0)
+def test_tls_detection_waits_for_first_byte_until_timeout(server, tmp_path):
+    """With --allow-plain, the first byte decides whether a connection uses TLS."""
+    tls_flags, ca_file = write_certificate(tmp_path)
+    server.start(*tls_flags, "--allow-plain", clock_offset_s=0)
     with server.connect() as plain, server.connect() as encrypted:
+        # Connections that have sent nothing yet block no other client, and still work later.
         assert server.checkout().status == 201
         plain.sendall(b"GET /healthz HTTP/1.1\r\n\r\n")
         assert plain.recv(12) == b"HTTP/1.1 200"
-        trust = ssl.create_default_context(cafile=ca_file)
-        trust.wrap_socket(encrypted, server_hostname=HOST).close()
-        wait_until(lambda: "no client" in warning(server), "a monitor is not counted")
+        ssl_context = ssl.create_default_context(cafile=ca_file)
+        ssl_context.wrap_socket(encrypted, server_hostname=HOST).close()
+        wait_until(lambda: "no client" in warning_text(server), "a monitor is not counted")
     server.connect().close()
+    # A connection that stays silent is closed.
     server.exec_python("palserver.web.connections.REQUEST_TIMEOUT_S = 0.2")
     with server.connect() as silent:
         silent.settimeout(WAIT_TIMEOUT_S)
         assert silent.recv(1) == b""
 
 
-def test_without_a_certificate_it_says_that_tls_is_off(server):
-    assert "TLS is off. Add --tls-cert" in warning(server.start("--allow-plain"))
+def test_allow_plain_without_certificate_warns_that_tls_is_off(server):
+    assert "TLS is off. Add --tls-cert" in warning_text(server.start("--allow-plain"))

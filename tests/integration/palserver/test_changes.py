@@ -31,381 +31,426 @@ needs_root = pytest.mark.skipif(os.name != "posix" or os.geteuid() != 0, reason=
 
 @pytest.fixture
 def server():
-    """In a folder that every account can read."""
-    with unprivileged_directory() as folder, ServerProcess(folder) as made:
-        folder.chmod(0o755)
-        made.license_file.chmod(0o644)
-        yield made
+    """An unstarted server in a directory that every account can read."""
+    with unprivileged_directory() as directory, ServerProcess(directory) as server_process:
+        directory.chmod(0o755)
+        server_process.license_file.chmod(0o644)
+        yield server_process
 
 
 @pytest.fixture
-def command(capsys):
-    def execute(*words):
+def run_cli(capsys):
+    """A function that runs ``palserver`` in this process, and returns its exit code and output."""
+
+    def execute(*arguments):
         capsys.readouterr()
-        return main(list(map(str, words))), "".join(capsys.readouterr())
+        return main(list(map(str, arguments))), "".join(capsys.readouterr())
 
     return execute
 
 
 @pytest.fixture
 def systemctl(tmp_path, monkeypatch):
+    """Replace systemctl with a mock, and install units in a temporary directory."""
     monkeypatch.setattr(systemd, "UNIT_DIR", tmp_path)
-    monkeypatch.setattr(systemd, "_systemctl", stand_in := Mock())
+    monkeypatch.setattr(systemd, "_systemctl", mock_systemctl := Mock())
     monkeypatch.setattr("sys.executable", "/bin/sh")
     monkeypatch.setattr(
         "palserver.install.systemd.get_palserver_command", lambda: ["/opt/palserver"]
     )
-    return stand_in
+    return mock_systemctl
 
 
-def unit():
+def read_unit_file():
     return (systemd.UNIT_DIR / "palserver.service").read_text()
 
 
-def write(server, name, text, mode=0o644):
+def write_config_file(server, name, text, mode=0o644):
+    """Write a file next to the server's license file, and return its path."""
     (path := server.license_file.with_name(name)).write_text(text)
     path.chmod(mode)
     return path
 
 
-def certificate(server, **terms):
-    issued = trustme.CA().issue_cert(HOST, **terms)
-    return write(server, "tls.pem", issued.private_key_and_cert_chain_pem.bytes().decode())
+def write_tls_pem(server, **cert_options):
+    """Write a new TLS key and certificate next to the license file, and return the path."""
+    leaf_cert = trustme.CA().issue_cert(HOST, **cert_options)
+    return write_config_file(
+        server, "tls.pem", leaf_cert.private_key_and_cert_chain_pem.bytes().decode()
+    )
 
 
-def test_check_uses_the_settings_of_the_running_server(server, command):
-    server.start("--tls-cert", certificate(server))
-    check, state = (
+def test_check_compares_against_settings_of_running_server(server, run_cli):
+    server.start("--tls-cert", write_tls_pem(server))
+    check, state_flags = (
         ["check", "--license", server.license_file.parent],
         ["--state-dir", server.state_dir],
     )
-    assert command(*check, *state)[0] == command("check", *state)[0] == 0
-    certificate(server, not_after=datetime(2020, 1, 2, tzinfo=UTC))
-    for words in check, ["check"], ["reread"]:
-        code, said = command(*words, *state)
-        assert code == 2
-        assert "certificate expired on 2020-01-0" in said
+    assert run_cli(*check, *state_flags)[0] == run_cli("check", *state_flags)[0] == 0
+    # The certificate is validated, although only the running server knows its path.
+    write_tls_pem(server, not_after=datetime(2020, 1, 2, tzinfo=UTC))
+    for arguments in check, ["check"], ["reread"]:
+        exit_code, output = run_cli(*arguments, *state_flags)
+        assert exit_code == 2
+        assert "certificate expired on 2020-01-0" in output
 
-    certificate(server)
-    ini = write(server, "palserver.ini", "[palserver]\nlicense = .\nttl = 50\n")
-    code, said = command("check", "--config", ini, *state)
-    assert code == 0
-    assert "Requires a restart: ttl, from the default to 50." in said
-    assert "Requires a restart: tls-cert, from" in said
-    assert f"not configured to read {ini}" in said
-    assert "restart" not in command("reread", *state)[1]
-    with socket.create_server((HOST, 0)) as taken:
-        code, said = command("check", "--listen", f"{HOST}:{taken.getsockname()[1]}", *state)
-    assert code == 2
-    assert "already in use" in said
+    # A settings file is compared with the flags that the server was started with.
+    write_tls_pem(server)
+    ini = write_config_file(server, "palserver.ini", "[palserver]\nlicense = .\nttl = 50\n")
+    exit_code, output = run_cli("check", "--config", ini, *state_flags)
+    assert exit_code == 0
+    assert "Requires a restart: ttl, from the default to 50." in output
+    assert "Requires a restart: tls-cert, from" in output
+    assert f"not configured to read {ini}" in output
+    assert "restart" not in run_cli("reread", *state_flags)[1]
+    # A new port must be free.
+    with socket.create_server((HOST, 0)) as occupied_socket:
+        exit_code, output = run_cli(
+            "check", "--listen", f"{HOST}:{occupied_socket.getsockname()[1]}", *state_flags
+        )
+    assert exit_code == 2
+    assert "already in use" in output
 
 
-def test_check_says_whom_a_restart_with_or_without_tls_would_lock_out(server, command):
+def test_check_warns_if_tls_change_would_lock_out_clients(server, run_cli):
     def check(*settings):
-        write(server, "palserver.ini", "\n".join(["[palserver]", "license = .", *settings]))
-        return command("check", "--config", ini, "--state-dir", server.state_dir)
+        write_config_file(
+            server, "palserver.ini", "\n".join(["[palserver]", "license = .", *settings])
+        )
+        return run_cli("check", "--config", ini, "--state-dir", server.state_dir)
 
     ini = server.license_file.with_name("palserver.ini")
-    tls = "tls-cert = tls.pem"
+    tls_setting = "tls-cert = tls.pem"
     server.start()
     assert "TLS is off" in check("allow-plain = yes")[1]
-    certificate(server, not_after=datetime(2020, 1, 2, tzinfo=UTC))
-    code, said = check(tls, "allow-plain = yes")
-    assert code == 2
-    assert "certificate expired on 2020-01-0" in said
-    pem = certificate(server)
-    assert "After a restart" not in check(tls, "allow-plain = yes")[1]
-    code, said = check(tls)
-    assert code == 0
-    assert "After a restart, clients without TLS will be locked out" in said
+    write_tls_pem(server, not_after=datetime(2020, 1, 2, tzinfo=UTC))
+    exit_code, output = check(tls_setting, "allow-plain = yes")
+    assert exit_code == 2
+    assert "certificate expired on 2020-01-0" in output
+    cert_file = write_tls_pem(server)
+    assert "After a restart" not in check(tls_setting, "allow-plain = yes")[1]
+    exit_code, output = check(tls_setting)
+    assert exit_code == 0
+    assert "After a restart, clients without TLS will be locked out" in output
 
     server.kill()
-    server.start("--tls-cert", pem, "--allow-plain")
-    assert "After a restart" not in check(tls)[1]
+    server.start("--tls-cert", cert_file, "--allow-plain")
+    assert "After a restart" not in check(tls_setting)[1]
     assert "After a restart, clients with TLS=yes will be locked out" in check()[1]
     with Client(f"{server.port}@{HOST}") as client, client.checkout("F"):
-        assert "1 client is still connected without TLS" in check(tls)[1]
+        assert "1 client is still connected without TLS" in check(tls_setting)[1]
 
 
-def test_reread_takes_the_settings_file_as_check_does(server, command):
+def test_reread_accepts_only_settings_file_that_server_uses(server, run_cli):
     settings = f"[palserver]\nlicense = .\nstate-dir = {server.state_dir}\n"
-    ini = write(server, "palserver.ini", settings)
+    ini = write_config_file(server, "palserver.ini", settings)
     server.start("--config", ini)
     ini.write_text(f"{settings}warn-days = 5\n")
-    other = write(server, "other.ini", ini.read_text())
-    code, said = command("reread", "--config", other)
-    assert code == 2
-    assert f"does not read {other}" in said
-    assert f"It reads {ini}" in said
+    other_ini = write_config_file(server, "other.ini", ini.read_text())
+    exit_code, output = run_cli("reread", "--config", other_ini)
+    assert exit_code == 2
+    assert f"does not read {other_ini}" in output
+    assert f"It reads {ini}" in output
     (link := ini.with_name("link.ini")).symlink_to(ini)
-    code, said = command("reread", "--config", link)
-    assert code == 0
-    assert "Changed: The setting warn-days" in said
+    exit_code, output = run_cli("reread", "--config", link)
+    assert exit_code == 0
+    assert "Changed: The setting warn-days" in output
 
 
-def test_the_server_is_found_though_its_file_now_names_another_state_folder(
-    server, command, monkeypatch
-):
+def test_commands_find_running_server_after_state_dir_is_edited(server, run_cli, monkeypatch):
+    """They fall back to the last used state directory, if its server reads the same file."""
     monkeypatch.setattr("palserver.cli.reread.last_used_state_dir", lambda: server.state_dir)
-    ini = write(server, "palserver.ini", "[palserver]\nlicense = .\n")
+    ini = write_config_file(server, "palserver.ini", "[palserver]\nlicense = .\n")
     server.start("--config", ini)
     ini.write_text(f"{ini.read_text()}state-dir = new\nttl = 50\n")
     for name in "check", "reread":
-        assert "Requires a restart: ttl" in command(name, "--config", ini)[1]
-    other = write(server, "other.ini", ini.read_text())
-    assert "No palserver is running" in command("reread", "--config", other)[1]
+        assert "Requires a restart: ttl" in run_cli(name, "--config", ini)[1]
+    other_ini = write_config_file(server, "other.ini", ini.read_text())
+    assert "No palserver is running" in run_cli("reread", "--config", other_ini)[1]
 
 
-def test_an_edit_from_one_own_state_folder_to_another_is_warned_of(server, command):
+def test_check_and_reread_warn_when_state_dir_setting_changes(server, run_cli):
     settings = "[palserver]\nlicense = .\nstate-dir = {}\n"
-    ini = write(server, "palserver.ini", settings.format(server.state_dir))
-    assert "Warning" not in command("check", "--config", ini)[1]
+    ini = write_config_file(server, "palserver.ini", settings.format(server.state_dir))
+    assert "Warning" not in run_cli("check", "--config", ini)[1]
     server.start("--config", ini, pass_default_paths=False)
     ini.write_text(settings.format("new"))
-    code, said = command("check", "--config", ini)
-    assert code == 0
-    assert "leave its checkouts and history behind" in said
-    code, said = command("reread", "--config", ini)
-    assert code == 5
-    assert "old directory with --state-dir" in said
-    for words in ["check"], ["check", "--config", ini], ["reread", "--config", ini]:
-        code, said = command(*words, "--state-dir", server.state_dir)
-        assert code == 0
-        assert "not moved to the new state-dir" in said
-        assert "has no effect" not in said
-    # This is what a server leaves in the moment between its lock and its first answer.
-    (new := ini.with_name("new")).mkdir()
-    (new / "lock").touch()
-    assert "Warning" not in command("check", "--config", ini)[1]
+    exit_code, output = run_cli("check", "--config", ini)
+    assert exit_code == 0
+    assert "leave its checkouts and history behind" in output
+    exit_code, output = run_cli("reread", "--config", ini)
+    assert exit_code == 5
+    assert "old directory with --state-dir" in output
+    for arguments in ["check"], ["check", "--config", ini], ["reread", "--config", ini]:
+        exit_code, output = run_cli(*arguments, "--state-dir", server.state_dir)
+        assert exit_code == 0
+        assert "not moved to the new state-dir" in output
+        assert "has no effect" not in output
+    # A lock file shows that a server is already starting in the new directory.
+    (new_state_dir := ini.with_name("new")).mkdir()
+    (new_state_dir / "lock").touch()
+    assert "Warning" not in run_cli("check", "--config", ini)[1]
 
 
-def test_check_takes_no_lock_that_a_starting_server_needs(server, command, monkeypatch):
+def test_check_does_not_acquire_license_lock(server, run_cli, monkeypatch):
+    """Holding the lock could make a server that starts at the same moment fail."""
     monkeypatch.setattr("palserver.config.host.license_lock._try_os_lock", lock := Mock())
-    ini = write(server, "palserver.ini", "[palserver]\nlicense = .\nstate-dir = new\n")
-    assert command("check", "--config", ini)[0] == 0
+    ini = write_config_file(server, "palserver.ini", "[palserver]\nlicense = .\nstate-dir = new\n")
+    assert run_cli("check", "--config", ini)[0] == 0
     lock.assert_not_called()
 
 
-def test_check_tries_rules_on_the_holders_and_warns_of_keys_without_tls(server, command):
+def test_check_warns_of_excluded_holders_and_access_keys_without_tls(server, run_cli):
     assert server.start().checkout(user="ann").status == 201
     server.options_file.write_text("EXCLUDE F USER ann\n")
-    keys = write(server, "keys.txt", "0123456789abcdef\n")
-    code, said = command("check", "--access-keys", keys, "--state-dir", server.state_dir)
-    assert code == 0
-    assert "1 current holder of F would be denied" in said
-    assert "Access keys are sent without TLS" in said
+    keys_file = write_config_file(server, "keys.txt", "0123456789abcdef\n")
+    exit_code, output = run_cli(
+        "check", "--access-keys", keys_file, "--state-dir", server.state_dir
+    )
+    assert exit_code == 0
+    assert "1 current holder of F would be denied" in output
+    assert "Access keys are sent without TLS" in output
 
 
-def test_reread_does_not_pretend_to_load_settings_into_a_server_with_flags(server, command):
-    ini = write(server, "palserver.ini", "[palserver]\nlicense = .\n")
-    code, said = command("reread", "--config", ini, "--state-dir", server.start().state_dir)
-    assert code == 2
-    assert f"does not read {ini}" in said
+def test_reread_rejects_settings_file_if_server_was_started_without_one(server, run_cli):
+    ini = write_config_file(server, "palserver.ini", "[palserver]\nlicense = .\n")
+    exit_code, output = run_cli("reread", "--config", ini, "--state-dir", server.start().state_dir)
+    assert exit_code == 2
+    assert f"does not read {ini}" in output
 
 
 @pytest.mark.usefixtures("systemctl")
-def test_an_installation_warns_of_allow_plain_without_a_certificate(server, command):
+def test_install_warns_of_allow_plain_without_certificate(server, run_cli):
     flags = ["--license", server.license_file, "--state-dir", server.state_dir, "--allow-plain"]
-    assert command("service", "--install", *flags)[1].count("TLS is off") == 1
+    assert run_cli("service", "--install", *flags)[1].count("TLS is off") == 1
 
 
 @pytest.mark.usefixtures("systemctl")
-def test_an_installation_warns_of_a_misplaced_key_and_never_shows_it(server, command):
-    install, key = ["service", "--install", "--license", server.license_file], "5d1e" * 8
-    first, second = command(*install, "--alias", key)[1], command(*install)[1]
-    assert "looks like a key" in first
-    assert "removes these settings: --alias ***" in second
-    assert key not in first + second
+def test_install_warns_of_key_passed_as_alias_without_printing_it(server, run_cli):
+    install_command, key = ["service", "--install", "--license", server.license_file], "5d1e" * 8
+    install_output, reinstall_output = (
+        run_cli(*install_command, "--alias", key)[1],
+        run_cli(*install_command)[1],
+    )
+    assert "looks like a key" in install_output
+    assert "removes these settings: --alias ***" in reinstall_output
+    assert key not in install_output + reinstall_output
 
 
 @needs_root
-def test_check_uses_the_rights_of_the_running_server(server, command, tmp_path):
-    """A file that is not in its place yet is still judged."""
-    state = ["--state-dir", server.state_dir]
+def test_check_reads_files_with_permissions_of_running_server(server, run_cli, tmp_path):
+    state_flags = ["--state-dir", server.state_dir]
     server.start(clock_offset_s=0)
-    assert command("check", *state)[0] == 0  # imports what nobody may not read
+    # Make the server finish its imports before it drops root privileges.
+    assert run_cli("check", *state_flags)[0] == 0
     server.exec_python(f"os.setresuid({NOBODY}, {NOBODY}, 0)")
-    rules = write(server, server.options_file.name, "EXCLUDE F USER bob\n", 0o600)
-    for words in ["check", "--license", server.license_file.parent], ["reread"]:
-        code, said = command(*words, *state)
-        assert code == 2
-        assert f"{rules}: cannot be read" in said
-    rules.unlink()
-    (new := tmp_path / "new.lic").write_text(server.license_file.read_text().replace(" 3 ", " 4 "))
-    code, said = command("check", "--license", new, *state)
-    assert code == 0
-    assert "to 4 seats" in said
-    assert "could not use these files" in said
+    options_file = write_config_file(
+        server, server.options_file.name, "EXCLUDE F USER bob\n", 0o600
+    )
+    for arguments in ["check", "--license", server.license_file.parent], ["reread"]:
+        exit_code, output = run_cli(*arguments, *state_flags)
+        assert exit_code == 2
+        assert f"{options_file}: cannot be read" in output
+    # A new license that the server cannot read yet is still validated, with a warning.
+    options_file.unlink()
+    (new_license := tmp_path / "new.lic").write_text(
+        server.license_file.read_text().replace(" 3 ", " 4 ")
+    )
+    exit_code, output = run_cli("check", "--license", new_license, *state_flags)
+    assert exit_code == 0
+    assert "to 4 seats" in output
+    assert "could not use these files" in output
 
 
 @pytest.mark.usefixtures("systemctl")
-def test_an_installation_names_the_settings_that_go(server, command):
-    keys = write(server, '50% "$HOME".txt', "0123456789abcdef\n")
-    order = write(
+def test_reinstall_lists_settings_that_it_removes(server, run_cli):
+    keys_file = write_config_file(server, '50% "$HOME".txt', "0123456789abcdef\n")
+    second_license = write_config_file(
         server, "2.lic", server.license_file.read_text().replace("FEATURE F", "FEATURE G")
     )
-    install = ["service", "--install", "--license", server.license_file]
-    flags = ["--license", order, "--access-keys", keys, "--user=nobody", "--ttl", 50]
-    assert "removes" not in command(*install, *flags)[1] + command(*install, *flags, "--ttl", 60)[1]
-    before = unit()
-    assert "removes" in command("service", "--license", server.license_file)[1]
-    assert unit() == before
-    code, said = command(*install, "--tls-cert", certificate(server))
-    gone = f"--license {order}", f"--access-keys {keys}", "--ttl 60", "--state-dir /var/lib/pal"
-    assert code == 0
-    assert all(each in said for each in (*gone, "not as nobody")), said
+    install_command = ["service", "--install", "--license", server.license_file]
+    flags = ["--license", second_license, "--access-keys", keys_file, "--user=nobody", "--ttl", 50]
+    assert (
+        "removes"
+        not in run_cli(*install_command, *flags)[1]
+        + run_cli(*install_command, *flags, "--ttl", 60)[1]
+    )
+    original_unit = read_unit_file()
+    # Without --install, the command only previews the change.
+    assert "removes" in run_cli("service", "--license", server.license_file)[1]
+    assert read_unit_file() == original_unit
+    exit_code, output = run_cli(*install_command, "--tls-cert", write_tls_pem(server))
+    removed_flags = (
+        f"--license {second_license}",
+        f"--access-keys {keys_file}",
+        "--ttl 60",
+        "--state-dir /var/lib/pal",
+    )
+    assert exit_code == 0
+    assert all(text in output for text in (*removed_flags, "not as nobody")), output
 
 
 @pytest.mark.usefixtures("systemctl")
-def test_a_service_with_a_settings_file_loses_nothing(server, command):
-    """Not the account and the state folder of a unit with flags, nor a later edit."""
-    keys = write(server, "keys.txt", "0123456789abcdef\n")
-    flags = ["--access-keys", keys, "--user=nobody", "--state-dir", server.state_dir]
-    assert command("service", "--install", "--license", server.license_file, *flags)[0] == 0
-    ini = write(server, "palserver.ini", "[palserver]\nlicense = .\naccess-keys = keys.txt\n")
-    code, said = command("service", "--install", "--config", ini)
-    assert code == 0
-    assert "Warning" not in said
+def test_reinstall_with_settings_file_keeps_account_and_state_dir(server, run_cli):
+    keys_file = write_config_file(server, "keys.txt", "0123456789abcdef\n")
+    flags = ["--access-keys", keys_file, "--user=nobody", "--state-dir", server.state_dir]
+    assert run_cli("service", "--install", "--license", server.license_file, *flags)[0] == 0
+    ini = write_config_file(
+        server, "palserver.ini", "[palserver]\nlicense = .\naccess-keys = keys.txt\n"
+    )
+    exit_code, output = run_cli("service", "--install", "--config", ini)
+    assert exit_code == 0
+    assert "Warning" not in output
     assert (
         f"User=nobody\nExecStart=/opt/palserver run --config {ini} --state-dir {server.state_dir}\n"
-        in without_etcd(unit())
+        in strip_etcd_flag(read_unit_file())
     )
 
 
 @needs_root
-@pytest.mark.parametrize("slip", ["key", "settings", "state", "host", "port"])
-def test_a_working_service_is_not_touched_for_one_that_cannot_start(
-    server, systemctl, command, slip, monkeypatch
+@pytest.mark.parametrize("mistake", ["key", "settings", "state", "host", "port"])
+def test_reinstall_with_unusable_settings_leaves_service_untouched(
+    server, systemctl, run_cli, mistake, monkeypatch
 ):
-    install = ["service", "--install", "--license", server.license_file, "--user=nobody"]
-    install += ["--state-dir", server.state_dir]
-    assert command(*install)[0] == 0
-    before, _ = unit(), systemctl.reset_mock()
-    (closed := server.license_file.with_name("private")).mkdir(mode=0o700)
-    (ini := closed / "palserver.ini").write_text("[palserver]\n")
+    install_command = ["service", "--install", "--license", server.license_file, "--user=nobody"]
+    install_command += ["--state-dir", server.state_dir]
+    assert run_cli(*install_command)[0] == 0
+    original_unit, _ = read_unit_file(), systemctl.reset_mock()
+    (private_dir := server.license_file.with_name("private")).mkdir(mode=0o700)
+    (ini := private_dir / "palserver.ini").write_text("[palserver]\n")
     monkeypatch.setattr(
-        "palserver.config.host.machine.resolve_local_addresses", lambda h: [h] * (h == HOST)
+        "palserver.config.host.machine.resolve_local_addresses",
+        lambda host: [host] * (host == HOST),
     )
-    with socket.create_server((HOST, 0)) as taken:
-        flags, cause = {
-            "key": (["--tls-cert", certificate(server).rename(closed / "tls.pem")], "cannot read"),
+    with socket.create_server((HOST, 0)) as occupied_socket:
+        flags, expected_error = {
+            "key": (
+                ["--tls-cert", write_tls_pem(server).rename(private_dir / "tls.pem")],
+                "cannot read",
+            ),
             "settings": (["--config", ini], "cannot read"),
-            "state": (["--state-dir", closed / "state"], "cannot write"),
+            "state": (["--state-dir", private_dir / "state"], "cannot write"),
             "host": (["--listen", "mistyped"], "not a name"),
-            "port": (["--listen", f"{HOST}:{taken.getsockname()[1]}"], "already in use"),
-        }[slip]
-        if slip == "port":
+            "port": (["--listen", f"{HOST}:{occupied_socket.getsockname()[1]}"], "already in use"),
+        }[mistake]
+        if mistake == "port":
             monkeypatch.setattr(
                 "palserver.cli.service_settings.send_command", lambda *_: {"port": server.port}
             )
-        code, said = command(*install, *flags)
-    assert code > 0
-    assert cause in said
-    assert unit() == before
-    assert {each.args[0] for each in systemctl.call_args_list} <= {"daemon-reload"}
+        exit_code, output = run_cli(*install_command, *flags)
+    assert exit_code > 0
+    assert expected_error in output
+    assert read_unit_file() == original_unit
+    assert {call.args[0] for call in systemctl.call_args_list} <= {"daemon-reload"}
 
 
 @needs_root
 @pytest.mark.usefixtures("systemctl")
-def test_a_service_that_signs_is_not_replaced_by_one_that_cannot_read_the_key(server, command):
-    folder = server.license_file.parent
-    assert command("init", folder, "--name", "localhost")[0] == 0
-    public = read_key(str(key := folder / "server.pem")).public.hex()
-    first, rest = server.license_file.read_text().split("\n", 1)
-    server.license_file.write_text(f"{first} KEY={public}\n{rest}")
-    install = ["service", "--install", "--license", server.license_file]
-    assert command(*install, "--user=root")[0] == 0
-    before = unit()
-    key.chmod(0o640)  # a key that a group may read is not handed over
-    code, said = command(*install, "--user=nobody")
-    assert code == 1
-    assert f"cannot read {key}. No service" in said
-    assert unit() == before
+def test_reinstall_is_refused_if_new_account_cannot_read_server_key(server, run_cli):
+    directory = server.license_file.parent
+    assert run_cli("init", directory, "--name", "localhost")[0] == 0
+    public_key = read_key(str(key_file := directory / "server.pem")).public.hex()
+    server_line, other_lines = server.license_file.read_text().split("\n", 1)
+    server.license_file.write_text(f"{server_line} KEY={public_key}\n{other_lines}")
+    install_command = ["service", "--install", "--license", server.license_file]
+    assert run_cli(*install_command, "--user=root")[0] == 0
+    original_unit = read_unit_file()
+    key_file.chmod(0o640)  # The installer does not change the owner of a group-readable key.
+    exit_code, output = run_cli(*install_command, "--user=nobody")
+    assert exit_code == 1
+    assert f"cannot read {key_file}. No service" in output
+    assert read_unit_file() == original_unit
 
 
 @needs_root
 @pytest.mark.usefixtures("systemctl")
-def test_a_drop_in_may_give_the_service_more_rights(server, command, tmp_path):
-    install = ["service", "--install", "--license", server.license_file, "--user=nobody"]
-    install += ["--tls-cert", certificate(server).replace(tmp_path / "tls.pem")]
-    assert command(*install)[0] == 1
+def test_install_accepts_unreadable_file_if_drop_in_adds_groups(server, run_cli, tmp_path):
+    """Only root can read tmp_path, but a systemd drop-in might grant the service access."""
+    install_command = ["service", "--install", "--license", server.license_file, "--user=nobody"]
+    install_command += ["--tls-cert", write_tls_pem(server).replace(tmp_path / "tls.pem")]
+    assert run_cli(*install_command)[0] == 1
     (drop_ins := tmp_path / "palserver.service.d").mkdir()
     (drop_ins / "tls.conf").write_text("[Service]\nSupplementaryGroups=ssl-cert\n")
-    assert command(*install)[0] == 0
+    assert run_cli(*install_command)[0] == 0
 
 
-def test_the_earlier_unit_comes_back_if_the_new_one_does_not_start(server, systemctl, command):
+def test_previous_unit_is_restored_if_new_one_fails_to_start(server, systemctl, run_cli):
     def fail_with_new_unit(verb, *_):
-        if verb == "restart" and "--ttl" in unit():
+        if verb == "restart" and "--ttl" in read_unit_file():
             raise PalError("It has failed.")
 
     systemctl.side_effect = fail_with_new_unit
-    install = ["service", "--install", "--license", server.license_file]
-    assert command(*install)[0] == 0
-    before = unit()
-    code, said = command(*install, "--ttl", 50)
-    assert code == 1
-    assert "restored and is running" in said
-    assert unit() == before
-    assert [each.args[0] for each in systemctl.call_args_list[-2:]] == ["daemon-reload", "restart"]
+    install_command = ["service", "--install", "--license", server.license_file]
+    assert run_cli(*install_command)[0] == 0
+    original_unit = read_unit_file()
+    exit_code, output = run_cli(*install_command, "--ttl", 50)
+    assert exit_code == 1
+    assert "restored and is running" in output
+    assert read_unit_file() == original_unit
+    assert [call.args[0] for call in systemctl.call_args_list[-2:]] == ["daemon-reload", "restart"]
 
 
-def without_etcd(command):
-    """A service also names the etcd that the developer has on the PATH."""
-    return re.sub(r" --etcd-program \S+", "", command)
+def strip_etcd_flag(command_line):
+    """Remove ``--etcd-program``, which the installer adds if etcd happens to be on the PATH."""
+    return re.sub(r" --etcd-program \S+", "", command_line)
 
 
-def type_upkeep(words, server, **replaced):
-    """Run the commands of the guide that have these words, with the server's folders."""
-    page = blocks(ROOT / "docs/howto/server-maintenance.md")
-    text = next(each.text for each in page if each.kind == "sh" and words in each.text)
-    folder = server.license_file.parent
-    replaced |= {"/etc/palserver": folder, "/var/lib/palserver": server.state_dir}
-    replaced |= {"/var/backups": folder / "backups"}
-    for old, new in replaced.items():
-        text = text.replace(old, str(new))
-    text = re.sub(r"(chown|-o|-u) palserver", r"\1 nobody", text)
+def run_guide_commands(keyword, server, **replacements):
+    """Run the maintenance guide's shell block that contains ``keyword``, and return its stdout.
+
+    System paths and the service account are replaced with those of the test server.
+    """
+    code_blocks = blocks(ROOT / "docs/howto/server-maintenance.md")
+    script = next(
+        block.text for block in code_blocks if block.kind == "sh" and keyword in block.text
+    )
+    directory = server.license_file.parent
+    replacements |= {"/etc/palserver": directory, "/var/lib/palserver": server.state_dir}
+    replacements |= {"/var/backups": directory / "backups"}
+    for old, new in replacements.items():
+        script = script.replace(old, str(new))
+    script = re.sub(r"(chown|-o|-u) palserver", r"\1 nobody", script)
     check = f"{sys.executable} -m palserver check --state-dir {server.state_dir}"
-    shell = ["sh", "-ec", text.replace("palserver check", check)]
-    done = subprocess.run(
+    shell = ["sh", "-ec", script.replace("palserver check", check)]
+    result = subprocess.run(
         shell, capture_output=True, text=True, timeout=WAIT_TIMEOUT_S, check=False
     )
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+    assert result.returncode == 0, result.stderr
+    return result.stdout
 
 
 @needs_root
-def test_the_guide_turns_on_tls_and_loses_no_setting(server):
-    write(server, "keys.txt", "0123456789abcdef\n")
-    ini = write(server, "palserver.ini", "[palserver]\naccess-keys = keys.txt\n")
-    key = {"Authorization": "Bearer 0123456789abcdef"}
-    held = server.start("--config", ini).checkout(headers=key).body["id"]
-    shutil.copy(certificate(server), ini.with_name("tls.key"))
-    said = type_upkeep("tls-cert", server, systemctl="echo")
-    assert "Requires a restart: tls-cert" in said
-    assert "restart palserver" in said
+def test_documented_tls_setup_keeps_leases_and_access_keys(server):
+    write_config_file(server, "keys.txt", "0123456789abcdef\n")
+    ini = write_config_file(server, "palserver.ini", "[palserver]\naccess-keys = keys.txt\n")
+    auth_header = {"Authorization": "Bearer 0123456789abcdef"}
+    checkout_id = server.start("--config", ini).checkout(headers=auth_header).body["id"]
+    shutil.copy(write_tls_pem(server), ini.with_name("tls.key"))
+    output = run_guide_commands("tls-cert", server, systemctl="echo")
+    assert "Requires a restart: tls-cert" in output
+    assert "restart palserver" in output
     server.kill()
     assert "(TLS," in server.start("--config", ini).log
-    assert server.renews(held) is True
+    assert server.renews(checkout_id) is True
     assert server.checkout().status == 401
 
 
 @needs_root
 @pytest.mark.skipif(not shutil.which("sqlite3"), reason="needs sqlite3")
-def test_the_backup_of_the_guide_has_the_seats(server):
-    """Its folder does not exist yet, and the account has no shell."""
+def test_documented_backup_restores_borrowed_seat(server):
+    """The commands must work without an existing backup directory or a login shell."""
     assert server.start().checkout(for_s=3600).status == 201
-    # These files come a moment later, and would then belong to root. SQLite writes to a -wal file
-    # only after it has made the -shm file and has set the owner of both.
-    later = [server.state_dir / name for name in ("history.db-wal", "events.db-wal")]
+    # Wait for files that are created lazily, or they would miss the chown below. SQLite writes to a
+    # -wal file only after it has created the -shm file and set the owner of both.
+    wal_files = [server.state_dir / name for name in ("history.db-wal", "events.db-wal")]
     wait_until(
-        lambda: all(path.exists() and path.stat().st_size for path in later),
+        lambda: all(path.exists() and path.stat().st_size for path in wal_files),
         "the history and the events",
     )
     for path in (server.state_dir, *server.state_dir.iterdir()):
-        with suppress(FileNotFoundError):  # the server was writing it, and has renamed it
+        with suppress(FileNotFoundError):  # A temporary file may have been renamed.
             os.chown(path, NOBODY, -1)
-    type_upkeep("sqlite3", server)
+    run_guide_commands("sqlite3", server)
     server.kill()
     for path in server.state_dir.glob("seats.*"):
         path.unlink()
@@ -413,31 +458,44 @@ def test_the_backup_of_the_guide_has_the_seats(server):
     assert server.start().pool()["in_use"] == 1
 
 
-def test_the_command_of_a_windows_service_is_read_back():
-    words = ["--license", "C:\\Program Files\\a\\", "--alias", "", 'a"b', "\\\\host\\c", 'd\\" e']
-    assert split_windows_command(subprocess.list2cmdline(words)) == words
+def test_split_windows_command_reverses_list2cmdline():
+    arguments = [
+        "--license",
+        "C:\\Program Files\\a\\",
+        "--alias",
+        "",
+        'a"b',
+        "\\\\host\\c",
+        'd\\" e',
+    ]
+    assert split_windows_command(subprocess.list2cmdline(arguments)) == arguments
 
 
-def test_windows_names_what_goes_and_puts_the_earlier_service_back(server, monkeypatch, capsys):
-    """Its service manager is a stand-in."""
+def test_failed_windows_reinstall_restores_previous_service(server, monkeypatch, capsys):
+    """The mocked service manager fails to start the new service, then starts the previous one."""
     services, account = Mock(), "NT AUTHORITY\\LocalService"
     flags = f"--license {server.license_file} --state-dir {server.state_dir} --ttl 50"
-    old = services.read_command.return_value = f"palserver.exe service --hosted --name=a {flags}"
+    previous_command = services.read_command.return_value = (
+        f"palserver.exe service --hosted --name=a {flags}"
+    )
     services.read_account.return_value, services.start.side_effect = account, [False, True]
+    # Import the Windows-only module against the mock, without leaving it in the import cache.
     with monkeypatch.context() as patch:
         patch.setitem(sys.modules, "palclient.platforms.windows", Mock(services=services))
         patch.setattr(sys, "platform", "win32")
         from palserver.cli import windows_service
     del sys.modules[windows_service.__name__], palserver.cli.windows_service
     monkeypatch.setattr(windows_service, "make_private", Mock())
-    ini = write(server, "palserver.ini", "[palserver]\nlicense = .\n")
+    ini = write_config_file(server, "palserver.ini", "[palserver]\nlicense = .\n")
     with pytest.raises(PalError, match="previous service was restored"):
         windows_service.execute(
             palserver.cli._parse_args(["service", "--install", f"--config={ini}"])
         )
     assert "removes these settings: --ttl 50." in capsys.readouterr().err
-    new, back = services.configure.call_args_list
-    assert without_etcd(new.args[1]).endswith(f"--config {ini} --state-dir {server.state_dir}")
-    assert new.kwargs["account"] == account
-    assert back.args[1] == old
-    assert back.kwargs["account"] == account
+    install_call, restore_call = services.configure.call_args_list
+    assert strip_etcd_flag(install_call.args[1]).endswith(
+        f"--config {ini} --state-dir {server.state_dir}"
+    )
+    assert install_call.kwargs["account"] == account
+    assert restore_call.args[1] == previous_command
+    assert restore_call.kwargs["account"] == account

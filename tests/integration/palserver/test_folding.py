@@ -1,4 +1,4 @@
-"""Repeated denials in the log, the events and the report of a server."""
+"""Aggregation of repeated denials in the server's log, events and report."""
 
 import json
 
@@ -10,8 +10,9 @@ from tests.support.processes.children import WAIT_TIMEOUT_S
 pytestmark = pytest.mark.real
 
 
-def test_a_job_that_asks_again_and_one_that_gives_up_count_once(server):
-    """Features that the license lacks share one row."""
+def test_repeated_denials_and_abandoned_wait_each_count_as_one_shortage(server):
+    """The report's ``denials`` counts requests, whereas ``no_seat`` counts seat shortages."""
+    # ann takes all seats, bob retries, eve requests unlicensed features, and cy queues briefly.
     server.start().checkout(count=3)
     assert {server.checkout(user="bob").status for _ in range(40)} == {409}
     assert {server.checkout(user="eve", feature=f"TYPO{n}").status for n in range(3)} == {404}
@@ -24,20 +25,22 @@ def test_a_job_that_asks_again_and_one_that_gives_up_count_once(server):
         client.checkout("F", wait=0.3)
     server.wait_for_log("GIVEN UP")
     report = json.loads(server.run_command("report", "--json").stdout)
-    users = {each["user"]: (each["denials"], each["no_seat"]) for each in report["users"]}
+    users = {row["user"]: (row["denials"], row["no_seat"]) for row in report["users"]}
     assert users == {"ann": (0, 0), "bob": (40, 1), "cy": (0, 1)}
-    features = {each["feature"]: (each["denials"], each["no_seat"]) for each in report["features"]}
+    features = {row["feature"]: (row["denials"], row["no_seat"]) for row in report["features"]}
     assert features == {"F": (40, 2), "(not licensed)": (3, 0)}
     assert server.log.count('DENIED: "F" bob') == 1
-    first, folded = server.run_command("events", "--denied", "--user", "bob").stdout.splitlines()
-    assert "Repeated" not in first
-    assert "Repeated 39 times" in folded
+    first_event, summary_event = server.run_command(
+        "events", "--denied", "--user", "bob"
+    ).stdout.splitlines()
+    assert "Repeated" not in first_event
+    assert "Repeated 39 times" in summary_event
 
 
 @pytest.mark.long
-def test_the_repetitions_are_listed_when_their_window_ends(server):
-    """In the log and in the events."""
+def test_repeated_denials_are_summarized_after_aggregation_window(server):
     server.start(clock_offset_s=0).exec_python("palserver.history.denials.WINDOW_S = 5")
+    # With all seats taken, bob's first denial is logged immediately, and two are aggregated.
     server.checkout(count=3)
     for _ in range(3):
         server.checkout(user="bob")

@@ -1,4 +1,4 @@
-"""A machine whose addresses come after the start, as from DHCP at boot."""
+"""Addresses that appear after the server has started, as with DHCP at boot."""
 
 import socket
 import threading
@@ -15,26 +15,26 @@ from tests.support.processes.servers import HOST, ProtocolClient
 
 pytestmark = pytest.mark.real
 
-LATE = "127.0.0.2"
+OTHER_LOOPBACK = "127.0.0.2"
 
 
 @pytest.fixture
-def addresses(monkeypatch):
-    """What the name ``lic1`` stands for at the moment."""
-    found = []
-    monkeypatch.setattr(machine, "resolve_local_addresses", lambda _host: list(found))
+def host_addresses(monkeypatch):
+    """The addresses that the server's host name resolves to. The list starts empty."""
+    current_addresses = []
+    monkeypatch.setattr(machine, "resolve_local_addresses", lambda _host: list(current_addresses))
     monkeypatch.setattr(address_monitor, "FAST_POLL_INTERVAL_S", 0.05)
-    return found
+    return current_addresses
 
 
 @contextmanager
-def service(folder):
-    """Run a server as the Windows service does; yield its port once it has reported."""
+def run_as_service(directory):
+    """Run a server on a thread, as the Windows service does, and yield its port when ready."""
     port, ready = free_port(), threading.Event()
     lines = [f"SERVER lic1 ANY {port}", f"VENDOR v{port}"]
     lines += [f"FEATURE F v{port} 1.0 permanent 5 SIGN=0123ABCD", ""]
-    (folder / "license.dat").write_text("\n".join(lines))
-    settings = Settings(license=folder / "license.dat", state_dir=folder / "state")
+    (directory / "license.dat").write_text("\n".join(lines))
+    settings = Settings(license=directory / "license.dat", state_dir=directory / "state")
     server = LicenseServer(settings, ready.set, wait_for_address=True)
     thread = threading.Thread(target=server.run)
     thread.start()
@@ -47,31 +47,28 @@ def service(folder):
     assert not thread.is_alive()
 
 
-def listens(address, port):
-    """Return whether a connection is accepted."""
+def is_listening(address, port):
     with suppress(OSError), socket.create_connection((address, port), 5):
         return True
     return False
 
 
-def test_a_service_waits_for_its_first_address_and_takes_later_ones(tmp_path, addresses):
-    """Without a restart."""
+def test_service_listens_on_new_addresses_without_restart(tmp_path, host_addresses):
     try:
-        machine.bind(LATE, 0).close()
+        machine.bind(OTHER_LOOPBACK, 0).close()
     except OSError:
         pytest.skip("this system has one loopback address")
-    with service(tmp_path) as port:
-        addresses.append(LATE)
-        wait_until(lambda: listens(LATE, port), "it listens")
-        assert not listens(HOST, port)
-        addresses.append(HOST)
-        wait_until(lambda: listens(HOST, port), "it listens on the second address")
+    with run_as_service(tmp_path) as port:
+        host_addresses.append(OTHER_LOOPBACK)
+        wait_until(lambda: is_listening(OTHER_LOOPBACK, port), "it listens")
+        assert not is_listening(HOST, port)
+        host_addresses.append(HOST)
+        wait_until(lambda: is_listening(HOST, port), "it listens on the second address")
         assert ProtocolClient(port).checkout().status == 201
 
 
-def test_a_service_that_waits_can_be_stopped(tmp_path, addresses):
-    """Its log says what it waits for."""
-    with service(tmp_path):
-        assert not addresses
-    logs = "".join(each.read_text("utf-8") for each in (tmp_path / "state").glob("*.log"))
+def test_service_without_address_logs_wait_and_stops_cleanly(tmp_path, host_addresses):
+    with run_as_service(tmp_path):
+        assert not host_addresses
+    logs = "".join(path.read_text("utf-8") for path in (tmp_path / "state").glob("*.log"))
     assert "Waiting for lic1" in logs

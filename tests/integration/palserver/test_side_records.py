@@ -1,4 +1,4 @@
-"""A bug in the events, the history or the log is a warning, and the server keeps serving."""
+"""A bug in writing the events, history or log causes a warning, and the server keeps serving."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from tests.support.processes.servers import ServerProcess
 
 pytestmark = pytest.mark.real
 
-WARNING = "WARNING: Unexpected error while writing"
+WRITE_ERROR_WARNING = "WARNING: Unexpected error while writing"
 
 
 @pytest.fixture
@@ -28,13 +28,15 @@ def server(tmp_path):
         ("state_dir.debug_log:DebugLog", "_append"),
     ],
 )
-def test_seats_are_served_while_a_record_fails(server, owner, function):
+def test_exception_in_log_or_history_writer_does_not_block_checkouts(server, owner, function):
     server.start(clock_offset_s=0)
+    # Make the given function raise inside the server process.
     target = f"__import__('pkgutil').resolve_name('palserver.{owner}')"
     server.exec_python(f"{target}.{function} = lambda *_, **__: 1 / 0")
     assert server.checkout().status == 201
     server.wait_for_log("ZeroDivisionError")
+    # The pool has three seats.
     assert [server.checkout().status for _ in range(3)] == [201, 201, 409]
     if "debug_log" not in owner:
-        assert "history" in [each["kind"] for each in server.status()["warnings"]]
-    assert server.log.count(WARNING) == 1
+        assert "history" in [warning["kind"] for warning in server.status()["warnings"]]
+    assert server.log.count(WRITE_ERROR_WARNING) == 1

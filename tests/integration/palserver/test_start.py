@@ -1,4 +1,4 @@
-"""A server starts with safe defaults, or says why it does not."""
+"""Server startup: safe defaults, and errors that prevent it."""
 
 import json
 import os
@@ -29,27 +29,37 @@ from tests.support.systems import is_private, needs_linux, needs_posix
 pytestmark = pytest.mark.real
 
 
-def sign(server):
-    """Write a signed license; return the file of the server's key and the publisher's key."""
-    own, publisher = (
+def write_signed_license(server):
+    """Write a signed license, and return the server's key file and the publisher's public key."""
+    server_key_file, publisher_key_file = (
         str(server.license_file.with_name(name)) for name in ("own.pem", "publisher.pem")
     )
     server.license_file.unlink()
-    assert cli.main(["license", "keygen", own]) == 0
+    assert cli.main(["license", "keygen", server_key_file]) == 0
     flags = f"--servers {server.servername} --hostids ANY --feature F=3 --server-keys".split()
-    public = read_key(own).public.hex()
+    server_public_key = read_key(server_key_file).public.hex()
     assert (
-        cli.main(["license", "new", str(server.license_file), *flags, public, "--key", publisher])
+        cli.main(
+            [
+                "license",
+                "new",
+                str(server.license_file),
+                *flags,
+                server_public_key,
+                "--key",
+                publisher_key_file,
+            ]
+        )
         == 0
     )
-    return own, read_key(publisher).public.hex()
+    return server_key_file, read_key(publisher_key_file).public.hex()
 
 
-def test_the_defaults_are_safe(server):
-    """Also: the debug log has FLEXnet's layout, and an orderly stop keeps the seats."""
+def test_default_start_has_flexnet_log_and_private_persistent_state(server):
     grant = server.start().checkout().body
     assert grant["ttl_s"] == 120
     assert server.status()["failover_s"] == 0
+    # The log has FLEXnet's layout, and goes to both stderr and debug.log.
     server.wait_for_log("OUT:")
     assert re.search(
         rf'^\d\d:\d\d:\d\d \({server.vendor}\) OUT: "F" ann@pc7$', server.log, re.MULTILINE
@@ -57,6 +67,7 @@ def test_the_defaults_are_safe(server):
     assert "TIMESTAMP" in server.log.splitlines()[0]
     assert "loopback" in server.log
     assert (server.state_dir / "debug.log").read_text() == server.log
+    # Only the owner can read the state, and the lease survives a graceful restart.
     assert is_private(server.state_dir)
     if os.name == "posix":
         assert all(map(is_private, server.state_dir.iterdir()))
@@ -66,34 +77,33 @@ def test_the_defaults_are_safe(server):
     assert server.start().renews(grant["id"])
 
 
-def test_it_runs_on_a_thread_and_another_one_stops_it(server):
-    """A Windows service does this."""
+def test_server_runs_on_worker_thread_and_stops_from_another(server):
+    """The Windows service runs it this way."""
     ready = threading.Event()
-    inside = LicenseServer(
+    license_server = LicenseServer(
         Settings(license=server.license_file, state_dir=server.state_dir), ready.set
     )
     with ThreadPoolExecutor() as pool:
-        running = pool.submit(inside.run)
+        future = pool.submit(license_server.run)
         try:
             assert ready.wait(WAIT_TIMEOUT_S)
             assert server.checkout().status == 201
         finally:
-            inside.stop()
-        running.result(WAIT_TIMEOUT_S)
+            license_server.stop()
+        future.result(WAIT_TIMEOUT_S)
     assert server.start().pool()["in_use"] == 1
 
 
-def test_a_wrong_host_id_is_refused(server):
-    """The remedy is a new license."""
+def test_wrong_host_id_prevents_start(server):
     server.write_license(hostid="0200DEADBEEF")
     assert re.search(
         r"host ID.*\(-9\)\n.*license hostid", server.start_expecting_error("--node", "primary")
     )
 
 
-def test_a_changed_line_and_a_foreign_key_are_refused(server):
-    """Neither would be accepted by a client."""
-    sign(server)
+def test_wrong_server_key_or_tampered_license_prevents_start(server):
+    """Clients would reject the server's responses in both cases."""
+    write_signed_license(server)
     assert "KEY=" in server.start_expecting_error(
         "--server-key", server.license_file.with_name("publisher.pem")
     )
@@ -103,61 +113,62 @@ def test_a_changed_line_and_a_foreign_key_are_refused(server):
     assert re.search(r"changed after it was signed.*\nRestore", server.start_expecting_error())
 
 
-def test_a_port_in_use_is_refused(server):
-    """The port is named."""
+def test_port_in_use_prevents_start(server):
     with socket.create_server((HOST, server.port)):
         assert (
             f"port {server.port} of {HOST}: it is already in use" in server.start_expecting_error()
         )
 
 
-def test_an_unusable_folder_is_refused(server):
-    """Here it is a file."""
+def test_file_in_place_of_state_dir_prevents_start(server):
     server.state_dir.write_text("")
     assert re.search(
         r"Cannot use the state directory.*\n.*--state-dir", server.start_expecting_error()
     )
 
 
-def test_a_bad_options_line_is_refused(server):
-    """Skipping it could let everybody in."""
+def test_invalid_options_line_prevents_start(server):
+    """Skipping the line could give everyone access."""
     server.options_file.write_text("# who may\nINCLUDE F USR ann\n")
     assert f"{server.options_file}, line 2" in server.start_expecting_error()
 
 
-def test_a_license_runs_once_on_a_machine(server, tmp_path):
-    """Another port, folder, temporary folder or selection of lines does not help."""
+def test_second_server_on_same_machine_cannot_serve_same_license(server, tmp_path):
+    """Changing the port, state directory, TMPDIR or subset of features does not evade the lock."""
     server.write_license(F="permanent 3", G="permanent 1")
     server.start()
-    with ServerProcess(tmp_path / "other") as other:
-        assert "already running with the state directory" in other.start_expecting_error(
+    with ServerProcess(tmp_path / "other") as second_server:
+        assert "already running with the state directory" in second_server.start_expecting_error(
             "--state-dir", server.state_dir
         )
-        other.start()
-        other.vendor = server.vendor
-        other.write_license(G="permanent 1")
-        assert "already serving" in other.run_command("reread").stderr
-        other.kill()
-        assert "already serving" in other.start_expecting_error(env={"TMPDIR": str(tmp_path)})
+        second_server.start()
+        second_server.vendor = server.vendor
+        second_server.write_license(G="permanent 1")
+        assert "already serving" in second_server.run_command("reread").stderr
+        second_server.kill()
+        assert "already serving" in second_server.start_expecting_error(
+            env={"TMPDIR": str(tmp_path)}
+        )
         server.kill()
-        other.start()
+        second_server.start()
 
 
-def test_a_restriction_that_is_not_enforced_is_not_served(server):
-    """Also: a denial does not show where the files are."""
+def test_feature_with_unsupported_restriction_is_not_served(server):
+    """palserver cannot enforce USER_BASED."""
     server.write_license(F="permanent 3", G="permanent 3 USER_BASED=2", OLD="1-jan-2020 1")
     unserved = server.start().checkout(feature="G")
     assert unserved.problem == "not-served"
     assert "See the server's log" in unserved.body["detail"]
     assert server.checkout(feature="H").problem == "feature-unknown"
     assert re.search("line 4 is not served: .*USER_BASED", server.log)
+    # No denial reveals the directory of the license file.
     denials = [server.checkout(version="2.0"), server.checkout(feature="OLD")]
-    assert [each.problem for each in denials] == ["version-not-covered", "expired"]
+    assert [denial.problem for denial in denials] == ["version-not-covered", "expired"]
     assert server.license_file.parent.name not in str([unserved, denials, server.status()])
 
 
-def test_a_denial_tells_of_a_line_that_is_not_served(server):
-    """The renewal of an expired line has a restriction, and so has a package."""
+def test_denial_mentions_ignored_license_line(server):
+    """Lines with USER_BASED or HOST_BASED are ignored: here OLD's renewal, and PART's package."""
     server.write_license(OLD="1-jan-2020 1", SUITE="permanent 1 HOST_BASED")
     with server.license_file.open("a") as file:
         print(f"INCREMENT OLD {server.vendor} 1.0 permanent 1 USER_BASED SIGN=01", file=file)
@@ -168,8 +179,7 @@ def test_a_denial_tells_of_a_line_that_is_not_served(server):
     assert server.checkout(feature="PART").problem == "not-served"
 
 
-def test_the_log_and_reread_count_the_seats_that_are_valid_today(server):
-    """The others are named."""
+def test_log_and_reread_count_only_currently_valid_seats(server):
     server.write_license(F="permanent 3", OLD="1-jan-2020 4", NEW="permanent 5 START=1-jan-2999")
     with server.license_file.open("a") as file:
         print(f"INCREMENT F {server.vendor} 1.0 1-jan-2021 2 SIGN=01", file=file)
@@ -180,22 +190,26 @@ def test_the_log_and_reread_count_the_seats_that_are_valid_today(server):
     assert result["features"] == {"F": 3, "OLD": 0, "NEW": 0}
 
 
-def test_signed_answers_over_tls_and_a_new_certificate(server, tmp_path, capsys):
-    """A certificate that ends soon is warned of, and `reread` replaces it."""
-    key, publisher = sign(server)
-    authority, pem, trust = trustme.CA(), tmp_path / "tls.pem", ssl.create_default_context()
-    authority.configure_trust(trust)
+def test_expiring_certificate_warns_until_reread_replaces_it(server, tmp_path, capsys):
+    key_file, publisher_key = write_signed_license(server)
+    authority, cert_file, ssl_context = (
+        trustme.CA(),
+        tmp_path / "tls.pem",
+        ssl.create_default_context(),
+    )
+    authority.configure_trust(ssl_context)
 
-    def issue(days):
+    def issue_certificate(days):
         leaf = authority.issue_cert(HOST, not_after=datetime.now(UTC) + timedelta(days=days))
-        leaf.private_key_and_cert_chain_pem.write_to_path(pem)
+        leaf.private_key_and_cert_chain_pem.write_to_path(cert_file)
         return ssl.PEM_cert_to_DER_cert(leaf.cert_chain_pems[0].bytes().decode())
 
-    issue(29)
-    server.start("--server-key", key, "--tls-cert", pem)
+    # The warning starts 30 days before expiry.
+    issue_certificate(29)
+    server.start("--server-key", key_file, "--tls-cert", cert_file)
     assert "WARNING: The TLS certificate expires" in server.log
     with Client(
-        server.servername, tls=trust, publisher_keys=[publisher], timeout=WAIT_TIMEOUT_S
+        server.servername, tls=ssl_context, publisher_keys=[publisher_key], timeout=WAIT_TIMEOUT_S
     ) as client:
         with client.checkout("F") as lease:
             assert lease.valid
@@ -209,71 +223,75 @@ def test_signed_answers_over_tls_and_a_new_certificate(server, tmp_path, capsys)
             capsys.readouterr()
             assert cli.main([command, "--ini", str(ini), "--timeout", str(WAIT_TIMEOUT_S)]) == 0
             assert "certificate expires on" in " ".join("".join(capsys.readouterr()).split())
-        newer = issue(32)
+        new_certificate = issue_certificate(32)
         assert server.run_command("reread").returncode == 0
         assert client.status(timeout=WAIT_TIMEOUT_S).master.warnings == ()
-    with trust.wrap_socket(server.connect(), server_hostname=HOST) as connection:
-        assert connection.getpeercert(binary_form=True) == newer
+    with ssl_context.wrap_socket(server.connect(), server_hostname=HOST) as connection:
+        assert connection.getpeercert(binary_form=True) == new_certificate
         connection.sendall(b"GET /metrics HTTP/1.0\r\n\r\n")
-        with connection.makefile() as reply:
-            assert "\npalserver_certificate_expiry_timestamp_seconds " in reply.read()
+        with connection.makefile() as response:
+            assert "\npalserver_certificate_expiry_timestamp_seconds " in response.read()
 
 
 @pytest.mark.parametrize(
-    "words, code",
+    "arguments, exit_code",
     [("reread", 5), ("remove F ann", 5), ("remove F", 2), ("report", 2), ("report --since May", 2)],
 )
-def test_failures_have_the_exit_codes_and_json_of_palclient(words, code, tmp_path, capsys):
-    """No server has ever used this folder."""
-    assert server_cli.main([*words.split(), "--json", "--state-dir", str(tmp_path)]) == code
-    said = json.loads(capsys.readouterr().out)
-    assert said["exit_code"] == code
-    assert bool(said["error"]) is True
-    assert bool(said["advice"]) is True
-    assert said.keys() == {"error", "code", "advice", "exit_code"}
+def test_failed_command_uses_palclient_exit_codes_and_json_format(
+    arguments, exit_code, tmp_path, capsys
+):
+    """The commands fail because no server has used this state directory, or on bad arguments."""
+    assert (
+        server_cli.main([*arguments.split(), "--json", "--state-dir", str(tmp_path)]) == exit_code
+    )
+    failure = json.loads(capsys.readouterr().out)
+    assert failure["exit_code"] == exit_code
+    assert bool(failure["error"]) is True
+    assert bool(failure["advice"]) is True
+    assert failure.keys() == {"error", "code", "advice", "exit_code"}
 
 
-def test_commands_find_the_service_after_a_trial(server, tmp_path, monkeypatch, capsys):
-    """The administrator's own folder is left from a server that was killed."""
-    with ServerProcess(tmp_path / "trial") as trial:
-        trial.start()
-    monkeypatch.setattr(directory, "find_state_directory", lambda _: trial.state_dir)
+def test_reread_prefers_running_service_over_stale_user_state_dir(
+    server, tmp_path, monkeypatch, capsys
+):
+    """The administrator tried a server by hand and killed it, before starting the service."""
+    with ServerProcess(tmp_path / "trial") as manual_server:
+        manual_server.start()
+    monkeypatch.setattr(directory, "find_state_directory", lambda _: manual_server.state_dir)
     monkeypatch.setattr(directory, "SERVICE_STATE_DIR", server.state_dir)
     server.start()
     assert server_cli.main(["reread"]) == 0
     assert str(server.license_file) in capsys.readouterr().out
-    assert directory.default_state_dir() == trial.state_dir
+    assert directory.default_state_dir() == manual_server.state_dir
 
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed")
 @needs_linux("systemd")
 @pytest.mark.parametrize("flags", [[], ["--user", "daemon"]])
-def test_systemd_accepts_the_unit(flags, tmp_path):
-    """A path stays text."""
+def test_unit_file_escapes_paths_and_passes_systemd_verify(flags, tmp_path):
     unit = tmp_path / "palserver.service"
     unit.write_text(run_palserver("service", "--license", '/a b/50%n "$HOME".dat', *flags).stdout)
     assert r'--license "/a b/50%%n \"$$HOME\".dat" --state-dir' in unit.read_text()
-    done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, check=True)
-    assert b"palserver" not in done.stderr
+    result = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, check=True)
+    assert b"palserver" not in result.stderr
 
 
 @needs_linux("systemd")
-def test_systemd_is_told_when_it_serves(server, monkeypatch):
-    """So `systemctl start` fails for a server that refuses to start. The test is the manager."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-        manager.bind(f"\0{server.vendor}")
-        manager.settimeout(WAIT_TIMEOUT_S)
+def test_server_notifies_systemd_when_ready(server, monkeypatch):
+    """This lets ``systemctl start`` fail if the server refuses to start."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify_socket:
+        notify_socket.bind(f"\0{server.vendor}")
+        notify_socket.settimeout(WAIT_TIMEOUT_S)
         monkeypatch.setenv("NOTIFY_SOCKET", f"@{server.vendor}")
         server.start()
-        assert manager.recv(100) == b"READY=1"
+        assert notify_socket.recv(100) == b"READY=1"
 
 
 @needs_posix("units of systemd")
-def test_only_its_own_unit_is_installed_and_removed(server, tmp_path, monkeypatch):
-    """systemctl is a stand-in."""
+def test_uninstall_removes_palserver_unit_but_refuses_unrelated_unit(server, tmp_path, monkeypatch):
     calls = []
     monkeypatch.setattr(systemd, "UNIT_DIR", tmp_path)
-    monkeypatch.setattr(systemd, "_systemctl", lambda *words: calls.append(words[0]))
+    monkeypatch.setattr(systemd, "_systemctl", lambda *arguments: calls.append(arguments[0]))
     assert server_cli.main(["service", "--install", "--license", str(server.license_file)]) == 0
     assert str(server.license_file) in (tmp_path / "palserver.service").read_text()
     assert server_cli.main(["service", "--uninstall"]) == 0
@@ -285,31 +303,33 @@ def test_only_its_own_unit_is_installed_and_removed(server, tmp_path, monkeypatc
 
 @pytest.mark.long
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs IPv6")
-def test_check_warns_of_rules_for_one_family_before_a_start_on_both(server):
-    """Also if the running server is asked."""
+def test_check_warns_of_ipv4_only_rules_for_dual_stack_listener(server):
     server.options_file.write_text("INCLUDE F INTERNET 10.7.0.*")
     for _ in "stopped", "running":
-        for listen, count in ("::", 1), (HOST, 0):
-            done = server.run_command("check", "--license", server.license_file, "--listen", listen)
-            assert (done.stdout + done.stderr).count("only IPv4 addresses (line 1)") == count
+        for listen, warning_count in ("::", 1), (HOST, 0):
+            result = server.run_command(
+                "check", "--license", server.license_file, "--listen", listen
+            )
+            assert (result.stdout + result.stderr).count(
+                "only IPv4 addresses (line 1)"
+            ) == warning_count
         if not server.process:
             server.start()
 
 
 @pytest.mark.skipif(not machine.is_local_address("::1"), reason="needs IPv6")
-def test_a_server_whose_name_has_both_families_warns_of_rules_for_one(server, monkeypatch):
-    """It judges by the sockets that it has opened."""
+def test_server_warns_of_ipv4_only_rules_if_name_also_resolves_to_ipv6(server, monkeypatch):
     monkeypatch.setattr(machine, "resolve_local_addresses", lambda _: [HOST, "::1"])
     server.options_file.write_text("EXCLUDE F INTERNET 10.7.0.*")
     ready = threading.Event()
-    inside = LicenseServer(
+    license_server = LicenseServer(
         Settings(license=server.license_file, state_dir=server.state_dir), ready.set
     )
     with ThreadPoolExecutor(1) as pool:
-        running = pool.submit(inside.run)
+        future = pool.submit(license_server.run)
         try:
             assert ready.wait(WAIT_TIMEOUT_S)
             assert "only IPv4 addresses (line 1)" in server.status()["warnings"][0]["text"]
         finally:
-            inside.stop()
-        running.result(WAIT_TIMEOUT_S)
+            license_server.stop()
+        future.result(WAIT_TIMEOUT_S)

@@ -10,12 +10,12 @@ from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.processes.servers import ProtocolClient, ServerProcess
 
 
-def fakeserver(folder):
-    """Yield the master and a standby of a fake triad."""
+def fakeserver(directory):
+    """Start a fake triad, and yield clients for its master and a standby."""
     lines = [f"SERVER 127.0.0.1 ANY {port}" for port in (27000, 27001, 27002)] + ["VENDOR acme"]
     lines[0] += " PRIMARY_IS_MASTER"
-    lines += [f"FEATURE {name} acme 1.0 {rest}" for name, rest in FEATURES.items()]
-    files = {"license_file": folder / "license.dat", "options_file": folder / "acme.opt"}
+    lines += [f"FEATURE {name} acme 1.0 {terms}" for name, terms in FEATURES.items()]
+    files = {"license_file": directory / "license.dat", "options_file": directory / "acme.opt"}
     files["license_file"].write_text("\n".join([*lines, ""]))
     files["options_file"].write_text(OPTIONS)
     with FakeTriad(**files, ports=[0, 0, 0], heartbeat_s=0.3, ttl_s=TTL_S) as triad:
@@ -23,24 +23,25 @@ def fakeserver(folder):
             ProtocolClient(triad.wait_until_serving(WAIT_TIMEOUT_S).port),
             ProtocolClient(triad.tertiary.port),
         )
+        # The tests must not have caused a failover or a crash.
         assert triad.wait_for_master(WAIT_TIMEOUT_S) is triad.primary
         assert [node.last_words for node in triad.nodes] == [""] * 3
 
 
-def palserver(folder):
-    """Yield a single server, and no standby."""
-    with ServerProcess(folder) as server:
+def palserver(directory):
+    """Start a single palserver, and yield ``(master, standby)``, where the standby is None."""
+    with ServerProcess(directory) as server:
         server.write_license(**FEATURES)
         server.options_file.write_text(OPTIONS)
         yield server.start("--ttl", TTL_S), None
     assert "Traceback" not in server.log
 
 
-def etcd(folder):
-    """Yield the master and a standby of a palserver triad."""
+def etcd(directory):
+    """Start three palservers on etcd, and yield the master and a standby."""
     with (
-        EtcdCluster(folder, 1) as cluster,
-        PalserverTriad(folder, cluster, "--ttl", TTL_S) as triad,
+        EtcdCluster(directory, 1) as cluster,
+        PalserverTriad(directory, cluster, "--ttl", TTL_S) as triad,
     ):
         triad.write_license("PRIMARY_IS_MASTER HEARTBEAT_INTERVAL=3", **FEATURES)
         for node in triad.nodes:
@@ -49,14 +50,16 @@ def etcd(folder):
         yield triad.start(triad.nodes[1]), triad.nodes[2]
 
 
-ON_ETCD = [
+ETCD_MARKS = [
     pytest.mark.slow,
     pytest.mark.timeout(420),
     pytest.mark.skipif(not ETCD, reason="needs etcd: make test-triad"),
 ]
 
 
-@pytest.fixture(scope="module", params=[fakeserver, palserver, pytest.param(etcd, marks=ON_ETCD)])
+@pytest.fixture(
+    scope="module", params=[fakeserver, palserver, pytest.param(etcd, marks=ETCD_MARKS)]
+)
 def nodes(request, tmp_path_factory):
-    """The master, and a standby or None."""
+    """The ``(master, standby)`` of each server implementation. A single server has no standby."""
     yield from request.param(tmp_path_factory.mktemp("site"))

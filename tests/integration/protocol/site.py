@@ -1,4 +1,4 @@
-"""What a server under test must serve, and the fixtures that follow from ``nodes``."""
+"""The license and options of the servers under test, and clients for their ``nodes``."""
 
 import pytest
 
@@ -28,33 +28,36 @@ BORROW_LOWWATER F 2
 
 
 class SchemaCheckingClient(ProtocolClient):
-    """Checks each reply against openapi.yaml, and remembers the ids that it has used."""
+    """Validates each response against openapi.yaml, and records checkout IDs for cleanup."""
 
     def __init__(self, node):
+        """Wrap ``node``, which stays available as ``unchecked`` for requests outside the schema."""
         super().__init__(node.port, node.host)
-        self.unchecked, self.ids = node, set()
+        self.unchecked, self.checkout_ids = node, set()
 
     def request(self, method, path, body=None, headers=None):
-        """See `ProtocolClient`."""
-        answer = super().request(method, path, body, headers)
-        if method == "PUT" and answer.status < 300:
-            self.ids.add(answer.body["id"])
-        kind = answer.headers["content-type"]
-        assert response_schema_errors(method, path, answer.status, kind, answer.body) == []
-        return answer
+        """Send a request, assert that the response matches the OpenAPI schema, and return it."""
+        response = super().request(method, path, body, headers)
+        if method == "PUT" and response.status < 300:
+            self.checkout_ids.add(response.body["id"])
+        content_type = response.headers["content-type"]
+        assert (
+            response_schema_errors(method, path, response.status, content_type, response.body) == []
+        )
+        return response
 
 
 @pytest.fixture
 def master(nodes):
-    """The master. What a test takes is returned after it."""
-    wire = SchemaCheckingClient(nodes[0])
-    yield wire
-    assert wire.request("POST", "/v1/returns", {"ids": list(wire.ids)}).status == 200
+    """A client for the master, whose checkouts are checked in after the test."""
+    client = SchemaCheckingClient(nodes[0])
+    yield client
+    assert client.request("POST", "/v1/returns", {"ids": list(client.checkout_ids)}).status == 200
 
 
 @pytest.fixture
 def standby(nodes):
-    """A node that follows the master."""
+    """A client for a standby server. Skips the test if there is none."""
     if nodes[1] is None:
         pytest.skip("a single server has no standby")
     return SchemaCheckingClient(nodes[1])

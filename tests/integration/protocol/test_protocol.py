@@ -1,4 +1,4 @@
-"""docs/reference/protocol.md, by plain HTTP, for every server."""
+"""Conformance of every server implementation to docs/reference/protocol.md."""
 
 import http.client
 import json
@@ -14,8 +14,7 @@ from tests.support.processes.servers import new_checkout_id
 pytestmark = pytest.mark.real
 
 
-def test_status(master):
-    """Its answers are ordered. HEAD has no body."""
+def test_status_reports_master_state_with_increasing_sequence(master):
     first, second = master.status(), master.status()
     assert first["state"] == "master"
     assert first["quorum"] is True
@@ -27,75 +26,79 @@ def test_status(master):
     assert head.body == ""
 
 
-def test_a_repeated_checkout_takes_one_seat(master):
-    """Another request under its id is refused; unknown members are ignored."""
+def test_checkout_is_idempotent(master):
+    # Unknown fields are ignored.
     first = master.checkout(nonce="n", unknown=1)
-    again = master.checkout(first.body["id"], nonce="n")
+    repeated = master.checkout(first.body["id"], nonce="n")
     assert first.status == 201
-    assert again.status == 200
-    assert again.body == first.body
+    assert repeated.status == 200
+    assert repeated.body == first.body
     assert [first.body[name] for name in ("nonce", "ttl_s", "renew_s")] == ["n", TTL_S, TTL_S / 3]
-    for other in ({"count": 2}, {"user": "bob"}, {"feature": "MANY"}, {"for_s": 60}):
-        assert master.checkout(first.body["id"], **other).problem == "other-request"
+    # Reusing the ID for a different request is an error.
+    for changed_fields in ({"count": 2}, {"user": "bob"}, {"feature": "MANY"}, {"for_s": 60}):
+        assert master.checkout(first.body["id"], **changed_fields).problem == "other-request"
     assert master.pool()["in_use"] == 1
 
 
-def test_a_returned_id_stays_dead(master):
-    """Also one that was never granted. The next grant has a higher seq."""
-    grant, unknown = master.checkout().body, new_checkout_id()
-    returns = master.request("POST", "/v1/returns", {"ids": [grant["id"], unknown]})
-    assert returns.body["results"] == {grant["id"]: True, unknown: False}
+def test_returned_checkout_id_cannot_be_reused(master):
+    """This also applies to an ID that was returned without ever being granted."""
+    grant, unknown_id = master.checkout().body, new_checkout_id()
+    response = master.request("POST", "/v1/returns", {"ids": [grant["id"], unknown_id]})
+    assert response.body["results"] == {grant["id"]: True, unknown_id: False}
     assert master.checkin(grant["id"]).body["returned"] is False
-    assert {master.checkout(each).problem for each in (grant["id"], unknown)} == {"id-returned"}
+    assert {master.checkout(checkout_id).problem for checkout_id in (grant["id"], unknown_id)} == {
+        "id-returned"
+    }
     assert master.checkout().body["seq"] > grant["seq"]
 
 
-def test_each_id_of_a_renewal_has_a_result(master):
-    """The server's ttl is the longest."""
-    held, unknown = master.checkout(ttl_s=10 * TTL_S).body["id"], new_checkout_id()
-    results = master.request("POST", "/v1/renewals", {"ids": [unknown, held]}).body["results"]
-    assert results[held] == {"ttl_s": TTL_S}
-    assert results[unknown]["code"] == -41
+def test_batch_renewal_has_result_for_each_id(master):
+    held_id, unknown_id = master.checkout(ttl_s=10 * TTL_S).body["id"], new_checkout_id()
+    results = master.request("POST", "/v1/renewals", {"ids": [unknown_id, held_id]}).body["results"]
+    # The requested TTL is capped at the server's. The unknown ID gets a FLEXnet error code.
+    assert results[held_id] == {"ttl_s": TTL_S}
+    assert results[unknown_id]["code"] == -41
 
 
-def test_a_silent_lease_ends_and_can_be_claimed(master):
-    """The claim is a new grant."""
+def test_unrenewed_lease_expires_and_is_reclaimed_as_new_grant(master):
     grant = master.checkout(ttl_s=0.2).body
     wait_until(lambda: master.pool()["in_use"] == 0, "the end of the lease")
     assert not master.renews(grant["id"])
-    claim = master.checkout(grant["id"], reclaim={"seq": grant["seq"]})
-    assert claim.status == 201
-    assert claim.body["seq"] > grant["seq"]
+    response = master.checkout(grant["id"], reclaim={"seq": grant["seq"]})
+    assert response.status == 201
+    assert response.body["seq"] > grant["seq"]
 
 
-def test_clients_at_once_get_no_more_than_the_pool(master):
-    """The others are told when to ask again."""
-    with ThreadPoolExecutor(12) as pool:
-        answers = sorted(
-            pool.map(lambda _: master.checkout(), range(12)), key=lambda each: each.status
+def test_concurrent_checkouts_do_not_exceed_pool_size(master):
+    """Twelve clients compete for three seats."""
+    with ThreadPoolExecutor(12) as executor:
+        responses = sorted(
+            executor.map(lambda _: master.checkout(), range(12)),
+            key=lambda response: response.status,
         )
-    assert [each.status for each in answers] == [201] * 3 + [409] * 9
-    assert len({each.body["seq"] for each in answers[:3]}) == 3
-    assert answers[-1].body["in_use"] == 3
-    assert answers[-1].headers["retry-after"] == "5"
+    assert [response.status for response in responses] == [201] * 3 + [409] * 9
+    assert len({response.body["seq"] for response in responses[:3]}) == 3
+    assert responses[-1].body["in_use"] == 3
+    assert responses[-1].headers["retry-after"] == "5"
 
 
-def test_the_queue_is_served_in_order(master):
-    """A newcomer does not pass it."""
+def test_queue_is_served_in_arrival_order(master):
+    # Fill the pool of three seats.
     master.checkout(count=2)
-    held = master.checkout().body["id"]
+    held_id = master.checkout().body["id"]
     first, second = (master.checkout(queue=True).body for _ in range(2))
     assert first["position"] == 1
     assert second["position"] == 2
     assert master.pool()["queued"] == 2
-    master.checkin(held)
+    # The freed seat goes neither to a new request nor to the second in the queue.
+    master.checkin(held_id)
     assert master.checkout().status == 409
     assert master.checkout(second["id"], queue=True).status == 202
     assert master.checkout(first["id"], queue=True).status == 201
 
 
-def test_borrowing(master):
-    """The license limits the time, and the options file the seats."""
+def test_borrow_is_limited_by_license_duration_and_lowwater_rule(master):
+    """The license allows 24 hours, and BORROW_LOWWATER lets only one seat be borrowed."""
     grant = master.checkout(for_s=10**6).body
     since, until = (datetime.fromisoformat(grant[n]) for n in ("granted_at", "borrowed_until"))
     assert abs(until - since - timedelta(hours=24)) <= timedelta(seconds=1)
@@ -122,23 +125,21 @@ DENIALS = {
 }
 
 
-@pytest.mark.parametrize("name", DENIALS)
-def test_denials(master, name):
-    """Each has its problem."""
-    assert master.checkout(**DENIALS[name]).problem == name
+@pytest.mark.parametrize("problem_type", DENIALS)
+def test_denied_checkout_has_expected_problem_type(master, problem_type):
+    assert master.checkout(**DENIALS[problem_type]).problem == problem_type
 
 
-def test_usage_shows_holders_and_no_ids(master):
-    """A checkout of a thousand seats is listed once."""
-    held = master.checkout(feature="MANY", count=1000, user="Zoë").body["id"]
+def test_usage_lists_each_checkout_once_without_its_id(master):
+    held_id = master.checkout(feature="MANY", count=1000, user="Zoë").body["id"]
     (entry,) = master.pool("MANY")["holders"]
     assert entry["holder"]["user"] == "Zoë"
     assert entry["count"] == 1000
-    assert held not in json.dumps(master.request("GET", "/v1/usage?after=0").body)
+    assert held_id not in json.dumps(master.request("GET", "/v1/usage?after=0").body)
 
 
 @pytest.mark.parametrize(
-    "call, body, headers, status",
+    "request_line, body, headers, status",
     [
         ("GET /", None, {}, 404),
         ("GET /v2/status", None, {}, 400),
@@ -153,58 +154,60 @@ def test_usage_shows_holders_and_no_ids(master):
         ("DELETE /v1/checkouts/1", None, {}, 400),
     ],
 )
-def test_wrong_requests_get_a_problem(master, call, body, headers, status):
-    """It has the members of every reply."""
-    answer = master.unchecked.request(*call.split(), body, headers)
-    assert answer.status == status
-    assert answer.headers["content-type"] == "application/problem+json"
-    assert answer.body["cluster"] == master.status()["cluster"]
-    assert answer.headers.get("allow") == ("POST" if status == 405 else None)
+def test_invalid_request_gets_problem_json_with_cluster_id(
+    master, request_line, body, headers, status
+):
+    response = master.unchecked.request(*request_line.split(), body, headers)
+    assert response.status == status
+    assert response.headers["content-type"] == "application/problem+json"
+    assert response.body["cluster"] == master.status()["cluster"]
+    assert response.headers.get("allow") == ("POST" if status == 405 else None)
 
 
-def test_one_connection_carries_many_requests(master):
-    """Also a body in chunks, and one with an offer of HTTP/2. What is not HTTP gets a problem."""
-    post = b"POST /v1/renewals HTTP/1.1\r\nhost: localhost\r\n"
-    requests = {
-        post + b'content-length: 10\r\n\r\n{"ids":[]}': 200,
-        post + b'transfer-encoding: chunked\r\n\r\n3\r\n{"i\r\n7\r\nds":[]}\r\n0\r\n\r\n': 200,
-        post + b'connection: upgrade\r\nupgrade: h2c\r\ncontent-length: 10\r\n\r\n{"ids":[]}': 200,
+def test_keep_alive_connection_handles_chunked_upgrade_and_invalid_requests(master):
+    request_head = b"POST /v1/renewals HTTP/1.1\r\nhost: localhost\r\n"
+    status_by_request = {
+        request_head + b'content-length: 10\r\n\r\n{"ids":[]}': 200,
+        request_head
+        + b'transfer-encoding: chunked\r\n\r\n3\r\n{"i\r\n7\r\nds":[]}\r\n0\r\n\r\n': 200,
+        request_head
+        + b'connection: upgrade\r\nupgrade: h2c\r\ncontent-length: 10\r\n\r\n{"ids":[]}': 200,
         b"hello\r\n\r\n": 400,
     }
     with master.connect() as connection:
-        for request, status in requests.items():
+        for request, status in status_by_request.items():
             connection.sendall(request)
-            with http.client.HTTPResponse(connection) as reply:
-                reply.begin()
-                assert reply.status == status
-                assert "cluster" in json.load(reply)
+            with http.client.HTTPResponse(connection) as response:
+                response.begin()
+                assert response.status == status
+                assert "cluster" in json.load(response)
 
 
-def test_a_client_may_wait_for_100_continue(master):
-    """.NET does. The reply still arrives if the connection then ends."""
-    with master.connect() as connection, connection.makefile("rb") as replies:
+def test_expect_100_continue_is_supported(master):
+    """.NET clients wait for it. The final response must arrive despite ``Connection: close``."""
+    with master.connect() as connection, connection.makefile("rb") as stream:
         connection.sendall(
             b"POST /v1/renewals HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n"
             b"expect: 100-continue\r\ncontent-length: 10\r\n\r\n"
         )
-        assert replies.readline().startswith(b"HTTP/1.1 100")
+        assert stream.readline().startswith(b"HTTP/1.1 100")
         connection.sendall(b'{"ids":[]}')
-        assert json.loads(replies.read().rpartition(b"\r\n")[2])["results"] == {}
+        assert json.loads(stream.read().rpartition(b"\r\n")[2])["results"] == {}
 
 
-def test_a_master_parks_nothing(master):
-    """Whatever After-Term says."""
-    answer = master.checkout(headers={"Prefer": "wait=30", "After-Term": 10**6})
-    assert answer.status == 201
-    assert answer.body["waited_s"] == 0
+def test_master_responds_immediately_to_long_poll(master):
+    """It does not wait for a new election, even if After-Term requests a later term."""
+    response = master.checkout(headers={"Prefer": "wait=30", "After-Term": 10**6})
+    assert response.status == 201
+    assert response.body["waited_s"] == 0
 
 
-def test_a_standby_refers_or_parks(master, standby):
-    """It parks if its master is the one that has failed for the client."""
+def test_standby_refers_client_to_master_or_waits_for_election(master, standby):
     status = master.status()
-    referred = standby.checkout(headers={"Prefer": "wait=30"})
-    assert referred.problem == "not-master"
-    assert referred.body["master"] == status["role"]
-    parked = standby.checkout(headers={"Prefer": "wait=1", "After-Term": status["term"]})
-    assert parked.problem == "electing"
-    assert parked.body["cluster"] == status["cluster"]
+    referral = standby.checkout(headers={"Prefer": "wait=30"})
+    assert referral.problem == "not-master"
+    assert referral.body["master"] == status["role"]
+    # After-Term says that this term's master has failed the client, so the standby waits.
+    long_poll = standby.checkout(headers={"Prefer": "wait=1", "After-Term": status["term"]})
+    assert long_poll.problem == "electing"
+    assert long_poll.body["cluster"] == status["cluster"]

@@ -16,59 +16,59 @@ if TYPE_CHECKING:
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
-LIMIT_S = 10.0
-EXAMPLES = 50  # per call, valid or invalid
-CALLS = 7
-DOCUMENT = Path(__file__).resolve().parents[3] / "docs" / "reference" / "openapi.yaml"
+REQUEST_TIMEOUT_S = 10.0
+EXAMPLES_PER_OPERATION = 50
+OPERATION_COUNT = 7
+OPENAPI_FILE = Path(__file__).resolve().parents[3] / "docs" / "reference" / "openapi.yaml"
 
 
 @pytest.mark.parametrize("mode", ["positive", "negative"])
-def test_each_reply_of_the_master_conforms(master, mode):
-    """No 500, no accepted bad body, and replies match the schema."""
-    _fuzz_all(master, mode)
+def test_master_responses_to_fuzzed_requests_match_openapi_schema(master, mode):
+    _fuzz_all_operations(master, mode)
 
 
 @pytest.mark.parametrize("mode", ["positive", "negative"])
-def test_each_reply_of_a_standby_conforms(standby, mode):
-    """The same."""
-    _fuzz_all(standby, mode)
+def test_standby_responses_to_fuzzed_requests_match_openapi_schema(standby, mode):
+    _fuzz_all_operations(standby, mode)
 
 
-def _fuzz_all(node, mode):
+def _fuzz_all_operations(node, mode):
+    """Send valid ("positive" mode) or invalid ("negative") requests to every API operation."""
     import schemathesis  # imported here because it takes half a second
     from schemathesis.core.result import Ok
 
     operations = [
-        found.ok()
-        for found in schemathesis.openapi.from_path(DOCUMENT).get_all_operations()
-        if isinstance(found, Ok)
+        result.ok()
+        for result in schemathesis.openapi.from_path(OPENAPI_FILE).get_all_operations()
+        if isinstance(result, Ok)
     ]
-    assert len(operations) == CALLS
+    assert len(operations) == OPERATION_COUNT
     for operation in operations:
-        if (
-            mode == "positive" or operation.label != "GET /v1/status"
-        ):  # such a call has no invalid form
-            _fuzz(
+        # A status request has no parameters that could be invalid.
+        if mode == "positive" or operation.label != "GET /v1/status":
+            _fuzz_operation(
                 f"http://{node.host}:{node.port}",
                 operation.as_strategy(generation_mode=schemathesis.GenerationMode(mode)),
             )
 
 
-def _fuzz(address: str, cases: SearchStrategy[AnyCase]) -> None:
+def _fuzz_operation(base_url: str, cases: SearchStrategy[AnyCase]) -> None:
+    """Send requests generated from ``cases``, and validate each response."""
+
     @settings(
-        max_examples=EXAMPLES,
+        max_examples=EXAMPLES_PER_OPERATION,
         deadline=None,
         phases=[Phase.generate],
         suppress_health_check=list(HealthCheck),
     )
     @given(case=cases)
-    def ask(case: AnyCase) -> None:
-        _ask(address, case)
+    def run_case(case: AnyCase) -> None:
+        _send_and_validate(base_url, case)
 
-    ask()
+    run_case()
 
 
-def _ask(address: str, case: AnyCase) -> None:
+def _send_and_validate(base_url: str, case: AnyCase) -> None:
     """Send the request and run every check that the protocol promises to satisfy."""
     from schemathesis.checks import not_a_server_error
     from schemathesis.core.parameters import ParameterLocation
@@ -79,15 +79,14 @@ def _ask(address: str, case: AnyCase) -> None:
     )
 
     excluded = [
-        # 503 is an answer of the document; 500 is none, and status_code_conformance finds it.
+        # 503 is a documented status. An undocumented 500 still fails status_code_conformance.
         not_a_server_error,
-        # A good request may meet a node that is not master (421), or an id that was given back
-        # (410).
+        # A valid request may reach a standby (421), or use a returned ID (410).
         positive_data_acceptance,
         unsupported_method,  # tested elsewhere
     ]
     body = case.meta.components.get(ParameterLocation.BODY) if case.meta else None
     if body is None or not body.mode.is_negative:
         excluded.append(negative_data_rejection)  # unknown headers are ignored (RFC 9110)
-    case.headers.pop("Prefer", None)  # parking would only delay the reply
-    case.call_and_validate(base_url=address, excluded_checks=excluded, timeout=LIMIT_S)
+    case.headers.pop("Prefer", None)  # A long poll would only delay the response.
+    case.call_and_validate(base_url=base_url, excluded_checks=excluded, timeout=REQUEST_TIMEOUT_S)
