@@ -59,6 +59,7 @@ def test_borrow_defaults_to_highest_available_version(
     assert [seat["version"] for seat in json.loads(captured.out)["seats"]] == [version]
     assert ("If yours requests 2.0" in captured.err) == expects_warning
     assert bool(captured.err) == expects_warning
+
     # The usage report lists borrowed seats as "lingering".
     assert len(server.pool(feature)["lingering"]) == 1
     with Client(server.servername) as client:

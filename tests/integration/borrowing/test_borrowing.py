@@ -82,6 +82,7 @@ def test_borrowed_seat_serves_one_offline_lease_at_a_time_until_returned(triad: 
         seat = online_client.borrow("X", for_s=DAY_S)
         assert seat.problem == ""
         assert seats_in_use(triad) == 1
+
         with (
             Client(UNREACHABLE_SERVER) as offline_client,
             offline_client.checkout("X", timeout=0) as lease,
@@ -97,6 +98,7 @@ def test_borrowed_seat_serves_one_offline_lease_at_a_time_until_returned(triad: 
         assert [returned.path for returned in online_client.return_borrowed("X")] == [seat.path]
         assert online_client.borrowed() == ()
         assert seats_in_use(triad) == 0
+
         with pytest.raises(ConfigError, match="no borrowed X seat"):
             online_client.return_borrowed("X")
 
@@ -116,6 +118,7 @@ def test_lease_emits_lost_event_when_borrowed_seat_expires() -> None:
         lease = client.checkout("X", offline="prefer", reacquire="never")
         wait_until(lambda: any(isinstance(event, Lost) for event in events), "its end is reported")
         assert not lease.valid
+
         with pytest.raises(LeaseLost, match="the time for which it was borrowed is over"):
             lease.ensure_held()
         lease.checkin()
@@ -147,12 +150,14 @@ def test_offline_option_selects_between_server_and_borrowed_seat(
             assert online.is_borrowed is False
             assert borrowed.is_borrowed is True
             assert online.borrowed_until is None
+
         with (
             Client(UNREACHABLE_SERVER) as offline_client,
             pytest.raises(NoServerReachable) as exc_info,
         ):
             offline_client.checkout("X", timeout=0, offline="never")
         assert "borrowed" not in str(exc_info.value)
+
         client.return_borrowed("X")
         with pytest.raises(ConfigError, match="offline must be"):
             client.checkout("X", offline="yes")
@@ -225,6 +230,7 @@ def test_closing_client_during_checkout_unlocks_borrowed_seat(triad: FakeTriad, 
         with pytest.raises(ClientClosed):
             session.start_offline_lease(request.id, lease)
     assert session.leases._offline_leases == {}
+
     with Client(triad.servername) as client:
         client.checkout("X", offline="prefer").checkin()
         client.return_borrowed("X")
@@ -249,12 +255,14 @@ def test_signed_response_to_tampered_request_is_rejected(triad: FakeTriad) -> No
     """A proxy changes the feature or checkout ID, and the real server signs its response."""
 
     def tampering_proxy(request: httpx.Request) -> httpx.Response:
-        url, content = str(request.url), request.content.replace(b'"X"', b'"Z"')
+        url = str(request.url)
+        content = request.content.replace(b'"X"', b'"Z"')
         if request.method == "DELETE":
             url = url[:-12] + "0" * 12
         return upstream.request(request.method, url, content=content, headers=request.headers)
 
-    master, keys = triad.wait_for_master(WAIT_TIMEOUT_S).endpoint, triad.publisher_keys
+    master = triad.wait_for_master(WAIT_TIMEOUT_S).endpoint
+    keys = triad.publisher_keys
     with (
         httpx.Client(trust_env=False) as upstream,
         Client(triad.servername) as direct_client,
@@ -281,6 +289,7 @@ def test_lease_borrows_extends_and_returns_with_signature_verification(triad: Fa
         extended_seat = lease.borrow(for_s=2 * DAY_S, timeout=WAIT_TIMEOUT_S)
         assert extended_seat.problem == ""
         assert client.borrowed() == (extended_seat,)
+
         lease.return_borrowed(timeout=WAIT_TIMEOUT_S)
         assert lease.valid is True
         assert lease.is_borrowed is False
@@ -318,6 +327,7 @@ def test_borrowed_seat_survives_disk_loss_of_each_node_in_turn() -> None:
             node.restart()
             triad.wait_until_serving(WAIT_TIMEOUT_S)
         assert [seat.problem for seat in client.borrowed()] == [""]
+
         client.return_borrowed("X")
         client.checkout("X").checkin()
 
@@ -404,7 +414,8 @@ def test_borrow_takes_no_seat_if_state_directory_is_unusable(
 
 
 def test_borrow_returns_seat_if_saving_grant_fails(state_dir: Path) -> None:
-    mock_master, request_methods = fakeserver.answer({"X": 1}), []
+    mock_master = fakeserver.answer({"X": 1})
+    request_methods = []
 
     def break_directory_and_respond(request: httpx.Request) -> httpx.Response:
         request_methods.append(request.method)
@@ -487,7 +498,8 @@ def test_borrow_on_full_disk_leaves_no_seat_or_file(
     state_dir: Path, max_bytes: int, expected_methods: list[str]
 ) -> None:
     """Depending on the limit, saving fails before the request is sent or after the grant."""
-    mock_master, request_methods = fakeserver.answer({"X": 1}), []
+    mock_master = fakeserver.answer({"X": 1})
+    request_methods = []
 
     def record_request(request: httpx.Request) -> httpx.Response:
         request_methods.append(request.method)
@@ -524,6 +536,7 @@ def test_borrowed_seat_with_unconfirmed_return_is_unusable(triad: FakeTriad) -> 
             lossy_client.return_borrowed("X", timeout=0)
         assert seats_in_use(triad) == 0
         assert "its return is not confirmed" in client.borrowed()[0].problem
+
         client.return_borrowed("X")
         assert client.borrowed() == ()
 
@@ -574,15 +587,18 @@ def test_borrow_command_borrows_lists_and_returns_seat(
     assert cli.main(["borrow", "X", "--for", "3d", *servers]) == 0
     assert capsys.readouterr().out.startswith("Borrowed: X until ")
     assert cli.main(["borrow", "--list", "--json", *servers]) == 0
+
     (seat,) = json.loads(capsys.readouterr().out)["seats"]
     assert seat["feature"] == "X"
     assert seat["count"] == 1
     assert seat["problem"] == ""
+
     # The list also detects a tampered file.
     path = Path(seat["path"])
     path.write_text(path.read_text("utf-8").replace('"count": 1', '"count": 9'), "utf-8")
     assert cli.main(["borrow", "--list", *servers]) == 1
     assert "it was changed after palclient had written it" in capsys.readouterr().out
+
     path.write_text(path.read_text("utf-8").replace('"count": 9', '"count": 1'), "utf-8")
     assert cli.main(["borrow", "--return", "X", *servers]) == 0
     assert cli.main(["borrow", "--list", *servers]) == 0

@@ -11,6 +11,7 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
+from typing import NamedTuple
 from unittest.mock import patch
 
 import httpx
@@ -43,14 +44,16 @@ pytestmark = [pytest.mark.real, pytest.mark.long]
 
 UNREACHABLE_SERVER = "1@127.0.0.1"
 NO_KEEPALIVE = httpx.Limits(max_keepalive_connections=0)
-CURRENT_RELEASE, RELEASE_0_3, RELEASE_0_2 = "today", "3c9e8fe3", "4e4238f4"
+CURRENT_RELEASE = "today"
+RELEASE_0_3 = "3c9e8fe3"
+RELEASE_0_2 = "4e4238f4"
 # Each test has a feature of its own, so that one server of each version serves them all.
 POOL_TERMS = {
-    "ONE": "1 BORROW=720",
-    "THREE": "3 BORROW=720",
-    "UH": "1 BORROW=720 DUP_GROUP=UH",
-    "UHD": "3 BORROW=720 DUP_GROUP=UHD",
-    "BARRED": "1 BORROW=720",
+    "ONE_SEAT": "1 BORROW=720",
+    "THREE_SEATS": "3 BORROW=720",
+    "ONE_SHARED_SEAT": "1 BORROW=720 DUP_GROUP=UH",
+    "SHARED_PER_DISPLAY": "3 BORROW=720 DUP_GROUP=UHD",
+    "NO_BORROW": "1 BORROW=720",
 }
 FEATURES = {
     f"{kind}{n}": f"permanent {terms}" for kind, terms in POOL_TERMS.items() for n in range(60)
@@ -74,7 +77,7 @@ def get_server(tmp_path_factory):
         if version == CURRENT_RELEASE:
             server = stack.enter_context(ServerProcess(directory))
             server.write_license(**FEATURES)
-            server.options_file.write_text("EXCLUDE_BORROW BARRED0 USER ann\n")
+            server.options_file.write_text("EXCLUDE_BORROW NO_BORROW0 USER ann\n")
             return server.start()
         server = stack.enter_context(VersionedServer(directory, release_source(version)))
         lines = [f"SERVER {HOST} ANY {server.port}", f"VENDOR {server.vendor}"]
@@ -93,9 +96,16 @@ def get_server(tmp_path_factory):
 def make_pool(get_server):
     """A factory for a `FeaturePool` with the given license terms and server release."""
     with ExitStack() as stack:
-        yield lambda kind="ONE", version=CURRENT_RELEASE: FeaturePool(
+        yield lambda kind="ONE_SEAT", version=CURRENT_RELEASE: FeaturePool(
             get_server(version), kind, stack
         )
+
+
+class SeatUsage(NamedTuple):
+    """A feature's number of seats in use, and its number of borrowed checkouts."""
+
+    in_use: int
+    borrowed: int
 
 
 class FeaturePool:
@@ -103,9 +113,12 @@ class FeaturePool:
 
     def __init__(self, server, kind, stack):
         """Claim the next unused feature of this kind on the shared server."""
-        self.server, self._stack = server, stack
+        self.server = server
+        self._stack = stack
         self.feature = f"{kind}{next(FEATURE_COUNTERS[kind])}"
-        self.network, self.events, self._leases = FaultyTransport(), [], []
+        self.network = FaultyTransport()
+        self.events = []
+        self._leases = []
         # Release the leases last, after their clients have been closed.
         stack.callback(self._leases.clear)
 
@@ -138,7 +151,7 @@ class FeaturePool:
     def usage(self):
         """Return the server's counts of seats in use and of borrowed ("lingering") checkouts."""
         usage = self.server.pool(self.feature)
-        return usage["in_use"], len(usage.get("lingering", ()))
+        return SeatUsage(in_use=usage["in_use"], borrowed=len(usage.get("lingering", ())))
 
 
 class FaultyTransport(httpx.BaseTransport):
@@ -146,22 +159,23 @@ class FaultyTransport(httpx.BaseTransport):
 
     def __init__(self):
         self.send = httpx.HTTPTransport(limits=NO_KEEPALIVE).handle_request
-        self.fault, self.is_down, self._delayed_request = "", False, None
+        self.fault = ""
+        self.is_down = False
+        self._delayed_request = None
 
     def handle_request(self, request):
-        """Send a request. If a fault is set, fail the next PUT and take the network down.
-
-        "unsent" drops the request, "lost" drops its response, and "late" delays the request.
-        """
+        """Send a request. If a fault is set, fail the next PUT and take the network down."""
         if self.is_down:
             raise httpx.ConnectError("cut", request=request)
         if not self.fault or request.method != "PUT":
             return self.send(request)
-        fault, self.fault, self.is_down = self.fault, "", True
-        if fault == "unsent":
+        fault = self.fault
+        self.fault = ""
+        self.is_down = True
+        if fault == "request dropped":
             raise httpx.ConnectError("cut", request=request)
         self._delayed_request = request
-        if fault == "lost":
+        if fault == "response lost":
             self.deliver_delayed_request()
         raise httpx.ReadError(fault, request=request)
 
@@ -203,7 +217,7 @@ def lost_events(pool):
 
 @pytest.mark.long
 @pytest.mark.parametrize("version", [CURRENT_RELEASE, RELEASE_0_3, RELEASE_0_2])
-@pytest.mark.parametrize("fault", ["lost", "late"])
+@pytest.mark.parametrize("fault", ["response lost", "request delayed"])
 def test_lease_keeps_seat_if_borrow_gets_no_response(make_pool, version, fault):
     """Once the network recovers, the client undoes the borrow, even if its request arrives late."""
     pool = make_pool(version=version)
@@ -212,11 +226,12 @@ def test_lease_keeps_seat_if_borrow_gets_no_response(make_pool, version, fault):
     with Client(pool.server.servername) as other_client, pytest.raises(ConfigError):
         other_client.return_borrowed(pool.feature, timeout=0.1)
     assert not pool.has_free_seat()
+
     pool.network.is_down = False
     wait_until(lambda: no_borrow_files_remain() and lease.valid, "the loan is taken back")
     pool.network.deliver_delayed_request()
     assert lease.is_borrowed is False
-    assert pool.usage() == (1, 0)
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
     assert lost_events(pool) == []
     assert pool.server.renews(lease.grant.id)
 
@@ -224,7 +239,9 @@ def test_lease_keeps_seat_if_borrow_gets_no_response(make_pool, version, fault):
 def test_lease_is_invalid_while_undoing_borrow_on_old_server(make_pool, caplog):
     """Before 0.4.0, undoing a borrow briefly frees the only seat, so another user can take it."""
     pool = make_pool(version=RELEASE_0_3)
-    lease, send, observations = pool.checkout(), pool.network.send, []
+    lease = pool.checkout()
+    send = pool.network.send
+    observations = []
 
     def send_then_take_freed_seat(request):
         response = send(request)
@@ -234,13 +251,14 @@ def test_lease_is_invalid_while_undoing_borrow_on_old_server(make_pool, caplog):
             )
         return response
 
-    fail_with_fault(pool, "lost", lease.borrow, for_s=DAY_S)
+    fail_with_fault(pool, "response lost", lease.borrow, for_s=DAY_S)
     with (
         caplog.at_level(logging.WARNING),
         patch.object(pool.network, "send", send_then_take_freed_seat),
     ):
         pool.network.is_down = False
         wait_until(lambda: lost_events(pool), "the lease is lost")
+
     # bob was granted the seat, and the lease was already invalid at that moment.
     assert observations == [(201, False)]
     assert lease.valid is False
@@ -250,14 +268,15 @@ def test_lease_is_invalid_while_undoing_borrow_on_old_server(make_pool, caplog):
 def test_borrow_can_be_retried_after_lost_response(make_pool):
     pool = make_pool()
     lease = pool.checkout()
-    fail_with_fault(pool, "lost", lease.borrow, for_s=DAY_S)
+    fail_with_fault(pool, "response lost", lease.borrow, for_s=DAY_S)
     with pytest.raises(ConfigError) as exc_info:
         lease.borrow(for_s=DAY_S, timeout=0.05)
     assert "being borrowed or returned" in exc_info.value.user_message
+
     pool.network.is_down = False
     lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     assert lease.is_borrowed is True
-    assert pool.usage() == (1, 1)
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=1)
 
 
 @pytest.mark.parametrize("closes_client", [False, True])
@@ -265,14 +284,18 @@ def test_checkin_or_close_returns_unconfirmed_borrow(make_pool, closes_client):
     pool = make_pool()
     client = pool.new_client()
     lease = pool.checkout(client)
-    fail_with_fault(pool, "lost", lease.borrow, for_s=DAY_S)
+    fail_with_fault(pool, "response lost", lease.borrow, for_s=DAY_S)
+
     # Keep the background recovery from turning the borrowed seat back into a lease.
     with patch(
         "palclient.client.sources.borrowed.conversion.BorrowToLeaseConverter._request_conversion",
         side_effect=OSError,
     ):
         pool.network.is_down = False
-        client.close() if closes_client else lease.checkin()
+        if closes_client:
+            client.close()
+        else:
+            lease.checkin()
         wait_until(pool.has_free_seat, "the seat is free")
 
 
@@ -285,9 +308,10 @@ def test_lease_keeps_seat_if_borrow_fails_on_full_disk(make_pool):
     ):
         lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     assert "Free some disk space" in exc_info.value.user_message
+
     wait_until(no_borrow_files_remain, "the loan is taken back")
     assert lease.valid is True
-    assert pool.usage() == (1, 0)
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
 
 
 @contextmanager
@@ -314,7 +338,7 @@ def test_lease_keeps_seat_if_async_borrow_times_out_or_is_cancelled(make_pool, i
             )
             assert pool.has_free_seat() is False
             assert lease.valid is True
-            assert pool.usage() == (1, 0)
+            assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
 
     pool = make_pool()
     asyncio.run(scenario())
@@ -326,7 +350,7 @@ def test_lease_keeps_seat_if_async_borrow_times_out_or_is_cancelled(make_pool, i
 @pytest.mark.parametrize("version", [CURRENT_RELEASE, RELEASE_0_3, RELEASE_0_2])
 @pytest.mark.parametrize("offline", ["prefer", "auto"])
 def test_borrow_after_application_restart_extends_same_seat(make_pool, version, offline):
-    pool = make_pool("THREE", version)
+    pool = make_pool("THREE_SEATS", version)
     seats = []
     for run_number in (1, 2, 3):
         with pool.new_client(pid=run_number) as client:
@@ -335,11 +359,11 @@ def test_borrow_after_application_restart_extends_same_seat(make_pool, version, 
             if run_number > 1:
                 assert lease.borrowed_until == seats[-1].until.replace(microsecond=0)
                 assert seats[-1].until > seats[-2].until
-        assert pool.usage() == (1, 1)
+        assert pool.usage() == SeatUsage(in_use=1, borrowed=1)
     assert pool.new_client().borrowed() == (seats[-1],)
 
 
-@pytest.mark.parametrize("kind, run_count", [("ONE", 1), ("THREE", 2)])
+@pytest.mark.parametrize("kind, run_count", [("ONE_SEAT", 1), ("THREE_SEATS", 2)])
 def test_borrow_from_new_server_leaves_seat_from_previous_server_intact(
     make_pool, get_server, kind, run_count
 ):
@@ -351,22 +375,25 @@ def test_borrow_from_new_server_leaves_seat_from_previous_server_intact(
                 lease = pool.checkout(client)
                 lease.borrow(for_s=(run_number + 2) * DAY_S, timeout=WAIT_TIMEOUT_S)
                 assert lease.is_borrowed
-            wait_until(lambda: pool.usage() == (1, 1), "the new server has lent one seat")
+            wait_until(
+                lambda: pool.usage() == SeatUsage(in_use=1, borrowed=1),
+                "the new server has lent one seat",
+            )
             assert previous_seat in previous_client.borrowed()
 
 
 def test_borrowed_seat_without_metadata_file_can_be_extended(make_pool):
     """Earlier releases did not write the ``.notes`` file."""
     pool = make_pool()
-    Path(pool.new_client().borrow(pool.feature, for_s=DAY_S).path).with_suffix(".notes").unlink()
-    pool.checkout(pool.new_client(pid=2), offline="prefer").borrow(
-        for_s=2 * DAY_S, timeout=WAIT_TIMEOUT_S
-    )
-    assert pool.usage() == (1, 1)
+    seat = pool.new_client().borrow(pool.feature, for_s=DAY_S)
+    Path(seat.path).with_suffix(".notes").unlink()
+    lease = pool.checkout(pool.new_client(pid=2), offline="prefer")
+    lease.borrow(for_s=2 * DAY_S, timeout=WAIT_TIMEOUT_S)
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=1)
 
 
 @pytest.mark.parametrize("version", [CURRENT_RELEASE, RELEASE_0_3])
-@pytest.mark.parametrize("fault", ["lost", "late"])
+@pytest.mark.parametrize("fault", ["response lost", "request delayed"])
 def test_return_after_unconfirmed_extension_frees_seat(make_pool, version, fault):
     pool = make_pool(version=version)
     with (
@@ -378,17 +405,19 @@ def test_return_after_unconfirmed_extension_frees_seat(make_pool, version, fault
         fail_with_fault(pool, fault, lease.borrow, for_s=2 * DAY_S)
         assert lease.valid is True
         assert other_client.borrowed() == (seat,)
+
         with pytest.raises(ConfigError):
             other_client.return_borrowed(pool.feature, timeout=0.1)
         assert not pool.has_free_seat()
+
         client.close(timeout=0)
         other_client.return_borrowed(pool.feature)
     pool.network.deliver_delayed_request()
-    assert pool.usage() == (0, 0)
+    assert pool.usage() == SeatUsage(in_use=0, borrowed=0)
     assert no_borrow_files_remain() is True
 
 
-@pytest.mark.parametrize("fault, expected_days", [("lost", 2), ("late", 1)])
+@pytest.mark.parametrize("fault, expected_days", [("response lost", 2), ("request delayed", 1)])
 def test_lease_resolves_unconfirmed_extension_after_network_recovers(
     make_pool, fault, expected_days
 ):
@@ -399,6 +428,7 @@ def test_lease_resolves_unconfirmed_extension_after_network_recovers(
     fail_with_fault(pool, fault, lease.borrow, for_s=2 * DAY_S)
     pool.network.is_down = False
     metadata_file = Path(original_seat.path).with_suffix(".notes")
+
     # The metadata names the "former" checkout while an extension is pending.
     wait_until(lambda: "former" not in metadata_file.read_text(), "the extension is settled")
     pool.network.deliver_delayed_request()
@@ -410,7 +440,7 @@ def test_lease_resolves_unconfirmed_extension_after_network_recovers(
         "its end",
     )
     lease.borrow(for_s=3 * DAY_S, timeout=WAIT_TIMEOUT_S)
-    assert pool.usage() == (1, 1)
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=1)
 
 
 # --- returning a borrowed seat that is in use -----------------------------------------------------
@@ -424,22 +454,24 @@ def test_lease_keeps_seat_ahead_of_queue_after_return_borrowed(make_pool, via_le
     for _ in range(2):
         lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
         assert pool.server.checkout(user="bob", feature=pool.feature, queue=True).status == 202
-        lease.return_borrowed(timeout=WAIT_TIMEOUT_S) if via_lease else client.return_borrowed(
-            pool.feature
-        )
+        if via_lease:
+            lease.return_borrowed(timeout=WAIT_TIMEOUT_S)
+        else:
+            client.return_borrowed(pool.feature)
         assert lease.valid is True
         assert lease.is_borrowed is False
         assert lease.borrowed_until is None
-        assert pool.usage() == (1, 0)
+        assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
         assert no_borrow_files_remain() is True
         assert lost_events(pool) == []
         assert pool.server.renews(lease.grant.id)
+
     lease.checkin()
-    assert pool.usage() == (0, 0)
+    assert pool.usage() == SeatUsage(in_use=0, borrowed=0)
 
 
 @pytest.mark.parametrize("version", [RELEASE_0_3, RELEASE_0_2])
-@pytest.mark.parametrize("kind", ["ONE", "THREE"])
+@pytest.mark.parametrize("kind", ["ONE_SEAT", "THREE_SEATS"])
 def test_lease_stays_valid_after_returning_borrowed_seat_to_old_server(
     make_pool, version, kind, caplog
 ):
@@ -447,13 +479,15 @@ def test_lease_stays_valid_after_returning_borrowed_seat_to_old_server(
     pool.new_client().borrow(pool.feature, for_s=DAY_S)
     lease = pool.checkout(offline="prefer")
     assert lease.borrow_limit_s is None
+
     with caplog.at_level(logging.WARNING):
         lease.return_borrowed(timeout=WAIT_TIMEOUT_S)
     assert lease.valid is True
     assert lease.is_borrowed is False
-    assert pool.usage() == (1, 0)
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
+
     # Without a spare seat, the client must briefly release its own, and warns about that.
-    assert ("older than 0.4.0" in caplog.text) == (kind == "ONE")
+    assert ("older than 0.4.0" in caplog.text) == (kind == "ONE_SEAT")
 
 
 def test_any_client_can_return_seat_borrowed_via_module_level_checkout(make_pool):
@@ -468,20 +502,20 @@ def test_any_client_can_return_seat_borrowed_via_module_level_checkout(make_pool
         pool.new_client().return_borrowed(pool.feature)
         assert lease.valid is True
         assert lease.is_borrowed is False
-        assert pool.usage() == (1, 0)
+        assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
 
 
 def test_single_seat_lease_keeps_one_seat_after_returning_three_borrowed(make_pool):
-    pool = make_pool("THREE")
+    pool = make_pool("THREE_SEATS")
     pool.new_client().borrow(pool.feature, for_s=DAY_S, count=3)
     lease = pool.checkout(pool.new_client(pid=2), offline="prefer")
     assert lease.borrow(for_s=2 * DAY_S, timeout=WAIT_TIMEOUT_S).count == 3
     lease.return_borrowed(timeout=WAIT_TIMEOUT_S)
     assert lease.count == 1
-    assert pool.usage() == (1, 0)
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
 
 
-@pytest.mark.parametrize("fault", ["cut", "unsent"])
+@pytest.mark.parametrize("fault", ["cut", "request dropped"])
 def test_lease_stays_borrowed_if_return_reaches_no_server(make_pool, fault):
     """The network is either down from the start ("cut"), or fails on the return request."""
     pool = make_pool()
@@ -496,7 +530,7 @@ def test_lease_stays_borrowed_if_return_reaches_no_server(make_pool, fault):
 
 
 @pytest.mark.parametrize("version", [CURRENT_RELEASE, RELEASE_0_3])
-@pytest.mark.parametrize("fault", ["lost", "late"])
+@pytest.mark.parametrize("fault", ["response lost", "request delayed"])
 def test_unconfirmed_return_limits_lease_to_one_ttl_and_is_retried(make_pool, version, fault):
     pool = make_pool(version=version)
     lease = pool.checkout()
@@ -506,11 +540,12 @@ def test_unconfirmed_return_limits_lease_to_one_ttl_and_is_retried(make_pool, ve
     assert 0 < lease.expires_in() < ttl_s
     assert "return is not confirmed" in pool.new_client().borrowed()[0].problem
     assert not pool.has_free_seat()
+
     pool.network.is_down = False
     wait_until(lambda: no_borrow_files_remain() and lease.valid, "the return is repeated")
     pool.network.deliver_delayed_request()
     assert lease.is_borrowed is False
-    assert pool.usage() == (1, 0)
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
     assert lost_events(pool) == []
 
 
@@ -544,7 +579,7 @@ def test_cancelled_async_return_completes_in_background(make_pool):
             await asyncio.to_thread(wait_until, no_borrow_files_remain, "the return is repeated")
             assert lease.valid is True
             assert lease.is_borrowed is False
-            assert pool.usage() == (1, 0)
+            assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
 
     pool = make_pool()
     asyncio.run(scenario())
@@ -602,23 +637,25 @@ def test_checkout_recovers_seat_after_crash_during_borrow_extend_or_return(
     result = subprocess.run(command, env=clean_environment(), timeout=WAIT_TIMEOUT_S, check=False)
     assert result.returncode == 9
     assert not pool.has_free_seat()
+
     lease = pool.checkout()
     assert round(lease.expires_in() / DAY_S) == borrowed_days
-    assert pool.usage() == (1, min(1, borrowed_days))
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=min(1, borrowed_days))
 
 
 # --- several processes ----------------------------------------------------------------------------
 
 
 def test_shared_borrowed_seat_can_be_returned_only_by_last_user(make_pool):
-    pool = make_pool("UH")
+    pool = make_pool("ONE_SHARED_SEAT")
     first = pool.checkout()
     first.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     second = pool.checkout(pool.new_client(pid=2), wait=WAIT_TIMEOUT_S)
     offline_lease = pool.checkout(pool.new_client(pid=3, servers=UNREACHABLE_SERVER))
     assert second.is_borrowed is True
     assert offline_lease.is_borrowed is True
-    assert pool.usage() == (1, 1)
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=1)
+
     with pytest.raises(TriadUnavailable, match="only 1 of the 2"):
         pool.checkout(pool.new_client(pid=4, servers=UNREACHABLE_SERVER), count=2)
     for leaving, staying in ((first, second), (offline_lease, second)):
@@ -630,11 +667,11 @@ def test_shared_borrowed_seat_can_be_returned_only_by_last_user(make_pool):
             pool.new_client(pid=5).return_borrowed(pool.feature)
     second.return_borrowed(timeout=WAIT_TIMEOUT_S)
     assert not pool.checkout(pool.new_client(pid=6)).is_borrowed
-    assert pool.usage() == (1, 0)
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
 
 
 def test_concurrent_offline_checkouts_all_share_borrowed_seat(make_pool):
-    pool = make_pool("UH")
+    pool = make_pool("ONE_SHARED_SEAT")
     pool.new_client().borrow(pool.feature, for_s=DAY_S)
     clients = [pool.new_client(pid=pid, servers=UNREACHABLE_SERVER) for pid in range(6)]
     with ThreadPoolExecutor(len(clients)) as executor:
@@ -643,49 +680,51 @@ def test_concurrent_offline_checkouts_all_share_borrowed_seat(make_pool):
 
 
 def test_borrowed_seat_is_shared_only_by_processes_on_same_display(make_pool):
-    pool = make_pool("UHD")
+    pool = make_pool("SHARED_PER_DISPLAY")
     pool.checkout().borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     assert pool.checkout(pool.new_client(pid=2)).is_borrowed
-    assert pool.usage() == (1, 1)
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=1)
     with pytest.raises(TriadUnavailable, match="another application is using it"):
         pool.checkout(pool.new_client(pid=3, display=":1", servers=UNREACHABLE_SERVER))
 
 
 def test_leases_that_share_seat_borrow_it_only_once(make_pool):
-    pool = make_pool("UHD")
+    pool = make_pool("SHARED_PER_DISPLAY")
     leases = [pool.checkout(pool.new_client(pid=pid)) for pid in (1, 2, 3)]
     for lease in leases:
         lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
-    assert pool.usage()[1] == 1
+    assert pool.usage().borrowed == 1
 
 
 @pytest.mark.parametrize("borrower_index", [0, 1])
 def test_last_seat_can_be_borrowed_while_another_process_shares_it(make_pool, borrower_index):
-    pool = make_pool("UH")
+    pool = make_pool("ONE_SHARED_SEAT")
     leases = [pool.checkout(pool.new_client(pid=pid)) for pid in (1, 2)]
-    lease, other_lease = leases[borrower_index], leases[1 - borrower_index]
+    lease = leases[borrower_index]
+    other_lease = leases[1 - borrower_index]
     for days in (1, 2):
         lease.borrow(for_s=days * DAY_S, timeout=WAIT_TIMEOUT_S)
         assert lease.is_borrowed is True
         assert other_lease.valid is True
-        assert pool.usage() == (1, 1)
+        assert pool.usage() == SeatUsage(in_use=1, borrowed=1)
+
     lease.return_borrowed(timeout=WAIT_TIMEOUT_S)
     assert lease.valid is True
     assert pool.checkout(pool.new_client(pid=3)).valid is True
-    assert pool.usage() == (1, 0)
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
     assert pool.has_free_seat() is False
     assert not any(isinstance(event, Lost) for event in pool.events)
 
 
 def test_seat_borrowed_from_old_server_cannot_be_shared(make_pool):
-    pool = make_pool("UH", RELEASE_0_3)
+    pool = make_pool("ONE_SHARED_SEAT", RELEASE_0_3)
     pool.checkout().borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     with pytest.raises(SeatsTaken, match=r"older than 0\.4\.0"):
         pool.checkout(pool.new_client(pid=2))
 
 
 def test_expiring_lease_adopts_extension_made_by_another_process(make_pool):
-    pool = make_pool("UH")
+    pool = make_pool("ONE_SHARED_SEAT")
     first = pool.checkout()
     first.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     second = pool.checkout(pool.new_client(pid=2))
@@ -697,31 +736,32 @@ def test_expiring_lease_adopts_extension_made_by_another_process(make_pool):
 
 
 def test_refresh_adopts_extension_made_by_another_process(make_pool):
-    pool = make_pool("UH")
+    pool = make_pool("ONE_SHARED_SEAT")
     first = pool.checkout()
     first.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     second = pool.checkout(pool.new_client(pid=2))
     first.borrow(for_s=3 * DAY_S, timeout=WAIT_TIMEOUT_S)
     second.refresh()
     assert second.borrowed_until == first.borrowed_until
-    assert pool.usage() == (1, 1)
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=1)
 
 
 def test_expired_shared_borrowed_seat_is_returned_by_last_user(make_pool):
-    pool = make_pool("UH")
+    pool = make_pool("ONE_SHARED_SEAT")
     first = pool.checkout()
     first.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     second = pool.checkout(pool.new_client(pid=2))
+
     # Expire the leases one at a time. The first gets no new seat until the second lets go.
     for loss_count, lease in enumerate((first, second), 1):
-        assert pool.usage() == (1, 1)
+        assert pool.usage() == SeatUsage(in_use=1, borrowed=1)
         lease._record.valid_until -= DAY_S
         lease._session.leases.wake()
         wait_until(lambda: len(lost_events(pool)) == loss_count, "its end")  # noqa: B023
         if lease is first:
             wait_until(lambda: first._record.denial, "its claim is denied")
     wait_until(lambda: first.valid and second.valid, "both have a seat")
-    assert pool.usage() == (1, 0)
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
 
 
 LIST_AND_RETURN_CODE = """
@@ -746,11 +786,12 @@ def test_old_client_reads_extended_seat_and_returns_it_only_when_unused(make_poo
             command, env=environment, cwd=directory, timeout=WAIT_TIMEOUT_S, text=True
         )
 
-    pool = make_pool("UH")
+    pool = make_pool("ONE_SHARED_SEAT")
     with pool.checkout() as lease:
         for days in (1, 2):
             lease.borrow(for_s=days * DAY_S, timeout=WAIT_TIMEOUT_S)
         assert "a program uses it" in return_with_old_client()
+
     # The old client prints each borrowed seat's problem; "" means none.
     assert return_with_old_client() == "['']\n"
     assert pool.has_free_seat() is True
@@ -762,6 +803,7 @@ def test_unconfirmed_extension_by_old_client_does_not_free_seat_in_use(make_pool
     pool = make_pool()
     lease = pool.checkout()
     lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
+
     # Imitate an old client that saved and sent an extension, but never got the response.
     (original,) = borrowed_files.iter_stored_seats()
     extension = replace(original.seat, id="00000000-0000-4000-8000-000000000000", answer="")
@@ -770,6 +812,7 @@ def test_unconfirmed_extension_by_old_client_does_not_free_seat_in_use(make_pool
         extension.id, feature=pool.feature, for_s=DAY_S, replaces=original.seat.id
     )
     assert response.status == 201
+
     with pytest.raises(SeatsTaken):
         pool.checkout(pool.new_client(pid=2))
     with pytest.raises(ConfigError, match="it is in use"):
@@ -795,7 +838,7 @@ def test_corrupt_metadata_file_is_ignored(make_pool, old, new):
     metadata_file.write_text(metadata_file.read_text().replace(old, new))
     assert [stored.read_metadata() for stored in borrowed_files.iter_stored_seats()] == [None]
     lease.borrow(for_s=2 * DAY_S, timeout=WAIT_TIMEOUT_S)
-    assert pool.usage() == (1, 1)
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=1)
 
 
 # --- user messages --------------------------------------------------------------------------------
@@ -803,7 +846,7 @@ def test_corrupt_metadata_file_is_ignored(make_pool, old, new):
 
 def test_borrow_denial_message_refers_to_borrowing_only(make_pool):
     """EXCLUDE_BORROW applies to this user, who may still run the application."""
-    pool = make_pool("BARRED")
+    pool = make_pool("NO_BORROW")
     lease = pool.checkout()
     assert lease.borrow_limit_s == 0
     with pytest.raises(CheckoutDenied) as exc_info:
@@ -822,6 +865,7 @@ def test_user_message_explains_why_return_failed(make_pool, get_server):
     lease = pool.checkout(client)
     assert "nothing to return" in error_message(lease.return_borrowed)
     assert "nothing to return" in error_message(client.return_borrowed, pool.feature)
+
     lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     assert lease.borrow_limit_s == 720 * 3600
     lease.checkin()
@@ -829,6 +873,7 @@ def test_user_message_explains_why_return_failed(make_pool, get_server):
     assert "another license server" in error_message(
         other_server_client.return_borrowed, pool.feature
     )
+
     with pool.checkout(other_server_client, offline="prefer") as lease:
         assert "another license server" in error_message(lease.return_borrowed)
     with patch.object(borrowed_files, "read_user_id", return_value="other"):
@@ -839,7 +884,7 @@ def test_user_message_explains_why_return_failed(make_pool, get_server):
 
 
 def test_borrow_command_uses_licensed_version_and_warns_of_second_borrow(make_pool, capsys):
-    pool = make_pool("THREE")
+    pool = make_pool("THREE_SEATS")
     command = ["borrow", pool.feature, "--for", "1d", "--servers", pool.server.servername]
     assert cli.main(command) == 0
     assert capsys.readouterr().err == ""
@@ -862,7 +907,7 @@ def test_borrow_command_warns_of_unknown_version_if_usage_request_fails(make_poo
     command = ["borrow", pool.feature, "--for", "1d", "--servers", pool.server.servername]
     with patch.object(Client, "usage", side_effect=error):
         assert cli.main([*command, "--timeout", str(WAIT_TIMEOUT_S)]) == 0
-    assert pool.usage() == (1, 1)
+    assert pool.usage() == SeatUsage(in_use=1, borrowed=1)
     assert "with --version" in capsys.readouterr().err
 
 
@@ -870,5 +915,8 @@ def test_borrow_command_gives_up_if_usage_request_finds_no_quorum(make_pool):
     """Trying to borrow anyway would make the user wait for a second timeout."""
     pool = make_pool()
     with patch.object(Client, "usage", side_effect=NoQuorum("One of three is up.")):
-        assert cli.main(["borrow", pool.feature, "--for=1d", "--servers", pool.server.servername])
-    assert pool.usage() == (0, 0)
+        exit_code = cli.main(
+            ["borrow", pool.feature, "--for=1d", "--servers", pool.server.servername]
+        )
+    assert exit_code != 0
+    assert pool.usage() == SeatUsage(in_use=0, borrowed=0)

@@ -95,6 +95,7 @@ def test_checkout_uses_borrowed_seat_when_pool_is_full(server, client, wait):
             client.checkout("F", wait=0.2)
     with pytest.raises(SeatsTaken):
         client.checkout("F", offline="never")
+
     # Only the checkout that found the borrowed seat in use may have queued.
     assert (server.state_dir / "debug.log").read_text().count(" QUEUED") <= 1
 
@@ -108,6 +109,7 @@ def test_borrow_converts_held_seat_without_interrupting_lease(server, client, ev
         assert lease.is_borrowed is True
         assert lease.id == original_id
         assert seat.version == "0.5"
+
         with (
             Client(server.servername) as other_client,
             pytest.raises(ConfigError, match="it is in use"),
@@ -120,6 +122,7 @@ def test_borrow_converts_held_seat_without_interrupting_lease(server, client, ev
         assert_stays_valid(lease, 3.5)
     assert client.borrowed() == (extended_seat,)
     assert server.pool()["in_use"] == 1
+
     wait_for_event(events, Reacquired, 2)  # One for the borrow, one for its extension.
     assert [type(event) for event in events_of_type(events, Lost, Reacquired)] == [Reacquired] * 2
     # After check-in the lease cannot borrow, but the seat remains usable offline.
@@ -130,6 +133,7 @@ def test_borrow_converts_held_seat_without_interrupting_lease(server, client, ev
         offline_client.checkout("F", version="0.5", timeout=0) as lease,
     ):
         assert lease.is_borrowed
+
     client.return_borrowed("F")
     assert server.pool()["in_use"] == 0
     assert list(borrowed_files.get_directory().iterdir()) == []
@@ -296,6 +300,7 @@ def test_expired_borrow_reacquires_server_seat_unless_disabled(server, client, e
             time.sleep(1)
             assert not lease.valid
             return
+
         # The first Reacquired event came from the borrow itself.
         assert wait_for_event(events, Reacquired, 2).lease_id == lease.id
         assert lease.valid is True
@@ -324,6 +329,7 @@ def test_idle_lease_releases_seat_and_touch_reacquires_it(server, client, events
                 assert server.pool()["in_use"] == 0
             lease.touch()
             wait_for_event(events, Reacquired, occurrence)
+
         # Regular activity keeps the seat beyond the timeout.
         for _ in range(35):
             lease.touch()
@@ -344,6 +350,7 @@ def test_idle_lease_reacquires_seat_once_other_user_checks_in(server, client, ev
             lease.touch()
             time.sleep(0.1)
         assert not lease.valid
+
     wait_until(lambda: lease.touch() or lease.valid, "it has the seat again")
     client.close()
     assert server.pool()["in_use"] == 0
@@ -397,6 +404,7 @@ def test_preferred_borrowed_seat_stops_being_used_after_removal(server, client):
             return not lease.is_borrowed
 
     assert not checkout_uses_server()
+
     wait_until(checkout_uses_server, "the server gives the seat")
     assert "it ended at" in client.borrowed()[0].problem
 

@@ -201,6 +201,7 @@ def test_status_usage_shows_all_nodes_and_holders(
     ini = triad.write_ini(tmp_path / "palclient.ini")
     with Client(ini=ini) as client, client.checkout("X"):
         assert cli.main(["status", "--ini", str(ini), "--usage"]) == 0
+
     captured = capsys.readouterr()
     assert str(ini) in captured.out
     for node, state in zip(triad.nodes, ("master", "standby", "standby"), strict=True):
@@ -217,9 +218,11 @@ def test_status_lmstat_lists_nodes_and_holders(
     with Client(triad.servername) as client, client.checkout("X"):
         assert cli.main(["status", "--servers", triad.servername, "--lmstat"]) == 0
     stdout = capsys.readouterr().out
+
     # The nodes share one address, so they are listed by role.
     assert re.search(r"(?m)^primary: license server UP \(MASTER\) v\d", stdout)
     assert re.search(r"(?m)^secondary: license server UP v\d", stdout)
+
     status, usage = read_lmstat(stdout.encode())
     assert status.master is not None
     assert [(pool.feature, pool.total, pool.in_use) for pool in usage] == [("X", 2, 1), ("Y", 1, 0)]
@@ -236,6 +239,7 @@ def test_status_json_lists_nodes_and_holders(
         (node.endpoint, node.role, "master" if node.is_master else "standby")
         for node in triad.nodes
     ]
+
     (pool,) = (pool for pool in report["usage"] if pool["feature"] == "Y")
     assert pool["in_use"] == 1
     assert pool["total"] == 1
@@ -260,6 +264,7 @@ def test_status_exits_with_5_and_lists_servers_if_none_responds(
             "--usage",
         ]
         assert cli.main(["status", *flags, *json_option]) == 5
+
     stdout = capsys.readouterr().out
     assert all(f"{port}@127.0.0.1" in stdout for port in ports)
     assert stdout.count("refused: ") == 2
@@ -311,12 +316,14 @@ def test_config_shows_effective_servername_and_its_source(
     monkeypatch.setenv("PALCLIENT_INI", str(ini))
     monkeypatch.setenv("LM_LICENSE_FILE", "27000@old")
     assert cli.main(["config"]) == 0
+
     captured = capsys.readouterr()
     assert captured.out.startswith(
         f"SERVERNAME=27000@lic1,27000@lic2,27000@lic3\nfrom variable PALCLIENT_INI, file {ini}"
     )
     assert "note: LM_LICENSE_FILE is 27000@old (environment)" in captured.err
     assert cli.main(["config", "--json"]) == 0
+
     report = json.loads(capsys.readouterr().out)
     assert report["servername"] == "27000@lic1,27000@lic2,27000@lic3"
     assert report["trail"][-1]["place"].endswith(str(ini))
@@ -340,6 +347,7 @@ def test_config_lists_flexnet_settings_when_servername_is_missing(
         servers=None, ini=None, app=None, program_dir=None, ini_name=None, json=False
     )
     assert run_config(options, environment=environment) == 2
+
     stderr = capsys.readouterr().err
     assert (
         f"config directory of the user: /none/palclient{os.sep}palclient.ini: no such file"
@@ -359,6 +367,7 @@ def test_config_program_dir_finds_ini_file_of_another_application(
     program = tmp_path / "risk.exe"
     program.touch()
     assert cli.main(["config", "--program-dir", str(tmp_path)]) == 2
+
     captured = capsys.readouterr().err
     assert f"directory of the application: {tmp_path / 'palclient.ini'}: no such file" in captured
     for path in (tmp_path, program):
@@ -366,6 +375,7 @@ def test_config_program_dir_finds_ini_file_of_another_application(
         assert cli.main(command) == 0
         captured = capsys.readouterr().out
         assert captured.startswith("SERVERNAME=27000@a\nfrom directory of the application: ")
+
     with pytest.raises(SystemExit):
         cli.main(["config", "--program-dir", str(tmp_path / "none")])
 
@@ -387,11 +397,13 @@ def test_config_names_ini_file_overridden_by_environment_variable(
     monkeypatch.setenv("PALCLIENT_SERVERNAME", "27000@old")
     command = ["config", "--program-dir", str(tmp_path)]
     assert cli.main(command) == 0
+
     captured = capsys.readouterr()
     assert captured.out.startswith("SERVERNAME=27000@old\n")
     overridden = f"note: {ini} sets SERVERNAME=27000@new, which variable PALCLIENT_SERVERNAME"
     assert overridden in captured.err
     assert cli.main([*command, "--json"]) == 0
+
     report = json.loads(capsys.readouterr().out)
     assert report["overridden"] == {"path": str(ini), "servername": "27000@new"}
     monkeypatch.setenv("PALCLIENT_SERVERNAME", "27000@new")
@@ -533,6 +545,7 @@ def test_demo_passes_all_its_checks_and_opens_browser(tmp_path: Path) -> None:
         STUB_BROWSER_SCRIPT.format(python=sys.executable, seen=str(tmp_path / "seen")), "utf-8"
     )
     browser.chmod(0o700)
+
     # Windows would open its real browser.
     page_flags = [] if sys.platform == "win32" else ["--page"]
     # With the demo's default heartbeat, a stall of half a second would lose the seat.
@@ -549,6 +562,7 @@ def test_demo_passes_all_its_checks_and_opens_browser(tmp_path: Path) -> None:
         environment={"BROWSER": str(browser)},
     ) as child:
         assert child.wait_for_exit(2 * WAIT_TIMEOUT_S) == 0, child.stdout_lines
+
     if page_flags:
         assert re.fullmatch(r"Page: http://127\.0\.0\.1:\d+/\n", child.stderr)
         assert '"master": "primary"' in (tmp_path / "seen").read_text("utf-8")
@@ -557,6 +571,7 @@ def test_demo_passes_all_its_checks_and_opens_browser(tmp_path: Path) -> None:
     assert report["kept"] is True
     assert len(promises) == 18
     assert all(step["kept"] is True for step in promises)
+
     step_text = " ".join(step["step"] for step in report["steps"] if "step" in step)
     for word in (
         "SERVERNAME=",
@@ -567,6 +582,7 @@ def test_demo_passes_all_its_checks_and_opens_browser(tmp_path: Path) -> None:
         "returned",
     ):
         assert word in step_text
+
     times = [step["at_ms"] for step in report["steps"]]
     assert times == sorted(times)
 

@@ -81,6 +81,7 @@ def test_healthy_triad_passes_all_applicable_checks(triad: FakeTriad) -> None:
     )
     assert diagnosis.is_healthy
     assert diagnosis.conclusion == "No failure."
+
     skipped = [check.name for check in diagnosis.checks if check.verdict is not Verdict.OK]
     assert skipped == ["TLS", "signatures", "license file"]
     assert [check.code for check in diagnosis.checks] == [
@@ -167,6 +168,7 @@ def test_partition_between_standbys_warns_and_names_both(triad: FakeTriad) -> No
         wait_until(lambda: bool(compare_links(client.status().nodes)), "the nodes notice")
     diagnosis = doctor(servers=triad.servername)
     assert diagnosis.is_healthy
+
     [quorum_check] = [check for check in diagnosis.checks if check.verdict is Verdict.WARNING]
     assert quorum_check.code == "PAL-D11"
     assert quorum_check.reason == "cut-link"
@@ -182,11 +184,11 @@ def test_doctor_reports_full_disk_as_cause_of_lost_quorum(triad: FakeTriad) -> N
 
 
 WRONG_SERVERNAMES: dict[str, tuple[str, str, str]] = {
-    "semicolons": ("{p};{s};{t}", "PAL-D01", "invalid"),
-    "an unknown name": ("{p},{s},27000@nowhere.invalid", "PAL-D03", "other-name"),
-    "a wrong port": ("{p},9@127.0.0.1,{t}", "PAL-D04", "other-name"),
-    "a server named twice": ("{p},{s},{alias}", "PAL-D08", "same-server"),
-    "one server of three": ("{p}", "PAL-D08", "part-of-triad"),
+    "semicolons": ("{primary};{secondary};{tertiary}", "PAL-D01", "invalid"),
+    "an unknown name": ("{primary},{secondary},27000@nowhere.invalid", "PAL-D03", "other-name"),
+    "a wrong port": ("{primary},9@127.0.0.1,{tertiary}", "PAL-D04", "other-name"),
+    "a server named twice": ("{primary},{secondary},{alias}", "PAL-D08", "same-server"),
+    "one server of three": ("{primary}", "PAL-D08", "part-of-triad"),
 }
 
 
@@ -195,7 +197,10 @@ def test_first_failed_check_identifies_servername_mistake(mistake: str, triad: F
     template, code, reason = WRONG_SERVERNAMES[mistake]
     primary, secondary, tertiary = (node.endpoint for node in triad.nodes)
     servers = template.format(
-        p=primary, s=secondary, t=tertiary, alias=primary.replace("127.0.0.1", "localhost")
+        primary=primary,
+        secondary=secondary,
+        tertiary=tertiary,
+        alias=primary.replace("127.0.0.1", "localhost"),
     )
     diagnosis = doctor(servers=servers, timeout=TIMEOUT_S)
     assert first_failure(diagnosis) == (code, reason)
@@ -222,11 +227,13 @@ def test_doctor_diagnoses_triad_with_tls_and_signatures(tmp_path: Path) -> None:
         features={"X": 3}, in_process=True, tls=True, signed=True, heartbeat_s=SLOW_HEARTBEAT_S
     ) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
-        ini, keys = triad.write_ini(tmp_path / "x.ini"), triad.publisher_keys
+        ini = triad.write_ini(tmp_path / "x.ini")
+        keys = triad.publisher_keys
         checks = doctor(ini=ini, publisher_keys=keys).checks
         assert [check.name for check in checks if check.verdict is not Verdict.OK] == [
             "license file"
         ]
+
         wrong_key_diagnosis = doctor(ini=ini, publisher_keys=["ab" * 32], timeout=TIMEOUT_S)
         assert first_failure(wrong_key_diagnosis) == ("PAL-D07", "not-signed")
         # A frozen node must be reported as unresponsive, not as a closed port.
@@ -275,6 +282,7 @@ def test_doctor_reports_ini_file_overridden_by_environment_variable(
     assert check.verdict == Verdict.WARNING
     assert check.reason == "overridden"
     assert f"SERVERNAME=27000@new in {ini}: variable PALCLIENT_SERVERNAME overrides" in check.found
+
     # If the overriding servers do not work, the warning becomes the first failure.
     monkeypatch.setenv("PALCLIENT_SERVERNAME", "27000@old.invalid")
     assert first_failure(doctor()) == ("PAL-D02", "hidden")
@@ -295,10 +303,12 @@ def test_doctor_compares_license_file_with_servername(triad: FakeTriad, tmp_path
     path = triad.write_license(tmp_path / "x.lic")
     diagnosis = doctor(servers=triad.servername, license_file=path)
     assert diagnosis.is_healthy
+
     diagnosis = doctor(servers="27000@a.invalid", license_file=path, timeout=TIMEOUT_S)
     check = next(check for check in diagnosis.checks if check.name == "license file")
     assert check.verdict == Verdict.FAILURE
     assert check.reason == "other-servers"
+
     with pytest.raises(ConfigError, match=r"none\.lic"):
         doctor(servers=triad.servername, license_file=tmp_path / "none.lic")
 
@@ -451,9 +461,9 @@ def test_bundle_always_omits_signatures_and_redacts_names_on_request(
     directory = tmp_path / "Acme Corp"
     directory.mkdir()
     ini = triad.write_ini(directory / "Acme Risk.ini")
-    secrets = ["old.acme.example", 'SIGN="00AA', "7f00"]
-    monkeypatch.setenv("LM_LICENSE_FILE", f"27000@{secrets[0]}:{directory}/x.lic")
-    monkeypatch.setenv("ACME_LICENSE_FILE", f'{secrets[1]}{secrets[2]}"')
+    signature_tail = "7f00"
+    monkeypatch.setenv("LM_LICENSE_FILE", f"27000@old.acme.example:{directory}/x.lic")
+    monkeypatch.setenv("ACME_LICENSE_FILE", f'SIGN="00AA{signature_tail}"')
     for redact in (False, True):
         path = tmp_path / "bundle.zip"
         doctor(ini=ini).save(path, redact=redact)
@@ -462,7 +472,7 @@ def test_bundle_always_omits_signatures_and_redacts_names_on_request(
         assert set(texts) == {"diagnosis.txt", "diagnosis.json", "servers.json", "system.json"}
         all_text = "\n".join(texts.values())
         assert "PAL-D16" in all_text
-        assert secrets[2] not in all_text
+        assert signature_tail not in all_text
         names = ["acme.example", "Acme Corp", "Acme Risk", "127.0.0.1", str(tmp_path)]
         names += [name for name in (socket.gethostname(), getuser()) if name != "root"]
         assert [name in all_text for name in names[:5]] == [not redact] * 5
@@ -483,15 +493,18 @@ def test_doctor_command_prints_text_or_json(
     assert captured.out.startswith("PAL-D01 ok       configuration: SERVERNAME=")
     assert captured.out.endswith("\nNo failure.\n")
     assert captured.err == ""
+
     # Feature Y is not licensed, so the feature check (PAL-D14) fails.
     path = tmp_path / "x.zip"
     assert cli.main([*command, "--json", "--feature", "Y", "--bundle", str(path)]) == 1
+
     results = json.loads(capsys.readouterr().out)
     assert results["first_failure"] == "PAL-D14"
     assert {"code", "name", "verdict", "reason", "found", "advice"} == set(results["checks"][0])
     assert path.exists()
     assert cli.main([*command, "--json", "--license", str(tmp_path / "none")]) == 2
     assert json.loads(capsys.readouterr().out)["exit_code"] == 2
+
     # --redact requires --bundle.
     with pytest.raises(SystemExit):
         cli.main([*command, "--redact"])

@@ -205,6 +205,7 @@ def test_signals_are_forwarded_to_command(triad: FakeTriad) -> None:
             child.process.send_signal(signum)
             child.wait_for_line(f"got {signum.name}")
         assert seats_in_use(triad) == 1
+
         child.send_line()
         assert child.wait_for_exit() == 7  # The command's normal exit code.
         assert child.stderr == ""
@@ -277,6 +278,7 @@ def test_signal_while_queued_cancels_checkout_and_exits(
             assert child.wait_for_exit() == ExitCode.SIGNALED + signum
             assert "Traceback" not in child.stderr
         assert triad.usage()["features"][0]["queued"] == 0
+
         holder.send_line()
         assert holder.wait_for_exit() == 0
 
@@ -301,7 +303,8 @@ def test_lost_seat_is_reported_and_on_loss_stop_terminates_command(
         ) as child,
     ):
         child.wait_for_line("running")
-        master.fault_prefix, master.fault = "/v1/renewals", faulty_servers.StubConnection.reset
+        master.fault_prefix = "/v1/renewals"
+        master.fault = faulty_servers.StubConnection.reset
         if on_loss == "warn":
             request_count = len(master.request_log)
             wait_until(
@@ -399,6 +402,7 @@ def test_exec_honors_version_publisher_key_and_offline_options(tmp_path, monkeyp
         assert run_exec("--version", "2.0") == ExitCode.DENIED
         assert run_exec("--publisher-key", "ab" * 32, "--timeout", "0") == ExitCode.UNREACHABLE
         assert cli.main(["borrow", "--servers", server.servername, "F", "--for", "1h"]) == 0
+
         server.kill()
         assert run_exec("--offline", "prefer", "--timeout", "3600") == 0
         assert run_exec("--offline", "never", "--timeout", "0") == ExitCode.UNREACHABLE

@@ -24,55 +24,57 @@ def triad() -> Iterator[FakeTriad]:
 
 
 def fill_endpoints(text: str, triad: FakeTriad) -> str:
-    """Replace ``{p}``, ``{s}`` and ``{t}`` with the primary, secondary and tertiary endpoints.
+    """Replace placeholders such as ``{primary}`` with the triad's endpoints.
 
     ``{alias}`` is another name for the primary, and ``{typo}`` a misspelling of the tertiary.
     """
     primary, secondary, tertiary = (node.endpoint for node in triad.nodes)
-    alias, typo = (
-        primary.replace("127.0.0.1", "localhost"),
-        tertiary.replace("127.0.0.1", "lci3.invalid"),
+    alias = primary.replace("127.0.0.1", "localhost")
+    typo = tertiary.replace("127.0.0.1", "lci3.invalid")
+    return text.format(
+        primary=primary, secondary=secondary, tertiary=tertiary, alias=alias, typo=typo
     )
-    return text.format(p=primary, s=secondary, t=tertiary, alias=alias, typo=typo)
 
 
 @pytest.mark.parametrize(
     "servername, exit_code, findings",
     [
         (
-            "{s},{p},{t}",
+            "{secondary},{primary},{tertiary}",
             0,
             {
-                "{s} is the secondary, but SERVERNAME lists it first": "wrong-place",
-                "{p} is the primary, but SERVERNAME lists it second": "wrong-place",
+                "{secondary} is the secondary, but SERVERNAME lists it first": "wrong-place",
+                "{primary} is the primary, but SERVERNAME lists it second": "wrong-place",
             },
         ),
         (
-            "{p},{s},{alias}",
-            0,
-            {"{p} and {alias} are the same server; the triad's third server is {t}": "same-server"},
-        ),
-        (
-            "{p},{s},9@127.0.0.1",
+            "{primary},{secondary},{alias}",
             0,
             {
-                "the triad's third server is {t}, but SERVERNAME lists 9@127.0.0.1, which does not"
+                "{primary} and {alias} are the same server; the triad's third server is {tertiary}": "same-server"
+            },
+        ),
+        (
+            "{primary},{secondary},9@127.0.0.1",
+            0,
+            {
+                "the triad's third server is {tertiary}, but SERVERNAME lists 9@127.0.0.1, which does not"
                 " answer": "other-name"
             },
         ),
         (
-            "{p},{s},{typo}",
+            "{primary},{secondary},{typo}",
             0,
             {
-                "the triad's third server is {t}, but SERVERNAME lists {typo}, which does not"
+                "the triad's third server is {tertiary}, but SERVERNAME lists {typo}, which does not"
                 " answer": "other-name"
             },
         ),
         (
-            "9@127.0.0.1,{s},{t}",
+            "9@127.0.0.1,{secondary},{tertiary}",
             6,
             {
-                "the triad's first server is {p}, but SERVERNAME lists 9@127.0.0.1, which does not"
+                "the triad's first server is {primary}, but SERVERNAME lists 9@127.0.0.1, which does not"
                 " answer": "other-name"
             },
         ),
@@ -90,10 +92,12 @@ def test_status_warns_of_wrong_servername_entry(
     command = ["status", "--servers", fill_endpoints(servername, triad)]
     messages = [fill_endpoints(message, triad) for message in findings]
     assert cli.main(command) == exit_code
+
     captured = capsys.readouterr()
     assert captured.err == "".join(f"warning: {message}\n" for message in messages)
     assert "No server is serving" not in captured.out
     assert cli.main([*command, "--json"]) == exit_code
+
     json_findings = json.loads(capsys.readouterr().out)["findings"]
     assert [(finding["message"], finding["code"]) for finding in json_findings] == list(
         zip(messages, findings.values(), strict=True)
@@ -140,24 +144,24 @@ def test_unreachable_servername_entry_is_logged_once(
 ) -> None:
     """Both status requests and failed checkouts detect the wrong entry."""
     with caplog.at_level(logging.WARNING, "palclient"):
-        with Client(fill_endpoints("{p},{s},{typo}", triad)) as client:
+        with Client(fill_endpoints("{primary},{secondary},{typo}", triad)) as client:
             for _ in range(2):
                 client.status()
-        with Client(fill_endpoints("9@127.0.0.1,{s},{t}", triad)) as client:
+        with Client(fill_endpoints("9@127.0.0.1,{secondary},{tertiary}", triad)) as client:
             for _ in range(2):
                 with pytest.raises(CheckoutTimeout):
                     client.checkout("X", timeout=0.6)
     assert caplog.messages == [
         fill_endpoints(f"SERVERNAME: the triad's {mismatch}, which does not answer", triad)
         for mismatch in (
-            "third server is {t}, but SERVERNAME lists {typo}",
-            "first server is {p}, but SERVERNAME lists 9@127.0.0.1",
+            "third server is {tertiary}, but SERVERNAME lists {typo}",
+            "first server is {primary}, but SERVERNAME lists 9@127.0.0.1",
         )
     ]
 
 
 def test_checkout_succeeds_if_master_is_listed_under_two_names(triad: FakeTriad) -> None:
     """The client must not mistake them for two competing masters."""
-    with Client(fill_endpoints("{p},{s},{alias}", triad)) as client:
+    with Client(fill_endpoints("{primary},{secondary},{alias}", triad)) as client:
         assert client.status().master is not None
         client.checkout("X", timeout=0).checkin()

@@ -28,7 +28,8 @@ def run_prober(port, *, features=("F",), has_tls=False):
     """
     prober = missing_servers.MissingServerProber()
     prober.server_lines = {"old": ServerLine(host=HOST, hostid="ANY", port=port)}
-    prober.features, prober.has_tls = features, has_tls
+    prober.features = features
+    prober.has_tls = has_tls
     asyncio.run(prober.probe(["old"]))
     return prober
 
@@ -46,6 +47,7 @@ def test_prober_finds_standalone_server_regardless_of_tls_setting(server, tmp_pa
     trustme.CA().issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(cert_file)
     server.start(*(["--tls-cert", cert_file] if server_has_tls else []))
     assert run_prober(server.port, has_tls=server_has_tls).serving_standalone == {"old"}
+
     prober = run_prober(server.port, has_tls=not server_has_tls)
     assert prober.serving_standalone == {"old"}
     # A stopped server is still remembered, because its clients may hold seats.
@@ -63,8 +65,8 @@ def test_prober_ignores_server_with_other_features_on_default_port(server, monke
     keys_file.write_text("0123456789abcdef")
     server.start(*(["--access-keys", keys_file] if has_keys else []))
     # The server has feature F, which the prober looks for by default.
-    assert run_prober(None).serving_standalone == {"old"}
-    assert run_prober(None, features=["G"]).previous_masters == set()
+    assert run_prober(port=None).serving_standalone == {"old"}
+    assert run_prober(port=None, features=["G"]).previous_masters == set()
 
 
 def test_blocked_election_message_names_server_that_responded(server):
@@ -128,4 +130,6 @@ def test_console_of_suspended_server_shows_cause_once(suspended_server):
     """The server is suspended because the one that it replaces is still running."""
     page = ConsoleClient(suspended_server).get_text()
     assert "Single server waiting" in page
-    assert [page.count(text) for text in ("still serves", "quorum", "`")] == [1, 0, 0]
+    assert page.count("still serves") == 1
+    assert "quorum" not in page
+    assert "`" not in page  # Backticks in messages are rendered as <code>.

@@ -4,7 +4,8 @@ import pytest
 
 pytestmark = pytest.mark.real
 
-OLD_KEY, NEW_KEY = "old-0123456789abcdef", "new-0123456789abcdef"
+OLD_KEY = "old-0123456789abcdef"
+NEW_KEY = "new-0123456789abcdef"
 
 
 def bearer_header(key):
@@ -36,6 +37,7 @@ def test_only_checkout_borrow_and_usage_require_access_key(server, keys_file):
             assert response.status == 401
             assert response.problem == "unauthorized"
             assert response.headers["www-authenticate"] == "Bearer"
+
     for path in ("/v1/status", "/healthz", "/metrics"):
         assert server.request("GET", path).status == 200
     checkout_id = server.checkout(headers={"Authorization": f"bearer {OLD_KEY}"}).body["id"]
@@ -48,9 +50,11 @@ def test_only_checkout_borrow_and_usage_require_access_key(server, keys_file):
     )
     assert server.renews(checkout_id)
     assert server.checkin(checkout_id).body["returned"]
+
     # The server warns that keys are sent without TLS.
     assert [warning["kind"] for warning in server.status()["warnings"]] == ["access-keys"]
     assert 'feature="F",reason="unauthorized"} 8.0' in server.request("GET", "/metrics").body
+
     # Denials are recorded, but never with the key.
     server.kill()
     stored = b"".join(path.read_bytes() for path in server.state_dir.rglob("*") if path.is_file())
@@ -66,6 +70,7 @@ def test_key_rotation_keeps_leases_and_rejects_empty_key_file(server, keys_file)
     assert server.run_command("reread").returncode == 2
     assert server.checkout().status == 401
     assert server.checkout(headers=bearer_header(OLD_KEY)).status == 201
+
     keys_file.write_text(NEW_KEY)
     assert server.run_command("reread").returncode == 0
     assert [server.checkout(headers=bearer_header(key)).status for key in (OLD_KEY, NEW_KEY)] == [

@@ -36,14 +36,17 @@ def test_reread_with_fewer_seats_keeps_existing_leases(server):
     assert result.returncode == 2
     assert "previous one remains active" in result.stderr
     assert server.pool()["total"] == 3
+
     server.options_file.write_text("EXCLUDE G USER bob\n")
     assert json.loads(server.run_command("reread", "--json").stdout)["features"] == {"F": 2, "G": 1}
     assert all(map(server.renews, checkout_ids))
     assert server.checkout(feature="G", user="bob").problem == "excluded"
     assert server.checkout(feature="G").status == 201
+
     # Nothing is granted until usage drops below the new limit of two.
     server.checkin(checkout_ids[0])
     assert server.checkout().problem == "seats-taken"
+
     server.checkin(checkout_ids[1])
     assert [server.checkout().status, server.checkout().status] == [201, 409]
 
@@ -72,21 +75,27 @@ def test_removed_client_loses_lease_and_does_not_reclaim_seat(server):
 def test_remove_affects_only_named_host_and_lasts_seven_days(server):
     server.start()
     # The default holder is ann@pc7.
-    removed_id, other_host_id = server.checkout().body["id"], server.checkout(host="pc8").body["id"]
-    server.checkout(user="bob", for_s=3600)
+    removed_id = server.checkout().body["id"]
+    other_host_id = server.checkout(host="pc8").body["id"]
     assert (
         server.run_command("remove", "F", "ann", "pc7").stdout == "Removed ann@pc7: 1 seat of F\n"
     )
     assert server.renews(other_host_id)
-    result = server.run_command("remove", "F", "bob")
-    assert result.returncode == 1
-    assert "--force" in result.stderr
-    assert server.run_command("remove", "F", "bob", "--force").returncode == 0
     assert server.pool()["in_use"] == 1
+
     server.kill()
     response = server.start(clock_offset_s=6.99 * DAY_S).checkout(removed_id)
     assert response.status == 410
     assert response.problem == "id-returned"
+
+
+def test_removing_borrowed_seat_requires_force(server):
+    server.start().checkout(user="bob", for_s=3600)
+    result = server.run_command("remove", "F", "bob")
+    assert result.returncode == 1
+    assert "--force" in result.stderr
+    assert server.run_command("remove", "F", "bob", "--force").returncode == 0
+    assert server.pool()["in_use"] == 0
 
 
 def test_remove_suggests_similar_holder_without_removing_it(server):
@@ -101,7 +110,8 @@ def test_remove_suggests_similar_holder_without_removing_it(server):
 
 def test_remove_fails_with_wrong_admin_secret(server):
     """Knowing the admin port must not be enough to run commands."""
-    checkout_id, path = server.start().checkout().body["id"], server.state_dir / "admin.json"
+    checkout_id = server.start().checkout().body["id"]
+    path = server.state_dir / "admin.json"
     path.write_text(json.dumps(json.loads(path.read_text()) | {"secret": "0" * 64}))
     assert server.run_command("remove", "F", "ann").returncode == 5
     assert server.renews(checkout_id)
@@ -111,29 +121,32 @@ def test_license_expiry_is_announced_and_leases_get_24_hour_grace(server, capsys
     last_day = datetime.now(UTC).replace(hour=0, minute=0, second=0, microsecond=0) + timedelta(
         days=20
     )
-    expires_at, warning = (
-        last_day.timestamp() + DAY_S,
-        f"A license for F expires on {last_day:%Y-%m-%d}",
-    )
+    expires_at = last_day.timestamp() + DAY_S
+    warning = f"A license for F expires on {last_day:%Y-%m-%d}"
     server.write_license(
         F=f"{last_day:%d-%b-%Y} 3", G=f"{last_day + timedelta(days=12):%d-%b-%Y} 3"
     )
     checkout_id = server.start("--ttl", DAY_S, clock_offset_s=0).checkout().body["id"]
     assert f"WARNING: {warning}" in server.log
+
     for command in (["status"], ["status", "--json"], ["status", "--lmstat"], ["doctor"]):
         assert cli.main([*command, "--servers", server.servername]) == 0
         assert warning in " ".join("".join(capsys.readouterr()).split())
+
     metrics = read_metrics(server)
     assert metrics["license_expiry_timestamp_seconds F"] == expires_at
     assert metrics["warnings"] == 1
+
     # Advance to 10 minutes before the grace period ends.
     advance_s = expires_at + DAY_S - 600 - time.time()
     for _ in range(30):  # Each step is shorter than the TTL.
         server.exec_python(f"clock_offset_s += {advance_s / 30}")
         assert server.renews(checkout_id)
+
     server.wait_for_log("A license for F expired")
     assert server.renews(checkout_id) is True
     assert server.checkout().problem == "expired"
+
     server.exec_python("clock_offset_s += 600")
     wait_until(lambda: not server.renews(checkout_id), "the cutoff")
     assert server.checkout(checkout_id).problem == "expired"
@@ -150,6 +163,7 @@ def test_address_rules_use_forwarded_address_only_from_trusted_proxy(server, pro
     assert server.checkout(host="198.51.100.7").problem == "not-included"
     assert server.checkout(feature="G").problem == "excluded"
     assert server.checkout(headers={"X-Forwarded-For": "198.51.100.7, 203.0.113.9"}).status == 403
+
     for address in "198.51.100.7", "198.51.100.7:50123":
         response = server.checkout(headers={"X-Forwarded-For": address})
         assert response.status == (201 if proxy == "127.0.0.0/8" else 403)
@@ -161,11 +175,11 @@ def test_requested_ttl_is_raised_to_one_second_minimum(server):
         assert lease.grant.ttl_s == 1.0
 
 
-def test_metrics_report_seats_queue_denials_and_role(server, capsys):
-    server.start("--alias", "lic.example").checkout(count=3, user="zelda")
+def test_metrics_report_seats_queue_denials_and_role(server):
+    server.start().checkout(count=3)  # All seats of F.
     server.checkout(queue=True)
     server.checkout()
-    server.checkout(feature="zelda")
+
     assert server.request("GET", "/healthz").status == 200
     assert read_metrics(server).items() >= {
         ("seats_issued F", 3),
@@ -174,11 +188,33 @@ def test_metrics_report_seats_queue_denials_and_role(server, capsys):
         ("denials_total F seats-taken", 1),
         ("role_info primary master", 1),
     }
+
+
+def test_metrics_omit_names_chosen_by_clients(server):
+    server.start().checkout(user="zelda")
+    server.checkout(feature="zelda")
     text = server.request("GET", "/metrics").body
     assert "zelda" not in text
+
+
+def test_all_exported_metrics_are_documented(server):
+    server.start().checkout(count=3)
+    server.checkout(queue=True)
+    server.checkout()
+    text = server.request("GET", "/metrics").body
     page = (ROOT / "docs" / "reference" / "monitoring.md").read_text("utf-8")
-    assert all(f"`{name}`" in page for name in re.findall(r"TYPE (palserver_\w+)", text))
+    names = re.findall(r"TYPE (palserver_\w+)", text)
+    undocumented = [name for name in names if f"`{name}`" not in page]
+    assert not undocumented, "Add these metrics to docs/reference/monitoring.md."
+
+
+def test_alias_is_accepted_as_host_header(server):
+    server.start("--alias", "lic.example")
     assert server.request("GET", "/v1/usage", headers={"Host": "lic.example"}).status == 200
+
+
+def test_lmstat_output_shows_issued_and_used_seats(server, capsys):
+    server.start().checkout(count=3)
     assert cli.main(["status", "--lmstat", "--servers", server.servername]) == 0
     assert "Total of 3 licenses issued;  Total of 3 licenses in use" in capsys.readouterr().out
 
@@ -197,6 +233,7 @@ def test_logs_rotate_and_old_history_is_pruned_after_long_uptime(server):
     logs = list(server.state_dir.glob("debug.log*"))
     assert len(logs) == 10
     assert max(path.stat().st_size for path in logs) < 400
+
     # The first user is still in the history after 362 days, but not after 407.
     assert "early" in server.run_command("report").stdout
     server.exec_python(f"clock_offset_s += {45 * DAY_S}")

@@ -29,7 +29,8 @@ def warning_text(server, kind="plain"):
 @pytest.mark.long
 def test_gradual_migration_to_tls_loses_no_lease(server, tmp_path):
     tls_flags, ca_file = write_certificate(tmp_path)
-    ini, events = tmp_path / "site.ini", []
+    ini = tmp_path / "site.ini"
+    events = []
     ini.write_text(f"[license]\nSERVERNAME={server.servername}\n")
     server.start("--ttl", 15)
     with ExitStack() as stack:
@@ -50,6 +51,7 @@ def test_gradual_migration_to_tls_loses_no_lease(server, tmp_path):
         tls_lease = tls_client.checkout("F")
         assert "1 client is" in warning_text(server)
         assert plain_lease.valid
+
         plain_client.close()
         wait_until(
             lambda: "no clients without TLS since" in warning_text(server), "the last has left"
@@ -63,6 +65,7 @@ def test_gradual_migration_to_tls_loses_no_lease(server, tmp_path):
         assert tls_lease.valid
         assert not tls_client.status().master.warnings
     assert "Lost" not in {type(event).__name__ for event in events}
+
     with Client(server.servername) as unmigrated_client, pytest.raises(PalError, match="TLS=yes"):
         unmigrated_client.checkout("F", timeout=1)
 
@@ -70,14 +73,17 @@ def test_gradual_migration_to_tls_loses_no_lease(server, tmp_path):
 @pytest.mark.long
 def test_allow_plain_warns_of_access_keys_and_refuses_remote_http_login(server, tmp_path):
     tls_flags, ca_file = write_certificate(tmp_path)
-    (keys_file := tmp_path / "keys.txt").write_text("0123456789abcdef0123\n")
+    keys_file = tmp_path / "keys.txt"
+    keys_file.write_text("0123456789abcdef0123\n")
     server.start(*tls_flags, "--allow-plain", "--access-keys", keys_file, "--alias", "lic.example")
     assert "remove --allow-plain" in warning_text(server, "access-keys")
     assert server.checkout().problem == "unauthorized"
     assert set_password(server).returncode == 0
+
     # A Host other than localhost makes the visitor remote. 303 is a successful login.
     assert ConsoleClient(server, Host="lic.example").log_in().status == 403
     assert ConsoleClient(server).log_in().status == 303
+
     ssl_context = ssl.create_default_context(cafile=ca_file)
     with closing(http.client.HTTPSConnection(HOST, server.port, context=ssl_context)) as connection:
         form = urlencode({"password": PASSWORD})
@@ -94,10 +100,12 @@ def test_tls_detection_waits_for_first_byte_until_timeout(server, tmp_path):
         assert server.checkout().status == 201
         plain.sendall(b"GET /healthz HTTP/1.1\r\n\r\n")
         assert plain.recv(12) == b"HTTP/1.1 200"
+
         ssl_context = ssl.create_default_context(cafile=ca_file)
         ssl_context.wrap_socket(encrypted, server_hostname=HOST).close()
         wait_until(lambda: "no client" in warning_text(server), "a monitor is not counted")
     server.connect().close()
+
     # A connection that stays silent is closed.
     server.exec_python("palserver.web.connections.REQUEST_TIMEOUT_S = 0.2")
     with server.connect() as silent:

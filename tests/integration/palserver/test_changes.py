@@ -19,6 +19,7 @@ from palclient.licenses.file.signing import read_key
 from palserver.cli import main
 from palserver.install import systemd
 from palserver.install.program import split_windows_command
+from tests.integration.palserver.helpers import CommandResult
 from tests.support.privileges import NOBODY, unprivileged_directory
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import HOST, ServerProcess
@@ -44,7 +45,7 @@ def run_cli(capsys):
 
     def execute(*arguments):
         capsys.readouterr()
-        return main(list(map(str, arguments))), "".join(capsys.readouterr())
+        return CommandResult(main(list(map(str, arguments))), "".join(capsys.readouterr()))
 
     return execute
 
@@ -67,7 +68,8 @@ def read_unit_file():
 
 def write_config_file(server, name, text, mode=0o644):
     """Write a file next to the server's license file, and return its path."""
-    (path := server.license_file.with_name(name)).write_text(text)
+    path = server.license_file.with_name(name)
+    path.write_text(text)
     path.chmod(mode)
     return path
 
@@ -82,11 +84,10 @@ def write_tls_pem(server, **cert_options):
 
 def test_check_compares_against_settings_of_running_server(server, run_cli):
     server.start("--tls-cert", write_tls_pem(server))
-    check, state_flags = (
-        ["check", "--license", server.license_file.parent],
-        ["--state-dir", server.state_dir],
-    )
-    assert run_cli(*check, *state_flags)[0] == run_cli("check", *state_flags)[0] == 0
+    check = ["check", "--license", server.license_file.parent]
+    state_flags = ["--state-dir", server.state_dir]
+    assert run_cli(*check, *state_flags).exit_code == run_cli("check", *state_flags).exit_code == 0
+
     # The certificate is validated, although only the running server knows its path.
     write_tls_pem(server, not_after=datetime(2020, 1, 2, tzinfo=UTC))
     for arguments in check, ["check"], ["reread"]:
@@ -102,7 +103,8 @@ def test_check_compares_against_settings_of_running_server(server, run_cli):
     assert "Requires a restart: ttl, from the default to 50." in output
     assert "Requires a restart: tls-cert, from" in output
     assert f"not configured to read {ini}" in output
-    assert "restart" not in run_cli("reread", *state_flags)[1]
+    assert "restart" not in run_cli("reread", *state_flags).output
+
     # A new port must be free.
     with socket.create_server((HOST, 0)) as occupied_socket:
         exit_code, output = run_cli(
@@ -122,23 +124,26 @@ def test_check_warns_if_tls_change_would_lock_out_clients(server, run_cli):
     ini = server.license_file.with_name("palserver.ini")
     tls_setting = "tls-cert = tls.pem"
     server.start()
-    assert "TLS is off" in check("allow-plain = yes")[1]
+    assert "TLS is off" in check("allow-plain = yes").output
+
     write_tls_pem(server, not_after=datetime(2020, 1, 2, tzinfo=UTC))
     exit_code, output = check(tls_setting, "allow-plain = yes")
     assert exit_code == 2
     assert "certificate expired on 2020-01-0" in output
+
     cert_file = write_tls_pem(server)
-    assert "After a restart" not in check(tls_setting, "allow-plain = yes")[1]
+    assert "After a restart" not in check(tls_setting, "allow-plain = yes").output
     exit_code, output = check(tls_setting)
     assert exit_code == 0
     assert "After a restart, clients without TLS will be locked out" in output
 
     server.kill()
     server.start("--tls-cert", cert_file, "--allow-plain")
-    assert "After a restart" not in check(tls_setting)[1]
-    assert "After a restart, clients with TLS=yes will be locked out" in check()[1]
+    assert "After a restart" not in check(tls_setting).output
+    assert "After a restart, clients with TLS=yes will be locked out" in check().output
+
     with Client(f"{server.port}@{HOST}") as client, client.checkout("F"):
-        assert "1 client is still connected without TLS" in check(tls_setting)[1]
+        assert "1 client is still connected without TLS" in check(tls_setting).output
 
 
 def test_reread_accepts_only_settings_file_that_server_uses(server, run_cli):
@@ -151,7 +156,9 @@ def test_reread_accepts_only_settings_file_that_server_uses(server, run_cli):
     assert exit_code == 2
     assert f"does not read {other_ini}" in output
     assert f"It reads {ini}" in output
-    (link := ini.with_name("link.ini")).symlink_to(ini)
+
+    link = ini.with_name("link.ini")
+    link.symlink_to(ini)
     exit_code, output = run_cli("reread", "--config", link)
     assert exit_code == 0
     assert "Changed: The setting warn-days" in output
@@ -164,39 +171,44 @@ def test_commands_find_running_server_after_state_dir_is_edited(server, run_cli,
     server.start("--config", ini)
     ini.write_text(f"{ini.read_text()}state-dir = new\nttl = 50\n")
     for name in "check", "reread":
-        assert "Requires a restart: ttl" in run_cli(name, "--config", ini)[1]
+        assert "Requires a restart: ttl" in run_cli(name, "--config", ini).output
     other_ini = write_config_file(server, "other.ini", ini.read_text())
-    assert "No palserver is running" in run_cli("reread", "--config", other_ini)[1]
+    assert "No palserver is running" in run_cli("reread", "--config", other_ini).output
 
 
 def test_check_and_reread_warn_when_state_dir_setting_changes(server, run_cli):
     settings = "[palserver]\nlicense = .\nstate-dir = {}\n"
     ini = write_config_file(server, "palserver.ini", settings.format(server.state_dir))
-    assert "Warning" not in run_cli("check", "--config", ini)[1]
+    assert "Warning" not in run_cli("check", "--config", ini).output
+
     server.start("--config", ini, pass_default_paths=False)
     ini.write_text(settings.format("new"))
     exit_code, output = run_cli("check", "--config", ini)
     assert exit_code == 0
     assert "leave its checkouts and history behind" in output
+
     exit_code, output = run_cli("reread", "--config", ini)
     assert exit_code == 5
     assert "old directory with --state-dir" in output
+
     for arguments in ["check"], ["check", "--config", ini], ["reread", "--config", ini]:
         exit_code, output = run_cli(*arguments, "--state-dir", server.state_dir)
         assert exit_code == 0
         assert "not moved to the new state-dir" in output
         assert "has no effect" not in output
+
     # A lock file shows that a server is already starting in the new directory.
-    (new_state_dir := ini.with_name("new")).mkdir()
+    new_state_dir = ini.with_name("new")
+    new_state_dir.mkdir()
     (new_state_dir / "lock").touch()
-    assert "Warning" not in run_cli("check", "--config", ini)[1]
+    assert "Warning" not in run_cli("check", "--config", ini).output
 
 
 def test_check_does_not_acquire_license_lock(server, run_cli, monkeypatch):
     """Holding the lock could make a server that starts at the same moment fail."""
     monkeypatch.setattr("palserver.config.host.license_lock._try_os_lock", lock := Mock())
     ini = write_config_file(server, "palserver.ini", "[palserver]\nlicense = .\nstate-dir = new\n")
-    assert run_cli("check", "--config", ini)[0] == 0
+    assert run_cli("check", "--config", ini).exit_code == 0
     lock.assert_not_called()
 
 
@@ -222,16 +234,15 @@ def test_reread_rejects_settings_file_if_server_was_started_without_one(server, 
 @pytest.mark.usefixtures("systemctl")
 def test_install_warns_of_allow_plain_without_certificate(server, run_cli):
     flags = ["--license", server.license_file, "--state-dir", server.state_dir, "--allow-plain"]
-    assert run_cli("service", "--install", *flags)[1].count("TLS is off") == 1
+    assert run_cli("service", "--install", *flags).output.count("TLS is off") == 1
 
 
 @pytest.mark.usefixtures("systemctl")
 def test_install_warns_of_key_passed_as_alias_without_printing_it(server, run_cli):
-    install_command, key = ["service", "--install", "--license", server.license_file], "5d1e" * 8
-    install_output, reinstall_output = (
-        run_cli(*install_command, "--alias", key)[1],
-        run_cli(*install_command)[1],
-    )
+    install_command = ["service", "--install", "--license", server.license_file]
+    key = "5d1e" * 8
+    install_output = run_cli(*install_command, "--alias", key).output
+    reinstall_output = run_cli(*install_command).output
     assert "looks like a key" in install_output
     assert "removes these settings: --alias ***" in reinstall_output
     assert key not in install_output + reinstall_output
@@ -242,7 +253,8 @@ def test_check_reads_files_with_permissions_of_running_server(server, run_cli, t
     state_flags = ["--state-dir", server.state_dir]
     server.start(clock_offset_s=0)
     # Make the server finish its imports before it drops root privileges.
-    assert run_cli("check", *state_flags)[0] == 0
+    assert run_cli("check", *state_flags).exit_code == 0
+
     server.exec_python(f"os.setresuid({NOBODY}, {NOBODY}, 0)")
     options_file = write_config_file(
         server, server.options_file.name, "EXCLUDE F USER bob\n", 0o600
@@ -251,11 +263,11 @@ def test_check_reads_files_with_permissions_of_running_server(server, run_cli, t
         exit_code, output = run_cli(*arguments, *state_flags)
         assert exit_code == 2
         assert f"{options_file}: cannot be read" in output
+
     # A new license that the server cannot read yet is still validated, with a warning.
     options_file.unlink()
-    (new_license := tmp_path / "new.lic").write_text(
-        server.license_file.read_text().replace(" 3 ", " 4 ")
-    )
+    new_license = tmp_path / "new.lic"
+    new_license.write_text(server.license_file.read_text().replace(" 3 ", " 4 "))
     exit_code, output = run_cli("check", "--license", new_license, *state_flags)
     assert exit_code == 0
     assert "to 4 seats" in output
@@ -272,13 +284,15 @@ def test_reinstall_lists_settings_that_it_removes(server, run_cli):
     flags = ["--license", second_license, "--access-keys", keys_file, "--user=nobody", "--ttl", 50]
     assert (
         "removes"
-        not in run_cli(*install_command, *flags)[1]
-        + run_cli(*install_command, *flags, "--ttl", 60)[1]
+        not in run_cli(*install_command, *flags).output
+        + run_cli(*install_command, *flags, "--ttl", 60).output
     )
+
     original_unit = read_unit_file()
     # Without --install, the command only previews the change.
-    assert "removes" in run_cli("service", "--license", server.license_file)[1]
+    assert "removes" in run_cli("service", "--license", server.license_file).output
     assert read_unit_file() == original_unit
+
     exit_code, output = run_cli(*install_command, "--tls-cert", write_tls_pem(server))
     removed_flags = (
         f"--license {second_license}",
@@ -294,7 +308,8 @@ def test_reinstall_lists_settings_that_it_removes(server, run_cli):
 def test_reinstall_with_settings_file_keeps_account_and_state_dir(server, run_cli):
     keys_file = write_config_file(server, "keys.txt", "0123456789abcdef\n")
     flags = ["--access-keys", keys_file, "--user=nobody", "--state-dir", server.state_dir]
-    assert run_cli("service", "--install", "--license", server.license_file, *flags)[0] == 0
+    assert run_cli("service", "--install", "--license", server.license_file, *flags).exit_code == 0
+
     ini = write_config_file(
         server, "palserver.ini", "[palserver]\nlicense = .\naccess-keys = keys.txt\n"
     )
@@ -314,13 +329,17 @@ def test_reinstall_with_unusable_settings_leaves_service_untouched(
 ):
     install_command = ["service", "--install", "--license", server.license_file, "--user=nobody"]
     install_command += ["--state-dir", server.state_dir]
-    assert run_cli(*install_command)[0] == 0
-    original_unit, _ = read_unit_file(), systemctl.reset_mock()
-    (private_dir := server.license_file.with_name("private")).mkdir(mode=0o700)
-    (ini := private_dir / "palserver.ini").write_text("[palserver]\n")
+    assert run_cli(*install_command).exit_code == 0
+
+    original_unit = read_unit_file()
+    systemctl.reset_mock()
+    private_dir = server.license_file.with_name("private")
+    private_dir.mkdir(mode=0o700)
+    ini = private_dir / "palserver.ini"
+    ini.write_text("[palserver]\n")
     monkeypatch.setattr(
         "palserver.config.host.machine.resolve_local_addresses",
-        lambda host: [host] * (host == HOST),
+        lambda host: [HOST] if host == HOST else [],
     )
     with socket.create_server((HOST, 0)) as occupied_socket:
         flags, expected_error = {
@@ -348,12 +367,13 @@ def test_reinstall_with_unusable_settings_leaves_service_untouched(
 @pytest.mark.usefixtures("systemctl")
 def test_reinstall_is_refused_if_new_account_cannot_read_server_key(server, run_cli):
     directory = server.license_file.parent
-    assert run_cli("init", directory, "--name", "localhost")[0] == 0
+    assert run_cli("init", directory, "--name", "localhost").exit_code == 0
     public_key = read_key(str(key_file := directory / "server.pem")).public.hex()
     server_line, other_lines = server.license_file.read_text().split("\n", 1)
     server.license_file.write_text(f"{server_line} KEY={public_key}\n{other_lines}")
     install_command = ["service", "--install", "--license", server.license_file]
-    assert run_cli(*install_command, "--user=root")[0] == 0
+    assert run_cli(*install_command, "--user=root").exit_code == 0
+
     original_unit = read_unit_file()
     key_file.chmod(0o640)  # The installer does not change the owner of a group-readable key.
     exit_code, output = run_cli(*install_command, "--user=nobody")
@@ -368,10 +388,11 @@ def test_install_accepts_unreadable_file_if_drop_in_adds_groups(server, run_cli,
     """Only root can read tmp_path, but a systemd drop-in might grant the service access."""
     install_command = ["service", "--install", "--license", server.license_file, "--user=nobody"]
     install_command += ["--tls-cert", write_tls_pem(server).replace(tmp_path / "tls.pem")]
-    assert run_cli(*install_command)[0] == 1
-    (drop_ins := tmp_path / "palserver.service.d").mkdir()
+    assert run_cli(*install_command).exit_code == 1
+    drop_ins = tmp_path / "palserver.service.d"
+    drop_ins.mkdir()
     (drop_ins / "tls.conf").write_text("[Service]\nSupplementaryGroups=ssl-cert\n")
-    assert run_cli(*install_command)[0] == 0
+    assert run_cli(*install_command).exit_code == 0
 
 
 def test_previous_unit_is_restored_if_new_one_fails_to_start(server, systemctl, run_cli):
@@ -381,7 +402,8 @@ def test_previous_unit_is_restored_if_new_one_fails_to_start(server, systemctl, 
 
     systemctl.side_effect = fail_with_new_unit
     install_command = ["service", "--install", "--license", server.license_file]
-    assert run_cli(*install_command)[0] == 0
+    assert run_cli(*install_command).exit_code == 0
+
     original_unit = read_unit_file()
     exit_code, output = run_cli(*install_command, "--ttl", 50)
     assert exit_code == 1
@@ -429,6 +451,7 @@ def test_documented_tls_setup_keeps_leases_and_access_keys(server):
     output = run_guide_commands("tls-cert", server, systemctl="echo")
     assert "Requires a restart: tls-cert" in output
     assert "restart palserver" in output
+
     server.kill()
     assert "(TLS," in server.start("--config", ini).log
     assert server.renews(checkout_id) is True
@@ -473,12 +496,15 @@ def test_split_windows_command_reverses_list2cmdline():
 
 def test_failed_windows_reinstall_restores_previous_service(server, monkeypatch, capsys):
     """The mocked service manager fails to start the new service, then starts the previous one."""
-    services, account = Mock(), "NT AUTHORITY\\LocalService"
+    services = Mock()
+    account = "NT AUTHORITY\\LocalService"
     flags = f"--license {server.license_file} --state-dir {server.state_dir} --ttl 50"
     previous_command = services.read_command.return_value = (
         f"palserver.exe service --hosted --name=a {flags}"
     )
-    services.read_account.return_value, services.start.side_effect = account, [False, True]
+    services.read_account.return_value = account
+    services.start.side_effect = [False, True]
+
     # Import the Windows-only module against the mock, without leaving it in the import cache.
     with monkeypatch.context() as patch:
         patch.setitem(sys.modules, "palclient.platforms.windows", Mock(services=services))
@@ -492,6 +518,7 @@ def test_failed_windows_reinstall_restores_previous_service(server, monkeypatch,
             palserver.cli._parse_args(["service", "--install", f"--config={ini}"])
         )
     assert "removes these settings: --ttl 50." in capsys.readouterr().err
+
     install_call, restore_call = services.configure.call_args_list
     assert strip_etcd_flag(install_call.args[1]).endswith(
         f"--config {ini} --state-dir {server.state_dir}"

@@ -31,10 +31,12 @@ def test_overview_shows_server_state_holders_queue_and_licenses(server):
     server.start("--ttl", "86400", clock_offset_s=-7300).checkout(user="bob")
     server.checkout(user="cy", host="laptop", count=2, for_s=DAY_S)
     assert server.checkout(user="dee", queue=True).status == 202
+
     server.exec_python("clock_offset_s = 0")
     page = ConsoleClient(server).get_text()
     assert f"Single server master {server.servername}" in page
     assert "3 of 3 in use · 2 borrowed · 1 queued" in page
+
     # The columns are user, host, version, seats, age and state.
     assert re.search(r"bob pc7 1.0 1 2 h \d min held .* dee pc7 .* queued, position 1", page)
     assert re.search(r"cy laptop 1.0 2 2 h \d min borrowed until", page)
@@ -74,6 +76,7 @@ def test_overview_and_status_list_overlapping_orders_separately(server, capsys):
     assert "F 2.0 2 (of 10 shared between orders) 2098-12-31" in page
     assert "upgrade.lic" not in ConsoleClient(server).get().body
     assert cli.main(["status", "--usage", "--timeout=30", "--servers", server.servername]) == 0
+
     orders = "out of 10 of version 1.0 and 2 of version 2.0 until 2098-12-31"
     assert f"F: 0 of 10 in use\n  {orders}\n" in capsys.readouterr().out
 
@@ -84,13 +87,16 @@ def test_overview_shows_private_details_only_after_login(server, admin):
     checkout_ids = new_checkout_id(), new_checkout_id()
     server.checkout(checkout_ids[0], headers={"X-Forwarded-For": "192.0.2.7"})
     server.checkout(checkout_ids[1], host="second")
+
     # A client's address, a host that shares another's seat, and a position in the license file.
     private_details = ("192.0.2.7", "second", "line 3")
     assert [text for text in private_details if text in admin.get().body] == []
     assert "ann" not in admin.get_text(q="192.0.2")
+
     admin.log_in()
     assert [text for text in private_details if text not in admin.get().body] == []
     assert "ann" in admin.get_text(q="192.0.2")
+
     # Checkout IDs stay hidden even from the administrator.
     pages = admin.get().body + admin.get("/console/events").body
     assert [text for text in checkout_ids if text in pages] == []
@@ -105,6 +111,7 @@ def test_overview_hides_usage_without_access_key_or_login(server, admin, tmp_pat
     assert server.checkout(feature="SKETCH", user="stranger").status == 401
     assert not re.search("zoe|SKETCH", admin.get().body)
     assert "zoe" in ConsoleClient(server, Authorization=f"Bearer {key}").get_text()
+
     admin.log_in()
     pages = [admin.get_text(path) for path in ("/", "/console/events", "/console/reread")]
     assert "zoe" in pages[0]
@@ -125,6 +132,7 @@ def test_holder_list_supports_search_and_pagination(server):
     # The two features split a page of 100 rows: 50 for CAM, and CAD's only holder.
     assert len(listed_users()) == 51
     assert listed_users(q="USER12 @pc1") == [f"user12{n}" for n in range(1, 10, 2)]
+
     # A state such as "held" matches only as a whole word.
     assert listed_users(q="el") == []
     assert listed_users(q="held cad") == ["Zoë"]
@@ -152,6 +160,7 @@ def test_usage_chart_and_csv_match_report_command(server, admin):
     admin.log_in()
     (chart,) = re.findall("<svg.*?</svg>", admin.get("/console/usage").body, re.DOTALL)
     assert chart in server.run_command("report", "--html", "-").stdout.replace("\n", "")
+
     csv_lines = admin.get("/console/usage.csv").body.removeprefix("\ufeff").splitlines()
     assert csv_lines == server.run_command("report", "--csv", "-").stdout.splitlines()
     # The apostrophe keeps spreadsheets from running the name as a formula.
@@ -167,6 +176,7 @@ def test_free_form_releases_seat_and_records_event(server, admin):
     admin.log_in()
     assert admin.submit("/console/free", feature="F", user="ann", host="pc7").status == 200
     assert [server.renews(checkout_id) for checkout_id in checkout_ids] == [False, True]
+
     # A borrowed seat requires force.
     assert admin.submit("/console/free", feature="F", user="cy", host="pc7").status == 409
     assert admin.submit("/console/free", feature="F", user="cy", host="pc7", force=1).status == 200
@@ -180,12 +190,14 @@ def test_reread_form_applies_only_previewed_changes(server, admin):
     server.write_license(F="permanent 8 BORROW=720")
     preview = admin.get("/console/reread")
     assert "F: 8 seats" in page_text(preview)
+
     # The file changes between preview and confirmation.
     server.write_license(F="permanent 9 BORROW=720")
     assert admin.post("/console/reread", **hidden_fields(preview)).status == 409
     assert server.pool()["total"] == 3
     assert "files have been reloaded" in page_text(admin.submit("/console/reread"))
     assert server.pool()["total"] == 9
+
     server.license_file.write_text("nonsense")
     assert "Reread now" not in admin.get_text("/console/reread")
     # Dropping feature F, which is in use, requires force.
@@ -206,17 +218,20 @@ def test_pages_escape_client_input_and_set_content_security_policy(server, admin
     admin.log_in()
     for path in ("/", "/console/events", "/console/usage", "/console/free"):
         responses += [admin.get(path), admin.get(path, **query)]
+
     # The unfiltered overview, events and usage pages, and the filled-in form, show it as text.
     assert all(markup in page_text(responses[index]) for index in (1, 3, 5, 8))
     responses += [admin.get("/console/events", since=markup), admin.get("/console/nothing")]
     responses.append(admin.submit("/console/free", feature="F", user=markup, host=markup))
     assert f"Released 3 seats of F held by {markup}@{markup}" in page_text(responses[-1])
+
     for response in responses:
         assert not re.search(r"<x-bad|\sstyle=|<style|(src|href)=\"(?!/[^/]|/\")", response.body)
         policy = response.headers["content-security-policy"]
         assert policy.startswith("default-src 'none';")
         assert "frame-ancestors 'none'" in policy
         assert "unsafe" not in policy
+
     for path in set(re.findall(r'"(/console/static/[^"]+)"', responses[1].body)):
         assert admin.get(path).status == 200
     assert admin.get("/console/static/../login.py").status == 404
@@ -250,8 +265,16 @@ def test_holders_are_sortable_but_by_address_only_after_login(server, admin):
         """Return the order of the listed users, such as "231" for u2, u3, u1."""
         return "".join(re.findall(r" u(\d) ", admin.get_text(sort=sort)))
 
-    sorts = "", "user", "-user", "host", "-seats", "age", "address", "nonsense"
-    assert list(map(user_order, sorts)) == ["231", "123", "321", "132", "312", "132", "231", "231"]
+    checkout_order = "231"
+    assert user_order("") == checkout_order
+    assert user_order("user") == "123"
+    assert user_order("-user") == "321"
+    assert user_order("host") == "132"
+    assert user_order("-seats") == "312"
+    assert user_order("age") == "132"
+    assert user_order("address") == checkout_order
+    assert user_order("nonsense") == checkout_order
+
     admin.log_in()
     assert user_order("address") == "312"
 
@@ -263,10 +286,12 @@ def test_overview_of_many_features_lists_fullest_first(server):
     server.checkout(feature="F1999", count=2)
     page = ConsoleClient(server).get_text()
     assert re.search("2,000 features, 1 of them full.* F1999 2 of 2 F7 1 of 2 F0 0 of 2", page)
+
     # Only 200 features are shown by default.
     assert "F198 0 of 2" in page
     assert "F1998 0 of 2" not in page
     assert "F1998 0 of 2" in ConsoleClient(server).get_text(all=1)
+
     # With 102 features in use, two exceed the limit of 100 holder tables.
     for number in range(100, 200):
         server.checkout(feature=f"F{number}")
@@ -286,7 +311,8 @@ def test_usage_page_and_csv_show_totals_by_group(server, admin):
 
 
 def test_scheduler_charges_page_for_work_and_caps_waiting_time(monkeypatch):
-    now_s, costs_s = [0.0], []
+    now_s = [0.0]
+    costs_s = []
     monkeypatch.setattr(app, "perf_counter", lambda: now_s[0])
 
     async def render_page(*_):

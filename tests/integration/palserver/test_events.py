@@ -26,24 +26,19 @@ def read_events(server, *flags):
 def test_events_record_user_host_and_address_but_no_checkout_id(server):
     server.options_file.write_text("# the intern\nEXCLUDE F USER eve\n")
     server.start("--trusted-proxy", "127.0.0.1")
-    checkout_ids, laptop_headers = (
-        [new_checkout_id() for _ in range(4)],
-        {"X-Forwarded-For": "192.0.2.7"},
-    )
+    checkout_ids = [new_checkout_id() for _ in range(4)]
+    laptop_headers = {"X-Forwarded-For": "192.0.2.7"}
     server.checkout(checkout_ids[0], user="bob")
     server.checkout(
         checkout_ids[1], user="cy", host="laptop", count=2, for_s=DAY_S, headers=laptop_headers
     )
-    assert [
-        server.checkout(checkout_ids[2]).status,
-        server.checkout(checkout_ids[3], user="eve").status,
-    ] == [
-        409,
-        403,
-    ]
+    assert server.checkout(checkout_ids[2]).status == 409
+    assert server.checkout(checkout_ids[3], user="eve").status == 403
+
     server.checkin(checkout_ids[0])
     assert server.run_command("remove", "F", "cy", "--force").returncode == 0
     assert server.run_command("reread").returncode == 0
+
     audit_events = read_events(server)
     assert [
         (event["kind"], event["user"], event["host"], event["address"])
@@ -61,6 +56,7 @@ def test_events_record_user_host_and_address_but_no_checkout_id(server):
     assert audit_events[-1]["address"] == "127.0.0.1"
     assert "Held by bob@pc7, cy@laptop (2 seats, borrowed)." in audit_events[2]["detail"]
     assert re.search(r"[Ll]ine 2\b", audit_events[3]["detail"])
+
     text = server.run_command("events").stdout
     assert re.search(r"(?m)^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d  denial +F  ann@pc7  127.0.0.1 ", text)
     stored = b"".join(path.read_bytes() for path in server.state_dir.glob("events.*")).decode(
@@ -85,11 +81,13 @@ def test_event_filters_work_while_server_is_stopped(server):
     server.start(clock_offset_s=-3 * DAY_S).checkout(user="Ann Lee", count=2)
     # Flush the event, so that it gets its timestamp before the clock changes.
     assert len(read_events(server)) == 1
+
     server.exec_python("clock_offset_s = 0")
     server.checkout(user="bob", count=2)
     server.checkout(user="Ann Lee", feature="G")
     server.checkout(user="o'%\"", feature="G")
     assert len(read_events(server)) == 4
+
     server.kill()
 
     def matching_users(*flags):
@@ -100,6 +98,7 @@ def test_event_filters_work_while_server_is_stopped(server):
     assert matching_users("--denied") == matching_users("--feature", "F") == ["Ann Lee", "bob"]
     assert matching_users("--feature", "F", "--since", "2h") == ["bob"]
     assert matching_users("--until", "1d") == ["Ann Lee"]
+
     result = server.run_command("events", "--since", "teatime")
     assert result.returncode == 2
     assert "2026-01-31T10:02" in result.stderr
@@ -112,6 +111,7 @@ def test_repeated_denial_is_listed_immediately_with_latest_cause(server):
     server.checkin(checkout_id)
     server.checkout(user="cy", count=3)
     assert [server.checkout().status for _ in range(3)] == [409] * 3
+
     server.checkout(user="dee")
     first_denial, repeated_denial, other_user_denial = read_events(server, "--denied")
     assert "Held by bob" in first_denial["detail"]
@@ -138,9 +138,11 @@ def test_unusable_event_database_warns_without_blocking_checkouts(server, is_new
     else:
         path.write_bytes(b"x" * 5000)
     assert server.start().checkout().status == 201
+
     server.wait_for_log("a newer version" if is_newer else "move it elsewhere")
     assert "events cannot be written" in str(server.status()["warnings"])
     assert "missing" in server.run_command("events").stderr
+
     # Once the file is moved away, the buffered event is written and the warning clears.
     path.rename(server.state_dir / "old.db")
     assert [event["user"] for event in read_events(server)] == ["ann"]
@@ -155,6 +157,7 @@ def test_events_are_buffered_while_disk_is_nearly_full(server):
     server.exec_python("shutil.disk_usage = lambda path: real(path)._replace(free=1000)")
     server.exec_python("palserver.events.log.MAX_BUFFERED_EVENTS = 2")
     assert [server.checkout(user=user).status for user in ("ann", "bob", "cy")] == [201] * 3
+
     server.wait_for_log("nearly full")
     assert not (server.state_dir / "events.db").exists()
     server.exec_python("shutil.disk_usage = real")
@@ -189,6 +192,11 @@ def test_idle_timeout_is_recorded_as_idle_event(server):
     audit_events = read_events(server)
     assert [event["kind"] for event in audit_events] == ["checkout", "return", "checkout", "idle"]
     assert "TIMEOUT" in audit_events[-1]["detail"]
+
+
+def test_checkin_with_malformed_idle_list_is_recorded_as_normal_return(server):
+    server.options_file.write_text("TIMEOUT F 1\n")
+    server.start()
     checkout_id = server.checkout().body["id"]
     response = server.request("POST", "/v1/returns", {"ids": [checkout_id], "idle": [{}, 7]})
     assert response.body["results"] == {checkout_id: True}

@@ -16,6 +16,7 @@ def test_repeated_denials_and_abandoned_wait_each_count_as_one_shortage(server):
     server.start().checkout(count=3)
     assert {server.checkout(user="bob").status for _ in range(40)} == {409}
     assert {server.checkout(user="eve", feature=f"TYPO{n}").status for n in range(3)} == {404}
+
     with (
         Client(
             server.servername, holder=Holder(user="cy", host="pc2"), timeout=WAIT_TIMEOUT_S
@@ -27,9 +28,11 @@ def test_repeated_denials_and_abandoned_wait_each_count_as_one_shortage(server):
     report = json.loads(server.run_command("report", "--json").stdout)
     users = {row["user"]: (row["denials"], row["no_seat"]) for row in report["users"]}
     assert users == {"ann": (0, 0), "bob": (40, 1), "cy": (0, 1)}
+
     features = {row["feature"]: (row["denials"], row["no_seat"]) for row in report["features"]}
     assert features == {"F": (40, 2), "(not licensed)": (3, 0)}
     assert server.log.count('DENIED: "F" bob') == 1
+
     first_event, summary_event = server.run_command(
         "events", "--denied", "--user", "bob"
     ).stdout.splitlines()

@@ -32,7 +32,8 @@ def init_and_issue_license(server, name=HOST):
     """Run ``palserver init``, issue a license for its request, and return the server's key file."""
     directory = server.license_file.parent
     assert main(["init", str(directory), "--name", name, "--port", str(server.port)]) == 0
-    servers, features = [Server.from_request(directory / "request.json")], [Feature("F", seats=1)]
+    servers = [Server.from_request(directory / "request.json")]
+    features = [Feature("F", seats=1)]
     text = issue_license(PUBLISHER_KEY, vendor=server.vendor, servers=servers, features=features)
     server.license_file.write_text(text)
     return directory / "server.pem"
@@ -48,9 +49,11 @@ def test_server_finds_key_from_init_and_signs_responses(server):
     }
     with checkout("F", **client_options):
         assert server.pool()["in_use"] == 1
+
     # A reread without the key fails, so the server keeps signing.
     key_file.unlink()
     assert "server.pem" in server.run_command("reread").stderr
+
     with checkout("F", **client_options):
         assert server.pool()["in_use"] == 1
 
@@ -58,20 +61,20 @@ def test_server_finds_key_from_init_and_signs_responses(server):
 def test_repeated_init_keeps_key_and_rewrites_request(tmp_path, capsys):
     directory = tmp_path / "new" / "Büro 1"
     assert main(["init", str(directory)]) == 0
-    original_key, first_request = (
-        (directory / "server.pem").read_bytes(),
-        Server.from_request(directory / "request.json"),
-    )
+    original_key = (directory / "server.pem").read_bytes()
+    first_request = Server.from_request(directory / "request.json")
     assert first_request.name == socket.gethostname()
     assert first_request.port == 27000
     assert first_request.hostid == machine_ids()[0].hostid
     assert os.name == "nt" or stat.S_IMODE((directory / "server.pem").stat().st_mode) == 0o600
     assert main(["init", str(directory), "--name", "localhost", "--port", "27001"]) == 0
+
     second_request = Server.from_request(directory / "request.json")
     assert second_request.name == "localhost"
     assert second_request.port == 27001
     assert second_request.key == first_request.key
     assert (directory / "server.pem").read_bytes() == original_key
+
     captured = capsys.readouterr()
     assert "Kept the key" in captured.out
     assert "cannot reach localhost" in captured.err
@@ -86,7 +89,8 @@ def test_init_with_invalid_flag_creates_no_directory(tmp_path, flag):
 
 
 def test_init_does_not_overwrite_corrupt_key(tmp_path, capsys):
-    (key_file := tmp_path / "server.pem").write_text("half of a key")
+    key_file = tmp_path / "server.pem"
+    key_file.write_text("half of a key")
     # The second call passes the key file in place of the directory.
     assert main(["init", str(tmp_path)]) == main(["init", str(key_file)]) == 2
     assert "Move it elsewhere" in capsys.readouterr().err
@@ -117,7 +121,10 @@ def test_init_works_without_network_adapter_or_local_name(tmp_path, monkeypatch,
 def test_wrong_or_corrupt_server_key_is_ignored_with_warning(server, is_damaged):
     key_file = init_and_issue_license(server)
     key_file.unlink()
-    key_file.write_text("text") if is_damaged else PublisherKey.generate().save(key_file)
+    if is_damaged:
+        key_file.write_text("text")
+    else:
+        PublisherKey.generate().save(key_file)
     files = load_files(Settings(license=server.license_file, state_dir=server.state_dir))
     assert files.signer is None
     assert "put the matching server.pem" in files.alerts[0].text
@@ -146,6 +153,7 @@ def test_host_name_on_loopback_defaults_to_listening_on_all_addresses(
     values = {"server_key": init_and_issue_license(server, name), "listen": name}
     overrides = {flag: values[flag] for flag in flags}
     settings = Settings(license=server.license_file.parent, state_dir=server.state_dir, **overrides)
+
     # Only the case "lic1" has Debian's address and no flag. "lic4" passes --listen.
     expected_listen = {"lic1": "0.0.0.0", "lic4": "lic4"}.get(name)  # noqa: S104 - nothing is bound
     assert fill_derived_settings(settings, load_files(settings)).listen == expected_listen
@@ -162,14 +170,18 @@ def unit_dir(tmp_path_factory, monkeypatch):
 @needs_root
 def test_install_creates_account_and_makes_it_owner_of_server_key(server, unit_dir, monkeypatch):
     """Files that are world-readable or outside the license directory still belong to root."""
-    key_file, accounts = init_and_issue_license(server), {}
+    key_file = init_and_issue_license(server)
+    accounts = {}
     monkeypatch.setattr(account, "_find_uid", accounts.get)
+
     # Replace useradd with a stub that assigns UID 990.
     monkeypatch.setattr(subprocess, "run", lambda command, **_: accounts.update({command[-1]: 990}))
     server.license_file.chmod(0o644)
-    (outside_file := unit_dir / "access.txt").write_text("0123456789abcdef0123456789abcdef\n")
+    outside_file = unit_dir / "access.txt"
+    outside_file.write_text("0123456789abcdef0123456789abcdef\n")
     outside_file.chmod(0o600)
     flags = ["--license", str(key_file.parent), "--user", "pal", "--access-keys", str(outside_file)]
+
     # Without --install, nothing changes.
     assert main(["service", *flags]) == 0
     assert accounts == {}
@@ -227,10 +239,8 @@ def test_service_rejects_executable_path_with_quote_or_backslash(directory, monk
 @pytest.mark.usefixtures("unit_dir")
 def test_install_succeeds_with_warning_if_server_key_is_missing(server, capsys):
     """This happens if the license was saved in a different directory than the key."""
-    key_file, install_command = (
-        init_and_issue_license(server),
-        ["service", "--install", "--license", str(server.license_file)],
-    )
+    key_file = init_and_issue_license(server)
+    install_command = ["service", "--install", "--license", str(server.license_file)]
     capsys.readouterr()
     assert main(install_command) == 0
     assert capsys.readouterr().err == ""
@@ -260,6 +270,7 @@ def test_init_does_not_advise_replacing_key_on_permission_error(server, monkeypa
     directory = init_and_issue_license(server).parent
     monkeypatch.setattr(init, "read_key", read_key)
     assert main(["init", str(directory)]) == 2
+
     stderr = capsys.readouterr().err
     assert "as an administrator" in stderr
     assert "Move it elsewhere" not in stderr

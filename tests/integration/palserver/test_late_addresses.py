@@ -30,7 +30,8 @@ def host_addresses(monkeypatch):
 @contextmanager
 def run_as_service(directory):
     """Run a server on a thread, as the Windows service does, and yield its port when ready."""
-    port, ready = free_port(), threading.Event()
+    port = free_port()
+    ready = threading.Event()
     lines = [f"SERVER lic1 ANY {port}", f"VENDOR v{port}"]
     lines += [f"FEATURE F v{port} 1.0 permanent 5 SIGN=0123ABCD", ""]
     (directory / "license.dat").write_text("\n".join(lines))
@@ -62,6 +63,7 @@ def test_service_listens_on_new_addresses_without_restart(tmp_path, host_address
         host_addresses.append(OTHER_LOOPBACK)
         wait_until(lambda: is_listening(OTHER_LOOPBACK, port), "it listens")
         assert not is_listening(HOST, port)
+
         host_addresses.append(HOST)
         wait_until(lambda: is_listening(HOST, port), "it listens on the second address")
         assert ProtocolClient(port).checkout().status == 201

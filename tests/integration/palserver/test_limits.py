@@ -35,6 +35,7 @@ def test_request_timeout_closes_slow_connections_but_not_keep_alive_ones(server)
         slow_headers.sendall(STATUS_REQUEST + b"GET / HTTP/1.1\r\nx: ")
         slow_body.sendall(b"POST /v1/renewals HTTP/1.1\r\ncontent-length: 60000\r\n\r\n")
         assert server.checkout().status == 201
+
         wait_until(
             lambda: is_closed(slow_headers, b"x") & is_closed(slow_body, b" ") & is_closed(silent),
             "ends",
@@ -63,6 +64,7 @@ def test_checkout_succeeds_when_idle_connections_exceed_descriptor_limit(server)
             idle_connections[-1].sendall(STATUS_REQUEST)
             assert idle_connections[-1].recv(12) == b"HTTP/1.1 200"
         assert server.checkout().status == 201
+
         wait_until(lambda: is_closed(idle_connections[-1]), "the end of the excess")
         assert not is_closed(idle_connections[0], STATUS_REQUEST)
 
@@ -73,7 +75,9 @@ def test_memory_and_database_size_stay_constant_under_load(server):
     server.write_license(X="permanent 100")
     server.start(clock_offset_s=0, discard_log=True)
     clients = [load.checkout_requests(number, with_checkins=True) for number in range(32)]
-    count_file, allocated_blocks, database_sizes = server.state_dir / "blocks", [], []
+    count_file = server.state_dir / "blocks"
+    allocated_blocks = []
+    database_sizes = []
     for _ in range(3):
         for _ in load.send_concurrently(
             server.port, [islice(requests, 800) for requests in clients]
@@ -90,6 +94,7 @@ def test_memory_and_database_size_stay_constant_under_load(server):
         )
         allocated_blocks.append(int(count_file.read_text()))
         database_sizes.append((server.state_dir / "seats.db").stat().st_size)
+
     # Less than one block per two checkouts.
     assert allocated_blocks[2] - allocated_blocks[1] < 6_000, allocated_blocks
     assert database_sizes[2] <= 1.1 * database_sizes[1]

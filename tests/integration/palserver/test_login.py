@@ -41,18 +41,22 @@ def test_login_is_possible_only_after_valid_password_is_set(server):
     assert [visitor.log_in(guess).status for guess in ("", "admin")] == [401, 401]
     assert {visitor.get(f"/console/{name}").status for name in PROTECTED_PAGES} == {303}
     assert {visitor.post(f"/console/{name}").status for name in ("free", "reread")} == {401}
+
     # Empty, short and wrongly encoded passwords cannot be set.
     for line in ("", "\n", "short\n", b"Gr\xfc\xdfe aus K\xf6ln\n", PASSWORD.encode("utf-16-le")):
         assert set_password(server, line).returncode == 2
+
     # A byte order mark, trailing whitespace and the Unicode normalization form are ignored.
     assert set_password(server, f"\ufeff{PASSWORD} \r\nmore").returncode == 0
     assert visitor.log_in("wrong").status == 401
+
     response = visitor.log_in(PASSWORD.replace("ö", "o\u0308"), next="/console/events?user=ann")
     assert response.status == 303
     assert response.headers["location"] == "/console/events?user=ann"
     assert "HttpOnly" in response.headers["set-cookie"]
     assert "SameSite=lax" in response.headers["set-cookie"]
     assert {visitor.get(f"/console/{name}").status for name in PROTECTED_PAGES} == {200}
+
     # The login page is not an open redirect.
     assert visitor.get("/console/login", next="//example.org").headers["location"] == "/"
     # The password file, the events and the debug log do not contain the plain password.
@@ -65,10 +69,12 @@ def test_logout_expiry_and_password_change_invalidate_session(server, admin):
     server.start(clock_offset_s=0)
     admin.log_in()
     client_with_same_cookie = ConsoleClient(server, **admin.headers)
+
     # A tampered cookie is never valid.
     assert not ConsoleClient(server, Cookie=admin.headers["Cookie"][:-6] + "AAAAAA").is_logged_in
     assert admin.post("/console/logout", **hidden_fields(admin.get())).status == 303
     assert not client_with_same_cookie.is_logged_in
+
     for invalidate_session in (
         lambda: server.exec_python("clock_offset_s += 13 * 3600"),
         lambda: set_password(server, fast_hash=True),
@@ -110,6 +116,7 @@ def test_login_without_tls_is_allowed_only_from_local_machine(server, admin):
         assert visitor.log_in().status == 403, headers
         assert 'name="password"' not in visitor.get("/console/login").body
     assert ConsoleClient(server, Host=f"[::1]:{server.port}").log_in().status == 303
+
     proxied = ConsoleClient(server, Host="lic.example", X_Forwarded_Proto="https").log_in()
     assert "Secure" in proxied.headers["set-cookie"]
 
@@ -127,7 +134,8 @@ def test_is_local_request_checks_peer_address_despite_localhost_header(address, 
 def test_remote_login_works_over_tls_but_not_with_spoofed_proto_header(server, tmp_path):
     assert ConsoleClient(server.start(), X_Forwarded_Proto="https").log_in().status == 403
     server.kill()
-    authority, context = trustme.CA(), ssl.create_default_context()
+    authority = trustme.CA()
+    context = ssl.create_default_context()
     authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(tmp_path / "tls.pem")
     authority.configure_trust(context)
     server.start("--tls-cert", tmp_path / "tls.pem", "--alias", "lic.example")
@@ -154,19 +162,23 @@ def test_console_rejects_cross_site_requests_and_invalid_csrf_tokens(server, adm
     ):
         assert admin.post("/console/free", headers, **form).status == 403
         assert admin.post("/console/login", headers, password=PASSWORD).status == 403
+
     response = admin.post("/console/free", {"Sec-Fetch-Site": "cross-site"}, **form)
     assert "Open the console directly" in response.body
     assert admin.post("/console/free", **form | {"token": "é"}).status == 403
+
     without_token = {name: value for name, value in form.items() if name != "token"}
     for path in ("/console/free", "/console/reread", "/console/logout"):
         for token in ({}, {"token": ""}, {"token": form["token"][:-1]}):
             assert admin.post(path, **without_token, **token).status == 403
     assert admin.post("/console/login", password="x" * 20_000).status == 413
     assert server.renews(checkout_id)
+
     # The header that lets API clients use any host name does not apply to the console.
     rebinding_response = ConsoleClient(server, Host="example.org", Sec_Palclient="1").get()
     assert rebinding_response.status == 403
     assert "ann" not in rebinding_response.body
+
     same_origin_headers = {
         "Origin": f"http://{HOST}:{server.port}",
         "Sec-Fetch-Site": "same-origin",
@@ -181,9 +193,11 @@ def test_concurrent_wrong_passwords_trigger_lockout_after_five_attempts(server, 
             pool.map(lambda n: ConsoleClient(server).log_in(f"no {n}").status, range(8))
         )
     assert statuses == [401] * 5 + [429] * 3
+
     response = admin.log_in()
     assert response.status == 429
     assert int(response.headers["retry-after"]) > 0
+
     # Resetting the password lifts the lockout.
     set_password(server, fast_hash=True)
     assert admin.log_in().status == 303
@@ -191,12 +205,19 @@ def test_concurrent_wrong_passwords_trigger_lockout_after_five_attempts(server, 
 
 
 def test_lockout_doubles_up_to_15_minutes(monkeypatch):
-    now, throttle, waits = [0.0], LoginThrottle(), []
+    now = [0.0]
+    throttle = LoginThrottle()
+    waits = []
     monkeypatch.setattr(clock, "elapsed_s", lambda: now[0])
     for _ in range(22):
         waits.append(throttle.try_attempt("192.0.2.7"))
         now[0] += waits[-1]
     assert list(filter(None, waits)) == [15, 30, 60, 120, 240, 480, 900, 900, 900]
+
+
+def test_global_login_limit_exempts_local_client():
+    throttle = LoginThrottle()
+    # try_attempt() returns the seconds to wait, or 0 if the attempt is allowed.
     assert sum(not throttle.try_attempt(f"2001:db8::{n}") for n in range(100)) == 30
     assert throttle.try_attempt(LOCAL_CLIENT) == 0
 
@@ -210,6 +231,7 @@ def test_session_cookie_name_depends_on_port_in_url(server):
         client.log_in()
     cookie_jar = dict(client.headers["Cookie"].split("=", 1) for client in clients)
     assert len(cookie_jar) == 2
+
     for client in clients:
         client.headers["Cookie"] = "; ".join(map("=".join, cookie_jar.items()))
     assert [client.is_logged_in for client in clients] == [True, True]

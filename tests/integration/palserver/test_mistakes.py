@@ -22,6 +22,7 @@ from palserver.config.settings import Settings
 from palserver.process import LicenseServer
 from palserver.state_dir.admin_channel import send_command
 from palserver.store.seat_file import SeatDatabase
+from tests.integration.palserver.helpers import CommandResult
 from tests.support.licenses import make_signed_license
 from tests.support.privileges import as_nobody, unprivileged_directory
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
@@ -30,7 +31,8 @@ from tests.support.systems import needs_linux, needs_posix
 
 pytestmark = pytest.mark.real
 
-PUBLISHER_SIGNING_KEY, SERVER_KEY = new_key(), new_key()
+PUBLISHER_SIGNING_KEY = new_key()
+SERVER_KEY = new_key()
 
 
 def read_warnings(server):
@@ -73,7 +75,7 @@ def run_command(server, capsys):
     def execute(*arguments):
         capsys.readouterr()
         exit_code = server_cli.main([*map(str, arguments), "--state-dir", str(server.state_dir)])
-        return exit_code, "".join(capsys.readouterr())
+        return CommandResult(exit_code, "".join(capsys.readouterr()))
 
     return execute
 
@@ -84,7 +86,9 @@ def run_lint(capsys):
 
     def execute(*arguments):
         capsys.readouterr()
-        return cli.main(["license", "lint", *map(str, arguments)]), "".join(capsys.readouterr())
+        return CommandResult(
+            cli.main(["license", "lint", *map(str, arguments)]), "".join(capsys.readouterr())
+        )
 
     return execute
 
@@ -133,13 +137,15 @@ def test_reread_without_holders_rejects_only_unusable_license(server, run_comman
         valid_license := signed_license_text(server, "FEATURE F 1.0 permanent 3")
     )
     server.start(*write_server_key(server))
+
     # An expired or unsigned license would lock out all clients.
     for text in (
         signed_license_text(server, "FEATURE F 1.0 1-jan-2020 3"),
         valid_license.partition("    SIGN")[0],
     ):
         server.license_file.write_text(text)
-        assert run_command("reread")[0] == 2
+        assert run_command("reread").exit_code == 2
+
     # Replacing the unused feature F is allowed. A preview does not apply the change.
     server.license_file.write_text(signed_license_text(server, "FEATURE G 2.0 permanent 1"))
 
@@ -147,6 +153,7 @@ def test_reread_without_holders_rejects_only_unusable_license(server, run_comman
     assert len(preview["changes"]) == 2
     assert preview["problems"] == []
     assert server.pool()["total"] == 3
+
     exit_code, output = run_command("reread")
     assert exit_code == 0
     assert "Changed: F: from 3 seats (version 1.0, permanent) to no seats." in output
@@ -154,7 +161,9 @@ def test_reread_without_holders_rejects_only_unusable_license(server, run_comman
 
 
 def test_reread_rejects_certificate_that_would_lock_out_clients(server, run_command, tmp_path):
-    authority, cert_file, now = trustme.CA(), tmp_path / "tls.pem", datetime.now(UTC)
+    authority = trustme.CA()
+    cert_file = tmp_path / "tls.pem"
+    now = datetime.now(UTC)
 
     def install_certificate(*names, **dates):
         authority.issue_cert(*names, **dates).private_key_and_cert_chain_pem.write_to_path(
@@ -172,15 +181,17 @@ def test_reread_rejects_certificate_that_would_lock_out_clients(server, run_comm
         exit_code, output = run_command("reread")
         assert exit_code == 2
         assert expected_error in output
+
     # Covering one of the previous names is enough, even through a wildcard.
     install_certificate("*.corp.example")
-    assert run_command("reread")[0] == 0
+    assert run_command("reread").exit_code == 0
 
 
 def test_health_check_fails_only_after_all_licenses_expire(server):
     """A full pool or an expiry warning leaves the server healthy."""
     today = datetime.now(UTC)
     first_expiry, renewal_start = (f"{today + timedelta(days=days):%d-%b-%Y}" for days in (5, 6))
+
     # The only seat expires in 5 days, but a renewal extends it to day 90.
     server.write_license(F=f"{first_expiry} 1")
     with server.license_file.open("a") as file:
@@ -193,9 +204,11 @@ def test_health_check_fails_only_after_all_licenses_expire(server):
     assert server.checkout().status == 409
     assert server.request("GET", "/healthz").status == 200
     assert read_warnings(server) == ""
+
     server.exec_python(f"clock_offset_s = {80 * DAY_S}")
     assert "expires" in read_warnings(server)
     assert server.request("GET", "/healthz").status == 200
+
     server.exec_python(f"clock_offset_s = {92 * DAY_S}")
     health = server.request("GET", "/healthz")
     assert health.status == 503
@@ -216,17 +229,20 @@ def test_server_warns_while_files_on_disk_are_invalid_or_need_restart(
     ):
         assert exit_code == 2
         assert f"{server.options_file}, line 1" in output
+
     exit_code, output = run_lint(server.license_file)
     assert exit_code == 1
     assert f"{server.options_file}, line 1" in output
     assert server.request("GET", "/healthz").status == 200
+
     server.options_file.write_text("EXCLUDE F USER bob\n")
     wait_until(lambda: not read_warnings(server), "its end")
     # A new port cannot be applied by a reread.
     valid_license = server.license_file.read_text()
     server.license_file.write_text(valid_license.replace(f"ANY {server.port}", "ANY 9"))
-    assert [run_command("reread")[0], run_command("reread")[0]] == [0, 0]
+    assert [run_command("reread").exit_code, run_command("reread").exit_code] == [0, 0]
     assert f"9@{HOST}, takes effect after a restart" in read_warnings(server)
+
     server.license_file.write_text(valid_license)
     wait_until(lambda: not read_warnings(server), "its end")
 
@@ -259,15 +275,18 @@ def test_missing_options_file_warns_until_restored_or_reread_is_forced(server, r
     server.start().options_file.rename(moved_file := server.options_file.with_name("rules.old"))
     warning = f"{server.options_file.name} is missing or empty"
     wait_until(lambda: warning in read_warnings(server), "the warning")
-    assert warning in run_command("reread")[1]
+    assert warning in run_command("reread").output
+
     server.kill()
-    assert warning in run_command("check", "--license", server.license_file)[1]
+    assert warning in run_command("check", "--license", server.license_file).output
     assert warning in read_warnings(server.start())
+
     moved_file.rename(server.options_file)
-    assert run_command("reread")[0] == 0
+    assert run_command("reread").exit_code == 0
     assert read_warnings(server) == ""
+
     server.options_file.unlink()
-    assert run_command("reread", "--force")[0] == 0
+    assert run_command("reread", "--force").exit_code == 0
     assert read_warnings(server) == ""
 
 
@@ -282,18 +301,18 @@ def test_check_warns_of_misnamed_empty_or_dangling_options_file(server, run_comm
         name = {"txt": f"{path.name}.txt", "capitals": path.name.upper(), "empty": path.name}[
             mistake
         ]
-        (path := path.with_name(name)).write_text(
-            "" if mistake == "empty" else "EXCLUDE F USER b\n"
-        )
+        path = path.with_name(name)
+        path.write_text("" if mistake == "empty" else "EXCLUDE F USER b\n")
         if mistake == "capitals" and server.options_file.exists():
             pytest.skip("this file system ignores case")
     exit_code, output = run_command("check", "--license", server.license_file)
     assert exit_code == 0
     assert f"No access rules are in effect: {path.name}" in output
+
     # A file with only a comment shows that having no rules is intentional.
     path.unlink()
     server.options_file.write_text("# none\n")
-    assert "Warning" not in run_command("check", "--license", server.license_file)[1]
+    assert "Warning" not in run_command("check", "--license", server.license_file).output
     assert not server.state_dir.exists()
 
 
@@ -310,16 +329,18 @@ def test_check_and_reread_warn_of_options_file_with_wrong_name(server, run_comma
         assert warning in output, output
     assert (
         "not read"
-        not in run_command("check", "--license", server.license_file, "--options", path)[1]
+        not in run_command("check", "--license", server.license_file, "--options", path).output
     )
 
 
 def test_licenses_from_file_and_directory_are_combined(server, run_command, run_lint, tmp_path):
-    (directory := tmp_path / "orders").mkdir()
+    directory = tmp_path / "orders"
+    directory.mkdir()
     server.license_file.write_text(signed_license_text(server, "FEATURE F 1.0 permanent 3"))
     (directory / "one.LIC").write_text(
         signed_license_text(server, "INCREMENT F 1.0 permanent 2 SN=1")
     )
+
     # A duplicate, an expired license and unrelated files add no seats.
     (directory / "copy.dat").write_text((directory / "one.LIC").read_text())
     (directory / "old.dat").write_text(
@@ -331,15 +352,18 @@ def test_licenses_from_file_and_directory_are_combined(server, run_command, run_
     assert f"{directory / 'old.dat'}, line 3: This FEATURE line for F is ignored" in server.log
     assert server.pool()["total"] == 5
     assert read_warnings(server) == ""
+
     # A reread picks up a new file, and a client that verifies signatures gets all seats.
     (directory / "two.dat").write_text(signed_license_text(server, "INCREMENT G 1.0 permanent 1"))
-    result = json.loads(run_command("reread", "--json")[1])
+    result = json.loads(run_command("reread", "--json").output)
     assert result["features"] == {"F": 5, "G": 1}
     assert len(result["licenses"]) == 5
+
     with Client(server.servername, publisher_keys=[PUBLISHER_SIGNING_KEY.public.hex()]) as client:
         for feature, count in result["features"].items():
             with client.checkout(feature, count=count, timeout=WAIT_TIMEOUT_S) as lease:
                 assert lease.valid
+
     # A license for other servers is an error.
     (directory / "x.dat").write_text("SERVER far 0200DEADBEEF 27000\nVENDOR v\n")
     wait_until(lambda: "x.dat, line 1" in read_warnings(server), "the warning")
@@ -349,24 +373,27 @@ def test_licenses_from_file_and_directory_are_combined(server, run_command, run_
         run_command(*check),
         run_lint(server.license_file, directory),
     ):
-        assert (exit_code > 0, "for other servers" in output, "ask the publisher" in output) == (
-            True,
-        ) * 3
+        assert exit_code > 0
+        assert "for other servers" in output
+        assert "ask the publisher" in output
 
 
 def test_repeated_options_flag_uses_last_file_and_warns(server, run_lint, tmp_path):
-    first, second = tmp_path / "first.opt", tmp_path / "second.opt"
+    first = tmp_path / "first.opt"
+    second = tmp_path / "second.opt"
     for path in (first, second):
         path.write_text("EXCLUDE F USER bob\n")
     flags = "--options", first, "--options", second
-    assert "first.opt is ignored" in run_lint(server.license_file, *flags)[1]
+    assert "first.opt is ignored" in run_lint(server.license_file, *flags).output
     assert "first.opt is ignored" in read_warnings(server.start(*flags))
+
     arguments = list(map(str, ["--license", server.license_file, "--license", tmp_path, *flags]))
     settings = run.load_settings(
         server_cli._parse_args(["run", *arguments, "--state-dir", str(tmp_path)])
     )
     assert len(settings.licenses) == 2
     assert settings.options == second
+
     # The settings survive conversion to a service's command line.
     assert (
         run.load_settings(server_cli._parse_args(["run", *run.settings_to_flags(settings)]))
@@ -428,6 +455,7 @@ def test_error_for_root_owned_database_names_owner(server):
         license_server = LicenseServer(
             Settings(license=directory / "license.dat", state_dir=directory)
         )
+
         # Finish the lazy imports before dropping root privileges.
         load_files(license_server._settings)
         with (
@@ -443,7 +471,7 @@ def test_history_from_newer_release_is_reported_and_seats_are_granted(server, ru
     with closing(sqlite3.connect(server.state_dir / "history.db")) as db:
         db.execute("PRAGMA user_version = 99")
     assert server.start().checkout().status == 201
-    assert "Reinstall the newer release" in run_command("report")[1]
+    assert "Reinstall the newer release" in run_command("report").output
     server.wait_for_log("a newer palserver release. Reinstall")
 
 
@@ -479,14 +507,16 @@ def test_remove_accepts_user_at_host_and_user_name_containing_at_sign(server, ru
     ids = [server.checkout(user=user, host=host).body["id"] for user, host in users]
     assert run_command("remove", "F", "ann@pc1") == (0, "Removed ann@pc1: 1 seat of F\n")
     assert list(map(server.renews, ids)) == [False, True, True]
-    assert run_command("remove", "F", "bo@corp.example")[0] == 0
-    assert run_command("remove", "F", "ann@pc9")[0] == 1
+    assert run_command("remove", "F", "bo@corp.example").exit_code == 0
+    assert run_command("remove", "F", "ann@pc9").exit_code == 1
 
 
 @needs_posix("units of systemd")
 def test_service_accepts_domain_account_and_rejects_invalid_user_name(run_command):
-    assert "\nUser=svc@corp.example\n" in run_command("service", "--user", "svc@corp.example")[1]
-    assert "letters, digits or" in run_command("service", "--user", "a b%n")[1]
+    assert (
+        "\nUser=svc@corp.example\n" in run_command("service", "--user", "svc@corp.example").output
+    )
+    assert "letters, digits or" in run_command("service", "--user", "a b%n").output
 
 
 def test_bug_in_config_monitor_warns_without_stopping_server(tmp_path):

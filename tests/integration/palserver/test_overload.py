@@ -64,6 +64,7 @@ def test_overload_rejects_only_new_checkouts_and_reports(server):
         (503, "overloaded", "1")
     }
     assert renew({"ids": [new_checkout_id()]}).status == 200
+
     for _ in range(3):
         assert (
             "ttl_s" in renew({"ids": [new_checkout_id(), checkout_id]}).body["results"][checkout_id]
@@ -95,13 +96,15 @@ def test_usage_request_flood_is_rejected_while_checkouts_succeed(server):
     """The server has its default limits, and the flooding client ignores ``Retry-After``."""
     server.write_license(X="permanent 600")
     server.start(discard_log=True)
+
     # 500 holders make the usage report expensive.
     list(
         load.send_concurrently(
             server.port, [islice(load.checkout_requests(number), 50) for number in range(10)]
         )
     )
-    rejections, deadline = 0, time.monotonic() + WAIT_TIMEOUT_S
+    rejections = 0
+    deadline = time.monotonic() + WAIT_TIMEOUT_S
     with ExitStack() as stack:
         flood_connections = [stack.enter_context(server.connect()) for _ in range(200)]
         while not rejections:
@@ -124,15 +127,14 @@ def _read_status_code(stream):
 @pytest.mark.parametrize("has_tls", [False, True])
 def test_only_clients_beyond_connection_limit_must_reconnect(server, tmp_path, has_tls):
     """Seven clients take turns. Closing the longest idle connection would make all reconnect."""
-    authority, ssl_context, cert_file = (
-        trustme.CA(),
-        ssl.create_default_context(),
-        tmp_path / "tls.pem",
-    )
+    authority = trustme.CA()
+    ssl_context = ssl.create_default_context()
+    cert_file = tmp_path / "tls.pem"
     authority.configure_trust(ssl_context)
     authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(cert_file)
     server.start("--max-connections", 5, *(["--tls-cert", cert_file] * has_tls))
-    open_connections, connect_log = {}, []
+    open_connections = {}
+    connect_log = []
     with ExitStack() as stack:
         for client_number in [*range(7)] * 3:
             if client_number not in open_connections:
@@ -182,6 +184,7 @@ def test_handshake_flood_from_one_address_does_not_block_other_clients(server, t
     credentials = sites.SiteCredentials(tmp_path, has_tls=True)
     credentials.write_license([server], server.vendor)
     server.start(*credentials.flags, clock_offset_s=0)
+
     # Handshakes from 127.0.0.2 stay queued forever.
     server.exec_python(
         "import asyncio; from palserver.web.scheduler import RequestScheduler as S;"
@@ -194,9 +197,10 @@ def test_handshake_flood_from_one_address_does_not_block_other_clients(server, t
         ]
         for connection in flood_connections:
             connection.sendall(b"not TLS: a handshake would close this connection\n")
-        assert send_request(
-            stack.enter_context(load.connect(server.port, credentials.client_tls)), STATUS_REQUEST
-        )[0].status
+        tls_connection = stack.enter_context(load.connect(server.port, credentials.client_tls))
+        response, _ = send_request(tls_connection, STATUS_REQUEST)
+        assert response.status == 200
+
         # The earlier connections are still waiting.
         assert not select.select(flood_connections, [], [], 0)[0]
 
@@ -206,6 +210,7 @@ def test_silent_connection_does_not_use_up_tls_handshake_capacity(server, tmp_pa
     credentials = sites.SiteCredentials(tmp_path, has_tls=True)
     credentials.write_license([server], server.vendor)
     server.start(*credentials.flags, clock_offset_s=0)
+
     # Allow a single handshake in total, with no timeout that would free its slot.
     server.exec_python(
         "import asyncio; from palserver.web import accept_queue, connections, scheduler;"

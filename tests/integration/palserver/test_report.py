@@ -17,9 +17,11 @@ def test_report_totals_survive_kill_and_are_readable_without_server(server):
     server.start("--ttl", DAY_S, clock_offset_s=0)
     ann_checkout_id = server.checkout(count=2).body["id"]
     assert [server.checkout(user=user).status for user in ("bob", "bob", "eve")] == [201, 201, 409]
+
     server.exec_python("clock_offset_s = 36_000")
     server.checkin(ann_checkout_id)
     assert "eve" in server.run_command("report").stdout
+
     server.kill()
     server.start("--ttl", DAY_S, clock_offset_s=36_000).exec_python("clock_offset_s += 72_000")
     report = json.loads(server.run_command("report", "--json").stdout)
@@ -27,9 +29,11 @@ def test_report_totals_survive_kill_and_are_readable_without_server(server):
         (row["user"], row["peak"], round(row["hours"]), row["denials"]) for row in report["users"]
     ]
     assert users == [("bob", 1, 30, 0), ("ann", 2, 20, 0), ("eve", 0, 0, 1)]
+
     (feature,) = report["features"]
     assert [round(feature[name]) for name in ("limit", "peak", "hours")] == [3, 3, 50]
     assert {day["limit"] for day in report["days"]} == {3}
+
     server.kill()
     last_day_report = json.loads(
         server.run_command("report", "--json", "--since", report["until"]).stdout
@@ -54,9 +58,11 @@ def test_report_covers_skipped_days_and_counts_only_real_shortages(server):
     server.start(clock_offset_s=0).checkout(count=3, for_s=10 * DAY_S)
     server.exec_python(f"clock_offset_s += {3 * DAY_S}")
     assert [server.checkout(user=user).status for user in ("bob", "eve")] == [409, 403]
+
     report = json.loads(server.run_command("report", "--json").stdout)
     assert {(day["limit"], day["peak"]) for day in report["days"]} == {(3, 3)}
     (feature,) = report["features"]
+
     # bob found no free seat, whereas eve was excluded by a rule.
     assert feature["denials"] == 2
     assert feature["no_seat"] == 1
@@ -68,7 +74,8 @@ class ParsedHtml(HTMLParser):
 
     def __init__(self, text):
         super().__init__()
-        self.tags, self.texts = set(), set()
+        self.tags = set()
+        self.texts = set()
         self.feed(text)
 
     def handle_starttag(self, tag, _):
@@ -82,22 +89,27 @@ class ParsedHtml(HTMLParser):
 
 def test_report_escapes_user_and_feature_names_in_every_format(server, tmp_path):
     """Names come from clients and publishers, and must not become HTML or spreadsheet formulas."""
-    users, feature = ["<img src=x>&amp;", '=SUM(1;2),"x"', "Zoë 山田"], "@<script>"
+    users = ["<img src=x>&amp;", '=SUM(1;2),"x"', "Zoë 山田"]
+    feature = "@<script>"
     server.write_license(**{feature: "permanent 3"})
     server.start()
     assert [server.checkout(feature=feature, user=user).status for user in users] == [201] * 3
+
     report = json.loads(server.run_command("report", "--json").stdout)
     assert {entry["user"] for entry in report["users"]} == set(users)
     table = server.run_command("report").stdout
     assert all(name in table for name in [*users, feature])
+
     for output_format in ("csv", "html"):
         assert (
             server.run_command("report", f"--{output_format}", tmp_path / output_format).returncode
             == 0
         )
+
     with open(tmp_path / "csv", encoding="utf-8-sig", newline="") as file:
         cells = {cell for row in csv.reader(file) for cell in row}
     assert cells >= {users[0], f"'{users[1]}", users[2], f"'{feature}"}
+
     page = ParsedHtml((tmp_path / "html").read_text("utf-8"))
     assert page.texts >= {*users, feature}
     assert page.tags & {"img", "script", "svg", "rect"} == {"svg", "rect"}
@@ -106,7 +118,8 @@ def test_report_escapes_user_and_feature_names_in_every_format(server, tmp_path)
 def test_report_overwrites_only_earlier_reports(server, tmp_path):
     """A mistyped path must not destroy the license or a key."""
     server.start()
-    key_file, report_file = tmp_path / "server.pem", tmp_path / "report"
+    key_file = tmp_path / "server.pem"
+    report_file = tmp_path / "report"
     key_file.write_text("a key")
     for output_format in ("--csv", "--html", "--csv"):
         assert server.run_command("report", output_format, report_file).returncode == 0
@@ -121,9 +134,11 @@ def test_report_until_excludes_later_days_from_user_totals(server):
     first_day = json.loads(server.run_command("report", "--json").stdout)["until"]
     server.exec_python(f"clock_offset_s += {3 * DAY_S}")
     assert [server.checkout(user=user).status for user in ("ann", "bob")] == [201, 201]
+
     report = json.loads(server.run_command("report", "--json", "--until", first_day).stdout)
     assert report["until"] == first_day
     assert [(row["user"], row["checkouts"]) for row in report["users"]] == [("ann", 1)]
+
     result = server.run_command("report", "--since", "2031-01-02", "--until", "2031-01-01")
     assert result.returncode == 2
     assert "is after --until" in result.stderr
@@ -131,13 +146,15 @@ def test_report_until_excludes_later_days_from_user_totals(server):
 
 def test_report_in_several_formats_writes_all_files_or_none(server, tmp_path):
     server.start().checkout()
-    csv_file, html_file = tmp_path / "a.csv", tmp_path / "b.html"
+    csv_file = tmp_path / "a.csv"
+    html_file = tmp_path / "b.html"
     for invalid_target in (csv_file, server.license_file):
         assert (
             server.run_command("report", "--csv", csv_file, "--html", invalid_target).returncode
             == 2
         )
         assert not csv_file.exists()
+
     result = server.run_command("report", "--csv", csv_file, "--html", html_file, "--json")
     assert json.loads(result.stdout)["users"][0]["user"] == "ann"
     assert '"ann"' in csv_file.read_text("utf-8-sig")
@@ -157,18 +174,22 @@ def test_report_by_group_totals_usage_of_user_and_host_groups(server):
     server.start("--ttl", DAY_S, "--trusted-proxy", "127.0.0.1", clock_offset_s=0)
     server.checkout(user="Ann", host="lab1.example.edu", count=2)
     server.exec_python("clock_offset_s += 3600")
+
     # Flush the history. Usage that is still buffered at the reread would get its host recorded.
     assert server.run_command("report").returncode == 0
     result = server.run_command("report", "--by-group")
     assert result.returncode == 2
     assert "no active GROUP or HOST_GROUP" in result.stderr
+
     user_groups = "GROUPCASEINSENSITIVE ON\nGROUP design ann bob\nGROUP leads ann\n"
     server.options_file.write_text(user_groups + "HOST_GROUP lab lab*\nHOST_GROUP vpn 10.8.*.*\n")
     assert server.run_command("reread").returncode == 0
+
     server.checkout(user="bob", headers={"X-Forwarded-For": "10.8.0.7"})
     assert server.checkout(user="cy", host="10.8.0.9").status == 409
     server.exec_python("clock_offset_s += 7200")
     rows, missing = read_group_report()
+
     # The columns are type, group, checkouts, shortages and seat hours.
     assert rows == {
         ("GROUP", "design", 2, 0, 8),
@@ -179,6 +200,7 @@ def test_report_by_group_totals_usage_of_user_and_host_groups(server):
         ("HOST_GROUP", "(no group)", 0, 1, 0),
     }
     assert "HOST_GROUP usage is incomplete" in missing
+
     server.kill()
     assert read_group_report() == (rows, missing)
     table = csv.DictReader(

@@ -34,9 +34,11 @@ def test_exception_in_log_or_history_writer_does_not_block_checkouts(server, own
     target = f"__import__('pkgutil').resolve_name('palserver.{owner}')"
     server.exec_python(f"{target}.{function} = lambda *_, **__: 1 / 0")
     assert server.checkout().status == 201
+
     server.wait_for_log("ZeroDivisionError")
     # The pool has three seats.
     assert [server.checkout().status for _ in range(3)] == [201, 201, 409]
+
     if "debug_log" not in owner:
         assert "history" in [warning["kind"] for warning in server.status()["warnings"]]
     assert server.log.count(WRITE_ERROR_WARNING) == 1

@@ -59,6 +59,7 @@ def test_default_start_has_flexnet_log_and_private_persistent_state(server):
     grant = server.start().checkout().body
     assert grant["ttl_s"] == 120
     assert server.status()["failover_s"] == 0
+
     # The log has FLEXnet's layout, and goes to both stderr and debug.log.
     server.wait_for_log("OUT:")
     assert re.search(
@@ -67,6 +68,7 @@ def test_default_start_has_flexnet_log_and_private_persistent_state(server):
     assert "TIMESTAMP" in server.log.splitlines()[0]
     assert "loopback" in server.log
     assert (server.state_dir / "debug.log").read_text() == server.log
+
     # Only the owner can read the state, and the lease survives a graceful restart.
     assert is_private(server.state_dir)
     if os.name == "posix":
@@ -141,14 +143,17 @@ def test_second_server_on_same_machine_cannot_serve_same_license(server, tmp_pat
         assert "already running with the state directory" in second_server.start_expecting_error(
             "--state-dir", server.state_dir
         )
+
         second_server.start()
         second_server.vendor = server.vendor
         second_server.write_license(G="permanent 1")
         assert "already serving" in second_server.run_command("reread").stderr
+
         second_server.kill()
         assert "already serving" in second_server.start_expecting_error(
             env={"TMPDIR": str(tmp_path)}
         )
+
         server.kill()
         second_server.start()
 
@@ -161,6 +166,7 @@ def test_feature_with_unsupported_restriction_is_not_served(server):
     assert "See the server's log" in unserved.body["detail"]
     assert server.checkout(feature="H").problem == "feature-unknown"
     assert re.search("line 4 is not served: .*USER_BASED", server.log)
+
     # No denial reveals the directory of the license file.
     denials = [server.checkout(version="2.0"), server.checkout(feature="OLD")]
     assert [denial.problem for denial in denials] == ["version-not-covered", "expired"]
@@ -192,11 +198,9 @@ def test_log_and_reread_count_only_currently_valid_seats(server):
 
 def test_expiring_certificate_warns_until_reread_replaces_it(server, tmp_path, capsys):
     key_file, publisher_key = write_signed_license(server)
-    authority, cert_file, ssl_context = (
-        trustme.CA(),
-        tmp_path / "tls.pem",
-        ssl.create_default_context(),
-    )
+    authority = trustme.CA()
+    cert_file = tmp_path / "tls.pem"
+    ssl_context = ssl.create_default_context()
     authority.configure_trust(ssl_context)
 
     def issue_certificate(days):
@@ -208,6 +212,7 @@ def test_expiring_certificate_warns_until_reread_replaces_it(server, tmp_path, c
     issue_certificate(29)
     server.start("--server-key", key_file, "--tls-cert", cert_file)
     assert "WARNING: The TLS certificate expires" in server.log
+
     with Client(
         server.servername, tls=ssl_context, publisher_keys=[publisher_key], timeout=WAIT_TIMEOUT_S
     ) as client:
@@ -216,6 +221,7 @@ def test_expiring_certificate_warns_until_reread_replaces_it(server, tmp_path, c
         assert [kind for kind, _ in client.status(timeout=WAIT_TIMEOUT_S).master.warnings] == [
             "certificate"
         ]
+
         authority.cert_pem.write_to_path(tmp_path / "ca.pem")
         ini = tmp_path / "client.ini"
         ini.write_text(f"[License]\nSERVERNAME={server.servername}\nTLS=yes\nCAFILE=ca.pem\n")
@@ -223,9 +229,11 @@ def test_expiring_certificate_warns_until_reread_replaces_it(server, tmp_path, c
             capsys.readouterr()
             assert cli.main([command, "--ini", str(ini), "--timeout", str(WAIT_TIMEOUT_S)]) == 0
             assert "certificate expires on" in " ".join("".join(capsys.readouterr()).split())
+
         new_certificate = issue_certificate(32)
         assert server.run_command("reread").returncode == 0
         assert client.status(timeout=WAIT_TIMEOUT_S).master.warnings == ()
+
     with ssl_context.wrap_socket(server.connect(), server_hostname=HOST) as connection:
         assert connection.getpeercert(binary_form=True) == new_certificate
         connection.sendall(b"GET /metrics HTTP/1.0\r\n\r\n")
@@ -295,6 +303,7 @@ def test_uninstall_removes_palserver_unit_but_refuses_unrelated_unit(server, tmp
     assert server_cli.main(["service", "--install", "--license", str(server.license_file)]) == 0
     assert str(server.license_file) in (tmp_path / "palserver.service").read_text()
     assert server_cli.main(["service", "--uninstall"]) == 0
+
     (tmp_path / "mail.service").write_text("[Service]\n")
     assert server_cli.main(["service", "--uninstall", "--name", "mail"]) == 2
     assert calls == ["daemon-reload", "enable", "restart", "disable", "daemon-reload"]

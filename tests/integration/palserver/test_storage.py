@@ -18,10 +18,13 @@ pytestmark = pytest.mark.real
 
 def test_held_borrowed_returned_and_queued_checkouts_survive_kill(server):
     server.start()
-    returned_id, queued_id = server.checkout().body["id"], new_checkout_id()
+    returned_id = server.checkout().body["id"]
+    queued_id = new_checkout_id()
     server.checkin(returned_id)
-    held_grant, borrowed_grant = server.checkout(count=2).body, server.checkout(for_s=3600).body
+    held_grant = server.checkout(count=2).body
+    borrowed_grant = server.checkout(for_s=3600).body
     assert server.checkout(queued_id, queue=True).status == 202
+
     server.kill()
     # The cluster ID must not depend on the server's address.
     server.license_file.write_text(
@@ -32,11 +35,13 @@ def test_held_borrowed_returned_and_queued_checkouts_survive_kill(server):
     assert response.body["seq"] == held_grant["seq"]
     assert response.body["cluster"] == held_grant["cluster"]
     assert response.body["term"] == held_grant["term"] + 1
+
     restored_grant = server.checkout(borrowed_grant["id"], for_s=3600).body
     assert restored_grant["seq"] == borrowed_grant["seq"]
     assert restored_grant["borrowed_until"] == borrowed_grant["borrowed_until"]
     assert server.checkout(returned_id).problem == "id-returned"
     assert server.checkout(queue=True).body["position"] == 2
+
     server.checkin(held_grant["id"])
     assert server.checkout(queued_id, queue=True).body["seq"] > borrowed_grant["seq"]
 
@@ -55,11 +60,13 @@ def test_kills_under_load_neither_lose_nor_over_issue_seats(server, kills):
 @needs_linux("strace")
 def test_grant_is_synced_to_disk_before_response(server, tmp_path):
     """Only a power failure would reveal a missing fsync, so inspect the system calls."""
-    trace, syscall_filter = tmp_path / "trace", "trace=pwrite64,fsync,fdatasync,write,writev,sendto"
+    trace = tmp_path / "trace"
+    syscall_filter = "trace=pwrite64,fsync,fdatasync,write,writev,sendto"
     server.start(
         command_prefix=["strace", "-D", "-y", "-s", "99", "-o", str(trace), "-e", syscall_filter]
     )
     assert server.checkout().status == 201
+
     wait_until(lambda: "HTTP/1.1 201" in trace.read_text(), "the trace")
     trace_before_response = (
         trace.read_text().partition("listens on")[2].partition("HTTP/1.1 201")[0]
@@ -99,15 +106,18 @@ def test_full_disk_blocks_new_grants_but_not_renewals(server):
     """A file size limit of zero imitates a full disk."""
     from resource import RLIM_INFINITY, RLIMIT_FSIZE, prlimit
 
-    held_id, rejected_id = server.start().checkout().body["id"], new_checkout_id()
+    held_id = server.start().checkout().body["id"]
+    rejected_id = new_checkout_id()
     prlimit(server.process.pid, RLIMIT_FSIZE, (0, RLIM_INFINITY))
     assert [server.checkout(rejected_id).status, server.checkout().status] == [503, 503]
+
     server.wait_for_log("Free up disk space, or check the disk")
     assert server.renews(held_id)
     assert not server.renews(rejected_id)
     assert server.request("GET", "/healthz").status == 503
     assert server.status()["warnings"][0]["kind"] == "store"
     assert server.run_command("remove", "F", "ann").returncode == 1
+
     prlimit(server.process.pid, RLIMIT_FSIZE, (RLIM_INFINITY, RLIM_INFINITY))
     wait_until(lambda: server.checkout(rejected_id).status == 201, "a grant")
     server.kill()
@@ -148,6 +158,7 @@ def test_corrupt_seat_database_prevents_start_until_deleted(server, corruption):
     for _ in range(2):
         assert "seats.db is damaged" in server.start_expecting_error()
     assert "seats.db is damaged" in (server.state_dir / "debug.log").read_text()
+
     for path in server.state_dir.glob("seats.*"):
         path.unlink()
     assert re.search("WARNING: .* no seats are checked out or borrowed", server.start().log)
@@ -155,19 +166,23 @@ def test_corrupt_seat_database_prevents_start_until_deleted(server, corruption):
 
 def test_restored_backup_keeps_seats_and_grant_sequence_increases(server, tmp_path):
     """Clients would ignore a server whose term went backwards."""
-    db, backup = server.state_dir / "seats.db", tmp_path / "backup.db"
+    db = server.state_dir / "seats.db"
+    backup = tmp_path / "backup.db"
     server.start().checkout(for_s=3600)
     with closing(sqlite3.connect(db)) as live, closing(sqlite3.connect(backup)) as copy:
         live.backup(copy)
     server.kill()
     last_grant = server.start().checkout().body
     server.kill()
+
     # A database in a newer format is refused.
     run_sql(db, "PRAGMA user_version = 2")
     assert "newer palserver" in server.start_expecting_error()
+
     # An outdated one is refused until the marker of the latest write is deleted.
     shutil.copy(backup, db)
     assert "newest records are missing" in server.start_expecting_error()
+
     (server.state_dir / "seats.mark").unlink()
     shutil.copy(backup, db)
     assert server.start().pool()["in_use"] == 1

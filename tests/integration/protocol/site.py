@@ -33,7 +33,8 @@ class SchemaCheckingClient(ProtocolClient):
     def __init__(self, node):
         """Wrap ``node``, which stays available as ``unchecked`` for requests outside the schema."""
         super().__init__(node.port, node.host)
-        self.unchecked, self.checkout_ids = node, set()
+        self.unchecked = node
+        self.checkout_ids = set()
 
     def request(self, method, path, body=None, headers=None):
         """Send a request, assert that the response matches the OpenAPI schema, and return it."""

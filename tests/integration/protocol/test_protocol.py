@@ -15,12 +15,16 @@ pytestmark = pytest.mark.real
 
 
 def test_status_reports_master_state_with_increasing_sequence(master):
-    first, second = master.status(), master.status()
+    first = master.status()
+    second = master.status()
     assert first["state"] == "master"
     assert first["quorum"] is True
     assert first["master"] == first["role"]
     assert (first["incarnation"], first["seq"]) < (second["incarnation"], second["seq"])
     assert first["configuration"].keys() == {"servers", "licenses", "options"}
+
+
+def test_head_status_has_no_body(master):
     head = master.unchecked.request("HEAD", "/v1/status")
     assert head.status == 200
     assert head.body == ""
@@ -34,6 +38,7 @@ def test_checkout_is_idempotent(master):
     assert repeated.status == 200
     assert repeated.body == first.body
     assert [first.body[name] for name in ("nonce", "ttl_s", "renew_s")] == ["n", TTL_S, TTL_S / 3]
+
     # Reusing the ID for a different request is an error.
     for changed_fields in ({"count": 2}, {"user": "bob"}, {"feature": "MANY"}, {"for_s": 60}):
         assert master.checkout(first.body["id"], **changed_fields).problem == "other-request"
@@ -42,7 +47,8 @@ def test_checkout_is_idempotent(master):
 
 def test_returned_checkout_id_cannot_be_reused(master):
     """This also applies to an ID that was returned without ever being granted."""
-    grant, unknown_id = master.checkout().body, new_checkout_id()
+    grant = master.checkout().body
+    unknown_id = new_checkout_id()
     response = master.request("POST", "/v1/returns", {"ids": [grant["id"], unknown_id]})
     assert response.body["results"] == {grant["id"]: True, unknown_id: False}
     assert master.checkin(grant["id"]).body["returned"] is False
@@ -53,7 +59,8 @@ def test_returned_checkout_id_cannot_be_reused(master):
 
 
 def test_batch_renewal_has_result_for_each_id(master):
-    held_id, unknown_id = master.checkout(ttl_s=10 * TTL_S).body["id"], new_checkout_id()
+    held_id = master.checkout(ttl_s=10 * TTL_S).body["id"]
+    unknown_id = new_checkout_id()
     results = master.request("POST", "/v1/renewals", {"ids": [unknown_id, held_id]}).body["results"]
     # The requested TTL is capped at the server's. The unknown ID gets a FLEXnet error code.
     assert results[held_id] == {"ttl_s": TTL_S}
@@ -90,6 +97,7 @@ def test_queue_is_served_in_arrival_order(master):
     assert first["position"] == 1
     assert second["position"] == 2
     assert master.pool()["queued"] == 2
+
     # The freed seat goes neither to a new request nor to the second in the queue.
     master.checkin(held_id)
     assert master.checkout().status == 409
