@@ -10,10 +10,7 @@ import pytest
 from palclient import Client, PalError
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.console import PASSWORD, ConsoleClient, set_password
-from tests.support.processes.server_tls import (
-    wait_for_renewal,
-    write_certificate,
-)
+from tests.support.processes.server_tls import wait_for_renewal, write_certificate
 from tests.support.processes.servers import HOST
 
 pytestmark = pytest.mark.real

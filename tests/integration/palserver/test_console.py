@@ -11,17 +11,10 @@ import pytest
 from palclient import cli
 from palserver.console.page_request import render_inline_code
 from palserver.web import app
-from tests.support.processes.console import ConsoleClient, hidden_fields, page_text, set_password
+from tests.support.processes.console import ConsoleClient, hidden_fields, page_text
 from tests.support.processes.servers import DAY_S, new_checkout_id
 
 pytestmark = pytest.mark.real
-
-
-@pytest.fixture
-def admin(server):
-    """A console client that is not logged in yet. The server's password is set."""
-    assert set_password(server, fast_hash=True).returncode == 0
-    return ConsoleClient(server)
 
 
 def test_overview_shows_server_state_holders_queue_and_licenses(server):

@@ -3,40 +3,20 @@
 import os
 import socket
 import stat
-import subprocess
-from pathlib import Path
 
 import pytest
 
-from palclient import ConfigError, PalError, checkout
-from palclient.issuing import Feature, PublisherKey, Server, issue_license
+from palclient import ConfigError, checkout
+from palclient.issuing import PublisherKey, Server
 from palclient.licenses.machine import EthernetHostId, machine_ids
 from palserver.cli import init, main
 from palserver.config.files.loader import fill_derived_settings, load_files
 from palserver.config.host import machine
 from palserver.config.settings import Settings
-from palserver.install import account, systemd
-from tests.support.privileges import unprivileged_directory
+from tests.integration.palserver.helpers import PUBLISHER_KEY, init_and_issue_license
 from tests.support.processes.children import WAIT_TIMEOUT_S
-from tests.support.processes.servers import HOST
-from tests.support.systems import needs_posix
 
 pytestmark = pytest.mark.real
-
-PUBLISHER_KEY = PublisherKey.generate()
-
-needs_root = pytest.mark.skipif(os.name != "posix" or os.geteuid() != 0, reason="needs root")
-
-
-def init_and_issue_license(server, name=HOST):
-    """Run ``palserver init``, issue a license for its request, and return the server's key file."""
-    directory = server.license_file.parent
-    assert main(["init", str(directory), "--name", name, "--port", str(server.port)]) == 0
-    servers = [Server.from_request(directory / "request.json")]
-    features = [Feature("F", seats=1)]
-    text = issue_license(PUBLISHER_KEY, vendor=server.vendor, servers=servers, features=features)
-    server.license_file.write_text(text)
-    return directory / "server.pem"
 
 
 def test_server_finds_key_from_init_and_signs_responses(server):
@@ -157,108 +137,6 @@ def test_host_name_on_loopback_defaults_to_listening_on_all_addresses(
     # Only the case "lic1" has Debian's address and no flag. "lic4" passes --listen.
     expected_listen = {"lic1": "0.0.0.0", "lic4": "lic4"}.get(name)  # noqa: S104 - nothing is bound
     assert fill_derived_settings(settings, load_files(settings)).listen == expected_listen
-
-
-@pytest.fixture
-def unit_dir(tmp_path_factory, monkeypatch):
-    """Install systemd units in a temporary directory, and make systemctl do nothing."""
-    monkeypatch.setattr(systemd, "UNIT_DIR", tmp_path_factory.mktemp("units"))
-    monkeypatch.setattr(systemd, "_systemctl", lambda *_: None)
-    return systemd.UNIT_DIR
-
-
-@needs_root
-def test_install_creates_account_and_makes_it_owner_of_server_key(server, unit_dir, monkeypatch):
-    """Files that are world-readable or outside the license directory still belong to root."""
-    key_file = init_and_issue_license(server)
-    accounts = {}
-    monkeypatch.setattr(account, "_find_uid", accounts.get)
-
-    # Replace useradd with a stub that assigns UID 990.
-    monkeypatch.setattr(subprocess, "run", lambda command, **_: accounts.update({command[-1]: 990}))
-    server.license_file.chmod(0o644)
-    outside_file = unit_dir / "access.txt"
-    outside_file.write_text("0123456789abcdef0123456789abcdef\n")
-    outside_file.chmod(0o600)
-    flags = ["--license", str(key_file.parent), "--user", "pal", "--access-keys", str(outside_file)]
-
-    # Without --install, nothing changes.
-    assert main(["service", *flags]) == 0
-    assert accounts == {}
-    assert key_file.stat().st_uid == 0
-    assert main(["service", "--install", *flags]) == 0
-    assert [path.stat().st_uid for path in (key_file, server.license_file, outside_file)] == [
-        990,
-        0,
-        0,
-    ]
-
-
-@needs_root
-@pytest.mark.usefixtures("unit_dir")
-def test_failed_install_names_file_that_account_cannot_read(server, monkeypatch, capsys):
-    """This happens if the server was unpacked in root's home directory."""
-
-    def systemctl(verb, *_):
-        if verb == "restart":
-            raise PalError("It has failed.")
-
-    monkeypatch.setattr(systemd, "_systemctl", systemctl)
-    monkeypatch.setattr("sys.executable", "/bin/sh")
-    server.license_file.parent.chmod(0o700)
-    assert (
-        main(["service", "--install", "--license", str(server.license_file), "--user=nobody"]) == 1
-    )
-    assert f"nobody cannot read {server.license_file}." in capsys.readouterr().err
-
-
-@needs_posix("units of systemd")
-def test_frozen_executable_installs_reinstalls_and_uninstalls_service(
-    server, unit_dir, monkeypatch
-):
-    monkeypatch.setattr("sys.frozen", True, raising=False)
-    monkeypatch.setattr("sys.executable", "/opt/Acme CAM/palserver")
-    for _ in range(2):
-        assert main(["service", "--install", "--license", str(server.license_file)]) == 0
-    unit = Path(unit_dir, "palserver.service").read_text()
-    assert '\nExecStart="/opt/Acme CAM/palserver" run --license ' in unit
-    assert '\nExecReload="/opt/Acme CAM/palserver" reread ' in unit
-    assert main(["service", "--uninstall"]) == 0
-
-
-@needs_posix("units of systemd")
-@pytest.mark.parametrize("directory", ["Ann's", 'a"b', "a\\b"])
-def test_service_rejects_executable_path_with_quote_or_backslash(directory, monkeypatch, capsys):
-    """systemd cannot start such a path, however it is quoted."""
-    monkeypatch.setattr("sys.executable", f"/opt/{directory}/palserver")
-    assert main(["service", "--license", "/etc/palserver"]) == 2
-    assert "Move it" in capsys.readouterr().err
-
-
-@needs_posix("units of systemd")
-@pytest.mark.usefixtures("unit_dir")
-def test_install_succeeds_with_warning_if_server_key_is_missing(server, capsys):
-    """This happens if the license was saved in a different directory than the key."""
-    key_file = init_and_issue_license(server)
-    install_command = ["service", "--install", "--license", str(server.license_file)]
-    capsys.readouterr()
-    assert main(install_command) == 0
-    assert capsys.readouterr().err == ""
-    key_file.unlink()
-    assert main(install_command) == 0
-    assert "put the matching server.pem" in capsys.readouterr().err
-
-
-@needs_root
-@pytest.mark.usefixtures("unit_dir")
-def test_install_warns_if_account_cannot_read_server_key(server, monkeypatch, capsys):
-    """Another user (UID 990) ran ``init``, so root can read the key but the service cannot."""
-    monkeypatch.setattr("sys.executable", "/bin/sh")
-    with unprivileged_directory() as directory:
-        server.license_file = directory / "license.dat"
-        os.chown(key_file := init_and_issue_license(server), 990, -1)
-        assert main(["service", "--install", "--license", str(directory), "--user=nobody"]) == 0
-    assert f"nobody cannot read {key_file}," in capsys.readouterr().err
 
 
 def test_init_does_not_advise_replacing_key_on_permission_error(server, monkeypatch, capsys):

@@ -28,13 +28,6 @@ pytestmark = pytest.mark.real
 PROTECTED_PAGES = ("events", "usage", "usage.csv", "free", "reread")
 
 
-@pytest.fixture
-def admin(server):
-    """A console client that is not logged in yet. The server's password is set."""
-    assert set_password(server, fast_hash=True).returncode == 0
-    return ConsoleClient(server)
-
-
 def test_login_is_possible_only_after_valid_password_is_set(server):
     visitor = ConsoleClient(server.start())
     assert "No password is set" in visitor.get_text("/console/login")

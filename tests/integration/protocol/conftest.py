@@ -3,9 +3,10 @@
 import pytest
 
 from fakeserver import FakeTriad
-from tests.integration.protocol.site import FEATURES, OPTIONS, TTL_S, master, standby  # noqa: F401
+from tests.integration.protocol.server_config import FEATURES, OPTIONS, TTL_S
 from tests.support.etcd.cluster import ETCD, EtcdCluster
 from tests.support.etcd.triad import PalserverTriad
+from tests.support.openapi import response_schema_errors
 from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.processes.servers import ProtocolClient, ServerProcess
 
@@ -63,3 +64,40 @@ ETCD_MARKS = [
 def nodes(request, tmp_path_factory):
     """The ``(master, standby)`` of each server implementation. A single server has no standby."""
     yield from request.param(tmp_path_factory.mktemp("site"))
+
+
+class SchemaCheckingClient(ProtocolClient):
+    """Validates each response against openapi.yaml, and records checkout IDs for cleanup."""
+
+    def __init__(self, node):
+        """Wrap ``node``, which stays available as ``unchecked`` for requests outside the schema."""
+        super().__init__(node.port, node.host)
+        self.unchecked = node
+        self.checkout_ids = set()
+
+    def request(self, method, path, body=None, headers=None):
+        """Send a request, assert that the response matches the OpenAPI schema, and return it."""
+        response = super().request(method, path, body, headers)
+        if method == "PUT" and response.status < 300:
+            self.checkout_ids.add(response.body["id"])
+        content_type = response.headers["content-type"]
+        assert (
+            response_schema_errors(method, path, response.status, content_type, response.body) == []
+        )
+        return response
+
+
+@pytest.fixture
+def master(nodes):
+    """A client for the master, whose checkouts are checked in after the test."""
+    client = SchemaCheckingClient(nodes[0])
+    yield client
+    assert client.request("POST", "/v1/returns", {"ids": list(client.checkout_ids)}).status == 200
+
+
+@pytest.fixture
+def standby(nodes):
+    """A client for a standby server. Skips the test if there is none."""
+    if nodes[1] is None:
+        pytest.skip("a single server has no standby")
+    return SchemaCheckingClient(nodes[1])

@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from tests.integration.protocol.site import TTL_S
+from tests.integration.protocol.server_config import TTL_S
 from tests.support.processes.children import wait_until
 from tests.support.processes.servers import new_checkout_id
 

@@ -1,4 +1,4 @@
-"""How running leases switch to and from borrowed seats (B7, B8), against palserver."""
+"""How running leases switch to and from borrowed seats (B7, B8), and release idle ones."""
 
 import asyncio
 import signal
@@ -308,6 +308,9 @@ def test_expired_borrow_reacquires_server_seat_unless_disabled(server, client, e
         assert "it ended at" in client.borrowed()[0].problem
     assert server.pool()["in_use"] == 0
     assert path.exists() is False
+
+
+# --- idle timeout ---------------------------------------------------------------------------------
 
 
 def test_idle_lease_releases_seat_and_touch_reacquires_it(server, client, events):

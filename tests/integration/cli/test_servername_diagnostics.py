@@ -51,31 +51,32 @@ def fill_endpoints(text: str, triad: FakeTriad) -> str:
             "{primary},{secondary},{alias}",
             0,
             {
-                "{primary} and {alias} are the same server; the triad's third server is {tertiary}": "same-server"
+                "{primary} and {alias} are the same server;"
+                " the triad's third server is {tertiary}": "same-server"
             },
         ),
         (
             "{primary},{secondary},9@127.0.0.1",
             0,
             {
-                "the triad's third server is {tertiary}, but SERVERNAME lists 9@127.0.0.1, which does not"
-                " answer": "other-name"
+                "the triad's third server is {tertiary}, but SERVERNAME lists 9@127.0.0.1,"
+                " which does not answer": "other-name"
             },
         ),
         (
             "{primary},{secondary},{typo}",
             0,
             {
-                "the triad's third server is {tertiary}, but SERVERNAME lists {typo}, which does not"
-                " answer": "other-name"
+                "the triad's third server is {tertiary}, but SERVERNAME lists {typo},"
+                " which does not answer": "other-name"
             },
         ),
         (
             "9@127.0.0.1,{secondary},{tertiary}",
             6,
             {
-                "the triad's first server is {primary}, but SERVERNAME lists 9@127.0.0.1, which does not"
-                " answer": "other-name"
+                "the triad's first server is {primary}, but SERVERNAME lists 9@127.0.0.1,"
+                " which does not answer": "other-name"
             },
         ),
     ],

@@ -1,0 +1,102 @@
+"""Run the shell commands of docs/howto/server-maintenance.md against a real server."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from contextlib import suppress
+from unittest.mock import Mock
+
+import pytest
+
+from palserver.install import systemd
+from tests.integration.palserver.helpers import needs_root, write_config_file, write_tls_pem
+from tests.support.privileges import NOBODY
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.systems import needs_linux
+from tools.markdown import ROOT, blocks
+
+pytestmark = [pytest.mark.real, needs_linux("systemd, and setresuid")]
+
+
+@pytest.fixture
+def server(world_readable_server):
+    """Override the default server, so that an unprivileged account can read its files."""
+    return world_readable_server
+
+
+@pytest.fixture
+def systemctl(tmp_path, monkeypatch):
+    """Replace systemctl with a mock, and install units in a temporary directory."""
+    monkeypatch.setattr(systemd, "UNIT_DIR", tmp_path)
+    monkeypatch.setattr(systemd, "_systemctl", mock_systemctl := Mock())
+    monkeypatch.setattr("sys.executable", "/bin/sh")
+    monkeypatch.setattr(
+        "palserver.install.systemd.get_palserver_command", lambda: ["/opt/palserver"]
+    )
+    return mock_systemctl
+
+
+def run_guide_commands(keyword, server, **replacements):
+    """Run the maintenance guide's shell block that contains ``keyword``, and return its stdout.
+
+    System paths and the service account are replaced with those of the test server.
+    """
+    code_blocks = blocks(ROOT / "docs/howto/server-maintenance.md")
+    script = next(
+        block.text for block in code_blocks if block.kind == "sh" and keyword in block.text
+    )
+    directory = server.license_file.parent
+    replacements |= {"/etc/palserver": directory, "/var/lib/palserver": server.state_dir}
+    replacements |= {"/var/backups": directory / "backups"}
+    for old, new in replacements.items():
+        script = script.replace(old, str(new))
+    script = re.sub(r"(chown|-o|-u) palserver", r"\1 nobody", script)
+    check = f"{sys.executable} -m palserver check --state-dir {server.state_dir}"
+    shell = ["sh", "-ec", script.replace("palserver check", check)]
+    result = subprocess.run(
+        shell, capture_output=True, text=True, timeout=WAIT_TIMEOUT_S, check=False
+    )
+    assert result.returncode == 0, result.stderr
+    return result.stdout
+
+
+@needs_root
+def test_documented_tls_setup_keeps_leases_and_access_keys(server):
+    write_config_file(server, "keys.txt", "0123456789abcdef\n")
+    ini = write_config_file(server, "palserver.ini", "[palserver]\naccess-keys = keys.txt\n")
+    auth_header = {"Authorization": "Bearer 0123456789abcdef"}
+    checkout_id = server.start("--config", ini).checkout(headers=auth_header).body["id"]
+    shutil.copy(write_tls_pem(server), ini.with_name("tls.key"))
+    output = run_guide_commands("tls-cert", server, systemctl="echo")
+    assert "Requires a restart: tls-cert" in output
+    assert "restart palserver" in output
+
+    server.kill()
+    assert "(TLS," in server.start("--config", ini).log
+    assert server.renews(checkout_id) is True
+    assert server.checkout().status == 401
+
+
+@needs_root
+@pytest.mark.skipif(not shutil.which("sqlite3"), reason="needs sqlite3")
+def test_documented_backup_restores_borrowed_seat(server):
+    """The commands must work without an existing backup directory or a login shell."""
+    assert server.start().checkout(for_s=3600).status == 201
+    # Wait for files that are created lazily, or they would miss the chown below. SQLite writes to a
+    # -wal file only after it has created the -shm file and set the owner of both.
+    wal_files = [server.state_dir / name for name in ("history.db-wal", "events.db-wal")]
+    wait_until(
+        lambda: all(path.exists() and path.stat().st_size for path in wal_files),
+        "the history and the events",
+    )
+    for path in (server.state_dir, *server.state_dir.iterdir()):
+        with suppress(FileNotFoundError):  # A temporary file may have been renamed.
+            os.chown(path, NOBODY, -1)
+    run_guide_commands("sqlite3", server)
+    server.kill()
+    for path in server.state_dir.glob("seats.*"):
+        path.unlink()
+    shutil.copy(server.license_file.with_name("backups") / "palserver/seats.db", server.state_dir)
+    assert server.start().pool()["in_use"] == 1
