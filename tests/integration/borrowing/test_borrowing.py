@@ -116,13 +116,13 @@ def test_lease_emits_lost_event_when_borrowed_seat_expires() -> None:
         client.borrow("X", for_s=4.0)
         # With reacquire="auto", the lease would immediately get a seat from the servers.
         lease = client.checkout("X", offline="prefer", reacquire="never")
-        wait_until(lambda: any(isinstance(event, Lost) for event in events), "its end is reported")
+        wait_until(lambda: any(isinstance(event, Lost) for event in events), "a Lost event")
         assert not lease.valid
 
         with pytest.raises(LeaseLost, match="the time for which it was borrowed is over"):
             lease.ensure_held()
         lease.checkin()
-        wait_until(lambda: seats_in_use(triad) == 0, "the servers have it back")
+        wait_until(lambda: seats_in_use(triad) == 0, "the seat is free")
 
 
 @pytest.mark.filterwarnings("ignore:.*without checkin:ResourceWarning")

@@ -228,7 +228,7 @@ def test_lease_keeps_seat_if_borrow_gets_no_response(make_pool, version, fault):
     assert not pool.has_free_seat()
 
     pool.network.is_down = False
-    wait_until(lambda: no_borrow_files_remain() and lease.valid, "the loan is taken back")
+    wait_until(lambda: no_borrow_files_remain() and lease.valid, "the borrow is undone")
     pool.network.deliver_delayed_request()
     assert lease.is_borrowed is False
     assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
@@ -309,7 +309,7 @@ def test_lease_keeps_seat_if_borrow_fails_on_full_disk(make_pool):
         lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     assert "Free some disk space" in exc_info.value.user_message
 
-    wait_until(no_borrow_files_remain, "the loan is taken back")
+    wait_until(no_borrow_files_remain, "the borrow is undone")
     assert lease.valid is True
     assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
 
@@ -334,7 +334,7 @@ def test_lease_keeps_seat_if_async_borrow_times_out_or_is_cancelled(make_pool, i
             with paused(pool.server), pytest.raises((TimeoutError, TriadUnavailable)):
                 await asyncio.wait_for(borrowing, 0.3 if is_cancelled else None)
             wait_until(
-                lambda: pool.has_free_seat() or no_borrow_files_remain(), "the loan is taken back"
+                lambda: pool.has_free_seat() or no_borrow_files_remain(), "the borrow is undone"
             )
             assert pool.has_free_seat() is False
             assert lease.valid is True
@@ -377,7 +377,7 @@ def test_borrow_from_new_server_leaves_seat_from_previous_server_intact(
                 assert lease.is_borrowed
             wait_until(
                 lambda: pool.usage() == SeatUsage(in_use=1, borrowed=1),
-                "the new server has lent one seat",
+                "one seat is borrowed from the new server",
             )
             assert previous_seat in previous_client.borrowed()
 
@@ -437,7 +437,7 @@ def test_lease_resolves_unconfirmed_extension_after_network_recovers(
             round((lease.borrowed_until - original_seat.until).total_seconds() / DAY_S)
             == expected_days - 1
         ),
-        "its end",
+        "the expiry is updated",
     )
     lease.borrow(for_s=3 * DAY_S, timeout=WAIT_TIMEOUT_S)
     assert pool.usage() == SeatUsage(in_use=1, borrowed=1)
@@ -542,7 +542,7 @@ def test_unconfirmed_return_limits_lease_to_one_ttl_and_is_retried(make_pool, ve
     assert not pool.has_free_seat()
 
     pool.network.is_down = False
-    wait_until(lambda: no_borrow_files_remain() and lease.valid, "the return is repeated")
+    wait_until(lambda: no_borrow_files_remain() and lease.valid, "the return is retried")
     pool.network.deliver_delayed_request()
     assert lease.is_borrowed is False
     assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
@@ -576,7 +576,7 @@ def test_cancelled_async_return_completes_in_background(make_pool):
             return_task = asyncio.create_task(lease.return_borrowed(timeout=WAIT_TIMEOUT_S))
             await asyncio.wait_for(return_processed.wait(), WAIT_TIMEOUT_S)
             return_task.cancel()
-            await asyncio.to_thread(wait_until, no_borrow_files_remain, "the return is repeated")
+            await asyncio.to_thread(wait_until, no_borrow_files_remain, "the return is retried")
             assert lease.valid is True
             assert lease.is_borrowed is False
             assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
@@ -757,9 +757,9 @@ def test_expired_shared_borrowed_seat_is_returned_by_last_user(make_pool):
         assert pool.usage() == SeatUsage(in_use=1, borrowed=1)
         lease._record.valid_until -= DAY_S
         lease._session.leases.wake()
-        wait_until(lambda: len(lost_events(pool)) == loss_count, "its end")  # noqa: B023
+        wait_until(lambda: len(lost_events(pool)) == loss_count, "a Lost event")  # noqa: B023
         if lease is first:
-            wait_until(lambda: first._record.denial, "its claim is denied")
+            wait_until(lambda: first._record.denial, "the reclaim is denied")
     wait_until(lambda: first.valid and second.valid, "both have a seat")
     assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
 

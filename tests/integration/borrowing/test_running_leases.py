@@ -268,7 +268,7 @@ def test_lease_uses_borrowed_seat_immediately_after_resuming_offline(server, cli
         try:
             process.stdout.readline()
             process.send_signal(signal.SIGSTOP)
-            wait_until(lambda: server.pool()["in_use"] == 1, "the lease has run out")
+            wait_until(lambda: server.pool()["in_use"] == 1, "the lease expires")
             server.kill()
             print(file=process.stdin, flush=True)
             process.send_signal(signal.SIGCONT)
@@ -354,7 +354,7 @@ def test_idle_lease_reacquires_seat_once_other_user_checks_in(server, client, ev
             time.sleep(0.1)
         assert not lease.valid
 
-    wait_until(lambda: lease.touch() or lease.valid, "it has the seat again")
+    wait_until(lambda: lease.touch() or lease.valid, "the seat is reacquired")
     client.close()
     assert server.pool()["in_use"] == 0
     assert wait_for_event(events, Returned).lease_id == lease.id
@@ -391,7 +391,9 @@ def test_removed_borrowed_seat_is_not_used_when_pool_is_full(server, client, wai
 def test_lease_does_not_fall_back_to_removed_borrowed_seat(server, client, events):
     borrow_then_force_remove(server.start(THREE_SECOND_TTL), client)
     with client.checkout("F") as lease:
-        wait_until(lambda: all(seat.problem for seat in client.borrowed()), "the loan has ended")
+        wait_until(
+            lambda: all(seat.problem for seat in client.borrowed()), "the removal is detected"
+        )
         server.kill()
         wait_for_event(events, Lost)
         assert not lease.valid
@@ -408,7 +410,7 @@ def test_preferred_borrowed_seat_stops_being_used_after_removal(server, client):
 
     assert not checkout_uses_server()
 
-    wait_until(checkout_uses_server, "the server gives the seat")
+    wait_until(checkout_uses_server, "the server grants the seat")
     assert "it ended at" in client.borrowed()[0].problem
 
 
@@ -437,4 +439,4 @@ def test_lease_lost_message_names_cause(server, client):
         wait_until(lambda: "administrator has revoked" in loss_message(lease), "the removal")
     with client.checkout("F", reacquire="never") as lease:
         lease.borrow(for_s=2)
-        wait_until(lambda: "borrowed license has expired" in loss_message(lease), "the end")
+        wait_until(lambda: "borrowed license has expired" in loss_message(lease), "the expiry")

@@ -51,7 +51,7 @@ def triad() -> Iterator[FakeTriad]:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         wait_until(
             lambda: all(len(status.get("hears", ())) == 2 for status in triad.status().values()),
-            "each node has had an answer from both others",
+            "every node has reached both peers",
         )
         yield triad
 

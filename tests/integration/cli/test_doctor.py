@@ -112,15 +112,15 @@ FAULTS: dict[str, tuple[FaultInjector, str, str]] = {
     "a node is killed": (lambda triad: triad.secondary.kill(), "PAL-D04", "refused"),
     "all nodes are killed": (kill_all, "PAL-D04", "refused"),
     "a node is frozen": (lambda triad: triad.tertiary.pause(), "PAL-D06", "silent"),
-    "answers drip": (lambda triad: triad.secondary.slicer(), "PAL-D06", "silent"),
-    "answers are late": (delay_all, "PAL-D06", "slow"),
-    "answers are cut off": (lambda triad: triad.secondary.limit_data(), "PAL-D06", "cut-off"),
+    "responses trickle": (lambda triad: triad.secondary.slicer(), "PAL-D06", "silent"),
+    "responses are late": (delay_all, "PAL-D06", "slow"),
+    "responses are cut off": (lambda triad: triad.secondary.limit_data(), "PAL-D06", "cut-off"),
     "a mail server has the port": (
         lambda triad: triad.secondary.garbage(),
         "PAL-D06",
         "other-service",
     ),
-    "a proxy answers": (
+    "a proxy responds": (
         lambda triad: triad.primary.garbage("not_json"),
         "PAL-D06",
         "other-service",
@@ -138,7 +138,7 @@ FAULTS: dict[str, tuple[FaultInjector, str, str]] = {
         "PAL-D12",
         "two-masters",
     ),
-    "the master has too much to do": (
+    "the master is overloaded": (
         lambda triad: triad.primary.overloaded(),
         "PAL-D14",
         "overloaded",
@@ -252,7 +252,9 @@ def test_doctor_queries_cause_of_lost_quorum_over_tls(tmp_path: Path, monkeypatc
         triad.wait_until_serving(45)
         triad.tertiary.disk_full()
         ini = triad.write_ini(tmp_path / "x.ini")
-        wait_until(lambda: "node's disk is full" in str(doctor(ini=ini)), "it gives a reason")
+        wait_until(
+            lambda: "node's disk is full" in str(doctor(ini=ini)), "doctor reports the cause"
+        )
 
 
 def test_unreachable_server_without_port_reports_default_port_range() -> None:

@@ -273,7 +273,9 @@ def test_signal_while_queued_cancels_checkout_and_exits(
             triad.servername,
             *python_command(WAIT_FOR_INPUT_CODE),
         ) as child:
-            wait_until(lambda: triad.usage()["features"][0]["queued"] == 1, "it stands in line")
+            wait_until(
+                lambda: triad.usage()["features"][0]["queued"] == 1, "the checkout is queued"
+            )
             child.process.send_signal(signum)
             assert child.wait_for_exit() == ExitCode.SIGNALED + signum
             assert "Traceback" not in child.stderr

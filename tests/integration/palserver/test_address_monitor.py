@@ -61,11 +61,11 @@ def test_service_listens_on_new_addresses_without_restart(tmp_path, host_address
         pytest.skip("this system has one loopback address")
     with run_as_service(tmp_path) as port:
         host_addresses.append(OTHER_LOOPBACK)
-        wait_until(lambda: is_listening(OTHER_LOOPBACK, port), "it listens")
+        wait_until(lambda: is_listening(OTHER_LOOPBACK, port), "the first address is bound")
         assert not is_listening(HOST, port)
 
         host_addresses.append(HOST)
-        wait_until(lambda: is_listening(HOST, port), "it listens on the second address")
+        wait_until(lambda: is_listening(HOST, port), "the second address is bound")
         assert ProtocolClient(port).checkout().status == 201
 
 

@@ -38,7 +38,8 @@ def test_gradual_migration_to_tls_loses_no_lease(server, tmp_path):
         server.kill()
         server.start("--ttl", 15, *tls_flags, "--allow-plain")
         wait_until(
-            lambda: "1 client is still connected without TLS" in warning_text(server), "a count"
+            lambda: "1 client is still connected without TLS" in warning_text(server),
+            "the plain client is counted",
         )
         server.wait_for_log(f"The client at {HOST} is not using TLS")
 
@@ -51,7 +52,8 @@ def test_gradual_migration_to_tls_loses_no_lease(server, tmp_path):
 
         plain_client.close()
         wait_until(
-            lambda: "no clients without TLS since" in warning_text(server), "the last has left"
+            lambda: "no clients without TLS since" in warning_text(server),
+            "no plain client remains",
         )
         assert server.log.count("--allow-plain is set") <= 1
 
@@ -100,7 +102,9 @@ def test_tls_detection_waits_for_first_byte_until_timeout(server, tmp_path):
 
         ssl_context = ssl.create_default_context(cafile=ca_file)
         ssl_context.wrap_socket(encrypted, server_hostname=HOST).close()
-        wait_until(lambda: "no client" in warning_text(server), "a monitor is not counted")
+        wait_until(
+            lambda: "no client" in warning_text(server), "health checks are not counted as clients"
+        )
     server.connect().close()
 
     # A connection that stays silent is closed.

@@ -38,7 +38,7 @@ def test_request_timeout_closes_slow_connections_but_not_keep_alive_ones(server)
 
         wait_until(
             lambda: is_closed(slow_headers, b"x") & is_closed(slow_body, b" ") & is_closed(silent),
-            "ends",
+            "the slow connections are closed",
         )
         assert not any(is_closed(keep_alive) for _ in range(3))
 
@@ -50,7 +50,7 @@ def test_oversized_headers_bodies_and_pipelines_are_rejected(server):
     # Content-Length alone triggers the rejection; no body is sent.
     assert server.request("POST", "/v1/renewals", headers={"Content-Length": 10**10}).status == 413
     with server.connect() as connection:
-        wait_until(lambda: is_closed(connection, STATUS_REQUEST * 1000), "the end")
+        wait_until(lambda: is_closed(connection, STATUS_REQUEST * 1000), "the connection is closed")
 
 
 @pytest.mark.skipif(os.name != "posix", reason="POSIX only: ulimit")
@@ -65,7 +65,7 @@ def test_checkout_succeeds_when_idle_connections_exceed_descriptor_limit(server)
             assert idle_connections[-1].recv(12) == b"HTTP/1.1 200"
         assert server.checkout().status == 201
 
-        wait_until(lambda: is_closed(idle_connections[-1]), "the end of the excess")
+        wait_until(lambda: is_closed(idle_connections[-1]), "the newest connection is closed")
         assert not is_closed(idle_connections[0], STATUS_REQUEST)
 
 

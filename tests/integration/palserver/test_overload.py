@@ -158,7 +158,7 @@ def test_connection_idle_longer_than_ttl_is_evicted_for_new_one(server):
             with server.connect() as new_connection:
                 return not send_request(new_connection, STATUS_REQUEST)[0].will_close
 
-        wait_until(new_connection_stays_open, "a place")
+        wait_until(new_connection_stays_open, "a new connection stays open")
         with suppress(ConnectionError):
             assert idle_connection.recv(1) == b""
 

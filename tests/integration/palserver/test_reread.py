@@ -88,7 +88,7 @@ def test_reread_that_would_revoke_held_seats_requires_force(server, run_command)
             assert "could disrupt service" in read_warnings(server)
             client.checkout("F", version="1.0", timeout=WAIT_TIMEOUT_S).checkin()
         server.license_file.write_text(valid_license)
-        wait_until(lambda: not read_warnings(server), "the warning ends")
+        wait_until(lambda: not read_warnings(server), "the warning clears")
         server.license_file.write_text(licenses_by_error["a different key"])
         exit_code, output = run_command("reread", "--force")
         assert exit_code == 0

@@ -79,7 +79,7 @@ def test_client_error_blames_full_disk_instead_of_quorum(server):
     from resource import RLIM_INFINITY, RLIMIT_FSIZE, prlimit
 
     prlimit(server.start().process.pid, RLIMIT_FSIZE, (0, RLIM_INFINITY))
-    wait_until(lambda: server.checkout().problem == "overloaded", "it only renews")
+    wait_until(lambda: server.checkout().problem == "overloaded", "checkouts are rejected")
     with Client(server.servername) as client, pytest.raises(TriadUnavailable) as exc_info:
         client.checkout("F", timeout=3)
     assert "its disk" in str(exc_info.value)

@@ -54,7 +54,9 @@ def test_stderr_writer_counts_dropped_lines_and_keeps_order(monkeypatch):
         reader_thread = threading.Thread(target=lambda: [received.append(line) for line in reader])
         reader_thread.start()
         try:
-            wait_until(lambda: any("omitted" in line for line in received), "the count")
+            wait_until(
+                lambda: any("omitted" in line for line in received), "the notice of omitted lines"
+            )
             # Until the writer's thread finishes that write, another line would be dropped too.
             wait_until(lambda: not output._buffered_chars, "the end of the write")
             output.write("last\n")

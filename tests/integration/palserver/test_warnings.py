@@ -51,7 +51,7 @@ def test_license_expiry_is_announced_and_leases_get_24_hour_grace(server, capsys
     assert server.checkout().problem == "expired"
 
     server.exec_python("clock_offset_s += 600")
-    wait_until(lambda: not server.renews(checkout_id), "the cutoff")
+    wait_until(lambda: not server.renews(checkout_id), "the grace period expires")
     assert server.checkout(checkout_id).problem == "expired"
 
 
@@ -76,7 +76,7 @@ def test_server_warns_while_files_on_disk_are_invalid_or_need_restart(
     assert server.request("GET", "/healthz").status == 200
 
     server.options_file.write_text("EXCLUDE F USER bob\n")
-    wait_until(lambda: not read_warnings(server), "its end")
+    wait_until(lambda: not read_warnings(server), "the warning clears")
     # A new port cannot be applied by a reread.
     valid_license = server.license_file.read_text()
     server.license_file.write_text(valid_license.replace(f"ANY {server.port}", "ANY 9"))
@@ -84,7 +84,7 @@ def test_server_warns_while_files_on_disk_are_invalid_or_need_restart(
     assert f"9@{HOST}, takes effect after a restart" in read_warnings(server)
 
     server.license_file.write_text(valid_license)
-    wait_until(lambda: not read_warnings(server), "its end")
+    wait_until(lambda: not read_warnings(server), "the warning clears")
 
 
 def test_missing_options_file_warns_until_restored_or_reread_is_forced(server, run_command):

@@ -69,7 +69,7 @@ def test_batch_renewal_has_result_for_each_id(master):
 
 def test_unrenewed_lease_expires_and_is_reclaimed_as_new_grant(master):
     grant = master.checkout(ttl_s=0.2).body
-    wait_until(lambda: master.pool()["in_use"] == 0, "the end of the lease")
+    wait_until(lambda: master.pool()["in_use"] == 0, "the lease expires")
     assert not master.renews(grant["id"])
     response = master.checkout(grant["id"], reclaim={"seq": grant["seq"]})
     assert response.status == 201
