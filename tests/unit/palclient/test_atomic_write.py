@@ -1,4 +1,4 @@
-"""replace_file and create_file: all or nothing, with the old file's attributes."""
+"""replace_file and create_file write atomically and preserve the old file's attributes (R1, R4)."""
 
 from __future__ import annotations
 
@@ -26,89 +26,84 @@ from tests.support.privileges import (
 )
 from tests.support.systems import needs_linux, needs_posix
 
-posix = needs_posix("symbolic links, modes and owners")
+posix_only = needs_posix("symbolic links, modes and owners")
 
 
-def ini(folder: Path, name: str = "x.ini", content: bytes = b"old") -> Path:
-    """Write a file to replace."""
-    path = folder / name
+def write_old_file(directory: Path, name: str = "x.ini", content: bytes = b"old") -> Path:
+    path = directory / name
     path.write_bytes(content)
     return path
 
 
-def names(folder: Path) -> list[str]:
-    """Return the names in a folder."""
-    return sorted(path.name for path in folder.iterdir())
+def list_file_names(directory: Path) -> list[str]:
+    return sorted(path.name for path in directory.iterdir())
 
 
-def held(times: int) -> Callable[[str, str], None]:
-    """Return a swap that fails ``times`` times, as for a file that is in use."""
-    left = [times]
+def make_busy_swap(failures: int) -> Callable[[str, str], None]:
+    """Return a rename function that fails with EBUSY ``failures`` times, then succeeds."""
+    failures_left = [failures]
 
     def swap(scratch: str, target: str) -> None:
-        if left[0]:
-            left[0] -= 1
+        if failures_left[0]:
+            failures_left[0] -= 1
             raise OSError(errno.EBUSY, "busy")
         Path(scratch).replace(target)
 
     return swap
 
 
-def test_a_file_is_replaced_and_no_scratch_file_remains(tmp_path: Path) -> None:
-    """R4."""
-    path = ini(tmp_path)
+def test_replace_file_leaves_no_scratch_file(tmp_path: Path) -> None:
+    path = write_old_file(tmp_path)
     replace_file(str(path), b"new")
     assert path.read_bytes() == b"new"
-    assert names(tmp_path) == ["x.ini"]
+    assert list_file_names(tmp_path) == ["x.ini"]
 
 
-def test_the_new_content_is_on_the_disk_before_the_rename(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """R4: a power cut must not leave an empty file under the old name."""
-    path, deeds = ini(tmp_path), list[str]()
-    flush = os.fsync
+def test_content_is_fsynced_before_rename(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A power failure must not leave an empty file under the old name."""
+    path = write_old_file(tmp_path)
+    calls = list[str]()
+    real_fsync = os.fsync
 
-    def noted_flush(descriptor: int) -> None:
-        deeds.append("flush")
-        flush(descriptor)
+    def recording_fsync(descriptor: int) -> None:
+        calls.append("flush")
+        real_fsync(descriptor)
 
-    def noted_swap(scratch: str, target: str) -> None:
-        deeds.append("swap")
+    def recording_swap(scratch: str, target: str) -> None:
+        calls.append("swap")
         assert Path(scratch).read_bytes() == b"new"
         Path(scratch).replace(target)
 
-    monkeypatch.setattr(os, "fsync", noted_flush)
-    replace_file(str(path), b"new", swap=noted_swap)
-    assert deeds == ["flush", "swap"]
+    monkeypatch.setattr(os, "fsync", recording_fsync)
+    replace_file(str(path), b"new", swap=recording_swap)
+    assert calls == ["flush", "swap"]
 
 
-def test_a_reader_with_the_old_file_open_keeps_the_old_content(tmp_path: Path) -> None:
-    """R4: the file is replaced, not overwritten."""
-    path = ini(tmp_path)
+def test_open_reader_still_sees_old_content(tmp_path: Path) -> None:
+    """The file is replaced by a rename, not overwritten in place."""
+    path = write_old_file(tmp_path)
     with path.open("rb") as reader:
         if os.name == "posix":
             replace_file(str(path), b"new and longer")
         assert reader.read() == b"old"
 
 
-@posix
+@posix_only
 @pytest.mark.parametrize("mode", [0o600, 0o664, 0o644, 0o4755])
-def test_the_mode_is_carried_over(tmp_path: Path, mode: int) -> None:
-    """R1, R4."""
-    path = ini(tmp_path)
+def test_file_mode_is_preserved(tmp_path: Path, mode: int) -> None:
+    path = write_old_file(tmp_path)
     path.chmod(mode)
     replace_file(str(path), b"new")
     assert stat.S_IMODE(path.stat().st_mode) == mode
 
 
-@posix
+@posix_only
 @pytest.mark.skipif(
     not hasattr(os, "geteuid") or os.geteuid() != 0, reason="POSIX only: chown, as root"
 )
-def test_the_owner_is_carried_over_with_the_set_user_bit(tmp_path: Path) -> None:
-    """R1, R4: a change of owner clears the bit, so it comes first."""
-    path = ini(tmp_path)
+def test_owner_and_setuid_bit_are_preserved(tmp_path: Path) -> None:
+    """chown clears the setuid bit, so the owner must be copied before the mode."""
+    path = write_old_file(tmp_path)
     change_owner(path, 65534, 65533)
     path.chmod(0o4750)
     replace_file(str(path), b"new")
@@ -119,9 +114,9 @@ def test_the_owner_is_carried_over_with_the_set_user_bit(tmp_path: Path) -> None
 
 
 @needs_linux("extended attributes")
-def test_extended_attributes_are_carried_over(tmp_path: Path) -> None:
-    """R1: access lists are kept as such attributes."""
-    path = ini(tmp_path)
+def test_extended_attributes_are_preserved(tmp_path: Path) -> None:
+    """Linux stores access control lists in extended attributes."""
+    path = write_old_file(tmp_path)
     if sys.platform == "linux":
         try:
             os.setxattr(path, "user.note", b"keep")
@@ -131,244 +126,254 @@ def test_extended_attributes_are_carried_over(tmp_path: Path) -> None:
         assert os.getxattr(path, "user.note") == b"keep"
 
 
-@posix
-def test_the_target_of_a_link_is_replaced_and_not_the_link(tmp_path: Path) -> None:
-    """R4: through two links and another folder."""
+@posix_only
+def test_replacing_symlink_changes_target_and_preserves_link(tmp_path: Path) -> None:
     (tmp_path / "real").mkdir()
-    path = ini(tmp_path / "real")
+    path = write_old_file(tmp_path / "real")
     (tmp_path / "one.ini").symlink_to("real/x.ini")
     (tmp_path / "two.ini").symlink_to("one.ini")
+
     replace_file(str(tmp_path / "two.ini"), b"new")
+
     assert path.read_bytes() == b"new"
     assert not path.is_symlink()
     assert (tmp_path / "two.ini").readlink() == Path("one.ini")
-    assert names(tmp_path / "real") == ["x.ini"]
+    assert list_file_names(tmp_path / "real") == ["x.ini"]
 
 
-@posix
-def test_a_link_loop_a_folder_and_a_missing_file_raise_oserror(
+@posix_only
+def test_symlink_loop_directory_and_missing_file_raise_oserror(
     tmp_path: Path,
 ) -> None:
-    """R4."""
     (tmp_path / "loop.ini").symlink_to("loop.ini")
     (tmp_path / "folder.ini").mkdir()
-    for name, number in {
+    for name, expected_errno in {
         "loop.ini": errno.ELOOP,
         "folder.ini": errno.EINVAL,
         "gone.ini": errno.ENOENT,
     }.items():
         with pytest.raises(OSError, match=r".") as caught:
             replace_file(str(tmp_path / name), b"new")
-        assert caught.value.errno == number
-    assert names(tmp_path) == ["folder.ini", "loop.ini"]
+        assert caught.value.errno == expected_errno
+    assert list_file_names(tmp_path) == ["folder.ini", "loop.ini"]
 
 
-def test_a_file_in_use_is_retried_for_two_and_a_half_seconds(tmp_path: Path) -> None:
-    """R4: the pauses add up to 2.5 s, and the first are short."""
-    path, waited = ini(tmp_path), list[float]()
-    replace_file(str(path), b"new", swap=held(3), wait=waited.append)
+def test_busy_file_is_retried_with_backoff(tmp_path: Path) -> None:
+    path = write_old_file(tmp_path)
+    delays = list[float]()
+    replace_file(str(path), b"new", swap=make_busy_swap(3), wait=delays.append)
     assert path.read_bytes() == b"new"
-    assert waited == [0.05, 0.1, 0.2]
+    assert delays == [0.05, 0.1, 0.2]
     assert sum(RETRY_DELAYS_S) == pytest.approx(2.5)
 
 
-def test_an_access_list_that_may_not_be_written_does_not_stop_the_change(
+def test_file_is_replaced_with_warning_if_acl_cannot_be_copied(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """R4: ReplaceFileW fails with "access denied" on such shares, unless it may lose the list."""
-    path, waited = ini(tmp_path), list[float]()
+    """On some Windows shares, ReplaceFileW is denied access unless it may drop the file's ACL."""
+    path = write_old_file(tmp_path)
+    delays = list[float]()
 
-    def refuse(scratch: str, target: str) -> None:
+    def deny_access(scratch: str, target: str) -> None:
         error: Any = PermissionError(errno.EACCES, "access denied", scratch, None, target)
-        error.winerror = 5
+        error.winerror = 5  # ERROR_ACCESS_DENIED
         raise error
 
-    monkeypatch.setattr(atomic_write, "_swap", refuse)
-    monkeypatch.setattr(atomic_write, "_swap_without_access_list", held(1))
-    told = replace_file(str(path), b"new", wait=waited.append)
+    monkeypatch.setattr(atomic_write, "_swap", deny_access)
+    monkeypatch.setattr(atomic_write, "_swap_without_access_list", make_busy_swap(1))
+    warnings = replace_file(str(path), b"new", wait=delays.append)
     assert path.read_bytes() == b"new"
-    assert names(tmp_path) == ["x.ini"]
-    assert waited == [0.05, 0.1]
-    assert told == ("its access control list may have been reset to the directory's default",)
+    assert list_file_names(tmp_path) == ["x.ini"]
+
+    # One delay follows the denial, and one the fallback's first attempt.
+    assert delays == [0.05, 0.1]
+    assert warnings == ("its access control list may have been reset to the directory's default",)
 
 
-@pytest.mark.parametrize("is_scratch_held", [False, True])
-def test_a_file_that_windows_has_removed_and_not_replaced_is_not_lost(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_scratch_held: bool
+@pytest.mark.parametrize("is_scratch_locked", [False, True])
+def test_file_is_written_if_windows_deletes_target_and_then_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_scratch_locked: bool
 ) -> None:
-    """R4: what kept ReplaceFileW from renaming the scratch file may keep us from it, too."""
-    path = ini(tmp_path)
+    """ReplaceFileW can delete the target and then fail to rename the scratch file.
 
-    def remove_only(scratch: str, target: str) -> None:
+    The lock that caused this may block the fallback rename too.
+    """
+    path = write_old_file(tmp_path)
+
+    def delete_target_and_fail(scratch: str, target: str) -> None:
         Path(target).unlink()
         error: Any = OSError(errno.EINVAL, "unable to move the replacement", scratch)
-        error.winerror = 1176
+        error.winerror = 1176  # ERROR_UNABLE_TO_MOVE_REPLACEMENT
         raise error
 
-    if is_scratch_held:
-        monkeypatch.setattr(os, "replace", held(99))
-    told = replace_file(str(path), b"new", swap=remove_only)
+    if is_scratch_locked:
+        monkeypatch.setattr(os, "replace", make_busy_swap(99))
+    warnings = replace_file(str(path), b"new", swap=delete_target_and_fail)
     assert path.read_bytes() == b"new"
-    assert names(tmp_path) == ["x.ini"]
-    assert told == ("its access control list may have been reset to the directory's default",)
+    assert list_file_names(tmp_path) == ["x.ini"]
+    assert warnings == ("its access control list may have been reset to the directory's default",)
 
 
-@pytest.mark.parametrize("code", [1176, 1177])
-@pytest.mark.parametrize("failures, content", [(2, b"new"), (99, b"old")])
-def test_a_replacement_that_fails_half_way_is_taken_back(
-    tmp_path, monkeypatch, code, failures, content
+@pytest.mark.parametrize("winerror", [1176, 1177])
+@pytest.mark.parametrize("failures, expected_content", [(2, b"new"), (99, b"old")])
+def test_partial_windows_replace_is_retried_or_rolled_back(
+    tmp_path, monkeypatch, winerror, failures, expected_content
 ):
-    """R4: the stand-in leaves the files as Microsoft's page on ReplaceFileW says."""
-    path, waited = ini(tmp_path), []
+    """The stub fails as ReplaceFileW does: error 1177 leaves the target under its backup name.
+
+    A few failures are retried. If they persist, the old content must be restored.
+    """
+    path = write_old_file(tmp_path)
+    delays = []
 
     def swap_file(new, target, backup, **_):
-        is_failing = len(waited) < failures
-        if code == 1177 or not is_failing:
+        is_failing = len(delays) < failures
+        if winerror == 1177 or not is_failing:
             Path(target).rename(backup)
         if is_failing:
             error = OSError(errno.EINVAL, "unable to move the replacement")
-            error.winerror = code
+            error.winerror = winerror
             raise error
         Path(new).rename(target)
 
     monkeypatch.setattr(atomic_write, "swap_file", swap_file)
-    with pytest.raises(OSError, match="unable") if content == b"old" else nullcontext():
-        assert replace_file(str(path), b"new", wait=waited.append) == ()
-    assert path.read_bytes() == content
-    assert names(tmp_path) == ["x.ini"]
+    with pytest.raises(OSError, match="unable") if expected_content == b"old" else nullcontext():
+        assert replace_file(str(path), b"new", wait=delays.append) == ()
+    assert path.read_bytes() == expected_content
+    assert list_file_names(tmp_path) == ["x.ini"]
 
 
-def test_a_file_is_put_back_after_a_kill_between_the_two_renames(tmp_path):
-    """R4: the next run cleans up."""
-    path = ini(tmp_path)
+def test_cleanup_restores_backup_after_interrupted_replace(tmp_path):
+    """The process was killed after moving the old file away, before moving the new one in."""
+    path = write_old_file(tmp_path)
     path.rename(tmp_path / "scratch.old")
     (tmp_path / "scratch").write_bytes(b"new")
     atomic_write.clean_up_scratch(str(tmp_path / "scratch"), str(path))
     assert path.read_bytes() == b"old"
-    assert names(tmp_path) == ["x.ini"]
+    assert list_file_names(tmp_path) == ["x.ini"]
 
 
-def test_a_file_that_stays_in_use_is_unchanged(tmp_path: Path) -> None:
-    """R4: after the last attempt the scratch file is removed."""
-    path, waited = ini(tmp_path), list[float]()
+def test_permanently_busy_file_is_unchanged_after_all_retries(tmp_path: Path) -> None:
+    path = write_old_file(tmp_path)
+    delays = list[float]()
     with pytest.raises(OSError, match="busy"):
-        replace_file(str(path), b"new", swap=held(99), wait=waited.append)
+        replace_file(str(path), b"new", swap=make_busy_swap(99), wait=delays.append)
     assert path.read_bytes() == b"old"
-    assert names(tmp_path) == ["x.ini"]
-    assert waited == list(RETRY_DELAYS_S)
+    assert list_file_names(tmp_path) == ["x.ini"]
+    assert delays == list(RETRY_DELAYS_S)
 
 
-def test_other_errors_are_not_retried(tmp_path: Path) -> None:
-    """R4: only a file in use becomes free by itself."""
+def test_io_error_is_not_retried(tmp_path: Path) -> None:
 
-    def refuse(scratch: str, target: str) -> None:
+    def failing_swap(scratch: str, target: str) -> None:
         raise OSError(errno.EIO, "broken disk", scratch, None, target)
 
     with pytest.raises(OSError, match="broken disk"):
         replace_file(
-            str(ini(tmp_path)),
+            str(write_old_file(tmp_path)),
             b"new",
-            swap=refuse,
+            swap=failing_swap,
             wait=lambda _: pytest.fail("waited"),
         )
 
 
+# Access denied, sharing violation, lock violation, unable to remove, and file not found.
 @pytest.mark.parametrize(
-    "number, is_it", [(5, True), (32, True), (33, True), (1175, True), (2, False), (None, False)]
+    "winerror, expected",
+    [(5, True), (32, True), (33, True), (1175, True), (2, False), (None, False)],
 )
-def test_error_codes_of_windows_for_a_file_in_use(*, number: int | None, is_it: bool) -> None:
-    """R4: Microsoft's list of system error codes."""
+def test_is_locked_recognizes_windows_error_codes(*, winerror: int | None, expected: bool) -> None:
     error: Any = OSError(errno.EACCES, "no")
-    error.winerror = number  # there on Windows alone
-    assert is_locked(error) is is_it
+    error.winerror = winerror  # Only Windows sets this attribute.
+    assert is_locked(error) is expected
 
 
-def test_an_error_before_the_swap_prevents_it(tmp_path: Path) -> None:
-    """R9: a file that somebody has changed meanwhile is not replaced."""
-    path = ini(tmp_path)
+def test_exception_in_before_swap_leaves_file_unchanged(tmp_path: Path) -> None:
+    """Redirect raises in this hook if someone else has changed the file in the meantime."""
+    path = write_old_file(tmp_path)
 
-    def stop() -> None:
+    def failing_hook() -> None:
         raise KeyError
 
     with pytest.raises(KeyError):
-        replace_file(str(path), b"new", before_swap=stop)
+        replace_file(str(path), b"new", before_swap=failing_hook)
     assert path.read_bytes() == b"old"
-    assert names(tmp_path) == ["x.ini"]
+    assert list_file_names(tmp_path) == ["x.ini"]
 
 
-def test_a_scratch_file_of_a_killed_run_is_replaced(tmp_path: Path) -> None:
-    """R4: each attempt at a file uses the same scratch name."""
-    path = ini(tmp_path)
-    ini(tmp_path, "scratch.tmp", b"half")
+def test_leftover_scratch_file_is_overwritten(tmp_path: Path) -> None:
+    """A killed run leaves its scratch file behind, and the next run uses the same name."""
+    path = write_old_file(tmp_path)
+    write_old_file(tmp_path, "scratch.tmp", b"half")
     replace_file(str(path), b"new", scratch="scratch.tmp")
     assert path.read_bytes() == b"new"
-    assert names(tmp_path) == ["x.ini"]
+    assert list_file_names(tmp_path) == ["x.ini"]
 
 
-def test_a_file_name_may_have_the_greatest_length(tmp_path: Path) -> None:
-    """R4: the scratch name is not derived from it."""
-    path = ini(tmp_path, "n" * 251 + ".ini")
+def test_file_with_255_character_name_is_replaced(tmp_path: Path) -> None:
+    """A scratch name made by adding a suffix would exceed the file system's limit."""
+    path = write_old_file(tmp_path, "n" * 251 + ".ini")
     replace_file(str(path), b"new")
     assert path.read_bytes() == b"new"
 
 
-def test_a_new_file_is_complete_and_never_replaces_another(tmp_path: Path) -> None:
-    """R7."""
+def test_create_file_writes_new_file_but_never_overwrites(tmp_path: Path) -> None:
     path = tmp_path / "new.ini"
     create_file(str(path), b"new")
     assert path.read_bytes() == b"new"
-    assert names(tmp_path) == ["new.ini"]
+    assert list_file_names(tmp_path) == ["new.ini"]
+
     with pytest.raises(FileExistsError):
         create_file(str(path), b"other")
     assert path.read_bytes() == b"new"
-    assert names(tmp_path) == ["new.ini"]
+    assert list_file_names(tmp_path) == ["new.ini"]
 
 
-@posix
-def test_a_full_disk_leaves_the_old_file(tmp_path: Path) -> None:
-    """The limit of 4 KiB a file has the effect of a full disk."""
-    path = ini(tmp_path)
+@posix_only
+def test_full_disk_leaves_file_unchanged(tmp_path: Path) -> None:
+    """A file size limit imitates the full disk."""
+    path = write_old_file(tmp_path)
     with file_size_limit(4096), pytest.raises(OSError, match=r".") as caught:
         replace_file(str(path), b"n" * 5000)
     assert caught.value.errno == errno.EFBIG
     assert path.read_bytes() == b"old"
-    assert names(tmp_path) == ["x.ini"]
+    assert list_file_names(tmp_path) == ["x.ini"]
 
 
-@posix
-@pytest.mark.parametrize("locked", ["file", "folder"])
-def test_a_file_that_may_not_be_written_is_not_replaced_by_a_rename(locked: str) -> None:
-    """R4: a rename needs the folder's permission only, and must not bypass the file's."""
-    with unprivileged_directory() as folder, as_nobody():
-        path = ini(folder)
-        (path if locked == "file" else folder).chmod(0o444 if locked == "file" else 0o555)
+@posix_only
+@pytest.mark.parametrize("read_only", ["file", "folder"])
+def test_read_only_file_or_directory_prevents_replace(read_only: str) -> None:
+    """A rename only needs write access to the directory, but must respect a read-only file too."""
+    with unprivileged_directory() as directory, as_nobody():
+        path = write_old_file(directory)
+        (path if read_only == "file" else directory).chmod(0o444 if read_only == "file" else 0o555)
         with pytest.raises(PermissionError, match="read-only for this user"):
             ensure_writable(str(path))
         with pytest.raises(PermissionError):
             replace_file(str(path), b"new")
-        folder.chmod(0o755)
+        directory.chmod(0o755)
         assert path.read_bytes() == b"old"
-        assert names(folder) == ["x.ini"]
+        assert list_file_names(directory) == ["x.ini"]
 
 
-@posix
+@posix_only
 @pytest.mark.skipif(
     sys.platform != "linux" or os.geteuid() != 0, reason="POSIX only: chown, as root"
 )
-def test_a_file_whose_owner_cannot_be_kept_is_unchanged() -> None:
-    """R1: the owner must not change."""
-    with unprivileged_directory() as folder:
-        path = ini(folder)
+def test_replace_fails_if_owner_cannot_be_preserved() -> None:
+    """The file belongs to root. Another user may write to it, but cannot chown a copy."""
+    with unprivileged_directory() as directory:
+        path = write_old_file(directory)
         path.chmod(0o666)
         with as_nobody(), pytest.raises(PermissionError):
             replace_file(str(path), b"new")
         assert path.read_bytes() == b"old"
         assert path.stat().st_uid == 0
-        assert names(folder) == ["x.ini"]
+        assert list_file_names(directory) == ["x.ini"]
 
 
-@posix
-def test_a_file_is_created_where_hard_links_are_not_supported(tmp_path: Path) -> None:
+@posix_only
+def test_create_file_works_without_hard_link_support(tmp_path: Path) -> None:
     """SMB shares report ENOTSUP, not EPERM. An existing file is still refused."""
     with patch("os.link", side_effect=OSError(errno.ENOTSUP, "Operation not supported")):
         create_file(str(tmp_path / "x.ini"), b"new")
@@ -378,57 +383,63 @@ def test_a_file_is_created_where_hard_links_are_not_supported(tmp_path: Path) ->
 
 
 @pytest.fixture
-def scanner(monkeypatch):
-    """Make the first two renames of each file fail as on Windows; return those that failed."""
-    failed = []
+def blocked_renames(monkeypatch):
+    """Imitate a Windows virus scanner that blocks the first two renames of each file.
 
-    def hold(rename):
-        def attempt(old, new):
-            if failed.count(old) < 2:
-                failed.append(old)
-                error = PermissionError(errno.EACCES, "in use by another process", old)
-                error.winerror = 32
+    Returns a list with the source path of each blocked rename.
+    """
+    blocked_paths = []
+
+    def block_twice(rename):
+        def flaky_rename(source, target):
+            if blocked_paths.count(source) < 2:
+                blocked_paths.append(source)
+                error = PermissionError(errno.EACCES, "in use by another process", source)
+                error.winerror = 32  # ERROR_SHARING_VIOLATION
                 raise error
-            rename(old, new)
+            rename(source, target)
 
-        return attempt
+        return flaky_rename
 
-    def link(*_):
+    def unsupported_link(*_):
         raise NotImplementedError
 
-    monkeypatch.setattr(os, "link", link)
-    monkeypatch.setattr(os, "rename", hold(os.rename))
-    monkeypatch.setattr(os, "replace", hold(os.replace))
-    return failed
+    monkeypatch.setattr(os, "link", unsupported_link)
+    monkeypatch.setattr(os, "rename", block_twice(os.rename))
+    monkeypatch.setattr(os, "replace", block_twice(os.replace))
+    return blocked_paths
 
 
-def test_a_new_file_waits_for_a_scanner(tmp_path, scanner):
+def test_create_file_retries_rename_blocked_by_virus_scanner(tmp_path, blocked_renames):
     create_file(str(tmp_path / "x.ini"), b"new")
     assert (tmp_path / "x.ini").read_bytes() == b"new"
-    assert names(tmp_path) == ["x.ini"]
-    assert len(scanner) == 2
+    assert list_file_names(tmp_path) == ["x.ini"]
+    assert len(blocked_renames) == 2
 
 
-def test_a_file_is_put_back_in_spite_of_a_scanner(tmp_path, scanner):
-    ini(tmp_path, "scratch.old")
+def test_backup_restore_retries_rename_blocked_by_virus_scanner(tmp_path, blocked_renames):
+    write_old_file(tmp_path, "scratch.old")
     atomic_write.clean_up_scratch(str(tmp_path / "scratch"), str(tmp_path / "x.ini"))
-    assert names(tmp_path) == ["x.ini"]
-    assert len(scanner) == 2
+    assert list_file_names(tmp_path) == ["x.ini"]
+    assert len(blocked_renames) == 2
 
 
-def test_a_first_trial_and_a_first_license_wait_for_a_scanner(local_license, scanner):
+def test_license_install_and_trial_start_retry_blocked_renames(local_license, blocked_renames):
+    """A simulated virus scanner blocks the first two renames of each file."""
     install_license(
         local_license.write_trial("CAM", shipped=True).read_bytes(),
         license_file=local_license.path,
         publisher_keys=local_license.publisher_keys,
     )
-    assert len(scanner) == 2
+    assert len(blocked_renames) == 2
+
+    # The first checkout writes another file, to record the start of the trial.
     with checkout("CAM", **local_license.arguments) as lease:
         assert lease.is_trial
-    assert len(scanner) > 2
+    assert len(blocked_renames) > 2
 
 
-def test_the_state_of_a_server_waits_for_a_scanner(tmp_path, scanner):
+def test_write_json_retries_rename_blocked_by_virus_scanner(tmp_path, blocked_renames):
     write_json(tmp_path / "x.json", {})
-    assert names(tmp_path) == ["x.json"]
-    assert len(scanner) == 2
+    assert list_file_names(tmp_path) == ["x.json"]
+    assert len(blocked_renames) == 2

@@ -1,4 +1,4 @@
-"""find_servername: which place wins, the trail of the search, and what outranks an INI file.
+"""find_servername: the search order (I4), the trail of searched places, and FLEXnet settings (I5).
 
 tests/unit/palclient/scenarios/config.txt has the trails and the messages.
 """
@@ -23,66 +23,67 @@ from palclient.flexnet_settings import find_outranking
 from palclient.formats.servername import parse_servername
 
 
-def no_folders(app: str) -> tuple[tuple[str, str], ...]:
-    """Return no config directories."""
+def no_config_directories(app: str) -> tuple[tuple[str, str], ...]:
     del app
     return ()
 
 
-def outside(
+def make_environment(
     *,
     environ: Mapping[str, str] | None = None,
-    application: str | None = None,
-    folders: Callable[[str], tuple[tuple[str, str], ...]] = no_folders,
+    application_dir: str | None = None,
+    directories: Callable[[str], tuple[tuple[str, str], ...]] = no_config_directories,
     registry: tuple[tuple[str, str], ...] = (),
 ) -> Environment:
-    """Return an environment with only what a test puts there."""
+    """Return an Environment that is isolated from this machine's variables, files and registry."""
     return Environment(
         environ=environ or {},
-        application_directory=lambda: application,
-        config_directories=folders,
+        application_directory=lambda: application_dir,
+        config_directories=directories,
         registry=lambda: registry,
     )
 
 
-def ini(folder: Path, host: str, name: str = "palclient.ini") -> Path:
-    """An INI file in ``folder`` that names ``host``."""
-    folder.mkdir(exist_ok=True)
-    path = folder / name
+def write_ini(directory: Path, host: str, name: str = "palclient.ini") -> Path:
+    """Write an INI file whose SERVERNAME is ``host``, and return its path."""
+    directory.mkdir(exist_ok=True)
+    path = directory / name
     path.write_bytes(f"[License]\r\nSERVERNAME=27000@{host}\r\n".encode())
     return path
 
 
-def test_the_first_place_with_a_value_wins(tmp_path: Path) -> None:
-    """I4: the order of the seven places, from the last to the first."""
-    folders = {name: tmp_path / name for name in ("application", "user", "site", "site2")}
-    found = []
+def test_servername_source_precedence(tmp_path: Path) -> None:
+    """Add the sources from lowest to highest precedence. Each new one must win.
 
-    def look(environ: Mapping[str, str], **arguments: Any) -> None:
-        there = outside(
+    Each source sets a host that is named after it.
+    """
+    directories = {name: tmp_path / name for name in ("application", "user", "site", "site2")}
+    servernames = []
+
+    def record_servername(environ: Mapping[str, str], **arguments: Any) -> None:
+        environment = make_environment(
             environ=environ,
-            application=str(folders["application"]),
-            folders=lambda _: (
-                ("user", str(folders["user"])),
-                ("site", str(folders["site"])),
-                ("site", str(folders["site2"])),
+            application_dir=str(directories["application"]),
+            directories=lambda _: (
+                ("user", str(directories["user"])),
+                ("site", str(directories["site"])),
+                ("site", str(directories["site2"])),
             ),
         )
-        found.append(str(find_servername(environment=there, **arguments).servername))
+        servernames.append(str(find_servername(environment=environment, **arguments).servername))
 
     for name in ("site2", "site", "user", "application"):
-        ini(folders[name], name)
-        look({})
-    by_variable, by_argument = (
-        ini(tmp_path, "PALCLIENT_INI", "1.ini"),
-        ini(tmp_path, "ini", "2.ini"),
-    )
-    environ = {"PALCLIENT_INI": str(by_variable)}
-    look(environ)
+        write_ini(directories[name], name)
+        record_servername({})
+    variable_ini = write_ini(tmp_path, "PALCLIENT_INI", "1.ini")
+    argument_ini = write_ini(tmp_path, "ini", "2.ini")
+    environ = {"PALCLIENT_INI": str(variable_ini)}
+    record_servername(environ)
     environ["PALCLIENT_SERVERNAME"] = "27000@PALCLIENT_SERVERNAME"
-    look(environ)
-    look(environ, ini=by_argument)
-    look(environ, ini=by_argument, servers="27000@servers")
+    record_servername(environ)
+    record_servername(environ, ini=argument_ini)
+    record_servername(environ, ini=argument_ini, servers="27000@servers")
+
     expected = [
         "site2",
         "site",
@@ -93,35 +94,36 @@ def test_the_first_place_with_a_value_wins(tmp_path: Path) -> None:
         "ini",
         "servers",
     ]
-    assert found == [f"27000@{name}" for name in expected]
+    assert servernames == [f"27000@{name}" for name in expected]
 
 
-def test_palisades_own_file_name_comes_first_in_each_folder(tmp_path: Path) -> None:
-    """I4: the file names looked for."""
-    ini(tmp_path, "second", "palclient.ini")
-    ini(tmp_path, "first", "Palisade_NetworkClient.ini")
+def test_palisade_ini_takes_precedence_over_palclient_ini(tmp_path: Path) -> None:
+    write_ini(tmp_path, "second", "palclient.ini")
+    write_ini(tmp_path, "first", "Palisade_NetworkClient.ini")
     assert (
-        find_servername(environment=outside(application=str(tmp_path))).servername.primary.host
+        find_servername(
+            environment=make_environment(application_dir=str(tmp_path))
+        ).servername.primary.host
         == "first"
     )
 
 
-def test_an_application_can_name_its_own_files_and_folders(tmp_path: Path) -> None:
-    """I4."""
-    ini(tmp_path, "wrong", "palclient.ini")
-    ini(tmp_path / "risk", "right", "risk.ini")
-    there = outside(application=str(tmp_path), folders=lambda app: (("user", str(tmp_path / app)),))
-    config = find_servername(app="risk", ini_names=["risk.ini"], environment=there)
+def test_app_and_ini_names_select_directory_and_file(tmp_path: Path) -> None:
+    write_ini(tmp_path, "wrong", "palclient.ini")
+    write_ini(tmp_path / "risk", "right", "risk.ini")
+    environment = make_environment(
+        application_dir=str(tmp_path), directories=lambda app: (("user", str(tmp_path / app)),)
+    )
+    config = find_servername(app="risk", ini_names=["risk.ini"], environment=environment)
     assert config.servername.primary.host == "right"
 
 
-def test_the_trail_has_every_place_and_ends_with_the_winner(tmp_path: Path) -> None:
-    """I4: the winner with its reason can be shown."""
-    path = ini(tmp_path, "lic1")
+def test_trail_lists_searched_places_and_ends_with_source(tmp_path: Path) -> None:
+    path = write_ini(tmp_path, "lic1")
     config = find_servername(
-        environment=outside(environ={"PALCLIENT_INI": ""}, application=str(tmp_path))
+        environment=make_environment(environ={"PALCLIENT_INI": ""}, application_dir=str(tmp_path))
     )
-    assert [str(look) for look in config.trail] == [
+    assert [str(step) for step in config.trail] == [
         "variable PALCLIENT_SERVERNAME: not set",
         "variable PALCLIENT_INI: empty",
         f"directory of the application: {tmp_path / 'Palisade_NetworkClient.ini'}: no such file",
@@ -130,38 +132,37 @@ def test_the_trail_has_every_place_and_ends_with_the_winner(tmp_path: Path) -> N
     assert config.source == config.trail[-1].place
 
 
-def test_a_parsed_servername_is_taken_as_it_is() -> None:
-    """I4: the argument servers=."""
+def test_parsed_servername_argument_is_used_unchanged() -> None:
     servername = parse_servername("27000@lic1")
-    config = find_servername(servers=servername, environment=outside())
+    config = find_servername(servers=servername, environment=make_environment())
     assert config.servername is servername
     assert config.path is None
     assert config.warnings == ()
     assert config.is_outdated() is False
 
 
-def test_a_list_of_servers_is_an_error() -> None:
-    """A likely mistake gets its own message."""
+def test_servers_argument_rejects_list() -> None:
     servers: Any = ["27000@lic1", "27000@lic2", "27000@lic3"]
     with pytest.raises(ConfigError, match="servers must be a str, not list"):
         find_servername(servers=servers)
 
 
-def test_an_empty_argument_is_an_error() -> None:
-    """N5, I4: servers= was given."""
+def test_empty_servers_argument_does_not_fall_back_to_environment() -> None:
     with pytest.raises(ServerNameError, match="argument servers=, column 1: SERVERNAME is empty"):
-        find_servername(servers="", environment=outside(environ={"PALCLIENT_SERVERNAME": "lic1"}))
+        find_servername(
+            servers="", environment=make_environment(environ={"PALCLIENT_SERVERNAME": "lic1"})
+        )
 
 
 class BytesPath:
-    """A path of bytes, as ``os.scandir`` gives them for a folder in bytes."""
+    """A path-like object that yields bytes, like the entries of ``os.scandir(b".")``."""
 
     def __fspath__(self) -> bytes:
         return b"a.ini"
 
 
 @pytest.mark.parametrize(
-    "path, words",
+    "path, label",
     [
         (5, "int"),
         (b"a.ini", "bytes"),
@@ -169,57 +170,50 @@ class BytesPath:
         (BytesPath(), "BytesPath"),
     ],
 )
-def test_an_argument_that_is_not_a_path_is_an_error(path: Any, words: str) -> None:
-    """api.md, Errors: no foreign exception leaves the SDK."""
+def test_invalid_ini_argument_raises_config_error(path: Any, label: str) -> None:
     with pytest.raises(
         ConfigError,
-        match=rf"^ini must be the path of an INI file, got {words}\.\nWrite ini=r\"C:\\ProgramData",
+        match=rf"^ini must be the path of an INI file, got {label}\.\nWrite ini=r\"C:\\ProgramData",
     ):
-        find_servername(ini=path, environment=outside())
+        find_servername(ini=path, environment=make_environment())
 
 
-def test_an_unreadable_path_is_named_once(tmp_path: Path) -> None:
-    """The trail adds nothing if only one place was searched."""
+def test_error_for_missing_ini_argument_shows_path_once(tmp_path: Path) -> None:
+    """The list of searched places is omitted if there is only one."""
     path = str(tmp_path / "none.ini")
     with pytest.raises(IniError) as caught:
-        find_servername(ini=path, environment=outside())
+        find_servername(ini=path, environment=make_environment())
     assert str(caught.value).count(path) == 1
-    with pytest.raises(
-        IniError, match="variable PALCLIENT_INI, file"
-    ) as caught:  # the message says where the file was named
-        find_servername(environment=outside(environ={"PALCLIENT_INI": path}))
+    with pytest.raises(IniError, match="variable PALCLIENT_INI, file") as caught:
+        find_servername(environment=make_environment(environ={"PALCLIENT_INI": path}))
 
 
-def test_a_named_file_must_exist_and_no_other_is_tried(tmp_path: Path) -> None:
-    """I4: first match wins; a file that was named is a match."""
-    ini(tmp_path, "lic1")
-    there = outside(
-        application=str(tmp_path), environ={"PALCLIENT_INI": str(tmp_path / "gone.ini")}
+def test_missing_explicit_ini_does_not_fall_back_to_search(tmp_path: Path) -> None:
+    write_ini(tmp_path, "lic1")
+    environment = make_environment(
+        application_dir=str(tmp_path), environ={"PALCLIENT_INI": str(tmp_path / "gone.ini")}
     )
     with pytest.raises(IniError, match="No such file") as caught:
-        find_servername(environment=there)
+        find_servername(environment=environment)
     assert caught.value.path == str(tmp_path / "gone.ini")
     assert isinstance(caught.value.__cause__, FileNotFoundError)
 
 
-def test_a_searched_file_that_cannot_be_read_is_an_error_with_the_trail(tmp_path: Path) -> None:
-    """I3, I4: an unreadable file is an error, not a reason to continue the search."""
+def test_unreadable_ini_stops_search_and_lists_searched_places(tmp_path: Path) -> None:
     (tmp_path / "palclient.ini").mkdir()
     with pytest.raises(IniError, match=r"a directory or a device(?s:.*)Searched, in this order"):
-        find_servername(environment=outside(application=str(tmp_path)))
+        find_servername(environment=make_environment(application_dir=str(tmp_path)))
 
 
-def test_a_searched_file_with_conflicting_values_is_an_error(tmp_path: Path) -> None:
-    """I2."""
+def test_conflicting_servernames_in_one_file_raise_ini_error(tmp_path: Path) -> None:
     (tmp_path / "palclient.ini").write_text("[a]\nSERVERNAME=27000@a\n[b]\nSERVERNAME=27000@b\n")
     with pytest.raises(IniError, match="different values"):
-        find_servername(environment=outside(application=str(tmp_path)))
+        find_servername(environment=make_environment(application_dir=str(tmp_path)))
 
 
-def test_no_servername_anywhere_is_an_error_that_lists_the_places() -> None:
-    """I4; api.md: what was tried, in which order, what to do next."""
+def test_missing_servername_error_lists_searched_places() -> None:
     with pytest.raises(ConfigError) as caught:
-        find_servername(environment=outside())
+        find_servername(environment=make_environment())
     assert not isinstance(caught.value, IniError)
     for part in (
         "PALCLIENT_SERVERNAME: not set",
@@ -230,38 +224,41 @@ def test_no_servername_anywhere_is_an_error_that_lists_the_places() -> None:
         assert part in str(caught.value)
 
 
-def test_a_change_of_the_file_is_noticed(tmp_path: Path) -> None:
-    """api.md: the INI is read again when its mtime or size changed."""
-    path = ini(tmp_path, "lic1")
+def test_config_is_outdated_after_ini_is_resized_touched_or_deleted(tmp_path: Path) -> None:
+    path = write_ini(tmp_path, "lic1")
 
-    def found() -> Config:
-        return find_servername(ini=path, environment=outside())
+    def load_config() -> Config:
+        return find_servername(ini=path, environment=make_environment())
 
-    config = found()
+    config = load_config()
     assert config.path == str(path)
     assert config.size_bytes == path.stat().st_size
     assert config.is_outdated() is False
-    ini(tmp_path, "longer")
+
+    write_ini(tmp_path, "longer")
     assert config.is_outdated()
-    config = found()
+
+    config = load_config()
     os.utime(path, ns=(0, 0))
     assert config.is_outdated()
+
     path.unlink()
     assert config.is_outdated()
 
 
-def test_warnings_of_the_file_come_along(tmp_path: Path) -> None:
-    """I1: later keys are warned about."""
-    path = ini(tmp_path, "lic1")
+def test_config_includes_warning_for_duplicate_servername(tmp_path: Path) -> None:
+    path = write_ini(tmp_path, "lic1")
+    # Doubling the two-line file repeats SERVERNAME on line 4.
     path.write_bytes(path.read_bytes() * 2)
     assert [
-        warning.line for warning in find_servername(ini=path, environment=outside()).warnings
+        warning.line
+        for warning in find_servername(ini=path, environment=make_environment()).warnings
     ] == [4]
 
 
-def test_settings_of_flexnet_are_reported_and_never_used() -> None:
-    """I5."""
-    there = outside(
+def test_flexnet_settings_are_reported_but_not_used() -> None:
+    """FLEXnet prefers ``*_LICENSE_FILE`` settings to the INI file. palclient only lists them."""
+    environment = make_environment(
         environ={
             "RISK_LICENSE_FILE": "27000@r",
             "LM_LICENSE_FILE": "27000@l",
@@ -272,43 +269,47 @@ def test_settings_of_flexnet_are_reported_and_never_used() -> None:
         registry=(("HKCU\\SOFTWARE\\FLEXlm License Manager\\LM_LICENSE_FILE", "27000@h"),),
     )
     assert [
-        (found.name, found.value, found.place) for found in find_outranking(environment=there)
+        (setting.name, setting.value, setting.place)
+        for setting in find_outranking(environment=environment)
     ] == [
         ("LM_LICENSE_FILE", "27000@l", "environment"),
         ("RISK_LICENSE_FILE", "27000@r", "environment"),
         ("HKCU\\SOFTWARE\\FLEXlm License Manager\\LM_LICENSE_FILE", "27000@h", "registry"),
     ]
     with pytest.raises(ConfigError):
-        find_servername(environment=there)
+        find_servername(environment=environment)
 
 
-def test_the_environment_is_read_only_when_needed() -> None:
-    """The common case is cheap."""
+def test_servers_argument_skips_directory_and_registry_lookups() -> None:
 
-    def never(*_: object) -> Any:
+    def fail_if_called(*_: object) -> Any:
         raise AssertionError
 
-    there = Environment(
-        environ={}, application_directory=never, config_directories=never, registry=never
+    environment = Environment(
+        environ={},
+        application_directory=fail_if_called,
+        config_directories=fail_if_called,
+        registry=fail_if_called,
     )
-    find_servername(servers="27000@lic1", environment=there)
+    find_servername(servers="27000@lic1", environment=environment)
 
 
-def test_platformdirs_and_the_hints_are_imported_only_when_needed(tmp_path: Path) -> None:
-    """Importing is cheap."""
+def test_ini_next_to_application_is_found_without_lazy_imports(tmp_path: Path) -> None:
+    """To keep start-up fast, platformdirs and the error hints are imported only when needed."""
     program = tmp_path / "program.py"
     program.write_text(
         "import sys\n"
         "from palclient.config import find_servername\n"
         "print(find_servername().source)\n"
-        "late = {'platformdirs', 'palclient.formats.servername_hints'}\n"
-        "print(sorted(late & {*sys.modules}))\n"
+        "lazy_modules = {'platformdirs', 'palclient.formats.servername_hints'}\n"
+        "print(sorted(lazy_modules & {*sys.modules}))\n"
     )
-    path = ini(tmp_path, "lic1")
+    path = write_ini(tmp_path, "lic1")
     environ = {
         name: value for name, value in os.environ.items() if not name.startswith("PALCLIENT_")
     }
     environ["PYTHONPATH"] = str(Path(__file__).parents[3])
+
     result = subprocess.run(
         [sys.executable, program],
         capture_output=True,
@@ -323,58 +324,60 @@ def test_platformdirs_and_the_hints_are_imported_only_when_needed(tmp_path: Path
     ]
 
 
-def test_the_real_folders_are_those_of_the_application(
+def test_frozen_application_directory_is_that_of_executable(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """I4: that of the executable if frozen, and those of platformdirs."""
-    real = get_environment()
+    environment = get_environment()
     monkeypatch.setattr(sys, "frozen", True, raising=False)
     monkeypatch.setattr(sys, "executable", str(tmp_path / "risk.exe"))
-    assert real.application_directory() == str(tmp_path.resolve())
-    folders = real.config_directories("risk-application")
-    assert folders[0][0] == "config directory of the user"
-    assert folders[1:]
-    assert all("risk-application" in folder for _, folder in folders)
+    assert environment.application_directory() == str(tmp_path.resolve())
+    directories = environment.config_directories("risk-application")
+    assert directories[0][0] == "config directory of the user"
+    assert directories[1:]
+    assert all("risk-application" in directory for _, directory in directories)
 
 
 @pytest.mark.parametrize(
-    "mode, executable, containing",
+    "mode, executable, containing_dir",
     [
         ("onefile", "unpacked/python", "programs"),
         ("standalone", "programs/python", "."),
         ("accelerated", "system/bin/python3", "programs"),
     ],
 )
-def test_an_ini_file_is_found_beside_a_program_that_nuitka_compiled(
+def test_application_directory_is_found_in_each_nuitka_mode(
     mode: str,
     executable: str,
-    containing: str,
+    containing_dir: str,
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
 ) -> None:
-    """I4: Nuitka 4.4 sets no ``sys.frozen``, but this, by its three modes."""
+    """Nuitka 4.4 sets ``__main__.__compiled__`` instead of ``sys.frozen``.
+
+    In each case the application is installed in ``programs``.
+    """
     compiled = SimpleNamespace(
         standalone=mode != "accelerated",
         onefile=mode == "onefile",
-        containing_dir=str(tmp_path / containing),
+        containing_dir=str(tmp_path / containing_dir),
     )
     main = sys.modules["__main__"]
     monkeypatch.setattr(main, "__compiled__", compiled, raising=False)
     monkeypatch.setattr(main, "__file__", str(tmp_path / "unpacked/program.py"), raising=False)
     monkeypatch.setattr(sys, "executable", str(tmp_path / executable))
+
     assert get_environment().application_directory() == str(tmp_path.resolve() / "programs")
     assert is_frozen() == (mode != "accelerated")
 
 
-def test_there_is_no_registry_off_windows(monkeypatch) -> None:
-    """I5."""
+def test_registry_is_empty_on_linux(monkeypatch) -> None:
     monkeypatch.setattr("palclient.platforms.registry.sys", SimpleNamespace(platform="linux"))
     assert get_environment().registry() == ()
 
 
-@pytest.mark.parametrize("named", [True, False])
+@pytest.mark.parametrize("via_variable", [True, False])
 @pytest.mark.parametrize(
-    "text, kind, found",
+    "text, error_type, message",
     [
         (
             "[A]\nSERVERNAME=a;b\n",
@@ -388,31 +391,36 @@ def test_there_is_no_registry_off_windows(monkeypatch) -> None:
         ),
     ],
 )
-def test_an_invalid_value_is_reported_with_the_trail(
-    tmp_path: Path, text: str, kind: type[ConfigError], found: str, *, named: bool
+def test_invalid_servername_error_has_location_and_searched_places(
+    tmp_path: Path, text: str, error_type: type[ConfigError], message: str, *, via_variable: bool
 ) -> None:
-    """I4: the error keeps its own attributes."""
     path = tmp_path / "palclient.ini"
     path.write_text(text, encoding="ascii")
-    there = outside(
-        environ={"PALCLIENT_INI": str(path)} if named else {}, application=str(tmp_path)
+    environment = make_environment(
+        environ={"PALCLIENT_INI": str(path)} if via_variable else {}, application_dir=str(tmp_path)
     )
-    with pytest.raises(kind) as caught:
-        find_servername(environment=there)
+
+    with pytest.raises(error_type) as caught:
+        find_servername(environment=environment)
+
     place = (
-        f"variable PALCLIENT_INI, file {path}" if named else f"directory of the application: {path}"
+        f"variable PALCLIENT_INI, file {path}"
+        if via_variable
+        else f"directory of the application: {path}"
     )
-    assert caught.value.advice.endswith(f"    {place}: {found}")
+    assert caught.value.advice.endswith(f"    {place}: {message}")
     assert (
         "Searched, in this order:\n    variable PALCLIENT_SERVERNAME: not set\n"
         in caught.value.advice
     )
     assert caught.value.path == str(path)
-    assert caught.value.line == int(found.split()[1].rstrip(","))
+
+    # The message starts with "line N,".
+    assert caught.value.line == int(message.split()[1].rstrip(","))
 
 
-def test_the_working_directory_is_no_config_directory(monkeypatch: pytest.MonkeyPatch) -> None:
-    """I4: the XDG specification ignores relative entries of XDG_CONFIG_DIRS.
+def test_relative_config_directories_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The XDG specification ignores relative entries of XDG_CONFIG_DIRS.
 
     Older versions of platformdirs return them; an empty one would be the working directory.
     """
@@ -423,6 +431,6 @@ def test_the_working_directory_is_no_config_directory(monkeypatch: pytest.Monkey
     assert sites == [site]
 
 
-def test_config_field_types_resolve_in_package() -> None:
-    """Config names the package as its module, which is where annotations are looked up."""
+def test_config_type_hints_can_be_resolved() -> None:
+    """``Config.__module__`` is set to the package, so that must export the annotated types."""
     assert get_type_hints(Config)["servername"].__name__ == "ServerName"

@@ -17,39 +17,44 @@ from palclient.formats.access_key import AccessKey
 from palclient.user_settings import save_override
 from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401 - a fixture
 
-PATHS = {
+# In search order.
+INI_PATHS = {
     "application": "application/palclient.ini",
     "user": "user/palclient/palclient.ini",
     "first site": "site/palclient/Palisade_NetworkClient.ini",
     "site": "site/palclient/palclient.ini",
 }
-ENTERED = ServerOverride(servername=parse_servername("1@entered"))
-each_location = pytest.mark.parametrize("location", ["application", "user", "first site"])
+USER_OVERRIDE = ServerOverride(servername=parse_servername("1@entered"))
+for_earlier_locations = pytest.mark.parametrize("location", ["application", "user", "first site"])
 
 
 @pytest.fixture
 def write_ini(tmp_path):
+    """Return a function that writes an INI file at a search location, such as "user" or "site"."""
+
     def write_ini(location, servername="", settings=""):
         content = f"[License]\nSERVERNAME={servername}\n{settings}"
-        return write_ini_file(tmp_path, content.encode(), PATHS[location])
+        return write_ini_file(tmp_path, content.encode(), INI_PATHS[location])
 
     return write_ini
 
 
 def make_settings(name):
+    """Return INI lines that set the CA file, proxy host and access key to ``name``."""
     return f"CAFILE={name}.pem\nPROXY=http://{name}:8080\nLICENSE_ACCESS_KEY={name}\n"
 
 
-def assert_settings(config, name):
+def assert_settings_from(config, name):
+    """Assert that the CA file, proxy host and access key are all called ``name``."""
     assert config.tls.wanted
     assert Path(config.tls.ca_file).stem == name
     assert f"{name}:8080" in str(config.proxy.choice)
     assert config.access_key == AccessKey(name, "test")
 
 
-@each_location
+@for_earlier_locations
 @pytest.mark.parametrize("value", ["", " \t", '""', "' '"])
-def test_search_continues_past_empty_value(write_ini, location, value):
+def test_search_continues_past_empty_servername(write_ini, location, value):
     empty_path = write_ini(location, value)
     write_ini("site", "1@site")
     config = find_servername()
@@ -61,15 +66,16 @@ def test_search_continues_past_empty_value(write_ini, location, value):
 @pytest.mark.parametrize(
     "value", ["1@a;1@b", ",,", "1@", "\n1@a", "\nSERVERNAME=1@a", "\n[Other]\nSERVERNAME=1@a"]
 )
-def test_mistyped_value_stops_search(write_ini, value):
+def test_invalid_servername_stops_search(write_ini, value):
     write_ini("application", value)
     write_ini("site", "1@site")
     with pytest.raises(ConfigError) as raised:
         find_servername()
+    # The reason would be "no-server" if the value had been treated as empty.
     assert raised.value.reason == ""
 
 
-def test_error_names_first_empty_value(write_ini):
+def test_error_names_first_file_if_all_servernames_are_empty(write_ini):
     path = write_ini("application")
     write_ini("site")
     with pytest.raises(ServerNameError) as raised:
@@ -79,7 +85,7 @@ def test_error_names_first_empty_value(write_ini):
 
 
 @pytest.mark.parametrize("is_argument", [True, False])
-def test_named_file_does_not_fall_through(write_ini, environ, is_argument):
+def test_empty_servername_in_explicit_ini_does_not_fall_back(write_ini, environ, is_argument):
     path = write_ini("application")
     write_ini("site", "1@site")
     environ["PALCLIENT_INI"] = "" if is_argument else str(path)
@@ -88,65 +94,72 @@ def test_named_file_does_not_fall_through(write_ini, environ, is_argument):
     assert raised.value.reason == "no-server"
 
 
-@each_location
+@for_earlier_locations
 @pytest.mark.parametrize(
-    "empty_tls, site_tls",
+    "empty_file_tls, site_tls",
     [("TLS=yes", ""), ("TLS=yes", "TLS=no"), ("CAFILE=ca.pem", "TLS=no"), ("TLS=no", "TLS=yes")],
 )
-def test_tls_stays_on_if_either_file_requires_it(write_ini, location, empty_tls, site_tls):
-    write_ini(location, "", empty_tls)
+def test_tls_stays_on_if_either_file_requires_it(write_ini, location, empty_file_tls, site_tls):
+    write_ini(location, "", empty_file_tls)
     write_ini("site", "1@site", site_tls)
     assert find_servername().tls.wanted
-    assert find_servername(servers=ENTERED).tls.wanted
+    assert find_servername(servers=USER_OVERRIDE).tls.wanted
     save_servername("1@entered")
     assert find_servername().tls.wanted
 
 
-@each_location
+@for_earlier_locations
 @pytest.mark.parametrize("has_site", [True, False])
-def test_settings_apply_to_entered_and_saved_server(write_ini, location, has_site):
+def test_settings_next_to_empty_servername_apply_to_user_server(write_ini, location, has_site):
+    """An installer presets TLS, a proxy and an access key, and lets the user enter the server."""
     write_ini(location, "", make_settings("installer"))
     if has_site:
         write_ini("site", "1@site", make_settings("site"))
-    assert_settings(find_servername(servers=ENTERED), "installer")
+
+    assert_settings_from(find_servername(servers=USER_OVERRIDE), "installer")
+
     save_servername("1@entered")
-    assert find_servername().servername == ENTERED.servername
-    assert_settings(find_servername(), "installer")
+    assert find_servername().servername == USER_OVERRIDE.servername
+    assert_settings_from(find_servername(), "installer")
 
 
-@each_location
-def test_blank_settings_do_not_hide_site_settings(write_ini, location):
+@for_earlier_locations
+def test_empty_settings_do_not_override_site_settings(write_ini, location):
     write_ini(location, "", "CAFILE=\nPROXY=\nLICENSE_ACCESS_KEY=\n")
     write_ini("site", "1@site", make_settings("site"))
-    assert_settings(find_servername(servers=ENTERED), "site")
+    assert_settings_from(find_servername(servers=USER_OVERRIDE), "site")
     save_servername("1@entered")
-    assert_settings(find_servername(), "site")
+    assert_settings_from(find_servername(), "site")
     assert str(find_site_config(find_servername()).servername) == "1@site"
 
 
 @pytest.mark.parametrize("encoding", ["cp1252", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("has_site", [True, False])
-def test_saving_fills_in_empty_value(write_ini, tmp_path, encoding, has_site):
+def test_save_fills_in_empty_servername_and_preserves_other_bytes(
+    write_ini, tmp_path, encoding, has_site
+):
     text = "; Büro\r\n[Net]\r\n servername = '{}'\r\n{}Color=grün"
     path = write_ini_file(tmp_path / "user", text.format("", "").encode(encoding))
     if has_site:
         write_ini("site", "1@site")
     save_servername("1@entered")
+    # If there is a site file, the user's file is marked as inheriting its settings.
     added_line = "LICENSE_SITE_SETTINGS=yes\r\n" if has_site else ""
     assert path.read_bytes() == text.format("1@entered", added_line).encode(encoding)
 
 
-def test_site_server_prefers_site_settings(write_ini):
+def test_site_server_uses_installer_settings_unless_site_has_own(write_ini):
     write_ini("application", "", make_settings("installer"))
     write_ini("site", "1@site")
     assert Path(find_servername().tls.ca_file).stem == "installer"
     assert "installer:8080" in str(find_servername().proxy.choice)
+
     write_ini("site", "1@site", make_settings("site"))
-    assert_settings(find_servername(), "site")
+    assert_settings_from(find_servername(), "site")
 
 
-@each_location
-def test_access_key_is_not_sent_to_site_server(write_ini, location):
+@for_earlier_locations
+def test_installer_access_key_is_not_used_for_site_server(write_ini, location):
     write_ini(location, "", make_settings("installer"))
     write_ini("site", "1@site")
     assert find_servername().access_key is None
@@ -155,20 +168,23 @@ def test_access_key_is_not_sent_to_site_server(write_ini, location):
 def test_emptied_user_file_still_inherits_site_settings(write_ini):
     write_ini("user", "", f"LICENSE_SITE_SETTINGS=yes\n{make_settings('user')}")
     write_ini("site", "1@site", make_settings("site"))
-    assert_settings(find_servername(servers=ENTERED), "site")
+    assert_settings_from(find_servername(servers=USER_OVERRIDE), "site")
     save_servername("1@entered")
-    assert_settings(find_servername(), "site")
+    assert_settings_from(find_servername(), "site")
 
 
-@each_location
+@for_earlier_locations
 def test_saved_access_key_overrides_installer_key(write_ini, location):
     write_ini(location, "", make_settings("installer"))
     key = AccessKey("entered", "test")
-    save_override(ServerOverride(servername=ENTERED.servername, access_key=key), APP, INI_NAMES)
+    save_override(
+        ServerOverride(servername=USER_OVERRIDE.servername, access_key=key), APP, INI_NAMES
+    )
     assert find_servername().access_key == key
 
 
 def test_misspelled_tls_next_to_empty_value_is_reported(write_ini):
+    # The setting is called TLS, not SSL.
     path = write_ini("application", "", "SSL=yes")
     write_ini("site", "1@site")
     [warning] = find_servername().ignored

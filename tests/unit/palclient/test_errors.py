@@ -1,4 +1,4 @@
-"""Errors: the class tree, pickling, codes."""
+"""The exception hierarchy, pickling and error codes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ PROBE = Probe(
     detail="no",
     answered=False,
 )
-EXAMPLES: list[PalError] = [
+EXAMPLE_ERRORS: list[PalError] = [
     PalError("What.", advice="Do.", code=-9),
     ConfigError("What.", path="a.ini", line=3, column=7, advice="Do.", code=-1),
     ServerNameError(
@@ -76,7 +76,7 @@ EXAMPLES: list[PalError] = [
     ClientClosed("What.", advice="Do."),
     errors.ActivationRefused("What."),
 ]
-TREE = {
+DOCUMENTED_BASES = {
     "PalError": "Exception",
     "ConfigError": "PalError ValueError",
     "ServerNameError": "ConfigError",
@@ -98,55 +98,53 @@ TREE = {
 }
 
 
-def test_the_tree_is_the_one_of_the_api_page() -> None:
-    """api, Errors: no foreign exception leaves the SDK, so there is no other root."""
-    found = {
-        name: kind
-        for name, kind in vars(errors).items()
-        if isinstance(kind, type) and issubclass(kind, BaseException)
+def test_exception_hierarchy_matches_documentation() -> None:
+    """Applications rely on ``except PalError`` and the other base classes in the API reference."""
+    error_types = {
+        name: error_type
+        for name, error_type in vars(errors).items()
+        if isinstance(error_type, type) and issubclass(error_type, BaseException)
     }
     assert {
-        name: " ".join(base.__name__ for base in kind.__bases__) for name, kind in found.items()
-    } == TREE
-    assert {type(example).__name__ for example in EXAMPLES} == set(TREE)
+        name: " ".join(base.__name__ for base in error_type.__bases__)
+        for name, error_type in error_types.items()
+    } == DOCUMENTED_BASES
+    assert {type(example).__name__ for example in EXAMPLE_ERRORS} == set(DOCUMENTED_BASES)
 
 
-@pytest.mark.parametrize("error", EXAMPLES, ids=lambda error: type(error).__name__)
+@pytest.mark.parametrize("error", EXAMPLE_ERRORS, ids=lambda error: type(error).__name__)
 @pytest.mark.parametrize("protocol", range(pickle.HIGHEST_PROTOCOL + 1))
-def test_an_error_pickles_and_keeps_its_attributes(error: PalError, protocol: int) -> None:
-    """api.md: every error pickles, for process pools and task queues."""
-    again = pickle.loads(pickle.dumps(error, protocol))  # noqa: S301  # our own bytes
-    assert type(again) is type(error)
-    assert str(again) == str(error)
-    assert again.args == error.args
-    assert vars(again) == vars(error)
-    assert again.code == error.code
-    assert again.retryable == error.retryable
-    assert again.advice == error.advice
-    assert again.message == "What."
+def test_pickling_preserves_error_attributes(error: PalError, protocol: int) -> None:
+    """Process pools and task queues pickle exceptions."""
+    restored = pickle.loads(pickle.dumps(error, protocol))  # noqa: S301  # our own bytes
+    assert type(restored) is type(error)
+    assert str(restored) == str(error)
+    assert restored.args == error.args
+    assert vars(restored) == vars(error)
+    assert restored.code == error.code
+    assert restored.retryable == error.retryable
+    assert restored.advice == error.advice
+    assert restored.message == "What."
 
 
-@pytest.mark.parametrize("error", EXAMPLES, ids=lambda error: type(error).__name__)
-def test_an_error_copies_and_keeps_its_notes(error: PalError) -> None:
-    """copy() uses the same method as pickling."""
+@pytest.mark.parametrize("error", EXAMPLE_ERRORS, ids=lambda error: type(error).__name__)
+def test_deepcopy_preserves_error_notes(error: PalError) -> None:
     error = copy.copy(error)
     error.add_note("seen on pc7")
-    again = copy.deepcopy(error)
-    assert again.__notes__ == ["seen on pc7"]
-    assert str(again) == str(error)
+    restored = copy.deepcopy(error)
+    assert restored.__notes__ == ["seen on pc7"]
+    assert str(restored) == str(error)
 
 
-def test_the_advice_is_on_its_own_line() -> None:
-    """Errors: ``str(error)`` is the message, and the advice below it."""
+def test_str_shows_advice_below_message() -> None:
     assert str(PalError("What.", advice="Do.")) == "What.\nDo."
     assert str(PalError("What.")) == "What."
 
 
-def test_codes_are_those_of_flexnet() -> None:
-    """Protocol, Problems, last table; a passed code replaces that of the class."""
+def test_error_codes_default_to_flexnet_numbers() -> None:
     assert [
-        kind.code
-        for kind in (
+        error_type.code
+        for error_type in (
             NoServerReachable,
             NoQuorum,
             CheckoutTimeout,
@@ -165,9 +163,8 @@ def test_codes_are_those_of_flexnet() -> None:
     assert ProtocolError("x", code=-83).code == -83
 
 
-def test_retryable_errors() -> None:
-    """api.md: ``retryable``."""
-    assert {type(example).__name__ for example in EXAMPLES if example.retryable} == {
+def test_only_transient_errors_are_retryable() -> None:
+    assert {type(example).__name__ for example in EXAMPLE_ERRORS if example.retryable} == {
         "SeatsTaken",
         "TriadUnavailable",
         "NoServerReachable",

@@ -10,27 +10,30 @@ from palclient import ConfigError, cli, read_license_file
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.file.signing import SignatureStatus, check_signature
 
-KEY = PublisherKey.generate()
+PUBLISHER_KEY = PublisherKey.generate()
 SERVER = Server(name="lic1", hostid="0A0027000001", port=27000, key="ab" * 32)
-CAM = Feature("CAM", seats=5)
+CAM_FEATURE = Feature("CAM", seats=5)
 
 
-def issue(**more):
-    usual = {"vendor": "acme", "servers": [SERVER], "features": [CAM]}
-    return issue_license(KEY, **usual | more)
+def make_license(**overrides):
+    defaults = {"vendor": "acme", "servers": [SERVER], "features": [CAM_FEATURE]}
+    return issue_license(PUBLISHER_KEY, **defaults | overrides)
 
 
-def signed_lines(content):
-    """Return the FEATURE lines, after checking all signatures."""
-    read = read_license_file(content)
-    assert read.errors == ()
-    for line in (*read.features, *read.packages):
-        assert check_signature(read, line, by=bytes.fromhex(KEY.public)) is SignatureStatus.VALID
-    return read.features
+def read_verified_features(content):
+    """Parse a license, assert that all its signatures are valid, and return its FEATURE lines."""
+    license_file = read_license_file(content)
+    assert license_file.errors == ()
+    for line in (*license_file.features, *license_file.packages):
+        assert (
+            check_signature(license_file, line, by=bytes.fromhex(PUBLISHER_KEY.public))
+            is SignatureStatus.VALID
+        )
+    return license_file.features
 
 
-def test_each_feature_has_its_own_terms():
-    module = Feature(
+def test_terms_are_written_per_feature():
+    add_on = Feature(
         "5AXIS",
         seats=2,
         version="3.1",
@@ -40,31 +43,33 @@ def test_each_feature_has_its_own_terms():
         dup_group="uh",
         vendor_string="Müller & Söhne # SIGN=1 \\",
     )
-    first, second = signed_lines(issue(features=[CAM, module]).encode())
+    first, second = read_verified_features(make_license(features=[CAM_FEATURE, add_on]).encode())
+
     assert first.kind == "FEATURE"
     assert first.count == 5
     assert first.expiry is None
     assert second.version == "3.1"
     assert second.expiry == date(2090, 12, 31)
     terms = map(second.attribute, ("START", "BORROW", "DUP_GROUP", "VENDOR_STRING"))
-    assert list(terms) == ["01-jan-2090", "72", "UH", module.vendor_string]
+    assert list(terms) == ["01-jan-2090", "72", "UH", add_on.vendor_string]
 
 
-def test_two_equal_orders_differ():
-    [one], [other] = (signed_lines(issue(add=True).encode()) for _ in range(2))
-    assert one.kind == "INCREMENT"
-    assert one.sign != other.sign
+def test_identical_add_on_orders_get_different_signatures():
+    """Otherwise a server would ignore the second order as a duplicate."""
+    [first], [second] = (read_verified_features(make_license(add=True).encode()) for _ in range(2))
+    assert first.kind == "INCREMENT"
+    assert first.sign != second.sign
 
 
-def test_a_key_is_saved_once_and_never_shown(tmp_path):
-    KEY.save(tmp_path / "key.pem")
-    assert repr(PublisherKey.load(tmp_path / "key.pem")) == f"<PublisherKey {KEY.public}>"
+def test_saved_key_loads_and_repr_shows_only_public_key(tmp_path):
+    PUBLISHER_KEY.save(tmp_path / "key.pem")
+    assert repr(PublisherKey.load(tmp_path / "key.pem")) == f"<PublisherKey {PUBLISHER_KEY.public}>"
     with pytest.raises(ConfigError, match="cannot be written"):
         PublisherKey.generate().save(tmp_path / "key.pem")
 
 
 @pytest.mark.parametrize(
-    "members",
+    "invalid_fields",
     [
         {"name": "A B"},
         {"name": "A\nFEATURE B"},
@@ -84,19 +89,19 @@ def test_a_key_is_saved_once_and_never_shown(tmp_path):
     ],
     ids=str,
 )
-def test_an_invalid_feature_is_refused(members):
+def test_feature_rejects_invalid_fields(invalid_fields):
     with pytest.raises(ConfigError):
-        Feature(**{"name": "CAM", "seats": 1} | members)
+        Feature(**{"name": "CAM", "seats": 1} | invalid_fields)
 
 
 @pytest.mark.parametrize(
-    "arguments, words",
+    "arguments, message",
     [
         ({"features": []}, "at least one Feature"),
         ({"servers": []}, "at least one Server"),
         ({"servers": [SERVER, SERVER]}, "2 SERVER lines"),
         ({"servers": [SERVER] * 3}, "listed twice"),
-        ({"features": [CAM, Feature("CAM", seats=2)]}, "CAM has no effect"),
+        ({"features": [CAM_FEATURE, Feature("CAM", seats=2)]}, "CAM has no effect"),
         ({"features": [Feature("CAM")]}, "must specify seats"),
         ({"features": [Feature("CAM", seats=1, trial_days=9)]}, "without servers"),
         (
@@ -111,25 +116,26 @@ def test_an_invalid_feature_is_refused(members):
         ({"servers": None, "features": [Feature("CAM")], "hostid": "USER=ann"}, "unsupported"),
     ],
 )
-def test_a_license_that_would_not_work_is_refused(arguments, words):
-    with pytest.raises(ConfigError, match=words):
-        issue(**arguments)
+def test_issue_license_rejects_invalid_arguments(arguments, message):
+    with pytest.raises(ConfigError, match=message):
+        make_license(**arguments)
 
 
 @pytest.mark.parametrize(
     "hostid",
     ["ANY", "any", "DEMO", "", " ", None, 7, "INTERNET=10.*.*.*", "0A 0B", "0A,0B", "0A\n", '"0A"'],
 )
-def test_a_customer_gets_a_license_for_one_machine_only(hostid):
+def test_hostid_must_identify_exactly_one_machine(hostid):
+    """Customers supply the host ID, and a value such as ANY would license every machine."""
     request = json.loads(SERVER.as_request()) | {"hostid": hostid}
     with pytest.raises(ConfigError, match="one machine"):
         Server.from_request(json.dumps(request).encode())
     with pytest.raises(ConfigError):
-        issue(servers=None, hostid=hostid, features=[Feature("CAM")])
+        make_license(servers=None, hostid=hostid, features=[Feature("CAM")])
 
 
 @pytest.mark.parametrize(
-    "change, words",
+    "change, message",
     [
         ({"name": "lic1 ANY 27000\nSERVER lic2"}, "name must be"),
         ({"name": "a,b"}, "name must be"),
@@ -140,59 +146,67 @@ def test_a_customer_gets_a_license_for_one_machine_only(hostid):
         ({"palserver_request": None}, "not a request"),
     ],
 )
-def test_a_changed_request_is_refused(change, words):
-    with pytest.raises(ConfigError, match=words):
+def test_license_request_with_invalid_field_is_rejected(change, message):
+    with pytest.raises(ConfigError, match=message):
         Server.from_request(json.dumps(json.loads(SERVER.as_request()) | change).encode())
 
 
-@pytest.mark.parametrize("codec", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_request_survives_a_windows_editor(codec):
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_license_request_accepts_crlf_and_windows_encodings(encoding):
     text = SERVER.as_request().decode().replace("\n", "\r\n")
-    assert Server.from_request(text.encode(codec)) == SERVER
+    assert Server.from_request(text.encode(encoding)) == SERVER
 
 
-@pytest.mark.parametrize("codec", ["utf-8", "cp1252"])
-def test_a_request_survives_the_body_of_a_mail(codec):
+@pytest.mark.parametrize("encoding", ["utf-8", "cp1252"])
+def test_license_request_accepts_no_break_spaces_from_email(encoding):
     text = SERVER.as_request().decode().replace("  ", "\N{NO-BREAK SPACE} ")
-    assert Server.from_request(text.encode(codec)) == SERVER
+    assert Server.from_request(text.encode(encoding)) == SERVER
 
 
 @pytest.fixture
-def office(tmp_path, monkeypatch):
+def workdir(tmp_path, monkeypatch):
+    """Change to a directory that contains a publisher key and a customer's license request."""
     monkeypatch.chdir(tmp_path)
-    KEY.save("key.pem")
+    PUBLISHER_KEY.save("key.pem")
     (tmp_path / "request.json").write_bytes(SERVER.as_request())
     return tmp_path
 
 
-NEW = "license new out.dat --request request.json --feature CAM=5"
+LICENSE_NEW_COMMAND = "license new out.dat --request request.json --feature CAM=5"
 
 
-def test_a_failed_license_leaves_no_new_key_that_the_next_try_would_take(office, capsys):
-    (office / "out.dat").write_text("the first order")
-    assert cli.main(f"{NEW} --key key.pem".split()) == 2
-    assert cli.main(f"{NEW} --key typo.pem".split()) == 2
-    assert [each.name for each in office.glob("*.pem")] == ["key.pem"]
+def test_failed_license_new_leaves_no_generated_key(workdir, capsys):
+    """The command generates a missing key file. A retry would silently sign with that wrong key."""
+    # Both commands fail because the output file exists.
+    (workdir / "out.dat").write_text("the first order")
+    assert cli.main(f"{LICENSE_NEW_COMMAND} --key key.pem".split()) == 2
+    assert cli.main(f"{LICENSE_NEW_COMMAND} --key typo.pem".split()) == 2
+    assert [path.name for path in workdir.glob("*.pem")] == ["key.pem"]
     assert "a new key was created" not in capsys.readouterr().err
 
 
-@pytest.mark.usefixtures("office")
-def test_a_missing_folder_is_not_taken_for_an_existing_file(capsys):
-    assert cli.main(f"{NEW} --key key.pem".replace("out.dat", "orders/out.dat").split()) == 2
+@pytest.mark.usefixtures("workdir")
+def test_license_new_reports_missing_output_directory(capsys):
+    assert (
+        cli.main(
+            f"{LICENSE_NEW_COMMAND} --key key.pem".replace("out.dat", "orders/out.dat").split()
+        )
+        == 2
+    )
     assert "existing, writable directory" in capsys.readouterr().err
 
 
-def test_license_new_takes_a_request_and_adds(office, capsys):
-    assert cli.main(f"{NEW} --add --key key.pem".split()) == 0
+def test_license_new_add_writes_increment_line_for_requesting_server(workdir, capsys):
+    assert cli.main(f"{LICENSE_NEW_COMMAND} --add --key key.pem".split()) == 0
     assert capsys.readouterr().err == "CAM 1.0: 5 seats added, permanent\n"
-    [line] = signed_lines(office / "out.dat")
+    [line] = read_verified_features(workdir / "out.dat")
     assert line.kind == "INCREMENT"
     assert bool(line.attribute("SN")) is True
     assert read_license_file("out.dat").servers[0].key == SERVER.key
 
 
 @pytest.mark.parametrize(
-    "flags, words",
+    "flags, message",
     [
         ("", "without --key"),
         ("--key key.pem --expires 2090-01-01 --expires 2091-01-01", "last value (2091-01-01)"),
@@ -200,16 +214,16 @@ def test_license_new_takes_a_request_and_adds(office, capsys):
         ("--key key.pem --feature CAM=2", "CAM has no effect"),
     ],
 )
-def test_license_new_warns_of_a_probable_mistake(office, capsys, flags, words):
-    assert cli.main(f"{NEW} {flags}".split()) == 0
-    assert words in capsys.readouterr().err
-    assert (office / "out.dat").exists()
+def test_license_new_warns_about_suspicious_flags(workdir, capsys, flags, message):
+    assert cli.main(f"{LICENSE_NEW_COMMAND} {flags}".split()) == 0
+    assert message in capsys.readouterr().err
+    assert (workdir / "out.dat").exists()
 
 
-def test_license_new_refuses_more_seats_than_a_server_takes(office, capsys):
-    assert cli.main(f"{NEW} --feature BIG=99999999 --key new.pem".split()) == 2
+def test_license_new_rejects_seat_count_above_limit(workdir, capsys):
+    assert cli.main(f"{LICENSE_NEW_COMMAND} --feature BIG=99999999 --key new.pem".split()) == 2
     assert "10,000,000" in capsys.readouterr().err
-    assert sorted(each.name for each in office.iterdir()) == ["key.pem", "request.json"]
+    assert sorted(path.name for path in workdir.iterdir()) == ["key.pem", "request.json"]
 
 
 TEMPLATE = """\
@@ -227,73 +241,82 @@ FEATURE C acme 1.0 permanent 1 \\
 """
 
 
-@pytest.mark.parametrize("end", ["\n", "\r\n"])
-def test_license_sign_signs_each_line_and_can_sign_again(office, end):
-    (office / "template").write_bytes(TEMPLATE.replace("\n", end).encode())
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+def test_license_sign_preserves_template_and_is_idempotent(workdir, newline):
+    (workdir / "template").write_bytes(TEMPLATE.replace("\n", newline).encode())
     assert cli.main("license sign template once --key key.pem".split()) == 0
     assert cli.main("license sign once twice --key key.pem".split()) == 0
-    suite, _ = signed_lines(office / "once")
+
+    # The template has a comment, and a NOTICE value that looks like a signature.
+    suite, _ = read_verified_features(workdir / "once")
     assert suite.attribute("NOTICE") == "not a SIGN="
     assert suite.attribute("SORT") == "3"
-    assert "\n\n# The suite\n" in (office / "once").read_text()
-    assert (office / "twice").read_text() == (office / "once").read_text()
+    assert "\n\n# The suite\n" in (workdir / "once").read_text()
+    assert (workdir / "twice").read_text() == (workdir / "once").read_text()
 
 
 @pytest.mark.parametrize(
     "template, key", [(TEMPLATE, "typo.pem"), (TEMPLATE.replace("permanent", "never"), "key.pem")]
 )
-def test_license_sign_writes_nothing_after_a_slip(office, template, key):
-    (office / "template").write_text(template)
+def test_license_sign_writes_nothing_for_bad_key_or_template(workdir, template, key):
+    (workdir / "template").write_text(template)
     assert cli.main(f"license sign template out --key {key}".split()) == 2
-    assert {each.name for each in office.iterdir()} == {"key.pem", "request.json", "template"}
+    assert {path.name for path in workdir.iterdir()} == {"key.pem", "request.json", "template"}
 
 
-def test_only_signed_keywords_count():
-    text = issue(servers=None, add=True, features=[Feature("CAM", trial_days=14)])
-    [honest] = signed_lines(text.encode())
-    [line] = signed_lines(text.replace(" HOSTID", " trial_days=9999 sn=1 HOSTID").encode())
-    assert line.attribute("TRIAL_DAYS") == "14"
-    assert line.attribute("SN") == honest.attribute("SN")
+def test_injected_lowercase_attributes_do_not_override_signed_ones():
+    """Signatures do not cover lowercase attributes, so anyone could add them to extend a trial."""
+    text = make_license(servers=None, add=True, features=[Feature("CAM", trial_days=14)])
+    [original] = read_verified_features(text.encode())
+    [tampered] = read_verified_features(
+        text.replace(" HOSTID", " trial_days=9999 sn=1 HOSTID").encode()
+    )
+    assert tampered.attribute("TRIAL_DAYS") == "14"
+    assert tampered.attribute("SN") == original.attribute("SN")
 
 
-def test_issued_lines_have_their_day_and_a_template_gets_none(office):
+def test_new_licenses_have_today_as_issue_date(workdir):
     before = datetime.now(UTC).date()
-    assert cli.main(f"{NEW} --key key.pem".split()) == 0
-    trial = issue(servers=None, features=[Feature("CAM", trial_days=9, starts=date(2090, 1, 1))])
-    for source in (issue().encode(), trial.encode(), office / "out.dat"):
-        assert before <= signed_lines(source)[0].issued <= datetime.now(UTC).date()
-    (office / "template").write_text(TEMPLATE)
+    assert cli.main(f"{LICENSE_NEW_COMMAND} --key key.pem".split()) == 0
+    trial = make_license(
+        servers=None, features=[Feature("CAM", trial_days=9, starts=date(2090, 1, 1))]
+    )
+    for source in (make_license().encode(), trial.encode(), workdir / "out.dat"):
+        assert before <= read_verified_features(source)[0].issued <= datetime.now(UTC).date()
+    (workdir / "template").write_text(TEMPLATE)
     assert cli.main("license sign template signed --key key.pem".split()) == 0
-    assert "ISSUED" not in (office / "signed").read_text()
+    assert "ISSUED" not in (workdir / "signed").read_text()
 
 
-def test_an_order_that_starts_later_is_dated_by_its_start(office):
-    """Otherwise a SUPERSEDE line of the time in between would void it."""
-    assert cli.main(f"{NEW} --key key.pem --starts 2090-01-01".split()) == 0
-    [line] = signed_lines(office / "out.dat")
+def test_future_license_uses_start_date_as_issue_date(workdir):
+    """Otherwise a SUPERSEDE line issued before the start date would cancel the license."""
+    assert cli.main(f"{LICENSE_NEW_COMMAND} --key key.pem --starts 2090-01-01".split()) == 0
+    [line] = read_verified_features(workdir / "out.dat")
     assert line.attribute("START") == "01-jan-2090"
     assert line.issued == date(2090, 1, 1)
 
 
-def test_license_new_refuses_an_end_before_the_start(office, capsys):
+def test_license_new_rejects_expiry_before_start(workdir, capsys):
     with pytest.raises(SystemExit):
-        cli.main(f"{NEW} --key key.pem --starts 2090-01-02 --expires 2090-01-01".split())
+        cli.main(
+            f"{LICENSE_NEW_COMMAND} --key key.pem --starts 2090-01-02 --expires 2090-01-01".split()
+        )
     assert "before --starts" in capsys.readouterr().err
-    assert not (office / "out.dat").exists()
+    assert not (workdir / "out.dat").exists()
 
 
 @pytest.mark.parametrize("terms", [{"trial_id": "a"}, {"trial_id": "a SN=1", "trial_days": 9}])
-def test_a_trial_id_is_one_word_and_needs_trial_days(terms):
+def test_trial_id_must_be_one_word_and_requires_trial_days(terms):
     with pytest.raises(ConfigError, match="trial_id"):
         Feature("CAM", **terms)
 
 
-def test_a_key_is_read_from_its_text_and_no_error_shows_it(office):
-    pem = (office / "key.pem").read_text()
+def test_from_pem_accepts_reencoded_or_single_line_key(workdir):
+    pem = (workdir / "key.pem").read_text()
     secret = pem.splitlines()[1]
     for text in (pem, pem.encode("utf-16"), pem.replace("\n", "\\n"), pem.replace("\n", " ")):
-        assert PublisherKey.from_pem(text).public == KEY.public
-    for read, text, words in (
+        assert PublisherKey.from_pem(text).public == PUBLISHER_KEY.public
+    for load_key, text, message in (
         (PublisherKey.load, pem, "from_pem"),
         (PublisherKey.load, pem.encode(), "from_pem"),
         (PublisherKey.load, secret, "from_pem"),
@@ -302,31 +325,32 @@ def test_a_key_is_read_from_its_text_and_no_error_shows_it(office):
         (PublisherKey.from_pem, "", "PEM or DER key"),
         (PublisherKey.from_pem, None, "str or bytes"),
     ):
-        with pytest.raises(ConfigError, match=words) as caught:
-            read(text)
-        shown = [*traceback.format_exception(caught.value), str(vars(caught.value))]
-        assert secret[-30:] not in "".join(shown)
+        with pytest.raises(ConfigError, match=message) as caught:
+            load_key(text)
+        error_texts = [*traceback.format_exception(caught.value), str(vars(caught.value))]
+        assert secret[-30:] not in "".join(error_texts)
 
 
 @pytest.mark.parametrize(
     "hostid", ["INTERNET=127.0.0.1", "internet=::1", "HOSTNAME=localhost", "005056c00008"]
 )
-def test_a_host_id_of_every_machine_is_signed_with_a_warning(office, capsys, hostid):
+def test_non_unique_hostid_in_request_is_accepted_with_warning(workdir, capsys, hostid):
     request = json.dumps(json.loads(SERVER.as_request()) | {"hostid": hostid})
     with pytest.warns(UserWarning, match="many machines"):
         assert Server.from_request(request.encode()).hostid == hostid
-    (office / "request.json").write_text(request)
-    assert cli.main(f"{NEW} --key key.pem".split()) == 0
+
+    (workdir / "request.json").write_text(request)
+    assert cli.main(f"{LICENSE_NEW_COMMAND} --key key.pem".split()) == 0
     assert capsys.readouterr().err.count("many machines") == 1
 
 
-def test_a_local_license_for_every_machine_is_signed_with_a_warning():
+def test_node_locked_license_for_localhost_warns_at_call_site():
     with pytest.warns(UserWarning, match="many machines") as caught:
-        issue(servers=None, hostid="HOSTNAME=localhost", features=[Feature("CAM")])
+        make_license(servers=None, hostid="HOSTNAME=localhost", features=[Feature("CAM")])
     assert caught[0].filename == __file__
 
 
-def test_an_endless_host_id_is_refused():
+def test_oversized_hostid_is_rejected_with_short_message():
     request = json.loads(SERVER.as_request()) | {"hostid": "7" * 900_000}
     with pytest.raises(ConfigError, match="too long") as caught:
         Server.from_request(json.dumps(request).encode())

@@ -7,19 +7,24 @@ import pytest
 from palclient import Client, ConfigError, checkout, install_license
 from palclient.issuing import PublisherKey
 
-KEY = PublisherKey.generate()
+PUBLISHER_KEY = PublisherKey.generate()
 
 
-@pytest.mark.parametrize("keys", [KEY, [KEY], KEY._pair.private.public_key(), 5])
-@pytest.mark.parametrize("call", [partial(checkout, "CAM"), partial(install_license, ""), Client])
-def test_a_key_object_is_no_list_of_public_keys(tmp_path, call, keys):
+@pytest.mark.parametrize(
+    "invalid_keys", [PUBLISHER_KEY, [PUBLISHER_KEY], PUBLISHER_KEY._pair.private.public_key(), 5]
+)
+@pytest.mark.parametrize(
+    "api_function", [partial(checkout, "CAM"), partial(install_license, ""), Client]
+)
+def test_wrong_publisher_keys_type_raises_with_usage_example(tmp_path, api_function, invalid_keys):
     with pytest.raises(ConfigError, match=r"publisher_keys=\[key\.public\]"):
-        call(license_file=tmp_path / "a.lic", publisher_keys=keys)
+        api_function(license_file=tmp_path / "a.lic", publisher_keys=invalid_keys)
 
 
-def test_a_key_is_not_made_of_a_text_and_the_text_is_not_shown(tmp_path):
-    KEY.save(path := tmp_path / "key.pem")
-    for given in (path, path.read_text(), path.read_bytes(), KEY.public):
+def test_key_constructor_rejects_path_or_text_without_leaking_key(tmp_path):
+    PUBLISHER_KEY.save(path := tmp_path / "key.pem")
+    for argument in (path, path.read_text(), path.read_bytes(), PUBLISHER_KEY.public):
         with pytest.raises(ConfigError, match=r"load\(path\).*from_pem\(text\)") as caught:
-            PublisherKey(given)
+            PublisherKey(argument)
+        # Every PEM-encoded Ed25519 private key starts with these characters.
         assert "MC4CAQ" not in str(caught.value)

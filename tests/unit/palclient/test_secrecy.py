@@ -1,4 +1,4 @@
-"""No message shows a private key or an access key, wherever it was put."""
+"""Output, logs and errors redact private keys and access keys, wherever they were pasted."""
 
 import json
 import logging
@@ -26,16 +26,23 @@ from palserver.model.requests import Checkout
 from tests.support.simulated.server import SimulatedServer
 from tests.support.systems import IS_WINDOWS
 
-BODY = "MC4CAQAwBQYDK2VwBCIEIAAAAAAAAAAAAAAAAthisisnotarealkeyAAAAAAAAAA"
-PEM = f"-----BEGIN PRIVATE KEY-----\n{BODY}\n-----END PRIVATE KEY-----\n"
-HEX, BASE64, PHRASE = "5d1e" * 8, "r8Wq2Zt5Yc1Vb7Nx4Mk9Lp3Hj6Gf0DsA", "the-design-office-key"
+PRIVATE_KEY_BODY = "MC4CAQAwBQYDK2VwBCIEIAAAAAAAAAAAAAAAAthisisnotarealkeyAAAAAAAAAA"
+PRIVATE_KEY_PEM = f"-----BEGIN PRIVATE KEY-----\n{PRIVATE_KEY_BODY}\n-----END PRIVATE KEY-----\n"
+HEX_KEY = "5d1e" * 8
+BASE64_KEY = "r8Wq2Zt5Yc1Vb7Nx4Mk9Lp3Hj6Gf0DsA"
+MEMORABLE_KEY = "the-design-office-key"
 # Each secret, and a part of it that must not appear.
-SECRETS = {"PEM": (PEM, "notarealkey"), "hex": (HEX, HEX[:12]), "Base64": (BASE64, "vb7nx4mk")}
+SECRETS = {
+    "PEM": (PRIVATE_KEY_PEM, "notarealkey"),
+    "hex": (HEX_KEY, HEX_KEY[:12]),
+    "Base64": (BASE64_KEY, "vb7nx4mk"),
+}
 LICENSE = "SERVER 127.0.0.1 ANY 27000\nVENDOR acme\nFEATURE A acme 1.0 permanent 1 SIGN=1\n"
 
 
 @pytest.fixture(autouse=True)
-def _folder(tmp_path, monkeypatch):
+def _isolate_redaction_state(tmp_path, monkeypatch):
+    """Run each test in a directory with a license file, with no keys or safe names registered."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(secrecy, "_registered_keys", ())
     monkeypatch.setattr(secrecy, "_safe_names", OrderedDict())
@@ -44,11 +51,12 @@ def _folder(tmp_path, monkeypatch):
 
 @pytest.fixture(params=SECRETS)
 def secret(request):
+    """Return a sample key in each format: PEM, hexadecimal and Base64."""
     return SECRETS[request.param]
 
 
 @pytest.mark.parametrize(
-    "call",
+    "api_function",
     [
         PublisherKey.load,
         Server.from_request,
@@ -60,9 +68,9 @@ def secret(request):
         lambda text: palclient.find_servername(ini=text),
     ],
 )
-def test_no_traceback_has_a_key(call, secret):
+def test_traceback_redacts_key_passed_as_wrong_argument(api_function, secret):
     with pytest.raises(palclient.ConfigError) as raised:
-        call(secret[0])
+        api_function(secret[0])
     assert secret[1] not in "".join(traceback.format_exception(raised.value)).lower()
 
 
@@ -82,31 +90,33 @@ def test_no_traceback_has_a_key(call, secret):
         (server_cli.main, "service --state-dir . --license a.lic --access-keys={}"),
     ],
 )
-def test_no_command_prints_a_key(main, command, secret, capsys):
-    text, part = secret
+def test_commands_redact_key_in_flag_or_input_file(main, command, secret, capsys):
+    text, fragment = secret
     Path("in.lic").write_text(f"{LICENSE}{text}\n")
     Path("in.ini").write_text(f"[License]\nSERVERNAME=27000@old {text.strip()[:32]}\n{text}\n")
+
     try:
         main([word.format(text) for word in command.split()])
-    except SystemExit as end:
-        assert end.code == 2  # noqa: PT017 - only some of the commands end so
-    printed = "".join(capsys.readouterr())
-    assert printed
-    assert part not in printed.lower()
+    except SystemExit as exit_error:
+        assert exit_error.code == 2  # noqa: PT017 - only some commands raise SystemExit
+
+    output = "".join(capsys.readouterr())
+    assert output
+    assert fragment not in output.lower()
 
 
 @pytest.fixture
-def _no_names(monkeypatch):
-    """A key that is taken for a host must not reach a name server, nor anything else."""
+def _block_dns(monkeypatch):
+    """Fail all DNS lookups, so that a key mistaken for a host name never leaves the process."""
 
-    def refuse(host, *_, **__):
+    def failing_getaddrinfo(host, *_, **__):
         raise socket.gaierror(socket.EAI_NONAME, f"{host!r} is unknown")
 
-    monkeypatch.setattr(socket, "getaddrinfo", refuse)
+    monkeypatch.setattr(socket, "getaddrinfo", failing_getaddrinfo)
 
 
-@pytest.mark.usefixtures("_no_names")
-@pytest.mark.parametrize("key", [HEX, BODY], ids=["access key", "private key"])
+@pytest.mark.usefixtures("_block_dns")
+@pytest.mark.parametrize("key", [HEX_KEY, PRIVATE_KEY_BODY], ids=["access key", "private key"])
 @pytest.mark.parametrize(
     "line",
     [
@@ -129,221 +139,245 @@ def _no_names(monkeypatch):
         "doctor --json",
     ],
 )
-def test_no_report_shows_a_key_from_a_wrong_line_of_the_ini_file(command, line, key, capsys):
+def test_reports_redact_key_in_wrong_ini_setting(command, line, key, capsys):
     Path("in.ini").write_text(f"[License]\n{line.format(key)}\n")
     cli.main([*command.split(), "--ini", "in.ini"])
-    shown = "".join(capsys.readouterr())
+    output = "".join(capsys.readouterr())
     if "--bundle" in command:
         with zipfile.ZipFile("b.zip") as bundle:
-            shown += "".join(bundle.read(name).decode() for name in bundle.namelist())
-    assert shown
-    assert key[-28:-8].lower() not in shown.lower()
+            output += "".join(bundle.read(name).decode() for name in bundle.namelist())
+    assert output
+    assert key[-28:-8].lower() not in output.lower()
 
 
-@pytest.mark.usefixtures("_no_names")
+@pytest.mark.usefixtures("_block_dns")
 @pytest.mark.parametrize("command", ["config", "config --json", "status", "status --json"])
-def test_no_report_shows_a_key_from_a_variable_of_flexnet(command, capsys, monkeypatch):
-    monkeypatch.setenv("LM_LICENSE_FILE", HEX)
+def test_reports_redact_key_in_lm_license_file_variable(command, capsys, monkeypatch):
+    monkeypatch.setenv("LM_LICENSE_FILE", HEX_KEY)
     cli.main([*command.split(), "--servers", "27000@lic1.invalid"])
-    shown = "".join(capsys.readouterr())
-    assert "LM_LICENSE_FILE" in shown
-    assert HEX not in shown
+    output = "".join(capsys.readouterr())
+    assert "LM_LICENSE_FILE" in output
+    assert HEX_KEY not in output
 
 
-def test_no_report_shows_a_key_among_the_places_that_were_searched(capsys):
+def test_config_command_redacts_key_in_searched_paths(capsys):
     Path("in.ini").write_text("[License]\nSERVERNAME=27000@lic1.invalid\n")
-    assert cli.main(["config", "--program-dir=.", f"--ini-name={BODY}", "--ini-name=in.ini"]) == 0
-    shown = capsys.readouterr().out
-    assert "***: no such file" in shown
-    assert BODY not in shown
+    assert (
+        cli.main(
+            ["config", "--program-dir=.", f"--ini-name={PRIVATE_KEY_BODY}", "--ini-name=in.ini"]
+        )
+        == 0
+    )
+    output = capsys.readouterr().out
+    assert "***: no such file" in output
+    assert PRIVATE_KEY_BODY not in output
 
 
-def test_no_report_shows_a_key_from_an_error_of_the_system(capsys):
-    print_error_json(OSError(f"cannot use {HEX}"))
+def test_json_error_redacts_key_in_oserror(capsys):
+    print_error_json(OSError(f"cannot use {HEX_KEY}"))
     assert '"cannot use ***"' in capsys.readouterr().out
 
 
-def test_no_traceback_has_a_key_among_the_places_that_were_searched(secret, monkeypatch):
+def test_traceback_redacts_key_in_searched_paths(secret, monkeypatch):
     monkeypatch.setenv("PALCLIENT_INI", secret[0])
     with pytest.raises(palclient.ConfigError, match="Searched, in this order") as raised:
         palclient.find_servername()
     assert secret[1] not in "".join(traceback.format_exception(raised.value)).lower()
 
 
-@pytest.mark.parametrize("key", [HEX, BODY], ids=["access key", "private key"])
+@pytest.mark.parametrize("key", [HEX_KEY, PRIVATE_KEY_BODY], ids=["access key", "private key"])
 @pytest.mark.parametrize("flags", ["", "--json", "--from-host other", "--from-host other --json"])
-def test_a_dry_run_shows_no_key_from_behind_the_old_servers(flags, key, capsys):
+def test_redirect_dry_run_redacts_key_in_old_servername(flags, key, capsys):
     Path("in.ini").write_text(f"[License]\nSERVERNAME=27000@old ; {key}\n")
     cli.main(["redirect", "in.ini", "--to", "27000@new", "--dry-run", *flags.split()])
-    shown = "".join(capsys.readouterr())
-    assert "'27000@old ; ***'" in shown
-    assert key not in shown
+    output = "".join(capsys.readouterr())
+    assert "'27000@old ; ***'" in output
+    assert key not in output
 
 
 @pytest.mark.parametrize("value", ["{}", "27000@old;{}"])
-def test_the_reason_for_skipping_a_registry_value_has_no_key(value):
-    request = ServerNameEditOptions(
+def test_registry_redirect_redacts_key_in_skip_reason(value):
+    """The value is skipped because it does not match ``from_hosts``, and the reason quotes it."""
+    options = ServerNameEditOptions(
         to=palclient.parse_servername("27000@new"), from_hosts=("other",)
     )
-    assert "***" in plan_value_change("value", "value", value.format(HEX), request).reason
+    assert "***" in plan_value_change("value", "value", value.format(HEX_KEY), options).reason
 
 
 @pytest.mark.parametrize("flags", [[], ["--json"]])
-def test_a_dry_run_shows_no_key_that_was_given_for_a_file(flags, secret, capsys):
+def test_redirect_dry_run_redacts_key_passed_as_path(flags, secret, capsys):
     cli.main(["redirect", "--to", "27000@new", "--dry-run", *flags, "--", secret[0]])
-    shown = "".join(capsys.readouterr())
+    output = "".join(capsys.readouterr())
     is_invalid_name = IS_WINDOWS and "\n" in secret[0]
-    assert ("failed" if is_invalid_name else "no such file") in shown
-    assert secret[1] not in shown.lower()
+    assert ("failed" if is_invalid_name else "no such file") in output
+    assert secret[1] not in output.lower()
 
 
 @pytest.mark.parametrize("flags", [[], ["--json"]])
-def test_show_hides_a_private_key_in_a_line_and_keeps_a_long_host_id(flags, capsys):
-    text = LICENSE.replace("SIGN=1", f"HOSTID=ID_STRING={HEX} SIGN={BODY}")
-    Path("in.lic").write_text(text.replace("VENDOR acme", f"VENDOR acme OPTIONS={BODY}"))
+def test_license_show_redacts_private_key_but_not_key_like_hostid(flags, capsys):
+    text = LICENSE.replace("SIGN=1", f"HOSTID=ID_STRING={HEX_KEY} SIGN={PRIVATE_KEY_BODY}")
+    Path("in.lic").write_text(
+        text.replace("VENDOR acme", f"VENDOR acme OPTIONS={PRIVATE_KEY_BODY}")
+    )
     assert cli.main(["license", "show", "in.lic", *flags]) == 0
-    shown = capsys.readouterr().out
-    assert HEX in shown
-    assert BODY not in shown
+    output = capsys.readouterr().out
+    assert HEX_KEY in output
+    assert PRIVATE_KEY_BODY not in output
 
 
-def print_service(capsys, *flags):
+def run_service_command(capsys, *flags):
+    """Run ``palserver service``, which prints a service unit; return stdout and stderr."""
     assert server_cli.main(["service", "--license", "a.lic", *flags]) == 0
     return "".join(capsys.readouterr())
 
 
-@pytest.mark.parametrize("key", [PHRASE, "the-design-office-$50%"], ids=["plain", "escaped"])
+@pytest.mark.parametrize("key", [MEMORABLE_KEY, "the-design-office-$50%"], ids=["plain", "escaped"])
 @pytest.mark.parametrize("flag", ["--server-key", "--state-dir", "--listen"])
-def test_a_service_unit_does_not_show_a_key_of_its_own_key_file(flag, key, capsys):
+def test_service_unit_redacts_key_listed_in_access_keys_file(flag, key, capsys):
     Path("keys.txt").write_text(f"{key}\n")
-    printed = print_service(capsys, "--access-keys", "keys.txt", flag, key)
-    assert "keys.txt" in printed
-    assert "design-office" not in printed
+    output = run_service_command(capsys, "--access-keys", "keys.txt", flag, key)
+    assert "keys.txt" in output
+    assert "design-office" not in output
 
 
-@pytest.mark.parametrize("key", [HEX, BASE64, f"{BASE64}/{BASE64[:11]}="])
+@pytest.mark.parametrize("key", [HEX_KEY, BASE64_KEY, f"{BASE64_KEY}/{BASE64_KEY[:11]}="])
 @pytest.mark.parametrize(
     "flags",
     ["--alias {}", "--listen {}", "--etcd-prefix {}", "--state-dir {}", "--tls-key {} --tls-key k"],
 )
-def test_a_service_unit_does_not_show_what_looks_like_a_key(flags, key, capsys):
-    printed = print_service(capsys, *flags.format(key).split())
-    assert "looks like a key" in printed
-    assert key[:12] not in printed
+def test_service_unit_redacts_key_like_flag_value(flags, key, capsys):
+    output = run_service_command(capsys, *flags.format(key).split())
+    assert "looks like a key" in output
+    assert key[:12] not in output
 
 
-def test_a_service_unit_does_not_show_a_key_that_reads_as_a_path_of_short_names(capsys):
-    key = "/".join([BASE64[:10], BASE64[10:20], BASE64[20:]])
-    assert BASE64[:10] not in print_service(capsys, "--state-dir", key)
+def test_service_unit_redacts_base64_key_with_slashes(capsys):
+    """Slashes make a Base64 key look like a path of short, harmless names."""
+    key = "/".join([BASE64_KEY[:10], BASE64_KEY[10:20], BASE64_KEY[20:]])
+    assert BASE64_KEY[:10] not in run_service_command(capsys, "--state-dir", key)
 
 
-def test_a_service_unit_keeps_names_that_only_contain_a_random_part(capsys, tmp_path):
-    names = f"{HEX}.example.org", f"/palserver/{HEX}", str(tmp_path / "servers" / HEX)
+def test_service_unit_shows_names_with_key_like_component(capsys, tmp_path):
+    names = f"{HEX_KEY}.example.org", f"/palserver/{HEX_KEY}", str(tmp_path / "servers" / HEX_KEY)
     flags = "--alias", names[0], "--etcd-prefix", names[1], "--state-dir", names[2]
-    printed = print_service(capsys, *flags)
-    assert printed.count(HEX) >= len(names)
-    assert "***" not in printed
+    output = run_service_command(capsys, *flags)
+    assert output.count(HEX_KEY) >= len(names)
+    assert "***" not in output
 
 
-@pytest.mark.parametrize("text", [PEM, BODY])
-def test_the_text_of_a_key_does_not_become_the_name_of_a_new_key(text, capsys):
+@pytest.mark.parametrize("text", [PRIVATE_KEY_PEM, PRIVATE_KEY_BODY])
+def test_license_new_rejects_key_text_as_key_path(text, capsys):
+    """The command creates a missing key file, which would put the secret in a file name."""
     command = "license new b.lic --servers 27000@lic1 --hostids ANY --feature A=1"
     assert cli.main([*command.split(), f"--sign={text}"]) != 0
     assert "not the key itself" in capsys.readouterr().err
+
+    # a.lic existed before.
     assert [path.name for path in Path().iterdir() if path.is_file()] == ["a.lic"]
 
 
-def test_publisher_keys_from_a_missing_variable_get_a_warning():
+def test_empty_publisher_keys_warn_that_signatures_are_unverified():
+    """An empty string is typically the result of an unset environment variable."""
     with pytest.warns(RuntimeWarning, match="signatures are not verified"):
         get_default_client(palclient.Client, servers="27000@127.0.0.1", publisher_keys="").close()
 
 
-def test_no_log_record_has_a_key(secret, caplog):
+def test_client_log_redacts_key(secret, caplog):
     with caplog.at_level(logging.INFO, "palclient"):
         logs.write("info", "asked for %r", secret[0])
     assert "asked for '***" in caplog.text
     assert secret[1] not in caplog.text.lower()
 
 
-def test_a_key_in_place_of_a_feature_stays_out_of_the_servers_log_and_events(secret, tmp_path):
-    name = BODY if secret[0] == PEM else secret[0]
-    with SimulatedServer(tmp_path) as site:
-        site.write_license("1.0 permanent 1")
+def test_key_sent_as_feature_name_is_not_logged_or_stored(secret, tmp_path):
+    name = PRIVATE_KEY_BODY if secret[0] == PRIVATE_KEY_PEM else secret[0]
+    with SimulatedServer(tmp_path) as server:
+        server.write_license("1.0 permanent 1")
         holder = {"user": "ann", "host": "pc"}
-        site.start().request(Checkout(id="a", feature=name, version="1", count=1, holder=holder))
-        assert 'DENIED: "***" ann@pc' in site.read_debug_log()
-    stored = [path.read_bytes() for path in site.settings.state_dir.rglob("*") if path.is_file()]
-    assert not any(name.encode() in content for content in stored)
+        server.start().request(Checkout(id="a", feature=name, version="1", count=1, holder=holder))
+        assert 'DENIED: "***" ann@pc' in server.read_debug_log()
+    state_files = [
+        path.read_bytes() for path in server.settings.state_dir.rglob("*") if path.is_file()
+    ]
+    assert not any(name.encode() in content for content in state_files)
 
 
-def test_the_servers_log_hides_a_key_also_in_a_traceback(secret, tmp_path):
-    with SimulatedServer(tmp_path, "1.0 permanent 1") as site:
-        site.start()
+def test_server_log_redacts_key_in_traceback(secret, tmp_path):
+    with SimulatedServer(tmp_path, "1.0 permanent 1") as server:
+        server.start()
         logging.getLogger("palserver").error("It failed.", exc_info=ValueError(secret[0]))
-        logged = site.read_debug_log()
-    assert "ValueError: ***" in logged
-    assert secret[1] not in logged.lower()
+        log_text = server.read_debug_log()
+    assert "ValueError: ***" in log_text
+    assert secret[1] not in log_text.lower()
 
 
-def test_a_preview_hides_a_key_in_a_license_line_or_a_rule(tmp_path):
-    parse_access_key(PHRASE)
-    with SimulatedServer(tmp_path, "1.0 permanent 1") as site:
-        site.start().write_license(f"1.0 permanent 1 NOTICE={PHRASE}")
-        site.options.write_text(f"EXCLUDE F USER {PHRASE}\n")
-        changes = site.run(site.admin.reread(preview=True))["changes"]
+def test_reread_preview_redacts_key_in_license_and_options(tmp_path):
+    # Parsing an access key registers it for redaction.
+    parse_access_key(MEMORABLE_KEY)
+    with SimulatedServer(tmp_path, "1.0 permanent 1") as server:
+        server.start().write_license(f"1.0 permanent 1 NOTICE={MEMORABLE_KEY}")
+        server.options.write_text(f"EXCLUDE F USER {MEMORABLE_KEY}\n")
+        changes = server.run(server.admin.reread(preview=True))["changes"]
         assert "F: the new line has NOTICE=***." in changes
-        assert PHRASE not in str(asdict(site.admin.file_monitor.disk_config))
+        assert MEMORABLE_KEY not in str(asdict(server.admin.file_monitor.disk_config))
 
 
-def test_the_advice_and_the_path_of_an_error_hide_a_key():
-    error = palclient.ConfigError("It is wrong.", advice=f"Did you mean {HEX}?", path=PEM)
+def test_error_advice_and_path_redact_key():
+    error = palclient.ConfigError(
+        "It is wrong.", advice=f"Did you mean {HEX_KEY}?", path=PRIVATE_KEY_PEM
+    )
     assert error.advice == "Did you mean ***?"
     assert error.path.strip() == "***"
 
 
-def test_a_finding_in_a_file_hides_a_key():
+def test_file_diagnostic_redacts_key():
     log = DiagnosticLog()
-    log.warning(Token(line=1), f"{HEX} is unknown.", f"Remove {HEX}")
-    assert [(e.message, e.advice) for e in log.warnings] == [("*** is unknown.", "Remove ***")]
+    log.warning(Token(line=1), f"{HEX_KEY} is unknown.", f"Remove {HEX_KEY}")
+    assert [(warning.message, warning.advice) for warning in log.warnings] == [
+        ("*** is unknown.", "Remove ***")
+    ]
 
 
-def test_a_key_in_force_is_hidden_whatever_its_form(monkeypatch):
-    assert hide_secrets(PHRASE) == PHRASE
-    parse_access_key(PHRASE)
+def test_passphrase_is_redacted_once_used_as_access_key(monkeypatch):
+    """A passphrase does not look random, so it must be parsed or set in the environment first."""
+    assert hide_secrets(MEMORABLE_KEY) == MEMORABLE_KEY
+    parse_access_key(MEMORABLE_KEY)
     monkeypatch.setenv("PALCLIENT_ACCESS_KEY", "the-other-office-key")
-    assert hide_secrets(f"{PHRASE}, the-other-office-key") == "***, ***"
+    assert hide_secrets(f"{MEMORABLE_KEY}, the-other-office-key") == "***, ***"
 
 
-def test_a_private_key_in_a_license_is_not_passed_on():
-    read = read_license_file((PEM + LICENSE).encode())
-    assert read.text == "\n\n\n" + LICENSE
-    assert [each.message for each in read.problems] == ["The file contains a private key."]
+def test_private_key_is_stripped_from_license_text():
+    license_file = read_license_file((PRIVATE_KEY_PEM + LICENSE).encode())
+    assert license_file.text == "\n\n\n" + LICENSE
+    assert [problem.message for problem in license_file.problems] == [
+        "The file contains a private key."
+    ]
 
 
 @pytest.mark.parametrize(
     "text",
     [
-        f"KEY={HEX * 2} SN={HEX} SIGN=ed25519:{HEX * 2}:{HEX * 4}",
-        f"/tmp/{HEX}/{HEX}.json",  # noqa: S108 - only a text
+        f"KEY={HEX_KEY * 2} SN={HEX_KEY} SIGN=ed25519:{HEX_KEY * 2}:{HEX_KEY * 4}",
+        f"/tmp/{HEX_KEY}/{HEX_KEY}.json",  # noqa: S108 - only a text
         "C:\\Users\\AnnMiller\\AppData\\Local\\AcmeDesignSuite2027\\License.lic",
         "/home/ann/Projects/MyProduct2027/build-x86_64/ProfessionalEdition2027",
         "27000@license-server-01.eu-west-1.example.com 3f9c0a7b-e41d-48c2-aa90-b7e35d1f4c88",
         "It lacks the line -----BEGIN PRIVATE KEY-----.",
     ],
 )
-def test_names_paths_and_public_keys_stay(text):
+def test_names_paths_and_public_keys_are_not_redacted(text):
     assert hide_secrets(text) == text
 
 
-@pytest.mark.usefixtures("_no_names")
-def test_init_does_not_show_a_key_that_was_given_for_the_name(capsys):
-    assert server_cli.main(["init", "site", "--name", HEX]) == 0
-    shown = "".join(capsys.readouterr())
-    assert "27000@***" in shown
-    assert HEX not in shown
+@pytest.mark.usefixtures("_block_dns")
+def test_server_init_redacts_key_passed_as_name(capsys):
+    assert server_cli.main(["init", "site", "--name", HEX_KEY]) == 0
+    output = "".join(capsys.readouterr())
+    assert "27000@***" in output
+    assert HEX_KEY not in output
 
 
-@pytest.mark.usefixtures("_no_names")
+@pytest.mark.usefixtures("_block_dns")
 @pytest.mark.parametrize(
     "server",
     [
@@ -355,72 +389,79 @@ def test_init_does_not_show_a_key_that_was_given_for_the_name(capsys):
     ],
 )
 @pytest.mark.parametrize("command", ["config", "config --json", "status", "doctor --json"])
-def test_a_valid_server_name_stays(command, server, capsys):
+def test_random_looking_server_name_is_not_redacted(command, server, capsys):
     host = server.partition("@")[2]
     assert "***" in hide_secrets(host), "it looks like a key"
     cli.main([*command.split(), "--servers", server])
-    shown = "".join(capsys.readouterr())
-    assert host in shown
-    assert "***" not in shown
+    output = "".join(capsys.readouterr())
+    assert host in output
+    assert "***" not in output
 
 
-def test_a_server_with_a_port_stays_in_a_text_of_another_process():
+def test_port_at_host_is_not_redacted_even_if_never_configured():
+    """Text from another process can name a random-looking server that this one has not seen."""
     text = "The master is 27000@EuW1PrdLicSrv01a-Node2b."
-    assert hide_secrets(f"{text} {BASE64}") == f"{text} ***"
-
-
-@pytest.mark.parametrize("value", [f"27000@{BASE64}", BASE64[8:], f"{BASE64}-{BASE64[:10]}"])
-def test_a_key_that_is_a_valid_server_name_stays_hidden(value, capsys):
-    assert cli.main(["config", "--json", "--servers", value]) == 0
-    assert BASE64[8:20].lower() not in capsys.readouterr().out.lower()
-
-
-def test_a_key_in_force_stays_hidden_as_a_server_or_a_file():
-    Path(PHRASE).write_text("[License]\nSERVERNAME=27000@lic1\n")
-    palclient.find_servername(ini=PHRASE, access_key=PHRASE)
-    palclient.parse_servername(f"27000@{PHRASE}")
-    assert hide_secrets(f"{PHRASE} 27000@{PHRASE}") == "*** 27000@***"
-
-
-@pytest.mark.parametrize("name", ["SolidPro3D_V2R1_x64_Win10", "V2R1/x64/Win10a/B3c4D/e5F6", HEX])
-def test_an_existing_path_stays(name, tmp_path, capsys):
-    folder = tmp_path / "Program Files" / name
-    folder.mkdir(parents=True)
-    (tmp_path / "ca" / f"{BASE64}x").mkdir(parents=True)
-    ca_file = tmp_path / "ca" / f"{BASE64}x" / "missing.pem"
-    (folder / "palclient.ini").write_text(f"[License]\nSERVERNAME=1@a\nCAFILE={ca_file}\n")
-    assert cli.main(["config", "--json", "--program-dir", str(folder)]) == 0
-    shown = capsys.readouterr().out
-    assert "***" not in shown
-    assert json.loads(shown)["source"].endswith(str(folder / "palclient.ini"))
-
-
-def test_of_a_missing_file_only_the_existing_folder_stays(tmp_path):
-    (folder := tmp_path / "SolidPro3D_V2R1_x64_Win10").mkdir()
-    with pytest.raises(palclient.IniError) as raised:
-        palclient.find_servername(ini=folder / BASE64)
-    assert raised.value.message.startswith(f"{folder / '***'}: cannot be read")
+    assert hide_secrets(f"{text} {BASE64_KEY}") == f"{text} ***"
 
 
 @pytest.mark.parametrize(
-    "line, stays",
+    "value", [f"27000@{BASE64_KEY}", BASE64_KEY[8:], f"{BASE64_KEY}-{BASE64_KEY[:10]}"]
+)
+def test_key_is_redacted_even_if_it_parses_as_servername(value, capsys):
+    assert cli.main(["config", "--json", "--servers", value]) == 0
+    assert BASE64_KEY[8:20].lower() not in capsys.readouterr().out.lower()
+
+
+def test_access_key_is_redacted_even_if_also_host_or_file_name():
+    Path(MEMORABLE_KEY).write_text("[License]\nSERVERNAME=27000@lic1\n")
+    palclient.find_servername(ini=MEMORABLE_KEY, access_key=MEMORABLE_KEY)
+    palclient.parse_servername(f"27000@{MEMORABLE_KEY}")
+    assert hide_secrets(f"{MEMORABLE_KEY} 27000@{MEMORABLE_KEY}") == "*** 27000@***"
+
+
+@pytest.mark.parametrize(
+    "name", ["SolidPro3D_V2R1_x64_Win10", "V2R1/x64/Win10a/B3c4D/e5F6", HEX_KEY]
+)
+def test_existing_directory_with_key_like_name_is_not_redacted(name, tmp_path, capsys):
+    directory = tmp_path / "Program Files" / name
+    directory.mkdir(parents=True)
+    (tmp_path / "ca" / f"{BASE64_KEY}x").mkdir(parents=True)
+    ca_file = tmp_path / "ca" / f"{BASE64_KEY}x" / "missing.pem"
+    (directory / "palclient.ini").write_text(f"[License]\nSERVERNAME=1@a\nCAFILE={ca_file}\n")
+
+    assert cli.main(["config", "--json", "--program-dir", str(directory)]) == 0
+    output = capsys.readouterr().out
+    assert "***" not in output
+    assert json.loads(output)["source"].endswith(str(directory / "palclient.ini"))
+
+
+def test_missing_path_redacts_key_but_not_existing_directory(tmp_path):
+    (directory := tmp_path / "SolidPro3D_V2R1_x64_Win10").mkdir()
+    with pytest.raises(palclient.IniError) as raised:
+        palclient.find_servername(ini=directory / BASE64_KEY)
+    assert raised.value.message.startswith(f"{directory / '***'}: cannot be read")
+
+
+@pytest.mark.parametrize(
+    "line, is_visible",
     [
-        (f"InstallId={HEX}", True),
-        (f"  Build Id = {BASE64}", True),
-        (f"RegistryKey={BASE64}", True),
+        (f"InstallId={HEX_KEY}", True),
+        (f"  Build Id = {BASE64_KEY}", True),
+        (f"RegistryKey={BASE64_KEY}", True),
         ("[SolidPro3D_V2R1_x64_Win10]", True),
-        (f"InstallId={BODY}", False),
-        (f"LICENSE_ACCESS_KEY={HEX}", False),
-        (f"LICENSE_ACCES_KEY={HEX}", False),
-        (f"Key = {HEX}", False),
-        (f"CAFILE={HEX}", False),
-        (f"; old={HEX}", False),
-        (f"{BASE64}==", False),
+        (f"InstallId={PRIVATE_KEY_BODY}", False),
+        (f"LICENSE_ACCESS_KEY={HEX_KEY}", False),
+        (f"LICENSE_ACCES_KEY={HEX_KEY}", False),
+        (f"Key = {HEX_KEY}", False),
+        (f"CAFILE={HEX_KEY}", False),
+        (f"; old={HEX_KEY}", False),
+        (f"{BASE64_KEY}==", False),
     ],
 )
-def test_a_diff_shows_the_line_of_another_program(line, stays):
+def test_redirect_diff_redacts_keys_but_not_unrelated_settings(line, is_visible):
+    """Other programs' settings in the INI file, such as ``InstallId``, can look like keys."""
     Path("in.ini").write_text(f"[License]\nSERVERNAME=27000@old\n{line}\n")
     diff = palclient.plan_redirect("in.ini", to="27000@EuW1PrdLicSrv01a-Node2b").diff()
     assert "+SERVERNAME=27000@EuW1PrdLicSrv01a-Node2b" in diff
-    assert (line in diff) == stays
-    assert ("***" in diff) == (not stays)
+    assert (line in diff) == is_visible
+    assert ("***" in diff) == (not is_visible)

@@ -12,129 +12,150 @@ from palclient.environment import Environment
 from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401 - a fixture
 from tests.support.privileges import as_nobody, unprivileged_directory
 
-SITE, OWN = b"[License]\nSERVERNAME=27000@site\n", b"[License]\nSERVERNAME=27000@own\n"
-ZEROS = bytes(58)
+SITE_CONTENT = b"[License]\nSERVERNAME=27000@site\n"
+USER_CONTENT = b"[License]\nSERVERNAME=27000@own\n"
+NUL_BYTES = bytes(58)
 
 
 @pytest.fixture
-def site(tmp_path):
-    return write_ini_file(tmp_path / "site", SITE)
+def site_ini(tmp_path):
+    return write_ini_file(tmp_path / "site", SITE_CONTENT)
 
 
 @pytest.mark.parametrize(
     "content",
     [
-        ZEROS,
+        NUL_BYTES,
         bytes(1),
-        OWN[:-2] + ZEROS,
-        b"; a=b\n" + ZEROS,
-        b"\xff\xfe" + ZEROS,
-        "[Li".encode("utf-16") + ZEROS,
+        USER_CONTENT[:-2] + NUL_BYTES,
+        b"; a=b\n" + NUL_BYTES,
+        b"\xff\xfe" + NUL_BYTES,
+        "[Li".encode("utf-16") + NUL_BYTES,
     ],
     ids=["zeros", "one zero", "half a value", "comment", "BOM", "UTF-16"],
 )
-def test_a_zero_filled_file_is_skipped_and_saving_replaces_it(tmp_path, site, caplog, content):
-    own = write_ini_file(tmp_path / "user", content)
+def test_zero_filled_user_file_is_skipped_and_replaced_on_save(tmp_path, site_ini, caplog, content):
+    """A power failure can leave a file filled with NUL bytes."""
+    user_ini = write_ini_file(tmp_path / "user", content)
     config = find_servername()
     [warning] = caplog.messages
-    assert config.path == str(site)
+    assert config.path == str(site_ini)
     assert config.list_warnings() == [warning]
-    assert all(part in warning for part in (str(own), f"Using {site}", "TLS is off"))
+    assert all(part in warning for part in (str(user_ini), f"Using {site_ini}", "TLS is off"))
+
+    # The file is not skipped when it is passed explicitly.
     with pytest.raises(ConfigError):
-        find_servername(ini=own)
-    assert save_servername("27000@new") == own
+        find_servername(ini=user_ini)
+    # Saving keeps a backup of the damaged file.
+    assert save_servername("27000@new") == user_ini
     assert str(find_servername().servername) == "27000@new"
-    assert own.with_suffix(".ini.damaged").read_bytes() == content
+    assert user_ini.with_suffix(".ini.damaged").read_bytes() == content
 
 
-@pytest.mark.usefixtures("site")
+@pytest.mark.usefixtures("site_ini")
 @pytest.mark.parametrize(
     "content",
     [
-        OWN + ZEROS,
-        b"TLS=yes\r" + ZEROS,
-        OWN[:-1].decode().encode("utf-16-le"),
-        OWN.decode().encode("utf-32"),
+        USER_CONTENT + NUL_BYTES,
+        b"TLS=yes\r" + NUL_BYTES,
+        USER_CONTENT[:-1].decode().encode("utf-16-le"),
+        USER_CONTENT.decode().encode("utf-32"),
         b"[License]\nSERVERNAME=1@a;1@b\n",
     ],
     ids=["server", "TLS", "no BOM", "UTF-32", "semicolons"],
 )
-def test_a_file_with_a_setting_remains_an_error(tmp_path, content):
+def test_invalid_user_file_with_readable_setting_is_not_skipped(tmp_path, content):
     write_ini_file(tmp_path / "user", content)
     with pytest.raises(ConfigError):
         find_servername()
 
 
-def test_a_damaged_file_of_the_application_remains_an_error(tmp_path, site):
-    write_ini_file(tmp_path / "application", ZEROS, site.name)
+def test_zero_filled_application_file_is_not_skipped(tmp_path, site_ini):
+    """Only the user's file may be skipped in favor of the site's file."""
+    write_ini_file(tmp_path / "application", NUL_BYTES, site_ini.name)
     with pytest.raises(IniError):
         find_servername()
 
 
-def test_each_damage_gets_one_warning_and_its_own_copy(tmp_path, site, caplog):
-    site.write_bytes(SITE + b"TLS=yes\n")
+def test_repeated_corruption_gets_one_warning_and_backup_each_time(tmp_path, site_ini, caplog):
+    site_ini.write_bytes(SITE_CONTENT + b"TLS=yes\n")
     for size in (1, 2):
-        own = write_ini_file(tmp_path / "user", bytes(size))
+        user_ini = write_ini_file(tmp_path / "user", bytes(size))
+        # Searching twice must not log the warning twice.
         assert find_servername() == find_servername()
         save_servername("27000@new")
         assert find_servername().tls.wanted
-    assert ["TLS is off" in each for each in caplog.messages] == [False, False]
-    assert sorted(each.stat().st_size for each in own.parent.glob("*.damaged*")) == [1, 2]
+
+    assert ["TLS is off" in message for message in caplog.messages] == [False, False]
+    assert sorted(backup.stat().st_size for backup in user_ini.parent.glob("*.damaged*")) == [1, 2]
 
 
-def test_without_another_file_the_error_names_the_damage(tmp_path):
-    own = write_ini_file(tmp_path / "user", ZEROS)
+def test_damaged_user_file_raises_if_there_is_no_fallback(tmp_path):
+    user_ini = write_ini_file(tmp_path / "user", NUL_BYTES)
     with pytest.raises(IniError, match=r"is damaged.*no other file") as caught:
         find_servername()
-    assert caught.value.path == str(own)
+    assert caught.value.path == str(user_ini)
     assert caught.value.reason == "no-server"
 
 
-@pytest.mark.usefixtures("site")
-def test_a_running_process_keeps_tls(tmp_path):
-    own = write_ini_file(tmp_path / "user", OWN + "CAFILE=証明書.pem\n".encode())
-    trusted = find_servername().tls.argument
-    own.write_bytes(ZEROS)
+@pytest.mark.usefixtures("site_ini")
+def test_user_file_corruption_does_not_disable_tls_in_running_process(tmp_path):
+    """The site's file has no TLS, so falling back to it would downgrade the connection."""
+    user_ini = write_ini_file(tmp_path / "user", USER_CONTENT + "CAFILE=証明書.pem\n".encode())
+    ca_file = find_servername().tls.argument
+
+    user_ini.write_bytes(NUL_BYTES)
     with pytest.raises(IniError, match="would turn TLS off"):
         find_servername()
-    typed = ServerOverride(servername=parse_servername("27000@new"))
-    assert find_servername(servers=typed).tls.argument == trusted
+    # A server that the user then enters or saves still uses the previous CA file.
+    override = ServerOverride(servername=parse_servername("27000@new"))
+    assert find_servername(servers=override).tls.argument == ca_file
     save_servername("27000@new")
-    assert find_servername().tls.argument == trusted
+    assert find_servername().tls.argument == ca_file
 
 
-@pytest.mark.parametrize("reason", ["site has TLS", "turned off before", "variable"])
-def test_the_site_file_is_used_if_the_damage_turns_nothing_off(tmp_path, site, environ, reason):
-    own = write_ini_file(tmp_path / "user", OWN + b"TLS=yes\n")
+@pytest.mark.parametrize("scenario", ["site has TLS", "turned off before", "variable"])
+def test_damaged_user_file_is_skipped_if_tls_is_not_downgraded(
+    tmp_path, site_ini, environ, scenario
+):
+    user_ini = write_ini_file(tmp_path / "user", USER_CONTENT + b"TLS=yes\n")
+    # The process remembers that the user's file enabled TLS.
     find_servername()
-    if reason == "site has TLS":
-        site.write_bytes(SITE + b"TLS=yes\n")
-    elif reason == "variable":
+    if scenario == "site has TLS":
+        site_ini.write_bytes(SITE_CONTENT + b"TLS=yes\n")
+    elif scenario == "variable":
         environ["PALCLIENT_TLS"] = "no"
     else:
-        own.write_bytes(OWN)
+        user_ini.write_bytes(USER_CONTENT)
         find_servername()
-    own.write_bytes(ZEROS)
-    assert find_servername().path == str(site)
+
+    user_ini.write_bytes(NUL_BYTES)
+    assert find_servername().path == str(site_ini)
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="POSIX permissions")
-def test_an_inaccessible_home_is_skipped_but_an_unreadable_file_is_not(caplog):
-    with unprivileged_directory() as folder, as_nobody():
-        own, site = write_ini_file(folder / "home", OWN), write_ini_file(folder / "site", SITE)
-        folders = ((USER_DIRECTORY, str(own.parent)), (SITE_DIRECTORY, str(site.parent)))
+def test_inaccessible_home_is_skipped_but_unreadable_file_raises(caplog):
+    with unprivileged_directory() as root, as_nobody():
+        user_ini = write_ini_file(root / "home", USER_CONTENT)
+        site_ini = write_ini_file(root / "site", SITE_CONTENT)
+        directories = (
+            (USER_DIRECTORY, str(user_ini.parent)),
+            (SITE_DIRECTORY, str(site_ini.parent)),
+        )
         environment = Environment(
             environ={},
             application_directory=lambda: None,
-            config_directories=lambda _: folders,
+            config_directories=lambda _: directories,
             registry=tuple,
         )
-        own.chmod(0)
+
+        user_ini.chmod(0)
         with pytest.raises(IniError, match="cannot be read"):
             find_servername(environment=environment)
-        (folder / "home").chmod(0)
+
+        (root / "home").chmod(0)
         try:
-            assert find_servername(environment=environment).path == str(site)
+            assert find_servername(environment=environment).path == str(site_ini)
         finally:
-            (folder / "home").chmod(0o700)
-    assert caplog.text.count(f"{own.parent} is not accessible") == 1
+            (root / "home").chmod(0o700)
+    assert caplog.text.count(f"{user_ini.parent} is not accessible") == 1

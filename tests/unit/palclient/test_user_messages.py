@@ -11,60 +11,69 @@ from palclient.client.sources.local.license import _ERROR_CODES
 from palclient.core.error_messages import ADVICE
 from palclient.core.flow import FailureKind
 
-KINDS = [
-    each for each in vars(errors).values() if isinstance(each, type) and issubclass(each, PalError)
+ERROR_TYPES = [
+    value
+    for value in vars(errors).values()
+    if isinstance(value, type) and issubclass(value, PalError)
 ]
 
 
-def deny(reason):
+def make_denial(reason):
+    """Return a denial. The braces in its feature name reveal a message that is formatted twice."""
     return CheckoutDenied("For the administrator.", feature="CAM{0}", reason=reason)
 
 
 @pytest.fixture(autouse=True)
-def _english():
+def _reset_translation():
     yield
     install_translation(None)
 
 
-@pytest.mark.parametrize("kind", KINDS)
-def test_each_error_has_one_or_two_sentences_without_jargon(kind):
-    error = kind.__new__(kind, "For the administrator.")
+@pytest.mark.parametrize("error_type", ERROR_TYPES)
+def test_user_message_is_one_or_two_sentences_without_jargon(error_type):
+    # Bypass __init__, whose arguments differ between the classes.
+    error = error_type.__new__(error_type, "For the administrator.")
     vars(error).update(feature="CAM", reason="unheard-of")
     assert re.fullmatch(r"[A-Z][^.]+\.( [A-Z][^.]+\.)?", error.user_message)
     assert not re.search(r"palclient|SERVERNAME|quorum|\d|For the", error.user_message)
 
 
 @pytest.mark.parametrize("reason", ADVICE)
-def test_each_denial_has_words_of_its_own(reason):
-    error = pickle.loads(pickle.dumps(deny(reason)))  # noqa: S301
+def test_each_denial_reason_has_specific_user_message(reason):
+    error = pickle.loads(pickle.dumps(make_denial(reason)))  # noqa: S301
+    # "CAM{0}" is the feature's name. An unknown reason gets the generic message.
     assert "CAM{0}" in error.user_message
-    assert error.user_message != deny("unheard-of").user_message
+    assert error.user_message != make_denial("unheard-of").user_message
     assert error.user_message.count(".") <= 2
     assert str(error) == "For the administrator."
 
 
-def test_each_refusal_of_a_local_license_has_words_of_its_own():
+def test_each_local_license_refusal_has_distinct_user_message():
+    # "?" stands for an unknown reason.
     refusals = [
-        errors.LocalLicenseRefused("", feature="CAM", reason=why) for why in (*_ERROR_CODES, "?")
+        errors.LocalLicenseRefused("", feature="CAM", reason=reason)
+        for reason in (*_ERROR_CODES, "?")
     ]
-    assert len({each.user_message for each in refusals}) == len(refusals)
+    assert len({error.user_message for error in refusals}) == len(refusals)
 
 
-def test_a_translation_changes_only_the_message_for_the_user():
-    error = deny("expired")
+def test_translation_changes_user_message_but_not_str():
+    error = make_denial("expired")
     install_translation(SimpleNamespace(gettext=lambda _: "{feature} ist abgelaufen."))
     assert error.user_message == "CAM{0} ist abgelaufen."
     assert str(error) == "For the administrator."
 
 
-@pytest.mark.parametrize("wrong", ["{Merkmal}", "{feature", "{0}", "{feature.x}", "{feature:d}"])
-def test_a_wrong_placeholder_gives_the_english_text(wrong):
-    install_translation(SimpleNamespace(gettext=lambda _: wrong))
-    assert deny("expired").user_message.startswith("The license for CAM{0} has expired.")
+@pytest.mark.parametrize(
+    "translation", ["{Merkmal}", "{feature", "{0}", "{feature.x}", "{feature:d}"]
+)
+def test_translation_with_invalid_placeholder_falls_back_to_english(translation):
+    install_translation(SimpleNamespace(gettext=lambda _: translation))
+    assert make_denial("expired").user_message.startswith("The license for CAM{0} has expired.")
 
 
 @pytest.mark.parametrize(
-    "outcome, words",
+    "outcome, expected_text",
     [
         (FailureKind.NOT_SIGNED, "no license from the publisher"),
         (FailureKind.NOT_TRUSTED, "secure connection"),
@@ -72,8 +81,10 @@ def test_a_wrong_placeholder_gives_the_english_text(wrong):
         (FailureKind.REFUSED, "cannot be reached"),
     ],
 )
-def test_the_network_is_not_blamed_for_a_server_that_answers(outcome, words):
+def test_user_message_prefers_tls_or_signature_failure_to_unreachable(outcome, expected_text):
+    """One server refuses the connection. If another responded, the network is not the problem."""
     probes = [
-        SimpleNamespace(outcome=each.value, detail="") for each in (FailureKind.REFUSED, outcome)
+        SimpleNamespace(outcome=failure.value, detail="")
+        for failure in (FailureKind.REFUSED, outcome)
     ]
-    assert words in errors.NoServerReachable("", probes=probes).user_message
+    assert expected_text in errors.NoServerReachable("", probes=probes).user_message

@@ -14,14 +14,14 @@ import pytest
 from palclient.values import Value, field, replace
 
 
-class Table(Value):
-    """A value with a default that dataclasses refuse."""
+class MutableDefaultValue(Value):
+    """A value with a mutable default, which dataclasses reject."""
 
     rows: dict[str, int] = {}  # noqa: RUF012
 
 
 class Point(Value):
-    """Two coordinates, with a label that does not count."""
+    """Two coordinates, and two fields that comparisons ignore."""
 
     dimensions: ClassVar[int] = 2
 
@@ -31,8 +31,8 @@ class Point(Value):
     hidden: object = field(default=None, compare=False, repr=False)
 
 
-class Unit(Value):
-    """A value that checks its members."""
+class UnitVector(Value):
+    """A value that validates its field."""
 
     length: float
 
@@ -42,15 +42,14 @@ class Unit(Value):
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class Same:
+class DataclassPoint:
     """``Point`` as a dataclass."""
 
     x: int
     y: int = 0
 
 
-def test_members_are_given_by_keyword_and_have_defaults() -> None:
-    """As in a dataclass; mypy and pyright check the same."""
+def test_fields_accept_keywords_and_have_defaults() -> None:
     point = Point(x=1, label="a")
     assert point.x == 1
     assert point.y == 0
@@ -59,25 +58,25 @@ def test_members_are_given_by_keyword_and_have_defaults() -> None:
     assert repr(point) == "Point(x=1, y=0, label='a')"
 
 
-@pytest.mark.parametrize("members", [{}, {"y": 1}, {"x": 1, "z": 2}, {"x": 1, "y": 2, "z": 3}])
-def test_missing_and_unknown_members_are_refused(members: dict[str, int]) -> None:
-    """The error names them."""
+@pytest.mark.parametrize("arguments", [{}, {"y": 1}, {"x": 1, "z": 2}, {"x": 1, "y": 2, "z": 3}])
+def test_missing_or_unknown_fields_raise_type_error_like_dataclass(
+    arguments: dict[str, int],
+) -> None:
     with pytest.raises(TypeError, match=r"Point: missing arguments: .*; unknown: "):
-        Point(**members)  # type: ignore[arg-type]
+        Point(**arguments)  # type: ignore[arg-type]
     with pytest.raises(TypeError):
-        Same(**members)
+        DataclassPoint(**arguments)
 
 
-def test_values_are_compared_by_the_members_that_count() -> None:
-    """Values of another class are never equal."""
+def test_equality_and_hash_use_class_and_compared_fields() -> None:
+    """``label`` and ``hidden`` are declared with ``compare=False``."""
     assert Point(x=1, label="a") == Point(x=1, label="b", hidden=3)
     assert Point(x=1) != Point(x=2)
-    assert Point(x=1) != Same(x=1)
+    assert Point(x=1) != DataclassPoint(x=1)
     assert len({Point(x=1, label="a"), Point(x=1), Point(x=2)}) == 2
 
 
-def test_values_cannot_be_changed() -> None:
-    """``replace`` makes a changed copy, and runs the checks of the class."""
+def test_values_are_frozen() -> None:
     point = Point(x=1, y=2)
     with pytest.raises(AttributeError, match="frozen"):
         point.x = 3  # type: ignore[misc]
@@ -87,35 +86,39 @@ def test_values_cannot_be_changed() -> None:
         point.other = 3
     assert replace(point, x=3) == Point(x=3, y=2)
     with pytest.raises(ValueError, match="must be 1"):
-        replace(Unit(length=1), length=2)
+        replace(UnitVector(length=1), length=2)
 
 
-def test_copies_and_pickles_are_equal() -> None:
-    """Errors and events travel between processes with their values."""
+def test_copy_and_pickle_preserve_fields() -> None:
+    """Errors and events contain values, and are sent between processes."""
     point = Point(x=1, label="a")
     unpickled = pickle.loads(pickle.dumps(point))  # noqa: S301
     copies = [copy.copy(point), copy.deepcopy(point), unpickled]
-    assert all(each == point and each.label == "a" for each in copies)
+    assert all(clone == point and clone.label == "a" for clone in copies)
 
 
-def test_the_functions_of_dataclasses_accept_values() -> None:
-    """Applications may use them: values were dataclasses before."""
+def test_dataclasses_functions_accept_values() -> None:
+    """Values were dataclasses in earlier releases, so applications may rely on this."""
     point = Point(x=1, label="a")
     assert dataclasses.is_dataclass(point)
     assert dataclasses.asdict(point) == {"x": 1, "y": 0, "label": "a", "hidden": None}
     assert dataclasses.replace(point, x=2) == Point(x=2)
-    assert [each.name for each in dataclasses.fields(Point)] == ["x", "y", "label", "hidden"]
-    assert dataclasses.asdict(Table()) == {"rows": {}}
+    assert [value_field.name for value_field in dataclasses.fields(Point)] == [
+        "x",
+        "y",
+        "label",
+        "hidden",
+    ]
+    assert dataclasses.asdict(MutableDefaultValue()) == {"rows": {}}
 
 
-def test_the_fields_for_dataclasses_are_made_once_for_each_class() -> None:
-    """Making them takes a millisecond, and ``dataclasses.replace`` asks for them twice."""
+def test_dataclass_fields_are_cached_per_class() -> None:
+    """Building them takes a millisecond, and ``dataclasses.replace`` reads them twice."""
     assert dataclasses.fields(Point)[0] is dataclasses.fields(Point(x=1))[0]
-    assert [each.name for each in dataclasses.fields(Table)] == ["rows"]
+    assert [value_field.name for value_field in dataclasses.fields(MutableDefaultValue)] == ["rows"]
 
 
-def test_the_signature_and_the_help_show_the_members():
-    """Editors and ``help`` show what to pass, also what is inherited."""
+def test_signature_and_help_include_inherited_fields():
 
     class Base(Value):
         name: str = field(default="x", repr=False)
@@ -123,8 +126,9 @@ def test_the_signature_and_the_help_show_the_members():
     class Derived(Base):
         count: int
 
-    shown = "(*, name: 'str' = 'x', count: 'int')"
-    assert str(inspect.signature(Derived)) == shown
+    signature = "(*, name: 'str' = 'x', count: 'int')"
+    assert str(inspect.signature(Derived)) == signature
+
     # Python 3.14 shows annotations without their quotes.
-    helped = pydoc.plain(pydoc.render_doc(Derived)).replace("'", "")
-    assert f"Derived{shown}".replace("'", "") in helped
+    help_text = pydoc.plain(pydoc.render_doc(Derived)).replace("'", "")
+    assert f"Derived{signature}".replace("'", "") in help_text

@@ -1,4 +1,4 @@
-"""``computer_id``: what it is made of, and which licenses fit this computer."""
+"""How ``computer_id`` is derived, and which host IDs match this computer."""
 
 import json
 import socket
@@ -15,52 +15,65 @@ from palclient.platforms import machine
 from palclient.platforms.smbios import find_uuid, is_unique_uuid
 from tests.support.systems import windows_only
 
-FIRMWARE = "4c4c4544-0042-3510-8054-b7c04f4e3732"
-SYSTEM = "8f14e45fceea167a5a36dedd4bea2543"
-DOCK = EthernetHostId(hostid="A40000000001", interface="dock", is_stable=True)
-WIFI = EthernetHostId(
+FIRMWARE_UUID = "4c4c4544-0042-3510-8054-b7c04f4e3732"
+MACHINE_ID = "8f14e45fceea167a5a36dedd4bea2543"
+DOCK_ADAPTER = EthernetHostId(hostid="A40000000001", interface="dock", is_stable=True)
+WIFI_ADAPTER = EthernetHostId(
     hostid="7A0000000002", interface="wlan0", is_stable=False, is_software_assigned=True
 )
 
 
 @pytest.fixture
-def be(monkeypatch):
-    """Return a function that makes this another computer, and returns its ID."""
+def simulate_computer(monkeypatch):
+    """Return a function that patches this computer's identifiers and returns its computer ID."""
 
-    def be(firmware="", system="", adapters=(), name="studio-7"):
+    def simulate_computer(firmware="", system="", adapters=(), name="studio-7"):
         monkeypatch.setattr(machine, "read_firmware_uuid", lambda: firmware)
         monkeypatch.setattr(machine, "read_machine_id", lambda: system)
         monkeypatch.setattr(computer, "machine_ids", lambda: adapters)
         monkeypatch.setattr(socket, "gethostname", lambda: name)
         return computer_id()
 
-    return be
+    return simulate_computer
 
 
-def test_the_formula_never_changes(be):
-    """Issued licenses name these values."""
-    assert be(FIRMWARE) == "BDA9882D5870"
-    assert be(system=SYSTEM) == "4FDE42F6D4EE"
-    assert be() == "0335BCCC43A4"
+def test_computer_id_derivation_is_stable(simulate_computer):
+    """Issued licenses contain these IDs, so changing the hash would invalidate them."""
+    assert simulate_computer(FIRMWARE_UUID) == "BDA9882D5870"
+    assert simulate_computer(system=MACHINE_ID) == "4FDE42F6D4EE"
+    assert simulate_computer() == "0335BCCC43A4"
 
 
-def test_it_follows_the_laptop_and_not_its_adapters_or_its_disk(be):
-    at_the_dock = be(FIRMWARE, SYSTEM, [DOCK, WIFI])
-    assert be(FIRMWARE, SYSTEM[::-1], [WIFI], "renamed") == at_the_dock
-    assert is_this_computer(at_the_dock.lower())
-    be(FIRMWARE.replace("42", "43"), SYSTEM, [DOCK])
-    assert not is_this_computer(at_the_dock)
+def test_id_depends_only_on_firmware_uuid_if_available(simulate_computer):
+    laptop_id = simulate_computer(FIRMWARE_UUID, MACHINE_ID, [DOCK_ADAPTER, WIFI_ADAPTER])
+    # The same laptop is undocked, reinstalled and renamed.
+    assert (
+        simulate_computer(FIRMWARE_UUID, MACHINE_ID[::-1], [WIFI_ADAPTER], "renamed") == laptop_id
+    )
+    assert is_this_computer(laptop_id.lower())
+
+    # Another laptop uses the same disk and dock.
+    simulate_computer(FIRMWARE_UUID.replace("42", "43"), MACHINE_ID, [DOCK_ADAPTER])
+    assert not is_this_computer(laptop_id)
 
 
-def test_licenses_for_a_lesser_id_stay_valid(be):
-    earlier = [be(system=SYSTEM), be(adapters=[DOCK]), be()]
-    assert earlier[1] == DOCK.hostid
-    assert be(FIRMWARE, SYSTEM, [WIFI, DOCK]) not in earlier
-    assert all(map(is_this_computer, earlier))
+def test_fallback_ids_still_match_once_firmware_uuid_is_readable(simulate_computer):
+    """A license may have been issued for the machine ID, a network adapter or the host name."""
+    fallback_ids = [
+        simulate_computer(system=MACHINE_ID),
+        simulate_computer(adapters=[DOCK_ADAPTER]),
+        simulate_computer(),
+    ]
+    assert fallback_ids[1] == DOCK_ADAPTER.hostid
+    assert (
+        simulate_computer(FIRMWARE_UUID, MACHINE_ID, [WIFI_ADAPTER, DOCK_ADAPTER])
+        not in fallback_ids
+    )
+    assert all(map(is_this_computer, fallback_ids))
 
 
 @pytest.mark.parametrize(
-    "value",
+    "placeholder",
     [
         "0" * 32,
         "FFFFFFFF-FFFF-FFFF-FFFF-FFFFFFFFFFFF",
@@ -69,13 +82,13 @@ def test_licenses_for_a_lesser_id_stay_valid(be):
         "uninitialized",
     ],
 )
-def test_a_placeholder_does_not_count(be, value):
-    assert be(value, SYSTEM) == be(system=SYSTEM)
-    assert be(value, value, [DOCK]) == DOCK.hostid
+def test_placeholder_uuid_falls_back_to_next_identifier(simulate_computer, placeholder):
+    assert simulate_computer(placeholder, MACHINE_ID) == simulate_computer(system=MACHINE_ID)
+    assert simulate_computer(placeholder, placeholder, [DOCK_ADAPTER]) == DOCK_ADAPTER.hostid
 
 
 @pytest.mark.parametrize(
-    "value",
+    "shared_uuid",
     [
         "6AB5B300-538D-1014-9FB5-B0684D007B53",
         "00B3B56A-8D53-1410-9FB5-B0684D007B53",
@@ -85,35 +98,45 @@ def test_a_placeholder_does_not_count(be, value):
         "11111111-2222-3333-4444-555555555555",
     ],
 )
-def test_a_shared_id_gives_way_to_an_own_one_and_its_licenses_stay_valid(be, local_license, value):
-    shared = computer._hash_id(value.replace("-", "").lower())
-    own, neighbor = be(system=SYSTEM), be(value, SYSTEM[::-1])
-    assert be(value, SYSTEM) == own
-    assert not is_this_computer(neighbor)
-    sold = issue_license(local_license.key, vendor="acme", hostid=shared, features=[Feature("CAM")])
-    install_license(sold, **local_license.arguments)
+def test_shared_uuid_is_skipped_but_existing_licenses_stay_valid(
+    simulate_computer, local_license, shared_uuid
+):
+    """Many PCs share some firmware UUIDs, and release 0.4 derived computer IDs from them."""
+    shared_id = computer._hash_id(shared_uuid.replace("-", "").lower())
+    unique_id = simulate_computer(system=MACHINE_ID)
+    other_computer_id = simulate_computer(shared_uuid, MACHINE_ID[::-1])
+    assert simulate_computer(shared_uuid, MACHINE_ID) == unique_id
+    assert not is_this_computer(other_computer_id)
+
+    # A license for the old, shared ID still works here.
+    license_text = issue_license(
+        local_license.key, vendor="acme", hostid=shared_id, features=[Feature("CAM")]
+    )
+    install_license(license_text, **local_license.arguments)
     checkout("CAM", **local_license.arguments).checkin()
-    be(FIRMWARE, SYSTEM)
-    assert not is_this_computer(shared)
+    # It does not match a computer with another firmware UUID.
+    simulate_computer(FIRMWARE_UUID, MACHINE_ID)
+    assert not is_this_computer(shared_id)
 
 
-def test_a_trial_goes_on_when_the_id_changes(be, local_license):
+def test_trial_expiry_is_unchanged_when_computer_id_changes(simulate_computer, local_license):
     local_license.write_trial("CAM", days=30)
-    be(FIRMWARE, SYSTEM)
+    simulate_computer(FIRMWARE_UUID, MACHINE_ID)
     with checkout("CAM", **local_license.arguments) as lease:
-        last_day = lease.license_expires
+        expiry = lease.license_expires
+
     local_license.move_clock(days=10)
-    be(system=SYSTEM)
+    simulate_computer(system=MACHINE_ID)
     with checkout("CAM", **local_license.arguments) as lease:
-        assert lease.license_expires == last_day
+        assert lease.license_expires == expiry
 
 
-def test_an_address_after_zeros_is_no_placeholder():
+def test_zero_padded_mac_address_is_unique_uuid():
     assert is_unique_uuid("00000000-0000-0000-0000-0A0B0C0D0E0F")
 
 
 @pytest.mark.parametrize(
-    "licensed, name, fits",
+    "licensed_name, name, matches",
     [
         ("studio-7.local", "studio-7", True),
         ("studio-7.local", "Studio-7.office.example", True),
@@ -122,42 +145,52 @@ def test_an_address_after_zeros_is_no_placeholder():
         ("10.0.0.7", "10.0.0.8", False),
     ],
 )
-def test_the_domain_of_a_host_name_does_not_count(be, licensed, name, fits):
-    be(name=name)
-    assert is_this_computer(f"HOSTNAME={licensed}") is fits
+def test_hostname_match_ignores_domain(simulate_computer, licensed_name, name, matches):
+    simulate_computer(name=name)
+    assert is_this_computer(f"HOSTNAME={licensed_name}") is matches
 
 
-def test_the_uuid_is_found_among_the_tables_of_the_firmware():
-    bios = bytes([0, 6, 0, 0, 0, 0]) + b"Maker\0Version\0\0"
-    bare = bytes([2, 4, 0, 0]) + b"\0\0"
-    system = bytes([1, 25, 0, 0, 1, 2, 3, 4]) + UUID(FIRMWARE).bytes_le + b"\6Laptop\0\0"
-    tables = bios + bare + system
-    assert find_uuid(tables) == FIRMWARE
-    assert {find_uuid(tables[:end]) for end in range(len(bios + bare) + 24)} == {""}
+def test_find_uuid_parses_smbios_and_tolerates_truncation():
+    # Each table starts with its type and length. Type 1 has the UUID in bytes 8 to 23.
+    bios_table = bytes([0, 6, 0, 0, 0, 0]) + b"Maker\0Version\0\0"
+    table_without_strings = bytes([2, 4, 0, 0]) + b"\0\0"
+    system_table = bytes([1, 25, 0, 0, 1, 2, 3, 4]) + UUID(FIRMWARE_UUID).bytes_le + b"\6Laptop\0\0"
+    tables = bios_table + table_without_strings + system_table
+
+    assert find_uuid(tables) == FIRMWARE_UUID
+    assert {
+        find_uuid(tables[:end]) for end in range(len(bios_table + table_without_strings) + 24)
+    } == {""}
     assert find_uuid(bytes(64)) == ""
 
 
 @pytest.mark.parametrize(
-    "facts, said",
+    "hardware, warning",
     [
-        ({"system": SYSTEM, "adapters": [WIFI]}, ""),
-        ({"adapters": [WIFI]}, "random"),
+        ({"system": MACHINE_ID, "adapters": [WIFI_ADAPTER]}, ""),
+        ({"adapters": [WIFI_ADAPTER]}, "random"),
         ({}, "host name"),
     ],
 )
-def test_the_command_prints_it_and_warns_of_a_weak_one(be, capsys, facts, said):
-    wanted = be(**facts)
+def test_hostid_command_prints_computer_id_and_warns_if_unstable(
+    simulate_computer, capsys, hardware, warning
+):
+    expected_id = simulate_computer(**hardware)
     assert cli.main(["license", "hostid", "--computer"]) == 0
     output = capsys.readouterr()
-    assert output.out == f"{wanted}\n"
-    assert bool(output.err) == bool(said)
-    assert said in output.err
+    assert output.out == f"{expected_id}\n"
+    assert bool(output.err) == bool(warning)
+    assert warning in output.err
+
     cli.main(["license", "hostid", "--computer", "--json"])
-    assert json.loads(capsys.readouterr().out) == {"computer_id": wanted, "lasting": not said}
+    assert json.loads(capsys.readouterr().out) == {
+        "computer_id": expected_id,
+        "lasting": not warning,
+    }
 
 
 @windows_only
-def test_windows_gives_the_tables_of_the_firmware():
+def test_firmware_uuid_and_machine_id_are_readable_on_windows():
     from palclient.platforms.windows.machine import read_smbios_tables
 
     assert UUID(find_uuid(read_smbios_tables()))

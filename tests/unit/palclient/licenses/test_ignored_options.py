@@ -6,6 +6,7 @@ from palclient import cli
 
 
 def make_license(*vendor_lines):
+    """Return a license with a VENDOR line and one feature per vendor, such as "a OPTIONS=x"."""
     lines = ["SERVER lic1 ANY 27000"]
     for line in vendor_lines:
         vendor = line.split()[0]
@@ -15,6 +16,8 @@ def make_license(*vendor_lines):
 
 @pytest.fixture
 def lint(tmp_path, capsys):
+    """Return a function that writes ``{name: text}`` files, lints main.lic and returns stdout."""
+
     def lint(files, *flags):
         for name, text in files.items():
             (tmp_path / name).write_text(text)
@@ -25,7 +28,7 @@ def lint(tmp_path, capsys):
 
 
 @pytest.mark.parametrize(
-    "vendors, names, reported",
+    "vendors, file_names, expected_names",
     [
         (["a"], ["acme.opt", "Rules.OPT", "._x.opt", "x.options"], ["Rules.OPT", "acme.opt"]),
         (["a"], ["a.opt", "old.opt"], []),
@@ -36,18 +39,21 @@ def lint(tmp_path, capsys):
         (["a OPTIONS=rules.opt", "b"], ["rules.opt"], []),
     ],
 )
-def test_an_unused_file_is_reported_if_a_vendor_has_none(lint, vendors, names, reported):
-    output = lint({"main.lic": make_license(*vendors), **dict.fromkeys(names, "# none\n")})
-    lines = [line for line in output.splitlines() if " is not read" in line]
-    assert [line.partition(" is not read")[0].split()[-1] for line in lines] == reported
+def test_unused_options_file_is_reported_if_vendor_has_none(
+    lint, vendors, file_names, expected_names
+):
+    """The file is probably meant for that vendor, but misnamed."""
+    output = lint({"main.lic": make_license(*vendors), **dict.fromkeys(file_names, "# none\n")})
+    warnings = [line for line in output.splitlines() if " is not read" in line]
+    assert [line.partition(" is not read")[0].split()[-1] for line in warnings] == expected_names
 
 
-def test_the_files_of_another_server_in_the_directory_are_not_reported(lint):
+def test_options_files_of_other_license_are_not_reported_as_unused(lint):
     licenses = {"main.lic": make_license("a"), "other.lic": make_license("b", "c OPTIONS=x.opt")}
     assert "not read" not in lint({**licenses, "binary.dat": "\0", "b.opt": "", "x.opt": ""})
 
 
-def test_nothing_is_reported_if_a_flag_names_the_file(lint, tmp_path):
+def test_options_flag_suppresses_unused_file_warning(lint, tmp_path):
     files = {"main.lic": make_license("a"), "x.opt": "# none\n", "y.opt": ""}
     assert "not read" not in lint(files, "--options", str(tmp_path / "x.opt"))
 
@@ -60,7 +66,8 @@ def test_nothing_is_reported_if_a_flag_names_the_file(lint, tmp_path):
         "INCLUDEALL USER kit@firm.example",
     ],
 )
-def test_a_user_name_with_a_domain_gets_a_warning(lint, rules):
+def test_user_name_with_domain_gets_warning(lint, rules):
+    """Windows clients report the user as "kit", so "kit@firm.example" would not match."""
     output = lint({"main.lic": make_license("a"), "a.opt": rules + "\n"})
     assert output.count("will not match Windows clients") == 1
     assert "as in kit." in output

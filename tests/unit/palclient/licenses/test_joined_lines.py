@@ -1,30 +1,31 @@
-"""An options file that has lost its line ends gets a warning; a remark about a rule gets none."""
+"""Options files that have lost their line breaks get a warning, but ordinary comments do not."""
 
 import pytest
 
 from palclient import cli, read_options_file
 from palclient.licenses.options.reader import LOST_LINE_ENDS
 
-LINES = ["# Example Ltd", "TIMEOUTALL 3600", "GROUP Roads ann bob", "MAX 2 DRAW GROUP Roads"]
+OPTION_LINES = ["# Example Ltd", "TIMEOUTALL 3600", "GROUP Roads ann bob", "MAX 2 DRAW GROUP Roads"]
 
 
-def joined(text):
+def find_joined_lines(text):
+    """Parse an options file, and return the line numbers with a warning about lost line breaks."""
     problems = read_options_file(text.encode()).problems
-    return [each.line for each in problems if each.message == LOST_LINE_ENDS]
+    return [problem.line for problem in problems if problem.message == LOST_LINE_ENDS]
 
 
 @pytest.mark.parametrize(
-    "rest", [" ", "", "\t", "  ", "\x85", "\u2028", "\f", "\\n", "\\r\\n", "^M", "<br>", " ; "]
+    "separator", [" ", "", "\t", "  ", "\x85", "\u2028", "\f", "\\n", "\\r\\n", "^M", "<br>", " ; "]
 )
-def test_whatever_is_left_of_the_line_ends(rest):
-    assert joined(rest.join(LINES)) == [1]
-    assert joined("LINGER DRAW 5\n" + rest.join(LINES) + rest) == [2]
+def test_joined_lines_are_detected_with_any_separator(separator):
+    assert find_joined_lines(separator.join(OPTION_LINES)) == [1]
+    assert find_joined_lines("LINGER DRAW 5\n" + separator.join(OPTION_LINES) + separator) == [2]
 
 
 @pytest.mark.parametrize(
     "line",
     [
-        " ".join(LINES).lower(),
+        " ".join(OPTION_LINES).lower(),
         "######## TIMEOUTALL 3600 EXCLUDE DRAW USER bob",
         "# Idle TIMEOUTALL 3600 # Guests EXCLUDEALL HOST guest* # The end",
         '# Ltd EXCLUDE "DRAW VERSION=2" USER "Bo Li" GROUPCASEINSENSITIVE ON',
@@ -34,8 +35,8 @@ def test_whatever_is_left_of_the_line_ends(rest):
         "TIMEOUTALL 3600 # Roads GROUP Roads ann MAX 2 DRAW GROUP Roads",
     ],
 )
-def test_options_inside_a_comment_or_a_group(line):
-    assert joined(f"# Rules\n{line}\nLINGER MESH 5") == [2]
+def test_options_joined_to_comment_or_group_are_detected(line):
+    assert find_joined_lines(f"# Rules\n{line}\nLINGER MESH 5") == [2]
 
 
 @pytest.mark.parametrize(
@@ -50,17 +51,18 @@ def test_options_inside_a_comment_or_a_group(line):
         "# ltd group roads ann bob max 2 draw group roads",
     ],
 )
-def test_one_option_after_other_words_counts_only_as_the_whole_file(line):
-    assert joined(f"\n{line}\n") == [2]
-    assert joined(f"{line}\n# Another comment") == []
+def test_ambiguous_comment_is_flagged_only_if_file_has_no_other_line(line):
+    """A comment such as "# Ltd EXCLUDE DRAW USER bob" may be two joined lines, or just a remark."""
+    assert find_joined_lines(f"\n{line}\n") == [2]
+    assert find_joined_lines(f"{line}\n# Another comment") == []
 
 
 @pytest.mark.parametrize(
     "text",
     [
-        "\n".join(f"# {line}" for line in LINES),
-        "\r".join(LINES),
-        "\n".join(f"# {line}" for line in LINES).lower(),
+        "\n".join(f"# {line}" for line in OPTION_LINES),
+        "\r".join(OPTION_LINES),
+        "\n".join(f"# {line}" for line in OPTION_LINES).lower(),
         "# MAX 2 DRAW GROUP Roads",
         "# max 2 DRAW group Roads",
         "# Off since June: max 2 DRAW user ann",
@@ -83,11 +85,13 @@ def test_one_option_after_other_words_counts_only_as_the_whole_file(line):
         "TIMEOUTALL 3600 # one hour",
     ],
 )
-def test_comments_and_rules_that_are_commented_out(text):
-    assert joined(text) == []
+def test_prose_and_commented_out_rules_are_not_flagged_as_joined(text):
+    assert find_joined_lines(text) == []
 
 
-def test_lint_knows_such_a_file_and_points_at_the_first_option(tmp_path, capsys):
-    (tmp_path / "acme.opt").write_text(" ".join(LINES))
+def test_lint_warning_points_at_first_joined_option(tmp_path, capsys):
+    (tmp_path / "acme.opt").write_text(" ".join(OPTION_LINES))
     assert cli.main(["license", "lint", str(tmp_path / "acme.opt")]) == 0
+
+    # Column 15 follows the leading comment, "# Example Ltd".
     assert f"line 1, column 15: warning: {LOST_LINE_ENDS}" in capsys.readouterr().out

@@ -1,4 +1,4 @@
-"""Several license files become one text, and each problem keeps its place in its file."""
+"""validate_files joins several license files, and reports each problem with its file and line."""
 
 import quopri
 from dataclasses import replace
@@ -14,13 +14,13 @@ from palserver.licensing.rules.pool_lines import build_pool_lines
 from tests.support.licenses import make_signed_license
 
 KEY = new_key()
-HEAD = "SERVER lic1 0A0027000001 27000\nVENDOR acme"
-BASE = make_signed_license(KEY, HEAD, "FEATURE CAM acme 1.0 31-dec-2030 5")
-ADD_ON = make_signed_license(KEY, HEAD, "INCREMENT CAM acme 1.0 permanent 2 SN=1")
+HEADER = "SERVER lic1 0A0027000001 27000\nVENDOR acme"
+FIVE_SEAT_LICENSE = make_signed_license(KEY, HEADER, "FEATURE CAM acme 1.0 31-dec-2030 5")
+TWO_SEAT_ADD_ON = make_signed_license(KEY, HEADER, "INCREMENT CAM acme 1.0 permanent 2 SN=1")
 
 
-def judge(*texts, today=date(2030, 6, 1)):
-    """The files are called a, b, c."""
+def validate_texts(*texts, today=date(2030, 6, 1)):
+    """Validate license texts together, as files named a, b, c and d."""
     files = [
         replace(read_license_file(text.encode()), path=name)
         for name, text in zip("abcd", texts, strict=False)
@@ -28,51 +28,72 @@ def judge(*texts, today=date(2030, 6, 1)):
     return validate_files(files, today=today)
 
 
-def seats(verdict):
-    """Return what is served, after checking that a client finds each signature in the text."""
-    assert verdict.errors == ()
-    read = read_license_file(verdict.license.text.encode())
-    assert read.errors == ()
-    assert {check_signature(read, line) for line in read.features} == {SignatureStatus.VALID}
-    return {name: sum(each.seats for each in pool) for name, pool in build_pool_lines(read).items()}
+def count_seats(result):
+    """Return the seats per feature, after verifying the joined license's signatures."""
+    assert result.errors == ()
+    license_file = read_license_file(result.license.text.encode())
+    assert license_file.errors == ()
+    assert {check_signature(license_file, line) for line in license_file.features} == {
+        SignatureStatus.VALID
+    }
+    return {
+        name: sum(pool_line.seats for pool_line in pool)
+        for name, pool in build_pool_lines(license_file).items()
+    }
 
 
-def said(verdict):
-    return "\n".join(map(str, verdict.findings))
+def format_findings(result):
+    return "\n".join(map(str, result.findings))
 
 
 @pytest.mark.parametrize(
     "add_on",
-    [ADD_ON, ADD_ON.removeprefix(HEAD).strip(), "\ufeff" + ADD_ON.replace("\n", "\r\n")],
+    [
+        TWO_SEAT_ADD_ON,
+        TWO_SEAT_ADD_ON.removeprefix(HEADER).strip(),
+        "\ufeff" + TWO_SEAT_ADD_ON.replace("\n", "\r\n"),
+    ],
     ids=["whole", "bare", "notepad"],
 )
-def test_increments_add_in_any_order(add_on):
-    assert seats(judge(BASE, add_on)) == seats(judge(add_on, BASE)) == {"CAM": 7}
-
-
-def test_a_copy_adds_nothing_and_an_equal_order_does():
-    verdict = judge(BASE, ADD_ON, ADD_ON.replace(" \\\n   ", " sort=1"), BASE)
-    assert seats(verdict) == {"CAM": 7}
-    assert "c, line 3: CAM is a copy of line 3 of b" in said(verdict)
-    again = make_signed_license(KEY, HEAD, "INCREMENT CAM acme 1.0 permanent 2 SN=2")
-    assert seats(judge(BASE, ADD_ON, again)) == {"CAM": 9}
-
-
-def test_a_copy_of_a_vendors_line_adds_nothing():
-    text = f"{HEAD}\nINCREMENT CAM acme 1.0 permanent 2 SIGN=0A1B\n"
-    assert len(judge(text, text).license.features) == 1
-
-
-def test_of_two_feature_lines_in_a_file_the_first_counts():
-    verdict = judge(
-        BASE + make_signed_license(KEY, HEAD, "FEATURE CAM acme 1.0 permanent 3")[len(HEAD) :]
+def test_increment_adds_seats_in_any_file_order(add_on):
+    assert (
+        count_seats(validate_texts(FIVE_SEAT_LICENSE, add_on))
+        == count_seats(validate_texts(add_on, FIVE_SEAT_LICENSE))
+        == {"CAM": 7}
     )
-    assert seats(verdict) == {"CAM": 5}
-    assert "ask the publisher for INCREMENT lines" in said(verdict)
+
+
+def test_duplicate_line_adds_no_seats_even_if_reformatted():
+    result = validate_texts(
+        FIVE_SEAT_LICENSE,
+        TWO_SEAT_ADD_ON,
+        TWO_SEAT_ADD_ON.replace(" \\\n   ", " sort=1"),
+        FIVE_SEAT_LICENSE,
+    )
+    assert count_seats(result) == {"CAM": 7}
+    assert "c, line 3: CAM is a copy of line 3 of b" in format_findings(result)
+    second_order = make_signed_license(KEY, HEADER, "INCREMENT CAM acme 1.0 permanent 2 SN=2")
+    assert count_seats(validate_texts(FIVE_SEAT_LICENSE, TWO_SEAT_ADD_ON, second_order)) == {
+        "CAM": 9
+    }
+
+
+def test_duplicate_line_with_flexnet_signature_is_dropped():
+    text = f"{HEADER}\nINCREMENT CAM acme 1.0 permanent 2 SIGN=0A1B\n"
+    assert len(validate_texts(text, text).license.features) == 1
+
+
+def test_second_feature_line_in_same_file_is_ignored():
+    result = validate_texts(
+        FIVE_SEAT_LICENSE
+        + make_signed_license(KEY, HEADER, "FEATURE CAM acme 1.0 permanent 3")[len(HEADER) :]
+    )
+    assert count_seats(result) == {"CAM": 5}
+    assert "ask the publisher for INCREMENT lines" in format_findings(result)
 
 
 @pytest.mark.parametrize(
-    "terms, today, count",
+    "terms, today, expected_seats",
     [
         ("31-dec-2031 6", date(2030, 6, 1), 6),
         ("31-dec-2029 3", date(2030, 6, 1), 5),
@@ -81,60 +102,73 @@ def test_of_two_feature_lines_in_a_file_the_first_counts():
         ("31-dec-2031 3 START=1-jan-2031", date(2031, 1, 1), 3),
     ],
 )
-def test_of_two_files_the_feature_line_that_serves_longest_counts(terms, today, count):
-    verdict = judge(
-        BASE, make_signed_license(KEY, HEAD, f"FEATURE CAM acme 1.0 {terms}"), today=today
+def test_active_feature_line_with_latest_expiry_wins_across_files(terms, today, expected_seats):
+    """File a has five seats until the end of 2030, and file b has ``terms``."""
+    result = validate_texts(
+        FIVE_SEAT_LICENSE,
+        make_signed_license(KEY, HEADER, f"FEATURE CAM acme 1.0 {terms}"),
+        today=today,
     )
-    assert seats(verdict) == {"CAM": count}
-    (finding,) = verdict.findings
-    loser, winner = "ab" if count != 5 else "ba"
+    assert count_seats(result) == {"CAM": expected_seats}
+    (finding,) = result.findings
+    loser, winner = "ab" if expected_seats != 5 else "ba"
     assert finding.path == loser
     assert finding.problem.line == 3
     assert f"ignored because line 3 of {winner} " in finding.text
 
 
-def test_supersede_reaches_other_files():
-    new = make_signed_license(
-        KEY, HEAD, "INCREMENT CAM acme 1.0 permanent 4 ISSUED=1-jan-2030 SUPERSEDE"
+def test_supersede_applies_across_files():
+    superseding_license = make_signed_license(
+        KEY, HEADER, "INCREMENT CAM acme 1.0 permanent 4 ISSUED=1-jan-2030 SUPERSEDE"
     )
-    verdict = judge(BASE, ADD_ON, new)
-    assert seats(verdict) == {"CAM": 4}
-    assert "b, line 3: CAM is superseded by line 3 of c." in said(verdict)
+    result = validate_texts(FIVE_SEAT_LICENSE, TWO_SEAT_ADD_ON, superseding_license)
+    assert count_seats(result) == {"CAM": 4}
+    assert "b, line 3: CAM is superseded by line 3 of c." in format_findings(result)
 
 
-def test_a_package_is_enabled_from_another_file():
-    package = make_signed_license(KEY, HEAD, 'PACKAGE CAM acme 1.0 COMPONENTS="MILL"')
-    assert seats(judge(BASE, package, package)) == {"CAM": 5, "MILL": 5}
+def test_package_applies_to_feature_in_other_file():
+    package = make_signed_license(KEY, HEADER, 'PACKAGE CAM acme 1.0 COMPONENTS="MILL"')
+    assert count_seats(validate_texts(FIVE_SEAT_LICENSE, package, package)) == {"CAM": 5, "MILL": 5}
 
 
-def test_the_host_and_port_of_the_license_count_for_its_add_ons():
-    verdict = judge(ADD_ON, BASE.replace("lic1", "lic9").replace("27000\n", "28000\n"))
-    assert seats(verdict) == {"CAM": 7}
-    assert [(each.host, each.port) for each in verdict.license.servers] == [("lic9", 28000)]
-    assert "a, line 1: The SERVER lines differ" in said(verdict)
+def test_base_license_host_and_port_override_add_on():
+    result = validate_texts(
+        TWO_SEAT_ADD_ON, FIVE_SEAT_LICENSE.replace("lic1", "lic9").replace("27000\n", "28000\n")
+    )
+    assert count_seats(result) == {"CAM": 7}
+    assert [(server.host, server.port) for server in result.license.servers] == [("lic9", 28000)]
+    assert "a, line 1: The SERVER lines differ" in format_findings(result)
 
 
-def test_a_keyword_that_only_one_order_has_is_named():
-    verdict = judge(ADD_ON, BASE.replace("27000\n", "27000 HEARTBEAT_INTERVAL=4\n"))
-    assert "PRIMARY_IS_MASTER and HEARTBEAT_INTERVAL" in said(verdict)
+def test_differing_server_keywords_are_reported():
+    result = validate_texts(
+        TWO_SEAT_ADD_ON, FIVE_SEAT_LICENSE.replace("27000\n", "27000 HEARTBEAT_INTERVAL=4\n")
+    )
+    assert "PRIMARY_IS_MASTER and HEARTBEAT_INTERVAL" in format_findings(result)
 
 
 @pytest.mark.parametrize(
-    "other, line, words",
+    "invalid_text, line, message",
     [
         (
-            make_signed_license(KEY, HEAD.replace("01 ", "02 "), "FEATURE B acme 1.0 permanent 1"),
+            make_signed_license(
+                KEY, HEADER.replace("01 ", "02 "), "FEATURE B acme 1.0 permanent 1"
+            ),
             1,
             "other serv",
         ),
-        (ADD_ON.replace("27000\n", f"27000 KEY={'ab' * 32}\n"), 1, "other servers"),
-        (ADD_ON.replace("permanent 2", "permanent 20"), 3, "changed after it was signed"),
-        (ADD_ON.partition("    SIGN")[0], 3, "has no signature, but line 3 of a is signed"),
-        ("VENDOR old\nFEATURE X old 1.0 permanent 1 SIGN=0A1B", 2, "cannot be mixed"),
-        (ADD_ON.replace("ed25519:", "mldsa65:"), 3, "palclient does not support"),
-        (quopri.encodestring(ADD_ON.encode()).decode(), 4, "raw email"),
+        (TWO_SEAT_ADD_ON.replace("27000\n", f"27000 KEY={'ab' * 32}\n"), 1, "other servers"),
+        (TWO_SEAT_ADD_ON.replace("permanent 2", "permanent 20"), 3, "changed after it was signed"),
         (
-            make_signed_license(KEY, HEAD, "INCREMENT CAM acme 1.0 permanent 9999996"),
+            TWO_SEAT_ADD_ON.partition("    SIGN")[0],
+            3,
+            "has no signature, but line 3 of a is signed",
+        ),
+        ("VENDOR old\nFEATURE X old 1.0 permanent 1 SIGN=0A1B", 2, "cannot be mixed"),
+        (TWO_SEAT_ADD_ON.replace("ed25519:", "mldsa65:"), 3, "palclient does not support"),
+        (quopri.encodestring(TWO_SEAT_ADD_ON.encode()).decode(), 4, "raw email"),
+        (
+            make_signed_license(KEY, HEADER, "INCREMENT CAM acme 1.0 permanent 9999996"),
             3,
             "10,000,000",
         ),
@@ -142,33 +176,38 @@ def test_a_keyword_that_only_one_order_has_is_named():
     ],
     ids=lambda value: value if isinstance(value, str) and len(value) < 30 else "",
 )
-def test_an_error_names_its_file_and_its_cause(other, line, words):
-    (error,) = judge(BASE, other).errors
+def test_error_reports_file_line_and_cause(invalid_text, line, message):
+    (error,) = validate_texts(FIVE_SEAT_LICENSE, invalid_text).errors
+    # The second file is named "b".
     assert error.path == "b", error
     assert error.problem.line == line, error
-    assert words in error.text, error
+    assert message in error.text, error
 
 
-def test_a_file_that_ends_in_a_backslash_does_not_run_into_the_next():
-    cut = f"{HEAD}\nFEATURE CAM acme 1.0 permanent 5 \\"
-    verdict = judge(cut, "  INCREMENT CAM acme 1.0 permanent 2 SIGN=0A")
-    assert [line.count for line in verdict.license.features] == [5, 2]
+def test_trailing_backslash_does_not_continue_into_next_file():
+    truncated = f"{HEADER}\nFEATURE CAM acme 1.0 permanent 5 \\"
+    result = validate_texts(truncated, "  INCREMENT CAM acme 1.0 permanent 2 SIGN=0A")
+    assert [line.count for line in result.license.features] == [5, 2]
 
 
 @pytest.mark.parametrize("sign", ['"0A1B 2C3D"', "0A1B" * 30])
-def test_the_source_of_a_mail_is_named_also_if_it_reads_without_an_error(sign):
-    text = f"{HEAD}\nFEATURE CAM acme 1.0 permanent 5 SIGN={sign}\n"
-    judgment = judge(quopri.encodestring(text.encode()).decode())
-    assert "raw email" in judgment.findings[0].text
-    assert not judgment.errors
+def test_quoted_printable_license_gets_warning_even_if_it_parses(sign):
+    text = f"{HEADER}\nFEATURE CAM acme 1.0 permanent 5 SIGN={sign}\n"
+    result = validate_texts(quopri.encodestring(text.encode()).decode())
+    assert "raw email" in result.findings[0].text
+    assert not result.errors
 
 
-def test_a_vendors_signature_may_begin_like_a_mail():
-    assert judge(f"{HEAD}\nFEATURE CAM acme 1.0 permanent 5 SIGN=3D0A1B\n").findings == ()
+def test_signature_starting_with_3d_is_not_taken_for_raw_email():
+    """Quoted-printable email encodes "=" as "=3D"."""
+    assert (
+        validate_texts(f"{HEADER}\nFEATURE CAM acme 1.0 permanent 5 SIGN=3D0A1B\n").findings == ()
+    )
 
 
-@pytest.mark.parametrize("count, warnings", [(5, 0), (4, 1)])
-def test_a_license_that_is_renewed_in_full_is_not_warned_of(count, warnings):
-    renewal = f"INCREMENT CAM acme 1.0 31-dec-2031 {count} START=1-jan-2031"
-    verdict = judge(BASE, make_signed_license(KEY, HEAD, renewal))
-    assert len(check_expiry(verdict.license, date(2030, 12, 20))) == warnings
+@pytest.mark.parametrize("renewed_seats, warning_count", [(5, 0), (4, 1)])
+def test_expiry_warning_is_omitted_only_if_all_seats_are_renewed(renewed_seats, warning_count):
+    """The five-seat license expires on 2030-12-31, the day before the renewal starts."""
+    renewal = f"INCREMENT CAM acme 1.0 31-dec-2031 {renewed_seats} START=1-jan-2031"
+    result = validate_texts(FIVE_SEAT_LICENSE, make_signed_license(KEY, HEADER, renewal))
+    assert len(check_expiry(result.license, date(2030, 12, 20))) == warning_count

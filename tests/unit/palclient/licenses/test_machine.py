@@ -16,40 +16,48 @@ from palclient.licenses.machine import EthernetHostId, machine_ids
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: the links of /sys")
 
 
-def interface(root: Path, name: str, number: int, *, device: str = "", **values: object) -> None:
-    """Create the attributes that Linux shows of an interface; ``device`` is its adapter."""
-    folder = root / "net" / name
-    folder.mkdir(parents=True)
+def add_interface(
+    root: Path, name: str, ifindex: int, *, device: str = "", **overrides: object
+) -> None:
+    """Add a network interface to a fake sysfs tree. Only physical adapters have a ``device``.
+
+    The default MAC address ends in ``ifindex``.
+    """
+    directory = root / "net" / name
+    directory.mkdir(parents=True)
     attributes = {
-        "address": f"0a:00:27:00:00:{number:02x}",
+        "address": f"0a:00:27:00:00:{ifindex:02x}",
         "type": 1,
-        "ifindex": number,
-        "iflink": number,
+        "ifindex": ifindex,
+        "iflink": ifindex,
         "addr_assign_type": 0,
     }
-    for attribute, value in (attributes | values).items():
-        (folder / attribute).write_text(f"{value}\n", "ascii")
+    for attribute, value in (attributes | overrides).items():
+        (directory / attribute).write_text(f"{value}\n", "ascii")
     if device:
         (root / device).mkdir(parents=True, exist_ok=True)
-        (folder / "device").symlink_to(root / device)
+        (directory / "device").symlink_to(root / device)
 
 
-def found(root: Path) -> list[tuple[str, str]]:
-    """Return the interfaces and their host IDs."""
-    return [(own.interface, own.hostid) for own in machine_ids(root / "net")]
+def list_hostids(root: Path) -> list[tuple[str, str]]:
+    """Return the (interface, host ID) pairs that machine_ids finds in a fake sysfs tree."""
+    return [(adapter.interface, adapter.hostid) for adapter in machine_ids(root / "net")]
 
 
-def test_a_machine_has_the_addresses_of_its_adapters(tmp_path: Path) -> None:
-    """Neither loopback nor bridges, tunnels and the like; what can be unplugged comes last."""
-    interface(tmp_path, "lo", 1, type=772, address="00:00:00:00:00:00")
-    interface(tmp_path, "dock", 2, device="pci/usb2/2-1")
-    interface(tmp_path, "wlan0", 3, device="pci/03", addr_assign_type=3)
-    interface(tmp_path, "eth10", 10, device="pci/10")
-    interface(tmp_path, "eth9", 9, device="pci/09")
-    interface(tmp_path, "ib0", 11, device="pci/11", type=32, address=":".join(["0a"] * 20))
-    interface(tmp_path, "docker0", 12)
-    interface(tmp_path, "veth1", 13, iflink=2)
-    assert found(tmp_path) == [
+def test_physical_adapters_are_listed_most_stable_first(tmp_path: Path) -> None:
+    """Loopback, InfiniBand and virtual interfaces are omitted.
+
+    Software-assigned addresses (wlan0) and USB adapters (dock) come last.
+    """
+    add_interface(tmp_path, "lo", 1, type=772, address="00:00:00:00:00:00")
+    add_interface(tmp_path, "dock", 2, device="pci/usb2/2-1")
+    add_interface(tmp_path, "wlan0", 3, device="pci/03", addr_assign_type=3)
+    add_interface(tmp_path, "eth10", 10, device="pci/10")
+    add_interface(tmp_path, "eth9", 9, device="pci/09")
+    add_interface(tmp_path, "ib0", 11, device="pci/11", type=32, address=":".join(["0a"] * 20))
+    add_interface(tmp_path, "docker0", 12)
+    add_interface(tmp_path, "veth1", 13, iflink=2)
+    assert list_hostids(tmp_path) == [
         ("eth9", "0A0027000009"),
         ("eth10", "0A002700000A"),
         ("wlan0", "0A0027000003"),
@@ -57,46 +65,46 @@ def test_a_machine_has_the_addresses_of_its_adapters(tmp_path: Path) -> None:
     ]
 
 
-def test_the_adapters_of_a_bond_have_one_host_id(tmp_path: Path) -> None:
-    """As Linux gives them the address of the bond."""
+def test_bonded_adapters_yield_one_hostid(tmp_path: Path) -> None:
+    """Linux gives all members of a bond the same address."""
     address = "0a:00:27:00:00:99"
-    interface(tmp_path, "eth0", 2, device="pci/2", address=address)
-    interface(tmp_path, "eth1", 3, device="pci/3")
-    interface(tmp_path, "eth2", 4, device="pci/4", address=address)
-    interface(tmp_path, "bond0", 5, address=address)
-    assert found(tmp_path) == [("eth0", "0A0027000099"), ("eth1", "0A0027000003")]
+    add_interface(tmp_path, "eth0", 2, device="pci/2", address=address)
+    add_interface(tmp_path, "eth1", 3, device="pci/3")
+    add_interface(tmp_path, "eth2", 4, device="pci/4", address=address)
+    add_interface(tmp_path, "bond0", 5, address=address)
+    assert list_hostids(tmp_path) == [("eth0", "0A0027000099"), ("eth1", "0A0027000003")]
 
 
-def test_in_a_container_the_interface_that_leads_out_counts(tmp_path: Path) -> None:
-    """It has no adapter, and its address may change."""
-    interface(tmp_path, "lo", 1, type=772, address="00:00:00:00:00:00")
-    interface(tmp_path, "ifb0", 2)
-    interface(tmp_path, "eth0", 7, iflink=8, addr_assign_type=3)
-    wanted = EthernetHostId(hostid="0A0027000007", interface="eth0", is_stable=False)
-    assert machine_ids(tmp_path / "net") == (wanted,)
+def test_container_uses_veth_interface_as_unstable_hostid(tmp_path: Path) -> None:
+    """A container has no physical adapter. ``iflink`` is the index of its veth peer."""
+    add_interface(tmp_path, "lo", 1, type=772, address="00:00:00:00:00:00")
+    add_interface(tmp_path, "ifb0", 2)
+    add_interface(tmp_path, "eth0", 7, iflink=8, addr_assign_type=3)
+    expected = EthernetHostId(hostid="0A0027000007", interface="eth0", is_stable=False)
+    assert machine_ids(tmp_path / "net") == (expected,)
 
 
-def test_an_interface_with_the_number_of_its_other_end_counts_if_there_is_no_other(
+def test_only_virtual_interface_is_used_even_without_visible_peer(
     tmp_path: Path,
 ) -> None:
-    """Numbers are counted in each network, so that both ends can have the same."""
-    interface(tmp_path, "lo", 1, type=772, address="00:00:00:00:00:00")
-    interface(tmp_path, "eth0", 2)
-    assert found(tmp_path) == [("eth0", "0A0027000002")]
+    """Both ends of a veth pair can have the same index, which makes them look unpaired."""
+    add_interface(tmp_path, "lo", 1, type=772, address="00:00:00:00:00:00")
+    add_interface(tmp_path, "eth0", 2)
+    assert list_hostids(tmp_path) == [("eth0", "0A0027000002")]
 
 
-@pytest.mark.parametrize("address, wanted", [(0x0A0027000001, 1), (0x0B0027000001, 0)])
-def test_elsewhere_python_knows_one_address(
-    address: int, wanted: int, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("address, expected_count", [(0x0A0027000001, 1), (0x0B0027000001, 0)])
+def test_macos_uses_uuid_getnode_unless_address_is_random(
+    address: int, expected_count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A random number, which has the bit of multicast addresses, is none."""
+    """If ``uuid.getnode`` finds no address, it returns a random one with the multicast bit set."""
     monkeypatch.setattr(sys, "platform", "darwin")
     monkeypatch.setattr(uuid, "getnode", lambda: address)
-    assert [own.hostid for own in machine_ids()] == ["0A0027000001"] * wanted
+    assert [adapter.hostid for adapter in machine_ids()] == ["0A0027000001"] * expected_count
 
 
 @pytest.mark.parametrize(
-    "own, code, said",
+    "hostids, exit_code, warning",
     [
         ([], 1, "no Ethernet address"),
         ([("0A0027000001", True)], 0, ""),
@@ -104,45 +112,57 @@ def test_elsewhere_python_knows_one_address(
         ([("0A0027000001", False)], 0, "eth0 is a virtual interface"),
     ],
 )
-def test_the_command_prints_them_one_a_line(
-    own: list[tuple[str, bool]],
-    code: int,
-    said: str,
+def test_hostid_command_prints_ids_to_stdout_and_warnings_to_stderr(
+    hostids: list[tuple[str, bool]],
+    exit_code: int,
+    warning: str,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Scripts read standard output; what people should know is on standard error."""
-    ids = tuple(
-        EthernetHostId(hostid=each, interface="eth0", is_stable=lasts) for each, lasts in own
+    adapters = tuple(
+        EthernetHostId(hostid=hostid, interface="eth0", is_stable=is_stable)
+        for hostid, is_stable in hostids
     )
-    monkeypatch.setattr("palclient.cli.license.hostid.machine_ids", lambda: ids)
-    assert cli.main(["license", "hostid"]) == code
+    monkeypatch.setattr("palclient.cli.license.hostid.machine_ids", lambda: adapters)
+
+    assert cli.main(["license", "hostid"]) == exit_code
     output = capsys.readouterr()
-    assert output.out.split() == [each for each, _ in own]
-    assert said in output.err
-    assert bool(said) == bool(output.err)
-    assert cli.main(["license", "hostid", "--json"]) == code
-    shown = json.loads(capsys.readouterr().out)["hostids"]
-    assert shown == [{"hostid": each, "interface": "eth0", "lasting": lasts} for each, lasts in own]
+    assert output.out.split() == [hostid for hostid, _ in hostids]
+    assert warning in output.err
+    assert bool(warning) == bool(output.err)
+
+    assert cli.main(["license", "hostid", "--json"]) == exit_code
+    json_hostids = json.loads(capsys.readouterr().out)["hostids"]
+    assert json_hostids == [
+        {"hostid": hostid, "interface": "eth0", "lasting": is_stable}
+        for hostid, is_stable in hostids
+    ]
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="Linux only: /sys/class/net")
-def test_this_machine_has_addresses_of_the_right_form() -> None:
-    """Whatever machine runs the test."""
+def test_real_sysfs_yields_six_byte_hostids() -> None:
     assert machine.SYSFS_NET_PATH.is_dir()
-    assert all(len(bytes.fromhex(own.hostid)) == 6 for own in machine_ids())
+    assert all(len(bytes.fromhex(adapter.hostid)) == 6 for adapter in machine_ids())
 
 
-def test_the_command_warns_of_each_address_that_is_random_or_shared(tmp_path, capsys, monkeypatch):
-    interface(tmp_path, "eth0", 2, device="pci/2")
-    interface(tmp_path, "vmnet", 3, device="pci/3", address="00:50:56:c0:00:08")
-    interface(tmp_path, "wlan0", 4, device="pci/4", addr_assign_type=1)
-    interface(tmp_path, "wlan1", 5, device="pci/5", addr_assign_type=3)
-    ids = machine_ids(tmp_path / "net")
-    assert [own.is_stable for own in ids] == [True, False, False, False]
-    monkeypatch.setattr("palclient.cli.license.hostid.machine_ids", lambda: ids)
+def test_hostid_command_warns_about_random_and_shared_addresses(tmp_path, capsys, monkeypatch):
+    add_interface(tmp_path, "eth0", 2, device="pci/2")
+    # VMware uses this address on every host.
+    add_interface(tmp_path, "vmnet", 3, device="pci/3", address="00:50:56:c0:00:08")
+    # Type 1 is a random address, and type 3 one set by software.
+    add_interface(tmp_path, "wlan0", 4, device="pci/4", addr_assign_type=1)
+    add_interface(tmp_path, "wlan1", 5, device="pci/5", addr_assign_type=3)
+    adapters = machine_ids(tmp_path / "net")
+    assert [adapter.is_stable for adapter in adapters] == [True, False, False, False]
+
+    monkeypatch.setattr("palclient.cli.license.hostid.machine_ids", lambda: adapters)
     assert cli.main(["license", "hostid"]) == 0
     output = capsys.readouterr()
-    assert output.out.split() == [own.hostid for own in ids]
-    for words in ("vmnet is the same on many", "wlan0 is random", "wlan1 is random", "--computer"):
-        assert words in output.err
+    assert output.out.split() == [adapter.hostid for adapter in adapters]
+    for warning in (
+        "vmnet is the same on many",
+        "wlan0 is random",
+        "wlan1 is random",
+        "--computer",
+    ):
+        assert warning in output.err

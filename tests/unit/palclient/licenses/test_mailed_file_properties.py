@@ -1,4 +1,4 @@
-"""The repair of a mailed license and its installation end soon, and lose nothing in silence."""
+"""Repair and installation of mangled licenses take bounded work and lose nothing silently."""
 
 from unittest.mock import patch
 
@@ -20,51 +20,59 @@ from tests.support.mailed_licenses import (
 
 pytestmark = pytest.mark.long
 
-INPUTS = st.binary(min_size=3, max_size=40)
-FEW = settings(max_examples=max(10, settings().max_examples // 8))
-HEAD = "FEATURE a acme 1.0 permanent uncounted HOSTID=ANY"
+FUZZ_INPUTS = st.binary(min_size=3, max_size=40)
+fewer_examples = settings(max_examples=max(10, settings().max_examples // 8))
+FEATURE_LINE = "FEATURE a acme 1.0 permanent uncounted HOSTID=ANY"
 SIGN = f" SIGN=ed25519:{'a' * 64}:{'b' * 128}\n"
 
 
-@FEW
-@given(INPUTS)
-def test_any_mishaps_are_repaired_within_the_bound(raw):
-    mailed_license(raw)
+@fewer_examples
+@given(FUZZ_INPUTS)
+def test_repair_of_random_corruption_takes_bounded_work(fuzz_input):
+    """The fuzz target corrupts a signed license, reads it, and limits the function calls."""
+    mailed_license(fuzz_input)
 
 
-@FEW
-@given(INPUTS)
-def test_any_mishaps_are_installed_or_refused_within_the_bound(raw):
-    installed_license(raw)
+@fewer_examples
+@given(FUZZ_INPUTS)
+def test_install_of_corrupted_license_preserves_existing_licenses(fuzz_input):
+    """The fuzz target asserts this, and that the installation stays within a budget of calls."""
+    installed_license(fuzz_input)
 
 
-@FEW
+@fewer_examples
 @given(st.integers(0, 150), st.integers(0, 280))
-def test_a_license_without_its_start_or_end_is_whole_or_the_user_is_told(start, end):
-    added, is_told = check_install(NEW_LICENSE[start : len(NEW_LICENSE) - end].encode())
-    assert (added == NEW_SIGNATURES) != is_told
+def test_truncated_license_is_either_fully_installed_or_reported(cut_from_start, cut_from_end):
+    added_signatures, is_reported = check_install(
+        NEW_LICENSE[cut_from_start : len(NEW_LICENSE) - cut_from_end].encode()
+    )
+    assert (added_signatures == NEW_SIGNATURES) != is_reported
 
 
-COSTLY = {
+WORST_CASE_TEXTS = {
     "short words": "FEATURE a\n" + "\xe9 b\n" * 250 + SIGN,
-    "short words in a valid line": f"{HEAD}\n" + "\xe9 b\n" * 250 + SIGN,
-    "dates": f"{HEAD}\n" + "START=\xe9\n" * 100 + SIGN,
-    "host IDs": f'{HEAD} HOSTID="\n' + "\xe9 b\n" * 100 + f'"{SIGN}',
-    "many lines": "".join(f"{HEAD} N={n}\n" + "\xe9=b\n" * 9 + SIGN for n in range(5)),
-    "each step of the repair": f"Server data\u2019\n\nHere: {HEAD}\n" + "\xe9=b\n" * 9 + SIGN * 2,
+    "short words in a valid line": f"{FEATURE_LINE}\n" + "\xe9 b\n" * 250 + SIGN,
+    "dates": f"{FEATURE_LINE}\n" + "START=\xe9\n" * 100 + SIGN,
+    "host IDs": f'{FEATURE_LINE} HOSTID="\n' + "\xe9 b\n" * 100 + f'"{SIGN}',
+    "many lines": "".join(f"{FEATURE_LINE} N={n}\n" + "\xe9=b\n" * 9 + SIGN for n in range(5)),
+    "each step of the repair": f"Server data\u2019\n\nHere: {FEATURE_LINE}\n"
+    + "\xe9=b\n" * 9
+    + SIGN * 2,
 }
 
 
-@pytest.mark.parametrize("name", COSTLY)
-def test_a_costly_text_is_refused_within_the_bound(name):
-    check_repair(COSTLY[name].encode())
-    assert check_install(COSTLY[name].encode()) == (set(), True)
+@pytest.mark.parametrize("name", WORST_CASE_TEXTS)
+def test_worst_case_text_is_rejected_with_bounded_work(name):
+    """Each text has very many candidate repairs. Both checks limit the function calls."""
+    check_repair(WORST_CASE_TEXTS[name].encode())
+    assert check_install(WORST_CASE_TEXTS[name].encode()) == (set(), True)
 
 
-def test_a_line_of_many_words_gets_few_guesses_of_the_real_limit():
+def test_repair_of_heavily_wrapped_line_stops_at_default_limit():
+    """Each guess at the original line costs a signature check, so the guesses must be limited."""
     with patch.object(
         line_restorer, "has_validly_signed_line", wraps=line_restorer.has_validly_signed_line
-    ) as check:
-        read = read_license_file(COSTLY["short words"].encode())
-    assert 0 < check.call_count < 50
-    assert find_repair_limit_warning(read).line == 1
+    ) as signature_check:
+        license_file = read_license_file(WORST_CASE_TEXTS["short words"].encode())
+    assert 0 < signature_check.call_count < 50
+    assert find_repair_limit_warning(license_file).line == 1

@@ -1,4 +1,4 @@
-"""Licenses and requests after their way through mail programs and editors."""
+"""Repair of licenses and license requests that email clients or editors have mangled."""
 
 import io
 import quopri
@@ -25,33 +25,38 @@ from palclient.translation.user_messages import FILE_HINTS
 
 KEY = PublisherKey.generate()
 SERVER = Server(name="licenses.example.org", hostid="0A0027000001", port=27000, key="5e" * 32)
-OWNER = "Northern Tool and Die Works, Feature Team, second floor of the old mill by the river"
+LICENSEE = "Northern Tool and Die Works, Feature Team, second floor of the old mill by the river"
 
 
-def issue(owner=OWNER, *, served=True):
-    seats, where = (5, {"servers": [SERVER]}) if served else (None, {"hostid": "0A0027000001"})
-    features = [Feature(name, seats=seats, vendor_string=owner) for name in ("CAM", "FEA")]
-    return issue_license(KEY, vendor="acme", features=features, **where)
+def make_license(licensee=LICENSEE, *, floating=True):
+    """Return a signed license for the features CAM and FEA, either floating or node-locked."""
+    seats, target = (5, {"servers": [SERVER]}) if floating else (None, {"hostid": "0A0027000001"})
+    features = [Feature(name, seats=seats, vendor_string=licensee) for name in ("CAM", "FEA")]
+    return issue_license(KEY, vendor="acme", features=features, **target)
 
 
-def wrap(text, width):
+def word_wrap(text, width):
+    """Wrap long lines at spaces, as an email client does."""
     lines = (part for line in text.splitlines() for part in textwrap.wrap(line, width))
     return "\r\n".join(lines)
 
 
-def cut(text, width):
+def hard_wrap(text, width):
+    """Break each line every ``width`` characters, even inside a word."""
     lines = text.splitlines()
-    return "\n".join(line[at : at + width] for line in lines for at in range(0, len(line), width))
+    return "\n".join(
+        line[offset : offset + width] for line in lines for offset in range(0, len(line), width)
+    )
 
 
-LETTER = 'Hello,\n\nServer details follow.\nHere\u2019s the file for your 27" iMac:\n\n'
-LEAD_IN = "Here is your license: "
-MISHAPS = {
-    "lead-in": lambda text: (LEAD_IN + text).encode(),
+EMAIL_INTRO = 'Hello,\n\nServer details follow.\nHere\u2019s the file for your 27" iMac:\n\n'
+PROSE_PREFIX = "Here is your license: "
+EMAIL_CORRUPTIONS = {
+    "lead-in": lambda text: (PROSE_PREFIX + text).encode(),
     "lead-in with keywords": lambda text: f"Server and FEATURE data:{text}".encode(),
-    "lead-in on each line": lambda text: text.replace("FEATURE", f"{LEAD_IN}FEATURE").encode(),
-    "lead-in in a wrapped letter": lambda text: wrap(
-        f"Copy it to your SERVER as before.\nThe FEATURE is new.\n{LEAD_IN}{text}", 72
+    "lead-in on each line": lambda text: text.replace("FEATURE", f"{PROSE_PREFIX}FEATURE").encode(),
+    "lead-in in a wrapped letter": lambda text: word_wrap(
+        f"Copy it to your SERVER as before.\nThe FEATURE is new.\n{PROSE_PREFIX}{text}", 72
     ).encode(),
     "UTF-16": lambda text: text.encode("utf-16"),
     "UTF-16 without a BOM": lambda text: text.encode("utf-16-be"),
@@ -60,43 +65,52 @@ MISHAPS = {
     "all blanks": lambda text: text.replace(" ", "\xa0").encode(),
     "double spacing": lambda text: text.replace("\n", "\r\n\r\n").encode(),
     "curly quotes": lambda text: text.replace('="', "=\u201c").replace('"', "\u201d").encode(),
-    "letter": lambda text: f"{LETTER}{text}\nWe\u2019re glad to help.\n".encode(),
+    "letter": lambda text: f"{EMAIL_INTRO}{text}\nWe\u2019re glad to help.\n".encode(),
     "blanks for line ends": lambda text: text.replace("\n", " ").encode(),
     "no-break spaces for line ends": lambda text: text.replace("\n", "\xa0").encode(),
     "single blanks": lambda text: " ".join(f"# For Ann\n{text}".split()).encode(),
     "a letter on one line": lambda text: " ".join(
-        f"{LETTER}Copy it to your SERVER as before.\n{text}\nThe shop".split()
+        f"{EMAIL_INTRO}Copy it to your SERVER as before.\n{text}\nThe shop".split()
     ).encode(),
-    "all at once": lambda text: (LETTER + wrap(text, 72).replace("  ", "\xa0 ")).encode("utf-16"),
+    "all at once": lambda text: (EMAIL_INTRO + word_wrap(text, 72).replace("  ", "\xa0 ")).encode(
+        "utf-16"
+    ),
 }
 
 
-def assert_restored(raw, original):
-    read, meant = read_license_file(raw), read_license_file(original.encode())
-    assert read.errors == ()
-    assert [each.attributes for each in read.features] == [e.attributes for e in meant.features]
-    assert {check_signature(read, line) for line in read.features} == {SignatureStatus.VALID}
-    again = read_license_file(read.text.encode())
-    assert again.text == read.text
-    assert again.features == read.features
+def assert_repaired(content, original):
+    """Assert that mangled ``content`` parses like ``original``, with valid signatures."""
+    license_file = read_license_file(content)
+    expected = read_license_file(original.encode())
+    assert license_file.errors == ()
+    assert [line.attributes for line in license_file.features] == [
+        line.attributes for line in expected.features
+    ]
+    assert {check_signature(license_file, line) for line in license_file.features} == {
+        SignatureStatus.VALID
+    }
+    # The repaired text needs no further repair.
+    reparsed = read_license_file(license_file.text.encode())
+    assert reparsed.text == license_file.text
+    assert reparsed.features == license_file.features
 
 
-@pytest.mark.parametrize("served", [True, False])
-@pytest.mark.parametrize("mishap", MISHAPS)
-def test_a_mailed_license_is_restored(mishap, served):
-    text = issue(served=served)
-    assert_restored(MISHAPS[mishap](text), text)
+@pytest.mark.parametrize("floating", [True, False])
+@pytest.mark.parametrize("corruption", EMAIL_CORRUPTIONS)
+def test_license_mangled_by_email_is_repaired(corruption, floating):
+    text = make_license(floating=floating)
+    assert_repaired(EMAIL_CORRUPTIONS[corruption](text), text)
 
 
-@pytest.mark.parametrize("fold", [wrap, cut])
-def test_lines_are_joined_at_each_width(fold):
-    text = issue()
+@pytest.mark.parametrize("wrap_lines", [word_wrap, hard_wrap])
+def test_wrapped_lines_are_rejoined_at_any_width(wrap_lines):
+    text = make_license()
     for width in range(56, 102):
-        assert_restored(fold(text, width).encode(), text)
+        assert_repaired(wrap_lines(text, width).encode(), text)
 
 
 @pytest.mark.parametrize(
-    "owner, codec",
+    "licensee, encoding",
     [
         ("C\u0153ur \u2013 5 \u20ac", "cp1252"),
         ("\u0141\xf3d\u017a", "cp1250"),
@@ -105,114 +119,139 @@ def test_lines_are_joined_at_each_width(fold):
         ("M\xfcller", "cp850"),
     ],
 )
-def test_a_code_page_is_found_by_the_signature(owner, codec):
-    text = issue(owner)
-    assert_restored(text.encode(codec), text)
-    assert_restored(wrap(text, 64).encode(codec), text)
+def test_legacy_code_page_is_detected_by_verifying_signature(licensee, encoding):
+    text = make_license(licensee)
+    assert_repaired(text.encode(encoding), text)
+    assert_repaired(word_wrap(text, 64).encode(encoding), text)
 
 
-@pytest.mark.parametrize("served", [True, False])
-@pytest.mark.parametrize("signed, arrived", [("NFC", "NFD"), ("NFD", "NFC")])
-def test_accents_in_the_other_unicode_form_are_found_by_the_signature(signed, arrived, served):
-    text = issue(normalize(signed, "Soci\xe9t\xe9 M\xfcller, \uc11c\uc6b8"), served=served)
-    mailed = normalize(arrived, text)
-    assert_restored(mailed.encode(), text)
-    assert_restored(wrap(mailed, 64).encode("utf-16"), text)
-    changed = mailed.replace("Soci", "Suci")
-    assert read_license_file(changed.encode()).text == changed
+@pytest.mark.parametrize("floating", [True, False])
+@pytest.mark.parametrize("signed_form, received_form", [("NFC", "NFD"), ("NFD", "NFC")])
+def test_unicode_normalization_is_undone_only_if_signature_verifies(
+    signed_form, received_form, floating
+):
+    text = make_license(
+        normalize(signed_form, "Soci\xe9t\xe9 M\xfcller, \uc11c\uc6b8"), floating=floating
+    )
+    mailed = normalize(received_form, text)
+    assert_repaired(mailed.encode(), text)
+    assert_repaired(word_wrap(mailed, 64).encode("utf-16"), text)
+
+    tampered = mailed.replace("Soci", "Suci")
+    assert read_license_file(tampered.encode()).text == tampered
 
 
-def test_lines_that_ran_together_stay_so_unless_a_signature_fits():
-    changed = issue().replace("1.0", "2.0").replace("\n", " ")
-    assert read_license_file(changed.encode()).text == changed
+def test_joined_lines_are_not_split_if_signature_is_invalid():
+    tampered = make_license().replace("1.0", "2.0").replace("\n", " ")
+    assert read_license_file(tampered.encode()).text == tampered
 
 
-def test_a_keyword_in_a_name_or_a_value_starts_no_line():
+def test_joined_lines_are_not_split_at_keyword_in_name_or_value():
     value = "FEATURE x acme 1.0 VENDOR y # z"
     features = [Feature(name, vendor_string=value) for name in ("SERVER", "VENDOR", "FEATURE")]
     text = issue_license(KEY, vendor="acme", features=features, hostid="0A0027000001")
-    assert_restored(text.replace("\n", " ").encode(), text)
-    assert_restored(text.replace("\n", "").encode(), text)
+    assert_repaired(text.replace("\n", " ").encode(), text)
+    assert_repaired(text.replace("\n", "").encode(), text)
 
 
-def test_a_line_that_is_switched_off_stays_off_when_lines_are_separated():
-    read = read_license_file(f"# {issue(served=False)}".replace("\n", " ").encode())
-    assert [line.name for line in read.features] == ["FEA"]
+def test_commented_out_feature_stays_disabled_after_line_repair():
+    """The license has the features CAM and FEA. CAM is commented out, then all lines are joined."""
+    license_file = read_license_file(
+        f"# {make_license(floating=False)}".replace("\n", " ").encode()
+    )
+    assert [line.name for line in license_file.features] == ["FEA"]
 
 
-def test_separating_lines_voids_no_whole_line():
-    read = read_license_file((issue(served=False) + issue().replace("\n", " ")).encode())
-    assert [check_signature(read, line) for line in read.features] == [SignatureStatus.VALID] * 2
+def test_line_repair_does_not_invalidate_intact_license():
+    """Recovering the joined license's SERVER line would break the intact license's signatures."""
+    license_file = read_license_file(
+        (make_license(floating=False) + make_license().replace("\n", " ")).encode()
+    )
+    assert [check_signature(license_file, line) for line in license_file.features] == [
+        SignatureStatus.VALID
+    ] * 2
 
 
-def test_a_long_license_is_told_of_the_limit(monkeypatch, tmp_path):
+def test_exceeding_repair_limit_is_reported_on_install_and_open(monkeypatch, tmp_path):
     monkeypatch.setattr(line_restorer, "MAX_GUESSED_CHARACTERS", 3000)
     monkeypatch.setattr(diagnostics, "MAX_DIAGNOSTICS", 2)
-    lines = [f'FEATURE F{n} a 1 permanent 0 HOSTID=ANY NOTICE="{OWNER}"' for n in range(9)]
-    mailed = wrap(sign_template("\n".join(lines), KEY, name="")[0], 60)
+    lines = [
+        f'FEATURE F{number} a 1 permanent 0 HOSTID=ANY NOTICE="{LICENSEE}"' for number in range(9)
+    ]
+    mailed = word_wrap(sign_template("\n".join(lines), KEY, name="")[0], 60)
+    # The lines repaired before the limit was reached are installed.
     with pytest.warns(RuntimeWarning, match="damaged at line .* too many places to repair"):
         install_license(mailed, license_file=tmp_path / "a", publisher_keys=[KEY.public])
     assert read_license_file(tmp_path / "a").features[0].name == "F0"
+
+    # The last feature is beyond the limit. The message quotes the unpatched default.
     (tmp_path / "b").write_text(mailed)
     with pytest.raises(LocalLicenseRefused, match="limit of 2,000,000") as raised:
         open_license(str(tmp_path / "b"), "F8", "1", (bytes.fromhex(KEY.public),))
     assert "too many places to repair" in raised.value.user_message
 
 
-def test_lines_keep_their_numbers():
-    mailed = wrap(issue(), 60)
-    starts = [n for n, line in enumerate(mailed.splitlines(), 1) if line.startswith("FEATURE")]
-    assert [line.line for line in read_license_file(mailed.encode()).features] == starts
+def test_repair_preserves_line_numbers():
+    mailed = word_wrap(make_license(), 60)
+    line_numbers = [
+        number for number, line in enumerate(mailed.splitlines(), 1) if line.startswith("FEATURE")
+    ]
+    assert [line.line for line in read_license_file(mailed.encode()).features] == line_numbers
 
 
-def test_nothing_is_guessed_unless_a_signature_fits():
-    changed = wrap(issue("C\u0153ur").replace(" 5 ", " 6 "), 60).encode("cp1252")
-    assert read_license_file(changed).text == changed.decode("latin-1")
+def test_wrapping_and_encoding_are_not_repaired_if_signature_is_invalid():
+    tampered = word_wrap(make_license("C\u0153ur").replace(" 5 ", " 6 "), 60).encode("cp1252")
+    assert read_license_file(tampered).text == tampered.decode("latin-1")
 
 
-@pytest.mark.parametrize("served", [True, False])
-def test_a_lead_in_is_reported_and_stays_unless_a_signature_fits(served):
-    text = issue(served=served)
-    read = read_license_file(f"\n{LEAD_IN}{text}".encode())
-    assert read.text == f"\n{text}"
-    assert [(e.line, e.message) for e in read.problems] == [
+@pytest.mark.parametrize("floating", [True, False])
+def test_prose_prefix_is_stripped_only_if_signature_verifies(floating):
+    text = make_license(floating=floating)
+    license_file = read_license_file(f"\n{PROSE_PREFIX}{text}".encode())
+    assert license_file.text == f"\n{text}"
+    assert [(problem.line, problem.message) for problem in license_file.problems] == [
         (2, "The text before the license is ignored.")
     ]
-    assert LEAD_IN in read_license_file((LEAD_IN + text.replace("1.0", "2.0")).encode()).text
+    assert (
+        PROSE_PREFIX in read_license_file((PROSE_PREFIX + text.replace("1.0", "2.0")).encode()).text
+    )
 
 
-def test_a_lead_in_stays_in_a_file_without_errors():
-    """Release 0.3.0 reads only the second line of this file."""
-    read = read_license_file(f"Cancelled: {issue(served=False)}".encode())
-    assert [line.name for line in read.features] == ["FEA"]
-    assert read.errors == ()
+def test_prose_prefix_is_not_stripped_from_file_without_errors():
+    """The prefix disables the first feature, CAM. Release 0.3.0 reads only FEA, and so must we."""
+    license_file = read_license_file(f"Cancelled: {make_license(floating=False)}".encode())
+    assert [line.name for line in license_file.features] == ["FEA"]
+    assert license_file.errors == ()
 
 
-@pytest.mark.parametrize("start", ["# ", " ; ", "// old ", "rem ", "> ", "VENDOR acme ", "SN=1 "])
-def test_a_comment_or_another_line_is_no_lead_in(start):
-    line = FOR_ALL.replace("\\\n", "")
-    assert read_license_file(f"{start}{line}\nFEATURE broken".encode()).features == ()
+@pytest.mark.parametrize("prefix", ["# ", " ; ", "// old ", "rem ", "> ", "VENDOR acme ", "SN=1 "])
+def test_comment_marker_or_license_syntax_is_not_stripped_as_prose(prefix):
+    """The broken second line triggers a repair, which must not enable the prefixed FEATURE line."""
+    line = ANY_HOST_LICENSE.replace("\\\n", "")
+    assert read_license_file(f"{prefix}{line}\nFEATURE broken".encode()).features == ()
 
 
-def test_what_was_signed_with_odd_characters_stays():
-    text = issue("A\u201cB\u201d \xc3\xa9")
-    read = read_license_file(text.encode())
-    assert read.text == text
-    assert read.problems == ()
+def test_validly_signed_curly_quotes_and_mojibake_are_not_repaired():
+    text = make_license("A\u201cB\u201d \xc3\xa9")
+    license_file = read_license_file(text.encode())
+    assert license_file.text == text
+    assert license_file.problems == ()
 
 
 @pytest.mark.parametrize("line", ["SERVR lic2 ANY", "Server lic2 0A00Z", "INCREMENT CAM acme"])
-def test_a_mistake_beside_an_unsigned_license_is_no_letter(line):
+def test_invalid_line_in_unsigned_license_is_not_ignored_as_prose(line):
     text = f"{line}\n\nFEATURE CAM acme 1.0 permanent uncounted HOSTID=ANY\n"
     assert read_license_file(text.encode()).errors[0].line == 1
 
 
-def test_a_part_in_another_encoding_is_an_error():
-    read = read_license_file(issue().encode("utf-16") + issue().replace("\n", "\r\n").encode())
-    assert any("mixes encodings" in error.message for error in read.errors)
+def test_mixed_encodings_are_reported_as_error():
+    license_file = read_license_file(
+        make_license().encode("utf-16") + make_license().replace("\n", "\r\n").encode()
+    )
+    assert any("mixes encodings" in error.message for error in license_file.errors)
 
 
-FORMATS = {
+FORMAT_CONVERTERS = {
     "RTF": lambda text: "{\\rtf1\\ansi\n" + text.replace("\\", "\\\\").replace("\n", "\\par\n"),
     "HTML": lambda text: "<html><body>\n" + text.replace("\n", "<br>\n"),
     "is a quoted": lambda text: textwrap.indent(text, "> "),
@@ -221,97 +260,105 @@ FORMATS = {
 }
 
 
-@pytest.mark.parametrize("served", [True, False])
-@pytest.mark.parametrize("name", FORMATS)
-def test_another_format_is_named(name, served):
-    (problem,) = read_license_file(FORMATS[name](issue(served=served)).encode()).problems
+@pytest.mark.parametrize("floating", [True, False])
+@pytest.mark.parametrize("format_name", FORMAT_CONVERTERS)
+def test_error_names_unsupported_file_format(format_name, floating):
+    (problem,) = read_license_file(
+        FORMAT_CONVERTERS[format_name](make_license(floating=floating)).encode()
+    ).problems
     assert problem.severity == "error"
-    assert name in problem.message
+    assert format_name in problem.message
 
 
-def test_a_web_page_whose_lines_are_intact_is_read():
-    text = issue()
-    assert_restored(f"<html><pre>\n{text}\n</pre></html>".encode(), text)
+def test_license_inside_html_pre_element_is_read():
+    text = make_license()
+    assert_repaired(f"<html><pre>\n{text}\n</pre></html>".encode(), text)
 
 
-@pytest.mark.parametrize("member, name", [("word/document.xml", "Word"), ("a.lic", "ZIP")])
-def test_an_archive_is_named(member, name):
+@pytest.mark.parametrize("member, format_name", [("word/document.xml", "Word"), ("a.lic", "ZIP")])
+def test_error_identifies_word_document_or_zip_archive(member, format_name):
     with zipfile.ZipFile(content := io.BytesIO(), "w") as archive:
-        archive.writestr(member, issue())
-    with pytest.raises(LicenseFileError, match=name):
+        archive.writestr(member, make_license())
+    with pytest.raises(LicenseFileError, match=format_name):
         read_license_file(content.getvalue())
 
 
 REQUEST = SERVER.as_request().decode()
-CURLY = REQUEST.replace(' "', " \u201c").replace('"', "\u201d")
+CURLY_QUOTED_REQUEST = REQUEST.replace(' "', " \u201c").replace('"', "\u201d")
 
 
 @pytest.mark.parametrize(
-    "raw",
+    "content",
     [
         f"Dear {{name}},\n\n{REQUEST}\nRegards".encode(),
-        CURLY.encode(),
-        CURLY.replace("  ", "\xa0 ").encode("cp1252"),
-        cut(REQUEST, 50).encode("utf-16"),
+        CURLY_QUOTED_REQUEST.encode(),
+        CURLY_QUOTED_REQUEST.replace("  ", "\xa0 ").encode("cp1252"),
+        hard_wrap(REQUEST, 50).encode("utf-16"),
         f"{REQUEST}\nYou wrote:\n{textwrap.indent(REQUEST, '> ')}".encode(),
     ],
     ids=["letter", "Word", "code page", "wrapped", "quoted again"],
 )
-def test_a_mailed_request_is_read(raw):
-    assert Server.from_request(raw) == SERVER
+def test_license_request_mangled_by_email_is_parsed(content):
+    assert Server.from_request(content) == SERVER
 
 
-def test_of_two_requests_none_is_chosen():
+def test_two_different_requests_in_one_file_are_rejected():
     with pytest.raises(ConfigError, match="several requests"):
         Server.from_request((REQUEST + REQUEST.replace("0A00", "0B00")).encode())
 
 
-def test_a_request_that_is_cut_off_is_called_so():
+def test_truncated_request_is_reported_as_truncated():
     with pytest.raises(ConfigError, match="truncated"):
         Server.from_request(REQUEST[:70].encode())
 
 
-def test_the_format_of_a_request_is_named():
+def test_rtf_request_error_names_format():
     with pytest.raises(ConfigError, match="RTF"):
-        Server.from_request(FORMATS["RTF"](REQUEST).encode())
+        Server.from_request(FORMAT_CONVERTERS["RTF"](REQUEST).encode())
 
 
-FOR_ALL = sign_template(
-    f'FEATURE CAM acme 1.0 permanent uncounted HOSTID=ANY VENDOR_STRING="{OWNER}"', KEY, name=""
+ANY_HOST_LICENSE = sign_template(
+    f'FEATURE CAM acme 1.0 permanent uncounted HOSTID=ANY VENDOR_STRING="{LICENSEE}"', KEY, name=""
 )[0]
 
 
-def check_out(path):
+def open_cam_license(path):
+    """Open the node-locked license for the feature CAM, trusting the test's publisher key."""
     return open_license(str(path), "CAM", "1.0", (bytes.fromhex(KEY.public),))
 
 
-@pytest.mark.parametrize("mishap", MISHAPS)
-def test_a_mailed_license_is_installed_and_used(mishap, tmp_path):
-    text = FOR_ALL
-    install_license(MISHAPS[mishap](text), license_file=tmp_path / "a", publisher_keys=[KEY.public])
-    (tmp_path / "b").write_bytes(MISHAPS[mishap](text))
-    assert [check_out(tmp_path / name).licensee for name in "ab"] == [OWNER, OWNER]
+@pytest.mark.parametrize("corruption", EMAIL_CORRUPTIONS)
+def test_mangled_license_works_whether_installed_or_copied(corruption, tmp_path):
+    text = ANY_HOST_LICENSE
+    install_license(
+        EMAIL_CORRUPTIONS[corruption](text),
+        license_file=tmp_path / "a",
+        publisher_keys=[KEY.public],
+    )
+    (tmp_path / "b").write_bytes(EMAIL_CORRUPTIONS[corruption](text))
+    assert [open_cam_license(tmp_path / name).licensee for name in "ab"] == [LICENSEE, LICENSEE]
 
 
-@pytest.mark.parametrize("name", ["RTF", "HTML", "is a quoted", "PDF"])
-def test_the_user_is_told_the_format(name, tmp_path):
-    (tmp_path / "a").write_text(FORMATS[name](FOR_ALL))
-    with pytest.raises(LocalLicenseRefused, match=name) as raised:
-        check_out(tmp_path / "a")
+@pytest.mark.parametrize("format_name", ["RTF", "HTML", "is a quoted", "PDF"])
+def test_user_message_names_unsupported_file_format(format_name, tmp_path):
+    (tmp_path / "a").write_text(FORMAT_CONVERTERS[format_name](ANY_HOST_LICENSE))
+    with pytest.raises(LocalLicenseRefused, match=format_name) as raised:
+        open_cam_license(tmp_path / "a")
     assert raised.value.cause == "unreadable"
-    assert name in raised.value.user_message
+    assert format_name in raised.value.user_message
 
 
-def test_each_format_has_words_for_the_user():
+def test_every_detected_file_format_has_user_hint():
     assert set(FORMAT_MESSAGES) <= set(FILE_HINTS)
 
 
-def test_a_hidden_txt_is_named(tmp_path):
-    (tmp_path / "a.lic.txt").write_text(FOR_ALL)
+def test_missing_file_error_mentions_copy_with_txt_extension(tmp_path):
+    """Notepad appends .txt when saving, and Windows hides the extension."""
+    (tmp_path / "a.lic.txt").write_text(ANY_HOST_LICENSE)
     with pytest.raises(LocalLicenseRefused, match=r"a\.lic\.txt is not read") as raised:
-        check_out(tmp_path / "a.lic")
+        open_cam_license(tmp_path / "a.lic")
     assert raised.value.cause == "missing"
     assert ".txt" in raised.value.user_message
-    for read in (read_license_file, Server.from_request):
+    for read_file in (read_license_file, Server.from_request):
         with pytest.raises(ConfigError, match=r"Found .*a\.lic\.txt"):
-            read(tmp_path / "a.lic")
+            read_file(tmp_path / "a.lic")

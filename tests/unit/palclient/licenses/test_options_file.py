@@ -19,22 +19,20 @@ from palclient.text.diagnostics import format_diagnostic
 from tests.support.doc_pages import assert_documented_output, read_doc_examples
 
 
-def read(text: str) -> OptionsFile:
-    """Return the options file with this text."""
+def parse_options(text: str) -> OptionsFile:
     return read_options_file(text.encode())
 
 
-def messages(text: str) -> list[str]:
-    """Return the diagnostics of a file, without the advice."""
+def list_diagnostics(text: str) -> list[str]:
+    """Parse an options file, and return its problems as "line:column severity: message"."""
     return [
         f"{problem.line}:{problem.column} {problem.severity}: {problem.message}"
-        for problem in read(text).problems
+        for problem in parse_options(text).problems
     ]
 
 
-def only(text: str) -> OptionRule:
-    """Return the only rule of a file without problems."""
-    options = read(text)
+def parse_single_rule(text: str) -> OptionRule:
+    options = parse_options(text)
     assert options.problems == ()
     (rule,) = options.rules
     return rule
@@ -99,26 +97,24 @@ def only(text: str) -> OptionRule:
         ("LINGER a:b 0", OptionRule(keyword="LINGER", feature="a:b", linger_s=0, line=1)),
     ],
 )
-def test_each_rule_is_read(text: str, rule: OptionRule) -> None:
-    """G7."""
-    assert only(text) == rule
+def test_valid_rule_is_parsed(text: str, rule: OptionRule) -> None:
+    assert parse_single_rule(text) == rule
 
 
-def test_a_comment_at_the_end_of_a_line_adds_no_members_to_a_group() -> None:
-    """G7: a '#' starts a comment, but older servers know only whole lines."""
+def test_trailing_comment_is_ignored_with_warning() -> None:
+    """Older FLEXnet servers only support whole-line comments. A quoted "#" or a ";" starts none."""
     text = 'GROUP a ann # the boss\nINCLUDE f USER ann # too\nEXCLUDE f USER "#ann"\n; another\n'
-    assert read(text).members("GROUP", "a") == ("ann",)
-    assert [rule.name for rule in read(text).rules] == ["ann", "#ann"]
-    assert messages(text) == [
+    assert parse_options(text).members("GROUP", "a") == ("ann",)
+    assert [rule.name for rule in parse_options(text).rules] == ["ann", "#ann"]
+    assert list_diagnostics(text) == [
         "1:13 warning: Comment at the end of a line.",
         "2:20 warning: Comment at the end of a line.",
         "4:1 error: Unknown option ;.",
     ]
 
 
-def test_groups_of_one_name_are_one_group() -> None:
-    """G7: GROUP and HOST_GROUP; a line may go on."""
-    options = read(
+def test_group_lines_with_same_kind_and_name_are_merged() -> None:
+    options = parse_options(
         "# who\r\nGROUP a ann \\\r\n  bob\r\nHOST_GROUP a pc1\r\nGROUP a cleo\r\nMAX 1 f GROUP"
         " a\r\n"
     )
@@ -132,7 +128,7 @@ def test_groups_of_one_name_are_one_group() -> None:
 
 
 @pytest.mark.parametrize(
-    "rule, is_meant",
+    "rule, matches",
     [
         ("USER ann", True),
         ("USER Ann", False),
@@ -151,29 +147,28 @@ def test_groups_of_one_name_are_one_group() -> None:
         ("GROUP machines", False),
     ],
 )
-# A column of the table.
-def test_a_rule_applies_to_those_that_it_names(rule: str, is_meant: bool) -> None:  # noqa: FBT001
-    """G7."""
-    options = read(
+def test_rule_matches_only_clients_it_names(rule: str, matches: bool) -> None:  # noqa: FBT001
+    """``is_meant`` returns whether a rule, such as "USER a*", applies to a client."""
+    options = parse_options(
         f"GROUP people bob ann\nHOST_GROUP machines pc1\nGROUP machines pc1\nINCLUDEALL {rule}\n"
     )
     assert (
         options.is_meant(
             options.rules[0], user="ann", host="pc1", display=":0", address="10.0.0.7", project="x"
         )
-        is is_meant
+        is matches
     )
     assert not options.is_meant(options.rules[0], user="", host="", project="")
 
 
-def test_names_in_groups_may_match_in_any_case() -> None:
-    """GROUPCASEINSENSITIVE, by default OFF.  Names outside groups keep their case."""
+def test_groupcaseinsensitive_affects_only_group_members() -> None:
     text = (
         "GROUP team Ann BOB\nHOST_GROUP lab PC*\nINCLUDE f GROUP team\nINCLUDE f HOST_GROUP lab\n"
     )
-    for line, expected in (("ON", True), ("on", True), ("OFF", False)):
-        options = read(f"{text}INCLUDE f USER Ann\nGROUPCASEINSENSITIVE {line}\n")
+    for setting, expected in (("ON", True), ("on", True), ("OFF", False)):
+        options = parse_options(f"{text}INCLUDE f USER Ann\nGROUPCASEINSENSITIVE {setting}\n")
         assert options.problems == ()
+        # The rules are for the GROUP, the HOST_GROUP and the USER, in that order.
         assert [options.is_meant(rule, user="ann", host="pc1") for rule in options.rules] == [
             expected,
             expected,
@@ -215,14 +210,14 @@ def test_names_in_groups_may_match_in_any_case() -> None:
         ("TIMEOUTALL twelve", "SECONDS must be a whole number, got twelve."),
     ],
 )
-def test_the_arguments_of_every_documented_option_are_checked(line: str, message: str) -> None:
-    """Also of those that are not enforced."""
-    options = read(line)
+def test_invalid_option_arguments_are_reported(line: str, message: str) -> None:
+    """Options that palserver does not enforce are validated too."""
+    options = parse_options(line)
     assert [problem.message for problem in options.errors] == [message]
 
 
-def test_valid_lines_of_every_other_option_give_only_a_warning() -> None:
-    """The table must not refuse what is documented."""
+def test_valid_non_rule_options_are_parsed_without_errors() -> None:
+    """Documented FLEXnet options that are not access rules are collected in ``others``."""
     lines = (
         "ACTIVATION_EXPIRY_DAYS E:FID=1 3|ACTIVATION_LOWWATER E 6|AUTOMATIC_REREAD off"
         '|DAEMON_SELECT_TIMEOUT 2|DEBUGLOG +"C:\\a b\\d.log"'
@@ -232,14 +227,14 @@ def test_valid_lines_of_every_other_option_give_only_a_warning() -> None:
         "|MAX_OVERDRAFT f 1|NOLOG DENIED|REPORTLOG +r.rl|REPORTLOG r.rl hide_user"
         "|TIMEOUT f 3600|TIMEOUTALL 3600"
     ).split("|")
-    options = read("\n".join(lines))
+    options = parse_options("\n".join(lines))
     assert options.errors == ()
-    assert [other.line for other in options.others] == list(range(1, len(lines) + 1))
+    assert [option.line for option in options.others] == list(range(1, len(lines) + 1))
 
 
-def test_the_rules_of_borrowing_are_read() -> None:
-    """B4: hours are numbers, and a ban on borrowing does not conflict with INCLUDE."""
-    options = read(
+def test_borrowing_rules_are_parsed() -> None:
+    """EXCLUDE_BORROW does not conflict with an INCLUDE for the same user."""
+    options = parse_options(
         "MAX_BORROW_HOURS f 24\nBORROW_LOWWATER f:VERSION=1.0 3\nEXCLUDE_BORROW f USER a\n"
         "INCLUDE f USER a\nINCLUDE_BORROW f INTERNET 10.*.*.*\nINCLUDE_BORROW f INTERNET 2001:db8:*"
     )
@@ -255,7 +250,7 @@ def test_the_rules_of_borrowing_are_read() -> None:
 
 
 @pytest.mark.parametrize(
-    "pattern, address, is_meant",
+    "pattern, address, matches",
     [
         ("*", "10.0.0.7", True),
         ("*.*.*.*", "10.0.0.7", True),
@@ -271,13 +266,12 @@ def test_the_rules_of_borrowing_are_read() -> None:
         ("fec1:*", "fec0::7", False),
     ],
 )
-def test_wildcards_are_valid_in_every_part_of_an_address(
-    pattern: str, address: str, *, is_meant: bool
+def test_internet_rule_matches_ipv4_and_ipv6_wildcards(
+    pattern: str, address: str, *, matches: bool
 ) -> None:
-    """As the documentation has it, for IPv4 and IPv6."""
-    options = read(f"INCLUDE f INTERNET {pattern}")
+    options = parse_options(f"INCLUDE f INTERNET {pattern}")
     assert options.problems == ()
-    assert options.is_meant(options.rules[0], user="a", host="b", address=address) is is_meant
+    assert options.is_meant(options.rules[0], user="a", host="b", address=address) is matches
 
 
 @pytest.mark.parametrize(
@@ -294,16 +288,15 @@ def test_wildcards_are_valid_in_every_part_of_an_address(
         "fec0:*:x",
     ],
 )
-def test_what_is_no_address_is_an_error(text: str) -> None:
-    """Masks and ranges are documented nowhere."""
-    (problem,) = read(f"INCLUDE f INTERNET {text}").errors
+def test_invalid_internet_pattern_is_error(text: str) -> None:
+    """FLEXnet documents wildcards, but neither netmasks nor ranges."""
+    (problem,) = parse_options(f"INCLUDE f INTERNET {text}").errors
     assert problem.message == f"{text} is not an IP address."
 
 
-def test_other_options_are_kept_and_reported() -> None:
-    """G7: others are parsed and reported as not enforced."""
-    options = read("MAX_CONNECTIONS 3600\nnolog QUEUED\n")
-    assert [(other.keyword, other.arguments, other.line) for other in options.others] == [
+def test_unenforced_options_are_parsed_with_warning() -> None:
+    options = parse_options("MAX_CONNECTIONS 3600\nnolog QUEUED\n")
+    assert [(option.keyword, option.arguments, option.line) for option in options.others] == [
         ("MAX_CONNECTIONS", ("3600",), 1),
         ("NOLOG", ("QUEUED",), 2),
     ]
@@ -311,9 +304,8 @@ def test_other_options_are_kept_and_reported() -> None:
     assert options.errors == ()
 
 
-def test_every_invalid_word_of_a_line_is_reported() -> None:
-    """G7."""
-    assert messages("MAX x f WHO a") == [
+def test_all_invalid_arguments_on_line_are_reported() -> None:
+    assert list_diagnostics("MAX x f WHO a") == [
         "1:5 error: COUNT must be a whole number, got x.",
         "1:9 error: Unknown type WHO.",
     ]
@@ -331,12 +323,12 @@ def test_every_invalid_word_of_a_line_is_reported() -> None:
         "MAX 1 f a",
     ],
 )
-def test_an_invalid_line_is_no_rule(text: str) -> None:
-    """G7."""
-    assert read(text).rules == ()
-    assert len(read(text).errors) == 1
+def test_invalid_line_gives_one_error_and_no_rule(text: str) -> None:
+    assert parse_options(text).rules == ()
+    assert len(parse_options(text).errors) == 1
 
 
+# Feature f has five seats, u is uncounted, and s is a package with the component "part".
 LICENSE = read_license_file(
     b"SERVER h ANY 27000\nVENDOR v\nFEATURE f v 1.0 permanent 3 SIGN=1\nINCREMENT f v 1.0 permanent"
     b" 2 SIGN=1\nFEATURE u v 1.0 permanent 0 HOSTID=ANY SIGN=1\nFEATURE s v 1.0 permanent 2"
@@ -364,88 +356,89 @@ LICENSE = read_license_file(
         ),
     ],
 )
-def test_options_are_checked_against_the_license(text: str, expected: list[str]) -> None:
-    """lint with --options beside a license."""
+def test_check_options_reports_unlicensed_features_and_seats(
+    text: str, expected: list[str]
+) -> None:
     assert LICENSE.problems == ()
     assert [
-        f"{problem.line}: {problem.message}" for problem in check_options(read(text), LICENSE)
+        f"{problem.line}: {problem.message}"
+        for problem in check_options(parse_options(text), LICENSE)
     ] == expected
 
 
-def test_lines_out_of_force_bring_no_seats_to_reserve() -> None:
-    """Superseded and expired lines."""
+def test_superseded_and_expired_seats_cannot_be_reserved() -> None:
+    """Nine seats are superseded, two are permanent, and four expire after 2026-01-01."""
     license_file = read_license_file(
         b"SERVER h ANY 27000\nVENDOR v\nINCREMENT f v 1.0 permanent 9 SIGN=1\n"
         b"INCREMENT f v 1.0 permanent 2 SUPERSEDE ISSUED=1-jan-2025 SIGN=1\n"
         b"INCREMENT f v 1.0 1-jan-2026 4 ISSUED=1-jan-2025 SIGN=1\n"
     )
-    options = read("RESERVE 3 f USER a\n")
+    options = parse_options("RESERVE 3 f USER a\n")
     assert check_options(options, license_file, date(2026, 1, 1)) == ()
     (problem,) = check_options(options, license_file, date(2026, 1, 2))
     assert problem.message == "3 seats of f are reserved, but only 2 exist."
 
 
-def test_rules_for_different_versions_do_not_conflict() -> None:
-    """G7: EXCLUDE is looked at first."""
-    assert messages("INCLUDE f:VERSION=1.0 USER a\nEXCLUDE f:VERSION=2.0 USER a\n") == []
-    assert messages("INCLUDE f USER a\nEXCLUDE f USER a\n") == [
+def test_include_and_exclude_conflict_unless_versions_differ() -> None:
+    assert list_diagnostics("INCLUDE f:VERSION=1.0 USER a\nEXCLUDE f:VERSION=2.0 USER a\n") == []
+    assert list_diagnostics("INCLUDE f USER a\nEXCLUDE f USER a\n") == [
         "1:1 warning: a is both included and excluded."
     ]
 
 
-def test_a_file_that_cannot_be_read_is_a_license_file_error(tmp_path: Path) -> None:
-    """api."""
+def test_missing_options_file_raises(tmp_path: Path) -> None:
     with pytest.raises(LicenseFileError, match="cannot be read"):
         read_options_file(tmp_path / "nope")
     path = tmp_path / "palisade.opt"
     path.write_bytes(b"LINGER f 1")
     assert read_options_file(path).path == str(path)
     assert (
-        read("MAX")
-        .explain(read("MAX").problems[0])
+        parse_options("MAX")
+        .explain(parse_options("MAX").problems[0])
         .startswith("options file, line 1, column 1: error: MAX line without count.\n    MAX\n")
     )
 
 
-def seen(text: str) -> str:
+def format_lint_output(text: str) -> str:
     """Return what ``palclient license lint --options`` prints for a file, without the summary."""
     return (
         "".join(
             f"{format_diagnostic(problem, name='palisade.opt', lines=text.splitlines())}\n"
-            for problem in read(text).problems
+            for problem in parse_options(text).problems
         )
         or "No problems.\n"
     )
 
 
-def test_the_page_of_options_files_shows_the_real_messages() -> None:
-    """The messages are the product."""
-    assert_documented_output("options-file.md", "options", seen)
+def test_documented_options_examples_match_lint_output() -> None:
+    assert_documented_output("options-file.md", "options", format_lint_output)
 
 
-def test_the_page_has_no_duplicate_examples() -> None:
-    """A page without examples would pass the test above."""
-    shown = read_doc_examples("options-file.md", "options")
-    assert len(shown) == len(set(shown)) >= 4
+def test_reference_page_has_enough_distinct_options_examples() -> None:
+    """Without examples, the comparison of the page with real lint output would pass vacuously."""
+    examples = read_doc_examples("options-file.md", "options")
+    assert len(examples) == len(set(examples)) >= 4
 
 
 @pytest.mark.parametrize(
     "line", ['INCLUDE f USER "ann', "INCLUDE f GROUP nobody", "INCLUDE f USER \N{EN DASH}x"]
 )
-def test_a_line_with_any_error_has_no_effect(line: str) -> None:
-    """As the page says.  An INCLUDE that names nobody would bar everybody."""
-    options = read(f"EXCLUDE f USER bob\n{line}\n")
+def test_invalid_include_line_is_dropped(line: str) -> None:
+    """An INCLUDE rule that matches nobody would lock out every user."""
+    options = parse_options(f"EXCLUDE f USER bob\n{line}\n")
     assert len(options.errors) == 1
     assert [rule.keyword for rule in options.rules] == ["EXCLUDE"]
 
 
 @pytest.mark.parametrize("line", ["EXCLUDE {} USER ann", "TIMEOUT {} 900"])
-def test_what_limits_a_feature_is_checked(line: str) -> None:
-    """With a typing error there, a rule applies to nothing."""
+def test_misspelled_or_empty_feature_qualifier_is_reported(line: str) -> None:
+    """A typo in a qualifier such as ``:VERSION=8.0`` would make the rule match nothing."""
 
-    def said(feature: str) -> str:
+    def problems_for(feature: str) -> str:
         return "\n".join(map(str, read_options_file(line.format(feature).encode()).problems))
 
-    assert "Did you mean VERSION?" in said("F:VERSON=8.0")
-    assert "VERSION= has no value" in said("F:VERSION=")
-    assert said("F:asset_info=12") == said('"F VERSION=8.0"') == said("F")
+    assert "Did you mean VERSION?" in problems_for("F:VERSON=8.0")
+    assert "VERSION= has no value" in problems_for("F:VERSION=")
+
+    # Valid qualifiers add no problems.
+    assert problems_for("F:asset_info=12") == problems_for('"F VERSION=8.0"') == problems_for("F")

@@ -24,7 +24,7 @@ from palclient.text.diagnostics import Diagnostic
 
 pytestmark = pytest.mark.long
 
-WORDS = (
+TOKENS = (
     "SERVER server VENDOR DAEMON USE_SERVER FEATURE INCREMENT UPGRADE PACKAGE FEATURESET"
     " PRIMARY_IS_MASTER HEARTBEAT_INTERVAL=20 SERVER_TIMEOUT=999 HEARTBEAT_INTERVAL=x lic1 lic2"
     " 27000 0 65536 99999999999 0A0027000001 ANY DEMO #123 INTERNET=1.2.*.4 HOSTID=ANY HOSTID="
@@ -33,8 +33,10 @@ WORDS = (
     " HOST_GROUP RESERVE MAX LINGER NOLOG USER HOST f:VERSION=1 people # #x \u201c \u0665 \u00e4"
     " \x1b \x1a"
 ).split(" ")
-GAPS = st.sampled_from([" ", " ", " ", "\t", "\n", "\r\n", "\r", " \\\n", "\\ \n", "\n  ", ""])
-TEXTS = st.lists(st.tuples(st.sampled_from(WORDS), GAPS), max_size=40).map(
+SEPARATORS = st.sampled_from(
+    [" ", " ", " ", "\t", "\n", "\r\n", "\r", " \\\n", "\\ \n", "\n  ", ""]
+)
+TEXTS = st.lists(st.tuples(st.sampled_from(TOKENS), SEPARATORS), max_size=40).map(
     lambda pairs: "".join(word + gap for word, gap in pairs)
 )
 CONTENTS = st.one_of(
@@ -45,7 +47,7 @@ CONTENTS = st.one_of(
 )
 
 
-def check_problems(problems: tuple[Diagnostic, ...], text: str) -> None:
+def assert_well_formed_diagnostics(problems: tuple[Diagnostic, ...], text: str) -> None:
     """Check that each problem has a valid position and printable text."""
     lines = split_lines(text)
     assert list(problems) == sorted(problems, key=lambda problem: (problem.line, problem.column))
@@ -62,19 +64,21 @@ def check_problems(problems: tuple[Diagnostic, ...], text: str) -> None:
 @given(CONTENTS)
 @example(b"SERVER h ANY HEARTBEAT_INTERVAL=" + b"9" * 5000)
 @example(b"FEATURE a b 1 permanent 5 HOSTID=#" + b"9" * 5000)
-def test_any_bytes_are_a_license_file_with_problems_or_the_documented_error(content: bytes) -> None:
-    """API: parsing accepts any bytes."""
+def test_license_parser_handles_arbitrary_bytes(content: bytes) -> None:
+    """Only NUL bytes may raise. Anything else yields a result that later checks can process."""
     try:
         license_file = read_license_file(content)
     except LicenseFileError:
         assert b"\0" in content
         return
-    check_problems(license_file.problems, license_file.text)
+
+    assert_well_formed_diagnostics(license_file.problems, license_file.text)
     assert all(
         license_file.explain(problem).replace("\n", "").isprintable()
         for problem in license_file.problems
     )
     assert set(license_file.server_errors) <= set(license_file.errors) <= set(license_file.problems)
+
     lines: list[FeatureLine | PackageLine] = [*license_file.features, *license_file.packages]
     for line in lines:
         assert line.name
@@ -90,28 +94,28 @@ def test_any_bytes_are_a_license_file_with_problems_or_the_documented_error(cont
 
 
 @given(CONTENTS)
-def test_any_bytes_are_an_options_file_with_problems_or_the_documented_error(
+def test_options_parser_handles_arbitrary_bytes(
     content: bytes,
 ) -> None:
-    """API: parsing accepts any bytes."""
+    """Only NUL bytes may raise. Anything else yields a result that later checks can process."""
     try:
         options = read_options_file(content)
     except LicenseFileError:
         assert b"\0" in content
         return
-    check_problems(options.problems, options.text)
+    assert_well_formed_diagnostics(options.problems, options.text)
     check_options(options, LicenseFile())
     for rule in options.rules:
+        # LINGER is the only generated rule that names no user, host or group.
         assert (rule.type is None) == (rule.name is None) == (rule.keyword == "LINGER")
         options.is_meant(rule, user="ann", host="lic1", address="10.0.0.7")
 
 
 @given(TEXTS)
-def test_line_ends_do_not_matter(text: str) -> None:
-    """CRLF."""
-    plain = re.sub(r"\r\n|\r", "\n", text)
-    assert read_license_file(plain.replace("\n", "\r\n").encode()) == read_license_file(
-        plain.encode()
+def test_crlf_and_lf_parse_identically(text: str) -> None:
+    lf_text = re.sub(r"\r\n|\r", "\n", text)
+    assert read_license_file(lf_text.replace("\n", "\r\n").encode()) == read_license_file(
+        lf_text.encode()
     )
 
 
@@ -136,7 +140,7 @@ FEATURES = st.builds(
 )
 
 
-def written(servers: list[ServerLine], features: list[FeatureLine]) -> str:
+def format_license(servers: list[ServerLine], features: list[FeatureLine]) -> str:
     """Return a license file with these lines, and a line break before each attribute."""
     lines = [
         " ".join(
@@ -147,7 +151,7 @@ def written(servers: list[ServerLine], features: list[FeatureLine]) -> str:
     lines.append("VENDOR palisade")
     for feature in features:
         expiry = feature.expiry.strftime("%d-%b-%Y") if feature.expiry else "permanent"
-        words = [
+        fields = [
             feature.kind,
             feature.name,
             feature.vendor,
@@ -157,37 +161,35 @@ def written(servers: list[ServerLine], features: list[FeatureLine]) -> str:
         ]
         lines.append(
             " \\\n   ".join(
-                [" ".join(words), *(f'{key}="{value}"' for key, value in feature.attributes)]
+                [" ".join(fields), *(f'{key}="{value}"' for key, value in feature.attributes)]
             )
         )
     return "\n".join(lines)
 
 
 @given(st.lists(SERVERS, min_size=1, max_size=3), st.lists(FEATURES, max_size=3))
-def test_writing_and_reading_round_trips(
+def test_formatted_license_round_trips_through_parser(
     servers: list[ServerLine], features: list[FeatureLine]
 ) -> None:
-    """The grammar round-trips."""
-    found = read_license_file(written(servers, features).encode())
-    assert [(one.host, one.hostid, one.port) for one in found.servers] == [
-        (one.host, one.hostid, one.port) for one in servers
+    parsed = read_license_file(format_license(servers, features).encode())
+    assert [(line.host, line.hostid, line.port) for line in parsed.servers] == [
+        (line.host, line.hostid, line.port) for line in servers
     ]
     assert [
-        (one.kind, one.name, one.expiry, one.count, one.attributes) for one in found.features
-    ] == [(one.kind, one.name, one.expiry, one.count, one.attributes) for one in features]
-    assert signed_texts(found) == signed_texts(
+        (line.kind, line.name, line.expiry, line.count, line.attributes) for line in parsed.features
+    ] == [(line.kind, line.name, line.expiry, line.count, line.attributes) for line in features]
+    assert list_signed_payloads(parsed) == list_signed_payloads(
         LicenseFile(servers=tuple(servers), features=tuple(features))
     )
 
 
-def signed_texts(license_file: LicenseFile) -> list[bytes]:
+def list_signed_payloads(license_file: LicenseFile) -> list[bytes]:
     """Return the bytes that the signatures of all lines cover."""
     return [build_signed_payload(license_file, line) for line in license_file.features]
 
 
 @given(CONTENTS)
-def test_an_options_file_is_no_license_and_a_license_no_options_file(content: bytes) -> None:
-    """Each parser refuses the other's files."""
+def test_both_parsers_accept_any_content_without_nul_bytes(content: bytes) -> None:
     if b"\0" not in content:
         assert isinstance(read_license_file(content), LicenseFile)
         assert isinstance(read_options_file(content), OptionsFile)
