@@ -161,7 +161,7 @@ def test_symlink_loop_directory_and_missing_file_raise_oserror(
 def test_busy_file_is_retried_with_backoff(tmp_path: Path) -> None:
     path = write_old_file(tmp_path)
     delays = list[float]()
-    replace_file(str(path), b"new", swap=make_busy_swap(3), wait=delays.append)
+    replace_file(str(path), b"new", swap=make_busy_swap(failures=3), wait=delays.append)
     assert path.read_bytes() == b"new"
     assert delays == [0.05, 0.1, 0.2]
     assert sum(RETRY_DELAYS_S) == pytest.approx(2.5)
@@ -180,7 +180,7 @@ def test_file_is_replaced_with_warning_if_acl_cannot_be_copied(
         raise error
 
     monkeypatch.setattr(atomic_write, "_swap", deny_access)
-    monkeypatch.setattr(atomic_write, "_swap_without_access_list", make_busy_swap(1))
+    monkeypatch.setattr(atomic_write, "_swap_without_access_list", make_busy_swap(failures=1))
     warnings = replace_file(str(path), b"new", wait=delays.append)
     assert path.read_bytes() == b"new"
     assert list_file_names(tmp_path) == ["x.ini"]
@@ -207,7 +207,7 @@ def test_file_is_written_if_windows_deletes_target_and_then_fails(
         raise error
 
     if is_scratch_locked:
-        monkeypatch.setattr(os, "replace", make_busy_swap(99))
+        monkeypatch.setattr(os, "replace", make_busy_swap(failures=99))
     warnings = replace_file(str(path), b"new", swap=delete_target_and_fail)
     assert path.read_bytes() == b"new"
     assert list_file_names(tmp_path) == ["x.ini"]
@@ -257,7 +257,7 @@ def test_permanently_busy_file_is_unchanged_after_all_retries(tmp_path: Path) ->
     path = write_old_file(tmp_path)
     delays = list[float]()
     with pytest.raises(OSError, match="busy"):
-        replace_file(str(path), b"new", swap=make_busy_swap(99), wait=delays.append)
+        replace_file(str(path), b"new", swap=make_busy_swap(failures=99), wait=delays.append)
     assert path.read_bytes() == b"old"
     assert list_file_names(tmp_path) == ["x.ini"]
     assert delays == list(RETRY_DELAYS_S)
@@ -346,7 +346,11 @@ def test_read_only_file_or_directory_prevents_replace(read_only: str) -> None:
     """A rename only needs write access to the directory, but must respect a read-only file too."""
     with unprivileged_directory() as directory, as_nobody():
         path = write_old_file(directory)
-        (path if read_only == "file" else directory).chmod(0o444 if read_only == "file" else 0o555)
+        if read_only == "file":
+            path.chmod(0o444)
+        else:
+            directory.chmod(0o555)
+
         with pytest.raises(PermissionError, match="read-only for this user"):
             ensure_writable(str(path))
         with pytest.raises(PermissionError):

@@ -100,12 +100,8 @@ def test_servername_source_precedence(tmp_path: Path) -> None:
 def test_palisade_ini_takes_precedence_over_palclient_ini(tmp_path: Path) -> None:
     write_ini(tmp_path, "second", "palclient.ini")
     write_ini(tmp_path, "first", "Palisade_NetworkClient.ini")
-    assert (
-        find_servername(
-            environment=make_environment(application_dir=str(tmp_path))
-        ).servername.primary.host
-        == "first"
-    )
+    config = find_servername(environment=make_environment(application_dir=str(tmp_path)))
+    assert config.servername.primary.host == "first"
 
 
 def test_app_and_ini_names_select_directory_and_file(tmp_path: Path) -> None:
@@ -184,7 +180,11 @@ def test_error_for_missing_ini_argument_shows_path_once(tmp_path: Path) -> None:
     with pytest.raises(IniError) as caught:
         find_servername(ini=path, environment=make_environment())
     assert str(caught.value).count(path) == 1
-    with pytest.raises(IniError, match="variable PALCLIENT_INI, file") as caught:
+
+
+def test_error_for_missing_ini_names_environment_variable(tmp_path: Path) -> None:
+    path = str(tmp_path / "none.ini")
+    with pytest.raises(IniError, match="variable PALCLIENT_INI, file"):
         find_servername(environment=make_environment(environ={"PALCLIENT_INI": path}))
 
 
@@ -250,10 +250,8 @@ def test_config_includes_warning_for_duplicate_servername(tmp_path: Path) -> Non
     path = write_ini(tmp_path, "lic1")
     # Doubling the two-line file repeats SERVERNAME on line 4.
     path.write_bytes(path.read_bytes() * 2)
-    assert [
-        warning.line
-        for warning in find_servername(ini=path, environment=make_environment()).warnings
-    ] == [4]
+    config = find_servername(ini=path, environment=make_environment())
+    assert [warning.line for warning in config.warnings] == [4]
 
 
 def test_flexnet_settings_are_reported_but_not_used() -> None:
@@ -331,7 +329,11 @@ def test_frozen_application_directory_is_that_of_executable(
     monkeypatch.setattr(sys, "frozen", True, raising=False)
     monkeypatch.setattr(sys, "executable", str(tmp_path / "risk.exe"))
     assert environment.application_directory() == str(tmp_path.resolve())
-    directories = environment.config_directories("risk-application")
+
+
+def test_config_directories_start_with_user_and_contain_app_name() -> None:
+    # Each entry is (description, path).
+    directories = get_environment().config_directories("risk-application")
     assert directories[0][0] == "config directory of the user"
     assert directories[1:]
     assert all("risk-application" in directory for _, directory in directories)

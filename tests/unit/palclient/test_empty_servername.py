@@ -76,8 +76,8 @@ def test_invalid_servername_stops_search(write_ini, value):
 
 
 def test_error_names_first_file_if_all_servernames_are_empty(write_ini):
-    path = write_ini("application")
-    write_ini("site")
+    path = write_ini("application", servername="")
+    write_ini("site", servername="")
     with pytest.raises(ServerNameError) as raised:
         find_servername()
     assert raised.value.path == str(path)
@@ -86,7 +86,7 @@ def test_error_names_first_file_if_all_servernames_are_empty(write_ini):
 
 @pytest.mark.parametrize("is_argument", [True, False])
 def test_empty_servername_in_explicit_ini_does_not_fall_back(write_ini, environ, is_argument):
-    path = write_ini("application")
+    path = write_ini("application", servername="")
     write_ini("site", "1@site")
     environ["PALCLIENT_INI"] = "" if is_argument else str(path)
     with pytest.raises(ServerNameError) as raised:
@@ -100,7 +100,7 @@ def test_empty_servername_in_explicit_ini_does_not_fall_back(write_ini, environ,
     [("TLS=yes", ""), ("TLS=yes", "TLS=no"), ("CAFILE=ca.pem", "TLS=no"), ("TLS=no", "TLS=yes")],
 )
 def test_tls_stays_on_if_either_file_requires_it(write_ini, location, empty_file_tls, site_tls):
-    write_ini(location, "", empty_file_tls)
+    write_ini(location, servername="", settings=empty_file_tls)
     write_ini("site", "1@site", site_tls)
     assert find_servername().tls.wanted
     assert find_servername(servers=USER_OVERRIDE).tls.wanted
@@ -112,7 +112,7 @@ def test_tls_stays_on_if_either_file_requires_it(write_ini, location, empty_file
 @pytest.mark.parametrize("has_site", [True, False])
 def test_settings_next_to_empty_servername_apply_to_user_server(write_ini, location, has_site):
     """An installer presets TLS, a proxy and an access key, and lets the user enter the server."""
-    write_ini(location, "", make_settings("installer"))
+    write_ini(location, servername="", settings=make_settings("installer"))
     if has_site:
         write_ini("site", "1@site", make_settings("site"))
 
@@ -125,7 +125,7 @@ def test_settings_next_to_empty_servername_apply_to_user_server(write_ini, locat
 
 @for_earlier_locations
 def test_empty_settings_do_not_override_site_settings(write_ini, location):
-    write_ini(location, "", "CAFILE=\nPROXY=\nLICENSE_ACCESS_KEY=\n")
+    write_ini(location, servername="", settings="CAFILE=\nPROXY=\nLICENSE_ACCESS_KEY=\n")
     write_ini("site", "1@site", make_settings("site"))
     assert_settings_from(find_servername(servers=USER_OVERRIDE), "site")
     save_servername("1@entered")
@@ -149,7 +149,7 @@ def test_save_fills_in_empty_servername_and_preserves_other_bytes(
 
 
 def test_site_server_uses_installer_settings_unless_site_has_own(write_ini):
-    write_ini("application", "", make_settings("installer"))
+    write_ini("application", servername="", settings=make_settings("installer"))
     write_ini("site", "1@site")
     assert Path(find_servername().tls.ca_file).stem == "installer"
     assert "installer:8080" in str(find_servername().proxy.choice)
@@ -160,13 +160,13 @@ def test_site_server_uses_installer_settings_unless_site_has_own(write_ini):
 
 @for_earlier_locations
 def test_installer_access_key_is_not_used_for_site_server(write_ini, location):
-    write_ini(location, "", make_settings("installer"))
+    write_ini(location, servername="", settings=make_settings("installer"))
     write_ini("site", "1@site")
     assert find_servername().access_key is None
 
 
 def test_emptied_user_file_still_inherits_site_settings(write_ini):
-    write_ini("user", "", f"LICENSE_SITE_SETTINGS=yes\n{make_settings('user')}")
+    write_ini("user", servername="", settings=f"LICENSE_SITE_SETTINGS=yes\n{make_settings('user')}")
     write_ini("site", "1@site", make_settings("site"))
     assert_settings_from(find_servername(servers=USER_OVERRIDE), "site")
     save_servername("1@entered")
@@ -175,7 +175,7 @@ def test_emptied_user_file_still_inherits_site_settings(write_ini):
 
 @for_earlier_locations
 def test_saved_access_key_overrides_installer_key(write_ini, location):
-    write_ini(location, "", make_settings("installer"))
+    write_ini(location, servername="", settings=make_settings("installer"))
     key = AccessKey("entered", "test")
     save_override(
         ServerOverride(servername=USER_OVERRIDE.servername, access_key=key), APP, INI_NAMES
@@ -185,14 +185,14 @@ def test_saved_access_key_overrides_installer_key(write_ini, location):
 
 def test_misspelled_tls_next_to_empty_value_is_reported(write_ini):
     # The setting is called TLS, not SSL.
-    path = write_ini("application", "", "SSL=yes")
+    path = write_ini("application", servername="", settings="SSL=yes")
     write_ini("site", "1@site")
     [warning] = find_servername().ignored
     assert warning.startswith(f"{path}, line 3: This TLS is ignored")
 
 
 def test_config_is_outdated_once_value_is_filled_in(write_ini):
-    write_ini("application")
+    write_ini("application", servername="")
     write_ini("site", "1@site")
     config = find_servername()
     write_ini("application", "1@application")

@@ -105,11 +105,13 @@ def test_exception_hierarchy_matches_documentation() -> None:
         for name, error_type in vars(errors).items()
         if isinstance(error_type, type) and issubclass(error_type, BaseException)
     }
-    assert {
+    bases = {
         name: " ".join(base.__name__ for base in error_type.__bases__)
         for name, error_type in error_types.items()
-    } == DOCUMENTED_BASES
-    assert {type(example).__name__ for example in EXAMPLE_ERRORS} == set(DOCUMENTED_BASES)
+    }
+    assert bases == DOCUMENTED_BASES, "Update DOCUMENTED_BASES and docs/reference/api.md."
+    example_types = {type(example).__name__ for example in EXAMPLE_ERRORS}
+    assert example_types == set(DOCUMENTED_BASES), "Add each error class to EXAMPLE_ERRORS."
 
 
 @pytest.mark.parametrize("error", EXAMPLE_ERRORS, ids=lambda error: type(error).__name__)
@@ -142,24 +144,15 @@ def test_str_shows_advice_below_message() -> None:
 
 
 def test_error_codes_default_to_flexnet_numbers() -> None:
-    assert [
-        error_type.code
-        for error_type in (
-            NoServerReachable,
-            NoQuorum,
-            CheckoutTimeout,
-            LeaseLost,
-            ProtocolError,
-            PalError,
-        )
-    ] == [
-        -15,
-        -97,
-        -7,
-        -41,
-        -12,
-        None,
-    ]
+    assert NoServerReachable.code == -15
+    assert NoQuorum.code == -97
+    assert CheckoutTimeout.code == -7
+    assert LeaseLost.code == -41
+    assert ProtocolError.code == -12
+    assert PalError.code is None
+
+
+def test_code_argument_overrides_default() -> None:
     assert ProtocolError("x", code=-83).code == -83
 
 

@@ -73,7 +73,7 @@ def test_license_mangled_by_email_is_merged_with_installed_license(
     local_license, issue, install, mangle
 ):
     install(mangle(issue("CAD", vendor_string="Œuvre")))
-    assert install(mangle(issue(vendor_string="Œuvre"))) == ["CAD", "CAM"]
+    assert install(mangle(issue("CAM", vendor_string="Œuvre"))) == ["CAD", "CAM"]
     for name in ("CAD", "CAM"):
         with checkout(name, **local_license.arguments) as lease:
             assert lease.vendor_string == "Œuvre"
@@ -90,7 +90,7 @@ def test_unusable_license_is_rejected_without_side_effects(local_license, issue,
     for text, cause in (
         (issue(hostid=OTHER_HOSTID), "other-machine"),
         (issue(key=PublisherKey.generate()), "other-publisher"),
-        (issue().replace(" 1.0 ", " 9.0 "), "changed"),
+        (issue("CAM").replace(" 1.0 ", " 9.0 "), "changed"),
         (issue_license(local_license.key, vendor="acme", **floating_terms), "not-local"),
         (sign("FEATURE CAM acme 1.0 1-jan-2020 uncounted HOSTID=ANY"), "ended"),
         ("", "unreadable"),
@@ -127,7 +127,7 @@ def test_install_drops_only_tampered_expired_and_malformed_lines(
     ]
     local_license.path.write_text("".join([*unusable, *usable]))
     expected_features = ["THERE", "LATER", "STRANGE", "UNUSED", "NEWER", "CAM"]
-    renewal = issue(starts=date(2090, 1, 1))
+    renewal = issue("CAM", starts=date(2090, 1, 1))
     # Installing twice adds no duplicate.
     assert install(renewal) == install(renewal) == expected_features
 
@@ -136,7 +136,7 @@ def test_clock_set_far_ahead_does_not_drop_installed_license(local_license, issu
     install(issue("CAD", expires=date(2090, 1, 1)))
     # About 110 years, so CAD appears to have expired.
     local_license.move_clock(days=40_000)
-    assert install(issue()) == ["CAD", "CAM"]
+    assert install(issue("CAM")) == ["CAD", "CAM"]
 
 
 def test_superseded_license_is_rejected(sign, install):
@@ -153,14 +153,14 @@ def test_unmergeable_license_raises_and_leaves_file_unchanged(local_license, iss
     )
     local_license.path.write_text(server_license)
     with pytest.raises(ConfigError, match="cannot be merged"):
-        install(issue())
+        install(issue("CAM"))
     assert local_license.path.read_text() == server_license
 
 
 def test_floating_license_at_target_path_is_moved_to_backup(local_license, issue, sign, install):
     server_license = sign("SERVER a ANY\nVENDOR acme\nFEATURE CAM acme 1.0 permanent 5")
     local_license.path.write_text(server_license)
-    assert install(issue()) == ["CAM"]
+    assert install(issue("CAM")) == ["CAM"]
     [backup] = local_license.path.parent.glob("*.old")
     assert backup.read_text() == server_license
 
@@ -242,9 +242,9 @@ def test_email_text_duplicates_and_other_vendors_are_ignored(abc_license, instal
 def test_file_with_unrecognized_content_is_backed_up_once(
     local_license, issue, install, extra_content, has_license
 ):
-    old_content = issue("CAD").encode() * has_license + extra_content
+    old_content = (issue("CAD").encode() if has_license else b"") + extra_content
     local_license.path.write_bytes(old_content)
-    assert "CAM" in install(issue())
+    assert "CAM" in install(issue("CAM"))
     assert "FEA" in install(issue("FEA"))
     [backup] = local_license.path.parent.glob("*.old")
     assert backup.read_bytes() == old_content
@@ -254,13 +254,13 @@ def test_empty_or_expired_license_is_replaced_without_backup(local_license, issu
     expired_license = sign("# For Ann\nFEATURE CAM acme 1.0 1-jan-2020 uncounted HOSTID=ANY")
     for old_content in ("", expired_license):
         local_license.path.write_text(old_content)
-        assert install(issue()) == ["CAM"]
+        assert install(issue("CAM")) == ["CAM"]
     assert not list(local_license.path.parent.glob("*.old"))
 
 
 def test_oversized_license_error_states_limit(issue, install):
     with pytest.raises(LocalLicenseRefused, match="larger than 4 MiB") as caught:
-        install(issue() + " " * SIZE_LIMIT_BYTES)
+        install(issue("CAM") + " " * SIZE_LIMIT_BYTES)
     assert f"larger than {SIZE_LIMIT_BYTES >> 20} MiB" in caught.value.user_message
 
 

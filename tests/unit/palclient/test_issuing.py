@@ -56,7 +56,8 @@ def test_terms_are_written_per_feature():
 
 def test_identical_add_on_orders_get_different_signatures():
     """Otherwise a server would ignore the second order as a duplicate."""
-    [first], [second] = (read_verified_features(make_license(add=True).encode()) for _ in range(2))
+    [first] = read_verified_features(make_license(add=True).encode())
+    [second] = read_verified_features(make_license(add=True).encode())
     assert first.kind == "INCREMENT"
     assert first.sign != second.sign
 
@@ -64,6 +65,10 @@ def test_identical_add_on_orders_get_different_signatures():
 def test_saved_key_loads_and_repr_shows_only_public_key(tmp_path):
     PUBLISHER_KEY.save(tmp_path / "key.pem")
     assert repr(PublisherKey.load(tmp_path / "key.pem")) == f"<PublisherKey {PUBLISHER_KEY.public}>"
+
+
+def test_key_save_does_not_overwrite_existing_file(tmp_path):
+    PUBLISHER_KEY.save(tmp_path / "key.pem")
     with pytest.raises(ConfigError, match="cannot be written"):
         PublisherKey.generate().save(tmp_path / "key.pem")
 
@@ -283,6 +288,9 @@ def test_new_licenses_have_today_as_issue_date(workdir):
     )
     for source in (make_license().encode(), trial.encode(), workdir / "out.dat"):
         assert before <= read_verified_features(source)[0].issued <= datetime.now(UTC).date()
+
+
+def test_license_sign_adds_no_issue_date(workdir):
     (workdir / "template").write_text(TEMPLATE)
     assert cli.main("license sign template signed --key key.pem".split()) == 0
     assert "ISSUED" not in (workdir / "signed").read_text()
@@ -313,9 +321,13 @@ def test_trial_id_must_be_one_word_and_requires_trial_days(terms):
 
 def test_from_pem_accepts_reencoded_or_single_line_key(workdir):
     pem = (workdir / "key.pem").read_text()
-    secret = pem.splitlines()[1]
     for text in (pem, pem.encode("utf-16"), pem.replace("\n", "\\n"), pem.replace("\n", " ")):
         assert PublisherKey.from_pem(text).public == PUBLISHER_KEY.public
+
+
+def test_key_loading_errors_do_not_leak_private_key(workdir):
+    pem = (workdir / "key.pem").read_text()
+    secret = pem.splitlines()[1]
     for load_key, text, message in (
         (PublisherKey.load, pem, "from_pem"),
         (PublisherKey.load, pem.encode(), "from_pem"),

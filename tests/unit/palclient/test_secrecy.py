@@ -8,6 +8,7 @@ import zipfile
 from collections import OrderedDict
 from dataclasses import asdict
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
@@ -31,11 +32,19 @@ PRIVATE_KEY_PEM = f"-----BEGIN PRIVATE KEY-----\n{PRIVATE_KEY_BODY}\n-----END PR
 HEX_KEY = "5d1e" * 8
 BASE64_KEY = "r8Wq2Zt5Yc1Vb7Nx4Mk9Lp3Hj6Gf0DsA"
 MEMORABLE_KEY = "the-design-office-key"
-# Each secret, and a part of it that must not appear.
+
+
+class SampleSecret(NamedTuple):
+    """A key, and a lowercase fragment of it that reveals a leak."""
+
+    text: str
+    fragment: str
+
+
 SECRETS = {
-    "PEM": (PRIVATE_KEY_PEM, "notarealkey"),
-    "hex": (HEX_KEY, HEX_KEY[:12]),
-    "Base64": (BASE64_KEY, "vb7nx4mk"),
+    "PEM": SampleSecret(PRIVATE_KEY_PEM, "notarealkey"),
+    "hex": SampleSecret(HEX_KEY, HEX_KEY[:12]),
+    "Base64": SampleSecret(BASE64_KEY, "vb7nx4mk"),
 }
 LICENSE = "SERVER 127.0.0.1 ANY 27000\nVENDOR acme\nFEATURE A acme 1.0 permanent 1 SIGN=1\n"
 
@@ -70,8 +79,8 @@ def secret(request):
 )
 def test_traceback_redacts_key_passed_as_wrong_argument(api_function, secret):
     with pytest.raises(palclient.ConfigError) as raised:
-        api_function(secret[0])
-    assert secret[1] not in "".join(traceback.format_exception(raised.value)).lower()
+        api_function(secret.text)
+    assert secret.fragment not in "".join(traceback.format_exception(raised.value)).lower()
 
 
 @pytest.mark.parametrize(
@@ -179,10 +188,10 @@ def test_json_error_redacts_key_in_oserror(capsys):
 
 
 def test_traceback_redacts_key_in_searched_paths(secret, monkeypatch):
-    monkeypatch.setenv("PALCLIENT_INI", secret[0])
+    monkeypatch.setenv("PALCLIENT_INI", secret.text)
     with pytest.raises(palclient.ConfigError, match="Searched, in this order") as raised:
         palclient.find_servername()
-    assert secret[1] not in "".join(traceback.format_exception(raised.value)).lower()
+    assert secret.fragment not in "".join(traceback.format_exception(raised.value)).lower()
 
 
 @pytest.mark.parametrize("key", [HEX_KEY, PRIVATE_KEY_BODY], ids=["access key", "private key"])
@@ -206,11 +215,11 @@ def test_registry_redirect_redacts_key_in_skip_reason(value):
 
 @pytest.mark.parametrize("flags", [[], ["--json"]])
 def test_redirect_dry_run_redacts_key_passed_as_path(flags, secret, capsys):
-    cli.main(["redirect", "--to", "27000@new", "--dry-run", *flags, "--", secret[0]])
+    cli.main(["redirect", "--to", "27000@new", "--dry-run", *flags, "--", secret.text])
     output = "".join(capsys.readouterr())
-    is_invalid_name = IS_WINDOWS and "\n" in secret[0]
+    is_invalid_name = IS_WINDOWS and "\n" in secret.text
     assert ("failed" if is_invalid_name else "no such file") in output
-    assert secret[1] not in output.lower()
+    assert secret.fragment not in output.lower()
 
 
 @pytest.mark.parametrize("flags", [[], ["--json"]])
@@ -284,13 +293,13 @@ def test_empty_publisher_keys_warn_that_signatures_are_unverified():
 
 def test_client_log_redacts_key(secret, caplog):
     with caplog.at_level(logging.INFO, "palclient"):
-        logs.write("info", "asked for %r", secret[0])
+        logs.write("info", "asked for %r", secret.text)
     assert "asked for '***" in caplog.text
-    assert secret[1] not in caplog.text.lower()
+    assert secret.fragment not in caplog.text.lower()
 
 
 def test_key_sent_as_feature_name_is_not_logged_or_stored(secret, tmp_path):
-    name = PRIVATE_KEY_BODY if secret[0] == PRIVATE_KEY_PEM else secret[0]
+    name = PRIVATE_KEY_BODY if secret.text == PRIVATE_KEY_PEM else secret.text
     with SimulatedServer(tmp_path) as server:
         server.write_license("1.0 permanent 1")
         holder = {"user": "ann", "host": "pc"}
@@ -305,10 +314,10 @@ def test_key_sent_as_feature_name_is_not_logged_or_stored(secret, tmp_path):
 def test_server_log_redacts_key_in_traceback(secret, tmp_path):
     with SimulatedServer(tmp_path, "1.0 permanent 1") as server:
         server.start()
-        logging.getLogger("palserver").error("It failed.", exc_info=ValueError(secret[0]))
+        logging.getLogger("palserver").error("It failed.", exc_info=ValueError(secret.text))
         log_text = server.read_debug_log()
     assert "ValueError: ***" in log_text
-    assert secret[1] not in log_text.lower()
+    assert secret.fragment not in log_text.lower()
 
 
 def test_reread_preview_redacts_key_in_license_and_options(tmp_path):

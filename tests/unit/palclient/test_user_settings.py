@@ -172,7 +172,7 @@ def test_saved_settings_override_only_matching_site_settings(tmp_path):
     save_user_settings(tls=True)
     assert find_servername().access_key == parse_access_key("the-key-of-the-site")
 
-    save_user_settings("my-key")
+    save_user_settings(access_key="my-key")
     config = find_servername()
     assert config.access_key == parse_access_key("my-key")
     assert config.tls.argument == str(site_ini.with_name("ca.pem"))

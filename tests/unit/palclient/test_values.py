@@ -84,7 +84,10 @@ def test_values_are_frozen() -> None:
         del point.x
     with pytest.raises(AttributeError):
         point.other = 3
-    assert replace(point, x=3) == Point(x=3, y=2)
+
+
+def test_replace_returns_validated_copy() -> None:
+    assert replace(Point(x=1, y=2), x=3) == Point(x=3, y=2)
     with pytest.raises(ValueError, match="must be 1"):
         replace(UnitVector(length=1), length=2)
 

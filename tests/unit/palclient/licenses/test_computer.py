@@ -83,8 +83,13 @@ def test_fallback_ids_still_match_once_firmware_uuid_is_readable(simulate_comput
     ],
 )
 def test_placeholder_uuid_falls_back_to_next_identifier(simulate_computer, placeholder):
-    assert simulate_computer(placeholder, MACHINE_ID) == simulate_computer(system=MACHINE_ID)
-    assert simulate_computer(placeholder, placeholder, [DOCK_ADAPTER]) == DOCK_ADAPTER.hostid
+    assert simulate_computer(firmware=placeholder, system=MACHINE_ID) == simulate_computer(
+        system=MACHINE_ID
+    )
+    adapter_id = simulate_computer(
+        firmware=placeholder, system=placeholder, adapters=[DOCK_ADAPTER]
+    )
+    assert adapter_id == DOCK_ADAPTER.hostid
 
 
 @pytest.mark.parametrize(

@@ -72,6 +72,9 @@ def test_duplicate_line_adds_no_seats_even_if_reformatted():
     )
     assert count_seats(result) == {"CAM": 7}
     assert "c, line 3: CAM is a copy of line 3 of b" in format_findings(result)
+
+
+def test_equal_order_with_new_serial_number_adds_seats():
     second_order = make_signed_license(KEY, HEADER, "INCREMENT CAM acme 1.0 permanent 2 SN=2")
     assert count_seats(validate_texts(FIVE_SEAT_LICENSE, TWO_SEAT_ADD_ON, second_order)) == {
         "CAM": 9
@@ -84,10 +87,8 @@ def test_duplicate_line_with_flexnet_signature_is_dropped():
 
 
 def test_second_feature_line_in_same_file_is_ignored():
-    result = validate_texts(
-        FIVE_SEAT_LICENSE
-        + make_signed_license(KEY, HEADER, "FEATURE CAM acme 1.0 permanent 3")[len(HEADER) :]
-    )
+    second_license = make_signed_license(KEY, HEADER, "FEATURE CAM acme 1.0 permanent 3")
+    result = validate_texts(FIVE_SEAT_LICENSE + second_license.removeprefix(HEADER))
     assert count_seats(result) == {"CAM": 5}
     assert "ask the publisher for INCREMENT lines" in format_findings(result)
 
@@ -111,7 +112,7 @@ def test_active_feature_line_with_latest_expiry_wins_across_files(terms, today, 
     )
     assert count_seats(result) == {"CAM": expected_seats}
     (finding,) = result.findings
-    loser, winner = "ab" if expected_seats != 5 else "ba"
+    winner, loser = ("a", "b") if expected_seats == 5 else ("b", "a")
     assert finding.path == loser
     assert finding.problem.line == 3
     assert f"ignored because line 3 of {winner} " in finding.text

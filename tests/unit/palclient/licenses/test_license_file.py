@@ -117,12 +117,9 @@ def test_spaces_around_equals_sign_give_single_error() -> None:
 
 
 def test_server_timeout_is_alias_for_heartbeat_interval() -> None:
-    assert (
-        parse_license(HEADER.replace("HEARTBEAT_INTERVAL", "SERVER_TIMEOUT"))
-        .servers[0]
-        .heartbeat_interval_s
-        == 10
-    )
+    # The first SERVER line has HEARTBEAT_INTERVAL=10.
+    license_file = parse_license(HEADER.replace("HEARTBEAT_INTERVAL", "SERVER_TIMEOUT"))
+    assert license_file.servers[0].heartbeat_interval_s == 10
 
 
 def test_keywords_are_case_insensitive() -> None:
@@ -249,6 +246,9 @@ def test_triad_options_on_single_server_get_warnings() -> None:
         "1:20 warning: PRIMARY_IS_MASTER has no effect for a single server.",
         "1:38 warning: SERVER_TIMEOUT has no effect for a single server.",
     ]
+
+
+def test_late_server_line_and_demo_hostid_are_reported() -> None:
     assert list_diagnostics(
         f"VENDOR d\nFEATURE A d 1 permanent 1 {SIGN}\nSERVER h DEMO 27000\n"
     ) == [
@@ -259,9 +259,12 @@ def test_triad_options_on_single_server_get_warnings() -> None:
 
 def test_huge_numbers_are_rejected_without_exception() -> None:
     """``int()`` raises ValueError for numbers with thousands of digits."""
-    assert list_diagnostics(f"SERVER h ANY 27000 HEARTBEAT_INTERVAL={'9' * 5000}\nVENDOR d\n")[
-        0
-    ].startswith("1:20 error: HEARTBEAT_INTERVAL must be a number of seconds, got '9999")
+    diagnostics = list_diagnostics(
+        f"SERVER h ANY 27000 HEARTBEAT_INTERVAL={'9' * 5000}\nVENDOR d\n"
+    )
+    assert diagnostics[0].startswith(
+        "1:20 error: HEARTBEAT_INTERVAL must be a number of seconds, got '9999"
+    )
     assert not is_hostid_of(f"#{'9' * 5000}", ["ANY"])
     assert parse_with_feature(f"8.0 1-jan-0 {'9' * 5000} {SIGN}").features == ()
 
@@ -360,12 +363,18 @@ def test_vendor_line_accepts_options_and_port_keywords() -> None:
     assert [(vendor.path, vendor.options, vendor.port) for vendor in license_file.vendors] == [
         (None, "/opt/d.opt", 1701)
     ]
+
+
+def test_vendor_line_accepts_quoted_keywords() -> None:
     (vendor,) = parse_license(
         'SERVER h ANY\nVENDOR d "options=C:\\Program Files\\d.opt" "port=1701"\n'
     ).vendors
     assert vendor.path is None
     assert vendor.options == r"C:\Program Files\d.opt"
     assert vendor.port == 1701
+
+
+def test_invalid_vendor_lines_are_reported() -> None:
     assert list_diagnostics("SERVER h ANY\nVENDOR d PORT=0\n") == ["2:10 error: Invalid port 0."]
     assert list_diagnostics("SERVER h ANY\nVENDOR d a b c\n") == [
         "2:14 warning: Unexpected c on a VENDOR line."
@@ -428,6 +437,9 @@ def test_package_accepts_legacy_key_and_component_versions() -> None:
         ("a", "1.5", 2),
         ("b", None, None),
     ]
+
+
+def test_invalid_package_component_is_reported() -> None:
     assert list_diagnostics(
         f'{HEADER}FEATURE s palisade 1.0 permanent 3 {SIGN}\nPACKAGE s palisade COMPONENTS="a:x"'
         f" {SIGN}\n"
@@ -586,6 +598,9 @@ def test_multi_vendor_auth_is_parsed_as_one_attribute() -> None:
         ("AUTH", "{ a=( LK=0 SIGN=1 2 ) b=( SIGN=3 ) }"),
         ("TS_OK", ""),
     )
+
+
+def test_unclosed_auth_brace_is_reported() -> None:
     assert list_diagnostics(
         f"{HEADER}FEATURE A palisade 8.0 permanent 5 AUTH={{ a=( SIGN=1 )\n"
     ) == ["5:36 error: AUTH={ has no closing brace."]
@@ -767,6 +782,9 @@ def test_duplicate_server_check_normalizes_ipv6_addresses() -> None:
     assert list_diagnostics(template.format(27001)) == [
         "2:1 warning: Two servers are on 2001:DB8:0::7."
     ]
+
+
+def test_check_servername_normalizes_ipv6_addresses() -> None:
     license_file = parse_license("SERVER [2001:db8::7] ANY 27000\nVENDOR d\n")
     assert check_servername(license_file, parse_servername("27000@[2001:db8:0::7]")) == ()
 
@@ -788,7 +806,12 @@ def test_check_servername_reports_port_set_on_one_side_only() -> None:
 def test_feature_is_valid_through_expiry_date() -> None:
     license_file = parse_with_feature(f"8.0 31-dec-2030 5 {SIGN}")
     line = license_file.features[0]
-    assert [line.is_expired(date(2030, 12, 31)), line.is_expired(date(2031, 1, 1))] == [False, True]
+    assert not line.is_expired(date(2030, 12, 31))
+    assert line.is_expired(date(2031, 1, 1))
+
+
+def test_expiry_warning_starts_30_days_ahead() -> None:
+    license_file = parse_with_feature(f"8.0 31-dec-2030 5 {SIGN}")
     assert check_expiry(license_file, date(2030, 11, 30)) == ()
     assert [problem.message for problem in check_expiry(license_file, date(2030, 12, 1))] == [
         "A expires in 30 days, on 2030-12-31."
@@ -899,10 +922,8 @@ def test_license_read_from_str_or_path_records_path(tmp_path: Path) -> None:
 
 
 def test_diagnostic_count_is_limited() -> None:
-    assert (
-        len(parse_license(f"{HEADER}{'x' * 9}\n" + "x\n" * 10 * MAX_DIAGNOSTICS).problems)
-        == MAX_DIAGNOSTICS
-    )
+    text = f"{HEADER}{'x' * 9}\n" + "x\n" * 10 * MAX_DIAGNOSTICS
+    assert len(parse_license(text).problems) == MAX_DIAGNOSTICS
 
 
 def test_server_errors_are_reported_beyond_diagnostic_limit() -> None:
@@ -969,7 +990,8 @@ def test_documented_license_examples_match_lint_output() -> None:
 def test_reference_page_has_enough_distinct_license_examples() -> None:
     """Without examples, the comparison of the page with real lint output would pass vacuously."""
     examples = read_doc_examples("license-file.md", "license")
-    assert len(examples) == len(set(examples)) >= 18
+    assert len(examples) == len(set(examples)), "Remove the duplicate from license-file.md."
+    assert len(examples) >= 18, "Restore the missing examples in license-file.md."
 
 
 def test_caret_is_aligned_after_wide_characters() -> None:

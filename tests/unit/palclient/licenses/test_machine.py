@@ -15,6 +15,9 @@ from palclient.licenses.machine import EthernetHostId, machine_ids
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: the links of /sys")
 
+ARPHRD_INFINIBAND = 32
+ARPHRD_LOOPBACK = 772
+
 
 def add_interface(
     root: Path, name: str, ifindex: int, *, device: str = "", **overrides: object
@@ -49,14 +52,21 @@ def test_physical_adapters_are_listed_most_stable_first(tmp_path: Path) -> None:
 
     Software-assigned addresses (wlan0) and USB adapters (dock) come last.
     """
-    add_interface(tmp_path, "lo", 1, type=772, address="00:00:00:00:00:00")
-    add_interface(tmp_path, "dock", 2, device="pci/usb2/2-1")
-    add_interface(tmp_path, "wlan0", 3, device="pci/03", addr_assign_type=3)
-    add_interface(tmp_path, "eth10", 10, device="pci/10")
-    add_interface(tmp_path, "eth9", 9, device="pci/09")
-    add_interface(tmp_path, "ib0", 11, device="pci/11", type=32, address=":".join(["0a"] * 20))
-    add_interface(tmp_path, "docker0", 12)
-    add_interface(tmp_path, "veth1", 13, iflink=2)
+    add_interface(tmp_path, "lo", ifindex=1, type=ARPHRD_LOOPBACK, address="00:00:00:00:00:00")
+    add_interface(tmp_path, "dock", ifindex=2, device="pci/usb2/2-1")
+    add_interface(tmp_path, "wlan0", ifindex=3, device="pci/03", addr_assign_type=3)
+    add_interface(tmp_path, "eth10", ifindex=10, device="pci/10")
+    add_interface(tmp_path, "eth9", ifindex=9, device="pci/09")
+    add_interface(
+        tmp_path,
+        "ib0",
+        ifindex=11,
+        device="pci/11",
+        type=ARPHRD_INFINIBAND,
+        address=":".join(["0a"] * 20),
+    )
+    add_interface(tmp_path, "docker0", ifindex=12)
+    add_interface(tmp_path, "veth1", ifindex=13, iflink=2)
     assert list_hostids(tmp_path) == [
         ("eth9", "0A0027000009"),
         ("eth10", "0A002700000A"),
@@ -68,18 +78,18 @@ def test_physical_adapters_are_listed_most_stable_first(tmp_path: Path) -> None:
 def test_bonded_adapters_yield_one_hostid(tmp_path: Path) -> None:
     """Linux gives all members of a bond the same address."""
     address = "0a:00:27:00:00:99"
-    add_interface(tmp_path, "eth0", 2, device="pci/2", address=address)
-    add_interface(tmp_path, "eth1", 3, device="pci/3")
-    add_interface(tmp_path, "eth2", 4, device="pci/4", address=address)
-    add_interface(tmp_path, "bond0", 5, address=address)
+    add_interface(tmp_path, "eth0", ifindex=2, device="pci/2", address=address)
+    add_interface(tmp_path, "eth1", ifindex=3, device="pci/3")
+    add_interface(tmp_path, "eth2", ifindex=4, device="pci/4", address=address)
+    add_interface(tmp_path, "bond0", ifindex=5, address=address)
     assert list_hostids(tmp_path) == [("eth0", "0A0027000099"), ("eth1", "0A0027000003")]
 
 
 def test_container_uses_veth_interface_as_unstable_hostid(tmp_path: Path) -> None:
     """A container has no physical adapter. ``iflink`` is the index of its veth peer."""
-    add_interface(tmp_path, "lo", 1, type=772, address="00:00:00:00:00:00")
-    add_interface(tmp_path, "ifb0", 2)
-    add_interface(tmp_path, "eth0", 7, iflink=8, addr_assign_type=3)
+    add_interface(tmp_path, "lo", ifindex=1, type=ARPHRD_LOOPBACK, address="00:00:00:00:00:00")
+    add_interface(tmp_path, "ifb0", ifindex=2)
+    add_interface(tmp_path, "eth0", ifindex=7, iflink=8, addr_assign_type=3)
     expected = EthernetHostId(hostid="0A0027000007", interface="eth0", is_stable=False)
     assert machine_ids(tmp_path / "net") == (expected,)
 
@@ -88,8 +98,8 @@ def test_only_virtual_interface_is_used_even_without_visible_peer(
     tmp_path: Path,
 ) -> None:
     """Both ends of a veth pair can have the same index, which makes them look unpaired."""
-    add_interface(tmp_path, "lo", 1, type=772, address="00:00:00:00:00:00")
-    add_interface(tmp_path, "eth0", 2)
+    add_interface(tmp_path, "lo", ifindex=1, type=ARPHRD_LOOPBACK, address="00:00:00:00:00:00")
+    add_interface(tmp_path, "eth0", ifindex=2)
     assert list_hostids(tmp_path) == [("eth0", "0A0027000002")]
 
 
@@ -146,12 +156,12 @@ def test_real_sysfs_yields_six_byte_hostids() -> None:
 
 
 def test_hostid_command_warns_about_random_and_shared_addresses(tmp_path, capsys, monkeypatch):
-    add_interface(tmp_path, "eth0", 2, device="pci/2")
+    add_interface(tmp_path, "eth0", ifindex=2, device="pci/2")
     # VMware uses this address on every host.
-    add_interface(tmp_path, "vmnet", 3, device="pci/3", address="00:50:56:c0:00:08")
+    add_interface(tmp_path, "vmnet", ifindex=3, device="pci/3", address="00:50:56:c0:00:08")
     # Type 1 is a random address, and type 3 one set by software.
-    add_interface(tmp_path, "wlan0", 4, device="pci/4", addr_assign_type=1)
-    add_interface(tmp_path, "wlan1", 5, device="pci/5", addr_assign_type=3)
+    add_interface(tmp_path, "wlan0", ifindex=4, device="pci/4", addr_assign_type=1)
+    add_interface(tmp_path, "wlan1", ifindex=5, device="pci/5", addr_assign_type=3)
     adapters = machine_ids(tmp_path / "net")
     assert [adapter.is_stable for adapter in adapters] == [True, False, False, False]
 

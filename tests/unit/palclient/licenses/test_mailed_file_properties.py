@@ -46,7 +46,8 @@ def test_truncated_license_is_either_fully_installed_or_reported(cut_from_start,
     added_signatures, is_reported = check_install(
         NEW_LICENSE[cut_from_start : len(NEW_LICENSE) - cut_from_end].encode()
     )
-    assert (added_signatures == NEW_SIGNATURES) != is_reported
+    is_complete = added_signatures == NEW_SIGNATURES
+    assert is_complete != is_reported
 
 
 WORST_CASE_TEXTS = {
@@ -65,7 +66,9 @@ WORST_CASE_TEXTS = {
 def test_worst_case_text_is_rejected_with_bounded_work(name):
     """Each text has very many candidate repairs. Both checks limit the function calls."""
     check_repair(WORST_CASE_TEXTS[name].encode())
-    assert check_install(WORST_CASE_TEXTS[name].encode()) == (set(), True)
+    added_signatures, is_reported = check_install(WORST_CASE_TEXTS[name].encode())
+    assert added_signatures == set()
+    assert is_reported
 
 
 def test_repair_of_heavily_wrapped_line_stops_at_default_limit():

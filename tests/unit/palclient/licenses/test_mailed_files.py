@@ -30,7 +30,8 @@ LICENSEE = "Northern Tool and Die Works, Feature Team, second floor of the old m
 
 def make_license(licensee=LICENSEE, *, floating=True):
     """Return a signed license for the features CAM and FEA, either floating or node-locked."""
-    seats, target = (5, {"servers": [SERVER]}) if floating else (None, {"hostid": "0A0027000001"})
+    seats = 5 if floating else None
+    target = {"servers": [SERVER]} if floating else {"hostid": "0A0027000001"}
     features = [Feature(name, seats=seats, vendor_string=licensee) for name in ("CAM", "FEA")]
     return issue_license(KEY, vendor="acme", features=features, **target)
 
@@ -212,9 +213,9 @@ def test_prose_prefix_is_stripped_only_if_signature_verifies(floating):
     assert [(problem.line, problem.message) for problem in license_file.problems] == [
         (2, "The text before the license is ignored.")
     ]
-    assert (
-        PROSE_PREFIX in read_license_file((PROSE_PREFIX + text.replace("1.0", "2.0")).encode()).text
-    )
+
+    tampered = PROSE_PREFIX + text.replace("1.0", "2.0")
+    assert PROSE_PREFIX in read_license_file(tampered.encode()).text
 
 
 def test_prose_prefix_is_not_stripped_from_file_without_errors():
@@ -349,7 +350,7 @@ def test_user_message_names_unsupported_file_format(format_name, tmp_path):
 
 
 def test_every_detected_file_format_has_user_hint():
-    assert set(FORMAT_MESSAGES) <= set(FILE_HINTS)
+    assert set(FORMAT_MESSAGES) <= set(FILE_HINTS), "Add the new format to FILE_HINTS."
 
 
 def test_missing_file_error_mentions_copy_with_txt_extension(tmp_path):

@@ -389,13 +389,18 @@ def test_include_and_exclude_conflict_unless_versions_differ() -> None:
 def test_missing_options_file_raises(tmp_path: Path) -> None:
     with pytest.raises(LicenseFileError, match="cannot be read"):
         read_options_file(tmp_path / "nope")
+
+
+def test_options_read_from_file_record_path(tmp_path: Path) -> None:
     path = tmp_path / "palisade.opt"
     path.write_bytes(b"LINGER f 1")
     assert read_options_file(path).path == str(path)
-    assert (
-        parse_options("MAX")
-        .explain(parse_options("MAX").problems[0])
-        .startswith("options file, line 1, column 1: error: MAX line without count.\n    MAX\n")
+
+
+def test_explain_shows_location_message_and_line() -> None:
+    options = parse_options("MAX")
+    assert options.explain(options.problems[0]).startswith(
+        "options file, line 1, column 1: error: MAX line without count.\n    MAX\n"
     )
 
 
@@ -417,7 +422,8 @@ def test_documented_options_examples_match_lint_output() -> None:
 def test_reference_page_has_enough_distinct_options_examples() -> None:
     """Without examples, the comparison of the page with real lint output would pass vacuously."""
     examples = read_doc_examples("options-file.md", "options")
-    assert len(examples) == len(set(examples)) >= 4
+    assert len(examples) == len(set(examples)), "Remove the duplicate from options-file.md."
+    assert len(examples) >= 4, "Restore the missing examples in options-file.md."
 
 
 @pytest.mark.parametrize(
