@@ -9,12 +9,16 @@ from palserver.store.sqlite import DISK_WRITE_ALERT
 from tests.support.simulated.server import SimulatedServer
 
 
-def test_check_warns_while_the_running_server_cannot_write(tmp_path, monkeypatch):
-    with SimulatedServer(tmp_path, "1.0 permanent 3") as site:
-        site.start()
-        assert DISK_WRITE_ALERT.text not in site.run(site.admin.check([], load_files))["warnings"]
-        for name in ("write", "begin_term"):
-            monkeypatch.setattr(SeatDatabase, name, Mock(side_effect=sqlite3.OperationalError))
-        site.checkout("a")
-        site.advance(0.25)
-        assert DISK_WRITE_ALERT.text in site.run(site.admin.check([], load_files))["warnings"]
+def test_check_warns_while_running_server_cannot_write_to_disk(tmp_path, monkeypatch):
+    with SimulatedServer(tmp_path, "1.0 permanent 3") as server:
+        server.start()
+        assert (
+            DISK_WRITE_ALERT.text not in server.run(server.admin.check([], load_files))["warnings"]
+        )
+
+        for method in ("write", "begin_term"):
+            monkeypatch.setattr(SeatDatabase, method, Mock(side_effect=sqlite3.OperationalError))
+        # The server discovers the fault when it tries to store a checkout.
+        server.checkout("a")
+        server.advance(0.25)
+        assert DISK_WRITE_ALERT.text in server.run(server.admin.check([], load_files))["warnings"]

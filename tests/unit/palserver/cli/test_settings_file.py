@@ -1,4 +1,4 @@
-"""The file of ``--config``: what it means, and what a running server does with an edit."""
+"""Parsing palserver.ini, and how a running server handles edits to it."""
 # ruff: noqa: F811 - fixtures
 
 from dataclasses import fields, replace
@@ -24,7 +24,7 @@ from tests.support.simulated.server import DAY_S
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_the_file_means_what_the_flags_do(settings_path, encoding):
+def test_settings_file_is_equivalent_to_flags(settings_path, encoding):
     lines = [
         "  license = orders/Büro 100%.lic ; the second order",
         '--options = "rules #1.opt"',
@@ -41,30 +41,45 @@ def test_the_file_means_what_the_flags_do(settings_path, encoding):
         "[License]",
         "SERVERNAME=27000@lic1",
     ]
-    folder = settings_path.parent
-    flags = ["--license", folder, "--license", folder / "orders/Büro 100%.lic", "--ttl", 90]
-    flags += ["--options", folder / "rules #1.opt", "--state-dir", folder / "state", "--with-etcd"]
+    directory = settings_path.parent
+    flags = ["--license", directory, "--license", directory / "orders/Büro 100%.lic", "--ttl", 90]
+    flags += [
+        "--options",
+        directory / "rules #1.opt",
+        "--state-dir",
+        directory / "state",
+        "--with-etcd",
+    ]
     flags += ["--warn-days", 0, "--trusted-proxy", "192.0.2.7"]
-    flags += [f"--alias={each}.example" for each in "abc"]
-    read = settings_from_flags("--config", write_settings(settings_path, *lines, encoding=encoding))
-    assert read == replace(settings_from_flags(*flags), config=settings_path)
-    assert run.settings_to_flags(read) == ["--config", str(settings_path)]
+    flags += [f"--alias={name}.example" for name in "abc"]
+
+    settings = settings_from_flags(
+        "--config", write_settings(settings_path, *lines, encoding=encoding)
+    )
+    assert settings == replace(settings_from_flags(*flags), config=settings_path)
+    assert run.settings_to_flags(settings) == ["--config", str(settings_path)]
 
 
-def test_a_flag_outranks_the_file_and_that_is_said(settings_path):
+def test_flags_override_settings_file_with_warning(settings_path):
     write_settings(settings_path, "ttl = 90", "alias = a", "with-etcd = yes", "node = primary")
-    read = settings_from_flags(
+    settings = settings_from_flags(
         "--config", settings_path, "--ttl", 60, "--alias=b", "--etcd", "http://lic1:2379"
     )
-    assert read.ttl == 60
-    assert read.alias == ("b",)
-    assert read.with_etcd is False
-    assert read.node == "primary"
-    assert [each.split()[0] for each in read.override_warnings] == ["ttl", "alias", "with-etcd"]
+    assert settings.ttl == 60
+    assert settings.alias == ("b",)
+    assert settings.with_etcd is False
+    # No flag overrides this setting.
+    assert settings.node == "primary"
+    # Each warning starts with the overridden key. --etcd overrides with-etcd.
+    assert [warning.split()[0] for warning in settings.override_warnings] == [
+        "ttl",
+        "alias",
+        "with-etcd",
+    ]
 
 
 @pytest.mark.parametrize(
-    "lines, said",
+    "lines, message",
     [
         (["tls-crt = a.pem"], "line 3: there is no setting tls-crt.*mean tls-cert"),
         (["config = other.ini"], "line 3: there is no setting config"),
@@ -82,34 +97,37 @@ def test_a_flag_outranks_the_file_and_that_is_said(settings_path):
         ([ACCESS_KEY], "line 3: expected KEY = VALUE"),
     ],
 )
-def test_a_mistake_is_an_error_with_its_line(settings_path, lines, said):
-    with pytest.raises(ConfigError, match=f"(?s)palserver.ini, {said}") as caught:
+def test_invalid_setting_is_reported_without_leaking_access_key(settings_path, lines, message):
+    with pytest.raises(ConfigError, match=f"(?s)palserver.ini, {message}") as exc_info:
         settings_from_flags("--config", write_settings(settings_path, *lines))
-    assert ACCESS_KEY not in str(caught.value)
+    assert ACCESS_KEY not in str(exc_info.value)
 
 
 @pytest.mark.parametrize(
-    "text, said", [("", "no section"), ("[palserver]", "not specify a license")]
+    "text, message", [("", "no section"), ("[palserver]", "not specify a license")]
 )
-def test_a_file_without_a_license_is_refused(settings_path, text, said):
+def test_settings_file_without_license_is_rejected(settings_path, text, message):
     settings_path.write_text(text)
-    with pytest.raises(ConfigError, match=said):
+    with pytest.raises(ConfigError, match=message):
         settings_from_flags("--config", settings_path)
 
 
-def test_the_file_is_read_only_if_it_is_named(settings_path, monkeypatch):
+def test_settings_file_in_working_directory_needs_config_flag(settings_path, monkeypatch):
     monkeypatch.chdir(write_settings(settings_path, "ttl = 9").parent)
     assert settings_from_flags("--license", ".").ttl is None
     assert settings_from_flags("--config", settings_path.name).license == Path.cwd()
     assert cli.main(["run"]) == 2
 
 
-def test_init_writes_each_key_and_keeps_an_edited_file(settings_path):
+def test_init_writes_template_with_every_setting(settings_path):
     assert cli.main(["init", str(settings_path.parent), "--name", "localhost"]) == 0
+    # The template changes no default.
     assert settings_from_flags("--config", settings_path) == replace(
         settings_from_flags("--license", settings_path.parent), config=settings_path
     )
-    keys = {each.name.replace("_", "-") for each in fields(Settings)}
+
+    keys = {field.name.replace("_", "-") for field in fields(Settings)}
+    # These fields are internal, and cannot be set in the file.
     keys -= {"config", "more-licenses", "overridden", "origin"}
     assert keys == settings_file.get_actions_by_key(run.build_parser()).keys()
     assert all(f"\n#{key} = " in settings_path.read_text() for key in keys - {"license"})
@@ -118,67 +136,81 @@ def test_init_writes_each_key_and_keeps_an_edited_file(settings_path):
     assert settings_from_flags("--config", settings_path).with_etcd
 
 
-def test_a_reread_applies_what_it_can_and_names_the_rest(configured_server, settings_path):
+def test_reread_applies_options_and_lists_settings_that_need_restart(
+    configured_server, settings_path
+):
     settings_path.with_name("rules.txt").write_text("EXCLUDE F USER bob\n")
     write_settings(settings_path, "options = rules.txt", "ttl = 77", "max-connections = 9")
+
     result = configured_server.run(configured_server.admin.reread())
     assert configured_server.checkout("a", user="bob") == "excluded"
     assert list(result["after_restart"]) == ["ttl", "max-connections"]
-    assert any("The setting options" in each for each in result["changes"])
+    assert any("The setting options" in change for change in result["changes"])
     assert configured_server.checkout("b") == 201
+    # The default TTL stays in effect until the restart.
     assert configured_server.last_response["ttl_s"] == 120
     assert "a restart: ttl, max-connections." in poll_file_warnings(configured_server, DAY_S)
+
+    # Reverting those settings clears the warning.
     write_settings(settings_path, "options = rules.txt")
     assert poll_file_warnings(configured_server, REREAD_GRACE_PERIOD_S) == ""
 
 
 @pytest.mark.parametrize("line", ["tll = 9", "tls-cert = missing.pem", "with-etcd = yes"])
-def test_settings_that_would_not_start_are_refused_and_warned_of(
+def test_invalid_settings_cause_warning_and_fail_forced_reread(
     configured_server, settings_path, line
 ):
     write_settings(settings_path, "warn-days = 60", line)
     assert "could disrupt service" in poll_file_warnings(configured_server)
     assert str(settings_path.parent) not in poll_file_warnings(configured_server)
+
     with pytest.raises(ConfigError, match="was rejected"):
         configured_server.run(configured_server.admin.reread(force=True))
+    # warn-days was not applied either, or the license, which has 45 days left, would cause a
+    # warning.
     assert configured_server.warnings("license") == []
     assert configured_server.checkout("a") == 201
 
 
 @pytest.mark.parametrize("change", ["seats", "rules", "setting"])
-def test_a_change_without_a_reread_is_warned_of_after_a_moment(
+def test_edit_without_reread_causes_warning_after_grace_period(
     configured_server, settings_path, change
 ):
-    """A restart would put it in force, perhaps weeks later."""
+    """Otherwise the edit would take effect unexpectedly at a restart, perhaps weeks later."""
     {
         "seats": lambda: configured_server.write_license("1.0 15-apr-2030 6"),
         "rules": lambda: configured_server.options.write_text("EXCLUDE F USER bob\n"),
         "setting": lambda: write_settings(settings_path, "alias = lic"),
     }[change]()
+
     assert poll_file_warnings(configured_server) == ""
     assert "at the next restart" in poll_file_warnings(configured_server, REREAD_GRACE_PERIOD_S)
+
     configured_server.run(configured_server.admin.reread())
     assert poll_file_warnings(configured_server, REREAD_GRACE_PERIOD_S) == ""
 
 
 @pytest.mark.parametrize("preview", [True, False])
-def test_a_reread_says_that_the_restart_with_tls_would_lock_clients_out(
+def test_reread_warns_that_enabling_tls_locks_out_plaintext_clients(
     configured_server, settings_path, preview
 ):
     certificate = trustme.CA().issue_cert("127.0.0.1")
     certificate.private_key_and_cert_chain_pem.write_to_path(settings_path.with_name("tls.pem"))
-    for allows, is_warned in ("no", True), ("yes", False):
-        write_settings(settings_path, "tls-cert = tls.pem", f"allow-plain = {allows}")
-        said = " ".join(
+    for allow_plain, expect_warning in ("no", True), ("yes", False):
+        write_settings(settings_path, "tls-cert = tls.pem", f"allow-plain = {allow_plain}")
+        message = " ".join(
             configured_server.run(configured_server.admin.reread(preview=preview))["warnings"]
         )
-        assert ("clients without TLS" in said) == is_warned
+        assert ("clients without TLS" in message) == expect_warning
 
 
-def test_warn_days_sets_the_notice(configured_server, settings_path):
-    for days, is_warned in (60, True), (40, False), (0, False):
+def test_warn_days_controls_when_expiry_warning_starts(configured_server, settings_path):
+    # The license expires in 45 days.
+    for days, expect_warning in (60, True), (40, False), (0, False):
         write_settings(settings_path, f"warn-days = {days}")
         configured_server.run(configured_server.admin.reread())
-        assert bool(configured_server.warnings("license")) == is_warned
+        assert bool(configured_server.warnings("license")) == expect_warning
+
+    # An expired license is reported even with warn-days = 0.
     configured_server.advance(47 * DAY_S)
     assert "expired" in configured_server.warnings("license")[0]

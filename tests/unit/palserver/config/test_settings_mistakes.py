@@ -1,4 +1,4 @@
-"""A reread says at once what a slip in the settings or on the SERVER line will do."""
+"""A reread predicts the effect of edits that only take effect at the next restart."""
 
 # ruff: noqa: F811 - the fixtures are imported
 
@@ -22,57 +22,60 @@ from tests.support.simulated.configured_server import (  # noqa: F401
 
 @pytest.fixture(autouse=True)
 def _no_name_lookups(monkeypatch):
-    def own_addresses(host):
+    def resolve_loopback_only(host):
         return [host] if host.startswith("127.") else []
 
-    monkeypatch.setattr("palserver.config.host.machine.resolve_local_addresses", own_addresses)
+    monkeypatch.setattr(
+        "palserver.config.host.machine.resolve_local_addresses", resolve_loopback_only
+    )
 
 
 @pytest.mark.parametrize("address", ["lci1", "127.0.0.1:70000"])
-def test_an_address_on_which_the_next_start_cannot_listen_is_refused(
-    configured_server, settings_path, address
-):
+def test_reread_rejects_unusable_listen_address(configured_server, settings_path, address):
     write_settings(settings_path, f"listen = {address}")
     assert "could disrupt service. Cannot listen on" in poll_file_warnings(configured_server)
     with pytest.raises(ConfigError, match="Correct the listen setting"):
         configured_server.run(configured_server.admin.reread())
+
     write_settings(settings_path, "listen = 127.0.0.2")
     assert list(configured_server.run(configured_server.admin.reread())["after_restart"]) == [
         "listen"
     ]
 
 
-def test_a_server_line_with_a_host_of_another_machine_is_accepted_and_warned_of(configured_server):
-    good = configured_server.license.read_text()
-    configured_server.license.write_text(good.replace("127.0.0.1", "lci1"))
+def test_reread_accepts_nonlocal_server_host_but_warns_about_restart(configured_server):
+    original_license = configured_server.license.read_text()
+    configured_server.license.write_text(original_license.replace("127.0.0.1", "lci1"))
     configured_server.run(configured_server.admin.reread())
     assert "fail to restart. Cannot listen on lci1" in poll_file_warnings(configured_server)
-    configured_server.license.write_text(good)
+
+    configured_server.license.write_text(original_license)
     configured_server.run(configured_server.admin.reread())
     assert poll_file_warnings(configured_server) == ""
 
 
-def test_the_end_of_access_keys_is_said_to_open_the_server(configured_server, settings_path):
-    def changes(**flags):
+def test_preview_reports_that_removing_access_keys_opens_server(configured_server, settings_path):
+    def reread_changes(**flags):
         return " ".join(configured_server.run(configured_server.admin.reread(**flags))["changes"])
 
     settings_path.with_name("keys.txt").write_text("0123456789abcdef0123456789abcdef\n")
     write_settings(settings_path, "access-keys = keys.txt")
-    assert "Anyone" not in changes()
+    assert "Anyone" not in reread_changes()
+
     write_settings(settings_path)
-    assert "Anyone who can reach the server" in changes(preview=True)
+    assert "Anyone who can reach the server" in reread_changes(preview=True)
 
 
-def write_certificate(path, **terms):
-    issued = trustme.CA().issue_cert("127.0.0.1", **terms)
-    issued.private_key_and_cert_chain_pem.write_to_path(path)
+def write_certificate(path, **options):
+    certificate = trustme.CA().issue_cert("127.0.0.1", **options)
+    certificate.private_key_and_cert_chain_pem.write_to_path(path)
 
 
 @pytest.mark.parametrize(
     "line, cause",
     [("node = secondary", "no SERVER line for a secondary"), ("tls-cert = tls.pem", "expired on")],
 )
-def test_check_and_reread_both_refuse_an_edit_after_which_nobody_is_served(
+def test_check_and_reread_reject_setting_that_would_break_restart(
     configured_server, settings_path, line, cause
 ):
     write_certificate(
@@ -84,30 +87,33 @@ def test_check_and_reread_both_refuse_an_edit_after_which_nobody_is_served(
     with pytest.raises(ConfigError, match=cause):
         configured_server.run(configured_server.admin.reread())
     assert cause in poll_file_warnings(configured_server)
+
+    # A valid edit is accepted, and deferred until the restart.
     write_settings(settings_path, "node = primary")
     assert list(configured_server.run(configured_server.admin.reread())["after_restart"]) == [
         "node"
     ]
 
 
-def test_beside_a_member_of_a_triad_check_refuses_a_single_license_as_its_start_does(
+def test_reread_plan_and_startup_reject_standalone_license_on_secondary(
     configured_server, settings_path
 ):
-    single = configured_server.license.read_text()
+    standalone_license = configured_server.license.read_text()
     others = "SERVER lic1 0200DEADBEE1 27000\n{}\nSERVER lic3 0200DEADBEE3 27000\n{}"
-    configured_server.license.write_text(others.format(*single.split("\n", 1)))
+    configured_server.license.write_text(others.format(*standalone_license.split("\n", 1)))
     settings = settings_from_flags("--config", write_settings(settings_path, "node = secondary"))
-    running = load_files(settings)
-    assert plan_reread(running, load_files).after_restart.role is running.role
-    configured_server.license.write_text(single)
-    for predict_or_start in lambda: plan_reread(running, load_files), lambda: load_files(settings):
-        with pytest.raises(ConfigError, match="single-server license") as refusal:
-            predict_or_start()
-        assert "restore the three-server license" in refusal.value.advice
-        assert "remove node in palserver.ini" in refusal.value.advice
+    active_files = load_files(settings)
+    assert plan_reread(active_files, load_files).after_restart.role is active_files.role
+
+    configured_server.license.write_text(standalone_license)
+    for load in lambda: plan_reread(active_files, load_files), lambda: load_files(settings):
+        with pytest.raises(ConfigError, match="single-server license") as exc_info:
+            load()
+        assert "restore the three-server license" in exc_info.value.advice
+        assert "remove node in palserver.ini" in exc_info.value.advice
 
 
-def test_the_certificate_may_be_deleted_while_the_end_of_tls_waits_for_a_restart(
+def test_certificate_can_be_deleted_while_disabling_tls_awaits_restart(
     configured_server, settings_path
 ):
     write_certificate(pem := settings_path.with_name("tls.pem"))
@@ -117,6 +123,8 @@ def test_the_certificate_may_be_deleted_while_the_end_of_tls_waits_for_a_restart
         "--config", settings_path, "--state-dir", configured_server.settings.state_dir
     )
     before = configured_server.start().node.files
+
+    # Remove the TLS settings and the certificate.
     write_settings(settings_path)
     pem.unlink()
     assert "a restart: tls-cert, allow-plain." in poll_file_warnings(configured_server)
@@ -127,6 +135,8 @@ def test_the_certificate_may_be_deleted_while_the_end_of_tls_waits_for_a_restart
         result = configured_server.run(command)
         assert result["changes"] == []
         assert [*result["after_restart"]] == ["tls-cert", "allow-plain"]
+
+    # Until the restart, the server keeps using the certificate that it has loaded.
     assert configured_server.node.files.tls == before.tls
     assert configured_server.node.files.certificates == before.certificates
     assert "TLS is off" not in " ".join(configured_server.warnings("plain"))

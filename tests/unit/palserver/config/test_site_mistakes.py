@@ -1,4 +1,4 @@
-"""A slip in the settings or the files is named, in the words that the site uses."""
+"""Startup, ``check`` and ``reread`` explain mistakes in palserver.ini and the files it names."""
 
 import json
 import socket
@@ -29,98 +29,117 @@ from tests.support.systems import needs_linux, skip_on_wine
 
 @pytest.fixture(autouse=True)
 def _no_name_lookups(monkeypatch):
+    """Avoid DNS: treat only loopback addresses as belonging to this machine."""
     monkeypatch.setattr(
         machine, "resolve_local_addresses", lambda host: [host] * host.startswith("127.")
     )
 
 
 @pytest.fixture
-def ini(tmp_path):
+def ini_path(tmp_path):
     return tmp_path / "palserver.ini"
 
 
 @pytest.fixture
-def site(ini):
-    with SimulatedServer(ini.parent, "1.0 permanent 5") as made:
-        yield made
+def server(ini_path):
+    with SimulatedServer(ini_path.parent, "1.0 permanent 5") as simulated_server:
+        yield simulated_server
 
 
-def start(site, *lines, flags=()):
-    ini = write_settings(site.license.with_name("palserver.ini"), *lines)
-    site.settings = settings_from_flags("--config", ini, *flags)
-    return site.start()
+def start_with_settings(server, *lines, flags=()):
+    """Start the server with these lines in palserver.ini, and these command-line flags."""
+    ini_path = write_settings(server.license.with_name("palserver.ini"), *lines)
+    server.settings = settings_from_flags("--config", ini_path, *flags)
+    return server.start()
 
 
-def said_by(site, command):
+def command_warnings(server, command):
     """Return the warnings of a running server's ``check`` or ``reread``."""
-    asked = site.admin.check([], load_server_files) if command == "check" else site.admin.reread()
-    return " ".join(site.run(asked)["warnings"])
+    asked = (
+        server.admin.check([], load_server_files) if command == "check" else server.admin.reread()
+    )
+    return " ".join(server.run(asked)["warnings"])
 
 
 @pytest.fixture
-def check(site, capsys):
-    """Return the exit code of ``check`` without a server, and its warnings or its error."""
+def run_check(server, capsys):
+    """Return a function that writes lines to palserver.ini and runs ``palserver check``.
 
-    def check(*lines):
-        ini = site.license.with_name("palserver.ini")
+    It returns ``(0, warnings)`` on success, and otherwise ``(exit code, [error, advice])``.
+    """
+
+    def run_check(*lines):
+        ini_path = server.license.with_name("palserver.ini")
         state = [] if any("state-dir" in each for each in lines) else ["state-dir = state"]
-        code = cli.main(["check", "--json", "--config", str(write_settings(ini, *state, *lines))])
+        exit_code = cli.main(
+            ["check", "--json", "--config", str(write_settings(ini_path, *state, *lines))]
+        )
         result = json.loads(capsys.readouterr().out)
-        return code, [result["error"], result["advice"]] if code else result["warnings"]
+        return exit_code, [result["error"], result["advice"]] if exit_code else result["warnings"]
 
-    return check
-
-
-def certify(ini, *names):
-    issued = trustme.CA().issue_cert(*names)
-    issued.private_key_and_cert_chain_pem.write_to_path(ini.with_name("tls.pem"))
+    return run_check
 
 
-def test_the_certificate_of_another_server_is_warned_of_and_gives_way_to_the_right_one(site, ini):
-    certify(ini, "lic2.example")
-    start(site, "state-dir = state", "tls-cert = tls.pem").advance(100)
-    [warning] = site.warnings("certificate")
+def write_certificate(ini_path, *hostnames):
+    certificate = trustme.CA().issue_cert(*hostnames)
+    certificate.private_key_and_cert_chain_pem.write_to_path(ini_path.with_name("tls.pem"))
+
+
+def test_certificate_for_wrong_host_warns_until_replaced_by_correct_one(server, ini_path):
+    write_certificate(ini_path, "lic2.example")
+    start_with_settings(server, "state-dir = state", "tls-cert = tls.pem").advance(100)
+    [warning] = server.warnings("certificate")
     assert f"does not cover {HOST}" in warning
     assert "covers lic2.example" in warning
-    certify(ini, "lic3.example")
+
+    # Another wrong certificate is rejected, because clients may be using the previous name.
+    write_certificate(ini_path, "lic3.example")
     with pytest.raises(ConfigError, match="previous one covered lic2"):
-        site.run(site.admin.reread())
-    certify(ini, HOST)
-    assert site.run(site.admin.check([], load_server_files))["problems"] == []
-    site.run(site.admin.reread())
-    assert site.warnings("certificate") == []
+        server.run(server.admin.reread())
+
+    write_certificate(ini_path, HOST)
+    assert server.run(server.admin.check([], load_server_files))["problems"] == []
+    server.run(server.admin.reread())
+    assert server.warnings("certificate") == []
 
 
-def test_a_certificate_for_an_alias_does_not_give_way_to_one_without_that_name(site, ini):
-    certify(ini, "*.corp.example")
-    start(site, "state-dir = state", "tls-cert = tls.pem", "alias = Lic.Corp.Example.")
-    assert site.warnings("certificate") == []
-    certify(ini, HOST)
+def test_reread_rejects_certificate_that_no_longer_covers_alias(server, ini_path):
+    write_certificate(ini_path, "*.corp.example")
+    start_with_settings(
+        server, "state-dir = state", "tls-cert = tls.pem", "alias = Lic.Corp.Example."
+    )
+    assert server.warnings("certificate") == []
+    write_certificate(ini_path, HOST)
     with pytest.raises(ConfigError, match="All connections would fail"):
-        site.run(site.admin.reread())
+        server.run(server.admin.reread())
 
 
-def test_a_service_says_that_its_flag_outranks_a_new_state_dir(site, ini):
-    start(site, flags=["--state-dir", site.settings.state_dir])
-    assert site.warnings("flags") == []
-    write_settings(ini, "state-dir = moved")
-    poll_file_warnings(site)
-    assert "service --install" in site.warnings("flags")[0]
-    site.stop()
-    start(site, "state-dir = moved", flags=["--state-dir", site.settings.state_dir])
-    [warning] = site.warnings("flags")
+def test_state_dir_overridden_by_flag_advises_reinstalling_service(server, ini_path):
+    """An installed service passes --state-dir, so the setting in the file has no effect."""
+    start_with_settings(server, flags=["--state-dir", server.settings.state_dir])
+    assert server.warnings("flags") == []
+
+    write_settings(ini_path, "state-dir = moved")
+    poll_file_warnings(server)
+    assert "service --install" in server.warnings("flags")[0]
+
+    server.stop()
+    start_with_settings(
+        server, "state-dir = moved", flags=["--state-dir", server.settings.state_dir]
+    )
+    [warning] = server.warnings("flags")
     assert "service --install" in warning
-    assert warning in site.read_debug_log()
-    assert said_by(site, "check").count("has no effect") == 1
+    assert warning in server.read_debug_log()
+    assert command_warnings(server, "check").count("has no effect") == 1
 
 
-def test_the_log_of_a_start_names_each_key_that_a_flag_outranks(site):
-    start(site, "state-dir = state", "ttl = 50", flags=["--ttl", 60])
-    assert "palserver.ini has no effect" in site.read_debug_log()
+def test_startup_logs_setting_that_is_overridden_by_flag(server):
+    start_with_settings(server, "state-dir = state", "ttl = 50", flags=["--ttl", 60])
+    assert "palserver.ini has no effect" in server.read_debug_log()
 
 
 @pytest.mark.parametrize(
-    "folder",
+    "state_dir",
     [
         "license.dat",
         "license.dat/a/b",
@@ -129,24 +148,30 @@ def test_the_log_of_a_start_names_each_key_that_a_flag_outranks(site):
     ],
     ids=["file", "in a file", "long", "proc"],
 )
-def test_a_state_folder_that_cannot_be_made_is_named(site, ini, check, folder):
-    code, warnings = check(f"state-dir = {folder}")
-    assert code == 0
+def test_check_and_reread_warn_if_state_dir_cannot_be_created(
+    server, ini_path, run_check, state_dir
+):
+    exit_code, warnings = run_check(f"state-dir = {state_dir}")
+    assert exit_code == 0
     assert "would fail to start" in warnings[0]
-    start(site, "state-dir = state")
-    write_settings(ini, f"state-dir = {folder}")
+
+    start_with_settings(server, "state-dir = state")
+    write_settings(ini_path, f"state-dir = {state_dir}")
     for command in "check", "reread":
-        assert f"{get_current_account()} cannot create or write" in said_by(site, command)
+        assert f"{get_current_account()} cannot create or write" in command_warnings(
+            server, command
+        )
 
 
-def test_check_leaves_no_trace_of_a_state_folder_that_can_be_made(ini, check):
-    assert check("state-dir = new/seats") == check("state-dir = state") == (0, [])
-    names = {each.name for each in ini.parent.rglob("*")}
+def test_check_does_not_create_state_dir_or_leave_files(ini_path, run_check):
+    assert run_check("state-dir = new/seats") == run_check("state-dir = state") == (0, [])
+    names = {path.name for path in ini_path.parent.rglob("*")}
+    # The fixtures created these three.
     assert names == {"license.dat", "palserver.ini", "state"}
 
 
 @pytest.mark.parametrize(
-    "value, words",
+    "value, message",
     [
         ("~/seats", "not expanded"),
         ("~ann/seats", "not expanded"),
@@ -156,23 +181,27 @@ def test_check_leaves_no_trace_of_a_state_folder_that_can_be_made(ini, check):
         ("seatsaccess-keys = keys.txt", "its own line"),
     ],
 )
-def test_a_state_folder_with_an_odd_name_is_warned_of_and_kept(site, ini, check, value, words):
-    code, [warning] = check(f"state-dir = {value}")
-    assert code == 0
-    assert words in warning
-    assert settings_from_flags("--config", ini).state_dir == ini.parent / value
-    start(site, "state-dir = state")
-    write_settings(ini, f"state-dir = {value}")
-    assert warning in said_by(site, "reread")
+def test_suspicious_state_dir_causes_warning_but_is_used_literally(
+    server, ini_path, run_check, value, message
+):
+    """For example, ``~`` and environment variables are not expanded."""
+    exit_code, [warning] = run_check(f"state-dir = {value}")
+    assert exit_code == 0
+    assert message in warning
+    assert settings_from_flags("--config", ini_path).state_dir == ini_path.parent / value
+
+    start_with_settings(server, "state-dir = state")
+    write_settings(ini_path, f"state-dir = {value}")
+    assert warning in command_warnings(server, "reread")
 
 
 @pytest.mark.parametrize("value", ["100%", "SEATS~1", "C$/seats", "a=b"])
-def test_an_ordinary_state_folder_gets_no_warning(check, value):
-    assert check(f"state-dir = {value}") == (0, [])
+def test_ordinary_state_dir_causes_no_warning(run_check, value):
+    assert run_check(f"state-dir = {value}") == (0, [])
 
 
 @pytest.mark.parametrize(
-    "value, words",
+    "value, invalid_aliases",
     [
         ("a.exampleaccess-keys = keys.txt", ["="]),
         ("a.examplettl=9", ["a.examplettl=9"]),
@@ -183,15 +212,19 @@ def test_an_ordinary_state_folder_gets_no_warning(check, value):
         ("lic_1, LIC.example. 192.0.2.7 2001:db8::7 [::1]", []),
     ],
 )
-def test_each_alias_that_is_no_host_name_is_warned_of(check, monkeypatch, value, words):
-    monkeypatch.setattr(secrecy, "_registered_keys", ())  # other tests have read this access key
-    code, warnings = check(f"alias = {value}")
-    assert code == 0
-    assert [each.split('"')[1] for each in warnings] == words
+def test_check_warns_about_each_alias_that_is_not_hostname(
+    run_check, monkeypatch, value, invalid_aliases
+):
+    # Forget the access keys that other tests have registered for redaction.
+    monkeypatch.setattr(secrecy, "_registered_keys", ())
+    exit_code, warnings = run_check(f"alias = {value}")
+    assert exit_code == 0
+    # Each warning quotes one alias, with any secret redacted.
+    assert [warning.split('"')[1] for warning in warnings] == invalid_aliases
 
 
 @pytest.mark.parametrize(
-    "line, words",
+    "line, message",
     [
         ("port = 27001", "listen = HOST:PORT"),
         ("tcp-port = 27001", "listen = HOST:PORT"),
@@ -202,38 +235,53 @@ def test_each_alias_that_is_no_host_name_is_warned_of(check, monkeypatch, value,
         ("listen = 27001@lic1", "0.0.0.0:27001"),
     ],
 )
-def test_a_port_in_the_wrong_place_or_form_gets_the_right_one(check, line, words):
-    code, (_, advice) = check(line)
-    assert code == 2
-    assert words in advice
+def test_invalid_host_or_port_setting_advises_correct_syntax(run_check, line, message):
+    exit_code, (_, advice) = run_check(line)
+    assert exit_code == 2
+    assert message in advice
     assert "listen =" not in line or "SERVER line" not in advice
 
 
-@pytest.mark.usefixtures("site")
-def test_a_taken_port_of_the_setting_is_not_blamed_on_the_server_line(ini):
-    with socket.create_server((HOST, 0)) as taken:
-        write_settings(ini, "state-dir = state", f"listen = {HOST}:{taken.getsockname()[1]}")
+@pytest.mark.usefixtures("server")
+def test_port_in_use_error_points_to_listen_setting(ini_path):
+    with socket.create_server((HOST, 0)) as listener:
+        write_settings(
+            ini_path, "state-dir = state", f"listen = {HOST}:{listener.getsockname()[1]}"
+        )
         with pytest.raises(ConfigError, match="change the port in listen in"):
-            LicenseServer(settings_from_flags("--config", ini)).run()
+            LicenseServer(settings_from_flags("--config", ini_path)).run()
 
 
-def test_warnings_name_the_key_in_the_file(site, ini, check, capsys):
-    ini.with_name("keys.txt").write_text(ACCESS_KEY)
+def test_warnings_name_ini_key_instead_of_flag_in_every_command(
+    server, ini_path, run_check, capsys
+):
+    ini_path.with_name("keys.txt").write_text(ACCESS_KEY)
     lines = "state-dir = state", "access-keys = keys.txt", "allow-plain = yes"
-    warnings = check(*lines)[1]
+    warnings = run_check(*lines)[1]
     assert [each.endswith("Add tls-cert in palserver.ini.") for each in warnings] == [True, True]
-    service_settings.print_config_warnings(load_server_files(settings_from_flags("--config", ini)))
+
+    service_settings.print_config_warnings(
+        load_server_files(settings_from_flags("--config", ini_path))
+    )
     assert warnings[1] in capsys.readouterr().err
-    start(site, *lines)
-    assert site.warnings("access-keys") + site.warnings("plain") == warnings
-    assert said_by(site, "reread") == said_by(site, "check") == " ".join(warnings)
-    assert "--" not in site.read_debug_log()
+
+    start_with_settings(server, *lines)
+    assert server.warnings("access-keys") + server.warnings("plain") == warnings
+    assert (
+        command_warnings(server, "reread")
+        == command_warnings(server, "check")
+        == " ".join(warnings)
+    )
+    assert "--" not in server.read_debug_log()
 
 
-def test_only_flags_that_the_file_decides_become_keys(ini):
-    settings = settings_from_flags("--config", write_settings(ini), "--state-dir", ini.parent)
-    kept = "Add --force or --state-dir, or run `palserver check --ttl 5`."
-    assert replace_flags_with_ini_keys(kept, settings) == kept
+def test_flag_in_message_becomes_ini_key_only_if_file_controls_it(ini_path):
+    settings = settings_from_flags(
+        "--config", write_settings(ini_path), "--state-dir", ini_path.parent
+    )
+    # --force is not a setting, --state-dir was passed as a flag, and --ttl is part of a command.
+    unchanged = "Add --force or --state-dir, or run `palserver check --ttl 5`."
+    assert replace_flags_with_ini_keys(unchanged, settings) == unchanged
     assert (
         replace_flags_with_ini_keys("Set --ttl 900.", settings) == "Set ttl = 900 in palserver.ini."
     )
@@ -244,41 +292,49 @@ def test_only_flags_that_the_file_decides_become_keys(ini):
 
 
 @needs_linux("accounts")
-def test_an_order_that_the_account_cannot_read_is_named_with_that_account():
-    with unprivileged_directory() as folder, SimulatedServer(folder, "1.0 permanent 5") as site:
-        start(site, "state-dir = state")
-        (folder / "order.lic").touch(0)
-        for path in folder / "palserver.ini", site.license:
+def test_unreadable_license_error_names_current_account():
+    with (
+        unprivileged_directory() as directory,
+        SimulatedServer(directory, "1.0 permanent 5") as server,
+    ):
+        start_with_settings(server, "state-dir = state")
+        (directory / "order.lic").touch(0)
+        for path in directory / "palserver.ini", server.license:
             path.chmod(0o644)
         with as_nobody():
             account = get_current_account()
             with pytest.raises(
                 ConfigError, match=rf"order.lic: .* The current account is {account}\.\n"
             ):
-                site.run(site.admin.reread())
-        assert f"The current account is {account}." in site.warnings("files")[0]
+                server.run(server.admin.reread())
+        assert f"The current account is {account}." in server.warnings("files")[0]
 
 
-@pytest.mark.parametrize("number, limit", [(2, "4 MiB"), (6, "16 MiB")])
-def test_orders_that_are_too_large_together_are_named(site, check, number, limit):
-    for each in range(number):
-        padding = f"# {'x' * 100_000}\n" * (29 + each)
-        site.license.with_name(f"order{each}.lic").write_text(padding + site.license.read_text())
-    code, (error, _) = check()
-    assert code == 2
+@pytest.mark.parametrize("file_count, limit", [(2, "4 MiB"), (6, "16 MiB")])
+def test_total_license_size_error_lists_largest_file_first(server, run_check, file_count, limit):
+    for index in range(file_count):
+        # About 3 MB per file, each larger than the one before.
+        padding = f"# {'x' * 100_000}\n" * (29 + index)
+        server.license.with_name(f"order{index}.lic").write_text(
+            padding + server.license.read_text()
+        )
+    exit_code, (error, _) = run_check()
+    assert exit_code == 2
     assert f"together are larger than {limit}" in error
-    assert error.index(f"order{number - 1}.lic") < error.index(f"order{number - 2}.lic")
+    assert error.index(f"order{file_count - 1}.lic") < error.index(f"order{file_count - 2}.lic")
 
 
 @pytest.mark.real
-def test_the_console_says_which_alias_to_add(ini):
-    with ServerProcess(ini.parent) as server:
-        server.start("--config", write_settings(ini))
-        visitor = ConsoleClient(server, host=f"lic1.corp.example:{server.port}")
-        page = visitor.get()
+def test_console_rejects_unknown_host_until_suggested_alias_is_added(ini_path):
+    with ServerProcess(ini_path.parent) as server:
+        server.start("--config", write_settings(ini_path))
+        browser = ConsoleClient(server, host=f"lic1.corp.example:{server.port}")
+        page = browser.get()
         assert page.status == 403
         assert "add alias = lic1.corp.example to palserver.ini" in page.body
+        # An invalid Host header is not echoed.
         assert "alias = NAME" in ConsoleClient(server, host="a;b").get().body
-        write_settings(ini, "alias = lic1.corp.example")
+
+        write_settings(ini_path, "alias = lic1.corp.example")
         assert server.run_command("reread").returncode == 0
-        assert visitor.get().status == 200
+        assert browser.get().status == 200

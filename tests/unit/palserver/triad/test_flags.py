@@ -1,4 +1,4 @@
-"""Mistakes in setting up a triad get an error that says what to do. No etcd is needed."""
+"""The commands and flags that set up etcd for a triad. No etcd is started."""
 
 import re
 import shutil
@@ -17,19 +17,19 @@ from tests.support.processes.children import ROOT
 from tests.support.processes.servers import run_palserver
 
 
-def license_of(folder, *hosts):
-    """Write a license; return its flag."""
+def make_license_flag(directory, *hosts):
+    """Write a license for these hosts, and return the ``--license`` flag that names it."""
     vendor = f"v{uuid.uuid4().hex[:9]}"
     lines = [f"SERVER {host} ANY {free_port()}" for host in hosts]
     lines += [f"VENDOR {vendor}", f"FEATURE F {vendor} 1.0 permanent 5 SIGN=0123ABCD", ""]
-    (folder / "license.dat").write_text("\n".join(lines))
-    return f"--license={folder / 'license.dat'}"
+    (directory / "license.dat").write_text("\n".join(lines))
+    return f"--license={directory / 'license.dat'}"
 
 
 @pytest.mark.slow
 @pytest.mark.real
 @pytest.mark.parametrize(
-    "servers, flags, said",
+    "server_count, flags, message",
     [
         (3, "--etcd-program missing", "not an executable"),
         (1, "--etcd http://HERE", "Remove --etcd"),
@@ -39,55 +39,60 @@ def license_of(folder, *hosts):
         (3, "--etcd http://HERE --etcd-login missing", "NAME:PASSWORD"),
     ],
 )
-def test_run_refuses(tmp_path, servers, flags, said):
-    """Before it asks etcd."""
+def test_run_rejects_invalid_etcd_flags(tmp_path, server_count, flags, message):
     flags = flags.replace("HERE", f"127.0.0.1:{free_port()}").split()
-    given = license_of(tmp_path, *["127.0.0.1"] * servers)
-    done = run_palserver("run", given, "--node=primary", "--state-dir", tmp_path / "state", *flags)
-    assert done.returncode == 2
-    assert said in done.stderr
+    license_flag = make_license_flag(tmp_path, *["127.0.0.1"] * server_count)
+    result = run_palserver(
+        "run", license_flag, "--node=primary", "--state-dir", tmp_path / "state", *flags
+    )
+    assert result.returncode == 2
+    assert message in result.stderr
 
 
 @pytest.mark.parametrize(
-    "hosts, said", [("a", "not need etcd"), ("a b this_host", "this_host"), ("a b ../c", "../c")]
+    "hosts, message", [("a", "not need etcd"), ("a b this_host", "this_host"), ("a b ../c", "../c")]
 )
-def test_the_license_must_name_three_hosts(tmp_path, capsys, hosts, said):
-    """Their names become URLs and file names."""
-    assert main(["etcd-config", license_of(tmp_path, *hosts.split()), "--node=primary"]) == 2
-    assert said in capsys.readouterr().err
+def test_etcd_config_requires_three_valid_hostnames(tmp_path, capsys, hosts, message):
+    """The hostnames are used in URLs and file names."""
+    assert main(["etcd-config", make_license_flag(tmp_path, *hosts.split()), "--node=primary"]) == 2
+    assert message in capsys.readouterr().err
 
 
-def test_a_new_machine_gets_a_certificate_and_the_others_keep_theirs(tmp_path):
-    """So does the authority."""
-    folder = tmp_path / "certificates"
-    assert main(["etcd-certificates", license_of(tmp_path, *"abc"), str(folder)]) == 0
-    before = {path.name: path.read_bytes() for path in folder.iterdir()}
-    assert main(["etcd-certificates", license_of(tmp_path, *"abd"), str(folder)]) == 0
-    after = {path.name: path.read_bytes() for path in folder.iterdir()}
+def test_replacing_host_adds_certificate_and_keeps_existing_files(tmp_path):
+    directory = tmp_path / "certificates"
+    assert main(["etcd-certificates", make_license_flag(tmp_path, *"abc"), str(directory)]) == 0
+    before = {path.name: path.read_bytes() for path in directory.iterdir()}
+    assert main(["etcd-certificates", make_license_flag(tmp_path, *"abd"), str(directory)]) == 0
+    after = {path.name: path.read_bytes() for path in directory.iterdir()}
     assert after == before | {"d-etcd.pem": after["d-etcd.pem"]}
 
 
 @pytest.mark.parametrize("interval, timeout_ms", [(None, 500), (2, 1000), (4, 2500), (20, 5000)])
-def test_the_election_timeout_follows_the_heartbeat(tmp_path, capsys, interval, timeout_ms):
-    """The file states the round trip that it fits, and the default ttl outlasts the election."""
-    given, path = license_of(tmp_path, *"abc"), tmp_path / "license.dat"
+def test_etcd_election_timeout_scales_with_license_heartbeat_interval(
+    tmp_path, capsys, interval, timeout_ms
+):
+    license_flag, path = make_license_flag(tmp_path, *"abc"), tmp_path / "license.dat"
     if interval:
         path.write_text(path.read_text().replace("\n", f" HEARTBEAT_INTERVAL={interval}\n", 1))
-    assert main(["etcd-config", given, "--node=primary"]) == 0
-    printed = capsys.readouterr().out
-    assert f"heartbeat-interval: {timeout_ms // 10}\nelection-timeout: {timeout_ms}\n" in printed
-    assert f"round trips of up to {timeout_ms // 10} ms" in printed
-    read = read_license_file(path)
-    assert min_safe_ttl_s(read) >= min_ttl_for_failover_s(
-        etcd_lease_ttl_s(read) + 3 * timeout_ms / 1000
+
+    assert main(["etcd-config", license_flag, "--node=primary"]) == 0
+    output = capsys.readouterr().out
+    assert f"heartbeat-interval: {timeout_ms // 10}\nelection-timeout: {timeout_ms}\n" in output
+    assert f"round trips of up to {timeout_ms // 10} ms" in output
+
+    # Client leases must outlast a failover that includes three etcd election timeouts.
+    license_file = read_license_file(path)
+    assert min_safe_ttl_s(license_file) >= min_ttl_for_failover_s(
+        etcd_lease_ttl_s(license_file) + 3 * timeout_ms / 1000
     )
 
 
 @pytest.mark.skipif(not shutil.which("sh"), reason="needs a shell")
-def test_the_guide_lets_systemd_start_etcd_again_after_any_end(tmp_path):
-    """Debian's unit has Restart=on-abnormal, which leaves out an exit with an error."""
+def test_documented_systemd_override_always_restarts_etcd(tmp_path):
+    """Debian's unit has Restart=on-abnormal, which does not restart etcd after an error exit."""
     guide = (ROOT / "docs/howto/external-etcd.md").read_text("utf-8")
     commands = re.search(r"mkdir -p /etc/systemd.*?\.conf\n", guide, re.DOTALL)[0]
+    # Run the guide's commands against a temporary directory instead of /etc.
     subprocess.run(["sh", "-ec", commands.replace(" /etc/", " etc/")], cwd=tmp_path, check=True)
     unit = ConfigParser()
     unit.read(tmp_path / "etc/systemd/system/etcd.service.d/palserver.conf")

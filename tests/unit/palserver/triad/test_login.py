@@ -1,4 +1,4 @@
-"""The file of ``--etcd-login``, as shells and editors save it."""
+"""Reading the ``--etcd-login`` file, as various shells and editors save it."""
 
 import pytest
 
@@ -6,11 +6,11 @@ from palclient.errors import ConfigError
 from palserver.triad.configuration import _read_login
 
 
-@pytest.mark.parametrize("codec", ["utf-8", "utf-8-sig", "utf-16"])
-@pytest.mark.parametrize("end", ["", " \r\n", "\n  \n"])
-def test_the_encoding_and_the_end_of_the_file_are_no_part_of_the_password(tmp_path, codec, end):
-    """Blanks and colons inside it are."""
-    (tmp_path / "login").write_bytes(f"pal:gr\xfcn a:b{end}".encode(codec))
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("trailing", ["", " \r\n", "\n  \n"])
+def test_login_file_ignores_bom_and_trailing_whitespace(tmp_path, encoding, trailing):
+    """Spaces and colons inside the password are preserved."""
+    (tmp_path / "login").write_bytes(f"pal:gr\xfcn a:b{trailing}".encode(encoding))
     assert _read_login(tmp_path / "login") == ("pal", "gr\xfcn a:b")
 
 
@@ -22,9 +22,9 @@ def test_the_encoding_and_the_end_of_the_file_are_no_part_of_the_password(tmp_pa
         (b"secret", "name or password"),
     ],
 )
-def test_a_doubtful_login_is_refused_and_not_shown(tmp_path, content, cause):
-    """Otherwise etcd would only say that it is wrong."""
+def test_malformed_login_file_is_rejected_without_leaking_password(tmp_path, content, cause):
+    """Otherwise etcd would only report that authentication failed."""
     (tmp_path / "login").write_bytes(content)
-    with pytest.raises(ConfigError, match=cause) as caught:
+    with pytest.raises(ConfigError, match=cause) as exc_info:
         _read_login(tmp_path / "login")
-    assert "secret" not in str(caught.value)
+    assert "secret" not in str(exc_info.value)

@@ -1,4 +1,4 @@
-"""What a server remembers of its triad's folder in etcd, and when it leaves that folder."""
+"""How a server finds and stores its triad's key prefix in etcd."""
 
 import asyncio
 from dataclasses import replace
@@ -8,7 +8,7 @@ import pytest
 
 from palserver.triad import prefix
 from palserver.triad.election.roster import ClusterState, PublishedServerInfo
-from palserver.triad.election.session import SERVERS_PREFIX as PRESENT
+from palserver.triad.election.session import SERVERS_PREFIX
 from palserver.triad.etcd.client import PERMISSION_DENIED, EtcdError, KeyValue
 from palserver.triad.prefix import PREFIX_FILE, EtcdPrefixResolver, PrefixMatchScore
 from palserver.triad.replication.lineage import (
@@ -19,32 +19,34 @@ from palserver.triad.replication.lineage import (
 )
 
 SERVERS = ["27000@a", "27000@b", "27000@c"]
-OLD, NEW = "/palserver/old/", "/palserver/new/"
-OWN, PEER = (
-    PublishedServerInfo(server=each, name=each, servers=SERVERS, alphabetical=SERVERS)
-    for each in SERVERS[:2]
+OLD_PREFIX, DEFAULT_PREFIX = "/palserver/old/", "/palserver/new/"
+LOCAL, PEER = (
+    PublishedServerInfo(server=server, name=server, servers=SERVERS, alphabetical=SERVERS)
+    for server in SERVERS[:2]
 )
 
 
-def start(folder, servers=SERVERS, *, found=None):
+def start(state_dir, servers=SERVERS, *, found=None):
     """Return a stand-in for etcd and its finder, for a license of the vendor "new"."""
     etcd = SimpleNamespace(prefix=found)
-    return etcd, EtcdPrefixResolver(etcd, folder, ["new"], servers)
+    return etcd, EtcdPrefixResolver(etcd, state_dir, ["new"], servers)
 
 
-def meet(folder, *peers, **more):
-    roster = ClusterState(local=OWN, other_servers={each.server: each for each in peers}, **more)
-    asyncio.run(start(folder, found=OLD)[1].save_if_confirmed(roster))
+def meet(state_dir, *peers, **more):
+    roster = ClusterState(
+        local=LOCAL, other_servers={server.server: server for server in peers}, **more
+    )
+    asyncio.run(start(state_dir, found=OLD_PREFIX)[1].save_if_confirmed(roster))
 
 
-def test_the_prefix_is_remembered_once_a_peer_was_met_there(tmp_path):
+def test_prefix_is_stored_only_after_peer_is_seen_under_it(tmp_path):
     meet(tmp_path)
     assert start(tmp_path)[0].prefix is None
     meet(tmp_path, PEER)
-    assert start(tmp_path)[0].prefix == OLD
+    assert start(tmp_path)[0].prefix == OLD_PREFIX
 
 
-def test_a_folder_with_the_table_of_another_triad_is_not_remembered(tmp_path):
+def test_prefix_with_seat_table_of_other_triad_is_not_stored(tmp_path):
     meet(
         tmp_path,
         PEER,
@@ -53,118 +55,158 @@ def test_a_folder_with_the_table_of_another_triad_is_not_remembered(tmp_path):
     assert start(tmp_path)[0].prefix is None
 
 
-def test_the_memory_outlasts_a_new_machine_but_not_a_copy_to_another_triad(tmp_path):
+def test_stored_prefix_survives_replacing_one_server_but_not_all(tmp_path):
     meet(tmp_path, PEER)
-    assert start(tmp_path, [*SERVERS[:2], "27000@d"])[0].prefix == OLD
+    assert start(tmp_path, [*SERVERS[:2], "27000@d"])[0].prefix == OLD_PREFIX
     assert start(tmp_path, ["27000@x", "27000@y", "27000@z"])[0].prefix is None
 
 
 @pytest.mark.parametrize("text", ["", "[]", '{"prefix": "/other/", "servers": ["27000@a"]}'])
-def test_a_damaged_memory_is_passed_over(tmp_path, text):
+def test_invalid_prefix_file_is_ignored(tmp_path, text):
     (tmp_path / PREFIX_FILE).write_text(text)
     assert start(tmp_path)[0].prefix is None
 
 
-@pytest.mark.parametrize("peers, chosen", [(1, NEW), (2, OLD)])
-def test_a_lone_server_moves_only_to_both_others(tmp_path, monkeypatch, peers, chosen):
-    """Two lone servers would change places for ever."""
+@pytest.mark.parametrize("peer_count, expected_prefix", [(1, DEFAULT_PREFIX), (2, OLD_PREFIX)])
+def test_lone_server_switches_prefix_only_to_join_both_peers(
+    tmp_path, monkeypatch, peer_count, expected_prefix
+):
+    """If one peer were enough, two lone servers could swap prefixes forever."""
 
-    async def list_folders():
-        return [OLD]
+    async def list_prefixes():
+        return [OLD_PREFIX]
 
-    async def weigh(folder, *_):
-        return PrefixMatchScore(peers=peers * (folder == OLD))
+    async def score_prefix(candidate, *_):
+        return PrefixMatchScore(peers=peer_count * (candidate == OLD_PREFIX))
 
     monkeypatch.setattr(prefix, "SEARCH_INTERVAL_S", 0.0)
-    finder = start(tmp_path, found=NEW)[1]
-    monkeypatch.setattr(finder, "_list_prefixes", list_folders)
-    monkeypatch.setattr(finder, "_score_prefix", weigh)
-    assert asyncio.run(finder.find(OWN, "")) == chosen
+    resolver = start(tmp_path, found=DEFAULT_PREFIX)[1]
+    monkeypatch.setattr(resolver, "_list_prefixes", list_prefixes)
+    monkeypatch.setattr(resolver, "_score_prefix", score_prefix)
+    assert asyncio.run(resolver.find(LOCAL, "")) == expected_prefix
 
 
-OTHERS = ["27000@x", "27000@y", "27000@z"]
-NO_PORTS = ["0@a", "0@b", "0@c"]
-RUNNING, KILLED = 1, 2  # leases
+UNRELATED_SERVERS = ["27000@x", "27000@y", "27000@z"]
+SERVERS_WITHOUT_PORTS = ["0@a", "0@b", "0@c"]
+LIVE_LEASE, STALE_LEASE = 1, 2  # leases
 
 
-def table(cluster="ours", term=1, servers=SERVERS):
+def table_entries(cluster="ours", term=1, servers=SERVERS):
+    """Return the etcd entries of an empty seat table that belongs to this cluster."""
     meta = SeatTableMetadata(cluster=cluster, servers=servers)
     rows = SeatTableLineage(WriteId(term, 0, "election"), meta).to_rows()
     return {key: KeyValue(key, value, 1, 1, 0) for key, value in rows.items()}
 
 
-def peer(lease=RUNNING, servers=SERVERS):
+def peer_entries(lease=LIVE_LEASE, servers=SERVERS):
+    """Return the etcd entry with which the second of ``servers`` registers itself."""
     value = replace(PEER, server=servers[1], servers=servers).encode()
-    return {PRESENT + "b": KeyValue(PRESENT + "b", value, 1, 1, lease)}
+    return {SERVERS_PREFIX + "b": KeyValue(SERVERS_PREFIX + "b", value, 1, 1, lease)}
 
 
-class _StoredFolders:
-    """A stand-in for an etcd with these entries in each folder; None if it may not be read."""
+class StubEtcdClient:
+    """Serves fixed entries for each key prefix. None denies access to that prefix."""
 
-    def __init__(self, folders, prefix=None):
-        self.folders, self.prefix = folders, prefix
+    def __init__(self, entries_by_prefix, prefix=None):
+        self.entries_by_prefix, self.prefix = entries_by_prefix, prefix
         self.key_range = self.parse_entries = lambda given: given
 
     def with_prefix(self, prefix):
-        return _StoredFolders(self.folders, prefix)
+        """Return a client for another key prefix of the same etcd."""
+        return StubEtcdClient(self.entries_by_prefix, prefix)
 
     async def read(self, *_):
-        if self.folders[self.prefix] is None:
+        """Return all entries under the current prefix."""
+        if self.entries_by_prefix[self.prefix] is None:
             raise EtcdError("permission denied", code=PERMISSION_DENIED)
-        return self.folders[self.prefix]
+        return self.entries_by_prefix[self.prefix]
 
     async def call(self, _, request):
-        return {"grantedTTL": 240, "TTL": 240 if request["ID"] == str(RUNNING) else 200}
+        """Respond to a lease TTL query. Only `LIVE_LEASE` has been renewed recently."""
+        return {"grantedTTL": 240, "TTL": 240 if request["ID"] == str(LIVE_LEASE) else 200}
 
 
-def choose(folder, monkeypatch, new, old, servers=SERVERS):
-    """Return the folder that a server without a memory takes. NEW is called after its vendor."""
+def choose_prefix(state_dir, monkeypatch, default_entries, old_entries, servers=SERVERS):
+    """Return the etcd prefix that a server with none stored picks, given the entries under two."""
 
-    async def list_folders():
-        return [OLD]
+    async def list_prefixes():
+        return [OLD_PREFIX]
 
     monkeypatch.setattr(prefix, "SEARCH_INTERVAL_S", 0.001)
-    finder = EtcdPrefixResolver(_StoredFolders({NEW: new, OLD: old}), folder, ["new"], servers)
-    monkeypatch.setattr(finder, "_list_prefixes", list_folders)
-    return asyncio.run(finder.find(replace(OWN, server=servers[0], servers=servers), "ours"))
+    resolver = EtcdPrefixResolver(
+        StubEtcdClient({DEFAULT_PREFIX: default_entries, OLD_PREFIX: old_entries}),
+        state_dir,
+        ["new"],
+        servers,
+    )
+    monkeypatch.setattr(resolver, "_list_prefixes", list_prefixes)
+    return asyncio.run(resolver.find(replace(LOCAL, server=servers[0], servers=servers), "ours"))
 
 
-CHOICES = {
-    "no signs": ({}, {}, NEW),
-    "a running peer": ({}, peer(), OLD),
-    "a killed peer in a strange folder": ({}, peer(KILLED), NEW),
-    "a killed peer beside the own table": (table(term=2), table() | peer(KILLED), OLD),
-    "a killed peer in the vendor's folder": (peer(KILLED), table(), NEW),
-    "a server of another triad": ({}, peer(servers=OTHERS), NEW),
-    "a peer before the own table": (table(), peer(), OLD),
-    "the own table before a later one": (table("theirs", term=9), table(), OLD),
-    "the later of two own tables": (table(), table(term=2), OLD),
-    "another vendor's table on these machines": ({}, table("theirs"), NEW),
-    "a copy of the own table on other machines": ({}, table(servers=OTHERS), NEW),
-    "a folder that may not be read": (None, {}, OLD),
+PREFIX_CASES = {
+    "no signs": ({}, {}, DEFAULT_PREFIX),
+    "a running peer": ({}, peer_entries(), OLD_PREFIX),
+    "a killed peer in a strange folder": ({}, peer_entries(STALE_LEASE), DEFAULT_PREFIX),
+    "a killed peer beside the own table": (
+        table_entries(term=2),
+        table_entries() | peer_entries(STALE_LEASE),
+        OLD_PREFIX,
+    ),
+    "a killed peer in the vendor's folder": (
+        peer_entries(STALE_LEASE),
+        table_entries(),
+        DEFAULT_PREFIX,
+    ),
+    "a server of another triad": ({}, peer_entries(servers=UNRELATED_SERVERS), DEFAULT_PREFIX),
+    "a peer before the own table": (table_entries(), peer_entries(), OLD_PREFIX),
+    "the own table before a later one": (
+        table_entries("theirs", term=9),
+        table_entries(),
+        OLD_PREFIX,
+    ),
+    "the later of two own tables": (table_entries(), table_entries(term=2), OLD_PREFIX),
+    "another vendor's table on these machines": ({}, table_entries("theirs"), DEFAULT_PREFIX),
+    "a copy of the own table on other machines": (
+        {},
+        table_entries(servers=UNRELATED_SERVERS),
+        DEFAULT_PREFIX,
+    ),
+    "a folder that may not be read": (None, {}, OLD_PREFIX),
     "the keys of another program": (
         {},
-        {META_KEY: KeyValue(META_KEY, b"?", 1, 1, 0)} | peer(),
-        NEW,
+        {META_KEY: KeyValue(META_KEY, b"?", 1, 1, 0)} | peer_entries(),
+        DEFAULT_PREFIX,
     ),
 }
 
 
-@pytest.mark.parametrize("case", CHOICES)
-def test_the_folder_with_the_strongest_signs_is_taken(tmp_path, monkeypatch, case):
-    new, old, chosen = CHOICES[case]
-    assert choose(tmp_path, monkeypatch, new, old) == chosen
+@pytest.mark.parametrize("case", PREFIX_CASES)
+def test_resolver_picks_prefix_with_best_evidence_of_its_triad(tmp_path, monkeypatch, case):
+    """A running peer outweighs the triad's seat table, which outweighs the default prefix."""
+    default_entries, old_entries, expected_prefix = PREFIX_CASES[case]
+    assert choose_prefix(tmp_path, monkeypatch, default_entries, old_entries) == expected_prefix
 
 
-def test_servers_without_ports_may_be_those_of_another_vendor(tmp_path, monkeypatch):
-    assert choose(tmp_path, monkeypatch, {}, peer(servers=NO_PORTS), NO_PORTS) == NEW
+def test_peer_without_explicit_ports_does_not_identify_prefix(tmp_path, monkeypatch):
+    """Without ports, another vendor's triad on the same machines would have the same server IDs."""
+    assert (
+        choose_prefix(
+            tmp_path,
+            monkeypatch,
+            {},
+            peer_entries(servers=SERVERS_WITHOUT_PORTS),
+            SERVERS_WITHOUT_PORTS,
+        )
+        == DEFAULT_PREFIX
+    )
 
 
-def test_servers_that_were_killed_a_moment_ago_are_not_joined(tmp_path, monkeypatch):
-    old = peer()
+def test_prefix_of_just_killed_peer_is_not_chosen(tmp_path, monkeypatch):
+    """The peer's etcd lease looks fresh at first, and is stale when the resolver checks again."""
+    old_entries = peer_entries()
 
-    async def let_time_pass(_):
-        old.update(peer(KILLED))
+    async def make_lease_stale(_):
+        old_entries.update(peer_entries(STALE_LEASE))
 
-    monkeypatch.setattr(prefix, "asyncio", SimpleNamespace(sleep=let_time_pass))
-    assert choose(tmp_path, monkeypatch, {}, old) == NEW
+    monkeypatch.setattr(prefix, "asyncio", SimpleNamespace(sleep=make_lease_stale))
+    assert choose_prefix(tmp_path, monkeypatch, {}, old_entries) == DEFAULT_PREFIX

@@ -1,4 +1,4 @@
-"""A wave of TLS connections costs little until each has its place, and leaves turns to etcd."""
+"""Excess TLS connections wait cheaply for a handshake slot."""
 
 import asyncio
 import socket
@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from palserver.web import accept_queue as lobby_module
+from palserver.web import accept_queue
 from palserver.web.accept_queue import TlsAcceptQueue
 from palserver.web.handshakes import wait_for_admission
 from palserver.web.scheduler import RequestScheduler
@@ -14,78 +14,87 @@ from tests.support.systems import needs_linux
 
 
 @pytest.fixture
-def pair():
+def make_socket_pair():
+    """Return a factory for socket pairs that are closed after the test."""
     with ExitStack() as stack:
-        yield lambda: [stack.enter_context(each) for each in socket.socketpair()]
+        yield lambda: [stack.enter_context(sock) for sock in socket.socketpair()]
 
 
 @pytest.fixture
 def admitted():
+    """The client addresses that the accept queue has admitted, in order."""
     return []
 
 
 @pytest.fixture
-def lobby(admitted, monkeypatch):
-    monkeypatch.setattr(lobby_module, "HANDSHAKE_SLOTS", 2)
+def two_slot_queue(admitted, monkeypatch):
+    monkeypatch.setattr(accept_queue, "HANDSHAKE_SLOTS", 2)
     return TlsAcceptQueue(lambda _, address: admitted.append(address))
 
 
-def test_beyond_the_places_the_newest_connection_is_next(lobby, admitted, pair):
+def test_freed_slot_goes_to_newest_queued_connection(two_slot_queue, admitted, make_socket_pair):
     for address in "abcde":
-        lobby.add(pair()[0], address)
+        two_slot_queue.add(make_socket_pair()[0], address)
     assert admitted == ["a", "b"]
-    assert len(lobby) == 3
+    assert len(two_slot_queue) == 3
     for address in "abe":
-        lobby.release_slot(address)
+        two_slot_queue.release_slot(address)
     assert admitted == ["a", "b", "e", "d", "c"]
-    assert len(lobby) == 0
+    assert len(two_slot_queue) == 0
 
 
-def test_an_address_that_loops_keeps_no_other_out(lobby, admitted, pair):
+def test_flood_from_one_address_does_not_block_another(two_slot_queue, admitted, make_socket_pair):
+    """A new address is admitted immediately, even if another one occupies all slots."""
     for address in "aaaaab":
-        lobby.add(pair()[0], address)
+        two_slot_queue.add(make_socket_pair()[0], address)
     assert admitted == ["a", "a", "b"]
-    lobby.release_slot("b")
-    assert len(lobby) == 3
+    # Address a still has its full share, so its other three connections stay queued.
+    two_slot_queue.release_slot("b")
+    assert len(two_slot_queue) == 3
 
 
-def test_busy_addresses_share_slots_and_do_not_block_each_other(lobby, admitted, pair):
+def test_busy_addresses_share_slots_and_do_not_block_each_other(
+    two_slot_queue, admitted, make_socket_pair
+):
     for address in "abaabb":
-        lobby.add(pair()[0], address)
+        two_slot_queue.add(make_socket_pair()[0], address)
     assert admitted == ["a", "b"]
-    lobby.release_slot("a")
+    two_slot_queue.release_slot("a")
     assert admitted == ["a", "b", "a"]
 
 
 @needs_linux("only there a socket tells that its client has left")
-def test_who_has_given_up_is_closed_and_who_is_patient_is_served(
-    lobby, admitted, pair, monkeypatch
+def test_sweep_closes_abandoned_sockets_and_admits_overdue_live_ones(
+    two_slot_queue, admitted, make_socket_pair, monkeypatch
 ):
-    pairs = {address: pair() for address in ("a", "b", "gone", "patient")}
+    # Each pair is (server end, client end). a and b take the slots, and the others are queued.
+    pairs = {address: make_socket_pair() for address in ("a", "b", "gone", "patient")}
     for address, (sock, _) in pairs.items():
-        lobby.add(sock, address)
+        two_slot_queue.add(sock, address)
     pairs["gone"][1].close()
-    lobby.sweep()
-    assert len(lobby) == 2
-    monkeypatch.setattr(lobby_module, "CLIENT_TIMEOUT_S", -1)
-    lobby.sweep()
+    two_slot_queue.sweep()
+    assert len(two_slot_queue) == 2
+
+    # Make both queued connections overdue.
+    monkeypatch.setattr(accept_queue, "CLIENT_TIMEOUT_S", -1)
+    two_slot_queue.sweep()
     assert admitted == ["a", "b", "patient"]
     assert pairs["gone"][0].fileno() == -1
 
 
-def test_work_of_many_turns_waits_for_few_handshakes(pair, monkeypatch):
-    """A call to etcd is such work. One handshake in each turn would be 50."""
+def test_queued_handshakes_leave_most_loop_iterations_to_other_work(make_socket_pair, monkeypatch):
+    """An etcd call takes many event loop iterations, and must not wait for a handshake in each."""
     monkeypatch.setattr("palserver.web.handshakes.MAX_QUEUE_WAIT_S", float("inf"))
 
-    async def count():
-        scheduler, sock = RequestScheduler(lambda: False, 0.0), pair()[0]
-        waiting = [
+    async def count_admitted_in_50_iterations():
+        scheduler, sock = RequestScheduler(lambda: False, 0.0), make_socket_pair()[0]
+        tasks = [
             asyncio.create_task(wait_for_admission(scheduler, str(n), sock)) for n in range(100)
         ]
         for _ in range(50):
             await asyncio.sleep(0)
-        begun = sum(each.done() for each in waiting)
-        await asyncio.gather(*waiting)
-        return begun
+        admitted_count = sum(task.done() for task in tasks)
+        await asyncio.gather(*tasks)
+        return admitted_count
 
-    assert 1 <= asyncio.run(count()) <= 10
+    assert 1 <= asyncio.run(count_admitted_in_50_iterations()) <= 10

@@ -1,4 +1,4 @@
-"""Ranks and fair shares, on a virtual clock: the server works on one request at a time."""
+"""Request priorities, and fair sharing of the server's time between client addresses."""
 
 from collections import Counter, defaultdict
 from heapq import heappop, heappush
@@ -11,126 +11,142 @@ from palserver.model.timing import NEVER
 from palserver.web.fair_queue import MAX_QUEUED, MAX_WAIT_S, SLICE_S, FairQueue, Priority
 
 COSTS_S = {Priority.REPORT: 0.002, Priority.HANDSHAKE: 0.001}
-COST_S = 0.0002
-REFUSED_S = 0.5
+DEFAULT_COST_S = 0.0002
+RETRY_DELAY_S = 0.5
 
 
-class Server:
-    """Each connection asks again when ``pause_s`` have passed since its answer."""
+class SimulatedQueueServer:
+    """Handles one request at a time from a `FairQueue`, on a virtual clock."""
 
     def __init__(self):
-        self.now, self.longest_turn_s = 0.0, 0.0
-        self.waits, self.refused, self.busy_s = defaultdict(list), Counter(), Counter()
-        self.shares = FairQueue(self._decide)
-        self._arrivals, self._begun, self._numbers = [], [], count()
+        self.now, self.longest_iteration_s = 0.0, 0.0
+        self.wait_times, self.rejections, self.busy_s = defaultdict(list), Counter(), Counter()
+        self.queue = FairQueue(self._on_decision)
+        self._arrivals, self._admitted, self._sequence = [], [], count()
 
-    def add(self, rank, address, connections=1, *, pause_s=0.0, cost_s=None):
-        """Add connections that begin now."""
+    def add_client(self, priority, address, connections=1, *, pause_s=0.0, cost_s=None):
+        """Add connections that each repeat a request ``pause_s`` after every response.
+
+        ``cost_s`` is the server time per request. Return the client's key in the statistics.
+        """
         for _ in range(connections):
-            self._ask(self.now, (rank, address, pause_s, cost_s or COSTS_S.get(rank, COST_S)))
-        return rank, address
+            self._schedule_request(
+                self.now,
+                (priority, address, pause_s, cost_s or COSTS_S.get(priority, DEFAULT_COST_S)),
+            )
+        return priority, address
 
-    def run(self, seconds):
-        """Let the time pass; what was measured before is dropped."""
-        for each in self.waits, self.refused, self.busy_s:
-            each.clear()
-        until, self.longest_turn_s = self.now + seconds, 0.0
+    def run_for(self, seconds):
+        """Reset the statistics, and simulate the event loop: admit arrivals, then serve them."""
+        for statistic in self.wait_times, self.rejections, self.busy_s:
+            statistic.clear()
+        until, self.longest_iteration_s = self.now + seconds, 0.0
         while self.now < until:
-            began = self.now
-            while self._arrivals and self._arrivals[0][0] <= began:
-                at, _, client = heappop(self._arrivals)
-                account = self.shares.get_bucket(*client[:2])
-                if self.shares.try_admit(account, self.now):
-                    self._begun.append((at, client))
+            iteration_start = self.now
+            while self._arrivals and self._arrivals[0][0] <= iteration_start:
+                arrival_s, _, client = heappop(self._arrivals)
+                bucket = self.queue.get_bucket(*client[:2])
+                if self.queue.try_admit(bucket, self.now):
+                    self._admitted.append((arrival_s, client))
                 else:
-                    self.shares.enqueue(account, (at, client), self.now)
-            next_at = self.shares.run_slice(self.now)
-            while self._begun:
-                self._work(*self._begun.pop(0))
-            self.longest_turn_s = max(self.longest_turn_s, self.now - began)
+                    self.queue.enqueue(bucket, (arrival_s, client), self.now)
+            next_at = self.queue.run_slice(self.now)
+            while self._admitted:
+                self._serve_request(*self._admitted.pop(0))
+            self.longest_iteration_s = max(self.longest_iteration_s, self.now - iteration_start)
+            # Skip idle time until the next queue slice or arrival.
             next_at = min(next_at, self._arrivals[0][0] if self._arrivals else NEVER, until)
             self.now = max(self.now + 1e-5, next_at)
         return self
 
-    def _ask(self, at, client):
-        heappush(self._arrivals, (at, next(self._numbers), client))
+    def _schedule_request(self, arrival_s, client):
+        heappush(self._arrivals, (arrival_s, next(self._sequence), client))
 
-    def _decide(self, ticket, may_begin):
-        if may_begin:
-            self._begun.append(ticket)
+    def _on_decision(self, ticket, is_admitted):
+        """Handle the queue's decision on a request. A rejected client retries after a delay."""
+        if is_admitted:
+            self._admitted.append(ticket)
         else:
-            self.refused[ticket[1][:2]] += 1
-            self._ask(self.now + REFUSED_S, ticket[1])
+            self.rejections[ticket[1][:2]] += 1
+            self._schedule_request(self.now + RETRY_DELAY_S, ticket[1])
 
-    def _work(self, at, client):
-        rank, address, pause_s, cost_s = client
-        self.waits[rank, address].append(self.now - at)
+    def _serve_request(self, arrival_s, client):
+        """Spend the request's cost in virtual time, and schedule the client's next request."""
+        priority, address, pause_s, cost_s = client
+        self.wait_times[priority, address].append(self.now - arrival_s)
         self.now += cost_s
-        self.busy_s[rank, address] += cost_s
-        self.shares.get_bucket(rank, address).record_cost(cost_s)
-        self._ask(self.now + pause_s, client)
+        self.busy_s[priority, address] += cost_s
+        self.queue.get_bucket(priority, address).record_cost(cost_s)
+        self._schedule_request(self.now + pause_s, client)
 
 
 @pytest.mark.parametrize(
-    "rank", [Priority.STATUS, Priority.CHECKOUT, Priority.HANDSHAKE, Priority.REPORT]
+    "flood_priority", [Priority.STATUS, Priority.CHECKOUT, Priority.HANDSHAKE, Priority.REPORT]
 )
-@pytest.mark.parametrize("addresses", [1, 20])
-def test_loops_neither_delay_nor_fail_the_others(rank, addresses):
-    """Also when one program loops on twenty machines."""
-    server = Server()
-    for number in range(addresses):
-        server.add(rank, f"loop{number}", 200)
+@pytest.mark.parametrize("flood_addresses", [1, 20])
+def test_request_flood_does_not_delay_or_reject_normal_client(flood_priority, flood_addresses):
+    server = SimulatedQueueServer()
+    for number in range(flood_addresses):
+        server.add_client(flood_priority, f"loop{number}", 200)
     pauses_s = {
         Priority.RENEWAL: 0.07,
         Priority.CHECKOUT: 0.05,
         Priority.HANDSHAKE: 0.23,
         Priority.REPORT: 0.31,
     }
-    good = [server.add(each, "good", pause_s=pause_s) for each, pause_s in pauses_s.items()]
-    server.run(3).run(3)
-    for each in good:
-        assert len(server.waits[each]) > 2.5 / pauses_s[each[0]]
-        assert median(server.waits[each]) <= COSTS_S[Priority.REPORT]
-        assert server.refused[each] == 0
-    if rank is not Priority.HANDSHAKE:  # Handshakes may use all idle time.
-        assert sum(server.busy_s.values()) < 3 / 2
-    assert server.longest_turn_s < 15 * SLICE_S
-    is_refused = server.refused[rank, "loop0"] > 0
-    assert is_refused == (rank in {Priority.CHECKOUT, Priority.REPORT})
-
-
-@pytest.mark.parametrize("rank", [Priority.RENEWAL, Priority.CHECKOUT, Priority.HANDSHAKE])
-def test_one_address_alone_gets_the_whole_server(rank):
-    """The head node of a cluster. Renewals and reports of others do not change that."""
-    server = Server()
-    head = server.add(rank, "head", 1_000)
-    others = [
-        server.add(each, "desktop", pause_s=0.5) for each in (Priority.STATUS, Priority.REPORT)
+    normal = [
+        server.add_client(each, "good", pause_s=pause_s) for each, pause_s in pauses_s.items()
     ]
-    server.run(5)
-    assert not server.refused or rank is Priority.RENEWAL
-    assert server.busy_s[head] > 0.95 * 5
-    assert all(server.waits[each] for each in others) or rank is Priority.RENEWAL
+    server.run_for(3).run_for(3)
+    for each in normal:
+        assert len(server.wait_times[each]) > 2.5 / pauses_s[each[0]]
+        assert median(server.wait_times[each]) <= COSTS_S[Priority.REPORT]
+        assert server.rejections[each] == 0
+    # The flood is throttled, so the server is idle at least half of the time.
+    if flood_priority is not Priority.HANDSHAKE:  # Handshakes may use all idle time.
+        assert sum(server.busy_s.values()) < 3 / 2
+    assert server.longest_iteration_s < 15 * SLICE_S
+    is_rejected = server.rejections[flood_priority, "loop0"] > 0
+    assert is_rejected == (flood_priority in {Priority.CHECKOUT, Priority.REPORT})
+
+
+@pytest.mark.parametrize("priority", [Priority.RENEWAL, Priority.CHECKOUT, Priority.HANDSHAKE])
+def test_single_busy_address_may_use_nearly_all_server_time(priority):
+    """A compute cluster's head node is not throttled for occasional status and report requests."""
+    server = SimulatedQueueServer()
+    head_node = server.add_client(priority, "head", 1_000)
+    light_clients = [
+        server.add_client(light_priority, "desktop", pause_s=0.5)
+        for light_priority in (Priority.STATUS, Priority.REPORT)
+    ]
+    server.run_for(5)
+    assert not server.rejections or priority is Priority.RENEWAL
+    assert server.busy_s[head_node] > 0.95 * 5
+    assert (
+        all(server.wait_times[light_priority] for light_priority in light_clients)
+        or priority is Priority.RENEWAL
+    )
 
 
 @pytest.mark.parametrize("other_priority", [Priority.CHECKOUT, Priority.HANDSHAKE])
-def test_office_reconnects_at_full_speed_beside_other_client(other_priority):
-    server = Server()
-    server.add(other_priority, "desktop", pause_s=1)
-    office = server.add(Priority.HANDSHAKE, "office", 400, pause_s=60, cost_s=0.01)
-    server.run(4.5)
-    assert len(server.waits[office]) == 400
+def test_handshake_burst_from_one_address_is_not_throttled(other_priority):
+    """An office behind NAT reconnects. Its 400 handshakes need 4 s of server time."""
+    server = SimulatedQueueServer()
+    server.add_client(other_priority, "desktop", pause_s=1)
+    office = server.add_client(Priority.HANDSHAKE, "office", 400, pause_s=60, cost_s=0.01)
+    server.run_for(4.5)
+    assert len(server.wait_times[office]) == 400
 
 
-def test_addresses_take_turns_at_handshakes():
-    server = Server()
-    flood = server.add(Priority.HANDSHAKE, "flood", 1_000)
-    office = server.add(Priority.HANDSHAKE, "office", 10)
-    server.run(1)
+def test_addresses_get_equal_handshake_time_regardless_of_connections():
+    server = SimulatedQueueServer()
+    flood = server.add_client(Priority.HANDSHAKE, "flood", 1_000)
+    office = server.add_client(Priority.HANDSHAKE, "office", 10)
+    server.run_for(1)
     assert server.busy_s[office] == pytest.approx(server.busy_s[flood], rel=0.05)
 
 
-def test_stale_handshakes_do_not_use_up_turn():
+def test_stale_handshakes_do_not_use_up_turn_of_their_address():
     decisions = []
     queue = FairQueue(
         lambda *decision: decisions.append(decision), is_stale=lambda ticket: ticket == "stale"
@@ -139,108 +155,107 @@ def test_stale_handshakes_do_not_use_up_turn():
         queue.enqueue(queue.get_bucket(Priority.HANDSHAKE, "office"), ticket, 0.0)
         queue.enqueue(queue.get_bucket(Priority.HANDSHAKE, "flood"), "flood", 0.0)
     queue.run_slice(0.0)
+    # Each decision is (ticket, is_admitted). The office's live handshake precedes the flood's.
     assert decisions == [("stale", False), ("stale", False), ("live", True)]
 
 
-def test_a_burst_from_one_address_is_not_refused():
-    """A terminal server at nine o'clock, while another desktop checks out."""
-    server = Server()
-    server.add(Priority.CHECKOUT, "desktop", pause_s=0.05)
-    burst = server.add(Priority.CHECKOUT, "terminal server", 1_500, pause_s=60)
-    assert len(server.run(1).waits[burst]) == 1_500
+def test_checkout_burst_from_one_address_is_served_within_one_second():
+    """All users of a terminal server start work at once, while another desktop checks out."""
+    server = SimulatedQueueServer()
+    server.add_client(Priority.CHECKOUT, "desktop", pause_s=0.05)
+    burst = server.add_client(Priority.CHECKOUT, "terminal server", 1_500, pause_s=60)
+    assert len(server.run_for(1).wait_times[burst]) == 1_500
 
 
-def test_the_limit_ends_with_the_pressure():
-    """Here the other client leaves."""
-    server = Server()
-    loop = server.add(Priority.CHECKOUT, "loop", 200)
-    server.run(3).add(Priority.CHECKOUT, "good", pause_s=60)
-    assert server.run(2).refused[loop]
-    server.run(1).run(1)
-    assert server.refused[loop] == 0
-    assert round(server.busy_s[loop], 1) == 1.0
+def test_throttling_ends_when_competing_client_goes_idle():
+    server = SimulatedQueueServer()
+    flood = server.add_client(Priority.CHECKOUT, "loop", 200)
+    server.run_for(3).add_client(Priority.CHECKOUT, "good", pause_s=60)
+    assert server.run_for(2).rejections[flood]
+
+    server.run_for(1).run_for(1)
+    assert server.rejections[flood] == 0
+    assert round(server.busy_s[flood], 1) == 1.0
 
 
-def test_a_late_exchange_with_etcd_holds_back_a_loop_that_is_alone():
-    """Then the event loop is idle most of the time. Renewals go on at full speed."""
-    server = Server()
-    loop = server.add(Priority.REPORT, "loop", 16)
-    assert server.run(3).busy_s[loop] > 2.9
-    renewals = server.add(Priority.RENEWAL, "", 1_000, pause_s=60)
-    server.shares.throttle_all(server.now)
-    assert server.run(2).busy_s[loop] < 0.6
-    assert max(server.waits[renewals]) < 1.1 * 1_000 * COST_S
+def test_throttle_all_slows_lone_flood_but_not_renewals():
+    """The server calls `throttle_all` when etcd requests are late, to free up the event loop."""
+    server = SimulatedQueueServer()
+    flood = server.add_client(Priority.REPORT, "loop", 16)
+    assert server.run_for(3).busy_s[flood] > 2.9
+
+    renewals = server.add_client(Priority.RENEWAL, "", 1_000, pause_s=60)
+    server.queue.throttle_all(server.now)
+    assert server.run_for(2).busy_s[flood] < 0.6
+    # The renewals wait only for each other.
+    assert max(server.wait_times[renewals]) < 1.1 * 1_000 * DEFAULT_COST_S
 
 
-def test_shares_are_equal_in_time_whatever_the_connections_and_requests():
-    """One has many connections and large pages."""
-    server = Server()
-    greedy = server.add(Priority.REPORT, "greedy", MAX_QUEUED, cost_s=0.005)
-    modest = server.add(Priority.REPORT, "modest", 4, cost_s=0.001)
-    server.add(Priority.CHECKOUT, "good", pause_s=0.05)
-    server.run(3).run(5)
+def test_addresses_get_equal_time_regardless_of_connections_and_cost():
+    server = SimulatedQueueServer()
+    greedy = server.add_client(Priority.REPORT, "greedy", MAX_QUEUED, cost_s=0.005)
+    modest = server.add_client(Priority.REPORT, "modest", 4, cost_s=0.001)
+    server.add_client(Priority.CHECKOUT, "good", pause_s=0.05)
+    server.run_for(3).run_for(5)
     assert server.busy_s[greedy] == pytest.approx(server.busy_s[modest], rel=0.2)
 
 
-def test_a_loop_on_reports_yields_to_the_checkouts_of_its_own_address():
-    """Behind a NAT, or on a terminal server."""
-    server = Server()
-    loop = server.add(Priority.REPORT, "nat", 200)
-    good = server.add(Priority.CHECKOUT, "nat", pause_s=0.05)
-    server.run(3).run(3)
-    assert median(server.waits[good]) <= SLICE_S
-    assert set(server.refused) == {loop}
+def test_report_flood_does_not_delay_checkouts_from_same_address():
+    """Clients behind NAT or on a terminal server share one address."""
+    server = SimulatedQueueServer()
+    flood = server.add_client(Priority.REPORT, "nat", 200)
+    normal = server.add_client(Priority.CHECKOUT, "nat", pause_s=0.05)
+    server.run_for(3).run_for(3)
+    assert median(server.wait_times[normal]) <= SLICE_S
+    assert set(server.rejections) == {flood}
 
 
-def test_renewals_come_first_then_checkouts_then_reports():
-    """All arrive at once, in the opposite order."""
-    shares, order = FairQueue(lambda ticket, _: order.append(ticket)), []
-    for rank in reversed(Priority):
+def test_queued_requests_are_admitted_in_priority_order():
+    queue, order = FairQueue(lambda ticket, _: order.append(ticket)), []
+    for priority in reversed(Priority):
         for number in range(50):
-            shares.enqueue(shares.get_bucket(rank, f"pc{number}"), rank, 0.0)
+            queue.enqueue(queue.get_bucket(priority, f"pc{number}"), priority, 0.0)
     for _ in range(300):
-        shares.run_slice(0.0)
+        queue.run_slice(0.0)
     assert order == sorted([*Priority] * 50)
 
 
-def test_in_a_true_overload_no_renewal_is_refused_and_handshakes_still_move():
-    """More desktops ask than the server can answer in the time that a request may wait."""
-    server = Server()
-    renewals = server.add(Priority.RENEWAL, "", 15_000, pause_s=40)
-    checkouts = server.add(Priority.CHECKOUT, "head", 100, pause_s=40)
-    handshake = server.add(Priority.HANDSHAKE, "late", pause_s=40)
-    server.run(5)
-    assert len(server.waits[renewals]) == 15_000
-    assert server.refused[renewals] == 0
-    assert server.refused[checkouts] >= 100
-    assert server.waits[handshake][0] < MAX_WAIT_S + 0.1
+def test_overload_rejects_checkouts_but_serves_renewals_and_handshakes():
+    """The renewals alone take longer to serve than a request may wait in the queue."""
+    server = SimulatedQueueServer()
+    renewals = server.add_client(Priority.RENEWAL, "", 15_000, pause_s=40)
+    checkouts = server.add_client(Priority.CHECKOUT, "head", 100, pause_s=40)
+    handshake = server.add_client(Priority.HANDSHAKE, "late", pause_s=40)
+    server.run_for(5)
+    assert len(server.wait_times[renewals]) == 15_000
+    assert server.rejections[renewals] == 0
+    assert server.rejections[checkouts] >= 100
+    assert server.wait_times[handshake][0] < MAX_WAIT_S + 0.1
 
 
-def test_idle_accounts_are_forgotten_and_debts_are_not():
-    """Otherwise each address would cost memory for ever, or a loop would begin anew."""
-    server = Server()
-    loop, once = (
-        server.add(Priority.REPORT, "loop", 8),
-        server.add(Priority.REPORT, "once", pause_s=60),
+def test_pruning_drops_idle_bucket_and_keeps_busy_one():
+    """Idle buckets would leak memory, but dropping a busy one would reset its rate limit."""
+    server = SimulatedQueueServer()
+    flood, once = (
+        server.add_client(Priority.REPORT, "loop", 8),
+        server.add_client(Priority.REPORT, "once", pause_s=60),
     )
-    before = {each: server.shares.get_bucket(*each) for each in (loop, once)}
-    server.run(3).shares.prune_idle_buckets(server.now)
-    assert [server.shares.get_bucket(*each) is before[each] for each in (loop, once)] == [
+    before = {each: server.queue.get_bucket(*each) for each in (flood, once)}
+    server.run_for(3).queue.prune_idle_buckets(server.now)
+    assert [server.queue.get_bucket(*each) is before[each] for each in (flood, once)] == [
         True,
         False,
     ]
 
 
-def test_what_the_store_spends_on_a_checkout_counts_towards_the_share():
+def test_store_write_cost_limits_checkout_burst_only_under_contention():
     def begun(storing_s, *, has_rival):
-        shares, count = FairQueue(lambda *_: None, storing_s), 0
+        queue, count = FairQueue(lambda *_: None, storing_s), 0
         if has_rival:
-            shares.try_admit(shares.get_bucket(Priority.CHECKOUT, "good"), 0.0)
-        while count < 10_000 and shares.try_admit(
-            shares.get_bucket(Priority.CHECKOUT, "loop"), 0.0
-        ):
+            queue.try_admit(queue.get_bucket(Priority.CHECKOUT, "good"), 0.0)
+        while count < 10_000 and queue.try_admit(queue.get_bucket(Priority.CHECKOUT, "loop"), 0.0):
             count += 1
-            shares.run_slice(0.0)
+            queue.run_slice(0.0)
         return count
 
     assert begun(0.001, has_rival=True) < begun(0.0, has_rival=True) / 5
@@ -248,9 +263,9 @@ def test_what_the_store_spends_on_a_checkout_counts_towards_the_share():
 
 
 @pytest.mark.parametrize("cost_s", [0.05, 0.2, 0.4])
-def test_a_loop_on_a_long_page_keeps_to_its_share(cost_s):
-    """The console of a license with thousands of features, on a slow machine."""
-    server = Server()
-    loop = server.add(Priority.REPORT, "loop", 4, cost_s=cost_s)
-    server.add(Priority.CHECKOUT, "good", pause_s=0.05)
-    assert 0.1 * 30 < server.run(20).run(30).busy_s[loop] < 0.3 * 30
+def test_flood_of_expensive_reports_gets_limited_share_of_time(cost_s):
+    """Imitates the console page of a license with thousands of features, on a slow machine."""
+    server = SimulatedQueueServer()
+    flood = server.add_client(Priority.REPORT, "loop", 4, cost_s=cost_s)
+    server.add_client(Priority.CHECKOUT, "good", pause_s=0.05)
+    assert 0.1 * 30 < server.run_for(20).run_for(30).busy_s[flood] < 0.3 * 30

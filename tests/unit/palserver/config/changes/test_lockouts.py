@@ -1,4 +1,4 @@
-"""Options and certificates with which no client would get a seat."""
+"""Rereading options or certificates that would lock out every client."""
 
 from dataclasses import replace
 
@@ -10,17 +10,17 @@ from tests.support.simulated.server import SimulatedServer
 
 
 @pytest.fixture
-def site(tmp_path):
-    with SimulatedServer(tmp_path, "1.0 permanent 2") as site:
-        yield site
+def server(tmp_path):
+    with SimulatedServer(tmp_path, "1.0 permanent 2") as server:
+        yield server
 
 
-def reread(site, **flags):
-    return site.run(site.admin.reread(**flags))
+def reread(server, **flags):
+    return server.run(server.admin.reread(**flags))
 
 
 @pytest.mark.parametrize(
-    "text",
+    "rules",
     [
         "EXCLUDEALL USER *",
         "EXCLUDE F HOST *\nINCLUDE F USER ann",
@@ -35,24 +35,27 @@ def reread(site, **flags):
         "RESERVE 2 F USER bob\nEXCLUDE F USER bob",
     ],
 )
-def test_options_that_shut_everybody_out_need_force(site, text):
-    site.start().options.write_text(text)
+def test_options_that_deny_everyone_need_force_and_cause_warning(server, rules):
+    server.start().options.write_text(rules)
     with pytest.raises(ConfigError, match=r"(?si)All checkouts would be denied.*line \d.*--force"):
-        reread(site)
-    assert site.checkout("a") == 201
-    site.checkin("a")
-    reread(site, force=True)
-    assert site.checkout("b") != 201
-    assert "denies access to all" in site.warnings("options")[0]
-    site.stop()
-    assert "denies access to all" in site.start().warnings("options")[0]
-    site.options.write_text("# none")
-    reread(site)
-    assert site.warnings("options") == []
+        reread(server)
+    assert server.checkout("a") == 201
+    server.checkin("a")
+
+    reread(server, force=True)
+    assert server.checkout("b") != 201
+    assert "denies access to all" in server.warnings("options")[0]
+
+    # The warning survives a restart, and clears once the rules are removed.
+    server.stop()
+    assert "denies access to all" in server.start().warnings("options")[0]
+    server.options.write_text("# none")
+    reread(server)
+    assert server.warnings("options") == []
 
 
 @pytest.mark.parametrize(
-    "text",
+    "rules",
     [
         "EXCLUDE F USER ann",
         "INCLUDE F USER bob",
@@ -67,58 +70,63 @@ def test_options_that_shut_everybody_out_need_force(site, text):
         "RESERVE 2 F USER bob",
     ],
 )
-def test_options_that_admit_somebody_are_taken(site, text):
-    site.start().options.write_text(text)
-    assert reread(site)["problems"] == []
-    assert site.warnings("options") == []
+def test_options_that_allow_some_users_are_accepted(server, rules):
+    server.start().options.write_text(rules)
+    assert reread(server)["problems"] == []
+    assert server.warnings("options") == []
 
 
-def test_one_closed_feature_of_several_is_only_a_change(site):
-    with site.license.open("a") as file:
-        file.write(f"FEATURE G {site.vendor} 1.0 permanent 1 SIGN=0000000000AA\n")
-    site.start().options.write_text("EXCLUDE G USER *")
-    assert "Options: all users are denied G." in reread(site)["changes"]
-    assert site.warnings("options") == []
+def test_denying_one_of_two_features_is_not_treated_as_lockout(server):
+    with server.license.open("a") as file:
+        file.write(f"FEATURE G {server.vendor} 1.0 permanent 1 SIGN=0000000000AA\n")
+    server.start().options.write_text("EXCLUDE G USER *")
+    assert "Options: all users are denied G." in reread(server)["changes"]
+    assert server.warnings("options") == []
 
 
-class Certificates:
-    """A started site whose certificate comes from an intermediate authority."""
+class ServerCertificateInstaller:
+    """Starts a server with a certificate from an intermediate CA, and can replace it on disk."""
 
-    def __init__(self, site):
-        self.root, self.path = trustme.CA(), site.license.with_name("tls.pem")
+    def __init__(self, server):
+        self.root, self.path = trustme.CA(), server.license.with_name("tls.pem")
         self.issuer = self.root.create_child_ca()
         self.install(self.issuer.issue_cert("lic1.example", "10.0.0.1"))
-        site.settings = replace(site.settings, tls_cert=self.path)
-        site.start()
+        server.settings = replace(server.settings, tls_cert=self.path)
+        server.start()
 
-    def install(self, issued, chain=None):
-        """Write the key, and so many certificates of the chain."""
-        parts = issued.private_key_pem, *issued.cert_chain_pems[:chain]
+    def install(self, certificate, chain_length=None):
+        """Write the server's PEM file. ``chain_length=1`` omits the intermediate certificate."""
+        parts = certificate.private_key_pem, *certificate.cert_chain_pems[:chain_length]
         self.path.write_bytes(b"".join(part.bytes() for part in parts))
 
 
-def test_a_certificate_without_its_intermediate_is_refused(site):
-    made = Certificates(site)
-    made.install(renewed := made.issuer.issue_cert("lic1.example", "10.0.0.1"), chain=1)
+def test_reread_rejects_certificate_without_intermediate(server):
+    certificates = ServerCertificateInstaller(server)
+    certificates.install(
+        renewed := certificates.issuer.issue_cert("lic1.example", "10.0.0.1"), chain_length=1
+    )
     with pytest.raises(ConfigError, match="missing its intermediate"):
-        reread(site)
-    made.install(renewed)
-    assert len(reread(site)["changes"]) == 1
+        reread(server)
+
+    certificates.install(renewed)
+    assert len(reread(server)["changes"]) == 1
 
 
-def test_a_certificate_for_clients_only_is_refused(site, monkeypatch):
-    made = Certificates(site)
+def test_reread_rejects_certificate_without_server_auth_usage(server, monkeypatch):
+    certificates = ServerCertificateInstaller(server)
+    # trustme always adds the serverAuth usage, so substitute another one.
     purposes = trustme.ExtendedKeyUsageOID
     monkeypatch.setattr(purposes, "SERVER_AUTH", purposes.EMAIL_PROTECTION)
-    made.install(made.issuer.issue_cert("lic1.example"))
+    certificates.install(certificates.issuer.issue_cert("lic1.example"))
     monkeypatch.undo()
     with pytest.raises(ConfigError, match="not valid for servers"):
-        reread(site)
+        reread(server)
 
 
-def test_what_only_clients_can_judge_is_named(site):
-    """They may trust the new authority already, and may not use the name."""
-    Certificates(site).install(trustme.CA().issue_cert("lic1.example"))
-    changes = " ".join(reread(site)["changes"])
+def test_reread_accepts_and_reports_new_issuer_and_dropped_name(server):
+    """Neither is an error: clients may already trust the new CA, and may not use that name."""
+    # The server starts with a certificate for lic1.example and 10.0.0.1.
+    ServerCertificateInstaller(server).install(trustme.CA().issue_cert("lic1.example"))
+    changes = " ".join(reread(server)["changes"])
     assert "different issuer" in changes
     assert "no longer covers 10.0.0.1" in changes

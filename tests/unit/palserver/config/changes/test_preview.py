@@ -1,4 +1,4 @@
-"""A preview names each changed term, and tries the new files on the current holders."""
+"""A reread or its preview reports changed license fields, and the effect on current holders."""
 
 from dataclasses import dataclass, replace
 
@@ -12,29 +12,30 @@ from palserver.config.changes.license_diff import describe_line_changes, group_l
 from tests.support.licenses import make_signed_license
 from tests.support.simulated.server import SimulatedServer
 
-LINE = "1.0 31-dec-2030 4"
+BASE_TERMS = "1.0 31-dec-2030 4"
 
 
 @pytest.fixture
-def site(tmp_path):
-    with SimulatedServer(tmp_path, f"{LINE} BORROW=48 DUP_GROUP=U") as site:
-        yield site
+def server(tmp_path):
+    """A server, not yet started, whose four seats can be borrowed and are shared per user."""
+    with SimulatedServer(tmp_path, f"{BASE_TERMS} BORROW=48 DUP_GROUP=U") as server:
+        yield server
 
 
-def reread(site, **flags):
-    return site.run(site.admin.reread(**flags))
+def reread(server, **flags):
+    return server.run(server.admin.reread(**flags))
 
 
-def changes(site):
-    return "\n".join(reread(site, preview=True)["changes"])
+def preview_changes(server):
+    return "\n".join(reread(server, preview=True)["changes"])
 
 
-def warnings(site, **flags):
-    return "\n".join(reread(site, **flags)["warnings"])
+def reread_warnings(server, **flags):
+    return "\n".join(reread(server, **flags)["warnings"])
 
 
 @pytest.mark.parametrize(
-    "terms, words",
+    "terms, message",
     [
         ("DUP_GROUP=U", "is missing BORROW=48."),
         ("BORROW=48", "is missing DUP_GROUP=U."),
@@ -42,74 +43,88 @@ def warnings(site, **flags):
         ("DUP_GROUP=U BORROW=48 NOTICE=new", "has NOTICE=new."),
     ],
 )
-def test_each_changed_term_of_a_renewal_is_named(site, terms, words):
-    site.start().write_license(f"1.0 31-dec-2031 4 {terms}")
-    dates, others = changes(site).splitlines()
-    assert "until 2031-12-31" in dates
-    assert others == f"F: the new line {words}"
+def test_preview_lists_each_changed_keyword_of_renewed_license(server, terms, message):
+    # The active license expires in 2030, and has BORROW=48 DUP_GROUP=U.
+    server.start().write_license(f"1.0 31-dec-2031 4 {terms}")
+    expiry_change, keyword_changes = preview_changes(server).splitlines()
+    assert "until 2031-12-31" in expiry_change
+    assert keyword_changes == f"F: the new line {message}"
 
 
-def test_a_refusal_names_the_keyword_for_which_a_renewal_is_not_served(site):
-    site.start().write_license(f"{LINE} BORROW=48 DUP_GROUP=U HOST_BASED")
+def test_reread_error_names_unsupported_license_keyword(server):
+    server.start().write_license(f"{BASE_TERMS} BORROW=48 DUP_GROUP=U HOST_BASED")
     with pytest.raises(ConfigError, match="F is not served: F is restricted by HOST_BASED"):
-        reread(site)
+        reread(server)
 
 
-def test_the_same_terms_in_another_order_and_place_are_no_change(site):
-    site.start().write_license(f"{LINE} DUP_GROUP=U BORROW=48")
-    site.license.write_text("# sent again\n" + site.license.read_text().replace("=0000", "=1111"))
-    assert changes(site) == ""
-
-
-def test_a_renewal_that_waits_beside_the_license_is_compared_with_it(site):
-    site.start().write_license(f"{LINE} BORROW=48 DUP_GROUP=U", "1.0 1-jan-2032 4 START=1-jan-2031")
-    assert "is missing BORROW=48; is missing DUP_GROUP=U" in changes(site)
-
-
-def test_a_renewal_beside_an_add_on_is_compared_with_the_order_that_it_renews(site):
-    text = site.license.read_text().replace("INCREMENT", "FEATURE")
-    text += f"INCREMENT F {site.vendor} {LINE} SN=7 SIGN=00000000000A\n"
-    site.license.write_text(text)
-    renewal = f"FEATURE F {site.vendor} 2.0 31-dec-2031 4 SIGN=00000000000B\n"
-    site.start().license.write_text(text + renewal)
-    assert "F: the added line is missing BORROW=48; is missing DUP_GROUP=U" in changes(site)
-
-
-def test_the_terms_of_server_and_package_lines_are_named(site):
-    text = site.license.read_text()
-    package = f'PACKAGE S {site.vendor} 1.0 COMPONENTS="A B:1" OPTIONS=SUITE\n'
-    site.license.write_text(text.replace("27000", "27000 PRIMARY_IS_MASTER") + package)
-    site.start().license.write_text(
-        text.replace("27000", "27000 HEARTBEAT_INTERVAL=5")
-        + f'PACKAGE S {site.vendor} 1.0 COMPONENTS="B:2"\n'
+def test_preview_ignores_keyword_order_comments_and_signature(server):
+    # The active license has the same keywords in the opposite order.
+    server.start().write_license(f"{BASE_TERMS} DUP_GROUP=U BORROW=48")
+    server.license.write_text(
+        "# sent again\n" + server.license.read_text().replace("=0000", "=1111")
     )
-    assert changes(site).splitlines() == [
+    assert preview_changes(server) == ""
+
+
+def test_preview_compares_future_renewal_with_active_line(server):
+    # The first line is unchanged.
+    server.start().write_license(
+        f"{BASE_TERMS} BORROW=48 DUP_GROUP=U", "1.0 1-jan-2032 4 START=1-jan-2031"
+    )
+    assert "is missing BORROW=48; is missing DUP_GROUP=U" in preview_changes(server)
+
+
+def test_preview_compares_renewal_with_base_order_not_add_on(server):
+    # The base order (FEATURE) has BORROW=48 DUP_GROUP=U. The add-on (INCREMENT) has neither.
+    text = server.license.read_text().replace("INCREMENT", "FEATURE")
+    text += f"INCREMENT F {server.vendor} {BASE_TERMS} SN=7 SIGN=00000000000A\n"
+    server.license.write_text(text)
+    renewal = f"FEATURE F {server.vendor} 2.0 31-dec-2031 4 SIGN=00000000000B\n"
+    server.start().license.write_text(text + renewal)
+    assert "F: the added line is missing BORROW=48; is missing DUP_GROUP=U" in preview_changes(
+        server
+    )
+
+
+def test_preview_lists_changes_to_server_and_package_lines(server):
+    text = server.license.read_text()
+    package = f'PACKAGE S {server.vendor} 1.0 COMPONENTS="A B:1" OPTIONS=SUITE\n'
+    server.license.write_text(text.replace("27000", "27000 PRIMARY_IS_MASTER") + package)
+    server.start().license.write_text(
+        text.replace("27000", "27000 HEARTBEAT_INTERVAL=5")
+        + f'PACKAGE S {server.vendor} 1.0 COMPONENTS="B:2"\n'
+    )
+    assert preview_changes(server).splitlines() == [
         "SERVER 1: the new line has HEARTBEAT_INTERVAL=5; is missing PRIMARY_IS_MASTER.",
         'PACKAGE S: the new line has COMPONENTS=B:2, not "A B:1"; is missing OPTIONS=SUITE.',
     ]
 
 
-def test_machines_that_move_up_in_a_triad_are_not_said_to_change(site):
-    site.start()
+def test_server_lines_that_only_move_are_not_reported_as_changed(server):
+    server.start()
 
-    def served(*numbers):
+    def config_with_servers(*numbers):
         lines = [ServerLine(host=f"lic{n}", hostid=f"ID{n}", key=f"{n}") for n in numbers]
         terms = group_line_fields(LicenseFile(servers=tuple(lines)))
-        return replace(site.admin.file_monitor.active_config, servers=str(numbers), terms=terms)
+        return replace(server.admin.file_monitor.active_config, servers=str(numbers), terms=terms)
 
-    assert compare_configs(served(1, 2, 3), served(2, 3, 4), [], site.wall_s()).changes[1:] == [
-        "SERVER 3: the new line has hostid ID4, not ID3; has key 4, not 3."
-    ]
+    assert compare_configs(
+        config_with_servers(1, 2, 3), config_with_servers(2, 3, 4), [], server.wall_s()
+    ).changes[1:] == ["SERVER 3: the new line has hostid ID4, not ID3; has key 4, not 3."]
 
 
-def test_a_member_that_a_later_version_adds_to_a_line_is_compared():
+def test_license_diff_includes_fields_added_to_feature_line():
+    """A field that a future release adds must be compared without changes to the diff code."""
+
     @dataclass(frozen=True, kw_only=True)
-    class LaterLine(FeatureLine):
+    class ExtendedFeatureLine(FeatureLine):
         region: str
 
-    same = {"kind": "FEATURE", "name": "F", "vendor": "v", "version": "1", "expiry": None}
+    fields = {"kind": "FEATURE", "name": "F", "vendor": "v", "version": "1", "expiry": None}
     old, new = (
-        group_line_fields(LicenseFile(features=(LaterLine(**same, count=1, region=region),)))
+        group_line_fields(
+            LicenseFile(features=(ExtendedFeatureLine(**fields, count=1, region=region),))
+        )
         for region in ("EU", "US")
     )
     assert list(describe_line_changes("F", old, new, ())) == [
@@ -118,15 +133,19 @@ def test_a_member_that_a_later_version_adds_to_a_line_is_compared():
 
 
 @pytest.fixture
-def busy(site):
-    site.start()
-    assert {site.checkout(user, user) for user in ("ann", "bob", "cy")} == {201}
-    assert site.checkout("loan", "dee", for_s=3600) == site.checkout("second", "ann") == 201
-    return site
+def server_with_holders(server):
+    """A running server whose four seats are all in use.
+
+    ann, bob and cy hold one each, and dee has borrowed one. ann's second lease shares her seat.
+    """
+    server.start()
+    assert {server.checkout(user, user) for user in ("ann", "bob", "cy")} == {201}
+    assert server.checkout("loan", "dee", for_s=3600) == server.checkout("second", "ann") == 201
+    return server
 
 
 @pytest.mark.parametrize(
-    "rule, words",
+    "rule, message",
     [
         ("INCLUDE F USER ann", "3 current holders of F would be denied at the next checkout: bob@"),
         ("EXCLUDE F USER ann", "2 current holders of F"),
@@ -135,133 +154,167 @@ def busy(site):
         ("EXCLUDE_BORROW F USER dee", "dee@pc would see: Line 1 of the options file excludes"),
     ],
 )
-def test_new_rules_are_tried_on_the_holders(busy, rule, words):
-    busy.options.write_text(rule)
-    preview = reread(busy, preview=True)
-    assert words in preview["warnings"][0]
+def test_preview_and_reread_warn_about_holders_that_new_rule_denies(
+    server_with_holders, rule, message
+):
+    server_with_holders.options.write_text(rule)
+    preview = reread(server_with_holders, preview=True)
+    assert message in preview["warnings"][0]
     assert preview["needs_force"] is False
-    assert busy.warnings("options") == []
-    assert words in warnings(busy)
-    assert len(busy.renew("ann", "bob", "cy", "second")) == 4
+    assert server_with_holders.warnings("options") == []
+
+    # The real reread gives the same warning, and existing leases can still be renewed.
+    assert message in reread_warnings(server_with_holders)
+    assert len(server_with_holders.renew("ann", "bob", "cy", "second")) == 4
 
 
-def test_rules_that_deny_nobody_and_holders_who_were_denied_before_get_no_warning(busy):
-    busy.options.write_text("EXCLUDE F USER bob")
-    reread(busy, force=True)
-    busy.options.write_text("EXCLUDE F USER bob\nEXCLUDE F USER eve\nMAX 4 F HOST pc")
-    assert warnings(busy) == ""
+def test_reread_does_not_warn_unless_holder_is_newly_denied(server_with_holders):
+    server_with_holders.options.write_text("EXCLUDE F USER bob")
+    reread(server_with_holders, force=True)
+    # bob was already excluded, eve holds no seat, and host pc uses exactly four.
+    server_with_holders.options.write_text(
+        "EXCLUDE F USER bob\nEXCLUDE F USER eve\nMAX 4 F HOST pc"
+    )
+    assert reread_warnings(server_with_holders) == ""
 
 
-def test_a_license_that_ends_the_sharing_of_seats_names_who_would_wait(busy):
-    busy.write_license(f"{LINE} BORROW=48")
-    assert "1 current holder of F would be denied at the next checkout: ann@pc" in warnings(busy)
+def test_removing_dup_group_warns_about_holder_of_shared_seat(server_with_holders):
+    # The pool is full, and ann's two leases share one seat only because of DUP_GROUP=U.
+    server_with_holders.write_license(f"{BASE_TERMS} BORROW=48")
+    assert "1 current holder of F would be denied at the next checkout: ann@pc" in reread_warnings(
+        server_with_holders
+    )
 
 
-@pytest.mark.parametrize("end", ["correction", "force", "return"])
-def test_the_warning_about_holders_stands_without_their_names(busy, end):
-    busy.options.write_text("EXCLUDE F USER bob")
+@pytest.mark.parametrize("resolution", ["correction", "force", "return"])
+def test_denied_holder_warning_is_anonymous_and_lasts_until_resolved(
+    server_with_holders, resolution
+):
+    """Any client can read status warnings, so only the administrator's reread names the user."""
+    server_with_holders.options.write_text("EXCLUDE F USER bob")
     for _ in range(2):
-        reread(busy)
-        (standing,) = busy.warnings("options")
-        assert "1 current holder of F" in standing
-        assert "bob" not in standing
-    assert "bob@pc" in warnings(busy, preview=True)
-    if end == "correction":
-        busy.options.write_text("EXCLUDE F USER eve")
-    elif end == "return":
-        busy.checkin("bob")
-    reread(busy, force=end == "force")
-    assert busy.warnings("options") == []
+        reread(server_with_holders)
+        (warning,) = server_with_holders.warnings("options")
+        assert "1 current holder of F" in warning
+        assert "bob" not in warning
+    assert "bob@pc" in reread_warnings(server_with_holders, preview=True)
+
+    if resolution == "correction":
+        server_with_holders.options.write_text("EXCLUDE F USER eve")
+    elif resolution == "return":
+        server_with_holders.checkin("bob")
+    reread(server_with_holders, force=resolution == "force")
+    assert server_with_holders.warnings("options") == []
 
 
-@pytest.mark.parametrize("end", ["correction", "force", "return"])
-def test_the_warning_about_holders_outlasts_restarts(busy, end):
-    def restart():
-        busy.stop()
-        busy.start().run(busy.admin.refresh_warnings())
-        return busy.warnings("options")
+@pytest.mark.parametrize("resolution", ["correction", "force", "return"])
+def test_denied_holder_warning_survives_restarts_until_resolved(server_with_holders, resolution):
+    def warnings_after_restart():
+        server_with_holders.stop()
+        server_with_holders.start().run(server_with_holders.admin.refresh_warnings())
+        return server_with_holders.warnings("options")
 
-    busy.options.write_text("EXCLUDE F USER bob")
-    reread(busy)
-    (standing,) = busy.warnings("options")
-    assert restart() == restart() == [standing]
-    assert "bob@pc" in warnings(busy, preview=True)
-    if end == "correction":
-        busy.options.write_text("EXCLUDE F USER eve")
-    elif end == "return":
-        busy.checkin("bob")
+    server_with_holders.options.write_text("EXCLUDE F USER bob")
+    reread(server_with_holders)
+    (warning,) = server_with_holders.warnings("options")
+    assert warnings_after_restart() == warnings_after_restart() == [warning]
+    assert "bob@pc" in reread_warnings(server_with_holders, preview=True)
+
+    if resolution == "correction":
+        server_with_holders.options.write_text("EXCLUDE F USER eve")
+    elif resolution == "return":
+        server_with_holders.checkin("bob")
     else:
-        reread(busy, force=True)
-    assert restart() == []
+        reread(server_with_holders, force=True)
+    assert warnings_after_restart() == []
 
 
-def test_the_warning_about_holders_outlasts_a_time_without_the_seat_table(busy, monkeypatch):
-    """A standby has none while it loads the table from etcd."""
-    busy.options.write_text("EXCLUDE F USER bob")
-    reread(busy)
-    (standing,) = busy.warnings("options")
-    with monkeypatch.context() as loading:
-        loading.setattr(busy.node, "held_checkouts", tuple)
-        busy.run(busy.admin.refresh_warnings())
-        reread(busy)
-    busy.run(busy.admin.refresh_warnings())
-    assert busy.warnings("options") == [standing]
+def test_denied_holder_warning_survives_seat_table_reload(server_with_holders, monkeypatch):
+    """A standby sees no checkouts while it loads the seat table from etcd."""
+    server_with_holders.options.write_text("EXCLUDE F USER bob")
+    reread(server_with_holders)
+    (warning,) = server_with_holders.warnings("options")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(server_with_holders.node, "held_checkouts", tuple)
+        server_with_holders.run(server_with_holders.admin.refresh_warnings())
+        reread(server_with_holders)
+    server_with_holders.run(server_with_holders.admin.refresh_warnings())
+    assert server_with_holders.warnings("options") == [warning]
 
 
-def test_a_new_vendor_name_says_what_the_options_file_must_be_called(site):
-    site.options.write_text("EXCLUDE F USER bob")
-    site.start().vendor += "x"
-    site.write_license(LINE)
-    reread(site)
-    misnamed, standing = sorted(site.warnings("options"))
-    assert f"its name must be {site.vendor}.opt" in misnamed
-    assert f"{site.options.name} is no longer read" in standing
-    assert f"Rename it to {site.vendor}.opt" in standing
-    site.options.rename(site.options.with_stem(site.vendor))
-    reread(site)
-    assert site.warnings("options") == []
+def test_vendor_rename_warns_until_options_file_is_renamed(server):
+    """The server looks for VENDOR.opt, so a new vendor name silently disables the old rules."""
+    server.options.write_text("EXCLUDE F USER bob")
+    server.start().vendor += "x"
+    server.write_license(BASE_TERMS)
+    reread(server)
+
+    name_warning, unread_warning = sorted(server.warnings("options"))
+    assert f"its name must be {server.vendor}.opt" in name_warning
+    assert f"{server.options.name} is no longer read" in unread_warning
+    assert f"Rename it to {server.vendor}.opt" in unread_warning
+
+    server.options.rename(server.options.with_stem(server.vendor))
+    reread(server)
+    assert server.warnings("options") == []
 
 
-def sign(site, key, name="F"):
-    head = f"SERVER 127.0.0.1 ANY 27000\nVENDOR {site.vendor}"
-    site.license.write_text(make_signed_license(key, head, f"FEATURE {name} {site.vendor} {LINE}"))
+def write_signed_license(server, publisher_key, feature="F"):
+    header = f"SERVER 127.0.0.1 ANY 27000\nVENDOR {server.vendor}"
+    server.license.write_text(
+        make_signed_license(
+            publisher_key, header, f"FEATURE {feature} {server.vendor} {BASE_TERMS}"
+        )
+    )
 
 
-@pytest.mark.parametrize("by_reread", [True, False])
-def test_another_publishers_key_is_a_warning_until_a_forced_reread(site, by_reread):
-    sign(site, new_key())
-    assert site.start().warnings("key") == []
-    sign(site, new_key())
-    assert "no longer signed with the same" in warnings(site, preview=True)
-    if by_reread:
+@pytest.mark.parametrize("reread_before_restart", [True, False])
+def test_changed_publisher_key_warns_until_forced_reread(server, reread_before_restart):
+    write_signed_license(server, new_key())
+    assert server.start().warnings("key") == []
+
+    write_signed_license(server, new_key())
+    assert "no longer signed with the same" in reread_warnings(server, preview=True)
+    if reread_before_restart:
         for _ in range(2):
-            assert "no longer signed with the same" in warnings(site)
-    site.stop()
-    assert len(site.start().warnings("key")) == 1
-    assert warnings(site, force=True) == ""
-    site.stop()
-    assert site.start().warnings("key") == []
+            assert "no longer signed with the same" in reread_warnings(server)
+    server.stop()
+    assert len(server.start().warnings("key")) == 1
+
+    assert reread_warnings(server, force=True) == ""
+    server.stop()
+    assert server.start().warnings("key") == []
 
 
-def test_check_warns_of_another_publishers_key_while_the_server_is_stopped(site, capsys):
-    check = ["check", "--license", str(site.license), "--state-dir", str(site.settings.state_dir)]
-    sign(site, first := new_key())
-    site.start().stop()
-    for key, is_other in (new_key(), True), (first, False):
-        sign(site, key)
-        assert main(check) == 0
-        assert ("no longer signed with the same" in capsys.readouterr().err) == is_other
+def test_offline_check_warns_about_changed_publisher_key(server, capsys):
+    check_args = [
+        "check",
+        "--license",
+        str(server.license),
+        "--state-dir",
+        str(server.settings.state_dir),
+    ]
+    write_signed_license(server, original_key := new_key())
+    server.start().stop()
+    for key, expect_warning in (new_key(), True), (original_key, False):
+        write_signed_license(server, key)
+        assert main(check_args) == 0
+        assert ("no longer signed with the same" in capsys.readouterr().err) == expect_warning
 
 
-def test_the_old_key_ends_the_warning_and_a_first_signature_gets_none(site):
-    site.start()
-    sign(site, first := new_key())
-    assert warnings(site) == ""
-    sign(site, new_key())
-    assert warnings(site)
-    sign(site, first)
-    assert warnings(site) == ""
-    assert site.checkout("a") == 201
-    sign(site, new_key())
+def test_restoring_original_publisher_key_clears_warning(server):
+    server.start()
+    # Replacing an unsigned license with a signed one is not a key change.
+    write_signed_license(server, original_key := new_key())
+    assert reread_warnings(server) == ""
+
+    write_signed_license(server, new_key())
+    assert reread_warnings(server)
+
+    write_signed_license(server, original_key)
+    assert reread_warnings(server) == ""
+    assert server.checkout("a") == 201
+    write_signed_license(server, new_key())
     with pytest.raises(ConfigError, match="different key"):
-        reread(site)
+        reread(server)

@@ -1,4 +1,4 @@
-"""A start warns of all that a reread of the same files would refuse, or warn of."""
+"""At startup, the server warns about each change that a reread would reject or warn about."""
 
 import json
 from dataclasses import replace
@@ -19,233 +19,269 @@ from tests.support.simulated.configured_server import (
 )
 from tests.support.simulated.server import DAY_S, SimulatedServer
 
-LINE = "2.0 permanent 3"
+LICENSE_TERMS = "2.0 permanent 3"
 
 
 @pytest.fixture
-def site(tmp_path):
-    with SimulatedServer(tmp_path, LINE) as site:
-        yield site
+def server(tmp_path):
+    """A server with three permanent seats of version 2.0, not yet started."""
+    with SimulatedServer(tmp_path, LICENSE_TERMS) as server:
+        yield server
 
 
-def restart(site):
-    site.stop()
-    site.start()
+def restart(server):
+    server.stop()
+    server.start()
 
 
-def edit(site, old, new):
-    site.license.write_text(site.license.read_text().replace(old, new))
+def edit_license(server, old, new):
+    server.license.write_text(server.license.read_text().replace(old, new))
 
 
-def reread(site, **flags):
-    return site.run(site.admin.reread(**flags))
+def reread(server, **flags):
+    return server.run(server.admin.reread(**flags))
 
 
 @pytest.mark.parametrize(
-    "old, new, words",
+    "old, new, message",
     [
         ("INCREMENT F", "INCREMENT G", "would lose F: the new files do not license it"),
         (" 2.0 ", " 1.0 ", "would lose F: the new files contain no valid license for version 2.0"),
         ("permanent", "1-jan-2020", "F would become unavailable: the new license has expired"),
     ],
 )
-def test_what_a_reread_refuses_is_served_with_a_lasting_warning(site, old, new, words):
-    site.start().checkout("a", version="2.0")
-    edit(site, old, new)
-    with pytest.raises(ConfigError, match=words):
-        reread(site)
+def test_restart_applies_rejected_change_and_warns_until_forced_reread(server, old, new, message):
+    server.start().checkout("a", version="2.0")
+    edit_license(server, old, new)
+    with pytest.raises(ConfigError, match=message):
+        reread(server)
+
+    # The warning survives restarts. Only the log names the affected user.
     for _ in range(2):
-        restart(site)
-        assert words in " ".join(site.warnings("files"))
-        assert "ann" not in " ".join(site.warnings("files"))
-        site.advance(2 * DAY_S)
-    assert "rejected this change: ann@pc would lose F" in site.read_debug_log()
-    assert "Changed since the last run: F: from 3 seats" in site.read_debug_log()
-    assert words in " ".join(reread(site)["warnings"])
-    assert words not in " ".join(reread(site, force=True)["warnings"])
-    restart(site)
-    assert site.warnings("files") == []
+        restart(server)
+        assert message in " ".join(server.warnings("files"))
+        assert "ann" not in " ".join(server.warnings("files"))
+        server.advance(2 * DAY_S)
+    assert "rejected this change: ann@pc would lose F" in server.read_debug_log()
+    assert "Changed since the last run: F: from 3 seats" in server.read_debug_log()
+
+    assert message in " ".join(reread(server)["warnings"])
+    assert message not in " ".join(reread(server, force=True)["warnings"])
+    restart(server)
+    assert server.warnings("files") == []
 
 
-@pytest.mark.parametrize("how", [restart, reread])
-def test_the_old_files_end_the_warning(site, how):
-    site.start().checkout("a", version="2.0")
-    edit(site, " 2.0 ", " 1.0 ")
-    restart(site)
-    edit(site, " 1.0 ", " 2.0 ")
-    how(site)
-    assert site.warnings("files") == []
+@pytest.mark.parametrize("apply_change", [restart, reread])
+def test_restoring_license_clears_version_downgrade_warning(server, apply_change):
+    server.start().checkout("a", version="2.0")
+    edit_license(server, " 2.0 ", " 1.0 ")
+    restart(server)
+    edit_license(server, " 1.0 ", " 2.0 ")
+    apply_change(server)
+    assert server.warnings("files") == []
 
 
-def test_the_holders_count_also_after_a_crash(site):
-    site.start().checkout("a", version="2.0")
-    site.admin.change_warnings.on_shutdown = lambda: None
-    edit(site, " 2.0 ", " 1.0 ")
-    restart(site)
-    assert "would lose F" in site.warnings("files")[0]
+def test_version_downgrade_warns_about_holders_after_crash(server):
+    server.start().checkout("a", version="2.0")
+    # Simulate a crash by skipping the hook that records the holders at shutdown.
+    server.admin.change_warnings.on_shutdown = lambda: None
+    edit_license(server, " 2.0 ", " 1.0 ")
+    restart(server)
+    assert "would lose F" in server.warnings("files")[0]
 
 
-def test_so_do_those_that_have_lost_their_seats_before_the_server_looks(site):
-    site.start().checkout("a", version="2.0")
-    site.stop()
-    for path in site.settings.state_dir.glob("seats.*"):
+def test_version_downgrade_warns_about_holders_recorded_at_shutdown(server):
+    """The holders may already be gone from the seat table when the startup check runs."""
+    server.start().checkout("a", version="2.0")
+    server.stop()
+    for path in server.settings.state_dir.glob("seats.*"):
         path.unlink()
-    edit(site, " 2.0 ", " 1.0 ")
-    assert "would lose F" in site.start().warnings("files")[0]
+    edit_license(server, " 2.0 ", " 1.0 ")
+    assert "would lose F" in server.start().warnings("files")[0]
 
 
-def test_what_a_reread_accepts_without_a_word_gets_no_warning(site):
-    site.start()
-    edit(site, "INCREMENT F", "INCREMENT G")
-    assert reread(site, preview=True)["problems"] == []
-    restart(site)
-    assert site.warnings("files") == []
+def test_removing_unused_feature_causes_no_startup_warning(server):
+    server.start()
+    edit_license(server, "INCREMENT F", "INCREMENT G")
+    assert reread(server, preview=True)["problems"] == []
+    restart(server)
+    assert server.warnings("files") == []
 
 
-def test_a_start_compares_with_the_last_reread(site):
-    site.start().checkout("a", version="2.0")
-    edit(site, " 2.0 ", " 3.0 ")
-    reread(site)
-    site.checkout("b", version="3.0")
-    edit(site, " 3.0 ", " 2.0 ")
-    restart(site)
-    assert "no valid license for version 3.0" in site.warnings("files")[0]
+def test_startup_compares_license_with_last_reread(server):
+    """The license matches that of the previous startup, but is a downgrade from the reread one."""
+    server.start().checkout("a", version="2.0")
+    edit_license(server, " 2.0 ", " 3.0 ")
+    reread(server)
+    server.checkout("b", version="3.0")
+    edit_license(server, " 3.0 ", " 2.0 ")
+    restart(server)
+    assert "no valid license for version 3.0" in server.warnings("files")[0]
 
 
-def test_new_rules_that_deny_a_holder_are_warned_of(site):
-    site.start().checkout("a")
-    site.options.write_text("EXCLUDE F USER ann\n")
+def test_startup_warns_about_excluded_holder_until_forced_reread(server):
+    server.start().checkout("a")
+    server.options.write_text("EXCLUDE F USER ann\n")
     for _ in range(2):
-        restart(site)
-        assert "1 current holder of F would be denied" in site.warnings("options")[0]
-    reread(site, force=True)
-    restart(site)
-    assert site.warnings("options") == []
+        restart(server)
+        assert "1 current holder of F would be denied" in server.warnings("options")[0]
+
+    reread(server, force=True)
+    restart(server)
+    assert server.warnings("options") == []
 
 
-def test_fewer_seats_are_warned_of_until_enough_are_back(site):
-    assert [site.start().checkout("a"), site.checkout("b"), site.checkout("c")] == [201] * 3
-    site.write_license("2.0 permanent 2")
-    restart(site)
-    assert "1 current holder of F would be denied" in site.warnings("options")[0]
-    site.checkin("a")
-    site.run(site.admin.refresh_warnings())
-    assert site.warnings("options") == []
+def test_reduced_seat_count_warns_until_excess_seat_is_checked_in(server):
+    assert [server.start().checkout("a"), server.checkout("b"), server.checkout("c")] == [201] * 3
+
+    server.write_license("2.0 permanent 2")
+    restart(server)
+    assert "1 current holder of F would be denied" in server.warnings("options")[0]
+
+    server.checkin("a")
+    server.run(server.admin.refresh_warnings())
+    assert server.warnings("options") == []
 
 
-def test_check_says_it_while_the_server_is_stopped(site, capsys):
-    """It exits with 0, since the start would serve."""
-    site.start().checkout("a", version="2.0")
-    site.stop()
-    edit(site, " 2.0 ", " 1.0 ")
-    flags = "--license", str(site.license), "--state-dir", str(site.settings.state_dir)
+def test_offline_check_warns_about_version_downgrade(server, capsys):
+    """The exit code is 0, because the server would still start."""
+    server.start().checkout("a", version="2.0")
+    server.stop()
+    edit_license(server, " 2.0 ", " 1.0 ")
+    flags = "--license", str(server.license), "--state-dir", str(server.settings.state_dir)
     capsys.readouterr()
+
     assert cli.main(["check", *flags]) == 0
-    said = capsys.readouterr()
-    assert "Would change: F: from 3 seats (version 2.0" in said.out
-    assert "Applications would lose F" in said.err
+    output = capsys.readouterr()
+    assert "Would change: F: from 3 seats (version 2.0" in output.out
+    assert "Applications would lose F" in output.err
 
 
 @pytest.mark.parametrize("damage", ["", "[]", {"pools": {"F": [["a", 1, None, None]]}}])
-def test_a_damaged_note_does_not_stop_the_start(site, damage):
-    site.start().stop()
-    path = site.settings.state_dir / "served.json"
+def test_corrupt_config_history_does_not_prevent_startup(server, damage):
+    """``damage`` is either the whole file content, or invalid fields to merge into valid JSON."""
+    server.start().stop()
+    path = server.settings.state_dir / "served.json"
     if isinstance(damage, dict):
         stored = json.loads(path.read_text())
         stored["last"]["served"] |= damage
         damage = json.dumps(stored)
     path.write_text(damage)
-    assert site.start().checkout("a") == 201
-    assert site.warnings("files") == []
+
+    assert server.start().checkout("a") == 201
+    assert server.warnings("files") == []
 
 
 @pytest.mark.usefixtures("_other_servers_unreachable")
-@pytest.mark.parametrize("how", [restart, reread])
-def test_a_new_name_is_warned_of_for_a_day(site, how):
-    site.start()
-    edit(site, "27000", "27001")
-    how(site)
-    restart(site)
-    assert "redirect --to 27001@127.0.0.1" in site.warnings("files")[0]
-    site.advance(DAY_S)
-    site.run(site.admin.refresh_warnings())
-    assert site.warnings("files") == []
+@pytest.mark.parametrize("apply_change", [restart, reread])
+def test_changed_port_advises_redirecting_clients_for_one_day(server, apply_change):
+    server.start()
+    edit_license(server, "27000", "27001")
+    apply_change(server)
+    restart(server)
+    assert "redirect --to 27001@127.0.0.1" in server.warnings("files")[0]
+
+    server.advance(DAY_S)
+    server.run(server.admin.refresh_warnings())
+    assert server.warnings("files") == []
 
 
-def test_a_new_name_that_was_only_reread_leaves_no_trace(site):
-    site.start()
-    edit(site, "27000", "27001")
-    assert "redirect --to 27001@127.0.0.1" in " ".join(reread(site)["warnings"])
-    assert "is a new address" not in " ".join(site.warnings("files"))
-    edit(site, "27001", "27000")
-    restart(site)
-    assert site.warnings("files") == []
-    assert site.admin.previous_servers.history.former == {}
+def test_port_change_reverted_before_restart_leaves_no_warning(server):
+    """A new port takes effect only at a restart, so the server never used it."""
+    server.start()
+    edit_license(server, "27000", "27001")
+    assert "redirect --to 27001@127.0.0.1" in " ".join(reread(server)["warnings"])
+    assert "is a new address" not in " ".join(server.warnings("files"))
+
+    edit_license(server, "27001", "27000")
+    restart(server)
+    assert server.warnings("files") == []
+    assert server.admin.previous_servers.history.former == {}
 
 
 @pytest.mark.usefixtures("_other_servers_unreachable")
-def test_the_way_back_to_the_old_name_is_not_warned_of(site):
-    site.start()
+def test_returning_to_original_port_causes_no_warning(server):
+    server.start()
     for ports in ("27000", "27001"), ("27001", "27000"):
-        edit(site, *ports)
-        restart(site)
-    assert site.warnings("files") == []
+        edit_license(server, *ports)
+        restart(server)
+    assert server.warnings("files") == []
 
 
-def pretend_it_has_served_in(site, servers):
-    """Make the stopped server's folder one that has last served with these SERVER lines."""
-    site.start().stop()
-    path = site.settings.state_dir / "served.json"
+def set_last_active_servers(server, servers):
+    """Edit the state directory as if the last license had listed these ``port@host`` names."""
+    server.start().stop()
+    path = server.settings.state_dir / "served.json"
     stored = json.loads(path.read_text())
     stored["last"]["served"]["servers"] = servers
     path.write_text(json.dumps(stored))
 
 
 @pytest.mark.parametrize(
-    "alone_s, primary, is_new", [(0, "1@a", False), (0, "1@d", True), (DAY_S, "1@a", True)]
+    "standalone_s, primary, expect_warning",
+    [(0, "1@a", False), (0, "1@d", True), (DAY_S, "1@a", True)],
 )
-def test_the_names_of_a_triad_are_not_new_to_a_member_that_has_just_served_alone(
-    site, alone_s, primary, is_new
+def test_rejoining_recent_triad_causes_no_new_address_warning(
+    server, standalone_s, primary, expect_warning
 ):
-    """After a day, the clients may have been redirected to the one server."""
-    pretend_it_has_served_in(site, "1@a,27000@127.0.0.1,1@c")
-    site.start()
-    site.advance(alone_s)
-    restart(site)
-    single = site.admin.file_monitor.active_config
-    triad = replace(single, servers=f"{primary},27000@127.0.0.1,1@c")
-    judged = site.run(site.admin._assess_reread(site.admin.file_monitor.plan, triad))
-    assert any("is a new address" in each for each in judged.warnings) is is_new
-    site.stop()
-    memory = ConfigHistory(site.settings.state_dir)
-    start = memory.last._replace(until_s=site.wall_s())
-    assert bool(memory.alerts(start, triad, site.settings, site.wall_s())) is is_new
-    memory.record(start, triad, ClientUsage(), site.wall_s())
-    memory = ConfigHistory(site.settings.state_dir)
-    assert bool(memory.alerts(None, triad, site.settings, site.wall_s())) is is_new
+    """Clients still know the addresses of a triad that this server has just left.
+
+    The warning is due if the primary differs, or after a day as a standalone server, since clients
+    may have been redirected by then.
+    """
+    set_last_active_servers(server, "1@a,27000@127.0.0.1,1@c")
+    server.start()
+    server.advance(standalone_s)
+    restart(server)
+    standalone_config = server.admin.file_monitor.active_config
+    triad_config = replace(standalone_config, servers=f"{primary},27000@127.0.0.1,1@c")
+
+    # On a reread of the triad license.
+    impact = server.run(server.admin._assess_reread(server.admin.file_monitor.plan, triad_config))
+    assert any("is a new address" in warning for warning in impact.warnings) is expect_warning
+
+    # On the first startup with it.
+    server.stop()
+    history = ConfigHistory(server.settings.state_dir)
+    last_run = history.last._replace(until_s=server.wall_s())
+    assert (
+        bool(history.alerts(last_run, triad_config, server.settings, server.wall_s()))
+        is expect_warning
+    )
+
+    # On the next startup.
+    history.record(last_run, triad_config, ClientUsage(), server.wall_s())
+    history = ConfigHistory(server.settings.state_dir)
+    assert (
+        bool(history.alerts(None, triad_config, server.settings, server.wall_s())) is expect_warning
+    )
 
 
 @pytest.mark.usefixtures("_other_servers_unreachable")
-@pytest.mark.parametrize("first, is_new", [("a", False), ("d", True)])
-def test_check_knows_those_names_while_the_server_is_stopped(site, monkeypatch, first, is_new):
-    pretend_it_has_served_in(site, "1@a,27000@127.0.0.1,1@c")
-    site.start().stop()
-    monkeypatch.setattr("palserver.clock.wall_s", site.wall_s)
-    edit(site, "SERVER 127", f"SERVER {first} 0200DEADBEE1 1\nSERVER 127")
-    edit(site, "VENDOR", "SERVER c 0200DEADBEE3 1\nVENDOR")
-    judged, standing = check._assess_startup(load_files(site.settings), site.settings)
-    assert len(judged.warnings) == is_new
-    assert len(standing) == is_new
+@pytest.mark.parametrize("primary_host, expect_warning", [("a", False), ("d", True)])
+def test_offline_check_warns_only_about_address_outside_recent_triad(
+    server, monkeypatch, primary_host, expect_warning
+):
+    set_last_active_servers(server, "1@a,27000@127.0.0.1,1@c")
+    server.start().stop()
+    monkeypatch.setattr("palserver.clock.wall_s", server.wall_s)
+    # Turn the standalone license back into a triad's by adding a primary and a tertiary.
+    edit_license(server, "SERVER 127", f"SERVER {primary_host} 0200DEADBEE1 1\nSERVER 127")
+    edit_license(server, "VENDOR", "SERVER c 0200DEADBEE3 1\nVENDOR")
+
+    impact, alerts = check._assess_startup(load_files(server.settings), server.settings)
+    assert len(impact.warnings) == expect_warning
+    assert len(alerts) == expect_warning
 
 
-def test_nor_to_a_member_that_has_only_held_back(site):
-    pretend_it_has_served_in(site, servers := "1@a,27000@127.0.0.1,1@c")
-    memory = ConfigHistory(site.settings.state_dir)
-    assert memory.recent_triad(site.wall_s() + 400 * DAY_S) == servers
+def test_recent_triad_does_not_expire_if_server_never_ran_standalone(server):
+    set_last_active_servers(server, servers := "1@a,27000@127.0.0.1,1@c")
+    history = ConfigHistory(server.settings.state_dir)
+    assert history.recent_triad(server.wall_s() + 400 * DAY_S) == servers
 
 
 @pytest.mark.parametrize(
-    "old, new, helps",
+    "old_servers, new_servers, expect_suggestion",
     [
         ("1@a,1@b,1@c", "1@d,1@b,1@c", True),
         ("1@a", "1@d,1@e,1@a", True),
@@ -254,17 +290,21 @@ def test_nor_to_a_member_that_has_only_held_back(site):
         ("1@a", "1@d,1@a,1@e", False),
     ],
 )
-def test_the_place_of_the_tertiary_is_advised_only_where_it_helps(site, old, new, helps):
-    served = ConfigSummary.from_files(load_files(site.settings))
-    before, after = (replace(served, servers=each) for each in (old, new))
+def test_new_address_warning_suggests_tertiary_role_only_if_it_helps(
+    server, old_servers, new_servers, expect_suggestion
+):
+    """The tertiary is never master, so a new machine in that role needs no redirect."""
+    config = ConfigSummary.from_files(load_files(server.settings))
+    before, after = (replace(config, servers=servers) for servers in (old_servers, new_servers))
     warning = assess_change(before, after, ClientUsage(), PreviousServerGroups(), 0.0).warnings[0]
     assert "redirect --to" in warning
-    assert ("make that machine the ter" in warning) == helps
+    assert ("make that machine the ter" in warning) == expect_suggestion
 
 
-def test_the_name_of_a_replaced_machine_is_new_again(site):
-    served = ConfigSummary.from_files(load_files(site.settings))
-    old, new = (replace(served, servers=each) for each in ("1@b,1@c,1@d", "1@a,1@b,1@c"))
+def test_replaced_machine_returning_to_triad_counts_as_new_address(server):
+    """Machine a was in an earlier triad, but clients may have dropped it when d replaced it."""
+    config = ConfigSummary.from_files(load_files(server.settings))
+    old, new = (replace(config, servers=each) for each in ("1@b,1@c,1@d", "1@a,1@b,1@c"))
     use = ClientUsage(recent_triad=new.servers)
     assert (
         "1@a is a new address"
@@ -285,19 +325,20 @@ def test_the_name_of_a_replaced_machine_is_new_again(site):
         ("1@a,1@b,1@c", "1@b", ""),
     ],
 )
-def test_a_new_name_that_can_be_master_needs_a_redirect_first(site, before, after, role):
-    served = ConfigSummary.from_files(load_files(site.settings))
-    old, new = (replace(served, servers=each) for each in (before, after))
-    judged = assess_change(old, new, ClientUsage(), PreviousServerGroups(), site.wall_s())
-    assert judged.problems == []
-    assert len(judged.warnings) == bool(role)
-    for warning in judged.warnings:
+def test_new_primary_or_secondary_address_advises_client_redirect(server, before, after, role):
+    """Clients cannot find a master at an unknown address. An empty ``role`` expects no warning."""
+    config = ConfigSummary.from_files(load_files(server.settings))
+    old, new = (replace(config, servers=each) for each in (before, after))
+    impact = assess_change(old, new, ClientUsage(), PreviousServerGroups(), server.wall_s())
+    assert impact.problems == []
+    assert len(impact.warnings) == bool(role)
+    for warning in impact.warnings:
         assert f"for the {role}" in warning
         assert f"first: `palclient redirect --to {after}`." in warning
 
 
 @pytest.mark.parametrize(
-    "before, after, has_plain_clients, words",
+    "before, after, has_plain_clients, message",
     [
         ("plain", "tls", False, "Clients without TLS can no longer"),
         ("both", "tls", True, "Clients without TLS can no longer"),
@@ -306,17 +347,22 @@ def test_a_new_name_that_can_be_master_needs_a_redirect_first(site, before, afte
         ("plain", "both", False, ""),
     ],
 )
-def test_a_start_that_locks_clients_out_by_tls_warns(site, before, after, has_plain_clients, words):
-    pem = site.license.with_name("tls.pem")
+def test_startup_warns_if_tls_mode_change_locks_out_clients(
+    server, before, after, has_plain_clients, message
+):
+    pem = server.license.with_name("tls.pem")
     trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
-    site.true_time_s = (
-        load_files(replace(site.settings, tls_cert=pem)).certificate_until_s - 99 * DAY_S
+    # Move the virtual clock into the certificate's validity period.
+    server.true_time_s = (
+        load_files(replace(server.settings, tls_cert=pem)).certificate_until_s - 99 * DAY_S
     )
+
     for mode in before, after:
-        site.stop()
+        server.stop()
         cert = None if mode == "plain" else pem
-        site.settings = replace(site.settings, tls_cert=cert, allow_plain=mode == "both")
-        site.start()
+        server.settings = replace(server.settings, tls_cert=cert, allow_plain=mode == "both")
+        server.start()
         if has_plain_clients:
-            site.node.plaintext_clients.add("connection", "192.0.2.7")
-    assert [words in each for each in site.warnings("files")] == [True] * bool(words)
+            server.node.plaintext_clients.add("connection", "192.0.2.7")
+
+    assert [message in each for each in server.warnings("files")] == [True] * bool(message)

@@ -12,69 +12,88 @@ from palserver.config.files.access_keys import read_access_keys
 from palserver.state_dir.password import read_password
 
 LICENSE = "SERVER 127.0.0.1 ANY 27000\nVENDOR acme\nFEATURE A acme 1.0 permanent 1 SIGN=1\n"
-KEY = "7c41" * 8
+ACCESS_KEY = "7c41" * 8
 
 
 @pytest.fixture
-def check(tmp_path, capsys, monkeypatch):
+def run_check(tmp_path, capsys, monkeypatch):
+    """Return a function that runs ``palserver check``, and returns its exit code and output.
+
+    The license directory is ``tmp_path``, which contains a valid a.lic.
+    """
+    # Forget the access keys that other tests have registered for redaction.
     monkeypatch.setattr(secrecy, "_registered_keys", ())
     (tmp_path / "a.lic").write_text(LICENSE)
 
-    def check(*flags):
-        folders = ["--license", str(tmp_path), "--state-dir", str(tmp_path / "state")]
-        return cli.main(["check", *folders, *map(str, flags)]), "".join(capsys.readouterr())
+    def run_check(*flags):
+        path_flags = ["--license", str(tmp_path), "--state-dir", str(tmp_path / "state")]
+        return cli.main(["check", *path_flags, *map(str, flags)]), "".join(capsys.readouterr())
 
-    return check
+    return run_check
 
 
 @pytest.mark.parametrize(
-    "line", ["=" * 20, "[design_department]", f";{KEY}", f"//{KEY}", f"{KEY},{KEY}", f"ann:{KEY}"]
+    "line",
+    [
+        "=" * 20,
+        "[design_department]",
+        f";{ACCESS_KEY}",
+        f"//{ACCESS_KEY}",
+        f"{ACCESS_KEY},{ACCESS_KEY}",
+        f"ann:{ACCESS_KEY}",
+    ],
 )
-def test_a_stray_line_among_access_keys_is_named_and_stays_valid(check, tmp_path, line):
-    (keys := tmp_path / "keys").write_text(f"# ours\n{KEY}\n{line}\n")
-    code, told = check("--access-keys", keys)
-    assert code == 0
-    assert f"{keys}, line 3: this looks like" in told
-    assert KEY not in told
-    assert len(read_access_keys(keys)[0]) == 2
+def test_suspicious_line_causes_warning_but_still_counts_as_key(run_check, tmp_path, line):
+    (keys_path := tmp_path / "keys").write_text(f"# ours\n{ACCESS_KEY}\n{line}\n")
+    exit_code, output = run_check("--access-keys", keys_path)
+    assert exit_code == 0
+    assert f"{keys_path}, line 3: this looks like" in output
+    assert ACCESS_KEY not in output
+    assert len(read_access_keys(keys_path)[0]) == 2
 
 
-@pytest.mark.usefixtures("check")
-def test_ordinary_keys_get_no_warning(tmp_path):
-    (keys := tmp_path / "keys").write_text(f"{KEY}\nabc+DEF/ghi0123456789w==\ndesign-office-2027\n")
-    assert read_access_keys(keys)[1] == []
+@pytest.mark.usefixtures("run_check")
+def test_ordinary_access_keys_cause_no_warning(tmp_path):
+    (keys_path := tmp_path / "keys").write_text(
+        f"{ACCESS_KEY}\nabc+DEF/ghi0123456789w==\ndesign-office-2027\n"
+    )
+    assert read_access_keys(keys_path)[1] == []
 
 
-def test_a_key_of_the_server_is_hidden_in_its_options_file(check, tmp_path):
+def test_access_key_pasted_into_options_file_is_redacted(run_check, tmp_path):
     for name in ("keys", "acme.opt"):
         (tmp_path / name).write_text("design-office-2027\n")
-    told = check("--access-keys", tmp_path / "keys")[1]
-    assert "acme.opt" in told
-    assert "office" not in told
+    output = run_check("--access-keys", tmp_path / "keys")[1]
+    assert "acme.opt" in output
+    assert "office" not in output
 
 
-def test_an_order_with_a_hidden_txt_is_named(check, tmp_path):
+def test_check_reports_license_ignored_for_txt_extension(run_check, tmp_path):
     (tmp_path / "b.dat.txt").write_text(LICENSE)
-    code, told = check()
-    assert code == 0
-    assert "b.dat.txt, line 1: This file is not read" in told
+    exit_code, output = run_check()
+    assert exit_code == 0
+    assert "b.dat.txt, line 1: This file is not read" in output
+
+    # Without the only other license, the warning becomes an error.
     (tmp_path / "a.lic").unlink()
-    code, told = check()
-    assert code == 2
-    assert "b.dat.txt is not read" in told
+    exit_code, output = run_check()
+    assert exit_code == 2
+    assert "b.dat.txt is not read" in output
 
 
-def test_a_huge_folder_is_refused_before_a_file_is_read(check, tmp_path):
+def test_oversized_license_directory_is_rejected_before_parsing(run_check, tmp_path):
     for number in range(6):
         with (tmp_path / f"{number}.dat").open("wb") as file:
             file.truncate(3 << 20)
-    code, told = check()
-    assert code == 2
-    assert "together are larger than 16 MiB" in told
+    exit_code, output = run_check()
+    assert exit_code == 2
+    assert "together are larger than 16 MiB" in output
 
 
 @pytest.fixture
 def set_password(tmp_path, monkeypatch, capsys):
+    """Return a function that pipes text to ``palserver password``, and returns its stderr."""
+
     def set_password(text):
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(f"{text} \r\n".encode())))
         assert cli.main(["password", "--state-dir", str(tmp_path)]) == 0
@@ -84,32 +103,41 @@ def set_password(tmp_path, monkeypatch, capsys):
 
 
 @pytest.mark.parametrize(
-    "text, cause", [("sch?ne Gr??e", "PowerShell"), ('"one|two three"', "cmd"), ("who is it?", "")]
+    "password, shell",
+    [("sch?ne Gr??e", "PowerShell"), ('"one|two three"', "cmd"), ("who is it?", "")],
 )
-def test_a_password_that_a_shell_has_changed(set_password, text, cause):
-    told = set_password(text)
-    assert bool(told) == bool(cause)
-    assert cause in told
-    assert text not in told
+def test_password_mangled_by_windows_shell_causes_warning(set_password, password, shell):
+    """PowerShell turns non-ASCII characters into "?", and cmd keeps quotes.
+
+    An empty ``shell`` means that the password looks intact, so no warning is expected.
+    """
+    stderr = set_password(password)
+    assert bool(stderr) == bool(shell)
+    assert shell in stderr
+    assert password not in stderr
 
 
 @pytest.mark.parametrize(
     "content", ["[" * 200_000, json.dumps({"version": 1, "serial": 1e999})], ids=["deep", "endless"]
 )
-def test_a_damaged_password_can_be_set_again(set_password, tmp_path, content):
+def test_password_command_replaces_corrupt_password_file(set_password, tmp_path, content):
     (tmp_path / "password.json").write_text(content)
     set_password("a good long one")
     assert read_password(tmp_path).matches("a good long one")
 
 
-def test_check_warns_of_allow_plain_without_a_certificate(check):
-    assert "TLS is off" not in check()[1]
-    code, told = check("--allow-plain")
-    assert code == 0
-    assert "Warning: --allow-plain is set, but TLS is off" in told
+def test_check_warns_about_allow_plain_without_certificate(run_check):
+    assert "TLS is off" not in run_check()[1]
+
+    exit_code, output = run_check("--allow-plain")
+    assert exit_code == 0
+    assert "Warning: --allow-plain is set, but TLS is off" in output
 
 
-def test_check_warns_of_access_keys_without_tls_unless_a_proxy_provides_it(check, tmp_path):
-    (keys := tmp_path / "keys").write_text(f"{KEY}\n")
-    assert "sent without TLS" in check("--access-keys", keys)[1]
-    assert "without TLS" not in check("--access-keys", keys, "--trusted-proxy", "192.0.2.7")[1]
+def test_check_warns_about_access_keys_without_tls_or_proxy(run_check, tmp_path):
+    (keys_path := tmp_path / "keys").write_text(f"{ACCESS_KEY}\n")
+    assert "sent without TLS" in run_check("--access-keys", keys_path)[1]
+    assert (
+        "without TLS"
+        not in run_check("--access-keys", keys_path, "--trusted-proxy", "192.0.2.7")[1]
+    )

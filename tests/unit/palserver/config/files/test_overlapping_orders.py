@@ -1,4 +1,4 @@
-"""What a server makes of several orders of one feature, over time, and what it says of them."""
+"""How the server combines several orders (license files) for one feature as they expire."""
 
 from dataclasses import replace
 from datetime import date
@@ -12,29 +12,38 @@ from palserver.config.files.client_license import format_client_license
 from tests.support.licenses import make_signed_license
 from tests.support.simulated.server import DAY_S, SimulatedServer
 
-PUBLISHER, OWN = new_key(), new_key()
-PERMANENT_10, UPGRADE_2 = "FEATURE F 1.0 permanent 10", "FEATURE F 2.0 31-mar-2031 2"
+PUBLISHER_KEY, SERVER_KEY = new_key(), new_key()
+TEN_PERMANENT_V1_SEATS, TWO_EXPIRING_V2_SEATS = (
+    "FEATURE F 1.0 permanent 10",
+    "FEATURE F 2.0 31-mar-2031 2",
+)
 
 
-class Customer(SimulatedServer):
-    """Its licenses are a folder. It starts at noon of 2030-03-01."""
+class MultiLicenseServer(SimulatedServer):
+    """A simulated server that reads a directory of signed licenses, starting on 2030-03-01."""
 
-    def __init__(self, folder):
-        super().__init__(folder, ttl_s=900 * DAY_S)
+    def __init__(self, directory):
+        """Use an empty license directory, and a TTL so long that leases never need renewing."""
+        super().__init__(directory, ttl_s=900 * DAY_S)
         self.license.unlink()
-        write_key(str(key := folder / "own.pem"), OWN)
-        self.settings = replace(self.settings, license=folder, server_key=key)
+        write_key(str(key := directory / "own.pem"), SERVER_KEY)
+        self.settings = replace(self.settings, license=directory, server_key=key)
 
-    def buy(self, name, *lines, key=PUBLISHER):
-        """Write a signed file. The lines are given without their vendor."""
-        head = f"SERVER 127.0.0.1 ANY 27000 KEY={OWN.public.hex()}\nVENDOR {self.vendor}"
-        words = [line.split(" ", 2) for line in lines]
-        whole = [f"{kind} {feature} {self.vendor} {rest}" for kind, feature, rest in words]
-        self.license.with_name(f"{name}.lic").write_text(make_signed_license(key, head, *whole))
+    def add_order(self, name, *lines, key=PUBLISHER_KEY):
+        """Write the signed license file NAME.lic, inserting the vendor name into each line."""
+        header = f"SERVER 127.0.0.1 ANY 27000 KEY={SERVER_KEY.public.hex()}\nVENDOR {self.vendor}"
+        split_lines = [line.split(" ", 2) for line in lines]
+        full_lines = [
+            f"{kind} {feature} {self.vendor} {rest}" for kind, feature, rest in split_lines
+        ]
+        self.license.with_name(f"{name}.lic").write_text(
+            make_signed_license(key, header, *full_lines)
+        )
         return self
 
-    def seats(self, version="1.0"):
-        """Count the checkouts of F that are granted, and return them."""
+    def count_free_seats(self, version="1.0"):
+        """Check out seats of F until one is denied, check them in again, and return the count."""
+        # The server rejects IDs that were checked in, so each call needs new ones.
         ids = [
             f"{self.true_time_s}-{self.node.master._table.seq}-{number}" for number in range(120)
         ]
@@ -43,24 +52,24 @@ class Customer(SimulatedServer):
             self.checkin(*ids[:count])
         return count
 
-    def seen_by_clients(self):
-        """Return what a client with the publisher's key reads in the text that it gets."""
-        return read_signed_license(self.node.guard.signer.license_text, [PUBLISHER.public])
+    def verify_as_client(self):
+        """Parse and verify the license text that the server sends, as a client would."""
+        return read_signed_license(self.node.guard.signer.license_text, [PUBLISHER_KEY.public])
 
-    def remarks(self):
-        """Return what the log says of the files."""
+    def lint_output(self):
+        """Return the server's warnings about its license files as one string."""
         return " ".join(self.node.files.lint_messages)
 
 
 @pytest.fixture
-def site(tmp_path):
-    with Customer(tmp_path) as site:
-        yield site
+def server(tmp_path):
+    with MultiLicenseServer(tmp_path) as server:
+        yield server
 
 
-@pytest.mark.parametrize("names", ["ab", "ba"])
+@pytest.mark.parametrize("file_names", ["ab", "ba"])
 @pytest.mark.parametrize(
-    "first, second, now, later",
+    "first, second, seats_now, seats_later",
     [
         ("1.0 permanent 5", "2.0 28-feb-2031 5", (5, 5), (5, 0)),
         ("1.0 permanent 10", "2.0 28-feb-2031 2", (10, 2), (10, 0)),
@@ -70,210 +79,278 @@ def site(tmp_path):
     ],
     ids=["upgrade", "partial upgrade", "more seats", "fewer seats", "later start"],
 )
-def test_the_seats_of_both_versions_now_and_a_year_later(site, *, names, first, second, now, later):
-    site.buy(names[0], f"FEATURE F {first}").buy(names[1], f"FEATURE F {second}").start()
-    assert (site.seats("1.0"), site.seats("2.0")) == now
-    site.advance(365 * DAY_S)
-    assert (site.seats("1.0"), site.seats("2.0")) == later
+def test_seats_per_version_of_two_orders_now_and_after_one_year(
+    server, *, file_names, first, second, seats_now, seats_later
+):
+    """Expected values are (version 1.0 seats, version 2.0 seats), whichever file sorts first."""
+    server.add_order(file_names[0], f"FEATURE F {first}").add_order(
+        file_names[1], f"FEATURE F {second}"
+    ).start()
+    assert (server.count_free_seats("1.0"), server.count_free_seats("2.0")) == seats_now
+    server.advance(365 * DAY_S)
+    assert (server.count_free_seats("1.0"), server.count_free_seats("2.0")) == seats_later
 
 
-def test_an_add_on_outlasts_the_renewal_of_its_order(site):
-    site.buy("a", "FEATURE F 1.0 30-jun-2030 5").buy("b", "INCREMENT F 1.0 30-jun-2030 2 SN=1")
-    assert site.buy("c", "FEATURE F 1.0 30-jun-2031 7").start().seats() == 9
-    site.advance(130 * DAY_S)
-    assert site.seats() == 7
+def test_add_on_seats_count_on_top_of_renewal_until_they_expire(server):
+    server.add_order("a", "FEATURE F 1.0 30-jun-2030 5").add_order(
+        "b", "INCREMENT F 1.0 30-jun-2030 2 SN=1"
+    )
+    # The renewal's seven seats replace the original five, and the add-on adds two.
+    assert server.add_order("c", "FEATURE F 1.0 30-jun-2031 7").start().count_free_seats() == 9
+    # Advance from March to July 2030.
+    server.advance(130 * DAY_S)
+    assert server.count_free_seats() == 7
 
 
-def test_the_holders_of_an_upgrade_stay_for_a_day_after_its_end(site):
-    site.buy("a", PERMANENT_10).buy("b", "FEATURE F 2.0 1-mar-2030 2").start()
-    assert site.checkout("old") == 201
-    assert site.checkout("new", version="2.0") == 201
-    assert "expires on 2030-03-01" in site.warnings("license")[0]
-    site.advance(DAY_S)
-    assert site.renew("old", "new") == ["old", "new"]
-    assert site.seats() == 8
-    site.advance(DAY_S)
-    assert site.renew("old", "new") == ["old"]
-    assert site.seats() == 9
-    assert site.warnings("license") == []
+def test_expired_upgrade_lease_is_renewed_for_one_more_day(server):
+    """The version 2.0 order expires today. Its seats are part of the total of ten."""
+    server.add_order("a", TEN_PERMANENT_V1_SEATS).add_order(
+        "b", "FEATURE F 2.0 1-mar-2030 2"
+    ).start()
+    assert server.checkout("old") == 201
+    assert server.checkout("new", version="2.0") == 201
+    assert "expires on 2030-03-01" in server.warnings("license")[0]
+
+    server.advance(DAY_S)
+    assert server.renew("old", "new") == ["old", "new"]
+    assert server.count_free_seats() == 8
+
+    server.advance(DAY_S)
+    assert server.renew("old", "new") == ["old"]
+    assert server.count_free_seats() == 9
+    assert server.warnings("license") == []
 
 
-def test_an_ended_order_lends_its_package_to_no_renewal(site):
-    site.buy("a", 'PACKAGE S 1.0 COMPONENTS="F:1.0:10 FEA"', "FEATURE S 1.0 1-jan-2030 1")
-    site.buy("b", 'PACKAGE S 1.0 COMPONENTS="F"', "FEATURE S 1.0 1-jan-2031 10").start()
-    assert site.seats() == 10
-    assert set(site.node.files.features) == {"F", "S"}
-    assert set(site.seen_by_clients().seats) == {"F", "S"}
+def test_renewal_does_not_inherit_package_of_expired_order(server):
+    # Today is 2030-03-01, so order a has expired.
+    server.add_order("a", 'PACKAGE S 1.0 COMPONENTS="F:1.0:10 FEA"', "FEATURE S 1.0 1-jan-2030 1")
+    server.add_order("b", 'PACKAGE S 1.0 COMPONENTS="F"', "FEATURE S 1.0 1-jan-2031 10").start()
+    assert server.count_free_seats() == 10
+    assert set(server.node.files.features) == {"F", "S"}
+    assert set(server.verify_as_client().seats) == {"F", "S"}
 
 
-def test_clients_accept_the_components_of_both_packages(site):
-    site.buy("a", 'PACKAGE S 1.0 COMPONENTS="F OLD"', "FEATURE S 1.0 1-jun-2030 1")
-    site.buy("b", 'PACKAGE S 1.0 COMPONENTS="F NEW"', "FEATURE S 1.0 1-jan-2031 10").start()
-    seen = site.seen_by_clients()
-    assert set(seen.seats) == {"F", "S", "OLD", "NEW"}
-    assert seen.tampered == set()
-
-
-@pytest.mark.parametrize("kind", ["FEATURE", "INCREMENT"])
-@pytest.mark.parametrize("dated", ["", " ISSUED=1-feb-2030"], ids=["of 0.3.0", "dated"])
-def test_an_ended_supersede_line_leaves_a_new_order_alone(site, kind, dated):
-    site.buy("a", "INCREMENT F 1.0 permanent 9 ISSUED=1-jan-2028")
-    site.buy("b", f"{kind} F 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE")
-    site.buy("c", f"FEATURE F 1.0 1-jan-2031 5{dated}").start()
-    assert site.seats() == 5
-    assert site.seen_by_clients().explain_rejection("F", 5, date(2030, 3, 1)) == ""
-    assert "c.lic" not in site.remarks().replace("of " + str(site.license.with_name("c.lic")), "")
-
-
-def test_a_supersede_line_replaces_an_order_without_a_date_until_it_ends(site):
-    site.buy("a", "FEATURE F 1.0 1-mar-2030 2 ISSUED=1-jan-2029 SUPERSEDE")
-    assert site.buy("b", "FEATURE F 1.0 1-jan-2031 5").start().seats() == 2
-    site.advance(DAY_S)
-    assert site.seats() == 5
+def test_client_accepts_components_from_packages_of_both_orders(server):
+    server.add_order("a", 'PACKAGE S 1.0 COMPONENTS="F OLD"', "FEATURE S 1.0 1-jun-2030 1")
+    server.add_order("b", 'PACKAGE S 1.0 COMPONENTS="F NEW"', "FEATURE S 1.0 1-jan-2031 10").start()
+    verified = server.verify_as_client()
+    assert set(verified.seats) == {"F", "S", "OLD", "NEW"}
+    assert verified.tampered == set()
 
 
 @pytest.mark.parametrize("kind", ["FEATURE", "INCREMENT"])
-@pytest.mark.parametrize("dated", ["", " ISSUED=1-feb-2030"], ids=["of 0.3.0", "dated"])
-def test_permanent_seats_that_were_traded_in_do_not_come_back_beside_a_renewal(site, kind, dated):
-    site.buy("a", f"{kind} F 1.0 permanent 9")
-    site.buy("b", "FEATURE F 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE")
-    site.buy("c", f"FEATURE F 1.0 1-jan-2031 5{dated}").start()
-    assert site.seats() == 5
-    assert site.seen_by_clients().explain_rejection("F", 5, date(2030, 3, 1)) == ""
+@pytest.mark.parametrize("issued_field", ["", " ISSUED=1-feb-2030"], ids=["of 0.3.0", "dated"])
+def test_expired_supersede_line_does_not_cancel_newer_order(server, kind, issued_field):
+    """Today is 2030-03-01. Order b superseded a, and has expired, so only c is served."""
+    server.add_order("a", "INCREMENT F 1.0 permanent 9 ISSUED=1-jan-2028")
+    server.add_order("b", f"{kind} F 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE")
+    server.add_order("c", f"FEATURE F 1.0 1-jan-2031 5{issued_field}").start()
+    assert server.count_free_seats() == 5
+    assert server.verify_as_client().explain_rejection("F", 5, date(2030, 3, 1)) == ""
+    # Warnings about the other files may refer to c.lic, but none is about c.lic itself.
+    assert "c.lic" not in server.lint_output().replace(
+        "of " + str(server.license.with_name("c.lic")), ""
+    )
 
 
-def test_a_permanent_order_without_a_date_is_served_when_the_other_orders_have_ended(site):
-    site.buy("a", "INCREMENT F 1.0 permanent 9")
-    site.buy("b", "INCREMENT F 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE")
-    assert site.buy("c", "FEATURE F 1.0 1-mar-2030 5 ISSUED=1-feb-2030").start().seats() == 5
-    site.advance(DAY_S)
-    assert site.seats() == 9
+def test_supersede_line_replaces_undated_order_until_it_expires(server):
+    # Order a expires today. Order b has no ISSUED date.
+    server.add_order("a", "FEATURE F 1.0 1-mar-2030 2 ISSUED=1-jan-2029 SUPERSEDE")
+    assert server.add_order("b", "FEATURE F 1.0 1-jan-2031 5").start().count_free_seats() == 2
+    server.advance(DAY_S)
+    assert server.count_free_seats() == 5
 
 
-def test_the_warning_of_an_end_names_a_renewal_whose_name_has_gained_txt(site):
-    site.buy("a", "FEATURE F 1.0 10-mar-2030 5").buy("b", "FEATURE F 1.0 10-mar-2031 5")
-    site.license.with_name("b.lic").rename(site.license.with_name("b.lic.txt"))
-    (warning,) = site.start().warnings("license")
+@pytest.mark.parametrize("kind", ["FEATURE", "INCREMENT"])
+@pytest.mark.parametrize("issued_field", ["", " ISSUED=1-feb-2030"], ids=["of 0.3.0", "dated"])
+def test_superseded_permanent_seats_stay_inactive_beside_renewal(server, kind, issued_field):
+    """Permanent order a was traded in for subscription b, which expired and was renewed by c."""
+    server.add_order("a", f"{kind} F 1.0 permanent 9")
+    server.add_order("b", "FEATURE F 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE")
+    server.add_order("c", f"FEATURE F 1.0 1-jan-2031 5{issued_field}").start()
+    assert server.count_free_seats() == 5
+    assert server.verify_as_client().explain_rejection("F", 5, date(2030, 3, 1)) == ""
+
+
+def test_superseded_undated_order_is_served_once_all_others_expire(server):
+    """Today is 2030-03-01: order b, which superseded a, has expired, and c expires tonight."""
+    server.add_order("a", "INCREMENT F 1.0 permanent 9")
+    server.add_order("b", "INCREMENT F 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE")
+    assert (
+        server.add_order("c", "FEATURE F 1.0 1-mar-2030 5 ISSUED=1-feb-2030")
+        .start()
+        .count_free_seats()
+        == 5
+    )
+    server.advance(DAY_S)
+    assert server.count_free_seats() == 9
+
+
+def test_expiry_warning_names_renewal_ignored_for_txt_extension(server):
+    server.add_order("a", "FEATURE F 1.0 10-mar-2030 5").add_order(
+        "b", "FEATURE F 1.0 10-mar-2031 5"
+    )
+    server.license.with_name("b.lic").rename(server.license.with_name("b.lic.txt"))
+    (warning,) = server.start().warnings("license")
     assert "b.lic.txt is not read" in warning
-    assert str(site.license.parent) not in warning
+    assert str(server.license.parent) not in warning
 
 
-def test_within_one_file_nothing_is_combined_or_revived(site):
-    ended = "INCREMENT G 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE"
-    site.buy("a", PERMANENT_10, UPGRADE_2, "INCREMENT G 1.0 permanent 7", ended)
-    site.buy("b", "FEATURE F 1.0 1-jan-2031 11", "FEATURE F 3.0 1-jan-2031 12").start()
-    assert site.seats() == 11
-    assert site.seats("2.0") == 0
-    assert site.node.files.features["G"] == 2
+def test_lines_within_one_file_are_not_combined_or_reactivated(server):
+    expired_supersede = "INCREMENT G 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE"
+    server.add_order(
+        "a",
+        TEN_PERMANENT_V1_SEATS,
+        TWO_EXPIRING_V2_SEATS,
+        "INCREMENT G 1.0 permanent 7",
+        expired_supersede,
+    )
+    server.add_order("b", "FEATURE F 1.0 1-jan-2031 11", "FEATURE F 3.0 1-jan-2031 12").start()
+    # Only the first FEATURE line of each file counts, so F has no version above 1.0.
+    assert server.count_free_seats() == 11
+    assert server.count_free_seats("2.0") == 0
+    # G's seven permanent seats stay superseded.
+    assert server.node.files.features["G"] == 2
 
 
-def test_the_file_of_the_last_flag_is_served_alone(site):
-    site.buy("a", PERMANENT_10).buy("b", UPGRADE_2)
-    a, b = (site.license.with_name(f"{name}.lic") for name in "ab")
-    site.settings = replace(site.settings, license=a, more_licenses=(b,))
-    assert site.start().seats() == 2
-    assert site.seats("2.0") == 2
+def test_last_license_flag_overrides_overlapping_earlier_order(server):
+    server.add_order("a", TEN_PERMANENT_V1_SEATS).add_order("b", TWO_EXPIRING_V2_SEATS)
+    a, b = (server.license.with_name(f"{name}.lic") for name in "ab")
+    server.settings = replace(server.settings, license=a, more_licenses=(b,))
+    assert server.start().count_free_seats() == 2
+    assert server.count_free_seats("2.0") == 2
 
 
-def test_an_order_with_another_key_is_not_combined_and_not_sent(site):
-    site.buy("a", PERMANENT_10).buy("b", UPGRADE_2, key=new_key()).start()
-    assert site.seats() == 10
-    assert site.seats("2.0") == 0
-    assert site.seen_by_clients().tampered == set()
-    assert "signed with another key" in site.remarks()
+def test_order_signed_with_other_key_is_not_served_or_sent(server):
+    server.add_order("a", TEN_PERMANENT_V1_SEATS).add_order(
+        "b", TWO_EXPIRING_V2_SEATS, key=new_key()
+    ).start()
+    assert server.count_free_seats() == 10
+    assert server.count_free_seats("2.0") == 0
+    assert server.verify_as_client().tampered == set()
+    assert "signed with another key" in server.lint_output()
 
 
-def test_a_rival_brings_no_second_key_to_a_feature_through_its_package(site):
-    site.buy("a", 'PACKAGE S 1.0 COMPONENTS="G"', "FEATURE S 1.0 permanent 1", key=(k := new_key()))
-    site.buy("b", 'PACKAGE S 1.0 COMPONENTS="F G"', "FEATURE S 1.0 1-jan-2031 1", key=k)
-    site.buy("c", PERMANENT_10).start()
-    assert site.seats() == 10
-    assert site.seen_by_clients().tampered & {"F"} == set()
+def test_package_signed_with_other_key_does_not_invalidate_feature(server):
+    """Order b's package also contains F. If it were sent, clients would see F as tampered with."""
+    server.add_order(
+        "a", 'PACKAGE S 1.0 COMPONENTS="G"', "FEATURE S 1.0 permanent 1", key=(k := new_key())
+    )
+    server.add_order("b", 'PACKAGE S 1.0 COMPONENTS="F G"', "FEATURE S 1.0 1-jan-2031 1", key=k)
+    server.add_order("c", TEN_PERMANENT_V1_SEATS).start()
+    assert server.count_free_seats() == 10
+    assert server.verify_as_client().tampered & {"F"} == set()
 
 
-def test_a_line_with_a_restriction_is_no_rival(site):
-    site.buy("a", PERMANENT_10).buy("b", f"{UPGRADE_2} USER_BASED").start()
-    assert site.seats() == 10
-    assert site.seats("2.0") == 0
+def test_order_with_unsupported_restriction_adds_no_seats(server):
+    server.add_order("a", TEN_PERMANENT_V1_SEATS).add_order(
+        "b", f"{TWO_EXPIRING_V2_SEATS} USER_BASED"
+    ).start()
+    assert server.count_free_seats() == 10
+    assert server.count_free_seats("2.0") == 0
 
 
-def test_a_license_that_is_not_served_does_not_blame_the_clock(site):
-    (warning,) = site.buy("a", f"{PERMANENT_10} USER_BASED=5").start().warnings("license")
+def test_unsupported_restriction_warning_does_not_blame_clock(server):
+    (warning,) = (
+        server.add_order("a", f"{TEN_PERMANENT_V1_SEATS} USER_BASED=5").start().warnings("license")
+    )
     assert "Cannot grant seats" in warning
     assert "clock" not in warning
 
 
-def test_two_orders_at_the_limit_are_no_error(site):
-    site.buy("a", "FEATURE F 1.0 permanent 9000000").buy("b", "FEATURE F 2.0 1-jan-2031 9000000")
-    assert site.start().checkout("a", version="2.0") == 201
+def test_overlapping_orders_are_not_summed_against_seat_limit(server):
+    """A server accepts at most 10,000,000 seats."""
+    server.add_order("a", "FEATURE F 1.0 permanent 9000000").add_order(
+        "b", "FEATURE F 2.0 1-jan-2031 9000000"
+    )
+    assert server.start().checkout("a", version="2.0") == 201
 
 
-def test_reread_and_lint_show_the_combined_seats(site, capsys):
-    site.buy("a", PERMANENT_10).start().buy("b", UPGRADE_2)
-    site.options.write_text("RESERVE 11 F USER ann\nEXCLUDE F:VERSION=2.0 USER bob\n")
-    result = site.run(site.admin.reread())
+def test_reread_and_lint_report_combined_seats_of_two_orders(server, capsys):
+    server.add_order("a", TEN_PERMANENT_V1_SEATS).start().add_order("b", TWO_EXPIRING_V2_SEATS)
+    server.options.write_text("RESERVE 11 F USER ann\nEXCLUDE F:VERSION=2.0 USER bob\n")
+    result = server.run(server.admin.reread())
     assert result["features"] == {"F": 10}
     assert result["summary"] == [
         "F: 10 seats at a time, out of 10 of version 1.0 and 2 of version 2.0 until 2031-03-31"
     ]
     assert "to 10 at a time, out of 10 seats (version 1.0, perm" in result["changes"][0]
-    assert cli.main(["license", "lint", str(site.license.parent), "--on", "2030-03-01"]) == 0
-    for said in (capsys.readouterr().out, " ".join(result["warnings"])):
-        assert "limit is 10, of which up to 2 can come from this line (version 2.0" in said
-        assert "11 seats of F are reserved, but only 10 exist" in said
-        assert "VERSION= is not enforced" in said
-        assert not any(words in said for words in ("--add", "INCREMENT", "is not served"))
+
+    # Both commands explain the limit, and check the options against it.
+    assert cli.main(["license", "lint", str(server.license.parent), "--on", "2030-03-01"]) == 0
+    for output in (capsys.readouterr().out, " ".join(result["warnings"])):
+        assert "limit is 10, of which up to 2 can come from this line (version 2.0" in output
+        assert "11 seats of F are reserved, but only 10 exist" in output
+        assert "VERSION= is not enforced" in output
+        assert not any(text in output for text in ("--add", "INCREMENT", "is not served"))
 
 
 @pytest.mark.parametrize(
-    "other, is_warned",
+    "other_terms, expect_warning",
     [("1.0 permanent 5", True), ("2.0 permanent 2", True), ("2.0 permanent 5", False)],
 )
-def test_the_end_of_an_order_is_warned_of_only_if_seats_go(site, capsys, other, is_warned):
-    site.buy("a", "FEATURE F 2.0 10-mar-2030 5 BORROW").buy("b", f"FEATURE F {other}").start()
-    cli.main(["license", "lint", str(site.license.parent), "--on", "2030-03-01"])
-    assert bool(site.warnings("license")) == ("expires in" in capsys.readouterr().out) == is_warned
+def test_server_and_lint_warn_about_expiry_only_if_seats_are_lost(
+    server, capsys, other_terms, expect_warning
+):
+    """Order a expires in nine days. Order b may or may not cover its version and seat count."""
+    server.add_order("a", "FEATURE F 2.0 10-mar-2030 5 BORROW").add_order(
+        "b", f"FEATURE F {other_terms}"
+    ).start()
+    cli.main(["license", "lint", str(server.license.parent), "--on", "2030-03-01"])
+    assert (
+        bool(server.warnings("license"))
+        == ("expires in" in capsys.readouterr().out)
+        == expect_warning
+    )
 
 
-def test_a_plain_renewal_is_served_alone(site):
-    """Otherwise the metric of the next end would name the end of the old order."""
-    site.buy("a", "FEATURE F 1.0 10-mar-2030 5").buy("b", "FEATURE F 1.0 10-mar-2031 5").start()
-    assert len(site.node.files.lines["F"]) == 1
+def test_renewal_with_same_terms_replaces_old_license_line(server):
+    """Otherwise the expiry metric would still report the old order's date."""
+    server.add_order("a", "FEATURE F 1.0 10-mar-2030 5").add_order(
+        "b", "FEATURE F 1.0 10-mar-2031 5"
+    ).start()
+    assert len(server.node.files.lines["F"]) == 1
 
 
-def test_an_unsigned_line_spoils_the_components_of_a_later_package():
-    head = "SERVER lic1 ANY 27000\nVENDOR acme"
+def test_unsigned_line_marks_all_signed_package_components_as_tampered():
+    header = "SERVER lic1 ANY 27000\nVENDOR acme"
     packages = [f'PACKAGE S acme 1.0 COMPONENTS="{name}"' for name in "AB"]
-    text = make_signed_license(PUBLISHER, head, *packages, "FEATURE S acme 1.0 permanent 1")
+    text = make_signed_license(PUBLISHER_KEY, header, *packages, "FEATURE S acme 1.0 permanent 1")
+    # Append two unsigned lines. Component C is not licensed at all.
     text += 'INCREMENT S acme 1.0 permanent 9\nPACKAGE S acme 1.0 COMPONENTS="C"\n'
-    seen = read_signed_license(text, [PUBLISHER.public])
-    assert set(seen.seats) == seen.tampered == {"S", "A", "B"}
+    verified = read_signed_license(text, [PUBLISHER_KEY.public])
+    assert set(verified.seats) == verified.tampered == {"S", "A", "B"}
 
 
-def test_clients_get_only_what_they_check():
-    head = f"# secret\nSERVER lic1 ANY 27000 KEY={OWN.public.hex()}\n"
-    head += 'VENDOR acme "/secret/bin" OPTIONS=/secret/acme.opt'
+def test_client_license_omits_private_text_and_still_verifies():
+    """Comments, paths and unsigned fields, all marked "secret" here, must not reach clients."""
+    header = f"# secret\nSERVER lic1 ANY 27000 KEY={SERVER_KEY.public.hex()}\n"
+    header += 'VENDOR acme "/secret/bin" OPTIONS=/secret/acme.opt'
     text = make_signed_license(
-        PUBLISHER,
-        head,
+        PUBLISHER_KEY,
+        header,
         'FEATURE F acme 1.0 permanent 5 VENDOR_STRING="a # b=c\\" user_info="secret room" BORROW',
         'FEATURE G acme 1.0 permanent 1 NOTICE="Grüße \u2013 \\\n  Köln" \\\n# secret\n SN=1',
         'PACKAGE G acme COMPONENTS="A:2.0:3 B"',
     )
     text = f"Dear secret,\n\n{text.rstrip()} # secret\n"
-    sent = format_client_license(read_license_file(text.encode()), date(2030, 1, 1))
-    assert "secret" not in sent
-    assert read_license_file(sent.encode()).problems == ()
-    seen = read_signed_license(sent, [PUBLISHER.public])
-    assert seen == read_signed_license(text, [PUBLISHER.public])
-    assert set(seen.seats) == set("FGAB")
-    assert seen.tampered == set()
+
+    client_text = format_client_license(read_license_file(text.encode()), date(2030, 1, 1))
+    assert "secret" not in client_text
+    assert read_license_file(client_text.encode()).problems == ()
+    verified = read_signed_license(client_text, [PUBLISHER_KEY.public])
+    assert verified == read_signed_license(text, [PUBLISHER_KEY.public])
+    assert set(verified.seats) == set("FGAB")
+    assert verified.tampered == set()
 
 
-def test_clients_get_the_package_of_a_renewal_when_the_add_on_before_it_ends(site):
-    site.buy("a", 'PACKAGE S 1.0 COMPONENTS="F OLD"', "INCREMENT S 1.0 1-mar-2030 1")
-    site.buy("b", 'PACKAGE S 1.0 COMPONENTS="F NEW"', "INCREMENT S 1.0 1-jan-2031 10").start()
-    for first in ("OLD", "NEW"):
-        text = site.node.guard.signer.license_text
-        assert read_license_file(text.encode()).packages[0].components[1].name == first
-        site.advance(DAY_S)
+def test_client_license_lists_newer_package_first_after_old_one_expires(server):
+    server.add_order("a", 'PACKAGE S 1.0 COMPONENTS="F OLD"', "INCREMENT S 1.0 1-mar-2030 1")
+    server.add_order(
+        "b", 'PACKAGE S 1.0 COMPONENTS="F NEW"', "INCREMENT S 1.0 1-jan-2031 10"
+    ).start()
+    # Order a expires at the end of the first day.
+    for expected_component in ("OLD", "NEW"):
+        text = server.node.guard.signer.license_text
+        assert read_license_file(text.encode()).packages[0].components[1].name == expected_component
+        server.advance(DAY_S)

@@ -1,4 +1,4 @@
-"""A renewal in a second file takes over on its day, without a reread."""
+"""A renewed license takes effect on its start date, without a reread."""
 
 from dataclasses import replace
 
@@ -10,142 +10,184 @@ from palclient.licenses.file.signing import new_key, write_key
 from tests.support.licenses import make_signed_license
 from tests.support.simulated.server import DAY_S, HOUR_S, SimulatedServer
 
-PUBLISHER, OWN = new_key(), new_key()
-OLD = "FEATURE F 1.0 1-mar-2030 2"
-NEW = "FEATURE F 1.0 1-mar-2031 2 START=2-mar-2030"
+PUBLISHER_KEY, SERVER_KEY = new_key(), new_key()
+TWO_SEATS_UNTIL_TODAY = "FEATURE F 1.0 1-mar-2030 2"
+TWO_SEATS_FROM_TOMORROW = "FEATURE F 1.0 1-mar-2031 2 START=2-mar-2030"
 
 
 @pytest.fixture
-def site(tmp_path):
-    """Its licenses are a folder. It starts at noon of 2030-03-01."""
-    with SimulatedServer(tmp_path, ttl_s=100 * DAY_S) as site:
-        site.license.unlink()
-        write_key(str(key := tmp_path / "own.pem"), OWN)
-        site.settings = replace(site.settings, license=tmp_path, server_key=key)
-        yield site
+def server(tmp_path):
+    """A server with an empty license directory, whose clock is at noon on 2030-03-01."""
+    with SimulatedServer(tmp_path, ttl_s=100 * DAY_S) as server:
+        server.license.unlink()
+        write_key(str(key := tmp_path / "own.pem"), SERVER_KEY)
+        server.settings = replace(server.settings, license=tmp_path, server_key=key)
+        yield server
 
 
-def put(site, name, line, key=PUBLISHER):
-    """Write a signed file. The line is given without its vendor."""
-    head = f"SERVER 127.0.0.1 ANY 27000 KEY={OWN.public.hex()}\nVENDOR {site.vendor}"
-    text = make_signed_license(key, head, line.replace(" F ", f" F {site.vendor} "))
-    site.license.with_name(f"{name}.dat").write_text(text)
+def write_license(server, name, line, key=PUBLISHER_KEY):
+    """Write the signed license file NAME.dat, inserting the vendor name after feature F."""
+    header = f"SERVER 127.0.0.1 ANY 27000 KEY={SERVER_KEY.public.hex()}\nVENDOR {server.vendor}"
+    text = make_signed_license(key, header, line.replace(" F ", f" F {server.vendor} "))
+    server.license.with_name(f"{name}.dat").write_text(text)
 
 
-def warnings(site):
-    site.run(site.admin.file_monitor.poll())
-    return " ".join(text for kind in ("license", "key", "files") for text in site.warnings(kind))
+def poll_warnings(server):
+    """Make the server check its files for edits, and return its warnings as one string."""
+    server.run(server.admin.file_monitor.poll())
+    return " ".join(text for kind in ("license", "key", "files") for text in server.warnings(kind))
 
 
 @pytest.mark.parametrize(
-    "renewal", [NEW, f"{NEW} SUPERSEDE", f"{NEW} SUPERSEDE".replace("FEATURE", "INCREMENT")]
+    "renewal",
+    [
+        TWO_SEATS_FROM_TOMORROW,
+        f"{TWO_SEATS_FROM_TOMORROW} SUPERSEDE",
+        f"{TWO_SEATS_FROM_TOMORROW} SUPERSEDE".replace("FEATURE", "INCREMENT"),
+    ],
 )
-def test_the_renewal_takes_over_at_midnight(site, renewal):
-    put(site, "old", OLD)
-    assert "expires on 2030-03-01" in warnings(site.start())
-    put(site, "new", renewal)
-    assert "starts on 2030-03-02" in str(site.run(site.admin.reread())["warnings"])
-    assert warnings(site) == ""
-    assert site.checkout("a") == 201
+def test_renewal_takes_effect_at_midnight_without_reread(server, renewal):
+    write_license(server, "old", TWO_SEATS_UNTIL_TODAY)
+    assert "expires on 2030-03-01" in poll_warnings(server.start())
 
-    site.true_time_s += 12 * HOUR_S  # without a tick: not even the first request is refused
-    assert site.checkout("b") == 201
-    assert site.last_response["license_expires"] == "2031-03-01"
-    assert "1-mar-2031" in site.node.guard.signer.license_text
-    site.advance(3 * DAY_S)
-    assert site.renew("a", "b") == ["a", "b"]
-    assert site.checkout("c") == "seats-taken"
-    assert warnings(site) == ""
-    assert site.health() == "master"
-    assert site.run(site.admin.reread())["changes"] == []
+    write_license(server, "new", renewal)
+    assert "starts on 2030-03-02" in str(server.run(server.admin.reread())["warnings"])
+    assert poll_warnings(server) == ""
+    assert server.checkout("a") == 201
+
+    # Jump to midnight without running periodic work: even the first request must succeed.
+    server.true_time_s += 12 * HOUR_S
+    assert server.checkout("b") == 201
+    assert server.last_response["license_expires"] == "2031-03-01"
+    assert "1-mar-2031" in server.node.guard.signer.license_text
+
+    server.advance(3 * DAY_S)
+    assert server.renew("a", "b") == ["a", "b"]
+    assert server.checkout("c") == "seats-taken"
+    assert poll_warnings(server) == ""
+    assert server.health() == "master"
+    assert server.run(server.admin.reread())["changes"] == []
 
 
 @pytest.mark.parametrize("has_other_file", [False, True])
-def test_a_line_supersedes_those_of_its_own_file_from_its_start_on(site, has_other_file):
-    head = f"SERVER 127.0.0.1 ANY 27000 KEY={OWN.public.hex()}\nVENDOR {site.vendor}"
-    old = f"FEATURE F {site.vendor} 1.0 1-mar-2030 2"
-    new = f"FEATURE F {site.vendor} 1.0 1-mar-2031 3 START=2-mar-2030 SUPERSEDE"
-    site.license.with_name("both.dat").write_text(make_signed_license(PUBLISHER, head, old, new))
+def test_supersede_line_in_same_file_takes_effect_on_start_date(server, has_other_file):
+    header = f"SERVER 127.0.0.1 ANY 27000 KEY={SERVER_KEY.public.hex()}\nVENDOR {server.vendor}"
+    old = f"FEATURE F {server.vendor} 1.0 1-mar-2030 2"
+    new = f"FEATURE F {server.vendor} 1.0 1-mar-2031 3 START=2-mar-2030 SUPERSEDE"
+    server.license.with_name("both.dat").write_text(
+        make_signed_license(PUBLISHER_KEY, header, old, new)
+    )
     if has_other_file:
-        put(site, "other", f"FEATURE G {site.vendor} 1.0 permanent 1")
-    assert warnings(site.start()) == ""
-    assert site.checkout("a", count=2) == 201
-    assert site.checkout("b") == "seats-taken"
-    site.true_time_s += 12 * HOUR_S
-    assert site.checkout("b") == 201
-    assert site.last_response["license_expires"] == "2031-03-01"
-    assert site.renew("a") == ["a"]
-    assert site.checkout("c") == "seats-taken"
+        write_license(server, "other", f"FEATURE G {server.vendor} 1.0 permanent 1")
+    assert poll_warnings(server.start()) == ""
+    assert server.checkout("a", count=2) == 201
+    assert server.checkout("b") == "seats-taken"
+
+    # Jump to midnight on 2030-03-02, when three seats replace the two.
+    server.true_time_s += 12 * HOUR_S
+    assert server.checkout("b") == 201
+    assert server.last_response["license_expires"] == "2031-03-01"
+    assert server.renew("a") == ["a"]
+    assert server.checkout("c") == "seats-taken"
 
 
-def test_the_files_in_force_decide_and_not_those_on_disk(site):
-    put(site, "old", OLD)
-    put(site, "new", NEW)
-    site.start().license.with_name("new.dat").unlink()
-    put(site, "unread", "INCREMENT F 1.0 1-mar-2030 7")
-    warnings(site)
-    site.advance(DAY_S)
-    assert site.health() == "master"
-    assert site.checkout("a", count=2) == 201
-    assert site.checkout("b") == "seats-taken"
-    assert "could disrupt service" in warnings(site)
+def test_scheduled_renewal_ignores_edits_that_were_not_reread(server):
+    write_license(server, "old", TWO_SEATS_UNTIL_TODAY)
+    write_license(server, "new", TWO_SEATS_FROM_TOMORROW)
+    server.start().license.with_name("new.dat").unlink()
+    write_license(server, "unread", "INCREMENT F 1.0 1-mar-2030 7")
+    poll_warnings(server)
+
+    server.advance(DAY_S)
+    assert server.health() == "master"
+    assert server.checkout("a", count=2) == 201
+    assert server.checkout("b") == "seats-taken"
+    assert "could disrupt service" in poll_warnings(server)
 
 
-def test_a_jump_of_the_clock_goes_there_and_back(site):
-    put(site, "old", OLD)
-    put(site, "new", NEW)
-    assert site.start().checkout("a") == 201
-    site.set_clock_offset(40 * DAY_S)
-    site.set_clock_offset(0)
-    assert site.renew("a") == ["a"]
-    assert site.checkout("b") == 201
-    assert site.checkout("c") == "seats-taken"
+def test_clock_jump_past_renewal_and_back_keeps_leases_and_seat_count(server):
+    write_license(server, "old", TWO_SEATS_UNTIL_TODAY)
+    write_license(server, "new", TWO_SEATS_FROM_TOMORROW)
+    assert server.start().checkout("a") == 201
+    server.set_clock_offset(40 * DAY_S)
+    server.set_clock_offset(0)
+    assert server.renew("a") == ["a"]
+    assert server.checkout("b") == 201
+    assert server.checkout("c") == "seats-taken"
 
 
-def test_no_warning_comes_when_the_end_draws_near(site):
-    put(site, "old", "FEATURE F 1.0 1-may-2030 2")
-    put(site, "new", "FEATURE F 2.0 permanent 3 START=2-may-2030")
-    site.start()
+def test_no_expiry_warning_when_renewal_is_installed(server):
+    write_license(server, "old", "FEATURE F 1.0 1-may-2030 2")
+    write_license(server, "new", "FEATURE F 2.0 permanent 3 START=2-may-2030")
+    server.start()
+    # Step from March 1 to May 10, past the old license's expiry.
     for _ in range(7):
-        site.advance(10 * DAY_S)
-        assert warnings(site) == ""
-        assert site.health() == "master"
-    assert site.checkout("a", version="2.0", count=3) == 201
+        server.advance(10 * DAY_S)
+        assert poll_warnings(server) == ""
+        assert server.health() == "master"
+    assert server.checkout("a", version="2.0", count=3) == 201
 
 
 @pytest.mark.parametrize(
-    "old, new, key, words",
+    "old, new, key, message",
     [
-        (OLD, NEW.replace(" 2 ", " 1 "), PUBLISHER, "expires on 2030-03-01"),
-        (OLD, NEW.replace("1.0", "0.9"), PUBLISHER, "expires on 2030-03-01"),
-        (OLD, NEW.replace("2-mar", "3-mar"), PUBLISHER, "expires on 2030-03-01"),
-        (OLD, f"{NEW} USER_BASED", PUBLISHER, "expires on 2030-03-01"),
-        (OLD, NEW, new_key(), "2030-03-02, F will be signed with a different key"),
+        (
+            TWO_SEATS_UNTIL_TODAY,
+            TWO_SEATS_FROM_TOMORROW.replace(" 2 ", " 1 "),
+            PUBLISHER_KEY,
+            "expires on 2030-03-01",
+        ),
+        (
+            TWO_SEATS_UNTIL_TODAY,
+            TWO_SEATS_FROM_TOMORROW.replace("1.0", "0.9"),
+            PUBLISHER_KEY,
+            "expires on 2030-03-01",
+        ),
+        (
+            TWO_SEATS_UNTIL_TODAY,
+            TWO_SEATS_FROM_TOMORROW.replace("2-mar", "3-mar"),
+            PUBLISHER_KEY,
+            "expires on 2030-03-01",
+        ),
+        (
+            TWO_SEATS_UNTIL_TODAY,
+            f"{TWO_SEATS_FROM_TOMORROW} USER_BASED",
+            PUBLISHER_KEY,
+            "expires on 2030-03-01",
+        ),
+        (
+            TWO_SEATS_UNTIL_TODAY,
+            TWO_SEATS_FROM_TOMORROW,
+            new_key(),
+            "2030-03-02, F will be signed with a different key",
+        ),
     ],
     ids=["fewer", "older", "gap", "not served", "key"],
 )
-def test_a_renewal_that_takes_something_away_is_warned_of(site, old, new, key, words):
-    put(site, "old", old)
-    put(site, "new", new, key)
-    assert words in warnings(site.start())
+def test_renewal_that_does_not_fully_replace_license_causes_warning(server, old, new, key, message):
+    write_license(server, "old", old)
+    write_license(server, "new", new, key)
+    assert message in poll_warnings(server.start())
 
 
-def test_a_line_that_is_not_served_displaces_none_that_is(site):
-    put(site, "old", OLD)
-    put(site, "new", "FEATURE F 1.0 permanent 2 USER_BASED")
-    assert site.start().checkout("a") == 201
+def test_renewal_with_unsupported_keyword_does_not_displace_license(server):
+    write_license(server, "old", TWO_SEATS_UNTIL_TODAY)
+    write_license(server, "new", "FEATURE F 1.0 permanent 2 USER_BASED")
+    assert server.start().checkout("a") == 201
 
 
-def test_a_renewal_above_the_limit_is_refused_beforehand(site):
-    put(site, "old", OLD)
-    put(site, "new", NEW.replace(" 2 ", " 99999999 "))
+def test_future_renewal_above_seat_limit_prevents_startup(server):
+    write_license(server, "old", TWO_SEATS_UNTIL_TODAY)
+    write_license(server, "new", TWO_SEATS_FROM_TOMORROW.replace(" 2 ", " 99999999 "))
     with pytest.raises(ConfigError, match="at most 10,000,000"):
-        site.start()
+        server.start()
 
 
-@pytest.mark.parametrize("seats, is_warned", [(2, False), (1, True)])
-def test_lint_agrees(site, capsys, seats, is_warned):
-    put(site, "old", OLD)
-    put(site, "new", NEW.replace(" 2 ", f" {seats} "))
-    assert cli.main(["license", "lint", str(site.license.parent), "--on", "2030-02-20"]) == 0
-    assert ("expires in" in capsys.readouterr().out) is is_warned
+@pytest.mark.parametrize("seats, expect_warning", [(2, False), (1, True)])
+def test_lint_warns_about_expiry_only_if_renewal_has_fewer_seats(
+    server, capsys, seats, expect_warning
+):
+    write_license(server, "old", TWO_SEATS_UNTIL_TODAY)
+    write_license(server, "new", TWO_SEATS_FROM_TOMORROW.replace(" 2 ", f" {seats} "))
+    assert cli.main(["license", "lint", str(server.license.parent), "--on", "2030-02-20"]) == 0
+    assert ("expires in" in capsys.readouterr().out) is expect_warning

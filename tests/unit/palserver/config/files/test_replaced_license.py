@@ -1,4 +1,4 @@
-"""If a replacement lies beside the old license, the error names the old one as the file to go."""
+"""If a directory has licenses for different servers, the error says which file to remove."""
 
 import json
 import os
@@ -15,50 +15,51 @@ from palserver import cli
 from tests.support.simulated.configured_server import _other_servers_unreachable  # noqa: F401 - a fixture
 from tests.support.simulated.server import SimulatedServer
 
-OWN = f"SERVER 127.0.0.1 HOSTNAME={socket.gethostname()} 27000"
+LOCAL_SERVER_LINE = f"SERVER 127.0.0.1 HOSTNAME={socket.gethostname()} 27000"
 
 
 @pytest.fixture
-def site(tmp_path):
-    """Its licenses are a folder."""
-    with SimulatedServer(tmp_path) as site:
-        site.settings = replace(site.settings, license=tmp_path)
-        site.license.unlink()
-        yield site
+def server(tmp_path):
+    """A server with an empty license directory, not yet started."""
+    with SimulatedServer(tmp_path) as server:
+        server.settings = replace(server.settings, license=tmp_path)
+        server.license.unlink()
+        yield server
 
 
-def write(site, name, server, terms="permanent 2", *, at_s=1000):
-    path = site.license.with_name(name)
-    feature = f"FEATURE F {site.vendor} 1.0 {terms} SIGN=0123ABCD"
-    path.write_text(f"{server}\nVENDOR {site.vendor}\n{feature}\n")
-    os.utime(path, (at_s, at_s))
+def write_license(server, name, server_lines, terms="permanent 2", *, mtime_s=1000):
+    path = server.license.with_name(name)
+    feature = f"FEATURE F {server.vendor} 1.0 {terms} SIGN=0123ABCD"
+    path.write_text(f"{server_lines}\nVENDOR {server.vendor}\n{feature}\n")
+    os.utime(path, (mtime_s, mtime_s))
 
 
-def triad():
-    return f"{OWN}\nSERVER lic2 0200DEADBEE2 27000\nSERVER lic3 0200DEADBEE3 27000"
+def triad_server_lines():
+    return f"{LOCAL_SERVER_LINE}\nSERVER lic2 0200DEADBEE2 27000\nSERVER lic3 0200DEADBEE3 27000"
 
 
-def assert_must_go(name, act):
-    with pytest.raises(ConfigError, match="for other servers") as refusal:
-        act()
-    assert f"{name}, line 1, column 1: error: This file is for other" in refusal.value.message
-    assert refusal.value.advice.startswith(f"Remove {name},")
+def assert_advises_removal(name, load_licenses):
+    """Assert that loading fails with an error that tells the administrator to remove this file."""
+    with pytest.raises(ConfigError, match="for other servers") as exc_info:
+        load_licenses()
+    assert f"{name}, line 1, column 1: error: This file is for other" in exc_info.value.message
+    assert exc_info.value.advice.startswith(f"Remove {name},")
 
 
-@pytest.mark.parametrize("new", ["a.lic", "z.lic"])
-def test_the_license_in_force_must_go(site, new):
-    """Also if the copy of the new one has kept an older time."""
-    write(site, "m.lic", OWN)
-    site.start()
-    write(site, new, triad(), at_s=5)
-    assert_must_go("m.lic", lambda: site.run(site.admin.reread()))
-    site.stop()
-    assert "Remove m.lic," in site.start().warnings("files")[0]
+@pytest.mark.parametrize("new_name", ["a.lic", "z.lic"])
+def test_active_license_is_obsolete_when_replacement_is_added(server, new_name):
+    """This holds even if the replacement was copied with an older modification time."""
+    write_license(server, "m.lic", LOCAL_SERVER_LINE)
+    server.start()
+    write_license(server, new_name, triad_server_lines(), mtime_s=5)
+    assert_advises_removal("m.lic", lambda: server.run(server.admin.reread()))
+    server.stop()
+    assert "Remove m.lic," in server.start().warnings("files")[0]
 
 
-@pytest.mark.parametrize("old, new", [("a.lic", "z.lic"), ("z.lic", "a.lic")])
+@pytest.mark.parametrize("old_name, new_name", [("a.lic", "z.lic"), ("z.lic", "a.lic")])
 @pytest.mark.parametrize(
-    "before, after, at_s",
+    "old_terms, new_terms, mtime_s",
     [
         ("permanent 2", "permanent 2", 2000),
         ("1-jan-2031 2", "1-jan-2032 2", 5),
@@ -66,96 +67,114 @@ def test_the_license_in_force_must_go(site, new):
         ("1-jan-2031 2 ISSUED=1-jan-2029", "1-jan-2032 2", 5),
     ],
 )
-def test_without_a_state_folder_the_dates_tell(site, old, new, *, before, after, at_s):
-    write(site, old, triad(), before)
-    write(site, new, OWN, after, at_s=at_s)
-    assert_must_go(old, site.start)
+def test_first_startup_identifies_obsolete_license_by_dates(
+    server, old_name, new_name, *, old_terms, new_terms, mtime_s
+):
+    """With no previous run to go by, the issue date, expiry date or modification time decides."""
+    write_license(server, old_name, triad_server_lines(), old_terms)
+    write_license(server, new_name, LOCAL_SERVER_LINE, new_terms, mtime_s=mtime_s)
+    assert_advises_removal(old_name, server.start)
 
 
-def test_last_years_license_is_no_replacement(site):
-    write(site, "m.lic", OWN, "1-jan-2032 2")
-    site.start()
-    write(site, "a.lic", triad(), "1-jan-2031 2", at_s=2000)
-    assert_must_go("a.lic", lambda: site.run(site.admin.reread()))
+def test_added_license_that_expires_earlier_is_obsolete(server):
+    write_license(server, "m.lic", LOCAL_SERVER_LINE, "1-jan-2032 2")
+    server.start()
+    write_license(server, "a.lic", triad_server_lines(), "1-jan-2031 2", mtime_s=2000)
+    assert_advises_removal("a.lic", lambda: server.run(server.admin.reread()))
 
 
-def test_nor_is_a_license_for_another_key_or_host(site):
-    assert cli.main(["init", str(site.license.parent), "--name", "127.0.0.1"]) == 0
-    pem = site.license.with_name("server.pem")
-    write(site, "m.lic", f"{OWN} KEY={read_key(str(pem)).public.hex()}")
-    for server in f"{OWN} KEY={'ab' * 32}", "SERVER 192.0.2.1 ANY 27000":
-        write(site, "a.lic", server, at_s=2000)
-        assert_must_go("a.lic", site.start)
+def test_newer_license_for_other_key_or_host_must_be_removed(server):
+    assert cli.main(["init", str(server.license.parent), "--name", "127.0.0.1"]) == 0
+    key_path = server.license.with_name("server.pem")
+    write_license(
+        server, "m.lic", f"{LOCAL_SERVER_LINE} KEY={read_key(str(key_path)).public.hex()}"
+    )
+    for server_line in f"{LOCAL_SERVER_LINE} KEY={'ab' * 32}", "SERVER 192.0.2.1 ANY 27000":
+        write_license(server, "a.lic", server_line, mtime_s=2000)
+        assert_advises_removal("a.lic", server.start)
 
 
 @pytest.mark.parametrize(
-    "new, terms, gone, step",
+    "new_server_lines, terms, obsolete, next_step",
     [
-        (triad(), "permanent 2", "m.lic, n.lic", "restart"),
-        (f"{OWN[:-1]}1 KEY={'ab' * 32}", "permanent 2", "m.lic, n.lic", "restart"),
-        (f"{OWN} KEY={'ab' * 32}", "permanent 2", "m.lic, n.lic", "reread"),
-        (triad(), "1-jan-2031 2", "a.lic", "reread"),
+        (triad_server_lines(), "permanent 2", "m.lic, n.lic", "restart"),
+        (f"{LOCAL_SERVER_LINE[:-1]}1 KEY={'ab' * 32}", "permanent 2", "m.lic, n.lic", "restart"),
+        (f"{LOCAL_SERVER_LINE} KEY={'ab' * 32}", "permanent 2", "m.lic, n.lic", "reread"),
+        (triad_server_lines(), "1-jan-2031 2", "a.lic", "reread"),
     ],
     ids=["three servers", "other port", "other key", "older license"],
 )
 @pytest.mark.usefixtures("_other_servers_unreachable")
-def test_the_advice_names_all_old_files_and_the_step_that_works(site, new, terms, gone, step):
-    write(site, "m.lic", OWN)
-    write(site, "n.lic", OWN, "permanent 3")
-    site.start()
-    write(site, "a.lic", new, terms, at_s=2000)
-    with pytest.raises(ConfigError, match=f"Remove {gone},") as refusal:
-        site.run(site.admin.reread())
-    assert ("restart the server" in refusal.value.advice) is (step == "restart")
-    site.stop()
-    advice = site.start().warnings("files")[0].partition(f"Remove {gone},")[2]
-    assert [word for word in ("restart", "reread") if word in advice] == [step]
-    if step == "reread":
-        for name in gone.split(", "):
-            site.license.with_name(name).unlink()
-        site.run(site.admin.reread())
-        assert site.warnings("files") == []
+def test_advice_lists_obsolete_files_and_whether_to_restart_or_reread(
+    server, new_server_lines, terms, obsolete, next_step
+):
+    write_license(server, "m.lic", LOCAL_SERVER_LINE)
+    write_license(server, "n.lic", LOCAL_SERVER_LINE, "permanent 3")
+    server.start()
+    write_license(server, "a.lic", new_server_lines, terms, mtime_s=2000)
+    with pytest.raises(ConfigError, match=f"Remove {obsolete},") as exc_info:
+        server.run(server.admin.reread())
+    assert ("restart the server" in exc_info.value.advice) is (next_step == "restart")
+
+    # After a restart, the same advice appears as a warning.
+    server.stop()
+    advice = server.start().warnings("files")[0].partition(f"Remove {obsolete},")[2]
+    assert [word for word in ("restart", "reread") if word in advice] == [next_step]
+
+    # Following the advice clears the warning.
+    if next_step == "reread":
+        for name in obsolete.split(", "):
+            server.license.with_name(name).unlink()
+        server.run(server.admin.reread())
+        assert server.warnings("files") == []
 
 
-@pytest.mark.parametrize("kept, gone", [("a.lic", "z.lic"), ("z.lic", "a.lic")])
+@pytest.mark.parametrize("current, obsolete", [("a.lic", "z.lic"), ("z.lic", "a.lic")])
 @pytest.mark.parametrize(
-    "server, terms, at_s",
+    "server_line, terms, mtime_s",
     [
-        (OWN, "1-jan-2032 2", 5),
-        (OWN, "1-jan-2031 2", 2000),
+        (LOCAL_SERVER_LINE, "1-jan-2032 2", 5),
+        (LOCAL_SERVER_LINE, "1-jan-2031 2", 2000),
         ("SERVER 192.0.2.1 ANY 27000", "permanent 2", 2000),
         ("SERVER lic9 0200DEADBEE9 27000", "permanent 2", 2000),
     ],
     ids=["written earlier", "ends earlier", "other host", "other host ID"],
 )
-def test_lint_names_the_same_file(site, capsys, kept, gone, *, server, terms, at_s):
-    write(site, kept, triad(), "1-jan-2032 2")
-    write(site, gone, server, terms, at_s=at_s)
-    assert_must_go(gone, site.start)
-    assert lint(site, capsys) == [gone]
+def test_lint_and_server_agree_on_obsolete_license(
+    server, capsys, current, obsolete, *, server_line, terms, mtime_s
+):
+    write_license(server, current, triad_server_lines(), "1-jan-2032 2")
+    write_license(server, obsolete, server_line, terms, mtime_s=mtime_s)
+    assert_advises_removal(obsolete, server.start)
+    assert files_with_lint_errors(server, capsys) == [obsolete]
 
 
-@pytest.mark.parametrize("new, old", [("a.lic", "z.lic"), ("z.lic", "a.lic")])
-def test_on_another_machine_lint_goes_by_the_dates(site, capsys, new, old):
-    write(site, old, "SERVER lic8 0200DEADBEE8 27000", "1-jan-2031 2")
-    write(site, new, "SERVER lic9 0200DEADBEE9 27000", "1-jan-2032 2")
-    assert lint(site, capsys) == [old]
+@pytest.mark.parametrize("new_name, old_name", [("a.lic", "z.lic"), ("z.lic", "a.lic")])
+def test_lint_on_unlicensed_machine_flags_license_that_expires_first(
+    server, capsys, new_name, old_name
+):
+    write_license(server, old_name, "SERVER lic8 0200DEADBEE8 27000", "1-jan-2031 2")
+    write_license(server, new_name, "SERVER lic9 0200DEADBEE9 27000", "1-jan-2032 2")
+    assert files_with_lint_errors(server, capsys) == [old_name]
 
 
-def test_a_license_for_any_machine_outranks_a_newer_one_for_another(site, capsys):
-    write(site, "a.lic", "SERVER lic9 0200DEADBEE9 27000", at_s=2000)
-    write(site, "m.lic", "SERVER 192.0.2.1 ANY 27000")
-    assert lint(site, capsys) == ["a.lic"]
+def test_lint_prefers_any_host_license_to_newer_one_for_other_machine(server, capsys):
+    write_license(server, "a.lic", "SERVER lic9 0200DEADBEE9 27000", mtime_s=2000)
+    write_license(server, "m.lic", "SERVER 192.0.2.1 ANY 27000")
+    assert files_with_lint_errors(server, capsys) == ["a.lic"]
 
 
-def test_a_license_with_an_error_is_no_replacement(site, capsys):
-    write(site, "a.lic", f"{triad()}\nSERVER lic4 0200DEADBEE4 27000", at_s=2000)
-    write(site, "m.lic", OWN)
-    assert {*lint(site, capsys)} == {"a.lic"}
+def test_lint_does_not_treat_invalid_license_as_replacement(server, capsys):
+    # The newer file is invalid, because it has four SERVER lines.
+    write_license(
+        server, "a.lic", f"{triad_server_lines()}\nSERVER lic4 0200DEADBEE4 27000", mtime_s=2000
+    )
+    write_license(server, "m.lic", LOCAL_SERVER_LINE)
+    assert {*files_with_lint_errors(server, capsys)} == {"a.lic"}
 
 
-def lint(site, capsys):
+def files_with_lint_errors(server, capsys):
     """Return the names of the files in which ``license lint`` finds errors."""
-    assert client_main(["license", "lint", str(site.license.parent), "--json"]) == 1
+    assert client_main(["license", "lint", str(server.license.parent), "--json"]) == 1
     problems = json.loads(capsys.readouterr().out)["problems"]
-    return [Path(each["path"]).name for each in problems if each["severity"] == "error"]
+    return [Path(problem["path"]).name for problem in problems if problem["severity"] == "error"]

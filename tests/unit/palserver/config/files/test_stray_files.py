@@ -1,4 +1,4 @@
-"""A file that was put into the license folder, and never served, takes no seat at a restart."""
+"""An invalid file that is added to the license directory does not prevent a restart."""
 
 from dataclasses import replace
 
@@ -8,80 +8,95 @@ from palclient.errors import ConfigError
 from palserver import cli
 from tests.support.simulated.server import SimulatedServer
 
-ORDER = "INCREMENT F {} 1.0 permanent 4 SIGN=0000000000AA\n"
+FOUR_SEAT_ORDER = "INCREMENT F {} 1.0 permanent 4 SIGN=0000000000AA\n"
 
 
 @pytest.fixture
-def site(tmp_path):
-    """Its licenses are a folder, with two seats."""
-    with SimulatedServer(tmp_path, "1.0 permanent 2") as site:
-        site.settings = replace(site.settings, license=tmp_path)
-        yield site
+def server(tmp_path):
+    """A server, not yet started, that reads a directory with one two-seat license."""
+    with SimulatedServer(tmp_path, "1.0 permanent 2") as server:
+        server.settings = replace(server.settings, license=tmp_path)
+        yield server
 
 
-def warnings(site):
-    site.run(site.admin.file_monitor.poll())
-    return site.warnings("files")
+def poll_warnings(server):
+    """Make the server check its files for edits, and return its warnings about them."""
+    server.run(server.admin.file_monitor.poll())
+    return server.warnings("files")
 
 
 @pytest.mark.parametrize(
     "text",
-    ["", "\0\5", "Order of May\n", ORDER[:22], f"SERVER far 0200DEADBEEF 27000\n{ORDER}"],
+    [
+        "",
+        "\0\5",
+        "Order of May\n",
+        FOUR_SEAT_ORDER[:22],
+        f"SERVER far 0200DEADBEEF 27000\n{FOUR_SEAT_ORDER}",
+    ],
     ids=["empty", "binary", "notes", "half", "other servers"],
 )
-def test_a_restart_serves_the_files_that_were_in_force(site, text):
-    assert site.start().checkout("a") == 201
-    (stray := site.license.with_name("a.lic")).write_text(text.format(site.vendor))
-    (warning,) = warnings(site)
+def test_restart_skips_new_invalid_license_file_with_warning(server, text):
+    assert server.start().checkout("a") == 201
+    (stray_file := server.license.with_name("a.lic")).write_text(text.format(server.vendor))
+    (warning,) = poll_warnings(server)
     assert "a.lic, line 1" in warning
-    assert str(stray.parent) not in warning
-    site.stop()
+    assert str(stray_file.parent) not in warning
+    server.stop()
 
-    assert site.start().warnings("files") == [warning]
-    assert site.renew("a") == ["a"]
-    assert site.checkout("b") == 201
-    assert site.checkout("c") == "seats-taken"
+    # The two seats of the original license are still served.
+    assert server.start().warnings("files") == [warning]
+    assert server.renew("a") == ["a"]
+    assert server.checkout("b") == 201
+    assert server.checkout("c") == "seats-taken"
+
+    # A reread fails until the file is repaired.
     with pytest.raises(ConfigError, match=r"(?s)a\.lic, line 1.*remains active"):
-        site.run(site.admin.reread(force=True))
-    stray.write_text(ORDER.format(site.vendor))
-    assert warnings(site) == []
-    site.run(site.admin.reread())
-    assert site.checkout("c", count=4) == 201
+        server.run(server.admin.reread(force=True))
+    stray_file.write_text(FOUR_SEAT_ORDER.format(server.vendor))
+    assert poll_warnings(server) == []
+    server.run(server.admin.reread())
+    assert server.checkout("c", count=4) == 201
 
 
-def test_check_agrees_with_the_start(site, capsys):
-    """The first start is refused: nothing says which files are meant."""
-    folder, state = site.license.parent, site.settings.state_dir
-    check = ["check", "--license", str(folder), "--state-dir", str(state)]
-    (stray := folder / "a.lic").touch()
-    assert cli.main(check) == 2
+def test_check_and_startup_skip_invalid_file_only_after_successful_run(server, capsys):
+    """Before the first run, there is no record of which license files are known to be good."""
+    folder, state = server.license.parent, server.settings.state_dir
+    check_args = ["check", "--license", str(folder), "--state-dir", str(state)]
+    (stray_file := folder / "a.lic").touch()
+    assert cli.main(check_args) == 2
     with pytest.raises(ConfigError, match=r"a\.lic"):
-        site.start()
-    stray.unlink()
-    site.start().stop()
-    stray.touch()
+        server.start()
+
+    stray_file.unlink()
+    server.start().stop()
+    stray_file.touch()
     capsys.readouterr()
-    assert cli.main(check) == 0
+    assert cli.main(check_args) == 0
     assert "a.lic, line 1" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("slip", ["damaged", "replaced"])
-def test_a_file_that_was_served_is_never_left_out(site, slip):
-    """It may have named the options file, or superseded the lines of another."""
-    (order := site.license.with_name("a.lic")).write_text(ORDER.format(site.vendor))
-    site.start().stop()
-    order.write_text("")
-    if slip == "replaced":
-        order.rename(order.with_name("b.lic"))
+@pytest.mark.parametrize("mistake", ["damaged", "replaced"])
+def test_damage_to_previously_loaded_license_prevents_startup(server, mistake):
+    """Skipping it is unsafe: it may have named the options file, or superseded other lines."""
+    (order_file := server.license.with_name("a.lic")).write_text(
+        FOUR_SEAT_ORDER.format(server.vendor)
+    )
+    server.start().stop()
+    order_file.write_text("")
+    if mistake == "replaced":
+        order_file.rename(order_file.with_name("b.lic"))
     with pytest.raises(ConfigError, match=r"[ab]\.lic, line 1"):
-        site.start()
+        server.start()
 
 
-def test_a_vanished_order_is_warned_of_until_a_reread(site):
-    """The next start would have fewer seats."""
-    (order := site.license.with_name("a.lic")).write_text(ORDER.format(site.vendor))
-    site.start()
-    order.unlink()
-    assert "fewer seats for F" in warnings(site)[0]
-    site.run(site.admin.reread())
-    assert warnings(site) == []
+def test_deleted_license_file_causes_warning_until_reread(server):
+    """Otherwise the next restart would lose seats unexpectedly."""
+    (order_file := server.license.with_name("a.lic")).write_text(
+        FOUR_SEAT_ORDER.format(server.vendor)
+    )
+    server.start()
+    order_file.unlink()
+    assert "fewer seats for F" in poll_warnings(server)[0]
+    server.run(server.admin.reread())
+    assert poll_warnings(server) == []

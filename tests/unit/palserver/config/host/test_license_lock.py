@@ -1,4 +1,4 @@
-"""One process for each SERVER line, on a machine that has several."""
+"""A machine may run only one server process per SERVER line."""
 
 import uuid
 from contextlib import ExitStack, closing
@@ -11,37 +11,40 @@ from palserver.config.host.license_lock import LicenseLock
 from tests.support.licenses import make_signed_license
 
 
-def test_lines_may_move_but_not_multiply():
-    """Ports are not signed."""
+def test_editing_ports_does_not_allow_more_servers_than_server_lines():
+    """Ports are not signed, so anyone can edit them. Each lock stands for one server process."""
     feature = f"FEATURE F v{uuid.uuid4().hex[:9]} 1.0 permanent 1 SIGN=0123ABCD\n"
 
-    def hold(lock, own, ports):
+    def acquire(lock, port_to_serve, ports):
         lines = "".join(f"SERVER a ANY {port}\n" for port in ports)
-        read = read_license_file((lines + feature).encode())
-        lock.acquire(read, read.servers[ports.index(own)])
+        license_file = read_license_file((lines + feature).encode())
+        lock.acquire(license_file, license_file.servers[ports.index(port_to_serve)])
 
     with ExitStack() as stack:
-        one, two, three, four = (stack.enter_context(closing(LicenseLock())) for _ in range(4))
-        hold(two, 2, [1, 2, 3])
-        hold(three, 3, [1, 2, 3])
+        extra, first, second, third = (
+            stack.enter_context(closing(LicenseLock())) for _ in range(4)
+        )
+        acquire(first, 2, [1, 2, 3])
+        acquire(second, 3, [1, 2, 3])
         with pytest.raises(ConfigError, match="already serving"):
-            hold(one, 2, [1, 2, 3])
-        hold(three, 3, [2, 3, 4])
-        hold(four, 4, [2, 3, 4])
+            acquire(extra, 2, [1, 2, 3])
+        acquire(second, 3, [2, 3, 4])
+        acquire(third, 4, [2, 3, 4])
         with pytest.raises(ConfigError, match="already serving"):
-            hold(one, 5, [5, 6, 7])
+            acquire(extra, 5, [5, 6, 7])
 
 
-def test_another_publishers_key_makes_no_second_license():
-    head = f"SERVER a ANY 27000\nVENDOR {(vendor := f'v{uuid.uuid4().hex[:9]}')}"
+def test_license_signed_with_new_key_does_not_allow_second_server():
+    header = f"SERVER a ANY 27000\nVENDOR {(vendor := f'v{uuid.uuid4().hex[:9]}')}"
     old, new = (
         read_license_file(
-            make_signed_license(new_key(), head, f"FEATURE F {vendor} 1.0 permanent 1").encode()
+            make_signed_license(new_key(), header, f"FEATURE F {vendor} 1.0 permanent 1").encode()
         )
         for _ in range(2)
     )
-    with closing(LicenseLock()) as one, closing(LicenseLock()) as two:
-        one.acquire(old, old.servers[0])
+    with closing(LicenseLock()) as first_lock, closing(LicenseLock()) as second_lock:
+        first_lock.acquire(old, old.servers[0])
         with pytest.raises(ConfigError, match="already serving"):
-            two.acquire(new, new.servers[0])
-        one.acquire(new, new.servers[0])
+            second_lock.acquire(new, new.servers[0])
+        # The running server itself may switch to the new license.
+        first_lock.acquire(new, new.servers[0])

@@ -1,4 +1,7 @@
-"""A server waits for its former servers until it has served. Afterwards it only warns."""
+"""Split-brain protection after a license changes the set of servers.
+
+A server waits for its previous servers to stop. Once it has served, it only warns about them.
+"""
 
 import asyncio
 import json
@@ -41,242 +44,298 @@ from palserver.triad.replication.lineage import SeatTableLineage, SeatTableMetad
 from palserver.triad.replication.local_copy import LocalSeatTableCopy
 from tests.support.simulated.server import DAY_S, SimulatedServer
 
-OWN, B, C, D = "27000@127.0.0.1", "27000@b", "27000@c", "27000@d"
-TRIAD = OWN, B, C
-MEMORY = MembershipHistory(
-    own_addresses=[OWN], cluster="ours", former=dict.fromkeys(TRIAD, 0.0)
+LOCAL, PEER_B, PEER_C, PEER_D = "27000@127.0.0.1", "27000@b", "27000@c", "27000@d"
+TRIAD = LOCAL, PEER_B, PEER_C
+TRIAD_HISTORY = MembershipHistory(
+    own_addresses=[LOCAL], cluster="ours", former=dict.fromkeys(TRIAD, 0.0)
 ).with_servers_to_wait_for(TRIAD)
-TWICE = "can be granted twice"
+SPLIT_BRAIN_WARNING = "can be granted twice"
 
 
-def status(node, triad=TRIAD, master="", **more):
+def make_status(node, triad=TRIAD, master="", **more):
+    """Return the status that ``node`` reports. ``triad`` lists the servers in its license."""
     usual = {"address": node, "cluster": "ours", "term": 7, "features": {"F"}}
     return ServerStatus(
         node=node, triad=triad, master=master, **usual | {"quorum": bool(master)} | more
     )
 
 
-SINGLE = status(OWN, [OWN], cluster="new")
+LOCAL_STANDALONE = make_status(LOCAL, [LOCAL], cluster="new")
 
 
-def meaning(*answers, own=SINGLE, memory=MEMORY):
-    others = classify_previous_servers(own, memory, answers)
-    return next((name for name, found in others._asdict().items() if answers[0] in found), "")
-
-
-@pytest.mark.parametrize(
-    "answers, expected",
-    [
-        ([status(B, master=B)], "blocking"),
-        ([status(B, master=C)], "blocking"),
-        ([status(B, master=OWN), SINGLE], "starting"),
-        ([status(B, [B], master=B)], "blocking"),
-        ([status(B, [B, C, D], master=D)], "blocking"),
-        ([status(B, master=B, cluster="set up anew")], "blocking"),
-        ([status(B, master=B, features=None)], "blocking"),
-        ([status(B, quorum=True)], "starting"),
-        ([status(B), status(C)], "starting"),
-        ([status(B, master=C), status(C, quorum=True)], "starting"),
-        ([status(B)], "idle"),
-        ([status(B, master=B, defers_to=[OWN])], "blocking"),
-        ([status(B, [B])], "idle"),
-        ([status(B, [B], master=B, cluster="another")], ""),
-        ([status(B, master=B, features={"G"})], ""),
-        ([status(B, master=B, features=set())], ""),
-        ([replace(SINGLE, address=B)], "rejoined"),
-        ([status(OWN, [OWN], master=OWN, incarnation=1)], "blocking"),
-    ],
-)
-def test_what_an_answer_means_for_a_single_server(answers, expected):
-    assert meaning(*answers) == expected
+def classify_first(*statuses, local=LOCAL_STANDALONE, history=TRIAD_HISTORY):
+    """Return the group, such as "blocking", of the first status, or "" for an unrelated server."""
+    groups = classify_previous_servers(local, history, statuses)
+    return next((name for name, group in groups._asdict().items() if statuses[0] in group), "")
 
 
 @pytest.mark.parametrize(
-    "own, answer, expected",
+    "statuses, expected_group",
     [
-        ([OWN, B, D], status(C, master=C), "idle"),
-        (["@127.0.0.1", "@b", "@d"], status(C, master=C), "idle"),
-        ([OWN, D, "27000@e"], status(C, master=C), "blocking"),
-        ([OWN, D, "27000@e"], status(C, master=OWN), "starting"),
-        (TRIAD, status(C, master=C), "rejoined"),
-        (TRIAD, status(C, [C], master=C), "blocking"),
+        ([make_status(PEER_B, master=PEER_B)], "blocking"),
+        ([make_status(PEER_B, master=PEER_C)], "blocking"),
+        ([make_status(PEER_B, master=LOCAL), LOCAL_STANDALONE], "starting"),
+        ([make_status(PEER_B, [PEER_B], master=PEER_B)], "blocking"),
+        ([make_status(PEER_B, [PEER_B, PEER_C, PEER_D], master=PEER_D)], "blocking"),
+        ([make_status(PEER_B, master=PEER_B, cluster="set up anew")], "blocking"),
+        ([make_status(PEER_B, master=PEER_B, features=None)], "blocking"),
+        ([make_status(PEER_B, quorum=True)], "starting"),
+        ([make_status(PEER_B), make_status(PEER_C)], "starting"),
+        ([make_status(PEER_B, master=PEER_C), make_status(PEER_C, quorum=True)], "starting"),
+        ([make_status(PEER_B)], "idle"),
+        ([make_status(PEER_B, master=PEER_B, defers_to=[LOCAL])], "blocking"),
+        ([make_status(PEER_B, [PEER_B])], "idle"),
+        ([make_status(PEER_B, [PEER_B], master=PEER_B, cluster="another")], ""),
+        ([make_status(PEER_B, master=PEER_B, features={"G"})], ""),
+        ([make_status(PEER_B, master=PEER_B, features=set())], ""),
+        ([replace(LOCAL_STANDALONE, address=PEER_B)], "rejoined"),
+        ([make_status(LOCAL, [LOCAL], master=LOCAL, incarnation=1)], "blocking"),
     ],
 )
-def test_what_it_means_for_a_member_of_a_triad(own, answer, expected):
-    assert meaning(answer, own=status(OWN, own)) == expected
-
-
-def test_of_two_that_give_way_to_each_other_one_goes_first():
-    b, c = (status(e, [e], defers_to=[B, C]) for e in (B, C))
-    assert meaning(c, own=b) == "idle"
-    assert meaning(b, own=c) == "starting"
-    assert meaning(replace(b, defers_to=[]), own=c) == "idle"
-    assert meaning(replace(c, master=C), own=b) == "blocking"
-    assert meaning(b, own=replace(c, triad=[C, D, "27000@e"])) == "idle"
-
-
-def test_servers_without_a_master_are_awaited_only_for_a_failover():
-    hold = StartupGate(MEMORY, 0.0)
-
-    def waits(now, *answers):
-        hold.update(SINGLE, MEMORY, answers, now)
-        return bool(hold.blocked_by)
-
-    electing, limit_s = status(B, quorum=True, failover_s=7), 7 + ELECTION_GRACE_S
-    assert [waits(now, electing) for now in (0, limit_s - 1, limit_s)] == [True, True, False]
-    assert waits(100, status(B, master=B))
-    assert waits(100 + RESTART_GRACE_S - 1)
-    assert waits(100 + RESTART_GRACE_S, electing)
-    assert not waits(101 + RESTART_GRACE_S)
-    assert not waits(102 + RESTART_GRACE_S, electing)
-
-
-def lines(*names, machine="{}"):
-    return [ServerIdentity(name, machine.format(name)) for name in names]
+def test_standalone_server_classifies_previous_server_by_status(statuses, expected_group):
+    """The group, such as "blocking" or "idle", decides whether the local server must wait."""
+    assert classify_first(*statuses) == expected_group
 
 
 @pytest.mark.parametrize(
-    "licenses, former",
+    "local_triad, peer_status, expected_group",
     [
-        ([lines(*TRIAD), lines(OWN)], {B, C}),
-        ([lines(*TRIAD), lines(OWN), lines(OWN)], {B, C}),
-        ([lines(*TRIAD), lines(OWN), lines(*TRIAD)], set()),
-        ([lines(*TRIAD), lines(OWN, C, D)], {B}),
-        ([lines(*TRIAD), [*lines(OWN, B), ServerIdentity(D, C)]], set()),
-        ([lines(*TRIAD, machine="one"), lines(OWN, B, D, machine="one")], {C}),
-        ([lines(OWN), lines(*TRIAD)], set()),
-        ([lines(OWN), lines(D)], {OWN}),
-        ([lines(OWN), lines(OWN, machine="new")], {OWN}),
-        ([lines(OWN), lines(B, OWN, C)], {OWN}),
+        ([LOCAL, PEER_B, PEER_D], make_status(PEER_C, master=PEER_C), "idle"),
+        (["@127.0.0.1", "@b", "@d"], make_status(PEER_C, master=PEER_C), "idle"),
+        ([LOCAL, PEER_D, "27000@e"], make_status(PEER_C, master=PEER_C), "blocking"),
+        ([LOCAL, PEER_D, "27000@e"], make_status(PEER_C, master=LOCAL), "starting"),
+        (TRIAD, make_status(PEER_C, master=PEER_C), "rejoined"),
+        (TRIAD, make_status(PEER_C, [PEER_C], master=PEER_C), "blocking"),
     ],
 )
-def test_which_servers_are_former_ones(licenses, former):
-    memory = MembershipHistory()
-    for each in licenses:
-        memory = memory.with_current_servers(each, 0.0)
-    assert memory.former.keys() == former
+def test_triad_member_classifies_previous_server_by_status(
+    local_triad, peer_status, expected_group
+):
+    """The group, such as "blocking" or "idle", decides whether the local server must wait."""
+    assert classify_first(peer_status, local=make_status(LOCAL, local_triad)) == expected_group
 
 
-def test_one_that_is_not_seen_for_long_is_forgotten():
-    memory = MembershipHistory(former={B: 0.0, C: 0.0})
-    assert memory.with_last_seen([B], DAY_S) == memory
-    assert memory.with_last_seen([], RETENTION_S - 1) == memory
-    assert memory.with_last_seen([B], RETENTION_S).former == {B: RETENTION_S}
+def test_lower_address_starts_first_when_servers_wait_for_each_other():
+    """A server waits for a peer that it classifies as "starting" or "blocking", but not "idle"."""
+    lower, higher = (
+        make_status(address, [address], defers_to=[PEER_B, PEER_C]) for address in (PEER_B, PEER_C)
+    )
+    assert classify_first(higher, local=lower) == "idle"
+    assert classify_first(lower, local=higher) == "starting"
+
+    # The tiebreak does not apply if the peer is not waiting, if it is already master, or if the
+    # local server is in a triad.
+    assert classify_first(replace(lower, defers_to=[]), local=higher) == "idle"
+    assert classify_first(replace(higher, master=PEER_C), local=lower) == "blocking"
+    assert classify_first(lower, local=replace(higher, triad=[PEER_C, PEER_D, "27000@e"])) == "idle"
 
 
-class Partners:
-    """Stands in for the network."""
+def test_startup_gate_waits_limited_time_for_election_or_restart():
+    gate = StartupGate(TRIAD_HISTORY, 0.0)
 
-    def __init__(self, site):
-        self.site, self.answers = site, []
+    def is_blocked_at(now, *statuses):
+        gate.update(LOCAL_STANDALONE, TRIAD_HISTORY, statuses, now)
+        return bool(gate.blocked_by)
 
-    async def ask(self, addresses, **_):
-        """See `probe_servers`."""
-        return [each for each in self.answers if each.address in addresses]
+    # A previous server without a master gets its failover time, plus a grace period.
+    electing, limit_s = make_status(PEER_B, quorum=True, failover_s=7), 7 + ELECTION_GRACE_S
+    assert [is_blocked_at(now, electing) for now in (0, limit_s - 1, limit_s)] == [
+        True,
+        True,
+        False,
+    ]
 
-    def answer(self, *answers):
-        """Change the answers, and let the server hear them."""
-        self.answers = answers
-        self.site.advance(RESTART_GRACE_S)
-        self.site.run(self.site.admin.previous_servers.poll())
-        self.site.advance(0.25)
+    # A master keeps blocking briefly after it stops responding, in case it is restarting.
+    assert is_blocked_at(100, make_status(PEER_B, master=PEER_B))
+    assert is_blocked_at(100 + RESTART_GRACE_S - 1)
+    assert is_blocked_at(100 + RESTART_GRACE_S, electing)
+    assert not is_blocked_at(101 + RESTART_GRACE_S)
+    # Once the gate is open, an election alone does not close it.
+    assert not is_blocked_at(102 + RESTART_GRACE_S, electing)
+
+
+def make_identities(*addresses, machine="{}"):
+    """Return one identity per address. Each is on its own machine, unless ``machine`` is given."""
+    return [ServerIdentity(address, machine.format(address)) for address in addresses]
+
+
+@pytest.mark.parametrize(
+    "licenses, expected_previous",
+    [
+        ([make_identities(*TRIAD), make_identities(LOCAL)], {PEER_B, PEER_C}),
+        (
+            [make_identities(*TRIAD), make_identities(LOCAL), make_identities(LOCAL)],
+            {PEER_B, PEER_C},
+        ),
+        ([make_identities(*TRIAD), make_identities(LOCAL), make_identities(*TRIAD)], set()),
+        ([make_identities(*TRIAD), make_identities(LOCAL, PEER_C, PEER_D)], {PEER_B}),
+        (
+            [
+                make_identities(*TRIAD),
+                [*make_identities(LOCAL, PEER_B), ServerIdentity(PEER_D, PEER_C)],
+            ],
+            set(),
+        ),
+        (
+            [
+                make_identities(*TRIAD, machine="one"),
+                make_identities(LOCAL, PEER_B, PEER_D, machine="one"),
+            ],
+            {PEER_C},
+        ),
+        ([make_identities(LOCAL), make_identities(*TRIAD)], set()),
+        ([make_identities(LOCAL), make_identities(PEER_D)], {LOCAL}),
+        ([make_identities(LOCAL), make_identities(LOCAL, machine="new")], {LOCAL}),
+        ([make_identities(LOCAL), make_identities(PEER_B, LOCAL, PEER_C)], {LOCAL}),
+    ],
+)
+def test_history_tracks_servers_replaced_by_successive_licenses(licenses, expected_previous):
+    history = MembershipHistory()
+    for licensed_servers in licenses:
+        history = history.with_current_servers(licensed_servers, 0.0)
+    assert history.former.keys() == expected_previous
+
+
+def test_previous_server_is_forgotten_if_unseen_for_retention_period():
+    # The values are the times when each server was last seen.
+    history = MembershipHistory(former={PEER_B: 0.0, PEER_C: 0.0})
+    assert history.with_last_seen([PEER_B], DAY_S) == history
+    assert history.with_last_seen([], RETENTION_S - 1) == history
+    assert history.with_last_seen([PEER_B], RETENTION_S).former == {PEER_B: RETENTION_S}
+
+
+class StubPreviousServers:
+    """Responds to a server's split-brain probes with the configured ``statuses``."""
+
+    def __init__(self, server):
+        self.server, self.statuses = server, []
+
+    async def probe(self, addresses, **_):
+        """Replace `probe_servers`: return the configured statuses of these addresses."""
+        return [status for status in self.statuses if status.address in addresses]
+
+    def report(self, *statuses):
+        """Make the server poll and receive these statuses. With none, all peers appear stopped."""
+        self.statuses = statuses
+        # Outlast the time for which the server assumes that a silent master is restarting.
+        self.server.advance(RESTART_GRACE_S)
+        self.server.run(self.server.admin.previous_servers.poll())
+        self.server.advance(0.25)
 
 
 @pytest.fixture
-def site(tmp_path):
-    """Its state folder is that of a triad's primary, which 0.5.0 has written."""
-    with SimulatedServer(tmp_path, "1.0 permanent 3") as site:
-        write_table(site, servers=["27000@127.0.0.1", "27000@b", "27000@c"])
-        yield site
+def server(tmp_path):
+    """A server with a standalone license, whose last run was as a triad's primary under 0.5.0."""
+    with SimulatedServer(tmp_path, "1.0 permanent 3") as server:
+        write_triad_seat_table(server, servers=["27000@127.0.0.1", "27000@b", "27000@c"])
+        yield server
 
 
-def write_table(site, **facts):
-    with closing(LocalSeatTableCopy(site.settings.state_dir)) as copy:
-        meta = SeatTableMetadata(cluster="ours", **facts)
+def write_triad_seat_table(server, **metadata_fields):
+    """Write triad.db as a triad member would have left it in term 3."""
+    with closing(LocalSeatTableCopy(server.settings.state_dir)) as copy:
+        meta = SeatTableMetadata(cluster="ours", **metadata_fields)
         copy.replace(SeatTableLineage(WriteId(3, 0, "election"), meta).to_rows())
 
 
 @pytest.fixture
-def partners(site, monkeypatch):
-    made = Partners(site)
-    made.answers = [status(B, master=B), status(C, master=B)]
-    monkeypatch.setattr(status_probe, "probe_servers", made.ask)
-    return made
+def old_peers(server, monkeypatch):
+    """The other two members of the server's previous triad. They are running, with B as master."""
+    peers = StubPreviousServers(server)
+    peers.statuses = [make_status(PEER_B, master=PEER_B), make_status(PEER_C, master=PEER_B)]
+    monkeypatch.setattr(status_probe, "probe_servers", peers.probe)
+    return peers
 
 
-def test_it_holds_back_until_they_stop_and_again_if_they_serve_in_its_first_minute(site, partners):
+def test_standalone_server_grants_no_seats_while_old_triad_has_master(server, old_peers):
+    # The old triad is serving in term 7. Restarting does not bypass the wait.
     for _ in range(2):
-        site.stop()
-        assert site.start().checkout("a") == "no-quorum"
-        assert site.health() == "no_quorum"
-        assert f"The triad of {B}, {C} still serves" in site.last_response["detail"]
-        (warning,) = site.warnings("triad")
-        assert site.node.common_response_fields()["term"] == 0
-        assert site.last_response["quorum"] is False
-        assert site.last_response["gives_way_to"] == [B, C]
-        assert warning in site.read_debug_log()
-    assert not (site.settings.state_dir / "seats.db").exists()
+        server.stop()
+        assert server.start().checkout("a") == "no-quorum"
+        assert server.health() == "no_quorum"
+        assert f"The triad of {PEER_B}, {PEER_C} still serves" in server.last_response["detail"]
+        (warning,) = server.warnings("triad")
+        assert server.node.common_response_fields()["term"] == 0
+        assert server.last_response["quorum"] is False
+        assert server.last_response["gives_way_to"] == [PEER_B, PEER_C]
+        assert warning in server.read_debug_log()
+    assert not (server.settings.state_dir / "seats.db").exists()
 
-    partners.answer(status(C))
-    assert site.checkout("a") == 201
-    assert site.node.common_response_fields()["cluster"] == "ours"
-    assert site.node.common_response_fields()["term"] > 7
-    assert f"{C} previously served the same seats" in site.warnings("triad")[0]
-    partners.answer(status(B, master=B, term=5000))
-    assert site.checkout("b") == "no-quorum"
-    partners.answer()
-    assert site.renew("a") == ["a"]
-    assert site.warnings("triad") == []
-    assert site.node.common_response_fields()["term"] > 5000
+    # Its master stops, so this server takes over the cluster ID with a higher term.
+    old_peers.report(make_status(PEER_C))
+    assert server.checkout("a") == 201
+    assert server.node.common_response_fields()["cluster"] == "ours"
+    assert server.node.common_response_fields()["term"] > 7
+    assert f"{PEER_C} previously served the same seats" in server.warnings("triad")[0]
+
+    # If that master returns within the first minute, this server pauses until it stops again.
+    old_peers.report(make_status(PEER_B, master=PEER_B, term=5000))
+    assert server.checkout("b") == "no-quorum"
+    old_peers.report()
+    assert server.renew("a") == ["a"]
+    assert server.warnings("triad") == []
+    assert server.node.common_response_fields()["term"] > 5000
 
 
 @pytest.mark.parametrize("can_write", [True, False])
-def test_after_holding_back_it_never_repeats_its_term(site, partners, monkeypatch, can_write):
-    """Also if the term of the others is lower. Its stored seats would count as not yet stored."""
-    partners.answers = []
-    assert site.start().checkout("a") == 201
-    term = site.node.common_response_fields()["term"]
-    partners.answer(status(B, master=B, term=1))
+def test_server_resumes_in_new_term_or_read_only_after_pause(
+    server, old_peers, monkeypatch, can_write
+):
+    """If it wrote in the same term again, it would mistake its stored seats for pending writes."""
+    old_peers.statuses = []
+    assert server.start().checkout("a") == 201
+    term = server.node.common_response_fields()["term"]
+
+    # An old master pauses the server. Its term is lower, so it does not force a new one.
+    old_peers.report(make_status(PEER_B, master=PEER_B, term=1))
     if not can_write:
         monkeypatch.setattr(SeatDatabase, "begin_term", Mock(side_effect=sqlite3.OperationalError))
-    partners.answer()
+    old_peers.report()
     expected = ("master", term + 1) if can_write else ("read_only", term)
-    assert (site.health(), site.node.common_response_fields()["term"]) == expected
-    assert site.renew("a") == ["a"]
+    assert (server.health(), server.node.common_response_fields()["term"]) == expected
+    assert server.renew("a") == ["a"]
 
 
-def test_it_goes_beyond_the_term_of_partners_that_come_back_and_wait(site, partners):
-    """Their programs would refuse it."""
-    partners.answers = []
-    assert site.start().checkout("a") == 201
-    for term, expected in (2, 4), (50, 51), (51, 51):
-        partners.answer(status(B, quorum=True, term=term, defers_to=[OWN]))
-        assert site.renew("a") == ["a"]
-        assert site.node.common_response_fields()["term"] == expected
+def test_server_raises_term_above_that_of_returning_old_peer(server, old_peers):
+    """Clients that have seen the peer's term would reject a master with a lower one."""
+    old_peers.statuses = []
+    assert server.start().checkout("a") == 201
+    # The server starts in term 4. An equal term is harmless, since the peer is not master.
+    for peer_term, expected_term in (2, 4), (50, 51), (51, 51):
+        old_peers.report(make_status(PEER_B, quorum=True, term=peer_term, defers_to=[LOCAL]))
+        assert server.renew("a") == ["a"]
+        assert server.node.common_response_fields()["term"] == expected_term
 
 
-def test_it_never_shares_its_term_with_a_former_master(site, partners):
-    partners.answers = []
-    term = site.start().node.common_response_fields()["term"]
-    partners.answer(status(B, [B], master=B, term=term))
-    assert site.checkout("a") == 201
-    assert site.node.common_response_fields()["term"] > term
+def test_server_raises_term_if_previous_master_has_same_term(server, old_peers):
+    old_peers.statuses = []
+    term = server.start().node.common_response_fields()["term"]
+    old_peers.report(make_status(PEER_B, [PEER_B], master=PEER_B, term=term))
+    assert server.checkout("a") == 201
+    assert server.node.common_response_fields()["term"] > term
 
 
-def test_files_with_which_it_only_held_back_do_not_count_as_served(site, partners):
-    site.start().stop()
-    assert not (site.settings.state_dir / "served.json").exists()
-    partners.answers = []
-    site.start().stop()
-    assert (site.settings.state_dir / "served.json").exists()
+def test_config_is_not_recorded_as_served_while_startup_is_blocked(server, old_peers):
+    # The old triad is still running, which blocks the first startup.
+    server.start().stop()
+    assert not (server.settings.state_dir / "served.json").exists()
+    old_peers.statuses = []
+    server.start().stop()
+    assert (server.settings.state_dir / "served.json").exists()
 
 
-REPLY = {"term": 4, "cluster": "ours", "node": OWN, "triad": [OWN], "quorum": True}
-REPLY |= {"state": "master", "master": "primary", "incarnation": 1, "failover_s": 0}
+STANDALONE_RESPONSE = {
+    "term": 4,
+    "cluster": "ours",
+    "node": LOCAL,
+    "triad": [LOCAL],
+    "quorum": True,
+}
+STANDALONE_RESPONSE |= {"state": "master", "master": "primary", "incarnation": 1, "failover_s": 0}
 
 
 @pytest.mark.parametrize(
-    "hostid, cluster, members, expected",
+    "hostid, local_cluster, response_fields, expected",
     [
         ("0000000a", "triad", {"hostid": "0000000b"}, True),
         ("0000000a", "triad", {"license": "SERVER b 0000000b 1\nVENDOR v\n"}, True),
@@ -292,271 +351,368 @@ REPLY |= {"state": "master", "master": "primary", "incarnation": 1, "failover_s"
         ("INTERNET=192.0.2.1", "triad", {"hostid": "INTERNET=192.0.2.*"}, False),
     ],
 )
-def test_an_unrelated_server_differs_in_cluster_and_machine(hostid, cluster, members, expected):
+def test_server_is_unrelated_only_if_cluster_and_machine_both_differ(
+    hostid, local_cluster, response_fields, expected
+):
+    """The responding server's machine is compared with the SERVER line by host ID or key."""
     line = ServerLine(host="b", hostid=hostid, port=1, key="a" * 64)
     assert (
-        is_unrelated_server(status_probe.parse_status(B, REPLY | members), line, cluster)
+        is_unrelated_server(
+            status_probe.parse_status(PEER_B, STANDALONE_RESPONSE | response_fields),
+            line,
+            local_cluster,
+        )
         is expected
     )
 
 
 @pytest.mark.parametrize("quorum", [True, False])
-def test_a_triad_warns_only_of_a_single_server_that_serves(quorum):
-    async def answer(*_):
-        return "", REPLY | {"quorum": quorum}
+def test_missing_member_counts_as_serving_standalone_only_with_quorum(quorum):
+    """A standalone server reports no quorum while it is blocked and grants no seats."""
 
-    absent = MissingServerProber()
-    absent.server_lines, absent._fetch_status = (
+    async def fetch_status(*_):
+        return "", STANDALONE_RESPONSE | {"quorum": quorum}
+
+    prober = MissingServerProber()
+    prober.server_lines, prober._fetch_status = (
         {"old": ServerLine(host="b", hostid="ANY", port=1)},
-        answer,
+        fetch_status,
     )
-    absent._has_same_features = AsyncMock(return_value=True)
-    asyncio.run(absent.probe(["old"]))
-    assert bool(absent.serving_standalone) == quorum
+    prober._has_same_features = AsyncMock(return_value=True)
+    asyncio.run(prober.probe(["old"]))
+    assert bool(prober.serving_standalone) == quorum
 
 
 @pytest.mark.parametrize(
-    "answer, after_s, restarts, stops",
+    "peer_status, after_s, restarts, expect_pause",
     [
-        (status(B, master=B), 0, False, True),
-        (status(B, master=B), NETWORK_STARTUP_GRACE_S, False, False),
-        (status(B, master=B), 0, True, False),
-        (status(C, master=B), 0, False, False),
-        (status(B, [B], master=B), 0, False, False),
-        (status(B, [B, C, D], master=B), 0, False, False),
+        (make_status(PEER_B, master=PEER_B), 0, False, True),
+        (make_status(PEER_B, master=PEER_B), NETWORK_STARTUP_GRACE_S, False, False),
+        (make_status(PEER_B, master=PEER_B), 0, True, False),
+        (make_status(PEER_C, master=PEER_B), 0, False, False),
+        (make_status(PEER_B, [PEER_B], master=PEER_B), 0, False, False),
+        (make_status(PEER_B, [PEER_B, PEER_C, PEER_D], master=PEER_B), 0, False, False),
     ],
 )
-def test_only_the_master_of_its_triad_stops_it_and_only_in_its_first_minute(
-    site, partners, *, answer, after_s, restarts, stops
+def test_only_old_triad_master_pauses_server_and_only_in_first_minute(
+    server, old_peers, *, peer_status, after_s, restarts, expect_pause
 ):
-    partners.answers = []
-    assert site.start().checkout("a") == 201
-    site.advance(after_s)
+    """At boot, a late network can hide a running triad. In other cases the server only warns."""
+    old_peers.statuses = []
+    assert server.start().checkout("a") == 201
+    server.advance(after_s)
     if restarts:
-        site.stop()
-        site.start()
-    for name in "bc":
-        partners.answer(answer)
-        site.advance(NETWORK_STARTUP_GRACE_S)
-        partners.answer(answer)
-        assert site.checkout(name) == ("no-quorum" if stops else 201)
-        [warning] = site.warnings("triad")
-        assert answer.node in warning
-        assert (TWICE in warning) == (not stops)
-        assert ("gives_way_to" in site.last_response) is stops
-        site.stop()
-        site.start()
+        server.stop()
+        server.start()
+
+    # The outcome lasts beyond the first minute, and across a restart.
+    for lease_id in "bc":
+        old_peers.report(peer_status)
+        server.advance(NETWORK_STARTUP_GRACE_S)
+        old_peers.report(peer_status)
+        assert server.checkout(lease_id) == ("no-quorum" if expect_pause else 201)
+        [warning] = server.warnings("triad")
+        assert peer_status.node in warning
+        assert (SPLIT_BRAIN_WARNING in warning) == (not expect_pause)
+        assert ("gives_way_to" in server.last_response) is expect_pause
+        server.stop()
+        server.start()
 
 
-def serve_and_stop(site, partners):
-    """Let the server serve once while its former servers are down."""
-    answers, partners.answers = partners.answers, []
-    assert site.start().checkout("first") == 201
-    site.stop()
-    partners.answers = answers
+def serve_once_with_peers_down(server, old_peers):
+    """Run the server while its previous peers are down, which ends its wait for them for good."""
+    statuses, old_peers.statuses = old_peers.statuses, []
+    assert server.start().checkout("first") == 201
+    server.stop()
+    old_peers.statuses = statuses
 
 
-def test_after_the_wait_check_passes_and_force_dismisses_the_warning(site, partners, capsys):
-    serve_and_stop(site, partners)
-    check = ["check", "--license", str(site.license), "--state-dir", str(site.settings.state_dir)]
-    assert cli.main(check) == 0
-    assert TWICE in capsys.readouterr().err
-    assert site.start().run(site.admin.check([], load_files))["hold"] == ""
-    assert TWICE in " ".join(site.run(site.admin.reread())["warnings"])
-    assert site.run(site.admin.reread(force=True))["warnings"] == []
-    site.stop()
-    assert site.start().warnings("triad") == []
-    partners.answer(status(B, master=B, term=5000))
-    assert site.node.common_response_fields()["term"] > 5000
+def test_old_triad_only_causes_dismissible_warning_after_takeover(server, old_peers, capsys):
+    serve_once_with_peers_down(server, old_peers)
+    check_args = [
+        "check",
+        "--license",
+        str(server.license),
+        "--state-dir",
+        str(server.settings.state_dir),
+    ]
+    assert cli.main(check_args) == 0
+    assert SPLIT_BRAIN_WARNING in capsys.readouterr().err
+    # "hold" would give the reason why startup is blocked.
+    assert server.start().run(server.admin.check([], load_files))["hold"] == ""
+    assert SPLIT_BRAIN_WARNING in " ".join(server.run(server.admin.reread())["warnings"])
+
+    # A forced reread dismisses the warning permanently.
+    assert server.run(server.admin.reread(force=True))["warnings"] == []
+    server.stop()
+    assert server.start().warnings("triad") == []
+
+    # The server still keeps its term above the old triad's.
+    old_peers.report(make_status(PEER_B, master=PEER_B, term=5000))
+    assert server.node.common_response_fields()["term"] > 5000
 
 
-def test_a_dismissal_ends_when_that_server_becomes_a_former_one_again():
-    memory = MembershipHistory(lines=lines(OWN), former={B: 0.0}, dismissed=frozenset([B]))
-    memory = memory.with_current_servers(lines(*TRIAD), 1.0).with_current_servers(lines(OWN), 2.0)
-    assert memory.awaited == {B, C}
-    assert memory.dismissed == set()
+def test_dismissed_warning_is_reset_when_peer_rejoins_and_leaves_again():
+    history = MembershipHistory(
+        lines=make_identities(LOCAL), former={PEER_B: 0.0}, dismissed=frozenset([PEER_B])
+    )
+    history = history.with_current_servers(make_identities(*TRIAD), 1.0).with_current_servers(
+        make_identities(LOCAL), 2.0
+    )
+    assert history.awaited == {PEER_B, PEER_C}
+    assert history.dismissed == set()
 
 
 @pytest.mark.parametrize("content", ["", "[]", '{"former": {}, "awaited": [], "dismissed": []}'])
 @pytest.mark.parametrize("has_served", [True, False])
-def test_a_damaged_or_outdated_waits_file_changes_nothing(site, partners, content, has_served):
-    site.start().stop()
+def test_invalid_waits_file_does_not_change_whether_server_waits(
+    server, old_peers, content, has_served
+):
+    """The old triad is running, so the server must wait unless it has already served alone."""
+    server.start().stop()
     if has_served:
-        serve_and_stop(site, partners)
-    (site.settings.state_dir / "waits.json").write_text(content)
-    assert site.start().checkout("a") == (201 if has_served else "no-quorum")
+        serve_once_with_peers_down(server, old_peers)
+    (server.settings.state_dir / "waits.json").write_text(content)
+    assert server.start().checkout("a") == (201 if has_served else "no-quorum")
 
 
-def test_an_outdated_waits_file_does_not_renew_a_wait_that_ended_under_0_6_0(site, partners):
-    serve_and_stop(site, partners)
-    waits = {"former": {B: 1.0}, "awaited": [B], "dismissed": []}
-    (site.settings.state_dir / "waits.json").write_text(json.dumps(waits))
-    assert site.start().checkout("a") == 201
+def test_stale_waits_file_does_not_resume_finished_wait(server, old_peers):
+    """Release 0.6.0 does not update waits.json, so the file is stale if the wait ended under it."""
+    serve_once_with_peers_down(server, old_peers)
+    waits = {"former": {PEER_B: 1.0}, "awaited": [PEER_B], "dismissed": []}
+    (server.settings.state_dir / "waits.json").write_text(json.dumps(waits))
+    assert server.start().checkout("a") == 201
 
 
-def test_it_waits_again_after_rejoining_the_triad_under_0_5_0(site, partners):
-    serve_and_stop(site, partners)
-    write_table(site, servers=[*TRIAD])
-    assert site.start().checkout("a") == "no-quorum"
+def test_server_waits_again_after_rejoining_triad_under_old_release(server, old_peers):
+    serve_once_with_peers_down(server, old_peers)
+    # Release 0.5.0 writes the triad's seat table, but does not update the server history.
+    write_triad_seat_table(server, servers=[*TRIAD])
+    assert server.start().checkout("a") == "no-quorum"
 
 
-def test_it_does_not_wait_after_leaving_the_triad_under_0_5_0(site, partners):
-    serve_and_stop(site, partners)
+def test_server_does_not_wait_after_leaving_triad_under_old_release(server, old_peers):
+    serve_once_with_peers_down(server, old_peers)
+    # Release 0.5.0 does not update the server history, which therefore still lists the triad.
     write_server_history(
-        site.settings.state_dir, MembershipHistory(lines=lines(*TRIAD, machine=""))
+        server.settings.state_dir, MembershipHistory(lines=make_identities(*TRIAD, machine=""))
     )
-    assert site.start().checkout("a") == 201
+    assert server.start().checkout("a") == 201
 
 
-def test_check_exits_with_2_while_they_serve(site, partners, capsys):
-    check = ["check", "--license", str(site.license), "--state-dir", str(site.settings.state_dir)]
-    assert cli.main(check) == 2
-    assert f"{B}, {C} still serves" in capsys.readouterr().err
-    assert not (site.settings.state_dir / "servers.json").exists()
-    site.start()
-    assert "still serves" in site.run(site.admin.reread())["warnings"][0]
-    answers, partners.answers = partners.answers, []
-    assert site.run(site.admin.check([], load_files))["hold"] == ""
-    partners.answers = answers
-    assert "still serves" in site.run(site.admin.check([], load_files))["hold"]
-    site.stop()
-    partners.answers = []
-    assert cli.main(check) == 0
+def test_check_reports_blocked_startup_only_while_old_triad_serves(server, old_peers, capsys):
+    check_args = [
+        "check",
+        "--license",
+        str(server.license),
+        "--state-dir",
+        str(server.settings.state_dir),
+    ]
+    assert cli.main(check_args) == 2
+    assert f"{PEER_B}, {PEER_C} still serves" in capsys.readouterr().err
+    assert not (server.settings.state_dir / "servers.json").exists()
+
+    # A running server probes again for each check. "hold" is the reason why it is blocked.
+    server.start()
+    assert "still serves" in server.run(server.admin.reread())["warnings"][0]
+    statuses, old_peers.statuses = old_peers.statuses, []
+    assert server.run(server.admin.check([], load_files))["hold"] == ""
+    old_peers.statuses = statuses
+    assert "still serves" in server.run(server.admin.check([], load_files))["hold"]
+
+    server.stop()
+    old_peers.statuses = []
+    assert cli.main(check_args) == 0
 
 
 @pytest.mark.parametrize(
-    "answers, has_served, waits",
+    "statuses, has_served, expect_blocked",
     [
-        ([status(B, [B], master=B)], True, True),
-        ([status(B, [B], master=B, features=None), status(C)], True, True),
-        ([status(B, [B], master=B)], False, False),
-        ([status(B, [B], master=B), status(C, master=C)], True, False),
-        ([status(B, [B], master=B, features={"G"})], True, False),
-        ([status(B, [B])], True, False),
-        ([status(B, [B], master=B, hostid="0000000b")], True, True),
-        ([status(B, [B], master=B, hostid="0000000b", cluster="another")], True, False),
-        ([status(B, quorum=True)], True, False),
+        ([make_status(PEER_B, [PEER_B], master=PEER_B)], True, True),
+        (
+            [make_status(PEER_B, [PEER_B], master=PEER_B, features=None), make_status(PEER_C)],
+            True,
+            True,
+        ),
+        ([make_status(PEER_B, [PEER_B], master=PEER_B)], False, False),
+        (
+            [make_status(PEER_B, [PEER_B], master=PEER_B), make_status(PEER_C, master=PEER_C)],
+            True,
+            False,
+        ),
+        ([make_status(PEER_B, [PEER_B], master=PEER_B, features={"G"})], True, False),
+        ([make_status(PEER_B, [PEER_B])], True, False),
+        ([make_status(PEER_B, [PEER_B], master=PEER_B, hostid="0000000b")], True, True),
+        (
+            [make_status(PEER_B, [PEER_B], master=PEER_B, hostid="0000000b", cluster="another")],
+            True,
+            False,
+        ),
+        ([make_status(PEER_B, quorum=True)], True, False),
     ],
 )
-def test_a_stopped_member_of_a_triad_would_wait_for_a_lone_server(
-    site, partners, answers, has_served, waits
+def test_offline_check_predicts_triad_member_waits_for_standalone_peer(
+    server, old_peers, statuses, has_served, expect_blocked
 ):
-    """A new machine is not held: it is checked while the old single server still runs."""
-    others = "SERVER b 0200DEADBEE2 27000\nSERVER c 0200DEADBEE3 27000\nVENDOR"
-    site.license.write_text(site.license.read_text().replace("VENDOR", others))
-    files = load_files(replace(site.settings, etcd="http://127.0.0.1:2379", node="primary"))
+    """A machine that has never served is exempt: it is checked while the old server still runs."""
+    peer_lines = "SERVER b 0200DEADBEE2 27000\nSERVER c 0200DEADBEE3 27000\nVENDOR"
+    server.license.write_text(server.license.read_text().replace("VENDOR", peer_lines))
+    files = load_files(replace(server.settings, etcd="http://127.0.0.1:2379", node="primary"))
     if has_served:
-        ConfigHistory(site.settings.state_dir).record(
-            None, ConfigSummary.from_files(files), ClientUsage(), site.wall_s()
+        ConfigHistory(server.settings.state_dir).record(
+            None, ConfigSummary.from_files(files), ClientUsage(), server.wall_s()
         )
-    partners.answers = answers
-    judged, _ = cli.check._assess_startup(files, site.settings)
-    assert judged.blocked_reason.startswith(f"{B} is running as a single server") is waits
+
+    old_peers.statuses = statuses
+    impact, _ = cli.check._assess_startup(files, server.settings)
+    assert (
+        impact.blocked_reason.startswith(f"{PEER_B} is running as a single server")
+        is expect_blocked
+    )
 
 
-@pytest.mark.parametrize("triad, code", [(TRIAD, 2), ([B], 0)])
-def test_check_asks_them_itself_beside_a_server_of_0_5_0(site, partners, monkeypatch, triad, code):
-    """A single server that answers there is the running one, under its earlier name."""
-    files = load_files(site.settings)
-    results = {
+@pytest.mark.parametrize("triad, exit_code", [(TRIAD, 2), ([PEER_B], 0)])
+def test_check_probes_peers_itself_if_running_server_is_old_release(
+    server, old_peers, monkeypatch, triad, exit_code
+):
+    """Release 0.5.0 does not probe previous servers, so ``check`` has to.
+
+    A serving triad fails the check. A standalone server does not, because it is the running server
+    itself under its previous name.
+    """
+    files = load_files(server.settings)
+    old_release_responses = {
         "served": {"served": asdict(ConfigSummary.from_files(files)), "held": [], "key": None},
         "check": {"license": "", "options": "", "summary": [], "problems": [], "warnings": []},
     }
-    monkeypatch.setattr(cli.check, "send_command", lambda _, command, **__: results[command])
-    partners.answers = [status(B, triad, master=B)]
-    flags = "--license", str(site.license), "--state-dir", str(site.settings.state_dir)
-    assert cli.main(["check", *flags]) == code
+    monkeypatch.setattr(
+        cli.check, "send_command", lambda _, command, **__: old_release_responses[command]
+    )
+    old_peers.statuses = [make_status(PEER_B, triad, master=PEER_B)]
+    flags = "--license", str(server.license), "--state-dir", str(server.settings.state_dir)
+    assert cli.main(["check", *flags]) == exit_code
 
 
-@pytest.mark.parametrize("triad, expected", [(TRIAD, "no-quorum"), ([B], 201)])
-def test_force_cannot_overrule_a_triad_that_names_this_server(site, partners, triad, expected):
-    partners.answers = [status(B, triad, master=B)]
-    assert FORCE_IGNORED_WARNING not in site.start().run(site.admin.reread())["warnings"]
-    assert site.checkout("a") == "no-quorum"
-    said = site.run(site.admin.reread(force=True))["warnings"]
-    assert [FORCE_IGNORED_WARNING in each for each in (said, site.read_debug_log())] == [
+@pytest.mark.parametrize("triad, expected", [(TRIAD, "no-quorum"), ([PEER_B], 201)])
+def test_forced_reread_cannot_override_triad_that_lists_this_server(
+    server, old_peers, triad, expected
+):
+    """It does end the wait for a standalone previous server. Either outcome survives a restart."""
+    old_peers.statuses = [make_status(PEER_B, triad, master=PEER_B)]
+    assert FORCE_IGNORED_WARNING not in server.start().run(server.admin.reread())["warnings"]
+    assert server.checkout("a") == "no-quorum"
+
+    warnings = server.run(server.admin.reread(force=True))["warnings"]
+    assert [FORCE_IGNORED_WARNING in each for each in (warnings, server.read_debug_log())] == [
         expected != 201
     ] * 2
-    site.advance(0.25)
-    assert site.checkout("a") == expected
-    site.stop()
-    assert site.start().checkout("a") == (200 if expected == 201 else expected)
+    server.advance(0.25)
+    assert server.checkout("a") == expected
+
+    server.stop()
+    # Repeating a granted checkout returns 200.
+    assert server.start().checkout("a") == (200 if expected == 201 else expected)
 
 
-def test_an_address_that_leads_to_this_server_is_forgotten(site, partners):
-    site.start().request(StatusRequest())
-    partners.answer(
-        status_probe.parse_status(B, site.node.common_response_fields() | site.last_response)
+def test_previous_address_that_reaches_this_server_is_forgotten(server, old_peers):
+    server.start().request(StatusRequest())
+    # The previous servers are B and C. Probing B returns this server's own status.
+    old_peers.report(
+        status_probe.parse_status(
+            PEER_B, server.node.common_response_fields() | server.last_response
+        )
     )
-    assert read_server_history(site.settings.state_dir).former.keys() == {C}
+    assert read_server_history(server.settings.state_dir).former.keys() == {PEER_C}
 
 
-def recalled(site):
-    return load_server_history(site.settings.state_dir, load_files(site.settings), site.wall_s())
+def load_history(server):
+    return load_server_history(
+        server.settings.state_dir, load_files(server.settings), server.wall_s()
+    )
 
 
-@pytest.mark.parametrize("trace", ["masters", "member", "log"])
-def test_a_folder_of_0_5_0_names_its_partners_in_several_places(site, trace):
-    """Its table has only their host IDs."""
-    folder = site.settings.state_dir
-    masters = {"1": (B, 5.0), "2": (C, 0.0)} if trace == "masters" else {"1": (OWN, 0.0)}
-    write_table(site, servers=[f"27000@0200deadbee{n}" for n in range(3)], masters=masters)
-    if trace == "member":
-        (folder / "etcd").mkdir()
+@pytest.mark.parametrize("source", ["masters", "member", "log"])
+def test_previous_peers_are_recovered_from_old_release_state_files(server, source):
+    """Release 0.5.0 lists servers only by host ID.
+
+    Their addresses come from the list of past masters, the etcd member's config, or debug.log.
+    """
+    state_dir = server.settings.state_dir
+    masters = (
+        {"1": (PEER_B, 5.0), "2": (PEER_C, 0.0)} if source == "masters" else {"1": (LOCAL, 0.0)}
+    )
+    write_triad_seat_table(
+        server, servers=[f"27000@0200deadbee{n}" for n in range(3)], masters=masters
+    )
+    if source == "member":
+        (state_dir / "etcd").mkdir()
         members = "a=https://127.0.0.1:2380,b=https://b:2380,c=https://c:2380"
-        (folder / "etcd" / "etcd.yaml").write_text(json.dumps({"initial-cluster": members}))
-    elif trace == "log":
+        (state_dir / "etcd" / "etcd.yaml").write_text(json.dumps({"initial-cluster": members}))
+    elif source == "log":
         log = [f"10:00:00 (acme) Connected to {host}\n" for host in ("gone", "b", "c", "b")]
-        (folder / "debug.log").write_text("".join(log))
-    assert recalled(site).former.keys() == {B, C}
-    assert recalled(site).cluster == "ours"
+        (state_dir / "debug.log").write_text("".join(log))
+
+    assert load_history(server).former.keys() == {PEER_B, PEER_C}
+    assert load_history(server).cluster == "ours"
 
 
-def test_a_copied_folder_of_a_single_server_of_0_5_0_names_that_server(site):
-    folder = site.settings.state_dir
-    (folder / "triad.db").unlink()
-    (folder / "debug.log").write_text(
+def test_previous_server_is_recovered_from_log_in_copied_state_dir(server):
+    """The state directory was copied from host B, where release 0.5.0 ran as a standalone server."""
+    state_dir = server.settings.state_dir
+    (state_dir / "triad.db").unlink()
+    (state_dir / "debug.log").write_text(
         "10:00:00 (acme) CONNECTED, master is B\n"
         "10:00:00 (acme) palserver/0.5.0 listens on 27000@0.0.0.0 (no TLS, ttl 120 s).\n"
     )
-    assert recalled(site).former.keys() == {B}
+    assert load_history(server).former.keys() == {PEER_B}
 
 
-def test_a_triad_that_has_formed_under_0_5_0_in_between_counts(site):
-    write_server_history(site.settings.state_dir, MembershipHistory(lines=lines(OWN, machine="")))
-    assert recalled(site).former.keys() == {B, C}
+def test_triad_seat_table_overrides_stale_standalone_history(server):
+    """The server joined B and C under release 0.5.0, which wrote triad.db but no server history."""
+    write_server_history(
+        server.settings.state_dir, MembershipHistory(lines=make_identities(LOCAL, machine=""))
+    )
+    assert load_history(server).former.keys() == {PEER_B, PEER_C}
 
 
-@pytest.mark.parametrize("triad, warns", [(TRIAD, True), ([B], False)])
-def test_after_a_split_under_0_5_0_it_warns_only_of_the_old_triad(site, partners, triad, warns):
-    folder = site.settings.state_dir
-    partners.answers = []
-    site.start().stop()
-    (folder / "servers.json").unlink()
-    partners.answers = [status(B, triad, master=B)]
-    assert site.start().checkout("a") == 201
-    assert bool(site.warnings("triad")) is warns
+@pytest.mark.parametrize("triad, expect_warning", [(TRIAD, True), ([PEER_B], False)])
+def test_after_split_under_old_release_only_old_triad_causes_warning(
+    server, old_peers, triad, expect_warning
+):
+    """A previous peer that now runs standalone may have its own license."""
+    state_dir = server.settings.state_dir
+    old_peers.statuses = []
+    server.start().stop()
+    # Release 0.5.0 keeps no server history.
+    (state_dir / "servers.json").unlink()
+    old_peers.statuses = [make_status(PEER_B, triad, master=PEER_B)]
+    assert server.start().checkout("a") == 201
+    assert bool(server.warnings("triad")) is expect_warning
 
 
-def test_only_features_that_have_not_ended_count():
+def test_parse_unexpired_features_omits_expired_feature():
     name = "palserver_license_expiry_timestamp_seconds"
     metrics = f'# TYPE {name} gauge\n{name}{{feature="F"}} +Inf\n{name}{{feature="G"}} 5.0\n'
     assert status_probe.parse_unexpired_features(metrics, 5.0) == {"F"}
     assert status_probe.parse_unexpired_features("", 5.0) is None
 
 
-def test_a_waiting_server_does_not_suggest_force_for_its_new_name(tmp_path, monkeypatch):
-    with SimulatedServer(tmp_path, "1.0 permanent 3") as site:
-        cluster = site.start().node.common_response_fields()["cluster"]
-        site.stop()
-        partners = Partners(site)
-        partners.answers = [status(OWN, [OWN], master=OWN, cluster=cluster)]
-        monkeypatch.setattr(status_probe, "probe_servers", partners.ask)
-        site.license.write_text(site.license.read_text().replace("27000", "27001"))
-        assert site.start().checkout("a") == "no-quorum"
-        (warning,) = site.warnings("files")
+def test_new_address_warning_does_not_suggest_force_while_blocked(tmp_path, monkeypatch):
+    """``reread --force`` would dismiss the warning, but also bypass split-brain protection."""
+    with SimulatedServer(tmp_path, "1.0 permanent 3") as server:
+        cluster = server.start().node.common_response_fields()["cluster"]
+        server.stop()
+
+        # The server moves to a new port while another instance still serves on the old one.
+        old_peers = StubPreviousServers(server)
+        old_peers.statuses = [make_status(LOCAL, [LOCAL], master=LOCAL, cluster=cluster)]
+        monkeypatch.setattr(status_probe, "probe_servers", old_peers.probe)
+        server.license.write_text(server.license.read_text().replace("27000", "27001"))
+        assert server.start().checkout("a") == "no-quorum"
+        (warning,) = server.warnings("files")
         assert "is a new address" in warning
         assert "--force" not in warning
-        partners.answer()
-        site.run(site.admin.refresh_warnings())
-        assert "--force" in site.warnings("files")[0]
+
+        old_peers.report()
+        server.run(server.admin.refresh_warnings())
+        assert "--force" in server.warnings("files")[0]

@@ -1,4 +1,4 @@
-"""A reread with other server keys: what it refuses, and when the member restarts. Virtual time."""
+"""Rereading a license with different server keys: lockout checks and the etcd restart."""
 
 import asyncio
 import selectors
@@ -15,45 +15,46 @@ from palserver.triad.etcd.key_certificates import derive_member_credentials
 from palserver.triad.etcd.tls_probe import HandshakeResult
 
 HOSTS = "lic1", "lic2", "lic3"
-KEYS = "a1", "b2", "c3"
-NEW_THIRD = "a1", "b2", "d4"
+CURRENT_KEYS = "a1", "b2", "c3"
+KEYS_WITH_LIC3_REPLACED = "a1", "b2", "d4"
 FAILOVER_S = 4.0
 
 
-class Time(selectors.DefaultSelector):
-    """Lets the time pass for which the event loop would wait."""
+class VirtualTimeSelector(selectors.DefaultSelector):
+    """Advances a virtual clock instead of blocking the event loop."""
 
     now = 0.0
 
     def select(self, timeout=None):
-        """Return at once."""
+        """Advance the virtual clock by ``timeout``, and report no I/O events."""
         assert timeout is not None, "it waits for ever"
         self.now += timeout
         assert self.now < 1000, "it does not end"
         return []
 
 
-def run(work, **later):
-    """Return the result of a coroutine and its duration. ``at_5=act`` calls ``act`` after 5 s."""
-    time = Time()
-    with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(time)) as runner:
+def run_in_virtual_time(coroutine, **scheduled):
+    """Return a coroutine's result and virtual duration. ``at_5=callback`` runs after 5 s."""
+    selector = VirtualTimeSelector()
+    with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selector)) as runner:
         loop = runner.get_loop()
-        loop.time = lambda: time.now
-        for name, act in later.items():
-            loop.call_at(int(name.removeprefix("at_")), act)
+        loop.time = lambda: selector.now
+        for name, callback in scheduled.items():
+            loop.call_at(int(name.removeprefix("at_")), callback)
 
         async def timed():
             clock.CLOCK_OVERRIDE.set(clock.Clock(loop.time, loop.time))
-            return await work, time.now
+            return await coroutine, selector.now
 
         return runner.run(timed())
 
 
-def about(seconds):
-    return pytest.approx(seconds, abs=0.3)  # the code looks four times a second
+def approx_seconds(seconds):
+    return pytest.approx(seconds, abs=0.3)  # Key rotation polls every 0.25 s.
 
 
-def files_with(keys, hosts=HOSTS):
+def make_loaded_files(keys, hosts=HOSTS):
+    """Return a stub of `LoadedConfigFiles` for a license with these server keys and hosts."""
     servers = [SimpleNamespace(host=host) for host in hosts]
     return SimpleNamespace(
         settings=SimpleNamespace(etcd_port=None),
@@ -64,85 +65,101 @@ def files_with(keys, hosts=HOSTS):
     )
 
 
-class Machine:
-    """The server lic1 and its member of etcd. ``outcomes`` are those of handshakes, by host."""
+class StubTriadNode:
+    """The triad server lic1, with its etcd supervisor."""
 
     def __init__(self):
+        """Start as master of a healthy triad, with both peers registered in etcd."""
         self.view = SimpleNamespace(quorum=True, master="lic1", failover_s=FAILOVER_S)
-        self.outcomes, self.others, self.etcd_answers = {}, {"lic2", "lic3"}, True
-        self.restarts, self.used_urls = [], []
-        self.files = files_with(KEYS)
+        self.handshake_results, self.registered_peers, self.is_etcd_available = (
+            {},
+            {"lic2", "lic3"},
+            True,
+        )
+        self.etcd_restart_times, self.endpoint_updates = [], []
+        self.files = make_loaded_files(CURRENT_KEYS)
         self.store = SimpleNamespace(
             local=SimpleNamespace(server="lic1", servers=HOSTS),
-            cluster=SimpleNamespace(other_servers=self.others),
+            cluster=SimpleNamespace(other_servers=self.registered_peers),
             view=lambda: self.view,
             etcd=SimpleNamespace(
-                set_endpoints=self.used_urls.append, key_range=str, read=self._read
+                set_endpoints=self.endpoint_updates.append, key_range=str, read=self._read_etcd
             ),
         )
-        self.member = SimpleNamespace(update_trusted_keys=self._admit)
-        self._trust(KEYS)
+        self.supervisor = SimpleNamespace(update_trusted_keys=self._restart_etcd)
+        self._set_trusted_keys(CURRENT_KEYS)
 
-    async def shake_hands(self, member, tls):
-        """Stand in for the function of ``handshakes``."""
+    async def probe_tls(self, member, tls):
+        """Return the configured result of a TLS handshake with this etcd member."""
         assert tls == "the context"
-        assert member.public_key == KEYS[HOSTS.index(member.host)]
-        return self.outcomes.get(member.host, HandshakeResult.UNKNOWN)
+        assert member.public_key == CURRENT_KEYS[HOSTS.index(member.host)]
+        return self.handshake_results.get(member.host, HandshakeResult.UNKNOWN)
 
-    async def _read(self, _keys):
-        if not self.etcd_answers:
+    async def _read_etcd(self, _keys):
+        if not self.is_etcd_available:
             raise EtcdError("no leader")
         return ["the last write"]
 
-    def _trust(self, keys):
-        self.member.members = [SimpleNamespace(public_key=key) for key in keys]
-        self.member.trusted_keys, self.member.urls = set(keys), keys
+    def _set_trusted_keys(self, keys):
+        self.supervisor.members = [SimpleNamespace(public_key=key) for key in keys]
+        self.supervisor.trusted_keys, self.supervisor.urls = set(keys), keys
 
-    def _admit(self, files):
-        self.restarts.append(clock.elapsed_s())
-        self._trust(files.etcd_keys)
+    def _restart_etcd(self, files):
+        self.etcd_restart_times.append(clock.elapsed_s())
+        self._set_trusted_keys(files.etcd_keys)
 
-    def compare(self, keys, hosts=HOSTS, **later):
-        """Return the comparison with a license of these keys, and how long it took."""
-        return run(key_rotation.compare_server_keys(self, files_with(keys, hosts)), **later)
+    def compare_keys(self, keys, hosts=HOSTS, **scheduled):
+        """Compare the current server keys with new ones. Return the result and the seconds taken."""
+        return run_in_virtual_time(
+            key_rotation.compare_server_keys(self, make_loaded_files(keys, hosts)), **scheduled
+        )
 
     def reread(self, keys):
-        """Put a license with these keys in force."""
-        self.files = files_with(keys)
+        """Activate a license with these server keys."""
+        self.files = make_loaded_files(keys)
 
 
 @pytest.fixture
-def lic1(monkeypatch):
-    machine = Machine()
-    monkeypatch.setattr(key_rotation, "probe_tls", machine.shake_hands)
-    return machine
+def node(monkeypatch):
+    stub = StubTriadNode()
+    monkeypatch.setattr(key_rotation, "probe_tls", stub.probe_tls)
+    return stub
 
 
-def locked_out(comparison):
-    return [harm.partition(" is running")[0] for harm in comparison.problems]
+def locked_out_hosts(comparison):
+    """Return the HOST of each "HOST is running and would be locked out" problem."""
+    return [problem.partition(" is running")[0] for problem in comparison.problems]
 
 
 @pytest.mark.parametrize(
-    "old, new", [(KEYS, KEYS), (KEYS, KEYS[::-1]), (KEYS, ()), ((), KEYS), ((), ())]
+    "old_keys, new_keys",
+    [
+        (CURRENT_KEYS, CURRENT_KEYS),
+        (CURRENT_KEYS, CURRENT_KEYS[::-1]),
+        (CURRENT_KEYS, ()),
+        ((), CURRENT_KEYS),
+        ((), ()),
+    ],
 )
-def test_the_same_keys_or_certificate_files_are_no_change(lic1, old, new):
-    lic1.reread(old)
-    assert lic1.compare(new) == (([], []), 0)
+def test_no_change_reported_for_same_keys_or_certificate_files(node, old_keys, new_keys):
+    """An empty key list means that etcd uses certificate files instead of the license's keys."""
+    node.reread(old_keys)
+    assert node.compare_keys(new_keys) == (([], []), 0)
 
 
-def test_the_dropped_and_the_added_key_are_named_with_their_hosts(lic1):
-    lic1.others.remove("lic3")
-    comparison, took_s = lic1.compare(NEW_THIRD, ("lic1", "lic2", "lic4"))
+def test_replacing_stopped_server_reports_removed_and_added_keys(node):
+    node.registered_peers.remove("lic3")
+    comparison, elapsed_s = node.compare_keys(KEYS_WITH_LIC3_REPLACED, ("lic1", "lic2", "lic4"))
     removed, added = comparison.changes
     assert "no longer" in removed
     assert "lic3: c3" in removed
     assert "new key for lic4: d4" in added
     assert comparison.problems == []
-    assert took_s == 0
+    assert elapsed_s == 0
 
 
 @pytest.mark.parametrize(
-    "outcome, hosts",
+    "handshake_result, expected_hosts",
     [
         (HandshakeResult.TRUSTED, ["lic3"]),
         (HandshakeResult.REJECTED_BY_PEER, ["lic3"]),
@@ -150,104 +167,124 @@ def test_the_dropped_and_the_added_key_are_named_with_their_hosts(lic1):
         (HandshakeResult.UNKNOWN_CA, []),
     ],
 )
-@pytest.mark.parametrize("is_present", [True, False])
-def test_a_member_that_answers_shows_whether_it_has_the_key(lic1, outcome, hosts, is_present):
-    lic1.outcomes["lic3"] = outcome
-    if not is_present:
-        lic1.others.remove("lic3")
-    comparison, took_s = lic1.compare(NEW_THIRD)
-    assert locked_out(comparison) == hosts
-    assert took_s == 0
-    assert all("key c3" in harm for harm in comparison.problems)
-
-
-def test_of_three_dropped_keys_those_of_this_server_and_a_running_one_are_refused(lic1):
-    lic1.others.remove("lic2")
-    lic1.outcomes["lic3"] = HandshakeResult.TRUSTED
-    comparison, took_s = lic1.compare(("x7", "y8", "z9"))
-    assert locked_out(comparison) == ["lic1", "lic3"]
-    assert len(comparison.changes) == 6
-    assert took_s == 0
-
-
-@pytest.mark.parametrize("failover_s, limit_s", [(FAILOVER_S, FAILOVER_S), (60, 15)])
-@pytest.mark.parametrize("has_tls", [True, False])
-def test_a_server_that_stays_present_runs_though_its_member_is_silent(
-    lic1, failover_s, limit_s, has_tls
+@pytest.mark.parametrize("is_registered", [True, False])
+def test_tls_handshake_decides_whether_removed_key_is_still_in_use(
+    node, handshake_result, expected_hosts, is_registered
 ):
-    lic1.view.failover_s = failover_s
+    """If lic3's etcd member responds, it does not matter whether the server is registered."""
+    node.handshake_results["lic3"] = handshake_result
+    if not is_registered:
+        node.registered_peers.remove("lic3")
+    comparison, elapsed_s = node.compare_keys(KEYS_WITH_LIC3_REPLACED)
+    assert locked_out_hosts(comparison) == expected_hosts
+    assert elapsed_s == 0
+    assert all("key c3" in problem for problem in comparison.problems)
+
+
+def test_replacing_all_keys_locks_out_only_running_servers(node):
+    # lic1 is the local server, lic2 is stopped, and lic3 is running.
+    node.registered_peers.remove("lic2")
+    node.handshake_results["lic3"] = HandshakeResult.TRUSTED
+    comparison, elapsed_s = node.compare_keys(("x7", "y8", "z9"))
+    assert locked_out_hosts(comparison) == ["lic1", "lic3"]
+    # Three keys are removed, and three added.
+    assert len(comparison.changes) == 6
+    assert elapsed_s == 0
+
+
+@pytest.mark.parametrize("failover_s, expected_wait_s", [(FAILOVER_S, FAILOVER_S), (60, 15)])
+@pytest.mark.parametrize("has_tls", [True, False])
+def test_server_that_stays_registered_is_running_despite_no_handshake(
+    node, failover_s, expected_wait_s, has_tls
+):
+    """Its etcd member may only be restarting, so the check waits for its registration to expire."""
+    node.view.failover_s = failover_s
     if not has_tls:
-        lic1.files.etcd_tls = None
-    comparison, took_s = lic1.compare(NEW_THIRD)
-    assert locked_out(comparison) == ["lic3"]
-    assert took_s == about(limit_s)
+        node.files.etcd_tls = None
+    comparison, elapsed_s = node.compare_keys(KEYS_WITH_LIC3_REPLACED)
+    assert locked_out_hosts(comparison) == ["lic3"]
+    assert elapsed_s == approx_seconds(expected_wait_s)
 
 
-def test_a_server_that_has_just_died_is_waited_for(lic1):
-    comparison, took_s = lic1.compare(NEW_THIRD, at_2=lambda: lic1.others.remove("lic3"))
+def test_key_check_waits_for_registration_of_crashed_server_to_expire(node):
+    comparison, elapsed_s = node.compare_keys(
+        KEYS_WITH_LIC3_REPLACED, at_2=lambda: node.registered_peers.remove("lic3")
+    )
     assert comparison.problems == []
-    assert took_s == about(2)
+    assert elapsed_s == approx_seconds(2)
 
 
-def test_without_a_quorum_nobody_is_known_to_run(lic1):
-    lic1.view.quorum = False
-    comparison, took_s = lic1.compare(NEW_THIRD)
+def test_unresponsive_server_is_not_reported_locked_out_without_quorum(node):
+    node.view.quorum = False
+    comparison, elapsed_s = node.compare_keys(KEYS_WITH_LIC3_REPLACED)
     assert comparison.problems == []
-    assert took_s == 0
+    assert elapsed_s == 0
 
 
-def follow(lic1, is_busy, **later):
+def run_key_watcher(node, is_busy, **scheduled):
     async def work():
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(
-                key_rotation.restart_etcd_on_key_change(lic1, lic1.member, is_busy), 60
+                key_rotation.restart_etcd_on_key_change(node, node.supervisor, is_busy), 60
             )
 
-    run(work(), **later)
+    run_in_virtual_time(work(), **scheduled)
 
 
-def test_the_member_is_not_restarted_for_the_same_keys(lic1):
-    follow(lic1, bool, at_5=lambda: lic1.reread(KEYS[::-1]))
-    assert lic1.restarts == []
+def test_reordered_keys_do_not_restart_etcd(node):
+    run_key_watcher(node, bool, at_5=lambda: node.reread(CURRENT_KEYS[::-1]))
+    assert node.etcd_restart_times == []
 
 
 @pytest.mark.parametrize("busy_until_s, restart_s", [(0, 6), (9, 10), (99, 35)])
-@pytest.mark.parametrize("keys", [NEW_THIRD, ("a1", "b2", "b2")])
-def test_new_keys_restart_the_member_once_after_a_quiet_second(lic1, busy_until_s, restart_s, keys):
-    follow(lic1, lambda: clock.elapsed_s() < busy_until_s, at_5=lambda: lic1.reread(keys))
-    assert lic1.restarts == [about(restart_s)]
-    assert lic1.used_urls == [keys]
+@pytest.mark.parametrize("keys", [KEYS_WITH_LIC3_REPLACED, ("a1", "b2", "b2")])
+def test_new_keys_restart_etcd_once_after_admin_commands_finish(
+    node, busy_until_s, restart_s, keys
+):
+    """The restart waits for one idle second, but for no more than 30 s."""
+    run_key_watcher(node, lambda: clock.elapsed_s() < busy_until_s, at_5=lambda: node.reread(keys))
+    assert node.etcd_restart_times == [approx_seconds(restart_s)]
+    # The stub uses the keys as endpoint URLs.
+    assert node.endpoint_updates == [keys]
 
 
-@pytest.mark.parametrize("keys", [KEYS, ()])
-def test_a_reread_without_new_keys_waits_for_no_master(lic1, keys):
-    lic1.reread(keys)
-    lic1.view.master = None
-    assert run(key_rotation.wait_for_etcd_restart(lic1, lic1.member)) == (None, 0)
-
-
-@pytest.mark.parametrize("last", ["keys", "etcd", "master"])
-@pytest.mark.parametrize("at_s, took_s", [(7, 7), (99, 20)])
-def test_a_reread_waits_for_the_restart_for_etcd_and_for_a_master(lic1, last, at_s, took_s):
-    lic1.reread(NEW_THIRD)
-    lic1.etcd_answers, lic1.view.master = False, None
-    steps = {
-        "keys": lambda: lic1.member.update_trusted_keys(lic1.files),
-        "etcd": lambda: setattr(lic1, "etcd_answers", True),
-        "master": lambda: setattr(lic1.view, "master", "lic2"),
-    }
-    lic1.member.update_trusted_keys = lambda files: setattr(
-        lic1.member, "trusted_keys", set(files.etcd_keys)
+@pytest.mark.parametrize("keys", [CURRENT_KEYS, ()])
+def test_reread_without_new_keys_does_not_wait_for_master(node, keys):
+    node.reread(keys)
+    node.view.master = None
+    assert run_in_virtual_time(key_rotation.wait_for_etcd_restart(node, node.supervisor)) == (
+        None,
+        0,
     )
-    later = {
-        f"at_{at_s}": steps.pop(last),
+
+
+@pytest.mark.parametrize("last_step", ["keys", "etcd", "master"])
+@pytest.mark.parametrize("last_step_at_s, expected_wait_s", [(7, 7), (99, 20)])
+def test_reread_waits_for_new_keys_etcd_quorum_and_master(
+    node, last_step, last_step_at_s, expected_wait_s
+):
+    """The wait ends when the last of the three conditions is met, or times out after 20 s."""
+    node.reread(KEYS_WITH_LIC3_REPLACED)
+    node.is_etcd_available, node.view.master = False, None
+    steps = {
+        "keys": lambda: node.supervisor.update_trusted_keys(node.files),
+        "etcd": lambda: setattr(node, "etcd_answers", True),
+        "master": lambda: setattr(node.view, "master", "lic2"),
+    }
+    node.supervisor.update_trusted_keys = lambda files: setattr(
+        node.supervisor, "trusted_keys", set(files.etcd_keys)
+    )
+    scheduled = {
+        f"at_{last_step_at_s}": steps.pop(last_step),
         **dict(zip(["at_1", "at_2"], steps.values(), strict=True)),
     }
-    assert run(key_rotation.wait_for_etcd_restart(lic1, lic1.member), **later)[1] == about(took_s)
+    assert run_in_virtual_time(
+        key_rotation.wait_for_etcd_restart(node, node.supervisor), **scheduled
+    )[1] == approx_seconds(expected_wait_s)
 
 
-def test_the_certificates_of_a_key_never_change():
-    """The digests are those of 0.5.0, whose members must serve beside those of later releases."""
+def test_derived_certificates_are_identical_across_releases():
+    """The digests come from release 0.5.0, whose etcd members must work with later ones."""
     keys = [Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32) for number in (1, 2, 3)]
     public = [each.public_key().public_bytes_raw().hex() for each in keys]
     derived = derive_member_credentials(keys[0], "lic1", [*public, public[0]])

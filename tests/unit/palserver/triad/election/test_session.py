@@ -1,4 +1,4 @@
-"""What a server concludes from etcd's answers, which a script gives here."""
+"""When a server may rely on a renewal of its etcd lease."""
 
 import asyncio
 import json
@@ -12,71 +12,81 @@ from palserver.triad.election.session import EtcdSession
 from palserver.triad.etcd.client import EtcdClient, EtcdError
 from palserver.triad.etcd.health import EtcdHealthMonitor
 
-OWN = PublishedServerInfo(server="a", name="1@a", servers=list("abc"), alphabetical=list("abc"))
+LOCAL_SERVER = PublishedServerInfo(
+    server="a", name="1@a", servers=list("abc"), alphabetical=list("abc")
+)
 
 
-def answering(monkeypatch, *answers):
-    """Return a client that gets these statuses and bodies, one for each request."""
-    left = iter(answers)
+def make_scripted_client(monkeypatch, *responses):
+    """Return an etcd client that receives these (HTTP status, JSON body) responses in order."""
+    remaining = iter(responses)
 
-    async def answer(_transport, _request):
-        status, body = next(left)
+    async def respond(_transport, _request):
+        status, body = next(remaining)
         return httpx.Response(status, content=json.dumps(body))
 
-    monkeypatch.setattr(httpx.AsyncHTTPTransport, "handle_async_request", answer)
+    monkeypatch.setattr(httpx.AsyncHTTPTransport, "handle_async_request", respond)
     return EtcdClient(["http://127.0.0.1:2379"], "/test/", timeout_s=600)
 
 
-def in_term(raft_term, **members):
-    """Return the answer of a member that knows the leader of this term."""
-    return 200, {"header": {"revision": "7", "raft_term": str(raft_term)}, **members}
+def ok_response(raft_term, **fields):
+    """Return the (HTTP status, JSON body) of a successful etcd response in this Raft term."""
+    return 200, {"header": {"revision": "7", "raft_term": str(raft_term)}, **fields}
 
 
-@pytest.mark.parametrize("read_in, counts", [(4, True), (5, False)])
-def test_a_renewal_by_a_deposed_etcd_leader_does_not_count(monkeypatch, read_in, counts):
-    """T7: the new leader has not seen it, and lets the lease end."""
-    session = EtcdSession(answering(monkeypatch, in_term(4, ID="9", TTL="600"), in_term(read_in)))
+@pytest.mark.parametrize("raft_term_of_read, is_trusted", [(4, True), (5, False)])
+def test_lease_renewal_is_trusted_only_if_raft_term_is_unchanged(
+    monkeypatch, raft_term_of_read, is_trusted
+):
+    """A deposed etcd leader may confirm a renewal that the new leader never sees (rule T7)."""
+    session = EtcdSession(
+        make_scripted_client(
+            monkeypatch, ok_response(4, ID="9", TTL="600"), ok_response(raft_term_of_read)
+        )
+    )
     session.lease_id = 9
     asyncio.run(session.renew(600))
-    asyncio.run(session.read_cluster_state(OWN))
-    assert (session.valid_until > clock.elapsed_s()) == counts
+    asyncio.run(session.read_cluster_state(LOCAL_SERVER))
+    assert (session.valid_until > clock.elapsed_s()) == is_trusted
 
 
-FULL = "etcdserver: mvcc: database space exceeded"
+NO_SPACE_MESSAGE = "etcdserver: mvcc: database space exceeded"
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "response",
     [
-        (429, {"error": FULL, "code": 8, "message": FULL}),
-        (429, {"code": 8, "message": FULL}),
-        (200, {"error": {"grpc_code": 8, "http_code": 429, "message": FULL}}),
-        (429, {"error": {"code": 8, "message": FULL}}),
+        (429, {"error": NO_SPACE_MESSAGE, "code": 8, "message": NO_SPACE_MESSAGE}),
+        (429, {"code": 8, "message": NO_SPACE_MESSAGE}),
+        (200, {"error": {"grpc_code": 8, "http_code": 429, "message": NO_SPACE_MESSAGE}}),
+        (429, {"error": {"code": 8, "message": NO_SPACE_MESSAGE}}),
     ],
     ids=["3.4 and 3.5", "3.6", "a stream of 3.4 and 3.5", "a stream of 3.6"],
 )
-def test_the_errors_of_each_version_are_read(monkeypatch, answer):
-    """3.6 has another gateway."""
-    with pytest.raises(EtcdError) as raised:
-        asyncio.run(answering(monkeypatch, answer).call("kv/put", {}))
-    assert raised.value.code == 8
-    assert raised.value.is_out_of_space is True
+def test_out_of_space_error_is_parsed_for_each_etcd_version(monkeypatch, response):
+    """etcd 3.6 changed the JSON format of errors. Code 8 is gRPC's RESOURCE_EXHAUSTED."""
+    with pytest.raises(EtcdError) as exc_info:
+        asyncio.run(make_scripted_client(monkeypatch, response).call("kv/put", {}))
+    assert exc_info.value.code == 8
+    assert exc_info.value.is_out_of_space is True
 
 
-def test_a_learner_does_not_keep_the_others_from_being_asked(monkeypatch):
-    """Since 3.6 it refuses with the code of errors that each member would give."""
+def test_call_tries_next_member_after_learner_rejects_it(monkeypatch):
+    """Since etcd 3.6, a learner responds with FAILED_PRECONDITION (9), which is normally final."""
     refusal = {"code": 9, "message": "etcdserver: rpc not supported for learner"}
-    etcd = answering(monkeypatch, (400, refusal), in_term(4))
+    etcd = make_scripted_client(monkeypatch, (400, refusal), ok_response(4))
     etcd.urls = (*etcd.urls, "http://127.0.0.1:2381")
     assert "header" in asyncio.run(etcd.call("kv/range", {}))
     assert etcd.url == etcd.urls[1]
-    etcd = answering(monkeypatch, (400, {"code": 9, "message": "Peer URLs already exists"}))
+    etcd = make_scripted_client(
+        monkeypatch, (400, {"code": 9, "message": "Peer URLs already exists"})
+    )
     with pytest.raises(EtcdError, match="already exists"):
         asyncio.run(etcd.call("cluster/member/add", {}))
 
 
 @pytest.mark.parametrize(
-    "version, warns, advises",
+    "version, expect_warning, expect_advice",
     [
         ("3.4.23", False, True),
         ("3.5.0", True, False),
@@ -87,10 +97,12 @@ def test_a_learner_does_not_keep_the_others_from_being_asked(monkeypatch):
         ("3.6.0-rc.1", False, False),
     ],
 )
-def test_an_unsound_version_is_named_and_served(monkeypatch, version, warns, advises):
-    """Only one that corrupts data calls the administrator."""
-    health = EtcdHealthMonitor(answering(monkeypatch, in_term(4, version=version)))
+def test_buggy_etcd_version_causes_warning_or_advice_but_no_outage(
+    monkeypatch, version, expect_warning, expect_advice
+):
+    """Versions that corrupt data cause a warning. Lesser bugs only cause upgrade advice."""
+    health = EtcdHealthMonitor(make_scripted_client(monkeypatch, ok_response(4, version=version)))
     asyncio.run(health.check(reclaim_space=False))
-    assert [version in text for text in health.warnings()] == [True] * warns
-    assert [version in text for text in health.advice()] == [True] * advises
+    assert [version in text for text in health.warnings()] == [True] * expect_warning
+    assert [version in text for text in health.advice()] == [True] * expect_advice
     assert not health.outage_cause

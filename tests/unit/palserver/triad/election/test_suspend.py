@@ -1,4 +1,4 @@
-"""The clock of a master's deadline counts the time that its machine sleeps."""
+"""The clock that the server uses for deadlines."""
 
 import shutil
 import subprocess
@@ -8,16 +8,21 @@ import pytest
 
 from tests.support.processes.children import ROOT
 
-SLEPT_S = 100_000
+SUSPENDED_S = 100_000
 
 
 @pytest.mark.real
 @pytest.mark.skipif(not shutil.which("unshare"), reason="needs Linux")
-def test_elapsed_time_counts_sleep():
-    """In a time namespace, a machine seems to have slept. The simulation has the consequences."""
-    as_after_sleep = ["unshare", "--user", "--map-root-user", "--time", f"--boottime={SLEPT_S}"]
-    if subprocess.run([*as_after_sleep, "true"], capture_output=True, check=False).returncode:
+def test_elapsed_time_includes_system_suspend():
+    """A master that resumes must see that its lease has expired.
+
+    A Linux time namespace imitates the suspend by advancing only the boot clock.
+    """
+    unshare = ["unshare", "--user", "--map-root-user", "--time", f"--boottime={SUSPENDED_S}"]
+    if subprocess.run([*unshare, "true"], capture_output=True, check=False).returncode:
         pytest.skip("time namespaces are not allowed here")
     program = "import time, palserver.clock as clock; print(clock.elapsed_s() - time.monotonic())"
-    printed = subprocess.check_output([*as_after_sleep, sys.executable, "-c", program], cwd=ROOT)
-    assert float(printed) > SLEPT_S - 100
+    lead_over_monotonic_s = subprocess.check_output(
+        [*unshare, sys.executable, "-c", program], cwd=ROOT
+    )
+    assert float(lead_over_monotonic_s) > SUSPENDED_S - 100

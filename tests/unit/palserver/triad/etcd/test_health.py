@@ -1,4 +1,4 @@
-"""Which member is a server's own, and what the server says when etcd does not work."""
+"""How the server explains etcd outages and unhealthy members."""
 
 import asyncio
 from types import SimpleNamespace
@@ -17,25 +17,25 @@ from palserver.triad.managed_etcd.etcd_log import explain_exit
 from palserver.triad.managed_etcd.membership import REBUILD_ADVICE, explain_orphaned_member
 from tests.support.systems import needs_linux
 
-URLS = ["https://lic1:2379", "https://lic2:2379", "https://lic3:2379"]
-REFUSED, SILENT = EtcdError("All connection attempts failed"), EtcdError(TIMEOUT_PREFIX)
+MEMBER_URLS = ["https://lic1:2379", "https://lic2:2379", "https://lic3:2379"]
+CONNECT_FAILED, TIMED_OUT = EtcdError("All connection attempts failed"), EtcdError(TIMEOUT_PREFIX)
 
 
-def answering(*answers):
-    """Return a client whose members give these answers."""
-    etcd = EtcdClient(URLS, "/", timeout_s=1)
+def make_client_with_members(*responses):
+    """Return an etcd client whose Nth member always gives the Nth response, or raises it."""
+    etcd = EtcdClient(MEMBER_URLS, "/", timeout_s=1)
 
     async def post(request):
-        if isinstance(answer := answers[URLS.index(request.url)], EtcdError):
-            raise answer
-        return answer
+        if isinstance(response := responses[MEMBER_URLS.index(request.url)], EtcdError):
+            raise response
+        return response
 
     etcd.gateway = SimpleNamespace(post=post)
     return etcd
 
 
 @pytest.mark.parametrize(
-    "members, servers, own",
+    "member_hosts, server_hosts, expected_host",
     [
         ("lic2 lic1 lic3", "LIC1 lic2 lic3", "lic1"),
         ("lic1.example.com lic2.example.com", "lic1 lic2 lic3", "lic1.example.com"),
@@ -50,85 +50,94 @@ def answering(*answers):
         ("lic1 lic1.example.com", "lic1 lic2 lic3", ""),
     ],
 )
-def test_the_own_member_is_found_by_its_host(members, servers, own):
-    host, *others = servers.split()
-    urls = [f"https://{each}:2379" for each in members.split()]
-    assert find_local_member_url(urls, host, others) == (own and f"https://{own}:2379")
+def test_local_etcd_member_is_found_by_hostname(member_hosts, server_hosts, expected_host):
+    """The first server is the local one. Without a unique match, the URL is empty."""
+    local_host, *peer_hosts = server_hosts.split()
+    urls = [f"https://{member_host}:2379" for member_host in member_hosts.split()]
+    assert find_local_member_url(urls, local_host, peer_hosts) == (
+        expected_host and f"https://{expected_host}:2379"
+    )
 
 
 @pytest.mark.parametrize(
-    "answer, counts",
+    "response, expected",
     [
         ({"header": {"cluster_id": "7"}}, True),
         ({"header": {"cluster_id": "8"}}, False),
         (EtcdError("rpc not supported for learner", 14), False),
     ],
 )
-def test_a_member_votes_if_it_answers_a_read_in_the_cluster_of_the_triad(answer, counts):
-    vote = LocalEtcdMemberMonitor(answering(answer), URLS[0])
-    assert not vote.is_voting
-    asyncio.run(vote.check("7", is_etcd_available=True))
-    assert vote.is_voting is counts
+def test_local_member_is_voting_if_it_serves_read_in_same_cluster(response, expected):
+    monitor = LocalEtcdMemberMonitor(make_client_with_members(response), MEMBER_URLS[0])
+    assert not monitor.is_voting
+    asyncio.run(monitor.check("7", is_etcd_available=True))
+    assert monitor.is_voting is expected
 
 
-@pytest.mark.parametrize("does_etcd_work", [True, False])
-def test_a_member_is_blamed_only_after_a_while_in_which_etcd_works(monkeypatch, does_etcd_work):
-    vote = LocalEtcdMemberMonitor(answering(REFUSED), URLS[0])
+@pytest.mark.parametrize("is_etcd_available", [True, False])
+def test_unreachable_local_member_warns_after_delay_if_etcd_is_up(monkeypatch, is_etcd_available):
+    monitor = LocalEtcdMemberMonitor(make_client_with_members(CONNECT_FAILED), MEMBER_URLS[0])
     monkeypatch.setattr(clock, "elapsed_s", lambda: 100.0)
-    asyncio.run(vote.check("7", is_etcd_available=does_etcd_work))
-    assert not vote.should_warn
+    asyncio.run(monitor.check("7", is_etcd_available=is_etcd_available))
+    assert not monitor.should_warn
     monkeypatch.setattr(clock, "elapsed_s", lambda: 104.0)
-    assert vote.should_warn is does_etcd_work
+    assert monitor.should_warn is is_etcd_available
 
 
-def checked(*responses, last_error=str(SILENT), faults=()):
-    """Return a monitor that has checked managed members with these responses."""
-    health = EtcdHealthMonitor(answering(*responses))
+def run_health_check(*responses, last_error=str(TIMED_OUT), local_faults=()):
+    """Check a managed etcd with one response per member, local first, and return the monitor."""
+    health = EtcdHealthMonitor(make_client_with_members(*responses))
     health.last_error = last_error
-    health.local_url = URLS[0]
+    health.local_url = MEMBER_URLS[0]
     health.is_managed = True
-    health.get_local_faults = lambda: faults
+    health.get_local_faults = lambda: local_faults
     asyncio.run(health.check(reclaim_space=False))
     return health
 
 
 @pytest.mark.parametrize(
-    "own, faults, start",
+    "local_response, local_faults, expected_cause",
     [
         (EtcdError("no leader", 14), [], "etcd has no quorum"),
-        (SILENT, [], "etcd has no quorum"),
-        (REFUSED, [], "Cannot reach any etcd member"),
-        (REFUSED, ["The member has ended."], "The member has ended."),
+        (TIMED_OUT, [], "etcd has no quorum"),
+        (CONNECT_FAILED, [], "Cannot reach any etcd member"),
+        (CONNECT_FAILED, ["The member has ended."], "The member has ended."),
     ],
 )
-def test_the_cause_of_an_outage(own, faults, start):
-    health = checked(own, REFUSED, SILENT, faults=faults)
+def test_outage_cause_depends_on_local_member_when_peers_are_down(
+    local_response, local_faults, expected_cause
+):
+    health = run_health_check(local_response, CONNECT_FAILED, TIMED_OUT, local_faults=local_faults)
     warnings = " ".join(health.warnings())
-    assert health.outage_cause.startswith(start)
-    assert warnings.count("ports 2379 and 2380") == (0 if faults else 1)
+    assert health.outage_cause.startswith(expected_cause)
+    # Firewall advice appears once, unless a local fault explains the outage. Deleting data is never
+    # advised.
+    assert warnings.count("ports 2379 and 2380") == (0 if local_faults else 1)
     assert "delete" not in warnings
 
 
-def test_an_unreachable_external_etcd_may_be_misconfigured():
-    health = checked(REFUSED, REFUSED, REFUSED)
+def test_unreachable_external_etcd_advises_checking_configuration():
+    health = run_health_check(CONNECT_FAILED, CONNECT_FAILED, CONNECT_FAILED)
     health.is_managed = False
     assert "port 2379" in health.outage_cause
     assert "addresses and certificates" in health.outage_cause
 
 
-def test_members_with_the_same_error_share_one_warning():
-    [warning] = checked({}, SILENT, SILENT, last_error="").warnings()
-    assert f"{URLS[1]}, {URLS[2]}" in warning
+def test_members_with_same_error_share_one_warning():
+    # The first member is healthy.
+    [warning] = run_health_check({}, TIMED_OUT, TIMED_OUT, last_error="").warnings()
+    assert f"{MEMBER_URLS[1]}, {MEMBER_URLS[2]}" in warning
     assert "ports 2379 and 2380" in warning
 
 
-def test_a_certificate_error_is_not_blamed_on_the_firewall_or_on_startup():
+def test_certificate_error_is_not_blamed_on_firewall_or_startup():
     error = EtcdError("[SSL: CERTIFICATE_VERIFY_FAILED] certificate verify failed")
-    health = checked(error, error, error, last_error=str(error))
+    health = run_health_check(error, error, error, last_error=str(error))
     assert "certificates" in health.outage_cause
     assert "2380" not in " ".join(health.warnings())
     assert not health.may_be_starting
-    assert checked(SILENT, REFUSED, REFUSED).may_be_starting
+    # Connection errors, by contrast, are normal during startup.
+    assert run_health_check(TIMED_OUT, CONNECT_FAILED, CONNECT_FAILED).may_be_starting
 
 
 @pytest.mark.parametrize(
@@ -139,28 +148,31 @@ def test_a_certificate_error_is_not_blamed_on_the_firewall_or_on_startup():
         ("https://a:4000 https://b:4000", False, "port 4000 "),
     ],
 )
-def test_the_advice_lists_the_configured_ports(urls, is_managed, ports):
+def test_connectivity_advice_lists_configured_ports(urls, is_managed, ports):
     assert ports in connectivity_advice(urls.split(), is_managed=is_managed)
 
 
-@pytest.mark.parametrize("is_own_down", [True, False])
-def test_a_lost_quorum_is_blamed_on_the_own_member_only_while_that_is_down(is_own_down):
+@pytest.mark.parametrize("is_local_down", [True, False])
+def test_lost_quorum_is_blamed_on_local_member_only_while_it_is_down(is_local_down):
     leaderless = EtcdError("no leader", 14)
-    members = (REFUSED, leaderless) if is_own_down else (leaderless, REFUSED)
-    health = EtcdHealthMonitor(answering(*members, REFUSED))
-    health.last_error, health.local_url = "no leader", URLS[0]
+    responses = (CONNECT_FAILED, leaderless) if is_local_down else (leaderless, CONNECT_FAILED)
+    health = EtcdHealthMonitor(make_client_with_members(*responses, CONNECT_FAILED))
+    health.last_error, health.local_url = "no leader", MEMBER_URLS[0]
     health.get_local_faults = lambda: ["The member has ended."]
     asyncio.run(health.check(reclaim_space=False))
-    assert (health.outage_cause == "etcd has no quorum. The member has ended.") is is_own_down
+    assert (health.outage_cause == "etcd has no quorum. The member has ended.") is is_local_down
 
 
 @pytest.mark.parametrize(
-    "hosts, has_recipe", [("a b c", False), ("a b d", False), ("a d e", True), ("", False)]
+    "etcd_hosts, expect_rebuild", [("a b c", False), ("a b d", False), ("a d e", True), ("", False)]
 )
-def test_a_member_with_two_partners_that_the_license_lacks_gets_the_recipe(hosts, has_recipe):
-    members = build_members(["a", "b", "c"])
-    listed = [{"peerURLs": [f"https://{each}:2380"]} for each in hosts.split()] or None
-    assert (REBUILD_ADVICE in explain_orphaned_member(members[0], listed, members)) is has_recipe
+def test_rebuild_is_advised_only_if_both_etcd_peers_are_unlicensed(etcd_hosts, expect_rebuild):
+    licensed = build_members(["a", "b", "c"])
+    # None means that etcd's member list is unknown.
+    member_list = [{"peerURLs": [f"https://{host}:2380"]} for host in etcd_hosts.split()] or None
+    assert (
+        REBUILD_ADVICE in explain_orphaned_member(licensed[0], member_list, licensed)
+    ) is expect_rebuild
 
 
 @pytest.mark.parametrize(
@@ -171,7 +183,7 @@ def test_a_member_with_two_partners_that_the_license_lacks_gets_the_recipe(hosts
         ("no space left on device", "no space left on device"),
     ],
 )
-def test_the_exit_of_one_member_does_not_call_for_a_rebuild(error, expected):
+def test_exit_of_one_member_is_explained_without_advising_rebuild(error, expected):
     line = f'{{"level":"fatal","msg":"discovery failed","error":"{error}"}}'
     cause = explain_exit(line, "Open the ports.")
     assert expected in cause
@@ -179,7 +191,7 @@ def test_the_exit_of_one_member_does_not_call_for_a_rebuild(error, expected):
 
 
 @pytest.mark.parametrize(
-    "description, is_blamed",
+    "version_output, expected",
     [
         ("etcd Version: 3.4.18\nGo Version: go1.12.17", True),
         ("etcd Version: 3.4.9", True),
@@ -188,12 +200,12 @@ def test_the_exit_of_one_member_does_not_call_for_a_rebuild(error, expected):
         ("", False),
     ],
 )
-def test_only_a_build_without_ed25519_is_blamed(description, is_blamed):
-    assert ("cannot read Ed25519" in explain_missing_ed25519_support(description)) is is_blamed
+def test_missing_ed25519_support_is_reported_only_for_old_builds(version_output, expected):
+    assert ("cannot read Ed25519" in explain_missing_ed25519_support(version_output)) is expected
 
 
 @needs_linux("a shell script as a program")
-def test_the_description_of_a_program_has_its_version_of_go(tmp_path):
+def test_version_output_includes_go_version(tmp_path):
     program = tmp_path / "etcd"
     program.write_text("#!/bin/sh\necho etcd Version: 3.4.16; echo Go Version: go1.13.15\n")
     program.chmod(0o755)

@@ -1,4 +1,4 @@
-"""Which etcd is advised, and which ones may run together."""
+"""Upgrade advice for etcd, and which versions can run together."""
 
 import asyncio
 from types import SimpleNamespace
@@ -12,16 +12,16 @@ from palserver.triad.etcd.versions import ReportedVersions, advice, check_compat
 
 
 @pytest.mark.parametrize(
-    "version, wanted",
+    "version, advised_version",
     [("3.3.27", "3.4"), ("3.4.23", "3.5"), ("3.5.1", "3.5"), ("3.5.9", "3.5"), ("3.5.18", "")],
 )
-def test_no_advice_skips_a_minor_version(version, wanted):
+def test_upgrade_advice_never_skips_minor_version(version, advised_version):
     said = [*advice([version]), *warnings({"a": version})]
-    assert [f"latest {wanted} " in each for each in said] == [True] * bool(wanted)
+    assert [f"latest {advised_version} " in each for each in said] == [True] * bool(advised_version)
 
 
 @pytest.mark.parametrize(
-    "own, others, cluster, wanted",
+    "local_version, peer_versions, cluster_version, advised_version",
     [
         ("3.6.4", ["3.4.23", "3.4.23"], "3.4.0", "3.5"),
         ("3.6.4", ["3.5.30", "3.4.23"], "3.4.0", "3.5"),
@@ -36,38 +36,45 @@ def test_no_advice_skips_a_minor_version(version, wanted):
         ("", ["3.6.4"], "3.6.0", ""),
     ],
 )
-def test_which_program_may_start(own, others, cluster, wanted):
+def test_incompatible_local_etcd_is_rejected_with_version_to_install(
+    local_version, peer_versions, cluster_version, advised_version
+):
+    """An empty ``advised_version`` means that the local version can join the running peers."""
     running = {
-        f"lic{number}": ReportedVersions(each, cluster) for number, each in enumerate(others)
+        f"lic{number}": ReportedVersions(version, cluster_version)
+        for number, version in enumerate(peer_versions)
     }
-    if not wanted:
-        assert check_compatible(own, running) is None
+    if not advised_version:
+        assert check_compatible(local_version, running) is None
         return
-    with pytest.raises(PalError, match=f"etcd {own} .* {others[0]} at lic0") as refused:
-        check_compatible(own, running)
-    assert f"etcd {wanted} " in refused.value.advice
+    with pytest.raises(
+        PalError, match=f"etcd {local_version} .* {peer_versions[0]} at lic0"
+    ) as exc_info:
+        check_compatible(local_version, running)
+    assert f"etcd {advised_version} " in exc_info.value.advice
 
 
-def test_a_mismatch_is_named_also_when_it_has_crashed_the_older_members():
-    members = dict.fromkeys(["http://a:1", "http://b:1", "http://c:1"], "3.4.23")
+def test_version_mismatch_is_reported_even_after_older_members_crash():
+    # The version of each member. An empty one means that the member is down.
+    versions = dict.fromkeys(["http://a:1", "http://b:1", "http://c:1"], "3.4.23")
 
-    async def post(ask):
-        if not members[ask.url]:
+    async def post(request):
+        if not versions[request.url]:
             raise EtcdError("connection refused")
-        if not all(members.values()) and "grpc-metadata-hasleader" in ask.headers:
+        if not all(versions.values()) and "grpc-metadata-hasleader" in request.headers:
             raise EtcdError("no leader", 14)
-        return {"version": members[ask.url]}
+        return {"version": versions[request.url]}
 
     async def follow():
-        etcd = EtcdClient(list(members), "", timeout_s=1)
+        etcd = EtcdClient(list(versions), "", timeout_s=1)
         etcd.gateway = SimpleNamespace(post=post)
         health = EtcdHealthMonitor(etcd)
         for change in (
             {},
             {"http://a:1": "3.5.30"},
-            dict(zip(members, ["3.6.4", "", ""], strict=True)),
+            dict(zip(versions, ["3.6.4", "", ""], strict=True)),
         ):
-            members.update(change)
+            versions.update(change)
             health.last_error = "asked at once"
             await health.check(reclaim_space=False)
             said.append(" ".join(health.warnings()))

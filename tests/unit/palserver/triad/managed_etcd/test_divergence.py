@@ -19,11 +19,12 @@ from palserver.triad.managed_etcd.divergence_monitor import (
 )
 
 MEMBERS = build_members([f"lic{number}.engineering.example.com" for number in (1, 2, 3)])
-OWN, *PEERS = MEMBERS
+LOCAL, *PEERS = MEMBERS
 KEY_PREFIX = "/triad/checkpoints/"
 
 
-def state(revision, *, is_linearizable=False, **checkpoints):
+def make_state(revision, *, is_linearizable=False, **checkpoints):
+    """Return an etcd member's state. Each keyword is a server's (checkpoint number, revision)."""
     checkpoints = {name: Checkpoint(*values) for name, values in checkpoints.items()}
     return MemberState(
         prefix="/", revision=revision, checkpoints=checkpoints, is_linearizable=is_linearizable
@@ -33,25 +34,36 @@ def state(revision, *, is_linearizable=False, **checkpoints):
 @pytest.mark.parametrize(
     "peer, expected",
     [
-        pytest.param(state(50, a=(100, 40), b=(101, 45)), False, id="same"),
-        pytest.param(state(90, a=(100, 40), b=(200, 80), c=(1, 51)), False, id="ahead"),
-        pytest.param(state(42, a=(100, 40), b=(90, 30)), False, id="lagging"),
-        pytest.param(state(1), False, id="empty"),
-        pytest.param(state(42, a=(100, 40), is_linearizable=True), True, id="quorum-is-behind"),
-        pytest.param(state(90, a=(80, 20), b=(200, 80)), True, id="ahead-with-older-checkpoint"),
-        pytest.param(state(90, b=(200, 80)), True, id="ahead-without-checkpoint"),
-        pytest.param(state(30, a=(80, 20), b=(200, 29)), True, id="behind-with-newer-checkpoint"),
-        pytest.param(state(90, a=(100, 40), b=(101, 85)), True, id="same-write-other-revision"),
-        pytest.param(state(50, a=(100, 40), b=(200, 45)), True, id="same-revision-other-write"),
+        pytest.param(make_state(50, a=(100, 40), b=(101, 45)), False, id="same"),
+        pytest.param(make_state(90, a=(100, 40), b=(200, 80), c=(1, 51)), False, id="ahead"),
+        pytest.param(make_state(42, a=(100, 40), b=(90, 30)), False, id="lagging"),
+        pytest.param(make_state(1), False, id="empty"),
+        pytest.param(
+            make_state(42, a=(100, 40), is_linearizable=True), True, id="quorum-is-behind"
+        ),
+        pytest.param(
+            make_state(90, a=(80, 20), b=(200, 80)), True, id="ahead-with-older-checkpoint"
+        ),
+        pytest.param(make_state(90, b=(200, 80)), True, id="ahead-without-checkpoint"),
+        pytest.param(
+            make_state(30, a=(80, 20), b=(200, 29)), True, id="behind-with-newer-checkpoint"
+        ),
+        pytest.param(
+            make_state(90, a=(100, 40), b=(101, 85)), True, id="same-write-other-revision"
+        ),
+        pytest.param(
+            make_state(50, a=(100, 40), b=(200, 45)), True, id="same-revision-other-write"
+        ),
     ],
 )
-def test_states_have_diverged_only_if_neither_can_precede_the_other(peer, expected):
-    assert have_diverged(state(50, a=(100, 40), b=(101, 45)), peer) is expected
+def test_states_have_diverged_only_if_neither_can_precede_other(peer, expected):
+    # Servers a and b have each written a checkpoint, given as (number, revision).
+    assert have_diverged(make_state(50, a=(100, 40), b=(101, 45)), peer) is expected
 
 
 @dataclass
-class StubMember:
-    """An etcd member that only stores the checkpoint of `OWN`."""
+class StubEtcdMember:
+    """An etcd member that stores only the local server's checkpoint."""
 
     revision: int = 50
     checkpoint: tuple = (100, 40)
@@ -65,7 +77,10 @@ class StubMember:
     writes: int = 0
 
     def respond(self, request, member_id):
-        """Handle a request to the client port."""
+        """Imitate etcd's response to a write, a status request or a read of the checkpoint.
+
+        The next ``stale_reads`` quorum reads report an outdated revision.
+        """
         is_local = request.path == "maintenance/status" or request.body.get("serializable")
         if not self.is_up or not (self.has_quorum or is_local):
             raise EtcdError("no response in time")
@@ -80,39 +95,42 @@ class StubMember:
             return {"header": header, **self.status}
         assert b64decode(request.body["key"]).decode() == KEY_PREFIX
         entry = {
-            "key": b64encode(f"{KEY_PREFIX}{OWN.name}".encode()),
+            "key": b64encode(f"{KEY_PREFIX}{LOCAL.name}".encode()),
             "value": b64encode(b"%d" % self.checkpoint[0]),
             "mod_revision": self.checkpoint[1],
         }
         return {"header": header, "kvs": [entry]}
 
 
-class StubCluster:
+class StubEtcdCluster:
     """Three members that agree at first, and the monitor of the first one."""
 
-    def __init__(self, folder):
-        self.folder = folder
-        self.members = [StubMember() for _ in MEMBERS]
-        self.own, *self.peers = self.members
+    def __init__(self, state_dir):
+        self.state_dir = state_dir
+        self.members = [StubEtcdMember() for _ in MEMBERS]
+        self.local, *self.peers = self.members
         self.restart_server()
 
     def restart_server(self):
-        """Replace the monitor, so that only its file remains."""
-        self.monitor = DivergenceMonitor(self.folder)
+        """Simulate a restart with a new monitor, which knows only what was saved to disk."""
+        self.monitor = DivergenceMonitor(self.state_dir)
         self.monitor.get_prefix = lambda: "/triad/"
 
     def set_peers(self, **attributes):
-        """Change both other members."""
+        """Set these attributes on both remote etcd members."""
         for peer in self.peers:
             vars(peer).update(attributes)
 
     async def post(self, request):
-        """Stand in for `Gateway.post`."""
+        """Replace `Gateway.post`: route the request to the stub member at its URL."""
         index = [member.url() for member in MEMBERS].index(request.url)
         return self.members[index].respond(request, str(index + 1))
 
-    async def ask_peer_port(self, member, _path, _tls, body):
-        """Respond to a request for a hash."""
+    async def query_peer_port(self, member, _path, _tls, body):
+        """Return a member's data hash, or None if it is down or has not reached the revision.
+
+        Its next ``wrong_hashes`` responses are deliberately wrong.
+        """
         stub = self.members[MEMBERS.index(member)]
         if not stub.is_up or body["revision"] > stub.revision:
             return None
@@ -122,30 +140,30 @@ class StubCluster:
             return {"header": header, "hash": 0, "compact_revision": stub.compact_revision}
         return {"header": header, "hash": stub.hash, "compact_revision": stub.compact_revision}
 
-    def check(self, times=1):
+    def check_warning(self, times=1):
         """Run the monitor, and return the text of its warning, if any."""
 
         async def run():
             etcd = EtcdClient([member.url() for member in MEMBERS], "", timeout_s=1)
             etcd.gateway.post = self.post
             for _ in range(times):
-                await self.monitor.check(etcd, OWN, PEERS, None)
+                await self.monitor.check_warning(etcd, LOCAL, PEERS, None)
             await etcd.close()
 
         asyncio.run(run())
-        return "".join(alert.text for alert in self.monitor.alerts(OWN))
+        return "".join(alert.text for alert in self.monitor.alerts(LOCAL))
 
 
 @pytest.fixture
 def cluster(tmp_path, monkeypatch):
-    cluster = StubCluster(tmp_path)
-    monkeypatch.setattr(divergence_monitor, "query_peer_port", cluster.ask_peer_port)
+    cluster = StubEtcdCluster(tmp_path)
+    monkeypatch.setattr(divergence_monitor, "query_peer_port", cluster.query_peer_port)
     monkeypatch.setattr(divergence_monitor, "MAX_HASH_INTERVAL_S", 0)
     return cluster
 
 
 @pytest.mark.parametrize(
-    "own, peers",
+    "local_state, peer_state",
     [
         pytest.param({}, {}, id="healthy"),
         pytest.param({"is_up": False}, {"is_up": False}, id="starting"),
@@ -158,84 +176,98 @@ def cluster(tmp_path, monkeypatch):
         pytest.param({"has_quorum": False}, {"is_up": False}, id="one-follower-stalled"),
     ],
 )
-def test_no_false_alarm(cluster, own, peers):
-    assert not cluster.check()
-    vars(cluster.own).update(own)
-    cluster.set_peers(**peers)
+def test_lag_outage_or_transient_error_is_not_reported_as_divergence(
+    cluster, local_state, peer_state
+):
+    assert not cluster.check_warning()
+    vars(cluster.local).update(local_state)
+    cluster.set_peers(**peer_state)
     for _ in range(MAX_STALLED_CHECKS + 2):
-        assert not cluster.check()
+        assert not cluster.check_warning()
         assert not cluster.monitor.is_isolated
 
 
-def test_a_conflict_with_one_peer_is_reported_and_not_overwritten(cluster):
+def test_conflict_with_one_peer_is_reported_and_not_overwritten(cluster):
     cluster.peers[0].checkpoint = (80, 20)
-    assert f"data on {PEERS[0].name}." in cluster.check()
+    assert f"data on {PEERS[0].name}." in cluster.check_warning()
     assert not cluster.monitor.is_isolated
-    assert cluster.own.writes == 0
+    # Writing a new checkpoint would erase the evidence.
+    assert cluster.local.writes == 0
 
 
-def test_a_member_that_conflicts_with_both_stays_isolated_until_one_agrees(cluster):
-    cluster.check()
-    assert cluster.own.writes == 1
-    cluster.own.is_up = False
+def test_member_that_conflicts_with_both_peers_is_isolated_until_resolved(cluster):
+    cluster.check_warning()
+    assert cluster.local.writes == 1
+
+    # The local member is down, so the conflict is detected from the state saved on disk.
+    cluster.local.is_up = False
     cluster.set_peers(revision=900, checkpoint=(80, 20), compact_revision=800)
     cluster.restart_server()
-    warning = cluster.check()
+    warning = cluster.check_warning()
     assert "rebuild etcd" in warning
     assert len(warning) <= MAX_TEXT
     assert cluster.monitor.is_isolated is True
     assert cluster.monitor.is_outdated is False
 
+    # Unreachable peers do not clear the warning. Peers that agree again do.
     cluster.set_peers(is_up=False)
-    assert cluster.check() == warning
+    assert cluster.check_warning() == warning
     cluster.set_peers(is_up=True, checkpoint=(100, 40))
-    assert not cluster.check()
+    assert not cluster.check_warning()
     assert not cluster.monitor.is_isolated
 
 
-def test_a_member_from_before_a_rebuild_is_replaced_without_a_warning(cluster):
+def test_member_that_missed_rebuild_is_marked_outdated_without_warning(cluster):
+    # Rebuilt peers have a newer checkpoint than the local member, at a lower revision.
     cluster.set_peers(revision=10, checkpoint=(500, 9))
-    assert not cluster.check()
+    assert not cluster.check_warning()
     assert cluster.monitor.is_outdated
 
 
-def test_a_hash_mismatch_is_reported_until_the_hashes_match(cluster):
+def test_hash_mismatch_is_reported_until_hashes_match(cluster):
     peer = cluster.peers[1]
     peer.hash = 8
-    warning = cluster.check()
+    warning = cluster.check_warning()
     assert f"data on {PEERS[1].name}." in warning
+
+    # Hashes cannot be compared while the members are compacted to different revisions.
     peer.compact_revision = 30
-    assert cluster.check() == warning
-    cluster.own.compact_revision = 30
-    peer.hash = cluster.own.hash
-    assert not cluster.check()
+    assert cluster.check_warning() == warning
+
+    cluster.local.compact_revision = 30
+    peer.hash = cluster.local.hash
+    assert not cluster.check_warning()
 
 
-def test_followers_that_never_accept_the_log_of_their_leader_are_reported(cluster):
-    cluster.own.has_quorum = False
+def test_stalled_replication_is_reported_until_quorum_returns(cluster):
+    """All members know a leader, but cannot commit anything."""
+    cluster.local.has_quorum = False
     cluster.set_peers(has_quorum=False)
-    assert not cluster.check(MAX_STALLED_CHECKS)
-    cluster.own.status["raftIndex"] += 1
-    assert not cluster.check(MAX_STALLED_CHECKS)
-    assert "has stalled" in cluster.check()
+    assert not cluster.check_warning(MAX_STALLED_CHECKS)
+    # Progress in the Raft log restarts the count.
+    cluster.local.status["raftIndex"] += 1
+    assert not cluster.check_warning(MAX_STALLED_CHECKS)
+    assert "has stalled" in cluster.check_warning()
+
     cluster.set_peers(is_up=False)
-    assert "has stalled" in cluster.check()
-    cluster.own.has_quorum = True
-    assert not cluster.check()
+    assert "has stalled" in cluster.check_warning()
+    cluster.local.has_quorum = True
+    assert not cluster.check_warning()
 
 
-def test_a_stall_is_not_blamed_on_divergence_while_the_disk_fails(cluster):
-    cluster.own.has_quorum = False
+def test_stall_is_not_blamed_on_divergence_while_disk_is_failing(cluster):
+    cluster.local.has_quorum = False
     cluster.set_peers(has_quorum=False)
-    cluster.folder.rmdir()
-    assert not cluster.check(MAX_STALLED_CHECKS + 2)
+    # Removing the directory makes the monitor's own writes fail.
+    cluster.state_dir.rmdir()
+    assert not cluster.check_warning(MAX_STALLED_CHECKS + 2)
 
 
 @pytest.mark.parametrize(
     "content",
     ["", "[]", '{"version": 1}', json.dumps({"version": 1, "checkpoints": {"a": [1e999, 2]}})],
 )
-def test_a_damaged_file_is_ignored(cluster, content):
-    (cluster.folder / STATE_FILE).write_text(content)
-    cluster.own.is_up = False
-    assert not cluster.check()
+def test_corrupt_state_file_is_ignored(cluster, content):
+    (cluster.state_dir / STATE_FILE).write_text(content)
+    cluster.local.is_up = False
+    assert not cluster.check_warning()

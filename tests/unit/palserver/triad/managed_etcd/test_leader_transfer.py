@@ -15,20 +15,20 @@ TIMEOUT = EtcdError("no response in time")
 
 
 class StubEtcd:
-    """Three members whose IDs are their hosts. The ``blocked`` ones cannot reach the leader."""
+    """Three etcd members whose IDs are their hostnames. ``transfers`` holds (from, to) pairs."""
 
     timeout_s = 3
 
-    def __init__(self, *, leader="lic1", blocked=(), down=(), leaderless=()):
+    def __init__(self, *, leader="lic1", cut_off_from_leader=(), down=(), leaderless=()):
         self.leader = leader
-        self.blocked = blocked
+        self.cut_off_from_leader = cut_off_from_leader
         self.down = down
         self.leaderless = leaderless
         self.transfer_response = {}
         self.transfers = []
 
     async def call_member(self, url, path, body, _timeout_s):
-        """See `EtcdClient.call_member`."""
+        """Imitate `EtcdClient.call_member`, which returns errors, and record transfers."""
         host = HOST_BY_URL[url]
         response = {"header": {"member_id": host}}
         if host in self.down:
@@ -36,49 +36,51 @@ class StubEtcd:
         if path == "maintenance/status":
             return response if host in self.leaderless else response | {"leader": self.leader}
         if path == "lease/timetolive":
-            return TIMEOUT if host in self.blocked else response
+            # A follower forwards this request to the leader, so it fails if that path is blocked.
+            return TIMEOUT if host in self.cut_off_from_leader else response
         assert path == "maintenance/transfer-leadership"
         self.transfers.append((host, body["targetID"]))
         return self.transfer_response
 
 
-def check_lic1(etcd):
+def transfer_from_lic1_if_unreachable(etcd):
+    """Run the check on member lic1, and return whether it attempted a leadership transfer."""
     return asyncio.run(transfer_if_unreachable(etcd, MEMBERS[0], MEMBERS[1:]))
 
 
 def test_unreachable_leader_transfers_to_tertiary(caplog):
-    etcd = StubEtcd(blocked=PEERS)
-    assert check_lic1(etcd)
+    etcd = StubEtcd(cut_off_from_leader=PEERS)
+    assert transfer_from_lic1_if_unreachable(etcd)
     assert etcd.transfers == [("lic1", "lic3")]
     assert "TCP ports 2379 and 2380" in caplog.text
 
 
 def test_transfer_skips_member_that_is_down():
-    etcd = StubEtcd(blocked=PEERS, down=["lic3"])
-    assert check_lic1(etcd)
+    etcd = StubEtcd(cut_off_from_leader=PEERS, down=["lic3"])
+    assert transfer_from_lic1_if_unreachable(etcd)
     assert etcd.transfers == [("lic1", "lic2")]
 
 
 def test_failed_transfer_is_logged(caplog):
-    etcd = StubEtcd(blocked=PEERS)
+    etcd = StubEtcd(cut_off_from_leader=PEERS)
     etcd.transfer_response = TIMEOUT
-    assert check_lic1(etcd)
+    assert transfer_from_lic1_if_unreachable(etcd)
     assert "did not confirm the leadership transfer: no response in time" in caplog.text
 
 
 @pytest.mark.parametrize(
-    "situation",
+    "cluster_state",
     [
         pytest.param({}, id="reachable"),
-        pytest.param({"blocked": ["lic3"]}, id="one-follower-connects"),
+        pytest.param({"cut_off_from_leader": ["lic3"]}, id="one-follower-connects"),
         pytest.param({"down": PEERS}, id="peers-stopped"),
-        pytest.param({"blocked": PEERS, "leaderless": PEERS}, id="peers-starting"),
-        pytest.param({"blocked": PEERS, "leader": "lic2"}, id="other-leader"),
-        pytest.param({"blocked": PEERS, "leaderless": ["lic1"]}, id="no-leader"),
-        pytest.param({"blocked": PEERS, "down": ["lic1"]}, id="local-member-down"),
+        pytest.param({"cut_off_from_leader": PEERS, "leaderless": PEERS}, id="peers-starting"),
+        pytest.param({"cut_off_from_leader": PEERS, "leader": "lic2"}, id="other-leader"),
+        pytest.param({"cut_off_from_leader": PEERS, "leaderless": ["lic1"]}, id="no-leader"),
+        pytest.param({"cut_off_from_leader": PEERS, "down": ["lic1"]}, id="local-member-down"),
     ],
 )
-def test_no_transfer_without_evidence(situation):
-    etcd = StubEtcd(**situation)
-    assert not check_lic1(etcd)
+def test_no_transfer_unless_local_leader_is_proven_unreachable(cluster_state):
+    etcd = StubEtcd(**cluster_state)
+    assert not transfer_from_lic1_if_unreachable(etcd)
     assert etcd.transfers == []

@@ -1,4 +1,4 @@
-"""What a server reads from its member's log about refused connections."""
+"""Diagnosing rejected connections and exits from the etcd member's log."""
 
 import json
 
@@ -8,7 +8,7 @@ from palserver.triad.managed_etcd.etcd_log import rejected_peer_alerts
 
 
 @pytest.mark.parametrize(
-    "peer, error, named",
+    "peer, error, expected_address",
     [
         ("192.0.2.9:4711", "x509: certificate is valid for 192.0.2.2, not 192.0.2.9", "192.0.2.9"),
         ("[2001:db8::9]:4711", 'tls: "2001:db8::9" does not match any of DNSNames', "2001:db8::9"),
@@ -16,7 +16,10 @@ from palserver.triad.managed_etcd.etcd_log import rejected_peer_alerts
         ("192.0.2.9:4711", "EOF", ""),
     ],
 )
-def test_only_another_machine_with_a_wrong_address_is_named(peer, error, named):
+def test_alert_names_remote_peer_rejected_for_certificate_mismatch(peer, error, expected_address):
+    """Loopback peers and other connection errors cause no alert."""
     entry = {"msg": "rejected connection", "remote-addr": peer, "error": error}
     alerts = rejected_peer_alerts("lic1", json.dumps(entry, separators=(",", ":")))
-    assert [f"from {named}, " in each.text for each in alerts] == [True] * bool(named)
+    assert [f"from {expected_address}, " in each.text for each in alerts] == [True] * bool(
+        expected_address
+    )

@@ -1,4 +1,4 @@
-"""What three SERVER lines mean without a setting or a certificate for etcd. No etcd is started."""
+"""A triad license enables managed etcd without settings or certificates. No etcd is started."""
 
 import ssl
 from contextlib import closing, suppress
@@ -25,141 +25,158 @@ pytestmark = needs_linux("a script as the program etcd, and systemd's units")
 HOSTS = "127.0.0.1", "127.0.0.2", "127.0.0.3"
 
 
-class Machine:
-    """The first of three machines, after ``init`` and with its license."""
+class PrimaryInstallation:
+    """The configuration directory of a triad's primary server."""
 
-    def __init__(self, folder):
-        self.folder, self.port, self.requests = folder / HOSTS[0], free_port(), []
-        self.ini, self.state = self.folder / "palserver.ini", self.folder / "state"
+    def __init__(self, directory):
+        """Run ``palserver init`` for three hosts, and install their triad license on the first."""
+        self.directory, self.port, self.license_requests = directory / HOSTS[0], free_port(), []
+        self.ini_path, self.state_dir = self.directory / "palserver.ini", self.directory / "state"
         for host in HOSTS:
-            assert main(["init", str(folder / host), f"--name={host}", f"--port={self.port}"]) == 0
-            self.requests.append(Server.from_request(folder / host / f"request-{host}.json"))
-        self.state.mkdir()
-        self.set()
-        self.license_for(*self.requests)
+            assert (
+                main(["init", str(directory / host), f"--name={host}", f"--port={self.port}"]) == 0
+            )
+            self.license_requests.append(
+                Server.from_request(directory / host / f"request-{host}.json")
+            )
+        self.state_dir.mkdir()
+        self.write_settings()
+        self.install_license(*self.license_requests)
 
-    def set(self, *lines):
-        """Write its settings."""
-        usual = "[palserver]", "license = .", "node = primary", "state-dir = state"
-        self.ini.write_text("\n".join([*usual, *lines, ""]))
+    def write_settings(self, *lines):
+        """Write palserver.ini with the base settings and these extra lines."""
+        base_lines = "[palserver]", "license = .", "node = primary", "state-dir = state"
+        self.ini_path.write_text("\n".join([*base_lines, *lines, ""]))
 
-    def license_for(self, *servers):
-        """Write its license."""
+    def install_license(self, *servers):
+        """Issue a one-seat license for these servers, and write it to license.dat."""
         key, features = PublisherKey.generate(), [Feature("F", seats=1)]
         text = issue_license(key, vendor="acme", servers=servers, features=features)
-        (self.folder / "license.dat").write_text(text)
+        (self.directory / "license.dat").write_text(text)
 
-    def read(self):
-        """Return the files with which it would start."""
+    def load_files(self):
+        """Load the configuration as ``palserver run`` would at startup."""
         return load_server_files(
-            run.load_settings(run.build_parser().parse_args([f"--config={self.ini}"]))
+            run.load_settings(run.build_parser().parse_args([f"--config={self.ini_path}"]))
         )
 
 
 @pytest.fixture
-def etcd(tmp_path, monkeypatch):
-    """A program that is only on the administrator's PATH."""
+def etcd_program(tmp_path, monkeypatch):
+    """An empty executable named etcd, in the only directory on PATH."""
     (program := tmp_path / "etcd").touch(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     return program
 
 
 @pytest.fixture
-def machine(tmp_path, etcd):  # noqa: ARG001
-    return Machine(tmp_path)
+def primary(tmp_path, etcd_program):  # noqa: ARG001
+    return PrimaryInstallation(tmp_path)
 
 
-def test_the_keys_of_the_license_stand_for_a_setting_and_certificates(machine):
-    files = machine.read()
+def test_triad_license_with_server_keys_enables_managed_etcd(primary):
+    files = primary.load_files()
     assert files.settings.with_etcd
-    assert files.etcd_keys == tuple(each.key for each in machine.requests)
-    usual, named = machine.folder.glob("request*.json")
+    assert files.etcd_keys == tuple(each.key for each in primary.license_requests)
+    usual, named = primary.directory.glob("request*.json")
     assert usual.read_bytes() == named.read_bytes()
 
 
-def test_certificate_files_outrank_the_keys_and_must_be_complete(machine):
-    assert main(["etcd-certificates", f"--license={machine.folder}", str(machine.folder)]) == 0
-    assert machine.read().etcd_keys == ()
-    (machine.folder / "etcd-ca.pem").unlink()
+def test_certificate_files_override_license_keys_and_must_be_complete(primary):
+    assert (
+        main(["etcd-certificates", f"--license={primary.directory}", str(primary.directory)]) == 0
+    )
+    assert primary.load_files().etcd_keys == ()
+
+    (primary.directory / "etcd-ca.pem").unlink()
     with pytest.raises(ConfigError, match=r"etcd-ca\.pem, which is missing"):
-        machine.read()
+        primary.load_files()
 
 
-def test_a_missing_key_is_named(machine):
-    """This server's own, or one on a SERVER line."""
-    first, second, third = machine.requests
-    machine.license_for(first, second, Server(name=third.name, hostid=third.hostid))
+def test_server_line_without_key_is_rejected(primary):
+    first, second, third = primary.license_requests
+    primary.install_license(first, second, Server(name=third.name, hostid=third.hostid))
     with pytest.raises(ConfigError, match="SERVER line has a KEY"):
-        machine.read()
-    machine.license_for(first, second, third)
-    (machine.folder / "server.pem").unlink()
+        primary.load_files()
+    primary.install_license(first, second, third)
+    (primary.directory / "server.pem").unlink()
     with pytest.raises(ConfigError, match=r"no readable server\.pem"):
-        machine.read()
+        primary.load_files()
 
 
-def test_swapped_keys_are_blamed_on_the_license_too(machine):
-    first, second, third = machine.requests
+def test_license_with_swapped_server_keys_is_rejected(primary):
+    first, second, third = primary.license_requests
     swapped = [
         Server(name=one.name, hostid=one.hostid, key=other.key)
         for one, other in [(first, second), (second, first)]
     ]
-    machine.license_for(*swapped, third)
-    with pytest.raises(ConfigError, match=f"the SERVER line for {HOSTS[0]}") as refused:
-        machine.read()
-    assert "KEY matches this machine" in refused.value.advice
+    primary.install_license(*swapped, third)
+    with pytest.raises(ConfigError, match=f"the SERVER line for {HOSTS[0]}") as exc_info:
+        primary.load_files()
+    assert "KEY matches this machine" in exc_info.value.advice
 
 
-def test_with_etcd_no_needs_another_etcd(machine):
-    machine.set("with-etcd = no")
+def test_disabling_managed_etcd_requires_external_etcd(primary):
+    primary.write_settings("with-etcd = no")
     with pytest.raises(ConfigError, match="requires etcd"):
-        machine.read()
-    machine.set("with-etcd = no", "etcd = http://127.0.0.1:1")
-    assert machine.read().etcd_keys == ()
+        primary.load_files()
+
+    primary.write_settings("with-etcd = no", "etcd = http://127.0.0.1:1")
+    assert primary.load_files().etcd_keys == ()
 
 
-def test_a_folder_that_has_served_with_another_etcd_changes_only_when_asked(machine):
-    machine.set("etcd = http://127.0.0.1:1")
-    save_etcd_mode(machine.read().settings)
-    machine.set()
+def test_switch_from_external_to_managed_etcd_must_be_explicit(primary):
+    primary.write_settings("etcd = http://127.0.0.1:1")
+    save_etcd_mode(primary.load_files().settings)
+
+    # Merely removing the setting could be an accident.
+    primary.write_settings()
     with pytest.raises(ConfigError, match=r"external etcd.* etcd in palserver\.ini"):
-        machine.read()
-    machine.set("with-etcd = yes")
-    save_etcd_mode(machine.read().settings)
-    machine.set()
-    assert machine.read().settings.with_etcd
+        primary.load_files()
+
+    # After one run with managed etcd, the setting is no longer needed.
+    primary.write_settings("with-etcd = yes")
+    save_etcd_mode(primary.load_files().settings)
+    primary.write_settings()
+    assert primary.load_files().settings.with_etcd
 
 
-def test_a_folder_of_0_4_with_seats_needs_the_setting_or_the_data_of_a_member(machine):
+def test_old_state_dir_defaults_to_managed_etcd_only_with_member_data(primary):
+    """Release 0.4 did not record its etcd mode. A seat table alone implies an external etcd."""
     with (
-        closing(LocalSeatTableCopy(machine.state)),
+        closing(LocalSeatTableCopy(primary.state_dir)),
         pytest.raises(ConfigError, match="external etcd"),
     ):
-        machine.read()
-    (machine.state / "etcd" / "lic1-2379" / "member").mkdir(parents=True)
-    assert machine.read().settings.with_etcd
+        primary.load_files()
+
+    (primary.state_dir / "etcd" / "lic1-2379" / "member").mkdir(parents=True)
+    assert primary.load_files().settings.with_etcd
 
 
-def test_a_service_is_told_where_etcd_is_even_before_it_grows(machine, etcd, capsys):
-    for servers in machine.requests, machine.requests[:1]:
-        machine.license_for(*servers)
-        assert main(["service", f"--config={machine.ini}"]) == 0
-        assert f" --etcd-program {etcd}\n" in capsys.readouterr().out
-    assert main(["check", f"--config={machine.ini}", f"--etcd-program={etcd}"]) == 0
+def test_service_unit_has_etcd_path_even_for_standalone_license(primary, etcd_program, capsys):
+    """The service does not inherit the administrator's PATH, and may join a triad later."""
+    for servers in primary.license_requests, primary.license_requests[:1]:
+        primary.install_license(*servers)
+        assert main(["service", f"--config={primary.ini_path}"]) == 0
+        assert f" --etcd-program {etcd_program}\n" in capsys.readouterr().out
+    assert main(["check", f"--config={primary.ini_path}", f"--etcd-program={etcd_program}"]) == 0
 
 
-def test_an_installation_names_the_ports_and_the_other_servers(machine, monkeypatch, capsys):
-    monkeypatch.setattr(systemd, "UNIT_DIR", machine.folder)
+def test_service_install_prints_firewall_ports_and_peers(primary, monkeypatch, capsys):
+    monkeypatch.setattr(systemd, "UNIT_DIR", primary.directory)
     monkeypatch.setattr(systemd, "_systemctl", Mock())
     monkeypatch.setattr(service, "_prepare_account", Mock())
-    machine.set("etcd-port = 2479")
-    assert main(["service", "--install", f"--config={machine.ini}"]) == 0
-    said = capsys.readouterr().out
-    assert f"port {machine.port} for the clients, and for 127.0.0.2 and 127.0.0.3." in said
-    assert "ports 2479 and 2480 for 127.0.0.2 and 127.0.0.3 only." in said
-    assert "for 127.0.0.2 or 127.0.0.3" in said
+    primary.write_settings("etcd-port = 2479")
+    assert main(["service", "--install", f"--config={primary.ini_path}"]) == 0
+    output = capsys.readouterr().out
+    assert f"port {primary.port} for the clients, and for 127.0.0.2 and 127.0.0.3." in output
+    assert "ports 2479 and 2480 for 127.0.0.2 and 127.0.0.3 only." in output
+    assert "for 127.0.0.2 or 127.0.0.3" in output
 
 
-def test_a_machine_whose_key_stays_keeps_its_host_until_a_restart():
+def test_renamed_member_with_same_key_keeps_current_hostname():
+    """A new hostname takes effect only at a restart."""
+
     def members(*pairs):
         return [EtcdMember(name=host, host=host, port=2379, public_key=key) for host, key in pairs]
 
@@ -167,8 +184,11 @@ def test_a_machine_whose_key_stays_keeps_its_host_until_a_restart():
     assert found == members("b2", "c3", "d4")
 
 
-def shake(client, server):
-    """Let two sets of credentials meet in memory. Raises SSLError if one side refuses."""
+def mutual_tls_handshake(client, server):
+    """Run an in-memory handshake with host lic2, and return the client certificate's names.
+
+    Raises SSLError if either side rejects the other's credentials.
+    """
     up, down, ends = ssl.MemoryBIO(), ssl.MemoryBIO(), []
     for own, is_server, pipes in (client, False, (down, up)), (server, True, (up, down)):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
@@ -183,13 +203,15 @@ def shake(client, server):
     return ends[1].getpeercert()["subjectAltName"]
 
 
-def test_only_the_keys_of_the_license_are_trusted_and_no_certificate_ends():
+def test_member_trusts_only_keys_in_its_license():
     first, second, stranger = keys = [Ed25519PrivateKey.generate() for _ in range(3)]
     public = [each.public_key().public_bytes_raw().hex() for each in keys]
     server = derive_member_credentials(second, "lic2", public[:2])
-    assert shake(derive_member_credentials(first, "lic1", public[:2]), server) == (("DNS", "lic1"),)
+    assert mutual_tls_handshake(derive_member_credentials(first, "lic1", public[:2]), server) == (
+        ("DNS", "lic1"),
+    )
     with pytest.raises(ssl.SSLCertVerificationError):
-        shake(derive_member_credentials(stranger, "lic1", public), server)
+        mutual_tls_handshake(derive_member_credentials(stranger, "lic1", public), server)
     assert (
         derive_member_credentials(second, "lic2", public[1::-1]).identity_pem == server.identity_pem
     )

@@ -14,10 +14,15 @@ pytestmark = pytest.mark.parametrize("after_term", [5, TERM + 1], ids=["retries"
 
 
 def make_lineage(repaired_s):
+    """Return the history of a seat table last restored to etcd at ``repaired_s`` (0 for never)."""
     return SeatTableLineage(WriteId(TERM), SeatTableMetadata(cluster="c", repaired_s=repaired_s))
 
 
 def warns_after_retries(at_startup, current, after_term):
+    """Return whether a standby suspects a rollback after a client keeps asking for a later term.
+
+    ``at_startup`` and ``current`` are the seat table's lineage at those two times.
+    """
     detector = SnapshotRollbackDetector(at_startup)
     call = ClientCall(token=1, request=Renew(ids=("a",)), park_s=1, after_term=after_term)
     for _ in range(RETRY_THRESHOLD):
@@ -25,15 +30,16 @@ def warns_after_retries(at_startup, current, after_term):
     return any(detector.warnings())
 
 
-def test_no_warning_after_rebuild(after_term):
+def test_no_rollback_warning_right_after_etcd_rebuild(after_term):
     assert not warns_after_retries(make_lineage(0), make_lineage(clock.wall_s()), after_term)
 
 
-def test_warning_after_revert_to_snapshot_of_rebuilt_triad(after_term):
+def test_rebuild_before_startup_does_not_suppress_rollback_warning(after_term):
+    """The machines may have been reverted to a snapshot taken just after that rebuild."""
     snapshot = make_lineage(clock.wall_s())
     assert warns_after_retries(snapshot, snapshot, after_term)
 
 
-def test_detection_resumes_one_day_after_rebuild(after_term):
+def test_rollback_detection_resumes_one_day_after_etcd_rebuild(after_term):
     current = make_lineage(clock.wall_s() - ALERT_RETENTION_S - 1)
     assert warns_after_retries(make_lineage(0), current, after_term)

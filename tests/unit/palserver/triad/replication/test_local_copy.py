@@ -20,15 +20,18 @@ def failing_copy(tmp_path, monkeypatch):
         yield copy
 
 
-def test_finished_checkouts_do_not_displace_buffered_rows(failing_copy):
+def test_deletions_of_unsaved_rows_do_not_fill_write_buffer(failing_copy):
+    """The disk rejects writes. It already holds the three other rows that are expected below."""
     failing_copy.update({"new": b"2"})
     failing_copy.update({"finished": b"2"})
+    # A value of None deletes the row.
     failing_copy.update(dict.fromkeys(["finished", *map(str, range(500_001))]))
     assert failing_copy.rows().keys() == {"unchanged", "before restart", "after restart", "new"}
     assert len(failing_copy._unsaved) == 1
 
 
 def test_buffered_changes_are_saved_when_disk_recovers(failing_copy, tmp_path):
+    """The disk starts with the rows "unchanged", "before restart" and "after restart"."""
     failing_copy.update({"new": b"2", "before restart": b"2"})
     failing_copy.update({"before restart": None, "after restart": None})
     assert "Check the server's disk" in failing_copy.write_error

@@ -1,4 +1,4 @@
-"""The seat table as rows, and the descent of tables. No etcd is needed."""
+"""Converting seat records to etcd rows, and merging two seat tables."""
 
 import random
 from contextlib import closing
@@ -33,33 +33,32 @@ from palserver.triad.replication.replica import _can_apply_incrementally
 from palserver.triad.replication.rows import SeatTableCache, changes_to_merge, split_records
 
 
-def seat(index, op, holder=None, text="{}"):
-    """Return a seat of F; free without a holder."""
+def make_seat(index, op, holder=None, holder_json="{}"):
+    """Return the record that operation number ``op`` writes for a seat. No holder frees it."""
     grant = holder and SeatGrant(
-        id=holder, version="1", count=2, holder_json=text, ttl_s=9.0, granted_at=1.0
+        id=holder, version="1", count=2, holder_json=holder_json, ttl_s=9.0, granted_at=1.0
     )
     return SeatRecord(feature="F", index=index, version=RecordVersion(1, op), seq=op, grant=grant)
 
 
-def rows_of(records, stored=None, number=1):
-    """Return the rows of one write."""
-    return (stored or SeatTableCache()).apply_records(
-        records, WriteId(1, number), 0.0, tombstone_ttl_s=60
+def to_rows(records, cache=None, write_number=1):
+    """Apply records to a cache, by default an empty one, and return the changed etcd rows."""
+    return (cache or SeatTableCache()).apply_records(
+        records, WriteId(1, write_number), 0.0, tombstone_ttl_s=60
     )
 
 
-def holders(stored):
-    """Return who has each seat."""
+def holders_by_seat(cache):
+    """Return the checkout ID that holds each seat index of feature F."""
     return {
-        index: stored.table.get_seat("F", index).grant.id
-        for index in stored.table.held_indexes("F")
+        index: cache.table.get_seat("F", index).grant.id for index in cache.table.held_indexes("F")
     }
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_a_standby_and_a_newcomer_have_the_table_of_the_master(seed):
-    """Seats change hands in every way, and a watch delivers several writes at once."""
-    rng, master, standby, etcd, unseen = (
+def test_incremental_and_full_replication_match_master_table(seed):
+    """Seats change holders at random, and the standby may receive several writes at once."""
+    rng, master, standby, etcd_rows, pending_rows = (
         random.Random(seed),
         SeatTableCache(),
         SeatTableCache(),
@@ -67,50 +66,51 @@ def test_a_standby_and_a_newcomer_have_the_table_of_the_master(seed):
         {},
     )
     for op in range(1, 100):
-        records = [seat(index, op, rng.choice([None, *"abc"])) for index in rng.sample(range(6), 3)]
-        unseen |= rows_of(records, master, op)
-        if rng.random() < 0.5:
-            standby.apply_rows(unseen, RecordVersion(1, op), 0.0)
-            etcd, unseen, newcomer = etcd | unseen, {}, SeatTableCache()
-            newcomer.apply_rows(
-                {key: value for key, value in etcd.items() if value}, INITIAL_VERSION, 0.0
-            )
-            assert holders(standby) == holders(newcomer) == holders(master)
-
-
-def test_rows_of_dead_ids_do_not_pile_up():
-    """Even if none is old."""
-    master, etcd = SeatTableCache(), {}
-    for op in range(30):
-        dead = [
-            CheckoutTombstone(id=f"{op}-{each}", version=RecordVersion(1, op))
-            for each in range(1000)
+        records = [
+            make_seat(index, op, rng.choice([None, *"abc"])) for index in rng.sample(range(6), 3)
         ]
-        etcd |= rows_of(dead, master, op)
-    assert len(list(filter(None, etcd.values()))) == MAX_TOMBSTONES // 1000 + 1
+        pending_rows |= to_rows(records, master, op)
+        if rng.random() < 0.5:
+            standby.apply_rows(pending_rows, RecordVersion(1, op), 0.0)
+            etcd_rows, pending_rows, reloaded = etcd_rows | pending_rows, {}, SeatTableCache()
+            reloaded.apply_rows(
+                {key: value for key, value in etcd_rows.items() if value}, INITIAL_VERSION, 0.0
+            )
+            assert holders_by_seat(standby) == holders_by_seat(reloaded) == holders_by_seat(master)
 
 
-def test_a_large_batch_is_cut_between_decisions():
-    """Each part fits into a request to etcd."""
-    text = '"\\u4e00"' * 500
-    records = [seat(index, index // 2, str(index // 2), text) for index in range(2000)]
-    parts = list(split_records(records))
-    assert [record for part in parts for record in part] == records
-    assert {len(part) % 2 for part in parts} == {0}
-    assert max(sum(map(len, rows_of(part).values())) for part in parts) < 1_000_000
+def test_tombstone_rows_are_pruned_at_limit_before_they_expire():
+    master, etcd_rows = SeatTableCache(), {}
+    for op in range(30):
+        tombstones = [
+            CheckoutTombstone(id=f"{op}-{number}", version=RecordVersion(1, op))
+            for number in range(1000)
+        ]
+        etcd_rows |= to_rows(tombstones, master, op)
+    # Each write adds one row of 1,000 IDs after pruning. Deleted rows are None.
+    assert len(list(filter(None, etcd_rows.values()))) == MAX_TOMBSTONES // 1000 + 1
 
 
-def test_a_merge_counts_both_holders_of_a_seat():
-    """But not one who has returned it."""
-    stored = rows_of([seat(0, 1, "a"), CheckoutTombstone(id="d", version=INITIAL_VERSION)])
-    copy = rows_of([seat(0, 1, "b"), seat(1, 2, "c"), seat(2, 3, "d")])
+def test_split_records_fits_etcd_limit_without_splitting_checkouts():
+    holder_json = '"\\u4e00"' * 500
+    # 1,000 checkouts of two seats each, so every batch must have an even length.
+    records = [make_seat(index, index // 2, str(index // 2), holder_json) for index in range(2000)]
+    batches = list(split_records(records))
+    assert [record for batch in batches for record in batch] == records
+    assert {len(batch) % 2 for batch in batches} == {0}
+    assert max(sum(map(len, to_rows(batch).values())) for batch in batches) < 1_000_000
+
+
+def test_merge_keeps_both_holders_of_seat_but_drops_checked_in_one():
+    """a and b both hold seat 0, so b is moved. etcd knows that d has checked in."""
+    etcd_rows = to_rows([make_seat(0, 1, "a"), CheckoutTombstone(id="d", version=INITIAL_VERSION)])
+    local_rows = to_rows([make_seat(0, 1, "b"), make_seat(1, 2, "c"), make_seat(2, 3, "d")])
     merged = SeatTableCache()
-    merged.apply_rows(stored | changes_to_merge(stored, copy), INITIAL_VERSION, 0.0)
-    assert holders(merged) == {0: "a", 1: "c", 2: "b"}
+    merged.apply_rows(etcd_rows | changes_to_merge(etcd_rows, local_rows), INITIAL_VERSION, 0.0)
+    assert holders_by_seat(merged) == {0: "a", 1: "c", 2: "b"}
 
 
-def test_a_table_knows_the_writes_that_it_lacks():
-    """Also after further terms; of very old ones it assumes that it has them."""
+def test_lineage_contains_lost_write_only_after_merge():
     lineage = SeatTableLineage().with_new_term(1, ["a"], 5.0, SeatTableMetadata())
     first, lost = (
         lineage.last_write,
@@ -129,8 +129,7 @@ def test_a_table_knows_the_writes_that_it_lacks():
     assert SeatTableLineage().with_changes(lineage.to_rows()) == lineage
 
 
-def test_a_later_schema_is_refused():
-    """It would be misread."""
+def test_newer_metadata_schema_is_rejected():
     with pytest.raises(ValueError, match="schema 2"):
         SeatTableLineage().with_changes({META_KEY: b'{"schema": 2}'})
 
@@ -140,13 +139,15 @@ def test_unknown_metadata_key_is_ignored():
     assert SeatTableLineage().with_changes(rows).meta == SeatTableMetadata(cluster="c")
 
 
-def test_a_damaged_or_full_copy_stops_nothing(tmp_path):
-    """What could not be written follows later."""
+def test_copy_recovers_from_corrupt_file_and_full_disk(tmp_path):
     (tmp_path / LOCAL_COPY_FILE).write_bytes(b"x" * 5000)
     with closing(LocalSeatTableCopy(tmp_path)) as copy:
+        # Simulate a full disk.
         copy._db.execute("PRAGMA max_page_count = 3")
         copy.update({"a": b"1" * 50_000})
         assert "full" in copy.write_error
+
+        # Free up space, and skip the retry delay. The next update also saves the failed one.
         copy._db.execute("PRAGMA max_page_count = 100")
         copy._retry_at = 0.0
         copy.update({"b": b"2"})
@@ -155,15 +156,15 @@ def test_a_damaged_or_full_copy_stops_nothing(tmp_path):
         assert set(copy.rows()) == {"a", "b"}
 
 
-def test_a_copy_that_cannot_be_opened_is_named_with_a_remedy(tmp_path):
+def test_unopenable_local_copy_raises_config_error_with_advice(tmp_path):
     (tmp_path / LOCAL_COPY_FILE).mkdir()
-    with pytest.raises(ConfigError, match=f"Cannot use .*{LOCAL_COPY_FILE}") as caught:
+    with pytest.raises(ConfigError, match=f"Cannot use .*{LOCAL_COPY_FILE}") as exc_info:
         open_local_copy(tmp_path)
-    assert "path is a writable file" in caught.value.advice
+    assert "path is a writable file" in exc_info.value.advice
 
 
-def changes_of(*writes):
-    """Return what a watch delivers for these writes."""
+def make_watch_events(*writes):
+    """Return the events that an etcd watch delivers for these writes, one revision per write."""
     return [
         KeyValue(key, value or b"", 1, revision, 0)
         for revision, rows in enumerate(writes)
@@ -171,8 +172,7 @@ def changes_of(*writes):
     ]
 
 
-def test_a_standby_notices_each_event_that_its_watch_has_lost():
-    """A whole write, also the last of a term; or one row of it."""
+def test_missed_watch_event_forces_reload():
     first = SeatTableLineage().with_new_term(1, ["a"], 5.0, SeatTableMetadata())
     writes = [
         {
@@ -184,12 +184,12 @@ def test_a_standby_notices_each_event_that_its_watch_has_lost():
     ]
     second = first.with_changes(writes[1]).with_new_term(2, ["a"], 6.0, SeatTableMetadata())
     writes = [first.to_rows(), *writes, second.to_rows()]
-    assert _can_apply_incrementally(SeatTableLineage(), changes_of(*writes))
+    assert _can_apply_incrementally(SeatTableLineage(), make_watch_events(*writes))
     for lost in range(3):
         assert not _can_apply_incrementally(
-            SeatTableLineage(), changes_of(*writes[:lost], *writes[lost + 1 :])
+            SeatTableLineage(), make_watch_events(*writes[:lost], *writes[lost + 1 :])
         )
-    events = changes_of(*writes)
+    events = make_watch_events(*writes)
     for lost in [each for each in events if each.key != WRITE_SIZE_KEY and each.mod_revision > 0]:
         assert not _can_apply_incrementally(
             SeatTableLineage(), [each for each in events if each is not lost]
@@ -200,35 +200,38 @@ def test_a_standby_notices_each_event_that_its_watch_has_lost():
     )
 
 
-def test_a_checkout_that_ends_within_its_write_has_no_row():
-    """etcd would report no event for it, and the standbys would load the table again."""
-    assert rows_of([seat(0, 1, "a"), seat(0, 2)]) == {}
+def test_checkout_and_checkin_within_one_write_produce_no_row():
+    """Deleting a missing key causes no watch event, so standbys would see a gap and reload."""
+    assert to_rows([make_seat(0, 1, "a"), make_seat(0, 2)]) == {}
 
 
-def test_a_merge_frees_what_the_copy_knows_to_be_returned():
-    """A standby that was a write behind may have repaired etcd before the last master."""
-    stored = rows_of([seat(0, 1, "a"), seat(1, 2, "b")])
-    copy = rows_of([seat(0, 3, "c"), CheckoutTombstone(id="a", version=INITIAL_VERSION)])
+def test_merge_frees_seat_that_local_copy_shows_as_checked_in():
+    """etcd may have been restored by a standby that had missed the check-in."""
+    etcd_rows = to_rows([make_seat(0, 1, "a"), make_seat(1, 2, "b")])
+    local_rows = to_rows([make_seat(0, 3, "c"), CheckoutTombstone(id="a", version=INITIAL_VERSION)])
     merged = SeatTableCache()
-    merged.apply_rows(stored | changes_to_merge(stored, copy), INITIAL_VERSION, 0.0)
-    assert holders(merged) == {0: "c", 1: "b"}
+    merged.apply_rows(etcd_rows | changes_to_merge(etcd_rows, local_rows), INITIAL_VERSION, 0.0)
+    assert holders_by_seat(merged) == {0: "c", 1: "b"}
 
 
 @pytest.mark.parametrize(
     "founded_s", [0.0, DEFAULT_CREATION_TIME_S + 5e7], ids=["grown", "founded"]
 )
-def test_each_restore_of_a_backup_begins_above_the_one_before(founded_s):
-    """Also with a wrong clock, the numbers of its grants are above the earlier ones."""
+def test_term_after_restore_increases_with_time_and_tolerates_bad_clock(founded_s):
+    """Restoring the same backup twice must not reuse a term."""
     backup = SeatTableLineage(WriteId(term=7, token="t"), SeatTableMetadata(founded_s=founded_s))  # noqa: S106 - no secret
     now_s = DEFAULT_CREATION_TIME_S + 6e7
+    # The term grows by one every two minutes.
     assert backup.term_after_restore(now_s + 3600) > backup.term_after_restore(now_s) + 20
+    # With a clock in 1970, it still skips 1,000 terms.
     assert backup.term_after_restore(0.0) > 1000
-    far = backup.term_after_restore(1e11)
-    assert first_fencing_token(far + 1) > first_fencing_token(far)
+    # With a clock in the far future, fencing tokens still have room to increase.
+    far_future_term = backup.term_after_restore(1e11)
+    assert first_fencing_token(far_future_term + 1) > first_fencing_token(far_future_term)
 
 
-def test_a_first_election_without_its_second_row_is_a_gap():
-    """A copy without the cluster's id would give the triad another one after a restore."""
+def test_first_election_without_metadata_row_counts_as_gap():
+    """A copy that missed the cluster ID would give the triad a new one after a restore."""
     elected = SeatTableLineage().with_new_term(1, ["a", "b", "c"], 0.0, SeatTableLineage().meta)
     assert SeatTableLineage().with_changes(elected.to_rows()).directly_follows(SeatTableLineage())
     assert (
@@ -238,9 +241,9 @@ def test_a_first_election_without_its_second_row_is_a_gap():
     )
 
 
-def test_a_merge_keeps_the_longer_ttl_of_a_lease():
-    """Its client may have heard it, whichever side has it."""
-    short = seat(0, 1, "a")
+def test_merge_keeps_longer_lease_ttl():
+    """The client may be relying on the longer TTL, whichever table has it."""
+    short = make_seat(0, 1, "a")
     longer = replace(short, grant=replace(short.grant, ttl_s=300.0))
-    assert changes_to_merge(rows_of([short]), rows_of([longer])) == rows_of([longer])
-    assert changes_to_merge(rows_of([longer]), rows_of([short])) == {}
+    assert changes_to_merge(to_rows([short]), to_rows([longer])) == to_rows([longer])
+    assert changes_to_merge(to_rows([longer]), to_rows([short])) == {}
