@@ -62,14 +62,15 @@ def prepend_license_flags(server, *texts):
     ids=["missing", "binary", "empty", "invalid", "other", "too many", "signed", "options"],
 )
 def test_unusable_earlier_license_is_skipped_with_warning(server, text, reason):
-    unusable_file, _ = prepend_license_flags(
-        server, text, LICENSE_HEADER + FOUR_SEAT_LINE.replace("AA", "BB").replace(" 4 ", " 2 ")
-    )
+    two_seat_line = FOUR_SEAT_LINE.replace("AA", "BB").replace(" 4 ", " 2 ")
+    unusable_file, _ = prepend_license_flags(server, text, LICENSE_HEADER + two_seat_line)
     # The usable earlier file adds two seats to the one in the main license.
     assert server.start().checkout("a", count=3) == 201
     assert server.checkout("b") == "seats-taken"
     (warning,) = server.warnings("flags")
-    assert all(part in warning for part in ("earlier0.dat is not served", reason, "--license"))
+    assert "earlier0.dat is not served" in warning
+    assert reason in warning
+    assert "--license" in warning
     assert str(server.license.parent) not in warning
 
     # Once it is repaired, a reread adds its seats.
@@ -83,7 +84,7 @@ def test_options_file_of_earlier_license_is_ignored_with_warning(server):
     (earlier_license,) = prepend_license_flags(server, LICENSE_HEADER + FOUR_SEAT_LINE)
     earlier_license.with_name("acme.opt").write_text("EXCLUDE F USER ann\n")
     server.options.write_text("EXCLUDE F USER bob\n")
-    assert server.start().checkout("a") == 201
+    assert server.start().checkout("a", user="ann") == 201
     assert server.checkout("b", user="bob") == "excluded"
     assert "--options FILE" in server.warnings("flags")[0]
 
@@ -113,15 +114,14 @@ def test_last_license_flag_decides_port_and_feature_version(server):
     assert server.checkout("a", version="2.0") == 201
 
 
-@pytest.mark.parametrize("place", ["last", "folder"])
+@pytest.mark.parametrize("place", ["last", "directory"])
 def test_foreign_license_in_last_flag_or_directory_prevents_startup(server, place):
     """A license for other servers is skipped only if an earlier flag names the file itself."""
     (foreign_license,) = prepend_license_flags(server, OTHER_SERVERS_LICENSE)
-    first, last = (
-        (server.license, foreign_license)
-        if place == "last"
-        else (foreign_license.parent, server.license)
-    )
+    if place == "last":
+        first, last = server.license, foreign_license
+    else:
+        first, last = foreign_license.parent, server.license
     server.settings = replace(server.settings, license=first, more_licenses=(last,))
     with pytest.raises(ConfigError, match="for other servers"):
         server.start()
@@ -129,7 +129,8 @@ def test_foreign_license_in_last_flag_or_directory_prevents_startup(server, plac
 
 def test_etcd_commands_skip_missing_earlier_license(tmp_path):
     servers = "".join(f"SERVER lic{number} ANY 27000\n" for number in (1, 2, 3))
-    (last := tmp_path / "last.dat").write_text(f"{servers}VENDOR acme\n{FOUR_SEAT_LINE}")
+    last = tmp_path / "last.dat"
+    last.write_text(f"{servers}VENDOR acme\n{FOUR_SEAT_LINE}")
     flags = ["--license", str(tmp_path / "lost.dat"), "--license", str(last)]
     assert cli.main(["etcd-certificates", *flags, str(tmp_path)]) == 0
     assert cli.main(["etcd-config", *flags, "--node", "primary"]) == 0

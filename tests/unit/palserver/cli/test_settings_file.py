@@ -131,6 +131,10 @@ def test_init_writes_template_with_every_setting(settings_path):
     keys -= {"config", "more-licenses", "overridden", "origin"}
     assert keys == settings_file.get_actions_by_key(run.build_parser()).keys()
     assert all(f"\n#{key} = " in settings_path.read_text() for key in keys - {"license"})
+
+
+def test_second_init_keeps_edited_settings_file(settings_path):
+    assert cli.main(["init", str(settings_path.parent), "--name", "localhost"]) == 0
     settings_path.write_text(settings_path.read_text().replace("#with-etcd", "with-etcd"))
     assert cli.main(["init", str(settings_path.parent), "--name", "localhost"]) == 0
     assert settings_from_flags("--config", settings_path).with_etcd
@@ -177,11 +181,12 @@ def test_edit_without_reread_causes_warning_after_grace_period(
     configured_server, settings_path, change
 ):
     """Otherwise the edit would take effect unexpectedly at a restart, perhaps weeks later."""
-    {
-        "seats": lambda: configured_server.write_license("1.0 15-apr-2030 6"),
-        "rules": lambda: configured_server.options.write_text("EXCLUDE F USER bob\n"),
-        "setting": lambda: write_settings(settings_path, "alias = lic"),
-    }[change]()
+    if change == "seats":
+        configured_server.write_license("1.0 15-apr-2030 6")
+    elif change == "rules":
+        configured_server.options.write_text("EXCLUDE F USER bob\n")
+    else:
+        write_settings(settings_path, "alias = lic")
 
     assert poll_file_warnings(configured_server) == ""
     assert "at the next restart" in poll_file_warnings(configured_server, REREAD_GRACE_PERIOD_S)
@@ -198,10 +203,8 @@ def test_reread_warns_that_enabling_tls_locks_out_plaintext_clients(
     certificate.private_key_and_cert_chain_pem.write_to_path(settings_path.with_name("tls.pem"))
     for allow_plain, expect_warning in ("no", True), ("yes", False):
         write_settings(settings_path, "tls-cert = tls.pem", f"allow-plain = {allow_plain}")
-        message = " ".join(
-            configured_server.run(configured_server.admin.reread(preview=preview))["warnings"]
-        )
-        assert ("clients without TLS" in message) == expect_warning
+        result = configured_server.run(configured_server.admin.reread(preview=preview))
+        assert ("clients without TLS" in " ".join(result["warnings"])) == expect_warning
 
 
 def test_warn_days_controls_when_expiry_warning_starts(configured_server, settings_path):

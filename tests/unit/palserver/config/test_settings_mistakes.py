@@ -38,9 +38,8 @@ def test_reread_rejects_unusable_listen_address(configured_server, settings_path
         configured_server.run(configured_server.admin.reread())
 
     write_settings(settings_path, "listen = 127.0.0.2")
-    assert list(configured_server.run(configured_server.admin.reread())["after_restart"]) == [
-        "listen"
-    ]
+    result = configured_server.run(configured_server.admin.reread())
+    assert list(result["after_restart"]) == ["listen"]
 
 
 def test_reread_accepts_nonlocal_server_host_but_warns_about_restart(configured_server):
@@ -90,17 +89,21 @@ def test_check_and_reread_reject_setting_that_would_break_restart(
 
     # A valid edit is accepted, and deferred until the restart.
     write_settings(settings_path, "node = primary")
-    assert list(configured_server.run(configured_server.admin.reread())["after_restart"]) == [
-        "node"
-    ]
+    result = configured_server.run(configured_server.admin.reread())
+    assert list(result["after_restart"]) == ["node"]
 
 
 def test_reread_plan_and_startup_reject_standalone_license_on_secondary(
     configured_server, settings_path
 ):
     standalone_license = configured_server.license.read_text()
-    others = "SERVER lic1 0200DEADBEE1 27000\n{}\nSERVER lic3 0200DEADBEE3 27000\n{}"
-    configured_server.license.write_text(others.format(*standalone_license.split("\n", 1)))
+    local_server_line, rest = standalone_license.split("\n", 1)
+    triad_lines = [
+        "SERVER lic1 0200DEADBEE1 27000",
+        local_server_line,
+        "SERVER lic3 0200DEADBEE3 27000",
+    ]
+    configured_server.license.write_text("\n".join([*triad_lines, rest]))
     settings = settings_from_flags("--config", write_settings(settings_path, "node = secondary"))
     active_files = load_files(settings)
     assert plan_reread(active_files, load_files).after_restart.role is active_files.role
@@ -116,7 +119,8 @@ def test_reread_plan_and_startup_reject_standalone_license_on_secondary(
 def test_certificate_can_be_deleted_while_disabling_tls_awaits_restart(
     configured_server, settings_path
 ):
-    write_certificate(pem := settings_path.with_name("tls.pem"))
+    pem = settings_path.with_name("tls.pem")
+    write_certificate(pem)
     write_settings(settings_path, "tls-cert = tls.pem", "allow-plain = yes")
     configured_server.stop()
     configured_server.settings = settings_from_flags(

@@ -31,7 +31,7 @@ from tests.support.systems import needs_linux, skip_on_wine
 def _no_name_lookups(monkeypatch):
     """Avoid DNS: treat only loopback addresses as belonging to this machine."""
     monkeypatch.setattr(
-        machine, "resolve_local_addresses", lambda host: [host] * host.startswith("127.")
+        machine, "resolve_local_addresses", lambda host: [host] if host.startswith("127.") else []
     )
 
 
@@ -55,10 +55,11 @@ def start_with_settings(server, *lines, flags=()):
 
 def command_warnings(server, command):
     """Return the warnings of a running server's ``check`` or ``reread``."""
-    asked = (
-        server.admin.check([], load_server_files) if command == "check" else server.admin.reread()
-    )
-    return " ".join(server.run(asked)["warnings"])
+    if command == "check":
+        result = server.run(server.admin.check([], load_server_files))
+    else:
+        result = server.run(server.admin.reread())
+    return " ".join(result["warnings"])
 
 
 @pytest.fixture
@@ -70,12 +71,13 @@ def run_check(server, capsys):
 
     def run_check(*lines):
         ini_path = server.license.with_name("palserver.ini")
-        state = [] if any("state-dir" in each for each in lines) else ["state-dir = state"]
-        exit_code = cli.main(
-            ["check", "--json", "--config", str(write_settings(ini_path, *state, *lines))]
-        )
+        if not any("state-dir" in line for line in lines):
+            lines = ("state-dir = state", *lines)
+        exit_code = cli.main(["check", "--json", "--config", str(write_settings(ini_path, *lines))])
         result = json.loads(capsys.readouterr().out)
-        return exit_code, [result["error"], result["advice"]] if exit_code else result["warnings"]
+        if exit_code:
+            return exit_code, [result["error"], result["advice"]]
+        return exit_code, result["warnings"]
 
     return run_check
 
@@ -164,7 +166,8 @@ def test_check_and_reread_warn_if_state_dir_cannot_be_created(
 
 
 def test_check_does_not_create_state_dir_or_leave_files(ini_path, run_check):
-    assert run_check("state-dir = new/seats") == run_check("state-dir = state") == (0, [])
+    assert run_check("state-dir = new/seats") == (0, [])
+    assert run_check("state-dir = state") == (0, [])
     names = {path.name for path in ini_path.parent.rglob("*")}
     # The fixtures created these three.
     assert names == {"license.dat", "palserver.ini", "state"}
@@ -197,7 +200,9 @@ def test_suspicious_state_dir_causes_warning_but_is_used_literally(
 
 @pytest.mark.parametrize("value", ["100%", "SEATS~1", "C$/seats", "a=b"])
 def test_ordinary_state_dir_causes_no_warning(run_check, value):
-    assert run_check(f"state-dir = {value}") == (0, [])
+    exit_code, warnings = run_check(f"state-dir = {value}")
+    assert exit_code == 0
+    assert warnings == []
 
 
 @pytest.mark.parametrize(
@@ -239,7 +244,8 @@ def test_invalid_host_or_port_setting_advises_correct_syntax(run_check, line, me
     exit_code, (_, advice) = run_check(line)
     assert exit_code == 2
     assert message in advice
-    assert "listen =" not in line or "SERVER line" not in advice
+    if "listen =" in line:
+        assert "SERVER line" not in advice
 
 
 @pytest.mark.usefixtures("server")
@@ -257,8 +263,9 @@ def test_warnings_name_ini_key_instead_of_flag_in_every_command(
 ):
     ini_path.with_name("keys.txt").write_text(ACCESS_KEY)
     lines = "state-dir = state", "access-keys = keys.txt", "allow-plain = yes"
-    warnings = run_check(*lines)[1]
-    assert [each.endswith("Add tls-cert in palserver.ini.") for each in warnings] == [True, True]
+    _, warnings = run_check(*lines)
+    assert len(warnings) == 2
+    assert all(warning.endswith("Add tls-cert in palserver.ini.") for warning in warnings)
 
     service_settings.print_config_warnings(
         load_server_files(settings_from_flags("--config", ini_path))
@@ -267,11 +274,8 @@ def test_warnings_name_ini_key_instead_of_flag_in_every_command(
 
     start_with_settings(server, *lines)
     assert server.warnings("access-keys") + server.warnings("plain") == warnings
-    assert (
-        command_warnings(server, "reread")
-        == command_warnings(server, "check")
-        == " ".join(warnings)
-    )
+    assert command_warnings(server, "reread") == " ".join(warnings)
+    assert command_warnings(server, "check") == " ".join(warnings)
     assert "--" not in server.read_debug_log()
 
 
@@ -298,7 +302,7 @@ def test_unreadable_license_error_names_current_account():
         SimulatedServer(directory, "1.0 permanent 5") as server,
     ):
         start_with_settings(server, "state-dir = state")
-        (directory / "order.lic").touch(0)
+        (directory / "order.lic").touch(mode=0o000)
         for path in directory / "palserver.ini", server.license:
             path.chmod(0o644)
         with as_nobody():

@@ -32,15 +32,15 @@ def make_license_flag(directory, *hosts):
     "server_count, flags, message",
     [
         (3, "--etcd-program missing", "not an executable"),
-        (1, "--etcd http://HERE", "Remove --etcd"),
-        (3, "--etcd HERE", "format https://"),
-        (3, "--etcd http://HERE --etcd-ca missing.pem", "Use https://"),
-        (3, "--etcd https://HERE --etcd-cert missing.pem", "cannot load"),
-        (3, "--etcd http://HERE --etcd-login missing", "NAME:PASSWORD"),
+        (1, "--etcd http://ADDRESS", "Remove --etcd"),
+        (3, "--etcd ADDRESS", "format https://"),
+        (3, "--etcd http://ADDRESS --etcd-ca missing.pem", "Use https://"),
+        (3, "--etcd https://ADDRESS --etcd-cert missing.pem", "cannot load"),
+        (3, "--etcd http://ADDRESS --etcd-login missing", "NAME:PASSWORD"),
     ],
 )
 def test_run_rejects_invalid_etcd_flags(tmp_path, server_count, flags, message):
-    flags = flags.replace("HERE", f"127.0.0.1:{free_port()}").split()
+    flags = flags.replace("ADDRESS", f"127.0.0.1:{free_port()}").split()
     license_flag = make_license_flag(tmp_path, *["127.0.0.1"] * server_count)
     result = run_palserver(
         "run", license_flag, "--node=primary", "--state-dir", tmp_path / "state", *flags
@@ -60,9 +60,13 @@ def test_etcd_config_requires_three_valid_hostnames(tmp_path, capsys, hosts, mes
 
 def test_replacing_host_adds_certificate_and_keeps_existing_files(tmp_path):
     directory = tmp_path / "certificates"
-    assert main(["etcd-certificates", make_license_flag(tmp_path, *"abc"), str(directory)]) == 0
+    assert (
+        main(["etcd-certificates", make_license_flag(tmp_path, "a", "b", "c"), str(directory)]) == 0
+    )
     before = {path.name: path.read_bytes() for path in directory.iterdir()}
-    assert main(["etcd-certificates", make_license_flag(tmp_path, *"abd"), str(directory)]) == 0
+    assert (
+        main(["etcd-certificates", make_license_flag(tmp_path, "a", "b", "d"), str(directory)]) == 0
+    )
     after = {path.name: path.read_bytes() for path in directory.iterdir()}
     assert after == before | {"d-etcd.pem": after["d-etcd.pem"]}
 
@@ -71,7 +75,8 @@ def test_replacing_host_adds_certificate_and_keeps_existing_files(tmp_path):
 def test_etcd_election_timeout_scales_with_license_heartbeat_interval(
     tmp_path, capsys, interval, timeout_ms
 ):
-    license_flag, path = make_license_flag(tmp_path, *"abc"), tmp_path / "license.dat"
+    license_flag = make_license_flag(tmp_path, "a", "b", "c")
+    path = tmp_path / "license.dat"
     if interval:
         path.write_text(path.read_text().replace("\n", f" HEARTBEAT_INTERVAL={interval}\n", 1))
 
@@ -96,5 +101,6 @@ def test_documented_systemd_override_always_restarts_etcd(tmp_path):
     subprocess.run(["sh", "-ec", commands.replace(" /etc/", " etc/")], cwd=tmp_path, check=True)
     unit = ConfigParser()
     unit.read(tmp_path / "etc/systemd/system/etcd.service.d/palserver.conf")
-    assert unit["Service"]["Restart"] == "always"
-    assert unit["Unit"]["StartLimitIntervalSec"] == "0"
+    advice = "Fix the systemd override in docs/howto/external-etcd.md."
+    assert unit["Service"]["Restart"] == "always", advice
+    assert unit["Unit"]["StartLimitIntervalSec"] == "0", advice

@@ -19,52 +19,56 @@ from palserver.triad.replication.lineage import (
 )
 
 SERVERS = ["27000@a", "27000@b", "27000@c"]
-OLD_PREFIX, DEFAULT_PREFIX = "/palserver/old/", "/palserver/new/"
+OLD_PREFIX = "/palserver/old/"
+DEFAULT_PREFIX = "/palserver/new/"  # Derived from the current license's vendor name, "new".
 LOCAL, PEER = (
     PublishedServerInfo(server=server, name=server, servers=SERVERS, alphabetical=SERVERS)
     for server in SERVERS[:2]
 )
 
 
-def start(state_dir, servers=SERVERS, *, found=None):
-    """Return a stand-in for etcd and its finder, for a license of the vendor "new"."""
-    etcd = SimpleNamespace(prefix=found)
-    return etcd, EtcdPrefixResolver(etcd, state_dir, ["new"], servers)
+def make_resolver(state_dir, current_prefix):
+    """Return the resolver of a server that is already using this etcd key prefix."""
+    return EtcdPrefixResolver(SimpleNamespace(prefix=current_prefix), state_dir, ["new"], SERVERS)
 
 
-def meet(state_dir, *peers, **more):
-    roster = ClusterState(
-        local=LOCAL, other_servers={server.server: server for server in peers}, **more
-    )
-    asyncio.run(start(state_dir, found=OLD_PREFIX)[1].save_if_confirmed(roster))
+def prefix_after_restart(state_dir, servers=SERVERS):
+    """Return the stored prefix that a new resolver sets on its etcd client, or None."""
+    etcd = SimpleNamespace(prefix=None)
+    EtcdPrefixResolver(etcd, state_dir, ["new"], servers)
+    return etcd.prefix
+
+
+def observe_cluster(state_dir, key_prefix, peers, **fields):
+    """Let a server see these peers under an etcd prefix, which it then stores if confirmed."""
+    other_servers = {peer.server: peer for peer in peers}
+    cluster = ClusterState(local=LOCAL, other_servers=other_servers, **fields)
+    asyncio.run(make_resolver(state_dir, key_prefix).save_if_confirmed(cluster))
 
 
 def test_prefix_is_stored_only_after_peer_is_seen_under_it(tmp_path):
-    meet(tmp_path)
-    assert start(tmp_path)[0].prefix is None
-    meet(tmp_path, PEER)
-    assert start(tmp_path)[0].prefix == OLD_PREFIX
+    observe_cluster(tmp_path, OLD_PREFIX, peers=[])
+    assert prefix_after_restart(tmp_path) is None
+    observe_cluster(tmp_path, OLD_PREFIX, peers=[PEER])
+    assert prefix_after_restart(tmp_path) == OLD_PREFIX
 
 
 def test_prefix_with_seat_table_of_other_triad_is_not_stored(tmp_path):
-    meet(
-        tmp_path,
-        PEER,
-        lineage=SeatTableLineage(meta=SeatTableMetadata(servers=["27000@x", "27000@y", "27000@z"])),
-    )
-    assert start(tmp_path)[0].prefix is None
+    lineage = SeatTableLineage(meta=SeatTableMetadata(servers=UNRELATED_SERVERS))
+    observe_cluster(tmp_path, OLD_PREFIX, peers=[PEER], lineage=lineage)
+    assert prefix_after_restart(tmp_path) is None
 
 
 def test_stored_prefix_survives_replacing_one_server_but_not_all(tmp_path):
-    meet(tmp_path, PEER)
-    assert start(tmp_path, [*SERVERS[:2], "27000@d"])[0].prefix == OLD_PREFIX
-    assert start(tmp_path, ["27000@x", "27000@y", "27000@z"])[0].prefix is None
+    observe_cluster(tmp_path, OLD_PREFIX, peers=[PEER])
+    assert prefix_after_restart(tmp_path, servers=[*SERVERS[:2], "27000@d"]) == OLD_PREFIX
+    assert prefix_after_restart(tmp_path, servers=UNRELATED_SERVERS) is None
 
 
 @pytest.mark.parametrize("text", ["", "[]", '{"prefix": "/other/", "servers": ["27000@a"]}'])
 def test_invalid_prefix_file_is_ignored(tmp_path, text):
     (tmp_path / PREFIX_FILE).write_text(text)
-    assert start(tmp_path)[0].prefix is None
+    assert prefix_after_restart(tmp_path) is None
 
 
 @pytest.mark.parametrize("peer_count, expected_prefix", [(1, DEFAULT_PREFIX), (2, OLD_PREFIX)])
@@ -77,10 +81,10 @@ def test_lone_server_switches_prefix_only_to_join_both_peers(
         return [OLD_PREFIX]
 
     async def score_prefix(candidate, *_):
-        return PrefixMatchScore(peers=peer_count * (candidate == OLD_PREFIX))
+        return PrefixMatchScore(peers=peer_count if candidate == OLD_PREFIX else 0)
 
     monkeypatch.setattr(prefix, "SEARCH_INTERVAL_S", 0.0)
-    resolver = start(tmp_path, found=DEFAULT_PREFIX)[1]
+    resolver = make_resolver(tmp_path, current_prefix=DEFAULT_PREFIX)
     monkeypatch.setattr(resolver, "_list_prefixes", list_prefixes)
     monkeypatch.setattr(resolver, "_score_prefix", score_prefix)
     assert asyncio.run(resolver.find(LOCAL, "")) == expected_prefix
@@ -88,28 +92,40 @@ def test_lone_server_switches_prefix_only_to_join_both_peers(
 
 UNRELATED_SERVERS = ["27000@x", "27000@y", "27000@z"]
 SERVERS_WITHOUT_PORTS = ["0@a", "0@b", "0@c"]
-LIVE_LEASE, STALE_LEASE = 1, 2  # leases
+# The etcd lease IDs of a running server, and of one that was killed and no longer renews.
+LIVE_LEASE = 1
+STALE_LEASE = 2
 
 
 def table_entries(cluster="ours", term=1, servers=SERVERS):
     """Return the etcd entries of an empty seat table that belongs to this cluster."""
     meta = SeatTableMetadata(cluster=cluster, servers=servers)
     rows = SeatTableLineage(WriteId(term, 0, "election"), meta).to_rows()
-    return {key: KeyValue(key, value, 1, 1, 0) for key, value in rows.items()}
+    return {
+        key: KeyValue(key, value, create_revision=1, mod_revision=1, lease=0)
+        for key, value in rows.items()
+    }
 
 
 def peer_entries(lease=LIVE_LEASE, servers=SERVERS):
     """Return the etcd entry with which the second of ``servers`` registers itself."""
     value = replace(PEER, server=servers[1], servers=servers).encode()
-    return {SERVERS_PREFIX + "b": KeyValue(SERVERS_PREFIX + "b", value, 1, 1, lease)}
+    return {
+        SERVERS_PREFIX + "b": KeyValue(
+            SERVERS_PREFIX + "b", value, create_revision=1, mod_revision=1, lease=lease
+        )
+    }
 
 
 class StubEtcdClient:
     """Serves fixed entries for each key prefix. None denies access to that prefix."""
 
     def __init__(self, entries_by_prefix, prefix=None):
-        self.entries_by_prefix, self.prefix = entries_by_prefix, prefix
-        self.key_range = self.parse_entries = lambda given: given
+        self.entries_by_prefix = entries_by_prefix
+        self.prefix = prefix
+        # `read` ignores its key ranges and returns parsed entries, so these do nothing.
+        self.key_range = lambda key: key
+        self.parse_entries = lambda entries: entries
 
     def with_prefix(self, prefix):
         """Return a client for another key prefix of the same etcd."""
@@ -143,35 +159,32 @@ def choose_prefix(state_dir, monkeypatch, default_entries, old_entries, servers=
     return asyncio.run(resolver.find(replace(LOCAL, server=servers[0], servers=servers), "ours"))
 
 
+# (entries under the default prefix, entries under the old prefix, expected choice)
 PREFIX_CASES = {
-    "no signs": ({}, {}, DEFAULT_PREFIX),
+    "no evidence": ({}, {}, DEFAULT_PREFIX),
     "a running peer": ({}, peer_entries(), OLD_PREFIX),
-    "a killed peer in a strange folder": ({}, peer_entries(STALE_LEASE), DEFAULT_PREFIX),
-    "a killed peer beside the own table": (
+    "a killed peer under an unknown prefix": ({}, peer_entries(STALE_LEASE), DEFAULT_PREFIX),
+    "a killed peer beside its table": (
         table_entries(term=2),
         table_entries() | peer_entries(STALE_LEASE),
         OLD_PREFIX,
     ),
-    "a killed peer in the vendor's folder": (
+    "a killed peer under the default prefix": (
         peer_entries(STALE_LEASE),
         table_entries(),
         DEFAULT_PREFIX,
     ),
     "a server of another triad": ({}, peer_entries(servers=UNRELATED_SERVERS), DEFAULT_PREFIX),
-    "a peer before the own table": (table_entries(), peer_entries(), OLD_PREFIX),
-    "the own table before a later one": (
-        table_entries("theirs", term=9),
-        table_entries(),
-        OLD_PREFIX,
-    ),
+    "a peer before its table": (table_entries(), peer_entries(), OLD_PREFIX),
+    "its table before a later one": (table_entries("theirs", term=9), table_entries(), OLD_PREFIX),
     "the later of two own tables": (table_entries(), table_entries(term=2), OLD_PREFIX),
     "another vendor's table on these machines": ({}, table_entries("theirs"), DEFAULT_PREFIX),
-    "a copy of the own table on other machines": (
+    "a copy of its table on other machines": (
         {},
         table_entries(servers=UNRELATED_SERVERS),
         DEFAULT_PREFIX,
     ),
-    "a folder that may not be read": (None, {}, OLD_PREFIX),
+    "an unreadable prefix": (None, {}, OLD_PREFIX),
     "the keys of another program": (
         {},
         {META_KEY: KeyValue(META_KEY, b"?", 1, 1, 0)} | peer_entries(),
@@ -189,16 +202,9 @@ def test_resolver_picks_prefix_with_best_evidence_of_its_triad(tmp_path, monkeyp
 
 def test_peer_without_explicit_ports_does_not_identify_prefix(tmp_path, monkeypatch):
     """Without ports, another vendor's triad on the same machines would have the same server IDs."""
-    assert (
-        choose_prefix(
-            tmp_path,
-            monkeypatch,
-            {},
-            peer_entries(servers=SERVERS_WITHOUT_PORTS),
-            SERVERS_WITHOUT_PORTS,
-        )
-        == DEFAULT_PREFIX
-    )
+    old_entries = peer_entries(servers=SERVERS_WITHOUT_PORTS)
+    chosen = choose_prefix(tmp_path, monkeypatch, {}, old_entries, SERVERS_WITHOUT_PORTS)
+    assert chosen == DEFAULT_PREFIX
 
 
 def test_prefix_of_just_killed_peer_is_not_chosen(tmp_path, monkeypatch):

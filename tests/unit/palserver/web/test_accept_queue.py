@@ -63,7 +63,7 @@ def test_busy_addresses_share_slots_and_do_not_block_each_other(
     assert admitted == ["a", "b", "a"]
 
 
-@needs_linux("only there a socket tells that its client has left")
+@needs_linux("POLLRDHUP")
 def test_sweep_closes_abandoned_sockets_and_admits_overdue_live_ones(
     two_slot_queue, admitted, make_socket_pair, monkeypatch
 ):
@@ -87,7 +87,8 @@ def test_queued_handshakes_leave_most_loop_iterations_to_other_work(make_socket_
     monkeypatch.setattr("palserver.web.handshakes.MAX_QUEUE_WAIT_S", float("inf"))
 
     async def count_admitted_in_50_iterations():
-        scheduler, sock = RequestScheduler(lambda: False, 0.0), make_socket_pair()[0]
+        scheduler = RequestScheduler(is_store_lagging=lambda: False, write_cost_s=0.0)
+        sock, _ = make_socket_pair()
         tasks = [
             asyncio.create_task(wait_for_admission(scheduler, str(n), sock)) for n in range(100)
         ]

@@ -4,6 +4,7 @@ from collections import Counter, defaultdict
 from heapq import heappop, heappush
 from itertools import count
 from statistics import median
+from typing import NamedTuple
 
 import pytest
 
@@ -15,37 +16,51 @@ DEFAULT_COST_S = 0.0002
 RETRY_DELAY_S = 0.5
 
 
+class ClientProfile(NamedTuple):
+    """The request that a simulated connection repeats, and its pause between requests."""
+
+    priority: Priority
+    address: str
+    pause_s: float
+    cost_s: float
+
+
 class SimulatedQueueServer:
     """Handles one request at a time from a `FairQueue`, on a virtual clock."""
 
     def __init__(self):
-        self.now, self.longest_iteration_s = 0.0, 0.0
-        self.wait_times, self.rejections, self.busy_s = defaultdict(list), Counter(), Counter()
+        self.now = 0.0
+        self.longest_iteration_s = 0.0
+        # Statistics of the last run, by (priority, address).
+        self.wait_times = defaultdict(list)  # One entry per served request.
+        self.rejections = Counter()
+        self.busy_s = Counter()
         self.queue = FairQueue(self._on_decision)
-        self._arrivals, self._admitted, self._sequence = [], [], count()
+        self._arrivals = []  # A heap of (time, sequence number, client).
+        self._admitted = []
+        self._sequence = count()
 
     def add_client(self, priority, address, connections=1, *, pause_s=0.0, cost_s=None):
         """Add connections that each repeat a request ``pause_s`` after every response.
 
         ``cost_s`` is the server time per request. Return the client's key in the statistics.
         """
+        cost_s = cost_s or COSTS_S.get(priority, DEFAULT_COST_S)
         for _ in range(connections):
-            self._schedule_request(
-                self.now,
-                (priority, address, pause_s, cost_s or COSTS_S.get(priority, DEFAULT_COST_S)),
-            )
+            self._schedule_request(self.now, ClientProfile(priority, address, pause_s, cost_s))
         return priority, address
 
     def run_for(self, seconds):
         """Reset the statistics, and simulate the event loop: admit arrivals, then serve them."""
         for statistic in self.wait_times, self.rejections, self.busy_s:
             statistic.clear()
-        until, self.longest_iteration_s = self.now + seconds, 0.0
+        self.longest_iteration_s = 0.0
+        until = self.now + seconds
         while self.now < until:
             iteration_start = self.now
             while self._arrivals and self._arrivals[0][0] <= iteration_start:
                 arrival_s, _, client = heappop(self._arrivals)
-                bucket = self.queue.get_bucket(*client[:2])
+                bucket = self.queue.get_bucket(client.priority, client.address)
                 if self.queue.try_admit(bucket, self.now):
                     self._admitted.append((arrival_s, client))
                 else:
@@ -67,8 +82,9 @@ class SimulatedQueueServer:
         if is_admitted:
             self._admitted.append(ticket)
         else:
-            self.rejections[ticket[1][:2]] += 1
-            self._schedule_request(self.now + RETRY_DELAY_S, ticket[1])
+            _, client = ticket
+            self.rejections[client.priority, client.address] += 1
+            self._schedule_request(self.now + RETRY_DELAY_S, client)
 
     def _serve_request(self, arrival_s, client):
         """Spend the request's cost in virtual time, and schedule the client's next request."""
@@ -87,26 +103,30 @@ class SimulatedQueueServer:
 def test_request_flood_does_not_delay_or_reject_normal_client(flood_priority, flood_addresses):
     server = SimulatedQueueServer()
     for number in range(flood_addresses):
-        server.add_client(flood_priority, f"loop{number}", 200)
+        server.add_client(flood_priority, f"flood{number}", connections=200)
     pauses_s = {
         Priority.RENEWAL: 0.07,
         Priority.CHECKOUT: 0.05,
         Priority.HANDSHAKE: 0.23,
         Priority.REPORT: 0.31,
     }
-    normal = [
-        server.add_client(each, "good", pause_s=pause_s) for each, pause_s in pauses_s.items()
-    ]
-    server.run_for(3).run_for(3)
-    for each in normal:
-        assert len(server.wait_times[each]) > 2.5 / pauses_s[each[0]]
-        assert median(server.wait_times[each]) <= COSTS_S[Priority.REPORT]
-        assert server.rejections[each] == 0
+    for priority, pause_s in pauses_s.items():
+        server.add_client(priority, "normal", pause_s=pause_s)
+
+    server.run_for(seconds=3)  # Warm up.
+    server.run_for(seconds=3)
+
+    for priority, pause_s in pauses_s.items():
+        # The normal client keeps nearly its full rate, and typically waits for one request at most.
+        wait_times = server.wait_times[priority, "normal"]
+        assert len(wait_times) > 2.5 / pause_s
+        assert median(wait_times) <= COSTS_S[Priority.REPORT]
+        assert server.rejections[priority, "normal"] == 0
     # The flood is throttled, so the server is idle at least half of the time.
     if flood_priority is not Priority.HANDSHAKE:  # Handshakes may use all idle time.
         assert sum(server.busy_s.values()) < 3 / 2
     assert server.longest_iteration_s < 15 * SLICE_S
-    is_rejected = server.rejections[flood_priority, "loop0"] > 0
+    is_rejected = server.rejections[flood_priority, "flood0"] > 0
     assert is_rejected == (flood_priority in {Priority.CHECKOUT, Priority.REPORT})
 
 
@@ -114,18 +134,16 @@ def test_request_flood_does_not_delay_or_reject_normal_client(flood_priority, fl
 def test_single_busy_address_may_use_nearly_all_server_time(priority):
     """A compute cluster's head node is not throttled for occasional status and report requests."""
     server = SimulatedQueueServer()
-    head_node = server.add_client(priority, "head", 1_000)
+    head_node = server.add_client(priority, "head", connections=1_000)
     light_clients = [
         server.add_client(light_priority, "desktop", pause_s=0.5)
         for light_priority in (Priority.STATUS, Priority.REPORT)
     ]
-    server.run_for(5)
-    assert not server.rejections or priority is Priority.RENEWAL
+    server.run_for(seconds=5)
     assert server.busy_s[head_node] > 0.95 * 5
-    assert (
-        all(server.wait_times[light_priority] for light_priority in light_clients)
-        or priority is Priority.RENEWAL
-    )
+    if priority is not Priority.RENEWAL:  # Renewals may starve all other requests.
+        assert not server.rejections
+        assert all(server.wait_times[client] for client in light_clients)
 
 
 @pytest.mark.parametrize("other_priority", [Priority.CHECKOUT, Priority.HANDSHAKE])
@@ -133,16 +151,18 @@ def test_handshake_burst_from_one_address_is_not_throttled(other_priority):
     """An office behind NAT reconnects. Its 400 handshakes need 4 s of server time."""
     server = SimulatedQueueServer()
     server.add_client(other_priority, "desktop", pause_s=1)
-    office = server.add_client(Priority.HANDSHAKE, "office", 400, pause_s=60, cost_s=0.01)
-    server.run_for(4.5)
+    office = server.add_client(
+        Priority.HANDSHAKE, "office", connections=400, pause_s=60, cost_s=0.01
+    )
+    server.run_for(seconds=4.5)
     assert len(server.wait_times[office]) == 400
 
 
 def test_addresses_get_equal_handshake_time_regardless_of_connections():
     server = SimulatedQueueServer()
-    flood = server.add_client(Priority.HANDSHAKE, "flood", 1_000)
-    office = server.add_client(Priority.HANDSHAKE, "office", 10)
-    server.run_for(1)
+    flood = server.add_client(Priority.HANDSHAKE, "flood", connections=1_000)
+    office = server.add_client(Priority.HANDSHAKE, "office", connections=10)
+    server.run_for(seconds=1)
     assert server.busy_s[office] == pytest.approx(server.busy_s[flood], rel=0.05)
 
 
@@ -163,17 +183,20 @@ def test_checkout_burst_from_one_address_is_served_within_one_second():
     """All users of a terminal server start work at once, while another desktop checks out."""
     server = SimulatedQueueServer()
     server.add_client(Priority.CHECKOUT, "desktop", pause_s=0.05)
-    burst = server.add_client(Priority.CHECKOUT, "terminal server", 1_500, pause_s=60)
-    assert len(server.run_for(1).wait_times[burst]) == 1_500
+    burst = server.add_client(Priority.CHECKOUT, "terminal server", connections=1_500, pause_s=60)
+    assert len(server.run_for(seconds=1).wait_times[burst]) == 1_500
 
 
 def test_throttling_ends_when_competing_client_goes_idle():
     server = SimulatedQueueServer()
-    flood = server.add_client(Priority.CHECKOUT, "loop", 200)
-    server.run_for(3).add_client(Priority.CHECKOUT, "good", pause_s=60)
-    assert server.run_for(2).rejections[flood]
+    flood = server.add_client(Priority.CHECKOUT, "flood", connections=200)
+    server.run_for(seconds=3)
+    # A single checkout from another address starts the throttling.
+    server.add_client(Priority.CHECKOUT, "normal", pause_s=60)
+    assert server.run_for(seconds=2).rejections[flood]
 
-    server.run_for(1).run_for(1)
+    server.run_for(seconds=1)  # Let the throttling expire.
+    server.run_for(seconds=1)
     assert server.rejections[flood] == 0
     assert round(server.busy_s[flood], 1) == 1.0
 
@@ -181,37 +204,40 @@ def test_throttling_ends_when_competing_client_goes_idle():
 def test_throttle_all_slows_lone_flood_but_not_renewals():
     """The server calls `throttle_all` when etcd requests are late, to free up the event loop."""
     server = SimulatedQueueServer()
-    flood = server.add_client(Priority.REPORT, "loop", 16)
-    assert server.run_for(3).busy_s[flood] > 2.9
+    flood = server.add_client(Priority.REPORT, "flood", connections=16)
+    assert server.run_for(seconds=3).busy_s[flood] > 2.9
 
-    renewals = server.add_client(Priority.RENEWAL, "", 1_000, pause_s=60)
+    renewals = server.add_client(Priority.RENEWAL, "", connections=1_000, pause_s=60)
     server.queue.throttle_all(server.now)
-    assert server.run_for(2).busy_s[flood] < 0.6
+    assert server.run_for(seconds=2).busy_s[flood] < 0.6
     # The renewals wait only for each other.
     assert max(server.wait_times[renewals]) < 1.1 * 1_000 * DEFAULT_COST_S
 
 
 def test_addresses_get_equal_time_regardless_of_connections_and_cost():
     server = SimulatedQueueServer()
-    greedy = server.add_client(Priority.REPORT, "greedy", MAX_QUEUED, cost_s=0.005)
-    modest = server.add_client(Priority.REPORT, "modest", 4, cost_s=0.001)
-    server.add_client(Priority.CHECKOUT, "good", pause_s=0.05)
-    server.run_for(3).run_for(5)
+    greedy = server.add_client(Priority.REPORT, "greedy", connections=MAX_QUEUED, cost_s=0.005)
+    modest = server.add_client(Priority.REPORT, "modest", connections=4, cost_s=0.001)
+    server.add_client(Priority.CHECKOUT, "normal", pause_s=0.05)
+    server.run_for(seconds=3)  # Warm up.
+    server.run_for(seconds=5)
     assert server.busy_s[greedy] == pytest.approx(server.busy_s[modest], rel=0.2)
 
 
 def test_report_flood_does_not_delay_checkouts_from_same_address():
     """Clients behind NAT or on a terminal server share one address."""
     server = SimulatedQueueServer()
-    flood = server.add_client(Priority.REPORT, "nat", 200)
+    flood = server.add_client(Priority.REPORT, "nat", connections=200)
     normal = server.add_client(Priority.CHECKOUT, "nat", pause_s=0.05)
-    server.run_for(3).run_for(3)
+    server.run_for(seconds=3)  # Warm up.
+    server.run_for(seconds=3)
     assert median(server.wait_times[normal]) <= SLICE_S
     assert set(server.rejections) == {flood}
 
 
 def test_queued_requests_are_admitted_in_priority_order():
-    queue, order = FairQueue(lambda ticket, _: order.append(ticket)), []
+    order = []
+    queue = FairQueue(lambda ticket, _: order.append(ticket))
     for priority in reversed(Priority):
         for number in range(50):
             queue.enqueue(queue.get_bucket(priority, f"pc{number}"), priority, 0.0)
@@ -223,10 +249,10 @@ def test_queued_requests_are_admitted_in_priority_order():
 def test_overload_rejects_checkouts_but_serves_renewals_and_handshakes():
     """The renewals alone take longer to serve than a request may wait in the queue."""
     server = SimulatedQueueServer()
-    renewals = server.add_client(Priority.RENEWAL, "", 15_000, pause_s=40)
-    checkouts = server.add_client(Priority.CHECKOUT, "head", 100, pause_s=40)
+    renewals = server.add_client(Priority.RENEWAL, "", connections=15_000, pause_s=40)
+    checkouts = server.add_client(Priority.CHECKOUT, "head", connections=100, pause_s=40)
     handshake = server.add_client(Priority.HANDSHAKE, "late", pause_s=40)
-    server.run_for(5)
+    server.run_for(seconds=5)
     assert len(server.wait_times[renewals]) == 15_000
     assert server.rejections[renewals] == 0
     assert server.rejections[checkouts] >= 100
@@ -236,36 +262,41 @@ def test_overload_rejects_checkouts_but_serves_renewals_and_handshakes():
 def test_pruning_drops_idle_bucket_and_keeps_busy_one():
     """Idle buckets would leak memory, but dropping a busy one would reset its rate limit."""
     server = SimulatedQueueServer()
-    flood, once = (
-        server.add_client(Priority.REPORT, "loop", 8),
-        server.add_client(Priority.REPORT, "once", pause_s=60),
-    )
-    before = {each: server.queue.get_bucket(*each) for each in (flood, once)}
-    server.run_for(3).queue.prune_idle_buckets(server.now)
-    assert [server.queue.get_bucket(*each) is before[each] for each in (flood, once)] == [
-        True,
-        False,
-    ]
+    flood = server.add_client(Priority.REPORT, "flood", connections=8)
+    idle = server.add_client(Priority.REPORT, "once", pause_s=60)
+    flood_bucket = server.queue.get_bucket(*flood)
+    idle_bucket = server.queue.get_bucket(*idle)
+
+    server.run_for(seconds=3)
+    server.queue.prune_idle_buckets(server.now)
+
+    assert server.queue.get_bucket(*flood) is flood_bucket
+    assert server.queue.get_bucket(*idle) is not idle_bucket
 
 
 def test_store_write_cost_limits_checkout_burst_only_under_contention():
-    def begun(storing_s, *, has_rival):
-        queue, count = FairQueue(lambda *_: None, storing_s), 0
-        if has_rival:
-            queue.try_admit(queue.get_bucket(Priority.CHECKOUT, "good"), 0.0)
-        while count < 10_000 and queue.try_admit(queue.get_bucket(Priority.CHECKOUT, "loop"), 0.0):
-            count += 1
-            queue.run_slice(0.0)
-        return count
+    def count_admitted(*, write_cost_s, has_competitor):
+        queue = FairQueue(lambda *_: None, write_cost_s)
+        if has_competitor:
+            queue.try_admit(queue.get_bucket(Priority.CHECKOUT, "normal"), now=0.0)
+        bucket = queue.get_bucket(Priority.CHECKOUT, "flood")
+        admitted = 0
+        while admitted < 10_000 and queue.try_admit(bucket, now=0.0):
+            admitted += 1
+            queue.run_slice(now=0.0)
+        return admitted
 
-    assert begun(0.001, has_rival=True) < begun(0.0, has_rival=True) / 5
-    assert begun(0.001, has_rival=False) == 10_000
+    with_free_writes = count_admitted(write_cost_s=0.0, has_competitor=True)
+    assert count_admitted(write_cost_s=0.001, has_competitor=True) < with_free_writes / 5
+    assert count_admitted(write_cost_s=0.001, has_competitor=False) == 10_000
 
 
 @pytest.mark.parametrize("cost_s", [0.05, 0.2, 0.4])
 def test_flood_of_expensive_reports_gets_limited_share_of_time(cost_s):
     """Imitates the console page of a license with thousands of features, on a slow machine."""
     server = SimulatedQueueServer()
-    flood = server.add_client(Priority.REPORT, "loop", 4, cost_s=cost_s)
-    server.add_client(Priority.CHECKOUT, "good", pause_s=0.05)
-    assert 0.1 * 30 < server.run_for(20).run_for(30).busy_s[flood] < 0.3 * 30
+    flood = server.add_client(Priority.REPORT, "flood", connections=4, cost_s=cost_s)
+    server.add_client(Priority.CHECKOUT, "normal", pause_s=0.05)
+    server.run_for(seconds=20)  # Warm up.
+    server.run_for(seconds=30)
+    assert 0.1 * 30 < server.busy_s[flood] < 0.3 * 30

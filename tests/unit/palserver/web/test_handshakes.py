@@ -56,7 +56,7 @@ def test_windows_drops_long_queued_connection_even_if_client_is_waiting(
 ):
     """Without POLLRDHUP, the server cannot tell whether the client has disconnected."""
     monkeypatch.setattr(handshakes, "sys", SimpleNamespace(platform="win32"))
-    assert is_handshake_admitted(monkeypatch, queued_s, 30.0) == expected
+    assert is_handshake_admitted(monkeypatch, queued_s, client_timeout_s=30.0) == expected
 
 
 def queue_handshake(scheduler, sock):
@@ -71,7 +71,7 @@ def test_overdue_handshakes_start_one_by_one(monkeypatch):
     monkeypatch.setattr(handshakes, "CLIENT_TIMEOUT_S", 0)
 
     async def count_first_batch():
-        scheduler = RequestScheduler(lambda: False, 0.0)
+        scheduler = RequestScheduler(is_store_lagging=lambda: False, write_cost_s=0.0)
         tasks = [queue_handshake(scheduler, server_end) for _ in range(20)]
         started, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         await asyncio.gather(*tasks)
@@ -86,7 +86,7 @@ def test_overdue_handshakes_start_one_by_one(monkeypatch):
 @pytest.mark.parametrize("closed_by", ["client", "server"])
 def test_queue_skips_closed_connection(closed_by):
     async def close_while_queued():
-        scheduler = RequestScheduler(lambda: False, 0.0)
+        scheduler = RequestScheduler(is_store_lagging=lambda: False, write_cost_s=0.0)
         tasks = [queue_handshake(scheduler, sock) for sock in (live, server_end, live)]
         await asyncio.sleep(0)
         if closed_by == "server":

@@ -88,7 +88,8 @@ class ServerCertificateInstaller:
     """Starts a server with a certificate from an intermediate CA, and can replace it on disk."""
 
     def __init__(self, server):
-        self.root, self.path = trustme.CA(), server.license.with_name("tls.pem")
+        self.root = trustme.CA()
+        self.path = server.license.with_name("tls.pem")
         self.issuer = self.root.create_child_ca()
         self.install(self.issuer.issue_cert("lic1.example", "10.0.0.1"))
         server.settings = replace(server.settings, tls_cert=self.path)
@@ -102,9 +103,8 @@ class ServerCertificateInstaller:
 
 def test_reread_rejects_certificate_without_intermediate(server):
     certificates = ServerCertificateInstaller(server)
-    certificates.install(
-        renewed := certificates.issuer.issue_cert("lic1.example", "10.0.0.1"), chain_length=1
-    )
+    renewed = certificates.issuer.issue_cert("lic1.example", "10.0.0.1")
+    certificates.install(renewed, chain_length=1)
     with pytest.raises(ConfigError, match="missing its intermediate"):
         reread(server)
 

@@ -108,9 +108,11 @@ def test_server_lines_that_only_move_are_not_reported_as_changed(server):
         terms = group_line_fields(LicenseFile(servers=tuple(lines)))
         return replace(server.admin.file_monitor.active_config, servers=str(numbers), terms=terms)
 
-    assert compare_configs(
-        config_with_servers(1, 2, 3), config_with_servers(2, 3, 4), [], server.wall_s()
-    ).changes[1:] == ["SERVER 3: the new line has hostid ID4, not ID3; has key 4, not 3."]
+    old = config_with_servers(1, 2, 3)
+    new = config_with_servers(2, 3, 4)
+    # The first change only reports that the server list differs.
+    _, *line_changes = compare_configs(old, new, [], server.wall_s()).changes
+    assert line_changes == ["SERVER 3: the new line has hostid ID4, not ID3; has key 4, not 3."]
 
 
 def test_license_diff_includes_fields_added_to_feature_line():
@@ -139,8 +141,10 @@ def server_with_holders(server):
     ann, bob and cy hold one each, and dee has borrowed one. ann's second lease shares her seat.
     """
     server.start()
-    assert {server.checkout(user, user) for user in ("ann", "bob", "cy")} == {201}
-    assert server.checkout("loan", "dee", for_s=3600) == server.checkout("second", "ann") == 201
+    for user in ("ann", "bob", "cy"):
+        assert server.checkout(user, user=user) == 201
+    assert server.checkout("borrowed", user="dee", for_s=3600) == 201
+    assert server.checkout("second", user="ann") == 201
     return server
 
 
@@ -217,7 +221,8 @@ def test_denied_holder_warning_survives_restarts_until_resolved(server_with_hold
     server_with_holders.options.write_text("EXCLUDE F USER bob")
     reread(server_with_holders)
     (warning,) = server_with_holders.warnings("options")
-    assert warnings_after_restart() == warnings_after_restart() == [warning]
+    for _ in range(2):
+        assert warnings_after_restart() == [warning]
     assert "bob@pc" in reread_warnings(server_with_holders, preview=True)
 
     if resolution == "correction":
@@ -236,7 +241,7 @@ def test_denied_holder_warning_survives_seat_table_reload(server_with_holders, m
     (warning,) = server_with_holders.warnings("options")
 
     with monkeypatch.context() as patch:
-        patch.setattr(server_with_holders.node, "held_checkouts", tuple)
+        patch.setattr(server_with_holders.node, "held_checkouts", lambda: ())
         server_with_holders.run(server_with_holders.admin.refresh_warnings())
         reread(server_with_holders)
     server_with_holders.run(server_with_holders.admin.refresh_warnings())
@@ -295,7 +300,8 @@ def test_offline_check_warns_about_changed_publisher_key(server, capsys):
         "--state-dir",
         str(server.settings.state_dir),
     ]
-    write_signed_license(server, original_key := new_key())
+    original_key = new_key()
+    write_signed_license(server, original_key)
     server.start().stop()
     for key, expect_warning in (new_key(), True), (original_key, False):
         write_signed_license(server, key)
@@ -306,7 +312,8 @@ def test_offline_check_warns_about_changed_publisher_key(server, capsys):
 def test_restoring_original_publisher_key_clears_warning(server):
     server.start()
     # Replacing an unsigned license with a signed one is not a key change.
-    write_signed_license(server, original_key := new_key())
+    original_key = new_key()
+    write_signed_license(server, original_key)
     assert reread_warnings(server) == ""
 
     write_signed_license(server, new_key())
@@ -314,7 +321,11 @@ def test_restoring_original_publisher_key_clears_warning(server):
 
     write_signed_license(server, original_key)
     assert reread_warnings(server) == ""
-    assert server.checkout("a") == 201
+
+
+def test_reread_rejects_changed_publisher_key_while_seats_are_in_use(server):
+    write_signed_license(server, new_key())
+    assert server.start().checkout("a") == 201
     write_signed_license(server, new_key())
     with pytest.raises(ConfigError, match="different key"):
         reread(server)

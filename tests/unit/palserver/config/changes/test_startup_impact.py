@@ -51,7 +51,7 @@ def reread(server, **flags):
     ],
 )
 def test_restart_applies_rejected_change_and_warns_until_forced_reread(server, old, new, message):
-    server.start().checkout("a", version="2.0")
+    server.start().checkout("a", user="ann", version="2.0")
     edit_license(server, old, new)
     with pytest.raises(ConfigError, match=message):
         reread(server)
@@ -120,7 +120,7 @@ def test_startup_compares_license_with_last_reread(server):
 
 
 def test_startup_warns_about_excluded_holder_until_forced_reread(server):
-    server.start().checkout("a")
+    server.start().checkout("a", user="ann")
     server.options.write_text("EXCLUDE F USER ann\n")
     for _ in range(2):
         restart(server)
@@ -132,7 +132,9 @@ def test_startup_warns_about_excluded_holder_until_forced_reread(server):
 
 
 def test_reduced_seat_count_warns_until_excess_seat_is_checked_in(server):
-    assert [server.start().checkout("a"), server.checkout("b"), server.checkout("c")] == [201] * 3
+    server.start()
+    for lease_id in ("a", "b", "c"):
+        assert server.checkout(lease_id) == 201
 
     server.write_license("2.0 permanent 2")
     restart(server)
@@ -270,12 +272,14 @@ def test_offline_check_warns_only_about_address_outside_recent_triad(
     edit_license(server, "VENDOR", "SERVER c 0200DEADBEE3 1\nVENDOR")
 
     impact, alerts = check._assess_startup(load_files(server.settings), server.settings)
-    assert len(impact.warnings) == expect_warning
-    assert len(alerts) == expect_warning
+    expected_count = 1 if expect_warning else 0
+    assert len(impact.warnings) == expected_count
+    assert len(alerts) == expected_count
 
 
 def test_recent_triad_does_not_expire_if_server_never_ran_standalone(server):
-    set_last_active_servers(server, servers := "1@a,27000@127.0.0.1,1@c")
+    servers = "1@a,27000@127.0.0.1,1@c"
+    set_last_active_servers(server, servers)
     history = ConfigHistory(server.settings.state_dir)
     assert history.recent_triad(server.wall_s() + 400 * DAY_S) == servers
 
@@ -295,8 +299,10 @@ def test_new_address_warning_suggests_tertiary_role_only_if_it_helps(
 ):
     """The tertiary is never master, so a new machine in that role needs no redirect."""
     config = ConfigSummary.from_files(load_files(server.settings))
-    before, after = (replace(config, servers=servers) for servers in (old_servers, new_servers))
-    warning = assess_change(before, after, ClientUsage(), PreviousServerGroups(), 0.0).warnings[0]
+    before = replace(config, servers=old_servers)
+    after = replace(config, servers=new_servers)
+    impact = assess_change(before, after, ClientUsage(), PreviousServerGroups(), wall_s=0.0)
+    warning = impact.warnings[0]
     assert "redirect --to" in warning
     assert ("make that machine the ter" in warning) == expect_suggestion
 
@@ -304,12 +310,11 @@ def test_new_address_warning_suggests_tertiary_role_only_if_it_helps(
 def test_replaced_machine_returning_to_triad_counts_as_new_address(server):
     """Machine a was in an earlier triad, but clients may have dropped it when d replaced it."""
     config = ConfigSummary.from_files(load_files(server.settings))
-    old, new = (replace(config, servers=each) for each in ("1@b,1@c,1@d", "1@a,1@b,1@c"))
-    use = ClientUsage(recent_triad=new.servers)
-    assert (
-        "1@a is a new address"
-        in assess_change(old, new, use, PreviousServerGroups(), 0.0).warnings[0]
-    )
+    old = replace(config, servers="1@b,1@c,1@d")
+    new = replace(config, servers="1@a,1@b,1@c")
+    usage = ClientUsage(recent_triad=new.servers)
+    impact = assess_change(old, new, usage, PreviousServerGroups(), wall_s=0.0)
+    assert "1@a is a new address" in impact.warnings[0]
 
 
 @pytest.mark.parametrize(
@@ -328,10 +333,11 @@ def test_replaced_machine_returning_to_triad_counts_as_new_address(server):
 def test_new_primary_or_secondary_address_advises_client_redirect(server, before, after, role):
     """Clients cannot find a master at an unknown address. An empty ``role`` expects no warning."""
     config = ConfigSummary.from_files(load_files(server.settings))
-    old, new = (replace(config, servers=each) for each in (before, after))
+    old = replace(config, servers=before)
+    new = replace(config, servers=after)
     impact = assess_change(old, new, ClientUsage(), PreviousServerGroups(), server.wall_s())
     assert impact.problems == []
-    assert len(impact.warnings) == bool(role)
+    assert len(impact.warnings) == (1 if role else 0)
     for warning in impact.warnings:
         assert f"for the {role}" in warning
         assert f"first: `palclient redirect --to {after}`." in warning
@@ -365,4 +371,9 @@ def test_startup_warns_if_tls_mode_change_locks_out_clients(
         if has_plain_clients:
             server.node.plaintext_clients.add("connection", "192.0.2.7")
 
-    assert [message in each for each in server.warnings("files")] == [True] * bool(message)
+    warnings = server.warnings("files")
+    if message:
+        (warning,) = warnings
+        assert message in warning
+    else:
+        assert warnings == []

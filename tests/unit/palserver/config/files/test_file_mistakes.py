@@ -44,26 +44,28 @@ def run_check(tmp_path, capsys, monkeypatch):
     ],
 )
 def test_suspicious_line_causes_warning_but_still_counts_as_key(run_check, tmp_path, line):
-    (keys_path := tmp_path / "keys").write_text(f"# ours\n{ACCESS_KEY}\n{line}\n")
+    keys_path = tmp_path / "keys"
+    keys_path.write_text(f"# ours\n{ACCESS_KEY}\n{line}\n")
     exit_code, output = run_check("--access-keys", keys_path)
     assert exit_code == 0
     assert f"{keys_path}, line 3: this looks like" in output
     assert ACCESS_KEY not in output
-    assert len(read_access_keys(keys_path)[0]) == 2
+    keys, _warnings = read_access_keys(keys_path)
+    assert len(keys) == 2
 
 
 @pytest.mark.usefixtures("run_check")
 def test_ordinary_access_keys_cause_no_warning(tmp_path):
-    (keys_path := tmp_path / "keys").write_text(
-        f"{ACCESS_KEY}\nabc+DEF/ghi0123456789w==\ndesign-office-2027\n"
-    )
-    assert read_access_keys(keys_path)[1] == []
+    keys_path = tmp_path / "keys"
+    keys_path.write_text(f"{ACCESS_KEY}\nabc+DEF/ghi0123456789w==\ndesign-office-2027\n")
+    _keys, warnings = read_access_keys(keys_path)
+    assert warnings == []
 
 
 def test_access_key_pasted_into_options_file_is_redacted(run_check, tmp_path):
     for name in ("keys", "acme.opt"):
         (tmp_path / name).write_text("design-office-2027\n")
-    output = run_check("--access-keys", tmp_path / "keys")[1]
+    _, output = run_check("--access-keys", tmp_path / "keys")
     assert "acme.opt" in output
     assert "office" not in output
 
@@ -84,7 +86,7 @@ def test_check_reports_license_ignored_for_txt_extension(run_check, tmp_path):
 def test_oversized_license_directory_is_rejected_before_parsing(run_check, tmp_path):
     for number in range(6):
         with (tmp_path / f"{number}.dat").open("wb") as file:
-            file.truncate(3 << 20)
+            file.truncate(3 * 1024 * 1024)
     exit_code, output = run_check()
     assert exit_code == 2
     assert "together are larger than 16 MiB" in output
@@ -127,7 +129,8 @@ def test_password_command_replaces_corrupt_password_file(set_password, tmp_path,
 
 
 def test_check_warns_about_allow_plain_without_certificate(run_check):
-    assert "TLS is off" not in run_check()[1]
+    _, output = run_check()
+    assert "TLS is off" not in output
 
     exit_code, output = run_check("--allow-plain")
     assert exit_code == 0
@@ -135,9 +138,10 @@ def test_check_warns_about_allow_plain_without_certificate(run_check):
 
 
 def test_check_warns_about_access_keys_without_tls_or_proxy(run_check, tmp_path):
-    (keys_path := tmp_path / "keys").write_text(f"{ACCESS_KEY}\n")
-    assert "sent without TLS" in run_check("--access-keys", keys_path)[1]
-    assert (
-        "without TLS"
-        not in run_check("--access-keys", keys_path, "--trusted-proxy", "192.0.2.7")[1]
-    )
+    keys_path = tmp_path / "keys"
+    keys_path.write_text(f"{ACCESS_KEY}\n")
+    _, output = run_check("--access-keys", keys_path)
+    assert "sent without TLS" in output
+
+    _, output = run_check("--access-keys", keys_path, "--trusted-proxy", "192.0.2.7")
+    assert "without TLS" not in output

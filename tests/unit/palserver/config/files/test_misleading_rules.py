@@ -27,11 +27,8 @@ def test_options_file_without_line_breaks_causes_one_warning(server):
     # The parser's own message about it would be a duplicate.
     assert LOST_LINE_ENDS not in server.read_debug_log()
     assert count_reread_warnings(server, LOST_LINE_ENDS, preview=True) == 0
-    assert (
-        count_reread_warnings(server, "line breaks", preview=True)
-        == count_reread_warnings(server, "line breaks")
-        == 1
-    )
+    assert count_reread_warnings(server, "line breaks", preview=True) == 1
+    assert count_reread_warnings(server, "line breaks") == 1
 
     # Rules that are deliberately commented out are fine.
     server.options.write_text("# Example Ltd\n# TIMEOUTALL 3600\n# EXCLUDE F USER ann")
@@ -42,11 +39,8 @@ def test_options_file_without_line_breaks_causes_one_warning(server):
 def test_ipv4_only_rule_on_dual_stack_server_causes_warning(server):
     server.start().node.addresses = ["127.0.0.1", "::1"]
     server.options.write_text("INCLUDE F INTERNET 10.7.0.*")
-    assert (
-        count_reread_warnings(server, "only IPv4", preview=True)
-        == count_reread_warnings(server, "only IPv4")
-        == 1
-    )
+    assert count_reread_warnings(server, "only IPv4", preview=True) == 1
+    assert count_reread_warnings(server, "only IPv4") == 1
     assert "only IPv4 addresses (line 1)" in server.warnings("options")[0]
 
     server.options.write_text("INCLUDE F INTERNET 10.7.0.*\nINCLUDE F INTERNET fd12:*")

@@ -12,11 +12,10 @@ from palserver.config.files.client_license import format_client_license
 from tests.support.licenses import make_signed_license
 from tests.support.simulated.server import DAY_S, SimulatedServer
 
-PUBLISHER_KEY, SERVER_KEY = new_key(), new_key()
-TEN_PERMANENT_V1_SEATS, TWO_EXPIRING_V2_SEATS = (
-    "FEATURE F 1.0 permanent 10",
-    "FEATURE F 2.0 31-mar-2031 2",
-)
+PUBLISHER_KEY = new_key()
+SERVER_KEY = new_key()
+TEN_PERMANENT_V1_SEATS = "FEATURE F 1.0 permanent 10"
+TWO_EXPIRING_V2_SEATS = "FEATURE F 2.0 31-mar-2031 2"
 
 
 class MultiLicenseServer(SimulatedServer):
@@ -26,8 +25,9 @@ class MultiLicenseServer(SimulatedServer):
         """Use an empty license directory, and a TTL so long that leases never need renewing."""
         super().__init__(directory, ttl_s=900 * DAY_S)
         self.license.unlink()
-        write_key(str(key := directory / "own.pem"), SERVER_KEY)
-        self.settings = replace(self.settings, license=directory, server_key=key)
+        key_path = directory / "own.pem"
+        write_key(str(key_path), SERVER_KEY)
+        self.settings = replace(self.settings, license=directory, server_key=key_path)
 
     def add_order(self, name, *lines, key=PUBLISHER_KEY):
         """Write the signed license file NAME.lic, inserting the vendor name into each line."""
@@ -44,13 +44,16 @@ class MultiLicenseServer(SimulatedServer):
     def count_free_seats(self, version="1.0"):
         """Check out seats of F until one is denied, check them in again, and return the count."""
         # The server rejects IDs that were checked in, so each call needs new ones.
-        ids = [
-            f"{self.true_time_s}-{self.node.master._table.seq}-{number}" for number in range(120)
-        ]
-        count = next(n for n, name in enumerate(ids) if self.checkout(name, version=version) != 201)
-        if count:
-            self.checkin(*ids[:count])
-        return count
+        id_prefix = f"{self.true_time_s}-{self.node.master._table.seq}"
+        granted_ids = []
+        for number in range(120):
+            lease_id = f"{id_prefix}-{number}"
+            if self.checkout(lease_id, version=version) != 201:
+                break
+            granted_ids.append(lease_id)
+        if granted_ids:
+            self.checkin(*granted_ids)
+        return len(granted_ids)
 
     def verify_as_client(self):
         """Parse and verify the license text that the server sends, as a client would."""
@@ -86,9 +89,15 @@ def test_seats_per_version_of_two_orders_now_and_after_one_year(
     server.add_order(file_names[0], f"FEATURE F {first}").add_order(
         file_names[1], f"FEATURE F {second}"
     ).start()
-    assert (server.count_free_seats("1.0"), server.count_free_seats("2.0")) == seats_now
+    assert (
+        server.count_free_seats(version="1.0"),
+        server.count_free_seats(version="2.0"),
+    ) == seats_now
     server.advance(365 * DAY_S)
-    assert (server.count_free_seats("1.0"), server.count_free_seats("2.0")) == seats_later
+    assert (
+        server.count_free_seats(version="1.0"),
+        server.count_free_seats(version="2.0"),
+    ) == seats_later
 
 
 def test_add_on_seats_count_on_top_of_renewal_until_they_expire(server):
@@ -148,9 +157,8 @@ def test_expired_supersede_line_does_not_cancel_newer_order(server, kind, issued
     assert server.count_free_seats() == 5
     assert server.verify_as_client().explain_rejection("F", 5, date(2030, 3, 1)) == ""
     # Warnings about the other files may refer to c.lic, but none is about c.lic itself.
-    assert "c.lic" not in server.lint_output().replace(
-        "of " + str(server.license.with_name("c.lic")), ""
-    )
+    reference = f"of {server.license.with_name('c.lic')}"
+    assert "c.lic" not in server.lint_output().replace(reference, "")
 
 
 def test_supersede_line_replaces_undated_order_until_it_expires(server):
@@ -208,17 +216,18 @@ def test_lines_within_one_file_are_not_combined_or_reactivated(server):
     server.add_order("b", "FEATURE F 1.0 1-jan-2031 11", "FEATURE F 3.0 1-jan-2031 12").start()
     # Only the first FEATURE line of each file counts, so F has no version above 1.0.
     assert server.count_free_seats() == 11
-    assert server.count_free_seats("2.0") == 0
+    assert server.count_free_seats(version="2.0") == 0
     # G's seven permanent seats stay superseded.
     assert server.node.files.features["G"] == 2
 
 
 def test_last_license_flag_overrides_overlapping_earlier_order(server):
     server.add_order("a", TEN_PERMANENT_V1_SEATS).add_order("b", TWO_EXPIRING_V2_SEATS)
-    a, b = (server.license.with_name(f"{name}.lic") for name in "ab")
-    server.settings = replace(server.settings, license=a, more_licenses=(b,))
+    first = server.license.with_name("a.lic")
+    last = server.license.with_name("b.lic")
+    server.settings = replace(server.settings, license=first, more_licenses=(last,))
     assert server.start().count_free_seats() == 2
-    assert server.count_free_seats("2.0") == 2
+    assert server.count_free_seats(version="2.0") == 2
 
 
 def test_order_signed_with_other_key_is_not_served_or_sent(server):
@@ -226,20 +235,23 @@ def test_order_signed_with_other_key_is_not_served_or_sent(server):
         "b", TWO_EXPIRING_V2_SEATS, key=new_key()
     ).start()
     assert server.count_free_seats() == 10
-    assert server.count_free_seats("2.0") == 0
+    assert server.count_free_seats(version="2.0") == 0
     assert server.verify_as_client().tampered == set()
     assert "signed with another key" in server.lint_output()
 
 
 def test_package_signed_with_other_key_does_not_invalidate_feature(server):
     """Order b's package also contains F. If it were sent, clients would see F as tampered with."""
+    other_key = new_key()
     server.add_order(
-        "a", 'PACKAGE S 1.0 COMPONENTS="G"', "FEATURE S 1.0 permanent 1", key=(k := new_key())
+        "a", 'PACKAGE S 1.0 COMPONENTS="G"', "FEATURE S 1.0 permanent 1", key=other_key
     )
-    server.add_order("b", 'PACKAGE S 1.0 COMPONENTS="F G"', "FEATURE S 1.0 1-jan-2031 1", key=k)
+    server.add_order(
+        "b", 'PACKAGE S 1.0 COMPONENTS="F G"', "FEATURE S 1.0 1-jan-2031 1", key=other_key
+    )
     server.add_order("c", TEN_PERMANENT_V1_SEATS).start()
     assert server.count_free_seats() == 10
-    assert server.verify_as_client().tampered & {"F"} == set()
+    assert "F" not in server.verify_as_client().tampered
 
 
 def test_order_with_unsupported_restriction_adds_no_seats(server):
@@ -247,7 +259,7 @@ def test_order_with_unsupported_restriction_adds_no_seats(server):
         "b", f"{TWO_EXPIRING_V2_SEATS} USER_BASED"
     ).start()
     assert server.count_free_seats() == 10
-    assert server.count_free_seats("2.0") == 0
+    assert server.count_free_seats(version="2.0") == 0
 
 
 def test_unsupported_restriction_warning_does_not_blame_clock(server):
@@ -297,11 +309,8 @@ def test_server_and_lint_warn_about_expiry_only_if_seats_are_lost(
         "b", f"FEATURE F {other_terms}"
     ).start()
     cli.main(["license", "lint", str(server.license.parent), "--on", "2030-03-01"])
-    assert (
-        bool(server.warnings("license"))
-        == ("expires in" in capsys.readouterr().out)
-        == expect_warning
-    )
+    assert bool(server.warnings("license")) == expect_warning
+    assert ("expires in" in capsys.readouterr().out) == expect_warning
 
 
 def test_renewal_with_same_terms_replaces_old_license_line(server):

@@ -10,7 +10,8 @@ from palclient.licenses.file.signing import new_key, write_key
 from tests.support.licenses import make_signed_license
 from tests.support.simulated.server import DAY_S, HOUR_S, SimulatedServer
 
-PUBLISHER_KEY, SERVER_KEY = new_key(), new_key()
+PUBLISHER_KEY = new_key()
+SERVER_KEY = new_key()
 TWO_SEATS_UNTIL_TODAY = "FEATURE F 1.0 1-mar-2030 2"
 TWO_SEATS_FROM_TOMORROW = "FEATURE F 1.0 1-mar-2031 2 START=2-mar-2030"
 
@@ -20,8 +21,9 @@ def server(tmp_path):
     """A server with an empty license directory, whose clock is at noon on 2030-03-01."""
     with SimulatedServer(tmp_path, ttl_s=100 * DAY_S) as server:
         server.license.unlink()
-        write_key(str(key := tmp_path / "own.pem"), SERVER_KEY)
-        server.settings = replace(server.settings, license=tmp_path, server_key=key)
+        key_path = tmp_path / "own.pem"
+        write_key(str(key_path), SERVER_KEY)
+        server.settings = replace(server.settings, license=tmp_path, server_key=key_path)
         yield server
 
 

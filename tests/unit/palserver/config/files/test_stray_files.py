@@ -38,7 +38,8 @@ def poll_warnings(server):
 )
 def test_restart_skips_new_invalid_license_file_with_warning(server, text):
     assert server.start().checkout("a") == 201
-    (stray_file := server.license.with_name("a.lic")).write_text(text.format(server.vendor))
+    stray_file = server.license.with_name("a.lic")
+    stray_file.write_text(text.format(server.vendor))
     (warning,) = poll_warnings(server)
     assert "a.lic, line 1" in warning
     assert str(stray_file.parent) not in warning
@@ -61,9 +62,11 @@ def test_restart_skips_new_invalid_license_file_with_warning(server, text):
 
 def test_check_and_startup_skip_invalid_file_only_after_successful_run(server, capsys):
     """Before the first run, there is no record of which license files are known to be good."""
-    folder, state = server.license.parent, server.settings.state_dir
-    check_args = ["check", "--license", str(folder), "--state-dir", str(state)]
-    (stray_file := folder / "a.lic").touch()
+    directory = server.license.parent
+    state_dir = server.settings.state_dir
+    check_args = ["check", "--license", str(directory), "--state-dir", str(state_dir)]
+    stray_file = directory / "a.lic"
+    stray_file.touch()
     assert cli.main(check_args) == 2
     with pytest.raises(ConfigError, match=r"a\.lic"):
         server.start()
@@ -79,9 +82,8 @@ def test_check_and_startup_skip_invalid_file_only_after_successful_run(server, c
 @pytest.mark.parametrize("mistake", ["damaged", "replaced"])
 def test_damage_to_previously_loaded_license_prevents_startup(server, mistake):
     """Skipping it is unsafe: it may have named the options file, or superseded other lines."""
-    (order_file := server.license.with_name("a.lic")).write_text(
-        FOUR_SEAT_ORDER.format(server.vendor)
-    )
+    order_file = server.license.with_name("a.lic")
+    order_file.write_text(FOUR_SEAT_ORDER.format(server.vendor))
     server.start().stop()
     order_file.write_text("")
     if mistake == "replaced":
@@ -92,9 +94,8 @@ def test_damage_to_previously_loaded_license_prevents_startup(server, mistake):
 
 def test_deleted_license_file_causes_warning_until_reread(server):
     """Otherwise the next restart would lose seats unexpectedly."""
-    (order_file := server.license.with_name("a.lic")).write_text(
-        FOUR_SEAT_ORDER.format(server.vendor)
-    )
+    order_file = server.license.with_name("a.lic")
+    order_file.write_text(FOUR_SEAT_ORDER.format(server.vendor))
     server.start()
     order_file.unlink()
     assert "fewer seats for F" in poll_warnings(server)[0]

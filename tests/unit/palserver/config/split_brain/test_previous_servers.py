@@ -44,7 +44,10 @@ from palserver.triad.replication.lineage import SeatTableLineage, SeatTableMetad
 from palserver.triad.replication.local_copy import LocalSeatTableCopy
 from tests.support.simulated.server import DAY_S, SimulatedServer
 
-LOCAL, PEER_B, PEER_C, PEER_D = "27000@127.0.0.1", "27000@b", "27000@c", "27000@d"
+LOCAL = "27000@127.0.0.1"
+PEER_B = "27000@b"
+PEER_C = "27000@c"
+PEER_D = "27000@d"
 TRIAD = LOCAL, PEER_B, PEER_C
 TRIAD_HISTORY = MembershipHistory(
     own_addresses=[LOCAL], cluster="ours", former=dict.fromkeys(TRIAD, 0.0)
@@ -52,15 +55,19 @@ TRIAD_HISTORY = MembershipHistory(
 SPLIT_BRAIN_WARNING = "can be granted twice"
 
 
-def make_status(node, triad=TRIAD, master="", **more):
+def make_status(node, triad=TRIAD, master="", **overrides):
     """Return the status that ``node`` reports. ``triad`` lists the servers in its license."""
-    usual = {"address": node, "cluster": "ours", "term": 7, "features": {"F"}}
-    return ServerStatus(
-        node=node, triad=triad, master=master, **usual | {"quorum": bool(master)} | more
-    )
+    defaults = {
+        "address": node,
+        "cluster": "ours",
+        "term": 7,
+        "features": {"F"},
+        "quorum": bool(master),
+    }
+    return ServerStatus(node=node, triad=triad, master=master, **(defaults | overrides))
 
 
-LOCAL_STANDALONE = make_status(LOCAL, [LOCAL], cluster="new")
+LOCAL_STANDALONE = make_status(LOCAL, triad=[LOCAL], cluster="new")
 
 
 def classify_first(*statuses, local=LOCAL_STANDALONE, history=TRIAD_HISTORY):
@@ -75,8 +82,8 @@ def classify_first(*statuses, local=LOCAL_STANDALONE, history=TRIAD_HISTORY):
         ([make_status(PEER_B, master=PEER_B)], "blocking"),
         ([make_status(PEER_B, master=PEER_C)], "blocking"),
         ([make_status(PEER_B, master=LOCAL), LOCAL_STANDALONE], "starting"),
-        ([make_status(PEER_B, [PEER_B], master=PEER_B)], "blocking"),
-        ([make_status(PEER_B, [PEER_B, PEER_C, PEER_D], master=PEER_D)], "blocking"),
+        ([make_status(PEER_B, triad=[PEER_B], master=PEER_B)], "blocking"),
+        ([make_status(PEER_B, triad=[PEER_B, PEER_C, PEER_D], master=PEER_D)], "blocking"),
         ([make_status(PEER_B, master=PEER_B, cluster="set up anew")], "blocking"),
         ([make_status(PEER_B, master=PEER_B, features=None)], "blocking"),
         ([make_status(PEER_B, quorum=True)], "starting"),
@@ -84,12 +91,12 @@ def classify_first(*statuses, local=LOCAL_STANDALONE, history=TRIAD_HISTORY):
         ([make_status(PEER_B, master=PEER_C), make_status(PEER_C, quorum=True)], "starting"),
         ([make_status(PEER_B)], "idle"),
         ([make_status(PEER_B, master=PEER_B, defers_to=[LOCAL])], "blocking"),
-        ([make_status(PEER_B, [PEER_B])], "idle"),
-        ([make_status(PEER_B, [PEER_B], master=PEER_B, cluster="another")], ""),
+        ([make_status(PEER_B, triad=[PEER_B])], "idle"),
+        ([make_status(PEER_B, triad=[PEER_B], master=PEER_B, cluster="another")], ""),
         ([make_status(PEER_B, master=PEER_B, features={"G"})], ""),
         ([make_status(PEER_B, master=PEER_B, features=set())], ""),
         ([replace(LOCAL_STANDALONE, address=PEER_B)], "rejoined"),
-        ([make_status(LOCAL, [LOCAL], master=LOCAL, incarnation=1)], "blocking"),
+        ([make_status(LOCAL, triad=[LOCAL], master=LOCAL, incarnation=1)], "blocking"),
     ],
 )
 def test_standalone_server_classifies_previous_server_by_status(statuses, expected_group):
@@ -105,20 +112,23 @@ def test_standalone_server_classifies_previous_server_by_status(statuses, expect
         ([LOCAL, PEER_D, "27000@e"], make_status(PEER_C, master=PEER_C), "blocking"),
         ([LOCAL, PEER_D, "27000@e"], make_status(PEER_C, master=LOCAL), "starting"),
         (TRIAD, make_status(PEER_C, master=PEER_C), "rejoined"),
-        (TRIAD, make_status(PEER_C, [PEER_C], master=PEER_C), "blocking"),
+        (TRIAD, make_status(PEER_C, triad=[PEER_C], master=PEER_C), "blocking"),
     ],
 )
 def test_triad_member_classifies_previous_server_by_status(
     local_triad, peer_status, expected_group
 ):
     """The group, such as "blocking" or "idle", decides whether the local server must wait."""
-    assert classify_first(peer_status, local=make_status(LOCAL, local_triad)) == expected_group
+    assert (
+        classify_first(peer_status, local=make_status(LOCAL, triad=local_triad)) == expected_group
+    )
 
 
 def test_lower_address_starts_first_when_servers_wait_for_each_other():
     """A server waits for a peer that it classifies as "starting" or "blocking", but not "idle"."""
     lower, higher = (
-        make_status(address, [address], defers_to=[PEER_B, PEER_C]) for address in (PEER_B, PEER_C)
+        make_status(address, triad=[address], defers_to=[PEER_B, PEER_C])
+        for address in (PEER_B, PEER_C)
     )
     assert classify_first(higher, local=lower) == "idle"
     assert classify_first(lower, local=higher) == "starting"
@@ -131,19 +141,18 @@ def test_lower_address_starts_first_when_servers_wait_for_each_other():
 
 
 def test_startup_gate_waits_limited_time_for_election_or_restart():
-    gate = StartupGate(TRIAD_HISTORY, 0.0)
+    gate = StartupGate(TRIAD_HISTORY, started_at=0.0)
 
     def is_blocked_at(now, *statuses):
         gate.update(LOCAL_STANDALONE, TRIAD_HISTORY, statuses, now)
         return bool(gate.blocked_by)
 
     # A previous server without a master gets its failover time, plus a grace period.
-    electing, limit_s = make_status(PEER_B, quorum=True, failover_s=7), 7 + ELECTION_GRACE_S
-    assert [is_blocked_at(now, electing) for now in (0, limit_s - 1, limit_s)] == [
-        True,
-        True,
-        False,
-    ]
+    electing = make_status(PEER_B, quorum=True, failover_s=7)
+    deadline = 7 + ELECTION_GRACE_S
+    assert is_blocked_at(0, electing)
+    assert is_blocked_at(deadline - 1, electing)
+    assert not is_blocked_at(deadline, electing)
 
     # A master keeps blocking briefly after it stops responding, in case it is restarting.
     assert is_blocked_at(100, make_status(PEER_B, master=PEER_B))
@@ -208,14 +217,19 @@ class StubPreviousServers:
     """Responds to a server's split-brain probes with the configured ``statuses``."""
 
     def __init__(self, server):
-        self.server, self.statuses = server, []
+        self.server = server
+        self.statuses = []
 
     async def probe(self, addresses, **_):
         """Replace `probe_servers`: return the configured statuses of these addresses."""
         return [status for status in self.statuses if status.address in addresses]
 
+    def stop_all(self):
+        """Make the server poll and find that none of its previous peers responds."""
+        self.report()
+
     def report(self, *statuses):
-        """Make the server poll and receive these statuses. With none, all peers appear stopped."""
+        """Make the server poll and receive these statuses."""
         self.statuses = statuses
         # Outlast the time for which the server assumes that a silent master is restarting.
         self.server.advance(RESTART_GRACE_S)
@@ -229,6 +243,11 @@ def server(tmp_path):
     with SimulatedServer(tmp_path, "1.0 permanent 3") as server:
         write_triad_seat_table(server, servers=["27000@127.0.0.1", "27000@b", "27000@c"])
         yield server
+
+
+def current_term(server):
+    """Return the election term that the server reports to clients."""
+    return server.node.common_response_fields()["term"]
 
 
 def write_triad_seat_table(server, **metadata_fields):
@@ -255,7 +274,7 @@ def test_standalone_server_grants_no_seats_while_old_triad_has_master(server, ol
         assert server.health() == "no_quorum"
         assert f"The triad of {PEER_B}, {PEER_C} still serves" in server.last_response["detail"]
         (warning,) = server.warnings("triad")
-        assert server.node.common_response_fields()["term"] == 0
+        assert current_term(server) == 0
         assert server.last_response["quorum"] is False
         assert server.last_response["gives_way_to"] == [PEER_B, PEER_C]
         assert warning in server.read_debug_log()
@@ -265,16 +284,16 @@ def test_standalone_server_grants_no_seats_while_old_triad_has_master(server, ol
     old_peers.report(make_status(PEER_C))
     assert server.checkout("a") == 201
     assert server.node.common_response_fields()["cluster"] == "ours"
-    assert server.node.common_response_fields()["term"] > 7
+    assert current_term(server) > 7
     assert f"{PEER_C} previously served the same seats" in server.warnings("triad")[0]
 
     # If that master returns within the first minute, this server pauses until it stops again.
     old_peers.report(make_status(PEER_B, master=PEER_B, term=5000))
     assert server.checkout("b") == "no-quorum"
-    old_peers.report()
+    old_peers.stop_all()
     assert server.renew("a") == ["a"]
     assert server.warnings("triad") == []
-    assert server.node.common_response_fields()["term"] > 5000
+    assert current_term(server) > 5000
 
 
 @pytest.mark.parametrize("can_write", [True, False])
@@ -282,44 +301,45 @@ def test_server_resumes_in_new_term_or_read_only_after_pause(
     server, old_peers, monkeypatch, can_write
 ):
     """If it wrote in the same term again, it would mistake its stored seats for pending writes."""
-    old_peers.statuses = []
+    old_peers.statuses = []  # All are down.
     assert server.start().checkout("a") == 201
-    term = server.node.common_response_fields()["term"]
+    term = current_term(server)
 
     # An old master pauses the server. Its term is lower, so it does not force a new one.
     old_peers.report(make_status(PEER_B, master=PEER_B, term=1))
     if not can_write:
         monkeypatch.setattr(SeatDatabase, "begin_term", Mock(side_effect=sqlite3.OperationalError))
-    old_peers.report()
-    expected = ("master", term + 1) if can_write else ("read_only", term)
-    assert (server.health(), server.node.common_response_fields()["term"]) == expected
+    old_peers.stop_all()
+
+    assert server.health() == ("master" if can_write else "read_only")
+    assert current_term(server) == (term + 1 if can_write else term)
     assert server.renew("a") == ["a"]
 
 
 def test_server_raises_term_above_that_of_returning_old_peer(server, old_peers):
     """Clients that have seen the peer's term would reject a master with a lower one."""
-    old_peers.statuses = []
+    old_peers.statuses = []  # All are down.
     assert server.start().checkout("a") == 201
     # The server starts in term 4. An equal term is harmless, since the peer is not master.
     for peer_term, expected_term in (2, 4), (50, 51), (51, 51):
         old_peers.report(make_status(PEER_B, quorum=True, term=peer_term, defers_to=[LOCAL]))
         assert server.renew("a") == ["a"]
-        assert server.node.common_response_fields()["term"] == expected_term
+        assert current_term(server) == expected_term
 
 
 def test_server_raises_term_if_previous_master_has_same_term(server, old_peers):
-    old_peers.statuses = []
-    term = server.start().node.common_response_fields()["term"]
-    old_peers.report(make_status(PEER_B, [PEER_B], master=PEER_B, term=term))
+    old_peers.statuses = []  # All are down.
+    term = current_term(server.start())
+    old_peers.report(make_status(PEER_B, triad=[PEER_B], master=PEER_B, term=term))
     assert server.checkout("a") == 201
-    assert server.node.common_response_fields()["term"] > term
+    assert current_term(server) > term
 
 
 def test_config_is_not_recorded_as_served_while_startup_is_blocked(server, old_peers):
     # The old triad is still running, which blocks the first startup.
     server.start().stop()
     assert not (server.settings.state_dir / "served.json").exists()
-    old_peers.statuses = []
+    old_peers.statuses = []  # All are down.
     server.start().stop()
     assert (server.settings.state_dir / "served.json").exists()
 
@@ -356,14 +376,8 @@ def test_server_is_unrelated_only_if_cluster_and_machine_both_differ(
 ):
     """The responding server's machine is compared with the SERVER line by host ID or key."""
     line = ServerLine(host="b", hostid=hostid, port=1, key="a" * 64)
-    assert (
-        is_unrelated_server(
-            status_probe.parse_status(PEER_B, STANDALONE_RESPONSE | response_fields),
-            line,
-            local_cluster,
-        )
-        is expected
-    )
+    status = status_probe.parse_status(PEER_B, STANDALONE_RESPONSE | response_fields)
+    assert is_unrelated_server(status, line, local_cluster) is expected
 
 
 @pytest.mark.parametrize("quorum", [True, False])
@@ -374,10 +388,8 @@ def test_missing_member_counts_as_serving_standalone_only_with_quorum(quorum):
         return "", STANDALONE_RESPONSE | {"quorum": quorum}
 
     prober = MissingServerProber()
-    prober.server_lines, prober._fetch_status = (
-        {"old": ServerLine(host="b", hostid="ANY", port=1)},
-        fetch_status,
-    )
+    prober.server_lines = {"old": ServerLine(host="b", hostid="ANY", port=1)}
+    prober._fetch_status = fetch_status
     prober._has_same_features = AsyncMock(return_value=True)
     asyncio.run(prober.probe(["old"]))
     assert bool(prober.serving_standalone) == quorum
@@ -390,15 +402,15 @@ def test_missing_member_counts_as_serving_standalone_only_with_quorum(quorum):
         (make_status(PEER_B, master=PEER_B), NETWORK_STARTUP_GRACE_S, False, False),
         (make_status(PEER_B, master=PEER_B), 0, True, False),
         (make_status(PEER_C, master=PEER_B), 0, False, False),
-        (make_status(PEER_B, [PEER_B], master=PEER_B), 0, False, False),
-        (make_status(PEER_B, [PEER_B, PEER_C, PEER_D], master=PEER_B), 0, False, False),
+        (make_status(PEER_B, triad=[PEER_B], master=PEER_B), 0, False, False),
+        (make_status(PEER_B, triad=[PEER_B, PEER_C, PEER_D], master=PEER_B), 0, False, False),
     ],
 )
 def test_only_old_triad_master_pauses_server_and_only_in_first_minute(
     server, old_peers, *, peer_status, after_s, restarts, expect_pause
 ):
     """At boot, a late network can hide a running triad. In other cases the server only warns."""
-    old_peers.statuses = []
+    old_peers.statuses = []  # All are down.
     assert server.start().checkout("a") == 201
     server.advance(after_s)
     if restarts:
@@ -421,7 +433,8 @@ def test_only_old_triad_master_pauses_server_and_only_in_first_minute(
 
 def serve_once_with_peers_down(server, old_peers):
     """Run the server while its previous peers are down, which ends its wait for them for good."""
-    statuses, old_peers.statuses = old_peers.statuses, []
+    statuses = old_peers.statuses
+    old_peers.statuses = []  # All are down.
     assert server.start().checkout("first") == 201
     server.stop()
     old_peers.statuses = statuses
@@ -449,7 +462,7 @@ def test_old_triad_only_causes_dismissible_warning_after_takeover(server, old_pe
 
     # The server still keeps its term above the old triad's.
     old_peers.report(make_status(PEER_B, master=PEER_B, term=5000))
-    assert server.node.common_response_fields()["term"] > 5000
+    assert current_term(server) > 5000
 
 
 def test_dismissed_warning_is_reset_when_peer_rejoins_and_leaves_again():
@@ -515,36 +528,47 @@ def test_check_reports_blocked_startup_only_while_old_triad_serves(server, old_p
     # A running server probes again for each check. "hold" is the reason why it is blocked.
     server.start()
     assert "still serves" in server.run(server.admin.reread())["warnings"][0]
-    statuses, old_peers.statuses = old_peers.statuses, []
+    statuses = old_peers.statuses
+    old_peers.statuses = []  # All are down.
     assert server.run(server.admin.check([], load_files))["hold"] == ""
     old_peers.statuses = statuses
     assert "still serves" in server.run(server.admin.check([], load_files))["hold"]
 
     server.stop()
-    old_peers.statuses = []
+    old_peers.statuses = []  # All are down.
     assert cli.main(check_args) == 0
 
 
 @pytest.mark.parametrize(
     "statuses, has_served, expect_blocked",
     [
-        ([make_status(PEER_B, [PEER_B], master=PEER_B)], True, True),
+        ([make_status(PEER_B, triad=[PEER_B], master=PEER_B)], True, True),
         (
-            [make_status(PEER_B, [PEER_B], master=PEER_B, features=None), make_status(PEER_C)],
+            [
+                make_status(PEER_B, triad=[PEER_B], master=PEER_B, features=None),
+                make_status(PEER_C),
+            ],
             True,
             True,
         ),
-        ([make_status(PEER_B, [PEER_B], master=PEER_B)], False, False),
+        ([make_status(PEER_B, triad=[PEER_B], master=PEER_B)], False, False),
         (
-            [make_status(PEER_B, [PEER_B], master=PEER_B), make_status(PEER_C, master=PEER_C)],
+            [
+                make_status(PEER_B, triad=[PEER_B], master=PEER_B),
+                make_status(PEER_C, master=PEER_C),
+            ],
             True,
             False,
         ),
-        ([make_status(PEER_B, [PEER_B], master=PEER_B, features={"G"})], True, False),
-        ([make_status(PEER_B, [PEER_B])], True, False),
-        ([make_status(PEER_B, [PEER_B], master=PEER_B, hostid="0000000b")], True, True),
+        ([make_status(PEER_B, triad=[PEER_B], master=PEER_B, features={"G"})], True, False),
+        ([make_status(PEER_B, triad=[PEER_B])], True, False),
+        ([make_status(PEER_B, triad=[PEER_B], master=PEER_B, hostid="0000000b")], True, True),
         (
-            [make_status(PEER_B, [PEER_B], master=PEER_B, hostid="0000000b", cluster="another")],
+            [
+                make_status(
+                    PEER_B, triad=[PEER_B], master=PEER_B, hostid="0000000b", cluster="another"
+                )
+            ],
             True,
             False,
         ),
@@ -588,7 +612,7 @@ def test_check_probes_peers_itself_if_running_server_is_old_release(
     monkeypatch.setattr(
         cli.check, "send_command", lambda _, command, **__: old_release_responses[command]
     )
-    old_peers.statuses = [make_status(PEER_B, triad, master=PEER_B)]
+    old_peers.statuses = [make_status(PEER_B, triad=triad, master=PEER_B)]
     flags = "--license", str(server.license), "--state-dir", str(server.settings.state_dir)
     assert cli.main(["check", *flags]) == exit_code
 
@@ -598,14 +622,14 @@ def test_forced_reread_cannot_override_triad_that_lists_this_server(
     server, old_peers, triad, expected
 ):
     """It does end the wait for a standalone previous server. Either outcome survives a restart."""
-    old_peers.statuses = [make_status(PEER_B, triad, master=PEER_B)]
+    old_peers.statuses = [make_status(PEER_B, triad=triad, master=PEER_B)]
     assert FORCE_IGNORED_WARNING not in server.start().run(server.admin.reread())["warnings"]
     assert server.checkout("a") == "no-quorum"
 
     warnings = server.run(server.admin.reread(force=True))["warnings"]
-    assert [FORCE_IGNORED_WARNING in each for each in (warnings, server.read_debug_log())] == [
-        expected != 201
-    ] * 2
+    is_force_ignored = expected == "no-quorum"
+    assert (FORCE_IGNORED_WARNING in warnings) is is_force_ignored
+    assert (FORCE_IGNORED_WARNING in server.read_debug_log()) is is_force_ignored
     server.advance(0.25)
     assert server.checkout("a") == expected
 
@@ -681,11 +705,11 @@ def test_after_split_under_old_release_only_old_triad_causes_warning(
 ):
     """A previous peer that now runs standalone may have its own license."""
     state_dir = server.settings.state_dir
-    old_peers.statuses = []
+    old_peers.statuses = []  # All are down.
     server.start().stop()
     # Release 0.5.0 keeps no server history.
     (state_dir / "servers.json").unlink()
-    old_peers.statuses = [make_status(PEER_B, triad, master=PEER_B)]
+    old_peers.statuses = [make_status(PEER_B, triad=triad, master=PEER_B)]
     assert server.start().checkout("a") == 201
     assert bool(server.warnings("triad")) is expect_warning
 
@@ -693,8 +717,10 @@ def test_after_split_under_old_release_only_old_triad_causes_warning(
 def test_parse_unexpired_features_omits_expired_feature():
     name = "palserver_license_expiry_timestamp_seconds"
     metrics = f'# TYPE {name} gauge\n{name}{{feature="F"}} +Inf\n{name}{{feature="G"}} 5.0\n'
-    assert status_probe.parse_unexpired_features(metrics, 5.0) == {"F"}
-    assert status_probe.parse_unexpired_features("", 5.0) is None
+    now_s = 5.0
+    assert status_probe.parse_unexpired_features(metrics, now_s) == {"F"}
+    # Without the metric, the features are unknown.
+    assert status_probe.parse_unexpired_features("", now_s) is None
 
 
 def test_new_address_warning_does_not_suggest_force_while_blocked(tmp_path, monkeypatch):
@@ -705,7 +731,7 @@ def test_new_address_warning_does_not_suggest_force_while_blocked(tmp_path, monk
 
         # The server moves to a new port while another instance still serves on the old one.
         old_peers = StubPreviousServers(server)
-        old_peers.statuses = [make_status(LOCAL, [LOCAL], master=LOCAL, cluster=cluster)]
+        old_peers.statuses = [make_status(LOCAL, triad=[LOCAL], master=LOCAL, cluster=cluster)]
         monkeypatch.setattr(status_probe, "probe_servers", old_peers.probe)
         server.license.write_text(server.license.read_text().replace("27000", "27001"))
         assert server.start().checkout("a") == "no-quorum"
@@ -713,6 +739,6 @@ def test_new_address_warning_does_not_suggest_force_while_blocked(tmp_path, monk
         assert "is a new address" in warning
         assert "--force" not in warning
 
-        old_peers.report()
+        old_peers.stop_all()
         server.run(server.admin.refresh_warnings())
         assert "--force" in server.warnings("files")[0]

@@ -27,20 +27,20 @@ class VirtualTimeSelector(selectors.DefaultSelector):
 
     def select(self, timeout=None):
         """Advance the virtual clock by ``timeout``, and report no I/O events."""
-        assert timeout is not None, "it waits for ever"
+        assert timeout is not None, "deadlock: the event loop has no timer to wait for"
         self.now += timeout
-        assert self.now < 1000, "it does not end"
+        assert self.now < 1000, "the coroutine did not finish in 1000 virtual seconds"
         return []
 
 
-def run_in_virtual_time(coroutine, **scheduled):
-    """Return a coroutine's result and virtual duration. ``at_5=callback`` runs after 5 s."""
+def run_in_virtual_time(coroutine, callbacks_at_s=None):
+    """Return a coroutine's result and virtual duration, running callbacks at the given times."""
     selector = VirtualTimeSelector()
     with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selector)) as runner:
         loop = runner.get_loop()
         loop.time = lambda: selector.now
-        for name, callback in scheduled.items():
-            loop.call_at(int(name.removeprefix("at_")), callback)
+        for at_s, callback in (callbacks_at_s or {}).items():
+            loop.call_at(at_s, callback)
 
         async def timed():
             clock.CLOCK_OVERRIDE.set(clock.Clock(loop.time, loop.time))
@@ -71,12 +71,11 @@ class StubTriadNode:
     def __init__(self):
         """Start as master of a healthy triad, with both peers registered in etcd."""
         self.view = SimpleNamespace(quorum=True, master="lic1", failover_s=FAILOVER_S)
-        self.handshake_results, self.registered_peers, self.is_etcd_available = (
-            {},
-            {"lic2", "lic3"},
-            True,
-        )
-        self.etcd_restart_times, self.endpoint_updates = [], []
+        self.handshake_results = {}  # By host. Other hosts do not respond.
+        self.registered_peers = {"lic2", "lic3"}
+        self.is_etcd_available = True
+        self.etcd_restart_times = []
+        self.endpoint_updates = []
         self.files = make_loaded_files(CURRENT_KEYS)
         self.store = SimpleNamespace(
             local=SimpleNamespace(server="lic1", servers=HOSTS),
@@ -102,16 +101,19 @@ class StubTriadNode:
 
     def _set_trusted_keys(self, keys):
         self.supervisor.members = [SimpleNamespace(public_key=key) for key in keys]
-        self.supervisor.trusted_keys, self.supervisor.urls = set(keys), keys
+        self.supervisor.trusted_keys = set(keys)
+        # The keys double as URLs, so that tests can tell which license the endpoints came from.
+        self.supervisor.urls = keys
 
     def _restart_etcd(self, files):
         self.etcd_restart_times.append(clock.elapsed_s())
         self._set_trusted_keys(files.etcd_keys)
 
-    def compare_keys(self, keys, hosts=HOSTS, **scheduled):
-        """Compare the current server keys with new ones. Return the result and the seconds taken."""
+    def compare_keys(self, keys, hosts=HOSTS, callbacks_at_s=None):
+        """Compare the current server keys with new ones. Return the result and its duration."""
+        new_files = make_loaded_files(keys, hosts)
         return run_in_virtual_time(
-            key_rotation.compare_server_keys(self, make_loaded_files(keys, hosts)), **scheduled
+            key_rotation.compare_server_keys(self, new_files), callbacks_at_s
         )
 
     def reread(self, keys):
@@ -144,7 +146,10 @@ def locked_out_hosts(comparison):
 def test_no_change_reported_for_same_keys_or_certificate_files(node, old_keys, new_keys):
     """An empty key list means that etcd uses certificate files instead of the license's keys."""
     node.reread(old_keys)
-    assert node.compare_keys(new_keys) == (([], []), 0)
+    comparison, elapsed_s = node.compare_keys(new_keys)
+    assert comparison.changes == []
+    assert comparison.problems == []
+    assert elapsed_s == 0
 
 
 def test_replacing_stopped_server_reports_removed_and_added_keys(node):
@@ -208,7 +213,7 @@ def test_server_that_stays_registered_is_running_despite_no_handshake(
 
 def test_key_check_waits_for_registration_of_crashed_server_to_expire(node):
     comparison, elapsed_s = node.compare_keys(
-        KEYS_WITH_LIC3_REPLACED, at_2=lambda: node.registered_peers.remove("lic3")
+        KEYS_WITH_LIC3_REPLACED, callbacks_at_s={2: lambda: node.registered_peers.remove("lic3")}
     )
     assert comparison.problems == []
     assert elapsed_s == approx_seconds(2)
@@ -221,18 +226,19 @@ def test_unresponsive_server_is_not_reported_locked_out_without_quorum(node):
     assert elapsed_s == 0
 
 
-def run_key_watcher(node, is_busy, **scheduled):
-    async def work():
-        with pytest.raises(TimeoutError):
-            await asyncio.wait_for(
-                key_rotation.restart_etcd_on_key_change(node, node.supervisor, is_busy), 60
-            )
+def run_key_watcher(node, callbacks_at_s, is_busy=lambda: False):
+    """Run the endless task that restarts etcd on key changes, for 60 virtual seconds."""
 
-    run_in_virtual_time(work(), **scheduled)
+    async def watch():
+        watcher = key_rotation.restart_etcd_on_key_change(node, node.supervisor, is_busy)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(watcher, 60)
+
+    run_in_virtual_time(watch(), callbacks_at_s)
 
 
 def test_reordered_keys_do_not_restart_etcd(node):
-    run_key_watcher(node, bool, at_5=lambda: node.reread(CURRENT_KEYS[::-1]))
+    run_key_watcher(node, callbacks_at_s={5: lambda: node.reread(CURRENT_KEYS[::-1])})
     assert node.etcd_restart_times == []
 
 
@@ -242,7 +248,11 @@ def test_new_keys_restart_etcd_once_after_admin_commands_finish(
     node, busy_until_s, restart_s, keys
 ):
     """The restart waits for one idle second, but for no more than 30 s."""
-    run_key_watcher(node, lambda: clock.elapsed_s() < busy_until_s, at_5=lambda: node.reread(keys))
+    run_key_watcher(
+        node,
+        callbacks_at_s={5: lambda: node.reread(keys)},
+        is_busy=lambda: clock.elapsed_s() < busy_until_s,
+    )
     assert node.etcd_restart_times == [approx_seconds(restart_s)]
     # The stub uses the keys as endpoint URLs.
     assert node.endpoint_updates == [keys]
@@ -252,10 +262,11 @@ def test_new_keys_restart_etcd_once_after_admin_commands_finish(
 def test_reread_without_new_keys_does_not_wait_for_master(node, keys):
     node.reread(keys)
     node.view.master = None
-    assert run_in_virtual_time(key_rotation.wait_for_etcd_restart(node, node.supervisor)) == (
-        None,
-        0,
+    result, elapsed_s = run_in_virtual_time(
+        key_rotation.wait_for_etcd_restart(node, node.supervisor)
     )
+    assert result is None
+    assert elapsed_s == 0
 
 
 @pytest.mark.parametrize("last_step", ["keys", "etcd", "master"])
@@ -265,30 +276,30 @@ def test_reread_waits_for_new_keys_etcd_quorum_and_master(
 ):
     """The wait ends when the last of the three conditions is met, or times out after 20 s."""
     node.reread(KEYS_WITH_LIC3_REPLACED)
-    node.is_etcd_available, node.view.master = False, None
+    node.is_etcd_available = False
+    node.view.master = None
     steps = {
-        "keys": lambda: node.supervisor.update_trusted_keys(node.files),
-        "etcd": lambda: setattr(node, "etcd_answers", True),
+        "keys": lambda: setattr(node.supervisor, "trusted_keys", set(node.files.etcd_keys)),
+        "etcd": lambda: setattr(node, "is_etcd_available", True),
         "master": lambda: setattr(node.view, "master", "lic2"),
     }
-    node.supervisor.update_trusted_keys = lambda files: setattr(
-        node.supervisor, "trusted_keys", set(files.etcd_keys)
+    last = steps.pop(last_step)
+    first, second = steps.values()
+
+    _, elapsed_s = run_in_virtual_time(
+        key_rotation.wait_for_etcd_restart(node, node.supervisor),
+        callbacks_at_s={1: first, 2: second, last_step_at_s: last},
     )
-    scheduled = {
-        f"at_{last_step_at_s}": steps.pop(last_step),
-        **dict(zip(["at_1", "at_2"], steps.values(), strict=True)),
-    }
-    assert run_in_virtual_time(
-        key_rotation.wait_for_etcd_restart(node, node.supervisor), **scheduled
-    )[1] == approx_seconds(expected_wait_s)
+    assert elapsed_s == approx_seconds(expected_wait_s)
 
 
 def test_derived_certificates_are_identical_across_releases():
     """The digests come from release 0.5.0, whose etcd members must work with later ones."""
     keys = [Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32) for number in (1, 2, 3)]
-    public = [each.public_key().public_bytes_raw().hex() for each in keys]
-    derived = derive_member_credentials(keys[0], "lic1", [*public, public[0]])
+    public_keys = [key.public_key().public_bytes_raw().hex() for key in keys]
+    # A repeated key must make no difference.
+    derived = derive_member_credentials(keys[0], "lic1", [*public_keys, public_keys[0]])
     digests = [
-        sha256(each).hexdigest()[:16] for each in (derived.trust_anchors, derived.identity_pem)
+        sha256(pem).hexdigest()[:16] for pem in (derived.trust_anchors, derived.identity_pem)
     ]
     assert digests == ["964ba04bc4357448", "5065313cf2fc4155"]

@@ -39,11 +39,9 @@ def test_lease_renewal_is_trusted_only_if_raft_term_is_unchanged(
     monkeypatch, raft_term_of_read, is_trusted
 ):
     """A deposed etcd leader may confirm a renewal that the new leader never sees (rule T7)."""
-    session = EtcdSession(
-        make_scripted_client(
-            monkeypatch, ok_response(4, ID="9", TTL="600"), ok_response(raft_term_of_read)
-        )
-    )
+    renewal_response = ok_response(raft_term=4, ID="9", TTL="600")
+    read_response = ok_response(raft_term=raft_term_of_read)
+    session = EtcdSession(make_scripted_client(monkeypatch, renewal_response, read_response))
     session.lease_id = 9
     asyncio.run(session.renew(600))
     asyncio.run(session.read_cluster_state(LOCAL_SERVER))
@@ -74,10 +72,13 @@ def test_out_of_space_error_is_parsed_for_each_etcd_version(monkeypatch, respons
 def test_call_tries_next_member_after_learner_rejects_it(monkeypatch):
     """Since etcd 3.6, a learner responds with FAILED_PRECONDITION (9), which is normally final."""
     refusal = {"code": 9, "message": "etcdserver: rpc not supported for learner"}
-    etcd = make_scripted_client(monkeypatch, (400, refusal), ok_response(4))
+    etcd = make_scripted_client(monkeypatch, (400, refusal), ok_response(raft_term=4))
     etcd.urls = (*etcd.urls, "http://127.0.0.1:2381")
     assert "header" in asyncio.run(etcd.call("kv/range", {}))
     assert etcd.url == etcd.urls[1]
+
+
+def test_call_raises_failed_precondition_error(monkeypatch):
     etcd = make_scripted_client(
         monkeypatch, (400, {"code": 9, "message": "Peer URLs already exists"})
     )
@@ -101,8 +102,10 @@ def test_buggy_etcd_version_causes_warning_or_advice_but_no_outage(
     monkeypatch, version, expect_warning, expect_advice
 ):
     """Versions that corrupt data cause a warning. Lesser bugs only cause upgrade advice."""
-    health = EtcdHealthMonitor(make_scripted_client(monkeypatch, ok_response(4, version=version)))
+    etcd = make_scripted_client(monkeypatch, ok_response(raft_term=4, version=version))
+    health = EtcdHealthMonitor(etcd)
     asyncio.run(health.check(reclaim_space=False))
-    assert [version in text for text in health.warnings()] == [True] * expect_warning
-    assert [version in text for text in health.advice()] == [True] * expect_advice
+    assert len(health.warnings()) == (1 if expect_warning else 0)
+    assert len(health.advice()) == (1 if expect_advice else 0)
+    assert all(version in text for text in [*health.warnings(), *health.advice()])
     assert not health.outage_cause

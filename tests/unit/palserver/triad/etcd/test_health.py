@@ -18,7 +18,8 @@ from palserver.triad.managed_etcd.membership import REBUILD_ADVICE, explain_orph
 from tests.support.systems import needs_linux
 
 MEMBER_URLS = ["https://lic1:2379", "https://lic2:2379", "https://lic3:2379"]
-CONNECT_FAILED, TIMED_OUT = EtcdError("All connection attempts failed"), EtcdError(TIMEOUT_PREFIX)
+CONNECT_FAILED = EtcdError("All connection attempts failed")
+TIMED_OUT = EtcdError(TIMEOUT_PREFIX)
 
 
 def make_client_with_members(*responses):
@@ -26,7 +27,8 @@ def make_client_with_members(*responses):
     etcd = EtcdClient(MEMBER_URLS, "/", timeout_s=1)
 
     async def post(request):
-        if isinstance(response := responses[MEMBER_URLS.index(request.url)], EtcdError):
+        response = responses[MEMBER_URLS.index(request.url)]
+        if isinstance(response, EtcdError):
             raise response
         return response
 
@@ -54,9 +56,8 @@ def test_local_etcd_member_is_found_by_hostname(member_hosts, server_hosts, expe
     """The first server is the local one. Without a unique match, the URL is empty."""
     local_host, *peer_hosts = server_hosts.split()
     urls = [f"https://{member_host}:2379" for member_host in member_hosts.split()]
-    assert find_local_member_url(urls, local_host, peer_hosts) == (
-        expected_host and f"https://{expected_host}:2379"
-    )
+    expected_url = f"https://{expected_host}:2379" if expected_host else ""
+    assert find_local_member_url(urls, local_host, peer_hosts) == expected_url
 
 
 @pytest.mark.parametrize(
@@ -64,13 +65,14 @@ def test_local_etcd_member_is_found_by_hostname(member_hosts, server_hosts, expe
     [
         ({"header": {"cluster_id": "7"}}, True),
         ({"header": {"cluster_id": "8"}}, False),
-        (EtcdError("rpc not supported for learner", 14), False),
+        (EtcdError("rpc not supported for learner", code=14), False),
     ],
 )
 def test_local_member_is_voting_if_it_serves_read_in_same_cluster(response, expected):
     monitor = LocalEtcdMemberMonitor(make_client_with_members(response), MEMBER_URLS[0])
     assert not monitor.is_voting
-    asyncio.run(monitor.check("7", is_etcd_available=True))
+    cluster_id = "7"
+    asyncio.run(monitor.check(cluster_id, is_etcd_available=True))
     assert monitor.is_voting is expected
 
 
@@ -78,7 +80,8 @@ def test_local_member_is_voting_if_it_serves_read_in_same_cluster(response, expe
 def test_unreachable_local_member_warns_after_delay_if_etcd_is_up(monkeypatch, is_etcd_available):
     monitor = LocalEtcdMemberMonitor(make_client_with_members(CONNECT_FAILED), MEMBER_URLS[0])
     monkeypatch.setattr(clock, "elapsed_s", lambda: 100.0)
-    asyncio.run(monitor.check("7", is_etcd_available=is_etcd_available))
+    cluster_id = "7"
+    asyncio.run(monitor.check(cluster_id, is_etcd_available=is_etcd_available))
     assert not monitor.should_warn
     monkeypatch.setattr(clock, "elapsed_s", lambda: 104.0)
     assert monitor.should_warn is is_etcd_available
@@ -98,7 +101,7 @@ def run_health_check(*responses, last_error=str(TIMED_OUT), local_faults=()):
 @pytest.mark.parametrize(
     "local_response, local_faults, expected_cause",
     [
-        (EtcdError("no leader", 14), [], "etcd has no quorum"),
+        (EtcdError("no leader", code=14), [], "etcd has no quorum"),
         (TIMED_OUT, [], "etcd has no quorum"),
         (CONNECT_FAILED, [], "Cannot reach any etcd member"),
         (CONNECT_FAILED, ["The member has ended."], "The member has ended."),
@@ -154,10 +157,11 @@ def test_connectivity_advice_lists_configured_ports(urls, is_managed, ports):
 
 @pytest.mark.parametrize("is_local_down", [True, False])
 def test_lost_quorum_is_blamed_on_local_member_only_while_it_is_down(is_local_down):
-    leaderless = EtcdError("no leader", 14)
+    leaderless = EtcdError("no leader", code=14)
     responses = (CONNECT_FAILED, leaderless) if is_local_down else (leaderless, CONNECT_FAILED)
     health = EtcdHealthMonitor(make_client_with_members(*responses, CONNECT_FAILED))
-    health.last_error, health.local_url = "no leader", MEMBER_URLS[0]
+    health.last_error = "no leader"
+    health.local_url = MEMBER_URLS[0]
     health.get_local_faults = lambda: ["The member has ended."]
     asyncio.run(health.check(reclaim_space=False))
     assert (health.outage_cause == "etcd has no quorum. The member has ended.") is is_local_down
@@ -170,9 +174,8 @@ def test_rebuild_is_advised_only_if_both_etcd_peers_are_unlicensed(etcd_hosts, e
     licensed = build_members(["a", "b", "c"])
     # None means that etcd's member list is unknown.
     member_list = [{"peerURLs": [f"https://{host}:2380"]} for host in etcd_hosts.split()] or None
-    assert (
-        REBUILD_ADVICE in explain_orphaned_member(licensed[0], member_list, licensed)
-    ) is expect_rebuild
+    explanation = explain_orphaned_member(licensed[0], member_list, licensed)
+    assert (REBUILD_ADVICE in explanation) is expect_rebuild
 
 
 @pytest.mark.parametrize(

@@ -16,8 +16,12 @@ from palserver.triad.etcd.versions import ReportedVersions, advice, check_compat
     [("3.3.27", "3.4"), ("3.4.23", "3.5"), ("3.5.1", "3.5"), ("3.5.9", "3.5"), ("3.5.18", "")],
 )
 def test_upgrade_advice_never_skips_minor_version(version, advised_version):
-    said = [*advice([version]), *warnings({"a": version})]
-    assert [f"latest {advised_version} " in each for each in said] == [True] * bool(advised_version)
+    messages = [*advice([version]), *warnings({"a": version})]
+    if advised_version:
+        (message,) = messages
+        assert f"latest {advised_version} " in message
+    else:
+        assert messages == []
 
 
 @pytest.mark.parametrize(
@@ -65,23 +69,21 @@ def test_version_mismatch_is_reported_even_after_older_members_crash():
             raise EtcdError("no leader", 14)
         return {"version": versions[request.url]}
 
-    async def follow():
-        etcd = EtcdClient(list(versions), "", timeout_s=1)
-        etcd.gateway = SimpleNamespace(post=post)
-        health = EtcdHealthMonitor(etcd)
-        for change in (
-            {},
-            {"http://a:1": "3.5.30"},
-            dict(zip(versions, ["3.6.4", "", ""], strict=True)),
-        ):
-            versions.update(change)
-            health.last_error = "asked at once"
-            await health.check(reclaim_space=False)
-            said.append(" ".join(health.warnings()))
+    etcd = EtcdClient(list(versions), "", timeout_s=1)
+    etcd.gateway = SimpleNamespace(post=post)
+    health = EtcdHealthMonitor(etcd)
 
-    said = []
-    asyncio.run(follow())
-    assert "3.4.23" not in said[0]
-    assert "different versions: 3.5.30 at http://a:1, 3.4.23 at http://b:1" in said[1]
-    assert "incompatible versions: 3.6.4 at http://a:1, 3.4.23 at http://b:1" in said[2]
-    assert "latest 3.5 release before" in said[2]
+    def check_warnings():
+        health.last_error = "any error forces an immediate check"
+        asyncio.run(health.check(reclaim_space=False))
+        return " ".join(health.warnings())
+
+    assert "3.4.23" not in check_warnings()
+
+    versions["http://a:1"] = "3.5.30"
+    assert "different versions: 3.5.30 at http://a:1, 3.4.23 at http://b:1" in check_warnings()
+
+    versions.update({"http://a:1": "3.6.4", "http://b:1": "", "http://c:1": ""})
+    warning = check_warnings()
+    assert "incompatible versions: 3.6.4 at http://a:1, 3.4.23 at http://b:1" in warning
+    assert "latest 3.5 release before" in warning

@@ -21,6 +21,8 @@ from palserver.triad.managed_etcd.divergence_monitor import (
 MEMBERS = build_members([f"lic{number}.engineering.example.com" for number in (1, 2, 3)])
 LOCAL, *PEERS = MEMBERS
 KEY_PREFIX = "/triad/checkpoints/"
+SHARED_CHECKPOINT = Checkpoint(number=100, revision=40)
+CONFLICTING_CHECKPOINT = Checkpoint(number=80, revision=20)
 
 
 def make_state(revision, *, is_linearizable=False, **checkpoints):
@@ -58,7 +60,8 @@ def make_state(revision, *, is_linearizable=False, **checkpoints):
 )
 def test_states_have_diverged_only_if_neither_can_precede_other(peer, expected):
     # Servers a and b have each written a checkpoint, given as (number, revision).
-    assert have_diverged(make_state(50, a=(100, 40), b=(101, 45)), peer) is expected
+    local = make_state(revision=50, a=(100, 40), b=(101, 45))
+    assert have_diverged(local, peer) is expected
 
 
 @dataclass
@@ -66,7 +69,7 @@ class StubEtcdMember:
     """An etcd member that stores only the local server's checkpoint."""
 
     revision: int = 50
-    checkpoint: tuple = (100, 40)
+    checkpoint: Checkpoint = SHARED_CHECKPOINT
     is_up: bool = True
     has_quorum: bool = True
     stale_reads: int = 0
@@ -96,8 +99,8 @@ class StubEtcdMember:
         assert b64decode(request.body["key"]).decode() == KEY_PREFIX
         entry = {
             "key": b64encode(f"{KEY_PREFIX}{LOCAL.name}".encode()),
-            "value": b64encode(b"%d" % self.checkpoint[0]),
-            "mod_revision": self.checkpoint[1],
+            "value": b64encode(b"%d" % self.checkpoint.number),
+            "mod_revision": self.checkpoint.revision,
         }
         return {"header": header, "kvs": [entry]}
 
@@ -188,7 +191,7 @@ def test_lag_outage_or_transient_error_is_not_reported_as_divergence(
 
 
 def test_conflict_with_one_peer_is_reported_and_not_overwritten(cluster):
-    cluster.peers[0].checkpoint = (80, 20)
+    cluster.peers[0].checkpoint = CONFLICTING_CHECKPOINT
     assert f"data on {PEERS[0].name}." in cluster.check_warning()
     assert not cluster.monitor.is_isolated
     # Writing a new checkpoint would erase the evidence.
@@ -201,7 +204,7 @@ def test_member_that_conflicts_with_both_peers_is_isolated_until_resolved(cluste
 
     # The local member is down, so the conflict is detected from the state saved on disk.
     cluster.local.is_up = False
-    cluster.set_peers(revision=900, checkpoint=(80, 20), compact_revision=800)
+    cluster.set_peers(revision=900, checkpoint=CONFLICTING_CHECKPOINT, compact_revision=800)
     cluster.restart_server()
     warning = cluster.check_warning()
     assert "rebuild etcd" in warning
@@ -212,21 +215,21 @@ def test_member_that_conflicts_with_both_peers_is_isolated_until_resolved(cluste
     # Unreachable peers do not clear the warning. Peers that agree again do.
     cluster.set_peers(is_up=False)
     assert cluster.check_warning() == warning
-    cluster.set_peers(is_up=True, checkpoint=(100, 40))
+    cluster.set_peers(is_up=True, checkpoint=SHARED_CHECKPOINT)
     assert not cluster.check_warning()
     assert not cluster.monitor.is_isolated
 
 
 def test_member_that_missed_rebuild_is_marked_outdated_without_warning(cluster):
     # Rebuilt peers have a newer checkpoint than the local member, at a lower revision.
-    cluster.set_peers(revision=10, checkpoint=(500, 9))
+    cluster.set_peers(revision=10, checkpoint=Checkpoint(number=500, revision=9))
     assert not cluster.check_warning()
     assert cluster.monitor.is_outdated
 
 
 def test_hash_mismatch_is_reported_until_hashes_match(cluster):
     peer = cluster.peers[1]
-    peer.hash = 8
+    peer.hash = cluster.local.hash + 1
     warning = cluster.check_warning()
     assert f"data on {PEERS[1].name}." in warning
 
@@ -243,10 +246,10 @@ def test_stalled_replication_is_reported_until_quorum_returns(cluster):
     """All members know a leader, but cannot commit anything."""
     cluster.local.has_quorum = False
     cluster.set_peers(has_quorum=False)
-    assert not cluster.check_warning(MAX_STALLED_CHECKS)
+    assert not cluster.check_warning(times=MAX_STALLED_CHECKS)
     # Progress in the Raft log restarts the count.
     cluster.local.status["raftIndex"] += 1
-    assert not cluster.check_warning(MAX_STALLED_CHECKS)
+    assert not cluster.check_warning(times=MAX_STALLED_CHECKS)
     assert "has stalled" in cluster.check_warning()
 
     cluster.set_peers(is_up=False)
@@ -260,7 +263,7 @@ def test_stall_is_not_blamed_on_divergence_while_disk_is_failing(cluster):
     cluster.set_peers(has_quorum=False)
     # Removing the directory makes the monitor's own writes fail.
     cluster.state_dir.rmdir()
-    assert not cluster.check_warning(MAX_STALLED_CHECKS + 2)
+    assert not cluster.check_warning(times=MAX_STALLED_CHECKS + 2)
 
 
 @pytest.mark.parametrize(

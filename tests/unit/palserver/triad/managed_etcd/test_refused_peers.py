@@ -20,6 +20,8 @@ def test_alert_names_remote_peer_rejected_for_certificate_mismatch(peer, error, 
     """Loopback peers and other connection errors cause no alert."""
     entry = {"msg": "rejected connection", "remote-addr": peer, "error": error}
     alerts = rejected_peer_alerts("lic1", json.dumps(entry, separators=(",", ":")))
-    assert [f"from {expected_address}, " in each.text for each in alerts] == [True] * bool(
-        expected_address
-    )
+    if expected_address:
+        (alert,) = alerts
+        assert f"from {expected_address}, " in alert.text
+    else:
+        assert list(alerts) == []

@@ -30,8 +30,11 @@ class PrimaryInstallation:
 
     def __init__(self, directory):
         """Run ``palserver init`` for three hosts, and install their triad license on the first."""
-        self.directory, self.port, self.license_requests = directory / HOSTS[0], free_port(), []
-        self.ini_path, self.state_dir = self.directory / "palserver.ini", self.directory / "state"
+        self.directory = directory / HOSTS[0]
+        self.port = free_port()
+        self.license_requests = []
+        self.ini_path = self.directory / "palserver.ini"
+        self.state_dir = self.directory / "state"
         for host in HOSTS:
             assert (
                 main(["init", str(directory / host), f"--name={host}", f"--port={self.port}"]) == 0
@@ -50,7 +53,8 @@ class PrimaryInstallation:
 
     def install_license(self, *servers):
         """Issue a one-seat license for these servers, and write it to license.dat."""
-        key, features = PublisherKey.generate(), [Feature("F", seats=1)]
+        key = PublisherKey.generate()
+        features = [Feature("F", seats=1)]
         text = issue_license(key, vendor="acme", servers=servers, features=features)
         (self.directory / "license.dat").write_text(text)
 
@@ -64,7 +68,8 @@ class PrimaryInstallation:
 @pytest.fixture
 def etcd_program(tmp_path, monkeypatch):
     """An empty executable named etcd, in the only directory on PATH."""
-    (program := tmp_path / "etcd").touch(0o755)
+    program = tmp_path / "etcd"
+    program.touch(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     return program
 
@@ -77,9 +82,13 @@ def primary(tmp_path, etcd_program):  # noqa: ARG001
 def test_triad_license_with_server_keys_enables_managed_etcd(primary):
     files = primary.load_files()
     assert files.settings.with_etcd
-    assert files.etcd_keys == tuple(each.key for each in primary.license_requests)
-    usual, named = primary.directory.glob("request*.json")
-    assert usual.read_bytes() == named.read_bytes()
+    assert files.etcd_keys == tuple(request.key for request in primary.license_requests)
+
+
+def test_init_writes_same_license_request_under_two_names(primary):
+    """The fixture ran ``palserver init``, which writes request.json and request-HOST.json."""
+    first, second = primary.directory.glob("request*.json")
+    assert first.read_bytes() == second.read_bytes()
 
 
 def test_certificate_files_override_license_keys_and_must_be_complete(primary):
@@ -98,7 +107,9 @@ def test_server_line_without_key_is_rejected(primary):
     primary.install_license(first, second, Server(name=third.name, hostid=third.hostid))
     with pytest.raises(ConfigError, match="SERVER line has a KEY"):
         primary.load_files()
-    primary.install_license(first, second, third)
+
+
+def test_missing_private_server_key_is_rejected(primary):
     (primary.directory / "server.pem").unlink()
     with pytest.raises(ConfigError, match=r"no readable server\.pem"):
         primary.load_files()
@@ -107,8 +118,8 @@ def test_server_line_without_key_is_rejected(primary):
 def test_license_with_swapped_server_keys_is_rejected(primary):
     first, second, third = primary.license_requests
     swapped = [
-        Server(name=one.name, hostid=one.hostid, key=other.key)
-        for one, other in [(first, second), (second, first)]
+        Server(name=first.name, hostid=first.hostid, key=second.key),
+        Server(name=second.name, hostid=second.hostid, key=first.key),
     ]
     primary.install_license(*swapped, third)
     with pytest.raises(ConfigError, match=f"the SERVER line for {HOSTS[0]}") as exc_info:
@@ -177,11 +188,15 @@ def test_service_install_prints_firewall_ports_and_peers(primary, monkeypatch, c
 def test_renamed_member_with_same_key_keeps_current_hostname():
     """A new hostname takes effect only at a restart."""
 
-    def members(*pairs):
-        return [EtcdMember(name=host, host=host, port=2379, public_key=key) for host, key in pairs]
+    def make_members(**key_by_host):
+        return [
+            EtcdMember(name=host, host=host, port=2379, public_key=key)
+            for host, key in key_by_host.items()
+        ]
 
-    found = reconcile_members(members("a1", "b2", "c3"), members("B2", "C3", "d4"))
-    assert found == members("b2", "c3", "d4")
+    current = make_members(a="1", b="2", c="3")
+    licensed = make_members(B="2", C="3", d="4")
+    assert reconcile_members(current, licensed) == make_members(b="2", c="3", d="4")
 
 
 def mutual_tls_handshake(client, server):
@@ -189,33 +204,60 @@ def mutual_tls_handshake(client, server):
 
     Raises SSLError if either side rejects the other's credentials.
     """
-    up, down, ends = ssl.MemoryBIO(), ssl.MemoryBIO(), []
-    for own, is_server, pipes in (client, False, (down, up)), (server, True, (up, down)):
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
-        context.verify_mode = ssl.CERT_REQUIRED
-        context.verify_flags |= ssl.VERIFY_X509_STRICT
-        context.load_verify_locations(cadata=own.trust_anchors.decode())
-        load_chain_from_memory(context, own.chain, own.key, "it")
-        ends.append(context.wrap_bio(*pipes, is_server, None if is_server else "lic2"))
-    for end in ends * 3:
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
+    client_context = make_strict_context(ssl.PROTOCOL_TLS_CLIENT, client)
+    server_context = make_strict_context(ssl.PROTOCOL_TLS_SERVER, server)
+    client_end = client_context.wrap_bio(to_client, to_server, server_hostname="lic2")
+    server_end = server_context.wrap_bio(to_server, to_client, server_side=True)
+    for end in [client_end, server_end] * 3:  # Three round trips are enough.
         with suppress(ssl.SSLWantReadError):
             end.do_handshake()
-    return ends[1].getpeercert()["subjectAltName"]
+    return server_end.getpeercert()["subjectAltName"]
+
+
+def make_strict_context(protocol, credentials):
+    context = ssl.SSLContext(protocol)
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    context.load_verify_locations(cadata=credentials.trust_anchors.decode())
+    load_chain_from_memory(context, credentials.chain, credentials.key, "the test certificate")
+    return context
+
+
+def public_keys_of(*private_keys):
+    return [key.public_key().public_bytes_raw().hex() for key in private_keys]
 
 
 def test_member_trusts_only_keys_in_its_license():
-    first, second, stranger = keys = [Ed25519PrivateKey.generate() for _ in range(3)]
-    public = [each.public_key().public_bytes_raw().hex() for each in keys]
-    server = derive_member_credentials(second, "lic2", public[:2])
-    assert mutual_tls_handshake(derive_member_credentials(first, "lic1", public[:2]), server) == (
-        ("DNS", "lic1"),
-    )
+    client_key, server_key, unlicensed_key = (Ed25519PrivateKey.generate() for _ in range(3))
+    licensed_keys = public_keys_of(client_key, server_key)
+    server = derive_member_credentials(server_key, "lic2", licensed_keys)
+    client = derive_member_credentials(client_key, "lic1", licensed_keys)
+    assert mutual_tls_handshake(client, server) == (("DNS", "lic1"),)
+
+    all_keys = public_keys_of(client_key, server_key, unlicensed_key)
+    unlicensed_client = derive_member_credentials(unlicensed_key, "lic1", all_keys)
     with pytest.raises(ssl.SSLCertVerificationError):
-        mutual_tls_handshake(derive_member_credentials(stranger, "lic1", public), server)
-    assert (
-        derive_member_credentials(second, "lic2", public[1::-1]).identity_pem == server.identity_pem
-    )
-    assert server.key.private_bytes_raw() != second.private_bytes_raw()
-    for each in server.chain:
-        assert each.not_valid_before_utc.year == 1970
-        assert each.not_valid_after_utc.year == 9999
+        mutual_tls_handshake(unlicensed_client, server)
+
+
+def test_derived_identity_does_not_depend_on_key_order():
+    key = Ed25519PrivateKey.generate()
+    licensed_keys = public_keys_of(Ed25519PrivateKey.generate(), key)
+    original = derive_member_credentials(key, "lic2", licensed_keys)
+    reordered = derive_member_credentials(key, "lic2", licensed_keys[::-1])
+    assert reordered.identity_pem == original.identity_pem
+
+
+def test_derived_tls_key_differs_from_server_key():
+    key = Ed25519PrivateKey.generate()
+    credentials = derive_member_credentials(key, "lic2", public_keys_of(key))
+    assert credentials.key.private_bytes_raw() != key.private_bytes_raw()
+
+
+def test_derived_certificates_never_expire():
+    key = Ed25519PrivateKey.generate()
+    for certificate in derive_member_credentials(key, "lic2", public_keys_of(key)).chain:
+        assert certificate.not_valid_before_utc.year == 1970
+        assert certificate.not_valid_after_utc.year == 9999

@@ -31,15 +31,18 @@ def warns_after_retries(at_startup, current, after_term):
 
 
 def test_no_rollback_warning_right_after_etcd_rebuild(after_term):
-    assert not warns_after_retries(make_lineage(0), make_lineage(clock.wall_s()), after_term)
+    at_startup = make_lineage(repaired_s=0)
+    current = make_lineage(repaired_s=clock.wall_s())
+    assert not warns_after_retries(at_startup, current, after_term)
 
 
 def test_rebuild_before_startup_does_not_suppress_rollback_warning(after_term):
     """The machines may have been reverted to a snapshot taken just after that rebuild."""
-    snapshot = make_lineage(clock.wall_s())
-    assert warns_after_retries(snapshot, snapshot, after_term)
+    snapshot = make_lineage(repaired_s=clock.wall_s())
+    assert warns_after_retries(at_startup=snapshot, current=snapshot, after_term=after_term)
 
 
 def test_rollback_detection_resumes_one_day_after_etcd_rebuild(after_term):
-    current = make_lineage(clock.wall_s() - ALERT_RETENTION_S - 1)
-    assert warns_after_retries(make_lineage(0), current, after_term)
+    at_startup = make_lineage(repaired_s=0)
+    current = make_lineage(repaired_s=clock.wall_s() - ALERT_RETENTION_S - 1)
+    assert warns_after_retries(at_startup, current, after_term)

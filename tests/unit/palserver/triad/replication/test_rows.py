@@ -58,13 +58,11 @@ def holders_by_seat(cache):
 @pytest.mark.parametrize("seed", range(10))
 def test_incremental_and_full_replication_match_master_table(seed):
     """Seats change holders at random, and the standby may receive several writes at once."""
-    rng, master, standby, etcd_rows, pending_rows = (
-        random.Random(seed),
-        SeatTableCache(),
-        SeatTableCache(),
-        {},
-        {},
-    )
+    rng = random.Random(seed)
+    master = SeatTableCache()
+    standby = SeatTableCache()
+    etcd_rows = {}
+    pending_rows = {}
     for op in range(1, 100):
         records = [
             make_seat(index, op, rng.choice([None, *"abc"])) for index in rng.sample(range(6), 3)
@@ -72,7 +70,9 @@ def test_incremental_and_full_replication_match_master_table(seed):
         pending_rows |= to_rows(records, master, op)
         if rng.random() < 0.5:
             standby.apply_rows(pending_rows, RecordVersion(1, op), 0.0)
-            etcd_rows, pending_rows, reloaded = etcd_rows | pending_rows, {}, SeatTableCache()
+            etcd_rows |= pending_rows
+            pending_rows = {}
+            reloaded = SeatTableCache()
             reloaded.apply_rows(
                 {key: value for key, value in etcd_rows.items() if value}, INITIAL_VERSION, 0.0
             )
@@ -80,7 +80,8 @@ def test_incremental_and_full_replication_match_master_table(seed):
 
 
 def test_tombstone_rows_are_pruned_at_limit_before_they_expire():
-    master, etcd_rows = SeatTableCache(), {}
+    master = SeatTableCache()
+    etcd_rows = {}
     for op in range(30):
         tombstones = [
             CheckoutTombstone(id=f"{op}-{number}", version=RecordVersion(1, op))
@@ -94,7 +95,10 @@ def test_tombstone_rows_are_pruned_at_limit_before_they_expire():
 def test_split_records_fits_etcd_limit_without_splitting_checkouts():
     holder_json = '"\\u4e00"' * 500
     # 1,000 checkouts of two seats each, so every batch must have an even length.
-    records = [make_seat(index, index // 2, str(index // 2), holder_json) for index in range(2000)]
+    records = [
+        make_seat(index, op=index // 2, holder=str(index // 2), holder_json=holder_json)
+        for index in range(2000)
+    ]
     batches = list(split_records(records))
     assert [record for batch in batches for record in batch] == records
     assert {len(batch) % 2 for batch in batches} == {0}
@@ -103,29 +107,46 @@ def test_split_records_fits_etcd_limit_without_splitting_checkouts():
 
 def test_merge_keeps_both_holders_of_seat_but_drops_checked_in_one():
     """a and b both hold seat 0, so b is moved. etcd knows that d has checked in."""
-    etcd_rows = to_rows([make_seat(0, 1, "a"), CheckoutTombstone(id="d", version=INITIAL_VERSION)])
-    local_rows = to_rows([make_seat(0, 1, "b"), make_seat(1, 2, "c"), make_seat(2, 3, "d")])
+    etcd_rows = to_rows(
+        [make_seat(0, op=1, holder="a"), CheckoutTombstone(id="d", version=INITIAL_VERSION)]
+    )
+    local_rows = to_rows(
+        [
+            make_seat(0, op=1, holder="b"),
+            make_seat(1, op=2, holder="c"),
+            make_seat(2, op=3, holder="d"),
+        ]
+    )
     merged = SeatTableCache()
     merged.apply_rows(etcd_rows | changes_to_merge(etcd_rows, local_rows), INITIAL_VERSION, 0.0)
     assert holders_by_seat(merged) == {0: "a", 1: "c", 2: "b"}
 
 
 def test_lineage_contains_lost_write_only_after_merge():
-    lineage = SeatTableLineage().with_new_term(1, ["a"], 5.0, SeatTableMetadata())
-    first, lost = (
-        lineage.last_write,
-        SeatTableLineage(lineage.last_write._replace(writes=1), lineage.meta),
-    )
-    lineage = lineage.with_new_term(2, ["a"], 6.0, SeatTableMetadata())
-    assert lineage.contains(first) is True
-    assert lineage.contains(lost.last_write) is False
-    assert SeatTableLineage(lineage.last_write, lineage.merge_metadata(lost, 7.0)).contains(
-        lost.last_write
-    )
-    for term in range(3, 2 * MAX_HISTORY_TERMS):
-        lineage = lineage.with_new_term(term, ["a"], 8.0, SeatTableMetadata())
-    assert lineage.contains(first)
+    term_1 = start_term(SeatTableLineage(), 1)
+    # Another copy has one more write in term 1, which the master of term 2 never saw.
+    ahead = SeatTableLineage(term_1.last_write._replace(writes=1), term_1.meta)
+    term_2 = start_term(term_1, 2)
+    assert term_2.contains(term_1.last_write) is True
+    assert term_2.contains(ahead.last_write) is False
+
+    merged = SeatTableLineage(term_2.last_write, term_2.merge_metadata(ahead, wall_s=7.0))
+    assert merged.contains(ahead.last_write)
+
+
+def start_term(lineage, term):
+    """Return the lineage after a master is elected for this term."""
+    return lineage.with_new_term(term, servers=["a"], wall_s=5.0, local_meta=SeatTableMetadata())
+
+
+def test_writes_of_pruned_terms_are_assumed_to_be_contained():
+    lineage = start_term(SeatTableLineage(), 1)
+    first_write = lineage.last_write
+    for term in range(2, 2 * MAX_HISTORY_TERMS):
+        lineage = start_term(lineage, term)
+    assert lineage.contains(first_write)
     assert len(lineage.meta.history) == MAX_HISTORY_TERMS
+    # The pruned history also survives serialization.
     assert SeatTableLineage().with_changes(lineage.to_rows()) == lineage
 
 
@@ -166,49 +187,65 @@ def test_unopenable_local_copy_raises_config_error_with_advice(tmp_path):
 def make_watch_events(*writes):
     """Return the events that an etcd watch delivers for these writes, one revision per write."""
     return [
-        KeyValue(key, value or b"", 1, revision, 0)
+        KeyValue(key, value or b"", create_revision=1, mod_revision=revision, lease=0)
         for revision, rows in enumerate(writes)
         for key, value in rows.items()
     ]
 
 
-def test_missed_watch_event_forces_reload():
-    first = SeatTableLineage().with_new_term(1, ["a"], 5.0, SeatTableMetadata())
-    writes = [
+@pytest.fixture
+def writes():
+    """The etcd rows of four consecutive writes: an election, two grants and another election."""
+    term_1 = SeatTableLineage().with_new_term(1, ["a"], 5.0, SeatTableMetadata())
+    grants = [
         {
-            f"table/held/{n}": b"[]",
-            LAST_WRITE_KEY: first.last_write._replace(writes=n).encode(),
+            f"table/held/{number}": b"[]",
+            LAST_WRITE_KEY: term_1.last_write._replace(writes=number).encode(),
             WRITE_SIZE_KEY: b"2",
         }
-        for n in (1, 2)
+        for number in (1, 2)
     ]
-    second = first.with_changes(writes[1]).with_new_term(2, ["a"], 6.0, SeatTableMetadata())
-    writes = [first.to_rows(), *writes, second.to_rows()]
+    term_2 = term_1.with_changes(grants[-1]).with_new_term(2, ["a"], 6.0, SeatTableMetadata())
+    return [term_1.to_rows(), *grants, term_2.to_rows()]
+
+
+def test_complete_watch_events_are_applied_without_reload(writes):
     assert _can_apply_incrementally(SeatTableLineage(), make_watch_events(*writes))
-    for lost in range(3):
-        assert not _can_apply_incrementally(
-            SeatTableLineage(), make_watch_events(*writes[:lost], *writes[lost + 1 :])
-        )
+
+
+def test_write_missing_from_watch_forces_reload(writes):
+    # Only a later write reveals a gap, so the last one is never dropped.
+    for missing in range(len(writes) - 1):
+        events = make_watch_events(*writes[:missing], *writes[missing + 1 :])
+        assert not _can_apply_incrementally(SeatTableLineage(), events)
+
+
+def test_single_row_missing_from_watch_forces_reload(writes):
     events = make_watch_events(*writes)
-    for lost in [each for each in events if each.key != WRITE_SIZE_KEY and each.mod_revision > 0]:
-        assert not _can_apply_incrementally(
-            SeatTableLineage(), [each for each in events if each is not lost]
-        ), lost
-    # A master of 0.2 does not say how many rows it writes.
-    assert _can_apply_incrementally(
-        SeatTableLineage(), [each for each in events if each.key != WRITE_SIZE_KEY]
-    )
+    # Drop each row after the first election in turn, except for the optional row count.
+    for missing in events:
+        if missing.key != WRITE_SIZE_KEY and missing.mod_revision > 0:
+            received = [event for event in events if event is not missing]
+            assert not _can_apply_incrementally(SeatTableLineage(), received), missing
+
+
+def test_writes_without_row_count_are_applied_without_reload(writes):
+    """A master of release 0.2 does not record how many rows it writes."""
+    events = [event for event in make_watch_events(*writes) if event.key != WRITE_SIZE_KEY]
+    assert _can_apply_incrementally(SeatTableLineage(), events)
 
 
 def test_checkout_and_checkin_within_one_write_produce_no_row():
     """Deleting a missing key causes no watch event, so standbys would see a gap and reload."""
-    assert to_rows([make_seat(0, 1, "a"), make_seat(0, 2)]) == {}
+    assert to_rows([make_seat(0, op=1, holder="a"), make_seat(0, op=2, holder=None)]) == {}
 
 
 def test_merge_frees_seat_that_local_copy_shows_as_checked_in():
     """etcd may have been restored by a standby that had missed the check-in."""
-    etcd_rows = to_rows([make_seat(0, 1, "a"), make_seat(1, 2, "b")])
-    local_rows = to_rows([make_seat(0, 3, "c"), CheckoutTombstone(id="a", version=INITIAL_VERSION)])
+    etcd_rows = to_rows([make_seat(0, op=1, holder="a"), make_seat(1, op=2, holder="b")])
+    local_rows = to_rows(
+        [make_seat(0, op=3, holder="c"), CheckoutTombstone(id="a", version=INITIAL_VERSION)]
+    )
     merged = SeatTableCache()
     merged.apply_rows(etcd_rows | changes_to_merge(etcd_rows, local_rows), INITIAL_VERSION, 0.0)
     assert holders_by_seat(merged) == {0: "c", 1: "b"}
@@ -232,18 +269,19 @@ def test_term_after_restore_increases_with_time_and_tolerates_bad_clock(founded_
 
 def test_first_election_without_metadata_row_counts_as_gap():
     """A copy that missed the cluster ID would give the triad a new one after a restore."""
-    elected = SeatTableLineage().with_new_term(1, ["a", "b", "c"], 0.0, SeatTableLineage().meta)
-    assert SeatTableLineage().with_changes(elected.to_rows()).directly_follows(SeatTableLineage())
-    assert (
-        not SeatTableLineage()
-        .with_changes({LAST_WRITE_KEY: elected.last_write.encode()})
-        .directly_follows(SeatTableLineage())
-    )
+    empty = SeatTableLineage()
+    elected = empty.with_new_term(1, servers=["a", "b", "c"], wall_s=0.0, local_meta=empty.meta)
+    assert empty.with_changes(elected.to_rows()).directly_follows(empty)
+
+    without_metadata = empty.with_changes({LAST_WRITE_KEY: elected.last_write.encode()})
+    assert not without_metadata.directly_follows(empty)
 
 
 def test_merge_keeps_longer_lease_ttl():
     """The client may be relying on the longer TTL, whichever table has it."""
-    short = make_seat(0, 1, "a")
+    short = make_seat(0, op=1, holder="a")
     longer = replace(short, grant=replace(short.grant, ttl_s=300.0))
-    assert changes_to_merge(to_rows([short]), to_rows([longer])) == to_rows([longer])
-    assert changes_to_merge(to_rows([longer]), to_rows([short])) == {}
+    short_rows = to_rows([short])
+    longer_rows = to_rows([longer])
+    assert changes_to_merge(etcd_rows=short_rows, local_rows=longer_rows) == longer_rows
+    assert changes_to_merge(etcd_rows=longer_rows, local_rows=short_rows) == {}
