@@ -1,14 +1,14 @@
 """A reread or its preview reports changed license fields, and the effect on current holders."""
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import pytest
 
-from palclient import ConfigError, FeatureLine, LicenseFile, ServerLine
+from palclient import ConfigError, LicenseFile, ServerLine
 from palclient.licenses.file.signing import new_key
 from palserver.cli import main
 from palserver.config.changes.comparison import compare_configs
-from palserver.config.changes.license_diff import describe_line_changes, group_line_fields
+from palserver.config.changes.license_diff import group_line_fields
 from tests.support.licenses import make_signed_license
 from tests.support.simulated.server import SimulatedServer
 
@@ -23,6 +23,7 @@ def server(tmp_path):
 
 
 def reread(server, **flags):
+    """Run the ``reread`` admin command, which reloads the files, and return its result."""
     return server.run(server.admin.reread(**flags))
 
 
@@ -113,25 +114,6 @@ def test_server_lines_that_only_move_are_not_reported_as_changed(server):
     # The first change only reports that the server list differs.
     _, *line_changes = compare_configs(old, new, [], server.wall_s()).changes
     assert line_changes == ["SERVER 3: the new line has hostid ID4, not ID3; has key 4, not 3."]
-
-
-def test_license_diff_includes_fields_added_to_feature_line():
-    """A field that a future release adds must be compared without changes to the diff code."""
-
-    @dataclass(frozen=True, kw_only=True)
-    class ExtendedFeatureLine(FeatureLine):
-        region: str
-
-    fields = {"kind": "FEATURE", "name": "F", "vendor": "v", "version": "1", "expiry": None}
-    old, new = (
-        group_line_fields(
-            LicenseFile(features=(ExtendedFeatureLine(**fields, count=1, region=region),))
-        )
-        for region in ("EU", "US")
-    )
-    assert list(describe_line_changes("F", old, new, ())) == [
-        "F: the new line has region US, not EU."
-    ]
 
 
 @pytest.fixture

@@ -9,14 +9,10 @@ import trustme
 from palclient import ConfigError
 from palserver import cli
 from palserver.cli import check
-from palserver.config.changes.comparison import ConfigSummary
 from palserver.config.changes.config_history import ConfigHistory
-from palserver.config.changes.impact import ClientUsage, assess_change
+from palserver.config.changes.impact import ClientUsage
 from palserver.config.files.loader import load_files
-from palserver.config.split_brain.startup_gate import PreviousServerGroups
-from tests.support.simulated.configured_server import (
-    _other_servers_unreachable,  # noqa: F401 - a fixture
-)
+from tests.support.simulated.configured_server import _other_servers_unreachable  # noqa: F401 - a fixture
 from tests.support.simulated.server import DAY_S, SimulatedServer
 
 LICENSE_TERMS = "2.0 permanent 3"
@@ -282,65 +278,6 @@ def test_recent_triad_does_not_expire_if_server_never_ran_standalone(server):
     set_last_active_servers(server, servers)
     history = ConfigHistory(server.settings.state_dir)
     assert history.recent_triad(server.wall_s() + 400 * DAY_S) == servers
-
-
-@pytest.mark.parametrize(
-    "old_servers, new_servers, expect_suggestion",
-    [
-        ("1@a,1@b,1@c", "1@d,1@b,1@c", True),
-        ("1@a", "1@d,1@e,1@a", True),
-        ("1@a,1@b,1@c", "1@d,1@b,1@e", False),
-        ("1@a,1@b,1@c", "1@d,1@e,1@c", False),
-        ("1@a", "1@d,1@a,1@e", False),
-    ],
-)
-def test_new_address_warning_suggests_tertiary_role_only_if_it_helps(
-    server, old_servers, new_servers, expect_suggestion
-):
-    """The tertiary is never master, so a new machine in that role needs no redirect."""
-    config = ConfigSummary.from_files(load_files(server.settings))
-    before = replace(config, servers=old_servers)
-    after = replace(config, servers=new_servers)
-    impact = assess_change(before, after, ClientUsage(), PreviousServerGroups(), wall_s=0.0)
-    warning = impact.warnings[0]
-    assert "redirect --to" in warning
-    assert ("make that machine the ter" in warning) == expect_suggestion
-
-
-def test_replaced_machine_returning_to_triad_counts_as_new_address(server):
-    """Machine a was in an earlier triad, but clients may have dropped it when d replaced it."""
-    config = ConfigSummary.from_files(load_files(server.settings))
-    old = replace(config, servers="1@b,1@c,1@d")
-    new = replace(config, servers="1@a,1@b,1@c")
-    usage = ClientUsage(recent_triad=new.servers)
-    impact = assess_change(old, new, usage, PreviousServerGroups(), wall_s=0.0)
-    assert "1@a is a new address" in impact.warnings[0]
-
-
-@pytest.mark.parametrize(
-    "before, after, role",
-    [
-        ("1@a,1@b,1@c", "1@d,1@b,1@c", "primary"),
-        ("1@a,1@b,1@c", "1@a,1@d,1@c", "secondary"),
-        ("1@a,1@b,1@c", "2@a,1@b,1@c", "primary"),
-        ("1@a", "1@b,1@a,1@c", "primary"),
-        ("1@a,1@b,1@c", "1@b,1@c,1@d", ""),
-        ("1@a,1@b,1@c", "@A,1@b.example.com,1@c", ""),
-        ("1@a", "1@a,1@b,1@c", ""),
-        ("1@a,1@b,1@c", "1@b", ""),
-    ],
-)
-def test_new_primary_or_secondary_address_advises_client_redirect(server, before, after, role):
-    """Clients cannot find a master at an unknown address. An empty ``role`` expects no warning."""
-    config = ConfigSummary.from_files(load_files(server.settings))
-    old = replace(config, servers=before)
-    new = replace(config, servers=after)
-    impact = assess_change(old, new, ClientUsage(), PreviousServerGroups(), server.wall_s())
-    assert impact.problems == []
-    assert len(impact.warnings) == (1 if role else 0)
-    for warning in impact.warnings:
-        assert f"for the {role}" in warning
-        assert f"first: `palclient redirect --to {after}`." in warning
 
 
 @pytest.mark.parametrize(

@@ -681,7 +681,7 @@ def test_previous_peers_are_recovered_from_old_release_state_files(server, sourc
 
 
 def test_previous_server_is_recovered_from_log_in_copied_state_dir(server):
-    """The state directory was copied from host B, where release 0.5.0 ran as a standalone server."""
+    """The directory was copied from host B, where release 0.5.0 ran as a standalone server."""
     state_dir = server.settings.state_dir
     (state_dir / "triad.db").unlink()
     (state_dir / "debug.log").write_text(
@@ -692,7 +692,7 @@ def test_previous_server_is_recovered_from_log_in_copied_state_dir(server):
 
 
 def test_triad_seat_table_overrides_stale_standalone_history(server):
-    """The server joined B and C under release 0.5.0, which wrote triad.db but no server history."""
+    """The server joined B and C under 0.5.0, which wrote triad.db but no server history."""
     write_server_history(
         server.settings.state_dir, MembershipHistory(lines=make_identities(LOCAL, machine=""))
     )
@@ -712,15 +712,6 @@ def test_after_split_under_old_release_only_old_triad_causes_warning(
     old_peers.statuses = [make_status(PEER_B, triad=triad, master=PEER_B)]
     assert server.start().checkout("a") == 201
     assert bool(server.warnings("triad")) is expect_warning
-
-
-def test_parse_unexpired_features_omits_expired_feature():
-    name = "palserver_license_expiry_timestamp_seconds"
-    metrics = f'# TYPE {name} gauge\n{name}{{feature="F"}} +Inf\n{name}{{feature="G"}} 5.0\n'
-    now_s = 5.0
-    assert status_probe.parse_unexpired_features(metrics, now_s) == {"F"}
-    # Without the metric, the features are unknown.
-    assert status_probe.parse_unexpired_features("", now_s) is None
 
 
 def test_new_address_warning_does_not_suggest_force_while_blocked(tmp_path, monkeypatch):

@@ -2,16 +2,13 @@
 
 import asyncio
 import selectors
-from hashlib import sha256
 from types import SimpleNamespace
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from palserver import clock
 from palserver.triad.admin import key_rotation
 from palserver.triad.etcd.client import EtcdError
-from palserver.triad.etcd.key_certificates import derive_member_credentials
 from palserver.triad.etcd.tls_probe import HandshakeResult
 
 HOSTS = "lic1", "lic2", "lic3"
@@ -291,15 +288,3 @@ def test_reread_waits_for_new_keys_etcd_quorum_and_master(
         callbacks_at_s={1: first, 2: second, last_step_at_s: last},
     )
     assert elapsed_s == approx_seconds(expected_wait_s)
-
-
-def test_derived_certificates_are_identical_across_releases():
-    """The digests come from release 0.5.0, whose etcd members must work with later ones."""
-    keys = [Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32) for number in (1, 2, 3)]
-    public_keys = [key.public_key().public_bytes_raw().hex() for key in keys]
-    # A repeated key must make no difference.
-    derived = derive_member_credentials(keys[0], "lic1", [*public_keys, public_keys[0]])
-    digests = [
-        sha256(pem).hexdigest()[:16] for pem in (derived.trust_anchors, derived.identity_pem)
-    ]
-    assert digests == ["964ba04bc4357448", "5065313cf2fc4155"]

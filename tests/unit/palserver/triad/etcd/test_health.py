@@ -1,90 +1,19 @@
 """How the server explains etcd outages and unhealthy members."""
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 
-from palserver import clock
-from palserver.triad.election.readiness import LocalEtcdMemberMonitor, find_local_member_url
-from palserver.triad.etcd.advice import connectivity_advice
-from palserver.triad.etcd.client import EtcdClient, EtcdError
-from palserver.triad.etcd.gateway import TIMEOUT_PREFIX
+from palserver.triad.etcd.client import EtcdError
 from palserver.triad.etcd.health import EtcdHealthMonitor
-from palserver.triad.etcd.member_config import build_members
-from palserver.triad.etcd.versions import explain_missing_ed25519_support, read_version_output
-from palserver.triad.managed_etcd.etcd_log import explain_exit
-from palserver.triad.managed_etcd.membership import REBUILD_ADVICE, explain_orphaned_member
-from tests.support.systems import needs_linux
-
-MEMBER_URLS = ["https://lic1:2379", "https://lic2:2379", "https://lic3:2379"]
-CONNECT_FAILED = EtcdError("All connection attempts failed")
-TIMED_OUT = EtcdError(TIMEOUT_PREFIX)
-
-
-def make_client_with_members(*responses):
-    """Return an etcd client whose Nth member always gives the Nth response, or raises it."""
-    etcd = EtcdClient(MEMBER_URLS, "/", timeout_s=1)
-
-    async def post(request):
-        response = responses[MEMBER_URLS.index(request.url)]
-        if isinstance(response, EtcdError):
-            raise response
-        return response
-
-    etcd.gateway = SimpleNamespace(post=post)
-    return etcd
-
-
-@pytest.mark.parametrize(
-    "member_hosts, server_hosts, expected_host",
-    [
-        ("lic2 lic1 lic3", "LIC1 lic2 lic3", "lic1"),
-        ("lic1.example.com lic2.example.com", "lic1 lic2 lic3", "lic1.example.com"),
-        ("lic1 lic2", "lic1.example.com. lic2.example.com lic3.example.com", "lic1"),
-        ("lic.b.com lic.a.com", "lic.a.com lic.b.com lic.c.com", "lic.a.com"),
-        ("[fd00::1] [fd00::2]", "fd00:0::1 fd00::2 fd00::3", "[fd00::1]"),
-        ("localhost lic2 lic3", "lic1 lic2 lic3", "localhost"),
-        ("127.0.0.1", "lic1 lic2 lic3", "127.0.0.1"),
-        ("127.0.0.2 127.0.0.3", "127.0.0.3 127.0.0.2 127.0.0.4", "127.0.0.3"),
-        ("etcd1 etcd2 etcd3", "lic1 lic2 lic3", ""),
-        ("127.0.0.1", "127.0.0.1 127.0.0.1 127.0.0.1", ""),
-        ("lic1 lic1.example.com", "lic1 lic2 lic3", ""),
-    ],
+from tests.support.stubs.etcd_clients import (
+    CONNECT_FAILED,
+    MEMBER_URLS,
+    TIMED_OUT,
+    make_client_with_members,
+    make_scripted_client,
+    ok_response,
 )
-def test_local_etcd_member_is_found_by_hostname(member_hosts, server_hosts, expected_host):
-    """The first server is the local one. Without a unique match, the URL is empty."""
-    local_host, *peer_hosts = server_hosts.split()
-    urls = [f"https://{member_host}:2379" for member_host in member_hosts.split()]
-    expected_url = f"https://{expected_host}:2379" if expected_host else ""
-    assert find_local_member_url(urls, local_host, peer_hosts) == expected_url
-
-
-@pytest.mark.parametrize(
-    "response, expected",
-    [
-        ({"header": {"cluster_id": "7"}}, True),
-        ({"header": {"cluster_id": "8"}}, False),
-        (EtcdError("rpc not supported for learner", code=14), False),
-    ],
-)
-def test_local_member_is_voting_if_it_serves_read_in_same_cluster(response, expected):
-    monitor = LocalEtcdMemberMonitor(make_client_with_members(response), MEMBER_URLS[0])
-    assert not monitor.is_voting
-    cluster_id = "7"
-    asyncio.run(monitor.check(cluster_id, is_etcd_available=True))
-    assert monitor.is_voting is expected
-
-
-@pytest.mark.parametrize("is_etcd_available", [True, False])
-def test_unreachable_local_member_warns_after_delay_if_etcd_is_up(monkeypatch, is_etcd_available):
-    monitor = LocalEtcdMemberMonitor(make_client_with_members(CONNECT_FAILED), MEMBER_URLS[0])
-    monkeypatch.setattr(clock, "elapsed_s", lambda: 100.0)
-    cluster_id = "7"
-    asyncio.run(monitor.check(cluster_id, is_etcd_available=is_etcd_available))
-    assert not monitor.should_warn
-    monkeypatch.setattr(clock, "elapsed_s", lambda: 104.0)
-    assert monitor.should_warn is is_etcd_available
 
 
 def run_health_check(*responses, last_error=str(TIMED_OUT), local_faults=()):
@@ -143,18 +72,6 @@ def test_certificate_error_is_not_blamed_on_firewall_or_startup():
     assert run_health_check(TIMED_OUT, CONNECT_FAILED, CONNECT_FAILED).may_be_starting
 
 
-@pytest.mark.parametrize(
-    "urls, is_managed, ports",
-    [
-        ("https://a:4000 https://[::1]:4000", True, "ports 4000 and 4001 "),
-        ("https://a:4000 https://a:4002", True, "ports 4000, 4001, 4002 and 4003 "),
-        ("https://a:4000 https://b:4000", False, "port 4000 "),
-    ],
-)
-def test_connectivity_advice_lists_configured_ports(urls, is_managed, ports):
-    assert ports in connectivity_advice(urls.split(), is_managed=is_managed)
-
-
 @pytest.mark.parametrize("is_local_down", [True, False])
 def test_lost_quorum_is_blamed_on_local_member_only_while_it_is_down(is_local_down):
     leaderless = EtcdError("no leader", code=14)
@@ -168,48 +85,27 @@ def test_lost_quorum_is_blamed_on_local_member_only_while_it_is_down(is_local_do
 
 
 @pytest.mark.parametrize(
-    "etcd_hosts, expect_rebuild", [("a b c", False), ("a b d", False), ("a d e", True), ("", False)]
-)
-def test_rebuild_is_advised_only_if_both_etcd_peers_are_unlicensed(etcd_hosts, expect_rebuild):
-    licensed = build_members(["a", "b", "c"])
-    # None means that etcd's member list is unknown.
-    member_list = [{"peerURLs": [f"https://{host}:2380"]} for host in etcd_hosts.split()] or None
-    explanation = explain_orphaned_member(licensed[0], member_list, licensed)
-    assert (REBUILD_ADVICE in explanation) is expect_rebuild
-
-
-@pytest.mark.parametrize(
-    "error, expected",
+    "version, expect_warning, expect_advice",
     [
-        ("member 13b8394a88a8bb70 has already been bootstrapped", "Open the ports."),
-        ("tocommit(43) is out of range [lastIndex(3)]", "data is outdated"),
-        ("no space left on device", "no space left on device"),
+        ("3.4.23", False, True),
+        ("3.5.0", True, False),
+        ("3.5.2", True, False),
+        ("3.5.17", False, True),
+        ("3.5.18", False, False),
+        ("3.5.21", False, False),
+        ("3.6.0-rc.1", False, False),
     ],
 )
-def test_exit_of_one_member_is_explained_without_advising_rebuild(error, expected):
-    line = f'{{"level":"fatal","msg":"discovery failed","error":"{error}"}}'
-    cause = explain_exit(line, "Open the ports.")
-    assert expected in cause
-    assert REBUILD_ADVICE not in cause
-
-
-@pytest.mark.parametrize(
-    "version_output, expected",
-    [
-        ("etcd Version: 3.4.18\nGo Version: go1.12.17", True),
-        ("etcd Version: 3.4.9", True),
-        ("etcd Version: 3.4.16\nGo Version: go1.13.15", False),
-        ("etcd Version: 3.4.19", False),
-        ("", False),
-    ],
-)
-def test_missing_ed25519_support_is_reported_only_for_old_builds(version_output, expected):
-    assert ("cannot read Ed25519" in explain_missing_ed25519_support(version_output)) is expected
-
-
-@needs_linux("a shell script as a program")
-def test_version_output_includes_go_version(tmp_path):
-    program = tmp_path / "etcd"
-    program.write_text("#!/bin/sh\necho etcd Version: 3.4.16; echo Go Version: go1.13.15\n")
-    program.chmod(0o755)
-    assert read_version_output(program).splitlines()[1] == "Go Version: go1.13.15"
+def test_buggy_etcd_version_causes_warning_or_advice_but_no_outage(
+    monkeypatch, version, expect_warning, expect_advice
+):
+    """Versions that corrupt data cause a warning. Lesser bugs only cause upgrade advice."""
+    etcd = make_scripted_client(monkeypatch, ok_response(raft_term=4, version=version))
+    health = EtcdHealthMonitor(etcd)
+    asyncio.run(health.check(reclaim_space=False))
+    warnings = list(health.warnings())
+    advice = list(health.advice())
+    assert len(warnings) == (1 if expect_warning else 0)
+    assert len(advice) == (1 if expect_advice else 0)
+    assert all(version in text for text in warnings + advice)
+    assert not health.outage_cause

@@ -8,7 +8,15 @@ import pytest
 from palclient import PalError
 from palserver.triad.etcd.client import EtcdClient, EtcdError
 from palserver.triad.etcd.health import EtcdHealthMonitor
-from palserver.triad.etcd.versions import ReportedVersions, advice, check_compatible, warnings
+from palserver.triad.etcd.versions import (
+    ReportedVersions,
+    advice,
+    check_compatible,
+    explain_missing_ed25519_support,
+    read_version_output,
+    warnings,
+)
+from tests.support.systems import needs_linux
 
 
 @pytest.mark.parametrize(
@@ -87,3 +95,25 @@ def test_version_mismatch_is_reported_even_after_older_members_crash():
     warning = check_warnings()
     assert "incompatible versions: 3.6.4 at http://a:1, 3.4.23 at http://b:1" in warning
     assert "latest 3.5 release before" in warning
+
+
+@pytest.mark.parametrize(
+    "version_output, expected",
+    [
+        ("etcd Version: 3.4.18\nGo Version: go1.12.17", True),
+        ("etcd Version: 3.4.9", True),
+        ("etcd Version: 3.4.16\nGo Version: go1.13.15", False),
+        ("etcd Version: 3.4.19", False),
+        ("", False),
+    ],
+)
+def test_missing_ed25519_support_is_reported_only_for_old_builds(version_output, expected):
+    assert ("cannot read Ed25519" in explain_missing_ed25519_support(version_output)) is expected
+
+
+@needs_linux("a shell script as a program")
+def test_version_output_includes_go_version(tmp_path):
+    program = tmp_path / "etcd"
+    program.write_text("#!/bin/sh\necho etcd Version: 3.4.16; echo Go Version: go1.13.15\n")
+    program.chmod(0o755)
+    assert read_version_output(program).splitlines()[1] == "Go Version: go1.13.15"

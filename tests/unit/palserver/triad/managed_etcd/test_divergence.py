@@ -150,7 +150,7 @@ class StubEtcdCluster:
             etcd = EtcdClient([member.url() for member in MEMBERS], "", timeout_s=1)
             etcd.gateway.post = self.post
             for _ in range(times):
-                await self.monitor.check_warning(etcd, LOCAL, PEERS, None)
+                await self.monitor.check(etcd, LOCAL, PEERS, None)
             await etcd.close()
 
         asyncio.run(run())

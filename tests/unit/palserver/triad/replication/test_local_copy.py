@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from palserver.triad.replication import local_copy
-from palserver.triad.replication.local_copy import LocalSeatTableCopy
+from palserver.triad.replication.local_copy import LOCAL_COPY_FILE, LocalSeatTableCopy
 
 
 @pytest.fixture
@@ -41,3 +41,20 @@ def test_buffered_changes_are_saved_when_disk_recovers(failing_copy, tmp_path):
     failing_copy.close()
     with closing(LocalSeatTableCopy(tmp_path)) as copy:
         assert copy.rows() == {"unchanged": b"1", "new": b"2"}
+
+
+def test_copy_recovers_from_corrupt_file_and_full_disk(tmp_path):
+    (tmp_path / LOCAL_COPY_FILE).write_bytes(b"x" * 5000)
+    with closing(LocalSeatTableCopy(tmp_path)) as copy:
+        # Simulate a full disk.
+        copy._db.execute("PRAGMA max_page_count = 3")
+        copy.update({"a": b"1" * 50_000})
+        assert "full" in copy.write_error
+
+        # Free up space, and skip the retry delay. The next update also saves the failed one.
+        copy._db.execute("PRAGMA max_page_count = 100")
+        copy._retry_at = 0.0
+        copy.update({"b": b"2"})
+        assert not copy.write_error
+    with closing(LocalSeatTableCopy(tmp_path)) as copy:
+        assert set(copy.rows()) == {"a", "b"}

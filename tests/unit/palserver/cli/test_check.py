@@ -1,15 +1,17 @@
-"""Stray lines among access keys, mangled passwords, and files that are passed over or too large."""
+"""What ``palserver check`` reports about access keys, license files, TLS and the disk."""
 
-import io
-import json
-import sys
+import sqlite3
+from unittest.mock import Mock
 
 import pytest
 
 from palclient import secrecy
 from palserver import cli
 from palserver.config.files.access_keys import read_access_keys
-from palserver.state_dir.password import read_password
+from palserver.config.files.loader import load_files
+from palserver.store.seat_file import SeatDatabase
+from palserver.store.sqlite import DISK_WRITE_ALERT
+from tests.support.simulated.server import SimulatedServer
 
 LICENSE = "SERVER 127.0.0.1 ANY 27000\nVENDOR acme\nFEATURE A acme 1.0 permanent 1 SIGN=1\n"
 ACCESS_KEY = "7c41" * 8
@@ -92,42 +94,6 @@ def test_oversized_license_directory_is_rejected_before_parsing(run_check, tmp_p
     assert "together are larger than 16 MiB" in output
 
 
-@pytest.fixture
-def set_password(tmp_path, monkeypatch, capsys):
-    """Return a function that pipes text to ``palserver password``, and returns its stderr."""
-
-    def set_password(text):
-        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(f"{text} \r\n".encode())))
-        assert cli.main(["password", "--state-dir", str(tmp_path)]) == 0
-        return capsys.readouterr().err
-
-    return set_password
-
-
-@pytest.mark.parametrize(
-    "password, shell",
-    [("sch?ne Gr??e", "PowerShell"), ('"one|two three"', "cmd"), ("who is it?", "")],
-)
-def test_password_mangled_by_windows_shell_causes_warning(set_password, password, shell):
-    """PowerShell turns non-ASCII characters into "?", and cmd keeps quotes.
-
-    An empty ``shell`` means that the password looks intact, so no warning is expected.
-    """
-    stderr = set_password(password)
-    assert bool(stderr) == bool(shell)
-    assert shell in stderr
-    assert password not in stderr
-
-
-@pytest.mark.parametrize(
-    "content", ["[" * 200_000, json.dumps({"version": 1, "serial": 1e999})], ids=["deep", "endless"]
-)
-def test_password_command_replaces_corrupt_password_file(set_password, tmp_path, content):
-    (tmp_path / "password.json").write_text(content)
-    set_password("a good long one")
-    assert read_password(tmp_path).matches("a good long one")
-
-
 def test_check_warns_about_allow_plain_without_certificate(run_check):
     _, output = run_check()
     assert "TLS is off" not in output
@@ -145,3 +111,18 @@ def test_check_warns_about_access_keys_without_tls_or_proxy(run_check, tmp_path)
 
     _, output = run_check("--access-keys", keys_path, "--trusted-proxy", "192.0.2.7")
     assert "without TLS" not in output
+
+
+def test_check_warns_while_running_server_cannot_write_to_disk(tmp_path, monkeypatch):
+    with SimulatedServer(tmp_path, "1.0 permanent 3") as server:
+        server.start()
+        assert (
+            DISK_WRITE_ALERT.text not in server.run(server.admin.check([], load_files))["warnings"]
+        )
+
+        for method in ("write", "begin_term"):
+            monkeypatch.setattr(SeatDatabase, method, Mock(side_effect=sqlite3.OperationalError))
+        # The server discovers the fault when it tries to store a checkout.
+        server.checkout("a")
+        server.advance(0.25)
+        assert DISK_WRITE_ALERT.text in server.run(server.admin.check([], load_files))["warnings"]

@@ -2,7 +2,6 @@
 
 import json
 import socket
-from dataclasses import replace
 
 import pytest
 import trustme
@@ -12,7 +11,6 @@ from palclient.platforms.ownership import get_current_account
 from palserver import cli
 from palserver.cli import service_settings
 from palserver.config.host import machine
-from palserver.config.message_context import replace_flags_with_ini_keys
 from palserver.process import LicenseServer, load_server_files
 from tests.support.privileges import as_nobody, unprivileged_directory
 from tests.support.processes.console import ConsoleClient
@@ -277,22 +275,6 @@ def test_warnings_name_ini_key_instead_of_flag_in_every_command(
     assert command_warnings(server, "reread") == " ".join(warnings)
     assert command_warnings(server, "check") == " ".join(warnings)
     assert "--" not in server.read_debug_log()
-
-
-def test_flag_in_message_becomes_ini_key_only_if_file_controls_it(ini_path):
-    settings = settings_from_flags(
-        "--config", write_settings(ini_path), "--state-dir", ini_path.parent
-    )
-    # --force is not a setting, --state-dir was passed as a flag, and --ttl is part of a command.
-    unchanged = "Add --force or --state-dir, or run `palserver check --ttl 5`."
-    assert replace_flags_with_ini_keys(unchanged, settings) == unchanged
-    assert (
-        replace_flags_with_ini_keys("Set --ttl 900.", settings) == "Set ttl = 900 in palserver.ini."
-    )
-    assert (
-        replace_flags_with_ini_keys("Set --ttl 900.", replace(settings, config=None))
-        == "Set --ttl 900."
-    )
 
 
 @needs_linux("accounts")

@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from palserver.triad.managed_etcd.etcd_log import rejected_peer_alerts
+from palserver.triad.managed_etcd.etcd_log import explain_exit, rejected_peer_alerts
+from palserver.triad.managed_etcd.membership import REBUILD_ADVICE
 
 
 @pytest.mark.parametrize(
@@ -25,3 +26,18 @@ def test_alert_names_remote_peer_rejected_for_certificate_mismatch(peer, error, 
         assert f"from {expected_address}, " in alert.text
     else:
         assert list(alerts) == []
+
+
+@pytest.mark.parametrize(
+    "error, expected",
+    [
+        ("member 13b8394a88a8bb70 has already been bootstrapped", "Open the ports."),
+        ("tocommit(43) is out of range [lastIndex(3)]", "data is outdated"),
+        ("no space left on device", "no space left on device"),
+    ],
+)
+def test_exit_of_one_member_is_explained_without_advising_rebuild(error, expected):
+    line = f'{{"level":"fatal","msg":"discovery failed","error":"{error}"}}'
+    cause = explain_exit(line, "Open the ports.")
+    assert expected in cause
+    assert REBUILD_ADVICE not in cause

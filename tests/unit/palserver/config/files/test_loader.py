@@ -1,4 +1,4 @@
-"""Misleading rules in the options file cause warnings in the log, the status and ``reread``."""
+"""Warnings and errors from loading misleading options, or a license for another machine."""
 
 import pytest
 
