@@ -1,4 +1,4 @@
-"""Let the shared checks show their values when they fail."""
+"""Enable pytest's detailed assertion messages in the shared helpers."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Read and use what an earlier release has stored."""
+"""Helpers for loading the fixtures that earlier releases wrote to ``stored/``."""
 
 import json
 import re
@@ -6,31 +6,31 @@ import shlex
 import sys
 import time
 
-from tests.compat.internals import replace
+from tests.compat.internals import patch_function
 
 
-def read_facts(path):
-    """Return them, and the offset of a clock that shows a minute after they were written."""
-    facts = json.loads(path.read_text())
-    return facts, facts["wall_s"] + 60 - time.time()
+def read_metadata(path):
+    """Return a fixture's JSON metadata, and a clock offset to one minute after it was written."""
+    metadata = json.loads(path.read_text())
+    return metadata, metadata["wall_s"] + 60 - time.time()
 
 
-def read_keys_for(triad, path):
-    """Return the stored keys of etcd, as if the release had had the ports of this triad."""
+def load_etcd_fixture(triad, path):
+    """Load a release's etcd keys and values, replacing its server addresses with the triad's."""
     text = path.read_text()
-    servers = json.loads(json.loads(text)["table/meta"])["servers"]
-    names = dict(zip(servers, triad.servername.split(","), strict=True))
-    return json.loads(re.sub(r"\d+@[\d.]+", lambda found: names[found[0]], text))
+    old_addresses = json.loads(json.loads(text)["table/meta"])["servers"]
+    new_addresses = dict(zip(old_addresses, triad.servername.split(","), strict=True))
+    return json.loads(re.sub(r"\d+@[\d.]+", lambda match: new_addresses[match[0]], text))
 
 
-def command_of(unit, name):
-    """Return a command of a systemd unit."""
-    (line,) = [line for line in unit.splitlines() if line.startswith(f"{name}=")]
-    return [word.replace("PYTHON", sys.executable) for word in shlex.split(line.partition("=")[2])]
+def unit_command(unit, directive):
+    """Return the argument list of a systemd unit's directive, such as ``ExecStart``."""
+    (line,) = [line for line in unit.splitlines() if line.startswith(f"{directive}=")]
+    return [arg.replace("PYTHON", sys.executable) for arg in shlex.split(line.partition("=")[2])]
 
 
-def be_computer(monkeypatch, computer):
-    """Have the UUID and the machine id of a computer, and no network adapter."""
-    replace(monkeypatch, "read_firmware_uuid", lambda: computer["uuid"])
-    replace(monkeypatch, "read_machine_id", lambda: computer["machine_id"])
-    replace(monkeypatch, "machine_ids", tuple)
+def patch_computer_identity(monkeypatch, computer):
+    """Make palclient see the given firmware UUID and machine ID, and no network adapters."""
+    patch_function(monkeypatch, "read_firmware_uuid", lambda: computer["uuid"])
+    patch_function(monkeypatch, "read_machine_id", lambda: computer["machine_id"])
+    patch_function(monkeypatch, "machine_ids", tuple)

@@ -1,4 +1,4 @@
-"""A release's checkpoints of a managed etcd. ``programs/store_keyed_triad.py`` stored them."""
+"""Managed etcd checkpoints from earlier releases, stored by ``programs/store_keyed_triad.py``."""
 
 import asyncio
 import json
@@ -13,30 +13,32 @@ from tests.support.releases import CHECKPOINT_RELEASES, STORED_FIXTURES_DIR
 
 
 @pytest.fixture(params=CHECKPOINT_RELEASES)
-def stored(request):
+def fixture_dir(request):
+    """The files that an earlier release's triad wrote."""
     return STORED_FIXTURES_DIR / request.param / "keyed"
 
 
 @pytest.fixture
-def peer_response(stored):
-    return json.loads((stored / "etcd-checkpoints.json").read_text())
+def peer_response(fixture_dir):
+    """A recorded etcd response listing the same keys as the release's ``checkpoints.json``."""
+    return json.loads((fixture_dir / "etcd-checkpoints.json").read_text())
 
 
-async def check_saved_state(stored, peer_response):
+async def check_saved_state(fixture_dir, peer_response):
     """Compare the stored ``checkpoints.json`` with two stub peers, and return the alert kinds."""
     local, *peers = build_members(["lic3", "lic1", "lic2"])
     etcd = EtcdClient([local.url()], "", timeout_s=1)
     etcd.gateway.post = AsyncMock(return_value=peer_response)
-    monitor = DivergenceMonitor(stored / "lic3")
+    monitor = DivergenceMonitor(fixture_dir / "lic3")
     await monitor.check_saved_state(etcd, local, peers)
     await etcd.close()
     return [alert.kind for alert in monitor.alerts(local)]
 
 
-def test_stored_checkpoints_match_stored_keys(stored, peer_response):
-    assert asyncio.run(check_saved_state(stored, peer_response)) == []
+def test_released_checkpoints_raise_no_alert_when_peers_agree(fixture_dir, peer_response):
+    assert asyncio.run(check_saved_state(fixture_dir, peer_response)) == []
 
 
-def test_stored_checkpoints_reveal_lost_key(stored, peer_response):
+def test_released_checkpoints_raise_alert_when_peer_has_lost_key(fixture_dir, peer_response):
     del peer_response["kvs"][0]
-    assert asyncio.run(check_saved_state(stored, peer_response)) == ["etcd-diverged"]
+    assert asyncio.run(check_saved_state(fixture_dir, peer_response)) == ["etcd-diverged"]

@@ -5,15 +5,15 @@ import re
 
 import pytest
 
-from tests.compat.words import PACKAGES
+from tests.compat.source_strings import PACKAGES
 from tests.support.releases import CURRENT_SOURCE, RELEASES, ROOT, release_source
 from tools.markdown import PAGES, anchors
 
-SECTION = r'"([^"]+)" in the (?:manual|docs|documentation)'
-LINK = r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?"
+SECTION_PATTERN = r'"([^"]+)" in the (?:manual|docs|documentation)'
+LINK_PATTERN = r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?"
 
 
-def messages(source):
+def iter_messages(source):
     """Yield the strings, except docstrings, of the modules that may mention the docs."""
     for package in PACKAGES:
         for path in (source.directory / package).rglob("*.py"):
@@ -28,8 +28,8 @@ def messages(source):
 
 @pytest.mark.parametrize("commit", [*RELEASES, pytest.param(None, id="current")])
 def test_messages_refer_to_existing_pages_and_sections(commit):
-    text = "\n".join(messages(release_source(commit) if commit else CURRENT_SOURCE))
+    text = "\n".join(iter_messages(release_source(commit) if commit else CURRENT_SOURCE))
     pages = "\n".join(page.read_text("utf-8") for page in PAGES)
-    assert not set(re.findall(SECTION, text)) - set(re.findall(r"(?m)^#+ (.+)$", pages))
-    for page, anchor in re.findall(LINK, text):
+    assert not set(re.findall(SECTION_PATTERN, text)) - set(re.findall(r"(?m)^#+ (.+)$", pages))
+    for page, anchor in re.findall(LINK_PATTERN, text):
         assert anchor in {"", *anchors(ROOT / page)}, page

@@ -1,4 +1,4 @@
-"""Every public name, parameter and flag of a release is still there."""
+"""Every public name, parameter and command-line flag of earlier releases still exists."""
 
 import json
 import shutil
@@ -18,13 +18,13 @@ from tests.support.releases import (
 )
 from tests.support.systems import IS_WINDOWS
 
-PUBLIC = (
+PUBLIC_NAMES = (
     "palclient",
     "palclient.issuing",
     "palclient.licensefile",
     "palclient.redirect",
     "fakeserver",
-    # What the manual of a release names in other modules.
+    # Names in other modules that a release's docs mention.
     "palclient.__main__:main",
     "palclient.cli:main",
     "palclient.config:find_outranking",
@@ -50,62 +50,67 @@ INTEGRATIONS = (
 DIALOGS = ("qt.acquire", "tk.acquire")
 # Only the library calls these constructors; their arguments are private objects.
 NOT_CONSTRUCTED_BY_USERS = ("Lease", "AsyncLease", "FakeNode", "LocalLicenses")
-# Where the releases differ, and the calls of both work.
-ALLOWED = {
+# Signature changes that do not break the release's callers.
+ALLOWED_CHANGES = {
     "87c3004": (
         *(("PARAMETER_CHANGED_DEFAULT", name) for name in ("jobs", "only_from", "hunk")),
-        ("PARAMETER_MOVED", "luck"),  # `random` has its place and meaning
+        ("PARAMETER_MOVED", "luck"),  # `random` has the same position and meaning
     )
 }
-# `status` waits longer there, or it would report a stopped server as silent.
+# `status` waits longer on Windows, or it would report a stopped server as unresponsive.
 ALLOWED_ON_WINDOWS = (("PARAMETER_CHANGED_DEFAULT", "timeout"),) if IS_WINDOWS else ()
 
 
 @cache
-def stubs(source):
-    """The public names, by module."""
-    return json.loads(source.run("api", *PUBLIC))
+def api_stubs(source):
+    """Return stub source code for a version's public API, by module name."""
+    return json.loads(source.run("api", *PUBLIC_NAMES))
 
 
 @cache
-def flags(source):
-    """What the commands accept and require."""
+def describe_flags(source):
+    """Return a version's accepted flags, required flags and abbreviations, as lists of strings."""
     return json.loads(source.run("flags"))
 
 
-def breaks(old, new, allowed=()):
-    """What griffe finds between two modules, one line each."""
-    for each in griffe.find_breaking_changes(old, new):
-        if (each.kind.name, getattr(each.old_value, "name", "")) in allowed:
+def breaking_changes(old, new, allowed=()):
+    """Yield a line for each breaking change between two griffe modules.
+
+    ``allowed`` lists the (kind of change, parameter name) pairs to ignore.
+    """
+    for change in griffe.find_breaking_changes(old, new):
+        if (change.kind.name, getattr(change.old_value, "name", "")) in allowed:
             continue
-        if not any(f".{name}.__init__" in each.obj.path for name in NOT_CONSTRUCTED_BY_USERS):
-            values = (each.old_value, each.new_value)
+        if not any(f".{name}.__init__" in change.obj.path for name in NOT_CONSTRUCTED_BY_USERS):
+            values = (change.old_value, change.new_value)
             changed = [str(value) for value in values if isinstance(value, griffe.Parameter)]
-            yield f"{each.obj.path}: {each.kind.value} {' -> '.join(changed)}".strip()
+            yield f"{change.obj.path}: {change.kind.value} {' -> '.join(changed)}".strip()
 
 
-def parsed(name, stub):
-    """A stub as a module of griffe."""
+def parse_stub(name, stub):
+    """Parse stub source code into a griffe module."""
     return griffe.visit(name, Path("stub.py"), stub)
 
 
 @pytest.mark.parametrize("commit", RELEASES)
-def test_the_python_api_of_a_release_is_kept(commit):
-    """Names, members, parameters, defaults, and the base classes of errors."""
-    old, new = stubs(release_source(commit)), stubs(CURRENT_SOURCE)
+def test_python_api_is_backward_compatible(commit):
+    """Compare names, attributes, parameters, defaults and the base classes of errors."""
+    old, new = api_stubs(release_source(commit)), api_stubs(CURRENT_SOURCE)
     assert "def checkout(feature, *" in old["palclient"]
-    allowed = ALLOWED.get(commit, ()) + ALLOWED_ON_WINDOWS
-    found = [
+    allowed = ALLOWED_CHANGES.get(commit, ()) + ALLOWED_ON_WINDOWS
+    changes = [
         line
         for name in old
-        for line in breaks(parsed(name, old[name]), parsed(name, new[name]), allowed)
+        for line in breaking_changes(
+            parse_stub(name, old[name]), parse_stub(name, new[name]), allowed
+        )
     ]
-    assert not found, "\n".join(found)
+    assert not changes, "\n".join(changes)
 
 
 @cache
-def load(source):
-    """The source of palclient. By default, griffe would prefer that in the working folder."""
+def load_palclient(source):
+    """Load a version's palclient with griffe, which by default prefers the working directory."""
     package = griffe.load(
         "palclient",
         search_paths=[source.directory],
@@ -116,60 +121,68 @@ def load(source):
     return package
 
 
-def integrations(source, paths):
-    """Some names of palclient as one module."""
+def load_integrations(source, paths):
+    """Collect the palclient objects at the dotted ``paths`` into one griffe module."""
     module = griffe.Module("integrations")
     for path in paths:
-        found = load(source)[path]
-        module.members[path] = found = found.final_target if found.is_alias else found
-        if found.is_function and found.parameters and "**arguments" in found.parameters:
-            # griffe takes any parameter that is gone for one that ``**arguments`` still accepts.
-            del found.parameters["**arguments"]
+        member = load_palclient(source)[path]
+        module.members[path] = member = member.final_target if member.is_alias else member
+        if member.is_function and member.parameters and "**arguments" in member.parameters:
+            # Otherwise griffe assumes that ``**arguments`` accepts any removed parameter.
+            del member.parameters["**arguments"]
     return module
 
 
 @pytest.mark.parametrize("commit", RELEASES[1:])
-def test_the_integrations_are_kept(commit):
-    """Dask, Ray, Qt and Tk."""
+def test_dask_ray_qt_and_tk_apis_are_backward_compatible(commit):
     paths = INTEGRATIONS + DIALOGS * (commit in DESKTOP_RELEASES)
     assert not list(
-        breaks(integrations(release_source(commit), paths), integrations(CURRENT_SOURCE, paths))
+        breaking_changes(
+            load_integrations(release_source(commit), paths),
+            load_integrations(CURRENT_SOURCE, paths),
+        )
     )
 
 
 @pytest.mark.parametrize(
     "before,after", [("    suspect = Signal", "    late = Signal"), ("title: str", "caption: str")]
 )
-def test_a_break_in_an_integration_is_found(before, after, tmp_path):
-    """The guard itself."""
+def test_api_check_detects_renamed_qt_signal_or_parameter(before, after, tmp_path):
     old, paths = release_source(RELEASES[-1]), ("qt.LeaseMonitor", "qt.acquire")
     (tmp_path / "palclient").mkdir()
     (tmp_path / "palclient/__init__.py").touch()
     file = Path(shutil.copy(old.directory / "palclient/qt.py", tmp_path / "palclient"))
     file.write_text(file.read_text("utf-8").replace(before, after), "utf-8")
-    assert list(breaks(integrations(old, paths), integrations(SourceTree(tmp_path), paths)))
+    assert list(
+        breaking_changes(
+            load_integrations(old, paths), load_integrations(SourceTree(tmp_path), paths)
+        )
+    )
 
 
 @pytest.mark.parametrize("commit", RELEASES)
-def test_the_flags_of_a_release_are_kept(commit):
-    """Each takes the values that it took, and no released command has a new required one."""
-    old, new = flags(release_source(commit)), flags(CURRENT_SOURCE)
+def test_command_line_flags_are_backward_compatible(commit):
+    """Each flag accepts the same values as before, and no command has a new required flag."""
+    old, new = describe_flags(release_source(commit)), describe_flags(CURRENT_SOURCE)
     assert "palclient status: --json with 0 values" in old["accepts"]
     accepted = set(new["accepts"])
-    gone = [fact for fact in old["accepts"] if not {fact, f"{fact.split('=')[0]}=*"} & accepted]
-    assert not gone, "\n".join(gone)
+    # "--flag=*" accepts any value, so it covers every "--flag=choice".
+    missing = [
+        usage for usage in old["accepts"] if not {usage, f"{usage.split('=')[0]}=*"} & accepted
+    ]
+    assert not missing, "\n".join(missing)
     required = {name for name in new["requires"] if name.split(":")[0] in old["accepts"]}
     assert required <= set(old["requires"])
 
 
 @pytest.mark.parametrize("commit", RELEASES[2:])
-def test_the_abbreviations_of_a_release_are_kept(commit):
-    """A new flag can capture one, or make it ambiguous. Then add it as a hidden flag."""
-    old, new = flags(release_source(commit)), flags(CURRENT_SOURCE)
+def test_released_flag_abbreviations_keep_their_meaning(commit):
+    """A new flag can shadow an abbreviation or make it ambiguous. If so, add a hidden alias."""
+    old, new = describe_flags(release_source(commit)), describe_flags(CURRENT_SOURCE)
     assert "palserver service: --hosted with 0 values" in old["accepts"]
     assert "palclient status: --js means --json" in old["abbreviations"]
-    gone = sorted({*old["abbreviations"]} - {*new["abbreviations"]})
-    assert not gone, "\n".join(gone)
+    missing = sorted({*old["abbreviations"]} - {*new["abbreviations"]})
+    assert not missing, "\n".join(missing)
 
 
 @pytest.mark.parametrize(
@@ -182,16 +195,21 @@ def test_the_abbreviations_of_a_release_are_kept(commit):
         ("__enter__", "_enter"),
     ],
 )
-def test_a_break_is_found(before, after):
-    """The guard itself."""
-    stub = stubs(CURRENT_SOURCE)["palclient"]
-    assert list(breaks(parsed("palclient", stub), parsed("palclient", stub.replace(before, after))))
+def test_api_check_detects_breaking_edit_to_stub(before, after):
+    stub = api_stubs(CURRENT_SOURCE)["palclient"]
+    assert list(
+        breaking_changes(
+            parse_stub("palclient", stub), parse_stub("palclient", stub.replace(before, after))
+        )
+    )
 
 
-@pytest.mark.parametrize("ci,end", [("true", pytest.fail), ("", pytest.skip)])
-def test_missing_history_fails_in_ci_and_skips_elsewhere(monkeypatch, ci, end):
-    """A shallow clone must not turn the guards off in silence."""
+@pytest.mark.parametrize("ci,fail_or_skip", [("true", pytest.fail), ("", pytest.skip)])
+def test_missing_release_commit_fails_in_ci_and_skips_elsewhere(monkeypatch, ci, fail_or_skip):
+    """A shallow clone must not silently disable the compatibility tests."""
     monkeypatch.setenv("CI", ci)
-    with pytest.raises((pytest.fail.Exception, pytest.skip.Exception), match="unshallow") as ended:
+    with pytest.raises(
+        (pytest.fail.Exception, pytest.skip.Exception), match="unshallow"
+    ) as exc_info:
         release_source("0000000")
-    assert ended.type is end.Exception
+    assert exc_info.type is fail_or_skip.Exception

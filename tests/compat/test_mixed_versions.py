@@ -1,4 +1,4 @@
-"""The client of a release works with today's servers, and the reverse."""
+"""Released clients work with current servers, and vice versa."""
 
 import json
 import subprocess
@@ -27,12 +27,12 @@ pytestmark = pytest.mark.real
 
 
 @contextmanager
-def started(source, folder, program, *arguments):
-    """Run a program for the time of the block."""
+def running_program(source, directory, program, *arguments):
+    """Start a script in ``programs/`` with the version in ``source``, and kill it on exit."""
     with subprocess.Popen(
         source.command(program, *arguments),
-        env=source.env(**home_environment(folder), TMPDIR=str(folder)),
-        cwd=folder,
+        env=source.env(**home_environment(directory), TMPDIR=str(directory)),
+        cwd=directory,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
@@ -45,18 +45,29 @@ def started(source, folder, program, *arguments):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("old", ["client", "servers"])
+@pytest.mark.parametrize("old_side", ["client", "servers"])
 @pytest.mark.parametrize(
     "commit,settings",
-    [("87c3004", {}), *((each, {"signed": True, "tls": True}) for each in RELEASES[1:])],
+    [("87c3004", {}), *((commit, {"signed": True, "tls": True}) for commit in RELEASES[1:])],
 )
-def test_an_application_works_with_a_fake_triad(commit, settings, old, tmp_path):
-    """Seats, denials, the queue, usage, a failover; since e0d88e9 TLS, signatures and borrowing."""
-    sources = {"client": CURRENT_SOURCE, "servers": CURRENT_SOURCE, old: release_source(commit)}
-    with started(sources["servers"], tmp_path, "serve", json.dumps(settings)) as servers:
-        keys = servers.stdout.readline().split()
-        assert bool(keys) == ("signed" in settings)
-        with started(sources["client"], tmp_path, "application", *keys) as application:
+def test_client_and_fake_triad_of_different_versions_interoperate(
+    commit, settings, old_side, tmp_path
+):
+    """The application checks seats, denials, the queue and usage, then survives a failover.
+
+    With releases that support them, it also uses TLS, signatures and borrowing.
+    """
+    sources = {
+        "client": CURRENT_SOURCE,
+        "servers": CURRENT_SOURCE,
+        old_side: release_source(commit),
+    }
+    with running_program(sources["servers"], tmp_path, "serve", json.dumps(settings)) as servers:
+        publisher_keys = servers.stdout.readline().split()
+        assert bool(publisher_keys) == ("signed" in settings)
+        with running_program(
+            sources["client"], tmp_path, "application", *publisher_keys
+        ) as application:
             assert application.stdout.readline() == "holding\n"
             servers.stdin.write("kill\n")
             assert application.wait(120) == 0
@@ -64,16 +75,19 @@ def test_an_application_works_with_a_fake_triad(commit, settings, old, tmp_path)
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "commit,part",
-    [*((each, "client") for each in RELEASES), *((each, "server") for each in SERVER_RELEASES)],
+    "commit,old_side",
+    [
+        *((commit, "client") for commit in RELEASES),
+        *((commit, "server") for commit in SERVER_RELEASES),
+    ],
 )
-def test_an_application_works_with_palserver(commit, part, tmp_path):
-    """The release also makes the license and the keys. The lease outlasts a kill of the server."""
-    old, keys, flags = release_source(commit), [], ["--ttl", "20"]
-    sources, is_signed = (
-        {"client": CURRENT_SOURCE, "server": CURRENT_SOURCE, part: old},
-        commit != "87c3004",
-    )
+def test_client_and_palserver_of_different_versions_interoperate(commit, old_side, tmp_path):
+    """The application's lease must survive a restart. The release creates the license and keys."""
+    old = release_source(commit)
+    keys = []
+    flags = ["--ttl", "20"]
+    sources = {"client": CURRENT_SOURCE, "server": CURRENT_SOURCE, old_side: old}
+    is_signed = commit != "87c3004"  # The first release cannot verify responses.
 
     def license_command(line):
         return old.run("command", "license", *line.split(), cwd=tmp_path).strip()
@@ -91,85 +105,95 @@ def test_an_application_works_with_palserver(commit, part, tmp_path):
         (tmp_path / "t.ini").write_text(f"[License]\nSERVERNAME={server.servername}\n")
         server.command += flags
         server.start()
-        with started(sources["client"], tmp_path, "application", *keys) as application:
+
+        with running_program(sources["client"], tmp_path, "application", *keys) as application:
             assert application.stdout.readline() == "holding\n"
-            server.start()
+            server.start()  # kills and restarts it
             assert application.wait(120) == 0
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("commit", RELEASES)
-def test_a_released_client_shows_that_a_line_is_not_served(commit, tmp_path):
-    """It does not know this problem."""
+def test_released_client_shows_reason_for_unsupported_license_line(commit, tmp_path):
+    """The client prints the server's explanation even if the problem type is new to it."""
     with ServerProcess(tmp_path) as server:
         server.write_license(F="permanent 3 USER_BASED")
-        said = release_source(commit).run("denied", server.start().servername, "F")
-    assert "does not serve" in said
-    assert "server's log" in said
+        output = release_source(commit).run("denied", server.start().servername, "F")
+    assert "does not serve" in output
+    assert "server's log" in output
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("commit", RELEASES[1:])
-def test_a_released_client_accepts_the_seats_of_several_files(commit, tmp_path):
-    """The text that it checks has each served line, and no outdated one of another key."""
-    publisher, own = new_key(), new_key()
-    write_key(str(tmp_path / "own.pem"), own)
+def test_released_client_verifies_seats_from_several_license_files(commit, tmp_path):
+    """The server must send both valid lines (3 + 2 seats), but not another key's expired line."""
+    publisher_key, server_key = new_key(), new_key()
+    write_key(str(tmp_path / "own.pem"), server_key)
     with ServerProcess(tmp_path) as server:
-        head = f"SERVER {server.host} ANY {server.port} KEY={own.public.hex()}"
-        head += f"\nVENDOR {server.vendor}"
+        header = f"SERVER {server.host} ANY {server.port} KEY={server_key.public.hex()}"
+        header += f"\nVENDOR {server.vendor}"
         for name, key, line in (
-            ("license.dat", publisher, "FEATURE F {} 1.0 permanent 3"),
-            ("more.lic", publisher, "INCREMENT F {} 1.0 permanent 2 SN=1"),
+            ("license.dat", publisher_key, "FEATURE F {} 1.0 permanent 3"),
+            ("more.lic", publisher_key, "INCREMENT F {} 1.0 permanent 2 SN=1"),
             ("old.lic", new_key(), "FEATURE F {} 1.0 1-jan-2020 9"),
         ):
-            (tmp_path / name).write_text(make_signed_license(key, head, line.format(server.vendor)))
+            (tmp_path / name).write_text(
+                make_signed_license(key, header, line.format(server.vendor))
+            )
         server.start("--license", tmp_path, "--server-key", tmp_path / "own.pem")
-        said = release_source(commit).run(
-            "signed_seats", server.servername, publisher.public.hex(), 5
+        output = release_source(commit).run(
+            "signed_seats", server.servername, publisher_key.public.hex(), 5
         )
-    assert said == "5"
+    assert output == "5"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("commit", SERVER_RELEASES)
-def test_a_released_client_keeps_its_seats_when_a_renewal_takes_over(commit, tmp_path):
-    """The text that it checks changes at midnight, without a reread."""
-    publisher, own = new_key(), new_key()
-    write_key(str(tmp_path / "own.pem"), own)
-    last = (datetime.now(UTC) + timedelta(days=2)).date()
-    start, end = last + timedelta(days=1), last + timedelta(days=365)
+def test_released_client_keeps_seats_when_renewal_license_starts(commit, tmp_path):
+    """The license text that the client verifies changes at midnight, without a reread."""
+    publisher_key, server_key = new_key(), new_key()
+    write_key(str(tmp_path / "own.pem"), server_key)
+    old_expiry = (datetime.now(UTC) + timedelta(days=2)).date()
+    new_start, new_expiry = old_expiry + timedelta(days=1), old_expiry + timedelta(days=365)
     with ServerProcess(tmp_path) as server:
-        head = f"SERVER {server.host} ANY {server.port} KEY={own.public.hex()}"
+        header = f"SERVER {server.host} ANY {server.port} KEY={server_key.public.hex()}"
         for name, terms in (
-            ("license.dat", f"{last:%d-%b-%Y} 3"),
-            ("renewal.dat", f"{end:%d-%b-%Y} 3 START={start:%d-%b-%Y}"),
+            ("license.dat", f"{old_expiry:%d-%b-%Y} 3"),
+            ("renewal.dat", f"{new_expiry:%d-%b-%Y} 3 START={new_start:%d-%b-%Y}"),
         ):
             line = f"FEATURE F {server.vendor} 1.0 {terms} BORROW"
             (tmp_path / name).write_text(
-                make_signed_license(publisher, f"{head}\nVENDOR {server.vendor}", line)
+                make_signed_license(publisher_key, f"{header}\nVENDOR {server.vendor}", line)
             )
         server.start("--license", tmp_path, "--server-key", tmp_path / "own.pem", clock_offset_s=0)
         assert server.status()["warnings"] == []
-        words = server.servername, publisher.public.hex()
-        with started(release_source(commit), tmp_path, "long_lease", *words) as application:
+
+        arguments = server.servername, publisher_key.public.hex()
+        with running_program(
+            release_source(commit), tmp_path, "long_lease", *arguments
+        ) as application:
             assert application.stdout.readline() == "holding\n"
-            for wall_clock_jump_s, expires in ((0, last), (3 * DAY_S, end)):
+            for wall_clock_jump_s, expires in ((0, old_expiry), (3 * DAY_S, new_expiry)):
                 server.exec_python(f"wall_clock_jump_s = {wall_clock_jump_s}")
+                # The application prints a new checkout's expiry, and whether its first lease is
+                # valid.
                 application.stdin.write("\n")
                 assert application.stdout.readline() == f"{expires} True\n"
-                wait_until(lambda: server.pool()["in_use"] == 2, "its return")
+                wait_until(lambda: server.pool()["in_use"] == 2, "the new seat is checked in")
 
 
-def test_the_id_in_the_usage_report_cannot_return_or_renew_a_seat():
-    """The client of 87c3004 needs one. It tells checkouts apart, and stays the same."""
+def test_usage_report_ids_cannot_check_in_or_renew_seats():
+    """The first release's client needs a unique, stable ID for each holder in the usage report."""
     triad = FakeTriad({"F": 2}, heartbeat_s=2, in_process=True)
     with triad, Client(triad.servername, timeout=30) as client:
         leases = [client.checkout("F"), client.checkout("F")]
-        shown = [each.id for each in client.usage()[0].holders]
-        assert len({"", *shown, *(each.grant.id for each in leases)}) == 5
+        report_ids = [holder.id for holder in client.usage()[0].holders]
+        # The two report IDs are non-empty, and differ from each other and from the checkout IDs.
+        assert len({"", *report_ids, *(lease.grant.id for lease in leases)}) == 5
+
         url = f"http://{triad.primary.host}:{triad.primary.port}/v1"
         with httpx.Client(base_url=url, trust_env=False, timeout=30) as http:
-            assert http.delete(f"/checkouts/{shown[0]}").status_code == 400
+            assert http.delete(f"/checkouts/{report_ids[0]}").status_code == 400
             for path in ("/renewals", "/returns"):
-                assert http.post(path, json={"ids": shown}).status_code == 400
-        assert [each.id for each in client.usage()[0].holders] == shown
+                assert http.post(path, json={"ids": report_ids}).status_code == 400
+        assert [holder.id for holder in client.usage()[0].holders] == report_ids

@@ -1,4 +1,4 @@
-"""Commands, routes and calls give what a release gave: exit codes, statuses and members."""
+"""Commands, HTTP routes and API calls keep the exit codes, statuses and fields of releases."""
 
 import json
 
@@ -14,33 +14,43 @@ from tests.support.releases import (
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 
 
-def observe(source, folder):
-    """The facts of each use."""
-    return json.loads(source.run("observe", cwd=folder, **home_environment(folder)))
+def record_outputs(source, directory):
+    """Return a version's exit codes, statuses and field types, as strings for each operation."""
+    return json.loads(source.run("record_outputs", cwd=directory, **home_environment(directory)))
 
 
 @pytest.fixture(scope="module")
-def today(tmp_path_factory):
-    """What this version gives."""
-    return observe(CURRENT_SOURCE, tmp_path_factory.mktemp("today"))
+def current_outputs(tmp_path_factory):
+    return record_outputs(CURRENT_SOURCE, tmp_path_factory.mktemp("today"))
 
 
 @pytest.mark.parametrize("commit", COMPARED_RELEASES)
-def test_the_outputs_of_a_release_are_kept(commit, today, tmp_path):
-    """Members may be added. None may go, or change its type."""
-    old = observe(release_source(commit), tmp_path)
-    gone = [f"{use}: {fact}" for use in old for fact in old[use] if fact not in today.get(use, ())]
-    assert not gone, "\n".join(gone)
+def test_released_exit_codes_statuses_and_fields_are_preserved(commit, current_outputs, tmp_path):
+    """Fields may be added, but none may be removed or change its type."""
+    old = record_outputs(release_source(commit), tmp_path)
+    missing = [
+        f"{operation}: {line}"
+        for operation in old
+        for line in old[operation]
+        if line not in current_outputs.get(operation, ())
+    ]
+    assert not missing, "\n".join(missing)
 
 
-def test_the_uses_reach_each_exit_code(today):
-    """The guard itself."""
-    facts = {fact for use in today.values() for fact in use}
-    assert {f"exit code {code}" for code in (*range(10), 42, 127)} <= facts
+def test_recorded_commands_cover_every_exit_code(current_outputs):
+    """Otherwise the comparison with earlier releases would miss a changed exit code."""
+    all_lines = {line for lines in current_outputs.values() for line in lines}
+    # `exec` returns 42 from its child process, and 127 for a missing program.
+    assert {f"exit code {code}" for code in (*range(10), 42, 127)} <= all_lines
 
 
-def test_each_failure_in_json_has_a_code(today):
-    """Beside ``error``, which stays a string."""
-    failures = [facts for use, facts in today.items() if "--json" in use and ".error" in facts]
+def test_json_failures_have_error_string_code_and_exit_code(current_outputs):
+    failures = [
+        fields
+        for operation, fields in current_outputs.items()
+        if "--json" in operation and ".error" in fields
+    ]
     assert len(failures) >= 5
-    assert all({".error: str", ".code", ".exit_code: number"} <= set(each) for each in failures)
+    assert all(
+        {".error: str", ".code", ".exit_code: number"} <= set(failure) for failure in failures
+    )

@@ -10,43 +10,48 @@ from tests.support.releases import CURRENT_SOURCE, RELEASES, release_source
 
 pytestmark = pytest.mark.real
 
-run = partial(exchange_pickles, "pickled_errors")
+run_pickle_program = partial(exchange_pickles, "pickled_errors")
 
 
 @pytest.fixture(scope="module")
-def today(tmp_path_factory):
-    return run(CURRENT_SOURCE, tmp_path_factory.mktemp("today"))
+def current_output(tmp_path_factory):
+    """Descriptions and pickles of the current version's errors."""
+    return run_pickle_program(CURRENT_SOURCE, tmp_path_factory.mktemp("today"))
 
 
-def assert_same(loaded, original, attributes):
-    """Compare these attributes in two descriptions of an error."""
+def assert_attributes_preserved(loaded, original, attributes):
+    """Assert that an error was unpickled, and that these attributes equal the original's."""
     assert "failure" not in loaded
     for name in attributes:
         assert loaded["contents"][name] == original["contents"][name], name
 
 
 @pytest.fixture(scope="module")
-def outputs(today, tmp_path_factory):
-    """The output of each release, which has also loaded today's errors."""
+def release_outputs(current_output, tmp_path_factory):
+    """Each release's own pickled errors, and the result of unpickling the current version's."""
     return {
-        commit: run(release_source(commit), tmp_path_factory.mktemp(commit), today)
+        commit: run_pickle_program(
+            release_source(commit), tmp_path_factory.mktemp(commit), current_output
+        )
         for commit in RELEASES
     }
 
 
 @pytest.mark.parametrize("commit", RELEASES)
-def test_the_errors_of_a_release_load_today(commit, outputs, tmp_path):
-    loaded = run(CURRENT_SOURCE, tmp_path, outputs[commit])["loaded"]
+def test_errors_pickled_by_release_load_in_current_version(commit, release_outputs, tmp_path):
+    loaded = run_pickle_program(CURRENT_SOURCE, tmp_path, release_outputs[commit])["loaded"]
     # Up to 0.7.0, not even the release itself could load a RedirectInterrupted.
     unloadable = {"RedirectInterrupted"} if commit in RELEASES[:8] else set()
     originals = {
-        name: own for name, own in outputs[commit]["own"].items() if name not in unloadable
+        name: error
+        for name, error in release_outputs[commit]["own"].items()
+        if name not in unloadable
     }
     assert len(originals) >= 20
     for name, original in originals.items():
-        assert_same(loaded[name], original, original["contents"])
+        assert_attributes_preserved(loaded[name], original, original["contents"])
 
-    # The wording may change, but errors that told users different things must still do so.
+    # The wording may change, but errors with distinct user messages must stay distinct.
     old_messages = defaultdict(set)
     for name, original in originals.items():
         old_messages[loaded[name]["user_message"]].add(original["user_message"])
@@ -55,7 +60,9 @@ def test_the_errors_of_a_release_load_today(commit, outputs, tmp_path):
 
 # The first release lacks the function that later pickles refer to.
 @pytest.mark.parametrize("commit", RELEASES[1:])
-def test_todays_errors_load_in_a_release(commit, outputs, today):
-    """A release loads the classes that it has, and reads the attributes that it knows."""
-    for name, own in outputs[commit]["own"].items():
-        assert_same(outputs[commit]["loaded"][name], today["own"][name], own["contents"])
+def test_errors_pickled_by_current_version_load_in_release(commit, release_outputs, current_output):
+    """Compare only the classes and attributes that the release's own errors have."""
+    for name, error in release_outputs[commit]["own"].items():
+        assert_attributes_preserved(
+            release_outputs[commit]["loaded"][name], current_output["own"][name], error["contents"]
+        )

@@ -13,30 +13,36 @@ from tests.support.releases import CURRENT_SOURCE, RELEASES, release_source
 
 pytestmark = pytest.mark.real
 
-run = partial(exchange_pickles, "pickled_values")
+run_pickle_program = partial(exchange_pickles, "pickled_values")
 
 
 @pytest.fixture(scope="module")
-def current(tmp_path_factory):
-    return run(CURRENT_SOURCE, tmp_path_factory.mktemp("current"))
+def current_output(tmp_path_factory):
+    """Descriptions and pickles of the current version's public values."""
+    return run_pickle_program(CURRENT_SOURCE, tmp_path_factory.mktemp("current"))
 
 
 @pytest.fixture(scope="module")
-def release(current, tmp_path_factory):
-    return run(release_source(RELEASES[-1]), tmp_path_factory.mktemp("release"), current)
+def release_output(current_output, tmp_path_factory):
+    """The latest release's own pickled values, and the result of unpickling the current ones."""
+    return run_pickle_program(
+        release_source(RELEASES[-1]), tmp_path_factory.mktemp("release"), current_output
+    )
 
 
-def test_every_released_value_class_is_covered(release):
+def test_pickle_program_covers_every_released_value_class(release_output):
     # test_pickled_errors.py covers Probe.
-    assert set(release["omitted"]) <= {"Probe"}
+    assert set(release_output["omitted"]) <= {"Probe"}
 
 
-def test_released_values_load_in_current_version(release, tmp_path):
-    loaded = run(CURRENT_SOURCE, tmp_path, release)["loaded"]
-    for name, original in release["own"].items():
+def test_released_values_load_in_current_version(release_output, tmp_path):
+    """Each value is a list of "field = value" lines. The current version may add fields."""
+    loaded = run_pickle_program(CURRENT_SOURCE, tmp_path, release_output)["loaded"]
+    for name, original in release_output["own"].items():
         assert set(original) <= set(loaded[name]), (name, loaded[name])
 
 
-def test_current_values_load_in_release(release, current):
-    for name in release["own"]:
-        assert set(release["loaded"][name]) <= set(current["own"][name]), name
+def test_current_values_load_in_release(release_output, current_output):
+    """Each value is a list of "field = value" lines. The release may know fewer fields."""
+    for name in release_output["own"]:
+        assert set(release_output["loaded"][name]) <= set(current_output["own"][name]), name

@@ -48,7 +48,7 @@ from palserver.triad.managed_etcd import divergence_monitor
 from palserver.triad.managed_etcd.divergence import Checkpoint
 from palserver.triad.monitoring import clock_exchange
 from palserver.triad.replication import lineage, rows
-from tests.compat.words import texts_in
+from tests.compat.source_strings import string_literals
 from tests.support.releases import CURRENT_SOURCE, RELEASES, ROOT, release_source
 
 # Classes whose field names become the keys of a JSON object.
@@ -201,39 +201,39 @@ def field_names(cls):
 
 
 @pytest.mark.parametrize("cls", OBJECT_KEYS)
-def test_an_object_keeps_its_keys(cls):
+def test_serialized_class_keeps_released_json_keys(cls):
     assert set(field_names(cls)) == set(OBJECT_KEYS[cls].split())
 
 
 @pytest.mark.parametrize("cls", ARRAY_FIELDS)
-def test_an_array_keeps_its_order(cls):
+def test_named_tuple_stored_as_json_array_keeps_field_order(cls):
     assert field_names(cls) == ARRAY_FIELDS[cls].split()
 
 
 @pytest.mark.parametrize("module", LITERAL_KEYS, ids=lambda module: module.__name__)
-def test_a_module_keeps_its_literal_keys(module):
+def test_module_still_contains_released_json_keys(module):
     nodes = ast.walk(ast.parse(inspect.getsource(module)))
     literals = {node.value for node in nodes if isinstance(node, ast.Constant)}
     assert not set(LITERAL_KEYS[module].split()) - literals
 
 
 @pytest.mark.parametrize("value, released", CONSTANTS)
-def test_a_constant_keeps_its_value(value, released):
+def test_stored_constant_keeps_released_value(value, released):
     assert value == released
 
 
 def test_palserver_ini_keeps_its_keys():
-    """They are derived from the field names of ``Settings``."""
+    """The keys are derived from the fields of ``Settings``, so renaming a field changes its key."""
     assert set(settings.INI_KEYS) == set(INI_KEYS.split())
 
 
-def test_every_peer_message_is_listed_and_keeps_its_kind():
+def test_peer_messages_have_pinned_keys_and_released_kinds():
     messages = get_args(peer_messages.Message)
     assert set(messages) <= OBJECT_KEYS.keys()
     assert {cls.kind for cls in messages} == {"heartbeat", "vote", "append", "table", "transfer"}
 
 
-def test_every_msgspec_struct_is_listed():
+def test_every_msgspec_struct_has_pinned_field_names():
     """A Struct exists to be serialized, so its field names are a format."""
     listed = {(Path(inspect.getfile(cls)), cls.__name__) for cls in OBJECT_KEYS | ARRAY_FIELDS}
     structs = {
@@ -262,23 +262,23 @@ def dict_keys(source, pattern):
 @pytest.mark.parametrize(
     "pattern", ["palserver/**/*.py", "fakeserver/**/*.py", "palclient/licenses/request.py"]
 )
-def test_the_keys_in_dict_literals_are_kept(pattern):
+def test_released_dict_literal_keys_still_exist(pattern):
     """HTTP bodies, ``--json`` output and request files are built as dicts."""
     released_keys = dict_keys(release_source(RELEASES[-1]), pattern)
     assert released_keys
     assert not released_keys - dict_keys(CURRENT_SOURCE, pattern) - PRIVATE_KEYS
 
 
-def test_the_sql_schemas_are_kept():
+def test_released_sql_schemas_are_unchanged():
     schemas = {
         text
-        for text in texts_in(release_source(RELEASES[-1]), "palserver")
+        for text in string_literals(release_source(RELEASES[-1]), "palserver")
         if "CREATE TABLE" in text
     }
     assert schemas
-    assert schemas <= texts_in(CURRENT_SOURCE, "palserver")
+    assert schemas <= string_literals(CURRENT_SOURCE, "palserver")
 
 
-def test_the_names_in_stored_data_are_kept():
-    assert not set(STORED_NAMES) - texts_in(release_source(RELEASES[-1]), "palserver")
-    assert not set(STORED_NAMES) - texts_in(CURRENT_SOURCE, "palserver")
+def test_state_file_names_and_reserved_ids_are_unchanged():
+    assert not set(STORED_NAMES) - string_literals(release_source(RELEASES[-1]), "palserver")
+    assert not set(STORED_NAMES) - string_literals(CURRENT_SOURCE, "palserver")

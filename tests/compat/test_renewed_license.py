@@ -15,33 +15,34 @@ from tests.support.processes.released_servers import (
 from tests.support.releases import CURRENT_SOURCE, SERVER_RELEASES, release_source
 
 
-def renew(*nodes):
+def extend_license(*nodes):
+    """Move the license's expiry from 2099 to 2199 on each server, and reread it."""
     for node in nodes:
         node.license_file.write_text(node.license_file.read_text().replace("2099", "2199"))
         run_admin_command(node, "reread")
 
 
 @pytest.mark.parametrize("commit", SERVER_RELEASES)
-def test_a_released_server_reports_the_new_date(tmp_path, commit):
+def test_refresh_gets_extended_expiry_from_released_server(tmp_path, commit):
     with (
         VersionedServer(tmp_path, release_source(commit)) as server,
         Client(server.start().servername) as client,
         client.checkout("G") as lease,
     ):
         seq = lease.grant.seq
-        renew(server)
+        extend_license(server)
         lease.refresh()
         assert lease.license_expires == date(2199, 12, 31)
         assert lease.grant.seq == seq
         assert server.pool("G")["in_use"] == 1
 
 
-def test_a_triad_reports_the_new_date_after_a_failover(tmp_path):
+def test_refresh_gets_extended_expiry_after_failover(tmp_path):
     with versioned_triad(tmp_path, CURRENT_SOURCE) as triad:
         triad.start()
         with Client(triad.servername) as client, client.checkout("G") as lease:
             seq = lease.grant.seq
-            renew(*triad.nodes)
+            extend_license(*triad.nodes)
             wait_until(
                 lambda: triad.pool("G")["expires"] == "2199-12-31", "the renewal", TRIAD_TIMEOUT_S
             )

@@ -1,6 +1,7 @@
-"""palserver shows what a release showed: routes, metrics, reports, commands, and keys in etcd.
+"""palserver keeps the responses, metrics, reports, command output and etcd keys of releases.
 
-Both versions get the same uses. Each use gives facts; today's may be more, but none may be gone.
+Both versions perform the same operations. Each output is described as a set of strings, such as
+``"status 201"`` or ``".seq: number"``. The current version may add strings, but must not drop any.
 """
 
 import csv
@@ -37,74 +38,91 @@ from tests.support.releases import (
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 
-COUNTS = "total in_use queued position count limit peak checkouts denials no_seat".split()
-FIXED = {*COUNTS, *"type kind code exit_code feature user state role protocol idle_s".split()}
-"""Members whose values the uses determine."""
+COUNT_FIELDS = "total in_use queued position count limit peak checkouts denials no_seat".split()
+DETERMINISTIC_FIELDS = {
+    *COUNT_FIELDS,
+    *"type kind code exit_code feature user state role protocol idle_s".split(),
+}
+"""Fields that have the same value in every run."""
 
 
-def members(value, path=""):
-    """Yield the path of each member of JSON, its type, and its value if that is fixed."""
+def describe_json(value, path=""):
+    """Yield the path and type of each JSON field, and its value if that is deterministic."""
     yield path
     if isinstance(value, dict):
-        for name, each in value.items():
-            is_data = path.endswith((".results", ".history", ".masters"))
-            yield from members(each, f"{path}.{'*' if is_data else name}")
+        for name, child in value.items():
+            has_dynamic_keys = path.endswith((".results", ".history", ".masters"))
+            yield from describe_json(child, f"{path}.{'*' if has_dynamic_keys else name}")
     elif isinstance(value, list):
-        for each in value:
-            yield from members(each, f"{path}[]")
+        for child in value:
+            yield from describe_json(child, f"{path}[]")
     elif value is not None:
         yield f"{path}: {'number' if type(value) in {int, float} else type(value).__name__}"
-        if path.rpartition(".")[2] in FIXED:
+        if path.rpartition(".")[2] in DETERMINISTIC_FIELDS:
             yield f"{path} = {value}"
 
 
-def of_answer(answer):
-    """The facts of a reply."""
-    kind = answer.headers.get("content-type", "").partition(";")[0]
-    return {f"status {answer.status}", kind, *answer.headers, *members(answer.body)}
+def describe_response(response):
+    """Return a response's status, content type, header names and JSON fields as strings."""
+    content_type = response.headers.get("content-type", "").partition(";")[0]
+    return {
+        f"status {response.status}",
+        content_type,
+        *response.headers,
+        *describe_json(response.body),
+    }
 
 
-def of_command(node, line):
-    """The facts of an administrator's command with ``--json``."""
-    done = run_installed_palserver(node, *line.split(), "--json", "--state-dir", node.state_dir)
-    return {f"exit code {done.returncode}", *members(json.loads(done.stdout))}
+def describe_command(node, command):
+    """Run an admin command with ``--json``, and return its exit code and fields as strings."""
+    result = run_installed_palserver(
+        node, *command.split(), "--json", "--state-dir", node.state_dir
+    )
+    return {f"exit code {result.returncode}", *describe_json(json.loads(result.stdout))}
 
 
-def of_metrics(node):
-    """Each series with its type and labels, and the values of those that count seats."""
+def describe_metrics(node):
+    """Yield each Prometheus series' type, name and labels, and its value if deterministic."""
     for family in text_string_to_metric_families(node.request("GET", "/metrics").body):
         for name, labels, value, *_ in family.samples:
             is_count = name.startswith(("palserver_seats", "palserver_denials", "palserver_master"))
             yield f"{family.type} {name} {labels} {value if is_count else ''}"
 
 
-def of_table(text):
-    """The place of each column in CSV, and each cell that the uses determine."""
-    head, *rows = csv.reader(text.splitlines())
-    yield from (f"column {number}: {name}" for number, name in enumerate(head))
+def describe_csv(text):
+    """Yield the position of each CSV column, and the value of each cell that holds a count."""
+    header, *rows = csv.reader(text.splitlines())
+    yield from (f"column {number}: {name}" for number, name in enumerate(header))
     for row in rows:
-        yield from (f"{row[:3]} {n}: {row[n]}" for n, name in enumerate(head) if name in COUNTS)
+        yield from (
+            f"{row[:3]} {n}: {row[n]}" for n, name in enumerate(header) if name in COUNT_FIELDS
+        )
 
 
-def routes(server, facts):
-    """Each route, and each usual refusal, after `fill`."""
-    seat, borrowed, idle = new_checkout_id(), new_checkout_id(), new_checkout_id()
+def request_all_routes(server, records):
+    """Request every route and trigger each common denial. Return the responses by label.
+
+    ``records`` comes from `create_sample_records`, which leaves one seat of F free.
+    """
+    checkout_id, borrowed_id, idle_id = new_checkout_id(), new_checkout_id(), new_checkout_id()
     return {
-        "checkout": server.checkout(seat),
-        "checkout again": server.checkout(seat),
+        "checkout": server.checkout(checkout_id),
+        "checkout again": server.checkout(checkout_id),
         "renewal": server.request(
-            "POST", "/v1/renewals", {"ids": [seat, facts["returned"], new_checkout_id()]}
+            "POST", "/v1/renewals", {"ids": [checkout_id, records["returned"], new_checkout_id()]}
         ),
         "full": server.checkout(),
-        "queued": server.checkout(facts["queued"][1], user="fay", feature="G", queue=True),
+        "queued": server.checkout(records["queued"][1], user="fay", feature="G", queue=True),
         "unknown feature": server.checkout(feature="X"),
         "later version": server.checkout(version="2.0"),
-        "return": server.checkin(seat),
-        "returned": server.checkout(seat),
-        "checkout to be idle": server.checkout(idle),
-        "return when idle": server.request("POST", "/v1/returns", {"ids": [idle], "idle": [idle]}),
-        "borrow": server.checkout(borrowed, for_s=3600),
-        "return borrowed": server.request("DELETE", f"/v1/borrows/{borrowed}"),
+        "return": server.checkin(checkout_id),
+        "returned": server.checkout(checkout_id),
+        "checkout to be idle": server.checkout(idle_id),
+        "return when idle": server.request(
+            "POST", "/v1/returns", {"ids": [idle_id], "idle": [idle_id]}
+        ),
+        "borrow": server.checkout(borrowed_id, for_s=3600),
+        "return borrowed": server.request("DELETE", f"/v1/borrows/{borrowed_id}"),
         "not to be borrowed": server.checkout(feature="G", for_s=3600),
         "malformed": server.checkout(count=0),
         "foreign host": server.checkout(headers={"Host": "other.example"}),
@@ -120,165 +138,189 @@ def routes(server, facts):
     }
 
 
-def observe_administration(server, pages):
-    """The facts of these pages of the console, and of the commands that came with it."""
+def record_admin_outputs(server, pages):
+    """Describe the console pages and the ``events``, ``check`` and ``init`` commands, by label."""
     set_password(server)
-    visitor, seen = ConsoleClient(server), {}
-    for when in ("before login", "after login"):
+    console, outputs = ConsoleClient(server), {}
+    for phase in ("before login", "after login"):
         for path in pages:
-            answer = visitor.get(path, feature="F", user="usér", host="pc7")
-            names = re.findall(r'<(?:input|select)[^>]* name="(\w+)"', str(answer.body))
-            seen[f"{path} {when}"] = of_answer(answer) - {": str"} | {*names}
-        assert visitor.log_in().status == 303
-    seen["usage.csv"] = set(of_table(visitor.get("/console/usage.csv").body.lstrip("\ufeff")))
-    for line in (
+            response = console.get(path, feature="F", user="usér", host="pc7")
+            form_fields = re.findall(r'<(?:input|select)[^>]* name="(\w+)"', str(response.body))
+            outputs[f"{path} {phase}"] = describe_response(response) - {": str"} | {*form_fields}
+        assert console.log_in().status == 303
+    outputs["usage.csv"] = set(
+        describe_csv(console.get("/console/usage.csv").body.lstrip("\ufeff"))
+    )
+    for command in (
         "events",
         "events --denied --user eve",
         f"check --license {server.license_file.name}",
     ):
-        seen[line] = of_command(server, line)
-    new = server.directory / "new"
-    assert run_installed_palserver(server, "init", new, "--name=lic1").returncode == 0
-    seen["init"] = {path.name for path in new.iterdir()}
-    seen["request"] = set(members(json.loads((new / "request.json").read_text())))
-    seen["state folder"] = {path.name for path in server.state_dir.glob("*.db")}
-    return seen
+        outputs[command] = describe_command(server, command)
+    init_dir = server.directory / "new"
+    assert run_installed_palserver(server, "init", init_dir, "--name=lic1").returncode == 0
+    outputs["init"] = {path.name for path in init_dir.iterdir()}
+    outputs["request"] = set(describe_json(json.loads((init_dir / "request.json").read_text())))
+    outputs["state folder"] = {path.name for path in server.state_dir.glob("*.db")}
+    return outputs
 
 
-def pages_of(source):
-    """The paths in the console of a version."""
+def console_paths(source):
+    """Return the URL paths of a version's web console, if it has one."""
     app = source.directory / "palserver/console/app.py"
     return sorted({*re.findall(r'"(/console[^"]*)"', app.read_text())}) if app.exists() else []
 
 
-def observe_single(source, folder, pages):
-    """Return the facts of each use of a single server."""
-    with VersionedServer(folder, source, "--ttl=600") as server:
-        if pages:  # 0.2.0 only warns of this line
-            (folder / f"{server.vendor}.opt").write_text("TIMEOUTALL 900\n")
-        facts = create_sample_records(server.start())
-        seen = {use: of_answer(answer) for use, answer in routes(server, facts).items()}
-        seen["metrics"] = set(of_metrics(server))
-        # A place in the queue ends by itself, on a slow machine before one report and not another.
-        for each in facts["queued"]:
-            server.checkin(each)
+def record_single_server_outputs(source, directory, pages):
+    """Run one version's single server, and describe each of its outputs as a set of strings."""
+    with VersionedServer(directory, source, "--ttl=600") as server:
+        if pages:  # 0.2.0, which has no console, does not support TIMEOUTALL.
+            (directory / f"{server.vendor}.opt").write_text("TIMEOUTALL 900\n")
+        records = create_sample_records(server.start())
+        outputs = {
+            operation: describe_response(response)
+            for operation, response in request_all_routes(server, records).items()
+        }
+        outputs["metrics"] = set(describe_metrics(server))
+        # Cancel the queued checkouts. On a slow machine they could expire between two reports.
+        for checkout_id in records["queued"]:
+            server.checkin(checkout_id)
         if pages:
-            seen |= observe_administration(server, pages)
+            outputs |= record_admin_outputs(server, pages)
         for line in ("reread", "remove F bob", "remove F bob pc7 --force", "remove F x", "report"):
-            seen[line] = of_command(server, line)
-        seen["csv"] = set(of_table(run_admin_command(server, "report", "--csv", "-")))
+            outputs[line] = describe_command(server, line)
+        outputs["csv"] = set(describe_csv(run_admin_command(server, "report", "--csv", "-")))
         _title, _, tables = run_admin_command(server, "report").partition("\n")
-        seen["text"] = set(re.findall(r"By \w+|[a-z]{4,}", tables))
+        outputs["text"] = set(re.findall(r"By \w+|[a-z]{4,}", tables))
+        # The second pass must be able to overwrite the files.
         for _ in range(2):
             run_admin_command(server, "report", "--csv", "a.csv")
             run_admin_command(server, "report", "--html", "a.html")
-        seen["files"] = {(folder / name).read_bytes()[:7] for name in ("a.csv", "a.html")}
+        outputs["files"] = {(directory / name).read_bytes()[:7] for name in ("a.csv", "a.html")}
         unit = run_installed_palserver(
             server, "service", "--user=u", "--license=/a.dat", "--ttl=9"
         ).stdout
         lines = [line.partition("=") for line in unit.splitlines()]
-        seen["unit"] = {f"{name}: {word}" for name, _, words in lines for word in words.split()}
+        outputs["unit"] = {f"{name}: {arg}" for name, _, value in lines for arg in value.split()}
         server.stop()
-        seen["reread when stopped"] = of_command(server, "reread")
-    return seen
+        outputs["reread when stopped"] = describe_command(server, "reread")
+    return outputs
 
 
-def of_keys(triad):
-    """The form of each key that etcd has ever had, whether it has a lease, and its members."""
+def describe_etcd_keys(triad):
+    """Yield the pattern, lease status and JSON fields of each key in every etcd revision."""
     for revision in range(1, read_etcd_keys(triad)[1] + 1):
         for key, (value, has_lease) in read_etcd_keys(triad, revision)[0].items():
-            form = re.sub(r"[0-9a-f-]{12,}|\d{4}-\d\d-\d\d|\d+@.*", "*", key)
-            yield f"{form} {'with' if has_lease else 'without'} a lease"
+            pattern = re.sub(r"[0-9a-f-]{12,}|\d{4}-\d\d-\d\d|\d+@.*", "*", key)
+            yield f"{pattern} {'with' if has_lease else 'without'} a lease"
             if value.startswith((b"{", b"[")) and not key.startswith("answers/"):
-                yield from (f"{form} {each}" for each in members(json.loads(value)))
+                yield from (f"{pattern} {field}" for field in describe_json(json.loads(value)))
 
 
-def has_warning(triad):
-    """Whether a server has shared a warning in etcd, which it does at intervals."""
+def has_published_warning(triad):
+    """Return whether any server's periodic health report in etcd contains a warning."""
     entries = read_etcd_keys(triad)[0]
-    told = (entries[key][0] for key in entries if key.startswith("live/conditions/"))
-    return any(json.loads(value)["warnings"] for value in told)
+    health_reports = (entries[key][0] for key in entries if key.startswith("live/conditions/"))
+    return any(json.loads(value)["warnings"] for value in health_reports)
 
 
-def observe_triad(source, successor, folder, expected):
-    """Return the facts of each use of a triad. They must have those ``expected``.
+def record_triad_outputs(source, successor, directory, expected):
+    """Run one version's triad, and describe each of its outputs as a set of strings.
 
-    Another version must then continue its table.
+    Assert that they include ``expected``, and that the ``successor`` version can restore the seats.
     """
-    with versioned_triad(folder, source) as triad:
+    with versioned_triad(directory, source) as triad:
         # With a short lease, a stall gives one version keys and warnings that the other lacks.
         triad.write_license("HEARTBEAT_INTERVAL=10", **FEATURES)
         master, standby = triad.start(), triad.nodes[2]
         assert triad.checkout(user="gus").status == 201
-        seen = {line: of_command(standby, line) for line in ("remove F gus", "reread", "report")}
-        seen["checkout at a standby"] = of_answer(standby.checkout())
-        seen["metrics of a standby"] = set(of_metrics(standby))
-        seen |= {
-            path: of_answer(standby.request("GET", path)) for path in ("/v1/status", "/healthz")
+        outputs = {
+            line: describe_command(standby, line) for line in ("remove F gus", "reread", "report")
         }
-        facts = create_sample_records(triad)
+        outputs["checkout at a standby"] = describe_response(standby.checkout())
+        outputs["metrics of a standby"] = set(describe_metrics(standby))
+        outputs |= {
+            path: describe_response(standby.request("GET", path))
+            for path in ("/v1/status", "/healthz")
+        }
+        records = create_sample_records(triad)
+        # Stop the master last, to avoid a failover.
         first, *others = sorted(triad.nodes, key=lambda node: node is master)
         first.stop()
         if source == CURRENT_SOURCE or source in map(release_source, SETTINGS_FILE_RELEASES):
-            wait_until(lambda: has_warning(triad), "a server tells that another is down")
+            wait_until(lambda: has_published_warning(triad), "a warning about the stopped server")
         for node in others:
             node.stop()
-        seen["etcd"] = set(of_keys(triad))
+        outputs["etcd"] = set(describe_etcd_keys(triad))
         entries = read_etcd_keys(triad)[0]
-        # A server of 4e4238f4 ends if one of these two has a member more.
+        # A 0.2.0 server exits if either of these values has an extra field.
         meta, mark = (json.loads(entries[key][0]) for key in ("table/meta", "table/mark"))
-        seen["head"] = {f"table/meta has just {sorted(meta)}", f"table/mark has just {len(mark)}"}
-        assert_none_is_gone(expected, seen)
+        outputs["head"] = {
+            f"table/meta has just {sorted(meta)}",
+            f"table/mark has just {len(mark)}",
+        }
+        assert_outputs_preserved(expected, outputs)
+
         install_version(successor, *triad.nodes)
         triad.start()
-        assert_sample_records_preserved(triad, facts)
-    return seen
+        assert_sample_records_preserved(triad, records)
+    return outputs
 
 
-def with_one_unlicensed_row(facts):
-    """Correct a report of 0.2.0, which kept rows for each name that the license lacks, as X."""
-    for fact in facts:
-        if not fact.startswith(("['user', 'X'", ".users[].feature = X")):
-            yield fact.replace("'X'", f"'{UNLICENSED}'").replace("= X", f"= {UNLICENSED}")
+def normalize_unlicensed_rows(lines):
+    """Convert 0.2.0's report rows for the unlicensed feature X to the current placeholder row."""
+    for line in lines:
+        if not line.startswith(("['user', 'X'", ".users[].feature = X")):
+            yield line.replace("'X'", f"'{UNLICENSED}'").replace("= X", f"= {UNLICENSED}")
 
 
-def assert_none_is_gone(old, new):
-    """Compare the facts of two versions."""
-    gone = sorted(f"{use}: {fact}" for use in old for fact in old[use] - new[use])
-    assert not gone, "\n".join(gone)
+def assert_outputs_preserved(old, new):
+    """Assert that each operation's new output includes every line of its old output."""
+    missing = sorted(
+        f"{operation}: {line}" for operation in old for line in old[operation] - new[operation]
+    )
+    assert not missing, "\n".join(missing)
 
 
 @pytest.fixture(scope="module")
-def today(tmp_path_factory):
-    """What today's single server gives, also at each page that a release has had."""
+def current_outputs(tmp_path_factory):
+    """The current single server's outputs, including every console page that any release had."""
     pages = sorted(
-        {page for commit in SERVER_RELEASES for page in pages_of(release_source(commit))}
+        {page for commit in SERVER_RELEASES for page in console_paths(release_source(commit))}
     )
-    return observe_single(CURRENT_SOURCE, tmp_path_factory.mktemp("today"), pages)
+    return record_single_server_outputs(CURRENT_SOURCE, tmp_path_factory.mktemp("today"), pages)
 
 
-@pytest.mark.parametrize("commit", [each for each in SERVER_RELEASES if each in COMPARED_RELEASES])
-def test_the_outputs_of_a_single_server_are_kept(commit, today, tmp_path):
-    """Members, series and last columns may be added."""
-    pages = pages_of(release_source(commit))
+@pytest.mark.parametrize(
+    "commit", [commit for commit in SERVER_RELEASES if commit in COMPARED_RELEASES]
+)
+def test_single_server_preserves_released_outputs(commit, current_outputs, tmp_path):
+    """New JSON fields, metrics and trailing CSV columns are allowed."""
+    pages = console_paths(release_source(commit))
     assert ("/console/events" in pages) == (commit in DESKTOP_RELEASES)
-    old = observe_single(release_source(commit), tmp_path / "old", pages)
+    old = record_single_server_outputs(release_source(commit), tmp_path / "old", pages)
+
+    # Make sure that the recording captured real data.
     assert "gauge palserver_seats_queued {'feature': 'G'} 2.0" in old["metrics"]
     assert "column 5: peak" in old["csv"]
     if commit in SETTINGS_FILE_RELEASES:
         assert {".events[].kind = loan", ".events[].kind = idle"} <= old["events"]
-        assert any(fact.startswith(".idle_s = 900") for fact in old["checkout"])
-    for use in ("csv", "report"):
-        old[use] = set(with_one_unlicensed_row(old[use]))
+        assert any(line.startswith(".idle_s = 900") for line in old["checkout"])
+
+    # Allow for intentional changes.
+    for operation in ("csv", "report"):
+        old[operation] = set(normalize_unlicensed_rows(old[operation]))
     if commit not in DESKTOP_RELEASES:
-        # In the column `no_seat`, 0.2.0 left out the jobs that gave up their place in the queue.
-        old["csv"] = {fact for fact in old["csv"] if not re.search(r"'G', '\w*'\] 9:", fact)}
-    assert_none_is_gone(old, today)
+        # In column 9 (`no_seat`), 0.2.0 did not count checkouts that left the queue.
+        old["csv"] = {line for line in old["csv"] if not re.search(r"'G', '\w*'\] 9:", line)}
+    assert_outputs_preserved(old, current_outputs)
 
 
-@pytest.mark.parametrize("commit", [each for each in SERVER_RELEASES if each in COMPARED_RELEASES])
-def test_the_outputs_and_keys_of_a_triad_are_kept(commit, tmp_path):
-    """Keys may be added. Each version continues what the other has left, as in an upgrade."""
-    old = observe_triad(release_source(commit), CURRENT_SOURCE, tmp_path / "old", {})
+@pytest.mark.parametrize(
+    "commit", [commit for commit in SERVER_RELEASES if commit in COMPARED_RELEASES]
+)
+def test_triad_preserves_released_outputs_and_etcd_keys(commit, tmp_path):
+    """New keys are allowed. Each version also restores the other's seats, as in an upgrade."""
+    old = record_triad_outputs(release_source(commit), CURRENT_SOURCE, tmp_path / "old", {})
     assert {"live/asked/* with a lease", "live/released without a lease"} <= old["etcd"]
-    observe_triad(CURRENT_SOURCE, release_source(commit), tmp_path / "new", old)
+    record_triad_outputs(CURRENT_SOURCE, release_source(commit), tmp_path / "new", old)

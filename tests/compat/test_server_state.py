@@ -1,4 +1,4 @@
-"""What palserver stored in a release opens whole. ``programs/store_server.py`` wrote it."""
+"""palserver loads the state of earlier releases, stored by ``programs/store_server.py``."""
 
 import json
 import shutil
@@ -9,9 +9,9 @@ import tempfile
 import pytest
 
 from tests.compat.stored_state import (
-    command_of,
-    read_facts,
-    read_keys_for,
+    load_etcd_fixture,
+    read_metadata,
+    unit_command,
 )
 from tests.support.etcd.managed_triad import ManagedEtcdTriad, wait_until_healthy
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
@@ -41,86 +41,92 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 
 
 @pytest.fixture(params=SERVER_RELEASES)
-def stored(request):
-    """The folder with the files of a release."""
+def fixture_dir(request):
+    """The files that an earlier release's palserver wrote."""
     return STORED_FIXTURES_DIR / request.param / "server"
 
 
-def is_within(old, new):
-    """Whether ``new`` has all of ``old``, and at most further members."""
+def is_json_subset(old, new):
+    """Return whether two JSON values are equal, ignoring fields that only ``new`` has."""
     if isinstance(old, dict):
-        return all(name in new and is_within(each, new[name]) for name, each in old.items())
+        return all(name in new and is_json_subset(value, new[name]) for name, value in old.items())
     if isinstance(old, list):
-        return len(old) == len(new) and all(map(is_within, old, new))
+        return len(old) == len(new) and all(map(is_json_subset, old, new))
     return old == new
 
 
-def test_a_single_server_continues_with_its_seats_queue_and_history(stored, tmp_path):
-    """The second start reads what the first one left."""
-    facts, clock_offset_s = read_facts(stored / "single.json")
+def test_single_server_restores_released_seats_queue_and_history(fixture_dir, tmp_path):
+    """The second start reads the state that the first one wrote."""
+    metadata, clock_offset_s = read_metadata(fixture_dir / "single.json")
     with VersionedServer(
         tmp_path, CURRENT_SOURCE, "--ttl=600", clock_offset_s=clock_offset_s
     ) as server:
-        shutil.copytree(stored / "single", server.state_dir)
+        shutil.copytree(fixture_dir / "single", server.state_dir)
         report = json.loads(run_admin_command(server, "report", "--json"))
-        assert is_within(facts["report"], report), report
+        assert is_json_subset(metadata["report"], report), report
         for _ in range(2):
-            assert_sample_records_preserved(server.start(), facts)
+            assert_sample_records_preserved(server.start(), metadata)
         assert "backup" not in server.output, "seats.mark was not read"
         server.stop()
         users = json.loads(run_admin_command(server, "report", "--json"))["users"]
-        assert [each["denials"] for each in users if each["user"] == "eve"] == [1]
+        # The stored history has one denial for eve.
+        assert [row["denials"] for row in users if row["user"] == "eve"] == [1]
 
 
-since_the_console = pytest.mark.parametrize("stored", DESKTOP_RELEASES, indirect=True)
+since_0_3_0 = pytest.mark.parametrize("fixture_dir", DESKTOP_RELEASES, indirect=True)
 
 
-def restore(stored, server):
-    """Give a single server the state folder of a release."""
-    served = shutil.copytree(stored / "single", server.state_dir) / "licenses.json"
-    paths = json.dumps(str(server.license_file))
-    served.write_text(served.read_text().replace('"/FOLDER/license.dat"', paths))
+def restore_state_dir(fixture_dir, server):
+    """Copy a release's state directory to a server, and point it at the server's license file."""
+    licenses_json = shutil.copytree(fixture_dir / "single", server.state_dir) / "licenses.json"
+    quoted_path = json.dumps(str(server.license_file))
+    licenses_json.write_text(
+        licenses_json.read_text().replace('"/FOLDER/license.dat"', quoted_path)
+    )
 
 
-@since_the_console
-def test_a_single_server_keeps_its_events_and_password_and_misses_its_options(stored, tmp_path):
-    """An unfit file in the folder stops a start, unless ``licenses.json`` names the served ones."""
-    facts, clock_offset_s = read_facts(stored / "single.json")
+@since_0_3_0
+def test_single_server_restores_released_events_password_and_file_lists(fixture_dir, tmp_path):
+    metadata, clock_offset_s = read_metadata(fixture_dir / "single.json")
     with VersionedServer(
         tmp_path, CURRENT_SOURCE, "--ttl=600", clock_offset_s=clock_offset_s
     ) as server:
-        restore(stored, server)
-        assert is_within(facts["events"], json.loads(run_admin_command(server, "events", "--json")))
+        restore_state_dir(fixture_dir, server)
+        assert is_json_subset(
+            metadata["events"], json.loads(run_admin_command(server, "events", "--json"))
+        )
+        # An invalid file prevents startup, unless licenses.json shows that it was never served.
         (tmp_path / "stray.lic").write_text("FEATURE half\n")
         server.command[server.command.index(server.license_file)] = tmp_path
-        admin = ConsoleClient(server.start())
-        admin.log_in()
-        assert "eve" in admin.get_text("/console/events")
-        assert {each["kind"] for each in server.status()["warnings"]} == {"files", "options"}
+        console = ConsoleClient(server.start())
+        console.log_in()
+        assert "eve" in console.get_text("/console/events")
+        # It warns of the invalid file, and that the release's options file is now missing.
+        assert {warning["kind"] for warning in server.status()["warnings"]} == {"files", "options"}
 
 
-@since_the_console
-def test_a_start_before_the_last_run_of_a_release_is_doubted(stored, tmp_path):
-    """``clock.json`` has the time of that run."""
-    _, clock_offset_s = read_facts(stored / "single.json")
+@since_0_3_0
+def test_server_warns_if_clock_is_behind_released_clock_json(fixture_dir, tmp_path):
+    """The server starts about two hours before the last run that ``clock.json`` records."""
+    _, clock_offset_s = read_metadata(fixture_dir / "single.json")
     with VersionedServer(tmp_path, CURRENT_SOURCE, clock_offset_s=clock_offset_s - 7200) as server:
         server.state_dir.mkdir()
-        shutil.copy(stored / "single" / "clock.json", server.state_dir)
+        shutil.copy(fixture_dir / "single" / "clock.json", server.state_dir)
         server.start()
         wait_until(lambda: "clock" in server.warnings(), "a warning", TRIAD_TIMEOUT_S)
 
 
-@since_the_console
-def test_an_order_with_an_add_on_is_served_to_those_with_an_access_key(stored, tmp_path):
-    """Each line that was a key still is one."""
+@since_0_3_0
+def test_released_order_add_on_and_access_keys_file_still_work(fixture_dir, tmp_path):
+    """The order has three seats and the add-on two. A key may start with a semicolon."""
     with VersionedServer(
-        tmp_path, CURRENT_SOURCE, "--access-keys", stored / "access-keys.txt"
+        tmp_path, CURRENT_SOURCE, "--access-keys", fixture_dir / "access-keys.txt"
     ) as server:
         for name, path in (
             ("order.lic", server.license_file),
             ("add-on.lic", tmp_path / "more.lic"),
         ):
-            text = (stored.parent / "user" / name).read_text()
+            text = (fixture_dir.parent / "user" / name).read_text()
             path.write_text(text.replace(" 27000", f" {server.port}"))
         server.command[server.command.index(server.license_file)] = tmp_path
         assert server.start().checkout().status == 401
@@ -131,57 +137,66 @@ def test_an_order_with_an_add_on_is_served_to_those_with_an_access_key(stored, t
             )
 
 
-def test_a_server_of_0_3_0_counts_a_shared_seat_that_has_become_a_loan(tmp_path):
-    """As after a downgrade. The seat is free only when the loan and the other window have left."""
+def test_downgrade_to_0_3_0_counts_shared_seat_that_was_borrowed(tmp_path):
+    """Two checkouts share the only seat, and one borrows it. It is free once both check in."""
     with VersionedServer(tmp_path, CURRENT_SOURCE, "--ttl=600") as server:
         head = server.license_file.read_text().partition("FEATURE")[0]
         terms = f"{server.vendor} 1.0 permanent 1 BORROW DUP_GROUP=U SIGN=0123ABCD"
         server.license_file.write_text(f"{head}FEATURE F {terms}\nFEATURE G {terms}\n")
         server.start()
-        leaving = {}
-        # In F the first window borrows, and the loan ends first. In G both are the other way round.
+        checkouts = {}
+        # For F, the first checkout borrows, and the borrowed seat is checked in first. For G, the
+        # second borrows, and the borrowed seat is checked in last.
         for feature, order in (("F", 1), ("G", -1)):
-            held, stays = [server.checkout(feature=feature).body["id"] for _ in range(2)][::order]
-            loan = server.checkout(feature=feature, for_s=DAY_S, replaces=held).body
-            assert loan["replaced"] == held
-            leaving[feature] = [loan["id"], stays][::order], stays
+            replaced_id, shared_id = [
+                server.checkout(feature=feature).body["id"] for _ in range(2)
+            ][::order]
+            borrowed = server.checkout(feature=feature, for_s=DAY_S, replaces=replaced_id).body
+            assert borrowed["replaced"] == replaced_id
+            checkouts[feature] = [borrowed["id"], shared_id][::order], shared_id
+
         install_version(release_source("3c9e8fe3"), server)
         assert "0.3.0" in server.start().status()["software"]
-        for feature, (ids, stays) in leaving.items():
-            for each in ids:
-                assert server.renews(stays) == (feature == "F" or each == stays)
+        for feature, (checkin_order, shared_id) in checkouts.items():
+            for checkout_id in checkin_order:
+                assert server.renews(shared_id) == (feature == "F" or checkout_id == shared_id)
                 assert server.pool(feature)["in_use"] == 1
-                for asked in ({"user": "bob"}, {"host": "desk"}):
-                    assert server.checkout(feature=feature, **asked).problem == "seats-taken"
-                if each == ids[0]:
-                    again = server.checkout(feature=feature, for_s=DAY_S, replaces=stays)
-                    assert again.problem == "seats-taken"
-                server.checkin(each)
+                for other_holder in ({"user": "bob"}, {"host": "desk"}):
+                    assert server.checkout(feature=feature, **other_holder).problem == "seats-taken"
+                if checkout_id == checkin_order[0]:
+                    second_borrow = server.checkout(
+                        feature=feature, for_s=DAY_S, replaces=shared_id
+                    )
+                    assert second_borrow.problem == "seats-taken"
+                server.checkin(checkout_id)
             assert server.checkout(user="bob", feature=feature).status == 201
 
 
-@pytest.mark.parametrize("kept", ["etcd", "triad.db"])
-def test_a_triad_continues_with_its_seats_and_queue(stored, kept, tmp_path):
-    """Either of the two has the whole table."""
-    facts, clock_offset_s = read_facts(stored / "triad.json")
+@pytest.mark.parametrize("restored_from", ["etcd", "triad.db"])
+def test_triad_restores_released_seats_from_etcd_or_local_copy(
+    fixture_dir, restored_from, tmp_path
+):
+    metadata, clock_offset_s = read_metadata(fixture_dir / "triad.json")
     with versioned_triad(tmp_path, CURRENT_SOURCE, clock_offset_s) as triad:
-        if kept == "etcd":
-            write_etcd_keys(triad, read_keys_for(triad, stored / "etcd.json"))
+        if restored_from == "etcd":
+            write_etcd_keys(triad, load_etcd_fixture(triad, fixture_dir / "etcd.json"))
         else:
-            shutil.copytree(stored / "triad", triad.primary.state_dir)
+            shutil.copytree(fixture_dir / "triad", triad.primary.state_dir)
         triad.start()
-        assert_sample_records_preserved(triad, facts)
-        if kept == "etcd" and stored.parent.name in DESKTOP_RELEASES:
+        assert_sample_records_preserved(triad, metadata)
+        if restored_from == "etcd" and fixture_dir.parent.name in DESKTOP_RELEASES:
             users = json.loads(run_admin_command(triad.primary, "report", "--json"))["users"]
-            assert "eve" in {each["user"] for each in users}, "the keys history/ were not read"
+            assert "eve" in {row["user"] for row in users}, "the keys history/ were not read"
 
 
 @needs_linux("several loopback addresses")
-@pytest.mark.parametrize("commit", [each for each in DESKTOP_RELEASES if each not in KEY_RELEASES])
-def test_the_folder_of_a_member_of_etcd_is_used_again(commit, tmp_path):
-    """The release writes it now, since it has this test's addresses and this etcd's format.
+@pytest.mark.parametrize(
+    "commit", [commit for commit in DESKTOP_RELEASES if commit not in KEY_RELEASES]
+)
+def test_upgraded_triad_reuses_managed_etcd_data_directory(commit, tmp_path):
+    """The release runs live, because the data depends on this test's addresses and etcd version.
 
-    ``test_keyed_triad.py`` does the same for the later releases.
+    ``test_keyed_triad.py`` does the same for later releases.
     """
     with ManagedEtcdTriad(tmp_path) as triad:
         for node in triad.nodes:
@@ -189,34 +204,37 @@ def test_the_folder_of_a_member_of_etcd_is_used_again(commit, tmp_path):
         triad.start()
         wait_until_healthy(triad)
         grant = triad.checkout().body
+
+        # Upgrade. Without triad.db, only etcd has the seat.
         for node in triad.nodes:
             node.stop()
             del node.environment["PYTHONPATH"]
-            for copy in node.state_dir.glob("triad.db*"):
-                copy.unlink()
+            for local_copy in node.state_dir.glob("triad.db*"):
+                local_copy.unlink()
         triad.start()
         assert_grants_preserved(triad, grant)
 
 
 @needs_linux("systemd")
-def test_an_installed_unit_starts_and_reloads_the_server(stored, tmp_path):
-    """The test does what systemd does for ``Type=notify``."""
-    unit = (stored / "palserver.service").read_text().replace("/FOLDER", str(tmp_path))
+def test_released_systemd_unit_starts_and_reloads_server(fixture_dir, tmp_path):
+    """The test plays the part of systemd for a ``Type=notify`` unit."""
+    unit = (fixture_dir / "palserver.service").read_text().replace("/FOLDER", str(tmp_path))
     (tmp_path / "a.opt").write_text("")
     with (
         VersionedServer(tmp_path, CURRENT_SOURCE) as server,
-        tempfile.TemporaryDirectory() as short,
-        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager,
+        tempfile.TemporaryDirectory() as socket_dir,
+        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify_socket,
     ):
-        manager.bind(f"{short}/notify")
-        manager.settimeout(TRIAD_TIMEOUT_S)
-        server.command = command_of(unit, "ExecStart")
-        server.environment["NOTIFY_SOCKET"] = manager.getsockname()
+        notify_socket.bind(f"{socket_dir}/notify")
+        notify_socket.settimeout(TRIAD_TIMEOUT_S)
+        server.command = unit_command(unit, "ExecStart")
+        server.environment["NOTIFY_SOCKET"] = notify_socket.getsockname()
         server.start()
-        assert b"READY=1" in manager.recv(1024)
+        assert b"READY=1" in notify_socket.recv(1024)
+        # The unit has --alias lic.example and --ttl 77.
         assert server.checkout(headers={"Host": "lic.example"}).body["ttl_s"] == 77
         (tmp_path / "a.opt").write_text("EXCLUDE F USER bob\n")
-        reload = command_of(unit, "ExecReload")
+        reload = unit_command(unit, "ExecReload")
         subprocess.run(
             reload,
             env=CURRENT_SOURCE.env(),
@@ -229,15 +247,15 @@ def test_an_installed_unit_starts_and_reloads_the_server(stored, tmp_path):
         assert server.process.returncode == 0
 
 
-@needs_linux("there `service` prints what the flags mean")
-def test_the_command_of_an_installed_windows_service_is_understood(stored, tmp_path):
-    """It has each flag of the release, and ``--hosted``."""
-    words = (stored / "windows-service.txt").read_text().split()
-    assert words[:6] == ["PYTHON", "-m", "palserver", "service", "--hosted", "--name=palserver"]
-    done = run_installed_palserver(
-        VersionedServer(tmp_path, CURRENT_SOURCE), *words[3:], "--user=palserver"
+@needs_linux("`service` prints the parsed flags only there")
+def test_released_windows_service_command_is_accepted_with_all_flags(fixture_dir, tmp_path):
+    """On Linux, ``service`` prints a systemd unit, which shows how the flags were parsed."""
+    args = (fixture_dir / "windows-service.txt").read_text().split()
+    assert args[:6] == ["PYTHON", "-m", "palserver", "service", "--hosted", "--name=palserver"]
+    result = run_installed_palserver(
+        VersionedServer(tmp_path, CURRENT_SOURCE), *args[3:], "--user=palserver"
     )
-    assert done.returncode == 0, done.stderr
-    run = " ".join(command_of(done.stdout, "ExecStart")) + " "
-    for flag, value in zip(words[6::2], words[7::2], strict=True):
-        assert f" {flag} {value} " in run
+    assert result.returncode == 0, result.stderr
+    exec_start = " ".join(unit_command(result.stdout, "ExecStart")) + " "
+    for flag, value in zip(args[6::2], args[7::2], strict=True):
+        assert f" {flag} {value} " in exec_start

@@ -1,4 +1,4 @@
-"""The variables, INI keys, file names and folders of a release do what they did."""
+"""Released environment variables, INI keys, file names and directories keep their effect."""
 
 import json
 import re
@@ -15,19 +15,18 @@ from tests.support.releases import (
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 
-def observe(source, folder):
-    """The effect of each setting."""
-    return json.loads(source.run("settings", cwd=folder, **home_environment(folder)))
+def record_setting_effects(source, directory):
+    """Try each environment variable, file and INI key, and return the effects by name."""
+    return json.loads(source.run("settings", cwd=directory, **home_environment(directory)))
 
 
 @pytest.fixture(scope="module")
-def today(tmp_path_factory):
-    """The effects in this version."""
-    return observe(CURRENT_SOURCE, tmp_path_factory.mktemp("today").resolve())
+def current_effects(tmp_path_factory):
+    return record_setting_effects(CURRENT_SOURCE, tmp_path_factory.mktemp("today").resolve())
 
 
-def variables(source):
-    """The names of our own variables in the source."""
+def environment_variables(source):
+    """Return the project's environment variable names that appear in a version's source."""
     packages = ("palclient", "palserver", "fakeserver")
     files = (file for name in packages for file in (source.directory / name).rglob("*.py"))
     pattern = r'"((?:PALCLIENT|PALSERVER|FAKESERVER)_[A-Z_]+)"'
@@ -35,12 +34,20 @@ def variables(source):
 
 
 @pytest.mark.parametrize("commit", COMPARED_RELEASES)
-def test_the_settings_of_a_release_have_their_effect(commit, today, tmp_path):
-    """Also the folder of borrowed seats stays, in which the release has left a user's loans."""
-    old = observe(release_source(commit), tmp_path.resolve())
-    # Without an effect in the release, a name can get one later.
-    known = {name: effect for name, effect in old.items() if effect != ["1@palclient"]}
-    gone = {name: effect for name, effect in known.items() if not {*effect} <= {*today[name]}}
-    assert not gone
-    assert variables(release_source(commit)) <= variables(CURRENT_SOURCE)
-    assert {name for name in variables(release_source(commit)) if "CLIENT" in name} <= known.keys()
+def test_released_settings_keep_their_effect(commit, current_effects, tmp_path):
+    """This includes the borrowed seats directory, where a release may have left a user's seats."""
+    old = record_setting_effects(release_source(commit), tmp_path.resolve())
+    # ["1@palclient"] is the default result, which means that the release ignored the setting.
+    supported = {name: effect for name, effect in old.items() if effect != ["1@palclient"]}
+    changed = {
+        name: effect
+        for name, effect in supported.items()
+        if not {*effect} <= {*current_effects[name]}
+    }
+    assert not changed
+
+    # No environment variable was removed, and all of the client's were tried above.
+    assert environment_variables(release_source(commit)) <= environment_variables(CURRENT_SOURCE)
+    assert {
+        name for name in environment_variables(release_source(commit)) if "CLIENT" in name
+    } <= supported.keys()

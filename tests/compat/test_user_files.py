@@ -1,4 +1,7 @@
-"""Local licenses, trials and saved servers of a release. ``programs/store_user.py`` wrote them."""
+"""Node-locked licenses, trials and saved servers from earlier releases still work.
+
+``programs/store_user.py`` wrote the fixtures.
+"""
 
 import json
 import shutil
@@ -11,10 +14,8 @@ import pytest
 import palclient
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.file.signing import new_key
-from tests.compat.internals import find, set_clock
-from tests.compat.stored_state import (
-    be_computer,
-)
+from tests.compat.internals import find_function, set_clock
+from tests.compat.stored_state import patch_computer_identity
 from tests.support.licenses import make_signed_license
 from tests.support.processes.servers import DAY_S
 from tests.support.releases import (
@@ -26,12 +27,12 @@ from tests.support.releases import (
     release_source,
 )
 
-since_0_4_0 = pytest.mark.parametrize("facts", SETTINGS_FILE_RELEASES, indirect=True)
+since_0_4_0 = pytest.mark.parametrize("metadata", SETTINGS_FILE_RELEASES, indirect=True)
 
 
 @pytest.fixture(params=DESKTOP_RELEASES)
-def facts(request, tmp_path, monkeypatch):
-    """Become the user of the stored files. Return what the release has noted about them."""
+def metadata(request, tmp_path, monkeypatch):
+    """Run the test as the owner of a release's user files, and return the fixtures' metadata."""
     monkeypatch.chdir(
         shutil.copytree(STORED_FIXTURES_DIR / request.param / "user", tmp_path / "user")
     )
@@ -42,124 +43,127 @@ def facts(request, tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def start(facts, monkeypatch):
-    """Return a function that checks out some days later."""
-    keys = [facts["publisher_key"]]
+def checkout_after(metadata, monkeypatch):
+    """Return a function that checks out from a stored license, ``days`` after it was written.
 
-    def checkout(feature, name, days, keys=keys):
-        set_clock(monkeypatch, facts["wall_s"] + days * DAY_S)
-        search = {"ini_names": ["none.ini"], "timeout": 0}
-        with palclient.Client(license_file=name, publisher_keys=keys, **search) as client:
+    It asserts that the expiry date equals the release's, and returns the vendor string.
+    """
+    keys = [metadata["publisher_key"]]
+
+    def checkout(feature, license_file, days, keys=keys):
+        set_clock(monkeypatch, metadata["wall_s"] + days * DAY_S)
+        options = {"ini_names": ["none.ini"], "timeout": 0}
+        with palclient.Client(license_file=license_file, publisher_keys=keys, **options) as client:
             lease = client.checkout(feature)
             assert lease.valid is True
-            assert str(lease.license_expires) == facts[name]
+            assert str(lease.license_expires) == metadata[license_file]
             return lease.vendor_string
 
     return checkout
 
 
-def test_a_trial_keeps_its_first_day(start):
-    """With its record lost, it would begin again."""
-    start("T", "trial.lic", days=20)
+def test_released_trial_keeps_its_start_date(checkout_after):
+    """The 30-day trial would start over if the release's record of it could not be read."""
+    checkout_after("T", "trial.lic", days=20)
     with pytest.raises(palclient.PalError, match="trial has ended"):
-        start("T", "trial.lic", days=31)
+        checkout_after("T", "trial.lic", days=31)
 
 
 @since_0_4_0
-def test_a_trial_with_an_id_keeps_a_first_day_of_its_own(start):
-    """It began ten days after the other trial of this feature."""
-    start("T", "second-trial.lic", days=35)
+def test_released_trial_with_id_keeps_separate_start_date(checkout_after):
+    """This 30-day trial started on day 10, after another trial of the same feature."""
+    checkout_after("T", "second-trial.lic", days=35)
     with pytest.raises(palclient.PalError, match="trial has ended"):
-        start("T", "second-trial.lic", days=41)
+        checkout_after("T", "second-trial.lic", days=41)
 
 
 @since_0_4_0
-def test_a_trial_keeps_its_first_day_under_a_new_key(start):
-    """Only the record in ``local/trials`` is found without the former key."""
+def test_released_trial_keeps_start_date_under_new_publisher_key(checkout_after):
+    """Only the record in ``local/trials`` can be found without the previous key."""
     key = new_key()
     line = Path("trial.lic").read_text().partition("SIGN=")[0].rstrip("\\\n ")
     Path("trial.lic").write_text(make_signed_license(key, "", line))
-    start("T", "trial.lic", days=20, keys=[key.public.hex()])
+    # This asserts that the expiry date is unchanged.
+    checkout_after("T", "trial.lic", days=20, keys=[key.public.hex()])
 
 
 @since_0_4_0
-def test_the_day_of_issue_shows_that_the_clock_is_behind(start):
-    """No use is recorded, so only ISSUED tells."""
+def test_released_trial_is_refused_if_clock_is_before_issue_date(checkout_after):
+    """With the usage records deleted, only the ISSUED date reveals that the clock is behind."""
     shutil.rmtree("home")
-    with pytest.raises(palclient.PalError) as refused:
-        start("T", "trial.lic", days=-3)
-    assert refused.value.local_license.cause == "clock"
+    with pytest.raises(palclient.PalError) as exc_info:
+        checkout_after("T", "trial.lic", days=-3)
+    assert exc_info.value.local_license.cause == "clock"
 
 
 @since_0_4_0
-def test_a_reminder_is_not_repeated_within_a_day(facts, monkeypatch):
-    """The release has reminded this user."""
+def test_reminder_shown_by_release_is_not_repeated_within_one_day(metadata, monkeypatch):
     for days, is_due in ((0.5, False), (1.5, True)):
-        set_clock(monkeypatch, facts["wall_s"] + days * DAY_S)
-        assert find("claim_reminder")("Sketch") == is_due
+        set_clock(monkeypatch, metadata["wall_s"] + days * DAY_S)
+        assert find_function("claim_reminder")("Sketch") == is_due
 
 
 @since_0_4_0
-def test_a_computer_keeps_its_id(facts, monkeypatch):
-    """From the host name, the machine id, and the firmware. Sold licenses name it."""
-    assert len({computer["id"] for computer in facts["computers"]}) == 3
-    for computer in facts["computers"]:
-        be_computer(monkeypatch, computer)
+def test_computer_id_is_same_as_in_release(metadata, monkeypatch):
+    """Sold licenses contain this ID. It derives from the hostname, machine ID or firmware UUID."""
+    assert len({computer["id"] for computer in metadata["computers"]}) == 3
+    for computer in metadata["computers"]:
+        patch_computer_identity(monkeypatch, computer)
         assert palclient.computer_id() == computer["id"]
 
 
 @since_0_4_0
-def test_installed_licenses_serve_their_computer_beside_a_further_one(facts, monkeypatch):
-    """The release has installed A and B for a ``computer_id()``."""
-    be_computer(monkeypatch, facts["computers"][-1])
-    set_clock(monkeypatch, facts["wall_s"] + DAY_S)
+def test_installing_license_preserves_licenses_installed_by_release(metadata, monkeypatch):
+    """The release installed features A and B for this computer's ID."""
+    patch_computer_identity(monkeypatch, metadata["computers"][-1])
+    set_clock(monkeypatch, metadata["wall_s"] + DAY_S)
     key = new_key()
-    keys = [facts["publisher_key"], key.public.hex()]
+    keys = [metadata["publisher_key"], key.public.hex()]
     text = make_signed_license(
         key, "", 'FEATURE C stored 1.0 permanent uncounted HOSTID=ANY VENDOR_STRING="c"'
     )
     palclient.install_license(text, license_file="installed.lic", publisher_keys=keys)
-    search = {"ini_names": ["none.ini"], "timeout": 0}
-    with palclient.Client(license_file="installed.lic", publisher_keys=keys, **search) as client:
+    options = {"ini_names": ["none.ini"], "timeout": 0}
+    with palclient.Client(license_file="installed.lic", publisher_keys=keys, **options) as client:
         for name, text in (("A", "Köln"), ("B", "b"), ("C", "c")):
             with client.checkout(name) as lease:
                 assert lease.vendor_string == text
 
 
 @since_0_4_0
-@pytest.mark.usefixtures("facts")
-def test_a_saved_server_has_the_users_own_settings_and_the_others_of_the_site(monkeypatch):
-    """The user has typed TLS and an access key; the proxy is the site's."""
+@pytest.mark.usefixtures("metadata")
+def test_released_saved_server_merges_user_and_site_settings(monkeypatch):
+    """The user saved a server, TLS and an access key. The proxy comes from the site file."""
     for name in ("XDG_CONFIG_DIRS", "WIN_PD_OVERRIDE_COMMON_APPDATA"):
         monkeypatch.setenv(name, str(Path("site").resolve()))
-    found = palclient.find_servername(app="draft")
-    assert str(found.servername) == "1@own"
-    assert found.tls.wanted is True
-    assert found.access_key.source.startswith(found.path)
-    assert "proxy:3128" in str(found.proxy.choice)
+    config = palclient.find_servername(app="draft")
+    assert str(config.servername) == "1@own"
+    assert config.tls.wanted is True
+    assert config.access_key.source.startswith(config.path)
+    assert "proxy:3128" in str(config.proxy.choice)
 
 
-def test_a_local_license_is_used_and_remembers_the_clock(start):
-    """The release has noted a use, so an earlier day shows that the clock was set back."""
+def test_released_node_locked_license_works_and_detects_clock_rollback(checkout_after):
+    """The release recorded a checkout on day 0. "Köln" is the license's vendor string."""
     with pytest.raises(palclient.PalError, match="clock was set back"):
-        start("L", "local.lic", days=-3)
-    assert start("L", "local.lic", days=400) == "Köln"
+        checkout_after("L", "local.lic", days=-3)
+    assert checkout_after("L", "local.lic", days=400) == "Köln"
 
 
-@pytest.mark.usefixtures("facts")
-def test_a_saved_server_is_found_and_replaced():
-    """In the same file."""
-    found = palclient.find_servername(app="sketch")
-    assert str(found.servername) == "27000@saved"
-    assert palclient.save_servername("1@new", app="sketch") == Path(found.path)
+@pytest.mark.usefixtures("metadata")
+def test_server_saved_by_release_is_found_and_updated_in_same_file():
+    config = palclient.find_servername(app="sketch")
+    assert str(config.servername) == "27000@saved"
+    assert palclient.save_servername("1@new", app="sketch") == Path(config.path)
 
 
-@pytest.mark.usefixtures("facts")
-@pytest.mark.parametrize("facts", DESKTOP_RELEASES[4:], indirect=True)
-def test_the_copy_of_a_damaged_ini_file_is_neither_read_nor_overwritten():
-    found = palclient.find_servername(app="plot")
-    assert str(found.servername) == "1@again"
-    path = Path(found.path)
+@pytest.mark.usefixtures("metadata")
+@pytest.mark.parametrize("metadata", DESKTOP_RELEASES[4:], indirect=True)
+def test_released_backup_of_damaged_ini_is_neither_read_nor_overwritten():
+    """The release moved a file of 32 NUL bytes to ``.damaged``, then saved 1@again."""
+    config = palclient.find_servername(app="plot")
+    assert str(config.servername) == "1@again"
+    path = Path(config.path)
     path.write_bytes(bytes(7))
     palclient.save_servername("1@new", app="plot")
     copies = {copy.suffix: copy.read_bytes() for copy in path.parent.glob(f"{path.name}.*")}
@@ -167,40 +171,39 @@ def test_the_copy_of_a_damaged_ini_file_is_neither_read_nor_overwritten():
 
 
 @pytest.mark.parametrize("commit", DESKTOP_RELEASES)
-def test_a_request_gets_its_license(commit):
-    """With all that it asks for."""
+def test_license_can_be_issued_from_released_request_file(commit):
     path = STORED_FIXTURES_DIR / commit / "server" / "request.json"
-    asked, servers = json.loads(path.read_text()), [Server.from_request(path)]
+    request, servers = json.loads(path.read_text()), [Server.from_request(path)]
     features = [Feature("F", seats=1)]
     text = issue_license(PublisherKey.generate(), vendor="v", features=features, servers=servers)
-    assert f"SERVER lic1 {asked['hostid']} 27001 KEY={asked['key']}" in text
+    assert f"SERVER lic1 {request['hostid']} 27001 KEY={request['key']}" in text
 
 
 @pytest.mark.parametrize("commit", DESKTOP_RELEASES)
-def test_a_released_program_uses_what_is_issued_and_installed_today(
+def test_release_uses_licenses_issued_and_installed_by_current_version(
     commit, local_license, tmp_path
 ):
-    """0.3.0 refuses the line with a ``trial_id``, which costs none of the others."""
+    """Release 0.3.0 rejects the line with a ``trial_id``, but must still accept the others."""
     last_day = datetime.now(UTC).date() + timedelta(days=5)
     for name, hostid, terms in (
         ("SOLD", f"HOSTNAME={socket.gethostname()}", {}),
         ("TRIAL", None, {"trial_days": 30}),
         ("MORE", None, {"trial_days": 30, "trial_id": "2"}),
     ):
-        sold = [Feature(name, expires=last_day, **terms)]
-        text = issue_license(local_license.key, vendor="v", features=sold, hostid=hostid)
+        features = [Feature(name, expires=last_day, **terms)]
+        text = issue_license(local_license.key, vendor="v", features=features, hostid=hostid)
         palclient.install_license(text, **local_license.arguments)
     arguments = (local_license.path, local_license.key.public, "SOLD", "TRIAL", "MORE")
-    said = release_source(commit).run(
+    output = release_source(commit).run(
         "local_licenses", *arguments, cwd=tmp_path, **home_environment(tmp_path)
     )
-    more = str(last_day) if commit in SETTINGS_FILE_RELEASES else "not-local"
-    assert said.split() == [str(last_day), str(last_day), more]
+    trial_id_result = str(last_day) if commit in SETTINGS_FILE_RELEASES else "not-local"
+    assert output.split() == [str(last_day), str(last_day), trial_id_result]
 
 
 @pytest.mark.parametrize("commit", DESKTOP_RELEASES)
-def test_a_license_is_refused_for_the_cause_that_a_release_names(commit, tmp_path):
-    """Programs choose their next step by ``cause``."""
+def test_license_refusal_causes_are_same_as_in_release(commit, tmp_path):
+    """Applications branch on ``cause``. Features A to G are each refused for a different one."""
     key, terms = new_key(), "v 1.0 permanent uncounted HOSTID="
     lines = [
         make_signed_license(key, "", f"FEATURE A {terms}0200DEADBEEF"),
@@ -211,9 +214,9 @@ def test_a_license_is_refused_for_the_cause_that_a_release_names(commit, tmp_pat
         make_signed_license(new_key(), "", f"FEATURE F {terms}ANY"),
     ]
     (tmp_path / "a.lic").write_text("\n".join(lines))
-    asked = "a.lic", key.public.hex(), *"ABCDEFG"
+    arguments = "a.lic", key.public.hex(), *"ABCDEFG"
     old, new = (
-        source.run("local_licenses", *asked, cwd=tmp_path, **home_environment(tmp_path))
+        source.run("local_licenses", *arguments, cwd=tmp_path, **home_environment(tmp_path))
         for source in (release_source(commit), CURRENT_SOURCE)
     )
     assert len(set(old.split())) == 7

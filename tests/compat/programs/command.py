@@ -1,4 +1,4 @@
-"""The command line; 87c3004 has no ``python -m palclient``."""
+"""Run the palclient command. The first release has no ``python -m palclient``."""
 
 import sys
 

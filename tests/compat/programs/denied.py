@@ -1,4 +1,4 @@
-"""Print why the servers (first argument) deny a feature (the second)."""
+"""Print the denial message for a checkout. Arguments: SERVERNAME FEATURE."""
 
 import sys
 

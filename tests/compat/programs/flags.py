@@ -1,4 +1,4 @@
-"""Print what the commands accept and require: JSON, one text for each fact."""
+"""Print each command's accepted flags, required flags and abbreviations as JSON."""
 
 import argparse
 import importlib
@@ -19,45 +19,47 @@ if Path(palclient.__file__).parents[1].joinpath("palserver").exists():
 accepts, requires, abbreviations = [], [], []
 
 
-def abbreviate(parser, command):
-    """Note what each start of a flag means, unless it is ambiguous."""
+def record_abbreviations(parser, command):
+    """Record which flag each unambiguous prefix resolves to."""
     actions = parser._option_string_actions
-    for start in sorted({flag[:end] for flag in actions for end in range(3, len(flag) + 1)}):
-        found = [actions[start]] if start in actions else []
-        found = found or [each[0] for each in parser._get_option_tuples(start)]
-        if len(found) == 1:
-            meant = [flag for flag, each in actions.items() if each.dest == found[0].dest]
-            abbreviations.extend(f"{command}: {start} means {flag}" for flag in meant)
+    for prefix in sorted({flag[:end] for flag in actions for end in range(3, len(flag) + 1)}):
+        matches = [actions[prefix]] if prefix in actions else []
+        matches = matches or [option[0] for option in parser._get_option_tuples(prefix)]
+        if len(matches) == 1:
+            aliases = [flag for flag, option in actions.items() if option.dest == matches[0].dest]
+            abbreviations.extend(f"{command}: {prefix} means {flag}" for flag in aliases)
 
 
-def describe(parser, command):
-    """Note the facts of a parser, and of its subcommands."""
+def record_parser(parser, command):
+    """Record the arguments that a parser and its subcommands accept and require."""
     accepts.append(command)
-    abbreviate(parser, command)
-    place = 0
+    record_abbreviations(parser, command)
+    position = 0
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
-            for name, part in action.choices.items():
-                describe(part, f"{command} {name}")
+            for name, subparser in action.choices.items():
+                record_parser(subparser, f"{command} {name}")
             continue
-        place += not action.option_strings
-        counts = {None: [1], "?": [0, 1], "+": [1, 2], "*": [0, 1, 2], "...": [0, 1, 2]}
-        for flag in action.option_strings or [f"argument {place}"]:
+        position += not action.option_strings
+        counts_by_nargs = {None: [1], "?": [0, 1], "+": [1, 2], "*": [0, 1, 2], "...": [0, 1, 2]}
+        for flag in action.option_strings or [f"argument {position}"]:
             name = f"{command}: {flag}"
-            numbers = counts.get(action.nargs, [action.nargs])
-            accepts.extend(f"{name} with {number} values" for number in numbers)
-            accepts.extend(f"{name}={choice}" for choice in action.choices or ["*"] * any(numbers))
+            value_counts = counts_by_nargs.get(action.nargs, [action.nargs])
+            accepts.extend(f"{name} with {count} values" for count in value_counts)
+            accepts.extend(
+                f"{name}={choice}" for choice in action.choices or ["*"] * any(value_counts)
+            )
             if isinstance(action, argparse._AppendAction):
                 accepts.append(f"{name} repeated")
-            if action.required and 0 not in numbers:
+            if action.required and 0 not in value_counts:
                 requires.append(name)
 
 
 for program, module in PROGRAMS.items():
 
     def intercept(parser, *_, command=program):
-        """Stand in for the parsing, since not every release has a function for its parser."""
-        describe(parser, command)
+        """Record the parser instead of parsing, since not every release exposes its parser."""
+        record_parser(parser, command)
         raise SystemExit
 
     argparse.ArgumentParser.parse_known_args = intercept

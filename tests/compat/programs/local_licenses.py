@@ -1,4 +1,4 @@
-"""Check out features from a license file, and print the cause of each refusal or its last day.
+"""Check out features from a license file, and print each expiry date or cause of refusal.
 
 Arguments: the file, the publisher's public key, and the features.
 """

@@ -1,4 +1,7 @@
-"""Hold a seat of F and borrow one. For each line of input, say what a further checkout gets."""
+"""Hold one seat of F and borrow another.
+
+For each input line, print a new checkout's license expiry, and whether the held lease is valid.
+"""
 
 import sys
 

@@ -39,6 +39,7 @@ PUBLIC_ATTRIBUTES = (*ARGUMENTS, "retryable", "probes", "local_license", "report
 
 
 def make_probe(outcome, detail):
+    """Return a sample record of a failed request, as attached to connection errors."""
     request = {"endpoint": Endpoint(host="lic1", port=27000), "asked": "checkout", "times": 3}
     return Probe(
         **request, began_s=0.5, took_s=0.25, outcome=outcome, detail=detail, answered=False
@@ -52,7 +53,7 @@ def make_error(cls, **changes):
     return cls(**{name: value for name, value in values.items() if name in accepted})
 
 
-def catch(function, *arguments, **options):
+def catch_error(function, *arguments, **options):
     try:
         function(*arguments, **options)
     except errors.PalError as error:
@@ -60,10 +61,12 @@ def catch(function, *arguments, **options):
     raise AssertionError(f"{function} did not fail")
 
 
-def make_one_of_each_class():
+def make_error_of_each_class():
+    # Some releases define more error classes in this module.
     with suppress(ImportError):
         importlib.import_module("palclient.keys.shop")
     classes = [errors.PalError]
+    # The list grows during the loop, so this finds indirect subclasses too.
     for cls in classes:
         classes += cls.__subclasses__()
     return {cls.__name__: make_error(cls) for cls in classes}
@@ -92,14 +95,14 @@ def make_variants():
 
 def make_real_failures():
     """Return the errors of real calls, which may attach more than a constructor does."""
-    failures = {"mistyped": catch(palclient.parse_servername, "27000@@lic1")}
+    failures = {"mistyped": catch_error(palclient.parse_servername, "27000@@lic1")}
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         options = {"servers": f"{closed.getsockname()[1]}@127.0.0.1", "timeout": 0}
-        failures["unreachable"] = catch(palclient.checkout, "SKETCH", **options)
+        failures["unreachable"] = catch_error(palclient.checkout, "SKETCH", **options)
         if hasattr(errors, "LocalLicenseRefused"):
             options |= {"license_file": "missing.lic", "publisher_keys": [PUBLISHER_KEY]}
-            failures["no license file"] = catch(palclient.checkout, "SKETCH", **options)
+            failures["no license file"] = catch_error(palclient.checkout, "SKETCH", **options)
     return failures
 
 
@@ -129,21 +132,23 @@ def to_json(value):
     return repr(value) if isinstance(value, Probe) else value
 
 
-def describe(error):
+def describe_error(error):
     return {"contents": to_json(error), "user_message": getattr(error, "user_message", None)}
 
 
-def load(text):
+def unpickle_and_describe(pickle_hex):
     try:
-        return describe(pickle.loads(bytes.fromhex(text)))  # noqa: S301 - written by this program
+        return describe_error(pickle.loads(bytes.fromhex(pickle_hex)))  # noqa: S301 - written by this program
     except Exception as error:  # noqa: BLE001
         return {"failure": repr(error)}
 
 
-own = make_one_of_each_class() | make_variants() | make_real_failures() | make_interruption()
-output = {"own": {name: describe(error) for name, error in own.items()}}
-output["pickles"] = {name: pickle.dumps(error).hex() for name, error in own.items()}
+sample_errors = (
+    make_error_of_each_class() | make_variants() | make_real_failures() | make_interruption()
+)
+output = {"own": {name: describe_error(error) for name, error in sample_errors.items()}}
+output["pickles"] = {name: pickle.dumps(error).hex() for name, error in sample_errors.items()}
 if sys.argv[1:]:
     pickles = json.loads(Path(sys.argv[1]).read_text())["pickles"]
-    output["loaded"] = {name: load(text) for name, text in pickles.items()}
+    output["loaded"] = {name: unpickle_and_describe(text) for name, text in pickles.items()}
 json.dump(output, sys.stdout)

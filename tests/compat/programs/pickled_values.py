@@ -35,6 +35,7 @@ pickled_classes = set()
 
 
 def make_settings():
+    """Return sample configuration objects to pickle, by label."""
     environment = dataclasses.replace(
         config.get_environment(), environ={"LM_LICENSE_FILE": "27000@lic1"}
     )
@@ -50,6 +51,7 @@ def make_settings():
 
 
 def make_file_results():
+    """Return sample results of parsing and redirecting files to pickle, by label."""
     plan = palclient.plan_redirect(["a.ini", "b.ini", "missing.ini"], to="27000@new")
     return {
         "ini file": palclient.read_ini(INI),
@@ -61,6 +63,7 @@ def make_file_results():
 
 
 def make_client_results():
+    """Return sample results of client calls to pickle, by label."""
     with (
         FakeTriad({"F": 4}) as triad,
         palclient.Client(triad.servername, timeout=60) as client,
@@ -106,9 +109,9 @@ def flatten(value, path=""):
     return [line for name, child in children for line in flatten(child, f"{path}.{name}")]
 
 
-def load(text):
+def unpickle_and_flatten(pickle_hex):
     try:
-        return flatten(pickle.loads(bytes.fromhex(text)))  # noqa: S301 - written by this program
+        return flatten(pickle.loads(bytes.fromhex(pickle_hex)))  # noqa: S301 - written by this program
     except Exception as error:  # noqa: BLE001
         return [f"failed to load: {error!r}"]
 
@@ -124,16 +127,16 @@ def list_public_classes():
 
 Path("a.ini").write_bytes(INI)
 Path("b.ini").write_text("[License]\nSERVERNAME=27000@old\n")
-own = make_settings() | make_file_results() | make_client_results()
+sample_values = make_settings() | make_file_results() | make_client_results()
 for cls in list_public_classes():
     if issubclass(cls, Enum):
-        own |= {repr(member): member for member in cls}
-output = {"own": {name: flatten(value) for name, value in own.items()}}
-output["pickles"] = {name: pickle.dumps(value).hex() for name, value in own.items()}
+        sample_values |= {repr(member): member for member in cls}
+output = {"own": {name: flatten(value) for name, value in sample_values.items()}}
+output["pickles"] = {name: pickle.dumps(value).hex() for name, value in sample_values.items()}
 output["omitted"] = sorted(
     cls.__name__ for cls in list_public_classes() - pickled_classes if dataclasses.is_dataclass(cls)
 )
 if sys.argv[1:]:
     pickles = json.loads(Path(sys.argv[1]).read_text())["pickles"]
-    output["loaded"] = {name: load(text) for name, text in pickles.items()}
+    output["loaded"] = {name: unpickle_and_flatten(text) for name, text in pickles.items()}
 json.dump(output, sys.stdout)

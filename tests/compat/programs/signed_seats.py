@@ -1,4 +1,7 @@
-"""Take COUNT seats of F at SERVERNAME, signed by the publisher with KEY, and print how many."""
+"""Check out seats of F with signature verification, and print how many were granted.
+
+Arguments: SERVERNAME PUBLISHER_KEY COUNT
+"""
 
 import sys
 

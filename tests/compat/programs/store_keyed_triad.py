@@ -1,7 +1,7 @@
-"""Let a release store a triad that has no setting and no certificate file for etcd.
+"""Store the files of a release's triad that authenticates to managed etcd with server keys.
 
-Run it once, after ``store.py``: ``python -m tests.compat.programs.store_keyed_triad COMMIT``.
-The private keys that it stores are made for this triad alone.
+Run it once, after ``store.py``: ``python -m tests.compat.programs.store_keyed_triad COMMIT``. The
+stored private keys are generated for this fixture only.
 """
 
 import json
@@ -18,10 +18,10 @@ from tests.support.processes.children import wait_until
 from tests.support.processes.released_servers import install_version, run_installed_palserver
 from tests.support.releases import STORED_FIXTURES_DIR, release_source
 
-source, target = release_source(sys.argv[1]), STORED_FIXTURES_DIR / sys.argv[1] / "keyed"
+source, fixture_dir = release_source(sys.argv[1]), STORED_FIXTURES_DIR / sys.argv[1] / "keyed"
 
 
-def store_checkpoints(triad, node, folder):
+def store_checkpoints(triad, node, server_dir):
     """Store ``checkpoints.json``, and etcd's response for the same keys at the same revision."""
     (member_dir,) = node.state_dir.glob("etcd/*/member")
     path = member_dir.with_name("checkpoints.json")
@@ -30,8 +30,8 @@ def store_checkpoints(triad, node, folder):
         return path.exists() and len(json.loads(path.read_text())["checkpoints"]) == 3
 
     wait_until(has_all_checkpoints, "each server has written a checkpoint", TRIAD_TIMEOUT_S)
-    shutil.copy(path, folder)
-    saved = json.loads((folder / path.name).read_text())
+    shutil.copy(path, server_dir)
+    saved = json.loads((server_dir / path.name).read_text())
     response = triad.call_etcd(
         node,
         "kv/range",
@@ -39,32 +39,34 @@ def store_checkpoints(triad, node, folder):
         range_end=to_base64(saved["prefix"] + "checkpoints0"),
         revision=saved["revision"],
     )
-    (target / "etcd-checkpoints.json").write_text(json.dumps(response, indent=1) + "\n")
+    (fixture_dir / "etcd-checkpoints.json").write_text(json.dumps(response, indent=1) + "\n")
 
 
-target.mkdir()
-with tempfile.TemporaryDirectory() as scratch, ServerKeyTriad(Path(scratch)) as triad:
+fixture_dir.mkdir()
+with tempfile.TemporaryDirectory() as temp_dir, ServerKeyTriad(Path(temp_dir)) as triad:
     for number, node in enumerate(triad.nodes, 1):
         install_version(source, node)
-        made, name = node.directory / "new", f"lic{number}"
+        init_dir, name = node.directory / "new", f"lic{number}"
         assert (
-            run_installed_palserver(node, "init", made, f"--name={name}", "--port=27001").returncode
+            run_installed_palserver(
+                node, "init", init_dir, f"--name={name}", "--port=27001"
+            ).returncode
             == 0
         )
-        (folder := target / name).mkdir()
-        shutil.copy(made / "server.pem", folder)
-        shutil.copy(made / "server.pem", node.directory)
+        (server_dir := fixture_dir / name).mkdir()
+        shutil.copy(init_dir / "server.pem", server_dir)
+        shutil.copy(init_dir / "server.pem", node.directory)
         triad.run_init(node)
-        request = (made / f"request-{name}.json").read_text()
-        (folder / f"request-{name}.json").write_text(
+        request = (init_dir / f"request-{name}.json").read_text()
+        (server_dir / f"request-{name}.json").write_text(
             request.replace(node.license_request.hostid, "0a" * 6)
         )
     triad.write_license()
     triad.start()
     wait_until_healthy(triad)
     for name in ("etcd.json", "etcd/anchors.pem", "etcd/member.pem"):
-        shutil.copy(node.state_dir / name, folder)
-    store_checkpoints(triad, node, folder)
+        shutil.copy(node.state_dir / name, server_dir)
+    store_checkpoints(triad, node, server_dir)
     flags = "--config", node.ini
     for name, text in (
         (
@@ -73,5 +75,7 @@ with tempfile.TemporaryDirectory() as scratch, ServerKeyTriad(Path(scratch)) as 
         ),
         ("windows-service.txt", source.run("windows_service", *flags)),
     ):
-        neutral = text.replace(sys.executable, "PYTHON").replace(str(node.directory), "/FOLDER")
-        (folder / name).write_text(neutral.replace(ETCD, "ETCD"))
+        portable_text = text.replace(sys.executable, "PYTHON").replace(
+            str(node.directory), "/FOLDER"
+        )
+        (server_dir / name).write_text(portable_text.replace(ETCD, "ETCD"))

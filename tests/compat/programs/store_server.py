@@ -1,4 +1,4 @@
-"""Let a release with palserver write one small file of each of its formats into ``stored``.
+"""Store a small sample of each file format that a release's palserver writes.
 
 Run it once, after ``store.py``: ``python -m tests.compat.programs.store_server COMMIT``.
 """
@@ -21,7 +21,7 @@ from tests.support.processes.released_servers import (
 )
 from tests.support.releases import STORED_FIXTURES_DIR, release_source
 
-source, target = release_source(sys.argv[1]), STORED_FIXTURES_DIR / sys.argv[1] / "server"
+source, fixture_dir = release_source(sys.argv[1]), STORED_FIXTURES_DIR / sys.argv[1] / "server"
 
 UNIT_FLAGS = (
     "--license /FOLDER/license.dat --options /FOLDER/a.opt --state-dir /FOLDER/state --ttl 77"
@@ -34,64 +34,68 @@ OTHER_FLAGS = (
 )
 
 
-def save(name, value):
-    """Write a file of JSON."""
-    (target / name).write_text(json.dumps(value, indent=1) + "\n")
+def save_json(name, value):
+    (fixture_dir / name).write_text(json.dumps(value, indent=1) + "\n")
 
 
 def copy_state(node, name):
-    """Copy a state folder, without its logs and locks."""
-    others = shutil.ignore_patterns("*.log", "lock", "admin.json", "*-shm")
-    shutil.copytree(node.state_dir, target / name, ignore=others)
-    served = target / name / "licenses.json"
-    served.write_text(served.read_text().replace(str(node.directory), "/FOLDER"))
+    """Copy a server's state directory to the fixtures, without its logs and locks."""
+    ignored = shutil.ignore_patterns("*.log", "lock", "admin.json", "*-shm")
+    shutil.copytree(node.state_dir, fixture_dir / name, ignore=ignored)
+    licenses_json = fixture_dir / name / "licenses.json"
+    licenses_json.write_text(licenses_json.read_text().replace(str(node.directory), "/FOLDER"))
 
 
-def request(folder):
-    """What ``init`` writes, with a made-up host ID, and a file of access keys."""
+def store_request_and_access_keys(directory):
+    """Store the license request from ``init``, with a dummy host ID, and an access keys file."""
     run_installed_palserver(
-        VersionedServer(folder, source), "init", ".", "--name=lic1", "--port=27001"
+        VersionedServer(directory, source), "init", ".", "--name=lic1", "--port=27001"
     )
-    save("request.json", json.loads((folder / "request.json").read_text()) | {"hostid": "0a" * 6})
+    save_json(
+        "request.json", json.loads((directory / "request.json").read_text()) | {"hostid": "0a" * 6}
+    )
     keys = b"\xef\xbb\xbf# design office\r\n0123456789abcdef\r\n\r\n  ;second+key/of=16,signs\r\n"
-    (target / "access-keys.txt").write_bytes(keys)
+    (fixture_dir / "access-keys.txt").write_bytes(keys)
 
 
-def single(folder):
-    """The files of the state folder, and the services."""
-    with VersionedServer(folder, source, "--ttl=600") as server:
-        (folder / f"{server.vendor}.opt").write_text("EXCLUDE F USER nobody\n")
-        facts = create_sample_records(server.start())
+def store_single_server(directory):
+    """Store a single server's state directory, systemd unit and Windows service command."""
+    with VersionedServer(directory, source, "--ttl=600") as server:
+        (directory / f"{server.vendor}.opt").write_text("EXCLUDE F USER nobody\n")
+        metadata = create_sample_records(server.start())
         set_password(server)
         server.stop()
         report = json.loads(run_admin_command(server, "report", "--json"))
-        facts["events"] = json.loads(run_admin_command(server, "events", "--json"))
+        metadata["events"] = json.loads(run_admin_command(server, "events", "--json"))
         copy_state(server, "single")
-        save("single.json", {"wall_s": time.time(), "report": report, **facts})
+        save_json("single.json", {"wall_s": time.time(), "report": report, **metadata})
         unit = run_installed_palserver(
             server, "service", "--user", "palserver", *UNIT_FLAGS.split()
         ).stdout
-        (target / "palserver.service").write_text(unit.replace(sys.executable, "PYTHON"))
+        (fixture_dir / "palserver.service").write_text(unit.replace(sys.executable, "PYTHON"))
     command = source.run("windows_service", *(UNIT_FLAGS + OTHER_FLAGS).split())
-    (target / "windows-service.txt").write_text(command.replace(sys.executable, "PYTHON"))
+    (fixture_dir / "windows-service.txt").write_text(command.replace(sys.executable, "PYTHON"))
 
 
-def triad(folder):
-    """triad.db and history.db of the master, and the keys in etcd."""
-    with versioned_triad(folder, source) as made:
-        master = made.start()
-        facts = create_sample_records(made)
+def store_triad(directory):
+    """Store the master's state directory and the keys in etcd."""
+    with versioned_triad(directory, source) as triad:
+        master = triad.start()
+        metadata = create_sample_records(triad)
         set_password(master)
-        for node in sorted(made.nodes, key=lambda node: node is master):
+        # Stop the master last, to avoid a failover.
+        for node in sorted(triad.nodes, key=lambda node: node is master):
             node.stop()
         copy_state(master, "triad")
-        keys = read_etcd_keys(made)[0].items()
-        save("etcd.json", {key: value.decode(errors="surrogateescape") for key, (value, _) in keys})
-        save("triad.json", {"wall_s": time.time(), **facts})
+        keys = read_etcd_keys(triad)[0].items()
+        save_json(
+            "etcd.json", {key: value.decode(errors="surrogateescape") for key, (value, _) in keys}
+        )
+        save_json("triad.json", {"wall_s": time.time(), **metadata})
 
 
-target.mkdir()
-with tempfile.TemporaryDirectory() as scratch:
-    request(Path(scratch, "request"))
-    single(Path(scratch, "single"))
-    triad(Path(scratch, "triad"))
+fixture_dir.mkdir()
+with tempfile.TemporaryDirectory() as temp_dir:
+    store_request_and_access_keys(Path(temp_dir, "request"))
+    store_single_server(Path(temp_dir, "single"))
+    store_triad(Path(temp_dir, "triad"))

@@ -1,4 +1,4 @@
-"""Let a release store a site: a server with a settings file, which then grows into a triad.
+"""Store a release's sample site: a server with a settings file, which then becomes a triad.
 
 Run it once, after ``store_server.py``: ``python -m tests.compat.programs.store_site COMMIT``.
 """
@@ -11,7 +11,7 @@ import time
 from functools import partial
 from pathlib import Path
 
-from tests.compat.sites import OPTIONS, TERMS, sign_anew, use_by_group
+from tests.compat.sample_site import OPTIONS, TERMS, checkouts_by_group, sign_license_with_new_key
 from tests.support.processes.children import wait_until
 from tests.support.processes.released_servers import (
     VersionedServer,
@@ -23,10 +23,10 @@ from tests.support.processes.released_servers import (
 from tests.support.processes.servers import DAY_S
 from tests.support.releases import STORED_FIXTURES_DIR, home_environment, release_source
 
-source, target = release_source(sys.argv[1]), STORED_FIXTURES_DIR / sys.argv[1] / "site"
+source, fixture_dir = release_source(sys.argv[1]), STORED_FIXTURES_DIR / sys.argv[1] / "site"
 
-# Thousands of desktops on TLS have the same effect.
-WITH_GROWN_TTL = """
+# Force the extended TTL that a server uses under the load of thousands of TLS clients.
+SERVER_WITH_EXTENDED_TTL = """
 import sys, palserver.cli
 fixed_ttl = property(lambda _: 600.0, lambda *_: None)
 try:
@@ -37,7 +37,7 @@ except ModuleNotFoundError:
     AdaptiveLeaseTtl.extended_ttl_s = fixed_ttl
 sys.exit(palserver.cli.main())
 """
-SETTINGS = {
+INI_EDITS = {
     "listen = 0.0.0.0": "listen = 127.0.0.1",
     "#options = FILE": "options = site.opt",
     "#ttl = S": "ttl = 77",
@@ -45,28 +45,25 @@ SETTINGS = {
 }
 
 
-def save(name, value):
-    """Write a file of JSON."""
-    (target / name).write_text(json.dumps(value, indent=1) + "\n")
+def save_json(name, value):
+    (fixture_dir / name).write_text(json.dumps(value, indent=1) + "\n")
 
 
-def copy(folder, name, *patterns):
-    """Copy some files of a folder."""
-    (target / name).mkdir(exist_ok=True)
-    for pattern in patterns:
-        shutil.copy(folder / pattern, target / name)
+def copy_to_fixtures(directory, subdirectory, *filenames):
+    (fixture_dir / subdirectory).mkdir(exist_ok=True)
+    for filename in filenames:
+        shutil.copy(directory / filename, fixture_dir / subdirectory)
 
 
-def report(node):
-    """Return the use by group."""
-    return use_by_group(json.loads(run_admin_command(node, "report", "--by-group", "--json")))
+def report_checkouts_by_group(node):
+    return checkouts_by_group(json.loads(run_admin_command(node, "report", "--by-group", "--json")))
 
 
-def settings(server):
-    """The file of ``init`` as an administrator has edited it, and the services that name it."""
+def configure_and_store_services(server):
+    """Give the server an edited ``palserver.ini``, and store service definitions that use it."""
     run_installed_palserver(server, "init", "new", "--name=lic1")
     text = (server.directory / "new/palserver.ini").read_text()
-    for before, after in SETTINGS.items():
+    for before, after in INI_EDITS.items():
         assert before in text
         text = text.replace(before, after)
     (ini := server.directory / "palserver.ini").write_text(text)
@@ -79,61 +76,83 @@ def settings(server):
         ),
         ("windows-service.txt", source.run("windows_service", *flags)),
     ):
-        neutral = text.replace(sys.executable, "PYTHON").replace(str(server.directory), "/FOLDER")
-        (target / name).write_text(neutral)
-    server.command = [sys.executable, "-c", WITH_GROWN_TTL, "run", *flags]
+        portable_text = text.replace(sys.executable, "PYTHON").replace(
+            str(server.directory), "/FOLDER"
+        )
+        (fixture_dir / name).write_text(portable_text)
+    server.command = [sys.executable, "-c", SERVER_WITH_EXTENDED_TTL, "run", *flags]
 
 
-def single(server):
-    """A grown ttl, a loan with a guest, an idle seat, a lost extension, and a rule against cy."""
-    sign_anew(server)
+def store_single_server(server):
+    """Store a server's state with one example of each record added in 0.4.0.
+
+    These are an extended TTL, a shared borrowed seat, an idle check-in, an interrupted borrow
+    extension, and a holder whom a new rule excludes.
+    """
+    sign_license_with_new_key(server)
     server.start()
-    facts = {"grown": server.checkout(user="cy").body["id"]}
-    held, facts["guest"] = (server.checkout(user="bob").body["id"] for _ in range(2))
-    loan = server.checkout(user="bob", for_s=DAY_S, replaces=held).body
-    assert loan["replaced"] == held
-    renew = partial(server.request, "POST", "/v1/renewals", {"ids": list(facts.values())})
+    metadata = {"grown": server.checkout(user="cy").body["id"]}
+    held_id, metadata["guest"] = (server.checkout(user="bob").body["id"] for _ in range(2))
+    borrowed = server.checkout(user="bob", for_s=DAY_S, replaces=held_id).body
+    assert borrowed["replaced"] == held_id
+    renew = partial(server.request, "POST", "/v1/renewals", {"ids": list(metadata.values())})
     wait_until(lambda: str(renew().body["results"]).count("'ttl_s': 600") == 2, "grown ttls")
-    idle = [server.checkout(user="dee").body["id"]]
-    assert server.request("POST", "/v1/returns", {"ids": idle, "idle": idle}).status == 200
-    source.run("store_loan", server.servername, **home_environment(target / "home"))
+    idle_ids = [server.checkout(user="dee").body["id"]]
+    assert server.request("POST", "/v1/returns", {"ids": idle_ids, "idle": idle_ids}).status == 200
+    source.run("interrupted_extension", server.servername, **home_environment(fixture_dir / "home"))
     (server.directory / "site.opt").write_text(f"{OPTIONS}EXCLUDE F USER cy\n")
     run_admin_command(server, "reread")
     server.stop()
-    copy(server.directory, ".", "palserver.ini", "site.opt")
+    copy_to_fixtures(server.directory, ".", "palserver.ini", "site.opt")
     names = "seats.db seats.mark history.db hosts.db events.db groups.json signers.json denied.json"
-    copy(server.state_dir, "single", *names.split())
-    save("single.json", {"wall_s": time.time(), "loan": loan["id"], "use": report(server), **facts})
+    copy_to_fixtures(server.state_dir, "single", *names.split())
+    save_json(
+        "single.json",
+        {
+            "wall_s": time.time(),
+            "loan": borrowed["id"],
+            "use": report_checkouts_by_group(server),
+            **metadata,
+        },
+    )
 
 
-def triad(folder):
-    """Three clones of that server. They warn that their license ends soon."""
-    with versioned_triad(folder, source) as made:
+def store_triad(directory):
+    """Store a triad cloned from the single server. Its license expires soon, to cause a warning."""
+    with versioned_triad(directory, source) as triad:
         last_day = time.strftime("%d-%b-%Y", time.gmtime(time.time() + 9 * DAY_S))
-        made.write_license(F=TERMS.replace("permanent", last_day))
-        for node in made.nodes:
+        triad.write_license(F=TERMS.replace("permanent", last_day))
+        for node in triad.nodes:
             shutil.copytree(
-                target / "single", node.state_dir, ignore=shutil.ignore_patterns("*.json")
+                fixture_dir / "single", node.state_dir, ignore=shutil.ignore_patterns("*.json")
             )
-            (node.directory / f"{made.vendor}.opt").write_text(OPTIONS)
-        master = made.start()
-        assert made.checkout(user="bob").status == 201
-        key = f"live/conditions/{made.nodes[2].servername}"
-        wait_until(lambda: b'["' in read_etcd_keys(made)[0].get(key, [b""])[0], "a warning")
-        facts = {"condition": json.loads(read_etcd_keys(made)[0][key][0]), "use": report(master)}
-        for node in sorted(made.nodes, key=lambda node: node is master):
+            (node.directory / f"{triad.vendor}.opt").write_text(OPTIONS)
+        master = triad.start()
+        assert triad.checkout(user="bob").status == 201
+        key = f"live/conditions/{triad.nodes[2].servername}"
+        wait_until(lambda: b'["' in read_etcd_keys(triad)[0].get(key, [b""])[0], "a warning")
+        metadata = {
+            "condition": json.loads(read_etcd_keys(triad)[0][key][0]),
+            "use": report_checkouts_by_group(master),
+        }
+        # Stop the master last, to avoid a failover.
+        for node in sorted(triad.nodes, key=lambda node: node is master):
             node.stop()
-        for node in made.nodes:
+        for node in triad.nodes:
             names = "history.db hosts.db single-history.db single-hosts.db prefix.json"
-            copy(node.state_dir, node.role, *names.split(), *["events.db"] * (node is master))
-        keys = read_etcd_keys(made)[0].items()
-        save("etcd.json", {key: value.decode(errors="surrogateescape") for key, (value, _) in keys})
-        save("triad.json", {"wall_s": time.time(), **facts})
+            copy_to_fixtures(
+                node.state_dir, node.role, *names.split(), *["events.db"] * (node is master)
+            )
+        keys = read_etcd_keys(triad)[0].items()
+        save_json(
+            "etcd.json", {key: value.decode(errors="surrogateescape") for key, (value, _) in keys}
+        )
+        save_json("triad.json", {"wall_s": time.time(), **metadata})
 
 
-target.mkdir()
-with tempfile.TemporaryDirectory() as scratch:
-    with VersionedServer(Path(scratch, "single"), source) as first:
-        settings(first)
-        single(first)
-    triad(Path(scratch, "triad"))
+fixture_dir.mkdir()
+with tempfile.TemporaryDirectory() as temp_dir:
+    with VersionedServer(Path(temp_dir, "single"), source) as single_server:
+        configure_and_store_services(single_server)
+        store_single_server(single_server)
+    store_triad(Path(temp_dir, "triad"))

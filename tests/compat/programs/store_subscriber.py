@@ -1,4 +1,4 @@
-"""Write what a shop and its subscriber keep, and the files of a trial, into ``stored``.
+"""Store a release's shop database, a subscriber's license keys, and a trial.
 
 Run once for each release, after ``store.py`` and in the same way, with the release's ``examples``
 on PYTHONPATH too.
@@ -21,36 +21,40 @@ from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses import computer
 from palclient.platforms import machine
 
-target = Path(sys.argv[1]).resolve() / "subscriber"
-target.mkdir()
-os.chdir(target)
-os.environ["XDG_STATE_HOME"] = str(target / "home")
+fixture_dir = Path(sys.argv[1]).resolve() / "subscriber"
+fixture_dir.mkdir()
+os.chdir(fixture_dir)
+os.environ["XDG_STATE_HOME"] = str(fixture_dir / "home")
 publisher, today = PublisherKey.generate(), datetime.now(UTC).date()
-facts = {"publisher_key": publisher.public, "wall_s": time.time()}
-facts["computer"] = {"uuid": "4C4C4544-0042-3510-8052-B4C04F4E3332", "machine_id": ""}
-machine.read_firmware_uuid, machine.read_machine_id = facts["computer"]["uuid"].__str__, str
+metadata = {"publisher_key": publisher.public, "wall_s": time.time()}
+metadata["computer"] = {"uuid": "4C4C4544-0042-3510-8052-B4C04F4E3332", "machine_id": ""}
+machine.read_firmware_uuid, machine.read_machine_id = metadata["computer"]["uuid"].__str__, str
 computer.machine_ids = tuple
 
 
 def issue(name, days):
     """Return a license for this computer."""
-    sold = [Feature(name, expires=today + timedelta(days))]
-    return issue_license(publisher, vendor="stored", features=sold, hostid=palclient.computer_id())
+    features = [Feature(name, expires=today + timedelta(days))]
+    return issue_license(
+        publisher, vendor="stored", features=features, hostid=palclient.computer_id()
+    )
 
 
-def refuse():
+def refuse_renewal():
     raise palclient.ActivationRefused("Die Karte ist abgelaufen.")
 
 
-def fail():
+def raise_network_error():
     raise OSError("Network is unreachable")
 
 
 def activate(license_file, name, *renewals, product="", add_on="", days_apart=0):
-    """Activate the key of a feature, and renew it once with each of these responses."""
+    """Activate a feature's license key, then renew it once per shop callback in ``renewals``."""
     responses = [lambda: issue(name, 30) + add_on, *renewals]
-    sold = palclient.Product(product or name, activate=lambda *_: responses.pop(0)(), renews=True)
-    keyring = Keyring(sold, license_file, (bytes.fromhex(publisher.public),), name, "1.0")
+    shop_product = palclient.Product(
+        product or name, activate=lambda *_: responses.pop(0)(), renews=True
+    )
+    keyring = Keyring(shop_product, license_file, (bytes.fromhex(publisher.public),), name, "1.0")
     keyring.activate(f"KEY-OF-{name}")
     for number, _ in enumerate(renewals, 1):
         now = time.time() + number * days_apart * 86_400
@@ -61,84 +65,88 @@ def activate(license_file, name, *renewals, product="", add_on="", days_apart=0)
 
 
 def move_key_files(stem):
-    """Give them a fixed name; their own depends on the folder of the license file."""
-    (kept,) = Path("home/palclient/keys").glob("*.json")
-    kept.with_suffix(".notes").rename(f"{stem}.notes")
-    kept.rename(f"{stem}.json")
+    """Give the key file and its notes fixed names. The real ones depend on the license's path."""
+    (key_file,) = Path("home/palclient/keys").glob("*.json")
+    key_file.with_suffix(".notes").rename(f"{stem}.notes")
+    key_file.rename(f"{stem}.json")
 
 
-def notes():
-    """One key for each member of the key notes."""
+def store_key_notes():
+    """Store one license key for each field of the renewal state in the ``.notes`` file."""
     activate("noted.lic", "SHARED")
     activate("noted.lic", "SHARED", product="OTHER")
-    activate("noted.lic", "FAILING", *[fail] * 7)
+    activate("noted.lic", "FAILING", *[raise_network_error] * 7)
     activate("noted.lic", "PAYING").note_purchase(time.time())
-    activate("noted.lic", "CANCELED", refuse, refuse, days_apart=30)
+    activate("noted.lic", "CANCELED", refuse_renewal, refuse_renewal, days_apart=30)
     activate(
         "noted.lic", "LAPSED", lambda: issue("LAPSED", 31), add_on=issue("ADDON", 0), days_apart=2
     )
     move_key_files("noted")
 
 
-def keys():
-    """Four keys, each for a feature of its own, whose renewals have had the four outcomes."""
+def store_keys():
+    """Store four license keys, one for each possible renewal outcome."""
     for name, renew in (
         ("ACCEPTED", lambda: issue("ACCEPTED", 31)),
-        ("REFUSED", refuse),
-        ("UNREACHABLE", fail),
+        ("REFUSED", refuse_renewal),
+        ("UNREACHABLE", raise_network_error),
         ("UNUSABLE", lambda: issue("UNUSABLE", 31).replace("1.0", "2.0")),
     ):
-        (kept,) = activate("license.lic", name, renew).read()
-        assert kept.outcome.name == name
+        (stored_key,) = activate("license.lic", name, renew).read()
+        assert stored_key.outcome.name == name
     move_key_files("keys")
 
 
-def trial():
-    """A trial from the command line, and the record of its first use."""
+def store_trial():
+    """Store a trial created on the command line, and the record of its first use."""
     publisher.save("publisher.pem")
     options = "--sign publisher.pem --vendor stored --feature T --trial-days 14"
     assert main(["license", "new", "trial.lic", *options.split()]) == 0
     Path("publisher.pem").unlink()
-    with palclient.checkout("T", trial_file="trial.lic", publisher_keys=[publisher.public]) as use:
-        facts["trial_ends"] = str(use.license_expires)
+    with palclient.checkout(
+        "T", trial_file="trial.lic", publisher_keys=[publisher.public]
+    ) as lease:
+        metadata["trial_ends"] = str(lease.license_expires)
 
 
-def copy_of_a_license():
-    """A ``license_file`` had a server's license, of which the installation keeps a copy."""
+def store_license_backup():
+    """Install a node-locked license over a server license, which leaves a backup of the latter."""
     servers = [Server(name="lic1", hostid="ANY", port=27000)]
-    pool = issue_license(
+    server_license = issue_license(
         publisher, vendor="stored", features=[Feature("F", seats=3)], servers=servers
     )
-    Path("mixed.lic").write_text(pool)
+    Path("mixed.lic").write_text(server_license)
     palclient.install_license(
         issue("L", 30), license_file="mixed.lic", publisher_keys=[publisher.public]
     )
 
 
-def sales():
-    """A row in each table of the example shop."""
+def store_shop_database():
+    """Store a database of the example shop, with a row in every table."""
     shop = example.Shop("shop.db", publisher)
-    a, b, c = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
-    sold = {
+    computer_a, computer_b, computer_c = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
+    keys = {
         "sale": shop.sell("17", "Müller & Söhne"),
         "subscription": shop.subscribe("18", "Example Ltd", 1, today + timedelta(90)),
         "blocked": shop.sell("19", "Example Ltd"),
     }
-    shop.activate(sold["sale"], a)
-    shop.upgrade(sold["sale"], "2.0")
-    for computer_id, leave in ((c, shop.release), (b, shop.deactivate)):
-        shop.activate_online(sold["subscription"], computer_id)
-        leave(sold["subscription"], computer_id)
-    shop.activate_online(sold["subscription"], a)
-    own = shop.subscribe("20", "Example Ltd", 1, today + timedelta(90))
-    Path("all-versions.lic").write_text(shop.activate_online(own, palclient.computer_id()))
-    shop.block(sold["blocked"])
-    facts["sales"] = {name: json.loads(shop.show(key)) for name, key in sold.items()}
+    shop.activate(keys["sale"], computer_a)
+    shop.upgrade(keys["sale"], "2.0")
+    for computer_id, remove_computer in ((computer_c, shop.release), (computer_b, shop.deactivate)):
+        shop.activate_online(keys["subscription"], computer_id)
+        remove_computer(keys["subscription"], computer_id)
+    shop.activate_online(keys["subscription"], computer_a)
+    subscriber_key = shop.subscribe("20", "Example Ltd", 1, today + timedelta(90))
+    Path("all-versions.lic").write_text(
+        shop.activate_online(subscriber_key, palclient.computer_id())
+    )
+    shop.block(keys["blocked"])
+    metadata["sales"] = {name: json.loads(shop.show(key)) for name, key in keys.items()}
 
 
-keys()
-notes()
-trial()
-copy_of_a_license()
-sales()
-Path("facts.json").write_text(json.dumps(facts, indent=1) + "\n")
+store_keys()
+store_key_notes()
+store_trial()
+store_license_backup()
+store_shop_database()
+Path("facts.json").write_text(json.dumps(metadata, indent=1) + "\n")

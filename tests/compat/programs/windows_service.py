@@ -3,7 +3,7 @@
 import sys
 from unittest.mock import Mock, patch
 
-import platformdirs  # noqa: F401 - it must see the true system
+import platformdirs  # noqa: F401 - must be imported before sys.platform is patched
 
 import palserver.cli
 

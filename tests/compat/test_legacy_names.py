@@ -1,4 +1,4 @@
-"""The names of 87c3004 do what they did."""
+"""Names from the first release that have newer equivalents still work."""
 
 import pickle
 from dataclasses import replace
@@ -11,7 +11,7 @@ from palclient.config import Surroundings, find_outranking
 from palclient.redirect import plan_redirect
 from tests.support.releases import RELEASED_FAULT_NAMES
 
-SETTINGS = {
+FAULT_SETTINGS = {
     "ClockRate": {"rate": 1.01},
     "Expire": {"feature": "F"},
     "FailAt": {"place": "before_transfer"},
@@ -23,55 +23,58 @@ SETTINGS = {
 
 @pytest.fixture(scope="module")
 def node():
-    """A node that plays faults."""
+    """A fake triad node to inject faults into."""
     with FakeTriad({"F": 1}, in_process=True) as triad:
         yield triad.tertiary
 
 
 @pytest.mark.parametrize("name", RELEASED_FAULT_NAMES.split(","))
-def test_a_fault_class_works_with_add(name, node):
-    """It is listed as it was given, and healed by the name of its class."""
-    kind = getattr(faults, name)
-    fault = kind(**SETTINGS.get(name, {}))
+def test_released_fault_class_can_be_added_listed_and_healed(name, node):
+    fault_class = getattr(faults, name)
+    fault = fault_class(**FAULT_SETTINGS.get(name, {}))
     node.heal()
     try:
         node.add(fault)
     except NotImplementedError as error:
         pytest.skip(str(error))
-    assert node.faults == (fault,) == (faults.fault(kind.name, SETTINGS.get(name, {})),)
+    assert (
+        node.faults == (fault,) == (faults.fault(fault_class.name, FAULT_SETTINGS.get(name, {})),)
+    )
+    # The fault is an instance of no other fault class.
     assert [
-        each for each in RELEASED_FAULT_NAMES.split(",") if isinstance(fault, getattr(faults, each))
+        class_name
+        for class_name in RELEASED_FAULT_NAMES.split(",")
+        if isinstance(fault, getattr(faults, class_name))
     ] == [name]
     if name in {"Blackhole", "Cut", "Garbage", "Refuse", "WrongVersion"}:
         assert node.status(timeout=0.1) is None
-    node.heal(kind.name)
+    node.heal(fault_class.name)
     assert node.faults == ()
 
 
-def test_a_file_change_takes_a_hunk(tmp_path):
-    """Any text comes back as it was given."""
+def test_file_change_accepts_legacy_hunk_argument(tmp_path):
+    """``hunk``, the predecessor of ``diff``, keeps any text through ``replace`` and pickling."""
     (tmp_path / "a.ini").write_text("[License]\nSERVERNAME=1@old\n")
     (change,) = plan_redirect(tmp_path, to="1@new").changes
     assert replace(change, diff="", hunk=change.hunk) == change
     for text in ("", "@@ -2 +2 @@\n", "--- other\n+++ other\n-a\n"):
-        given = replace(change, hunk=text)
-        assert pickle.loads(pickle.dumps(replace(given, line=3))).hunk == text  # noqa: S301
+        with_hunk = replace(change, hunk=text)
+        assert pickle.loads(pickle.dumps(replace(with_hunk, line=3))).hunk == text  # noqa: S301
 
 
-def test_surroundings_replace_the_environment():
-    """The older name of ``environment``."""
-    given = Surroundings(
+def test_surroundings_argument_is_alias_of_environment():
+    surroundings = Surroundings(
         environ={"PALCLIENT_SERVERNAME": "1@a", "LM_LICENSE_FILE": "1@b"},
         application_directory=lambda: None,
         config_directories=lambda _: (),
         registry=tuple,
     )
-    assert str(palclient.find_servername(surroundings=given).servername) == "1@a"
-    assert [each.value for each in find_outranking(surroundings=given)] == ["1@b"]
+    assert str(palclient.find_servername(surroundings=surroundings).servername) == "1@a"
+    assert [setting.value for setting in find_outranking(surroundings=surroundings)] == ["1@b"]
 
 
-def test_a_retry_policy_has_its_older_names():
-    """By position and by keyword."""
+def test_retry_policy_keeps_legacy_unhurried_method_and_luck_argument():
+    """``luck`` is the first release's name for the ``random`` argument of ``delay_s``."""
     policy = palclient.RetryPolicy(probe_s=2).unhurried()
     assert policy.stagger_s == 2
     assert policy.delay_s(1, lambda: 1) == policy.delay_s(1, luck=lambda: 1) == 2.5

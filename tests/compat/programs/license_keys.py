@@ -1,6 +1,6 @@
-"""Read a user's kept keys with a release, and print the path of their file and their outcomes.
+"""Print the key file's path and each license key's last renewal outcome, as a release reads them.
 
-Arguments: the license file, the UUID of the computer, and a feature whose key is deactivated first.
+Arguments: the license file, the computer's UUID, and any features to deactivate first.
 """
 
 import json
@@ -27,5 +27,7 @@ machine.read_firmware_uuid = uuid.__str__
 for feature in deactivated:
     product = palclient.Product(feature, activate=print, deactivate=lambda *_: None)
     Keyring(product, license_file, (), feature, "1.0").deactivate()
-outcomes = {key: each.outcome.value for key, each in kept_keys.read_keys(license_file).items()}
+outcomes = {
+    key: stored_key.outcome.value for key, stored_key in kept_keys.read_keys(license_file).items()
+}
 json.dump({"path": str(kept_keys._find_file(license_file)), "outcomes": outcomes}, sys.stdout)

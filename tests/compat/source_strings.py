@@ -1,4 +1,4 @@
-"""The words that programs, files and translations match, as each version spells them."""
+"""Extract string literals and gettext message IDs from a version's source."""
 
 import ast
 import re
@@ -11,32 +11,33 @@ WORD = r"[A-Za-z][A-Za-z0-9_.-]*[A-Za-z0-9]"
 
 
 @cache
-def texts_in_code(code):
-    """Return the string constants of a module; of ``"a b".split()`` also the words."""
-    texts, nodes = set(), [ast.parse(code)]
+def parse_literals(code):
+    """Return a module's string literals. For ``"a b".split()``, also include each word."""
+    literals = set()
+    nodes = [ast.parse(code)]
     while nodes:
         match node := nodes.pop():
             case ast.Assign([ast.Name("__slots__")]):
                 continue  # private attributes, which may be renamed
             case ast.Constant(str(text)):
-                texts.add(text)
+                literals.add(text)
             case ast.Attribute(ast.Constant(str(text)), "split"):
-                texts.update(text.split())
+                literals.update(text.split())
         nodes += ast.iter_child_nodes(node)
-    return texts
+    return literals
 
 
 @cache
-def texts_in(source, package):
-    """Return the string constants of a package, in whichever module they are."""
+def string_literals(source, package):
+    """Return the string literals of a package, including code that has moved out of it."""
     paths = [*(source.directory / package).rglob("*.py")]
-    if package == "fakeserver":  # its fixtures, since 0.7.0
+    if package == "fakeserver":  # Its fixtures moved in 0.7.0.
         paths += source.directory.glob("palclient/pytest_plugin.py")
         # The fixtures share this table with the client, since 0.9.0.
         paths += source.directory.glob("palclient/connection_settings.py")
-    if package != "palserver":  # the pytest plugin, since 0.8.0
+    if package != "palserver":  # The pytest plugin moved in 0.8.0.
         paths += source.directory.glob("pytest_palclient.py")
-    return set().union(*(texts_in_code(path.read_bytes()) for path in paths))
+    return set().union(*(parse_literals(path.read_bytes()) for path in paths))
 
 
 @cache
@@ -50,7 +51,7 @@ def documented(commit):
 
 
 def message_ids(source):
-    """Return the texts in the template for translators; none before there was one."""
+    """Return the message IDs in a version's gettext template, if it has one."""
     ids = set()
     for path in source.directory.glob("palclient/locale/*.pot"):
         for lines in re.findall(r'(?m)^msgid ((?:".*"\n)+)', path.read_text("utf-8")):
@@ -59,7 +60,7 @@ def message_ids(source):
 
 
 @cache
-def marked_texts(source):
+def translatable_texts(source):
     """Return the texts that the code passes to ``translate`` or ``mark``."""
     texts = set()
     for path in (source.directory / "palclient").rglob("*.py"):

@@ -10,7 +10,13 @@ import shutil
 import pytest
 
 from palclient.translation.released_texts import list_message_ids
-from tests.compat.words import PACKAGES, documented, marked_texts, message_ids, texts_in
+from tests.compat.source_strings import (
+    PACKAGES,
+    documented,
+    message_ids,
+    string_literals,
+    translatable_texts,
+)
 from tests.support.releases import (
     CURRENT_SOURCE,
     DESKTOP_RELEASES,
@@ -42,16 +48,16 @@ def lost_words(source, package):
 
     That release has kept the words of the earlier ones, of which only their manuals may tell.
     """
-    words = set().union(*map(documented, RELEASES)) & texts_in(
+    words = set().union(*map(documented, RELEASES)) & string_literals(
         release_source(RELEASES[-1]), package
     )
-    return words - texts_in(source, package) - INCIDENTAL[package]
+    return words - string_literals(source, package) - INCIDENTAL[package]
 
 
 def lost_messages(source, commit, upgrade_page):
     """Return the message ids of a release that are gone, and not in backticks on the page."""
     page = " ".join(upgrade_page.replace("\\|", "|").split())
-    kept = set().union(*map(list_message_ids, marked_texts(source)))
+    kept = set().union(*map(list_message_ids, translatable_texts(source)))
     gone = message_ids(release_source(commit)) - kept
     return {text for text in gone if f"`{' '.join(text.split())}`" not in page}
 

@@ -1,4 +1,4 @@
-"""Borrow F at the server in the argument, and die when the answer to an extension arrives."""
+"""Borrow F, then crash while extending it, before the response is saved. Argument: SERVERNAME."""
 
 import os
 import sys
