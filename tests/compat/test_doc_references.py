@@ -30,6 +30,10 @@ def iter_messages(source):
 def test_messages_refer_to_existing_pages_and_sections(commit):
     text = "\n".join(iter_messages(release_source(commit) if commit else CURRENT_SOURCE))
     pages = "\n".join(page.read_text("utf-8") for page in PAGES)
-    assert not set(re.findall(SECTION_PATTERN, text)) - set(re.findall(r"(?m)^#+ (.+)$", pages))
+    headings = set(re.findall(r"(?m)^#+ (.+)$", pages))
+    missing = set(re.findall(SECTION_PATTERN, text)) - headings
+    assert not missing, f"Messages refer to these headings. Restore them in docs/: {missing}"
     for page, anchor in re.findall(LINK_PATTERN, text):
-        assert anchor in {"", *anchors(ROOT / page)}, page
+        assert anchor in {"", *anchors(ROOT / page)}, (
+            f"A message links to {page}#{anchor}. Restore that heading."
+        )

@@ -153,9 +153,12 @@ def test_migration_on_full_disk_fails_and_preserves_old_state(state_dir, monkeyp
     assert_load_fails_without_changes(state_dir, "Cannot migrate .* from format 1: No space")
 
 
-def test_corrupt_state_or_state_of_other_cluster_is_not_migrated(state_dir):
-    """The migration would give it valid checksums."""
-    assert_load_fails_without_changes(state_dir, "belongs to cluster", "other")
+def test_state_of_other_cluster_is_not_migrated(state_dir):
+    assert_load_fails_without_changes(state_dir, "belongs to cluster", cluster="other")
+
+
+def test_corrupt_state_is_not_migrated(state_dir):
+    """Migration would hide the corruption by writing valid checksums."""
     log = state_dir / "table.log"
     log.write_bytes(log.read_bytes().replace(b"pc1", b"pc2", 1))
     assert_load_fails_without_changes(state_dir, "line 3 has an invalid checksum")
@@ -166,5 +169,6 @@ def test_newer_state_format_is_rejected_and_left_unchanged(name, state_dir):
     change_header(state_dir / name, format=FORMAT + 1)
     assert_load_fails_without_changes(state_dir, f"has format {FORMAT + 1}, but this version")
     # The same applies when the newer file is the only one.
-    (state_dir / ({"ballot.json", "table.log"} - {name}).pop()).unlink()
+    other_name = "table.log" if name == "ballot.json" else "ballot.json"
+    (state_dir / other_name).unlink()
     assert_load_fails_without_changes(state_dir, f"has format {FORMAT + 1}, but this version")

@@ -80,7 +80,8 @@ def test_a_message_id_goes_only_if_the_upgrade_page_names_it(commit):
 def renamed(tmp_path_factory):
     """The latest release, with another spelling for a word of each kind."""
     folder = tmp_path_factory.mktemp("renamed")
-    old, ignore = release_source(RELEASES[-1]).directory, shutil.ignore_patterns("__pycache__")
+    old = release_source(RELEASES[-1]).directory
+    ignore = shutil.ignore_patterns("__pycache__")
     shutil.copytree(old, folder, ignore=ignore, dirs_exist_ok=True)
     for path in [*folder.rglob("*.py"), *folder.rglob("*.pot")]:
         code = path.read_bytes()

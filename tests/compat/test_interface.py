@@ -95,7 +95,8 @@ def parse_stub(name, stub):
 @pytest.mark.parametrize("commit", RELEASES)
 def test_python_api_is_backward_compatible(commit):
     """Compare names, attributes, parameters, defaults and the base classes of errors."""
-    old, new = api_stubs(release_source(commit)), api_stubs(CURRENT_SOURCE)
+    old = api_stubs(release_source(commit))
+    new = api_stubs(CURRENT_SOURCE)
     assert "def checkout(feature, *" in old["palclient"]
     allowed = ALLOWED_CHANGES.get(commit, ()) + ALLOWED_ON_WINDOWS
     changes = [
@@ -126,7 +127,9 @@ def load_integrations(source, paths):
     module = griffe.Module("integrations")
     for path in paths:
         member = load_palclient(source)[path]
-        module.members[path] = member = member.final_target if member.is_alias else member
+        if member.is_alias:
+            member = member.final_target
+        module.members[path] = member
         if member.is_function and member.parameters and "**arguments" in member.parameters:
             # Otherwise griffe assumes that ``**arguments`` accepts any removed parameter.
             del member.parameters["**arguments"]
@@ -135,20 +138,18 @@ def load_integrations(source, paths):
 
 @pytest.mark.parametrize("commit", RELEASES[1:])
 def test_dask_ray_qt_and_tk_apis_are_backward_compatible(commit):
-    paths = INTEGRATIONS + DIALOGS * (commit in DESKTOP_RELEASES)
-    assert not list(
-        breaking_changes(
-            load_integrations(release_source(commit), paths),
-            load_integrations(CURRENT_SOURCE, paths),
-        )
-    )
+    paths = INTEGRATIONS + DIALOGS if commit in DESKTOP_RELEASES else INTEGRATIONS
+    old = load_integrations(release_source(commit), paths)
+    new = load_integrations(CURRENT_SOURCE, paths)
+    assert not list(breaking_changes(old, new))
 
 
 @pytest.mark.parametrize(
     "before,after", [("    suspect = Signal", "    late = Signal"), ("title: str", "caption: str")]
 )
 def test_api_check_detects_renamed_qt_signal_or_parameter(before, after, tmp_path):
-    old, paths = release_source(RELEASES[-1]), ("qt.LeaseMonitor", "qt.acquire")
+    old = release_source(RELEASES[-1])
+    paths = ("qt.LeaseMonitor", "qt.acquire")
     (tmp_path / "palclient").mkdir()
     (tmp_path / "palclient/__init__.py").touch()
     file = Path(shutil.copy(old.directory / "palclient/qt.py", tmp_path / "palclient"))
@@ -163,7 +164,8 @@ def test_api_check_detects_renamed_qt_signal_or_parameter(before, after, tmp_pat
 @pytest.mark.parametrize("commit", RELEASES)
 def test_command_line_flags_are_backward_compatible(commit):
     """Each flag accepts the same values as before, and no command has a new required flag."""
-    old, new = describe_flags(release_source(commit)), describe_flags(CURRENT_SOURCE)
+    old = describe_flags(release_source(commit))
+    new = describe_flags(CURRENT_SOURCE)
     assert "palclient status: --json with 0 values" in old["accepts"]
     accepted = set(new["accepts"])
     # "--flag=*" accepts any value, so it covers every "--flag=choice".
@@ -178,7 +180,8 @@ def test_command_line_flags_are_backward_compatible(commit):
 @pytest.mark.parametrize("commit", RELEASES[2:])
 def test_released_flag_abbreviations_keep_their_meaning(commit):
     """A new flag can shadow an abbreviation or make it ambiguous. If so, add a hidden alias."""
-    old, new = describe_flags(release_source(commit)), describe_flags(CURRENT_SOURCE)
+    old = describe_flags(release_source(commit))
+    new = describe_flags(CURRENT_SOURCE)
     assert "palserver service: --hosted with 0 values" in old["accepts"]
     assert "palclient status: --js means --json" in old["abbreviations"]
     missing = sorted({*old["abbreviations"]} - {*new["abbreviations"]})
@@ -197,11 +200,9 @@ def test_released_flag_abbreviations_keep_their_meaning(commit):
 )
 def test_api_check_detects_breaking_edit_to_stub(before, after):
     stub = api_stubs(CURRENT_SOURCE)["palclient"]
-    assert list(
-        breaking_changes(
-            parse_stub("palclient", stub), parse_stub("palclient", stub.replace(before, after))
-        )
-    )
+    original = parse_stub("palclient", stub)
+    edited = parse_stub("palclient", stub.replace(before, after))
+    assert list(breaking_changes(original, edited))
 
 
 @pytest.mark.parametrize("ci,fail_or_skip", [("true", pytest.fail), ("", pytest.skip)])

@@ -14,7 +14,8 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 def test_released_clients_verify_license_repaired_by_server(tmp_path):
     """Email has wrapped and re-encoded two files of two seats each, and added a greeting."""
-    publisher_key, server_key = new_key(), new_key()
+    publisher_key = new_key()
+    server_key = new_key()
     write_key(str(tmp_path / "own.pem"), server_key)
     with ServerProcess(tmp_path) as server:
         header = f"SERVER {server.host} ANY {server.port} KEY={server_key.public.hex()}"

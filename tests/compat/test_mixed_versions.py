@@ -127,7 +127,8 @@ def test_released_client_shows_reason_for_unsupported_license_line(commit, tmp_p
 @pytest.mark.parametrize("commit", RELEASES[1:])
 def test_released_client_verifies_seats_from_several_license_files(commit, tmp_path):
     """The server must send both valid lines (3 + 2 seats), but not another key's expired line."""
-    publisher_key, server_key = new_key(), new_key()
+    publisher_key = new_key()
+    server_key = new_key()
     write_key(str(tmp_path / "own.pem"), server_key)
     with ServerProcess(tmp_path) as server:
         header = f"SERVER {server.host} ANY {server.port} KEY={server_key.public.hex()}"
@@ -151,10 +152,12 @@ def test_released_client_verifies_seats_from_several_license_files(commit, tmp_p
 @pytest.mark.parametrize("commit", SERVER_RELEASES)
 def test_released_client_keeps_seats_when_renewal_license_starts(commit, tmp_path):
     """The license text that the client verifies changes at midnight, without a reread."""
-    publisher_key, server_key = new_key(), new_key()
+    publisher_key = new_key()
+    server_key = new_key()
     write_key(str(tmp_path / "own.pem"), server_key)
     old_expiry = (datetime.now(UTC) + timedelta(days=2)).date()
-    new_start, new_expiry = old_expiry + timedelta(days=1), old_expiry + timedelta(days=365)
+    new_start = old_expiry + timedelta(days=1)
+    new_expiry = old_expiry + timedelta(days=365)
     with ServerProcess(tmp_path) as server:
         header = f"SERVER {server.host} ANY {server.port} KEY={server_key.public.hex()}"
         for name, terms in (

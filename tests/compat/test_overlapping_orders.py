@@ -19,7 +19,8 @@ from tests.support.releases import CURRENT_SOURCE, RELEASES, release_source
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
-PUBLISHER_KEY, SERVER_KEY = new_key(), new_key()
+PUBLISHER_KEY = new_key()
+SERVER_KEY = new_key()
 UNDATED_AFTER_SUPERSEDE = (
     ["INCREMENT NEXT {} 1.0 1-jan-2020 2 ISSUED=1-jan-2019 SUPERSEDE"],
     ["FEATURE NEXT {} 1.0 31-dec-2098 2"],
@@ -69,9 +70,8 @@ def test_released_client_verifies_features_from_overlapping_orders(server, commi
     if commit != "e0d88e9":  # This release does not support packages.
         features += ["CAM:1.0", "NEW:1.0", "KEPT:1.0"]
     arguments = server.servername, PUBLISHER_KEY.public.hex(), *features
-    assert len(release_source(commit).run("signed_feature", *arguments).splitlines()) == len(
-        features
-    )
+    output = release_source(commit).run("signed_feature", *arguments)
+    assert len(output.splitlines()) == len(features)
 
 
 def test_current_client_gets_components_from_both_orders_of_package(server):
@@ -82,9 +82,8 @@ def test_current_client_gets_components_from_both_orders_of_package(server):
 
 def test_license_in_signed_status_omits_comments_paths_and_other_signers(server):
     url = f"http://{server.host}:{server.port}/v1/status"
-    text = httpx.get(url, headers={"Nonce": "0" * 32}, trust_env=False, timeout=30).json()[
-        "license"
-    ]
+    response = httpx.get(url, headers={"Nonce": "0" * 32}, trust_env=False, timeout=30)
+    text = response.json()["license"]
     # "lab" occurs in the files' comments and in the vendor daemon's path.
     assert "lab" not in text
     assert "#" not in text
@@ -109,10 +108,8 @@ def test_current_server_refuses_license_already_served_by_0_3_0(tmp_path):
 
 def test_0_3_0_serves_newly_issued_order_despite_expired_supersede_line(tmp_path):
     with VersionedServer(tmp_path, release_source("3c9e8fe3"), "--license", tmp_path) as old:
-        key, header = (
-            PublisherKey(PUBLISHER_KEY),
-            "\n".join(old.license_file.read_text().splitlines()[:2]),
-        )
+        key = PublisherKey(PUBLISHER_KEY)
+        header = "\n".join(old.license_file.read_text().splitlines()[:2])
         expired_line = f"FEATURE F {old.vendor} 1.0 1-jan-2020 2 ISSUED=1-jan-2019 SUPERSEDE"
         old.license_file.write_text(make_signed_license(PUBLISHER_KEY, header, expired_line))
         servers = [Server(name=old.host, hostid="ANY", port=old.port)]

@@ -104,7 +104,9 @@ def request_all_routes(server, records):
 
     ``records`` comes from `create_sample_records`, which leaves one seat of F free.
     """
-    checkout_id, borrowed_id, idle_id = new_checkout_id(), new_checkout_id(), new_checkout_id()
+    checkout_id = new_checkout_id()
+    borrowed_id = new_checkout_id()
+    idle_id = new_checkout_id()
     return {
         "checkout": server.checkout(checkout_id),
         "checkout again": server.checkout(checkout_id),
@@ -141,7 +143,8 @@ def request_all_routes(server, records):
 def record_admin_outputs(server, pages):
     """Describe the console pages and the ``events``, ``check`` and ``init`` commands, by label."""
     set_password(server)
-    console, outputs = ConsoleClient(server), {}
+    console = ConsoleClient(server)
+    outputs = {}
     for phase in ("before login", "after login"):
         for path in pages:
             response = console.get(path, feature="F", user="usér", host="pc7")
@@ -232,7 +235,8 @@ def record_triad_outputs(source, successor, directory, expected):
     with versioned_triad(directory, source) as triad:
         # With a short lease, a stall gives one version keys and warnings that the other lacks.
         triad.write_license("HEARTBEAT_INTERVAL=10", **FEATURES)
-        master, standby = triad.start(), triad.nodes[2]
+        master = triad.start()
+        standby = triad.nodes[2]
         assert triad.checkout(user="gus").status == 201
         outputs = {
             line: describe_command(standby, line) for line in ("remove F gus", "reread", "report")

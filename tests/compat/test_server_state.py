@@ -144,31 +144,32 @@ def test_downgrade_to_0_3_0_counts_shared_seat_that_was_borrowed(tmp_path):
         terms = f"{server.vendor} 1.0 permanent 1 BORROW DUP_GROUP=U SIGN=0123ABCD"
         server.license_file.write_text(f"{head}FEATURE F {terms}\nFEATURE G {terms}\n")
         server.start()
+
+        # F's first checkout borrows the seat, whereas G's second one does.
         checkouts = {}
-        # For F, the first checkout borrows, and the borrowed seat is checked in first. For G, the
-        # second borrows, and the borrowed seat is checked in last.
-        for feature, order in (("F", 1), ("G", -1)):
-            replaced_id, shared_id = [
-                server.checkout(feature=feature).body["id"] for _ in range(2)
-            ][::order]
+        for feature, borrower_index in (("F", 0), ("G", 1)):
+            ids = [server.checkout(feature=feature).body["id"] for _ in range(2)]
+            replaced_id = ids.pop(borrower_index)
             borrowed = server.checkout(feature=feature, for_s=DAY_S, replaces=replaced_id).body
             assert borrowed["replaced"] == replaced_id
-            checkouts[feature] = [borrowed["id"], shared_id][::order], shared_id
+            checkouts[feature] = borrowed["id"], ids[0]
 
         install_version(release_source("3c9e8fe3"), server)
         assert "0.3.0" in server.start().status()["software"]
-        for feature, (checkin_order, shared_id) in checkouts.items():
-            for checkout_id in checkin_order:
-                assert server.renews(shared_id) == (feature == "F" or checkout_id == shared_id)
+
+        for feature, (borrowed_id, shared_id) in checkouts.items():
+            # F and G check in in opposite orders.
+            remaining = [borrowed_id, shared_id] if feature == "F" else [shared_id, borrowed_id]
+            while remaining:
+                assert server.renews(shared_id) == (shared_id in remaining)
                 assert server.pool(feature)["in_use"] == 1
-                for other_holder in ({"user": "bob"}, {"host": "desk"}):
-                    assert server.checkout(feature=feature, **other_holder).problem == "seats-taken"
-                if checkout_id == checkin_order[0]:
-                    second_borrow = server.checkout(
-                        feature=feature, for_s=DAY_S, replaces=shared_id
-                    )
-                    assert second_borrow.problem == "seats-taken"
-                server.checkin(checkout_id)
+                assert server.checkout(feature=feature, user="bob").problem == "seats-taken"
+                assert server.checkout(feature=feature, host="desk").problem == "seats-taken"
+                if len(remaining) == 2:
+                    # The seat cannot be borrowed twice.
+                    response = server.checkout(feature=feature, for_s=DAY_S, replaces=shared_id)
+                    assert response.problem == "seats-taken"
+                server.checkin(remaining.pop(0))
             assert server.checkout(user="bob", feature=feature).status == 201
 
 

@@ -18,9 +18,11 @@ COMPUTER_A, COMPUTER_B, COMPUTER_C = (f"{number:012X}" for number in (0xA1, 0xB2
 
 def test_sales_made_by_0_4_0_survive_upgrade_and_downgrade(local_license, tmp_path, monkeypatch):
     released = runpy.run_path(str(release_examples_dir("a2207699") / "shop.py"))
-    old_shop = released["Shop"](database := str(tmp_path / "shop.db"), local_license.key)
+    database = str(tmp_path / "shop.db")
+    old_shop = released["Shop"](database, local_license.key)
     # Order 17 allows two computers.
-    key, blocked_key = old_shop.sell("17", "Müller & Söhne", 2), old_shop.sell("18", "Example Ltd")
+    key = old_shop.sell("17", "Müller & Söhne", 2)
+    blocked_key = old_shop.sell("18", "Example Ltd")
     for computer in (COMPUTER_C, COMPUTER_A):
         old_shop.activate(key, computer)
     old_shop.release(key, COMPUTER_C)
@@ -51,7 +53,8 @@ def test_sales_made_by_0_4_0_survive_upgrade_and_downgrade(local_license, tmp_pa
 
 def test_subscription_from_0_5_0_survives_upgrade_and_covers_all_versions(local_license, tmp_path):
     released = runpy.run_path(str(release_examples_dir("4c794396") / "shop.py"))
-    old_shop = released["Shop"](database := str(tmp_path / "shop.db"), local_license.key)
+    database = str(tmp_path / "shop.db")
+    old_shop = released["Shop"](database, local_license.key)
     # The subscription allows one computer, which ends up being A.
     key = old_shop.subscribe("17", "Müller & Söhne", 1, example._today() + timedelta(60))
     old_shop.activate_online(key, COMPUTER_C)
@@ -83,7 +86,8 @@ def test_stored_shop_database_survives_upgrade_and_downgrade(
     """
     fixture_dir = STORED_FIXTURES_DIR / commit / "subscriber"
     metadata = json.loads((fixture_dir / "facts.json").read_text())
-    freeze_issuing_clock(monkeypatch.setattr, wall_s := metadata["wall_s"] + DAY_S)
+    wall_s = metadata["wall_s"] + DAY_S
+    freeze_issuing_clock(monkeypatch.setattr, wall_s)
     today = datetime.fromtimestamp(wall_s, UTC).date()
     monkeypatch.setattr(example, "_today", lambda: today)
     database = str(shutil.copy(fixture_dir / "shop.db", tmp_path))

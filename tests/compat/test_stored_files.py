@@ -47,7 +47,8 @@ def test_released_redirect_journal_can_be_undone(append_second_run):
 @pytest.mark.usefixtures("released_files")
 @pytest.mark.parametrize("released_files", RELEASES[2:], indirect=True)
 def test_undo_of_released_journal_restores_registry_value_and_file(monkeypatch):
-    key, fake_registry = r"HKLM\SOFTWARE\FLEXlm License Manager", FakeRegistry()
+    key = r"HKLM\SOFTWARE\FLEXlm License Manager"
+    fake_registry = FakeRegistry()
     monkeypatch.setattr(registry, "get_registry", lambda: fake_registry)
     fake_registry[key]["ACME_LICENSE_FILE"] = r"C:\a.lic;1@new"
     assert main(["redirect", "--undo", "registry.jsonl"]) == 0
@@ -58,7 +59,8 @@ def test_undo_of_released_journal_restores_registry_value_and_file(monkeypatch):
 @pytest.mark.usefixtures("released_files")
 @pytest.mark.parametrize("options", ["--undo", "a.ini --port 2 --journal"])
 def test_newer_journal_format_is_rejected_and_left_unchanged(options, capsys):
-    journal, ini = Path("journal.jsonl"), Path("a.ini").read_bytes()
+    journal = Path("journal.jsonl")
+    ini = Path("a.ini").read_bytes()
     newer = b'{"palclient_redirect": 99}\n' + journal.read_bytes().partition(b"\n")[2]
     journal.write_bytes(newer)
     assert main(["redirect", *options.split(), journal.name]) == 2

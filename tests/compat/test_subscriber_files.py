@@ -39,7 +39,9 @@ class SimulatedSubscriber:
 
     def __init__(self, commit, monkeypatch):
         self.metadata = json.loads(Path("facts.json").read_text())
-        self.shop_calls, self._commit, self._monkeypatch = [], commit, monkeypatch
+        self.shop_calls = []
+        self._commit = commit
+        self._monkeypatch = monkeypatch
         self._signer = PublisherKey.generate()
         self.publisher_keys = [self.metadata["publisher_key"], self._signer.public]
         patch_computer_identity(monkeypatch, self.metadata["computer"])
@@ -47,7 +49,8 @@ class SimulatedSubscriber:
 
     def set_day(self, day):
         """Set the user's and the publisher's clock to some days after the files were stored."""
-        set_clock(self._monkeypatch, wall_s := self.metadata["wall_s"] + day * DAY_S)
+        wall_s = self.metadata["wall_s"] + day * DAY_S
+        set_clock(self._monkeypatch, wall_s)
         freeze_issuing_clock(self._monkeypatch.setattr, wall_s)
         self.today = datetime.fromtimestamp(wall_s, UTC).date()
 
@@ -202,7 +205,9 @@ def test_key_file_is_written_under_same_lock_as_in_release(subscriber, monkeypat
     """With different lock files, old and new applications could overwrite each other's keys."""
     import fcntl
 
-    path, was_locked, real_replace = subscriber.install_key_file(), [], os.replace
+    path = subscriber.install_key_file()
+    was_locked = []
+    real_replace = os.replace
     (lock_path,) = path.parent.glob("*.lock")
 
     def replace(source, target, **kwargs):
@@ -246,7 +251,10 @@ def test_backup_of_replaced_server_license_has_same_name_as_in_release(subscribe
     (backup,) = Path().glob("mixed.lic.*.old")
     content = backup.read_bytes()
     assert [line.name for line in read_license_file(backup).features] == ["F"]
-    (shutil.copy if backup_exists else shutil.move)(backup, "mixed.lic")
+    shutil.copy(backup, "mixed.lic")
+    if not backup_exists:
+        backup.unlink()
+
     palclient.install_license(
         subscriber.issue("L"), license_file="mixed.lic", publisher_keys=subscriber.publisher_keys
     )

@@ -173,7 +173,8 @@ def test_released_backup_of_damaged_ini_is_neither_read_nor_overwritten():
 @pytest.mark.parametrize("commit", DESKTOP_RELEASES)
 def test_license_can_be_issued_from_released_request_file(commit):
     path = STORED_FIXTURES_DIR / commit / "server" / "request.json"
-    request, servers = json.loads(path.read_text()), [Server.from_request(path)]
+    request = json.loads(path.read_text())
+    servers = [Server.from_request(path)]
     features = [Feature("F", seats=1)]
     text = issue_license(PublisherKey.generate(), vendor="v", features=features, servers=servers)
     assert f"SERVER lic1 {request['hostid']} 27001 KEY={request['key']}" in text
@@ -204,7 +205,8 @@ def test_release_uses_licenses_issued_and_installed_by_current_version(
 @pytest.mark.parametrize("commit", DESKTOP_RELEASES)
 def test_license_refusal_causes_are_same_as_in_release(commit, tmp_path):
     """Applications branch on ``cause``. Features A to G are each refused for a different one."""
-    key, terms = new_key(), "v 1.0 permanent uncounted HOSTID="
+    key = new_key()
+    terms = "v 1.0 permanent uncounted HOSTID="
     lines = [
         make_signed_license(key, "", f"FEATURE A {terms}0200DEADBEEF"),
         make_signed_license(key, "", f"FEATURE B {terms}ANY START=1-jan-2999"),

@@ -16,7 +16,9 @@ PROGRAMS = {
 }
 if Path(palclient.__file__).parents[1].joinpath("palserver").exists():
     PROGRAMS["palserver"] = "palserver.cli"
-accepts, requires, abbreviations = [], [], []
+accepts = []
+requires = []
+abbreviations = []
 
 
 def record_abbreviations(parser, command):

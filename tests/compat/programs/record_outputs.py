@@ -55,7 +55,8 @@ def record(name, value, *extra_lines):
 
 def record_command(line, *extra_args, label=""):
     """Run a palclient command, and record its exit code and JSON fields if this version has it."""
-    out, err = io.StringIO(), io.StringIO()
+    out = io.StringIO()
+    err = io.StringIO()
     with redirect_stdout(out), redirect_stderr(err):
         try:
             code = main([*line.split(), *extra_args])
@@ -129,7 +130,8 @@ def record_file_operations():
 
 def record_protocol_routes(triad):
     """Record the responses to each licensing route, including the common denials."""
-    port, checkout_id = triad.primary.port, str(uuid.uuid4())
+    port = triad.primary.port
+    checkout_id = str(uuid.uuid4())
     body = {"feature": "G", "version": "1.0", "count": 1, "holder": {"user": "u", "host": "h"}}
     record_request(port, "PUT /v1/checkouts/ID", body, checkout_id)
     record_request(port, "PUT /v1/checkouts/ID", body, checkout_id, "again")

@@ -15,7 +15,8 @@ from unittest.mock import patch
 import palclient
 from fakeserver import FakeTriad
 
-home, effects = Path.cwd(), {}
+home = Path.cwd()
+effects = {}
 Path("ca.pem").touch()
 Path("named.ini").write_text("[License]\nSERVERNAME=1@named\n")
 ENVIRONMENT_VARIABLES = {
@@ -37,7 +38,8 @@ INI_LINES = (
 def effective_settings(**search):
     """Return the SERVERNAME and a label for each active setting that this version supports."""
     config = palclient.find_servername(**search)
-    tls, proxy = getattr(config, "tls", None), getattr(config, "proxy", None)
+    tls = getattr(config, "tls", None)
+    proxy = getattr(config, "proxy", None)
     labels = (
         str(config.servername),
         tls and tls.wanted and "TLS",

@@ -26,7 +26,8 @@ def store_fake_triad_state():
     triad = FakeTriad({"F": 4}, heartbeat_s=0.5, ttl_s=600, state_dir="state", fsync=True)
     with triad, Client(triad.servername, holder=HOLDER, timeout=30) as client:
         triad.wait_until_serving(30)
-        first, returned = client.checkout("F", count=2), client.checkout("F")
+        first = client.checkout("F", count=2)
+        returned = client.checkout("F")
         triad.primary.kill()
         second = client.checkout("F")
         returned.checkin()

@@ -18,7 +18,8 @@ from tests.support.processes.children import wait_until
 from tests.support.processes.released_servers import install_version, run_installed_palserver
 from tests.support.releases import STORED_FIXTURES_DIR, release_source
 
-source, fixture_dir = release_source(sys.argv[1]), STORED_FIXTURES_DIR / sys.argv[1] / "keyed"
+source = release_source(sys.argv[1])
+fixture_dir = STORED_FIXTURES_DIR / sys.argv[1] / "keyed"
 
 
 def store_checkpoints(triad, node, server_dir):
@@ -46,7 +47,8 @@ fixture_dir.mkdir()
 with tempfile.TemporaryDirectory() as temp_dir, ServerKeyTriad(Path(temp_dir)) as triad:
     for number, node in enumerate(triad.nodes, 1):
         install_version(source, node)
-        init_dir, name = node.directory / "new", f"lic{number}"
+        init_dir = node.directory / "new"
+        name = f"lic{number}"
         assert (
             run_installed_palserver(
                 node, "init", init_dir, f"--name={name}", "--port=27001"

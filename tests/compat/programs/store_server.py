@@ -21,7 +21,8 @@ from tests.support.processes.released_servers import (
 )
 from tests.support.releases import STORED_FIXTURES_DIR, release_source
 
-source, fixture_dir = release_source(sys.argv[1]), STORED_FIXTURES_DIR / sys.argv[1] / "server"
+source = release_source(sys.argv[1])
+fixture_dir = STORED_FIXTURES_DIR / sys.argv[1] / "server"
 
 UNIT_FLAGS = (
     "--license /FOLDER/license.dat --options /FOLDER/a.opt --state-dir /FOLDER/state --ttl 77"

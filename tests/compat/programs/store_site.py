@@ -23,7 +23,8 @@ from tests.support.processes.released_servers import (
 from tests.support.processes.servers import DAY_S
 from tests.support.releases import STORED_FIXTURES_DIR, home_environment, release_source
 
-source, fixture_dir = release_source(sys.argv[1]), STORED_FIXTURES_DIR / sys.argv[1] / "site"
+source = release_source(sys.argv[1])
+fixture_dir = STORED_FIXTURES_DIR / sys.argv[1] / "site"
 
 # Force the extended TTL that a server uses under the load of thousands of TLS clients.
 SERVER_WITH_EXTENDED_TTL = """

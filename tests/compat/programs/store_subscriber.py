@@ -25,10 +25,12 @@ fixture_dir = Path(sys.argv[1]).resolve() / "subscriber"
 fixture_dir.mkdir()
 os.chdir(fixture_dir)
 os.environ["XDG_STATE_HOME"] = str(fixture_dir / "home")
-publisher, today = PublisherKey.generate(), datetime.now(UTC).date()
+publisher = PublisherKey.generate()
+today = datetime.now(UTC).date()
 metadata = {"publisher_key": publisher.public, "wall_s": time.time()}
 metadata["computer"] = {"uuid": "4C4C4544-0042-3510-8052-B4C04F4E3332", "machine_id": ""}
-machine.read_firmware_uuid, machine.read_machine_id = metadata["computer"]["uuid"].__str__, str
+machine.read_firmware_uuid = metadata["computer"]["uuid"].__str__
+machine.read_machine_id = str
 computer.machine_ids = tuple
 
 

@@ -26,7 +26,8 @@ fixture_dir = Path(sys.argv[1]).resolve() / "user"
 fixture_dir.mkdir()
 os.environ.update(dict.fromkeys(("XDG_STATE_HOME", "XDG_CONFIG_HOME"), str(fixture_dir / "home")))
 socket.gethostname = lambda: "pc1"
-key, expiry = PublisherKey.generate(), date(2099, 12, 31)
+key = PublisherKey.generate()
+expiry = date(2099, 12, 31)
 floating_terms = {"servers": [Server(name="127.0.0.1", hostid="ANY", port=27000)]}
 
 for name, feature, terms in (
@@ -59,7 +60,8 @@ for uuid, machine_id in (
     ("", "5f1c0b7e93d44a6c8e21f7a05b3d9c48"),
     ("4C4C4544-0042-3510-8052-B4C04F4E3332", "5f1c0b7e93d44a6c8e21f7a05b3d9c48"),
 ):
-    machine.read_firmware_uuid, machine.read_machine_id = uuid.__str__, machine_id.__str__
+    machine.read_firmware_uuid = uuid.__str__
+    machine.read_machine_id = machine_id.__str__
     identity = {"uuid": uuid, "machine_id": machine_id, "id": palclient.computer_id()}
     metadata["computers"].append(identity)
 for feature in (
