@@ -4,10 +4,7 @@ import ast
 import re
 from functools import cache
 
-from tests.support.releases import release_docs_dir
-
 PACKAGES = ("palclient", "palserver", "fakeserver")
-WORD = r"[A-Za-z][A-Za-z0-9_.-]*[A-Za-z0-9]"
 
 
 @cache
@@ -38,16 +35,6 @@ def string_literals(source, package):
     if package != "palserver":  # The pytest plugin moved in 0.8.0.
         paths += source.directory.glob("pytest_palclient.py")
     return set().union(*(parse_literals(path.read_bytes()) for path in paths))
-
-
-@cache
-def documented(commit):
-    """Return the words that a release's manual sets as code, and those of its OpenAPI file."""
-    folder = release_docs_dir(commit)
-    code = [path.read_text("utf-8") for path in folder.rglob("*.yaml")]
-    for path in folder.rglob("*.md"):
-        code += re.findall(r"(?s)```.*?```|`[^`]+`", path.read_text("utf-8"))
-    return set(re.findall(WORD, " ".join(code)))
 
 
 def message_ids(source):

@@ -108,11 +108,6 @@ def release_source(commit):
     return SourceTree(directory)
 
 
-def release_docs_dir(commit):
-    """Extract a release's ``docs`` directory, and return its path."""
-    return _extract_cached(commit, ["docs"], f"{commit}-manual") / "docs"
-
-
 def release_examples_dir(commit):
     """Extract a release's ``examples`` directory, and return its path."""
     return _extract_cached(commit, ["examples"], f"{commit}-examples") / "examples"
