@@ -306,7 +306,7 @@ def test_ini_next_to_application_is_found_without_lazy_imports(tmp_path: Path) -
     environ = {
         name: value for name, value in os.environ.items() if not name.startswith("PALCLIENT_")
     }
-    environ["PYTHONPATH"] = str(Path(__file__).parents[3])
+    environ["PYTHONPATH"] = str(Path(__file__).parents[4])
 
     result = subprocess.run(
         [sys.executable, program],

@@ -11,45 +11,20 @@ import pytest
 
 from fakeserver.model import license_files
 from palclient.errors import LicenseFileError
-from palclient.formats.servername import parse_servername
 from palclient.licenses.file import reader
-from palclient.licenses.file.checks import check_expiry, check_servername
-from palclient.licenses.file.hostid import find_hostid_error, is_hostid_of
+from palclient.licenses.file.hostid import is_hostid_of
 from palclient.licenses.file.lexer import SIZE_LIMIT_BYTES
-from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
-from palclient.licenses.file.signing import (
-    build_signed_payload,
-    format_sign_value,
-    parse_sign_value,
-)
 from palclient.licenses.options import reader as options_file
 from palclient.text.diagnostics import MAX_DIAGNOSTICS, Diagnostic, format_diagnostic
 from tests.support.doc_pages import assert_documented_output, read_doc_examples
-
-HEADER = """SERVER lic1 0A0027000001 27000 PRIMARY_IS_MASTER HEARTBEAT_INTERVAL=10
-SERVER lic2 0A0027000002 27000
-SERVER lic3 0A0027000003 27000
-VENDOR palisade
-"""
-SIGN = "SIGN=123456789012"
-
-
-def parse_license(text: str) -> LicenseFile:
-    return read_license_file(text.encode())
-
-
-def list_diagnostics(text: str) -> list[str]:
-    """Parse a license, and return its problems as "line:column severity: message"."""
-    return [
-        f"{problem.line}:{problem.column} {problem.severity}: {problem.message}"
-        for problem in parse_license(text).problems
-    ]
-
-
-def parse_with_feature(terms: str) -> LicenseFile:
-    """Parse a triad license with one feature, A, and ``terms`` such as "8.0 permanent 5"."""
-    return parse_license(f"{HEADER}FEATURE A palisade {terms}\n")
+from tests.support.license_parsing import (
+    HEADER,
+    SIGN,
+    list_diagnostics,
+    parse_license,
+    parse_with_feature,
+)
 
 
 def test_triad_license_exposes_servers_features_and_packages() -> None:
@@ -508,55 +483,6 @@ def test_trailing_comment_on_server_line_is_server_error() -> None:
     assert error.message == "Comment at the end of a line."
 
 
-def list_active_line_numbers(text: str) -> list[int]:
-    """Return the numbers of the lines that no other line supersedes."""
-    return [line.line for line in parse_license(text).features if not line.superseded_by]
-
-
-@pytest.mark.parametrize(
-    "lines, expected",
-    [
-        (["f ISSUED=1-jan-2008", "f SUPERSEDE ISSUED=1-jan-2009"], [2]),
-        # The order in the file does not matter, and START= stands for ISSUED=.
-        (["f SUPERSEDE START=1-jan-2009", "f START=1-jan-2008"], [1]),
-        # A line without a date is older than any other.
-        (["f", "f SUPERSEDE ISSUED=1-jan-2009"], [2]),
-        # Lines of the same date add up.
-        (["f", "f SUPERSEDE ISSUED=1-jan-2009", "f SUPERSEDE ISSUED=1-jan-2009"], [2, 3]),
-        (["f", "f SUPERSEDE ISSUED=1-jan-2009", "f ISSUED=2-jan-2009"], [2, 3]),
-        # A list names the features; it need not contain the line's own.
-        (["f", "g", "h", 'h SUPERSEDE="f g" ISSUED=1-jan-2009'], [3, 4]),
-        (["g", "f SUPERSEDE ISSUED=1-jan-2009"], [1, 2]),
-        # Without a date nothing is earlier.
-        (["f", "f SUPERSEDE"], [1, 2]),
-    ],
-)
-def test_supersede_deactivates_lines_issued_earlier(lines: list[str], expected: list[int]) -> None:
-    """Each input line is a feature name and its attributes, such as "f ISSUED=1-jan-2008"."""
-    text = "".join(
-        f"INCREMENT {name} palisade 1.0 permanent 5 {attributes} {SIGN}\n"
-        for name, _, attributes in (line.partition(" ") for line in lines)
-    )
-    assert list_active_line_numbers(text) == expected
-
-
-def test_supersede_does_not_affect_other_vendor() -> None:
-    """Two vendors may sell features with the same name."""
-    text = f"INCREMENT f a 1.0 permanent 5 {SIGN}\n"
-    assert list_active_line_numbers(
-        f"{text}INCREMENT f b 1.0 permanent 5 SUPERSEDE ISSUED=1-jan-2009"
-    ) == [1, 2]
-
-
-def test_superseded_line_gets_no_extra_expiry_warning() -> None:
-    text = (
-        f"{HEADER}FEATURE f palisade 1.0 1-jan-2009 5 ISSUED=1-jan-2008 {SIGN}\n"
-        f"FEATURE f palisade 1.0 permanent 5 SUPERSEDE ISSUED=1-jan-2009 {SIGN}\n"
-    )
-    assert list_diagnostics(text) == ["5:9 warning: f is superseded by line 6."]
-    assert check_expiry(parse_license(text), date(2030, 1, 1)) == ()
-
-
 @pytest.mark.parametrize("servers", [HEADER.partition("VENDOR")[0], "SERVER this_host ANY\n"])
 def test_use_server_file_needs_no_vendor_line(servers: str) -> None:
     """SERVER lines and USE_SERVER alone point clients to the servers."""
@@ -688,90 +614,6 @@ def test_unusual_host_name_is_not_taken_for_placeholder(host: str) -> None:
     assert list_diagnostics(f"SERVER {host} ANY 27000\nVENDOR palisade\n") == []
 
 
-@pytest.mark.parametrize(
-    "text",
-    "0A0027000001 17007ea8 #386956968 ANY any DEMO INTERNET=10.0.*.7 INTERNET=2001:db8::7"
-    " HOSTNAME=lic1 USER=ann DISK_SERIAL_NUM=3e2e17fd X=1".split(),
-)
-def test_valid_hostid_is_accepted(text: str) -> None:
-    assert find_hostid_error(text) is None
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        "",
-        "lic1",
-        "0A:00:27:00:00:01",
-        "0A-00-27-00-00-01",
-        "#",
-        "#x",
-        "HOSTNAME=",
-        "INTERNET=10.0.0.256",
-        "INTERNET=10.0",
-        "INTERNET=:x",
-        "DISK_SERIAL_NUM=xyz",
-    ],
-)
-def test_invalid_hostid_is_rejected(text: str) -> None:
-    assert find_hostid_error(text)
-
-
-@pytest.mark.parametrize(
-    "hostid, machine_hostid",
-    [
-        ("0a0027000001", "0A0027000001"),
-        ("17007ea8 0A0027000001", "0A0027000001"),
-        ("ANY", "0A0027000001"),
-        ("#386956968", "17107ea8"),
-        ("INTERNET=10.0.*.*", "internet=10.0.3.7"),
-        ("ID=1234-5678", "ID=12345678"),
-        ("hostname=LIC1", "HOSTNAME=lic1"),
-    ],
-)
-def test_hostid_matches_machine_in_equivalent_or_wildcard_form(
-    hostid: str, machine_hostid: str
-) -> None:
-    assert is_hostid_of(hostid, [machine_hostid, "x"])
-
-
-@pytest.mark.parametrize(
-    "hostid", ["", "0A0027000002", "INTERNET=10.1.*.*", "INTERNET=10.0.*", "DEMO"]
-)
-def test_hostid_does_not_match_other_machine(hostid: str) -> None:
-    assert not is_hostid_of(hostid, ["0A0027000001", "INTERNET=10.0.3.7"])
-
-
-@pytest.mark.parametrize(
-    "servername, expected",
-    [
-        ("27000@lic1,27000@LIC2,27000@lic3", []),
-        ("lic1,lic2,lic3", []),
-        ("27000@lic1", ["error: The file has 3 SERVER lines, but SERVERNAME lists 1."]),
-        (
-            "27000@lic2,27000@lic1,27000@lic3",
-            ["error: SERVERNAME lists the servers in a different order."],
-        ),
-        ("27000@lic1,27000@lic2,27000@lic4", ["error: lic3 is lic4 in SERVERNAME."]),
-        (
-            "27001@lic1,27000@lic2,27000@lic3",
-            ["error: lic1 has port 27000, but 27001 in SERVERNAME."],
-        ),
-        (
-            "27000@lic1.example.com,27000@lic2,27000@lic3",
-            ["warning: lic1 is lic1.example.com in SERVERNAME."],
-        ),
-    ],
-)
-def test_check_servername_reports_differences_from_server_lines(
-    servername: str, expected: list[str]
-) -> None:
-    assert [
-        f"{problem.severity}: {problem.message}"
-        for problem in check_servername(parse_license(HEADER), parse_servername(servername))
-    ] == expected
-
-
 def test_duplicate_server_check_normalizes_ipv6_addresses() -> None:
     first = "SERVER 2001:db8::7 ANY 27000\n"
     second = "SERVER 2001:DB8:0::7 ANY {0}\n"
@@ -784,41 +626,11 @@ def test_duplicate_server_check_normalizes_ipv6_addresses() -> None:
     ]
 
 
-def test_check_servername_normalizes_ipv6_addresses() -> None:
-    license_file = parse_license("SERVER [2001:db8::7] ANY 27000\nVENDOR d\n")
-    assert check_servername(license_file, parse_servername("27000@[2001:db8:0::7]")) == ()
-
-
-def test_check_servername_reports_port_set_on_one_side_only() -> None:
-    """Without a port, clients and servers use 27000 to 27009. 27000 may work; 28000 cannot."""
-    without_port = parse_license("SERVER lic1 ANY\nVENDOR d\n")
-    on_port_28000 = parse_license("SERVER lic1 ANY 28000\nVENDOR d\n")
-    assert [
-        problem.severity
-        for problem in check_servername(without_port, parse_servername("27000@lic1"))
-    ] == ["warning"]
-    assert [
-        problem.severity for problem in check_servername(on_port_28000, parse_servername("@lic1"))
-    ] == ["error"]
-    assert check_servername(without_port, parse_servername("@lic1")) == ()
-
-
 def test_feature_is_valid_through_expiry_date() -> None:
     license_file = parse_with_feature(f"8.0 31-dec-2030 5 {SIGN}")
     line = license_file.features[0]
     assert not line.is_expired(date(2030, 12, 31))
     assert line.is_expired(date(2031, 1, 1))
-
-
-def test_expiry_warning_starts_30_days_ahead() -> None:
-    license_file = parse_with_feature(f"8.0 31-dec-2030 5 {SIGN}")
-    assert check_expiry(license_file, date(2030, 11, 30)) == ()
-    assert [problem.message for problem in check_expiry(license_file, date(2030, 12, 1))] == [
-        "A expires in 30 days, on 2030-12-31."
-    ]
-    assert [problem.message for problem in check_expiry(license_file, date(2031, 1, 1))] == [
-        "A expired on 2030-12-31."
-    ]
 
 
 def test_server_errors_include_only_errors_in_server_lines() -> None:
@@ -827,77 +639,6 @@ def test_server_errors_include_only_errors_in_server_lines() -> None:
     assert [
         problem.line for problem in parse_license(f"{HEADER}SERVER lic4 ANY 27000\n").server_errors
     ] == [5]
-
-
-def test_signed_payload_has_documented_format() -> None:
-    """Issued signatures depend on this format. See SIGN in docs/reference/license-file.md."""
-    license_file = parse_license(
-        f'{HEADER}FEATURE A palisade 8.0 31-dec-2030 5 NOTICE="Zürich" sort=1 {SIGN} TS_OK\n'
-    )
-    assert (
-        build_signed_payload(license_file, license_file.features[0]) == b'["palclient license'
-        b' 1",["0a0027000001","0a0027000002","0a0027000003"],"FEATURE",'
-        b'["A","palisade","8.0",null,"2030-12-31",5],'
-        b'[["NOTICE","Z\\u00fcrich"],["TS_OK",""]]]'
-    )
-
-
-@pytest.mark.parametrize(
-    "old, new",
-    [
-        ("lic1", "other"),
-        (" 27000", " 28000"),
-        ("SERVER lic1 0A0027000001", "server lic1   0a0027000001"),
-        (" PRIMARY_IS_MASTER", ""),
-        ("VENDOR", "DAEMON"),
-        ("sort=1", "sort=2"),
-    ],
-)
-def test_administrator_edits_do_not_change_signed_payload(old: str, new: str) -> None:
-    """Administrators may change host names, ports and the like without breaking the signature."""
-    text = f"{HEADER}FEATURE A palisade 8.0 31-dec-2030 5 sort=1 {SIGN}\n"
-    original = parse_license(text)
-    edited = parse_license(text.replace(old, new))
-    # Make sure that the edit took effect, unless it only changes the spelling.
-    assert original != edited or old.startswith(("SERVER", "VENDOR"))
-    assert build_signed_payload(original, original.features[0]) == build_signed_payload(
-        edited, edited.features[0]
-    )
-
-
-@pytest.mark.parametrize(
-    "old, new",
-    [
-        ("0A0027000002", "0A0027000009"),
-        ("FEATURE", "INCREMENT"),
-        ("8.0", "8.1"),
-        ("2030", "2031"),
-        (" 5 ", " 6 "),
-        ("=x", "=y"),
-        (" A ", " B "),
-        ("TS_OK", ""),
-    ],
-)
-def test_editing_license_terms_changes_signed_payload(old: str, new: str) -> None:
-    text = f"{HEADER}FEATURE A palisade 8.0 31-dec-2030 5 NOTICE=x TS_OK {SIGN}\n"
-    original = parse_license(text)
-    edited = parse_license(text.replace(old, new))
-    assert build_signed_payload(original, original.features[0]) != build_signed_payload(
-        edited, edited.features[0]
-    )
-
-
-def test_damaged_signature_is_distinguished_from_foreign_format() -> None:
-    """A damaged value parses as an empty key and signature; another vendor's format gives None."""
-    sign = format_sign_value(b"k" * 32, b"s" * 64)
-    assert parse_sign_value(sign) == (b"k" * 32, b"s" * 64)
-    assert (
-        parse_sign_value(sign[:-1])
-        == parse_sign_value(sign.upper())
-        == parse_sign_value(sign + "0")
-        == (b"", b"")
-    )
-    assert parse_sign_value("0123456789AB") is parse_sign_value("") is None
 
 
 def test_unreadable_binary_or_oversized_file_raises(tmp_path: Path) -> None:
