@@ -53,24 +53,24 @@ def hard_wrap(text, width):
 EMAIL_INTRO = 'Hello,\n\nServer details follow.\nHere\u2019s the file for your 27" iMac:\n\n'
 PROSE_PREFIX = "Here is your license: "
 EMAIL_CORRUPTIONS = {
-    "lead-in": lambda text: (PROSE_PREFIX + text).encode(),
-    "lead-in with keywords": lambda text: f"Server and FEATURE data:{text}".encode(),
-    "lead-in on each line": lambda text: text.replace("FEATURE", f"{PROSE_PREFIX}FEATURE").encode(),
-    "lead-in in a wrapped letter": lambda text: word_wrap(
+    "prefix": lambda text: (PROSE_PREFIX + text).encode(),
+    "prefix with keywords": lambda text: f"Server and FEATURE data:{text}".encode(),
+    "prefix on each line": lambda text: text.replace("FEATURE", f"{PROSE_PREFIX}FEATURE").encode(),
+    "prefix in a wrapped email": lambda text: word_wrap(
         f"Copy it to your SERVER as before.\nThe FEATURE is new.\n{PROSE_PREFIX}{text}", 72
     ).encode(),
     "UTF-16": lambda text: text.encode("utf-16"),
     "UTF-16 without a BOM": lambda text: text.encode("utf-16-be"),
     "indent": lambda text: text.replace("    ", "\xa0\xa0\xa0 ").encode(),
     "indent in a code page": lambda text: text.replace("    ", "\xa0" * 4).encode("cp1252"),
-    "all blanks": lambda text: text.replace(" ", "\xa0").encode(),
+    "all spaces no-break": lambda text: text.replace(" ", "\xa0").encode(),
     "double spacing": lambda text: text.replace("\n", "\r\n\r\n").encode(),
     "curly quotes": lambda text: text.replace('="', "=\u201c").replace('"', "\u201d").encode(),
-    "letter": lambda text: f"{EMAIL_INTRO}{text}\nWe\u2019re glad to help.\n".encode(),
-    "blanks for line ends": lambda text: text.replace("\n", " ").encode(),
+    "email body": lambda text: f"{EMAIL_INTRO}{text}\nWe\u2019re glad to help.\n".encode(),
+    "spaces for line ends": lambda text: text.replace("\n", " ").encode(),
     "no-break spaces for line ends": lambda text: text.replace("\n", "\xa0").encode(),
-    "single blanks": lambda text: " ".join(f"# For Ann\n{text}".split()).encode(),
-    "a letter on one line": lambda text: " ".join(
+    "single spaces": lambda text: " ".join(f"# For Ann\n{text}".split()).encode(),
+    "email on one line": lambda text: " ".join(
         f"{EMAIL_INTRO}Copy it to your SERVER as before.\n{text}\nThe shop".split()
     ).encode(),
     "all at once": lambda text: (EMAIL_INTRO + word_wrap(text, 72).replace("  ", "\xa0 ")).encode(
@@ -297,7 +297,7 @@ CURLY_QUOTED_REQUEST = REQUEST.replace(' "', " \u201c").replace('"', "\u201d")
         hard_wrap(REQUEST, 50).encode("utf-16"),
         f"{REQUEST}\nYou wrote:\n{textwrap.indent(REQUEST, '> ')}".encode(),
     ],
-    ids=["letter", "Word", "code page", "wrapped", "quoted again"],
+    ids=["email body", "Word", "code page", "wrapped", "quoted again"],
 )
 def test_license_request_mangled_by_email_is_parsed(content):
     assert Server.from_request(content) == SERVER
