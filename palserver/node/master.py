@@ -263,7 +263,8 @@ class MasterRequestProcessor:
     def _would_write(self, request: Request) -> bool:
         """Whether a request is a new checkout or a check-in, which read-only mode rejects."""
         if isinstance(request, Checkout):
-            return not self._table.first_seat(request.id)
+            returns_borrowed_seat = not request.for_s and self.is_held(request.replaces)
+            return returns_borrowed_seat or not self.is_held(request.id)
         return isinstance(request, Return)
 
     def _create_service(self, config: NodeConfig) -> LicenseRequestDispatcher:

@@ -153,3 +153,17 @@ def test_short_lease_expires_on_time_after_longer_one_was_granted(tmp_path):
         server.checkout("short", ttl_s=30.0)
         server.advance(60)
         assert server.renew("long", "short") == ["long"]
+
+
+def test_read_only_master_does_not_confirm_return_of_borrowed_seat(tmp_path):
+    """With a full disk, the seat stays borrowed, so the client must keep its local copy."""
+    with SimulatedServer(tmp_path, "1.0 permanent 2 BORROW") as server:
+        server.start()
+        server.checkout("lease")
+        server.checkout("borrowed", for_s=3600)
+        server.node.master.is_read_only = True
+
+        server.checkout("lease", replaces="borrowed")
+
+        assert "replaced" not in server.last_response
+        assert server.node.master.is_held("borrowed")
