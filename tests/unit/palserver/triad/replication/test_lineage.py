@@ -76,3 +76,21 @@ def test_first_election_without_metadata_row_counts_as_gap():
 
     without_metadata = empty.with_changes({LAST_WRITE_KEY: elected.last_write.encode()})
     assert not without_metadata.directly_follows(empty)
+
+
+def test_merge_with_lagging_copy_keeps_later_writes():
+    lagging = start_term(SeatTableLineage(), 1)
+    later_write = lagging.last_write._replace(writes=5)
+    current = start_term(SeatTableLineage(later_write, lagging.meta), 2)
+
+    merged = SeatTableLineage(current.last_write, current.merge_metadata(lagging, wall_s=7.0))
+    assert merged.contains(later_write)
+
+
+def test_second_failover_keeps_end_time_of_first_master():
+    lineage = SeatTableLineage()
+    for name, elected_s in ("a", 100.0), ("b", 200.0), ("c", 300.0):
+        lineage = lineage.with_master(history_id=name, name=name, wall_s=elected_s)
+
+    end_times = dict(lineage.meta.masters.values())
+    assert end_times == {"a": 200.0, "b": 300.0, "c": 0.0}  # 0 marks the current master.

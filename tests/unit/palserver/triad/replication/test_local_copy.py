@@ -58,3 +58,15 @@ def test_copy_recovers_from_corrupt_file_and_full_disk(tmp_path):
         assert not copy.write_error
     with closing(LocalSeatTableCopy(tmp_path)) as copy:
         assert set(copy.rows()) == {"a", "b"}
+
+
+def test_replace_during_disk_failure_discards_saved_and_buffered_rows(failing_copy):
+    failing_copy.update({"buffered": b"1"})
+    failing_copy.replace({"reloaded": b"2"})
+    assert failing_copy.rows() == {"reloaded": b"2"}
+
+    # The disk recovers. Only the first successful write may clear the table.
+    failing_copy._db.execute("PRAGMA query_only = OFF")
+    failing_copy.update({"first": b"3"})
+    failing_copy.update({"second": b"4"})
+    assert failing_copy.rows().keys() == {"reloaded", "first", "second"}

@@ -1,15 +1,24 @@
 """A replica reloads the seat table after a dropped watch event or an unconfirmed write."""
 
+import asyncio
+import json
+from contextlib import closing
+from unittest.mock import AsyncMock, Mock, patch
+
 import pytest
 
-from palserver.triad.etcd.client import KeyValue
+from palserver.triad.etcd.client import EtcdError, KeyValue
 from palserver.triad.replication.lineage import (
     LAST_WRITE_KEY,
     WRITE_SIZE_KEY,
     SeatTableLineage,
     SeatTableMetadata,
+    WriteId,
 )
-from palserver.triad.replication.replica import _can_apply_incrementally
+from palserver.triad.replication.local_copy import LocalSeatTableCopy
+from palserver.triad.replication.replica import SeatTableReplica, _can_apply_incrementally
+from palserver.triad.replication.rows import SeatTableCache
+from tests.support.seat_records import make_seat
 
 
 def make_watch_events(*writes):
@@ -61,3 +70,43 @@ def test_writes_without_row_count_are_applied_without_reload(writes):
     """A master of release 0.2 does not record how many rows it writes."""
     events = [event for event in make_watch_events(*writes) if event.key != WRITE_SIZE_KEY]
     assert _can_apply_incrementally(SeatTableLineage(), events)
+
+
+@pytest.fixture
+def etcd():
+    """A mock etcd client whose transactions succeed."""
+    return Mock(transact=AsyncMock(return_value={"succeeded": True, "header": {"revision": 1}}))
+
+
+@pytest.fixture
+def replica(etcd, tmp_path):
+    """The replica of a newly elected master, with an empty seat table."""
+    with closing(LocalSeatTableCopy(tmp_path)) as local_copy:
+        local_copy.replace(
+            SeatTableLineage().with_new_term(1, ["a"], 5.0, SeatTableMetadata()).to_rows()
+        )
+        replica = SeatTableReplica(etcd, local_copy, tombstone_ttl_s=60)
+        replica.cache = SeatTableCache()
+        yield replica
+
+
+@pytest.mark.parametrize("error", [EtcdError("timed out"), asyncio.CancelledError()])
+def test_failed_or_canceled_write_requires_reload_before_next_write(replica, etcd, error):
+    """etcd may not have committed the first write, so the cached table cannot be trusted."""
+    with patch.object(etcd, "transact", side_effect=error), pytest.raises(type(error)):
+        asyncio.run(replica.write([make_seat(0, op=1, holder="a")], fence={}))
+    assert replica.lineage.last_write.writes == 0
+
+    with pytest.raises(EtcdError, match="must be reloaded"):
+        asyncio.run(replica.write([make_seat(1, op=2, holder="b")], fence={}))
+
+
+def test_each_transaction_of_split_write_gets_its_own_write_id(replica, etcd, monkeypatch):
+    monkeypatch.setattr("palserver.triad.replication.rows.MAX_WRITE_BYTES", 1)
+    seats = [make_seat(0, op=1, holder="a"), make_seat(1, op=2, holder="b")]
+    asyncio.run(replica.write(seats, fence={}))
+
+    puts = [call.args for call in etcd.put_op.call_args_list]
+    first, second = [WriteId(*json.loads(value)) for key, value in puts if key == LAST_WRITE_KEY]
+    assert first.writes == first.op == 1
+    assert second.writes == second.op == 2

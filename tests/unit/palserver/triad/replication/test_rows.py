@@ -5,24 +5,16 @@ from dataclasses import replace
 
 import pytest
 
-from palserver.model.seats import (
-    INITIAL_VERSION,
-    MAX_TOMBSTONES,
-    CheckoutTombstone,
-    RecordVersion,
-    SeatGrant,
-    SeatRecord,
-)
+from palserver.model.seats import INITIAL_VERSION, MAX_TOMBSTONES, CheckoutTombstone, RecordVersion
 from palserver.triad.replication.lineage import WriteId
-from palserver.triad.replication.rows import SeatTableCache, changes_to_merge, split_records
-
-
-def make_seat(index, op, holder=None, holder_json="{}"):
-    """Return the record that operation number ``op`` writes for a seat. No holder frees it."""
-    grant = holder and SeatGrant(
-        id=holder, version="1", count=2, holder_json=holder_json, ttl_s=9.0, granted_at=1.0
-    )
-    return SeatRecord(feature="F", index=index, version=RecordVersion(1, op), seq=op, grant=grant)
+from palserver.triad.replication.rows import (
+    MAX_WRITE_BYTES,
+    SeatTableCache,
+    changes_to_merge,
+    split_records,
+    split_rows,
+)
+from tests.support.seat_records import make_seat, make_tombstone
 
 
 def to_rows(records, cache=None, write_number=1):
@@ -130,3 +122,44 @@ def test_merge_keeps_longer_lease_ttl():
     longer_rows = to_rows([longer])
     assert changes_to_merge(etcd_rows=short_rows, local_rows=longer_rows) == longer_rows
     assert changes_to_merge(etcd_rows=longer_rows, local_rows=short_rows) == {}
+
+
+def test_only_expired_tombstone_rows_are_deleted_and_only_once():
+    cache = SeatTableCache()
+
+    def check_in(op, now):
+        tombstones = [make_tombstone(str(op), op)]
+        return cache.apply_records(tombstones, WriteId(term=1, writes=op), now, tombstone_ttl_s=60)
+
+    (oldest_key,) = check_in(op=1, now=0)
+    check_in(op=2, now=30)
+    deleted_keys = [key for key, value in check_in(op=3, now=61).items() if value is None]
+    assert deleted_keys == [oldest_key]
+    assert oldest_key not in check_in(op=4, now=62)
+
+
+def test_new_master_prunes_tombstone_rows_of_previous_master():
+    old_rows = to_rows([make_tombstone("a", op=1)])
+    cache = SeatTableCache()
+    cache.apply_rows(old_rows, INITIAL_VERSION, now=0)
+
+    changes = cache.apply_records(
+        [make_tombstone("b", op=2)], WriteId(term=2), now=61, tombstone_ttl_s=60
+    )
+    (old_key,) = old_rows
+    assert changes[old_key] is None  # None deletes the row.
+
+
+def test_merge_moves_each_conflicting_holder_to_different_seat():
+    etcd_rows = to_rows([make_seat(0, op=1, holder="a"), make_seat(1, op=2, holder="b")])
+    local_rows = to_rows([make_seat(0, op=1, holder="c"), make_seat(1, op=2, holder="d")])
+    merged = SeatTableCache()
+    merged.apply_rows(etcd_rows | changes_to_merge(etcd_rows, local_rows), INITIAL_VERSION, now=0)
+    assert sorted(holders_by_seat(merged).values()) == ["a", "b", "c", "d"]
+
+
+def test_split_rows_sends_deletions_before_additions():
+    """Otherwise a seat that changes holders could have two of them between transactions."""
+    large_value = b"x" * MAX_WRITE_BYTES
+    batches = split_rows({"first": large_value, "second": large_value, "deleted": None})
+    assert [list(batch) for batch in batches] == [["deleted", "first"], ["second"]]

@@ -1,0 +1,37 @@
+"""Repeated and failed rotations of ``debug.log``."""
+
+from contextlib import closing
+from unittest.mock import patch
+
+import pytest
+
+from palserver.state_dir.debug_log import DebugLog
+
+LINE_THAT_FILLS_FILE = "x" * 200
+
+
+@pytest.fixture
+def debug_log(tmp_path, monkeypatch):
+    monkeypatch.setattr("palserver.state_dir.debug_log.MAX_FILE_BYTES", len(LINE_THAT_FILLS_FILE))
+    monkeypatch.setattr("sys.stderr", None)
+    with closing(DebugLog(tmp_path, vendor="acme")) as debug_log:
+        yield debug_log
+
+
+def test_each_full_log_is_rotated_and_starts_with_timestamp(debug_log, tmp_path):
+    for _ in range(3):
+        debug_log.write([LINE_THAT_FILLS_FILE])
+
+    backups = list(tmp_path.glob("debug.log.*"))
+    assert len(backups) == 3
+    for backup in backups:
+        assert "TIMESTAMP" in backup.read_text().splitlines()[0]
+
+
+def test_logging_continues_after_failed_rotation_without_immediate_retry(debug_log, tmp_path):
+    """Windows cannot rename a log that is open in a viewer, and each attempt deletes a backup."""
+    with patch.object(debug_log, "rotate", side_effect=PermissionError) as rotate:
+        debug_log.write([LINE_THAT_FILLS_FILE])
+        debug_log.write(["next line"])
+    assert rotate.call_count == 1
+    assert "next line" in (tmp_path / "debug.log").read_text()
