@@ -1,4 +1,4 @@
-"""Which IP addresses belong to this machine, in a network namespace of the test's own."""
+"""Detection of this machine's IP addresses, in a private network namespace."""
 
 import shutil
 import subprocess
@@ -11,7 +11,7 @@ from tests.support.systems import needs_linux
 
 pytestmark = needs_linux("network namespaces")
 
-SETUP = """
+NETWORK_SETUP_SCRIPT = """
 ip link set lo up
 ip link add veth0 type veth peer name veth1
 ip link set veth0 up
@@ -38,18 +38,32 @@ for host, licensed in ((6, 6), (5, 6), (5, 7)):
     text = f"SERVER 192.0.2.{host} {hostid} 27011\nVENDOR v\nFEATURE F v 1 permanent 1 SIGN=12\n"
     print(hostid in get_local_hostids(read_license_file(text.encode())))
 """
-OWN = ["192.0.2.5", "192.0.2.6", "2001:db8::5", "2001:db8::6", "127.0.0.9"]
-FOREIGN = ["192.0.2.7", "192.0.2.255", "233.252.0.1", "2001:db8::7", "::", "192.0.2.*"]
+LOCAL_ADDRESSES = ["192.0.2.5", "192.0.2.6", "2001:db8::5", "2001:db8::6", "127.0.0.9"]
+OTHER_ADDRESSES = ["192.0.2.7", "192.0.2.255", "233.252.0.1", "2001:db8::7", "::", "192.0.2.*"]
 
 
 @pytest.mark.skipif(not shutil.which("unshare"), reason="needs unshare")
 @pytest.mark.parametrize("nonlocal_bind", ["0", "1"])
-def test_a_secondary_address_is_own_and_its_neighbor_is_not(nonlocal_bind):
-    namespace = ["unshare", "--map-root-user", "--net", "sh", "-ec", SETUP, nonlocal_bind]
-    command = [*namespace, sys.executable, "-c", PROGRAM, *OWN, *FOREIGN]
+def test_secondary_address_is_local_but_subnet_neighbor_is_not(nonlocal_bind):
+    """The child prints the addresses that it considers local.
+
+    It then checks three INTERNET= host IDs: two for a secondary address, and one for a neighbor.
+    """
+    namespace = [
+        "unshare",
+        "--map-root-user",
+        "--net",
+        "sh",
+        "-ec",
+        NETWORK_SETUP_SCRIPT,
+        nonlocal_bind,
+    ]
+    command = [*namespace, sys.executable, "-c", PROGRAM, *LOCAL_ADDRESSES, *OTHER_ADDRESSES]
     result = subprocess.run(
         command, capture_output=True, text=True, timeout=WAIT_TIMEOUT_S, check=False
     )
     if not result.stdout:
         pytest.skip(f"cannot set up a network namespace: {result.stderr}")
-    assert result.stdout.split() == ["ready", *OWN, "True", "True", "False"], result.stderr
+    assert result.stdout.split() == ["ready", *LOCAL_ADDRESSES, "True", "True", "False"], (
+        result.stderr
+    )

@@ -1,4 +1,4 @@
-"""How ``exec`` finds, starts and ends a command; and output that nobody reads."""
+"""How ``palclient exec`` finds, starts and terminates a command, and closed output pipes."""
 
 import json
 import os
@@ -24,46 +24,49 @@ from tests.support.systems import IS_WINDOWS, needs_posix, skip_on_wine, windows
 
 pytestmark = pytest.mark.real
 
-# It reports on a connection, whose end is its own end, and the reverse.
-SOLVER = """
+# Reports its progress over a socket. It exits when the socket closes, and vice versa.
+SOLVER_PROGRAM = """
 import os, select, signal, socket, sys, time
 def save(*_):
-    link.send(b"asked")
+    connection.send(b"asked")
     if sys.argv[2] == "obeys":
         time.sleep(0.3)
-        link.send(b", saved")
-        link.close()
+        connection.send(b", saved")
+        connection.close()
         sys.exit()
-for number in (signal.SIGINT, getattr(signal, "SIGBREAK", signal.SIGTERM)):
-    signal.signal(number, save)
-link = socket.create_connection(("127.0.0.1", int(sys.argv[1])))
-link.send(b"%d\\n" % os.getpid())
-while not select.select([link], [], [], 0.05)[0]:
+for signum in (signal.SIGINT, getattr(signal, "SIGBREAK", signal.SIGTERM)):
+    signal.signal(signum, save)
+connection = socket.create_connection(("127.0.0.1", int(sys.argv[1])))
+connection.send(b"%d\\n" % os.getpid())
+while not select.select([connection], [], [], 0.05)[0]:
     pass
 """
 
 
 @pytest.fixture
 def start_solver(tmp_path):
-    """Start the solver from a script of the shell; return the tree, its pid, and what it says."""
+    """Return a function that starts a long-running solver process from a shell script.
+
+    The solver "obeys" or "ignores" termination signals. The function returns the process tree, the
+    solver's PID, and a stream of the solver's output.
+    """
     with ExitStack() as stack:
 
-        def start(manner, script="{}\necho done"):
+        def start(signal_behavior, script="{}\necho done"):
             server = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
             server.settimeout(WAIT_TIMEOUT_S)
-            (tmp_path / "solver.py").write_text(SOLVER)
-            line = (
-                f'"{sys.executable}" "{tmp_path / "solver.py"}" {server.getsockname()[1]} {manner}'
-            )
-            batch = tmp_path / "solver.bat"
-            batch.write_text(script.format(line))
-            tree = ProcessTree([str(batch)] if IS_WINDOWS else ["sh", str(batch)])
+            (tmp_path / "solver.py").write_text(SOLVER_PROGRAM)
+            port = server.getsockname()[1]
+            command_line = f'"{sys.executable}" "{tmp_path / "solver.py"}" {port} {signal_behavior}'
+            script_path = tmp_path / "solver.bat"
+            script_path.write_text(script.format(command_line))
+            tree = ProcessTree([str(script_path)] if IS_WINDOWS else ["sh", str(script_path)])
             stack.enter_context(tree.root)
             stack.callback(tree.kill)
-            link = stack.enter_context(server.accept()[0])
-            link.settimeout(WAIT_TIMEOUT_S)
-            said = stack.enter_context(link.makefile("rb"))
-            return tree, int(said.readline()), said
+            connection = stack.enter_context(server.accept()[0])
+            connection.settimeout(WAIT_TIMEOUT_S)
+            solver_output = stack.enter_context(connection.makefile("rb"))
+            return tree, int(solver_output.readline()), solver_output
 
         yield start
 
@@ -80,41 +83,42 @@ def start_solver(tmp_path):
         ),
     ],
 )
-def test_a_solver_that_goes_on_is_killed(start_solver, script):
-    """Also one whose parent has ended, or that has an environment of its own."""
-    tree, _, said = start_solver("ignores", script)
+def test_terminate_tree_kills_descendant_that_ignores_signal(start_solver, script):
+    """This includes a process whose parent has exited, or whose environment was cleared."""
+    tree, _, solver_output = start_solver("ignores", script)
     terminate_tree(tree, 0.2)
     assert not tree.is_running()
+    # read() returns only once the solver is dead. It writes "asked" when it gets the signal.
     with suppress(ConnectionResetError):
-        assert said.read() in {b"", b"asked"}
+        assert solver_output.read() in {b"", b"asked"}
 
 
 @skip_on_wine("no console carries Ctrl-Break")
-def test_a_solver_has_time_to_save_although_its_shell_has_ended(start_solver):
-    """The grace period is that of the whole tree."""
-    tree, _, said = start_solver("obeys")
+def test_terminate_tree_lets_descendant_save_after_its_shell_exits(start_solver):
+    """The solver writes "asked" when it gets the signal, and ", saved" 0.3 s later."""
+    tree, _, solver_output = start_solver("obeys")
     terminate_tree(tree, WAIT_TIMEOUT_S)
-    assert said.read() == b"asked, saved"
+    assert solver_output.read() == b"asked, saved"
 
 
 @windows_only
-def test_a_command_that_can_be_stopped_still_gets_ctrl_c(start_solver):
-    """A new process group ignores it by default."""
-    _, pid, said = start_solver("obeys")
+def test_command_in_process_tree_receives_ctrl_c(start_solver):
+    """On Windows, a new process group ignores Ctrl-C by default."""
+    _, pid, solver_output = start_solver("obeys")
     send_console_event(pid, CTRL_C)
-    assert said.read() == b"asked, saved"
+    # The solver's signal handler writes this.
+    assert solver_output.read() == b"asked, saved"
 
 
 @windows_only
-def test_a_window_is_asked_to_close(tmp_path):
-    """The program ends by itself."""
-    shown = tmp_path / "shown"
+def test_terminate_tree_closes_gui_window_gracefully(tmp_path):
+    marker = tmp_path / "shown"
     program = (
-        f"import os, tkinter; w = tkinter.Tk(); w.update(); os.mkdir({str(shown)!r}); w.mainloop()"
+        f"import os, tkinter; w = tkinter.Tk(); w.update(); os.mkdir({str(marker)!r}); w.mainloop()"
     )
     tree = ProcessTree([str(Path(sys.executable).with_name("pythonw.exe")), "-c", program])
     try:
-        wait_until(shown.exists, "the window is shown")
+        wait_until(marker.exists, "the window is shown")
     finally:
         terminate_tree(tree, WAIT_TIMEOUT_S)
     assert tree.root.wait() == 0
@@ -122,8 +126,8 @@ def test_a_window_is_asked_to_close(tmp_path):
 
 @windows_only
 @pytest.mark.parametrize("may_stop", [False, True])
-def test_the_code_of_a_crash_is_passed_on(may_stop):
-    """It does not fit the C long that ``sys.exit`` takes."""
+def test_exec_propagates_windows_crash_exit_code(may_stop):
+    """0xC0000005 (access violation) does not fit the C long that ``sys.exit`` takes."""
     crash = [sys.executable, "-c", "import os; os._exit(0xC0000005 - 2**32)"]
     run = f"ChildProcess({crash}, may_stop={may_stop}).run()"
     program = f"import sys; from palclient.cli.exec import ChildProcess; sys.exit({run})"
@@ -132,10 +136,10 @@ def test_the_code_of_a_crash_is_passed_on(may_stop):
 
 
 @pytest.mark.parametrize("name", ["no-such-program", "no-such-job.cmd"])
-def test_a_missing_command_gives_127_also_if_it_may_be_stopped(name, capfd, monkeypatch):
-    """On Windows another process starts it then."""
-    # A folder on the PATH that the user cannot enter would turn the error into 126.
-    readable = [folder for folder in os.get_exec_path() if os.access(folder, os.X_OK)]
+def test_missing_stoppable_command_exits_with_127(name, capfd, monkeypatch):
+    """On Windows, ``may_stop=True`` starts the command through an intermediate process."""
+    # An inaccessible directory on the PATH would turn the exit code into 126.
+    readable = [directory for directory in os.get_exec_path() if os.access(directory, os.X_OK)]
     monkeypatch.setenv("PATH", os.pathsep.join(readable))
     assert ChildProcess([name], may_stop=True).run() == 127
     assert f"palclient: {name}: " in capfd.readouterr().err
@@ -143,51 +147,56 @@ def test_a_missing_command_gives_127_also_if_it_may_be_stopped(name, capfd, monk
 
 @windows_only
 @pytest.mark.parametrize(
-    "name, words",
+    "name, arguments",
     [
         ("job", ["a b", "", "R&D", "x|y>z", 'say "hi" & exit 9', "a^b", "!OS!", "k=1,2;3"]),
         (r"my jobs\job", ["C:\\my data\\", "/fast", "é"]),
         pytest.param("JOB.CMD", ["%OS%", "100%"], marks=skip_on_wine("cmd.exe expands % twice")),
     ],
 )
-def test_a_batch_file_is_found_and_its_arguments_stay_text(
-    name, words, tmp_path, monkeypatch, capfd
+def test_batch_file_is_found_and_receives_arguments_verbatim(
+    name, arguments, tmp_path, monkeypatch, capfd
 ):
-    """By PATH and PATHEXT."""
-    folder = tmp_path / "my jobs"
-    folder.mkdir()
-    show = "import json, sys; print(json.dumps(sys.argv[1:]))"
-    (folder / "job.cmd").write_text(f'@"{sys.executable}" -c "{show}" %*\n@exit /b 7\n')
-    monkeypatch.setenv("PATH", str(folder), prepend=os.pathsep)
+    """The lookup uses PATH and PATHEXT, and cmd.exe must not interpret special characters."""
+    directory = tmp_path / "my jobs"
+    directory.mkdir()
+    print_arguments = "import json, sys; print(json.dumps(sys.argv[1:]))"
+    (directory / "job.cmd").write_text(
+        f'@"{sys.executable}" -c "{print_arguments}" %*\n@exit /b 7\n'
+    )
+    monkeypatch.setenv("PATH", str(directory), prepend=os.pathsep)
     monkeypatch.chdir(tmp_path)
-    assert ChildProcess([name, *words]).run() == 7
-    assert json.loads(capfd.readouterr().out) == words
+
+    assert ChildProcess([name, *arguments]).run() == 7
+    assert json.loads(capfd.readouterr().out) == arguments
 
 
-def test_quotes_do_not_suffice_for_percent_signs_and_line_breaks():
-    """cmd.exe would expand the first, and drop all after the second."""
+def test_quote_for_batch_escapes_percent_and_rejects_line_break():
+    """Even within quotes, cmd.exe expands %NAME% and drops everything after a line break."""
     assert quote_for_batch("%OS%") == '"%%cd:~,%OS%%cd:~,%"'
     with pytest.raises(OSError, match="line break"):
         quote_for_batch("a\nb")
 
 
-def test_a_last_backslash_does_not_escape_the_quote_that_a_batch_file_adds():
-    """Otherwise ``solver "%~1" %2`` would get one argument."""
+def test_quote_for_batch_doubles_trailing_backslash():
+    """Otherwise it would escape the closing quote in ``solver "%~1" %2``, merging the arguments."""
     assert quote_for_batch("C:\\data\\") == r'"C:\data\\"'
 
 
-@pytest.mark.parametrize("words", [["--print-completion", "bash"], ["license", "hostid", "--json"]])
-def test_a_closed_pipe_ends_a_command_in_silence(words):
-    """Windows reports it as an invalid argument."""
+@pytest.mark.parametrize(
+    "arguments", [["--print-completion", "bash"], ["license", "hostid", "--json"]]
+)
+def test_cli_exits_without_traceback_when_stdout_pipe_is_closed(arguments):
+    """Windows reports a closed pipe as EINVAL instead of EPIPE."""
     reader, writer = os.pipe()
     os.close(reader)
     with open(writer, "wb") as pipe:
-        done = subprocess.run(
-            [sys.executable, "-m", "palclient", *words],
+        result = subprocess.run(
+            [sys.executable, "-m", "palclient", *arguments],
             stdout=pipe,
             stderr=subprocess.PIPE,
             env=clean_environment({"PYTHONUNBUFFERED": ""}),
             check=False,
         )
-    assert done.returncode == 1
-    assert done.stderr == b""
+    assert result.returncode == 1
+    assert result.stderr == b""

@@ -1,4 +1,4 @@
-"""On Windows, a state folder that another user has made first."""
+"""A state directory on Windows that another user has already created."""
 
 import sys
 
@@ -14,57 +14,67 @@ pytestmark = windows_only
 if sys.platform == "win32":
     from palclient.platforms.windows import access_lists
 
-STRANGER = "S-1-5-21-1-2-3-1005"
+OTHER_USER_SID = "S-1-5-21-1-2-3-1005"
 
 
 @pytest.fixture
-def foreign(monkeypatch, tmp_path):
-    """The paths of another user. To make real ones, a test would need a second account."""
-    paths, read, take = set(), access_lists.read_owner_sid, access_lists.take_ownership
+def other_user_paths(monkeypatch, tmp_path):
+    """Return a set of paths that appear to belong to another user until ownership is taken.
+
+    Real ones would need a second account.
+    """
+    paths = set()
+    read_owner_sid = access_lists.read_owner_sid
+    take_ownership = access_lists.take_ownership
     monkeypatch.setattr(directory, "SERVICE_STATE_DIR", tmp_path / "palserver" / "palserver")
     monkeypatch.setattr(
-        access_lists, "read_owner_sid", lambda path: STRANGER if path in paths else read(path)
+        access_lists,
+        "read_owner_sid",
+        lambda path: OTHER_USER_SID if path in paths else read_owner_sid(path),
     )
     monkeypatch.setattr(
-        access_lists, "take_ownership", lambda path: (take(path), paths.remove(path))
+        access_lists, "take_ownership", lambda path: (take_ownership(path), paths.remove(path))
     )
     return paths
 
 
-def test_the_owner_is_read_and_set(tmp_path):
-    """By the system's own calls."""
+def test_take_ownership_sets_owner_to_current_user_or_administrators(tmp_path):
     access_lists.take_ownership(str(tmp_path))
     owner = access_lists.read_owner_sid(str(tmp_path))
     assert owner in {access_lists.ADMINISTRATORS_SID, access_lists.read_user_sid()}
 
 
-@pytest.mark.parametrize("made", ["palserver", "palserver/palserver", "elsewhere"])
-def test_an_empty_folder_is_taken_over(tmp_path, foreign, made):
-    """Also the one above those of the services."""
-    (tmp_path / made).mkdir(parents=True)
-    foreign.add(str(tmp_path / made))
-    with lock_state_dir(tmp_path / made if made == "elsewhere" else directory.SERVICE_STATE_DIR):
-        assert not foreign
+@pytest.mark.parametrize("relative_path", ["palserver", "palserver/palserver", "elsewhere"])
+def test_lock_state_dir_takes_ownership_of_empty_directory(
+    tmp_path, other_user_paths, relative_path
+):
+    """This includes the parent of a service's state directory."""
+    (tmp_path / relative_path).mkdir(parents=True)
+    other_user_paths.add(str(tmp_path / relative_path))
+    with lock_state_dir(
+        tmp_path / relative_path if relative_path == "elsewhere" else directory.SERVICE_STATE_DIR
+    ):
+        # Taking ownership removes the path from this set.
+        assert not other_user_paths
 
 
 @pytest.mark.parametrize("name", ["", "seats.db"])
-def test_what_another_user_has_put_into_the_folder_of_a_service_is_refused(foreign, name):
-    """It may be forged."""
-    folder = directory.SERVICE_STATE_DIR
-    folder.mkdir(parents=True)
-    (folder / "seats.db").touch()
-    foreign.add(str(folder / name))
-    with pytest.raises(ConfigError, match="owned by another user"), lock_state_dir(folder):
+def test_service_state_owned_by_other_user_is_rejected(other_user_paths, name):
+    """That user may have forged the seat database."""
+    state_dir = directory.SERVICE_STATE_DIR
+    state_dir.mkdir(parents=True)
+    (state_dir / "seats.db").touch()
+    other_user_paths.add(str(state_dir / name))
+    with pytest.raises(ConfigError, match="owned by another user"), lock_state_dir(state_dir):
         pass
 
 
-def test_a_folder_that_cannot_be_taken_over_is_refused(tmp_path, foreign, monkeypatch):
-    """The advice names the command for an administrator."""
+def test_failure_to_take_ownership_suggests_takeown(tmp_path, other_user_paths, monkeypatch):
 
     def refuse(path):
         raise PermissionError(path)
 
     monkeypatch.setattr(access_lists, "take_ownership", refuse)
-    foreign.add(str(tmp_path))
+    other_user_paths.add(str(tmp_path))
     with pytest.raises(ConfigError, match="takeown"), lock_state_dir(tmp_path):
         pass

@@ -10,14 +10,14 @@ from palclient.transport import failures
 
 
 @pytest.mark.parametrize("is_macos", [True, False])
-def test_no_route_to_the_host_gets_advice_on_the_permission(is_macos, monkeypatch):
-    """The stand-in refuses each connection as macOS does. Elsewhere that error means the route."""
+def test_no_route_error_mentions_local_network_permission_only_on_macos(is_macos, monkeypatch):
+    """macOS reports EHOSTUNREACH when an application lacks that permission."""
 
     def refuse(*_, **__):
         raise OSError(errno.EHOSTUNREACH, "No route to host")
 
     monkeypatch.setattr(failures, "IS_MACOS", is_macos)
     monkeypatch.setattr(socket, "create_connection", refuse)
-    with Client("27000@127.0.0.1") as client, pytest.raises(NoServerReachable) as caught:
+    with Client("27000@127.0.0.1") as client, pytest.raises(NoServerReachable) as exc_info:
         client.usage(timeout=0)
-    assert ("Privacy & Security > Local Network" in str(caught.value)) is is_macos
+    assert ("Privacy & Security > Local Network" in str(exc_info.value)) is is_macos

@@ -1,4 +1,4 @@
-"""Node processes, which run on the Proactor loop on Windows."""
+"""The fake triad's node processes on Windows, where they use the Proactor event loop."""
 
 import socket
 import struct
@@ -16,7 +16,7 @@ from tests.support.systems import windows_only
 
 pytestmark = [pytest.mark.real, windows_only]
 
-FREEZE_AND_DIE = """
+PAUSE_PRIMARY_AND_EXIT_PROGRAM = """
 import os, fakeserver
 from tests.support.ports import free_ports
 with fakeserver.FakeTriad({"X": 1}, heartbeat_s=1, ports=free_ports(3)) as triad:
@@ -35,8 +35,8 @@ def triad():
         yield triad
 
 
-def answers(triad, timeout_s=WAIT_TIMEOUT_S):
-    """Whether a new client gets the status of the tertiary."""
+def is_tertiary_reachable(triad, timeout_s=WAIT_TIMEOUT_S):
+    """Return whether the tertiary node responds to a new client's status request."""
     with Client(f"{triad.tertiary.port}@127.0.0.1", tls=triad.ca_file) as client:
         return client.status(timeout=timeout_s).nodes[0].reachable
 
@@ -44,21 +44,21 @@ def answers(triad, timeout_s=WAIT_TIMEOUT_S):
 @pytest.mark.parametrize(
     "fault", ["expired_certificate", "other_name", "untrusted", "plain", "stall_handshake"]
 )
-def test_a_fault_of_tls_takes_effect(triad, fault):
-    """Each connection gets the context of its time."""
+def test_tls_fault_makes_node_unreachable_until_healed(triad, fault):
+    """Each new connection must use the node's current TLS context."""
     triad.tertiary.play(fault)
     try:
-        assert not answers(triad, 2)
+        assert not is_tertiary_reachable(triad, 2)
     finally:
         triad.tertiary.heal()
-    assert answers(triad)
+    assert is_tertiary_reachable(triad)
 
 
-def test_a_frozen_node_serves_on_after_its_clients_have_given_up(triad):
-    """Their connections are reset before the node accepts them."""
+def test_resumed_node_survives_connections_reset_while_paused(triad):
     triad.tertiary.pause()
     try:
-        assert not answers(triad, 1)
+        assert not is_tertiary_reachable(triad, 1)
+        # Closing with a zero linger time resets each connection before the node accepts it.
         for _ in range(10):
             with socket.create_connection(("127.0.0.1", triad.tertiary.port)) as sock:
                 sock.setsockopt(
@@ -66,19 +66,21 @@ def test_a_frozen_node_serves_on_after_its_clients_have_given_up(triad):
                 )
     finally:
         triad.tertiary.resume()
-    assert answers(triad)
+    assert is_tertiary_reachable(triad)
 
 
 @pytest.mark.usefixtures("child_tmpdir")
-def test_a_node_in_a_virtual_environment_freezes_and_ends_with_its_parent(tmp_path):
-    """There python.exe is only a launcher."""
+def test_node_in_virtualenv_can_be_paused_and_exits_with_parent(tmp_path):
+    """In a Windows virtual environment, python.exe only launches the real node process."""
     venv.create(tmp_path / "env", system_site_packages=True)
-    command = [tmp_path / "env" / "Scripts" / "python.exe", "-c", FREEZE_AND_DIE]
-    has_moved, port = subprocess.check_output(command, env=clean_environment(), text=True).split()
-    assert has_moved == "True"
+    command = [tmp_path / "env" / "Scripts" / "python.exe", "-c", PAUSE_PRIMARY_AND_EXIT_PROGRAM]
+    has_failed_over, port = subprocess.check_output(
+        command, env=clean_environment(), text=True
+    ).split()
+    assert has_failed_over == "True"
 
-    def is_closed():
+    def is_port_closed():
         with socket.socket() as sock:
             return sock.connect_ex(("127.0.0.1", int(port))) != 0
 
-    wait_until(is_closed, "the frozen node has ended")
+    wait_until(is_port_closed, "the paused node has exited")

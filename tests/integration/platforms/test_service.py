@@ -1,4 +1,4 @@
-"""``palserver service`` with the service manager of Windows."""
+"""``palserver service`` with the Windows service manager."""
 
 import os
 import shutil
@@ -26,32 +26,32 @@ if sys.platform == "win32":
 
 @pytest.fixture(scope="module")
 def python(tmp_path_factory):
-    """A virtual environment with these sources: a service inherits no PYTHONPATH."""
-    folder = tmp_path_factory.mktemp("a venv")
-    venv.create(folder)
-    lines = [ROOT, *(f"import site; site.addsitedir({each!r})" for each in site.getsitepackages())]
-    (folder / "Lib/site-packages/sources.pth").write_text("\n".join(map(str, lines)))
-    return folder / "Scripts/python.exe"
+    """Return a virtualenv's Python that imports this repository. Services inherit no PYTHONPATH."""
+    directory = tmp_path_factory.mktemp("a venv")
+    venv.create(directory)
+    lines = [ROOT, *(f"import site; site.addsitedir({path!r})" for path in site.getsitepackages())]
+    (directory / "Lib/site-packages/sources.pth").write_text("\n".join(map(str, lines)))
+    return directory / "Scripts/python.exe"
 
 
 class WindowsServiceServer(ServerProcess):
-    """A server whose service has the name of its vendor."""
+    """A palserver that runs as a Windows service, which is named after its vendor."""
 
-    def do(self, *flags):
+    def run_service_command(self, *flags):
         """Run ``palserver service``; return the exit code and all output."""
         command = [self.python, "-m", "palserver", "service", "--name", self.vendor, *flags]
-        done = subprocess.run(
+        result = subprocess.run(
             command, capture_output=True, text=True, timeout=2 * WAIT_TIMEOUT_S, check=False
         )
-        return done.returncode, done.stdout + done.stderr
+        return result.returncode, result.stdout + result.stderr
 
     def install(self, *flags):
-        """Install it."""
-        return self.do(
+        """Install and start the service; return the command's exit code and output."""
+        return self.run_service_command(
             "--install", "--license", self.license_file, "--state-dir", self.state_dir, *flags
         )
 
-    def wait_for(self, state):
+    def wait_for_state(self, state):
         """Wait until Windows reports this state, and return the exit code of the service."""
         wait_until(lambda: manager.QueryServiceStatus(self.vendor)[1] == state, "the service")
         return manager.QueryServiceStatus(self.vendor)[3]
@@ -59,77 +59,83 @@ class WindowsServiceServer(ServerProcess):
 
 @pytest.fixture
 def service(tmp_path, python):
-    """One that is not installed yet."""
+    """Yield a service that is not installed yet. Its path has a space and a non-ASCII letter."""
     with WindowsServiceServer(tmp_path / "a sérver") as service:
         service.python = python
         yield service
-        service.do("--uninstall")
+        service.run_service_command("--uninstall")
 
 
-def test_a_seat_is_kept_while_the_service_restarts(service):
-    """And while it is installed again, with other flags."""
-    code, said = service.install()
-    assert code == 0, said
+def test_seats_survive_service_restart_reinstall_and_uninstall(service):
+    exit_code, output = service.install()
+    assert exit_code == 0, output
     checkout_id = new_checkout_id()
     assert service.checkout(checkout_id).status == 201
+
+    # Stop and start the service.
     with palclient.Client(service.servername) as client, client.checkout("F") as lease:
         manager.StopService(service.vendor)
-        assert service.wait_for(win32service.SERVICE_STOPPED) == 0
+        assert service.wait_for_state(win32service.SERVICE_STOPPED) == 0
         assert "Held seats are preserved" in (service.state_dir / "debug.log").read_text("utf-8")
         with pytest.raises(ConnectionRefusedError):
             service.connect()
         manager.StartService(service.vendor)
-        service.wait_for(win32service.SERVICE_RUNNING)
+        service.wait_for_state(win32service.SERVICE_RUNNING)
         assert service.renews(checkout_id) is True
         assert service.renews(lease.id) is True
+
+    # Reinstall it with different flags.
     assert service.install("--ttl", "77", "--user", "LocalService")[0] == 0
     assert service.renews(checkout_id)
     assert "ttl 77 s" in (service.state_dir / "debug.log").read_text("utf-8")
     assert service.run_command("reread").returncode == 0
-    assert service.do("--uninstall")[0] == 0
+
+    # Uninstall it, and run the server as a normal process on the same state directory.
+    assert service.run_service_command("--uninstall")[0] == 0
     with pytest.raises(ConnectionRefusedError):
         service.connect()
-    wait_until(lambda: "no service" in service.do("--uninstall")[1], "the removal")
+    wait_until(lambda: "no service" in service.run_service_command("--uninstall")[1], "the removal")
     assert service.start().renews(checkout_id)
 
 
-def test_the_state_is_in_program_data_by_default(service):
-    """Not in the profile of whoever installs it."""
-    folder = Path(os.environ["PROGRAMDATA"], "palserver", service.vendor)
+def test_state_directory_defaults_to_program_data(service):
+    """It must not be in the profile of the user who installs the service."""
+    directory = Path(os.environ["PROGRAMDATA"], "palserver", service.vendor)
     try:
-        code, said = service.do("--install", "--license", service.license_file)
-        assert code == 0, said
-        assert str(folder) in said, said
-        assert (folder / "debug.log").exists()
+        exit_code, output = service.run_service_command(
+            "--install", "--license", service.license_file
+        )
+        assert exit_code == 0, output
+        assert str(directory) in output, output
+        assert (directory / "debug.log").exists()
     finally:
-        service.do("--uninstall")
-        shutil.rmtree(folder)
+        service.run_service_command("--uninstall")
+        shutil.rmtree(directory)
 
 
-def test_a_start_that_fails_says_why(service):
-    """Windows sees a failure, too, and so starts it again."""
+def test_install_reports_start_failure_when_port_is_in_use(service):
     with socket.create_server((HOST, service.port)):
-        code, said = service.install()
-        assert code == 1
-        assert "does not start" in said
-        assert str(service.port) in said
-        assert service.wait_for(win32service.SERVICE_STOPPED) != 0
+        exit_code, output = service.install()
+        assert exit_code == 1
+        assert "does not start" in output
+        assert str(service.port) in output
+        # A nonzero exit code makes Windows restart the service.
+        assert service.wait_for_state(win32service.SERVICE_STOPPED) != 0
 
 
-def test_wrong_flags_install_nothing(service):
-    """A service that cannot start would be tried for ever."""
+def test_invalid_flags_do_not_install_service(service):
+    """Windows would keep restarting a service that cannot start."""
     for flags in ("--user ann", "--license missing.dat", "--state-dir %TEMP%"):
-        code, said = service.install(*flags.split())
-        assert code == 2, said
-    assert "no service" in service.do("--uninstall")[1]
+        exit_code, output = service.install(*flags.split())
+        assert exit_code == 2, output
+    assert "no service" in service.run_service_command("--uninstall")[1]
 
 
-def test_the_service_of_another_program_is_left_alone(service):
-    """It is neither replaced nor removed."""
+def test_unrelated_service_with_same_name_is_not_replaced_or_removed(service):
     subprocess.run(["sc", "create", service.vendor, "binPath=", r"C:\mail.exe"], check=True)
     try:
-        for code, said in (service.install(), service.do("--uninstall")):
-            assert code == 2
-            assert "not a palserver service" in said
+        for exit_code, output in (service.install(), service.run_service_command("--uninstall")):
+            assert exit_code == 2
+            assert "not a palserver service" in output
     finally:
         subprocess.run(["sc", "delete", service.vendor], check=True)

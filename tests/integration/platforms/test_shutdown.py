@@ -1,4 +1,4 @@
-"""Ctrl-C, a closed console and logoff."""
+"""Seats are released on Ctrl-C, console close, logoff and system shutdown."""
 
 import sys
 
@@ -11,17 +11,17 @@ from tests.support.systems import windows_only
 
 pytestmark = pytest.mark.real
 
-HOLD = """
+HOLD_SEAT_PROGRAM = """
 import hashlib, sys, threading, time, palclient
 palclient.install_signal_handlers()
 lease = palclient.checkout("X", servers=sys.argv[1], timeout=45)
 locked = threading.Lock()
 locked.acquire()
-{before}
+{setup}
 def announce(frame, line):
     while frame.f_lineno != line:
         time.sleep(0.01)
-    time.sleep(0.2)  # a call of C blocks already, and most often a wait of Python does then
+    time.sleep(0.2)  # a C call is already blocking; this gives a Python wait time to block too
     print("ready")
 try:
     threading.Thread(target=announce, args=(sys._getframe(), sys._getframe().f_lineno + 2)).start()
@@ -34,25 +34,24 @@ except KeyboardInterrupt:
 
 @pytest.fixture
 def triad():
-    """A triad whose seats and master outlast a test, also on a busy machine."""
+    """A one-seat triad whose leases and master cannot time out, even on a busy machine."""
     with FakeTriad(features={"X": 1}, ttl_s=600, heartbeat_s=5, in_process=True) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
-def in_use(triad):
-    """Return the seats in use."""
+def seats_in_use(triad):
     return triad.usage()["features"][0]["in_use"]
 
 
-def wait_returned(triad):
-    """Wait until the master has read what an ended program has sent. The ttl is much longer."""
-    wait_until(lambda: in_use(triad) == 0, "the seat is returned")
+def wait_for_seat_release(triad):
+    """Wait until the master has processed a check-in. The TTL is too long for an expiry."""
+    wait_until(lambda: seats_in_use(triad) == 0, "the seat is returned")
 
 
-def hold(triad, wait="locked.acquire()", before=""):
-    """Start a program that holds the seat."""
-    return PythonProcess(HOLD.format(wait=wait, before=before), triad.servername)
+def start_seat_holder(triad, wait="locked.acquire()", setup=""):
+    """Start an application that checks out a seat, runs ``setup``, and blocks in ``wait``."""
+    return PythonProcess(HOLD_SEAT_PROGRAM.format(wait=wait, setup=setup), triad.servername)
 
 
 @pytest.mark.parametrize(
@@ -65,57 +64,61 @@ def hold(triad, wait="locked.acquire()", before=""):
     ],
 )
 @pytest.mark.long
-def test_ctrl_c_raises_in_a_wait_and_in_a_call_of_c(triad, wait):
-    """The seat is held until the program has ended in its own way."""
-    with hold(triad, wait) as child:
+def test_ctrl_c_in_blocking_call_raises_and_keeps_seat_until_exit(triad, wait):
+    with start_seat_holder(triad, wait) as child:
         child.wait_for_line("ready")
         events.interrupt(child.process)
         assert child.wait_for_exit() == 0
+        # The child catches KeyboardInterrupt, and prints whether its lease is still valid.
         assert child.stdout_lines[-1] == "interrupted True"
         assert child.stderr == ""
-    wait_returned(triad)
+    wait_for_seat_release(triad)
 
 
 @windows_only
-def test_ctrl_c_ends_an_idle_event_loop(triad):
-    """The stand-in for Qt's ``exec`` never returns to Python."""
-    before = "import ctypes, types; app = types.SimpleNamespace(exec=ctypes.windll.kernel32.Sleep)"
-    before += "; sys.modules['PySide6'] = app"
-    with hold(triad, "app.exec(-1)", before) as child:
+def test_ctrl_c_terminates_idle_qt_event_loop_and_releases_seat(triad):
+    """``Sleep(INFINITE)`` imitates Qt's ``exec``, which never returns to Python while idle."""
+    setup = "import ctypes, types; app = types.SimpleNamespace(exec=ctypes.windll.kernel32.Sleep)"
+    setup += "; sys.modules['PySide6'] = app"
+    with start_seat_holder(triad, "app.exec(-1)", setup) as child:
         child.wait_for_line("ready")
         events.interrupt(child.process)
         assert child.wait_for_exit() != 0
-    wait_returned(triad)
+    wait_for_seat_release(triad)
 
 
 @windows_only
-def test_ctrl_break_ends_a_wait_that_ctrl_c_cannot(triad):
-    """Python for Windows does not interrupt the wait for a lock."""
-    with hold(triad) as child:
+def test_ctrl_break_terminates_process_blocked_on_lock_and_releases_seat(triad):
+    """On Windows, Ctrl-C cannot interrupt ``Lock.acquire``."""
+    with start_seat_holder(triad) as child:
         child.wait_for_line("ready")
         events.interrupt(child.process)
         events.send_console_event(child.pid, events.CTRL_BREAK)
         assert child.wait_for_exit() != 0
-    wait_returned(triad)
+    wait_for_seat_release(triad)
 
 
 @windows_only
 @pytest.mark.parametrize("is_exec", [False, True])
 @pytest.mark.parametrize("event", [events.CLOSE, events.SHUTDOWN, "logoff"])
-def test_the_seat_is_returned_before_windows_ends_the_process(triad, event, is_exec):
-    """Windows does so as soon as the handlers have returned. A cancelled logoff changes nothing."""
+def test_seat_is_released_on_console_close_shutdown_or_logoff(triad, event, is_exec):
     command = ["--", sys.executable, "-c", "import sys; print('ready'); sys.stdin.read()"]
-    own = ["exec", "X", "--servers", triad.servername, "--timeout", "45", *command]
+    exec_arguments = ["exec", "X", "--servers", triad.servername, "--timeout", "45", *command]
     with (
-        PythonProcess("palclient", *own, module=True) if is_exec else hold(triad) as child,
+        PythonProcess("palclient", *exec_arguments, module=True)
+        if is_exec
+        else start_seat_holder(triad) as child,
         child.process.stdin,
     ):
         child.wait_for_line("ready")
+        # A cancelled logoff must not release the seat.
         events.log_off(child.pid, is_cancelled=True)
-        assert in_use(triad) == 1
+        assert seats_in_use(triad) == 1
+
         if event == "logoff":
             events.log_off(child.pid)
         else:
             events.send_console_event(child.pid, event)
+        # Windows kills the process as soon as its handlers have returned.
         child.process.kill()
-    wait_returned(triad)
+    wait_for_seat_release(triad)

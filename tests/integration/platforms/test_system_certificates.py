@@ -20,9 +20,10 @@ def triad():
         yield triad
 
 
-def test_a_client_connects_again(triad, monkeypatch):
-    """A resumed session would have no chain. The stand-in spares the system's store our CA."""
+def test_every_reconnect_passes_certificate_chain_to_system_verifier(triad, monkeypatch):
+    """A resumed TLS session would have no chain to verify."""
     chains = []
+    # Replace the verifier, so that the test CA need not be added to the system's trust store.
     monkeypatch.setattr(
         import_module("truststore._api"),
         "_verify_peercerts_impl",
@@ -41,14 +42,14 @@ def test_a_client_connects_again(triad, monkeypatch):
     "fault",
     [pytest.param("untrusted", marks=skip_on_wine("it accepts unknown authorities")), "other_name"],
 )
-def test_a_certificate_that_the_system_rejects_gets_our_advice(triad, fault):
-    """The system has error codes of its own."""
+def test_certificate_rejected_by_system_produces_tls_advice(triad, fault):
+    """Windows uses different verification error codes than OpenSSL."""
     triad.tertiary.play(fault)
     with Client(f"{triad.tertiary.port}@localhost", tls=True) as client:
 
-        def gets_advice():
-            with pytest.raises(PalError) as caught:
+        def error_has_advice():
+            with pytest.raises(PalError) as exc_info:
                 client.usage(timeout=3)
-            return "the names in SERVERNAME match" in str(caught.value)
+            return "the names in SERVERNAME match" in str(exc_info.value)
 
-        wait_until(gets_advice, "a handshake ends in time, and with our advice")
+        wait_until(error_has_advice, "a handshake fails with advice instead of timing out")

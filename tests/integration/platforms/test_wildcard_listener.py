@@ -20,7 +20,7 @@ HOST = "127.0.0.1"
 
 
 @pytest.fixture
-def candidates(monkeypatch):
+def default_ports(monkeypatch):
     """Two default ports. Another server listens on the first, but it can still be bound."""
     bind = socket.socket.bind
 
@@ -28,23 +28,27 @@ def candidates(monkeypatch):
         self.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         bind(self, address)
 
-    numbers = free_ports(2)
+    port_numbers = free_ports(2)
     monkeypatch.setattr(socket.socket, "bind", bind_shared)
     monkeypatch.setattr("palclient.platforms.addresses.sys", SimpleNamespace(platform="darwin"))
-    monkeypatch.setattr(ports, "DEFAULT_PORTS", numbers)
-    monkeypatch.setattr(machine, "DEFAULT_PORTS", numbers)
-    with socket.create_server((HOST, numbers[0])):
-        yield numbers
+    monkeypatch.setattr(ports, "DEFAULT_PORTS", port_numbers)
+    monkeypatch.setattr(machine, "DEFAULT_PORTS", port_numbers)
+    with socket.create_server((HOST, port_numbers[0])):
+        yield port_numbers
 
 
-def test_the_fake_skips_the_port(candidates):
-    with ports.bind_default_port(HOST) as bound:
-        assert bound.getsockname()[1] == candidates[1]
+def test_fakeserver_skips_default_port_with_wildcard_listener(default_ports):
+    """Another server listens on the first port, although binding it would succeed, as on macOS."""
+    with ports.bind_default_port(HOST) as listener:
+        assert listener.getsockname()[1] == default_ports[1]
 
 
 @pytest.mark.parametrize("index, is_explicit", [(0, False), (0, True), (1, True)])
-def test_palserver_keeps_the_port_and_warns(candidates, index, is_explicit):
-    port = candidates[index]
+def test_palserver_binds_port_and_warns_if_another_server_shares_it(
+    default_ports, index, is_explicit
+):
+    """Another server listens on ``default_ports[0]``, but binding it succeeds, as on macOS."""
+    port = default_ports[index]
     [server] = read_license_file(
         f"SERVER {HOST} ANY {port if is_explicit else ''}\n".encode()
     ).servers
@@ -56,7 +60,7 @@ def test_palserver_keeps_the_port_and_warns(candidates, index, is_explicit):
 
 
 @pytest.mark.real
-def test_the_warning_appears_in_the_log_and_the_status(tmp_path, monkeypatch):
+def test_shared_port_warning_appears_in_log_and_status(tmp_path, monkeypatch):
     patch = "import palserver.config.host.machine as m; m.would_shadow_listener = lambda *_: True\n"
     monkeypatch.setattr(servers, "CONTROLLABLE_PALSERVER", patch + servers.CONTROLLABLE_PALSERVER)
     with servers.ServerProcess(tmp_path) as server:

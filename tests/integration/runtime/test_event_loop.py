@@ -1,6 +1,6 @@
-"""Test the event-loop runner: flows, calls and deadlines over real sockets on loopback.
+"""The asyncio flow runner, with real sockets on loopback.
 
-Each test has its own event loop. What holds for both runners is in test_transport.py.
+Each test has its own event loop. test_transport.py covers what both runners have in common.
 """
 
 from __future__ import annotations
@@ -49,80 +49,81 @@ from tests.support.transport.async_calls import (
     single_request_flow,
 )
 
-JOIN_S = 20.0
-TURNS = 2000
+TIMEOUT_S = 20.0
 needs_descriptors = pytest.mark.skipif(
     sys.platform != "linux", reason="open descriptors are counted in /proc"
 )
 
 
-async def answered(transport: DefaultTransport, call: PendingRequest) -> HttpResponse:
-    """Return the reply to one call."""
-    end = await run(single_request_flow(call), transport)
-    assert isinstance(end, HttpResponse), end
-    return end
+async def expect_response(transport: DefaultTransport, request: PendingRequest) -> HttpResponse:
+    """Send one request, assert that it succeeds, and return the response."""
+    outcome = await run(single_request_flow(request), transport)
+    assert isinstance(outcome, HttpResponse), outcome
+    return outcome
 
 
-async def failed(transport: DefaultTransport, call: PendingRequest) -> RequestFailure:
-    """Return the failure of one call."""
-    end = await run(single_request_flow(call), transport)
-    assert isinstance(end, RequestFailure), end
-    return end
+async def expect_failure(transport: DefaultTransport, request: PendingRequest) -> RequestFailure:
+    """Send one request, assert that it fails, and return the failure."""
+    outcome = await run(single_request_flow(request), transport)
+    assert isinstance(outcome, RequestFailure), outcome
+    return outcome
 
 
-async def until(condition: Callable[[], bool]) -> None:
+async def async_wait_until(condition: Callable[[], bool]) -> None:
     """Run the event loop until a condition holds."""
-    async with asyncio.timeout(JOIN_S):
-        while not condition():  # noqa: ASYNC110 - servers on other threads bring it about
+    async with asyncio.timeout(TIMEOUT_S):
+        while not condition():  # noqa: ASYNC110 - depends on servers in other threads
             await asyncio.sleep(0.001)
 
 
-def on_a_loop(test: Callable[[DefaultTransport], Awaitable[None]]) -> None:
-    """Run a test on its own event loop and check that it leaves nothing behind.
+def run_with_leak_check(scenario: Callable[[DefaultTransport], Awaitable[None]]) -> None:
+    """Run ``scenario`` with a new transport on a new event loop.
 
-    The loop must watch no descriptor of ours, and the closed transport must own none.
+    Fail if it leaks a connection or a watched descriptor, or causes an unhandled exception.
     """
     transport = DefaultTransport()
-    failures: list[dict[str, object]] = []
+    loop_errors: list[dict[str, object]] = []
 
-    async def whole() -> None:
+    async def main() -> None:
         loop = asyncio.get_running_loop()
-        loop.set_exception_handler(lambda _, context: failures.append(context))
-        before = count_watched_descriptors(loop)
-        await test(transport)
-        assert count_watched_descriptors(loop) == before
+        loop.set_exception_handler(lambda _, context: loop_errors.append(context))
+        initial_count = count_watched_descriptors(loop)
+        await scenario(transport)
+        assert count_watched_descriptors(loop) == initial_count
 
-    asyncio.run(whole())
+    asyncio.run(main())
     transport.close()
     wait_until(lambda: not count_open_connections(transport), "all connections are closed")
-    assert not failures
+    assert not loop_errors
 
 
-def test_each_call_is_logged_as_on_threads(caplog: pytest.LogCaptureFixture) -> None:
-    """``PALCLIENT_LOG=debug`` logs each call, answered or not."""
+def test_successful_and_failed_requests_are_logged_at_debug_level(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
 
-    async def test(transport: DefaultTransport) -> None:
+    async def scenario(transport: DefaultTransport) -> None:
         with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
-            await answered(transport, make_request(server.port))
-        await failed(transport, make_request(server.port))
+            await expect_response(transport, make_request(server.port))
+        await expect_failure(transport, make_request(server.port))
 
     with caplog.at_level(logging.DEBUG, logger="palclient"):
-        on_a_loop(test)
-    ends = [record.getMessage() for record in caplog.records if "/v1/status" in record.getMessage()]
-    assert len(ends) == 2
-    assert ends[0].endswith(": 200")
-    assert "refused" in ends[1]
+        run_with_leak_check(scenario)
+    messages = [
+        record.getMessage() for record in caplog.records if "/v1/status" in record.getMessage()
+    ]
+    assert len(messages) == 2
+    assert messages[0].endswith(": 200")
+    assert "refused" in messages[1]
 
 
 # -------------------------------------------------------------------------------------- connections
 
 
-def test_a_connection_can_be_reused_by_other_loops_and_threads() -> None:
-    """Several loops in one process, and one pool for all of them."""
+def test_connection_is_reused_across_event_loops_and_blocking_runner() -> None:
     transport = DefaultTransport()
     with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         for _ in range(3):
-            asyncio.run(answered(transport, make_request(server.port)))
+            asyncio.run(expect_response(transport, make_request(server.port)))
         assert isinstance(
             blocking_runner.run(single_request_flow(make_request(server.port)), transport),
             HttpResponse,
@@ -132,25 +133,27 @@ def test_a_connection_can_be_reused_by_other_loops_and_threads() -> None:
 
 
 @needs_descriptors
-def test_a_loop_closed_without_shutdown_leaks_no_descriptor() -> None:
-    """``loop.close()`` notifies nobody; the next loop uses the same connection."""
+def test_loop_closed_without_shutdown_leaks_no_descriptor() -> None:
+    """``loop.close()`` runs no cleanup hooks, so the next loop must reuse the connection."""
     transport = DefaultTransport()
-    counts: list[int] = []
+    descriptor_counts: list[int] = []
     with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         for _ in range(20):
             loop = asyncio.new_event_loop()
-            loop.run_until_complete(answered(transport, make_request(server.port)))
+            loop.run_until_complete(expect_response(transport, make_request(server.port)))
             loop.close()
-            counts.append(open_descriptors() - len(server.connections))  # without the server's ends
+            # Exclude the stub server's sockets, which are in this process too.
+            descriptor_counts.append(count_open_descriptors() - len(server.connections))
         transport.close()
         gc.collect()
         assert len(server.connections) == 1
     assert count_open_connections(transport) == 0
-    # A leak grows with each loop. Another thread may have a descriptor open at any one count.
-    assert min(counts[10:]) <= max(counts[:3])
+    # A leak would grow with each loop. Compare several samples, because another thread may briefly
+    # have a descriptor open.
+    assert min(descriptor_counts[10:]) <= max(descriptor_counts[:3])
 
 
-def open_descriptors() -> int:
+def count_open_descriptors() -> int:
     """Return the number of open descriptors of this process."""
     # Path.iterdir would open one more descriptor.
     return len(os.listdir("/proc/self/fd"))  # noqa: PTH208
@@ -159,44 +162,52 @@ def open_descriptors() -> int:
 # ----------------------------------------------------------------------------------------- one flow
 
 
-def test_a_flow_without_calls_returns_its_result_or_raises_its_error() -> None:
-    """Contract of a runner."""
+def test_run_returns_flow_result_or_raises_flow_error() -> None:
 
-    def flow(calls: tuple[PendingRequest, ...]) -> Flow[str]:
-        for call in calls:
-            yield FlowStep(start=(call,), wake_at=monotonic() + 0.02)
+    def flow(requests: tuple[PendingRequest, ...]) -> Flow[str]:
+        for request in requests:
+            yield FlowStep(start=(request,), wake_at=monotonic() + 0.02)
             raise PalError("no")
         return "done"
 
-    async def test(transport: DefaultTransport) -> None:
+    async def scenario(transport: DefaultTransport) -> None:
         assert await run(flow(()), transport) == "done"
         with faulty_servers.StubServer(faulty_servers.never_responds) as server:
             with pytest.raises(PalError, match="no"):
                 await run(flow((make_request(server.port),)), transport)
-            await until(lambda: count_open_connections(transport) == 0)
+            await async_wait_until(lambda: count_open_connections(transport) == 0)
 
-    on_a_loop(test)
+    run_with_leak_check(scenario)
 
 
-def test_the_first_finished_call_resumes_the_flow_and_the_others_continue() -> None:
-    """Contract of a runner: one event at a time, each with the id of its call."""
+def test_flow_receives_responses_while_another_request_hangs() -> None:
 
-    async def test(transport: DefaultTransport) -> None:
+    async def scenario(transport: DefaultTransport) -> None:
         with (
-            faulty_servers.StubServer(faulty_servers.never_responds) as silent,
-            faulty_servers.StubServer(faulty_servers.responds_ok) as good,
+            faulty_servers.StubServer(faulty_servers.never_responds) as silent_server,
+            faulty_servers.StubServer(faulty_servers.responds_ok) as healthy_server,
         ):
 
             def flow() -> Flow[list[FlowEvent]]:
                 events = [
                     (
                         yield FlowStep(
-                            start=(make_request(silent.port, 1), make_request(good.port, 2))
+                            start=(
+                                make_request(silent_server.port, 1),
+                                make_request(healthy_server.port, 2),
+                            )
                         )
                     )
                 ]
                 events.append(
-                    (yield FlowStep(start=(make_request(good.port, 3), make_request(good.port, 4))))
+                    (
+                        yield FlowStep(
+                            start=(
+                                make_request(healthy_server.port, 3),
+                                make_request(healthy_server.port, 4),
+                            )
+                        )
+                    )
                 )
                 events.append((yield FlowStep()))
                 return events
@@ -210,48 +221,41 @@ def test_the_first_finished_call_resumes_the_flow_and_the_others_continue() -> N
                 4,
             ]
 
-    on_a_loop(test)
+    run_with_leak_check(scenario)
 
 
-def test_wake_at_works_during_a_call_and_a_cancelled_call_has_no_event() -> None:
-    """Contract of a runner: ``TimerFired`` arrives at ``wake_at`` and never earlier.
+def test_timers_never_fire_early_and_cancelled_request_yields_no_event() -> None:
 
-    A cancelled call produces no event.
-    """
-
-    async def test(transport: DefaultTransport) -> None:
+    async def scenario(transport: DefaultTransport) -> None:
         with faulty_servers.StubServer(faulty_servers.never_responds) as server:
 
             def flow() -> Flow[list[FlowEvent]]:
-                began = monotonic()
+                started_at = monotonic()
                 events = [
-                    (yield FlowStep(start=(make_request(server.port),), wake_at=began + 0.03))
+                    (yield FlowStep(start=(make_request(server.port),), wake_at=started_at + 0.03))
                 ]
-                events.append((yield FlowStep(cancel=(0,), wake_at=began + 0.06)))
-                events.append(
-                    (yield FlowStep(cancel=(0,), wake_at=began + 0.07))
-                )  # a repeated cancel has no effect
+                # Cancel the request, whose ID is 0. Cancelling it again has no effect.
+                events.append((yield FlowStep(cancel=(0,), wake_at=started_at + 0.06)))
+                events.append((yield FlowStep(cancel=(0,), wake_at=started_at + 0.07)))
                 assert [
-                    event.now >= began + after
-                    for event, after in zip(events, (0.03, 0.06, 0.07), strict=True)
+                    event.now >= started_at + delay_s
+                    for event, delay_s in zip(events, (0.03, 0.06, 0.07), strict=True)
                 ] == [True] * 3
                 return events
 
             assert [type(event) for event in await run(flow(), transport)] == [TimerFired] * 3
 
-    on_a_loop(test)
+    run_with_leak_check(scenario)
 
 
-def test_a_reply_to_a_cancelled_call_is_not_reported() -> None:
-    """Contract of a runner: two replies arrive in one turn of the loop.
+def test_response_to_cancelled_request_is_discarded() -> None:
+    """Two responses arrive together. On the first, the flow cancels the other request."""
 
-    The flow cancels the second call when it receives the first reply.
-    """
-
-    async def test(transport: DefaultTransport) -> None:
+    async def scenario(transport: DefaultTransport) -> None:
         with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
+            # Open two connections in advance.
             await asyncio.gather(
-                *(answered(transport, make_request(server.port, n)) for n in range(2))
+                *(expect_response(transport, make_request(server.port, n)) for n in range(2))
             )
 
             def flow() -> Flow[list[FlowEvent]]:
@@ -271,157 +275,160 @@ def test_a_reply_to_a_cancelled_call_is_not_reported() -> None:
             assert isinstance(first, HttpResponse)
             assert isinstance(second, TimerFired)
 
-    on_a_loop(test)
+    run_with_leak_check(scenario)
 
 
-def test_a_flow_can_be_stopped_with_an_error() -> None:
-    """Closing a client ends its pending calls."""
+def test_stopping_flow_raises_error_and_closes_connection() -> None:
+    """Closing a client aborts its pending requests in this way."""
 
-    async def test(transport: DefaultTransport) -> None:
+    async def scenario(transport: DefaultTransport) -> None:
         with faulty_servers.StubServer(faulty_servers.never_responds) as server:
-            under_way: set[StoppableFlow] = set()
+            active_flows: set[StoppableFlow] = set()
             task = asyncio.create_task(
-                run(single_request_flow(make_request(server.port)), transport, under_way)
+                run(single_request_flow(make_request(server.port)), transport, active_flows)
             )
-            await until(server.request_received.is_set)
-            for flow_run in under_way:
-                flow_run.stop(ClientClosed("closed"))
+            await async_wait_until(server.request_received.is_set)
+            for runner in active_flows:
+                runner.stop(ClientClosed("closed"))
             with pytest.raises(ClientClosed):
                 await task
-            assert not under_way
-            await until(lambda: count_open_connections(transport) == 0)
+            assert not active_flows
+            await async_wait_until(lambda: count_open_connections(transport) == 0)
 
-    on_a_loop(test)
+    run_with_leak_check(scenario)
 
 
 def steps_of(
-    make: Callable[[], Coroutine[Any, Any, object]], cancel_at: int
+    make: Callable[[], Coroutine[Any, Any, object]], loop_iterations: int
 ) -> Callable[[DefaultTransport], Awaitable[None]]:
     """Start a task and cancel it after this many turns of the loop."""
 
-    async def test(_: DefaultTransport) -> None:
+    async def scenario(_: DefaultTransport) -> None:
         task = asyncio.create_task(make())
-        for _number in range(cancel_at):
+        for _number in range(loop_iterations):
             await yield_to_loop()
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
 
-    return test
+    return scenario
 
 
-@pytest.mark.parametrize("cancel_at", range(14))
-def test_a_cancelled_task_leaves_no_connection_and_no_task(
-    cancel_at: int,
+@pytest.mark.parametrize("loop_iterations", range(14))
+def test_cancelled_request_leaks_no_connection_or_task(
+    loop_iterations: int,
 ) -> None:
-    """Cancel before and during connecting, sending and reading."""
+    """Depending on the delay, the request is cancelled before or during connect, send or read."""
 
-    async def test(transport: DefaultTransport) -> None:
+    async def scenario(transport: DefaultTransport) -> None:
         with faulty_servers.StubServer(faulty_servers.never_responds) as server:
             await steps_of(
-                lambda: run(single_request_flow(make_request(server.port)), transport), cancel_at
+                lambda: run(single_request_flow(make_request(server.port)), transport),
+                loop_iterations,
             )(transport)
-            await until(
+            await async_wait_until(
                 lambda: count_open_connections(transport) == 0 and len(asyncio.all_tasks()) == 1
             )
-            server.client_disconnected.wait(JOIN_S if server.request_received.is_set() else 0)
+            server.client_disconnected.wait(TIMEOUT_S if server.request_received.is_set() else 0)
 
-    on_a_loop(test)
+    run_with_leak_check(scenario)
 
 
-def test_connecting_starts_no_task_and_ends_when_its_caller_is_cancelled() -> None:
-    """``asyncio.run`` cancels all tasks at its end, so no caller may depend on a helper task."""
-    gate = threading.Event()
+def test_request_waiting_for_dns_starts_no_task_and_can_be_cancelled() -> None:
+    """``asyncio.run`` cancels all tasks on exit, so a request must not depend on a helper task."""
+    release_lookup = threading.Event()
 
-    def hangs(_host: str, _flags: int) -> tuple[Address, ...]:
-        gate.wait(30)
+    def resolve_slowly(_host: str, _flags: int) -> tuple[Address, ...]:
+        release_lookup.wait(30)
         return ()
 
-    async def test() -> None:
-        asking = asyncio.create_task(
+    async def scenario() -> None:
+        request_task = asyncio.create_task(
             run(single_request_flow(make_request(27000, host="lic1.example")), transport)
         )
-        await until(lambda: any(each.waiting for each in [*transport.resolver._running.values()]))
-        assert asyncio.all_tasks() == {asking, asyncio.current_task()}
-        asking.cancel()
-        async with asyncio.timeout(JOIN_S):
-            await asyncio.gather(asking, return_exceptions=True)
-        assert asking.cancelled()
+        await async_wait_until(
+            lambda: any(lookup.waiting for lookup in [*transport.resolver._running.values()])
+        )
+        assert asyncio.all_tasks() == {request_task, asyncio.current_task()}
+        request_task.cancel()
+        async with asyncio.timeout(TIMEOUT_S):
+            await asyncio.gather(request_task, return_exceptions=True)
+        assert request_task.cancelled()
 
-    transport = DefaultTransport(hangs)
-    asyncio.run(test())
-    wait_until(lambda: not transport.resolver._running["lic1.example"].waiting, "nobody waits")
-    gate.set()
+    transport = DefaultTransport(resolve_slowly)
+    asyncio.run(scenario())
+    wait_until(
+        lambda: not transport.resolver._running["lic1.example"].waiting, "the lookup has no waiters"
+    )
+    release_lookup.set()
 
 
-# -------------------------------------------------------------------------------- woken, and relays
+# ---------------------------------------------------------------------- wakeups and callback queues
 
 
-def test_another_thread_can_wake_a_flow_also_before_its_wait() -> None:
-    """A finished name lookup or an event wakes a flow."""
+def test_other_thread_can_wake_flow_before_and_during_wait() -> None:
 
     def flow() -> Flow[float]:
-        began = monotonic()
-        for wake_at in (None, None, began + 0.02):
+        started_at = monotonic()
+        # The first two waits have no timer, so only wake() can end them.
+        for wake_at in (None, None, started_at + 0.02):
             assert isinstance((yield FlowStep(wake_at=wake_at)), TimerFired)
-        return monotonic() - began
+        return monotonic() - started_at
 
-    async def test(transport: DefaultTransport) -> None:
-        flow_run = AsyncioFlowRunner(flow(), transport)
-        await asyncio.to_thread(flow_run.wake)
-        task = asyncio.create_task(flow_run.result())
+    async def scenario(transport: DefaultTransport) -> None:
+        runner = AsyncioFlowRunner(flow(), transport)
+        await asyncio.to_thread(runner.wake)
+        task = asyncio.create_task(runner.result())
         await yield_to_loop()
         await yield_to_loop()
-        await asyncio.to_thread(flow_run.wake)
+        await asyncio.to_thread(runner.wake)
         assert await task >= 0.02
 
-    on_a_loop(test)
+    run_with_leak_check(scenario)
 
 
-def test_a_relay_keeps_the_order_and_counts_dropped_events() -> None:
-    """Events are delivered on the loop, in order.
+def test_callback_queue_delivers_in_order_on_loop_and_drops_oldest() -> None:
 
-    The queue holds at most 1,000 events; the oldest are dropped and counted.
-    """
-
-    async def test(_: DefaultTransport) -> None:
+    async def scenario(_: DefaultTransport) -> None:
         received: list[int] = []
         dropped: list[int] = []
-        on_threads: set[int] = set()
+        callback_threads: set[int] = set()
 
-        def take(number: int) -> None:
+        def record_event(number: int) -> None:
             received.append(number)
-            on_threads.add(threading.get_ident())
+            callback_threads.add(threading.get_ident())
 
-        def emit() -> None:
+        def emit_events() -> None:
             for number in range(500):
-                relay(number)
+                callback_queue(number)
 
-        relay = LoopCallbackQueue(take, lambda: dropped.append(1))
-        relay.set_loop(asyncio.get_running_loop())
-        await asyncio.to_thread(emit)
-        await until(lambda: len(received) == 500)
-        for number in range(500, 1600):  # without a turn of the loop
-            relay(number)
+        callback_queue = LoopCallbackQueue(record_event, lambda: dropped.append(1))
+        callback_queue.set_loop(asyncio.get_running_loop())
+        await asyncio.to_thread(emit_events)
+        await async_wait_until(lambda: len(received) == 500)
+
+        # The queue holds 1,000 events. Add 1,100 without letting the loop run.
+        for number in range(500, 1600):
+            callback_queue(number)
         await yield_to_loop()
         assert received == [*range(500), *range(600, 1600)]
         assert len(dropped) == 100
-        assert on_threads == {threading.get_ident()}
+        assert callback_threads == {threading.get_ident()}
 
-    on_a_loop(test)
+    run_with_leak_check(scenario)
 
 
-def test_events_after_the_end_of_a_loop_are_delivered_on_the_next() -> None:
+def test_events_queued_without_loop_are_delivered_on_next_loop() -> None:
     """The renewal thread emits events before the first ``asyncio.run`` and between two of them."""
     received: list[int] = []
-    relay = LoopCallbackQueue(received.append, received.clear)
+    callback_queue = LoopCallbackQueue(received.append, received.clear)
 
-    async def listens() -> None:
-        relay.set_loop(asyncio.get_running_loop())
+    async def attach_loop() -> None:
+        callback_queue.set_loop(asyncio.get_running_loop())
         await yield_to_loop()
 
     for number in range(3):
-        relay(number)
-        asyncio.run(listens())
+        callback_queue(number)
+        asyncio.run(attach_loop())
         assert received == list(range(number + 1))
 
 
@@ -429,8 +436,8 @@ def test_events_after_the_end_of_a_loop_are_delivered_on_the_next() -> None:
 
 
 @pytest.fixture
-def hanging() -> httpx.MockTransport:
-    """A transport that never replies."""
+def hanging_transport() -> httpx.MockTransport:
+    """An httpx transport that never responds."""
 
     async def handler(_request: httpx.Request) -> httpx.Response:
         await asyncio.Event().wait()
@@ -439,82 +446,82 @@ def hanging() -> httpx.MockTransport:
     return httpx.MockTransport(handler)
 
 
-def test_an_injected_transport_runs_on_the_loop_and_is_cancelled_at_the_deadline(
-    hanging: httpx.MockTransport,
+def test_custom_async_transport_responds_or_is_cancelled_at_deadline(
+    hanging_transport: httpx.MockTransport,
 ) -> None:
-    """API: an ``httpx.AsyncBaseTransport`` replaces the built-in transport."""
 
-    async def good(request: httpx.Request) -> httpx.Response:
+    async def echo_host(request: httpx.Request) -> httpx.Response:
         await yield_to_loop()
         return httpx.Response(201, json={"host": request.headers["host"]})
 
-    async def test() -> None:
-        end = await run(
+    async def scenario() -> None:
+        outcome = await run(
             single_request_flow(make_request(27000, host="lic1.example")),
-            AsyncHttpxTransport(httpx.MockTransport(good)),
+            AsyncHttpxTransport(httpx.MockTransport(echo_host)),
         )
-        assert isinstance(end, HttpResponse)
-        assert end.status == 201
-        assert end.body.replace(b" ", b"") == b'{"host":"lic1.example:27000"}'
-        late = await run(
+        assert isinstance(outcome, HttpResponse)
+        assert outcome.status == 201
+        assert outcome.body.replace(b" ", b"") == b'{"host":"lic1.example:27000"}'
+        failure = await run(
             single_request_flow(make_request(27000, response_timeout_s=0.05)),
-            AsyncHttpxTransport(hanging),
+            AsyncHttpxTransport(hanging_transport),
         )
-        assert isinstance(late, RequestFailure)
-        assert late.kind is FailureKind.TIMED_OUT
-        await until(lambda: len(asyncio.all_tasks()) == 1)
+        assert isinstance(failure, RequestFailure)
+        assert failure.kind is FailureKind.TIMED_OUT
+        await async_wait_until(lambda: len(asyncio.all_tasks()) == 1)
 
-    asyncio.run(test())
+    asyncio.run(scenario())
 
 
-def test_renewals_use_an_injected_transport_on_its_loop_and_fail_after_its_end() -> None:
-    """The transport belongs to the loop, so the renewal thread must not call it directly."""
-    threads: set[int] = set()
+def test_custom_async_transport_runs_on_its_loop_and_fails_once_closed() -> None:
+    """Requests from another thread, such as renewals, must be handed to the transport's loop."""
+    handler_threads: set[int] = set()
 
-    async def good(_request: httpx.Request) -> httpx.Response:
-        threads.add(threading.get_ident())
+    async def record_thread(_request: httpx.Request) -> httpx.Response:
+        handler_threads.add(threading.get_ident())
         return httpx.Response(200)
 
-    transport = AsyncHttpxTransport(httpx.MockTransport(good))
+    transport = AsyncHttpxTransport(httpx.MockTransport(record_thread))
     wakeup = ThreadWaker()
 
-    async def test() -> None:
+    async def scenario() -> None:
         await run(single_request_flow(make_request(27000)), transport)
         exchange = transport.exchange(make_request(27000), wakeup)
         await asyncio.to_thread(exchange.advance, monotonic())
-        await until(lambda: isinstance(exchange.advance(monotonic()), HttpResponse))
+        await async_wait_until(lambda: isinstance(exchange.advance(monotonic()), HttpResponse))
 
-    asyncio.run(test())
-    assert threads == {threading.get_ident()}
-    end = transport.exchange(make_request(27000), wakeup).advance(monotonic())
+    asyncio.run(scenario())
+    assert handler_threads == {threading.get_ident()}
+
+    # The loop is closed now.
+    outcome = transport.exchange(make_request(27000), wakeup).advance(monotonic())
     wakeup.close()
-    assert isinstance(end, RequestFailure)
-    assert "no longer running" in end.detail
+    assert isinstance(outcome, RequestFailure)
+    assert "no longer running" in outcome.detail
 
 
-def test_errors_of_an_injected_transport_become_outcomes() -> None:
-    """Protocol page, "Problems", last row, as for threads."""
+def test_custom_transport_connect_error_becomes_unreachable_failure() -> None:
 
-    def refuses(request: httpx.Request) -> httpx.Response:
+    def refuse_connection(request: httpx.Request) -> httpx.Response:
         raise httpx.ConnectError("unplugged", request=request)
 
-    async def test() -> HttpResponse | RequestFailure:
+    async def scenario() -> HttpResponse | RequestFailure:
         return await run(
             single_request_flow(make_request(27000)),
-            AsyncHttpxTransport(httpx.MockTransport(refuses)),
+            AsyncHttpxTransport(httpx.MockTransport(refuse_connection)),
         )
 
-    end = asyncio.run(test())
-    assert isinstance(end, RequestFailure)
-    assert end.kind == FailureKind.UNREACHABLE
-    assert end.sent is False
-    assert end.detail == "unplugged"
+    outcome = asyncio.run(scenario())
+    assert isinstance(outcome, RequestFailure)
+    assert outcome.kind == FailureKind.UNREACHABLE
+    assert outcome.sent is False
+    assert outcome.detail == "unplugged"
 
 
-def test_a_call_with_its_own_deadline_does_not_wait_for_another() -> None:
-    """One timer, set to the earliest deadline, serves all calls of a flow."""
+def test_request_with_earliest_deadline_times_out_first() -> None:
+    """All requests of a flow share one timer, which must be set to the earliest deadline."""
 
-    async def test(transport: DefaultTransport) -> None:
+    async def scenario(transport: DefaultTransport) -> None:
         with faulty_servers.StubServer(faulty_servers.never_responds) as server:
 
             def flow() -> Flow[FlowEvent]:
@@ -530,8 +537,8 @@ def test_a_call_with_its_own_deadline_does_not_wait_for_another() -> None:
                     )
                 )
 
-            end = await run(flow(), transport)
-            assert isinstance(end, RequestFailure)
-            assert end.request_id == 2
+            outcome = await run(flow(), transport)
+            assert isinstance(outcome, RequestFailure)
+            assert outcome.request_id == 2
 
-    on_a_loop(test)
+    run_with_leak_check(scenario)

@@ -74,6 +74,7 @@ def terminal():
 
 
 def start_application(server, setup, wait="wait_in_python()"):
+    """Start an application that runs the code ``setup``, checks out a seat, then runs ``wait``."""
     environment = {"PALCLIENT_SERVERNAME": server.servername, "TERM": "vt100"}
     return PythonProcess(APPLICATION.format(setup=setup, wait=wait), environment=environment)
 
@@ -88,6 +89,7 @@ def build_library(path):
 
 
 def stop_with_signal(child, signum):
+    """Send a signal once the child is ready, and return its exit code."""
     child.wait_for_line("ready")
     child.process.send_signal(signum)
     return child.wait_for_exit()
@@ -108,14 +110,16 @@ def test_sigterm_in_curses_releases_seat_and_restores_terminal(server, terminal,
     assert termios.tcgetattr(terminal) == original_modes
 
 
-@pytest.mark.parametrize("name", ["Tk", "libtk8.6.dylib", "libtcl9tk9.0.dylib"])
-def test_tk_handler_runs_after_seat_is_released(server, tmp_path, name):
-    with start_application(server, build_library(tmp_path / name)) as child:
+@pytest.mark.parametrize("library_name", ["Tk", "libtk8.6.dylib", "libtcl9tk9.0.dylib"])
+def test_tk_handler_runs_after_seat_is_released(server, tmp_path, library_name):
+    """A C library with Tk's file name installs a signal handler that exits with code 42."""
+    with start_application(server, build_library(tmp_path / library_name)) as child:
         assert stop_with_signal(child, signal.SIGHUP) == 42
     assert server.pool()["in_use"] == 0
 
 
 def test_ctrl_c_raises_keyboard_interrupt_despite_tk_handler(server, tmp_path):
+    """A C library named like Tk installs a SIGINT handler that would exit with code 42."""
     with start_application(server, build_library(tmp_path / "Tk")) as child:
         assert stop_with_signal(child, signal.SIGINT) == 0
     assert child.stdout_lines == ["ready", "interrupted"]
@@ -123,6 +127,10 @@ def test_ctrl_c_raises_keyboard_interrupt_despite_tk_handler(server, tmp_path):
 
 
 def test_unknown_handler_is_left_alone_when_curses_is_imported(server, tmp_path):
+    """palclient only wraps the C signal handlers of curses and Tk.
+
+    This unrelated library's handler exits with code 42, so the seat is not released.
+    """
     setup = "import curses; " + build_library(tmp_path / "libtkgame.so")
     with start_application(server, setup) as child:
         assert stop_with_signal(child, signal.SIGTERM) == 42

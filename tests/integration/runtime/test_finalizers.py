@@ -16,15 +16,15 @@ from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait
 
 pytestmark = pytest.mark.long
 
-ADVICE = "Keep a reference to the lease"
+DROPPED_LEASE_WARNING = "Keep a reference to the lease"
 
 
-class Solver:
-    """Owns a lease, and is freed only by the cyclic garbage collector."""
+class CyclicLeaseOwner:
+    """Checks in its lease in ``__del__``. Only the cyclic garbage collector can free it."""
 
     def __init__(self, lease=None):
         self.lease = lease
-        self.me = self
+        self.reference_cycle = self
 
     def __del__(self):
         self.lease.checkin()
@@ -32,7 +32,8 @@ class Solver:
 
 
 @pytest.fixture(scope="module")
-def servers():
+def servername():
+    """Start a fake triad with the features X and Y, and yield its SERVERNAME."""
     features = {"X": 5000, "Y": 5}
     with FakeTriad(features, heartbeat_s=10.0, ttl_s=600.0) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
@@ -40,232 +41,260 @@ def servers():
 
 
 @pytest.fixture
-def returns():
-    """Whether each lease's checkin waited for the server, by lease ID."""
+def checkin_log():
+    """Maps each checked-in lease's ID to whether the check-in waited for server confirmation."""
     return {}
 
 
 @pytest.fixture
-def client(servers, returns, monkeypatch):
+def client(servername, checkin_log, monkeypatch):
+    """A client that records its ``Returned`` events in ``checkin_log``."""
     monkeypatch.setattr("palclient.client.sessions.checkin.CHECKIN_TIMEOUT_S", WAIT_TIMEOUT_S)
 
-    def note(event):
+    def record_checkin(event):
         if isinstance(event, Returned):
-            returns[event.lease_id] = event.confirmed
+            checkin_log[event.lease_id] = event.confirmed
 
-    with Client(servers, on_event=note, timeout=WAIT_TIMEOUT_S) as client:
+    with Client(servername, on_event=record_checkin, timeout=WAIT_TIMEOUT_S) as client:
         yield client
 
 
 @pytest.fixture
-def _manual_collection():
+def _disable_automatic_gc():
     gc.disable()
     yield
     gc.enable()
 
 
-def has_waited(returns, lease_id):
-    wait_until(lambda: lease_id in returns, "the checkin is reported")
-    return returns[lease_id]
+def was_checkin_confirmed(checkin_log, lease_id):
+    """Wait for a lease's ``Returned`` event; return whether the server had confirmed it."""
+    wait_until(lambda: lease_id in checkin_log, "the checkin is reported")
+    return checkin_log[lease_id]
 
 
-@pytest.mark.usefixtures("_manual_collection")
-@pytest.mark.parametrize("thread", ["caller", "background"])
-def test_a_collection_at_every_line_neither_blocks_nor_leaks(client, returns, thread, monkeypatch):
+@pytest.mark.usefixtures("_disable_automatic_gc")
+@pytest.mark.parametrize("traced_thread", ["caller", "background"])
+def test_checkin_from_finalizer_at_any_line_neither_deadlocks_nor_leaks(
+    client, checkin_log, traced_thread, monkeypatch
+):
+    """Garbage collection can run a finalizer while palclient holds a lock.
+
+    A trace function forces that once at each line that may touch shared state.
+    """
     monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", 0.01)
     leases = [client.checkout("X") for _ in range(900)]
-    ids = {lease.id for lease in leases}
-    seen, turn = set(), threading.Lock()
+    lease_ids = {lease.id for lease in leases}
+    visited_lines = set()
+    trace_lock = threading.Lock()
 
-    def collect(frame, _event, _argument):
+    def finalize_one_lease(frame, _event, _argument):
         module = frame.f_globals.get("__name__", "")
         if not module.startswith(("palclient.", "httpcore.")):
             return None
-        place = (frame.f_code, frame.f_lineno)
-        is_shared = module.startswith(("palclient.runtime", "palclient.transport")) or (
+        line = (frame.f_code, frame.f_lineno)
+        has_shared_state = module.startswith(("palclient.runtime", "palclient.transport")) or (
             module.endswith(("session", "lease_table", "family", "connection_pool"))
         )
-        if is_shared and place not in seen and turn.acquire(blocking=False):
-            seen.add(place)
+        if has_shared_state and line not in visited_lines and trace_lock.acquire(blocking=False):
+            visited_lines.add(line)
             if leases and frame.f_code.co_name != "call_listener":
-                Solver(leases.pop())
+                CyclicLeaseOwner(leases.pop())
                 gc.collect(0)
-            turn.release()
-        return collect
+            trace_lock.release()
+        return finalize_one_lease
 
-    install = sys.settrace if thread == "caller" else threading.settrace
-    previous = sys.gettrace() if thread == "caller" else threading.gettrace()
+    set_trace = sys.settrace if traced_thread == "caller" else threading.settrace
+    previous_trace = sys.gettrace() if traced_thread == "caller" else threading.gettrace()
     client._provider.open().route.drop_connections()  # only new worker threads are traced
-    install(collect)
+    set_trace(finalize_one_lease)
     try:
         client.checkout("Y").checkin()
     finally:
-        install(previous)
-        turn.acquire()
+        set_trace(previous_trace)
+        # Background threads are still traced. Stop them from finalizing more leases.
+        trace_lock.acquire()
     gc.collect()
-    collected = ids - {lease.id for lease in leases}
+
+    finalized_ids = lease_ids - {lease.id for lease in leases}
     try:
-        assert len(collected) > 100
-        confirmations = [has_waited(returns, lease_id) for lease_id in collected]
-        assert thread == "caller" or not any(confirmations)
+        assert len(finalized_ids) > 100
+        confirmations = [was_checkin_confirmed(checkin_log, lease_id) for lease_id in finalized_ids]
+        # A finalizer on a background thread must never wait for the server.
+        assert traced_thread == "caller" or not any(confirmations)
         wait_until(lambda: client.usage()[0].in_use == len(leases), "the seats are free")
     finally:
         client.close(timeout=WAIT_TIMEOUT_S)
 
 
-@pytest.mark.usefixtures("_manual_collection")
-@pytest.mark.parametrize("is_owner_first", [True, False])
-def test_a_finalizer_in_application_code_waits_and_does_not_warn(
-    client, returns, caplog, is_owner_first
+@pytest.mark.usefixtures("_disable_automatic_gc")
+@pytest.mark.parametrize("is_owner_created_first", [True, False])
+def test_checkin_from_finalizer_is_confirmed_without_warning(
+    client, checkin_log, caplog, is_owner_created_first
 ):
-    if is_owner_first:
-        solver = Solver()
-        solver.lease = client.checkout("Y")
+    """Creation order decides whether the lease's finalizer or its owner's runs first."""
+    if is_owner_created_first:
+        owner = CyclicLeaseOwner()
+        owner.lease = client.checkout("Y")
     else:
-        solver = Solver(client.checkout("Y"))
-    lease_id = solver.lease.id
-    del solver
+        owner = CyclicLeaseOwner(client.checkout("Y"))
+    lease_id = owner.lease.id
+
+    del owner
     gc.collect()
-    assert has_waited(returns, lease_id)
-    assert ADVICE not in caplog.text
+    assert was_checkin_confirmed(checkin_log, lease_id)
+    assert DROPPED_LEASE_WARNING not in caplog.text
 
 
-def test_a_checkin_on_our_thread_is_deferred_before_our_code_runs_there(client, returns):
+def test_checkin_on_starting_worker_thread_does_not_wait_for_server(client, checkin_log):
+    """A finalizer can run on a palclient thread that is still starting, and must not block it.
+
+    Such a thread is recognized only by its name.
+    """
     lease = client.checkout("Y")
     thread = threading.Thread(target=lease.checkin, name="palclient-call")
     thread.start()
     thread.join(WAIT_TIMEOUT_S)
-    assert not has_waited(returns, lease.id)
+    assert not was_checkin_confirmed(checkin_log, lease.id)
 
 
-def test_a_checkin_from_a_listener_still_waits(client, returns):
+def test_checkin_from_event_listener_waits_for_server(client, checkin_log):
     def check_in(event):
         if isinstance(event, Acquired):
             event.lease.checkin()
 
     lease = client.checkout("Y", on_event=check_in)
-    assert has_waited(returns, lease.id)
+    assert was_checkin_confirmed(checkin_log, lease.id)
 
 
-def interrupt(function, handler, call):
-    """Run ``call``, with a signal when it first enters the function of this qualified name."""
-    calls = count()
+def call_with_signal(function_name, handler, call):
+    """Run ``call``. When it first enters ``function_name``, run ``handler`` as a signal handler."""
+    entry_counter = count()
 
-    def watch(frame, _event, _argument):
-        if frame.f_code.co_qualname == function and next(calls) == 0:
+    def signal_on_entry(frame, _event, _argument):
+        if frame.f_code.co_qualname == function_name and next(entry_counter) == 0:
             signal.raise_signal(signal.SIGTERM)
 
-    previous = signal.signal(signal.SIGTERM, lambda *_: handler())
-    sys.setprofile(watch)
+    previous_handler = signal.signal(signal.SIGTERM, lambda *_: handler())
+    sys.setprofile(signal_on_entry)
     try:
         return call()
     finally:
         sys.setprofile(None)
-        signal.signal(signal.SIGTERM, previous)
+        signal.signal(signal.SIGTERM, previous_handler)
 
 
-def test_a_signal_handler_that_interrupts_a_request_waits(client, returns, monkeypatch):
+def test_checkin_in_signal_handler_during_request_waits_for_server(
+    client, checkin_log, monkeypatch
+):
     monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", WAIT_TIMEOUT_S)
     lease = client.checkout("Y")
-    interrupt("Client.usage", lease.checkin, client.usage)
+    call_with_signal("Client.usage", lease.checkin, client.usage)
     assert not lease.valid
-    assert has_waited(returns, lease.id)
+    assert was_checkin_confirmed(checkin_log, lease.id)
 
 
-def test_a_signal_handler_does_not_deadlock_on_the_lease_table(client):
+def test_checkin_in_signal_handler_does_not_deadlock_on_lease_table(client):
     lease = client.checkout("Y")
     with lease._session.leases.lock:
-        interrupt("Lease.__enter__", lease.checkin, lease.__enter__)
+        call_with_signal("Lease.__enter__", lease.checkin, lease.__enter__)
         assert lease.state is LeaseState.RETURNED
     wait_until(lambda: client.usage()[1].in_use == 0, "the seat is free")
 
 
-@pytest.mark.parametrize("function", ["Lease.wait_lost", "Condition.wait"])
-def test_a_checkin_in_a_signal_handler_ends_wait_lost(client, returns, function):
+@pytest.mark.parametrize("interrupted_function", ["Lease.wait_lost", "Condition.wait"])
+def test_checkin_in_signal_handler_unblocks_wait_lost(client, checkin_log, interrupted_function):
     lease = client.checkout("Y")
-    assert interrupt(function, lease.checkin, lambda: lease.wait_lost(WAIT_TIMEOUT_S))
-    assert has_waited(returns, lease.id)
+    assert call_with_signal(
+        interrupted_function, lease.checkin, lambda: lease.wait_lost(WAIT_TIMEOUT_S)
+    )
+    assert was_checkin_confirmed(checkin_log, lease.id)
 
 
-@pytest.mark.parametrize("line", range(6))
-def test_close_can_interrupt_a_request_of_the_same_client(client, servers, monkeypatch, line):
+@pytest.mark.parametrize("line_index", range(6))
+def test_close_during_request_submission_releases_seat(client, servername, monkeypatch, line_index):
+    """A trace function imitates a signal handler that calls ``close`` inside ``submit``."""
     monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", 0.05)
     monkeypatch.setattr("palclient.client.sessions.session.CHECKIN_TIMEOUT_S", WAIT_TIMEOUT_S)
-    other = Client(servers, timeout=WAIT_TIMEOUT_S)
-    lease = other.checkout("X")
-    lines = count()
-    closed = []
+    closing_client = Client(servername, timeout=WAIT_TIMEOUT_S)
+    lease = closing_client.checkout("X")
+    line_counter = count()
+    closed_states = []
 
-    def close(frame, event, _argument):
-        if event == "line" and next(lines) == line:
-            other.close(timeout=WAIT_TIMEOUT_S)
-            closed.append(other.is_closed)
-        return close if frame.f_code.co_qualname == "RequestExecutor.submit" else None
+    def close_at_line(frame, event, _argument):
+        if event == "line" and next(line_counter) == line_index:
+            closing_client.close(timeout=WAIT_TIMEOUT_S)
+            closed_states.append(closing_client.is_closed)
+        return close_at_line if frame.f_code.co_qualname == "RequestExecutor.submit" else None
 
-    previous = sys.gettrace()
-    sys.settrace(close)
+    previous_trace = sys.gettrace()
+    sys.settrace(close_at_line)
     try:
         with suppress(ClientClosed):
-            other.usage()
+            closing_client.usage()
     finally:
-        sys.settrace(previous)
-    assert closed == [True]
+        sys.settrace(previous_trace)
+    assert closed_states == [True]
     wait_until(lambda: not (lease.valid or client.usage()[0].in_use), "the seat is free")
 
 
-def test_close_in_a_signal_handler_releases_the_seats_before_it_returns(client, monkeypatch):
+def test_close_in_signal_handler_releases_seats_before_returning(client, monkeypatch):
     monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", WAIT_TIMEOUT_S)
     lease = client.checkout("Y")
 
-    def close():
+    def close_and_exit():
         client.close(timeout=WAIT_TIMEOUT_S)
         sys.exit(lease.state.name)
 
     with pytest.raises(SystemExit, match="RETURNED"):
-        interrupt("Client.usage", close, client.usage)
+        call_with_signal("Client.usage", close_and_exit, client.usage)
 
 
-def test_a_reentrant_checkin_of_a_local_license_is_reported(client, local_license):
+def test_node_locked_checkin_in_signal_handler_emits_returned_event(client, local_license):
     local_license.write("CAM")
-    heard = []
-    lease = checkout("CAM", on_event=heard.append, **local_license.arguments)
-    interrupt("RequestExecutor.submit", lease.checkin, client.usage)
-    wait_until(lambda: Returned(lease_id=lease.id, confirmed=True) in heard, "it is reported")
+    events = []
+    lease = checkout("CAM", on_event=events.append, **local_license.arguments)
+    call_with_signal("RequestExecutor.submit", lease.checkin, client.usage)
+    wait_until(lambda: Returned(lease_id=lease.id, confirmed=True) in events, "the Returned event")
 
 
-def test_a_dropped_async_lease_on_a_local_license_is_logged(local_license, caplog):
+def test_garbage_collected_async_node_locked_lease_logs_warning(local_license, caplog):
     local_license.write("CAM")
 
-    async def drop():
+    async def checkout_and_discard():
         async with AsyncClient(**local_license.arguments) as client:
             await client.checkout("CAM")
 
     with pytest.warns(ResourceWarning, match="dropped"):
-        asyncio.run(drop())
-    assert [text[:4] for text in caplog.messages if ADVICE in text] == ["CAM:"]
+        asyncio.run(checkout_and_discard())
+    assert [text[:4] for text in caplog.messages if DROPPED_LEASE_WARNING in text] == ["CAM:"]
 
 
-PROGRAM = """
+CHECKOUT_PROGRAM = """
 import sys, palclient
-def take(feature="Y"): return palclient.checkout(feature, servers=sys.argv[1], timeout=45)
+def checkout(feature="Y"): return palclient.checkout(feature, servers=sys.argv[1], timeout=45)
 """
 
 
 @pytest.mark.parametrize(
-    "code, lines",
+    "code, warning_count",
     [
-        ("take(); take(); take('X')", 2),
-        ("import logging; take()", 1),
-        ("import logging; logging.basicConfig(); take()", 1),
-        ("import logging; logging.basicConfig(stream=sys.stdout); take()", 0),
-        ("import logging; logging.getLogger('palclient').setLevel('ERROR'); take()", 0),
-        ("sys.stderr = None; take()", 0),
-        ("lease = take()", 0),
-        ("def main(): lease = take(); sys.exit()\nmain()", 0),
-        ("class A:\n def __del__(self): self.lease.checkin()\na = A(); a.lease = take()", 0),
+        ("checkout(); checkout(); checkout('X')", 2),
+        ("import logging; checkout()", 1),
+        ("import logging; logging.basicConfig(); checkout()", 1),
+        ("import logging; logging.basicConfig(stream=sys.stdout); checkout()", 0),
+        ("import logging; logging.getLogger('palclient').setLevel('ERROR'); checkout()", 0),
+        ("sys.stderr = None; checkout()", 0),
+        ("lease = checkout()", 0),
+        ("def main(): lease = checkout(); sys.exit()\nmain()", 0),
+        ("class A:\n def __del__(self): self.lease.checkin()\na = A(); a.lease = checkout()", 0),
     ],
 )
-def test_standard_error_shows_a_dropped_lease_once_per_feature(servers, code, lines):
-    with PythonProcess(PROGRAM + code, servers, environment={"PYTHONWARNINGS": ""}) as child:
+def test_dropped_lease_warning_is_printed_once_per_feature(servername, code, warning_count):
+    """A lease is dropped if it is garbage-collected without a check-in."""
+    with PythonProcess(
+        CHECKOUT_PROGRAM + code, servername, environment={"PYTHONWARNINGS": ""}
+    ) as child:
         assert child.wait_for_exit() == 0
-    assert [ADVICE in line for line in child.stderr.splitlines()] == [True] * lines
+    assert [DROPPED_LEASE_WARNING in line for line in child.stderr.splitlines()] == [
+        True
+    ] * warning_count

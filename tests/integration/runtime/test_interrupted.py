@@ -27,34 +27,34 @@ from tests.support.stubs.scripted_nodes import StubMaster
 
 pytestmark = pytest.mark.long
 
-PACKAGE = palclient.__path__[0]
-SET_MEMBERS = Value.__init__.__code__
-ROOM = 5000  # seats: more than there are points to interrupt
+PACKAGE_DIRECTORY = palclient.__path__[0]
+VALUE_INIT_CODE = Value.__init__.__code__
+SEAT_COUNT = 5000  # more than there are interrupt points
 
 
-class CtrlC:
-    """Profile function that raises KeyboardInterrupt once, at a given call of our code.
+class KeyboardInterruptInjector:
+    """A profile function that raises KeyboardInterrupt once, at palclient's nth interrupt point.
 
-    It then removes itself. Calls that a value makes while it sets its members are not counted: an
-    interrupt there has the same effect as one in its ``__post_init__``, which follows.
+    Points in ``Value.__init__`` are skipped: an interrupt there has the same effect as one in the
+    ``__post_init__`` that follows.
     """
 
-    def __init__(self, moment: int) -> None:
-        self._left = moment
-        self.during = "checkout"
-        self.where = ""
+    def __init__(self, point_number: int) -> None:
+        self._remaining_points = point_number
+        self.phase = "checkout"
+        self.location = ""
 
     def __call__(self, frame: FrameType, event: str, _argument: object) -> None:
-        """Handle a profile event of the interpreter."""
+        """Count down at each function entry or C return in palclient, and interrupt at zero."""
         if (
             event in ("call", "c_return")
-            and frame.f_code.co_filename.startswith(PACKAGE)
-            and frame.f_code is not SET_MEMBERS
+            and frame.f_code.co_filename.startswith(PACKAGE_DIRECTORY)
+            and frame.f_code is not VALUE_INIT_CODE
             and not is_finalizing(frame)
         ):
-            self._left -= 1
-            if not self._left:
-                self.where = f"{self.during}: {frame.f_code.co_qualname}, line {frame.f_lineno}"
+            self._remaining_points -= 1
+            if not self._remaining_points:
+                self.location = f"{self.phase}: {frame.f_code.co_qualname}, line {frame.f_lineno}"
                 sys.setprofile(None)
                 raise KeyboardInterrupt
 
@@ -66,90 +66,93 @@ def is_finalizing(frame: FrameType | None) -> bool:
     return frame is not None
 
 
-def _is_reported(heard: list[Event], lease_id: str) -> bool:
-    return lease_id in [event.lease_id for event in heard if isinstance(event, Acquired)]
+def has_acquired_event(events: list[Event], lease_id: str) -> bool:
+    return lease_id in [event.lease_id for event in events if isinstance(event, Acquired)]
 
 
-def interrupted(take: Callable[[], Lease], moment: int) -> str:
-    """Check out and return a seat, with Ctrl-C at the given call.
+def interrupt_checkout(checkout_seat: Callable[[], Lease], point_number: int) -> str:
+    """Check a seat out and in, raising KeyboardInterrupt at the nth point where Ctrl-C could.
 
-    Returns the place of the interrupt, or nothing if the calls ended before it.
+    Return the phase and location of the interrupt, or "" if there were fewer points.
     """
-    ctrl_c = CtrlC(moment)
+    injector = KeyboardInterruptInjector(point_number)
     try:
-        sys.setprofile(ctrl_c)
-        with take() as lease:
+        sys.setprofile(injector)
+        with checkout_seat() as lease:
             assert lease.feature == "X"
-            ctrl_c.during = "return"
+            injector.phase = "return"
     except KeyboardInterrupt:
         pass
     finally:
         sys.setprofile(None)
-    return ctrl_c.where
+    return injector.location
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.filterwarnings(
-    "ignore:unclosed <socket:ResourceWarning"
-)  # the garbage collector closes a socket lost by Ctrl-C
-@pytest.mark.filterwarnings(
-    "ignore:.*was dropped without checkin:ResourceWarning"
-)  # Ctrl-C between the checkout and the with block
-def test_ctrl_c_during_checkout_or_return_leaves_no_seat_and_no_lock() -> None:
-    """An interrupted checkout leaves no seat taken.
-
-    The next checkout of the same process succeeds, so no lock is left held.
-    """
+# The garbage collector closes a socket that Ctrl-C has orphaned.
+@pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning")
+# Ctrl-C can arrive between the checkout and the with block.
+@pytest.mark.filterwarnings("ignore:.*was dropped without checkin:ResourceWarning")
+def test_ctrl_c_anywhere_in_checkout_or_checkin_leaks_no_seat_or_lock() -> None:
+    """Each checkout is interrupted one point later. A leaked lock would block the next checkout."""
     # The nodes share the interpreter with a traced thread, so the heartbeat must be slow.
-    with FakeTriad(features={"X": ROOM}, in_process=True, heartbeat_s=1.0, ttl_s=300.0) as triad:
+    with FakeTriad(
+        features={"X": SEAT_COUNT}, in_process=True, heartbeat_s=1.0, ttl_s=300.0
+    ) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         with default_client(servers=triad.servername) as client:
             client.checkout("X").checkin()
-            came = list(
+            locations = list(
                 takewhile(
                     bool,
                     (
-                        interrupted(lambda: checkout("X", servers=triad.servername), moment)
-                        for moment in count(1)
+                        interrupt_checkout(
+                            lambda: checkout("X", servers=triad.servername), point_number
+                        )
+                        for point_number in count(1)
                     ),
                 )
             )
             gc.collect()
             wait_until(lambda: client.usage()[0].in_use == 0, "every seat is back")
-    # Other threads change the number of moments from one call to the next, so any one function may
-    # be missed. A checkout has about 360 moments, and a return about 200.
-    moments = Counter(where.partition(":")[0] for where in came)
-    assert moments["checkout"] > 250
-    assert moments["return"] > 100
+
+    # Check that enough points were covered. A checkout has about 360 and a check-in about 200, but
+    # the numbers vary with other threads, so any one function may be missed.
+    points_by_phase = Counter(location.partition(":")[0] for location in locations)
+    assert points_by_phase["checkout"] > 250
+    assert points_by_phase["return"] > 100
 
 
 @pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning")
 @pytest.mark.filterwarnings("ignore:.*was dropped without checkin:ResourceWarning")
 @pytest.mark.parametrize("stride", [11, pytest.param(1, marks=pytest.mark.slow)])
-def test_ctrl_c_during_the_first_checkout_does_not_affect_later_ones(stride: int) -> None:
+def test_ctrl_c_during_first_checkout_leaves_client_usable(stride: int) -> None:
     """The first checkout reads the configuration, resolves names and starts the threads.
 
     An interrupt must leave none of this permanently half initialized.
     """
     with faulty_servers.StubServer(StubMaster()) as server:
-        for moment in count(1, stride):
-            heard: list[Event] = []
-            with Client(f"{server.port}@localhost", on_event=heard.append) as client:
-                where = interrupted(partial(client.checkout, "X"), moment)
+        for point_number in count(1, stride):
+            events: list[Event] = []
+            with Client(f"{server.port}@localhost", on_event=events.append) as client:
+                location = interrupt_checkout(partial(client.checkout, "X"), point_number)
                 with client.checkout("X") as lease:
-                    has_ended = client._provider.open().renewal_thread._exit_event
-                    assert has_ended is not None and not has_ended.is_set(), where  # noqa: PT018
+                    renewal_thread_exited = client._provider.open().renewal_thread._exit_event
+                    assert renewal_thread_exited is not None, location
+                    assert not renewal_thread_exited.is_set(), location
                     wait_until(
-                        partial(_is_reported, heard, lease.id), f"the checkout is reported, {where}"
+                        partial(has_acquired_event, events, lease.id),
+                        f"the checkout is reported, {location}",
                     )
-            if not where:
-                break
-    # While the warnings are ignored, instead of during a later test.
+            if not location:
+                break  # the checkout finished before reaching this point
+
+    # Collect now, while ResourceWarnings are ignored, instead of during a later test.
     gc.collect()
-    assert moment > 300
+    assert point_number > 300
 
 
-SIGNALS_IN_LOCKS = """
+INTERRUPTED_LOCK_PROGRAM = """
 import signal, threading
 from palclient.platforms.locks import new_lock
 
@@ -168,16 +171,19 @@ for _ in range(500):
                 pass
     except Interrupt:
         pass
-    free = []
-    thread = threading.Thread(target=lambda: free.append(lock.acquire(timeout=5)))
+    acquired = []
+    thread = threading.Thread(target=lambda: acquired.append(lock.acquire(timeout=5)))
     thread.start()
     thread.join()
-    assert free == [True]
+    assert acquired == [True]
 """
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no timer signals")
-def test_an_interrupt_never_leaves_a_lock_taken() -> None:
-    """Python 3.14 does so with its own locks, in half of the attempts."""
-    with PythonProcess(SIGNALS_IN_LOCKS) as child:
+def test_exception_from_signal_handler_never_leaves_lock_held() -> None:
+    """The child interrupts ``with lock:`` 500 times, and asserts that palclient's lock is released.
+
+    Python 3.14's built-in locks stay held in half of the attempts.
+    """
+    with PythonProcess(INTERRUPTED_LOCK_PROGRAM) as child:
         assert child.wait_for_exit() == 0, child.stderr

@@ -44,7 +44,7 @@ from tests.support.transport.async_calls import (
 
 pytestmark = pytest.mark.real
 
-TURNS = 16  # more turns of a loop than a checkout on a new connection takes
+MAX_LOOP_ITERATIONS = 16  # more than a checkout on a new connection takes
 
 
 @pytest.fixture(scope="module")
@@ -57,20 +57,21 @@ def triad() -> Iterator[FakeTriad]:
         yield triad
 
 
-def in_use(triad: FakeTriad) -> int:
+def seats_in_use(triad: FakeTriad) -> int:
     """Return the seats in use as reported by the master."""
     [pool] = triad.usage()["features"]
     return int(pool["in_use"])
 
 
-def call_threads() -> set[threading.Thread]:
-    """Return the threads that run calls."""
+def request_threads() -> set[threading.Thread]:
+    """Return the live threads that send palclient's requests."""
     return {thread for thread in threading.enumerate() if thread.name == "palclient-call"}
 
 
-@pytest.mark.parametrize("new_loop", LOOP_FACTORIES)
-def test_the_client_works_on_each_kind_of_loop(new_loop: LoopFactory, triad: FakeTriad) -> None:
-    """API: concurrent checkouts, status, usage, ``wait_lost`` and close work on any loop."""
+@pytest.mark.parametrize("loop_factory", LOOP_FACTORIES)
+def test_async_client_api_works_on_every_loop_type(
+    loop_factory: LoopFactory, triad: FakeTriad
+) -> None:
 
     async def main() -> None:
         async with AsyncClient(triad.servername) as client:
@@ -79,73 +80,71 @@ def test_the_client_works_on_each_kind_of_loop(new_loop: LoopFactory, triad: Fak
             assert [pool.in_use for pool in await client.usage()] == [20]
             assert len((await client.status()).nodes) == 3
             assert not await leases[0].wait_lost(0.02)
-            lost = asyncio.create_task(leases[0].wait_lost())
+            wait_lost_task = asyncio.create_task(leases[0].wait_lost())
             await yield_to_loop()
             await leases[0].checkin()
-            assert await asyncio.wait_for(lost, WAIT_TIMEOUT_S)
+            assert await asyncio.wait_for(wait_lost_task, WAIT_TIMEOUT_S)
 
     # A client of an earlier test may still have workers.
-    others = call_threads()
-    run_on_loop(new_loop, main())
-    assert in_use(triad) == 0
-    wait_until(lambda: call_threads() <= others, "the workers end")
+    existing_threads = request_threads()
+    run_on_loop(loop_factory, main())
+    assert seats_in_use(triad) == 0
+    wait_until(lambda: request_threads() <= existing_threads, "the workers exit")
 
 
-@pytest.mark.parametrize("new_loop", LOOP_FACTORIES)
-def test_a_cancelled_checkout_leaves_no_seat_and_no_descriptor(
-    new_loop: LoopFactory, triad: FakeTriad
+@pytest.mark.parametrize("loop_factory", LOOP_FACTORIES)
+def test_cancelled_checkout_leaks_no_seat_or_descriptor(
+    loop_factory: LoopFactory, triad: FakeTriad
 ) -> None:
-    """On new and reused connections, on each kind of loop."""
+    """Cancel after each number of loop iterations, on both new and reused connections."""
 
-    async def cancelled_after(turns: int, client: AsyncClient) -> None:
+    async def cancel_checkout_after(iterations: int, client: AsyncClient) -> None:
         task = asyncio.create_task(client.checkout("X"))
-        for _ in range(turns):
+        for _ in range(iterations):
             await yield_to_loop()
         task.cancel()
-        [ended] = await asyncio.gather(task, return_exceptions=True)
-        if isinstance(ended, AsyncLease):  # the checkout finished before the cancellation
-            await ended.checkin()
+        [result] = await asyncio.gather(task, return_exceptions=True)
+        if isinstance(result, AsyncLease):  # the checkout finished before the cancellation
+            await result.checkin()
 
     async def main() -> None:
         loop = asyncio.get_running_loop()
-        before = (
+        initial_count = (
             count_watched_descriptors(loop) if isinstance(loop, asyncio.SelectorEventLoop) else 0
         )
-        async with AsyncClient(triad.servername) as warm:
-            for turns in range(TURNS):
-                async with AsyncClient(triad.servername) as fresh:
-                    await cancelled_after(turns, fresh)
-                    await cancelled_after(turns, warm)
+        async with AsyncClient(triad.servername) as reused_client:
+            for iterations in range(MAX_LOOP_ITERATIONS):
+                async with AsyncClient(triad.servername) as new_client:
+                    await cancel_checkout_after(iterations, new_client)
+                    await cancel_checkout_after(iterations, reused_client)
             if isinstance(loop, asyncio.SelectorEventLoop):
-                assert count_watched_descriptors(loop) == before
+                assert count_watched_descriptors(loop) == initial_count
             await asyncio.to_thread(
-                wait_until, lambda: in_use(triad) == 0, "all checkouts were given up"
+                wait_until, lambda: seats_in_use(triad) == 0, "all seats are released"
             )
 
-    run_on_loop(new_loop, main())
+    run_on_loop(loop_factory, main())
 
 
-@pytest.mark.parametrize("new_loop", LOOP_FACTORIES)
-def test_a_blocked_loop_does_not_delay_renewals(new_loop: LoopFactory) -> None:
+@pytest.mark.parametrize("loop_factory", LOOP_FACTORIES)
+def test_blocked_loop_does_not_delay_renewals(loop_factory: LoopFactory) -> None:
     """A separate thread renews leases."""
     master = StubMaster(b"0.6")
 
     async def main() -> None:
         async with AsyncClient(f"{server.port}@127.0.0.1") as client, client.checkout("X") as lease:
-            wait_until(
-                lambda: client.counters.renewals >= 3, "it is renewed"
-            )  # block the event loop
+            # This synchronous wait blocks the event loop.
+            wait_until(lambda: client.counters.renewals >= 3, "three renewals")
             lease.ensure_held()
 
     with faulty_servers.StubServer(master) as server:
-        run_on_loop(new_loop, main())
+        run_on_loop(loop_factory, main())
 
 
-@pytest.mark.parametrize("new_loop", LOOP_FACTORIES)
-def test_calls_have_the_same_outcomes_on_each_kind_of_loop(
-    new_loop: LoopFactory, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("loop_factory", LOOP_FACTORIES)
+def test_refusal_timeout_and_cancellation_work_on_every_loop_type(
+    loop_factory: LoopFactory, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Contract of a runner: refusal, deadline and cancellation; the end of each is logged once."""
 
     async def main() -> None:
         transport = DefaultTransport()
@@ -154,36 +153,41 @@ def test_calls_have_the_same_outcomes_on_each_kind_of_loop(
             faulty_servers.StubServer(faulty_servers.sends_body_slowly) as server,
         ):
             refused = await run(single_request_flow(make_request(port)), transport)
-            late = await run(
+            timed_out = await run(
                 single_request_flow(make_request(server.port, response_timeout_s=SHORT_TIMEOUT_S)),
                 transport,
             )
             assert isinstance(refused, RequestFailure)
-            assert isinstance(late, RequestFailure)
+            assert isinstance(timed_out, RequestFailure)
             assert refused.kind == FailureKind.REFUSED
             assert refused.sent is False
-            assert late.kind == FailureKind.TIMED_OUT
-            assert late.sent is True
-            assert "bytes received" in late.detail
+            assert timed_out.kind == FailureKind.TIMED_OUT
+            assert timed_out.sent is True
+            assert "bytes received" in timed_out.detail
+
         with faulty_servers.StubServer(faulty_servers.never_responds) as server:
-            asking = asyncio.create_task(
+            request_task = asyncio.create_task(
                 run(single_request_flow(make_request(server.port)), transport)
             )
             await asyncio.to_thread(server.request_received.wait, WAIT_TIMEOUT_S)
-            asking.cancel()
+            request_task.cancel()
             assert await asyncio.to_thread(server.client_disconnected.wait, WAIT_TIMEOUT_S), (
-                "it is closed at once"
+                "cancellation must close the connection"
             )
         transport.close()
-        wait_until(lambda: count_open_connections(transport) == 0, "nothing is left")
+        wait_until(lambda: count_open_connections(transport) == 0, "all connections are closed")
 
     with caplog.at_level(logging.DEBUG, logger="palclient"):
-        run_on_loop(new_loop, main())
-    ends = [record.getMessage() for record in caplog.records if "/v1/status" in record.getMessage()]
-    assert len(ends) == 2
+        run_on_loop(loop_factory, main())
+
+    # The refusal and the timeout are logged once each.
+    messages = [
+        record.getMessage() for record in caplog.records if "/v1/status" in record.getMessage()
+    ]
+    assert len(messages) == 2
 
 
-FORKS = """
+FORK_PROGRAM = """
 import os, sys
 from palclient import AsyncClient
 from tests.support.event_loops import ProactorLikeLoop, run_on_loop
@@ -194,30 +198,30 @@ async def fork():
     async with client.checkout("X"):
         return os.fork()
 
-async def take():
+async def checkout_and_close():
     async with client.checkout("X") as lease:
         lease.ensure_held()
     await client.aclose()
 
-child = run_on_loop(ProactorLikeLoop, fork())
-run_on_loop(ProactorLikeLoop, take())
-if child:
-    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
+child_pid = run_on_loop(ProactorLikeLoop, fork())
+run_on_loop(ProactorLikeLoop, checkout_and_close())
+if child_pid:
+    assert os.waitstatus_to_exitcode(os.waitpid(child_pid, 0)[1]) == 0
 """
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no fork")
-def test_a_forked_child_starts_its_own_thread_for_a_loop_without_add_reader(
+def test_async_client_works_after_fork_on_loop_without_add_reader(
     triad: FakeTriad,
 ) -> None:
-    """After a fork, the child owns no lease, and the thread does not exist there."""
-    with PythonProcess(FORKS, triad.servername) as child:
+    """Both processes check out after the fork, so the child must start its own worker thread."""
+    with PythonProcess(FORK_PROGRAM, triad.servername) as child:
         assert child.wait_for_exit() == 0, child.stderr
-    assert in_use(triad) == 0
+    assert seats_in_use(triad) == 0
 
 
-def test_a_loop_reaches_the_triad_while_no_thread_is_left(triad):
-    """The calls then run on the thread of the loop."""
+def test_async_request_succeeds_when_worker_thread_cannot_start(triad):
+    """The request falls back to the event loop's thread."""
 
     async def main():
         async with AsyncClient(triad.servername) as client:

@@ -1,8 +1,6 @@
-"""Test what happens to seats when processes fork, get signals, stop and continue.
+"""What happens to seats when an application forks, receives a signal or is suspended.
 
-Seats are counted at the servers.
-
-Each program runs as a child process and prints its state. No test sleeps.
+Each application runs in a child process and prints its progress. Seats are counted on the server.
 """
 
 from __future__ import annotations
@@ -36,32 +34,31 @@ pytestmark = [pytest.mark.long, pytest.mark.real]
 
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
-    """Share a triad; each test returns its seats."""
+    """A fake triad shared by this module's tests, each of which must release its seats."""
     with FakeTriad(features={"X": 40}, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
-FORKING = {
-    "PYTHONWARNINGS": "ignore::DeprecationWarning"
-}  # since 3.12, Python warns of forks in multithreaded programs
+# Since 3.12, Python warns about forking a multithreaded process.
+IGNORE_FORK_WARNING = {"PYTHONWARNINGS": "ignore::DeprecationWarning"}
 
 
-def in_use(triad: FakeTriad) -> int:
+def seats_in_use(triad: FakeTriad) -> int:
     """Return the seats in use as reported by the master."""
     return int(triad.usage()["features"][0]["in_use"])
 
 
 # --- fork -----------------------------------------------------------------------------------------
 
-FORK = """
+FORK_PROGRAM = """
 import os, sys
 from palclient import Client, LeaseForked, LeaseState
 client = Client(sys.argv[1])
 lease = client.checkout("X")
 child = os.fork()
 if child == 0:
-    code = 1
+    exit_code = 1
     try:
         assert (lease.state, lease.valid, lease.expires_in()) == (LeaseState.FOREIGN, False, 0.0)
         assert lease.wait_lost(5)
@@ -71,14 +68,14 @@ if child == 0:
             assert error.advice
         lease.checkin()
         del lease
-        with client.checkout("X") as own:
-            assert own.valid and client.usage()[0].in_use == 2
-            print("child holds", own.id, flush=True)
+        with client.checkout("X") as child_lease:
+            assert child_lease.valid and client.usage()[0].in_use == 2
+            print("child holds", child_lease.id, flush=True)
             sys.stdin.readline()
         client.close()
-        code = 0
+        exit_code = 0
     finally:
-        os._exit(code)
+        os._exit(exit_code)
 assert os.waitpid(child, 0)[1] == 0
 assert lease.state is LeaseState.HELD and client.usage()[0].in_use == 1
 lease.checkin()
@@ -86,61 +83,64 @@ print("parent is done", flush=True)
 """
 
 
-def test_a_forked_child_owns_no_lease_and_can_check_out(triad: FakeTriad) -> None:
-    """Leases are FOREIGN in the child, and returning them is a no-op there.
-
-    Parent and child do not affect each other.
-    """
-    with PythonProcess(FORK, triad.servername, environment=FORKING) as program:
-        own = program.wait_for_line("child holds").split()[-1]
+def test_forked_child_does_not_inherit_lease_and_can_check_out(triad: FakeTriad) -> None:
+    """The child asserts that the parent's lease is FOREIGN. Checking it in there has no effect."""
+    with PythonProcess(
+        FORK_PROGRAM, triad.servername, environment=IGNORE_FORK_WARNING
+    ) as application:
+        child_lease_id = application.wait_for_line("child holds").split()[-1]
         holders = triad.usage()["features"][0]["holders"]
-        assert {holder["id"] for holder in holders} > {own}
+        assert {holder["id"] for holder in holders} > {child_lease_id}
         assert len({holder["holder"]["pid"] for holder in holders}) == 2
-        program.send_line()
-        program.wait_for_line("parent is done")
-        assert program.wait_for_exit() == 0
-        assert program.stderr == ""
-    assert in_use(triad) == 0
+
+        application.send_line()
+        application.wait_for_line("parent is done")
+        assert application.wait_for_exit() == 0
+        assert application.stderr == ""
+    assert seats_in_use(triad) == 0
 
 
-FORK_IN_THE_MIDDLE = """
+FORK_WITH_LOCKS_HELD_PROGRAM = """
 import os, signal, sys, threading, traceback
 from palclient import checkout
 from palclient.client.client import default_client
 from palclient.client.default_clients import _default_mutex
 lease = checkout("X", servers=sys.argv[1])
 session = lease._session
-is_held, is_over = threading.Event(), threading.Event()
+locks_held, child_exited = threading.Event(), threading.Event()
 
-def hold():
-    home = default_client(servers=sys.argv[1])._provider
+def hold_locks():
+    provider = default_client(servers=sys.argv[1])._provider
     events = session.pool.events
-    with home.pool_ref.mutex.lock, _default_mutex.lock, events.condition_lock, session.leases.lock:
-        is_held.set()
-        is_over.wait()
+    with (
+        provider.pool_ref.mutex.lock, _default_mutex.lock,
+        events.condition_lock, session.leases.lock,
+    ):
+        locks_held.set()
+        child_exited.wait()
 
-thread = threading.Thread(target=hold)
+thread = threading.Thread(target=hold_locks)
 thread.start()
-is_held.wait()
+locks_held.wait()
 child = os.fork()
 if child == 0:
-    code = 1
+    exit_code = 1
     try:
-        signal.alarm(10)  # ends a child that hangs
+        signal.alarm(10)  # kills a child that hangs
         descriptors = [os.path.join("/proc/self/fd", name) for name in os.listdir("/proc/self/fd")]
-        targets = [os.readlink(one) for one in descriptors if os.path.lexists(one)]
+        targets = [os.readlink(path) for path in descriptors if os.path.lexists(path)]
         assert not [target for target in targets if target.startswith("socket:")]
         assert lease.wait_lost(1)
         lease.checkin()
-        with checkout("X", servers=sys.argv[1]) as own:
-            own.ensure_held()
-        code = 0
+        with checkout("X", servers=sys.argv[1]) as child_lease:
+            child_lease.ensure_held()
+        exit_code = 0
     except BaseException:
         traceback.print_exc()
     finally:
-        os._exit(code)
+        os._exit(exit_code)
 status = os.waitpid(child, 0)[1]
-is_over.set()
+child_exited.set()
 thread.join()
 lease.ensure_held()
 lease.checkin()
@@ -149,55 +149,57 @@ print("child ended with", status, flush=True)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="open descriptors are looked up in /proc")
-def test_a_child_forked_while_all_locks_are_held_works(
+def test_child_forked_while_locks_are_held_can_check_out(
     triad: FakeTriad,
 ) -> None:
-    """After fork, the child uses no lock and no socket of its parent."""
-    with PythonProcess(FORK_IN_THE_MIDDLE, triad.servername, environment=FORKING) as program:
-        program.wait_for_line("child ended with")
-        assert program.wait_for_exit() == 0
-        assert program.stderr == ""
-    assert program.stdout_lines == ["child ended with 0"]
+    """Another thread holds palclient's locks. The child must use no inherited lock or socket."""
+    with PythonProcess(
+        FORK_WITH_LOCKS_HELD_PROGRAM, triad.servername, environment=IGNORE_FORK_WARNING
+    ) as application:
+        application.wait_for_line("child ended with")
+        assert application.wait_for_exit() == 0
+        assert application.stderr == ""
+    assert application.stdout_lines == ["child ended with 0"]
 
 
-PRE_FORK = """
+PREFORK_PROGRAM = """
 import os, sys, threading
 from palclient import Client
 servername, rounds = sys.argv[1], int(sys.argv[2])
 client = Client(servername)
-kept = client.checkout("X")
-is_over = threading.Event()
+parent_lease = client.checkout("X")
+stop = threading.Event()
 
 def churn():
-    while not is_over.is_set():
+    while not stop.is_set():
         with client.checkout("X"):
             pass
 
 # Let forks happen while locks are held and requests are pending.
-busy = [threading.Thread(target=churn) for _ in range(3)]
-for thread in busy:
+threads = [threading.Thread(target=churn) for _ in range(3)]
+for thread in threads:
     thread.start()
 for _ in range(rounds):
     workers = []
     for _ in range(8):
         worker = os.fork()
         if worker == 0:
-            code = 1
+            exit_code = 1
             try:
                 with client.checkout("X", timeout=10) as lease:
                     lease.ensure_held()
                 client.close()
-                code = 0
+                exit_code = 0
             finally:
-                os._exit(code)
+                os._exit(exit_code)
         workers.append(worker)
-    ends = [os.waitpid(worker, 0)[1] for worker in workers]
-    assert ends == [0] * 8, ends
-is_over.set()
-for thread in busy:
+    statuses = [os.waitpid(worker, 0)[1] for worker in workers]
+    assert statuses == [0] * 8, statuses
+stop.set()
+for thread in threads:
     thread.join()
-kept.ensure_held()
-kept.checkin()
+parent_lease.ensure_held()
+parent_lease.checkin()
 print("in use", client.usage()[0].in_use, flush=True)
 """
 
@@ -205,18 +207,17 @@ print("in use", client.usage()[0].in_use, flush=True)
 @pytest.mark.parametrize(
     "rounds", [2, pytest.param(200, marks=[pytest.mark.slow, pytest.mark.timeout(300)])]
 )
-def test_a_server_of_eight_forked_workers_never_hangs(rounds: int, triad: FakeTriad) -> None:
-    """A pre-fork server with eight workers, 200 rounds.
+def test_prefork_workers_check_out_without_hanging(rounds: int, triad: FakeTriad) -> None:
+    """Each round forks eight workers, while the parent's threads keep using the same client."""
+    with PythonProcess(
+        PREFORK_PROGRAM, triad.servername, str(rounds), environment=IGNORE_FORK_WARNING
+    ) as application:
+        assert application.wait_for_exit(timeout_s=WAIT_TIMEOUT_S + rounds) == 0, application.stderr
+        assert application.stdout_lines == ["in use 0"]
+        assert application.stderr == ""
 
-    Threads of the parent use the same client meanwhile.
-    """
-    with PythonProcess(PRE_FORK, triad.servername, str(rounds), environment=FORKING) as program:
-        assert program.wait_for_exit(timeout_s=WAIT_TIMEOUT_S + rounds) == 0, program.stderr
-        assert program.stdout_lines == ["in use 0"]
-        assert program.stderr == ""
 
-
-MULTIPROCESSING = """
+WORKER_WITHOUT_CHECKIN_PROGRAM = """
 import multiprocessing, sys
 from palclient import checkout
 
@@ -232,42 +233,41 @@ if __name__ == "__main__":
 """
 
 
-def test_a_multiprocessing_child_returns_its_seats_at_exit(triad: FakeTriad) -> None:
-    """Returns on exit.
+def test_multiprocessing_worker_releases_seats_at_exit(triad: FakeTriad) -> None:
+    """Such a worker skips ``atexit`` handlers, including those inherited from its parent."""
+    with PythonProcess(
+        WORKER_WITHOUT_CHECKIN_PROGRAM, triad.servername, environment=IGNORE_FORK_WARNING
+    ) as application:
+        application.wait_for_line("ended with 0")
+        assert seats_in_use(triad) == 0
+        application.send_line()
+        assert application.wait_for_exit() == 0
+        assert application.stderr == ""
 
-    Such a process skips the interpreter's exit handlers, including those of its parent.
-    """
-    with PythonProcess(MULTIPROCESSING, triad.servername, environment=FORKING) as program:
-        program.wait_for_line("ended with 0")
-        assert in_use(triad) == 0
-        program.send_line()
-        assert program.wait_for_exit() == 0
-        assert program.stderr == ""
 
-
-SLOW_SOCKETS = """
+FORK_DURING_CONNECT_PROGRAM = """
 import os, socket, sys, threading
 from palclient import Client
 
-class Slow(socket.socket):
-    def __init__(self, *arguments, **more):
-        super().__init__(*arguments, **more)
+class SlowSocket(socket.socket):
+    def __init__(self, *arguments, **options):
+        super().__init__(*arguments, **options)
         if threading.current_thread() is not threading.main_thread():
-            made.release()
+            socket_created.release()
             threading.Event().wait(0.1)
 
-made = threading.Semaphore(0)
-socket.socket = Slow
+socket_created = threading.Semaphore(0)
+socket.socket = SlowSocket
 with Client(sys.argv[1]) as client:
     leases = []
     thread = threading.Thread(target=lambda: leases.append(client.checkout("X", timeout=60)))
     thread.start()
     # The checkout's connection and both ends of the renewal thread's wakeup socket pair.
     for _ in range(3):
-        made.acquire()
+        socket_created.acquire()
         child = os.fork()
         if child == 0:
-            socket.socket = Slow.__base__
+            socket.socket = SlowSocket.__base__
             client.checkout("X", timeout=60).checkin()
             client.close()
             os._exit(0)
@@ -277,7 +277,7 @@ with Client(sys.argv[1]) as client:
 """
 
 
-ORPHANING = """
+WORKER_HOLDS_SEAT_PROGRAM = """
 import multiprocessing, sys, threading
 from tests.support.processes.children import hold_until_lost
 
@@ -288,81 +288,84 @@ threading.Event().wait(60)
 
 
 @pytest.mark.parametrize(
-    "method",
+    "start_method",
     [
         "fork",
         pytest.param("forkserver", marks=pytest.mark.slow),
         pytest.param("spawn", marks=pytest.mark.slow),
     ],
 )
-def test_the_worker_of_a_killed_parent_returns_its_seats(method: str) -> None:
-    """Workers outlive a parent that is killed, and wait for work for ever."""
+def test_worker_releases_seat_when_parent_is_killed(start_method: str) -> None:
+    """A multiprocessing worker outlives a killed parent, and must not hold its seat forever."""
     with FakeTriad(features={"F": 1}, in_process=True) as triad:
         triad.wait_for_master(WAIT_TIMEOUT_S)
-        with PythonProcess(ORPHANING, triad.servername, method) as parent:
+        with PythonProcess(WORKER_HOLDS_SEAT_PROGRAM, triad.servername, start_method) as parent:
             parent.wait_for_line("held")
-            assert in_use(triad) == 1
+            assert seats_in_use(triad) == 1
             parent.process.kill()
-            wait_until(lambda: in_use(triad) == 0, "the worker returns its seat")
+            wait_until(lambda: seats_in_use(triad) == 0, "the worker returns its seat")
 
 
-ORPHANED_EARLY = """
+CHECKOUT_AFTER_PARENT_EXIT_PROGRAM = """
 import multiprocessing, os, sys, threading
 from tests.support.processes.children import hold_until_lost, wait_until
 
-def has_ended(number):
+def has_exited(pid):
     try:
-        os.kill(number, 0)
+        os.kill(pid, 0)
     except ProcessLookupError:
         return True
     return False
 
-def work(servername, parent, is_over):
-    wait_until(lambda: has_ended(parent), "the parent has ended")
+def work(servername, parent, lease_lost):
+    wait_until(lambda: has_exited(parent), "the parent has ended")
     hold_until_lost(servername)
-    is_over.set()
+    lease_lost.set()
 
 context = multiprocessing.get_context("fork")
-is_over = context.Event()
-context.Process(target=work, args=(sys.argv[1], os.getpid(), is_over)).start()
-# Inherits the sentinel of the first, which tells nothing while this one lives.
-context.Process(target=is_over.wait, args=(60,)).start()
+lease_lost = context.Event()
+context.Process(target=work, args=(sys.argv[1], os.getpid(), lease_lost)).start()
+# This worker inherits the first one's parent sentinel, and keeps it from signaling the exit.
+context.Process(target=lease_lost.wait, args=(60,)).start()
 print("started", flush=True)
 threading.Event().wait(60)
 """
 
 
-def test_a_worker_that_checks_out_after_its_parent_was_killed_returns_its_seat() -> None:
-    """A pool has tasks in its queue, which the workers still run."""
+def test_worker_releases_seat_checked_out_after_parent_was_killed() -> None:
+    """Pool workers keep running queued tasks after their parent has died."""
     with FakeTriad(features={"F": 1}, in_process=True, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_for_master(WAIT_TIMEOUT_S)
-        with PythonProcess(ORPHANED_EARLY, triad.servername) as parent:
+        with PythonProcess(CHECKOUT_AFTER_PARENT_EXIT_PROGRAM, triad.servername) as parent:
             parent.wait_for_line("started")
             parent.process.kill()
             parent.process.wait(WAIT_TIMEOUT_S)
             parent.wait_for_line("held")
-            wait_until(lambda: in_use(triad) == 0, "the worker returns its seat")
+            wait_until(lambda: seats_in_use(triad) == 0, "the worker returns its seat")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="open descriptors are looked up in /proc")
-def test_a_child_forked_during_socket_creation_and_its_parent_both_get_seats(
+def test_fork_during_socket_creation_lets_both_processes_check_out(
     triad: FakeTriad,
 ) -> None:
     """The child inherits a socket that is still connecting, and must leave it alone."""
-    with PythonProcess(SLOW_SOCKETS, triad.servername, environment=FORKING) as program:
-        assert program.wait_for_exit() == 0
-        assert program.stderr == ""
-    assert program.stdout_lines == ["child: 0"] * 3
+    with PythonProcess(
+        FORK_DURING_CONNECT_PROGRAM, triad.servername, environment=IGNORE_FORK_WARNING
+    ) as application:
+        assert application.wait_for_exit() == 0
+        assert application.stderr == ""
+    # The application forks three times, and prints each child's exit code.
+    assert application.stdout_lines == ["child: 0"] * 3
 
 
 # --- signals --------------------------------------------------------------------------------------
 
-HOLD_AND_WAIT = f"""
+HOLD_TWO_SEATS_PROGRAM = f"""
 import signal, sys, time
 from palclient import Client, ClientClosed, install_signal_handlers
 
-def before(number, frame):
-    print("the application's own", signal.Signals(number).name, flush=True)
+def application_handler(signum, frame):
+    print("the application's own", signal.Signals(signum).name, flush=True)
     try:
         client.checkout("X")
     except ClientClosed:
@@ -370,7 +373,7 @@ def before(number, frame):
 
 mode = sys.argv[2]
 if mode == "handler":
-    signal.signal(signal.SIGTERM, before)
+    signal.signal(signal.SIGTERM, application_handler)
 if mode == "ignored":
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
 install_signal_handlers()
@@ -383,51 +386,53 @@ print("goes on", leases[0].state.value, flush=True)
 """
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
-def test_a_signal_that_ends_the_process_returns_all_seats_first(
-    number: signal.Signals, triad: FakeTriad
+@pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGHUP])
+def test_fatal_signal_releases_all_seats_before_exit(
+    signum: signal.Signals, triad: FakeTriad
 ) -> None:
-    """API: install_signal_handlers; the process still ends by the same signal."""
-    with PythonProcess(HOLD_AND_WAIT, triad.servername, "default") as program:
-        program.wait_for_line("held")
-        assert in_use(triad) == 2
-        program.process.send_signal(number)
-        assert program.wait_for_exit() == -number
-        assert program.stderr == ""
-        assert in_use(triad) == 0
+    """With ``install_signal_handlers``, the process still dies from the original signal."""
+    with PythonProcess(HOLD_TWO_SEATS_PROGRAM, triad.servername, "default") as application:
+        application.wait_for_line("held")
+        assert seats_in_use(triad) == 2
+        application.process.send_signal(signum)
+        assert application.wait_for_exit() == -signum
+        assert application.stderr == ""
+        assert seats_in_use(triad) == 0
 
 
-def test_the_applications_signal_handler_runs_after_the_seats_are_returned(
+def test_application_signal_handler_runs_after_seats_are_released(
     triad: FakeTriad,
 ) -> None:
-    """API: the previous handler then runs; its calls of a closed client raise, not block."""
-    with PythonProcess(HOLD_AND_WAIT, triad.servername, "handler") as program:
-        program.wait_for_line("held")
-        program.process.send_signal(signal.SIGTERM)
-        program.wait_for_line("the application's own SIGTERM")
-        assert in_use(triad) == 0
-        program.wait_for_line("closed")
-        program.process.send_signal(signal.SIGTERM)
-        program.wait_for_line("the application's own SIGTERM")
-        program.send_line()
-        assert program.wait_for_line("goes on") == "goes on returned"
-        assert program.wait_for_exit() == 0
-        assert program.stderr == ""
+    with PythonProcess(HOLD_TWO_SEATS_PROGRAM, triad.servername, "handler") as application:
+        application.wait_for_line("held")
+        application.process.send_signal(signal.SIGTERM)
+        application.wait_for_line("the application's own SIGTERM")
+        assert seats_in_use(triad) == 0
+        # The handler's checkout raises ClientClosed instead of blocking.
+        application.wait_for_line("closed")
+
+        # The application survives a second signal too, and then prints its lease's state.
+        application.process.send_signal(signal.SIGTERM)
+        application.wait_for_line("the application's own SIGTERM")
+        application.send_line()
+        assert application.wait_for_line("goes on") == "goes on returned"
+        assert application.wait_for_exit() == 0
+        assert application.stderr == ""
 
 
-def test_a_signal_that_the_process_ignores_stays_ignored(triad: FakeTriad) -> None:
-    """As under nohup, the program continues and keeps its seats."""
-    with PythonProcess(HOLD_AND_WAIT, triad.servername, "ignored") as program:
-        program.wait_for_line("held")
-        program.process.send_signal(signal.SIGHUP)
-        program.send_line()
-        assert program.wait_for_line("goes on") == "goes on held"
-        assert program.wait_for_exit() == 0
-        assert program.stderr == ""
-    assert in_use(triad) == 0
+def test_ignored_sighup_does_not_release_seats(triad: FakeTriad) -> None:
+    """As under nohup, the application continues. It then prints its lease's state."""
+    with PythonProcess(HOLD_TWO_SEATS_PROGRAM, triad.servername, "ignored") as application:
+        application.wait_for_line("held")
+        application.process.send_signal(signal.SIGHUP)
+        application.send_line()
+        assert application.wait_for_line("goes on") == "goes on held"
+        assert application.wait_for_exit() == 0
+        assert application.stderr == ""
+    assert seats_in_use(triad) == 0
 
 
-IN_THE_MIDDLE = """
+HOLD_LEASE_TABLE_LOCK_PROGRAM = """
 import signal, sys
 from palclient import Client, install_signal_handlers
 install_signal_handlers()
@@ -444,37 +449,34 @@ sys.stdin.readline()
 
 
 @pytest.mark.slow
-def test_a_signal_during_a_locked_section_returns_the_seats_afterwards(
+def test_signal_while_lease_table_is_locked_releases_seats_afterwards(
     triad: FakeTriad,
 ) -> None:
-    """The handler may interrupt the holder of the lock that a return needs.
-
-    It must neither deadlock nor skip the return.
-    """
-    with PythonProcess(IN_THE_MIDDLE, triad.servername) as program:
-        program.wait_for_line("held")
-        program.process.send_signal(signal.SIGTERM)
-        program.send_line()
-        program.wait_for_line("done")
-        assert program.wait_for_exit() == -signal.SIGTERM
-        assert program.stderr == ""
-        assert in_use(triad) == 0
+    """The interrupted code holds a lock that the check-in needs, which risks a deadlock."""
+    with PythonProcess(HOLD_LEASE_TABLE_LOCK_PROGRAM, triad.servername) as application:
+        application.wait_for_line("held")
+        application.process.send_signal(signal.SIGTERM)
+        application.send_line()  # releases the lock
+        application.wait_for_line("done")
+        assert application.wait_for_exit() == -signal.SIGTERM
+        assert application.stderr == ""
+        assert seats_in_use(triad) == 0
 
 
-def test_a_signal_ends_the_process_despite_silent_servers() -> None:
-    """API: install_signal_handlers; returning the seats has a time limit."""
+def test_sigterm_terminates_process_when_server_is_unresponsive() -> None:
+    """The signal handler's attempt to release the seats must time out."""
     master = StubMaster()
     with (
         faulty_servers.StubServer(master) as server,
-        PythonProcess(HOLD_AND_WAIT, f"{server.port}@127.0.0.1", "default") as program,
+        PythonProcess(HOLD_TWO_SEATS_PROGRAM, f"{server.port}@127.0.0.1", "default") as application,
     ):
-        program.wait_for_line("held")
+        application.wait_for_line("held")
         master.fault = faulty_servers.StubConnection.wait_for_disconnect
-        program.process.send_signal(signal.SIGTERM)
-        assert program.wait_for_exit() == -signal.SIGTERM
+        application.process.send_signal(signal.SIGTERM)
+        assert application.wait_for_exit() == -signal.SIGTERM
 
 
-IDLE_IN_C = """
+BLOCKED_IN_C_PROGRAM = """
 import ctypes, signal, sys, types
 from palclient import Client, install_signal_handlers
 app = sys.modules["PySide6"] = types.SimpleNamespace()  # a stand-in for Qt
@@ -490,23 +492,26 @@ app.exec(mutex)  # blocks forever: no signal interrupts it, and no Python code r
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="an uninterruptible wait as Linux has it")
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGINT])
-def test_a_signal_ends_a_program_blocked_in_c_code(
-    number: signal.Signals, triad: FakeTriad
+@pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGHUP, signal.SIGINT])
+def test_signal_releases_seat_and_terminates_process_blocked_in_c(
+    signum: signal.Signals, triad: FakeTriad
 ) -> None:
     """Qt's event loop runs no Python code while idle."""
-    with PythonProcess(IDLE_IN_C, triad.servername) as program:
-        program.wait_for_line("held")
-        assert in_use(triad) == 1
-        stat = Path(f"/proc/{program.process.pid}/stat")
-        wait_until(lambda: stat.read_text().rpartition(") ")[2].startswith("S"), "it waits in C")
-        program.process.send_signal(number)
-        assert program.wait_for_exit() == -number
-        assert program.stderr == ""
-        assert in_use(triad) == 0
+    with PythonProcess(BLOCKED_IN_C_PROGRAM, triad.servername) as application:
+        application.wait_for_line("held")
+        assert seats_in_use(triad) == 1
+        stat = Path(f"/proc/{application.process.pid}/stat")
+        # State S means that the process is sleeping.
+        wait_until(
+            lambda: stat.read_text().rpartition(") ")[2].startswith("S"), "the blocking C call"
+        )
+        application.process.send_signal(signum)
+        assert application.wait_for_exit() == -signum
+        assert application.stderr == ""
+        assert seats_in_use(triad) == 0
 
 
-INTERRUPTED = """
+CATCH_CTRL_C_PROGRAM = """
 import sys, time
 from palclient import Client, install_signal_handlers
 install_signal_handlers()
@@ -521,7 +526,7 @@ except KeyboardInterrupt:
 """
 
 
-INTERRUPTED_TASK = """
+ASYNC_CATCH_CTRL_C_PROGRAM = """
 import asyncio, sys
 from palclient import acheckout, install_signal_handlers
 install_signal_handlers()
@@ -538,20 +543,20 @@ except KeyboardInterrupt:
 """
 
 
-@pytest.mark.parametrize("source", [INTERRUPTED, INTERRUPTED_TASK])
+@pytest.mark.parametrize("source", [CATCH_CTRL_C_PROGRAM, ASYNC_CATCH_CTRL_C_PROGRAM])
 def test_ctrl_c_still_raises_keyboard_interrupt(source: str, triad: FakeTriad) -> None:
-    """API: install_signal_handlers changes nothing where Python code runs."""
-    with PythonProcess(source, triad.servername) as program:
-        program.wait_for_line("held")
-        program.process.send_signal(signal.SIGINT)
-        program.wait_for_line("interrupted")
-        assert in_use(triad) == 0
-        program.send_line()
-        assert program.wait_for_exit() == 0
-        assert program.stderr == ""
+    """``install_signal_handlers`` must not change Ctrl-C while Python code is running."""
+    with PythonProcess(source, triad.servername) as application:
+        application.wait_for_line("held")
+        application.process.send_signal(signal.SIGINT)
+        application.wait_for_line("interrupted")
+        assert seats_in_use(triad) == 0
+        application.send_line()
+        assert application.wait_for_exit() == 0
+        assert application.stderr == ""
 
 
-INTERRUPTED_TWICE = """
+DOUBLE_CTRL_C_PROGRAM = """
 import hashlib, os, signal, sys, threading
 from palclient import Client, install_signal_handlers
 install_signal_handlers()
@@ -575,22 +580,25 @@ except KeyboardInterrupt:
 """
 
 
-def test_a_program_that_handles_two_quick_interrupts_lives_on(triad: FakeTriad) -> None:
-    """api, install_signal_handlers: only a program that runs no Python code is ended."""
-    with PythonProcess(INTERRUPTED_TWICE, triad.servername) as program:
-        program.wait_for_line("held")
-        assert program.wait_for_exit() == 0
-        assert program.stderr == ""
+def test_application_that_catches_double_ctrl_c_keeps_its_seat(triad: FakeTriad) -> None:
+    """Python runs its handler only once for two signals that arrive during one C call.
+
+    palclient must not conclude that the application is stuck, and terminate it.
+    """
+    with PythonProcess(DOUBLE_CTRL_C_PROGRAM, triad.servername) as application:
+        application.wait_for_line("held")
+        assert application.wait_for_exit() == 0
+        assert application.stderr == ""
 
 
-FORKED = """
+TERMINATE_FORKED_CHILD_PROGRAM = """
 import os, signal, sys, time
 from palclient import Client, install_signal_handlers
 install_signal_handlers()
 lease = Client(sys.argv[1]).checkout("X")
 child = os.fork()
 if not child:
-    # Not signal.pause(), which would sleep for ever after a signal that comes just before it.
+    # Not signal.pause(), which would sleep forever if the signal arrived just before it.
     for _ in range(6000):
         time.sleep(0.01)
     os._exit(1)
@@ -604,22 +612,24 @@ print(lease.state.value, flush=True)
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
-def test_a_signal_to_a_forked_child_does_not_affect_its_parent(triad: FakeTriad) -> None:
-    """Only the parent may use the interpreter's wakeup descriptor for signals."""
-    with PythonProcess(FORKED, triad.servername, environment=FORKING) as program:
-        program.wait_for_line("held")
-        program.send_line()
-        assert program.wait_for_line("child ended") == f"child ended by {signal.SIGTERM}"
-        program.send_line()
-        program.wait_for_line("held")
-        assert program.wait_for_exit() == 0
-        assert program.stderr == ""
-    assert in_use(triad) == 0
+def test_sigterm_to_forked_child_does_not_release_parent_seat(triad: FakeTriad) -> None:
+    """The child must not write its signals to the wakeup descriptor inherited from the parent."""
+    with PythonProcess(
+        TERMINATE_FORKED_CHILD_PROGRAM, triad.servername, environment=IGNORE_FORK_WARNING
+    ) as application:
+        application.wait_for_line("held")
+        application.send_line()
+        assert application.wait_for_line("child ended") == f"child ended by {signal.SIGTERM}"
+        application.send_line()
+        application.wait_for_line("held")
+        assert application.wait_for_exit() == 0
+        assert application.stderr == ""
+    assert seats_in_use(triad) == 0
 
 
-# --- stopped, and going on ------------------------------------------------------------------------
+# --- suspend and resume ---------------------------------------------------------------------------
 
-SAY_EVENTS = """
+PRINT_EVENTS_PROGRAM = """
 import sys
 from palclient import Client
 client = Client(sys.argv[1], on_event=lambda event: print(event, flush=True))
@@ -631,37 +641,40 @@ with client.checkout("X") as lease:
 
 
 @pytest.mark.slow
-def test_a_resumed_process_renews_its_leases_on_new_connections() -> None:
-    """After a delay of more than 2 s, drop all connections and renew first."""
+def test_resumed_process_renews_leases_on_new_connection() -> None:
+    """After a suspension that delays a renewal by over 2 s, old connections may be dead."""
     master = StubMaster(ttl_s=b"9.0")
     with (
         faulty_servers.StubServer(master) as server,
-        PythonProcess(SAY_EVENTS, f"{server.port}@127.0.0.1") as program,
+        PythonProcess(PRINT_EVENTS_PROGRAM, f"{server.port}@127.0.0.1") as application,
     ):
-        program.wait_for_line("held")
-        program.process.send_signal(signal.SIGSTOP)
-        stopped_at, before = time.monotonic(), len(master.request_log)
+        application.wait_for_line("held")
+        application.process.send_signal(signal.SIGSTOP)
+        stopped_at = time.monotonic()
+        request_count = len(master.request_log)
         wait_until(
             lambda: time.monotonic() > stopped_at + 5.5,
             "the renewal (due within 3 s) is more than 2 s overdue",
         )
-        program.process.send_signal(signal.SIGCONT)
-        gap_s = float(program.wait_for_line("Resumed(gap_s=").partition("=")[2].rstrip(")"))
+
+        application.process.send_signal(signal.SIGCONT)
+        gap_s = float(application.wait_for_line("Resumed(gap_s=").partition("=")[2].rstrip(")"))
         assert gap_s > 2
-        wait_until(lambda: len(master.request_log) > before, "something is asked")
-        visit, _, target = master.request_log[before]
+        wait_until(lambda: len(master.request_log) > request_count, "the next request")
+        connection_number, _, target = master.request_log[request_count]
         assert target == "/v1/renewals"
-        assert visit > 0
-        program.wait_for_line("Recovered(")  # it was overdue until the reply arrived
-        program.send_line()
-        program.wait_for_line("held")
-        assert program.wait_for_exit() == 0
-        assert program.stderr == ""
+        assert connection_number > 0
+        application.wait_for_line("Recovered(")  # the overdue renewal has succeeded
+
+        application.send_line()
+        application.wait_for_line("held")
+        assert application.wait_for_exit() == 0
+        assert application.stderr == ""
 
 
-# --- without its descriptors ----------------------------------------------------------------------
+# --- closed descriptors ---------------------------------------------------------------------------
 
-CLOSE_ALL = """
+CLOSE_DESCRIPTORS_PROGRAM = """
 import os, select, sys
 from palclient import Client
 if sys.argv[2] == "select":
@@ -669,12 +682,12 @@ if sys.argv[2] == "select":
 client = Client(sys.argv[1])
 lease = client.checkout("X")
 
-def wait_for_renewals(number):
-    until = client.counters.renewals + number
-    while client.counters.renewals < until:
+def wait_for_renewals(count):
+    target = client.counters.renewals + count
+    while client.counters.renewals < target:
         assert not lease.wait_lost(0.01)
 
-# Then no thread is just opening or closing a socket.
+# Right after a renewal, no thread is opening or closing a socket.
 wait_for_renewals(1)
 os.closerange(3, 256)
 files = [os.open(os.devnull, os.O_RDONLY) for _ in range(16)]
@@ -686,12 +699,18 @@ for file in files:
 """
 
 
-@pytest.mark.parametrize("waiting", ["poll", "select"])
-def test_a_lease_survives_that_the_program_closes_all_descriptors(waiting: str) -> None:
-    """As programs do that become daemons.  The files that they open then are not closed."""
+@pytest.mark.parametrize("wait_function", ["poll", "select"])
+def test_lease_survives_when_application_closes_all_descriptors(wait_function: str) -> None:
+    """Daemons do this at startup.
+
+    The child asserts that renewals continue, and that palclient does not close the new files that
+    reuse the descriptor numbers.
+    """
     with FakeTriad(features={"X": 1}, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
-        with PythonProcess(CLOSE_ALL, triad.servername, waiting) as program:
-            assert program.wait_for_exit() == 0
-            assert program.stderr == ""
-        assert in_use(triad) == 0
+        with PythonProcess(
+            CLOSE_DESCRIPTORS_PROGRAM, triad.servername, wait_function
+        ) as application:
+            assert application.wait_for_exit() == 0
+            assert application.stderr == ""
+        assert seats_in_use(triad) == 0

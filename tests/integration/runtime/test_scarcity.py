@@ -1,6 +1,6 @@
-"""Test the client while the system has no descriptors or no threads left.
+"""The client when the process runs out of file descriptors or threads.
 
-Seats are kept, or returned and reported; afterwards everything works again.
+It either keeps its seats, or releases them and reports an error. It recovers afterwards.
 """
 
 from __future__ import annotations
@@ -20,29 +20,27 @@ from tests.support.event_loops import yield_to_loop
 from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.scripted_nodes import StubMaster
-from tests.support.stubs.thread_limit import (
-    failing_thread_start,
-)
+from tests.support.stubs.thread_limit import failing_thread_start
 
 pytestmark = pytest.mark.real
 
-WITHOUT_DESCRIPTORS = """
+EXHAUST_DESCRIPTORS_PROGRAM = """
 import os, resource, sys
 from palclient import Client
 client = Client(sys.argv[1])
 client.status()  # opens a connection
 resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
-hoard = []
+descriptors = []
 try:
     while True:
-        hoard.append(os.open(os.devnull, os.O_RDONLY))
+        descriptors.append(os.open(os.devnull, os.O_RDONLY))
 except OSError:
     pass
 lease = client.checkout("X")
 while client.counters.renewals < 3 and not lease.wait_lost(0.01):
     pass
 lease.ensure_held()
-for descriptor in hoard:
+for descriptor in descriptors:
     os.close(descriptor)
 client.close()
 print(lease.state.value, flush=True)
@@ -50,80 +48,81 @@ print(lease.state.value, flush=True)
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: setrlimit")
-def test_renewals_work_if_descriptors_were_exhausted_at_their_start() -> None:
-    """A temporary shortage must not end the renewals for good."""
+def test_lease_is_renewed_while_descriptors_are_exhausted() -> None:
+    """The child waits for three renewals, closes its client, and prints the lease's state."""
     with (
         faulty_servers.StubServer(StubMaster(b"0.9")) as server,
-        PythonProcess(WITHOUT_DESCRIPTORS, f"{server.port}@127.0.0.1") as child,
+        PythonProcess(EXHAUST_DESCRIPTORS_PROGRAM, f"{server.port}@127.0.0.1") as child,
     ):
         assert child.wait_for_line("") == "returned"
         assert child.wait_for_exit() == 0
         assert child.stderr == ""
 
 
-IMPORTS = """
+PRINT_LATE_IMPORTS_PROGRAM = """
 import sys, threading
 from palclient import Client, PalError
 client = Client(sys.argv[1])
-found = []
+imports = []
 def audit(event, details):
     if event == "import":
-        found.append((threading.current_thread().name, details[0]))
+        imports.append((threading.current_thread().name, details[0]))
 with client.checkout("X") as lease:
     sys.addaudithook(audit)
     while client.counters.renewals < 3 and not lease.wait_lost(0.01):
         pass
 client.close()
-print(found, flush=True)
+print(imports, flush=True)
 """
 
 
-def test_no_module_is_imported_while_seats_are_kept() -> None:
-    """An import fails without descriptors; on another thread it can break those of main."""
+def test_renewal_and_checkin_import_no_modules() -> None:
+    """Imports need free descriptors, and a background import can break the main thread's."""
     with (
         faulty_servers.StubServer(StubMaster(b"0.9")) as server,
-        PythonProcess(IMPORTS, f"{server.port}@127.0.0.1") as child,
+        PythonProcess(PRINT_LATE_IMPORTS_PROGRAM, f"{server.port}@127.0.0.1") as child,
     ):
         assert child.wait_for_line("") == "[]"
         assert child.wait_for_exit() == 0
         assert child.stderr == ""
 
 
-def test_a_checkout_without_a_renewal_thread_fails_and_returns_its_seat() -> None:
-    """api.md, Errors: no foreign exception leaves; exactly once: no seat stays taken."""
+def test_checkout_fails_and_releases_seat_if_renewal_thread_cannot_start() -> None:
     master = StubMaster(b"0.6")
     with faulty_servers.StubServer(master) as server, Client(f"{server.port}@127.0.0.1") as client:
         with (
             failing_thread_start("palclient-renewal"),
-            pytest.raises(PalError, match="No thread is available") as caught,
+            pytest.raises(PalError, match="No thread is available") as exc_info,
         ):
             client.checkout("X")
-        assert caught.value.advice
+        assert exc_info.value.advice
+
+        # The client recovers once threads are available again.
         with client.checkout("X") as lease:
-            wait_until(lambda: client.counters.renewals >= 2, "the next is renewed")
+            wait_until(lambda: client.counters.renewals >= 2, "the new lease is renewed")
             lease.ensure_held()
             wait_until(
                 lambda: "DELETE" in [method for _, method, _ in master.request_log],
-                "the first is returned",
+                "the failed checkout is checked in",
             )
 
 
-def test_an_interpreter_without_daemon_threads_takes_no_seat() -> None:
-    """A subinterpreter has none: a seat could be taken there, but not renewed."""
+def test_checkout_fails_before_request_if_daemon_threads_are_disabled() -> None:
+    """Subinterpreters disable daemon threads, so the lease could never be renewed."""
 
-    def refuses(**_: object) -> None:
+    def refuse_thread(**_: object) -> None:
         raise RuntimeError("daemon threads are disabled in this (sub)interpreter")
 
     master = StubMaster()
     with faulty_servers.StubServer(master) as server, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(renewal_thread, "threading", SimpleNamespace(Thread=refuses))
-        with pytest.raises(PalError, match="in this interpreter") as caught:
+        patch.setattr(renewal_thread, "threading", SimpleNamespace(Thread=refuse_thread))
+        with pytest.raises(PalError, match="in this interpreter") as exc_info:
             Client(f"{server.port}@127.0.0.1").checkout("X")
-    assert "main interpreter" in caught.value.advice
+    assert "main interpreter" in exc_info.value.advice
     assert master.request_log == []
 
 
-IN_A_SUBINTERPRETER = """
+SUBINTERPRETER_PROGRAM = """
 import sys
 try:
     import _interpreters as interpreters
@@ -141,35 +140,38 @@ except palclient.PalError as error:
 """
 
 
-def test_a_real_subinterpreter_takes_no_seat() -> None:
-    """Python 3.11 refuses the start of a thread only, and not its creation."""
+def test_checkout_in_subinterpreter_fails_before_any_request() -> None:
+    """The error advises using the main interpreter.
+
+    This needs a real subinterpreter: Python 3.11 can create a thread there, but not start it.
+    """
     master = StubMaster()
     with (
         faulty_servers.StubServer(master) as server,
-        PythonProcess(IN_A_SUBINTERPRETER, f"{server.port}@127.0.0.1") as program,
+        PythonProcess(SUBINTERPRETER_PROGRAM, f"{server.port}@127.0.0.1") as child,
     ):
-        program.wait_for_line("main interpreter")
-        program.wait_for_exit()
+        child.wait_for_line("main interpreter")
+        child.wait_for_exit()
     assert master.request_log == []
 
 
-def test_an_event_without_a_thread_is_delivered_with_the_next() -> None:
-    """api.md, events: delivered in order."""
-    heard: list[Event] = []
+def test_event_is_delivered_later_if_event_thread_cannot_start() -> None:
+    events: list[Event] = []
     with (
         faulty_servers.StubServer(StubMaster()) as server,
-        Client(f"{server.port}@127.0.0.1", on_event=heard.append) as client,
+        Client(f"{server.port}@127.0.0.1", on_event=events.append) as client,
     ):
         with failing_thread_start("palclient-events"):
             lease = client.checkout("X")
-        assert heard == []
+        assert events == []
+
         lease.checkin()
-        wait_until(lambda: len(heard) == 2, "both are delivered")
-    assert isinstance(heard[1], Returned)
+        wait_until(lambda: len(events) == 2, "both are delivered")
+    assert isinstance(events[1], Returned)
 
 
-def test_an_injected_transport_without_threads_reports_unreachable_servers() -> None:
-    """api.md, Errors: no foreign exception leaves the SDK."""
+def test_custom_transport_without_threads_raises_no_server_reachable() -> None:
+    """The RuntimeError from ``Thread.start`` must not reach the application."""
     transport = httpx.MockTransport(lambda _: httpx.Response(500))
     with (
         Client("1@lic1", transport=transport) as client,
@@ -179,12 +181,11 @@ def test_an_injected_transport_without_threads_reports_unreachable_servers() -> 
         client.checkout("X", timeout=0)
 
 
-def test_events_dropped_by_a_blocked_loop_are_counted() -> None:
-    """api.md, Counters: ``events_dropped``, of an ``AsyncClient`` as of a ``Client``."""
-    heard: list[Event] = []
+def test_events_dropped_while_loop_is_blocked_are_counted() -> None:
+    events: list[Event] = []
 
-    async def block(servername: str) -> None:
-        async with AsyncClient(servername, on_event=heard.append) as client:
+    async def overflow_event_queue(servername: str) -> None:
+        async with AsyncClient(servername, on_event=events.append) as client:
             lease = await client.checkout("X")
             await yield_to_loop()
             for number in range(MAX_QUEUED_EVENTS + 5):
@@ -192,5 +193,8 @@ def test_events_dropped_by_a_blocked_loop_are_counted() -> None:
             assert client.counters.events_dropped == 5
 
     with faulty_servers.StubServer(StubMaster()) as server:
-        asyncio.run(asyncio.wait_for(block(f"{server.port}@127.0.0.1"), WAIT_TIMEOUT_S))
-    assert len(heard) == 1 + MAX_QUEUED_EVENTS + 1
+        asyncio.run(
+            asyncio.wait_for(overflow_event_queue(f"{server.port}@127.0.0.1"), WAIT_TIMEOUT_S)
+        )
+    # The checkout's event, a full queue, and the check-in's event.
+    assert len(events) == 1 + MAX_QUEUED_EVENTS + 1

@@ -21,7 +21,8 @@ def server(tmp_path):
         yield server.start()
 
 
-def start(source, server, *arguments):
+def start_application(source, server, *arguments):
+    """Run ``source`` in a child process that is configured to use ``server``."""
     environment = {
         "PALCLIENT_SERVERNAME": server.servername,
         "PYTHONWARNINGS": "ignore::DeprecationWarning",  # forks in a multithreaded process
@@ -29,20 +30,20 @@ def start(source, server, *arguments):
     return PythonProcess(source, *arguments, environment=environment)
 
 
-def in_use(server):
+def seats_in_use(server):
     return server.pool()["in_use"]
 
 
-CHECKIN_AND_DIE = """
+CHECKIN_IN_HANDLER_PROGRAM = """
 import httpx, logging, os, signal, socket, sys, threading, palclient
-# A busy machine must not use up the wait.
+# Give the check-in enough time on a busy machine.
 from palclient.runtime import reentry
 reentry.HAND_OFF_S = 2.0
 
-def stop(number, frame):
+def stop(signum, frame):
     lease.checkin()
-    signal.signal(number, signal.SIG_DFL)
-    os.kill(os.getpid(), number)
+    signal.signal(signum, signal.SIG_DFL)
+    os.kill(os.getpid(), signum)
 
 def terminate():
     signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
@@ -72,18 +73,21 @@ eval(sys.argv[1])
 """
 
 
-@pytest.mark.parametrize("call", ["log('INFO')", "log('DEBUG')", "request()", "queue()"])
-def test_checkin_in_a_handler_releases_the_seat_before_it_returns(server, call):
-    with start(CHECKIN_AND_DIE, server, call) as child:
+@pytest.mark.parametrize(
+    "interrupted_call", ["log('INFO')", "log('DEBUG')", "request()", "queue()"]
+)
+def test_checkin_in_signal_handler_releases_seat_before_returning(server, interrupted_call):
+    """The child's SIGTERM handler calls ``checkin``, then immediately kills the process."""
+    with start_application(CHECKIN_IN_HANDLER_PROGRAM, server, interrupted_call) as child:
         assert child.wait_for_exit() == -signal.SIGTERM
         assert child.stderr == ""
-    assert in_use(server) == 0
+    assert seats_in_use(server) == 0
 
 
-SURVIVOR = f"""
+SURVIVE_SIGHUP_PROGRAM = f"""
 import asyncio, signal, palclient
 
-def reload(number, frame):
+def reload(signum, frame):
     try:
         palclient.checkout("F")
     except palclient.ClientClosed as error:
@@ -103,46 +107,48 @@ for _ in range(3):
 """
 
 
-def test_an_application_that_survives_a_signal_can_check_out_again(server):
-    with start(SURVIVOR, server) as child:
+def test_application_that_survives_signal_can_check_out_again(server):
+    """The child handles SIGHUP itself, and checks out three seats after each line of input."""
+    with start_application(SURVIVE_SIGHUP_PROGRAM, server) as child:
         for _ in range(2):
             child.wait_for_line("held")
-            assert in_use(server) == 3
+            assert seats_in_use(server) == 3
             child.process.send_signal(signal.SIGHUP)
             child.wait_for_line("closed during the handler")
-            assert in_use(server) == 0
+            assert seats_in_use(server) == 0
             child.send_line()
         child.wait_for_line("held")
         child.process.terminate()
         assert child.wait_for_exit() == -signal.SIGTERM
         assert child.stderr == ""
-    assert in_use(server) == 0
+    assert seats_in_use(server) == 0
 
 
-NATIVE_HANDLER = """
+NATIVE_HANDLER_PROGRAM = """
 import faulthandler, signal, sys, palclient
 from palclient.runtime.signals import postpone_interruptions
 
-number = int(sys.argv[1])
+signum = int(sys.argv[1])
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, print)
-faulthandler.register(number)  # installs a handler in C, as SDL and GLib do
+faulthandler.register(signum)  # installs a handler in C, as SDL and GLib do
 palclient.install_signal_handlers()
 with postpone_interruptions():  # as in the license dialog
     pass
-signal.raise_signal(number)
+signal.raise_signal(signum)
 """
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
-def test_a_handler_installed_in_c_stays(number):
-    with PythonProcess(NATIVE_HANDLER, str(int(number))) as child:
+@pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
+def test_install_signal_handlers_preserves_native_handler(signum):
+    """The child registers a C handler that prints a traceback, and then signals itself."""
+    with PythonProcess(NATIVE_HANDLER_PROGRAM, str(int(signum))) as child:
         assert child.wait_for_exit() == 0
         assert child.stdout_lines == []
     assert "most recent call first" in child.stderr
 
 
-NATIVE_WAIT = """
+NATIVE_WAIT_PROGRAM = """
 import ctypes, os, signal, threading, palclient
 signal.signal(signal.SIGINT, signal.default_int_handler)
 palclient.install_signal_handlers()
@@ -160,8 +166,9 @@ except KeyboardInterrupt:
 """
 
 
-def test_ctrl_c_lets_a_native_wait_finish():
-    with PythonProcess(NATIVE_WAIT) as child:
+def test_ctrl_c_during_native_call_raises_keyboard_interrupt_afterwards():
+    """The child prints "saved" from its ``except KeyboardInterrupt`` block."""
+    with PythonProcess(NATIVE_WAIT_PROGRAM) as child:
         assert child.wait_for_exit() == 0
         assert child.stdout_lines == ["saved"]
         assert child.stderr == ""
@@ -180,24 +187,24 @@ def solve_in_thread(_):
     thread.join()
     return os.getpid(), None
 
-def hold_the_gil():
+def hold_gil():
     signal.alarm(120)  # so that a failing test leaves no process behind
     libc = ctypes.PyDLL(None)
     libc.write(1, b"busy\\n", 5)
     libc.sigwait(ctypes.create_string_buffer(128), ctypes.byref(ctypes.c_int()))  # never returns
 
-def hold_a_seat():
+def hold_seat():
     with palclient.seat("F"):
         print("busy")
         for _ in range(600):
             threading.Event().wait(0.05)
 
-def exit_with_a_message(*_):
+def exit_with_message(*_):
     print("own handler")
     os._exit(0)
 
 def install_handler():
-    signal.signal(signal.SIGTERM, exit_with_a_message)
+    signal.signal(signal.SIGTERM, exit_with_message)
 
 def terminate_self():
     signal.raise_signal(signal.SIGTERM)
@@ -206,13 +213,13 @@ def terminate_self():
 
 @pytest.fixture
 def start_pool(server, tmp_path):
-    """Return a function that runs a script which can import `TASKS`, as its workers can."""
+    """Return a function that starts a script. It and its pool workers can import ``tasks``."""
     (tmp_path / "tasks.py").write_text(TASKS)
     imports = f"import multiprocessing, sys; sys.path.append({str(tmp_path)!r}); import tasks\n"
-    return lambda source, *arguments: start(imports + source, server, *arguments)
+    return lambda source, *arguments: start_application(imports + source, server, *arguments)
 
 
-MAP = """
+POOL_MAP_PROGRAM = """
 with multiprocessing.get_context(sys.argv[1]).Pool(3) as pool:
     results = set(pool.map(getattr(tasks, sys.argv[2]), range(600), chunksize=1))
 assert len(results) == len(dict(results)), "a worker has checked out twice"
@@ -220,45 +227,47 @@ assert len(results) == len(dict(results)), "a worker has checked out twice"
 
 
 @pytest.mark.parametrize(
-    "method, task",
+    "start_method, task",
     [("fork", "solve"), ("fork", "solve_in_thread"), ("forkserver", "solve"), ("spawn", "solve")],
 )
-def test_no_seat_stays_in_use_after_a_pool_block(server, start_pool, method, task):
-    with start_pool(MAP, method, task) as child:
+def test_leaving_pool_block_releases_seats_of_idle_workers(server, start_pool, start_method, task):
+    """``Pool.__exit__`` terminates workers that are keeping their seat for the next task."""
+    with start_pool(POOL_MAP_PROGRAM, start_method, task) as child:
         assert child.wait_for_exit() == 0
         assert child.stderr == ""
-    assert in_use(server) == 0
+    assert seats_in_use(server) == 0
 
 
-BUSY = """
+BUSY_WORKER_PROGRAM = """
 with multiprocessing.get_context("fork").Pool(1) as pool:
     pool.apply(tasks.solve)
-    pool.apply_async(tasks.hold_the_gil)
+    pool.apply_async(tasks.hold_gil)
     sys.stdin.readline()
 """
 
 
-def test_terminate_ends_a_worker_that_holds_the_gil(start_pool):
-    with start_pool(BUSY) as child:
+def test_pool_terminates_worker_that_holds_gil(start_pool):
+    """A Python SIGTERM handler could never run in this worker, so the pool would hang on exit."""
+    with start_pool(BUSY_WORKER_PROGRAM) as child:
         child.wait_for_line("busy")
-        child.send_line()
+        child.send_line()  # leaves the `with Pool()` block
         assert child.wait_for_exit() == 0
         assert child.stderr == ""
 
 
-def test_a_busy_worker_keeps_the_handler_that_it_has_inherited(server, start_pool):
-    source = "import palclient; palclient.install_signal_handlers()" + BUSY.replace(
-        "hold_the_gil", "hold_a_seat"
+def test_terminated_busy_worker_releases_seat_through_inherited_handler(server, start_pool):
+    source = "import palclient; palclient.install_signal_handlers()" + BUSY_WORKER_PROGRAM.replace(
+        "hold_gil", "hold_seat"
     )
     with start_pool(source) as child:
         child.wait_for_line("busy")
-        child.send_line()
+        child.send_line()  # leaves the `with Pool()` block
         assert child.wait_for_exit() == 0
         assert child.stderr == ""
-    assert in_use(server) == 0
+    assert seats_in_use(server) == 0
 
 
-OWN_HANDLER = """
+WORKER_HANDLER_PROGRAM = """
 with multiprocessing.get_context("fork").Pool(1, tasks.install_handler) as pool:
     pool.apply(tasks.solve)
     pool.apply_async(tasks.terminate_self)
@@ -266,8 +275,9 @@ with multiprocessing.get_context("fork").Pool(1, tasks.install_handler) as pool:
 """
 
 
-def test_a_worker_keeps_its_own_handler(start_pool):
-    with start_pool(OWN_HANDLER) as child:
+def test_pool_worker_keeps_application_sigterm_handler(start_pool):
+    """The worker installs a handler that prints "own handler", uses a seat, then signals itself."""
+    with start_pool(WORKER_HANDLER_PROGRAM) as child:
         child.wait_for_line("own handler")
         child.send_line()
         assert child.wait_for_exit() == 0

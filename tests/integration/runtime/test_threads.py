@@ -1,4 +1,4 @@
-"""Test the thread runner: flows on the caller's thread and on a loop's, over real sockets."""
+"""The blocking flow runner and the flow scheduler, with real sockets on loopback."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ from palclient.transport.wakeup import SocketWaker, ThreadWaker
 from tests.support.processes.children import wait_until
 from tests.support.stubs import faulty_servers
 
-LONG_S = 20.0  # a deadline that no test reaches
-JOIN_S = 5.0
+LONG_TIMEOUT_S = 20.0  # a deadline that no test reaches
+TIMEOUT_S = 5.0
 
 
-def call_to(server: faulty_servers.StubServer, request_id: int = 0) -> PendingRequest:
-    """Build a call with distant deadlines."""
+def request_to(server: faulty_servers.StubServer, request_id: int = 0) -> PendingRequest:
+    """Build a request to ``server`` whose deadlines no test reaches."""
     now = monotonic()
     request = HttpRequest(method="GET", target=f"/{request_id}")
     endpoint = Endpoint(host="127.0.0.1", port=server.port)
@@ -49,14 +49,14 @@ def call_to(server: faulty_servers.StubServer, request_id: int = 0) -> PendingRe
         node=0,
         endpoint=endpoint,
         request=request,
-        connect_deadline=now + LONG_S,
-        response_deadline=now + LONG_S,
+        connect_deadline=now + LONG_TIMEOUT_S,
+        response_deadline=now + LONG_TIMEOUT_S,
     )
 
 
 @pytest.fixture
 def transport() -> Iterator[DefaultTransport]:
-    """Yield a transport that must own nothing once closed."""
+    """Yield a transport, and check afterwards that closing it closes all connections."""
     transport = DefaultTransport()
     yield transport
     transport.close()
@@ -66,25 +66,23 @@ def transport() -> Iterator[DefaultTransport]:
 # ----------------------------------------------------------------------------------------- one flow
 
 
-def test_a_flow_without_calls_returns_its_result(transport: DefaultTransport) -> None:
-    """Contract of a runner: a flow returns its result."""
+def test_flow_without_requests_returns_its_result(transport: DefaultTransport) -> None:
 
-    def flow(calls: Iterable[PendingRequest]) -> Flow[str]:
-        for call in calls:
-            yield FlowStep(start=(call,))
+    def flow(requests: Iterable[PendingRequest]) -> Flow[str]:
+        for request in requests:
+            yield FlowStep(start=(request,))
         return "done"
 
     assert run(flow(()), transport) == "done"
 
 
-def test_a_flow_that_raises_leaves_no_call_open(
+def test_flow_error_closes_connections_of_pending_requests(
     transport: DefaultTransport,
 ) -> None:
-    """Contract of a runner: the end of a flow cancels its remaining calls."""
     with faulty_servers.StubServer(faulty_servers.never_responds) as server:
 
         def flow() -> Flow[None]:
-            yield FlowStep(start=(call_to(server),), wake_at=monotonic() + 0.05)
+            yield FlowStep(start=(request_to(server),), wake_at=monotonic() + 0.05)
             raise PalError("no")
 
         with pytest.raises(PalError, match="no"):
@@ -92,127 +90,136 @@ def test_a_flow_that_raises_leaves_no_call_open(
         wait_until(lambda: not transport.connections._all, "all connections are closed")
 
 
-def test_the_first_finished_call_resumes_the_flow_and_the_others_continue(
+def test_flow_receives_responses_while_another_request_hangs(
     transport: DefaultTransport,
 ) -> None:
-    """Contract of a runner: one event at a time, each with the id of its call."""
     with (
-        faulty_servers.StubServer(faulty_servers.never_responds) as silent,
-        faulty_servers.StubServer(faulty_servers.responds_ok) as good,
+        faulty_servers.StubServer(faulty_servers.never_responds) as silent_server,
+        faulty_servers.StubServer(faulty_servers.responds_ok) as healthy_server,
     ):
 
         def flow() -> Flow[list[FlowEvent]]:
-            events = [(yield FlowStep(start=(call_to(silent, 1), call_to(good, 2))))]
-            events.append((yield FlowStep(start=(call_to(good, 3), call_to(good, 4)))))
+            events = [
+                (
+                    yield FlowStep(
+                        start=(request_to(silent_server, 1), request_to(healthy_server, 2))
+                    )
+                )
+            ]
+            events.append(
+                (
+                    yield FlowStep(
+                        start=(request_to(healthy_server, 3), request_to(healthy_server, 4))
+                    )
+                )
+            )
             events.append((yield FlowStep()))
             return events
 
         events = run(flow(), transport)
-        first, *others = [isinstance(event, HttpResponse) and event.request_id for event in events]
-        assert first == 2
-        assert sorted(others) == [3, 4]
+        first_id, *later_ids = [
+            isinstance(event, HttpResponse) and event.request_id for event in events
+        ]
+        assert first_id == 2
+        assert sorted(later_ids) == [3, 4]
 
 
-def test_one_thread_runs_calls_concurrently(transport: DefaultTransport) -> None:
-    """Start three servers that reply only after all three have a request."""
-    meeting = threading.Barrier(3)
+def test_requests_of_one_flow_run_concurrently(transport: DefaultTransport) -> None:
+    """The server responds only once all three requests have arrived."""
+    barrier = threading.Barrier(3)
 
-    def waits_for_the_others(visit: faulty_servers.StubConnection) -> None:
-        while visit.read_request():
-            meeting.wait(JOIN_S)
-            visit.send(faulty_servers.OK_RESPONSE)
+    def respond_after_barrier(connection: faulty_servers.StubConnection) -> None:
+        while connection.read_request():
+            barrier.wait(TIMEOUT_S)
+            connection.send(faulty_servers.OK_RESPONSE)
 
-    with faulty_servers.StubServer(waits_for_the_others) as server:
+    with faulty_servers.StubServer(respond_after_barrier) as server:
 
         def flow() -> Flow[set[int]]:
-            event = yield FlowStep(start=tuple(call_to(server, n) for n in range(3)))
-            ended = set()
+            event = yield FlowStep(start=tuple(request_to(server, n) for n in range(3)))
+            completed_ids = set()
             for _ in range(3):
                 assert isinstance(event, HttpResponse)
-                ended.add(event.request_id)
-                event = yield FlowStep(wake_at=monotonic() if len(ended) == 3 else None)
-            return ended
+                completed_ids.add(event.request_id)
+                event = yield FlowStep(wake_at=monotonic() if len(completed_ids) == 3 else None)
+            return completed_ids
 
         assert run(flow(), transport) == {0, 1, 2}
 
 
-def test_wake_at_works_during_a_call_and_a_cancelled_call_has_no_event(
+def test_timers_never_fire_early_and_cancelled_request_yields_no_event(
     transport: DefaultTransport,
 ) -> None:
-    """``TimerFired`` arrives at ``wake_at``; a cancelled call produces no event."""
     with faulty_servers.StubServer(faulty_servers.never_responds) as server:
 
         def flow() -> Flow[list[FlowEvent]]:
-            began = monotonic()
-            events = [(yield FlowStep(start=(call_to(server),), wake_at=began + 0.03))]
-            server.request_received.wait(JOIN_S)
-            events.append((yield FlowStep(cancel=(0,), wake_at=began + 0.06)))
-            assert server.client_disconnected.wait(JOIN_S)
-            events.append(
-                (yield FlowStep(cancel=(0,), wake_at=began + 0.07))
-            )  # a repeated cancel has no effect
+            started_at = monotonic()
+            events = [(yield FlowStep(start=(request_to(server),), wake_at=started_at + 0.03))]
+            server.request_received.wait(TIMEOUT_S)
+            # Cancel the request, whose ID is 0. Cancelling it again has no effect.
+            events.append((yield FlowStep(cancel=(0,), wake_at=started_at + 0.06)))
+            assert server.client_disconnected.wait(TIMEOUT_S)
+            events.append((yield FlowStep(cancel=(0,), wake_at=started_at + 0.07)))
             assert [
-                event.now >= began + after
-                for event, after in zip(events, (0.03, 0.06, 0.07), strict=True)
+                event.now >= started_at + delay_s
+                for event, delay_s in zip(events, (0.03, 0.06, 0.07), strict=True)
             ] == [True] * 3
             return events
 
         assert [type(event) for event in run(flow(), transport)] == [TimerFired] * 3
 
 
-def test_another_thread_can_wake_a_task(transport: DefaultTransport) -> None:
-    """Contract of a runner: ``TimerFired`` also after a wake from another thread."""
+def test_wake_from_other_thread_resumes_flow_with_timer_event(transport: DefaultTransport) -> None:
     with faulty_servers.StubServer(faulty_servers.never_responds) as server:
 
         def flow() -> Flow[FlowEvent]:
-            return (yield FlowStep(start=(call_to(server),)))
+            return (yield FlowStep(start=(request_to(server),)))
 
-        caller = BlockingFlowHandle()
-        task = FlowDriver(flow(), transport, caller.wakeup)
+        handle = BlockingFlowHandle()
+        driver = FlowDriver(flow(), transport, handle.wakeup)
 
-        def wake_when_asked() -> None:
-            server.request_received.wait(JOIN_S)
-            task.wake()
+        def wake_after_request() -> None:
+            server.request_received.wait(TIMEOUT_S)
+            driver.wake()
 
-        threading.Thread(target=wake_when_asked).start()
-        assert isinstance(drive(task, caller), TimerFired)
+        threading.Thread(target=wake_after_request).start()
+        assert isinstance(drive(driver, handle), TimerFired)
 
 
-def test_ctrl_c_during_a_wait_closes_the_connections_and_the_flow(
+def test_ctrl_c_during_request_closes_flow_and_connections(
     transport: DefaultTransport,
 ) -> None:
-    """Ctrl-C during a checkout returns the seat; first, every pending call is closed."""
-    closed = []
+    flow_closed = []
 
-    def interrupts(visit: faulty_servers.StubConnection) -> None:
-        visit.read_request()
+    def interrupt_main_thread(connection: faulty_servers.StubConnection) -> None:
+        connection.read_request()
         _thread.interrupt_main()
-        visit.wait_for_disconnect()
+        connection.wait_for_disconnect()
 
-    with faulty_servers.StubServer(interrupts) as server:
+    with faulty_servers.StubServer(interrupt_main_thread) as server:
 
         def flow() -> Flow[FlowEvent]:
             try:
-                return (yield FlowStep(start=(call_to(server),)))
+                return (yield FlowStep(start=(request_to(server),)))
             finally:
-                closed.append(True)
+                flow_closed.append(True)
 
         with pytest.raises(KeyboardInterrupt):
             run(flow(), transport)
-        assert closed
+        assert flow_closed
         wait_until(lambda: not transport.connections._all, "all connections are closed")
-        assert server.client_disconnected.wait(JOIN_S)
+        assert server.client_disconnected.wait(TIMEOUT_S)
 
 
-def test_a_finished_name_lookup_ends_the_wait() -> None:
-    """The lookup runs on another thread, and its end must wake the wait immediately."""
+def test_request_proceeds_when_dns_lookup_completes() -> None:
+    """The lookup runs on another thread, which must wake the waiting runner."""
     with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         transport = DefaultTransport(
             resolve=lambda _host, _flags: ((socket.AF_INET, ("127.0.0.1", 0)),)
         )
 
         def flow() -> Flow[FlowEvent]:
-            call = call_to(server)
+            request = request_to(server)
             endpoint = Endpoint(host="lic1.example", port=server.port)
             return (
                 yield FlowStep(
@@ -221,9 +228,9 @@ def test_a_finished_name_lookup_ends_the_wait() -> None:
                             id=0,
                             node=0,
                             endpoint=endpoint,
-                            request=call.request,
-                            connect_deadline=call.connect_deadline,
-                            response_deadline=call.response_deadline,
+                            request=request.request,
+                            connect_deadline=request.connect_deadline,
+                            response_deadline=request.response_deadline,
                         ),
                     )
                 )
@@ -233,185 +240,196 @@ def test_a_finished_name_lookup_ends_the_wait() -> None:
         transport.close()
 
 
-@pytest.mark.parametrize("kind", [ThreadWaker, SocketWaker])
+@pytest.mark.parametrize("waker_class", [ThreadWaker, SocketWaker])
 @pytest.mark.parametrize("has_poll", [True, False])
-def test_a_nudge_ends_a_wait_also_if_it_comes_first(kind, has_poll, monkeypatch):
+def test_waker_notify_unblocks_wait_even_if_called_first(waker_class, has_poll, monkeypatch):
     """Windows has no ``poll``, and eventlet removes it."""
     if not has_poll:
         monkeypatch.delattr(select, "poll", raising=False)
-    wakeup = kind()
-    for is_early in (True, False, True):
-        waiter = threading.Thread(target=wakeup.wait, args=(3600,), daemon=True)
+    waker = waker_class()
+    for notify_first in (True, False, True):
+        waiter = threading.Thread(target=waker.wait, args=(3600,), daemon=True)
         for step in (
-            (wakeup.notify, wakeup.notify, waiter.start)
-            if is_early
-            else (waiter.start, wakeup.notify)
+            (waker.notify, waker.notify, waiter.start)
+            if notify_first
+            else (waiter.start, waker.notify)
         ):
             step()
-        waiter.join(LONG_S)
+        waiter.join(LONG_TIMEOUT_S)
         assert not waiter.is_alive()
-    wakeup.close()
-    wakeup.notify()
+
+    waker.close()
+    waker.notify()  # must not raise after close()
 
 
 # --------------------------------------------------------------------------------------- many flows
 
 
-class Ends:
-    """Record the calls of ``on_done``."""
+class FlowResultRecorder:
+    """An ``on_done`` callback that records each flow's ``(result, error)``."""
 
-    def __init__(self, expected: int) -> None:
+    def __init__(self, expected_count: int) -> None:
         self.results: list[tuple[Any, BaseException | None]] = []
-        self.threads: set[str] = set()
-        self._expected = expected
+        self.thread_names: set[str] = set()
+        self._expected_count = expected_count
         self._is_complete = threading.Event()
 
     def __call__(self, result: Any, error: BaseException | None) -> None:
-        """Record the end of a flow."""
+        """Record a finished flow's outcome, and the thread that reported it."""
         self.results.append((result, error))
-        self.threads.add(threading.current_thread().name)
-        if len(self.results) == self._expected:
+        self.thread_names.add(threading.current_thread().name)
+        if len(self.results) == self._expected_count:
             self._is_complete.set()
 
     def wait(self) -> list[tuple[Any, BaseException | None]]:
-        """Wait for all ends and return them."""
-        assert self._is_complete.wait(JOIN_S), self.results
+        """Wait for the expected number of flows, and return their ``(result, error)`` pairs."""
+        assert self._is_complete.wait(TIMEOUT_S), self.results
         return self.results
 
 
 @contextmanager
-def running(loop: FlowScheduler) -> Iterator[None]:
-    """Run the loop on its own thread for the duration of the block."""
-    thread = threading.Thread(target=loop.run, name="the-loop", daemon=True)
+def run_in_background(scheduler: FlowScheduler) -> Iterator[None]:
+    """Run the scheduler on its own thread for the duration of the block."""
+    thread = threading.Thread(target=scheduler.run, name="the-loop", daemon=True)
     thread.start()
     try:
         yield
     finally:
-        loop.stop()
-        thread.join(JOIN_S)
+        scheduler.stop()
+        thread.join(TIMEOUT_S)
         assert not thread.is_alive()
 
 
-def single(make_call: Callable[[], PendingRequest]) -> Flow[FlowEvent]:
-    """Run one call and return its end."""
-    return (yield FlowStep(start=(make_call(),)))
+def single_request_flow(make_request: Callable[[], PendingRequest]) -> Flow[FlowEvent]:
+    """Send one request, and return its response or failure."""
+    return (yield FlowStep(start=(make_request(),)))
 
 
-def test_a_loop_drives_many_flows_and_a_silent_node_delays_none_of_them(
+def test_unresponsive_server_does_not_delay_other_scheduled_flows(
     transport: DefaultTransport,
 ) -> None:
-    """A dead node must not delay any lease."""
-    loop, ends, never = FlowScheduler(transport), Ends(50), Ends(1)
+    scheduler = FlowScheduler(transport)
+    recorder = FlowResultRecorder(50)
+    hung_recorder = FlowResultRecorder(1)
     with (
-        faulty_servers.StubServer(faulty_servers.never_responds) as silent,
-        faulty_servers.StubServer(faulty_servers.responds_ok) as good,
+        faulty_servers.StubServer(faulty_servers.never_responds) as silent_server,
+        faulty_servers.StubServer(faulty_servers.responds_ok) as healthy_server,
     ):
-        with running(loop):
-            loop.submit(single(lambda: call_to(silent)), never)
+        with run_in_background(scheduler):
+            scheduler.submit(single_request_flow(lambda: request_to(silent_server)), hung_recorder)
             for n in range(50):
-                loop.submit(single(lambda n=n: call_to(good, n)), ends)  # type: ignore[misc]
-            assert sorted(result.request_id for result, _ in ends.wait()) == list(range(50))
-        assert ends.threads == {"the-loop"}
-        [(result, error)] = never.wait()
+                scheduler.submit(
+                    single_request_flow(lambda n=n: request_to(healthy_server, n)), recorder
+                )  # type: ignore[misc]
+            assert sorted(result.request_id for result, _ in recorder.wait()) == list(range(50))
+        assert recorder.thread_names == {"the-loop"}
+
+        # Stopping the scheduler has aborted the flow that was still waiting.
+        [(result, error)] = hung_recorder.wait()
         assert result is None
         assert isinstance(error, ClientClosed)
 
 
-def test_a_failed_flow_is_reported_to_its_submitter_only(
+def test_error_in_flow_or_callback_does_not_affect_other_flows(
     transport: DefaultTransport, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """An error in one flow or its callback must not end the renewals of other leases."""
+    """One scheduler renews all leases, so it must survive such errors."""
 
-    def breaks() -> Flow[None]:
+    def failing_flow() -> Flow[None]:
         yield FlowStep(wake_at=monotonic())
         raise ZeroDivisionError
 
-    def raises(_result: Any, _error: BaseException | None) -> None:
+    def failing_callback(_result: Any, _error: BaseException | None) -> None:
         raise KeyError("receiver")
 
-    def sound() -> Flow[str]:
+    def healthy_flow() -> Flow[str]:
         yield FlowStep(wake_at=monotonic() + 0.02)
         return "sound"
 
-    loop, broken, ends = FlowScheduler(transport), Ends(1), Ends(1)
-    with running(loop), caplog.at_level(logging.ERROR, logger="palclient"):
-        loop.submit(breaks(), broken)
-        loop.submit(breaks(), raises)
-        loop.submit(sound(), ends)
-        assert isinstance(broken.wait()[0][1], ZeroDivisionError)
-        assert ends.wait() == [("sound", None)]
+    scheduler = FlowScheduler(transport)
+    failure_recorder = FlowResultRecorder(1)
+    recorder = FlowResultRecorder(1)
+    with run_in_background(scheduler), caplog.at_level(logging.ERROR, logger="palclient"):
+        scheduler.submit(failing_flow(), failure_recorder)
+        scheduler.submit(failing_flow(), failing_callback)
+        scheduler.submit(healthy_flow(), recorder)
+        assert isinstance(failure_recorder.wait()[0][1], ZeroDivisionError)
+        assert recorder.wait() == [("sound", None)]
     assert "receiver" in caplog.text
 
 
-def test_a_loop_can_wake_a_flow_before_wake_at(transport: DefaultTransport) -> None:
-    """``TimerFired`` arrives before ``wake_at`` if a new lease needs renewal."""
-    waits = threading.Event()
+def test_wake_resumes_scheduled_flow_before_its_timer(transport: DefaultTransport) -> None:
+    """The renewal flow is woken like this when a new lease is added."""
+    flow_started = threading.Event()
 
     def flow() -> Flow[FlowEvent]:
-        waits.set()
-        return (yield FlowStep(wake_at=monotonic() + LONG_S))
+        flow_started.set()
+        return (yield FlowStep(wake_at=monotonic() + LONG_TIMEOUT_S))
 
-    loop, ends = FlowScheduler(transport), Ends(1)
-    with running(loop):
-        task = loop.submit(flow(), ends)
-        assert waits.wait(JOIN_S)
-        task.wake()
-        assert isinstance(ends.wait()[0][0], TimerFired)
+    scheduler = FlowScheduler(transport)
+    recorder = FlowResultRecorder(1)
+    with run_in_background(scheduler):
+        driver = scheduler.submit(flow(), recorder)
+        assert flow_started.wait(TIMEOUT_S)
+        driver.wake()
+        assert isinstance(recorder.wait()[0][0], TimerFired)
 
 
-def test_flows_can_be_submitted_before_the_loop_runs_but_not_after_its_end(
+def test_scheduler_accepts_flows_before_start_but_not_after_stop(
     transport: DefaultTransport,
 ) -> None:
-    """``on_done`` is called exactly once for each flow."""
-    loop, before, after = FlowScheduler(transport), Ends(1), Ends(1)
+    scheduler = FlowScheduler(transport)
+    early_recorder = FlowResultRecorder(1)
+    late_recorder = FlowResultRecorder(1)
     with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
-        loop.submit(single(lambda: call_to(server)), before)
-        with running(loop):
-            assert isinstance(before.wait()[0][0], HttpResponse)
-        loop.submit(single(lambda: call_to(server)), after)
-        assert isinstance(after.wait()[0][1], ClientClosed)
+        scheduler.submit(single_request_flow(lambda: request_to(server)), early_recorder)
+        with run_in_background(scheduler):
+            assert isinstance(early_recorder.wait()[0][0], HttpResponse)
+
+        scheduler.submit(single_request_flow(lambda: request_to(server)), late_recorder)
+        assert isinstance(late_recorder.wait()[0][1], ClientClosed)
 
 
-def test_a_loop_reports_a_late_wakeup(transport: DefaultTransport) -> None:
-    """Waking more than 2 s late means that the machine slept.
-
-    This is reported before any flow resumes.
-    """
+def test_scheduler_reports_late_wakeup_before_resuming_flows(transport: DefaultTransport) -> None:
+    """Waking over 2 s late means that the machine was suspended. Here the clock jumps an hour."""
     order: list[str] = []
-    waits, slept_s = threading.Event(), [0.0]
+    flow_started = threading.Event()
+    slept_s = [0.0]
 
     def clock() -> float:
         return monotonic() + slept_s[0]
 
     def flow() -> Flow[None]:
-        waits.set()
-        yield FlowStep(wake_at=clock() + LONG_S)
+        flow_started.set()
+        yield FlowStep(wake_at=clock() + LONG_TIMEOUT_S)
         order.append("flow")
 
-    loop, ends = (
-        FlowScheduler(
-            transport, on_late=lambda late_s: order.append(f"late: {late_s > 3000}"), clock=clock
-        ),
-        Ends(1),
+    scheduler = FlowScheduler(
+        transport, on_late=lambda late_s: order.append(f"late: {late_s > 3000}"), clock=clock
     )
-    with running(loop):
-        task = loop.submit(flow(), ends)
-        assert waits.wait(JOIN_S)
+    recorder = FlowResultRecorder(1)
+    with run_in_background(scheduler):
+        driver = scheduler.submit(flow(), recorder)
+        assert flow_started.wait(TIMEOUT_S)
         slept_s[0] = 3600.0
-        task.wake()
-        ends.wait()
+        driver.wake()
+        recorder.wait()
     assert order == ["late: True", "flow"]
 
 
-def test_failed_is_an_event(transport: DefaultTransport) -> None:
-    """A failed call does not end the flow's wait for the others."""
-    loop, ends = FlowScheduler(transport), Ends(2)
+def test_refused_request_yields_failure_event_while_other_flow_succeeds(
+    transport: DefaultTransport,
+) -> None:
+    scheduler = FlowScheduler(transport)
+    recorder = FlowResultRecorder(2)
     with (
         faulty_servers.closed_port() as port,
-        faulty_servers.StubServer(faulty_servers.responds_ok) as good,
-        running(loop),
+        faulty_servers.StubServer(faulty_servers.responds_ok) as healthy_server,
+        run_in_background(scheduler),
     ):
-        dead = replace(call_to(good), endpoint=Endpoint(host="127.0.0.1", port=port))
-        loop.submit(single(lambda: dead), ends)
-        loop.submit(single(lambda: call_to(good)), ends)
-        assert {type(result) for result, _ in ends.wait()} == {HttpResponse, RequestFailure}
+        refused_request = replace(
+            request_to(healthy_server), endpoint=Endpoint(host="127.0.0.1", port=port)
+        )
+        scheduler.submit(single_request_flow(lambda: refused_request), recorder)
+        scheduler.submit(single_request_flow(lambda: request_to(healthy_server)), recorder)
+        assert {type(result) for result, _ in recorder.wait()} == {HttpResponse, RequestFailure}

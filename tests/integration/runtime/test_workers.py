@@ -1,4 +1,4 @@
-"""Test the threads that run the calls, and the programs that they must not disturb."""
+"""The worker threads that send requests, and their effects on the application."""
 
 import asyncio
 import threading
@@ -25,62 +25,69 @@ from tests.support.systems import needs_posix
 pytestmark = pytest.mark.real
 
 
-def running():
-    """Return the workers of all clients."""
+def request_threads():
+    """Return the live threads that send requests, for all clients."""
     return {thread for thread in threading.enumerate() if thread.name == "palclient-call"}
 
 
 @pytest.mark.long
-def test_a_thousand_stuck_checkouts_have_few_threads_and_delay_no_renewal():
-    """The transport holds every checkout but the first."""
-    answer, is_open, others = fakeserver.answer({"X": 2000}), threading.Event(), running()
+def test_many_blocked_checkouts_use_few_threads_and_do_not_delay_renewal():
+    respond = fakeserver.answer({"X": 2000})
+    allow_checkouts = threading.Event()
+    existing_threads = request_threads()
 
     def handler(request):
-        if request.method == "PUT":
-            is_open.wait(2 * WAIT_TIMEOUT_S)
-        return answer(request)
+        if request.method == "PUT":  # a checkout
+            allow_checkouts.wait(2 * WAIT_TIMEOUT_S)
+        return respond(request)
 
-    class OnWorkers(AsyncClient):
+    class ThreadedAsyncClient(AsyncClient):
+        # Call the mock transport on worker threads, as the synchronous client does.
         _adapter_for = Client._adapter_for
 
     async def main():
-        async with OnWorkers("1@a", transport=httpx.MockTransport(handler), timeout=150) as client:
-            is_open.set()
+        async with ThreadedAsyncClient(
+            "1@a", transport=httpx.MockTransport(handler), timeout=150
+        ) as client:
+            allow_checkouts.set()
             lease = await client.checkout("X")
-            is_open.clear()
-            crowd = asyncio.gather(*(client.checkout("X") for _ in range(1000)))
+
+            allow_checkouts.clear()
+            checkouts = asyncio.gather(*(client.checkout("X") for _ in range(1000)))
             await asyncio.sleep(0)
             lease._session.leases.make_all_due(0)
             wait_until(lambda: client.counters.renewals, "the lease is renewed")
-            assert len(running() - others) <= workers.THREADS_PER_NODE + 2
-            is_open.set()
-            return await crowd
+            assert len(request_threads() - existing_threads) <= workers.THREADS_PER_NODE + 2
+
+            allow_checkouts.set()
+            return await checkouts
 
     assert len(asyncio.run(main())) == 1000
 
 
-def test_idle_threads_end_and_their_connection_stays(monkeypatch):
-    """While the client is open."""
+def test_idle_worker_exits_but_its_connection_is_reused(monkeypatch):
     monkeypatch.setattr(workers, "IDLE_S", 0.01)
-    others = running()
+    existing_threads = request_threads()
     with (
         faulty_servers.StubServer(StubMaster()) as server,
         Client(f"{server.port}@127.0.0.1") as client,
     ):
         for _ in range(2):
             assert client.status(timeout=WAIT_TIMEOUT_S).nodes[0].reachable
-            wait_until(lambda: not running() - others, "the worker ends")
+            wait_until(lambda: not request_threads() - existing_threads, "the worker exits")
         assert len(server.connections) == 1
 
 
 @pytest.mark.slow
-def test_more_checkouts_than_workers_all_learn_that_there_is_no_quorum():
-    """A request that has waited for a worker is held for that much less."""
+def test_checkouts_queued_for_worker_all_raise_no_quorum():
+    """Time spent waiting for a worker must shorten the long poll, or the request would time out."""
 
     async def main():
         async with AsyncClient(triad.servername, timeout=3.2) as client:
-            crowd = (client.checkout("X") for _ in range(4 * workers.LONG_POLL_THREADS_PER_NODE))
-            return await asyncio.gather(*crowd, return_exceptions=True)
+            checkouts = (
+                client.checkout("X") for _ in range(4 * workers.LONG_POLL_THREADS_PER_NODE)
+            )
+            return await asyncio.gather(*checkouts, return_exceptions=True)
 
     with FakeTriad(features={"X": 1}) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
@@ -90,8 +97,8 @@ def test_more_checkouts_than_workers_all_learn_that_there_is_no_quorum():
         assert {type(error) for error in asyncio.run(main())} == {NoQuorum}
 
 
-def test_a_seat_is_returned_when_no_thread_can_start():
-    """As at the exit of early versions of Python 3.12."""
+def test_close_releases_seat_when_no_thread_can_start():
+    """Early Python 3.12 releases cannot start threads during interpreter shutdown."""
     master = StubMaster()
     with (
         faulty_servers.StubServer(master) as server,
@@ -102,45 +109,49 @@ def test_a_seat_is_returned_when_no_thread_can_start():
     assert master.request_log[-1][1:] == ("DELETE", f"/v1/checkouts/{lease.id}")
 
 
-def test_a_call_runs_in_the_context_of_its_caller():
-    """Tracers keep the parent span there."""
-    span, seen, answer = ContextVar("span"), [], fakeserver.answer({"X": 1})
-    mock = httpx.MockTransport(lambda request: seen.append(span.get()) or answer(request))
-    with Client("1@a", transport=mock) as client:
+def test_request_sees_context_variables_of_caller():
+    """Tracing libraries store the parent span in a context variable."""
+    span = ContextVar("span")
+    seen_spans = []
+    respond = fakeserver.answer({"X": 1})
+    transport = httpx.MockTransport(
+        lambda request: seen_spans.append(span.get()) or respond(request)
+    )
+    with Client("1@a", transport=transport) as client:
         for name in "ab":
             span.set(name)
             client.usage()
-    assert list(dict.fromkeys(seen)) == ["a", "b"]
+    assert list(dict.fromkeys(seen_spans)) == ["a", "b"]
 
 
-SIGPIPE = """
+BROKEN_PIPE_PROGRAM = """
 import signal, socket, sys
 from palclient import Client
 signal.signal(signal.SIGPIPE, signal.SIG_DFL)
 connect = socket.create_connection
 
-def broken(*arguments, **more):
-    sock = connect(*arguments, **more)
+def connect_and_shut_down(*arguments, **options):
+    sock = connect(*arguments, **options)
     sock.shutdown(socket.SHUT_WR)
     return sock
 
-socket.create_connection = broken
+socket.create_connection = connect_and_shut_down
 assert not Client(sys.argv[1]).status().nodes[0].reachable
 """
 
 
 @needs_posix("SIGPIPE")
-def test_a_broken_connection_does_not_kill_a_program_that_embeds_python():
-    """Only Python's own executable ignores the signal."""
+def test_broken_connection_does_not_kill_process_with_sigpipe():
+    """The Python executable ignores SIGPIPE, but applications that embed Python may not."""
     with (
         faulty_servers.StubServer(faulty_servers.responds_ok) as server,
-        PythonProcess(SIGPIPE, f"{server.port}@127.0.0.1") as child,
+        PythonProcess(BROKEN_PIPE_PROGRAM, f"{server.port}@127.0.0.1") as child,
     ):
         assert child.wait_for_exit() == 0
         assert child.stderr == ""
 
 
-MOCKS = """
+TESTS_WITH_HTTPX_MOCKS = """
 import httpx, respx
 from fakeserver import FakeTriad
 from palclient import Client
@@ -161,11 +172,11 @@ def test_pytest_httpx(httpx_mock):
 """
 
 
-def test_an_application_may_mock_its_own_api_and_take_a_real_seat(tmp_path):
-    """Both mocks fail on a request that they do not expect."""
+def test_checkout_bypasses_respx_and_pytest_httpx_mocks(tmp_path):
+    """An application's tests may mock its own API. Both libraries fail on unexpected requests."""
     path = tmp_path / "test_application.py"
-    path.write_text(MOCKS)
-    alone = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    path.write_text(TESTS_WITH_HTTPX_MOCKS)
+    environment = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     arguments = ["-p", "pytest_httpx", pytest_basetemp_option(tmp_path), str(path)]
-    with PythonProcess("pytest", *arguments, module=True, environment=alone) as child:
+    with PythonProcess("pytest", *arguments, module=True, environment=environment) as child:
         assert child.wait_for_exit() == 0, child.stdout_lines

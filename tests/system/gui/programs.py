@@ -1,9 +1,11 @@
-"""Programs that call ``acquire``, and a user who works them with the keyboard alone.
+"""GUI applications that call ``acquire``, and a driver that operates them by keyboard.
 
-A program prints what its widgets show whenever that changes, from a timer of its event loop. Its
-argument is JSON: the arguments of ``acquire``, and ``parent``, which may be "shown", "hidden" or
-"none". It executes each line of its input, and ends with the input. With ``port`` it talks
-through a connection instead, as a program without a console must.
+A timer in each application prints a JSON snapshot of the dialog whenever it changes. The command
+line argument is a JSON object: the arguments of ``acquire``, plus ``parent`` ("shown", "hidden" or
+"none") and ``setup`` (code to run once the main window exists).
+
+The application executes each line of its input, and exits at EOF. With ``port``, it uses a socket
+instead of the standard streams, which an application without a console lacks.
 """
 
 import json
@@ -19,31 +21,33 @@ from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait
 COMMON = """
 import json, os, sys, threading
 arguments = json.loads(sys.argv[1])
-parent_kind, lines, last = arguments.pop("parent", "shown"), [], None
+parent_kind = arguments.pop("parent", "shown")
+commands = []
+last_snapshot = None
 
-hear = lambda: os.read(0, 4096)
+receive = lambda: os.read(0, 4096)
 if "port" in arguments:
     import socket
-    link = socket.create_connection(("127.0.0.1", arguments.pop("port")))
-    hear = lambda: link.recv(4096)
-    print = lambda *words, **_: link.sendall(" ".join(words).encode() + b"\\n")
+    connection = socket.create_connection(("127.0.0.1", arguments.pop("port")))
+    receive = lambda: connection.recv(4096)
+    print = lambda *values, **_: connection.sendall(" ".join(values).encode() + b"\\n")
     print("console", str(sys.stdout))
 
-def read():
-    while data := hear():
-        lines.append(data.decode())
-    lines.append("")
+def read_commands():
+    while data := receive():
+        commands.append(data.decode())
+    commands.append("")
 
-reader = threading.Thread(target=read, daemon=True)
+reader = threading.Thread(target=read_commands, daemon=True)
 reader.start()
 
-def tell(**shown):
-    global last
-    if shown != last and shown["texts"]:
-        print(json.dumps(shown), flush=True)
-    last = shown
-    while lines:
-        exec(lines.pop(0), globals())
+def report_and_run_commands(**snapshot):
+    global last_snapshot
+    if snapshot != last_snapshot and snapshot["texts"]:
+        print(json.dumps(snapshot), flush=True)
+    last_snapshot = snapshot
+    while commands:
+        exec(commands.pop(0), globals())
 
 def finish(lease):
     print(json.dumps({"result": lease and lease.feature, "windows": len(dialogs())}), flush=True)
@@ -60,12 +64,14 @@ root.geometry("900x600+0+0")
 exec(arguments.pop("setup", ""))
 if parent_kind != "shown":
     root.withdraw()
-close_parent, clipboard, destroyed = root.destroy, root.clipboard_get, []
+close_parent = root.destroy
+clipboard = root.clipboard_get
+destroyed = []
 root.bind("<Destroy>", lambda event: event.widget is root and destroyed.append(True))
 
 def dialogs():
     children = () if destroyed else root.children.values()
-    return [each for each in children if isinstance(each, tk.Toplevel)]
+    return [widget for widget in children if isinstance(widget, tk.Toplevel)]
 
 def walk(widget):
     if widget.winfo_viewable():
@@ -75,24 +81,28 @@ def walk(widget):
 
 def text(widget):
     if isinstance(widget, ttk.Treeview):
-        return " | ".join(str(widget.set(row, at)) for row in widget.get_children() for at in "012")
+        rows = widget.get_children()
+        return " | ".join(str(widget.set(row, column)) for row in rows for column in "012")
     if isinstance(widget, ttk.Entry):
         return f"[{{widget.get()}}]"
     return str(widget["text"]) if isinstance(widget, tk.Label | ttk.Button) else ""
 
-def look():
-    root.after(10, look)
-    for top in dialogs():
+def poll_dialogs():
+    root.after(10, poll_dialogs)
+    for dialog in dialogs():
         focus = str(root.tk.call("focus"))
-        parts = list(walk(top))
-        tell(
-            title=top.title(),
-            texts=list(filter(None, map(text, parts))),
-            focus=next((text(each) for each in parts if str(each) == focus), None),
-            place=[top.winfo_rootx(), top.winfo_rooty(), top.winfo_width(), top.winfo_height()],
+        widgets = list(walk(dialog))
+        report_and_run_commands(
+            title=dialog.title(),
+            texts=list(filter(None, map(text, widgets))),
+            focus=next((text(widget) for widget in widgets if str(widget) == focus), None),
+            place=[
+                dialog.winfo_rootx(), dialog.winfo_rooty(),
+                dialog.winfo_width(), dialog.winfo_height(),
+            ],
         )
 
-look()
+poll_dialogs()
 """
 
 TK = f"""{TK_WATCHER}
@@ -108,15 +118,16 @@ window = QtWidgets.QMainWindow()
 window.setGeometry(0, 0, 900, 600)
 window.setVisible(parent_kind == "shown")
 exec(arguments.pop("setup", ""))
-close_parent, clipboard = window.close, application.clipboard().text
+close_parent = window.close
+clipboard = application.clipboard().text
 
 def dialogs():
-    return [each for each in application.topLevelWidgets() if type(each) is QtWidgets.QDialog]
+    return [widget for widget in application.topLevelWidgets() if type(widget) is QtWidgets.QDialog]
 
 def text(widget):
     if isinstance(widget, QtWidgets.QTreeWidget):
         rows = map(widget.topLevelItem, range(widget.topLevelItemCount()))
-        return " | ".join(row.text(at) for row in rows for at in range(3))
+        return " | ".join(row.text(column) for row in rows for column in range(3))
     if isinstance(widget, QtWidgets.QLineEdit):
         return f"[{{widget.text()}}]"
     if isinstance(widget, QtWidgets.QComboBox):
@@ -125,27 +136,27 @@ def text(widget):
         assert widget.textFormat() == QtCore.Qt.TextFormat.PlainText
     return widget.text() if isinstance(widget, QtWidgets.QLabel | QtWidgets.QPushButton) else ""
 
-def look():
-    for top in dialogs():
-        parts = [each for each in top.findChildren(QtWidgets.QWidget) if each.isVisible()]
-        parts = [each for each in parts if each.window() is top]
+def poll_dialogs():
+    for dialog in dialogs():
+        children = dialog.findChildren(QtWidgets.QWidget)
+        widgets = [child for child in children if child.isVisible() and child.window() is dialog]
         focus = application.focusWidget()
-        tell(
-            title=top.windowTitle(),
-            texts=list(filter(None, map(text, parts))),
-            focus=text(focus) if focus and focus.window() is top else None,
-            place=[round(each * top.devicePixelRatio()) for each in top.geometry().getRect()],
+        report_and_run_commands(
+            title=dialog.windowTitle(),
+            texts=list(filter(None, map(text, widgets))),
+            focus=text(focus) if focus and focus.window() is dialog else None,
+            place=[round(n * dialog.devicePixelRatio()) for n in dialog.geometry().getRect()],
         )
 
 timer = QtCore.QTimer()
-timer.timeout.connect(look)
+timer.timeout.connect(poll_dialogs)
 timer.start(10)
 """
 
 QT = f"""{QT_WATCHER}
 def start():
     lease = acquire(None if parent_kind == "none" else window, **arguments)
-    # The end of the dialog has not ended the application.
+    # This timer only fires if closing the dialog has not quit the application.
     QtCore.QTimer.singleShot(50, lambda: (finish(lease), application.quit()))
 
 if parent_kind == "shown":
@@ -168,24 +179,25 @@ PYQT5 = pytest.param(
 )
 every_toolkit = pytest.mark.parametrize("toolkit", [*TOOLKITS, PYQT5], indirect=True)
 
-# The examples, which must be on the path. Their arguments are ``shop`` and ``key``.
-# A link is opened on another thread. If it were printed, it could come before or after its page.
+# Wrappers for the examples, which must be importable. Their arguments are ``shop`` and ``key``.
+# URLs are recorded instead of printed: another thread opens them, so the output order would vary.
 _SHOP = """
 import activation, webbrowser
 activation.activate.__defaults__ = activation.deactivate.__defaults__ = (arguments["shop"],)
-opened = []
-webbrowser.open = lambda link: opened.append(link) or True
+opened_urls = []
+webbrowser.open = lambda url: opened_urls.append(url) or True
 """
 EXAMPLES = {
     "Tk": f"""{TK_WATCHER}{_SHOP}
 import tk as example
 tk.Tk = lambda: root
-show = lambda: root.after(0, lambda: root.children["!menu"].children["!menu"].invoke(0))
-end = root.destroy
-def wait():
-    root.after(10, wait)
-    tell(texts=[]) if not dialogs() else None
-wait()
+def open_license_window():
+    root.after(0, lambda: root.children["!menu"].children["!menu"].invoke(0))
+quit_application = root.destroy
+def poll_commands():
+    root.after(10, poll_commands)
+    report_and_run_commands(texts=[]) if not dialogs() else None
+poll_commands()
 example.main("", arguments["key"])
 """,
     "PySide6": f"""{QT_WATCHER.replace("BINDING", "PySide6")}{_SHOP}
@@ -194,117 +206,131 @@ window.hide()
 editor = qt.Editor()
 editor.setGeometry(0, 0, 900, 600)
 item = lambda: editor.findChild(QtWidgets.QMenuBar).findChildren(QtWidgets.QMenu)[-1].actions()[0]
-show, end = lambda: QtCore.QTimer.singleShot(0, item().trigger), application.quit
-timer.timeout.connect(lambda: dialogs() or tell(texts=[]))
+open_license_window = lambda: QtCore.QTimer.singleShot(0, item().trigger)
+quit_application = application.quit
+timer.timeout.connect(lambda: dialogs() or report_and_run_commands(texts=[]))
 if editor.start("", arguments["key"]):
     application.exec()
 """,
 }
 
 
-class User:
-    """Sits in front of a program."""
+class DialogDriver:
+    """Operates a child process's license dialog by keyboard, and reads what it displays.
 
-    def __init__(self, child: PythonProcess, toolkit, environment, name=None):
-        self.child, self.toolkit, self._environment = child, toolkit, os.environ | environment
-        self._name = name or toolkit
-        # Without a window manager, Tk loses the keyboard when a window shrinks away from the mouse.
+    ``snapshot`` holds the dialog's last reported title, texts, focused widget and geometry. An
+    input field's text appears in square brackets.
+    """
+
+    def __init__(self, child: PythonProcess, toolkit, environment, screenshot_prefix=None):
+        self.child = child
+        self.toolkit = toolkit
+        self._environment = os.environ | environment
+        self._screenshot_prefix = screenshot_prefix or toolkit
+        # Move the mouse aside. Without a window manager, Tk loses the keyboard focus when a window
+        # shrinks away from the pointer.
         self._run("xdotool", "mousemove", "9999", "9999")
-        self.shown = {"texts": [], "focus": None}
+        self.snapshot = {"texts": [], "focus": None}
 
-    def _read(self):
-        self.shown = json.loads(self.child.wait_for_line("{"))
+    def _read_snapshot(self):
+        """Wait for the application to print the dialog's next state, and store it."""
+        self.snapshot = json.loads(self.child.wait_for_line("{"))
 
-    def sees(self, *words):
-        """Wait until the dialog has the keyboard and shows all these words."""
-        while self.shown["focus"] is None or not all(
-            each in "\n".join(self.shown["texts"]) for each in words
+    def wait_for_text(self, *texts):
+        """Wait until the dialog has the keyboard focus and displays all of ``texts``."""
+        while self.snapshot["focus"] is None or not all(
+            text in "\n".join(self.snapshot["texts"]) for text in texts
         ):
-            self._read()
-            assert "result" not in self.shown, f"It ended before {words}: {self.child.stdout_lines}"
+            self._read_snapshot()
+            assert "result" not in self.snapshot, (
+                f"Dialog closed before showing {texts}: {self.child.stdout_lines}"
+            )
 
     def _run(self, *command):
         subprocess.run(command, env=self._environment, check=True, timeout=WAIT_TIMEOUT_S)
 
-    def presses(self, *keys):
-        """Press keys."""
+    def press_keys(self, *keys):
+        """Send key presses, given as X keysym names, to the focused window."""
         self._run("xdotool", "key", *keys)
 
-    def types(self, text):
-        """Type a text into the field, see it there, and press Enter."""
+    def submit_text(self, text):
+        """Type into the focused field, wait until the text appears, and press Enter."""
         self._run("xdotool", "type", "--", text)
-        self.sees(f"[{text}]")
-        self.presses("Return")
+        self.wait_for_text(f"[{text}]")
+        self.press_keys("Return")
 
-    def chooses(self, label):
-        """Go to a button with Tab, and press the space bar."""
-        self.moves_to(label)
-        self.presses("space")
+    def press_button(self, label):
+        """Focus the button with this label, and activate it with the space bar."""
+        self.focus_button(label)
+        self.press_keys("space")
 
-    def moves_to(self, label):
-        """Go to a button with Tab."""
+    def focus_button(self, label):
+        """Press Tab until the button with this label has the focus."""
         for _ in range(15):
-            if (before := self.shown["focus"]) == label:
+            if (previous_focus := self.snapshot["focus"]) == label:
                 return
-            self.presses("Tab")
-            while self.shown["focus"] == before:
-                self._read()
+            self.press_keys("Tab")
+            while self.snapshot["focus"] == previous_focus:
+                self._read_snapshot()
         raise AssertionError(f"Tab does not reach {label}: {self.child.stdout_lines}")
 
-    def picks(self, path, meanwhile="pass"):
-        """Run the code ``meanwhile``, and enter a path in the toolkit's file chooser."""
+    def choose_file(self, path, run_first="pass"):
+        """Select ``path`` in the open file chooser, after the application has run ``run_first``."""
         search = ("search", "--sync", "--onlyvisible", "--name", "^Choose license file$")
         self._run("xdotool", *search, "windowfocus", "--sync")
-        while self.shown["focus"] is not None:
-            self._read()
-        # The thread that reads this line runs meanwhile, and so does that of the renewals.
-        self.child.send_line(f"{meanwhile}; print('alive', flush=True)")
+        while self.snapshot["focus"] is not None:
+            self._read_snapshot()
+        # This also shows that the chooser does not block other threads, such as the one that reads
+        # this command or the renewal thread.
+        self.child.send_line(f"{run_first}; print('alive', flush=True)")
         self.child.wait_for_line("alive")
         if self.toolkit == "Tk":
             self._run("xdotool", "type", "--", str(path))
         else:
             # On a busy machine, Qt may open a parent directory if the path is typed key by key.
-            self.waits_for("isinstance(application.focusWidget(), QtWidgets.QLineEdit)", True)
+            self.wait_for_value("isinstance(application.focusWidget(), QtWidgets.QLineEdit)", True)
             self.child.send_line(f"application.focusWidget().setText({str(path)!r})")
-            self.waits_for("application.focusWidget().text()", path)
-        self.presses("Return")
+            self.wait_for_value("application.focusWidget().text()", path)
+        self.press_keys("Return")
 
-    def pastes(self):
+    def read_clipboard(self):
         """Return the text on the clipboard."""
         self.child.send_line("print('pasted', json.dumps(clipboard()), flush=True)")
         return json.loads(self.child.wait_for_line("pasted").partition(" ")[2])
 
-    def waits_for(self, expression, value):
-        """Wait until an expression has this value in the program."""
+    def wait_for_value(self, expression, value):
+        """Wait until ``expression``, evaluated in the application, prints as ``value``."""
 
-        def has_it():
+        def has_value():
             self.child.send_line(f"print('value', str({expression}), flush=True)")
             return self.child.wait_for_line("value ") == f"value {value}"
 
-        wait_until(has_it, f"{expression} is {value}")
-        self.shown = {"texts": [], "focus": None}
+        wait_until(has_value, f"{expression} is {value}")
+        # Polling has skipped any snapshots printed in the meantime.
+        self.snapshot = {"texts": [], "focus": None}
 
-    def gets(self):
-        """Return the feature of the lease that ``acquire`` returned, or None."""
-        ended = json.loads(self.child.wait_for_line('"result"'))
-        assert ended["windows"] == 0
-        return ended["result"]
+    def wait_for_acquired_feature(self):
+        """Wait for ``acquire`` to close its dialog; return the lease's feature, or None."""
+        report = json.loads(self.child.wait_for_line('"result"'))
+        assert report["windows"] == 0
+        return report["result"]
 
-    def photographs(self, name):
-        """Save a picture of the dialog in the folder that PICTURES names, if that is set."""
-        if folder := os.environ.get("PICTURES"):
+    def save_screenshot(self, name):
+        """Save a screenshot if the PICTURES environment variable names a directory."""
+        if directory := os.environ.get("PICTURES"):
             self._run("sleep", "0.7")
-            self.child.send_line("print('now', json.dumps(last), flush=True)")
-            # Waiting for this line skips those that told of changes meanwhile.
-            self.shown = json.loads(self.child.wait_for_line("now {")[4:])
-            x, y, width, height = self.shown["place"]
-            path = Path(folder, f"{self._name}-{name}.png")
+            self.child.send_line("print('now', json.dumps(last_snapshot), flush=True)")
+            # Waiting for this line skips earlier snapshots.
+            self.snapshot = json.loads(self.child.wait_for_line("now {")[4:])
+            x, y, width, height = self.snapshot["place"]
+            path = Path(directory, f"{self._screenshot_prefix}-{name}.png")
             self._run("import", "-window", "root", "-crop", f"{width}x{height}+{x}+{y}", path)
 
 
-WITH_LOGO = """
+SET_LOGO_CODE = """
 import palclient, sys
 from palclient.dialog.startup import InitialCheckout
-product, begin = palclient.Product("Sketch", icon={path!r}), InitialCheckout.__init__
-InitialCheckout.__init__ = lambda *given: begin(*given[:-1], product)
+product = palclient.Product("Sketch", icon={path!r})
+real_init = InitialCheckout.__init__
+InitialCheckout.__init__ = lambda *arguments: real_init(*arguments[:-1], product)
 """

@@ -1,4 +1,4 @@
-"""The examples as whole products, with the example shop and palserver."""
+"""The example applications end to end, with the example shop and palserver."""
 
 import shutil
 
@@ -6,28 +6,34 @@ import pytest
 
 from tests.support.processes.children import ROOT, PythonProcess
 from tests.support.processes.virtual_screen import require_gui, virtual_screen
-from tests.system.gui.journey import publisher, travel
-from tests.system.gui.programs import EXAMPLES, User
+from tests.system.gui.journey import buy_license_and_borrow_seat, run_shop_and_server
+from tests.system.gui.programs import EXAMPLES, DialogDriver
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("scale", [1, 2])
-@pytest.mark.parametrize("kind", EXAMPLES)
-def test_from_the_trial_by_a_key_to_a_borrowed_seat(kind, scale, local_license, tmp_path):
-    require_gui("tkinter" if kind == "Tk" else kind, "xdotool")
-    folder = shutil.copytree(ROOT / "examples", tmp_path / "program")
-    with virtual_screen(scale) as screen, publisher(tmp_path, local_license) as world:
-        (folder / "trial.lic").write_bytes(world.trial)
-        kinds = ("CONFIG_HOME", "CONFIG_DIRS", "STATE_HOME", "DATA_HOME")
-        places = {f"XDG_{each}": str(tmp_path / each) for each in kinds}
-        more = {"QT_SCALE_FACTOR": str(scale), "QT_FONT_DPI": "96", "NO_PROXY": "127.0.0.1"}
-        program = f"import sys; sys.path.insert(0, {str(folder)!r})\n{EXAMPLES[kind]}"
-        with PythonProcess(program, world.arguments(), environment=screen | places | more) as child:
-            travel(User(child, kind, screen, f"{kind}-x{scale}"), world)
+@pytest.mark.parametrize("toolkit_name", EXAMPLES)
+def test_example_goes_from_trial_through_purchase_to_borrowed_seat(
+    toolkit_name, scale, local_license, tmp_path
+):
+    require_gui("tkinter" if toolkit_name == "Tk" else toolkit_name, "xdotool")
+    directory = shutil.copytree(ROOT / "examples", tmp_path / "program")
+    with virtual_screen(scale) as screen, run_shop_and_server(tmp_path, local_license) as services:
+        (directory / "trial.lic").write_bytes(services.trial)
+        xdg_names = ("CONFIG_HOME", "CONFIG_DIRS", "STATE_HOME", "DATA_HOME")
+        xdg_directories = {f"XDG_{name}": str(tmp_path / name) for name in xdg_names}
+        settings = {"QT_SCALE_FACTOR": str(scale), "QT_FONT_DPI": "96", "NO_PROXY": "127.0.0.1"}
+        program = f"import sys; sys.path.insert(0, {str(directory)!r})\n{EXAMPLES[toolkit_name]}"
+        with PythonProcess(
+            program, services.arguments(), environment=screen | xdg_directories | settings
+        ) as child:
+            buy_license_and_borrow_seat(
+                DialogDriver(child, toolkit_name, screen, f"{toolkit_name}-x{scale}"), services
+            )
 
 
-ON_WINDOWS = """
+TK_EXAMPLE_ON_WINDOWS_PROGRAM = """
 import ctypes, sys, tkinter, types
 sys.path.insert(0, sys.argv[1])
 import tk
@@ -38,9 +44,10 @@ tk.main()
 """
 
 
-def test_on_windows_the_tk_example_declares_its_awareness_of_scaling_before_its_window():
+def test_tk_example_enables_dpi_awareness_before_creating_window():
+    """In the child, ``SetProcessDpiAwareness`` prints its argument; ``Tk()`` exits."""
     require_gui("tkinter")
-    with PythonProcess(ON_WINDOWS, str(ROOT / "examples")) as child:
+    with PythonProcess(TK_EXAMPLE_ON_WINDOWS_PROGRAM, str(ROOT / "examples")) as child:
         assert child.wait_for_line("1") == "1"
         assert child.wait_for_exit() == 0
     assert "SetProcessDpiAwareness(1)" in (ROOT / "docs/howto/desktop.md").read_text()

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.processes.children import ROOT, PythonProcess
-from tests.system.gui.programs import QT_WATCHER, TK_WATCHER, User
+from tests.system.gui.programs import QT_WATCHER, TK_WATCHER, DialogDriver
 from tools.markdown import blocks
 
 pytestmark = pytest.mark.slow
@@ -28,7 +28,7 @@ MAIN_LOOP = """
 def execute_commands():
     call_later(10, execute_commands)
     if not dialogs():
-        tell(texts=[])
+        report_and_run_commands(texts=[])
 execute_commands()
 print("running", flush=True)
 run()
@@ -36,11 +36,13 @@ run()
 
 
 def find_example(text):
+    """Return the desktop guide's first code block that contains ``text``."""
     examples = (block.text for block in blocks(ROOT / "docs/howto/desktop.md"))
     return next(example for example in examples if text in example)
 
 
 def build_program(toolkit):
+    """Return an application's source, built around the guide's example for handling a lost seat."""
     if toolkit == "Tk":
         return TK_WATCHER + TK_APPLICATION + find_example("watch_lease") + MAIN_LOOP
     watcher = QT_WATCHER.replace("BINDING", toolkit)
@@ -48,28 +50,31 @@ def build_program(toolkit):
 
 
 def remove_seat(server):
+    """Revoke the only holder's seat with ``palserver remove``."""
     user_name = server.pool()["holders"][0]["holder"]["user"]
     assert server.run_command("remove", "F", user_name, "--force").returncode == 0
 
 
 @pytest.mark.parametrize("toolkit", ["Tk", "PySide6"], indirect=True)
-def test_window_opens_once_per_loss(toolkit, server, home):
-    environment = home | {"PALCLIENT_SERVERNAME": server.start().servername}
+def test_license_window_opens_once_per_lost_seat(toolkit, server, user_environment):
+    environment = user_environment | {"PALCLIENT_SERVERNAME": server.start().servername}
     with PythonProcess(build_program(toolkit), "{}", environment=environment) as child:
-        user = User(child, toolkit, home)
+        dialog = DialogDriver(child, toolkit, user_environment)
         child.wait_for_line("running")
         remove_seat(server)
-        user.sees("has revoked", "Close this window, save your work")
-        user.photographs("revoked")
-        user.presses("Escape")
-        user.waits_for("len(dialogs())", 0)
+        dialog.wait_for_text("has revoked", "Close this window, save your work")
+        dialog.save_screenshot("revoked")
+        dialog.press_keys("Escape")
+        dialog.wait_for_value("len(dialogs())", 0)
+        # The dismissed window stays closed, and the editor stays read-only.
         child.send_line("call_later(1000, lambda: print('open:', len(dialogs()), flush=True))")
         assert child.wait_for_line("open:") == "open: 0"
-        user.waits_for("is_editable()", False)
+        dialog.wait_for_value("is_editable()", False)
 
+        # After the seat is regained, a second loss opens the window again.
         child.send_line("lease.refresh()")
-        user.waits_for("is_editable()", True)
+        dialog.wait_for_value("is_editable()", True)
         remove_seat(server)
-        user.sees("has revoked")
-        user.chooses("Try again")
-        user.waits_for("is_editable()", True)
+        dialog.wait_for_text("has revoked")
+        dialog.press_button("Try again")
+        dialog.wait_for_value("is_editable()", True)

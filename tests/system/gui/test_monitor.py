@@ -1,4 +1,4 @@
-"""The signals of ``LeaseMonitor`` for a status bar, with palserver."""
+"""The Qt signals of ``LeaseMonitor``, against a real palserver."""
 
 import pytest
 
@@ -38,11 +38,17 @@ with Client(trial_file=trial, publisher_keys=[key]) as client:
     "binding, watched",
     [("PySide6", "lease"), ("PyQt6", "client"), pytest.param("PyQt5", "lease", marks=PYQT5.marks)],
 )
-def test_each_change_of_the_source_is_a_signal(binding, watched, local_license, tmp_path):
+def test_monitor_emits_changed_for_each_change_of_license_source(
+    binding, watched, local_license, tmp_path
+):
+    """The child moves from a trial to a server seat, then borrows, extends and returns it.
+
+    It prints the lease's source on each ``changed`` signal; "loan" is a borrowed seat.
+    """
     require_gui(binding)
     trial = local_license.write_trial("CAM", shipped=True)
-    with start_one_seat_server(tmp_path / "site", local_license.key) as site:
-        arguments = (str(trial), local_license.key.public, site.servername, watched)
+    with start_one_seat_server(tmp_path / "site", local_license.key) as server:
+        arguments = (str(trial), local_license.key.public, server.servername, watched)
         with PythonProcess(
             PROGRAM.format(binding=binding), *arguments, environment=home_environment(tmp_path)
         ) as child:

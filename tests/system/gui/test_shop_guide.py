@@ -1,4 +1,4 @@
-"""The guide for publishers, with its own program, the real windows and the example shop."""
+"""The publisher guide's application, with real dialogs and the example shop."""
 
 import sys
 from contextlib import ExitStack
@@ -10,12 +10,12 @@ import pytest
 from tests.support.processes.children import PythonProcess
 from tests.support.processes.guides import GuideRunner, follow_publisher_guide
 from tests.support.processes.virtual_screen import require_gui
-from tests.system.gui.programs import User
+from tests.system.gui.programs import DialogDriver
 
 pytestmark = pytest.mark.slow
 
-# Runs the page's program, with the timer of programs.py that tells what its window shows.
-WATCHED = """
+# Runs the guide's application with the timer that prints snapshots of its dialog.
+GUIDE_PROGRAM = """
 import runpy, sys
 from tests.system.gui.programs import TK_WATCHER
 
@@ -25,40 +25,53 @@ runpy.run_path("sketch.py", run_name="__main__")
 """
 
 
-def test_one_program_goes_from_the_trial_to_the_pool(home, tmp_path, monkeypatch):
+def test_publisher_guide_covers_trial_purchase_subscription_and_server(
+    user_environment, tmp_path, monkeypatch
+):
+    """The guide starts its application four times. Each run prints "<source> until <date>"."""
     require_gui("tkinter", "xdotool")
-    environment = home | {"NO_PROXY": "127.0.0.1", "XDG_DATA_HOME": str(tmp_path / "data")}
+    environment = user_environment | {
+        "NO_PROXY": "127.0.0.1",
+        "XDG_DATA_HOME": str(tmp_path / "data"),
+    }
 
-    def enter_key(user, sold_by):
-        user.sees("Trial of Sketch")
-        user.chooses("Enter a license...")
-        user.sees("License key:")
-        user.types(guide_runner.output_of(sold_by).lower())
-        user.sees("Thank you", "Example Ltd")
+    def enter_key(dialog, shop_command):
+        dialog.wait_for_text("Trial of Sketch")
+        dialog.press_button("Enter a license...")
+        dialog.wait_for_text("License key:")
+        dialog.submit_text(guide_runner.output_of(shop_command).lower())
+        dialog.wait_for_text("Thank you", "Example Ltd")
 
-    def deactivate(user):
-        user.sees("licensed on this computer")
-        user.chooses("Deactivate...")
-        user.sees("Deactivate Sketch here?")
-        user.chooses("Deactivate")
+    def deactivate(dialog):
+        dialog.wait_for_text("licensed on this computer")
+        dialog.press_button("Deactivate...")
+        dialog.wait_for_text("Deactivate Sketch here?")
+        dialog.press_button("Deactivate")
 
+    # What the user does in each run.
     steps = [
-        lambda user: user.sees("Trial of Sketch"),
-        lambda user: enter_key(user, "shop.py sell"),
-        lambda user: (deactivate(user), enter_key(user, "shop.py subscribe")),
-        lambda user: (deactivate(user), user.sees("from your server", "Borrow until")),
+        lambda dialog: dialog.wait_for_text("Trial of Sketch"),
+        lambda dialog: enter_key(dialog, "shop.py sell"),
+        lambda dialog: (deactivate(dialog), enter_key(dialog, "shop.py subscribe")),
+        lambda dialog: (
+            deactivate(dialog),
+            dialog.wait_for_text("from your server", "Borrow until"),
+        ),
     ]
-    printed = []
+    license_reports = []
 
     def run_application(_name):
-        with PythonProcess(WATCHED, '{"parent": "none"}', environment=environment) as child:
-            user = User(child, "Tk", home)
-            steps.pop(0)(user)
-            user.presses("Escape")
+        with PythonProcess(GUIDE_PROGRAM, '{"parent": "none"}', environment=environment) as child:
+            dialog = DialogDriver(child, "Tk", user_environment)
+            steps.pop(0)(dialog)
+            dialog.press_keys("Escape")
+            # Skip the JSON snapshots of the dialog.
             while (line := child.wait_for_line(" until ")).startswith("{"):
                 pass
         kind, last_day = line.split(" until ")
-        printed.append((kind, (date.fromisoformat(last_day) - datetime.now(UTC).date()).days))
+        license_reports.append(
+            (kind, (date.fromisoformat(last_day) - datetime.now(UTC).date()).days)
+        )
         return f"{line}\n"
 
     monkeypatch.chdir(tmp_path)
@@ -66,6 +79,6 @@ def test_one_program_goes_from_the_trial_to_the_pool(home, tmp_path, monkeypatch
         guide_runner = GuideRunner(Path(sys.executable).parent, tmp_path, stack)
         guide_runner.run_application = run_application
         follow_publisher_guide(guide_runner)
-    assert [kind for kind, _ in printed] == ["Trial", "License", "License", "Seat"]
+    assert [kind for kind, _ in license_reports] == ["Trial", "License", "License", "Seat"]
     # Midnight may have passed since a license was issued.
-    assert [days for _, days in printed[:3]] == pytest.approx([30, 365, 30], abs=1)
+    assert [days for _, days in license_reports[:3]] == pytest.approx([30, 365, 30], abs=1)

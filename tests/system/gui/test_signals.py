@@ -31,17 +31,21 @@ QTimer.singleShot(200, lambda: print("idle"))
 """
 
 
-def signal_when_idle(source, number, server, home):
-    """Return the exit code and the later output of a program that gets a signal while idle."""
-    with PythonProcess(source, server.start().servername, environment=home) as child:
+def signal_when_idle(source, signum, server, user_environment):
+    """Signal an application once it is idle, and check that its seat is released.
+
+    Return its exit code and the lines that it printed after the signal.
+    """
+    with PythonProcess(source, server.start().servername, environment=user_environment) as child:
         child.wait_for_line("idle")
         stat = Path(f"/proc/{child.pid}/stat")
+        # State S means that the process is sleeping.
         wait_until(lambda: stat.read_text().rpartition(") ")[2].startswith("S"), "it is idle")
         assert server.pool()["in_use"] == 1
-        child.process.send_signal(number)
-        code = child.wait_for_exit()
+        child.process.send_signal(signum)
+        exit_code = child.wait_for_exit()
     assert server.pool()["in_use"] == 0
-    return code, child.stdout_lines[1:]
+    return exit_code, child.stdout_lines[1:]
 
 
 @pytest.mark.parametrize(
@@ -53,36 +57,45 @@ def signal_when_idle(source, number, server, home):
     ],
     ids=["method", "function", "no default root"],
 )
-def test_ctrl_c_unwinds_an_idle_tk_application(server, home, setup, loop):
+def test_ctrl_c_in_idle_tk_application_runs_finally_and_atexit(
+    server, user_environment, setup, loop
+):
     require_gui("tkinter")
     source = PROGRAM.format(setup=setup, loop=loop)
-    result = signal_when_idle(source, signal.SIGINT, server, home)
+    result = signal_when_idle(source, signal.SIGINT, server, user_environment)
     assert result == (-signal.SIGINT, ["saved", "atexit"])
 
 
-def test_the_handler_of_an_idle_tk_application_runs(server, home):
+def test_sigterm_runs_handler_of_idle_tk_application(server, user_environment):
+    """The handler quits the main loop, so the ``finally`` block ("saved") and atexit hooks run."""
     require_gui("tkinter")
     setup = f"{TK}; signal.signal(signal.SIGTERM, lambda *_: root.quit())"
     source = PROGRAM.format(setup=setup, loop="root.mainloop()")
-    assert signal_when_idle(source, signal.SIGTERM, server, home) == (0, ["saved", "atexit"])
+    assert signal_when_idle(source, signal.SIGTERM, server, user_environment) == (
+        0,
+        ["saved", "atexit"],
+    )
 
 
 @pytest.mark.parametrize(
-    "binding, number, is_imported_late",
+    "binding, signum, is_imported_late",
     [
         ("PySide6", signal.SIGINT, False),
         ("PyQt6", signal.SIGINT, True),
         ("PyQt6", signal.SIGTERM, False),
     ],
 )
-def test_a_signal_ends_an_idle_qt_application(server, home, binding, number, is_imported_late):
+def test_signal_terminates_idle_qt_application(
+    server, user_environment, binding, signum, is_imported_late
+):
+    """Qt's idle event loop never returns to Python, so no cleanup code prints anything."""
     require_gui(binding)
     setup = QT.format(binding)
     if is_imported_late:
         source = PROGRAM.format(setup="", loop=f"exec({setup!r}); app.exec()")
     else:
         source = PROGRAM.format(setup=setup, loop="sys.exit(app.exec())")
-    assert signal_when_idle(source, number, server, home) == (-number, [])
+    assert signal_when_idle(source, signum, server, user_environment) == (-signum, [])
 
 
 SQL = """
@@ -106,16 +119,20 @@ statement = "attach {0!r} as locked"
     "binding, loop",
     [("PySide6", "window.query.exec(statement)"), ("PyQt6", "QSqlQuery().exec(statement)")],
 )
-def test_ctrl_c_unwinds_after_a_slow_qt_query(server, home, tmp_path, binding, loop):
+def test_ctrl_c_during_slow_qt_query_runs_finally_and_atexit(
+    server, user_environment, tmp_path, binding, loop
+):
+    """``QSqlQuery.exec`` must not be mistaken for the event loop's ``exec``."""
     require_gui(binding)
     setup = (QT + SQL).format(binding) + LOCKED_DATABASE.format(str(tmp_path / "locked.db"))
     source = PROGRAM.format(setup=setup, loop=f"print('idle'); {loop}")
-    result = signal_when_idle(source, signal.SIGINT, server, home)
+    result = signal_when_idle(source, signal.SIGINT, server, user_environment)
     assert result == (-signal.SIGINT, ["saved", "atexit"])
 
 
 @pytest.mark.parametrize("loop", ["app.exec()", "(lambda self: self.app.exec())(window)"])
-def test_ctrl_c_ends_an_idle_qt_application_with_a_database(server, home, loop):
+def test_ctrl_c_terminates_idle_qt_application_that_uses_qtsql(server, user_environment, loop):
+    """The event loop's ``exec`` must still be recognized, although queries have an ``exec`` too."""
     require_gui("PyQt6")
     source = PROGRAM.format(setup=(QT + SQL).format("PyQt6"), loop=loop)
-    assert signal_when_idle(source, signal.SIGINT, server, home) == (-signal.SIGINT, [])
+    assert signal_when_idle(source, signal.SIGINT, server, user_environment) == (-signal.SIGINT, [])

@@ -6,23 +6,30 @@ from tests.support.processes.children import PythonProcess
 
 pytestmark = pytest.mark.slow
 
-COMPARE = """
+COMPARE_SIGNATURES_CODE = """
 import inspect, typing
 from palclient import checkout
 
 def describe(function):
-    hints, parameters = typing.get_type_hints(function), inspect.signature(function).parameters
-    return {name: [hints[name], each.kind, each.default] for name, each in parameters.items()}
+    hints = typing.get_type_hints(function)
+    parameters = inspect.signature(function).parameters
+    return {name: [hints[name], param.kind, param.default] for name, param in parameters.items()}
 
-own, wanted = describe(acquire), describe(checkout)
-wanted["wait"][-1], wanted["offline"][-1] = None, "prefer"
-print("differences", *sorted(name for name in own | wanted if own.get(name) != wanted.get(name)))
+actual = describe(acquire)
+expected = describe(checkout)
+# These two defaults differ on purpose.
+expected["wait"][-1] = None
+expected["offline"][-1] = "prefer"
+differences = [name for name in actual | expected if actual.get(name) != expected.get(name)]
+print("differences", *sorted(differences))
 """
 
 
-def test_acquire_has_the_arguments_of_checkout(toolkit):
-    qt = f"import {toolkit}.QtCore; from palclient.qt import acquire"
+def test_acquire_signature_matches_checkout_except_for_dialog_options(toolkit):
+    """The child prints the parameters whose type, kind or default differs unexpectedly."""
+    qt_import = f"import {toolkit}.QtCore; from palclient.qt import acquire"
     with PythonProcess(
-        ("from palclient.tk import acquire" if toolkit == "Tk" else qt) + COMPARE
+        ("from palclient.tk import acquire" if toolkit == "Tk" else qt_import)
+        + COMPARE_SIGNATURES_CODE
     ) as child:
         assert child.wait_for_line("differences") == "differences parent product title"

@@ -8,7 +8,7 @@ from tests.support.processes.virtual_screen import require_gui
 pytestmark = pytest.mark.slow
 
 # On a slow computer, the first page can be due before Tk has ever been idle.
-BUSY_STARTUP = """
+PRINT_DIALOG_OWNER_PROGRAM = """
 import tkinter
 from palclient.dialog.views.tk.view import TkView
 from palclient.tk import acquire
@@ -24,7 +24,8 @@ acquire(root, "F")
 """
 
 
-def test_dialog_belongs_to_parent_that_is_not_mapped_yet(home):
+def test_dialog_belongs_to_parent_that_is_not_mapped_yet(user_environment):
     require_gui("tkinter")
-    with PythonProcess(BUSY_STARTUP, environment=home) as child:
+    with PythonProcess(PRINT_DIALOG_OWNER_PROGRAM, environment=user_environment) as child:
+        # "." is Tk's name for the root window.
         assert child.wait_for_line("owner:") == "owner: ."

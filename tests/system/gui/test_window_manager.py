@@ -27,7 +27,7 @@ splash = QtWidgets.QSplashScreen(picture, QtCore.Qt.WindowType.{flag})
 splash.show()
 splash_x, hide_splash, is_splash_shown = splash.x, splash.hide, splash.isVisible
 """
-# Not a child of the root, so that the program does not take it for a dialog.
+# Not a child of the root, so that `dialogs()` does not list it.
 TOPLEVEL = "tk.Toplevel(tk.Frame(root))"
 BORDERLESS = "splash.overrideredirect(True)"
 SPLASHES = {
@@ -42,7 +42,7 @@ SPLASHES = {
         "parent": QT_SPLASH.format(flag="WindowStaysOnTopHint") + "window = splash",
     },
 }
-REPORT = """
+PRINT_SPLASH_STATE_CODE = """
 def finish(_):
     print("splash", splash_x() >= 0, bool(is_splash_shown()), flush=True)
     reader.join()
@@ -57,139 +57,163 @@ def screen(tmp_path_factory):
 
 
 @pytest.fixture
-def splashes(toolkit):
+def splash_code(toolkit):
+    """Return the toolkit's code for showing each kind of splash screen."""
     return SPLASHES["Tk" if toolkit == "Tk" else "Qt"]
 
 
-def wait_until_visible(screen):
+def wait_until_dialog_visible(screen):
     """Wait until the dialog's blue icon is on the screen."""
     command = ["import", "-display", screen["DISPLAY"], "-window", "root", "-depth", "8", "rgb:-"]
     wait_until(lambda: b"\x1d\x70\xd6" * 9 in subprocess.check_output(command), "the dialog")
 
 
 @pytest.mark.parametrize("kind", ["on top", "unmanaged", "parent"])
-def test_a_splash_screen_does_not_hide_the_dialog(start, screen, splashes, kind):
-    user = start(setup=splashes[kind] + REPORT)
-    user.sees("Enter your license server")
-    wait_until_visible(screen)
-    user.presses("Escape")
-    assert user.child.wait_for_line("splash") == "splash True True"
+def test_splash_screen_does_not_cover_dialog(start_application, screen, splash_code, kind):
+    dialog = start_application(setup=splash_code[kind] + PRINT_SPLASH_STATE_CODE)
+    dialog.wait_for_text("Enter your license server")
+    wait_until_dialog_visible(screen)
+    dialog.press_keys("Escape")
+    # Afterwards, the splash screen is on the screen and visible again.
+    assert dialog.child.wait_for_line("splash") == "splash True True"
 
 
 @pytest.mark.parametrize("kind", ["on top", "unmanaged"])
-def test_a_splash_screen_may_come_and_go_while_the_dialog_is_open(start, screen, splashes, kind):
-    user = start(setup=REPORT)
-    user.sees("Enter your license server")
-    user.child.send_line(f"exec({splashes[kind]!r}); print('shown', flush=True)")
-    user.child.wait_for_line("shown")
-    wait_until_visible(screen)
-    user.child.send_line("hide_splash()")
-    user.waits_for("bool(is_splash_shown())", "False")
-    user.child.send_line("last = None")
-    user.sees("Enter your license server")
-    user.presses("Escape")
-    assert user.child.wait_for_line("splash").endswith("False")
+def test_splash_screen_can_appear_and_hide_while_dialog_is_open(
+    start_application, screen, splash_code, kind
+):
+    dialog = start_application(setup=PRINT_SPLASH_STATE_CODE)
+    dialog.wait_for_text("Enter your license server")
+    dialog.child.send_line(f"exec({splash_code[kind]!r}); print('shown', flush=True)")
+    dialog.child.wait_for_line("shown")
+    wait_until_dialog_visible(screen)
+
+    dialog.child.send_line("hide_splash()")
+    dialog.wait_for_value("bool(is_splash_shown())", "False")
+    dialog.child.send_line("last_snapshot = None")  # requests a new snapshot
+    dialog.wait_for_text("Enter your license server")
+    dialog.press_keys("Escape")
+    # Closing the dialog must not make the splash screen visible again.
+    assert dialog.child.wait_for_line("splash").endswith("False")
 
 
 @pytest.mark.parametrize("toolkit", ["PySide6", PYQT5], indirect=True)
-def test_on_macos_a_plain_splash_screen_is_moved_away(start, screen):
+def test_splash_screen_on_macos_is_moved_off_screen_during_dialog(start_application, screen):
     on_macos = "QtWidgets.QApplication.platformName = lambda: 'cocoa'\n"
-    user = start(setup=on_macos + QT_SPLASH.format(flag="SplashScreen") + REPORT)
-    user.sees("Enter your license server")
-    user.waits_for("splash_x()", "-20000")
-    wait_until_visible(screen)
-    user.child.send_line("last = None")
-    user.sees("Enter your license server")
-    user.presses("Escape")
-    assert user.child.wait_for_line("splash") == "splash True True"
+    dialog = start_application(
+        setup=on_macos + QT_SPLASH.format(flag="SplashScreen") + PRINT_SPLASH_STATE_CODE
+    )
+    dialog.wait_for_text("Enter your license server")
+    dialog.wait_for_value("splash_x()", "-20000")
+    wait_until_dialog_visible(screen)
+    dialog.child.send_line("last_snapshot = None")  # requests a new snapshot
+    dialog.wait_for_text("Enter your license server")
+    dialog.press_keys("Escape")
+    # Afterwards, the splash screen is on the screen and visible again.
+    assert dialog.child.wait_for_line("splash") == "splash True True"
 
 
-def test_typed_text_survives_a_change_of_the_settings(start, server, tmp_path):
+def test_typed_text_survives_ini_file_change(start_application, server, tmp_path):
+    """The dialog reloads the INI file while the user types. Brackets mark the input field."""
     (ini := tmp_path / "client.ini").write_text("[License]\nSERVERNAME=a;b;c\n")
-    user = start(ini=ini, timeout=0)
-    user.sees("not semicolons")
-    user.presses("x", "y", "ctrl+a", "l", "i")
-    user.sees("[li]")
+    dialog = start_application(ini=ini, timeout=0)
+    dialog.wait_for_text("not semicolons")
+    dialog.press_keys("x", "y", "ctrl+a", "l", "i")
+    dialog.wait_for_text("[li]")
     ini.write_text(f"[License]\nSERVERNAME={server.servername}\n")
-    user.sees("settings have changed", "[li]")
-    user.photographs("changed-settings")
-    user.presses("c")
-    user.sees("[lic]")
-    user.chooses("Try again")
-    user.sees("cannot be reached", server.servername)
-    user.chooses("Change server...")
-    user.sees(f"[{server.servername}]")
-    user.presses("z")
-    user.sees("[z]")
+    dialog.wait_for_text("settings have changed", "[li]")
+    dialog.save_screenshot("changed-settings")
+    dialog.press_keys("c")
+    dialog.wait_for_text("[lic]")
+
+    # The same applies on the "Change server" page.
+    dialog.press_button("Try again")
+    dialog.wait_for_text("cannot be reached", server.servername)
+    dialog.press_button("Change server...")
+    dialog.wait_for_text(f"[{server.servername}]")
+    dialog.press_keys("z")
+    dialog.wait_for_text("[z]")
     ini.write_text("[License]\nSERVERNAME=1@127.0.0.1\n")
     page = "sys.modules['palclient.dialog.loop']._open_dialogs[0]._current_page"
-    user.waits_for(f"{page}.server", "1@127.0.0.1")
-    user.presses("z")
-    user.sees("[zz]")
+    dialog.wait_for_value(f"{page}.server", "1@127.0.0.1")
+    dialog.press_keys("z")
+    dialog.wait_for_text("[zz]")
 
 
-def test_a_corrupt_file_is_named_and_its_repair_is_noticed(start, server, tmp_path):
+def test_dialog_names_corrupt_ini_file_and_continues_after_repair(
+    start_application, server, tmp_path
+):
     (ini := tmp_path / "client.ini").write_bytes(b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR")
-    user = start(ini=ini)
-    user.sees("Check this file:", str(ini))
-    user.photographs("corrupt-file")
-    assert "Change server..." not in user.shown["texts"]
+    dialog = start_application(ini=ini)
+    dialog.wait_for_text("Check this file:", str(ini))
+    dialog.save_screenshot("corrupt-file")
+    assert "Change server..." not in dialog.snapshot["texts"]
+
     ini.write_text(f"[License]\nSERVERNAME={server.start().servername}\n")
-    assert user.gets() == "F"
+    assert dialog.wait_for_acquired_feature() == "F"
 
 
-# Each call of ``show_license`` notes how many dialogs are left when it returns.
-SHOW_LICENSE = """
-show_license, returns = sys.modules[acquire.__module__].show_license, []
-later = root.after if "root" in globals() else QtCore.QTimer.singleShot
+# Each ``show_license`` call records how many dialogs are still open when it returns.
+SHOW_LICENSE_CODE = """
+show_license = sys.modules[acquire.__module__].show_license
+returns = []
+call_later = root.after if "root" in globals() else QtCore.QTimer.singleShot
 
-def show():
+def open_license_window():
     print("calling", flush=True)
-    show_license(None, held)
+    show_license(None, held_lease)
     returns.append(len(dialogs()))
 
 def finish(lease):
-    global held
-    held = lease
-    show()
+    global held_lease
+    held_lease = lease
+    open_license_window()
     print("returns", returns, flush=True)
     reader.join()
 """
 
 
-def test_a_second_call_raises_the_open_window_and_waits_for_it(start, screen, local_license):
+def test_repeated_show_license_restores_open_window_and_blocks(
+    start_application, screen, local_license
+):
     local_license.write_trial("F")
-    user = start(**local_license.arguments, setup=SHOW_LICENSE, parent="hidden")
-    user.sees("Trial of F")
+    dialog = start_application(**local_license.arguments, setup=SHOW_LICENSE_CODE, parent="hidden")
+    dialog.wait_for_text("Trial of F")
     for _ in range(2):
-        wait_until_visible(screen)
+        wait_until_dialog_visible(screen)
         search = ["search", "--sync", "--onlyvisible", "--name", "^License$"]
         subprocess.run(
             ["xdotool", *search, "windowminimize", "--sync"], env=os.environ | screen, check=True
         )
-        state = "state() == 'iconic'" if user.toolkit == "Tk" else "isMinimized()"
-        user.waits_for(f"dialogs()[0].{state}", "True")
-        user.child.send_line("later(0, show)")
-        user.child.wait_for_line("calling")
-        wait_until_visible(screen)
-        user.waits_for("(len(dialogs()), returns)", "(1, [])")
-        user.child.send_line("last = None")
-        user.sees("Trial of F")
-    user.chooses("Help")
-    user.sees("Copy details")
-    user.presses("Escape")
-    user.sees("Trial of F")
-    user.presses("Escape")
-    assert user.child.wait_for_line("returns") == "returns [0, 0, 0]"
+        is_minimized = "state() == 'iconic'" if dialog.toolkit == "Tk" else "isMinimized()"
+        dialog.wait_for_value(f"dialogs()[0].{is_minimized}", "True")
+
+        # Another call restores the minimized window. No second one opens, and no call returns.
+        dialog.child.send_line("call_later(0, open_license_window)")
+        dialog.child.wait_for_line("calling")
+        wait_until_dialog_visible(screen)
+        dialog.wait_for_value("(len(dialogs()), returns)", "(1, [])")
+        dialog.child.send_line("last_snapshot = None")  # requests a new snapshot
+        dialog.wait_for_text("Trial of F")
+
+    dialog.press_button("Help")
+    dialog.wait_for_text("Copy details")
+    dialog.press_keys("Escape")
+    dialog.wait_for_text("Trial of F")
+    dialog.press_keys("Escape")
+    # All three calls have returned, each with no dialog left open.
+    assert dialog.child.wait_for_line("returns") == "returns [0, 0, 0]"
 
 
-def test_a_second_call_does_not_block_the_file_chooser(start, local_license, tmp_path):
-    bought = local_license.write("F").rename(tmp_path / "bought.lic")
+def test_repeated_show_license_does_not_block_open_file_chooser(
+    start_application, local_license, tmp_path
+):
+    license_file = local_license.write("F").rename(tmp_path / "bought.lic")
     local_license.write_trial("F")
-    user = start(**local_license.arguments, setup=SHOW_LICENSE)
-    user.sees("Trial of F")
-    user.chooses("Enter a license...")
-    user.sees("Choose license file...")
-    user.chooses("Choose license file...")
-    user.picks(bought, meanwhile="show()")
-    user.sees("Thank you")
+    dialog = start_application(**local_license.arguments, setup=SHOW_LICENSE_CODE)
+    dialog.wait_for_text("Trial of F")
+    dialog.press_button("Enter a license...")
+    dialog.wait_for_text("Choose license file...")
+    dialog.press_button("Choose license file...")
+    dialog.choose_file(license_file, run_first="open_license_window()")
+    dialog.wait_for_text("Thank you")

@@ -1,8 +1,7 @@
-"""Install the wheel into a separate environment and use it from another folder.
+"""Install the wheel into an empty virtual environment, and use it from another directory.
 
-The environments start empty. What the metadata of the wheel requires is copied from the environment
-of the tests, distribution by distribution. So the tests need no network, take seconds, and find a
-dependency that is not declared.
+The wheel's declared dependencies are copied from the test environment. So the tests need no
+network, take seconds, and detect undeclared dependencies.
 """
 # ruff: noqa: F811 - fixtures
 
@@ -22,47 +21,46 @@ pytestmark = [pytest.mark.long, pytest.mark.real]
 
 
 @pytest.fixture(scope="module")
-def plain(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> WheelVirtualenv:
-    """Without any extra."""
+def virtualenv(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> WheelVirtualenv:
+    """A virtual environment with the wheel installed, without extras."""
     return install_wheel(wheel, frozenset({""}), tmp_path_factory.mktemp("plain"))
 
 
-def test_both_packages_are_installed_with_their_types(plain: WheelVirtualenv) -> None:
-    """Type checkers read both packages (PEP 561)."""
-    found = plain.run_python("""
+def test_palclient_and_fakeserver_are_installed_with_py_typed(virtualenv: WheelVirtualenv) -> None:
+    package_paths = virtualenv.run_python("""
         from importlib.util import find_spec
         for name in ("palclient", "fakeserver"):
             print(*find_spec(name).submodule_search_locations)
     """).split()
-    assert found == [
-        str(plain.site_packages / "palclient"),
-        str(plain.site_packages / "fakeserver"),
+    assert package_paths == [
+        str(virtualenv.site_packages / "palclient"),
+        str(virtualenv.site_packages / "fakeserver"),
     ]
     assert all(
-        (plain.site_packages / name / "py.typed").is_file() for name in ("palclient", "fakeserver")
+        (virtualenv.site_packages / name / "py.typed").is_file()
+        for name in ("palclient", "fakeserver")
     )
 
 
-def test_the_wheel_contains_nothing_else(plain: WheelVirtualenv) -> None:
-    """No tests and no tools."""
-    (record,) = plain.site_packages.glob("palclient-*.dist-info/RECORD")
-    tops = {
+def test_wheel_contains_only_expected_top_level_packages(virtualenv: WheelVirtualenv) -> None:
+    (record,) = virtualenv.site_packages.glob("palclient-*.dist-info/RECORD")
+    top_level_names = {
         line.partition(",")[0].partition("/")[0]
         for line in record.read_text(encoding="utf-8").splitlines()
         if not line.startswith("..")
     }
-    ours = {"palclient", "palserver", "fakeserver", "pytest_palclient.py"}
-    assert tops - {"__pycache__"} == {*ours, record.parent.name}
+    expected_names = {"palclient", "palserver", "fakeserver", "pytest_palclient.py"}
+    assert top_level_names - {"__pycache__"} == {*expected_names, record.parent.name}
 
 
-def test_every_module_of_the_client_imports_without_an_extra(plain: WheelVirtualenv) -> None:
-    """Only ``palclient.qt``, the pytest plugin and the integrations need more."""
-    names = plain.run_python("""
+def test_every_client_module_imports_without_extras(virtualenv: WheelVirtualenv) -> None:
+    """Only ``palclient.qt``, the pytest plugin and the integrations need optional dependencies."""
+    module_names = virtualenv.run_python("""
         import importlib, palclient, pkgutil, sys
-        foreign = ".platforms.posix" if sys.platform == "win32" else ".platforms.windows."
+        other_platform = ".platforms.posix" if sys.platform == "win32" else ".platforms.windows."
         for module in pkgutil.walk_packages(palclient.__path__, "palclient."):
-            # Only palserver imports the second, and its extra has pywin32.
-            if foreign in module.name or module.name.endswith(".windows.services"):
+            # Only palserver imports windows.services, and its extra provides pywin32.
+            if other_platform in module.name or module.name.endswith(".windows.services"):
                 continue
             try:
                 importlib.import_module(module.name)
@@ -75,17 +73,15 @@ def test_every_module_of_the_client_imports_without_an_extra(plain: WheelVirtual
                 assert error.name in {"dask", "distributed", "ray"}, error
             print(module.name)
     """).split()
-    assert {"palclient.client.client", "palclient.cli.demo"} <= set(names)
+    assert {"palclient.client.client", "palclient.cli.demo"} <= set(module_names)
 
 
-def test_the_console_script_prints_its_help(plain: WheelVirtualenv) -> None:
-    """Without any extra."""
-    assert "demo" in plain.run(plain.scripts_dir / "palclient", "--help")
+def test_console_script_prints_help(virtualenv: WheelVirtualenv) -> None:
+    assert "demo" in virtualenv.run(virtualenv.scripts_dir / "palclient", "--help")
 
 
-def test_an_installed_client_and_triad_work_together(plain: WheelVirtualenv) -> None:
-    """With the triad's processes."""
-    said = plain.run_python("""
+def test_installed_client_checks_out_from_installed_fake_triad(virtualenv: WheelVirtualenv) -> None:
+    output = virtualenv.run_python("""
         from fakeserver import FakeTriad
         from palclient import checkout
 
@@ -94,4 +90,4 @@ def test_an_installed_client_and_triad_work_together(plain: WheelVirtualenv) -> 
             with checkout("RISK_IND80", servers=triad.servername) as lease:
                 print(lease.state.name)
     """)
-    assert said.split() == ["HELD"]
+    assert output.split() == ["HELD"]

@@ -1,4 +1,4 @@
-"""The programs of the zip, used as a customer would."""
+"""The bundle's executables, used as a customer would use them."""
 
 import json
 import os
@@ -24,107 +24,134 @@ from tests.support.systems import needs_linux
 
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(900)]
 
-LIMIT_S = 240
+TIMEOUT_S = 240
 
 
-def run(program, *words, code=0):
-    """Return what a program prints where no Python is on the PATH."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
+def run_without_python(program, *arguments, exit_code=0):
+    """Run an executable with no Python on the PATH, check its exit code, and return its output."""
+    environment = {
+        name: value for name, value in os.environ.items() if not name.startswith("PYTHON")
+    }
     path = str(Path(os.environ["SYSTEMROOT"], "system32")) if os.name == "nt" else ""
-    done = subprocess.run(
-        [program, *map(str, words)],
-        env=kept | {"PATH": path},
+    result = subprocess.run(
+        [program, *map(str, arguments)],
+        env=environment | {"PATH": path},
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=LIMIT_S,
+        timeout=TIMEOUT_S,
         check=False,
     )
-    assert done.returncode == code, done.stdout + done.stderr
-    return done.stdout + done.stderr
+    assert result.returncode == exit_code, result.stdout + result.stderr
+    return result.stdout + result.stderr
 
 
-def test_it_has_the_data_files_and_the_licenses(bundle):
-    """Each library that the server needs is named, with the text of its license."""
+def test_bundle_contains_data_files_and_third_party_licenses(bundle):
     for package in "palclient", "palserver":
         files = [path for path in (ROOT / package).rglob("*") if path.is_file()]
-        for path in [each for each in files if each.suffix not in {".py", ".pyc"}]:
+        for path in [file for file in files if file.suffix not in {".py", ".pyc"}]:
             assert (bundle / "_internal" / path.relative_to(ROOT)).exists()
     assert (bundle / "_internal" / "palclient" / "locale" / "palclient.pot").exists()
+
     index = (bundle / "licenses" / "INDEX.txt").read_text("utf-8")
     for name in "palclient python pyinstaller cryptography uvicorn starlette jinja2 httpx".split():
         assert f"\n{name} " in f"\n{index}"
-        assert any(each.stat().st_size > 500 for each in (bundle / "licenses" / name).iterdir())
+        assert any(file.stat().st_size > 500 for file in (bundle / "licenses" / name).iterdir())
     assert "ssl" in index
     assert ("\nlibuv " in index) == ("\nuvloop " in index)
     assert "readline" not in index
 
 
-def test_both_programs_start(bundle):
-    """The help of palclient imports all of its commands."""
-    assert run(bundle / "palserver", "--version").split() == ["palserver", __version__]
-    assert "borrow" in run(bundle / "palclient", "--help")
+def test_bundled_palserver_and_palclient_start(bundle):
+    """``palclient --help`` imports every subcommand, so it detects missing modules."""
+    assert run_without_python(bundle / "palserver", "--version").split() == [
+        "palserver",
+        __version__,
+    ]
+    assert "borrow" in run_without_python(bundle / "palclient", "--help")
 
 
 @needs_linux("the commands of the page")
-def test_run_a_license_server(bundle, tmp_path):
-    """The command of the unit serves, and loads nothing of the Python that has built it."""
+def test_server_guide_works_with_bundled_executables(bundle, tmp_path):
     with ExitStack() as stack:
         guide_runner = GuideRunner(bundle, tmp_path, stack)
         follow_and_check_server_guide(guide_runner)
         assert f"\nExecStart={bundle}/palserver run " in guide_runner.systemd_unit
-        loaded = Path(f"/proc/{guide_runner.server.pid}/maps").read_text().splitlines()
-        of_python = [each for each in loaded if "python3" in each]
-        assert of_python
-        assert all(str(bundle) in each for each in of_python)
+
+        # The server loads Python only from the bundle, not from the build machine.
+        memory_maps = Path(f"/proc/{guide_runner.server.pid}/maps").read_text().splitlines()
+        python_maps = [line for line in memory_maps if "python3" in line]
+        assert python_maps
+        assert all(str(bundle) in line for line in python_maps)
+
+        # The systemd unit's reload command and the bundled client work.
         guide_runner.run(guide_runner.systemd_unit.partition("ExecReload=")[2].partition("\n")[0])
         guide_runner.run("palclient doctor --servers 27000@lic1")
-        # A command gets its own libraries, also if it is a program of the bundle.
-        hold = "palclient exec SKETCH --servers 27000@lic1 --"
-        assert "LD_LIBRARY_PATH" not in guide_runner.run(f"{hold} env")
-        assert __version__ in guide_runner.run(f"{hold} palserver --version")
+
+        # A command under `exec` must not inherit the bundle's library path, and may itself be a
+        # bundled executable.
+        exec_command = "palclient exec SKETCH --servers 27000@lic1 --"
+        assert "LD_LIBRARY_PATH" not in guide_runner.run(f"{exec_command} env")
+        assert __version__ in guide_runner.run(f"{exec_command} palserver --version")
 
 
 @needs_linux("etcd")
-def test_it_finds_etcd_beside_itself(bundle, tmp_path):
-    """The check loads what a server of a triad needs."""
+def test_palserver_finds_etcd_in_bundle_directory(bundle, tmp_path):
+    """``palserver check`` also imports all modules that a triad server needs."""
     lines = [f"SERVER {HOST} ANY {port}" for port in (27000, 27001, 27002)]
-    text = "\n".join([*lines, "VENDOR acme", "FEATURE F acme 1.0 permanent 5 SIGN=0123ABCD", ""])
-    (tmp_path / "license.dat").write_text(text)
-    run(bundle / "palserver", "etcd-certificates", "--license", tmp_path, tmp_path)
+    license_text = "\n".join(
+        [*lines, "VENDOR acme", "FEATURE F acme 1.0 permanent 5 SIGN=0123ABCD", ""]
+    )
+    (tmp_path / "license.dat").write_text(license_text)
+    run_without_python(bundle / "palserver", "etcd-certificates", "--license", tmp_path, tmp_path)
     flags = "--license", tmp_path, "--state-dir", tmp_path, "--node", "primary", "--with-etcd"
+
     if (bundle / "etcd").exists():  # make test-bundle ETCD=PATH
-        assert "Would serve" in run(bundle / "palserver", "check", *flags)
+        assert "Would serve" in run_without_python(bundle / "palserver", "check", *flags)
         assert "\netcd 3." in (bundle / "licenses" / "INDEX.txt").read_text("utf-8")
         (bundle / "etcd").unlink()
-    assert f"not found in {bundle} or" in run(bundle / "palserver", "check", *flags, code=2)
+    assert f"not found in {bundle} or" in run_without_python(
+        bundle / "palserver", "check", *flags, exit_code=2
+    )
     (bundle / "etcd").touch(0o755)
-    assert "Would serve" in run(bundle / "palserver", "check", *flags)
+    assert "Would serve" in run_without_python(bundle / "palserver", "check", *flags)
 
 
 @pytest.mark.skipif(sys.platform != "win32", reason="Windows only: its service")
-def test_the_windows_service(bundle, tmp_path):
-    """It needs an administrator. The second installation replaces the first."""
-    server, client, site = bundle / "palserver.exe", bundle / "palclient.exe", tmp_path / "site"
-    wire, name = ProtocolClient(free_ports(1)[0]), f"v{uuid.uuid4().hex[:9]}"
-    run(server, "init", site, "--name", HOST, "--port", wire.port)
-    key, text = issue_requested_license(site / "request.json", name)
-    (site / "license.dat").write_text(text)
-    state = "--state-dir", tmp_path / "state"
-    install = "service", "--install", "--name", name, "--license", site, *state
+def test_bundled_windows_service_serves_and_keeps_seats_on_reinstall(bundle, tmp_path):
+    """Needs administrator rights."""
+    palserver = bundle / "palserver.exe"
+    palclient = bundle / "palclient.exe"
+    site_dir = tmp_path / "site"
+    protocol_client = ProtocolClient(free_ports(1)[0])
+    name = f"v{uuid.uuid4().hex[:9]}"
+    run_without_python(palserver, "init", site_dir, "--name", HOST, "--port", protocol_client.port)
+    key, license_text = issue_requested_license(site_dir / "request.json", name)
+    (site_dir / "license.dat").write_text(license_text)
+    state_flags = "--state-dir", tmp_path / "state"
+    install_command = "service", "--install", "--name", name, "--license", site_dir, *state_flags
+
     try:
-        run(server, *install)
-        hold = "exec", "SKETCH", "--servers", wire.servername, "--publisher-key", key
-        assert "a seat" in run(
-            client, *hold, "--timeout", LIMIT_S, "--", "cmd", "/c", "echo a seat"
+        run_without_python(palserver, *install_command)
+        exec_command = (
+            "exec",
+            "SKETCH",
+            "--servers",
+            protocol_client.servername,
+            "--publisher-key",
+            key,
         )
-        grant = wire.checkout(feature="SKETCH").body
-        assert "SKETCH" in ConsoleClient(wire).get("/").body
-        run(server, *install)
-        assert wire.renews(grant["id"])
-        assert json.loads(run(server, "reread", "--json", *state))
+        assert "a seat" in run_without_python(
+            palclient, *exec_command, "--timeout", TIMEOUT_S, "--", "cmd", "/c", "echo a seat"
+        )
+        grant = protocol_client.checkout(feature="SKETCH").body
+        assert "SKETCH" in ConsoleClient(protocol_client).get("/").body
+
+        run_without_python(palserver, *install_command)
+        assert protocol_client.renews(grant["id"])
+        assert json.loads(run_without_python(palserver, "reread", "--json", *state_flags))
     finally:
-        said = run(server, "service", "--uninstall", "--name", name)
-    assert "Removed" in said
+        output = run_without_python(palserver, "service", "--uninstall", "--name", name)
+    assert "Removed" in output
     with pytest.raises(ConnectionError):
-        wire.connect()
+        protocol_client.connect()

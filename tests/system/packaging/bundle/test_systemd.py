@@ -1,6 +1,6 @@
-"""The guide's three commands under a real systemd, and a reboot: ``make test-systemd``.
+"""The server guide's commands under a real systemd, with a reboot: ``make test-systemd``.
 
-The guest is a Debian without Python, which qemu emulates. Its only network is one forwarded port.
+The QEMU guest runs Debian without Python. Its only network access is one forwarded port.
 """
 
 import os
@@ -18,17 +18,17 @@ from tests.support.processes.guides import EVALUATION_BLOCK_COUNT, issue_request
 from tests.support.processes.servers import HOST, ProtocolClient
 from tools.markdown import ROOT, blocks
 
-GUEST = Path(os.environ.get("GUEST", ""))
-LIMIT_S = 1800
+GUEST_DIR = Path(os.environ.get("GUEST", ""))
+TIMEOUT_S = 1800
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.real,
-    pytest.mark.timeout(2 * LIMIT_S),
+    pytest.mark.timeout(2 * TIMEOUT_S),
     pytest.mark.skipif("GUEST" not in os.environ, reason="needs a guest: make test-systemd"),
 ]
 
-FILES = {
+GUEST_FILES = {
     "etc/hostname": "lic1\n",
     "etc/hosts": "127.0.0.1 localhost\n127.0.1.1 lic1\n",  # as Debian's installer writes it
     "etc/systemd/network/wired.network": "[Match]\nType=ether\n[Network]\nDHCP=ipv4\n",
@@ -43,94 +43,107 @@ TTYPath=/dev/ttyS1
 }
 
 
-class Guest:
-    """A root shell on the second serial line. The first is the console, in ``console.log``."""
+class QemuGuest:
+    """A virtual machine with a root shell on its second serial port.
+
+    The first port is the console, which is saved to ``console.log``.
+    """
 
     def __init__(self, image, port):
-        (kernel,), (initrd,) = GUEST.glob("root/boot/vmlinuz-*"), GUEST.glob("root/boot/initrd.*")
+        """Boot the disk ``image``, and forward the host's ``port`` to the guest's port 27000."""
+        (kernel,) = GUEST_DIR.glob("root/boot/vmlinuz-*")
+        (initrd,) = GUEST_DIR.glob("root/boot/initrd.*")
         wants = "systemd.wants=shell.service systemd.wants=systemd-networkd.service"
         command = ["qemu-system-x86_64", "-nodefaults", "-display", "none", "-m", "1024"]
-        # Its time counts instructions, so that a busy host causes no timeouts in it.
+        # The guest's clock counts instructions, so a busy host causes no timeouts in it.
         command += ["-accel", "tcg", "-icount", "shift=2", "-kernel", kernel, "-initrd", initrd]
         command += ["-append", f"root=/dev/vda rw console=ttyS0 {wants}"]
         command += ["-drive", f"file={image},format=raw,if=virtio", "-device", "virtio-rng-pci"]
         command += ["-nic", f"user,model=virtio,restrict=on,hostfwd=tcp:{HOST}:{port}-:27000"]
-        command += ["-serial", f"file:{GUEST}/console.log", "-serial", "stdio"]
+        command += ["-serial", f"file:{GUEST_DIR}/console.log", "-serial", "stdio"]
         self.qemu = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, errors="replace"
         )
 
-    def read(self):
-        """Return the output up to the end of a command, which must succeed, or of a boot."""
-        said = ""
+    def read_output(self):
+        """Return the shell's output up to "END <exit code>", and assert that the code is 0.
+
+        The guest prints that marker after booting and after each command.
+        """
+        output = ""
         for line in self.qemu.stdout:
             print(line, end="", flush=True)  # noqa: T201
-            if end := re.search(r"END (\d+)$", line):
-                assert end[1] == "0", said
-                return said
-            said += line
-        raise AssertionError(f"qemu has ended: {said}")
+            if end_marker := re.search(r"END (\d+)$", line):
+                assert end_marker[1] == "0", output
+                return output
+            output += line
+        raise AssertionError(f"qemu has exited: {output}")
 
     def send(self, line):
-        """Type a line."""
+        """Send a line to the guest's shell without waiting for output."""
         print(line, file=self.qemu.stdin, flush=True)
 
     def run(self, command):
-        """Return the output of a command."""
+        """Run a shell command in the guest, assert that it succeeds, and return its output."""
         self.send(f"{{ {command}\n}} </dev/null; echo END $?")
-        return self.read()
+        return self.read_output()
 
 
 @pytest.fixture
 def guest(archive, tmp_path):
-    """Booted, with the zip in root's folder. ``wire`` leads to its port 27000."""
-    for name, text in FILES.items():
-        (GUEST / "root" / name).write_text(text)
-    shutil.copy(archive, GUEST / "root" / "root" / "palserver-0-linux.zip")
-    image, (port,) = tmp_path / "disk", free_ports(1)
-    subprocess.run(["mke2fs", "-q", "-t", "ext4", "-d", GUEST / "root", image, "2G"], check=True)
-    made = Guest(image, port)
-    made.wire = ProtocolClient(port)
-    with made.qemu:
+    """Yield a booted guest with the bundle's zip in /root. ``client`` talks to its port 27000."""
+    for name, text in GUEST_FILES.items():
+        (GUEST_DIR / "root" / name).write_text(text)
+    shutil.copy(archive, GUEST_DIR / "root" / "root" / "palserver-0-linux.zip")
+    image = tmp_path / "disk"
+    (port,) = free_ports(1)
+    subprocess.run(
+        ["mke2fs", "-q", "-t", "ext4", "-d", GUEST_DIR / "root", image, "2G"], check=True
+    )
+    machine = QemuGuest(image, port)
+    machine.client = ProtocolClient(port)
+    with machine.qemu:
         try:
-            made.read()
-            yield made
+            machine.read_output()
+            yield machine
         finally:
-            made.qemu.kill()
+            machine.qemu.kill()
     image.unlink()
 
 
-def wait_until_served(guest):
-    """Wait for the unit, and return its properties."""
+def wait_for_service(guest):
+    """Wait until the palserver unit is running, and return its User and NRestarts properties."""
     wait_until(
         lambda: "=running" in guest.run("sleep 2; systemctl show -p SubState palserver"),
         "the unit runs",
-        LIMIT_S,
+        TIMEOUT_S,
     )
     return guest.run("systemctl show -p User -p NRestarts palserver").split()
 
 
-def test_three_commands_give_a_service_that_survives_a_reboot(guest):
-    """And a crash. The client is outside the guest, and checks the signatures."""
-    page = blocks(ROOT / "docs/howto/run-a-server.md")[EVALUATION_BLOCK_COUNT:]
+def test_service_installed_by_guide_keeps_seats_across_reboot_and_crash(guest):
+    """The client runs outside the virtual machine, and verifies the server's signatures."""
+    guide_blocks = blocks(ROOT / "docs/howto/run-a-server.md")[EVALUATION_BLOCK_COUNT:]
     guest.run("! command -v python3")
-    guest.run(page[0].text)
-    key, text = issue_requested_license(guest.run("cat /etc/palserver/request.json").encode())
-    guest.run(f"cat > /etc/palserver/license.dat <<'LICENSE'\n{text}LICENSE")
-    assert "Created the account palserver" in guest.run(page[1].text)
+    guest.run(guide_blocks[0].text)
+    key, license_text = issue_requested_license(
+        guest.run("cat /etc/palserver/request.json").encode()
+    )
+    guest.run(f"cat > /etc/palserver/license.dat <<'LICENSE'\n{license_text}LICENSE")
+    assert "Created the account palserver" in guest.run(guide_blocks[1].text)
 
-    wire = guest.wire
-    with checkout("SKETCH", servers=wire.servername, publisher_keys=[key], timeout=LIMIT_S):
-        assert wire.pool("SKETCH")["in_use"] == 1
-    grant = wire.checkout(feature="SKETCH").body
+    client = guest.client
+    with checkout("SKETCH", servers=client.servername, publisher_keys=[key], timeout=TIMEOUT_S):
+        assert client.pool("SKETCH")["in_use"] == 1
+    grant = client.checkout(feature="SKETCH").body
 
     guest.send("systemctl reboot")
-    guest.read()
-    assert sorted(wait_until_served(guest)) == ["NRestarts=0", "User=palserver"]
-    assert wire.renews(grant["id"])
+    guest.read_output()
+    assert sorted(wait_for_service(guest)) == ["NRestarts=0", "User=palserver"]
+    assert client.renews(grant["id"])
     guest.run("systemctl reload palserver")
 
     guest.run("systemctl kill --signal KILL palserver")
-    assert "NRestarts=1" in wait_until_served(guest)
-    assert wire.renews(grant["id"])
+    assert "NRestarts=1" in wait_for_service(guest)
+    assert client.renews(grant["id"])
     assert "Removed" in guest.run("/opt/palserver/palserver service --uninstall")

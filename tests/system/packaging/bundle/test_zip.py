@@ -1,4 +1,4 @@
-"""How the folder of the bundle is packed."""
+"""The bundle's build steps: file modes, the glibc check, etcd and license notices."""
 
 import shutil
 import ssl
@@ -19,20 +19,22 @@ from tools.bundle.licenses import find_packages, write_licenses
 
 
 @needs_posix("modes of files")
-def test_every_account_can_use_what_was_built_in_private(tmp_path):
+def test_zip_makes_owner_only_files_readable_by_all_users(tmp_path):
     """unzip restores the modes, and the service does not run as root."""
-    (folder := tmp_path / "palserver").mkdir(0o700)
-    (folder / "program").touch(0o700)
-    (folder / "text").touch(0o600)
-    with zipfile.ZipFile(write_zip(folder, tmp_path / "out")) as made:
-        modes = {each.filename: stat.S_IMODE(each.external_attr >> 16) for each in made.infolist()}
+    (directory := tmp_path / "palserver").mkdir(0o700)
+    (directory / "program").touch(0o700)
+    (directory / "text").touch(0o600)
+    with zipfile.ZipFile(write_zip(directory, tmp_path / "out")) as archive:
+        modes = {
+            entry.filename: stat.S_IMODE(entry.external_attr >> 16) for entry in archive.infolist()
+        }
     assert modes == {"palserver/": 0o755, "palserver/program": 0o755, "palserver/text": 0o644}
 
 
 @needs_linux("glibc")
 @pytest.mark.skipif(not shutil.which("objdump"), reason="needs objdump, of binutils")
-def test_a_binary_that_needs_a_newer_c_library_stops_the_build(tmp_path, capsys):
-    """Versions compare as numbers: each system of today has more than 2.9."""
+def test_check_glibc_rejects_binary_that_needs_newer_version(tmp_path, capsys):
+    """Versions compare numerically: any current ``ls`` needs a glibc between 2.9 and 2.999."""
     (tmp_path / "deep").mkdir()
     shutil.copy(shutil.which("ls"), tmp_path / "deep" / "library")
     (tmp_path / "text").write_text("GLIBC_9.99")
@@ -43,27 +45,36 @@ def test_a_binary_that_needs_a_newer_c_library_stops_the_build(tmp_path, capsys)
 
 
 @needs_posix("a script in the place of etcd")
-def test_etcd_comes_with_its_license_and_another_program_is_refused(tmp_path):
+def test_find_etcd_rejects_other_programs_and_returns_version_and_license(tmp_path):
     program = tmp_path / "etcd"
     with pytest.raises(SystemExit, match="ETCD must be the program"):
         find_etcd(tmp_path)
+
     program.write_text("#!/bin/sh\necho etcdctl version: 3.5.30\n")
     program.chmod(0o755)
     with pytest.raises(SystemExit, match="does not call itself so"):
         find_etcd(program)
+
     program.write_text("#!/bin/sh\necho etcd Version: 3.5.30\n")
-    found, part = find_etcd(tmp_path)
-    assert found == program
-    assert part.version == "3.5.30"
-    assert "Apache License" in part.texts[0].read_text()
+    etcd_path, package = find_etcd(tmp_path)
+    assert etcd_path == program
+    assert package.version == "3.5.30"
+    assert "Apache License" in package.texts[0].read_text()
+
+    # A license file next to the executable takes precedence.
     (tmp_path / "LICENSE").touch()
     assert find_etcd(program)[1].texts == (tmp_path / "LICENSE",)
 
 
 @needs_linux("the places of its authorities")
-def test_the_zip_trusts_the_authorities_of_the_system_for_etcd(tmp_path, monkeypatch):
-    def trusted():
-        return [str(each["subject"]) for each in load_client_tls(None, None, None).get_ca_certs()]
+def test_frozen_server_trusts_system_cas_or_ssl_cert_file_for_etcd(tmp_path, monkeypatch):
+    """OpenSSL's default certificate paths are those of the build machine, and must not be used."""
+
+    def trusted_subjects():
+        return [
+            str(certificate["subject"])
+            for certificate in load_client_tls(None, None, None).get_ca_certs()
+        ]
 
     for name in "system", "named":
         trustme.CA(organization_name=name).cert_pem.write_to_path(tmp_path / name)
@@ -71,21 +82,23 @@ def test_the_zip_trusts_the_authorities_of_the_system_for_etcd(tmp_path, monkeyp
     monkeypatch.setattr(tls, "SYSTEM_CA_BUNDLES", [tmp_path / "absent", tmp_path / "system"])
     monkeypatch.setattr(ssl.SSLContext, "load_default_certs", lambda *_: pytest.fail("builder's"))
     monkeypatch.delenv("SSL_CERT_FILE", raising=False)
-    assert ["'system'" in each for each in trusted()] == [True]
+    assert ["'system'" in subject for subject in trusted_subjects()] == [True]
+
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "named"))
-    assert ["'named'" in each for each in trusted()] == [True]
+    assert ["'named'" in subject for subject in trusted_subjects()] == [True]
 
 
 @needs_posix("uvloop")
-def test_libuv_gets_its_notices_where_uvloop_is_packed(tmp_path, monkeypatch):
+def test_libuv_license_is_included_only_if_uvloop_is_bundled(tmp_path, monkeypatch):
     import uvloop.loop
 
     # The package cache of a conda Python may belong to another user.
     monkeypatch.setattr("tools.bundle.licenses._list_conda", lambda: iter(()))
-    wheel = metadata.distribution("uvloop")
-    monkeypatch.setattr(metadata, "distributions", lambda: [wheel])
+    uvloop_distribution = metadata.distribution("uvloop")
+    monkeypatch.setattr(metadata, "distributions", lambda: [uvloop_distribution])
     monkeypatch.setattr(metadata, "distribution", lambda _: metadata.Distribution.from_name("idna"))
-    assert "libuv" not in [part.name for part in find_packages([])]
+
+    assert "libuv" not in [package.name for package in find_packages([])]
     write_licenses(find_packages([Path(uvloop.loop.__file__)]), tmp_path)
     assert "\nlibuv 1." in (tmp_path / "INDEX.txt").read_text()
     assert "libuv project contributors" in (tmp_path / "libuv" / "LICENSE").read_text()

@@ -9,20 +9,20 @@ from pathlib import Path
 from tests.support.processes.children import ROOT
 
 
-def by_pyinstaller(folder: Path, *options: str) -> Path:
-    """Freeze with PyInstaller; return the program."""
-    run(
+def build_with_pyinstaller(directory: Path, *options: str) -> Path:
+    """Freeze ``directory/program.py``, and return the executable's path."""
+    run_python(
         *("-m", "PyInstaller", *options, "--name", "program", "--paths", str(ROOT)),
-        *("--distpath", str(folder / "dist"), "--workpath", str(folder / "build")),
-        *("--specpath", str(folder), str(folder / "program.py")),
+        *("--distpath", str(directory / "dist"), "--workpath", str(directory / "build")),
+        *("--specpath", str(directory), str(directory / "program.py")),
     )
-    built = folder / "dist" / "program"
-    return built / "program" if built.is_dir() else built
+    output_path = directory / "dist" / "program"
+    return output_path / "program" if output_path.is_dir() else output_path
 
 
-def run(*arguments: object) -> None:
-    """Run a tool of this Python."""
-    done = subprocess.run(
+def run_python(*arguments: object) -> None:
+    """Run the current interpreter with these arguments, and assert that it succeeds."""
+    result = subprocess.run(
         [sys.executable, *map(str, arguments)], capture_output=True, text=True, check=False
     )
-    assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-2000:]
+    assert result.returncode == 0, result.stdout[-2000:] + result.stderr[-2000:]

@@ -16,8 +16,8 @@ import pytest
 from fakeserver import FakeTriad
 from tests.support.processes.children import ROOT, wait_until
 from tests.system.packaging.frozen.freezing import (
-    by_pyinstaller,
-    run,
+    build_with_pyinstaller,
+    run_python,
 )
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -28,7 +28,7 @@ from palclient import checkout, install_signal_handlers
 
 
 def main():
-    # No block returns the seat: the end of the program has to.
+    # There is no `with` block, so the seat must be released at exit.
     global lease
     install_signal_handlers()
     lease = checkout("F", servers=sys.argv[1])
@@ -52,71 +52,78 @@ if __name__ == "__main__":
 """
 
 
-def by_cx_freeze(folder: Path) -> Path:
-    """Freeze with cx_Freeze; return the program."""
-    target = folder / "dist"
-    script = ["--script", str(folder / "program.py"), "--target-dir", str(target)]
-    run("-m", "cx_Freeze", *script)
+def build_with_cx_freeze(directory: Path) -> Path:
+    """Freeze ``directory/program.py``, and return the executable's path."""
+    target = directory / "dist"
+    script = ["--script", str(directory / "program.py"), "--target-dir", str(target)]
+    run_python("-m", "cx_Freeze", *script)
     return target / "program"
 
 
-def by_shiv(folder: Path) -> Path:
-    """Zip with shiv; return the program."""
-    packages = folder / "packages"
-    run("-m", "pip", "install", "--quiet", "--no-build-isolation", "--target", packages, ROOT)
+def build_with_shiv(directory: Path) -> Path:
+    """Package the test application and palclient as a shiv zipapp, and return its path."""
+    packages = directory / "packages"
+    run_python(
+        "-m", "pip", "install", "--quiet", "--no-build-isolation", "--target", packages, ROOT
+    )
     (packages / "program.py").write_text(PROGRAM)
-    target = folder / "program.pyz"
-    run("-m", "shiv.cli", "--site-packages", packages, "-o", target, "-e", "program:main")
+    target = directory / "program.pyz"
+    run_python("-m", "shiv.cli", "--site-packages", packages, "-o", target, "-e", "program:main")
     return target
 
 
-def by_pex(folder: Path) -> Path:
-    """Zip with pex; return the program."""
-    target = folder / "program.pex"
-    source = folder / "source"
+def build_with_pex(directory: Path) -> Path:
+    """Package the test application and palclient as a PEX file, and return its path."""
+    target = directory / "program.pex"
+    source = directory / "source"
     source.mkdir()
     (source / "program.py").write_text(PROGRAM)
     # Given a directory, pex copies all of it, including the endless device files in build/guest.
-    run("-m", "pip", "wheel", "--quiet", "--no-build-isolation", "--no-deps", "-w", folder, ROOT)
-    (wheel,) = folder.glob("*.whl")
-    run("-m", "pex", wheel, "-D", source, "-o", target, "-e", "program:main")
+    run_python(
+        "-m", "pip", "wheel", "--quiet", "--no-build-isolation", "--no-deps", "-w", directory, ROOT
+    )
+    (wheel,) = directory.glob("*.whl")
+    run_python("-m", "pex", wheel, "-D", source, "-o", target, "-e", "program:main")
     return target
 
 
-def ask(child: subprocess.Popen[str], command: str) -> str:
-    """Return the line with which the program answers."""
+def send_command(child: subprocess.Popen[str], command: str) -> str:
+    """Write a command to the child's input, and return its one-line response."""
     assert child.stdout
     print(command, file=child.stdin, flush=True)
     return str(child.stdout.readline().strip())
 
 
 BUILDS: dict[str, tuple[str, Callable[[Path], Path]]] = {
-    "one file": ("PyInstaller", lambda folder: by_pyinstaller(folder, "--onefile")),
-    "one folder": ("PyInstaller", lambda folder: by_pyinstaller(folder, "--onedir")),
-    "cx_Freeze": ("cx_Freeze", by_cx_freeze),
-    "shiv": ("shiv", by_shiv),
-    "pex": ("pex", by_pex),
+    "one file": ("PyInstaller", lambda directory: build_with_pyinstaller(directory, "--onefile")),
+    "one folder": ("PyInstaller", lambda directory: build_with_pyinstaller(directory, "--onedir")),
+    "cx_Freeze": ("cx_Freeze", build_with_cx_freeze),
+    "shiv": ("shiv", build_with_shiv),
+    "pex": ("pex", build_with_pex),
 }
 
 
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
-    """Share a triad with one seat."""
+    """A fake triad with one seat, shared by this module's tests."""
     with FakeTriad(features={"F": 1}, ttl_s=6, in_process=True) as triad:
         yield triad
 
 
-@pytest.mark.parametrize("kind", BUILDS)
-def test_a_frozen_program_keeps_its_seat(kind: str, triad: FakeTriad, tmp_path: Path) -> None:
-    """It survives a failover, returns its seat at both kinds of end, and prints nothing else."""
-    package, build = BUILDS[kind]
+@pytest.mark.parametrize("build_name", BUILDS)
+def test_frozen_application_survives_failover_and_releases_seat_on_exit(
+    build_name: str, triad: FakeTriad, tmp_path: Path
+) -> None:
+    """Covers both a normal exit ("end") and SIGTERM."""
+    package, build = BUILDS[build_name]
     if importlib.util.find_spec(package) is None:
         pytest.skip(f"{package} is not installed")
     (tmp_path / "program.py").write_text(PROGRAM)
     program = build(tmp_path)
     is_zip = program.suffix in {".pyz", ".pex"}
     command = [*([sys.executable] if is_zip else []), str(program), triad.servername]
-    for ending in ("end", "signal"):
+
+    for exit_method in ("end", "signal"):
         triad.reset()
         triad.wait_until_serving()
         with subprocess.Popen(
@@ -130,14 +137,17 @@ def test_a_frozen_program_keeps_its_seat(kind: str, triad: FakeTriad, tmp_path: 
             assert child.stdout
             assert child.stderr
             assert child.stdout.readline() == "held\n"
+
             triad.primary.kill()
             wait_until(
-                lambda: ask(child, "state") == f"held {triad.secondary.endpoint}",
+                lambda: send_command(child, "state") == f"held {triad.secondary.endpoint}",
                 "the lease is held at the secondary",
             )
             if not is_zip:
-                assert ask(child, "fake") == "refused"
-            if ending == "end":
+                # A frozen executable must refuse to start a FakeTriad's node processes.
+                assert send_command(child, "fake") == "refused"
+
+            if exit_method == "end":
                 print("end", file=child.stdin, flush=True)
             else:
                 child.terminate()

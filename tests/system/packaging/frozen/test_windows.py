@@ -11,8 +11,8 @@ import pytest
 
 from tests.support.processes.children import ROOT, PythonProcess
 from tests.support.processes.virtual_screen import require_gui, virtual_screen
-from tests.system.gui.journey import publisher, travel
-from tests.system.gui.programs import EXAMPLES, User
+from tests.system.gui.journey import buy_license_and_borrow_seat, run_shop_and_server
+from tests.system.gui.programs import EXAMPLES, DialogDriver
 
 pytestmark = [
     pytest.mark.slow,
@@ -21,36 +21,38 @@ pytestmark = [
 ]
 
 WINE = ROOT / "tools/wine.sh"
-# `start` gives the program no standard streams, as the Explorer does. This passes lines between the
-# test and the program's connection.
-RELAY = """
+# Like Explorer, `start` gives the application no standard streams. This relays the test's streams
+# to the application's socket.
+RELAY_PROGRAM = """
 import json, os, socket, subprocess, sys, threading
 with socket.create_server(("127.0.0.1", 0)) as listener:
     arguments = json.dumps(json.loads(sys.argv[3]) | {"port": listener.getsockname()[1]})
     program = subprocess.Popen([sys.argv[1], "start", "/wait", sys.argv[2], arguments])
-    link, _ = listener.accept()
+    connection, _ = listener.accept()
 
-def pass_on():
+def forward_stdin():
     while data := os.read(0, 4096):
-        link.sendall(data)
+        connection.sendall(data)
 
-threading.Thread(target=pass_on, daemon=True).start()
+threading.Thread(target=forward_stdin, daemon=True).start()
 try:
-    while data := link.recv(4096):
+    while data := connection.recv(4096):
         os.write(1, data)
 except ConnectionResetError:
     pass
 sys.exit(program.wait())
 """
-PASTE = "import tkinter; print(tkinter.Tk().clipboard_get())"
+PRINT_CLIPBOARD_PROGRAM = "import tkinter; print(tkinter.Tk().clipboard_get())"
 
 
-def as_windows(path):
+def to_wine_path(path):
+    """Convert a Linux path to a Windows one. Wine maps the root directory to drive Z."""
     return "Z:" + str(path).replace("/", "\\")
 
 
-def wine(*arguments, environment=None):
-    done = subprocess.run(
+def run_in_wine(*arguments, environment=None):
+    """Run a command through tools/wine.sh, assert that it succeeds, and return its output."""
+    result = subprocess.run(
         [WINE, *arguments],
         env=os.environ | (environment or {}),
         capture_output=True,
@@ -58,52 +60,58 @@ def wine(*arguments, environment=None):
         timeout=1500,
         check=False,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
 
 
 @pytest.fixture(scope="module", params=EXAMPLES)
-def frozen(request, tmp_path_factory):
-    """Return the toolkit, and the folder of its frozen example."""
-    folder = tmp_path_factory.mktemp("frozen")
+def frozen_example(request, tmp_path_factory):
+    """Freeze an example application under Wine; return its toolkit and output directory."""
+    directory = tmp_path_factory.mktemp("frozen")
     for name in ("tk.py", "qt.py", "activation.py"):
-        shutil.copy(ROOT / "examples" / name, folder)
-    (folder / "sketch.py").write_text(EXAMPLES[request.param])
-    wine(
-        *("python", "-m", "PyInstaller", "--windowed", "--paths", as_windows(ROOT)),
-        *(f"--{kind}path={as_windows(folder / kind)}" for kind in ("dist", "work", "spec")),
-        as_windows(folder / "sketch.py"),
+        shutil.copy(ROOT / "examples" / name, directory)
+    (directory / "sketch.py").write_text(EXAMPLES[request.param])
+    run_in_wine(
+        *("python", "-m", "PyInstaller", "--windowed", "--paths", to_wine_path(ROOT)),
+        *(f"--{kind}path={to_wine_path(directory / kind)}" for kind in ("dist", "work", "spec")),
+        to_wine_path(directory / "sketch.py"),
     )
-    return request.param, folder / "dist/sketch"
+    return request.param, directory / "dist/sketch"
 
 
 @pytest.mark.parametrize("scale", [1, 2])
-def test_from_the_trial_by_a_key_to_a_borrowed_seat(frozen, scale, local_license, tmp_path):
+def test_frozen_example_goes_from_trial_through_purchase_to_borrowed_seat(
+    frozen_example, scale, local_license, tmp_path
+):
     require_gui(None, "xdotool")
-    kind, folder = frozen
-    with virtual_screen(scale) as screen, publisher(tmp_path, local_license) as world:
-        (folder / "_internal/trial.lic").write_bytes(world.trial)
-        shutil.copy(ROOT / "examples/sketch.png", folder / "_internal")
+    toolkit, directory = frozen_example
+    with virtual_screen(scale) as screen, run_shop_and_server(tmp_path, local_license) as services:
+        (directory / "_internal/trial.lic").write_bytes(services.trial)
+        shutil.copy(ROOT / "examples/sketch.png", directory / "_internal")
         (home := tmp_path / "home").mkdir()
         environment = {
             "DISPLAY": screen["DISPLAY"],
             "WINE_DPI": str(96 * scale),
             "NO_PROXY": "127.0.0.1",
-            "WIN_PD_OVERRIDE_LOCAL_APPDATA": as_windows(home),
+            "WIN_PD_OVERRIDE_LOCAL_APPDATA": to_wine_path(home),
         }
-        wine("screen", environment=environment)
-        program = (str(WINE), as_windows(folder / "sketch.exe"), world.arguments())
+        run_in_wine("screen", environment=environment)
+        relay_arguments = (str(WINE), to_wine_path(directory / "sketch.exe"), services.arguments())
         # Wine discards the clipboard when its last program exits.
         idle_program = subprocess.Popen(
             [WINE, "python", "-c", "import time; time.sleep(1800)"], env=os.environ | environment
         )
         try:
-            with PythonProcess(RELAY, *program, environment=environment) as child:
+            with PythonProcess(RELAY_PROGRAM, *relay_arguments, environment=environment) as child:
                 assert child.wait_for_line("console") == "console None"
-                travel(User(child, kind, screen, f"Windows-{kind}-x{scale}"), world)
-            # The program has ended, and support still gets the details.
-            assert "Feature: SKETCH" in wine("python", "-c", PASTE, environment=environment)
-            assert world.server.servername in (home / "Sketch/palclient.ini").read_text()
+                buy_license_and_borrow_seat(
+                    DialogDriver(child, toolkit, screen, f"Windows-{toolkit}-x{scale}"), services
+                )
+            # The details copied from the Help page stay on the clipboard after the exit.
+            assert "Feature: SKETCH" in run_in_wine(
+                "python", "-c", PRINT_CLIPBOARD_PROGRAM, environment=environment
+            )
+            assert services.server.servername in (home / "Sketch/palclient.ini").read_text()
         finally:
-            wine("screen")  # This ends all programs.
+            run_in_wine("screen")  # terminates all Wine processes
             idle_program.wait(60)
