@@ -261,7 +261,7 @@ test-dialogs-windows: desktop-tools
 	TEST_WINE=1 REQUIRE_DESKTOP=1 $(DESKTOP)/bin/python -m pytest tests/system/packaging/frozen/test_windows.py
 
 test-desktop: test-gui
-	$(DESKTOP)/bin/python -m pytest tests/project/examples tests/integration/runtime/test_loop_kinds.py
+	$(DESKTOP)/bin/python -m pytest tests/project/examples tests/integration/runtime/test_event_loop_types.py
 	@$(DESKTOP)/bin/python -m benchmarks.window
 
 test-frozen: desktop-tools

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.processes.children import ROOT, PythonProcess
 from tests.support.processes.virtual_screen import require_gui, virtual_screen
-from tests.system.gui.journey import buy_license_and_borrow_seat, run_shop_and_server
+from tests.system.gui.example_scenario import buy_license_and_borrow_seat, run_shop_and_server
 from tests.system.gui.programs import EXAMPLES, DialogDriver
 
 pytestmark = pytest.mark.slow
