@@ -86,7 +86,7 @@ def start_solver(tmp_path):
 def test_terminate_tree_kills_descendant_that_ignores_signal(start_solver, script):
     """This includes a process whose parent has exited, or whose environment was cleared."""
     tree, _, solver_output = start_solver("ignores", script)
-    terminate_tree(tree, 0.2)
+    terminate_tree(tree, grace_s=0.2)
     assert not tree.is_running()
     # read() returns only once the solver is dead. It writes "asked" when it gets the signal.
     with suppress(ConnectionResetError):
@@ -97,7 +97,7 @@ def test_terminate_tree_kills_descendant_that_ignores_signal(start_solver, scrip
 def test_terminate_tree_lets_descendant_save_after_its_shell_exits(start_solver):
     """The solver writes "asked" when it gets the signal, and ", saved" 0.3 s later."""
     tree, _, solver_output = start_solver("obeys")
-    terminate_tree(tree, WAIT_TIMEOUT_S)
+    terminate_tree(tree, grace_s=WAIT_TIMEOUT_S)
     assert solver_output.read() == b"asked, saved"
 
 
@@ -120,7 +120,7 @@ def test_terminate_tree_closes_gui_window_gracefully(tmp_path):
     try:
         wait_until(marker.exists, "the window is shown")
     finally:
-        terminate_tree(tree, WAIT_TIMEOUT_S)
+        terminate_tree(tree, grace_s=WAIT_TIMEOUT_S)
     assert tree.root.wait() == 0
 
 

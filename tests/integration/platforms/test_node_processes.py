@@ -48,7 +48,7 @@ def test_tls_fault_makes_node_unreachable_until_healed(triad, fault):
     """Each new connection must use the node's current TLS context."""
     triad.tertiary.play(fault)
     try:
-        assert not is_tertiary_reachable(triad, 2)
+        assert not is_tertiary_reachable(triad, timeout_s=2)
     finally:
         triad.tertiary.heal()
     assert is_tertiary_reachable(triad)
@@ -57,7 +57,7 @@ def test_tls_fault_makes_node_unreachable_until_healed(triad, fault):
 def test_resumed_node_survives_connections_reset_while_paused(triad):
     triad.tertiary.pause()
     try:
-        assert not is_tertiary_reachable(triad, 1)
+        assert not is_tertiary_reachable(triad, timeout_s=1)
         # Closing with a zero linger time resets each connection before the node accepts it.
         for _ in range(10):
             with socket.create_connection(("127.0.0.1", triad.tertiary.port)) as sock:

@@ -11,9 +11,7 @@ import logging
 import os
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import replace
-from typing import Any
+from collections.abc import Awaitable, Callable
 
 import httpx
 import pytest
@@ -189,37 +187,17 @@ def test_flow_receives_responses_while_another_request_hangs() -> None:
         ):
 
             def flow() -> Flow[list[FlowEvent]]:
-                events = [
-                    (
-                        yield FlowStep(
-                            start=(
-                                make_request(silent_server.port, 1),
-                                make_request(healthy_server.port, 2),
-                            )
-                        )
-                    )
-                ]
-                events.append(
-                    (
-                        yield FlowStep(
-                            start=(
-                                make_request(healthy_server.port, 3),
-                                make_request(healthy_server.port, 4),
-                            )
-                        )
-                    )
-                )
-                events.append((yield FlowStep()))
-                return events
+                hanging_request = make_request(silent_server.port, request_id=1)
+                requests = [make_request(healthy_server.port, request_id=n) for n in (2, 3, 4)]
+                first = yield FlowStep(start=(hanging_request, requests[0]))
+                second = yield FlowStep(start=(requests[1], requests[2]))
+                third = yield FlowStep()
+                return [first, second, third]
 
             events = await run(flow(), transport)
-            assert sorted(
-                event.request_id for event in events if isinstance(event, HttpResponse)
-            ) == [
-                2,
-                3,
-                4,
-            ]
+
+            responses = [event for event in events if isinstance(event, HttpResponse)]
+            assert sorted(response.request_id for response in responses) == [2, 3, 4]
 
     run_with_leak_check(scenario)
 
@@ -237,10 +215,8 @@ def test_timers_never_fire_early_and_cancelled_request_yields_no_event() -> None
                 # Cancel the request, whose ID is 0. Cancelling it again has no effect.
                 events.append((yield FlowStep(cancel=(0,), wake_at=started_at + 0.06)))
                 events.append((yield FlowStep(cancel=(0,), wake_at=started_at + 0.07)))
-                assert [
-                    event.now >= started_at + delay_s
-                    for event, delay_s in zip(events, (0.03, 0.06, 0.07), strict=True)
-                ] == [True] * 3
+                for event, delay_s in zip(events, (0.03, 0.06, 0.07), strict=True):
+                    assert event.now >= started_at + delay_s
                 return events
 
             assert [type(event) for event in await run(flow(), transport)] == [TimerFired] * 3
@@ -263,10 +239,9 @@ def test_response_to_cancelled_request_is_discarded() -> None:
                     start=(make_request(server.port, 1), make_request(server.port, 2))
                 )
                 assert isinstance(first, HttpResponse)
-                return [
-                    first,
-                    (yield FlowStep(cancel=(3 - first.request_id,), wake_at=monotonic() + 0.05)),
-                ]
+                other_id = 2 if first.request_id == 1 else 1
+                second = yield FlowStep(cancel=(other_id,), wake_at=monotonic() + 0.05)
+                return [first, second]
 
             task = asyncio.create_task(run(flow(), transport))
             await yield_to_loop()
@@ -298,21 +273,6 @@ def test_stopping_flow_raises_error_and_closes_connection() -> None:
     run_with_leak_check(scenario)
 
 
-def steps_of(
-    make: Callable[[], Coroutine[Any, Any, object]], loop_iterations: int
-) -> Callable[[DefaultTransport], Awaitable[None]]:
-    """Start a task and cancel it after this many turns of the loop."""
-
-    async def scenario(_: DefaultTransport) -> None:
-        task = asyncio.create_task(make())
-        for _number in range(loop_iterations):
-            await yield_to_loop()
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-    return scenario
-
-
 @pytest.mark.parametrize("loop_iterations", range(14))
 def test_cancelled_request_leaks_no_connection_or_task(
     loop_iterations: int,
@@ -321,10 +281,14 @@ def test_cancelled_request_leaks_no_connection_or_task(
 
     async def scenario(transport: DefaultTransport) -> None:
         with faulty_servers.StubServer(faulty_servers.never_responds) as server:
-            await steps_of(
-                lambda: run(single_request_flow(make_request(server.port)), transport),
-                loop_iterations,
-            )(transport)
+            task = asyncio.create_task(
+                run(single_request_flow(make_request(server.port)), transport)
+            )
+            for _ in range(loop_iterations):
+                await yield_to_loop()
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
             await async_wait_until(
                 lambda: count_open_connections(transport) == 0 and len(asyncio.all_tasks()) == 1
             )
@@ -446,9 +410,7 @@ def hanging_transport() -> httpx.MockTransport:
     return httpx.MockTransport(handler)
 
 
-def test_custom_async_transport_responds_or_is_cancelled_at_deadline(
-    hanging_transport: httpx.MockTransport,
-) -> None:
+def test_custom_async_transport_handles_request() -> None:
 
     async def echo_host(request: httpx.Request) -> httpx.Response:
         await yield_to_loop()
@@ -462,6 +424,14 @@ def test_custom_async_transport_responds_or_is_cancelled_at_deadline(
         assert isinstance(outcome, HttpResponse)
         assert outcome.status == 201
         assert outcome.body.replace(b" ", b"") == b'{"host":"lic1.example:27000"}'
+
+    asyncio.run(scenario())
+
+
+def test_custom_async_transport_is_cancelled_at_deadline(
+    hanging_transport: httpx.MockTransport,
+) -> None:
+    async def scenario() -> None:
         failure = await run(
             single_request_flow(make_request(27000, response_timeout_s=0.05)),
             AsyncHttpxTransport(hanging_transport),
@@ -525,17 +495,11 @@ def test_request_with_earliest_deadline_times_out_first() -> None:
         with faulty_servers.StubServer(faulty_servers.never_responds) as server:
 
             def flow() -> Flow[FlowEvent]:
-                return (
-                    yield FlowStep(
-                        start=(
-                            make_request(server.port, 1),
-                            replace(
-                                make_request(server.port, 2),
-                                response_deadline=monotonic() + SHORT_TIMEOUT_S,
-                            ),
-                        )
-                    )
+                long_request = make_request(server.port, request_id=1)
+                short_request = make_request(
+                    server.port, request_id=2, response_timeout_s=SHORT_TIMEOUT_S
                 )
+                return (yield FlowStep(start=(long_request, short_request)))
 
             outcome = await run(flow(), transport)
             assert isinstance(outcome, RequestFailure)

@@ -160,10 +160,8 @@ def test_timers_never_fire_early_and_cancelled_request_yields_no_event(
             events.append((yield FlowStep(cancel=(0,), wake_at=started_at + 0.06)))
             assert server.client_disconnected.wait(TIMEOUT_S)
             events.append((yield FlowStep(cancel=(0,), wake_at=started_at + 0.07)))
-            assert [
-                event.now >= started_at + delay_s
-                for event, delay_s in zip(events, (0.03, 0.06, 0.07), strict=True)
-            ] == [True] * 3
+            for event, delay_s in zip(events, (0.03, 0.06, 0.07), strict=True):
+                assert event.now >= started_at + delay_s
             return events
 
         assert [type(event) for event in run(flow(), transport)] == [TimerFired] * 3
@@ -219,22 +217,9 @@ def test_request_proceeds_when_dns_lookup_completes() -> None:
         )
 
         def flow() -> Flow[FlowEvent]:
-            request = request_to(server)
             endpoint = Endpoint(host="lic1.example", port=server.port)
-            return (
-                yield FlowStep(
-                    start=(
-                        PendingRequest(
-                            id=0,
-                            node=0,
-                            endpoint=endpoint,
-                            request=request.request,
-                            connect_deadline=request.connect_deadline,
-                            response_deadline=request.response_deadline,
-                        ),
-                    )
-                )
-            )
+            request = replace(request_to(server), endpoint=endpoint)
+            return (yield FlowStep(start=(request,)))
 
         assert isinstance(run(flow(), transport), HttpResponse)
         transport.close()
@@ -249,12 +234,13 @@ def test_waker_notify_unblocks_wait_even_if_called_first(waker_class, has_poll, 
     waker = waker_class()
     for notify_first in (True, False, True):
         waiter = threading.Thread(target=waker.wait, args=(3600,), daemon=True)
-        for step in (
-            (waker.notify, waker.notify, waiter.start)
-            if notify_first
-            else (waiter.start, waker.notify)
-        ):
-            step()
+        if notify_first:
+            waker.notify()
+            waker.notify()
+            waiter.start()
+        else:
+            waiter.start()
+            waker.notify()
         waiter.join(LONG_TIMEOUT_S)
         assert not waiter.is_alive()
 
@@ -309,8 +295,8 @@ def test_unresponsive_server_does_not_delay_other_scheduled_flows(
     transport: DefaultTransport,
 ) -> None:
     scheduler = FlowScheduler(transport)
-    recorder = FlowResultRecorder(50)
-    hung_recorder = FlowResultRecorder(1)
+    recorder = FlowResultRecorder(expected_count=50)
+    hung_recorder = FlowResultRecorder(expected_count=1)
     with (
         faulty_servers.StubServer(faulty_servers.never_responds) as silent_server,
         faulty_servers.StubServer(faulty_servers.responds_ok) as healthy_server,
@@ -347,13 +333,14 @@ def test_error_in_flow_or_callback_does_not_affect_other_flows(
         return "sound"
 
     scheduler = FlowScheduler(transport)
-    failure_recorder = FlowResultRecorder(1)
-    recorder = FlowResultRecorder(1)
+    failure_recorder = FlowResultRecorder(expected_count=1)
+    recorder = FlowResultRecorder(expected_count=1)
     with run_in_background(scheduler), caplog.at_level(logging.ERROR, logger="palclient"):
         scheduler.submit(failing_flow(), failure_recorder)
         scheduler.submit(failing_flow(), failing_callback)
         scheduler.submit(healthy_flow(), recorder)
-        assert isinstance(failure_recorder.wait()[0][1], ZeroDivisionError)
+        [(_, error)] = failure_recorder.wait()
+        assert isinstance(error, ZeroDivisionError)
         assert recorder.wait() == [("sound", None)]
     assert "receiver" in caplog.text
 
@@ -367,27 +354,30 @@ def test_wake_resumes_scheduled_flow_before_its_timer(transport: DefaultTranspor
         return (yield FlowStep(wake_at=monotonic() + LONG_TIMEOUT_S))
 
     scheduler = FlowScheduler(transport)
-    recorder = FlowResultRecorder(1)
+    recorder = FlowResultRecorder(expected_count=1)
     with run_in_background(scheduler):
         driver = scheduler.submit(flow(), recorder)
         assert flow_started.wait(TIMEOUT_S)
         driver.wake()
-        assert isinstance(recorder.wait()[0][0], TimerFired)
+        [(result, _)] = recorder.wait()
+        assert isinstance(result, TimerFired)
 
 
 def test_scheduler_accepts_flows_before_start_but_not_after_stop(
     transport: DefaultTransport,
 ) -> None:
     scheduler = FlowScheduler(transport)
-    early_recorder = FlowResultRecorder(1)
-    late_recorder = FlowResultRecorder(1)
+    early_recorder = FlowResultRecorder(expected_count=1)
+    late_recorder = FlowResultRecorder(expected_count=1)
     with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
         scheduler.submit(single_request_flow(lambda: request_to(server)), early_recorder)
         with run_in_background(scheduler):
-            assert isinstance(early_recorder.wait()[0][0], HttpResponse)
+            [(result, _)] = early_recorder.wait()
+            assert isinstance(result, HttpResponse)
 
         scheduler.submit(single_request_flow(lambda: request_to(server)), late_recorder)
-        assert isinstance(late_recorder.wait()[0][1], ClientClosed)
+        [(_, error)] = late_recorder.wait()
+        assert isinstance(error, ClientClosed)
 
 
 def test_scheduler_reports_late_wakeup_before_resuming_flows(transport: DefaultTransport) -> None:
@@ -407,7 +397,7 @@ def test_scheduler_reports_late_wakeup_before_resuming_flows(transport: DefaultT
     scheduler = FlowScheduler(
         transport, on_late=lambda late_s: order.append(f"late: {late_s > 3000}"), clock=clock
     )
-    recorder = FlowResultRecorder(1)
+    recorder = FlowResultRecorder(expected_count=1)
     with run_in_background(scheduler):
         driver = scheduler.submit(flow(), recorder)
         assert flow_started.wait(TIMEOUT_S)
@@ -421,7 +411,7 @@ def test_refused_request_yields_failure_event_while_other_flow_succeeds(
     transport: DefaultTransport,
 ) -> None:
     scheduler = FlowScheduler(transport)
-    recorder = FlowResultRecorder(2)
+    recorder = FlowResultRecorder(expected_count=2)
     with (
         faulty_servers.closed_port() as port,
         faulty_servers.StubServer(faulty_servers.responds_ok) as healthy_server,

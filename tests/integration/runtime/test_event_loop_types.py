@@ -129,7 +129,7 @@ def test_cancelled_checkout_leaks_no_seat_or_descriptor(
 @pytest.mark.parametrize("loop_factory", LOOP_FACTORIES)
 def test_blocked_loop_does_not_delay_renewals(loop_factory: LoopFactory) -> None:
     """A separate thread renews leases."""
-    master = StubMaster(b"0.6")
+    master = StubMaster(ttl_s=b"0.6")
 
     async def main() -> None:
         async with AsyncClient(f"{server.port}@127.0.0.1") as client, client.checkout("X") as lease:

@@ -166,12 +166,12 @@ def test_checkin_from_event_listener_waits_for_server(client, checkin_log):
     assert was_checkin_confirmed(checkin_log, lease.id)
 
 
-def call_with_signal(function_name, handler, call):
-    """Run ``call``. When it first enters ``function_name``, run ``handler`` as a signal handler."""
+def call_with_signal(signal_at, handler, call):
+    """Run ``call``. When it first enters ``signal_at``, run ``handler`` as a signal handler."""
     entry_counter = count()
 
     def signal_on_entry(frame, _event, _argument):
-        if frame.f_code.co_qualname == function_name and next(entry_counter) == 0:
+        if frame.f_code.co_qualname == signal_at and next(entry_counter) == 0:
             signal.raise_signal(signal.SIGTERM)
 
     previous_handler = signal.signal(signal.SIGTERM, lambda *_: handler())
@@ -188,7 +188,7 @@ def test_checkin_in_signal_handler_during_request_waits_for_server(
 ):
     monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", WAIT_TIMEOUT_S)
     lease = client.checkout("Y")
-    call_with_signal("Client.usage", lease.checkin, client.usage)
+    call_with_signal(signal_at="Client.usage", handler=lease.checkin, call=client.usage)
     assert not lease.valid
     assert was_checkin_confirmed(checkin_log, lease.id)
 
@@ -196,7 +196,7 @@ def test_checkin_in_signal_handler_during_request_waits_for_server(
 def test_checkin_in_signal_handler_does_not_deadlock_on_lease_table(client):
     lease = client.checkout("Y")
     with lease._session.leases.lock:
-        call_with_signal("Lease.__enter__", lease.checkin, lease.__enter__)
+        call_with_signal(signal_at="Lease.__enter__", handler=lease.checkin, call=lease.__enter__)
         assert lease.state is LeaseState.RETURNED
     wait_until(lambda: client.usage()[1].in_use == 0, "the seat is free")
 
@@ -205,7 +205,9 @@ def test_checkin_in_signal_handler_does_not_deadlock_on_lease_table(client):
 def test_checkin_in_signal_handler_unblocks_wait_lost(client, checkin_log, interrupted_function):
     lease = client.checkout("Y")
     assert call_with_signal(
-        interrupted_function, lease.checkin, lambda: lease.wait_lost(WAIT_TIMEOUT_S)
+        signal_at=interrupted_function,
+        handler=lease.checkin,
+        call=lambda: lease.wait_lost(WAIT_TIMEOUT_S),
     )
     assert was_checkin_confirmed(checkin_log, lease.id)
 
@@ -246,14 +248,14 @@ def test_close_in_signal_handler_releases_seats_before_returning(client, monkeyp
         sys.exit(lease.state.name)
 
     with pytest.raises(SystemExit, match="RETURNED"):
-        call_with_signal("Client.usage", close_and_exit, client.usage)
+        call_with_signal(signal_at="Client.usage", handler=close_and_exit, call=client.usage)
 
 
 def test_node_locked_checkin_in_signal_handler_emits_returned_event(client, local_license):
     local_license.write("CAM")
     events = []
     lease = checkout("CAM", on_event=events.append, **local_license.arguments)
-    call_with_signal("RequestExecutor.submit", lease.checkin, client.usage)
+    call_with_signal(signal_at="RequestExecutor.submit", handler=lease.checkin, call=client.usage)
     wait_until(lambda: Returned(lease_id=lease.id, confirmed=True) in events, "the Returned event")
 
 

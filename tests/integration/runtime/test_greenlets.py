@@ -38,7 +38,7 @@ def test_lease_is_renewed_while_greenlet_never_yields() -> None:
     The child computes for three TTLs and prints its lease's state. Then 20 greenlets check out.
     """
     with (
-        faulty_servers.StubServer(StubMaster(b"3.0" if IS_WINDOWS else b"1.5")) as server,
+        faulty_servers.StubServer(StubMaster(ttl_s=b"3.0" if IS_WINDOWS else b"1.5")) as server,
         PythonProcess(BUSY_GREENLET_PROGRAM, f"{server.port}@127.0.0.1") as child,
     ):
         assert child.wait_for_line("still") == "still held"

@@ -10,7 +10,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from itertools import count, takewhile
+from itertools import count
 from types import FrameType
 
 import pytest
@@ -102,17 +102,10 @@ def test_ctrl_c_anywhere_in_checkout_or_checkin_leaks_no_seat_or_lock() -> None:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         with default_client(servers=triad.servername) as client:
             client.checkout("X").checkin()
-            locations = list(
-                takewhile(
-                    bool,
-                    (
-                        interrupt_checkout(
-                            lambda: checkout("X", servers=triad.servername), point_number
-                        )
-                        for point_number in count(1)
-                    ),
-                )
-            )
+            checkout_seat = partial(checkout, "X", servers=triad.servername)
+            locations: list[str] = []
+            while location := interrupt_checkout(checkout_seat, point_number=len(locations) + 1):
+                locations.append(location)
             gc.collect()
             wait_until(lambda: client.usage()[0].in_use == 0, "every seat is back")
 

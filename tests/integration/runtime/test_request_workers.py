@@ -114,10 +114,12 @@ def test_request_sees_context_variables_of_caller():
     span = ContextVar("span")
     seen_spans = []
     respond = fakeserver.answer({"X": 1})
-    transport = httpx.MockTransport(
-        lambda request: seen_spans.append(span.get()) or respond(request)
-    )
-    with Client("1@a", transport=transport) as client:
+
+    def record_span(request):
+        seen_spans.append(span.get())
+        return respond(request)
+
+    with Client("1@a", transport=httpx.MockTransport(record_span)) as client:
         for name in "ab":
             span.set(name)
             client.usage()

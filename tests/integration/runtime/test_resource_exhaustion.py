@@ -51,7 +51,7 @@ print(lease.state.value, flush=True)
 def test_lease_is_renewed_while_descriptors_are_exhausted() -> None:
     """The child waits for three renewals, closes its client, and prints the lease's state."""
     with (
-        faulty_servers.StubServer(StubMaster(b"0.9")) as server,
+        faulty_servers.StubServer(StubMaster(ttl_s=b"0.9")) as server,
         PythonProcess(EXHAUST_DESCRIPTORS_PROGRAM, f"{server.port}@127.0.0.1") as child,
     ):
         assert child.wait_for_line("") == "returned"
@@ -79,7 +79,7 @@ print(imports, flush=True)
 def test_renewal_and_checkin_import_no_modules() -> None:
     """Imports need free descriptors, and a background import can break the main thread's."""
     with (
-        faulty_servers.StubServer(StubMaster(b"0.9")) as server,
+        faulty_servers.StubServer(StubMaster(ttl_s=b"0.9")) as server,
         PythonProcess(PRINT_LATE_IMPORTS_PROGRAM, f"{server.port}@127.0.0.1") as child,
     ):
         assert child.wait_for_line("") == "[]"
@@ -88,7 +88,7 @@ def test_renewal_and_checkin_import_no_modules() -> None:
 
 
 def test_checkout_fails_and_releases_seat_if_renewal_thread_cannot_start() -> None:
-    master = StubMaster(b"0.6")
+    master = StubMaster(ttl_s=b"0.6")
     with faulty_servers.StubServer(master) as server, Client(f"{server.port}@127.0.0.1") as client:
         with (
             failing_thread_start("palclient-renewal"),

@@ -247,6 +247,7 @@ class DialogDriver:
             )
 
     def _run(self, *command):
+        """Run a command, such as xdotool, on the application's virtual screen."""
         subprocess.run(command, env=self._environment, check=True, timeout=WAIT_TIMEOUT_S)
 
     def press_keys(self, *keys):

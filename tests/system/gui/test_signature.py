@@ -27,9 +27,9 @@ print("differences", *sorted(differences))
 
 def test_acquire_signature_matches_checkout_except_for_dialog_options(toolkit):
     """The child prints the parameters whose type, kind or default differs unexpectedly."""
-    qt_import = f"import {toolkit}.QtCore; from palclient.qt import acquire"
-    with PythonProcess(
-        ("from palclient.tk import acquire" if toolkit == "Tk" else qt_import)
-        + COMPARE_SIGNATURES_CODE
-    ) as child:
+    if toolkit == "Tk":
+        imports = "from palclient.tk import acquire"
+    else:
+        imports = f"import {toolkit}.QtCore; from palclient.qt import acquire"
+    with PythonProcess(imports + COMPARE_SIGNATURES_CODE) as child:
         assert child.wait_for_line("differences") == "differences parent product title"

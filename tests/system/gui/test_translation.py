@@ -26,8 +26,9 @@ def test_translation_template_is_up_to_date():
     if os.environ.get("PALCLIENT_REWRITE"):
         TEMPLATE.write_text(current_template, "utf-8")
     # Versions of xgettext differ in their comments.
-    assert sorted(MSGID.findall(TEMPLATE.read_text("utf-8"))) == sorted(
-        MSGID.findall(current_template)
+    stored_messages = sorted(MSGID.findall(TEMPLATE.read_text("utf-8")))
+    assert stored_messages == sorted(MSGID.findall(current_template)), (
+        "Rerun this test with PALCLIENT_REWRITE=1 to update palclient.pot."
     )
 
 

@@ -46,13 +46,15 @@ def run_without_python(program, *arguments, exit_code=0):
     return result.stdout + result.stderr
 
 
-def test_bundle_contains_data_files_and_third_party_licenses(bundle):
+def test_bundle_contains_package_data_files(bundle):
     for package in "palclient", "palserver":
         files = [path for path in (ROOT / package).rglob("*") if path.is_file()]
         for path in [file for file in files if file.suffix not in {".py", ".pyc"}]:
             assert (bundle / "_internal" / path.relative_to(ROOT)).exists()
     assert (bundle / "_internal" / "palclient" / "locale" / "palclient.pot").exists()
 
+
+def test_bundle_contains_licenses_of_bundled_libraries(bundle):
     index = (bundle / "licenses" / "INDEX.txt").read_text("utf-8")
     for name in "palclient python pyinstaller cryptography uvicorn starlette jinja2 httpx".split():
         assert f"\n{name} " in f"\n{index}"

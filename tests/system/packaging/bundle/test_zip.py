@@ -45,7 +45,7 @@ def test_check_glibc_rejects_binary_that_needs_newer_version(tmp_path, capsys):
 
 
 @needs_posix("a script in the place of etcd")
-def test_find_etcd_rejects_other_programs_and_returns_version_and_license(tmp_path):
+def test_find_etcd_rejects_missing_or_different_program(tmp_path):
     program = tmp_path / "etcd"
     with pytest.raises(SystemExit, match="ETCD must be the program"):
         find_etcd(tmp_path)
@@ -55,7 +55,13 @@ def test_find_etcd_rejects_other_programs_and_returns_version_and_license(tmp_pa
     with pytest.raises(SystemExit, match="does not call itself so"):
         find_etcd(program)
 
+
+@needs_posix("a script in the place of etcd")
+def test_find_etcd_returns_path_version_and_license(tmp_path):
+    program = tmp_path / "etcd"
     program.write_text("#!/bin/sh\necho etcd Version: 3.5.30\n")
+    program.chmod(0o755)
+
     etcd_path, package = find_etcd(tmp_path)
     assert etcd_path == program
     assert package.version == "3.5.30"
