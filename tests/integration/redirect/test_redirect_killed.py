@@ -1,4 +1,4 @@
-"""Test that a redirect killed at any moment leaves complete files and can be undone."""
+"""A redirect that is killed at any moment leaves complete files and can be undone."""
 
 from __future__ import annotations
 
@@ -25,218 +25,268 @@ pytestmark = [
 ]
 
 if sys.platform != "win32":
-    KILL = signal.SIGKILL
+    SIGKILL = signal.SIGKILL
 else:
-    KILL = signal.SIGTERM  # the table below also exists on Windows
-FILES = 80
-MANY_FILES = 500  # for kills at random moments
-NEW = "27000@new1,27000@new2,27000@new3"
-LONGEST_S = 1.5  # duration of an undisturbed run
+    SIGKILL = signal.SIGTERM  # the test parameters are also evaluated on Windows
+FILE_COUNT = 80
+LARGE_FILE_COUNT = 500  # for kills at random moments
+NEW_TRIAD = "27000@new1,27000@new2,27000@new3"
+RUN_DURATION_S = 1.5  # duration of an undisturbed run
 
-RUN = """
+REDIRECT_SCRIPT = """
 import sys
 from palclient.redirect.plan import plan_redirect
-folder, journal, to = sys.argv[1:]
-plan_redirect(folder, to=to).apply(journal=journal)
+directory, journal, to = sys.argv[1:]
+plan_redirect(directory, to=to).apply(journal=journal)
 """
-UNDO = "import sys; from palclient.redirect.plan import undo_redirect; undo_redirect(sys.argv[1])"
-TOOL = "import sys; from palclient.cli.redirect import main; sys.exit(main())"
+UNDO_SCRIPT = (
+    "import sys; from palclient.redirect.plan import undo_redirect; undo_redirect(sys.argv[1])"
+)
+CLI_SCRIPT = "import sys; from palclient.cli.redirect import main; sys.exit(main())"
 
-# The program signals itself: on a busy machine a signal from outside may come after the last file.
-SIGNAL_AFTER = """
+# The script signals itself: on a busy machine, an external signal may come after the last file.
+SIGNAL_HOOK = """
 import itertools, os, threading
-replace, replaced, lock = os.replace, itertools.count(1), threading.Lock()
+replace = os.replace
+replace_counter = itertools.count(1)
+lock = threading.Lock()
 
 def replace_and_signal(source, target):
     with lock:
         replace(source, target)
-        if str(target).endswith(".ini") and next(replaced) == {done}:
-            os.kill(os.getpid(), {how:d})
+        if str(target).endswith(".ini") and next(replace_counter) == {after_files}:
+            os.kill(os.getpid(), {signum:d})
 
 os.replace = replace_and_signal
 """
 
 
-def run(program: str, *words: str | Path, home: Path) -> subprocess.CompletedProcess[str]:
-    """Run a program to its end; the list of its runs is kept in ``home``."""
+def run_script(script: str, *arguments: str | Path, home: Path) -> subprocess.CompletedProcess[str]:
+    """Run a Python script in a subprocess that stores its redirect history under ``home``."""
     environment = clean_environment() | {"XDG_STATE_HOME": str(home), "HOME": str(home)}
-    command = [sys.executable, "-c", program, *words]
+    command = [sys.executable, "-c", script, *arguments]
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
-def interrupted(program: str, done: int, how: signal.Signals = KILL) -> str:
-    """Return the program so that it gets the signal when it has replaced ``done`` files."""
-    return SIGNAL_AFTER.format(done=done, how=how) + program
+def with_signal(script: str, after_files: int, signum: signal.Signals = SIGKILL) -> str:
+    """Return ``script``, patched to signal itself after replacing ``after_files`` INI files."""
+    return SIGNAL_HOOK.format(after_files=after_files, signum=signum) + script
 
 
-def old(number: int) -> bytes:
-    """Return the old content of file ``number``; no two have the same length."""
+def old_content(number: int) -> bytes:
+    """Return INI file ``number`` as it is before the redirect. Each file has a different length."""
     return b"[License]\r\n" + b";" * number + f"\r\nSERVERNAME=27000@old{number}\r\nlast=1".encode()
 
 
-def new(number: int) -> bytes:
-    """Return the new content of file ``number``."""
-    return old(number).replace(f"27000@old{number}".encode(), NEW.encode())
+def new_content(number: int) -> bytes:
+    """Return INI file ``number`` as it should be after the redirect."""
+    return old_content(number).replace(f"27000@old{number}".encode(), NEW_TRIAD.encode())
 
 
 @pytest.fixture
-def folders(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
-    """Folders with INI files."""
-    folder = tmp_path / "fleet"
-    for number in range(MANY_FILES if request.node.get_closest_marker("slow") else FILES):
-        path = folder / f"pc{number % 7}" / f"{number}.ini"
+def ini_tree(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
+    """Return a directory tree of INI files that list old servers. Slow tests get more files."""
+    directory = tmp_path / "fleet"
+    for number in range(
+        LARGE_FILE_COUNT if request.node.get_closest_marker("slow") else FILE_COUNT
+    ):
+        path = directory / f"pc{number % 7}" / f"{number}.ini"
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(old(number))
-    return folder
+        path.write_bytes(old_content(number))
+    return directory
 
 
-def written(folders: Path) -> int:
-    """Return how many files have the new content; all others must have the old."""
-    states = []
-    for path in folders.rglob("*"):
+def count_redirected(ini_tree: Path) -> int:
+    """Count the redirected INI files, and assert that none is missing or partly written."""
+    is_redirected = []
+    for path in ini_tree.rglob("*"):
         if path.suffix == ".ini":
-            number, content = int(path.stem), path.read_bytes()
-            assert content in {old(number), new(number)}, path
-            states.append(content == new(number))
+            number = int(path.stem)
+            content = path.read_bytes()
+            assert content in {old_content(number), new_content(number)}, path
+            is_redirected.append(content == new_content(number))
         else:
             assert path.is_dir() or path.name.startswith(".palclient-")
-    assert len(states) in {FILES, MANY_FILES}
-    return sum(states)
+    assert len(is_redirected) in {FILE_COUNT, LARGE_FILE_COUNT}
+    return sum(is_redirected)
 
 
-def check_undo(folders: Path, journal: Path) -> None:
-    """Undo the run, and check that every file is restored and no scratch file remains."""
+def assert_undo_restores_all(ini_tree: Path, journal: Path) -> None:
+    """Undo the run, and check that every file is restored and no temporary file remains."""
+    # A run that was killed before it wrote the journal's header has nothing to undo.
     if journal.exists() and journal.read_bytes().count(b"\n") > 0:
         report = undo_redirect(journal)
         assert {outcome.status for outcome in report.outcomes} <= {Status.CHANGED, Status.RIGHT}
-    assert written(folders) == 0
-    assert not list(folders.rglob(".palclient-*"))
+    assert count_redirected(ini_tree) == 0
+    assert not list(ini_tree.rglob(".palclient-*"))
 
 
 @pytest.mark.parametrize(
-    "done, how",
-    [(1, KILL), (9, KILL), (40, KILL), (79, KILL), (30, signal.SIGINT), (30, signal.SIGTERM)],
+    "after_files, signum",
+    [
+        (1, SIGKILL),
+        (9, SIGKILL),
+        (40, SIGKILL),
+        (79, SIGKILL),
+        (30, signal.SIGINT),
+        (30, signal.SIGTERM),
+    ],
 )
-def test_an_interrupted_run_can_be_undone(
-    folders: Path, tmp_path: Path, done: int, how: signal.Signals
+def test_run_interrupted_by_signal_can_be_undone(
+    ini_tree: Path, tmp_path: Path, after_files: int, signum: signal.Signals
 ) -> None:
-    """R4, R5: interrupt the run while its threads write files."""
     journal = tmp_path / "journal"
-    ended = run(interrupted(RUN, done, how), folders, journal, NEW, home=tmp_path)
-    assert ended.returncode == -how or "Interrupt" in ended.stderr, ended.stderr
-    assert done <= written(folders)
-    check_undo(folders, journal)
+    process = run_script(
+        with_signal(REDIRECT_SCRIPT, after_files, signum),
+        ini_tree,
+        journal,
+        NEW_TRIAD,
+        home=tmp_path,
+    )
+    assert process.returncode == -signum or "Interrupt" in process.stderr, process.stderr
+    assert after_files <= count_redirected(ini_tree)
+    assert_undo_restores_all(ini_tree, journal)
 
 
-@pytest.mark.parametrize("how", [KILL, signal.SIGINT])
-@pytest.mark.parametrize("words", [["--to", NEW, "--check"], ["--journals"], ["--to", NEW]])
-def test_the_run_after_an_interrupted_one_cleans_up_and_names_the_journal(
-    folders: Path, tmp_path: Path, how: signal.Signals, words: list[str]
+@pytest.mark.parametrize("signum", [SIGKILL, signal.SIGINT])
+@pytest.mark.parametrize(
+    "next_options", [["--to", NEW_TRIAD, "--check"], ["--journals"], ["--to", NEW_TRIAD]]
+)
+def test_next_run_cleans_up_and_reports_interrupted_run(
+    ini_tree: Path, tmp_path: Path, signum: signal.Signals, next_options: list[str]
 ) -> None:
-    """R4, R5: a run of any kind; Ctrl-C says by itself how many files were changed."""
+    """On Ctrl-C, a run cleans up and prints the undo command. On SIGKILL, the next run does."""
     journal = tmp_path / "journal"
-    arguments = ("--to", NEW, "--journal", journal, folders)
-    first = run(interrupted(TOOL, 20, how), *arguments, home=tmp_path)
-    changed = written(folders)
-    undo = f"--undo {journal}"
-    if how is not KILL and first.returncode == 130:
-        assert f" {changed} changed, " in first.stdout
-        assert undo in first.stdout
-        assert not scratch_files(folders)
-    content = read_journal(str(journal))
-    open_ = [each for number, each in content.changes if not content.states[number]]
-    if how is KILL:
-        # Where it may be left by a kill that comes at the right moment.
-        scratch = Path(open_[0].target).parent / get_temp_file_name(open_[0], content.run)
-        scratch.write_bytes(b"half")
-    else:
-        assert not open_
-    paths = [] if "--journals" in words else [str(folders)]
-    second = run(TOOL, *words, *paths, home=tmp_path)
-    assert not scratch_files(folders)
-    if how is KILL:
-        assert (
-            f"interrupted: {changed} of {FILES} files were changed. To undo it: " in second.stderr
+    arguments = ("--to", NEW_TRIAD, "--journal", journal, ini_tree)
+    first_run = run_script(with_signal(CLI_SCRIPT, 20, signum), *arguments, home=tmp_path)
+    changed = count_redirected(ini_tree)
+    undo_hint = f"--undo {journal}"
+    if signum is not SIGKILL and first_run.returncode == 130:
+        assert f" {changed} changed, " in first_run.stdout
+        assert undo_hint in first_run.stdout
+        assert not find_temp_files(ini_tree)
+
+    # Only SIGKILL leaves changes without a recorded outcome.
+    journal_content = read_journal(str(journal))
+    unfinished = [
+        change for number, change in journal_content.changes if not journal_content.states[number]
+    ]
+    if signum is SIGKILL:
+        # Add the temporary file that a kill in the middle of a write would leave.
+        temp_file = Path(unfinished[0].target).parent / get_temp_file_name(
+            unfinished[0], journal_content.run
         )
-        assert undo in second.stderr
+        temp_file.write_bytes(b"half")
+    else:
+        assert not unfinished
+
+    paths = [] if "--journals" in next_options else [str(ini_tree)]
+    next_run = run_script(CLI_SCRIPT, *next_options, *paths, home=tmp_path)
+    assert not find_temp_files(ini_tree)
+    if signum is SIGKILL:
+        assert (
+            f"interrupted: {changed} of {FILE_COUNT} files were changed. To undo it: "
+            in next_run.stderr
+        )
+        assert undo_hint in next_run.stderr
 
 
-def scratch_files(folders: Path) -> list[Path]:
-    """Return the scratch files in all folders."""
-    return list(folders.rglob(".palclient-*"))
+def find_temp_files(ini_tree: Path) -> list[Path]:
+    """Return the temporary files that a redirect has left in the tree."""
+    return list(ini_tree.rglob(".palclient-*"))
 
 
-def test_a_killed_undo_can_be_repeated(folders: Path, tmp_path: Path) -> None:
-    """R5."""
+def test_killed_undo_can_be_repeated(ini_tree: Path, tmp_path: Path) -> None:
     journal = tmp_path / "journal"
-    run(RUN, folders, journal, NEW, home=tmp_path)
-    assert written(folders) == FILES
-    run(interrupted(UNDO, 20), journal, home=tmp_path)
-    assert written(folders) == FILES - 20
-    check_undo(folders, journal)
+    run_script(REDIRECT_SCRIPT, ini_tree, journal, NEW_TRIAD, home=tmp_path)
+    assert count_redirected(ini_tree) == FILE_COUNT
+    run_script(with_signal(UNDO_SCRIPT, 20), journal, home=tmp_path)
+    assert count_redirected(ini_tree) == FILE_COUNT - 20
+    assert_undo_restores_all(ini_tree, journal)
 
 
-def test_a_killed_run_is_continued_with_the_same_journal(folders: Path, tmp_path: Path) -> None:
-    """After two kills the third run changes the rest, and one undo restores all."""
+def test_killed_run_can_be_resumed_with_same_journal(ini_tree: Path, tmp_path: Path) -> None:
+    """After two kills, the third run changes the rest, and one undo restores them all."""
     journal = tmp_path / "journal"
     for changed in (20, 40):
-        run(interrupted(RUN, 20), folders, journal, NEW, home=tmp_path)
-        assert written(folders) == changed
-    plan_redirect(folders, to=NEW).apply(journal=journal)
-    assert written(folders) == FILES
-    assert len(undo_redirect(journal).of(Status.CHANGED)) == FILES
-    assert written(folders) == 0
-    assert not scratch_files(folders)
+        run_script(with_signal(REDIRECT_SCRIPT, 20), ini_tree, journal, NEW_TRIAD, home=tmp_path)
+        assert count_redirected(ini_tree) == changed
+
+    plan_redirect(ini_tree, to=NEW_TRIAD).apply(journal=journal)
+    assert count_redirected(ini_tree) == FILE_COUNT
+
+    assert len(undo_redirect(journal).of(Status.CHANGED)) == FILE_COUNT
+    assert count_redirected(ini_tree) == 0
+    assert not find_temp_files(ini_tree)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
-def test_a_run_killed_at_random_moments_ends_with_the_same_journal(
-    folders: Path, tmp_path: Path
+def test_randomly_killed_run_completes_when_repeated_and_is_undoable(
+    ini_tree: Path, tmp_path: Path
 ) -> None:
-    """The command as users repeat it, killed until it is through."""
+    """Each round repeats one command, with the same journal, until it finishes without a kill."""
     random = Random(18)
-    kills = 0
+    mid_write_kills = 0
     environment = clean_environment() | {"XDG_STATE_HOME": str(tmp_path), "HOME": str(tmp_path)}
     for round_number in range(400):
-        # On a fast disk few kills come while files are written.
-        if round_number >= 20 and kills >= 10:
+        # Run at least 20 rounds, and more on a fast disk, where few kills hit the write phase.
+        if round_number >= 20 and mid_write_kills >= 10:
             break
         journal = tmp_path / f"journal{round_number}"
-        command = [sys.executable, "-c", TOOL, "--to", NEW, "--journal", str(journal), str(folders)]
+        command = [
+            sys.executable,
+            "-c",
+            CLI_SCRIPT,
+            "--to",
+            NEW_TRIAD,
+            "--journal",
+            str(journal),
+            str(ini_tree),
+        ]
         for attempt in range(50):
-            before = written(folders)
+            before = count_redirected(ini_tree)
             with subprocess.Popen(command, env=environment, stdout=PIPE, stderr=PIPE) as process:
                 try:
-                    # Longer each time, so that it ends on slow machines, too.
-                    process.communicate(timeout=random.uniform(0.0, LONGEST_S * (1 + attempt / 5)))
+                    # Allow more time with each attempt, so that slow machines finish too.
+                    process.communicate(
+                        timeout=random.uniform(0.0, RUN_DURATION_S * (1 + attempt / 5))
+                    )
                 except subprocess.TimeoutExpired:
                     process.kill()
-            assert written(folders) >= before
-            kills += before < written(folders) < MANY_FILES
+            assert count_redirected(ini_tree) >= before
+            mid_write_kills += before < count_redirected(ini_tree) < LARGE_FILE_COUNT
             if process.returncode == 0:
                 break
-        assert written(folders) == MANY_FILES
-        check_undo(folders, journal)
-    assert kills >= 10  # otherwise too few hit a running redirect
+        assert count_redirected(ini_tree) == LARGE_FILE_COUNT
+        assert_undo_restores_all(ini_tree, journal)
+    assert mid_write_kills >= 10  # otherwise the test has proved too little
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
-def test_runs_killed_at_random_moments_can_be_undone(folders: Path, tmp_path: Path) -> None:
-    """500 files per run; killed at random moments from start to end."""
+def test_runs_killed_at_random_moments_can_be_undone(ini_tree: Path, tmp_path: Path) -> None:
     random = Random(6)
     interrupted_runs = 0
     for round_number in range(200):
         journal = tmp_path / f"journal{round_number}"
-        command = [sys.executable, "-c", TOOL, "--to", NEW, "--journal", str(journal), str(folders)]
+        command = [
+            sys.executable,
+            "-c",
+            CLI_SCRIPT,
+            "--to",
+            NEW_TRIAD,
+            "--journal",
+            str(journal),
+            str(ini_tree),
+        ]
         with subprocess.Popen(
             command, env=clean_environment(), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
         ) as process:
             try:
-                process.wait(random.uniform(0.0, LONGEST_S))
+                process.wait(random.uniform(0.0, RUN_DURATION_S))
             except subprocess.TimeoutExpired:
                 process.kill()
-        interrupted_runs += 0 < written(folders) < MANY_FILES
-        check_undo(folders, journal)
+        interrupted_runs += 0 < count_redirected(ini_tree) < LARGE_FILE_COUNT
+        assert_undo_restores_all(ini_tree, journal)
     assert interrupted_runs >= 10  # otherwise too few kills hit a running redirect

@@ -9,48 +9,50 @@ from palclient.client.sources.local.license import read_today
 
 
 @pytest.fixture
-def new(local_license, tmp_path):
-    """Return a function that writes the trial file, and returns the exit code."""
+def run_license_new(local_license, tmp_path):
+    """Return a function that recreates the trial license, and returns the exit code."""
     local_license.key.save(key := tmp_path / "publisher.pem")
 
-    def new(flags):
+    def run_license_new(flags):
         local_license.trial_path.unlink(missing_ok=True)
-        words = ["license", "new", str(local_license.trial_path), "--sign", str(key)]
+        arguments = ["license", "new", str(local_license.trial_path), "--sign", str(key)]
         try:
-            return cli.main([*words, *flags.split()])
-        except SystemExit as stop:
-            return stop.code
+            return cli.main([*arguments, *flags.split()])
+        except SystemExit as system_exit:
+            return system_exit.code
 
-    return new
+    return run_license_new
 
 
-def days_left(local_license, feature="CAM", **more):
-    with checkout(feature, **local_license.arguments, **more) as lease:
+def trial_days_left(local_license, feature="CAM", **options):
+    """Check out a feature from the trial license, and return the days until it expires."""
+    with checkout(feature, **local_license.arguments, **options) as lease:
         assert lease.is_trial
         return (lease.license_expires - read_today()) // timedelta(1)
 
 
-def test_a_trial_runs_from_its_first_use(local_license, new, capsys):
-    assert new("--feature CAM --feature FEA --trial-days 14 --version 2") == 0
+def test_trial_period_starts_at_first_use(local_license, run_license_new, capsys):
+    assert run_license_new("--feature CAM --feature FEA --trial-days 14 --version 2") == 0
     output = capsys.readouterr()
     assert "CAM 2: any computer, a trial until 14 days after the first use" in output.err
     assert "Warning" not in output.err
     assert "trial_file" in output.out
+
     local_license.move_clock(days=100)
-    assert days_left(local_license, "FEA", version="2") == 14
+    assert trial_days_left(local_license, "FEA", version="2") == 14
 
 
-def test_only_another_id_starts_a_trial_anew(local_license, new):
-    left = []
-    for more in ("", "", "--trial-id second"):
-        assert new(f"--feature CAM --trial-days 14 {more}") == 0
-        left.append(days_left(local_license))
+def test_reissued_trial_restarts_only_with_new_trial_id(local_license, run_license_new):
+    days_left_by_license = []
+    for id_option in ("", "", "--trial-id second"):
+        assert run_license_new(f"--feature CAM --trial-days 14 {id_option}") == 0
+        days_left_by_license.append(trial_days_left(local_license))
         local_license.move_clock(days=5)
-    assert left == [14, 9, 14]
+    assert days_left_by_license == [14, 9, 14]
 
 
 @pytest.mark.parametrize(
-    "flags, said",
+    "flags, message",
     [
         ("--feature CAM", "--trial-days for a trial"),
         ("--feature CAM --trial-id b", "--trial-id requires --trial-days"),
@@ -65,7 +67,9 @@ def test_only_another_id_starts_a_trial_anew(local_license, new):
         ("--feature CAM --trial-days 9 --trial-id a/b", "trial_id must be a name"),
     ],
 )
-def test_a_slip_is_named_and_writes_nothing(local_license, new, capsys, flags, said):
-    assert new(flags) != 0
-    assert said in capsys.readouterr().err
+def test_invalid_trial_options_print_error_and_write_no_file(
+    local_license, run_license_new, capsys, flags, message
+):
+    assert run_license_new(flags) != 0
+    assert message in capsys.readouterr().err
     assert not local_license.trial_path.exists()

@@ -1,4 +1,4 @@
-"""``palclient status --lmstat`` and ``--from``: the shape that monitoring tools read."""
+"""``palclient status --lmstat`` and ``--from``: the report format that monitoring tools parse."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from palclient.models import (
     TriadStatus,
 )
 
-AT = datetime(2026, 11, 24, 3, 5)  # noqa: DTZ001 - local time
+REPORT_TIME = datetime(2026, 11, 24, 3, 5)  # noqa: DTZ001 - local time
 
 MASTER = NodeStatus(
     endpoint=Endpoint(port=27000, host="lic1"),
@@ -38,26 +38,28 @@ MASTER = NodeStatus(
 STANDBY = NodeStatus(
     endpoint=Endpoint(port=27000, host="lic2"), state="standby", quorum=True, term=7
 )
-DEAD = NodeStatus(
+UNREACHABLE = NodeStatus(
     endpoint=Endpoint(port=27000, host="lic3"),
     state="unreachable",
     detail="refused: lic3:\nConnection refused",
 )
-TRIAD = TriadStatus(nodes=(MASTER, STANDBY, DEAD), master=MASTER)
+TRIAD = TriadStatus(nodes=(MASTER, STANDBY, UNREACHABLE), master=MASTER)
 
-ANN = SeatHolder(
+ANN_SEAT = SeatHolder(
     id="a",
     holder=Holder(user="ann", host="pc7", display=":0", pid=4711, app="risk"),
     count=1,
     since="2026-11-24T03:05:07.123Z",
     version="8.0",
 )
-POOL = FeatureUsage(feature="RISK_IND80", total=5, in_use=1, reserved=0, queued=0, holders=(ANN,))
+FEATURE_USAGE = FeatureUsage(
+    feature="RISK_IND80", total=5, in_use=1, reserved=0, queued=0, holders=(ANN_SEAT,)
+)
 
 
 @pytest.fixture(autouse=True)
-def in_utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Make UTC the local time, where the system allows it."""
+def _utc_time_zone(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Set the local time zone to UTC, or skip the test where that is not possible."""
     if not hasattr(time, "tzset"):
         pytest.skip("POSIX only: time.tzset")
     with monkeypatch.context() as patch:
@@ -67,33 +69,36 @@ def in_utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     time.tzset()
 
 
-def lines(triad: TriadStatus, usage: tuple[FeatureUsage, ...]) -> list[str]:
-    """Return the lines of a report."""
-    return list(lmstat.format_report(triad, usage, source="app.ini, line 2", at=AT))
+def format_lines(triad: TriadStatus, usage: tuple[FeatureUsage, ...]) -> list[str]:
+    """Format a triad's status and usage as lmstat output, and return the lines."""
+    return list(lmstat.format_report(triad, usage, source="app.ini, line 2", at=REPORT_TIME))
 
 
-def test_the_report_has_the_shape_of_lmstat() -> None:
-    """Servers, master, features, counts and users, as public readers look for them."""
-    cy = replace(ANN.holder, user="cy")
-    busy = replace(
-        POOL,
+def test_full_report_matches_lmstat_format() -> None:
+    """Third-party monitoring tools parse this exact layout."""
+    lingering_holder = replace(ANN_SEAT.holder, user="cy")
+    busy_feature = replace(
+        FEATURE_USAGE,
         in_use=7,
         reserved=3,
         queued=1,
-        holders=(ANN, replace(ANN, holder=Holder(user="bob", host="pc7"), count=3, version="")),
-        lingering=(
-            replace(ANN, holder=cy, count=3, linger_s=50.0, linger_total_s=60.0),
-            # Of a server that tells only what is left.
-            replace(ANN, holder=cy, linger_s=50.0),
+        holders=(
+            ANN_SEAT,
+            replace(ANN_SEAT, holder=Holder(user="bob", host="pc7"), count=3, version=""),
         ),
-        queue=(replace(ANN, holder=replace(ANN.holder, user="dan"), version="7.5"),),
+        lingering=(
+            replace(ANN_SEAT, holder=lingering_holder, count=3, linger_s=50.0, linger_total_s=60.0),
+            # Some servers report only the remaining linger time.
+            replace(ANN_SEAT, holder=lingering_holder, linger_s=50.0),
+        ),
+        queue=(replace(ANN_SEAT, holder=replace(ANN_SEAT.holder, user="dan"), version="7.5"),),
         reservations=(Reservation(type="USER", name="eve", count=1),),
         version="8.0",
         vendor="pal",
         expires="permanent",
     )
-    idle = replace(POOL, feature="X", total=1, in_use=0, queued=0, holders=())
-    assert lines(TRIAD, (busy, idle)) == [
+    unused_feature = replace(FEATURE_USAGE, feature="X", total=1, in_use=0, queued=0, holders=())
+    assert format_lines(TRIAD, (busy_feature, unused_feature)) == [
         "Flexible License Manager status on Tue 11/24/2026 03:05",
         "",
         "License server status: 27000@lic1,27000@lic2,27000@lic3",
@@ -131,20 +136,20 @@ def test_the_report_has_the_shape_of_lmstat() -> None:
     ]
 
 
-def test_the_expiry_has_the_form_of_license_files() -> None:
-    """Monitoring plugins warn of licenses that end soon, and know only this form."""
+def test_expiry_is_printed_in_license_file_format() -> None:
+    """Monitoring plugins that warn about expiring licenses parse only this format."""
     (line,) = (
         line
-        for line in lines(TRIAD, (replace(POOL, expires="2030-01-09"),))
+        for line in format_lines(TRIAD, (replace(FEATURE_USAGE, expires="2030-01-09"),))
         if line.startswith('  "RISK_IND80"')
     )
     assert line.endswith(", expiry: 09-jan-2030")
 
 
-def test_without_a_master_no_server_is_up() -> None:
-    """T1, T9: reachable does not mean serving, and no tool may report OK."""
-    alone = replace(STANDBY, state="no_quorum", quorum=False)
-    output = lines(TriadStatus(nodes=(alone, DEAD), master=None), ())
+def test_no_server_is_shown_as_up_without_master() -> None:
+    """A reachable server without a quorum grants no seats, so monitoring must not report OK."""
+    isolated_node = replace(STANDBY, state="no_quorum", quorum=False)
+    output = format_lines(TriadStatus(nodes=(isolated_node, UNREACHABLE), master=None), ())
     assert not [line for line in output if "UP" in line or line.startswith("Users of")]
     assert output[5] == 'lic2: The license server cannot serve licenses. (-97,121 "no_quorum")'
     # A monitoring plugin counts each line with these words as a server.
@@ -155,60 +160,62 @@ def test_without_a_master_no_server_is_up() -> None:
     assert output[-1].startswith("Error getting status: Cannot connect to a master.")
 
 
-def test_servers_on_one_address_have_the_names_of_their_roles() -> None:
-    """Tools keep servers by name, and would see one instead of three."""
+def test_servers_on_same_host_are_named_by_role() -> None:
+    """Monitoring tools index servers by name, and would see one instead of three."""
     nodes = tuple(
         replace(node, endpoint=Endpoint(host="127.0.0.1", port=27000 + number))
         for number, node in enumerate(TRIAD.nodes)
     )
-    output = lines(TriadStatus(nodes=nodes, master=nodes[0]), (POOL,))
+    output = format_lines(TriadStatus(nodes=nodes, master=nodes[0]), (FEATURE_USAGE,))
     assert output[2] == "License server status: 27000@primary,27001@secondary,27002@tertiary"
     assert [line.partition(":")[0] for line in output[5:8]] == ["primary", "secondary", "tertiary"]
     assert "(primary/27000 4711)" in output[-1]
 
 
 @pytest.mark.parametrize("name", ["ann lee", "ann\nUsers of Y: (9", "\u2028x", "", "a\x1b[2Jb"])
-def test_no_name_can_shift_the_columns_or_forge_a_line(name: str) -> None:
-    """A client may call itself anything."""
-    odd = replace(ANN, holder=replace(ANN.holder, user=name), count=3)
-    *_, user = lines(TRIAD, (replace(POOL, holders=(odd,)),))
-    assert re.fullmatch(r"    \S+ pc7 :0 \(v8.0\) \(lic1/27000 4711\), start .*, 3 licenses", user)
-    assert user.isprintable()
+def test_user_name_cannot_shift_columns_or_inject_lines(name: str) -> None:
+    """Clients can send any user name."""
+    seat = replace(ANN_SEAT, holder=replace(ANN_SEAT.holder, user=name), count=3)
+    *_, user_line = format_lines(TRIAD, (replace(FEATURE_USAGE, holders=(seat,)),))
+    assert re.fullmatch(
+        r"    \S+ pc7 :0 \(v8.0\) \(lic1/27000 4711\), start .*, 3 licenses", user_line
+    )
+    assert user_line.isprintable()
 
 
-def test_a_start_time_that_is_no_date_is_printed_as_it_is() -> None:
-    """The other lines stay useful if a server breaks the protocol."""
-    *_, user = lines(TRIAD, (replace(POOL, holders=(replace(ANN, since="this morning"),)),))
-    assert user.endswith(", start this_morning")
+def test_unparsable_start_time_is_printed_as_single_token() -> None:
+    """One invalid value from a server must not break the whole report."""
+    *_, user_line = format_lines(
+        TRIAD, (replace(FEATURE_USAGE, holders=(replace(ANN_SEAT, since="this morning"),)),)
+    )
+    assert user_line.endswith(", start this_morning")
 
 
 # ------------------------------------------------------------------------------------------- --from
 
 
 @pytest.fixture
-def report(tmp_path: Path) -> Path:
-    """A report in a file."""
+def report_path(tmp_path: Path) -> Path:
+    """Write an lmstat report in which lic1 is the master and ann holds one of five seats."""
     path = tmp_path / "report.txt"
-    path.write_text("\n".join(lines(TRIAD, (POOL,))), encoding="utf-8")
+    path.write_text("\n".join(format_lines(TRIAD, (FEATURE_USAGE,))), encoding="utf-8")
     return path
 
 
-def test_status_shows_a_report_without_asking_a_server(
-    report: Path, capsys: pytest.CaptureFixture[str]
+def test_status_from_file_shows_servers_and_usage(
+    report_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """``palclient status --from FILE``."""
-    assert cli.main(["status", "--from", str(report)]) == 0
-    said = capsys.readouterr().out
-    assert said.startswith(f"Report from {report}\n")
-    assert re.search(r"27000@lic1 +primary +master\n", said)
-    assert "RISK_IND80: 1 of 5 in use\n  ann@pc7: 1 since" in said
+    assert cli.main(["status", "--from", str(report_path)]) == 0
+    out = capsys.readouterr().out
+    assert out.startswith(f"Report from {report_path}\n")
+    assert re.search(r"27000@lic1 +primary +master\n", out)
+    assert "RISK_IND80: 1 of 5 in use\n  ann@pc7: 1 since" in out
 
 
-def test_a_report_may_come_from_standard_input_and_go_on_as_json(
-    report: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+def test_status_converts_report_on_stdin_to_json(
+    report_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """``lmutil lmstat -a | palclient status --from - --json``."""
-    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(report.read_bytes())))
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(report_path.read_bytes())))
     assert cli.main(["status", "--from", "-", "--json"]) == 0
     document = json.loads(capsys.readouterr().out)
     assert document["source"] == "standard input"
@@ -218,24 +225,23 @@ def test_a_report_may_come_from_standard_input_and_go_on_as_json(
     assert pool["holders"][0]["display"] == ":0"
 
 
-def test_a_report_without_a_master_has_the_exit_codes_of_the_triad(
-    report: Path, capsys: pytest.CaptureFixture[str]
+def test_status_from_report_without_master_exits_with_5_or_6(
+    report_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """API, exit codes: 5 if no server answered, 6 if some did and none serves."""
+    """As with live servers, 5 means that none responded, and 6 that there is no quorum."""
     for state, code in (("unreachable", 5), ("no_quorum", 6)):
         node = replace(STANDBY, state=state)
-        report.write_text("\n".join(lines(TriadStatus(nodes=(node,), master=None), ())))
-        assert cli.main(["status", "--from", str(report)]) == code
-    assert read_lmstat(report).status.nodes[0].state == "no_quorum"
-    # What SERVERNAME has is no reason if the server does not answer.
+        report_path.write_text("\n".join(format_lines(TriadStatus(nodes=(node,), master=None), ())))
+        assert cli.main(["status", "--from", str(report_path)]) == code
+    assert read_lmstat(report_path).status.nodes[0].state == "no_quorum"
+    # For a single server in a saved report, the message gives no cause.
     assert "No server is serving licenses.\n" in capsys.readouterr().out
 
 
-def test_a_report_and_servers_to_ask_exclude_each_other(
-    report: Path, capsys: pytest.CaptureFixture[str]
+def test_from_and_servers_options_are_mutually_exclusive(
+    report_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """API, exit codes: 2."""
-    with pytest.raises(SystemExit) as ended:
-        cli.main(["status", "--from", str(report), "--servers", "lic1"])
-    assert ended.value.code == 2
+    with pytest.raises(SystemExit) as exc_info:
+        cli.main(["status", "--from", str(report_path), "--servers", "lic1"])
+    assert exc_info.value.code == 2  # ExitCode.USAGE
     assert "--from cannot be combined" in capsys.readouterr().err

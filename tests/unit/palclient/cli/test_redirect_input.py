@@ -1,4 +1,4 @@
-"""Lists and reports as people save them: read as they were meant, or refused with the line."""
+"""Path lists and reports, as various tools save them, are read correctly or rejected."""
 
 import os
 from pathlib import Path
@@ -9,19 +9,19 @@ from palclient import cli
 from palclient.cli.redirect.path_lists import LIST_LIMIT_BYTES, read_path_list
 from palclient.errors import ConfigError
 
-ROWS = "x.ini,failed\r\ny.ini,failed\r\n"
+FAILED_ROWS = "x.ini,failed\r\ny.ini,failed\r\n"
 
 
 @pytest.fixture(autouse=True)
-def scratch(tmp_path, monkeypatch):
-    """Work in an empty folder."""
+def _working_directory(tmp_path, monkeypatch):
+    """Use an empty temporary directory as the working and home directory."""
     monkeypatch.chdir(tmp_path)
     for name in ("XDG_STATE_HOME", "LOCALAPPDATA", "HOME"):
         monkeypatch.setenv(name, str(tmp_path))
 
 
-def save(content):
-    """Write the list, and return its name."""
+def write_list(content):
+    """Write text or bytes to a path list in the working directory, and return its name."""
     Path("list").write_bytes(content.encode() if isinstance(content, str) else content)
     return "list"
 
@@ -36,9 +36,9 @@ def save(content):
         *("x.ini\r\ny.ini\r\n".encode(codec) for codec in ("utf-16-le", "utf-16-be", "utf-32")),
     ],
 )
-def test_a_list_is_read(content):
-    """From `copy a+b`, Export-Csv, and `>>` to a new file."""
-    assert list(read_path_list(save(content), creates=True)) == ["x.ini", "y.ini"]
+def test_path_list_written_by_windows_tools_is_read(content):
+    """The inputs imitate ``copy a+b``, Export-Csv, and ``>>`` to a new file."""
+    assert list(read_path_list(write_list(content), creates=True)) == ["x.ini", "y.ini"]
 
 
 @pytest.mark.parametrize("only_failed", [False, True])
@@ -49,22 +49,22 @@ def test_a_list_is_read(content):
         "path,status\nx.ini,failed\n\ufeff#TYPE Row\nstatus,path\nfailed,y.ini\n",
         "status, path\nfailed, x.ini\nfailed, y.ini\n",
         "path,status,old\nx.ini,failed,1@a\0\ny.ini,failed,\n",
-        f"path,status\r\n{ROWS}".replace(",", "\t").encode("utf-16"),
+        f"path,status\r\n{FAILED_ROWS}".replace(",", "\t").encode("utf-16"),
     ],
 )
-def test_a_report_is_read_by_column_name(content, only_failed):
-    """Titles, empty rows, case and the order of columns do not matter."""
-    assert list(read_path_list(save(content), only_failed=only_failed)) == ["x.ini", "y.ini"]
+def test_csv_report_is_read_by_column_name(content, only_failed):
+    """Titles, empty rows, case and column order do not matter."""
+    assert list(read_path_list(write_list(content), only_failed=only_failed)) == ["x.ini", "y.ini"]
 
 
-REFUSED = [
+MALFORMED_LISTS = [
     (b"x.ini\r\n" + "y.ini\r\n".encode("utf-16-le"), 2, "UTF-16"),
     (b"x.ini\r\n" * 9900 + "y.ini\r\n".encode("utf-16-le"), 9901, "UTF-16"),
     (b"x.ini\n" + "y.ini\n".encode("utf-32-be"), 2, "UTF-32"),
     ("x.ini\r\n".encode("utf-16") + b"yy.ini\r\n", 2, "UTF-16"),
     ("x.ini\n".encode("utf-16") + b"sales\n", 2, "UTF-16"),
     ("..".encode("utf-16-le"), 1, "UTF-16"),
-    (b"path,status\r\n" + ROWS.encode("utf-16-le"), 2, "UTF-16"),
+    (b"path,status\r\n" + FAILED_ROWS.encode("utf-16-le"), 2, "UTF-16"),
     ("\nFullName\n--------\nx.ini\n", 3, "table"),
     ("FullName : x.ini\n", 1, "table"),
     ("x.ini\nPfad\n", 2, "heading"),
@@ -72,12 +72,12 @@ REFUSED = [
     ("x.ini\ufeffy.ini\n", 1, "invisible"),
     ("x.iniy.ini\n", 1, "garbled"),
     (b"x.ini\nZo\xeb.ini\n", 2, "UTF-8"),
-    (ROWS, 1, "more than a path"),
-    (f"z.ini\npath,status\n{ROWS}", 1, "above the header"),
+    (FAILED_ROWS, 1, "more than a path"),
+    (f"z.ini\npath,status\n{FAILED_ROWS}", 1, "above the header"),
     ('"path","status"\n"Zo?.ini","failed"\n', 2, "ASCII"),
     ("path,status\nx.ini,done\n", 2, "unknown status 'done'"),
     ("path,status,Path\n", 1, "two columns"),
-    ('path,status,why\nz.ini,failed,"\n' + ROWS * 6000, 2, "quote"),
+    ('path,status,why\nz.ini,failed,"\n' + FAILED_ROWS * 6000, 2, "quote"),
     ('{\n"files": [\n{"path": "x.ini",', 3, "JSON"),
     ('{"files": [{"path": null, "status": "failed"}]}', 1, "missing its path"),
     (bytes(99), 1, "not text"),
@@ -92,44 +92,57 @@ REFUSED = [
 ]
 
 
-@pytest.mark.parametrize("content, line, cause", REFUSED, ids=[each[2] for each in REFUSED])
-def test_what_is_ambiguous_is_refused_before_anything_is_planned(content, line, cause, capsys):
-    """The error has the line and the cause."""
-    words = ["redirect", "--to", "1@new", "--dry-run", "--add", "A", "--list", save(content)]
-    assert cli.main(words) == 2
+@pytest.mark.parametrize(
+    "content, line, cause", MALFORMED_LISTS, ids=[case[2] for case in MALFORMED_LISTS]
+)
+def test_malformed_list_is_rejected_with_line_and_cause(content, line, cause, capsys):
+    arguments = [
+        "redirect",
+        "--to",
+        "1@new",
+        "--dry-run",
+        "--add",
+        "A",
+        "--list",
+        write_list(content),
+    ]
+    assert cli.main(arguments) == 2  # ExitCode.USAGE
     out, err = capsys.readouterr()
     assert not out
     assert err.startswith(f"list, line {line}: ")
     assert cause in err
 
 
-@pytest.mark.parametrize("end", ["\0", "\n"])
-def test_odd_names_that_exist_are_paths(end):
-    """Also those of `find . -print0`, which begin with a single character."""
+@pytest.mark.parametrize("separator", ["\0", "\n"])
+def test_unusual_names_are_accepted_if_files_exist(separator):
+    """These names resemble a table rule or a CSV row, or UTF-16 when separated by NULs."""
     names = ["----", "a", "b", "x.ini,1"]
     for name in names:
         Path(name).touch()
-    assert list(read_path_list(save(end.join([".", *names, ""])), creates=True)) == [".", *names]
+    assert list(read_path_list(write_list(separator.join([".", *names, ""])), creates=True)) == [
+        ".",
+        *names,
+    ]
 
 
-def test_a_new_file_may_have_blanks_and_digits_in_its_name():
+def test_names_of_new_files_may_contain_spaces_and_digits():
     names = ["Risk 8 client.ini", "2026.ini", "-x.ini", "site.cfg"]
-    assert list(read_path_list(save("\n".join(names)), creates=True)) == names
+    assert list(read_path_list(write_list("\n".join(names)), creates=True)) == names
 
 
-def test_a_list_has_a_size_limit():
-    """A larger file is not read at all."""
-    os.truncate(save(""), LIST_LIMIT_BYTES + 1)
+def test_oversized_list_is_rejected():
+    os.truncate(write_list(""), LIST_LIMIT_BYTES + 1)
     with pytest.raises(ConfigError, match="larger than 256 MiB"):
         read_path_list("list")
 
 
-LONG_PATH, LONG_LINE = "é" * 32_768, "x" * ((4 << 20) + 1)
+LONG_PATH = "é" * 32_768
+LONG_LINE = "x" * ((4 << 20) + 1)
 
 
 @pytest.mark.parametrize("codec", ["utf-8", "utf-16"])
 @pytest.mark.parametrize(
-    "head, row, last, limit",
+    "header, row, oversized_row, limit",
     [
         ("a.ini\n", "x.ini\n", LONG_PATH, "32,767"),
         ("a.ini\r\n", "x.ini\r\n", f'"{LONG_PATH}"\r\nx.ini', "32,767"),
@@ -145,14 +158,16 @@ LONG_PATH, LONG_LINE = "é" * 32_768, "x" * ((4 << 20) + 1)
     ],
     ids=range(6),
 )
-def test_a_path_or_line_past_its_limit_is_refused_with_its_line(head, row, last, limit, codec):
+def test_overlong_path_or_line_error_gives_line_number_and_limit(
+    header, row, oversized_row, limit, codec
+):
     with pytest.raises(ConfigError, match=f"line 202: .*{limit}"):
-        read_path_list(save((head + row * 200 + last).encode(codec)))
+        read_path_list(write_list((header + row * 200 + oversized_row).encode(codec)))
 
 
-def test_so_is_a_long_path_between_nul_bytes():
+def test_overlong_path_in_nul_separated_list_is_rejected():
     with pytest.raises(ConfigError, match="32,767"):
-        read_path_list(save("x.ini\0" * 200 + LONG_PATH))
+        read_path_list(write_list("x.ini\0" * 200 + LONG_PATH))
 
 
 @pytest.mark.parametrize(
@@ -164,11 +179,11 @@ def test_so_is_a_long_path_between_nul_bytes():
     ],
     ids=["list", "CSV", "JSON"],
 )
-def test_a_long_line_need_not_be_a_long_path(content):
-    assert list(read_path_list(save(content))) == ["x.ini"]
+def test_path_length_limit_ignores_comments_and_other_fields(content):
+    assert list(read_path_list(write_list(content))) == ["x.ini"]
 
 
-def test_a_long_line_of_a_journal_is_named_with_the_limit(capsys):
-    journal = save('{"palclient_redirect": 1, "run": "a"}\n' + "x" * (8 << 20))
-    assert cli.main(["redirect", "--dry-run", "--undo", journal]) == 2
+def test_overlong_journal_line_error_gives_line_number_and_limit(capsys):
+    journal = write_list('{"palclient_redirect": 1, "run": "a"}\n' + "x" * (8 << 20))
+    assert cli.main(["redirect", "--dry-run", "--undo", journal]) == 2  # ExitCode.USAGE
     assert "line 2: the line is longer than 8 MiB" in capsys.readouterr().err

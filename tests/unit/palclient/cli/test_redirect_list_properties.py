@@ -1,4 +1,4 @@
-"""Whatever the encodings of a list or a report, only files that its author listed are written."""
+"""However a path list or report is encoded, a redirect changes only the files that it lists."""
 
 import csv
 import io
@@ -17,34 +17,34 @@ from palclient.text.decoding import decode_chunks, split_lines
 
 pytestmark = pytest.mark.long
 
-seeded = settings(derandomize=True, max_examples=150)
+deterministic = settings(derandomize=True, max_examples=150)
 
 # No name has a slash: a reader that split names into characters would search the whole disk.
 NAMES = ["x.ini", "yy.INI", "Zoë 1.ini", "上海一.ini", "отдел.ini", "ગુજ.ini", "app.cfg"]
 CODECS = ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"]
-names = st.lists(st.sampled_from(NAMES), min_size=1, max_size=3)
+name_lists = st.lists(st.sampled_from(NAMES), min_size=1, max_size=3)
 line_ends = st.sampled_from(["\n", "\r\n"])
 
 
 @pytest.fixture(scope="module", autouse=True)
-def fleet(tmp_path_factory):
-    """Work in a folder that also has files which no list names."""
-    folder = tmp_path_factory.mktemp("fleet")
-    (folder / "i").mkdir()
+def _working_directory(tmp_path_factory):
+    """Work in a directory that also has INI files that no generated list includes."""
+    directory = tmp_path_factory.mktemp("fleet")
+    (directory / "i").mkdir()
     for name in (*NAMES[1:], "i/other.ini", "other.ini"):
-        (folder / name).write_text("[A]\nSERVERNAME=1@old\n")
+        (directory / name).write_text("[A]\nSERVERNAME=1@old\n")
     with pytest.MonkeyPatch.context() as patch:
-        patch.chdir(folder)
+        patch.chdir(directory)
         for name in ("XDG_STATE_HOME", "LOCALAPPDATA", "HOME"):
-            patch.setenv(name, str(folder))
+            patch.setenv(name, str(directory))
         yield
 
 
 @st.composite
-def parts(draw):
-    """Return names, and the bytes that some program appends for them."""
-    listed, end = draw(names), draw(line_ends)
-    head, row = draw(
+def list_fragments(draw):
+    """Generate (file names, bytes): part of a path list, in a random format and encoding."""
+    listed_names, newline = draw(name_lists), draw(line_ends)
+    header, row_format = draw(
         st.sampled_from(
             [
                 *[("", "{}\n")] * 4,
@@ -55,30 +55,42 @@ def parts(draw):
             ]
         )
     )
-    text = (head + "".join(map(row.format, listed))).replace("\n", end)
+    text = (header + "".join(map(row_format.format, listed_names))).replace("\n", newline)
     codec = draw(st.sampled_from([*CODECS, "cp1252", "cp850", "gbk"]))
     try:
-        return listed, (draw(st.sampled_from(["", "\ufeff"])) + text).encode(codec)
+        return listed_names, (draw(st.sampled_from(["", "\ufeff"])) + text).encode(codec)
     except UnicodeEncodeError:
-        return listed, text.encode()
+        return listed_names, text.encode()
 
 
-@seeded
-@given(st.lists(parts(), min_size=1, max_size=3), st.booleans())
-def test_only_listed_files_are_written(joined, creates):
-    """And exit code 0 means all of them."""
-    Path("list").write_bytes(b"".join(raw for _, raw in joined))
-    listed = {name for each, _ in joined for name in each}
-    words = ["redirect", "--to", "1@new", "--dry-run", "--json", "--jobs", "1", "--list", "list"]
+@deterministic
+@given(st.lists(list_fragments(), min_size=1, max_size=3), st.booleans())
+def test_concatenated_lists_never_select_unlisted_files(fragments, use_add):
+    """A list of mixed formats and encodings may be rejected, but must never be misread."""
+    Path("list").write_bytes(b"".join(raw for _, raw in fragments))
+    listed_names = {name for fragment_names, _ in fragments for name in fragment_names}
+    arguments = [
+        "redirect",
+        "--to",
+        "1@new",
+        "--dry-run",
+        "--json",
+        "--jobs",
+        "1",
+        "--list",
+        "list",
+    ]
     with redirect_stdout(io.StringIO()) as out:
-        code = cli.main(words + ["--add", "A"] * creates)
-    files = [] if code == 2 else json.loads(out.getvalue())["files"]
-    written = {file["path"] for file in files if file["status"] == "would change"}
-    assert written <= listed
-    assert code != 0 or written == listed
+        exit_code = cli.main(arguments + ["--add", "A"] * use_add)
+
+    # Exit code 2 means that the list was rejected.
+    files = [] if exit_code == 2 else json.loads(out.getvalue())["files"]
+    selected_names = {file["path"] for file in files if file["status"] == "would change"}
+    assert selected_names <= listed_names
+    assert exit_code != 0 or selected_names == listed_names
 
 
-@seeded
+@deterministic
 @given(
     st.dictionaries(st.sampled_from([*NAMES, 'a,;"b.ini']), st.sampled_from(["Failed", "changed"])),
     st.permutations(["Path", "status", "reason"]),
@@ -86,25 +98,29 @@ def test_only_listed_files_are_written(joined, creates):
     st.sampled_from([csv.QUOTE_ALL, csv.QUOTE_MINIMAL]),
     st.sampled_from(CODECS),
 )
-def test_a_report_that_was_saved_again_has_the_same_files(rows, columns, delimiter, quoting, codec):
-    """In any dialect, encoding and order of columns."""
+def test_csv_report_is_read_in_any_dialect_and_encoding(
+    status_by_path, columns, delimiter, quoting, codec
+):
     with Path("list").open("w", encoding=codec, newline="") as file:
         file.write("\ufeff")
-        table = csv.DictWriter(file, columns, 'a "b",\nc', delimiter=delimiter, quoting=quoting)
-        table.writeheader()
-        table.writerows({"Path": path, "status": status} for path, status in rows.items())
-    assert list(read_path_list("list")) == list(rows)
-    failed = [path for path, status in rows.items() if status == "Failed"]
+        writer = csv.DictWriter(file, columns, 'a "b",\nc', delimiter=delimiter, quoting=quoting)
+        writer.writeheader()
+        writer.writerows(
+            {"Path": path, "status": status} for path, status in status_by_path.items()
+        )
+
+    assert list(read_path_list("list")) == list(status_by_path)
+    failed = [path for path, status in status_by_path.items() if status == "Failed"]
     assert list(read_path_list("list", only_failed=True)) == failed
 
 
-@seeded
-@given(names, line_ends, st.sampled_from(CODECS), st.integers(4, 9))
-def test_chunks_may_end_anywhere(listed, end, codec, size):
-    """Also within a character, or between CR and LF."""
-    lines = [name + end for name in listed]
+@deterministic
+@given(name_lists, line_ends, st.sampled_from(CODECS), st.integers(4, 9))
+def test_decoded_lines_do_not_depend_on_chunk_boundaries(listed_names, newline, codec, size):
+    """A chunk may end within a character, or between CR and LF."""
+    lines = [name + newline for name in listed_names]
     raw = "".join(["\ufeff", *lines]).encode(codec)
-    chunks = (raw[at : at + size] for at in range(0, len(raw), size))
+    chunks = (raw[offset : offset + size] for offset in range(0, len(raw), size))
     assert list(split_lines(decode_chunks(chunks, "list"), "list", limit=99)) == lines
 
 
@@ -118,13 +134,12 @@ PIECES = [
 ]
 
 
-@seeded
+@deterministic
 @given(st.lists(st.sampled_from(PIECES) | st.binary(max_size=3)))
-def test_any_bytes_are_read_or_refused_with_a_line(pieces):
-    """No other exception leaves the reader."""
+def test_arbitrary_bytes_yield_paths_or_config_error_with_line(pieces):
     Path("list").write_bytes(b"".join(pieces))
     try:
-        found = all(isinstance(path, str) for path in read_path_list("list"))
+        is_valid_result = all(isinstance(path, str) for path in read_path_list("list"))
     except ConfigError as error:
-        found = error.line >= 1
-    assert found
+        is_valid_result = error.line >= 1
+    assert is_valid_result

@@ -1,4 +1,4 @@
-"""``redirect --registry``, and the settings that outrank a file, with a stand-in registry."""
+"""``redirect --registry``, and warnings about settings that override an INI file."""
 
 import json
 import os
@@ -17,78 +17,87 @@ from tests.support.stubs.registry import (
     FakeRegistry,
 )
 
-NAME, NEW, TRIAD = "ACME_LICENSE_FILE", "1@n1,1@n2,1@n3", "1@a,1@b,1@c"
-FLEX = r"SOFTWARE\FLEXlm License Manager"
-KEYS = (
-    rf"HKLM\{FLEX}",
+VALUE_NAME = "ACME_LICENSE_FILE"
+NEW_TRIAD = "1@n1,1@n2,1@n3"
+ABC_TRIAD = "1@a,1@b,1@c"
+FLEXLM_SUBKEY = r"SOFTWARE\FLEXlm License Manager"
+REGISTRY_KEYS = (
+    rf"HKLM\{FLEXLM_SUBKEY}",
     r"HKLM\SOFTWARE\WOW6432Node\FLEXlm License Manager",
     r"HKLM\SYSTEM\CurrentControlSet\Control\Session Manager\Environment",
-    rf"HKCU\{FLEX}",
+    rf"HKCU\{FLEXLM_SUBKEY}",
     r"HKCU\Environment",
 )
-INI = b"[License]\r\nSERVERNAME=1@old\r\n"
+OLD_INI = b"[License]\r\nSERVERNAME=1@old\r\n"
 
 
 @pytest.fixture(autouse=True)
 def registry(tmp_path, monkeypatch):
-    """A machine without settings, with the file a.ini in the working folder."""
+    """Install an empty fake registry, and work in a directory with a client's file, a.ini."""
     monkeypatch.chdir(tmp_path)
-    for name in [each for each in os.environ if each.endswith("_LICENSE_FILE")]:
+    for name in [variable for variable in os.environ if variable.endswith("_LICENSE_FILE")]:
         monkeypatch.delenv(name)
     for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
-    Path("a.ini").write_bytes(INI)
-    stand_in = FakeRegistry()
-    monkeypatch.setattr(system, "get_registry", lambda: stand_in)
-    return stand_in
+    Path("a.ini").write_bytes(OLD_INI)
+    fake_registry = FakeRegistry()
+    monkeypatch.setattr(system, "get_registry", lambda: fake_registry)
+    return fake_registry
 
 
-def redirect(*more, to=NEW):
-    """Redirect the vendor acme, and return the exit code."""
-    edit = [] if "--port" in more else ["--to", to]
-    return main(["redirect", "--registry", "acme", *edit, "--journal", "j.jsonl", *more])
+def run_registry_redirect(*arguments, to=NEW_TRIAD):
+    """Redirect the registry values of the vendor "acme", and return the exit code."""
+    target_option = [] if "--port" in arguments else ["--to", to]
+    return main(
+        ["redirect", "--registry", "acme", *target_option, "--journal", "j.jsonl", *arguments]
+    )
 
 
-def undo(*more):
-    """Undo what `redirect` did."""
-    return main(["redirect", "--undo", "j.jsonl", *more])
+def run_undo(*arguments):
+    """Undo the redirect recorded in j.jsonl, and return the exit code."""
+    return main(["redirect", "--undo", "j.jsonl", *arguments])
 
 
 @pytest.mark.parametrize(
     "old,options,new",
     [
-        ("1@a", "", NEW),
-        ("@a", "", NEW),
-        ('"1@a"', "", NEW),
-        ("1@[2001:db8::7]", "", NEW),
-        ("%PORT%@%HOST%", "", NEW),
-        (";1@a;", "", f";{NEW};"),
-        ("1@a;1@b;1@c", "", NEW),
-        (f"1@a;{NEW}", "", NEW),
-        (rf"C:\a,b\x.lic; {TRIAD} ;%LIC%;1@d;\\s\1@d", "", rf"C:\a,b\x.lic; {NEW} ;%LIC%;\\s\1@d"),
-        ("me@corp.lic;lic1;1@a;C:\\ü\ud800", "", f"me@corp.lic;lic1;{NEW};C:\\ü\ud800"),
-        ("1@test;1@A, 1@b, 1@c", f"--from {TRIAD}", f"1@test;{NEW}"),
-        ("1@test;1@a;x.lic;1@b", "--from 1@a;1@b", f"1@test;{NEW};x.lic"),
-        (r"C:\x.lic;@a;@b", r"--from C:\x.lic;@a;@b", rf"C:\x.lic;{NEW}"),
-        (f"1@test;{TRIAD};2@b.corp", "--from-host b", f"1@test;{NEW}"),
-        (rf"@a;C:\1@x;{TRIAD}", "--port 7", r"7@a;C:\1@x;7@a,7@b,7@c"),
+        ("1@a", "", NEW_TRIAD),
+        ("@a", "", NEW_TRIAD),
+        ('"1@a"', "", NEW_TRIAD),
+        ("1@[2001:db8::7]", "", NEW_TRIAD),
+        ("%PORT%@%HOST%", "", NEW_TRIAD),
+        (";1@a;", "", f";{NEW_TRIAD};"),
+        ("1@a;1@b;1@c", "", NEW_TRIAD),
+        (f"1@a;{NEW_TRIAD}", "", NEW_TRIAD),
+        (
+            rf"C:\a,b\x.lic; {ABC_TRIAD} ;%LIC%;1@d;\\s\1@d",
+            "",
+            rf"C:\a,b\x.lic; {NEW_TRIAD} ;%LIC%;\\s\1@d",
+        ),
+        ("me@corp.lic;lic1;1@a;C:\\ü\ud800", "", f"me@corp.lic;lic1;{NEW_TRIAD};C:\\ü\ud800"),
+        ("1@test;1@A, 1@b, 1@c", f"--from {ABC_TRIAD}", f"1@test;{NEW_TRIAD}"),
+        ("1@test;1@a;x.lic;1@b", "--from 1@a;1@b", f"1@test;{NEW_TRIAD};x.lic"),
+        (r"C:\x.lic;@a;@b", r"--from C:\x.lic;@a;@b", rf"C:\x.lic;{NEW_TRIAD}"),
+        (f"1@test;{ABC_TRIAD};2@b.corp", "--from-host b", f"1@test;{NEW_TRIAD}"),
+        (rf"@a;C:\1@x;{ABC_TRIAD}", "--port 7", r"7@a;C:\1@x;7@a,7@b,7@c"),
         ("1@test;1@a", "--port 7 --from 1@a", "1@test;7@a"),
     ],
 )
-def test_only_the_servers_of_a_list_are_replaced(registry, old, options, new):
-    """A second run finds nothing to do, and the first can be undone."""
-    registry[KEYS[0]][NAME] = old
-    assert redirect("--check", *options.split()) == 3
-    assert registry[KEYS[0]][NAME] == old
-    assert redirect(*options.split()) == 0
-    assert registry[KEYS[0]][NAME] == new
-    assert redirect("--check", *options.split()) == 0
-    assert undo() == 0
-    assert registry[KEYS[0]][NAME] == old
+def test_redirect_replaces_only_servers_in_search_path_and_is_undoable(registry, old, options, new):
+    registry[REGISTRY_KEYS[0]][VALUE_NAME] = old
+    assert run_registry_redirect("--check", *options.split()) == 3  # ExitCode.NEEDS_CHANGE
+    assert registry[REGISTRY_KEYS[0]][VALUE_NAME] == old
+
+    assert run_registry_redirect(*options.split()) == 0
+    assert registry[REGISTRY_KEYS[0]][VALUE_NAME] == new
+    assert run_registry_redirect("--check", *options.split()) == 0
+
+    assert run_undo() == 0
+    assert registry[REGISTRY_KEYS[0]][VALUE_NAME] == old
 
 
 @pytest.mark.parametrize(
-    "old,options,code,words",
+    "old,options,exit_code,message",
     [
         (r"C:\flexlm\license.dat", "", 4, "names no server"),
         ("", "", 4, "names no server"),
@@ -99,138 +108,161 @@ def test_only_the_servers_of_a_list_are_replaced(registry, old, options, new):
         (7, "", 1, "neither REG_SZ nor"),
     ],
 )
-def test_other_values_stay_and_are_named(registry, capsys, *, old, options, code, words):
-    """Nothing is guessed."""
-    registry[KEYS[0]][NAME] = old
-    assert redirect(*options.split()) == code
-    assert registry[KEYS[0]][NAME] == old
-    assert words in capsys.readouterr().err
+def test_unmatched_or_invalid_value_is_left_unchanged_with_reason(
+    registry, capsys, *, old, options, exit_code, message
+):
+    registry[REGISTRY_KEYS[0]][VALUE_NAME] = old
+    assert run_registry_redirect(*options.split()) == exit_code
+    assert registry[REGISTRY_KEYS[0]][VALUE_NAME] == old
+    assert message in capsys.readouterr().err
 
 
-def test_all_keys_and_a_file_are_changed_with_one_journal(registry, capsys):
-    """Other vendors and users keep their values."""
+def test_one_journal_covers_all_registry_keys_and_ini_file(registry, capsys):
+    """The values of other vendors, and of another user (Bob), are not changed."""
     before = {"Acme_License_File": "1@a", "OTHER_LICENSE_FILE": "1@a"}
-    for key in (*KEYS, rf"HKU\{BOB_SID}\{FLEX}"):
+    for key in (*REGISTRY_KEYS, rf"HKU\{BOB_SID}\{FLEXLM_SUBKEY}"):
         registry[key].update(before)
-    assert redirect("a.ini") == 0
-    said = capsys.readouterr()
-    assert "1 file and 5 registry values: 6 changed" in said.out
-    assert "warning" not in said.err
-    assert [registry[key] for key in KEYS] == [before | {"Acme_License_File": NEW}] * 5
-    assert registry[rf"HKU\{BOB_SID}\{FLEX}"] == before
+
+    assert run_registry_redirect("a.ini") == 0
+    captured = capsys.readouterr()
+    assert "1 file and 5 registry values: 6 changed" in captured.out
+    assert "warning" not in captured.err
+    assert [registry[key] for key in REGISTRY_KEYS] == [
+        before | {"Acme_License_File": NEW_TRIAD}
+    ] * 5
+    assert registry[rf"HKU\{BOB_SID}\{FLEXLM_SUBKEY}"] == before
+    # Running applications are notified once that the environment has changed.
     assert registry.broadcast_count == 1
-    assert undo() == 0
-    assert [registry[key] for key in KEYS] == [before] * 5
-    assert Path("a.ini").read_bytes() == INI
+
+    assert run_undo() == 0
+    assert [registry[key] for key in REGISTRY_KEYS] == [before] * 5
+    assert Path("a.ini").read_bytes() == OLD_INI
     assert registry.broadcast_count == 2
 
 
-def test_no_value_is_created(registry, capsys):
-    """The exit code is that of a machine without the application."""
-    assert redirect() == 4
-    assert f"{NAME} was not found in the registry" in capsys.readouterr().err
+def test_missing_registry_value_is_reported_and_not_created(registry, capsys):
+    assert run_registry_redirect() == 4  # ExitCode.NOTHING_FOUND
+    assert f"{VALUE_NAME} was not found in the registry" in capsys.readouterr().err
     assert not any(registry.keys.values())
 
 
-def test_a_dry_run_shows_the_values(registry, capsys):
-    """Also as JSON."""
-    registry[KEYS[3]][NAME] = "x.lic;1@a"
-    assert redirect("--dry-run") == 0
+def test_dry_run_shows_registry_diff_as_text_and_json(registry, capsys):
+    registry[REGISTRY_KEYS[3]][VALUE_NAME] = "x.lic;1@a"
+    assert run_registry_redirect("--dry-run") == 0
     diff = capsys.readouterr().out
-    assert diff.endswith(f"+++ {KEYS[3]}\\{NAME}\n@@ -1,1 +1,1 @@\n-x.lic;1@a\n+x.lic;{NEW}\n")
-    assert redirect("--dry-run", "--json") == 0
+    assert diff.endswith(
+        f"+++ {REGISTRY_KEYS[3]}\\{VALUE_NAME}\n@@ -1,1 +1,1 @@\n-x.lic;1@a\n+x.lic;{NEW_TRIAD}\n"
+    )
+
+    assert run_registry_redirect("--dry-run", "--json") == 0
     document = json.loads(capsys.readouterr().out)
     assert document["would_change"] == 1
     assert document["diff"] == diff
-    assert document["files"][0]["path"] == rf"{KEYS[3]}\{NAME}"
-    assert registry[KEYS[3]][NAME] == "x.lic;1@a"
+    assert document["files"][0]["path"] == rf"{REGISTRY_KEYS[3]}\{VALUE_NAME}"
+
+    assert registry[REGISTRY_KEYS[3]][VALUE_NAME] == "x.lic;1@a"
     assert Path("j.jsonl").exists() is False
 
 
-def test_each_user_gets_the_own_value_back_whoever_undoes(registry):
-    """HKCU is another key for each."""
+def test_undo_by_another_user_restores_each_users_value(registry):
+    """Ann redirects and Bob undoes, so HKCU refers to a different key in the two runs."""
     for user in (ANN_SID, BOB_SID):
-        registry[rf"HKU\{user}\{FLEX}"][NAME] = f"1@{user}"
-    assert redirect("--every-user") == 0
-    assert [registry[rf"HKU\{user}\{FLEX}"][NAME] for user in (ANN_SID, BOB_SID)] == [NEW, NEW]
+        registry[rf"HKU\{user}\{FLEXLM_SUBKEY}"][VALUE_NAME] = f"1@{user}"
+    assert run_registry_redirect("--every-user") == 0
+    assert [
+        registry[rf"HKU\{user}\{FLEXLM_SUBKEY}"][VALUE_NAME] for user in (ANN_SID, BOB_SID)
+    ] == [NEW_TRIAD, NEW_TRIAD]
+
     registry.user = BOB_SID
-    assert undo() == 0
-    assert all(registry[rf"HKU\{user}\{FLEX}"][NAME] == f"1@{user}" for user in (ANN_SID, BOB_SID))
+    assert run_undo() == 0
+    assert all(
+        registry[rf"HKU\{user}\{FLEXLM_SUBKEY}"][VALUE_NAME] == f"1@{user}"
+        for user in (ANN_SID, BOB_SID)
+    )
 
 
-def test_undoing_keeps_what_somebody_has_changed(registry):
-    """The others are restored to what they were before the first of two runs."""
-    for key in KEYS[:3]:
-        registry[key][NAME] = "1@a"
-    assert redirect() == 0
-    assert redirect(to="2@second") == 0
-    registry[KEYS[0]][NAME] = "3@own"
-    del registry[KEYS[1]][NAME]
-    assert undo() == 1
-    assert [registry[key].get(NAME) for key in KEYS[:3]] == ["3@own", None, "1@a"]
+def test_undo_skips_edited_or_deleted_values_and_restores_others(registry):
+    for key in REGISTRY_KEYS[:3]:
+        registry[key][VALUE_NAME] = "1@a"
+    assert run_registry_redirect() == 0
+    assert run_registry_redirect(to="2@second") == 0
+    registry[REGISTRY_KEYS[0]][VALUE_NAME] = "3@own"
+    del registry[REGISTRY_KEYS[1]][VALUE_NAME]
+
+    assert run_undo() == 1
+    assert [registry[key].get(VALUE_NAME) for key in REGISTRY_KEYS[:3]] == ["3@own", None, "1@a"]
 
 
-def test_a_value_that_changes_during_the_run_is_kept(registry, monkeypatch):
-    """FLEXnet programs write it after a checkout."""
-    registry[KEYS[0]][NAME] = "1@a"
+def test_value_edited_during_run_is_not_overwritten(registry, monkeypatch):
+    """FLEXnet applications write the value after a checkout."""
+    registry[REGISTRY_KEYS[0]][VALUE_NAME] = "1@a"
+    # Verification runs between planning and writing.
     monkeypatch.setattr(
         "palclient.cli.redirect._verify_servers",
-        lambda *_: registry[KEYS[0]].update({NAME: "1@a;1@b"}),
+        lambda *_: registry[REGISTRY_KEYS[0]].update({VALUE_NAME: "1@a;1@b"}),
     )
-    assert redirect("--verify") == 1
-    assert registry[KEYS[0]][NAME] == "1@a;1@b"
+    assert run_registry_redirect("--verify") == 1
+    assert registry[REGISTRY_KEYS[0]][VALUE_NAME] == "1@a;1@b"
 
 
-def test_a_killed_run_is_reported_and_undone(registry, capsys):
-    """Its journal has no outcomes."""
-    for key in KEYS[:2]:
-        registry[key][NAME] = "1@a"
-    assert redirect() == 0
+def test_killed_registry_run_is_reported_and_undone(registry, capsys):
+    for key in REGISTRY_KEYS[:2]:
+        registry[key][VALUE_NAME] = "1@a"
+    assert run_registry_redirect() == 0
+
+    # Simulate a kill after the first write: the journal has only its header and the two changes.
     journal = Path("j.jsonl")
     journal.write_bytes(b"".join(journal.read_bytes().splitlines(keepends=True)[:3]))
-    registry[KEYS[1]][NAME] = "1@a"
-    assert undo() == 0
+    registry[REGISTRY_KEYS[1]][VALUE_NAME] = "1@a"
+
+    assert run_undo() == 0
     assert "was interrupted: 1 of 2" in capsys.readouterr().err
-    assert [registry[key][NAME] for key in KEYS[:2]] == ["1@a", "1@a"]
+    assert [registry[key][VALUE_NAME] for key in REGISTRY_KEYS[:2]] == ["1@a", "1@a"]
 
 
-def test_a_denied_key_fails_and_is_retried_from_the_report(registry, capsys):
-    """Its row is not taken for a file."""
-    registry[KEYS[0]][NAME] = registry[KEYS[3]][NAME] = "1@a"
+def test_read_only_key_fails_and_can_be_retried_from_report(registry, capsys):
+    registry[REGISTRY_KEYS[0]][VALUE_NAME] = registry[REGISTRY_KEYS[3]][VALUE_NAME] = "1@a"
     registry.read_only_prefix = "HKLM"
-    assert redirect("--report", "r.csv") == 1
+    assert run_registry_redirect("--report", "r.csv") == 1
     assert "as an administrator" in capsys.readouterr().err
-    assert registry[KEYS[0]][NAME] == "1@a"
-    assert registry[KEYS[3]][NAME] == NEW
+    assert registry[REGISTRY_KEYS[0]][VALUE_NAME] == "1@a"
+    assert registry[REGISTRY_KEYS[3]][VALUE_NAME] == NEW_TRIAD
+
+    # Make all keys writable. Without --registry, the failed row is rejected, not read as a file.
     registry.read_only_prefix = "-"
-    assert main(["redirect", "--to", NEW, "--only-failed", "r.csv"]) == 2
-    assert redirect("--only-failed", "r.csv") == 0
-    assert registry[KEYS[0]][NAME] == NEW
+    assert main(["redirect", "--to", NEW_TRIAD, "--only-failed", "r.csv"]) == 2  # ExitCode.USAGE
+    assert run_registry_redirect("--only-failed", "r.csv") == 0
+    assert registry[REGISTRY_KEYS[0]][VALUE_NAME] == NEW_TRIAD
 
 
-def test_a_journal_reaches_no_other_value(registry):
-    """It is refused as a whole."""
-    registry[KEYS[2]].update({NAME: "1@a", "PATH": NEW})
-    assert redirect() == 0
-    Path("j.jsonl").write_text(Path("j.jsonl").read_text().replace(NAME, "PATH"))
-    assert undo() == 2
-    assert registry[KEYS[2]]["PATH"] == NEW
+def test_undo_rejects_journal_edited_to_target_unrelated_value(registry):
+    registry[REGISTRY_KEYS[2]].update({VALUE_NAME: "1@a", "PATH": NEW_TRIAD})
+    assert run_registry_redirect() == 0
+    Path("j.jsonl").write_text(Path("j.jsonl").read_text().replace(VALUE_NAME, "PATH"))
+    assert run_undo() == 2  # ExitCode.USAGE
+    assert registry[REGISTRY_KEYS[2]]["PATH"] == NEW_TRIAD
 
 
 @pytest.mark.real
 @pytest.mark.parametrize("commit", RELEASES[:2])
-def test_a_release_refuses_a_journal_with_values(registry, tmp_path, commit):
-    """Also if the journal began with files only."""
-    registry[KEYS[0]][NAME] = "1@a"
-    assert main(["redirect", "a.ini", "--to", NEW, "--journal", "j.jsonl"]) == redirect() == 0
+def test_old_release_rejects_journal_with_registry_changes(registry, tmp_path, commit):
+    """It must restore nothing, although the journal's first run changed only a file."""
+    registry[REGISTRY_KEYS[0]][VALUE_NAME] = "1@a"
+    assert (
+        main(["redirect", "a.ini", "--to", NEW_TRIAD, "--journal", "j.jsonl"])
+        == run_registry_redirect()
+        == 0
+    )
     before = [Path(name).read_bytes() for name in ("a.ini", "j.jsonl")]
+
+    # run() raises AssertionError with the command's error output if it fails.
     with pytest.raises(AssertionError, match=r"line [45]: this is (no|not a) journal"):
         release_source(commit).run("command", "redirect", "--undo", "j.jsonl", cwd=tmp_path)
     assert [Path(name).read_bytes() for name in ("a.ini", "j.jsonl")] == before
 
 
 @pytest.mark.parametrize(
-    "options,words",
+    "options,message",
     [
         (r"--to 1@n --registry a\b", "must name a vendor daemon"),
         ("--to 1@n --registry=", "must name a vendor daemon"),
@@ -243,45 +275,47 @@ def test_a_release_refuses_a_journal_with_values(registry, tmp_path, commit):
         ("--undo j.jsonl --registry acme", "cannot be combined"),
     ],
 )
-def test_wrong_usage(capsys, options, words):
-    """Nothing is written."""
-    assert main(["redirect", *options.split()]) == 2
-    assert words in capsys.readouterr().err
-    assert {path.name: path.read_bytes() for path in Path().iterdir()} == {"a.ini": INI}
+def test_invalid_registry_options_print_error_and_write_nothing(capsys, options, message):
+    assert main(["redirect", *options.split()]) == 2  # ExitCode.USAGE
+    assert message in capsys.readouterr().err
+    assert {path.name: path.read_bytes() for path in Path().iterdir()} == {"a.ini": OLD_INI}
 
 
-def test_other_systems_only_make_a_reg_file(monkeypatch, capsys):
-    """FLEXnet would take a host without ``@`` for a file."""
+def test_system_without_registry_supports_only_make_reg(monkeypatch, capsys):
     monkeypatch.setattr(system, "get_registry", lambda: None)
-    assert redirect() == 2
+    assert run_registry_redirect() == 2  # ExitCode.USAGE
     assert "--make-reg" in capsys.readouterr().err
-    assert main(["redirect", "--registry", NAME, "--to", "lic1", "--make-reg", "x.reg"]) == 0
+
+    assert main(["redirect", "--registry", VALUE_NAME, "--to", "lic1", "--make-reg", "x.reg"]) == 0
     text = Path("x.reg").read_bytes().decode("utf-16-le")
     assert text.startswith("\ufeffWindows Registry Editor Version 5.00\r\n\r\n[HKEY_LOCAL_MACHINE")
-    assert text.count(f']\r\n"{NAME}"="@lic1"\r\n') == len(KEYS)
+    # The host gets an "@", because FLEXnet would otherwise read it as a file name.
+    assert text.count(f']\r\n"{VALUE_NAME}"="@lic1"\r\n') == len(REGISTRY_KEYS)
 
 
-def test_the_abbreviations_of_a_release_are_kept():
-    """They also begin ``--registry`` and ``--make-reg``."""
-    assert main(["redirect", "--to", NEW, "--make", "new.ini"]) == 0
-    assert main(["redirect", "--to", NEW, "--re", "r.csv", "new.ini"]) == 0
+def test_abbreviations_of_make_ini_and_report_still_work():
+    """``--make`` and ``--re`` were unambiguous before ``--make-reg`` and ``--registry`` existed."""
+    assert main(["redirect", "--to", NEW_TRIAD, "--make", "new.ini"]) == 0
+    assert main(["redirect", "--to", NEW_TRIAD, "--re", "r.csv", "new.ini"]) == 0
     assert "already right" in Path("r.csv").read_text("utf-8")
 
 
-@pytest.mark.parametrize("key", KEYS)
-def test_a_plain_redirect_warns_and_config_tells(registry, capsys, key):
-    """Until the value names the new servers."""
-    registry[key][NAME] = "1@old"
-    assert main(["redirect", "a.ini", "--to", NEW, "--json"]) == 0
-    said = capsys.readouterr()
-    assert rf"warning: {key}\{NAME} is 1@old" in said.err
-    assert "--registry ACME" in said.err
+@pytest.mark.parametrize("key", REGISTRY_KEYS)
+def test_redirect_and_config_report_registry_value_that_overrides_ini(registry, capsys, key):
+    registry[key][VALUE_NAME] = "1@old"
+    assert main(["redirect", "a.ini", "--to", NEW_TRIAD, "--json"]) == 0
+    captured = capsys.readouterr()
+    assert rf"warning: {key}\{VALUE_NAME} is 1@old" in captured.err
+    assert "--registry ACME" in captured.err
+
     assert main(["config", "--ini", "a.ini", "--json"]) == 0
-    expected = [{"name": rf"{key}\{NAME}", "value": "1@old", "place": "registry"}]
+    expected = [{"name": rf"{key}\{VALUE_NAME}", "value": "1@old", "place": "registry"}]
     assert json.loads(capsys.readouterr().out)["outranking"] == expected
-    assert json.loads(said.out)["outranking"] == expected
-    registry[key][NAME] = rf"C:\x.lic;{NEW}"
-    assert main(["redirect", "a.ini", "--to", NEW]) == 0
+    assert json.loads(captured.out)["outranking"] == expected
+
+    # There is no warning once the value lists the new servers.
+    registry[key][VALUE_NAME] = rf"C:\x.lic;{NEW_TRIAD}"
+    assert main(["redirect", "a.ini", "--to", NEW_TRIAD]) == 0
     assert "warning" not in capsys.readouterr().err
 
 
@@ -291,34 +325,43 @@ def test_a_plain_redirect_warns_and_config_tells(registry, capsys, key):
         ("LM_LICENSE_FILE", "1@old", True),
         ("LM_LICENSE_FILE", "", False),
         ("PALCLIENT_SERVERNAME", "1@old", True),
-        ("PALCLIENT_SERVERNAME", NEW.upper(), False),
+        ("PALCLIENT_SERVERNAME", NEW_TRIAD.upper(), False),
         ("PALCLIENT_INI", "b.ini", True),
         ("PALCLIENT_INI", "a.ini", False),
     ],
 )
-@pytest.mark.parametrize("trial", [[], ["--dry-run"]])
-def test_variables_that_outrank_the_file(monkeypatch, capsys, *, name, value, warns, trial):
-    """On any system."""
-    Path("b.ini").write_bytes(INI)
+@pytest.mark.parametrize("dry_run_option", [[], ["--dry-run"]])
+def test_redirect_warns_if_environment_variable_overrides_ini(
+    monkeypatch, capsys, *, name, value, warns, dry_run_option
+):
+    Path("b.ini").write_bytes(OLD_INI)
     monkeypatch.setenv(name, value)
-    assert main(["redirect", "a.ini", "--to", NEW, *trial]) == 0
+    assert main(["redirect", "a.ini", "--to", NEW_TRIAD, *dry_run_option]) == 0
     assert (f"warning: {name} is {value}" in capsys.readouterr().err) is warns
 
 
 @pytest.mark.parametrize(
     "filters", [{}, {"from_hosts": ("*",)}, {"old_values": frozenset({"1@a;1@test"})}]
 )
-def test_new_filter_applies_to_registry_values(filters):
-    class ExcludeTestServer(ServerNameEditOptions):
+def test_registry_edit_selects_servers_through_options_matches(filters):
+    """Any filter added to ``matches`` must apply to registry values as well as to INI files."""
+
+    class OptionsExcludingTestServer(ServerNameEditOptions):
         def matches(self, value, **context):
             return value != "1@test" and super().matches(value, **context)
 
-    change = plan_value_change(NAME, NAME, "1@a;1@test", ExcludeTestServer(port=7, **filters))
+    change = plan_value_change(
+        VALUE_NAME, VALUE_NAME, "1@a;1@test", OptionsExcludingTestServer(port=7, **filters)
+    )
     assert change.new == "7@a;1@test"
 
 
 def test_ini_name_does_not_filter_registry_values(registry, capsys):
-    registry[KEYS[0]][NAME] = TRIAD
-    assert redirect("--ini-name", "Cam.ini", "--from-host", "b", to="1@new") == 0
-    assert registry.read(KEYS[0])[NAME] == "1@new"
-    assert f'--registry {NAME} --from "{TRIAD}" --to "1@a,1@new,1@c"' in capsys.readouterr().out
+    registry[REGISTRY_KEYS[0]][VALUE_NAME] = ABC_TRIAD
+    assert run_registry_redirect("--ini-name", "Cam.ini", "--from-host", "b", to="1@new") == 0
+    assert registry.read(REGISTRY_KEYS[0])[VALUE_NAME] == "1@new"
+    # One server has replaced a triad, so the output suggests how to replace only host b.
+    assert (
+        f'--registry {VALUE_NAME} --from "{ABC_TRIAD}" --to "1@a,1@new,1@c"'
+        in capsys.readouterr().out
+    )

@@ -7,7 +7,7 @@ from palclient.models import Endpoint, NodeStatus, TriadStatus
 
 
 @pytest.mark.parametrize(
-    "states, kind, words",
+    "states, warning_kind, expected_text",
     [
         ("no_quorum unreachable unreachable", "etcd", "two of the three must be running"),
         ("no_quorum no_quorum unreachable", "license", "two of the three must be running"),
@@ -21,16 +21,19 @@ from palclient.models import Endpoint, NodeStatus, TriadStatus
         ("electing electing unreachable", "triad", "if this persists, see the warnings"),
     ],
 )
-def test_servers_that_run_are_not_said_to_be_missing(states, kind, words):
+def test_no_master_explanation_depends_on_node_states_and_warnings(
+    states, warning_kind, expected_text
+):
+    """Servers that are running but have no quorum must not be described as down."""
     nodes = [
         NodeStatus(
             endpoint=Endpoint(host=f"lic{number}"),
             state=state,
             quorum=state == "electing",
-            warnings=() if state == "unreachable" else ((kind, "Something."),),
+            warnings=() if state == "unreachable" else ((warning_kind, "Something."),),
         )
         for number, state in enumerate(states.split())
     ]
-    assert words in _explain_no_master(
+    assert expected_text in _explain_no_master(
         TriadStatus(nodes=tuple(nodes), master=None), is_from_file=False
     )

@@ -7,61 +7,70 @@ import pytest
 
 from palclient import cli, read_lmstat
 
-DATE = "Flexible License Manager status on Thu 12/31/2026 {}:50\n"
-SERVER = "License server status: 1@srv\nsrv: license server UP (MASTER)\nVendor daemon status:\n"
-UP, DOWN = "acme: UP v11\n", "acme: The desired vendor daemon is down. (-97,121)\n"
-HEAD = "Users of mesh: (Total of 9 licenses issued; Total of 1 license in use)\n"
-USER = "    Jo Ng WS4 WS40.0 (v1) (srv/1 7), start Fri 1/1 0:10\n"
+DATE_LINE = "Flexible License Manager status on Thu 12/31/2026 {}:50\n"
+SERVER_LINES = (
+    "License server status: 1@srv\nsrv: license server UP (MASTER)\nVendor daemon status:\n"
+)
+DAEMON_UP = "acme: UP v11\n"
+DAEMON_DOWN = "acme: The desired vendor daemon is down. (-97,121)\n"
+FEATURE_HEADING = "Users of mesh: (Total of 9 licenses issued; Total of 1 license in use)\n"
+USER_LINE = "    Jo Ng WS4 WS40.0 (v1) (srv/1 7), start Fri 1/1 0:10\n"
 
 
 @pytest.fixture
-def status(monkeypatch, capsys):
-    """Return a function that gives the exit code, the output and the messages for a report."""
+def run_status_from(monkeypatch, capsys):
+    """Return a function that pipes a report to ``status``, giving (exit code, stdout, stderr)."""
 
-    def run(text, *words):
+    def run(text, *arguments):
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
-        return cli.main(["status", "--from", "-", *words]), *capsys.readouterr()
+        return cli.main(["status", "--from", "-", *arguments]), *capsys.readouterr()
 
     return run
 
 
-def test_nobody_is_served_if_all_vendor_daemons_are_down(status):
-    """One that runs is enough."""
-    assert status(SERVER + DOWN)[0] == 6
-    assert status(SERVER + DOWN + "other: UP v11\n")[0] == 0
+def test_status_fails_only_if_all_vendor_daemons_are_down(run_status_from):
+    assert run_status_from(SERVER_LINES + DAEMON_DOWN)[0] == 6  # ExitCode.NO_QUORUM
+    assert run_status_from(SERVER_LINES + DAEMON_DOWN + "other: UP v11\n")[0] == 0
 
 
-def test_names_and_times_are_those_of_the_report(status):
-    """The server may be in the next year already."""
-    report = DATE.format(23) + SERVER + UP + HEAD + USER
-    assert "Jo Ng@WS4: 1 since 2027-01-01T00:10" in status(report)[1]
-    assert status(report, "--lmstat")[1].startswith(DATE.format(23))
+def test_status_uses_names_and_dates_from_report(run_status_from):
+    # The report is dated 2026-12-31 23:50. By the server's clock, Jo Ng started on 1/1 at 0:10.
+    report = DATE_LINE.format(23) + SERVER_LINES + DAEMON_UP + FEATURE_HEADING + USER_LINE
+    assert "Jo Ng@WS4: 1 since 2027-01-01T00:10" in run_status_from(report)[1]
+    assert run_status_from(report, "--lmstat")[1].startswith(DATE_LINE.format(23))
 
 
-def test_features_without_servers_are_shown(status):
-    """People send only the part that they ask about."""
-    _, out, err = status(HEAD + USER, "--lmstat")
+def test_report_without_servers_shows_usage_with_warning(run_status_from):
+    """Users often send only an excerpt of a report."""
+    _, out, err = run_status_from(FEATURE_HEADING + USER_LINE, "--lmstat")
     assert read_lmstat(out.encode()).usage[0].holders[0].since == "1/1 00:10"
     assert "lists no servers" in err
 
 
-@pytest.mark.parametrize("last, code", [(SERVER + DOWN, 6), ("Error getting status: no\n", 5)])
-def test_the_last_of_appended_reports_counts(status, last, code):
-    """A scheduled job appends them."""
-    earlier = "".join(DATE.format(hour) + SERVER + UP + HEAD for hour in range(3))
-    found, out, err = status(earlier + DATE.format(3) + last, "--json")
-    assert found == code
+@pytest.mark.parametrize(
+    "last_report, expected_code",
+    [(SERVER_LINES + DAEMON_DOWN, 6), ("Error getting status: no\n", 5)],
+)
+def test_only_last_of_concatenated_reports_is_used(run_status_from, last_report, expected_code):
+    """A scheduled job may append its reports to one file."""
+    earlier_reports = "".join(
+        DATE_LINE.format(hour) + SERVER_LINES + DAEMON_UP + FEATURE_HEADING for hour in range(3)
+    )
+    exit_code, out, err = run_status_from(
+        earlier_reports + DATE_LINE.format(3) + last_report, "--json"
+    )
+    assert exit_code == expected_code
     assert len(json.loads(out)["nodes"]) == 1
     assert json.loads(out)["usage"] == []
     assert "line 19: the last report" in err
 
 
-def test_other_headings_are_read_or_named(status):
-    """The user below an unknown one belongs to no feature."""
-    _, out, err = status(
+def test_heading_variants_are_parsed_and_unknown_heading_is_reported(run_status_from):
+    """The user below the unknown (German) heading is skipped, not added to the previous feature."""
+    _, out, err = run_status_from(
         "Users of a: licenses issued: 2 licenses in use: 0\nUsers of b: No such feature. (-5,1)\n"
         'Feature "c" v1, vendor: acme (Total of 4 licenses issued; Total of 0 licenses in use)\n'
-        f"Nutzer von d\n{USER}"
+        f"Nutzer von d\n{USER_LINE}"
     )
     assert out.splitlines()[1:] == [
         "a: 0 of 2 in use",
@@ -72,9 +81,8 @@ def test_other_headings_are_read_or_named(status):
     assert "line 5: skipped" in err
 
 
-def test_standard_input_has_the_size_limit_of_a_file(status, monkeypatch):
-    """It may never end."""
+def test_oversized_report_on_stdin_is_rejected(run_status_from, monkeypatch):
     monkeypatch.setattr("palclient.cli.status.SIZE_LIMIT_BYTES", 1 << 20)
-    code, _, err = status(HEAD * 20_000)
-    assert code == 2
+    code, _, err = run_status_from(FEATURE_HEADING * 20_000)
+    assert code == 2  # ExitCode.USAGE
     assert "larger than 1 MiB" in err

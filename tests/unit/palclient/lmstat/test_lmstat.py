@@ -12,7 +12,7 @@ from palclient.errors import ConfigError
 from palclient.lmstat import reader as lmstat
 from palclient.models import Endpoint, FeatureUsage, Holder, Reservation, Role, SeatHolder
 
-TRIAD = """\
+TRIAD_REPORT = """\
 lmutil - some copyright
 Flexible License Manager status on Thu 1/07/2027 15:08
 
@@ -32,7 +32,7 @@ Vendor daemon status (on lic2):
 Feature usage info:
 
 """
-USERS = """\
+USAGE_REPORT = """\
 Users of CAD:  (Total of 40 licenses issued;  Total of 12 licenses in use)
 
 
@@ -60,15 +60,14 @@ Users of late:  (Error: 5 licenses, unsupported by licensed server)
 """
 
 
-def pool(text: str) -> FeatureUsage:
-    """Return the only feature of a report."""
-    (found,) = read_lmstat(text.encode()).usage
-    return found
+def parse_single_feature(text: str) -> FeatureUsage:
+    """Parse an lmstat report that has exactly one feature, and return its usage."""
+    (feature,) = read_lmstat(text.encode()).usage
+    return feature
 
 
-def test_the_servers_of_a_triad_are_read_with_their_roles_and_the_master() -> None:
-    """Who is master, who is down and why."""
-    status = read_lmstat(TRIAD.encode()).status
+def test_triad_report_yields_roles_states_and_error_details() -> None:
+    status = read_lmstat(TRIAD_REPORT.encode()).status
     assert [(node.endpoint, node.state, node.role, node.master) for node in status.nodes] == [
         (Endpoint(host="lic1", port=28000), "standby", Role.PRIMARY, Role.SECONDARY),
         (Endpoint(host="lic2.example.org", port=28000), "master", Role.SECONDARY, Role.SECONDARY),
@@ -84,10 +83,10 @@ def test_the_servers_of_a_triad_are_read_with_their_roles_and_the_master() -> No
     assert [node.software for node in status.nodes] == ["11.13.0", "11.13.0", ""]
 
 
-def test_users_reservations_lingering_seats_and_the_queue_are_read() -> None:
-    """Counts, users, reserved, lingering, queued."""
-    cad, one, free, late = read_lmstat((TRIAD + USERS).encode()).usage
+def test_usage_report_yields_counts_holders_reservations_and_queue() -> None:
+    cad, unused, uncounted, unsupported = read_lmstat((TRIAD_REPORT + USAGE_REPORT).encode()).usage
     assert cad.total == 40
+    # The report's 12 seats "in use" include the 4 reserved ones.
     assert cad.in_use == 8
     assert cad.reserved == 4
     assert cad.queued == 1
@@ -98,12 +97,13 @@ def test_users_reservations_lingering_seats_and_the_queue_are_read() -> None:
         Reservation(type="GROUP", name="team", count=3),
         Reservation(type="HOST_GROUP", name="lab", count=1),
     )
+
     ann, bob, cy = cad.holders
     assert ann == SeatHolder(
         id="101",
         holder=Holder(user="ann", host="pc7", display=":0"),
         count=2,
-        # The day is later in the year than the report, so it was in the year before.
+        # The report is dated 2027-01-07, so 12/31 belongs to the previous year.
         since="2026-12-31T16:44",
         version="31.0",
     )
@@ -112,6 +112,7 @@ def test_users_reservations_lingering_seats_and_the_queue_are_read() -> None:
         user="cy", host="box", display="ws:0", app="Some (odd) tool", pid=4711
     )
     assert bob.since == "2027-01-07T09:04"
+
     (dan,) = cad.lingering
     assert dan.holder.user == "dan"
     assert dan.count == 4
@@ -120,13 +121,14 @@ def test_users_reservations_lingering_seats_and_the_queue_are_read() -> None:
     assert [(seat.holder.user, seat.holder.host, seat.count) for seat in cad.queue] == [
         ("eve", "pc4", 2)
     ]
-    assert one.total == 1
-    assert one.in_use == 0
-    assert one.holders == ()
-    assert free.total == 0
-    assert free.note == "Uncounted, node-locked"
-    assert late.total == 0
-    assert late.note == "Error: 5 licenses, unsupported by licensed server"
+
+    assert unused.total == 1
+    assert unused.in_use == 0
+    assert unused.holders == ()
+    assert uncounted.total == 0
+    assert uncounted.note == "Uncounted, node-locked"
+    assert unsupported.total == 0
+    assert unsupported.note == "Error: 5 licenses, unsupported by licensed server"
 
 
 @pytest.mark.parametrize(
@@ -140,89 +142,90 @@ def test_users_reservations_lingering_seats_and_the_queue_are_read() -> None:
         ("", ""),
     ],
 )
-def test_the_expiry_date_is_read_in_every_form(expiry: str, expected: str) -> None:
-    """Releases differ; the oldest do not show it."""
-    head = "Users of f:  (Total of 1 license issued;  Total of 0 licenses in use)\n"
-    assert pool(f'{head}\n  "f" v1.0, vendor: d{expiry}\n').expires == expected
+def test_expiry_formats_are_normalized(expiry: str, expected: str) -> None:
+    """The format depends on the lmstat release, and the oldest releases print no expiry."""
+    heading = "Users of f:  (Total of 1 license issued;  Total of 0 licenses in use)\n"
+    assert parse_single_feature(f'{heading}\n  "f" v1.0, vendor: d{expiry}\n').expires == expected
 
 
-def test_a_number_behind_the_display_is_the_process_id() -> None:
-    """The daemons of some vendors write it there."""
-    user = "    ann PC9 PC9 43360 (v31) (lic2/28000 201), start Thu 1/7 9:04\n"
-    (pool,) = read_lmstat(f"{USERS.splitlines()[0]}\n{user}".encode()).usage
-    assert pool.holders[0].holder == Holder(user="ann", host="PC9", display="PC9", pid=43360)
+def test_number_after_display_is_parsed_as_pid() -> None:
+    """Some vendor daemons print it there."""
+    user_line = "    ann PC9 PC9 43360 (v31) (lic2/28000 201), start Thu 1/7 9:04\n"
+    (parse_single_feature,) = read_lmstat(
+        f"{USAGE_REPORT.splitlines()[0]}\n{user_line}".encode()
+    ).usage
+    assert parse_single_feature.holders[0].holder == Holder(
+        user="ann", host="PC9", display="PC9", pid=43360
+    )
 
 
-@pytest.mark.parametrize("more", ["", " 4711", " solver"])
+@pytest.mark.parametrize("suffix", ["", " 4711", " solver"])
 @pytest.mark.parametrize("display", ["PC9", "PC9.example.org", "pc9:0.0", "/dev/pts/3", ":0"])
-def test_the_display_tells_where_a_name_with_blanks_ends(display: str, more: str) -> None:
-    """Also if the vendor adds words behind it."""
-    user = f"    Bob de Vries PC9 {display}{more} (v31) (lic2/1 201), start Thu 1/7 9:04\n"
-    who = pool(f"{USERS.splitlines()[0]}\n{user}").holders[0].holder
-    assert who.user == "Bob de Vries"
-    assert who.host == "PC9"
-    assert who.display == display
+def test_user_name_with_spaces_is_split_from_host_and_display(display: str, suffix: str) -> None:
+    user_line = f"    Bob de Vries PC9 {display}{suffix} (v31) (lic2/1 201), start Thu 1/7 9:04\n"
+    holder = parse_single_feature(f"{USAGE_REPORT.splitlines()[0]}\n{user_line}").holders[0].holder
+    assert holder.user == "Bob de Vries"
+    assert holder.host == "PC9"
+    assert holder.display == display
 
 
-def test_a_user_without_a_version_is_read() -> None:
-    """Other readers take it as optional, too."""
-    user = "    ann pc7 :0 (lic2/1 201), start Thu 1/7 9:04, 2 licenses\n"
-    (seat,) = pool(f"{USERS.splitlines()[0]}\n{user}").holders
+def test_user_line_without_version_is_parsed() -> None:
+    user_line = "    ann pc7 :0 (lic2/1 201), start Thu 1/7 9:04, 2 licenses\n"
+    (seat,) = parse_single_feature(f"{USAGE_REPORT.splitlines()[0]}\n{user_line}").holders
     assert seat.holder.user == "ann"
     assert seat.version == ""
     assert seat.count == 2
 
 
-def test_a_feature_with_several_licenses_has_the_highest_version_and_the_last_day() -> None:
-    """The same values as from a triad."""
-    found = pool(
-        f'{USERS.splitlines()[0]}\n"CAD" v9.0, vendor: d, expiry: 1-feb-2030\n'
+def test_feature_reports_highest_version_and_latest_expiry() -> None:
+    feature = parse_single_feature(
+        f'{USAGE_REPORT.splitlines()[0]}\n"CAD" v9.0, vendor: d, expiry: 1-feb-2030\n'
         '"CAD" v12.0, vendor: d, expiry: 1-jan-2030\n"CAD" v8, vendor: d, expiry: 1-jan-2031\n'
     )
-    assert found.version == "12.0"
-    assert found.expires == "2031-01-01"
+    assert feature.version == "12.0"
+    assert feature.expires == "2031-01-01"
 
 
-def test_a_list_of_servers_may_continue_on_the_next_line() -> None:
-    """The guide for administrators shows it so."""
-    wrapped = TRIAD.replace(",28000@LIC3", ",\r\n\r\n  28000@LIC3")
-    assert read_lmstat(wrapped.encode()) == read_lmstat(TRIAD.encode())
+def test_server_list_may_wrap_to_next_line() -> None:
+    """FLEXnet's administration guide shows it that way."""
+    wrapped = TRIAD_REPORT.replace(",28000@LIC3", ",\r\n\r\n  28000@LIC3")
+    assert read_lmstat(wrapped.encode()) == read_lmstat(TRIAD_REPORT.encode())
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "cp1252"])
-def test_the_encodings_of_windows_are_read(encoding: str) -> None:
-    """Neither the first line nor a name is lost."""
-    text = USERS.replace("ann", "j\xf6rg")
+def test_windows_encodings_parse_like_utf8(encoding: str) -> None:
+    text = USAGE_REPORT.replace("ann", "j\xf6rg")
     assert read_lmstat(text.encode(encoding)) == read_lmstat(text.encode())
 
 
 @pytest.mark.parametrize(
-    "form, second", [("--usage", "0 of 7"), ("--json", '"total": 7'), ("--lmstat", "of 7 licenses")]
+    "format_option, second_server_usage",
+    [("--usage", "0 of 7"), ("--json", '"total": 7'), ("--lmstat", "of 7 licenses")],
 )
-def test_the_command_shows_a_feature_for_each_server_that_has_it(
-    form: str, second: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+def test_status_shows_feature_of_second_server_with_same_name(
+    format_option: str, second_server_usage: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The command and the API agree."""
+    """Two independent servers have 5 and 7 seats of the same feature."""
     block = (
         "License server status: 1@lic{0}\nlic{0}: license server UP (MASTER) v11.1\n"
         "Users of f:  (Total of {0} licenses issued;  Total of 0 licenses in use)\n"
     )
     path = tmp_path / "report.txt"
     path.write_text(block.format(5) + block.format(7))
-    assert cli.main(["status", "--from", str(path), form]) == 0
-    assert second in capsys.readouterr().out
+    assert cli.main(["status", "--from", str(path), format_option]) == 0
+    assert second_server_usage in capsys.readouterr().out
 
 
-def test_a_report_with_masked_ports_has_its_users() -> None:
-    """People mask them before they send a report."""
-    user = "    ann PC9 PC9 (v31) (lic2/port 201), start Thu 1/7 9:04\n"
-    (seat,) = pool(f"{USERS.splitlines()[0]}\n{user}").holders
+def test_user_line_with_masked_port_is_parsed() -> None:
+    """Users mask port numbers before they share a report."""
+    user_line = "    ann PC9 PC9 (v31) (lic2/port 201), start Thu 1/7 9:04\n"
+    (seat,) = parse_single_feature(f"{USAGE_REPORT.splitlines()[0]}\n{user_line}").holders
     assert seat.holder.user == "ann"
 
 
-def test_a_single_server_of_an_old_release_is_read() -> None:
-    """Older releases have no version numbers, no date, and count only what is licensed."""
-    status, (found,) = read_lmstat(
+def test_single_server_report_of_old_lmstat_is_parsed() -> None:
+    """Old releases print no server version, no date and no count of the seats in use."""
+    status, (feature,) = read_lmstat(
         b"License server status: 1700@speedy\n  speedy: license server UP (MASTER)\n"
         b"Vendor daemon status (on speedy):\n   demo: UP v6.1\nFeature usage info:\n"
         b"Users of f1: (Total of 4 licenses available)\n"
@@ -230,9 +233,9 @@ def test_a_single_server_of_an_old_release_is_read() -> None:
         b"    dan host2 19.36.18.26 (v1.000) (speedy/1700 102), start Fri 5/3 7:29, 3 licenses\n"
     )
     assert [(node.state, node.role) for node in status.nodes] == [("master", None)]
-    assert found.total == 4
-    assert found.in_use == 3
-    assert found.holders[0].since == "5/3 07:29"
+    assert feature.total == 4
+    assert feature.in_use == 3
+    assert feature.holders[0].since == "5/3 07:29"
 
 
 @pytest.mark.parametrize(
@@ -259,8 +262,9 @@ def test_a_single_server_of_an_old_release_is_read() -> None:
         ("License server status: @lic1", "@lic1", "lmstat does not report it"),
     ],
 )
-def test_a_server_that_is_down_has_the_reason(text: str, endpoint: str, detail: str) -> None:
-    """Who is down and why."""
+def test_down_server_is_unreachable_with_error_detail(
+    text: str, endpoint: str, detail: str
+) -> None:
     status, usage = read_lmstat(text.encode())
     (node,) = status.nodes
     assert str(node.endpoint) == endpoint
@@ -270,8 +274,8 @@ def test_a_server_that_is_down_has_the_reason(text: str, endpoint: str, detail: 
     assert usage == ()
 
 
-def test_independent_servers_are_no_triad() -> None:
-    """LM_LICENSE_FILE may name several; each has a block of its own."""
+def test_three_independent_servers_get_no_triad_roles() -> None:
+    """LM_LICENSE_FILE may list several servers, and lmstat prints a block for each."""
     block = "License server status: 27000@lic{0}\nlic{0}: license server UP (MASTER) v11.1\n"
     status = read_lmstat("".join(map(block.format, "123")).encode()).status
     assert [(node.endpoint.host, node.state, node.role) for node in status.nodes] == [
@@ -281,8 +285,7 @@ def test_independent_servers_are_no_triad() -> None:
     ]
 
 
-def test_what_is_no_report_is_refused() -> None:
-    """Errors say what to do."""
+def test_other_content_or_missing_file_raises_config_error() -> None:
     for content in (b"", b"Note: all is well\n", b"Users of f: none\n", b"\0" * 9):
         with pytest.raises(ConfigError, match="not the output of lmstat"):
             read_lmstat(content)
@@ -290,48 +293,54 @@ def test_what_is_no_report_is_refused() -> None:
         read_lmstat("/no/such/file")
 
 
-def test_a_file_written_by_powershell_is_read(tmp_path: Path) -> None:
-    """``lmutil lmstat -a > FILE`` writes UTF-16 there, with CRLF."""
+def test_utf16_file_from_powershell_is_parsed(tmp_path: Path) -> None:
+    """In PowerShell, ``lmutil lmstat -a > FILE`` writes UTF-16 with CRLF."""
     path = tmp_path / "report.txt"
-    path.write_bytes((TRIAD + USERS).replace("\n", "\r\n").encode("utf-16"))
-    assert read_lmstat(path) == read_lmstat((TRIAD + USERS).encode())
+    path.write_bytes((TRIAD_REPORT + USAGE_REPORT).replace("\n", "\r\n").encode("utf-16"))
+    assert read_lmstat(path) == read_lmstat((TRIAD_REPORT + USAGE_REPORT).encode())
 
 
 @pytest.mark.long
-def test_a_large_report_takes_linear_time() -> None:
-    """A quadratic reader would exceed the suite's timeout."""
-    user = "    ann pc7 :0 (v1.0) (lic1/27000 101), start Thu 1/7 9:04\n"
-    head = "Users of f:  (Total of 1 license issued;  Total of 1 license in use)\n"
-    assert len(pool(head + user * 50_000).holders) == 50_000
-    assert pool(f"{head}    a{' ' * 1_000_000}\n    {'(v' * 500_000}\n").holders == ()
+def test_large_report_is_parsed_in_linear_time() -> None:
+    """A quadratic parser would exceed the test timeout."""
+    user_line = "    ann pc7 :0 (v1.0) (lic1/27000 101), start Thu 1/7 9:04\n"
+    heading = "Users of f:  (Total of 1 license issued;  Total of 1 license in use)\n"
+    assert len(parse_single_feature(heading + user_line * 50_000).holders) == 50_000
+    assert (
+        parse_single_feature(f"{heading}    a{' ' * 1_000_000}\n    {'(v' * 500_000}\n").holders
+        == ()
+    )
 
 
-def test_the_example_runs() -> None:
+def test_docstring_examples_pass() -> None:
     assert doctest.testmod(lmstat) == (0, 2)
 
 
-def test_a_vendor_daemon_that_is_down_stays_down_in_our_report(
+def test_down_vendor_daemon_stays_down_in_lmstat_output(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """No tool is told that all is well."""
     path = tmp_path / "report.txt"
-    path.write_text(TRIAD.replace("UP v11.13.1", "DOWN"))
+    path.write_text(TRIAD_REPORT.replace("UP v11.13.1", "DOWN"))
     cli.main(["status", "--from", str(path), "--lmstat"])
-    ours = capsys.readouterr().out
-    assert ": UP" not in ours
-    assert read_lmstat(ours.encode()) == read_lmstat(path)
+    output = capsys.readouterr().out
+    assert ": UP" not in output
+    assert read_lmstat(output.encode()) == read_lmstat(path)
 
 
-def test_a_date_of_thousands_of_digits_is_ignored() -> None:
+def test_date_with_thousands_of_digits_is_ignored() -> None:
     """``int`` raises ValueError for such a number."""
     report = b"status on Mon " + b"1" * 5000 + b"/1/2030\nlic1: license server UP (MASTER)\n"
     assert read_lmstat(report).status.master is not None
 
 
-def test_servers_are_counted_before_any_line_is_parsed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Appended reports name the same servers again."""
+def test_limit_on_distinct_servers_is_checked_before_parsing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(lmstat, "MAX_SERVERS", 6)
-    assert read_lmstat(TRIAD.encode() * 9).status.master
+    # Nine copies of a report list only three distinct servers.
+    assert read_lmstat(TRIAD_REPORT.encode() * 9).status.master
+
+    # Remove the line parser, to prove that the limit is checked without it.
     monkeypatch.delattr(lmstat, "read_lines")
     with pytest.raises(ConfigError, match="line 19: more than 6 servers"):
-        read_lmstat(f"{TRIAD}License server status: 1@a,1@b,1@c,1@d\n".encode())
+        read_lmstat(f"{TRIAD_REPORT}License server status: 1@a,1@b,1@c,1@d\n".encode())

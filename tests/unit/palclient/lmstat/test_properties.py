@@ -1,4 +1,4 @@
-"""Properties of ``lmstat`` reports: ours are read back, and any input gives a value or an error."""
+"""Properties of the lmstat parser: round trips, damaged reports and arbitrary input."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from palclient.models import (
 pytestmark = pytest.mark.long
 
 NEW_YEAR = datetime(2026, 1, 1, tzinfo=UTC)
-AT = datetime(2026, 12, 31, 23, 59, tzinfo=UTC)
+REPORT_TIME = datetime(2026, 12, 31, 23, 59, tzinfo=UTC)
 NUMBERS = st.integers(1, 10**6)
 # Names as clients send them, without the characters that the writer replaces.
 LETTERS = st.characters(codec="utf-8", exclude_categories=("C", "Z"), exclude_characters='"')
-WORDS = st.text(LETTERS, min_size=1).filter(lambda word: word != "-")
+NAMES = st.text(LETTERS, min_size=1).filter(lambda word: word != "-")
 VERSIONS = st.sampled_from(["", "8.0", "2026.11", "1.2.3"])
 KINDS = st.sampled_from(["USER", "HOST", "GROUP", "HOST_GROUP"])
 STARTS = st.integers(0, 364 * 24 * 60 + 12 * 60).map(
@@ -39,14 +39,14 @@ STARTS = st.integers(0, 364 * 24 * 60 + 12 * 60).map(
 )
 
 
-def seats(
+def seat_holders(
     *, since: st.SearchStrategy[str], linger_s: st.SearchStrategy[float]
 ) -> st.SearchStrategy[tuple[SeatHolder, ...]]:
-    """Return lists of holders."""
-    # Without a display, a report has the host's name there.
-    holders = st.builds(Holder, user=WORDS, host=WORDS, display=WORDS)
+    """Return a strategy for tuples of up to three seat holders."""
+    # Always set a display, because a report replaces an empty one with the host name.
+    holders = st.builds(Holder, user=NAMES, host=NAMES, display=NAMES)
     handles = NUMBERS.map(str)
-    one = st.builds(
+    seats = st.builds(
         SeatHolder,
         id=handles,
         holder=holders,
@@ -55,78 +55,84 @@ def seats(
         version=VERSIONS,
         linger_s=linger_s,
     ).map(lambda seat: replace(seat, linger_total_s=2 * seat.linger_s))
-    return st.lists(one, max_size=3).map(tuple)
+    return st.lists(seats, max_size=3).map(tuple)
 
 
 # Built once: hypothesis validates each new strategy, which takes longer than drawing from it.
-RESERVATIONS = st.lists(st.builds(Reservation, type=KINDS, name=WORDS, count=NUMBERS), max_size=2)
-QUEUED = seats(since=st.just(""), linger_s=st.just(0.0))
-HELD = seats(since=STARTS, linger_s=st.just(0.0))
-LINGERING = seats(since=STARTS, linger_s=NUMBERS.map(float))
+RESERVATIONS = st.lists(st.builds(Reservation, type=KINDS, name=NAMES, count=NUMBERS), max_size=2)
+QUEUED = seat_holders(since=st.just(""), linger_s=st.just(0.0))
+HELD = seat_holders(since=STARTS, linger_s=st.just(0.0))
+LINGERING = seat_holders(since=STARTS, linger_s=NUMBERS.map(float))
 
 
 @st.composite
-def pools(draw: st.DrawFn) -> FeatureUsage:
-    """Return the usage of a feature, as a server reports it."""
-    kept = draw(RESERVATIONS)
+def feature_usages(draw: st.DrawFn) -> FeatureUsage:
+    """Generate the usage of a feature, as a server reports it."""
+    reservations = draw(RESERVATIONS)
     queue = draw(QUEUED)
     pool = FeatureUsage(
-        feature=draw(WORDS),
+        feature=draw(NAMES),
         total=draw(NUMBERS),
         in_use=draw(NUMBERS),
-        reserved=sum(one.count for one in kept),
+        reserved=sum(reservation.count for reservation in reservations),
         queued=len(queue),
         holders=draw(HELD),
         lingering=draw(LINGERING),
         queue=queue,
-        reservations=tuple(kept),
+        reservations=tuple(reservations),
     )
-    if not (pool.holders or pool.lingering or pool.queue or kept):
+    if not (pool.holders or pool.lingering or pool.queue or reservations):
         return pool
-    # Only a feature in use has a line for these.
+    # lmstat prints the version, vendor and expiry only for a feature that is in use.
     expires = draw(st.sampled_from(["", "permanent", "2030-12-31"]))
     return replace(pool, version=draw(VERSIONS), vendor="palisade", expires=expires)
 
 
 @st.composite
-def triads(draw: st.DrawFn) -> TriadStatus:
-    """Return the status of a single server or of a triad."""
+def triad_statuses(draw: st.DrawFn) -> TriadStatus:
+    """Generate the status of a single server or of a triad."""
     count = draw(st.sampled_from([1, 3]))
-    master = draw(st.none() | st.integers(0, count - 1))
+    master_index = draw(st.none() | st.integers(0, count - 1))
     roles = ROLES if count == 3 else (None,)
     nodes = []
-    for number, role in enumerate(roles):
-        others = ["unreachable", "starting", *(["standby"] if master is not None else [])]
-        state = "master" if number == master else draw(st.sampled_from(others))
-        endpoint = Endpoint(host=f"lic{number}", port=27000 + number)
+    for index, role in enumerate(roles):
+        non_master_states = [
+            "unreachable",
+            "starting",
+            *(["standby"] if master_index is not None else []),
+        ]
+        state = "master" if index == master_index else draw(st.sampled_from(non_master_states))
+        endpoint = Endpoint(host=f"lic{index}", port=27000 + index)
         node = NodeStatus(endpoint=endpoint, state=state)
         if state != "unreachable":
-            serving = None if master is None else roles[master]
-            node = replace(node, role=role, quorum=master is not None, master=serving)
+            master_role = None if master_index is None else roles[master_index]
+            node = replace(node, role=role, quorum=master_index is not None, master=master_role)
         nodes.append(node)
-    return TriadStatus(nodes=tuple(nodes), master=None if master is None else nodes[master])
+    return TriadStatus(
+        nodes=tuple(nodes), master=None if master_index is None else nodes[master_index]
+    )
 
 
-def comparable(triad: TriadStatus) -> list[NodeStatus]:
-    """Return the nodes without what a report words in its own way."""
+def comparable_nodes(triad: TriadStatus) -> list[NodeStatus]:
+    """Return the nodes without the fields that the lmstat format does not preserve."""
     return [replace(node, detail="", software="") for node in triad.nodes]
 
 
-@given(triads(), st.lists(pools(), max_size=3).map(tuple))
-def test_our_reports_are_read_back(triad: TriadStatus, usage: tuple[FeatureUsage, ...]) -> None:
-    """``--lmstat`` and ``read_lmstat`` agree on every value."""
-    report = "\n".join(format_report(triad, usage, at=AT))
-    status, found = read_lmstat(report.encode())
-    assert comparable(status) == comparable(triad)
-    assert found == (usage if triad.master else ())
+@given(triad_statuses(), st.lists(feature_usages(), max_size=3).map(tuple))
+def test_formatted_report_round_trips_through_parser(
+    triad: TriadStatus, usage: tuple[FeatureUsage, ...]
+) -> None:
+    report = "\n".join(format_report(triad, usage, at=REPORT_TIME))
+    status, parsed_usage = read_lmstat(report.encode())
+    assert comparable_nodes(status) == comparable_nodes(triad)
+    assert parsed_usage == (usage if triad.master else ())
 
 
 @given(st.binary() | st.text().map(str.encode))
 @example(b"Users of f:  (Total of 1 license issued;  Total of 1 license in use)\n" + b"9" * 5000)
 @example(b"License server status: ,,@,\n")
 @example(b"License server status: 99999999999999999999@x\n: x\n")
-def test_any_bytes_are_a_report_or_the_documented_error(content: bytes) -> None:
-    """API: parsing accepts any bytes."""
+def test_arbitrary_bytes_parse_or_raise_config_error(content: bytes) -> None:
     try:
         status, usage = read_lmstat(content)
     except ConfigError:
@@ -135,7 +141,7 @@ def test_any_bytes_are_a_report_or_the_documented_error(content: bytes) -> None:
 
 
 # Each user is named after the feature.
-ROWS = [
+REPORT_LINES = [
     row.format(name)
     for name in ("mesh", "flow", "plot")
     for row in (
@@ -145,8 +151,8 @@ ROWS = [
         "    {0}2 ws2 :0 (v2.0) (srv/27000 12), start Mon 3/2 8:30",
     )
 ]
-SERVER = "srv: license server UP (MASTER)"
-DAMAGES = [
+SERVER_LINE = "srv: license server UP (MASTER)"
+CORRUPTIONS = [
     str,
     lambda row: row[:25],
     lambda row: row.replace("Users of", "Benutzer von").replace("vendor", "Hersteller"),
@@ -165,52 +171,73 @@ DAMAGES = [
     st.sampled_from([" ", "\xa0"]),
     st.sampled_from(["utf-8", "utf-16", "utf-16-le", "utf-32", "cp1252"]),
 )
-def test_a_wrapped_report_is_the_same_report(width, wrap, quote, blank, codec):
-    """From a mail or a narrow console."""
-    pieces = (piece for row in ROWS for piece in wrap(row, width))
-    text = "".join(f"{quote}{piece.replace(' ', blank)}\r\n" for piece in pieces)
+def test_wrapped_and_quoted_report_parses_like_original(width, wrap, quote, space, codec):
+    """Email clients and narrow consoles wrap lines."""
+    pieces = (piece for row in REPORT_LINES for piece in wrap(row, width))
+    text = "".join(f"{quote}{piece.replace(' ', space)}\r\n" for piece in pieces)
     report = read_lmstat(text.encode(codec))
-    assert report == read_lmstat("\n".join(ROWS).encode())
+    assert report == read_lmstat("\n".join(REPORT_LINES).encode())
     assert report.warnings == ()
 
 
 @settings(derandomize=True, max_examples=200)
-@given(st.lists(st.sampled_from(DAMAGES), min_size=len(ROWS), max_size=len(ROWS)))
-def test_a_user_is_under_the_right_feature_or_in_a_warning(damages):
-    """Whichever lines are damaged."""
-    rows = [damage(row) for damage, row in zip(damages, ROWS, strict=True)]
-    report = read_lmstat("\n".join([SERVER, *rows]).encode())
-    users = {seat.holder.user: pool.feature for pool in report.usage for seat in pool.holders}
-    assert all(user[:-1] == feature for user, feature in users.items())
-    warned = {warning.line for warning in report.warnings}
-    for line, row in enumerate(ROWS, start=2):
-        assert "start" not in row or row.split()[0] in users or line in warned
+@given(
+    st.lists(st.sampled_from(CORRUPTIONS), min_size=len(REPORT_LINES), max_size=len(REPORT_LINES))
+)
+def test_corrupted_report_assigns_each_user_correctly_or_warns(corruptions):
+    rows = [corrupt(row) for corrupt, row in zip(corruptions, REPORT_LINES, strict=True)]
+    report = read_lmstat("\n".join([SERVER_LINE, *rows]).encode())
+    feature_by_user = {
+        seat.holder.user: pool.feature for pool in report.usage for seat in pool.holders
+    }
+
+    # Users are named after their feature: mesh1 uses mesh. Only user lines contain "start".
+    assert all(user[:-1] == feature for user, feature in feature_by_user.items())
+    warned_lines = {warning.line for warning in report.warnings}
+    for line_number, row in enumerate(REPORT_LINES, start=2):
+        assert (
+            "start" not in row or row.split()[0] in feature_by_user or line_number in warned_lines
+        )
 
 
 @settings(derandomize=True, max_examples=200)
 @given(st.lists(st.sampled_from("\n\n "), min_size=12, max_size=12), st.booleans())
-def test_lost_line_ends_hide_no_user_and_move_none(ends, is_old):
-    """A web form or a mail has joined lines. Old releases do not repeat the feature's name."""
-    rows = ["  floating license" if is_old and "vendor" in row else row for row in ROWS]
-    text = "".join(row + end for row, end in zip(rows, ends, strict=True))
-    report = read_lmstat(f"{SERVER}\n{text}".encode())
-    users = {seat.holder.user: pool.feature for pool in report.usage for seat in pool.holders}
-    assert all(user[:-1] == feature for user, feature in users.items())
-    warned = {warning.line for warning in report.warnings}
-    for line, row in enumerate(text.splitlines(), start=2):
-        assert line in warned or row.count("start") == sum(f" {user} " in row for user in users)
+def test_report_with_joined_lines_assigns_each_user_correctly_or_warns(separators, is_old_format):
+    """Web forms and email may join lines. Old lmstat releases do not repeat the feature's name."""
+    rows = [
+        "  floating license" if is_old_format and "vendor" in row else row for row in REPORT_LINES
+    ]
+    text = "".join(row + separator for row, separator in zip(rows, separators, strict=True))
+    report = read_lmstat(f"{SERVER_LINE}\n{text}".encode())
+    feature_by_user = {
+        seat.holder.user: pool.feature for pool in report.usage for seat in pool.holders
+    }
+
+    # Users are named after their feature: mesh1 uses mesh. Each user entry has one "start".
+    assert all(user[:-1] == feature for user, feature in feature_by_user.items())
+    warned_lines = {warning.line for warning in report.warnings}
+    for line_number, row in enumerate(text.splitlines(), start=2):
+        assert line_number in warned_lines or row.count("start") == sum(
+            f" {user} " in row for user in feature_by_user
+        )
 
 
-def test_a_console_that_cuts_a_name_adds_no_blank_to_it():
-    """With a blank the line would be that of a user, too."""
-    rows = [ROWS[0], ROWS[2].replace("ws1 :0", "workstation-1.lab.example.com /dev/pts/12")]
+def test_line_wrapped_inside_name_is_rejoined_without_space():
+    """With a space inserted, the line would still parse, but with the wrong host or display."""
+    # A feature heading, and a user line with a long host name.
+    rows = [
+        REPORT_LINES[0],
+        REPORT_LINES[2].replace("ws1 :0", "workstation-1.lab.example.com /dev/pts/12"),
+    ]
     for width in range(30, 60):
-        pieces = (row[at : at + width] for row in rows for at in range(0, len(row), width))
+        pieces = (
+            row[offset : offset + width] for row in rows for offset in range(0, len(row), width)
+        )
         assert read_lmstat("\n".join(pieces).encode()) == read_lmstat("\n".join(rows).encode())
 
 
-def test_the_colors_of_a_terminal_are_no_part_of_a_name():
+def test_ansi_color_codes_are_ignored():
     """``grep --color`` writes them."""
-    plain = "\n".join(ROWS)
+    plain = "\n".join(REPORT_LINES)
     colored = plain.replace("flow", "\x1b[01;31m\x1b[Kflow\x1b[m\x1b[K")
     assert read_lmstat(colored.encode()) == read_lmstat(plain.encode())

@@ -1,4 +1,4 @@
-"""Keep the results of a redirect independent of the machine's speed."""
+"""Isolate redirect tests from each other and from the machine's speed."""
 
 import pytest
 
@@ -7,6 +7,6 @@ from tests.support.processes.children import WAIT_TIMEOUT_S
 
 
 @pytest.fixture(autouse=True)
-def _let_jobs_end(monkeypatch):
-    """After an interrupt, wait for each job that has begun."""
+def _extend_shutdown_timeout(monkeypatch):
+    """Make an interrupted worker pool wait for its running jobs, even on a slow machine."""
     monkeypatch.setattr(worker_pool, "SHUTDOWN_TIMEOUT_S", WAIT_TIMEOUT_S)

@@ -16,14 +16,16 @@ def _working_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def redirect(*arguments):
+def run_redirect_for_cam_ini(*arguments):
+    """Run ``palclient redirect --ini-name cam.ini``, and return the exit code."""
     return main(
         ["--to", NEW_SERVERNAME, "--journal", "journal", "--ini-name", "cam.ini", *arguments]
     )
 
 
 @pytest.mark.parametrize("directory", ["pcs", "pcs/*"])
-def test_search_reads_only_selected_names(directory):
+def test_directory_search_selects_only_listed_ini_names(directory):
+    """Names match literally, except for case and Unicode normalization."""
     names = ["CAM.INI", "app[1].cfg", "Bu\u0308ro.ini"]
     for name in [*names, "webcam.ini", "app1.cfg", "palclient.ini"]:
         write_file(f"pcs/pc1/{name}")
@@ -36,30 +38,33 @@ def test_search_reads_only_selected_names(directory):
 
 
 @pytest.mark.parametrize("arguments", ["pcs/scan.ini", "--list list", "**/*.[iI][nN][iI]"])
-def test_explicit_files_are_not_filtered(arguments):
+def test_ini_name_does_not_filter_explicit_paths_or_globs(arguments):
     file = write_file("pcs/scan.ini", UNRELATED_INI)
     write_file("list", "pcs/scan.ini\n")
-    assert redirect(*arguments.split()) == 0
+    assert run_redirect_for_cam_ini(*arguments.split()) == 0
     assert NEW_SERVERNAME in file.read_text()
 
 
-def test_check_ignores_other_files():
+def test_check_ignores_files_with_other_names():
     write_file("pcs/Cam.ini")
     scanner = write_file("pcs/scan.ini", UNRELATED_INI)
-    assert redirect("pcs", "--check") == 3
-    assert redirect("pcs") == 0
-    assert redirect("pcs", "--check") == 0
+    assert run_redirect_for_cam_ini("pcs", "--check") == 3  # ExitCode.NEEDS_CHANGE
+    assert run_redirect_for_cam_ini("pcs") == 0
+    assert run_redirect_for_cam_ini("pcs", "--check") == 0
     assert scanner.read_text() == UNRELATED_INI
 
 
-def test_retry_filters_only_searched_files(capsys):
+def test_retry_applies_ini_name_only_to_files_found_by_search(capsys):
     for machine in "abcd":
         write_file(f"{machine}/Cam.ini")
         write_file(f"{machine}/scan.ini", UNRELATED_INI)
-    searched = ["a", "b/*.[iI][nN][iI]", "c/Cam.ini", "c/scan.ini", "offline"]
-    rows = "".join(f"{path},failed,search\n" for path in searched)
+    searched_paths = ["a", "b/*.[iI][nN][iI]", "c/Cam.ini", "c/scan.ini", "offline"]
+    rows = "".join(f"{path},failed,search\n" for path in searched_paths)
+    # In the earlier run, only d/scan.ini was passed by name.
     write_file("report.csv", f"path,status,found_by\n{rows}d/scan.ini,failed,name\n")
-    assert redirect("--only-failed", "report.csv", "--json") == 1
+
+    # The run fails because the path "offline" does not exist.
+    assert run_redirect_for_cam_ini("--only-failed", "report.csv", "--json") == 1
     files = json.loads(capsys.readouterr().out)["files"]
     assert {Path(file["path"]).as_posix(): file["status"] for file in files} == {
         "a/Cam.ini": "changed",
@@ -71,14 +76,14 @@ def test_retry_filters_only_searched_files(capsys):
     }
 
 
-def test_empty_retry_does_not_warn(capsys):
+def test_retry_of_empty_report_does_not_warn_about_ini_name(capsys):
     write_file("report.csv", "path,status\n")
-    assert redirect("--only-failed", "report.csv") == 0
+    assert run_redirect_for_cam_ini("--only-failed", "report.csv") == 0
     assert "warning:" not in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
-    "keys",
+    "service_keys",
     [
         "MailFrom=a@b.example",
         "DSN=parts\nDriver=OpenGL",
@@ -86,8 +91,9 @@ def test_empty_retry_does_not_warn(capsys):
         "DSN=parts\nMailFrom=a@b",
     ],
 )
-def test_name_overrides_lone_key_with_warning(keys):
-    write_file("pcs/Cam.ini", f"[Settings]\nSERVERNAME=lic1\n{keys}\n")
+def test_ini_name_selects_possibly_unrelated_file_with_warning(service_keys):
+    """A single database or mail key makes a search skip the file, unless its name is listed."""
+    write_file("pcs/Cam.ini", f"[Settings]\nSERVERNAME=lic1\n{service_keys}\n")
     assert plan_redirect("pcs", to=NEW_SERVERNAME).changes == ()
     (change,) = plan_redirect("pcs", to=NEW_SERVERNAME, ini_names="cam.ini").changes
     assert "because section [Settings]" in change.warnings[0].message
@@ -108,7 +114,7 @@ def test_name_overrides_lone_key_with_warning(keys):
         "[SMTP]\nHost=mx1",
     ],
 )
-def test_name_does_not_override_stronger_evidence(text):
+def test_ini_name_does_not_select_clearly_unrelated_file(text):
     write_file("pcs/settings.ini", text)
     plan = plan_redirect("pcs", to=NEW_SERVERNAME, ini_names="settings.ini", add="License")
     assert [outcome.why for outcome in plan.foreseen()] == [Why.UNRELATED]
@@ -122,15 +128,16 @@ def test_name_does_not_override_stronger_evidence(text):
         (["Cam", "palclient.ini"], ["Cam", "palclient.ini"]),
     ],
 )
-def test_missing_name_is_reported(names, missing):
+def test_ini_name_without_matching_file_is_reported(names, missing):
     write_file("pcs/Cam.ini")
     report = plan_redirect("pcs", to=NEW_SERVERNAME, ini_names=names).apply(journal="journal")
+    # Each note quotes one file name.
     assert [note.split("'")[1] for note in report.notes] == missing
 
 
 def test_search_without_match_warns_and_exits_with_4(capsys):
     write_file("pcs/palclient.ini")
-    assert redirect("pcs") == 4
+    assert run_redirect_for_cam_ini("pcs") == 4  # ExitCode.NOTHING_FOUND
     assert "warning: No file named 'cam.ini'" in capsys.readouterr().out
 
 
@@ -141,11 +148,12 @@ def test_invalid_name_is_rejected(names):
 
 
 def test_undo_rejects_ini_name(capsys):
-    assert main(["--undo", "journal", "--ini-name", "Cam.ini"]) == 2
+    assert main(["--undo", "journal", "--ini-name", "Cam.ini"]) == 2  # ExitCode.USAGE
     assert "cannot be combined with --ini-name" in capsys.readouterr().err
 
 
 def test_plan_pickled_without_notes_can_be_applied():
+    """Earlier releases pickled only the first five fields of a plan."""
     file = write_file("Cam.ini")
     plan = RedirectPlan.__new__(RedirectPlan)
     plan.__setstate__(plan_redirect(file, to=NEW_SERVERNAME).__getstate__()[:5])

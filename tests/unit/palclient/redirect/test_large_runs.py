@@ -15,36 +15,38 @@ from palclient.redirect.results import RedirectInterrupted, Status
 
 
 @pytest.fixture(autouse=True)
-def no_flush(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Do not wait for the disk."""
+def no_fsync(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Skip disk flushes, for speed."""
     monkeypatch.setattr(os, "fsync", lambda _: None)
 
 
-def make_fleet(folder: Path, files: int) -> None:
-    """Write a file for each machine; every seventh has no SERVERNAME."""
-    for number in range(files):
-        path = folder / "pcs" / f"pc{number}" / "x.ini"
+def write_client_files(directory: Path, count: int) -> None:
+    """Write one INI file per client directory. Every seventh has no SERVERNAME."""
+    for number in range(count):
+        path = directory / "pcs" / f"pc{number}" / "x.ini"
         path.parent.mkdir(parents=True)
         path.write_text("[A]\nSERVERNAME=1@old\n" if number % 7 else "[A]\n")
 
 
-def test_an_interrupted_run_reports_each_file_that_it_wrote(tmp_path: Path) -> None:
-    """R6: also one whose outcome was not read yet."""
+def test_interrupted_report_marks_exactly_written_files_as_changed(tmp_path: Path) -> None:
+    """This includes files that a worker wrote but had not reported yet when Ctrl-C arrived."""
 
-    def interrupt(done: int, _: int) -> None:
-        if done == 40:
+    def interrupt(completed: int, _: int) -> None:
+        if completed == 40:
             raise KeyboardInterrupt
 
-    make_fleet(tmp_path, 70)
-    with pytest.raises(RedirectInterrupted) as caught:
+    write_client_files(tmp_path, 70)
+    with pytest.raises(RedirectInterrupted) as exc_info:
         plan_redirect(tmp_path, to="1@new").apply(journal=tmp_path / "j", on_progress=interrupt)
-    assert [(one.path, one.status is Status.CHANGED) for one in caught.value.report.outcomes] == (
-        sorted((str(path), "new" in path.read_text()) for path in tmp_path.rglob("*.ini"))
-    )
+
+    assert [
+        (outcome.path, outcome.status is Status.CHANGED)
+        for outcome in exc_info.value.report.outcomes
+    ] == (sorted((str(path), "new" in path.read_text()) for path in tmp_path.rglob("*.ini")))
 
 
-def test_only_a_whole_document_is_a_report(tmp_path: Path) -> None:
-    """R6: otherwise files that failed would be forgotten."""
+def test_truncated_or_concatenated_json_report_is_rejected(tmp_path: Path) -> None:
+    """Reading only part of a report would drop failed files from the retry."""
     text = '{"files": [{"path": "a", "status": "failed", "why": ""}], "diff": "\\n"}'
     for broken in (text * 2, "{}", *(text[:end] for end in range(len(text)))):
         (tmp_path / "report").write_text(broken)
@@ -52,8 +54,10 @@ def test_only_a_whole_document_is_a_report(tmp_path: Path) -> None:
             read_path_list(str(tmp_path / "report"), only_failed=True)
 
 
-def test_an_error_in_a_json_report_names_the_line_of_its_file(tmp_path):
+def test_json_report_error_gives_line_of_invalid_entry(tmp_path):
+    # The brace in the path and the text of the note must not be mistaken for JSON structure.
     rows = [{"path": "a{", "status": "failed"}, {"path": "b", "status": "lost"}]
     (tmp_path / "report").write_text(json.dumps({"notes": ['"files": ['], "files": rows}, indent=2))
+    # The second entry starts on line 10.
     with pytest.raises(ConfigError, match="line 10: unknown status 'lost'"):
         read_path_list(str(tmp_path / "report"))

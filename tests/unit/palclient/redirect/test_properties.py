@@ -16,21 +16,21 @@ from palclient.redirect.journal_reader import read_journal
 from palclient.redirect.plan import plan_redirect, undo_redirect
 from palclient.redirect.results import FileChange, Status
 
-NEW = "27000@new1,27000@new2,27000@new3"
+NEW_TRIAD = "27000@new1,27000@new2,27000@new3"
 EDITS = [
-    ServerNameEditOptions(to=parse_servername(NEW)),
+    ServerNameEditOptions(to=parse_servername(NEW_TRIAD)),
     ServerNameEditOptions(to=parse_servername("@x")),
     ServerNameEditOptions(port=28000),
-    ServerNameEditOptions(to=parse_servername(NEW), old_values=frozenset({"27000@old"})),
-    ServerNameEditOptions(to=parse_servername(NEW), add="License"),
+    ServerNameEditOptions(to=parse_servername(NEW_TRIAD), old_values=frozenset({"27000@old"})),
+    ServerNameEditOptions(to=parse_servername(NEW_TRIAD), add="License"),
 ]
 
 LINES = st.sampled_from(
     "[a]|[A] ;x|[License]|[b|SERVERNAME=27000@old| servername = 'x' |ServerName\t=|;"
     ' SERVERNAME=c|SERVERNAME=27000@a;27000@b|SERVERNAME="1@a,2@b,3@c"|k=v||=|é=ü'.split("|")
 )
-ENDS = st.sampled_from(["\n", "\r\n", "\r", " \x1a\n", ""])
-TEXTS = st.lists(st.tuples(LINES, ENDS), max_size=10).map(
+LINE_ENDINGS = st.sampled_from(["\n", "\r\n", "\r", " \x1a\n", ""])
+TEXTS = st.lists(st.tuples(LINES, LINE_ENDINGS), max_size=10).map(
     lambda pairs: "".join(line + end for line, end in pairs)
 )
 ENCODINGS = st.sampled_from(
@@ -45,70 +45,82 @@ ENCODINGS = st.sampled_from(
 
 
 @st.composite
-def contents(draw: st.DrawFn) -> bytes:
-    """Generate damaged INI files."""
+def damaged_ini_files(draw: st.DrawFn) -> bytes:
+    """Generate an INI file in which up to two bytes are inserted, deleted or replaced."""
     bom, codec = draw(ENCODINGS)
     content = bom + draw(TEXTS).encode(codec)
-    at = draw(st.integers(0, len(content)))
-    return content[:at] + draw(st.binary(max_size=2)) + content[at + draw(st.integers(0, 2)) :]
+    offset = draw(st.integers(0, len(content)))
+    return (
+        content[:offset] + draw(st.binary(max_size=2)) + content[offset + draw(st.integers(0, 2)) :]
+    )
 
 
-@given(contents() | st.binary(max_size=80), st.sampled_from(EDITS))
-def test_a_planned_change_replaces_the_value_only(
-    content: bytes, edit: ServerNameEditOptions
+@given(damaged_ini_files() | st.binary(max_size=80), st.sampled_from(EDITS))
+def test_planned_edit_changes_only_servername_and_is_reversible(
+    content: bytes, options: ServerNameEditOptions
 ) -> None:
-    """R1, R7: or there is a reason for no change."""
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder, "x.ini")
+    with tempfile.TemporaryDirectory() as directory:
+        path = Path(directory, "x.ini")
         path.write_bytes(content)
-        found = plan_edit(str(path), edit)
-    if not isinstance(found, FileChange):
-        assert found.status is Status.RIGHT or found.reason
-        assert found.status is not Status.CHANGED
+        planned = plan_edit(str(path), options)
+    if not isinstance(planned, FileChange):
+        # No edit is planned: the file must be up to date, or the outcome must give a reason.
+        assert planned.status is Status.RIGHT or planned.reason
+        assert planned.status is not Status.CHANGED
         return
-    result = found.applied_to(content)
-    assert result is not None
-    assert str(read_ini(result).servername()) == found.new
-    assert found.reversed().applied_to(result) == content
-    assert _without(
-        content, [(splice.start, len(splice.old)) for splice in found.splices]
-    ) == _without(result, [(splice.start, len(splice.old)) for splice in found.reversed().splices])
-    assert found.hunk.startswith(f"--- {path}")
-    if edit.add is None:
+
+    edited = planned.applied_to(content)
+    assert edited is not None
+    assert str(read_ini(edited).servername()) == planned.new
+    assert planned.reversed().applied_to(edited) == content
+
+    # A splice replaces one byte range. All bytes outside the splices are unchanged.
+    assert remove_ranges(
+        content, [(splice.start, len(splice.old)) for splice in planned.splices]
+    ) == remove_ranges(
+        edited, [(splice.start, len(splice.old)) for splice in planned.reversed().splices]
+    )
+    assert planned.hunk.startswith(f"--- {path}")
+    if options.add is None:
         assert all(
-            span in _values(content)
-            for span in [(splice.start, splice.start + len(splice.old)) for splice in found.splices]
+            span in servername_spans(content)
+            for span in [
+                (splice.start, splice.start + len(splice.old)) for splice in planned.splices
+            ]
         )
 
 
-def _without(content: bytes, holes: list[tuple[int, int]]) -> bytes:
-    for start, length in reversed(holes):
+def remove_ranges(content: bytes, ranges: list[tuple[int, int]]) -> bytes:
+    """Return ``content`` without the given (start, length) ranges, which must be sorted."""
+    for start, length in reversed(ranges):
         content = content[:start] + content[start + length :]
     return content
 
 
-def _values(content: bytes) -> list[tuple[int, int]]:
+def servername_spans(content: bytes) -> list[tuple[int, int]]:
+    """Return the (start, end) byte offsets of each SERVERNAME value in an INI file."""
     return [entry.span for entry in read_ini(content).entries()]
 
 
 @settings(max_examples=30)
-@given(st.lists(contents(), min_size=1, max_size=4))
-def test_undo_restores_every_file(files: list[bytes]) -> None:
-    """R5."""
-    with tempfile.TemporaryDirectory() as folder:
-        paths = [Path(folder, f"{number}.ini") for number in range(len(files))]
-        for path, content in zip(paths, files, strict=True):
+@given(st.lists(damaged_ini_files(), min_size=1, max_size=4))
+def test_undo_restores_original_bytes_of_every_file(contents: list[bytes]) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        paths = [Path(directory, f"{number}.ini") for number in range(len(contents))]
+        for path, content in zip(paths, contents, strict=True):
             path.write_bytes(content)
-        report = plan_redirect(folder, to=NEW).apply(journal=Path(folder, "journal"))
-        changed = {outcome.path for outcome in report.of(Status.CHANGED)}
-        for path, content in zip(paths, files, strict=True):
-            assert (path.read_bytes() != content) == (str(path) in changed)
+
+        report = plan_redirect(directory, to=NEW_TRIAD).apply(journal=Path(directory, "journal"))
+        changed_paths = {outcome.path for outcome in report.of(Status.CHANGED)}
+        for path, content in zip(paths, contents, strict=True):
+            assert (path.read_bytes() != content) == (str(path) in changed_paths)
+
         if report.journal is not None:
             undo_redirect(report.journal)
-        assert [path.read_bytes() for path in paths] == files
+        assert [path.read_bytes() for path in paths] == contents
 
 
-JOURNAL = (
+VALID_JOURNAL = (
     b'{"palclient_redirect": 1, "run": "ab"}\n'
     b'{"n":0,"path":"p","target":"t","line":1,"old":"","new":"",'
     b'"old_sha256":"a","new_sha256":"b","splices":[[0,"YQ==",""]]}\n'
@@ -116,15 +128,18 @@ JOURNAL = (
 
 
 @given(
-    st.integers(0, len(JOURNAL)),
+    st.integers(0, len(VALID_JOURNAL)),
     st.integers(0, 9),
     st.binary(max_size=9) | st.sampled_from([b"null", b"-1", b"[]", b"{}", b'"', b"1e999", b"NaN"]),
 )
-def test_a_damaged_journal_is_read_partly_or_refused(at: int, cut: int, put: bytes) -> None:
-    """R5."""
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder, "journal")
-        path.write_bytes(JOURNAL[:at] + put + JOURNAL[at + cut :])
+def test_damaged_journal_parses_or_raises_config_error(
+    offset: int, deleted_count: int, inserted: bytes
+) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        path = Path(directory, "journal")
+        path.write_bytes(
+            VALID_JOURNAL[:offset] + inserted + VALID_JOURNAL[offset + deleted_count :]
+        )
         try:
             journal = read_journal(str(path))
         except ConfigError:

@@ -46,36 +46,38 @@ from tests.support.privileges import (
 )
 from tests.support.systems import needs_posix
 
-OLD, NEW = "27000@old1,27000@old2,27000@old3", "27000@new1,27000@new2,27000@new3"
-TEXT = f"; by hand\r\n[License]\r\nSERVERNAME = {OLD} \r\nother=1"
-posix = needs_posix("symbolic links and modes")
+OLD_TRIAD = "27000@old1,27000@old2,27000@old3"
+NEW_TRIAD = "27000@new1,27000@new2,27000@new3"
+OLD_INI = f"; by hand\r\n[License]\r\nSERVERNAME = {OLD_TRIAD} \r\nother=1"
+posix_only = needs_posix("symbolic links and modes")
 
 
 @pytest.fixture(autouse=True)
-def state(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A state directory for default journals."""
-    folder = tmp_path_factory.mktemp("state")
+def state_directory(
+    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> Path:
+    """Give each test an empty state directory, where journals are stored by default."""
+    directory = tmp_path_factory.mktemp("state")
     for name in ("XDG_STATE_HOME", "LOCALAPPDATA", "HOME"):
-        monkeypatch.setenv(name, str(folder))
-    return folder
+        monkeypatch.setenv(name, str(directory))
+    return directory
 
 
-def ini(folder: Path, name: str = "x.ini", text: str | bytes = TEXT) -> Path:
-    """Write an INI file."""
-    path = folder / name
+def write_ini(directory: Path, name: str = "x.ini", text: str | bytes = OLD_INI) -> Path:
+    """Write an INI file, creating its directories. By default, it lists the old servers."""
+    path = directory / name
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_bytes(text if isinstance(text, bytes) else text.encode("latin-1"))
     return path
 
 
-def redirected(*paths: Path | str, **options: object) -> RedirectReport:
-    """Plan and apply a redirect; return the report."""
-    # The test's own options.
-    return plan_redirect(paths, **({"to": NEW} | options)).apply()  # type: ignore[arg-type]
+def apply_redirect(*changed_paths: Path | str, **options: object) -> RedirectReport:
+    """Plan and apply a redirect, by default to `NEW_TRIAD`, and return the report."""
+    return plan_redirect(changed_paths, **({"to": NEW_TRIAD} | options)).apply()  # type: ignore[arg-type]
 
 
-def only(report: RedirectReport) -> FileOutcome:
-    """Return the only outcome."""
+def single_outcome(report: RedirectReport) -> FileOutcome:
+    """Return the outcome of a report that must have exactly one."""
     (outcome,) = report.outcomes
     return outcome
 
@@ -84,7 +86,7 @@ def only(report: RedirectReport) -> FileOutcome:
 
 
 @pytest.mark.parametrize("quote", ["", '"', "'"])
-@pytest.mark.parametrize("end", ["\r\n", "\n", "\r"])
+@pytest.mark.parametrize("eol", ["\r\n", "\n", "\r"])
 @pytest.mark.parametrize(
     "bom, codec",
     [
@@ -94,81 +96,85 @@ def only(report: RedirectReport) -> FileOutcome:
         (b"\xfe\xff", "utf-16-be"),
     ],
 )
-def test_the_value_changes_and_no_other_byte(
-    tmp_path: Path, bom: bytes, codec: str, end: str, quote: str
+def test_edit_preserves_every_byte_outside_value(
+    tmp_path: Path, bom: bytes, codec: str, eol: str, quote: str
 ) -> None:
-    """R1: encoding, BOM, line ends, comments, blanks, quotes, a missing final newline."""
-    text = (
-        f"; é SERVERNAME={OLD}{end}[A] ;x{end}\tServerName =\t{quote}VALUE{quote} \x1a{end}b ="
-        f" 1;2{end}[B]"
+    """Encoding, BOM, newlines, comments, spaces, quotes and unterminated last line stay."""
+    template = (
+        f"; é SERVERNAME={OLD_TRIAD}{eol}[A] ;x{eol}\tServerName =\t{quote}VALUE{quote} \x1a{eol}"
+        f"b = 1;2{eol}[B]"
     )
-    path = ini(tmp_path, text=bom + text.replace("VALUE", OLD).encode(codec))
-    assert only(redirected(path)).status is Status.CHANGED
-    assert path.read_bytes() == bom + text.replace("VALUE", NEW).encode(codec)
+    path = write_ini(tmp_path, text=bom + template.replace("VALUE", OLD_TRIAD).encode(codec))
+    assert single_outcome(apply_redirect(path)).status is Status.CHANGED
+    assert path.read_bytes() == bom + template.replace("VALUE", NEW_TRIAD).encode(codec)
 
 
-def test_a_file_with_the_new_value_is_not_touched(tmp_path: Path) -> None:
-    """R1: not even its time changes, and it counts as success; blanks and case do not matter."""
-    path = ini(tmp_path, text=f"[A]\nSERVERNAME={NEW.upper().replace(',', ' , ')}\n")
+def test_file_with_new_value_is_not_rewritten(tmp_path: Path) -> None:
+    """The comparison ignores spaces and case, and the file counts as a success."""
+    path = write_ini(tmp_path, text=f"[A]\nSERVERNAME={NEW_TRIAD.upper().replace(',', ' , ')}\n")
     os.utime(path, ns=(10**18, 10**18))
-    report = redirected(path)
-    assert only(report).status == Status.RIGHT
+    report = apply_redirect(path)
+    assert single_outcome(report).status == Status.RIGHT
     assert report.journal is None
     assert report.is_complete is True
     assert report.found_any is True
     assert path.stat().st_mtime_ns == 10**18
 
 
-def test_the_effective_key_is_edited_and_others_cause_warnings(tmp_path: Path) -> None:
-    """R1, I1: the first key of the first section of a name."""
+def test_first_key_is_edited_and_ignored_keys_get_warnings(tmp_path: Path) -> None:
+    """Windows ignores a key above the first section, a repeated key and a repeated section."""
     text = (
         "SERVERNAME=27000@none\n[A]\nservername=VALUE\nSERVERNAME=27000@twice\n"
         "[a]\nSERVERNAME=27000@again\n"
     )
-    path = ini(tmp_path, text=text.replace("VALUE", OLD))
-    outcome = only(redirected(path))
-    assert path.read_text() == text.replace("VALUE", NEW)
+    path = write_ini(tmp_path, text=text.replace("VALUE", OLD_TRIAD))
+    outcome = single_outcome(apply_redirect(path))
+    assert path.read_text() == text.replace("VALUE", NEW_TRIAD)
     assert [warning.line for warning in outcome.warnings] == [1, 4, 6]
 
 
-def test_sections_that_agree_are_changed_together(tmp_path: Path) -> None:
-    """R1, I2: changing only one would make them contradict each other."""
+def test_sections_with_same_value_are_changed_together(tmp_path: Path) -> None:
+    """Changing only one would make the sections conflict."""
     text = '[A]\nSERVERNAME=VALUE\n[B]\nx=1\n[C]\nSERVERNAME="VALUE"\n'
-    path = ini(tmp_path, text=text.replace("VALUE", OLD))
-    report = redirected(path)
-    assert path.read_text() == text.replace("VALUE", NEW)
+    path = write_ini(tmp_path, text=text.replace("VALUE", OLD_TRIAD))
+    report = apply_redirect(path)
+    assert path.read_text() == text.replace("VALUE", NEW_TRIAD)
     undo_redirect(report.journal or "")
-    assert path.read_text() == text.replace("VALUE", OLD)
+    assert path.read_text() == text.replace("VALUE", OLD_TRIAD)
 
 
-def test_both_values_are_changed_if_a_bom_hides_the_first_from_windows(tmp_path: Path) -> None:
-    """R1, I3: also if the one that Windows reads is right already."""
-    text = f"\ufeff[A]\r\nSERVERNAME={OLD}\r\nSERVERNAME=x\r\n\r\n[A]\r\nSERVERNAME=%s\r\n"
-    for value in ("27000@other", NEW):
-        path = ini(tmp_path, text=(text % value).encode())
-        report = redirected(path)
-        assert only(report).status == Status.CHANGED
-        assert only(report).old == value
-        assert path.read_bytes() == (text % NEW).replace(OLD, NEW).encode()
+def test_section_hidden_by_bom_is_changed_with_its_duplicate(tmp_path: Path) -> None:
+    """Windows misses a section header directly after a UTF-8 BOM, and reads the second [A].
+
+    Both sections get the new value, even if the second has it already.
+    """
+    template = (
+        f"\ufeff[A]\r\nSERVERNAME={OLD_TRIAD}\r\nSERVERNAME=x\r\n\r\n[A]\r\nSERVERNAME=%s\r\n"
+    )
+    for second_value in ("27000@other", NEW_TRIAD):
+        path = write_ini(tmp_path, text=(template % second_value).encode())
+        report = apply_redirect(path)
+        assert single_outcome(report).status == Status.CHANGED
+        assert single_outcome(report).old == second_value
+        assert path.read_bytes() == (template % NEW_TRIAD).replace(OLD_TRIAD, NEW_TRIAD).encode()
         undo_redirect(report.journal or "")
-        assert path.read_bytes() == (text % value).encode()
+        assert path.read_bytes() == (template % second_value).encode()
 
 
-def test_a_file_with_contradicting_sections_fails(tmp_path: Path) -> None:
-    """I2: the reason has both values."""
-    path = ini(tmp_path, text="[A]\nSERVERNAME=27000@a\n[B]\nSERVERNAME=27000@b\n")
-    outcome = only(redirected(path))
+def test_conflicting_sections_fail_with_both_values_in_reason(tmp_path: Path) -> None:
+    path = write_ini(tmp_path, text="[A]\nSERVERNAME=27000@a\n[B]\nSERVERNAME=27000@b\n")
+    outcome = single_outcome(apply_redirect(path))
     assert outcome.status == Status.FAILED
     assert outcome.why == Why.UNUSABLE
     assert "27000@a" in outcome.reason
     assert "27000@b" in outcome.reason
 
 
-def test_text_after_a_semicolon_is_replaced_with_a_warning(tmp_path: Path) -> None:
-    """R1: it is part of the value."""
-    path = ini(tmp_path, text="[A]\nSERVERNAME=27000@old ; the old one\n")
-    outcome = only(redirected(path))
-    assert path.read_text() == f"[A]\nSERVERNAME={NEW}\n"
+def test_trailing_comment_is_replaced_with_warning(tmp_path: Path) -> None:
+    """INI files have no inline comments, so the text after the semicolon is part of the value."""
+    path = write_ini(tmp_path, text="[A]\nSERVERNAME=27000@old ; the old one\n")
+    outcome = single_outcome(apply_redirect(path))
+    assert path.read_text() == f"[A]\nSERVERNAME={NEW_TRIAD}\n"
     assert ["semicolon" in warning.message for warning in outcome.warnings] == [True]
 
 
@@ -183,11 +189,11 @@ def test_text_after_a_semicolon_is_replaced_with_a_warning(tmp_path: Path) -> No
         ("27000@a;27000@b ; the old ones", True),
     ],
 )
-def test_only_a_comment_draws_a_remark_on_comments(
+def test_semicolon_warning_is_given_for_comments_but_not_lists(
     tmp_path: Path, value: str, *, is_comment: bool
 ) -> None:
-    """R1: old clients have lists with semicolons."""
-    outcome = only(redirected(ini(tmp_path, text=f"[A]\nSERVERNAME={value}\n")))
+    """Old clients separate their servers with semicolons."""
+    outcome = single_outcome(apply_redirect(write_ini(tmp_path, text=f"[A]\nSERVERNAME={value}\n")))
     assert outcome.status == Status.CHANGED
     assert bool(outcome.warnings) == is_comment
 
@@ -198,22 +204,21 @@ def test_only_a_comment_draws_a_remark_on_comments(
         ("", "the file is empty"),
         ("[A]\nb=1\n", "no section has a SERVERNAME."),
         (
-            f"[A]\n;SERVERNAME={OLD}\n",
+            f"[A]\n;SERVERNAME={OLD_TRIAD}\n",
             "no section has a SERVERNAME. Line 2 is a comment: it starts with ';'.",
         ),
         (
-            f"SERVERNAME={OLD}\n",
+            f"SERVERNAME={OLD_TRIAD}\n",
             "no section has a SERVERNAME. Line 1 is ignored: it is above the first section.",
         ),
     ],
 )
-def test_a_file_without_servername_is_skipped(tmp_path: Path, text: str, reason: str) -> None:
-    """R7."""
-    path = ini(tmp_path, text=text)
-    report = redirected(path)
-    assert only(report).status == Status.SKIPPED
-    assert only(report).why == Why.NO_SERVERNAME
-    assert only(report).reason == reason
+def test_file_without_servername_is_skipped(tmp_path: Path, text: str, reason: str) -> None:
+    path = write_ini(tmp_path, text=text)
+    report = apply_redirect(path)
+    assert single_outcome(report).status == Status.SKIPPED
+    assert single_outcome(report).why == Why.NO_SERVERNAME
+    assert single_outcome(report).reason == reason
     assert path.read_text() == text
     assert report.found_any is False
 
@@ -227,12 +232,11 @@ def test_a_file_without_servername_is_skipped(tmp_path: Path, text: str, reason:
         (b"\x7fELF\0\0\1", "NUL byte"),
     ],
 )
-def test_other_kinds_of_files_fail_and_are_unchanged(
+def test_binary_or_oversized_file_fails_unchanged(
     tmp_path: Path, content: bytes, reason: str
 ) -> None:
-    """I3: binary, huge."""
-    path = ini(tmp_path, text=content)
-    outcome = only(redirected(path))
+    path = write_ini(tmp_path, text=content)
+    outcome = single_outcome(apply_redirect(path))
     assert outcome.status == Status.FAILED
     assert outcome.why == Why.UNUSABLE
     assert reason in outcome.reason
@@ -242,14 +246,18 @@ def test_other_kinds_of_files_fail_and_are_unchanged(
 # ---------------------------------------------------------------------------------------- arguments
 
 
-def test_only_files_that_name_the_old_servers_are_rewritten(tmp_path: Path) -> None:
-    """R2, N2: blanks and case do not matter; an invalid value names no servers."""
-    mine = ini(tmp_path, "mine.ini", f"[A]\nSERVERNAME={OLD.replace(',', ', ').upper()}\n")
-    others = [
-        ini(tmp_path, f"other{n}.ini", f"[A]\nSERVERNAME={value}\n")
-        for n, value in enumerate(["27000@old1", OLD.replace(",", ";"), "27001@x"])
+def test_only_from_skips_files_with_other_servers(tmp_path: Path) -> None:
+    """The comparison ignores spaces and case, but a subset or another separator does not match."""
+    matching_file = write_ini(
+        tmp_path, "mine.ini", f"[A]\nSERVERNAME={OLD_TRIAD.replace(',', ', ').upper()}\n"
+    )
+    other_files = [
+        write_ini(tmp_path, f"other{number}.ini", f"[A]\nSERVERNAME={value}\n")
+        for number, value in enumerate(["27000@old1", OLD_TRIAD.replace(",", ";"), "27001@x"])
     ]
-    report = redirected(mine, *others, only_from=parse_servername(OLD))
+
+    report = apply_redirect(matching_file, *other_files, only_from=parse_servername(OLD_TRIAD))
+
     assert [outcome.status for outcome in report.outcomes] == [Status.CHANGED] + [
         Status.SKIPPED
     ] * 3
@@ -259,7 +267,7 @@ def test_only_files_that_name_the_old_servers_are_rewritten(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize(
-    "value, source, fits",
+    "value, old_value, should_match",
     [
         ("27000@a;27000@b", "27000@A ; 27000@b", True),
         ("27000@a;27000@b", "27000@a,27000@b", False),
@@ -268,20 +276,25 @@ def test_only_files_that_name_the_old_servers_are_rewritten(tmp_path: Path) -> N
         ("27000@a ; the old one", "27000@a ; the old one", True),
         ("", "", True),
         ("27000@a", "", False),
-        (NEW, "27000@a", True),
+        (NEW_TRIAD, "27000@a", True),
         ("27000@new1", "27000@a", False),
     ],
 )
-def test_an_old_value_is_compared_as_text(
-    tmp_path: Path, value: str, source: str, *, fits: bool
+def test_only_from_compares_values_as_normalized_text(
+    tmp_path: Path, value: str, old_value: str, *, should_match: bool
 ) -> None:
-    """R2: old clients have lists that no parser accepts; the new value is right already."""
-    report = redirected(ini(tmp_path, text=f"[A]\nSERVERNAME={value}\n"), only_from=[source])
-    assert report.matched_any is fits
+    """Old clients have server lists that the parser rejects, so values need not be valid.
+
+    A file that already has the new value also counts as a match.
+    """
+    report = apply_redirect(
+        write_ini(tmp_path, text=f"[A]\nSERVERNAME={value}\n"), only_from=[old_value]
+    )
+    assert report.matched_any is should_match
 
 
 @pytest.mark.parametrize(
-    "value, host, fits",
+    "servername, pattern, should_match",
     [
         ("27000@lic1;27000@lic2", "LIC2", True),
         ("27000@lic1;27000@lic2", "lic", False),
@@ -317,19 +330,20 @@ def test_an_old_value_is_compared_as_text(
         ("27000@[fe80::1%eth0]", "fe80::1%eth0", True),
     ],
 )
-def test_files_are_chosen_by_a_host_in_their_value(
-    tmp_path: Path, value: str, host: str, *, fits: bool
+def test_from_host_selects_files_that_list_matching_host(
+    tmp_path: Path, servername: str, pattern: str, *, should_match: bool
 ) -> None:
-    """R2."""
-    report = redirected(ini(tmp_path, text=f"[A]\nSERVERNAME={value}\n"), from_host=host)
-    assert report.matched_any is fits
+    report = apply_redirect(
+        write_ini(tmp_path, text=f"[A]\nSERVERNAME={servername}\n"), from_host=pattern
+    )
+    assert report.matched_any is should_match
 
 
 @pytest.mark.parametrize("host", ["", " ", ".", "27000@", "lic1,lic2"])
-def test_what_names_no_single_host_is_refused(tmp_path: Path, host: str) -> None:
-    """R2: no file would match, as with an unset variable of a script."""
+def test_from_host_rejects_empty_host_or_list(tmp_path: Path, host: str) -> None:
+    """Such a pattern, perhaps from an unset shell variable, would silently match no file."""
     with pytest.raises(ConfigError, match="from_host must be one host or a pattern"):
-        redirected(ini(tmp_path), from_host=host)
+        apply_redirect(write_ini(tmp_path), from_host=host)
 
 
 @pytest.mark.parametrize(
@@ -338,37 +352,33 @@ def test_what_names_no_single_host_is_refused(tmp_path: Path, host: str) -> None
         {"port": 2.5},
         {"port": True},
         {"port": 10**400},
-        {"to": NEW, "jobs": 2.5},
-        {"to": NEW, "jobs": True},
-        {"to": NEW, "path_timeout": 10**400},
-        {"to": NEW, "path_timeout": float("nan")},
-        {"to": NEW, "path_timeout": "1"},
+        {"to": NEW_TRIAD, "jobs": 2.5},
+        {"to": NEW_TRIAD, "jobs": True},
+        {"to": NEW_TRIAD, "path_timeout": 10**400},
+        {"to": NEW_TRIAD, "path_timeout": float("nan")},
+        {"to": NEW_TRIAD, "path_timeout": "1"},
     ],
 )
-def test_numbers_that_cannot_be_used_are_refused(
-    tmp_path: Path, arguments: dict[str, object]
-) -> None:
-    """Before any file is read."""
+def test_invalid_numeric_argument_is_rejected(tmp_path: Path, arguments: dict[str, object]) -> None:
     with pytest.raises(ConfigError, match="must be"):
-        plan_redirect(ini(tmp_path), **arguments)  # type: ignore[arg-type]  # on purpose
+        plan_redirect(write_ini(tmp_path), **arguments)  # type: ignore[arg-type]  # on purpose
 
 
-def test_a_new_port_keeps_the_hosts(tmp_path: Path) -> None:
-    """R2."""
-    path = ini(tmp_path, text="[A]\nSERVERNAME=27000@a,@B,[::1]\n")
-    redirected(path, to=None, port=28000)
+def test_port_change_keeps_hosts(tmp_path: Path) -> None:
+    path = write_ini(tmp_path, text="[A]\nSERVERNAME=27000@a,@B,[::1]\n")
+    apply_redirect(path, to=None, port=28000)
     assert path.read_text() == "[A]\nSERVERNAME=28000@a,28000@B,28000@[::1]\n"
 
 
 @pytest.mark.parametrize(
     "value, reason", [("27000@a;27000@b", "semicolon"), ("1@a,2@a,3@a", "listed twice")]
 )
-def test_a_file_that_cannot_have_the_new_port_fails(
+def test_port_change_fails_if_result_would_be_invalid(
     tmp_path: Path, value: str, reason: str
 ) -> None:
-    """R2, N5: three servers on one host need different ports."""
-    path = ini(tmp_path, text=f"[A]\nSERVERNAME={value}\n")
-    outcome = only(redirected(path, to=None, port=28000))
+    """For example, three servers on one host cannot share a port."""
+    path = write_ini(tmp_path, text=f"[A]\nSERVERNAME={value}\n")
+    outcome = single_outcome(apply_redirect(path, to=None, port=28000))
     assert outcome.status is Status.FAILED
     assert reason in outcome.reason
     assert path.read_text() == f"[A]\nSERVERNAME={value}\n"
@@ -386,21 +396,19 @@ def test_a_file_that_cannot_have_the_new_port_fails(
         {"path_timeout": 0},
         {"add": "a]b"},
         {"add": "é"},
-        {"add": "A", "only_from": OLD},
+        {"add": "A", "only_from": OLD_TRIAD},
     ],
 )
-def test_wrong_arguments_are_refused_before_any_file_is_read(
+def test_invalid_options_raise_and_leave_file_unchanged(
     tmp_path: Path, options: dict[str, object]
 ) -> None:
-    """R2, R6."""
-    path = ini(tmp_path)
+    path = write_ini(tmp_path)
     with pytest.raises(ConfigError):
-        redirected(path, **options)
-    assert path.read_bytes() == TEXT.encode()
+        apply_redirect(path, **options)
+    assert path.read_bytes() == OLD_INI.encode()
 
 
-def test_an_invalid_to_is_reported_with_its_column() -> None:
-    """R2: the parser's error, with the name of the option."""
+def test_invalid_new_servername_error_names_option_and_column() -> None:
     with pytest.raises(ServerNameError, match="--to, column 8: "):
         plan_redirect("x", to="27000@a;27000@b")
 
@@ -426,46 +434,50 @@ def test_an_invalid_to_is_reported_with_its_column() -> None:
         ),
     ],
 )
-def test_add_inserts_a_servername_and_can_be_undone(
+def test_add_inserts_servername_and_undo_removes_it(
     tmp_path: Path, before: bytes, after: str
 ) -> None:
-    """R7: into its section, else at the end; Windows ignores a shadowed one (I1)."""
-    path = ini(tmp_path, text=before)
-    report = redirected(path, add="License")
-    assert path.read_bytes().decode() == after.replace("EOL", os.linesep).replace("NEW", NEW)
+    """The key goes into the section that Windows reads, or else into a new section at the end."""
+    path = write_ini(tmp_path, text=before)
+    report = apply_redirect(path, add="License")
+    # "EOL" and "NEW" are placeholders in the expected text.
+    assert path.read_bytes().decode() == after.replace("EOL", os.linesep).replace("NEW", NEW_TRIAD)
     undo_redirect(report.journal or "")
     assert path.read_bytes() == before
 
 
-def test_a_servername_is_added_to_utf_16_too(tmp_path: Path) -> None:
-    """R7, I3."""
-    path = ini(tmp_path, text="\ufeff[ä]\r\n[b]\r\nc=ü\r\n".encode("utf-16-be"))
-    redirected(path, add="b")
-    assert path.read_bytes().decode("utf-16") == f"[ä]\r\n[b]\r\nSERVERNAME={NEW}\r\nc=ü\r\n"
+def test_add_preserves_utf16_encoding(tmp_path: Path) -> None:
+    path = write_ini(tmp_path, text="\ufeff[ä]\r\n[b]\r\nc=ü\r\n".encode("utf-16-be"))
+    apply_redirect(path, add="b")
+    assert path.read_bytes().decode("utf-16") == f"[ä]\r\n[b]\r\nSERVERNAME={NEW_TRIAD}\r\nc=ü\r\n"
 
 
-def test_add_creates_a_missing_file_and_undo_removes_it(tmp_path: Path) -> None:
-    """R7: no folder is created."""
+def test_add_creates_missing_file_and_undo_deletes_it(tmp_path: Path) -> None:
     path = tmp_path / "new.ini"
-    assert only(redirected(path)).status is Status.FAILED
-    report = redirected(path, tmp_path / "no" / "new.ini", add="License")
+    assert single_outcome(apply_redirect(path)).status is Status.FAILED
+
+    # With `add`, a missing file is created, but a missing directory is not.
+    report = apply_redirect(path, tmp_path / "no" / "new.ini", add="License")
     assert [outcome.status for outcome in report.outcomes] == [Status.CHANGED, Status.FAILED]
-    assert path.read_text() == f"[License]\nSERVERNAME={NEW}\n"
-    assert only(undo_redirect(report.journal or "")).status is Status.CHANGED
+    assert path.read_text() == f"[License]\nSERVERNAME={NEW_TRIAD}\n"
+
+    assert single_outcome(undo_redirect(report.journal or "")).status is Status.CHANGED
     assert not path.exists()
-    assert only(undo_redirect(report.journal or "")).status is Status.RIGHT
+    # A second undo has nothing to do.
+    assert single_outcome(undo_redirect(report.journal or "")).status is Status.RIGHT
 
 
-def test_undo_keeps_a_created_file_that_somebody_has_changed(
+def test_undo_keeps_created_file_that_was_edited_since(
     tmp_path: Path,
 ) -> None:
-    """R5, R9: also if it is changed between planning and undoing."""
     path = tmp_path / "new.ini"
-    journal = redirected(path, add="License").journal or ""
+    journal = apply_redirect(path, add="License").journal or ""
     plan = plan_undo(journal)
     content = path.read_bytes() + b"; mine"
     path.write_bytes(content)
-    assert only(plan.apply()).why is Why.CHANGED_SINCE
+
+    # The edit is detected whether the undo was planned before or after it.
+    assert single_outcome(plan.apply()).why is Why.CHANGED_SINCE
     assert path.read_bytes() == content
     assert [outcome.why for outcome in plan_undo(journal).outcomes] == [Why.CHANGED_SINCE]
 
@@ -473,8 +485,8 @@ def test_undo_keeps_a_created_file_that_somebody_has_changed(
 # --------------------------------------------------------------------------------------- many files
 
 
-def tree(folder: Path) -> None:
-    """Write INI files and others into folders, one of which has the name of a file."""
+def write_sample_tree(directory: Path) -> None:
+    """Write nested INI files, two other files, and a directory named like an INI file."""
     for name in (
         "a.ini",
         "B.INI",
@@ -483,21 +495,22 @@ def tree(folder: Path) -> None:
         "sub/deep/d.Ini",
         "folder.ini/e.ini",
     ):
-        ini(folder, name)
-    ini(folder, "readme.txt", TEXT)
-    ini(folder, "sub/.palclient-0123-4567.tmp", TEXT)
+        write_ini(directory, name)
+    write_ini(directory, "readme.txt", OLD_INI)
+    write_ini(directory, "sub/.palclient-0123-4567.tmp", OLD_INI)
 
 
-def paths(report: RedirectReport, folder: Path, status: Status = Status.CHANGED) -> list[str]:
-    """Return the paths with this status, relative to ``folder``."""
-    return [Path(outcome.path).relative_to(folder).as_posix() for outcome in report.of(status)]
+def changed_paths(
+    report: RedirectReport, directory: Path, status: Status = Status.CHANGED
+) -> list[str]:
+    """Return the paths of the changed files, relative to ``directory``."""
+    return [Path(outcome.path).relative_to(directory).as_posix() for outcome in report.of(status)]
 
 
-def test_a_folder_stands_for_all_ini_files_below_it(tmp_path: Path) -> None:
-    """R1: in upper and lower case. A folder named like a file is reported and searched."""
-    tree(tmp_path)
-    report = redirected(tmp_path)
-    assert paths(report, tmp_path) == [
+def test_directory_search_finds_ini_files_recursively_ignoring_case(tmp_path: Path) -> None:
+    write_sample_tree(tmp_path)
+    report = apply_redirect(tmp_path)
+    assert changed_paths(report, tmp_path) == [
         ".hidden.ini",
         "B.INI",
         "a.ini",
@@ -505,13 +518,14 @@ def test_a_folder_stands_for_all_ini_files_below_it(tmp_path: Path) -> None:
         "sub/c.ini",
         "sub/deep/d.Ini",
     ]
+    # A directory named like an INI file is searched, but is itself reported as skipped.
     assert [(outcome.path, outcome.why) for outcome in report.of(Status.SKIPPED)] == [
         (str(tmp_path / "folder.ini"), Why.FOLDER)
     ]
 
 
 @pytest.mark.parametrize(
-    "pattern, found",
+    "pattern, expected_paths",
     [
         ("*.txt", ["readme.txt"]),
         ("[ab].ini", ["a.ini"]),
@@ -524,40 +538,39 @@ def test_a_folder_stands_for_all_ini_files_below_it(tmp_path: Path) -> None:
         ("*/*/*.Ini", ["sub/deep/d.Ini"]),
     ],
 )
-@posix
-def test_patterns_are_expanded_by_the_tool(tmp_path: Path, pattern: str, found: list[str]) -> None:
-    """R1: the shell of Windows does not."""
-    tree(tmp_path)
-    assert paths(redirected(str(tmp_path / pattern)), tmp_path) == found
+@posix_only
+def test_glob_pattern_is_expanded(tmp_path: Path, pattern: str, expected_paths: list[str]) -> None:
+    """Windows shells pass patterns to the command unexpanded."""
+    write_sample_tree(tmp_path)
+    assert changed_paths(apply_redirect(str(tmp_path / pattern)), tmp_path) == expected_paths
 
 
-@posix
-def test_a_relative_pattern_starts_at_the_working_directory(
+@posix_only
+def test_relative_glob_starts_at_working_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """R1."""
-    tree(tmp_path)
+    write_sample_tree(tmp_path)
     monkeypatch.chdir(tmp_path)
     assert [
-        outcome.path for outcome in redirected("*.ini").outcomes if outcome.status is Status.CHANGED
+        outcome.path
+        for outcome in apply_redirect("*.ini").outcomes
+        if outcome.status is Status.CHANGED
     ] == [
         ".hidden.ini",
         "a.ini",
         "folder.ini/e.ini",
     ]
-    assert (tmp_path / "a.ini").read_bytes() != TEXT.encode()
+    assert (tmp_path / "a.ini").read_bytes() != OLD_INI.encode()
 
 
-def test_an_existing_file_is_not_taken_for_a_pattern(tmp_path: Path) -> None:
-    """R1."""
-    ini(tmp_path, "a.ini")
-    strange = ini(tmp_path, "[a].ini")
-    assert paths(redirected(strange), tmp_path) == ["[a].ini"]
+def test_existing_file_with_brackets_is_not_treated_as_glob(tmp_path: Path) -> None:
+    write_ini(tmp_path, "a.ini")
+    bracketed_path = write_ini(tmp_path, "[a].ini")
+    assert changed_paths(apply_redirect(bracketed_path), tmp_path) == ["[a].ini"]
 
 
-def test_a_pattern_and_a_folder_without_files_are_reported(tmp_path: Path) -> None:
-    """R6: each argument gets an outcome."""
-    report = redirected(tmp_path, str(tmp_path / "*.ini"))
+def test_empty_directory_and_unmatched_glob_are_reported_as_skipped(tmp_path: Path) -> None:
+    report = apply_redirect(tmp_path, str(tmp_path / "*.ini"))
     assert [(outcome.status, outcome.why) for outcome in report.outcomes] == [
         (Status.SKIPPED, Why.NOTHING_FOUND)
     ] * 2
@@ -565,45 +578,44 @@ def test_a_pattern_and_a_folder_without_files_are_reported(tmp_path: Path) -> No
     assert report.found_any is False
 
 
-@posix
-def test_a_file_with_several_names_is_changed_once(tmp_path: Path) -> None:
-    """R4: links lead to one target."""
-    path = ini(tmp_path)
+@posix_only
+def test_file_reached_by_several_paths_is_changed_once(tmp_path: Path) -> None:
+    path = write_ini(tmp_path)
     (tmp_path / "link.ini").symlink_to(path)
-    report = redirected(path, tmp_path, str(tmp_path / "*.ini"), path)
+    report = apply_redirect(path, tmp_path, str(tmp_path / "*.ini"), path)
     assert len(report.of(Status.CHANGED)) == 1
     assert report.is_complete
     assert (tmp_path / "link.ini").is_symlink()
 
 
-@posix
-def test_failures_do_not_keep_other_files_from_being_changed() -> None:
-    """R6.
-
-    Unreadable, read-only and missing files, a link loop, a folder, a pipe, a name that is no UTF-8.
-    """
-    with unprivileged_directory() as folder, as_nobody():
-        good = [ini(folder, f"good{number}.ini") for number in range(3)]
-        strange = Path(os.fsdecode(os.fsencode(folder) + b"/\xff\xfe\n.ini"))
+@posix_only
+def test_inaccessible_files_fail_without_stopping_run() -> None:
+    with unprivileged_directory() as directory, as_nobody():
+        writable_files = [write_ini(directory, f"good{number}.ini") for number in range(3)]
+        non_utf8_path = Path(os.fsdecode(os.fsencode(directory) + b"/\xff\xfe\n.ini"))
         try:
-            good.append(ini(folder, strange.name))
+            writable_files.append(write_ini(directory, non_utf8_path.name))
         except OSError:
-            assert sys.platform == "darwin"  # its file system has UTF-8 alone
-        ini(folder, "unreadable.ini").chmod(0)
-        ini(folder, "readonly.ini").chmod(0o444)
-        (folder / "loop.ini").symlink_to("loop.ini")
-        (folder / "nowhere.ini").symlink_to("gone.ini")
-        make_named_pipe(folder / "pipe.ini")
-        ini(folder / "closed", "x.ini")
-        (folder / "closed").chmod(0)
-        report = plan_redirect([folder, folder / "missing.ini"], to=NEW).apply(
-            journal=folder / "journal"
+            assert sys.platform == "darwin"  # macOS allows only UTF-8 file names
+        write_ini(directory, "unreadable.ini").chmod(0)
+        write_ini(directory, "readonly.ini").chmod(0o444)
+        (directory / "loop.ini").symlink_to("loop.ini")
+        (directory / "nowhere.ini").symlink_to("gone.ini")
+        make_named_pipe(directory / "pipe.ini")
+        write_ini(directory / "closed", "x.ini")
+        (directory / "closed").chmod(0)
+
+        report = plan_redirect([directory, directory / "missing.ini"], to=NEW_TRIAD).apply(
+            journal=directory / "journal"
         )
+
         assert sorted(outcome.path for outcome in report.of(Status.CHANGED)) == sorted(
-            map(str, good)
+            map(str, writable_files)
         )
-        failed = {Path(outcome.path).name: outcome.reason for outcome in report.of(Status.FAILED)}
-        assert failed.keys() == {
+        failure_reasons = {
+            Path(outcome.path).name: outcome.reason for outcome in report.of(Status.FAILED)
+        }
+        assert failure_reasons.keys() == {
             "unreadable.ini",
             "readonly.ini",
             "loop.ini",
@@ -612,54 +624,54 @@ def test_failures_do_not_keep_other_files_from_being_changed() -> None:
             "closed",
             "missing.ini",
         }
-        assert "read-only" in failed["readonly.ini"]
-        assert "Permission denied" in failed["unreadable.ini"]
+        assert "read-only" in failure_reasons["readonly.ini"]
+        assert "Permission denied" in failure_reasons["unreadable.ini"]
         assert not report.is_complete
+
         undo_redirect(report.journal or "")
-        assert {path.read_bytes() for path in good} == {TEXT.encode()}
-        (folder / "closed").chmod(0o755)
+        assert {path.read_bytes() for path in writable_files} == {OLD_INI.encode()}
+        (directory / "closed").chmod(0o755)
 
 
-@posix
-def test_a_link_to_a_folder_is_skipped_unless_it_is_named(tmp_path: Path) -> None:
-    """R1, R4: links below a folder are not followed, since they may lead back.
-
-    That is no failure.
-    """
-    path = ini(tmp_path, "real/a.ini")
+@posix_only
+def test_directory_symlink_is_followed_only_if_passed_explicitly(tmp_path: Path) -> None:
+    """Links found by a search may form a cycle. Skipping them does not fail the run."""
+    path = write_ini(tmp_path, "real/a.ini")
     (tmp_path / "x.ini").symlink_to("real")
     (tmp_path / "real" / "back.ini").symlink_to("..")
-    plan = plan_redirect(tmp_path, to=NEW)
+
+    plan = plan_redirect(tmp_path, to=NEW_TRIAD)
     reason = "it is a link to a folder, and links to folders are not followed"
     assert [(outcome.path, outcome.why, outcome.reason) for outcome in plan.outcomes] == [
         (str(tmp_path / "real" / "back.ini"), Why.FOLDER, reason),
         (str(tmp_path / "x.ini"), Why.FOLDER, reason),
     ]
     assert [change.target for change in plan.changes] == [str(path)]
-    assert [change.target for change in plan_redirect(tmp_path / "x.ini", to=NEW).changes] == [
-        str(path)
-    ]
+
+    assert [
+        change.target for change in plan_redirect(tmp_path / "x.ini", to=NEW_TRIAD).changes
+    ] == [str(path)]
     assert plan.apply().is_complete
 
 
-def test_an_empty_name_fails() -> None:
-    """R6: a script's unset variable must not stand for the working directory."""
-    (outcome,) = plan_redirect("", to=NEW).outcomes
+def test_empty_path_fails() -> None:
+    """An unset shell variable must not select the working directory."""
+    (outcome,) = plan_redirect("", to=NEW_TRIAD).outcomes
     assert outcome.status == Status.FAILED
     assert outcome.reason == "the name is empty"
 
 
-def test_a_file_that_was_changed_between_plan_and_write_is_skipped(tmp_path: Path) -> None:
-    """R9."""
-    changed, gone, fine = (
-        ini(tmp_path, "changed.ini"),
-        ini(tmp_path, "gone.ini"),
-        ini(tmp_path, "fine.ini"),
-    )
-    plan = plan_redirect(tmp_path, to=NEW)
-    changed.write_text("[License]\nSERVERNAME=27000@somebody\n")
-    gone.unlink()
+def test_file_edited_after_planning_is_not_overwritten(tmp_path: Path) -> None:
+    edited_file = write_ini(tmp_path, "changed.ini")
+    deleted_file = write_ini(tmp_path, "gone.ini")
+    intact_file = write_ini(tmp_path, "fine.ini")
+    plan = plan_redirect(tmp_path, to=NEW_TRIAD)
+    edited_file.write_text("[License]\nSERVERNAME=27000@somebody\n")
+    deleted_file.unlink()
+
     report = plan.apply()
+
+    # The outcomes are sorted by file name.
     assert [outcome.status for outcome in report.outcomes] == [
         Status.SKIPPED,
         Status.CHANGED,
@@ -667,93 +679,100 @@ def test_a_file_that_was_changed_between_plan_and_write_is_skipped(tmp_path: Pat
     ]
     assert report.outcomes[0].why is Why.CHANGED_SINCE
     assert not report.is_complete
-    assert changed.read_text() == "[License]\nSERVERNAME=27000@somebody\n"
-    assert fine.read_bytes() == TEXT.replace(OLD, NEW).encode()
+    assert edited_file.read_text() == "[License]\nSERVERNAME=27000@somebody\n"
+    assert intact_file.read_bytes() == OLD_INI.replace(OLD_TRIAD, NEW_TRIAD).encode()
+
     undo_redirect(report.journal or "")
-    assert changed.read_text() == "[License]\nSERVERNAME=27000@somebody\n"
+    assert edited_file.read_text() == "[License]\nSERVERNAME=27000@somebody\n"
 
 
 @pytest.mark.parametrize(
-    "mine, saved_at", [(b"mine", 10**9), (TEXT.replace("other=1", "other=2").encode(), 10**9 + 2)]
+    "edited_content, edited_mtime",
+    [(b"mine", 10**9), (OLD_INI.replace("other=1", "other=2").encode(), 10**9 + 2)],
 )
-def test_a_file_that_is_changed_right_before_the_rename_is_skipped(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mine: bytes, saved_at: int
+def test_file_edited_just_before_rename_is_not_overwritten(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, edited_content: bytes, edited_mtime: int
 ) -> None:
-    """R9: somebody writes to the old file while the new content is being flushed.
+    """Another application saves the file while its replacement is being flushed.
 
-    Only the size shows a change within one tick of the clock, and only the time shows a new digit.
+    The edit must be detected even if it changes only the size, or only the modification time.
     """
-    path = ini(tmp_path)
+    path = write_ini(tmp_path)
     os.utime(path, (10**9, 10**9))
-    plan = plan_redirect(path, to=NEW)
-    flush = os.fsync
+    plan = plan_redirect(path, to=NEW_TRIAD)
+    real_fsync = os.fsync
 
-    def slow_flush(descriptor: int) -> None:
-        flush(descriptor)
-        if list(tmp_path.glob(".palclient-*")):  # and not the journal
-            path.write_bytes(mine)
-            os.utime(path, (saved_at, saved_at))
+    def fsync_then_edit(descriptor: int) -> None:
+        real_fsync(descriptor)
+        # the temporary file exists, so this is not the journal
+        if list(tmp_path.glob(".palclient-*")):
+            path.write_bytes(edited_content)
+            os.utime(path, (edited_mtime, edited_mtime))
 
-    monkeypatch.setattr(os, "fsync", slow_flush)
-    assert only(plan.apply(journal=tmp_path / "journal")).why is Why.CHANGED_SINCE
-    assert path.read_bytes() == mine
+    monkeypatch.setattr(os, "fsync", fsync_then_edit)
+    assert single_outcome(plan.apply(journal=tmp_path / "journal")).why is Why.CHANGED_SINCE
+    assert path.read_bytes() == edited_content
     assert sorted(child.name for child in tmp_path.iterdir()) == ["journal", "x.ini"]
 
 
-def test_a_file_is_not_replaced_after_its_timeout(tmp_path: Path) -> None:
-    """R8: it was reported as unchanged."""
-    path = ini(tmp_path)
-    (change,) = plan_redirect(path, to=NEW).changes
+def test_file_is_not_replaced_after_timeout(tmp_path: Path) -> None:
+    """After a timeout, ``is_wanted`` returns False and the file has been reported as unchanged."""
+    path = write_ini(tmp_path)
+    (change,) = plan_redirect(path, to=NEW_TRIAD).changes
     outcome = apply_change(change, "run", lambda: False)
     assert outcome.status == Status.FAILED
-    assert path.read_bytes() == TEXT.encode()
+    assert path.read_bytes() == OLD_INI.encode()
 
 
-@posix
-def test_planning_finds_read_only_files() -> None:
-    """R3: a dry run reports them."""
-    with unprivileged_directory() as folder, as_nobody():
-        ini(folder).chmod(0o444)
-        plan = plan_redirect(folder, to=NEW)
+@posix_only
+def test_planning_reports_read_only_file() -> None:
+    with unprivileged_directory() as directory, as_nobody():
+        write_ini(directory).chmod(0o444)
+        plan = plan_redirect(directory, to=NEW_TRIAD)
         assert [outcome.reason for outcome in plan.outcomes] == ["it is read-only for this user"]
         assert plan.changes == ()
 
 
-def test_progress_reaches_the_total(tmp_path: Path) -> None:
-    """R6: it is reported on the caller's thread."""
+def test_progress_reaches_total_when_planning_and_applying(tmp_path: Path) -> None:
     for number in range(5):
-        ini(tmp_path, f"{number}.ini")
-    seen: list[tuple[int, int]] = []
-    plan = plan_redirect(tmp_path, to=NEW, on_progress=lambda done, of: seen.append((done, of)))
-    assert seen[-1][0] == seen[-1][1] >= 5
-    seen.clear()
-    plan.apply(on_progress=lambda done, of: seen.append((done, of)))
-    assert seen == [(number, 5) for number in range(1, 6)]
+        write_ini(tmp_path, f"{number}.ini")
+    progress: list[tuple[int, int]] = []
+
+    plan = plan_redirect(
+        tmp_path,
+        to=NEW_TRIAD,
+        on_progress=lambda completed, total: progress.append((completed, total)),
+    )
+    assert progress[-1][0] == progress[-1][1] >= 5
+
+    progress.clear()
+    plan.apply(on_progress=lambda completed, total: progress.append((completed, total)))
+    assert progress == [(number, 5) for number in range(1, 6)]
 
 
 # ----------------------------------------------------------------------------------------- the diff
 
 
-def test_the_diff_shows_what_would_change_and_nothing_is_written(tmp_path: Path) -> None:
-    """R3: a unified diff, as patch reads it."""
+def test_plan_shows_unified_diff_without_writing(tmp_path: Path) -> None:
     lines = [f"key{number}=1" for number in range(9)]
-    path = ini(tmp_path, text="\n".join(["[A]", *lines, f"SERVERNAME={OLD}", "last=1"]))
+    path = write_ini(tmp_path, text="\n".join(["[A]", *lines, f"SERVERNAME={OLD_TRIAD}", "last=1"]))
     assert (
-        plan_redirect(path, to=NEW).diff()
+        plan_redirect(path, to=NEW_TRIAD).diff()
         == f"--- {path}\n+++ {path}\n@@ -8,5 +8,5 @@\n key6=1\n key7=1\n"
-        f" key8=1\n-SERVERNAME={OLD}\n+SERVERNAME={NEW}\n last=1\n"
+        f" key8=1\n-SERVERNAME={OLD_TRIAD}\n+SERVERNAME={NEW_TRIAD}\n last=1\n"
     )
-    assert NEW not in path.read_text()
+    assert NEW_TRIAD not in path.read_text()
 
 
-def test_the_diff_of_two_places_and_of_an_addition(tmp_path: Path) -> None:
-    """R3."""
-    far = ini(tmp_path, text="[A]\nSERVERNAME=a\n" + "k=1\n" * 9 + "[B]\nSERVERNAME=a\n")
-    near = ini(tmp_path, "near.ini", text="[A]\nSERVERNAME=a\n[B]\nSERVERNAME=a\n")
-    bare = ini(tmp_path, "bare.ini", text="[A]\nk=1\n")
-    assert plan_redirect(far, to=NEW).diff().count("@@ -") == 2
-    assert plan_redirect(near, to=NEW).diff().count("@@ -1,4 +1,4 @@") == 1
-    assert plan_redirect(bare, to="@n", add="A").diff().splitlines()[2:] == [
+def test_diff_merges_only_nearby_changes_into_one_hunk(tmp_path: Path) -> None:
+    far_apart = write_ini(
+        tmp_path, text="[A]\nSERVERNAME=a\n" + "k=1\n" * 9 + "[B]\nSERVERNAME=a\n"
+    )
+    close_together = write_ini(tmp_path, "near.ini", text="[A]\nSERVERNAME=a\n[B]\nSERVERNAME=a\n")
+    path = write_ini(tmp_path, "bare.ini", text="[A]\nk=1\n")
+    assert plan_redirect(far_apart, to=NEW_TRIAD).diff().count("@@ -") == 2
+    assert plan_redirect(close_together, to=NEW_TRIAD).diff().count("@@ -1,4 +1,4 @@") == 1
+    assert plan_redirect(path, to="@n", add="A").diff().splitlines()[2:] == [
         "@@ -1,2 +1,3 @@",
         " [A]",
         "+SERVERNAME=@n",
@@ -767,268 +786,303 @@ def test_the_diff_of_two_places_and_of_an_addition(tmp_path: Path) -> None:
 
 
 LINE_END = re.compile(r"\r\n|\r|\n")
-LINE = "a key=of a line that is long enough for some of them to lie near, and others not"
+LONG_LINE = "a key=of a line that is long enough for some of them to lie near, and others not"
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("encoding", ["ascii", "utf-8-sig", "utf-16"])
-@pytest.mark.parametrize("line", ["", "k=1", LINE, LINE * 3, LINE * 20])
-def test_the_diff_equals_that_of_the_standard_library(
-    tmp_path: Path, encoding: str, line: str
-) -> None:
-    """R3: although only lines near the change are compared."""
+@pytest.mark.parametrize("filler", ["", "k=1", LONG_LINE, LONG_LINE * 3, LONG_LINE * 20])
+def test_diff_matches_difflib(tmp_path: Path, encoding: str, filler: str) -> None:
+    """The redirect compares only the lines near the change, which must give the same result."""
     path = tmp_path / "x.ini"
-    for end, before, after in product(
+    for newline, lines_before, lines_after in product(
         ["\n", "\r\n", "\r", "\n\r", "\r\r\n"], [0, 3, 40], [0, 2, 40]
     ):
-        text = end.join(["[A]", *[line] * before, f"SERVERNAME={OLD}", *[line] * after, "last=1"])
+        text = newline.join(
+            [
+                "[A]",
+                *[filler] * lines_before,
+                f"SERVERNAME={OLD_TRIAD}",
+                *[filler] * lines_after,
+                "last=1",
+            ]
+        )
         path.write_bytes(text.encode(encoding))
-        old, new = (LINE_END.sub("\n", some).split("\n") for some in (text, text.replace(OLD, NEW)))
-        wanted = unified_diff(old, new, str(path), str(path), lineterm="")
+        old, new = (
+            LINE_END.sub("\n", content).split("\n")
+            for content in (text, text.replace(OLD_TRIAD, NEW_TRIAD))
+        )
+        reference = unified_diff(old, new, str(path), str(path), lineterm="")
+        # Long lines are truncated to the diff marker and 500 characters.
         assert [
-            shown if len(shown) <= 501 else f"{shown[:501]}..." for shown in wanted
-        ] == plan_redirect(path, to=NEW).diff().splitlines()
+            row if len(row) <= 501 else f"{row[:501]}..." for row in reference
+        ] == plan_redirect(path, to=NEW_TRIAD).diff().splitlines()
 
 
 @pytest.mark.skipif(
     sys.platform != "linux" or os.geteuid() != 0, reason="Linux only: chown, as root"
 )
-def test_planning_warns_of_an_owner_that_cannot_be_kept() -> None:
-    """R3, R4: any user may write these files, but only some may give them to their owner."""
-    with unprivileged_directory() as folder:
+def test_file_whose_ownership_cannot_be_preserved_warns_then_fails() -> None:
+    """The user "nobody" can write all these files, but cannot chown to root or to group 4711."""
+    with unprivileged_directory() as directory:
         for name, user, group in (
             ("own.ini", NOBODY, 0),
             ("other.ini", 0, 0),
             ("group.ini", NOBODY, 4711),
             ("shared/group.ini", NOBODY, 4711),
         ):
-            path = ini(folder, name)
+            path = write_ini(directory, name)
             path.chmod(0o666)
             change_owner(path, user, group)
-        change_owner(folder / "shared", NOBODY, 4711)
-        (folder / "shared").chmod(0o2777)
+        # New files in this setgid directory inherit group 4711, so they need no chown.
+        change_owner(directory / "shared", NOBODY, 4711)
+        (directory / "shared").chmod(0o2777)
+
         with as_nobody():
-            plan = plan_redirect(folder, to=NEW)
-            doubted = {
-                Path(outcome.path).relative_to(folder).as_posix(): outcome.warnings[0].message
+            plan = plan_redirect(directory, to=NEW_TRIAD)
+            warnings = {
+                Path(outcome.path).relative_to(directory).as_posix(): outcome.warnings[0].message
                 for outcome in plan.foreseen()
                 if outcome.warnings
             }
-            assert list(doubted) == ["group.ini", "other.ini"]
-            assert "probably cannot preserve its owner and group (0:0)" in doubted["other.ini"]
-            report = plan.apply(journal=folder / "journal")
-            undoing = plan_undo(folder / "journal")
+            assert list(warnings) == ["group.ini", "other.ini"]
+            assert "probably cannot preserve its owner and group (0:0)" in warnings["other.ini"]
+            report = plan.apply(journal=directory / "journal")
+            undo_plan = plan_undo(directory / "journal")
+
         failed = report.of(Status.FAILED)
         assert [(Path(outcome.path).name, outcome.reason) for outcome in failed] == [
             ("group.ini", "its group (4711) cannot be preserved, and changing it is not allowed"),
             ("other.ini", "this user cannot preserve its owner and group (0:0)"),
         ]
         assert not any(outcome.warnings for outcome in report.of(Status.CHANGED))
-        assert not any(outcome.warnings for outcome in undoing.foreseen())
+        assert not any(outcome.warnings for outcome in undo_plan.foreseen())
 
 
 @pytest.mark.skipif(
     sys.platform != "linux" or os.geteuid() != 0, reason="Linux only: chown, as root"
 )
-def test_a_file_whose_group_cannot_be_kept_is_changed_if_that_is_allowed() -> None:
-    """R1, R4: with a warning; the owner is always kept."""
-    with unprivileged_directory() as folder:
+def test_allow_group_change_permits_new_group_but_not_new_owner() -> None:
+    """The user "nobody" can write both files, but cannot chown to root or to group 4711."""
+    with unprivileged_directory() as directory:
         for name, user in (("own.ini", NOBODY), ("other.ini", 0)):
-            ini(folder, name).chmod(0o666)
-            change_owner(folder / name, user, 4711)
+            write_ini(directory, name).chmod(0o666)
+            change_owner(directory / name, user, 4711)
+
         with as_nobody():
-            plan = plan_redirect(folder, to=NEW, allow_group_change=True)
+            plan = plan_redirect(directory, to=NEW_TRIAD, allow_group_change=True)
             assert [bool(outcome.warnings) for outcome in plan.foreseen()] == [True, False]
-            other, own = plan.apply(journal=folder / "journal").outcomes
-        assert other.status == Status.FAILED
-        assert own.status == Status.CHANGED
-        assert own.warnings[0].message == f"Its group is now {own_group(folder)}, not 4711."
-        assert (folder / "own.ini").stat().st_uid == NOBODY
+            root_outcome, nobody_outcome = plan.apply(journal=directory / "journal").outcomes
+
+        assert root_outcome.status == Status.FAILED
+        assert nobody_outcome.status == Status.CHANGED
+        assert (
+            nobody_outcome.warnings[0].message
+            == f"Its group is now {journal_group_id(directory)}, not 4711."
+        )
+        assert (directory / "own.ini").stat().st_uid == NOBODY
 
 
-def own_group(folder: Path) -> int:
-    """Return the group of a new file of the user who ran the redirect."""
-    return (folder / "journal").stat().st_gid
+def journal_group_id(directory: Path) -> int:
+    """Return the journal's group, which is the default group of the user who ran the redirect."""
+    return (directory / "journal").stat().st_gid
 
 
-@posix
-def test_hard_links_are_reported(tmp_path: Path) -> None:
-    """R4: only one name gets the new content."""
-    path = ini(tmp_path)
+@posix_only
+def test_hard_link_keeps_old_content_and_causes_warning(tmp_path: Path) -> None:
+    path = write_ini(tmp_path)
     (tmp_path / "other.txt").hardlink_to(path)
-    plan = plan_redirect(path, to=NEW)
+    plan = plan_redirect(path, to=NEW_TRIAD)
     message = "The file has another hard link, which will keep the old content."
     assert [warning.message for warning in plan.foreseen()[0].warnings] == [message]
-    assert [warning.message for warning in only(plan.apply()).warnings] == [message]
-    assert (tmp_path / "other.txt").read_bytes() == TEXT.encode()
+    assert [warning.message for warning in single_outcome(plan.apply()).warnings] == [message]
+    assert (tmp_path / "other.txt").read_bytes() == OLD_INI.encode()
 
 
-def test_the_time_of_a_file_is_kept_on_request(tmp_path: Path) -> None:
-    """R4: also when it is undone."""
-    path = ini(tmp_path)
+def test_preserve_mtime_applies_to_redirect_and_undo(tmp_path: Path) -> None:
+    path = write_ini(tmp_path)
     os.utime(path, ns=(10**18, 10**18))
-    report = redirected(path, preserve_mtime=True)
+
+    report = apply_redirect(path, preserve_mtime=True)
     assert path.stat().st_mtime_ns == 10**18
-    assert NEW in path.read_text()
+    assert NEW_TRIAD in path.read_text()
+
     plan_undo(report.journal or "", preserve_mtime=True).apply()
     assert path.stat().st_mtime_ns == 10**18
-    assert path.read_bytes() == TEXT.encode()
-    redirected(path)
+    assert path.read_bytes() == OLD_INI.encode()
+
+    apply_redirect(path)
     assert path.stat().st_mtime_ns != 10**18
 
 
-def test_the_diff_escapes_control_characters(tmp_path: Path) -> None:
-    """N6: they could move the cursor of a terminal."""
-    path = ini(tmp_path, text="[A]\n;\x1b[2J\nSERVERNAME=27000@a\x07\n")
-    assert all(char.isprintable() or char == "\n" for char in plan_redirect(path, to=NEW).diff())
+def test_diff_escapes_control_characters(tmp_path: Path) -> None:
+    """They could move the terminal's cursor."""
+    path = write_ini(tmp_path, text="[A]\n;\x1b[2J\nSERVERNAME=27000@a\x07\n")
+    assert all(
+        char.isprintable() or char == "\n" for char in plan_redirect(path, to=NEW_TRIAD).diff()
+    )
 
 
 # --------------------------------------------------------------------------------- journal and undo
 
 
-def test_the_journal_is_complete_before_the_first_file_is_touched(
-    tmp_path: Path, state: Path
+def test_private_journal_lists_all_files_by_first_write(
+    tmp_path: Path, state_directory: Path
 ) -> None:
-    """R5: it has the old bytes of every file."""
     for number in range(3):
-        ini(tmp_path, f"{number}.ini")
-    plan = plan_redirect(tmp_path, to=NEW)
-    seen: list[list[str]] = []
+        write_ini(tmp_path, f"{number}.ini")
+    plan = plan_redirect(tmp_path, to=NEW_TRIAD)
+    snapshots: list[list[str]] = []
 
-    def first(done: int, of: int) -> None:
-        del of
-        if done == 1:
-            (journal,) = state.rglob("*.jsonl")
-            seen.append(
+    def snapshot_journal_targets(completed: int, total: int) -> None:
+        del total
+        if completed == 1:
+            (journal,) = state_directory.rglob("*.jsonl")
+            snapshots.append(
                 [json.loads(line).get("target", "") for line in journal.read_text().splitlines()]
             )
 
-    report = plan.apply(jobs=1, on_progress=first)
-    assert [name for name in seen[0] if name] == [
+    report = plan.apply(jobs=1, on_progress=snapshot_journal_targets)
+    assert [target for target in snapshots[0] if target] == [
         str(tmp_path / f"{number}.ini") for number in range(3)
     ]
     assert report.journal is not None
-    assert report.journal.startswith(str(state))
+    assert report.journal.startswith(str(state_directory))
     if os.name == "posix":
+        # Only the owner can access the journal.
         assert Path(report.journal).stat().st_mode & 0o077 == 0
 
 
-def test_the_journal_is_flushed_before_the_first_file(
+def test_journal_is_flushed_before_first_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """R5: a power cut after the first rename must not lose it."""
-    ini(tmp_path)
-    flush, flushed = os.fsync, list[int]()
+    """A power failure after the first rename must not lose the journal."""
+    write_ini(tmp_path)
+    real_fsync = os.fsync
+    flushed_inodes = list[int]()
 
-    def noted_flush(descriptor: int) -> None:
-        flushed.append(os.fstat(descriptor).st_ino)
-        flush(descriptor)
+    def recording_fsync(descriptor: int) -> None:
+        flushed_inodes.append(os.fstat(descriptor).st_ino)
+        real_fsync(descriptor)
 
-    plan = plan_redirect(tmp_path, to=NEW)
-    monkeypatch.setattr(os, "fsync", noted_flush)
+    plan = plan_redirect(tmp_path, to=NEW_TRIAD)
+    monkeypatch.setattr(os, "fsync", recording_fsync)
     plan.apply(journal=tmp_path / "journal")
-    assert flushed == [(tmp_path / "journal").stat().st_ino, (tmp_path / "x.ini").stat().st_ino]
+    assert flushed_inodes == [
+        (tmp_path / "journal").stat().st_ino,
+        (tmp_path / "x.ini").stat().st_ino,
+    ]
 
 
-def test_undo_restores_unchanged_files_and_reports_the_others(tmp_path: Path) -> None:
-    """R5."""
-    same, edited, gone = (ini(tmp_path, name) for name in ("a.ini", "b.ini", "c.ini"))
-    report = redirected(same, edited, gone)
+def test_undo_restores_intact_file_and_reports_edited_or_deleted(tmp_path: Path) -> None:
+    intact, edited, deleted = (write_ini(tmp_path, name) for name in ("a.ini", "b.ini", "c.ini"))
+    report = apply_redirect(intact, edited, deleted)
     edited.write_bytes(edited.read_bytes() + b"\r\n; mine")
-    gone.unlink()
-    undone = undo_redirect(report.journal or "")
-    assert [(outcome.status, outcome.why) for outcome in undone.outcomes] == [
+    deleted.unlink()
+
+    undo_report = undo_redirect(report.journal or "")
+    assert [(outcome.status, outcome.why) for outcome in undo_report.outcomes] == [
         (Status.CHANGED, None),
         (Status.SKIPPED, Why.CHANGED_SINCE),
         (Status.FAILED, Why.SYSTEM),
     ]
-    assert same.read_bytes() == TEXT.encode()
+    assert intact.read_bytes() == OLD_INI.encode()
     assert edited.read_bytes().endswith(b"; mine")
-    again = undo_redirect(report.journal or "")
-    assert [outcome.status for outcome in again.outcomes] == [
+
+    second_undo = undo_redirect(report.journal or "")
+    assert [outcome.status for outcome in second_undo.outcomes] == [
         Status.RIGHT,
         Status.SKIPPED,
         Status.FAILED,
     ]
 
 
-def test_undo_can_be_planned(tmp_path: Path) -> None:
-    """R3, R5."""
-    path = ini(tmp_path)
-    journal = redirected(path).journal or ""
+def test_plan_undo_shows_reverse_diff_without_writing(tmp_path: Path) -> None:
+    path = write_ini(tmp_path)
+    journal = apply_redirect(path).journal or ""
     plan = plan_undo(journal)
-    assert f"-SERVERNAME = {NEW} \n+SERVERNAME = {OLD} \n" in plan.diff()
-    assert NEW.encode() in path.read_bytes()
+    assert f"-SERVERNAME = {NEW_TRIAD} \n+SERVERNAME = {OLD_TRIAD} \n" in plan.diff()
+    assert NEW_TRIAD.encode() in path.read_bytes()
 
 
-def test_undo_restores_a_killed_run(tmp_path: Path) -> None:
-    """R5: some files written, some not, a scratch file, and no outcomes in the journal."""
+def test_undo_of_killed_run_restores_files_and_removes_temp_files(tmp_path: Path) -> None:
     for number in range(4):
-        ini(tmp_path, f"{number}.ini")
-    report = redirected(tmp_path)
+        write_ini(tmp_path, f"{number}.ini")
+    report = apply_redirect(tmp_path)
     journal = Path(report.journal or "")
-    whole = journal.read_bytes().splitlines(keepends=True)
-    journal.write_bytes(b"".join(whole[:5]) + b'{"n": 0, "beca')
-    run = json.loads(whole[0])["run"]
-    (tmp_path / "2.ini").write_bytes(TEXT.encode())
-    scratch = []
 
-    def spy(done: int, of: int) -> None:
-        del done, of
+    # Simulate a kill: the journal has its header, the four changes and half an outcome, 2.ini was
+    # not written yet, and temporary files remain.
+    lines = journal.read_bytes().splitlines(keepends=True)
+    journal.write_bytes(b"".join(lines[:5]) + b'{"n": 0, "beca')
+    run_id = json.loads(lines[0])["run"]
+    (tmp_path / "2.ini").write_bytes(OLD_INI.encode())
+    temp_files = []
+
+    def ignore_progress(completed: int, total: int) -> None:
+        del completed, total
 
     plan = plan_undo(journal)
     for change in plan.changes:
-        scratch.append(tmp_path / get_temp_file_name(change, run))
-        scratch[-1].write_bytes(b"half")
-    undone = plan.apply(on_progress=spy)
-    assert [outcome.status for outcome in undone.outcomes] == [
+        temp_files.append(tmp_path / get_temp_file_name(change, run_id))
+        temp_files[-1].write_bytes(b"half")
+
+    undo_report = plan.apply(on_progress=ignore_progress)
+
+    assert [outcome.status for outcome in undo_report.outcomes] == [
         Status.CHANGED,
         Status.CHANGED,
         Status.RIGHT,
         Status.CHANGED,
     ]
-    assert {path.read_bytes() for path in tmp_path.glob("*.ini")} == {TEXT.encode()}
-    assert not any(path.exists() for path in scratch)
+    assert {path.read_bytes() for path in tmp_path.glob("*.ini")} == {OLD_INI.encode()}
+    assert not any(path.exists() for path in temp_files)
     assert {outcome.status for outcome in undo_redirect(journal).outcomes} == {Status.RIGHT}
 
 
-@pytest.mark.parametrize("last", [b"", b"{", b'{"n": 3, "became": "untouched"}'])
-def test_cleaning_up_after_a_killed_run_keeps_its_journal_readable(
-    tmp_path: Path, last: bytes
+@pytest.mark.parametrize("partial_line", [b"", b"{", b'{"n": 3, "became": "untouched"}'])
+def test_cleanup_keeps_journal_with_partial_last_line_readable(
+    tmp_path: Path, partial_line: bytes
 ) -> None:
-    """R5: the run was killed while it wrote a line; what is added must not follow half a line."""
+    """The records that the cleanup appends must not continue a half-written line."""
     for number in range(4):
-        ini(tmp_path, f"{number}.ini")
-    journal = Path(redirected(tmp_path).journal or "")
-    whole = journal.read_bytes().splitlines(keepends=True)
-    journal.write_bytes(b"".join(whole[:7]) + last)
-    (tmp_path / "0.ini").write_bytes(TEXT.encode())
+        write_ini(tmp_path, f"{number}.ini")
+    journal = Path(apply_redirect(tmp_path).journal or "")
+    # Simulate a kill: keep the header, the four changes and two outcomes, and revert 0.ini.
+    lines = journal.read_bytes().splitlines(keepends=True)
+    journal.write_bytes(b"".join(lines[:7]) + partial_line)
+    (tmp_path / "0.ini").write_bytes(OLD_INI.encode())
+
     (run,) = clean_up_killed_runs()
-    assert run.written == 3 + (b'"n": 0' in b"".join(whole[5:7]))
+
+    # 0.ini counts as written only if one of the two recorded outcomes says so.
+    assert run.written == 3 + (b'"n": 0' in b"".join(lines[5:7]))
     assert run.files == 4
     assert run.state == "interrupted"
     assert clean_up_killed_runs() == ()
     assert undo_redirect(journal).is_complete
-    assert {path.read_bytes() for path in tmp_path.glob("*.ini")} == {TEXT.encode()}
+    assert {path.read_bytes() for path in tmp_path.glob("*.ini")} == {OLD_INI.encode()}
 
 
-@pytest.mark.parametrize("done", [0, 1, 7])
-def test_an_interrupted_run_reports_what_it_has_done(tmp_path: Path, done: int) -> None:
-    """R5, R6: the counts, the journal, and no scratch file."""
+@pytest.mark.parametrize("interrupt_after", [0, 1, 7])
+def test_ctrl_c_leaves_accurate_report_and_undoable_journal(
+    tmp_path: Path, interrupt_after: int
+) -> None:
     for number in range(20):
-        ini(tmp_path, f"{number}.ini")
-    plan = plan_redirect(tmp_path, to=NEW)
+        write_ini(tmp_path, f"{number}.ini")
+    plan = plan_redirect(tmp_path, to=NEW_TRIAD)
 
-    def interrupt(number: int, of: int) -> None:
-        del of
-        if number > done:
+    def interrupt(completed: int, total: int) -> None:
+        del total
+        if completed > interrupt_after:
             raise KeyboardInterrupt
 
-    with pytest.raises(RedirectInterrupted) as caught:
+    with pytest.raises(RedirectInterrupted) as exc_info:
         plan.apply(jobs=2, on_progress=interrupt)
-    report = caught.value.report
-    written = [path for path in tmp_path.glob("*.ini") if path.read_bytes() != TEXT.encode()]
-    assert len(report.of(Status.CHANGED)) == len(written) > done
+
+    report = exc_info.value.report
+    written = [path for path in tmp_path.glob("*.ini") if path.read_bytes() != OLD_INI.encode()]
+    assert len(report.of(Status.CHANGED)) == len(written) > interrupt_after
     assert {outcome.why for outcome in report.of(Status.FAILED)} <= {Why.INTERRUPTED}
     assert len(report.outcomes) == 20
     assert not list(tmp_path.glob(".palclient-*"))
@@ -1036,143 +1090,168 @@ def test_an_interrupted_run_reports_what_it_has_done(tmp_path: Path, done: int) 
         ("complete" if len(written) == 20 else "incomplete", len(written))
     ]
     assert clean_up_killed_runs() == ()
-    undone = undo_redirect(report.journal or "")
-    assert [outcome.status for outcome in undone.outcomes] == [Status.CHANGED] * len(written)
+
+    undo_report = undo_redirect(report.journal or "")
+    assert [outcome.status for outcome in undo_report.outcomes] == [Status.CHANGED] * len(written)
 
 
-def test_a_run_that_is_interrupted_before_its_first_file_leaves_no_journal(
+def test_ctrl_c_while_writing_journal_leaves_no_journal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """R5: half a journal would look like that of a killed run."""
-    path = ini(tmp_path)
+    """A partial journal would be mistaken for that of a killed run."""
+    path = write_ini(tmp_path)
 
     def interrupt(_: int) -> None:
         raise KeyboardInterrupt
 
     monkeypatch.setattr(os, "fsync", interrupt)
-    assert cli.main(["redirect", "--to", NEW, str(path)]) == ExitCode.INTERRUPTED
+    assert cli.main(["redirect", "--to", NEW_TRIAD, str(path)]) == ExitCode.INTERRUPTED
     assert "No INI file was changed." in capsys.readouterr().err
     assert list_runs() == ()
-    assert path.read_bytes() == TEXT.encode()
+    assert path.read_bytes() == OLD_INI.encode()
 
 
-@pytest.mark.parametrize("kept", [0, 1, 3, 5, 6, 8])
-def test_a_later_run_continues_the_journal_of_a_killed_one(tmp_path: Path, kept: int) -> None:
-    """Killed at any line, half of which may be written; one undo restores everything."""
+@pytest.mark.parametrize("complete_lines", [0, 1, 3, 5, 6, 8])
+def test_rerun_continues_truncated_journal_and_undo_restores_all(
+    tmp_path: Path, complete_lines: int
+) -> None:
     journal = tmp_path / "journal"
     for number in range(4):
-        ini(tmp_path, f"{number}.ini", f"{TEXT}{number}")
-    plan_redirect(tmp_path, to=NEW).apply(journal=journal)
+        write_ini(tmp_path, f"{number}.ini", f"{OLD_INI}{number}")
+    plan_redirect(tmp_path, to=NEW_TRIAD).apply(journal=journal)
+
+    # Simulate a kill in the middle of a journal line.
     lines = journal.read_bytes().splitlines(keepends=True)
-    journal.write_bytes(b"".join(lines[:kept]) + lines[kept][:20])
+    journal.write_bytes(b"".join(lines[:complete_lines]) + lines[complete_lines][:20])
     for number in range(4):
-        # No file is changed before all changes are in the journal.
-        if kept < 5 or number % 2:
-            ini(tmp_path, f"{number}.ini", f"{TEXT}{number}")
-    report = plan_redirect(tmp_path, to=NEW).apply(journal=journal)
+        # No file is written until the header and all four changes (five lines) are in the journal.
+        # After that, assume that every other file was written.
+        if complete_lines < 5 or number % 2:
+            write_ini(tmp_path, f"{number}.ini", f"{OLD_INI}{number}")
+
+    report = plan_redirect(tmp_path, to=NEW_TRIAD).apply(journal=journal)
     assert report.is_complete
-    assert all(NEW.encode() in path.read_bytes() for path in tmp_path.glob("*.ini"))
+    assert all(NEW_TRIAD.encode() in path.read_bytes() for path in tmp_path.glob("*.ini"))
+
+    # Two run IDs that share a journal are listed as one run.
     register_run(str(journal), "ab")
     register_run(str(journal), "cd")
     clean_up_killed_runs()
     assert [(run.written, run.files, run.state) for run in list_runs()] == [(4, 4, "complete")]
+
     assert len(undo_redirect(journal).of(Status.CHANGED)) == 4
+    # Each file still ends with "other=1" and its own number.
     assert [path.read_text()[-2:] for path in sorted(tmp_path.glob("*.ini"))] == [
         f"1{number}" for number in range(4)
     ]
 
 
-def killed_run(folder: Path, journal: Path, written: int) -> None:
-    """Leave what a run leaves that is killed after so many files: also a scratch file."""
-    changes = plan_redirect(folder, to=NEW).changes
+def simulate_killed_run(directory: Path, journal: Path, written: int) -> None:
+    """Leave the journal and temporary file of a run that was killed after ``written`` files."""
+    changes = plan_redirect(directory, to=NEW_TRIAD).changes
     UndoJournal.create(str(journal), "ab", changes).close()
+    # Remove the end record.
     journal.write_bytes(b"".join(journal.read_bytes().splitlines(keepends=True)[:-1]))
     register_run(str(journal), "ab")
     for change in changes[:written]:
         apply_change(change, "ab", lambda: True)
-    (folder / get_temp_file_name(changes[written], "ab")).touch()
+    (directory / get_temp_file_name(changes[written], "ab")).touch()
 
 
-def test_each_kill_of_a_run_is_noticed(tmp_path: Path) -> None:
-    """R5: what the journal says about the end of one run does not hold for the next."""
+def test_cleanup_detects_repeated_kills_in_same_journal(tmp_path: Path) -> None:
+    """The end record that one cleanup appends must not hide the next killed run."""
     for number in range(4):
-        ini(tmp_path, f"{number}.ini")
+        write_ini(tmp_path, f"{number}.ini")
     for kills in (1, 2, 3):
-        killed_run(tmp_path, tmp_path / "journal", written=1)
+        simulate_killed_run(tmp_path, tmp_path / "journal", written=1)
         assert [(run.written, run.files) for run in clean_up_killed_runs()] == [(kills, 4)]
         assert not list(tmp_path.glob(".palclient-*"))
 
 
 @pytest.mark.parametrize("written", [0, 1])
-def test_undo_restores_a_file_that_was_saved_between_two_runs(tmp_path: Path, written: int) -> None:
-    """R5: an application saves its settings, with the old SERVERNAME."""
-    path, journal = ini(tmp_path, "a.ini"), tmp_path / "journal"
-    ini(tmp_path, "b.ini")
-    killed_run(tmp_path, journal, written)
-    saved = ini(tmp_path, "a.ini", f"{TEXT}\r\nwidth=800").read_bytes()
+def test_undo_keeps_settings_saved_between_killed_run_and_rerun(
+    tmp_path: Path, written: int
+) -> None:
+    path = write_ini(tmp_path, "a.ini")
+    journal = tmp_path / "journal"
+    write_ini(tmp_path, "b.ini")
+    simulate_killed_run(tmp_path, journal, written)
+    # The application saves a new setting, along with the old SERVERNAME.
+    saved_content = write_ini(tmp_path, "a.ini", f"{OLD_INI}\r\nwidth=800").read_bytes()
     clean_up_killed_runs()
-    plan_redirect(tmp_path, to=NEW).apply(journal=journal)
+    plan_redirect(tmp_path, to=NEW_TRIAD).apply(journal=journal)
+
     assert len(undo_redirect(journal).of(Status.CHANGED)) == 2
-    assert path.read_bytes() == saved
+    assert path.read_bytes() == saved_content
     assert len(undo_redirect(journal).of(Status.RIGHT)) == 2
 
 
-def test_a_run_does_not_keep_the_changes_of_earlier_runs_in_memory(tmp_path, monkeypatch) -> None:
-    """Its own plan for 100,000 files takes most of the 150 MB."""
-    # pathlib interns each name, and now and then Python allocates that table of 2 MB anew.
+def test_appending_to_journal_does_not_hold_earlier_changes_in_memory(
+    tmp_path, monkeypatch
+) -> None:
+    """A plan for 100,000 files already takes most of the 150 MB memory budget."""
+    # pathlib interns names, and a resize of Python's 2 MB intern table would distort the peak.
     monkeypatch.setattr("sys.intern", str)
-    changes, journal = plan_redirect(ini(tmp_path), to=NEW).changes, str(tmp_path / "journal")
+    changes = plan_redirect(write_ini(tmp_path), to=NEW_TRIAD).changes
+    journal = str(tmp_path / "journal")
     UndoJournal.create(journal, "ab", changes * 2000).close()
+
     tracemalloc.start()
     try:
         UndoJournal.create(journal, "cd", changes).close()
         peak_bytes = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
+
+    # Less than 400 bytes for each earlier change.
     assert peak_bytes / 2000 < 400
 
 
-def test_a_plan_without_a_diff_changes_the_same(tmp_path: Path) -> None:
-    """The diffs of 100,000 files take a quarter of the memory."""
-    path = ini(tmp_path)
-    plan = plan_redirect([path, tmp_path / "new.ini"], to=NEW, add="License", with_diff=False)
+def test_plan_without_diff_still_applies_changes(tmp_path: Path) -> None:
+    """Diffs are optional because they take a quarter of the memory in a run of 100,000 files."""
+    path = write_ini(tmp_path)
+    plan = plan_redirect([path, tmp_path / "new.ini"], to=NEW_TRIAD, add="License", with_diff=False)
     assert not plan.diff()
     assert len(plan.apply().of(Status.CHANGED)) == 2
-    assert path.read_bytes() == TEXT.replace(OLD, NEW).encode()
+    assert path.read_bytes() == OLD_INI.replace(OLD_TRIAD, NEW_TRIAD).encode()
 
 
-def test_undo_goes_back_to_the_first_of_several_runs_with_one_journal(tmp_path: Path) -> None:
-    """Also with other servers each time, and for a file that the first run created."""
-    path, added, journal = ini(tmp_path), tmp_path / "added.ini", tmp_path / "journal"
-    plan_redirect([path, added], to="27000@typo", add="License").apply(journal=journal)
-    for to in (NEW, "27000@single"):
-        plan_redirect([path, added], to=to).apply(journal=journal)
-    assert path.read_bytes() == TEXT.replace(OLD, "27000@single").encode()
+def test_undo_reverts_all_runs_that_share_journal(tmp_path: Path) -> None:
+    path = write_ini(tmp_path)
+    created_file = tmp_path / "added.ini"
+    journal = tmp_path / "journal"
+    plan_redirect([path, created_file], to="27000@typo", add="License").apply(journal=journal)
+    for servername in (NEW_TRIAD, "27000@single"):
+        plan_redirect([path, created_file], to=servername).apply(journal=journal)
+    assert path.read_bytes() == OLD_INI.replace(OLD_TRIAD, "27000@single").encode()
+
     plan = plan_undo(journal)
-    assert f"-SERVERNAME = 27000@single \n+SERVERNAME = {OLD} \n" in plan.diff()
+    assert f"-SERVERNAME = 27000@single \n+SERVERNAME = {OLD_TRIAD} \n" in plan.diff()
     assert [outcome.status for outcome in plan.apply().outcomes] == [Status.CHANGED] * 2
-    assert path.read_bytes() == TEXT.encode()
-    assert added.exists() is False
+    assert path.read_bytes() == OLD_INI.encode()
+    assert created_file.exists() is False
     assert {outcome.status for outcome in undo_redirect(journal).outcomes} == {Status.RIGHT}
 
 
-def test_a_killed_run_that_continued_a_journal_is_cleaned_up(tmp_path: Path) -> None:
-    """R5: the line about the end of the first run says nothing about the second."""
-    journal = Path(redirected(ini(tmp_path, "first.ini")).journal or "")
-    (change,) = plan_redirect(ini(tmp_path), to=NEW).changes
-    second = UndoJournal.create(str(journal), "ab", [change])
-    when_killed = journal.read_bytes()
-    second.close()
-    journal.write_bytes(when_killed)
-    scratch = ini(tmp_path, get_temp_file_name(change, second.run), "half")
+def test_cleanup_detects_killed_run_appended_to_finished_journal(tmp_path: Path) -> None:
+    """The first run's end record must not hide that the second run was killed."""
+    journal = Path(apply_redirect(write_ini(tmp_path, "first.ini")).journal or "")
+    (change,) = plan_redirect(write_ini(tmp_path), to=NEW_TRIAD).changes
+    reopened_journal = UndoJournal.create(str(journal), "ab", [change])
+    # Simulate a kill by discarding the end record that close() writes.
+    content_before_close = journal.read_bytes()
+    reopened_journal.close()
+    journal.write_bytes(content_before_close)
+    temp_file = write_ini(tmp_path, get_temp_file_name(change, reopened_journal.run), "half")
+
     assert [(run.written, run.files) for run in clean_up_killed_runs()] == [(1, 2)]
-    assert not scratch.exists()
+    assert not temp_file.exists()
 
 
-def test_a_journal_on_a_windows_share_without_locks_is_written_from_its_start(
+def test_failed_windows_lock_restores_file_position(
     tmp_path: Path,
 ) -> None:
-    """R5: the byte to lock is a terabyte behind the end."""
+    """Locking seeks a terabyte past the end. If a share has no locks, writes must not go there."""
     msvcrt = Mock(locking=Mock(side_effect=OSError("no locks")))
     with (tmp_path / "journal").open("w+b") as file, pytest.MonkeyPatch.context() as patch:
         patch.setitem(sys.modules, "msvcrt", msvcrt)
@@ -1181,190 +1260,207 @@ def test_a_journal_on_a_windows_share_without_locks_is_written_from_its_start(
         assert file.tell() == 0
 
 
-def test_two_runs_cannot_use_one_journal_at_the_same_time(tmp_path: Path) -> None:
-    path, name = ini(tmp_path), str(tmp_path / "journal")
-    plan = plan_redirect(path, to=NEW)
-    first = UndoJournal.create(name, "ab", plan.changes)
-    before = Path(name).read_bytes()
+def test_journal_in_use_by_another_run_is_rejected(tmp_path: Path) -> None:
+    path = write_ini(tmp_path)
+    journal_path = str(tmp_path / "journal")
+    plan = plan_redirect(path, to=NEW_TRIAD)
+    open_journal = UndoJournal.create(journal_path, "ab", plan.changes)
+    before = Path(journal_path).read_bytes()
+
     with pytest.raises(ConfigError, match="still in progress"):
-        plan.apply(journal=name)
-    assert path.read_bytes() == TEXT.encode()
-    assert Path(name).read_bytes() == before
-    first.close()
+        plan.apply(journal=journal_path)
+    assert path.read_bytes() == OLD_INI.encode()
+    assert Path(journal_path).read_bytes() == before
+    open_journal.close()
 
 
-def test_a_journal_that_was_undone_is_not_continued(tmp_path: Path) -> None:
-    """Undoing it again would not know what to restore."""
-    path, journal = ini(tmp_path), tmp_path / "journal"
-    plan_redirect(path, to=NEW).apply(journal=journal)
+def test_undone_journal_cannot_be_reused(tmp_path: Path) -> None:
+    """A second undo could not tell which content to restore."""
+    path = write_ini(tmp_path)
+    journal = tmp_path / "journal"
+    plan_redirect(path, to=NEW_TRIAD).apply(journal=journal)
     undo_redirect(journal)
     before = journal.read_bytes()
+
     with pytest.raises(ConfigError, match=r"was undone\. No INI file was changed"):
-        plan_redirect(path, to=NEW).apply(journal=journal)
-    assert path.read_bytes() == TEXT.encode()
+        plan_redirect(path, to=NEW_TRIAD).apply(journal=journal)
+    assert path.read_bytes() == OLD_INI.encode()
     assert journal.read_bytes() == before
 
 
-@posix
-def test_a_full_disk_leaves_the_journal_of_earlier_runs_as_it_was(tmp_path: Path) -> None:
-    """What they changed can still be undone."""
+@posix_only
+def test_full_disk_leaves_existing_journal_intact(tmp_path: Path) -> None:
+    """The earlier run must remain undoable."""
     journal = tmp_path / "journal"
-    plan_redirect(ini(tmp_path, "first.ini"), to=NEW).apply(journal=journal)
+    plan_redirect(write_ini(tmp_path, "first.ini"), to=NEW_TRIAD).apply(journal=journal)
     before = journal.read_bytes()
     for number in range(30):
-        ini(tmp_path, f"{number}.ini")
-    plan = plan_redirect(tmp_path, to=NEW)
+        write_ini(tmp_path, f"{number}.ini")
+    plan = plan_redirect(tmp_path, to=NEW_TRIAD)
+
     with file_size_limit(4096), pytest.raises(ConfigError, match="No INI file was changed"):
         plan.apply(journal=journal)
     assert journal.read_bytes() == before
 
 
-def test_undo_restores_a_file_whose_outcome_the_journal_lacks(tmp_path: Path) -> None:
-    """R5: the disk was full for a moment."""
-    ini(tmp_path)
-    journal = Path(redirected(tmp_path).journal or "")
+def test_undo_restores_file_whose_outcome_was_not_recorded(tmp_path: Path) -> None:
+    """An outcome record is lost if the disk is briefly full."""
+    write_ini(tmp_path)
+    journal = Path(apply_redirect(tmp_path).journal or "")
     lines = journal.read_bytes().splitlines(keepends=True)
+    # Only outcome records have a "became" field.
     journal.write_bytes(b"".join(line for line in lines if b"became" not in line))
-    assert only(undo_redirect(journal)).status is Status.CHANGED
+    assert single_outcome(undo_redirect(journal)).status is Status.CHANGED
 
 
-def test_what_an_interrupted_undo_leaves_is_removed_by_the_next_run(
+def test_cleanup_removes_temp_file_of_interrupted_undo(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """R5: also if the user had restored another file before, so that it was not undone."""
     for number in range(2):
-        ini(tmp_path, f"{number}.ini")
-    journal = redirected(tmp_path).journal or ""
-    ini(tmp_path, "0.ini")
+        write_ini(tmp_path, f"{number}.ini")
+    journal = apply_redirect(tmp_path).journal or ""
+    # The user has restored one file manually, so the undo has only the other to restore.
+    write_ini(tmp_path, "0.ini")
 
-    def hang(change: FileChange, run: str, *_: object) -> FileOutcome:
-        (tmp_path / get_temp_file_name(change, run)).write_bytes(b"half")
+    def interrupt_mid_write(change: FileChange, run_id: str, *_: object) -> FileOutcome:
+        (tmp_path / get_temp_file_name(change, run_id)).write_bytes(b"half")
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr("palclient.redirect.plan.apply_change", hang)
+        patch.setattr("palclient.redirect.plan.apply_change", interrupt_mid_write)
         with pytest.raises(RedirectInterrupted):
             undo_redirect(journal)
     assert len(list(tmp_path.glob(".palclient-*"))) == 1
+
+    # The undo was interrupted rather than killed, so it is cleaned up without being reported.
     assert clean_up_killed_runs() == ()
     assert not list(tmp_path.glob(".palclient-*"))
     assert [(run.state, run.written, run.files) for run in list_runs()] == [("partly undone", 0, 1)]
 
 
-def test_past_runs_are_listed_with_their_state(tmp_path: Path) -> None:
-    """R5: also those with a journal elsewhere; undone ones say so."""
-    path = ini(tmp_path)
-    first = redirected(path).journal or ""
+def test_list_runs_tracks_state_through_redirects_and_undos(tmp_path: Path) -> None:
+    path = write_ini(tmp_path)
+    first_journal = apply_redirect(path).journal or ""
     (run,) = list_runs()
-    assert run.journal == first
+    assert run.journal == first_journal
     assert run.state == "complete"
     assert run.written == 1
     assert run.files == 1
-    undo_redirect(first)
+
+    undo_redirect(first_journal)
     assert [run.state for run in list_runs()] == ["undone"]
-    plan = plan_redirect(path, to=NEW)
+
+    # A run with a custom journal path is listed as soon as that journal exists.
+    plan = plan_redirect(path, to=NEW_TRIAD)
     register_run(str(tmp_path / "elsewhere"), plan.run)
     assert len(list_runs()) == 1
     plan.apply(journal=tmp_path / "elsewhere")
     assert str(tmp_path / "elsewhere") in [run.journal for run in list_runs()]
+
+    # The file has been edited, so these undos restore nothing and the list stays the same.
     path.write_text("[mine]")
     undo_redirect(tmp_path / "elsewhere")
     assert sorted(run.state for run in list_runs()) == ["complete", "undone"]
-    undo_redirect(first)
+    undo_redirect(first_journal)
     assert [(run.written, run.files) for run in list_runs()] == [(1, 1), (1, 1)]
 
 
-@posix
-def test_a_folder_of_journals_that_belongs_to_somebody_else_stops_no_run(
+@posix_only
+def test_unreadable_journal_directory_fails_listing_but_not_cleanup(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """R5: ``sudo`` with the user's HOME leaves such a folder."""
-    with unprivileged_directory() as folder:
+    """Running under ``sudo`` with the user's HOME leaves such a directory."""
+    with unprivileged_directory() as directory:
         for name in ("XDG_STATE_HOME", "HOME"):
-            monkeypatch.setenv(name, str(folder))
-        private = get_journal_directory()
-        private.mkdir(parents=True)
-        private.chmod(0)
+            monkeypatch.setenv(name, str(directory))
+        journal_directory = get_journal_directory()
+        journal_directory.mkdir(parents=True)
+        journal_directory.chmod(0)
         with as_nobody():
             assert clean_up_killed_runs() == ()
             assert cli.main(["redirect", "--journals"]) == ExitCode.USAGE
-        private.chmod(0o700)
-    assert f"{private}: cannot list the journals" in capsys.readouterr().err
+        journal_directory.chmod(0o700)
+    assert f"{journal_directory}: cannot list the journals" in capsys.readouterr().err
 
 
-def test_a_machine_that_is_off_is_cleaned_up_later_but_not_forever(
+def test_cleanup_retries_unresponsive_machine_only_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """R5, R8: each try costs seconds."""
-    ini(tmp_path)
-    journal = Path(redirected(tmp_path).journal or "")
+    """Each attempt takes seconds, so a decommissioned machine must not delay every future run."""
+    write_ini(tmp_path)
+    journal = Path(apply_redirect(tmp_path).journal or "")
+    # Simulate a kill: keep only the header and the planned change.
     journal.write_bytes(b"".join(journal.read_bytes().splitlines(keepends=True)[:2]))
-    silent, tries = FileOutcome(path="x", status=Status.FAILED, why=Why.SILENT), list[int]()
+    timeout_outcome = FileOutcome(path="x", status=Status.FAILED, why=Why.SILENT)
+    files_per_attempt = list[int]()
 
-    def no_answer(changes: Sequence[FileChange], *_: object) -> Iterator[tuple[int, FileOutcome]]:
-        tries.append(len(changes))
-        return ((number, silent) for number in range(len(changes)))
+    def time_out(changes: Sequence[FileChange], *_: object) -> Iterator[tuple[int, FileOutcome]]:
+        files_per_attempt.append(len(changes))
+        return ((number, timeout_outcome) for number in range(len(changes)))
 
-    monkeypatch.setattr(run_history, "run_changes", no_answer)
+    monkeypatch.setattr(run_history, "run_changes", time_out)
+    # Only the first cleanup reports the killed run.
     assert [len(clean_up_killed_runs()) for _ in range(4)] == [1, 0, 0, 0]
-    assert tries == [1, 1]
+    assert files_per_attempt == [1, 1]
 
 
-def test_a_run_that_has_not_ended_is_left_alone(tmp_path: Path) -> None:
-    """R5: its scratch files are in use, and undoing it would race with it."""
-    ini(tmp_path)
-    (change,) = plan_redirect(tmp_path, to=NEW).changes
-    path = new_journal_path("ab")  # named after the current second
-    with closing(UndoJournal.create(path, "ab", [change])):
-        scratch = tmp_path / get_temp_file_name(change, "ab")
-        scratch.write_bytes(b"half")
+def test_active_run_is_neither_cleaned_up_nor_undone(tmp_path: Path) -> None:
+    """Its temporary files are in use, and an undo would race with it."""
+    write_ini(tmp_path)
+    (change,) = plan_redirect(tmp_path, to=NEW_TRIAD).changes
+    journal_path = new_journal_path("ab")  # named after the current second
+    with closing(UndoJournal.create(journal_path, "ab", [change])):
+        temp_file = tmp_path / get_temp_file_name(change, "ab")
+        temp_file.write_bytes(b"half")
         assert clean_up_killed_runs() == ()
         with pytest.raises(ConfigError, match="still in progress"):
-            undo_redirect(path)
-        assert scratch.exists()
+            undo_redirect(journal_path)
+        assert temp_file.exists()
 
 
 @pytest.mark.parametrize("splice", [[0, "", "AAAA"], [9, "MQ==", "Mg=="], [10_000, "MQ==", "Mg=="]])
-def test_a_forged_journal_restores_nothing(tmp_path: Path, splice: list[object]) -> None:
-    """R5: the result must have the digest of the old file."""
-    path = ini(tmp_path)
-    journal = Path(redirected(path).journal or "")
-    lines = [json.loads(line) for line in journal.read_text().splitlines()]
-    lines[1]["splices"] = [splice]
-    journal.write_text("".join(f"{json.dumps(line)}\n" for line in lines))
-    assert only(undo_redirect(journal)).why is Why.CHANGED_SINCE
-    assert path.read_bytes() == TEXT.replace(OLD, NEW).encode()
+def test_undo_with_tampered_journal_leaves_file_unchanged(
+    tmp_path: Path, splice: list[object]
+) -> None:
+    """The restored content must match the original file's digest."""
+    path = write_ini(tmp_path)
+    journal = Path(apply_redirect(path).journal or "")
+    records = [json.loads(line) for line in journal.read_text().splitlines()]
+    # Replace the recorded byte edit: [offset, old bytes, new bytes], with the bytes in base64.
+    records[1]["splices"] = [splice]
+    journal.write_text("".join(f"{json.dumps(line)}\n" for line in records))
+
+    assert single_outcome(undo_redirect(journal)).why is Why.CHANGED_SINCE
+    assert path.read_bytes() == OLD_INI.replace(OLD_TRIAD, NEW_TRIAD).encode()
 
 
-def test_nothing_is_changed_if_the_journal_cannot_be_written(tmp_path: Path) -> None:
-    """R5: every change can be undone."""
-    path = ini(tmp_path)
-    taken = ini(tmp_path, "taken", "mine")
-    for journal in (taken, path / "no" / "journal"):
+def test_unusable_journal_path_aborts_before_any_change(tmp_path: Path) -> None:
+    path = write_ini(tmp_path)
+    unrelated_file = write_ini(tmp_path, "taken", "mine")
+    for journal in (unrelated_file, path / "no" / "journal"):
         with pytest.raises(ConfigError, match="No INI file was changed"):
-            plan_redirect(path, to=NEW).apply(journal=journal)
-    assert path.read_bytes() == TEXT.encode()
-    assert taken.read_text() == "mine"
+            plan_redirect(path, to=NEW_TRIAD).apply(journal=journal)
+    assert path.read_bytes() == OLD_INI.encode()
+    assert unrelated_file.read_text() == "mine"
 
 
-@posix
-def test_nothing_is_changed_if_the_disk_is_full(tmp_path: Path) -> None:
-    """R5."""
+@posix_only
+def test_full_disk_while_writing_journal_aborts_before_any_change(tmp_path: Path) -> None:
     for number in range(30):
-        ini(tmp_path, f"{number}.ini")
-    plan = plan_redirect(tmp_path, to=NEW)
+        write_ini(tmp_path, f"{number}.ini")
+    plan = plan_redirect(tmp_path, to=NEW_TRIAD)
     with file_size_limit(4096), pytest.raises(ConfigError, match="No INI file was changed"):
         plan.apply(journal=tmp_path / "journal")
     assert not (tmp_path / "journal").exists()
-    assert {path.read_bytes() for path in tmp_path.glob("*.ini")} == {TEXT.encode()}
+    assert {path.read_bytes() for path in tmp_path.glob("*.ini")} == {OLD_INI.encode()}
 
 
-HEADER = b'{"palclient_redirect": 1, "run": "ab"}\n'
+JOURNAL_HEADER = b'{"palclient_redirect": 1, "run": "ab"}\n'
 
 
-def journal_line(**changed: object) -> bytes:
-    """Return the line of a change, with some members changed."""
-    line = {
+def encode_change_record(**overrides: object) -> bytes:
+    """Return a valid journal line for one file change, with ``overrides`` applied to its fields."""
+    record = {
         "n": 0,
         "path": "p",
         "target": "t",
@@ -1375,12 +1471,14 @@ def journal_line(**changed: object) -> bytes:
         "new_sha256": "b",
         "splices": [],
     }
-    return json.dumps(line | changed).encode() + b"\n"
+    return json.dumps(record | overrides).encode() + b"\n"
 
 
-def test_the_journal_line_of_these_tests_is_valid(tmp_path: Path) -> None:
-    """Otherwise the next test would prove nothing."""
-    content = read_journal(str(ini(tmp_path, "journal", HEADER + journal_line())))
+def test_minimal_journal_is_read(tmp_path: Path) -> None:
+    """The malformed journals in this module are variations of this one."""
+    content = read_journal(
+        str(write_ini(tmp_path, "journal", JOURNAL_HEADER + encode_change_record()))
+    )
     assert len(content.changes) == 1
 
 
@@ -1393,21 +1491,20 @@ def test_the_journal_line_of_these_tests_is_valid(tmp_path: Path) -> None:
         b"[]\n",
         b'{"palclient_redirect": 0, "run": "ab"}\n',
         b'{"palclient_redirect": 1, "run": "../x"}\n',
-        HEADER + b'{"n": 0}\n',
-        HEADER + b'{"n": 0, "became": "what"}\n',
-        HEADER + b'{"n": [], "became": "written"}\n',
-        HEADER + journal_line(old_sha256=None, new_sha256=None),
-        HEADER + journal_line(splices=[[-1, "", ""]]),
-        HEADER + journal_line(splices=[[0, "!", ""]]),
+        JOURNAL_HEADER + b'{"n": 0}\n',
+        JOURNAL_HEADER + b'{"n": 0, "became": "what"}\n',
+        JOURNAL_HEADER + b'{"n": [], "became": "written"}\n',
+        JOURNAL_HEADER + encode_change_record(old_sha256=None, new_sha256=None),
+        JOURNAL_HEADER + encode_change_record(splices=[[-1, "", ""]]),
+        JOURNAL_HEADER + encode_change_record(splices=[[0, "!", ""]]),
         b"[" * 100_000 + b"\n",
         b"\xff\n",
     ],
 )
-def test_other_files_are_refused_as_journals(tmp_path: Path, content: bytes) -> None:
-    """R5: with the line, before any file is changed."""
-    with pytest.raises(ConfigError, match="this is not a journal") as caught:
-        undo_redirect(ini(tmp_path, "journal", content))
-    assert caught.value.line is not None
+def test_malformed_journal_is_rejected_with_line_number(tmp_path: Path, content: bytes) -> None:
+    with pytest.raises(ConfigError, match="this is not a journal") as exc_info:
+        undo_redirect(write_ini(tmp_path, "journal", content))
+    assert exc_info.value.line is not None
     with pytest.raises(ConfigError, match="cannot read the journal"):
         undo_redirect(tmp_path / "missing")
 
@@ -1416,7 +1513,7 @@ def test_other_files_are_refused_as_journals(tmp_path: Path, content: bytes) -> 
 
 
 @pytest.mark.parametrize(
-    "path, place",
+    "path, expected_group",
     [
         (r"\\PC7\c$\x.ini", "pc7"),
         ("//pc7/share/a/x.ini", "pc7"),
@@ -1424,6 +1521,5 @@ def test_other_files_are_refused_as_journals(tmp_path: Path, content: bytes) -> 
         ("x.ini", ""),
     ],
 )
-def test_files_are_grouped_by_host_or_folder(path: str, place: str) -> None:
-    """R8."""
-    assert get_host_or_directory(path) == place
+def test_path_is_grouped_by_unc_host_or_parent_directory(path: str, expected_group: str) -> None:
+    assert get_host_or_directory(path) == expected_group

@@ -1,4 +1,4 @@
-"""What a redirect tells the administrator to review."""
+"""The summary of a redirect, with the files and warnings that the administrator should review."""
 
 import json
 import os
@@ -15,13 +15,16 @@ from palclient.redirect.results import Advisory
 from palclient.redirect.worker_pool import TimeoutResult
 from tests.support.redirect_fleet import CLIENT_INI, NEW_SERVERNAME, UNRELATED_INI, write_file
 
-TRIAD = "6200@elm,6200@oak,6200@ash"
+ELM_OAK_ASH_TRIAD = "6200@elm,6200@oak,6200@ash"
 needs_symlinks = pytest.mark.skipif(os.name != "posix", reason="POSIX only: symbolic links")
 
 
 @pytest.fixture
-def redirect(tmp_path, monkeypatch, capsys):
-    """Run a successful redirect of ``pcs``, and return both output streams."""
+def run_redirect(tmp_path, monkeypatch, capsys):
+    """Return a function that redirects the directory ``pcs``, expects success, and returns stdout.
+
+    A dry run prints its summary to stderr, so both streams are returned in that case.
+    """
     monkeypatch.chdir(tmp_path)
 
     def run(*arguments, to=NEW_SERVERNAME):
@@ -35,33 +38,41 @@ def redirect(tmp_path, monkeypatch, capsys):
     return run
 
 
-def find_lines(output, kind):
-    return [line.replace(os.sep, "/") for line in output.splitlines() if line.startswith(kind)]
+def lines_starting_with(output, prefix):
+    """Return the output lines that start with ``prefix``, with forward slashes in paths."""
+    return [line.replace(os.sep, "/") for line in output.splitlines() if line.startswith(prefix)]
 
 
 @pytest.mark.parametrize(
     "arguments", ["", "--from-host lic1", "--from lic1", "--ini-name scan.ini", "--dry-run"]
 )
-def test_changes_without_evidence_are_grouped_by_name_and_section(redirect, arguments):
+def test_ambiguous_file_warnings_are_grouped_by_name_and_section(run_redirect, arguments):
+    """A changed file gets a warning if nothing in it shows that it belongs to a license client."""
     write_file("pcs/a/client.ini")
     write_file("pcs/a/scan.ini", UNRELATED_INI)
     write_file("pcs/b/SCAN.INI", UNRELATED_INI.upper() + "[FTP]\nServerName=lic1\n")
-    output = redirect(*arguments.split())
-    scanner, ftp = find_lines(output, "warning")
-    assert scanner.startswith("warning: scan.ini [Scanner] (2 files), such as pcs/a/scan.ini, ")
-    assert ftp.startswith("warning: SCAN.INI [FTP] (1 file), pcs/b/SCAN.INI, line 4: ")
+
+    output = run_redirect(*arguments.split())
+
+    scanner_warning, ftp_warning = lines_starting_with(output, "warning")
+    assert scanner_warning.startswith(
+        "warning: scan.ini [Scanner] (2 files), such as pcs/a/scan.ini, "
+    )
+    assert ftp_warning.startswith("warning: SCAN.INI [FTP] (1 file), pcs/b/SCAN.INI, line 4: ")
+    # The summary suggests --ini-name once, unless it is already in use.
     assert output.count("--ini-name") == (0 if "--ini-name" in arguments else 1)
 
 
-def test_equal_warnings_keep_their_sections(redirect):
+def test_warnings_for_different_sections_are_not_merged(run_redirect):
     write_file("pcs/a/device.ini", "[Scanner]\nServerName=lic1\n")
     write_file("pcs/b/device.ini", "[Plotter]\nServerName=lic1\n")
-    output = redirect()
+    output = run_redirect()
     assert "device.ini [Scanner]" in output
     assert "device.ini [Plotter]" in output
 
 
-def test_report_pickles_compares_and_prints_as_released_classes(tmp_path):
+def test_report_unpickles_to_equal_instances_of_public_classes(tmp_path):
+    """Internal subclasses must not appear in a pickle, which another release may load."""
     write_file(tmp_path / "odbc.ini", "[Sales]\nServername=db1\n")
     write_file(tmp_path / "scan.ini", UNRELATED_INI)
     report = plan_redirect([tmp_path], to=NEW_SERVERNAME).apply(journal=tmp_path / "journal")
@@ -75,84 +86,105 @@ def test_report_pickles_compares_and_prints_as_released_classes(tmp_path):
     assert asdict(skipped) == asdict(report.outcomes[0])
 
 
-def test_unrelated_file_selected_by_value_is_named(redirect):
+def test_unrelated_file_selected_by_from_is_changed_with_warning(run_redirect):
     file = write_file("pcs/odbc.ini", "[Sales]\nServername=db1\n")
-    assert "warning: odbc.ini [Sales]" in redirect("--from", "db1")
+    assert "warning: odbc.ini [Sales]" in run_redirect("--from", "db1")
     assert NEW_SERVERNAME in file.read_text()
 
 
-def test_skipped_files_are_grouped_with_old_server_as_example(redirect):
+def test_skipped_files_are_grouped_with_old_server_as_example(run_redirect):
+    """A group's example is a file that matches --from-host, since that may be a missed client."""
     write_file("pcs/client.ini")
     for machine, host in enumerate(["db1", "lic1", "lic1", "db2"]):
         write_file(f"pcs/{machine}/odbc.ini", f"[Sales]\nServername={host}\n")
     write_file("pcs/odbc.ini", "[Stock]\nServername=db1\n")
-    output = redirect("--from-host", "lic1")
-    sales, stock = find_lines(output, "skipped")
+
+    output = run_redirect("--from-host", "lic1")
+
+    sales, stock = lines_starting_with(output, "skipped")
     assert sales.startswith("skipped: odbc.ini [Sales] (4 files), such as pcs/1/odbc.ini: 'lic1'")
     assert stock.startswith("skipped: odbc.ini [Stock] (1 file)")
     assert "--ini-name" not in output
-    assert len(json.loads(redirect("--json"))["files"]) == 6
+    # The JSON report still lists every file.
+    assert len(json.loads(run_redirect("--json"))["files"]) == 6
 
 
 @pytest.mark.parametrize(
-    "value", [TRIAD, TRIAD.replace(",", "; "), TRIAD.replace(",", " "), f"{TRIAD} ; main site"]
+    "old_triad",
+    [
+        ELM_OAK_ASH_TRIAD,
+        ELM_OAK_ASH_TRIAD.replace(",", "; "),
+        ELM_OAK_ASH_TRIAD.replace(",", " "),
+        f"{ELM_OAK_ASH_TRIAD} ; main site",
+    ],
 )
-def test_suggested_command_replaces_one_triad_member(redirect, value):
-    text = f"[License]\nSERVERNAME={value}\n"
+def test_suggested_command_replaces_one_triad_member(run_redirect, old_triad):
+    """Replacing a triad with one server is probably a mistake, so a warning suggests a fix."""
+    text = f"[License]\nSERVERNAME={old_triad}\n"
     clients = [write_file(f"pcs/{machine}/My Cam.ini", text) for machine in "ab"]
-    other = write_file("pcs/other.ini", text)
-    output = redirect("--from-host", "oak", "--ini-name", "my cam.ini", "--dry-run", to="6200@yew")
-    (warning,) = find_lines(output, "warning: --to")
+    unselected_file = write_file("pcs/other.ini", text)
+
+    # The old triad consists of the hosts elm, oak and ash.
+    output = run_redirect(
+        "--from-host", "oak", "--ini-name", "my cam.ini", "--dry-run", to="6200@yew"
+    )
+    (warning,) = lines_starting_with(output, "warning: --to")
     command = shlex.split(warning.partition("use: ")[2])
     command.remove("--dry-run")  # A preview suggests another preview.
     assert main([*command[command.index("redirect") :], "--journal", "journal"]) == 0
+
     for client in clients:
         assert client.read_text() == "[License]\nSERVERNAME=6200@elm,6200@yew,6200@ash\n"
-    assert other.read_text() == text
+    assert unselected_file.read_text() == text
 
 
-def test_suggested_command_omits_value_with_shell_syntax(redirect):
-    write_file("pcs/Cam.ini", f'[License]\nSERVERNAME={TRIAD} # "$HOME" & more\n')
-    assert '--from "OLD_VALUE"' in redirect("--from-host", "oak", "--dry-run", to="6200@yew")
+def test_suggested_command_omits_value_with_shell_syntax(run_redirect):
+    write_file("pcs/Cam.ini", f'[License]\nSERVERNAME={ELM_OAK_ASH_TRIAD} # "$HOME" & more\n')
+    assert '--from "OLD_VALUE"' in run_redirect("--from-host", "oak", "--dry-run", to="6200@yew")
 
 
+# Either all three hosts match, or the new server is already a member.
 @pytest.mark.parametrize("host, to", [("*", "6200@yew"), ("oak", "6200@elm")])
-def test_triad_warning_has_no_command_without_one_new_member(redirect, host, to):
-    write_file("pcs/Cam.ini", f"[License]\nSERVERNAME={TRIAD}\n")
-    (note,) = json.loads(redirect("--from-host", host, "--json", to=to))["notes"]
+def test_triad_warning_suggests_no_command_if_replacement_is_unclear(run_redirect, host, to):
+    """A command is suggested only if exactly one member would be replaced by a new server."""
+    write_file("pcs/Cam.ini", f"[License]\nSERVERNAME={ELM_OAK_ASH_TRIAD}\n")
+    (note,) = json.loads(run_redirect("--from-host", host, "--json", to=to))["notes"]
     assert note.endswith("undo this run and list all three servers in --to.")
 
 
 @pytest.mark.parametrize(
-    "old, new", [(TRIAD, NEW_SERVERNAME), ("6200@oak", "6200@yew"), ("6200@oak", NEW_SERVERNAME)]
+    "old, new",
+    [(ELM_OAK_ASH_TRIAD, NEW_SERVERNAME), ("6200@oak", "6200@yew"), ("6200@oak", NEW_SERVERNAME)],
 )
-def test_no_triad_warning_unless_three_servers_become_one(redirect, old, new):
+def test_no_triad_warning_unless_three_servers_become_one(run_redirect, old, new):
     write_file("pcs/Cam.ini", f"[License]\nSERVERNAME={old}\n")
-    assert "warning:" not in redirect("--from-host", "oak", to=new)
+    assert "warning:" not in run_redirect("--from-host", "oak", to=new)
 
 
 @needs_symlinks
-def test_only_links_out_of_searched_trees_are_named(redirect):
+def test_only_symlink_to_unsearched_directory_gets_warning(run_redirect):
     write_file("mount/pc1/Cam.ini")
     Path("pcs").symlink_to("mount")
     outside = write_file("mount2/Cam.ini")
     links = {"App": "../mount2", "in": "pc1", "top": ".", "loop": "loop", "file": f"../{outside}"}
     for name, target in links.items():
         Path("pcs", name).symlink_to(target)
-    (warning,) = find_lines(redirect(), "warning")
+
+    # The search covers "pcs". Only "App" leads to a directory outside it.
+    (warning,) = lines_starting_with(run_redirect(), "warning")
     assert warning.startswith("warning: pcs/App was not searched")
     assert outside.read_text() == CLIENT_INI
-    assert len(json.loads(redirect("--check", "--json"))["notes"]) == 1
-    assert "warning:" not in redirect("pcs/App")
+    assert len(json.loads(run_redirect("--check", "--json"))["notes"]) == 1
+    assert "warning:" not in run_redirect("pcs/App")
 
 
 @needs_symlinks
-def test_unresponsive_link_does_not_fail_run(redirect, monkeypatch):
+def test_unresponsive_link_does_not_fail_run(run_redirect, monkeypatch):
     client = write_file("pcs/Cam.ini")
     Path("pcs/App").symlink_to("../offline")
     timeout = TimeoutResult(was_attempted=True)
     monkeypatch.setattr(search_gaps, "_resolve_directory", lambda _: timeout)
-    assert "link to a location that does not respond" in redirect()
+    assert "link to a location that does not respond" in run_redirect()
     assert NEW_SERVERNAME in client.read_text()
 
 

@@ -1,4 +1,4 @@
-"""A folder search among the INI files of other programs."""
+"""A directory search must tell license clients' INI files from those of other applications."""
 
 import json
 import os
@@ -9,9 +9,9 @@ import pytest
 from palclient.cli.redirect import main
 from palclient.redirect import Why, plan_redirect
 
-NEW = "27000@new1,27000@new2,27000@new3"
-ODBC = "[Sales]\nServername = db1.example\n"
-CLIENTS = {
+NEW_TRIAD = "27000@new1,27000@new2,27000@new3"
+ODBC_INI = "[Sales]\nServername = db1.example\n"
+CLIENT_FILES = {
     "PALCLIENT.INI": "[Database]\nSERVERNAME=lic1\n",
     "AcmeLicence.ini": "[Main]\nSERVERNAME=lic1\n",
     "keyed.ini": "[Mail]\nSERVERNAME=lic1\nLICENSE_SITE_SETTINGS=yes\n",
@@ -24,9 +24,9 @@ CLIENTS = {
     "section.ini": "[Lizenzserver]\nSERVERNAME=lic1\nDriver=a\nDatabase=b\n",
     "short.ini": "[LicServer]\nSERVERNAME=lic1\n",
 }
-UNRELATED = {
-    "odbc.ini": ODBC,
-    ".ODBC.INI": ODBC + "[Stock]\nServername = db2.example\n",
+UNRELATED_FILES = {
+    "odbc.ini": ODBC_INI,
+    ".ODBC.INI": ODBC_INI + "[Stock]\nServername = db2.example\n",
     "php.ini": "[PHP]\nservername=www.example\n",
     "erp.ini": "[License]\nSerial=1\n[DatabaseSettings]\nServerName=db1\n",
     "crm.ini": "[Main]\nServerName=SQL01\\EXPRESS\n",
@@ -49,7 +49,7 @@ UNRELATED = {
     "ftp.ini": "[Main]\nServerName=ftp://kit:1234@files.example\n",
     "game.ini": "[Main]\nServerName=Friday Night Server\n",
 }
-UNKNOWN = {
+AMBIGUOUS_FILES = {
     "Cam.ini": "[Network]\nservername = lic1\n[Database]\nDriver=SQLite\n",
     "Silicon.ini": "[Feedback]\nservername = lic1\n; Database=old\n",
     "merge.ini": "[MailMerge]\nservername = lic1\n",
@@ -62,52 +62,63 @@ UNKNOWN = {
 
 
 @pytest.fixture(autouse=True)
-def in_folder(tmp_path, monkeypatch):
+def _working_directory(tmp_path, monkeypatch):
+    """Work in a temporary directory, with an empty subdirectory ``pc`` for the INI files."""
     monkeypatch.chdir(tmp_path)
     Path("pc").mkdir()
 
 
 @pytest.fixture
-def redirect(capsys):
-    def run(*words):
-        return main(["--to", NEW, "--journal", "journal", *words]), *capsys.readouterr()
+def run_redirect(capsys):
+    """Return a function that runs a redirect and returns (exit code, stdout, stderr)."""
+
+    def run(*arguments):
+        return main(["--to", NEW_TRIAD, "--journal", "journal", *arguments]), *capsys.readouterr()
 
     return run
 
 
-def write(files, encoding="ascii"):
+def write_pc_files(files, encoding="ascii"):
+    """Write a mapping of file names to texts into the directory ``pc``."""
     for name, text in files.items():
         Path("pc", name).write_bytes(text.encode(encoding))
 
 
-def read(name):
+def read_pc_file(name):
+    """Return the text of a file in the directory ``pc``, without translating newlines."""
     return Path("pc", name).read_bytes().decode()
 
 
-def names(results):
-    return {Path(each.path).name for each in results}
+def file_names(results):
+    """Return the base names of the files in planned changes or outcomes."""
+    return {Path(result.path).name for result in results}
 
 
 @pytest.mark.parametrize("encoding", ["ascii", "utf-16"])
-@pytest.mark.parametrize("folder", ["pc", "p*"])
-def test_a_workstation_is_classified(folder, encoding):
-    write(CLIENTS | UNRELATED | UNKNOWN, encoding)
-    plan = plan_redirect(folder, to=NEW)
-    assert names(plan.changes) == {*CLIENTS, *UNKNOWN}
-    assert names(each for each in plan.outcomes if each.why is Why.UNRELATED) == {*UNRELATED}
-    assert names(each for each in plan.changes if "no evidence" in str(each.warnings)) == {*UNKNOWN}
+@pytest.mark.parametrize("directory", ["pc", "p*"])
+def test_search_changes_clients_skips_unrelated_and_flags_ambiguous(directory, encoding):
+    write_pc_files(CLIENT_FILES | UNRELATED_FILES | AMBIGUOUS_FILES, encoding)
+    plan = plan_redirect(directory, to=NEW_TRIAD)
+    assert file_names(plan.changes) == {*CLIENT_FILES, *AMBIGUOUS_FILES}
+    assert file_names(outcome for outcome in plan.outcomes if outcome.why is Why.UNRELATED) == {
+        *UNRELATED_FILES
+    }
+    assert file_names(
+        outcome for outcome in plan.changes if "no evidence" in str(outcome.warnings)
+    ) == {*AMBIGUOUS_FILES}
 
 
 @pytest.mark.parametrize(
-    "edit", [{"port": 27005}, {"to": NEW, "add": "License"}, {"to": NEW, "from_host": "lic1"}]
+    "edit",
+    [{"port": 27005}, {"to": NEW_TRIAD, "add": "License"}, {"to": NEW_TRIAD, "from_host": "lic1"}],
 )
 def test_every_kind_of_edit_skips_unrelated_files(edit):
-    write(UNRELATED)
-    assert {each.why for each in plan_redirect("pc", **edit).foreseen()} == {Why.UNRELATED}
+    write_pc_files(UNRELATED_FILES)
+    assert {outcome.why for outcome in plan_redirect("pc", **edit).foreseen()} == {Why.UNRELATED}
 
 
 @pytest.mark.parametrize(
-    "words",
+    "arguments",
     [
         "pc/odbc.ini",
         "pc pc/odbc.ini",
@@ -116,40 +127,47 @@ def test_every_kind_of_edit_skips_unrelated_files(edit):
         "--list list",
     ],
 )
-def test_a_selected_file_is_changed_without_a_warning(redirect, words):
-    write({"odbc.ini": ODBC})
+def test_explicitly_selected_unrelated_file_is_changed_without_warning(run_redirect, arguments):
+    write_pc_files({"odbc.ini": ODBC_INI})
     Path("list").write_text("pc/odbc.ini\n")
-    code, out, _ = redirect(*words.split())
-    assert code == 0
-    assert NEW in read("odbc.ini")
+    exit_code, out, _ = run_redirect(*arguments.split())
+    assert exit_code == 0
+    assert NEW_TRIAD in read_pc_file("odbc.ini")
     assert "warning" not in out
     assert "1 file: 1 changed" in out
 
 
-@pytest.mark.parametrize("words", [[], ["--from-host", "srv1"]])
-def test_a_database_on_the_license_host_is_not_changed_silently(redirect, words):
-    both = "[License]\nServerName=srv1\n[{}]\nServerName=srv1\n"
-    write({"erp.ini": both.format("Database"), "cam.ini": both.format("Network")})
-    _, out, _ = redirect("pc", *words)
+@pytest.mark.parametrize("arguments", [[], ["--from-host", "srv1"]])
+def test_changing_database_section_of_client_file_warns(run_redirect, arguments):
+    """The database runs on the license server's host, so both sections have the same value."""
+    template = "[License]\nServerName=srv1\n[{}]\nServerName=srv1\n"
+    write_pc_files({"erp.ini": template.format("Database"), "cam.ini": template.format("Network")})
+    _, out, _ = run_redirect("pc", *arguments)
     assert "erp.ini, line 4: The old value 'srv1'" in out
     assert out.count("warning:") == 1
 
 
-def test_a_data_source_named_after_licenses_is_not_changed_silently(redirect):
-    write({"odbc.ini": ODBC.replace("Sales", "Licenses")})
-    assert "odbc.ini, line 2: The old value 'db1.example'" in redirect("pc")[1]
+def test_changing_odbc_source_named_licenses_warns(run_redirect):
+    """The section name suggests a license client, but the file name suggests a database."""
+    write_pc_files({"odbc.ini": ODBC_INI.replace("Sales", "Licenses")})
+    assert "odbc.ini, line 2: The old value 'db1.example'" in run_redirect("pc")[1]
 
 
-def judge(text, name="app.ini", **filters):
+def classify_file(text, name="app.ini", **filters):
+    """Write one INI file, and return how a directory search would treat it.
+
+    The result is "ambiguous" (changed without evidence that it is a license client), "warned" (any
+    other warning), or else the status, such as "skipped".
+    """
     Path("pc", name).write_bytes(text.encode() if isinstance(text, str) else text)
-    (outcome,) = plan_redirect("pc", to=NEW, **filters).foreseen()
+    (outcome,) = plan_redirect("pc", to=NEW_TRIAD, **filters).foreseen()
     if "no evidence" in str(outcome.warnings):
         return "ambiguous"
     return "warned" if outcome.warnings else outcome.status.value
 
 
 @pytest.mark.parametrize(
-    "name, text, unfiltered, selected",
+    "name, text, expected, expected_with_from_host",
     [
         ("odbc.ini", "[Sales]\nServername=lic1", "skipped", "skipped"),
         ("fax.ini", "[SMTP]\nServerName=lic1.corp.example", "skipped", "skipped"),
@@ -162,9 +180,12 @@ def judge(text, name="app.ini", **filters):
         ("app.ini", "[A]\nSERVERNAME=lic1", "ambiguous", "ambiguous"),
     ],
 )
-def test_the_rules_also_apply_with_from_host(name, text, unfiltered, selected):
-    assert judge(text, name) == unfiltered
-    assert judge(text, name, from_host="lic1") == selected
+def test_file_classification_with_and_without_from_host(
+    name, text, expected, expected_with_from_host
+):
+    """A matching host outweighs weak signs of another application, but not strong ones."""
+    assert classify_file(text, name) == expected
+    assert classify_file(text, name, from_host="lic1") == expected_with_from_host
 
 
 @pytest.mark.parametrize(
@@ -175,19 +196,19 @@ def test_the_rules_also_apply_with_from_host(name, text, unfiltered, selected):
         *("Zeus ; Main Server", "lic1 (Main Office)", "lic1/lic2/lic3", "Server-1 Server-2"),
     ],
 )
-def test_a_value_that_can_name_a_server_is_not_skipped(value):
-    assert judge(f"[Main]\nSERVERNAME={value}") == "ambiguous"
+def test_plausible_server_name_is_ambiguous_rather_than_skipped(value):
+    assert classify_file(f"[Main]\nSERVERNAME={value}") == "ambiguous"
 
 
 @pytest.mark.parametrize(
     "value", ["UT2004 Server", "my game server", "Server #1", "[EU] Frag Fest | 24/7", "C:\\srv"]
 )
-def test_a_value_that_cannot_name_a_server_is_skipped(value):
-    assert judge(f"[Main]\nSERVERNAME={value}") == "skipped"
+def test_value_that_cannot_be_server_name_is_skipped(value):
+    assert classify_file(f"[Main]\nSERVERNAME={value}") == "skipped"
 
 
 @pytest.mark.parametrize(
-    "keys, result",
+    "service_keys, expected",
     [
         ("Database=erp\nUID=sa\nSmtpServer=mx1", "skipped"),
         ("Port=1433\nMailHost=mx1", "skipped"),
@@ -197,8 +218,12 @@ def test_a_value_that_cannot_name_a_server_is_skipped(value):
         ("Database=erp\nUID=sa\nPort=1433\nDbHost=db1", "ambiguous"),
     ],
 )
-def test_a_host_key_only_accounts_for_the_keys_of_its_own_service(keys, result):
-    assert judge(f"[Main]\nServerName=lic1\n{keys}", from_host="lic1") == result
+def test_service_keys_are_ignored_only_if_service_has_own_host_key(service_keys, expected):
+    """Database or mail keys suggest that ServerName is not a license server.
+
+    A key such as DbHost cancels that evidence for the database keys, but not for the mail keys.
+    """
+    assert classify_file(f"[Main]\nServerName=lic1\n{service_keys}", from_host="lic1") == expected
 
 
 @pytest.mark.parametrize(
@@ -208,31 +233,32 @@ def test_a_host_key_only_accounts_for_the_keys_of_its_own_service(keys, result):
         *("Oracle11g", "SMTP-Gateway", "Mail Service", "EmailAlerts", "Exchange", "MSExchange"),
     ],
 )
-def test_a_section_named_after_a_service_is_skipped(section):
-    assert judge(f"[{section}]\nServerName=lic1", from_host="lic1") == "skipped"
+def test_section_named_after_database_or_mail_service_is_skipped(section):
+    assert classify_file(f"[{section}]\nServerName=lic1", from_host="lic1") == "skipped"
 
 
-def test_a_file_that_from_host_has_changed_is_right_in_the_next_run(redirect):
-    write({"app.ini": "[A]\nSERVERNAME=lic1\nDatabase=b"})
-    words = ["pc", "--from-host", "lic1", "--to", "new1"]
-    assert "1 changed" in redirect(*words)[1]
-    assert "1 already right" in redirect(*words, "--check")[1]
+def test_file_changed_by_from_host_passes_later_check(run_redirect):
+    """Once its host no longer matches, the Database key must not make the file look unrelated."""
+    write_pc_files({"app.ini": "[A]\nSERVERNAME=lic1\nDatabase=b"})
+    arguments = ["pc", "--from-host", "lic1", "--to", "new1"]
+    assert "1 changed" in run_redirect(*arguments)[1]
+    assert "1 already right" in run_redirect(*arguments, "--check")[1]
 
 
-PADDING = "; padding\n" * 110_000
+OVERSIZE_PADDING = "; padding\n" * 110_000
 
 
 @pytest.mark.parametrize(
-    "name, content, unfiltered, selected",
+    "name, content, expected, expected_with_from_host",
     [
         ("app.ini", "[A]\nServerName=a\n[B]\nServerName=b", "failed", "skipped"),
         ("app.ini", "[A]\nServerName=a\n[B]\nServerName=lic1", "failed", "failed"),
         ("app.ini", "[A]\nServerName=a\n[B]\nServerName=1@b", "failed", "failed"),
         ("app.ini", "[DB]\nServerName=a\n[B]\nServerName=lic1", "skipped", "failed"),
         ("odbc.ini", "[A]\nServerName=a\n[B]\nServerName=lic1", "skipped", "skipped"),
-        ("app.ini", f"{PADDING}[A]\nServerName=lic10", "skipped", "skipped"),
-        ("app.ini", f"{PADDING}[A]\nServerName=lic1", "skipped", "failed"),
-        ("app.ini", f"{PADDING}[License]\nServerName=a", "failed", "failed"),
+        ("app.ini", f"{OVERSIZE_PADDING}[A]\nServerName=lic10", "skipped", "skipped"),
+        ("app.ini", f"{OVERSIZE_PADDING}[A]\nServerName=lic1", "skipped", "failed"),
+        ("app.ini", f"{OVERSIZE_PADDING}[License]\nServerName=a", "failed", "failed"),
         ("app.ini", b"\0\1\2\xff", "skipped", "skipped"),
         ("app.ini", b"\0\1LIC1.corp.example\0b", "skipped", "failed"),
         ("app.ini", b"[SMTP]\nServerName=lic1\n\0", "skipped", "skipped"),
@@ -243,41 +269,48 @@ PADDING = "; padding\n" * 110_000
     ],
     ids=lambda value: ascii(value[-12:]),
 )
-def test_an_unusable_file_only_fails_if_it_may_be_a_client(name, content, unfiltered, selected):
-    assert judge(content, name) == unfiltered
-    assert judge(content, name, from_host="lic1") == selected
-    assert plan_redirect(Path("pc", name), to=NEW).outcomes[0].why is Why.UNUSABLE
+def test_search_fails_unusable_file_only_if_it_may_be_client(
+    name, content, expected, expected_with_from_host
+):
+    """Other conflicting, oversized or binary files are skipped."""
+    assert classify_file(content, name) == expected
+    assert classify_file(content, name, from_host="lic1") == expected_with_from_host
+    # When passed by name, the file is always reported as unusable.
+    assert plan_redirect(Path("pc", name), to=NEW_TRIAD).outcomes[0].why is Why.UNUSABLE
 
 
-@pytest.mark.parametrize("words", [[], ["--check"]])
-def test_other_files_do_not_crowd_out_one_that_may_be_a_client(redirect, words):
-    write({f"db{number}.ini": f"[DB]\nServerName=db{number}" for number in range(25)})
-    write({"fax.ini": "[SMTP]\nServerName=lic1", "flat.ini": "SERVERNAME=27000@lic1"})
-    _, out, _ = redirect("pc", "--from-host", "lic1", *words)
+@pytest.mark.parametrize("arguments", [[], ["--check"]])
+def test_truncated_summary_still_names_possible_clients(run_redirect, arguments):
+    """The summary lists only 20 skipped files, which the 25 database files would fill."""
+    write_pc_files({f"db{number}.ini": f"[DB]\nServerName=db{number}" for number in range(25)})
+    write_pc_files({"fax.ini": "[SMTP]\nServerName=lic1", "flat.ini": "SERVERNAME=27000@lic1"})
+    _, out, _ = run_redirect("pc", "--from-host", "lic1", *arguments)
     assert "fax.ini: 'lic1' is kept" in out
     assert "flat.ini, line 1: The value '27000@lic1' is not changed" in out
 
 
 @pytest.mark.parametrize("report", ["report.csv", "report.json"])
-def test_a_listed_report_leaves_out_unrelated_files_unless_it_has_no_others(redirect, report):
-    def preview_and_apply(folder):
-        _, out, _ = redirect(folder, "--dry-run", "--json", "--report", "report.csv")
+def test_list_from_report_omits_unrelated_files_unless_only_those_remain(run_redirect, report):
+    def preview_and_apply(directory):
+        _, out, _ = run_redirect(directory, "--dry-run", "--json", "--report", "report.csv")
         Path("report.json").write_text(out)
-        return redirect("--list", report)
+        return run_redirect("--list", report)
 
-    write({"odbc.ini": ODBC, "port.ini": CLIENTS["port.ini"]})
-    code, _, err = preview_and_apply("pc")
-    assert code == 0
-    assert read("odbc.ini") == ODBC
-    assert NEW in read("port.ini")
+    write_pc_files({"odbc.ini": ODBC_INI, "port.ini": CLIENT_FILES["port.ini"]})
+    exit_code, _, err = preview_and_apply("pc")
+    assert exit_code == 0
+    assert read_pc_file("odbc.ini") == ODBC_INI
+    assert NEW_TRIAD in read_pc_file("port.ini")
     assert "ignoring 1 file marked as unrelated" in err
+
+    # A report that lists nothing but unrelated files selects them.
     Path("pc/port.ini").unlink()
     preview_and_apply("pc")
-    assert NEW in read("odbc.ini")
+    assert NEW_TRIAD in read_pc_file("odbc.ini")
 
 
 @pytest.mark.parametrize(
-    "line, shown",
+    "line, expected_line",
     [
         ("Password = open sesame", "Password = ***"),
         ("; DB_PWD=sesame", "; DB_PWD=***"),
@@ -289,18 +322,26 @@ def test_a_listed_report_leaves_out_unrelated_files_unless_it_has_no_others(redi
         ("Passive=yes", "Passive=yes"),
     ],
 )
-def test_a_diff_hides_passwords(line, shown):
-    write({"app.ini": f"[License]\n{line}\nSERVERNAME=lic1\n{line}\n"})
-    assert plan_redirect("pc", to=NEW).diff().count(f"\n {shown}\n") == 2
+def test_diff_masks_passwords(line, expected_line):
+    write_pc_files({"app.ini": f"[License]\n{line}\nSERVERNAME=lic1\n{line}\n"})
+    assert plan_redirect("pc", to=NEW_TRIAD).diff().count(f"\n {expected_line}\n") == 2
 
 
-def test_the_summary_precedes_the_counts_on_standard_output(redirect):
-    write({"odbc.ini": ODBC, "Cam.ini": UNKNOWN["Cam.ini"], "short.ini": CLIENTS["short.ini"]})
-    code, out, err = redirect("pc")
+def test_summary_lists_skips_warnings_and_old_values_before_counts(run_redirect):
+    write_pc_files(
+        {
+            "odbc.ini": ODBC_INI,
+            "Cam.ini": AMBIGUOUS_FILES["Cam.ini"],
+            "short.ini": CLIENT_FILES["short.ini"],
+        }
+    )
+
+    exit_code, out, err = run_redirect("pc")
+
     skipped, warning, replaced, _, counts, _ = out.replace(os.sep, "/").splitlines()
-    assert code == 0
+    assert exit_code == 0
     assert err == "Journal: journal\n"
-    assert read("odbc.ini") == ODBC
+    assert read_pc_file("odbc.ini") == ODBC_INI
     assert skipped.startswith(
         "skipped: odbc.ini [Sales] (1 file), pc/odbc.ini: 'db1.example' is kept"
     )
@@ -308,25 +349,30 @@ def test_the_summary_precedes_the_counts_on_standard_output(redirect):
     assert warning.startswith("warning: Cam.ini [Network] (1 file), pc/Cam.ini, line 2: The old")
     assert replaced == "replaced: 'lic1' (2 files, such as pc/Cam.ini)"
     assert counts.startswith("3 files: 2 changed, 0 already right, 1 skipped")
-    code, out, err = redirect("pc", "--check")
-    assert code == 0
+
+    # A file that is already up to date gets no further warning.
+    exit_code, out, err = run_redirect("pc", "--check")
+    assert exit_code == 0
     assert err == ""
     assert "Cam.ini" not in out
 
 
-def test_the_summary_is_bounded_and_keeps_the_odd_file(redirect):
-    write({f"{number}.ini": UNKNOWN["Cam.ini"] for number in range(30)})
-    write({f"license{number}.ini": f"[A]\nSERVERNAME=h{number}" for number in range(30)})
-    write({"web.ini": "[Main]\nServerName=www\x1b[2J\n"})
-    _, out, _ = redirect("pc", "--check")
+def test_summary_truncates_changes_but_lists_every_ambiguous_file(run_redirect):
+    write_pc_files({f"{number}.ini": AMBIGUOUS_FILES["Cam.ini"] for number in range(30)})
+    write_pc_files({f"license{number}.ini": f"[A]\nSERVERNAME=h{number}" for number in range(30)})
+    write_pc_files({"web.ini": "[Main]\nServerName=www\x1b[2J\n"})
+    _, out, _ = run_redirect("pc", "--check")
+
+    # Each list has 20 entries, and one line that counts the rest.
     assert out.count("needs a change: ") == 21
     assert out.count("would replace: ") == 21
+    # The 30 ambiguous files, and web.ini.
     assert out.count("warning: ") == 31
     assert "web.ini, line 2: The old value 'www\\x1b[2J'" in out
 
 
 @pytest.mark.parametrize(
-    "text, code, kind",
+    "text, expected_code, label",
     [
         ("[A]\nSERVERNAME=@lic1", 3, "needs a change"),
         ("[A]\nSERVERNAME=@x", 9, "not selected"),
@@ -334,66 +380,80 @@ def test_the_summary_is_bounded_and_keeps_the_odd_file(redirect):
         ("[DB]\nSERVERNAME=x", 4, "skipped"),
     ],
 )
-def test_check_names_the_files_behind_its_exit_code(redirect, text, code, kind):
-    write({"a.ini": text, "b.ini": text})
-    result, out, _ = redirect("pc", "--check", "--from-host", "lic1")
-    assert result == code
-    findings = "".join(line for line in out.splitlines() if line.startswith(f"{kind}: "))
+def test_check_lists_files_that_determine_exit_code(run_redirect, text, expected_code, label):
+    write_pc_files({"a.ini": text, "b.ini": text})
+    exit_code, out, _ = run_redirect("pc", "--check", "--from-host", "lic1")
+    assert exit_code == expected_code
+    findings = "".join(line for line in out.splitlines() if line.startswith(f"{label}: "))
     assert all(str(Path("pc", name)) in findings for name in ("a.ini", "b.ini"))
 
 
-def test_add_extends_only_files_that_may_be_clients(redirect):
-    others = {"Desktop.ini": "[.ShellClassInfo]\n", "php.ini": "[PHP]\n", "m.ini": "[SMTP]\n"}
-    write(others | {"Cam.ini": "[Window]\n[Database]\n", "empty.ini": "[License]\nSERVERNAME=\n"})
-    _, out, _ = redirect("pc", "--add", "License")
-    assert {name: read(name) for name in others} == others
+def test_add_skips_unrelated_files_unless_passed_explicitly(run_redirect):
+    unrelated_files = {
+        "Desktop.ini": "[.ShellClassInfo]\n",
+        "php.ini": "[PHP]\n",
+        "m.ini": "[SMTP]\n",
+    }
+    write_pc_files(
+        unrelated_files
+        | {"Cam.ini": "[Window]\n[Database]\n", "empty.ini": "[License]\nSERVERNAME=\n"}
+    )
+
+    _, out, _ = run_redirect("pc", "--add", "License")
+    assert {name: read_pc_file(name) for name in unrelated_files} == unrelated_files
     assert "added SERVERNAME: Cam.ini (1 file, " in out
     assert "replaced: '' (1 file, " in out
-    redirect("pc/Desktop.ini", "--add", "License")
-    assert NEW in read("Desktop.ini")
+
+    run_redirect("pc/Desktop.ini", "--add", "License")
+    assert NEW_TRIAD in read_pc_file("Desktop.ini")
 
 
 @pytest.mark.parametrize("report", ["report.csv", "report.json"])
-def test_repeated_retries_remember_how_each_file_was_found(redirect, report):
-    write(dict.fromkeys(["odbc.ini", ".odbc.ini"], "[License]\nSERVERNAME=lic1\0"))
-    for words in (["pc", "pc/.odbc.ini"], ["--only-failed", report]):
-        code, out, _ = redirect(*words, "--json", "--report", "report.csv")
-        assert code == 1
+def test_retries_remember_whether_file_was_searched_or_explicit(run_redirect, report):
+    # A NUL byte makes both files fail, in the first run and in the retry.
+    write_pc_files(dict.fromkeys(["odbc.ini", ".odbc.ini"], "[License]\nSERVERNAME=lic1\0"))
+    for arguments in (["pc", "pc/.odbc.ini"], ["--only-failed", report]):
+        exit_code, out, _ = run_redirect(*arguments, "--json", "--report", "report.csv")
+        assert exit_code == 1
         Path("report.json").write_text(out)
-    write({"odbc.ini": ODBC, ".odbc.ini": ODBC})
-    _, out, _ = redirect("--only-failed", report, "--json")
-    assert [each["why"] for each in json.loads(out)["files"]] == ["unrelated", ""]
-    assert read("odbc.ini") == ODBC
-    assert NEW in read(".odbc.ini")
+
+    # Both turn out to be unrelated. Only .odbc.ini, which was passed explicitly, is changed.
+    write_pc_files({"odbc.ini": ODBC_INI, ".odbc.ini": ODBC_INI})
+    _, out, _ = run_redirect("--only-failed", report, "--json")
+    assert [outcome["why"] for outcome in json.loads(out)["files"]] == ["unrelated", ""]
+    assert read_pc_file("odbc.ini") == ODBC_INI
+    assert NEW_TRIAD in read_pc_file(".odbc.ini")
 
 
 @pytest.mark.parametrize(
-    "path, code", [("pc/odbc.ini", 4), ("pc", 4), ("pc/*.[iI][nN][iI]", 4), ("pc/*.ini", 0)]
+    "path, expected_code",
+    [("pc/odbc.ini", 4), ("pc", 4), ("pc/*.[iI][nN][iI]", 4), ("pc/*.ini", 0)],
 )
-def test_an_older_report_is_retried_like_a_search(redirect, path, code):
-    write({"odbc.ini": ODBC})
+def test_retry_of_report_without_found_by_skips_unrelated_files(run_redirect, path, expected_code):
+    """Older reports lack this column, so paths other than user globs count as search results."""
+    write_pc_files({"odbc.ini": ODBC_INI})
     Path("report.csv").write_text(f"path,status\n{path},failed\n")
-    assert redirect("--only-failed", "report.csv")[0] == code
+    assert run_redirect("--only-failed", "report.csv")[0] == expected_code
 
 
 @pytest.mark.skipif(os.name != "posix", reason="POSIX only: umask")
-@pytest.mark.parametrize("words", ["--add License", "--make-ini", "--json --make-ini"])
+@pytest.mark.parametrize("arguments", ["--add License", "--make-ini", "--json --make-ini"])
 @pytest.mark.parametrize("umask", [0o022, 0o077])
-def test_a_new_file_that_users_cannot_read_gets_a_warning(redirect, words, umask):
-    before = os.umask(umask)
+def test_new_file_unreadable_by_other_users_gets_chmod_hint(run_redirect, arguments, umask):
+    previous_umask = os.umask(umask)
     try:
-        code, out, err = redirect(*words.split(), "new.ini")
+        exit_code, out, err = run_redirect(*arguments.split(), "new.ini")
     finally:
-        os.umask(before)
-    assert code == 0
+        os.umask(previous_umask)
+    assert exit_code == 0
     assert ("chmod" in out) == (umask == 0o077)
     assert "chmod" not in err
 
 
-def test_the_summary_names_every_selected_file_that_is_skipped(redirect):
+def test_summary_lists_every_skipped_file_that_matches_from_host(run_redirect):
     for number in range(25):
         Path(f"pc/selected{number}.ini").write_text("[Database]\nServerName=lic1\n")
         Path(f"pc/other{number}.ini").write_text("[Database]\nServerName=db1\n")
-    _, out, _ = redirect("--from-host", "lic1", "pc")
+    _, out, _ = run_redirect("--from-host", "lic1", "pc")
     assert [number for number in range(25) if f"selected{number}.ini: " not in out] == []
-    assert "skipped: 5 more: " in out  # the others are still limited
+    assert "skipped: 5 more: " in out  # only 20 of the 25 other files are listed

@@ -1,4 +1,4 @@
-"""The pool of threads: how many it starts, and what it does with jobs that hang (R8)."""
+"""The worker pool: how many threads it starts, and how it handles jobs that hang."""
 
 import math
 import threading
@@ -17,131 +17,143 @@ from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 
 @pytest.fixture(autouse=True)
 def hang(monkeypatch):
-    """Return a function with which a job hangs. No other job ages, however slow the machine is."""
-    own, is_over = threading.local(), threading.Event()
+    """Return a function that blocks the calling job until an event is set or the test ends.
 
-    class Job(worker_pool._RunningJob):
+    A job's timeout starts only when it calls this function, so that other jobs never time out on a
+    slow machine.
+    """
+    thread_state = threading.local()
+    test_finished = threading.Event()
+
+    class UntimedJob(worker_pool._RunningJob):
         def __init__(self, number, task):
             super().__init__(number, task)
-            self.started_at, own.job = math.inf, self
+            self.started_at = math.inf
+            thread_state.job = self
 
-    def hang(until=is_over):
-        own.job.started_at = monotonic()
+    def hang(until=test_finished):
+        thread_state.job.started_at = monotonic()
         until.wait(WAIT_TIMEOUT_S)
 
-    monkeypatch.setattr(worker_pool, "_RunningJob", Job)
+    monkeypatch.setattr(worker_pool, "_RunningJob", UntimedJob)
     yield hang
-    is_over.set()
+    test_finished.set()
 
 
-def new_pool(work, tasks, **more):
-    """Return a pool with these tasks, whose first letter is their group."""
-    usual = {"jobs": 2, "timeout_s": 0.05, "group_of": lambda task: task[0]}
-    pool = TimeoutWorkerPool(work, **usual | more)
+def make_pool(work, tasks, **overrides):
+    """Return a pool with ``tasks`` queued. Tasks are strings, grouped by their first character."""
+    defaults = {"jobs": 2, "timeout_s": 0.05, "group_of": lambda task: task[0]}
+    pool = TimeoutWorkerPool(work, **defaults | overrides)
     pool.add_all(tasks)
     return pool
 
 
-def test_as_many_jobs_run_at_a_time_as_were_asked_for():
+def test_thread_count_equals_jobs_argument():
     threads = set()
 
     def work(*_):
         threads.add(threading.get_ident())
         wait_until(lambda: len(threads) >= 4, "the other threads")
 
-    assert len(list(new_pool(work, map(str, range(40)), jobs=4).results())) == 40
+    assert len(list(make_pool(work, map(str, range(40)), jobs=4).results())) == 40
     assert len(threads) == 4
 
 
-def test_a_single_job_gets_a_single_thread():
-    """Neither a running job nor an idle pool needs more."""
+def test_sequential_tasks_reuse_one_thread():
     threads = set()
 
     def work(*_):
         threads.add(threading.get_ident())
         sleep(0.02)
 
-    pool = new_pool(work, ["1"], jobs=4)
+    pool = make_pool(work, ["1"], jobs=4)
     for task, _ in pool.results():
         if task == "1":
-            sleep(0.01)  # as long as a caller likes
+            sleep(0.01)  # leave the pool idle
             pool.add("2")
     assert len(threads) == 1
 
 
-def test_jobs_that_hang_are_abandoned_and_all_others_run(hang):
-    """More jobs hang than there are threads."""
+def test_hung_jobs_time_out_and_remaining_jobs_complete(hang):
+    """Six jobs hang, although the pool runs only two at a time."""
 
     def work(task, _):
         if task[0] != "z":
             hang()
         return task.upper()
 
-    silent = [f"{place}{number}" for place in "ab" for number in range(3)]
-    results = dict(new_pool(work, [*silent, *(f"z{number}" for number in range(50))]).results())
+    hanging_tasks = [f"{group}{number}" for group in "ab" for number in range(3)]
+    results = dict(
+        make_pool(work, [*hanging_tasks, *(f"z{number}" for number in range(50))]).results()
+    )
     assert len(results) == 56
     assert all(results[f"z{number}"] == f"Z{number}" for number in range(50))
-    assert all(isinstance(results[task], TimeoutResult) for task in silent)
+    assert all(isinstance(results[task], TimeoutResult) for task in hanging_tasks)
 
 
-def test_a_group_is_given_up_after_two_timeouts(hang):
-    """500 files of a machine that is off must not cost 500 timeouts."""
-    begun = []
+def test_group_is_abandoned_after_consecutive_timeouts(hang):
+    """500 files on an offline machine must not cost 500 timeouts."""
+    started = []
 
     def work(task, _):
-        begun.append(task)
+        started.append(task)
         hang()
 
-    results = new_pool(work, (f"a{number}" for number in range(500)), jobs=1).results()
-    late = [result for _, result in results if isinstance(result, TimeoutResult)]
-    assert len(late) == 500
-    assert sum(result.was_attempted for result in late) == len(begun) == MAX_CONSECUTIVE_TIMEOUTS
+    # Tasks with the same first letter form one group.
+    results = make_pool(work, (f"a{number}" for number in range(500)), jobs=1).results()
+    timeouts = [result for _, result in results if isinstance(result, TimeoutResult)]
+    assert len(timeouts) == 500
+    assert (
+        sum(result.was_attempted for result in timeouts) == len(started) == MAX_CONSECUTIVE_TIMEOUTS
+    )
 
 
-def test_the_rest_is_given_up_if_all_threads_hang(hang):
-    """The threads are bounded, and so is the wait."""
-    results = new_pool(lambda *_: hang(), "abcdefghi", threads_limit=3).results()
+def test_remaining_tasks_are_abandoned_when_all_threads_hang(hang):
+    # Each of the nine letters is a task.
+    results = make_pool(lambda *_: hang(), "abcdefghi", threads_limit=3).results()
     assert [result.was_attempted for _, result in results] == [True] * 3 + [False] * 6
 
 
-def test_threads_that_have_ended_do_not_count_towards_the_limit(hang):
-    """A long list of machines that are off must not exhaust it."""
-    answers, threads, results = {task: threading.Event() for task in "abcd"}, {}, {}
+def test_exited_threads_do_not_count_toward_thread_limit(hang):
+    """Four tasks time out and then exit. The fifth, "z", must run despite a limit of three."""
+    unblock_events = {task: threading.Event() for task in "abcd"}
+    threads = {}
+    results = {}
 
     def work(task, _):
         threads[task] = threading.current_thread()
-        if task in answers:
-            hang(answers[task])
+        if task in unblock_events:
+            hang(unblock_events[task])
         return task
 
-    for task, result in new_pool(work, "abcdz", threads_limit=3).results():
+    for task, result in make_pool(work, "abcdz", threads_limit=3).results():
         results[task] = result
-        if task in threads.keys() & answers:
-            answers[task].set()
+        if task in threads.keys() & unblock_events:
+            unblock_events[task].set()
             threads[task].join(WAIT_TIMEOUT_S)
     assert results == dict.fromkeys("abcd", TimeoutResult(was_attempted=True)) | {"z": "z"}
 
 
-def test_a_job_is_not_wanted_after_its_timeout(hang):
-    """Its file was reported as failed, so it must not be replaced."""
-    wanted, late = [], threading.Event()
+def test_is_wanted_returns_false_after_job_times_out(hang):
+    """The job's file has been reported as failed, so the job must not replace it later."""
+    is_wanted_results = []
+    unblock = threading.Event()
 
     def work(_, is_wanted):
-        wanted.append(is_wanted())
-        hang(late)
-        wanted.append(is_wanted())
+        is_wanted_results.append(is_wanted())
+        hang(unblock)
+        is_wanted_results.append(is_wanted())
 
-    assert dict(new_pool(work, "a").results()) == {"a": TimeoutResult(was_attempted=True)}
-    late.set()
-    wait_until(lambda: len(wanted) == 2, "the job goes on")
-    assert wanted == [True, False]
+    assert dict(make_pool(work, "a").results()) == {"a": TimeoutResult(was_attempted=True)}
+    unblock.set()
+    wait_until(lambda: len(is_wanted_results) == 2, "the job goes on")
+    assert is_wanted_results == [True, False]
 
 
-def test_an_unexpected_error_is_raised_where_the_results_are_read():
-    """Nothing is swallowed on a thread."""
+def test_job_exception_propagates_to_caller_of_results():
 
     def work(task, _):
         raise KeyError(task)
 
     with pytest.raises(KeyError):
-        list(new_pool(work, "a").results())
+        list(make_pool(work, "a").results())
