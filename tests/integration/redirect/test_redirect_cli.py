@@ -203,16 +203,8 @@ def test_run_exits_with_4_if_no_file_has_servername(redirect_cli: RedirectRunner
     assert result.err == "skipped: x.ini: no section has a SERVERNAME.\n"
 
     # A SERVERNAME that does not match --from still counts as found.
-    assert (
-        redirect_cli(
-            "--to",
-            NEW_TRIAD,
-            "--from",
-            OLD_TRIAD,
-            str(redirect_cli.write_ini("y.ini", "[A]\nSERVERNAME=27000@z\n")),
-        ).code
-        == 0
-    )
+    path = redirect_cli.write_ini("y.ini", "[A]\nSERVERNAME=27000@z\n")
+    assert redirect_cli("--to", NEW_TRIAD, "--from", OLD_TRIAD, str(path)).code == 0
 
 
 def test_undo_exits_with_1_if_file_was_edited_since(redirect_cli: RedirectRunner) -> None:
@@ -267,10 +259,8 @@ def test_json_output_has_counts_and_details_of_every_file(redirect_cli: Redirect
     assert skipped_file["reason"] == "the file is empty"
 
     # A dry run also includes the diff.
-    assert (
-        "+SERVERNAME=27000@a"
-        in json.loads(redirect_cli("--to", "27000@a", "--json", "--dry-run", ".").out)["diff"]
-    )
+    dry_run = redirect_cli("--to", "27000@a", "--json", "--dry-run", ".")
+    assert "+SERVERNAME=27000@a" in json.loads(dry_run.out)["diff"]
 
 
 @posix_only
@@ -382,7 +372,7 @@ def test_json_and_csv_use_status_label_of_run_mode(
 
     document = json.loads(result.out)
     assert document[status.replace(" ", "_")] == 1
-    assert document["changed"] == (status == "changed")
+    assert document["changed"] == (1 if status == "changed" else 0)
     assert document["files"][0]["status"] == status
     assert f",{status},," in (redirect_cli.directory / "r.csv").read_text("utf-8")
 
@@ -426,7 +416,12 @@ def test_from_and_from_host_filters_are_combined(redirect_cli: RedirectRunner) -
     )
 
     document = json.loads(result.out)
-    assert [(document[key]) for key in ("would_change", "right", "skipped")] == [3, 1, 1]
+    assert document["would_change"] == 3  # a, b and c
+    assert document["right"] == 1  # d
+    assert document["skipped"] == 1  # e
+
+
+def test_check_with_from_passes_after_port_change(redirect_cli: RedirectRunner) -> None:
     result = redirect_cli(
         "--port", "5", "--from", OLD_TRIAD, "--check", redirect_cli.write_ini("f.ini").name
     )
@@ -722,10 +717,10 @@ def test_verify_uses_ca_file_from_environment(
         result = redirect_cli("--to", triad.servername, "--verify", ".")
         assert result.code == 5  # ExitCode.UNREACHABLE
         assert path.read_text() == OLD_INI
+        assert "PALCLIENT_CAFILE" in result.err
 
         monkeypatch.setenv("PALCLIENT_CAFILE", str(triad.ca_file))
         assert redirect_cli("--to", triad.servername, "--verify", ".").code == 0
-        assert "PALCLIENT_CAFILE" in result.err
 
 
 def test_verify_reports_server_with_mismatched_certificate(

@@ -158,7 +158,9 @@ def test_next_run_cleans_up_and_reports_interrupted_run(
     """On Ctrl-C, a run cleans up and prints the undo command. On SIGKILL, the next run does."""
     journal = tmp_path / "journal"
     arguments = ("--to", NEW_TRIAD, "--journal", journal, ini_tree)
-    first_run = run_script(with_signal(CLI_SCRIPT, 20, signum), *arguments, home=tmp_path)
+    first_run = run_script(
+        with_signal(CLI_SCRIPT, after_files=20, signum=signum), *arguments, home=tmp_path
+    )
     changed = count_redirected(ini_tree)
     undo_hint = f"--undo {journal}"
     if signum is not SIGKILL and first_run.returncode == 130:
@@ -200,7 +202,7 @@ def test_killed_undo_can_be_repeated(ini_tree: Path, tmp_path: Path) -> None:
     journal = tmp_path / "journal"
     run_script(REDIRECT_SCRIPT, ini_tree, journal, NEW_TRIAD, home=tmp_path)
     assert count_redirected(ini_tree) == FILE_COUNT
-    run_script(with_signal(UNDO_SCRIPT, 20), journal, home=tmp_path)
+    run_script(with_signal(UNDO_SCRIPT, after_files=20), journal, home=tmp_path)
     assert count_redirected(ini_tree) == FILE_COUNT - 20
     assert_undo_restores_all(ini_tree, journal)
 
@@ -209,7 +211,13 @@ def test_killed_run_can_be_resumed_with_same_journal(ini_tree: Path, tmp_path: P
     """After two kills, the third run changes the rest, and one undo restores them all."""
     journal = tmp_path / "journal"
     for changed in (20, 40):
-        run_script(with_signal(REDIRECT_SCRIPT, 20), ini_tree, journal, NEW_TRIAD, home=tmp_path)
+        run_script(
+            with_signal(REDIRECT_SCRIPT, after_files=20),
+            ini_tree,
+            journal,
+            NEW_TRIAD,
+            home=tmp_path,
+        )
         assert count_redirected(ini_tree) == changed
 
     plan_redirect(ini_tree, to=NEW_TRIAD).apply(journal=journal)
@@ -255,7 +263,8 @@ def test_randomly_killed_run_completes_when_repeated_and_is_undoable(
                 except subprocess.TimeoutExpired:
                     process.kill()
             assert count_redirected(ini_tree) >= before
-            mid_write_kills += before < count_redirected(ini_tree) < LARGE_FILE_COUNT
+            if before < count_redirected(ini_tree) < LARGE_FILE_COUNT:
+                mid_write_kills += 1
             if process.returncode == 0:
                 break
         assert count_redirected(ini_tree) == LARGE_FILE_COUNT
@@ -287,6 +296,7 @@ def test_runs_killed_at_random_moments_can_be_undone(ini_tree: Path, tmp_path: P
                 process.wait(random.uniform(0.0, RUN_DURATION_S))
             except subprocess.TimeoutExpired:
                 process.kill()
-        interrupted_runs += 0 < count_redirected(ini_tree) < LARGE_FILE_COUNT
+        if 0 < count_redirected(ini_tree) < LARGE_FILE_COUNT:
+            interrupted_runs += 1
         assert_undo_restores_all(ini_tree, journal)
     assert interrupted_runs >= 10  # otherwise too few kills hit a running redirect

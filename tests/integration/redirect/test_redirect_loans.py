@@ -62,11 +62,8 @@ def test_borrowed_seats_note_needs_verify_filter_and_different_cluster(redirect_
             ]
 
         # Neither --from nor --verify is enough alone.
-        assert (
-            redirect_notes(old_servers, new_servers, "--from", old_servers)
-            == redirect_notes(old_servers, new_servers, "--verify")
-            == []
-        )
+        assert redirect_notes(old_servers, new_servers, "--from", old_servers) == []
+        assert redirect_notes(old_servers, new_servers, "--verify") == []
 
 
 @pytest.mark.real

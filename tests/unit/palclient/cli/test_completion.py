@@ -59,13 +59,10 @@ def test_bash_completes_commands_and_options(
     arguments: list[str], expected: list[str], capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     path = write_completion_script("bash", capsys, tmp_path)
-    assert [
-        line
-        for line in command_output(
-            "bash", "-c", BASH_COMPLETION_DRIVER, path, "palclient", *arguments
-        )
-        if line
-    ] == expected
+    completions = command_output(
+        "bash", "-c", BASH_COMPLETION_DRIVER, path, "palclient", *arguments
+    )
+    assert [line for line in completions if line] == expected
 
 
 @pytest.mark.skipif(shutil.which("fish") is None, reason="fish is not installed")
@@ -121,7 +118,9 @@ def test_man_page_is_up_to_date() -> None:
     path = ROOT / "docs" / "palclient.1"
     if os.environ.get("PALCLIENT_REWRITE"):
         path.write_text(man_page(), "utf-8", newline="\n")
-    assert path.read_text("utf-8") == man_page()
+    assert path.read_text("utf-8") == man_page(), (
+        "Rerun this test with PALCLIENT_REWRITE=1, and review the changes to docs/palclient.1."
+    )
 
 
 @pytest.mark.skipif(shutil.which("groff") is None, reason="groff is not installed")

@@ -109,11 +109,12 @@ def test_new_license_is_signed_and_passes_lint(
         == SignatureStatus.VALID
     )
 
-    assert run_license(capsys, "lint", "license.dat", "--key", "key.pem", "--on", "2030-01-01") == (
-        0,
-        "no errors, no warnings.\n",
-        "",
+    exit_code, out, err = run_license(
+        capsys, "lint", "license.dat", "--key", "key.pem", "--on", "2030-01-01"
     )
+    assert exit_code == 0
+    assert out == "no errors, no warnings.\n"
+    assert err == ""
 
 
 def test_new_creates_private_key_file_and_reuses_it(
@@ -180,6 +181,9 @@ def test_dates_parse_in_iso_and_license_file_format() -> None:
         == date(2030, 12, 31)
     )
     assert parse_expiry("permanent") is None
+
+
+def test_invalid_date_is_rejected() -> None:
     for text in ("", "x", "31-dec-", "31-foo-2030", "2030-02-31", "31/12/2030"):
         with pytest.raises(ArgumentTypeError, match="must be a date such as 2030-12-31, got "):
             parse_day(text)
@@ -270,14 +274,9 @@ def test_lint_with_key_rejects_line_not_signed_by_that_key(
         # Without --key, a missing or vendor-specific signature is accepted.
         assert run_license(capsys, "lint", "license.dat", "--on", "2030-01-01")[0] == 0
 
+    key_file = "other.pem" if sign_field is None else "key.pem"
     exit_code, out, _ = run_license(
-        capsys,
-        "lint",
-        "license.dat",
-        "--on",
-        "2030-01-01",
-        "--key",
-        "other.pem" if sign_field is None else "key.pem",
+        capsys, "lint", "license.dat", "--on", "2030-01-01", "--key", key_file
     )
     assert exit_code == 1
     assert message in out
@@ -423,10 +422,8 @@ def test_lint_sorts_problems_on_same_line_by_column(
     )
     cli.main(["license", "lint", "one.dat", "--json"])
     # The expiry warning is at column 1, and the syntax problem ("odd") at column 30.
-    assert [problem["column"] for problem in json.loads(capsys.readouterr().out)["problems"]] == [
-        1,
-        30,
-    ]
+    problems = json.loads(capsys.readouterr().out)["problems"]
+    assert [problem["column"] for problem in problems] == [1, 30]
 
 
 def test_lint_exits_with_2_for_missing_file_or_invalid_arguments(
@@ -507,11 +504,16 @@ def test_show_prints_license_and_suggests_lint_for_warnings(
     working_directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (working_directory / "l.dat").write_text(SAMPLE_LICENSE)
-    assert run_license(capsys, "show", "l.dat") == (
-        0,
-        SAMPLE_SHOW_OUTPUT,
-        "no errors, 1 warning: palclient license lint l.dat\n",
-    )
+    exit_code, out, err = run_license(capsys, "show", "l.dat")
+    assert exit_code == 0
+    assert out == SAMPLE_SHOW_OUTPUT
+    assert err == "no errors, 1 warning: palclient license lint l.dat\n"
+
+
+def test_show_json_lists_servers_and_features(
+    working_directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (working_directory / "l.dat").write_text(SAMPLE_LICENSE)
     exit_code, out, _ = run_license(capsys, "show", "l.dat", "--json")
     document = json.loads(out)
     assert exit_code == 0
@@ -538,7 +540,10 @@ def test_cli_reference_lists_same_options_as_help(capsys: pytest.CaptureFixture[
         with pytest.raises(SystemExit):
             run_license(capsys, subcommand, "--help")
         help_options |= set(re.findall(r"--[a-z-]+", capsys.readouterr().out)) - {"--help"}
-    assert set(re.findall(r"`(--[a-z-]+)", section)) == help_options
+    documented_options = set(re.findall(r"`(--[a-z-]+)", section))
+    assert documented_options == help_options, (
+        "Update the options under 'palclient license' in docs/reference/cli.md."
+    )
 
 
 def test_lint_runs_with_standard_library_only(license_dat: Path) -> None:
@@ -571,4 +576,6 @@ def test_documented_example_license_has_reproducible_signature() -> None:
     key = SigningKey(private=private_key, public=private_key.public_key().public_bytes_raw())
     example = read_doc_examples("license-file.md", "license")[0]
     unsigned = example.partition(" \\\n")[0] + "\n"
-    assert sign_license(unsigned, key) == example
+    assert sign_license(unsigned, key) == example, (
+        "Update the signature of the first example in docs/reference/license-file.md."
+    )

@@ -92,12 +92,9 @@ def test_sign_warns_that_attribute_with_spaces_is_ignored(sign_template):
     ],
 )
 def test_sign_warns_about_free_text_and_leaves_it_unsigned(sign_template, line):
-    assert (
-        "Paid"
-        in sign_template(
-            f"{line}\nPaid by transfer\n{NODE_LOCKED_LINE.replace('DRAW', 'B')}\nThanks"
-        )[0]
-    )
+    second_line = NODE_LOCKED_LINE.replace("DRAW", "B")
+    messages = sign_template(f"{line}\nPaid by transfer\n{second_line}\nThanks")
+    assert "Paid" in messages[0]
     assert "\nPaid by transfer\n" in Path("out.lic").read_text()
 
 
@@ -169,10 +166,8 @@ def test_lint_warns_about_license_file_with_txt_suffix(
     """Windows editors may append .txt, which Explorer then hides."""
     sign_template(LINE_UNTIL_JUNE_2040)
     Path(txt_name).write_text(NODE_LOCKED_LINE)
-    assert (
-        f"{txt_name}, line 1, column 1: warning: This file is not read"
-        in license_command(f"lint {lint_path}").out
-    )
+    output = license_command(f"lint {lint_path}").out
+    assert f"{txt_name}, line 1, column 1: warning: This file is not read" in output
 
 
 @pytest.mark.parametrize(

@@ -119,10 +119,8 @@ def test_unusual_names_are_accepted_if_files_exist(separator):
     names = ["----", "a", "b", "x.ini,1"]
     for name in names:
         Path(name).touch()
-    assert list(read_path_list(write_list(separator.join([".", *names, ""])), creates=True)) == [
-        ".",
-        *names,
-    ]
+    list_file = write_list(separator.join([".", *names, ""]))
+    assert list(read_path_list(list_file, creates=True)) == [".", *names]
 
 
 def test_names_of_new_files_may_contain_spaces_and_digits():

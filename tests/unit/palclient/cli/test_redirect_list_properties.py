@@ -80,14 +80,18 @@ def test_concatenated_lists_never_select_unlisted_files(fragments, use_add):
         "--list",
         "list",
     ]
+    if use_add:
+        arguments += ["--add", "A"]
+
     with redirect_stdout(io.StringIO()) as out:
-        exit_code = cli.main(arguments + ["--add", "A"] * use_add)
+        exit_code = cli.main(arguments)
 
     # Exit code 2 means that the list was rejected.
     files = [] if exit_code == 2 else json.loads(out.getvalue())["files"]
     selected_names = {file["path"] for file in files if file["status"] == "would change"}
     assert selected_names <= listed_names
-    assert exit_code != 0 or selected_names == listed_names
+    if exit_code == 0:
+        assert selected_names == listed_names
 
 
 @deterministic
@@ -103,7 +107,9 @@ def test_csv_report_is_read_in_any_dialect_and_encoding(
 ):
     with Path("list").open("w", encoding=codec, newline="") as file:
         file.write("\ufeff")
-        writer = csv.DictWriter(file, columns, 'a "b",\nc', delimiter=delimiter, quoting=quoting)
+        writer = csv.DictWriter(
+            file, columns, restval='a "b",\nc', delimiter=delimiter, quoting=quoting
+        )
         writer.writeheader()
         writer.writerows(
             {"Path": path, "status": status} for path, status in status_by_path.items()

@@ -221,7 +221,8 @@ def test_killed_registry_run_is_reported_and_undone(registry, capsys):
 
 
 def test_read_only_key_fails_and_can_be_retried_from_report(registry, capsys):
-    registry[REGISTRY_KEYS[0]][VALUE_NAME] = registry[REGISTRY_KEYS[3]][VALUE_NAME] = "1@a"
+    registry[REGISTRY_KEYS[0]][VALUE_NAME] = "1@a"
+    registry[REGISTRY_KEYS[3]][VALUE_NAME] = "1@a"
     registry.read_only_prefix = "HKLM"
     assert run_registry_redirect("--report", "r.csv") == 1
     assert "as an administrator" in capsys.readouterr().err
@@ -248,11 +249,8 @@ def test_undo_rejects_journal_edited_to_target_unrelated_value(registry):
 def test_old_release_rejects_journal_with_registry_changes(registry, tmp_path, commit):
     """It must restore nothing, although the journal's first run changed only a file."""
     registry[REGISTRY_KEYS[0]][VALUE_NAME] = "1@a"
-    assert (
-        main(["redirect", "a.ini", "--to", NEW_TRIAD, "--journal", "j.jsonl"])
-        == run_registry_redirect()
-        == 0
-    )
+    assert main(["redirect", "a.ini", "--to", NEW_TRIAD, "--journal", "j.jsonl"]) == 0
+    assert run_registry_redirect() == 0
     before = [Path(name).read_bytes() for name in ("a.ini", "j.jsonl")]
 
     # run() raises AssertionError with the command's error output if it fails.

@@ -36,8 +36,10 @@ def test_status_fails_only_if_all_vendor_daemons_are_down(run_status_from):
 def test_status_uses_names_and_dates_from_report(run_status_from):
     # The report is dated 2026-12-31 23:50. By the server's clock, Jo Ng started on 1/1 at 0:10.
     report = DATE_LINE.format(23) + SERVER_LINES + DAEMON_UP + FEATURE_HEADING + USER_LINE
-    assert "Jo Ng@WS4: 1 since 2027-01-01T00:10" in run_status_from(report)[1]
-    assert run_status_from(report, "--lmstat")[1].startswith(DATE_LINE.format(23))
+    _, out, _ = run_status_from(report)
+    assert "Jo Ng@WS4: 1 since 2027-01-01T00:10" in out
+    _, out, _ = run_status_from(report, "--lmstat")
+    assert out.startswith(DATE_LINE.format(23))
 
 
 def test_report_without_servers_shows_usage_with_warning(run_status_from):

@@ -313,7 +313,9 @@ def test_large_report_is_parsed_in_linear_time() -> None:
 
 
 def test_docstring_examples_pass() -> None:
-    assert doctest.testmod(lmstat) == (0, 2)
+    results = doctest.testmod(lmstat)
+    assert results.failed == 0
+    assert results.attempted == 2
 
 
 def test_down_vendor_daemon_stays_down_in_lmstat_output(

@@ -63,10 +63,8 @@ def test_filtered_report_assigns_each_user_correctly_or_warns(text):
     feature_by_user, warnings = parse_users_and_warnings(text)
     # Users are named after their feature: mesh1 uses mesh.
     assert all(user[:-1] == feature for user, feature in feature_by_user.items())
-    assert {row.split()[0] for row in grep("start", text).splitlines()} <= {
-        *feature_by_user,
-        *warnings,
-    }
+    listed_users = {row.split()[0] for row in grep("start", text).splitlines()}
+    assert listed_users <= {*feature_by_user, *warnings}
 
 
 @pytest.mark.parametrize(
@@ -80,7 +78,10 @@ def test_filtered_report_assigns_each_user_correctly_or_warns(text):
     ids=range(4),
 )
 def test_filtered_report_with_matching_seat_counts_has_no_warnings(text):
-    assert parse_users_and_warnings(text) == (parse_users_and_warnings(FULL_REPORT)[0], {})
+    expected_users, _ = parse_users_and_warnings(FULL_REPORT)
+    users, warnings = parse_users_and_warnings(text)
+    assert users == expected_users
+    assert warnings == {}
 
 
 def test_missing_heading_drops_only_users_of_that_feature():
@@ -99,9 +100,8 @@ def test_report_filtered_to_one_user_is_parsed_with_warning():
 @pytest.mark.parametrize("newline", ["\n", "\n\n"])
 def test_unfiltered_report_keeps_users_that_exceed_seat_count(newline):
     """Users who share a seat may each have a line."""
-    assert parse_users_and_warnings(
-        FULL_REPORT.replace("3 licenses in", "1 license in").replace("\n", newline)
-    ) == parse_users_and_warnings(FULL_REPORT)
+    report = FULL_REPORT.replace("3 licenses in", "1 license in").replace("\n", newline)
+    assert parse_users_and_warnings(report) == parse_users_and_warnings(FULL_REPORT)
 
 
 def test_identical_user_lines_count_as_separate_seats():

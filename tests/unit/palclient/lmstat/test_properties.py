@@ -195,9 +195,8 @@ def test_corrupted_report_assigns_each_user_correctly_or_warns(corruptions):
     assert all(user[:-1] == feature for user, feature in feature_by_user.items())
     warned_lines = {warning.line for warning in report.warnings}
     for line_number, row in enumerate(REPORT_LINES, start=2):
-        assert (
-            "start" not in row or row.split()[0] in feature_by_user or line_number in warned_lines
-        )
+        if "start" in row:
+            assert row.split()[0] in feature_by_user or line_number in warned_lines
 
 
 @settings(derandomize=True, max_examples=200)
@@ -217,9 +216,8 @@ def test_report_with_joined_lines_assigns_each_user_correctly_or_warns(separator
     assert all(user[:-1] == feature for user, feature in feature_by_user.items())
     warned_lines = {warning.line for warning in report.warnings}
     for line_number, row in enumerate(text.splitlines(), start=2):
-        assert line_number in warned_lines or row.count("start") == sum(
-            f" {user} " in row for user in feature_by_user
-        )
+        parsed_count = sum(f" {user} " in row for user in feature_by_user)
+        assert line_number in warned_lines or row.count("start") == parsed_count
 
 
 def test_line_wrapped_inside_name_is_rejoined_without_space():

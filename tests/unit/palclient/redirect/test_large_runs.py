@@ -39,10 +39,10 @@ def test_interrupted_report_marks_exactly_written_files_as_changed(tmp_path: Pat
     with pytest.raises(RedirectInterrupted) as exc_info:
         plan_redirect(tmp_path, to="1@new").apply(journal=tmp_path / "j", on_progress=interrupt)
 
-    assert [
-        (outcome.path, outcome.status is Status.CHANGED)
-        for outcome in exc_info.value.report.outcomes
-    ] == (sorted((str(path), "new" in path.read_text()) for path in tmp_path.rglob("*.ini")))
+    outcomes = exc_info.value.report.outcomes
+    reported = [(outcome.path, outcome.status is Status.CHANGED) for outcome in outcomes]
+    on_disk = [(str(path), "new" in path.read_text()) for path in tmp_path.rglob("*.ini")]
+    assert reported == sorted(on_disk)
 
 
 def test_truncated_or_concatenated_json_report_is_rejected(tmp_path: Path) -> None:

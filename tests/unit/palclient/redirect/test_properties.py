@@ -75,19 +75,13 @@ def test_planned_edit_changes_only_servername_and_is_reversible(
     assert planned.reversed().applied_to(edited) == content
 
     # A splice replaces one byte range. All bytes outside the splices are unchanged.
-    assert remove_ranges(
-        content, [(splice.start, len(splice.old)) for splice in planned.splices]
-    ) == remove_ranges(
-        edited, [(splice.start, len(splice.old)) for splice in planned.reversed().splices]
-    )
+    old_ranges = [(splice.start, len(splice.old)) for splice in planned.splices]
+    new_ranges = [(splice.start, len(splice.old)) for splice in planned.reversed().splices]
+    assert remove_ranges(content, old_ranges) == remove_ranges(edited, new_ranges)
     assert planned.hunk.startswith(f"--- {path}")
     if options.add is None:
-        assert all(
-            span in servername_spans(content)
-            for span in [
-                (splice.start, splice.start + len(splice.old)) for splice in planned.splices
-            ]
-        )
+        for start, length in old_ranges:
+            assert (start, start + length) in servername_spans(content)
 
 
 def remove_ranges(content: bytes, ranges: list[tuple[int, int]]) -> bytes:

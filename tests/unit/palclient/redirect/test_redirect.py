@@ -258,9 +258,8 @@ def test_only_from_skips_files_with_other_servers(tmp_path: Path) -> None:
 
     report = apply_redirect(matching_file, *other_files, only_from=parse_servername(OLD_TRIAD))
 
-    assert [outcome.status for outcome in report.outcomes] == [Status.CHANGED] + [
-        Status.SKIPPED
-    ] * 3
+    statuses = [outcome.status for outcome in report.outcomes]
+    assert statuses == [Status.CHANGED] + [Status.SKIPPED] * 3
     assert {outcome.why for outcome in report.of(Status.SKIPPED)} == {Why.OTHER_SERVERNAME}
     assert report.is_complete is True
     assert report.found_any is True
@@ -500,11 +499,10 @@ def write_sample_tree(directory: Path) -> None:
     write_ini(directory, "sub/.palclient-0123-4567.tmp", OLD_INI)
 
 
-def changed_paths(
-    report: RedirectReport, directory: Path, status: Status = Status.CHANGED
-) -> list[str]:
+def changed_paths(report: RedirectReport, directory: Path) -> list[str]:
     """Return the paths of the changed files, relative to ``directory``."""
-    return [Path(outcome.path).relative_to(directory).as_posix() for outcome in report.of(status)]
+    changed = report.of(Status.CHANGED)
+    return [Path(outcome.path).relative_to(directory).as_posix() for outcome in changed]
 
 
 def test_directory_search_finds_ini_files_recursively_ignoring_case(tmp_path: Path) -> None:
@@ -551,15 +549,10 @@ def test_relative_glob_starts_at_working_directory(
 ) -> None:
     write_sample_tree(tmp_path)
     monkeypatch.chdir(tmp_path)
-    assert [
-        outcome.path
-        for outcome in apply_redirect("*.ini").outcomes
-        if outcome.status is Status.CHANGED
-    ] == [
-        ".hidden.ini",
-        "a.ini",
-        "folder.ini/e.ini",
-    ]
+    report = apply_redirect("*.ini")
+    changed = [outcome.path for outcome in report.outcomes if outcome.status is Status.CHANGED]
+    # The pattern also matches the directory "folder.ini", which is searched.
+    assert changed == [".hidden.ini", "a.ini", "folder.ini/e.ini"]
     assert (tmp_path / "a.ini").read_bytes() != OLD_INI.encode()
 
 
@@ -719,7 +712,7 @@ def test_file_is_not_replaced_after_timeout(tmp_path: Path) -> None:
     """After a timeout, ``is_wanted`` returns False and the file has been reported as unchanged."""
     path = write_ini(tmp_path)
     (change,) = plan_redirect(path, to=NEW_TRIAD).changes
-    outcome = apply_change(change, "run", lambda: False)
+    outcome = apply_change(change, run_id="run", is_wanted=lambda: False)
     assert outcome.status == Status.FAILED
     assert path.read_bytes() == OLD_INI.encode()
 
@@ -743,7 +736,8 @@ def test_progress_reaches_total_when_planning_and_applying(tmp_path: Path) -> No
         to=NEW_TRIAD,
         on_progress=lambda completed, total: progress.append((completed, total)),
     )
-    assert progress[-1][0] == progress[-1][1] >= 5
+    last_completed, last_total = progress[-1]
+    assert last_completed == last_total >= 5
 
     progress.clear()
     plan.apply(on_progress=lambda completed, total: progress.append((completed, total)))
@@ -769,15 +763,21 @@ def test_diff_merges_only_nearby_changes_into_one_hunk(tmp_path: Path) -> None:
         tmp_path, text="[A]\nSERVERNAME=a\n" + "k=1\n" * 9 + "[B]\nSERVERNAME=a\n"
     )
     close_together = write_ini(tmp_path, "near.ini", text="[A]\nSERVERNAME=a\n[B]\nSERVERNAME=a\n")
-    path = write_ini(tmp_path, "bare.ini", text="[A]\nk=1\n")
     assert plan_redirect(far_apart, to=NEW_TRIAD).diff().count("@@ -") == 2
     assert plan_redirect(close_together, to=NEW_TRIAD).diff().count("@@ -1,4 +1,4 @@") == 1
+
+
+def test_diff_shows_added_key(tmp_path: Path) -> None:
+    path = write_ini(tmp_path, "bare.ini", text="[A]\nk=1\n")
     assert plan_redirect(path, to="@n", add="A").diff().splitlines()[2:] == [
         "@@ -1,2 +1,3 @@",
         " [A]",
         "+SERVERNAME=@n",
         " k=1",
     ]
+
+
+def test_diff_shows_created_file(tmp_path: Path) -> None:
     assert plan_redirect(tmp_path / "no.ini", to="@n", add="A").diff().splitlines()[2:] == [
         "@@ -0,0 +1,2 @@",
         "+[A]",
@@ -814,9 +814,8 @@ def test_diff_matches_difflib(tmp_path: Path, encoding: str, filler: str) -> Non
         )
         reference = unified_diff(old, new, str(path), str(path), lineterm="")
         # Long lines are truncated to the diff marker and 500 characters.
-        assert [
-            row if len(row) <= 501 else f"{row[:501]}..." for row in reference
-        ] == plan_redirect(path, to=NEW_TRIAD).diff().splitlines()
+        expected = [row if len(row) <= 501 else f"{row[:501]}..." for row in reference]
+        assert plan_redirect(path, to=NEW_TRIAD).diff().splitlines() == expected
 
 
 @pytest.mark.skipif(
@@ -1018,16 +1017,12 @@ def test_undo_of_killed_run_restores_files_and_removes_temp_files(tmp_path: Path
     run_id = json.loads(lines[0])["run"]
     (tmp_path / "2.ini").write_bytes(OLD_INI.encode())
     temp_files = []
-
-    def ignore_progress(completed: int, total: int) -> None:
-        del completed, total
-
     plan = plan_undo(journal)
     for change in plan.changes:
         temp_files.append(tmp_path / get_temp_file_name(change, run_id))
         temp_files[-1].write_bytes(b"half")
 
-    undo_report = plan.apply(on_progress=ignore_progress)
+    undo_report = plan.apply(on_progress=lambda *_: None)
 
     assert [outcome.status for outcome in undo_report.outcomes] == [
         Status.CHANGED,
@@ -1056,7 +1051,8 @@ def test_cleanup_keeps_journal_with_partial_last_line_readable(
     (run,) = clean_up_killed_runs()
 
     # 0.ini counts as written only if one of the two recorded outcomes says so.
-    assert run.written == 3 + (b'"n": 0' in b"".join(lines[5:7]))
+    is_first_file_recorded = b'"n": 0' in b"".join(lines[5:7])
+    assert run.written == (4 if is_first_file_recorded else 3)
     assert run.files == 4
     assert run.state == "interrupted"
     assert clean_up_killed_runs() == ()
@@ -1149,13 +1145,14 @@ def test_rerun_continues_truncated_journal_and_undo_restores_all(
 def simulate_killed_run(directory: Path, journal: Path, written: int) -> None:
     """Leave the journal and temporary file of a run that was killed after ``written`` files."""
     changes = plan_redirect(directory, to=NEW_TRIAD).changes
-    UndoJournal.create(str(journal), "ab", changes).close()
+    run_id = "ab"
+    UndoJournal.create(str(journal), run_id, changes).close()
     # Remove the end record.
     journal.write_bytes(b"".join(journal.read_bytes().splitlines(keepends=True)[:-1]))
-    register_run(str(journal), "ab")
+    register_run(str(journal), run_id)
     for change in changes[:written]:
-        apply_change(change, "ab", lambda: True)
-    (directory / get_temp_file_name(changes[written], "ab")).touch()
+        apply_change(change, run_id, is_wanted=lambda: True)
+    (directory / get_temp_file_name(changes[written], run_id)).touch()
 
 
 def test_cleanup_detects_repeated_kills_in_same_journal(tmp_path: Path) -> None:
@@ -1194,11 +1191,11 @@ def test_appending_to_journal_does_not_hold_earlier_changes_in_memory(
     monkeypatch.setattr("sys.intern", str)
     changes = plan_redirect(write_ini(tmp_path), to=NEW_TRIAD).changes
     journal = str(tmp_path / "journal")
-    UndoJournal.create(journal, "ab", changes * 2000).close()
+    UndoJournal.create(journal, run_id="ab", changes=changes * 2000).close()
 
     tracemalloc.start()
     try:
-        UndoJournal.create(journal, "cd", changes).close()
+        UndoJournal.create(journal, run_id="cd", changes=changes).close()
         peak_bytes = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
@@ -1237,7 +1234,7 @@ def test_cleanup_detects_killed_run_appended_to_finished_journal(tmp_path: Path)
     """The first run's end record must not hide that the second run was killed."""
     journal = Path(apply_redirect(write_ini(tmp_path, "first.ini")).journal or "")
     (change,) = plan_redirect(write_ini(tmp_path), to=NEW_TRIAD).changes
-    reopened_journal = UndoJournal.create(str(journal), "ab", [change])
+    reopened_journal = UndoJournal.create(str(journal), run_id="ab", changes=[change])
     # Simulate a kill by discarding the end record that close() writes.
     content_before_close = journal.read_bytes()
     reopened_journal.close()
@@ -1264,7 +1261,7 @@ def test_journal_in_use_by_another_run_is_rejected(tmp_path: Path) -> None:
     path = write_ini(tmp_path)
     journal_path = str(tmp_path / "journal")
     plan = plan_redirect(path, to=NEW_TRIAD)
-    open_journal = UndoJournal.create(journal_path, "ab", plan.changes)
+    open_journal = UndoJournal.create(journal_path, run_id="ab", changes=plan.changes)
     before = Path(journal_path).read_bytes()
 
     with pytest.raises(ConfigError, match="still in progress"):
@@ -1408,9 +1405,10 @@ def test_active_run_is_neither_cleaned_up_nor_undone(tmp_path: Path) -> None:
     """Its temporary files are in use, and an undo would race with it."""
     write_ini(tmp_path)
     (change,) = plan_redirect(tmp_path, to=NEW_TRIAD).changes
-    journal_path = new_journal_path("ab")  # named after the current second
-    with closing(UndoJournal.create(journal_path, "ab", [change])):
-        temp_file = tmp_path / get_temp_file_name(change, "ab")
+    run_id = "ab"
+    journal_path = new_journal_path(run_id)  # named after the current second
+    with closing(UndoJournal.create(journal_path, run_id, [change])):
+        temp_file = tmp_path / get_temp_file_name(change, run_id)
         temp_file.write_bytes(b"half")
         assert clean_up_killed_runs() == ()
         with pytest.raises(ConfigError, match="still in progress"):
@@ -1505,6 +1503,9 @@ def test_malformed_journal_is_rejected_with_line_number(tmp_path: Path, content:
     with pytest.raises(ConfigError, match="this is not a journal") as exc_info:
         undo_redirect(write_ini(tmp_path, "journal", content))
     assert exc_info.value.line is not None
+
+
+def test_missing_journal_raises_config_error(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot read the journal"):
         undo_redirect(tmp_path / "missing")
 

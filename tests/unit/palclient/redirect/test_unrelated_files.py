@@ -100,12 +100,10 @@ def test_search_changes_clients_skips_unrelated_and_flags_ambiguous(directory, e
     write_pc_files(CLIENT_FILES | UNRELATED_FILES | AMBIGUOUS_FILES, encoding)
     plan = plan_redirect(directory, to=NEW_TRIAD)
     assert file_names(plan.changes) == {*CLIENT_FILES, *AMBIGUOUS_FILES}
-    assert file_names(outcome for outcome in plan.outcomes if outcome.why is Why.UNRELATED) == {
-        *UNRELATED_FILES
-    }
-    assert file_names(
-        outcome for outcome in plan.changes if "no evidence" in str(outcome.warnings)
-    ) == {*AMBIGUOUS_FILES}
+    skipped = [outcome for outcome in plan.outcomes if outcome.why is Why.UNRELATED]
+    assert file_names(skipped) == {*UNRELATED_FILES}
+    flagged = [change for change in plan.changes if "no evidence" in str(change.warnings)]
+    assert file_names(flagged) == {*AMBIGUOUS_FILES}
 
 
 @pytest.mark.parametrize(
@@ -150,7 +148,8 @@ def test_changing_database_section_of_client_file_warns(run_redirect, arguments)
 def test_changing_odbc_source_named_licenses_warns(run_redirect):
     """The section name suggests a license client, but the file name suggests a database."""
     write_pc_files({"odbc.ini": ODBC_INI.replace("Sales", "Licenses")})
-    assert "odbc.ini, line 2: The old value 'db1.example'" in run_redirect("pc")[1]
+    _, out, _ = run_redirect("pc")
+    assert "odbc.ini, line 2: The old value 'db1.example'" in out
 
 
 def classify_file(text, name="app.ini", **filters):
@@ -241,8 +240,10 @@ def test_file_changed_by_from_host_passes_later_check(run_redirect):
     """Once its host no longer matches, the Database key must not make the file look unrelated."""
     write_pc_files({"app.ini": "[A]\nSERVERNAME=lic1\nDatabase=b"})
     arguments = ["pc", "--from-host", "lic1", "--to", "new1"]
-    assert "1 changed" in run_redirect(*arguments)[1]
-    assert "1 already right" in run_redirect(*arguments, "--check")[1]
+    _, out, _ = run_redirect(*arguments)
+    assert "1 changed" in out
+    _, out, _ = run_redirect(*arguments, "--check")
+    assert "1 already right" in out
 
 
 OVERSIZE_PADDING = "; padding\n" * 110_000
@@ -433,7 +434,8 @@ def test_retry_of_report_without_found_by_skips_unrelated_files(run_redirect, pa
     """Older reports lack this column, so paths other than user globs count as search results."""
     write_pc_files({"odbc.ini": ODBC_INI})
     Path("report.csv").write_text(f"path,status\n{path},failed\n")
-    assert run_redirect("--only-failed", "report.csv")[0] == expected_code
+    exit_code, _, _ = run_redirect("--only-failed", "report.csv")
+    assert exit_code == expected_code
 
 
 @pytest.mark.skipif(os.name != "posix", reason="POSIX only: umask")
