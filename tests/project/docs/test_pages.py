@@ -219,7 +219,7 @@ def test_the_documented_commands_exist(capsys: pytest.CaptureFixture[str]) -> No
     for command, section in sections.items():
         offered = offered_options(capsys, command)
         assert offered <= set(re.findall(r"--[a-z-]+", common + section)), command
-        if command != "license":  # tests/unit/palclient/cli/test_license.py asks its subcommands
+        if command != "license":  # checked in tests/unit/palclient/cli/license/test_docs.py
             assert set(re.findall(r"`(--[a-z-]+)", section)) <= offered, command
 
 

@@ -1,10 +1,11 @@
-"""Patterns that lead through folders which cannot be read, and the paths of Windows."""
+"""Expanding directories, glob patterns and Windows paths into files."""
 
 from __future__ import annotations
 
 import ntpath
 import os
 from contextlib import nullcontext
+from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -12,8 +13,160 @@ import pytest
 
 from palclient.redirect.discovery import CandidatePath, get_host_or_directory, is_unc, visit_path
 from palclient.redirect.plan import plan_redirect
-from palclient.redirect.results import Status
-from tests.support.privileges import as_nobody, unprivileged_directory
+from palclient.redirect.results import (
+    RedirectReport,
+    Status,
+    Why,
+)
+from tests.support.privileges import (
+    as_nobody,
+    unprivileged_directory,
+)
+from tests.support.redirect_api import (
+    NEW_TRIAD,
+    OLD_INI,
+    apply_redirect,
+    write_ini,
+)
+from tests.support.systems import needs_posix
+
+
+def write_sample_tree(directory: Path) -> None:
+    """Write nested INI files, two other files, and a directory named like an INI file."""
+    for name in (
+        "a.ini",
+        "B.INI",
+        ".hidden.ini",
+        "sub/c.ini",
+        "sub/deep/d.Ini",
+        "folder.ini/e.ini",
+    ):
+        write_ini(directory, name)
+    write_ini(directory, "readme.txt", OLD_INI)
+    write_ini(directory, "sub/.palclient-0123-4567.tmp", OLD_INI)
+
+
+def changed_paths(report: RedirectReport, directory: Path) -> list[str]:
+    """Return the paths of the changed files, relative to ``directory``."""
+    changed = report.of(Status.CHANGED)
+    return [Path(outcome.path).relative_to(directory).as_posix() for outcome in changed]
+
+
+def test_directory_search_finds_ini_files_recursively_ignoring_case(tmp_path: Path) -> None:
+    write_sample_tree(tmp_path)
+    report = apply_redirect(tmp_path)
+    assert changed_paths(report, tmp_path) == [
+        ".hidden.ini",
+        "B.INI",
+        "a.ini",
+        "folder.ini/e.ini",
+        "sub/c.ini",
+        "sub/deep/d.Ini",
+    ]
+    # A directory named like an INI file is searched, but is itself reported as skipped.
+    assert [(outcome.path, outcome.why) for outcome in report.of(Status.SKIPPED)] == [
+        (str(tmp_path / "folder.ini"), Why.FOLDER)
+    ]
+
+
+@pytest.mark.parametrize(
+    "pattern, expected_paths",
+    [
+        ("*.txt", ["readme.txt"]),
+        ("[ab].ini", ["a.ini"]),
+        ("?.ini", ["a.ini"]),
+        ("sub/*.ini", ["sub/c.ini"]),
+        ("*/c.ini", ["sub/c.ini"]),
+        ("**/c.ini", ["sub/c.ini"]),
+        ("sub/**", ["sub/c.ini", "sub/deep/d.Ini"]),
+        ("s*", ["sub/c.ini", "sub/deep/d.Ini"]),
+        ("*/*/*.Ini", ["sub/deep/d.Ini"]),
+    ],
+)
+@needs_posix("symbolic links and modes")
+def test_glob_pattern_is_expanded(tmp_path: Path, pattern: str, expected_paths: list[str]) -> None:
+    """Windows shells pass patterns to the command unexpanded."""
+    write_sample_tree(tmp_path)
+    assert changed_paths(apply_redirect(str(tmp_path / pattern)), tmp_path) == expected_paths
+
+
+@needs_posix("symbolic links and modes")
+def test_relative_glob_starts_at_working_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_sample_tree(tmp_path)
+    monkeypatch.chdir(tmp_path)
+    report = apply_redirect("*.ini")
+    changed = [outcome.path for outcome in report.outcomes if outcome.status is Status.CHANGED]
+    # The pattern also matches the directory "folder.ini", which is searched.
+    assert changed == [".hidden.ini", "a.ini", "folder.ini/e.ini"]
+    assert (tmp_path / "a.ini").read_bytes() != OLD_INI.encode()
+
+
+def test_existing_file_with_brackets_is_not_treated_as_glob(tmp_path: Path) -> None:
+    write_ini(tmp_path, "a.ini")
+    bracketed_path = write_ini(tmp_path, "[a].ini")
+    assert changed_paths(apply_redirect(bracketed_path), tmp_path) == ["[a].ini"]
+
+
+def test_empty_directory_and_unmatched_glob_are_reported_as_skipped(tmp_path: Path) -> None:
+    report = apply_redirect(tmp_path, str(tmp_path / "*.ini"))
+    assert [(outcome.status, outcome.why) for outcome in report.outcomes] == [
+        (Status.SKIPPED, Why.NOTHING_FOUND)
+    ] * 2
+    assert report.is_complete is True
+    assert report.found_any is False
+
+
+@needs_posix("symbolic links and modes")
+def test_file_reached_by_several_paths_is_changed_once(tmp_path: Path) -> None:
+    path = write_ini(tmp_path)
+    (tmp_path / "link.ini").symlink_to(path)
+    report = apply_redirect(path, tmp_path, str(tmp_path / "*.ini"), path)
+    assert len(report.of(Status.CHANGED)) == 1
+    assert report.is_complete
+    assert (tmp_path / "link.ini").is_symlink()
+
+
+@needs_posix("symbolic links and modes")
+def test_directory_symlink_is_followed_only_if_passed_explicitly(tmp_path: Path) -> None:
+    """Links found by a search may form a cycle. Skipping them does not fail the run."""
+    path = write_ini(tmp_path, "real/a.ini")
+    (tmp_path / "x.ini").symlink_to("real")
+    (tmp_path / "real" / "back.ini").symlink_to("..")
+
+    plan = plan_redirect(tmp_path, to=NEW_TRIAD)
+    reason = "it is a link to a folder, and links to folders are not followed"
+    assert [(outcome.path, outcome.why, outcome.reason) for outcome in plan.outcomes] == [
+        (str(tmp_path / "real" / "back.ini"), Why.FOLDER, reason),
+        (str(tmp_path / "x.ini"), Why.FOLDER, reason),
+    ]
+    assert [change.target for change in plan.changes] == [str(path)]
+
+    assert [
+        change.target for change in plan_redirect(tmp_path / "x.ini", to=NEW_TRIAD).changes
+    ] == [str(path)]
+    assert plan.apply().is_complete
+
+
+def test_empty_path_fails() -> None:
+    """An unset shell variable must not select the working directory."""
+    (outcome,) = plan_redirect("", to=NEW_TRIAD).outcomes
+    assert outcome.status == Status.FAILED
+    assert outcome.reason == "the name is empty"
+
+
+@pytest.mark.parametrize(
+    "path, expected_group",
+    [
+        (r"\\PC7\c$\x.ini", "pc7"),
+        ("//pc7/share/a/x.ini", "pc7"),
+        ("/mnt/pc7/x.ini", "/mnt/pc7"),
+        ("x.ini", ""),
+    ],
+)
+def test_path_is_grouped_by_unc_host_or_parent_directory(path: str, expected_group: str) -> None:
+    assert get_host_or_directory(path) == expected_group
 
 
 @pytest.mark.skipif(os.name != "posix", reason="POSIX only: modes")

@@ -1,4 +1,4 @@
-"""``palclient status --from``, with reports that are partial, appended or of other releases."""
+"""``palclient status``: why there is no master, and ``--from`` with unusual lmstat reports."""
 
 import io
 import json
@@ -6,6 +6,8 @@ import json
 import pytest
 
 from palclient import cli, read_lmstat
+from palclient.cli.status import _explain_no_master
+from palclient.models import Endpoint, NodeStatus, TriadStatus
 
 DATE_LINE = "Flexible License Manager status on Thu 12/31/2026 {}:50\n"
 SERVER_LINES = (
@@ -26,6 +28,39 @@ def run_status_from(monkeypatch, capsys):
         return cli.main(["status", "--from", "-", *arguments]), *capsys.readouterr()
 
     return run
+
+
+@pytest.mark.parametrize(
+    "states, warning_kind, expected_text",
+    [
+        ("no_quorum unreachable unreachable", "etcd", "two of the three must be running"),
+        ("no_quorum no_quorum unreachable", "license", "two of the three must be running"),
+        ("no_quorum no_quorum unreachable", "etcd", "2 servers are running, but etcd"),
+        (
+            "no_quorum no_quorum no_quorum",
+            "triad",
+            "3 servers are running, but do not form a triad",
+        ),
+        ("electing electing unreachable", "license", "have not elected a master yet."),
+        ("electing electing unreachable", "triad", "if this persists, see the warnings"),
+    ],
+)
+def test_no_master_explanation_depends_on_node_states_and_warnings(
+    states, warning_kind, expected_text
+):
+    """Servers that are running but have no quorum must not be described as down."""
+    nodes = [
+        NodeStatus(
+            endpoint=Endpoint(host=f"lic{number}"),
+            state=state,
+            quorum=state == "electing",
+            warnings=() if state == "unreachable" else ((warning_kind, "Something."),),
+        )
+        for number, state in enumerate(states.split())
+    ]
+    assert expected_text in _explain_no_master(
+        TriadStatus(nodes=tuple(nodes), master=None), is_from_file=False
+    )
 
 
 def test_status_fails_only_if_all_vendor_daemons_are_down(run_status_from):

@@ -1,0 +1,265 @@
+"""``palclient license lint``: signatures, expiry, INI files and options files."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from palclient import cli
+from palclient.cli.license import summary
+from palclient.licenses.file.signing import (
+    new_key,
+    write_key,
+)
+from tests.support.license_cli import (
+    LINE_UNTIL_JUNE_2040,
+    NODE_LOCKED_LINE,
+    run_license,
+)
+
+
+def test_lint_reports_signature_mismatch_in_edited_license(
+    license_dat: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    text = license_dat.read_text()
+    # Edit the seat count, a host ID, or the signature itself.
+    for old, new in [
+        (" 5 ", " 50 "),
+        ("0A0027000002", "0A0027000009"),
+        ("SIGN=ed25519:", "SIGN=ed25519:0"),
+    ]:
+        license_dat.write_text(text.replace(old, new))
+        exit_code, out, _ = run_license(capsys, "lint", "license.dat", "--on", "2030-01-01")
+        assert exit_code == 1
+        assert out.startswith(
+            "license.dat, line 5, column 1: error: The signature of RISK_IND80 does not match: "
+        )
+        assert out.endswith("1 error, no warnings.\n")
+
+
+@pytest.mark.parametrize(
+    "sign_field, message",
+    [
+        ("SIGN=0123456789AB", "has a vendor-specific signature that only the vendor can verify."),
+        ("", "RISK_IND80 has no signature."),
+        (None, "RISK_IND80 is signed by another key."),
+    ],
+)
+def test_lint_with_key_rejects_line_not_signed_by_that_key(
+    sign_field: str | None, message: str, license_dat: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    if sign_field is None:
+        # Keep the signature, but verify it against another key.
+        write_key("other.pem", new_key())
+    else:
+        license_dat.write_text(re.sub("SIGN=.*", sign_field, license_dat.read_text()))
+        # Without --key, a missing or vendor-specific signature is accepted.
+        assert run_license(capsys, "lint", "license.dat", "--on", "2030-01-01")[0] == 0
+
+    key_file = "other.pem" if sign_field is None else "key.pem"
+    exit_code, out, _ = run_license(
+        capsys, "lint", "license.dat", "--on", "2030-01-01", "--key", key_file
+    )
+    assert exit_code == 1
+    assert message in out
+
+
+def test_lint_requires_ini_to_list_servers_in_license_order(
+    license_dat: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    ini = license_dat.with_name("palclient.ini")
+    ini.write_text("[License]\nSERVERNAME=27000@lic1,27000@lic2,27000@lic3\n")
+    assert (
+        run_license(capsys, "lint", "license.dat", "--on", "2030-01-01", "--ini", "palclient.ini")[
+            0
+        ]
+        == 0
+    )
+
+    ini.write_text("[License]\nSERVERNAME=27000@lic2,27000@lic1,27000@lic3\n")
+    exit_code, out, _ = run_license(
+        capsys, "lint", "license.dat", "--on", "2030-01-01", "--ini", "palclient.ini"
+    )
+    assert exit_code == 1
+    assert (
+        "license.dat, line 1, column 1: error: SERVERNAME lists the servers in a different"
+        " order." in out
+    )
+    assert "(palclient.ini, line 2). Write: SERVERNAME=27000@lic1,27000@lic2,27000@lic3" in out
+
+
+def test_lint_checks_options_file_alone_and_against_license(
+    license_dat: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    license_dat.with_name("palisade.opt").write_text(
+        "RESERVE 6 RISK_IND80 USER ann\nMAX 1 RISK_IND80 ann\n"
+    )
+
+    # The MAX line is malformed.
+    exit_code, out, _ = run_license(capsys, "lint", "--options", "palisade.opt")
+    assert exit_code == 1
+    assert out.count("error: ") == 1
+    assert out.count("warning: ") == 0
+
+    # Only the license shows that too many seats are reserved.
+    exit_code, out, _ = run_license(
+        capsys, "lint", "license.dat", "--options", "palisade.opt", "--on", "2030-01-01"
+    )
+    assert exit_code == 1
+    assert out.count("error: ") == 1
+    assert out.count("warning: ") == 1
+    assert out.startswith(
+        "palisade.opt, line 1, column 1: warning: 6 seats of RISK_IND80 are reserved, but"
+        " only 5 exist."
+    )
+
+
+@pytest.mark.parametrize("preamble", ["", "# MAX of all\n\n  "])
+def test_lint_detects_options_file_passed_as_license_file(
+    preamble: str, license_dat: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """It reports the one real error, instead of an unknown keyword on every line."""
+    options = license_dat.with_name("palisade.opt")
+    options.write_text(f"{preamble}max one F USER ann\nRESERVE 1 F USER ann\n", encoding="utf-8")
+    exit_code, out, _ = run_license(capsys, "lint", "palisade.opt")
+    assert exit_code == 1
+    assert out.count("error: ") == 1
+    assert out.count("warning: ") == 0
+    assert "COUNT must be a whole number, got one." in out
+
+    # --ini needs a license file, so with it the file is parsed as one.
+    license_dat.with_name("palclient.ini").write_text("[palclient]\nSERVERNAME=27000@lic1\n")
+    out = run_license(capsys, "lint", "palisade.opt", "--ini", "palclient.ini")[1]
+    assert "The file has no servers and no licenses." in out
+
+
+def test_lint_warns_about_expiry_as_of_given_date_or_today(
+    license_dat: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert license_dat.exists()
+    exit_code, out, _ = run_license(capsys, "lint", "license.dat", "--on", "31-jan-2031")
+    assert exit_code == 0
+    assert out.startswith(
+        "license.dat, line 5, column 1: warning: RISK_IND80 expired on 2030-12-31."
+    )
+
+    license_dat.write_text(license_dat.read_text().replace("31-dec-2030", "31-dec-1999"))
+    assert "RISK_IND80 expired on 1999-12-31." in run_license(capsys, "lint", "license.dat")[1]
+
+
+def test_lint_json_has_counts_and_problem_locations(
+    license_dat: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    license_dat.write_text("SERVER a ANY\nSERVER b ANY\n")
+    exit_code, out, _ = run_license(capsys, "lint", "license.dat", "--json")
+    document = json.loads(out)
+    assert exit_code == 1
+    assert document["errors"] == 2
+    assert document["warnings"] == 0
+    assert document["problems"][0].keys() == {
+        "path",
+        "line",
+        "column",
+        "severity",
+        "message",
+        "advice",
+    }
+    assert {(problem["path"], problem["line"]) for problem in document["problems"]} == {
+        ("license.dat", 2)
+    }
+
+
+def test_lint_sorts_problems_on_same_line_by_column(
+    working_directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (working_directory / "one.dat").write_text(
+        "SERVER h ANY 1\nVENDOR v\nFEATURE f v 1.0 1-jan-2020 1 odd SIGN=1\n"
+    )
+    cli.main(["license", "lint", "one.dat", "--json"])
+    # The expiry warning is at column 1, and the syntax problem ("odd") at column 30.
+    problems = json.loads(capsys.readouterr().out)["problems"]
+    assert [problem["column"] for problem in problems] == [1, 30]
+
+
+def test_lint_exits_with_2_for_missing_file_or_invalid_arguments(
+    working_directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert not list(working_directory.iterdir())
+    assert run_license(capsys, "lint", "nope")[0] == 2  # ExitCode.USAGE
+    for arguments, message in (
+        ([], "one of FILE or --options is required"),
+        (["--options", "x", "--ini", "y"], "--ini, --key and --publisher-key require FILE"),
+        (["x", "--on", "tomorrow"], "--on: must be a date such as 2030-12-31, got 'tomorrow'"),
+    ):
+        with pytest.raises(SystemExit) as exc_info:
+            run_license(capsys, "lint", *arguments)
+        assert exc_info.value.code == 2  # ExitCode.USAGE
+        assert capsys.readouterr().err.endswith(f"{message}\n")
+
+
+def test_lint_suggests_closest_feature_for_typo_at_start_or_end(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    names = ["mesher", "solver", *(f"{letter}{n}" for letter in "amsz" for n in range(9))]
+    (tmp_path / "a").write_text("".join(f"FEATURE {name} v 1.0 permanent 1\n" for name in names))
+    (tmp_path / "b").write_text("INCLUDE besher USER u\nINCLUDE solve1 USER u\n")
+    cli.main(["license", "lint", "a", "--options", "b"])
+    output = "".join(capsys.readouterr())
+    assert "Did you mean mesher?" in output
+    assert "Did you mean solver?" in output
+
+
+@pytest.mark.parametrize(
+    "renewal_start, is_seamless", [("1-jul-2040", True), ("2-jul-2040", False)]
+)
+def test_lint_warns_about_expiry_only_if_renewal_leaves_gap(
+    sign_template, license_command, renewal_start, is_seamless
+):
+    renewal_line = LINE_UNTIL_JUNE_2040.replace("2040", "2041")
+    sign_template(f"{LINE_UNTIL_JUNE_2040}\n{renewal_line} START={renewal_start}")
+    # There is no warning long before the first line expires, or once the renewal has started.
+    for day in ("2040-01-01", "2040-08-01"):
+        assert license_command(f"lint out.lic --on {day}").out == "no errors, no warnings.\n"
+    # Ten days before it expires, the warning depends on whether the renewal follows directly.
+    assert ("no warnings" in license_command("lint out.lic --on 2040-06-20").out) is is_seamless
+
+
+@pytest.mark.skipif(not hasattr(time, "tzset"), reason="needs a settable time zone")
+@pytest.mark.parametrize(
+    "zone, now, is_expired",
+    [("EAST-13", "2040-06-30 20:00", False), ("WEST8", "2040-07-01 01:30", True)],
+)
+def test_show_and_lint_check_expiry_against_utc_date(
+    sign_template, license_command, zone, now, is_expired
+):
+    class FrozenDatetime(datetime):
+        @classmethod
+        def now(cls, tz=None):
+            instant = datetime.fromisoformat(now).replace(tzinfo=UTC)
+            return datetime.fromtimestamp(instant.timestamp(), tz)
+
+    sign_template(LINE_UNTIL_JUNE_2040)
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(summary, "datetime", FrozenDatetime)
+            patch.setenv("TZ", zone)
+            time.tzset()
+            outputs = [license_command(f"{command} out.lic").out for command in ("show", "lint")]
+    finally:
+        time.tzset()
+    assert ["expired" in output for output in outputs] == [is_expired, is_expired]
+
+
+@pytest.mark.parametrize("lint_path, txt_name", [(".", "next.LIC.txt"), ("out.lic", "out.lic.txt")])
+def test_lint_warns_about_license_file_with_txt_suffix(
+    sign_template, license_command, lint_path, txt_name
+):
+    """Windows editors may append .txt, which Explorer then hides."""
+    sign_template(LINE_UNTIL_JUNE_2040)
+    Path(txt_name).write_text(NODE_LOCKED_LINE)
+    output = license_command(f"lint {lint_path}").out
+    assert f"{txt_name}, line 1, column 1: warning: This file is not read" in output

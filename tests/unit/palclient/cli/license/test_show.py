@@ -1,0 +1,105 @@
+"""``palclient license show``: text and JSON output."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from palclient import cli
+from tests.support.license_cli import (
+    NODE_LOCKED_LINE,
+    run_license,
+)
+
+SAMPLE_SHOW_OUTPUT = """primary    lic1                         0A0027000001         port 27000
+secondary  lic2                         0A0027000002         port first free of 27000 to 27009
+tertiary   lic3                         0A0027000003         port 27000
+the primary remains a standby when it recovers; a server is considered down after 39 s of silence
+vendor     palisade                     options p.opt, port 27010
+feature    A                            version 8.0, seats 1, expires 2930-12-31, host ID none
+increment  B                            version 8.0, seats uncounted, expires permanent, host ID ANY
+package    A                            X Y
+"""
+SAMPLE_LICENSE = """SERVER lic1 0A0027000001 27000 HEARTBEAT_INTERVAL=10
+SERVER lic2 0A0027000002
+SERVER lic3 0A0027000003 27000
+VENDOR palisade OPTIONS=p.opt PORT=27010
+FEATURE A palisade 8.0 31-dec-2930 1 SIGN=123456789012
+INCREMENT B palisade 8.0 permanent uncounted HOSTID=ANY SIGN=123456789012
+PACKAGE A palisade COMPONENTS="X Y:1.0" SIGN=123456789012
+"""
+
+
+def test_show_prints_default_failover_time_without_heartbeat_interval(working_directory, capsys):
+    (working_directory / "l.dat").write_text(SAMPLE_LICENSE.replace(" HEARTBEAT_INTERVAL=10", ""))
+    out = run_license(capsys, "show", "l.dat")[1]
+    assert "a server is considered down after 3 s of silence (with FLEXnet, after 79 s)\n" in out
+
+
+def test_show_and_lint_escape_control_characters(
+    working_directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """They could move the terminal's cursor."""
+    (working_directory / "l.dat").write_text(
+        SAMPLE_LICENSE.replace("lic1", "lic\x1b[2J")
+        .replace(" A ", " A\x1b[2J ")
+        .replace("permanent", "perm\x1b")
+    )
+    for subcommand in ("show", "lint"):
+        _, out, err = run_license(capsys, subcommand, "l.dat")
+        assert "\x1b" not in out + err
+
+
+def test_show_marks_superseded_and_expired_lines(
+    working_directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (working_directory / "l.dat").write_text(
+        "INCREMENT F p 1.0 permanent 1 ISSUED=8-may-2025\n"
+        "INCREMENT F p 1.0 permanent 2 SUPERSEDE ISSUED=26-may-2025\n"
+        "INCREMENT F p 1.0 30-apr-2020 4 ISSUED=26-may-2025\n"
+    )
+    _, out, _ = run_license(capsys, "show", "l.dat")
+    assert [line.partition("expires ")[2] for line in out.splitlines()] == [
+        "permanent (superseded by line 2), host ID none",
+        "permanent, host ID none",
+        "2020-04-30 (expired), host ID none",
+    ]
+
+
+def test_show_prints_license_and_suggests_lint_for_warnings(
+    working_directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (working_directory / "l.dat").write_text(SAMPLE_LICENSE)
+    exit_code, out, err = run_license(capsys, "show", "l.dat")
+    assert exit_code == 0
+    assert out == SAMPLE_SHOW_OUTPUT
+    assert err == "no errors, 1 warning: palclient license lint l.dat\n"
+
+
+def test_show_json_lists_servers_and_features(
+    working_directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (working_directory / "l.dat").write_text(SAMPLE_LICENSE)
+    exit_code, out, _ = run_license(capsys, "show", "l.dat", "--json")
+    document = json.loads(out)
+    assert exit_code == 0
+    assert [entry["host"] for entry in document["servers"]] == ["lic1", "lic2", "lic3"]
+    assert [(entry["name"], entry["count"], entry["expiry"]) for entry in document["features"]] == [
+        ("A", 1, "2930-12-31"),
+        ("B", None, None),
+    ]
+    assert document["heartbeat_interval_s"] == 10
+
+
+def test_show_quotes_file_name_in_suggested_command(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "Q&A 2.lic").write_text("SERVER a ANY\nFEATURE f v 1.0 never 1\n")
+    cli.main(["license", "show", "Q&A 2.lic"])
+    assert 'license lint "Q&A 2.lic"' in capsys.readouterr().err
+
+
+def test_show_prints_trial_length(sign_template, license_command):
+    sign_template(f"{NODE_LOCKED_LINE} TRIAL_DAYS=21")
+    assert "expires 21 days after the first use" in license_command("show out.lic").out

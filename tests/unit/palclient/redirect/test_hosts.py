@@ -1,0 +1,66 @@
+"""Selecting files by a host in their SERVERNAME, with ``from_host``."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from palclient.errors import ConfigError
+from tests.support.redirect_api import (
+    apply_redirect,
+    write_ini,
+)
+
+
+@pytest.mark.parametrize(
+    "servername, pattern, should_match",
+    [
+        ("27000@lic1;27000@lic2", "LIC2", True),
+        ("27000@lic1;27000@lic2", "lic", False),
+        ("27000@lic1 27000@lic2", "lic*", True),
+        ("lic1:27000", "lic1", True),
+        ("27000@[::1],b", "::1", True),
+        ("27000@[::1],b", "[::1]", True),
+        ("27000@lic1", "27000@Lic1", True),
+        ("27000@lic1", "lic[12]", True),
+        ("27000@lic1", "27000", False),
+        # A client adds its own domain to a short name.
+        ("27000@lic1.corp.example", "lic1", True),
+        ("27000@lic1", "LIC1.corp.example.", True),
+        ("27000@lic1.corp.example.", "lic1.corp.example", True),
+        ("27000@lic1.corp.example", "lic?", True),
+        ("27000@lic1.corp.example", "*.corp.example", True),
+        ("27000@lic1.corp.example", "lic1.other.example", False),
+        ("27000@lic1", "*.corp.example", False),
+        ("27000@lic1.corp.example.org", "*.corp.example", False),
+        ("27000@lic1.corp.example.org", "lic1.corp.example", False),
+        ("27000@lic1.corp.example", "lic1.corp.example.org", False),
+        ("27000@lic2.site1.example", "lic*1", False),
+        ("27000@lic10.corp.example", "lic1", False),
+        ("27000@10.0.0.7", "10.0.0.7", True),
+        ("27000@10.0.0.7", "10.0.0.*", True),
+        ("27000@10.0.0.7", "10", False),
+        ("27000@10", "10.0.0.7", False),
+        ("27000@[2001:DB8:0:0::7]", "2001:db8::7", True),
+        ("27000@2001:db8::7", "[2001:0db8:0000:0000:0000:0000:0000:0007]", True),
+        ("[2001:db8::7]:27000", "2001:db8::7", True),
+        ("27000@[2001:db8::7]", "2001:db8:*", True),
+        ("27000@[2001:db8::7]", "2001:db8::8", False),
+        ("27000@[fe80::1%eth0]", "fe80::1%eth0", True),
+    ],
+)
+def test_from_host_selects_files_that_list_matching_host(
+    tmp_path: Path, servername: str, pattern: str, *, should_match: bool
+) -> None:
+    report = apply_redirect(
+        write_ini(tmp_path, text=f"[A]\nSERVERNAME={servername}\n"), from_host=pattern
+    )
+    assert report.matched_any is should_match
+
+
+@pytest.mark.parametrize("host", ["", " ", ".", "27000@", "lic1,lic2"])
+def test_from_host_rejects_empty_host_or_list(tmp_path: Path, host: str) -> None:
+    """Such a pattern, perhaps from an unset shell variable, would silently match no file."""
+    with pytest.raises(ConfigError, match="from_host must be one host or a pattern"):
+        apply_redirect(write_ini(tmp_path), from_host=host)

@@ -1,0 +1,228 @@
+"""Writing the undo journal, and appending to that of an earlier run."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import tracemalloc
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from palclient import cli
+from palclient.cli.exit_codes import ExitCode
+from palclient.errors import ConfigError
+from palclient.platforms.files import try_lock
+from palclient.redirect.plan import plan_redirect, undo_redirect
+from palclient.redirect.results import (
+    Status,
+)
+from palclient.redirect.run_history import clean_up_killed_runs, list_runs, register_run
+from palclient.redirect.undo_journal import UndoJournal
+from tests.support.privileges import (
+    file_size_limit,
+)
+from tests.support.redirect_api import (
+    NEW_TRIAD,
+    OLD_INI,
+    write_ini,
+)
+from tests.support.systems import needs_posix
+
+
+def test_private_journal_lists_all_files_by_first_write(
+    tmp_path: Path, state_directory: Path
+) -> None:
+    for number in range(3):
+        write_ini(tmp_path, f"{number}.ini")
+    plan = plan_redirect(tmp_path, to=NEW_TRIAD)
+    snapshots: list[list[str]] = []
+
+    def snapshot_journal_targets(completed: int, total: int) -> None:
+        del total
+        if completed == 1:
+            (journal,) = state_directory.rglob("*.jsonl")
+            snapshots.append(
+                [json.loads(line).get("target", "") for line in journal.read_text().splitlines()]
+            )
+
+    report = plan.apply(jobs=1, on_progress=snapshot_journal_targets)
+    assert [target for target in snapshots[0] if target] == [
+        str(tmp_path / f"{number}.ini") for number in range(3)
+    ]
+    assert report.journal is not None
+    assert report.journal.startswith(str(state_directory))
+    if os.name == "posix":
+        # Only the owner can access the journal.
+        assert Path(report.journal).stat().st_mode & 0o077 == 0
+
+
+def test_journal_is_flushed_before_first_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A power failure after the first rename must not lose the journal."""
+    write_ini(tmp_path)
+    real_fsync = os.fsync
+    flushed_inodes = list[int]()
+
+    def recording_fsync(descriptor: int) -> None:
+        flushed_inodes.append(os.fstat(descriptor).st_ino)
+        real_fsync(descriptor)
+
+    plan = plan_redirect(tmp_path, to=NEW_TRIAD)
+    monkeypatch.setattr(os, "fsync", recording_fsync)
+    plan.apply(journal=tmp_path / "journal")
+    assert flushed_inodes == [
+        (tmp_path / "journal").stat().st_ino,
+        (tmp_path / "x.ini").stat().st_ino,
+    ]
+
+
+def test_ctrl_c_while_writing_journal_leaves_no_journal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """A partial journal would be mistaken for that of a killed run."""
+    path = write_ini(tmp_path)
+
+    def interrupt(_: int) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(os, "fsync", interrupt)
+    assert cli.main(["redirect", "--to", NEW_TRIAD, str(path)]) == ExitCode.INTERRUPTED
+    assert "No INI file was changed." in capsys.readouterr().err
+    assert list_runs() == ()
+    assert path.read_bytes() == OLD_INI.encode()
+
+
+@pytest.mark.parametrize("complete_lines", [0, 1, 3, 5, 6, 8])
+def test_rerun_continues_truncated_journal_and_undo_restores_all(
+    tmp_path: Path, complete_lines: int
+) -> None:
+    journal = tmp_path / "journal"
+    for number in range(4):
+        write_ini(tmp_path, f"{number}.ini", f"{OLD_INI}{number}")
+    plan_redirect(tmp_path, to=NEW_TRIAD).apply(journal=journal)
+
+    # Simulate a kill in the middle of a journal line.
+    lines = journal.read_bytes().splitlines(keepends=True)
+    journal.write_bytes(b"".join(lines[:complete_lines]) + lines[complete_lines][:20])
+    for number in range(4):
+        # No file is written until the header and all four changes (five lines) are in the journal.
+        # After that, assume that every other file was written.
+        if complete_lines < 5 or number % 2:
+            write_ini(tmp_path, f"{number}.ini", f"{OLD_INI}{number}")
+
+    report = plan_redirect(tmp_path, to=NEW_TRIAD).apply(journal=journal)
+    assert report.is_complete
+    assert all(NEW_TRIAD.encode() in path.read_bytes() for path in tmp_path.glob("*.ini"))
+
+    # Two run IDs that share a journal are listed as one run.
+    register_run(str(journal), "ab")
+    register_run(str(journal), "cd")
+    clean_up_killed_runs()
+    assert [(run.written, run.files, run.state) for run in list_runs()] == [(4, 4, "complete")]
+
+    assert len(undo_redirect(journal).of(Status.CHANGED)) == 4
+    # Each file still ends with "other=1" and its own number.
+    assert [path.read_text()[-2:] for path in sorted(tmp_path.glob("*.ini"))] == [
+        f"1{number}" for number in range(4)
+    ]
+
+
+def test_appending_to_journal_does_not_hold_earlier_changes_in_memory(
+    tmp_path, monkeypatch
+) -> None:
+    """A plan for 100,000 files already takes most of the 150 MB memory budget."""
+    # pathlib interns names, and a resize of Python's 2 MB intern table would distort the peak.
+    monkeypatch.setattr("sys.intern", str)
+    changes = plan_redirect(write_ini(tmp_path), to=NEW_TRIAD).changes
+    journal = str(tmp_path / "journal")
+    UndoJournal.create(journal, run_id="ab", changes=changes * 2000).close()
+
+    tracemalloc.start()
+    try:
+        UndoJournal.create(journal, run_id="cd", changes=changes).close()
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+    # Less than 400 bytes for each earlier change.
+    assert peak_bytes / 2000 < 400
+
+
+def test_failed_windows_lock_restores_file_position(
+    tmp_path: Path,
+) -> None:
+    """Locking seeks a terabyte past the end. If a share has no locks, writes must not go there."""
+    msvcrt = Mock(locking=Mock(side_effect=OSError("no locks")))
+    with (tmp_path / "journal").open("w+b") as file, pytest.MonkeyPatch.context() as patch:
+        patch.setitem(sys.modules, "msvcrt", msvcrt)
+        patch.setattr(sys, "platform", "win32")
+        assert try_lock(file) is None
+        assert file.tell() == 0
+
+
+def test_journal_in_use_by_another_run_is_rejected(tmp_path: Path) -> None:
+    path = write_ini(tmp_path)
+    journal_path = str(tmp_path / "journal")
+    plan = plan_redirect(path, to=NEW_TRIAD)
+    open_journal = UndoJournal.create(journal_path, run_id="ab", changes=plan.changes)
+    before = Path(journal_path).read_bytes()
+
+    with pytest.raises(ConfigError, match="still in progress"):
+        plan.apply(journal=journal_path)
+    assert path.read_bytes() == OLD_INI.encode()
+    assert Path(journal_path).read_bytes() == before
+    open_journal.close()
+
+
+def test_undone_journal_cannot_be_reused(tmp_path: Path) -> None:
+    """A second undo could not tell which content to restore."""
+    path = write_ini(tmp_path)
+    journal = tmp_path / "journal"
+    plan_redirect(path, to=NEW_TRIAD).apply(journal=journal)
+    undo_redirect(journal)
+    before = journal.read_bytes()
+
+    with pytest.raises(ConfigError, match=r"was undone\. No INI file was changed"):
+        plan_redirect(path, to=NEW_TRIAD).apply(journal=journal)
+    assert path.read_bytes() == OLD_INI.encode()
+    assert journal.read_bytes() == before
+
+
+@needs_posix("symbolic links and modes")
+def test_full_disk_leaves_existing_journal_intact(tmp_path: Path) -> None:
+    """The earlier run must remain undoable."""
+    journal = tmp_path / "journal"
+    plan_redirect(write_ini(tmp_path, "first.ini"), to=NEW_TRIAD).apply(journal=journal)
+    before = journal.read_bytes()
+    for number in range(30):
+        write_ini(tmp_path, f"{number}.ini")
+    plan = plan_redirect(tmp_path, to=NEW_TRIAD)
+
+    with file_size_limit(4096), pytest.raises(ConfigError, match="No INI file was changed"):
+        plan.apply(journal=journal)
+    assert journal.read_bytes() == before
+
+
+def test_unusable_journal_path_aborts_before_any_change(tmp_path: Path) -> None:
+    path = write_ini(tmp_path)
+    unrelated_file = write_ini(tmp_path, "taken", "mine")
+    for journal in (unrelated_file, path / "no" / "journal"):
+        with pytest.raises(ConfigError, match="No INI file was changed"):
+            plan_redirect(path, to=NEW_TRIAD).apply(journal=journal)
+    assert path.read_bytes() == OLD_INI.encode()
+    assert unrelated_file.read_text() == "mine"
+
+
+@needs_posix("symbolic links and modes")
+def test_full_disk_while_writing_journal_aborts_before_any_change(tmp_path: Path) -> None:
+    for number in range(30):
+        write_ini(tmp_path, f"{number}.ini")
+    plan = plan_redirect(tmp_path, to=NEW_TRIAD)
+    with file_size_limit(4096), pytest.raises(ConfigError, match="No INI file was changed"):
+        plan.apply(journal=tmp_path / "journal")
+    assert not (tmp_path / "journal").exists()
+    assert {path.read_bytes() for path in tmp_path.glob("*.ini")} == {OLD_INI.encode()}
