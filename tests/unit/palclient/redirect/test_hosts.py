@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from palclient.errors import ConfigError
+from palclient.redirect.hosts import matches_host_pattern
 from tests.support.redirect_api import (
     apply_redirect,
     write_ini,
@@ -64,3 +65,9 @@ def test_from_host_rejects_empty_host_or_list(tmp_path: Path, host: str) -> None
     """Such a pattern, perhaps from an unset shell variable, would silently match no file."""
     with pytest.raises(ConfigError, match="from_host must be one host or a pattern"):
         apply_redirect(write_ini(tmp_path), from_host=host)
+
+
+def test_wildcard_matches_short_host_name_but_not_first_octet() -> None:
+    """An IP address has no short form, so "*2" must not match the 192 of 192.0.2.7."""
+    assert matches_host_pattern("27000@lic2.corp.example", "*2")
+    assert not matches_host_pattern("27000@192.0.2.7", "*2")
