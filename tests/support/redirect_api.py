@@ -5,10 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from palclient.redirect.plan import plan_redirect
-from palclient.redirect.results import (
-    FileOutcome,
-    RedirectReport,
-)
+from palclient.redirect.results import FileOutcome, RedirectReport
 
 OLD_TRIAD = "27000@old1,27000@old2,27000@old3"
 NEW_TRIAD = "27000@new1,27000@new2,27000@new3"

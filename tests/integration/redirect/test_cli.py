@@ -20,9 +20,7 @@ from palclient import cli
 from palclient.cli.redirect import main as redirect
 from palclient.cli.redirect.path_lists import read_path_list
 from palclient.errors import ConfigError
-from tests.support.ports import (
-    unreachable_servername,
-)
+from tests.support.ports import unreachable_servername
 from tests.support.processes.children import (
     FAST_HEARTBEAT_S,
     SLOW_HEARTBEAT_S,

@@ -87,9 +87,8 @@ def new_content(number: int) -> bytes:
 def ini_tree(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
     """Return a directory tree of INI files that list old servers. Slow tests get more files."""
     directory = tmp_path / "fleet"
-    for number in range(
-        LARGE_FILE_COUNT if request.node.get_closest_marker("slow") else FILE_COUNT
-    ):
+    file_count = LARGE_FILE_COUNT if request.node.get_closest_marker("slow") else FILE_COUNT
+    for number in range(file_count):
         path = directory / f"pc{number % 7}" / f"{number}.ini"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(old_content(number))

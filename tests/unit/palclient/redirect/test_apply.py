@@ -10,16 +10,8 @@ import pytest
 
 from palclient.redirect.apply import apply_change
 from palclient.redirect.plan import plan_redirect, plan_undo, undo_redirect
-from palclient.redirect.results import (
-    Status,
-    Why,
-)
-from tests.support.privileges import (
-    NOBODY,
-    as_nobody,
-    change_owner,
-    unprivileged_directory,
-)
+from palclient.redirect.results import Status, Why
+from tests.support.privileges import NOBODY, as_nobody, change_owner, unprivileged_directory
 from tests.support.redirect_api import (
     NEW_TRIAD,
     OLD_INI,

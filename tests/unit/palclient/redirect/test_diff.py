@@ -10,11 +10,7 @@ from pathlib import Path
 import pytest
 
 from palclient.redirect.plan import plan_redirect
-from tests.support.redirect_api import (
-    NEW_TRIAD,
-    OLD_TRIAD,
-    write_ini,
-)
+from tests.support.redirect_api import NEW_TRIAD, OLD_TRIAD, write_ini
 
 LINE_END = re.compile(r"\r\n|\r|\n")
 LONG_LINE = "a key=of a line that is long enough for some of them to lie near, and others not"

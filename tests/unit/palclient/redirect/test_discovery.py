@@ -13,21 +13,9 @@ import pytest
 
 from palclient.redirect.discovery import CandidatePath, get_host_or_directory, is_unc, visit_path
 from palclient.redirect.plan import plan_redirect
-from palclient.redirect.results import (
-    RedirectReport,
-    Status,
-    Why,
-)
-from tests.support.privileges import (
-    as_nobody,
-    unprivileged_directory,
-)
-from tests.support.redirect_api import (
-    NEW_TRIAD,
-    OLD_INI,
-    apply_redirect,
-    write_ini,
-)
+from palclient.redirect.results import RedirectReport, Status, Why
+from tests.support.privileges import as_nobody, unprivileged_directory
+from tests.support.redirect_api import NEW_TRIAD, OLD_INI, apply_redirect, write_ini
 from tests.support.systems import needs_posix
 
 

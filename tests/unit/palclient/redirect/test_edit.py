@@ -8,10 +8,7 @@ from pathlib import Path
 import pytest
 
 from palclient.redirect.plan import undo_redirect
-from palclient.redirect.results import (
-    Status,
-    Why,
-)
+from palclient.redirect.results import Status, Why
 from tests.support.redirect_api import (
     NEW_TRIAD,
     OLD_TRIAD,

@@ -8,10 +8,7 @@ import pytest
 
 from palclient.errors import ConfigError
 from palclient.redirect.hosts import matches_host_pattern
-from tests.support.redirect_api import (
-    apply_redirect,
-    write_ini,
-)
+from tests.support.redirect_api import apply_redirect, write_ini
 
 
 @pytest.mark.parametrize(

@@ -10,9 +10,7 @@ import pytest
 from palclient.errors import ConfigError
 from palclient.redirect.journal_reader import read_journal
 from palclient.redirect.plan import undo_redirect
-from tests.support.redirect_api import (
-    write_ini,
-)
+from tests.support.redirect_api import write_ini
 
 JOURNAL_HEADER = b'{"palclient_redirect": 1, "run": "ab"}\n'
 

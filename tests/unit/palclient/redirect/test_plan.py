@@ -10,24 +10,10 @@ import pytest
 
 from palclient.errors import ConfigError, ServerNameError
 from palclient.redirect.plan import plan_redirect, undo_redirect
-from palclient.redirect.results import (
-    RedirectInterrupted,
-    Status,
-    Why,
-)
+from palclient.redirect.results import RedirectInterrupted, Status, Why
 from palclient.redirect.run_history import clean_up_killed_runs, list_runs
-from tests.support.privileges import (
-    as_nobody,
-    make_named_pipe,
-    unprivileged_directory,
-)
-from tests.support.redirect_api import (
-    NEW_TRIAD,
-    OLD_INI,
-    OLD_TRIAD,
-    apply_redirect,
-    write_ini,
-)
+from tests.support.privileges import as_nobody, make_named_pipe, unprivileged_directory
+from tests.support.redirect_api import NEW_TRIAD, OLD_INI, OLD_TRIAD, apply_redirect, write_ini
 from tests.support.systems import needs_posix
 
 

@@ -7,16 +7,8 @@ from pathlib import Path
 import pytest
 
 from palclient.formats.servername import parse_servername
-from palclient.redirect.results import (
-    Status,
-    Why,
-)
-from tests.support.redirect_api import (
-    NEW_TRIAD,
-    OLD_TRIAD,
-    apply_redirect,
-    write_ini,
-)
+from palclient.redirect.results import Status, Why
+from tests.support.redirect_api import NEW_TRIAD, OLD_TRIAD, apply_redirect, write_ini
 
 
 def test_only_from_skips_files_with_other_servers(tmp_path: Path) -> None:

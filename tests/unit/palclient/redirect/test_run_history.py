@@ -14,25 +14,11 @@ from palclient.errors import ConfigError
 from palclient.redirect import run_history
 from palclient.redirect.apply import apply_change, get_temp_file_name
 from palclient.redirect.plan import plan_redirect, undo_redirect
-from palclient.redirect.results import (
-    FileChange,
-    FileOutcome,
-    RedirectInterrupted,
-    Status,
-    Why,
-)
+from palclient.redirect.results import FileChange, FileOutcome, RedirectInterrupted, Status, Why
 from palclient.redirect.run_history import clean_up_killed_runs, list_runs, register_run
 from palclient.redirect.undo_journal import UndoJournal, get_journal_directory, new_journal_path
-from tests.support.privileges import (
-    as_nobody,
-    unprivileged_directory,
-)
-from tests.support.redirect_api import (
-    NEW_TRIAD,
-    OLD_INI,
-    apply_redirect,
-    write_ini,
-)
+from tests.support.privileges import as_nobody, unprivileged_directory
+from tests.support.redirect_api import NEW_TRIAD, OLD_INI, apply_redirect, write_ini
 from tests.support.systems import needs_posix
 
 

@@ -9,10 +9,7 @@ import pytest
 
 from palclient.redirect.apply import get_temp_file_name
 from palclient.redirect.plan import plan_redirect, plan_undo, undo_redirect
-from palclient.redirect.results import (
-    Status,
-    Why,
-)
+from palclient.redirect.results import Status, Why
 from tests.support.redirect_api import (
     NEW_TRIAD,
     OLD_INI,

@@ -16,19 +16,11 @@ from palclient.cli.exit_codes import ExitCode
 from palclient.errors import ConfigError
 from palclient.platforms.files import try_lock
 from palclient.redirect.plan import plan_redirect, undo_redirect
-from palclient.redirect.results import (
-    Status,
-)
+from palclient.redirect.results import Status
 from palclient.redirect.run_history import clean_up_killed_runs, list_runs, register_run
 from palclient.redirect.undo_journal import UndoJournal
-from tests.support.privileges import (
-    file_size_limit,
-)
-from tests.support.redirect_api import (
-    NEW_TRIAD,
-    OLD_INI,
-    write_ini,
-)
+from tests.support.privileges import file_size_limit
+from tests.support.redirect_api import NEW_TRIAD, OLD_INI, write_ini
 from tests.support.systems import needs_posix
 
 

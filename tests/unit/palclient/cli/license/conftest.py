@@ -8,14 +8,8 @@ import pytest
 
 from palclient import cli, read_license_file
 from palclient.issuing import PublisherKey
-from palclient.licenses.file.signing import (
-    SignatureStatus,
-    check_signature,
-)
-from tests.support.license_cli import (
-    TRIAD_LICENSE_OPTIONS,
-    run_license,
-)
+from palclient.licenses.file.signing import SignatureStatus, check_signature
+from tests.support.license_cli import TRIAD_LICENSE_OPTIONS, run_license
 
 
 @pytest.fixture

@@ -8,10 +8,7 @@ from datetime import date
 import pytest
 
 from palclient.cli.license.arguments import parse_day, parse_expiry
-from tests.support.license_cli import (
-    TRIAD_LICENSE_OPTIONS,
-    run_license,
-)
+from tests.support.license_cli import TRIAD_LICENSE_OPTIONS, run_license
 
 
 @pytest.mark.parametrize(

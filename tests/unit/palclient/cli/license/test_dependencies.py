@@ -11,12 +11,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from palclient.errors import ConfigError
-from palclient.licenses.file.signing import (
-    require_cryptography,
-)
-from tests.support.license_cli import (
-    TRIAD_LICENSE_OPTIONS,
-)
+from palclient.licenses.file.signing import require_cryptography
+from tests.support.license_cli import TRIAD_LICENSE_OPTIONS
 
 MAIN_WITHOUT_CRYPTOGRAPHY = """
 import sys

@@ -7,14 +7,10 @@ import re
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from palclient.licenses.file.signing import (
-    SigningKey,
-)
+from palclient.licenses.file.signing import SigningKey
 from palclient.licenses.file.text_signing import sign_license
 from tests.support.doc_pages import REFERENCE_DIR, read_doc_examples
-from tests.support.license_cli import (
-    run_license,
-)
+from tests.support.license_cli import run_license
 
 
 def test_cli_reference_lists_same_options_as_help(capsys: pytest.CaptureFixture[str]) -> None:

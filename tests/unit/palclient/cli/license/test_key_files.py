@@ -7,11 +7,7 @@ from pathlib import Path
 import pytest
 
 from palclient.errors import ConfigError
-from palclient.licenses.file.signing import (
-    new_key,
-    read_key,
-    write_key,
-)
+from palclient.licenses.file.signing import new_key, read_key, write_key
 
 
 @pytest.mark.parametrize(

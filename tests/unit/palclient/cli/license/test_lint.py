@@ -12,15 +12,8 @@ import pytest
 
 from palclient import cli
 from palclient.cli.license import summary
-from palclient.licenses.file.signing import (
-    new_key,
-    write_key,
-)
-from tests.support.license_cli import (
-    LINE_UNTIL_JUNE_2040,
-    NODE_LOCKED_LINE,
-    run_license,
-)
+from palclient.licenses.file.signing import new_key, write_key
+from tests.support.license_cli import LINE_UNTIL_JUNE_2040, NODE_LOCKED_LINE, run_license
 
 
 def test_lint_reports_signature_mismatch_in_edited_license(

@@ -10,15 +10,8 @@ import pytest
 
 from palclient import checkout, cli, read_license_file
 from palclient.client.sources.local.license import read_today
-from palclient.licenses.file.signing import (
-    SignatureStatus,
-    check_signature,
-    read_key,
-)
-from tests.support.license_cli import (
-    TRIAD_LICENSE_OPTIONS,
-    run_license,
-)
+from palclient.licenses.file.signing import SignatureStatus, check_signature, read_key
+from tests.support.license_cli import TRIAD_LICENSE_OPTIONS, run_license
 
 
 @pytest.fixture

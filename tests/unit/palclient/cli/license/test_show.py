@@ -8,10 +8,7 @@ from pathlib import Path
 import pytest
 
 from palclient import cli
-from tests.support.license_cli import (
-    NODE_LOCKED_LINE,
-    run_license,
-)
+from tests.support.license_cli import NODE_LOCKED_LINE, run_license
 
 SAMPLE_SHOW_OUTPUT = """primary    lic1                         0A0027000001         port 27000
 secondary  lic2                         0A0027000002         port first free of 27000 to 27009

@@ -7,10 +7,7 @@ from pathlib import Path
 import pytest
 
 from palclient import cli, read_license_file
-from tests.support.license_cli import (
-    LINE_UNTIL_JUNE_2040,
-    NODE_LOCKED_LINE,
-)
+from tests.support.license_cli import LINE_UNTIL_JUNE_2040, NODE_LOCKED_LINE
 
 HEADER = "SERVER lic1 0A0027000001 27000\nVENDOR acme\n"
 

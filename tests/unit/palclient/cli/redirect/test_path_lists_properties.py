@@ -43,7 +43,8 @@ def _working_directory(tmp_path_factory):
 @st.composite
 def list_fragments(draw):
     """Generate (file names, bytes): part of a path list, in a random format and encoding."""
-    listed_names, newline = draw(name_lists), draw(line_ends)
+    listed_names = draw(name_lists)
+    newline = draw(line_ends)
     header, row_format = draw(
         st.sampled_from(
             [

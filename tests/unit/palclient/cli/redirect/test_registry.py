@@ -11,11 +11,7 @@ from palclient.platforms import registry as system
 from palclient.redirect.registry_edit import plan_value_change
 from palclient.redirect.request import ServerNameEditOptions
 from tests.support.releases import RELEASES, home_environment, release_source
-from tests.support.stubs.registry import (
-    ANN_SID,
-    BOB_SID,
-    FakeRegistry,
-)
+from tests.support.stubs.registry import ANN_SID, BOB_SID, FakeRegistry
 
 VALUE_NAME = "ACME_LICENSE_FILE"
 NEW_TRIAD = "1@n1,1@n2,1@n3"
