@@ -28,7 +28,7 @@ from packaging.utils import canonicalize_name
 
 ROOT = Path(__file__).resolve().parents[2]
 
-PURE = frozenset(
+PURE_LIBRARIES = frozenset(
     "__future__ abc base64 binascii bisect codecs collections contextlib copy dataclasses datetime"
     " difflib fnmatch"
     " enum fractions functools hashlib heapq hmac ipaddress itertools json math numbers operator re"
@@ -42,7 +42,7 @@ LAZY_PURE_IMPORTS = {
     "palserver.licensing.checks.license_check": "cryptography",
     "palserver.wire.guard": "cryptography",
 }
-"""Packages of which one module each may import a pure part inside a function."""
+"""Maps a pure module to a library whose pure functions it may import inside a function."""
 
 PURE_PACKAGES = (
     "palclient.core",
@@ -60,8 +60,8 @@ PURE_PACKAGES = (
 )
 """Pure packages. Clock readings, random numbers and messages are arguments of their functions."""
 
-ACTING = (
-    # They open files: license and options files, signing keys, what identifies this computer.
+PURITY_EXCEPTIONS = (
+    # These read license and options files, signing keys, or the computer's identity.
     "palclient.text.source",
     "palclient.licenses.site_files",
     "palclient.licenses.file.signing",
@@ -76,7 +76,7 @@ ACTING = (
 )
 """Modules with side effects inside pure packages."""
 
-SHARED = (
+SHARED_PURE_MODULES = (
     "palclient.connection_settings",
     "palclient.errors",
     "palclient.events",
@@ -88,10 +88,10 @@ SHARED = (
     "palclient.secrecy",
     "palclient.values",
 )
-"""What a pure package may import besides the pure packages of its own side."""
+"""Modules that any pure package may import, besides those in its own top-level package."""
 
 CLOCK_READS = frozenset({"now", "utcnow", "today"})
-"""The only impure corners of PURE: the class methods of datetime that read the clock."""
+"""The datetime methods that read the clock, which are the only impure part of PURE_LIBRARIES."""
 
 IMPURE_MODULES = frozenset(
     "_thread asyncio concurrent ctypes fcntl mmap multiprocessing queue random sched secrets select"
@@ -99,7 +99,7 @@ IMPURE_MODULES = frozenset(
 )
 """Modules with access to sockets, threads, loops, processes, the clock or random numbers."""
 
-IMPURE_PARTS = (
+IO_PACKAGES = (
     "palclient.platforms",
     "palclient.transport",
     "palclient.runtime",
@@ -128,7 +128,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, frozenset[str]]] = {
     # The host name in the server's usage report.
     "palclient.client.arguments": {"socket": frozenset({"gethostname"})},
 }
-"""What a module outside IMPURE_PARTS may import from IMPURE_MODULES, name by name."""
+"""The names that a module outside IO_PACKAGES may import from IMPURE_MODULES."""
 
 STDLIB_ONLY = (
     "palclient.atomic_write",
@@ -153,8 +153,8 @@ STDLIB_ONLY = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Module:
-    """A source file: its dotted name, its text, its syntax tree and all nodes of that."""
+class SourceModule:
+    """A parsed source file, with its dotted name and a flat list of its syntax nodes."""
 
     name: str
     path: Path
@@ -162,14 +162,14 @@ class Module:
     tree: ast.Module
     nodes: tuple[ast.AST, ...]
 
-    def at(self, node: ast.AST, what: str) -> str:
-        """Return ``what`` with its file and line, in a form that editors recognize."""
-        return f"{self.path.relative_to(ROOT).as_posix()}:{getattr(node, 'lineno', 1)} {what}"
+    def format_violation(self, node: ast.AST, message: str) -> str:
+        """Prefix a message with the node's ``file:line``, which editors can jump to."""
+        return f"{self.path.relative_to(ROOT).as_posix()}:{getattr(node, 'lineno', 1)} {message}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Import:
-    """One imported module; ``names`` are those imported from it (empty: the module itself)."""
+class ImportStatement:
+    """An import of ``names`` from ``module``, or of the module itself if ``names`` is empty."""
 
     node: ast.stmt
     module: str
@@ -177,80 +177,81 @@ class Import:
     in_function: bool
 
     @property
-    def top(self) -> str:
-        """Return the name of the package to install."""
+    def top_level(self) -> str:
+        """The top-level package of the imported module."""
         return self.module.partition(".")[0]
 
 
 @cache
-def modules(package: str) -> tuple[Module, ...]:
+def parse_package(package: str) -> tuple[SourceModule, ...]:
     """Return all modules of ``package``."""
     # The trees stay in memory, and scanning them for garbage takes longer than parsing them.
     gc.disable()
     try:
-        return tuple(_read(path) for path in sorted((ROOT / package).rglob("*.py")))
+        return tuple(parse_module(path) for path in sorted((ROOT / package).rglob("*.py")))
     finally:
         gc.freeze()
         gc.enable()
 
 
-def _read(path: Path) -> Module:
+def parse_module(path: Path) -> SourceModule:
     parts = path.relative_to(ROOT).with_suffix("").parts
     name = ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
     text = path.read_text(encoding="utf-8")
     tree = ast.parse(text, filename=str(path))
-    return Module(name=name, path=path, text=text, tree=tree, nodes=tuple(ast.walk(tree)))
+    return SourceModule(name=name, path=path, text=text, tree=tree, nodes=tuple(ast.walk(tree)))
 
 
-def everything() -> tuple[Module, ...]:
-    """Return the modules of all packages."""
-    return modules("palclient") + modules("palserver") + modules("fakeserver")
+def all_modules() -> tuple[SourceModule, ...]:
+    """Return the parsed modules of all three packages."""
+    return parse_package("palclient") + parse_package("palserver") + parse_package("fakeserver")
 
 
-def sdk() -> list[Module]:
+def sdk_modules() -> list[SourceModule]:
     """Return the modules of palclient without its command line."""
     command_line = ("palclient.cli", "palclient.__main__")
     return [
         module
-        for module in modules("palclient")
-        if not any(within(module.name, each) for each in command_line)
+        for module in parse_package("palclient")
+        if not any(is_in_package(module.name, prefix) for prefix in command_line)
     ]
 
 
-def within(name: str, package: str) -> bool:
+def is_in_package(name: str, package: str) -> bool:
     """Return whether ``name`` is ``package`` or inside it."""
     return name == package or name.startswith(f"{package}.")
 
 
-def imports(tree: ast.AST, *, in_function: bool = False) -> Iterator[Import]:
-    """Return the modules imported at run time, without those of ``if TYPE_CHECKING`` blocks."""
+def runtime_imports(tree: ast.AST, *, in_function: bool = False) -> Iterator[ImportStatement]:
+    """Yield the imports in a syntax tree, except those under ``if TYPE_CHECKING``."""
     for node in ast.iter_child_nodes(tree):
-        if isinstance(node, ast.If) and _name(node.test) == "TYPE_CHECKING":
+        if isinstance(node, ast.If) and last_name(node.test) == "TYPE_CHECKING":
             for other in node.orelse:
-                yield from imports(other, in_function=in_function)
+                yield from runtime_imports(other, in_function=in_function)
         elif isinstance(node, ast.Import):
             for alias in node.names:
-                yield Import(node=node, module=alias.name, names=(), in_function=in_function)
+                yield ImportStatement(
+                    node=node, module=alias.name, names=(), in_function=in_function
+                )
         elif isinstance(node, ast.ImportFrom):
-            yield Import(
+            yield ImportStatement(
                 node=node,
                 module=node.module or "",
                 names=tuple(alias.name for alias in node.names),
                 in_function=in_function,
             )
         elif not isinstance(node, ast.expr):
-            yield from imports(
+            yield from runtime_imports(
                 node,
                 in_function=in_function or isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef),
             )
 
 
-def calls(module: Module) -> Iterator[ast.Call]:
-    """Return every call in ``module``."""
+def iter_calls(module: SourceModule) -> Iterator[ast.Call]:
     return (node for node in module.nodes if isinstance(node, ast.Call))
 
 
-def _name(node: ast.AST | None) -> str:
+def last_name(node: ast.AST | None) -> str:
     """Return the last name of a dotted expression, or an empty string.
 
     It is ``x`` for ``x``, ``a.b.x``, ``a.x[T]`` and ``a.x(...)``.
@@ -260,258 +261,277 @@ def _name(node: ast.AST | None) -> str:
     if isinstance(node, ast.Attribute):
         return node.attr
     if isinstance(node, ast.Subscript):
-        return _name(node.value)
+        return last_name(node.value)
     if isinstance(node, ast.Call):
-        return _name(node.func)
+        return last_name(node.func)
     return ""
 
 
-def _dotted(node: ast.AST) -> str:
+def dotted_name(node: ast.AST) -> str:
+    """Return "a.b.c" for a name or attribute expression, and an empty string for other nodes."""
     if isinstance(node, ast.Attribute):
-        return f"{_dotted(node.value) or ast.unparse(node.value)}.{node.attr}"
+        return f"{dotted_name(node.value) or ast.unparse(node.value)}.{node.attr}"
     return node.id if isinstance(node, ast.Name) else ""
 
 
-def _check_none(offences: list[str], rule: str) -> None:
-    assert not offences, f"{rule}:\n  " + "\n  ".join(offences)
+def assert_no_violations(violations: list[str], advice: str) -> None:
+    assert not violations, f"{advice}:\n  " + "\n  ".join(violations)
 
 
-# --------------------------------------------------------------------------------- who touches what
+# ------------------------------------------------------------------------------------- side effects
 
 
-def _impure(module: Module, own: tuple[str, ...]) -> Iterator[str]:
-    """Return the reasons why ``module`` is not pure.
-
-    It may import PURE and the modules that ``own`` names.
-    """
-    for found in imports(module.tree):
-        targets = [f"{found.module}.{name}" for name in found.names] or [found.module]
-        ours = all(any(within(target, package) for package in own) for target in targets)
-        is_allowed = found.in_function and LAZY_PURE_IMPORTS.get(module.name) == found.top
-        # Wait strategies only compute.
-        is_allowed |= (module.name, found.top) == ("palclient.core.retry", "tenacity")
-        if found.top not in PURE and not ours and not is_allowed:
-            yield module.at(found.node, f"imports {found.module}")
-    for call in calls(module):
-        if _name(call.func) in CLOCK_READS and _name(getattr(call.func, "value", None)) in {
+def find_side_effects(module: SourceModule, allowed_packages: tuple[str, ...]) -> Iterator[str]:
+    """Yield a violation for each import or call that could do I/O or read the clock."""
+    for statement in runtime_imports(module.tree):
+        targets = [f"{statement.module}.{name}" for name in statement.names] or [statement.module]
+        is_allowed_package = all(
+            any(is_in_package(target, package) for package in allowed_packages)
+            for target in targets
+        )
+        is_allowed = (
+            statement.in_function and LAZY_PURE_IMPORTS.get(module.name) == statement.top_level
+        )
+        # tenacity's wait strategies only compute delays.
+        is_allowed |= (module.name, statement.top_level) == ("palclient.core.retry", "tenacity")
+        if statement.top_level not in PURE_LIBRARIES and not is_allowed_package and not is_allowed:
+            yield module.format_violation(statement.node, f"imports {statement.module}")
+    for call in iter_calls(module):
+        if last_name(call.func) in CLOCK_READS and last_name(getattr(call.func, "value", None)) in {
             "datetime",
             "date",
         }:
-            yield module.at(call, f"reads the clock: {_dotted(call.func)}()")
-        if _dotted(call.func) in {"open", "input", "print", "__import__"}:
-            yield module.at(call, f"calls {_dotted(call.func)}()")
+            yield module.format_violation(call, f"reads the clock: {dotted_name(call.func)}()")
+        if dotted_name(call.func) in {"open", "input", "print", "__import__"}:
+            yield module.format_violation(call, f"calls {dotted_name(call.func)}()")
 
 
 @pytest.mark.parametrize("package", PURE_PACKAGES)
 def test_pure_packages_have_no_side_effects(package: str) -> None:
-    """architecture: decision code uses no socket, file, clock, thread, random number or log."""
+    """Decision logic must not use sockets, files, clocks, threads, random numbers or logging."""
     root = package.partition(".")[0]
-    sides = (root, "palserver") if root == "fakeserver" else (root,)
-    own = SHARED + tuple(each for each in PURE_PACKAGES if each.startswith(sides))
-    parts = [
+    importable_roots = (root, "palserver") if root == "fakeserver" else (root,)
+    allowed_packages = SHARED_PURE_MODULES + tuple(
+        prefix for prefix in PURE_PACKAGES if prefix.startswith(importable_roots)
+    )
+    pure_modules = [
         module
-        for module in modules(root)
-        if within(module.name, package) and module.name not in ACTING
+        for module in parse_package(root)
+        if is_in_package(module.name, package) and module.name not in PURITY_EXCEPTIONS
     ]
-    assert parts, f"{package} is gone"
-    _check_none(
-        [offence for module in parts for offence in _impure(module, own)],
+    assert pure_modules, f"{package} is gone"
+    assert_no_violations(
+        [
+            violation
+            for module in pure_modules
+            for violation in find_side_effects(module, allowed_packages)
+        ],
         f"{package} takes what it needs as arguments",
     )
 
 
-def test_only_the_runtime_and_the_transport_do_io() -> None:
-    """Few modules use sockets, threads, loops or the clock."""
-    offences = []
-    for module in sdk():
-        if any(within(module.name, part) for part in IMPURE_PARTS):
+def test_only_io_modules_import_sockets_threads_or_clocks() -> None:
+    violations = []
+    for module in sdk_modules():
+        if any(is_in_package(module.name, prefix) for prefix in IO_PACKAGES):
             continue
         allowed = ALLOWED_IMPORTS.get(module.name, {})
-        for found in imports(module.tree):
-            taken = set(found.names) or _attributes_taken(module, found.module)
-            if found.top in IMPURE_MODULES and not (
-                found.module in allowed and taken <= allowed[found.module]
+        for statement in runtime_imports(module.tree):
+            used_names = set(statement.names) or accessed_attributes(module, statement.module)
+            if statement.top_level in IMPURE_MODULES and not (
+                statement.module in allowed and used_names <= allowed[statement.module]
             ):
-                offences.append(
-                    module.at(
-                        found.node, f"takes {', '.join(sorted(taken)) or 'all'} from {found.module}"
+                violations.append(
+                    module.format_violation(
+                        statement.node,
+                        f"takes {', '.join(sorted(used_names)) or 'all'} from {statement.module}",
                     )
                 )
-    _check_none(
-        offences,
-        f"Only {', '.join(sorted(IMPURE_PARTS))} use sockets, threads, clocks or processes",
+    assert_no_violations(
+        violations,
+        f"Only {', '.join(sorted(IO_PACKAGES))} use sockets, threads, clocks or processes",
     )
 
 
-def _attributes_taken(module: Module, name: str) -> set[str]:
+def accessed_attributes(module: SourceModule, name: str) -> set[str]:
+    """Return every ``x`` for which the module contains ``<name>.x``."""
     return {
         node.attr
         for node in module.nodes
-        if isinstance(node, ast.Attribute) and _dotted(node.value) == name
+        if isinstance(node, ast.Attribute) and dotted_name(node.value) == name
     }
 
 
-def test_the_formats_need_only_the_standard_library() -> None:
-    """Files are read and edited with the standard library; tenacity waits for one in use."""
-    offences = [
-        module.at(found.node, f"imports {found.module}")
-        for module in modules("palclient")
-        if any(within(module.name, each) for each in STDLIB_ONLY)
-        for found in imports(module.tree)
-        if found.top not in {*sys.stdlib_module_names, "tenacity"} and not _own_kind(found)
+def test_file_handling_modules_import_only_stdlib_and_tenacity() -> None:
+    """They must work without the network stack. tenacity retries when a file is in use."""
+    violations = [
+        module.format_violation(statement.node, f"imports {statement.module}")
+        for module in parse_package("palclient")
+        if any(is_in_package(module.name, prefix) for prefix in STDLIB_ONLY)
+        for statement in runtime_imports(module.tree)
+        if statement.top_level not in {*sys.stdlib_module_names, "tenacity"}
+        and not imports_stdlib_only_module(statement)
         if module.name != "palclient.licenses.file.signing"  # imports its extra inside functions
         if module.name != "palclient.platforms.windows.services"  # only palserver imports it
     ]
-    _check_none(offences, "These may import only the standard library")
+    assert_no_violations(violations, "These may import only the standard library")
 
 
-def _own_kind(found: Import) -> bool:
-    targets = [f"{found.module}.{name}" for name in found.names] or [found.module]
-    return all(any(within(target, each) for each in STDLIB_ONLY) for target in targets)
+def imports_stdlib_only_module(statement: ImportStatement) -> bool:
+    """Return whether an import refers only to palclient modules listed in ``STDLIB_ONLY``."""
+    targets = [f"{statement.module}.{name}" for name in statement.names] or [statement.module]
+    return all(any(is_in_package(target, prefix) for prefix in STDLIB_ONLY) for target in targets)
 
 
-def test_only_the_table_changes_a_lease() -> None:
-    """A change elsewhere could miss the lock, or a rule that keeps a seat from being used twice."""
+def test_only_lease_table_modifies_lease_records() -> None:
+    """A change elsewhere could bypass the lock, or a rule that prevents double use of a seat."""
     from palclient.core.lease_record import LeaseRecord
 
     owners = {"palclient.core.lease_record", "palclient.core.lease_table"}
-    guarded = {*LeaseRecord.__slots__} - {"touched_at", "busy_count"}
+    guarded_fields = {*LeaseRecord.__slots__} - {"touched_at", "busy_count"}
     methods = (LeaseRecord.transition, LeaseRecord.set_grant, LeaseRecord.confirm)
     mutators = {method.__name__ for method in methods}
-    offences = []
-    for module in (*modules("palclient"), *modules("fakeserver")):
+    violations = []
+    for module in (*parse_package("palclient"), *parse_package("fakeserver")):
         if module.name in owners or not re.search(r"LeaseRecord|\b_?record\b", module.text):
             continue
         for node in module.nodes:
-            if isinstance(node, ast.Attribute) and _name(node.value) != "self":
-                is_record = _name(node.value).lstrip("_") == "record"
-                is_set = not isinstance(node.ctx, ast.Load) and node.attr in guarded
-                is_telling = is_record or "LeaseRecord" in module.text
-                if (is_set and is_telling) or (is_record and node.attr in mutators):
-                    offences.append(module.at(node, f"changes {_dotted(node)}"))
-    _check_none(offences, "Add a method to LeaseTable")
+            if isinstance(node, ast.Attribute) and last_name(node.value) != "self":
+                # Without type information, records are recognized by name.
+                is_record = last_name(node.value).lstrip("_") == "record"
+                assigns_field = not isinstance(node.ctx, ast.Load) and node.attr in guarded_fields
+                may_be_record = is_record or "LeaseRecord" in module.text
+                if (assigns_field and may_be_record) or (is_record and node.attr in mutators):
+                    violations.append(module.format_violation(node, f"changes {dotted_name(node)}"))
+    assert_no_violations(violations, "Add a method to LeaseTable")
 
 
-def test_only_the_command_line_prints() -> None:
-    """Only ``cli`` prints, apart from the visible warnings of ``logs``."""
-    offences = []
-    for module in sdk():
+def test_sdk_does_not_print() -> None:
+    """Only the command line may print, apart from the warnings that ``palclient.logs`` writes."""
+    violations = []
+    for module in sdk_modules():
         for node in module.nodes:
-            spoken = isinstance(node, ast.Call) and _dotted(node.func) in {
+            is_print_call = isinstance(node, ast.Call) and dotted_name(node.func) in {
                 "print",
                 "pprint.pprint",
                 "pprint",
                 "logging.basicConfig",
             }
-            stream = isinstance(node, ast.Attribute) and _dotted(node) in {
+            is_std_stream = isinstance(node, ast.Attribute) and dotted_name(node) in {
                 "sys.stdout",
                 "sys.stderr",
                 "sys.__stdout__",
                 "sys.__stderr__",
             }
-            if spoken or (stream and module.name != "palclient.logs"):
-                offences.append(
-                    module.at(
-                        node, f"uses {_dotted(node.func if isinstance(node, ast.Call) else node)}"
+            if is_print_call or (is_std_stream and module.name != "palclient.logs"):
+                violations.append(
+                    module.format_violation(
+                        node,
+                        f"uses {dotted_name(node.func if isinstance(node, ast.Call) else node)}",
                     )
                 )
-    _check_none(offences, "The SDK logs or raises; only the command line prints")
+    assert_no_violations(violations, "The SDK logs or raises; only the command line prints")
 
 
-def test_only_the_command_line_ends_the_process() -> None:
-    """The SDK never ends the process."""
-    endings = {"sys.exit", "os._exit", "os.abort", "exit", "quit", "SystemExit"}
-    offences = [
-        module.at(call, f"calls {_dotted(call.func)}()")
-        for module in sdk()
-        for call in calls(module)
-        if _dotted(call.func) in endings
+def test_sdk_does_not_exit_process() -> None:
+    exit_functions = {"sys.exit", "os._exit", "os.abort", "exit", "quit", "SystemExit"}
+    violations = [
+        module.format_violation(call, f"calls {dotted_name(call.func)}()")
+        for module in sdk_modules()
+        for call in iter_calls(module)
+        if dotted_name(call.func) in exit_functions
     ]
-    _check_none(offences, "The SDK must not end the process")
+    assert_no_violations(violations, "The SDK must not end the process")
 
 
 def test_lazy_imports_are_plain_statements() -> None:
-    """Tools that freeze an application find ``import`` statements.
-
-    They cannot find computed module names.
-    """
-    hidden = {"__import__", "import_module", "importlib.import_module", "importlib.__import__"}
-    offences = [
-        module.at(call, f"calls {_dotted(call.func)}()")
-        for module in modules("palclient")
-        for call in calls(module)
-        if _dotted(call.func) in hidden
+    """Tools such as PyInstaller find ``import`` statements, but not computed module names."""
+    dynamic_importers = {
+        "__import__",
+        "import_module",
+        "importlib.import_module",
+        "importlib.__import__",
+    }
+    violations = [
+        module.format_violation(call, f"calls {dotted_name(call.func)}()")
+        for module in parse_package("palclient")
+        for call in iter_calls(module)
+        if dotted_name(call.func) in dynamic_importers
         if module.name != "palclient"  # it has the statements too, for type checkers
     ]
-    _check_none(offences, "Write `import name` inside the function")
+    assert_no_violations(violations, "Write `import name` inside the function")
 
 
 def test_formats_and_core_catch_only_named_exceptions() -> None:
-    """No broad ``except`` in these packages.
-
-    (Elsewhere ruff's BLE001 asks for a log line or a reason.)
-    """
-    offences = []
-    for module in modules("palclient"):
-        if not any(within(module.name, each) for each in ("palclient.formats", "palclient.core")):
+    """Elsewhere, ruff's BLE001 allows a broad ``except`` with a log line or a reason."""
+    violations = []
+    for module in parse_package("palclient"):
+        if not any(
+            is_in_package(module.name, prefix) for prefix in ("palclient.formats", "palclient.core")
+        ):
             continue
         for node in module.nodes:
             if isinstance(node, ast.ExceptHandler):
                 caught = node.type.elts if isinstance(node.type, ast.Tuple) else [node.type]
                 if any(
-                    kind is None or _name(kind) in {"Exception", "BaseException"} for kind in caught
+                    kind is None or last_name(kind) in {"Exception", "BaseException"}
+                    for kind in caught
                 ):
-                    offences.append(module.at(node, "catches everything"))
-    _check_none(offences, "Catch named exceptions only")
+                    violations.append(module.format_violation(node, "catches everything"))
+    assert_no_violations(violations, "Catch named exceptions only")
 
 
 # ------------------------------------------------------------------------------------------- values
 
 
-def _classes() -> list[tuple[Module, ast.ClassDef]]:
+def all_classes() -> list[tuple[SourceModule, ast.ClassDef]]:
     return [
         (module, node)
-        for module in everything()
+        for module in all_modules()
         for node in module.nodes
         if isinstance(node, ast.ClassDef)
     ]
 
 
 def test_dataclasses_are_frozen_slotted_and_keyword_only() -> None:
-    """Frozen, slotted, keyword-only. mypy checks `fast_dataclass`."""
-    wanted = {"frozen", "slots", "kw_only"}
-    loose: dict[str, str] = {}
-    for module, node in _classes():
+    """Classes that use `fast_dataclass` are checked by mypy instead."""
+    required = {"frozen", "slots", "kw_only"}
+    violation_by_class: dict[str, str] = {}
+    for module, node in all_classes():
         for decorator in node.decorator_list:
-            if _name(decorator) == "dataclass":
+            if last_name(decorator) == "dataclass":
                 keywords = decorator.keywords if isinstance(decorator, ast.Call) else []
-                said = {
-                    word.arg
-                    for word in keywords
-                    if isinstance(word.value, ast.Constant) and word.value.value is True
+                enabled = {
+                    keyword.arg
+                    for keyword in keywords
+                    if isinstance(keyword.value, ast.Constant) and keyword.value.value is True
                 }
-                if not wanted <= said:
-                    loose[f"{module.name}.{node.name}"] = module.at(
-                        node, f"{node.name} lacks {', '.join(sorted(wanted - said))}"
+                if not required <= enabled:
+                    violation_by_class[f"{module.name}.{node.name}"] = module.format_violation(
+                        node, f"{node.name} lacks {', '.join(sorted(required - enabled))}"
                     )
-    _check_none(list(loose.values()), "A value does not change, and names its parts")
+    assert_no_violations(
+        list(violation_by_class.values()), "A value does not change, and names its parts"
+    )
 
 
-def test_no_exception_to_a_rule_is_unused() -> None:
-    """Delete exceptions that are no longer used."""
-    used = {module.name: {found.module for found in imports(module.tree)} for module in sdk()}
+def test_import_allowlist_has_no_unused_entries() -> None:
+    used = {
+        module.name: {statement.module for statement in runtime_imports(module.tree)}
+        for module in sdk_modules()
+    }
     unused = [
         f"{name}: {imported}"
         for name, allowed in ALLOWED_IMPORTS.items()
         for imported in allowed
         if name in used and imported not in used[name]
     ]
-    _check_none(unused, "Allowed imports that are not used")
+    assert_no_violations(unused, "Allowed imports that are not used")
 
 
-# ----------------------------------------------------------------------------- what importing costs
+# -------------------------------------------------------------------------------------- import cost
 
-IMPORT_AND_LOOK = """
+IMPORT_REPORT_PROGRAM = """
 import sys
 root, site_packages = sys.argv[1:]
 sys.path[:0] = [root]
@@ -552,31 +572,37 @@ print(json.dumps(report))
 """
 
 
-def test_importing_loads_little() -> None:
-    """An import loads no third-party module.
-
-    Nor does it load ssl, asyncio, dataclasses or typing, or open a thread, file or log handler.
-    """
-    # -S: no .pth file of this environment may have loaded something before we look; -I: nor may its
-    # variables.
+def test_import_loads_no_heavy_modules_and_has_no_side_effects() -> None:
+    """A child process imports ``checkout``, and reports new modules, files, threads and sockets."""
+    # -S and -I keep .pth files and environment variables from preloading modules.
     command = [
         sys.executable,
         "-I",
         "-S",
         "-c",
-        IMPORT_AND_LOOK,
+        IMPORT_REPORT_PROGRAM,
         str(ROOT),
         sysconfig.get_path("purelib"),
     ]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
-    assert done.returncode == 0, done.stderr
-    assert done.stderr == "", done.stderr
-    report = json.loads(done.stdout)
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
+    assert result.returncode == 0, result.stderr
+    assert result.stderr == "", result.stderr
+    report = json.loads(result.stdout)
     assert Path(report["from"]).parent == ROOT / "palclient"
     assert report["callable"]
-    tops = {name.partition(".")[0] for name in report["loaded"]}
-    assert {top for top in tops if top not in sys.stdlib_module_names} == {"palclient"}
-    assert not tops & {"ssl", "asyncio", "dataclasses", "typing", "socket", "threading", "logging"}
+    packages = {name.partition(".")[0] for name in report["loaded"]}
+    assert {package for package in packages if package not in sys.stdlib_module_names} == {
+        "palclient"
+    }
+    assert not packages & {
+        "ssl",
+        "asyncio",
+        "dataclasses",
+        "typing",
+        "socket",
+        "threading",
+        "logging",
+    }
     assert report["files"] == []
     assert report["side_effects"] == []
     assert report["log_handlers"] == 0
@@ -585,8 +611,8 @@ def test_importing_loads_little() -> None:
 # --------------------------------------------------------------------------------- the requirements
 
 
-def _pins() -> list[tuple[str, str]]:
-    """Return names and versions. A package may have one version for some systems only."""
+def pinned_versions() -> list[tuple[str, str]]:
+    """Return the lock file's (name, version) pairs. A package may have one for each platform."""
     text = (ROOT / "requirements" / "dev.txt").read_text(encoding="utf-8")
     return [
         (canonicalize_name(name), version)
@@ -605,62 +631,58 @@ def _pins() -> list[tuple[str, str]]:
         ("linux", "x86_64", True),
     ],
 )
-def test_cryptography_49_is_taken_only_where_it_has_a_wheel(extra, system, machine, has_wheel):
+def test_cryptography_49_is_allowed_only_on_platforms_with_wheels(
+    extra, system, machine, has_wheel
+):
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    there = {"sys_platform": system, "platform_machine": machine}
+    platform = {"sys_platform": system, "platform_machine": machine}
     allowed = [
-        need.specifier.contains("49.0.0")
-        for need in map(Requirement, project["optional-dependencies"][extra])
-        if need.name == "cryptography" and (need.marker is None or need.marker.evaluate(there))
+        requirement.specifier.contains("49.0.0")
+        for requirement in map(Requirement, project["optional-dependencies"][extra])
+        if requirement.name == "cryptography"
+        and (requirement.marker is None or requirement.marker.evaluate(platform))
     ]
     assert all(allowed) is has_wheel
 
 
-def test_the_lock_file_satisfies_the_requirements() -> None:
-    """README, `make lock`: each dependency is pinned to a version within its declared range."""
+def test_lock_file_pins_every_requirement_within_its_range() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    asked = [
+    declared = [
         *project["dependencies"],
         *(entry for extra in project["optional-dependencies"].values() for entry in extra),
     ]
-    asked += [
+    declared += [
         line
         for line in (ROOT / "requirements" / "dev.in").read_text(encoding="utf-8").splitlines()
         if line and not line.startswith("#")
     ]
-    pins = _pins()
-    wrong = [
-        str(need)
-        for need in map(Requirement, asked)
+    pins = pinned_versions()
+    unsatisfied = [
+        str(requirement)
+        for requirement in map(Requirement, declared)
         if not any(
-            name == canonicalize_name(need.name) and need.specifier.contains(version)
+            name == canonicalize_name(requirement.name) and requirement.specifier.contains(version)
             for name, version in pins
         )
     ]
-    _check_none(wrong, "Run `make lock`: not pinned, or outside their range")
+    assert_no_violations(unsatisfied, "Run `make lock`: not pinned, or outside their range")
 
 
-def test_the_lock_file_names_no_registry() -> None:
-    """The lock file has hashes and names no registry.
-
-    The pip settings of the machine choose the registry.
-    """
-    offences = [
+def test_requirements_files_name_no_package_index() -> None:
+    """The machine's pip configuration must choose the index."""
+    violations = [
         f"{path.name}:{number} {line}"
         for path in sorted((ROOT / "requirements").iterdir())
         for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), start=1)
         if "://" in line
         or re.match(r"\s*(-i\b|--(extra-)?index|--find-links|--trusted-host)", line)
     ]
-    _check_none(offences, "Remove this address")
+    assert_no_violations(violations, "Remove this address")
 
 
-def test_no_pattern_has_a_possessive_group() -> None:
-    """Python up to 3.11.4 keeps half of a possessive group that fails to match.
-
-    `a.` was then read as `a`.
-    """
-    offences = [
+def test_regular_expressions_have_no_possessive_groups() -> None:
+    """Python up to 3.11.4 keeps a partial match of a failed possessive group like ``(ab)*+``."""
+    violations = [
         f"{path.relative_to(ROOT)}:{number}"
         for package in ("palclient", "palserver", "fakeserver")
         for path in sorted((ROOT / package).rglob("*.py"))
@@ -668,4 +690,4 @@ def test_no_pattern_has_a_possessive_group() -> None:
         if re.search(r"\)(?:[*+?]|\{[0-9,]+\})\+", line.partition("  #")[0])
         and ("re." in line or 'r"' in line or "r'" in line)
     ]
-    _check_none(offences, "No pattern has a possessive group")
+    assert_no_violations(violations, "No pattern has a possessive group")

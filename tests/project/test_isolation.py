@@ -1,4 +1,4 @@
-"""A result does not depend on an earlier failure, on how the suite was started, or on by whom."""
+"""Test results do not depend on earlier failures, on nohup, or on the developer's files."""
 
 import shutil
 import subprocess
@@ -8,64 +8,64 @@ import pytest
 
 from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment
 
-SHARING = """
+SHARED_FIXTURE_TESTS = """
 import pytest
 
 @pytest.fixture(scope="module")
 def seats():
     return []
 
-def test_leaves_a_seat(seats):
-    seats.append("left")
+def test_fails_and_leaks_seat(seats):
+    seats.append("leaked")
     assert False
 
-def test_finds_none(seats):
+def test_gets_fresh_fixture(seats):
     assert not seats
-    seats.append("kept")
+    seats.append("shared")
 
-def test_shares_again(seats):
-    assert seats == ["kept"]
+def test_shares_fixture_again(seats):
+    assert seats == ["shared"]
 """
-HANGUP = """
+SIGHUP_TEST = """
 import signal, subprocess
 
-def test_only_a_child_ends():
+def test_sighup_kills_child_but_not_pytest():
     assert subprocess.run(["sh", "-c", "kill -HUP $$"]).returncode == -signal.SIGHUP
     signal.raise_signal(signal.SIGHUP)
 """
-WRITING = """
+HOME_WRITING_TEST = """
 import os, subprocess, sys
 
 WRITE = '''
 import pathlib, platformdirs
 from palclient.directories import find_state_directory
-folders = [platformdirs.user_config_path(), platformdirs.user_data_path(), pathlib.Path.home()]
-for folder in [*folders, find_state_directory("palclient")]:
-    folder.mkdir(parents=True, exist_ok=True)
-    (folder / "left").touch()
+paths = [platformdirs.user_config_path(), platformdirs.user_data_path(), pathlib.Path.home()]
+for path in [*paths, find_state_directory("palclient")]:
+    path.mkdir(parents=True, exist_ok=True)
+    (path / "left").touch()
 '''
 exec(WRITE)  # during the collection
 
-def test_a_child_writes():
+def test_child_process_writes():
     subprocess.run([sys.executable, "-c", WRITE], check=True)
 """
-LEAVING = """
+USER_DIRECTORY_TEST = """
 import platformdirs
 from palclient.directories import find_state_directory
 
-def test_finds_no_file_and_leaves_some():
-    for folder in find_state_directory("palclient"), platformdirs.user_config_path("palclient"):
-        folder.mkdir(parents=True)
-        (folder / "left").touch()
+def test_user_directories_do_not_exist_yet():
+    for path in find_state_directory("palclient"), platformdirs.user_config_path("palclient"):
+        path.mkdir(parents=True)
+        (path / "left").touch()
 """
 
 
-def run_suite(folder, source, *through, **environment):
-    """Run tests with the hooks of this suite; return the output."""
-    (folder / "test_inner.py").write_text(source)
+def run_pytest(directory, source, *command_prefix, **environment):
+    """Run ``source`` as a test module with this suite's conftest, and return pytest's output."""
+    (directory / "test_inner.py").write_text(source)
     return subprocess.run(
-        [*through, sys.executable, "-m", "pytest", "-q", "-p", "tests.conftest"],
-        cwd=folder,
+        [*command_prefix, sys.executable, "-m", "pytest", "-q", "-p", "tests.conftest"],
+        cwd=directory,
         env=clean_environment({"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **environment}),
         capture_output=True,
         text=True,
@@ -74,29 +74,30 @@ def run_suite(folder, source, *through, **environment):
     ).stdout
 
 
-def test_shared_fixtures_are_new_after_a_failure(tmp_path):
-    """One failure causes no other."""
-    assert "1 failed, 2 passed" in run_suite(tmp_path, SHARING)
+def test_module_scoped_fixture_is_recreated_after_failure(tmp_path):
+    """The first inner test pollutes a shared fixture and fails. The other two must still pass."""
+    assert "1 failed, 2 passed" in run_pytest(tmp_path, SHARED_FIXTURE_TESTS)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere the two folders are one")
-def test_a_module_finds_no_file_of_an_earlier_one(tmp_path):
-    (tmp_path / "test_earlier.py").write_text(LEAVING)
-    assert "2 passed" in run_suite(tmp_path, LEAVING)
+@pytest.mark.skipif(sys.platform != "linux", reason="needs separate state and config directories")
+def test_each_test_module_gets_empty_user_directories(tmp_path):
+    """Both modules create the user's state and config directories, and fail if they exist."""
+    (tmp_path / "test_earlier.py").write_text(USER_DIRECTORY_TEST)
+    assert "2 passed" in run_pytest(tmp_path, USER_DIRECTORY_TEST)
 
 
 @pytest.mark.skipif(
     sys.platform == "win32" or not shutil.which("nohup"), reason="needs SIGHUP of POSIX"
 )
 def test_children_do_not_inherit_nohup(tmp_path):
-    """The suite itself still survives a hangup."""
-    assert "1 passed" in run_suite(tmp_path, HANGUP, "nohup")
+    """Under nohup, SIGHUP must still kill a test's child process, but not pytest itself."""
+    assert "1 passed" in run_pytest(tmp_path, SIGHUP_TEST, "nohup")
 
 
-def test_nothing_is_written_to_the_home_of_the_developer(tmp_path):
-    """Whichever variables name its folders. The home that the tests get instead is removed."""
+def test_suite_leaves_no_files_in_real_home_directory(tmp_path):
+    """The inner test writes to every user directory. Its temporary home must be deleted too."""
     (home := tmp_path / "home").mkdir()
     names = ["HOME", "USERPROFILE", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME", "TMPDIR"]
-    places = dict.fromkeys([*names, "WIN_PD_OVERRIDE_LOCAL_APPDATA"], str(home))
-    assert "1 passed" in run_suite(tmp_path, WRITING, **places)
+    environment = dict.fromkeys([*names, "WIN_PD_OVERRIDE_LOCAL_APPDATA"], str(home))
+    assert "1 passed" in run_pytest(tmp_path, HOME_WRITING_TEST, **environment)
     assert not list(home.iterdir())

@@ -23,7 +23,7 @@ from tests.support.ports import closed_port
 ROOT = Path(__file__).resolve().parents[2]
 
 
-def test_the_text_that_other_releases_match_is_unchanged():
+def test_text_matched_by_other_releases_is_unchanged():
     """Do not update these values: released clients, servers, logs and pickles contain them."""
     assert {name: text for name, text in vars(matched_text).items() if name.isupper()} == {
         "CANNOT_STORE": "cannot store seats",
@@ -65,7 +65,7 @@ def test_a_shared_text_is_used_by_its_writer_and_its_reader(package, names):
     assert not [name for name in names.split() if len(re.findall(rf"\b{name}\b(?! = )", code)) < 2]
 
 
-def test_an_html_report_has_the_title_that_allows_overwriting_it(tmp_path):
+def test_html_report_has_title_that_allows_overwriting_it(tmp_path):
     """Do not update the title: every release recognizes an earlier report by it."""
     title = "<title>Use of seats</title>"
     assert title in page._HEAD
@@ -78,8 +78,10 @@ def test_an_html_report_has_the_title_that_allows_overwriting_it(tmp_path):
         report._check_safe_to_overwrite(path)
 
 
-def test_the_client_recognizes_the_servers_refusals():
+def test_client_recognizes_wording_of_server_unavailable_errors():
     assert error_messages.CANNOT_STORE in READ_ONLY.body["detail"]
+
+    # The client must classify the standard "no master" messages as having no specific cause.
     texts = [PROBLEMS[name].title for name in ("no-quorum", "electing")]
     for quorum, master in ((False, None), (True, None), (True, Role.PRIMARY)):
         hint = MasterRedirectInfo(quorum=quorum, master=master, master_term=1, retry_s=1)
@@ -87,7 +89,8 @@ def test_the_client_recognizes_the_servers_refusals():
     assert not [text for text in texts if error_messages.has_specific_cause(text)]
 
 
-def test_lmstat_output_does_not_mistake_our_detail_for_a_line_of_lmstat():
+def test_lmstat_report_does_not_mistake_os_error_for_lmstat_message():
+    """The OS error starts with "Cannot", as lmstat's messages do, but must still become -15."""
     node = models.NodeStatus(
         endpoint=models.Endpoint(host="lic1", port=27000),
         state="unreachable",
@@ -98,7 +101,7 @@ def test_lmstat_output_does_not_mistake_our_detail_for_a_line_of_lmstat():
     assert any("lic1: Cannot connect to license server system. (-15," in line for line in lines)
 
 
-def test_an_unusable_trial_file_is_not_called_a_license_file(local_license, tmp_path):
+def test_error_for_missing_trial_file_calls_it_trial_file(local_license, tmp_path):
     path = tmp_path / "a.lic"
     options = {"trial_file": path, "publisher_keys": [local_license.key.public]}
     with pytest.raises(palclient.PalError) as raised:
@@ -118,7 +121,7 @@ def test_an_unusable_trial_file_is_not_called_a_license_file(local_license, tmp_
         ("triad --heartbeat 5 --ttl 1", "--heartbeat"),
     ],
 )
-def test_a_command_names_its_flag_instead_of_the_librarys_argument(arguments, flag, capsys):
+def test_cli_error_names_flag_instead_of_python_argument(arguments, flag, capsys):
     with closed_port() as port:
         assert main(arguments.format(f"{port}@127.0.0.1").split()) == 2
     assert flag in capsys.readouterr().err

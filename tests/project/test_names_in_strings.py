@@ -18,13 +18,13 @@ from palclient.runtime import reentry
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("palclient", "palserver", "fakeserver")
-OURS = f"(?:{'|'.join(PACKAGES)})"
+PACKAGE_PATTERN = f"(?:{'|'.join(PACKAGES)})"
 
-QUOTED_NAME = re.compile(rf"""["']({OURS}(?:\.\w+)+)(?::(\w+)|\.)?["']""")
-QUOTED_PATH = re.compile(rf"""["']({OURS}/[\w/*\[\]!]+\.py)["']""")
+QUOTED_NAME = re.compile(rf"""["']({PACKAGE_PATTERN}(?:\.\w+)+)(?::(\w+)|\.)?["']""")
+QUOTED_PATH = re.compile(rf"""["']({PACKAGE_PATTERN}/[\w/*\[\]!]+\.py)["']""")
 # These also find imports in the text of a program, as passed to `python -c`.
-IMPORT = re.compile(rf"\bimport ({OURS}(?:\.\w+)+)")
-FROM_IMPORT = re.compile(rf"\bfrom ({OURS}(?:\.\w+)*) import (\w+(?:, \w+)*)")
+IMPORT = re.compile(rf"\bimport ({PACKAGE_PATTERN}(?:\.\w+)+)")
+FROM_IMPORT = re.compile(rf"\bfrom ({PACKAGE_PATTERN}(?:\.\w+)*) import (\w+(?:, \w+)*)")
 
 FILE_SUFFIXES = frozenset("1 d exe ini log md mo pot py service".split())
 OTHER_DOTTED_NAMES = frozenset(
@@ -42,16 +42,16 @@ FOREIGN_ATTRIBUTES = frozenset(
 
 
 @cache
-def read(path):
+def read_source(path):
     return path.read_text("utf-8")
 
 
 @cache
-def parse(path):
-    return ast.parse(read(path))
+def parse_source(path):
+    return ast.parse(read_source(path))
 
 
-def list_files(*directories):
+def list_python_files(*directories):
     return [path for name in directories for path in sorted((ROOT / name).rglob("*.py"))]
 
 
@@ -59,7 +59,7 @@ def list_files(*directories):
 def defined_names(path):
     """Return the functions, classes, imports, globals and attributes that a module defines."""
     names = set()
-    for node in ast.walk(parse(path)):
+    for node in ast.walk(parse_source(path)):
         match node:
             case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
                 names.add(node.name)
@@ -77,10 +77,10 @@ def defined_names(path):
 
 @cache
 def names_defined_in(*packages):
-    return set().union(*map(defined_names, list_files(*packages)))
+    return set().union(*map(defined_names, list_python_files(*packages)))
 
 
-def exists(dotted_name):
+def dotted_name_exists(dotted_name):
     """Return whether this names a module, or an attribute of one."""
     path, parts = ROOT, dotted_name.split(".")
     while parts and (path / parts[0] / "__init__.py").exists():
@@ -91,14 +91,14 @@ def exists(dotted_name):
     return not parts or parts[0].startswith("__") or parts[0] in defined_names(module)
 
 
-def find_missing(text):
-    """Return the names and paths of our code in ``text`` that do not exist."""
+def find_stale_references(text):
+    """Return the project's dotted names and file paths in ``text`` that do not exist."""
     names = {".".join(filter(None, match)) for match in QUOTED_NAME.findall(text)}
     names = {name for name in names if name.rpartition(".")[2] not in FILE_SUFFIXES}
     names.update(IMPORT.findall(text))
     for module, members in FROM_IMPORT.findall(text):
         names.update(f"{module}.{member}" for member in members.split(", "))
-    missing = {name for name in names - OTHER_DOTTED_NAMES if not exists(name)}
+    missing = {name for name in names - OTHER_DOTTED_NAMES if not dotted_name_exists(name)}
     return missing | {path for path in QUOTED_PATH.findall(text) if not any(ROOT.glob(path))}
 
 
@@ -107,9 +107,12 @@ def test_modules_named_in_strings_exist():
     skipped = ROOT / "tests" / "compat" / "programs"
     missing = [
         f"{path.relative_to(ROOT)}: {name}"
-        for path in [*list_files(*PACKAGES, "tools", "benchmarks", "tests"), *ROOT.glob("*.py")]
+        for path in [
+            *list_python_files(*PACKAGES, "tools", "benchmarks", "tests"),
+            *ROOT.glob("*.py"),
+        ]
         if path.parent != skipped and path.name != Path(__file__).name
-        for name in sorted(find_missing(read(path)))
+        for name in sorted(find_stale_references(read_source(path)))
     ]
     assert not missing, "\n".join(["Rename these, or extend OTHER_DOTTED_NAMES:", *missing])
 
@@ -124,25 +127,26 @@ def test_modules_named_in_strings_exist():
         'run("-c", "import palclient.{}")',
     ],
 )
-def test_a_stale_name_is_found(text):
-    assert not find_missing(text.format("errors"))
-    assert find_missing(text.format("renamed"))
+def test_stale_reference_check_detects_nonexistent_module(text):
+    """``palclient.errors`` exists, and ``palclient.renamed`` does not."""
+    assert not find_stale_references(text.format("errors"))
+    assert find_stale_references(text.format("renamed"))
 
 
 def list_attribute_lookups(path):
     """Yield the object and the name of each ``getattr`` or ``hasattr`` with a literal name."""
-    for node in ast.walk(parse(path)):
+    for node in ast.walk(parse_source(path)):
         match node:
             case ast.Call(ast.Name("getattr" | "hasattr"), [owner, ast.Constant(str(name)), *_]):
                 yield ast.unparse(owner), name
 
 
-def test_attributes_looked_up_by_name_exist():
+def test_attributes_named_in_getattr_and_hasattr_exist():
     missing = []
-    for path in list_files(*PACKAGES):
+    for path in list_python_files(*PACKAGES):
         for owner, name in list_attribute_lookups(path):
-            is_inherited = name in FOREIGN_ATTRIBUTES or name.startswith("__") or name.isupper()
-            if is_inherited or owner in {"os", "sys", "socket", "signal", "ssl", "time", "select"}:
+            is_external = name in FOREIGN_ATTRIBUTES or name.startswith("__") or name.isupper()
+            if is_external or owner in {"os", "sys", "socket", "signal", "ssl", "time", "select"}:
                 continue
             if name not in (
                 defined_names(path) if owner == "self" else names_defined_in(*PACKAGES)
@@ -151,14 +155,14 @@ def test_attributes_looked_up_by_name_exist():
     assert not missing, "\n".join(["Rename these, or extend FOREIGN_ATTRIBUTES:", *missing])
 
 
-def test_attributes_in_the_console_templates_exist():
+def test_attributes_used_in_console_templates_exist():
     """Rendering a page finds a stale name only in the branches that it takes."""
     templates = sorted((ROOT / "palserver").rglob("*.html"))
     assert templates
     keys = {
         node.arg if isinstance(node, ast.keyword) else node.value
-        for path in list_files("palserver")
-        for node in ast.walk(parse(path))
+        for path in list_python_files("palserver")
+        for node in ast.walk(parse_source(path))
         if isinstance(node, ast.Constant | ast.keyword)
     }
     known = names_defined_in("palserver", "palclient") | keys | {*dir(str), *dir(dict)}
@@ -166,7 +170,7 @@ def test_attributes_in_the_console_templates_exist():
         f"{path.name}: {node.attr}"
         for path in templates
         for node in jinja2.Environment(autoescape=True)
-        .parse(read(path))
+        .parse(read_source(path))
         .find_all(jinja2.nodes.Getattr)
         if node.attr not in known and getattr(node.node, "name", "") != "loop"
     ]
@@ -174,16 +178,16 @@ def test_attributes_in_the_console_templates_exist():
 
 
 def test_enum_members_compared_by_name_exist():
-    code = "\n".join(map(read, list_files(*PACKAGES)))
+    code = "\n".join(map(read_source, list_python_files(*PACKAGES)))
     names = set(re.findall(r'\.name [=!]= "(?!SIG)([A-Z_]+)"', code))
     assert not names - names_defined_in(*PACKAGES)
 
 
-def test_the_functions_that_a_reentrant_call_looks_for_exist():
+def test_function_names_listed_in_reentry_module_exist():
     """`reentry` compares them with the qualified names of the frames on the stack."""
     functions = set()
-    for path in list_files("palclient"):
-        for node in parse(path).body:
+    for path in list_python_files("palclient"):
+        for node in parse_source(path).body:
             if isinstance(node, ast.FunctionDef):
                 functions.add(node.name)
             elif isinstance(node, ast.ClassDef):
@@ -193,5 +197,6 @@ def test_the_functions_that_a_reentrant_call_looks_for_exist():
     assert not reentry._ENTRY_POINTS - names_defined_in("palclient")
 
 
-def test_the_argument_type_for_files_is_recognized_by_its_name():
+def test_flags_module_recognizes_file_name_argument_type():
+    """It compares the function's name as a string, so a rename would break it silently."""
     assert flags._is_file_name(file_name)

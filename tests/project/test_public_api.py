@@ -14,7 +14,7 @@ import fakeserver
 import palclient
 from palclient import errors, licensefile, redirect
 
-NAMES = (
+PUBLIC_NAMES = (
     "AsyncClient AsyncLease acheckout Counters install_signal_handlers Acquired CheckoutDenied"
     " CheckoutTimeout Client ClientClosed Component Config ConfigError Endpoint FeatureLine"
     " FeatureUsage Grant Holder IniDocument IniError Lease LeaseForked LeaseLost LeaseState"
@@ -32,51 +32,51 @@ NAMES = (
 ).split()
 
 
-def parameters(function: Callable[..., object]) -> dict[str, object]:
-    """Return the parameters of a callable with their defaults, or an empty value without one."""
+def parameter_defaults(function: Callable[..., object]) -> dict[str, object]:
+    """Map each parameter's name to its default, or to ``Parameter.empty`` if it is required."""
     return {
-        name: one.default
-        for name, one in inspect.signature(function).parameters.items()
+        name: parameter.default
+        for name, parameter in inspect.signature(function).parameters.items()
         if name != "self"
     }
 
 
-def test_the_public_names_are_fixed() -> None:
-    """API: names are fixed; add a new one here and in the changelog."""
-    assert sorted(palclient.__all__) == sorted(NAMES)
-    assert dir(palclient) == sorted(NAMES)
+def test_public_names_are_unchanged() -> None:
+    assert sorted(palclient.__all__) == sorted(PUBLIC_NAMES)
+    assert dir(palclient) == sorted(PUBLIC_NAMES)
 
 
-@pytest.mark.parametrize("name", NAMES)
-def test_each_public_name_exists_and_is_documented(name: str) -> None:
+@pytest.mark.parametrize("name", PUBLIC_NAMES)
+def test_public_name_exists_and_has_docstring(name: str) -> None:
     value = getattr(palclient, name)
     assert name == "__version__" or inspect.getdoc(value)
     assert getattr(palclient, name) is value
 
 
 @pytest.mark.parametrize("module", [palclient, licensefile, redirect, fakeserver])
-def test_the_annotations_of_all_public_names_resolve(module):
+def test_annotations_of_public_names_resolve(module):
     """Tools such as pydantic, typer and Sphinx call ``get_type_hints``."""
     for name in module.__all__:
         value = getattr(module, name)
         members = inspect.getmembers(value) if inspect.isclass(value) else []
-        parts = [each for key, each in members if not key.startswith("_") or key == "__init__"]
-        for part in (value, *parts):
-            found = getattr(part, "fget", part)
-            if inspect.isroutine(found) or (found is value and inspect.isclass(found)):
-                typing.get_type_hints(found)
+        public_members = [
+            member for key, member in members if not key.startswith("_") or key == "__init__"
+        ]
+        for candidate in (value, *public_members):
+            # A property's annotations are on its getter.
+            target = getattr(candidate, "fget", candidate)
+            if inspect.isroutine(target) or (target is value and inspect.isclass(target)):
+                typing.get_type_hints(target)
     assert typing.get_type_hints(palclient.checkout)["return"] is palclient.Lease
 
 
-def test_an_unknown_name_raises_attribute_error() -> None:
-    """The same error as for any module."""
+def test_unknown_name_raises_attribute_error() -> None:
     with pytest.raises(AttributeError, match="no attribute 'chekout'"):
         getattr(palclient, "chekout")  # noqa: B009  # a type checker refuses the plain form
 
 
-def test_the_signature_of_checkout_is_fixed() -> None:
-    """API, first table."""
-    assert parameters(palclient.checkout) == {
+def test_checkout_signature_is_unchanged() -> None:
+    assert parameter_defaults(palclient.checkout) == {
         "feature": inspect.Parameter.empty,
         "version": "0",
         "count": 1,
@@ -95,18 +95,19 @@ def test_the_signature_of_checkout_is_fixed() -> None:
         "license_file": None,
         "trial_file": None,
     }
-    kinds = [one.kind for one in inspect.signature(palclient.checkout).parameters.values()]
+    kinds = [
+        parameter.kind for parameter in inspect.signature(palclient.checkout).parameters.values()
+    ]
     assert kinds[1:] == [inspect.Parameter.KEYWORD_ONLY] * (len(kinds) - 1)
 
 
-def test_seat_has_the_signature_of_checkout() -> None:
-    """API: ``seat(feature, **as checkout)``."""
+def test_seat_has_same_signature_as_checkout() -> None:
     assert inspect.signature(palclient.seat) == inspect.signature(palclient.checkout)
 
 
-def test_client_checkout_has_the_parameters_of_checkout_without_the_configuration() -> None:
-    """API: a Client has its servers already; ``None`` stands for the client's default."""
-    common = parameters(palclient.checkout).keys() - {
+def test_client_splits_checkout_parameters_between_constructor_and_method() -> None:
+    """``Client`` takes the connection settings, and ``Client.checkout`` takes the rest."""
+    per_checkout = parameter_defaults(palclient.checkout).keys() - {
         "servers",
         "ini",
         "app",
@@ -116,8 +117,8 @@ def test_client_checkout_has_the_parameters_of_checkout_without_the_configuratio
         "license_file",
         "trial_file",
     }
-    assert parameters(palclient.Client.checkout).keys() == common
-    made = parameters(palclient.Client)
+    assert parameter_defaults(palclient.Client.checkout).keys() == per_checkout
+    client_defaults = parameter_defaults(palclient.Client)
     assert {
         "servers",
         "ini",
@@ -128,31 +129,30 @@ def test_client_checkout_has_the_parameters_of_checkout_without_the_configuratio
         "holder",
         "reacquire",
         "on_event",
-    } <= made.keys()
-    assert made["timeout"] == 10.0
-    assert made["reacquire"] == "auto"
-    assert made["retry"] == palclient.RetryPolicy()
+    } <= client_defaults.keys()
+    assert client_defaults["timeout"] == 10.0
+    assert client_defaults["reacquire"] == "auto"
+    assert client_defaults["retry"] == palclient.RetryPolicy()
 
 
-def test_every_error_of_the_tree_is_public() -> None:
-    """API, Errors: each error can be imported from where ``checkout`` is."""
-    tree = {
+def test_every_error_class_is_exported_from_package() -> None:
+    error_names = {
         name
-        for name, kind in vars(errors).items()
-        if isinstance(kind, type) and issubclass(kind, errors.PalError)
+        for name, cls in vars(errors).items()
+        if isinstance(cls, type) and issubclass(cls, errors.PalError)
     }
-    assert tree <= set(NAMES)
-    assert all(getattr(palclient, name) is getattr(errors, name) for name in tree)
+    assert error_names <= set(PUBLIC_NAMES)
+    assert all(getattr(palclient, name) is getattr(errors, name) for name in error_names)
 
 
-def test_pickling_a_lease_raises_with_advice() -> None:
-    """API: a lease belongs to one process."""
+def test_pickling_lease_raises_with_advice() -> None:
+    """A lease belongs to one process."""
     with pytest.raises(TypeError, match="Check out a new lease"):
-        # Pickling fails before a lease needs a triad.
+        # __reduce__ ignores its instance, so no real lease is needed.
         palclient.Lease.__reduce__(None)  # type: ignore[arg-type]
 
 
-QUIET = """
+SILENT_IMPORT_PROGRAM = """
 import sys
 from collections.abc import Callable
 sys.stdout = sys.stderr = None  # any output fails
@@ -161,10 +161,7 @@ assert not [name for name in sys.modules if name.startswith("palclient.")], sort
 """
 
 
-def test_importing_prints_nothing_and_loads_none_of_our_modules() -> None:
-    """API: an import prints nothing and has no side effects.
-
-    (Third parties, threads and files: tests/project/test_architecture.py.)
-    """
-    done = subprocess.run([sys.executable, "-c", QUIET], check=False, timeout=30)
-    assert done.returncode == 0
+def test_import_prints_nothing_and_loads_no_submodules() -> None:
+    """The child program asserts both. ``test_architecture.py`` covers other side effects."""
+    result = subprocess.run([sys.executable, "-c", SILENT_IMPORT_PROGRAM], check=False, timeout=30)
+    assert result.returncode == 0

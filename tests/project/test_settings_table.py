@@ -38,17 +38,21 @@ assert hide_mismatched_variables(shell, None, access_key="north") == shell
 """
 
 
-def test_reference_page_matches_table():
+def test_configuration_page_lists_every_connection_setting():
     page = (ROOT / "docs/reference/configuration.md").read_text(encoding="utf-8")
     rows = re.findall(r"(?m)^\| `(?:Client\()?(\w+)=[^|]*\| `(\w+)` \| (?:`(\w+)` )?\|", page)
     assert rows == [(setting.argument, setting.variable, setting.key) for setting in SETTINGS]
 
 
 @pytest.mark.parametrize("setting", SETTINGS, ids=lambda setting: setting.variable)
-def test_client_accepts_argument(setting):
+def test_client_has_argument_for_each_connection_setting(setting):
     assert setting.argument in inspect.signature(Client).parameters
 
 
 @pytest.mark.real
-def test_new_row_reaches_cache_lint_redaction_and_fixtures():
+def test_new_setting_needs_only_new_row_in_settings_table():
+    """A child process adds two rows to ``SETTINGS``, and asserts that they take effect.
+
+    It checks the client cache key, secret redaction, the INI lint and the pytest fixtures.
+    """
     subprocess.run([sys.executable, "-c", WITH_NEW_SETTINGS], check=True, timeout=60, cwd=ROOT)

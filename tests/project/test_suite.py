@@ -13,7 +13,7 @@ from tests.support.ports import closed_port
 from tests.support.processes.children import ROOT
 
 
-def test_no_file_imports_a_test_module():
+def test_test_modules_are_never_imported():
     pattern = re.compile(r"^ *(from|import) tests\b[^#\n]*\btest_", re.MULTILINE)
     files = [
         path for top in ("tests", "benchmarks", "tools") for path in ROOT.glob(f"{top}/**/*.py")
@@ -23,7 +23,7 @@ def test_no_file_imports_a_test_module():
 
 
 @pytest.mark.parametrize(
-    "allowed, files, workers",
+    "cpu_count, files, expected_workers",
     [
         (64, {}, MAX_WORKERS),
         (4, {"cpu.max": "max 100000"}, 5),
@@ -33,21 +33,24 @@ def test_no_file_imports_a_test_module():
         (4, {"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100000"}, 5),
     ],
 )
-def test_the_pool_follows_the_usable_cpus(tmp_path, monkeypatch, allowed, files, workers):
-    monkeypatch.setattr(os, "sched_getaffinity", lambda _: range(allowed), raising=False)
+def test_pytest_worker_count_respects_cpu_affinity_and_cgroup_quota(
+    tmp_path, monkeypatch, cpu_count, files, expected_workers
+):
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: range(cpu_count), raising=False)
     files = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
     for name, text in (files | {"proc/self/cgroup": "0::/pod/job"}).items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(f"{text}\n")
-    assert count_workers(1, tmp_path) == workers
+    assert count_workers(1, tmp_path) == expected_workers
 
 
 @pytest.mark.parametrize("from_midnight_s, pause_s", [(-100, 0), (-20, 21), (1, 0)])
-def test_no_test_starts_just_before_midnight(from_midnight_s, pause_s):
+def test_suite_pauses_instead_of_starting_test_just_before_midnight(from_midnight_s, pause_s):
+    """A test that compares dates could fail if the date changed while it ran."""
     assert pause_before_test_s(20_000 * DAY_S + from_midnight_s) == pause_s
 
 
-def test_a_closed_port_is_not_bound_on_macos(monkeypatch):
+def test_closed_port_helper_leaves_port_unbound_on_macos(monkeypatch):
     with monkeypatch.context() as patch, socket.socket() as other:
         patch.setattr(sys, "platform", "darwin")
         with closed_port() as port:

@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-PROGRAM = ROOT / "tests" / "project" / "typed" / "application.py"
-LIMIT_S = 120.0
+VALID_PROGRAM = ROOT / "tests" / "project" / "typed" / "application.py"
+CHECKER_TIMEOUT_S = 120.0
 
-WRONG = """
+INVALID_PROGRAM = """
 from fakeserver import FakeTirad
 from palclient import checkout, Client
 with checkout("X", wait="long") as lease:
@@ -25,16 +25,16 @@ Client(transport="http://lic1")
 
 
 def run_checker(checker: list[str], program: Path) -> tuple[int, str]:
-    """Run a type checker in the user's place; return its exit code and output."""
-    done = subprocess.run(
+    """Run a type checker in the program's directory, and return its exit code and output."""
+    result = subprocess.run(
         [sys.executable, "-m", *checker, str(program)],
         cwd=program.parent,
         capture_output=True,
         text=True,
-        timeout=LIMIT_S,
+        timeout=CHECKER_TIMEOUT_S,
         check=False,
     )
-    return done.returncode, done.stdout + done.stderr
+    return result.returncode, result.stdout + result.stderr
 
 
 MYPY = ["mypy", "--strict", "--no-incremental", "--config-file="]
@@ -46,27 +46,27 @@ CHECKERS = [
         id="pyright",
         marks=pytest.mark.skipif(
             shutil.which("node") is None or importlib.util.find_spec("pyright") is None,
-            reason="pyright is a program for Node.js, and there is none here",
+            reason="needs pyright and Node.js",
         ),
     ),
 ]
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(LIMIT_S)
+@pytest.mark.timeout(CHECKER_TIMEOUT_S)
 @pytest.mark.parametrize("checker", CHECKERS)
-def test_a_users_program_passes_strict_type_checks(checker: list[str], tmp_path: Path) -> None:
-    """Mypy --strict and pyright accept a correct program.
-
-    They report the errors of an incorrect one.
-    """
+def test_strict_type_checker_accepts_valid_and_rejects_invalid_usage(
+    checker: list[str], tmp_path: Path
+) -> None:
     program = tmp_path / "application.py"
-    program.write_text("# pyright: strict\n" + PROGRAM.read_text("utf-8"), "utf-8")
-    code, words = run_checker(checker, program)
-    assert code == 0, words
-    wrong = tmp_path / "wrong.py"
-    wrong.write_text(WRONG, "utf-8")
-    code, words = run_checker(checker, wrong)
-    assert code == 1
-    assert words.count("error") >= 5
-    assert "FakeTirad" in words
+    program.write_text("# pyright: strict\n" + VALID_PROGRAM.read_text("utf-8"), "utf-8")
+    exit_code, output = run_checker(checker, program)
+    assert exit_code == 0, output
+
+    # This program has five mistakes, including a misspelled import.
+    invalid_program = tmp_path / "wrong.py"
+    invalid_program.write_text(INVALID_PROGRAM, "utf-8")
+    exit_code, output = run_checker(checker, invalid_program)
+    assert exit_code == 1
+    assert output.count("error") >= 5
+    assert "FakeTirad" in output

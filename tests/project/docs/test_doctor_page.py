@@ -1,6 +1,6 @@
-"""The list of checks on the page of ``palclient doctor`` is generated from their catalog.
+"""The list of checks in docs/reference/doctor.md is generated from their definitions.
 
-``PALCLIENT_REWRITE=1`` writes it; read the difference.
+Set ``PALCLIENT_REWRITE=1`` to regenerate it, then review the diff.
 """
 
 from __future__ import annotations
@@ -13,26 +13,27 @@ from palclient.diagnosis.catalog import CheckDefinition
 from palclient.diagnosis.checks import CHECKS
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / "doctor.md"
-PART = re.compile(r"(?<=<!-- checks -->\n).*?(?=<!-- end -->)", re.DOTALL)
+GENERATED_SECTION = re.compile(r"(?<=<!-- checks -->\n).*?(?=<!-- end -->)", re.DOTALL)
 
 
-def section(kind: CheckDefinition) -> str:
-    """Describe one check, and each thing that it can find."""
+def render_check_section(check: CheckDefinition) -> str:
+    """Return the Markdown section for a doctor check, with a table of its possible results."""
     rows = [
         f"| `{reason.reported_as or name}` | {reason.verdict.value} | {reason.advice} |"
-        for name, reason in kind.reasons.items()
+        for name, reason in check.reasons.items()
     ]
     table = ["| reason | result | what to do |", "|---|---|---|", *rows]
-    subject = f"Checks that {kind.subject}."
-    return "\n".join([f"### {kind.code}: {kind.name}", "", subject, "", *table, "", ""])
+    subject = f"Checks that {check.subject}."
+    return "\n".join([f"### {check.code}: {check.name}", "", subject, "", *table, "", ""])
 
 
-def test_the_page_lists_every_check() -> None:
-    """Every code, made anew by a test."""
+def test_generated_list_of_doctor_checks_is_up_to_date() -> None:
     page = PAGE.read_text("utf-8")
-    now = PART.sub(lambda _: "".join(section(kind) for kind, _ in CHECKS), page)
+    regenerated = GENERATED_SECTION.sub(
+        lambda _: "".join(render_check_section(check) for check, _ in CHECKS), page
+    )
     if os.environ.get("PALCLIENT_REWRITE"):
-        PAGE.write_text(now, "utf-8", newline="\n")
-        page = now
-    assert now == page
+        PAGE.write_text(regenerated, "utf-8", newline="\n")
+        page = regenerated
+    assert regenerated == page
     assert page.count("\n### PAL-D") == len(CHECKS)

@@ -1,6 +1,6 @@
-"""The table of a lease's phases in docs/explanation/lease-lifecycle.md is generated from the code.
+"""The transition table in docs/explanation/lease-lifecycle.md is generated from the code.
 
-``PALCLIENT_REWRITE=1`` writes it; read the difference.
+Set ``PALCLIENT_REWRITE=1`` to regenerate it, then review the diff.
 """
 
 from __future__ import annotations
@@ -15,32 +15,35 @@ PAGE = Path(__file__).resolve().parents[3] / "docs" / "explanation" / "lease-lif
 TABLE = re.compile(r"^\| event \| `HELD`.*?\n(?=\n)", flags=re.MULTILINE | re.DOTALL)
 
 
-def table() -> str:
-    """Return a row for each event, with the phase that follows it in each phase."""
+def render_transition_table() -> str:
+    """Return the lease state machine in Markdown, with a row per event and a column per phase."""
     rows = [
         ["event", *(f"`{phase.name}`" for phase in LeasePhase)],
         ["---" for _ in range(1 + len(LeasePhase))],
-        *([event.value, *(_next(phase, event) for phase in LeasePhase)] for event in LeaseEvent),
+        *(
+            [event.value, *(transition_cell(phase, event) for phase in LeasePhase)]
+            for event in LeaseEvent
+        ),
     ]
     return "".join(f"| {' | '.join(row)} |\n" for row in rows)
 
 
-def _next(phase: LeasePhase, event: LeaseEvent) -> str:
-    after = TRANSITIONS.get((phase, event))
-    return "" if after is None else "stays" if after is phase else f"`{after.name}`"
+def transition_cell(phase: LeasePhase, event: LeaseEvent) -> str:
+    """Return the table cell for the next phase. It is empty if there is no such transition."""
+    next_phase = TRANSITIONS.get((phase, event))
+    return "" if next_phase is None else "stays" if next_phase is phase else f"`{next_phase.name}`"
 
 
-def test_the_page_has_the_transitions() -> None:
-    """It shows every transition of the code, and no other."""
+def test_generated_transition_table_is_up_to_date() -> None:
     page = PAGE.read_text("utf-8")
     if os.environ.get("PALCLIENT_REWRITE"):
-        page = TABLE.sub(lambda _: table(), page)
+        page = TABLE.sub(lambda _: render_transition_table(), page)
         PAGE.write_text(page, "utf-8", newline="\n")
-    assert TABLE.findall(page) == [table()]
+    assert TABLE.findall(page) == [render_transition_table()]
 
 
-def test_the_page_explains_every_phase_and_event() -> None:
-    """Each has a row in another table."""
+def test_every_lease_phase_and_event_is_documented() -> None:
+    """Each needs a row in a table other than the generated transition table."""
     page = TABLE.sub("", PAGE.read_text("utf-8"))
     rows = set(re.findall(r"^\| `?([^`|]+?)`? \|", page, flags=re.MULTILINE))
     assert {phase.name for phase in LeasePhase} <= rows

@@ -1,7 +1,7 @@
-"""Test client and fake server against ``docs/reference/protocol.md`` and ``openapi.yaml``.
+"""Test the client and the fake server against ``protocol.md`` and ``openapi.yaml``.
 
-The client's requests and the fake server's replies are valid by the document. The client reads
-every reply that the document allows. The fake server refuses every request that it does not allow.
+The client's requests and the server's responses must conform to the specification. The client must
+decode every valid response, and the server must reject every invalid request.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from palserver.model.roles import Role as ServerRole
 from palserver.wire import codec as server_wire
 from tests.support.openapi import (
     REFERENCE_DIR,
-    _path,
+    _path_template,
     find_operation,
     load_openapi_spec,
     response_schema_errors,
@@ -40,60 +40,70 @@ from tests.support.systems import skip_on_wine
 ID = "0f4e8a5e-0c53-4b2d-9a9e-3d5f7c1f2b60"
 OTHER_ID = "77aa1c02-6a0e-4f6f-8b07-0a3f5b9f6c11"
 HOLDER = Holder(user="ann", host="pc7", display=":0", pid=4711, app="risk")
-SIGNED: dict[str, Any] = {"node": "27000@lic1", "role": "primary", "cluster": "9f1c62d0", "term": 7}
+COMMON_FIELDS: dict[str, Any] = {
+    "node": "27000@lic1",
+    "role": "primary",
+    "cluster": "9f1c62d0",
+    "term": 7,
+}
 
-# ------------------------------------------------------------------------------------- the document
+# -------------------------------------------------------------------------------- the specification
 
 
 @cache
-def page() -> str:
-    """Return the text of the protocol page."""
+def protocol_page() -> str:
     return (REFERENCE_DIR / "protocol.md").read_text(encoding="utf-8")
 
 
-def request_misfits(request: HttpRequest) -> list[str]:
-    """Return the errors of a request under the document."""
+def request_schema_errors(request: HttpRequest) -> list[str]:
+    """Return the ways in which a request's headers, query, path or body violate the spec."""
     pointer, operation = find_operation(request.method, request.target)
-    declared = {
+    header_names = {
         reference["$ref"].rpartition("/")[2]
-        for reference in load_openapi_spec()["paths"][_path(request.target)].get("parameters", ())
+        for reference in load_openapi_spec()["paths"][_path_template(request.target)].get(
+            "parameters", ()
+        )
     }
-    wrong = [
+    errors = [
         f"{name}: not in the document"
         for name, _ in request.headers
-        if name.replace("-", "") not in declared
+        if name.replace("-", "") not in header_names
     ]
     for name, value in request.headers:
-        number = int(value) if name == "After-Term" else value
-        wrong += schema_errors(f"/components/parameters/{name.replace('-', '')}/schema", number)
-    in_query = {
+        typed_value = int(value) if name == "After-Term" else value
+        errors += schema_errors(
+            f"/components/parameters/{name.replace('-', '')}/schema", typed_value
+        )
+    query_names = {
         reference["$ref"].rpartition("/")[2] for reference in operation.get("parameters", ())
     }
     for name, value in parse_qsl(request.target.partition("?")[2]):
-        assert name.title() in in_query
-        wrong += schema_errors(f"/components/parameters/{name.title()}/schema", int(value))
+        assert name.title() in query_names
+        errors += schema_errors(f"/components/parameters/{name.title()}/schema", int(value))
     if request.target.startswith("/v1/checkouts/"):
-        wrong += schema_errors(
+        errors += schema_errors(
             "/components/schemas/CheckoutId", request.target.removeprefix("/v1/checkouts/")
         )
     if "requestBody" not in operation:
-        return wrong + ["a body where there is none"] * bool(request.body)
-    return wrong + schema_errors(
+        return errors + ["a body where there is none"] * bool(request.body)
+    return errors + schema_errors(
         f"{pointer}/requestBody/content/application~1json/schema", json.loads(request.body)
     )
 
 
-def problem_table() -> dict[str, tuple[frozenset[int], int]]:
-    """Return the page's table of problems: statuses and number by name."""
-    rows = re.findall(r"^\| `([a-z-]+)` \| ([0-9, ]+) \| (-[0-9]+) \|", page(), flags=re.MULTILINE)
+def documented_problems() -> dict[str, tuple[frozenset[int], int]]:
+    """Parse protocol.md's problem table into ``{name: (HTTP statuses, error code)}``."""
+    rows = re.findall(
+        r"^\| `([a-z-]+)` \| ([0-9, ]+) \| (-[0-9]+) \|", protocol_page(), flags=re.MULTILINE
+    )
     return {
         name: (frozenset(int(status) for status in statuses.split(",")), int(code))
         for name, statuses, code in rows
     }
 
 
-def problems_of(node: object) -> Iterator[tuple[int, str]]:
-    """Return all pairs of status and problem in a part of the document."""
+def iter_spec_problems(node: object) -> Iterator[tuple[int, str]]:
+    """Yield (HTTP status, problem name) for each error schema nested in an OpenAPI node."""
     if isinstance(node, Mapping):
         properties = node.get("properties")
         if (
@@ -102,18 +112,17 @@ def problems_of(node: object) -> Iterator[tuple[int, str]]:
             and "enum" in properties["status"]
         ):
             (status,) = properties["status"]["enum"]
-            for kind in properties["type"]["enum"]:
-                yield status, kind.removeprefix(protocol.PROBLEM_PREFIX)
+            for problem_type in properties["type"]["enum"]:
+                yield status, problem_type.removeprefix(protocol.PROBLEM_PREFIX)
         for child in node.values():
-            yield from problems_of(child)
+            yield from iter_spec_problems(child)
     elif isinstance(node, list):
         for child in node:
-            yield from problems_of(child)
+            yield from iter_spec_problems(child)
 
 
 @skip_on_wine("pydantic, built with a recent Rust, does not load")
-def test_the_document_is_valid() -> None:
-    """OpenAPI 3.1: references lead somewhere, schemas are schemas, parameters are declared."""
+def test_spec_is_valid_openapi_3_1() -> None:
     # Imported here because it takes a second.
     from openapi_spec_validator import validate
 
@@ -121,63 +130,73 @@ def test_the_document_is_valid() -> None:
     assert load_openapi_spec()["openapi"].startswith("3.1")
 
 
-def test_the_document_and_the_page_list_the_same_calls() -> None:
-    """protocol.md, The calls."""
-    described = {
+def test_spec_and_protocol_page_list_same_routes() -> None:
+    spec_routes = {
         f"{method.upper()} {path}"
         for path, item in load_openapi_spec()["paths"].items()
         for method in item
         if method in {"get", "put", "post", "delete"}
     }
-    written = set(re.findall(r"`((?:GET|PUT|POST|DELETE) /v1/[a-z/{}]+)`", page()))
-    assert described == written
+    page_routes = set(re.findall(r"`((?:GET|PUT|POST|DELETE) /v1/[a-z/{}]+)`", protocol_page()))
+    assert spec_routes == page_routes
 
 
-def test_the_document_and_the_page_list_the_same_problems() -> None:
-    """protocol.md, Problems: all but 404 and 405, which are for unknown calls."""
+def test_spec_and_protocol_page_list_same_problem_types() -> None:
+    """The spec omits the 404 and 405 responses for unknown routes and methods."""
     table = {
-        (status, name) for name, (statuses, _) in problem_table().items() for status in statuses
+        (status, name)
+        for name, (statuses, _) in documented_problems().items()
+        for status in statuses
     }
-    assert set(problems_of(load_openapi_spec())) == table - {
+    assert set(iter_spec_problems(load_openapi_spec())) == table - {
         (404, "bad-request"),
         (405, "bad-request"),
     }
 
 
-def test_the_examples_of_the_page_are_valid() -> None:
-    """protocol.md: each reply and each body that is shown, with what its dots stand for."""
-    whole = {"0f4e8a5e-...": ID, "77aa1c02-...": OTHER_ID}
+def test_examples_on_protocol_page_conform_to_spec() -> None:
+    # Expand the IDs and common fields that the page abbreviates with "...".
+    full_ids = {"0f4e8a5e-...": ID, "77aa1c02-...": OTHER_ID}
     text = re.sub(
         r'"node": \.\.\., "role": \.\.\., "cluster": \.\.\., "term": 7|(?<=\{)\.\.\.',
-        json.dumps(SIGNED)[1:-1],
-        page(),
+        json.dumps(COMMON_FIELDS)[1:-1],
+        protocol_page(),
     )
-    for short, full in whole.items():
+    for short, full in full_ids.items():
         text = text.replace(short, full)
-    seen = []
+    checked = []
     for block in re.findall(r"^```\n(.*?)^```$", text, flags=re.MULTILINE | re.DOTALL):
-        call = "GET /v1/status"
-        for words, body, headers in _examples(block):
-            call = words if words.startswith(("GET", "PUT", "POST", "DELETE")) else call
-            method, target = call.split(" ")
-            if words == call:
-                shown = body or (GOOD_BODY if method == "PUT" else None)
-                wrong = request_misfits(
+        request_line = "GET /v1/status"
+        for start_line, body, headers in parse_http_examples(block):
+            request_line = (
+                start_line
+                if start_line.startswith(("GET", "PUT", "POST", "DELETE"))
+                else request_line
+            )
+            method, target = request_line.split(" ")
+            if start_line == request_line:
+                request_body = body or (VALID_BODY if method == "PUT" else None)
+                errors = request_schema_errors(
                     HttpRequest(
                         method=method,
                         target=target,
-                        body=json.dumps(shown).encode() if shown else b"",
+                        body=json.dumps(request_body).encode() if request_body else b"",
                         headers=headers,
                     )
                 )
             else:
+                # The page shows these two checkout responses without their request.
                 method, target = (
-                    ("PUT", f"/v1/checkouts/{ID}") if words in {"202", "409"} else (method, target)
+                    ("PUT", f"/v1/checkouts/{ID}")
+                    if start_line in {"202", "409"}
+                    else (method, target)
                 )
-                kind = "application/problem+json" if int(words) >= 400 else "application/json"
-                wrong = response_schema_errors(method, target, int(words), kind, body)
-            assert not wrong, (words, wrong)
-            seen.append(words)
+                content_type = (
+                    "application/problem+json" if int(start_line) >= 400 else "application/json"
+                )
+                errors = response_schema_errors(method, target, int(start_line), content_type, body)
+            assert not errors, (start_line, errors)
+            checked.append(start_line)
     assert {
         "200",
         "201",
@@ -186,22 +205,22 @@ def test_the_examples_of_the_page_are_valid() -> None:
         "GET /v1/status",
         "POST /v1/renewals",
         "POST /v1/returns",
-    } <= set(seen)
+    } <= set(checked)
 
 
-def _examples(block: str) -> Iterator[tuple[str, Any, tuple[tuple[str, str], ...]]]:
-    """Return request lines and statuses, each with the JSON and headers that follow it."""
-    heads = list(
+def parse_http_examples(block: str) -> Iterator[tuple[str, Any, tuple[tuple[str, str], ...]]]:
+    """Yield (request line or status, JSON body, headers) for each HTTP message in a code block."""
+    start_lines = list(
         re.finditer(
             r"(?:^|(?<=  ))((?:GET|PUT|POST|DELETE) /v1/\S+|\d{3}(?= ))", block, flags=re.MULTILINE
         )
     )
-    for head, following in zip(heads, [*heads[1:], None], strict=True):
-        rest = block[head.end() : following.start() if following else len(block)]
+    for start_line, following in zip(start_lines, [*start_lines[1:], None], strict=True):
+        rest = block[start_line.end() : following.start() if following else len(block)]
         start = rest.find("{")
         body = json.JSONDecoder().raw_decode(rest[start:])[0] if start >= 0 else None
         yield (
-            head[1],
+            start_line[1],
             body,
             tuple(re.findall(r"^(Prefer|After-Term): (.*)$", rest, flags=re.MULTILINE)),
         )
@@ -236,19 +255,21 @@ CLAIM = protocol.CheckoutRequest(
     queue=True,
     reclaim=GRANT,
 )
-MANY = tuple(f"{number:08x}-0c53-4b2d-9a9e-3d5f7c1f2b60" for number in range(protocol.MAX_IDS))
+CHECKOUT_IDS = tuple(
+    f"{number:08x}-0c53-4b2d-9a9e-3d5f7c1f2b60" for number in range(protocol.MAX_IDS)
+)
 
 REQUESTS: dict[str, protocol.Request] = {
     "checkout": CHECKOUT,
     "claim": CLAIM,
     "renewal": protocol.RenewRequest(ids=(ID, OTHER_ID)),
-    "largest renewal": protocol.RenewRequest(ids=MANY),
+    "largest renewal": protocol.RenewRequest(ids=CHECKOUT_IDS),
     "return": protocol.CheckinRequest(ids=(ID,)),
     "returns": protocol.CheckinRequest(ids=(ID, OTHER_ID)),
     "status": reports.StatusRequest(),
     "usage": reports.UsageRequest(),
 }
-PARKINGS = {
+LONG_POLLS = {
     "at once": None,
     "parked": protocol.LongPoll(wait_s=9, after_term=7),
     "parked longest": protocol.LongPoll(wait_s=protocol.MAX_LONG_POLL_S, after_term=0),
@@ -256,31 +277,30 @@ PARKINGS = {
 
 
 @pytest.mark.parametrize(
-    "request_, parking",
+    "client_request, long_poll",
     [
-        pytest.param(request, parking, id=f"{name}, {how}")
+        pytest.param(request, long_poll, id=f"{name}, {poll_name}")
         for name, request in REQUESTS.items()
-        for how, parking in PARKINGS.items()
-        if parking is None or name != "status"  # status requests are never parked
+        for poll_name, long_poll in LONG_POLLS.items()
+        if long_poll is None or name != "status"  # Status requests never use long polling.
     ],
 )
-def test_the_clients_requests_conform_to_the_document(
-    request_: protocol.Request, parking: protocol.LongPoll | None
+def test_client_request_conforms_to_spec_and_is_parsed_by_server(
+    client_request: protocol.Request, long_poll: protocol.LongPoll | None
 ) -> None:
-    """protocol.md, The calls: the client's requests are valid, and the fake server parses them."""
-    encoded = protocol.encode(request_, parking)
-    assert not request_misfits(encoded)
+    encoded = protocol.encode(client_request, long_poll)
+    assert not request_schema_errors(encoded)
     assert len(encoded.body) <= server_wire.MAX_REQUEST_BYTES
     headers = [(name.lower().encode(), value.encode()) for name, value in encoded.headers]
     call = server_wire.decode_request(
         method=encoded.method, path=encoded.target, headers=headers, body=encoded.body
     )
     assert (call.park_s, call.after_term) == (
-        (parking.wait_s, parking.after_term) if parking else (0, 0)
+        (long_poll.wait_s, long_poll.after_term) if long_poll else (0, 0)
     )
 
 
-REPLIES: dict[str, tuple[protocol.Request, int, dict[str, Any], object]] = {
+RESPONSES: dict[str, tuple[protocol.Request, int, dict[str, Any], object]] = {
     "granted": (
         CHECKOUT,
         201,
@@ -373,31 +393,34 @@ REPLIES: dict[str, tuple[protocol.Request, int, dict[str, Any], object]] = {
 }
 
 
-def _answered(status: int, body: Mapping[str, Any], kind: str = "application/json") -> HttpResponse:
+def make_response(
+    status: int, body: Mapping[str, Any], content_type: str = "application/json"
+) -> HttpResponse:
     return HttpResponse(
         request_id=1,
         now=1.0,
         sent_at=0.5,
         status=status,
-        content_type=kind,
+        content_type=content_type,
         body=json.dumps(body).encode(),
     )
 
 
-@pytest.mark.parametrize("asked, status, members, expected", REPLIES.values(), ids=REPLIES)
-def test_the_client_accepts_each_documented_reply(
-    asked: protocol.Request,
+@pytest.mark.parametrize(
+    "client_request, status, fields, expected", RESPONSES.values(), ids=RESPONSES
+)
+def test_client_decodes_valid_response_and_ignores_unknown_fields(
+    client_request: protocol.Request,
     status: int,
-    members: dict[str, Any],
+    fields: dict[str, Any],
     expected: tuple[str, object] | None,
 ) -> None:
-    """protocol.md, Members of every reply: the client reads valid replies with unknown members."""
-    body = {**SIGNED, **members, "unheard_of": {"deep": [1]}}
-    encoded = protocol.encode(asked)
+    body = {**COMMON_FIELDS, **fields, "unheard_of": {"deep": [1]}}
+    encoded = protocol.encode(client_request)
     assert not response_schema_errors(
         encoded.method, encoded.target, status, "application/json", body
     )
-    reply = protocol.decode(asked, _answered(status, body))
+    reply = protocol.decode(client_request, make_response(status, body))
     assert reply.sender == protocol.NodeInfo(
         node="27000@lic1", role=Role.PRIMARY, cluster="9f1c62d0", term=7
     )
@@ -406,32 +429,37 @@ def test_the_client_accepts_each_documented_reply(
         assert getattr(reply, name) == value
 
 
-@pytest.mark.parametrize("asked, status, members, _expected", REPLIES.values(), ids=REPLIES)
-def test_the_document_requires_each_mandatory_member(
-    asked: protocol.Request, status: int, members: dict[str, Any], _expected: object
+@pytest.mark.parametrize(
+    "client_request, status, fields, _expected", RESPONSES.values(), ids=RESPONSES
+)
+def test_spec_rejects_response_without_required_field(
+    client_request: protocol.Request, status: int, fields: dict[str, Any], _expected: object
 ) -> None:
-    """protocol.md: guard against a document that accepts everything."""
-    encoded = protocol.encode(asked)
-    for name in {**SIGNED, **members}:
-        body = {key: value for key, value in {**SIGNED, **members}.items() if key != name}
+    """A spec that accepted everything would make the conformance tests pointless."""
+    encoded = protocol.encode(client_request)
+    for name in {**COMMON_FIELDS, **fields}:
+        body = {key: value for key, value in {**COMMON_FIELDS, **fields}.items() if key != name}
         assert response_schema_errors(
             encoded.method, encoded.target, status, "application/json", body
         ), f"{name} may be left out"
 
 
-@pytest.mark.parametrize("name", [name for name in problem_table() if name != "lease-unknown"])
-def test_the_client_reads_every_problem_of_the_table(name: str) -> None:
-    """protocol.md, Problems: the client handles each type and ignores the other members."""
-    statuses, code = problem_table()[name]
+@pytest.mark.parametrize(
+    "name", [name for name in documented_problems() if name != "lease-unknown"]
+)
+def test_client_decodes_and_classifies_every_documented_problem(name: str) -> None:
+    statuses, code = documented_problems()[name]
     body = {
-        **SIGNED,
+        **COMMON_FIELDS,
         "type": f"urn:palclient:problem:{name}",
         "title": "Words",
         "status": min(statuses),
         "code": code,
         "retry_after_s": 2.5,
     }
-    reply = protocol.decode(CHECKOUT, _answered(min(statuses), body, "application/problem+json"))
+    reply = protocol.decode(
+        CHECKOUT, make_response(min(statuses), body, "application/problem+json")
+    )
     assert isinstance(reply, protocol.ErrorReply)
     assert reply.name == name
     assert reply.code == code
@@ -440,22 +468,21 @@ def test_the_client_reads_every_problem_of_the_table(name: str) -> None:
     assert name in NOT_SERVING | ROLE_INDEPENDENT | CLIENT_ERRORS | ADVICE.keys()
 
 
-def test_each_failure_outcome_is_on_the_page() -> None:
-    """protocol.md, Problems, second table."""
-    assert set(re.findall(r"^\| `([A-Za-z ]+)` \| -[0-9]+ \| \w", page(), flags=re.MULTILINE)) == {
-        outcome.value for outcome in FailureKind
-    }
+def test_every_failure_kind_is_listed_on_protocol_page() -> None:
+    assert set(
+        re.findall(r"^\| `([A-Za-z ]+)` \| -[0-9]+ \| \w", protocol_page(), flags=re.MULTILINE)
+    ) == {outcome.value for outcome in FailureKind}
 
 
 # ---------------------------------------------------------------------------------- the fake server
 
-GOOD_BODY: dict[str, Any] = {
+VALID_BODY: dict[str, Any] = {
     "feature": "RISK_IND80",
     "version": "0",
     "count": 1,
     "holder": {"user": "ann", "host": "pc7"},
 }
-PASSED: dict[str, dict[str, Any]] = {
+VALID_OVERRIDES: dict[str, dict[str, Any]] = {
     "the least": {},
     "the longest feature": {"feature": "x" * 100},
     "another alphabet": {"feature": "ΡΙΣΚ", "holder": {"user": "Ann Ó", "host": "pc7"}},
@@ -470,7 +497,7 @@ PASSED: dict[str, dict[str, Any]] = {
     "a whole number written as a fraction": {"count": 2.0},
     "unknown members": {"color": "red"},
 }
-REFUSED: dict[str, dict[str, Any]] = {
+INVALID_OVERRIDES: dict[str, dict[str, Any]] = {
     "no feature": {"feature": None},
     "an empty feature": {"feature": ""},
     "a feature that is too long": {"feature": "x" * 101},
@@ -493,12 +520,13 @@ REFUSED: dict[str, dict[str, Any]] = {
 }
 
 
-def _read(
+def decode_on_server(
     body: object,
     target: str = f"/v1/checkouts/{ID}",
     method: str = "PUT",
     headers: tuple[tuple[bytes, bytes], ...] = (),
 ) -> server_events.ClientCall:
+    """Parse a request with the server's decoder, which raises ``Refused`` if it is invalid."""
     return server_wire.decode_request(
         method=method,
         path=target,
@@ -507,49 +535,47 @@ def _read(
     )
 
 
-@pytest.mark.parametrize("change", PASSED.values(), ids=PASSED)
-def test_the_fake_server_accepts_each_documented_request(change: dict[str, Any]) -> None:
-    """protocol.md, Checkout."""
-    body = GOOD_BODY | change
+@pytest.mark.parametrize("overrides", VALID_OVERRIDES.values(), ids=VALID_OVERRIDES)
+def test_spec_and_server_both_accept_valid_checkout(overrides: dict[str, Any]) -> None:
+    body = VALID_BODY | overrides
     assert not schema_errors("/components/schemas/Checkout", body)
-    request = _read(body).request
+    request = decode_on_server(body).request
     assert isinstance(request, server_events.Checkout)
     assert request.id == ID
     assert request.feature == body["feature"]
     assert request.count == body["count"]
 
 
-@pytest.mark.parametrize("change", REFUSED.values(), ids=REFUSED)
-def test_the_fake_server_refuses_undocumented_requests(change: dict[str, Any]) -> None:
-    """protocol.md, Checkout: the refusal is also a documented reply."""
-    body = GOOD_BODY | change
+@pytest.mark.parametrize("overrides", INVALID_OVERRIDES.values(), ids=INVALID_OVERRIDES)
+def test_spec_and_server_both_reject_invalid_checkout(overrides: dict[str, Any]) -> None:
+    """The error response must conform to the spec too."""
+    body = VALID_BODY | overrides
     assert schema_errors("/components/schemas/Checkout", body)
-    with pytest.raises(server_wire.Refused) as caught:
-        _read(body)
-    refused = caught.value
+    with pytest.raises(server_wire.Refused) as exc_info:
+        decode_on_server(body)
+    error = exc_info.value
     assert not response_schema_errors(
         "PUT",
         f"/v1/checkouts/{ID}",
-        refused.status,
+        error.status,
         "application/problem+json",
-        SIGNED | refused.body(),
+        COMMON_FIELDS | error.body(),
     )
 
 
 @pytest.mark.parametrize("missing", ["feature", "version", "count", "holder"])
-def test_both_require_the_same_members(missing: str) -> None:
-    """protocol.md, Checkout."""
-    body = {name: value for name, value in GOOD_BODY.items() if name != missing}
+def test_spec_and_server_both_reject_checkout_without_required_field(missing: str) -> None:
+    body = {name: value for name, value in VALID_BODY.items() if name != missing}
     assert schema_errors("/components/schemas/Checkout", body)
     with pytest.raises(server_wire.Refused):
-        _read(body)
+        decode_on_server(body)
 
 
-IDS: dict[str, tuple[object, bool]] = {
+ID_LISTS: dict[str, tuple[object, bool]] = {
     "one": ([ID], True),
     "none": ([], True),
-    "as many as may be": (list(MANY), True),
-    "one too many": ([*MANY, OTHER_ID], False),
+    "as many as may be": (list(CHECKOUT_IDS), True),
+    "one too many": ([*CHECKOUT_IDS, OTHER_ID], False),
     "in upper case": ([ID.upper()], False),
     "without hyphens": ([ID.replace("-", "")], False),
     "a number": ([7], False),
@@ -558,21 +584,21 @@ IDS: dict[str, tuple[object, bool]] = {
 
 
 @pytest.mark.parametrize("target", ["/v1/renewals", "/v1/returns"])
-@pytest.mark.parametrize("ids, is_allowed", IDS.values(), ids=IDS)
-def test_both_parse_lists_of_ids_equally(
+@pytest.mark.parametrize("ids, is_allowed", ID_LISTS.values(), ids=ID_LISTS)
+def test_spec_and_server_agree_on_valid_id_lists(
     ids: object,
-    is_allowed: bool,  # noqa: FBT001 - a column of the table
+    is_allowed: bool,  # noqa: FBT001 - parametrized
     target: str,
 ) -> None:
-    """protocol.md, The calls: at most 1,000 ids, each a lower-case UUID."""
+    """A list has at most 1,000 IDs, each a lowercase UUID."""
     assert (not schema_errors("/components/schemas/Ids", {"ids": ids})) == is_allowed
     if is_allowed:
-        request = _read({"ids": ids}, target, "POST").request
+        request = decode_on_server({"ids": ids}, target, "POST").request
         assert isinstance(request, server_events.Renew | server_events.Return)
         assert list(request.ids) == ids
     else:
         with pytest.raises(server_wire.Refused):
-            _read({"ids": ids}, target, "POST")
+            decode_on_server({"ids": ids}, target, "POST")
 
 
 PREFERENCES = {
@@ -589,87 +615,82 @@ PREFERENCES = {
 
 
 @pytest.mark.parametrize("preference, is_allowed", PREFERENCES.items())
-# A parametrized value.
-def test_both_parse_preferences_equally(preference: str, is_allowed: bool) -> None:  # noqa: FBT001
-    """protocol.md, Parking: whole seconds, at most 30."""
+def test_spec_and_server_agree_on_valid_prefer_headers(preference: str, is_allowed: bool) -> None:  # noqa: FBT001
+    """A long poll's ``wait`` is a whole number of seconds, at most 30."""
     assert (not schema_errors("/components/parameters/Prefer/schema", preference)) == is_allowed
     headers = ((b"prefer", preference.encode()),)
     if is_allowed:
-        assert _read(None, "/v1/usage", "GET", headers).park_s == int(
+        assert decode_on_server(None, "/v1/usage", "GET", headers).park_s == int(
             preference.removeprefix("wait=") if "=" in preference else 0
         )
     else:
         with pytest.raises(server_wire.Refused):
-            _read(None, "/v1/usage", "GET", headers)
+            decode_on_server(None, "/v1/usage", "GET", headers)
 
 
 @pytest.mark.parametrize("name", problems.PROBLEMS)
-def test_the_fake_servers_problems_match_the_table(name: str) -> None:
-    """protocol.md, Problems."""
-    statuses, code = problem_table()[name]
+def test_server_problem_has_documented_status_and_code(name: str) -> None:
+    statuses, code = documented_problems()[name]
     reply = problems.problem_response(name)
     assert reply.status in statuses
     assert reply.body["code"] == code
-    assert not schema_errors("/components/schemas/Problem", {**SIGNED, **reply.body})
+    assert not schema_errors("/components/schemas/Problem", {**COMMON_FIELDS, **reply.body})
 
 
-def test_an_unknown_call_is_a_bad_request() -> None:
-    """protocol.md, Problems: unknown path, wrong method or unsupported version."""
+def test_unknown_path_method_or_version_returns_documented_problem() -> None:
     for method, target, status, name in [
         ("GET", "/", 404, "bad-request"),
         ("GET", "/v1/borrows", 404, "bad-request"),
         ("POST", "/v1/status", 405, "bad-request"),
         ("GET", "/v2/status", 400, "unsupported-version"),
     ]:
-        with pytest.raises(server_wire.Refused) as caught:
-            _read(None, target, method)
-        body = SIGNED | caught.value.body()
-        assert caught.value.status == status
+        with pytest.raises(server_wire.Refused) as exc_info:
+            decode_on_server(None, target, method)
+        body = COMMON_FIELDS | exc_info.value.body()
+        assert exc_info.value.status == status
         assert body["type"] == f"urn:palclient:problem:{name}"
-        statuses, code = problem_table()[name]
+        statuses, code = documented_problems()[name]
         assert status in statuses
         assert body["code"] == code
         assert not schema_errors("/components/schemas/Problem", body)
 
 
-def test_an_oversized_body_is_refused_with_the_documented_problem() -> None:
-    """protocol.md, Problems, and The calls: 64 KiB."""
-    refused = server_wire.body_too_large_error(server_wire.MAX_REQUEST_BYTES)
-    statuses, code = problem_table()["too-large"]
-    assert refused.status in statuses
-    assert refused.body()["code"] == code
+def test_oversized_body_returns_documented_problem() -> None:
+    error = server_wire.body_too_large_error(server_wire.MAX_REQUEST_BYTES)
+    statuses, code = documented_problems()["too-large"]
+    assert error.status in statuses
+    assert error.body()["code"] == code
     assert not response_schema_errors(
         "PUT",
         f"/v1/checkouts/{ID}",
-        refused.status,
+        error.status,
         "application/problem+json",
-        SIGNED | refused.body(),
+        COMMON_FIELDS | error.body(),
     )
 
 
-def test_the_retry_after_header_is_the_body_value_rounded_up() -> None:
-    """protocol.md, Problems: the header is present whenever the member is."""
+def test_retry_after_header_is_body_value_rounded_up() -> None:
     reply = problems.problem_response("seats-taken", retry_after_s=1.2)
-    written = server_wire.write_reply(reply.status, {**SIGNED, **reply.body})
-    assert dict(written.headers)[b"retry-after"] == b"2"
+    response = server_wire.write_reply(reply.status, {**COMMON_FIELDS, **reply.body})
+    assert dict(response.headers)[b"retry-after"] == b"2"
     assert b"retry-after" not in dict(
         server_wire.write_reply(
-            409, {**SIGNED, **problems.problem_response("seats-taken").body}
+            409, {**COMMON_FIELDS, **problems.problem_response("seats-taken").body}
         ).headers
     )
 
 
-# ------------------------------------------------------------ the fake server's nodes, put together
+# ------------------------------------------------------------------------------ a simulated cluster
 
 
-class Triad:
+class SimulatedTriad:
     """Three nodes on a virtual clock, without network delay."""
 
     def __init__(self, *, features: Mapping[str, int]) -> None:
         self.now = 1000.0
-        self.up = set(ServerRole)
-        self.answers: dict[int, server_events.Answer] = {}
-        self._tokens = 0
+        self.running = set(ServerRole)
+        self.responses: dict[int, server_events.Answer] = {}
+        self._last_token = 0
         self.nodes = {
             role: NodeStateMachine(
                 self._config(role, features), server_events.DiskImage(), self.now
@@ -688,185 +709,211 @@ class Triad:
             software="fakeserver/0.1.0",
         )
 
-    def pass_time(self, seconds: float) -> None:
+    def advance(self, seconds: float) -> None:
         """Advance the clock and run each node's due events."""
         until = self.now + seconds
-        while (due := min(self.nodes[role].wake_at for role in self.up)) <= until:
+        while (due := min(self.nodes[role].wake_at for role in self.running)) <= until:
             self.now = max(self.now, due)
-            for role in self.up:
+            for role in self.running:
                 if self.nodes[role].wake_at <= self.now:
-                    self._tell(role, server_events.Tick())
+                    self._dispatch(role, server_events.Tick())
         self.now = until
 
-    def call(self, role: ServerRole, request: HttpRequest) -> int:
-        """Send a client's request; return the token of its answer."""
+    def submit(self, role: ServerRole, request: HttpRequest) -> int:
+        """Deliver a client request to a node, and return the key of its entry in ``responses``."""
         headers = [(name.lower().encode(), value.encode()) for name, value in request.headers]
         call = server_wire.decode_request(
             method=request.method, path=request.target, headers=headers, body=request.body
         )
-        self._tokens += 1
+        self._last_token += 1
         event = server_events.ClientCall(
-            token=self._tokens, request=call.request, park_s=call.park_s, after_term=call.after_term
+            token=self._last_token,
+            request=call.request,
+            park_s=call.park_s,
+            after_term=call.after_term,
         )
-        self._tell(role, event)
+        self._dispatch(role, event)
         return event.token
 
-    def _tell(self, role: ServerRole, event: server_events.Event) -> None:
+    def _dispatch(self, role: ServerRole, event: server_events.Event) -> None:
+        """Pass an event to a node, store its client responses, and deliver its peer messages."""
         for effect in self.nodes[role].handle(event, self.now):
             if isinstance(effect, server_events.Answer):
-                self.answers[effect.token] = effect
-            elif isinstance(effect, server_events.PeerSend) and effect.to in self.up:
-                answer = self._ask_peer(effect)
-                self._tell(role, server_events.PeerReply(message=answer))
+                self.responses[effect.token] = effect
+            elif isinstance(effect, server_events.PeerSend) and effect.to in self.running:
+                response = self._call_peer(effect)
+                self._dispatch(role, server_events.PeerReply(message=response))
 
-    def _ask_peer(self, send: server_events.PeerSend) -> Message:
+    def _call_peer(self, send: server_events.PeerSend) -> Message:
+        """Deliver a peer message and return the reply. Store any client responses it triggers."""
         effects = self.nodes[send.to].handle(
             server_events.PeerCall(token=0, message=send.message), self.now
         )
-        answers = [
+        peer_replies = [
             effect.message for effect in effects if isinstance(effect, server_events.PeerAnswer)
         ]
         for effect in effects:
             if isinstance(effect, server_events.Answer):
-                self.answers[effect.token] = effect
-        return answers[0]
+                self.responses[effect.token] = effect
+        return peer_replies[0]
 
 
-class Conversation:
-    """Run the client's requests against the nodes and check both against the document."""
+class ValidatingClient:
+    """Sends requests to a simulated triad, and validates each response against the spec."""
 
-    def __init__(self, triad: Triad) -> None:
+    def __init__(self, triad: SimulatedTriad) -> None:
         self.triad = triad
-        self.seen: set[tuple[str, int]] = set()
+        self.observed_statuses: set[tuple[str, int]] = set()
 
-    def ask(
+    def send(
         self,
         role: ServerRole,
         request: protocol.Request,
-        parking: protocol.LongPoll | None = None,
+        long_poll: protocol.LongPoll | None = None,
         *,
         wait_s: float = 0.0,
     ) -> protocol.Reply:
-        """Return the reply to one request, at the latest after ``wait_s`` seconds."""
-        encoded = protocol.encode(request, parking)
-        token = self.triad.call(role, encoded)
-        self.triad.pass_time(wait_s)
-        answer = self.triad.answers[token]
-        written = server_wire.write_reply(answer.status, answer.body)
-        kind = dict(written.headers)[b"content-type"].decode()
+        """Send a request, advance by ``wait_s``, then validate and decode the response."""
+        encoded = protocol.encode(request, long_poll)
+        token = self.triad.submit(role, encoded)
+        self.triad.advance(wait_s)
+        response = self.triad.responses[token]
+        wire_response = server_wire.write_reply(response.status, response.body)
+        content_type = dict(wire_response.headers)[b"content-type"].decode()
         assert (
             response_schema_errors(
-                encoded.method, encoded.target, written.status, kind, json.loads(written.body)
+                encoded.method,
+                encoded.target,
+                wire_response.status,
+                content_type,
+                json.loads(wire_response.body),
             )
             == []
         )
         _, operation = find_operation(encoded.method, encoded.target)
-        self.seen.add((operation["operationId"], written.status))
+        self.observed_statuses.add((operation["operationId"], wire_response.status))
         return protocol.decode(
             request,
             HttpResponse(
                 request_id=1,
                 now=1.0,
                 sent_at=0.5,
-                status=written.status,
-                content_type=kind,
-                body=written.body,
+                status=wire_response.status,
+                content_type=content_type,
+                body=wire_response.body,
             ),
         )
 
 
-def _checkout(number: int, **changes: Any) -> protocol.CheckoutRequest:
-    asked: dict[str, Any] = {
+def checkout_request(number: int, **changes: Any) -> protocol.CheckoutRequest:
+    """Return a request for one seat. The same ``number`` always gives the same checkout ID."""
+    defaults: dict[str, Any] = {
         "feature": "RISK_IND80",
         "version": "0",
         "count": 1,
         "holder": HOLDER,
         "nonce": "5b1e",
     }
-    return protocol.CheckoutRequest(id=MANY[number], **{**asked, **changes})
+    return protocol.CheckoutRequest(id=CHECKOUT_IDS[number], **{**defaults, **changes})
 
 
-def test_each_reply_of_a_node_conforms_to_the_document() -> None:
-    """Cover a new triad, a full pool, a queue, and a failover with parked requests."""
+def test_triad_responses_conform_to_spec_for_each_status() -> None:
+    """Provoke each kind of response. ``client.send`` validates it against the OpenAPI spec."""
     primary, secondary, tertiary = ServerRole
-    triad = Triad(features={"RISK_IND80": 2})
-    talk = Conversation(triad)
+    triad = SimulatedTriad(features={"RISK_IND80": 2})
+    client = ValidatingClient(triad)
 
-    triad.up = {primary}
-    early = talk.ask(primary, reports.StatusRequest())
-    assert isinstance(early, reports.StatusReply)
-    assert early.state == "starting"
-    assert early.quorum is False
-    assert _problem(talk.ask(primary, CHECKOUT)) == "no-quorum"
+    # One node alone has no quorum.
+    triad.running = {primary}
+    initial_status = client.send(primary, reports.StatusRequest())
+    assert isinstance(initial_status, reports.StatusReply)
+    assert initial_status.state == "starting"
+    assert initial_status.quorum is False
+    assert problem_name(client.send(primary, CHECKOUT)) == "no-quorum"
 
-    triad.up = set(ServerRole)
-    triad.pass_time(1.0)
-    states = {role: talk.ask(role, reports.StatusRequest()) for role in ServerRole}
+    triad.running = set(ServerRole)
+    triad.advance(1.0)
+    states = {role: client.send(role, reports.StatusRequest()) for role in ServerRole}
     assert [getattr(state, "state", None) for state in states.values()] == [
         "master",
         "standby",
         "standby",
     ]
 
-    assert isinstance(talk.ask(primary, _checkout(1)), protocol.GrantReply)
-    assert isinstance(talk.ask(primary, _checkout(1)), protocol.GrantReply)  # 200: held already
-    assert _problem(talk.ask(primary, _checkout(1, count=2))) == "other-request"
-    assert _problem(talk.ask(primary, _checkout(2, count=2))) == "seats-taken"
-    assert _problem(talk.ask(primary, _checkout(2, count=3))) == "too-many-asked"
-    assert _problem(talk.ask(primary, _checkout(2, feature="NO_SUCH"))) == "feature-unknown"
-    assert isinstance(talk.ask(primary, _checkout(2)), protocol.GrantReply)
-    assert isinstance(talk.ask(primary, _checkout(3, queue=True)), protocol.QueuedReply)
-    assert isinstance(talk.ask(primary, reports.UsageRequest()), reports.UsageReply)
+    # The master grants, denies, queues, renews and checks in. The pool has two seats.
+    assert isinstance(client.send(primary, checkout_request(1)), protocol.GrantReply)
     assert isinstance(
-        talk.ask(primary, protocol.RenewRequest(ids=(MANY[1], MANY[9]))), protocol.RenewReply
+        client.send(primary, checkout_request(1)), protocol.GrantReply
+    )  # 200: held already
+    assert problem_name(client.send(primary, checkout_request(1, count=2))) == "other-request"
+    assert problem_name(client.send(primary, checkout_request(2, count=2))) == "seats-taken"
+    assert problem_name(client.send(primary, checkout_request(2, count=3))) == "too-many-asked"
+    assert (
+        problem_name(client.send(primary, checkout_request(2, feature="NO_SUCH")))
+        == "feature-unknown"
+    )
+    assert isinstance(client.send(primary, checkout_request(2)), protocol.GrantReply)
+    assert isinstance(client.send(primary, checkout_request(3, queue=True)), protocol.QueuedReply)
+    assert isinstance(client.send(primary, reports.UsageRequest()), reports.UsageReply)
+    assert isinstance(
+        client.send(primary, protocol.RenewRequest(ids=(CHECKOUT_IDS[1], CHECKOUT_IDS[9]))),
+        protocol.RenewReply,
     )
     assert isinstance(
-        talk.ask(primary, protocol.CheckinRequest(ids=(MANY[3],))), protocol.CheckinReply
+        client.send(primary, protocol.CheckinRequest(ids=(CHECKOUT_IDS[3],))), protocol.CheckinReply
     )
     assert isinstance(
-        talk.ask(primary, protocol.CheckinRequest(ids=(MANY[2], MANY[8]))), protocol.CheckinReply
+        client.send(primary, protocol.CheckinRequest(ids=(CHECKOUT_IDS[2], CHECKOUT_IDS[8]))),
+        protocol.CheckinReply,
     )
-    assert _problem(talk.ask(primary, _checkout(2))) == "id-returned"
+    assert problem_name(client.send(primary, checkout_request(2))) == "id-returned"
 
+    # Standbys reject licensing requests.
     for request in (
         CHECKOUT,
         reports.UsageRequest(),
-        protocol.RenewRequest(ids=(MANY[1],)),
-        protocol.CheckinRequest(ids=(MANY[1],)),
+        protocol.RenewRequest(ids=(CHECKOUT_IDS[1],)),
+        protocol.CheckinRequest(ids=(CHECKOUT_IDS[1],)),
     ):
         assert (
-            _problem(talk.ask(tertiary, request, protocol.LongPoll(wait_s=9, after_term=0)))
+            problem_name(client.send(tertiary, request, protocol.LongPoll(wait_s=9, after_term=0)))
             == "not-master"
         )
-    many = protocol.CheckinRequest(ids=(MANY[1], MANY[2]))
-    assert _problem(talk.ask(secondary, many)) == "not-master"
+    batch_checkin = protocol.CheckinRequest(ids=(CHECKOUT_IDS[1], CHECKOUT_IDS[2]))
+    assert problem_name(client.send(secondary, batch_checkin)) == "not-master"
 
-    triad.up.discard(primary)
-    triad.pass_time(0.3)
+    # A failover completes a pending long poll.
+    triad.running.discard(primary)
+    triad.advance(0.3)
     assert (
-        _problem(
-            talk.ask(tertiary, _checkout(4), protocol.LongPoll(wait_s=9, after_term=1), wait_s=2.0)
+        problem_name(
+            client.send(
+                tertiary, checkout_request(4), protocol.LongPoll(wait_s=9, after_term=1), wait_s=2.0
+            )
         )
         == "not-master"
     )  # the secondary has been elected
     assert isinstance(
-        talk.ask(secondary, _checkout(4), protocol.LongPoll(wait_s=9, after_term=9)),
+        client.send(secondary, checkout_request(4), protocol.LongPoll(wait_s=9, after_term=9)),
         protocol.GrantReply,
     )  # a master serves for any After-Term
 
-    triad.up.discard(secondary)
-    assert _problem(
-        talk.ask(tertiary, _checkout(5), protocol.LongPoll(wait_s=1, after_term=9), wait_s=1.0)
+    # The quorum is lost.
+    triad.running.discard(secondary)
+    assert problem_name(
+        client.send(
+            tertiary, checkout_request(5), protocol.LongPoll(wait_s=1, after_term=9), wait_s=1.0
+        )
     ) in {"electing", "no-quorum"}
     for request in (
         reports.UsageRequest(),
-        protocol.RenewRequest(ids=(MANY[1],)),
-        protocol.CheckinRequest(ids=(MANY[1],)),
-        many,
+        protocol.RenewRequest(ids=(CHECKOUT_IDS[1],)),
+        protocol.CheckinRequest(ids=(CHECKOUT_IDS[1],)),
+        batch_checkin,
     ):
-        assert _problem(talk.ask(tertiary, request)) == "no-quorum"
+        assert problem_name(client.send(tertiary, request)) == "no-quorum"
 
-    assert talk.seen >= {
+    assert client.observed_statuses >= {
         *(("takeSeats", status) for status in (200, 201, 202, 404, 409, 410, 421, 422, 503)),
         *(
             (name, status)
@@ -877,6 +924,7 @@ def test_each_reply_of_a_node_conforms_to_the_document() -> None:
     }
 
 
-def _problem(reply: protocol.Reply) -> str:
+def problem_name(reply: protocol.Reply) -> str:
+    """Assert that a reply is an error, and return its problem type, such as "seats-taken"."""
     assert isinstance(reply, protocol.ErrorReply), reply
     return reply.name

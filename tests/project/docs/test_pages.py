@@ -1,9 +1,9 @@
-"""Examples on the pages run, links work, and signatures and commands match the code.
+"""The docs' examples run, their links work, and their signatures and commands match the code.
 
-sybil runs a ``python`` block as a program in its own folder, or with pytest if it contains tests.
-An INI file in that folder names a running triad. A ``text`` block right after it is the expected
-output. Other blocks with code are run by a test of their page, or a comment above says why no test
-runs them: ``<!-- skip: next "needs Windows" -->``.
+sybil runs each ``python`` block in its own directory, with pytest if it contains tests. An INI file
+there points to a running triad. A ``text`` block right after it is the expected output. Any other
+code block is run by a test of its page, or has a comment that explains why not:
+``<!-- skip: next "needs Windows" -->``.
 """
 
 from __future__ import annotations
@@ -35,29 +35,29 @@ from tests.support.processes.children import (
 from tests.support.systems import IS_WINDOWS
 from tools.markdown import PAGES, ROOT, CodeBlock, anchors, blocks, links, run_blocks
 
-CORE, DIALOG, KEYS, TOOLS, FAKE, CLI, REDIRECT = (
+CORE_DOCS, DIALOG_DOCS, KEYS_DOCS, TOOLS_DOCS, FAKE_TRIAD_DOCS, CLI_DOCS, REDIRECT_DOCS = (
     (ROOT / "docs" / "reference" / f"{name}.md").read_text(encoding="utf-8")
     for name in ("api", "dialog", "license-keys", "tools-api", "fake-triad", "cli", "redirect")
 )
-API = CORE + DIALOG + KEYS
-RUN_LIMIT_S = 120.0
+API_DOCS = CORE_DOCS + DIALOG_DOCS + KEYS_DOCS
+EXAMPLE_TIMEOUT_S = 120.0
 BUILD = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["tool"]["hatch"]["build"]
-SHIPPED = ["pyproject.toml", *BUILD["targets"]["sdist"]["include"]]
+SDIST_PATHS = ["pyproject.toml", *BUILD["targets"]["sdist"]["include"]]
 
 # The README's example calls a function of the reader's program.
 PRELUDE = "import builtins\nbuiltins.run_the_application = lambda lease: lease.ensure_held()\n"
 
 
 def all_blocks(*kinds: str) -> list[CodeBlock]:
-    """Return all blocks of these kinds."""
+    """Return the code blocks in these languages from every documentation page."""
     return [block for page in PAGES for block in blocks(page) if block.kind in kinds]
 
 
-PYTHON = all_blocks("python")
-PYTHON_PAGES = sorted({block.location.partition(":")[0] for block in PYTHON})
+PYTHON_BLOCKS = all_blocks("python")
+PYTHON_PAGES = sorted({block.location.partition(":")[0] for block in PYTHON_BLOCKS})
 
 SHELLS = {"sh", "console", "bat", "powershell"}
-RUN_BY = {
+BLOCK_RUNNERS = {
     (
         "docs/howto/failover-with-curl.md",
         "sh",
@@ -79,7 +79,7 @@ RUN_BY = {
         "py",
     ): "tests/integration/fakeserver/test_pytest_plugin.py",
 }
-"""Blocks that are run in order, by the test of their page."""
+"""Maps (page, language) to the file that runs those code blocks."""
 
 PLUGINS = {
     "local_license": "fakeserver.pytest_plugin",
@@ -87,7 +87,7 @@ PLUGINS = {
     "pytest_httpx": "pytest_httpx",
     "pytest_httpserver": "pytest_httpserver.pytest_plugin",
 }
-"""The plugins of pytest that examples need, by the module that they import."""
+"""Maps text in an example to the pytest plugin that the example then needs."""
 
 
 # ----------------------------------------------------------------------------------------- programs
@@ -95,7 +95,7 @@ PLUGINS = {
 
 @pytest.fixture(scope="module")
 def triad() -> Iterator[FakeTriad]:
-    """Start the servers that the INI file of an example names."""
+    """A running fake triad for the examples to connect to."""
     with FakeTriad(features={"RISK_IND80": 5}, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
@@ -104,21 +104,22 @@ def triad() -> Iterator[FakeTriad]:
 @pytest.mark.real
 @pytest.mark.long
 @pytest.mark.parametrize("page", PYTHON_PAGES)
-def test_the_examples_run(page: str, triad: FakeTriad, tmp_path: Path) -> None:
-    """Examples run and print what the page says."""
-    run_blocks(ROOT / page, lambda block: run_python(block, triad, tmp_path))
+def test_python_examples_run_and_print_documented_output(
+    page: str, triad: FakeTriad, tmp_path: Path
+) -> None:
+    run_blocks(ROOT / page, lambda block: run_python_example(block, triad, tmp_path))
 
 
-def run_python(block: CodeBlock, triad: FakeTriad, parent: Path) -> None:
-    """Run a block in a new folder, if it is Python."""
+def run_python_example(block: CodeBlock, triad: FakeTriad, parent: Path) -> None:
+    """Run a Python block in a new directory, and check its output. Ignore other languages."""
     if block.kind != "python":
         return
-    folder = parent / block.location.partition(":")[2]
-    folder.mkdir()
+    directory = parent / block.location.partition(":")[2]
+    directory.mkdir()
     is_test = "import pytest" in block.text
-    program = folder / ("test_example.py" if is_test else "example.py")
+    program = directory / ("test_example.py" if is_test else "example.py")
     program.write_text(block.text if is_test else PRELUDE + block.text, encoding="utf-8")
-    triad.write_ini(folder / "palclient.ini")
+    triad.write_ini(directory / "palclient.ini")
     environment = {
         name: value for name, value in os.environ.items() if not name.startswith("PALCLIENT_")
     }
@@ -126,56 +127,55 @@ def run_python(block: CodeBlock, triad: FakeTriad, parent: Path) -> None:
         "PYTHONPATH": str(ROOT),
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
     }  # loading all plugins takes seconds
-    # A trial that an example began in the developer's home would end, and fail it from then on.
-    environment[STATE_VARIABLE] = str(folder / "state")
+    # A trial started in the developer's home would expire, and fail the example from then on.
+    environment[STATE_VARIABLE] = str(directory / "state")
     plugins = [f"-p{plugin}" for module, plugin in PLUGINS.items() if module in block.text]
-    places = ["--rootdir", str(folder), pytest_basetemp_option(folder)]
-    how = (
-        ["-m", "pytest", "-q", "-p", "no:cacheprovider", *plugins, *places]
+    path_options = ["--rootdir", str(directory), pytest_basetemp_option(directory)]
+    python_args = (
+        ["-m", "pytest", "-q", "-p", "no:cacheprovider", *plugins, *path_options]
         if is_test
         else ["-W", "error"]
     )
-    done = subprocess.run(
-        [sys.executable, *how, program.name],
-        cwd=folder,
+    result = subprocess.run(
+        [sys.executable, *python_args, program.name],
+        cwd=directory,
         env=environment,
         capture_output=True,
         text=True,
-        timeout=RUN_LIMIT_S,
+        timeout=EXAMPLE_TIMEOUT_S,
         check=False,
     )
-    assert done.returncode == 0, f"{block.location}\n{done.stdout}{done.stderr}"
-    assert done.stderr == "", f"{block.location}\n{done.stdout}{done.stderr}"
+    assert result.returncode == 0, f"{block.location}\n{result.stdout}{result.stderr}"
+    assert result.stderr == "", f"{block.location}\n{result.stdout}{result.stderr}"
     if block.expected_output is not None:
-        assert done.stdout == block.expected_output, block.location
+        assert result.stdout == block.expected_output, block.location
 
 
-def test_there_are_examples() -> None:
-    """The search for examples finds some."""
+def test_example_discovery_finds_known_pages() -> None:
+    """Otherwise the examples could go untested without any failure."""
     assert {"README.md", "docs/tutorial.md", "docs/reference/tools-api.md"} <= set(PYTHON_PAGES)
-    assert sum(block.expected_output is not None for block in PYTHON) >= 2
+    assert sum(block.expected_output is not None for block in PYTHON_BLOCKS) >= 2
 
 
-def test_all_code_runs_or_says_why_not() -> None:
-    """No example is unchecked by accident."""
-    reached: list[CodeBlock] = []
+def test_every_code_block_is_run_or_has_skip_reason() -> None:
+    unskipped: list[CodeBlock] = []
     for path in PAGES:
-        run_blocks(path, reached.append)
+        run_blocks(path, unskipped.append)
         text = path.read_text("utf-8")
         assert not re.search(r"^ +```", text, re.MULTILINE), (
             f"{path}: some tests miss indented blocks"
         )
     assert not [
         block.location
-        for block in reached
+        for block in unskipped
         if block.kind in {"py", "pycon", *SHELLS}
-        and (block.location.partition(":")[0], block.kind) not in RUN_BY
+        and (block.location.partition(":")[0], block.kind) not in BLOCK_RUNNERS
     ]
     # sybil also accepts a skip without a reason, and one for many blocks.
     text = "".join(path.read_text("utf-8") for path in PAGES)
     reasons = re.findall(r'<!-- skip: next ".+" -->\n```', text)
-    assert len(reasons) == sum(len(blocks(path)) for path in PAGES) - len(reached)
-    for (page, _), test in RUN_BY.items():
+    assert len(reasons) == sum(len(blocks(path)) for path in PAGES) - len(unskipped)
+    for (page, _), test in BLOCK_RUNNERS.items():
         assert Path(page).name in (ROOT / test).read_text(encoding="utf-8")
 
 
@@ -183,15 +183,15 @@ def test_all_code_runs_or_says_why_not() -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=[page.relative_to(ROOT).as_posix() for page in PAGES])
-def test_links_work(page: Path) -> None:
-    """Relative links point to files or folders of the source package, anchors to headings."""
+def test_relative_links_and_anchors_resolve(page: Path) -> None:
+    """Link targets must also be included in the source distribution."""
     broken = []
     for target in links(page):
         name, _, anchor = target.partition("#")
         path = (page.parent / name).resolve() if name else page
         if (
             not path.exists()
-            or not any(path.is_relative_to(ROOT / each.lstrip("/")) for each in SHIPPED)
+            or not any(path.is_relative_to(ROOT / included.lstrip("/")) for included in SDIST_PATHS)
             or (anchor and anchor not in anchors(path))
         ):
             broken.append(target)
@@ -201,61 +201,61 @@ def test_links_work(page: Path) -> None:
 # ----------------------------------------------------------------------------------------- commands
 
 
-def test_the_documented_commands_exist(capsys: pytest.CaptureFixture[str]) -> None:
-    """Pages show only targets of the Makefile and commands of palclient."""
+def test_cli_reference_matches_commands_and_options(capsys: pytest.CaptureFixture[str]) -> None:
     makefile = "".join((ROOT / name).read_text("utf-8") for name in ("Makefile", "tools/extra.mk"))
     targets = set(re.findall(r"^([a-z-]+):", makefile, flags=re.MULTILINE))
-    shown = "\n".join(block.text for block in all_blocks("sh", "bat", "console"))
+    shell_text = "\n".join(block.text for block in all_blocks("sh", "bat", "console"))
     assert (
         {"demo", "test"}
-        <= set(re.findall(r"^make ([a-z-]+)", shown, flags=re.MULTILINE))
+        <= set(re.findall(r"^make ([a-z-]+)", shell_text, flags=re.MULTILINE))
         <= targets
     )
     commands = {command.__name__.rpartition(".")[2] for command in cli.import_commands()}
-    common, *parts = re.split(r"^## palclient ([a-z]+)$", CLI, flags=re.MULTILINE)
+    common, *parts = re.split(r"^## palclient ([a-z]+)$", CLI_DOCS, flags=re.MULTILINE)
     sections = dict(zip(parts[::2], parts[1::2], strict=True))
     assert set(sections) == set(re.findall(r"^\| \[`([a-z]+)`\]", common, re.MULTILINE)) == commands
-    sections["redirect"] += REDIRECT
+    sections["redirect"] += REDIRECT_DOCS
     for command, section in sections.items():
-        offered = offered_options(capsys, command)
+        offered = options_in_help(capsys, command)
         assert offered <= set(re.findall(r"--[a-z-]+", common + section)), command
         if command != "license":  # checked in tests/unit/palclient/cli/license/test_docs.py
             assert set(re.findall(r"`(--[a-z-]+)", section)) <= offered, command
 
 
-def test_the_commands_in_blocks_exist(capsys: pytest.CaptureFixture[str]) -> None:
-    """Also where a page only shows a command: its name and its options are real."""
-    shown = "\n".join(block.text for block in all_blocks("text", *SHELLS)).replace("\\\n", " ")
-    lines = re.findall(r"^(?:\$ )?palclient ((?:license )?[a-z]+)\b(.*)$", shown, re.MULTILINE)
+def test_palclient_commands_in_code_blocks_use_existing_options(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    shell_text = "\n".join(block.text for block in all_blocks("text", *SHELLS)).replace("\\\n", " ")
+    lines = re.findall(r"^(?:\$ )?palclient ((?:license )?[a-z]+)\b(.*)$", shell_text, re.MULTILINE)
     assert len(lines) > 20
     for command in sorted({command for command, _ in lines}):
-        known = offered_options(capsys, *command.split())
+        known = options_in_help(capsys, *command.split())
         for _, rest in (line for line in lines if line[0] == command):
             options = set(re.findall(r"(?<= )--[a-z-]+", rest.partition(" -- ")[0]))
             assert options <= known, (command, rest)
 
 
-def offered_options(capsys: pytest.CaptureFixture[str], *command: str) -> set[str]:
-    """Return the options in the help of a command."""
-    with pytest.raises(SystemExit) as ended:
+def options_in_help(capsys: pytest.CaptureFixture[str], *command: str) -> set[str]:
+    """Return the long options that ``palclient COMMAND --help`` lists."""
+    with pytest.raises(SystemExit) as exc_info:
         cli.main([*command, "--help"])
-    assert ended.value.code == 0, command
+    assert exc_info.value.code == 0, command
     return set(re.findall(r"--[a-z-]+", capsys.readouterr().out)) - {"--help"}
 
 
 # --------------------------------------------------------------------------------------- signatures
 
 
-METHODS_ON_THE_PAGE = (
+CLASSES_WITH_DOCUMENTED_SIGNATURES = (
     palclient.Client,
     palclient.Lease,
     palclient.AsyncClient,
     palclient.AsyncLease,
-)  # with their arguments
+)
 
 
-def _written(text: str) -> list[tuple[str, Any]]:
-    """Return names and defaults of the parameters of a signature on the page."""
+def documented_parameters(text: str) -> list[tuple[str, Any]]:
+    """Parse a signature from the docs into (name, default or "required") pairs."""
     function = ast.parse(f"def _{text.partition(' ->')[0]}: ...").body[0]
     assert isinstance(function, ast.FunctionDef)
     arguments = function.args
@@ -265,16 +265,17 @@ def _written(text: str) -> list[tuple[str, Any]]:
     )
     names = vars(fakeserver) | {"RetryPolicy": palclient.RetryPolicy}
 
-    def value(default: ast.expr) -> Any:
+    def evaluate(default: ast.expr) -> Any:
         return eval(ast.unparse(default), dict(names))  # noqa: S307 - the text is our own page
 
     return [
-        (argument.arg, "required" if default is None else value(default))
+        (argument.arg, "required" if default is None else evaluate(default))
         for argument, default in pairs
     ]
 
 
-def _actual(function: Any) -> list[tuple[str, Any]]:
+def actual_parameters(function: Any) -> list[tuple[str, Any]]:
+    """Return a function's parameters as (name, default or "required") pairs."""
     parameters = [
         parameter
         for parameter in inspect.signature(function).parameters.values()
@@ -291,7 +292,9 @@ def _actual(function: Any) -> list[tuple[str, Any]]:
 
 SIGNATURES = [
     (re.sub(r"\s+", " ", text.removesuffix("\n")), owner)
-    for text in re.findall(r"^```text\n(\w+\(.*?)^```$", API + FAKE, re.MULTILINE | re.DOTALL)
+    for text in re.findall(
+        r"^```text\n(\w+\(.*?)^```$", API_DOCS + FAKE_TRIAD_DOCS, re.MULTILINE | re.DOTALL
+    )
     for owner in [palclient if hasattr(palclient, text.partition("(")[0]) else fakeserver]
 ]
 
@@ -299,46 +302,46 @@ SIGNATURES = [
 @pytest.mark.parametrize(
     "text, owner", SIGNATURES, ids=[text.partition("(")[0] for text, _ in SIGNATURES]
 )
-def test_the_documented_signatures_match_the_code(text: str, owner: Any) -> None:
-    """api.md and fake-triad.md: checkout, Client, FakeTriad."""
-    assert _written(text) == _actual(getattr(owner, text.partition("(")[0]))
+def test_documented_signature_matches_code(text: str, owner: Any) -> None:
+    assert documented_parameters(text) == actual_parameters(getattr(owner, text.partition("(")[0]))
 
 
-@pytest.mark.parametrize("owner", [*METHODS_ON_THE_PAGE, fakeserver.FakeTriad, fakeserver.FakeNode])
-def test_each_member_is_documented(owner: type) -> None:
-    """api.md: what is public in a class is described, with the arguments that it takes."""
-    section = FAKE if owner.__module__.startswith("fakeserver") else API
+@pytest.mark.parametrize(
+    "owner", [*CLASSES_WITH_DOCUMENTED_SIGNATURES, fakeserver.FakeTriad, fakeserver.FakeNode]
+)
+def test_public_members_and_their_parameters_are_documented(owner: type) -> None:
+    docs = FAKE_TRIAD_DOCS if owner.__module__.startswith("fakeserver") else API_DOCS
     for name, member in vars(owner).items():
         if name.startswith("_"):
             continue
-        described = re.findall(rf"`{name}(?:\(([^`]*)\))?`|\b{name}=", section)
-        assert described, f"{owner.__name__}.{name}"
-        if inspect.isfunction(member) and owner in METHODS_ON_THE_PAGE:
-            written = [_written(f"{name}({arguments})") for arguments in described]
+        mentions = re.findall(rf"`{name}(?:\(([^`]*)\))?`|\b{name}=", docs)
+        assert mentions, f"{owner.__name__}.{name}"
+        if inspect.isfunction(member) and owner in CLASSES_WITH_DOCUMENTED_SIGNATURES:
+            documented = [documented_parameters(f"{name}({arguments})") for arguments in mentions]
             if IS_WINDOWS and name == "status" and owner.__module__.startswith("palclient"):
-                written = [[("timeout", 2.5)]]  # see platforms.md
-            assert _actual(member) in written, f"{owner.__name__}.{name}"
+                documented = [[("timeout", 2.5)]]  # The default differs; see platforms.md.
+            assert actual_parameters(member) in documented, f"{owner.__name__}.{name}"
 
 
-def test_each_public_name_is_documented() -> None:
-    """api.md and tools-api.md: what `from palclient import` offers."""
+def test_every_exported_name_is_documented() -> None:
     missing = [
         name
         for name in palclient.__all__
         if not name.startswith("__")
-        and not re.search(rf"(`|^ *|^## ){name}\b", API + TOOLS, flags=re.MULTILINE)
+        and not re.search(rf"(`|^ *|^## ){name}\b", API_DOCS + TOOLS_DOCS, flags=re.MULTILINE)
     ]
     assert not missing
-    assert not [name for name in fakeserver.__all__ if not re.search(rf"`{name}\b", FAKE)]
+    assert not [
+        name for name in fakeserver.__all__ if not re.search(rf"`{name}\b", FAKE_TRIAD_DOCS)
+    ]
 
 
-def test_the_members_of_values_and_events_are_documented() -> None:
-    """api.md, Events and Values."""
+def test_event_fields_model_fields_and_lease_states_are_documented() -> None:
     for event in get_args(events.Event):
         names = [field.name.removesuffix("_ref") for field in dataclasses.fields(event)]
         fields = ", ".join(names)
-        assert f"| `{event.__name__}({fields})` |" in API
-    for value in (
+        assert f"| `{event.__name__}({fields})` |" in API_DOCS
+    for model in (
         models.Endpoint,
         models.Grant,
         models.TriadStatus,
@@ -347,31 +350,31 @@ def test_the_members_of_values_and_events_are_documented() -> None:
         models.Holder,
         models.Probe,
     ):
-        row = re.search(rf"^\| `{value.__name__}` \| (.*) \|$", API, flags=re.MULTILINE)
-        assert row, value
-        assert {field.name for field in dataclasses.fields(value)} <= set(
+        row = re.search(rf"^\| `{model.__name__}` \| (.*) \|$", API_DOCS, flags=re.MULTILINE)
+        assert row, model
+        assert {field.name for field in dataclasses.fields(model)} <= set(
             re.findall(r"`(\w+)`", row[1])
-        ), value
+        ), model
     for state in models.LeaseState:
-        assert f"| `{state.name}` |" in API
+        assert f"| `{state.name}` |" in API_DOCS
 
 
-def test_the_documented_error_tree_matches_the_code() -> None:
-    """api.md, Errors: every class stands under its base."""
-    tree = re.search(r"^```text\n(PalError.*?)^```$", API, flags=re.MULTILINE | re.DOTALL)
+def test_documented_exception_hierarchy_matches_code() -> None:
+    """api.md shows the hierarchy as a tree, indented by two spaces per level."""
+    tree = re.search(r"^```text\n(PalError.*?)^```$", API_DOCS, flags=re.MULTILINE | re.DOTALL)
     assert tree
-    path: list[str] = []
-    seen = set()
+    ancestry: list[str] = []
+    documented = set()
     for line in tree[1].splitlines():
         depth, name = (len(line) - len(line.lstrip())) // 2, line.split()[0].partition("(")[0]
-        path[depth:] = [name]
+        ancestry[depth:] = [name]
         bases = {base.__name__ for base in getattr(palclient, name).__mro__}
-        assert set(path) <= bases
-        seen.add(name)
+        assert set(ancestry) <= bases
+        documented.add(name)
     errors = {
         name
         for name in palclient.__all__
         if isinstance(getattr(palclient, name), type)
         and issubclass(getattr(palclient, name), Exception)
     }
-    assert seen == errors
+    assert documented == errors

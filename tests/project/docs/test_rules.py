@@ -1,4 +1,4 @@
-"""Every rule id that the repository cites is defined once in the manual."""
+"""Every rule ID that the repository cites, such as N3, is defined once in the docs."""
 
 import inspect
 import re
@@ -8,37 +8,51 @@ from importlib import import_module
 from tools.markdown import PAGES, ROOT
 
 RULE = r"[NIRKSTGEB][1-9]\d?"
-CITED = re.compile(rf"\b{RULE}\b")
-DEFINED = Counter(
+RULE_ID_PATTERN = re.compile(rf"\b{RULE}\b")
+DEFINITION_COUNTS = Counter(
     rule
     for page in PAGES
     for rule in re.findall(rf"^(?:- )?\*\*({RULE})\b", page.read_text("utf-8"), re.MULTILINE)
 )
-PUBLIC = ("palclient", "palclient.redirect", "palclient.licensefile", "fakeserver")
+PUBLIC_MODULES = ("palclient", "palclient.redirect", "palclient.licensefile", "fakeserver")
 
 
-def test_no_rule_is_defined_twice():
-    assert set(DEFINED.values()) == {1}
+def test_no_rule_id_is_defined_twice_in_docs():
+    assert set(DEFINITION_COUNTS.values()) == {1}
 
 
-def test_every_cited_rule_is_defined():
-    folders = ("palclient", "palserver", "fakeserver", "tests", "benchmarks", "tools", "examples")
-    sources = [path for folder in folders for path in (ROOT / folder).rglob("*.py")]
+def test_every_cited_rule_id_is_defined_in_docs():
+    directories = (
+        "palclient",
+        "palserver",
+        "fakeserver",
+        "tests",
+        "benchmarks",
+        "tools",
+        "examples",
+    )
+    sources = [path for directory in directories for path in (ROOT / directory).rglob("*.py")]
     assert not {
         (path.relative_to(ROOT).as_posix(), rule)
         for path in [*PAGES, *sources]
-        for rule in CITED.findall(path.read_text("utf-8"))
-        if rule not in DEFINED
+        for rule in RULE_ID_PATTERN.findall(path.read_text("utf-8"))
+        if rule not in DEFINITION_COUNTS
     }
 
 
 def test_public_docstrings_cite_no_rule():
-    """A reader of ``help()`` cannot look one up."""
-    shown = [getattr(m, name) for m in map(import_module, PUBLIC) for name in m.__all__]
-    shown += [
+    """A reader of ``help()`` cannot look up a rule ID such as N3."""
+    public_objects = [
+        getattr(module, name)
+        for module in map(import_module, PUBLIC_MODULES)
+        for name in module.__all__
+    ]
+    public_objects += [
         member
-        for owner in filter(inspect.isclass, shown)
+        for owner in filter(inspect.isclass, public_objects)
         for name, member in inspect.getmembers_static(owner)
         if not name.startswith("_")
     ]
-    assert not [text for each in shown if CITED.search(text := inspect.getdoc(each) or "")]
+    assert not [
+        text for obj in public_objects if RULE_ID_PATTERN.search(text := inspect.getdoc(obj) or "")
+    ]

@@ -21,12 +21,12 @@ from tools.markdown import ROOT
 
 pytestmark = pytest.mark.long
 
-BORROW_THE_UPGRADE = """
+PRINT_BORROW_LIMIT = """
 import palclient
 with palclient.checkout("SKETCH", version="2", ini="Sketch.ini") as lease:
     print(int(lease.borrow_limit_s))
 """
-USE_THE_FILES = """
+PRINT_IS_TRIAL = """
 import palclient, publisher
 for name in ("extension.lic", "laptop.lic"):
     with palclient.checkout("SKETCH", license_file=name, publisher_keys=publisher.KEYS) as lease:
@@ -35,43 +35,45 @@ for name in ("extension.lic", "laptop.lic"):
 
 
 @pytest.fixture(scope="module")
-def installed(wheel, tmp_path_factory):  # noqa: F811
-    """The package with the extra ``server``."""
+def installation(wheel, tmp_path_factory):  # noqa: F811
+    """An installation of the built wheel with the ``server`` extra."""
     if os.name != "posix":
         pytest.skip("the pages are for a POSIX shell")
     return install_wheel(wheel, frozenset({"", "server"}), tmp_path_factory.mktemp("server"))
 
 
 @pytest.fixture
-def guide_runner(installed, tmp_path):
-    """In an empty folder."""
+def guide_runner(installation, tmp_path):
+    """Runs the commands of a how-to guide in an empty directory, using the installed wheel."""
     with ExitStack() as stack:
-        yield GuideRunner(installed.scripts_dir, tmp_path, stack)
+        yield GuideRunner(installation.scripts_dir, tmp_path, stack)
 
 
 @pytest.mark.real
-def test_the_guides_for_publishers(guide_runner):
-    """The customer's pool has what the pages say, and the files for laptops work."""
+def test_publisher_guides_produce_documented_licenses(guide_runner):
+    """Run the commands of the guides on shipping, the web shop and managing licenses."""
     totals = []
 
-    def after(command):
+    def after_command(command):
         if "reread" in command:
             pools = ProtocolClient(guide_runner.port).request("GET", "/v1/usage").body["features"]
             totals.append({pool["feature"]: pool["total"] for pool in pools})
         elif command == "python sketch2.py":
-            assert guide_runner.run(f"python -c '{BORROW_THE_UPGRADE}'") == f"{168 * 3600}\n"
+            assert guide_runner.run(f"python -c '{PRINT_BORROW_LIMIT}'") == f"{168 * 3600}\n"
 
     follow_publisher_guide(guide_runner)
     guide_runner.follow("web-shop.md")
     assert guide_runner.output_of("shop.py sell") in guide_runner.output_of("shop.py show")
-    guide_runner.follow("manage-licenses.md", after)
+    guide_runner.follow("manage-licenses.md", after_command)
+    # The guide rereads the license three times.
     assert totals == [{"SKETCH": 7, "RENDER": 1}] * 3
-    assert guide_runner.run(f"python -c '{USE_THE_FILES}'").split() == ["True", "False"]
+    # It also issues a trial extension and a regular node-locked license.
+    assert guide_runner.run(f"python -c '{PRINT_IS_TRIAL}'").split() == ["True", "False"]
 
-    # The program and the commands also find the INI file in the product's own folder.
-    own = guide_runner.directory / "home" / ".config" / "Sketch"
-    own.mkdir(parents=True)
-    shutil.move(guide_runner.directory / "Sketch.ini", own)
+    # The application and the commands also find the INI file in the product's config directory.
+    app_config_dir = guide_runner.directory / "home" / ".config" / "Sketch"
+    app_config_dir.mkdir(parents=True)
+    shutil.move(guide_runner.directory / "Sketch.ini", app_config_dir)
     assert "master" in guide_runner.run("palclient status --app Sketch --ini-name Sketch.ini")
     assert guide_runner.run_application("sketch.py") == "Seat until 2041-12-31\n"
 
@@ -84,15 +86,15 @@ def test_evaluator_gets_seat_from_server_guide_alone(guide_runner):
 
 
 @pytest.mark.real
-def test_run_a_license_server(guide_runner):
-    """tests/system/packaging/bundle follows it with the zip."""
+def test_server_guide_works_with_installed_wheel(guide_runner):
+    """Run the commands of docs/howto/run-a-server.md, and check their results."""
     follow_and_check_server_guide(guide_runner)
 
 
 @pytest.mark.parametrize(
     "command", ["init", "run", "reread", "remove", "report", "events", "password", "service"]
 )
-def test_the_reference_has_each_flag(command, capsys):
+def test_every_palserver_flag_is_documented(command, capsys):
     """The etcd flags have a separate page."""
     names = ("palserver.md", "server-etcd.md")
     page = "".join((ROOT / "docs" / "reference" / name).read_text("utf-8") for name in names)

@@ -13,20 +13,19 @@ from tests.support.doc_pages import assert_documented_output, read_doc_examples
 INI_PATH = r"C:\ProgramData\palclient\palclient.ini"
 
 
-def seen(content: str) -> str:
-    """Return the output for this INI file."""
+def servername_error_message(content: str) -> str:
+    """Return the error message for an INI file with an invalid SERVERNAME."""
     document = dataclasses.replace(read_ini(content.encode()), path=INI_PATH)
-    with pytest.raises(ConfigError) as caught:
+    with pytest.raises(ConfigError) as exc_info:
         document.servername()
-    return f"{caught.value}\n"
+    return f"{exc_info.value}\n"
 
 
-def test_the_page_shows_the_actual_messages() -> None:
-    """N6."""
-    assert_documented_output("servername.md", "ini", seen)
+def test_documented_servername_errors_match_actual_messages() -> None:
+    assert_documented_output("servername.md", "ini", servername_error_message)
 
 
-def test_the_examples_are_distinct() -> None:
-    """Guard against an empty page, for which the test above would pass."""
-    shown = read_doc_examples("servername.md", "ini")
-    assert len(shown) == len(set(shown)) >= 20
+def test_page_has_at_least_20_distinct_examples() -> None:
+    """Comparing the documented messages with the real ones would also pass on an empty page."""
+    examples = read_doc_examples("servername.md", "ini")
+    assert len(examples) == len(set(examples)) >= 20

@@ -18,17 +18,16 @@ EXAMPLE_FAULT = "too_early"
 
 def find_in_pages(pattern: str) -> set[tuple[str, str]]:
     """Return each match of the pattern's group with its page. Fail if there is none."""
-    found = {
+    matches = {
         (page.relative_to(ROOT).as_posix(), name)
         for page in PAGES
         for name in re.findall(pattern, page.read_text("utf-8"))
     }
-    assert found
-    return found
+    assert matches
+    return matches
 
 
-def test_named_source_paths_exist() -> None:
-    """Moving a file leaves no stale path on a page."""
+def test_source_paths_mentioned_in_docs_exist() -> None:
     assert not [
         (page, path)
         for page, path in find_in_pages(rf"`({SOURCE_PATH})`")
@@ -36,8 +35,7 @@ def test_named_source_paths_exist() -> None:
     ]
 
 
-def test_named_make_targets_exist() -> None:
-    """Renaming a target leaves no stale command on a page."""
+def test_make_targets_mentioned_in_docs_exist() -> None:
     makefile = "".join((ROOT / name).read_text("utf-8") for name in ("Makefile", "tools/extra.mk"))
     targets = re.findall(r"^([a-z-]+):", makefile, re.MULTILINE)
     assert not [

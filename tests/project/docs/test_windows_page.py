@@ -1,4 +1,7 @@
-"""Run the scripts for agents of docs/howto/windows-deployment.md: ``make test-powershell``."""
+"""Run the detection and remediation scripts of docs/howto/windows-deployment.md.
+
+These need PowerShell: ``make test-powershell``.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from tools.markdown import ROOT, blocks
 pytestmark = [
     pytest.mark.real,
     pytest.mark.slow,
-    needs_posix("a folder in place of drive C:, on a machine without a registry"),
+    needs_posix("a directory in place of drive C:, on a machine without a registry"),
     pytest.mark.skipif(
         shutil.which("pwsh") is None and "REQUIRE_POWERSHELL" not in os.environ,
         reason="needs PowerShell: make test-powershell",
@@ -28,61 +31,62 @@ _, REMEDIATION, DETECTION = (
     block.text for block in blocks(ROOT / "docs" / "howto" / "windows-deployment.md")
 )
 # The file "value" stands in for the registry of a user who is logged on.
-TOOL = """
+REDIRECT_TOOL = """
 from pathlib import Path
 from palclient.cli.redirect import main
 from palclient.platforms import registry
-class StandIn:
-    get_user, list_users = lambda _: "S-1-5-18", lambda _: ["S-1-5-21-7"]
+class StubRegistry:
+    get_user = lambda _: "S-1-5-18"
+    list_users = lambda _: ["S-1-5-21-7"]
     def read(self, key):
-        is_it = key.startswith(r"HKU\\S-1-5-21-7\\SOFTWARE")
-        return {"PALISADE_LICENSE_FILE": Path("../../value").read_text()} if is_it else {}
+        is_user_key = key.startswith(r"HKU\\S-1-5-21-7\\SOFTWARE")
+        return {"PALISADE_LICENSE_FILE": Path("../../value").read_text()} if is_user_key else {}
     def replace(self, _key, _name, text):
         Path("../../value").write_text(text)
 if Path("../../value").exists():
-    registry.get_registry = StandIn
+    registry.get_registry = StubRegistry
 raise SystemExit(main())
 """
 
 
-def run(script: str, drive: Path, python: str = sys.executable, **variables: str) -> str:
+def run_script(script: str, drive: Path, python: str = sys.executable, **variables: str) -> str:
     """Return the exit code on a client whose C: is ``drive``, with ``!`` for text on stderr."""
     tool = drive / "Program Files" / "palclient" / "palclient-redirect.pyz"
     tool.parent.mkdir(parents=True, exist_ok=True)
-    tool.write_text(TOOL)
+    tool.write_text(REDIRECT_TOOL)
     (drive / "Users").mkdir(exist_ok=True)
     if (drive / "value").exists():
         script = f"$null = New-PSDrive HKLM FileSystem C:\n{script}"
     script = script.replace("C:", str(drive)).replace(r".\python\python.exe", f"'{python}'")
     (drive / "script.ps1").write_text(script.replace("\\", os.sep), encoding="utf-8")
-    quiet = {"POWERSHELL_TELEMETRY_OPTOUT": "1", "POWERSHELL_UPDATECHECK": "Off"}
-    done = subprocess.run(
+    offline_settings = {"POWERSHELL_TELEMETRY_OPTOUT": "1", "POWERSHELL_UPDATECHECK": "Off"}
+    result = subprocess.run(
         ["pwsh", "-NoProfile", "-NonInteractive", "-File", drive / "script.ps1"],
-        env=clean_environment({"XDG_STATE_HOME": str(drive), **quiet, **variables}),
+        env=clean_environment({"XDG_STATE_HOME": str(drive), **offline_settings, **variables}),
         capture_output=True,
         text=True,
         timeout=120,
         check=False,
     )
-    sys.stdout.write(done.stdout + done.stderr)
-    return f"{done.returncode}{'!' if done.stderr else ''}"
+    sys.stdout.write(result.stdout + result.stderr)
+    return f"{result.returncode}{'!' if result.stderr else ''}"
 
 
-def install(path: Path, value: str = "27000@lic1") -> None:
-    """Create the INI file of a client."""
+def write_client_ini(path: Path, value: str = "27000@lic1") -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(f"[License]\nSERVERNAME={value}\n")
 
 
-def test_both_scripts_search_the_same_places() -> None:
-    """So the tests below need to try each place with only one of them."""
-    first, second = (each.partition("--every-user")[0] for each in (REMEDIATION, DETECTION))
+def test_detection_and_remediation_scripts_search_same_paths() -> None:
+    """The other tests then need to try each path with only one of the scripts."""
+    # Everything before this flag builds the list of paths.
+    first, second = (script.partition("--every-user")[0] for script in (REMEDIATION, DETECTION))
     assert first == second
 
 
-def test_a_client_is_compliant_after_the_remediation(tmp_path: Path) -> None:
-    """Each file that the SDK finds is changed, and that of another program is not."""
-    found = [
+def test_remediation_redirects_every_client_ini_but_no_unrelated_file(tmp_path: Path) -> None:
+    """Detection exits with 1 while a redirect is needed, and with 0 afterward."""
+    client_inis = [
         "ProgramData/palclient/palclient.ini",
         "ProgramData/Palisade/Palisade_NetworkClient.ini",
         "Users/a b/AppData/Local/palclient/palclient.ini",
@@ -91,43 +95,54 @@ def test_a_client_is_compliant_after_the_remediation(tmp_path: Path) -> None:
         "Program Files (x86)/Risk/palclient.ini",
         "named.ini",
     ]
-    names = [*found, "Program Files/Database/database.ini"]
+    names = [*client_inis, "Program Files/Database/database.ini"]
     for name in names:
-        install(tmp_path / name)
-    scripts, named = (DETECTION, REMEDIATION, DETECTION), str(tmp_path / "named.ini")
-    assert [run(each, tmp_path, PALCLIENT_INI=named) for each in scripts] == ["1", "0", "0"]
-    assert [name for name in names if "@new1" in (tmp_path / name).read_text()] == found
+        write_client_ini(tmp_path / name)
+    scripts, named_ini = (DETECTION, REMEDIATION, DETECTION), str(tmp_path / "named.ini")
+    assert [run_script(script, tmp_path, PALCLIENT_INI=named_ini) for script in scripts] == [
+        "1",
+        "0",
+        "0",
+    ]
+    assert [name for name in names if "@new1" in (tmp_path / name).read_text()] == client_inis
 
 
-def test_the_registry_of_a_user_is_redirected(tmp_path: Path) -> None:
-    """The scripts run as SYSTEM."""
+def test_remediation_run_as_system_redirects_user_registry_value(tmp_path: Path) -> None:
+    """Detection exits with 1 while a redirect is needed, and with 0 afterward."""
+    # The stub registry keeps the logged-on user's value in this file.
     (tmp_path / "value").write_text("27000@lic1")
-    assert [run(each, tmp_path) for each in (DETECTION, REMEDIATION, DETECTION)] == ["1", "0", "0"]
+    assert [run_script(script, tmp_path) for script in (DETECTION, REMEDIATION, DETECTION)] == [
+        "1",
+        "0",
+        "0",
+    ]
     assert (tmp_path / "value").read_text() == "27000@new1,27000@new2,27000@new3"
 
 
-def test_a_machine_without_the_application_is_no_failure(tmp_path: Path) -> None:
-    """The folders are missing."""
-    assert [run(each, tmp_path) for each in (DETECTION, REMEDIATION)] == ["0", "0"]
+def test_scripts_succeed_on_machine_without_application(tmp_path: Path) -> None:
+    assert [run_script(script, tmp_path) for script in (DETECTION, REMEDIATION)] == ["0", "0"]
 
 
-def test_a_client_of_unrelated_servers_is_left_alone(tmp_path: Path) -> None:
-    install(ini := tmp_path / "ProgramData/palclient/palclient.ini", "27000@staging")
-    assert [run(each, tmp_path) for each in (DETECTION, REMEDIATION)] == ["0", "0"]
+def test_scripts_leave_client_of_unrelated_servers_unchanged(tmp_path: Path) -> None:
+    write_client_ini(ini := tmp_path / "ProgramData/palclient/palclient.ini", "27000@staging")
+    assert [run_script(script, tmp_path) for script in (DETECTION, REMEDIATION)] == ["0", "0"]
     assert "27000@staging" in ini.read_text()
 
 
-def test_a_variable_with_other_servers_is_a_failure(tmp_path: Path) -> None:
-    """It outranks all files."""
-    assert run(DETECTION, tmp_path, PALCLIENT_SERVERNAME="27000@lic1") == "2!"
+def test_detection_fails_if_environment_variable_names_old_server(tmp_path: Path) -> None:
+    """The variable overrides every file, so a redirect would have no effect."""
+    assert run_script(DETECTION, tmp_path, PALCLIENT_SERVERNAME="27000@lic1") == "2!"
 
 
-def test_a_damaged_file_is_a_failure(tmp_path: Path) -> None:
-    """Repeating the remediation would not repair it."""
-    install(tmp_path / "ProgramData/palclient/palclient.ini", "\0")
-    assert [run(each, tmp_path) for each in (DETECTION, REMEDIATION)] == ["2!", "1!"]
+def test_scripts_fail_on_corrupt_ini_file(tmp_path: Path) -> None:
+    """Detection must report an error, because repeating the remediation would not help."""
+    write_client_ini(tmp_path / "ProgramData/palclient/palclient.ini", "\0")
+    assert [run_script(script, tmp_path) for script in (DETECTION, REMEDIATION)] == ["2!", "1!"]
 
 
-def test_a_missing_python_is_a_failure(tmp_path: Path) -> None:
-    """PowerShell has no exit code then, which ``exit`` turns into 0."""
-    assert [run(each, tmp_path, "./missing") for each in (DETECTION, REMEDIATION)] == ["2!", "1!"]
+def test_scripts_fail_if_python_is_missing(tmp_path: Path) -> None:
+    """PowerShell then has no exit code, which a plain ``exit`` would turn into 0."""
+    assert [run_script(script, tmp_path, "./missing") for script in (DETECTION, REMEDIATION)] == [
+        "2!",
+        "1!",
+    ]

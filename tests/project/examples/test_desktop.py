@@ -25,36 +25,38 @@ needs_qt_asyncio = pytest.mark.skipif(
     not has_module("PySide6.QtAsyncio"), reason="needs PySide6-Addons: make test-desktop"
 )
 
-# Both programs print each state of their window, and do what they read.
-WATCH = f"""
+# The Qt and Tk programs print each state of their window, and run commands from stdin.
+WINDOW_DRIVER = f"""
 import os, sys, threading
 sys.path.insert(0, {str(ROOT / "examples")!r})
-seen, commands, leases = [], [], []
+states = []
+commands = []
+leases = []
 
-def read():
+def read_commands():
     # Not sys.stdin, whose lock a daemon thread must not hold at the exit.
     while data := os.read(0, 100):
         commands.extend(data.decode().split())
 
 def watch(title, can_edit, **actions):
     state = title, "writable" if can_edit else "read-only", leases and leases[0].master
-    if seen[-1:] != [state]:
-        seen.append(state)
+    if states[-1:] != [state]:
+        states.append(state)
         print(*state, sep=": ", flush=True)
     if commands:
         actions[commands.pop(0)]()
 
 def spy_on(example):
     acquire = example.acquire
-    def noting(*arguments, **named):
-        leases.extend(filter(None, [lease := acquire(*arguments, **named)]))
+    def record_lease(*args, **kwargs):
+        leases.extend(filter(None, [lease := acquire(*args, **kwargs)]))
         return lease
-    example.acquire = noting
+    example.acquire = record_lease
 
-threading.Thread(target=read, daemon=True).start()
+threading.Thread(target=read_commands, daemon=True).start()
 """
 
-QT = f"""{WATCH}
+QT_PROGRAM = f"""{WINDOW_DRIVER}
 import qt
 from PySide6.QtCore import QEvent, Qt, QTimer
 from PySide6.QtGui import QKeyEvent
@@ -67,18 +69,18 @@ editor = qt.Editor()
 def press():
     application.sendEvent(editor.text, QKeyEvent(QEvent.KeyPress, Qt.Key_A, Qt.NoModifier, "a"))
 
-def look():
+def poll():
     watch(editor.windowTitle(), not editor.text.isReadOnly(), press=press, close=editor.close)
 
 timer = QTimer(interval=5)
-timer.timeout.connect(look)
+timer.timeout.connect(poll)
 timer.start()
 if editor.start(*sys.argv[1:]):
     application.exec()
 """
 
-# A monitor on Qt's own loop for asyncio: prints its signals, and does what it reads.
-QT_ASYNCIO = """
+# Runs a LeaseMonitor on QtAsyncio. Prints its signals, and runs commands from stdin.
+QT_ASYNCIO_PROGRAM = """
 import asyncio, sys
 from PySide6 import QtAsyncio
 from PySide6.QtWidgets import QApplication, QMainWindow
@@ -103,12 +105,12 @@ async def main():
                 monitor.cancel()
             elif line.strip() == "close":
                 window.close()
-                await asyncio.sleep(3600)  # for ever: the window was the last one
+                await asyncio.sleep(3600)  # Closing the last window stops the loop.
 
 QtAsyncio.run(main())
 """
 
-TK = f"""{WATCH}
+TK_PROGRAM = f"""{WINDOW_DRIVER}
 import tkinter
 import tk
 
@@ -116,34 +118,33 @@ spy_on(tk)
 root = tkinter.Tk()
 tkinter.Tk = lambda: root
 
-def look():
-    root.after(5, look)
+def poll():
+    root.after(5, poll)
     text = root.children["!text"]
     press = lambda: text.event_generate("<Button-1>")
     watch(root.title(), text["state"] == "normal", press=press, close=root.destroy)
 
-root.after(5, look)
+root.after(5, poll)
 tk.main(*sys.argv[1:])
 """
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[FakeTriad]:
+def shared_triad() -> Iterator[FakeTriad]:
     """Share a triad with one seat and short leases."""
     with FakeTriad(features={"SKETCH": 1}, ttl_s=3, in_process=True, signed=True) as triad:
         yield triad
 
 
 @pytest.fixture
-def triad(shared: FakeTriad) -> FakeTriad:
+def triad(shared_triad: FakeTriad) -> FakeTriad:
     """Return the triad in its initial state."""
-    shared.reset()
-    shared.wait_until_serving()
-    return shared
+    shared_triad.reset()
+    shared_triad.wait_until_serving()
+    return shared_triad
 
 
-def in_use(triad: FakeTriad) -> int:
-    """Return the seats in use."""
+def seats_in_use(triad: FakeTriad) -> int:
     return int(triad.usage()["features"][0]["in_use"])
 
 
@@ -157,7 +158,7 @@ def screen() -> Iterator[dict[str, str]]:
         yield environment
 
 
-Start = Callable[..., PythonProcess]
+StartEditor = Callable[..., PythonProcess]
 
 
 @pytest.fixture(
@@ -167,39 +168,44 @@ Start = Callable[..., PythonProcess]
         pytest.param("Tk", marks=pytest.mark.slow),
     ]
 )
-def start(request: pytest.FixtureRequest, triad: FakeTriad) -> Start:
-    """Return a function that starts one of the examples."""
+def start_editor(request: pytest.FixtureRequest, triad: FakeTriad) -> StartEditor:
+    """Return a function that starts the Qt or Tk example editor, by default against the triad."""
     kind = request.param
     if kind == "Tk":
         pytest.importorskip("tkinter")
     if kind == "Qt" and not find_library("xcb-cursor"):
         pytest.skip("Qt needs libxcb-cursor for a screen")
     environment = OFFSCREEN if kind == "Qt offscreen" else request.getfixturevalue("screen")
-    program, usual = TK if kind == "Tk" else QT, (triad.servername, *triad.publisher_keys)
-    return lambda *arguments: PythonProcess(program, *(arguments or usual), environment=environment)
+    program, default_arguments = (
+        TK_PROGRAM if kind == "Tk" else QT_PROGRAM,
+        (triad.servername, *triad.publisher_keys),
+    )
+    return lambda *arguments: PythonProcess(
+        program, *(arguments or default_arguments), environment=environment
+    )
 
 
-def freeze(triad: FakeTriad) -> None:
-    """Freeze all nodes."""
+def pause_all_nodes(triad: FakeTriad) -> None:
     for node in triad.nodes:
         node.pause()
 
 
-def close(child: PythonProcess) -> None:
-    """Close the window, and see the program end without an error."""
+def close_window(child: PythonProcess) -> None:
+    """Close the window, and assert that the application exits cleanly."""
     child.send_line("close")
     assert child.wait_for_exit() == 0
     assert "Error" not in child.stderr
 
 
-def test_a_window_survives_failover_and_loss(triad: FakeTriad, start: Start) -> None:
-    """The text is read-only while the seat is lost, and writable again afterwards."""
-    with start() as child:
+def test_editor_survives_failover_and_is_read_only_while_seat_is_lost(
+    triad: FakeTriad, start_editor: StartEditor
+) -> None:
+    with start_editor() as child:
         child.wait_for_line("Sketch: writable")
-        first = len(child.stdout_lines)
+        lines_before_failover = len(child.stdout_lines)
         triad.primary.kill()
         child.wait_for_line(f"Sketch: writable: {triad.secondary.endpoint}")
-        assert "read-only" not in " ".join(child.stdout_lines[first:])
+        assert "read-only" not in " ".join(child.stdout_lines[lines_before_failover:])
         for node in triad.nodes[1:]:
             node.pause()
         child.wait_for_line("Sketch (no license): read-only")
@@ -207,14 +213,14 @@ def test_a_window_survives_failover_and_loss(triad: FakeTriad, start: Start) -> 
         child.wait_for_line("Sketch: writable")
 
 
-def test_an_idle_window_gives_its_seat_back_until_the_next_key(
-    start: Start, tmp_path: Path
+def test_idle_editor_releases_seat_and_reclaims_it_on_input(
+    start_editor: StartEditor, tmp_path: Path
 ) -> None:
-    """The examples call ``touch``."""
+    """The examples report user activity with ``lease.touch()``."""
     with ServerProcess(tmp_path) as server:
         server.write_license(SKETCH="permanent 1")
         server.options_file.write_text("TIMEOUTALL 2\n")
-        with start(server.start().servername) as child:
+        with start_editor(server.start().servername) as child:
             child.wait_for_line("Sketch: writable")
             child.send_line("press")
             child.wait_for_line("Sketch (no license): read-only")
@@ -224,36 +230,37 @@ def test_an_idle_window_gives_its_seat_back_until_the_next_key(
 
 
 @pytest.mark.parametrize("state", ["read-only", "writable"])
-def test_a_window_can_be_closed_while_all_servers_are_frozen(
-    triad: FakeTriad, start: Start, state: str
+def test_editor_closes_while_all_servers_are_unresponsive(
+    triad: FakeTriad, start_editor: StartEditor, state: str
 ) -> None:
-    """The program does not wait for the timeout of its client."""
+    """Neither a pending checkout ("read-only") nor a check-in ("writable") may block the exit."""
     if state != "writable":
-        freeze(triad)
-    with start() as child:
+        pause_all_nodes(triad)
+    with start_editor() as child:
         child.wait_for_line(state)
         if state == "writable":
-            freeze(triad)
-        close(child)
+            pause_all_nodes(triad)
+        close_window(child)
 
 
-@pytest.mark.parametrize("ending", ["close", "signal"])
-def test_the_end_of_a_window_returns_the_seat(triad: FakeTriad, start: Start, ending: str) -> None:
-    """The seat is free without its lease having expired."""
-    with start() as child:
+@pytest.mark.parametrize("exit_by", ["close", "signal"])
+def test_editor_checks_in_seat_on_close_or_sigterm(
+    triad: FakeTriad, start_editor: StartEditor, exit_by: str
+) -> None:
+    with start_editor() as child:
         child.wait_for_line("writable")
-        if ending == "close":
-            close(child)
+        if exit_by == "close":
+            close_window(child)
         else:
             child.process.terminate()
             child.wait_for_exit()
-    assert in_use(triad) == 0
+    assert seats_in_use(triad) == 0
     assert not triad.journal.named("expired")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page", ["README.md", "docs/howto/desktop.md"])
-def test_the_first_dialog_example_gets_a_seat(page, triad, screen):
+def test_first_documented_dialog_example_gets_seat(page, triad, screen):
     pytest.importorskip("tkinter")
     example = next(block.text for block in blocks(ROOT / page) if "acquire(" in block.text)
     prelude = (
@@ -264,27 +271,26 @@ def test_the_first_dialog_example_gets_a_seat(page, triad, screen):
     with PythonProcess(prelude + example, environment=environment) as child:
         assert child.wait_for_exit() == 0, child.stderr
         assert child.stdout_lines == ["HELD"]
-    assert in_use(triad) == 0
+    assert seats_in_use(triad) == 0
 
 
 @needs_qt
-def test_the_test_on_the_page_passes(tmp_path: Path) -> None:
-    """docs/howto/desktop.md, "Test the application"."""
+def test_sample_test_in_desktop_guide_passes(tmp_path: Path) -> None:
     *_, test = (block for block in blocks(ROOT / "docs/howto/desktop.md") if block.kind == "py")
     (tmp_path / "test_window.py").write_text(test.text, encoding="utf-8")
     for name in ("qt.py", "activation.py"):
         shutil.copy(ROOT / "examples" / name, tmp_path)
-    where = OFFSCREEN | {"PYTHONPATH": os.pathsep.join([str(tmp_path), str(ROOT)])}
+    environment = OFFSCREEN | {"PYTHONPATH": os.pathsep.join([str(tmp_path), str(ROOT)])}
     arguments = ["-q", pytest_basetemp_option(tmp_path), str(tmp_path)]
-    with PythonProcess("pytest", *arguments, module=True, environment=where) as child:
+    with PythonProcess("pytest", *arguments, module=True, environment=environment) as child:
         assert child.wait_for_exit() == 0, child.stdout_lines
         assert "1 passed" in child.stdout_lines[-1]
 
 
 @needs_qt_asyncio
-def test_a_monitor_on_the_asyncio_loop_of_qt_sees_a_failover_and_a_loss(triad: FakeTriad) -> None:
-    """Closing the window ends the loop with its tasks; the seat is returned all the same."""
-    with PythonProcess(QT_ASYNCIO, triad.servername, environment=OFFSCREEN) as child:
+def test_qt_asyncio_monitor_signals_lost_and_reclaimed_seat(triad: FakeTriad) -> None:
+    """Closing the window stops the loop and its tasks, but the seat must still be checked in."""
+    with PythonProcess(QT_ASYNCIO_PROGRAM, triad.servername, environment=OFFSCREEN) as child:
         child.wait_for_line("held")
         triad.primary.kill()
         triad.wait_for_master()
@@ -296,27 +302,31 @@ def test_a_monitor_on_the_asyncio_loop_of_qt_sees_a_failover_and_a_loss(triad: F
         child.send_line("close")
         assert child.wait_for_exit() == 0
         assert child.stderr == ""
-    assert in_use(triad) == 0
+    assert seats_in_use(triad) == 0
 
 
 @needs_qt_asyncio
-def test_a_monitor_can_close_a_client_of_asyncio(triad: FakeTriad) -> None:
-    """``cancel`` blocks neither the window nor needs a coroutine."""
-    with PythonProcess(QT_ASYNCIO, triad.servername, environment=OFFSCREEN) as child:
+def test_qt_monitor_cancel_checks_in_seat_of_async_client(triad: FakeTriad) -> None:
+    """``cancel`` is not a coroutine, and must not block the window."""
+    with PythonProcess(QT_ASYNCIO_PROGRAM, triad.servername, environment=OFFSCREEN) as child:
         child.wait_for_line("held")
         child.send_line("cancel")
         child.wait_for_line("returned")
-        wait_until(lambda: in_use(triad) == 0, "the seat is returned while the window is open")
+        wait_until(
+            lambda: seats_in_use(triad) == 0, "the seat is returned while the window is open"
+        )
         child.send_line("close")
         assert child.wait_for_exit() == 0
 
 
 @needs_qt_asyncio
-def test_a_monitor_sees_the_end_of_a_borrowed_seat(triad: FakeTriad, tmp_path: Path) -> None:
-    """No server tells it."""
-    places = dict.fromkeys(["HOME", "XDG_STATE_HOME"], str(tmp_path))
+def test_qt_monitor_signals_lost_when_borrowed_seat_expires(
+    triad: FakeTriad, tmp_path: Path
+) -> None:
+    """The child borrows a seat for one second. No server reports its expiry."""
+    home_variables = dict.fromkeys(["HOME", "XDG_STATE_HOME"], str(tmp_path))
     with PythonProcess(
-        QT_ASYNCIO, triad.servername, "borrow", environment=OFFSCREEN | places
+        QT_ASYNCIO_PROGRAM, triad.servername, "borrow", environment=OFFSCREEN | home_variables
     ) as child:
         child.wait_for_line("held")
         child.wait_for_line("lost")

@@ -15,35 +15,34 @@ from tests.support.processes.children import ROOT, WAIT_TIMEOUT_S, PythonProcess
 from tests.support.processes.windows_events import request_shutdown
 
 # On a busy machine the first cell needs more than the example's timeout.
-PATIENT = f"""
+LONG_TIMEOUT_PRELUDE = f"""
 import palclient
 seat = palclient.seat
-palclient.seat = lambda *words, **more: seat(*words, **more | {{"timeout": {WAIT_TIMEOUT_S}}})
+palclient.seat = lambda *args, **kwargs: seat(*args, **kwargs | {{"timeout": {WAIT_TIMEOUT_S}}})
 """
 
 
 @pytest.fixture
 def triad() -> Iterator[FakeTriad]:
-    """Start a triad with one seat, whose master outlasts a stall of a busy machine."""
+    """A triad with one seat, and timeouts long enough for a busy machine."""
     with FakeTriad(features={"RISK_IND80": 1}, ttl_s=120, heartbeat_s=1, in_process=True) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 
-def in_use(triad: FakeTriad) -> int:
-    """Return the seats in use."""
+def seats_in_use(triad: FakeTriad) -> int:
     return int(triad.usage()["features"][0]["in_use"])
 
 
 def run_example(name: str, *arguments: str) -> PythonProcess:
     """Return a child process that runs an example."""
     start = f"import runpy; runpy.run_path({str(ROOT / 'examples' / name)!r}, run_name='__main__')"
-    return PythonProcess(PATIENT + start, *arguments)
+    return PythonProcess(LONG_TIMEOUT_PRELUDE + start, *arguments)
 
 
 @pytest.mark.long
-def test_the_service_answers_and_returns_its_seat(triad: FakeTriad) -> None:
-    """It goes on through a failover, and ends in good order while a client is connected."""
+def test_asyncio_service_survives_failover_and_checks_in_on_shutdown(triad: FakeTriad) -> None:
+    """The example service squares numbers. It is shut down while a client is still connected."""
     with run_example("asyncio_service.py", triad.servername) as child:
         port = int(child.wait_for_line("serving on port").split()[-1])
         with socket.create_connection(("127.0.0.1", port), timeout=WAIT_TIMEOUT_S) as client:
@@ -58,21 +57,23 @@ def test_the_service_answers_and_returns_its_seat(triad: FakeTriad) -> None:
             request_shutdown(child.process)
             assert child.wait_for_exit() == 0
             assert child.stderr == ""
-    wait_until(lambda: in_use(triad) == 0, "the master has read the return")
+    wait_until(lambda: seats_in_use(triad) == 0, "the master has read the return")
 
 
-def test_all_cells_of_a_sheet_use_one_seat(triad: FakeTriad) -> None:
-    """Twenty calls at once, and one seat in the pool."""
+def test_excel_bridge_shares_one_seat_between_concurrent_requests(triad: FakeTriad) -> None:
+    """The pool has only one seat. The example responds with 5% of each value."""
     with run_example("excel_bridge.py", triad.servername) as child:
         port = int(child.wait_for_line("serving on port").split()[-1])
 
         def calculate(number: int) -> str:
             url = f"http://127.0.0.1:{port}/risk?value={number}"
-            with urllib.request.urlopen(url, timeout=WAIT_TIMEOUT_S) as reply:
-                return str(reply.read().decode())
+            with urllib.request.urlopen(url, timeout=WAIT_TIMEOUT_S) as response:
+                return str(response.read().decode())
 
         with ThreadPoolExecutor(20) as pool:
             assert list(pool.map(calculate, range(20))) == [str(n * 0.05) for n in range(20)]
-        wait_until(lambda: in_use(triad) == 0, "the seat is returned soon after the last cell")
+        wait_until(
+            lambda: seats_in_use(triad) == 0, "the seat is returned soon after the last cell"
+        )
         child.process.send_signal(signal.SIGTERM)
         child.wait_for_exit()

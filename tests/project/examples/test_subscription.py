@@ -1,4 +1,4 @@
-"""A subscriber's life with the example shop: through the dialog's states, and without windows."""
+"""A subscription's lifecycle with the example shop, with and without the license dialog."""
 # ruff: noqa: D102, F811 - helpers of the tests, and fixtures
 
 import json
@@ -34,58 +34,65 @@ from tests.support.fixtures.example_shop import activation_url, shop  # noqa: F4
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 
 
-def day(days):
+def days_from_today(days):
     return read_today() + timedelta(days)
 
 
-class Subscriber:
-    """A user with laptops, who has paid for 60 days."""
+class SimulatedSubscriber:
+    """A user of the license dialog whose one-computer subscription is paid for 60 days."""
 
     def __init__(self, shop, activation_url, local_license, monkeypatch, stack):
-        self._local, self._stack, self._url = local_license, stack, activation_url
+        self._local_license, self._stack, self._url = local_license, stack, activation_url
         self._uuids, self.laptop, self.is_online = {}, "old", True
         monkeypatch.setattr(example, "_today", read_today)
         monkeypatch.setattr(
             "palclient.platforms.machine.read_firmware_uuid",
             lambda: self._uuids.setdefault(self.laptop, str(uuid4())),
         )
-        # The shop answers in time for the reminder, however slow this machine is.
+        # Wait for the shop's response before showing a reminder, however slow this machine is.
         monkeypatch.setattr(renewer, "STARTUP_RENEWAL_WAIT_S", WAIT_TIMEOUT_S)
-        self.key = shop.subscribe("17", "Example Ltd", 1, day(60))
+        self.key = shop.subscribe("17", "Example Ltd", 1, days_from_today(60))
         self.product = Product(
             "Sketch",
             buy_url="https://shop.test/buy",
-            activate=partial(self._call, activation.activate),
-            deactivate=partial(self._call, activation.deactivate),
+            activate=partial(self._call_shop, activation.activate),
+            deactivate=partial(self._call_shop, activation.deactivate),
             renews=True,
         )
 
-    def _call(self, function, key, computer):
+    def _call_shop(self, function, key, computer):
         if not self.is_online:
             raise httpx.ConnectError("Network is unreachable")
         return function(key, computer, self._url)
 
-    def starts(self, after_days=0, version="1.0"):
-        self._local.move_clock(days=after_days)
-        own = {"license_file": self._local.path.with_name(self.laptop), "version": version}
-        dialog = DialogController("SKETCH", None, self._local.arguments | own, self.product)
+    def start_app(self, after_days=0, version="1.0"):
+        """Advance the clock, start the application on the current laptop, and return its dialog."""
+        self._local_license.move_clock(days=after_days)
+        options = {
+            "license_file": self._local_license.path.with_name(self.laptop),
+            "version": version,
+        }
+        dialog = DialogController(
+            "SKETCH", None, self._local_license.arguments | options, self.product
+        )
         return self._stack.enter_context(dialog)
 
-    def types_the_key(self):
-        wait_for_page(dialog := self.starts(), PageKind.NO_LICENSE, "License key")
+    def enter_license_key(self):
+        """Start the unlicensed application, submit the license key, and return the dialog."""
+        wait_for_page(dialog := self.start_app(), PageKind.NO_LICENSE, "License key")
         dialog.press(ButtonAction.ACTIVATE, self.key)
         return dialog
 
     @contextmanager
-    def works(self, dialog):
-        """Yield the lease once the renewal of the start is over."""
+    def hold_lease(self, dialog):
+        """Yield the dialog's lease once the startup renewal has finished."""
         with wait_for_lease(dialog) as lease:
             wait_until(lambda: dialog.keys.renewer._check.is_done, "the renewal")
             yield lease
 
-    def notices_nothing(self, after_days=0, version="1.0"):
-        """Start the program, which must ask nothing; return the last day of its license."""
-        dialog = self.starts(after_days, version)
+    def start_without_prompt(self, after_days=0, version="1.0"):
+        """Start the app, assert that it shows no prompt, and return the license's expiry."""
+        dialog = self.start_app(after_days, version)
 
         def has_started():
             page = dialog.advance()
@@ -93,47 +100,52 @@ class Subscriber:
             return dialog.is_done
 
         wait_until(has_started, "the start")
-        with self.works(dialog) as lease:
+        with self.hold_lease(dialog) as lease:
             return lease.license_expires
 
-    def is_reminded(self, after_days, words):
-        page = wait_for_page(dialog := self.starts(after_days), PageKind.LEASE, words)
+    def start_with_reminder(self, after_days, message):
+        """Start the app, dismiss a reminder containing ``message``, and return that page."""
+        page = wait_for_page(dialog := self.start_app(after_days), PageKind.LEASE, message)
         dialog.press(ButtonAction.CONTINUE)
-        with self.works(dialog):
+        with self.hold_lease(dialog):
             return page
 
 
 @pytest.fixture
 def user(shop, activation_url, local_license, monkeypatch):
+    """A subscriber who has just activated a key, and has a 30-day license."""
     with ExitStack() as stack:
-        user = Subscriber(shop, activation_url, local_license, monkeypatch, stack)
-        with user.works(user.types_the_key()) as lease:
-            assert lease.license_expires == day(30)
+        user = SimulatedSubscriber(shop, activation_url, local_license, monkeypatch, stack)
+        with user.hold_lease(user.enter_license_key()) as lease:
+            assert lease.license_expires == days_from_today(30)
         yield user
 
 
-def test_who_pays_on_the_last_day_notices_nothing(user, shop):
-    assert user.notices_nothing(after_days=26) == day(30)
-    assert user.notices_nothing(after_days=26) == day(22)
-    assert user.notices_nothing(after_days=8) == day(14)
-    shop.renew(user.key, day(30))
-    assert user.notices_nothing(after_days=1) == day(30)
+def test_payment_on_last_paid_day_causes_no_prompt(user, shop):
+    """60 days are paid. Each renewal lasts 30 days, but at most until 14 days after that."""
+    assert user.start_without_prompt(after_days=26) == days_from_today(30)
+    assert user.start_without_prompt(after_days=26) == days_from_today(22)
+    assert user.start_without_prompt(after_days=8) == days_from_today(14)
+    shop.renew(user.key, days_from_today(30))
+    assert user.start_without_prompt(after_days=1) == days_from_today(30)
 
 
-def test_an_unused_trial_is_not_spent_after_a_holiday(user, shop, local_license):
+def test_expired_license_falls_back_to_trial_only_if_renewal_is_refused(user, shop, local_license):
+    """The subscriber's 30-day license expires twice while the application is not in use."""
     local_license.write_trial("SKETCH", days=10, shipped=True)
-    with wait_for_lease(user.starts(after_days=35)) as lease:
+    with wait_for_lease(user.start_app(after_days=35)) as lease:
         assert lease.is_trial is False
-        assert lease.license_expires == day(30)
+        assert lease.license_expires == days_from_today(30)
     shop.block(user.key)
-    assert "10 days left" in user.is_reminded(35, "no longer valid").heading
-    assert user.notices_nothing() == day(10)
+    assert "10 days left" in user.start_with_reminder(35, "no longer valid").heading
+    assert user.start_without_prompt() == days_from_today(10)
 
 
-def test_an_unused_trial_does_not_hide_that_the_shop_is_away(user, local_license):
+def test_fallback_to_trial_reports_unreachable_shop_and_offers_retry(user, local_license):
     local_license.write_trial("SKETCH", days=20, shipped=True)
     user.is_online = False
-    page = wait_for_page(dialog := user.starts(after_days=35), PageKind.LEASE, "email its ID")
+    # The 30-day license has expired. "email its ID" is part of the advice for offline computers.
+    page = wait_for_page(dialog := user.start_app(after_days=35), PageKind.LEASE, "email its ID")
     assert page.default == ButtonAction.RETRY
     assert find_purchase_button(page) is None
     user.is_online = True
@@ -141,52 +153,59 @@ def test_an_unused_trial_does_not_hide_that_the_shop_is_away(user, local_license
     wait_for_page(dialog, PageKind.LEASE, "is licensed")
 
 
-def test_a_major_release_is_not_noticed_even_without_the_shop(user):
+def test_subscription_covers_new_major_version_while_offline(user):
     user.is_online = False
-    assert user.notices_nothing(version="2.0") == day(30)
+    assert user.start_without_prompt(version="2.0") == days_from_today(30)
 
 
-def test_who_was_away_when_the_card_failed_gets_the_days_of_grace(user):
-    assert user.notices_nothing(after_days=63) == day(11)
+def test_first_start_after_missed_payment_gets_rest_of_grace_period(user):
+    """The subscription is paid for 60 days, followed by a 14-day grace period."""
+    assert user.start_without_prompt(after_days=63) == days_from_today(11)
 
 
-def test_an_outage_is_noticed_only_in_the_last_days_and_sells_nothing(user):
+def test_shop_outage_prompts_only_near_expiry_without_purchase_button(user):
+    """The license lasts 30 days. "email its ID" is part of the advice for offline computers."""
     user.is_online = False
-    assert user.notices_nothing(after_days=23) == day(7)
-    assert find_purchase_button(user.is_reminded(1, "email its ID")) is None
-    page = wait_for_page(dialog := user.starts(after_days=7), PageKind.NO_LICENSE, "email its ID")
+    assert user.start_without_prompt(after_days=23) == days_from_today(7)
+    assert find_purchase_button(user.start_with_reminder(1, "email its ID")) is None
+    page = wait_for_page(
+        dialog := user.start_app(after_days=7), PageKind.NO_LICENSE, "email its ID"
+    )
     assert page.default == ButtonAction.RETRY
     assert find_purchase_button(page) is None
     user.is_online = True
     dialog.press(ButtonAction.RETRY)
-    with user.works(dialog) as lease:
-        assert lease.license_expires == day(30)
+    with user.hold_lease(dialog) as lease:
+        assert lease.license_expires == days_from_today(30)
 
 
-def test_a_license_that_ran_out_in_a_holiday_is_renewed_at_the_start(user):
-    assert user.notices_nothing(after_days=45) == day(29)
+def test_expired_license_is_renewed_silently_at_startup(user):
+    """The license expires on day 30. The new one lasts until day 74: 60 paid, plus 14 of grace."""
+    assert user.start_without_prompt(after_days=45) == days_from_today(29)
 
 
-def test_a_refund_is_told_in_the_last_days_and_at_the_end(user, shop):
+def test_blocked_key_is_reported_only_near_and_after_license_expiry(user, shop):
+    """The installed license is valid for 30 more days."""
     shop.block(user.key)
-    assert user.notices_nothing(after_days=1) == day(29)
-    user.is_reminded(25, "This key is no longer valid.")
-    wait_for_page(user.starts(after_days=5), PageKind.NO_LICENSE, "This key is no longer valid.")
+    assert user.start_without_prompt(after_days=1) == days_from_today(29)
+    user.start_with_reminder(25, "This key is no longer valid.")
+    wait_for_page(user.start_app(after_days=5), PageKind.NO_LICENSE, "This key is no longer valid.")
 
 
-def test_a_cancelled_subscription_is_told_in_the_last_days_and_at_the_end(user):
-    words = f"This key expired on {day(74)}."
-    assert user.notices_nothing(after_days=60) == day(14)
-    assert user.notices_nothing(after_days=1) == day(13)
-    assert user.is_reminded(7, str(day(13))).default is ButtonAction.RENEW
+def test_unpaid_subscription_is_reported_only_near_and_after_expiry(user):
+    """The subscription is paid for 60 days, followed by a 14-day grace period."""
+    message = f"This key expired on {days_from_today(74)}."
+    assert user.start_without_prompt(after_days=60) == days_from_today(14)
+    assert user.start_without_prompt(after_days=1) == days_from_today(13)
+    assert user.start_with_reminder(7, str(days_from_today(13))).default is ButtonAction.RENEW
     assert find_purchase_button(
-        wait_for_page(user.starts(after_days=7), PageKind.NO_LICENSE, words)
+        wait_for_page(user.start_app(after_days=7), PageKind.NO_LICENSE, message)
     )
 
 
-def test_a_key_moves_to_a_new_laptop(user):
+def test_key_deactivated_in_dialog_can_be_activated_on_new_laptop(user):
     with (
-        user.works(user.starts()) as lease,
+        user.hold_lease(user.start_app()) as lease,
         DialogController.for_lease(lease, None, user.product) as window,
     ):
         wait_for_page(window, PageKind.LEASE, "Action.DEACTIVATE")
@@ -195,55 +214,57 @@ def test_a_key_moves_to_a_new_laptop(user):
         window.press(ButtonAction.CONFIRM_DEACTIVATION)
         wait_for_page(window, PageKind.LEASE, "deactivated")
         assert not lease.valid
-    wait_for_page(user.starts(after_days=1), PageKind.NO_LICENSE, "License key")
+    wait_for_page(user.start_app(after_days=1), PageKind.NO_LICENSE, "License key")
     user.laptop = "new"
-    with user.works(user.types_the_key()) as lease:
-        assert lease.license_expires == day(30)
+    with user.hold_lease(user.enter_license_key()) as lease:
+        assert lease.license_expires == days_from_today(30)
 
 
-def test_the_place_of_a_dead_laptop_is_free_when_its_license_has_ended(user, local_license):
+def test_new_laptop_can_activate_once_old_laptop_license_expires(user, local_license):
+    """The key allows one computer, and the old laptop's license is valid for 30 more days."""
     user.laptop = "new"
     local_license.move_clock(days=30)
-    wait_for_page(user.types_the_key(), PageKind.NO_LICENSE, "maximum number")
+    wait_for_page(user.enter_license_key(), PageKind.NO_LICENSE, "maximum number")
     local_license.move_clock(days=1)
-    with user.works(user.types_the_key()) as lease:
-        assert lease.license_expires == day(30)
+    with user.hold_lease(user.enter_license_key()) as lease:
+        assert lease.license_expires == days_from_today(30)
 
 
-def test_support_frees_a_place_at_once_and_the_laptop_does_not_take_it_back(user, shop):
+def test_laptop_released_by_support_does_not_reactivate_itself(user, shop):
+    """It keeps its 30-day license without renewing it, and a new laptop can use the key."""
     shop.release(user.key, computer_id())
-    assert user.notices_nothing(after_days=1) == day(29)
+    assert user.start_without_prompt(after_days=1) == days_from_today(29)
     assert json.loads(shop.show(user.key))["in_use_on"] == []
-    user.is_reminded(25, "moved to another computer")
+    user.start_with_reminder(25, "moved to another computer")
     user.laptop = "new"
-    with user.works(user.types_the_key()) as lease:
-        assert lease.license_expires == day(30)
+    with user.hold_lease(user.enter_license_key()) as lease:
+        assert lease.license_expires == days_from_today(30)
 
 
-class Service:
-    """A program without windows, which calls the shop's functions in this process."""
+class HeadlessApplication:
+    """An application without a dialog, which calls the shop directly instead of over HTTP."""
 
     def __init__(self, shop, local_license):
-        self._local = local_license
-        self._product = Product("Sketch", activate=self._ask, renews=True)
+        self._local_license = local_license
+        self._product = Product("Sketch", activate=self._request_license, renews=True)
         self._shop = shop
-        self._files = local_license.arguments
+        self._license_options = local_license.arguments
 
-    def _ask(self, key, computer):
+    def _request_license(self, key, computer):
         try:
             return self._shop.activate_online(key, computer)
         except example.RequestRejected as refusal:
             raise ActivationRefused(str(refusal)) from None
 
-    def activates(self, key):
-        activate_license(key, product=self._product, **self._files)
+    def activate_key(self, key):
+        activate_license(key, product=self._product, **self._license_options)
 
-    def runs_until(self, after_days, version="1"):
-        """Renew, and return the last day of the license; None if there is none."""
-        self._local.move_clock(days=after_days)
-        renew_license(product=self._product, **self._files)
+    def expiry_after_renewal(self, after_days, version="1"):
+        """Advance the clock, try to renew, and return the expiry date, or None if unlicensed."""
+        self._local_license.move_clock(days=after_days)
+        renew_license(product=self._product, **self._license_options)
         try:
-            with checkout("SKETCH", version=version, **self._files) as lease:
+            with checkout("SKETCH", version=version, **self._license_options) as lease:
                 return lease.license_expires
         except ConfigError:
             return None
@@ -252,24 +273,30 @@ class Service:
 @pytest.fixture
 def service(shop, local_license, monkeypatch):
     monkeypatch.setattr(example, "_today", read_today)
-    return Service(shop, local_license)
+    return HeadlessApplication(shop, local_license)
 
 
-def test_a_program_without_windows_through_a_failed_card_a_release_and_a_refund(service, shop):
-    service.activates(key := shop.subscribe("17", "Example Ltd", 1, day(30)))
-    assert service.runs_until(after_days=35) == day(9)
-    assert service.runs_until(after_days=9) == day(0)
-    assert service.runs_until(after_days=1) is None
-    shop.renew(key, day(365))
-    assert service.runs_until(after_days=1 / 24, version="2") == day(30)
+def test_headless_renewal_follows_missed_payment_late_payment_and_refund(service, shop):
+    service.activate_key(key := shop.subscribe("17", "Example Ltd", 1, days_from_today(30)))
+    # The 30 paid days are followed by a 14-day grace period.
+    assert service.expiry_after_renewal(after_days=35) == days_from_today(9)
+    assert service.expiry_after_renewal(after_days=9) == days_from_today(0)
+    assert service.expiry_after_renewal(after_days=1) is None
+
+    # A late payment restores the license within an hour, for any version.
+    shop.renew(key, days_from_today(365))
+    assert service.expiry_after_renewal(after_days=1 / 24, version="2") == days_from_today(30)
+
+    # After a refund, the installed license runs out and is not renewed.
     shop.block(key)
-    assert service.runs_until(after_days=30) == day(0)
-    assert service.runs_until(after_days=1) is None
-    assert json.loads(shop.show(key))["last_asked"] == {computer_id(): str(day(0))}
+    assert service.expiry_after_renewal(after_days=30) == days_from_today(0)
+    assert service.expiry_after_renewal(after_days=1) is None
+    assert json.loads(shop.show(key))["last_asked"] == {computer_id(): str(days_from_today(0))}
 
 
-def test_the_upgrade_of_a_bought_key_arrives_by_itself(service, shop):
-    service.activates(key := shop.sell("17", "Example Ltd"))
-    assert service.runs_until(after_days=1, version="2") is None
+def test_renewal_delivers_version_upgrade_of_purchased_key(service, shop):
+    service.activate_key(key := shop.sell("17", "Example Ltd"))
+    assert service.expiry_after_renewal(after_days=1, version="2") is None
     shop.upgrade(key, "2")
-    assert service.runs_until(after_days=1, version="2") == day(363)
+    # Two days of the one-year term have passed.
+    assert service.expiry_after_renewal(after_days=1, version="2") == days_from_today(363)

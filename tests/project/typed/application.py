@@ -1,7 +1,6 @@
-"""A user's program: never run, only checked by mypy and pyright in strict mode.
+"""A sample application that is never run, only checked by mypy and pyright in strict mode.
 
-It imports every public name, and uses what ``api.md`` says about types; ``reveal``-like annotations
-hold the results.
+It uses ``assert_type`` to verify the types that ``api.md`` documents.
 """
 
 from __future__ import annotations
@@ -63,7 +62,7 @@ from palclient import (
 from palclient.events import Event
 
 
-def hear(event: Event) -> str:
+def describe_event(event: Event) -> str:
     """Match every event, so that a type checker finds a missing case."""
     match event:
         case Acquired(grant=grant) | Reacquired(grant=grant):
@@ -80,16 +79,15 @@ def hear(event: Event) -> str:
             return lease_id
 
 
-HEARD: list[str] = []
+EVENT_LOG: list[str] = []
 
 
-def note(event: Event) -> None:
-    """An event callback."""
-    HEARD.append(hear(event))
+def log_event(event: Event) -> None:
+    """A sample ``on_event`` callback."""
+    EVENT_LOG.append(describe_event(event))
 
 
-def hold(ini: Path) -> None:
-    """Use the synchronous API."""
+def check_sync_api_types(ini: Path) -> None:
     install_signal_handlers()
     with checkout(
         "RISK_IND80",
@@ -99,7 +97,7 @@ def hold(ini: Path) -> None:
         timeout=5,
         wait=None,
         reacquire="never",
-        on_event=note,
+        on_event=log_event,
     ) as lease:
         assert_type(lease, Lease)
         assert_type(lease.state, LeaseState)
@@ -112,18 +110,17 @@ def hold(ini: Path) -> None:
     client = Client(
         "27000@lic1", retry=RetryPolicy(stagger_s=0.1), holder=Holder(user="ann", host="pc7")
     )
-    with client.with_options(timeout=1) as quick:
-        assert_type(quick, Client)
-        assert_type(quick.counters, Counters)
-        assert_type(quick.config, Config)
-        assert_type(quick.usage(), tuple[FeatureUsage, ...])
-        status = assert_type(quick.status(), TriadStatus)
+    with client.with_options(timeout=1) as quick_client:
+        assert_type(quick_client, Client)
+        assert_type(quick_client.counters, Counters)
+        assert_type(quick_client.config, Config)
+        assert_type(quick_client.usage(), tuple[FeatureUsage, ...])
+        status = assert_type(quick_client.status(), TriadStatus)
         assert_type(status.master, NodeStatus | None)
 
 
-async def hold_awaited() -> None:
-    """Use the asynchronous API."""
-    async with acheckout("RISK_IND80", servers="27000@lic1", on_event=note) as lease:
+async def check_async_api_types() -> None:
+    async with acheckout("RISK_IND80", servers="27000@lic1", on_event=log_event) as lease:
         assert_type(lease, AsyncLease)
         assert_type(await lease.wait_lost(1.0), bool)
         assert_type(lease.state, LeaseState)
@@ -137,8 +134,8 @@ async def hold_awaited() -> None:
         assert_type(await task, AsyncLease)
 
 
-def mock() -> None:
-    """Inject the transports and clients of both libraries."""
+def check_transport_argument_types() -> None:
+    """Type checkers must accept the transports and clients of both httpx and httpx2."""
     transport = httpx.MockTransport(answer({"RISK_IND80": 1}))
     Client("27000@lic1", transport=transport)
     Client("27000@lic1", transport=httpx.Client(transport=transport))
@@ -150,8 +147,7 @@ def mock() -> None:
     AsyncClient("27000@lic1", transport=httpx2.AsyncClient())
 
 
-def explain(error: PalError) -> object:
-    """Each error has the documented attributes."""
+def check_error_attribute_types(error: PalError) -> object:
     if isinstance(error, SeatsTaken):
         return assert_type(error.in_use, int | None), assert_type(error.retry_after_s, float | None)
     if isinstance(error, CheckoutDenied):
@@ -171,8 +167,7 @@ def explain(error: PalError) -> object:
     )
 
 
-def look(path: Path) -> None:
-    """Use the text formats."""
+def check_config_api_types(path: Path) -> None:
     name = assert_type(parse_servername("27000@lic1"), ServerName)
     assert_type(name.secondary, Endpoint | None)
     assert_type(find_servername(ini=path).source, str)

@@ -1,6 +1,6 @@
-"""Parts of the design page are generated from the code, and its links name functions that exist.
+"""The architecture page's package tables and links match the code.
 
-``PALCLIENT_REWRITE=1`` writes the generated parts; read the difference.
+Set ``PALCLIENT_REWRITE=1`` to regenerate the tables, then review the diff.
 """
 
 from __future__ import annotations
@@ -18,57 +18,62 @@ ROOT = Path(__file__).resolve().parents[3]
 PAGE = ROOT / "docs" / "explanation" / "architecture.md"
 
 
-def layers(package: str) -> list[list[str]]:
+def read_layers(package: str) -> list[list[str]]:
     """Return the layers of a package, top layer first, from its contract in pyproject.toml."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
     contracts = project["tool"]["importlinter"]["contracts"]
-    (contract,) = (each for each in contracts if each.get("containers") == [package])
+    (contract,) = (entry for entry in contracts if entry.get("containers") == [package])
     return [re.split(r" [|:] ", layer) for layer in contract["layers"]]
 
 
-def module_table(package: str) -> str:
-    """List the first docstring line of each subpackage, top layer first."""
+def render_package_table(package: str) -> str:
+    """Return a Markdown table of subpackages and their docstring summaries, top layer first."""
     rows = [f"| {package} | contents |", "|---|---|"]
-    for name in (name for layer in layers(package) for name in layer):
+    for name in (name for layer in read_layers(package) for name in layer):
         path = ROOT / package / name
-        if (face := path / "__init__.py").exists():
-            rows.append(f"| [`{name}/`](../../{package}/{name}/) | {summary(face)} |")
+        if (init_file := path / "__init__.py").exists():
+            rows.append(
+                f"| [`{name}/`](../../{package}/{name}/) | {docstring_summary(init_file)} |"
+            )
     return "\n".join([*rows, ""])
 
 
-def summary(file: Path) -> str:
+def docstring_summary(file: Path) -> str:
     """Return the first line of a module's docstring."""
     return (ast.get_docstring(ast.parse(file.read_text("utf-8"))) or "").partition("\n")[0]
 
 
 @pytest.mark.parametrize("name", ["palclient", "palserver", "fakeserver"])
-def test_the_page_shows_the_code(name: str) -> None:
-    """Each generated part equals what the code gives now."""
+def test_generated_package_table_is_up_to_date(name: str) -> None:
     pattern = re.compile(rf"(<!-- {name} -->\n).*?(<!-- end -->)", re.DOTALL)
     page = PAGE.read_text("utf-8")
-    now = pattern.sub(lambda match: f"{match[1]}{module_table(name)}{match[2]}", page)
+    regenerated = pattern.sub(
+        lambda match: f"{match[1]}{render_package_table(name)}{match[2]}", page
+    )
     if os.environ.get("PALCLIENT_REWRITE"):
-        PAGE.write_text(now, "utf-8", newline="\n")
-        page = now
+        PAGE.write_text(regenerated, "utf-8", newline="\n")
+        page = regenerated
     assert pattern.search(page), f"the page has no part {name!r}"
-    assert now == page
+    assert regenerated == page
 
 
 def test_linked_functions_exist() -> None:
     """A link such as [`Node.handle`](node.py) names a definition in that module."""
     links = re.findall(r"\[`([\w.]+)`\]\(([^)]+\.py)\)", PAGE.read_text("utf-8"))
-    named = [(name, PAGE.parent / path) for name, path in links if not name.endswith(".py")]
-    assert named
-    missing = [name for name, path in named if name not in definitions(path)]
+    definition_links = [
+        (name, PAGE.parent / path) for name, path in links if not name.endswith(".py")
+    ]
+    assert definition_links
+    missing = [name for name, path in definition_links if name not in defined_names(path)]
     assert not missing
 
 
-def definitions(file: Path) -> set[str]:
+def defined_names(file: Path) -> set[str]:
     """Return the names of a module's functions, classes and methods (``Class.method``)."""
     names = set()
     for node in ast.parse(file.read_text("utf-8")).body:
         if isinstance(node, ast.ClassDef):
-            names |= {f"{node.name}.{each.name}" for each in node.body if _is_function(each)}
+            names |= {f"{node.name}.{member.name}" for member in node.body if _is_function(member)}
         if isinstance(node, ast.ClassDef) or _is_function(node):
             names.add(node.name)
     return names

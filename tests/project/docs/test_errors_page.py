@@ -1,6 +1,6 @@
-"""docs/reference/errors.md has each error class and exit code, with the facts of the code.
+"""The error classes, exit codes and error numbers in docs/reference/errors.md match the code.
 
-``PALCLIENT_REWRITE=1`` writes the table of numbers; read the difference.
+Set ``PALCLIENT_REWRITE=1`` to regenerate the table of numbers, then review the diff.
 """
 
 from __future__ import annotations
@@ -18,29 +18,29 @@ from palserver.model.problems import PROBLEMS
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / "errors.md"
 
 
-def rows(heading):
-    """Return the cells of the table below a heading, by the first one."""
+def read_table(heading):
+    """Return the rows of the table under a heading, as ``{first cell: other cells}``."""
     section = PAGE.read_text("utf-8").partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     lines = re.findall(r"^\|(.*)\|$", section, flags=re.MULTILINE)[2:]
     cells = ([cell.strip(" `") for cell in line.split("|")] for line in lines)
     return {first: rest for first, *rest in cells}
 
 
-def facts(kind):
-    """Say how a command ends with this error, which number it has, and whether to retry."""
-    number = "by reason" if issubclass(kind, errors.CheckoutDenied) else str(kind.code or "")
-    return [str(get_exit_code(kind.__new__(kind)).value), number, "yes" if kind.retryable else "no"]
+def expected_cells(cls):
+    """Return the exit code, error number and "retryable" cells for an error class's table row."""
+    number = "by reason" if issubclass(cls, errors.CheckoutDenied) else str(cls.code or "")
+    return [str(get_exit_code(cls.__new__(cls)).value), number, "yes" if cls.retryable else "no"]
 
 
-def numbers():
-    """List the reasons that servers give, with the advice of palclient."""
-    found = {
+def render_error_number_table():
+    """Return a Markdown table of server error reasons, with their numbers, classes and advice."""
+    errors_by_reason = {
         reason: ("SeatsTaken" if reason in POOL_FULL_REASONS else "CheckoutDenied", advice)
         for reason, advice in ADVICE.items()
     }
     for reason in CLIENT_ERRORS:
-        found[reason] = ("ProtocolError", "Compare the client and server versions.")
-    found["id-returned"] = (
+        errors_by_reason[reason] = ("ProtocolError", "Compare the client and server versions.")
+    errors_by_reason["id-returned"] = (
         "LeaseLost",
         (
             "The `cause` of a lost lease whose seat an administrator removed. Call"
@@ -49,32 +49,32 @@ def numbers():
         ),
     )
     table = ["| Number | Reason | Error | What to do |", "|---|---|---|---|"]
-    for reason in sorted(found, key=lambda reason: (-PROBLEMS[reason].code, reason)):
-        name, advice = found[reason]
+    for reason in sorted(errors_by_reason, key=lambda reason: (-PROBLEMS[reason].code, reason)):
+        name, advice = errors_by_reason[reason]
         table.append(f"| {PROBLEMS[reason].code} | `{reason}` | `{name}` | {advice} |")
     return "\n".join([*table, ""])
 
 
-def test_each_class_has_its_facts_a_cause_and_a_remedy():
-    classes = rows("Classes")
+def test_every_error_class_is_documented_with_codes_cause_and_remedy():
+    classes = read_table("Classes")
     assert {name: cells[:3] for name, cells in classes.items()} == {
-        name: facts(kind)
+        name: expected_cells(cls)
         for name in palclient.__all__
-        if isinstance(kind := getattr(palclient, name), type) and issubclass(kind, errors.PalError)
+        if isinstance(cls := getattr(palclient, name), type) and issubclass(cls, errors.PalError)
     }
     assert all(cause and remedy for *_, cause, remedy in classes.values())
 
 
-def test_each_exit_code_has_a_meaning_and_a_remedy():
-    codes = rows("Exit codes")
+def test_every_exit_code_is_documented_with_meaning_and_remedy():
+    codes = read_table("Exit codes")
     assert set(codes) == {str(code.value) for code in ExitCode}
     assert all(meaning and remedy for meaning, remedy in codes.values())
 
 
-def test_the_numbers_are_those_of_the_code():
+def test_generated_error_number_table_is_up_to_date():
     page = PAGE.read_text("utf-8")
     before, start, rest = page.partition("<!-- numbers -->\n")
-    now = before + start + numbers() + rest[rest.index("<!-- end -->") :]
+    regenerated = before + start + render_error_number_table() + rest[rest.index("<!-- end -->") :]
     if os.environ.get("PALCLIENT_REWRITE"):
-        PAGE.write_text(now, "utf-8", newline="\n")
-    assert now == page
+        PAGE.write_text(regenerated, "utf-8", newline="\n")
+    assert regenerated == page
