@@ -82,7 +82,8 @@ def names_defined_in(*packages):
 
 def dotted_name_exists(dotted_name):
     """Return whether this names a module, or an attribute of one."""
-    path, parts = ROOT, dotted_name.split(".")
+    path = ROOT
+    parts = dotted_name.split(".")
     while parts and (path / parts[0] / "__init__.py").exists():
         path /= parts.pop(0)
     module = path / "__init__.py"

@@ -41,6 +41,7 @@ def test_pytest_worker_count_respects_cpu_affinity_and_cgroup_quota(
     for name, text in (files | {"proc/self/cgroup": "0::/pod/job"}).items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(f"{text}\n")
+    # One worker per usable CPU plus one extra, up to MAX_WORKERS.
     assert count_workers(1, tmp_path) == expected_workers
 
 

@@ -31,7 +31,9 @@ def render_transition_table() -> str:
 def transition_cell(phase: LeasePhase, event: LeaseEvent) -> str:
     """Return the table cell for the next phase. It is empty if there is no such transition."""
     next_phase = TRANSITIONS.get((phase, event))
-    return "" if next_phase is None else "stays" if next_phase is phase else f"`{next_phase.name}`"
+    if next_phase is None:
+        return ""
+    return "stays" if next_phase is phase else f"`{next_phase.name}`"
 
 
 def test_generated_transition_table_is_up_to_date() -> None:

@@ -85,7 +85,7 @@ def request_schema_errors(request: HttpRequest) -> list[str]:
             "/components/schemas/CheckoutId", request.target.removeprefix("/v1/checkouts/")
         )
     if "requestBody" not in operation:
-        return errors + ["a body where there is none"] * bool(request.body)
+        return [*errors, "unexpected body"] if request.body else errors
     return errors + schema_errors(
         f"{pointer}/requestBody/content/application~1json/schema", json.loads(request.body)
     )
@@ -270,9 +270,9 @@ REQUESTS: dict[str, protocol.Request] = {
     "usage": reports.UsageRequest(),
 }
 LONG_POLLS = {
-    "at once": None,
-    "parked": protocol.LongPoll(wait_s=9, after_term=7),
-    "parked longest": protocol.LongPoll(wait_s=protocol.MAX_LONG_POLL_S, after_term=0),
+    "immediate": None,
+    "long poll": protocol.LongPoll(wait_s=9, after_term=7),
+    "longest poll": protocol.LongPoll(wait_s=protocol.MAX_LONG_POLL_S, after_term=0),
 }
 
 
@@ -318,7 +318,7 @@ RESPONSES: dict[str, tuple[protocol.Request, int, dict[str, Any], object]] = {
         },
         ("grant", GRANT),
     ),
-    "in line": (CHECKOUT, 202, {"id": ID, "position": 2, "of": 5, "poll_s": 5}, ("position", 2)),
+    "queued": (CHECKOUT, 202, {"id": ID, "position": 2, "of": 5, "poll_s": 5}, ("position", 2)),
     "renewed": (
         protocol.RenewRequest(ids=(ID, OTHER_ID)),
         200,
@@ -483,10 +483,10 @@ VALID_BODY: dict[str, Any] = {
     "holder": {"user": "ann", "host": "pc7"},
 }
 VALID_OVERRIDES: dict[str, dict[str, Any]] = {
-    "the least": {},
-    "the longest feature": {"feature": "x" * 100},
-    "another alphabet": {"feature": "ΡΙΣΚ", "holder": {"user": "Ann Ó", "host": "pc7"}},
-    "all of it": {
+    "minimal": {},
+    "longest feature": {"feature": "x" * 100},
+    "non-ASCII names": {"feature": "ΡΙΣΚ", "holder": {"user": "Ann Ó", "host": "pc7"}},
+    "all fields": {
         "queue": True,
         "ttl_s": 60.5,
         "nonce": "5b1e",
@@ -494,29 +494,29 @@ VALID_OVERRIDES: dict[str, dict[str, Any]] = {
         "holder": {"user": "a", "host": "b", "pid": 0, "app": ""},
     },
     "nulls": {"ttl_s": None, "nonce": None, "reclaim": None},
-    "a whole number written as a fraction": {"count": 2.0},
-    "unknown members": {"color": "red"},
+    "count as float": {"count": 2.0},
+    "unknown fields": {"color": "red"},
 }
 INVALID_OVERRIDES: dict[str, dict[str, Any]] = {
     "no feature": {"feature": None},
-    "an empty feature": {"feature": ""},
-    "a feature that is too long": {"feature": "x" * 101},
-    "a feature with a line break": {"feature": "a\nb"},
-    "a version that is a number": {"version": 1},
+    "empty feature": {"feature": ""},
+    "feature too long": {"feature": "x" * 101},
+    "newline in feature": {"feature": "a\nb"},
+    "numeric version": {"version": 1},
     "no seats": {"count": 0},
-    "half a seat": {"count": 1.5},
-    "a count that is a flag": {"count": True},
-    "a count beyond numbers": {"count": 2**53 + 1},
-    "a holder that is a name": {"holder": "ann"},
-    "a holder without a host": {"holder": {"user": "ann"}},
-    "a holder without a name": {"holder": {"user": "", "host": "pc7"}},
-    "a holder with a long name": {"holder": {"user": "ann", "host": "pc7", "app": "x" * 257}},
-    "a process below zero": {"holder": {"user": "ann", "host": "pc7", "pid": -1}},
-    "a queue that is a word": {"queue": "yes"},
-    "a lease of no time": {"ttl_s": 0},
-    "a lease of a week": {"ttl_s": 604800},
-    "a nonce that is a number": {"nonce": 5},
-    "a claim that is a word": {"reclaim": "mine"},
+    "fractional count": {"count": 1.5},
+    "boolean count": {"count": True},
+    "count too large": {"count": 2**53 + 1},
+    "holder as string": {"holder": "ann"},
+    "missing host": {"holder": {"user": "ann"}},
+    "empty user": {"holder": {"user": "", "host": "pc7"}},
+    "app too long": {"holder": {"user": "ann", "host": "pc7", "app": "x" * 257}},
+    "negative pid": {"holder": {"user": "ann", "host": "pc7", "pid": -1}},
+    "queue as string": {"queue": "yes"},
+    "zero TTL": {"ttl_s": 0},
+    "TTL too long": {"ttl_s": 604800},
+    "numeric nonce": {"nonce": 5},
+    "reclaim as string": {"reclaim": "mine"},
 }
 
 
@@ -574,7 +574,7 @@ def test_spec_and_server_both_reject_checkout_without_required_field(missing: st
 ID_LISTS: dict[str, tuple[object, bool]] = {
     "one": ([ID], True),
     "none": ([], True),
-    "as many as may be": (list(CHECKOUT_IDS), True),
+    "maximum length": (list(CHECKOUT_IDS), True),
     "one too many": ([*CHECKOUT_IDS, OTHER_ID], False),
     "in upper case": ([ID.upper()], False),
     "without hyphens": ([ID.replace("-", "")], False),

@@ -175,6 +175,10 @@ def test_every_code_block_is_run_or_has_skip_reason() -> None:
     text = "".join(path.read_text("utf-8") for path in PAGES)
     reasons = re.findall(r'<!-- skip: next ".+" -->\n```', text)
     assert len(reasons) == sum(len(blocks(path)) for path in PAGES) - len(unskipped)
+
+
+def test_registered_code_block_runners_mention_their_page() -> None:
+    """``BLOCK_RUNNERS`` names the file that runs each page's examples, and can go stale."""
     for (page, _), test in BLOCK_RUNNERS.items():
         assert Path(page).name in (ROOT / test).read_text(encoding="utf-8")
 
@@ -201,15 +205,16 @@ def test_relative_links_and_anchors_resolve(page: Path) -> None:
 # ----------------------------------------------------------------------------------------- commands
 
 
-def test_cli_reference_matches_commands_and_options(capsys: pytest.CaptureFixture[str]) -> None:
+def test_make_targets_in_code_blocks_exist() -> None:
     makefile = "".join((ROOT / name).read_text("utf-8") for name in ("Makefile", "tools/extra.mk"))
     targets = set(re.findall(r"^([a-z-]+):", makefile, flags=re.MULTILINE))
     shell_text = "\n".join(block.text for block in all_blocks("sh", "bat", "console"))
-    assert (
-        {"demo", "test"}
-        <= set(re.findall(r"^make ([a-z-]+)", shell_text, flags=re.MULTILINE))
-        <= targets
-    )
+    documented = set(re.findall(r"^make ([a-z-]+)", shell_text, flags=re.MULTILINE))
+    assert {"demo", "test"} <= documented
+    assert documented <= targets
+
+
+def test_cli_reference_matches_commands_and_options(capsys: pytest.CaptureFixture[str]) -> None:
     commands = {command.__name__.rpartition(".")[2] for command in cli.import_commands()}
     common, *parts = re.split(r"^## palclient ([a-z]+)$", CLI_DOCS, flags=re.MULTILINE)
     sections = dict(zip(parts[::2], parts[1::2], strict=True))
@@ -336,11 +341,14 @@ def test_every_exported_name_is_documented() -> None:
     ]
 
 
-def test_event_fields_model_fields_and_lease_states_are_documented() -> None:
+def test_event_fields_are_documented() -> None:
     for event in get_args(events.Event):
         names = [field.name.removesuffix("_ref") for field in dataclasses.fields(event)]
         fields = ", ".join(names)
         assert f"| `{event.__name__}({fields})` |" in API_DOCS
+
+
+def test_model_fields_are_documented() -> None:
     for model in (
         models.Endpoint,
         models.Grant,
@@ -355,6 +363,9 @@ def test_event_fields_model_fields_and_lease_states_are_documented() -> None:
         assert {field.name for field in dataclasses.fields(model)} <= set(
             re.findall(r"`(\w+)`", row[1])
         ), model
+
+
+def test_lease_states_are_documented() -> None:
     for state in models.LeaseState:
         assert f"| `{state.name}` |" in API_DOCS
 
@@ -366,7 +377,8 @@ def test_documented_exception_hierarchy_matches_code() -> None:
     ancestry: list[str] = []
     documented = set()
     for line in tree[1].splitlines():
-        depth, name = (len(line) - len(line.lstrip())) // 2, line.split()[0].partition("(")[0]
+        depth = (len(line) - len(line.lstrip())) // 2
+        name = line.split()[0].partition("(")[0]
         ancestry[depth:] = [name]
         bases = {base.__name__ for base in getattr(palclient, name).__mro__}
         assert set(ancestry) <= bases

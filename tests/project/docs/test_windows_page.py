@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
@@ -49,8 +50,17 @@ raise SystemExit(main())
 """
 
 
-def run_script(script: str, drive: Path, python: str = sys.executable, **variables: str) -> str:
-    """Return the exit code on a client whose C: is ``drive``, with ``!`` for text on stderr."""
+class ScriptResult(NamedTuple):
+    """What a management agent sees of a script's run."""
+
+    exit_code: int
+    has_stderr: bool = False
+
+
+def run_script(
+    script: str, drive: Path, python: str = sys.executable, **variables: str
+) -> ScriptResult:
+    """Run a PowerShell script from the guide, with the directory ``drive`` in place of C:."""
     tool = drive / "Program Files" / "palclient" / "palclient-redirect.pyz"
     tool.parent.mkdir(parents=True, exist_ok=True)
     tool.write_text(REDIRECT_TOOL)
@@ -69,7 +79,7 @@ def run_script(script: str, drive: Path, python: str = sys.executable, **variabl
         check=False,
     )
     sys.stdout.write(result.stdout + result.stderr)
-    return f"{result.returncode}{'!' if result.stderr else ''}"
+    return ScriptResult(result.returncode, has_stderr=bool(result.stderr))
 
 
 def write_client_ini(path: Path, value: str = "27000@lic1") -> None:
@@ -98,12 +108,10 @@ def test_remediation_redirects_every_client_ini_but_no_unrelated_file(tmp_path: 
     names = [*client_inis, "Program Files/Database/database.ini"]
     for name in names:
         write_client_ini(tmp_path / name)
-    scripts, named_ini = (DETECTION, REMEDIATION, DETECTION), str(tmp_path / "named.ini")
-    assert [run_script(script, tmp_path, PALCLIENT_INI=named_ini) for script in scripts] == [
-        "1",
-        "0",
-        "0",
-    ]
+    named_ini = str(tmp_path / "named.ini")
+    assert run_script(DETECTION, tmp_path, PALCLIENT_INI=named_ini) == ScriptResult(exit_code=1)
+    assert run_script(REMEDIATION, tmp_path, PALCLIENT_INI=named_ini) == ScriptResult(exit_code=0)
+    assert run_script(DETECTION, tmp_path, PALCLIENT_INI=named_ini) == ScriptResult(exit_code=0)
     assert [name for name in names if "@new1" in (tmp_path / name).read_text()] == client_inis
 
 
@@ -111,38 +119,43 @@ def test_remediation_run_as_system_redirects_user_registry_value(tmp_path: Path)
     """Detection exits with 1 while a redirect is needed, and with 0 afterward."""
     # The stub registry keeps the logged-on user's value in this file.
     (tmp_path / "value").write_text("27000@lic1")
-    assert [run_script(script, tmp_path) for script in (DETECTION, REMEDIATION, DETECTION)] == [
-        "1",
-        "0",
-        "0",
-    ]
+    assert run_script(DETECTION, tmp_path) == ScriptResult(exit_code=1)
+    assert run_script(REMEDIATION, tmp_path) == ScriptResult(exit_code=0)
+    assert run_script(DETECTION, tmp_path) == ScriptResult(exit_code=0)
     assert (tmp_path / "value").read_text() == "27000@new1,27000@new2,27000@new3"
 
 
 def test_scripts_succeed_on_machine_without_application(tmp_path: Path) -> None:
-    assert [run_script(script, tmp_path) for script in (DETECTION, REMEDIATION)] == ["0", "0"]
+    assert run_script(DETECTION, tmp_path) == ScriptResult(exit_code=0)
+    assert run_script(REMEDIATION, tmp_path) == ScriptResult(exit_code=0)
 
 
 def test_scripts_leave_client_of_unrelated_servers_unchanged(tmp_path: Path) -> None:
     write_client_ini(ini := tmp_path / "ProgramData/palclient/palclient.ini", "27000@staging")
-    assert [run_script(script, tmp_path) for script in (DETECTION, REMEDIATION)] == ["0", "0"]
+    assert run_script(DETECTION, tmp_path) == ScriptResult(exit_code=0)
+    assert run_script(REMEDIATION, tmp_path) == ScriptResult(exit_code=0)
     assert "27000@staging" in ini.read_text()
 
 
 def test_detection_fails_if_environment_variable_names_old_server(tmp_path: Path) -> None:
     """The variable overrides every file, so a redirect would have no effect."""
-    assert run_script(DETECTION, tmp_path, PALCLIENT_SERVERNAME="27000@lic1") == "2!"
+    assert run_script(DETECTION, tmp_path, PALCLIENT_SERVERNAME="27000@lic1") == ScriptResult(
+        exit_code=2, has_stderr=True
+    )
 
 
 def test_scripts_fail_on_corrupt_ini_file(tmp_path: Path) -> None:
     """Detection must report an error, because repeating the remediation would not help."""
     write_client_ini(tmp_path / "ProgramData/palclient/palclient.ini", "\0")
-    assert [run_script(script, tmp_path) for script in (DETECTION, REMEDIATION)] == ["2!", "1!"]
+    assert run_script(DETECTION, tmp_path) == ScriptResult(exit_code=2, has_stderr=True)
+    assert run_script(REMEDIATION, tmp_path) == ScriptResult(exit_code=1, has_stderr=True)
 
 
 def test_scripts_fail_if_python_is_missing(tmp_path: Path) -> None:
     """PowerShell then has no exit code, which a plain ``exit`` would turn into 0."""
-    assert [run_script(script, tmp_path, "./missing") for script in (DETECTION, REMEDIATION)] == [
-        "2!",
-        "1!",
-    ]
+    assert run_script(DETECTION, tmp_path, python="./missing") == ScriptResult(
+        exit_code=2, has_stderr=True
+    )
+    assert run_script(REMEDIATION, tmp_path, python="./missing") == ScriptResult(
+        exit_code=1, has_stderr=True
+    )

@@ -176,10 +176,8 @@ def start_editor(request: pytest.FixtureRequest, triad: FakeTriad) -> StartEdito
     if kind == "Qt" and not find_library("xcb-cursor"):
         pytest.skip("Qt needs libxcb-cursor for a screen")
     environment = OFFSCREEN if kind == "Qt offscreen" else request.getfixturevalue("screen")
-    program, default_arguments = (
-        TK_PROGRAM if kind == "Tk" else QT_PROGRAM,
-        (triad.servername, *triad.publisher_keys),
-    )
+    program = TK_PROGRAM if kind == "Tk" else QT_PROGRAM
+    default_arguments = (triad.servername, *triad.publisher_keys)
     return lambda *arguments: PythonProcess(
         program, *(arguments or default_arguments), environment=environment
     )

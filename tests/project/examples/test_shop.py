@@ -47,8 +47,7 @@ def test_loosely_typed_key_activates_license_with_customer_and_expiry(
 
 
 def test_reactivating_same_computer_does_not_count_toward_limit(shop, activate):
-    # Order 17 allows two computers.
-    key = shop.sell("17", "Example Ltd", 2)
+    key = shop.sell("17", "Example Ltd", computers=2)
     for computer in (COMPUTER_A, COMPUTER_A.lower(), COMPUTER_B, COMPUTER_A):
         assert f"HOSTID={computer.upper()}" in activate(key, computer)
     with pytest.raises(ActivationRefused, match="maximum number"):
@@ -68,7 +67,8 @@ def test_support_can_release_at_most_three_computers_per_key(shop):
 
 
 def test_expired_key_activates_again_after_renewal(shop, local_license, monkeypatch):
-    key, later = shop.sell("17", "Example Ltd"), example._today() + timedelta(days=400)
+    key = shop.sell("17", "Example Ltd")
+    later = example._today() + timedelta(days=400)
     install_license(shop.activate(key, computer_id()), **local_license.arguments)
     monkeypatch.setattr(example, "_today", lambda: later)
     local_license.move_clock(days=400)
@@ -83,7 +83,8 @@ def test_expired_key_activates_again_after_renewal(shop, local_license, monkeypa
 
 
 def test_rejected_activation_raises_with_shop_message(shop, activate):
-    key, blocked = shop.sell("17", "Example Ltd"), shop.sell("18", "Example Ltd")
+    key = shop.sell("17", "Example Ltd")
+    blocked = shop.sell("18", "Example Ltd")
     shop.block(blocked)
     for typed_key, computer, message in (
         (blocked, COMPUTER_A, "no longer valid"),
@@ -109,12 +110,13 @@ def test_sale_with_invalid_customer_name_or_zero_computers_is_rejected(shop):
     with pytest.raises(ConfigError, match="double quotes"):
         shop.sell("17", 'The "Example" Ltd')
     with pytest.raises(example.RequestRejected, match="at least one"):
-        shop.sell("17", "Example Ltd", 0)
+        shop.sell("17", "Example Ltd", computers=0)
 
 
 def test_concurrent_requests_cannot_exceed_activation_limit(shop, activation_url, monkeypatch):
     """Each request pauses after reading the sale, so missing locking would show as a race."""
-    read_sale, barrier = example._read_sale, threading.Barrier(8)
+    read_sale = example._read_sale
+    barrier = threading.Barrier(8)
 
     def slow_read_sale(db, key):
         sale = read_sale(db, key)
@@ -124,7 +126,7 @@ def test_concurrent_requests_cannot_exceed_activation_limit(shop, activation_url
     monkeypatch.setattr(example, "_read_sale", slow_read_sale)
     with ThreadPoolExecutor(8) as pool, httpx.Client(timeout=WAIT_TIMEOUT_S) as client:
         # Repeating an order yields one key, which allows two computers.
-        [key] = set(pool.map(lambda _: shop.sell("17", "Example Ltd", 2), range(8)))
+        [key] = set(pool.map(lambda _: shop.sell("17", "Example Ltd", computers=2), range(8)))
 
         def post_activation(number):
             barrier.wait(WAIT_TIMEOUT_S)
@@ -158,12 +160,14 @@ def days_left(license_text):
 
 def subscribe(shop, days=365):
     """Return the key of a one-computer subscription that is paid for ``days`` from today."""
-    return shop.subscribe("17", "Example Ltd", 1, example._today() + timedelta(days))
+    return shop.subscribe(
+        "17", "Example Ltd", computers=1, last_day=example._today() + timedelta(days)
+    )
 
 
 def test_subscription_license_lasts_30_days_capped_by_grace_period(shop, advance_days):
     """The grace period ends 14 days after the last paid day."""
-    key = subscribe(shop, 60)
+    key = subscribe(shop, days=60)
     assert days_left(shop.activate_online(key, COMPUTER_A)) == 30
     advance_days(50)
     assert days_left(shop.activate_online(key, COMPUTER_A)) == 24
@@ -178,7 +182,8 @@ def test_subscription_license_lasts_30_days_capped_by_grace_period(shop, advance
 @pytest.mark.parametrize("activate", [example.Shop.activate_online, example.Shop.activate])
 def test_first_activation_during_grace_period_gets_remaining_days(shop, advance_days, activate):
     """The subscription is paid for 60 days, followed by a 14-day grace period."""
-    key, end = subscribe(shop, 60), example._today() + timedelta(74)
+    key = subscribe(shop, days=60)
+    end = example._today() + timedelta(74)
     advance_days(63)
     # A retry gets the same result, since the first response may have been lost.
     assert [days_left(activate(shop, key, COMPUTER_A)) for _ in range(2)] == [11, 11]
@@ -199,7 +204,8 @@ def test_one_year_purchase_has_no_grace_period(shop, advance_days):
 
 
 def test_license_duration_depends_on_sale_not_on_request(shop, activation_url):
-    subscription_key, purchased_key = subscribe(shop, 100), shop.sell("18", "Example Ltd")
+    subscription_key = subscribe(shop, days=100)
+    purchased_key = shop.sell("18", "Example Ltd")
     # Repeating the subscription's order number returns its key, and changes nothing.
     assert shop.sell("17", "Example Ltd") == subscription_key
     assert subscribe(shop) == subscription_key
@@ -230,7 +236,8 @@ def test_activation_slot_is_freed_when_its_last_license_expires(shop, advance_da
 @pytest.mark.parametrize("sell", [subscribe, lambda shop: shop.sell("17", "Example Ltd")])
 def test_released_computer_can_be_reactivated_only_by_support(shop, sell):
     """Support staff call ``release`` and ``activate``. Applications call ``activate_online``."""
-    shop.activate_online(key := sell(shop), COMPUTER_A)
+    key = sell(shop)
+    shop.activate_online(key, COMPUTER_A)
     shop.release(key, COMPUTER_A)
     shop.deactivate(key, COMPUTER_A)
     with pytest.raises(example.RequestRejected, match="moved to another"):
@@ -243,7 +250,7 @@ def test_released_computer_can_be_reactivated_only_by_support(shop, sell):
 def test_deactivations_are_limited_to_three_per_year_ignoring_repeats(
     shop, activation_url, advance_days
 ):
-    key = subscribe(shop, 1000)
+    key = subscribe(shop, days=1000)
     for computer in (COMPUTER_A, COMPUTER_B, COMPUTER_C):
         shop.activate_online(key, computer)
         activation.deactivate(key, computer, activation_url)
@@ -259,12 +266,16 @@ def test_deactivations_are_limited_to_three_per_year_ignoring_repeats(
 
 
 def test_upgrade_sets_license_version_and_rejects_invalid_version(shop):
-    shop.upgrade(key := shop.sell("17", "Example Ltd"), "2.0")
+    key = shop.sell("17", "Example Ltd")
+    shop.upgrade(key, "2.0")
     with pytest.raises(ConfigError, match="version"):
         shop.upgrade(key, "two")
     assert "SKETCH acme 2.0 " in shop.activate_online(key, COMPUTER_A)
+
+
+def test_subscription_ending_in_past_is_rejected(shop):
     with pytest.raises(example.RequestRejected, match="in the past"):
-        shop.subscribe("18", "Example Ltd", 1, date(2020, 1, 1))
+        shop.subscribe("18", "Example Ltd", computers=1, last_day=date(2020, 1, 1))
 
 
 def test_purchased_key_covers_version_current_at_time_of_sale(shop, monkeypatch):
@@ -276,7 +287,8 @@ def test_purchased_key_covers_version_current_at_time_of_sale(shop, monkeypatch)
 
 @pytest.mark.parametrize("activate", [example.Shop.activate_online, example.Shop.activate])
 def test_subscription_covers_all_versions(shop, local_license, activate):
-    shop.upgrade(key := subscribe(shop), "2.0")
+    key = subscribe(shop)
+    shop.upgrade(key, "2.0")
     install_license(activate(shop, key, computer_id()), **local_license.arguments)
     for version in ("1", "3.0", "2040.1", "20400131"):
         with checkout("SKETCH", version=version, **local_license.arguments) as lease:
@@ -300,7 +312,8 @@ def test_find_matches_exact_order_number_or_part_of_customer_name(shop):
 
 def test_show_reports_last_online_request_of_each_activated_computer(shop, advance_days):
     """Rejected requests count too, but offline activations and unknown computers do not."""
-    key, other_key = shop.sell("17", "Example Ltd", 3), shop.sell("18", "Example Ltd")
+    key = shop.sell("17", "Example Ltd", computers=3)
+    other_key = shop.sell("18", "Example Ltd")
     first_day = str(example._today())
     for license_key, computer in ((key, COMPUTER_A), (key, COMPUTER_B), (other_key, COMPUTER_A)):
         shop.activate_online(license_key, computer)
@@ -373,7 +386,8 @@ def test_activation_client_trusts_system_certificate_store(shop, monkeypatch, ha
     if not has_truststore:
         monkeypatch.setitem(sys.modules, "truststore", None)
     monkeypatch.setenv("NO_PROXY", "127.0.0.1")
-    company_ca, key = trustme.CA(), subscribe(shop)
+    company_ca = trustme.CA()
+    key = subscribe(shop)
     certificate = company_ca.issue_cert("127.0.0.1").private_key_and_cert_chain_pem
     with certificate.tempfile() as pem, serve_shop(shop, ssl_certfile=pem) as http_url:
         activation_url = http_url.replace("http:", "https:")

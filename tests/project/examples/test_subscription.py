@@ -42,8 +42,12 @@ class SimulatedSubscriber:
     """A user of the license dialog whose one-computer subscription is paid for 60 days."""
 
     def __init__(self, shop, activation_url, local_license, monkeypatch, stack):
-        self._local_license, self._stack, self._url = local_license, stack, activation_url
-        self._uuids, self.laptop, self.is_online = {}, "old", True
+        self._local_license = local_license
+        self._stack = stack
+        self._url = activation_url
+        self._uuids = {}
+        self.laptop = "old"
+        self.is_online = True
         monkeypatch.setattr(example, "_today", read_today)
         monkeypatch.setattr(
             "palclient.platforms.machine.read_firmware_uuid",
@@ -51,7 +55,7 @@ class SimulatedSubscriber:
         )
         # Wait for the shop's response before showing a reminder, however slow this machine is.
         monkeypatch.setattr(renewer, "STARTUP_RENEWAL_WAIT_S", WAIT_TIMEOUT_S)
-        self.key = shop.subscribe("17", "Example Ltd", 1, days_from_today(60))
+        self.key = shop.subscribe("17", "Example Ltd", computers=1, last_day=days_from_today(60))
         self.product = Product(
             "Sketch",
             buy_url="https://shop.test/buy",
@@ -79,7 +83,8 @@ class SimulatedSubscriber:
 
     def enter_license_key(self):
         """Start the unlicensed application, submit the license key, and return the dialog."""
-        wait_for_page(dialog := self.start_app(), PageKind.NO_LICENSE, "License key")
+        dialog = self.start_app()
+        wait_for_page(dialog, PageKind.NO_LICENSE, "License key")
         dialog.press(ButtonAction.ACTIVATE, self.key)
         return dialog
 
@@ -105,7 +110,8 @@ class SimulatedSubscriber:
 
     def start_with_reminder(self, after_days, message):
         """Start the app, dismiss a reminder containing ``message``, and return that page."""
-        page = wait_for_page(dialog := self.start_app(after_days), PageKind.LEASE, message)
+        dialog = self.start_app(after_days)
+        page = wait_for_page(dialog, PageKind.LEASE, message)
         dialog.press(ButtonAction.CONTINUE)
         with self.hold_lease(dialog):
             return page
@@ -123,11 +129,15 @@ def user(shop, activation_url, local_license, monkeypatch):
 
 def test_payment_on_last_paid_day_causes_no_prompt(user, shop):
     """60 days are paid. Each renewal lasts 30 days, but at most until 14 days after that."""
-    assert user.start_without_prompt(after_days=26) == days_from_today(30)
-    assert user.start_without_prompt(after_days=26) == days_from_today(22)
-    assert user.start_without_prompt(after_days=8) == days_from_today(14)
+    expiry = user.start_without_prompt(after_days=26)
+    assert expiry == days_from_today(30)
+    expiry = user.start_without_prompt(after_days=26)
+    assert expiry == days_from_today(22)
+    expiry = user.start_without_prompt(after_days=8)
+    assert expiry == days_from_today(14)
     shop.renew(user.key, days_from_today(30))
-    assert user.start_without_prompt(after_days=1) == days_from_today(30)
+    expiry = user.start_without_prompt(after_days=1)
+    assert expiry == days_from_today(30)
 
 
 def test_expired_license_falls_back_to_trial_only_if_renewal_is_refused(user, shop, local_license):
@@ -137,15 +147,19 @@ def test_expired_license_falls_back_to_trial_only_if_renewal_is_refused(user, sh
         assert lease.is_trial is False
         assert lease.license_expires == days_from_today(30)
     shop.block(user.key)
-    assert "10 days left" in user.start_with_reminder(35, "no longer valid").heading
-    assert user.start_without_prompt() == days_from_today(10)
+    assert (
+        "10 days left" in user.start_with_reminder(after_days=35, message="no longer valid").heading
+    )
+    expiry = user.start_without_prompt()
+    assert expiry == days_from_today(10)
 
 
 def test_fallback_to_trial_reports_unreachable_shop_and_offers_retry(user, local_license):
     local_license.write_trial("SKETCH", days=20, shipped=True)
     user.is_online = False
     # The 30-day license has expired. "email its ID" is part of the advice for offline computers.
-    page = wait_for_page(dialog := user.start_app(after_days=35), PageKind.LEASE, "email its ID")
+    dialog = user.start_app(after_days=35)
+    page = wait_for_page(dialog, PageKind.LEASE, "email its ID")
     assert page.default == ButtonAction.RETRY
     assert find_purchase_button(page) is None
     user.is_online = True
@@ -155,22 +169,26 @@ def test_fallback_to_trial_reports_unreachable_shop_and_offers_retry(user, local
 
 def test_subscription_covers_new_major_version_while_offline(user):
     user.is_online = False
-    assert user.start_without_prompt(version="2.0") == days_from_today(30)
+    expiry = user.start_without_prompt(version="2.0")
+    assert expiry == days_from_today(30)
 
 
 def test_first_start_after_missed_payment_gets_rest_of_grace_period(user):
     """The subscription is paid for 60 days, followed by a 14-day grace period."""
-    assert user.start_without_prompt(after_days=63) == days_from_today(11)
+    expiry = user.start_without_prompt(after_days=63)
+    assert expiry == days_from_today(11)
 
 
 def test_shop_outage_prompts_only_near_expiry_without_purchase_button(user):
     """The license lasts 30 days. "email its ID" is part of the advice for offline computers."""
     user.is_online = False
-    assert user.start_without_prompt(after_days=23) == days_from_today(7)
-    assert find_purchase_button(user.start_with_reminder(1, "email its ID")) is None
-    page = wait_for_page(
-        dialog := user.start_app(after_days=7), PageKind.NO_LICENSE, "email its ID"
+    expiry = user.start_without_prompt(after_days=23)
+    assert expiry == days_from_today(7)
+    assert (
+        find_purchase_button(user.start_with_reminder(after_days=1, message="email its ID")) is None
     )
+    dialog = user.start_app(after_days=7)
+    page = wait_for_page(dialog, PageKind.NO_LICENSE, "email its ID")
     assert page.default == ButtonAction.RETRY
     assert find_purchase_button(page) is None
     user.is_online = True
@@ -181,23 +199,30 @@ def test_shop_outage_prompts_only_near_expiry_without_purchase_button(user):
 
 def test_expired_license_is_renewed_silently_at_startup(user):
     """The license expires on day 30. The new one lasts until day 74: 60 paid, plus 14 of grace."""
-    assert user.start_without_prompt(after_days=45) == days_from_today(29)
+    expiry = user.start_without_prompt(after_days=45)
+    assert expiry == days_from_today(29)
 
 
 def test_blocked_key_is_reported_only_near_and_after_license_expiry(user, shop):
     """The installed license is valid for 30 more days."""
     shop.block(user.key)
-    assert user.start_without_prompt(after_days=1) == days_from_today(29)
-    user.start_with_reminder(25, "This key is no longer valid.")
+    expiry = user.start_without_prompt(after_days=1)
+    assert expiry == days_from_today(29)
+    user.start_with_reminder(after_days=25, message="This key is no longer valid.")
     wait_for_page(user.start_app(after_days=5), PageKind.NO_LICENSE, "This key is no longer valid.")
 
 
 def test_unpaid_subscription_is_reported_only_near_and_after_expiry(user):
     """The subscription is paid for 60 days, followed by a 14-day grace period."""
     message = f"This key expired on {days_from_today(74)}."
-    assert user.start_without_prompt(after_days=60) == days_from_today(14)
-    assert user.start_without_prompt(after_days=1) == days_from_today(13)
-    assert user.start_with_reminder(7, str(days_from_today(13))).default is ButtonAction.RENEW
+    expiry = user.start_without_prompt(after_days=60)
+    assert expiry == days_from_today(14)
+    expiry = user.start_without_prompt(after_days=1)
+    assert expiry == days_from_today(13)
+    assert (
+        user.start_with_reminder(after_days=7, message=str(days_from_today(13))).default
+        is ButtonAction.RENEW
+    )
     assert find_purchase_button(
         wait_for_page(user.start_app(after_days=7), PageKind.NO_LICENSE, message)
     )
@@ -233,9 +258,10 @@ def test_new_laptop_can_activate_once_old_laptop_license_expires(user, local_lic
 def test_laptop_released_by_support_does_not_reactivate_itself(user, shop):
     """It keeps its 30-day license without renewing it, and a new laptop can use the key."""
     shop.release(user.key, computer_id())
-    assert user.start_without_prompt(after_days=1) == days_from_today(29)
+    expiry = user.start_without_prompt(after_days=1)
+    assert expiry == days_from_today(29)
     assert json.loads(shop.show(user.key))["in_use_on"] == []
-    user.start_with_reminder(25, "moved to another computer")
+    user.start_with_reminder(after_days=25, message="moved to another computer")
     user.laptop = "new"
     with user.hold_lease(user.enter_license_key()) as lease:
         assert lease.license_expires == days_from_today(30)
@@ -277,7 +303,8 @@ def service(shop, local_license, monkeypatch):
 
 
 def test_headless_renewal_follows_missed_payment_late_payment_and_refund(service, shop):
-    service.activate_key(key := shop.subscribe("17", "Example Ltd", 1, days_from_today(30)))
+    key = shop.subscribe("17", "Example Ltd", computers=1, last_day=days_from_today(30))
+    service.activate_key(key)
     # The 30 paid days are followed by a 14-day grace period.
     assert service.expiry_after_renewal(after_days=35) == days_from_today(9)
     assert service.expiry_after_renewal(after_days=9) == days_from_today(0)
@@ -295,7 +322,8 @@ def test_headless_renewal_follows_missed_payment_late_payment_and_refund(service
 
 
 def test_renewal_delivers_version_upgrade_of_purchased_key(service, shop):
-    service.activate_key(key := shop.sell("17", "Example Ltd"))
+    key = shop.sell("17", "Example Ltd")
+    service.activate_key(key)
     assert service.expiry_after_renewal(after_days=1, version="2") is None
     shop.upgrade(key, "2")
     # Two days of the one-year term have passed.
