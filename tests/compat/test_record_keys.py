@@ -202,29 +202,36 @@ def field_names(cls):
 
 @pytest.mark.parametrize("cls", OBJECT_KEYS)
 def test_serialized_class_keeps_released_json_keys(cls):
-    assert set(field_names(cls)) == set(OBJECT_KEYS[cls].split())
+    assert set(field_names(cls)) == set(OBJECT_KEYS[cls].split()), (
+        "Restore the field name. Add a new field to OBJECT_KEYS if older releases tolerate it."
+    )
 
 
 @pytest.mark.parametrize("cls", ARRAY_FIELDS)
 def test_named_tuple_stored_as_json_array_keeps_field_order(cls):
-    assert field_names(cls) == ARRAY_FIELDS[cls].split()
+    assert field_names(cls) == ARRAY_FIELDS[cls].split(), (
+        "Restore the field order. If a field was only renamed, update ARRAY_FIELDS."
+    )
 
 
 @pytest.mark.parametrize("module", LITERAL_KEYS, ids=lambda module: module.__name__)
 def test_module_still_contains_released_json_keys(module):
     nodes = ast.walk(ast.parse(inspect.getsource(module)))
     literals = {node.value for node in nodes if isinstance(node, ast.Constant)}
-    assert not set(LITERAL_KEYS[module].split()) - literals
+    missing = set(LITERAL_KEYS[module].split()) - literals
+    assert not missing, f"Restore {missing}, or update LITERAL_KEYS if the code has moved."
 
 
 @pytest.mark.parametrize("value, released", CONSTANTS)
 def test_stored_constant_keeps_released_value(value, released):
-    assert value == released
+    assert value == released, "Restore the value. Stored data and other releases depend on it."
 
 
 def test_palserver_ini_keeps_its_keys():
     """The keys are derived from the fields of ``Settings``, so renaming a field changes its key."""
-    assert set(settings.INI_KEYS) == set(INI_KEYS.split())
+    assert set(settings.INI_KEYS) == set(INI_KEYS.split()), (
+        "Restore the field name, or add the new key to INI_KEYS."
+    )
 
 
 def test_peer_messages_have_pinned_keys_and_released_kinds():
@@ -242,7 +249,7 @@ def test_every_msgspec_struct_has_pinned_field_names():
         for path in (ROOT / package).rglob("*.py")
         for name in re.findall(r"class (\w+)\([^)]*\bStruct\b", path.read_text(encoding="utf-8"))
     }
-    assert not structs - listed
+    assert not structs - listed, "Add these classes to OBJECT_KEYS or ARRAY_FIELDS."
 
 
 def dict_keys(source, pattern):
@@ -266,7 +273,8 @@ def test_released_dict_literal_keys_still_exist(pattern):
     """HTTP bodies, ``--json`` output and request files are built as dicts."""
     released_keys = dict_keys(release_source(RELEASES[-1]), pattern)
     assert released_keys
-    assert not released_keys - dict_keys(CURRENT_SOURCE, pattern) - PRIVATE_KEYS
+    missing = released_keys - dict_keys(CURRENT_SOURCE, pattern) - PRIVATE_KEYS
+    assert not missing, f"Restore {missing}, or add them to PRIVATE_KEYS if they are internal."
 
 
 def test_released_sql_schemas_are_unchanged():

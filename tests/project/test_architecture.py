@@ -319,14 +319,14 @@ def test_pure_packages_have_no_side_effects(package: str) -> None:
         for module in parse_package(root)
         if is_in_package(module.name, package) and module.name not in PURITY_EXCEPTIONS
     ]
-    assert pure_modules, f"{package} is gone"
+    assert pure_modules, f"{package} no longer exists. Update PURE_PACKAGES."
     assert_no_violations(
         [
             violation
             for module in pure_modules
             for violation in find_side_effects(module, allowed_packages)
         ],
-        f"{package} takes what it needs as arguments",
+        f"Move this side effect out of {package}, and pass in its result as an argument",
     )
 
 
@@ -344,12 +344,12 @@ def test_only_io_modules_import_sockets_threads_or_clocks() -> None:
                 violations.append(
                     module.format_violation(
                         statement.node,
-                        f"takes {', '.join(sorted(used_names)) or 'all'} from {statement.module}",
+                        f"uses {', '.join(sorted(used_names)) or 'all'} from {statement.module}",
                     )
                 )
     assert_no_violations(
         violations,
-        f"Only {', '.join(sorted(IO_PACKAGES))} use sockets, threads, clocks or processes",
+        f"Move this code to one of {', '.join(IO_PACKAGES)}, or extend ALLOWED_IMPORTS",
     )
 
 
@@ -374,7 +374,7 @@ def test_file_handling_modules_import_only_stdlib_and_tenacity() -> None:
         if module.name != "palclient.licenses.file.signing"  # imports its extra inside functions
         if module.name != "palclient.platforms.windows.services"  # only palserver imports it
     ]
-    assert_no_violations(violations, "These may import only the standard library")
+    assert_no_violations(violations, "Move these imports out of the STDLIB_ONLY modules")
 
 
 def imports_stdlib_only_module(statement: ImportStatement) -> bool:
@@ -430,7 +430,7 @@ def test_sdk_does_not_print() -> None:
                         f"uses {dotted_name(node.func if isinstance(node, ast.Call) else node)}",
                     )
                 )
-    assert_no_violations(violations, "The SDK logs or raises; only the command line prints")
+    assert_no_violations(violations, "Log or raise instead, or move this code to palclient.cli")
 
 
 def test_sdk_does_not_exit_process() -> None:
@@ -441,7 +441,7 @@ def test_sdk_does_not_exit_process() -> None:
         for call in iter_calls(module)
         if dotted_name(call.func) in exit_functions
     ]
-    assert_no_violations(violations, "The SDK must not end the process")
+    assert_no_violations(violations, "Raise an error instead of exiting the process")
 
 
 def test_lazy_imports_are_plain_statements() -> None:
@@ -508,10 +508,10 @@ def test_dataclasses_are_frozen_slotted_and_keyword_only() -> None:
                 }
                 if not required <= enabled:
                     violation_by_class[f"{module.name}.{node.name}"] = module.format_violation(
-                        node, f"{node.name} lacks {', '.join(sorted(required - enabled))}"
+                        node, f"{node.name} is missing {', '.join(sorted(required - enabled))}"
                     )
     assert_no_violations(
-        list(violation_by_class.values()), "A value does not change, and names its parts"
+        list(violation_by_class.values()), "Use @dataclass(frozen=True, slots=True, kw_only=True)"
     )
 
 
@@ -526,7 +526,7 @@ def test_import_allowlist_has_no_unused_entries() -> None:
         for imported in allowed
         if name in used and imported not in used[name]
     ]
-    assert_no_violations(unused, "Allowed imports that are not used")
+    assert_no_violations(unused, "Remove these unused entries from ALLOWED_IMPORTS")
 
 
 # -------------------------------------------------------------------------------------- import cost
@@ -591,10 +591,9 @@ def test_import_loads_no_heavy_modules_and_has_no_side_effects() -> None:
     assert Path(report["from"]).parent == ROOT / "palclient"
     assert report["callable"]
     packages = {name.partition(".")[0] for name in report["loaded"]}
-    assert {package for package in packages if package not in sys.stdlib_module_names} == {
-        "palclient"
-    }
-    assert not packages & {
+    non_stdlib = {package for package in packages if package not in sys.stdlib_module_names}
+    assert non_stdlib == {"palclient"}, "Import third-party packages inside functions."
+    slow_imports = packages & {
         "ssl",
         "asyncio",
         "dataclasses",
@@ -603,9 +602,10 @@ def test_import_loads_no_heavy_modules_and_has_no_side_effects() -> None:
         "threading",
         "logging",
     }
-    assert report["files"] == []
-    assert report["side_effects"] == []
-    assert report["log_handlers"] == 0
+    assert not slow_imports, f"Import these modules inside functions: {slow_imports}"
+    assert report["files"] == [], "Open files on first use, not at import."
+    assert report["side_effects"] == [], "Create threads and sockets on first use, not at import."
+    assert report["log_handlers"] == 0, "Add log handlers on first use, not at import."
 
 
 # --------------------------------------------------------------------------------- the requirements
@@ -642,7 +642,7 @@ def test_cryptography_49_is_allowed_only_on_platforms_with_wheels(
         if requirement.name == "cryptography"
         and (requirement.marker is None or requirement.marker.evaluate(platform))
     ]
-    assert all(allowed) is has_wheel
+    assert all(allowed) is has_wheel, "Fix cryptography's platform markers in pyproject.toml."
 
 
 def test_lock_file_pins_every_requirement_within_its_range() -> None:
@@ -690,4 +690,4 @@ def test_regular_expressions_have_no_possessive_groups() -> None:
         if re.search(r"\)(?:[*+?]|\{[0-9,]+\})\+", line.partition("  #")[0])
         and ("re." in line or 'r"' in line or "r'" in line)
     ]
-    assert_no_violations(violations, "No pattern has a possessive group")
+    assert_no_violations(violations, "Rewrite these patterns without a possessive group")

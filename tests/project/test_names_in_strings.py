@@ -175,7 +175,7 @@ def test_attributes_used_in_console_templates_exist():
         .find_all(jinja2.nodes.Getattr)
         if node.attr not in known and getattr(node.node, "name", "") != "loop"
     ]
-    assert not missing
+    assert not missing, f"Update these attribute names in the templates: {missing}"
 
 
 def test_enum_members_compared_by_name_exist():
@@ -194,10 +194,12 @@ def test_function_names_listed_in_reentry_module_exist():
             elif isinstance(node, ast.ClassDef):
                 methods = (item for item in node.body if isinstance(item, ast.FunctionDef))
                 functions.update(f"{node.name}.{method.name}" for method in methods)
-    assert not reentry._SAFE - functions
-    assert not reentry._ENTRY_POINTS - names_defined_in("palclient")
+    assert not reentry._SAFE - functions, "Update _SAFE in palclient/runtime/reentry.py."
+    assert not reentry._ENTRY_POINTS - names_defined_in("palclient"), (
+        "Update _ENTRY_POINTS in palclient/runtime/reentry.py."
+    )
 
 
 def test_flags_module_recognizes_file_name_argument_type():
     """It compares the function's name as a string, so a rename would break it silently."""
-    assert flags._is_file_name(file_name)
+    assert flags._is_file_name(file_name), "Update the name in palclient.flags._is_file_name."

@@ -42,14 +42,16 @@ def parameter_defaults(function: Callable[..., object]) -> dict[str, object]:
 
 
 def test_public_names_are_unchanged() -> None:
-    assert sorted(palclient.__all__) == sorted(PUBLIC_NAMES)
+    assert sorted(palclient.__all__) == sorted(PUBLIC_NAMES), (
+        "Restore the removed name, or add the new one to PUBLIC_NAMES and the changelog."
+    )
     assert dir(palclient) == sorted(PUBLIC_NAMES)
 
 
 @pytest.mark.parametrize("name", PUBLIC_NAMES)
 def test_public_name_exists_and_has_docstring(name: str) -> None:
     value = getattr(palclient, name)
-    assert name == "__version__" or inspect.getdoc(value)
+    assert name == "__version__" or inspect.getdoc(value), f"Add a docstring to palclient.{name}."
     assert getattr(palclient, name) is value
 
 
@@ -94,15 +96,19 @@ def test_checkout_signature_is_unchanged() -> None:
         "access_key": None,
         "license_file": None,
         "trial_file": None,
-    }
+    }, "Restore the signature, or add the new parameter here and to api.md."
     kinds = [
         parameter.kind for parameter in inspect.signature(palclient.checkout).parameters.values()
     ]
-    assert kinds[1:] == [inspect.Parameter.KEYWORD_ONLY] * (len(kinds) - 1)
+    assert kinds[1:] == [inspect.Parameter.KEYWORD_ONLY] * (len(kinds) - 1), (
+        "Make every parameter after `feature` keyword-only."
+    )
 
 
 def test_seat_has_same_signature_as_checkout() -> None:
-    assert inspect.signature(palclient.seat) == inspect.signature(palclient.checkout)
+    assert inspect.signature(palclient.seat) == inspect.signature(palclient.checkout), (
+        "Give seat() and checkout() the same parameters."
+    )
 
 
 def test_client_splits_checkout_parameters_between_constructor_and_method() -> None:
@@ -141,7 +147,7 @@ def test_every_error_class_is_exported_from_package() -> None:
         for name, cls in vars(errors).items()
         if isinstance(cls, type) and issubclass(cls, errors.PalError)
     }
-    assert error_names <= set(PUBLIC_NAMES)
+    assert error_names <= set(PUBLIC_NAMES), "Export the new error, and add it to PUBLIC_NAMES."
     assert all(getattr(palclient, name) is getattr(errors, name) for name in error_names)
 
 
@@ -164,4 +170,4 @@ assert not [name for name in sys.modules if name.startswith("palclient.")], sort
 def test_import_prints_nothing_and_loads_no_submodules() -> None:
     """The child program asserts both. ``test_architecture.py`` covers other side effects."""
     result = subprocess.run([sys.executable, "-c", SILENT_IMPORT_PROGRAM], check=False, timeout=30)
-    assert result.returncode == 0
+    assert result.returncode == 0, "Keep palclient/__init__.py free of output and eager imports."

@@ -41,12 +41,15 @@ assert hide_mismatched_variables(shell, None, access_key="north") == shell
 def test_configuration_page_lists_every_connection_setting():
     page = (ROOT / "docs/reference/configuration.md").read_text(encoding="utf-8")
     rows = re.findall(r"(?m)^\| `(?:Client\()?(\w+)=[^|]*\| `(\w+)` \| (?:`(\w+)` )?\|", page)
-    assert rows == [(setting.argument, setting.variable, setting.key) for setting in SETTINGS]
+    expected = [(setting.argument, setting.variable, setting.key) for setting in SETTINGS]
+    assert rows == expected, "Update the table of settings in docs/reference/configuration.md."
 
 
 @pytest.mark.parametrize("setting", SETTINGS, ids=lambda setting: setting.variable)
 def test_client_has_argument_for_each_connection_setting(setting):
-    assert setting.argument in inspect.signature(Client).parameters
+    assert setting.argument in inspect.signature(Client).parameters, (
+        f"Add the argument {setting.argument} to Client."
+    )
 
 
 @pytest.mark.real

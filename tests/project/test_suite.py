@@ -19,7 +19,8 @@ def test_test_modules_are_never_imported():
         path for top in ("tests", "benchmarks", "tools") for path in ROOT.glob(f"{top}/**/*.py")
     ]
     assert files
-    assert [path for path in files if pattern.search(path.read_text("utf-8"))] == []
+    importers = [path for path in files if pattern.search(path.read_text("utf-8"))]
+    assert importers == [], "Move the helpers that these files import to tests/support."
 
 
 @pytest.mark.parametrize(

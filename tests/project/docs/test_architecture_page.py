@@ -53,8 +53,8 @@ def test_generated_package_table_is_up_to_date(name: str) -> None:
     if os.environ.get("PALCLIENT_REWRITE"):
         PAGE.write_text(regenerated, "utf-8", newline="\n")
         page = regenerated
-    assert pattern.search(page), f"the page has no part {name!r}"
-    assert regenerated == page
+    assert pattern.search(page), f"Restore the <!-- {name} --> marker in {PAGE.name}."
+    assert regenerated == page, f"{PAGE.name} is outdated. Rerun with PALCLIENT_REWRITE=1."
 
 
 def test_linked_functions_exist() -> None:
@@ -63,9 +63,9 @@ def test_linked_functions_exist() -> None:
     definition_links = [
         (name, PAGE.parent / path) for name, path in links if not name.endswith(".py")
     ]
-    assert definition_links
+    assert definition_links, f"Update this test's pattern: it finds no links in {PAGE.name}."
     missing = [name for name, path in definition_links if name not in defined_names(path)]
-    assert not missing
+    assert not missing, f"Update these links in {PAGE.name}: {missing}"
 
 
 def defined_names(file: Path) -> set[str]:

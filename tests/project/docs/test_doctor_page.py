@@ -35,5 +35,7 @@ def test_generated_list_of_doctor_checks_is_up_to_date() -> None:
     if os.environ.get("PALCLIENT_REWRITE"):
         PAGE.write_text(regenerated, "utf-8", newline="\n")
         page = regenerated
-    assert regenerated == page
-    assert page.count("\n### PAL-D") == len(CHECKS)
+    assert regenerated == page, f"{PAGE.name} is outdated. Rerun with PALCLIENT_REWRITE=1."
+    assert page.count("\n### PAL-D") == len(CHECKS), (
+        f"Keep all checks in {PAGE.name} between <!-- checks --> and <!-- end -->."
+    )

@@ -57,18 +57,26 @@ def render_error_number_table():
 
 def test_every_error_class_is_documented_with_codes_cause_and_remedy():
     classes = read_table("Classes")
-    assert {name: cells[:3] for name, cells in classes.items()} == {
+    documented = {name: cells[:3] for name, cells in classes.items()}
+    actual = {
         name: expected_cells(cls)
         for name in palclient.__all__
         if isinstance(cls := getattr(palclient, name), type) and issubclass(cls, errors.PalError)
     }
-    assert all(cause and remedy for *_, cause, remedy in classes.values())
+    assert documented == actual, f"Update the Classes table in {PAGE.name}."
+    assert all(cause and remedy for *_, cause, remedy in classes.values()), (
+        f"Fill in the empty cause or remedy in the Classes table of {PAGE.name}."
+    )
 
 
 def test_every_exit_code_is_documented_with_meaning_and_remedy():
     codes = read_table("Exit codes")
-    assert set(codes) == {str(code.value) for code in ExitCode}
-    assert all(meaning and remedy for meaning, remedy in codes.values())
+    assert set(codes) == {str(code.value) for code in ExitCode}, (
+        f"Update the exit code table in {PAGE.name}."
+    )
+    assert all(meaning and remedy for meaning, remedy in codes.values()), (
+        f"Fill in the empty cell in the exit code table of {PAGE.name}."
+    )
 
 
 def test_generated_error_number_table_is_up_to_date():
@@ -77,4 +85,4 @@ def test_generated_error_number_table_is_up_to_date():
     regenerated = before + start + render_error_number_table() + rest[rest.index("<!-- end -->") :]
     if os.environ.get("PALCLIENT_REWRITE"):
         PAGE.write_text(regenerated, "utf-8", newline="\n")
-    assert regenerated == page
+    assert regenerated == page, f"{PAGE.name} is outdated. Rerun with PALCLIENT_REWRITE=1."

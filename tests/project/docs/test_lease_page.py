@@ -41,12 +41,14 @@ def test_generated_transition_table_is_up_to_date() -> None:
     if os.environ.get("PALCLIENT_REWRITE"):
         page = TABLE.sub(lambda _: render_transition_table(), page)
         PAGE.write_text(page, "utf-8", newline="\n")
-    assert TABLE.findall(page) == [render_transition_table()]
+    assert TABLE.findall(page) == [render_transition_table()], (
+        f"{PAGE.name} is outdated. Rerun with PALCLIENT_REWRITE=1."
+    )
 
 
 def test_every_lease_phase_and_event_is_documented() -> None:
     """Each needs a row in a table other than the generated transition table."""
     page = TABLE.sub("", PAGE.read_text("utf-8"))
     rows = set(re.findall(r"^\| `?([^`|]+?)`? \|", page, flags=re.MULTILINE))
-    assert {phase.name for phase in LeasePhase} <= rows
-    assert {event.value for event in LeaseEvent} <= rows
+    assert {phase.name for phase in LeasePhase} <= rows, f"Describe the phase in {PAGE.name}."
+    assert {event.value for event in LeaseEvent} <= rows, f"Describe the event in {PAGE.name}."

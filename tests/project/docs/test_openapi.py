@@ -78,7 +78,7 @@ def request_schema_errors(request: HttpRequest) -> list[str]:
         reference["$ref"].rpartition("/")[2] for reference in operation.get("parameters", ())
     }
     for name, value in parse_qsl(request.target.partition("?")[2]):
-        assert name.title() in query_names
+        assert name.title() in query_names, f"Add the query parameter {name} to openapi.yaml."
         errors += schema_errors(f"/components/parameters/{name.title()}/schema", int(value))
     if request.target.startswith("/v1/checkouts/"):
         errors += schema_errors(
@@ -138,7 +138,7 @@ def test_spec_and_protocol_page_list_same_routes() -> None:
         if method in {"get", "put", "post", "delete"}
     }
     page_routes = set(re.findall(r"`((?:GET|PUT|POST|DELETE) /v1/[a-z/{}]+)`", protocol_page()))
-    assert spec_routes == page_routes
+    assert spec_routes == page_routes, "List the same routes in openapi.yaml and protocol.md."
 
 
 def test_spec_and_protocol_page_list_same_problem_types() -> None:
@@ -148,10 +148,12 @@ def test_spec_and_protocol_page_list_same_problem_types() -> None:
         for name, (statuses, _) in documented_problems().items()
         for status in statuses
     }
-    assert set(iter_spec_problems(load_openapi_spec())) == table - {
+    spec_problems = set(iter_spec_problems(load_openapi_spec()))
+    page_problems = table - {
         (404, "bad-request"),
         (405, "bad-request"),
     }
+    assert spec_problems == page_problems, "List the same problems in openapi.yaml and protocol.md."
 
 
 def test_examples_on_protocol_page_conform_to_spec() -> None:
@@ -195,7 +197,7 @@ def test_examples_on_protocol_page_conform_to_spec() -> None:
                     "application/problem+json" if int(start_line) >= 400 else "application/json"
                 )
                 errors = response_schema_errors(method, target, int(start_line), content_type, body)
-            assert not errors, (start_line, errors)
+            assert not errors, f"Fix the {start_line} example in protocol.md: {errors}"
             checked.append(start_line)
     assert {
         "200",
@@ -205,7 +207,7 @@ def test_examples_on_protocol_page_conform_to_spec() -> None:
         "GET /v1/status",
         "POST /v1/renewals",
         "POST /v1/returns",
-    } <= set(checked)
+    } <= set(checked), "Restore the missing example in protocol.md."
 
 
 def parse_http_examples(block: str) -> Iterator[tuple[str, Any, tuple[tuple[str, str], ...]]]:
@@ -289,7 +291,7 @@ def test_client_request_conforms_to_spec_and_is_parsed_by_server(
     client_request: protocol.Request, long_poll: protocol.LongPoll | None
 ) -> None:
     encoded = protocol.encode(client_request, long_poll)
-    assert not request_schema_errors(encoded)
+    assert not request_schema_errors(encoded), "Fix the request, or update openapi.yaml."
     assert len(encoded.body) <= server_wire.MAX_REQUEST_BYTES
     headers = [(name.lower().encode(), value.encode()) for name, value in encoded.headers]
     call = server_wire.decode_request(
@@ -417,9 +419,10 @@ def test_client_decodes_valid_response_and_ignores_unknown_fields(
 ) -> None:
     body = {**COMMON_FIELDS, **fields, "unheard_of": {"deep": [1]}}
     encoded = protocol.encode(client_request)
-    assert not response_schema_errors(
+    errors = response_schema_errors(
         encoded.method, encoded.target, status, "application/json", body
     )
+    assert not errors, f"Update RESPONSES or openapi.yaml: {errors}"
     reply = protocol.decode(client_request, make_response(status, body))
     assert reply.sender == protocol.NodeInfo(
         node="27000@lic1", role=Role.PRIMARY, cluster="9f1c62d0", term=7
@@ -439,9 +442,10 @@ def test_spec_rejects_response_without_required_field(
     encoded = protocol.encode(client_request)
     for name in {**COMMON_FIELDS, **fields}:
         body = {key: value for key, value in {**COMMON_FIELDS, **fields}.items() if key != name}
-        assert response_schema_errors(
+        errors = response_schema_errors(
             encoded.method, encoded.target, status, "application/json", body
-        ), f"{name} may be left out"
+        )
+        assert errors, f"Mark {name} as required in openapi.yaml."
 
 
 @pytest.mark.parametrize(
@@ -465,13 +469,17 @@ def test_client_decodes_and_classifies_every_documented_problem(name: str) -> No
     assert reply.code == code
     assert reply.retry_after_s == 2.5
     assert reply.description == "Words"
-    assert name in NOT_SERVING | ROLE_INDEPENDENT | CLIENT_ERRORS | ADVICE.keys()
+    assert name in NOT_SERVING | ROLE_INDEPENDENT | CLIENT_ERRORS | ADVICE.keys(), (
+        f"Add advice for {name} to palclient/core/error_messages.py."
+    )
 
 
 def test_every_failure_kind_is_listed_on_protocol_page() -> None:
-    assert set(
+    documented = set(
         re.findall(r"^\| `([A-Za-z ]+)` \| -[0-9]+ \| \w", protocol_page(), flags=re.MULTILINE)
-    ) == {outcome.value for outcome in FailureKind}
+    )
+    actual = {outcome.value for outcome in FailureKind}
+    assert documented == actual, "Update the table of failure outcomes in protocol.md."
 
 
 # ---------------------------------------------------------------------------------- the fake server
@@ -632,8 +640,8 @@ def test_spec_and_server_agree_on_valid_prefer_headers(preference: str, is_allow
 def test_server_problem_has_documented_status_and_code(name: str) -> None:
     statuses, code = documented_problems()[name]
     reply = problems.problem_response(name)
-    assert reply.status in statuses
-    assert reply.body["code"] == code
+    assert reply.status in statuses, f"Correct the status of {name} in protocol.md."
+    assert reply.body["code"] == code, f"Correct the code of {name} in protocol.md."
     assert not schema_errors("/components/schemas/Problem", {**COMMON_FIELDS, **reply.body})
 
 
@@ -780,16 +788,14 @@ class ValidatingClient:
         response = self.triad.responses[token]
         wire_response = server_wire.write_reply(response.status, response.body)
         content_type = dict(wire_response.headers)[b"content-type"].decode()
-        assert (
-            response_schema_errors(
-                encoded.method,
-                encoded.target,
-                wire_response.status,
-                content_type,
-                json.loads(wire_response.body),
-            )
-            == []
+        errors = response_schema_errors(
+            encoded.method,
+            encoded.target,
+            wire_response.status,
+            content_type,
+            json.loads(wire_response.body),
         )
+        assert errors == [], "Fix the response, or update openapi.yaml."
         _, operation = find_operation(encoded.method, encoded.target)
         self.observed_statuses.add((operation["operationId"], wire_response.status))
         return protocol.decode(

@@ -145,15 +145,18 @@ def run_python_example(block: CodeBlock, triad: FakeTriad, parent: Path) -> None
         timeout=EXAMPLE_TIMEOUT_S,
         check=False,
     )
-    assert result.returncode == 0, f"{block.location}\n{result.stdout}{result.stderr}"
-    assert result.stderr == "", f"{block.location}\n{result.stdout}{result.stderr}"
+    output = result.stdout + result.stderr
+    assert result.returncode == 0, f"Fix the example at {block.location}:\n{output}"
+    assert result.stderr == "", f"Fix the example at {block.location}:\n{output}"
     if block.expected_output is not None:
-        assert result.stdout == block.expected_output, block.location
+        assert result.stdout == block.expected_output, f"Update the output at {block.location}."
 
 
 def test_example_discovery_finds_known_pages() -> None:
     """Otherwise the examples could go untested without any failure."""
-    assert {"README.md", "docs/tutorial.md", "docs/reference/tools-api.md"} <= set(PYTHON_PAGES)
+    assert {"README.md", "docs/tutorial.md", "docs/reference/tools-api.md"} <= set(PYTHON_PAGES), (
+        "Restore the page's Python example, or fix the discovery in tools/markdown.py."
+    )
     assert sum(block.expected_output is not None for block in PYTHON_BLOCKS) >= 2
 
 
@@ -163,24 +166,31 @@ def test_every_code_block_is_run_or_has_skip_reason() -> None:
         run_blocks(path, unskipped.append)
         text = path.read_text("utf-8")
         assert not re.search(r"^ +```", text, re.MULTILINE), (
-            f"{path}: some tests miss indented blocks"
+            f"Unindent the code block in {path}. Some tests miss indented blocks."
         )
-    assert not [
+    untested = [
         block.location
         for block in unskipped
         if block.kind in {"py", "pycon", *SHELLS}
         and (block.location.partition(":")[0], block.kind) not in BLOCK_RUNNERS
     ]
+    assert not untested, (
+        f"Add these blocks' test to BLOCK_RUNNERS, or a skip comment to the page: {untested}"
+    )
     # sybil also accepts a skip without a reason, and one for many blocks.
     text = "".join(path.read_text("utf-8") for path in PAGES)
     reasons = re.findall(r'<!-- skip: next ".+" -->\n```', text)
-    assert len(reasons) == sum(len(blocks(path)) for path in PAGES) - len(unskipped)
+    assert len(reasons) == sum(len(blocks(path)) for path in PAGES) - len(unskipped), (
+        'Give each skipped block its own comment: <!-- skip: next "reason" -->.'
+    )
 
 
 def test_registered_code_block_runners_mention_their_page() -> None:
     """``BLOCK_RUNNERS`` names the file that runs each page's examples, and can go stale."""
     for (page, _), test in BLOCK_RUNNERS.items():
-        assert Path(page).name in (ROOT / test).read_text(encoding="utf-8")
+        assert Path(page).name in (ROOT / test).read_text(encoding="utf-8"), (
+            f"{test} does not mention {page}. Update BLOCK_RUNNERS."
+        )
 
 
 # -------------------------------------------------------------------------------------------- links
@@ -199,7 +209,9 @@ def test_relative_links_and_anchors_resolve(page: Path) -> None:
             or (anchor and anchor not in anchors(path))
         ):
             broken.append(target)
-    assert not broken
+    assert not broken, (
+        f"Fix these links in {page.name}, or add their targets to the sdist: {broken}"
+    )
 
 
 # ----------------------------------------------------------------------------------------- commands
@@ -211,20 +223,26 @@ def test_make_targets_in_code_blocks_exist() -> None:
     shell_text = "\n".join(block.text for block in all_blocks("sh", "bat", "console"))
     documented = set(re.findall(r"^make ([a-z-]+)", shell_text, flags=re.MULTILINE))
     assert {"demo", "test"} <= documented
-    assert documented <= targets
+    assert documented <= targets, f"Update these make targets in the docs: {documented - targets}"
 
 
 def test_cli_reference_matches_commands_and_options(capsys: pytest.CaptureFixture[str]) -> None:
     commands = {command.__name__.rpartition(".")[2] for command in cli.import_commands()}
     common, *parts = re.split(r"^## palclient ([a-z]+)$", CLI_DOCS, flags=re.MULTILINE)
     sections = dict(zip(parts[::2], parts[1::2], strict=True))
-    assert set(sections) == set(re.findall(r"^\| \[`([a-z]+)`\]", common, re.MULTILINE)) == commands
+    assert (
+        set(sections) == set(re.findall(r"^\| \[`([a-z]+)`\]", common, re.MULTILINE)) == commands
+    ), "Give each command one section and one overview row in docs/reference/cli.md."
     sections["redirect"] += REDIRECT_DOCS
     for command, section in sections.items():
         offered = options_in_help(capsys, command)
-        assert offered <= set(re.findall(r"--[a-z-]+", common + section)), command
+        assert offered <= set(re.findall(r"--[a-z-]+", common + section)), (
+            f"Add the missing options of `{command}` to docs/reference/cli.md."
+        )
         if command != "license":  # checked in tests/unit/palclient/cli/license/test_docs.py
-            assert set(re.findall(r"`(--[a-z-]+)", section)) <= offered, command
+            assert set(re.findall(r"`(--[a-z-]+)", section)) <= offered, (
+                f"Remove the nonexistent options of `{command}` from its reference page."
+            )
 
 
 def test_palclient_commands_in_code_blocks_use_existing_options(
@@ -237,7 +255,7 @@ def test_palclient_commands_in_code_blocks_use_existing_options(
         known = options_in_help(capsys, *command.split())
         for _, rest in (line for line in lines if line[0] == command):
             options = set(re.findall(r"(?<= )--[a-z-]+", rest.partition(" -- ")[0]))
-            assert options <= known, (command, rest)
+            assert options <= known, f"Fix the options in the docs: palclient {command}{rest}"
 
 
 def options_in_help(capsys: pytest.CaptureFixture[str], *command: str) -> set[str]:
@@ -308,7 +326,9 @@ SIGNATURES = [
     "text, owner", SIGNATURES, ids=[text.partition("(")[0] for text, _ in SIGNATURES]
 )
 def test_documented_signature_matches_code(text: str, owner: Any) -> None:
-    assert documented_parameters(text) == actual_parameters(getattr(owner, text.partition("(")[0]))
+    documented = documented_parameters(text)
+    actual = actual_parameters(getattr(owner, text.partition("(")[0]))
+    assert documented == actual, f"Update this signature in docs/reference: {text}"
 
 
 @pytest.mark.parametrize(
@@ -320,12 +340,14 @@ def test_public_members_and_their_parameters_are_documented(owner: type) -> None
         if name.startswith("_"):
             continue
         mentions = re.findall(rf"`{name}(?:\(([^`]*)\))?`|\b{name}=", docs)
-        assert mentions, f"{owner.__name__}.{name}"
+        assert mentions, f"Document {owner.__name__}.{name} in docs/reference."
         if inspect.isfunction(member) and owner in CLASSES_WITH_DOCUMENTED_SIGNATURES:
             documented = [documented_parameters(f"{name}({arguments})") for arguments in mentions]
             if IS_WINDOWS and name == "status" and owner.__module__.startswith("palclient"):
                 documented = [[("timeout", 2.5)]]  # The default differs; see platforms.md.
-            assert actual_parameters(member) in documented, f"{owner.__name__}.{name}"
+            assert actual_parameters(member) in documented, (
+                f"Update the parameters of {owner.__name__}.{name} in docs/reference/api.md."
+            )
 
 
 def test_every_exported_name_is_documented() -> None:
@@ -335,17 +357,18 @@ def test_every_exported_name_is_documented() -> None:
         if not name.startswith("__")
         and not re.search(rf"(`|^ *|^## ){name}\b", API_DOCS + TOOLS_DOCS, flags=re.MULTILINE)
     ]
-    assert not missing
-    assert not [
-        name for name in fakeserver.__all__ if not re.search(rf"`{name}\b", FAKE_TRIAD_DOCS)
-    ]
+    assert not missing, f"Document these names in api.md or tools-api.md: {missing}"
+    missing = [name for name in fakeserver.__all__ if not re.search(rf"`{name}\b", FAKE_TRIAD_DOCS)]
+    assert not missing, f"Document these names in fake-triad.md: {missing}"
 
 
 def test_event_fields_are_documented() -> None:
     for event in get_args(events.Event):
         names = [field.name.removesuffix("_ref") for field in dataclasses.fields(event)]
         fields = ", ".join(names)
-        assert f"| `{event.__name__}({fields})` |" in API_DOCS
+        assert f"| `{event.__name__}({fields})` |" in API_DOCS, (
+            f"Add `{event.__name__}({fields})` to the table of events in api.md."
+        )
 
 
 def test_model_fields_are_documented() -> None:
@@ -359,21 +382,21 @@ def test_model_fields_are_documented() -> None:
         models.Probe,
     ):
         row = re.search(rf"^\| `{model.__name__}` \| (.*) \|$", API_DOCS, flags=re.MULTILINE)
-        assert row, model
-        assert {field.name for field in dataclasses.fields(model)} <= set(
-            re.findall(r"`(\w+)`", row[1])
-        ), model
+        assert row, f"Add a table row for {model.__name__} to api.md."
+        fields = {field.name for field in dataclasses.fields(model)}
+        documented = set(re.findall(r"`(\w+)`", row[1]))
+        assert fields <= documented, f"Add the missing fields of {model.__name__} to api.md."
 
 
 def test_lease_states_are_documented() -> None:
     for state in models.LeaseState:
-        assert f"| `{state.name}` |" in API_DOCS
+        assert f"| `{state.name}` |" in API_DOCS, f"Add a table row for {state} to api.md."
 
 
 def test_documented_exception_hierarchy_matches_code() -> None:
     """api.md shows the hierarchy as a tree, indented by two spaces per level."""
     tree = re.search(r"^```text\n(PalError.*?)^```$", API_DOCS, flags=re.MULTILINE | re.DOTALL)
-    assert tree
+    assert tree, "Restore the exception tree in api.md."
     ancestry: list[str] = []
     documented = set()
     for line in tree[1].splitlines():
@@ -381,7 +404,7 @@ def test_documented_exception_hierarchy_matches_code() -> None:
         name = line.split()[0].partition("(")[0]
         ancestry[depth:] = [name]
         bases = {base.__name__ for base in getattr(palclient, name).__mro__}
-        assert set(ancestry) <= bases
+        assert set(ancestry) <= bases, f"Move {name} under its base class in api.md."
         documented.add(name)
     errors = {
         name
@@ -389,4 +412,4 @@ def test_documented_exception_hierarchy_matches_code() -> None:
         if isinstance(getattr(palclient, name), type)
         and issubclass(getattr(palclient, name), Exception)
     }
-    assert documented == errors
+    assert documented == errors, "Update the exception tree in api.md."

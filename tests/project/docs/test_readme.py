@@ -28,7 +28,9 @@ def test_readme_shows_actual_error_for_semicolon_separated_servers():
     Path(INI_NAME).write_text(readme_block("[License]").replace(",2", ";2"))
     with pytest.raises(ServerNameError) as exc_info:
         find_servername(ini=INI_NAME)
-    assert str(exc_info.value) == readme_block("separated by semicolons").rstrip()
+    assert str(exc_info.value) == readme_block("separated by semicolons").rstrip(), (
+        "Update the error message in README.md."
+    )
 
 
 def test_readme_redirect_command_changes_only_license_ini_files():
@@ -36,6 +38,7 @@ def test_readme_redirect_command_changes_only_license_ini_files():
     ini.write_text(readme_block("[License]"))
     unrelated_ini = ini.with_name("upload.ini")
     unrelated_ini.write_text("[FTP]\nServerName=lic1\n")
-    assert cli.main(shlex.split(readme_block("palclient redirect").replace("\\\n", ""))[1:]) == 0
+    exit_code = cli.main(shlex.split(readme_block("palclient redirect").replace("\\\n", ""))[1:])
+    assert exit_code == 0, "Fix the redirect command in README.md."
     assert unrelated_ini.read_text() == "[FTP]\nServerName=lic1\n"
     assert str(find_servername(ini=ini).servername) == "27000@new1,27000@new2,27000@new3"

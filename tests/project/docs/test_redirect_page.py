@@ -86,8 +86,12 @@ def test_guide_commands_redirect_clients_and_undo_it(tmp_path: Path) -> None:
         for command, expected in documented_commands():
             code, output = run_documented_command(command, tmp_path, substitutions)
             exit_codes.append(code)
-            assert expected is None or output == expected
+            assert expected is None or output == expected, (
+                f"Update the output of this command in {PAGE.name}: {command}"
+            )
             if "--verify" in command:
                 assert triad.servername in clients[0].read_text(encoding="utf-8"), output
-    assert exit_codes == [0, 0, 0, EXIT_NEEDS_CHANGE, 0, 0, 0, 0, 0]
+    assert exit_codes == [0, 0, 0, EXIT_NEEDS_CHANGE, 0, 0, 0, 0, 0], (
+        f"Fix the commands in {PAGE.name}, or update this list if one was added or removed."
+    )
     assert [ini.read_text(encoding="utf-8") for ini in clients] == [old_ini, old_ini]

@@ -18,7 +18,9 @@ PUBLIC_MODULES = ("palclient", "palclient.redirect", "palclient.licensefile", "f
 
 
 def test_no_rule_id_is_defined_twice_in_docs():
-    assert set(DEFINITION_COUNTS.values()) == {1}
+    assert set(DEFINITION_COUNTS.values()) == {1}, (
+        f"Renumber the duplicate rule in the docs: {DEFINITION_COUNTS.most_common(1)}"
+    )
 
 
 def test_every_cited_rule_id_is_defined_in_docs():
@@ -32,12 +34,13 @@ def test_every_cited_rule_id_is_defined_in_docs():
         "examples",
     )
     sources = [path for directory in directories for path in (ROOT / directory).rglob("*.py")]
-    assert not {
+    undefined = {
         (path.relative_to(ROOT).as_posix(), rule)
         for path in [*PAGES, *sources]
         for rule in RULE_ID_PATTERN.findall(path.read_text("utf-8"))
         if rule not in DEFINITION_COUNTS
     }
+    assert not undefined, f"Define these rules in the docs, or stop citing them: {undefined}"
 
 
 def test_public_docstrings_cite_no_rule():
@@ -53,6 +56,7 @@ def test_public_docstrings_cite_no_rule():
         for name, member in inspect.getmembers_static(owner)
         if not name.startswith("_")
     ]
-    assert not [
+    docstrings = [
         text for obj in public_objects if RULE_ID_PATTERN.search(text := inspect.getdoc(obj) or "")
     ]
+    assert not docstrings, f"Replace the rule IDs in these docstrings with words: {docstrings}"

@@ -101,4 +101,5 @@ def test_every_palserver_flag_is_documented(command, capsys):
     with pytest.raises(SystemExit):
         cli.main([command, "--help"])
     flags = set(re.findall(r"--(?!help)[a-z][a-z-]+", capsys.readouterr().out))
-    assert flags <= set(re.findall(r"--[a-z-]+", page))
+    documented = set(re.findall(r"--[a-z-]+", page))
+    assert flags <= documented, f"Add {flags - documented} to docs/reference/palserver.md."

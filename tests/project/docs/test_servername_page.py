@@ -28,4 +28,6 @@ def test_documented_servername_errors_match_actual_messages() -> None:
 def test_page_has_at_least_20_distinct_examples() -> None:
     """Comparing the documented messages with the real ones would also pass on an empty page."""
     examples = read_doc_examples("servername.md", "ini")
-    assert len(examples) == len(set(examples)) >= 20
+    assert len(examples) == len(set(examples)) >= 20, (
+        "Remove the duplicate example from servername.md, or restore the missing ones."
+    )

@@ -23,21 +23,23 @@ def find_in_pages(pattern: str) -> set[tuple[str, str]]:
         for page in PAGES
         for name in re.findall(pattern, page.read_text("utf-8"))
     }
-    assert matches
+    assert matches, f"Update the pattern {pattern}: no page matches it."
     return matches
 
 
 def test_source_paths_mentioned_in_docs_exist() -> None:
-    assert not [
+    stale = [
         (page, path)
         for page, path in find_in_pages(rf"`({SOURCE_PATH})`")
         if EXAMPLE_FAULT not in path and not any((base / path).exists() for base in BASES)
     ]
+    assert not stale, f"Update these paths in the docs: {stale}"
 
 
 def test_make_targets_mentioned_in_docs_exist() -> None:
     makefile = "".join((ROOT / name).read_text("utf-8") for name in ("Makefile", "tools/extra.mk"))
     targets = re.findall(r"^([a-z-]+):", makefile, re.MULTILINE)
-    assert not [
+    stale = [
         (page, name) for page, name in find_in_pages(r"`make\s+([a-z-]+)") if name not in targets
     ]
+    assert not stale, f"Update these make targets in the docs: {stale}"

@@ -91,7 +91,7 @@ def test_detection_and_remediation_scripts_search_same_paths() -> None:
     """The other tests then need to try each path with only one of the scripts."""
     # Everything before this flag builds the list of paths.
     first, second = (script.partition("--every-user")[0] for script in (REMEDIATION, DETECTION))
-    assert first == second
+    assert first == second, "Use the same paths in both scripts of windows-deployment.md."
 
 
 def test_remediation_redirects_every_client_ini_but_no_unrelated_file(tmp_path: Path) -> None:
