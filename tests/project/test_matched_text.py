@@ -1,6 +1,6 @@
 """Code that searches a message must still find its text after the message has been reworded."""
 
-import re
+import ast
 from pathlib import Path
 
 import pytest
@@ -49,20 +49,46 @@ def test_text_matched_by_other_releases_is_unchanged():
     assert models.IDLE_REASON == "it was idle"
 
 
+def referenced_names(location):
+    """Return the variables read by "module" or "module:function", without importing the module."""
+    module, _, function = location.partition(":")
+    tree = ast.parse((ROOT / f"{module.replace('.', '/')}.py").read_bytes())
+    if function:
+        (tree,) = (node for node in tree.body if getattr(node, "name", None) == function)
+    return {
+        node.id
+        for node in ast.walk(tree)
+        if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load)
+    }
+
+
 @pytest.mark.parametrize(
-    "package, names",
+    "constant, writer, reader",
     [
-        ("palclient", "PROXY_LOGIN_DETAIL LOCAL_NETWORK_DETAIL UNRESOLVED_DETAIL DAEMON_PREFIX"),
-        ("palclient", "NO_RESPONSE_DETAIL UNKNOWN_ISSUER_DETAIL SHORT_TIMEOUT_DETAIL"),
-        ("palserver", "LOG_PEER_CONNECTED LOG_MASTER LOG_LISTENING"),
-        ("palserver", "UNKNOWN_COMMAND _STILL_INSTALLED"),
+        ("PROXY_LOGIN_DETAIL", "palclient.core.gateways", "palclient.core.error_messages"),
+        ("LOCAL_NETWORK_DETAIL", "palclient.transport.failures", "palclient.core.error_messages"),
+        ("UNRESOLVED_DETAIL", "palclient.transport.dialer", "palclient.core.error_messages"),
+        ("NO_RESPONSE_DETAIL", "palclient.transport.connection", "palclient.core.error_messages"),
+        ("SHORT_TIMEOUT_DETAIL", "palclient.transport.dialer", "palclient.diagnosis.checks"),
+        ("UNKNOWN_ISSUER_DETAIL", "palclient.transport.tls_errors", "palclient.errors"),
+        ("DAEMON_PREFIX", "palclient.lmstat.servers", "palclient.cli.lmstat"),
+        ("LOG_PEER_CONNECTED", "palserver.triad.node", "palserver.node.monitors.state_inspection"),
+        ("LOG_MASTER", "palserver.node.node", "palserver.node.monitors.state_inspection"),
+        ("LOG_LISTENING", "palserver.process", "palserver.node.monitors.state_inspection"),
+        ("UNKNOWN_COMMAND", "palserver.node.admin_commands", "palserver.triad.admin.commands"),
+        (
+            "_STILL_INSTALLED",
+            "palserver.cli.windows_service:_start_service",
+            "palserver.cli.windows_service:_install",
+        ),
     ],
 )
-def test_a_shared_text_is_used_by_its_writer_and_its_reader(package, names):
-    """This fails if a rewritten message no longer contains the constant."""
-    code = "\n".join(path.read_text("utf-8") for path in (ROOT / package).rglob("*.py"))
-    code = re.sub(r"from \S+ import (\([^)]*\)|.*)", "", code)
-    assert not [name for name in names.split() if len(re.findall(rf"\b{name}\b(?! = )", code)) < 2]
+def test_message_writer_and_reader_use_same_constant(constant, writer, reader):
+    """The reader searches the writer's message for a phrase, so neither may have its own copy."""
+    for location in (writer, reader):
+        assert constant in referenced_names(location), (
+            f"Use {constant} in {location}, or update this table if the code has moved."
+        )
 
 
 def test_html_report_has_title_that_allows_overwriting_it(tmp_path):

@@ -14,6 +14,7 @@ import pytest
 
 from palclient import flags
 from palclient.cli.arguments import file_name
+from palclient.core.lease_states import LeasePhase
 from palclient.runtime import reentry
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -178,10 +179,16 @@ def test_attributes_used_in_console_templates_exist():
     assert not missing, f"Update these attribute names in the templates: {missing}"
 
 
-def test_enum_members_compared_by_name_exist():
+def test_lease_phases_compared_by_name_exist():
+    """Code that may run at interpreter exit compares ``phase.name`` with a string literal."""
     code = "\n".join(map(read_source, list_python_files(*PACKAGES)))
-    names = set(re.findall(r'\.name [=!]= "(?!SIG)([A-Z_]+)"', code))
-    assert not names - names_defined_in(*PACKAGES)
+    # Signal names are excluded, because they belong to the standard library.
+    comparisons = re.findall(r'(\w*)\.name [=!]= "(?!SIG)([A-Z_]+)"', code)
+    assert comparisons, "No enum member is compared by name any more. Delete this test."
+
+    for variable, member in comparisons:
+        assert variable == "phase", f"Compare {member} by identity, or add its enum to this test."
+        assert member in LeasePhase.__members__, f'Update `phase.name == "{member}"` in the source.'
 
 
 def test_function_names_listed_in_reentry_module_exist():
