@@ -6,11 +6,9 @@ import shutil
 import subprocess
 import sys
 from contextlib import suppress
-from unittest.mock import Mock
 
 import pytest
 
-from palserver.install import systemd
 from tests.integration.palserver.helpers import needs_root, write_config_file, write_tls_pem
 from tests.support.privileges import NOBODY
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
@@ -24,18 +22,6 @@ pytestmark = [pytest.mark.real, needs_linux("systemd, and setresuid")]
 def server(world_readable_server):
     """Override the default server, so that an unprivileged account can read its files."""
     return world_readable_server
-
-
-@pytest.fixture
-def systemctl(tmp_path, monkeypatch):
-    """Replace systemctl with a mock, and install units in a temporary directory."""
-    monkeypatch.setattr(systemd, "UNIT_DIR", tmp_path)
-    monkeypatch.setattr(systemd, "_systemctl", mock_systemctl := Mock())
-    monkeypatch.setattr("sys.executable", "/bin/sh")
-    monkeypatch.setattr(
-        "palserver.install.systemd.get_palserver_command", lambda: ["/opt/palserver"]
-    )
-    return mock_systemctl
 
 
 def run_guide_commands(keyword, server, **replacements):
