@@ -29,93 +29,107 @@ from tests.support.simulated.clients import TTL_S, SimulatedTransport
 
 @pytest.fixture
 def events(monkeypatch):
-    heard = []
-    monkeypatch.setattr(listeners.ListenerRegistry, "deliver", lambda _, event: heard.append(event))
-    return heard
+    """The events of all leases, which are recorded instead of being delivered to listeners."""
+    recorded_events = []
+    monkeypatch.setattr(
+        listeners.ListenerRegistry, "deliver", lambda _, event: recorded_events.append(event)
+    )
+    return recorded_events
 
 
-def make_older(borrower, monkeypatch):
-    """Let the server neither replace seats, nor tell who may borrow and share them."""
-    grant_body = checkouts.build_grant_body
+def imitate_old_server(borrower, monkeypatch):
+    """Imitate a server older than 0.4.0.
 
-    def older_body(*arguments, **keywords):
-        body = grant_body(*arguments, **keywords)
+    It cannot convert a seat in place, and its grants do not say who may borrow or share a seat.
+    """
+    build_grant_body = checkouts.build_grant_body
+
+    def build_old_grant_body(*args, **kwargs):
+        body = build_grant_body(*args, **kwargs)
         return {name: body[name] for name in body.keys() - {"shared_by", "borrow_limit_s"}}
 
     borrower.disable_seat_replacement()
-    monkeypatch.setattr(checkouts, "build_grant_body", older_body)
+    monkeypatch.setattr(checkouts, "build_grant_body", build_old_grant_body)
 
 
 def set_clock_back(borrower, monkeypatch, by_s):
     monkeypatch.setattr(wall_clock, "read_clock", lambda: borrower.simulation.wall_s - by_s)
 
 
-def list_requests(borrower, monkeypatch):
+def record_requests(borrower, monkeypatch):
     """Return a list that collects the time and the method of each request."""
-    sent, send = [], SimulatedTransport.exchange
+    requests, original_exchange = [], SimulatedTransport.exchange
 
-    def exchange(network, call, wakeup):
-        sent.append((borrower.simulation.now, call.request.method))
-        return send(network, call, wakeup)
+    def exchange(transport, pending_request, wakeup):
+        requests.append((borrower.simulation.now, pending_request.request.method))
+        return original_exchange(transport, pending_request, wakeup)
 
     monkeypatch.setattr(SimulatedTransport, "exchange", exchange)
-    return sent
+    return requests
 
 
-def watch(borrower, lease):
+def record_validity(borrower, lease):
     """Return a set that collects whether the lease is valid after each request."""
-    seen = set()
-    borrower.simulation.after_request = lambda: seen.add(lease.valid)
-    return seen
+    validity_samples = set()
+    borrower.simulation.after_request = lambda: validity_samples.add(lease.valid)
+    return validity_samples
 
 
 # --- which seats become the loan ------------------------------------------------------------------
 
 
-def test_a_client_lends_no_lease_that_may_not_use_loans_or_is_lost(make_borrower):
+def test_client_borrow_skips_lost_and_online_only_leases(make_borrower):
+    """`Client.borrow` normally converts the seat of an existing lease instead of taking another."""
     borrower = make_borrower(seats=3)
     client = borrower.start_client()
-    lost = borrower.simulation.track_lease(client.checkout("F", reacquire="never"))
+    lost_lease = borrower.simulation.track_lease(client.checkout("F", reacquire="never"))
     borrower.simulation.advance(1)
     borrower.simulation.suspend_clients(3 * TTL_S)
-    online = borrower.simulation.track_lease(client.checkout("F", offline="never"))
+    online_lease = borrower.simulation.track_lease(client.checkout("F", offline="never"))
     client.borrow("F", for_s=HOUR_S)
-    assert lost.valid is False
-    assert online.is_borrowed is False
+    assert lost_lease.valid is False
+    assert online_lease.is_borrowed is False
     assert borrower.used_and_borrowed_counts() == (2, 1)
-    online.borrow(for_s=2 * HOUR_S)
+    # The online-only lease can still borrow its own seat explicitly.
+    online_lease.borrow(for_s=2 * HOUR_S)
     assert borrower.borrowed_hours_left() == [1, 2]
 
 
-def test_a_client_lends_the_lease_that_waits_for_no_answer(make_borrower):
+def test_client_borrow_converts_lease_without_pending_borrow_request(make_borrower):
     borrower = make_borrower(seats=2)
     client = borrower.start_client()
-    busy, free = (borrower.simulation.track_lease(client.checkout("F")) for _ in range(2))
-    borrower.fail_with_fault("drop-responses", busy.borrow, for_s=HOUR_S)
+    pending_lease, other_lease = (
+        borrower.simulation.track_lease(client.checkout("F")) for _ in range(2)
+    )
+    borrower.fail_with_fault("drop-responses", pending_lease.borrow, for_s=HOUR_S)
     borrower.set_network_fault("")
     client.borrow("F", for_s=HOUR_S)
-    assert busy.is_borrowed is False
-    assert free.is_borrowed is True
+    assert pending_lease.is_borrowed is False
+    assert other_lease.is_borrowed is True
 
 
-@pytest.mark.parametrize("is_older", [True, False])
-def test_a_lease_keeps_its_own_seat_if_the_server_lends_another(
-    make_borrower, monkeypatch, caplog, is_older
+@pytest.mark.parametrize("is_old_server", [True, False])
+def test_lease_keeps_regular_seat_if_server_lends_additional_seat(
+    make_borrower, monkeypatch, caplog, is_old_server
 ):
+    """The server does not convert the lease's seat. The client warns only if the server is old."""
     borrower = make_borrower(seats=3)
-    make_older(borrower, monkeypatch) if is_older else borrower.disable_seat_replacement()
+    imitate_old_server(
+        borrower, monkeypatch
+    ) if is_old_server else borrower.disable_seat_replacement()
     lease = borrower.checkout()
     with caplog.at_level(logging.WARNING):
         lease.borrow(for_s=HOUR_S)
-        assert ("a second seat was borrowed" in caplog.text) is is_older
+        assert ("a second seat was borrowed" in caplog.text) is is_old_server
         caplog.clear()
+        # Borrowing without a lease always takes another seat, so it needs no warning.
         borrower.start_client().borrow("F", for_s=HOUR_S)
     assert "a second seat was borrowed" not in caplog.text
     assert lease.is_borrowed is False
     assert borrower.used_and_borrowed_counts() == (3, 2)
 
 
-def test_a_lease_whose_file_was_deleted_goes_on_with_a_new_loan(make_borrower):
+def test_lease_borrows_again_after_borrowed_seat_file_is_deleted(make_borrower):
     borrower = make_borrower(seats=2)
     lease = borrower.checkout()
     Path(lease.borrow(for_s=HOUR_S).path).unlink()
@@ -127,7 +141,7 @@ def test_a_lease_whose_file_was_deleted_goes_on_with_a_new_loan(make_borrower):
     assert borrower.borrowed_hours_left() == [2]
 
 
-def test_a_loan_that_cannot_be_stored_is_given_back(borrower):
+def test_borrowed_seat_is_returned_if_it_cannot_be_saved(borrower):
     with full_disk():
         assert (
             config_error_reason(borrower.start_client().borrow, "F", for_s=HOUR_S)
@@ -137,7 +151,7 @@ def test_a_loan_that_cannot_be_stored_is_given_back(borrower):
     assert borrower.stored_file_suffixes() == []
 
 
-def test_a_loan_without_an_answer_is_listed_until_the_end_that_was_asked_for(borrower):
+def test_unconfirmed_borrow_is_listed_and_can_be_returned(borrower):
     borrower.fail_with_fault(
         "drop-responses", borrower.start_client().borrow, feature="F", for_s=HOUR_S
     )
@@ -149,27 +163,27 @@ def test_a_loan_without_an_answer_is_listed_until_the_end_that_was_asked_for(bor
 
 
 @pytest.mark.parametrize("timeout", [0, 0.5, 5])
-def test_a_loan_waits_for_the_servers_as_long_as_its_timeout(borrower, timeout):
+def test_borrow_fails_at_timeout_when_offline(borrower, timeout):
     borrower.set_network_fault("offline")
-    began = borrower.simulation.now
+    started_at = borrower.simulation.now
     borrower.fail_with_fault("", borrower.start_client().borrow, timeout, feature="F", for_s=HOUR_S)
-    assert borrower.simulation.now - began == pytest.approx(timeout, abs=0.1)
+    assert borrower.simulation.now - started_at == pytest.approx(timeout, abs=0.1)
 
 
-def test_a_user_who_may_not_borrow_is_not_told_that_the_program_is_forbidden(borrower):
+def test_denial_mentions_borrowing_only_for_exclude_borrow_rule(borrower):
     errors = []
     for rule in ("EXCLUDE_BORROW", "EXCLUDE"):
         borrower.server.options.write_text(f"{rule} F USER ann\n")
         borrower.server.stop()
         borrower.server.start()
         client = borrower.start_client()
-        with pytest.raises(CheckoutDenied) as caught:
+        with pytest.raises(CheckoutDenied) as exc_info:
             client.checkout("F") if errors else client.borrow("F", for_s=HOUR_S)
-        errors.append(caught.value)
-    assert ["borrow" in each.user_message for each in errors] == [True, False]
+        errors.append(exc_info.value)
+    assert ["borrow" in error.user_message for error in errors] == [True, False]
 
 
-def test_a_loan_of_more_seats_serves_a_smaller_checkout(make_borrower):
+def test_two_borrowed_seats_satisfy_checkout_of_one(make_borrower):
     borrower = make_borrower(seats=2)
     borrower.start_client().borrow("F", for_s=HOUR_S, count=2)
     lease = borrower.checkout()
@@ -179,41 +193,44 @@ def test_a_loan_of_more_seats_serves_a_smaller_checkout(make_borrower):
     assert borrower.used_and_borrowed_counts() == (1, 0)
 
 
-@pytest.mark.parametrize("is_older", [True, False])
-def test_a_second_window_is_told_if_the_server_is_too_old_to_share_a_loan(
-    borrower, monkeypatch, is_older
+@pytest.mark.parametrize("is_old_server", [True, False])
+def test_denial_says_if_server_is_too_old_to_share_borrowed_seat(
+    borrower, monkeypatch, is_old_server
 ):
-    make_older(borrower, monkeypatch) if is_older else None
+    imitate_old_server(borrower, monkeypatch) if is_old_server else None
     borrower.start_client().borrow("F", for_s=HOUR_S)
+    # The pool has one seat, so this process uses the borrowed one, and the next is denied.
     borrower.checkout()
-    with pytest.raises(SeatsTaken, match="another application is using it") as caught:
+    with pytest.raises(SeatsTaken, match="another application is using it") as exc_info:
         borrower.checkout()
-    assert ("older than 0.4.0" in str(caught.value)) is is_older
+    assert ("older than 0.4.0" in str(exc_info.value)) is is_old_server
 
 
-def test_a_refused_loan_leaves_no_file(borrower):
+def test_denied_borrow_leaves_no_file(borrower):
+    # G is not licensed, and F has only one seat.
     for feature in ("G", "F"):
         with pytest.raises(PalError):
             borrower.start_client().borrow(feature, for_s=HOUR_S, count=2)
         assert borrower.stored_file_suffixes() == []
 
 
-def test_a_lease_that_extends_an_unused_loan_holds_it_and_tells_the_program(make_borrower, events):
+def test_lease_borrow_extends_and_takes_over_unused_borrowed_seat(make_borrower, events):
     borrower = make_borrower(seats=2)
     borrower.start_client().borrow("F", for_s=HOUR_S, version="1.0")
     seat = borrower.checkout().borrow(for_s=2 * HOUR_S)
     assert seat.version == "1.0"
-    assert sum(isinstance(each, Reacquired) for each in events) == 1
+    assert sum(isinstance(event, Reacquired) for event in events) == 1
     assert config_error_reason(borrower.start_client().return_borrowed, "F") == "loan-in-use"
 
 
-def test_a_loan_serves_no_later_version_than_it_was_borrowed_for(make_borrower):
+def test_borrowed_seat_does_not_cover_newer_version(make_borrower):
     borrower = make_borrower(seats=3, dup_group="UH")
     borrower.checkout(version="0.5").borrow(for_s=HOUR_S)
     borrower.set_network_fault("offline")
     with pytest.raises(TriadUnavailable, match="cannot be used"):
         borrower.checkout(version="1.0", timeout=1)
     borrower.set_network_fault("")
+    # With the server reachable, a free seat is preferred to an unused borrowed one.
     borrower.start_client().borrow("F", for_s=HOUR_S, version="1.0")
     assert not borrower.checkout(version="1.0").is_borrowed
 
@@ -221,42 +238,47 @@ def test_a_loan_serves_no_later_version_than_it_was_borrowed_for(make_borrower):
 # --- the end of a loan ----------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("reacquire, loans", [("auto", 0), ("never", 1)])
-def test_a_shared_loan_is_returned_early_only_when_all_windows_have_a_seat(
-    make_borrower, reacquire, loans
+@pytest.mark.parametrize("reacquire, borrowed_count", [("auto", 0), ("never", 1)])
+def test_expiring_shared_seat_is_returned_only_when_no_lease_needs_it(
+    make_borrower, reacquire, borrowed_count
 ):
+    """Two processes share a borrowed seat.
+
+    Ten seconds before it expires, each switches to a regular seat, unless it may not reacquire.
+    """
     borrower = make_borrower(seats=2, dup_group="UH")
-    first = borrower.checkout()
-    first.borrow(for_s=100)
-    second = borrower.checkout(reacquire=reacquire)
+    first_lease = borrower.checkout()
+    first_lease.borrow(for_s=100)
+    second_lease = borrower.checkout(reacquire=reacquire)
     borrower.simulation.advance(95)
-    assert first.valid is True
-    assert first.is_borrowed is False
-    assert second.valid is True
-    assert second.is_borrowed == bool(loans)
-    assert borrower.used_and_borrowed_counts()[1] == loans
-    assert len(borrower.borrowed_hours_left()) == loans
+    assert first_lease.valid is True
+    assert first_lease.is_borrowed is False
+    assert second_lease.valid is True
+    assert second_lease.is_borrowed == bool(borrowed_count)
+    assert borrower.used_and_borrowed_counts()[1] == borrowed_count
+    assert len(borrower.borrowed_hours_left()) == borrowed_count
 
 
-@pytest.mark.parametrize("seats, loans", [(1, 1), (2, 0)])
-def test_a_loan_of_an_older_server_ends_early_only_for_a_free_seat(
-    make_borrower, monkeypatch, seats, loans
+@pytest.mark.parametrize("seats, borrowed_count", [(1, 1), (2, 0)])
+def test_old_server_needs_free_seat_to_replace_borrowed_seat_early(
+    make_borrower, monkeypatch, seats, borrowed_count
 ):
+    """An old server cannot convert a seat in place, so with a full pool the lease awaits expiry."""
     borrower = make_borrower(seats)
-    make_older(borrower, monkeypatch)
+    imitate_old_server(borrower, monkeypatch)
     borrower.start_client().borrow("F", for_s=100)
     lease = borrower.checkout(offline="prefer")
-    seen = watch(borrower, lease)
+    validity_samples = record_validity(borrower, lease)
     borrower.simulation.advance(98)
-    assert seen == {True}
-    assert lease.is_borrowed == bool(loans)
-    assert borrower.used_and_borrowed_counts() == (1, loans)
+    assert validity_samples == {True}
+    assert lease.is_borrowed == bool(borrowed_count)
+    assert borrower.used_and_borrowed_counts() == (1, borrowed_count)
     borrower.simulation.advance(4)
     assert lease.valid is True
     assert borrower.used_and_borrowed_counts() == (1, 0)
 
 
-def test_a_loan_of_the_last_seat_becomes_the_seat_of_its_lease_before_it_ends(borrower):
+def test_expiring_borrowed_seat_goes_to_its_lease_ahead_of_queue(borrower):
     lease = borrower.checkout()
     lease.borrow(for_s=100)
     assert borrower.server.checkout("theirs", user="bob", queue=True) == 202
@@ -266,62 +288,69 @@ def test_a_loan_of_the_last_seat_becomes_the_seat_of_its_lease_before_it_ends(bo
     assert borrower.stored_file_suffixes() == []
 
 
-@pytest.mark.parametrize("when", ["long before", "just before", "meanwhile", "unanswered"])
-def test_a_window_does_not_return_the_ending_loan_that_another_extends(
-    make_borrower, monkeypatch, when
+@pytest.mark.parametrize(
+    "extension_timing", ["long before", "just before", "meanwhile", "unanswered"]
+)
+def test_expiring_seat_is_not_returned_if_other_process_extends_it(
+    make_borrower, monkeypatch, extension_timing
 ):
-    borrower, ask = make_borrower(seats=2, dup_group="UH"), LicenseSourceSelector.send_checkout
-    first = borrower.checkout()
-    first.borrow(for_s=100)
-    second = borrower.checkout(reacquire="never")
+    """Two processes share a borrowed seat, which the first is about to swap for a regular one.
 
-    def ask_late(*arguments, **keywords):
+    The second extends it before or during that swap, and the extension must survive.
+    """
+    borrower, send_checkout = (
+        make_borrower(seats=2, dup_group="UH"),
+        LicenseSourceSelector.send_checkout,
+    )
+    first_lease = borrower.checkout()
+    first_lease.borrow(for_s=100)
+    second_lease = borrower.checkout(reacquire="never")
+
+    def send_checkout_after_delay(*args, **kwargs):
         yield FlowStep(wake_at=borrower.simulation.now + 2)
-        return (yield from ask(*arguments, **keywords))
+        return (yield from send_checkout(*args, **kwargs))
 
-    monkeypatch.setattr(LicenseSourceSelector, "send_checkout", ask_late)
-    # The first window begins to leave the loan ten seconds before its end.
-    left_s = {"long before": 50, "just before": 10.001}.get(when, 9)
-    borrower.simulation.advance(first.expires_in() - left_s)
-    if when == "unanswered":
-        borrower.fail_with_fault("drop-responses", second.borrow, for_s=HOUR_S, timeout=0.1)
+    monkeypatch.setattr(LicenseSourceSelector, "send_checkout", send_checkout_after_delay)
+    # The swap starts ten seconds before expiry, and takes two seconds here.
+    remaining_s = {"long before": 50, "just before": 10.001}.get(extension_timing, 9)
+    borrower.simulation.advance(first_lease.expires_in() - remaining_s)
+    if extension_timing == "unanswered":
+        borrower.fail_with_fault("drop-responses", second_lease.borrow, for_s=HOUR_S, timeout=0.1)
         borrower.simulation.kill(borrower.simulation.current_process)
         borrower.set_network_fault("")
     else:
-        second.borrow(for_s=HOUR_S)
-        second.checkin()
-    borrower.simulation.advance(left_s - 2)
-    assert first.valid is True
-    assert first.is_borrowed == ("before" in when)
+        second_lease.borrow(for_s=HOUR_S)
+        second_lease.checkin()
+    borrower.simulation.advance(remaining_s - 2)
+    assert first_lease.valid is True
+    assert first_lease.is_borrowed == ("before" in extension_timing)
     assert borrower.used_and_borrowed_counts()[1] == 1
 
 
 @pytest.mark.parametrize("offline", ["auto", "never"])
-def test_a_window_that_has_slept_goes_on_with_the_extension_of_another(make_borrower, offline):
+def test_lease_adopts_extension_by_other_process_after_sleep(make_borrower, offline):
     borrower = make_borrower(dup_group="UH")
-    first = borrower.checkout(offline=offline)
-    first.borrow(for_s=HOUR_S)
+    first_lease = borrower.checkout(offline=offline)
+    first_lease.borrow(for_s=HOUR_S)
     borrower.checkout().borrow(for_s=3 * HOUR_S)
     borrower.set_network_fault("offline")
     borrower.simulation.suspend_clients(2 * HOUR_S)
-    assert first.valid is True
-    assert round(first.expires_in() / HOUR_S) == 1
+    assert first_lease.valid is True
+    assert round(first_lease.expires_in() / HOUR_S) == 1
 
 
-def test_a_window_takes_no_end_from_a_file_that_was_edited(make_borrower):
+def test_refresh_ignores_tampered_expiry_in_borrowed_seat_file(make_borrower):
     borrower = make_borrower(dup_group="UH")
-    first, second = borrower.checkout_and_borrow(), borrower.checkout()
-    second.borrow(for_s=2 * HOUR_S)
-    [stored] = files.iter_stored_seats()
-    stored.write(replace(stored.seat, until=stored.seat.until + 5 * HOUR_S))
-    first.refresh()
-    assert round(first.expires_in() / HOUR_S) == 1
+    first_lease, second_lease = borrower.checkout_and_borrow(), borrower.checkout()
+    second_lease.borrow(for_s=2 * HOUR_S)
+    [store] = files.iter_stored_seats()
+    store.write(replace(store.seat, until=store.seat.until + 5 * HOUR_S))
+    first_lease.refresh()
+    assert round(first_lease.expires_in() / HOUR_S) == 1
 
 
 @pytest.mark.parametrize("terms", [{}, {"dup_group": "UH"}])
-def test_a_clock_that_is_set_back_revives_no_loan_that_has_run_out(
-    make_borrower, monkeypatch, terms
-):
+def test_clock_rollback_does_not_revive_expired_borrowed_seat(make_borrower, monkeypatch, terms):
     borrower = make_borrower(**terms)
     lease = borrower.checkout_and_borrow()
     borrower.set_network_fault("offline")
@@ -334,9 +363,10 @@ def test_a_clock_that_is_set_back_revives_no_loan_that_has_run_out(
 
 
 @pytest.mark.parametrize("is_checked_in", [True, False])
-def test_a_loan_notices_a_clock_that_is_set_back_behind_its_last_use(
+def test_borrowed_seat_is_refused_if_clock_is_earlier_than_last_use(
     borrower, monkeypatch, is_checked_in
 ):
+    """The last use, either a checkout or a check-in, is two hours after borrowing."""
     borrower.start_client().borrow("F", for_s=9 * HOUR_S)
     borrower.set_network_fault("offline")
     borrower.simulation.suspend_clients(0 if is_checked_in else 2 * HOUR_S)
@@ -350,7 +380,7 @@ def test_a_loan_notices_a_clock_that_is_set_back_behind_its_last_use(
         borrower.checkout(timeout=1)
 
 
-def test_a_loan_is_used_and_shared_on_a_full_disk(make_borrower):
+def test_borrowed_seat_can_be_used_and_shared_on_full_disk(make_borrower):
     borrower = make_borrower(dup_group="UH")
     borrower.start_client().borrow("F", for_s=HOUR_S)
     with full_disk():
@@ -358,27 +388,28 @@ def test_a_loan_is_used_and_shared_on_a_full_disk(make_borrower):
     assert all(lease.is_borrowed for lease in leases)
 
 
-def test_a_window_that_closes_leaves_the_shared_loan_at_the_server(make_borrower):
+def test_checkin_does_not_return_shareable_borrowed_seat(make_borrower):
     borrower = make_borrower(seats=2, dup_group="UH")
     borrower.checkout_and_borrow().checkin()
     borrower.simulation.advance(1)
     assert borrower.used_and_borrowed_counts() == (1, 1)
+    # The next checkout prefers the free seat.
     assert borrower.checkout().is_borrowed is False
 
 
-def test_a_shared_loan_stays_at_the_server_while_a_window_may_still_use_it(make_borrower):
+def test_shared_seat_stays_borrowed_until_it_expires_for_every_process(make_borrower):
     borrower = make_borrower(dup_group="UH")
-    first = borrower.checkout_and_borrow()
-    second = borrower.checkout()
-    # As if the clock had been set back between the two starts.
-    first._session.leases.shorten(first._record, HOUR_S)
+    first_lease = borrower.checkout_and_borrow()
+    second_lease = borrower.checkout()
+    # Expire only the first lease, as if the clock had been set back between the checkouts.
+    first_lease._session.leases.shorten(first_lease._record, HOUR_S)
     borrower.simulation.advance(5)
-    assert (first.is_borrowed and first.valid) is False
-    assert second.valid is True
+    assert (first_lease.is_borrowed and first_lease.valid) is False
+    assert second_lease.valid is True
     assert borrower.used_and_borrowed_counts()[1] == 1
 
 
-def test_a_loan_that_has_ended_under_its_lease_is_returned_without_a_server(borrower):
+def test_expired_seat_of_open_lease_can_be_returned_offline(borrower):
     borrower.checkout(reacquire="never").borrow(for_s=HOUR_S)
     borrower.set_network_fault("offline")
     borrower.simulation.suspend_clients(HOUR_S + 1)
@@ -389,32 +420,33 @@ def test_a_loan_that_has_ended_under_its_lease_is_returned_without_a_server(borr
 # --- changes that follow each other ---------------------------------------------------------------
 
 
-@pytest.mark.parametrize("then", ["extend", "return"])
-def test_a_change_first_settles_an_extension_that_was_not_answered(make_borrower, then):
+@pytest.mark.parametrize("operation", ["extend", "return"])
+def test_extend_and_return_first_reconcile_unconfirmed_extension(make_borrower, operation):
     borrower = make_borrower(seats=2)
     lease = borrower.checkout_and_borrow()
     borrower.fail_with_fault("drop-responses", lease.borrow, for_s=2 * HOUR_S)
     borrower.set_network_fault("")
-    lease.borrow(for_s=3 * HOUR_S) if then == "extend" else lease.return_borrowed()
+    lease.borrow(for_s=3 * HOUR_S) if operation == "extend" else lease.return_borrowed()
     assert (borrower.used_and_borrowed_counts(), borrower.borrowed_hours_left()) == (
-        ((1, 1), [3]) if then == "extend" else ((1, 0), [])
+        ((1, 1), [3]) if operation == "extend" else ((1, 0), [])
     )
 
 
-def test_a_return_first_settles_the_extension_of_a_window_that_was_killed(make_borrower):
+def test_return_frees_seat_that_killed_process_was_extending(make_borrower):
     borrower = make_borrower(seats=2, dup_group="UH")
-    lease, program = borrower.checkout_and_borrow(), borrower.simulation.current_process
-    second = borrower.checkout()
+    lease, first_process = borrower.checkout_and_borrow(), borrower.simulation.current_process
+    second_lease = borrower.checkout()
     borrower.simulation.advance(1)
-    borrower.kill_during_fault("drop-responses", second.borrow, for_s=2 * HOUR_S)
-    borrower.simulation.current_process = program
+    borrower.kill_during_fault("drop-responses", second_lease.borrow, for_s=2 * HOUR_S)
+    borrower.simulation.current_process = first_process
     lease.return_borrowed()
     assert lease.valid is True
     assert borrower.used_and_borrowed_counts() == (1, 0)
     assert borrower.stored_file_suffixes() == []
 
 
-def test_an_extension_that_has_arrived_counts_after_the_former_end(borrower):
+def test_unconfirmed_extension_is_recovered_after_original_expiry(borrower):
+    """The server extends a seat from one hour to three, but the process is killed first."""
     borrower.kill_during_fault(
         "drop-responses", borrower.checkout_and_borrow().borrow, for_s=3 * HOUR_S
     )
@@ -423,16 +455,18 @@ def test_an_extension_that_has_arrived_counts_after_the_former_end(borrower):
     assert borrower.borrowed_hours_left() == [1]
 
 
-def test_a_checkout_is_denied_once_if_no_loan_is_to_be_settled(borrower, monkeypatch):
+def test_denied_checkout_is_not_retried_without_unfinished_borrow(borrower, monkeypatch):
+    """A retry helps only if cleaning up after a killed process has freed a seat."""
     borrower.checkout_and_borrow()
-    sent = list_requests(borrower, monkeypatch)
+    requests = record_requests(borrower, monkeypatch)
     with pytest.raises(SeatsTaken):
         borrower.checkout()
-    assert [method for _, method in sent].count("PUT") == 1
+    assert [method for _, method in requests].count("PUT") == 1
 
 
 @pytest.mark.parametrize("seats, fault", [(2, "drop-responses"), (2, "offline"), (1, "offline")])
-def test_an_unanswered_extension_leaves_one_loan_at_an_older_server(make_borrower, seats, fault):
+def test_interrupted_extension_leaves_one_borrowed_seat_on_old_server(make_borrower, seats, fault):
+    """An old server grants a second seat instead of extending. The next checkout must clean up."""
     borrower = make_borrower(seats)
     lease = borrower.checkout_and_borrow()
     borrower.disable_seat_replacement()
@@ -441,43 +475,45 @@ def test_an_unanswered_extension_leaves_one_loan_at_an_older_server(make_borrowe
     borrower.simulation.advance(1)
     assert borrower.used_and_borrowed_counts()[1] == 1
     assert borrower.borrowed_hours_left() == [1]
-    assert [each.read_extension() for each in files.iter_stored_seats()] == [None]
+    assert [store.read_extension() for store in files.iter_stored_seats()] == [None]
 
 
-def test_an_extension_is_one_request_and_a_failed_one_leaves_no_note(borrower, monkeypatch):
-    lease, sent = borrower.checkout_and_borrow(), list_requests(borrower, monkeypatch)
+def test_extension_sends_one_request_and_keeps_seat_locked(borrower, monkeypatch):
+    lease, requests = borrower.checkout_and_borrow(), record_requests(borrower, monkeypatch)
     lease.borrow(for_s=2 * HOUR_S)
     borrower.simulation.advance(1)
-    assert [method for _, method in sent] == ["PUT"]
+    assert [method for _, method in requests] == ["PUT"]
     assert not next(files.iter_stored_seats()).lock_exclusive()
     borrower.fail_with_fault("offline", lease.borrow, for_s=3 * HOUR_S)
-    assert [each.read_extension() for each in files.iter_stored_seats()] == [None]
+    assert [store.read_extension() for store in files.iter_stored_seats()] == [None]
 
 
-def test_a_return_that_reached_no_server_is_no_event_and_locks_nothing(make_borrower, events):
+def test_offline_return_emits_no_event_and_leaves_seat_shareable(make_borrower, events):
     borrower = make_borrower(dup_group="UH")
     lease = borrower.checkout_and_borrow()
     events.clear()
     borrower.fail_with_fault("offline", lease.return_borrowed)
     assert events == []
     borrower.set_network_fault("")
-    second = borrower.checkout()
-    second.borrow(for_s=2 * HOUR_S, timeout=1)
+    # Another process can still share and extend the seat, even after a refused return.
+    second_lease = borrower.checkout()
+    second_lease.borrow(for_s=2 * HOUR_S, timeout=1)
     assert config_error_reason(lease.return_borrowed) == "loan-in-use"
-    second.borrow(for_s=3 * HOUR_S, timeout=1)
-    second.checkin()
+    second_lease.borrow(for_s=3 * HOUR_S, timeout=1)
+    second_lease.checkin()
+    # The first lease still has its lock on the seat.
     assert config_error_reason(borrower.start_client().return_borrowed, "F") == "loan-in-use"
 
 
-def test_an_unused_loan_is_unusable_only_if_its_return_may_have_arrived(borrower):
+def test_failed_return_disables_seat_only_if_server_may_have_received_it(borrower):
     borrower.start_client().borrow("F", for_s=HOUR_S)
-    for trouble, is_usable in [("offline", True), ("drop-responses", False)]:
-        borrower.set_network_fault(trouble)
+    for fault, is_usable in [("offline", True), ("drop-responses", False)]:
+        borrower.set_network_fault(fault)
         borrower.fail_with_fault("", borrower.start_client().return_borrowed, feature="F")
         assert [not seat.problem for seat in borrower.start_client().borrowed()] == [is_usable]
 
 
-def test_a_program_that_is_killed_during_a_return_leaves_no_usable_loan(borrower):
+def test_borrowed_seat_is_unusable_after_process_is_killed_during_return(borrower):
     borrower.start_client().borrow("F", for_s=HOUR_S)
     borrower.set_network_fault("drop-responses", 5)
     borrower.kill_during_fault("", borrower.start_client().return_borrowed, feature="F")
@@ -485,31 +521,34 @@ def test_a_program_that_is_killed_during_a_return_leaves_no_usable_loan(borrower
     assert bool(borrower.start_client().borrowed()[0].problem) is True
 
 
-@pytest.mark.parametrize("change", ["extend", "return"])
-def test_a_checkout_finishes_no_change_of_another_user(make_borrower, change):
+@pytest.mark.parametrize("operation", ["extend", "return"])
+def test_checkout_does_not_finish_other_users_interrupted_operation(make_borrower, operation):
     borrower = make_borrower(seats=2)
     lease = borrower.checkout_and_borrow()
-    if change == "extend":
+    if operation == "extend":
         borrower.kill_during_fault("offline", lease.borrow, for_s=2 * HOUR_S)
     else:
         borrower.kill_during_fault("offline", lease.return_borrowed)
-    [stored] = files.iter_stored_seats()
-    before = stored.seat, stored.read_metadata()
+    [store] = files.iter_stored_seats()
+    original_state = store.seat, store.read_metadata()
     with patch.object(files, "read_user_id", return_value="other"):
         borrower.checkout()
         borrower.simulation.advance(1)
-    stored.reload()
+    store.reload()
     assert borrower.used_and_borrowed_counts() == (2, 1)
-    assert (stored.content, stored.read_metadata()) == before
+    assert (store.content, store.read_metadata()) == original_state
 
 
-def test_an_extension_that_release_0_3_0_left_unanswered_is_not_freed_alone(borrower):
-    """That release stores it as a second loan, without an answer and without notes."""
+def test_unconfirmed_extension_from_release_0_3_0_does_not_free_seat_in_use(borrower):
+    """Release 0.3.0 stores a pending extension as a second seat file without a server response.
+
+    That looks like a failed borrow, but returning it would free the seat that the lease is using.
+    """
     lease = borrower.checkout_and_borrow()
-    [former] = files.iter_stored_seats()
-    asked = replace(former.seat, id="00000000-0000-4000-8000-000000000000", answer="")
-    former.path.with_stem(asked.id).write_bytes(asked.encode())
-    assert borrower.server.checkout(asked.id, for_s=HOUR_S, replaces=former.seat.id) == 201
+    [store] = files.iter_stored_seats()
+    extension = replace(store.seat, id="00000000-0000-4000-8000-000000000000", answer="")
+    store.path.with_stem(extension.id).write_bytes(extension.encode())
+    assert borrower.server.checkout(extension.id, for_s=HOUR_S, replaces=store.seat.id) == 201
     with pytest.raises(CheckoutDenied):
         borrower.checkout()
     assert config_error_reason(borrower.start_client().return_borrowed, "F") == "loan-in-use"
@@ -517,21 +556,20 @@ def test_an_extension_that_release_0_3_0_left_unanswered_is_not_freed_alone(borr
     assert borrower.used_and_borrowed_counts() == (1, 1)
 
 
-def test_an_extension_is_repeated_at_growing_pauses_of_at_most_fifteen_seconds(
-    borrower, monkeypatch
-):
+def test_extension_retry_backoff_is_capped_at_15_seconds(borrower, monkeypatch):
     lease = borrower.checkout_and_borrow()
     borrower.fail_with_fault("drop-responses", lease.borrow, for_s=2 * HOUR_S)
     borrower.set_network_fault("offline")
-    sent = list_requests(borrower, monkeypatch)
+    requests = record_requests(borrower, monkeypatch)
     borrower.simulation.advance(150)
-    assert 14 < max(later - at for (at, _), (later, _) in pairwise(sent)) < 17
+    assert 14 < max(later - at for (at, _), (later, _) in pairwise(requests)) < 17
 
 
 # --- from the loan back to the lease --------------------------------------------------------------
 
 
-def test_a_lease_takes_back_a_loan_that_arrives_after_the_lease_has_asked_for_that(borrower):
+def test_borrow_request_that_arrives_after_its_rollback_is_undone(borrower):
+    """The request is delayed by 20 s, so the client's attempt to undo it overtakes it."""
     lease = borrower.checkout()
     borrower.fail_with_fault("delay-requests", lease.borrow, for_s=HOUR_S)
     borrower.set_network_fault("")
@@ -541,10 +579,12 @@ def test_a_lease_takes_back_a_loan_that_arrives_after_the_lease_has_asked_for_th
     assert borrower.stored_file_suffixes() == []
 
 
-@pytest.mark.parametrize("change", ["borrow", "return"])
-@pytest.mark.parametrize("end", ["checkin", "close"])
-def test_a_lease_that_ends_before_its_change_is_settled_leaves_no_seat(borrower, change, end):
-    if change == "borrow":
+@pytest.mark.parametrize("operation", ["borrow", "return"])
+@pytest.mark.parametrize("release_method", ["checkin", "close"])
+def test_releasing_lease_during_delayed_borrow_or_return_frees_seat(
+    borrower, operation, release_method
+):
+    if operation == "borrow":
         borrower.fail_with_fault(
             "delay-requests", (lease := borrower.checkout()).borrow, for_s=HOUR_S
         )
@@ -553,12 +593,16 @@ def test_a_lease_that_ends_before_its_change_is_settled_leaves_no_seat(borrower,
             "delay-requests", (lease := borrower.checkout_and_borrow()).return_borrowed
         )
     borrower.set_network_fault("")
-    lease.checkin() if end == "checkin" else borrower.simulation.current_process.client.close()
+    lease.checkin() if release_method == "checkin" else borrower.simulation.current_process.client.close()
     borrower.simulation.advance(25)
     assert borrower.used_and_borrowed_counts() == (0, 0)
 
 
-def test_a_lease_is_lost_while_its_loan_cannot_be_returned_to_an_older_server(borrower):
+def test_lease_is_lost_until_return_to_old_server_completes(borrower):
+    """An old server denies the conversion of its only seat, so the client must return it first.
+
+    The network fails right after that denial.
+    """
     lease = borrower.checkout_and_borrow()
     borrower.disable_seat_replacement()
     borrower.simulation.after_request = lambda: (
@@ -577,25 +621,24 @@ def test_a_lease_is_lost_while_its_loan_cannot_be_returned_to_an_older_server(bo
 
 
 @pytest.mark.parametrize("is_confirmed", [True, False])
-def test_with_a_free_seat_only_an_unconfirmed_loan_of_an_older_server_interrupts_the_lease(
-    make_borrower, is_confirmed
-):
+def test_old_server_interrupts_lease_only_to_undo_unconfirmed_borrow(make_borrower, is_confirmed):
+    """The server cannot convert a borrowed seat in place, but has a free seat to switch to."""
     borrower = make_borrower(seats=2)
     lease = borrower.checkout_and_borrow() if is_confirmed else borrower.checkout()
     borrower.disable_seat_replacement()
-    seen = watch(borrower, lease)
+    validity_samples = record_validity(borrower, lease)
     if is_confirmed:
         lease.return_borrowed()
     else:
         borrower.fail_with_fault("drop-responses", lease.borrow, for_s=HOUR_S)
         borrower.set_network_fault("")
         borrower.simulation.advance(3)
-    assert (seen == {True}) == is_confirmed
+    assert (validity_samples == {True}) == is_confirmed
     assert lease.valid is True
     assert borrower.used_and_borrowed_counts() == (1, 0)
 
 
-def test_a_client_that_closes_leaves_its_unanswered_return_to_the_next_program(borrower):
+def test_next_process_finishes_unconfirmed_return_of_closed_client(borrower):
     borrower.fail_with_fault("drop-responses", borrower.checkout_and_borrow().return_borrowed)
     borrower.simulation.current_process.client.close(timeout=0)
     borrower.simulation.advance(1)
@@ -605,14 +648,15 @@ def test_a_client_that_closes_leaves_its_unanswered_return_to_the_next_program(b
     assert borrower.stored_file_suffixes() == []
 
 
-def test_a_return_that_the_disk_cannot_undo_is_finished_in_the_background(borrower):
+def test_failed_return_finishes_in_background_if_file_cannot_be_restored(borrower):
+    """The disk fills up after the seat is marked as being returned, so the mark stays."""
     lease, replace_file = borrower.checkout_and_borrow(), files.replace_file
 
-    def write_once(*arguments):
-        write.side_effect = OSError(28, "No space left")
-        replace_file(*arguments)
+    def write_then_fill_disk(*args):
+        mock_replace.side_effect = OSError(28, "No space left")
+        replace_file(*args)
 
-    with patch.object(files, "replace_file", side_effect=write_once) as write:
+    with patch.object(files, "replace_file", side_effect=write_then_fill_disk) as mock_replace:
         assert (
             "in the background" in borrower.fail_with_fault("offline", lease.return_borrowed).advice
         )
@@ -623,13 +667,14 @@ def test_a_return_that_the_disk_cannot_undo_is_finished_in_the_background(borrow
     assert borrower.stored_file_suffixes() == []
 
 
-def test_refresh_waits_for_an_unsettled_change_until_its_timeout(borrower):
+def test_refresh_waits_for_unconfirmed_borrow_until_timeout(borrower):
     lease = borrower.checkout()
     borrower.fail_with_fault("drop-responses", lease.borrow, for_s=HOUR_S)
-    began = borrower.simulation.now
+    started_at = borrower.simulation.now
     with pytest.raises(PalError, match="being borrowed or returned"):
         lease.refresh(timeout=3)
-    assert borrower.simulation.now - began == pytest.approx(3, abs=0.3)
+    assert borrower.simulation.now - started_at == pytest.approx(3, abs=0.3)
+    # The network recovers after 20 s, and the borrow is undone.
     lease.refresh(timeout=40)
     assert borrower.used_and_borrowed_counts() == (1, 0)
     assert borrower.stored_file_suffixes() == []
@@ -638,7 +683,7 @@ def test_refresh_waits_for_an_unsettled_change_until_its_timeout(borrower):
 # --- files ----------------------------------------------------------------------------------------
 
 
-def test_a_loan_that_release_0_1_0_bound_to_the_network_address_is_used(borrower, monkeypatch):
+def test_seat_bound_to_mac_address_by_release_0_1_0_is_usable(borrower, monkeypatch):
     monkeypatch.setattr(files, "_read_address", lambda: "0123456789ab")
     with patch.object(files, "read_machine_id", return_value=""):
         borrower.start_client().borrow("F", for_s=HOUR_S)
@@ -646,7 +691,7 @@ def test_a_loan_that_release_0_1_0_bound_to_the_network_address_is_used(borrower
         assert borrower.checkout().is_borrowed
 
 
-def test_a_loan_whose_files_cannot_be_created_takes_no_seat_and_leaves_no_lock(borrower):
+def test_borrow_takes_no_seat_if_file_cannot_be_created(borrower):
     with patch.object(files, "create_file", side_effect=OSError(28, "No space left")):
         assert (
             config_error_reason(borrower.start_client().borrow, "F", for_s=HOUR_S)
@@ -656,27 +701,27 @@ def test_a_loan_whose_files_cannot_be_created_takes_no_seat_and_leaves_no_lock(b
     assert borrower.stored_file_suffixes() == []
 
 
-@pytest.mark.parametrize("excess, problem", [(0, ""), (1, "it is too large")])
-def test_the_file_of_a_loan_has_a_size_limit(borrower, monkeypatch, excess, problem):
+@pytest.mark.parametrize("excess_bytes, problem", [(0, ""), (1, "it is too large")])
+def test_oversized_borrowed_seat_file_is_rejected(borrower, monkeypatch, excess_bytes, problem):
     size = Path(borrower.start_client().borrow("F", for_s=HOUR_S).path).stat().st_size
-    monkeypatch.setattr(files, "MAX_BYTES", size - excess)
+    monkeypatch.setattr(files, "MAX_BYTES", size - excess_bytes)
     assert [seat.problem for seat in borrower.start_client().borrowed()] == [problem]
 
 
-def test_a_loan_is_used_although_its_lock_cannot_be_opened(make_borrower):
+def test_borrowed_seat_is_usable_if_lock_file_cannot_be_opened(make_borrower):
     borrower = make_borrower(dup_group="UH")
-    lock = Path(borrower.start_client().borrow("F", for_s=HOUR_S).path).with_suffix(".lock")
-    lock.unlink()
-    lock.mkdir()
+    lock_path = Path(borrower.start_client().borrow("F", for_s=HOUR_S).path).with_suffix(".lock")
+    lock_path.unlink()
+    lock_path.mkdir()
     assert borrower.checkout().is_borrowed
 
 
-def test_a_loan_that_has_ended_is_not_removed_while_another_program_writes_it(borrower):
+def test_listing_deletes_expired_seat_file_unless_write_locked(borrower):
     borrower.start_client().borrow("F", for_s=HOUR_S)
     borrower.simulation.suspend_clients(HOUR_S)
-    [stored] = files.iter_stored_seats()
-    assert stored.lock_for_write()
+    [store] = files.iter_stored_seats()
+    assert store.lock_for_write()
     for is_kept in (True, False):
         borrower.start_client().borrowed()
-        assert stored.path.exists() is is_kept
-        stored.release()
+        assert store.path.exists() is is_kept
+        store.release()

@@ -24,9 +24,10 @@ from tests.support.simulated.clients import (
 
 
 @pytest.mark.parametrize("fault", ["offline", "drop-responses", "delay-requests"])
-def test_a_lease_keeps_its_seat_if_its_loan_is_not_answered(borrower, fault):
+def test_lease_keeps_regular_seat_if_borrow_times_out(borrower, fault):
     lease = borrower.checkout()
     error = borrower.fail_with_fault(fault, lease.borrow, for_s=HOUR_S)
+    # A request that may have reached the server blocks other operations until it is undone.
     if fault != "offline":
         assert "undone automatically" in error.advice
         assert config_error_reason(lease.borrow, for_s=HOUR_S, timeout=1) == "loan-busy"
@@ -35,6 +36,7 @@ def test_a_lease_keeps_its_seat_if_its_loan_is_not_answered(borrower, fault):
             == "loan-busy"
         )
     assert bool(borrower.stored_file_suffixes()) is (fault != "offline")
+    # The network recovers after 20 s.
     for _ in range(8):
         borrower.simulation.advance(TTL_S / 4)
         assert lease.valid is True
@@ -47,25 +49,25 @@ def test_a_lease_keeps_its_seat_if_its_loan_is_not_answered(borrower, fault):
     assert borrower.used_and_borrowed_counts() == (1, 1)
 
 
-@pytest.mark.parametrize("closes", [False, True])
-def test_a_lease_that_ends_frees_the_loan_that_was_not_answered(borrower, closes):
+@pytest.mark.parametrize("closes_client", [False, True])
+def test_checkin_or_close_frees_seat_of_unconfirmed_borrow(borrower, closes_client):
     lease = borrower.checkout()
     borrower.fail_with_fault("drop-responses", lease.borrow, for_s=HOUR_S)
     borrower.set_network_fault("")
-    borrower.simulation.current_process.client.close() if closes else lease.checkin()
+    borrower.simulation.current_process.client.close() if closes_client else lease.checkin()
     borrower.simulation.advance(5)
     assert borrower.used_and_borrowed_counts() == (0, 0)
 
 
-@pytest.mark.parametrize("then", ["borrow", "checkout"])
-def test_a_new_loan_without_an_answer_is_returned_by_the_next_program(borrower, then):
+@pytest.mark.parametrize("next_call", ["borrow", "checkout"])
+def test_next_process_returns_seat_of_unconfirmed_borrow(borrower, next_call):
     error = borrower.fail_with_fault(
         "drop-responses", borrower.start_client().borrow, feature="F", for_s=HOUR_S
     )
     assert "borrow --return F" in error.advice
     assert borrower.used_and_borrowed_counts() == (1, 1)
     borrower.set_network_fault("")
-    if then == "borrow":
+    if next_call == "borrow":
         borrower.start_client().borrow("F", for_s=2 * HOUR_S)
         assert borrower.used_and_borrowed_counts() == (1, 1)
         assert borrower.borrowed_hours_left() == [2]
@@ -75,7 +77,7 @@ def test_a_new_loan_without_an_answer_is_returned_by_the_next_program(borrower, 
         assert borrower.stored_file_suffixes() == []
 
 
-def test_a_full_disk_leaves_the_lease_its_seat(borrower):
+def test_lease_keeps_regular_seat_if_borrow_fails_on_full_disk(borrower):
     lease = borrower.checkout()
     with full_disk():
         assert config_error_reason(lease.borrow, for_s=HOUR_S) == "loan-not-saved"
@@ -86,28 +88,35 @@ def test_a_full_disk_leaves_the_lease_its_seat(borrower):
 
 
 @pytest.mark.parametrize(
-    "asked, is_taken", [({"count": 2}, True), ({"count": 1}, False), ({"count": 3}, False)]
+    "borrow_options, is_converted",
+    [({"count": 2}, True), ({"count": 1}, False), ({"count": 3}, False)],
 )
-def test_a_client_lends_the_lease_with_as_many_seats(make_borrower, asked, is_taken):
+def test_client_borrow_converts_lease_only_if_seat_count_matches(
+    make_borrower, borrow_options, is_converted
+):
     borrower = make_borrower(seats=5)
     lease = borrower.checkout(count=2, version="1.0")
-    seat = borrower.simulation.current_process.client.borrow("F", for_s=HOUR_S, **asked)
-    assert lease.is_borrowed == is_taken
-    assert seat.version == ("1.0" if is_taken else "0")
-    assert borrower.used_and_borrowed_counts() == (2 if is_taken else 2 + asked["count"], 1)
+    seat = borrower.simulation.current_process.client.borrow("F", for_s=HOUR_S, **borrow_options)
+    assert lease.is_borrowed == is_converted
+    assert seat.version == ("1.0" if is_converted else "0")
+    assert borrower.used_and_borrowed_counts() == (
+        2 if is_converted else 2 + borrow_options["count"],
+        1,
+    )
 
 
-def test_an_older_server_frees_the_seat_only_while_the_lease_is_not_valid(borrower, caplog):
-    lease, seen = borrower.checkout(), set()
+def test_lease_is_invalid_while_undoing_borrow_frees_its_seat(borrower, caplog):
+    """An old server cannot convert a seat, so the client returns it and checks out again."""
+    lease, usage_and_validity = borrower.checkout(), set()
     borrower.fail_with_fault("drop-responses", lease.borrow, for_s=HOUR_S)
     borrower.disable_seat_replacement()
-    borrower.simulation.after_request = lambda: seen.add(
+    borrower.simulation.after_request = lambda: usage_and_validity.add(
         (borrower.server.seats_in_use(), lease.valid)
     )
     with caplog.at_level(logging.WARNING):
         borrower.simulation.advance(45)
-    assert (0, False) in seen
-    assert (0, True) not in seen
+    assert (0, False) in usage_and_validity
+    assert (0, True) not in usage_and_validity
     assert lease.valid is True
     assert borrower.used_and_borrowed_counts() == (1, 0)
     assert borrower.stored_file_suffixes() == []
@@ -118,7 +127,7 @@ def test_an_older_server_frees_the_seat_only_while_the_lease_is_not_valid(borrow
 
 
 @pytest.mark.parametrize("offline", ["prefer", "auto"])
-def test_each_start_of_the_program_extends_the_same_loan(make_borrower, offline):
+def test_successive_processes_extend_same_borrowed_seat(make_borrower, offline):
     borrower = make_borrower(seats=3)
     for hours in (1, 2, 3):
         lease = borrower.checkout(offline=offline)
@@ -130,7 +139,7 @@ def test_each_start_of_the_program_extends_the_same_loan(make_borrower, offline)
         borrower.simulation.current_process.client.close()
 
 
-def test_a_loan_of_more_seats_is_not_extended_for_a_lease_that_does_not_use_it(make_borrower):
+def test_lease_borrow_does_not_extend_unused_borrow_of_more_seats(make_borrower):
     borrower = make_borrower(seats=3)
     borrower.start_client().borrow("F", for_s=HOUR_S, count=2)
     borrower.checkout().borrow(for_s=2 * HOUR_S)
@@ -139,52 +148,56 @@ def test_a_loan_of_more_seats_is_not_extended_for_a_lease_that_does_not_use_it(m
 
 
 @pytest.mark.parametrize(
-    "fault, hours", [("offline", 1), ("drop-responses", 2), ("delay-requests", 2)]
+    "fault, expected_hours", [("offline", 1), ("drop-responses", 2), ("delay-requests", 2)]
 )
-def test_a_lease_learns_what_became_of_its_extension(borrower, fault, hours):
+def test_timed_out_extension_takes_effect_if_server_received_it(borrower, fault, expected_hours):
     lease = borrower.checkout_and_borrow()
     error = borrower.fail_with_fault(fault, lease.borrow, for_s=2 * HOUR_S)
     assert "keeps its current expiry" in error.advice
     assert borrower.borrowed_hours_left() == [1]
+    # The network recovers after 20 s. The delay must not be added to the borrow period.
     borrower.simulation.advance(45)
-    assert round(lease.expires_in() / HOUR_S) == hours
-    assert borrower.borrowed_hours_left() == [hours]
-    assert lease.expires_in() < hours * HOUR_S - 45
+    assert round(lease.expires_in() / HOUR_S) == expected_hours
+    assert borrower.borrowed_hours_left() == [expected_hours]
+    assert lease.expires_in() < expected_hours * HOUR_S - 45
     assert borrower.used_and_borrowed_counts() == (1, 1)
-    assert [each.read_extension() for each in files.iter_stored_seats()] == [None]
+    assert [store.read_extension() for store in files.iter_stored_seats()] == [None]
 
 
 @pytest.mark.parametrize("fault", ["drop-responses", "delay-requests"])
-def test_a_return_after_an_unanswered_extension_ends_the_whole_loan(borrower, fault):
+def test_return_after_unconfirmed_extension_frees_seat(borrower, fault):
     borrower.kill_during_fault(fault, borrower.checkout_and_borrow().borrow, for_s=2 * HOUR_S)
     borrower.start_client().return_borrowed("F")
     assert borrower.used_and_borrowed_counts() == (0, 0)
     assert borrower.stored_file_suffixes() == []
 
 
-def test_a_loan_is_remembered_until_the_end_of_its_unanswered_extension(borrower):
+def test_seat_file_is_kept_until_unconfirmed_extension_expires(borrower):
+    """The seat is borrowed for one hour, but the server may have extended it to two."""
     borrower.kill_during_fault(
         "drop-responses", borrower.checkout_and_borrow().borrow, for_s=2 * HOUR_S
     )
     client = borrower.start_client()
-    for is_kept in (True, False):
+    for has_files in (True, False):
         borrower.simulation.suspend_clients(HOUR_S)
+        # Listing reports an expired seat one last time, and deletes its files.
         assert len(client.borrowed()) == 1
-        assert bool(borrower.stored_file_suffixes()) is is_kept
+        assert bool(borrower.stored_file_suffixes()) is has_files
 
 
-@pytest.mark.parametrize("asked, hours", [(3, 3), (1, 2)])
-def test_of_two_seats_that_an_older_server_lends_the_longer_stays(
-    make_borrower, caplog, asked, hours
+@pytest.mark.parametrize("requested_hours, expected_hours", [(3, 3), (1, 2)])
+def test_extension_on_old_server_keeps_longer_of_two_seats(
+    make_borrower, caplog, requested_hours, expected_hours
 ):
+    """An old server grants a second seat instead of extending, so the client returns one."""
     borrower = make_borrower(seats=2)
     lease = borrower.checkout()
     lease.borrow(for_s=2 * HOUR_S)
     borrower.disable_seat_replacement()
     with caplog.at_level(logging.WARNING):
-        lease.borrow(for_s=asked * HOUR_S)
+        lease.borrow(for_s=requested_hours * HOUR_S)
     assert borrower.used_and_borrowed_counts() == (1, 1)
-    assert borrower.borrowed_hours_left() == [hours]
+    assert borrower.borrowed_hours_left() == [expected_hours]
     assert lease.valid is True
     assert "issued a second seat" in caplog.text
     lease.checkin()
@@ -192,8 +205,9 @@ def test_of_two_seats_that_an_older_server_lends_the_longer_stays(
     assert borrower.used_and_borrowed_counts() == (0, 0)
 
 
-def test_a_denied_extension_leaves_the_loan(borrower):
+def test_denied_extension_keeps_original_expiry(borrower):
     lease = borrower.checkout_and_borrow()
+    # The extension now needs a second seat, which the pool does not have.
     borrower.disable_seat_replacement()
     with pytest.raises(CheckoutDenied, match="keeps its current expiry"):
         lease.borrow(for_s=2 * HOUR_S)
@@ -201,10 +215,10 @@ def test_a_denied_extension_leaves_the_loan(borrower):
     assert lease.is_borrowed is True
     assert borrower.borrowed_hours_left() == [1]
     assert borrower.used_and_borrowed_counts() == (1, 1)
-    assert [each.read_extension() for each in files.iter_stored_seats()] == [None]
+    assert [store.read_extension() for store in files.iter_stored_seats()] == [None]
 
 
-def test_a_loan_without_notes_is_extended(borrower):
+def test_extension_succeeds_without_metadata_file(borrower):
     Path(borrower.start_client().borrow("F", for_s=HOUR_S).path).with_suffix(".notes").unlink()
     borrower.checkout(offline="prefer").borrow(for_s=2 * HOUR_S)
     assert borrower.used_and_borrowed_counts() == (1, 1)
@@ -215,7 +229,7 @@ def test_a_loan_without_notes_is_extended(borrower):
 
 
 @pytest.mark.parametrize("by_lease", [True, False])
-def test_a_lease_returns_its_loan_and_keeps_the_seat_before_those_who_wait(borrower, by_lease):
+def test_return_converts_seat_for_open_lease_ahead_of_queue(borrower, by_lease):
     lease = borrower.checkout_and_borrow()
     assert borrower.server.checkout("theirs", user="bob", queue=True) == 202
     if by_lease:
@@ -228,6 +242,7 @@ def test_a_lease_returns_its_loan_and_keeps_the_seat_before_those_who_wait(borro
     assert lease.valid is True
     assert lease.is_borrowed is False
     assert borrower.used_and_borrowed_counts() == (1, 0)
+    # Nothing is left to return.
     assert config_error_reason(lease.return_borrowed) == "no-loan"
     assert (
         config_error_reason(borrower.simulation.current_process.client.return_borrowed, "F")
@@ -236,7 +251,7 @@ def test_a_lease_returns_its_loan_and_keeps_the_seat_before_those_who_wait(borro
 
 
 @pytest.mark.parametrize("seats", [1, 2])
-def test_a_lease_returns_its_loan_to_an_older_server(make_borrower, seats):
+def test_return_to_old_server_leaves_lease_with_regular_seat(make_borrower, seats):
     borrower = make_borrower(seats)
     lease = borrower.checkout_and_borrow()
     borrower.disable_seat_replacement()
@@ -247,11 +262,12 @@ def test_a_lease_returns_its_loan_to_an_older_server(make_borrower, seats):
     assert borrower.stored_file_suffixes() == []
 
 
-@pytest.mark.parametrize("is_away_at_first", [True, False])
-def test_a_return_that_reaches_no_server_leaves_the_loan(borrower, is_away_at_first):
+@pytest.mark.parametrize("starts_offline", [True, False])
+def test_seat_stays_borrowed_if_return_reaches_no_server(borrower, starts_offline):
+    """The network fails either before the call, or just as it sends the request."""
     lease = borrower.checkout_and_borrow()
-    borrower.set_network_fault("offline" if is_away_at_first else "", 20)
-    borrower.fail_with_fault("" if is_away_at_first else "offline", lease.return_borrowed)
+    borrower.set_network_fault("offline" if starts_offline else "", 20)
+    borrower.fail_with_fault("" if starts_offline else "offline", lease.return_borrowed)
     borrower.simulation.advance(2 * TTL_S)
     assert lease.valid is True
     assert lease.is_borrowed is True
@@ -261,7 +277,7 @@ def test_a_return_that_reaches_no_server_leaves_the_loan(borrower, is_away_at_fi
 
 
 @pytest.mark.parametrize("fault", ["drop-responses", "delay-requests"])
-def test_an_unanswered_return_leaves_the_lease_one_ttl_and_is_repeated(borrower, fault):
+def test_unconfirmed_return_limits_lease_to_one_ttl_and_is_retried(borrower, fault):
     lease = borrower.checkout_and_borrow()
     assert (
         "retried in the background" in borrower.fail_with_fault(fault, lease.return_borrowed).advice
@@ -275,7 +291,7 @@ def test_an_unanswered_return_leaves_the_lease_one_ttl_and_is_repeated(borrower,
     assert borrower.stored_file_suffixes() == []
 
 
-def test_only_its_user_returns_a_loan_and_one_that_has_ended_needs_no_server(borrower):
+def test_return_rejects_other_user_and_unborrowed_feature(borrower):
     borrower.start_client().borrow("F", for_s=HOUR_S)
     with patch.object(files, "read_user_id", return_value="other"):
         assert config_error_reason(borrower.start_client().return_borrowed, "F") == "loan-foreign"
@@ -291,7 +307,7 @@ def test_only_its_user_returns_a_loan_and_one_that_has_ended_needs_no_server(bor
 
 
 @pytest.mark.parametrize(
-    "change, fault, hours",
+    "operation, fault, expected_hours",
     [
         ("borrow", "drop-responses", 0),
         ("extend", "offline", 1),
@@ -299,53 +315,59 @@ def test_only_its_user_returns_a_loan_and_one_that_has_ended_needs_no_server(bor
         ("return", "offline", 0),
     ],
 )
-def test_the_next_start_finishes_what_a_killed_program_began(borrower, change, fault, hours):
-    lease = borrower.checkout() if change == "borrow" else borrower.checkout_and_borrow()
-    if change == "return":
+def test_next_checkout_reconciles_operation_of_killed_process(
+    borrower, operation, fault, expected_hours
+):
+    lease = borrower.checkout() if operation == "borrow" else borrower.checkout_and_borrow()
+    if operation == "return":
         borrower.kill_during_fault(fault, lease.return_borrowed)
     else:
         borrower.kill_during_fault(fault, lease.borrow, for_s=2 * HOUR_S)
-    assert round(borrower.checkout().expires_in() / HOUR_S) == hours
-    assert borrower.used_and_borrowed_counts() == (1, min(1, hours))
+    # Zero hours means that the checkout gets a regular seat.
+    assert round(borrower.checkout().expires_in() / HOUR_S) == expected_hours
+    assert borrower.used_and_borrowed_counts() == (1, min(1, expected_hours))
 
 
 # --- use ------------------------------------------------------------------------------------------
 
 
-def test_windows_of_one_group_share_a_loan_and_take_no_free_seat(make_borrower):
+def test_processes_in_same_dup_group_share_borrowed_seat(make_borrower):
+    # Checkouts with the same user, host and display share a seat.
     borrower = make_borrower(seats=3, dup_group="UHD")
-    first, second = borrower.checkout_and_borrow(), borrower.checkout()
-    assert second.is_borrowed is True
+    first_lease, second_lease = borrower.checkout_and_borrow(), borrower.checkout()
+    assert second_lease.is_borrowed is True
     assert borrower.used_and_borrowed_counts() == (1, 1)
-    assert config_error_reason(second.return_borrowed) == "loan-in-use"
-    assert second.valid is True
-    assert second.is_borrowed is True
+    assert config_error_reason(second_lease.return_borrowed) == "loan-in-use"
+    assert second_lease.valid is True
+    assert second_lease.is_borrowed is True
+    # Another display, or a larger checkout, cannot share it.
     borrower.set_network_fault("offline")
     with pytest.raises(TriadUnavailable, match="another application is using it"):
         borrower.checkout(display=":1", timeout=1)
     with pytest.raises(TriadUnavailable, match="only 1 of the 2"):
         borrower.checkout(count=2, timeout=1)
+    # The last process that uses the seat can return it.
     borrower.set_network_fault("")
-    first.checkin()
-    second.return_borrowed()
+    first_lease.checkin()
+    second_lease.return_borrowed()
     assert borrower.used_and_borrowed_counts() == (1, 0)
 
 
-def test_a_loan_that_nobody_uses_is_kept_for_the_road(make_borrower):
+def test_checkout_prefers_free_seat_to_unused_borrowed_seat(make_borrower):
     borrower = make_borrower(seats=3, dup_group="UHD")
     borrower.start_client().borrow("F", for_s=HOUR_S)
     assert not borrower.checkout().is_borrowed
 
 
-def test_without_a_group_one_program_uses_a_loan(borrower):
-    first = borrower.checkout_and_borrow()
+def test_borrowed_seat_serves_one_process_at_a_time_without_dup_group(borrower):
+    first_lease = borrower.checkout_and_borrow()
     with pytest.raises(SeatsTaken, match="another application is using it"):
         borrower.checkout()
-    first.checkin()
+    first_lease.checkin()
     assert borrower.checkout().is_borrowed
 
 
-def test_a_lease_that_loses_its_server_goes_on_with_an_unused_loan(make_borrower):
+def test_lease_falls_back_to_unused_borrowed_seat_when_offline(make_borrower):
     borrower = make_borrower(seats=2)
     borrower.start_client().borrow("F", for_s=HOUR_S)
     lease = borrower.checkout()
@@ -357,23 +379,24 @@ def test_a_lease_that_loses_its_server_goes_on_with_an_unused_loan(make_borrower
     assert round(lease.expires_in() / HOUR_S) == 1
 
 
-def test_a_shared_loan_that_runs_out_is_returned_by_its_last_user(make_borrower):
+def test_expired_shared_seat_is_returned_when_network_recovers(make_borrower):
     borrower = make_borrower(dup_group="UH")
-    first = borrower.checkout()
-    first.borrow(for_s=100)
-    second = borrower.checkout()
+    first_lease = borrower.checkout()
+    first_lease.borrow(for_s=100)
+    second_lease = borrower.checkout()
     borrower.set_network_fault("offline", 102)
     borrower.simulation.advance(101)
-    assert first.valid is False
-    assert second.valid is False
+    assert first_lease.valid is False
+    assert second_lease.valid is False
     assert borrower.used_and_borrowed_counts() == (1, 1)
-    borrower.simulation.advance(TTL_S / 2)  # the server would keep the loan for a whole ttl
-    assert first.valid is True
-    assert second.valid is True
+    # Without a return, the server would reserve the seat for a whole TTL.
+    borrower.simulation.advance(TTL_S / 2)
+    assert first_lease.valid is True
+    assert second_lease.valid is True
     assert borrower.used_and_borrowed_counts() == (1, 0)
 
 
-def test_notes_without_their_loan_are_removed(borrower):
+def test_listing_deletes_orphaned_metadata_file(borrower):
     client = borrower.start_client()
     path = Path(client.borrow("F", for_s=HOUR_S).path)
     assert len(client.borrowed()) == 1
@@ -384,7 +407,7 @@ def test_notes_without_their_loan_are_removed(borrower):
 
 
 @pytest.mark.parametrize("is_extending", [False, True])
-def test_the_next_checkout_ends_a_loan_that_the_administrator_has_removed(
+def test_online_checkout_discards_borrowed_seat_removed_by_administrator(
     make_borrower, is_extending
 ):
     borrower = make_borrower(seats=2)
@@ -402,7 +425,7 @@ def test_the_next_checkout_ends_a_loan_that_the_administrator_has_removed(
         borrower.checkout(timeout=1)
 
 
-def test_a_checkout_leaves_a_loan_that_the_servers_still_have(make_borrower):
+def test_online_checkout_keeps_borrowed_seat_known_to_server(make_borrower):
     borrower = make_borrower(seats=2)
     borrower.start_client().borrow("F", for_s=HOUR_S)
     borrower.checkout().checkin()
@@ -410,21 +433,23 @@ def test_a_checkout_leaves_a_loan_that_the_servers_still_have(make_borrower):
     assert borrower.used_and_borrowed_counts() == (1, 1)
 
 
-def test_damaged_files_and_other_features_stand_in_nobody_s_way(borrower):
+def test_corrupt_seat_file_does_not_affect_other_borrowed_seat(borrower):
     path = Path(borrower.start_client().borrow("F", for_s=HOUR_S).path)
     path.with_stem("0").write_text("{")
     assert [bool(seat.problem) for seat in borrower.start_client().borrowed()] == [True, False]
-    with pytest.raises(CheckoutDenied) as caught:
+    # The error for another feature does not mention the borrowed seat.
+    with pytest.raises(CheckoutDenied) as exc_info:
         borrower.start_client().checkout("G")
-    assert path.name not in str(caught.value)
+    assert path.name not in str(exc_info.value)
     lease = borrower.checkout()
     lease.return_borrowed()
     assert lease.valid is True
     assert borrower.used_and_borrowed_counts() == (1, 0)
+    # Only the corrupt file remains.
     assert borrower.stored_file_suffixes() == [".json"]
 
 
-def test_a_lease_returns_its_loan_although_the_user_has_deleted_the_file(borrower):
+def test_lease_returns_borrowed_seat_after_its_file_is_deleted(borrower):
     lease = borrower.checkout()
     Path(lease.borrow(for_s=HOUR_S).path).unlink()
     lease.return_borrowed()
@@ -433,7 +458,7 @@ def test_a_lease_returns_its_loan_although_the_user_has_deleted_the_file(borrowe
     assert borrower.stored_file_suffixes() == []
 
 
-def test_of_several_loans_each_lease_keeps_the_seat_of_its_own(make_borrower):
+def test_returning_all_borrowed_seats_keeps_seats_of_open_leases(make_borrower):
     borrower = make_borrower(seats=4)
     client = borrower.start_client()
     for _ in range(4):
@@ -443,12 +468,12 @@ def test_of_several_loans_each_lease_keeps_the_seat_of_its_own(make_borrower):
     ]
     leases.pop(0).checkin()
     assert len(client.return_borrowed("F")) == 4
-    assert [(each.valid, each.is_borrowed) for each in leases] == [(True, False)] * 2
+    assert [(lease.valid, lease.is_borrowed) for lease in leases] == [(True, False)] * 2
     assert borrower.used_and_borrowed_counts() == (2, 0)
     assert borrower.stored_file_suffixes() == []
 
 
-def test_a_lease_goes_from_a_loan_that_ends_to_the_next_and_lets_go_of_the_first(make_borrower):
+def test_lease_switches_to_next_borrowed_seat_at_expiry_and_locks_it(make_borrower):
     borrower = make_borrower(seats=2)
     lease = borrower.checkout()
     lease.borrow(for_s=100)
@@ -461,31 +486,36 @@ def test_a_lease_goes_from_a_loan_that_ends_to_the_next_and_lets_go_of_the_first
         borrower.checkout(timeout=1)
 
 
-@pytest.mark.parametrize("reacquire, seats", [("auto", 1), ("never", 0)])
-def test_a_lease_that_is_lost_before_its_loan_is_settled(borrower, reacquire, seats):
+@pytest.mark.parametrize("reacquire, expected_seats", [("auto", 1), ("never", 0)])
+def test_lease_lost_during_unconfirmed_borrow_obeys_reacquire_option(
+    borrower, reacquire, expected_seats
+):
     lease = borrower.checkout(reacquire=reacquire)
     borrower.fail_with_fault("drop-responses", lease.borrow, for_s=HOUR_S)
     borrower.set_network_fault("offline", TTL_S + 5)
     borrower.simulation.advance(TTL_S + 2)
     assert not lease.valid
     borrower.simulation.advance(25)
-    assert lease.valid == bool(seats)
+    assert lease.valid == bool(expected_seats)
     assert lease.is_borrowed is False
-    if seats:  # a client without a lease leaves the rest to the next checkout
+    if expected_seats:  # A client without a lease leaves the cleanup to the next checkout.
         assert borrower.used_and_borrowed_counts() == (1, 0)
         assert borrower.stored_file_suffixes() == []
 
 
-@pytest.mark.parametrize("fault, left_s", [("offline", HOUR_S), ("drop-responses", 2 * HOUR_S)])
-def test_an_extension_that_is_settled_late_gains_no_time(borrower, fault, left_s):
+@pytest.mark.parametrize("fault, period_s", [("offline", HOUR_S), ("drop-responses", 2 * HOUR_S)])
+def test_late_reconciliation_of_extension_adds_no_borrow_time(borrower, fault, period_s):
     borrower.kill_during_fault(fault, borrower.checkout_and_borrow().borrow, for_s=2 * HOUR_S)
-    began = borrower.simulation.now - 21.5
+    # The kill and the network's recovery took 21.5 s.
+    requested_at = borrower.simulation.now - 21.5
     borrower.simulation.suspend_clients(600)
     lease = borrower.checkout()
-    assert borrower.simulation.now + lease.expires_in() == pytest.approx(began + left_s, abs=10)
+    assert borrower.simulation.now + lease.expires_in() == pytest.approx(
+        requested_at + period_s, abs=10
+    )
 
 
-def test_an_extension_that_never_arrived_does_not_revive_a_loan_that_has_ended(borrower):
+def test_unsent_extension_does_not_revive_expired_seat(borrower):
     borrower.kill_during_fault("offline", borrower.checkout_and_borrow().borrow, for_s=2 * HOUR_S)
     borrower.simulation.suspend_clients(HOUR_S)
     assert borrower.checkout().is_borrowed is False

@@ -1,7 +1,7 @@
-"""Days in an office: programs go from trials to seats to loans and back, with bad luck.
+"""Seeded histories in which applications switch license sources despite faults and crashes.
 
-No seat is held by two, no grant exceeds its license, a program with a usable source becomes valid,
-and in the end no seat is missing.
+No seat is held twice, no grant exceeds its license, an application with a usable source gets a
+valid lease, and no seat is leaked.
 """
 
 import itertools
@@ -30,259 +30,304 @@ from tests.support.simulated.clients import (
 from tests.support.simulated.migration import SimulatedAdministrator, isolated_default_clients  # noqa: F401 - a fixture
 from tests.support.simulated.server import DAY_S
 
-SEATS, BORROW_HOURS, IDLE_S, MOST_PROGRAMS = 2, 48, 100, 5
-MOVING_POOL = {"seats": 30, "borrow_hours": BORROW_HOURS}
+SEATS, BORROW_HOURS, IDLE_TIMEOUT_S, MAX_PROCESSES = 2, 48, 100, 5
+LARGE_POOL = {"seats": 30, "borrow_hours": BORROW_HOURS}
 SEEDS = range(int(os.environ.get("PALCLIENT_SEEDS", "6")))
 
-STEPS = Counter(start=18, exit=6, kill=4, borrow=16, return_loan=10, refresh=5, go_idle=4)
-STEPS.update(come_back=5, leave_network=5, install=6, reach_midnight=6, wait=10, calm_down=4)
-"""How often each happens. Any call may also lose its answer, be cancelled, or be killed."""
+STEP_WEIGHTS = Counter(
+    start=18, exit=6, kill=4, borrow=16, return_borrowed=10, refresh=5, go_idle=4
+)
+STEP_WEIGHTS.update(
+    resume_activity=5, go_offline=5, install=6, pass_midnight=6, wait=10, recover_and_check_leases=4
+)
+"""The relative frequency of each step. Any call may also time out, be cancelled, or be killed."""
 
-WINDOW_STEPS = Counter(start=8, open_window=8, exit=10, kill=3, borrow=8, return_loan=12)
-WINDOW_STEPS.update(refresh=2, leave_network=3, restart_server=2, wait=6, end_trips=8)
-"""The same for users who keep several windows open, which share a seat (DUP_GROUP)."""
+SHARED_SEAT_STEP_WEIGHTS = Counter(
+    start=8, start_on_same_computer=8, exit=10, kill=3, borrow=8, return_borrowed=12
+)
+SHARED_SEAT_STEP_WEIGHTS.update(
+    refresh=2, go_offline=3, restart_server=2, wait=6, return_all_borrowed=8
+)
+"""The steps for users whose processes share a seat (DUP_GROUP)."""
 
 
-MOVING_STEPS = Counter(start=10, use_seat=6, exit=3, borrow=6, return_loan=5, refresh=2, wait=12)
-MOVING_STEPS.update(redirect=5, rename=5, secure=2, switch_off=6, go_idle=2, come_back=3)
-"""The same for a site that moves, grows and turns on TLS while its users work."""
+MIGRATION_STEP_WEIGHTS = Counter(
+    start=10, use_shared_seat=6, exit=3, borrow=6, return_borrowed=5, refresh=2, wait=12
+)
+MIGRATION_STEP_WEIGHTS.update(
+    redirect=5, rename=5, secure=2, stop_old_servers=6, go_idle=2, resume_activity=3
+)
+"""The steps for a site that replaces, renames and secures its server while users work."""
 
 
-class Days:
-    """Each method whose name is in ``STEPS`` or ``WINDOW_STEPS`` does one thing."""
+class BorrowingScenario:
+    """Runs random steps on three computers, and checks the invariants after each request.
 
-    def __init__(self, simulation, rng, folder, dup_group=""):
+    Each key of the step weights is the name of a method.
+    """
+
+    def __init__(self, simulation, rng, directory, dup_group=""):
         self.simulation, self.rng, self.dup_group = simulation, rng, dup_group
-        self.computers = [SimulatedComputer(name, folder / name) for name in ("ann", "bob", "cy")]
+        self.computers = [
+            SimulatedComputer(name, directory / name) for name in ("ann", "bob", "cy")
+        ]
         self.users = {computer: computer.name for computer in self.computers}
         if dup_group == "U":
             self.users[self.computers[1]] = "ann"
-        self.programs, self.work, self.seen, self.story = [], {}, Counter(), []
-        # For each computer, from when until when the licenses last that it has bought.
-        self.bought = {computer: [] for computer in self.computers}
-        self.was_local, self.is_lucky = set(), False
-        self.trial, self.trial_ends_s = folder / "trial.lic", self.midnight_s(1)
-        self.trial.write_text(
-            self.issue(None, trial_days=30, expires=day_of(self.trial_ends_s - 1))
+        self.processes, self.busy_contexts, self.success_counts, self.step_log = (
+            [],
+            {},
+            Counter(),
+            [],
         )
-        simulation.server.options.write_text(f"TIMEOUT F {IDLE_S}\n")
-        simulation.after_request = self.check
+        # The start and expiry times of each computer's node-locked licenses.
+        self.license_periods = {computer: [] for computer in self.computers}
+        self.locally_licensed, self.faults_disabled = set(), False
+        self.trial_path, self.trial_expires_at = directory / "trial.lic", self.end_of_day(1)
+        self.trial_path.write_text(
+            self.issue_local_license(
+                None, trial_days=30, expires=utc_date(self.trial_expires_at - 1)
+            )
+        )
+        simulation.server.options.write_text(f"TIMEOUT F {IDLE_TIMEOUT_S}\n")
+        simulation.after_request = self.check_invariants
 
-    def midnight_s(self, days):
-        """Return the end of today, or of a later day."""
-        return (self.simulation.wall_s // DAY_S + 1 + days) * DAY_S
+    def end_of_day(self, days_from_today):
+        """Return the Unix time at which today (0) or another day ends, in UTC."""
+        return (self.simulation.wall_s // DAY_S + 1 + days_from_today) * DAY_S
 
-    def issue(self, hostid, **terms):
-        """Return a local license."""
+    def issue_local_license(self, hostid, **terms):
+        """Return the text of a node-locked license or trial for feature F."""
         features = [Feature("F", **terms)]
         return issue_on(
             None, self.simulation.publisher_key, vendor="acme", features=features, hostid=hostid
         )
 
-    def step(self, steps):
-        """Do one thing."""
-        [name] = self.rng.choices(list(steps), list(steps.values()))
-        self.story.append(name)
+    def run_random_step(self, weights):
+        """Call a random method named in ``weights``, let time pass, and check the invariants."""
+        [name] = self.rng.choices(list(weights), list(weights.values()))
+        self.step_log.append(name)
         getattr(self, name)()
         self.simulation.advance(self.rng.choice([0.0, 0.1, 3.0]))
-        self.check()
+        self.check_invariants()
 
-    # --- what must hold ---
+    # --- Invariants ---
 
-    def check(self):
-        """Compare what the computers count on with what the server and the licenses give."""
-        simulation, caller = self.simulation, self.simulation.current_process
+    def check_invariants(self):
+        """Assert that the clients use no more than the server and their licenses grant."""
+        simulation, calling_process = self.simulation, self.simulation.current_process
         if abs((simulation.wall_s + 1) % DAY_S - 1) < 0.0001:
             return  # the client's two clocks round differently, so this may be on either day
         if simulation.server.true_time_s < simulation.wall_s:
             simulation.sync_server_clocks()
-        relied_on = len(set().union(*map(self.name_seats, self.computers)))
-        assert relied_on <= simulation.server.seats_in_use() <= SEATS, "a seat is held by two"
-        for program in self.programs:
-            simulation.current_process, lease = program, program.lease
-            has_license = self.has_license(program.computer)
+        client_seat_count = len(set().union(*map(self.seats_used_by, self.computers)))
+        assert client_seat_count <= simulation.server.seats_in_use() <= SEATS, (
+            "a seat is held by two"
+        )
+        for process in self.processes:
+            simulation.current_process, lease = process, process.lease
+            has_license = self.has_license(process.computer)
             if lease.valid and lease.is_local:
                 is_covered = (
-                    simulation.wall_s < self.trial_ends_s if lease.is_trial else has_license
+                    simulation.wall_s < self.trial_expires_at if lease.is_trial else has_license
                 )
                 assert is_covered, "a grant exceeds its license"
-                self.was_local.add(program)
-            elif program in self.was_local:
+                self.locally_licensed.add(process)
+            elif process in self.locally_licensed:
                 assert lease.valid or not has_license, "a license in the file does not take over"
-                self.was_local.remove(program)
+                self.locally_licensed.remove(process)
             assert not lease.is_borrowed or lease.expires_in() <= BORROW_HOURS * 3600
-        simulation.current_process = caller
+        simulation.current_process = calling_process
 
-    def name_seats(self, computer):
-        """Return a name for each seat on which the programs and the loans of a computer count."""
+    def seats_used_by(self, computer):
+        """Return an (owner, index) pair for each seat that a computer has leased or borrowed.
+
+        Computers that share a seat return the same pair, so a union counts it once.
+        """
         simulation, leases = self.simulation, []
-        for program in self.programs:
-            simulation.current_process = program
-            if program.computer is computer and program.lease.valid and not program.lease.is_local:
-                leases.append(program.lease)
+        for process in self.processes:
+            simulation.current_process = process
+            if process.computer is computer and process.lease.valid and not process.lease.is_local:
+                leases.append(process.lease)
         simulation.current_process = SimulatedProcess(computer)
         files = [each.content for each in iter_stored_seats()]
-        loans = sum(
+        usable_file_count = sum(
             not each.explain_unusable(get_owner(each), wall_clock.read_clock()) for each in files
         )
-        borrowed = sum(lease.is_borrowed for lease in leases)
-        count = len(leases) - borrowed + max(borrowed, loans)
+        borrowed_lease_count = sum(lease.is_borrowed for lease in leases)
+        count = len(leases) - borrowed_lease_count + max(borrowed_lease_count, usable_file_count)
         if self.dup_group:
-            count = max(len({lease._record.holder.display for lease in leases}), loans)
+            count = max(len({lease._record.holder.display for lease in leases}), usable_file_count)
         # A user's computers may share a seat, but not one that is borrowed.
-        owner = self.users[computer] if not (borrowed or loans) else computer
-        return {(owner, number) for number in range(count)}
+        owner = (
+            self.users[computer] if not (borrowed_lease_count or usable_file_count) else computer
+        )
+        return {(owner, index) for index in range(count)}
 
     def has_license(self, computer):
-        """Return whether a license that the computer has bought covers this moment."""
-        return any(begin <= self.simulation.wall_s < end for begin, end in self.bought[computer])
+        """Return whether the computer has a node-locked license that is valid now."""
+        return any(
+            begin <= self.simulation.wall_s < end for begin, end in self.license_periods[computer]
+        )
 
-    # --- calls, with bad luck ---
+    # --- Calls with injected faults ---
 
-    def choose(self, wanted=lambda _: True):
-        """Return a running program, which then acts; None if there is none."""
-        fitting = [each for each in self.programs if wanted(each.lease)]
-        self.simulation.current_process = self.rng.choice(fitting) if fitting else None
+    def choose_process(self, lease_filter=lambda _: True):
+        """Switch to a random process whose lease passes the filter. Return it, or None."""
+        candidates = [process for process in self.processes if lease_filter(process.lease)]
+        self.simulation.current_process = self.rng.choice(candidates) if candidates else None
         return self.simulation.current_process
 
-    def attempt(self, program, name, call):
-        """Make a call whose answer may be lost or late, and which may be cancelled or killed."""
-        simulation, rng, computer = self.simulation, self.rng, program.computer
-        luck = rng.choices(
-            ["", "drop-responses", "delay-requests"], [1, 0, 0] if self.is_lucky else [5, 2, 2]
+    def call_with_faults(self, process, name, call):
+        """Make a call with a random network fault and interruption, and log its outcome."""
+        simulation, rng, computer = self.simulation, self.rng, process.computer
+        fault = rng.choices(
+            ["", "drop-responses", "delay-requests"],
+            [1, 0, 0] if self.faults_disabled else [5, 2, 2],
         )[0]
-        if luck:
+        if fault:
             computer.network_fault, computer.network_fault_until = (
-                luck,
+                fault,
                 simulation.now + rng.choice([1.5, 4, 20]),
             )
-        error = rng.choices([None, KeyboardInterrupt, ProcessKilled], [7, 1, 1])[0]
-        error = None if self.is_lucky else error
-        simulation.next_interruption = error and (
+        interruption = rng.choices([None, KeyboardInterrupt, ProcessKilled], [7, 1, 1])[0]
+        interruption = None if self.faults_disabled else interruption
+        simulation.next_interruption = interruption and (
             simulation.now + rng.choice([0.003, 0.007, 0.5]),
-            error,
+            interruption,
         )
-        simulation.current_process, outcome = program, "done"
+        simulation.current_process, outcome = process, "done"
         try:
             call()
         except (PalError, KeyboardInterrupt) as failure:
             outcome = type(failure).__name__
         except ProcessKilled:
             outcome = "killed"
-            self.forget(program)
+            self.remove_process(process)
         simulation.next_interruption = None
-        self.story.append(f"  {computer.name}: {name} {luck}: {outcome}")
-        self.seen[name] += outcome == "done"
+        self.step_log.append(f"  {computer.name}: {name} {fault}: {outcome}")
+        self.success_counts[name] += outcome == "done"
 
-    def forget(self, program):
-        """Stop watching a program that has ended."""
+    def remove_process(self, process):
+        """Exclude a process that has exited from further steps and checks."""
         with suppress(ValueError):
-            self.programs.remove(program)
-        self.work.pop(program, None)
+            self.processes.remove(process)
+        self.busy_contexts.pop(process, None)
 
-    def new_program(self, computer, display=":0"):
-        """Return a program that has no lease yet."""
-        user, pid = self.users[computer], len(self.story)
+    def new_process(self, computer, display=":0"):
+        """Return a process with a client, but without a lease."""
+        user, pid = self.users[computer], len(self.step_log)
         client = Client(
             SERVERNAME,
             timeout=2,
             holder=Holder(user=user, host=computer.name, display=display, pid=pid),
             publisher_keys=[self.simulation.publisher_key.public],
             license_file=computer.state_dir / "license.lic",
-            trial_file=self.trial,
+            trial_file=self.trial_path,
         )
         return SimulatedProcess(computer, client)
 
-    # --- the steps ---
+    # --- Steps ---
 
     def start(self, computer=None):
-        """Start a program."""
-        if len(self.programs) >= MOST_PROGRAMS:
+        """Start a process that checks out a seat, by default on a random computer."""
+        if len(self.processes) >= MAX_PROCESSES:
             return
         display = self.rng.choice([":0", ":0", ":1"]) if "D" in self.dup_group else ":0"
-        program = self.new_program(computer or self.rng.choice(self.computers), display)
+        process = self.new_process(computer or self.rng.choice(self.computers), display)
         offline = self.rng.choice(["auto", "prefer"])
 
         def check_out():
-            program.lease = self.simulation.track_lease(
-                program.client.checkout("F", offline=offline)
+            process.lease = self.simulation.track_lease(
+                process.client.checkout("F", offline=offline)
             )
-            self.programs.append(program)
-            self.begin_work(program)
+            self.processes.append(process)
+            self.mark_busy(process)
 
-        self.attempt(program, "start", check_out)
-        if program.lease is None and not program.is_killed:
-            program.client.close()
+        self.call_with_faults(process, "start", check_out)
+        if process.lease is None and not process.is_killed:
+            process.client.close()
 
-    def open_window(self):
-        """Start a program on a computer on which another one runs."""
-        self.start(self.programs and self.rng.choice(self.programs).computer)
+    def start_on_same_computer(self):
+        """Start a process on a computer that already runs one, if there is any."""
+        self.start(self.processes and self.rng.choice(self.processes).computer)
 
     def exit(self):
-        """End a program."""
-        if program := self.choose():
-            self.forget(program)
-            self.attempt(program, "exit", program.client.close)
+        """Close the client of a random process."""
+        if process := self.choose_process():
+            self.remove_process(process)
+            self.call_with_faults(process, "exit", process.client.close)
 
     def kill(self):
-        """Kill a program."""
-        if program := self.choose():
-            self.forget(program)
-            self.simulation.kill(program)
+        """Kill a random process."""
+        if process := self.choose_process():
+            self.remove_process(process)
+            self.simulation.kill(process)
 
     def borrow(self):
-        """Borrow the seat of a lease, or extend its loan."""
-        if program := self.choose(lambda lease: not lease.is_local):
+        """Borrow or extend a random lease's seat, and count the cases in which it was shared."""
+        if process := self.choose_process(lambda lease: not lease.is_local):
             for_s = self.rng.choice([40, 300, DAY_S, 5 * DAY_S])
-            name = "extend" if program.lease.is_borrowed else "borrow"
-            in_use = self.simulation.server.seats_in_use()
-            self.attempt(program, name, lambda: program.lease.borrow(for_s=for_s, timeout=2))
-            here = [each.lease for each in self.programs if each.computer is program.computer]
-            is_online = any(e.valid and not (e.is_borrowed or e.is_local) for e in here)
+            name = "extend" if process.lease.is_borrowed else "borrow"
+            seats_before = self.simulation.server.seats_in_use()
+            self.call_with_faults(
+                process, name, lambda: process.lease.borrow(for_s=for_s, timeout=2)
+            )
+            computer_leases = [
+                other.lease for other in self.processes if other.computer is process.computer
+            ]
+            has_regular_lease = any(
+                other_lease.valid and not (other_lease.is_borrowed or other_lease.is_local)
+                for other_lease in computer_leases
+            )
             if (
-                is_online
-                and program.lease.is_borrowed
-                and self.simulation.server.seats_in_use() <= in_use
+                has_regular_lease
+                and process.lease.is_borrowed
+                and self.simulation.server.seats_in_use() <= seats_before
             ):
-                self.seen[f"{name} beside a window"] += 1
+                self.success_counts[f"{name} beside a window"] += 1
 
-    def return_loan(self):
-        """Return a loan, from the program that uses it or from the command line."""
-        if self.rng.random() < 0.6 and (program := self.choose(lambda lease: lease.is_borrowed)):
-            self.attempt(program, "return", lambda: program.client.return_borrowed("F"))
+    def return_borrowed(self):
+        """Return a borrowed seat, from the process that uses it or from the command line."""
+        if self.rng.random() < 0.6 and (
+            process := self.choose_process(lambda lease: lease.is_borrowed)
+        ):
+            self.call_with_faults(process, "return", lambda: process.client.return_borrowed("F"))
             return
-        command = self.new_program(self.rng.choice(self.computers))
-        self.attempt(command, "borrow --return", lambda: command.client.return_borrowed("F"))
+        command = self.new_process(self.rng.choice(self.computers))
+        self.call_with_faults(
+            command, "borrow --return", lambda: command.client.return_borrowed("F")
+        )
         if not command.is_killed:
             command.client.close()
 
     def refresh(self):
-        """Let a lease choose its source again."""
-        if program := self.choose():
-            was_local = program.lease.valid and program.lease.is_local
-            self.attempt(program, "refresh", program.lease.refresh)
-            if was_local and not program.is_killed and self.has_license(program.computer):
-                assert program.lease.valid, "refresh() has cost a license"
+        """Refresh a random lease, which must not cost it a valid node-locked license."""
+        if process := self.choose_process():
+            was_local = process.lease.valid and process.lease.is_local
+            self.call_with_faults(process, "refresh", process.lease.refresh)
+            if was_local and not process.is_killed and self.has_license(process.computer):
+                assert process.lease.valid, "refresh() has cost a license"
 
-    def begin_work(self, program):
-        """Keep the user of a program active."""
-        if program not in self.work:
-            self.simulation.current_process = program
-            self.work[program] = program.lease.busy()
-            self.work[program].__enter__()
+    def mark_busy(self, process):
+        """Keep the process's lease from reaching its idle timeout."""
+        if process not in self.busy_contexts:
+            self.simulation.current_process = process
+            self.busy_contexts[process] = process.lease.busy()
+            self.busy_contexts[process].__enter__()
 
     def go_idle(self):
-        """Let a user stop working."""
-        if (program := self.choose()) in self.work:
-            self.work.pop(program).__exit__(None, None, None)
-            self.simulation.advance(self.rng.choice([0, IDLE_S + 1]))
+        """Make a random user inactive, sometimes for longer than the idle timeout."""
+        if (process := self.choose_process()) in self.busy_contexts:
+            self.busy_contexts.pop(process).__exit__(None, None, None)
+            self.simulation.advance(self.rng.choice([0, IDLE_TIMEOUT_S + 1]))
 
-    def come_back(self):
-        """Let all users work again."""
-        for program in self.programs:
-            self.begin_work(program)
+    def resume_activity(self):
+        """Make all users active again."""
+        for process in self.processes:
+            self.mark_busy(process)
 
-    def leave_network(self):
+    def go_offline(self):
         """Take a computer off the network for a while."""
         computer = self.rng.choice(self.computers)
         computer.network_fault, computer.network_fault_until = (
@@ -291,146 +336,160 @@ class Days:
         )
 
     def restart_server(self):
-        """Let the server go on with nothing but what it has stored."""
+        """Restart the server, which keeps only its stored state."""
         self.simulation.server.stop()
         self.simulation.server.start()
 
     def install(self):
-        """Install a license for today, a renewal for tomorrow, or both."""
+        """Install a node-locked license for today, tomorrow or both; ``refresh`` must find it."""
         computer = self.rng.choice(self.computers[:2])
         self.simulation.current_process = SimulatedProcess(computer)
-        for days in self.rng.choice([[0], [0], [1], [0, 1]]):
-            day = day_of(self.midnight_s(days) - 1)
+        for days_from_today in self.rng.choice([[0], [0], [1], [0, 1]]):
+            day = utc_date(self.end_of_day(days_from_today) - 1)
             install_license(
-                self.issue(computer_id(), starts=day, expires=day),
+                self.issue_local_license(computer_id(), starts=day, expires=day),
                 license_file=computer.state_dir / "license.lic",
                 publisher_keys=[self.simulation.publisher_key.public],
             )
-            self.bought[computer].append((self.midnight_s(days - 1), self.midnight_s(days)))
-        for program in self.programs:
-            if program.computer is computer and self.has_license(computer):
-                self.simulation.current_process = program
-                if self.rng.random() < 0.7 and program.lease._record.borrow_operation is None:
-                    program.lease.refresh()
-                    assert program.lease.valid, "refresh() does not find the license"
+            self.license_periods[computer].append(
+                (self.end_of_day(days_from_today - 1), self.end_of_day(days_from_today))
+            )
+        for process in self.processes:
+            if process.computer is computer and self.has_license(computer):
+                self.simulation.current_process = process
+                if self.rng.random() < 0.7 and process.lease._record.borrow_operation is None:
+                    process.lease.refresh()
+                    assert process.lease.valid, "refresh() does not find the license"
 
-    def reach_midnight(self):
-        """Sleep until licenses and trials are about to end, and watch them end."""
+    def pass_midnight(self):
+        """Advance past midnight, when node-locked licenses and trials expire.
+
+        Their leases must stay valid if the network works and there are free seats for all.
+        """
         simulation = self.simulation
-        simulation.suspend_clients(max(0.0, self.midnight_s(0) - simulation.wall_s - 30))
-        simulation.advance(max(0.0, self.midnight_s(0) - simulation.wall_s - 11))
-        is_calm = not simulation.requests_in_flight and all(
-            each.network_fault_until < simulation.now for each in self.computers
+        simulation.suspend_clients(max(0.0, self.end_of_day(0) - simulation.wall_s - 30))
+        simulation.advance(max(0.0, self.end_of_day(0) - simulation.wall_s - 11))
+        is_network_healthy = not simulation.requests_in_flight and all(
+            computer.network_fault_until < simulation.now for computer in self.computers
         )
-        # Nothing but these programs can take a seat before midnight.
-        seatless = 0
-        for program in self.programs:
-            simulation.current_process = program
-            seatless += program.lease.is_local or not program.lease.valid
-        is_free = simulation.server.seats_in_use() + seatless <= SEATS
-        local = [each for each in self.programs if each.lease.is_local and each in self.was_local]
-        simulation.advance(self.midnight_s(0) - simulation.wall_s + 0.001)
-        for program in local if is_calm and is_free else ():
-            simulation.current_process = program
-            assert program.lease.valid, "a free seat does not take over"
+        # Only these processes can take a seat before midnight.
+        seats_needed = 0
+        for process in self.processes:
+            simulation.current_process = process
+            seats_needed += process.lease.is_local or not process.lease.valid
+        has_enough_seats = simulation.server.seats_in_use() + seats_needed <= SEATS
+        local_processes = [
+            process
+            for process in self.processes
+            if process.lease.is_local and process in self.locally_licensed
+        ]
+        simulation.advance(self.end_of_day(0) - simulation.wall_s + 0.001)
+        for process in local_processes if is_network_healthy and has_enough_seats else ():
+            simulation.current_process = process
+            assert process.lease.valid, "a free seat does not take over"
 
     def wait(self):
         """Let time pass."""
         self.simulation.advance(self.rng.choice([5, 25, TTL_S + 10]))
 
-    def calm_down(self):
-        """Repair the network, and let everybody work."""
+    def recover_and_check_leases(self):
+        """Clear all faults, and assert that every lease uses an available license or seat."""
         simulation = self.simulation
         for computer in self.computers:
             computer.network_fault = ""
-        self.come_back()
+        self.resume_activity()
         simulation.advance(2 * TTL_S)
-        for program in self.programs:
-            simulation.current_process = program
+        for process in self.processes:
+            simulation.current_process = process
             # A seat that has just come free is claimed within a few seconds.
-            if not program.lease.valid and self.has_source(program):
+            if not process.lease.valid and self.has_source(process):
                 simulation.advance(15)
-                assert program.lease.valid or not self.has_source(program), "it stays invalid"
-            if program.lease.is_trial and self.has_source(program):
+                assert process.lease.valid or not self.has_source(process), "it stays invalid"
+            if process.lease.is_trial and self.has_source(process):
                 simulation.advance(TRIAL_CLAIM_INTERVAL_S + 5)
-                is_left = not program.lease.is_trial or not self.has_source(program)
-                assert is_left, "the trial hides what was bought"
+                has_left_trial = not process.lease.is_trial or not self.has_source(process)
+                assert has_left_trial, "the trial hides what was bought"
 
-    def has_source(self, program):
-        """Return whether a license or a free seat is there for a program."""
+    def has_source(self, process):
+        """Return whether a node-locked license or a free seat is available to a process."""
         self.simulation.sync_server_clocks()
-        return self.has_license(program.computer) or self.simulation.server.seats_in_use() < SEATS
+        return self.has_license(process.computer) or self.simulation.server.seats_in_use() < SEATS
 
-    def end_trips(self, is_leaving=lambda lease: lease.is_borrowed):
-        """End the programs that use loans, and return all loans."""
-        while program := self.choose(is_leaving):
-            self.forget(program)
-            program.client.close()
+    def return_all_borrowed(self, should_exit=lambda lease: lease.is_borrowed):
+        """Close processes whose lease matches ``should_exit``, and return all borrowed seats."""
+        while process := self.choose_process(should_exit):
+            self.remove_process(process)
+            process.client.close()
         for computer in self.computers:
-            self.simulation.current_process = self.new_program(computer)
+            self.simulation.current_process = self.new_process(computer)
             with self.simulation.current_process.client as client, suppress(PalError):
                 client.return_borrowed("F")
 
-    def end(self):
-        """End all programs, and return all loans."""
+    def check_no_seat_leaked(self):
+        """Close all processes and return all borrowed seats, which must empty the pool."""
         simulation = self.simulation
-        self.calm_down()
-        self.end_trips(lambda _: True)
+        self.recover_and_check_leases()
+        self.return_all_borrowed(lambda _: True)
         simulation.advance(3 * TTL_S)
         simulation.sync_server_clocks()
         assert simulation.server.seats_in_use() == 0, "a seat is missing"
 
 
-class MovingDays(Days):
-    """Days without bad luck, at a site whose pools are large enough for all."""
+class MigrationScenario(BorrowingScenario):
+    """Server migrations without network faults, and with enough seats for everyone."""
 
-    def __init__(self, simulation, rng, folder):
-        super().__init__(simulation, rng, folder)
-        self.is_lucky, self.admin = True, SimulatedAdministrator(simulation, folder)
-        # The parts of one process that use ``seat()``.
-        self.parts, self.uses = SimulatedProcess(SimulatedComputer("dee", folder / "dee")), []
+    def __init__(self, simulation, rng, directory):
+        super().__init__(simulation, rng, directory)
+        self.faults_disabled, self.admin = True, SimulatedAdministrator(simulation, directory)
+        # One process in which several components call ``seat()``.
+        self.shared_seat_process, self.shared_leases = (
+            SimulatedProcess(SimulatedComputer("dee", directory / "dee")),
+            [],
+        )
         self.pids = itertools.count(10**7)
 
-    def check(self):
-        """No process has two seats of a pool, and a lease is invalid only when its user is idle."""
-        simulation, caller = self.simulation, self.simulation.current_process
-        for site in simulation.servers:
-            assert max(self.admin.checkouts_by_pid(site).values(), default=0) <= 1, "two seats"
-        for program in self.programs:
-            simulation.current_process = program
-            assert program.lease.valid or program.may_be_idle, "a lease has an invalid moment"
-            program.may_be_idle &= not (program.lease.valid and program in self.work)
-        simulation.current_process = self.parts
-        assert all(use.valid for use in self.uses), "a shared seat has an invalid moment"
-        simulation.current_process = caller
+    def check_invariants(self):
+        """Assert that no process has two seats on a server, and only idle leases are invalid."""
+        simulation, calling_process = self.simulation, self.simulation.current_process
+        for server in simulation.servers:
+            assert max(self.admin.checkouts_by_pid(server).values(), default=0) <= 1, "two seats"
+        for process in self.processes:
+            simulation.current_process = process
+            assert process.lease.valid or process.may_be_idle, "a lease has an invalid moment"
+            process.may_be_idle &= not (process.lease.valid and process in self.busy_contexts)
+        simulation.current_process = self.shared_seat_process
+        assert all(lease.valid for lease in self.shared_leases), (
+            "a shared seat has an invalid moment"
+        )
+        simulation.current_process = calling_process
 
-    def new_program(self, computer, _display=None):
-        """Return a program that reads the site's file."""
+    def new_process(self, computer, _display=None):
+        """Return a process whose client reads the site's INI file."""
         holder = Holder(user=computer.name, host=computer.name, pid=next(self.pids))
         return SimulatedProcess(computer, Client(holder=holder, **self.admin.client_options))
 
-    def use_seat(self):
-        """Let another part of a process use its seat, or the first part end."""
-        self.simulation.current_process = self.parts
-        self.uses.append(
+    def use_shared_seat(self):
+        """Call ``seat()`` once more in the same process, and sometimes release the oldest lease."""
+        self.simulation.current_process = self.shared_seat_process
+        self.shared_leases.append(
             self.simulation.track_lease(seat("F", offline="never", **self.admin.client_options))
         )
-        self.simulation.track_lease(self.uses[-1]._shared.lease)
+        self.simulation.track_lease(self.shared_leases[-1]._shared.lease)
         if self.rng.random() < 0.5:
-            self.uses.pop(0).checkin()
+            self.shared_leases.pop(0).checkin()
 
     def go_idle(self):
-        """Let a user stop working."""
-        if (program := self.choose()) in self.work:
-            program.may_be_idle = True
-            self.work.pop(program).__exit__(None, None, None)
+        """Make a random user inactive, which allows the lease to become invalid."""
+        if (process := self.choose_process()) in self.busy_contexts:
+            process.may_be_idle = True
+            self.busy_contexts.pop(process).__exit__(None, None, None)
 
     def redirect(self):
         """Move to another server; the old one may crash before that."""
         if self.rng.random() < 0.4:
             self.admin.server.is_down = True
             self.simulation.advance(3)
-        self.admin.redirect_to_new_server(MOVING_POOL, f"TIMEOUT F {IDLE_S}\n")
+        self.admin.redirect_to_new_server(LARGE_POOL, f"TIMEOUT F {IDLE_TIMEOUT_S}\n")
 
     def rename(self):
         """Give the server three new names."""
@@ -440,93 +499,111 @@ class MovingDays(Days):
         """Turn on TLS, and a new access key."""
         self.admin.secure_server()
 
-    def switch_off(self):
-        """Switch the servers off that the file no longer names."""
-        for site in self.simulation.servers:
-            site.is_down = site is not self.admin.server
+    def stop_old_servers(self):
+        """Stop the servers that the INI file no longer points to."""
+        for server in self.simulation.servers:
+            server.is_down = server is not self.admin.server
 
 
-def day_of(at_s):
-    return datetime.fromtimestamp(at_s, UTC).date()
+def utc_date(timestamp):
+    return datetime.fromtimestamp(timestamp, UTC).date()
 
 
 @contextmanager
-def story(seed, folder, patch, dup_group):
-    """Yield the days of a new office. A failure tells what happened last."""
-    sold = {"seats": SEATS, "borrow_hours": BORROW_HOURS, "dup_group": dup_group or None}
-    simulation = ClientSimulation(folder, patch, Random(seed), sold)
-    days = Days(simulation, Random(seed), folder, dup_group)
+def open_scenario(seed, directory, patch, dup_group):
+    """Yield a running `BorrowingScenario`, and add its last steps to any assertion error."""
+    license_terms = {"seats": SEATS, "borrow_hours": BORROW_HOURS, "dup_group": dup_group or None}
+    simulation = ClientSimulation(directory, patch, Random(seed), license_terms)
+    scenario = BorrowingScenario(simulation, Random(seed), directory, dup_group)
     with simulation:
         try:
-            yield days
+            yield scenario
         except AssertionError as error:
-            error.add_note("\n".join(days.story[-25:]))
+            error.add_note("\n".join(scenario.step_log[-25:]))
             raise
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
-def test_no_passage_doubles_a_seat_or_strands_a_program(seed, tmp_path, monkeypatch):
-    """``PALCLIENT_SEEDS=100`` plays more stories."""
-    with story(seed, tmp_path, monkeypatch.setattr, "UH" if seed % 3 == 2 else "") as days:
+def test_random_faults_never_duplicate_or_leak_seats(seed, tmp_path, monkeypatch):
+    """Processes check out, borrow, return and crash at random. Each step checks the invariants.
+
+    Set ``PALCLIENT_SEEDS=100`` to run more histories.
+    """
+    with open_scenario(
+        seed, tmp_path, monkeypatch.setattr, "UH" if seed % 3 == 2 else ""
+    ) as scenario:
         for _ in range(70):
-            days.step(STEPS)
-        days.end()
-    assert days.seen["start"]
+            scenario.run_random_step(STEP_WEIGHTS)
+        scenario.check_no_seat_leaked()
+    assert scenario.success_counts["start"]
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
-def test_no_loan_doubles_a_seat_that_windows_share(seed, tmp_path, monkeypatch):
-    """Each round begins with a loan that one of several windows asks for."""
-    with story(seed, tmp_path, monkeypatch.setattr, ("U", "UH", "UHD")[seed % 3]) as days:
-        for number in range(6):
-            days.is_lucky = True
-            for name in ["start", "open_window", "start"][: 2 + number % 2]:
-                days.step({name: 1})
-            days.is_lucky = number < 4
-            days.step({"borrow": 1})
-            days.is_lucky = False
+def test_random_borrowing_never_duplicates_shared_seat(seed, tmp_path, monkeypatch):
+    """In each round, one of several processes borrows a shared seat, and random steps follow.
+
+    Each step checks that the clients use no more seats than the server has granted.
+    """
+    with open_scenario(
+        seed, tmp_path, monkeypatch.setattr, ("U", "UH", "UHD")[seed % 3]
+    ) as scenario:
+        for round_index in range(6):
+            scenario.faults_disabled = True
+            for name in ["start", "start_on_same_computer", "start"][: 2 + round_index % 2]:
+                scenario.run_random_step({name: 1})
+            scenario.faults_disabled = round_index < 4
+            scenario.run_random_step({"borrow": 1})
+            scenario.faults_disabled = False
             for _ in range(8):
-                days.step(WINDOW_STEPS)
-            days.end()
-    assert days.seen["borrow" if "D" in days.dup_group else "borrow beside a window"]
+                scenario.run_random_step(SHARED_SEAT_STEP_WEIGHTS)
+            scenario.check_no_seat_leaked()
+    # The history must include a borrow. Processes on different displays (D) may not share.
+    assert scenario.success_counts[
+        "borrow" if "D" in scenario.dup_group else "borrow beside a window"
+    ]
 
 
 @pytest.mark.long
 @pytest.mark.usefixtures("isolated_default_clients")
 @pytest.mark.parametrize("seed", SEEDS)
-def test_no_move_of_the_site_doubles_a_seat_or_interrupts_a_program(seed, tmp_path, monkeypatch):
-    with ClientSimulation(tmp_path, monkeypatch.setattr, Random(seed), MOVING_POOL) as simulation:
-        days = MovingDays(simulation, Random(seed), tmp_path)
+def test_random_migrations_never_duplicate_seats_or_interrupt_leases(seed, tmp_path, monkeypatch):
+    """Each step checks the invariants. Finally, all leases must be on the current server."""
+    with ClientSimulation(tmp_path, monkeypatch.setattr, Random(seed), LARGE_POOL) as simulation:
+        scenario = MigrationScenario(simulation, Random(seed), tmp_path)
         try:
             for _ in range(50):
-                days.step(MOVING_STEPS)
-            days.switch_off()
+                scenario.run_random_step(MIGRATION_STEP_WEIGHTS)
+            scenario.stop_old_servers()
             simulation.advance(2 * TTL_S)
         except AssertionError as error:
-            error.add_note("\n".join(days.story[-25:]))
+            error.add_note("\n".join(scenario.step_log[-25:]))
             raise
-        served = [each for each in days.programs if each.lease.valid and not each.lease.is_borrowed]
-        at_the_site = days.admin.checkouts_by_pid(days.admin.server)
-        assert sum(at_the_site.values()) == len(served) + bool(days.uses)
-    assert days.seen["start"]
+        seat_holders = [
+            process
+            for process in scenario.processes
+            if process.lease.valid and not process.lease.is_borrowed
+        ]
+        checkout_counts = scenario.admin.checkouts_by_pid(scenario.admin.server)
+        assert sum(checkout_counts.values()) == len(seat_holders) + bool(scenario.shared_leases)
+    assert scenario.success_counts["start"]
 
 
 @pytest.fixture
-def days(tmp_path, monkeypatch):
-    """An office for a story that is not left to chance."""
+def scenario(tmp_path, monkeypatch):
+    """A running scenario for scripted tests, with one process whose client has a trial."""
     simulation = ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), {"seats": SEATS})
-    days = Days(simulation, Random(0), tmp_path)
+    scenario = BorrowingScenario(simulation, Random(0), tmp_path)
     with simulation:
-        simulation.current_process = days.new_program(days.computers[0])
-        yield days
+        simulation.current_process = scenario.new_process(scenario.computers[0])
+        yield scenario
 
 
-def test_a_lost_seat_goes_on_with_the_trial_until_the_server_is_back(days):
-    simulation, program = days.simulation, days.simulation.current_process
-    lease = simulation.track_lease(program.client.checkout("F"))
-    program.computer.network_fault, program.computer.network_fault_until = (
+def test_lease_falls_back_to_trial_until_server_is_reachable(scenario):
+    simulation, process = scenario.simulation, scenario.simulation.current_process
+    lease = simulation.track_lease(process.client.checkout("F"))
+    process.computer.network_fault, process.computer.network_fault_until = (
         "offline",
         simulation.now + 2 * TTL_S,
     )
@@ -540,9 +617,9 @@ def test_a_lost_seat_goes_on_with_the_trial_until_the_server_is_back(days):
     assert simulation.server.seats_in_use() == 1
 
 
-def test_a_computer_that_has_slept_does_not_begin_the_trial(days):
-    simulation, program = days.simulation, days.simulation.current_process
-    lease = simulation.track_lease(program.client.checkout("F"))
+def test_lease_reclaims_seat_after_sleep_instead_of_starting_trial(scenario):
+    simulation, process = scenario.simulation, scenario.simulation.current_process
+    lease = simulation.track_lease(process.client.checkout("F"))
     simulation.advance(1)
     simulation.suspend_clients(10 * TTL_S)
     assert not lease.valid
@@ -551,33 +628,34 @@ def test_a_computer_that_has_slept_does_not_begin_the_trial(days):
     assert lease.is_trial is False
 
 
-def run_trial_to_its_end(days):
-    """Return a lease whose trial ends in 30 s, and whose computer is back in the network."""
-    simulation, program = days.simulation, days.simulation.current_process
-    program.computer.network_fault, program.computer.network_fault_until = (
+def checkout_expiring_trial(scenario):
+    """Return a lease on a trial that expires in 30 s. The server is reachable again by then."""
+    simulation, process = scenario.simulation, scenario.simulation.current_process
+    process.computer.network_fault, process.computer.network_fault_until = (
         "offline",
         simulation.now + 5,
     )
-    lease = simulation.track_lease(program.client.checkout("F"))
+    lease = simulation.track_lease(process.client.checkout("F"))
     lease.touch()
-    simulation.suspend_clients(days.trial_ends_s - simulation.wall_s - 30)
+    simulation.suspend_clients(scenario.trial_expires_at - simulation.wall_s - 30)
     return lease
 
 
-def test_the_time_on_the_trial_does_not_count_as_idle(days):
-    simulation = days.simulation
-    lease = run_trial_to_its_end(days)
+def test_idle_timeout_starts_when_lease_switches_from_trial_to_seat(scenario):
+    simulation = scenario.simulation
+    lease = checkout_expiring_trial(scenario)
     simulation.advance(31)
     assert lease.valid is True
     assert lease.is_local is False
-    simulation.advance(IDLE_S)
+    simulation.advance(IDLE_TIMEOUT_S)
     assert not lease.valid
 
 
-def test_a_lease_that_is_returned_in_the_queue_leaves_it(days):
-    simulation, site = days.simulation, days.simulation.server
-    lease = run_trial_to_its_end(days)
-    assert site.checkout("theirs", count=SEATS) == 201
+def test_checkin_cancels_queued_request_of_expired_trial(scenario):
+    simulation, server = scenario.simulation, scenario.simulation.server
+    lease = checkout_expiring_trial(scenario)
+    assert server.checkout("theirs", count=SEATS) == 201
+    # The trial expires after 30 s, and the lease queues for the full pool.
     simulation.advance(29)
     assert lease.valid is True
     assert lease.is_trial is True
@@ -585,19 +663,19 @@ def test_a_lease_that_is_returned_in_the_queue_leaves_it(days):
     assert not lease.valid
     lease.checkin()
     simulation.advance(1)
-    site.checkin("theirs")
-    assert site.checkout("others", count=SEATS) == 201
+    server.checkin("theirs")
+    assert server.checkout("others", count=SEATS) == 201
 
 
-def test_refresh_waits_for_a_loan_that_is_not_settled(tmp_path, monkeypatch):
+def test_refresh_waits_for_unconfirmed_borrow_instead_of_using_trial(tmp_path, monkeypatch):
     simulation = ClientSimulation(
         tmp_path, monkeypatch.setattr, Random(0), {"seats": 1, "borrow_hours": 1}
     )
-    days = Days(simulation, Random(0), tmp_path)
+    scenario = BorrowingScenario(simulation, Random(0), tmp_path)
     with simulation:
-        simulation.current_process = program = days.new_program(days.computers[0])
-        lease = simulation.track_lease(program.client.checkout("F"))
-        program.computer.network_fault, program.computer.network_fault_until = (
+        simulation.current_process = process = scenario.new_process(scenario.computers[0])
+        lease = simulation.track_lease(process.client.checkout("F"))
+        process.computer.network_fault, process.computer.network_fault_until = (
             "drop-responses",
             simulation.now + 5,
         )
@@ -611,53 +689,58 @@ def test_refresh_waits_for_a_loan_that_is_not_settled(tmp_path, monkeypatch):
         assert simulation.server.seats_in_use() == 1
 
 
-def test_a_loan_does_not_let_two_displays_use_one_seat(tmp_path, monkeypatch):
-    sold = {"seats": 1, "borrow_hours": 1, "dup_group": "UHD"}
-    with ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), sold) as simulation:
-        days = Days(simulation, Random(0), tmp_path, "UHD")
+def test_borrowing_does_not_let_two_displays_share_one_seat(tmp_path, monkeypatch):
+    license_terms = {"seats": 1, "borrow_hours": 1, "dup_group": "UHD"}
+    with ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), license_terms) as simulation:
+        scenario = BorrowingScenario(simulation, Random(0), tmp_path, "UHD")
 
-        def open_window(display):
-            simulation.current_process = SimulatedProcess(days.computers[0])
-            simulation.current_process = program = days.new_program(days.computers[0], display)
-            program.lease = simulation.track_lease(program.client.checkout("F"))
-            return program
+        def start_process(display):
+            simulation.current_process = SimulatedProcess(scenario.computers[0])
+            simulation.current_process = process = scenario.new_process(
+                scenario.computers[0], display
+            )
+            process.lease = simulation.track_lease(process.client.checkout("F"))
+            return process
 
-        stays, leaves = open_window(":0"), open_window(":0")
+        running_process, borrowing_process = start_process(":0"), start_process(":0")
         with suppress(SeatsTaken):
-            leaves.lease.borrow(for_s=600)
-        leaves.client.close()
+            borrowing_process.lease.borrow(for_s=600)
+        borrowing_process.client.close()
         with pytest.raises(SeatsTaken):
-            open_window(":1")
-        assert stays.lease.valid
+            start_process(":1")
+        assert running_process.lease.valid
 
 
 @pytest.fixture
-def borrow(tmp_path, monkeypatch):
-    """Open windows on one computer that share a loan of 300 s; return the office and the leases."""
+def share_borrowed_seat(tmp_path, monkeypatch):
+    """A factory that starts processes which share a seat borrowed for 300 s.
 
-    def open_windows(windows, *, seats, reacquire="auto"):
-        sold = {"seats": seats, "borrow_hours": 1, "dup_group": "UH"}
+    It returns the simulation and the processes' leases.
+    """
+
+    def start_processes(process_count, *, seats, reacquire="auto"):
+        license_terms = {"seats": seats, "borrow_hours": 1, "dup_group": "UH"}
         simulation = stack.enter_context(
-            ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), sold)
+            ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), license_terms)
         )
-        days = Days(simulation, Random(0), tmp_path, "UH")
-        for _ in range(windows):
-            simulation.current_process = SimulatedProcess(days.computers[0])
-            simulation.current_process = program = days.new_program(days.computers[0])
-            program.lease = simulation.track_lease(
-                program.client.checkout("F", reacquire=reacquire)
+        scenario = BorrowingScenario(simulation, Random(0), tmp_path, "UH")
+        for _ in range(process_count):
+            simulation.current_process = SimulatedProcess(scenario.computers[0])
+            simulation.current_process = process = scenario.new_process(scenario.computers[0])
+            process.lease = simulation.track_lease(
+                process.client.checkout("F", reacquire=reacquire)
             )
-            if not days.programs:
-                program.lease.borrow(for_s=300)
-            days.programs.append(program)
-        return simulation, [program.lease for program in days.programs]
+            if not scenario.processes:
+                process.lease.borrow(for_s=300)
+            scenario.processes.append(process)
+        return simulation, [process.lease for process in scenario.processes]
 
     with ExitStack() as stack:
-        yield open_windows
+        yield start_processes
 
 
-def count_losses(simulation, leases, seconds):
-    """Let time pass; return how often a lease was not valid when the server got a request."""
+def advance_and_count_invalid(simulation, leases, seconds):
+    """Advance the clock, and count how often a lease is invalid after a request to the server."""
     losses, check = [], simulation.after_request
     simulation.after_request = lambda: (
         check(),
@@ -667,22 +750,28 @@ def count_losses(simulation, leases, seconds):
     return len(losses)
 
 
-@pytest.mark.parametrize("windows, seats", [(1, 1), (2, 2)])
-def test_a_loan_ends_in_a_seat_without_an_invalid_moment(borrow, windows, seats):
-    simulation, leases = borrow(windows, seats=seats)
-    assert count_losses(simulation, leases, 305) == 0
-    assert [(each.valid, each.is_borrowed) for each in leases] == [(True, False)] * windows
+@pytest.mark.parametrize("process_count, seats", [(1, 1), (2, 2)])
+def test_expiring_borrowed_seat_becomes_regular_seat_without_interruption(
+    share_borrowed_seat, process_count, seats
+):
+    simulation, leases = share_borrowed_seat(process_count, seats=seats)
+    # The seat is borrowed for 300 s.
+    assert advance_and_count_invalid(simulation, leases, 305) == 0
+    assert [(lease.valid, lease.is_borrowed) for lease in leases] == [(True, False)] * process_count
     assert simulation.server.seats_in_use() == 1
     assert list(iter_stored_seats()) == []
 
 
-@pytest.mark.parametrize("reacquire, trouble", [("auto", "offline"), ("never", "")])
-def test_a_loan_that_no_seat_follows_lasts_to_its_end(borrow, reacquire, trouble):
-    simulation, [lease] = borrow(1, seats=1, reacquire=reacquire)
+@pytest.mark.parametrize("reacquire, fault", [("auto", "offline"), ("never", "")])
+def test_borrowed_seat_lasts_until_expiry_if_it_cannot_be_replaced(
+    share_borrowed_seat, reacquire, fault
+):
+    simulation, [lease] = share_borrowed_seat(1, seats=1, reacquire=reacquire)
     (
         simulation.current_process.computer.network_fault,
         simulation.current_process.computer.network_fault_until,
-    ) = trouble, inf
+    ) = fault, inf
+    # The seat is borrowed for 300 s.
     simulation.advance(298)
     assert lease.valid is True
     assert lease.is_borrowed is True
@@ -690,12 +779,14 @@ def test_a_loan_that_no_seat_follows_lasts_to_its_end(borrow, reacquire, trouble
     assert not (lease.valid and lease.is_borrowed)
 
 
-@pytest.mark.parametrize("at_s", [100, 290.001])
-def test_a_loan_that_another_window_has_extended_is_not_ended(borrow, at_s):
-    simulation, [first, second] = borrow(2, seats=2)
-    simulation.advance(first.expires_in() - 300 + at_s - 0.002)
-    until = second.borrow(for_s=3000).until
-    second.checkin()
-    assert count_losses(simulation, [first], 400) == 0
-    assert first.borrowed_until == until.replace(microsecond=0)
+@pytest.mark.parametrize("extend_at_s", [100, 290.001])
+def test_lease_keeps_borrowed_seat_that_other_process_extends(share_borrowed_seat, extend_at_s):
+    """The seat is borrowed for 300 s, and the first lease starts to replace it after 290 s."""
+    simulation, [first_lease, second_lease] = share_borrowed_seat(2, seats=2)
+    # A request takes 2 ms to reach the server.
+    simulation.advance(first_lease.expires_in() - 300 + extend_at_s - 0.002)
+    until = second_lease.borrow(for_s=3000).until
+    second_lease.checkin()
+    assert advance_and_count_invalid(simulation, [first_lease], 400) == 0
+    assert first_lease.borrowed_until == until.replace(microsecond=0)
     assert simulation.server.seats_in_use() == 1

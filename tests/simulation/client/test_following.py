@@ -43,48 +43,49 @@ from tests.support.simulated.redirects import (
 pytestmark = pytest.mark.usefixtures("isolated_default_clients")
 
 
-def test_a_lease_that_is_renewed_stays_and_reads_no_file(scenario, monkeypatch):
-    lease, new = scenario.checkout(), scenario.admin.redirect_to_new_server(TWO_SEATS)
+def test_healthy_lease_ignores_redirect_and_reads_no_ini_file(scenario, monkeypatch):
+    lease, new_server = scenario.checkout(), scenario.admin.redirect_to_new_server(TWO_SEATS)
+    # Any attempt to reload the settings now raises TypeError.
     monkeypatch.setattr(config_loader, "find_servername", None)
     monkeypatch.setattr(config_loader, "fingerprint_files", None)
     monkeypatch.setattr(config_loader, "start_thread", None)
     assert scenario.stays_valid_over_time(lease)
     assert scenario.old_server.seats_in_use() == 1
-    assert new.seats_in_use() == 0
+    assert new_server.seats_in_use() == 0
     assert str(scenario.client.config.servername) == SERVERNAME
 
 
 @pytest.mark.parametrize("redirect_after_s", [0, 50])
-def test_a_lease_goes_on_at_other_servers(scenario, redirect_after_s):
+def test_lease_moves_to_new_server_when_old_server_is_down(scenario, redirect_after_s):
     lease = scenario.checkout()
-    first_id, scenario.old_server.is_down = lease.id, True
+    original_id, scenario.old_server.is_down = lease.id, True
     scenario.simulation.advance(redirect_after_s)
-    new = scenario.admin.redirect_to_new_server(ONE_SEAT)
+    new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
     assert scenario.stays_valid_over_time(lease)
-    [moved] = scenario.events_of(Reacquired)
-    assert moved.lease_id == first_id
-    assert moved.same_seat is False
-    assert lease.id == first_id
-    assert new.seats_in_use() == 1
+    [event] = scenario.events_of(Reacquired)
+    assert event.lease_id == original_id
+    assert event.same_seat is False
+    assert lease.id == original_id
+    assert new_server.seats_in_use() == 1
     assert scenario.client.config.servername.endpoints[0].host == scenario.admin.hostnames[0]
     lease.checkin()
-    assert new.seats_in_use() == 0
+    assert new_server.seats_in_use() == 0
 
 
-def test_the_old_seat_is_returned_when_its_server_answers_again(scenario):
-    lease, new = scenario.checkout(), scenario.admin.redirect_to_new_server(ONE_SEAT)
+def test_moved_lease_returns_old_seat_when_old_server_recovers(scenario):
+    lease, new_server = scenario.checkout(), scenario.admin.redirect_to_new_server(ONE_SEAT)
     scenario.old_server.is_down = True
     scenario.simulation.advance(TTL_S / 2)
     scenario.old_server.is_down = False
     scenario.simulation.advance(3)
     assert lease.valid is True
     assert scenario.old_server.seats_in_use() == 0
-    assert new.seats_in_use() == 1
+    assert new_server.seats_in_use() == 1
 
 
 @pytest.mark.parametrize("change", ["rename_server", "secure_server"])
 @pytest.mark.parametrize("reacquire", ["auto", "never"])
-def test_a_lease_keeps_its_seat_at_the_same_servers(scenario, change, reacquire):
+def test_lease_keeps_grant_when_server_is_renamed_or_secured(scenario, change, reacquire):
     lease = scenario.checkout(reacquire=reacquire)
     grant = lease.grant
     getattr(scenario.admin, change)()
@@ -95,92 +96,94 @@ def test_a_lease_keeps_its_seat_at_the_same_servers(scenario, change, reacquire)
     assert len(scenario.events_of(palclient.Recovered)) == 1
 
 
-def test_with_reacquire_never_a_lease_goes_to_no_other_servers(scenario):
-    lease, new = (
+def test_lease_with_reacquire_never_does_not_follow_redirect(scenario):
+    lease, new_server = (
         scenario.checkout(reacquire="never"),
         scenario.admin.redirect_to_new_server(ONE_SEAT),
     )
     scenario.old_server.is_down = True
     assert scenario.stays_valid_over_time(lease) is False
-    assert new.seats_in_use() == 0
+    assert new_server.seats_in_use() == 0
 
 
-def test_the_old_servers_stay_in_use_until_the_new_ones_give_a_seat(scenario):
-    lease, new = (
+def test_lost_lease_tries_both_servers_while_new_pool_is_full(scenario):
+    lease, new_server = (
         scenario.checkout(scenario.make_client_with_trial()),
         scenario.admin.redirect_to_new_server(ONE_SEAT),
     )
-    new.checkout("theirs", for_s=3600)
+    new_server.checkout("theirs", for_s=3600)
     scenario.old_server.is_down = True
     scenario.simulation.advance(2 * TTL_S)
-    with pytest.raises(LeaseLost) as caught:
+    with pytest.raises(LeaseLost) as exc_info:
         lease.ensure_held()
-    assert caught.value.cause == "seats-taken"
+    assert exc_info.value.cause == "seats-taken"
     assert lease.is_trial is False
+    # The old server recovers first.
     scenario.old_server.is_down = False
     scenario.simulation.advance(10)
     assert lease.valid is True
     assert scenario.old_server.seats_in_use() == 1
+    # In a second outage, the new server's seat becomes free first.
     scenario.old_server.is_down = True
     scenario.simulation.advance(2 * TTL_S)
-    new.checkin("theirs")
+    new_server.checkin("theirs")
     scenario.simulation.advance(5)
     assert lease.valid is True
     assert lease.is_local is False
-    assert new.seats_in_use() == 1
+    assert new_server.seats_in_use() == 1
 
 
-def test_a_lost_answer_of_the_new_servers_costs_no_second_seat(scenario, monkeypatch):
-    lease, new = scenario.checkout(), scenario.admin.redirect_to_new_server(TWO_SEATS)
-    scenario.old_server.is_down, answer, lost = True, SimulatedExchange.respond, []
+def test_lost_responses_from_new_server_do_not_take_second_seat(scenario, monkeypatch):
+    lease, new_server = scenario.checkout(), scenario.admin.redirect_to_new_server(TWO_SEATS)
+    scenario.old_server.is_down, original_respond, drop_times = True, SimulatedExchange.respond, []
 
-    def drop_checkout_responses(exchange, at, reply):
-        if exchange.pending.request.method == "PUT" and (not lost or at < lost[0] + 8):
-            lost.append(at)
+    def drop_checkout_responses_for_8_s(exchange, at, reply):
+        if exchange.pending.request.method == "PUT" and (not drop_times or at < drop_times[0] + 8):
+            drop_times.append(at)
         else:
-            answer(exchange, at, reply)
+            original_respond(exchange, at, reply)
 
-    monkeypatch.setattr(SimulatedExchange, "respond", drop_checkout_responses)
+    monkeypatch.setattr(SimulatedExchange, "respond", drop_checkout_responses_for_8_s)
     scenario.simulation.after_request = lambda: (
-        new.seats_in_use() <= 1 or pytest.fail("a second seat")
+        new_server.seats_in_use() <= 1 or pytest.fail("a second seat")
     )
     assert scenario.stays_valid_over_time(lease)
-    assert len(lost) > 1
-    assert new.seats_in_use() == 1
+    assert len(drop_times) > 1
+    assert new_server.seats_in_use() == 1
 
 
-def test_a_lease_never_leaves_tls_by_itself(scenario):
+def test_redirect_that_disables_tls_requires_explicit_refresh(scenario):
     scenario.admin.secure_server()
-    lease, new = (
+    lease, new_server = (
         scenario.checkout(),
         scenario.admin.redirect_to_new_server(TWO_SEATS, has_tls=False),
     )
     scenario.old_server.is_down = True
     assert scenario.stays_valid_over_time(lease) is False
-    assert new.seats_in_use() == 0
+    assert new_server.seats_in_use() == 0
     with pytest.raises(TriadUnavailable, match="disable TLS"):
         scenario.checkout()
     lease.refresh()
     assert lease.valid is True
-    assert new.seats_in_use() == 1
+    assert new_server.seats_in_use() == 1
     assert scenario.client.usage()[0].in_use == 1
 
 
-def test_the_argument_servers_is_never_left(scenario):
-    keys = scenario.admin.client_options["publisher_keys"]
-    fixed = scenario.simulation.track_lease(
-        palclient.checkout("F", servers=SERVERNAME, publisher_keys=keys)
+def test_lease_with_explicit_servers_ignores_ini_changes(scenario):
+    publisher_keys = scenario.admin.client_options["publisher_keys"]
+    pinned_lease = scenario.simulation.track_lease(
+        palclient.checkout("F", servers=SERVERNAME, publisher_keys=publisher_keys)
     )
-    following = scenario.simulation.track_lease(
+    redirected_lease = scenario.simulation.track_lease(
         palclient.checkout("F", **scenario.admin.client_options)
     )
     scenario.admin.rename_server()
     scenario.simulation.advance(2 * TTL_S)
-    assert fixed.valid is False
-    assert following.valid is True
+    assert pinned_lease.valid is False
+    assert redirected_lease.valid is True
 
 
-def test_the_variables_and_the_folder_are_those_of_the_first_read(scenario, monkeypatch, tmp_path):
+def test_reload_uses_original_environment_and_working_directory(scenario, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PALCLIENT_INI", "site.ini")
     lease = scenario.checkout(
@@ -192,11 +195,12 @@ def test_the_variables_and_the_folder_are_those_of_the_first_read(scenario, monk
     assert scenario.stays_valid_over_time(lease)
 
 
-@pytest.mark.parametrize("text", [None, "", "[License]\nSERVERNAME=a;b;c\n"])
-def test_a_file_that_is_gone_or_invalid_changes_nothing(scenario, text, caplog):
+@pytest.mark.parametrize("ini_text", [None, "", "[License]\nSERVERNAME=a;b;c\n"])
+def test_missing_or_invalid_ini_keeps_previous_settings_and_warns_once(scenario, ini_text, caplog):
     lease = scenario.simulation.track_lease(palclient.seat("F", **scenario.admin.client_options))
     scenario.simulation.track_lease(lease._shared.lease)
-    scenario.admin.ini_path.unlink() if text is None else scenario.admin.write_ini(text)
+    scenario.admin.ini_path.unlink() if ini_text is None else scenario.admin.write_ini(ini_text)
+    # Failed renewals make the client reload the file.
     scenario.old_server.is_down = True
     scenario.simulation.advance(TTL_S * 0.75)
     assert (
@@ -209,9 +213,10 @@ def test_a_file_that_is_gone_or_invalid_changes_nothing(scenario, text, caplog):
     assert ["Keeping the previous settings" in each for each in warnings] == [True]
 
 
-def test_an_unexpected_failure_of_a_read_is_logged_once(scenario, monkeypatch, caplog):
+def test_unexpected_reload_error_is_logged_once(scenario, monkeypatch, caplog):
     lease = scenario.checkout()
     monkeypatch.setattr(config_loader, "find_servername", lambda **_: 1 / 0)
+    # Failed renewals make the client reload the file.
     scenario.old_server.is_down = True
     scenario.simulation.advance(TTL_S * 0.75)
     scenario.old_server.is_down = False
@@ -221,27 +226,30 @@ def test_an_unexpected_failure_of_a_read_is_logged_once(scenario, monkeypatch, c
 
 
 @pytest.mark.parametrize("is_deleted", [True, False])
-@pytest.mark.parametrize("gone_s", [0, 6, 11])
-def test_a_file_of_lower_rank_counts_ten_seconds_after_the_file_in_force_has_gone(
-    scenario, monkeypatch, gone_s, is_deleted
+@pytest.mark.parametrize("missing_s", [0, 6, 11])
+def test_fallback_ini_takes_effect_10_seconds_after_active_ini_is_removed(
+    scenario, monkeypatch, missing_s, is_deleted
 ):
-    """The time counts from the change, although the client learns of it only when a call fails."""
+    """The grace period starts at the file's change, although the client only notices it later."""
     monkeypatch.setattr(
         "palclient.environment.find_application_directory", lambda: str(scenario.directory)
     )
-    keys, first = scenario.admin.client_options["publisher_keys"], scenario.directory / "first.ini"
-    first.write_text(scenario.admin.ini_path.read_text())
-    client = Client(ini_names=("first.ini", "site.ini"), publisher_keys=keys)
+    publisher_keys, first_ini = (
+        scenario.admin.client_options["publisher_keys"],
+        scenario.directory / "first.ini",
+    )
+    first_ini.write_text(scenario.admin.ini_path.read_text())
+    client = Client(ini_names=("first.ini", "site.ini"), publisher_keys=publisher_keys)
     client.usage()
-    new, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
+    new_server, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
     scenario.simulation.advance(100)
-    first.unlink() if is_deleted else first.write_text("")
-    gone_at, changed = scenario.simulation.now, (0, scenario.simulation.wall_s)
-    scenario.simulation.advance(gone_s)
-    os.utime(scenario.directory if is_deleted else first, changed)
+    first_ini.unlink() if is_deleted else first_ini.write_text("")
+    removed_at, file_times = scenario.simulation.now, (0, scenario.simulation.wall_s)
+    scenario.simulation.advance(missing_s)
+    os.utime(scenario.directory if is_deleted else first_ini, file_times)
     scenario.checkout(client, timeout=20)
-    assert new.seats_in_use() == 1
-    assert 0 <= scenario.simulation.now - gone_at - max(10, gone_s) < 1.5
+    assert new_server.seats_in_use() == 1
+    assert 0 <= scenario.simulation.now - removed_at - max(10, missing_s) < 1.5
 
 
 def test_running_client_keeps_servers_when_servername_is_emptied(scenario, monkeypatch):
@@ -250,8 +258,8 @@ def test_running_client_keeps_servers_when_servername_is_emptied(scenario, monke
     )
     first_ini = scenario.directory / "first.ini"
     first_ini.write_text(scenario.admin.ini_path.read_text())
-    keys = scenario.admin.client_options["publisher_keys"]
-    client = Client(ini_names=("first.ini", "site.ini"), publisher_keys=keys)
+    publisher_keys = scenario.admin.client_options["publisher_keys"]
+    client = Client(ini_names=("first.ini", "site.ini"), publisher_keys=publisher_keys)
     lease = scenario.checkout(client)
     site_servers = scenario.admin.redirect_to_new_server(ONE_SEAT)
     first_ini.write_text("[License]\nSERVERNAME=\n")
@@ -264,16 +272,15 @@ def test_running_client_keeps_servers_when_servername_is_emptied(scenario, monke
     assert str(client.config.servername) == SERVERNAME
 
 
-def test_top_level_checkout_past_emptied_servername_does_not_move_older_lease(
-    scenario, monkeypatch
-):
+def test_emptied_servername_affects_new_checkout_but_not_existing_lease(scenario, monkeypatch):
+    """``palclient.checkout`` falls back to site.ini, but must not take the older lease along."""
     monkeypatch.setattr(
         "palclient.environment.find_application_directory", lambda: str(scenario.directory)
     )
     first_ini = scenario.directory / "first.ini"
     first_ini.write_text(scenario.admin.ini_path.read_text())
-    keys = scenario.admin.client_options["publisher_keys"]
-    arguments = {"ini_names": ("first.ini", "site.ini"), "publisher_keys": keys}
+    publisher_keys = scenario.admin.client_options["publisher_keys"]
+    arguments = {"ini_names": ("first.ini", "site.ini"), "publisher_keys": publisher_keys}
     older_lease = scenario.checkout(palclient, **arguments)
     site_servers = scenario.admin.redirect_to_new_server(TWO_SEATS)
     first_ini.write_text("[License]\nSERVERNAME=\n")
@@ -289,33 +296,33 @@ def test_top_level_checkout_past_emptied_servername_does_not_move_older_lease(
     assert site_servers.seats_in_use() == 1
 
 
-@pytest.mark.parametrize("gone_s", [0, 9, 11])
-def test_the_settings_of_the_site_count_for_ten_seconds_after_its_file_has_gone(
-    scenario, monkeypatch, gone_s
-):
-    """The user's file has the new access key, but that of the site goes first."""
-    (site := scenario.directory / "site").mkdir()
-    places = ((SITE_DIRECTORY, str(site)),)
-    monkeypatch.setattr("palclient.environment.list_config_directories", lambda _: places)
+@pytest.mark.parametrize("missing_s", [0, 9, 11])
+def test_deleted_site_file_stays_in_effect_for_10_seconds(scenario, monkeypatch, missing_s):
+    """The user's INI file has the new access key, but the site file's outdated key overrides it."""
+    (site_dir := scenario.directory / "site").mkdir()
+    config_dirs = ((SITE_DIRECTORY, str(site_dir)),)
+    monkeypatch.setattr("palclient.environment.list_config_directories", lambda _: config_dirs)
     scenario.admin.secure_server(has_tls=False)
-    site_ini = Path(shutil.copy(scenario.admin.ini_path, site / "palclient.ini"))
+    site_ini = Path(shutil.copy(scenario.admin.ini_path, site_dir / "palclient.ini"))
     scenario.admin.write_ini(scenario.admin.ini_path.read_text() + "LICENSE_SITE_SETTINGS=yes\n")
     scenario.client.usage()
+    # Rotate the access key.
     scenario.admin.secure_server(has_tls=False)
     scenario.admin.write_ini(scenario.admin.ini_path.read_text() + "LICENSE_SITE_SETTINGS=yes\n")
     site_ini.unlink()
-    os.utime(site, (0, scenario.simulation.wall_s))
-    scenario.simulation.advance(gone_s)
-    if gone_s < 10:
+    os.utime(site_dir, (0, scenario.simulation.wall_s))
+    scenario.simulation.advance(missing_s)
+    if missing_s < 10:
         with pytest.raises(PalError, match=r"palclient\.ini is missing"):
             scenario.checkout()
     else:
         assert scenario.checkout().valid
 
 
-def test_a_file_that_hangs_delays_no_renewal_and_takes_one_thread(scenario, monkeypatch):
+def test_hanging_ini_read_uses_one_thread_and_does_not_block_renewals(scenario, monkeypatch):
     lease, threads = scenario.checkout(), []
-    monkeypatch.setattr(config_loader, "start_thread", lambda *what: threads.append(what))
+    # Reader threads are recorded, but never run.
+    monkeypatch.setattr(config_loader, "start_thread", lambda *args: threads.append(args))
     scenario.old_server.is_down = True
     scenario.simulation.advance(TTL_S * 0.75)
     scenario.old_server.is_down = False
@@ -325,7 +332,7 @@ def test_a_file_that_hangs_delays_no_renewal_and_takes_one_thread(scenario, monk
 
 @pytest.mark.parametrize("timeout", [0, 10])
 @pytest.mark.parametrize("change", ["move", "rename", "secure", "key"])
-def test_a_checkout_follows_within_the_call(scenario, change, timeout):
+def test_checkout_applies_changed_settings_within_same_call(scenario, change, timeout):
     scenario.checkout().checkin()
     if change == "move":
         scenario.admin.redirect_to_new_server(ONE_SEAT)
@@ -334,36 +341,37 @@ def test_a_checkout_follows_within_the_call(scenario, change, timeout):
         scenario.admin.rename_server() if change == "rename" else scenario.admin.secure_server(
             has_tls=change == "secure"
         )
-    began, lease = scenario.simulation.now, scenario.checkout(timeout=timeout)
-    assert scenario.simulation.now - began < 1
+    started_at, lease = scenario.simulation.now, scenario.checkout(timeout=timeout)
+    assert scenario.simulation.now - started_at < 1
     assert scenario.admin.server.seats_in_use() == 1
     assert scenario.events_of(palclient.Acquired)[-1].lease_id == lease.id
     assert scenario.stays_valid_over_time(lease)
 
 
-def test_a_checkout_ends_at_its_timeout_and_names_the_new_servers(scenario):
+def test_checkout_timeout_error_names_new_server(scenario):
     scenario.checkout().checkin()
     scenario.admin.redirect_to_new_server(ONE_SEAT).is_down = scenario.old_server.is_down = True
-    began = scenario.simulation.now
+    started_at = scenario.simulation.now
     with pytest.raises(
         TriadUnavailable, match=f"now points to 27000@{scenario.admin.hostnames[0]}"
     ):
         scenario.checkout(timeout=4)
-    assert scenario.simulation.now - began == pytest.approx(4, abs=0.1)
+    assert scenario.simulation.now - started_at == pytest.approx(4, abs=0.1)
 
 
-def test_an_access_key_goes_only_to_the_servers_of_its_file(scenario):
+def test_old_access_key_is_not_sent_to_new_server(scenario):
     scenario.admin.secure_server(has_tls=False)
     lease, key = scenario.checkout(), scenario.admin.access_key
-    new, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(TWO_SEATS), True
+    new_server, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(TWO_SEATS), True
+    # The new server would accept the old key, but the new INI file has no key.
     scenario.admin.secure_server(has_tls=False, key=key)
     scenario.admin.write_ini(f"[License]\nSERVERNAME=27000@{scenario.admin.hostnames[0]}\n")
     assert scenario.stays_valid_over_time(lease) is False
-    assert new.seats_in_use() == 0
+    assert new_server.seats_in_use() == 0
 
 
 @pytest.mark.parametrize("is_redirected", [True, False])
-def test_a_place_in_the_queue_follows(scenario, is_redirected):
+def test_queued_checkout_survives_server_failure_only_if_redirected(scenario, is_redirected):
     scenario.old_server.checkout("theirs", count=2, for_s=3600)
     scenario.call_later(5, lambda: setattr(scenario.old_server, "is_down", True))
     if is_redirected:
@@ -376,7 +384,7 @@ def test_a_place_in_the_queue_follows(scenario, is_redirected):
     assert scenario.events_of(Waiting)
 
 
-def test_an_idle_seat_is_claimed_with_tls_and_a_key(scenario):
+def test_idle_lease_reclaims_seat_after_tls_and_access_key_are_enabled(scenario):
     lease = scenario.checkout()
     lease.touch()
     scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
@@ -387,28 +395,29 @@ def test_an_idle_seat_is_claimed_with_tls_and_a_key(scenario):
     assert scenario.old_server.seats_in_use() == 1
 
 
-def test_an_idle_user_waits_in_the_queue_of_the_new_servers(scenario):
+def test_reactivated_idle_lease_queues_on_new_server(scenario):
     lease = scenario.checkout()
     lease.touch()
     scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
-    new, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
-    new.checkout("theirs", for_s=3600)
+    new_server, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
+    new_server.checkout("theirs", for_s=3600)
     with lease.busy():
         scenario.simulation.advance(TTL_S)
-        new.checkin("theirs")
-        assert new.checkout("others") == "seats-taken"
+        new_server.checkin("theirs")
+        assert new_server.checkout("others") == "seats-taken"
         assert bool(scenario.events_of(Waiting)) is True
         scenario.simulation.advance(6)
         assert lease.valid
 
 
-def test_a_key_that_refresh_takes_from_a_variable_stays(scenario, monkeypatch):
+def test_reclaim_uses_access_key_that_refresh_read_from_environment(scenario, monkeypatch):
     lease = scenario.checkout()
     scenario.admin.secure_server(has_tls=False)
     monkeypatch.setenv("PALCLIENT_ACCESS_KEY", scenario.admin.access_key)
     scenario.admin.access_key = ""
     scenario.admin.write_ini()
     lease.refresh()
+    # Lose the seat to the idle timeout, then become active again.
     lease.touch()
     scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
     lease.touch()
@@ -416,7 +425,7 @@ def test_a_key_that_refresh_takes_from_a_variable_stays(scenario, monkeypatch):
     assert lease.valid
 
 
-def test_refresh_after_tls_takes_no_second_seat(scenario):
+def test_refresh_after_enabling_tls_takes_no_second_seat(scenario):
     lease = scenario.checkout()
     grant = lease.grant
     scenario.admin.secure_server()
@@ -427,46 +436,48 @@ def test_refresh_after_tls_takes_no_second_seat(scenario):
 
 
 @pytest.mark.parametrize("refreshes", [True, False])
-@pytest.mark.parametrize("then", ["extend", "return", "end"])
-def test_a_loan_follows_to_the_same_servers(scenario, then, refreshes):
+@pytest.mark.parametrize("operation", ["extend", "return", "end"])
+def test_borrowed_seat_can_be_extended_or_released_after_enabling_tls(
+    scenario, operation, refreshes
+):
     lease = scenario.checkout()
     until = lease.borrow(for_s=300).until
     scenario.admin.secure_server()
     if refreshes:
         lease.refresh()
-    if then == "extend":
+    if operation == "extend":
         assert lease.borrow(for_s=3000).until > until
-    elif then == "return":
+    elif operation == "return":
         lease.return_borrowed()
     assert scenario.stays_valid_over_time(lease, 400)
-    assert lease.is_borrowed == (then == "extend")
+    assert lease.is_borrowed == (operation == "extend")
     assert scenario.old_server.seats_in_use() == 1
 
 
-def test_a_loan_stays_with_its_servers_and_ends_in_a_seat_of_the_new_ones(scenario):
+def test_borrowed_seat_moves_to_new_server_only_at_expiry(scenario):
     lease = scenario.checkout()
     lease.borrow(for_s=300)
-    new, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
+    new_server, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
     with pytest.raises(TriadUnavailable, match="granted by the previous servers"):
         lease.borrow(for_s=3000)
     assert lease.is_borrowed is True
-    assert new.seats_in_use() == 0
+    assert new_server.seats_in_use() == 0
     assert scenario.stays_valid_over_time(lease, 400)
     assert lease.is_borrowed is False
-    assert new.seats_in_use() == 1
+    assert new_server.seats_in_use() == 1
 
 
 @pytest.mark.parametrize("by_lease", [True, False])
-def test_a_seat_is_borrowed_from_the_new_servers(scenario, by_lease):
+def test_borrow_follows_redirect(scenario, by_lease):
     lease = scenario.checkout()
-    new, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
+    new_server, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
     lease.borrow(for_s=3000) if by_lease else scenario.client.borrow("F", for_s=3000)
     assert lease.is_borrowed is True
-    assert new.seats_in_use() == 1
+    assert new_server.seats_in_use() == 1
     assert len(scenario.client.borrowed()) == 1
 
 
-def test_a_return_reaches_the_same_servers(scenario):
+def test_checkin_reaches_server_after_enabling_tls(scenario):
     lease = scenario.checkout()
     scenario.admin.secure_server()
     lease.checkin()
@@ -474,42 +485,45 @@ def test_a_return_reaches_the_same_servers(scenario):
 
 
 @pytest.mark.parametrize("is_lost", [False, True])
-def test_seat_joins_the_seat_of_the_process_after_a_redirect(scenario, is_lost):
-    def use():
+def test_seat_calls_share_one_lease_across_redirect(scenario, is_lost):
+    def use_shared_seat():
         lease = scenario.simulation.track_lease(
             palclient.seat("F", **scenario.admin.client_options)
         )
         scenario.simulation.track_lease(lease._shared.lease)
         return lease
 
-    first, scenario.old_server.is_down = use(), is_lost
+    first_lease, scenario.old_server.is_down = use_shared_seat(), is_lost
     scenario.simulation.advance(2 * TTL_S)
-    new = scenario.admin.redirect_to_new_server(TWO_SEATS)
-    assert use().id == first.id
-    assert new.seats_in_use() == int(is_lost)
+    new_server = scenario.admin.redirect_to_new_server(TWO_SEATS)
+    assert use_shared_seat().id == first_lease.id
+    # Only a lost lease moves immediately.
+    assert new_server.seats_in_use() == int(is_lost)
     scenario.old_server.is_down = True
-    assert scenario.stays_valid_over_time(first)
-    assert use().id == first.id
-    assert new.seats_in_use() == 1
+    assert scenario.stays_valid_over_time(first_lease)
+    assert use_shared_seat().id == first_lease.id
+    assert new_server.seats_in_use() == 1
 
 
-def test_each_change_of_a_loan_is_one_event(scenario):
+def test_each_borrow_extension_return_and_expiry_emits_one_event(scenario):
     lease = scenario.checkout()
     lease.borrow(for_s=300)
     lease.borrow(for_s=600)
     lease.return_borrowed()
     lease.borrow(for_s=300)
     scenario.simulation.advance(400)
-    ends = [bool(each.grant.borrowed_until) for each in scenario.events_of(Reacquired)]
-    assert ends == [True, True, False, True, False]
+    is_borrowed_by_event = [
+        bool(event.grant.borrowed_until) for event in scenario.events_of(Reacquired)
+    ]
+    assert is_borrowed_by_event == [True, True, False, True, False]
 
 
-@pytest.mark.parametrize("is_claim_first", [True, False])
-def test_refresh_of_an_idle_lease_is_one_event(scenario, is_claim_first):
+@pytest.mark.parametrize("is_already_reclaiming", [True, False])
+def test_refresh_of_idle_lease_emits_one_reacquired_event(scenario, is_already_reclaiming):
     lease = scenario.checkout()
     lease.touch()
     scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
-    if is_claim_first:
+    if is_already_reclaiming:
         lease.touch()
         scenario.simulation.advance(0.001)
     lease.refresh()
@@ -517,26 +531,28 @@ def test_refresh_of_an_idle_lease_is_one_event(scenario, is_claim_first):
     assert len(scenario.events_of(Reacquired)) == 1
 
 
-def test_a_trial_goes_on_until_the_order_of_the_site_starts(scenario):
+def test_checkout_uses_trial_if_server_license_has_not_started(scenario):
     starts = datetime.fromtimestamp(scenario.simulation.wall_s, UTC).date() + timedelta(days=10)
     scenario.admin.redirect_to_new_server({"seats": 1, "starts": starts})
+    # FLEXnet error -31: the feature's start date is in the future.
     with pytest.raises(CheckoutDenied, match="-31"):
         scenario.checkout()
     assert scenario.checkout(scenario.make_client_with_trial()).is_trial
 
 
-def test_a_full_pool_at_the_new_servers_is_the_answer_of_a_checkout(scenario):
+def test_checkout_raises_seats_taken_if_new_server_is_full(scenario):
     scenario.checkout().checkin()
     scenario.admin.redirect_to_new_server(ONE_SEAT).checkout("theirs")
     scenario.old_server.is_down = True
-    with pytest.raises(PalError) as caught:
+    with pytest.raises(PalError) as exc_info:
         scenario.checkout(scenario.client)
-    assert isinstance(caught.value, SeatsTaken)
+    assert isinstance(exc_info.value, SeatsTaken)
+    # The client keeps its old settings until the new server grants a request.
     assert str(scenario.client.config.servername) == SERVERNAME
 
 
 @pytest.mark.parametrize("change", ["move", "secure", "move and fail"])
-def test_an_idle_user_gets_the_trial_only_if_the_new_servers_are_silent_too(scenario, change):
+def test_reactivated_lease_uses_trial_only_if_new_server_is_also_down(scenario, change):
     lease = scenario.checkout(scenario.make_client_with_trial())
     lease.touch()
     scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
@@ -549,31 +565,32 @@ def test_an_idle_user_gets_the_trial_only_if_the_new_servers_are_silent_too(scen
         )
     lease.touch()
     scenario.simulation.advance(30)
-    is_trial = [each.grant.is_trial for each in scenario.events_of(Reacquired)]
+    is_trial_by_event = [event.grant.is_trial for event in scenario.events_of(Reacquired)]
     assert lease.valid is True
-    assert is_trial == [change == "move and fail"]
+    assert is_trial_by_event == [change == "move and fail"]
 
 
-def test_refresh_does_not_wait_behind_its_own_lease_at_the_new_servers(scenario):
+def test_refresh_does_not_queue_behind_own_lease_on_new_server(scenario):
     lease = scenario.checkout()
     lease.touch()
     scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
-    new, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
-    new.checkout("theirs", for_s=3600)
+    new_server, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
+    new_server.checkout("theirs", for_s=3600)
     with lease.busy():
+        # The reactivated lease joins the queue for the only seat.
         scenario.simulation.advance(20)
-        scenario.call_later(10, lambda: new.checkin("theirs"))
-        began = scenario.simulation.now
+        scenario.call_later(10, lambda: new_server.checkin("theirs"))
+        started_at = scenario.simulation.now
         lease.refresh(wait=300)
     assert lease.valid is True
-    assert scenario.simulation.now - began < 30
+    assert scenario.simulation.now - started_at < 30
     lease.checkin()
     scenario.simulation.advance(1)
-    assert new.seats_in_use() == 0
+    assert new_server.seats_in_use() == 0
 
 
-def test_refresh_is_not_denied_the_seat_that_its_lease_has_just_taken(scenario, monkeypatch):
-    lease, scenario.old_server.is_down, ask = (
+def test_refresh_succeeds_if_background_move_takes_last_seat_first(scenario, monkeypatch):
+    lease, scenario.old_server.is_down, send_checkout = (
         scenario.checkout(),
         True,
         LicenseSourceSelector.send_checkout,
@@ -581,89 +598,101 @@ def test_refresh_is_not_denied_the_seat_that_its_lease_has_just_taken(scenario, 
     scenario.simulation.advance(TTL_S / 2)
     scenario.admin.redirect_to_new_server(ONE_SEAT)
 
-    def ask_late(*arguments, **keywords):
+    def send_checkout_after_delay(*args, **kwargs):
         yield FlowStep(wake_at=scenario.simulation.now + 5)
-        return (yield from ask(*arguments, **keywords))
+        return (yield from send_checkout(*args, **kwargs))
 
-    monkeypatch.setattr(LicenseSourceSelector, "send_checkout", ask_late)
+    monkeypatch.setattr(LicenseSourceSelector, "send_checkout", send_checkout_after_delay)
     lease.refresh()
     assert lease.valid is True
     assert len(scenario.events_of(Reacquired)) == 1
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
-def test_a_lease_that_is_dropped_during_its_move_is_returned(scenario, monkeypatch):
-    returned, leases, answer = (
+def test_lease_garbage_collected_during_move_frees_new_seat(scenario, monkeypatch):
+    other_lease, only_reference, original_respond = (
         scenario.checkout(),
         [scenario.client.checkout("F")],
         SimulatedExchange.respond,
     )
     scenario.old_server.is_down = True
     scenario.simulation.advance(TTL_S / 2)
-    # While this return gets no answer, the former table does not look at dropped leases.
-    returned.checkin(wait=False)
-    new = scenario.admin.redirect_to_new_server(ONE_SEAT)
-    monkeypatch.setattr(SimulatedExchange, "respond", lambda *what: (leases.clear(), answer(*what)))
+    # This pending check-in keeps the old session from noticing garbage-collected leases.
+    other_lease.checkin(wait=False)
+    new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
+    monkeypatch.setattr(
+        SimulatedExchange,
+        "respond",
+        lambda *args: (only_reference.clear(), original_respond(*args)),
+    )
     scenario.simulation.advance(10)
-    assert leases == []
-    assert new.seats_in_use() == 0
+    assert only_reference == []
+    assert new_server.seats_in_use() == 0
 
 
-def test_a_trial_never_leaves_tls_by_itself(scenario):
+def test_trial_lease_does_not_follow_redirect_that_disables_tls(scenario):
     scenario.admin.secure_server()
     scenario.old_server.is_down = True
-    lease, new = (
+    lease, new_server = (
         scenario.checkout(scenario.make_client_with_trial()),
         scenario.admin.redirect_to_new_server(ONE_SEAT, has_tls=False),
     )
     scenario.simulation.advance(3 * TTL_S)
     assert lease.is_trial is True
-    assert new.seats_in_use() == 0
+    assert new_server.seats_in_use() == 0
 
 
-def test_a_lease_is_not_left_to_a_server_that_is_not_licensed_for_it(scenario):
-    lease, other = scenario.checkout(), scenario.admin.redirect_to_new_server(ONE_SEAT)
+def test_lease_does_not_move_to_cloned_server_without_its_feature(scenario):
+    lease, cloned_server = scenario.checkout(), scenario.admin.redirect_to_new_server(ONE_SEAT)
     scenario.old_server.is_down = True
-    # A server of the same publisher, for another feature, which has the same cluster id.
-    other.stop()
-    server_key = PublisherKey.load(other.settings.server_key).public
+    # License the new server only for G, and copy the old one's state, including its cluster ID.
+    cloned_server.stop()
+    server_key = PublisherKey.load(cloned_server.settings.server_key).public
     servers = [Server(name="127.0.0.1", hostid="ANY", port=27000, key=server_key)]
-    sold = {"vendor": other.vendor, "servers": servers, "features": [Feature("G", seats=1)]}
-    other.license.write_text(issue_license(scenario.simulation.publisher_key, **sold))
+    license_fields = {
+        "vendor": cloned_server.vendor,
+        "servers": servers,
+        "features": [Feature("G", seats=1)],
+    }
+    cloned_server.license.write_text(
+        issue_license(scenario.simulation.publisher_key, **license_fields)
+    )
     scenario.old_server.stop()
     shutil.copytree(
-        scenario.directory / "state", other.license.parent / "state", dirs_exist_ok=True
+        scenario.directory / "state", cloned_server.license.parent / "state", dirs_exist_ok=True
     )
     scenario.old_server.start()
-    other.start()
+    cloned_server.start()
     scenario.simulation.advance(TTL_S * 0.6)
     scenario.old_server.is_down = False
     assert scenario.stays_valid_over_time(lease) is True
     assert str(scenario.client.config.servername) == SERVERNAME
 
 
-def test_a_late_grant_does_not_return_the_seat_of_a_lease_in_another_table(scenario):
+def test_late_grant_in_old_session_does_not_release_moved_lease(scenario):
+    """The old session no longer tracks the lease, but must not return its seat as unwanted."""
     lease = scenario.checkout()
-    record, former = lease._record, lease._session
-    other = session.ClusterSession(former.pool, former.route)
-    record.context.move_to_session(record, other)
-    late = SimpleNamespace(now=scenario.simulation.now, sent_at=scenario.simulation.now)
-    former.leases.on_claim_granted(record, late, SimpleNamespace(grant=lease.grant))
+    record, old_session = lease._record, lease._session
+    new_session = session.ClusterSession(old_session.pool, old_session.route)
+    record.context.move_to_session(record, new_session)
+    late_response = SimpleNamespace(now=scenario.simulation.now, sent_at=scenario.simulation.now)
+    old_session.leases.on_claim_granted(record, late_response, SimpleNamespace(grant=lease.grant))
     assert scenario.stays_valid_over_time(lease) is True
     assert scenario.old_server.seats_in_use() == 1
 
 
 @pytest.mark.parametrize("is_full", [True, False])
-def test_a_checkout_that_the_new_servers_deny_has_the_loan_of_the_former_ones(scenario, is_full):
+def test_checkout_denied_by_new_server_uses_seat_borrowed_from_old(scenario, is_full):
     scenario.client.borrow("F", for_s=3000)
+    # The new server is either full, or its license has not started yet.
     starts = datetime.fromtimestamp(scenario.simulation.wall_s, UTC).date() + timedelta(days=10)
-    new, scenario.old_server.is_down = (
+    new_server, scenario.old_server.is_down = (
         scenario.admin.redirect_to_new_server(
             ONE_SEAT if is_full else {**ONE_SEAT, "starts": starts}
         ),
         True,
     )
-    new.checkout("theirs", for_s=3600)
+    new_server.checkout("theirs", for_s=3600)
     lease = scenario.checkout()
     assert lease.is_borrowed
     scenario.old_server.is_down = False
@@ -673,86 +702,98 @@ def test_a_checkout_that_the_new_servers_deny_has_the_loan_of_the_former_ones(sc
     assert scenario.old_server.seats_in_use() == 1
 
 
-def sell(scenario, site, *features):
+def replace_license(scenario, server, *features):
     """Restart a server with a license for other features."""
-    server_key = PublisherKey.load(site.settings.server_key).public
+    server_key = PublisherKey.load(server.settings.server_key).public
     servers = [Server(name="127.0.0.1", hostid="ANY", port=27000, key=server_key)]
-    sold = {"vendor": site.vendor, "servers": servers, "features": list(features)}
-    site.stop()
-    site.license.write_text(issue_license(scenario.simulation.publisher_key, **sold))
-    site.start()
+    license_fields = {"vendor": server.vendor, "servers": servers, "features": list(features)}
+    server.stop()
+    server.license.write_text(issue_license(scenario.simulation.publisher_key, **license_fields))
+    server.start()
 
 
-def list_warnings(caplog):
-    return [each.getMessage() for each in caplog.records if each.levelno == logging.WARNING]
+def logged_warnings(caplog):
+    return [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
 
 
-def test_after_a_second_redirect_the_first_target_is_left(scenario):
+def test_second_redirect_cancels_queued_request_on_first_target(scenario):
     lease = scenario.checkout()
     lease.touch()
     scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
-    first, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
-    first.checkout("theirs", for_s=3600)
+    first_target, scenario.old_server.is_down = (
+        scenario.admin.redirect_to_new_server(ONE_SEAT),
+        True,
+    )
+    first_target.checkout("theirs", for_s=3600)
     with lease.busy():
         scenario.simulation.advance(20)
-        second = scenario.admin.redirect_to_new_server(ONE_SEAT)
+        second_target = scenario.admin.redirect_to_new_server(ONE_SEAT)
         scenario.simulation.advance(6)
         assert lease.valid is True
-        assert second.seats_in_use() == 1
-        # Its place in the queue of the first target would get this seat.
-        first.checkin("theirs")
-        assert first.seats_in_use() == 0
+        assert second_target.seats_in_use() == 1
+        # If the lease were still queued there, it would get this seat.
+        first_target.checkin("theirs")
+        assert first_target.seats_in_use() == 0
 
 
-@pytest.mark.parametrize("end", ["old servers are back", "checkin", "close"])
-def test_a_seat_of_the_new_servers_whose_answer_was_lost_is_returned(scenario, monkeypatch, end):
-    lease, new = scenario.checkout(), scenario.admin.redirect_to_new_server(TWO_SEATS)
-    lost, scenario.old_server.is_down = (
+@pytest.mark.parametrize("abandon_reason", ["old servers are back", "checkin", "close"])
+def test_abandoned_move_returns_unconfirmed_seat_to_new_server(
+    scenario, monkeypatch, abandon_reason
+):
+    """The new server grants a seat, but the response is lost. Then the move becomes unnecessary."""
+    lease, new_server = scenario.checkout(), scenario.admin.redirect_to_new_server(TWO_SEATS)
+    drop_times, scenario.old_server.is_down = (
         drop_checkout_responses(monkeypatch, scenario.admin.hostnames[0]),
         True,
     )
     scenario.simulation.advance(TTL_S / 2)
-    assert bool(lost) is True
-    assert new.seats_in_use() == 1
-    if end == "close":
-        monkeypatch.setattr(session.ClusterSession, "close_later", close_at_once(scenario))
+    assert bool(drop_times) is True
+    assert new_server.seats_in_use() == 1
+    if abandon_reason == "close":
+        monkeypatch.setattr(
+            session.ClusterSession, "close_later", make_simulated_close_later(scenario)
+        )
         scenario.client.close()
     else:
-        scenario.old_server.is_down = end == "checkin"
-        lease.checkin(wait=False) if end == "checkin" else None
+        scenario.old_server.is_down = abandon_reason == "checkin"
+        lease.checkin(wait=False) if abandon_reason == "checkin" else None
     scenario.simulation.advance(12)
-    assert new.seats_in_use() == 0
-    assert lease.valid == (end == "old servers are back")
+    assert new_server.seats_in_use() == 0
+    assert lease.valid == (abandon_reason == "old servers are back")
 
 
-def close_at_once(scenario):
-    def close_later(own):
+def make_simulated_close_later(scenario):
+    """Return a replacement for `ClusterSession.close_later` that runs as a simulation task."""
+
+    def close_later(cluster_session):
         scenario.simulation.add_task(
-            scenario.simulation.current_process, own.close_flow(), own.transport, lambda *_: None
+            scenario.simulation.current_process,
+            cluster_session.close_flow(),
+            cluster_session.transport,
+            lambda *_: None,
         )
 
     return close_later
 
 
 @pytest.mark.parametrize("call", ["refresh", "borrow"])
-def test_a_call_that_moves_a_lease_returns_a_seat_whose_answer_was_lost(
-    scenario, monkeypatch, call
-):
-    lease, new = scenario.checkout(), scenario.admin.redirect_to_new_server(TWO_SEATS)
-    lost, scenario.old_server.is_down = (
+def test_timed_out_refresh_or_borrow_returns_seat_to_new_server(scenario, monkeypatch, call):
+    lease, new_server = scenario.checkout(), scenario.admin.redirect_to_new_server(TWO_SEATS)
+    drop_times, scenario.old_server.is_down = (
         drop_checkout_responses(monkeypatch, scenario.admin.hostnames[0]),
         call == "borrow",
     )
     with pytest.raises(TriadUnavailable):
         lease.refresh(timeout=3) if call == "refresh" else lease.borrow(for_s=600, timeout=3)
     scenario.simulation.advance(1)
-    assert bool(lost) is True
-    assert new.seats_in_use() == 0
+    assert bool(drop_times) is True
+    assert new_server.seats_in_use() == 0
     assert lease.valid is True
 
 
-def test_a_checkout_returns_a_lost_grant_also_if_its_repetition_is_refused(scenario, monkeypatch):
+def test_checkout_returns_unconfirmed_seat_if_retry_is_unauthorized(scenario, monkeypatch):
     drop_checkout_responses(monkeypatch, "127.0.0.1")
+    # During the call, the server starts to require a key, and the INI file gets a wrong one.
     scenario.call_later(0.5, lambda: scenario.admin.secure_server(has_tls=False))
     scenario.call_later(
         0.6,
@@ -767,69 +808,73 @@ def test_a_checkout_returns_a_lost_grant_also_if_its_repetition_is_refused(scena
 
 
 @pytest.mark.parametrize("is_same_server", [True, False])
-def test_a_feature_that_the_new_servers_lack_costs_no_other_lease(scenario, is_same_server):
-    sell(scenario, scenario.old_server, Feature("M", seats=1), Feature("F", seats=1))
-    module = scenario.simulation.track_lease(scenario.client.checkout("M"))
+def test_feature_missing_after_redirect_does_not_affect_other_lease(scenario, is_same_server):
+    replace_license(scenario, scenario.old_server, Feature("M", seats=1), Feature("F", seats=1))
+    add_on_lease = scenario.simulation.track_lease(scenario.client.checkout("M"))
     scenario.simulation.advance(5)
-    program = scenario.checkout()
+    main_lease = scenario.checkout()
     if is_same_server:
         scenario.admin.rename_server()
-        sell(scenario, scenario.old_server, Feature("F", seats=1))
+        replace_license(scenario, scenario.old_server, Feature("F", seats=1))
     else:
         scenario.admin.redirect_to_new_server(ONE_SEAT)
         scenario.old_server.is_down = True
     scenario.simulation.advance(2 * TTL_S)
-    assert [each.lease_id for each in scenario.events_of(palclient.Lost)] == [module.id]
-    assert program.valid is True
+    assert [event.lease_id for event in scenario.events_of(palclient.Lost)] == [add_on_lease.id]
+    assert main_lease.valid is True
     assert scenario.admin.server.seats_in_use() == 1
-    assert [each.feature for each in scenario.client.usage()] == ["F"]
-    with pytest.raises(LeaseLost) as caught:
-        module.ensure_held()
-    assert caught.value.cause == "feature-unknown"
-    assert f"now points to 27000@{scenario.admin.hostnames[0]}" in str(caught.value)
+    assert [pool.feature for pool in scenario.client.usage()] == ["F"]
+    with pytest.raises(LeaseLost) as exc_info:
+        add_on_lease.ensure_held()
+    assert exc_info.value.cause == "feature-unknown"
+    assert f"now points to 27000@{scenario.admin.hostnames[0]}" in str(exc_info.value)
 
 
-def test_a_renewal_that_is_refused_for_one_feature_delays_no_other(scenario):
-    sell(scenario, scenario.old_server, Feature("M", seats=1), Feature("F", seats=1))
+def test_refused_renewal_of_removed_feature_does_not_delay_other_lease(scenario):
+    replace_license(scenario, scenario.old_server, Feature("M", seats=1), Feature("F", seats=1))
     scenario.simulation.track_lease(scenario.client.checkout("M"))
     scenario.simulation.advance(5)
-    program = scenario.checkout()
-    sell(scenario, scenario.old_server, Feature("F", seats=1))
+    main_lease = scenario.checkout()
+    replace_license(scenario, scenario.old_server, Feature("F", seats=1))
     scenario.simulation.advance(TTL_S)
-    assert program.id not in [each.lease_id for each in scenario.events_of(palclient.Suspect)]
-    assert program.valid is True
-    assert str(program.master) == SERVERNAME
+    assert main_lease.id not in [event.lease_id for event in scenario.events_of(palclient.Suspect)]
+    assert main_lease.valid is True
+    assert str(main_lease.master) == SERVERNAME
 
 
-def test_usage_works_after_the_license_has_lost_the_only_feature_that_was_used(scenario):
+def test_usage_works_after_only_used_feature_is_removed_from_license(scenario):
     scenario.checkout().checkin()
-    sell(scenario, scenario.old_server, Feature("G", seats=1))
-    assert [each.feature for each in scenario.client.usage(timeout=0)] == ["G"]
+    replace_license(scenario, scenario.old_server, Feature("G", seats=1))
+    assert [pool.feature for pool in scenario.client.usage(timeout=0)] == ["G"]
 
 
 @pytest.mark.parametrize("call", ["usage", "status"])
 @pytest.mark.parametrize("change", ["move", "rename"])
-@pytest.mark.parametrize("trouble", ["refused", "silent"])
-def test_a_report_follows_within_its_timeout(scenario, monkeypatch, call, change, trouble):
+@pytest.mark.parametrize("failure_mode", ["refused", "silent"])
+def test_usage_and_status_follow_redirect_within_timeout(
+    scenario, monkeypatch, call, change, failure_mode
+):
     getattr(scenario.client, call)()
     if change == "move":
         scenario.admin.redirect_to_new_server(ONE_SEAT)
         scenario.old_server.is_down = True
     else:
         scenario.admin.rename_server()
-    if trouble == "silent":
+    if failure_mode == "silent":
         fail = SimulatedExchange.fail
         is_kept = {FailureKind.TIMED_OUT}.__contains__
         monkeypatch.setattr(
-            SimulatedExchange, "fail", lambda *what, **how: is_kept(what[2]) and fail(*what, **how)
+            SimulatedExchange,
+            "fail",
+            lambda *args, **kwargs: is_kept(args[2]) and fail(*args, **kwargs),
         )
-    began, report = scenario.simulation.now, getattr(scenario.client, call)(timeout=2)
+    started_at, report = scenario.simulation.now, getattr(scenario.client, call)(timeout=2)
     assert report.master if call == "status" else report[0].feature == "F"
-    assert scenario.simulation.now - began < 1
+    assert scenario.simulation.now - started_at < 1
     assert scenario.client.config.servername.endpoints[0].host == scenario.admin.hostnames[0]
 
 
-def test_a_status_shows_the_new_servers_although_they_do_not_serve(scenario):
+def test_status_lists_unreachable_new_server_without_switching_to_it(scenario):
     scenario.client.status()
     scenario.admin.redirect_to_new_server(ONE_SEAT).is_down = scenario.old_server.is_down = True
     [node], config = scenario.client.status().nodes, scenario.client.config
@@ -837,8 +882,9 @@ def test_a_status_shows_the_new_servers_although_they_do_not_serve(scenario):
     assert str(config.servername) == SERVERNAME
 
 
-def test_calls_that_succeed_read_no_file(scenario, monkeypatch):
+def test_successful_calls_do_not_reload_ini_file(scenario, monkeypatch):
     scenario.client.status()
+    # Any attempt to reload the settings now raises TypeError.
     monkeypatch.setattr(config_loader, "start_thread", None)
     monkeypatch.setattr(config_loader, "fingerprint_files", None)
     lease = scenario.checkout()
@@ -849,57 +895,57 @@ def test_calls_that_succeed_read_no_file(scenario, monkeypatch):
 
 
 @pytest.mark.parametrize("call", ["checkout", "borrow"])
-def test_a_call_that_the_former_servers_deny_is_tried_at_the_new_ones(scenario, call):
+def test_call_denied_by_old_server_is_retried_on_new_server(scenario, call):
     scenario.client.usage()
     scenario.old_server.checkout("theirs", count=2, for_s=3600)
-    new = scenario.admin.redirect_to_new_server(ONE_SEAT)
+    new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
     scenario.checkout() if call == "checkout" else scenario.client.borrow("F", for_s=600)
-    assert new.seats_in_use() == 1
+    assert new_server.seats_in_use() == 1
 
 
-def test_a_denial_of_the_former_servers_does_not_hide_that_the_new_ones_are_silent(scenario):
-    """A new process would get the trial."""
-    client = scenario.make_client_with_trial()
-    client.usage()
+def test_unreachable_new_server_takes_precedence_over_old_servers_denial(scenario):
+    """As in a new process, a client with a trial uses it, and any other reports the outage."""
+    trial_client = scenario.make_client_with_trial()
+    trial_client.usage()
     scenario.client.usage()
     scenario.old_server.checkout("theirs", count=2, for_s=3600)
     scenario.admin.redirect_to_new_server(ONE_SEAT).is_down = True
-    assert scenario.checkout(client, timeout=2).is_trial
+    assert scenario.checkout(trial_client, timeout=2).is_trial
+    # FLEXnet error -4: all seats are in use.
     with pytest.raises(
         TriadUnavailable, match=rf"previous servers \({SERVERNAME}\) failed with: F: .*-4"
     ):
         scenario.checkout(timeout=2)
 
 
-def test_new_servers_that_do_not_serve_are_named_once_in_the_log_and_in_each_error(
-    scenario, caplog
-):
+def test_tls_failure_of_new_server_is_logged_once_and_named_in_errors(scenario, caplog):
     scenario.admin.secure_server()
-    lease, new = scenario.checkout(), scenario.admin.redirect_to_new_server(ONE_SEAT)
-    scenario.old_server.is_down, new.has_tls = True, False
+    lease, new_server = scenario.checkout(), scenario.admin.redirect_to_new_server(ONE_SEAT)
+    scenario.old_server.is_down, new_server.has_tls = True, False
     scenario.simulation.advance(2 * TTL_S)
-    words = f"(?s)now points to 27000@{scenario.admin.hostnames[0]}.*over TLS"
-    with pytest.raises(LeaseLost, match=words):
+    pattern = f"(?s)now points to 27000@{scenario.admin.hostnames[0]}.*over TLS"
+    with pytest.raises(LeaseLost, match=pattern):
         lease.ensure_held()
     with pytest.raises(
         TriadUnavailable, match=f"(?s)over TLS.*{scenario.admin.hostnames[0]}: no TLS"
     ):
         scenario.client.usage(timeout=1)
-    assert len([each for each in list_warnings(caplog) if re.search(words, each)]) == 1
+    assert len([warning for warning in logged_warnings(caplog) if re.search(pattern, warning)]) == 1
 
 
-def test_a_full_pool_at_the_new_servers_is_logged_once(scenario, caplog):
+def test_full_pool_on_new_server_is_logged_once_for_all_leases(scenario, caplog):
     leases = [scenario.checkout(), scenario.checkout()]
     scenario.admin.redirect_to_new_server(ONE_SEAT).checkout("theirs", for_s=3600)
     scenario.old_server.is_down = True
     scenario.simulation.advance(2 * TTL_S)
-    assert len([each for each in list_warnings(caplog) if "now points to" in each]) == 1
+    assert len([warning for warning in logged_warnings(caplog) if "now points to" in warning]) == 1
     for lease in leases:
+        # FLEXnet error -4: all seats are in use.
         with pytest.raises(LeaseLost, match=r"now points to .*\(-4\)"):
             lease.ensure_held()
 
 
-def test_an_error_tells_of_a_file_that_has_become_invalid(scenario):
+def test_connection_error_mentions_ini_file_that_became_invalid(scenario):
     scenario.client.usage()
     scenario.admin.write_ini("[License]\nSERVERNAME=a;b;c\n")
     scenario.old_server.is_down = True
@@ -907,26 +953,26 @@ def test_an_error_tells_of_a_file_that_has_become_invalid(scenario):
         scenario.client.usage(timeout=1)
 
 
-@pytest.mark.parametrize("by", ["client", "lease", "its end"])
-def test_a_loan_of_the_new_servers_is_returned_there(scenario, by):
-    """Another program has borrowed the seat after the redirect."""
+@pytest.mark.parametrize("returned_by", ["client", "lease", "its end"])
+def test_seat_borrowed_from_new_server_is_returned_there(scenario, returned_by):
+    """Another client borrows the seat, while this one still has the old server's settings."""
     scenario.client.usage()
-    new = scenario.admin.redirect_to_new_server(ONE_SEAT)
+    new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
     Client(**scenario.admin.client_options).borrow("F", for_s=300)
-    if by == "client":
+    if returned_by == "client":
         scenario.client.return_borrowed("F")
-        assert new.seats_in_use() == 0
+        assert new_server.seats_in_use() == 0
         return
     lease = scenario.checkout(offline="prefer")
-    scenario.old_server.is_down = by == "its end"
-    lease.return_borrowed() if by == "lease" else None
+    scenario.old_server.is_down = returned_by == "its end"
+    lease.return_borrowed() if returned_by == "lease" else None
     assert scenario.stays_valid_over_time(lease, 400)
     assert lease.is_borrowed is False
-    assert new.seats_in_use() == 1
+    assert new_server.seats_in_use() == 1
     assert scenario.old_server.seats_in_use() == 0
 
 
-def test_a_loan_is_not_returned_to_servers_that_have_not_lent_it(scenario):
+def test_return_fails_if_lending_server_is_down_after_redirect(scenario):
     scenario.client.borrow("F", for_s=3000)
     scenario.admin.redirect_to_new_server(ONE_SEAT)
     scenario.old_server.is_down = True
@@ -934,24 +980,24 @@ def test_a_loan_is_not_returned_to_servers_that_have_not_lent_it(scenario):
         scenario.client.return_borrowed("F", timeout=3)
 
 
-def test_servers_that_have_not_lent_a_seat_say_so_when_it_is_returned(scenario):
+def test_new_client_cannot_return_borrowed_seat_to_different_server(scenario):
     scenario.client.borrow("F", for_s=3000)
     scenario.admin.redirect_to_new_server(ONE_SEAT)
     with pytest.raises(palclient.ConfigError, match="borrowed from another triad"):
         Client(**scenario.admin.client_options).return_borrowed("F")
 
 
-def test_a_lease_of_the_new_servers_does_not_extend_a_loan_of_the_former_ones(scenario):
-    former = scenario.client.borrow("F", for_s=3000)
-    new = scenario.admin.redirect_to_new_server(ONE_SEAT)
+def test_lease_on_new_server_does_not_extend_seat_borrowed_from_old(scenario):
+    old_seat = scenario.client.borrow("F", for_s=3000)
+    new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
     lease = scenario.checkout(Client(**scenario.admin.client_options))
     lease.borrow(for_s=6000)
     assert lease.is_borrowed is True
-    assert new.seats_in_use() == 1
-    assert former in scenario.client.borrowed()
+    assert new_server.seats_in_use() == 1
+    assert old_seat in scenario.client.borrowed()
 
 
-def test_an_extension_waits_for_its_lender_although_other_servers_answer(scenario):
+def test_extension_waits_for_lending_server_despite_redirect(scenario):
     lease = scenario.checkout()
     until = lease.borrow(for_s=300).until
     scenario.admin.redirect_to_new_server(ONE_SEAT)
@@ -960,7 +1006,7 @@ def test_an_extension_waits_for_its_lender_although_other_servers_answer(scenari
     assert lease.borrow(for_s=3000, timeout=20).until > until
 
 
-def test_an_unanswered_extension_is_settled_after_a_new_access_key(scenario):
+def test_unconfirmed_extension_completes_after_access_key_change(scenario):
     lease, computer = scenario.checkout(), scenario.simulation.current_process.computer
     lease.borrow(for_s=300)
     computer.network_fault, computer.network_fault_until = (
@@ -969,16 +1015,17 @@ def test_an_unanswered_extension_is_settled_after_a_new_access_key(scenario):
     )
     with pytest.raises(TriadUnavailable):
         lease.borrow(for_s=3000, timeout=0.5)
-    former = scenario.admin.ini_path.read_text()
+    # The INI file gets the key three seconds after the server starts to require it.
+    ini_without_key = scenario.admin.ini_path.read_text()
     scenario.admin.secure_server(has_tls=False)
-    scenario.admin.write_ini(former)
+    scenario.admin.write_ini(ini_without_key)
     scenario.simulation.advance(3)
     scenario.admin.write_ini()
     scenario.simulation.advance(10)
     assert lease.expires_in() > 2900
 
 
-def test_a_lost_lease_gets_the_trial_if_the_former_servers_are_full_and_the_new_ones_silent(
+def test_lost_lease_uses_trial_if_old_server_is_full_and_new_is_down(
     scenario,
 ):
     lease = scenario.checkout(scenario.make_client_with_trial())
@@ -991,52 +1038,54 @@ def test_a_lost_lease_gets_the_trial_if_the_former_servers_are_full_and_the_new_
     assert lease.is_trial is True
 
 
-def test_a_lease_of_the_function_checkout_does_not_leave_tls_to_borrow(scenario):
+def test_borrow_on_top_level_lease_refuses_redirect_that_disables_tls(scenario):
     scenario.admin.secure_server()
     lease = scenario.simulation.track_lease(
         palclient.checkout("F", **scenario.admin.client_options)
     )
-    new, scenario.old_server.is_down = (
+    new_server, scenario.old_server.is_down = (
         scenario.admin.redirect_to_new_server(TWO_SEATS, has_tls=False),
         True,
     )
     with pytest.raises(TriadUnavailable):
         lease.borrow(for_s=600, timeout=2)
-    assert new.seats_in_use() == 0
+    assert new_server.seats_in_use() == 0
 
 
-def test_a_lease_with_a_short_ttl_follows_before_it_ends(scenario):
+def test_lease_with_short_ttl_follows_redirect_before_expiry(scenario):
     lease, scenario.old_server.is_down = scenario.checkout(ttl=6), True
     scenario.simulation.advance(lease.expires_in() - 1.5)
-    new = scenario.admin.redirect_to_new_server(ONE_SEAT)
+    new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
     assert scenario.stays_valid_over_time(lease, 3) is True
-    assert new.seats_in_use() == 1
+    assert new_server.seats_in_use() == 1
 
 
-def test_each_idle_user_has_a_place_in_the_queue_of_the_new_servers(scenario):
+def test_every_reactivated_lease_queues_on_full_new_server(scenario):
     leases = [scenario.checkout(), scenario.checkout()]
     for lease in leases:
         lease.touch()
     scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
-    new, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
-    new.checkout("theirs", for_s=3600)
+    new_server, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
+    new_server.checkout("theirs", for_s=3600)
     for lease in leases:
         lease.touch()
     scenario.simulation.advance(15)
-    assert {each.lease_id for each in scenario.events_of(Waiting)} == {each.id for each in leases}
+    assert {event.lease_id for event in scenario.events_of(Waiting)} == {
+        lease.id for lease in leases
+    }
 
 
-def test_a_lease_keeps_the_seat_of_its_loan_after_a_new_access_key(scenario, caplog):
+def test_return_borrowed_after_access_key_change_does_not_interrupt_lease(scenario, caplog):
     lease = scenario.checkout()
     lease.borrow(for_s=3000)
     scenario.admin.secure_server(has_tls=False)
     lease.return_borrowed()
     assert lease.state == palclient.LeaseState.HELD
     assert scenario.events_of(palclient.Lost) == []
-    assert not [each for each in list_warnings(caplog) if "lease is not valid" in each]
+    assert not [warning for warning in logged_warnings(caplog) if "lease is not valid" in warning]
 
 
-def test_an_unusable_key_in_the_file_leaves_the_former_key_in_force(scenario):
+def test_reclaim_uses_previous_access_key_if_new_one_is_malformed(scenario):
     scenario.admin.secure_server(has_tls=False)
     lease = scenario.checkout()
     lease.touch()
@@ -1049,14 +1098,14 @@ def test_an_unusable_key_in_the_file_leaves_the_former_key_in_force(scenario):
 
 
 @pytest.mark.parametrize("cause", ["no server", "no feature"])
-def test_a_lease_on_its_trial_asks_for_a_seat_once_a_minute_whatever_the_cause(scenario, cause):
-    scenario.admin.ini_path.unlink() if cause == "no server" else sell(
+def test_trial_lease_takes_seat_within_one_minute_of_availability(scenario, cause):
+    scenario.admin.ini_path.unlink() if cause == "no server" else replace_license(
         scenario, scenario.old_server, Feature("G", seats=1)
     )
     lease = scenario.checkout(scenario.make_client_with_trial())
     scenario.simulation.advance(100)
     assert lease.is_trial
-    scenario.admin.write_ini() if cause == "no server" else sell(
+    scenario.admin.write_ini() if cause == "no server" else replace_license(
         scenario, scenario.old_server, Feature("F", seats=1)
     )
     scenario.simulation.advance(61)
@@ -1064,17 +1113,19 @@ def test_a_lease_on_its_trial_asks_for_a_seat_once_a_minute_whatever_the_cause(s
     assert scenario.old_server.seats_in_use() == 1
 
 
-def test_a_lease_on_its_trial_does_not_keep_a_checkout_from_the_renamed_server(scenario):
-    sell(scenario, scenario.old_server, Feature("G", seats=2))
+def test_trial_lease_does_not_block_checkout_from_renamed_server(scenario):
+    replace_license(scenario, scenario.old_server, Feature("G", seats=2))
     client = scenario.make_client_with_trial()
+    # The server has no feature F, so this lease uses the trial.
     scenario.checkout(client)
     scenario.admin.rename_server()
     assert scenario.simulation.track_lease(client.checkout("G")).valid
 
 
-def test_a_lease_on_its_trial_does_not_keep_a_return_from_the_renamed_server(scenario):
-    sell(scenario, scenario.old_server, Feature("G", seats=2))
+def test_trial_lease_does_not_block_checkin_to_renamed_server(scenario):
+    replace_license(scenario, scenario.old_server, Feature("G", seats=2))
     client = scenario.make_client_with_trial()
+    # The server has no feature F, so this lease uses the trial.
     scenario.checkout(client)
     lease = scenario.simulation.track_lease(client.checkout("G"))
     scenario.admin.rename_server()
@@ -1082,67 +1133,70 @@ def test_a_lease_on_its_trial_does_not_keep_a_return_from_the_renamed_server(sce
     assert not scenario.admin.checkouts_by_pid(scenario.old_server)
 
 
-def test_the_function_checkout_may_leave_tls_but_takes_no_lease_along(scenario, monkeypatch):
-    """A file of higher rank appears, which only a look at all places finds."""
+def test_disabling_tls_affects_new_checkout_but_not_existing_lease(scenario, monkeypatch):
+    """A higher-priority INI file without TLS appears, which only a full search finds."""
     monkeypatch.setattr(
         "palclient.environment.find_application_directory", lambda: str(scenario.directory)
     )
-    keys, names = scenario.admin.client_options["publisher_keys"], ("first.ini", "site.ini")
+    publisher_keys, ini_names = (
+        scenario.admin.client_options["publisher_keys"],
+        ("first.ini", "site.ini"),
+    )
     scenario.admin.secure_server()
-    lease = scenario.simulation.track_lease(
-        palclient.checkout("F", ini_names=names, publisher_keys=keys)
+    tls_lease = scenario.simulation.track_lease(
+        palclient.checkout("F", ini_names=ini_names, publisher_keys=publisher_keys)
     )
     scenario.old_server.has_tls = False
     (scenario.directory / "first.ini").write_text(
         scenario.admin.ini_path.read_text().replace("TLS=yes", "")
     )
-    other = scenario.simulation.track_lease(
-        palclient.checkout("F", ini_names=names, publisher_keys=keys)
+    plaintext_lease = scenario.simulation.track_lease(
+        palclient.checkout("F", ini_names=ini_names, publisher_keys=publisher_keys)
     )
     scenario.simulation.advance(2 * TTL_S)
-    assert other.valid is True
-    assert lease.valid is False
+    assert plaintext_lease.valid is True
+    assert tls_lease.valid is False
 
 
 @pytest.mark.parametrize("change", ["move", "rename"])
-def test_leases_that_share_a_session_each_follow_their_own_file(scenario, change):
-    keys, other_ini = (
+def test_leases_in_shared_session_follow_their_own_ini_files(scenario, change):
+    publisher_keys, other_ini = (
         scenario.admin.client_options["publisher_keys"],
         scenario.directory / "other.ini",
     )
     other_ini.write_text(scenario.admin.ini_path.read_text())
-    staying = scenario.simulation.track_lease(
-        palclient.checkout("F", ini=other_ini, publisher_keys=keys)
+    unredirected_lease = scenario.simulation.track_lease(
+        palclient.checkout("F", ini=other_ini, publisher_keys=publisher_keys)
     )
-    following = scenario.simulation.track_lease(
+    redirected_lease = scenario.simulation.track_lease(
         palclient.checkout("F", **scenario.admin.client_options)
     )
-    assert staying._session is following._session
+    assert unredirected_lease._session is redirected_lease._session
     scenario.admin.redirect_to_new_server(
         TWO_SEATS
     ) if change == "move" else scenario.admin.rename_server()
     scenario.old_server.is_down = change == "move"
     scenario.simulation.advance(2 * TTL_S)
-    assert staying.valid is False
-    assert following.valid is True
+    assert unredirected_lease.valid is False
+    assert redirected_lease.valid is True
     assert scenario.admin.server.seats_in_use() == 1
 
 
-def test_idle_sessions_are_retired_and_one_with_a_lease_is_not(scenario):
-    lease, first = scenario.checkout(), scenario.client._provider.open()
+def test_pool_retires_idle_sessions_but_keeps_session_with_lease(scenario):
+    lease, lease_session = scenario.checkout(), scenario.client._provider.open()
     for _ in range(MAX_IDLE_SESSIONS + 3):
         scenario.old_server.is_down = scenario.admin.server.is_down = True
         scenario.admin.redirect_to_new_server(ONE_SEAT)
         scenario.checkout().checkin()
         scenario.old_server.is_down = False
-    # Not idle at the last look: the session of the lease, the one that was asked, and the new one.
-    assert len(first.pool.sessions) == MAX_IDLE_SESSIONS + 3
-    assert first in first.pool.sessions
+    # Three were active at the last cleanup: the lease's, the previous server's and the new one's.
+    assert len(lease_session.pool.sessions) == MAX_IDLE_SESSIONS + 3
+    assert lease_session in lease_session.pool.sessions
     assert scenario.stays_valid_over_time(lease) is True
 
 
-def test_a_checkout_that_began_on_a_session_that_is_retired_meanwhile_is_closed_with_it(scenario):
-    own, flow = scenario.client._begin_checkout(
+def test_close_releases_lease_whose_session_was_retired_during_checkout(scenario):
+    cluster_session, flow = scenario.client._begin_checkout(
         scenario.client._open(None),
         palclient.Lease,
         None,
@@ -1151,123 +1205,139 @@ def test_a_checkout_that_began_on_a_session_that_is_retired_meanwhile_is_closed_
         count=1,
         timeout=5,
     )
-    own.retire()
-    scenario.simulation.track_lease(scenario.simulation.run_flow(flow, own.transport))
+    cluster_session.retire()
+    scenario.simulation.track_lease(scenario.simulation.run_flow(flow, cluster_session.transport))
     scenario.client.close()
     assert scenario.old_server.seats_in_use() == 0
 
 
-@pytest.mark.parametrize("is_fixed", [True, False])
+@pytest.mark.parametrize("has_explicit_servers", [True, False])
 @pytest.mark.parametrize("call", ["lease", "checkout", "usage"])
-def test_one_server_under_a_name_of_the_former_three_is_followed(scenario, call, is_fixed):
-    """No file changes, and one node is not enough to replace the cluster id."""
+def test_client_switches_to_new_cluster_behind_one_of_three_hostnames(
+    scenario, call, has_explicit_servers
+):
+    """Only DNS changes. Normally, one node of three is not enough to replace the cluster ID."""
     scenario.admin.rename_server()
-    names, text = scenario.admin.hostnames, scenario.admin.ini_path.read_text()
-    keys = scenario.admin.client_options["publisher_keys"]
+    hostnames, ini_text = scenario.admin.hostnames, scenario.admin.ini_path.read_text()
+    publisher_keys = scenario.admin.client_options["publisher_keys"]
     client = (
-        Client(text.split("=")[1].strip(), publisher_keys=keys) if is_fixed else scenario.client
+        Client(ini_text.split("=")[1].strip(), publisher_keys=publisher_keys)
+        if has_explicit_servers
+        else scenario.client
     )
     lease = scenario.checkout(client)
     lease.checkin() if call != "lease" else None
-    new, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(TWO_SEATS), True
-    scenario.simulation.servers_by_host[names[1]] = new
-    scenario.admin.write_ini(text)
+    new_server, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(TWO_SEATS), True
+    scenario.simulation.servers_by_host[hostnames[1]] = new_server
+    scenario.admin.write_ini(ini_text)
     if call == "lease":
         assert scenario.stays_valid_over_time(lease)
     else:
         scenario.checkout(client, timeout=2) if call == "checkout" else client.usage(timeout=2)
-    assert new.seats_in_use() == (call != "usage")
+    assert new_server.seats_in_use() == (call != "usage")
 
 
-def test_a_master_of_another_cluster_is_ignored_while_the_own_one_answers(scenario):
+def test_other_cluster_is_ignored_while_current_cluster_responds(scenario):
+    """Of three host names, one resolves to the client's server, and one to a different cluster."""
     scenario.admin.rename_server()
-    names, text, lease = (
+    hostnames, ini_text, lease = (
         scenario.admin.hostnames,
         scenario.admin.ini_path.read_text(),
         scenario.checkout(),
     )
-    new = scenario.admin.redirect_to_new_server(TWO_SEATS)
-    scenario.admin.write_ini(text)
-    scenario.simulation.servers_by_host[names[1]] = new
-    del scenario.simulation.servers_by_host[names[2]]
+    new_server = scenario.admin.redirect_to_new_server(TWO_SEATS)
+    scenario.admin.write_ini(ini_text)
+    scenario.simulation.servers_by_host[hostnames[1]] = new_server
+    del scenario.simulation.servers_by_host[hostnames[2]]
     scenario.client.status()
     scenario.old_server.checkout("theirs", for_s=3600)
     with pytest.raises(SeatsTaken):
         scenario.checkout()
     assert scenario.stays_valid_over_time(lease) is True
-    assert new.seats_in_use() == 0
+    assert new_server.seats_in_use() == 0
     assert lease._session.route is scenario.client._provider.config_loader.configured_route
 
 
-def test_a_checkout_does_not_follow_the_file_of_another_that_shares_its_session(scenario):
-    keys, other_ini = (
+def test_concurrent_checkouts_in_shared_session_follow_their_own_ini_files(scenario):
+    publisher_keys, other_ini = (
         scenario.admin.client_options["publisher_keys"],
         scenario.directory / "other.ini",
     )
     other_ini.write_text(scenario.admin.ini_path.read_text())
     scenario.old_server.is_down = True
-    own = palclient.client.client.default_client(**scenario.admin.client_options)
-    first, flow = own._begin_checkout(
-        own._open(None), palclient.Lease, None, feature="F", version="0", count=1, timeout=9
+    # Start a checkout in the background. Only its INI file is redirected.
+    client = palclient.client.client.default_client(**scenario.admin.client_options)
+    cluster_session, flow = client._begin_checkout(
+        client._open(None), palclient.Lease, None, feature="F", version="0", count=1, timeout=9
     )
     scenario.simulation.add_task(
         scenario.simulation.current_process,
         flow,
-        first.transport,
+        cluster_session.transport,
         lambda lease, _: scenario.simulation.track_lease(lease),
     )
     scenario.call_later(1, lambda: scenario.admin.redirect_to_new_server(TWO_SEATS))
     with pytest.raises(TriadUnavailable):
-        scenario.simulation.track_lease(palclient.checkout("F", ini=other_ini, publisher_keys=keys))
+        scenario.simulation.track_lease(
+            palclient.checkout("F", ini=other_ini, publisher_keys=publisher_keys)
+        )
     assert scenario.admin.server.seats_in_use() == 1
 
 
-@pytest.mark.parametrize("end", ["none", "saved", "changed and back"])
-def test_typed_servers_count_until_they_are_saved_or_the_file_changes(scenario, monkeypatch, end):
-    lease, text = scenario.checkout(), scenario.admin.ini_path.read_text()
-    stamp = scenario.admin.ini_path.stat().st_mtime
+@pytest.mark.parametrize("settings_change", ["none", "saved", "changed and back"])
+def test_server_override_lasts_until_settings_are_saved_or_changed(
+    scenario, monkeypatch, settings_change
+):
+    """A server entered in the license dialog goes down.
 
-    def restore():
-        scenario.admin.write_ini(text)
-        os.utime(scenario.admin.ini_path, (0, stamp))
+    The lease returns to the INI file's server only if the override has been cancelled.
+    """
+    lease, ini_text = scenario.checkout(), scenario.admin.ini_path.read_text()
+    original_mtime = scenario.admin.ini_path.stat().st_mtime
 
-    new = scenario.admin.redirect_to_new_server(ONE_SEAT)
-    restore()
-    typed = ServerOverride(
+    def restore_ini():
+        scenario.admin.write_ini(ini_text)
+        os.utime(scenario.admin.ini_path, (0, original_mtime))
+
+    new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
+    restore_ini()
+    override = ServerOverride(
         servername=palclient.parse_servername(f"27000@{scenario.admin.hostnames[0]}")
     )
-    own, flow = lease._begin_refresh(1, 0, typed)
-    scenario.simulation.run_flow(flow, own.transport)
-    new.is_down = True
-    if end == "saved":
+    cluster_session, flow = lease._begin_refresh(1, 0, override)
+    scenario.simulation.run_flow(flow, cluster_session.transport)
+    new_server.is_down = True
+    if settings_change == "saved":
         monkeypatch.setattr(
             "palclient.client.connection.fingerprints.saved_files",
             ["a file that was deleted again"],
         )
-    elif end == "changed and back":
+    elif settings_change == "changed and back":
         scenario.admin.write_ini()
         scenario.simulation.advance(TTL_S / 2)
-        restore()
+        restore_ini()
     scenario.simulation.advance(2 * TTL_S)
-    assert lease.valid == (end != "none")
-    assert scenario.old_server.seats_in_use() == (end != "none")
+    assert lease.valid == (settings_change != "none")
+    assert scenario.old_server.seats_in_use() == (settings_change != "none")
 
 
-def test_a_lost_lease_keeps_no_seat_of_a_lost_feature_where_one_name_of_three_answers(scenario):
+def test_lost_lease_of_removed_feature_holds_no_seat(scenario):
+    """The feature is removed from the license while only one of three host names resolves."""
     scenario.admin.rename_server()
     lease = scenario.checkout()
     for name in scenario.admin.hostnames[1:]:
         del scenario.simulation.servers_by_host[name]
-    sell(scenario, scenario.old_server, Feature("G", seats=1))
+    replace_license(scenario, scenario.old_server, Feature("G", seats=1))
     scenario.simulation.advance(3 * TTL_S)
     assert lease.valid is False
     assert sum(scenario.admin.checkouts_by_pid(scenario.old_server).values()) == 0
 
 
-def test_a_call_without_the_time_to_follow_says_so(scenario):
+def test_error_says_if_timeout_was_too_short_to_follow_redirect(scenario):
     scenario.checkout().checkin()
     scenario.admin.redirect_to_new_server(ONE_SEAT).checkout("theirs", for_s=3600)
     scenario.old_server.is_down = True
+    # This denial makes the client aware of the new server, without switching to it.
     with pytest.raises(SeatsTaken):
         scenario.checkout()
     scenario.simulation.advance(10)
@@ -1275,11 +1345,11 @@ def test_a_call_without_the_time_to_follow_says_so(scenario):
         scenario.checkout(timeout=0.003)
 
 
-def test_new_servers_that_fall_silent_are_not_asked_once_for_each_feature(scenario, monkeypatch):
-    sell(scenario, scenario.old_server, *(Feature(name, seats=1) for name in "ABC"))
+def test_unresponsive_new_server_gets_one_checkout_not_one_per_feature(scenario, monkeypatch):
+    replace_license(scenario, scenario.old_server, *(Feature(name, seats=1) for name in "ABC"))
     for name in "ABC":
         scenario.simulation.track_lease(scenario.client.checkout(name))
-    sell(
+    replace_license(
         scenario,
         scenario.admin.redirect_to_new_server(ONE_SEAT),
         *(Feature(name, seats=1) for name in "ABC"),
@@ -1290,8 +1360,10 @@ def test_new_servers_that_fall_silent_are_not_asked_once_for_each_feature(scenar
     assert sum(scenario.admin.checkouts_by_pid(scenario.admin.server).values()) == 1
 
 
-def test_seat_revives_the_lost_seat_by_the_file_of_its_caller(scenario):
-    def use(ini):
+def test_seat_recovers_lost_shared_lease_using_callers_ini_file(scenario):
+    """The shared lease was created from another INI file, which is never redirected."""
+
+    def use_shared_seat(ini):
         lease = scenario.simulation.track_lease(
             palclient.seat("F", **scenario.admin.client_options | {"ini": ini})
         )
@@ -1299,23 +1371,23 @@ def test_seat_revives_the_lost_seat_by_the_file_of_its_caller(scenario):
         return lease
 
     (other_ini := scenario.directory / "other.ini").write_text(scenario.admin.ini_path.read_text())
-    first = use(other_ini)
-    assert use(scenario.admin.ini_path).id == first.id
-    new, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(TWO_SEATS), True
+    first_lease = use_shared_seat(other_ini)
+    assert use_shared_seat(scenario.admin.ini_path).id == first_lease.id
+    new_server, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(TWO_SEATS), True
     scenario.simulation.advance(2 * TTL_S)
-    assert use(scenario.admin.ini_path).id == first.id
-    assert first.valid is True
-    assert new.seats_in_use() == 1
+    assert use_shared_seat(scenario.admin.ini_path).id == first_lease.id
+    assert first_lease.valid is True
+    assert new_server.seats_in_use() == 1
 
 
-def test_a_call_with_a_short_timeout_follows(scenario):
+def test_checkout_with_short_timeout_follows_redirect(scenario):
     scenario.checkout().checkin()
-    new, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
+    new_server, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
     assert scenario.checkout(timeout=0.1).valid is True
-    assert new.seats_in_use() == 1
+    assert new_server.seats_in_use() == 1
 
 
-def test_a_lost_lease_tells_why_its_own_servers_do_not_serve(scenario):
+def test_lease_lost_error_reports_that_server_stopped_using_tls(scenario):
     scenario.admin.secure_server()
     lease, scenario.old_server.has_tls = scenario.checkout(), False
     scenario.simulation.advance(2 * TTL_S)
@@ -1323,35 +1395,37 @@ def test_a_lost_lease_tells_why_its_own_servers_do_not_serve(scenario):
         lease.ensure_held()
 
 
-def test_the_time_for_a_slow_file_counts_towards_the_timeout(scenario, monkeypatch):
+def test_slow_ini_reload_counts_toward_checkout_timeout(scenario, monkeypatch):
     scenario.checkout().checkin()
     scenario.old_server.checkout("theirs", for_s=3600)
     scenario.checkout()
     scenario.admin.redirect_to_new_server(ONE_SEAT).is_down = True
+    # The pool is full, so the checkout is denied and reloads the file, which takes 3 s.
     monkeypatch.setattr(config_loader, "start_thread", lambda read, _: scenario.call_later(3, read))
-    began = scenario.simulation.now
+    started_at = scenario.simulation.now
     with pytest.raises(PalError):
         scenario.checkout(timeout=4)
-    assert scenario.simulation.now - began == pytest.approx(4, abs=0.1)
+    assert scenario.simulation.now - started_at == pytest.approx(4, abs=0.1)
 
 
-def test_a_lost_lease_waits_for_a_seat_of_the_server_that_has_replaced_its_triad(scenario, caplog):
+def test_lost_lease_waits_for_free_seat_on_replacement_cluster(scenario, caplog):
+    """The INI file is unchanged, but one of its host names now resolves to a full new server."""
     scenario.admin.rename_server()
-    names, text, lease = (
+    hostnames, ini_text, lease = (
         scenario.admin.hostnames,
         scenario.admin.ini_path.read_text(),
         scenario.checkout(),
     )
-    new, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
-    theirs = scenario.checkout(Client(**scenario.admin.client_options))
-    scenario.simulation.servers_by_host[names[1]] = new
-    scenario.admin.write_ini(text)
+    new_server, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
+    competing_lease = scenario.checkout(Client(**scenario.admin.client_options))
+    scenario.simulation.servers_by_host[hostnames[1]] = new_server
+    scenario.admin.write_ini(ini_text)
     scenario.simulation.advance(2 * TTL_S)
-    cause = f"A different server now responds .*{names[1]}.* failed: .*seat"
-    with pytest.raises(LeaseLost, match=cause):
+    pattern = f"A different server now responds .*{hostnames[1]}.* failed: .*seat"
+    with pytest.raises(LeaseLost, match=pattern):
         lease.ensure_held()
-    assert sum(bool(re.match(cause, each)) for each in caplog.messages) == 1
-    theirs.checkin()
+    assert sum(bool(re.match(pattern, message)) for message in caplog.messages) == 1
+    competing_lease.checkin()
     scenario.simulation.advance(30)
     assert lease.valid is True
-    assert new.seats_in_use() == 1
+    assert new_server.seats_in_use() == 1

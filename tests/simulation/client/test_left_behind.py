@@ -15,44 +15,46 @@ from tests.support.simulated.clients import (
 from tests.support.simulated.migration import SimulatedAdministrator, isolated_default_clients  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.usefixtures("isolated_default_clients")
-SOLD = {"seats": 2, "borrow_hours": 9}
+LICENSE_TERMS = {"seats": 2, "borrow_hours": 9}
 HOUR_S = 3600
 
 
 @pytest.fixture
 def admin(tmp_path, monkeypatch):
-    with ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), SOLD) as simulation:
+    """The administrator of a running server that has two seats and no idle timeout."""
+    with ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), LICENSE_TERMS) as simulation:
         simulation.current_process = SimulatedProcess(SimulatedComputer("pc", tmp_path / "pc"))
         yield SimulatedAdministrator(simulation, tmp_path)
 
 
 @pytest.mark.parametrize("is_redirected", [False, True])
-def test_a_loan_whose_answer_was_lost_is_returned_in_the_background(admin, is_redirected):
-    simulation, old, client = admin.simulation, admin.server, Client(**admin.client_options)
+def test_unconfirmed_borrow_is_returned_in_background(admin, is_redirected):
+    simulation, old_server, client = admin.simulation, admin.server, Client(**admin.client_options)
     client.checkout("F").checkin()
     computer = simulation.current_process.computer
     computer.network_fault, computer.network_fault_until = "drop-responses", simulation.now + 5
     with pytest.raises(TriadUnavailable):
         client.borrow("F", for_s=HOUR_S, timeout=2)
-    assert old.seats_in_use() == 1
+    assert old_server.seats_in_use() == 1
     if is_redirected:
-        # The new master answers the return of the unconfirmed loan, so its file is removed.
-        old.is_down, new = True, admin.redirect_to_new_server(SOLD)
+        # This borrow deletes the unconfirmed seat's file, because the new server accepts its
+        # return. The old server must still be notified.
+        old_server.is_down, new_server = True, admin.redirect_to_new_server(LICENSE_TERMS)
         client.borrow("F", for_s=HOUR_S, timeout=30)
-        old.is_down = False
+        old_server.is_down = False
     simulation.advance(TTL_S)
-    assert old.seats_in_use() == 0
-    assert not is_redirected or new.seats_in_use() == 1
+    assert old_server.seats_in_use() == 0
+    assert not is_redirected or new_server.seats_in_use() == 1
 
 
-def test_one_warning_says_that_a_lease_does_not_leave_tls(admin, caplog):
-    simulation, old = admin.simulation, admin.server
+def test_redirect_that_disables_tls_logs_one_warning(admin, caplog):
+    simulation, old_server = admin.simulation, admin.server
     admin.secure_server()
     lease = simulation.track_lease(Client(**admin.client_options).checkout("F"))
-    admin.redirect_to_new_server(SOLD, has_tls=False)
-    old.is_down = True
+    admin.redirect_to_new_server(LICENSE_TERMS, has_tls=False)
+    old_server.is_down = True
     with caplog.at_level(logging.WARNING, logger="palclient"):
         simulation.advance(3 * TTL_S)
-    [warning] = [each for each in caplog.messages if f"27000@{admin.hostnames[0]}" in each]
+    [warning] = [message for message in caplog.messages if f"27000@{admin.hostnames[0]}" in message]
     assert "disable TLS" in warning
     assert lease.valid is False

@@ -19,31 +19,32 @@ pytestmark = pytest.mark.usefixtures("isolated_default_clients")
 
 
 @pytest.fixture(autouse=True)
-def _run_coroutines_on_the_virtual_clock(scenario, monkeypatch):
+def _run_coroutines_on_virtual_clock(scenario, monkeypatch):
     async def run(*arguments):
         return scenario.simulation.run_flow(*arguments)
 
     monkeypatch.setattr(async_client, "run", run)
 
 
-def finish(result):
+def result_of(result):
     """Return the result of a blocking or asynchronous call."""
     if not isinstance(result, Coroutine):
         return result
-    with pytest.raises(StopIteration) as end:
+    with pytest.raises(StopIteration) as exc_info:
         result.send(None)
-    return end.value.value
+    return exc_info.value.value
 
 
-def time_failure(scenario, error, call):
-    began = scenario.simulation.now
-    with pytest.raises(error):
-        finish(call())
-    return pytest.approx(scenario.simulation.now - began, abs=0.3)
+def seconds_until_error(scenario, error_type, call):
+    """Expect ``call`` to raise, and return its simulated duration, with a tolerance of 0.3 s."""
+    started_at = scenario.simulation.now
+    with pytest.raises(error_type):
+        result_of(call())
+    return pytest.approx(scenario.simulation.now - started_at, abs=0.3)
 
 
-def cut_off(scenario, seconds=3600):
-    """Drop the responses of the servers."""
+def drop_responses(scenario, seconds=3600):
+    """Lose all server responses for this long. Requests still arrive."""
     computer = scenario.simulation.current_process.computer
     computer.network_fault, computer.network_fault_until = (
         "drop-responses",
@@ -59,138 +60,156 @@ def client(request, scenario):
 @pytest.fixture(params=["checkout", "acheckout", "seat", "Client", "AsyncClient"])
 def checkout(request, scenario):
     """Return a function that checks out with the client's ``settings`` and the call's options."""
-    entry = getattr(palclient, request.param)
+    entry_point = getattr(palclient, request.param)
 
     def checkout(settings=None, **options):
         settings = scenario.admin.client_options | (settings or {})
-        call = entry(**settings).checkout if isinstance(entry, type) else partial(entry, **settings)
-        lease = finish(call("F", **options))
+        call = (
+            entry_point(**settings).checkout
+            if isinstance(entry_point, type)
+            else partial(entry_point, **settings)
+        )
+        lease = result_of(call("F", **options))
         scenario.simulation.track_lease(lease._shared.lease if request.param == "seat" else lease)
         return lease
 
     return checkout
 
 
-def test_version_count_ttl_and_reacquire_of_a_checkout(scenario, checkout):
+def test_checkout_honors_version(scenario, checkout):
     with pytest.raises(CheckoutDenied, match="version"):
         checkout(version="99")
     lease = checkout(count=2, ttl=TTL_S - 5, reacquire="never")
     assert scenario.old_server.seats_in_use() == 2
     assert lease.grant.ttl_s == TTL_S - 5
-    cut_off(scenario, TTL_S)
+    # The lease stays lost after the network recovers.
+    drop_responses(scenario, TTL_S)
     assert scenario.stays_valid_over_time(lease) is False
     assert lease.valid is False
 
 
-def test_wait_and_timeout_of_a_checkout(scenario, checkout):
+def test_checkout_honors_wait_and_timeout(scenario, checkout):
+    # Fill the pool.
     scenario.checkout(count=2)
-    assert time_failure(scenario, SeatsTaken, lambda: checkout(wait=4)) == 4
-    cut_off(scenario)
-    assert time_failure(scenario, TriadUnavailable, lambda: checkout(timeout=3)) == 3
+    assert seconds_until_error(scenario, SeatsTaken, lambda: checkout(wait=4)) == 4
+    drop_responses(scenario)
+    assert seconds_until_error(scenario, TriadUnavailable, lambda: checkout(timeout=3)) == 3
 
 
-def test_offline_of_a_checkout(scenario, checkout):
+def test_checkout_honors_offline_option(scenario, checkout):
+    # One of the two seats is borrowed, and the other is in use.
     scenario.client.borrow("F", for_s=600)
-    other = scenario.checkout(offline="never")
+    other_lease = scenario.checkout(offline="never")
     with pytest.raises(SeatsTaken):
         checkout(offline="never")
-    other.checkin()
+    other_lease.checkin()
     assert checkout(offline="prefer").is_borrowed
 
 
-def test_the_search_and_the_keys_of_a_checkout(scenario, checkout):
+def test_checkout_honors_key_and_config_search_options(scenario, checkout):
     write_ini_file(
         scenario.directory / "site", scenario.admin.ini_path.read_bytes(), "Sketch/own.ini"
     )
     scenario.admin.secure_server(has_tls=False)
+    # Responses cannot be verified with another publisher's key.
     with pytest.raises(TriadUnavailable):
         checkout({"publisher_keys": [PublisherKey.generate().public]}, timeout=0)
+    # Let the seat of that attempt expire.
     scenario.simulation.advance(2 * TTL_S)
-    for search in ({"app": "Sketch", "ini_names": ["own.ini"]}, {"servers": SERVERNAME}):
-        assert checkout({"ini": None, "access_key": scenario.admin.access_key, **search}).valid
+    for search_options in ({"app": "Sketch", "ini_names": ["own.ini"]}, {"servers": SERVERNAME}):
+        assert checkout(
+            {"ini": None, "access_key": scenario.admin.access_key, **search_options}
+        ).valid
 
 
-def test_the_local_files_of_a_checkout(scenario, checkout):
+def test_checkout_honors_license_file_and_trial_file(scenario, checkout):
+    # Creates trial.lic.
     scenario.make_client_with_trial()
     assert checkout({"license_file": scenario.directory / "trial.lic"}).is_trial
     scenario.old_server.is_down = True
     assert checkout({"trial_file": scenario.directory / "trial.lic"}, timeout=0).is_trial
 
 
-def test_the_options_of_borrowing(scenario, client):
+def test_borrow_honors_version_count_and_duration(scenario, client):
     with pytest.raises(CheckoutDenied, match="version"):
-        finish(client.borrow("F", for_s=600, version="99"))
-    loan = finish(client.borrow("F", for_s=600, count=2))
-    assert loan.count == 2
-    assert loan.until.timestamp() == pytest.approx(scenario.simulation.wall_s + 600, abs=2)
+        result_of(client.borrow("F", for_s=600, version="99"))
+    borrowed_seat = result_of(client.borrow("F", for_s=600, count=2))
+    assert borrowed_seat.count == 2
+    assert borrowed_seat.until.timestamp() == pytest.approx(scenario.simulation.wall_s + 600, abs=2)
 
 
-@pytest.mark.parametrize("name, arguments", [("checkout", {}), ("borrow", {"for_s": 600})])
-def test_the_holder_of_a_call(scenario, client, name, arguments):
+@pytest.mark.parametrize("method_name, arguments", [("checkout", {}), ("borrow", {"for_s": 600})])
+def test_checkout_and_borrow_honor_holder_option(scenario, client, method_name, arguments):
+    # Fill the pool, because the denial names the requesting user.
     scenario.checkout(count=2)
     holder = Holder(user="guest", host="pc", display="", pid=1, app="sketch")
     with pytest.raises(SeatsTaken, match="user 'guest'"):
-        finish(getattr(client.with_options(holder=holder), name)("F", **arguments))
+        result_of(getattr(client.with_options(holder=holder), method_name)("F", **arguments))
 
 
-@pytest.mark.parametrize("name", ["usage", "borrow", "return_borrowed"])
+@pytest.mark.parametrize("method_name", ["usage", "borrow", "return_borrowed"])
 @pytest.mark.parametrize("is_default", [False, True])
-def test_the_timeout_of_a_clients_call(scenario, client, name, is_default):
-    finish(client.borrow("F", for_s=600))
-    arguments = {"usage": {}, "borrow": {"feature": "F", "for_s": 900}}.get(name, {"feature": "F"})
-    call = getattr(client.with_options(timeout=5), name)
-    cut_off(scenario)
+def test_client_call_uses_explicit_or_default_timeout(scenario, client, method_name, is_default):
+    result_of(client.borrow("F", for_s=600))
+    arguments = {"usage": {}, "borrow": {"feature": "F", "for_s": 900}}.get(
+        method_name, {"feature": "F"}
+    )
+    call = getattr(client.with_options(timeout=5), method_name)
+    drop_responses(scenario)
     call = partial(call, **arguments, timeout=None if is_default else 3)
-    assert time_failure(scenario, TriadUnavailable, call) == (5 if is_default else 3)
+    assert seconds_until_error(scenario, TriadUnavailable, call) == (5 if is_default else 3)
 
 
-def test_the_timeout_of_status(scenario, client):
-    cut_off(scenario)
-    began = scenario.simulation.now
-    assert finish(client.status(timeout=0.5)).master is None
-    assert scenario.simulation.now - began == pytest.approx(0.5, abs=0.1)
+def test_status_honors_timeout(scenario, client):
+    drop_responses(scenario)
+    started_at = scenario.simulation.now
+    assert result_of(client.status(timeout=0.5)).master is None
+    assert scenario.simulation.now - started_at == pytest.approx(0.5, abs=0.1)
 
 
-@pytest.mark.parametrize("name, arguments", [("borrow", {"for_s": 900}), ("return_borrowed", {})])
-def test_the_timeout_of_a_leases_call(scenario, client, name, arguments):
-    lease = scenario.simulation.track_lease(finish(client.checkout("F")))
-    loan = finish(lease.borrow(for_s=600))
-    assert loan.until.timestamp() == pytest.approx(scenario.simulation.wall_s + 600, abs=2)
-    cut_off(scenario)
+@pytest.mark.parametrize(
+    "method_name, arguments", [("borrow", {"for_s": 900}), ("return_borrowed", {})]
+)
+def test_lease_borrow_and_return_honor_timeout(scenario, client, method_name, arguments):
+    lease = scenario.simulation.track_lease(result_of(client.checkout("F")))
+    borrowed_seat = result_of(lease.borrow(for_s=600))
+    assert borrowed_seat.until.timestamp() == pytest.approx(scenario.simulation.wall_s + 600, abs=2)
+    drop_responses(scenario)
     assert (
-        time_failure(
-            scenario, TriadUnavailable, lambda: getattr(lease, name)(timeout=3, **arguments)
+        seconds_until_error(
+            scenario, TriadUnavailable, lambda: getattr(lease, method_name)(timeout=3, **arguments)
         )
         == 3
     )
 
 
-def test_the_options_of_refresh_and_checkin(scenario, client):
-    lease = scenario.simulation.track_lease(finish(client.checkout("F", timeout=5)))
+def test_refresh_honors_wait_and_timeout(scenario, client):
+    lease = scenario.simulation.track_lease(result_of(client.checkout("F", timeout=5)))
     scenario.admin.redirect_to_new_server(ONE_SEAT).checkout("theirs", for_s=3600)
-    assert time_failure(scenario, SeatsTaken, lambda: lease.refresh(wait=6)) == 6
-    cut_off(scenario)
-    assert time_failure(scenario, TriadUnavailable, lambda: lease.refresh(timeout=3)) == 3
-    assert time_failure(scenario, TriadUnavailable, lease.refresh) == 5
-    began = scenario.simulation.now
-    finish(lease.checkin(wait=False))
-    assert scenario.simulation.now == began
+    assert seconds_until_error(scenario, SeatsTaken, lambda: lease.refresh(wait=6)) == 6
+    drop_responses(scenario)
+    assert seconds_until_error(scenario, TriadUnavailable, lambda: lease.refresh(timeout=3)) == 3
+    # The default is the timeout of the checkout.
+    assert seconds_until_error(scenario, TriadUnavailable, lease.refresh) == 5
+    started_at = scenario.simulation.now
+    result_of(lease.checkin(wait=False))
+    assert scenario.simulation.now == started_at
     assert lease.valid is False
 
 
-@pytest.mark.parametrize("through", ["lease", "client"])
+@pytest.mark.parametrize("called_on", ["lease", "client"])
 @pytest.mark.parametrize("reacquire", ["auto", "never"])
-def test_borrowing_moves_a_lease_to_other_servers_only_if_it_reacquires(
-    scenario, client, through, reacquire
+def test_borrow_follows_redirect_only_if_lease_may_reacquire(
+    scenario, client, called_on, reacquire
 ):
     lease = scenario.simulation.track_lease(
-        finish(client.with_options(reacquire=reacquire).checkout("F"))
+        result_of(client.with_options(reacquire=reacquire).checkout("F"))
     )
-    new, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
-    borrow = lease.borrow if through == "lease" else partial(client.borrow, "F")
+    new_server, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
+    borrow = lease.borrow if called_on == "lease" else partial(client.borrow, "F")
     if reacquire == "auto":
-        finish(borrow(for_s=600))
+        result_of(borrow(for_s=600))
     else:
         with pytest.raises(TriadUnavailable):
-            finish(borrow(for_s=600, timeout=2))
-    assert new.seats_in_use() == lease.is_borrowed == (reacquire == "auto")
+            result_of(borrow(for_s=600, timeout=2))
+    assert new_server.seats_in_use() == lease.is_borrowed == (reacquire == "auto")

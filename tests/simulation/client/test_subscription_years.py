@@ -1,12 +1,11 @@
-"""Seeded years of a subscriber, on the virtual clock. Three things hold in every history:
+"""Seeded histories of a subscription, on a virtual clock. Each checks three invariants:
 
-- A user who has paid, and whose program has just run for two hours while the shop answered, has a
-  license.
-- With windows and ``remind_days`` above 0, a user who ran the program for two minutes in those days
-  was warned before an end that no renewal prevented.
-- The shop gets no more calls than the table of the manual allows.
+- A user who has paid has a license once the application has run for two hours with a working shop.
+- With dialogs, a user who ran the application for two minutes in the last ``remind_days`` before
+  an expiry has seen a reminder.
+- The shop gets no more requests than the documented renewal schedule allows.
 """
-# ruff: noqa: D102, F811 - helpers of the tests, and fixtures
+# ruff: noqa: F811 - fixtures
 
 from collections import Counter, defaultdict
 from datetime import UTC, datetime
@@ -21,249 +20,318 @@ from palclient.keys.keyring import Keyring
 from tests.support.fixtures.dialogs import environ  # noqa: F401
 from tests.support.simulated.subscribers import DAY_S, HOUR_S, MINUTE_S, START_S, subscriber  # noqa: F401
 
-HABITS = ("daily", "monthly", "offline", "always open")
-# A running program checks each minute. To save time, a history makes each call when it is due only
-# in the first hours after a change, such as a start or a payment. Otherwise it takes long steps.
-CLOSE_LOOK, LONGEST_STEP = 3 * HOUR_S, 20 * HOUR_S
+USAGE_PATTERNS = ("daily", "monthly", "offline", "always open")
+# A real application checks every minute. To save time, a history stops at every due request only in
+# the first hours after a change, such as a start or a payment. Otherwise it takes long steps.
+DETAILED_PERIOD_S, MAX_STEP_S = 3 * HOUR_S, 20 * HOUR_S
 
 
 def end_of_day(at):
     return (at // DAY_S + 1) * DAY_S
 
 
-class History:
-    """A user, a shop, and what the test knows of both. Times are seconds since 1970."""
+class SubscriptionSimulation:
+    """A user and a web shop, with random outages and failed payments. Times are Unix timestamps."""
 
     def __init__(self, subscriber, monkeypatch, seed, days):
-        self.subscriber, self.random, self.end = subscriber, Random(seed), START_S + days * DAY_S
-        chance = self.random
-        self.habit = HABITS[seed % 4]
-        self.has_windows = seed // 4 % 3 < 2
-        self.remind_days = chance.choice((7, 7, 3, 0))
-        # The subscription is for the program, or for a module beside a permanent program.
-        self.feature = chance.choice("FFG")
-        # Some programs take their module by ``checkout``, so that it has no window of its own.
-        self.acquired = "F" if seed % 2 == 0 else self.feature
+        self.subscriber, self.random, self.ends_at = (
+            subscriber,
+            Random(seed),
+            START_S + days * DAY_S,
+        )
+        rng = self.random
+        self.usage_pattern = USAGE_PATTERNS[seed % 4]
+        self.has_dialogs = seed // 4 % 3 < 2
+        self.remind_days = rng.choice((7, 7, 3, 0))
+        # The subscription is for the application (F), or for an add-on (G) to a perpetual license.
+        self.feature = rng.choice("FFG")
+        # Some applications get their add-on with ``checkout``, so it has no dialog of its own.
+        self.acquired_feature = "F" if seed % 2 == 0 else self.feature
         self.term_days = 30 if days > 100 else 10
         subscriber.product = subscriber.make_product(remind_days=self.remind_days)
-        subscriber.shop_handler = self._answer
-        self.key, self.refunded = "KEY-0", set()
-        self.unpaid = [self._span(2, 1.5 * self.term_days) for _ in range(days // 150 + 1)]
+        subscriber.shop_handler = self._handle_shop_request
+        self.key, self.refunded_keys = "KEY-0", set()
+        self.unpaid_periods = [
+            self._random_period(2, 1.5 * self.term_days) for _ in range(days // 150 + 1)
+        ]
         self.outages = [
-            (*self._span(0.1, 6), chance.choice(("down", "slow", "login page")))
+            (*self._random_period(0.1, 6), rng.choice(("down", "slow", "login page")))
             for _ in range(days // 40 + 1)
         ]
-        self.events = sorted((self._span(0, 0)[0], e) for e in ("refund", "evaluation") * 2)[::2]
+        self.key_changes = sorted(
+            (self._random_period(0, 0)[0], kind) for kind in ("refund", "evaluation") * 2
+        )[::2]
         self.offline_until = self.paid_at = 0.0
-        # For each key: when its license ends, its last call, and its run of failures.
-        self.ends, self.last, self.failures = defaultdict(float), {}, Counter()
-        self.pressed_at, self.is_unlimited, self.runs, self.seen = -inf, False, [], Counter()
-        self.judged_end, self.too_early = 0.0, []
+        # All three are indexed by license key.
+        self.expiry_times, self.last_requests, self.consecutive_failures = (
+            defaultdict(float),
+            {},
+            Counter(),
+        )
+        self.renew_pressed_at, self.is_user_request, self.run_periods, self.event_counts = (
+            -inf,
+            False,
+            [],
+            Counter(),
+        )
+        self.checked_expiry, self.early_requests = 0.0, []
         renew_now = Keyring.renew_now
-        monkeypatch.setattr(Keyring, "renew_now", lambda ring: self._unlimited(renew_now, ring))
+        monkeypatch.setattr(
+            Keyring, "renew_now", lambda keyring: self._call_as_user(renew_now, keyring)
+        )
 
-    def _span(self, least_days, most_days):
-        start = self.random.uniform(START_S + DAY_S, self.end)
-        return start, start + self.random.uniform(least_days, most_days) * DAY_S
+    def _random_period(self, min_days, max_days):
+        """Return the start and end of a random period that begins after the first day."""
+        start = self.random.uniform(START_S + DAY_S, self.ends_at)
+        return start, start + self.random.uniform(min_days, max_days) * DAY_S
 
-    def _unlimited(self, call, *arguments):
-        self.is_unlimited = True
+    def _call_as_user(self, call, *arguments):
+        """Make a call that the user requested, which is exempt from the renewal schedule."""
+        self.is_user_request = True
         try:
             call(*arguments)
         finally:
-            self.is_unlimited = False
+            self.is_user_request = False
 
-    # ------------------------------------------------------------------------------------- the shop
+    # --- The shop ---
 
-    def _answer(self, key):
-        now, local = self.subscriber.now, self.subscriber.local_license
-        self._judge_call(key)
-        trouble = next((kind for start, end, kind in self.outages if start <= now < end), "")
-        if now < self.offline_until or trouble == "down":
-            self._note(key, "failure")
+    def _handle_shop_request(self, key):
+        """Return a license for the key, unless there is an outage or the key is not paid for."""
+        now, local_license = self.subscriber.now, self.subscriber.local_license
+        self._check_request_interval(key)
+        outage_kind = next((kind for start, end, kind in self.outages if start <= now < end), "")
+        if now < self.offline_until or outage_kind == "down":
+            self._record_request(key, "failure")
             raise OSError("no answer")
-        if trouble == "login page":
-            self._note(key, "failure")
+        if outage_kind == "login page":
+            self._record_request(key, "failure")
             return "<html>Log in to the Wi-Fi</html>"
-        if trouble == "slow":
+        if outage_kind == "slow":
             self.subscriber.jump_clock(self.random.randint(1, 25))
-        is_unpaid = key == self.key and any(start <= now < end for start, end in self.unpaid)
-        if is_unpaid or key in self.refunded or (key == "EVALUATION" and self.ends[key]):
-            self._note(key, "refusal")
+        is_unpaid = key == self.key and any(
+            start <= now < end for start, end in self.unpaid_periods
+        )
+        if (
+            is_unpaid
+            or key in self.refunded_keys
+            or (key == "EVALUATION" and self.expiry_times[key])
+        ):
+            self._record_request(key, "refusal")
             raise ActivationRefused("Not paid.")
-        self._note(key, "license", asked_at=now)
+        self._record_request(key, "license", requested_at=now)
         days = self.term_days // 2 if key == "EVALUATION" else self.term_days
-        self.ends[key] = end_of_day(self.subscriber.now) + days * DAY_S
-        permanent = local.issue("F") if self.feature == "G" else ""
-        return permanent + local.issue(self.feature, days=days, vendor_string=key)
+        self.expiry_times[key] = end_of_day(self.subscriber.now) + days * DAY_S
+        perpetual_line = local_license.issue("F") if self.feature == "G" else ""
+        return perpetual_line + local_license.issue(self.feature, days=days, vendor_string=key)
 
-    def _note(self, key, outcome, asked_at=None):
-        self.last[key] = (
-            self.subscriber.shop_requests[-1][0] if asked_at is None else asked_at,
+    def _record_request(self, key, outcome, requested_at=None):
+        """Store the time and outcome of a key's latest request, and count consecutive failures."""
+        self.last_requests[key] = (
+            self.subscriber.shop_requests[-1][0] if requested_at is None else requested_at,
             outcome,
         )
-        self.failures[key] = self.failures[key] + 1 if outcome == "failure" else 0
-        self.seen[outcome] += 1
-
-    def _judge_call(self, key):
-        if self.is_unlimited:
-            return
-        now, (asked_at, outcome) = self.subscriber.now, self.last[key]
-        left_s = self.ends[key] - now
-        is_urgent = left_s <= (self.remind_days or 7) * DAY_S
-        doubled = min(
-            MINUTE_S * 2 ** min(self.failures[key] - 1, 20), HOUR_S * (1 if is_urgent else 4)
+        self.consecutive_failures[key] = (
+            self.consecutive_failures[key] + 1 if outcome == "failure" else 0
         )
-        least = {
+        self.event_counts[outcome] += 1
+
+    def _check_request_interval(self, key):
+        """Record a violation if this request comes earlier than the renewal schedule allows."""
+        if self.is_user_request:
+            return
+        now, (requested_at, outcome) = self.subscriber.now, self.last_requests[key]
+        remaining_s = self.expiry_times[key] - now
+        is_urgent = remaining_s <= (self.remind_days or 7) * DAY_S
+        backoff_s = min(
+            MINUTE_S * 2 ** min(self.consecutive_failures[key] - 1, 20),
+            HOUR_S * (1 if is_urgent else 4),
+        )
+        min_interval_s = {
             "license": DAY_S,
             "refusal": HOUR_S if is_urgent else DAY_S,
-            "failure": max(MINUTE_S, 0.9 * doubled),
+            "failure": max(MINUTE_S, 0.9 * backoff_s),
         }[outcome]
-        if left_s <= 0:
-            least = min(least, HOUR_S)
-        if asked_at < self.pressed_at + 15 * MINUTE_S:
-            least = MINUTE_S
-        # Not an assertion, which the caller would take for a failure of the shop.
-        if now - asked_at < least - 0.01:
-            self.too_early.append(f"{key}, {now - asked_at} s after a {outcome}: {self._tell(now)}")
+        if remaining_s <= 0:
+            min_interval_s = min(min_interval_s, HOUR_S)
+        if requested_at < self.renew_pressed_at + 15 * MINUTE_S:
+            min_interval_s = MINUTE_S
+        # The client would catch an AssertionError as a failure of the shop.
+        if now - requested_at < min_interval_s - 0.01:
+            self.early_requests.append(
+                f"{key}, {now - requested_at} s after a {outcome}: {self._describe_time(now)}"
+            )
 
-    # ------------------------------------------------------------------------------------- the user
+    # --- The user ---
 
-    def live(self):
-        subscriber, chance = self.subscriber, self.random
-        self._type(self.key)
-        while subscriber.now < self.end:
-            away_days, length_s = {
-                "daily": (chance.uniform(0.5, 3), chance.choice((130, HOUR_S, 8 * HOUR_S))),
+    def run_and_check_invariants(self):
+        """Activate a key, then alternate between absence and use until the simulation ends."""
+        subscriber, rng = self.subscriber, self.random
+        self._try_activate(self.key)
+        while subscriber.now < self.ends_at:
+            away_days, duration_s = {
+                "daily": (rng.uniform(0.5, 3), rng.choice((130, HOUR_S, 8 * HOUR_S))),
                 "monthly": (
-                    chance.uniform(0.7, 1.4) * self.term_days,
-                    chance.choice((130, 3 * HOUR_S)),
+                    rng.uniform(0.7, 1.4) * self.term_days,
+                    rng.choice((130, 3 * HOUR_S)),
                 ),
-                "offline": (chance.uniform(1, 5), chance.choice((130, 3 * HOUR_S))),
+                "offline": (rng.uniform(1, 5), rng.choice((130, 3 * HOUR_S))),
                 "always open": (0.01, 2 * self.term_days * DAY_S),
-            }[self.habit]
+            }[self.usage_pattern]
             subscriber.jump_clock(round(away_days * DAY_S))
-            self.offline_until = subscriber.now + chance.choice((0, 0, 20, 10 * MINUTE_S))
-            if self.habit == "offline" and chance.random() < 0.8:
+            self.offline_until = subscriber.now + rng.choice((0, 0, 20, 10 * MINUTE_S))
+            if self.usage_pattern == "offline" and rng.random() < 0.8:
                 self.offline_until = subscriber.now + DAY_S
-            self._run(min(length_s, max(130, self.end - subscriber.now)))
+            self._run_application(min(duration_s, max(130, self.ends_at - subscriber.now)))
 
-    def _type(self, key):
-        """Activate a key; return whether that has worked."""
+    def _try_activate(self, key):
+        """Activate a key, and return whether that succeeded."""
         try:
-            self._unlimited(self.subscriber.activate_key, key)
+            self._call_as_user(self.subscriber.activate_key, key)
         except PalError:
             return False
         return True
 
-    def _run(self, length_s):
+    def _run_application(self, duration_s):
+        """Start the application, check the invariants at each step of the clock, and exit."""
         subscriber = self.subscriber
-        started_at, stop_at = subscriber.now, subscriber.now + length_s
-        self.runs.append(run := [started_at, started_at])
-        self._judge_warning()
-        if self.has_windows:
+        started_at, stop_at = subscriber.now, subscriber.now + duration_s
+        self.run_periods.append(run_period := [started_at, started_at])
+        self._check_reminder_preceded_expiry()
+        if self.has_dialogs:
             for _ in range(self.random.choice((1, 1, 2))):
-                subscriber.start_app(self.acquired)
+                subscriber.start_app(self.acquired_feature)
         while True:
-            self._act()
-            if not self.has_windows:
+            self._simulate_user_actions()
+            if not self.has_dialogs:
                 subscriber.renew_license()
-            run[1] = subscriber.now
-            assert self.too_early == []
-            self._judge_license(started_at)
+            run_period[1] = subscriber.now
+            assert self.early_requests == []
+            self._check_paying_user_is_licensed(started_at)
             if subscriber.now >= stop_at:
                 break
-            step_s = self._find_next_step(started_at) - subscriber.now
-            subscriber.jump_clock(max(1, min(step_s, LONGEST_STEP, stop_at - subscriber.now)))
-            self._judge_warning()
+            step_s = self._next_step_time(started_at) - subscriber.now
+            subscriber.jump_clock(max(1, min(step_s, MAX_STEP_S, stop_at - subscriber.now)))
+            self._check_reminder_preceded_expiry()
             subscriber.run_due_work()
         subscriber.exit_apps()
 
-    def _find_next_step(self, started_at):
-        """Return the time of the next change, or soon after a change, of the next call."""
-        now, troubles = self.subscriber.now, [*self.unpaid, *self.outages]
-        # Just before a trouble ends is the worst time for a call.
-        changes = [at - 1 for start, end, *_ in troubles for at in (start, end)]
-        changes += [started_at, self.pressed_at, *self.ends.values()]
+    def _next_step_time(self, started_at):
+        """Return the time of the next change or, shortly after one, of the next renewal."""
+        now, failure_periods = self.subscriber.now, [*self.unpaid_periods, *self.outages]
+        # The worst time for a request is just before an outage ends.
+        changes = [at - 1 for start, end, *_ in failure_periods for at in (start, end)]
+        changes += [started_at, self.renew_pressed_at, *self.expiry_times.values()]
         next_change = min((at for at in changes if at > now), default=inf)
-        if not any(at <= now < at + CLOSE_LOOK for at in changes):
+        if not any(at <= now < at + DETAILED_PERIOD_S for at in changes):
             return next_change
-        rings = [each.dialog.keys.keyring for each in self.subscriber.apps]
-        if not rings:
+        keyrings = [app.dialog.keys.keyring for app in self.subscriber.apps]
+        if not keyrings:
             keys = tuple(map(bytes.fromhex, self.subscriber.local_license.publisher_keys))
-            rings = [
-                ring := Keyring(
+            keyrings = [
+                keyring := Keyring(
                     self.subscriber.product, str(self.subscriber.local_license.path), keys
                 )
             ]
-            ring._reschedule_renewals(ring.read(), None)
-        times = [each.next_call_at for each in rings]
-        soonest = min((at if now < at < inf else now + MINUTE_S for at in times), default=inf)
+            keyring._reschedule_renewals(keyring.read(), None)
+        due_times = [keyring.next_call_at for keyring in keyrings]
+        soonest = min((at if now < at < inf else now + MINUTE_S for at in due_times), default=inf)
         return min(soonest, next_change)
 
-    def _act(self):
-        """Let the user type a key, or answer a page: replace the card, or close the reminder."""
+    def _simulate_user_actions(self):
+        """Enter a new key if one is scheduled, and dismiss reminders, sometimes after paying."""
         now = self.subscriber.now
-        if self.events and self.events[0][0] <= now:
-            key = "EVALUATION" if self.events[0][1] == "evaluation" else f"KEY-{len(self.events)}"
-            if self.ends.get(key) or self._type(key):
-                self.seen[self.events.pop(0)[1]] += 1
+        if self.key_changes and self.key_changes[0][0] <= now:
+            key = (
+                "EVALUATION"
+                if self.key_changes[0][1] == "evaluation"
+                else f"KEY-{len(self.key_changes)}"
+            )
+            if self.expiry_times.get(key) or self._try_activate(key):
+                self.event_counts[self.key_changes.pop(0)[1]] += 1
                 if key != "EVALUATION":
-                    self.refunded.add(self.key)
+                    self.refunded_keys.add(self.key)
                     self.key, self.paid_at = key, now
         for app in self.subscriber.apps:
             page = app.reminder_window.page if app.reminder_window else app.page
             if page and page.default is ButtonAction.RENEW and self.random.random() < 0.1:
-                self.pressed_at = now
-                self.unpaid = [(a, min(b, now + 200) if a <= now else b) for a, b in self.unpaid]
+                self.renew_pressed_at = now
+                # The payment goes through 200 s later.
+                self.unpaid_periods = [
+                    (start, min(end, now + 200) if start <= now else end)
+                    for start, end in self.unpaid_periods
+                ]
                 app.press(ButtonAction.RENEW)
-                self.seen["pressed"] += 1
+                self.event_counts["pressed"] += 1
                 if app.reminder_window is None and app.dialog._observer.lease is None:
                     continue
                 app.press(ButtonAction.CLOSE)
             app.dismiss_reminder()
 
-    # ------------------------------------------------------------------------------- the invariants
+    # --- Invariants ---
 
-    def _judge_license(self, started_at):
+    def _check_paying_user_is_licensed(self, started_at):
+        """Assert that the user has a license after two hours without an outage or unpaid bill."""
         now = self.subscriber.now
         since = now - 2 * HOUR_S
-        troubles = [*self.unpaid, *(each[:2] for each in self.outages)]
+        failure_periods = [*self.unpaid_periods, *(outage[:2] for outage in self.outages)]
         if max(started_at, self.offline_until, self.paid_at) > since:
             return
-        if any(start <= now and since < end for start, end in troubles):
+        if any(start <= now and since < end for start, end in failure_periods):
             return
-        self.seen["paid"] += 1
-        assert all(each.is_licensed for each in self.subscriber.apps), self._tell(now)
-        if not self.has_windows or self.acquired != self.feature:
+        self.event_counts["paid"] += 1
+        assert all(app.is_licensed for app in self.subscriber.apps), self._describe_time(now)
+        if not self.has_dialogs or self.acquired_feature != self.feature:
             checkout(self.feature, **self.subscriber.local_license.arguments).checkin()
 
-    def _judge_warning(self):
-        end = max(self.ends.values())
-        if self.subscriber.now < end or end == self.judged_end:
+    def _check_reminder_preceded_expiry(self):
+        """Once per expiry, assert that a user who recently ran the application was reminded."""
+        expires_at = max(self.expiry_times.values())
+        if self.subscriber.now < expires_at or expires_at == self.checked_expiry:
             return
-        self.judged_end, first = end, end - self.remind_days * DAY_S
-        self.seen["ended"] += 1
-        has_run = any(min(stop, end) - max(start, first) >= 120 for start, stop in self.runs)
-        if self.has_windows and has_run:
-            self.seen["warned"] += 1
-            assert any(first <= at < end for at in self.subscriber.reminder_times), self._tell(end)
+        self.checked_expiry, remind_from = expires_at, expires_at - self.remind_days * DAY_S
+        self.event_counts["ended"] += 1
+        has_run = any(
+            min(stop, expires_at) - max(start, remind_from) >= 120
+            for start, stop in self.run_periods
+        )
+        if self.has_dialogs and has_run:
+            self.event_counts["warned"] += 1
+            assert any(remind_from <= at < expires_at for at in self.subscriber.reminder_times), (
+                self._describe_time(expires_at)
+            )
 
-    def _tell(self, at):
-        return f"{datetime.fromtimestamp(at, UTC)}, for a user who works {self.habit}"
+    def _describe_time(self, at):
+        """Return the date and the usage pattern, for a failure message."""
+        return f"{datetime.fromtimestamp(at, UTC)}, for a user who works {self.usage_pattern}"
 
 
 @pytest.mark.parametrize(
-    "seed, met", [(6, "warned paid evaluation"), (15, "paid refund failure"), (9, "license")]
+    "seed, expected_events",
+    [(6, "warned paid evaluation"), (15, "paid refund failure"), (9, "license")],
 )
-def test_some_weeks(subscriber, monkeypatch, seed, met):
-    (history := History(subscriber, monkeypatch, seed, days=25)).live()
-    assert history.seen.keys() >= set(met.split())
+def test_subscription_invariants_hold_for_25_days(subscriber, monkeypatch, seed, expected_events):
+    """Simulate a subscriber with random shop outages and failed payments.
+
+    A paying user must be licensed, a reminder must precede each expiry, and renewal requests must
+    keep to their schedule.
+    """
+    (
+        simulation := SubscriptionSimulation(subscriber, monkeypatch, seed, days=25)
+    ).run_and_check_invariants()
+    # The seed must still produce the events that it was chosen for.
+    assert simulation.event_counts.keys() >= set(expected_events.split())
 
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", [0, 2, 5, 6, 7, 8, 9, 11])
-def test_a_year(subscriber, monkeypatch, seed):
-    (history := History(subscriber, monkeypatch, seed, days=365)).live()
-    assert history.seen["license"] > 1
+def test_subscription_invariants_hold_for_one_year(subscriber, monkeypatch, seed):
+    """Simulate a subscriber with random shop outages and failed payments.
+
+    A paying user must be licensed, a reminder must precede each expiry, and renewal requests must
+    keep to their schedule.
+    """
+    (
+        simulation := SubscriptionSimulation(subscriber, monkeypatch, seed, days=365)
+    ).run_and_check_invariants()
+    assert simulation.event_counts["license"] > 1

@@ -1,4 +1,4 @@
-"""Compare running programs with new clients in many histories."""
+"""Check in many random histories that a running application works as well as a new one."""
 
 import argparse
 import logging
@@ -8,13 +8,13 @@ from collections import Counter
 from contextlib import redirect_stderr
 from io import StringIO
 
-from tests.simulation.recovery.program import BrokenPromise
-from tests.simulation.recovery.running import check_seed
-from tests.simulation.recovery.virtual_world import VirtualWorld
+from tests.simulation.recovery.program import InvariantViolation
+from tests.simulation.recovery.running import check_random_history
+from tests.simulation.recovery.virtual_world import SimulatedBackend
 
 
 def main():
-    """Print each failure and their counts; return 1 if there is one."""
+    """Run the requested seeds, print each failure and a summary, and return the exit code."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.simulation.recovery", description=__doc__
     )
@@ -23,25 +23,29 @@ def main():
     parser.add_argument("--shrink", type=int, default=3, help="how many failures to shrink")
     parser.add_argument("--real", action="store_true", help="with processes and sockets")
     parser.add_argument("--log", action="store_true", help="show the logs of client and servers")
-    asked, kind, faults = parser.parse_args(), VirtualWorld, Counter()
-    if asked.real:
-        from tests.simulation.recovery.real_world import RealWorld as kind  # noqa: N813
+    args, backend_class, failure_counts = parser.parse_args(), SimulatedBackend, Counter()
+    if args.real:
+        from tests.simulation.recovery.real_world import ProcessBackend
+
+        backend_class = ProcessBackend
     logger = logging.getLogger("palclient")
-    logger.addHandler(logging.StreamHandler(sys.stdout) if asked.log else logging.NullHandler())
-    logger.setLevel(logging.DEBUG if asked.log else logging.WARNING)
+    logger.addHandler(logging.StreamHandler(sys.stdout) if args.log else logging.NullHandler())
+    logger.setLevel(logging.DEBUG if args.log else logging.WARNING)
     logging.getLogger().addHandler(logging.NullHandler())
-    for seed in range(asked.seed, asked.seed + asked.histories):
+    for seed in range(args.seed, args.seed + args.histories):
         try:
-            # The servers write their logs there.
-            with redirect_stderr(sys.stdout if asked.log else StringIO()):
-                check_seed(seed, kind, shrinks=faults.total() < asked.shrink)
-        except BrokenPromise as fault:
-            faults[fault.what] += 1
-            if fault.__cause__:
-                traceback.print_exception(fault.__cause__, file=sys.stdout)
-            print(fault, *fault.__notes__, sep="\n", flush=True)
-    print(f"{faults.total()} of {asked.histories} histories fail: {dict(faults)}")
-    return int(bool(faults))
+            # The servers log to stderr.
+            with redirect_stderr(sys.stdout if args.log else StringIO()):
+                check_random_history(
+                    seed, backend_class, shrinks=failure_counts.total() < args.shrink
+                )
+        except InvariantViolation as violation:
+            failure_counts[violation.check_name] += 1
+            if violation.__cause__:
+                traceback.print_exception(violation.__cause__, file=sys.stdout)
+            print(violation, *violation.__notes__, sep="\n", flush=True)
+    print(f"{failure_counts.total()} of {args.histories} histories fail: {dict(failure_counts)}")
+    return int(bool(failure_counts))
 
 
 if __name__ == "__main__":

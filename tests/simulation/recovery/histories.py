@@ -1,153 +1,218 @@
-"""Draw the history of a seed, and shrink a history that fails.
+"""Generate the history of a seed, and shrink a history that fails.
 
 A history is a list of steps. A step is a tuple: the name of a method of `ChangingSite` or of
-`Program`, and its arguments. Each step is valid after any other, so any step can be left out.
+`RunningApplication`, and its arguments. Steps are valid in any order, so any can be omitted.
 """
 
 from random import Random
 
-from tests.simulation.recovery.changing_site import LICENSES, RANKS, SERVERS, STRANGERS
-from tests.simulation.recovery.program import CALLS, KINDS
+from tests.simulation.recovery.changing_site import INI_RANKS, LICENSES, SERVERS, UNRELATED_SERVICES
+from tests.simulation.recovery.program import CALLS, CLIENT_KINDS
 
-OPTIONS = {"keys": 0.6, "named": 0.4, "trial": 0.3, "local": 0.2}
-NEED_KEYS = {"trial", "local"}
+OPTION_PROBABILITIES = {"keys": 0.6, "named": 0.4, "trial": 0.3, "local": 0.2}
+OPTIONS_REQUIRING_KEYS = {"trial", "local"}
 
 
-def draw_history(seed):
-    """Return the steps of a seed: a site, a program that starts there, changes, a comparison."""
-    draw = _Draw(Random(seed))
-    rng = draw.rng
-    steps = [("certify", each, "a", True) for each in SERVERS] * (rng.random() < 0.4)
-    steps += [("sell", 0, rng.choice(list(LICENSES)))] * (rng.random() < 0.3)
-    steps += [("redirect", "site", 0), *draw.some(rng.choice([0, 0, 0, 1, 2]), draw.change)]
-    steps += [("call", client, "checkout") for client in draw.clients if rng.random() < 0.9]
-    steps += [draw.hold() for _ in range(rng.randrange(5))]
+def generate_history(seed):
+    """Return a seed's steps: set up a site, start clients, change the site, and check recovery."""
+    generator = _StepGenerator(Random(seed))
+    rng = generator.rng
+    steps = [("set_certificate", server, "a", True) for server in SERVERS] * (rng.random() < 0.4)
+    steps += [("set_license", 0, rng.choice(list(LICENSES)))] * (rng.random() < 0.3)
+    steps += [
+        ("redirect", "site", 0),
+        *generator.repeat(rng.choice([0, 0, 0, 1, 2]), generator.site_change_steps),
+    ]
+    steps += [("call", client, "checkout") for client in generator.clients if rng.random() < 0.9]
+    steps += [generator.hold_lease_step() for _ in range(rng.randrange(5))]
     for _ in range(rng.choice([1, 1, 2, 2, 3, 5])):
-        # Chosen by the seed, so that the seeds which once found faults keep their histories.
-        steps += draw.rollback() if seed % 7 == 4 else []
-        steps += draw.some(rng.randrange(3), draw.use) + draw.change()
+        # Uses no random number, so that the regression seeds keep their histories.
+        steps += generator.rollback_steps() if seed % 7 == 4 else []
+        steps += (
+            generator.repeat(rng.randrange(3), generator.application_steps)
+            + generator.site_change_steps()
+        )
     if rng.random() < 0.7:
-        steps += [*draw.some(rng.randrange(2), draw.use), ("mend", draw.server)]
-    steps.append(("compare", rng.randrange(1000)))
-    return [("add_dead_names",)] * (rng.random() < 0.25) + steps
+        steps += [
+            *generator.repeat(rng.randrange(2), generator.application_steps),
+            ("repair", generator.server),
+        ]
+    steps.append(("check_recovery", rng.randrange(1000)))
+    return [("add_unreachable_triad_members",)] * (rng.random() < 0.25) + steps
 
 
-def draw_dialog_history(seed):
+def generate_dialog_history(seed):
     """Return a history in which a fault keeps the license dialog open while the site changes."""
-    draw = _Draw(Random(seed))
-    pick = draw.rng.choice
-    spoiled = [("spoil", rank, pick(["gone", "empty", "invalid"])) for rank in ("top", "named")]
-    of_server = [("stop", 0), ("sell", 0, "ended"), ("demand_key", 0, 1, False)]
-    steps = [("redirect", "site", 0), *pick([spoiled, [pick(of_server)]])]
-    for client in draw.clients:
+    generator = _StepGenerator(Random(seed))
+    choice = generator.rng.choice
+    ini_faults = [
+        ("break_ini", rank, choice(["gone", "empty", "invalid"])) for rank in ("top", "named")
+    ]
+    server_faults = [("stop", 0), ("set_license", 0, "ended"), ("require_access_key", 0, 1, False)]
+    steps = [("redirect", "site", 0), *choice([ini_faults, [choice(server_faults)]])]
+    for client in generator.clients:
         # A trial would close the dialog immediately.
-        options = [each for each in client.split()[1:] if each != "trial"]
-        steps.append(("acquire", " ".join(["checkout", *options])))
-    for _ in range(pick([0, 1, 2, 4])):
-        steps += draw.change() + draw.use()
-    return [*steps, ("mend", draw.server), ("compare", seed)]
+        options = [option for option in client.split()[1:] if option != "trial"]
+        steps.append(("open_dialog", " ".join(["checkout", *options])))
+    for _ in range(choice([0, 1, 2, 4])):
+        steps += generator.site_change_steps() + generator.application_steps()
+    return [*steps, ("repair", generator.server), ("check_recovery", seed)]
 
 
-class _Draw:
-    """Draws steps, most of them for ``server``, to which the site was last redirected."""
+class _StepGenerator:
+    """Generates random steps, mostly for ``server``, to which the site was last redirected."""
 
     def __init__(self, rng):
         self.rng, self.server = rng, 0
-        self.clients = [self._client() for _ in range(rng.choice([1, 2, 2, 3]))]
+        self.clients = [self._random_client_spec() for _ in range(rng.choice([1, 2, 2, 3]))]
 
-    def some(self, count, draw):
-        return [step for _ in range(count) for step in draw()]
+    def repeat(self, count, generate_steps):
+        """Concatenate the steps from ``count`` calls of ``generate_steps``."""
+        return [step for _ in range(count) for step in generate_steps()]
 
-    def _client(self):
-        options = [name for name, share in OPTIONS.items() if self.rng.random() < share]
-        usable = [name for name in options if "keys" in options or name not in NEED_KEYS]
-        return " ".join([self.rng.choice(KINDS), *usable])
-
-    def hold(self):
-        pick = self.rng.choice
-        return "hold", pick(self.clients), pick("FM"), pick(["auto"] * 7 + ["never"])
-
-    def use(self):
-        pick, lease = self.rng.choice, self.rng.randrange(4)
-        uses = [
-            self.hold(),
-            ("call", pick(self.clients), pick(CALLS)),
-            (pick(["borrow", "borrow", "refresh", "checkin"]), lease),
-            ("wait", pick([1, 5, 12])),
-            ("wait", pick([25, 70])),
+    def _random_client_spec(self):
+        """Return a client kind followed by its options, such as "async keys trial"."""
+        options = [
+            name
+            for name, probability in OPTION_PROBABILITIES.items()
+            if self.rng.random() < probability
         ]
-        return [pick(uses)]
+        valid_options = [
+            name for name in options if "keys" in options or name not in OPTIONS_REQUIRING_KEYS
+        ]
+        return " ".join([self.rng.choice(CLIENT_KINDS), *valid_options])
 
-    def rollback(self):
-        own = self.server
-        update = self.rng.choice([[("restore_backup", own)], [("start", own)] * 2])
+    def hold_lease_step(self):
+        """Return a step in which a random client checks out feature F or M, and keeps the lease."""
+        choice = self.rng.choice
+        return "hold_lease", choice(self.clients), choice("FM"), choice(["auto"] * 7 + ["never"])
+
+    def application_steps(self):
+        """Return a list with one random action of the application: a call or a wait."""
+        choice, lease_index = self.rng.choice, self.rng.randrange(4)
+        candidates = [
+            self.hold_lease_step(),
+            ("call", choice(self.clients), choice(CALLS)),
+            (choice(["borrow", "borrow", "refresh", "checkin"]), lease_index),
+            ("wait", choice([1, 5, 12])),
+            ("wait", choice([25, 70])),
+        ]
+        return [choice(candidates)]
+
+    def rollback_steps(self):
+        """Return steps that let the clients see a higher term, and then roll the server back."""
+        current = self.server
+        raise_term = self.rng.choice([[("restore_backup", current)], [("start", current)] * 2])
         calls = [("call", client, "checkout") for client in self.clients]
-        return [("snapshot", own), *update, *calls, *self.some(2, self.use), ("revert", own)]
+        return [
+            ("snapshot", current),
+            *raise_term,
+            *calls,
+            *self.repeat(2, self.application_steps),
+            ("roll_back", current),
+        ]
 
-    def change(self):
-        pick, own = self.rng.choice, self.server
-        other = pick([each for each in SERVERS if each != own])
-        server, stranger = pick([own, own, own, other]), pick(STRANGERS)
-        tells = self.rng.random() < 0.8
-        fate = pick([[("stop", own)], [("stop", own)], [("sell", own, "ended")], []])
-        bought = pick([[], [("sell", other, pick(["no module", *LICENSES]))]])
-        redirect = [*bought, ("redirect", pick(["top", "top", *RANKS]), other), *fate]
+    def site_change_steps(self):
+        """Return the steps of one random change to the servers, settings or network."""
+        choice, current = self.rng.choice, self.server
+        other = choice([index for index in SERVERS if index != current])
+        server, service = choice([current, current, current, other]), choice(UNRELATED_SERVICES)
+        update_clients = self.rng.random() < 0.8
+        retire_old = choice(
+            [[("stop", current)], [("stop", current)], [("set_license", current, "ended")], []]
+        )
+        license_new = choice([[], [("set_license", other, choice(["no module", *LICENSES]))]])
+        redirect = [
+            *license_new,
+            ("redirect", choice(["top", "top", *INI_RANKS]), other),
+            *retire_old,
+        ]
         changes = [
             redirect,
             redirect,
             redirect,
-            [("start", other), ("point", own, other), *fate],
-            [("point", server, pick([stranger, stranger, "foreign", "nowhere"])), *self.use()],
-            [("point", own, stranger), ("start", own), *self.use(), ("point", own, own)],
-            [("occupy", server, stranger), *self.use(), ("start", server)],
-            [("relocate", server, tells)],
-            [("relocate", own, True)],
-            # The user names another server, and takes that back.
-            [("redirect", "user", other), *self.use(), ("stop", other), ("spoil", "user", "empty")],
-            [("spoil", pick(["top", "top", "named", *RANKS]), pick(["gone", "empty", "invalid"]))],
-            [(pick(["stop", "start", "lose_state"]), server)],
-            [("sell", server, pick(list(LICENSES)))],
-            [("certify", own, "b", tells)],
-            [("certify", server, pick(["a", "b", None]), tells)],
-            [("trust", pick(["a", "b", None]))],
-            [("demand_key", server, pick([1, 2, None]), tells)],
-            [("route", pick([0, 1, None]), tells)],
-            [("install", pick(["valid", "valid", "ended", None]))],
-            [("disturb", pick(["deaf", "deaf", "away"]), pick([2, 8, 40])), *self.use()],
-            [("sleep", pick([10, 100, 7200]))],
+            [("start", other), ("point_dns", current, other), *retire_old],
+            [
+                ("point_dns", server, choice([service, service, "foreign", "nowhere"])),
+                *self.application_steps(),
+            ],
+            [
+                ("point_dns", current, service),
+                ("start", current),
+                *self.application_steps(),
+                ("point_dns", current, current),
+            ],
+            [
+                ("replace_with_service", server, service),
+                *self.application_steps(),
+                ("start", server),
+            ],
+            [("relocate", server, update_clients)],
+            [("relocate", current, True)],
+            # The user configures another server, and then removes that setting.
+            [
+                ("redirect", "user", other),
+                *self.application_steps(),
+                ("stop", other),
+                ("break_ini", "user", "empty"),
+            ],
+            [
+                (
+                    "break_ini",
+                    choice(["top", "top", "named", *INI_RANKS]),
+                    choice(["gone", "empty", "invalid"]),
+                )
+            ],
+            [(choice(["stop", "start", "lose_state"]), server)],
+            [("set_license", server, choice(list(LICENSES)))],
+            [("set_certificate", current, "b", update_clients)],
+            [("set_certificate", server, choice(["a", "b", None]), update_clients)],
+            [("trust_ca", choice(["a", "b", None]))],
+            [("require_access_key", server, choice([1, 2, None]), update_clients)],
+            [("set_proxy", choice([0, 1, None]), update_clients)],
+            [("install_local_license", choice(["valid", "valid", "ended", None]))],
+            [
+                ("set_network_fault", choice(["deaf", "deaf", "away"]), choice([2, 8, 40])),
+                *self.application_steps(),
+            ],
+            [("sleep", choice([10, 100, 7200]))],
         ]
-        chosen = pick(changes)
-        self.server = other if chosen is redirect else own
+        chosen = choice(changes)
+        self.server = other if chosen is redirect else current
         return chosen
 
 
 def shrink(steps, fails):
-    """Return a shorter history that ``fails`` too, and from which no single step can go."""
+    """Return a minimal history for which ``fails`` is still true."""
     for _ in range(len(steps)):
-        shorter = next((each for each in _list_simpler(steps) if fails(each)), None)
+        shorter = next(
+            (candidate for candidate in _iter_simpler_histories(steps) if fails(candidate)), None
+        )
         if shorter is None:
             break
-        steps = _leave_out_steps(shorter, fails)
+        steps = _remove_needless_steps(shorter, fails)
     return steps
 
 
-def _leave_out_steps(steps, fails):
+def _remove_needless_steps(steps, fails):
+    """Remove each step, except the final check, without which the history still fails."""
     for index in reversed(range(len(steps) - 1)):
         if fails(shorter := steps[:index] + steps[index + 1 :]):
             steps = shorter
     return steps
 
 
-def _list_simpler(steps):
-    """Yield the history without one of its steps, then with a client without one option."""
+def _iter_simpler_histories(steps):
+    """Yield each variant of the history that omits one step, or one option of a client."""
     for index in reversed(range(len(steps) - 1)):
         yield steps[:index] + steps[index + 1 :]
-    for client in sorted({step[1] for step in steps if step[0] in {"hold", "call"}}):
+    for client in sorted({step[1] for step in steps if step[0] in {"hold_lease", "call"}}):
         kind, *options = client.split()
         for option in options:
-            left = [each for each in options if each != option]
-            if "keys" in left or not NEED_KEYS & {*left}:
-                simpler = " ".join([kind, *left])
+            remaining = [item for item in options if item != option]
+            if "keys" in remaining or not OPTIONS_REQUIRING_KEYS & {*remaining}:
+                simpler_client = " ".join([kind, *remaining])
                 yield [
-                    tuple(simpler if each == client else each for each in step) for step in steps
+                    tuple(simpler_client if item == client else item for item in step)
+                    for step in steps
                 ]

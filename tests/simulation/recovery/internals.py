@@ -13,9 +13,9 @@ from palclient.transport.workers import WorkerPool
 
 
 def isolate_clients(patch):
-    """Start without the clients and seats of ``checkout``, ``acheckout`` and ``seat``.
+    """Clear the cached clients and seats of ``checkout``, ``acheckout`` and ``seat``.
 
-    Returns a function that closes all connections that were opened since.
+    Return a function that closes all connections opened after this call.
     """
     for module, name in (
         (default_clients, "_default_clients"),
@@ -23,39 +23,39 @@ def isolate_clients(patch):
     ):
         if hasattr(module, name):
             patch(module, name, {})
-    pools, create = [], ConnectionPool.__init__
+    pools, original_init = [], ConnectionPool.__init__
 
-    def note_pool(pool):
-        create(pool)
+    def init_and_track(pool):
+        original_init(pool)
         pools.append(pool)
 
-    patch(ConnectionPool, "__init__", note_pool)
+    patch(ConnectionPool, "__init__", init_and_track)
     return lambda: [pool.shutdown() for pool in pools]
 
 
 def list_default_clients():
-    """Return the clients behind the functions of the package."""
+    """Return the cached clients of top-level functions such as ``palclient.checkout``."""
     return list(default_clients._default_clients.values())
 
 
 def replace_threads(patch, *, now, submit, run_on_loop):
-    """Give the transport a clock, and replace its threads and the runner for asyncio.
+    """Replace the transport's clock and threads, and the asyncio runner, with simulated ones.
 
-    ``submit(exchange, fetch)`` gets each call in place of a worker.
+    ``submit(exchange, fetch)`` receives each request instead of a worker thread.
     """
-    for each in pkgutil.walk_packages(palclient.transport.__path__, "palclient.transport."):
-        importlib.import_module(each.name)
+    for module_info in pkgutil.walk_packages(palclient.transport.__path__, "palclient.transport."):
+        importlib.import_module(module_info.name)
 
-    def run_at_once(target, _name):
+    def run_inline(target, _name):
         target()
 
-    for package, real, virtual in (
+    for package, original, replacement in (
         ("palclient.transport.", clock.monotonic, now),
-        ("palclient.transport.", locks.start_thread, run_at_once),
-        ("palclient.transport.", locks.start_worker, run_at_once),
+        ("palclient.transport.", locks.start_thread, run_inline),
+        ("palclient.transport.", locks.start_worker, run_inline),
         ("palclient.client.", asyncio_runner.run, run_on_loop),
     ):
-        for module in [each for name, each in sys.modules.items() if name.startswith(package)]:
-            for name in [name for name, value in vars(module).items() if value is real]:
-                patch(module, name, virtual)
+        for module in [module for name, module in sys.modules.items() if name.startswith(package)]:
+            for name in [name for name, value in vars(module).items() if value is original]:
+                patch(module, name, replacement)
     patch(WorkerPool, "submit", lambda _, exchange, fetch: submit(exchange, fetch))

@@ -1,4 +1,4 @@
-"""The dialog of ``acquire`` in the virtual world, with a user who waits in front of it."""
+"""The ``acquire`` dialog on the simulated backend, with a user who leaves it open."""
 
 from contextlib import suppress
 
@@ -14,17 +14,17 @@ from palclient.dialog.controller.dialog_controller import ButtonAction, DialogCo
 from tests.support.simulated.subscribers import InlineBackgroundCall
 
 
-class OpenDialog:
-    """Its calls block, so it does not queue. ``lease`` is the result once it has closed."""
+class DialogDriver:
+    """Runs the dialog without threads, so it cannot queue. ``lease`` is set once it closes."""
 
-    def __init__(self, world, patch, caller):
+    def __init__(self, backend, patch, handle):
         patch(background, "BackgroundCall", InlineBackgroundCall)
         for module in (checkout, background, lease_observer, settings_monitor, dialog_controller):
-            patch(module, "monotonic", lambda: world.now)
+            patch(module, "monotonic", lambda: backend.now)
         patch(dialog_controller, "QUIET_S", 0.0)
-        self.caller = caller
+        self.handle = handle
         self.lease = self.page = self._error = self._refused_settings = None
-        arguments = caller.arguments | {"wait": 0, "timeout": world.timeout_s, "offline": "auto"}
+        arguments = handle.arguments | {"wait": 0, "timeout": backend.timeout_s, "offline": "auto"}
         self._dialog = DialogController("F", None, arguments).__enter__()
         self.advance()
 
@@ -40,7 +40,7 @@ class OpenDialog:
             self._refused_settings = self._read_settings()
 
     def retry_refusal(self):
-        """Try again after a server's refusal, unless changed settings make that unnecessary."""
+        """Press Retry after a server's refusal, unless changed settings should trigger a retry."""
         is_refused = self.lease is None and self.page.state in (
             PageKind.REFUSED,
             PageKind.POOL_FULL,
@@ -54,7 +54,8 @@ class OpenDialog:
         self._dialog.__exit__()
 
     def _read_settings(self):
+        """Return the configured servers and access key, or None if the settings are unusable."""
         with suppress(ConfigError):
-            config = find_servername(ini=self.caller.arguments.get("ini"))
+            config = find_servername(ini=self.handle.arguments.get("ini"))
             return config.servername, config.access_key
         return None

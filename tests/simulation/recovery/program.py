@@ -1,10 +1,10 @@
-"""A program with clients and leases, and its comparison with a new client.
+"""A long-running application, and the checks that compare it with a new client.
 
-The promise: once its site has stopped changing, a running program can within 30 seconds do
-whatever a new process with the same arguments could do. Only public calls are used here.
-After a rollback, an idle client may need a second call, ten seconds after its first.
+Within 30 seconds of the site's last change, the application must be able to do whatever a new
+process with the same arguments can. Only public calls are used here. After a rollback, an idle
+client may need a second call, ten seconds after its first.
 
-A client is written as words, such as "async keys trial": one of `KINDS`, and then its arguments.
+A client spec, such as "async keys trial", is one of `CLIENT_KINDS` followed by options.
 """
 
 from collections import Counter
@@ -17,133 +17,144 @@ from random import Random
 import palclient
 from palclient import AsyncClient, Client, ConfigError, Holder, PalError
 from tests.simulation.recovery import internals
-from tests.simulation.recovery.open_dialog import OpenDialog
+from tests.simulation.recovery.open_dialog import DialogDriver
 
-PROMISED_S = 30.0
-ROLLBACK_S = 10.0
-# A lease on its trial asks for a seat once a minute, with jitter.
-TRIAL_S = 75.0
-CLASSES = {"sync": Client, "async": AsyncClient}
-FUNCTIONS = ("checkout", "acheckout", "seat")
-KINDS = (*CLASSES, *CLASSES, *FUNCTIONS)
+RECOVERY_TIME_S = 30.0
+ROLLBACK_DELAY_S = 10.0
+# A lease on a trial requests a seat once a minute, with jitter.
+TRIAL_RETRY_S = 75.0
+CLIENT_CLASSES = {"sync": Client, "async": AsyncClient}
+TOP_LEVEL_FUNCTIONS = ("checkout", "acheckout", "seat")
+CLIENT_KINDS = (*CLIENT_CLASSES, *CLIENT_CLASSES, *TOP_LEVEL_FUNCTIONS)
 CALLS = ("checkout", "module", "usage", "status", "borrow")
 
 
-class BrokenPromise(AssertionError):
-    """``what`` names the call or the rule, so that a shrunk history fails for the same reason."""
+class InvariantViolation(AssertionError):
+    """A failed check. ``check_name`` ensures that a shrunk history fails for the same reason."""
 
-    def __init__(self, what, detail):
-        super().__init__(f"{what}: {detail}")
-        self.what = what
+    def __init__(self, check_name, detail):
+        super().__init__(f"{check_name}: {detail}")
+        self.check_name = check_name
 
 
-class Worth(IntEnum):
-    """What a call has brought."""
+class CallOutcome(IntEnum):
+    """The outcome of a call, ordered from worst to best. Only a failure is falsy."""
 
-    NOTHING = 0
+    FAILURE = 0
     TRIAL = 1
     SUCCESS = 2
 
 
 @dataclass
-class Result:
-    """The end of a call. ``cluster`` is that of the server which has granted a checkout."""
+class CallResult:
+    """A call's outcome and message. ``cluster`` identifies the server that granted a checkout."""
 
-    worth: Worth
+    outcome: CallOutcome
     text: str = ""
     cluster: str = ""
 
 
 @dataclass(eq=False)
-class Caller:
-    """A `Client` or an `AsyncClient`; without ``client``, a function of the package."""
+class ClientHandle:
+    """A client and its arguments. ``client`` is None for top-level functions such as ``seat``."""
 
-    words: str
+    client_spec: str
     arguments: dict
     client: object
-    # The site's count of files with TLS before the first call; -1 if the site had one already.
+    # The site's ``tls_writes`` when the client was created, or -1 if a file already enabled TLS.
     tls_writes: int
 
 
 @dataclass(eq=False)
-class Held:
-    """A lease of the program."""
+class HeldLease:
+    """An open lease, with the client and the ``reacquire`` option that it was checked out with."""
 
-    caller: Caller
+    handle: ClientHandle
     lease: object
     reacquire: str
 
 
-def judge(lease):
-    """Return what a lease is worth now."""
+def assess_lease(lease):
+    """Return a result that says whether the lease is lost, on a trial, or fully licensed."""
     if not lease.valid:
         try:
             lease.ensure_held()
         except PalError as error:
-            return Result(Worth.NOTHING, f"{type(error).__name__}: {error}")
+            return CallResult(CallOutcome.FAILURE, f"{type(error).__name__}: {error}")
     cluster = "" if lease.is_local or lease.is_borrowed else lease.grant.cluster
-    return Result(Worth.TRIAL if lease.is_trial else Worth.SUCCESS, repr(lease), cluster)
+    return CallResult(
+        CallOutcome.TRIAL if lease.is_trial else CallOutcome.SUCCESS, repr(lease), cluster
+    )
 
 
 def _has_tls(arguments):
-    """Return whether the settings that these arguments lead to ask for TLS now."""
+    """Return whether a new client with these arguments would use TLS."""
     try:
         return palclient.find_servername(ini=arguments.get("ini")).tls.wanted
     except ConfigError:
         return False
 
 
-class Program:
-    """The methods before `compare` are steps; a call that fails there is no fault."""
+class RunningApplication:
+    """An application with clients, leases and dialogs, whose methods are history steps.
+
+    Calls may fail while the site changes. Only `check_recovery` requires them to succeed.
+    """
 
     def __init__(self, site, patch):
         self._patch = patch
         self._dialogs = []
-        self.site, self.world = site, site.world
-        self.callers, self.held = {}, []
-        self._new_results, self._quiet_since = {}, 0.0
+        self.site, self.backend = site, site.backend
+        self.handles, self.held_leases = {}, []
+        self._fresh_results, self._stable_since = {}, 0.0
 
-    def get_caller(self, words):
-        """Return the client of these words, which is made at its first use."""
-        if words not in self.callers:
-            kind, *options = words.split()
-            known = {
+    def get_handle(self, client_spec):
+        """Return the client for a spec such as "async keys trial", creating it on first use."""
+        if client_spec not in self.handles:
+            kind, *options = client_spec.split()
+            arguments_by_option = {
                 "keys": {"publisher_keys": [self.site.publisher.public]},
                 "named": {"ini": self.site.paths["named"]},
                 "trial": {"trial_file": self.site.trial_file},
                 "local": {"license_file": self.site.license_file},
             }
-            arguments = {name: value for each in options for name, value in known[each].items()}
-            holder = Holder(user=words.replace(" ", "-"), host="pc")
-            client = CLASSES[kind](holder=holder, **arguments) if kind in CLASSES else None
-            if client is not None and _has_tls(arguments):
-                self.world.tls_users.add(holder.user)
-            # With LICENSE_SITE_SETTINGS, a file of lower rank may bring TLS later.
-            had_tls = any(b"CAFILE" in path.read_bytes() for path in self._list_files())
-            self.callers[words] = Caller(
-                words, arguments, client, -1 if had_tls else self.site.tls_writes
+            arguments = {
+                name: value
+                for option in options
+                for name, value in arguments_by_option[option].items()
+            }
+            holder = Holder(user=client_spec.replace(" ", "-"), host="pc")
+            client = (
+                CLIENT_CLASSES[kind](holder=holder, **arguments) if kind in CLIENT_CLASSES else None
             )
-        return self.callers[words]
+            if client is not None and _has_tls(arguments):
+                self.backend.tls_users.add(holder.user)
+            # With LICENSE_SITE_SETTINGS, a file of lower rank may bring TLS later.
+            had_tls = any(b"CAFILE" in path.read_bytes() for path in self._existing_ini_files())
+            self.handles[client_spec] = ClientHandle(
+                client_spec, arguments, client, -1 if had_tls else self.site.tls_writes
+            )
+        return self.handles[client_spec]
 
-    def _list_files(self):
+    def _existing_ini_files(self):
         return [path for path in self.site.paths.values() if path.exists()]
 
-    def hold(self, words, feature, reacquire="auto"):
-        """Check out a seat, and keep it. Returns the lease, or None."""
-        caller = self.get_caller(words)
+    def hold_lease(self, client_spec, feature, reacquire="auto"):
+        """Check out a seat and keep it. Return the lease, or None if the checkout fails."""
+        handle = self.get_handle(client_spec)
         with suppress(PalError):
-            lease = self._check_out(caller, feature, self.world.step_timeout_s, reacquire)
-            if words.startswith("seat"):
-                # The first use of a shared seat decides.
-                same = [each for each in self.held if each.lease.id == lease.id]
-                reacquire = same[0].reacquire if same else reacquire
-            self.held.append(Held(caller, lease, reacquire))
+            lease = self._check_out(handle, feature, self.backend.step_timeout_s, reacquire)
+            if client_spec.startswith("seat"):
+                # The first ``seat()`` call sets the options of a shared lease.
+                sharing = [held for held in self.held_leases if held.lease.id == lease.id]
+                reacquire = sharing[0].reacquire if sharing else reacquire
+            self.held_leases.append(HeldLease(handle, lease, reacquire))
             return lease
         return None
 
-    def acquire(self, words):
-        """Open the license dialog, and leave it open. Only for the virtual world."""
-        self._dialogs.append(OpenDialog(self.world, self._patch, self.get_caller(words)))
+    def open_dialog(self, client_spec):
+        """Open the license dialog, and leave it open. Requires the simulated backend."""
+        self._dialogs.append(DialogDriver(self.backend, self._patch, self.get_handle(client_spec)))
 
     def advance_dialogs(self):
         """Run the open dialogs, and keep the lease of each one that closes."""
@@ -152,245 +163,292 @@ class Program:
             if dialog.lease is not None:
                 dialog.close()
                 self._dialogs.remove(dialog)
-                self.held.append(Held(dialog.caller, dialog.lease, "auto"))
+                self.held_leases.append(HeldLease(dialog.handle, dialog.lease, "auto"))
 
-    def call(self, words, name):
-        """Make one of `CALLS`, and return its `Result`."""
-        return self._call(self.get_caller(words), name, self.world.step_timeout_s)
+    def call(self, client_spec, name):
+        """Make one of `CALLS` with the specified client, and return its `CallResult`."""
+        return self._call(self.get_handle(client_spec), name, self.backend.step_timeout_s)
 
     def borrow(self, index):
-        """Borrow the seat of a lease."""
-        for held in self._pick(index):
-            self._try(partial(held.lease.borrow, for_s=3600), self.world.step_timeout_s)
+        """Try to borrow the seat of a held lease, if there is one."""
+        for held in self._select_lease(index):
+            self._try_call(partial(held.lease.borrow, for_s=3600), self.backend.step_timeout_s)
 
     def refresh(self, index):
-        """Refresh a lease."""
-        for held in self._pick(index):
-            self._refresh(held, self.world.step_timeout_s)
+        """Try to refresh a held lease, if there is one."""
+        for held in self._select_lease(index):
+            self._refresh(held, self.backend.step_timeout_s)
 
     def checkin(self, index):
-        """Return a lease."""
-        for held in self._pick(index):
-            self.held.remove(held)
-            self.world.finish(held.lease.checkin())
+        """Check in a held lease, if there is one."""
+        for held in self._select_lease(index):
+            self.held_leases.remove(held)
+            self.backend.result_of(held.lease.checkin())
 
     def close(self):
         """Return all leases, and close all dialogs and clients."""
         while self._dialogs:
             self._dialogs.pop().close()
-        for held in self.held:
-            self.world.finish(held.lease.checkin(wait=False))
-        own = [each.client for each in self.callers.values() if each.client]
-        for client in (*own, *internals.list_default_clients()):
-            self.world.finish((getattr(client, "aclose", None) or client.close)(timeout=0))
+        for held in self.held_leases:
+            self.backend.result_of(held.lease.checkin(wait=False))
+        clients = [handle.client for handle in self.handles.values() if handle.client]
+        for client in (*clients, *internals.list_default_clients()):
+            self.backend.result_of((getattr(client, "aclose", None) or client.close)(timeout=0))
 
     def _refresh(self, held, timeout_s):
-        # A refresh may leave TLS, since the user has asked for it.
-        self.world.tls_users.discard(held.caller.words.replace(" ", "-"))
-        return self._try(held.lease.refresh, timeout_s)
+        # An explicit refresh is allowed to disable TLS.
+        self.backend.tls_users.discard(held.handle.client_spec.replace(" ", "-"))
+        return self._try_call(held.lease.refresh, timeout_s)
 
-    def _pick(self, index):
-        return [self.held[index % len(self.held)]] if self.held else []
+    def _select_lease(self, index):
+        """Return a list with the lease at ``index``, which wraps around, or an empty list."""
+        return [self.held_leases[index % len(self.held_leases)]] if self.held_leases else []
 
-    def _check_out(self, caller, feature, timeout_s, reacquire="auto"):
-        if caller.client is None:
-            check_out = partial(getattr(palclient, caller.words.split()[0]), **caller.arguments)
+    def _check_out(self, handle, feature, timeout_s, reacquire="auto"):
+        """Check out through the client, or through the top-level function that its spec names."""
+        if handle.client is None:
+            check_out = partial(
+                getattr(palclient, handle.client_spec.split()[0]), **handle.arguments
+            )
         else:
-            check_out = caller.client.checkout
-        return self.world.finish(check_out(feature, timeout=timeout_s, reacquire=reacquire))
+            check_out = handle.client.checkout
+        return self.backend.result_of(check_out(feature, timeout=timeout_s, reacquire=reacquire))
 
-    def _try(self, call, timeout_s):
+    def _try_call(self, call, timeout_s):
+        """Run a sync or async call, and convert its success or `PalError` to a result."""
         try:
-            self.world.finish(call(timeout=timeout_s))
+            self.backend.result_of(call(timeout=timeout_s))
         except PalError as error:
-            return Result(Worth.NOTHING, f"{type(error).__name__}: {error}")
-        return Result(Worth.SUCCESS)
+            return CallResult(CallOutcome.FAILURE, f"{type(error).__name__}: {error}")
+        return CallResult(CallOutcome.SUCCESS)
 
-    def _call(self, caller, name, timeout_s):
-        client, finish = caller.client, self.world.finish
+    def _call(self, handle, name, timeout_s):
+        """Make the named call, and return its result. A checkout is checked in immediately.
+
+        Top-level functions have no client, so they always check out.
+        """
+        client, result_of = handle.client, self.backend.result_of
         try:
             if client is None or name in {"checkout", "module"}:
-                lease = self._check_out(caller, "M" if name == "module" else "F", timeout_s)
-                result = judge(lease)
-                finish(lease.checkin())
+                lease = self._check_out(handle, "M" if name == "module" else "F", timeout_s)
+                result = assess_lease(lease)
+                result_of(lease.checkin())
                 return result
             if name == "status":
-                status = finish(client.status(timeout=timeout_s))
-                return Result(Worth.SUCCESS if status.master else Worth.NOTHING, repr(status))
+                status = result_of(client.status(timeout=timeout_s))
+                return CallResult(
+                    CallOutcome.SUCCESS if status.master else CallOutcome.FAILURE, repr(status)
+                )
         except PalError as error:
-            return Result(Worth.NOTHING, f"{type(error).__name__}: {error}")
+            return CallResult(CallOutcome.FAILURE, f"{type(error).__name__}: {error}")
         calls = {
             "usage": client.usage,
             "borrow": partial(client.borrow, "B", for_s=3600),
             "return": partial(client.return_borrowed, "B"),
         }
-        return self._try(calls[name], timeout_s)
+        return self._try_call(calls[name], timeout_s)
 
-    # --- the comparison ---
+    # --- Comparison with a new client ---
 
-    def compare(self, seed):
-        """Stop changing the site, and raise BrokenPromise if a restart would help.
+    def check_recovery(self, seed):
+        """Raise InvariantViolation if the application works worse than a restarted one would.
 
-        One call may repair what another would have met, so ``seed`` chooses their order.
+        One call may repair stale state that another would expose, so ``seed`` shuffles the checks.
         """
-        world, rng = self.world, Random(seed)
-        world.advance(max(0.0, self.site.trouble_until - world.now))
-        self._quiet_since = world.now
+        backend, rng = self.backend, Random(seed)
+        backend.advance(max(0.0, self.site.network_fault_until - backend.now))
+        self._stable_since = backend.now
         self._check_dialogs()
-        self._expect(self._check_leases)
-        if world.waits_for_trials and seed % 2 and any(each.lease.is_trial for each in self.held):
-            self._expect(partial(self._check_leases, with_trials=True), PROMISED_S + TRIAL_S)
+        self._check_by_deadline(self._check_leases)
+        if (
+            backend.waits_for_trials
+            and seed % 2
+            and any(held.lease.is_trial for held in self.held_leases)
+        ):
+            self._check_by_deadline(
+                partial(self._check_leases, with_trials=True), RECOVERY_TIME_S + TRIAL_RETRY_S
+            )
         checks = [
-            partial(self._check_call, caller, name)
-            for caller in self.callers.values()
-            for name in (CALLS if caller.client else CALLS[:2])
+            partial(self._check_call, handle, name)
+            for handle in self.handles.values()
+            for name in (CALLS if handle.client else CALLS[:2])
         ]
-        lease_calls = (self._check_refresh, self._check_loan)
-        checks += [partial(check, held) for held in self.held for check in lease_calls]
-        # Leaves some leases alone, for the last look at what they do by themselves.
+        lease_calls = (self._check_refresh, self._check_borrow_and_return)
+        checks += [partial(check, held) for held in self.held_leases for check in lease_calls]
+        # Sampling leaves some leases untouched, so the final checks also cover automatic recovery.
         for check in rng.sample(checks, min(len(checks), 8)):
-            self._expect(partial(self._allow_for_rollback, check))
-        self._quiet_since = world.now
-        self._new_results.clear()
-        # A seat is given up at the latest after the promised time, and then ends within a ttl.
-        world.advance(world.ttl_s)
-        self._expect(self._check_leases, PROMISED_S + world.ttl_s)
-        self._expect(self._check_seats, PROMISED_S + world.ttl_s)
+            self._check_by_deadline(partial(self._check_with_rollback_retry, check))
+        self._stable_since = backend.now
+        self._fresh_results.clear()
+        # An unused seat is abandoned within the recovery time, and expires one TTL later.
+        backend.advance(backend.ttl_s)
+        self._check_by_deadline(self._check_leases, RECOVERY_TIME_S + backend.ttl_s)
+        self._check_by_deadline(self._check_no_seat_leaked, RECOVERY_TIME_S + backend.ttl_s)
 
-    def _expect(self, check, after_s=PROMISED_S):
-        """Run a check that must hold so long after the last change. A real world tries earlier."""
-        due = self._quiet_since + after_s
-        self.world.settle(due)
-        while self.world.now < due:
-            with suppress(BrokenPromise):
+    def _check_by_deadline(self, check, after_s=RECOVERY_TIME_S):
+        """Require a check to pass ``after_s`` after the last change. On a real clock, poll it."""
+        deadline = self._stable_since + after_s
+        self.backend.skip_to(deadline)
+        while self.backend.now < deadline:
+            with suppress(InvariantViolation):
                 return check()
-            self._new_results.clear()
-            self.world.advance(0.5)
+            self._fresh_results.clear()
+            self.backend.advance(0.5)
         return check()
 
-    def _allow_for_rollback(self, check):
+    def _check_with_rollback_retry(self, check):
+        """Run a check. After a server rollback, allow it a second attempt ten seconds later."""
         try:
             check()
-        except BrokenPromise:
+        except InvariantViolation:
             if not self.site.was_rolled_back:
                 raise
-            self.world.advance(ROLLBACK_S)
-            self._new_results.clear()
+            self.backend.advance(ROLLBACK_DELAY_S)
+            self._fresh_results.clear()
             check()
 
-    def _ask_new(self, caller, name):
-        """Return the result of a call by a new client with the same arguments."""
-        key = (frozenset(caller.arguments), name)
-        if name == "return" or key not in self._new_results:
-            with Client(holder=Holder(user="new", host="pc"), **caller.arguments) as client:
-                new, timeout_s = Caller("sync", {}, client, 0), self.world.timeout_s
-                self._new_results[key] = result = self._call(new, name, timeout_s)
-                if name == "borrow" and result.worth:
-                    self._call(new, "return", timeout_s)
-        return self._new_results[key]
+    def _call_fresh_client(self, handle, name):
+        """Return the cached result of the same call by a new client with the same arguments."""
+        key = (frozenset(handle.arguments), name)
+        if name == "return" or key not in self._fresh_results:
+            with Client(holder=Holder(user="new", host="pc"), **handle.arguments) as client:
+                fresh_handle, timeout_s = (
+                    ClientHandle("sync", {}, client, 0),
+                    self.backend.timeout_s,
+                )
+                self._fresh_results[key] = result = self._call(fresh_handle, name, timeout_s)
+                if name == "borrow" and result.outcome:
+                    self._call(fresh_handle, "return", timeout_s)
+        return self._fresh_results[key]
 
-    def _ask_new_for_seat(self, held):
-        # Not remembered: a seat or a loan that was free may have gone to another lease since.
+    def _checkout_with_fresh_client(self, held):
+        """Return the result of checking out a held lease's feature with a new client."""
+        # Only failures stay cached, because another lease may have taken a seat that was free.
         name = "module" if held.lease.feature == "M" else "checkout"
-        if self._new_results.get((frozenset(held.caller.arguments), name), Result(1)).worth:
-            self._new_results.clear()
-        return self._ask_new(held.caller, name)
+        if self._fresh_results.get((frozenset(held.handle.arguments), name), CallResult(1)).outcome:
+            self._fresh_results.clear()
+        return self._call_fresh_client(held.handle, name)
 
-    def _may_keep_tls(self, caller):
-        """Return whether the settings have no TLS now, while the caller may have used it."""
-        return not _has_tls(caller.arguments) and caller.tls_writes != self.site.tls_writes
+    def _may_refuse_tls_downgrade(self, handle):
+        """Return whether the client may have used TLS, which the settings now disable."""
+        return not _has_tls(handle.arguments) and handle.tls_writes != self.site.tls_writes
 
-    def _require(self, what, caller, running, new):
-        if running.worth < new.worth:
+    def _require_no_worse(self, check_name, handle, running_result, fresh_result):
+        """Raise if the running client's outcome is worse than that of a new client."""
+        if running_result.outcome < fresh_result.outcome:
             detail = (
-                f"'{caller.words}' has {running.text}, a new client {new.worth.name} {new.text}"
+                f"'{handle.client_spec}' has {running_result.text}, "
+                f"a new client {fresh_result.outcome.name} {fresh_result.text}"
             )
-            raise BrokenPromise(what, detail)
+            raise InvariantViolation(check_name, detail)
 
     def _check_dialogs(self):
-        """Check that no dialog is open after the promised time if a new client gets a license."""
+        """Check that each dialog closes within the recovery time if a new client gets a license."""
         for dialog in self._dialogs:
             dialog.retry_refusal()
-        while self._dialogs and self.world.now < self._quiet_since + PROMISED_S:
-            self.world.advance(1.0)
+        while self._dialogs and self.backend.now < self._stable_since + RECOVERY_TIME_S:
+            self.backend.advance(1.0)
             self.advance_dialogs()
         while self._dialogs:
             (dialog := self._dialogs.pop()).close()
-            new = self._ask_new(dialog.caller, "checkout")
-            self._require("dialog", dialog.caller, Result(Worth.NOTHING, str(dialog.page)), new)
+            fresh_result = self._call_fresh_client(dialog.handle, "checkout")
+            self._require_no_worse(
+                "dialog",
+                dialog.handle,
+                CallResult(CallOutcome.FAILURE, str(dialog.page)),
+                fresh_result,
+            )
 
     def _check_leases(self, *, with_trials=False):
-        for held in self.held:
-            if held.reacquire == "never" or self._may_keep_tls(held.caller):
+        """Check that no lease stays lost (or on a trial) while a new client does better."""
+        for held in self.held_leases:
+            if held.reacquire == "never" or self._may_refuse_tls_downgrade(held.handle):
                 continue
-            if judge(held.lease).worth < (Worth.SUCCESS if with_trials else Worth.TRIAL):
-                new = self._ask_new_for_seat(held)
-                self._require("lease", held.caller, judge(held.lease), new)
+            if assess_lease(held.lease).outcome < (
+                CallOutcome.SUCCESS if with_trials else CallOutcome.TRIAL
+            ):
+                fresh_result = self._checkout_with_fresh_client(held)
+                self._require_no_worse("lease", held.handle, assess_lease(held.lease), fresh_result)
 
-    def _check_call(self, caller, name):
-        kind = caller.words.split()[0]
-        if kind not in {"checkout", "acheckout"} and self._may_keep_tls(caller):
+    def _check_call(self, handle, name):
+        """Check that a call succeeds on a running client if it succeeds on a new one."""
+        kind = handle.client_spec.split()[0]
+        if kind not in {"checkout", "acheckout"} and self._may_refuse_tls_downgrade(handle):
             return
         feature = "M" if name == "module" else "F"
         if kind == "seat" and any(
-            each.caller.words.startswith("seat") and each.lease.feature == feature
-            for each in self.held
+            held.handle.client_spec.startswith("seat") and held.lease.feature == feature
+            for held in self.held_leases
         ):
-            return  # It may join that lease, which has its own check.
-        if self._ask_new(caller, name).worth:
-            running = self._call(caller, name, self.world.timeout_s)
-            if running.worth < Worth.SUCCESS:
-                self._new_results.clear()
-                self._require(name, caller, running, self._ask_new(caller, name))
+            return  # The call may share that lease, which has its own check.
+        if self._call_fresh_client(handle, name).outcome:
+            running_result = self._call(handle, name, self.backend.timeout_s)
+            if running_result.outcome < CallOutcome.SUCCESS:
+                self._fresh_results.clear()
+                self._require_no_worse(
+                    name, handle, running_result, self._call_fresh_client(handle, name)
+                )
         if (
             name == "borrow"
-            and not (running := self._call(caller, "return", self.world.step_timeout_s)).worth
+            and not (
+                running_result := self._call(handle, "return", self.backend.step_timeout_s)
+            ).outcome
         ):
-            self._require("return", caller, running, self._ask_new(caller, "return"))
+            self._require_no_worse(
+                "return", handle, running_result, self._call_fresh_client(handle, "return")
+            )
 
     def _check_refresh(self, held):
-        if (new := self._ask_new_for_seat(held)).worth:
-            result = self._refresh(held, self.world.timeout_s)
+        """Check that ``refresh`` gets a license if a new client does."""
+        if (fresh_result := self._checkout_with_fresh_client(held)).outcome:
+            result = self._refresh(held, self.backend.timeout_s)
             # A lease with a seat does not take the trial: it keeps the seat, and refresh raises.
-            if result.worth or new.worth is Worth.TRIAL:
-                result = judge(held.lease)
-            self._require("refresh", held.caller, result, new)
+            if result.outcome or fresh_result.outcome is CallOutcome.TRIAL:
+                result = assess_lease(held.lease)
+            self._require_no_worse("refresh", held.handle, result, fresh_result)
 
-    def _check_loan(self, held):
-        lease, timeout_s = held.lease, self.world.timeout_s
-        if lease.is_local or not lease.valid or self._may_keep_tls(held.caller):
+    def _check_borrow_and_return(self, held):
+        """Check that a lease can borrow and return its seat if a new client gets a seat."""
+        lease, timeout_s = held.lease, self.backend.timeout_s
+        if lease.is_local or not lease.valid or self._may_refuse_tls_downgrade(held.handle):
             return
-        new = self._ask_new_for_seat(held)
-        may_redirect_from = held.reacquire == "auto" and not lease.is_borrowed
-        if new.cluster and (may_redirect_from or new.cluster == lease.grant.cluster):
-            result = self._try(partial(lease.borrow, for_s=3600), timeout_s)
-            self._require("Lease.borrow", held.caller, result, new)
-            result = self._try(lease.return_borrowed, timeout_s)
-            self._require("Lease.return_borrowed", held.caller, result, new)
+        fresh_result = self._checkout_with_fresh_client(held)
+        can_change_cluster = held.reacquire == "auto" and not lease.is_borrowed
+        if fresh_result.cluster and (
+            can_change_cluster or fresh_result.cluster == lease.grant.cluster
+        ):
+            result = self._try_call(partial(lease.borrow, for_s=3600), timeout_s)
+            self._require_no_worse("Lease.borrow", held.handle, result, fresh_result)
+            result = self._try_call(lease.return_borrowed, timeout_s)
+            self._require_no_worse("Lease.return_borrowed", held.handle, result, fresh_result)
 
-    def _check_seats(self):
+    def _check_no_seat_leaked(self):
         """Check that each server counts the seats that leases use, and no others."""
-        leases = {each.lease.id: each.lease for each in self.held}.values()
-        used = Counter(
-            (cluster, lease.feature) for lease in leases if (cluster := judge(lease).cluster)
+        leases = {held.lease.id: held.lease for held in self.held_leases}.values()
+        client_counts = Counter(
+            (cluster, lease.feature) for lease in leases if (cluster := assess_lease(lease).cluster)
         )
-        # A lost lease keeps asking another publisher's server, whose grants it cannot tell from
-        # lost answers. That server counts the request as a seat.
-        refusing = Counter(
-            each.lease.feature
-            for each in self.held
-            if "publisher_keys" in each.caller.arguments and not each.lease.valid
+        # A lost lease keeps retrying at another publisher's server, because it treats an
+        # unverifiable grant like a lost response. That server counts the request as a seat.
+        unverified_claims = Counter(
+            held.lease.feature
+            for held in self.held_leases
+            if "publisher_keys" in held.handle.arguments and not held.lease.valid
         )
-        counted = Counter()
-        for machine in (each for each in self.site.machines.values() if each.is_on):
-            report = self.world.read_usage(machine)
+        server_counts = Counter()
+        for machine in (machine for machine in self.site.machines.values() if machine.is_running):
+            report = self.backend.read_usage(machine)
             for pool in report["features"]:
-                holders = [each for each in pool["holders"] if not each.get("borrowed_until")]
-                is_inherited = machine is self.site.machines["foreign"]
+                holders = [holder for holder in pool["holders"] if not holder.get("borrowed_until")]
+                is_foreign = machine is self.site.machines["foreign"]
                 key = (report["cluster"], pool["feature"])
-                excused = (
-                    min(refusing[key[1]], max(0, len(holders) - used[key])) if is_inherited else 0
+                tolerated = (
+                    min(unverified_claims[key[1]], max(0, len(holders) - client_counts[key]))
+                    if is_foreign
+                    else 0
                 )
-                counted[key] += len(holders) - excused
-        if used != counted:
-            raise BrokenPromise("seats", f"leases use {used}, and servers count {+counted}")
+                server_counts[key] += len(holders) - tolerated
+        if client_counts != server_counts:
+            raise InvariantViolation(
+                "seats", f"leases use {client_counts}, and servers count {+server_counts}"
+            )

@@ -1,8 +1,7 @@
-"""Processes of ``palserver``, real sockets, threads and TLS, on the real clock. Needs Linux.
+"""A backend with ``palserver`` processes, real sockets, threads, TLS and time. Needs Linux.
 
-Each address of the site is one of loopback, where a thread of this process listens. For a server
-it passes the bytes on to the process, so TLS ends there. The program cannot be put to sleep here:
-its network is away instead.
+A thread listens at each of the site's loopback addresses. For a server, it relays the bytes to the
+process, which terminates TLS. Sleep is imitated by taking the application's network offline.
 """
 
 import asyncio
@@ -19,8 +18,8 @@ import httpx
 
 from tests.simulation.recovery import internals
 from tests.simulation.recovery.changing_site import (
-    PAGES,
-    Machine,
+    SERVICE_RESPONSES,
+    ServerMachine,
     format_response,
     get_authority,
     get_server_context,
@@ -32,22 +31,22 @@ from tests.support.stubs.null_node import complete_request_length
 
 TLS_HANDSHAKE = b"\x16"
 # Bounds the loops that serve a connection.
-TURNS = 100_000
+MAX_ITERATIONS = 100_000
 
 
-class RealWorld:
-    """See `ChangingSite` and `Program` for what they ask of a world."""
+class ProcessBackend:
+    """Runs the servers of a `ChangingSite` as processes, on the real clock."""
 
     ttl_s, step_timeout_s, timeout_s, waits_for_trials = 4.0, 1.0, 10.0, False
 
-    def __init__(self, folder, patch, _seed):
+    def __init__(self, directory, patch, _seed):
         self._stack = stack = ExitStack()
-        stack.enter_context(mock.patch.dict(os.environ, XDG_STATE_HOME=str(folder / "pc")))
+        stack.enter_context(mock.patch.dict(os.environ, XDG_STATE_HOME=str(directory / "pc")))
         stack.callback(internals.isolate_clients(patch))
         self._loop = stack.enter_context(asyncio.Runner())
         self.port = stack.enter_context(faulty_servers.closed_port())
-        # Only the virtual world looks into the requests.
-        self.tls_users, self.faults = set(), []
+        # Unused: only the simulated backend inspects requests.
+        self.tls_users, self.violations = set(), []
         self._site, self._servers, self._listeners = None, {}, {}
 
     def __enter__(self):
@@ -56,71 +55,71 @@ class RealWorld:
     def __exit__(self, *_):
         with self._stack:
             for address in tuple(self._listeners):
-                self.shut(address)
+                self.stop_listening(address)
 
     @staticmethod
-    def adapt(steps):
-        """Return a history that begins with TLS, and ends with a site that works.
+    def adapt_history(steps):
+        """Make a history start with TLS, and repair the site before its final check.
 
-        Only then is there much to compare, and no call has to wait for its timeout.
+        On a broken site there is little to compare, and each call would wait for its timeout.
         """
-        *changes, last = steps
+        *changes, final_check = steps
         server = next(step[2] for step in reversed(changes) if step[0] == "redirect")
-        secure = [("certify", each, "a", True) for each in (0, 1, 2)]
-        return [*secure, *changes, ("mend", server), last]
+        enable_tls = [("set_certificate", index, "a", True) for index in (0, 1, 2)]
+        return [*enable_tls, *changes, ("repair", server), final_check]
 
     @property
     def now(self):
-        """The seconds of a monotonic clock."""
+        """The monotonic time, in seconds."""
         return time.monotonic()
 
     @property
     def wall_s(self):
-        """The seconds since 1970."""
+        """The Unix time."""
         return time.time()
 
     def attach(self, site):
         """Serve this `ChangingSite`."""
         self._site = site
 
-    def scale(self, seconds):
-        """Return how long a duration of a history lasts here, where a ttl is shorter."""
+    def scale_duration(self, seconds):
+        """Shorten a step's duration to suit this backend's short TTL."""
         return min(seconds / 10, self.ttl_s + 1)
 
     def advance(self, seconds):
-        """Let the program run."""
+        """Let time pass while the application runs."""
         time.sleep(seconds)
 
-    def settle(self, until):
-        """Do not wait: a check is repeated until that time instead."""
+    def skip_to(self, until):
+        """Do nothing: real time cannot be skipped, so the caller polls instead."""
 
     def suspend_clients(self, seconds):
-        """Let the network be away."""
-        self._site.disturb("away", seconds)
+        """Imitate sleep by taking the network offline."""
+        self._site.set_network_fault("away", seconds)
         self._site.wait(seconds)
 
-    def finish(self, result):
+    def result_of(self, result):
         """Return the result of a call, which may have to be awaited."""
 
-        async def wait_for_it():
+        async def await_result():
             return await result
 
-        return self._loop.run(wait_for_it()) if hasattr(result, "__await__") else result
+        return self._loop.run(await_result()) if hasattr(result, "__await__") else result
 
     def start(self, machine):
         """Start the process of a server."""
-        folder = machine.folder
+        directory = machine.directory
         if machine not in self._servers:
-            self._servers[machine] = self._stack.enter_context(ServerProcess(folder / "process"))
+            self._servers[machine] = self._stack.enter_context(ServerProcess(directory / "process"))
         server = self._servers[machine]
-        server.license_file, server.state_dir = folder / "license.dat", folder / "state"
+        server.license_file, server.state_dir = directory / "license.dat", directory / "state"
         flags = ["--listen", f"{server.host}:{server.port}", "--ttl", self.ttl_s]
         if machine.access_key:
-            flags += ["--access-keys", folder / "keys"]
+            flags += ["--access-keys", directory / "keys"]
         if machine.authority:
             certificate = get_authority(machine.authority)[1].private_key_and_cert_chain_pem
-            certificate.write_to_path(folder / "tls.pem")
-            flags += ["--tls-cert", folder / "tls.pem"]
+            certificate.write_to_path(directory / "tls.pem")
+            flags += ["--tls-cert", directory / "tls.pem"]
         server.start(*flags)
 
     def stop(self, machine):
@@ -141,73 +140,79 @@ class RealWorld:
         ).json()
 
     def listen(self, address):
-        """Let the occupant of an address accept connections."""
-        occupant = self._site.occupants[address]
-        if isinstance(occupant, Machine):
-            server = self._servers[occupant]
-            behave = partial(self._relay, (server.host, server.port))
+        """Accept connections for the server, proxy or unrelated service at an address."""
+        listener = self._site.listeners[address]
+        if isinstance(listener, ServerMachine):
+            server = self._servers[listener]
+            handler = partial(self._relay, (server.host, server.port))
         else:
-            behave = self._be_proxy if occupant == "proxy" else partial(self._be_stranger, occupant)
+            handler = (
+                self._serve_proxy
+                if listener == "proxy"
+                else partial(self._serve_unrelated_service, listener)
+            )
         self._listeners[address] = faulty_servers.StubServer(
-            behave, host=address, port=self.port
+            handler, host=address, port=self.port
         ).__enter__()
 
-    def shut(self, address):
+    def stop_listening(self, address):
         """Stop listening at an address, and close its connections."""
         self._listeners.pop(address).__exit__(None, None, None)
 
-    def _relay(self, target, visit, greeting=b""):
-        """Pass bytes both ways. Once the network has dropped some, the connection stays silent."""
-        with socket.create_connection(target, WAIT_TIMEOUT_S) as far:
-            visit.send(greeting)
-            for _ in range(TURNS):
-                source = select.select([visit.sock, far], [], [])[0][0]
+    def _relay(self, target, connection, greeting=b""):
+        """Relay bytes in both directions. After a network fault drops any, the connection hangs."""
+        with socket.create_connection(target, WAIT_TIMEOUT_S) as upstream:
+            connection.send(greeting)
+            for _ in range(MAX_ITERATIONS):
+                source = select.select([connection.sock, upstream], [], [])[0][0]
                 if not (data := source.recv(65536)):
                     return
-                trouble = self._site.get_trouble()
-                if trouble == "away" or (trouble and source is far):
-                    visit.wait_for_disconnect()
+                network_fault = self._site.current_network_fault()
+                if network_fault == "away" or (network_fault and source is upstream):
+                    connection.wait_for_disconnect()
                     return
-                (visit.sock if source is far else far).sendall(data)
+                (connection.sock if source is upstream else upstream).sendall(data)
 
-    def _be_stranger(self, stranger, visit):
-        if stranger not in PAGES:
-            visit.wait_for_disconnect()
+    def _serve_unrelated_service(self, service, connection):
+        """Send the service's fixed response to requests, with or without TLS, or stay silent."""
+        if service not in SERVICE_RESPONSES:
+            connection.wait_for_disconnect()
             return
         with ExitStack() as stack:
-            if visit.sock.recv(1, socket.MSG_PEEK) == TLS_HANDSHAKE:
+            if connection.sock.recv(1, socket.MSG_PEEK) == TLS_HANDSHAKE:
                 context = get_server_context(self._site.authority)
-                secured = context.wrap_socket(visit.sock.dup(), server_side=True)
-                visit = faulty_servers.StubConnection(
-                    stack.enter_context(secured), visit.server, visit.number
+                tls_socket = context.wrap_socket(connection.sock.dup(), server_side=True)
+                connection = faulty_servers.StubConnection(
+                    stack.enter_context(tls_socket), connection.server, connection.number
                 )
-            for _ in range(TURNS):
-                if not visit.read_request():
+            for _ in range(MAX_ITERATIONS):
+                if not connection.read_request():
                     return
-                visit.send(format_response(*PAGES[stranger]))
+                connection.send(format_response(*SERVICE_RESPONSES[service]))
 
-    def _be_proxy(self, visit):
-        for _ in range(TURNS):
-            if not (request := visit.read_request()):
+    def _serve_proxy(self, connection):
+        """Act as an HTTP proxy that resolves names with the site's DNS, and supports CONNECT."""
+        for _ in range(MAX_ITERATIONS):
+            if not (request := connection.read_request()):
                 return
             method, target, rest = request.split(b" ", 2)
             authority, _, path = target.removeprefix(b"http://").partition(b"/")
-            address = self._site.names.get(authority.decode().partition(":")[0])
-            if address not in self._site.occupants:
-                visit.send(format_response(502, "text/html", b"<html>No such server</html>"))
+            address = self._site.dns.get(authority.decode().partition(":")[0])
+            if address not in self._site.listeners:
+                connection.send(format_response(502, "text/html", b"<html>No such server</html>"))
             elif method == b"CONNECT":
-                self._relay((address, self.port), visit, b"HTTP/1.1 200 OK\r\n\r\n")
+                self._relay((address, self.port), connection, b"HTTP/1.1 200 OK\r\n\r\n")
                 return
             else:
-                visit.send(_forward((address, self.port), b"%s /%s %s" % (method, path, rest)))
+                connection.send(_forward((address, self.port), b"%s /%s %s" % (method, path, rest)))
 
 
 def _forward(target, request):
-    """Return the answer to a request, or the error of a proxy."""
-    answer = b""
-    with suppress(OSError), socket.create_connection(target, RealWorld.ttl_s) as far:
-        far.sendall(request)
-        while data := far.recv(65536):
-            if complete_request_length(answer := answer + data):
-                return answer
+    """Forward a proxied request, and return the response, or a 504 if there is none."""
+    response = b""
+    with suppress(OSError), socket.create_connection(target, ProcessBackend.ttl_s) as upstream:
+        upstream.sendall(request)
+        while data := upstream.recv(65536):
+            if complete_request_length(response := response + data):
+                return response
     return format_response(504, "text/html", b"<html>No answer</html>")

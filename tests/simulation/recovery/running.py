@@ -1,4 +1,4 @@
-"""Run a history in a world, and report it in its shortest form if it fails."""
+"""Run a history on a backend, and report its shortest form if it fails."""
 
 import tempfile
 from contextlib import closing, contextmanager
@@ -7,61 +7,63 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.recovery.changing_site import ChangingSite
-from tests.simulation.recovery.histories import draw_history, shrink
-from tests.simulation.recovery.program import BrokenPromise, Program
-from tests.simulation.recovery.virtual_world import VirtualWorld
+from tests.simulation.recovery.histories import generate_history, shrink
+from tests.simulation.recovery.program import InvariantViolation, RunningApplication
+from tests.simulation.recovery.virtual_world import SimulatedBackend
 
 
 @contextmanager
-def open_program(kind=VirtualWorld, seed=0):
-    """Yield a program without clients, at a site without servers, in a world of this kind."""
+def open_application(backend_class=SimulatedBackend, seed=0):
+    """Yield an application without clients, at a site where no server is running yet."""
     with (
-        tempfile.TemporaryDirectory(prefix="oracle-") as folder,
+        tempfile.TemporaryDirectory(prefix="oracle-") as directory,
         pytest.MonkeyPatch.context() as patch,
-        kind(Path(folder), patch.setattr, seed) as world,
+        backend_class(Path(directory), patch.setattr, seed) as backend,
         closing(
-            Program(ChangingSite(world, Path(folder), patch.setattr), patch.setattr)
-        ) as program,
+            RunningApplication(ChangingSite(backend, Path(directory), patch.setattr), patch.setattr)
+        ) as app,
     ):
-        yield program
+        yield app
 
 
-def play(program, steps):
-    """Carry out steps. Raises BrokenPromise."""
+def run_steps(app, steps):
+    """Call each step's method on the application or its site, and raise any violation."""
     for name, *arguments in steps:
-        (getattr(program, name, None) or getattr(program.site, name))(*arguments)
-        program.advance_dialogs()
-        if program.world.faults:
-            raise program.world.faults[0]
+        (getattr(app, name, None) or getattr(app.site, name))(*arguments)
+        app.advance_dialogs()
+        if app.backend.violations:
+            raise app.backend.violations[0]
 
 
-def find_fault(steps, kind=VirtualWorld, seed=0):
-    """Return the promise that a history breaks, or None. Any other error counts as one."""
+def find_violation(steps, backend_class=SimulatedBackend, seed=0):
+    """Run a history, and return its violation or None. Unexpected errors count as violations."""
     try:
-        with open_program(kind, seed) as program:
-            play(program, steps)
-    except BrokenPromise as fault:
-        return fault
-    except Exception as error:  # noqa: BLE001 - shrunk and reported as any other fault
-        fault = BrokenPromise(type(error).__name__, str(error))
-        fault.__cause__ = error
-        return fault
+        with open_application(backend_class, seed) as app:
+            run_steps(app, steps)
+    except InvariantViolation as violation:
+        return violation
+    except Exception as error:  # noqa: BLE001 - shrunk and reported like any other violation
+        violation = InvariantViolation(type(error).__name__, str(error))
+        violation.__cause__ = error
+        return violation
     return None
 
 
-def check_seed(seed, kind=VirtualWorld, *, shrinks=True, draw=draw_history):
-    """Run the history of a seed. Raises BrokenPromise, with the shrunk history in a note."""
-    steps = kind.adapt(draw(seed))
-    if (fault := find_fault(steps, kind, seed)) is None:
+def check_random_history(
+    seed, backend_class=SimulatedBackend, *, shrinks=True, generate=generate_history
+):
+    """Run a seed's history. Raise any violation, with the shrunk history in a note."""
+    steps = backend_class.adapt_history(generate(seed))
+    if (violation := find_violation(steps, backend_class, seed)) is None:
         return
-    faults = [fault]
+    violations = [violation]
 
-    def fails_alike(shorter):
-        found = find_fault(shorter, kind, seed)
-        is_alike = found is not None and found.what == fault.what
-        faults.extend([found] * is_alike)
+    def fails_same_check(shorter):
+        found = find_violation(shorter, backend_class, seed)
+        is_alike = found is not None and found.check_name == violation.check_name
+        violations.extend([found] * is_alike)
         return is_alike
 
-    steps = shrink(steps, fails_alike) if shrinks else steps
-    faults[-1].add_note("\n".join([f"seed {seed}:", *(f"    {step}," for step in steps)]))
-    raise faults[-1]
+    steps = shrink(steps, fails_same_check) if shrinks else steps
+    violations[-1].add_note("\n".join([f"seed {seed}:", *(f"    {step}," for step in steps)]))
+    raise violations[-1]

@@ -1,213 +1,216 @@
-"""Cases in which an old answer was kept as a fact, so that only a restart helped."""
+"""Site changes after which stale cached state could force an application to restart."""
 
 import pytest
 
 from palclient import CheckoutDenied, LeaseLost, PalError
-from tests.simulation.recovery.program import PROMISED_S, Worth
-from tests.simulation.recovery.running import open_program
+from tests.simulation.recovery.program import RECOVERY_TIME_S, CallOutcome
+from tests.simulation.recovery.running import open_application
 
-BOTH = pytest.mark.parametrize("kind", ["sync", "async"])
-
-
-@pytest.fixture
-def program():
-    with open_program() as program:
-        program.site.redirect("site", 0)
-        yield program
-        assert not program.world.faults
+sync_and_async = pytest.mark.parametrize("client_spec", ["sync", "async"])
 
 
 @pytest.fixture
-def site(program):
-    return program.site
+def app():
+    """An application whose site file points to server 0, which is running."""
+    with open_application() as app:
+        app.site.redirect("site", 0)
+        yield app
+        assert not app.backend.violations
 
 
-def succeeds(program, words, call="checkout"):
-    result = program.call(words, call)
-    assert result.worth is Worth.SUCCESS, result.text
+@pytest.fixture
+def site(app):
+    return app.site
+
+
+def call_succeeds(app, client_spec, call="checkout"):
+    """Return True, or fail with the call's error message."""
+    result = app.call(client_spec, call)
+    assert result.outcome is CallOutcome.SUCCESS, result.text
     return True
 
 
-def find_cluster(site, server):
-    return site.world.read_usage(site.machines[server])["cluster"]
+def cluster_id(site, server):
+    return site.backend.read_usage(site.machines[server])["cluster"]
 
 
-@pytest.mark.parametrize("words, stranger", [("sync", "web"), ("async keys", "gateway")])
-def test_a_name_that_led_to_a_stranger_is_right_again(program, site, words, stranger):
-    lease = program.hold(words, "F")
-    site.point(0, stranger)
+@pytest.mark.parametrize("client_spec, service", [("sync", "web"), ("async keys", "gateway")])
+def test_lease_recovers_after_dns_pointed_to_unrelated_service(app, site, client_spec, service):
+    lease = app.hold_lease(client_spec, "F")
+    site.point_dns(0, service)
+    # The restart closes the client's connection, so it resolves the name again.
     site.start(0)
-    site.wait(site.world.ttl_s + 1)
+    site.wait(site.backend.ttl_s + 1)
     assert not lease.valid
-    site.point(0, 0)
+    site.point_dns(0, 0)
     site.wait(5)
     assert lease.valid
 
 
-def test_a_name_that_led_to_a_server_of_another_publisher_is_right_again(program, site):
-    site.point(0, "foreign")
-    assert "not signed" in program.call("sync keys", "checkout").text
-    site.point(0, 0)
-    assert succeeds(program, "sync keys")
+def test_checkout_recovers_after_dns_pointed_to_other_publishers_server(app, site):
+    site.point_dns(0, "foreign")
+    assert "not signed" in app.call("sync keys", "checkout").text
+    site.point_dns(0, 0)
+    assert call_succeeds(app, "sync keys")
 
 
 @pytest.mark.parametrize("proxy", [None, 0])
-def test_a_name_moves_on_from_a_server_that_stays_on_and_denies(program, site, proxy):
-    site.certify(0, "a", tells=True)
-    site.certify(1, "a", tells=True)
-    site.route(proxy, tells=True)
-    site.sell(0, "ended")
+def test_checkout_follows_dns_change_while_old_server_keeps_denying(app, site, proxy):
+    site.set_certificate(0, "a", update_clients=True)
+    site.set_certificate(1, "a", update_clients=True)
+    site.set_proxy(proxy, update_clients=True)
+    site.set_license(0, "ended")
     site.start(1)
-    assert "expired" in program.call("sync", "checkout").text
-    site.point(0, 1)
-    site.wait(PROMISED_S)
-    assert succeeds(program, "sync")
+    assert "expired" in app.call("sync", "checkout").text
+    site.point_dns(0, 1)
+    site.wait(RECOVERY_TIME_S)
+    assert call_succeeds(app, "sync")
 
 
-def test_only_the_module_that_the_new_server_lacks_is_lost(program, site):
-    module, main = program.hold("sync keys", "M"), program.hold("sync keys", "F")
-    site.sell(1, "no module")
+def test_redirect_loses_only_add_on_missing_from_new_server(app, site):
+    add_on_lease, main_lease = app.hold_lease("sync keys", "M"), app.hold_lease("sync keys", "F")
+    site.set_license(1, "no module")
     site.redirect("site", 1)
     site.stop(0)
-    site.wait(site.world.ttl_s + 1)
-    assert module.valid is False
-    assert main.valid is True
-    assert main.grant.cluster == find_cluster(site, 1)
+    site.wait(site.backend.ttl_s + 1)
+    assert add_on_lease.valid is False
+    assert main_lease.valid is True
+    assert main_lease.grant.cluster == cluster_id(site, 1)
 
 
-def test_a_lease_does_not_keep_a_seat_of_a_feature_that_the_license_has_lost(program, site):
-    lease = program.hold("sync keys", "M")
-    site.sell(0, "no module")
-    site.wait(site.world.ttl_s + 10)
-    pools = site.world.read_usage(site.machines[0])["features"]
+def test_lease_frees_seat_of_removed_feature_and_recovers_when_it_returns(app, site):
+    lease = app.hold_lease("sync keys", "M")
+    site.set_license(0, "no module")
+    site.wait(site.backend.ttl_s + 10)
+    pools = site.backend.read_usage(site.machines[0])["features"]
     assert lease.valid is False
-    assert sum(each["in_use"] for each in pools) == 0
-    site.sell(0, "all")
+    assert sum(pool["in_use"] for pool in pools) == 0
+    site.set_license(0, "all")
     site.wait(10)
     assert lease.valid
 
 
-def test_a_lease_on_its_trial_does_not_keep_a_checkout_from_a_renamed_server(program, site):
-    assert program.hold("sync keys trial", "M").valid
-    site.sell(0, "only module")
-    assert program.hold("sync keys trial", "F").is_trial
-    program.checkin(0)
+def test_trial_lease_does_not_block_checkout_from_renamed_server(app, site):
+    assert app.hold_lease("sync keys trial", "M").valid
+    site.set_license(0, "only module")
+    assert app.hold_lease("sync keys trial", "F").is_trial
+    app.checkin(0)
     site.relocate(0, renames=True)
-    assert succeeds(program, "sync keys trial", "module")
+    assert call_succeeds(app, "sync keys trial", "module")
 
 
-@pytest.mark.parametrize("kind", ["sync", "async", "checkout"])
-def test_a_checkout_accepts_the_new_authority_in_its_ca_file(program, site, kind):
-    site.certify(0, "a", tells=True)
-    assert succeeds(program, kind)
-    site.certify(0, "b", tells=True)
-    assert succeeds(program, kind)
+@pytest.mark.parametrize("client_spec", ["sync", "async", "checkout"])
+def test_checkout_trusts_new_ca_after_ca_file_changes(app, site, client_spec):
+    site.set_certificate(0, "a", update_clients=True)
+    assert call_succeeds(app, client_spec)
+    site.set_certificate(0, "b", update_clients=True)
+    assert call_succeeds(app, client_spec)
 
 
 @pytest.mark.parametrize("reacquire", ["auto", "never"])
-def test_a_lease_accepts_the_new_authority_in_its_ca_file(program, site, reacquire):
-    site.certify(0, "a", tells=True)
-    lease = program.hold("sync", "F", reacquire)
-    site.certify(0, "b", tells=False)
-    site.wait(site.world.ttl_s + 1)
+def test_lost_lease_recovers_after_ca_file_is_updated(app, site, reacquire):
+    site.set_certificate(0, "a", update_clients=True)
+    lease = app.hold_lease("sync", "F", reacquire)
+    site.set_certificate(0, "b", update_clients=False)
+    site.wait(site.backend.ttl_s + 1)
     assert not lease.valid
-    site.trust("b")
+    site.trust_ca("b")
     site.wait(5) if reacquire == "auto" else lease.refresh()
     assert lease.valid
 
 
-@pytest.mark.parametrize("words", ["sync", "checkout keys"])
-def test_a_lost_lease_gets_the_last_seat_of_a_server_that_has_replaced_its_triad(
-    program, site, words
-):
-    site.add_dead_names()
-    lease = program.hold(words, "F")
+@pytest.mark.parametrize("client_spec", ["sync", "checkout keys"])
+def test_lost_lease_gets_last_seat_of_server_that_replaced_its_triad(app, site, client_spec):
+    site.add_unreachable_triad_members()
+    lease = app.hold_lease(client_spec, "F")
     site.stop(0)
-    site.wait(site.world.ttl_s + 1)
-    site.sell(1, "one seat")
+    site.wait(site.backend.ttl_s + 1)
+    site.set_license(1, "one seat")
     site.start(1)
-    site.point(0, 1)
-    site.wait(PROMISED_S)
+    site.point_dns(0, 1)
+    site.wait(RECOVERY_TIME_S)
     assert lease.valid is True
-    assert lease.grant.cluster == find_cluster(site, 1)
+    assert lease.grant.cluster == cluster_id(site, 1)
 
 
-def test_a_borrowing_without_an_answer_keeps_no_seat_at_the_server_after_its_lender(program, site):
-    site.add_dead_names()
-    lease = program.hold("sync", "F")
-    site.sell(1, "one seat")
+def test_unconfirmed_borrow_does_not_block_only_seat_of_replacement_server(app, site):
+    site.add_unreachable_triad_members()
+    lease = app.hold_lease("sync", "F")
+    site.set_license(1, "one seat")
     site.start(1)
-    site.disturb("deaf", 3)
-    program.borrow(0)
+    site.set_network_fault("deaf", 3)
+    app.borrow(0)
     site.stop(0)
-    site.point(0, 1)
-    # The first request to end the loan takes that seat, until the server lets it expire.
-    site.wait(2 * site.world.ttl_s + PROMISED_S)
+    site.point_dns(0, 1)
+    # The first attempt to undo the borrow occupies the new server's seat until it expires.
+    site.wait(2 * site.backend.ttl_s + RECOVERY_TIME_S)
     assert lease.valid is True
-    assert lease.grant.cluster == find_cluster(site, 1)
+    assert lease.grant.cluster == cluster_id(site, 1)
 
 
-def test_a_refresh_finds_a_server_that_is_back_under_one_of_three_names(program, site):
-    site.add_dead_names()
-    lease = program.hold("sync", "F")
+def test_refresh_returns_to_original_server_after_dns_change_is_reverted(app, site):
+    site.add_unreachable_triad_members()
+    lease = app.hold_lease("sync", "F")
     site.start(1)
-    site.point(0, 1)
+    site.point_dns(0, 1)
     site.stop(0)
-    assert succeeds(program, "sync")
-    site.mend(0)
-    site.wait(PROMISED_S)
+    assert call_succeeds(app, "sync")
+    site.repair(0)
+    site.wait(RECOVERY_TIME_S)
     lease.refresh(timeout=3)
     assert lease.valid is True
-    assert lease.grant.cluster == find_cluster(site, 0)
+    assert lease.grant.cluster == cluster_id(site, 0)
 
 
-@BOTH
-def test_usage_follows_a_redirect(program, site, kind):
-    assert succeeds(program, kind, "usage")
-    site.sell(1, "no module")
+@sync_and_async
+def test_usage_follows_redirect(app, site, client_spec):
+    assert call_succeeds(app, client_spec, "usage")
+    site.set_license(1, "no module")
     site.redirect("site", 1)
     site.stop(0)
-    report = site.world.finish(program.get_caller(kind).client.usage())
-    assert {each.feature for each in report} == {"F", "B"}
+    report = site.backend.result_of(app.get_handle(client_spec).client.usage())
+    # The old server also had the add-on M.
+    assert {pool.feature for pool in report} == {"F", "B"}
 
 
-def test_usage_follows_to_the_only_server_of_three_names_which_has_lost_a_feature(program, site):
-    site.add_dead_names()
-    program.hold("sync keys", "F")
-    site.sell(0, "only module")
+def test_usage_follows_renamed_server_that_lost_leased_feature(app, site):
+    site.add_unreachable_triad_members()
+    app.hold_lease("sync keys", "F")
+    site.set_license(0, "only module")
     site.relocate(0, renames=True)
-    assert succeeds(program, "sync keys", "usage")
+    assert call_succeeds(app, "sync keys", "usage")
 
 
-@BOTH
-def test_a_checkout_leaves_a_server_that_stays_on_with_an_ended_license(program, site, kind):
-    site.sell(0, "ended")
+@sync_and_async
+def test_checkout_follows_redirect_from_running_server_with_expired_license(app, site, client_spec):
+    site.set_license(0, "ended")
     with pytest.raises(CheckoutDenied):
-        site.world.finish(program.get_caller(kind).client.checkout("F"))
+        site.backend.result_of(app.get_handle(client_spec).client.checkout("F"))
     site.redirect("site", 1)
-    assert program.call(kind, "checkout").cluster == find_cluster(site, 1)
+    assert app.call(client_spec, "checkout").cluster == cluster_id(site, 1)
 
 
-@pytest.mark.parametrize("kind", ["sync", "checkout"])
-def test_the_server_of_the_site_is_used_once_the_user_has_removed_their_own(program, site, kind):
+@pytest.mark.parametrize("client_spec", ["sync", "checkout"])
+def test_checkout_uses_site_server_after_user_removes_own_servername(app, site, client_spec):
     site.redirect("user", 1)
     site.stop(1)
-    assert "remove SERVERNAME" in program.call(kind, "checkout").text
-    site.spoil("user", "empty")
+    assert "remove SERVERNAME" in app.call(client_spec, "checkout").text
+    site.break_ini("user", "empty")
+    # The previous settings stay in effect for ten seconds.
     site.wait(10.1)
-    assert program.call(kind, "checkout").cluster == find_cluster(site, 0)
+    assert app.call(client_spec, "checkout").cluster == cluster_id(site, 0)
 
 
-def test_errors_name_the_new_server_and_its_certificate(program, site):
-    lease = program.hold("sync", "F")
-    site.certify(1, "b", tells=False)
+def test_errors_name_new_server_and_its_untrusted_certificate(app, site):
+    lease = app.hold_lease("sync", "F")
+    site.set_certificate(1, "b", update_clients=False)
     site.redirect("site", 1)
     site.stop(0)
-    site.wait(site.world.ttl_s + 1)
-    with pytest.raises(LeaseLost) as lost:
+    site.wait(site.backend.ttl_s + 1)
+    with pytest.raises(LeaseLost) as lease_error:
         lease.ensure_held()
-    with pytest.raises(PalError) as failed:
-        program.get_caller("sync").client.checkout("F")
-    for error in (lost.value, failed.value):
+    with pytest.raises(PalError) as checkout_error:
+        app.get_handle("sync").client.checkout("F")
+    for error in (lease_error.value, checkout_error.value):
         assert site.machines[1].name in str(error)
         assert "certificate" in str(error)

@@ -1,33 +1,36 @@
-"""A restart never helps: seeded histories on the virtual clock. See ``__main__.py`` for more."""
+"""Seeded histories in which an application must recover without a restart. See ``__main__.py``."""
 
 import pytest
 
-from tests.simulation.recovery.histories import draw_dialog_history, shrink
-from tests.simulation.recovery.running import check_seed
+from tests.simulation.recovery.histories import generate_dialog_history, shrink
+from tests.simulation.recovery.running import check_random_history
 
-# The histories of these seeds have found faults.
-QUICK = (13, 27, 29, 38, 68, 72, 73, 79, 87, 91, 93, 98, 183, 276)
-LONG = [seed for seed in range(90) if seed not in QUICK] + [2067, 5131, 5140]
+# These seeds have exposed bugs.
+REGRESSION_SEEDS = (13, 27, 29, 38, 68, 72, 73, 79, 87, 91, 93, 98, 183, 276)
+LONG_SEEDS = [seed for seed in range(90) if seed not in REGRESSION_SEEDS] + [2067, 5131, 5140]
 
 
 @pytest.mark.parametrize(
-    "seed", [*QUICK, *(pytest.param(seed, marks=pytest.mark.long) for seed in LONG)]
+    "seed",
+    [*REGRESSION_SEEDS, *(pytest.param(seed, marks=pytest.mark.long) for seed in LONG_SEEDS)],
 )
-def test_a_running_program_can_do_what_a_new_one_can(seed):
-    check_seed(seed)
+def test_application_needs_no_restart_after_random_site_changes(seed):
+    """After random server, DNS and settings changes, it must work as well as a new process."""
+    check_random_history(seed)
 
 
 @pytest.mark.parametrize(
     "seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 24))]
 )
-def test_an_open_dialog_gets_the_license_that_a_new_program_gets(seed):
-    check_seed(seed, draw=draw_dialog_history)
+def test_open_dialog_gets_license_once_site_is_repaired(seed):
+    """A random fault keeps the dialog open. It must close once a new process would succeed."""
+    check_random_history(seed, generate=generate_dialog_history)
 
 
-def test_a_failure_is_shrunk_to_the_steps_and_arguments_that_it_needs():
+def test_shrink_removes_steps_and_options_irrelevant_to_failure():
     steps = [
         ("wait", 1),
-        ("hold", "sync keys named trial", "F"),
+        ("hold_lease", "sync keys named trial", "F"),
         ("stop", 0),
         ("stop", 1),
         ("end",),
@@ -36,4 +39,5 @@ def test_a_failure_is_shrunk_to_the_steps_and_arguments_that_it_needs():
     def fails(shorter):
         return ("stop", 0) in shorter and any("trial" in str(step) for step in shorter)
 
-    assert shrink(steps, fails) == [("hold", "sync keys trial", "F"), ("stop", 0), ("end",)]
+    # The last step always stays, and the "trial" option requires "keys".
+    assert shrink(steps, fails) == [("hold_lease", "sync keys trial", "F"), ("stop", 0), ("end",)]

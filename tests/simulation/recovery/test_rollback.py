@@ -1,66 +1,68 @@
-"""A running program recovers when its only server is rolled back to a lower term."""
+"""A running application recovers when its only server is rolled back to a lower term."""
 
 import pytest
 
-from tests.simulation.recovery.program import PROMISED_S, ROLLBACK_S, Worth
-from tests.simulation.recovery.running import open_program
+from tests.simulation.recovery.program import RECOVERY_TIME_S, ROLLBACK_DELAY_S, CallOutcome
+from tests.simulation.recovery.running import open_application
 
-CLIENTS = pytest.mark.parametrize("words", ["sync", "async keys"])
+sync_and_async = pytest.mark.parametrize("client_spec", ["sync", "async keys"])
 
 
 @pytest.fixture
-def program():
-    """A program whose server has a snapshot, and is in a much higher term."""
-    with open_program() as program:
-        program.site.redirect("site", 0)
-        program.site.snapshot(0)
-        program.site.restore_backup(0)
-        yield program
-        assert not program.world.faults
+def app():
+    """An application whose server has a snapshot, and has since reached a much higher term."""
+    with open_application() as app:
+        app.site.redirect("site", 0)
+        app.site.snapshot(0)
+        app.site.restore_backup(0)
+        yield app
+        assert not app.backend.violations
 
 
-def count_seats(program):
-    report = program.world.read_usage(program.site.machines[0])
+def seats_in_use(app):
+    report = app.backend.read_usage(app.site.machines[0])
     return sum(pool["in_use"] for pool in report["features"])
 
 
-@CLIENTS
-def test_a_lease_reclaims_its_seat_after_each_rollback(program, words):
-    site = program.site
-    lease = program.hold(words, "F")
+@sync_and_async
+def test_lease_reclaims_seat_after_each_rollback(app, client_spec):
+    site = app.site
+    lease = app.hold_lease(client_spec, "F")
     for _ in range(2):
         term = lease.term
-        site.revert(0)
-        site.wait(site.world.ttl_s + 1)
+        site.roll_back(0)
+        site.wait(site.backend.ttl_s + 1)
         assert lease.valid
         assert lease.term < term
-        assert count_seats(program) == 1
+        assert seats_in_use(app) == 1
+        # Raise the term again for the next rollback.
         site.restore_backup(0)
-        site.wait(PROMISED_S)
+        site.wait(RECOVERY_TIME_S)
 
 
-@CLIENTS
+@sync_and_async
 @pytest.mark.parametrize("call", ["checkout", "usage", "borrow"])
-def test_the_second_call_of_an_idle_client_succeeds(program, words, call):
-    assert program.call(words, "checkout").worth is Worth.SUCCESS
-    program.site.revert(0)
-    assert "Try again in ten seconds" in program.call(words, call).text
-    program.site.wait(ROLLBACK_S)
-    assert program.call(words, call).worth is Worth.SUCCESS
-    program.site.wait(5)
-    assert count_seats(program) == (call == "borrow")
+def test_idle_client_succeeds_on_second_call_after_rollback(app, client_spec, call):
+    assert app.call(client_spec, "checkout").outcome is CallOutcome.SUCCESS
+    app.site.roll_back(0)
+    assert "Try again in ten seconds" in app.call(client_spec, call).text
+    app.site.wait(ROLLBACK_DELAY_S)
+    assert app.call(client_spec, call).outcome is CallOutcome.SUCCESS
+    app.site.wait(5)
+    # The failed call has leaked no seat.
+    assert seats_in_use(app) == (call == "borrow")
 
 
-def test_a_borrowed_seat_stays_valid_and_can_be_returned(program):
-    borrowed = program.hold("sync keys", "F")
-    borrowed.borrow(for_s=3600)
-    other = program.hold("sync keys", "M")
-    program.site.revert(0)
-    program.site.wait(program.world.ttl_s + 1)
-    assert other.valid
-    assert borrowed.valid
-    assert borrowed.is_borrowed
-    borrowed.return_borrowed()
-    program.site.wait(PROMISED_S)
-    assert borrowed.valid
-    assert count_seats(program) == 2
+def test_borrowed_seat_stays_valid_and_can_be_returned_after_rollback(app):
+    borrowed_lease = app.hold_lease("sync keys", "F")
+    borrowed_lease.borrow(for_s=3600)
+    other_lease = app.hold_lease("sync keys", "M")
+    app.site.roll_back(0)
+    app.site.wait(app.backend.ttl_s + 1)
+    assert other_lease.valid
+    assert borrowed_lease.valid
+    assert borrowed_lease.is_borrowed
+    borrowed_lease.return_borrowed()
+    app.site.wait(RECOVERY_TIME_S)
+    assert borrowed_lease.valid
+    assert seats_in_use(app) == 2

@@ -1,7 +1,7 @@
-"""Real servers and the real transport on a virtual clock, without threads and without a network.
+"""A backend with real servers and the real transport, but no threads, network or real time.
 
-The connection pool, the resolver, HTTP and the handshakes of TLS are the code that ships. Each
-connection is a `Stream`, which hands a request to whoever listens at its address.
+The connection pool, resolver, HTTP and TLS handshakes are production code. Each connection is a
+`SimulatedStream`, which passes requests to whatever listens at its address.
 """
 
 import errno
@@ -23,12 +23,12 @@ from palserver.web.protocol import encode_outcome
 from palserver.wire import codec
 from tests.simulation.recovery import internals
 from tests.simulation.recovery.changing_site import (
-    PAGES,
-    Machine,
+    SERVICE_RESPONSES,
+    ServerMachine,
     format_response,
     get_server_context,
 )
-from tests.simulation.recovery.program import BrokenPromise
+from tests.simulation.recovery.program import InvariantViolation
 from tests.support.simulated.clients import (
     LATENCY_S,
     ClientSimulation,
@@ -38,28 +38,30 @@ from tests.support.simulated.clients import (
 from tests.support.simulated.server import SimulatedServer
 
 
-class Silence(BaseException):
-    """No answer comes, so the call ends at its deadline."""
+class NoResponse(BaseException):
+    """Leaves a request without a response, so that it times out."""
 
 
-class VirtualWorld(ClientSimulation):
-    """See `ChangingSite` and `Program` for what they ask of a world."""
+class SimulatedBackend(ClientSimulation):
+    """Runs the servers and network of a `ChangingSite` in this thread, on a virtual clock."""
 
     port, step_timeout_s, timeout_s, waits_for_trials = 27000, 2.0, 3.0, True
 
-    def __init__(self, folder, patch, seed):
+    def __init__(self, directory, patch, seed):
         self._close_clients = internals.isolate_clients(patch)
-        super().__init__(folder / "office", patch, Random(seed), {"seats": 1})
+        super().__init__(directory / "office", patch, Random(seed), {"seats": 1})
         self.ttl_s = (60.0, 20.0)[seed % 2]
-        self.current_process = SimulatedProcess(SimulatedComputer("pc", folder / "pc"))
-        # The servers of the history replace the one that each office has.
+        self.current_process = SimulatedProcess(SimulatedComputer("pc", directory / "pc"))
+        # Discard the simulation's default server, because the site starts its own.
         self.servers.pop().__exit__()
-        self._callers_flow, self._is_in_background = None, False
-        self.changing, self.streams, self._sites = None, [], {}
-        # The users of the clients that must keep TLS, and the requests that broke a rule.
-        self.tls_users, self.faults = set(), []
+        self._foreground_flow, self._is_in_background = None, False
+        self.site, self.streams, self._servers_by_machine = None, [], {}
+        # The user names of clients that must keep using TLS, and the violations found in requests.
+        self.tls_users, self.violations = set(), []
 
     def _replace_transport(self, patch):
+        """Keep the real transport, but simulate its worker threads and TCP connections."""
+
         def submit(exchange, fetch):
             context = copy_context()
             context.run(is_urgent.set, self._is_in_background)
@@ -69,93 +71,96 @@ class VirtualWorld(ClientSimulation):
             return self.run_flow(flow, transport)
 
         internals.replace_threads(patch, now=lambda: self.now, submit=submit, run_on_loop=call)
-        patch(httpcore.SyncBackend, "connect_tcp", lambda _, host, *__: Stream(self, host))
+        patch(httpcore.SyncBackend, "connect_tcp", lambda _, host, *__: SimulatedStream(self, host))
 
     def run_flow(self, flow, *rest):
         """Run a blocking call, and record its flow to tell it from background flows."""
-        self._callers_flow = flow
+        self._foreground_flow = flow
         return super().run_flow(flow, *rest)
 
     def _step_task(self, task, error=None):
-        self._is_in_background = task.driver._flow is not self._callers_flow
+        self._is_in_background = task.driver._flow is not self._foreground_flow
         super()._step_task(task, error)
 
     def _deliver_request(self, exchange, fetch, context):
-        if not exchange.is_cancelled and not isinstance(end := context.run(fetch), Silence):
-            exchange.finish(end)
+        """Run a queued request, and complete its exchange unless it is to time out."""
+        if not exchange.is_cancelled and not isinstance(result := context.run(fetch), NoResponse):
+            exchange.finish(result)
 
     def __enter__(self):
         return self
 
     def __exit__(self, *_):
         self._close_clients()
-        self.servers = list(self._sites.values())
+        self.servers = list(self._servers_by_machine.values())
         super().__exit__()
         for stream in self.streams:
             stream.hang_up()
             stream.close()
 
     @staticmethod
-    def adapt(steps):
-        """Return a history as it is."""
+    def adapt_history(steps):
+        """Return the history unchanged, because timeouts cost no real time here."""
         return steps
 
     def attach(self, site):
         """Serve this `ChangingSite`."""
-        self.changing = site
+        self.site = site
 
-    def scale(self, seconds):
-        """Return how long a duration of a history lasts here."""
+    def scale_duration(self, seconds):
+        """Return a step's duration unchanged."""
         return seconds
 
-    def settle(self, until):
-        """Let the program run until a time."""
+    def skip_to(self, until):
+        """Advance the virtual clock to ``until``, unless that has passed."""
         self.advance(max(0.0, until - self.now))
 
     def suspend_clients(self, seconds):
-        """Let time pass without the program. A router forgets its connections meanwhile."""
+        """Suspend the application. After a minute, a router silently drops its connections."""
         super().suspend_clients(seconds)
         for stream in self.streams:
-            stream.is_forgotten |= seconds > 60
+            stream.is_blackholed |= seconds > 60
 
-    def finish(self, result):
+    def result_of(self, result):
         """Return the result of a call, which may have to be awaited."""
         if not hasattr(result, "__await__"):
             return result
-        waiting = result.__await__()
+        awaitable = result.__await__()
         try:
             for _ in range(10):
-                waiting.send(None)
-        except StopIteration as end:
-            return end.value
+                awaitable.send(None)
+        except StopIteration as stop:
+            return stop.value
         raise AssertionError("the call waits for an event loop")
 
     def start(self, machine):
         """Start a server."""
-        if machine not in self._sites:
-            self._sites[machine] = SimulatedServer(machine.folder / "unused", ttl_s=self.ttl_s)
-        site, folder = self._sites[machine], machine.folder
-        (folder / "state").mkdir(exist_ok=True)
-        site.true_time_s, site.vendor = self.wall_s, machine.vendor
-        site.settings = replace(
-            site.settings,
-            license=folder / "license.dat",
-            state_dir=folder / "state",
-            server_key=folder / "server.pem",
-            access_keys=machine.access_key and folder / "keys",
+        if machine not in self._servers_by_machine:
+            self._servers_by_machine[machine] = SimulatedServer(
+                machine.directory / "unused", ttl_s=self.ttl_s
+            )
+        server, directory = self._servers_by_machine[machine], machine.directory
+        (directory / "state").mkdir(exist_ok=True)
+        server.true_time_s, server.vendor = self.wall_s, machine.vendor
+        server.settings = replace(
+            server.settings,
+            license=directory / "license.dat",
+            state_dir=directory / "state",
+            server_key=directory / "server.pem",
+            access_keys=machine.access_key and directory / "keys",
         )
-        self.servers.append(site.start())
+        self.servers.append(server.start())
 
     def stop(self, machine):
         """Stop a server."""
-        site = self._sites[machine]
-        self.servers.remove(site)
-        site.stop()
+        server = self._servers_by_machine[machine]
+        self.servers.remove(server)
+        server.stop()
 
     def listen(self, address):
-        """Do nothing: a `Stream` looks for the occupant of its address."""
+        """Do nothing, because each stream looks up the listener at its address."""
 
-    def shut(self, address):
+    def stop_listening(self, address):
         """Close the connections to an address, and the tunnels that lead there."""
         for stream in self.streams:
             if address in stream.addresses:
@@ -164,31 +169,31 @@ class VirtualWorld(ClientSimulation):
     def read_usage(self, machine):
         """Return the usage report of a server."""
         self.sync_server_clocks()
-        self._sites[machine].request(Usage())
-        site = self._sites[machine]
-        return site.last_response | site.node.common_response_fields()
+        self._servers_by_machine[machine].request(Usage())
+        server = self._servers_by_machine[machine]
+        return server.last_response | server.node.common_response_fields()
 
-    def answer(self, machine, method, path, headers, body):
-        """Return the answer of a server to a request."""
-        site = self._sites[machine]
-        site.advance(self.wall_s - site.true_time_s)
-        node = site.node
+    def handle_request(self, machine, method, path, headers, body):
+        """Have a server handle a request, and return the bytes of its signed HTTP response."""
+        server = self._servers_by_machine[machine]
+        server.advance(self.wall_s - server.true_time_s)
+        node = server.node
         call = codec.decode_request(method=method, path=path, headers=headers, body=body)
 
-        async def answer():
+        async def build_reply():
             reply = encode_outcome(
                 node, node.reject_if_unauthorized(call, headers) or await node.handle_call(call)
             )
             return node.guard.signer.sign((method, path, body), headers, reply)
 
-        reply = site.run(answer())
+        reply = server.run(build_reply())
         fields = [(name.decode(), value.decode()) for name, value in reply.headers]
         lines = [f"{name}: {value}" for name, value in fields if name.lower() != "content-length"]
         return format_response(reply.status, "", reply.body, lines)
 
 
-class _Socket(socket.socket):
-    """One end of a pair. It carries no bytes, and tells the pool when the peer has hung up."""
+class _PeerSocket(socket.socket):
+    """One end of a socket pair. It carries no data, but lets the pool detect a disconnect."""
 
     peer = None
 
@@ -199,41 +204,41 @@ class _Socket(socket.socket):
 @lru_cache(maxsize=16)
 def _handshake(client_context, hostname, authority):
     """Run a TLS handshake in memory. Only a success is cached; a failure raises each time."""
-    inward, outward = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = client_context.wrap_bio(inward, outward, server_hostname=hostname)
+    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = client_context.wrap_bio(to_client, to_server, server_hostname=hostname)
     with suppress(ssl.SSLWantReadError):
         client.do_handshake()
     if authority is None:
-        inward.write(format_response(400, "text/plain", b""))
+        to_client.write(format_response(400, "text/plain", b""))
     else:
-        server = get_server_context(authority).wrap_bio(outward, inward, server_side=True)
+        server = get_server_context(authority).wrap_bio(to_server, to_client, server_side=True)
         with suppress(ssl.SSLWantReadError):
             server.do_handshake()
     client.do_handshake()
 
 
-class Stream(httpcore.NetworkStream):
-    """A connection. ``addresses`` has its peer, and then the end of its tunnel if it has one."""
+class SimulatedStream(httpcore.NetworkStream):
+    """An in-memory connection. ``addresses`` holds its peer, then any tunnel's target."""
 
-    def __init__(self, world, address):
-        self._world, self._site = world, world.changing
-        if self._site.get_trouble() == "away":
+    def __init__(self, backend, address):
+        self._backend, self._site = backend, backend.site
+        if self._site.current_network_fault() == "away":
             raise OSError(errno.ENETUNREACH, "Network is unreachable")
-        if address not in self._site.occupants:
+        if address not in self._site.listeners:
             raise OSError(errno.ECONNREFUSED, "Connection refused")
-        near, self._far = socket.socketpair()
-        self._socket = _Socket(fileno=near.detach())
-        self._socket.peer = (address, world.port)
-        self.addresses, self.is_forgotten = [address], False
-        self._has_tls, self._answer = False, b""
-        world.streams.append(self)
+        client_end, self._server_end = socket.socketpair()
+        self._socket = _PeerSocket(fileno=client_end.detach())
+        self._socket.peer = (address, backend.port)
+        self.addresses, self.is_blackholed = [address], False
+        self._has_tls, self._response = False, b""
+        backend.streams.append(self)
 
     def hang_up(self):
         """Close the peer's end."""
-        self._far.close()
+        self._server_end.close()
 
     def close(self):
-        """Close the program's end."""
+        """Close the client's end."""
         self._socket.close()
 
     def get_extra_info(self, info):
@@ -241,56 +246,71 @@ class Stream(httpcore.NetworkStream):
         return self._socket if info == "socket" else None
 
     def start_tls(self, ssl_context, server_hostname=None, timeout=None):  # noqa: ARG002
-        """Shake hands in memory. The requests then pass in the clear."""
-        occupant = self._site.occupants[self.addresses[-1]]
-        if occupant == "silent" or self._site.get_trouble():
-            raise Silence
-        authority = occupant.authority if isinstance(occupant, Machine) else self._site.authority
+        """Run a TLS handshake in memory. Later requests are not actually encrypted."""
+        listener = self._site.listeners[self.addresses[-1]]
+        if listener == "silent" or self._site.current_network_fault():
+            raise NoResponse
+        authority = (
+            listener.authority if isinstance(listener, ServerMachine) else self._site.authority
+        )
         _handshake(ssl_context, server_hostname, authority)
         self._has_tls = True
         return self
 
     def write(self, buffer, timeout=None):  # noqa: ARG002
-        """Take a whole request."""
-        trouble = self._site.get_trouble()
-        if self.is_forgotten or trouble == "away":
-            raise Silence
-        self._answer = self._serve(buffer) if self._far.fileno() >= 0 else b""
-        if self._answer is None or trouble:
-            raise Silence
+        """Serve a complete request and buffer the response, unless a network fault drops either."""
+        network_fault = self._site.current_network_fault()
+        if self.is_blackholed or network_fault == "away":
+            raise NoResponse
+        self._response = self._serve(buffer) if self._server_end.fileno() >= 0 else b""
+        if self._response is None or network_fault:
+            raise NoResponse
 
     def read(self, max_bytes, timeout=None):  # noqa: ARG002
-        """Return the next bytes of the answer."""
-        data, self._answer = self._answer[:max_bytes], self._answer[max_bytes:]
+        """Return the next bytes of the response."""
+        data, self._response = self._response[:max_bytes], self._response[max_bytes:]
         return data
 
     def _serve(self, request):
+        """Return the response of the proxy, server or unrelated service at the other end.
+
+        None means that it never responds, and empty bytes that it closes the connection.
+        """
         head, _, body = request.partition(b"\r\n\r\n")
-        first, *lines = head.split(b"\r\n")
-        method, target, _ = first.decode().split()
+        request_line, *lines = head.split(b"\r\n")
+        method, target, _ = request_line.decode().split()
         fields = (line.partition(b": ") for line in lines)
         headers = [(name.lower(), value) for name, _, value in fields]
         host = dict(headers)[b"host"].decode().partition(":")[0]
-        self._check_secrets(host, dict(headers), body)
-        occupant = self._site.occupants[self.addresses[-1]]
-        if occupant == "proxy":
-            address = self._site.names.get(host)
-            if (occupant := self._site.occupants.get(address)) is None:
+        self._check_request_security(host, dict(headers), body)
+        listener = self._site.listeners[self.addresses[-1]]
+        if listener == "proxy":
+            address = self._site.dns.get(host)
+            if (listener := self._site.listeners.get(address)) is None:
                 return format_response(502, "text/html", b"<html>No such server</html>")
             if method == "CONNECT":
                 self.addresses.append(address)
                 return b"HTTP/1.1 200 OK\r\n\r\n"
             target = urlsplit(target)._replace(scheme="", netloc="").geturl()
-        if not isinstance(occupant, Machine):
-            return format_response(*PAGES[occupant]) if occupant in PAGES else None
-        if occupant.authority and not self._has_tls:
+        if not isinstance(listener, ServerMachine):
+            return (
+                format_response(*SERVICE_RESPONSES[listener])
+                if listener in SERVICE_RESPONSES
+                else None
+            )
+        if listener.authority and not self._has_tls:
             return b""
-        return self._world.answer(occupant, method, target, headers, body)
+        return self._backend.handle_request(listener, method, target, headers, body)
 
-    def _check_secrets(self, host, headers, body):
+    def _check_request_security(self, host, headers, body):
+        """Record a violation if a request leaks an access key, or has dropped TLS."""
         key = headers.get(b"authorization", b"").decode()
         if key and (key, host) not in self._site.key_hosts:
-            self._world.faults.append(BrokenPromise("access key", f"{key} was sent to {host}"))
+            self._backend.violations.append(
+                InvariantViolation("access key", f"{key} was sent to {host}")
+            )
         user = json.loads(body or "{}").get("holder", {}).get("user", "")
-        if user in self._world.tls_users and not self._has_tls:
-            self._world.faults.append(BrokenPromise("TLS", f"{user} has left TLS by itself"))
+        if user in self._backend.tls_users and not self._has_tls:
+            self._backend.violations.append(
+                InvariantViolation("TLS", f"{user} has left TLS by itself")
+            )

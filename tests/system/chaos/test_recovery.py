@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.simulation.recovery.real_world import RealWorld
-from tests.simulation.recovery.running import check_seed, open_program, play
+from tests.simulation.recovery.real_world import ProcessBackend
+from tests.simulation.recovery.running import check_random_history, open_application, run_steps
 from tests.support import systems
 
 pytestmark = [
@@ -22,28 +22,28 @@ def test_application_recovers_from_dns_tls_and_proxy_changes():
     steps = [
         # Hold a seat on server 0 with a sync client, and another with an async client.
         ("redirect", "site", 0),
-        ("hold", "sync keys", "F"),
-        ("hold", "async named", "M"),
+        ("hold_lease", "sync keys", "F"),
+        ("hold_lease", "async named", "M"),
         # The server restarts while its name resolves to a web server. Then DNS is fixed.
-        ("point", 0, "web"),
+        ("point_dns", 0, "web"),
         ("start", 0),
         ("wait", 50),
-        ("point", 0, 0),
-        ("compare", 0),
+        ("point_dns", 0, 0),
+        ("check_recovery", 0),
         # The site adopts TLS, an access key and a proxy, and updates the clients' settings.
-        ("certify", 0, "a", True),
-        ("demand_key", 0, 1, True),
-        ("route", 0, True),
-        ("compare", 1),
+        ("set_certificate", 0, "a", True),
+        ("require_access_key", 0, 1, True),
+        ("set_proxy", 0, True),
+        ("check_recovery", 1),
         # The server's certificate is replaced with one from another CA.
-        ("certify", 0, "b", True),
-        ("compare", 2),
+        ("set_certificate", 0, "b", True),
+        ("check_recovery", 2),
     ]
-    with open_program(RealWorld) as program:
-        play(program, steps)
+    with open_application(ProcessBackend) as app:
+        run_steps(app, steps)
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_application_needs_no_restart_after_random_changes(seed):
     """After random server and network changes, it must work as well as a fresh process."""
-    check_seed(seed, RealWorld, shrinks=False)
+    check_random_history(seed, ProcessBackend, shrinks=False)

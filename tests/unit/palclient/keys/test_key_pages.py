@@ -1,4 +1,4 @@
-"""The dialog's pages about an add-on's key, and about a renewal that is still pending."""
+"""The dialog's pages for an add-on's key, and for a renewal that is still pending."""
 # ruff: noqa: F811 - fixtures
 
 import pytest
@@ -12,13 +12,15 @@ from tests.support.simulated.subscribers import DAY_S, subscriber  # noqa: F401
 
 
 @pytest.fixture(autouse=True)
-def _sell_each_feature(subscriber):
+def _issue_feature_named_by_key(subscriber):
+    """Make the shop respond to KEY-X with a 30-day license for feature X."""
     subscriber.shop_handler = lambda key: subscriber.local_license.issue(
         key.removeprefix("KEY-"), days=30
     )
 
 
 def enter_key(window, key):
+    """Activate a key in the license window, and return the resulting page."""
     settle_dialog(window)
     window.press(ButtonAction.ENTER_LICENSE)
     window.press(ButtonAction.ACTIVATE, key)
@@ -26,7 +28,7 @@ def enter_key(window, key):
 
 
 @pytest.mark.parametrize("renews", [False, True])
-def test_the_license_window_installs_and_names_an_add_on(subscriber, renews):
+def test_license_window_installs_add_on_and_names_it_in_confirmation(subscriber, renews):
     subscriber.product = subscriber.make_product(renews=renews)
     subscriber.activate_key("KEY-F")
     app = subscriber.start_app()
@@ -36,15 +38,16 @@ def test_the_license_window_installs_and_names_an_add_on(subscriber, renews):
         assert page.state == PageKind.CONFIRMATION
         assert name in page.text
         assert page.facts == ()
+    # The licenses last 30 days, so all three keys must be renewed.
     subscriber.advance(40 * DAY_S if renews else 0, step_s=20 * DAY_S)
     for name in ("F", "RENDER", "EXPORT"):
         checkout(name, **subscriber.local_license.arguments).checkin()
 
 
-def test_an_add_on_entered_first_is_kept_and_the_main_key_is_asked_for(subscriber):
+def test_dialog_installs_add_on_key_and_still_prompts_for_main_key(subscriber):
     app = subscriber.start_app()
     app.press(ButtonAction.ACTIVATE, "KEY-RENDER")
-    subscriber.advance(DAY_S / 2, step_s=DAY_S / 4)  # the dialog notices the changed license file
+    subscriber.advance(DAY_S / 2, step_s=DAY_S / 4)  # The dialog notices the changed license file.
     assert "RENDER is installed. This key does not include a license for Sketch" in app.page.problem
     assert app.page.default is ButtonAction.ACTIVATE
     app.press(ButtonAction.ACTIVATE, "KEY-F")
@@ -52,7 +55,7 @@ def test_an_add_on_entered_first_is_kept_and_the_main_key_is_asked_for(subscribe
     checkout("RENDER", **subscriber.local_license.arguments).checkin()
 
 
-def test_an_add_on_for_another_computer_is_refused(subscriber):
+def test_add_on_for_other_computer_is_refused(subscriber):
     subscriber.shop_handler = lambda _: issue_license(
         subscriber.local_license.key,
         vendor="acme",
@@ -63,21 +66,22 @@ def test_an_add_on_for_another_computer_is_refused(subscriber):
     assert "another computer" in app.page.problem
 
 
-def test_no_payment_is_asked_for_before_the_shop_responds(subscriber):
-    unchanged = subscriber.local_license.issue("F", days=30)
+def test_license_window_mentions_payment_only_after_shop_responds(subscriber):
+    """The page is read before, during and after each of two renewals that extend nothing."""
+    unchanged_license = subscriber.local_license.issue("F", days=30)
     subscriber.activate_key("KEY-F")
     app = subscriber.start_app()
     pages = []
 
-    def read_page():
+    def record_page():
         with open_license_window(subscriber, app) as window:
             pages.append(settle_dialog(window))
 
-    subscriber.shop_handler = lambda _: read_page() or unchanged
+    subscriber.shop_handler = lambda _: record_page() or unchanged_license
     for days in (25, 2):
         subscriber.jump_clock(days * DAY_S)
-        read_page()
+        record_page()
         subscriber.renew_license()
-        read_page()
+        record_page()
     assert ["payment" in page.text for page in pages] == [False, False, True] * 2
     assert [page.default is ButtonAction.RENEW for page in pages] == [False, False, True] * 2

@@ -1,4 +1,4 @@
-"""When each key is due: the table of the manual, row by row."""
+"""When each license key is due for renewal, according to the documented schedule."""
 
 from math import inf
 
@@ -11,163 +11,204 @@ from palclient.client.sources.local.key_model import (
 )
 from palclient.keys.schedule import FeatureRequirement, is_abandoned, schedule_renewals
 
-MINUTE, HOUR, DAY = 60, 3600, 86_400
-NOW = 20_000.0 * DAY
-REFUSED, AWAY, UNUSABLE = (
+MINUTE_S, HOUR_S, DAY_S = 60, 3600, 86_400
+NOW = 20_000.0 * DAY_S
+REFUSED, UNREACHABLE, UNUSABLE = (
     ActivationOutcome.REFUSED,
     ActivationOutcome.UNREACHABLE,
     ActivationOutcome.UNUSABLE,
 )
 
 
-def line(days=inf, feature="F", version="1.0", starts=-100):
-    ends_at = NOW + days * DAY
+def make_line(days_left=inf, feature="F", version="1.0", starts_in_days=-100):
+    """Return a license line, which is perpetual by default."""
+    ends_at = NOW + days_left * DAY_S
     return LicenseEntitlement(
-        feature=feature, version=version, starts_at=NOW + starts * DAY, ends_at=ends_at
+        feature=feature, version=version, starts_at=NOW + starts_in_days * DAY_S, ends_at=ends_at
     )
 
 
-def key(text="A", **members):
-    usual = {"features": ("F",), "requested_at": NOW, "completed_at": NOW, "version": "1.0"}
-    return StoredLicenseKey(key=text, product="P", **(usual | members))
+def make_key(text="A", **fields):
+    """Return a stored key for feature F whose last request has just completed."""
+    defaults = {"features": ("F",), "requested_at": NOW, "completed_at": NOW, "version": "1.0"}
+    return StoredLicenseKey(key=text, product="P", **(defaults | fields))
 
 
-def need(feature="F", version="1.0", **members):
-    return FeatureRequirement(feature=feature, version=version, **({"is_met": False} | members))
+def make_requirement(feature="F", version="1.0", **fields):
+    """Return what an application passes to ``acquire``. By default, it has no license for it."""
+    return FeatureRequirement(feature=feature, version=version, **({"is_met": False} | fields))
 
 
-def pause(lines, wanted=None, remind_days=7, **members):
-    return schedule_renewals({key(**members): lines}, NOW, remind_days, wanted)["A"] - NOW
+def renewal_delay(lines, requirement=None, remind_days=7, **fields):
+    """Return the seconds until a key with these license lines and fields is due for renewal."""
+    return schedule_renewals({make_key(**fields): lines}, NOW, remind_days, requirement)["A"] - NOW
 
 
 @pytest.mark.parametrize(
-    "outcome, days, remind_days, expected",
+    "outcome, days_left, remind_days, expected",
     [
-        (ActivationOutcome.ACCEPTED, 30, 7, DAY),
-        (ActivationOutcome.ACCEPTED, 1, 7, DAY),
-        (ActivationOutcome.ACCEPTED, 0, 7, HOUR),
-        (REFUSED, 7.01, 7, DAY),
-        (REFUSED, 7, 7, HOUR),
-        (REFUSED, 4, 3, DAY),
-        (REFUSED, 7.01, 0, DAY),
-        (REFUSED, 7, 0, HOUR),
-        (REFUSED, -50, 7, HOUR),
+        (ActivationOutcome.ACCEPTED, 30, 7, DAY_S),
+        (ActivationOutcome.ACCEPTED, 1, 7, DAY_S),
+        (ActivationOutcome.ACCEPTED, 0, 7, HOUR_S),
+        (REFUSED, 7.01, 7, DAY_S),
+        (REFUSED, 7, 7, HOUR_S),
+        (REFUSED, 4, 3, DAY_S),
+        (REFUSED, 7.01, 0, DAY_S),
+        (REFUSED, 7, 0, HOUR_S),
+        (REFUSED, -50, 7, HOUR_S),
     ],
 )
-def test_the_pause_after_an_answer(outcome, days, remind_days, expected):
-    assert pause([line(days)], remind_days=remind_days, outcome=outcome) == expected
+def test_renewal_delay_depends_on_last_outcome_and_days_left(
+    outcome, days_left, remind_days, expected
+):
+    assert (
+        renewal_delay([make_line(days_left)], remind_days=remind_days, outcome=outcome) == expected
+    )
 
 
 @pytest.mark.parametrize(
-    "failed", [{"outcome": AWAY}, {"outcome": UNUSABLE}, {"is_completed": False}]
+    "failure_fields", [{"outcome": UNREACHABLE}, {"outcome": UNUSABLE}, {"is_completed": False}]
 )
-@pytest.mark.parametrize("days, limit", [(8, 4 * HOUR), (7, HOUR), (-1, HOUR)])
-def test_the_pauses_after_failures_double_up_to_a_limit(failed, days, limit):
-    assert pause([line(days)], failures=1, **failed) == MINUTE
+@pytest.mark.parametrize("days_left, limit_s", [(8, 4 * HOUR_S), (7, HOUR_S), (-1, HOUR_S)])
+def test_backoff_doubles_up_to_limit(failure_fields, days_left, limit_s):
+    assert renewal_delay([make_line(days_left)], failures=1, **failure_fields) == MINUTE_S
     for failures in (*range(2, 12), 5000):
-        full = min(MINUTE * 2 ** (failures - 1), limit)
-        assert 0.9 * full - 0.001 <= pause([line(days)], failures=failures, **failed) <= full
+        backoff_s = min(MINUTE_S * 2 ** (failures - 1), limit_s)
+        # Jitter shortens the delay by up to 10%.
+        assert (
+            0.9 * backoff_s - 0.001
+            <= renewal_delay([make_line(days_left)], failures=failures, **failure_fields)
+            <= backoff_s
+        )
 
 
-def test_the_jitter_differs_between_keys():
-    keys = {key(str(each), outcome=AWAY, failures=9): [line(30)] for each in range(20)}
+def test_jitter_differs_between_keys():
+    keys = {
+        make_key(str(index), outcome=UNREACHABLE, failures=9): [make_line(30)]
+        for index in range(20)
+    }
     assert len(set(schedule_renewals(keys, NOW, 7).values())) > 10
 
 
-def test_a_pause_counts_from_a_slow_failure_but_no_program_waits_over_an_hour():
-    slow = {"outcome": AWAY, "requested_at": NOW - 50 * MINUTE}
-    assert pause([line(30)], failures=1, **slow) == MINUTE
-    assert pause([line(-1)], failures=9, **slow) == 10 * MINUTE
+def test_backoff_starts_at_failure_but_expired_key_is_retried_hourly():
+    # The request was sent 50 minutes ago, and has only just failed.
+    slow_failure = {"outcome": UNREACHABLE, "requested_at": NOW - 50 * MINUTE_S}
+    assert renewal_delay([make_line(30)], failures=1, **slow_failure) == MINUTE_S
+    assert renewal_delay([make_line(-1)], failures=9, **slow_failure) == 10 * MINUTE_S
 
 
-def test_a_line_that_another_continues_has_no_last_days():
-    assert pause([line(3), line(30, starts=3)], outcome=REFUSED) == DAY
-    for other in (line(30, starts=4), line(30, "G"), line(30, version="0.9")):
-        assert pause([line(3), other], outcome=REFUSED) == HOUR
+def test_expiring_line_is_not_urgent_if_another_line_extends_it():
+    assert renewal_delay([make_line(3), make_line(30, starts_in_days=3)], outcome=REFUSED) == DAY_S
+    # A gap, another feature or an older version does not extend it.
+    for other_line in (
+        make_line(30, starts_in_days=4),
+        make_line(30, "G"),
+        make_line(30, version="0.9"),
+    ):
+        assert renewal_delay([make_line(3), other_line], outcome=REFUSED) == HOUR_S
 
 
-def test_a_license_that_starts_later_is_not_yet_the_keys_license():
-    assert pause([line(30, starts=2)]) == HOUR
+def test_key_is_renewed_hourly_until_its_license_starts():
+    assert renewal_delay([make_line(30, starts_in_days=2)]) == HOUR_S
 
 
-def test_a_key_is_due_while_a_line_of_it_has_an_end():
-    assert pause([line()]) == inf
-    assert pause([line(), line(30, "G")], features=("F", "G")) == DAY
-    assert pause([line(), line(30, version="2.0")]) == DAY
-    assert pause([line(), line(-1, "G")], features=("F", "G")) == HOUR
-    assert pause([line()], time_limited_lines=(line(-99, "G"),)) == DAY
-    assert pause([line()], time_limited_lines=(line(-9),)) == inf
-    assert pause([line(-1, "G"), line(30)], outcome=REFUSED) == DAY
-    assert pause([]) == HOUR
-    assert pause([], features=()) == DAY
+def test_key_is_renewed_unless_all_lines_are_perpetual():
+    assert renewal_delay([make_line()]) == inf
+    assert renewal_delay([make_line(), make_line(30, "G")], features=("F", "G")) == DAY_S
+    assert renewal_delay([make_line(), make_line(30, version="2.0")]) == DAY_S
+    assert renewal_delay([make_line(), make_line(-1, "G")], features=("F", "G")) == HOUR_S
+    assert renewal_delay([make_line()], time_limited_lines=(make_line(-99, "G"),)) == DAY_S
+    assert renewal_delay([make_line()], time_limited_lines=(make_line(-9),)) == inf
+    assert renewal_delay([make_line(-1, "G"), make_line(30)], outcome=REFUSED) == DAY_S
+    assert renewal_delay([]) == HOUR_S
+    assert renewal_delay([], features=()) == DAY_S
 
 
 @pytest.mark.parametrize(
-    "ended, wanted, expected",
+    "other_line, requirement, expected",
     [
-        (line(0, "G"), None, HOUR),
-        (line(-89.9, version="2.0"), None, HOUR),
-        (line(-90, "G"), None, DAY),
-        (line(1, "G"), None, DAY),
-        (line(-1, version="0.9"), None, DAY),
-        (line(-1, "G"), need(is_met=True), HOUR),
-        (line(-1, version="2.0"), need(is_met=True), DAY),
+        (make_line(0, "G"), None, HOUR_S),
+        (make_line(-89.9, version="2.0"), None, HOUR_S),
+        (make_line(-90, "G"), None, DAY_S),
+        (make_line(1, "G"), None, DAY_S),
+        (make_line(-1, version="0.9"), None, DAY_S),
+        (make_line(-1, "G"), make_requirement(is_met=True), HOUR_S),
+        (make_line(-1, version="2.0"), make_requirement(is_met=True), DAY_S),
     ],
 )
-def test_a_program_may_run_without_a_line_that_has_ended(ended, wanted, expected):
-    assert pause([line(30)], wanted, time_limited_lines=(ended,)) == expected
-
-
-def test_acquire_also_asks_for_what_the_lines_do_not_cover():
-    assert pause([line()], need()) == inf
-    assert pause([line()], need("G")) == pause([line()], need(version="2.0")) == HOUR
-    assert pause([line()], need("G", is_met=True)) == DAY
-    assert pause([line()], need("G", is_met=True, is_permanent=True)) == inf
-
-
-def test_a_higher_version_on_its_trial_asks_at_once_and_only_once():
-    trial = need(version="2.0", is_on_trial=True)
-    assert pause([line()], trial) == 0
-    assert pause([line()], trial, version="2.0") == HOUR
-
-
-def test_a_feature_that_one_key_serves_is_asked_of_no_key_that_never_had_it():
-    keys = {key(): [line()], key("B", features=("G",)): [line(30, "G")]}
-    assert schedule_renewals(keys, NOW, 7, need("G", is_met=True))["A"] == inf
-    assert schedule_renewals(keys, NOW + 31 * DAY, 7, need("G"))["A"] == NOW + HOUR
-    keys = {key(): [line()], key("B"): [line(14, version="2.0")]}
-    assert schedule_renewals(keys, NOW, 7, need(version="2.0", is_met=True))["A"] == NOW + DAY
-
-
-@pytest.mark.parametrize(
-    "minutes_ago, expected", [(0, MINUTE), (14, MINUTE), (14.1, DAY), (-5, DAY)]
-)
-def test_a_user_who_pays_is_asked_for_each_minute_of_a_quarter_of_an_hour(minutes_ago, expected):
-    assert pause([line(30)], outcome=REFUSED, purchase_at=NOW - minutes_ago * MINUTE) == expected
-
-
-def test_the_first_call_comes_a_minute_after_the_user_went_to_pay():
-    assert pause([line(30)], requested_at=NOW - HOUR, purchase_at=NOW) == MINUTE
-
-
-@pytest.mark.parametrize("requested_at", [NOW + 400 * DAY, inf, float("nan")])
-def test_a_wrong_time_of_the_last_call_stops_no_renewal(requested_at):
-    assert pause([line(30)], requested_at=requested_at) == 0
-
-
-@pytest.mark.parametrize(
-    "lines, refused_days, members, expected",
-    [
-        ([line(-90)], 90, {}, True),
-        ([line(-89.9)], 200, {}, False),
-        ([line(-200)], 89.9, {}, False),
-        ([line(-200), line()], 200, {}, False),
-        ([], 200, {"time_limited_lines": (line(-89),)}, False),
-        ([], 200, {"outcome": AWAY}, False),
-    ],
-)
-def test_a_key_is_dropped_90_days_of_refusals_after_its_last_line(
-    lines, refused_days, members, expected
+def test_key_is_renewed_hourly_for_90_days_after_one_feature_expires(
+    other_line, requirement, expected
 ):
-    kept = key(**({"outcome": REFUSED, "refused_since": NOW - refused_days * DAY} | members))
-    assert is_abandoned(kept, lines, NOW) is expected
+    """The key's main line is still valid, but the application may be waiting for the other one."""
+    assert renewal_delay([make_line(30)], requirement, time_limited_lines=(other_line,)) == expected
+
+
+def test_perpetual_key_is_renewed_if_other_feature_or_version_is_required():
+    """The key covers F 1.0, but the user may have bought an add-on or upgrade for it."""
+    assert renewal_delay([make_line()], make_requirement()) == inf
+    assert (
+        renewal_delay([make_line()], make_requirement("G"))
+        == renewal_delay([make_line()], make_requirement(version="2.0"))
+        == HOUR_S
+    )
+    assert renewal_delay([make_line()], make_requirement("G", is_met=True)) == DAY_S
+    assert (
+        renewal_delay([make_line()], make_requirement("G", is_met=True, is_permanent=True)) == inf
+    )
+
+
+def test_newer_version_on_trial_triggers_one_immediate_renewal():
+    trial = make_requirement(version="2.0", is_on_trial=True)
+    assert renewal_delay([make_line()], trial) == 0
+    # The key's last request was already made by version 2.0.
+    assert renewal_delay([make_line()], trial, version="2.0") == HOUR_S
+
+
+def test_feature_covered_by_one_key_does_not_renew_unrelated_key():
+    # Key A is perpetual for F. It is tried for G only after key B's license has expired.
+    keys = {make_key(): [make_line()], make_key("B", features=("G",)): [make_line(30, "G")]}
+    assert schedule_renewals(keys, NOW, 7, make_requirement("G", is_met=True))["A"] == inf
+    assert schedule_renewals(keys, NOW + 31 * DAY_S, 7, make_requirement("G"))["A"] == NOW + HOUR_S
+    # It may provide a newer version of its own feature, though.
+    keys = {make_key(): [make_line()], make_key("B"): [make_line(14, version="2.0")]}
+    assert (
+        schedule_renewals(keys, NOW, 7, make_requirement(version="2.0", is_met=True))["A"]
+        == NOW + DAY_S
+    )
+
+
+@pytest.mark.parametrize(
+    "minutes_ago, expected", [(0, MINUTE_S), (14, MINUTE_S), (14.1, DAY_S), (-5, DAY_S)]
+)
+def test_key_is_polled_every_minute_for_15_minutes_after_purchase(minutes_ago, expected):
+    assert (
+        renewal_delay([make_line(30)], outcome=REFUSED, purchase_at=NOW - minutes_ago * MINUTE_S)
+        == expected
+    )
+
+
+def test_first_poll_is_one_minute_after_purchase():
+    assert renewal_delay([make_line(30)], requested_at=NOW - HOUR_S, purchase_at=NOW) == MINUTE_S
+
+
+@pytest.mark.parametrize("requested_at", [NOW + 400 * DAY_S, inf, float("nan")])
+def test_key_is_due_immediately_if_last_request_time_is_invalid(requested_at):
+    assert renewal_delay([make_line(30)], requested_at=requested_at) == 0
+
+
+@pytest.mark.parametrize(
+    "lines, refused_days, fields, expected",
+    [
+        ([make_line(-90)], 90, {}, True),
+        ([make_line(-89.9)], 200, {}, False),
+        ([make_line(-200)], 89.9, {}, False),
+        ([make_line(-200), make_line()], 200, {}, False),
+        ([], 200, {"time_limited_lines": (make_line(-89),)}, False),
+        ([], 200, {"outcome": UNREACHABLE}, False),
+    ],
+)
+def test_key_is_abandoned_after_90_days_expired_and_refused(lines, refused_days, fields, expected):
+    stored_key = make_key(
+        **({"outcome": REFUSED, "refused_since": NOW - refused_days * DAY_S} | fields)
+    )
+    assert is_abandoned(stored_key, lines, NOW) is expected

@@ -1,4 +1,4 @@
-"""The module G, which a key brings beside the program F, and which has no window of its own."""
+"""Expiry reminders for add-on G, which has no dialog of its own, in application F."""
 # ruff: noqa: F811 - fixtures
 
 import pytest
@@ -19,11 +19,14 @@ from tests.support.simulated.subscriber_window import (
 from tests.support.simulated.subscribers import DAY_S, HOUR_S, MINUTE_S, subscriber  # noqa: F401
 
 
-def sell(subscriber, key="KEY-12345", **days):
-    """Activate a key that brings each named feature for its days; None stands for no end."""
+def activate_features(subscriber, key="KEY-12345", **days_by_feature):
+    """Activate a key that licenses each feature for some days, or perpetually for None.
+
+    Return the shop handler that issues these licenses.
+    """
     issue = subscriber.local_license.issue
     subscriber.shop_handler = lambda _: "".join(
-        issue(name, days=each) for name, each in days.items()
+        issue(name, days=term_days) for name, term_days in days_by_feature.items()
     )
     subscriber.activate_key(key)
     subscriber.shop_requests.clear()
@@ -31,15 +34,19 @@ def sell(subscriber, key="KEY-12345", **days):
 
 
 @pytest.fixture
-def paid(subscriber):
-    """The shop of a permanent program and a module for 30 days. The card has failed since."""
-    shop = sell(subscriber, F=None, G=30)
+def unpaid_add_on(subscriber):
+    """Activate a perpetual license with a 30-day add-on, and decline all further payments.
+
+    Return a function that makes payments succeed again.
+    """
+    shop = activate_features(subscriber, F=None, G=30)
     subscriber.fail_shop_requests(PAYMENT_DECLINED)
     return shop
 
 
-@pytest.mark.usefixtures("paid")
-def test_a_user_is_warned_once_a_day_without_a_delay_of_the_start(subscriber):
+@pytest.mark.usefixtures("unpaid_add_on")
+def test_unpaid_add_on_reminder_appears_daily_without_delaying_startup(subscriber):
+    """The 30-day add-on G cannot be renewed. Reminders appear only in its last seven days."""
     subscriber.jump_clock(23 * DAY_S)
     subscriber.start_app().exit()
     subscriber.jump_clock(DAY_S)
@@ -54,14 +61,14 @@ def test_a_user_is_warned_once_a_day_without_a_delay_of_the_start(subscriber):
     assert page_facts(page) == {"G works until:": str(days_from_today(6))}
     assert page.status == "The rest of Sketch will keep working."
     assert page.default == ButtonAction.RENEW
-    for step, count in ((23 * HOUR_S, 1), (HOUR_S, 2), (5 * DAY_S, 3), (DAY_S, 3)):
+    for step_s, total_reminders in ((23 * HOUR_S, 1), (HOUR_S, 2), (5 * DAY_S, 3), (DAY_S, 3)):
         app.dismiss_reminder()
-        subscriber.advance(step, step_s=step)
-        assert len(subscriber.reminder_times) == count
+        subscriber.advance(step_s, step_s=step_s)
+        assert len(subscriber.reminder_times) == total_reminders
 
 
-def test_the_reminder_waits_for_the_shop(subscriber, paid):
-    subscriber.shop_handler = paid
+def test_add_on_reminder_waits_for_pending_renewal(subscriber, unpaid_add_on):
+    subscriber.shop_handler = unpaid_add_on
     subscriber.jump_clock(26 * DAY_S)
     app = subscriber.start_app(run_due_work=False)
     assert not is_add_on_reminder_due(app.dialog.keys, app.lease, subscriber.product)
@@ -69,8 +76,10 @@ def test_the_reminder_waits_for_the_shop(subscriber, paid):
     assert subscriber.reminder_times == []
 
 
-def test_a_renewal_during_that_wait_makes_the_reminder_needless(subscriber, paid, monkeypatch):
-    subscriber.shop_handler = paid
+def test_add_on_reminder_is_not_due_if_renewal_completes_during_check(
+    subscriber, unpaid_add_on, monkeypatch
+):
+    subscriber.shop_handler = unpaid_add_on
     subscriber.jump_clock(26 * DAY_S)
     app = subscriber.start_app(run_due_work=False)
     monkeypatch.setattr(
@@ -79,9 +88,11 @@ def test_a_renewal_during_that_wait_makes_the_reminder_needless(subscriber, paid
     assert not is_add_on_reminder_due(app.dialog.keys, app.lease, subscriber.product)
 
 
-@pytest.mark.usefixtures("paid")
+@pytest.mark.usefixtures("unpaid_add_on")
 @pytest.mark.parametrize("version, is_warned", [("1.0", False), ("0.9", True)])
-def test_a_longer_license_by_mail_needs_no_warning(subscriber, version, is_warned):
+def test_perpetual_add_on_license_suppresses_reminder_unless_older_version(
+    subscriber, version, is_warned
+):
     install_license(
         subscriber.local_license.issue("G", version=version), **subscriber.local_license.arguments
     )
@@ -90,14 +101,14 @@ def test_a_longer_license_by_mail_needs_no_warning(subscriber, version, is_warne
     assert bool(subscriber.reminder_times) is is_warned
 
 
-@pytest.mark.parametrize("way", ["wait", "try again"])
-def test_the_page_of_the_purchase_gives_way_to_the_renewed_module(subscriber, paid, way):
+@pytest.mark.parametrize("user_action", ["wait", "try again"])
+def test_purchase_page_shows_success_once_add_on_is_renewed(subscriber, unpaid_add_on, user_action):
     subscriber.jump_clock(26 * DAY_S)
     (app := subscriber.start_app()).press(ButtonAction.RENEW)
     subscriber.advance(MINUTE_S)
     assert app.reminder_window.page.state is PageKind.PURCHASE
-    subscriber.shop_handler = paid
-    if way == "wait":
+    subscriber.shop_handler = unpaid_add_on
+    if user_action == "wait":
         subscriber.advance(MINUTE_S)
     else:
         subscriber.jump_clock(1)
@@ -107,8 +118,8 @@ def test_the_page_of_the_purchase_gives_way_to_the_renewed_module(subscriber, pa
 
 
 @pytest.mark.parametrize("days", [None, 60])
-def test_try_again_makes_one_call_for_a_key_with_two_modules(subscriber, days):
-    sell(subscriber, F=days, G=31, H=30)
+def test_reminder_lists_both_add_ons_and_retry_sends_one_request(subscriber, days):
+    activate_features(subscriber, F=days, G=31, H=30)
     subscriber.fail_shop_requests(OSError())
     subscriber.jump_clock(26 * DAY_S)
     app = subscriber.start_app()
@@ -122,14 +133,15 @@ def test_try_again_makes_one_call_for_a_key_with_two_modules(subscriber, days):
     assert "email its ID" in page.text
     subscriber.jump_clock(1)
     app.press(ButtonAction.RETRY)
+    # One request at startup, and one for the retry.
     assert len(subscriber.shop_requests) == 2
 
 
-def test_the_page_tells_of_the_key_of_the_module(subscriber, tmp_path, monkeypatch):
+def test_license_window_reports_refusal_of_separate_add_on_key(subscriber, tmp_path, monkeypatch):
     write_site_servername(tmp_path, "1@127.0.0.1")
     monkeypatch.setattr(SeatCheckoutService, "query_site_feature", lambda _: True)
-    sell(subscriber, "PROGRAM", F=None)
-    sell(subscriber, "MODULE", G=30)
+    activate_features(subscriber, "PROGRAM", F=None)
+    activate_features(subscriber, "MODULE", G=30)
     subscriber.fail_shop_requests(PAYMENT_DECLINED)
     subscriber.jump_clock(2 * DAY_S)
     page = start_and_read_license_window(subscriber)
@@ -139,10 +151,10 @@ def test_the_page_tells_of_the_key_of_the_module(subscriber, tmp_path, monkeypat
     assert subscriber.reminder_times == []
 
 
-def test_a_paid_subscription_does_not_look_unpaid_beside_an_evaluation(subscriber):
-    paid = sell(subscriber, F=30)
-    sell(subscriber, "EVALUATION", F=14, G=14)
-    subscriber.shop_handler = lambda key: "<html>" if key == "EVALUATION" else paid(key)
+def test_expiring_evaluation_add_on_does_not_make_subscription_look_unpaid(subscriber):
+    working_shop = activate_features(subscriber, F=30)
+    activate_features(subscriber, "EVALUATION", F=14, G=14)
+    subscriber.shop_handler = lambda key: "<html>" if key == "EVALUATION" else working_shop(key)
     subscriber.jump_clock(10 * DAY_S)
     assert (
         subscriber.start_app().reminder_window.page.heading
@@ -158,49 +170,56 @@ def test_a_paid_subscription_does_not_look_unpaid_beside_an_evaluation(subscribe
     }
 
 
-@pytest.mark.parametrize("days, rows", [(30, 1), (28, 2)])
-def test_the_end_of_the_program_comes_first_and_names_an_earlier_module(subscriber, days, rows):
-    sell(subscriber, F=30, G=days)
+@pytest.mark.parametrize("days, expected_rows", [(30, 1), (28, 2)])
+def test_main_license_reminder_lists_add_on_only_if_it_expires_earlier(
+    subscriber, days, expected_rows
+):
+    activate_features(subscriber, F=30, G=days)
     subscriber.fail_shop_requests(OSError())
     subscriber.jump_clock(26 * DAY_S)
     page = subscriber.start_app().reminder_window.page
     assert page.heading == "Your license for Sketch expires in 5 days"
-    assert len(page.facts) == rows
+    assert len(page.facts) == expected_rows
     assert ButtonAction.RENEW not in page.buttons
 
 
-@pytest.mark.usefixtures("paid")
-@pytest.mark.parametrize("days, is_told", [(31, True), (120, True), (121, False)])
-def test_a_module_that_has_ended_can_be_renewed_for_a_while(subscriber, days, is_told):
+@pytest.mark.usefixtures("unpaid_add_on")
+@pytest.mark.parametrize("days, is_mentioned", [(31, True), (120, True), (121, False)])
+def test_license_window_offers_to_renew_add_on_for_90_days_after_expiry(
+    subscriber, days, is_mentioned
+):
+    # The shop no longer includes the 30-day add-on G.
     subscriber.shop_handler = lambda _: subscriber.local_license.issue("F")
     subscriber.jump_clock(days * DAY_S)
     page = start_and_read_license_window(subscriber)
     assert page.icon == "success"
     assert page.default == ButtonAction.CLOSE
     assert subscriber.reminder_times == []
-    assert ("for G has expired" in page.note) == is_told
-    assert (ButtonAction.RENEW in page.offers) == is_told
+    assert ("for G has expired" in page.note) == is_mentioned
+    assert (ButtonAction.RENEW in page.offers) == is_mentioned
 
 
-@pytest.mark.parametrize("days, rows", [(5, 2), (30, 1)])
-def test_the_thanks_name_a_module_that_ends_soon(subscriber, days, rows):
+@pytest.mark.parametrize("days, expected_rows", [(5, 2), (30, 1)])
+def test_activation_confirmation_lists_add_on_only_if_it_expires_soon(
+    subscriber, days, expected_rows
+):
     subscriber.shop_handler = lambda _: (
         subscriber.local_license.issue("F") + subscriber.local_license.issue("G", days=days)
     )
     (app := subscriber.start_app()).press(ButtonAction.ACTIVATE, "KEY-12345")
-    assert len(app.page.facts) == rows
+    assert len(app.page.facts) == expected_rows
 
 
-def test_no_module_is_told_of_without_renewal(subscriber):
+def test_expiring_add_on_is_not_mentioned_if_product_does_not_renew(subscriber):
     subscriber.product = subscriber.make_product(renews=False)
-    sell(subscriber, F=None, G=3)
+    activate_features(subscriber, F=None, G=3)
     assert "G" not in start_and_read_license_window(subscriber).heading
     assert subscriber.reminder_times == []
 
 
-def test_a_user_on_a_trial_is_warned_of_a_module(subscriber):
+def test_add_on_reminder_appears_during_trial(subscriber):
     subscriber.local_license.write_trial("F", days=30, shipped=True)
-    sell(subscriber, G=3)
+    activate_features(subscriber, G=3)
     app = subscriber.start_app()
     assert len(subscriber.reminder_times) == 1
     page = app.reminder_window.page
@@ -208,23 +227,23 @@ def test_a_user_on_a_trial_is_warned_of_a_module(subscriber):
     assert page.default == ButtonAction.RENEW
 
 
-def test_the_end_of_a_trial_comes_first_and_names_the_module(subscriber):
+def test_trial_reminder_takes_priority_and_lists_expiring_add_on(subscriber):
     subscriber.local_license.write_trial("F", days=2, shipped=True)
-    sell(subscriber, G=3)
+    activate_features(subscriber, G=3)
     page = subscriber.start_app().page
     assert page.heading == "Trial of Sketch: 2 days left"
     assert page_facts(page).get("G works until:") == str(days_from_today(3))
 
 
 @pytest.mark.parametrize("case", ["higher version", "trial line", "far from its end"])
-def test_other_dated_lines_are_not_told_of(subscriber, case):
+def test_no_add_on_reminder_for_upgrade_trial_or_distant_expiry(subscriber, case):
     issue = subscriber.local_license.issue
-    answer = issue("F") + issue("F", version="2.0", days=3)
+    license_text = issue("F") + issue("F", version="2.0", days=3)
     if case == "trial line":
-        answer = issue("F") + subscriber.local_license.write_trial("G", days=3).read_text()
+        license_text = issue("F") + subscriber.local_license.write_trial("G", days=3).read_text()
     elif case == "far from its end":
-        answer = issue("F", days=60) + issue("G", days=30)
-    subscriber.shop_handler = lambda _: answer
+        license_text = issue("F", days=60) + issue("G", days=30)
+    subscriber.shop_handler = lambda _: license_text
     subscriber.activate_key()
     page = start_and_read_license_window(subscriber)
     assert page.icon == "success"
@@ -232,31 +251,33 @@ def test_other_dated_lines_are_not_told_of(subscriber, case):
     assert subscriber.reminder_times == []
 
 
-def test_a_renewed_module_does_not_take_the_page_from_a_user_who_types(subscriber, paid):
+def test_add_on_renewal_does_not_close_license_entry_page(subscriber, unpaid_add_on):
     subscriber.jump_clock(26 * DAY_S)
     (app := subscriber.start_app()).press(ButtonAction.ENTER_LICENSE)
-    subscriber.shop_handler = paid
+    subscriber.shop_handler = unpaid_add_on
     subscriber.advance(HOUR_S, step_s=HOUR_S)
     assert app.reminder_window.page.state == PageKind.LICENSE_ENTRY
     assert len(subscriber.shop_requests) == 2
 
 
-@pytest.mark.usefixtures("paid")
-def test_an_open_window_does_not_read_the_keys_at_each_step(subscriber, monkeypatch):
+@pytest.mark.usefixtures("unpaid_add_on")
+def test_open_reminder_does_not_reread_keys_on_every_step(subscriber, monkeypatch):
     subscriber.jump_clock(26 * DAY_S)
     app, reads = subscriber.start_app(), []
     monkeypatch.setattr(LicenseKeyService, "find_add_ons", lambda *_: reads.append(1) or ())
     subscriber.jump_clock(5)
+    # Runs six steps of the event loop.
     app.process_events()
     assert reads == [1]
 
 
-def test_an_open_reminder_tells_of_the_latest_answer_of_the_shop(subscriber):
-    sell(subscriber, F=30)
+def test_open_reminder_shows_latest_renewal_failure(subscriber):
+    activate_features(subscriber, F=30)
     subscriber.fail_shop_requests(OSError())
     subscriber.jump_clock(26 * DAY_S)
     app = subscriber.start_app()
     subscriber.fail_shop_requests(PAYMENT_DECLINED)
+    # The renewal is retried after a minute, and the window notices within five seconds.
     subscriber.advance(MINUTE_S)
     subscriber.advance(5, step_s=5)
     assert app.reminder_window.page.text == PAYMENT_DECLINED.message

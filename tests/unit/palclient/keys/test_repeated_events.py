@@ -1,4 +1,4 @@
-"""What a key must remember, or forget, by the second renewal, outage, refusal or purchase."""
+"""A key's renewal state across repeated outages, refusals and purchases."""
 # ruff: noqa: F811 - fixtures
 
 from dataclasses import replace
@@ -11,7 +11,8 @@ from tests.support.simulated.subscriber_window import PAYMENT_DECLINED
 from tests.support.simulated.subscribers import DAY_S, MINUTE_S, subscriber  # noqa: F401
 
 
-def count_calls(subscriber, minutes):
+def count_shop_requests(subscriber, minutes):
+    """Call ``renew_license`` once a minute, and return how many requests reach the shop."""
     subscriber.shop_requests.clear()
     for _ in range(minutes):
         subscriber.jump_clock(MINUTE_S)
@@ -19,29 +20,32 @@ def count_calls(subscriber, minutes):
     return len(subscriber.shop_requests)
 
 
-def test_polling_after_each_purchase_outlasts_an_unchanged_license(subscriber):
-    unchanged = subscriber.local_license.issue("F", days=30)
-    subscriber.shop_handler = lambda _: unchanged
+def test_polling_after_renew_button_continues_if_license_is_unchanged(subscriber):
+    unchanged_license = subscriber.local_license.issue("F", days=30)
+    subscriber.shop_handler = lambda _: unchanged_license
     subscriber.activate_key()
     for days in (25, 2):
         subscriber.jump_clock(days * DAY_S)
         subscriber.start_app().press(ButtonAction.RENEW)
         subscriber.exit_apps()
-        assert count_calls(subscriber, 20) == 15
+        # One request per minute, for 15 minutes.
+        assert count_shop_requests(subscriber, 20) == 15
 
 
-def test_a_second_outage_starts_with_the_shortest_backoff(subscriber):
+def test_second_outage_restarts_backoff(subscriber):
     working_shop = subscriber.shop_handler
     subscriber.activate_key()
     for _ in range(2):
         subscriber.jump_clock(DAY_S)
         subscriber.fail_shop_requests(OSError())
-        assert count_calls(subscriber, 7) == 3
+        # The first attempt, and retries after delays of one and two minutes.
+        assert count_shop_requests(subscriber, 7) == 3
         subscriber.shop_handler = working_shop
-        assert count_calls(subscriber, 7) == 1
+        assert count_shop_requests(subscriber, 7) == 1
 
 
-def test_a_second_refusal_does_not_count_from_the_first(subscriber):
+def test_key_survives_two_refusals_separated_by_successful_renewal(subscriber):
+    """A key is dropped after 90 days of refusals, which must not count from the first one."""
     working_shop = subscriber.shop_handler
     subscriber.activate_key()
     for _ in range(2):
@@ -53,20 +57,23 @@ def test_a_second_refusal_does_not_count_from_the_first(subscriber):
         assert subscriber.renew_license()
 
 
-def test_a_shared_key_renews_repeatedly_for_its_first_product(subscriber):
-    first = subscriber.product
-    for subscriber.product in (first, replace(first, name="Paint")):
+def test_key_shared_by_two_products_keeps_renewing_for_first(subscriber):
+    first_product = subscriber.product
+    for subscriber.product in (first_product, replace(first_product, name="Paint")):
         subscriber.activate_key()
-    subscriber.product = first
+    subscriber.product = first_product
     for _ in range(2):
         subscriber.jump_clock(DAY_S)
         assert subscriber.renew_license()
 
 
-@pytest.mark.parametrize("remind_days, calls", [(7, 1), (20, 2)])
-def test_renew_license_takes_the_last_days_from_remind_days(subscriber, remind_days, calls):
+@pytest.mark.parametrize("remind_days, expected_requests", [(7, 1), (20, 2)])
+def test_refused_key_is_retried_hourly_only_within_remind_days(
+    subscriber, remind_days, expected_requests
+):
     subscriber.product = subscriber.make_product(remind_days=remind_days)
     subscriber.activate_key()
+    # Half of the 30-day license is left.
     subscriber.jump_clock(15 * DAY_S)
     subscriber.fail_shop_requests(PAYMENT_DECLINED)
-    assert count_calls(subscriber, 61) == calls
+    assert count_shop_requests(subscriber, 61) == expected_requests
