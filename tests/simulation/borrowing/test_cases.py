@@ -58,7 +58,8 @@ def set_clock_back(borrower, monkeypatch, by_s):
 
 def record_requests(borrower, monkeypatch):
     """Return a list that collects the time and the method of each request."""
-    requests, original_exchange = [], SimulatedTransport.exchange
+    requests = []
+    original_exchange = SimulatedTransport.exchange
 
     def exchange(transport, pending_request, wakeup):
         requests.append((borrower.simulation.now, pending_request.request.method))
@@ -90,6 +91,7 @@ def test_client_borrow_skips_lost_and_online_only_leases(make_borrower):
     assert lost_lease.valid is False
     assert online_lease.is_borrowed is False
     assert borrower.used_and_borrowed_counts() == (2, 1)
+
     # The online-only lease can still borrow its own seat explicitly.
     online_lease.borrow(for_s=2 * HOUR_S)
     assert borrower.borrowed_hours_left() == [1, 2]
@@ -102,8 +104,9 @@ def test_client_borrow_converts_lease_without_pending_borrow_request(make_borrow
         borrower.simulation.track_lease(client.checkout("F")) for _ in range(2)
     )
     borrower.fail_with_fault("drop-responses", pending_lease.borrow, for_s=HOUR_S)
-    borrower.set_network_fault("")
+    borrower.set_network_fault("")  # Restore the network.
     client.borrow("F", for_s=HOUR_S)
+
     assert pending_lease.is_borrowed is False
     assert other_lease.is_borrowed is True
 
@@ -114,9 +117,10 @@ def test_lease_keeps_regular_seat_if_server_lends_additional_seat(
 ):
     """The server does not convert the lease's seat. The client warns only if the server is old."""
     borrower = make_borrower(seats=3)
-    imitate_old_server(
-        borrower, monkeypatch
-    ) if is_old_server else borrower.disable_seat_replacement()
+    if is_old_server:
+        imitate_old_server(borrower, monkeypatch)
+    else:
+        borrower.disable_seat_replacement()
     lease = borrower.checkout()
     with caplog.at_level(logging.WARNING):
         lease.borrow(for_s=HOUR_S)
@@ -124,6 +128,7 @@ def test_lease_keeps_regular_seat_if_server_lends_additional_seat(
         caplog.clear()
         # Borrowing without a lease always takes another seat, so it needs no warning.
         borrower.start_client().borrow("F", for_s=HOUR_S)
+
     assert "a second seat was borrowed" not in caplog.text
     assert lease.is_borrowed is False
     assert borrower.used_and_borrowed_counts() == (3, 2)
@@ -135,7 +140,8 @@ def test_lease_borrows_again_after_borrowed_seat_file_is_deleted(make_borrower):
     Path(lease.borrow(for_s=HOUR_S).path).unlink()
     error = borrower.fail_with_fault("drop-responses", lease.borrow, for_s=2 * HOUR_S)
     assert "borrow --return F" in error.advice
-    borrower.set_network_fault("")
+
+    borrower.set_network_fault("")  # Restore the network.
     lease.borrow(for_s=2 * HOUR_S)
     assert round(lease.expires_in() / HOUR_S) == 2
     assert borrower.borrowed_hours_left() == [2]
@@ -143,10 +149,8 @@ def test_lease_borrows_again_after_borrowed_seat_file_is_deleted(make_borrower):
 
 def test_borrowed_seat_is_returned_if_it_cannot_be_saved(borrower):
     with full_disk():
-        assert (
-            config_error_reason(borrower.start_client().borrow, "F", for_s=HOUR_S)
-            == "loan-not-saved"
-        )
+        reason = config_error_reason(borrower.start_client().borrow, "F", for_s=HOUR_S)
+        assert reason == "loan-not-saved"
     assert borrower.used_and_borrowed_counts() == (0, 0)
     assert borrower.stored_file_suffixes() == []
 
@@ -156,7 +160,7 @@ def test_unconfirmed_borrow_is_listed_and_can_be_returned(borrower):
         "drop-responses", borrower.start_client().borrow, feature="F", for_s=HOUR_S
     )
     assert borrower.borrowed_hours_left() == [1]
-    borrower.set_network_fault("")
+    borrower.set_network_fault("")  # Restore the network.
     borrower.start_client().return_borrowed("F")
     assert borrower.used_and_borrowed_counts() == (0, 0)
     assert borrower.stored_file_suffixes() == []
@@ -166,21 +170,27 @@ def test_unconfirmed_borrow_is_listed_and_can_be_returned(borrower):
 def test_borrow_fails_at_timeout_when_offline(borrower, timeout):
     borrower.set_network_fault("offline")
     started_at = borrower.simulation.now
-    borrower.fail_with_fault("", borrower.start_client().borrow, timeout, feature="F", for_s=HOUR_S)
+    client = borrower.start_client()
+    with pytest.raises(TriadUnavailable):
+        client.borrow("F", for_s=HOUR_S, timeout=timeout)
     assert borrower.simulation.now - started_at == pytest.approx(timeout, abs=0.1)
 
 
 def test_denial_mentions_borrowing_only_for_exclude_borrow_rule(borrower):
-    errors = []
-    for rule in ("EXCLUDE_BORROW", "EXCLUDE"):
+    def restart_with_rule(rule):
         borrower.server.options.write_text(f"{rule} F USER ann\n")
         borrower.server.stop()
         borrower.server.start()
-        client = borrower.start_client()
-        with pytest.raises(CheckoutDenied) as exc_info:
-            client.checkout("F") if errors else client.borrow("F", for_s=HOUR_S)
-        errors.append(exc_info.value)
-    assert ["borrow" in error.user_message for error in errors] == [True, False]
+
+    restart_with_rule("EXCLUDE_BORROW")
+    with pytest.raises(CheckoutDenied) as exc_info:
+        borrower.start_client().borrow("F", for_s=HOUR_S)
+    assert "borrow" in exc_info.value.user_message
+
+    restart_with_rule("EXCLUDE")
+    with pytest.raises(CheckoutDenied) as exc_info:
+        borrower.start_client().checkout("F")
+    assert "borrow" not in exc_info.value.user_message
 
 
 def test_two_borrowed_seats_satisfy_checkout_of_one(make_borrower):
@@ -188,6 +198,7 @@ def test_two_borrowed_seats_satisfy_checkout_of_one(make_borrower):
     borrower.start_client().borrow("F", for_s=HOUR_S, count=2)
     lease = borrower.checkout()
     assert lease.is_borrowed
+
     lease.return_borrowed()
     assert lease.valid is True
     assert borrower.used_and_borrowed_counts() == (1, 0)
@@ -197,7 +208,8 @@ def test_two_borrowed_seats_satisfy_checkout_of_one(make_borrower):
 def test_denial_says_if_server_is_too_old_to_share_borrowed_seat(
     borrower, monkeypatch, is_old_server
 ):
-    imitate_old_server(borrower, monkeypatch) if is_old_server else None
+    if is_old_server:
+        imitate_old_server(borrower, monkeypatch)
     borrower.start_client().borrow("F", for_s=HOUR_S)
     # The pool has one seat, so this process uses the borrowed one, and the next is denied.
     borrower.checkout()
@@ -229,7 +241,9 @@ def test_borrowed_seat_does_not_cover_newer_version(make_borrower):
     borrower.set_network_fault("offline")
     with pytest.raises(TriadUnavailable, match="cannot be used"):
         borrower.checkout(version="1.0", timeout=1)
-    borrower.set_network_fault("")
+
+    borrower.set_network_fault("")  # Restore the network.
+
     # With the server reachable, a free seat is preferred to an unused borrowed one.
     borrower.start_client().borrow("F", for_s=HOUR_S, version="1.0")
     assert not borrower.checkout(version="1.0").is_borrowed
@@ -251,6 +265,7 @@ def test_expiring_shared_seat_is_returned_only_when_no_lease_needs_it(
     first_lease.borrow(for_s=100)
     second_lease = borrower.checkout(reacquire=reacquire)
     borrower.simulation.advance(95)
+
     assert first_lease.valid is True
     assert first_lease.is_borrowed is False
     assert second_lease.valid is True
@@ -273,6 +288,7 @@ def test_old_server_needs_free_seat_to_replace_borrowed_seat_early(
     assert validity_samples == {True}
     assert lease.is_borrowed == bool(borrowed_count)
     assert borrower.used_and_borrowed_counts() == (1, borrowed_count)
+
     borrower.simulation.advance(4)
     assert lease.valid is True
     assert borrower.used_and_borrowed_counts() == (1, 0)
@@ -281,8 +297,9 @@ def test_old_server_needs_free_seat_to_replace_borrowed_seat_early(
 def test_expiring_borrowed_seat_goes_to_its_lease_ahead_of_queue(borrower):
     lease = borrower.checkout()
     lease.borrow(for_s=100)
-    assert borrower.server.checkout("theirs", user="bob", queue=True) == 202
+    assert borrower.server.checkout("other-user", user="bob", queue=True) == 202  # Queued.
     borrower.simulation.advance(95)
+
     assert lease.valid is True
     assert borrower.used_and_borrowed_counts() == (1, 0)
     assert borrower.stored_file_suffixes() == []
@@ -298,10 +315,8 @@ def test_expiring_seat_is_not_returned_if_other_process_extends_it(
 
     The second extends it before or during that swap, and the extension must survive.
     """
-    borrower, send_checkout = (
-        make_borrower(seats=2, dup_group="UH"),
-        LicenseSourceSelector.send_checkout,
-    )
+    borrower = make_borrower(seats=2, dup_group="UH")
+    send_checkout = LicenseSourceSelector.send_checkout
     first_lease = borrower.checkout()
     first_lease.borrow(for_s=100)
     second_lease = borrower.checkout(reacquire="never")
@@ -311,13 +326,14 @@ def test_expiring_seat_is_not_returned_if_other_process_extends_it(
         return (yield from send_checkout(*args, **kwargs))
 
     monkeypatch.setattr(LicenseSourceSelector, "send_checkout", send_checkout_after_delay)
+
     # The swap starts ten seconds before expiry, and takes two seconds here.
     remaining_s = {"long before": 50, "just before": 10.001}.get(extension_timing, 9)
     borrower.simulation.advance(first_lease.expires_in() - remaining_s)
     if extension_timing == "unanswered":
         borrower.fail_with_fault("drop-responses", second_lease.borrow, for_s=HOUR_S, timeout=0.1)
         borrower.simulation.kill(borrower.simulation.current_process)
-        borrower.set_network_fault("")
+        borrower.set_network_fault("")  # Restore the network.
     else:
         second_lease.borrow(for_s=HOUR_S)
         second_lease.checkin()
@@ -335,17 +351,20 @@ def test_lease_adopts_extension_by_other_process_after_sleep(make_borrower, offl
     borrower.checkout().borrow(for_s=3 * HOUR_S)
     borrower.set_network_fault("offline")
     borrower.simulation.suspend_clients(2 * HOUR_S)
+
     assert first_lease.valid is True
     assert round(first_lease.expires_in() / HOUR_S) == 1
 
 
 def test_refresh_ignores_tampered_expiry_in_borrowed_seat_file(make_borrower):
     borrower = make_borrower(dup_group="UH")
-    first_lease, second_lease = borrower.checkout_and_borrow(), borrower.checkout()
+    first_lease = borrower.checkout_and_borrow()
+    second_lease = borrower.checkout()
     second_lease.borrow(for_s=2 * HOUR_S)
     [store] = files.iter_stored_seats()
     store.write(replace(store.seat, until=store.seat.until + 5 * HOUR_S))
     first_lease.refresh()
+
     assert round(first_lease.expires_in() / HOUR_S) == 1
 
 
@@ -354,9 +373,10 @@ def test_clock_rollback_does_not_revive_expired_borrowed_seat(make_borrower, mon
     borrower = make_borrower(**terms)
     lease = borrower.checkout_and_borrow()
     borrower.set_network_fault("offline")
-    set_clock_back(borrower, monkeypatch, 600)
+    set_clock_back(borrower, monkeypatch, by_s=600)
     borrower.simulation.suspend_clients(HOUR_S + 1)
     assert not lease.valid
+
     borrower.simulation.advance(1)
     with pytest.raises(TriadUnavailable, match="it ended at"):
         borrower.checkout(timeout=1)
@@ -375,7 +395,8 @@ def test_borrowed_seat_is_refused_if_clock_is_earlier_than_last_use(
         borrower.simulation.suspend_clients(2 * HOUR_S)
         lease.checkin()
     borrower.simulation.kill(borrower.simulation.current_process)
-    set_clock_back(borrower, monkeypatch, 1.5 * HOUR_S)
+    set_clock_back(borrower, monkeypatch, by_s=1.5 * HOUR_S)
+
     with pytest.raises(TriadUnavailable, match="set back"):
         borrower.checkout(timeout=1)
 
@@ -401,6 +422,7 @@ def test_shared_seat_stays_borrowed_until_it_expires_for_every_process(make_borr
     borrower = make_borrower(dup_group="UH")
     first_lease = borrower.checkout_and_borrow()
     second_lease = borrower.checkout()
+
     # Expire only the first lease, as if the clock had been set back between the checkouts.
     first_lease._session.leases.shorten(first_lease._record, HOUR_S)
     borrower.simulation.advance(5)
@@ -425,21 +447,27 @@ def test_extend_and_return_first_reconcile_unconfirmed_extension(make_borrower, 
     borrower = make_borrower(seats=2)
     lease = borrower.checkout_and_borrow()
     borrower.fail_with_fault("drop-responses", lease.borrow, for_s=2 * HOUR_S)
-    borrower.set_network_fault("")
-    lease.borrow(for_s=3 * HOUR_S) if operation == "extend" else lease.return_borrowed()
-    assert (borrower.used_and_borrowed_counts(), borrower.borrowed_hours_left()) == (
-        ((1, 1), [3]) if operation == "extend" else ((1, 0), [])
-    )
+    borrower.set_network_fault("")  # Restore the network.
+    if operation == "extend":
+        lease.borrow(for_s=3 * HOUR_S)
+        assert borrower.used_and_borrowed_counts() == (1, 1)
+        assert borrower.borrowed_hours_left() == [3]
+    else:
+        lease.return_borrowed()
+        assert borrower.used_and_borrowed_counts() == (1, 0)
+        assert borrower.borrowed_hours_left() == []
 
 
 def test_return_frees_seat_that_killed_process_was_extending(make_borrower):
     borrower = make_borrower(seats=2, dup_group="UH")
-    lease, first_process = borrower.checkout_and_borrow(), borrower.simulation.current_process
+    lease = borrower.checkout_and_borrow()
+    first_process = borrower.simulation.current_process
     second_lease = borrower.checkout()
     borrower.simulation.advance(1)
     borrower.kill_during_fault("drop-responses", second_lease.borrow, for_s=2 * HOUR_S)
     borrower.simulation.current_process = first_process
     lease.return_borrowed()
+
     assert lease.valid is True
     assert borrower.used_and_borrowed_counts() == (1, 0)
     assert borrower.stored_file_suffixes() == []
@@ -472,6 +500,7 @@ def test_interrupted_extension_leaves_one_borrowed_seat_on_old_server(make_borro
     borrower.disable_seat_replacement()
     borrower.kill_during_fault(fault, lease.borrow, for_s=2 * HOUR_S)
     assert borrower.checkout().is_borrowed is (fault == "offline" and seats == 1)
+
     borrower.simulation.advance(1)
     assert borrower.used_and_borrowed_counts()[1] == 1
     assert borrower.borrowed_hours_left() == [1]
@@ -479,11 +508,17 @@ def test_interrupted_extension_leaves_one_borrowed_seat_on_old_server(make_borro
 
 
 def test_extension_sends_one_request_and_keeps_seat_locked(borrower, monkeypatch):
-    lease, requests = borrower.checkout_and_borrow(), record_requests(borrower, monkeypatch)
+    lease = borrower.checkout_and_borrow()
+    requests = record_requests(borrower, monkeypatch)
     lease.borrow(for_s=2 * HOUR_S)
     borrower.simulation.advance(1)
     assert [method for _, method in requests] == ["PUT"]
     assert not next(files.iter_stored_seats()).lock_exclusive()
+
+
+def test_offline_extension_is_not_left_pending(borrower):
+    lease = borrower.checkout_and_borrow()
+    lease.borrow(for_s=2 * HOUR_S)
     borrower.fail_with_fault("offline", lease.borrow, for_s=3 * HOUR_S)
     assert [store.read_extension() for store in files.iter_stored_seats()] == [None]
 
@@ -494,11 +529,14 @@ def test_offline_return_emits_no_event_and_leaves_seat_shareable(make_borrower, 
     events.clear()
     borrower.fail_with_fault("offline", lease.return_borrowed)
     assert events == []
-    borrower.set_network_fault("")
+
+    borrower.set_network_fault("")  # Restore the network.
+
     # Another process can still share and extend the seat, even after a refused return.
     second_lease = borrower.checkout()
     second_lease.borrow(for_s=2 * HOUR_S, timeout=1)
     assert config_error_reason(lease.return_borrowed) == "loan-in-use"
+
     second_lease.borrow(for_s=3 * HOUR_S, timeout=1)
     second_lease.checkin()
     # The first lease still has its lock on the seat.
@@ -509,16 +547,17 @@ def test_failed_return_disables_seat_only_if_server_may_have_received_it(borrowe
     borrower.start_client().borrow("F", for_s=HOUR_S)
     for fault, is_usable in [("offline", True), ("drop-responses", False)]:
         borrower.set_network_fault(fault)
-        borrower.fail_with_fault("", borrower.start_client().return_borrowed, feature="F")
+        with pytest.raises(TriadUnavailable):
+            borrower.start_client().return_borrowed("F", timeout=1)
         assert [not seat.problem for seat in borrower.start_client().borrowed()] == [is_usable]
 
 
 def test_borrowed_seat_is_unusable_after_process_is_killed_during_return(borrower):
     borrower.start_client().borrow("F", for_s=HOUR_S)
-    borrower.set_network_fault("drop-responses", 5)
+    borrower.set_network_fault("drop-responses", seconds=5)
     borrower.kill_during_fault("", borrower.start_client().return_borrowed, feature="F")
     assert borrower.used_and_borrowed_counts() == (0, 0)
-    assert bool(borrower.start_client().borrowed()[0].problem) is True
+    assert borrower.start_client().borrowed()[0].problem
 
 
 @pytest.mark.parametrize("operation", ["extend", "return"])
@@ -535,6 +574,7 @@ def test_checkout_does_not_finish_other_users_interrupted_operation(make_borrowe
         borrower.checkout()
         borrower.simulation.advance(1)
     store.reload()
+
     assert borrower.used_and_borrowed_counts() == (2, 1)
     assert (store.content, store.read_metadata()) == original_state
 
@@ -548,6 +588,7 @@ def test_unconfirmed_extension_from_release_0_3_0_does_not_free_seat_in_use(borr
     [store] = files.iter_stored_seats()
     extension = replace(store.seat, id="00000000-0000-4000-8000-000000000000", answer="")
     store.path.with_stem(extension.id).write_bytes(extension.encode())
+
     assert borrower.server.checkout(extension.id, for_s=HOUR_S, replaces=store.seat.id) == 201
     with pytest.raises(CheckoutDenied):
         borrower.checkout()
@@ -562,7 +603,10 @@ def test_extension_retry_backoff_is_capped_at_15_seconds(borrower, monkeypatch):
     borrower.set_network_fault("offline")
     requests = record_requests(borrower, monkeypatch)
     borrower.simulation.advance(150)
-    assert 14 < max(later - at for (at, _), (later, _) in pairwise(requests)) < 17
+    request_times = [sent_at for sent_at, _ in requests]
+    longest_delay_s = max(later - earlier for earlier, later in pairwise(request_times))
+
+    assert 14 < longest_delay_s < 17
 
 
 # --- from the loan back to the lease --------------------------------------------------------------
@@ -572,8 +616,9 @@ def test_borrow_request_that_arrives_after_its_rollback_is_undone(borrower):
     """The request is delayed by 20 s, so the client's attempt to undo it overtakes it."""
     lease = borrower.checkout()
     borrower.fail_with_fault("delay-requests", lease.borrow, for_s=HOUR_S)
-    borrower.set_network_fault("")
+    borrower.set_network_fault("")  # Restore the network.
     borrower.simulation.advance(25)
+
     assert lease.valid is True
     assert borrower.used_and_borrowed_counts() == (1, 0)
     assert borrower.stored_file_suffixes() == []
@@ -585,15 +630,16 @@ def test_releasing_lease_during_delayed_borrow_or_return_frees_seat(
     borrower, operation, release_method
 ):
     if operation == "borrow":
-        borrower.fail_with_fault(
-            "delay-requests", (lease := borrower.checkout()).borrow, for_s=HOUR_S
-        )
+        lease = borrower.checkout()
+        borrower.fail_with_fault("delay-requests", lease.borrow, for_s=HOUR_S)
     else:
-        borrower.fail_with_fault(
-            "delay-requests", (lease := borrower.checkout_and_borrow()).return_borrowed
-        )
-    borrower.set_network_fault("")
-    lease.checkin() if release_method == "checkin" else borrower.simulation.current_process.client.close()
+        lease = borrower.checkout_and_borrow()
+        borrower.fail_with_fault("delay-requests", lease.return_borrowed)
+    borrower.set_network_fault("")  # Restore the network.
+    if release_method == "checkin":
+        lease.checkin()
+    else:
+        borrower.simulation.current_process.client.close()
     borrower.simulation.advance(25)
     assert borrower.used_and_borrowed_counts() == (0, 0)
 
@@ -605,15 +651,19 @@ def test_lease_is_lost_until_return_to_old_server_completes(borrower):
     """
     lease = borrower.checkout_and_borrow()
     borrower.disable_seat_replacement()
-    borrower.simulation.after_request = lambda: (
-        "DENIED" in borrower.server.read_debug_log() and borrower.set_network_fault("offline")
-    )
+
+    def go_offline_after_denial():
+        if "DENIED" in borrower.server.read_debug_log():
+            borrower.set_network_fault("offline")
+
+    borrower.simulation.after_request = go_offline_after_denial
     with pytest.raises(TriadUnavailable):
         lease.return_borrowed(timeout=1)
     with pytest.raises(PalError, match="loan must be returned before"):
         lease.ensure_held()
+
     borrower.simulation.after_request = lambda: None
-    borrower.set_network_fault("")
+    borrower.set_network_fault("")  # Restore the network.
     borrower.simulation.advance(5)
     assert lease.valid is True
     assert borrower.used_and_borrowed_counts() == (1, 0)
@@ -631,9 +681,11 @@ def test_old_server_interrupts_lease_only_to_undo_unconfirmed_borrow(make_borrow
         lease.return_borrowed()
     else:
         borrower.fail_with_fault("drop-responses", lease.borrow, for_s=HOUR_S)
-        borrower.set_network_fault("")
+        borrower.set_network_fault("")  # Restore the network.
         borrower.simulation.advance(3)
-    assert (validity_samples == {True}) == is_confirmed
+    was_always_valid = validity_samples == {True}
+
+    assert was_always_valid == is_confirmed
     assert lease.valid is True
     assert borrower.used_and_borrowed_counts() == (1, 0)
 
@@ -642,26 +694,28 @@ def test_next_process_finishes_unconfirmed_return_of_closed_client(borrower):
     borrower.fail_with_fault("drop-responses", borrower.checkout_and_borrow().return_borrowed)
     borrower.simulation.current_process.client.close(timeout=0)
     borrower.simulation.advance(1)
-    borrower.set_network_fault("")
+    borrower.set_network_fault("")  # Restore the network.
     borrower.start_client().return_borrowed("F", timeout=1)
+
     assert borrower.used_and_borrowed_counts()[1] == 0
     assert borrower.stored_file_suffixes() == []
 
 
 def test_failed_return_finishes_in_background_if_file_cannot_be_restored(borrower):
     """The disk fills up after the seat is marked as being returned, so the mark stays."""
-    lease, replace_file = borrower.checkout_and_borrow(), files.replace_file
+    lease = borrower.checkout_and_borrow()
+    replace_file = files.replace_file
 
     def write_then_fill_disk(*args):
         mock_replace.side_effect = OSError(28, "No space left")
         replace_file(*args)
 
     with patch.object(files, "replace_file", side_effect=write_then_fill_disk) as mock_replace:
-        assert (
-            "in the background" in borrower.fail_with_fault("offline", lease.return_borrowed).advice
-        )
-    borrower.set_network_fault("")
+        error = borrower.fail_with_fault("offline", lease.return_borrowed)
+        assert "in the background" in error.advice
+    borrower.set_network_fault("")  # Restore the network.
     borrower.simulation.advance(3)
+
     assert lease.valid is True
     assert borrower.used_and_borrowed_counts() == (1, 0)
     assert borrower.stored_file_suffixes() == []
@@ -674,6 +728,7 @@ def test_refresh_waits_for_unconfirmed_borrow_until_timeout(borrower):
     with pytest.raises(PalError, match="being borrowed or returned"):
         lease.refresh(timeout=3)
     assert borrower.simulation.now - started_at == pytest.approx(3, abs=0.3)
+
     # The network recovers after 20 s, and the borrow is undone.
     lease.refresh(timeout=40)
     assert borrower.used_and_borrowed_counts() == (1, 0)
@@ -693,10 +748,8 @@ def test_seat_bound_to_mac_address_by_release_0_1_0_is_usable(borrower, monkeypa
 
 def test_borrow_takes_no_seat_if_file_cannot_be_created(borrower):
     with patch.object(files, "create_file", side_effect=OSError(28, "No space left")):
-        assert (
-            config_error_reason(borrower.start_client().borrow, "F", for_s=HOUR_S)
-            == "loan-not-saved"
-        )
+        reason = config_error_reason(borrower.start_client().borrow, "F", for_s=HOUR_S)
+        assert reason == "loan-not-saved"
     assert borrower.used_and_borrowed_counts() == (0, 0)
     assert borrower.stored_file_suffixes() == []
 
@@ -721,7 +774,10 @@ def test_listing_deletes_expired_seat_file_unless_write_locked(borrower):
     borrower.simulation.suspend_clients(HOUR_S)
     [store] = files.iter_stored_seats()
     assert store.lock_for_write()
-    for is_kept in (True, False):
-        borrower.start_client().borrowed()
-        assert store.path.exists() is is_kept
-        store.release()
+
+    borrower.start_client().borrowed()
+    assert store.path.exists()
+
+    store.release()
+    borrower.start_client().borrowed()
+    assert not store.path.exists()

@@ -27,15 +27,15 @@ from tests.support.simulated.clients import (
 def test_lease_keeps_regular_seat_if_borrow_times_out(borrower, fault):
     lease = borrower.checkout()
     error = borrower.fail_with_fault(fault, lease.borrow, for_s=HOUR_S)
+
     # A request that may have reached the server blocks other operations until it is undone.
     if fault != "offline":
         assert "undone automatically" in error.advice
         assert config_error_reason(lease.borrow, for_s=HOUR_S, timeout=1) == "loan-busy"
-        assert (
-            config_error_reason(borrower.start_client().return_borrowed, "F", timeout=1)
-            == "loan-busy"
-        )
+        reason = config_error_reason(borrower.start_client().return_borrowed, "F", timeout=1)
+        assert reason == "loan-busy"
     assert bool(borrower.stored_file_suffixes()) is (fault != "offline")
+
     # The network recovers after 20 s.
     for _ in range(8):
         borrower.simulation.advance(TTL_S / 4)
@@ -44,6 +44,7 @@ def test_lease_keeps_regular_seat_if_borrow_times_out(borrower, fault):
         assert borrower.used_and_borrowed_counts()[0] == 1
     assert borrower.used_and_borrowed_counts() == (1, 0)
     assert borrower.stored_file_suffixes() == []
+
     lease.borrow(for_s=HOUR_S)
     assert lease.is_borrowed is True
     assert borrower.used_and_borrowed_counts() == (1, 1)
@@ -53,8 +54,11 @@ def test_lease_keeps_regular_seat_if_borrow_times_out(borrower, fault):
 def test_checkin_or_close_frees_seat_of_unconfirmed_borrow(borrower, closes_client):
     lease = borrower.checkout()
     borrower.fail_with_fault("drop-responses", lease.borrow, for_s=HOUR_S)
-    borrower.set_network_fault("")
-    borrower.simulation.current_process.client.close() if closes_client else lease.checkin()
+    borrower.set_network_fault("")  # Restore the network.
+    if closes_client:
+        borrower.simulation.current_process.client.close()
+    else:
+        lease.checkin()
     borrower.simulation.advance(5)
     assert borrower.used_and_borrowed_counts() == (0, 0)
 
@@ -66,7 +70,7 @@ def test_next_process_returns_seat_of_unconfirmed_borrow(borrower, next_call):
     )
     assert "borrow --return F" in error.advice
     assert borrower.used_and_borrowed_counts() == (1, 1)
-    borrower.set_network_fault("")
+    borrower.set_network_fault("")  # Restore the network.
     if next_call == "borrow":
         borrower.start_client().borrow("F", for_s=2 * HOUR_S)
         assert borrower.used_and_borrowed_counts() == (1, 1)
@@ -107,7 +111,8 @@ def test_client_borrow_converts_lease_only_if_seat_count_matches(
 
 def test_lease_is_invalid_while_undoing_borrow_frees_its_seat(borrower, caplog):
     """An old server cannot convert a seat, so the client returns it and checks out again."""
-    lease, usage_and_validity = borrower.checkout(), set()
+    lease = borrower.checkout()
+    usage_and_validity = set()
     borrower.fail_with_fault("drop-responses", lease.borrow, for_s=HOUR_S)
     borrower.disable_seat_replacement()
     borrower.simulation.after_request = lambda: usage_and_validity.add(
@@ -115,6 +120,7 @@ def test_lease_is_invalid_while_undoing_borrow_frees_its_seat(borrower, caplog):
     )
     with caplog.at_level(logging.WARNING):
         borrower.simulation.advance(45)
+
     assert (0, False) in usage_and_validity
     assert (0, True) not in usage_and_validity
     assert lease.valid is True
@@ -155,6 +161,7 @@ def test_timed_out_extension_takes_effect_if_server_received_it(borrower, fault,
     error = borrower.fail_with_fault(fault, lease.borrow, for_s=2 * HOUR_S)
     assert "keeps its current expiry" in error.advice
     assert borrower.borrowed_hours_left() == [1]
+
     # The network recovers after 20 s. The delay must not be added to the borrow period.
     borrower.simulation.advance(45)
     assert round(lease.expires_in() / HOUR_S) == expected_hours
@@ -200,6 +207,7 @@ def test_extension_on_old_server_keeps_longer_of_two_seats(
     assert borrower.borrowed_hours_left() == [expected_hours]
     assert lease.valid is True
     assert "issued a second seat" in caplog.text
+
     lease.checkin()
     borrower.start_client().return_borrowed("F")
     assert borrower.used_and_borrowed_counts() == (0, 0)
@@ -207,10 +215,12 @@ def test_extension_on_old_server_keeps_longer_of_two_seats(
 
 def test_denied_extension_keeps_original_expiry(borrower):
     lease = borrower.checkout_and_borrow()
+
     # The extension now needs a second seat, which the pool does not have.
     borrower.disable_seat_replacement()
     with pytest.raises(CheckoutDenied, match="keeps its current expiry"):
         lease.borrow(for_s=2 * HOUR_S)
+
     borrower.simulation.advance(1)
     assert lease.is_borrowed is True
     assert borrower.borrowed_hours_left() == [1]
@@ -231,23 +241,22 @@ def test_extension_succeeds_without_metadata_file(borrower):
 @pytest.mark.parametrize("by_lease", [True, False])
 def test_return_converts_seat_for_open_lease_ahead_of_queue(borrower, by_lease):
     lease = borrower.checkout_and_borrow()
-    assert borrower.server.checkout("theirs", user="bob", queue=True) == 202
+    assert borrower.server.checkout("other-user", user="bob", queue=True) == 202  # Queued.
     if by_lease:
         lease.return_borrowed()
     else:
         borrower.simulation.current_process.client.return_borrowed("F")
     assert borrower.used_and_borrowed_counts() == (1, 0)
     assert borrower.stored_file_suffixes() == []
+
     borrower.simulation.advance(2 * TTL_S)
     assert lease.valid is True
     assert lease.is_borrowed is False
     assert borrower.used_and_borrowed_counts() == (1, 0)
     # Nothing is left to return.
     assert config_error_reason(lease.return_borrowed) == "no-loan"
-    assert (
-        config_error_reason(borrower.simulation.current_process.client.return_borrowed, "F")
-        == "no-loan"
-    )
+    reason = config_error_reason(borrower.simulation.current_process.client.return_borrowed, "F")
+    assert reason == "no-loan"
 
 
 @pytest.mark.parametrize("seats", [1, 2])
@@ -256,6 +265,7 @@ def test_return_to_old_server_leaves_lease_with_regular_seat(make_borrower, seat
     lease = borrower.checkout_and_borrow()
     borrower.disable_seat_replacement()
     lease.return_borrowed()
+
     assert lease.valid is True
     assert lease.is_borrowed is False
     assert borrower.used_and_borrowed_counts() == (1, 0)
@@ -266,9 +276,10 @@ def test_return_to_old_server_leaves_lease_with_regular_seat(make_borrower, seat
 def test_seat_stays_borrowed_if_return_reaches_no_server(borrower, starts_offline):
     """The network fails either before the call, or just as it sends the request."""
     lease = borrower.checkout_and_borrow()
-    borrower.set_network_fault("offline" if starts_offline else "", 20)
+    borrower.set_network_fault("offline" if starts_offline else "", seconds=20)
     borrower.fail_with_fault("" if starts_offline else "offline", lease.return_borrowed)
     borrower.simulation.advance(2 * TTL_S)
+
     assert lease.valid is True
     assert lease.is_borrowed is True
     assert borrower.used_and_borrowed_counts() == (1, 1)
@@ -279,11 +290,11 @@ def test_seat_stays_borrowed_if_return_reaches_no_server(borrower, starts_offlin
 @pytest.mark.parametrize("fault", ["drop-responses", "delay-requests"])
 def test_unconfirmed_return_limits_lease_to_one_ttl_and_is_retried(borrower, fault):
     lease = borrower.checkout_and_borrow()
-    assert (
-        "retried in the background" in borrower.fail_with_fault(fault, lease.return_borrowed).advice
-    )
+    error = borrower.fail_with_fault(fault, lease.return_borrowed)
+    assert "retried in the background" in error.advice
     assert 0 < lease.expires_in() < TTL_S
     assert "return is not confirmed" in borrower.start_client().borrowed()[0].problem
+
     borrower.simulation.advance(2 * TTL_S)
     assert lease.valid is True
     assert lease.is_borrowed is False
@@ -296,11 +307,15 @@ def test_return_rejects_other_user_and_unborrowed_feature(borrower):
     with patch.object(files, "read_user_id", return_value="other"):
         assert config_error_reason(borrower.start_client().return_borrowed, "F") == "loan-foreign"
     assert config_error_reason(borrower.start_client().return_borrowed, "G") == "no-loan"
+
+
+def test_offline_return_succeeds_only_after_seat_expires(borrower):
+    borrower.start_client().borrow("F", for_s=HOUR_S)
     borrower.set_network_fault("offline")
-    assert (
-        "stays borrowed"
-        in borrower.fail_with_fault("", borrower.start_client().return_borrowed, feature="F").advice
-    )
+    with pytest.raises(TriadUnavailable) as exc_info:
+        borrower.start_client().return_borrowed("F", timeout=1)
+    assert "stays borrowed" in exc_info.value.advice
+
     borrower.simulation.suspend_clients(HOUR_S)
     assert len(borrower.start_client().return_borrowed("F")) == 1
     assert borrower.stored_file_suffixes() == []
@@ -334,20 +349,23 @@ def test_next_checkout_reconciles_operation_of_killed_process(
 def test_processes_in_same_dup_group_share_borrowed_seat(make_borrower):
     # Checkouts with the same user, host and display share a seat.
     borrower = make_borrower(seats=3, dup_group="UHD")
-    first_lease, second_lease = borrower.checkout_and_borrow(), borrower.checkout()
+    first_lease = borrower.checkout_and_borrow()
+    second_lease = borrower.checkout()
     assert second_lease.is_borrowed is True
     assert borrower.used_and_borrowed_counts() == (1, 1)
     assert config_error_reason(second_lease.return_borrowed) == "loan-in-use"
     assert second_lease.valid is True
     assert second_lease.is_borrowed is True
+
     # Another display, or a larger checkout, cannot share it.
     borrower.set_network_fault("offline")
     with pytest.raises(TriadUnavailable, match="another application is using it"):
         borrower.checkout(display=":1", timeout=1)
     with pytest.raises(TriadUnavailable, match="only 1 of the 2"):
         borrower.checkout(count=2, timeout=1)
+
     # The last process that uses the seat can return it.
-    borrower.set_network_fault("")
+    borrower.set_network_fault("")  # Restore the network.
     first_lease.checkin()
     second_lease.return_borrowed()
     assert borrower.used_and_borrowed_counts() == (1, 0)
@@ -375,6 +393,7 @@ def test_lease_falls_back_to_unused_borrowed_seat_when_offline(make_borrower):
     for _ in range(8):
         borrower.simulation.advance(TTL_S / 4)
         assert lease.valid
+
     assert lease.is_borrowed is True
     assert round(lease.expires_in() / HOUR_S) == 1
 
@@ -384,11 +403,12 @@ def test_expired_shared_seat_is_returned_when_network_recovers(make_borrower):
     first_lease = borrower.checkout()
     first_lease.borrow(for_s=100)
     second_lease = borrower.checkout()
-    borrower.set_network_fault("offline", 102)
+    borrower.set_network_fault("offline", seconds=102)
     borrower.simulation.advance(101)
     assert first_lease.valid is False
     assert second_lease.valid is False
     assert borrower.used_and_borrowed_counts() == (1, 1)
+
     # Without a return, the server would reserve the seat for a whole TTL.
     borrower.simulation.advance(TTL_S / 2)
     assert first_lease.valid is True
@@ -401,6 +421,7 @@ def test_listing_deletes_orphaned_metadata_file(borrower):
     path = Path(client.borrow("F", for_s=HOUR_S).path)
     assert len(client.borrowed()) == 1
     assert ".notes" in borrower.stored_file_suffixes()
+
     path.unlink()
     assert client.borrowed() == ()
     assert borrower.stored_file_suffixes() == []
@@ -421,6 +442,7 @@ def test_online_checkout_discards_borrowed_seat_removed_by_administrator(
     )
     borrower.checkout().checkin()
     borrower.set_network_fault("offline")
+
     with pytest.raises(TriadUnavailable):
         borrower.checkout(timeout=1)
 
@@ -441,6 +463,7 @@ def test_corrupt_seat_file_does_not_affect_other_borrowed_seat(borrower):
     with pytest.raises(CheckoutDenied) as exc_info:
         borrower.start_client().checkout("G")
     assert path.name not in str(exc_info.value)
+
     lease = borrower.checkout()
     lease.return_borrowed()
     assert lease.valid is True
@@ -467,6 +490,7 @@ def test_returning_all_borrowed_seats_keeps_seats_of_open_leases(make_borrower):
         borrower.simulation.track_lease(client.checkout("F", offline="prefer")) for _ in range(3)
     ]
     leases.pop(0).checkin()
+
     assert len(client.return_borrowed("F")) == 4
     assert [(lease.valid, lease.is_borrowed) for lease in leases] == [(True, False)] * 2
     assert borrower.used_and_borrowed_counts() == (2, 0)
@@ -480,6 +504,7 @@ def test_lease_switches_to_next_borrowed_seat_at_expiry_and_locks_it(make_borrow
     borrower.start_client().borrow("F", for_s=HOUR_S)
     borrower.set_network_fault("offline")
     borrower.simulation.advance(110)
+
     assert lease.valid is True
     assert round(lease.expires_in() / HOUR_S) == 1
     with pytest.raises(TriadUnavailable, match="another application is using it"):
@@ -492,12 +517,14 @@ def test_lease_lost_during_unconfirmed_borrow_obeys_reacquire_option(
 ):
     lease = borrower.checkout(reacquire=reacquire)
     borrower.fail_with_fault("drop-responses", lease.borrow, for_s=HOUR_S)
-    borrower.set_network_fault("offline", TTL_S + 5)
+    borrower.set_network_fault("offline", seconds=TTL_S + 5)
     borrower.simulation.advance(TTL_S + 2)
     assert not lease.valid
+
     borrower.simulation.advance(25)
     assert lease.valid == bool(expected_seats)
     assert lease.is_borrowed is False
+
     if expected_seats:  # A client without a lease leaves the cleanup to the next checkout.
         assert borrower.used_and_borrowed_counts() == (1, 0)
         assert borrower.stored_file_suffixes() == []

@@ -30,7 +30,10 @@ from tests.support.simulated.clients import (
 from tests.support.simulated.migration import SimulatedAdministrator, isolated_default_clients  # noqa: F401 - a fixture
 from tests.support.simulated.server import DAY_S
 
-SEATS, BORROW_HOURS, IDLE_TIMEOUT_S, MAX_PROCESSES = 2, 48, 100, 5
+SEATS = 2
+BORROW_HOURS = 48
+IDLE_TIMEOUT_S = 100
+MAX_PROCESSES = 5
 LARGE_POOL = {"seats": 30, "borrow_hours": BORROW_HOURS}
 SEEDS = range(int(os.environ.get("PALCLIENT_SEEDS", "6")))
 
@@ -67,23 +70,25 @@ class BorrowingScenario:
     """
 
     def __init__(self, simulation, rng, directory, dup_group=""):
-        self.simulation, self.rng, self.dup_group = simulation, rng, dup_group
+        self.simulation = simulation
+        self.rng = rng
+        self.dup_group = dup_group
         self.computers = [
             SimulatedComputer(name, directory / name) for name in ("ann", "bob", "cy")
         ]
         self.users = {computer: computer.name for computer in self.computers}
         if dup_group == "U":
             self.users[self.computers[1]] = "ann"
-        self.processes, self.busy_contexts, self.success_counts, self.step_log = (
-            [],
-            {},
-            Counter(),
-            [],
-        )
+        self.processes = []
+        self.busy_contexts = {}
+        self.success_counts = Counter()
+        self.step_log = []
         # The start and expiry times of each computer's node-locked licenses.
         self.license_periods = {computer: [] for computer in self.computers}
-        self.locally_licensed, self.faults_disabled = set(), False
-        self.trial_path, self.trial_expires_at = directory / "trial.lic", self.end_of_day(1)
+        self.locally_licensed = set()
+        self.faults_disabled = False
+        self.trial_path = directory / "trial.lic"
+        self.trial_expires_at = self.end_of_day(1)
         self.trial_path.write_text(
             self.issue_local_license(
                 None, trial_days=30, expires=utc_date(self.trial_expires_at - 1)
@@ -115,17 +120,20 @@ class BorrowingScenario:
 
     def check_invariants(self):
         """Assert that the clients use no more than the server and their licenses grant."""
-        simulation, calling_process = self.simulation, self.simulation.current_process
-        if abs((simulation.wall_s + 1) % DAY_S - 1) < 0.0001:
-            return  # the client's two clocks round differently, so this may be on either day
+        simulation = self.simulation
+        calling_process = self.simulation.current_process
+        is_midnight = abs((simulation.wall_s + 1) % DAY_S - 1) < 0.0001
+        if is_midnight:
+            return  # The client's two clocks round differently, so the date is ambiguous.
         if simulation.server.true_time_s < simulation.wall_s:
             simulation.sync_server_clocks()
         client_seat_count = len(set().union(*map(self.seats_used_by, self.computers)))
         assert client_seat_count <= simulation.server.seats_in_use() <= SEATS, (
-            "a seat is held by two"
+            "a seat is held twice"
         )
         for process in self.processes:
-            simulation.current_process, lease = process, process.lease
+            simulation.current_process = process
+            lease = process.lease
             has_license = self.has_license(process.computer)
             if lease.valid and lease.is_local:
                 is_covered = (
@@ -144,15 +152,17 @@ class BorrowingScenario:
 
         Computers that share a seat return the same pair, so a union counts it once.
         """
-        simulation, leases = self.simulation, []
+        simulation = self.simulation
+        leases = []
         for process in self.processes:
             simulation.current_process = process
             if process.computer is computer and process.lease.valid and not process.lease.is_local:
                 leases.append(process.lease)
         simulation.current_process = SimulatedProcess(computer)
-        files = [each.content for each in iter_stored_seats()]
+        stored_seats = [store.content for store in iter_stored_seats()]
         usable_file_count = sum(
-            not each.explain_unusable(get_owner(each), wall_clock.read_clock()) for each in files
+            not stored.explain_unusable(get_owner(stored), wall_clock.read_clock())
+            for stored in stored_seats
         )
         borrowed_lease_count = sum(lease.is_borrowed for lease in leases)
         count = len(leases) - borrowed_lease_count + max(borrowed_lease_count, usable_file_count)
@@ -180,23 +190,24 @@ class BorrowingScenario:
 
     def call_with_faults(self, process, name, call):
         """Make a call with a random network fault and interruption, and log its outcome."""
-        simulation, rng, computer = self.simulation, self.rng, process.computer
+        simulation = self.simulation
+        rng = self.rng
+        computer = process.computer
         fault = rng.choices(
             ["", "drop-responses", "delay-requests"],
             [1, 0, 0] if self.faults_disabled else [5, 2, 2],
         )[0]
         if fault:
-            computer.network_fault, computer.network_fault_until = (
-                fault,
-                simulation.now + rng.choice([1.5, 4, 20]),
-            )
+            computer.network_fault = fault
+            computer.network_fault_until = simulation.now + rng.choice([1.5, 4, 20])
         interruption = rng.choices([None, KeyboardInterrupt, ProcessKilled], [7, 1, 1])[0]
         interruption = None if self.faults_disabled else interruption
         simulation.next_interruption = interruption and (
             simulation.now + rng.choice([0.003, 0.007, 0.5]),
             interruption,
         )
-        simulation.current_process, outcome = process, "done"
+        simulation.current_process = process
+        outcome = "done"
         try:
             call()
         except (PalError, KeyboardInterrupt) as failure:
@@ -216,7 +227,8 @@ class BorrowingScenario:
 
     def new_process(self, computer, display=":0"):
         """Return a process with a client, but without a lease."""
-        user, pid = self.users[computer], len(self.step_log)
+        user = self.users[computer]
+        pid = len(self.step_log)
         client = Client(
             SERVERNAME,
             timeout=2,
@@ -285,7 +297,7 @@ class BorrowingScenario:
                 and process.lease.is_borrowed
                 and self.simulation.server.seats_in_use() <= seats_before
             ):
-                self.success_counts[f"{name} beside a window"] += 1
+                self.success_counts[f"{name} while shared"] += 1
 
     def return_borrowed(self):
         """Return a borrowed seat, from the process that uses it or from the command line."""
@@ -307,7 +319,7 @@ class BorrowingScenario:
             was_local = process.lease.valid and process.lease.is_local
             self.call_with_faults(process, "refresh", process.lease.refresh)
             if was_local and not process.is_killed and self.has_license(process.computer):
-                assert process.lease.valid, "refresh() has cost a license"
+                assert process.lease.valid, "refresh() lost a valid license"
 
     def mark_busy(self, process):
         """Keep the process's lease from reaching its idle timeout."""
@@ -330,10 +342,8 @@ class BorrowingScenario:
     def go_offline(self):
         """Take a computer off the network for a while."""
         computer = self.rng.choice(self.computers)
-        computer.network_fault, computer.network_fault_until = (
-            "offline",
-            self.simulation.now + self.rng.choice([20, 90]),
-        )
+        computer.network_fault = "offline"
+        computer.network_fault_until = self.simulation.now + self.rng.choice([20, 90])
 
     def restart_server(self):
         """Restart the server, which keeps only its stored state."""
@@ -384,9 +394,10 @@ class BorrowingScenario:
             if process.lease.is_local and process in self.locally_licensed
         ]
         simulation.advance(self.end_of_day(0) - simulation.wall_s + 0.001)
-        for process in local_processes if is_network_healthy and has_enough_seats else ():
-            simulation.current_process = process
-            assert process.lease.valid, "a free seat does not take over"
+        if is_network_healthy and has_enough_seats:
+            for process in local_processes:
+                simulation.current_process = process
+                assert process.lease.valid, "the lease did not switch to a free seat"
 
     def wait(self):
         """Let time pass."""
@@ -404,11 +415,13 @@ class BorrowingScenario:
             # A seat that has just come free is claimed within a few seconds.
             if not process.lease.valid and self.has_source(process):
                 simulation.advance(15)
-                assert process.lease.valid or not self.has_source(process), "it stays invalid"
+                assert process.lease.valid or not self.has_source(process), (
+                    "the lease did not recover"
+                )
             if process.lease.is_trial and self.has_source(process):
                 simulation.advance(TRIAL_CLAIM_INTERVAL_S + 5)
                 has_left_trial = not process.lease.is_trial or not self.has_source(process)
-                assert has_left_trial, "the trial hides what was bought"
+                assert has_left_trial, "the lease stays on its trial despite a purchased license"
 
     def has_source(self, process):
         """Return whether a node-locked license or a free seat is available to a process."""
@@ -432,7 +445,7 @@ class BorrowingScenario:
         self.return_all_borrowed(lambda _: True)
         simulation.advance(3 * TTL_S)
         simulation.sync_server_clocks()
-        assert simulation.server.seats_in_use() == 0, "a seat is missing"
+        assert simulation.server.seats_in_use() == 0, "a seat was leaked"
 
 
 class MigrationScenario(BorrowingScenario):
@@ -440,27 +453,27 @@ class MigrationScenario(BorrowingScenario):
 
     def __init__(self, simulation, rng, directory):
         super().__init__(simulation, rng, directory)
-        self.faults_disabled, self.admin = True, SimulatedAdministrator(simulation, directory)
+        self.faults_disabled = True
+        self.admin = SimulatedAdministrator(simulation, directory)
         # One process in which several components call ``seat()``.
-        self.shared_seat_process, self.shared_leases = (
-            SimulatedProcess(SimulatedComputer("dee", directory / "dee")),
-            [],
-        )
+        self.shared_seat_process = SimulatedProcess(SimulatedComputer("dee", directory / "dee"))
+        self.shared_leases = []
         self.pids = itertools.count(10**7)
 
     def check_invariants(self):
         """Assert that no process has two seats on a server, and only idle leases are invalid."""
-        simulation, calling_process = self.simulation, self.simulation.current_process
+        simulation = self.simulation
+        calling_process = self.simulation.current_process
         for server in simulation.servers:
-            assert max(self.admin.checkouts_by_pid(server).values(), default=0) <= 1, "two seats"
+            assert max(self.admin.checkouts_by_pid(server).values(), default=0) <= 1, (
+                "a process holds two seats"
+            )
         for process in self.processes:
             simulation.current_process = process
-            assert process.lease.valid or process.may_be_idle, "a lease has an invalid moment"
+            assert process.lease.valid or process.may_be_idle, "a lease was interrupted"
             process.may_be_idle &= not (process.lease.valid and process in self.busy_contexts)
         simulation.current_process = self.shared_seat_process
-        assert all(lease.valid for lease in self.shared_leases), (
-            "a shared seat has an invalid moment"
-        )
+        assert all(lease.valid for lease in self.shared_leases), "a shared seat was interrupted"
         simulation.current_process = calling_process
 
     def new_process(self, computer, _display=None):
@@ -560,9 +573,7 @@ def test_random_borrowing_never_duplicates_shared_seat(seed, tmp_path, monkeypat
                 scenario.run_random_step(SHARED_SEAT_STEP_WEIGHTS)
             scenario.check_no_seat_leaked()
     # The history must include a borrow. Processes on different displays (D) may not share.
-    assert scenario.success_counts[
-        "borrow" if "D" in scenario.dup_group else "borrow beside a window"
-    ]
+    assert scenario.success_counts["borrow" if "D" in scenario.dup_group else "borrow while shared"]
 
 
 @pytest.mark.long
@@ -601,16 +612,16 @@ def scenario(tmp_path, monkeypatch):
 
 
 def test_lease_falls_back_to_trial_until_server_is_reachable(scenario):
-    simulation, process = scenario.simulation, scenario.simulation.current_process
+    simulation = scenario.simulation
+    process = scenario.simulation.current_process
     lease = simulation.track_lease(process.client.checkout("F"))
-    process.computer.network_fault, process.computer.network_fault_until = (
-        "offline",
-        simulation.now + 2 * TTL_S,
-    )
+    process.computer.network_fault = "offline"
+    process.computer.network_fault_until = simulation.now + 2 * TTL_S
     for _ in range(int(2 * TTL_S)):
         simulation.advance(1)
         assert lease.valid
     assert lease.is_trial
+
     simulation.advance(TRIAL_CLAIM_INTERVAL_S + 5)
     assert lease.valid is True
     assert lease.is_local is False
@@ -618,11 +629,13 @@ def test_lease_falls_back_to_trial_until_server_is_reachable(scenario):
 
 
 def test_lease_reclaims_seat_after_sleep_instead_of_starting_trial(scenario):
-    simulation, process = scenario.simulation, scenario.simulation.current_process
+    simulation = scenario.simulation
+    process = scenario.simulation.current_process
     lease = simulation.track_lease(process.client.checkout("F"))
     simulation.advance(1)
     simulation.suspend_clients(10 * TTL_S)
     assert not lease.valid
+
     simulation.advance(5)
     assert lease.valid is True
     assert lease.is_trial is False
@@ -630,11 +643,10 @@ def test_lease_reclaims_seat_after_sleep_instead_of_starting_trial(scenario):
 
 def checkout_expiring_trial(scenario):
     """Return a lease on a trial that expires in 30 s. The server is reachable again by then."""
-    simulation, process = scenario.simulation, scenario.simulation.current_process
-    process.computer.network_fault, process.computer.network_fault_until = (
-        "offline",
-        simulation.now + 5,
-    )
+    simulation = scenario.simulation
+    process = scenario.simulation.current_process
+    process.computer.network_fault = "offline"
+    process.computer.network_fault_until = simulation.now + 5
     lease = simulation.track_lease(process.client.checkout("F"))
     lease.touch()
     simulation.suspend_clients(scenario.trial_expires_at - simulation.wall_s - 30)
@@ -647,24 +659,29 @@ def test_idle_timeout_starts_when_lease_switches_from_trial_to_seat(scenario):
     simulation.advance(31)
     assert lease.valid is True
     assert lease.is_local is False
+
     simulation.advance(IDLE_TIMEOUT_S)
     assert not lease.valid
 
 
 def test_checkin_cancels_queued_request_of_expired_trial(scenario):
-    simulation, server = scenario.simulation, scenario.simulation.server
+    simulation = scenario.simulation
+    server = scenario.simulation.server
     lease = checkout_expiring_trial(scenario)
-    assert server.checkout("theirs", count=SEATS) == 201
+    assert server.checkout("other-user", count=SEATS) == 201
+
     # The trial expires after 30 s, and the lease queues for the full pool.
     simulation.advance(29)
     assert lease.valid is True
     assert lease.is_trial is True
+
     simulation.advance(8)
     assert not lease.valid
+
     lease.checkin()
     simulation.advance(1)
-    server.checkin("theirs")
-    assert server.checkout("others", count=SEATS) == 201
+    server.checkin("other-user")
+    assert server.checkout("third-user", count=SEATS) == 201
 
 
 def test_refresh_waits_for_unconfirmed_borrow_instead_of_using_trial(tmp_path, monkeypatch):
@@ -673,12 +690,11 @@ def test_refresh_waits_for_unconfirmed_borrow_instead_of_using_trial(tmp_path, m
     )
     scenario = BorrowingScenario(simulation, Random(0), tmp_path)
     with simulation:
-        simulation.current_process = process = scenario.new_process(scenario.computers[0])
+        process = scenario.new_process(scenario.computers[0])
+        simulation.current_process = process
         lease = simulation.track_lease(process.client.checkout("F"))
-        process.computer.network_fault, process.computer.network_fault_until = (
-            "drop-responses",
-            simulation.now + 5,
-        )
+        process.computer.network_fault = "drop-responses"
+        process.computer.network_fault_until = simulation.now + 5
         with pytest.raises(PalError):
             lease.borrow(for_s=600, timeout=1)
         with pytest.raises(PalError, match="being borrowed or returned"):
@@ -696,13 +712,13 @@ def test_borrowing_does_not_let_two_displays_share_one_seat(tmp_path, monkeypatc
 
         def start_process(display):
             simulation.current_process = SimulatedProcess(scenario.computers[0])
-            simulation.current_process = process = scenario.new_process(
-                scenario.computers[0], display
-            )
+            process = scenario.new_process(scenario.computers[0], display)
+            simulation.current_process = process
             process.lease = simulation.track_lease(process.client.checkout("F"))
             return process
 
-        running_process, borrowing_process = start_process(":0"), start_process(":0")
+        running_process = start_process(":0")
+        borrowing_process = start_process(":0")
         with suppress(SeatsTaken):
             borrowing_process.lease.borrow(for_s=600)
         borrowing_process.client.close()
@@ -726,7 +742,8 @@ def share_borrowed_seat(tmp_path, monkeypatch):
         scenario = BorrowingScenario(simulation, Random(0), tmp_path, "UH")
         for _ in range(process_count):
             simulation.current_process = SimulatedProcess(scenario.computers[0])
-            simulation.current_process = process = scenario.new_process(scenario.computers[0])
+            process = scenario.new_process(scenario.computers[0])
+            simulation.current_process = process
             process.lease = simulation.track_lease(
                 process.client.checkout("F", reacquire=reacquire)
             )
@@ -741,13 +758,16 @@ def share_borrowed_seat(tmp_path, monkeypatch):
 
 def advance_and_count_invalid(simulation, leases, seconds):
     """Advance the clock, and count how often a lease is invalid after a request to the server."""
-    losses, check = [], simulation.after_request
-    simulation.after_request = lambda: (
-        check(),
-        losses.extend(each for each in leases if not each.valid),
-    )
+    invalid_leases = []
+    check_invariants = simulation.after_request
+
+    def after_request():
+        check_invariants()
+        invalid_leases.extend(lease for lease in leases if not lease.valid)
+
+    simulation.after_request = after_request
     simulation.advance(seconds)
-    return len(losses)
+    return len(invalid_leases)
 
 
 @pytest.mark.parametrize("process_count, seats", [(1, 1), (2, 2)])
@@ -767,14 +787,14 @@ def test_borrowed_seat_lasts_until_expiry_if_it_cannot_be_replaced(
     share_borrowed_seat, reacquire, fault
 ):
     simulation, [lease] = share_borrowed_seat(1, seats=1, reacquire=reacquire)
-    (
-        simulation.current_process.computer.network_fault,
-        simulation.current_process.computer.network_fault_until,
-    ) = fault, inf
+    simulation.current_process.computer.network_fault = fault
+    simulation.current_process.computer.network_fault_until = inf
+
     # The seat is borrowed for 300 s.
     simulation.advance(298)
     assert lease.valid is True
     assert lease.is_borrowed is True
+
     simulation.advance(3)
     assert not (lease.valid and lease.is_borrowed)
 
@@ -783,6 +803,7 @@ def test_borrowed_seat_lasts_until_expiry_if_it_cannot_be_replaced(
 def test_lease_keeps_borrowed_seat_that_other_process_extends(share_borrowed_seat, extend_at_s):
     """The seat is borrowed for 300 s, and the first lease starts to replace it after 290 s."""
     simulation, [first_lease, second_lease] = share_borrowed_seat(2, seats=2)
+
     # A request takes 2 ms to reach the server.
     simulation.advance(first_lease.expires_in() - 300 + extend_at_s - 0.002)
     until = second_lease.borrow(for_s=3000).until

@@ -2,6 +2,7 @@
 # ruff: noqa: F811 - fixtures
 
 import os
+from functools import partial
 
 import pytest
 
@@ -40,12 +41,12 @@ def replace_with_timestamps(path, content, stat):
 
 
 def test_checkout_notices_ini_restored_with_old_mtime(scenario):
-    lease, backup = (
-        top_level_checkout(scenario),
-        (scenario.admin.ini_path.read_bytes(), scenario.admin.ini_path.stat()),
-    )
-    new_server, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(TWO_SEATS), True
+    lease = top_level_checkout(scenario)
+    backup = (scenario.admin.ini_path.read_bytes(), scenario.admin.ini_path.stat())
+    new_server = scenario.admin.redirect_to_new_server(TWO_SEATS)
+    scenario.old_server.is_down = True
     assert scenario.stays_valid_over_time(lease)
+
     scenario.old_server.is_down = False
     replace_with_timestamps(scenario.admin.ini_path, *backup)
     top_level_checkout(scenario)
@@ -55,13 +56,12 @@ def test_checkout_notices_ini_restored_with_old_mtime(scenario):
 
 def test_checkout_falls_back_to_site_file_when_user_file_is_deleted(scenario):
     write_ini_file(scenario.directory / "site", scenario.admin.ini_path.read_bytes())
-    lease, new_server, scenario.old_server.is_down = (
-        top_level_checkout(scenario, ini=None),
-        scenario.admin.redirect_to_new_server(TWO_SEATS),
-        True,
-    )
+    lease = top_level_checkout(scenario, ini=None)
+    new_server = scenario.admin.redirect_to_new_server(TWO_SEATS)
+    scenario.old_server.is_down = True
     user_ini = write_ini_file(scenario.directory / "user", scenario.admin.ini_path.read_bytes())
     assert scenario.stays_valid_over_time(lease)
+
     scenario.old_server.is_down = False
     user_ini.unlink()
     top_level_checkout(scenario, ini=None)
@@ -71,13 +71,12 @@ def test_checkout_falls_back_to_site_file_when_user_file_is_deleted(scenario):
 
 def test_checkout_notices_replaced_ini_with_same_size_and_mtime(scenario):
     scenario.admin.redirect_to_new_server(TWO_SEATS)
+
     # Warm the settings cache.
     for _ in range(3):
         top_level_checkout(scenario).checkin()
-    old_stat, new_server = (
-        scenario.admin.ini_path.stat(),
-        scenario.admin.redirect_to_new_server(TWO_SEATS),
-    )
+    old_stat = scenario.admin.ini_path.stat()
+    new_server = scenario.admin.redirect_to_new_server(TWO_SEATS)
     replace_with_timestamps(scenario.admin.ini_path, scenario.admin.ini_path.read_bytes(), old_stat)
     top_level_checkout(scenario)
     assert scenario.admin.ini_path.stat().st_size == old_stat.st_size
@@ -88,14 +87,17 @@ def test_checkout_notices_replaced_ini_with_same_size_and_mtime(scenario):
 def test_checkout_notices_ini_edited_in_place_with_same_size_and_mtime(scenario):
     ini = scenario.admin.ini_path
     scenario.admin.redirect_to_new_server(TWO_SEATS)
+
     # Warm the settings cache.
     for _ in range(3):
         top_level_checkout(scenario).checkin()
-    old_stat, new_server = ini.stat(), scenario.admin.redirect_to_new_server(TWO_SEATS)
+    old_stat = ini.stat()
+    new_server = scenario.admin.redirect_to_new_server(TWO_SEATS)
     os.utime(ini, ns=(old_stat.st_atime_ns, old_stat.st_mtime_ns))
     new_stat = ini.stat()
     assert new_stat.st_ino == old_stat.st_ino
     assert new_stat.st_size == old_stat.st_size
+
     top_level_checkout(scenario)
     assert new_server.seats_in_use() == 1
 
@@ -118,28 +120,30 @@ def test_acheckout_raises_config_error_before_being_awaited(scenario):
 
 @pytest.mark.parametrize("call", ["checkout", "seat", "refresh"])
 def test_slow_ini_read_counts_toward_timeout(scenario, monkeypatch, call):
-    lease, scenario.old_server.is_down = scenario.checkout(), True
+    lease = scenario.checkout()
+    scenario.old_server.is_down = True
     scenario.simulation.advance(2 * TTL_S)
+
     # The first read takes three seconds.
     delays = iter([3])
     monkeypatch.setattr(
         file_io, "start_thread", lambda read, _: scenario.call_later(next(delays, 0), read)
     )
     started_at = scenario.simulation.now
+    if call == "refresh":
+        operation = lease.refresh
+    else:
+        operation = partial(getattr(palclient, call), "F", ini=scenario.admin.ini_path)
     with pytest.raises(TriadUnavailable):
-        lease.refresh(timeout=5) if call == "refresh" else getattr(palclient, call)(
-            "F", ini=scenario.admin.ini_path, timeout=5
-        )
+        operation(timeout=5)
     assert 3 < scenario.simulation.now - started_at < 5.2
 
 
 def test_checkout_follows_redirect_instead_of_queuing_on_full_old_server(scenario):
     scenario.checkout(count=2)
     for _ in range(2):
-        new_server, started_at = (
-            scenario.admin.redirect_to_new_server(ONE_SEAT),
-            scenario.simulation.now,
-        )
+        new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
+        started_at = scenario.simulation.now
         scenario.checkout(wait=35)
         assert scenario.simulation.now - started_at < 1
         assert new_server.seats_in_use() == 1
@@ -148,11 +152,11 @@ def test_checkout_follows_redirect_instead_of_queuing_on_full_old_server(scenari
 
 def test_checkout_queued_on_new_server_takes_no_seat_on_old_server(scenario):
     blocking_lease = scenario.checkout(count=2)
-    scenario.admin.redirect_to_new_server(ONE_SEAT).checkout("theirs", for_s=3600)
+    scenario.admin.redirect_to_new_server(ONE_SEAT).checkout("other-user", for_s=3600)
     scenario.call_later(1, lambda: blocking_lease._session.checkin_later(blocking_lease.id))
     with pytest.raises(SeatsTaken):
         scenario.checkout(wait=3)
-    assert bool(scenario.events_of(Waiting)) is True
+    assert scenario.events_of(Waiting)
     assert scenario.old_server.seats_in_use() == 0
 
 
@@ -172,11 +176,10 @@ def test_checkout_queues_on_old_server_if_ini_offers_no_alternative(scenario, ch
 
 def test_each_deletion_of_user_ini_gets_grace_period_and_warning(scenario, caplog):
     """The file is briefly missing twice. The client must not switch to the site file's server."""
-    user_ini, content = (
-        scenario.directory / "user/palclient/palclient.ini",
-        scenario.admin.ini_path.read_bytes(),
-    )
-    site_server, client = scenario.admin.redirect_to_new_server(TWO_SEATS), Client()
+    user_ini = scenario.directory / "user/palclient/palclient.ini"
+    content = scenario.admin.ini_path.read_bytes()
+    site_server = scenario.admin.redirect_to_new_server(TWO_SEATS)
+    client = Client()
     write_ini_file(scenario.directory / "site", scenario.admin.ini_path.read_bytes())
     write_ini_file(scenario.directory / "user", content)
     scenario.checkout(client, count=2)
@@ -189,6 +192,7 @@ def test_each_deletion_of_user_ini_gets_grace_period_and_warning(scenario, caplo
         scenario.simulation.advance(20)
         with pytest.raises(SeatsTaken):
             scenario.checkout(client)
+
     assert site_server.seats_in_use() == 0
     assert caplog.text.count("is missing") == 2
 

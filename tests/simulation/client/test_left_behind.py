@@ -29,17 +29,22 @@ def admin(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("is_redirected", [False, True])
 def test_unconfirmed_borrow_is_returned_in_background(admin, is_redirected):
-    simulation, old_server, client = admin.simulation, admin.server, Client(**admin.client_options)
+    simulation = admin.simulation
+    old_server = admin.server
+    client = Client(**admin.client_options)
     client.checkout("F").checkin()
     computer = simulation.current_process.computer
-    computer.network_fault, computer.network_fault_until = "drop-responses", simulation.now + 5
+    computer.network_fault = "drop-responses"
+    computer.network_fault_until = simulation.now + 5
     with pytest.raises(TriadUnavailable):
         client.borrow("F", for_s=HOUR_S, timeout=2)
     assert old_server.seats_in_use() == 1
+
     if is_redirected:
         # This borrow deletes the unconfirmed seat's file, because the new server accepts its
         # return. The old server must still be notified.
-        old_server.is_down, new_server = True, admin.redirect_to_new_server(LICENSE_TERMS)
+        old_server.is_down = True
+        new_server = admin.redirect_to_new_server(LICENSE_TERMS)
         client.borrow("F", for_s=HOUR_S, timeout=30)
         old_server.is_down = False
     simulation.advance(TTL_S)
@@ -48,7 +53,8 @@ def test_unconfirmed_borrow_is_returned_in_background(admin, is_redirected):
 
 
 def test_redirect_that_disables_tls_logs_one_warning(admin, caplog):
-    simulation, old_server = admin.simulation, admin.server
+    simulation = admin.simulation
+    old_server = admin.server
     admin.secure_server()
     lease = simulation.track_lease(Client(**admin.client_options).checkout("F"))
     admin.redirect_to_new_server(LICENSE_TERMS, has_tls=False)
@@ -56,5 +62,6 @@ def test_redirect_that_disables_tls_logs_one_warning(admin, caplog):
     with caplog.at_level(logging.WARNING, logger="palclient"):
         simulation.advance(3 * TTL_S)
     [warning] = [message for message in caplog.messages if f"27000@{admin.hostnames[0]}" in message]
+
     assert "disable TLS" in warning
     assert lease.valid is False

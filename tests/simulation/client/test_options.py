@@ -46,10 +46,8 @@ def seconds_until_error(scenario, error_type, call):
 def drop_responses(scenario, seconds=3600):
     """Lose all server responses for this long. Requests still arrive."""
     computer = scenario.simulation.current_process.computer
-    computer.network_fault, computer.network_fault_until = (
-        "drop-responses",
-        scenario.simulation.now + seconds,
-    )
+    computer.network_fault = "drop-responses"
+    computer.network_fault_until = scenario.simulation.now + seconds
 
 
 @pytest.fixture(params=[Client, AsyncClient])
@@ -76,9 +74,12 @@ def checkout(request, scenario):
     return checkout
 
 
-def test_checkout_honors_version(scenario, checkout):
+def test_checkout_honors_version(checkout):
     with pytest.raises(CheckoutDenied, match="version"):
         checkout(version="99")
+
+
+def test_checkout_honors_count_ttl_and_reacquire(scenario, checkout):
     lease = checkout(count=2, ttl=TTL_S - 5, reacquire="never")
     assert scenario.old_server.seats_in_use() == 2
     assert lease.grant.ttl_s == TTL_S - 5
@@ -175,22 +176,23 @@ def test_lease_borrow_and_return_honor_timeout(scenario, client, method_name, ar
     borrowed_seat = result_of(lease.borrow(for_s=600))
     assert borrowed_seat.until.timestamp() == pytest.approx(scenario.simulation.wall_s + 600, abs=2)
     drop_responses(scenario)
-    assert (
-        seconds_until_error(
-            scenario, TriadUnavailable, lambda: getattr(lease, method_name)(timeout=3, **arguments)
-        )
-        == 3
-    )
+    call = partial(getattr(lease, method_name), timeout=3, **arguments)
+    assert seconds_until_error(scenario, TriadUnavailable, call) == 3
 
 
 def test_refresh_honors_wait_and_timeout(scenario, client):
     lease = scenario.simulation.track_lease(result_of(client.checkout("F", timeout=5)))
-    scenario.admin.redirect_to_new_server(ONE_SEAT).checkout("theirs", for_s=3600)
+    scenario.admin.redirect_to_new_server(ONE_SEAT).checkout("other-user", for_s=3600)
     assert seconds_until_error(scenario, SeatsTaken, lambda: lease.refresh(wait=6)) == 6
     drop_responses(scenario)
     assert seconds_until_error(scenario, TriadUnavailable, lambda: lease.refresh(timeout=3)) == 3
     # The default is the timeout of the checkout.
     assert seconds_until_error(scenario, TriadUnavailable, lease.refresh) == 5
+
+
+def test_checkin_without_wait_returns_immediately(scenario, client):
+    lease = scenario.simulation.track_lease(result_of(client.checkout("F")))
+    drop_responses(scenario)
     started_at = scenario.simulation.now
     result_of(lease.checkin(wait=False))
     assert scenario.simulation.now == started_at
@@ -205,7 +207,8 @@ def test_borrow_follows_redirect_only_if_lease_may_reacquire(
     lease = scenario.simulation.track_lease(
         result_of(client.with_options(reacquire=reacquire).checkout("F"))
     )
-    new_server, scenario.old_server.is_down = scenario.admin.redirect_to_new_server(ONE_SEAT), True
+    new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
+    scenario.old_server.is_down = True
     borrow = lease.borrow if called_on == "lease" else partial(client.borrow, "F")
     if reacquire == "auto":
         result_of(borrow(for_s=600))

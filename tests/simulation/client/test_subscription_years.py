@@ -23,7 +23,8 @@ from tests.support.simulated.subscribers import DAY_S, HOUR_S, MINUTE_S, START_S
 USAGE_PATTERNS = ("daily", "monthly", "offline", "always open")
 # A real application checks every minute. To save time, a history stops at every due request only in
 # the first hours after a change, such as a start or a payment. Otherwise it takes long steps.
-DETAILED_PERIOD_S, MAX_STEP_S = 3 * HOUR_S, 20 * HOUR_S
+DETAILED_PERIOD_S = 3 * HOUR_S
+MAX_STEP_S = 20 * HOUR_S
 
 
 def end_of_day(at):
@@ -34,11 +35,9 @@ class SubscriptionSimulation:
     """A user and a web shop, with random outages and failed payments. Times are Unix timestamps."""
 
     def __init__(self, subscriber, monkeypatch, seed, days):
-        self.subscriber, self.random, self.ends_at = (
-            subscriber,
-            Random(seed),
-            START_S + days * DAY_S,
-        )
+        self.subscriber = subscriber
+        self.random = Random(seed)
+        self.ends_at = START_S + days * DAY_S
         rng = self.random
         self.usage_pattern = USAGE_PATTERNS[seed % 4]
         self.has_dialogs = seed // 4 % 3 < 2
@@ -50,7 +49,8 @@ class SubscriptionSimulation:
         self.term_days = 30 if days > 100 else 10
         subscriber.product = subscriber.make_product(remind_days=self.remind_days)
         subscriber.shop_handler = self._handle_shop_request
-        self.key, self.refunded_keys = "KEY-0", set()
+        self.key = "KEY-0"
+        self.refunded_keys = set()
         self.unpaid_periods = [
             self._random_period(2, 1.5 * self.term_days) for _ in range(days // 150 + 1)
         ]
@@ -61,20 +61,18 @@ class SubscriptionSimulation:
         self.key_changes = sorted(
             (self._random_period(0, 0)[0], kind) for kind in ("refund", "evaluation") * 2
         )[::2]
-        self.offline_until = self.paid_at = 0.0
+        self.offline_until = 0.0
+        self.paid_at = 0.0
         # All three are indexed by license key.
-        self.expiry_times, self.last_requests, self.consecutive_failures = (
-            defaultdict(float),
-            {},
-            Counter(),
-        )
-        self.renew_pressed_at, self.is_user_request, self.run_periods, self.event_counts = (
-            -inf,
-            False,
-            [],
-            Counter(),
-        )
-        self.checked_expiry, self.early_requests = 0.0, []
+        self.expiry_times = defaultdict(float)
+        self.last_requests = {}
+        self.consecutive_failures = Counter()
+        self.renew_pressed_at = -inf
+        self.is_user_request = False
+        self.run_periods = []
+        self.event_counts = Counter()
+        self.checked_expiry = 0.0
+        self.early_requests = []
         renew_now = Keyring.renew_now
         monkeypatch.setattr(
             Keyring, "renew_now", lambda keyring: self._call_as_user(renew_now, keyring)
@@ -97,7 +95,8 @@ class SubscriptionSimulation:
 
     def _handle_shop_request(self, key):
         """Return a license for the key, unless there is an outage or the key is not paid for."""
-        now, local_license = self.subscriber.now, self.subscriber.local_license
+        now = self.subscriber.now
+        local_license = self.subscriber.local_license
         self._check_request_interval(key)
         outage_kind = next((kind for start, end, kind in self.outages if start <= now < end), "")
         if now < self.offline_until or outage_kind == "down":
@@ -139,7 +138,8 @@ class SubscriptionSimulation:
         """Record a violation if this request comes earlier than the renewal schedule allows."""
         if self.is_user_request:
             return
-        now, (requested_at, outcome) = self.subscriber.now, self.last_requests[key]
+        now = self.subscriber.now
+        (requested_at, outcome) = self.last_requests[key]
         remaining_s = self.expiry_times[key] - now
         is_urgent = remaining_s <= (self.remind_days or 7) * DAY_S
         backoff_s = min(
@@ -165,7 +165,8 @@ class SubscriptionSimulation:
 
     def run_and_check_invariants(self):
         """Activate a key, then alternate between absence and use until the simulation ends."""
-        subscriber, rng = self.subscriber, self.random
+        subscriber = self.subscriber
+        rng = self.random
         self._try_activate(self.key)
         while subscriber.now < self.ends_at:
             away_days, duration_s = {
@@ -194,8 +195,10 @@ class SubscriptionSimulation:
     def _run_application(self, duration_s):
         """Start the application, check the invariants at each step of the clock, and exit."""
         subscriber = self.subscriber
-        started_at, stop_at = subscriber.now, subscriber.now + duration_s
-        self.run_periods.append(run_period := [started_at, started_at])
+        started_at = subscriber.now
+        stop_at = subscriber.now + duration_s
+        run_period = [started_at, started_at]
+        self.run_periods.append(run_period)
         self._check_reminder_preceded_expiry()
         if self.has_dialogs:
             for _ in range(self.random.choice((1, 1, 2))):
@@ -217,7 +220,8 @@ class SubscriptionSimulation:
 
     def _next_step_time(self, started_at):
         """Return the time of the next change or, shortly after one, of the next renewal."""
-        now, failure_periods = self.subscriber.now, [*self.unpaid_periods, *self.outages]
+        now = self.subscriber.now
+        failure_periods = [*self.unpaid_periods, *self.outages]
         # The worst time for a request is just before an outage ends.
         changes = [at - 1 for start, end, *_ in failure_periods for at in (start, end)]
         changes += [started_at, self.renew_pressed_at, *self.expiry_times.values()]
@@ -226,13 +230,11 @@ class SubscriptionSimulation:
             return next_change
         keyrings = [app.dialog.keys.keyring for app in self.subscriber.apps]
         if not keyrings:
-            keys = tuple(map(bytes.fromhex, self.subscriber.local_license.publisher_keys))
-            keyrings = [
-                keyring := Keyring(
-                    self.subscriber.product, str(self.subscriber.local_license.path), keys
-                )
-            ]
+            local_license = self.subscriber.local_license
+            publisher_keys = tuple(map(bytes.fromhex, local_license.publisher_keys))
+            keyring = Keyring(self.subscriber.product, str(local_license.path), publisher_keys)
             keyring._reschedule_renewals(keyring.read(), None)
+            keyrings = [keyring]
         due_times = [keyring.next_call_at for keyring in keyrings]
         soonest = min((at if now < at < inf else now + MINUTE_S for at in due_times), default=inf)
         return min(soonest, next_change)
@@ -250,7 +252,8 @@ class SubscriptionSimulation:
                 self.event_counts[self.key_changes.pop(0)[1]] += 1
                 if key != "EVALUATION":
                     self.refunded_keys.add(self.key)
-                    self.key, self.paid_at = key, now
+                    self.key = key
+                    self.paid_at = now
         for app in self.subscriber.apps:
             page = app.reminder_window.page if app.reminder_window else app.page
             if page and page.default is ButtonAction.RENEW and self.random.random() < 0.1:
@@ -288,7 +291,8 @@ class SubscriptionSimulation:
         expires_at = max(self.expiry_times.values())
         if self.subscriber.now < expires_at or expires_at == self.checked_expiry:
             return
-        self.checked_expiry, remind_from = expires_at, expires_at - self.remind_days * DAY_S
+        self.checked_expiry = expires_at
+        remind_from = expires_at - self.remind_days * DAY_S
         self.event_counts["ended"] += 1
         has_run = any(
             min(stop, expires_at) - max(start, remind_from) >= 120
@@ -302,7 +306,7 @@ class SubscriptionSimulation:
 
     def _describe_time(self, at):
         """Return the date and the usage pattern, for a failure message."""
-        return f"{datetime.fromtimestamp(at, UTC)}, for a user who works {self.usage_pattern}"
+        return f"{datetime.fromtimestamp(at, UTC)}, usage pattern: {self.usage_pattern}"
 
 
 @pytest.mark.parametrize(
@@ -315,9 +319,8 @@ def test_subscription_invariants_hold_for_25_days(subscriber, monkeypatch, seed,
     A paying user must be licensed, a reminder must precede each expiry, and renewal requests must
     keep to their schedule.
     """
-    (
-        simulation := SubscriptionSimulation(subscriber, monkeypatch, seed, days=25)
-    ).run_and_check_invariants()
+    simulation = SubscriptionSimulation(subscriber, monkeypatch, seed, days=25)
+    (simulation.run_and_check_invariants())
     # The seed must still produce the events that it was chosen for.
     assert simulation.event_counts.keys() >= set(expected_events.split())
 
@@ -331,7 +334,6 @@ def test_subscription_invariants_hold_for_one_year(subscriber, monkeypatch, seed
     A paying user must be licensed, a reminder must precede each expiry, and renewal requests must
     keep to their schedule.
     """
-    (
-        simulation := SubscriptionSimulation(subscriber, monkeypatch, seed, days=365)
-    ).run_and_check_invariants()
+    simulation = SubscriptionSimulation(subscriber, monkeypatch, seed, days=365)
+    (simulation.run_and_check_invariants())
     assert simulation.event_counts["license"] > 1

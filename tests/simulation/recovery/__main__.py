@@ -23,7 +23,9 @@ def main():
     parser.add_argument("--shrink", type=int, default=3, help="how many failures to shrink")
     parser.add_argument("--real", action="store_true", help="with processes and sockets")
     parser.add_argument("--log", action="store_true", help="show the logs of client and servers")
-    args, backend_class, failure_counts = parser.parse_args(), SimulatedBackend, Counter()
+    args = parser.parse_args()
+    backend_class = SimulatedBackend
+    failure_counts = Counter()
     if args.real:
         from tests.simulation.recovery.real_world import ProcessBackend
 

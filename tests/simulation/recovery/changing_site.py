@@ -33,11 +33,11 @@ LONG_AGO = date(2020, 1, 1)
 # F is the application and M an add-on. B is only borrowed, so that no lease uses its seats.
 LICENSES = {
     "all": {"F": {}, "M": {}, "B": {}},
-    "no module": {"F": {}, "B": {}},
-    "only module": {"M": {}},
+    "no add-on": {"F": {}, "B": {}},
+    "only add-on": {"M": {}},
     "one seat": {"F": {"seats": 1}, "M": {"seats": 1}, "B": {}},
-    "module ended": {"F": {}, "M": {"expires": LONG_AGO}, "B": {}},
-    "ended": {name: {"expires": LONG_AGO} for name in "FMB"},
+    "add-on expired": {"F": {}, "M": {"expires": LONG_AGO}, "B": {}},
+    "expired": {name: {"expires": LONG_AGO} for name in "FMB"},
 }
 # Each unrelated service's response to any request. The "silent" service never responds.
 SERVICE_RESPONSES = {
@@ -108,7 +108,9 @@ class ChangingSite:
     """
 
     def __init__(self, backend, directory, patch):
-        self.backend, self.directory, self.publisher = backend, directory, PublisherKey.generate()
+        self.backend = backend
+        self.directory = directory
+        self.publisher = PublisherKey.generate()
         self.machines = {
             key: ServerMachine(
                 directory / f"server-{key}",
@@ -120,9 +122,12 @@ class ChangingSite:
         }
         self.dns = {machine.name: machine.address for machine in self.machines.values()}
         self.dns |= {f"proxy{index}.{DOMAIN}": address for index, address in enumerate(PROXIES)}
-        self.listeners, self.key_hosts = {}, set()
-        self.proxy, self.authority = None, "a"
-        self.network_fault, self.network_fault_until = "", 0.0
+        self.listeners = {}
+        self.key_hosts = set()
+        self.proxy = None
+        self.authority = "a"
+        self.network_fault = ""
+        self.network_fault_until = 0.0
         self.tls_writes = 0
         self.was_rolled_back = False
         self.paths = {
@@ -131,10 +136,12 @@ class ChangingSite:
             "user": directory / "user" / "palclient" / "palclient.ini",
             "site": directory / "site" / "palclient" / "palclient.ini",
         }
-        self.ca_file, self.license_file = directory / "ca.pem", directory / "local.lic"
+        self.ca_file = directory / "ca.pem"
+        self.license_file = directory / "local.lic"
         self.trial_file = directory / "trial.lic"
         # For each valid INI file: its server, and whether it refers to the site file.
-        self._ini_targets, self._counter = {}, count(1)
+        self._ini_targets = {}
+        self._counter = count(1)
         self._dead_names = []
         self._patch_directories_and_dns(patch)
         backend.attach(self)
@@ -186,7 +193,11 @@ class ChangingSite:
         """Delete an INI file, remove its SERVERNAME, or make that invalid."""
         location = self._resolve_rank(rank)
         self._ini_targets.pop(location, None)
-        texts = {"gone": None, "empty": "[License]\n", "invalid": "[License]\nSERVERNAME=a;b;c\n"}
+        texts = {
+            "deleted": None,
+            "empty": "[License]\n",
+            "invalid": "[License]\nSERVERNAME=a;b;c\n",
+        }
         self._write(self.paths[location], texts[damage])
         self._record_key_hosts()
 
@@ -203,11 +214,11 @@ class ChangingSite:
         )
 
     def install_local_license(self, state):
-        """Install a "valid" or "ended" node-locked license, or delete it for None."""
+        """Install a "valid" or "expired" node-locked license, or delete it for None."""
         if state is None:
             self._write(self.license_file, None)
         else:
-            expires = LONG_AGO if state == "ended" else None
+            expires = LONG_AGO if state == "expired" else None
             self._write_local_license(self.license_file, computer_id(), expires=expires)
 
     def _write_local_license(self, path, hostid, **terms):
@@ -231,7 +242,8 @@ class ChangingSite:
             names = [machine.name, *self._dead_names]
             servername = ",".join(f"{self.backend.port}@{name}" for name in names)
             lines = ["[License]", f"SERVERNAME={servername}"]
-            lines += ["LICENSE_SITE_SETTINGS=yes"] * uses_site_settings
+            if uses_site_settings:
+                lines.append("LICENSE_SITE_SETTINGS=yes")
             if machine.authority and not uses_site_settings:
                 lines.append(f"CAFILE={self.ca_file}")
             if machine.access_key and not uses_site_settings:
@@ -248,7 +260,8 @@ class ChangingSite:
             with suppress(ConfigError):
                 config = find_servername(ini=ini)
                 if config.access_key:
-                    key, endpoints = config.access_key.header[1], config.servername.endpoints
+                    key = config.access_key.header[1]
+                    endpoints = config.servername.endpoints
                     self.key_hosts |= {(key, endpoint.host) for endpoint in endpoints}
 
     def _write(self, path, text):
@@ -259,7 +272,8 @@ class ChangingSite:
         if text is None:
             path.unlink(missing_ok=True)
         else:
-            (temp_path := path.with_suffix(".new")).write_text(text)
+            temp_path = path.with_suffix(".new")
+            temp_path.write_text(text)
             os.utime(temp_path, (mtime, mtime))
             temp_path.replace(path)
         os.utime(path.parent, (mtime, mtime))
@@ -270,7 +284,8 @@ class ChangingSite:
         """Write a server's license and keys, and (re)start it, taking over its address."""
         machine = self.machines[server]
         self.stop(server)
-        directory, key_file = machine.directory, machine.directory / "server.pem"
+        directory = machine.directory
+        key_file = machine.directory / "server.pem"
         if not key_file.exists():
             directory.mkdir(parents=True, exist_ok=True)
             PublisherKey.generate().save(key_file)
@@ -418,11 +433,9 @@ class ChangingSite:
             self.backend.listen(address)
 
     def set_network_fault(self, network_fault, seconds):
-        """Start a temporary fault of the application's network: "away" or "deaf"."""
-        self.network_fault, self.network_fault_until = (
-            network_fault,
-            self.backend.now + self.backend.scale_duration(seconds),
-        )
+        """Start a temporary fault of the application's network: "offline" or "drop-responses"."""
+        self.network_fault = network_fault
+        self.network_fault_until = self.backend.now + self.backend.scale_duration(seconds)
 
     def wait(self, seconds):
         """Let time pass while the application runs."""
@@ -444,7 +457,7 @@ class ChangingSite:
             if location in self._ini_targets:
                 break
             if self.paths[location].exists():
-                self.break_ini(location, "gone")
+                self.break_ini(location, "deleted")
         self._update_ini_files()
         if self._ini_targets.get(location) != (server, False) or self._ini_targets.get("named") != (
             server,

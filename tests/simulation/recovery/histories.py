@@ -17,8 +17,12 @@ def generate_history(seed):
     """Return a seed's steps: set up a site, start clients, change the site, and check recovery."""
     generator = _StepGenerator(Random(seed))
     rng = generator.rng
-    steps = [("set_certificate", server, "a", True) for server in SERVERS] * (rng.random() < 0.4)
-    steps += [("set_license", 0, rng.choice(list(LICENSES)))] * (rng.random() < 0.3)
+    steps = []
+    if rng.random() < 0.4:
+        steps += [("set_certificate", server, "a", True) for server in SERVERS]
+    license_name = rng.choice(list(LICENSES))
+    if rng.random() < 0.3:
+        steps.append(("set_license", 0, license_name))
     steps += [
         ("redirect", "site", 0),
         *generator.repeat(rng.choice([0, 0, 0, 1, 2]), generator.site_change_steps),
@@ -38,7 +42,9 @@ def generate_history(seed):
             ("repair", generator.server),
         ]
     steps.append(("check_recovery", rng.randrange(1000)))
-    return [("add_unreachable_triad_members",)] * (rng.random() < 0.25) + steps
+    if rng.random() < 0.25:
+        steps.insert(0, ("add_unreachable_triad_members",))
+    return steps
 
 
 def generate_dialog_history(seed):
@@ -46,9 +52,13 @@ def generate_dialog_history(seed):
     generator = _StepGenerator(Random(seed))
     choice = generator.rng.choice
     ini_faults = [
-        ("break_ini", rank, choice(["gone", "empty", "invalid"])) for rank in ("top", "named")
+        ("break_ini", rank, choice(["deleted", "empty", "invalid"])) for rank in ("top", "named")
     ]
-    server_faults = [("stop", 0), ("set_license", 0, "ended"), ("require_access_key", 0, 1, False)]
+    server_faults = [
+        ("stop", 0),
+        ("set_license", 0, "expired"),
+        ("require_access_key", 0, 1, False),
+    ]
     steps = [("redirect", "site", 0), *choice([ini_faults, [choice(server_faults)]])]
     for client in generator.clients:
         # A trial would close the dialog immediately.
@@ -63,7 +73,8 @@ class _StepGenerator:
     """Generates random steps, mostly for ``server``, to which the site was last redirected."""
 
     def __init__(self, rng):
-        self.rng, self.server = rng, 0
+        self.rng = rng
+        self.server = 0
         self.clients = [self._random_client_spec() for _ in range(rng.choice([1, 2, 2, 3]))]
 
     def repeat(self, count, generate_steps):
@@ -89,7 +100,8 @@ class _StepGenerator:
 
     def application_steps(self):
         """Return a list with one random action of the application: a call or a wait."""
-        choice, lease_index = self.rng.choice, self.rng.randrange(4)
+        choice = self.rng.choice
+        lease_index = self.rng.randrange(4)
         candidates = [
             self.hold_lease_step(),
             ("call", choice(self.clients), choice(CALLS)),
@@ -114,14 +126,16 @@ class _StepGenerator:
 
     def site_change_steps(self):
         """Return the steps of one random change to the servers, settings or network."""
-        choice, current = self.rng.choice, self.server
+        choice = self.rng.choice
+        current = self.server
         other = choice([index for index in SERVERS if index != current])
-        server, service = choice([current, current, current, other]), choice(UNRELATED_SERVICES)
+        server = choice([current, current, current, other])
+        service = choice(UNRELATED_SERVICES)
         update_clients = self.rng.random() < 0.8
         retire_old = choice(
-            [[("stop", current)], [("stop", current)], [("set_license", current, "ended")], []]
+            [[("stop", current)], [("stop", current)], [("set_license", current, "expired")], []]
         )
-        license_new = choice([[], [("set_license", other, choice(["no module", *LICENSES]))]])
+        license_new = choice([[], [("set_license", other, choice(["no add-on", *LICENSES]))]])
         redirect = [
             *license_new,
             ("redirect", choice(["top", "top", *INI_RANKS]), other),
@@ -160,7 +174,7 @@ class _StepGenerator:
                 (
                     "break_ini",
                     choice(["top", "top", "named", *INI_RANKS]),
-                    choice(["gone", "empty", "invalid"]),
+                    choice(["deleted", "empty", "invalid"]),
                 )
             ],
             [(choice(["stop", "start", "lose_state"]), server)],
@@ -170,9 +184,13 @@ class _StepGenerator:
             [("trust_ca", choice(["a", "b", None]))],
             [("require_access_key", server, choice([1, 2, None]), update_clients)],
             [("set_proxy", choice([0, 1, None]), update_clients)],
-            [("install_local_license", choice(["valid", "valid", "ended", None]))],
+            [("install_local_license", choice(["valid", "valid", "expired", None]))],
             [
-                ("set_network_fault", choice(["deaf", "deaf", "away"]), choice([2, 8, 40])),
+                (
+                    "set_network_fault",
+                    choice(["drop-responses", "drop-responses", "offline"]),
+                    choice([2, 8, 40]),
+                ),
                 *self.application_steps(),
             ],
             [("sleep", choice([10, 100, 7200]))],

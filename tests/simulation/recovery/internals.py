@@ -23,7 +23,8 @@ def isolate_clients(patch):
     ):
         if hasattr(module, name):
             patch(module, name, {})
-    pools, original_init = [], ConnectionPool.__init__
+    pools = []
+    original_init = ConnectionPool.__init__
 
     def init_and_track(pool):
         original_init(pool)

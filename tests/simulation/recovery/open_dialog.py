@@ -23,7 +23,10 @@ class DialogDriver:
             patch(module, "monotonic", lambda: backend.now)
         patch(dialog_controller, "QUIET_S", 0.0)
         self.handle = handle
-        self.lease = self.page = self._error = self._refused_settings = None
+        self.lease = None
+        self.page = None
+        self._error = None
+        self._refused_settings = None
         arguments = handle.arguments | {"wait": 0, "timeout": backend.timeout_s, "offline": "auto"}
         self._dialog = DialogController("F", None, arguments).__enter__()
         self.advance()

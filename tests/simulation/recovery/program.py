@@ -26,7 +26,7 @@ TRIAL_RETRY_S = 75.0
 CLIENT_CLASSES = {"sync": Client, "async": AsyncClient}
 TOP_LEVEL_FUNCTIONS = ("checkout", "acheckout", "seat")
 CLIENT_KINDS = (*CLIENT_CLASSES, *CLIENT_CLASSES, *TOP_LEVEL_FUNCTIONS)
-CALLS = ("checkout", "module", "usage", "status", "borrow")
+CALLS = ("checkout", "add-on", "usage", "status", "borrow")
 
 
 class InvariantViolation(AssertionError):
@@ -104,9 +104,12 @@ class RunningApplication:
     def __init__(self, site, patch):
         self._patch = patch
         self._dialogs = []
-        self.site, self.backend = site, site.backend
-        self.handles, self.held_leases = {}, []
-        self._fresh_results, self._stable_since = {}, 0.0
+        self.site = site
+        self.backend = site.backend
+        self.handles = {}
+        self.held_leases = []
+        self._fresh_results = {}
+        self._stable_since = 0.0
 
     def get_handle(self, client_spec):
         """Return the client for a spec such as "async keys trial", creating it on first use."""
@@ -227,10 +230,11 @@ class RunningApplication:
 
         Top-level functions have no client, so they always check out.
         """
-        client, result_of = handle.client, self.backend.result_of
+        client = handle.client
+        result_of = self.backend.result_of
         try:
-            if client is None or name in {"checkout", "module"}:
-                lease = self._check_out(handle, "M" if name == "module" else "F", timeout_s)
+            if client is None or name in {"checkout", "add-on"}:
+                lease = self._check_out(handle, "M" if name == "add-on" else "F", timeout_s)
                 result = assess_lease(lease)
                 result_of(lease.checkin())
                 return result
@@ -255,7 +259,8 @@ class RunningApplication:
 
         One call may repair stale state that another would expose, so ``seed`` shuffles the checks.
         """
-        backend, rng = self.backend, Random(seed)
+        backend = self.backend
+        rng = Random(seed)
         backend.advance(max(0.0, self.site.network_fault_until - backend.now))
         self._stable_since = backend.now
         self._check_dialogs()
@@ -312,11 +317,10 @@ class RunningApplication:
         key = (frozenset(handle.arguments), name)
         if name == "return" or key not in self._fresh_results:
             with Client(holder=Holder(user="new", host="pc"), **handle.arguments) as client:
-                fresh_handle, timeout_s = (
-                    ClientHandle("sync", {}, client, 0),
-                    self.backend.timeout_s,
-                )
-                self._fresh_results[key] = result = self._call(fresh_handle, name, timeout_s)
+                fresh_handle = ClientHandle("sync", {}, client, 0)
+                timeout_s = self.backend.timeout_s
+                result = self._call(fresh_handle, name, timeout_s)
+                self._fresh_results[key] = result
                 if name == "borrow" and result.outcome:
                     self._call(fresh_handle, "return", timeout_s)
         return self._fresh_results[key]
@@ -324,8 +328,9 @@ class RunningApplication:
     def _checkout_with_fresh_client(self, held):
         """Return the result of checking out a held lease's feature with a new client."""
         # Only failures stay cached, because another lease may have taken a seat that was free.
-        name = "module" if held.lease.feature == "M" else "checkout"
-        if self._fresh_results.get((frozenset(held.handle.arguments), name), CallResult(1)).outcome:
+        name = "add-on" if held.lease.feature == "M" else "checkout"
+        cached = self._fresh_results.get((frozenset(held.handle.arguments), name))
+        if cached is None or cached.outcome:
             self._fresh_results.clear()
         return self._call_fresh_client(held.handle, name)
 
@@ -350,7 +355,8 @@ class RunningApplication:
             self.backend.advance(1.0)
             self.advance_dialogs()
         while self._dialogs:
-            (dialog := self._dialogs.pop()).close()
+            dialog = self._dialogs.pop()
+            dialog.close()
             fresh_result = self._call_fresh_client(dialog.handle, "checkout")
             self._require_no_worse(
                 "dialog",
@@ -375,7 +381,7 @@ class RunningApplication:
         kind = handle.client_spec.split()[0]
         if kind not in {"checkout", "acheckout"} and self._may_refuse_tls_downgrade(handle):
             return
-        feature = "M" if name == "module" else "F"
+        feature = "M" if name == "add-on" else "F"
         if kind == "seat" and any(
             held.handle.client_spec.startswith("seat") and held.lease.feature == feature
             for held in self.held_leases
@@ -388,15 +394,11 @@ class RunningApplication:
                 self._require_no_worse(
                     name, handle, running_result, self._call_fresh_client(handle, name)
                 )
-        if (
-            name == "borrow"
-            and not (
-                running_result := self._call(handle, "return", self.backend.step_timeout_s)
-            ).outcome
-        ):
-            self._require_no_worse(
-                "return", handle, running_result, self._call_fresh_client(handle, "return")
-            )
+        if name == "borrow":
+            running_result = self._call(handle, "return", self.backend.step_timeout_s)
+            if running_result.outcome is CallOutcome.FAILURE:
+                fresh_result = self._call_fresh_client(handle, "return")
+                self._require_no_worse("return", handle, running_result, fresh_result)
 
     def _check_refresh(self, held):
         """Check that ``refresh`` gets a license if a new client does."""
@@ -409,7 +411,8 @@ class RunningApplication:
 
     def _check_borrow_and_return(self, held):
         """Check that a lease can borrow and return its seat if a new client gets a seat."""
-        lease, timeout_s = held.lease, self.backend.timeout_s
+        lease = held.lease
+        timeout_s = self.backend.timeout_s
         if lease.is_local or not lease.valid or self._may_refuse_tls_downgrade(held.handle):
             return
         fresh_result = self._checkout_with_fresh_client(held)

@@ -37,17 +37,24 @@ MAX_ITERATIONS = 100_000
 class ProcessBackend:
     """Runs the servers of a `ChangingSite` as processes, on the real clock."""
 
-    ttl_s, step_timeout_s, timeout_s, waits_for_trials = 4.0, 1.0, 10.0, False
+    ttl_s = 4.0
+    step_timeout_s = 1.0
+    timeout_s = 10.0
+    waits_for_trials = False
 
     def __init__(self, directory, patch, _seed):
-        self._stack = stack = ExitStack()
+        stack = ExitStack()
+        self._stack = stack
         stack.enter_context(mock.patch.dict(os.environ, XDG_STATE_HOME=str(directory / "pc")))
         stack.callback(internals.isolate_clients(patch))
         self._loop = stack.enter_context(asyncio.Runner())
         self.port = stack.enter_context(faulty_servers.closed_port())
         # Unused: only the simulated backend inspects requests.
-        self.tls_users, self.violations = set(), []
-        self._site, self._servers, self._listeners = None, {}, {}
+        self.tls_users = set()
+        self.violations = []
+        self._site = None
+        self._servers = {}
+        self._listeners = {}
 
     def __enter__(self):
         return self
@@ -95,7 +102,7 @@ class ProcessBackend:
 
     def suspend_clients(self, seconds):
         """Imitate sleep by taking the network offline."""
-        self._site.set_network_fault("away", seconds)
+        self._site.set_network_fault("offline", seconds)
         self._site.wait(seconds)
 
     def result_of(self, result):
@@ -112,7 +119,8 @@ class ProcessBackend:
         if machine not in self._servers:
             self._servers[machine] = self._stack.enter_context(ServerProcess(directory / "process"))
         server = self._servers[machine]
-        server.license_file, server.state_dir = directory / "license.dat", directory / "state"
+        server.license_file = directory / "license.dat"
+        server.state_dir = directory / "state"
         flags = ["--listen", f"{server.host}:{server.port}", "--ttl", self.ttl_s]
         if machine.access_key:
             flags += ["--access-keys", directory / "keys"]
@@ -128,7 +136,8 @@ class ProcessBackend:
 
     def read_usage(self, machine):
         """Return the usage report of a server."""
-        server, context = self._servers[machine], ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        server = self._servers[machine]
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         get_authority(machine.authority or "a")[0].configure_trust(context)
         scheme = "https" if machine.authority else "http"
         return httpx.get(
@@ -168,7 +177,7 @@ class ProcessBackend:
                 if not (data := source.recv(65536)):
                     return
                 network_fault = self._site.current_network_fault()
-                if network_fault == "away" or (network_fault and source is upstream):
+                if network_fault == "offline" or (network_fault and source is upstream):
                     connection.wait_for_disconnect()
                     return
                 (connection.sock if source is upstream else upstream).sendall(data)

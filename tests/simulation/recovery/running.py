@@ -59,10 +59,11 @@ def check_random_history(
     violations = [violation]
 
     def fails_same_check(shorter):
-        found = find_violation(shorter, backend_class, seed)
-        is_alike = found is not None and found.check_name == violation.check_name
-        violations.extend([found] * is_alike)
-        return is_alike
+        candidate = find_violation(shorter, backend_class, seed)
+        if candidate is None or candidate.check_name != violation.check_name:
+            return False
+        violations.append(candidate)
+        return True
 
     steps = shrink(steps, fails_same_check) if shrinks else steps
     violations[-1].add_note("\n".join([f"seed {seed}:", *(f"    {step}," for step in steps)]))

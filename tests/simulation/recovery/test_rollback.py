@@ -12,9 +12,9 @@ sync_and_async = pytest.mark.parametrize("client_spec", ["sync", "async keys"])
 def app():
     """An application whose server has a snapshot, and has since reached a much higher term."""
     with open_application() as app:
-        app.site.redirect("site", 0)
-        app.site.snapshot(0)
-        app.site.restore_backup(0)
+        app.site.redirect("site", server=0)
+        app.site.snapshot(server=0)
+        app.site.restore_backup(server=0)
         yield app
         assert not app.backend.violations
 
@@ -30,13 +30,13 @@ def test_lease_reclaims_seat_after_each_rollback(app, client_spec):
     lease = app.hold_lease(client_spec, "F")
     for _ in range(2):
         term = lease.term
-        site.roll_back(0)
+        site.roll_back(server=0)
         site.wait(site.backend.ttl_s + 1)
         assert lease.valid
         assert lease.term < term
         assert seats_in_use(app) == 1
         # Raise the term again for the next rollback.
-        site.restore_backup(0)
+        site.restore_backup(server=0)
         site.wait(RECOVERY_TIME_S)
 
 
@@ -44,10 +44,13 @@ def test_lease_reclaims_seat_after_each_rollback(app, client_spec):
 @pytest.mark.parametrize("call", ["checkout", "usage", "borrow"])
 def test_idle_client_succeeds_on_second_call_after_rollback(app, client_spec, call):
     assert app.call(client_spec, "checkout").outcome is CallOutcome.SUCCESS
-    app.site.roll_back(0)
+
+    app.site.roll_back(server=0)
     assert "Try again in ten seconds" in app.call(client_spec, call).text
+
     app.site.wait(ROLLBACK_DELAY_S)
     assert app.call(client_spec, call).outcome is CallOutcome.SUCCESS
+
     app.site.wait(5)
     # The failed call has leaked no seat.
     assert seats_in_use(app) == (call == "borrow")
@@ -57,11 +60,12 @@ def test_borrowed_seat_stays_valid_and_can_be_returned_after_rollback(app):
     borrowed_lease = app.hold_lease("sync keys", "F")
     borrowed_lease.borrow(for_s=3600)
     other_lease = app.hold_lease("sync keys", "M")
-    app.site.roll_back(0)
+    app.site.roll_back(server=0)
     app.site.wait(app.backend.ttl_s + 1)
     assert other_lease.valid
     assert borrowed_lease.valid
     assert borrowed_lease.is_borrowed
+
     borrowed_lease.return_borrowed()
     app.site.wait(RECOVERY_TIME_S)
     assert borrowed_lease.valid

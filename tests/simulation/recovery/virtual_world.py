@@ -45,7 +45,10 @@ class NoResponse(BaseException):
 class SimulatedBackend(ClientSimulation):
     """Runs the servers and network of a `ChangingSite` in this thread, on a virtual clock."""
 
-    port, step_timeout_s, timeout_s, waits_for_trials = 27000, 2.0, 3.0, True
+    port = 27000
+    step_timeout_s = 2.0
+    timeout_s = 3.0
+    waits_for_trials = True
 
     def __init__(self, directory, patch, seed):
         self._close_clients = internals.isolate_clients(patch)
@@ -54,10 +57,14 @@ class SimulatedBackend(ClientSimulation):
         self.current_process = SimulatedProcess(SimulatedComputer("pc", directory / "pc"))
         # Discard the simulation's default server, because the site starts its own.
         self.servers.pop().__exit__()
-        self._foreground_flow, self._is_in_background = None, False
-        self.site, self.streams, self._servers_by_machine = None, [], {}
+        self._foreground_flow = None
+        self._is_in_background = False
+        self.site = None
+        self.streams = []
+        self._servers_by_machine = {}
         # The user names of clients that must keep using TLS, and the violations found in requests.
-        self.tls_users, self.violations = set(), []
+        self.tls_users = set()
+        self.violations = []
 
     def _replace_transport(self, patch):
         """Keep the real transport, but simulate its worker threads and TCP connections."""
@@ -139,9 +146,11 @@ class SimulatedBackend(ClientSimulation):
             self._servers_by_machine[machine] = SimulatedServer(
                 machine.directory / "unused", ttl_s=self.ttl_s
             )
-        server, directory = self._servers_by_machine[machine], machine.directory
+        server = self._servers_by_machine[machine]
+        directory = machine.directory
         (directory / "state").mkdir(exist_ok=True)
-        server.true_time_s, server.vendor = self.wall_s, machine.vendor
+        server.true_time_s = self.wall_s
+        server.vendor = machine.vendor
         server.settings = replace(
             server.settings,
             license=directory / "license.dat",
@@ -204,7 +213,8 @@ class _PeerSocket(socket.socket):
 @lru_cache(maxsize=16)
 def _handshake(client_context, hostname, authority):
     """Run a TLS handshake in memory. Only a success is cached; a failure raises each time."""
-    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
     client = client_context.wrap_bio(to_client, to_server, server_hostname=hostname)
     with suppress(ssl.SSLWantReadError):
         client.do_handshake()
@@ -221,16 +231,19 @@ class SimulatedStream(httpcore.NetworkStream):
     """An in-memory connection. ``addresses`` holds its peer, then any tunnel's target."""
 
     def __init__(self, backend, address):
-        self._backend, self._site = backend, backend.site
-        if self._site.current_network_fault() == "away":
+        self._backend = backend
+        self._site = backend.site
+        if self._site.current_network_fault() == "offline":
             raise OSError(errno.ENETUNREACH, "Network is unreachable")
         if address not in self._site.listeners:
             raise OSError(errno.ECONNREFUSED, "Connection refused")
         client_end, self._server_end = socket.socketpair()
         self._socket = _PeerSocket(fileno=client_end.detach())
         self._socket.peer = (address, backend.port)
-        self.addresses, self.is_blackholed = [address], False
-        self._has_tls, self._response = False, b""
+        self.addresses = [address]
+        self.is_blackholed = False
+        self._has_tls = False
+        self._response = b""
         backend.streams.append(self)
 
     def hang_up(self):
@@ -260,7 +273,7 @@ class SimulatedStream(httpcore.NetworkStream):
     def write(self, buffer, timeout=None):  # noqa: ARG002
         """Serve a complete request and buffer the response, unless a network fault drops either."""
         network_fault = self._site.current_network_fault()
-        if self.is_blackholed or network_fault == "away":
+        if self.is_blackholed or network_fault == "offline":
             raise NoResponse
         self._response = self._serve(buffer) if self._server_end.fileno() >= 0 else b""
         if self._response is None or network_fault:
@@ -268,7 +281,8 @@ class SimulatedStream(httpcore.NetworkStream):
 
     def read(self, max_bytes, timeout=None):  # noqa: ARG002
         """Return the next bytes of the response."""
-        data, self._response = self._response[:max_bytes], self._response[max_bytes:]
+        data = self._response[:max_bytes]
+        self._response = self._response[max_bytes:]
         return data
 
     def _serve(self, request):
@@ -312,5 +326,5 @@ class SimulatedStream(httpcore.NetworkStream):
         user = json.loads(body or "{}").get("holder", {}).get("user", "")
         if user in self._backend.tls_users and not self._has_tls:
             self._backend.violations.append(
-                InvariantViolation("TLS", f"{user} has left TLS by itself")
+                InvariantViolation("TLS", f"{user} stopped using TLS without a refresh")
             )

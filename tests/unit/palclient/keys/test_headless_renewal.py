@@ -60,9 +60,11 @@ def test_checkout_error_reports_latest_renewal_failure(
             checkout_error(active_subscriber, version="999")
         )
         active_subscriber.jump_clock(HOUR_S)
+
     # A successful renewal clears the failure.
     active_subscriber.shop_handler = working_shop
     assert active_subscriber.renew_license()
+
     active_subscriber.jump_clock(40 * DAY_S)
     assert "not renewed" not in checkout_error(active_subscriber).user_message
 
@@ -76,6 +78,7 @@ def test_server_checkout_error_also_reports_renewal_failure(subscriber, server):
     subscriber.renew_license()
     error = checkout_error(subscriber, "G", servers=server.servername)
     assert error.user_message.endswith(f"{PAYMENT_DECLINED.message} {original_error.user_message}")
+
     page = subscriber.start_app("G", servers=server.servername).page
     assert (page.text + page.note).count(PAYMENT_DECLINED.message) == 1
 
@@ -83,11 +86,14 @@ def test_server_checkout_error_also_reports_renewal_failure(subscriber, server):
 def test_checkout_error_reports_paid_key_instead_of_old_evaluation_key(active_subscriber):
     active_subscriber.shop_handler = lambda _: active_subscriber.local_license.issue("F", days=3)
     active_subscriber.activate_key("EVALUATION")
-    active_subscriber.shop_handler = lambda key: Mock(
-        side_effect=PAYMENT_DECLINED if key == "KEY-12345" else OSError
-    )()
+
+    def fail_renewal(key):
+        raise PAYMENT_DECLINED if key == "KEY-12345" else OSError
+
+    active_subscriber.shop_handler = fail_renewal
     active_subscriber.jump_clock(40 * DAY_S)
     active_subscriber.renew_license()
+
     assert PAYMENT_DECLINED.message in checkout_error(active_subscriber).user_message
 
 
@@ -102,6 +108,7 @@ def test_only_new_unlicensed_process_skips_backoff_after_outage(
     working_shop = active_subscriber.shop_handler
     active_subscriber.fail_shop_requests(failure)
     active_subscriber.jump_clock(days * DAY_S)
+
     # Build up a long backoff.
     for _ in range(7):
         active_subscriber.jump_clock(4 * HOUR_S)
@@ -109,6 +116,7 @@ def test_only_new_unlicensed_process_skips_backoff_after_outage(
     active_subscriber.shop_handler = working_shop
     active_subscriber.jump_clock(MINUTE_S - 1)
     assert not renew_in_new_process(active_subscriber)
+
     active_subscriber.jump_clock(1)
     assert not active_subscriber.renew_license()
     assert renew_in_new_process(active_subscriber) is retries
@@ -132,17 +140,19 @@ def test_unlicensed_process_waits_for_renewal_by_other_process(
 
     def wait_until(condition, limit_s):
         while not condition() and len(polls) * 10 < limit_s:
-            polls.append(
-                active_subscriber.jump_clock(10) if is_killed else other_keyring._renew(claimed_key)
-            )
+            polls.append(active_subscriber.now)
+            if is_killed:
+                active_subscriber.jump_clock(10)
+            else:
+                other_keyring._renew(claimed_key)
 
     monkeypatch.setattr(api, "wait_until", wait_until)
     monkeypatch.setattr(api, "monotonic", lambda: active_subscriber.now)
-    assert (
-        active_subscriber.renew_license(),
-        len(polls),
-        len(active_subscriber.shop_requests),
-    ) == expected
+    expected_result, expected_polls, expected_requests = expected
+
+    assert active_subscriber.renew_license() == expected_result
+    assert len(polls) == expected_polls
+    assert len(active_subscriber.shop_requests) == expected_requests
 
 
 def test_wait_for_other_process_is_limited_to_60_seconds(active_subscriber, monkeypatch):
@@ -170,4 +180,5 @@ def test_activation_warns_visibly_if_key_cannot_be_stored(subscriber, monkeypatc
     logs.warn_visibly.assert_called_once()
     assert "Read-only" in caplog.text
     assert "KEY-12345" not in caplog.text
+
     checkout("F", **subscriber.local_license.arguments).checkin()

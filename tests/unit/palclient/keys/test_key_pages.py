@@ -50,8 +50,10 @@ def test_dialog_installs_add_on_key_and_still_prompts_for_main_key(subscriber):
     subscriber.advance(DAY_S / 2, step_s=DAY_S / 4)  # The dialog notices the changed license file.
     assert "RENDER is installed. This key does not include a license for Sketch" in app.page.problem
     assert app.page.default is ButtonAction.ACTIVATE
+
     app.press(ButtonAction.ACTIVATE, "KEY-F")
     assert "Sketch is ready" in app.page.text
+
     checkout("RENDER", **subscriber.local_license.arguments).checkin()
 
 
@@ -62,7 +64,8 @@ def test_add_on_for_other_computer_is_refused(subscriber):
         hostid="0200DEADBEEF",
         features=[Feature("RENDER")],
     )
-    (app := subscriber.start_app()).press(ButtonAction.ACTIVATE, "KEY-RENDER")
+    app = subscriber.start_app()
+    app.press(ButtonAction.ACTIVATE, "KEY-RENDER")
     assert "another computer" in app.page.problem
 
 
@@ -77,11 +80,16 @@ def test_license_window_mentions_payment_only_after_shop_responds(subscriber):
         with open_license_window(subscriber, app) as window:
             pages.append(settle_dialog(window))
 
-    subscriber.shop_handler = lambda _: record_page() or unchanged_license
+    def handle_renewal(_key):
+        record_page()
+        return unchanged_license
+
+    subscriber.shop_handler = handle_renewal
     for days in (25, 2):
         subscriber.jump_clock(days * DAY_S)
         record_page()
         subscriber.renew_license()
         record_page()
+
     assert ["payment" in page.text for page in pages] == [False, False, True] * 2
     assert [page.default is ButtonAction.RENEW for page in pages] == [False, False, True] * 2

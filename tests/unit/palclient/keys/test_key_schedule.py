@@ -11,13 +11,13 @@ from palclient.client.sources.local.key_model import (
 )
 from palclient.keys.schedule import FeatureRequirement, is_abandoned, schedule_renewals
 
-MINUTE_S, HOUR_S, DAY_S = 60, 3600, 86_400
+MINUTE_S = 60
+HOUR_S = 3600
+DAY_S = 86_400
 NOW = 20_000.0 * DAY_S
-REFUSED, UNREACHABLE, UNUSABLE = (
-    ActivationOutcome.REFUSED,
-    ActivationOutcome.UNREACHABLE,
-    ActivationOutcome.UNUSABLE,
-)
+REFUSED = ActivationOutcome.REFUSED
+UNREACHABLE = ActivationOutcome.UNREACHABLE
+UNUSABLE = ActivationOutcome.UNUSABLE
 
 
 def make_line(days_left=inf, feature="F", version="1.0", starts_in_days=-100):
@@ -87,18 +87,23 @@ def test_jitter_differs_between_keys():
         make_key(str(index), outcome=UNREACHABLE, failures=9): [make_line(30)]
         for index in range(20)
     }
-    assert len(set(schedule_renewals(keys, NOW, 7).values())) > 10
+    assert len(set(schedule_renewals(keys, NOW, remind_days=7).values())) > 10
 
 
 def test_backoff_starts_at_failure_but_expired_key_is_retried_hourly():
     # The request was sent 50 minutes ago, and has only just failed.
     slow_failure = {"outcome": UNREACHABLE, "requested_at": NOW - 50 * MINUTE_S}
-    assert renewal_delay([make_line(30)], failures=1, **slow_failure) == MINUTE_S
-    assert renewal_delay([make_line(-1)], failures=9, **slow_failure) == 10 * MINUTE_S
+    assert renewal_delay([make_line(days_left=30)], failures=1, **slow_failure) == MINUTE_S
+    assert renewal_delay([make_line(days_left=-1)], failures=9, **slow_failure) == 10 * MINUTE_S
 
 
 def test_expiring_line_is_not_urgent_if_another_line_extends_it():
-    assert renewal_delay([make_line(3), make_line(30, starts_in_days=3)], outcome=REFUSED) == DAY_S
+    assert (
+        renewal_delay(
+            [make_line(days_left=3), make_line(days_left=30, starts_in_days=3)], outcome=REFUSED
+        )
+        == DAY_S
+    )
     # A gap, another feature or an older version does not extend it.
     for other_line in (
         make_line(30, starts_in_days=4),
@@ -109,17 +114,39 @@ def test_expiring_line_is_not_urgent_if_another_line_extends_it():
 
 
 def test_key_is_renewed_hourly_until_its_license_starts():
-    assert renewal_delay([make_line(30, starts_in_days=2)]) == HOUR_S
+    assert renewal_delay([make_line(days_left=30, starts_in_days=2)]) == HOUR_S
 
 
 def test_key_is_renewed_unless_all_lines_are_perpetual():
     assert renewal_delay([make_line()]) == inf
-    assert renewal_delay([make_line(), make_line(30, "G")], features=("F", "G")) == DAY_S
-    assert renewal_delay([make_line(), make_line(30, version="2.0")]) == DAY_S
-    assert renewal_delay([make_line(), make_line(-1, "G")], features=("F", "G")) == HOUR_S
-    assert renewal_delay([make_line()], time_limited_lines=(make_line(-99, "G"),)) == DAY_S
-    assert renewal_delay([make_line()], time_limited_lines=(make_line(-9),)) == inf
-    assert renewal_delay([make_line(-1, "G"), make_line(30)], outcome=REFUSED) == DAY_S
+    assert (
+        renewal_delay([make_line(), make_line(days_left=30, feature="G")], features=("F", "G"))
+        == DAY_S
+    )
+    assert renewal_delay([make_line(), make_line(days_left=30, version="2.0")]) == DAY_S
+    assert (
+        renewal_delay([make_line(), make_line(days_left=-1, feature="G")], features=("F", "G"))
+        == HOUR_S
+    )
+
+
+def test_previously_issued_line_is_renewed_unless_now_perpetual():
+    # Both lines have expired. The perpetual line covers feature F, but not G.
+    assert (
+        renewal_delay([make_line()], time_limited_lines=(make_line(days_left=-99, feature="G"),))
+        == DAY_S
+    )
+    assert renewal_delay([make_line()], time_limited_lines=(make_line(days_left=-9),)) == inf
+
+
+def test_renewal_is_hourly_only_if_feature_of_key_is_unlicensed():
+    # By default, the key is only for feature F.
+    assert (
+        renewal_delay(
+            [make_line(days_left=-1, feature="G"), make_line(days_left=30)], outcome=REFUSED
+        )
+        == DAY_S
+    )
     assert renewal_delay([]) == HOUR_S
     assert renewal_delay([], features=()) == DAY_S
 
@@ -140,7 +167,10 @@ def test_key_is_renewed_hourly_for_90_days_after_one_feature_expires(
     other_line, requirement, expected
 ):
     """The key's main line is still valid, but the application may be waiting for the other one."""
-    assert renewal_delay([make_line(30)], requirement, time_limited_lines=(other_line,)) == expected
+    assert (
+        renewal_delay([make_line(days_left=30)], requirement, time_limited_lines=(other_line,))
+        == expected
+    )
 
 
 def test_perpetual_key_is_renewed_if_other_feature_or_version_is_required():
@@ -166,13 +196,28 @@ def test_newer_version_on_trial_triggers_one_immediate_renewal():
 
 def test_feature_covered_by_one_key_does_not_renew_unrelated_key():
     # Key A is perpetual for F. It is tried for G only after key B's license has expired.
-    keys = {make_key(): [make_line()], make_key("B", features=("G",)): [make_line(30, "G")]}
-    assert schedule_renewals(keys, NOW, 7, make_requirement("G", is_met=True))["A"] == inf
-    assert schedule_renewals(keys, NOW + 31 * DAY_S, 7, make_requirement("G"))["A"] == NOW + HOUR_S
-    # It may provide a newer version of its own feature, though.
-    keys = {make_key(): [make_line()], make_key("B"): [make_line(14, version="2.0")]}
+    keys = {
+        make_key(): [make_line()],
+        make_key("B", features=("G",)): [make_line(days_left=30, feature="G")],
+    }
     assert (
-        schedule_renewals(keys, NOW, 7, make_requirement(version="2.0", is_met=True))["A"]
+        schedule_renewals(keys, NOW, remind_days=7, requirement=make_requirement("G", is_met=True))[
+            "A"
+        ]
+        == inf
+    )
+    assert (
+        schedule_renewals(keys, NOW + 31 * DAY_S, remind_days=7, requirement=make_requirement("G"))[
+            "A"
+        ]
+        == NOW + HOUR_S
+    )
+    # It may provide a newer version of its own feature, though.
+    keys = {make_key(): [make_line()], make_key("B"): [make_line(days_left=14, version="2.0")]}
+    assert (
+        schedule_renewals(
+            keys, NOW, remind_days=7, requirement=make_requirement(version="2.0", is_met=True)
+        )["A"]
         == NOW + DAY_S
     )
 
@@ -188,12 +233,15 @@ def test_key_is_polled_every_minute_for_15_minutes_after_purchase(minutes_ago, e
 
 
 def test_first_poll_is_one_minute_after_purchase():
-    assert renewal_delay([make_line(30)], requested_at=NOW - HOUR_S, purchase_at=NOW) == MINUTE_S
+    assert (
+        renewal_delay([make_line(days_left=30)], requested_at=NOW - HOUR_S, purchase_at=NOW)
+        == MINUTE_S
+    )
 
 
 @pytest.mark.parametrize("requested_at", [NOW + 400 * DAY_S, inf, float("nan")])
 def test_key_is_due_immediately_if_last_request_time_is_invalid(requested_at):
-    assert renewal_delay([make_line(30)], requested_at=requested_at) == 0
+    assert renewal_delay([make_line(days_left=30)], requested_at=requested_at) == 0
 
 
 @pytest.mark.parametrize(

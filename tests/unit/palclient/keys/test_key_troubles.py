@@ -33,7 +33,12 @@ def due_subscriber(subscriber):
 
 def call_during_shop_request(due_subscriber, callback):
     original_handler = due_subscriber.shop_handler
-    due_subscriber.shop_handler = lambda key: (callback(), original_handler(key))[1]
+
+    def handler(key):
+        callback()
+        return original_handler(key)
+
+    due_subscriber.shop_handler = handler
 
 
 def fail_key_file_writes(monkeypatch):
@@ -54,11 +59,14 @@ def test_renewal_waits_until_last_day_if_key_file_is_unwritable(
     assert due_subscriber.renew_license() is False
     assert due_subscriber.shop_requests == []
     assert "No space left" in caplog.text
+
     due_subscriber.jump_clock(DAY_S)
     assert due_subscriber.renew_license()
+
     due_subscriber.jump_clock(2 * DAY_S)
     assert due_subscriber.renew_license() is False
     assert len(due_subscriber.shop_requests) == 1
+
     # A new process also sees the renewed license, although it cannot link it to the key.
     monkeypatch.setattr(key_store, "_unsaved_changes", {})
     assert due_subscriber.renew_license() is False
@@ -92,6 +100,7 @@ def test_expired_add_on_is_renewed_if_key_file_is_unwritable(subscriber, monkeyp
     subscriber.shop_handler = lambda _key: issue("F")
     subscriber.jump_clock(5 * DAY_S)
     subscriber.renew_license()
+
     # Only the stored key still records the add-on G.
     subscriber.local_license.path.write_text(issue("F"))
     fail_key_file_writes(monkeypatch)
@@ -156,18 +165,25 @@ def test_dialog_reports_renewal_failure_if_key_file_is_unwritable(
     due_subscriber.exit_apps()
     due_subscriber.jump_clock(2 * DAY_S)
     pages.append(due_subscriber.start_app().page)
-    assert [(message in page.text, page.default) for page in pages] == [(True, default_button)] * 2
+    for page in pages:
+        assert message in page.text
+        assert page.default == default_button
 
 
 def test_running_application_restores_lapsed_add_on_within_one_hour(subscriber):
     issue = subscriber.local_license.issue
-    shop_with_add_on = subscriber.shop_handler = lambda _key: issue("F") + issue("G", days=3)
+
+    def shop_with_add_on(_key):
+        return issue("F") + issue("G", days=3)
+
+    subscriber.shop_handler = shop_with_add_on
     subscriber.activate_key()
     subscriber.start_app()
     subscriber.shop_handler = lambda _key: issue("F")
     subscriber.advance(5 * DAY_S + HOUR_S, step_s=HOUR_S)
     with pytest.raises(PalError):
         checkout("G", **subscriber.local_license.arguments)
+
     subscriber.shop_handler = shop_with_add_on
     subscriber.advance(HOUR_S)
     with checkout("G", **subscriber.local_license.arguments) as add_on_lease:
@@ -255,11 +271,13 @@ def test_key_is_renewed_only_by_products_that_activated_it(due_subscriber):
     products = [due_subscriber.product, replace(due_subscriber.product, name="Sketch Viewer")]
     due_subscriber.product = products[1]
     due_subscriber.activate_key()
-    for due_subscriber.product in products * 2:
+    for product in products * 2:
+        due_subscriber.product = product
         due_subscriber.jump_clock(DAY_S)
         assert due_subscriber.renew_license()
     due_subscriber.jump_clock(DAY_S)
     due_subscriber.product = replace(due_subscriber.product, name="Another program")
+
     assert not due_subscriber.renew_license()
 
 
@@ -271,15 +289,18 @@ def test_key_still_renews_after_older_release_reassigns_its_product(due_subscrib
 
 
 def test_renew_license_restores_lapsed_add_on_within_one_hour(subscriber):
-    shop_with_add_on = subscriber.shop_handler = lambda _: (
-        subscriber.local_license.issue("F") + subscriber.local_license.issue("G", days=30)
-    )
+
+    def shop_with_add_on(_key):
+        return subscriber.local_license.issue("F") + subscriber.local_license.issue("G", days=30)
+
+    subscriber.shop_handler = shop_with_add_on
     subscriber.activate_key()
     subscriber.shop_handler = lambda _: subscriber.local_license.issue("F")
     subscriber.jump_clock(32 * DAY_S)
     subscriber.renew_license()
     subscriber.shop_handler = shop_with_add_on
     subscriber.jump_clock(HOUR_S)
+
     assert subscriber.renew_license()
 
 
@@ -287,12 +308,14 @@ def test_license_invalidated_by_clock_correction_is_renewed_within_one_hour(due_
     unchanged_license = due_subscriber.local_license.issue("F", days=30)
     due_subscriber.shop_handler = lambda _: unchanged_license
     due_subscriber.renew_license()
+
     # Use the license while the clock is ahead, so that the correction looks like tampering.
     due_subscriber.jump_clock(20 * DAY_S)
     checkout("F", **due_subscriber.local_license.arguments).checkin()
     due_subscriber.jump_clock(-20 * DAY_S + HOUR_S)
     due_subscriber.shop_handler = lambda _: due_subscriber.local_license.issue("F", days=31)
     assert due_subscriber.renew_license()
+
     checkout("F", **due_subscriber.local_license.arguments).checkin()
 
 

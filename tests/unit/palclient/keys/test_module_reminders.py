@@ -1,6 +1,8 @@
 """Expiry reminders for add-on G, which has no dialog of its own, in application F."""
 # ruff: noqa: F811 - fixtures
 
+from types import SimpleNamespace
+
 import pytest
 
 from palclient import install_license
@@ -37,11 +39,15 @@ def activate_features(subscriber, key="KEY-12345", **days_by_feature):
 def unpaid_add_on(subscriber):
     """Activate a perpetual license with a 30-day add-on, and decline all further payments.
 
-    Return a function that makes payments succeed again.
+    The result's ``resume_payments()`` makes renewals succeed again.
     """
     shop = activate_features(subscriber, F=None, G=30)
     subscriber.fail_shop_requests(PAYMENT_DECLINED)
-    return shop
+
+    def resume_payments():
+        subscriber.shop_handler = shop
+
+    return SimpleNamespace(resume_payments=resume_payments)
 
 
 @pytest.mark.usefixtures("unpaid_add_on")
@@ -53,6 +59,7 @@ def test_unpaid_add_on_reminder_appears_daily_without_delaying_startup(subscribe
     app = subscriber.start_app(run_due_work=False)
     assert app.is_licensed is True
     assert subscriber.reminder_times == []
+
     subscriber.run_due_work()
     page = app.reminder_window.page
     assert page.icon == "warning"
@@ -61,6 +68,7 @@ def test_unpaid_add_on_reminder_appears_daily_without_delaying_startup(subscribe
     assert page_facts(page) == {"G works until:": str(days_from_today(6))}
     assert page.status == "The rest of Sketch will keep working."
     assert page.default == ButtonAction.RENEW
+
     for step_s, total_reminders in ((23 * HOUR_S, 1), (HOUR_S, 2), (5 * DAY_S, 3), (DAY_S, 3)):
         app.dismiss_reminder()
         subscriber.advance(step_s, step_s=step_s)
@@ -68,7 +76,7 @@ def test_unpaid_add_on_reminder_appears_daily_without_delaying_startup(subscribe
 
 
 def test_add_on_reminder_waits_for_pending_renewal(subscriber, unpaid_add_on):
-    subscriber.shop_handler = unpaid_add_on
+    unpaid_add_on.resume_payments()
     subscriber.jump_clock(26 * DAY_S)
     app = subscriber.start_app(run_due_work=False)
     assert not is_add_on_reminder_due(app.dialog.keys, app.lease, subscriber.product)
@@ -79,7 +87,7 @@ def test_add_on_reminder_waits_for_pending_renewal(subscriber, unpaid_add_on):
 def test_add_on_reminder_is_not_due_if_renewal_completes_during_check(
     subscriber, unpaid_add_on, monkeypatch
 ):
-    subscriber.shop_handler = unpaid_add_on
+    unpaid_add_on.resume_payments()
     subscriber.jump_clock(26 * DAY_S)
     app = subscriber.start_app(run_due_work=False)
     monkeypatch.setattr(
@@ -104,10 +112,12 @@ def test_perpetual_add_on_license_suppresses_reminder_unless_older_version(
 @pytest.mark.parametrize("user_action", ["wait", "try again"])
 def test_purchase_page_shows_success_once_add_on_is_renewed(subscriber, unpaid_add_on, user_action):
     subscriber.jump_clock(26 * DAY_S)
-    (app := subscriber.start_app()).press(ButtonAction.RENEW)
+    app = subscriber.start_app()
+    app.press(ButtonAction.RENEW)
     subscriber.advance(MINUTE_S)
     assert app.reminder_window.page.state is PageKind.PURCHASE
-    subscriber.shop_handler = unpaid_add_on
+
+    unpaid_add_on.resume_payments()
     if user_action == "wait":
         subscriber.advance(MINUTE_S)
     else:
@@ -131,6 +141,7 @@ def test_reminder_lists_both_add_ons_and_retry_sends_one_request(subscriber, day
     assert page.heading == "Your license for H expires in 5 days"
     assert page.default == ButtonAction.RETRY
     assert "email its ID" in page.text
+
     subscriber.jump_clock(1)
     app.press(ButtonAction.RETRY)
     # One request at startup, and one for the retry.
@@ -145,6 +156,7 @@ def test_license_window_reports_refusal_of_separate_add_on_key(subscriber, tmp_p
     subscriber.fail_shop_requests(PAYMENT_DECLINED)
     subscriber.jump_clock(2 * DAY_S)
     page = start_and_read_license_window(subscriber)
+
     assert page.heading == "Your license for G could not be renewed"
     assert page.text == PAYMENT_DECLINED.message
     assert page.default == ButtonAction.RENEW
@@ -160,6 +172,7 @@ def test_expiring_evaluation_add_on_does_not_make_subscription_look_unpaid(subsc
         subscriber.start_app().reminder_window.page.heading
         == "Your license for G expires in 5 days"
     )
+
     page = start_and_read_license_window(subscriber)
     assert page.icon == "success"
     assert page.default == ButtonAction.CLOSE
@@ -178,6 +191,7 @@ def test_main_license_reminder_lists_add_on_only_if_it_expires_earlier(
     subscriber.fail_shop_requests(OSError())
     subscriber.jump_clock(26 * DAY_S)
     page = subscriber.start_app().reminder_window.page
+
     assert page.heading == "Your license for Sketch expires in 5 days"
     assert len(page.facts) == expected_rows
     assert ButtonAction.RENEW not in page.buttons
@@ -192,6 +206,7 @@ def test_license_window_offers_to_renew_add_on_for_90_days_after_expiry(
     subscriber.shop_handler = lambda _: subscriber.local_license.issue("F")
     subscriber.jump_clock(days * DAY_S)
     page = start_and_read_license_window(subscriber)
+
     assert page.icon == "success"
     assert page.default == ButtonAction.CLOSE
     assert subscriber.reminder_times == []
@@ -206,7 +221,8 @@ def test_activation_confirmation_lists_add_on_only_if_it_expires_soon(
     subscriber.shop_handler = lambda _: (
         subscriber.local_license.issue("F") + subscriber.local_license.issue("G", days=days)
     )
-    (app := subscriber.start_app()).press(ButtonAction.ACTIVATE, "KEY-12345")
+    app = subscriber.start_app()
+    app.press(ButtonAction.ACTIVATE, "KEY-12345")
     assert len(app.page.facts) == expected_rows
 
 
@@ -222,6 +238,7 @@ def test_add_on_reminder_appears_during_trial(subscriber):
     activate_features(subscriber, G=3)
     app = subscriber.start_app()
     assert len(subscriber.reminder_times) == 1
+
     page = app.reminder_window.page
     assert page.heading == "Your license for G expires in 4 days"
     assert page.default == ButtonAction.RENEW
@@ -246,6 +263,7 @@ def test_no_add_on_reminder_for_upgrade_trial_or_distant_expiry(subscriber, case
     subscriber.shop_handler = lambda _: license_text
     subscriber.activate_key()
     page = start_and_read_license_window(subscriber)
+
     assert page.icon == "success"
     assert len(page.facts) == 1
     assert subscriber.reminder_times == []
@@ -253,9 +271,11 @@ def test_no_add_on_reminder_for_upgrade_trial_or_distant_expiry(subscriber, case
 
 def test_add_on_renewal_does_not_close_license_entry_page(subscriber, unpaid_add_on):
     subscriber.jump_clock(26 * DAY_S)
-    (app := subscriber.start_app()).press(ButtonAction.ENTER_LICENSE)
-    subscriber.shop_handler = unpaid_add_on
+    app = subscriber.start_app()
+    app.press(ButtonAction.ENTER_LICENSE)
+    unpaid_add_on.resume_payments()
     subscriber.advance(HOUR_S, step_s=HOUR_S)
+
     assert app.reminder_window.page.state == PageKind.LICENSE_ENTRY
     assert len(subscriber.shop_requests) == 2
 
@@ -263,9 +283,11 @@ def test_add_on_renewal_does_not_close_license_entry_page(subscriber, unpaid_add
 @pytest.mark.usefixtures("unpaid_add_on")
 def test_open_reminder_does_not_reread_keys_on_every_step(subscriber, monkeypatch):
     subscriber.jump_clock(26 * DAY_S)
-    app, reads = subscriber.start_app(), []
+    app = subscriber.start_app()
+    reads = []
     monkeypatch.setattr(LicenseKeyService, "find_add_ons", lambda *_: reads.append(1) or ())
     subscriber.jump_clock(5)
+
     # Runs six steps of the event loop.
     app.process_events()
     assert reads == [1]
@@ -277,6 +299,7 @@ def test_open_reminder_shows_latest_renewal_failure(subscriber):
     subscriber.jump_clock(26 * DAY_S)
     app = subscriber.start_app()
     subscriber.fail_shop_requests(PAYMENT_DECLINED)
+
     # The renewal is retried after a minute, and the window notices within five seconds.
     subscriber.advance(MINUTE_S)
     subscriber.advance(5, step_s=5)

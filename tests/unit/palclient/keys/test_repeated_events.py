@@ -29,7 +29,7 @@ def test_polling_after_renew_button_continues_if_license_is_unchanged(subscriber
         subscriber.start_app().press(ButtonAction.RENEW)
         subscriber.exit_apps()
         # One request per minute, for 15 minutes.
-        assert count_shop_requests(subscriber, 20) == 15
+        assert count_shop_requests(subscriber, minutes=20) == 15
 
 
 def test_second_outage_restarts_backoff(subscriber):
@@ -39,9 +39,9 @@ def test_second_outage_restarts_backoff(subscriber):
         subscriber.jump_clock(DAY_S)
         subscriber.fail_shop_requests(OSError())
         # The first attempt, and retries after delays of one and two minutes.
-        assert count_shop_requests(subscriber, 7) == 3
+        assert count_shop_requests(subscriber, minutes=7) == 3
         subscriber.shop_handler = working_shop
-        assert count_shop_requests(subscriber, 7) == 1
+        assert count_shop_requests(subscriber, minutes=7) == 1
 
 
 def test_key_survives_two_refusals_separated_by_successful_renewal(subscriber):
@@ -59,7 +59,8 @@ def test_key_survives_two_refusals_separated_by_successful_renewal(subscriber):
 
 def test_key_shared_by_two_products_keeps_renewing_for_first(subscriber):
     first_product = subscriber.product
-    for subscriber.product in (first_product, replace(first_product, name="Paint")):
+    for product in (first_product, replace(first_product, name="Paint")):
+        subscriber.product = product
         subscriber.activate_key()
     subscriber.product = first_product
     for _ in range(2):
@@ -76,4 +77,4 @@ def test_refused_key_is_retried_hourly_only_within_remind_days(
     # Half of the 30-day license is left.
     subscriber.jump_clock(15 * DAY_S)
     subscriber.fail_shop_requests(PAYMENT_DECLINED)
-    assert count_shop_requests(subscriber, 61) == expected_requests
+    assert count_shop_requests(subscriber, minutes=61) == expected_requests

@@ -81,6 +81,7 @@ def test_renewal_retries_with_backoff_until_network_is_up(active_subscriber):
     assert app.lease.license_expires == days_from_today(30)
     assert request_intervals(active_subscriber)[:2] == [60, 120]
     assert len(active_subscriber.shop_requests) == 4
+
     # The successful renewal has reset the backoff.
     active_subscriber.fail_shop_requests(OSError())
     active_subscriber.jump_clock(DAY_S)
@@ -96,6 +97,7 @@ def test_retry_due_between_periodic_checks_is_sent_on_time(active_subscriber):
     active_subscriber.jump_clock(40)
     active_subscriber.start_app()
     active_subscriber.advance(20, step_s=10)
+
     assert request_intervals(active_subscriber) == [MINUTE_S]
 
 
@@ -113,6 +115,7 @@ def test_late_failure_of_hung_request_does_not_override_newer_success(active_sub
     active_subscriber.renew_license()
     active_subscriber.jump_clock(HOUR_S)
     active_subscriber.renew_license()
+
     # A recorded failure would have caused a third request.
     assert len(active_subscriber.shop_requests) == 2
 
@@ -132,16 +135,15 @@ def test_unlicensed_start_tries_newest_keys_until_one_succeeds(active_subscriber
 
 @pytest.mark.parametrize("is_running", [False, True])
 def test_expired_subscription_is_restored_within_one_hour_of_payment(active_subscriber, is_running):
-    working_shop, app = (
-        active_subscriber.shop_handler,
-        active_subscriber.start_app() if is_running else None,
-    )
+    working_shop = active_subscriber.shop_handler
+    app = active_subscriber.start_app() if is_running else None
     active_subscriber.fail_shop_requests(PAYMENT_DECLINED)
     active_subscriber.advance(32 * DAY_S, step_s=32 * DAY_S)
     app = app or active_subscriber.start_app()
     active_subscriber.shop_handler = working_shop
     active_subscriber.advance(50 * MINUTE_S, step_s=10 * MINUTE_S)
     assert not app.is_licensed
+
     active_subscriber.advance(10 * MINUTE_S, step_s=10 * MINUTE_S)
     assert app.is_licensed is True
     assert len(active_subscriber.shop_requests) == 2
@@ -154,9 +156,12 @@ def test_renew_button_opens_renew_url_and_polls_every_minute(active_subscriber):
     working_shop = active_subscriber.shop_handler
     active_subscriber.fail_shop_requests(PAYMENT_DECLINED)
     active_subscriber.jump_clock(32 * DAY_S)
+
     # The license has expired, so the default button is Renew.
-    (app := active_subscriber.start_app()).press(app.page.default)
+    app = active_subscriber.start_app()
+    app.press(app.page.default)
     assert active_subscriber.opened_links == [f"https://shop.test/card?pc={computer_id()}"]
+
     active_subscriber.advance(3 * MINUTE_S)
     active_subscriber.shop_handler = working_shop
     active_subscriber.advance(MINUTE_S)
@@ -167,11 +172,13 @@ def test_renew_button_opens_renew_url_and_polls_every_minute(active_subscriber):
 def test_applications_share_15_minutes_of_polling_after_renew_button(active_subscriber):
     active_subscriber.fail_shop_requests(PAYMENT_DECLINED)
     active_subscriber.jump_clock(10 * DAY_S)
-    app, _ = active_subscriber.start_app(), active_subscriber.start_app()
+    app = active_subscriber.start_app()
+    active_subscriber.start_app()
     with open_license_window(active_subscriber, app) as window:
         # The default button is Renew.
         window.press(settle_dialog(window).default)
     active_subscriber.advance(17 * MINUTE_S)
+
     assert active_subscriber.opened_links == ["https://shop.test/buy"]
     assert request_intervals(active_subscriber) == [MINUTE_S] * 15
 
@@ -196,9 +203,11 @@ def test_background_renewal_does_not_close_license_entry_page(active_subscriber)
     working_shop = active_subscriber.shop_handler
     active_subscriber.fail_shop_requests(PAYMENT_DECLINED)
     active_subscriber.jump_clock(32 * DAY_S)
-    (app := active_subscriber.start_app()).press(ButtonAction.ENTER_LICENSE)
+    app = active_subscriber.start_app()
+    app.press(ButtonAction.ENTER_LICENSE)
     active_subscriber.shop_handler = working_shop
     active_subscriber.advance(HOUR_S, step_s=HOUR_S)
+
     assert app.shows_page(PageKind.LICENSE_ENTRY) is True
     assert len(active_subscriber.shop_requests) == 2
 
@@ -218,14 +227,17 @@ def test_add_on_subscription_is_renewed_when_main_license_is_perpetual(subscribe
 
 def test_renewal_continues_for_add_on_missing_from_license_file(subscriber):
     """Only the perpetual feature F is left in the file, which alone would need no renewal."""
-    shop_with_add_on = subscriber.shop_handler = lambda _: (
-        subscriber.local_license.issue("F") + subscriber.local_license.issue("G", days=30)
-    )
+
+    def shop_with_add_on(_key):
+        return subscriber.local_license.issue("F") + subscriber.local_license.issue("G", days=30)
+
+    subscriber.shop_handler = shop_with_add_on
     subscriber.activate_key()
     subscriber.jump_clock(40 * DAY_S)
     subscriber.local_license.path.unlink()
     subscriber.shop_handler = lambda _: subscriber.local_license.issue("F")
     assert subscriber.renew_license()
+
     subscriber.jump_clock(DAY_S)
     subscriber.shop_handler = shop_with_add_on
     assert subscriber.renew_license()
@@ -244,11 +256,10 @@ def test_time_limited_upgrade_keeps_perpetual_license_of_older_version(subscribe
 
 def test_refused_evaluation_key_is_dropped_without_affecting_paid_key(active_subscriber):
     """The 14-day evaluation key is dropped 90 days after its license expires, on day 105."""
-    working_shop, evaluation_license = (
-        active_subscriber.shop_handler,
-        active_subscriber.local_license.issue("F", days=14)
-        + active_subscriber.local_license.issue("G", days=14),
-    )
+    working_shop = active_subscriber.shop_handler
+    evaluation_license = active_subscriber.local_license.issue(
+        "F", days=14
+    ) + active_subscriber.local_license.issue("G", days=14)
 
     def shop(key):
         if key == "EVALUATION" and len(active_subscriber.shop_requests) > 1:
@@ -263,6 +274,7 @@ def test_refused_evaluation_key_is_dropped_without_affecting_paid_key(active_sub
         assert active_subscriber.renew_license()
         assert "renews automatically" in start_and_read_license_window(active_subscriber).text
         active_subscriber.exit_apps()
+
     assert stored_keys(active_subscriber) == ["KEY-12345"]
 
 
@@ -296,6 +308,7 @@ def test_key_for_trial_is_renewed_daily_then_hourly_after_expiry(subscriber):
     for days in (1 / 24, 1, 14, 1 / 24):
         subscriber.jump_clock(round(days * DAY_S))
         subscriber.renew_license()
+
     assert request_intervals(subscriber) == [25 * HOUR_S, 14 * DAY_S, HOUR_S]
 
 
@@ -315,6 +328,7 @@ def test_reminder_appears_when_refusal_arrives_after_startup(active_subscriber):
     app = active_subscriber.start_app(run_due_work=False)
     assert app.is_licensed is True
     assert active_subscriber.reminder_times == []
+
     active_subscriber.run_due_work()
     assert app.reminder_window.page.text == PAYMENT_DECLINED.message
     assert len(active_subscriber.reminder_times) == 1
@@ -328,6 +342,7 @@ def test_no_reminder_appears_when_renewal_arrives_after_startup(active_subscribe
     active_subscriber.start_app().exit()
     active_subscriber.shop_handler = working_shop
     active_subscriber.jump_clock(DAY_S)
+
     assert active_subscriber.start_app().lease.license_expires == days_from_today(30)
     # Only the first start, whose renewal failed, showed a reminder.
     assert len(active_subscriber.reminder_times) == 1
@@ -339,12 +354,14 @@ def test_renewal_runs_before_reminder_after_waking_from_sleep(active_subscriber)
     active_subscriber.jump_clock(27 * DAY_S)
     app.process_events()
     active_subscriber.run_due_work()
+
     assert app.lease.license_expires == days_from_today(30)
     assert active_subscriber.reminder_times == []
 
 
 def test_no_reminder_appears_while_renewal_thread_is_starting(active_subscriber, monkeypatch):
-    app, start_check = active_subscriber.start_app(run_due_work=False), renewer.BackgroundCall
+    app = active_subscriber.start_app(run_due_work=False)
+    start_check = renewer.BackgroundCall
     active_subscriber.run_renewal_checks()
 
     def start_slowly(call):
@@ -354,6 +371,7 @@ def test_no_reminder_appears_while_renewal_thread_is_starting(active_subscriber,
     monkeypatch.setattr(renewer, "BackgroundCall", start_slowly)
     active_subscriber.jump_clock(27 * DAY_S)
     active_subscriber.run_due_work()
+
     assert app.lease.license_expires == days_from_today(30)
     assert active_subscriber.reminder_times == []
 
@@ -365,6 +383,7 @@ def test_reminder_appears_after_one_minute_if_renewal_hangs(active_subscriber):
     active_subscriber.jump_clock(MINUTE_S)
     active_subscriber.queue_renewal_checks()
     app.process_events()
+
     assert "expires in 4 days" in app.reminder_window.page.heading
 
 
@@ -386,6 +405,7 @@ def test_running_application_reminds_once_per_day_before_expiry(active_subscribe
     for step in (DAY_S, 23 * HOUR_S, HOUR_S, *[DAY_S] * remind_days):
         active_subscriber.advance(step, step_s=step)
         app.dismiss_reminder()
+
     assert len(active_subscriber.reminder_times) == remind_days
     assert app.is_licensed is False
     assert all(
@@ -403,6 +423,7 @@ def test_reminder_closes_when_license_window_opens_or_application_exits(
     active_subscriber.advance(DAY_S, step_s=DAY_S)
     assert app.reminder_window is None
     assert len(active_subscriber.reminder_times) == 1
+
     loop._open_dialogs.clear()
     active_subscriber.run_due_work()
     window = app.reminder_window
@@ -413,11 +434,14 @@ def test_reminder_closes_when_license_window_opens_or_application_exits(
 
 def test_first_reminder_comes_one_day_after_activating_short_license(subscriber):
     subscriber.shop_handler = lambda _: subscriber.local_license.issue("F", days=5)
-    (app := subscriber.start_app()).press(ButtonAction.ACTIVATE, "KEY-12345")
+    app = subscriber.start_app()
+    app.press(ButtonAction.ACTIVATE, "KEY-12345")
     assert page_facts(app.page) == {"Valid until:": str(days_from_today(5))}
+
     app.press(ButtonAction.CONTINUE)
     subscriber.advance(HOUR_S, step_s=HOUR_S)
     assert subscriber.reminder_times == []
+
     subscriber.advance(DAY_S, step_s=DAY_S)
     assert len(subscriber.reminder_times) == 1
 
@@ -436,7 +460,8 @@ def test_reminder_recorded_with_future_clock_does_not_suppress_next_one(subscrib
 @pytest.mark.parametrize("is_refunded", [True, False])
 def test_failed_deactivation_keeps_key_unless_it_was_refunded(active_subscriber, is_refunded):
     """The shop deactivates NEW-KEY, but refuses to deactivate the older KEY-12345."""
-    working_shop, attempted_keys = active_subscriber.shop_handler, []
+    working_shop = active_subscriber.shop_handler
+    attempted_keys = []
     active_subscriber.fail_shop_requests(
         ActivationRefused("Refunded.") if is_refunded else OSError()
     )
@@ -451,9 +476,11 @@ def test_failed_deactivation_keeps_key_unless_it_was_refunded(active_subscriber,
             raise ActivationRefused(f"The key {key} is blocked.")
 
     active_subscriber.deactivation_handler = deactivate_key
-    page = deactivate_in_license_window(active_subscriber, app := active_subscriber.start_app())
+    app = active_subscriber.start_app()
+    page = deactivate_in_license_window(active_subscriber, app)
     assert attempted_keys == ["NEW-KEY", "KEY-12345"]
     assert "KEY" not in str(page)
+
     if is_refunded:
         assert installed_lines(active_subscriber) == []
         assert stored_keys(active_subscriber) == []
@@ -473,7 +500,9 @@ def test_partly_failed_deactivation_keeps_license_shared_by_both_keys(active_sub
             raise OSError
 
     active_subscriber.deactivation_handler = deactivate_key
-    page = deactivate_in_license_window(active_subscriber, app := active_subscriber.start_app())
+    app = active_subscriber.start_app()
+    page = deactivate_in_license_window(active_subscriber, app)
+
     assert stored_keys(active_subscriber) == ["NEW-KEY"]
     assert len(installed_lines(active_subscriber)) == 1
     assert app.is_licensed is True
@@ -485,9 +514,11 @@ def test_partly_failed_deactivation_keeps_license_shared_by_both_keys(active_sub
 
 def test_subscription_date_is_shown_only_as_offline_limit(subscriber):
     """An expiry date on the confirmation page would suggest that the subscription ends then."""
-    (app := subscriber.start_app()).press(ButtonAction.ACTIVATE, "KEY-12345")
+    app = subscriber.start_app()
+    app.press(ButtonAction.ACTIVATE, "KEY-12345")
     assert "renews automatically" in app.page.status
     assert app.page.facts == ()
+
     page = start_and_read_license_window(subscriber)
     assert page.icon == "success"
     assert page_facts(page) == {"Works offline until:": str(days_from_today(30))}
@@ -506,6 +537,7 @@ def test_license_window_warns_about_unpaid_subscription_and_offers_renew(
     payment_due_text = (
         "The license was not renewed. A payment may be due. Renew it to keep using Sketch."
     )
+
     assert page.text == (PAYMENT_DECLINED.message if is_refused else payment_due_text)
     assert page.icon == "warning"
     assert page.note == ""
@@ -531,6 +563,7 @@ def test_renew_is_not_default_button_if_site_has_floating_seats(
     active_subscriber.fail_shop_requests(PAYMENT_DECLINED)
     active_subscriber.jump_clock(DAY_S)
     page = start_and_read_license_window(active_subscriber)
+
     assert page.default == ButtonAction.CLOSE
     assert ButtonAction.CHANGE_SERVER in page.offers
 
@@ -544,6 +577,7 @@ def test_renewal_failure_is_hidden_if_longer_license_is_installed(active_subscri
     active_subscriber.fail_shop_requests(error)
     active_subscriber.jump_clock(DAY_S)
     page = start_and_read_license_window(active_subscriber)
+
     assert page.icon == "success"
     assert page.text == ""
     assert page_facts(page) == {"Valid until:": str(days_from_today(364))}
@@ -571,6 +605,7 @@ def test_unreachable_shop_page_offers_activation_by_email(subscriber, days):
     if not days:
         app.press(ButtonAction.ACTIVATE, "KEY-12345")
     page = app.page or app.reminder_window.page
+
     assert "email its ID" in page.text + page.problem
     assert "internet" not in str(page)
     assert [row.value for row in page.contacts] == [computer_id()]
@@ -584,6 +619,12 @@ def test_renew_button_does_not_require_buy_url(subscriber):
     subscriber.local_license.path.unlink()
     subscriber.fail_shop_requests(PAYMENT_DECLINED)
     assert subscriber.start_app().page.default is ButtonAction.RENEW
+
+
+def test_buy_button_opens_buy_url_even_if_renew_url_is_set(subscriber):
+    subscriber.activate_key()
+    subscriber.local_license.path.unlink()
+    subscriber.fail_shop_requests(PAYMENT_DECLINED)
     subscriber.product = subscriber.make_product(renew_url="https://shop.test/card")
     subscriber.start_app().press(ButtonAction.BUY)
     assert subscriber.opened_links == ["https://shop.test/buy"]
@@ -610,8 +651,9 @@ def test_server_buttons_appear_only_if_product_offers_servers(
             app.press(ButtonAction.OTHER_WAYS)
         page = app.page
     server_buttons = {ButtonAction.USE_SERVER, ButtonAction.CHANGE_SERVER, ButtonAction.CONNECT}
+
     assert (not server_buttons.isdisjoint(page.buttons)) == offers_servers
-    assert bool(page.default) is True
+    assert page.default
 
 
 # --------------------------------------------------------------------------------- without windows
@@ -621,8 +663,10 @@ def test_renew_license_returns_true_only_if_license_file_changed(active_subscrib
     # The key was just activated, so no renewal is due.
     assert active_subscriber.renew_license() is False
     assert active_subscriber.shop_requests == []
+
     active_subscriber.jump_clock(DAY_S)
     assert active_subscriber.renew_license()
+
     unchanged_license = active_subscriber.local_license.issue("F", days=30)
     for response in (unchanged_license, "<html>Log in</html>", None):
         active_subscriber.shop_handler = lambda _, response=response: response
@@ -642,25 +686,40 @@ def test_renew_license_sends_nothing_if_product_does_not_renew(active_subscriber
     assert active_subscriber.shop_requests == []
 
 
-def test_activate_license_strips_whitespace_and_rejects_empty_key(subscriber, monkeypatch):
+def test_activate_license_strips_whitespace_and_rejects_empty_key(subscriber):
     subscriber.activate_key(" KEY-12345\N{ZERO WIDTH SPACE}\n")
     assert stored_keys(subscriber) == ["KEY-12345"]
     with pytest.raises(ActivationRefused, match="Enter the key"):
         subscriber.activate_key(" ")
+
+
+def test_activate_license_rejects_expired_license(subscriber):
+    subscriber.activate_key("KEY-12345")
     subscriber.shop_handler = lambda _: subscriber.local_license.issue("F", days=-2)
-    with pytest.raises(LocalLicenseRefused) as expired_info:
+    with pytest.raises(LocalLicenseRefused) as exc_info:
         subscriber.activate_key("OTHER-KEY")
-    assert "Sketch has expired" in expired_info.value.user_message
+    assert "Sketch has expired" in exc_info.value.user_message
+    assert stored_keys(subscriber) == ["KEY-12345"]
+
+
+def test_failed_activation_neither_reveals_nor_stores_key(subscriber):
+    subscriber.activate_key("KEY-12345")
     subscriber.fail_shop_requests(OSError("GET /?key=OTHER-KEY"))
     with pytest.raises(PalError, match=r"key=\*\*\*") as exc_info:
         subscriber.activate_key("OTHER-KEY")
     assert "email its ID" in exc_info.value.user_message
     assert stored_keys(subscriber) == ["KEY-12345"]
+
+
+def test_activate_license_warns_about_truncated_line(subscriber):
     subscriber.shop_handler = lambda _: (
         subscriber.local_license.issue("F") + subscriber.local_license.issue("G").rstrip()[:-1]
     )
     with pytest.warns(RuntimeWarning, match="damaged at line"):
         subscriber.activate_key()
+
+
+def test_activate_license_times_out_after_60_seconds(subscriber, monkeypatch):
     monkeypatch.setattr(api, "wait_until", lambda *_: False)
     with pytest.raises(PalError, match="not respond within 60 s"):
         subscriber.activate_key()
@@ -699,14 +758,19 @@ def test_product_error_names_invalid_argument(invalid_argument):
 # ---------------------------------------------------------------------------------------- the files
 
 
-def test_key_file_format_is_stable(active_subscriber, tmp_path):
-    [path], [metadata_path] = (list(tmp_path.rglob(f"keys/*.{end}")) for end in ("json", "notes"))
+@pytest.mark.usefixtures("active_subscriber")
+def test_key_file_format_is_stable(tmp_path):
+    [path] = tmp_path.rglob("keys/*.json")
     content = json.loads(path.read_text())
     field_names = (
         "key product features signatures replaced version asked_at is_answered answered_at"
     )
     assert content["palclient_keys"] == 1
     assert list(content["keys"][0]) == [*field_names.split(), "outcome", "words", "detail"]
+
+
+def test_key_metadata_file_is_private_and_deleted_on_deactivation(active_subscriber, tmp_path):
+    [metadata_path] = tmp_path.rglob("keys/*.notes")
     assert "KEY-12345" not in metadata_path.read_text()
     assert sys.platform == "win32" or stat.S_IMODE(metadata_path.stat().st_mode) == 0o600
     deactivate_in_license_window(active_subscriber, active_subscriber.start_app())
@@ -721,9 +785,13 @@ def test_refused_key_is_dropped_despite_missing_or_corrupt_metadata(
     active_subscriber.jump_clock(40 * DAY_S)
     active_subscriber.renew_license()
     [metadata_path] = tmp_path.rglob("keys/*.notes")
-    metadata_path.unlink() if content is None else metadata_path.write_text(content)
+    if content is None:
+        metadata_path.unlink()
+    else:
+        metadata_path.write_text(content)
     active_subscriber.jump_clock(90 * DAY_S)
     active_subscriber.renew_license()
+
     assert len(active_subscriber.shop_requests) == 2
     assert stored_keys(active_subscriber) == []
 
@@ -733,6 +801,7 @@ def test_renewal_by_older_release_resets_backoff_and_refusal_period(active_subsc
         active_subscriber.fail_shop_requests(error)
         active_subscriber.jump_clock(40 * DAY_S)
         active_subscriber.renew_license()
+
     # An older release records its success in the key file, but not in the metadata file.
     [path] = tmp_path.rglob("keys/*.json")
     path.write_text(path.read_text().replace('"unreachable"', '"accepted"'))
@@ -755,5 +824,6 @@ def test_deactivation_invalidates_lease_despite_concurrent_key_read(active_subsc
         keyring.keys = stale_keys
 
     monkeypatch.setattr(Keyring, "deactivate", deactivate_then_cache_stale_keys)
-    deactivate_in_license_window(active_subscriber, app := active_subscriber.start_app())
+    app = active_subscriber.start_app()
+    deactivate_in_license_window(active_subscriber, app)
     assert not app.is_licensed
