@@ -1,5 +1,4 @@
 """Each option takes effect in each call that accepts it, both blocking and asynchronous."""
-# ruff: noqa: F811 - fixtures
 
 from collections.abc import Coroutine
 from functools import partial
@@ -12,8 +11,7 @@ from palclient.client import async_client
 from palclient.issuing import PublisherKey
 from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401 - a fixture
 from tests.support.simulated.clients import SERVERNAME, TTL_S
-from tests.support.simulated.migration import isolated_default_clients  # noqa: F401 - a fixture
-from tests.support.simulated.redirects import ONE_SEAT, scenario  # noqa: F401 - a fixture
+from tests.support.simulated.redirects import ONE_SEAT
 
 pytestmark = pytest.mark.usefixtures("isolated_default_clients")
 

@@ -8,9 +8,9 @@ from collections import Counter
 from contextlib import redirect_stderr
 from io import StringIO
 
-from tests.simulation.recovery.program import InvariantViolation
-from tests.simulation.recovery.running import check_random_history
-from tests.simulation.recovery.virtual_world import SimulatedBackend
+from tests.simulation.recovery.application import InvariantViolation
+from tests.simulation.recovery.runner import check_random_history
+from tests.simulation.recovery.simulated_backend import SimulatedBackend
 
 
 def main():
@@ -27,7 +27,7 @@ def main():
     backend_class = SimulatedBackend
     failure_counts = Counter()
     if args.real:
-        from tests.simulation.recovery.real_world import ProcessBackend
+        from tests.simulation.recovery.process_backend import ProcessBackend
 
         backend_class = ProcessBackend
     logger = logging.getLogger("palclient")

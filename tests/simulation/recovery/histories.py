@@ -6,8 +6,8 @@ A history is a list of steps. A step is a tuple: the name of a method of `Changi
 
 from random import Random
 
+from tests.simulation.recovery.application import CALLS, CLIENT_KINDS
 from tests.simulation.recovery.changing_site import INI_RANKS, LICENSES, SERVERS, UNRELATED_SERVICES
-from tests.simulation.recovery.program import CALLS, CLIENT_KINDS
 
 OPTION_PROBABILITIES = {"keys": 0.6, "named": 0.4, "trial": 0.3, "local": 0.2}
 OPTIONS_REQUIRING_KEYS = {"trial", "local"}

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.simulation.recovery.histories import generate_dialog_history, shrink
-from tests.simulation.recovery.running import check_random_history
+from tests.simulation.recovery.runner import check_random_history
 
 # These seeds have exposed bugs.
 REGRESSION_SEEDS = (13, 27, 29, 38, 68, 72, 73, 79, 87, 91, 93, 98, 183, 276)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.simulation.recovery.program import RECOVERY_TIME_S, ROLLBACK_DELAY_S, CallOutcome
-from tests.simulation.recovery.running import open_application
+from tests.simulation.recovery.application import RECOVERY_TIME_S, ROLLBACK_DELAY_S, CallOutcome
+from tests.simulation.recovery.runner import open_application
 
 sync_and_async = pytest.mark.parametrize("client_spec", ["sync", "async keys"])
 

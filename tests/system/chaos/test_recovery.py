@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.simulation.recovery.real_world import ProcessBackend
-from tests.simulation.recovery.running import check_random_history, open_application, run_steps
+from tests.simulation.recovery.process_backend import ProcessBackend
+from tests.simulation.recovery.runner import check_random_history, open_application, run_steps
 from tests.support import systems
 
 pytestmark = [

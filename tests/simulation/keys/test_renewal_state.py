@@ -1,14 +1,12 @@
 """A key's renewal state across repeated outages, refusals and purchases."""
-# ruff: noqa: F811 - fixtures
 
 from dataclasses import replace
 
 import pytest
 
 from palclient.dialog.pages.model import ButtonAction
-from tests.support.fixtures.dialogs import environ  # noqa: F401
 from tests.support.simulated.subscriber_window import PAYMENT_DECLINED
-from tests.support.simulated.subscribers import DAY_S, MINUTE_S, subscriber  # noqa: F401
+from tests.support.simulated.subscribers import DAY_S, MINUTE_S
 
 
 def count_shop_requests(subscriber, minutes):

@@ -3,8 +3,8 @@
 import pytest
 
 from palclient import CheckoutDenied, LeaseLost, PalError
-from tests.simulation.recovery.program import RECOVERY_TIME_S, CallOutcome
-from tests.simulation.recovery.running import open_application
+from tests.simulation.recovery.application import RECOVERY_TIME_S, CallOutcome
+from tests.simulation.recovery.runner import open_application
 
 sync_and_async = pytest.mark.parametrize("client_spec", ["sync", "async"])
 

@@ -5,7 +5,6 @@
   an expiry has seen a reminder.
 - The shop gets no more requests than the documented renewal schedule allows.
 """
-# ruff: noqa: F811 - fixtures
 
 from collections import Counter, defaultdict
 from datetime import UTC, datetime
@@ -17,8 +16,7 @@ import pytest
 from palclient import ActivationRefused, PalError, checkout
 from palclient.dialog.controller.dialog_controller import ButtonAction
 from palclient.keys.keyring import Keyring
-from tests.support.fixtures.dialogs import environ  # noqa: F401
-from tests.support.simulated.subscribers import DAY_S, HOUR_S, MINUTE_S, START_S, subscriber  # noqa: F401
+from tests.support.simulated.subscribers import DAY_S, HOUR_S, MINUTE_S, START_S
 
 USAGE_PATTERNS = ("daily", "monthly", "offline", "always open")
 # A real application checks every minute. To save time, a history stops at every due request only in
@@ -139,7 +137,7 @@ class SubscriptionSimulation:
         if self.is_user_request:
             return
         now = self.subscriber.now
-        (requested_at, outcome) = self.last_requests[key]
+        requested_at, outcome = self.last_requests[key]
         remaining_s = self.expiry_times[key] - now
         is_urgent = remaining_s <= (self.remind_days or 7) * DAY_S
         backoff_s = min(

@@ -22,13 +22,13 @@ from palserver.model.requests import Usage
 from palserver.web.protocol import encode_outcome
 from palserver.wire import codec
 from tests.simulation.recovery import internals
+from tests.simulation.recovery.application import InvariantViolation
 from tests.simulation.recovery.changing_site import (
     SERVICE_RESPONSES,
     ServerMachine,
     format_response,
     get_server_context,
 )
-from tests.simulation.recovery.program import InvariantViolation
 from tests.support.simulated.clients import (
     LATENCY_S,
     ClientSimulation,

@@ -1,5 +1,4 @@
 """Expiry reminders for add-on G, which has no dialog of its own, in application F."""
-# ruff: noqa: F811 - fixtures
 
 from types import SimpleNamespace
 
@@ -11,14 +10,14 @@ from palclient.dialog.services.key_service import LicenseKeyService
 from palclient.dialog.services.reminder_schedule import is_add_on_reminder_due
 from palclient.dialog.services.seat_service import SeatCheckoutService
 from palclient.keys.renewer import BackgroundKeyRenewer
-from tests.support.fixtures.dialogs import environ, write_site_servername  # noqa: F401
+from tests.support.fixtures.dialogs import write_site_servername
 from tests.support.simulated.subscriber_window import (
     PAYMENT_DECLINED,
     days_from_today,
     page_facts,
     start_and_read_license_window,
 )
-from tests.support.simulated.subscribers import DAY_S, HOUR_S, MINUTE_S, subscriber  # noqa: F401
+from tests.support.simulated.subscribers import DAY_S, HOUR_S, MINUTE_S
 
 
 def activate_features(subscriber, key="KEY-12345", **days_by_feature):

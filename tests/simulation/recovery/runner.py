@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.simulation.recovery.application import InvariantViolation, RunningApplication
 from tests.simulation.recovery.changing_site import ChangingSite
 from tests.simulation.recovery.histories import generate_history, shrink
-from tests.simulation.recovery.program import InvariantViolation, RunningApplication
-from tests.simulation.recovery.virtual_world import SimulatedBackend
+from tests.simulation.recovery.simulated_backend import SimulatedBackend
 
 
 @contextmanager

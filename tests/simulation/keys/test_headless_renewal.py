@@ -1,5 +1,4 @@
 """``renew_license`` and ``checkout`` in an application without dialogs."""
-# ruff: noqa: F811 - fixtures
 
 from dataclasses import replace
 from unittest.mock import Mock
@@ -9,17 +8,8 @@ import pytest
 from palclient import ActivationRefused, PalError, checkout, logs
 from palclient.client.sources.local import key_store
 from palclient.keys import api, keyring
-from tests.support.fixtures.dialogs import environ, server  # noqa: F401
 from tests.support.simulated.subscriber_window import PAYMENT_DECLINED
-from tests.support.simulated.subscribers import DAY_S, HOUR_S, MINUTE_S, subscriber  # noqa: F401
-
-
-@pytest.fixture
-def active_subscriber(subscriber):
-    """A subscriber who has just activated KEY-12345, and received a 30-day license."""
-    subscriber.activate_key()
-    subscriber.shop_requests.clear()
-    return subscriber
+from tests.support.simulated.subscribers import DAY_S, HOUR_S, MINUTE_S
 
 
 def checkout_error(active_subscriber, feature="F", **arguments):

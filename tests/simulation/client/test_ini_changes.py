@@ -1,5 +1,4 @@
-"""Settings that change back, change twice, or change before a call queues."""
-# ruff: noqa: F811 - fixtures
+"""INI files that are restored, changed repeatedly, or changed before a checkout queues."""
 
 import os
 from functools import partial
@@ -21,8 +20,7 @@ from palclient import (
 from palclient.runtime import file_io
 from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401 - a fixture
 from tests.support.simulated.clients import TTL_S
-from tests.support.simulated.migration import isolated_default_clients  # noqa: F401 - a fixture
-from tests.support.simulated.redirects import ONE_SEAT, TWO_SEATS, scenario  # noqa: F401 - a fixture
+from tests.support.simulated.redirects import ONE_SEAT, TWO_SEATS
 from tests.support.systems import needs_posix
 
 pytestmark = pytest.mark.usefixtures("isolated_default_clients")

@@ -17,7 +17,7 @@ from random import Random
 import palclient
 from palclient import AsyncClient, Client, ConfigError, Holder, PalError
 from tests.simulation.recovery import internals
-from tests.simulation.recovery.open_dialog import DialogDriver
+from tests.simulation.recovery.dialog_driver import DialogDriver
 
 RECOVERY_TIME_S = 30.0
 ROLLBACK_DELAY_S = 10.0

@@ -1,14 +1,12 @@
 """The dialog's pages for an add-on's key, and for a renewal that is still pending."""
-# ruff: noqa: F811 - fixtures
 
 import pytest
 
 from palclient import checkout
 from palclient.dialog.pages.model import ButtonAction, PageKind
 from palclient.issuing import Feature, issue_license
-from tests.support.fixtures.dialogs import environ  # noqa: F401
 from tests.support.simulated.subscriber_window import open_license_window, settle_dialog
-from tests.support.simulated.subscribers import DAY_S, subscriber  # noqa: F401
+from tests.support.simulated.subscribers import DAY_S
 
 
 @pytest.fixture(autouse=True)

@@ -1,0 +1,25 @@
+"""Fixtures for the key simulations."""
+
+import pytest
+
+from tests.support.fixtures.dialogs import environ, server
+from tests.support.simulated.subscribers import DAY_S, subscriber
+
+__all__ = ["environ", "server", "subscriber"]
+
+
+@pytest.fixture
+def active_subscriber(subscriber):
+    """A subscriber who has just activated KEY-12345, and received a 30-day license."""
+    subscriber.activate_key()
+    subscriber.shop_requests.clear()
+    return subscriber
+
+
+@pytest.fixture
+def due_subscriber(subscriber):
+    """A subscriber who activated KEY-12345 for 30 days yesterday, so that a renewal is due."""
+    subscriber.activate_key()
+    subscriber.shop_requests.clear()
+    subscriber.jump_clock(DAY_S)
+    return subscriber
