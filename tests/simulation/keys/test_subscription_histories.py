@@ -17,6 +17,7 @@ from palclient import ActivationRefused, PalError, checkout
 from palclient.dialog.controller.dialog_controller import ButtonAction
 from palclient.keys.keyring import Keyring
 from tests.support.simulated.subscribers import DAY_S, HOUR_S, MINUTE_S, START_S
+from tests.support.systems import skip_on_wine
 
 USAGE_PATTERNS = ("daily", "monthly", "offline", "always open")
 # A real application checks every minute. To save time, a history stops at every due request only in
@@ -325,6 +326,7 @@ def test_subscription_invariants_hold_for_25_days(subscriber, monkeypatch, seed,
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
+@skip_on_wine("file reads are too slow to simulate a year within the timeout")
 @pytest.mark.parametrize("seed", [0, 2, 5, 6, 7, 8, 9, 11])
 def test_subscription_invariants_hold_for_one_year(subscriber, monkeypatch, seed):
     """Simulate a subscriber with random shop outages and failed payments.
