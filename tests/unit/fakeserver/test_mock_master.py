@@ -1,4 +1,4 @@
-"""Test the function that answers HTTP mocks as a serving master."""
+"""``fakeserver.answer``: a handler for ``httpx.MockTransport`` that responds like a master."""
 
 from __future__ import annotations
 
@@ -21,83 +21,98 @@ from palserver.licensing.handlers.usage_report import MAX_PAGE_ENTRIES
 from tests.support.processes.children import wait_until
 
 SERVERS = "27000@a,27001@b,27002@c"
-FIRST, SECOND, THIRD = (f"00000000-0000-4000-8000-{number:012}" for number in range(3))
-WANTED = {"feature": "X", "version": "0", "count": 2, "holder": {"user": "ann", "host": "pc7"}}
+FIRST_ID, SECOND_ID, THIRD_ID = (f"00000000-0000-4000-8000-{number:012}" for number in range(3))
+CHECKOUT_BODY = {
+    "feature": "X",
+    "version": "0",
+    "count": 2,
+    "holder": {"user": "ann", "host": "pc7"},
+}
 
 REQUESTS = [
     ("GET", "/v1/status", None),
-    ("PUT", f"/v1/checkouts/{FIRST}", WANTED),
-    ("PUT", f"/v1/checkouts/{FIRST}", WANTED),
-    ("PUT", f"/v1/checkouts/{FIRST}", WANTED | {"count": 1}),
-    ("PUT", f"/v1/checkouts/{SECOND}", WANTED),
-    ("PUT", f"/v1/checkouts/{SECOND}", WANTED | {"queue": True}),
-    ("PUT", f"/v1/checkouts/{THIRD}", WANTED | {"feature": "Y"}),
-    ("PUT", f"/v1/checkouts/{THIRD}", WANTED | {"count": 0}),
+    ("PUT", f"/v1/checkouts/{FIRST_ID}", CHECKOUT_BODY),
+    ("PUT", f"/v1/checkouts/{FIRST_ID}", CHECKOUT_BODY),
+    ("PUT", f"/v1/checkouts/{FIRST_ID}", CHECKOUT_BODY | {"count": 1}),
+    ("PUT", f"/v1/checkouts/{SECOND_ID}", CHECKOUT_BODY),
+    ("PUT", f"/v1/checkouts/{SECOND_ID}", CHECKOUT_BODY | {"queue": True}),
+    ("PUT", f"/v1/checkouts/{THIRD_ID}", CHECKOUT_BODY | {"feature": "Y"}),
+    ("PUT", f"/v1/checkouts/{THIRD_ID}", CHECKOUT_BODY | {"count": 0}),
     ("GET", "/v1/usage", None),
     ("HEAD", "/v1/usage", None),
-    ("POST", "/v1/renewals", {"ids": [FIRST, THIRD]}),
-    ("DELETE", f"/v1/checkouts/{FIRST}", None),
-    ("PUT", f"/v1/checkouts/{SECOND}", WANTED | {"queue": True}),
-    ("POST", "/v1/returns", {"ids": [FIRST, SECOND]}),
-    ("PUT", f"/v1/checkouts/{FIRST}", WANTED),
+    ("POST", "/v1/renewals", {"ids": [FIRST_ID, THIRD_ID]}),
+    ("DELETE", f"/v1/checkouts/{FIRST_ID}", None),
+    ("PUT", f"/v1/checkouts/{SECOND_ID}", CHECKOUT_BODY | {"queue": True}),
+    ("POST", "/v1/returns", {"ids": [FIRST_ID, SECOND_ID]}),
+    ("PUT", f"/v1/checkouts/{FIRST_ID}", CHECKOUT_BODY),
     ("POST", "/v1/usage", {}),
     ("GET", "/v2/status", None),
     ("POST", "/v1/renewals", {"ids": ["x" * 70_000]}),
 ]
-"""A queue, a refusal of each layer, and a request that needs its earlier answer repeated."""
+"""(method, path, body), covering queueing, retries and an error from each layer."""
 
-OF_THE_TRIAD = frozenset(
+VOLATILE_FIELDS = frozenset(
     "node cluster term server_time software configuration granted_at since waited_s triad"
     " seq".split()
 )
-"""Members that tell one triad from another, or one moment."""
+"""JSON fields that differ between triads or change over time."""
 
 
-def replies(http: httpx.Client, at: str) -> Iterator[tuple[int, dict[str, str], object]]:
-    """Send ``REQUESTS``, and yield status, headers and body without what differs by triad."""
+def replay_requests(
+    http: httpx.Client, base_url: str
+) -> Iterator[tuple[int, dict[str, str], object]]:
+    """Send ``REQUESTS``, and yield each response's status, headers and body for comparison."""
     for method, path, body in REQUESTS:
-        reply = http.request(method, at + path, json=body)
+        response = http.request(method, base_url + path, json=body)
         headers = {
             name: value
-            for name, value in reply.headers.items()
+            for name, value in response.headers.items()
             if name not in {"date", "content-length"}
         }
-        yield reply.status_code, headers, _common(reply.json()) if reply.content else None
+        yield (
+            response.status_code,
+            headers,
+            strip_volatile_fields(response.json()) if response.content else None,
+        )
 
 
-def _common(body: object) -> object:
+def strip_volatile_fields(body: object) -> object:
+    """Recursively remove JSON fields that differ between runs, such as timestamps."""
     if isinstance(body, dict):
-        return {name: _common(value) for name, value in body.items() if name not in OF_THE_TRIAD}
-    return [_common(each) for each in body] if isinstance(body, list) else body
+        return {
+            name: strip_volatile_fields(value)
+            for name, value in body.items()
+            if name not in VOLATILE_FIELDS
+        }
+    return [strip_volatile_fields(item) for item in body] if isinstance(body, list) else body
 
 
-def test_the_mock_answers_as_a_master_of_a_triad_does() -> None:
-    """API page, ``answer``: status, headers and bodies are those of a real node."""
+def test_mock_responses_match_those_of_running_master() -> None:
     mock = httpx.MockTransport(fakeserver.answer({"X": 2}, ttl_s=30.0))
     with FakeTriad(features={"X": 2}, ttl_s=30.0, in_process=True) as triad:
         master = triad.wait_until_serving()
-        with httpx.Client() as http, httpx.Client(transport=mock) as mocked:
-            real = list(replies(http, f"http://{master.host}:{master.port}"))
-            assert list(replies(mocked, "http://anywhere")) == real
-    statuses = [status for status, _, _ in real]
+        with httpx.Client() as http, httpx.Client(transport=mock) as mock_http:
+            node_responses = list(replay_requests(http, f"http://{master.host}:{master.port}"))
+            assert list(replay_requests(mock_http, "http://anywhere")) == node_responses
+
+    # The requests must cover both successes and errors for the comparison to be useful.
+    statuses = [status for status, _, _ in node_responses]
     assert {200, 201, 202, 400, 404, 405, 410, 413} <= set(statuses)
 
 
-def test_the_same_requests_get_the_same_replies() -> None:
-    """API page, ``answer``: nothing in a reply depends on time or chance."""
+def test_mock_responses_are_deterministic() -> None:
 
-    def all_replies() -> list[bytes]:
+    def query_new_mock() -> list[bytes]:
         transport = httpx.MockTransport(fakeserver.answer({"X": 2}))
         with httpx.Client(transport=transport, base_url="http://a") as http:
             return [
                 http.request(method, path, json=body).content for method, path, body in REQUESTS
             ]
 
-    assert all_replies() == all_replies()
+    assert query_new_mock() == query_new_mock()
 
 
-def test_a_client_checks_out_renews_waits_and_returns() -> None:
-    """A program's own tests need no process and no socket."""
+def test_client_checks_out_and_checks_in_through_mock() -> None:
     transport = httpx.MockTransport(fakeserver.answer({"X": 1}, ttl_s=5.0))
     with Client("27000@anywhere.example", transport=transport) as client:
         lease = client.checkout("X")
@@ -111,8 +126,7 @@ def test_a_client_checks_out_renews_waits_and_returns() -> None:
         client.checkout("X", wait=5.0).checkin()
 
 
-def test_named_servers_are_a_triad_with_one_master() -> None:
-    """API page, ``answer``: ``servers`` lets a client see who serves."""
+def test_servers_argument_makes_first_server_master_of_triad() -> None:
 
     async def main() -> None:
         transport = httpx.MockTransport(fakeserver.answer({"X": 1}, servers=SERVERS))
@@ -127,31 +141,33 @@ def test_named_servers_are_a_triad_with_one_master() -> None:
     asyncio.run(main())
 
 
-def test_a_standby_names_the_master_at_once_also_when_asked_to_wait() -> None:
-    """No master follows in a mock, so a request that waits for one would never end."""
-    respond = fakeserver.answer({"X": 1}, servers=SERVERS)
+def test_standby_redirects_long_poll_to_master_immediately() -> None:
+    """The mock never elects another master, so a request that waited for one would hang."""
+    handler = fakeserver.answer({"X": 1}, servers=SERVERS)
     headers = {"Prefer": "wait=30", "After-Term": "9"}
-    reply = respond(httpx.Request("GET", "http://b:27001/v1/usage", headers=headers))
-    assert reply.status_code == 421
-    assert reply.json()["master"] == "primary"
+    response = handler(httpx.Request("GET", "http://b:27001/v1/usage", headers=headers))
+    assert response.status_code == 421
+    assert response.json()["master"] == "primary"
 
 
-def test_threads_share_the_seats() -> None:
-    """Clients call a blocking transport on several threads at once."""
-    respond = fakeserver.answer({"X": 300})
+def test_concurrent_checkouts_get_unique_sequence_numbers() -> None:
+    handler = fakeserver.answer({"X": 300})
 
-    def take(number: int) -> object:
+    def check_out(number: int) -> object:
         url = f"http://a/v1/checkouts/00000000-0000-4000-8000-{number:012}"
-        reply = respond(httpx.Request("PUT", url, json=WANTED | {"count": 1}))
-        return json.loads(reply.content).get("seq")
+        response = handler(httpx.Request("PUT", url, json=CHECKOUT_BODY | {"count": 1}))
+        return json.loads(response.content).get("seq")
 
-    usual_s = sys.getswitchinterval()
+    original_interval_s = sys.getswitchinterval()
+    # Switch threads as often as possible to provoke races.
     sys.setswitchinterval(1e-6)
     try:
         with ThreadPoolExecutor(8) as pool:
-            assert sorted(map(str, pool.map(take, range(300)))) == sorted(map(str, range(1, 301)))
+            assert sorted(map(str, pool.map(check_out, range(300)))) == sorted(
+                map(str, range(1, 301))
+            )
     finally:
-        sys.setswitchinterval(usual_s)
+        sys.setswitchinterval(original_interval_s)
 
 
 @pytest.mark.parametrize(
@@ -164,14 +180,15 @@ def test_threads_share_the_seats() -> None:
         ({"servers": "27000@a;27000@b"}, "SERVERNAME"),
     ],
 )
-def test_wrong_arguments_are_refused(arguments: dict[str, object], message: str) -> None:
-    """An error says what is wrong when the mock is made, not at the first request."""
+def test_invalid_arguments_raise_when_mock_is_created(
+    arguments: dict[str, object], message: str
+) -> None:
     with pytest.raises(ValueError, match=message):
         fakeserver.answer(**arguments)  # type: ignore[arg-type]
 
 
-def test_a_usage_report_of_several_pages_is_complete() -> None:
-    """The number of the page is in the query, which the mock once dropped."""
+def test_paginated_usage_report_lists_all_holders() -> None:
+    """The mock must pass on the query string, which selects the page."""
     seats = MAX_PAGE_ENTRIES + 1
     transport = httpx.MockTransport(fakeserver.answer({"X": seats}))
     with Client("27000@a", transport=transport) as client:

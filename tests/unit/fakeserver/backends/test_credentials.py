@@ -1,4 +1,4 @@
-"""How nodes that are started one by one know each other: a secret, or certificates."""
+"""Authentication between standalone nodes, by shared secret or by certificate."""
 
 from __future__ import annotations
 
@@ -18,116 +18,121 @@ LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 
 
 @pytest.fixture(autouse=True)
-def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Keep the secret in a directory of the test."""
+def home_dir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Use an empty home directory, so that no shared secret exists yet."""
     monkeypatch.delenv("FAKESERVER_SECRET", raising=False)
     for name in ("HOME", "XDG_STATE_HOME", "WIN_PD_OVERRIDE_LOCAL_APPDATA"):
         monkeypatch.setenv(name, str(tmp_path))
     return tmp_path
 
 
-def test_all_nodes_of_a_user_have_one_secret(state: Path) -> None:
-    """The first node creates it, readable by its owner only."""
-    first = load_shared_secret()
-    assert len(first) == 32
-    assert load_shared_secret() == first
-    (path,) = (path for path in state.rglob("*") if path.is_file())
+def test_generated_secret_is_private_and_shared_by_all_nodes(home_dir: Path) -> None:
+    secret = load_shared_secret()
+    assert len(secret) == 32
+    assert load_shared_secret() == secret
+    (path,) = (path for path in home_dir.rglob("*") if path.is_file())
     if sys.platform != "win32":
         assert path.stat().st_mode & 0o777 == 0o600
+
     servers = "27000@127.0.0.1,27001@127.0.0.1,27002@127.0.0.1"
     for role in ("primary", "secondary", "tertiary"):
-        given = ["--node", role, "--triad", servers, "--state-dir", str(state / role)]
-        options = _parser().parse_args([*given, "--feature", "X=1"])
+        args = ["--node", role, "--triad", servers, "--state-dir", str(home_dir / role)]
+        options = _parser().parse_args([*args, "--feature", "X=1"])
         settings = _build_node_settings(options, _load_triad_config(options), role)
-        assert settings.credentials.secret == first
+        assert settings.credentials.secret == secret
 
 
-def test_the_environment_can_have_the_secret(monkeypatch: pytest.MonkeyPatch, state: Path) -> None:
-    """For nodes of several users."""
+def test_secret_from_environment_creates_no_file(
+    monkeypatch: pytest.MonkeyPatch, home_dir: Path
+) -> None:
     monkeypatch.setenv("FAKESERVER_SECRET", "0123456789abcdef")
     assert load_shared_secret() == "0123456789abcdef"
-    assert not list(state.iterdir())
+    assert not list(home_dir.iterdir())
 
 
-def test_a_secret_that_can_be_guessed_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The message does not repeat it."""
+def test_short_secret_is_rejected_without_revealing_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FAKESERVER_SECRET", "12345")
-    with pytest.raises(FakeTriadError, match="at least 16") as caught:
+    with pytest.raises(FakeTriadError, match="at least 16") as exc_info:
         load_shared_secret()
-    assert "12345" not in str(caught.value)
+    assert "12345" not in str(exc_info.value)
 
 
-def test_without_a_place_for_the_secret_the_error_says_what_to_do(state: Path) -> None:
-    """One line, no traceback."""
-    (state / "fakeserver").write_text("")
+def test_unwritable_secret_file_suggests_environment_variable(home_dir: Path) -> None:
+    # A file is in the way of the secret's directory.
+    (home_dir / "fakeserver").write_text("")
     with pytest.raises(FakeTriadError, match="Set FAKESERVER_SECRET"):
         load_shared_secret()
 
 
 # ----------------------------------------------------------------------------------- certificates
 
-AUTHORITY = trustme.CA()
+CA = trustme.CA()
 
 
-def settings_of(folder: Path, issued: trustme.LeafCert, key: trustme.LeafCert) -> NodeSettings:
-    """Return the settings of a node at 127.0.0.1 with a certificate and a key."""
-    AUTHORITY.cert_pem.write_to_path(folder / "ca.pem")
-    issued.cert_chain_pems[0].write_to_path(folder / "server.crt")
-    key.private_key_pem.write_to_path(folder / "server.key")
+def build_tls_node_settings(
+    directory: Path, cert: trustme.LeafCert, key_source: trustme.LeafCert
+) -> NodeSettings:
+    """Configure a node at 127.0.0.1 with ``cert`` and the private key of ``key_source``."""
+    CA.cert_pem.write_to_path(directory / "ca.pem")
+    cert.cert_chain_pems[0].write_to_path(directory / "server.crt")
+    key_source.private_key_pem.write_to_path(directory / "server.key")
     servers = "27000@127.0.0.1,27001@127.0.0.1,27002@127.0.0.1"
     options = _parser().parse_args(
         [
-            *("--node", "primary", "--triad", servers, "--state-dir", str(folder)),
-            *("--tls-cert", str(folder / "server.crt"), "--tls-key", str(folder / "server.key")),
-            *("--tls-ca", str(folder / "ca.pem"), "--feature", "X=1"),
+            *("--node", "primary", "--triad", servers, "--state-dir", str(directory)),
+            *(
+                "--tls-cert",
+                str(directory / "server.crt"),
+                "--tls-key",
+                str(directory / "server.key"),
+            ),
+            *("--tls-ca", str(directory / "ca.pem"), "--feature", "X=1"),
         ]
     )
     return _build_node_settings(options, _load_triad_config(options), "primary")
 
 
-def test_a_whole_triad_has_no_options_of_one_node(capsys: pytest.CaptureFixture[str]) -> None:
-    """It would serve without TLS, and not say so."""
-    with pytest.raises(SystemExit) as ended:
+def test_tls_cert_option_requires_node_option(capsys: pytest.CaptureFixture[str]) -> None:
+    """Otherwise the triad would silently serve without TLS."""
+    with pytest.raises(SystemExit) as exc_info:
         main(["--feature", "X=1", "--tls-cert", "server.crt"])
-    assert ended.value.code == 2
+    assert exc_info.value.code == 2
     assert "--tls-cert requires --node" in capsys.readouterr().err
 
 
-def test_nodes_with_certificates_need_no_secret(
+def test_secret_is_optional_for_node_with_certificate(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """Either is enough, and a secret that is set counts."""
-    own = AUTHORITY.issue_cert("127.0.0.1")
-    assert settings_of(tmp_path, own, own).credentials.secret == ""
+    cert = CA.issue_cert("127.0.0.1")
+    assert build_tls_node_settings(tmp_path, cert, cert).credentials.secret == ""
+
     monkeypatch.setenv("FAKESERVER_SECRET", "0123456789abcdef")
-    credentials = settings_of(tmp_path, own, own).credentials
-    assert credentials.secret == "0123456789abcdef"  # noqa: S105 - of this test
+    credentials = build_tls_node_settings(tmp_path, cert, cert).credentials
+    assert credentials.secret == "0123456789abcdef"  # noqa: S105 - a test value
 
 
 @pytest.mark.parametrize(
-    "issued, said",
+    "cert, message",
     [
-        (AUTHORITY.issue_cert("lic9.example"), "mismatch.* must be valid for 127.0.0.1"),
-        (AUTHORITY.issue_cert("127.0.0.1", not_after=LONG_AGO), "has expired"),
+        (CA.issue_cert("lic9.example"), "mismatch.* must be valid for 127.0.0.1"),
+        (CA.issue_cert("127.0.0.1", not_after=LONG_AGO), "has expired"),
         (trustme.CA().issue_cert("127.0.0.1"), "issuer"),
     ],
 )
-def test_a_certificate_that_the_others_refuse_is_told_at_the_start(
-    tmp_path: Path, issued: trustme.LeafCert, said: str
+def test_certificate_that_peers_would_reject_fails_at_startup(
+    tmp_path: Path, cert: trustme.LeafCert, message: str
 ) -> None:
-    """Not only when the other servers are started."""
-    with pytest.raises(FakeTriadError, match=rf"would reject .*server.crt: .*{said}"):
-        settings_of(tmp_path, issued, issued)
+    with pytest.raises(FakeTriadError, match=rf"would reject .*server.crt: .*{message}"):
+        build_tls_node_settings(tmp_path, cert, cert)
 
 
-def test_the_key_of_another_certificate_is_told(tmp_path: Path) -> None:
-    """With the files, and what they must be."""
-    other = AUTHORITY.issue_cert("127.0.0.1")
+def test_private_key_of_other_certificate_is_rejected(tmp_path: Path) -> None:
+    other_cert = CA.issue_cert("127.0.0.1")
     with pytest.raises(FakeTriadError, match=r"server.key, .*match the certificate"):
-        settings_of(tmp_path, AUTHORITY.issue_cert("127.0.0.1"), other)
+        build_tls_node_settings(tmp_path, CA.issue_cert("127.0.0.1"), other_cert)
 
 
-def test_a_certificate_without_an_authority_is_wrong_usage() -> None:
-    """The servers could not know each other."""
+def test_certificate_without_ca_is_rejected() -> None:
+    """Without a CA, the node could not verify its peers."""
     with pytest.raises(ValueError, match="--tls-cert and --tls-ca"):
         build_node_credentials("server.crt", "", "")

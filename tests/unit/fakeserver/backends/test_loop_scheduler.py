@@ -1,4 +1,4 @@
-"""Several event loops run in turns on one thread."""
+"""LoopScheduler, which steps several event loops on one thread."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from fakeserver.backends import loop_scheduler as module
+from fakeserver.backends import loop_scheduler
 from fakeserver.backends.loop_scheduler import (
     LoopScheduler,
     OneShotEvent,
@@ -26,363 +26,387 @@ from fakeserver.backends.loop_scheduler import (
     SingleStepEventLoop,
 )
 
-LIMIT_S = 10.0
+TIMEOUT_S = 10.0
 
 
-class RunningLoop:
-    """A loop of a scheduler. It runs ``main``; ``ended`` is set when the loop is closed."""
+class ScheduledLoopHandle:
+    """Runs ``main`` in a new event loop on the scheduler, and controls it from the test thread."""
 
     def __init__(self, scheduler: LoopScheduler, main: Coroutine[Any, Any, None]) -> None:
         self.scheduler = scheduler
-        self.ended = threading.Event()
+        self.closed = threading.Event()
         self.error: Exception | None = None
-        self.scheduled = ScheduledEventLoop(lambda: main, self._end)
+        self.scheduled = ScheduledEventLoop(lambda: main, self._on_close)
         scheduler.add(self.scheduled)
         scheduler.wake()
 
-    def _end(self, error: Exception | None) -> None:
+    def _on_close(self, error: Exception | None) -> None:
         self.error = error
-        self.ended.set()
+        self.closed.set()
 
     def wait(self) -> None:
         """Wait until the loop is closed."""
-        assert self.ended.wait(LIMIT_S)
+        assert self.closed.wait(TIMEOUT_S)
 
-    def hold(self) -> None:
+    def suspend(self) -> None:
         """Suspend the loop, and wait until it is suspended."""
-        held = module.OneShotEvent()
-        self.scheduler.call_soon(partial(self.scheduled.suspend, held))
-        assert held.wait(LIMIT_S)
+        suspended = loop_scheduler.OneShotEvent()
+        self.scheduler.call_soon(partial(self.scheduled.suspend, suspended))
+        assert suspended.wait(TIMEOUT_S)
 
 
 @contextmanager
 def running_scheduler() -> Iterator[LoopScheduler]:
-    """A started scheduler. Its thread has ended on exit."""
-    before = threading.active_count()
+    """Run a scheduler, and check afterwards that it leaked no thread."""
+    initial_thread_count = threading.active_count()
     scheduler = LoopScheduler()
     scheduler.start()
     try:
         yield scheduler
     finally:
         scheduler.close()
-    assert threading.active_count() <= before  # daemon threads of other tests may end meanwhile
+    assert threading.active_count() <= initial_thread_count  # Other tests' threads may have exited.
 
 
 @pytest.fixture(params=["nested", "flat"])
-def waiting(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Both ways to poll the loops.
-
-    Either each loop has one descriptor, or, as on Windows, all its descriptors are polled.
-    """
+def selector_mode(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run with nested selectors, and with one ``select`` over all sockets as on Windows."""
     if request.param == "flat":
-        monkeypatch.setattr(module, "CAN_NEST_SELECTORS", False)
-        monkeypatch.setattr(module, "WaitSelector", selectors.SelectSelector)
+        monkeypatch.setattr(loop_scheduler, "CAN_NEST_SELECTORS", False)
+        monkeypatch.setattr(loop_scheduler, "WaitSelector", selectors.SelectSelector)
 
 
-@pytest.mark.usefixtures("waiting")
-def test_loops_communicate_on_one_thread() -> None:
-    """A server and its client run on two loops. Timers, sockets and other threads wake them."""
+@pytest.mark.usefixtures("selector_mode")
+def test_client_and_server_loops_communicate_on_one_thread() -> None:
+    """The scheduler must wake each loop for timers, sockets and calls from other threads."""
     address: list[Any] = []
-    threads: set[int] = set()
+    thread_ids: set[int] = set()
     listening = threading.Event()
-    results: list[bytes] = []
+    responses: list[bytes] = []
 
     async def serve() -> None:
-        done = asyncio.Event()
+        responded = asyncio.Event()
 
-        async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            threads.add(threading.get_ident())
+        async def handle_client(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            thread_ids.add(threading.get_ident())
             writer.write((await reader.readline()).upper())
             writer.close()
-            done.set()
+            responded.set()
 
-        server = await asyncio.start_server(answer, "127.0.0.1", 0)
+        server = await asyncio.start_server(handle_client, "127.0.0.1", 0)
         address.append(server.sockets[0].getsockname())
         listening.set()
-        await done.wait()
+        await responded.wait()
         server.close()
 
-    async def ask() -> None:
-        await asyncio.to_thread(listening.wait, LIMIT_S)
+    async def send_request() -> None:
+        await asyncio.to_thread(listening.wait, TIMEOUT_S)
         reader, writer = await asyncio.open_connection(*address[0][:2])
-        threads.add(threading.get_ident())
+        thread_ids.add(threading.get_ident())
         await asyncio.sleep(0.001)
         writer.write(b"hello\n")
-        results.append(await reader.readline())
+        responses.append(await reader.readline())
         writer.close()
 
     with running_scheduler() as scheduler:
-        parts = [RunningLoop(scheduler, serve()), RunningLoop(scheduler, ask())]
-        for part in parts:
-            part.wait()
-    assert results == [b"HELLO\n"]
-    assert len(threads) == 1
-    assert [part.error for part in parts] == [None, None]
+        loops = [
+            ScheduledLoopHandle(scheduler, serve()),
+            ScheduledLoopHandle(scheduler, send_request()),
+        ]
+        for loop in loops:
+            loop.wait()
+    assert responses == [b"HELLO\n"]
+    assert len(thread_ids) == 1
+    assert [loop.error for loop in loops] == [None, None]
 
 
-@pytest.mark.usefixtures("waiting")
-def test_a_suspended_loop_does_nothing_while_the_others_run() -> None:
-    """Data and calls are kept, and handled when the loop resumes."""
+@pytest.mark.usefixtures("selector_mode")
+def test_suspended_loop_defers_input_and_callbacks_until_resumed() -> None:
     calls: list[str] = []
-    here, there = socket.socketpair()
-    here.setblocking(False)
+    receiver, sender = socket.socketpair()
+    receiver.setblocking(False)
 
-    async def listen(name: str) -> None:
+    async def receive_or_sleep(name: str) -> None:
         if name == "held":
-            calls.append((await asyncio.get_running_loop().sock_recv(here, 10)).decode())
+            calls.append((await asyncio.get_running_loop().sock_recv(receiver, 10)).decode())
         else:
             await asyncio.sleep(0.01)
             calls.append(name)
 
-    with here, there, running_scheduler() as scheduler:
-        held = RunningLoop(scheduler, listen("held"))
-        held.hold()
-        there.send(b"late")
-        held.scheduled.loop.call_soon_threadsafe(calls.append, "called")
-        other = RunningLoop(scheduler, listen("other"))
-        other.wait()
+    with receiver, sender, running_scheduler() as scheduler:
+        suspended_loop = ScheduledLoopHandle(scheduler, receive_or_sleep("held"))
+        suspended_loop.suspend()
+        sender.send(b"late")
+        suspended_loop.scheduled.loop.call_soon_threadsafe(calls.append, "called")
+        running_loop = ScheduledLoopHandle(scheduler, receive_or_sleep("other"))
+        running_loop.wait()
         assert calls == ["other"]
-        scheduler.call_soon(held.scheduled.resume)
-        held.wait()
+
+        scheduler.call_soon(suspended_loop.scheduled.resume)
+        suspended_loop.wait()
     assert sorted(calls) == ["called", "late", "other"]
 
 
-def test_a_turn_returns_the_time_until_the_next_timer() -> None:
-    """A turn runs only what is due at its start. Overdue timers are not missed."""
+def test_step_runs_due_callbacks_and_returns_time_until_next() -> None:
     loop = SingleStepEventLoop()
     calls: list[str] = []
     try:
+        # None means that nothing is scheduled.
         assert loop.step() is None
+
+        # A callback that is scheduled during a step runs in the next one.
         loop.call_soon(lambda: loop.call_soon(calls.append, "soon"))
         assert loop.step() == 0.0
         assert calls == []
         assert loop.step() == 0.0
         assert calls == ["soon"]
         assert loop.step() is None
-        later = loop.call_later(60.0, calls.append, "later")
+
+        timer = loop.call_later(60.0, calls.append, "later")
         idle_s = loop.step()
         assert idle_s is not None
-        assert later.when() - loop.time() <= idle_s <= 60.0
+        assert timer.when() - loop.time() <= idle_s <= 60.0
+
         loop.call_at(loop.time() - 1.0, calls.append, "overdue")
         loop.step()
         assert calls == ["soon", "overdue"]
+
+        # The loop still works as an ordinary event loop.
         assert loop.run_until_complete(asyncio.sleep(0, "as any loop")) == "as any loop"
     finally:
         loop.close()
 
 
-def test_the_clock_stands_still_in_a_turn() -> None:
-    """Otherwise a timer could become due between the calculation of the wait and the wait."""
+def test_loop_time_is_constant_within_step() -> None:
+    """Otherwise a timer could become due between computing the timeout and waiting."""
     loop = SingleStepEventLoop()
-    seen: list[float] = []
+    timestamps: list[float] = []
     try:
         for _ in range(2):
-            loop.call_soon(lambda: seen.append(loop.time()))
-            loop.call_soon(time.sleep, 0.04)  # more than a tick of any clock
+            loop.call_soon(lambda: timestamps.append(loop.time()))
+            loop.call_soon(time.sleep, 0.04)  # Longer than any clock's resolution.
         loop.step()
-        assert seen[0] == seen[1] < loop.time()
+        assert timestamps[0] == timestamps[1] < loop.time()
     finally:
         loop.close()
 
 
-def test_a_loop_is_suspended_at_once() -> None:
-    """No further turn starts, even if one is due. A resumed loop gets a turn at once."""
-    turns: list[int] = []
-    seen: list[int] = []
-    begun = threading.Event()
+def test_busy_loop_suspends_and_resumes_immediately() -> None:
+    steps: list[int] = []
+    steps_at_suspend: list[int] = []
+    started = threading.Event()
 
-    async def run() -> None:
-        begun.set()
-        while not seen or len(turns) == seen[0]:
-            turns.append(1)
+    async def spin_until_resumed() -> None:
+        started.set()
+        while not steps_at_suspend or len(steps) == steps_at_suspend[0]:
+            steps.append(1)
             await asyncio.sleep(0)
 
     with running_scheduler() as scheduler:
-        part = RunningLoop(scheduler, run())
-        assert begun.wait(LIMIT_S)
+        loop = ScheduledLoopHandle(scheduler, spin_until_resumed())
+        assert started.wait(TIMEOUT_S)
+
+        # Block the scheduler, so that it suspends the loop and counts its steps in one batch.
         queued = threading.Event()
-        scheduler.call_soon(lambda: queued.wait(LIMIT_S))
-        held = module.OneShotEvent()
-        scheduler.call_soon(partial(part.scheduled.suspend, held))
-        scheduler.call_soon(lambda: seen.append(len(turns)))
+        scheduler.call_soon(lambda: queued.wait(TIMEOUT_S))
+        suspended = loop_scheduler.OneShotEvent()
+        scheduler.call_soon(partial(loop.scheduled.suspend, suspended))
+        scheduler.call_soon(lambda: steps_at_suspend.append(len(steps)))
         queued.set()
-        assert held.wait(LIMIT_S)
+        assert suspended.wait(TIMEOUT_S)
+
+        # The scheduler keeps running, but no longer steps the loop.
         for _ in range(3):
-            fence = threading.Event()
-            scheduler.call_soon(fence.set)
-            assert fence.wait(LIMIT_S)
-        assert len(turns) == seen[0]
-        scheduler.call_soon(lambda: setattr(part.scheduled, "next_step_s", float("inf")))
-        scheduler.call_soon(part.scheduled.resume)
-        part.wait()
-    assert part.error is None
+            callback_ran = threading.Event()
+            scheduler.call_soon(callback_ran.set)
+            assert callback_ran.wait(TIMEOUT_S)
+        assert len(steps) == steps_at_suspend[0]
+
+        # Resuming must step the loop even if no timer is due.
+        scheduler.call_soon(lambda: setattr(loop.scheduled, "next_step_s", float("inf")))
+        scheduler.call_soon(loop.scheduled.resume)
+        loop.wait()
+    assert loop.error is None
 
 
-def test_a_suspended_loop_does_not_wake_the_thread(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Input for a suspended loop does not wake the thread."""
-    waits: list[int] = []
+def test_input_for_suspended_loop_does_not_cause_busy_polling(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    select_calls: list[int] = []
 
-    class Counting(module.WaitSelector):
+    class CountingSelector(loop_scheduler.WaitSelector):
         def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-            waits.append(1)
+            select_calls.append(1)
             return super().select(timeout)
 
-    monkeypatch.setattr(module, "WaitSelector", Counting)
-    begun = threading.Event()
-    here, there = socket.socketpair()
-    here.setblocking(False)
+    monkeypatch.setattr(loop_scheduler, "WaitSelector", CountingSelector)
+    started = threading.Event()
+    receiver, sender = socket.socketpair()
+    receiver.setblocking(False)
 
     async def listen() -> None:
-        begun.set()
-        await asyncio.get_running_loop().sock_recv(here, 10)
+        started.set()
+        await asyncio.get_running_loop().sock_recv(receiver, 10)
 
-    with here, there, running_scheduler() as scheduler:
-        held = RunningLoop(scheduler, listen())
-        assert begun.wait(LIMIT_S)
-        held.hold()
-        there.send(b"late")
-        RunningLoop(scheduler, asyncio.sleep(0.05)).wait()
-        assert len(waits) < 50
-        scheduler.call_soon(held.scheduled.resume)
-        held.wait()
+    with receiver, sender, running_scheduler() as scheduler:
+        suspended_loop = ScheduledLoopHandle(scheduler, listen())
+        assert started.wait(TIMEOUT_S)
+        suspended_loop.suspend()
+        sender.send(b"late")
+        ScheduledLoopHandle(scheduler, asyncio.sleep(0.05)).wait()
+        # Busy polling for those 50 ms would take far more calls.
+        assert len(select_calls) < 50
+
+        scheduler.call_soon(suspended_loop.scheduled.resume)
+        suspended_loop.wait()
 
 
-def test_an_error_ends_only_its_own_loop_and_is_reported() -> None:
-    """The other loops and the thread continue."""
+def test_exception_is_reported_and_stops_only_its_loop() -> None:
 
     async def fail() -> None:
         raise LookupError("lost")
 
-    async def last() -> None:
+    async def succeed() -> None:
         await asyncio.sleep(0)
 
     with running_scheduler() as scheduler:
-        failed = RunningLoop(scheduler, fail())
-        failed.wait()
-        other = RunningLoop(scheduler, last())
-        other.wait()
-    assert isinstance(failed.error, LookupError)
-    assert other.error is None
+        failed_loop = ScheduledLoopHandle(scheduler, fail())
+        failed_loop.wait()
+        healthy_loop = ScheduledLoopHandle(scheduler, succeed())
+        healthy_loop.wait()
+    assert isinstance(failed_loop.error, LookupError)
+    assert healthy_loop.error is None
 
 
-def test_an_error_in_a_queued_function_ends_no_loop(caplog: pytest.LogCaptureFixture) -> None:
-    """The error is logged, and the next queued function runs."""
+def test_exception_in_callback_is_logged_and_scheduler_continues(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
 
-    async def last() -> None:
+    async def succeed() -> None:
         await asyncio.sleep(0)
 
     with running_scheduler() as scheduler:
         scheduler.enqueue(lambda: 1 // 0)
-        RunningLoop(scheduler, last()).wait()
+        ScheduledLoopHandle(scheduler, succeed()).wait()
     assert "ZeroDivisionError" in caplog.text
 
 
-@pytest.mark.parametrize("line", range(1, 4))
-def test_an_interrupted_wait_leaves_no_lock(line: int) -> None:
+@pytest.mark.parametrize("interrupted_line", range(1, 4))
+def test_interrupted_event_wait_does_not_deadlock(interrupted_line: int) -> None:
     """KeyboardInterrupt at any line of ``wait`` must not block the thread that sets the event."""
-    shared = OneShotEvent()
-    lines = count(1)
+    event = OneShotEvent()
+    line_counter = count(1)
 
     def interrupt(frame: FrameType, kind: str, _argument: object) -> Any:
-        if frame.f_code is OneShotEvent.wait.__code__ and kind == "line" and next(lines) == line:
+        if (
+            frame.f_code is OneShotEvent.wait.__code__
+            and kind == "line"
+            and next(line_counter) == interrupted_line
+        ):
             raise KeyboardInterrupt
         return interrupt
 
-    setter = threading.Timer(0.02, shared.set)
+    setter = threading.Timer(0.02, event.set)
     setter.start()
-    before = sys.gettrace()
+    original_trace = sys.gettrace()
     sys.settrace(interrupt)
     try:
         with suppress(KeyboardInterrupt):
-            shared.wait(LIMIT_S)
+            event.wait(TIMEOUT_S)
     finally:
-        sys.settrace(before)
-    setter.join(LIMIT_S)
+        sys.settrace(original_trace)
+
+    setter.join(TIMEOUT_S)
     assert not setter.is_alive()
-    assert shared.wait(LIMIT_S)
+    assert event.wait(TIMEOUT_S)
 
 
-def test_an_event_is_set_once_and_wakes_all_threads() -> None:
-    """Threads may wait before and after the event is set."""
-    shared = OneShotEvent()
-    assert not shared.wait(0.0)
+def test_one_shot_event_wakes_all_waiters_and_keeps_first_value() -> None:
+    event = OneShotEvent()
+    assert not event.wait(0.0)
     with ThreadPoolExecutor(3) as pool:
-        results = [pool.submit(shared.wait, LIMIT_S) for _ in range(3)]
-        shared.set("first")
-        shared.set("second")
-        assert not wait(results, timeout=LIMIT_S / 2).not_done
-        assert [each.result() for each in results] == [True] * 3
-    assert shared.wait(0.0) is True
-    assert shared.value == "first"
+        futures = [pool.submit(event.wait, TIMEOUT_S) for _ in range(3)]
+        event.set("first")
+        event.set("second")
+        assert not wait(futures, timeout=TIMEOUT_S / 2).not_done
+        assert [future.result() for future in futures] == [True] * 3
+    assert event.wait(0.0) is True
+    assert event.value == "first"
 
 
-def test_close_on_the_own_thread_does_not_wait(caplog: pytest.LogCaptureFixture) -> None:
+def test_wait_and_close_do_not_block_on_scheduler_thread(caplog: pytest.LogCaptureFixture) -> None:
     """The garbage collector may close a scheduler on any thread, including its own."""
     scheduler = LoopScheduler()
     scheduler.start()
-    waited: list[bool] = []
+    wait_results: list[bool] = []
     closed = OneShotEvent()
-    scheduler.enqueue(lambda: waited.append(scheduler.wait(OneShotEvent(), LIMIT_S)))
+    scheduler.enqueue(lambda: wait_results.append(scheduler.wait(OneShotEvent(), TIMEOUT_S)))
     scheduler.enqueue(scheduler.close)
     scheduler.call_soon(closed.set)
-    assert closed.wait(LIMIT_S)
-    scheduler._thread.join(LIMIT_S)
-    assert waited == [False]
+    assert closed.wait(TIMEOUT_S)
+    scheduler._thread.join(TIMEOUT_S)
+    assert wait_results == [False]
     assert scheduler.is_closed is True
     assert caplog.text == ""
 
 
-def test_functions_queued_after_the_end_run_on_wake() -> None:
-    """A command that arrives while the triad is closed gets a reply."""
+def test_callbacks_queued_during_or_after_close_still_run() -> None:
+    """Otherwise a command that is sent to a closing triad would never get a response."""
     calls: list[str] = []
-    begun = threading.Event()
+    started = threading.Event()
 
-    async def stay() -> None:
+    async def wait_until_canceled() -> None:
         try:
-            begun.set()
+            started.set()
             await asyncio.Event().wait()
         finally:
             scheduler.enqueue(lambda: calls.append("as it ends"))
 
     with running_scheduler() as scheduler:
-        RunningLoop(scheduler, stay())
-        assert begun.wait(LIMIT_S)
+        ScheduledLoopHandle(scheduler, wait_until_canceled())
+        assert started.wait(TIMEOUT_S)
     assert calls == ["as it ends"]
+
     scheduler.call_soon(lambda: calls.append("late"))
     assert calls == ["as it ends", "late"]
 
 
-def test_a_timer_within_the_clock_resolution_is_not_delayed(
+def test_timer_within_clock_resolution_is_due_immediately(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The resolution is 15 ms on Windows. asyncio runs such timers in the current turn."""
+    """The resolution is 15 ms on Windows. asyncio runs such timers in the current iteration."""
     loop = SingleStepEventLoop()
     try:
         loop.call_later(1.0, lambda: None)
-        monkeypatch.setattr(module, "RESOLUTION_S", 2.0)
+        monkeypatch.setattr(loop_scheduler, "RESOLUTION_S", 2.0)
+        # step() returns the time that the scheduler may sleep.
         assert loop.step() == 0.0
     finally:
         loop.close()
 
 
-def test_close_ends_all_loops_even_suspended_ones() -> None:
-    """Tasks are cancelled, and their ``finally`` blocks run."""
-    cleared: list[str] = []
+def test_close_cancels_running_and_suspended_loops() -> None:
+    canceled: list[str] = []
 
-    async def stay(name: str) -> None:
+    async def wait_until_canceled(name: str) -> None:
         try:
             await asyncio.Event().wait()
         finally:
-            cleared.append(name)
+            canceled.append(name)
 
     with running_scheduler() as scheduler:
-        parts = [RunningLoop(scheduler, stay("held")), RunningLoop(scheduler, stay("free"))]
-        begun = threading.Event()
-        RunningLoop(scheduler, _set(begun)).wait()
-        parts[0].hold()
-    assert sorted(cleared) == ["free", "held"]
-    assert all(part.ended.is_set() for part in parts)
+        loops = [
+            ScheduledLoopHandle(scheduler, wait_until_canceled("held")),
+            ScheduledLoopHandle(scheduler, wait_until_canceled("free")),
+        ]
+        # Once a later loop has finished, the first two have started.
+        started = threading.Event()
+        ScheduledLoopHandle(scheduler, set_event(started)).wait()
+        loops[0].suspend()
+
+    assert sorted(canceled) == ["free", "held"]
+    assert all(loop.closed.is_set() for loop in loops)
 
 
-async def _set(event: threading.Event) -> None:
+async def set_event(event: threading.Event) -> None:
     event.set()

@@ -1,4 +1,4 @@
-"""Commands to a node process, without a process."""
+"""SubprocessNode's command pipe, with a stub in place of the process."""
 
 from __future__ import annotations
 
@@ -13,27 +13,28 @@ from fakeserver.backends import subprocess_node
 from fakeserver.backends.subprocess_node import SubprocessNode
 
 
-def test_a_pipe_is_not_closed_while_another_thread_reads_a_reply(
+def test_cleanup_does_not_close_pipe_during_concurrent_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A thread reads a reply while another one stops the node: the read must not fail."""
     reader, writer = os.pipe()
     stdout = open(reader, "rb")  # noqa: SIM115 - the node closes it
     unused: Any = None
     node = SubprocessNode(unused, unused, spawner=unused, reaper=None)
     process: Any = SimpleNamespace(pid=0, stdin=None, stdout=stdout)
     node._process = process
-    release = threading.Thread(target=node._clean_up_process)
+    cleanup_thread = threading.Thread(target=node._clean_up_process)
 
-    def has_more(_pipe: int, _limit_s: float) -> bool:
-        release.start()
-        # Without a lock it has closed the pipe by now.
-        release.join(0.2)
+    def clean_up_during_read(_pipe: int, _timeout_s: float) -> bool:
+        cleanup_thread.start()
+        # Without a lock, the thread would close the pipe within this time.
+        cleanup_thread.join(0.2)
         return True
 
-    monkeypatch.setattr(subprocess_node, "wait_readable", has_more)
+    monkeypatch.setattr(subprocess_node, "wait_readable", clean_up_during_read)
     os.write(writer, b'{"number": 1, "settled": true}\n')
     os.close(writer)
+
+    # Read the response to command number 1.
     assert node.receive(1)["settled"] is True
-    release.join()
+    cleanup_thread.join()
     assert stdout.closed

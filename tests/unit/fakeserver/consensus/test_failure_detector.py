@@ -1,4 +1,4 @@
-"""The master that a node names to clients, and for how long (T9); its lists of clients."""
+"""Which master a node reports to clients and peers, and for how long (T9)."""
 
 from __future__ import annotations
 
@@ -24,90 +24,89 @@ from tests.support.simulated.fake_triad import (
 )
 
 
-def knows(master: Role, term: int, *, by: Role, at: float) -> FailureDetector:
-    """Return the state of the tertiary after one heartbeat that names a master."""
+def detector_after_heartbeat(
+    master: Role, term: int, *, sender: Role, at: float
+) -> FailureDetector:
+    """Return the tertiary's failure detector after ``sender`` has reported this master."""
     return create_failure_detector(TERTIARY, HEARTBEAT_S, FAILOVER_S).with_reported_master(
-        beat(by, master, term), at
+        make_heartbeat(sender, master, term), at
     )
 
 
-def beat(sender: Role, master: Role | None, term: int) -> Heartbeat:
-    """Return a heartbeat that names this master."""
-    leads = master is sender
+def make_heartbeat(sender: Role, master: Role | None, term: int) -> Heartbeat:
+    is_leading = master is sender
     return Heartbeat(
         sender=sender,
         cluster="c1",
         term=term,
         sent_at=0.0,
-        leading=leads,
+        leading=is_leading,
         master=master,
         master_term=term,
         hears=(),
     )
 
 
-def test_a_heartbeat_about_an_older_master_does_not_hide_a_newer_one() -> None:
-    """T9: a node that was disconnected still names the master of an old term."""
-    known = (
-        knows(SECONDARY, 3, by=SECONDARY, at=10.0)
-        .with_reported_master(beat(PRIMARY, PRIMARY, 2), 10.1)
+def test_heartbeat_from_deposed_master_does_not_replace_newer_master() -> None:
+    """A master that was disconnected still reports itself, with its old term."""
+    known_master = (
+        detector_after_heartbeat(SECONDARY, 3, sender=SECONDARY, at=10.0)
+        .with_reported_master(make_heartbeat(PRIMARY, PRIMARY, 2), 10.1)
         .known_master(10.1)
     )
-    assert known is not None
-    assert known.master == SECONDARY
-    assert known.term == 3
+    assert known_master is not None
+    assert known_master.master == SECONDARY
+    assert known_master.term == 3
 
 
-def test_a_master_is_forgotten_after_e_without_news() -> None:
-    """T1, T9."""
-    detector = knows(PRIMARY, 1, by=PRIMARY, at=10.0)
+def test_known_master_expires_after_failover_time() -> None:
+    detector = detector_after_heartbeat(PRIMARY, 1, sender=PRIMARY, at=10.0)
     assert detector.known_master(10.0 + FAILOVER_S - 0.001) is not None
     assert detector.known_master(10.0 + FAILOVER_S) is None
 
 
-def test_a_node_reports_only_a_master_that_it_recently_heard_itself() -> None:
-    """Otherwise nodes would renew each other's outdated information for ever."""
-    direct, hearsay = (
-        knows(PRIMARY, 1, by=PRIMARY, at=10.0),
-        knows(PRIMARY, 1, by=SECONDARY, at=10.0),
+def test_master_is_reported_only_if_seen_directly_and_recently() -> None:
+    """Otherwise two nodes would keep refreshing each other's stale information."""
+    direct, relayed = (
+        detector_after_heartbeat(PRIMARY, 1, sender=PRIMARY, at=10.0),
+        detector_after_heartbeat(PRIMARY, 1, sender=SECONDARY, at=10.0),
     )
     assert direct.master_to_report(10.1) is not None
     assert direct.master_to_report(10.0 + RECENT_INTERVALS * HEARTBEAT_S) is None
-    assert hearsay.master_to_report(10.1) is None
+    assert relayed.master_to_report(10.1) is None
 
 
-def test_a_newer_term_makes_a_node_forget_an_older_master_and_no_other() -> None:
-    """T9: a hint to a deposed master is useless."""
-    detector = knows(PRIMARY, 2, by=PRIMARY, at=10.0)
+def test_known_master_is_cleared_only_by_newer_term() -> None:
+    """Clients must not be redirected to a deposed master."""
+    detector = detector_after_heartbeat(PRIMARY, 2, sender=PRIMARY, at=10.0)
     assert detector.without_master_before(3).known_master(10.0) is None
     assert detector.without_master_before(2).known_master(10.0) is not None
 
 
-def test_parked_requests_are_taken_once() -> None:
-    """Protocol, Parking: the first license service serves them, and the next one does not."""
-    parked = LongPollQueue()
-    call = ClientCall(token=1, request=checkout("a"), park_s=5.0)
+def test_long_poll_is_popped_only_once() -> None:
+    long_polls = LongPollQueue()
+    call = ClientCall(token=1, request=make_queueable_checkout("a"), park_s=5.0)
     assert (
-        parked.enqueue_or_reject(
+        long_polls.enqueue_or_reject(
             call, MasterRedirectInfo(master=None, master_term=0, quorum=True, retry_s=0.1), 0.0
         )
         is None
     )
-    assert [each.call for each in parked.pop_oldest()] == [call]
-    assert parked.pop_oldest() == ()
+    assert [poll.call for poll in long_polls.pop_oldest()] == [call]
+    assert long_polls.pop_oldest() == ()
 
 
-def test_a_place_takes_no_number_that_is_in_use() -> None:
-    """The number identifies the record. With one number for two places, one would be lost."""
+def test_queued_checkout_reuses_only_free_record_index() -> None:
+    """The index identifies the stored record, so a duplicate would overwrite another checkout."""
     queue = CheckoutWaitQueue(())
-    places = [queue.enqueue(checkout(name)) for name in "abc"]
+    positions = [queue.enqueue(make_queueable_checkout(checkout_id)) for checkout_id in "abc"]
     queue.remove("b")
-    places.append(queue.enqueue(checkout("d")))
-    assert [place and place.index for place in places] == [0, 1, 2, 1]
+    positions.append(queue.enqueue(make_queueable_checkout("d")))
+    assert [position and position.index for position in positions] == [0, 1, 2, 1]
 
 
-def checkout(name: str) -> Checkout:
-    """Return a checkout that may be queued."""
+def make_queueable_checkout(checkout_id: str) -> Checkout:
     return replace(
-        Checkout(id="", feature="RISK", version="0", count=1, holder=HOLDER, queue=True), id=name
+        Checkout(id="", feature="RISK", version="0", count=1, holder=HOLDER, queue=True),
+        id=checkout_id,
     )

@@ -1,4 +1,4 @@
-"""A table that travels in pieces: late, doubled, half done (E2)."""
+"""Chunked snapshot transfers, including late, duplicated and interrupted ones (E2)."""
 
 from __future__ import annotations
 
@@ -27,96 +27,106 @@ from palserver.model.seats import (
 from tests.support.simulated.fake_triad import FAILOVER_S, PRIMARY, SECONDARY, SimulatedFakeTriad
 
 GRANT = SeatGrant(id="a", version="0", count=1, holder_json="{}", ttl_s=1.0, granted_at=0.0)
-SHARED = SeatRecord(feature="RISK", index=0, version=RecordVersion(1, 2), seq=1, grant=GRANT)
-LOST = replace(SHARED, version=RecordVersion(1, 4), grant=None)
-"""The return of the shared seat, which only a deposed master has written."""
+HELD_SEAT = SeatRecord(feature="RISK", index=0, version=RecordVersion(1, 2), seq=1, grant=GRANT)
+UNREPLICATED_CHECKIN = replace(HELD_SEAT, version=RecordVersion(1, 4), grant=None)
+"""A check-in of that seat, which only a deposed master has written."""
 
 
-def state(role: Role, records: tuple[Record, ...], *operations: tuple[int, int]) -> DurableState:
-    """Return a node's state with these records and this lineage."""
+def make_state(role: Role, records: tuple[Record, ...], *versions: tuple[int, int]) -> DurableState:
+    """Return a node's stored state. ``versions`` has the last (term, operation) of each term."""
     config = SimulatedFakeTriad().hosts[role].config
-    lineage = tuple(RecordVersion(*operation) for operation in operations)
+    lineage = tuple(RecordVersion(*version) for version in versions)
     disk = DiskImage(records=records, lineage=lineage)
     return DurableState(config, disk, failover_s=FAILOVER_S, now=0.0)
 
 
-def dead(count: int) -> tuple[CheckoutTombstone, ...]:
-    """Return the records of ids that were returned in term 2."""
+def make_tombstones(count: int) -> tuple[CheckoutTombstone, ...]:
+    """Return the records of ``count`` consecutive check-ins in term 2, from operation 2 on."""
     return tuple(
         CheckoutTombstone(id=str(number), version=RecordVersion(2, number + 2))
         for number in range(count)
     )
 
 
-def fetch(node: DurableState, lineage: Lineage, number: int = 1) -> SnapshotFetcher:
-    """Begin to fetch the primary's table."""
+def start_fetch(node: DurableState, lineage: Lineage, number: int = 1) -> SnapshotFetcher:
+    """Start fetching a snapshot of the primary's seat table."""
     return SnapshotFetcher(node, source=PRIMARY, lineage=lineage, number=number, now=0.0)
 
 
-def ask(transfer: SnapshotFetcher) -> TableChunkRequest:
-    """Return the next request."""
-    message = transfer.request_next_chunk(retry_at=1.0).message
+def next_chunk_request(fetcher: SnapshotFetcher) -> TableChunkRequest:
+    message = fetcher.request_next_chunk(retry_at=1.0).message
     assert isinstance(message, TableChunkRequest)
     return message
 
 
 @pytest.fixture
 def master() -> DurableState:
-    """A master in term 2, which began after operation 3 of term 1."""
-    return state(PRIMARY, (SHARED, *dead(5)), (1, 3), (2, 6))
+    """A master with one held seat from term 1 (3 operations) and five check-ins from term 2."""
+    return make_state(PRIMARY, (HELD_SEAT, *make_tombstones(5)), (1, 3), (2, 6))
 
 
-def test_a_node_drops_what_the_master_does_not_know_and_gets_what_was_before(
+def test_transfer_rolls_back_record_that_master_never_received(
     master: DurableState,
 ) -> None:
-    """E2: the seat is held again, by a record that is older than the agreement."""
-    node = state(SECONDARY, (LOST,), (1, 4))
-    source, transfer = SnapshotSender(master, chunk_size=2), fetch(node, master.lineage)
-    assert ask(transfer).since == (1, 3)
-    assert ask(transfer).newer == (LOST,)
+    """The node checked in a seat in operation 4 of term 1, but the master only saw operation 3.
+
+    The master must therefore also send its older record, in which the seat is still held.
+    """
+    node = make_state(SECONDARY, (UNREPLICATED_CHECKIN,), (1, 4))
+    sender, fetcher = SnapshotSender(master, chunk_size=2), start_fetch(node, master.lineage)
+    assert next_chunk_request(fetcher).since == (1, 3)
+    assert next_chunk_request(fetcher).newer == (UNREPLICATED_CHECKIN,)
+
+    # Six records arrive in three chunks, and the table is unchanged until the last one.
     for is_last in (False, False, True):
-        assert node.table.records() == (LOST,)
-        reply = source.handle_request(ask(transfer), 0.0)
-        assert transfer.is_expected(reply)
-        assert transfer.store_chunk(reply, 0.0) is is_last
+        assert node.table.records() == (UNREPLICATED_CHECKIN,)
+        response = sender.handle_request(next_chunk_request(fetcher), 0.0)
+        assert fetcher.is_expected(response)
+        assert fetcher.store_chunk(response, 0.0) is is_last
+
     assert set(map(str, node.table.records())) == set(map(str, master.table.records()))
     assert node.lineage == master.lineage
-    assert node.table.first_seat("a") == SHARED
+    assert node.table.first_seat("a") == HELD_SEAT
 
 
-def test_all_pieces_are_of_one_moment(master: DurableState) -> None:
-    """E2: what the master writes during a transfer follows afterwards, as usual."""
-    node = state(SECONDARY, (), (1, 3))
-    source, transfer = SnapshotSender(master, chunk_size=3), fetch(node, master.lineage)
-    first = ask(transfer)
-    assert not transfer.store_chunk(source.handle_request(first, 0.0), 0.0)
+def test_snapshot_excludes_records_written_during_transfer(master: DurableState) -> None:
+    node = make_state(SECONDARY, (), (1, 3))
+    sender, fetcher = SnapshotSender(master, chunk_size=3), start_fetch(node, master.lineage)
+    first_request = next_chunk_request(fetcher)
+    # store_chunk() returns whether the transfer is complete.
+    assert not fetcher.store_chunk(sender.handle_request(first_request, 0.0), 0.0)
+
     master.append(
         (CheckoutTombstone(id="new", version=RecordVersion(2, 7)),), 0.0, up_to=RecordVersion(2, 7)
     )
-    again = source.handle_request(first, 0.0)
-    assert not transfer.is_expected(again)  # it was repeated
-    assert transfer.store_chunk(source.handle_request(ask(transfer), 0.0), 0.0)
+    # Not even a repeat of the first request takes a new snapshot.
+    duplicate_chunk = sender.handle_request(first_request, 0.0)
+    assert not fetcher.is_expected(duplicate_chunk)
+    assert fetcher.store_chunk(sender.handle_request(next_chunk_request(fetcher), 0.0), 0.0)
+
     assert node.last_applied == (2, 6)
     assert node.table.get_tombstone("new") is None
 
 
-def test_a_source_that_was_restarted_or_forgot_a_transfer_refuses(master: DurableState) -> None:
-    """E2: the next piece of another snapshot would leave a gap."""
-    node = state(SECONDARY, (), (1, 3))
-    source, transfer = SnapshotSender(master, chunk_size=3), fetch(node, master.lineage)
-    transfer.store_chunk(source.handle_request(ask(transfer), 0.0), 0.0)
-    source.drop_unused(before=0.0)
-    assert source.handle_request(ask(transfer), 0.0).accepted
-    source.drop_unused(before=0.1)
-    for restarted in (source, SnapshotSender(master, chunk_size=3)):
-        reply = restarted.handle_request(ask(transfer), 0.0)
-        assert not transfer.is_usable(reply)
+def test_transfer_fails_if_sender_dropped_snapshot_or_restarted(master: DurableState) -> None:
+    """Continuing with a chunk of another snapshot could skip records."""
+    node = make_state(SECONDARY, (), (1, 3))
+    sender, fetcher = SnapshotSender(master, chunk_size=3), start_fetch(node, master.lineage)
+    fetcher.store_chunk(sender.handle_request(next_chunk_request(fetcher), 0.0), 0.0)
+
+    # The snapshot was last used at time 0, so only the second call drops it.
+    sender.drop_unused(before=0.0)
+    assert sender.handle_request(next_chunk_request(fetcher), 0.0).accepted
+    sender.drop_unused(before=0.1)
+    for sender_without_snapshot in (sender, SnapshotSender(master, chunk_size=3)):
+        response = sender_without_snapshot.handle_request(next_chunk_request(fetcher), 0.0)
+        assert not fetcher.is_usable(response)
 
 
-def test_a_source_that_does_not_share_the_operation_refuses(master: DurableState) -> None:
-    """E2: the node compared its lineage with an older one."""
-    request = ask(fetch(state(SECONDARY, (), (1, 3)), master.lineage))
-    source = SnapshotSender(master, chunk_size=3)
+def test_sender_rejects_base_version_outside_its_history(master: DurableState) -> None:
+    """Versions are (term, operation). The master's terms end at (1, 3) and (2, 6)."""
+    request = next_chunk_request(start_fetch(make_state(SECONDARY, (), (1, 3)), master.lineage))
+    sender = SnapshotSender(master, chunk_size=3)
     for since, accepted in (
         ((1, 3), True),
         ((1, 4), False),
@@ -125,26 +135,29 @@ def test_a_source_that_does_not_share_the_operation_refuses(master: DurableState
     ):
         changed = replace(request, since=RecordVersion(*since), number=request.number + 1)
         request = changed
-        assert source.handle_request(changed, 0.0).accepted is accepted, since
+        assert sender.handle_request(changed, 0.0).accepted is accepted, since
 
 
-def test_a_table_that_ends_before_what_was_promised_is_refused(master: DurableState) -> None:
-    """E3: the voter has lost records since its vote."""
-    transfer = fetch(state(SECONDARY, (), (1, 3)), (RecordVersion(1, 3), RecordVersion(2, 9)))
-    reply = SnapshotSender(master, chunk_size=3).handle_request(ask(transfer), 0.0)
-    assert isinstance(reply, TableChunkResponse)
-    assert reply.accepted
-    assert not transfer.is_usable(reply)
+def test_snapshot_older_than_announced_is_unusable(master: DurableState) -> None:
+    """The sender announced operation 9 of term 2, but has lost those after operation 6."""
+    fetcher = start_fetch(
+        make_state(SECONDARY, (), (1, 3)), (RecordVersion(1, 3), RecordVersion(2, 9))
+    )
+    response = SnapshotSender(master, chunk_size=3).handle_request(next_chunk_request(fetcher), 0.0)
+    assert isinstance(response, TableChunkResponse)
+    assert response.accepted
+    assert not fetcher.is_usable(response)
 
 
 @pytest.mark.parametrize(
     "count, since", [(MAX_DIVERGED_RECORDS, (2, 1)), (MAX_DIVERGED_RECORDS + 1, INITIAL_VERSION)]
 )
-def test_a_node_that_must_drop_too_much_fetches_the_whole_table(
+def test_too_many_diverged_records_trigger_full_transfer(
     count: int, since: tuple[int, int]
 ) -> None:
-    """E2: the request has a bounded size."""
-    node = state(SECONDARY, dead(count), (2, count + 1))
-    request = ask(fetch(node, (RecordVersion(2, 1), RecordVersion(3, 1))))
+    """The request lists the diverged records in ``newer``, and its size must be bounded."""
+    node = make_state(SECONDARY, make_tombstones(count), (2, count + 1))
+    # The master shares only the first operation of term 2, so all these records have diverged.
+    request = next_chunk_request(start_fetch(node, (RecordVersion(2, 1), RecordVersion(3, 1))))
     assert request.since == since
     assert len(request.newer) == (count if since != INITIAL_VERSION else 0)

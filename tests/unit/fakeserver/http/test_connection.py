@@ -1,4 +1,4 @@
-"""A connection survives any bytes, and answers valid requests however they arrive."""
+"""Fuzz HttpConnection with malformed, pipelined and fragmented requests."""
 
 from __future__ import annotations
 
@@ -18,17 +18,18 @@ from fakeserver.model.events import Answer
 from palserver.model.requests import ClientCall
 from palserver.wire import codec
 
-AS_THEY_ARE = 1
+NO_SPLIT_SEED = 1
 """A seed for which no chunks are joined or split."""
 
-TURNS = 30
-ASKED_AT_ONCE = 4  # requests in one chunk
-"""Turns of the event loop; ten are enough for one reply."""
+ITERATIONS_PER_REQUEST = 30
+"""Event loop iterations to allow for a response; ten are enough."""
 
-ID = b"00000000-0000-4000-8000-000000000000"
+MAX_PIPELINED_REQUESTS = 4
+
+CHECKOUT_ID = b"00000000-0000-4000-8000-000000000000"
 
 
-class Wire(asyncio.Transport):
+class RecordingTransport(asyncio.Transport):
     """A transport that records what is written."""
 
     def __init__(self) -> None:
@@ -38,7 +39,7 @@ class Wire(asyncio.Transport):
         self.protocol: Any = None
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Send."""
+        """Record the data, unless the transport is closed."""
         if not self.is_closed:
             self.written += data
 
@@ -53,88 +54,93 @@ class Wire(asyncio.Transport):
         return self.is_closed
 
     def pause_reading(self) -> None:
-        """Stop reading."""
+        """Signal the test to stop feeding data."""
         self.is_paused = True
 
     def resume_reading(self) -> None:
-        """Read on."""
+        """Signal the test to continue feeding data."""
         self.is_paused = False
 
 
-class Echo:
-    """Answers each request after some turns of the event loop, and records it."""
+class EchoEndpoint:
+    """Records each request, and echoes it after ``response_delay`` event loop iterations."""
 
-    def __init__(self, late: int) -> None:
+    def __init__(self, response_delay: int) -> None:
         self.requests: list[str] = []
-        self._late = late
+        self._response_delay = response_delay
 
     def node_info(self) -> dict[str, object]:
-        """See ``Endpoint.node_info``."""
+        """Return a fixed node identity for error responses."""
         return {"node": "1@x", "role": "primary", "cluster": "c", "term": 1}
 
     def submit(
         self, call: ClientCall, respond: Callable[[Answer | codec.Refused], object]
     ) -> Callable[[], None]:
-        """See ``Endpoint.begin``."""
-        answer, loop, gone = self._answer(call), asyncio.get_running_loop(), asyncio.Event()
+        """Respond after the configured number of loop iterations. Return a cancel function."""
+        response, loop, canceled = (
+            self._record_and_echo(call),
+            asyncio.get_running_loop(),
+            asyncio.Event(),
+        )
 
-        def wait(turns: int) -> None:
-            if turns and not gone.is_set():
-                loop.call_soon(wait, turns - 1)
-            elif not gone.is_set():
-                respond(answer)
+        def respond_after(iterations: int) -> None:
+            if iterations and not canceled.is_set():
+                loop.call_soon(respond_after, iterations - 1)
+            elif not canceled.is_set():
+                respond(response)
 
-        wait(self._late)
-        return gone.set
+        respond_after(self._response_delay)
+        return canceled.set
 
     def handle_peer_request(self, message: peer_messages.Message) -> peer_messages.Message:
-        """Refuse, as if the message was lost."""
+        """Record and reject a message from another node."""
         self.requests.append(repr(message))
         raise codec.Refused("Nobody hears.")
 
-    def _answer(self, call: ClientCall) -> Answer:
+    def _record_and_echo(self, call: ClientCall) -> Answer:
         self.requests.append(repr(call))
         return Answer(token=0, status=200, body={"asked": repr(call)})
 
 
-async def talk(chunks: list[bytes], *, late: int, waits: int) -> tuple[bytes, bool, list[str]]:
-    """Send chunks on one connection. Return the replies, whether it was closed, and the requests.
+async def feed_connection(
+    chunks: list[bytes], *, response_delay: int, chunk_delay: int
+) -> tuple[bytes, bool, list[str]]:
+    """Feed chunks to an HttpConnection. Delays are counted in event loop iterations.
 
-    Dates are removed from the replies.
+    Return its output without Date headers, whether it closed, and the requests that it dispatched.
     """
-    echo, transport = Echo(late), Wire()
-    transport.protocol = protocol = HttpConnection(HttpServer(echo))
+    endpoint, transport = EchoEndpoint(response_delay), RecordingTransport()
+    transport.protocol = protocol = HttpConnection(HttpServer(endpoint))
     protocol.connection_made(transport)
+
     for chunk in chunks:
-        for _ in range(waits):
+        for _ in range(chunk_delay):
             await asyncio.sleep(0)
         # Each request that is queued may take this long.
-        for _ in range(TURNS * len(chunks) * transport.is_paused):
+        for _ in range(ITERATIONS_PER_REQUEST * len(chunks) * transport.is_paused):
             await asyncio.sleep(0)
         if not transport.is_closed:
             assert not transport.is_paused, "nobody reads any more"
             protocol.data_received(chunk)
-    for _ in range(TURNS * (len(chunks) + ASKED_AT_ONCE)):
+    for _ in range(ITERATIONS_PER_REQUEST * (len(chunks) + MAX_PIPELINED_REQUESTS)):
         await asyncio.sleep(0)
     was_closed = transport.is_closed
     if not was_closed:
         protocol.connection_lost(None)
         for _ in range(
-            TURNS
+            ITERATIONS_PER_REQUEST
         ):  # the end of the loop would cancel tasks that still run, which is logged
             await asyncio.sleep(0)
-    return re.sub(rb"date: [^\r]*\r\n", b"", transport.written), was_closed, echo.requests
+    return re.sub(rb"date: [^\r]*\r\n", b"", transport.written), was_closed, endpoint.requests
 
 
-def split(data: bytes, generator: random.Random) -> list[bytes]:
-    """Split ``data`` into up to four pieces."""
-    ends = sorted(
-        {*(generator.randrange(1, len(data)) for _ in range(generator.randrange(4))), len(data)}
-    )
+def split_randomly(data: bytes, rng: random.Random) -> list[bytes]:
+    """Split ``data`` into up to four non-empty chunks."""
+    ends = sorted({*(rng.randrange(1, len(data)) for _ in range(rng.randrange(4))), len(data)})
     return [data[start:end] for start, end in zip([0, *ends], ends, strict=False)]
 
 
-LINES = [
+UNUSUAL_HEADERS = [
     *[
         b"HOST: x",
         b"Host:",
@@ -179,7 +185,7 @@ PATHS = [
     b"/v1/status",
     b"/v1/usage",
     b"/v1/returns",
-    b"/v1/checkouts/" + ID,
+    b"/v1/checkouts/" + CHECKOUT_ID,
     b"/v1/peer/vote",
     b"*",
     b"/v1/%73tatus",
@@ -188,36 +194,43 @@ PATHS = [
 ]
 
 
-PLAIN = st.sampled_from(
+VALID_REQUESTS = st.sampled_from(
     [
         b"GET /v1/status HTTP/1.1\r\nHost: [::1]\r\n\r\n",
         b'POST /v1/returns HTTP/1.1\r\nHost: [::1]\r\nContent-Length: 10\r\n\r\n{"ids":[]}',
-        b"DELETE /v1/checkouts/%b HTTP/1.1\r\nhost: [::1]\r\nconnection: keep-alive\r\n\r\n" % ID,
+        b"DELETE /v1/checkouts/%b HTTP/1.1\r\nhost: [::1]\r\nconnection: keep-alive\r\n\r\n"
+        % CHECKOUT_ID,
         b"PUT /v1/usage HTTP/1.1\r\nHost: [::1]\r\nContent-Length: 0\r\n\r\n",
     ]
 )
 
 
 @st.composite
-def nearly_plain(draw: st.DrawFn) -> bytes:
-    """Return a plain request with one or two unusual lines."""
-    head, _, body = draw(PLAIN).partition(b"\r\n\r\n")
+def requests_with_unusual_headers(draw: st.DrawFn) -> bytes:
+    """Draw a valid request, and add one or two unusual or malformed headers."""
+    head, _, body = draw(VALID_REQUESTS).partition(b"\r\n\r\n")
     return b"\r\n".join(
-        [head, *draw(st.lists(st.sampled_from(LINES), min_size=1, max_size=2)), b"", body]
+        [head, *draw(st.lists(st.sampled_from(UNUSUAL_HEADERS), min_size=1, max_size=2)), b"", body]
     )
 
 
 @st.composite
-def odd(draw: st.DrawFn) -> bytes:
-    """Return a valid or invalid request."""
+def arbitrary_requests(draw: st.DrawFn) -> bytes:
+    """Draw a raw HTTP request, any part of which may be malformed."""
     method = draw(st.sampled_from([b"GET", b"PUT", b"POST", b"DELETE", b"HEAD", b"get"]))
     version = draw(st.sampled_from([b"HTTP/1.1", b"HTTP/1.1", b"HTTP/1.0", b"HTTP/0.9", b""]))
     body = draw(st.sampled_from(BODIES))
-    end = draw(st.sampled_from([b"\r\n", b"\r\n", b"\n"]))
-    length = [b"Content-Length: %d" % len(body)] if body and draw(st.booleans()) else []
-    lines = [b"Host: [::1]", *length, *draw(st.lists(st.sampled_from(LINES), max_size=2))]
+    newline = draw(st.sampled_from([b"\r\n", b"\r\n", b"\n"]))
+    length_header = [b"Content-Length: %d" % len(body)] if body and draw(st.booleans()) else []
+    headers = [
+        b"Host: [::1]",
+        *length_header,
+        *draw(st.lists(st.sampled_from(UNUSUAL_HEADERS), max_size=2)),
+    ]
     return (
-        end.join([method + b" " + draw(st.sampled_from(PATHS)) + b" " + version, *lines, b"", b""])
+        newline.join(
+            [method + b" " + draw(st.sampled_from(PATHS)) + b" " + version, *headers, b"", b""]
+        )
         + body
     )
 
@@ -227,9 +240,9 @@ def odd(draw: st.DrawFn) -> bytes:
     [b"GET /v1/usage HTTP/1.1\r\nHost: [::1]\r\nConnection: close\r\n\r\n", b"\r\n"],
     0,
     20,
-    AS_THEY_ARE,
+    NO_SPLIT_SEED,
 )
-@example([b"GET /v1/usage HTTP/1.0\r\n\r\n", b"\r\n"], 12, 3, AS_THEY_ARE)
+@example([b"GET /v1/usage HTTP/1.0\r\n\r\n", b"\r\n"], 12, 3, NO_SPLIT_SEED)
 @example([b"GET /v1/status HTTP/1.1\r\nHost: [::1]\r\n\r\n"] * 3, 12, 0, 84)
 @example([b"GET /v1/status HTTP/1.1\r\nHost: [::1]\r\n\r\n"] * 4, 12, 0, 95)
 @example(
@@ -241,38 +254,54 @@ def odd(draw: st.DrawFn) -> bytes:
     ],
     0,
     0,
-    AS_THEY_ARE,
+    NO_SPLIT_SEED,
 )
 @given(
-    st.lists(PLAIN | nearly_plain() | odd(), min_size=1, max_size=4),
+    st.lists(
+        VALID_REQUESTS | requests_with_unusual_headers() | arbitrary_requests(),
+        min_size=1,
+        max_size=4,
+    ),
     st.sampled_from([0, 1, 12]),
     st.sampled_from([0, 1, 20]),
     st.integers(0, 2**32),
 )
-def test_no_bytes_stall_a_connection_or_raise(
-    asked: list[bytes], late: int, waits: int, seed: int
+def test_arbitrary_input_causes_no_stall_or_logged_error(
+    raw_requests: list[bytes], response_delay: int, chunk_delay: int, seed: int
 ) -> None:
-    """Requests of all kinds, in sequence or pipelined, split anywhere. Nothing is logged."""
-    generator = random.Random(seed)
-    chunks = asked if generator.random() < 0.7 else split(b"".join(asked), generator)
-    log = logging.getLogger()
-    keep = logging.handlers.BufferingHandler(1000)
-    log.addHandler(keep)
+    """Requests may be malformed, pipelined or split at any byte."""
+    rng = random.Random(seed)
+    chunks = raw_requests if rng.random() < 0.7 else split_randomly(b"".join(raw_requests), rng)
+    root_logger = logging.getLogger()
+    log_handler = logging.handlers.BufferingHandler(1000)
+    root_logger.addHandler(log_handler)
     try:
-        written, _, requests = asyncio.run(talk(chunks, late=late, waits=waits))
+        written, _, dispatched_requests = asyncio.run(
+            feed_connection(chunks, response_delay=response_delay, chunk_delay=chunk_delay)
+        )
     finally:
-        log.removeHandler(keep)
-    assert len(re.findall(rb"HTTP/1\.1 [2-5]\d\d ", written)) >= len(requests)
-    assert not keep.buffer
+        root_logger.removeHandler(log_handler)
+
+    # Every dispatched request got a final response.
+    assert len(re.findall(rb"HTTP/1\.1 [2-5]\d\d ", written)) >= len(dispatched_requests)
+    assert not log_handler.buffer
 
 
 @settings(deadline=None, max_examples=50)
-@given(st.lists(PLAIN, min_size=1, max_size=4), st.sampled_from([0, 1, 12]), st.integers(0, 2**32))
-def test_valid_requests_get_the_same_answers_however_they_are_split(
-    asked: list[bytes], late: int, seed: int
+@given(
+    st.lists(VALID_REQUESTS, min_size=1, max_size=4),
+    st.sampled_from([0, 1, 12]),
+    st.integers(0, 2**32),
+)
+def test_pipelining_and_fragmentation_do_not_change_responses(
+    raw_requests: list[bytes], response_delay: int, seed: int
 ) -> None:
-    """One by one, or pipelined and cut anywhere."""
-    in_turn = asyncio.run(talk(asked, late=late, waits=20))
-    chunks = split(b"".join(asked), random.Random(seed))
-    assert asyncio.run(talk(chunks, late=late, waits=0)) == in_turn
-    assert in_turn[0].count(b"HTTP/1.1 ") == len(asked)
+    sequential_result = asyncio.run(
+        feed_connection(raw_requests, response_delay=response_delay, chunk_delay=20)
+    )
+    chunks = split_randomly(b"".join(raw_requests), random.Random(seed))
+    assert (
+        asyncio.run(feed_connection(chunks, response_delay=response_delay, chunk_delay=0))
+        == sequential_result
+    )
+    assert sequential_result[0].count(b"HTTP/1.1 ") == len(raw_requests)

@@ -8,8 +8,8 @@ from fakeserver.http.messages import H11Exchange
 from palserver.wire import codec
 
 
-def test_an_escaped_question_mark_does_not_start_the_query() -> None:
-    """RFC 3986, 2.4: it is part of the checkout id, which is then invalid."""
+def test_percent_encoded_question_mark_does_not_start_query() -> None:
+    """It is part of the checkout ID (RFC 3986, 2.4), which is therefore invalid."""
     exchange = H11Exchange(lambda _path, _headers: 0)
     request = exchange.feed(b"DELETE /v1/checkouts/%3Fx HTTP/1.1\r\nhost: a\r\n\r\n")
     assert request is not None

@@ -1,4 +1,4 @@
-"""Nodes reach each other by name, even if the name server is slow or gone."""
+"""Resolving peer names when the DNS server is slow or down."""
 
 from __future__ import annotations
 
@@ -10,51 +10,51 @@ from unittest.mock import patch
 
 from fakeserver.http.resolver import PeerResolver
 
-Lookups = asyncio.Queue[asyncio.Future[str]]
+PendingLookups = asyncio.Queue[asyncio.Future[str]]
 
 
-def run(test: Callable[[Lookups], Awaitable[None]]) -> None:
-    """Run a test that answers each lookup itself."""
-    lookups = Lookups()
+def run_with_stub_dns(scenario: Callable[[PendingLookups], Awaitable[None]]) -> None:
+    """Run a scenario in which each DNS lookup queues a future for the scenario to complete."""
+    lookups = PendingLookups()
 
     async def getaddrinfo(*_name: object, **_options: object) -> list[Any]:
-        lookups.put_nowait(answer := asyncio.Future[str]())
-        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (await answer, 0))]
+        lookups.put_nowait(address := asyncio.Future[str]())
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (await address, 0))]
 
     async def main() -> None:
         with patch.object(asyncio.get_running_loop(), "getaddrinfo", getaddrinfo):
-            await test(lookups)
+            await scenario(lookups)
 
     asyncio.run(main())
 
 
-def test_a_lookup_continues_after_its_caller_has_timed_out() -> None:
-    """Otherwise a name server that is slower than a failover would never be heard."""
+def test_lookup_survives_canceled_caller_and_is_reused() -> None:
+    """Otherwise a lookup that takes longer than the caller's timeout could never succeed."""
 
-    async def test(lookups: Lookups) -> None:
+    async def scenario(lookups: PendingLookups) -> None:
         resolver = PeerResolver("lic1")
-        first = asyncio.create_task(resolver.resolve())
+        first_caller = asyncio.create_task(resolver.resolve())
         lookup = await lookups.get()
-        first.cancel()
-        second = asyncio.create_task(resolver.resolve())
-        await asyncio.wait([first])
+        first_caller.cancel()
+        second_caller = asyncio.create_task(resolver.resolve())
+        await asyncio.wait([first_caller])
         lookup.set_result("192.0.2.1")
-        assert await second == ["192.0.2.1"]
+        assert await second_caller == ["192.0.2.1"]
         assert lookups.empty()
 
-    run(test)
+    run_with_stub_dns(scenario)
 
 
-def test_the_last_address_is_used_until_a_lookup_finds_another() -> None:
-    """No connection waits for the name server twice, and a peer that has moved is found."""
+def test_cached_address_is_used_while_refreshing_in_background() -> None:
+    """Only the first connection waits for DNS, but a changed address is still picked up."""
 
-    async def test(lookups: Lookups) -> None:
+    async def scenario(lookups: PendingLookups) -> None:
         resolver = PeerResolver("lic1")
-        first = asyncio.create_task(resolver.resolve())
+        first_caller = asyncio.create_task(resolver.resolve())
         (await lookups.get()).set_result("192.0.2.1")
-        assert await first == await resolver.resolve() == ["192.0.2.1"]
+        assert await first_caller == await resolver.resolve() == ["192.0.2.1"]
         (await lookups.get()).set_result("192.0.2.2")
         await asyncio.sleep(0)
         assert await resolver.resolve() == ["192.0.2.2"]
 
-    run(test)
+    run_with_stub_dns(scenario)

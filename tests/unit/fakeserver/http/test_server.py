@@ -1,4 +1,4 @@
-"""The HTTP server of a node: rules of RFC 9110 and 9112, and an orderly end."""
+"""A node's HTTP server: RFC 9110 and 9112 compliance, limits and graceful shutdown."""
 
 from __future__ import annotations
 
@@ -20,80 +20,82 @@ from palclient.platforms import CONNECTION_REFUSED_DELAY_S
 from palserver.model.requests import ClientCall, Request, Status, Usage
 from palserver.wire import codec
 
-LIMIT_S = 10.0
+TIMEOUT_S = 10.0
 BODY = b'{"ids":[]}'
-ANSWER = Answer(token=0, status=200, body={"done": True})
+OK_RESPONSE = Answer(token=0, status=200, body={"done": True})
 
 
-class Endpoint:
-    """Answers every request except ``GET /v1/usage``, which waits in ``held``."""
+class StubEndpoint:
+    """Responds immediately, except to ``GET /v1/usage``, which the test must complete."""
 
     def __init__(self) -> None:
-        self.asked: list[Request] = []
-        self.held: list[Respond] = []
-        self.is_waiting = asyncio.Event()
-        self.gone = 0
+        self.requests: list[Request] = []
+        self.pending_responders: list[Respond] = []
+        self.request_pending = asyncio.Event()
+        self.cancel_count = 0
         self.node_info: Callable[[], dict[str, object]] = lambda: {"role": "primary"}
 
     def submit(self, call: ClientCall, respond: Respond) -> Callable[[], None]:
-        """See ``server.Endpoint``."""
-        self.asked.append(call.request)
+        """Leave a usage request pending, and respond to any other. Return a cancel function."""
+        self.requests.append(call.request)
         if isinstance(call.request, Usage):
-            self.held.append(respond)
-            self.is_waiting.set()
+            self.pending_responders.append(respond)
+            self.request_pending.set()
         else:
-            respond(ANSWER)
-        return self._leave
+            respond(OK_RESPONSE)
+        return self._cancel
 
     def handle_peer_request(self, message: peer_messages.Message) -> peer_messages.Message:
-        """See ``server.Endpoint``."""
+        """Fail, because no test expects a message from another node."""
         raise AssertionError(message)
 
-    def _leave(self) -> None:
-        self.gone += 1
+    def _cancel(self) -> None:
+        self.cancel_count += 1
 
 
-class Client:
-    """One connection."""
+class RawHttpClient:
+    """A client connection that sends requests byte for byte as written."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self.writer = writer
 
     def send(self, head: str, body: bytes = b"") -> None:
-        """Send a request. Bars in ``head`` separate its lines."""
+        """Send a request, with ``|`` standing for CRLF in ``head``."""
         self.writer.write(head.replace("|", "\r\n").encode() + b"\r\n\r\n" + body)
 
-    async def head(self) -> tuple[int, dict[str, str]]:
-        """Return status and headers of the next reply."""
-        first, *lines = (await self._reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
-        return int(first.split()[1]), dict(line.lower().split(": ", 1) for line in lines)
+    async def read_head(self) -> tuple[int, dict[str, str]]:
+        """Return the status and headers of the next response."""
+        status_line, *lines = (
+            (await self._reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
+        )
+        return int(status_line.split()[1]), dict(line.lower().split(": ", 1) for line in lines)
 
-    async def reply(self) -> tuple[int, dict[str, str], dict[str, object]]:
-        """Return status, headers and body of the next reply."""
-        status, headers = await self.head()
+    async def read_response(self) -> tuple[int, dict[str, str], dict[str, object]]:
+        """Return the status, headers and JSON body of the next response."""
+        status, headers = await self.read_head()
         body = await self._reader.readexactly(int(headers["content-length"]))
         return status, headers, json.loads(body)
 
-    async def end(self) -> bytes:
-        """Return the data up to the end of the connection."""
+    async def read_until_eof(self) -> bytes:
+        """Return the remaining data, once the server has closed the connection."""
         return await self._reader.read()
 
 
-Connect = Callable[[], Coroutine[Any, Any, Client]]
+Connect = Callable[[], Coroutine[Any, Any, RawHttpClient]]
 
 
 @asynccontextmanager
-async def served(endpoint: Endpoint) -> AsyncIterator[tuple[HttpServer, Connect]]:
+async def running_server(endpoint: StubEndpoint) -> AsyncIterator[tuple[HttpServer, Connect]]:
     """Run a server on a free port. Yield it with a function that connects to it."""
-    server, clients = HttpServer(endpoint), list[Client]()
+    server, clients = HttpServer(endpoint), list[RawHttpClient]()
     await server.open(bind_socket("127.0.0.1", 0))
 
-    async def connect() -> Client:
-        clients.append(Client(*await asyncio.open_connection(*server.address)))
+    async def connect() -> RawHttpClient:
+        clients.append(RawHttpClient(*await asyncio.open_connection(*server.address)))
         return clients[-1]
 
-    async with asyncio.timeout(LIMIT_S):
+    async with asyncio.timeout(TIMEOUT_S):
         try:
             yield server, connect
         finally:
@@ -103,54 +105,57 @@ async def served(endpoint: Endpoint) -> AsyncIterator[tuple[HttpServer, Connect]
             await asyncio.sleep(0)
 
 
-def test_a_client_that_expects_100_continue_gets_it() -> None:
-    """RFC 9110, 10.1.1: otherwise curl waits a second."""
+def test_expect_100_continue_gets_interim_response() -> None:
+    """Otherwise curl waits a second before sending the body (RFC 9110, 10.1.1)."""
 
     async def main() -> None:
-        async with served(endpoint := Endpoint()) as (_, connect):
+        async with running_server(endpoint := StubEndpoint()) as (_, connect):
             client = await connect()
             head = f"POST /v1/returns HTTP/1.1|host: [::1]|content-length: {len(BODY)}"
             client.send(f"{head}|expect: 100-continue")
-            assert await client.head() == (100, {})
-            assert endpoint.asked == []
+            assert await client.read_head() == (100, {})
+            assert endpoint.requests == []
+
             client.writer.write(BODY)
-            assert (await client.reply())[::2] == (200, ANSWER.body)
+            assert (await client.read_response())[::2] == (200, OK_RESPONSE.body)
+
+            # The connection remains usable.
             client.send("GET /v1/status HTTP/1.1|host: [::1]")
-            assert (await client.reply())[0] == 200
+            assert (await client.read_response())[0] == 200
 
     asyncio.run(main())
 
 
-def test_a_body_that_would_be_too_large_is_refused_before_it_is_sent() -> None:
+def test_oversized_body_is_rejected_before_it_is_sent() -> None:
     """RFC 9110, 10.1.1: the client may still send the body, so the connection is closed."""
 
     async def main() -> None:
-        async with served(Endpoint()) as (_, connect):
+        async with running_server(StubEndpoint()) as (_, connect):
             client = await connect()
             client.send(
                 "POST /v1/returns HTTP/1.1|host: [::1]|content-length: 70000|expect: 100-continue"
             )
-            status, headers, problem = await client.reply()
+            status, headers, problem = await client.read_response()
             assert status == 413
             assert headers["connection"] == "close"
             assert problem["role"] == "primary"
-            assert await client.end() == b""
+            assert await client.read_until_eof() == b""
 
     asyncio.run(main())
 
 
-def test_an_endless_body_closes_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Limits: data above the limit is read and dropped, up to a second limit."""
+def test_body_beyond_discard_limit_closes_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An oversized body is drained to keep the connection usable, but only up to a limit."""
     monkeypatch.setattr(messages, "MAX_DISCARD_BYTES", 100_000)
     chunk = b"10000\r\n" + b" " * 0x10000 + b"\r\n"
 
     async def main() -> None:
-        async with served(Endpoint()) as (_, connect):
+        async with running_server(StubEndpoint()) as (_, connect):
             client = await connect()
             client.send(
                 "POST /v1/returns HTTP/1.1|host: [::1]|transfer-encoding: chunked", chunk * 3
             )
-            status, headers, _ = await client.reply()
+            status, headers, _ = await client.read_response()
             assert status == 413
             assert headers["connection"] == "close"
 
@@ -160,210 +165,224 @@ def test_an_endless_body_closes_the_connection(monkeypatch: pytest.MonkeyPatch) 
 @pytest.mark.parametrize(
     "head", ["GET /v1/status HTTP/1.1|host: [::1]|connection: close", "GET /v1/status HTTP/1.0"]
 )
-def test_the_last_reply_of_a_connection_says_so(head: str) -> None:
-    """RFC 9112, 9.6."""
+def test_non_persistent_request_gets_connection_close(head: str) -> None:
 
     async def main() -> None:
-        async with served(Endpoint()) as (_, connect):
+        async with running_server(StubEndpoint()) as (_, connect):
             client = await connect()
             client.send(head)
-            status, headers, _ = await client.reply()
+            status, headers, _ = await client.read_response()
             assert status == 200
             assert headers["connection"] == "close"
-            assert await client.end() == b""
+            assert await client.read_until_eof() == b""
 
     asyncio.run(main())
 
 
-def test_a_path_is_read_without_its_query_and_its_escapes() -> None:
+def test_routing_decodes_path_and_ignores_query() -> None:
     """RFC 3986: some clients escape more characters than necessary."""
 
     async def main() -> None:
-        async with served(endpoint := Endpoint()) as (_, connect):
+        async with running_server(endpoint := StubEndpoint()) as (_, connect):
             client = await connect()
             client.send("GET /v1/stat%75s?x=1 HTTP/1.1|host: [::1]")
-            assert (await client.reply())[0] == 200
-            assert endpoint.asked == [Status()]
+            assert (await client.read_response())[0] == 200
+            assert endpoint.requests == [Status()]
 
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("field", ["", "|te: trailers"])
-def test_a_closing_server_answers_pending_requests(field: str) -> None:
-    """E6: an orderly stop. Idle connections are closed, and new ones are refused."""
+@pytest.mark.parametrize("extra_header", ["", "|te: trailers"])
+def test_graceful_shutdown_completes_pending_requests(extra_header: str) -> None:
+    """Meanwhile, idle connections are closed and new ones are refused."""
 
     async def main() -> None:
-        async with served(endpoint := Endpoint()) as (server, connect):
-            waiting, idle = await connect(), await connect()
-            waiting.send(f"GET /v1/usage HTTP/1.1|host: [::1]{field}")
-            idle.send("GET /v1/status HTTP/1.1|host: [::1]")
-            assert (await idle.reply())[0] == 200
-            await endpoint.is_waiting.wait()
-            closing = asyncio.create_task(server.close())
-            assert await idle.end() == b""
-            late = asyncio.create_task(connect())
-            # Windows reports the refusal later than a closing server waits for its answers.
-            await asyncio.wait([late], timeout=0.05 if CONNECTION_REFUSED_DELAY_S else None)
-            assert not closing.done()
-            endpoint.held[0](ANSWER)
-            status, headers, body = await waiting.reply()
+        async with running_server(endpoint := StubEndpoint()) as (server, connect):
+            busy_client, idle_client = await connect(), await connect()
+            # The stub leaves usage requests pending.
+            busy_client.send(f"GET /v1/usage HTTP/1.1|host: [::1]{extra_header}")
+            idle_client.send("GET /v1/status HTTP/1.1|host: [::1]")
+            assert (await idle_client.read_response())[0] == 200
+            await endpoint.request_pending.wait()
+
+            close_task = asyncio.create_task(server.close())
+            assert await idle_client.read_until_eof() == b""
+            late_connect = asyncio.create_task(connect())
+            # Windows takes longer than the shutdown timeout to report a refused connection.
+            await asyncio.wait([late_connect], timeout=0.05 if CONNECTION_REFUSED_DELAY_S else None)
+            assert not close_task.done()
+
+            endpoint.pending_responders[0](OK_RESPONSE)
+            status, headers, body = await busy_client.read_response()
             assert status == 200
             assert headers["connection"] == "close"
-            assert body == ANSWER.body
-            assert await waiting.end() == b""
-            await closing
+            assert body == OK_RESPONSE.body
+            assert await busy_client.read_until_eof() == b""
+            await close_task
             assert server.connections == {}
-            assert endpoint.gone == 0
+            assert endpoint.cancel_count == 0
             with pytest.raises(ConnectionRefusedError):
-                await late
+                await late_connect
 
     asyncio.run(main())
 
 
-def test_a_closing_server_waits_for_a_limited_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Limits: a request without an answer, or a client that does not read, cannot delay the end."""
+def test_shutdown_cancels_pending_request_after_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "SHUTDOWN_TIMEOUT_S", 0.01)
 
     async def main() -> None:
-        async with served(endpoint := Endpoint()) as (server, connect):
+        async with running_server(endpoint := StubEndpoint()) as (server, connect):
             client = await connect()
+            # The stub leaves usage requests pending.
             client.send("GET /v1/usage HTTP/1.1|host: [::1]")
-            await endpoint.is_waiting.wait()
+            await endpoint.request_pending.wait()
             await server.close()
-            assert await client.end() == b""
+            assert await client.read_until_eof() == b""
             assert server.connections == {}
-            assert endpoint.gone == 1
+            assert endpoint.cancel_count == 1
 
     asyncio.run(main())
 
 
-def test_a_refusal_does_not_need_the_node() -> None:
-    """The node may halt on the request for its node_info. The refusal is sent anyway."""
+def test_error_response_is_sent_even_if_node_info_fails() -> None:
+    """Error bodies normally include ``node_info()``, which raises if the node is halting."""
 
-    def halted() -> dict[str, object]:
+    def failing_node_info() -> dict[str, object]:
         raise codec.Refused("It halts.")
 
     async def main() -> None:
-        endpoint = Endpoint()
-        endpoint.node_info = halted
-        async with served(endpoint) as (_, connect):
+        endpoint = StubEndpoint()
+        endpoint.node_info = failing_node_info
+        async with running_server(endpoint) as (_, connect):
             client = await connect()
             client.send("GET /moon HTTP/1.1|host: [::1]")
-            status, _, problem = await client.reply()
+            status, _, problem = await client.read_response()
             assert status == 404
             assert "'/moon'" in str(problem["detail"])
 
     asyncio.run(main())
 
 
-def test_whoever_leaves_is_missed_also_after_a_last_word() -> None:
-    """RFC 9112, 9.6: what follows the last request is dropped, and never holds up the end."""
+def test_disconnect_cancels_request_despite_trailing_data() -> None:
+    """Data after a "Connection: close" request is discarded, so that EOF is still detected."""
 
     async def main() -> None:
-        async with served(endpoint := Endpoint()) as (server, connect):
+        async with running_server(endpoint := StubEndpoint()) as (server, connect):
             client = await connect()
+            # The stub leaves usage requests pending.
             client.send("GET /v1/usage HTTP/1.1|host: [::1]|connection: close")
-            await endpoint.is_waiting.wait()
+            await endpoint.request_pending.wait()
             (connection,) = server.connections
             connection.data_received(b"\r\n")
             client.writer.close()
-            while server.connections:  # noqa: ASYNC110 - the kernel reports the end
+            while server.connections:  # noqa: ASYNC110 - there is no event to wait for
                 await asyncio.sleep(0)
-            assert endpoint.gone == 1
+            assert endpoint.cancel_count == 1
 
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("expected_s, is_closed", [(3600.0, False), (0.0, True)])
-def test_a_new_connection_makes_no_room_while_its_request_is_expected(
-    monkeypatch: pytest.MonkeyPatch, *, expected_s: float, is_closed: bool
+@pytest.mark.parametrize("grace_s, is_closed", [(3600.0, False), (0.0, True)])
+def test_new_connection_is_not_evicted_during_grace_period(
+    monkeypatch: pytest.MonkeyPatch, *, grace_s: float, is_closed: bool
 ) -> None:
-    """Else a client whose request is on its way would see a reset connection."""
-    monkeypatch.setattr(server, "FIRST_REQUEST_GRACE_S", expected_s)
+    """Otherwise a client whose first request is in transit would see a connection reset."""
+    monkeypatch.setattr(server, "FIRST_REQUEST_GRACE_S", grace_s)
 
     async def main() -> None:
-        async with served(Endpoint()) as (http, connect):
+        async with running_server(StubEndpoint()) as (http_server, connect):
             await connect()
-            while not http.connections:  # noqa: ASYNC110 - the kernel reports the connection
+            while not http_server.connections:  # noqa: ASYNC110 - there is no event to wait for
                 await asyncio.sleep(0)
-            assert http._close_longest_idle() is is_closed
+            assert http_server._close_longest_idle() is is_closed
 
     asyncio.run(main())
 
 
-def test_the_longest_unused_connection_makes_room_but_not_that_of_a_node() -> None:
-    """A master that loses the connections of its followers could lose its mastership."""
+def test_eviction_picks_longest_idle_and_spares_peer_and_busy_client() -> None:
+    """A master that closed its peers' connections could be deposed."""
 
     async def main() -> None:
-        async with served(endpoint := Endpoint()) as (server, connect):
-            node, busy, first, second = [await connect() for _ in range(4)]
+        async with running_server(endpoint := StubEndpoint()) as (server, connect):
+            peer, busy, newer_idle, older_idle = [await connect() for _ in range(4)]
+            # The stub leaves usage requests pending.
             busy.send("GET /v1/usage HTTP/1.1|host: [::1]")
-            await endpoint.is_waiting.wait()
-            node.send("GET /v1/peer/heartbeat HTTP/1.1|host: [::1]")
-            assert (await node.reply())[0] == 405
-            for client in (second, first):
+            await endpoint.request_pending.wait()
+            # Even an invalid request to a peer path marks the connection as a peer's.
+            peer.send("GET /v1/peer/heartbeat HTTP/1.1|host: [::1]")
+            assert (await peer.read_response())[0] == 405
+            for client in (older_idle, newer_idle):
                 client.send("GET /v1/status HTTP/1.1|host: [::1]")
-                assert (await client.reply())[0] == 200
+                assert (await client.read_response())[0] == 200
+
             assert server._close_longest_idle()
-            assert await second.end() == b""
+            assert await older_idle.read_until_eof() == b""
             assert server._close_longest_idle()
-            assert await first.end() == b""
+            assert await newer_idle.read_until_eof() == b""
             assert not server._close_longest_idle()
-            endpoint.held[0](ANSWER)
-            assert (await busy.reply())[0] == 200
+
+            endpoint.pending_responders[0](OK_RESPONSE)
+            assert (await busy.read_response())[0] == 200
 
     asyncio.run(main())
 
 
-def test_requests_of_many_clients_are_read_in_several_turns(
+def test_read_budget_limits_requests_per_loop_iteration(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A thousand requests at once must not delay the heartbeats of a master."""
+    """A burst of requests must not delay the master's heartbeats."""
     request = b"GET /v1/status HTTP/1.1\r\nhost: [::1]\r\n\r\n"
     monkeypatch.setattr(server, "READ_BUDGET_BYTES", 5 * len(request))
 
     async def main() -> None:
-        async with served(endpoint := Endpoint()) as (http, connect):
+        async with running_server(endpoint := StubEndpoint()) as (http_server, connect):
             clients = [await connect() for _ in range(20)]
-            while len(http.connections) < len(clients):  # noqa: ASYNC110 - the kernel reports them
+            while len(http_server.connections) < len(clients):  # noqa: ASYNC110 - no event exists
                 await asyncio.sleep(0)
-            for connection in tuple(http.connections):
-                # As if all had arrived in one turn.
+
+            for connection in tuple(http_server.connections):
+                # Simulate all requests arriving in the same iteration.
                 connection.data_received(request)
-            asked = [len(endpoint.asked)]
-            while asked[-1] < len(clients):
+            running_totals = [len(endpoint.requests)]
+            while running_totals[-1] < len(clients):
                 await asyncio.sleep(0)
-                asked.append(len(endpoint.asked))
-            assert asked == [5, 10, 15, 20]
-            assert [(await client.reply())[0] for client in clients] == [200] * len(clients)
+                running_totals.append(len(endpoint.requests))
+
+            assert running_totals == [5, 10, 15, 20]
+            assert [(await client.read_response())[0] for client in clients] == [200] * len(clients)
 
     asyncio.run(main())
 
 
-def test_only_peers_may_send_whole_tables() -> None:
-    """The size is limited before the body is read, so a stranger fills no memory."""
-    own = HttpServer(Endpoint(), NodeRequestAuthorizer(secret="of the triad"))  # noqa: S106 - of this test
+def test_large_body_limit_applies_only_to_authenticated_peers() -> None:
+    """The limit is chosen before the body is read, so other clients cannot exhaust memory."""
+    http_server = HttpServer(StubEndpoint(), NodeRequestAuthorizer(secret="of the triad"))  # noqa: S106 - a test value
     path = "/v1/peer/append"
-    assert own.body_limit_bytes(path, ()) == codec.MAX_REQUEST_BYTES
-    assert own.body_limit_bytes(path, ((b"triad-secret", b"guess"),)) == codec.MAX_REQUEST_BYTES
-    peers = ((b"triad-secret", b"of the triad"),)
-    assert own.body_limit_bytes(path, peers) == MAX_PEER_MESSAGE_BYTES
-    assert own.body_limit_bytes("/v1/returns", peers) == codec.MAX_REQUEST_BYTES
-    exchange = messages.H11Exchange(own.body_limit_bytes)
+    assert http_server.body_limit_bytes(path, ()) == codec.MAX_REQUEST_BYTES
+    assert (
+        http_server.body_limit_bytes(path, ((b"triad-secret", b"guess"),))
+        == codec.MAX_REQUEST_BYTES
+    )
+    peer_headers = ((b"triad-secret", b"of the triad"),)
+    assert http_server.body_limit_bytes(path, peer_headers) == MAX_PEER_MESSAGE_BYTES
+    assert http_server.body_limit_bytes("/v1/returns", peer_headers) == codec.MAX_REQUEST_BYTES
+
+    # An unauthenticated body is not buffered beyond the small limit.
+    exchange = messages.H11Exchange(http_server.body_limit_bytes)
     exchange.feed(b"POST /v1/peer/append HTTP/1.1\r\nHost: a\r\nContent-Length: 9000000\r\n\r\n")
     for _ in range(80):
         exchange.feed(b"x" * 100_000)
     assert len(exchange._body) <= codec.MAX_REQUEST_BYTES + 100_000
 
 
-def test_only_the_hosts_in_a_certificate_say_who_a_peer_is() -> None:
-    """``ssl`` returns a directory name as nested tuples, beside the names of hosts."""
+def test_peer_check_ignores_non_host_subject_alt_names() -> None:
+    """lic1 appears only as an email entry. ``ssl`` returns DirName entries as nested tuples."""
     directory = ("DirName", ((("commonName", "licenses"),),))
     hosts = (("DNS", "lic2.corp.example"), ("IP Address", "10.77.0.2"))
     names = (directory, ("email", "lic1.corp.example"), *hosts)
 
     async def main() -> None:
-        connection = HttpConnection(HttpServer(Endpoint()))
+        connection = HttpConnection(HttpServer(StubEndpoint()))
         connection.connection_made(asyncio.Transport({"peercert": {"subjectAltName": names}}))
         for host, is_peer in (("lic1.corp.example", False), ("lic2.corp.example", True)):
             assert (

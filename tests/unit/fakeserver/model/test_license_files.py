@@ -1,4 +1,4 @@
-"""The order of the nodes, when their license files agree on it and when not (T11)."""
+"""The server order when the nodes' license files agree or disagree on it (T11)."""
 
 import itertools
 
@@ -7,28 +7,27 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 
 
-def read(text: str) -> LicenseFile:
-    """Parse a license."""
+def parse_license(text: str) -> LicenseFile:
     return read_license_file(text.encode())
 
 
-def orders() -> list[LicenseFile]:
-    """Return the same triad with its lines in every order."""
+def licenses_in_every_server_order() -> list[LicenseFile]:
     lines = ["SERVER Beta ANY 1\n", "SERVER alpha ANY 2\n", "SERVER gamma ANY 3\n"]
-    return [read("".join(order)) for order in itertools.permutations(lines)]
+    return [parse_license("".join(order)) for order in itertools.permutations(lines)]
 
 
-def test_files_that_agree_keep_their_order() -> None:
-    """T11."""
-    for one in orders():
-        assert resolve_server_order([one, one, one]) == (one.servers, True)
+def test_matching_license_files_keep_server_order() -> None:
+    for license_file in licenses_in_every_server_order():
+        assert resolve_server_order([license_file, license_file, license_file]) == (
+            license_file.servers,
+            True,
+        )
 
 
-def test_files_that_do_not_agree_fall_back_to_the_alphabetical_order() -> None:
-    """T11: the order is the same for every file, and each port stays with its host."""
-    for here, there in itertools.permutations(orders(), 2):
-        servers, agree = resolve_server_order([here, here, there])
-        assert not agree
+def test_mismatched_server_order_falls_back_to_alphabetical() -> None:
+    for local_file, peer_file in itertools.permutations(licenses_in_every_server_order(), 2):
+        servers, files_agree = resolve_server_order([local_file, local_file, peer_file])
+        assert not files_agree
         assert [(server.host, server.port) for server in servers] == [
             ("alpha", 2),
             ("Beta", 1),
@@ -40,12 +39,11 @@ def test_files_that_do_not_agree_fall_back_to_the_alphabetical_order() -> None:
     )
 
 
-def test_nodes_of_one_machine_are_identified_by_their_ports() -> None:
-    """T11 on the loopback interface."""
-    here, there = (
-        read("".join(f"SERVER 127.0.0.1 ANY {port}\n" for port in ports))
+def test_mismatched_servers_on_same_host_are_sorted_by_port() -> None:
+    local_file, peer_file = (
+        parse_license("".join(f"SERVER 127.0.0.1 ANY {port}\n" for port in ports))
         for ports in ((3, 1, 2), (1, 2, 3))
     )
-    servers, agree = resolve_server_order([here, there])
+    servers, files_agree = resolve_server_order([local_file, peer_file])
     assert [server.port for server in servers] == [1, 2, 3]
-    assert agree is False
+    assert files_agree is False

@@ -1,4 +1,4 @@
-"""How far two tables agree (E2)."""
+"""Lineages, which show where two seat tables diverge (E2)."""
 
 from __future__ import annotations
 
@@ -14,41 +14,41 @@ from fakeserver.model.lineage import (
 from palserver.model.seats import INITIAL_VERSION, RecordVersion
 
 
-def lineage(*operations: tuple[int, int]) -> Lineage:
-    """Return a lineage of terms and operations."""
+def make_lineage(*operations: tuple[int, int]) -> Lineage:
+    """Convert (term, operation number) pairs to record versions."""
     return tuple(RecordVersion(*operation) for operation in operations)
 
 
 @pytest.mark.parametrize(
-    "one, other, common",
+    "first, second, expected",
     [
         ((), (), (0, 0)),
         ([(1, 5)], (), (0, 0)),
         ([(1, 5)], [(1, 5)], (1, 5)),
         ([(1, 5)], [(1, 9)], (1, 5)),
-        # The second master began with operation 7 of the first one, which then went on to 9.
+        # The second master took over at operation 7, while the first continued to 9.
         ([(1, 9)], [(1, 7), (2, 4)], (1, 7)),
         ([(1, 5)], [(1, 7), (2, 4)], (1, 5)),
-        # The master of term 2 was never followed by anybody.
+        # Term 2 was never replicated.
         ([(1, 7), (2, 1)], [(1, 8), (3, 6)], (1, 7)),
         ([(1, 7), (3, 2)], [(1, 7), (3, 6), (4, 1)], (3, 2)),
         ([(2, 1)], [(3, 1)], (0, 0)),
     ],
 )
-def test_tables_agree_up_to_the_last_operation_of_a_common_term(
-    one: list[tuple[int, int]], other: list[tuple[int, int]], common: tuple[int, int]
+def test_last_common_version_is_latest_shared_operation(
+    first: list[tuple[int, int]], second: list[tuple[int, int]], expected: tuple[int, int]
 ) -> None:
-    """E2: a term has one master, so its operations are the same everywhere."""
-    assert last_common_version(lineage(*one), lineage(*other)) == common
-    assert last_common_version(lineage(*other), lineage(*one)) == common
+    """A lineage lists the last (term, operation) of each term in a node's log."""
+    assert last_common_version(make_lineage(*first), make_lineage(*second)) == expected
+    assert last_common_version(make_lineage(*second), make_lineage(*first)) == expected
 
 
-def test_a_lineage_has_the_last_operation_of_each_term() -> None:
-    """E2: it stays short, however long a triad runs."""
-    made: Lineage = ()
-    assert last_version(made) == INITIAL_VERSION
+def test_lineage_keeps_last_operation_of_most_recent_terms() -> None:
+    history: Lineage = ()
+    assert last_version(history) == INITIAL_VERSION
     for term in range(1, MAX_TERMS + 6):
         for op in (1, 2):
-            made = extend_lineage(made, RecordVersion(term, op))
-    assert last_version(made) == (MAX_TERMS + 5, 2)
-    assert made == tuple(RecordVersion(term, 2) for term in range(6, MAX_TERMS + 6))
+            history = extend_lineage(history, RecordVersion(term, op))
+    assert last_version(history) == (MAX_TERMS + 5, 2)
+    # The five oldest terms have been dropped.
+    assert history == tuple(RecordVersion(term, 2) for term in range(6, MAX_TERMS + 6))

@@ -1,4 +1,4 @@
-"""The JSON of messages between nodes, and how a follower stores a master's records (E2)."""
+"""JSON encoding and validation of the messages between nodes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from tests.support.simulated.fake_triad import (
     SimulatedFakeTriad,
 )
 
-DEAD = CheckoutTombstone(id="a", version=RecordVersion(3, 4))
+TOMBSTONE = CheckoutTombstone(id="a", version=RecordVersion(3, 4))
 MESSAGES: list[Message] = [
     Heartbeat(
         sender=PRIMARY,
@@ -76,7 +76,7 @@ MESSAGES: list[Message] = [
         sent_at=1.5,
         base_op=3,
         op=4,
-        records=(DEAD,),
+        records=(TOMBSTONE,),
         lineage=(RecordVersion(3, 4),),
     ),
     AppendResponse(sender=SECONDARY, cluster="c1", term=3, sent_at=1.5, accepted=False, op=0),
@@ -88,7 +88,7 @@ MESSAGES: list[Message] = [
         since=RecordVersion(2, 8),
         start=0,
         has=RecordVersion(2, 9),
-        newer=(DEAD,),
+        newer=(TOMBSTONE,),
     ),
     TableChunkResponse(
         sender=PRIMARY,
@@ -98,7 +98,7 @@ MESSAGES: list[Message] = [
         number=7,
         start=0,
         total=1,
-        records=(DEAD,),
+        records=(TOMBSTONE,),
         lineage=(RecordVersion(3, 4),),
     ),
     HandoverRequest(sender=SECONDARY, cluster="c1", term=5, lineage=(RecordVersion(4, 2),)),
@@ -107,26 +107,24 @@ MESSAGES: list[Message] = [
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
-def test_every_message_is_the_same_after_json(message: Message) -> None:
-    """Encoding and decoding lose nothing."""
+def test_message_round_trips_through_json(message: Message) -> None:
     assert decode(message.kind, json.loads(json.dumps(encode(message)))) == message
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
-def test_a_message_with_any_member_missing_or_of_another_type_is_a_value_error(
+def test_decode_rejects_missing_or_mistyped_field(
     message: Message,
 ) -> None:
-    """The whole body is refused."""
-    whole = encode(message)
-    for name in whole:
+    encoded = encode(message)
+    for name in encoded:
         with pytest.raises(ValueError, match=r"\w"):
-            decode(message.kind, {key: value for key, value in whole.items() if key != name})
+            decode(message.kind, {key: value for key, value in encoded.items() if key != name})
         with pytest.raises(ValueError, match=r"\w"):
-            decode(message.kind, whole | {name: {}})
+            decode(message.kind, encoded | {name: {}})
 
 
 @pytest.mark.parametrize(
-    "name, wrong",
+    "name, invalid_value",
     [
         ("sender", "quaternary"),
         ("term", -1),
@@ -139,25 +137,20 @@ def test_a_message_with_any_member_missing_or_of_another_type_is_a_value_error(
         ("master", "x"),
     ],
 )
-def test_a_member_with_an_invalid_value_is_a_value_error(name: str, wrong: object) -> None:
-    """Invalid values are not corrected."""
+def test_decode_rejects_invalid_heartbeat_field(name: str, invalid_value: object) -> None:
     with pytest.raises(ValueError, match=r"\w"):
-        decode("heartbeat", encode(MESSAGES[0]) | {name: wrong})
+        decode("heartbeat", encode(MESSAGES[0]) | {name: invalid_value})
 
 
-def test_an_unknown_kind_is_a_value_error() -> None:
-    """There are five kinds."""
+def test_decode_rejects_unknown_message_kind() -> None:
     with pytest.raises(ValueError, match="gossip"):
         decode("gossip", {"reply": False})
 
 
-# --- a follower -----------------------------------------------------------------------------------
-
-
-def append(
+def make_append(
     op: int, *, base_op: int | None = None, term: int = 1, lineage: Lineage = ()
 ) -> AppendRequest:
-    """Return an append message of the primary as master."""
+    """Return the primary's request to replicate the operations after ``base_op`` up to ``op``."""
     return AppendRequest(
         sender=PRIMARY,
         cluster="c1",
@@ -170,85 +163,91 @@ def append(
     )
 
 
-def voter(role: Role) -> NodeStateMachine:
+def make_primary_voter(role: Role) -> NodeStateMachine:
     """Return a node that has voted for the primary in term 1."""
     node = NodeStateMachine(SimulatedFakeTriad().hosts[role].config, DiskImage(), 1000.0)
-    ask = VoteRequest(sender=PRIMARY, cluster="c1", term=0, asked_term=1, has_history=False)
-    vote = send(node, ask)
+    request = VoteRequest(sender=PRIMARY, cluster="c1", term=0, asked_term=1, has_history=False)
+    vote = send_peer_request(node, request)
     assert isinstance(vote, VoteResponse)
     assert vote.granted
     return node
 
 
-def send(node: NodeStateMachine, message: Message, now: float = 1000.0) -> Message:
-    """Send a message to a node, and return its reply."""
+def send_peer_request(node: NodeStateMachine, message: Message, now: float = 1000.0) -> Message:
+    """Deliver another node's request, and return the response."""
     effects = node.handle(PeerCall(token=1, message=message), now)
-    (reply,) = [effect.message for effect in effects if isinstance(effect, PeerAnswer)]
-    return reply
+    (response,) = [effect.message for effect in effects if isinstance(effect, PeerAnswer)]
+    return response
 
 
 def send_append(
     node: NodeStateMachine, message: AppendRequest, now: float = 1000.0
 ) -> AppendResponse:
-    """Send an append message to a follower, and return its reply."""
-    reply = send(node, message, now)
-    assert isinstance(reply, AppendResponse)
-    return reply
+    response = send_peer_request(node, message, now)
+    assert isinstance(response, AppendResponse)
+    return response
 
 
-def test_a_follower_acknowledges_only_what_follows_without_a_gap() -> None:
-    """E2: its position never decreases, even if messages are late or repeated."""
-    node, first = voter(SECONDARY), (RecordVersion(1, 1),)
-    assert not send_append(node, append(2)).accepted  # it does not have the first operation
-    assert send_append(node, append(1, lineage=first)).op == 1
-    assert not send_append(node, append(3)).accepted
-    assert send_append(node, append(2)).op == 2
-    assert send_append(node, append(4, base_op=1)).op == 4
-    assert send_append(node, append(2)).op == 4
-    # A new master begins with the table of another operation, or with this one.
-    other, same = (
+def test_follower_accepts_only_contiguous_appends() -> None:
+    """A response's ``op`` is the number of the follower's last stored operation."""
+    node, initial_lineage = make_primary_voter(SECONDARY), (RecordVersion(1, 1),)
+    assert not send_append(node, make_append(2)).accepted  # Operation 1 is missing.
+    assert send_append(node, make_append(1, lineage=initial_lineage)).op == 1
+    assert not send_append(node, make_append(3)).accepted
+    assert send_append(node, make_append(2)).op == 2
+
+    # Overlapping and late appends never move the position backwards.
+    assert send_append(node, make_append(4, base_op=1)).op == 4
+    assert send_append(node, make_append(2)).op == 4
+
+    # A new term must continue from the follower's last operation, number 4 of term 1.
+    diverged_lineage, matching_lineage = (
         (RecordVersion(1, 3), RecordVersion(2, 1)),
         (RecordVersion(1, 4), RecordVersion(2, 1)),
     )
-    assert not send_append(node, append(1, term=2, lineage=other)).accepted
-    assert send_append(node, append(1, term=2, lineage=same)).op == 1
-    assert not send_append(node, append(5, term=1)).accepted
+    assert not send_append(node, make_append(1, term=2, lineage=diverged_lineage)).accepted
+    assert send_append(node, make_append(1, term=2, lineage=matching_lineage)).op == 1
+    assert not send_append(node, make_append(5, term=1)).accepted
 
 
-def test_after_a_vote_a_node_acknowledges_nothing_of_an_older_term() -> None:
-    """E1: its vote contained everything that counts of earlier terms."""
-    node = voter(TERTIARY)
-    assert send_append(node, append(1, lineage=(RecordVersion(1, 1),))).accepted
-    later = 1000.0 + FAILOVER_S
-    vote = send(
+def test_voter_rejects_appends_and_heartbeats_from_older_term() -> None:
+    """The new master would never learn of anything that was acknowledged after the vote."""
+    node = make_primary_voter(TERTIARY)
+    assert send_append(node, make_append(1, lineage=(RecordVersion(1, 1),))).accepted
+
+    after_failover = 1000.0 + FAILOVER_S
+    vote = send_peer_request(
         node,
         VoteRequest(sender=SECONDARY, cluster="c1", term=1, asked_term=2, has_history=True),
-        later,
+        after_failover,
     )
     assert isinstance(vote, VoteResponse)
     assert vote.granted
-    assert not send_append(node, append(2), later).accepted
-    beat = send(
+
+    assert not send_append(node, make_append(2), after_failover).accepted
+    heartbeat_response = send_peer_request(
         node,
         Heartbeat(
             sender=PRIMARY,
             cluster="c1",
             term=1,
-            sent_at=later,
+            sent_at=after_failover,
             leading=True,
             master=None,
             master_term=0,
             hears=(),
         ),
-        later,
+        after_failover,
     )
-    assert isinstance(beat, HeartbeatResponse)
-    assert not beat.accepted
+    assert isinstance(heartbeat_response, HeartbeatResponse)
+    assert not heartbeat_response.accepted
+    # The last contact with a master is still the first append.
     assert node._replica.durable.voter.master_seen_at == 1000.0
 
 
-def test_a_message_that_claims_the_own_role_is_refused() -> None:
-    """A second node with the same role must not count as another voter."""
+def test_append_from_sender_with_same_role_is_rejected() -> None:
+    """A second node that is configured as the primary must not count towards a quorum."""
     node = NodeStateMachine(SimulatedFakeTriad().hosts[PRIMARY].config, DiskImage(), 1000.0)
-    assert not send_append(node, append(1)).accepted
+    # The append is sent in the primary's name.
+    assert not send_append(node, make_append(1)).accepted
     assert Role(node.config.role) is PRIMARY

@@ -1,4 +1,4 @@
-"""Checkouts of many seats: no event and no message is so large that a heartbeat is late."""
+"""Large checkouts are processed in bounded batches, so that they cannot delay heartbeats."""
 
 from __future__ import annotations
 
@@ -18,99 +18,112 @@ from tests.support.simulated.fake_triad import (
 )
 
 IDS = ("a", "b", "c")
-COUNT = 2_500
+LARGE_SEAT_COUNT = 2_500
 
 
-def take(triad: SimulatedFakeTriad, checkout_id: str, count: int = COUNT) -> int:
-    """Ask the primary for seats; return the token of the answer."""
-    asked = Checkout(id=checkout_id, feature="RISK", version="0", count=count, holder=HOLDER)
-    return triad.send_request(PRIMARY, asked)
+def send_checkout(
+    triad: SimulatedFakeTriad, checkout_id: str, count: int = LARGE_SEAT_COUNT
+) -> int:
+    """Request seats from the primary, and return the token for looking up the response."""
+    request = Checkout(id=checkout_id, feature="RISK", version="0", count=count, holder=HOLDER)
+    return triad.send_request(PRIMARY, request)
 
 
-def triad_with(*ids: str) -> SimulatedFakeTriad:
-    """Return a triad in which each of these ids holds many seats."""
+def start_triad(*ids: str) -> SimulatedFakeTriad:
+    """Start a triad with 10,000 seats, and make a large checkout for each ID."""
     triad = SimulatedFakeTriad(features={"RISK": 10_000})
     triad.start(*Role)
     triad.advance_until_serving(1.0)
     for checkout_id in ids:
-        token = take(triad, checkout_id)
+        token = send_checkout(triad, checkout_id)
         triad.advance(0.02)
         assert triad.responses[token].status == 201
     return triad
 
 
-def test_only_single_seats_are_granted_while_thousands_wait_for_a_second_node() -> None:
-    """E4, E5."""
-    triad = triad_with()
-    tokens = [*[take(triad, each) for each in IDS], take(triad, "single", 1)]
+def test_replication_backlog_defers_only_multi_seat_checkouts() -> None:
+    """Two checkouts of 2,500 seats fill the backlog, so the third has to be retried."""
+    triad = start_triad()
+    tokens = [
+        *[send_checkout(triad, checkout_id) for checkout_id in IDS],
+        send_checkout(triad, "single", 1),
+    ]
     triad.advance(0.02)
-    tokens.append(take(triad, "c"))
+    tokens.append(send_checkout(triad, "c"))
     triad.advance(0.02)
     assert [triad.responses[token].status < 400 for token in tokens] == [1, 1, 0, 1, 1]
 
 
-def test_a_return_of_thousands_of_seats_advances_each_time_it_is_asked() -> None:
-    """E4, E5."""
-    triad = triad_with(*IDS)
-    first = triad.send_request(PRIMARY, Return(ids=IDS))
+def test_large_checkin_is_partly_applied_and_completed_by_retry() -> None:
+    """Checkouts a, b and c hold 2,500 seats each. Releasing two fills the replication backlog."""
+    triad = start_triad(*IDS)
+    first_attempt = triad.send_request(PRIMARY, Return(ids=IDS))
     triad.advance(0.02)
-    second = triad.send_request(PRIMARY, Return(ids=IDS))
+    retry = triad.send_request(PRIMARY, Return(ids=IDS))
     triad.advance(0.02)
-    assert str(triad.responses[first].body["type"]).endswith("overloaded")
-    assert triad.responses[first].body["may_have_acted"]
-    assert triad.responses[second].body["results"] == {"a": False, "b": False, "c": True}
+
+    assert str(triad.responses[first_attempt].body["type"]).endswith("overloaded")
+    assert triad.responses[first_attempt].body["may_have_acted"]
+    # Only c was left to release.
+    assert triad.responses[retry].body["results"] == {"a": False, "b": False, "c": True}
 
 
-def test_large_leases_expire_one_after_another() -> None:
-    """E3, E5: after a failover all leases that nobody renews end at the same moment."""
-    triad = triad_with(*IDS)
+def test_large_leases_expire_in_separate_batches() -> None:
+    """After a failover, all three leases are due together. One batch would delay heartbeats."""
+    triad = start_triad(*IDS)
     triad.crash(PRIMARY)
     triad.advance(3 * TTL_S)
-    assert [event.facts["seats"] for *_, event in triad.events_of("expired")] == [COUNT] * 3
+    assert [event.facts["seats"] for *_, event in triad.events_of("expired")] == [
+        LARGE_SEAT_COUNT
+    ] * 3
 
 
-def test_many_small_leases_expire_a_hundred_at_a_time() -> None:
-    """E3, E5: a master that is deposed meanwhile would give the rest another lease time."""
-    triad = triad_with()
+def test_small_leases_expire_in_batches_of_100() -> None:
+    """After a failover, all leases are due together.
+
+    A longer batch could get the master deposed, which would extend the rest by another TTL.
+    """
+    triad = start_triad()
     for number in range(250):
-        take(triad, str(number), 1)
+        send_checkout(triad, str(number), 1)
     triad.advance(0.02)
     triad.crash(PRIMARY)
     triad.advance(3 * TTL_S)
     assert [event.facts["seats"] for *_, event in triad.events_of("expired")] == [100, 100, 50]
 
 
-def append_of(ids: list[str]) -> peer_messages.AppendRequest:
-    """Return the message to a node that lacks a seat of each id, with the longest of holders."""
-    log = LogReplicator(
+def make_append_with_large_holders(ids: list[str]) -> peer_messages.AppendRequest:
+    """Return the request that replicates one seat per checkout ID, each with a 12 kB holder."""
+    replicator = LogReplicator(
         role=PRIMARY, cluster="c", lineage=(RecordVersion(1, 1),), resend_s=1.0, chunk_size=500
     )
-    log.on_caught_up(SECONDARY, 1)
+    replicator.on_caught_up(SECONDARY, 1)
     holder = json.dumps({"user": "x" * 12_000})
     seats = [
         SeatRecord(
             feature="RISK",
             index=index,
-            version=log.next_version,
+            version=replicator.next_version,
             seq=1,
             grant=SeatGrant(
-                id=each, version="0", count=1, holder_json=holder, ttl_s=1, granted_at=0
+                id=checkout_id, version="0", count=1, holder_json=holder, ttl_s=1, granted_at=0
             ),
         )
-        for index, each in enumerate(ids)
+        for index, checkout_id in enumerate(ids)
     ]
-    log.add(tuple(seats))
-    return dict(log.collect_due_appends(0.0))[SECONDARY]
+    replicator.add(tuple(seats))
+    return dict(replicator.collect_due_appends(0.0))[SECONDARY]
 
 
-def test_the_holder_of_many_seats_travels_once() -> None:
-    """E4: a node refuses a message of more than 16 MB, however often it is repeated."""
-    append = append_of(["a"] * 1_000 + ["b"] * 1_000)
+def test_append_encodes_holder_once_per_checkout() -> None:
+    """Repeating a 12 kB holder for each seat would exceed the message limit of 16 MiB."""
+    append = make_append_with_large_holders(["a"] * 1_000 + ["b"] * 1_000)
     text = json.dumps(peer_messages.encode(append))
     assert len(append.records) == 2_000 < len(text) < 50_000
     assert peer_messages.decode("append", json.loads(text)) == append
 
 
-def test_many_long_holders_are_fetched_in_pieces() -> None:
-    """E2: the message has only the lineage."""
-    assert append_of([str(number) for number in range(2_000)]).lineage
+def test_oversized_append_falls_back_to_snapshot() -> None:
+    """2,000 holders of 12 kB do not fit in one message."""
+    # An append with a lineage (the master's log history) makes the follower fetch a snapshot.
+    assert make_append_with_large_holders([str(number) for number in range(2_000)]).lineage

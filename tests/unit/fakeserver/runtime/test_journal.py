@@ -1,4 +1,4 @@
-"""The journal of a triad: written by several processes, and merged."""
+"""Writing each node's logs, and merging the journals of a triad."""
 
 from __future__ import annotations
 
@@ -20,32 +20,34 @@ from tests.support.systems import needs_posix
 
 
 @pytest.fixture
-def recorder(tmp_path: Path) -> Iterator[NodeLogWriter]:
-    """A recorder in the second second of 2026."""
-    writing = NodeLogWriter(tmp_path / "primary", wall_s=lambda: 1_767_225_601.25)
-    yield writing
-    writing.close()
+def log_writer(tmp_path: Path) -> Iterator[NodeLogWriter]:
+    """The primary's log writer, with its wall clock fixed at 2026-01-01 00:00:01.25 UTC."""
+    writer = NodeLogWriter(tmp_path / "primary", wall_s=lambda: 1_767_225_601.25)
+    yield writer
+    writer.close()
 
 
 @needs_posix("tzset")
-def test_the_debug_log_has_times_and_now_and_then_the_date(
+def test_debug_log_uses_local_time_and_periodic_date_lines(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """T14: in local time, as tools for FLEXnet's logs expect it."""
+    """Tools that parse FLEXnet logs expect this format (T14)."""
     monkeypatch.setenv("TZ", "EST+5")
     time.tzset()
+    # The time of each message, in hours after 2026-01-01 00:00 UTC.
     hours = iter([0.5, 0.5, 4.75, 5.25, 6.2, 7.3])
-    recorder = NodeLogWriter(
+    log_writer = NodeLogWriter(
         tmp_path / "primary", wall_s=lambda: 1_767_225_600 + 3600 * next(hours)
     )
     try:
         for text in "abcdef":
-            recorder.debug(text)
-        recorder.flush()
+            log_writer.debug(text)
+        log_writer.flush()
     finally:
-        recorder.close()
+        log_writer.close()
         monkeypatch.undo()
         time.tzset()
+
     assert read_log_lines(tmp_path / "primary") == (
         "19:30:00 (palisade) TIMESTAMP 12/31/2025",
         "19:30:00 (palisade) a",
@@ -60,14 +62,14 @@ def test_the_debug_log_has_times_and_now_and_then_the_date(
     )
 
 
-def test_a_line_of_the_report_log_has_the_date_and_the_common_clock(
-    recorder: NodeLogWriter, tmp_path: Path
+def test_report_line_has_wall_clock_and_monotonic_time(
+    log_writer: NodeLogWriter, tmp_path: Path
 ) -> None:
-    """T14: the same, for programs."""
-    recorder.report({"event": "OUT", "holder": {"user": "ann"}}, 1.25)
-    recorder.flush()
+    log_writer.report({"event": "OUT", "holder": {"user": "ann"}}, 1.25)
+    log_writer.flush()
     (line,) = read_report(tmp_path / "primary")
     assert line == {
+        # The fixture's wall clock is fixed at this time.
         "at": "2026-01-01T00:00:01.250000Z",
         "at_s": 1.25,
         "event": "OUT",
@@ -76,14 +78,12 @@ def test_a_line_of_the_report_log_has_the_date_and_the_common_clock(
     assert (tmp_path / "primary" / "report.jsonl").read_text(encoding="utf-8").count("\n") == 1
 
 
-def test_the_parts_of_a_journal_are_merged_by_the_clock(
-    recorder: NodeLogWriter, tmp_path: Path
-) -> None:
-    """Api, the fake triad: `journal`, all events in order."""
-    recorder.write_journal("elected", {"term": 2}, 3.0)
-    recorder.write_journal("serving", {}, 5.0)
+def test_journals_are_merged_in_time_order(log_writer: NodeLogWriter, tmp_path: Path) -> None:
+    log_writer.write_journal("elected", {"term": 2}, 3.0)
+    log_writer.write_journal("serving", {}, 5.0)
     killed = Entry(at_s=4.0, node="primary", name="killed")
     journal = merge_journals([read_entries(tmp_path / "primary", node="secondary"), [killed]])
+
     assert [entry.name for entry in journal] == ["elected", "killed", "serving"]
     assert journal.named("elected") == (
         Entry(at_s=3.0, node="secondary", name="elected", facts={"term": 2}),
@@ -96,9 +96,8 @@ def test_the_parts_of_a_journal_are_merged_by_the_clock(
     assert len(journal) == 3
 
 
-def test_an_incomplete_line_is_not_read_yet(recorder: NodeLogWriter, tmp_path: Path) -> None:
-    """The files grow while they are read."""
-    recorder.write_journal("elected", {}, 3.0)
+def test_partly_written_journal_line_is_skipped(log_writer: NodeLogWriter, tmp_path: Path) -> None:
+    log_writer.write_journal("elected", {}, 3.0)
     with (tmp_path / "primary" / "journal.jsonl").open("a", encoding="utf-8") as file:
         file.write('{"at_s": 4.0, "na')
     assert [entry.name for entry in read_entries(tmp_path / "primary", node="primary")] == [
@@ -106,8 +105,8 @@ def test_an_incomplete_line_is_not_read_yet(recorder: NodeLogWriter, tmp_path: P
     ]
 
 
-def test_a_node_that_never_ran_has_an_empty_journal(tmp_path: Path) -> None:
-    """Api, the fake triad: `start` may leave a node out."""
+def test_missing_log_files_are_read_as_empty(tmp_path: Path) -> None:
+    """A node that was never started has no files."""
     assert read_log_lines(tmp_path / "tertiary") == ()
     assert read_report(tmp_path / "tertiary") == ()
     assert read_entries(tmp_path / "tertiary", node="tertiary") == []

@@ -1,4 +1,4 @@
-"""A node with a full disk, and a reset node (F, E7), with a real driver and no peers."""
+"""A node's recovery from a full disk or a reset, with a real driver and no peers."""
 
 from __future__ import annotations
 
@@ -18,11 +18,13 @@ from fakeserver.runtime.storage import NodeStorage
 from palserver.model.roles import Role
 from palserver.wire import codec
 
-VOTE = VoteRequest(sender=Role.PRIMARY, cluster="c", term=0, asked_term=1, has_history=False)
+VOTE_REQUEST = VoteRequest(
+    sender=Role.PRIMARY, cluster="c", term=0, asked_term=1, has_history=False
+)
 
 
 def run_node(
-    folder: Path, scenario: Callable[[NodeLifecycleManager, StateMachineDriver], Awaitable[None]]
+    state_dir: Path, scenario: Callable[[NodeLifecycleManager, StateMachineDriver], Awaitable[None]]
 ) -> None:
     """Start a tertiary, run ``scenario`` with it, and stop it."""
     settings = NodeSettings(
@@ -33,14 +35,14 @@ def run_node(
         heartbeat_s=0.1,
         ttl_s=1.0,
         primary_is_master=True,
-        folder=str(folder),
+        folder=str(state_dir),
         fsync=False,
         software="test",
     )
 
     async def main() -> None:
-        disk = NodeStorage(folder, cluster="c", boot="b", fsync=False)
-        runtime = NodeLifecycleManager(settings, disk)
+        storage = NodeStorage(state_dir, cluster="c", boot="b", fsync=False)
+        runtime = NodeLifecycleManager(settings, storage)
         driver = runtime.driver
         driver.handle(Tick())
         try:
@@ -52,19 +54,16 @@ def run_node(
     asyncio.run(main())
 
 
-def test_on_a_full_disk_a_node_does_not_vote_and_waits_for_room(
+def test_node_with_full_disk_does_not_vote_until_space_is_freed(
     tmp_path: Path,
 ) -> None:
-    """E1, E7, F: effects that depend on the write are dropped, and the node reports the reason.
-
-    When there is room, it continues from the stored state, with the next incarnation.
-    """
+    """A vote must be persisted before it is sent."""
 
     async def scenario(runtime: NodeLifecycleManager, driver: StateMachineDriver) -> None:
-        before = driver.status()["incarnation"]
+        initial_incarnation = driver.status()["incarnation"]
         runtime.disk.is_full = True
         with pytest.raises(codec.Refused):
-            driver.handle_peer_request(VOTE)
+            driver.handle_peer_request(VOTE_REQUEST)
         status = driver.status()
         assert status["state"] == "no_quorum"
         assert status["term"] == 0
@@ -72,13 +71,15 @@ def test_on_a_full_disk_a_node_does_not_vote_and_waits_for_room(
         assert "disk is full (No space left on device)" in str(status["detail"])
         runtime.try_resume_after_disk_full()  # the disk is still full
         assert driver.status()["state"] == "no_quorum"
+
+        # The node restarts from its stored state, which increments its incarnation number.
         runtime.disk.is_full = False
         runtime.try_resume_after_disk_full()
         assert driver.status()["state"] == "starting"
-        assert driver.status()["incarnation"] == int(str(before)) + 1
-        reply = driver.handle_peer_request(VOTE)
-        assert isinstance(reply, VoteResponse)
-        assert reply.granted
+        assert driver.status()["incarnation"] == int(str(initial_incarnation)) + 1
+        response = driver.handle_peer_request(VOTE_REQUEST)
+        assert isinstance(response, VoteResponse)
+        assert response.granted
         assert runtime.disk.ballot is not None
         assert runtime.disk.ballot.voted_for is Role.PRIMARY
         assert not driver._halted.done()
@@ -89,39 +90,40 @@ def test_on_a_full_disk_a_node_does_not_vote_and_waits_for_room(
 
 
 @pytest.mark.parametrize("cluster", ["c", "c" * 600])
-def test_a_temporary_ballot_is_overwritten_and_loaded(tmp_path: Path, cluster: str) -> None:
-    """E7: the newest ballot is loaded, longer or shorter, and so is the rewritten table."""
-    disk = NodeStorage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=False)
-    disk.load()
+def test_non_persistent_storage_loads_last_saved_ballot(tmp_path: Path, cluster: str) -> None:
+    """The ballot (term and vote) is overwritten in place, by longer or shorter content."""
+    storage = NodeStorage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=False)
+    storage.load()
     for term, role in ((9_999, Role.SECONDARY), (10_000, None), (3, Role.PRIMARY)):
-        disk.save_ballot(SaveBallot(cluster=cluster, term=term, voted_for=role, incarnation=1))
-        disk.open_log()
-    disk.close()
-    again = NodeStorage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=False)
-    image = again.load()
-    again.close()
+        storage.save_ballot(SaveBallot(cluster=cluster, term=term, voted_for=role, incarnation=1))
+        storage.open_log()
+    storage.close()
+
+    reopened = NodeStorage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=False)
+    image = reopened.load()
+    reopened.close()
     assert image.ballot is not None
     assert image.ballot.term == 3
     assert image.ballot.voted_for == Role.PRIMARY
     assert image.may_lack_records is False
 
 
-def test_a_reset_node_knows_only_the_term(tmp_path: Path) -> None:
-    """It votes at once in a higher term, and never in its own or a lower one."""
+def test_reset_node_votes_only_in_terms_above_its_reset_term(tmp_path: Path) -> None:
 
     async def scenario(runtime: NodeLifecycleManager, driver: StateMachineDriver) -> None:
         runtime.suspend("The triad is being reset.")
         with pytest.raises(codec.Refused):
-            driver.handle_peer_request(VOTE)
+            driver.handle_peer_request(VOTE_REQUEST)
+
         runtime.restart(7, vote_delay_s=0.0)
         assert driver.status()["term"] == 7
         for term, is_granted in ((1, False), (7, False), (8, True)):
-            reply = driver.handle_peer_request(
+            response = driver.handle_peer_request(
                 VoteRequest(
                     sender=Role.PRIMARY, cluster="c", term=7, asked_term=term, has_history=True
                 )
             )
-            assert isinstance(reply, VoteResponse)
-            assert reply.granted is is_granted
+            assert isinstance(response, VoteResponse)
+            assert response.granted is is_granted
 
     run_node(tmp_path, scenario)

@@ -1,4 +1,4 @@
-"""The signals that end a command that runs a triad."""
+"""Signals that stop the ``triad`` command."""
 
 from __future__ import annotations
 
@@ -18,17 +18,21 @@ def interrupt(frame, event, argument):
         sys.setprofile(None)
         signal.raise_signal(signal.SIGTERM)
 
-def wait_for(ended, wait=signals.wait_for_stop):
+def wait_with_signal(stop_event, wait=signals.wait_for_stop):
     sys.setprofile(interrupt)
-    wait(ended)
+    wait(stop_event)
 
-signals.wait_for_stop = wait_for
+signals.wait_for_stop = wait_with_signal
 sys.exit(main(["triad"]))
 """
 
 
-def test_a_signal_in_the_middle_of_the_wait_ends_the_triad() -> None:
-    """The handler must not need a lock that the interrupted code holds."""
+def test_sigterm_inside_wait_for_stop_does_not_deadlock() -> None:
+    """The child runs ``palclient triad``, and sends itself SIGTERM from within ``wait_for_stop``.
+
+    The signal handler must not need a lock that the interrupted code holds.
+    """
     with PythonProcess(SIGNAL_WHILE_WAITING) as child:
+        # The command prints its control URL once the triad has started.
         child.wait_for_line("Control")
         assert child.wait_for_exit() == 0

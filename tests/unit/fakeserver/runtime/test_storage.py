@@ -1,4 +1,4 @@
-"""The files of a node: loading them, incomplete logs, and refused states."""
+"""A node's ballot and table log: loading, crash recovery, compaction and validation (E7)."""
 
 from __future__ import annotations
 
@@ -32,364 +32,375 @@ BALLOT = SaveBallot(cluster="c1", term=7, voted_for=Role.SECONDARY, incarnation=
 GRANT = SeatGrant(
     id="i", version="0", count=1, holder_json='{"user":"änn"}', ttl_s=2.0, granted_at=1.0
 )
-FIRST, SECOND, THIRD = ((RecordVersion(7, op),) for op in (1, 2, 3))
-FREE = SeatRecord(feature="X", index=0, version=RecordVersion(7, 1), seq=1, grant=None)
-HELD = replace(FREE, index=1, version=RecordVersion(7, 2), grant=GRANT)
-FREED = AppendRecords(records=(FREE,), lineage=FIRST)
-GRANTED = AppendRecords(records=(HELD,), lineage=SECOND)
-WHOLE = DiskImage(ballot=BALLOT, records=(FREE, HELD), lineage=SECOND)
+UP_TO_OP_1, UP_TO_OP_2, UP_TO_OP_3 = ((RecordVersion(7, op),) for op in (1, 2, 3))
+FREE_SEAT = SeatRecord(feature="X", index=0, version=RecordVersion(7, 1), seq=1, grant=None)
+HELD_SEAT = replace(FREE_SEAT, index=1, version=RecordVersion(7, 2), grant=GRANT)
+CHECKIN_ENTRY = AppendRecords(records=(FREE_SEAT,), lineage=UP_TO_OP_1)
+GRANT_ENTRY = AppendRecords(records=(HELD_SEAT,), lineage=UP_TO_OP_2)
+SAVED_STATE = DiskImage(ballot=BALLOT, records=(FREE_SEAT, HELD_SEAT), lineage=UP_TO_OP_2)
 
 
-def disk(
-    folder: Path, *, cluster: str = "c1", boot: str = "boot-1", fsync: bool = False
+def make_storage(
+    state_dir: Path, *, cluster: str = "c1", boot: str = "boot-1", fsync: bool = False
 ) -> NodeStorage:
-    """Return the storage of one node."""
-    return NodeStorage(folder, cluster=cluster, boot=boot, fsync=fsync)
+    return NodeStorage(state_dir, cluster=cluster, boot=boot, fsync=fsync)
 
 
-def load(
-    folder: Path, *, cluster: str = "c1", boot: str = "boot-1", fsync: bool = False
+def load_state(
+    state_dir: Path, *, cluster: str = "c1", boot: str = "boot-1", fsync: bool = False
 ) -> DiskImage:
-    """Return the state that a node loads."""
-    with closing(disk(folder, cluster=cluster, boot=boot, fsync=fsync)) as found:
-        return found.load()
+    with closing(make_storage(state_dir, cluster=cluster, boot=boot, fsync=fsync)) as storage:
+        return storage.load()
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
-    """A folder in which a node has run: a ballot, a table with one record, and one batch."""
-    with_state = disk(tmp_path)
-    with_state.save_ballot(BALLOT)
-    with_state.open_log()
-    with_state.append(FREED)
-    with_state.append(GRANTED)
-    with_state.close()
+def state_dir(tmp_path: Path) -> Path:
+    """A node's state directory with a saved ballot (term and vote) and two log entries."""
+    storage = make_storage(tmp_path)
+    storage.save_ballot(BALLOT)
+    storage.open_log()
+    storage.append(CHECKIN_ENTRY)
+    storage.append(GRANT_ENTRY)
+    storage.close()
     return tmp_path
 
 
 @pytest.mark.parametrize("length", range(370, 440, 5))
 @pytest.mark.parametrize("is_persistent", [True, False])
-def test_a_ballot_may_be_longer_or_shorter_than_the_one_before(
+def test_ballot_can_be_replaced_by_longer_or_shorter_one(
     tmp_path: Path, length: int, *, is_persistent: bool
 ) -> None:
-    """E7: it is overwritten in place only if the new content covers the old one completely."""
+    """The ballot file may be overwritten in place only if no old bytes would remain."""
     cluster = "c" * length
     with closing(
         NodeStorage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=is_persistent)
-    ) as own:
-        own.load()
+    ) as storage:
+        storage.load()
         for term, voted_for in ((1, None), (2, Role.SECONDARY), (3, None), (4, Role.PRIMARY)):
-            own.save_ballot(replace(BALLOT, cluster=cluster, term=term, voted_for=voted_for))
+            storage.save_ballot(replace(BALLOT, cluster=cluster, term=term, voted_for=voted_for))
             with closing(
                 NodeStorage(
                     tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=is_persistent
                 )
-            ) as again:
-                ballot = again._load_ballot()
+            ) as reopened:
+                ballot = reopened._load_ballot()
             assert ballot is not None
             assert ballot.term == term
             assert ballot.voted_for == voted_for
 
 
 @pytest.mark.parametrize("is_persistent", [True, False])
-def test_the_state_of_another_node_of_the_cluster_is_refused(
-    tmp_path: Path, *, is_persistent: bool
-) -> None:
-    """With swapped folders, a node would have a vote it never gave (E1)."""
+def test_state_of_other_role_is_rejected(tmp_path: Path, *, is_persistent: bool) -> None:
+    """With swapped state directories, a node would inherit a vote that it never cast."""
 
-    def of(role: str | None) -> NodeStorage:
+    def storage_for(role: str | None) -> NodeStorage:
         return NodeStorage(
             tmp_path, cluster="c1", boot="b", fsync=False, is_persistent=is_persistent, role=role
         )
 
-    with closing(of("primary")) as own:
-        own.save_ballot(BALLOT)
-        own.open_log()
+    with closing(storage_for("primary")) as storage:
+        storage.save_ballot(BALLOT)
+        storage.open_log()
+
     with (
-        closing(of("secondary")) as other,
+        closing(storage_for("secondary")) as secondary_storage,
         pytest.raises(
             InvalidStateError,
             match=r"to the primary, .* the secondary\.$",
         ),
     ):
-        other.load()
-    with closing(of("primary")) as again:
-        assert again.load().ballot == BALLOT
+        secondary_storage.load()
+
+    with closing(storage_for("primary")) as reopened:
+        assert reopened.load().ballot == BALLOT
 
 
-def test_a_state_without_a_role_is_accepted(folder: Path) -> None:
-    """Older versions did not store the role."""
+def test_state_without_stored_role_is_accepted(state_dir: Path) -> None:
+    """Older versions did not store the role, and neither does the fixture."""
     with closing(
-        NodeStorage(folder, cluster="c1", boot="boot-1", fsync=False, role="tertiary")
-    ) as found:
-        assert found.load().ballot == BALLOT
+        NodeStorage(state_dir, cluster="c1", boot="boot-1", fsync=False, role="tertiary")
+    ) as storage:
+        assert storage.load().ballot == BALLOT
 
 
-def test_an_empty_folder_has_no_state(tmp_path: Path) -> None:
-    """E2: a node without stored state may vote at once."""
-    assert load(tmp_path / "new") == DiskImage()
+def test_new_directory_loads_as_empty_state(tmp_path: Path) -> None:
+    assert load_state(tmp_path / "new") == DiskImage()
 
 
-def test_a_node_loads_what_it_wrote(folder: Path) -> None:
-    """E7: the ballot, the newest records, and up to which operation they go."""
-    assert load(folder) == WHOLE
+def test_saved_ballot_and_records_are_loaded(state_dir: Path) -> None:
+    assert load_state(state_dir) == SAVED_STATE
 
 
-def test_a_log_is_continued_at_a_start_or_begun_anew(folder: Path) -> None:
-    """E7: a start writes one line, however large the table is."""
-    for is_new, expected in ((False, WHOLE), (True, DiskImage(ballot=BALLOT))):
-        with closing(disk(folder)) as again:
-            again.load()
-            again.open_log(is_new=is_new)
-        assert load(folder) == expected
+def test_open_log_keeps_records_unless_new_log_is_requested(state_dir: Path) -> None:
+    for is_new, expected in ((False, SAVED_STATE), (True, DiskImage(ballot=BALLOT))):
+        with closing(make_storage(state_dir)) as reopened:
+            reopened.load()
+            reopened.open_log(is_new=is_new)
+        assert load_state(state_dir) == expected
 
 
-def test_append_before_the_log_is_open_is_an_error(folder: Path) -> None:
-    """E7: nothing may follow an incomplete line."""
+def test_append_before_open_log_raises(state_dir: Path) -> None:
+    """Opening the log removes any torn last line, which an append would otherwise follow."""
     with pytest.raises(RuntimeError):
-        disk(folder).append(FREED)
+        make_storage(state_dir).append(CHECKIN_ENTRY)
 
 
-@pytest.mark.parametrize("cut", [1, 2, 30])
-def test_an_incomplete_last_line_loses_its_batch(folder: Path, cut: int) -> None:
-    """E2: the end of the log is missing, so records may be missing. The next start cuts it off."""
-    log = folder / "table.log"
-    log.write_bytes(log.read_bytes()[:-cut])
-    lacking = DiskImage(ballot=BALLOT, records=(FREE,), lineage=FIRST, may_lack_records=True)
-    assert load(folder) == lacking
-    with closing(disk(folder)) as again:
-        again.load()
-        again.open_log()
-        again.append(GRANTED)
-    assert load(folder) == WHOLE
+@pytest.mark.parametrize("truncated_bytes", [1, 2, 30])
+def test_torn_last_line_is_dropped_and_flagged_as_data_loss(
+    state_dir: Path, truncated_bytes: int
+) -> None:
+    """The log's last line holds ``GRANT_ENTRY``."""
+    log = state_dir / "table.log"
+    log.write_bytes(log.read_bytes()[:-truncated_bytes])
+    partial_state = DiskImage(
+        ballot=BALLOT, records=(FREE_SEAT,), lineage=UP_TO_OP_1, may_lack_records=True
+    )
+    assert load_state(state_dir) == partial_state
+
+    # Reopening removes the torn line, so the entry can be appended again.
+    with closing(make_storage(state_dir)) as reopened:
+        reopened.load()
+        reopened.open_log()
+        reopened.append(GRANT_ENTRY)
+    assert load_state(state_dir) == SAVED_STATE
 
 
-def test_another_nodes_table_counts_from_its_last_piece_on(folder: Path) -> None:
-    """E2, E7: until then, and if the transfer begins again, the own table is unchanged."""
-    other = replace(HELD, version=RecordVersion(8, 3), grant=replace(GRANT, id="j"))
-    late = (RecordVersion(7, 1), RecordVersion(8, 3))
-    with closing(disk(folder)) as own:
-        own.load()
-        own.open_log()
-        for entry in (
+def test_snapshot_chunks_take_effect_only_when_adopted(state_dir: Path) -> None:
+    """A restart during the transfer of a peer's seat table must leave the local one unchanged."""
+    peer_seat = replace(HELD_SEAT, version=RecordVersion(8, 3), grant=replace(GRANT, id="j"))
+    peer_lineage = (RecordVersion(7, 1), RecordVersion(8, 3))
+    with closing(make_storage(state_dir)) as storage:
+        storage.load()
+        storage.open_log()
+        for chunk in (
+            # A transfer that is abandoned.
             AppendPiece(
-                records=(replace(FREE, index=5, version=RecordVersion(8, 2)),),
+                records=(replace(FREE_SEAT, index=5, version=RecordVersion(8, 2)),),
                 since=INITIAL_VERSION,
             ),
+            # A second transfer in two chunks, which keeps local records up to ``since``.
             AppendPiece(records=(), since=RecordVersion(7, 1)),
-            AppendPiece(records=(other,), since=None),
+            AppendPiece(records=(peer_seat,), since=None),
         ):
-            own.append(entry)
-            own.close()
-            assert load(folder) == WHOLE
-            own.load()
-            own.open_log()
-        own.append(AdoptPieces(lineage=late))
-    assert load(folder) == DiskImage(ballot=BALLOT, records=(FREE, other), lineage=late)
+            storage.append(chunk)
+            storage.close()
+            assert load_state(state_dir) == SAVED_STATE
+            storage.load()
+            storage.open_log()
+
+        storage.append(AdoptPieces(lineage=peer_lineage))
+    assert load_state(state_dir) == DiskImage(
+        ballot=BALLOT, records=(FREE_SEAT, peer_seat), lineage=peer_lineage
+    )
 
 
 # --- compaction -----------------------------------------------------------------------------------
 
 
-def compacted(own: NodeStorage) -> None:
-    """Copy the table, with one entry in the midst."""
-    table = own.table
-    assert table.start_compaction((FREE, HELD), SECOND)
-    assert not table.start_compaction((FREE, HELD), SECOND)
-    own.append(AppendRecords(records=(replace(HELD, version=RecordVersion(7, 3)),), lineage=THIRD))
+def prepare_compaction(storage: NodeStorage) -> None:
+    """Run a log compaction up to its final rename, appending one entry while it is in progress."""
+    table = storage.table
+    assert table.start_compaction((FREE_SEAT, HELD_SEAT), UP_TO_OP_2)
+    # Only one compaction can run at a time.
+    assert not table.start_compaction((FREE_SEAT, HELD_SEAT), UP_TO_OP_2)
+    storage.append(
+        AppendRecords(
+            records=(replace(HELD_SEAT, version=RecordVersion(7, 3)),), lineage=UP_TO_OP_3
+        )
+    )
     while table.copy_next_batch():
         pass
     table.sync_compacted_file()
 
 
 @pytest.mark.parametrize("fsync", [True, False])
-def test_a_compacted_log_has_the_same_state_and_is_shorter(folder: Path, *, fsync: bool) -> None:
-    """E7: what is appended meanwhile is in both files."""
-    with closing(disk(folder, fsync=fsync)) as own:
-        own.load()
-        own.open_log()
+def test_compaction_shrinks_log_and_keeps_concurrent_append(
+    state_dir: Path, *, fsync: bool
+) -> None:
+    with closing(make_storage(state_dir, fsync=fsync)) as storage:
+        storage.load()
+        storage.open_log()
         for _ in range(50):
-            own.append(GRANTED)
-        before = (folder / "table.log").stat().st_size
-        compacted(own)
-        own.table.finish_compaction()
-        assert (folder / "table.log").stat().st_size < before / 4
-    newest = replace(HELD, version=RecordVersion(7, 3))
-    assert load(folder) == replace(WHOLE, records=(newest, FREE), lineage=THIRD)
+            storage.append(GRANT_ENTRY)
+        original_size = (state_dir / "table.log").stat().st_size
+
+        prepare_compaction(storage)
+        storage.table.finish_compaction()
+        assert (state_dir / "table.log").stat().st_size < original_size / 4
+
+    # prepare_compaction() appended this record while the log was being copied.
+    appended_seat = replace(HELD_SEAT, version=RecordVersion(7, 3))
+    assert load_state(state_dir) == replace(
+        SAVED_STATE, records=(appended_seat, FREE_SEAT), lineage=UP_TO_OP_3
+    )
 
 
-def test_the_late_flush_of_a_dropped_copy_does_not_end_the_next_one(folder: Path) -> None:
-    """E7: the log would be replaced by a part of the table."""
-    before = load(folder)
-    with closing(disk(folder)) as own:
-        own.load()
-        own.open_log()
-        own.table.start_compaction(before.records, before.lineage)
-        own.table.finish_compaction()
-    assert load(folder) == before
+def test_finishing_incomplete_compaction_leaves_log_unchanged(state_dir: Path) -> None:
+    """An aborted compaction's background flush may complete just after the next one has started."""
+    original_state = load_state(state_dir)
+    with closing(make_storage(state_dir)) as storage:
+        storage.load()
+        storage.open_log()
+        storage.table.start_compaction(original_state.records, original_state.lineage)
+        storage.table.finish_compaction()
+    assert load_state(state_dir) == original_state
 
 
-def test_a_copy_that_another_nodes_table_overtakes_is_dropped(folder: Path) -> None:
-    """E2, E7: it would have what the new table replaces."""
-    with closing(disk(folder)) as own:
-        own.load()
-        own.open_log()
-        compacted(own)
-        own.append(AppendPiece(records=(), since=INITIAL_VERSION))
-        own.append(AdoptPieces(lineage=()))
-        assert not own.table.copy_next_batch()
-        own.table.sync_compacted_file()
-        own.table.finish_compaction()
-    assert load(folder) == DiskImage(ballot=BALLOT)
-    assert not (folder / "table.log.new").exists()
+def test_adopting_snapshot_aborts_running_compaction(state_dir: Path) -> None:
+    """Otherwise the compacted log would restore the records that the snapshot replaced."""
+    with closing(make_storage(state_dir)) as storage:
+        storage.load()
+        storage.open_log()
+        prepare_compaction(storage)
+        # Replace the table with a peer's empty snapshot.
+        storage.append(AppendPiece(records=(), since=INITIAL_VERSION))
+        storage.append(AdoptPieces(lineage=()))
+        assert not storage.table.copy_next_batch()
+        storage.table.sync_compacted_file()
+        storage.table.finish_compaction()
+    assert load_state(state_dir) == DiskImage(ballot=BALLOT)
+    assert not (state_dir / "table.log.new").exists()
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: RLIMIT_FSIZE")
-@pytest.mark.parametrize("room_bytes", [0, 10, 100])
-def test_a_copy_on_a_full_disk_leaves_the_log_as_it_is(folder: Path, room_bytes: int) -> None:
-    """E7."""
-    with closing(disk(folder)) as own:
-        own.load()
-        own.open_log()
+@pytest.mark.parametrize("limit_bytes", [0, 10, 100])
+def test_compaction_on_full_disk_leaves_log_unchanged(state_dir: Path, limit_bytes: int) -> None:
+    with closing(make_storage(state_dir)) as storage:
+        storage.load()
+        storage.open_log()
         with (
-            file_size_limit(room_bytes),
+            file_size_limit(limit_bytes),
             pytest.raises(OSError, match=r"too large|could be written"),
         ):
-            compacted(own)
-        own.table.abort_compaction()
-    assert load(folder) == WHOLE
+            prepare_compaction(storage)
+        storage.table.abort_compaction()
+    assert load_state(state_dir) == SAVED_STATE
 
 
 @pytest.mark.parametrize("content", [None, b"", b"\0" * 4096], ids=["gone", "empty", "zeros"])
-def test_a_log_without_a_complete_line_may_lack_records(
-    folder: Path, content: bytes | None
+def test_missing_or_blank_log_is_flagged_as_data_loss(
+    state_dir: Path, content: bytes | None
 ) -> None:
-    """E2: a power cut can leave this of a file that was never flushed."""
-    log = folder / "table.log"
+    """A power failure can leave an unflushed file missing, empty or filled with zeros."""
+    log = state_dir / "table.log"
     log.unlink() if content is None else log.write_bytes(content)
-    assert load(folder) == DiskImage(ballot=BALLOT, may_lack_records=True)
+    assert load_state(state_dir) == DiskImage(ballot=BALLOT, may_lack_records=True)
 
 
-def test_an_altered_line_in_the_middle_is_refused(folder: Path) -> None:
-    """Altered state is not corrected.
-
-    A crash cannot alter a line and leave the next one complete.
-    """
-    log = folder / "table.log"
+def test_corrupt_line_in_middle_of_log_is_rejected(state_dir: Path) -> None:
+    """A crash can only damage the last line, so this must not be repaired silently."""
+    log = state_dir / "table.log"
     log.write_bytes(log.read_bytes().replace(b'["X",0,', b'["X",9,'))
     with pytest.raises(InvalidStateError, match=r"table.log is corrupt: line 2 "):
-        load(folder)
+        load_state(state_dir)
 
 
-def test_an_altered_ballot_is_refused(folder: Path) -> None:
-    """E7: a ballot is replaced as a whole, so a crash cannot cause this."""
-    ballot = folder / "ballot.json"
+def test_corrupt_ballot_is_rejected(state_dir: Path) -> None:
+    """The file is replaced atomically, so a crash cannot explain a checksum mismatch."""
+    ballot = state_dir / "ballot.json"
     ballot.write_bytes(ballot.read_bytes().replace(b'"term":7', b'"term":1'))
     with pytest.raises(InvalidStateError, match=r"ballot.json is corrupt"):
-        load(folder)
+        load_state(state_dir)
 
 
-def test_the_state_of_another_cluster_is_refused(folder: Path) -> None:
-    """The message names both clusters."""
+def test_state_of_other_cluster_is_rejected(state_dir: Path) -> None:
     with pytest.raises(InvalidStateError, match=r"belongs to cluster 'c1', .* cluster 'c2'"):
-        load(folder, cluster="c2")
-    assert read_cluster_id(folder) == "c1"
-    assert read_cluster_id(folder / "nowhere") is None
+        load_state(state_dir, cluster="c2")
+    assert read_cluster_id(state_dir) == "c1"
+    assert read_cluster_id(state_dir / "nowhere") is None
 
 
-def test_state_that_is_in_use_is_refused(folder: Path) -> None:
-    """Two nodes with the same state would vote twice (E1)."""
-    first = disk(folder)
-    first.load()
+def test_state_directory_is_locked_while_in_use(state_dir: Path) -> None:
+    """Two nodes that shared it could vote twice in one term."""
+    storage = make_storage(state_dir)
+    storage.load()
     with pytest.raises(InvalidStateError, match=r"is in use by another node\.$"):
-        load(folder)
-    first.close()
-    assert load(folder).ballot == BALLOT
+        load_state(state_dir)
+    storage.close()
+    assert load_state(state_dir).ballot == BALLOT
 
 
-def test_a_newer_format_is_refused(folder: Path) -> None:
-    """State from a newer version."""
+def test_newer_state_format_is_rejected(state_dir: Path) -> None:
     content = b'{"format":4,"anything":"else"}'
-    (folder / "ballot.json").write_bytes(b"%08x %b\n" % (crc32(content), content))
+    (state_dir / "ballot.json").write_bytes(b"%08x %b\n" % (crc32(content), content))
     with pytest.raises(InvalidStateError, match=r"format 4, .* reads format 3"):
-        load(folder)
+        load_state(state_dir)
 
 
-def test_unflushed_records_may_be_lacking_after_a_reboot(folder: Path) -> None:
-    """E2: written without fsync, and the machine has rebooted since.
-
-    The setting of the previous run counts, not that of the current one.
-    """
-    assert load(folder, boot="boot-2", fsync=True) == replace(WHOLE, may_lack_records=True)
-
-
-def test_missing_records_are_remembered_across_restarts(folder: Path) -> None:
-    """E2: a second start must not treat the rewritten log as complete."""
-    with closing(disk(folder)) as first:
-        first.load()
-        first.save_ballot(replace(BALLOT, may_lack_records=True))
-        first.open_log()
-    found = load(folder).ballot
-    assert found is not None
-    assert found.may_lack_records
+def test_reboot_flags_data_loss_if_log_was_written_without_fsync(state_dir: Path) -> None:
+    """The fixture wrote the log during "boot-1" without fsync. Enabling it now does not help."""
+    assert load_state(state_dir, boot="boot-2", fsync=True) == replace(
+        SAVED_STATE, may_lack_records=True
+    )
 
 
-def test_flushed_records_survive_a_reboot(folder: Path) -> None:
-    """E2, E7."""
-    flushing = disk(folder, fsync=True)
-    flushing.load()
-    flushing.open_log()
-    flushing.close()
-    assert load(folder, boot="boot-2") == WHOLE
+def test_data_loss_flag_in_ballot_survives_restart(state_dir: Path) -> None:
+    """A second restart must not treat the repaired log as complete."""
+    with closing(make_storage(state_dir)) as storage:
+        storage.load()
+        storage.save_ballot(replace(BALLOT, may_lack_records=True))
+        storage.open_log()
+    ballot = load_state(state_dir).ballot
+    assert ballot is not None
+    assert ballot.may_lack_records
+
+
+def test_reboot_flags_no_data_loss_if_log_was_written_with_fsync(state_dir: Path) -> None:
+    storage = make_storage(state_dir, fsync=True)
+    storage.load()
+    storage.open_log()
+    storage.close()
+    assert load_state(state_dir, boot="boot-2") == SAVED_STATE
 
 
 @pytest.fixture
-def flushed(folder: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The files that were flushed, in order."""
+def fsynced_files(state_dir: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Replace ``os.fsync`` with a stub that records the names of the files, in order."""
     names: list[str] = []
 
-    def fsync(file: int) -> None:
-        found = os.fstat(file)
-        names.extend(path.name for path in folder.iterdir() if os.path.samestat(path.stat(), found))
+    def fsync(fd: int) -> None:
+        file_stat = os.fstat(fd)
+        names.extend(
+            path.name for path in state_dir.iterdir() if os.path.samestat(path.stat(), file_stat)
+        )
 
     monkeypatch.setattr(os, "fsync", fsync)
     return names
 
 
-def test_the_log_is_flushed_before_a_ballot_that_calls_it_complete(
-    folder: Path, flushed: list[str]
-) -> None:
-    """E2, E7: after a power cut between the two, the node must know that records are missing."""
-    with closing(disk(folder, fsync=True)) as own:
-        own.load()
-        own.open_log()
-        own.append(GRANTED)
-        own.save_ballot(BALLOT)
-    assert flushed == ["table.log", "ballot.json.new"]
+def test_log_is_fsynced_before_ballot(state_dir: Path, fsynced_files: list[str]) -> None:
+    """The ballot says that no records are missing, which must hold after a power failure."""
+    with closing(make_storage(state_dir, fsync=True)) as storage:
+        storage.load()
+        storage.open_log()
+        storage.append(GRANT_ENTRY)
+        storage.save_ballot(BALLOT)
+    assert fsynced_files == ["table.log", "ballot.json.new"]
 
 
 @pytest.mark.parametrize("borrowed_until, expected", [(0.0, []), (9.0, ["table.log"])])
-def test_borrowed_seats_of_a_killed_node_are_flushed_at_its_next_start(
-    folder: Path, flushed: list[str], borrowed_until: float, expected: list[str]
+def test_log_is_fsynced_once_at_startup_only_if_seat_is_borrowed(
+    state_dir: Path, fsynced_files: list[str], borrowed_until: float, expected: list[str]
 ) -> None:
-    """B1: it was killed between a write and the flush, and now acknowledges what it reads."""
+    """Borrowed seats must be durable, but the last run may have crashed before flushing them."""
     grant = replace(GRANT, borrowed_until=borrowed_until)
-    seat = replace(HELD, version=RecordVersion(7, 3), grant=grant)
-    with closing(disk(folder)) as killed:
-        killed.load()
-        killed.open_log()
-        killed.append(AppendRecords(records=(seat,), lineage=THIRD))
-    with closing(disk(folder)) as own:
-        own.load()
-        own.save_ballot(BALLOT)
-        own.open_log()
-        own.flush()
-        own.flush()
-    assert [name for name in flushed if name == "table.log"] == expected
+    seat = replace(HELD_SEAT, version=RecordVersion(7, 3), grant=grant)
+    with closing(make_storage(state_dir)) as previous_run:
+        previous_run.load()
+        previous_run.open_log()
+        previous_run.append(AppendRecords(records=(seat,), lineage=UP_TO_OP_3))
+
+    with closing(make_storage(state_dir)) as storage:
+        storage.load()
+        storage.save_ballot(BALLOT)
+        storage.open_log()
+        storage.flush()
+        storage.flush()
+    assert [name for name in fsynced_files if name == "table.log"] == expected
 
 
 @pytest.mark.parametrize(
-    "name, other, expected",
+    "boot, other_boot, expected",
     [
         ("a", "a", True),
         ("a", "b", False),
@@ -399,26 +410,30 @@ def test_borrowed_seats_of_a_killed_node_are_flushed_at_its_next_start(
         ("", "None", False),
     ],
 )
-def test_two_names_of_one_boot_are_recognized(name: str, other: str, *, expected: bool) -> None:
-    """E2: a boot id of the kernel, or a boot time within a few seconds. In doubt, another boot."""
-    assert is_same_boot(name, other) is expected
+def test_is_same_boot_matches_equal_ids_or_close_boot_times(
+    boot: str, other_boot: str, *, expected: bool
+) -> None:
+    """A boot is identified by the kernel's boot ID, or by a boot time with a few seconds' error."""
+    assert is_same_boot(boot, other_boot) is expected
 
 
-def test_a_crash_between_two_files_leaves_the_old_ones(folder: Path) -> None:
-    """E7: files are replaced by a rename, so an incomplete file has another name."""
-    (folder / "ballot.json.new").write_bytes(b"half")
-    (folder / "table.log.new").write_bytes(b"half")
-    assert load(folder) == WHOLE
+def test_temporary_files_left_by_crash_are_ignored(state_dir: Path) -> None:
+    (state_dir / "ballot.json.new").write_bytes(b"half")
+    (state_dir / "table.log.new").write_bytes(b"half")
+    assert load_state(state_dir) == SAVED_STATE
 
 
-@pytest.mark.parametrize("records", [10, COMPACTION_THRESHOLD + 10])
-def test_the_records_of_earlier_runs_count_towards_a_compaction(folder: Path, records: int) -> None:
-    """E7: or the log of a node that is restarted often grows without bound."""
-    with closing(disk(folder)) as earlier:
-        earlier.load()
-        earlier.open_log()
-        earlier.append(AppendRecords(records=(FREE,) * records, lineage=SECOND))
+@pytest.mark.parametrize("record_count", [10, COMPACTION_THRESHOLD + 10])
+def test_records_from_previous_runs_count_towards_compaction(
+    state_dir: Path, record_count: int
+) -> None:
+    """Otherwise the log of a frequently restarted node would grow without bound."""
+    with closing(make_storage(state_dir)) as previous_run:
+        previous_run.load()
+        previous_run.open_log()
+        previous_run.append(AppendRecords(records=(FREE_SEAT,) * record_count, lineage=UP_TO_OP_2))
+
     config = SimulatedFakeTriad().hosts[Role.PRIMARY].config
-    state = DurableState(config, load(folder), failover_s=1.0, now=0.0)
+    state = DurableState(config, load_state(state_dir), failover_s=1.0, now=0.0)
     state.append((), 0.0, up_to=RecordVersion(7, 3))
-    assert isinstance(state.effects[-1], CompactLog) == (records > COMPACTION_THRESHOLD)
+    assert isinstance(state.effects[-1], CompactLog) == (record_count > COMPACTION_THRESHOLD)
