@@ -104,10 +104,10 @@ def test_secret_is_optional_for_node_with_certificate(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     cert = CA.issue_cert("127.0.0.1")
-    assert build_tls_node_settings(tmp_path, cert, cert).credentials.secret == ""
+    assert build_tls_node_settings(tmp_path, cert, key_source=cert).credentials.secret == ""
 
     monkeypatch.setenv("FAKESERVER_SECRET", "0123456789abcdef")
-    credentials = build_tls_node_settings(tmp_path, cert, cert).credentials
+    credentials = build_tls_node_settings(tmp_path, cert, key_source=cert).credentials
     assert credentials.secret == "0123456789abcdef"  # noqa: S105 - a test value
 
 
@@ -123,13 +123,13 @@ def test_certificate_that_peers_would_reject_fails_at_startup(
     tmp_path: Path, cert: trustme.LeafCert, message: str
 ) -> None:
     with pytest.raises(FakeTriadError, match=rf"would reject .*server.crt: .*{message}"):
-        build_tls_node_settings(tmp_path, cert, cert)
+        build_tls_node_settings(tmp_path, cert, key_source=cert)
 
 
 def test_private_key_of_other_certificate_is_rejected(tmp_path: Path) -> None:
     other_cert = CA.issue_cert("127.0.0.1")
     with pytest.raises(FakeTriadError, match=r"server.key, .*match the certificate"):
-        build_tls_node_settings(tmp_path, CA.issue_cert("127.0.0.1"), other_cert)
+        build_tls_node_settings(tmp_path, CA.issue_cert("127.0.0.1"), key_source=other_cert)
 
 
 def test_certificate_without_ca_is_rejected() -> None:

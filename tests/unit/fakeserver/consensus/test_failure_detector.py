@@ -49,49 +49,42 @@ def make_heartbeat(sender: Role, master: Role | None, term: int) -> Heartbeat:
 
 def test_heartbeat_from_deposed_master_does_not_replace_newer_master() -> None:
     """A master that was disconnected still reports itself, with its old term."""
-    known_master = (
-        detector_after_heartbeat(SECONDARY, 3, sender=SECONDARY, at=10.0)
-        .with_reported_master(make_heartbeat(PRIMARY, PRIMARY, 2), 10.1)
-        .known_master(10.1)
-    )
+    detector = detector_after_heartbeat(master=SECONDARY, term=3, sender=SECONDARY, at=10.0)
+    stale_heartbeat = make_heartbeat(sender=PRIMARY, master=PRIMARY, term=2)
+    known_master = detector.with_reported_master(stale_heartbeat, now=10.1).known_master(now=10.1)
     assert known_master is not None
     assert known_master.master == SECONDARY
     assert known_master.term == 3
 
 
 def test_known_master_expires_after_failover_time() -> None:
-    detector = detector_after_heartbeat(PRIMARY, 1, sender=PRIMARY, at=10.0)
+    detector = detector_after_heartbeat(master=PRIMARY, term=1, sender=PRIMARY, at=10.0)
     assert detector.known_master(10.0 + FAILOVER_S - 0.001) is not None
     assert detector.known_master(10.0 + FAILOVER_S) is None
 
 
 def test_master_is_reported_only_if_seen_directly_and_recently() -> None:
     """Otherwise two nodes would keep refreshing each other's stale information."""
-    direct, relayed = (
-        detector_after_heartbeat(PRIMARY, 1, sender=PRIMARY, at=10.0),
-        detector_after_heartbeat(PRIMARY, 1, sender=SECONDARY, at=10.0),
-    )
-    assert direct.master_to_report(10.1) is not None
-    assert direct.master_to_report(10.0 + RECENT_INTERVALS * HEARTBEAT_S) is None
-    assert relayed.master_to_report(10.1) is None
+    direct = detector_after_heartbeat(master=PRIMARY, term=1, sender=PRIMARY, at=10.0)
+    relayed = detector_after_heartbeat(master=PRIMARY, term=1, sender=SECONDARY, at=10.0)
+    assert direct.master_to_report(now=10.1) is not None
+    assert direct.master_to_report(now=10.0 + RECENT_INTERVALS * HEARTBEAT_S) is None
+    assert relayed.master_to_report(now=10.1) is None
 
 
 def test_known_master_is_cleared_only_by_newer_term() -> None:
     """Clients must not be redirected to a deposed master."""
-    detector = detector_after_heartbeat(PRIMARY, 2, sender=PRIMARY, at=10.0)
-    assert detector.without_master_before(3).known_master(10.0) is None
-    assert detector.without_master_before(2).known_master(10.0) is not None
+    detector = detector_after_heartbeat(master=PRIMARY, term=2, sender=PRIMARY, at=10.0)
+    assert detector.without_master_before(term=3).known_master(now=10.0) is None
+    assert detector.without_master_before(term=2).known_master(now=10.0) is not None
 
 
 def test_long_poll_is_popped_only_once() -> None:
     long_polls = LongPollQueue()
     call = ClientCall(token=1, request=make_queueable_checkout("a"), park_s=5.0)
-    assert (
-        long_polls.enqueue_or_reject(
-            call, MasterRedirectInfo(master=None, master_term=0, quorum=True, retry_s=0.1), 0.0
-        )
-        is None
-    )
+    no_master = MasterRedirectInfo(master=None, master_term=0, quorum=True, retry_s=0.1)
+    rejection = long_polls.enqueue_or_reject(call, no_master, now=0.0)
+    assert rejection is None
     assert [poll.call for poll in long_polls.pop_oldest()] == [call]
     assert long_polls.pop_oldest() == ()
 
@@ -106,7 +99,4 @@ def test_queued_checkout_reuses_only_free_record_index() -> None:
 
 
 def make_queueable_checkout(checkout_id: str) -> Checkout:
-    return replace(
-        Checkout(id="", feature="RISK", version="0", count=1, holder=HOLDER, queue=True),
-        id=checkout_id,
-    )
+    return Checkout(id=checkout_id, feature="RISK", version="0", count=1, holder=HOLDER, queue=True)

@@ -73,16 +73,17 @@ def test_transfer_rolls_back_record_that_master_never_received(
     The master must therefore also send its older record, in which the seat is still held.
     """
     node = make_state(SECONDARY, (UNREPLICATED_CHECKIN,), (1, 4))
-    sender, fetcher = SnapshotSender(master, chunk_size=2), start_fetch(node, master.lineage)
+    sender = SnapshotSender(master, chunk_size=2)
+    fetcher = start_fetch(node, master.lineage)
     assert next_chunk_request(fetcher).since == (1, 3)
     assert next_chunk_request(fetcher).newer == (UNREPLICATED_CHECKIN,)
 
     # Six records arrive in three chunks, and the table is unchanged until the last one.
     for is_last in (False, False, True):
         assert node.table.records() == (UNREPLICATED_CHECKIN,)
-        response = sender.handle_request(next_chunk_request(fetcher), 0.0)
+        response = sender.handle_request(next_chunk_request(fetcher), now=0.0)
         assert fetcher.is_expected(response)
-        assert fetcher.store_chunk(response, 0.0) is is_last
+        assert fetcher.store_chunk(response, now=0.0) is is_last
 
     assert set(map(str, node.table.records())) == set(map(str, master.table.records()))
     assert node.lineage == master.lineage
@@ -91,18 +92,19 @@ def test_transfer_rolls_back_record_that_master_never_received(
 
 def test_snapshot_excludes_records_written_during_transfer(master: DurableState) -> None:
     node = make_state(SECONDARY, (), (1, 3))
-    sender, fetcher = SnapshotSender(master, chunk_size=3), start_fetch(node, master.lineage)
+    sender = SnapshotSender(master, chunk_size=3)
+    fetcher = start_fetch(node, master.lineage)
     first_request = next_chunk_request(fetcher)
     # store_chunk() returns whether the transfer is complete.
-    assert not fetcher.store_chunk(sender.handle_request(first_request, 0.0), 0.0)
+    assert not fetcher.store_chunk(sender.handle_request(first_request, now=0.0), now=0.0)
 
     master.append(
         (CheckoutTombstone(id="new", version=RecordVersion(2, 7)),), 0.0, up_to=RecordVersion(2, 7)
     )
     # Not even a repeat of the first request takes a new snapshot.
-    duplicate_chunk = sender.handle_request(first_request, 0.0)
+    duplicate_chunk = sender.handle_request(first_request, now=0.0)
     assert not fetcher.is_expected(duplicate_chunk)
-    assert fetcher.store_chunk(sender.handle_request(next_chunk_request(fetcher), 0.0), 0.0)
+    assert fetcher.store_chunk(sender.handle_request(next_chunk_request(fetcher), now=0.0), now=0.0)
 
     assert node.last_applied == (2, 6)
     assert node.table.get_tombstone("new") is None
@@ -111,15 +113,16 @@ def test_snapshot_excludes_records_written_during_transfer(master: DurableState)
 def test_transfer_fails_if_sender_dropped_snapshot_or_restarted(master: DurableState) -> None:
     """Continuing with a chunk of another snapshot could skip records."""
     node = make_state(SECONDARY, (), (1, 3))
-    sender, fetcher = SnapshotSender(master, chunk_size=3), start_fetch(node, master.lineage)
-    fetcher.store_chunk(sender.handle_request(next_chunk_request(fetcher), 0.0), 0.0)
+    sender = SnapshotSender(master, chunk_size=3)
+    fetcher = start_fetch(node, master.lineage)
+    fetcher.store_chunk(sender.handle_request(next_chunk_request(fetcher), now=0.0), now=0.0)
 
     # The snapshot was last used at time 0, so only the second call drops it.
     sender.drop_unused(before=0.0)
-    assert sender.handle_request(next_chunk_request(fetcher), 0.0).accepted
+    assert sender.handle_request(next_chunk_request(fetcher), now=0.0).accepted
     sender.drop_unused(before=0.1)
     for sender_without_snapshot in (sender, SnapshotSender(master, chunk_size=3)):
-        response = sender_without_snapshot.handle_request(next_chunk_request(fetcher), 0.0)
+        response = sender_without_snapshot.handle_request(next_chunk_request(fetcher), now=0.0)
         assert not fetcher.is_usable(response)
 
 
@@ -133,9 +136,8 @@ def test_sender_rejects_base_version_outside_its_history(master: DurableState) -
         ((3, 1), False),
         (INITIAL_VERSION, True),
     ):
-        changed = replace(request, since=RecordVersion(*since), number=request.number + 1)
-        request = changed
-        assert sender.handle_request(changed, 0.0).accepted is accepted, since
+        request = replace(request, since=RecordVersion(*since), number=request.number + 1)
+        assert sender.handle_request(request, now=0.0).accepted is accepted, since
 
 
 def test_snapshot_older_than_announced_is_unusable(master: DurableState) -> None:
@@ -143,7 +145,9 @@ def test_snapshot_older_than_announced_is_unusable(master: DurableState) -> None
     fetcher = start_fetch(
         make_state(SECONDARY, (), (1, 3)), (RecordVersion(1, 3), RecordVersion(2, 9))
     )
-    response = SnapshotSender(master, chunk_size=3).handle_request(next_chunk_request(fetcher), 0.0)
+    response = SnapshotSender(master, chunk_size=3).handle_request(
+        next_chunk_request(fetcher), now=0.0
+    )
     assert isinstance(response, TableChunkResponse)
     assert response.accepted
     assert not fetcher.is_usable(response)

@@ -141,15 +141,15 @@ def next_election_at(role: Role, *, live_peer: Role) -> float:
 
 def test_vote_is_denied_for_failover_time_after_master_was_seen() -> None:
     # The vote is requested at time 100.
-    voter = READY_VOTER.with_master_seen(PRIMARY, 99.9)
+    voter = READY_VOTER.with_master_seen(PRIMARY, now=99.9)
     assert decide_vote(voter=voter).retry_s == pytest.approx(FAILOVER_S - 0.1)
-    assert decide_vote(voter=READY_VOTER.with_master_seen(PRIMARY, 100.0 - FAILOVER_S)).granted
+    assert decide_vote(voter=READY_VOTER.with_master_seen(PRIMARY, now=100.0 - FAILOVER_S)).granted
 
 
 def test_recently_seen_master_does_not_block_vote_for_itself() -> None:
     """A master that requests votes has already stepped down."""
     # The secondary requests the vote at time 100.
-    assert decide_vote(voter=READY_VOTER.with_master_seen(SECONDARY, 99.9)).granted
+    assert decide_vote(voter=READY_VOTER.with_master_seen(SECONDARY, now=99.9)).granted
 
 
 def test_master_denies_vote_until_its_lease_expires() -> None:
@@ -193,9 +193,8 @@ def test_new_node_skips_startup_delay_only_for_primary_in_term_1(
 def test_node_with_lost_records_denies_vote_until_leases_expire() -> None:
     """Otherwise the new master could grant seats that clients still hold."""
     # The vote is requested at time 100.
-    assert decide_vote(
-        voter=replace(READY_VOTER, may_have_lost_records=True, lost_leases_expire_at=100.7)
-    ).retry_s == pytest.approx(0.7)
+    voter = replace(READY_VOTER, may_have_lost_records=True, lost_leases_expire_at=100.7)
+    assert decide_vote(voter=voter).retry_s == pytest.approx(0.7)
 
 
 @pytest.mark.parametrize("has_history", [True, False])
@@ -241,7 +240,7 @@ def start_candidacy() -> tuple[ElectionManager, DurableState]:
 
 
 def test_election_waits_for_failover_time_after_master_was_seen() -> None:
-    voter = READY_VOTER.with_master_seen(PRIMARY, 99.9)
+    voter = READY_VOTER.with_master_seen(PRIMARY, now=99.9)
     election_at = voting_rules.earliest_election_at(voter, failover_s=FAILOVER_S)
     assert election_at == pytest.approx(99.9 + FAILOVER_S)
 
@@ -251,7 +250,7 @@ def test_candidate_cannot_win_within_failover_time_of_seeing_master(
     now: float, *, wins: bool
 ) -> None:
     election, durable = start_candidacy()
-    durable.voter = durable.voter.with_master_seen(PRIMARY, 100.0)
+    durable.voter = durable.voter.with_master_seen(PRIMARY, now=100.0)
     # count_vote() returns None unless the vote wins the election.
     assert (election.count_vote(granted_vote(TERTIARY), now) is not None) is wins
 
@@ -261,7 +260,7 @@ def test_candidate_cannot_win_after_voting_for_other_node() -> None:
     election, durable = start_candidacy()
     durable.save_vote(6, PRIMARY)
     # count_vote() returns None unless the vote wins the election.
-    assert election.count_vote(granted_vote(TERTIARY), 100.0) is None
+    assert election.count_vote(granted_vote(TERTIARY), now=100.0) is None
 
 
 @pytest.mark.parametrize("phase", range(5))
@@ -333,10 +332,8 @@ def test_resumed_master_rejects_requests_received_while_paused() -> None:
     assert triad.responses[initial_token].status == 201
 
     triad.pause(PRIMARY)
-    renewal_token, checkout_token = (
-        triad.send_request(PRIMARY, Renew(ids=("a",))),
-        triad.send_request(PRIMARY, make_checkout("b")),
-    )
+    renewal_token = triad.send_request(PRIMARY, Renew(ids=("a",)))
+    checkout_token = triad.send_request(PRIMARY, make_checkout("b"))
     triad.advance(FAILOVER_S + 0.1)
     assert triad.serving_roles() == [SECONDARY]
 
@@ -571,7 +568,7 @@ def test_messages_with_implausibly_high_term_are_ignored(*, claims_to_lead: bool
             sender=SECONDARY, cluster="c1", term=1, asked_term=2**53, has_history=False
         )
         for message in (heartbeat, granted_vote):
-            triad._deliver_request(SECONDARY, 1, TERTIARY, message)
+            triad._deliver_request(SECONDARY, start_count=1, to=TERTIARY, message=message)
     assert triad.node(TERTIARY)._replica.ballot.term == 1
     assert triad.status(TERTIARY)["term"] == 1
 
@@ -589,10 +586,11 @@ def test_node_halts_only_if_both_peers_belong_to_other_cluster() -> None:
     foreign_append = AppendRequest(
         sender=PRIMARY, cluster="c9", term=7, sent_at=0.0, base_op=0, op=1, records=(), lineage=()
     )
-    triad._deliver_request(PRIMARY, 1, TERTIARY, foreign_append)
+    triad._deliver_request(PRIMARY, start_count=1, to=TERTIARY, message=foreign_append)
     assert triad.halt_reasons == {}
 
-    triad._deliver_request(SECONDARY, 1, TERTIARY, replace(foreign_append, sender=SECONDARY))
+    foreign_append = replace(foreign_append, sender=SECONDARY)
+    triad._deliver_request(SECONDARY, start_count=1, to=TERTIARY, message=foreign_append)
     assert "cluster 'c9'" in triad.halt_reasons[TERTIARY]
 
 
@@ -699,7 +697,8 @@ def test_handover_completes_under_constant_load() -> None:
     for number in range(300):
         token = triad.send_request(SECONDARY, Return(ids=(str(number),)))
         # Only a rejected request gets an immediate response.
-        accepted_tokens += [token] if token not in triad.responses else []
+        if token not in triad.responses:
+            accepted_tokens.append(token)
         triad.advance(0.001)
 
     assert triad.serving_roles() == [PRIMARY]
@@ -755,12 +754,9 @@ def test_only_current_master_writes_debug_log() -> None:
     triad = start_triad()
     triad.send_request(PRIMARY, make_checkout("a"))
     triad.advance(0.5)
-    began = ["Connected to lic2", "Connected to lic3", "CONNECTED, master is lic1"]
-    assert [sorted(debug_log(triad, PRIMARY)[:2]), *debug_log(triad, PRIMARY)[2:]] == [
-        began[:2],
-        began[2],
-        'OUT: "RISK" ann@pc7',
-    ]
+    primary_log = debug_log(triad, PRIMARY)
+    assert sorted(primary_log[:2]) == ["Connected to lic2", "Connected to lic3"]
+    assert primary_log[2:] == ["CONNECTED, master is lic1", 'OUT: "RISK" ann@pc7']
     assert debug_log(triad, SECONDARY) == debug_log(triad, TERTIARY) == []
 
     triad.crash(PRIMARY)

@@ -35,7 +35,8 @@ class RecordingTransport(asyncio.Transport):
     def __init__(self) -> None:
         super().__init__()
         self.written = b""
-        self.is_closed = self.is_paused = False
+        self.is_closed = False
+        self.is_paused = False
         self.protocol: Any = None
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
@@ -77,11 +78,9 @@ class EchoEndpoint:
         self, call: ClientCall, respond: Callable[[Answer | codec.Refused], object]
     ) -> Callable[[], None]:
         """Respond after the configured number of loop iterations. Return a cancel function."""
-        response, loop, canceled = (
-            self._record_and_echo(call),
-            asyncio.get_running_loop(),
-            asyncio.Event(),
-        )
+        response = self._record_and_echo(call)
+        loop = asyncio.get_running_loop()
+        canceled = asyncio.Event()
 
         def respond_after(iterations: int) -> None:
             if iterations and not canceled.is_set():
@@ -102,6 +101,11 @@ class EchoEndpoint:
         return Answer(token=0, status=200, body={"asked": repr(call)})
 
 
+async def run_loop_iterations(count: int) -> None:
+    for _ in range(count):
+        await asyncio.sleep(0)
+
+
 async def feed_connection(
     chunks: list[bytes], *, response_delay: int, chunk_delay: int
 ) -> tuple[bytes, bool, list[str]]:
@@ -109,34 +113,33 @@ async def feed_connection(
 
     Return its output without Date headers, whether it closed, and the requests that it dispatched.
     """
-    endpoint, transport = EchoEndpoint(response_delay), RecordingTransport()
+    endpoint = EchoEndpoint(response_delay)
+    transport = RecordingTransport()
     transport.protocol = protocol = HttpConnection(HttpServer(endpoint))
     protocol.connection_made(transport)
 
     for chunk in chunks:
-        for _ in range(chunk_delay):
-            await asyncio.sleep(0)
-        # Each request that is queued may take this long.
-        for _ in range(ITERATIONS_PER_REQUEST * len(chunks) * transport.is_paused):
-            await asyncio.sleep(0)
+        await run_loop_iterations(chunk_delay)
+        if transport.is_paused:
+            # Reading resumes once the queued requests have been handled.
+            await run_loop_iterations(ITERATIONS_PER_REQUEST * len(chunks))
         if not transport.is_closed:
-            assert not transport.is_paused, "nobody reads any more"
+            assert not transport.is_paused, "the connection never resumed reading"
             protocol.data_received(chunk)
-    for _ in range(ITERATIONS_PER_REQUEST * (len(chunks) + MAX_PIPELINED_REQUESTS)):
-        await asyncio.sleep(0)
+    await run_loop_iterations(ITERATIONS_PER_REQUEST * (len(chunks) + MAX_PIPELINED_REQUESTS))
+
     was_closed = transport.is_closed
     if not was_closed:
         protocol.connection_lost(None)
-        for _ in range(
-            ITERATIONS_PER_REQUEST
-        ):  # the end of the loop would cancel tasks that still run, which is logged
-            await asyncio.sleep(0)
+        # Let tasks finish, because canceling them at loop shutdown would be logged.
+        await run_loop_iterations(ITERATIONS_PER_REQUEST)
     return re.sub(rb"date: [^\r]*\r\n", b"", transport.written), was_closed, endpoint.requests
 
 
 def split_randomly(data: bytes, rng: random.Random) -> list[bytes]:
     """Split ``data`` into up to four non-empty chunks."""
-    ends = sorted({*(rng.randrange(1, len(data)) for _ in range(rng.randrange(4))), len(data)})
+    split_points = {rng.randrange(1, len(data)) for _ in range(rng.randrange(4))}
+    ends = sorted({*split_points, len(data)})
     return [data[start:end] for start, end in zip([0, *ends], ends, strict=False)]
 
 
@@ -304,4 +307,5 @@ def test_pipelining_and_fragmentation_do_not_change_responses(
         asyncio.run(feed_connection(chunks, response_delay=response_delay, chunk_delay=0))
         == sequential_result
     )
-    assert sequential_result[0].count(b"HTTP/1.1 ") == len(raw_requests)
+    written, _, _ = sequential_result
+    assert written.count(b"HTTP/1.1 ") == len(raw_requests)

@@ -48,7 +48,8 @@ def test_emfile_evicts_idle_connections_then_sends_overload_response(
     """
 
     async def main() -> None:
-        sock, evictions = DescriptorStarvedSocket(), list[int]()
+        sock = DescriptorStarvedSocket()
+        evictions = list[int]()
 
         def close_idle_connection() -> bool:
             if has_idle_connections and len(evictions) < 3:
@@ -70,7 +71,8 @@ def test_emfile_evicts_idle_connections_then_sends_overload_response(
             assert await reader.read() == b"busy"
             writer.close()
 
-        assert (len(evictions), sock.failed_accepts) == ((3, 4) if has_idle_connections else (0, 1))
+        assert len(evictions) == (3 if has_idle_connections else 0)
+        assert sock.failed_accepts == (4 if has_idle_connections else 1)
         assert listener._spare_fd is not None
         listener.close()
 

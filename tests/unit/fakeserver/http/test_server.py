@@ -77,6 +77,11 @@ class RawHttpClient:
         body = await self._reader.readexactly(int(headers["content-length"]))
         return status, headers, json.loads(body)
 
+    async def read_status(self) -> int:
+        """Consume the next response, and return its status code."""
+        status, _, _ = await self.read_response()
+        return status
+
     async def read_until_eof(self) -> bytes:
         """Return the remaining data, once the server has closed the connection."""
         return await self._reader.read()
@@ -88,7 +93,8 @@ Connect = Callable[[], Coroutine[Any, Any, RawHttpClient]]
 @asynccontextmanager
 async def running_server(endpoint: StubEndpoint) -> AsyncIterator[tuple[HttpServer, Connect]]:
     """Run a server on a free port. Yield it with a function that connects to it."""
-    server, clients = HttpServer(endpoint), list[RawHttpClient]()
+    server = HttpServer(endpoint)
+    clients = list[RawHttpClient]()
     await server.open(bind_socket("127.0.0.1", 0))
 
     async def connect() -> RawHttpClient:
@@ -117,11 +123,13 @@ def test_expect_100_continue_gets_interim_response() -> None:
             assert endpoint.requests == []
 
             client.writer.write(BODY)
-            assert (await client.read_response())[::2] == (200, OK_RESPONSE.body)
+            status, _, body = await client.read_response()
+            assert status == 200
+            assert body == OK_RESPONSE.body
 
             # The connection remains usable.
             client.send("GET /v1/status HTTP/1.1|host: [::1]")
-            assert (await client.read_response())[0] == 200
+            assert await client.read_status() == 200
 
     asyncio.run(main())
 
@@ -186,7 +194,7 @@ def test_routing_decodes_path_and_ignores_query() -> None:
         async with running_server(endpoint := StubEndpoint()) as (_, connect):
             client = await connect()
             client.send("GET /v1/stat%75s?x=1 HTTP/1.1|host: [::1]")
-            assert (await client.read_response())[0] == 200
+            assert await client.read_status() == 200
             assert endpoint.requests == [Status()]
 
     asyncio.run(main())
@@ -198,11 +206,12 @@ def test_graceful_shutdown_completes_pending_requests(extra_header: str) -> None
 
     async def main() -> None:
         async with running_server(endpoint := StubEndpoint()) as (server, connect):
-            busy_client, idle_client = await connect(), await connect()
+            busy_client = await connect()
+            idle_client = await connect()
             # The stub leaves usage requests pending.
             busy_client.send(f"GET /v1/usage HTTP/1.1|host: [::1]{extra_header}")
             idle_client.send("GET /v1/status HTTP/1.1|host: [::1]")
-            assert (await idle_client.read_response())[0] == 200
+            assert await idle_client.read_status() == 200
             await endpoint.request_pending.wait()
 
             close_task = asyncio.create_task(server.close())
@@ -310,10 +319,10 @@ def test_eviction_picks_longest_idle_and_spares_peer_and_busy_client() -> None:
             await endpoint.request_pending.wait()
             # Even an invalid request to a peer path marks the connection as a peer's.
             peer.send("GET /v1/peer/heartbeat HTTP/1.1|host: [::1]")
-            assert (await peer.read_response())[0] == 405
+            assert await peer.read_status() == 405
             for client in (older_idle, newer_idle):
                 client.send("GET /v1/status HTTP/1.1|host: [::1]")
-                assert (await client.read_response())[0] == 200
+                assert await client.read_status() == 200
 
             assert server._close_longest_idle()
             assert await older_idle.read_until_eof() == b""
@@ -322,7 +331,7 @@ def test_eviction_picks_longest_idle_and_spares_peer_and_busy_client() -> None:
             assert not server._close_longest_idle()
 
             endpoint.pending_responders[0](OK_RESPONSE)
-            assert (await busy.read_response())[0] == 200
+            assert await busy.read_status() == 200
 
     asyncio.run(main())
 
@@ -349,7 +358,7 @@ def test_read_budget_limits_requests_per_loop_iteration(
                 running_totals.append(len(endpoint.requests))
 
             assert running_totals == [5, 10, 15, 20]
-            assert [(await client.read_response())[0] for client in clients] == [200] * len(clients)
+            assert [await client.read_status() for client in clients] == [200] * len(clients)
 
     asyncio.run(main())
 
@@ -385,8 +394,7 @@ def test_peer_check_ignores_non_host_subject_alt_names() -> None:
         connection = HttpConnection(HttpServer(StubEndpoint()))
         connection.connection_made(asyncio.Transport({"peercert": {"subjectAltName": names}}))
         for host, is_peer in (("lic1.corp.example", False), ("lic2.corp.example", True)):
-            assert (
-                NodeRequestAuthorizer(peers={host}).is_peer((), connection._cert_names) is is_peer
-            )
+            authorizer = NodeRequestAuthorizer(peers={host})
+            assert authorizer.is_peer((), connection._cert_names) is is_peer
 
     asyncio.run(main())

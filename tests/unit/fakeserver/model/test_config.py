@@ -38,9 +38,8 @@ def test_license_heartbeat_interval_sets_failover_time(interval_s: float) -> Non
     """FLEXnet's timeout for an interval of n seconds is 3n + (n - 1) seconds (T10)."""
     assert failover_s(interval_s, interval_s) == 3 * interval_s + (interval_s - 1)
     # The fake triad scales this to its actual heartbeat, here 0.1 s.
-    assert NodeSettings(**{**asdict(SETTINGS), "interval_s": interval_s}).failover_s == failover_s(
-        0.1, interval_s
-    )
+    settings = NodeSettings(**{**asdict(SETTINGS), "interval_s": interval_s})
+    assert settings.failover_s == failover_s(0.1, interval_s)
     # This raises if the default TTL is too short for that failover time.
     check_ttl(default_ttl_s(0.1, interval_s), 0.1, interval_s)
 

@@ -18,10 +18,9 @@ def licenses_in_every_server_order() -> list[LicenseFile]:
 
 def test_matching_license_files_keep_server_order() -> None:
     for license_file in licenses_in_every_server_order():
-        assert resolve_server_order([license_file, license_file, license_file]) == (
-            license_file.servers,
-            True,
-        )
+        servers, files_agree = resolve_server_order([license_file] * 3)
+        assert servers == license_file.servers
+        assert files_agree
 
 
 def test_mismatched_server_order_falls_back_to_alphabetical() -> None:
@@ -33,6 +32,9 @@ def test_mismatched_server_order_falls_back_to_alphabetical() -> None:
             ("Beta", 1),
             ("gamma", 3),
         ]
+
+
+def test_order_mismatch_log_lines_are_unchanged() -> None:
     assert MISMATCH_LINES == (
         "License File SERVER line order mismatch.",
         "Using alphabetical order",

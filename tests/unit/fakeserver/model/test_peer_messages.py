@@ -190,30 +190,29 @@ def send_append(
 
 def test_follower_accepts_only_contiguous_appends() -> None:
     """A response's ``op`` is the number of the follower's last stored operation."""
-    node, initial_lineage = make_primary_voter(SECONDARY), (RecordVersion(1, 1),)
-    assert not send_append(node, make_append(2)).accepted  # Operation 1 is missing.
-    assert send_append(node, make_append(1, lineage=initial_lineage)).op == 1
-    assert not send_append(node, make_append(3)).accepted
-    assert send_append(node, make_append(2)).op == 2
+    node = make_primary_voter(SECONDARY)
+    initial_lineage = (RecordVersion(1, 1),)
+    assert not send_append(node, make_append(op=2)).accepted  # Operation 1 is missing.
+    assert send_append(node, make_append(op=1, lineage=initial_lineage)).op == 1
+    assert not send_append(node, make_append(op=3)).accepted
+    assert send_append(node, make_append(op=2)).op == 2
 
     # Overlapping and late appends never move the position backwards.
-    assert send_append(node, make_append(4, base_op=1)).op == 4
-    assert send_append(node, make_append(2)).op == 4
+    assert send_append(node, make_append(op=4, base_op=1)).op == 4
+    assert send_append(node, make_append(op=2)).op == 4
 
     # A new term must continue from the follower's last operation, number 4 of term 1.
-    diverged_lineage, matching_lineage = (
-        (RecordVersion(1, 3), RecordVersion(2, 1)),
-        (RecordVersion(1, 4), RecordVersion(2, 1)),
-    )
-    assert not send_append(node, make_append(1, term=2, lineage=diverged_lineage)).accepted
-    assert send_append(node, make_append(1, term=2, lineage=matching_lineage)).op == 1
-    assert not send_append(node, make_append(5, term=1)).accepted
+    diverged_lineage = (RecordVersion(1, 3), RecordVersion(2, 1))
+    matching_lineage = (RecordVersion(1, 4), RecordVersion(2, 1))
+    assert not send_append(node, make_append(op=1, term=2, lineage=diverged_lineage)).accepted
+    assert send_append(node, make_append(op=1, term=2, lineage=matching_lineage)).op == 1
+    assert not send_append(node, make_append(op=5, term=1)).accepted
 
 
 def test_voter_rejects_appends_and_heartbeats_from_older_term() -> None:
     """The new master would never learn of anything that was acknowledged after the vote."""
     node = make_primary_voter(TERTIARY)
-    assert send_append(node, make_append(1, lineage=(RecordVersion(1, 1),))).accepted
+    assert send_append(node, make_append(op=1, lineage=(RecordVersion(1, 1),))).accepted
 
     after_failover = 1000.0 + FAILOVER_S
     vote = send_peer_request(
@@ -224,7 +223,7 @@ def test_voter_rejects_appends_and_heartbeats_from_older_term() -> None:
     assert isinstance(vote, VoteResponse)
     assert vote.granted
 
-    assert not send_append(node, make_append(2), after_failover).accepted
+    assert not send_append(node, make_append(op=2), after_failover).accepted
     heartbeat_response = send_peer_request(
         node,
         Heartbeat(
@@ -249,5 +248,5 @@ def test_append_from_sender_with_same_role_is_rejected() -> None:
     """A second node that is configured as the primary must not count towards a quorum."""
     node = NodeStateMachine(SimulatedFakeTriad().hosts[PRIMARY].config, DiskImage(), 1000.0)
     # The append is sent in the primary's name.
-    assert not send_append(node, make_append(1)).accepted
+    assert not send_append(node, make_append(op=1)).accepted
     assert Role(node.config.role) is PRIMARY

@@ -44,14 +44,15 @@ def start_triad(*ids: str) -> SimulatedFakeTriad:
 def test_replication_backlog_defers_only_multi_seat_checkouts() -> None:
     """Two checkouts of 2,500 seats fill the backlog, so the third has to be retried."""
     triad = start_triad()
-    tokens = [
-        *[send_checkout(triad, checkout_id) for checkout_id in IDS],
-        send_checkout(triad, "single", 1),
-    ]
+    first, second, third = [send_checkout(triad, checkout_id) for checkout_id in IDS]
+    single_seat = send_checkout(triad, "single", count=1)
     triad.advance(0.02)
-    tokens.append(send_checkout(triad, "c"))
+    third_retry = send_checkout(triad, "c")
     triad.advance(0.02)
-    assert [triad.responses[token].status < 400 for token in tokens] == [1, 1, 0, 1, 1]
+
+    assert triad.responses[third].status >= 400
+    for token in (first, second, single_seat, third_retry):
+        assert triad.responses[token].status < 400
 
 
 def test_large_checkin_is_partly_applied_and_completed_by_retry() -> None:
@@ -112,14 +113,15 @@ def make_append_with_large_holders(ids: list[str]) -> peer_messages.AppendReques
         for index, checkout_id in enumerate(ids)
     ]
     replicator.add(tuple(seats))
-    return dict(replicator.collect_due_appends(0.0))[SECONDARY]
+    return dict(replicator.collect_due_appends(now=0.0))[SECONDARY]
 
 
 def test_append_encodes_holder_once_per_checkout() -> None:
     """Repeating a 12 kB holder for each seat would exceed the message limit of 16 MiB."""
     append = make_append_with_large_holders(["a"] * 1_000 + ["b"] * 1_000)
     text = json.dumps(peer_messages.encode(append))
-    assert len(append.records) == 2_000 < len(text) < 50_000
+    assert len(append.records) == 2_000
+    assert 2_000 < len(text) < 50_000
     assert peer_messages.decode("append", json.loads(text)) == append
 
 

@@ -58,7 +58,6 @@ from tests.support.simulated.fake_triad import (
     SimulatedHost,
 )
 
-SEATS = 2  # of the only pool of the virtual triad
 CHECKIN_COUNT = 500
 
 
@@ -67,7 +66,8 @@ class PeerMessageRecorder:
 
     def __init__(self, triad: SimulatedFakeTriad) -> None:
         self.messages: list[Message] = []
-        send_request, send_response = triad._send_peer_request, triad._send_peer_response
+        send_request = triad._send_peer_request
+        send_response = triad._send_peer_response
 
         def record_request(sender: Role, to: Role, message: Message) -> None:
             self.messages.append(message)
@@ -77,7 +77,8 @@ class PeerMessageRecorder:
             self.messages.append(effect.message)
             send_response(effect)
 
-        triad._send_peer_request, triad._send_peer_response = record_request, record_response  # type: ignore[method-assign]
+        triad._send_peer_request = record_request  # type: ignore[method-assign]
+        triad._send_peer_response = record_response  # type: ignore[method-assign]
 
     def record_counts(self) -> list[int]:
         """Return the number of records in each message that had any."""
@@ -134,8 +135,9 @@ def test_failover_transfers_and_rewrites_no_records() -> None:
     triad.send_request(
         PRIMARY, Checkout(id="a", feature="RISK", version="0", count=2, holder=HOLDER)
     )
-    write_tombstones(triad, 0, CHECKIN_COUNT)
-    message_log, effects = PeerMessageRecorder(triad), list[Effect]()
+    write_tombstones(triad, first=0, count=CHECKIN_COUNT)
+    message_log = PeerMessageRecorder(triad)
+    effects = list[Effect]()
     apply_effect = triad._apply_effect
 
     def record_effect(role: Role, host: SimulatedHost, effect: Effect) -> None:
@@ -155,10 +157,10 @@ def test_failover_transfers_and_rewrites_no_records() -> None:
 
 def test_restarted_node_receives_only_records_it_missed() -> None:
     triad = start_triad()
-    write_tombstones(triad, 0, CHECKIN_COUNT)
+    write_tombstones(triad, first=0, count=CHECKIN_COUNT)
     triad.crash(PRIMARY)
     triad.advance_until_serving(1.0)
-    write_tombstones(triad, CHECKIN_COUNT, 20)
+    write_tombstones(triad, first=CHECKIN_COUNT, count=20)
 
     message_log = PeerMessageRecorder(triad)
     triad.start(PRIMARY)
@@ -166,18 +168,14 @@ def test_restarted_node_receives_only_records_it_missed() -> None:
 
     assert triad.master() is PRIMARY
     assert message_log.record_counts() == [20]
-    assert (
-        triad.node(PRIMARY)._replica.durable.table.get_tombstone(
-            make_checkout_id(CHECKIN_COUNT + 19)
-        )
-        is not None
-    )
+    table = triad.node(PRIMARY)._replica.durable.table
+    assert table.get_tombstone(make_checkout_id(CHECKIN_COUNT + 19)) is not None
     assert_replicas_consistent(triad)
 
 
 def test_wiped_node_receives_table_in_chunks_while_master_serves() -> None:
     triad = start_triad(chunk_size=7)
-    write_tombstones(triad, 0, CHECKIN_COUNT)
+    write_tombstones(triad, first=0, count=CHECKIN_COUNT)
     triad.advance(0.5)
 
     triad.wipe_disk(TERTIARY)
@@ -208,7 +206,8 @@ def test_checkout_of_more_than_10000_seats_is_denied() -> None:
     triad = SimulatedFakeTriad(features={"RISK": 200_000})
     triad.start(*Role)
     request = Checkout(id="a", feature="RISK", version="0", count=10_001, holder=HOLDER)
-    response = triad.responses[triad.send_request(triad.advance_until_serving(1.0), request)]
+    master = triad.advance_until_serving(1.0)
+    response = triad.responses[triad.send_request(master, request)]
     assert response.status == 409
     assert response.body["code"] == -26
     assert "10000" in str(response.body["detail"])
@@ -263,16 +262,8 @@ def test_replicas_stay_consistent_under_random_failures(seed: int) -> None:
                         queue=rng.random() < 0.5,
                     ),
                 )
-                triad.send_request(
-                    master,
-                    Return(
-                        ids=(
-                            (make_checkout_id(number - rng.randrange(3)),)
-                            if number > 3
-                            else (make_checkout_id(number),)
-                        )
-                    ),
-                )
+                checkin_number = number - rng.randrange(3) if number > 3 else number
+                triad.send_request(master, Return(ids=(make_checkout_id(checkin_number),)))
                 number += 1
         triad.advance(rng.choice((0.002, 0.02, 0.2, 0.6)))
         assert_replicas_consistent(triad)
@@ -334,7 +325,7 @@ def make_replicator() -> LogReplicator:
 def test_rejected_initial_append_is_resent_only_after_heartbeat() -> None:
     """A follower rejects appends while it fetches a snapshot, so an immediate retry is useless."""
     replicator = make_replicator()
-    (_, to_secondary), (_, to_tertiary) = replicator.collect_due_appends(0.0)
+    (_, to_secondary), (_, to_tertiary) = replicator.collect_due_appends(now=0.0)
     assert to_secondary.lineage == (RecordVersion(1, 5), RecordVersion(2, INITIAL_NOOP))
     assert to_secondary is to_tertiary, "encoded twice"
 
@@ -342,12 +333,12 @@ def test_rejected_initial_append_is_resent_only_after_heartbeat() -> None:
         sender=SECONDARY, cluster="c1", term=2, sent_at=0.0, accepted=False, op=0
     )
     replicator.on_append_response(rejection)
-    assert replicator.collect_due_appends(0.0) == []
+    assert replicator.collect_due_appends(now=0.0) == []
 
     replicator.on_heartbeat_response(
         HeartbeatResponse(sender=SECONDARY, cluster="c1", term=2, sent_at=0.0, accepted=False, op=0)
     )
-    assert dict(replicator.collect_due_appends(0.0)).keys() == {SECONDARY}
+    assert dict(replicator.collect_due_appends(now=0.0)).keys() == {SECONDARY}
 
 
 @pytest.mark.parametrize(
@@ -358,7 +349,7 @@ def test_follower_behind_retained_operations_must_fetch_snapshot(
 ) -> None:
     """Instead of operations, it gets the master's log history (lineage), which starts a fetch."""
     replicator = make_replicator()
-    assert SECONDARY in dict(replicator.collect_due_appends(0.0))
+    assert SECONDARY in dict(replicator.collect_due_appends(now=0.0))
     replicator.on_append_response(
         AppendResponse(
             sender=SECONDARY, cluster="c1", term=2, sent_at=0.0, accepted=True, op=INITIAL_NOOP
@@ -367,7 +358,7 @@ def test_follower_behind_retained_operations_must_fetch_snapshot(
 
     for _ in range(missed_count):
         replicator.add(())
-    message = dict(replicator.collect_due_appends(0.0))[SECONDARY]
+    message = dict(replicator.collect_due_appends(now=0.0))[SECONDARY]
     assert message.op == INITIAL_NOOP + missed_count
     assert message.base_op == (INITIAL_NOOP if is_retained else message.op)
     assert message.lineage == (

@@ -98,7 +98,10 @@ def test_long_poll_without_quorum_times_out_with_503() -> None:
     assert triad.responses[token].status == 503
     assert problem_type(triad, token) == "no-quorum"
 
-    assert NO_MASTER.no_master_response().body["type"] == "urn:palclient:problem:electing"
+
+def test_no_master_with_quorum_is_reported_as_electing() -> None:
+    no_master = MasterRedirectInfo(master=None, master_term=0, quorum=True, retry_s=0.1)
+    assert no_master.no_master_response().body["type"] == "urn:palclient:problem:electing"
 
 
 def test_long_poll_of_disconnected_client_takes_no_seat() -> None:
@@ -145,7 +148,8 @@ def test_new_master_serves_long_polls_in_batches(
 ) -> None:
     """The burst of renewals after a failover must not delay heartbeats."""
     triad = triad_with_crashed_primary()
-    node, batch_sizes = triad.node(SECONDARY), list[int]()
+    node = triad.node(SECONDARY)
+    batch_sizes = list[int]()
     handle = node.handle
 
     def count_responses(event: Event, now: float) -> tuple[Effect, ...]:
@@ -189,25 +193,18 @@ def test_long_poll_finishes_when_previous_master_reappears() -> None:
     """The queue saw this master before the request arrived, but must still treat it as news."""
     long_polls = LongPollQueue()
     known_master = MasterRedirectInfo(master=SECONDARY, master_term=3, quorum=True, retry_s=0.1)
-    long_polls.pop_finished(known_master, 0.0)
-    assert (
-        long_polls.enqueue_or_reject(
-            ClientCall(token=1, request=CHECKOUT, park_s=5), NO_MASTER, 1.0
-        )
-        is None
-    )
-    assert [token for token, _ in long_polls.pop_finished(known_master, 2.0)] == [1]
+    long_polls.pop_finished(known_master, now=0.0)
+    call = ClientCall(token=1, request=CHECKOUT, park_s=5)
+    rejection = long_polls.enqueue_or_reject(call, NO_MASTER, now=1.0)
+    assert rejection is None
+    assert [token for token, _ in long_polls.pop_finished(known_master, now=2.0)] == [1]
 
 
 def test_long_poll_count_and_duration_are_limited() -> None:
     long_polls = LongPollQueue()
     for token in range(MAX_LONG_POLLS):
-        assert (
-            long_polls.enqueue_or_reject(
-                ClientCall(token=token, request=CHECKOUT, park_s=1e9), NO_MASTER, 0.0
-            )
-            is None
-        )
+        call = ClientCall(token=token, request=CHECKOUT, park_s=1e9)
+        assert long_polls.enqueue_or_reject(call, NO_MASTER, now=0.0) is None
     assert long_polls.next_deadline == MAX_LONG_POLL_S
 
     rejection = long_polls.enqueue_or_reject(

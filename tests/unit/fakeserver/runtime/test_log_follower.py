@@ -14,10 +14,12 @@ def test_tailer_returns_each_complete_line_once(tmp_path: Path) -> None:
     assert tailer.new_lines() == []
 
     path.write_bytes(b"one\ntw")
-    assert [tailer.new_lines(), tailer.new_lines()] == [["one"], []]
+    assert tailer.new_lines() == ["one"]
+    assert tailer.new_lines() == []
 
     path.write_bytes(b"one\ntwo\n\nfour\n")
-    assert [tailer.new_lines(), tailer.new_lines()] == [["two", "", "four"], []]
+    assert tailer.new_lines() == ["two", "", "four"]
+    assert tailer.new_lines() == []
 
 
 def test_tailer_skips_to_latest_complete_lines_of_large_file(tmp_path: Path) -> None:

@@ -283,7 +283,10 @@ def test_missing_or_blank_log_is_flagged_as_data_loss(
 ) -> None:
     """A power failure can leave an unflushed file missing, empty or filled with zeros."""
     log = state_dir / "table.log"
-    log.unlink() if content is None else log.write_bytes(content)
+    if content is None:
+        log.unlink()
+    else:
+        log.write_bytes(content)
     assert load_state(state_dir) == DiskImage(ballot=BALLOT, may_lack_records=True)
 
 
@@ -306,6 +309,9 @@ def test_corrupt_ballot_is_rejected(state_dir: Path) -> None:
 def test_state_of_other_cluster_is_rejected(state_dir: Path) -> None:
     with pytest.raises(InvalidStateError, match=r"belongs to cluster 'c1', .* cluster 'c2'"):
         load_state(state_dir, cluster="c2")
+
+
+def test_read_cluster_id_returns_stored_id_or_none(state_dir: Path) -> None:
     assert read_cluster_id(state_dir) == "c1"
     assert read_cluster_id(state_dir / "nowhere") is None
 
