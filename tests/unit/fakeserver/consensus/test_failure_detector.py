@@ -2,22 +2,16 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from fakeserver.consensus.failure_detector import (
     RECENT_INTERVALS,
     FailureDetector,
     create_failure_detector,
 )
 from fakeserver.model.peer_messages import Heartbeat
-from palserver.licensing.tracking.queue import CheckoutWaitQueue
-from palserver.model.long_poll import LongPollQueue, MasterRedirectInfo
-from palserver.model.requests import Checkout, ClientCall
 from palserver.model.roles import Role
 from tests.support.simulated.fake_triad import (
     FAILOVER_S,
     HEARTBEAT_S,
-    HOLDER,
     PRIMARY,
     SECONDARY,
     TERTIARY,
@@ -77,26 +71,3 @@ def test_known_master_is_cleared_only_by_newer_term() -> None:
     detector = detector_after_heartbeat(master=PRIMARY, term=2, sender=PRIMARY, at=10.0)
     assert detector.without_master_before(term=3).known_master(now=10.0) is None
     assert detector.without_master_before(term=2).known_master(now=10.0) is not None
-
-
-def test_long_poll_is_popped_only_once() -> None:
-    long_polls = LongPollQueue()
-    call = ClientCall(token=1, request=make_queueable_checkout("a"), park_s=5.0)
-    no_master = MasterRedirectInfo(master=None, master_term=0, quorum=True, retry_s=0.1)
-    rejection = long_polls.enqueue_or_reject(call, no_master, now=0.0)
-    assert rejection is None
-    assert [poll.call for poll in long_polls.pop_oldest()] == [call]
-    assert long_polls.pop_oldest() == ()
-
-
-def test_queued_checkout_reuses_only_free_record_index() -> None:
-    """The index identifies the stored record, so a duplicate would overwrite another checkout."""
-    queue = CheckoutWaitQueue(())
-    positions = [queue.enqueue(make_queueable_checkout(checkout_id)) for checkout_id in "abc"]
-    queue.remove("b")
-    positions.append(queue.enqueue(make_queueable_checkout("d")))
-    assert [position and position.index for position in positions] == [0, 1, 2, 1]
-
-
-def make_queueable_checkout(checkout_id: str) -> Checkout:
-    return Checkout(id=checkout_id, feature="RISK", version="0", count=1, holder=HOLDER, queue=True)

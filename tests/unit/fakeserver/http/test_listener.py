@@ -40,7 +40,7 @@ class DescriptorStarvedSocket:
 @pytest.mark.parametrize("has_idle_connections", [False, True])
 @needs_posix("a limit of descriptors")
 def test_emfile_evicts_idle_connections_then_sends_overload_response(
-    has_idle_connections: bool,  # noqa: FBT001 - a parameter of the test
+    has_idle_connections: bool,  # noqa: FBT001 - a test parameter
 ) -> None:
     """``accept`` keeps failing until the listener releases its spare file descriptor.
 

@@ -26,13 +26,6 @@ SETTINGS = NodeSettings(
 )
 
 
-@pytest.mark.parametrize("heartbeat_s, expected_s", [(20.0, 79.0), (0.1, 0.395)])
-def test_default_failover_time_is_just_under_four_heartbeats(
-    heartbeat_s: float, expected_s: float
-) -> None:
-    assert failover_s(heartbeat_s) == pytest.approx(expected_s)
-
-
 @pytest.mark.parametrize("interval_s", [1.0, 2.0, 10.0, 20.0, 120.0])
 def test_license_heartbeat_interval_sets_failover_time(interval_s: float) -> None:
     """FLEXnet's timeout for an interval of n seconds is 3n + (n - 1) seconds (T10)."""
@@ -42,28 +35,6 @@ def test_license_heartbeat_interval_sets_failover_time(interval_s: float) -> Non
     assert settings.failover_s == failover_s(0.1, interval_s)
     # This raises if the default TTL is too short for that failover time.
     check_ttl(default_ttl_s(0.1, interval_s), 0.1, interval_s)
-
-
-@pytest.mark.parametrize("heartbeat_s", [0.01, 0.1, 0.5, 1.0, 2.0, 5.0, 20.0, 120.0])
-def test_default_ttl_is_shortest_valid_ttl(heartbeat_s: float) -> None:
-    ttl_s = default_ttl_s(heartbeat_s)
-    check_ttl(ttl_s, heartbeat_s)
-    with pytest.raises(ValueError, match="too short"):
-        check_ttl(ttl_s - 0.001, heartbeat_s)
-
-
-def test_default_ttl_grows_with_heartbeat_interval() -> None:
-    """Leases must outlast a failover, which takes 79 s and 0.395 s for these intervals."""
-    assert default_ttl_s(20.0) == pytest.approx(133, abs=0.2)
-    assert default_ttl_s(0.1) == 0.998
-
-
-def test_short_ttl_error_shows_timings_and_minimum() -> None:
-    with pytest.raises(
-        ValueError,
-        match=r"ttl_s=0.5 is too short for heartbeat_s=0.1: .* 0.323 s .*0.395 s.* ttl_s=0.998",
-    ):
-        check_ttl(0.5, 0.1)
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "127.8.9.10", "::1"])

@@ -6,8 +6,6 @@ import json
 
 import pytest
 
-from fakeserver.model.events import DiskImage, PeerAnswer, PeerCall
-from fakeserver.model.lineage import Lineage
 from fakeserver.model.peer_messages import (
     AppendRequest,
     AppendResponse,
@@ -23,15 +21,11 @@ from fakeserver.model.peer_messages import (
     decode,
     encode,
 )
-from fakeserver.node.node import NodeStateMachine
-from palserver.model.roles import Role
 from palserver.model.seats import CheckoutTombstone, RecordVersion
 from tests.support.simulated.fake_triad import (
-    FAILOVER_S,
     PRIMARY,
     SECONDARY,
     TERTIARY,
-    SimulatedFakeTriad,
 )
 
 TOMBSTONE = CheckoutTombstone(id="a", version=RecordVersion(3, 4))
@@ -145,108 +139,3 @@ def test_decode_rejects_invalid_heartbeat_field(name: str, invalid_value: object
 def test_decode_rejects_unknown_message_kind() -> None:
     with pytest.raises(ValueError, match="gossip"):
         decode("gossip", {"reply": False})
-
-
-def make_append(
-    op: int, *, base_op: int | None = None, term: int = 1, lineage: Lineage = ()
-) -> AppendRequest:
-    """Return the primary's request to replicate the operations after ``base_op`` up to ``op``."""
-    return AppendRequest(
-        sender=PRIMARY,
-        cluster="c1",
-        term=term,
-        sent_at=0.0,
-        base_op=op - 1 if base_op is None else base_op,
-        op=op,
-        records=(),
-        lineage=lineage,
-    )
-
-
-def make_primary_voter(role: Role) -> NodeStateMachine:
-    """Return a node that has voted for the primary in term 1."""
-    node = NodeStateMachine(SimulatedFakeTriad().hosts[role].config, DiskImage(), 1000.0)
-    request = VoteRequest(sender=PRIMARY, cluster="c1", term=0, asked_term=1, has_history=False)
-    vote = send_peer_request(node, request)
-    assert isinstance(vote, VoteResponse)
-    assert vote.granted
-    return node
-
-
-def send_peer_request(node: NodeStateMachine, message: Message, now: float = 1000.0) -> Message:
-    """Deliver another node's request, and return the response."""
-    effects = node.handle(PeerCall(token=1, message=message), now)
-    (response,) = [effect.message for effect in effects if isinstance(effect, PeerAnswer)]
-    return response
-
-
-def send_append(
-    node: NodeStateMachine, message: AppendRequest, now: float = 1000.0
-) -> AppendResponse:
-    response = send_peer_request(node, message, now)
-    assert isinstance(response, AppendResponse)
-    return response
-
-
-def test_follower_accepts_only_contiguous_appends() -> None:
-    """A response's ``op`` is the number of the follower's last stored operation."""
-    node = make_primary_voter(SECONDARY)
-    initial_lineage = (RecordVersion(1, 1),)
-    assert not send_append(node, make_append(op=2)).accepted  # Operation 1 is missing.
-    assert send_append(node, make_append(op=1, lineage=initial_lineage)).op == 1
-    assert not send_append(node, make_append(op=3)).accepted
-    assert send_append(node, make_append(op=2)).op == 2
-
-    # Overlapping and late appends never move the position backwards.
-    assert send_append(node, make_append(op=4, base_op=1)).op == 4
-    assert send_append(node, make_append(op=2)).op == 4
-
-    # A new term must continue from the follower's last operation, number 4 of term 1.
-    diverged_lineage = (RecordVersion(1, 3), RecordVersion(2, 1))
-    matching_lineage = (RecordVersion(1, 4), RecordVersion(2, 1))
-    assert not send_append(node, make_append(op=1, term=2, lineage=diverged_lineage)).accepted
-    assert send_append(node, make_append(op=1, term=2, lineage=matching_lineage)).op == 1
-    assert not send_append(node, make_append(op=5, term=1)).accepted
-
-
-def test_voter_rejects_appends_and_heartbeats_from_older_term() -> None:
-    """The new master would never learn of anything that was acknowledged after the vote."""
-    node = make_primary_voter(TERTIARY)
-    assert send_append(node, make_append(op=1, lineage=(RecordVersion(1, 1),))).accepted
-
-    after_failover = 1000.0 + FAILOVER_S
-    vote = send_peer_request(
-        node,
-        VoteRequest(sender=SECONDARY, cluster="c1", term=1, asked_term=2, has_history=True),
-        after_failover,
-    )
-    assert isinstance(vote, VoteResponse)
-    assert vote.granted
-
-    assert not send_append(node, make_append(op=2), after_failover).accepted
-    heartbeat_response = send_peer_request(
-        node,
-        Heartbeat(
-            sender=PRIMARY,
-            cluster="c1",
-            term=1,
-            sent_at=after_failover,
-            leading=True,
-            master=None,
-            master_term=0,
-            hears=(),
-        ),
-        after_failover,
-    )
-    assert isinstance(heartbeat_response, HeartbeatResponse)
-    assert not heartbeat_response.accepted
-    # The last contact with a master is still the first append.
-    assert node._replica.durable.voter.master_seen_at == 1000.0
-
-
-def test_append_from_sender_with_same_role_is_rejected() -> None:
-    """A second node that is configured as the primary must not count towards a quorum."""
-    node = NodeStateMachine(SimulatedFakeTriad().hosts[PRIMARY].config, DiskImage(), 1000.0)
-    # The append is sent in the primary's name.
-    assert not send_append(node, make_append(op=1)).accepted
-    assert Role(node.config.role) is PRIMARY

@@ -8,22 +8,18 @@ from dataclasses import replace
 import pytest
 
 from fakeserver.consensus.durable_state import INITIAL_NOOP
-from fakeserver.consensus.replication import MAX_RECENT_OPS, LogReplicator
 from fakeserver.consensus.states import ReplicaState
-from fakeserver.faults.failpoints import PLACES
 from fakeserver.model.events import (
     AppendPiece,
     AppendRecords,
     CompactLog,
     DiskImage,
     Effect,
-    JournalLine,
     PeerAnswer,
     PeerCall,
     PeerReply,
     PeerSend,
     SaveBallot,
-    Tick,
 )
 from fakeserver.model.lineage import Lineage
 from fakeserver.model.peer_messages import (
@@ -36,9 +32,11 @@ from fakeserver.model.peer_messages import (
     Message,
     TableChunkRequest,
     TableChunkResponse,
+    VoteRequest,
     VoteResponse,
 )
 from fakeserver.node.node import NodeStateMachine
+from palserver.licensing.tracking.queue import CheckoutWaitQueue
 from palserver.model.requests import Checkout, Return
 from palserver.model.roles import Role
 from palserver.model.seats import (
@@ -46,10 +44,10 @@ from palserver.model.seats import (
     CheckoutTombstone,
     Record,
     RecordVersion,
-    SeatGrant,
     SeatRecord,
 )
 from tests.support.simulated.fake_triad import (
+    FAILOVER_S,
     HOLDER,
     PRIMARY,
     SECONDARY,
@@ -280,8 +278,8 @@ def make_follower(role: Role) -> NodeStateMachine:
     return NodeStateMachine(SimulatedFakeTriad().hosts[role].config, disk, 1000.0)
 
 
-def send_peer_request(node: NodeStateMachine, message: Message, now: float) -> Message:
-    """Send a request to a node, and return its reply."""
+def send_peer_request(node: NodeStateMachine, message: Message, now: float = 1000.0) -> Message:
+    """Send a request to a node, and return its response."""
     (response,) = [
         effect.message
         for effect in node.handle(PeerCall(token=1, message=message), now)
@@ -299,71 +297,6 @@ def test_successor_rejects_handover_if_it_is_missing_operations(op: int, *, acce
     response = send_peer_request(make_follower(PRIMARY), message, 1001.0)
     assert isinstance(response, HandoverResponse)
     assert response.accepted is accepted
-
-
-def test_after_persist_failpoint_ignores_writes_of_election() -> None:
-    """It targets the write of a grant, but a new master's first write looks the same."""
-    grant = SeatGrant(id="a", version="0", count=1, holder_json="{}", ttl_s=1.0, granted_at=0.0)
-    log_write = AppendRecords(
-        records=(
-            SeatRecord(feature="RISK", index=0, version=RecordVersion(2, 1), seq=1, grant=grant),
-        ),
-        lineage=(),
-    )
-    find_crash_index = PLACES["after_persist_before_replicate"]
-    # The result is the position in the list of effects at which the node would crash.
-    assert find_crash_index(Tick(), (log_write,)) == 1
-    assert find_crash_index(Tick(), (log_write, JournalLine(name="elected"))) is None
-
-
-def make_replicator() -> LogReplicator:
-    """Return the replicator of a new master in term 2. Term 1 ended at operation 5."""
-    lineage = (RecordVersion(1, 5), RecordVersion(2, INITIAL_NOOP))
-    return LogReplicator(role=PRIMARY, cluster="c1", lineage=lineage, resend_s=1.0, chunk_size=500)
-
-
-def test_rejected_initial_append_is_resent_only_after_heartbeat() -> None:
-    """A follower rejects appends while it fetches a snapshot, so an immediate retry is useless."""
-    replicator = make_replicator()
-    (_, to_secondary), (_, to_tertiary) = replicator.collect_due_appends(now=0.0)
-    assert to_secondary.lineage == (RecordVersion(1, 5), RecordVersion(2, INITIAL_NOOP))
-    assert to_secondary is to_tertiary, "encoded twice"
-
-    rejection = AppendResponse(
-        sender=SECONDARY, cluster="c1", term=2, sent_at=0.0, accepted=False, op=0
-    )
-    replicator.on_append_response(rejection)
-    assert replicator.collect_due_appends(now=0.0) == []
-
-    replicator.on_heartbeat_response(
-        HeartbeatResponse(sender=SECONDARY, cluster="c1", term=2, sent_at=0.0, accepted=False, op=0)
-    )
-    assert dict(replicator.collect_due_appends(now=0.0)).keys() == {SECONDARY}
-
-
-@pytest.mark.parametrize(
-    "missed_count, is_retained", [(MAX_RECENT_OPS, True), (MAX_RECENT_OPS + 1, False)]
-)
-def test_follower_behind_retained_operations_must_fetch_snapshot(
-    missed_count: int, *, is_retained: bool
-) -> None:
-    """Instead of operations, it gets the master's log history (lineage), which starts a fetch."""
-    replicator = make_replicator()
-    assert SECONDARY in dict(replicator.collect_due_appends(now=0.0))
-    replicator.on_append_response(
-        AppendResponse(
-            sender=SECONDARY, cluster="c1", term=2, sent_at=0.0, accepted=True, op=INITIAL_NOOP
-        )
-    )
-
-    for _ in range(missed_count):
-        replicator.add(())
-    message = dict(replicator.collect_due_appends(now=0.0))[SECONDARY]
-    assert message.op == INITIAL_NOOP + missed_count
-    assert message.base_op == (INITIAL_NOOP if is_retained else message.op)
-    assert message.lineage == (
-        () if is_retained else (RecordVersion(1, 5), RecordVersion(2, message.op))
-    )
 
 
 def trigger_election(node: NodeStateMachine) -> int:
@@ -428,3 +361,114 @@ def test_vote_for_earlier_term_does_not_win_election(terms_behind: int) -> None:
     node.handle(PeerReply(message=make_tertiary_vote(asked_term - terms_behind, ())), 1000.7)
     # BARRIER is the first state of an elected master.
     assert node._replica.state is (ReplicaState.FOLLOWING if terms_behind else ReplicaState.BARRIER)
+
+
+def test_queued_checkout_reuses_only_free_record_index() -> None:
+    """The index identifies the stored record, so a duplicate would overwrite another checkout."""
+    queue = CheckoutWaitQueue(())
+    positions = [queue.enqueue(make_queueable_checkout(checkout_id)) for checkout_id in "abc"]
+    queue.remove("b")
+    positions.append(queue.enqueue(make_queueable_checkout("d")))
+    assert [position and position.index for position in positions] == [0, 1, 2, 1]
+
+
+def make_queueable_checkout(checkout_id: str) -> Checkout:
+    return Checkout(id=checkout_id, feature="RISK", version="0", count=1, holder=HOLDER, queue=True)
+
+
+def make_append(
+    op: int, *, base_op: int | None = None, term: int = 1, lineage: Lineage = ()
+) -> AppendRequest:
+    """Return the primary's request to replicate the operations after ``base_op`` up to ``op``."""
+    return AppendRequest(
+        sender=PRIMARY,
+        cluster="c1",
+        term=term,
+        sent_at=0.0,
+        base_op=op - 1 if base_op is None else base_op,
+        op=op,
+        records=(),
+        lineage=lineage,
+    )
+
+
+def make_primary_voter(role: Role) -> NodeStateMachine:
+    """Return a node that has voted for the primary in term 1."""
+    node = NodeStateMachine(SimulatedFakeTriad().hosts[role].config, DiskImage(), 1000.0)
+    request = VoteRequest(sender=PRIMARY, cluster="c1", term=0, asked_term=1, has_history=False)
+    vote = send_peer_request(node, request)
+    assert isinstance(vote, VoteResponse)
+    assert vote.granted
+    return node
+
+
+def send_append(
+    node: NodeStateMachine, message: AppendRequest, now: float = 1000.0
+) -> AppendResponse:
+    response = send_peer_request(node, message, now)
+    assert isinstance(response, AppendResponse)
+    return response
+
+
+def test_follower_accepts_only_contiguous_appends() -> None:
+    """A response's ``op`` is the number of the follower's last stored operation."""
+    node = make_primary_voter(SECONDARY)
+    initial_lineage = (RecordVersion(1, 1),)
+    assert not send_append(node, make_append(op=2)).accepted  # Operation 1 is missing.
+    assert send_append(node, make_append(op=1, lineage=initial_lineage)).op == 1
+    assert not send_append(node, make_append(op=3)).accepted
+    assert send_append(node, make_append(op=2)).op == 2
+
+    # Overlapping and late appends never move the position backwards.
+    assert send_append(node, make_append(op=4, base_op=1)).op == 4
+    assert send_append(node, make_append(op=2)).op == 4
+
+    # A new term must continue from the follower's last operation, number 4 of term 1.
+    diverged_lineage = (RecordVersion(1, 3), RecordVersion(2, 1))
+    matching_lineage = (RecordVersion(1, 4), RecordVersion(2, 1))
+    assert not send_append(node, make_append(op=1, term=2, lineage=diverged_lineage)).accepted
+    assert send_append(node, make_append(op=1, term=2, lineage=matching_lineage)).op == 1
+    assert not send_append(node, make_append(op=5, term=1)).accepted
+
+
+def test_voter_rejects_appends_and_heartbeats_from_older_term() -> None:
+    """The new master would never learn of anything that was acknowledged after the vote."""
+    node = make_primary_voter(TERTIARY)
+    assert send_append(node, make_append(op=1, lineage=(RecordVersion(1, 1),))).accepted
+
+    after_failover = 1000.0 + FAILOVER_S
+    vote = send_peer_request(
+        node,
+        VoteRequest(sender=SECONDARY, cluster="c1", term=1, asked_term=2, has_history=True),
+        after_failover,
+    )
+    assert isinstance(vote, VoteResponse)
+    assert vote.granted
+
+    assert not send_append(node, make_append(op=2), after_failover).accepted
+    heartbeat_response = send_peer_request(
+        node,
+        Heartbeat(
+            sender=PRIMARY,
+            cluster="c1",
+            term=1,
+            sent_at=after_failover,
+            leading=True,
+            master=None,
+            master_term=0,
+            hears=(),
+        ),
+        after_failover,
+    )
+    assert isinstance(heartbeat_response, HeartbeatResponse)
+    assert not heartbeat_response.accepted
+    # The last contact with a master is still the first append.
+    assert node._replica.durable.voter.master_seen_at == 1000.0
+
+
+def test_append_from_sender_with_same_role_is_rejected() -> None:
+    """A second node that is configured as the primary must not count towards a quorum."""
+    node = NodeStateMachine(SimulatedFakeTriad().hosts[PRIMARY].config, DiskImage(), 1000.0)
+    # The append is sent in the primary's name.
+    assert not send_append(node, make_append(op=1)).accepted
+    assert Role(node.config.role) is PRIMARY

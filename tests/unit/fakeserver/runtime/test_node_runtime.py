@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from fakeserver.model.config import NodeSettings
-from fakeserver.model.events import SaveBallot, Tick
+from fakeserver.model.events import Tick
 from fakeserver.model.peer_messages import VoteRequest, VoteResponse
 from fakeserver.runtime.driver import StateMachineDriver
 from fakeserver.runtime.journal import read_entries
@@ -87,25 +87,6 @@ def test_node_with_full_disk_does_not_vote_until_space_is_freed(
     run_node(tmp_path, scenario)
     names = [entry.name for entry in read_entries(tmp_path, node="tertiary")]
     assert [name for name in names if name.startswith("disk")] == ["disk_full", "disk_has_room"]
-
-
-@pytest.mark.parametrize("cluster", ["c", "c" * 600])
-def test_non_persistent_storage_loads_last_saved_ballot(tmp_path: Path, cluster: str) -> None:
-    """The ballot (term and vote) is overwritten in place, by longer or shorter content."""
-    storage = NodeStorage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=False)
-    storage.load()
-    for term, role in ((9_999, Role.SECONDARY), (10_000, None), (3, Role.PRIMARY)):
-        storage.save_ballot(SaveBallot(cluster=cluster, term=term, voted_for=role, incarnation=1))
-        storage.open_log()
-    storage.close()
-
-    reopened = NodeStorage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=False)
-    image = reopened.load()
-    reopened.close()
-    assert image.ballot is not None
-    assert image.ballot.term == 3
-    assert image.ballot.voted_for == Role.PRIMARY
-    assert image.may_lack_records is False
 
 
 def test_reset_node_votes_only_in_terms_above_its_reset_term(tmp_path: Path) -> None:

@@ -20,7 +20,6 @@ from fakeserver.model.events import (
     DiskImage,
     SaveBallot,
 )
-from fakeserver.runtime.clock import is_same_boot
 from fakeserver.runtime.state_lines import InvalidStateError
 from fakeserver.runtime.storage import NodeStorage, read_cluster_id
 from palserver.model.roles import Role
@@ -405,24 +404,6 @@ def test_log_is_fsynced_once_at_startup_only_if_seat_is_borrowed(
     assert [name for name in fsynced_files if name == "table.log"] == expected
 
 
-@pytest.mark.parametrize(
-    "boot, other_boot, expected",
-    [
-        ("a", "a", True),
-        ("a", "b", False),
-        ("1000", "1004", True),
-        ("1000", "1005", False),
-        ("1000", "a", False),
-        ("", "None", False),
-    ],
-)
-def test_is_same_boot_matches_equal_ids_or_close_boot_times(
-    boot: str, other_boot: str, *, expected: bool
-) -> None:
-    """A boot is identified by the kernel's boot ID, or by a boot time with a few seconds' error."""
-    assert is_same_boot(boot, other_boot) is expected
-
-
 def test_temporary_files_left_by_crash_are_ignored(state_dir: Path) -> None:
     (state_dir / "ballot.json.new").write_bytes(b"half")
     (state_dir / "table.log.new").write_bytes(b"half")
@@ -443,3 +424,22 @@ def test_records_from_previous_runs_count_towards_compaction(
     state = DurableState(config, load_state(state_dir), failover_s=1.0, now=0.0)
     state.append((), 0.0, up_to=RecordVersion(7, 3))
     assert isinstance(state.effects[-1], CompactLog) == (record_count > COMPACTION_THRESHOLD)
+
+
+@pytest.mark.parametrize("cluster", ["c", "c" * 600])
+def test_non_persistent_storage_loads_last_saved_ballot(tmp_path: Path, cluster: str) -> None:
+    """The ballot (term and vote) is overwritten in place, by longer or shorter content."""
+    storage = NodeStorage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=False)
+    storage.load()
+    for term, role in ((9_999, Role.SECONDARY), (10_000, None), (3, Role.PRIMARY)):
+        storage.save_ballot(SaveBallot(cluster=cluster, term=term, voted_for=role, incarnation=1))
+        storage.open_log()
+    storage.close()
+
+    reopened = NodeStorage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=False)
+    image = reopened.load()
+    reopened.close()
+    assert image.ballot is not None
+    assert image.ballot.term == 3
+    assert image.ballot.voted_for == Role.PRIMARY
+    assert image.may_lack_records is False

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from fakeserver.model.events import Answer, Effect, Event
@@ -213,3 +215,13 @@ def test_long_poll_count_and_duration_are_limited() -> None:
     assert rejection is not None
     assert rejection.body["type"] == "urn:palclient:problem:overloaded"
     assert len(long_polls.pop_finished(NO_MASTER, MAX_LONG_POLL_S)) == MAX_LONG_POLLS
+
+
+def test_long_poll_is_popped_only_once() -> None:
+    long_polls = LongPollQueue()
+    call = ClientCall(token=1, request=replace(CHECKOUT, queue=True), park_s=5.0)
+    no_master = MasterRedirectInfo(master=None, master_term=0, quorum=True, retry_s=0.1)
+    rejection = long_polls.enqueue_or_reject(call, no_master, now=0.0)
+    assert rejection is None
+    assert [poll.call for poll in long_polls.pop_oldest()] == [call]
+    assert long_polls.pop_oldest() == ()

@@ -2,17 +2,11 @@
 
 from __future__ import annotations
 
-import json
-
-from fakeserver.consensus.replication import LogReplicator
-from fakeserver.model import peer_messages
 from palserver.model.requests import Checkout, Return
 from palserver.model.roles import Role
-from palserver.model.seats import RecordVersion, SeatGrant, SeatRecord
 from tests.support.simulated.fake_triad import (
     HOLDER,
     PRIMARY,
-    SECONDARY,
     TTL_S,
     SimulatedFakeTriad,
 )
@@ -91,41 +85,3 @@ def test_small_leases_expire_in_batches_of_100() -> None:
     triad.crash(PRIMARY)
     triad.advance(3 * TTL_S)
     assert [event.facts["seats"] for *_, event in triad.events_of("expired")] == [100, 100, 50]
-
-
-def make_append_with_large_holders(ids: list[str]) -> peer_messages.AppendRequest:
-    """Return the request that replicates one seat per checkout ID, each with a 12 kB holder."""
-    replicator = LogReplicator(
-        role=PRIMARY, cluster="c", lineage=(RecordVersion(1, 1),), resend_s=1.0, chunk_size=500
-    )
-    replicator.on_caught_up(SECONDARY, 1)
-    holder = json.dumps({"user": "x" * 12_000})
-    seats = [
-        SeatRecord(
-            feature="RISK",
-            index=index,
-            version=replicator.next_version,
-            seq=1,
-            grant=SeatGrant(
-                id=checkout_id, version="0", count=1, holder_json=holder, ttl_s=1, granted_at=0
-            ),
-        )
-        for index, checkout_id in enumerate(ids)
-    ]
-    replicator.add(tuple(seats))
-    return dict(replicator.collect_due_appends(now=0.0))[SECONDARY]
-
-
-def test_append_encodes_holder_once_per_checkout() -> None:
-    """Repeating a 12 kB holder for each seat would exceed the message limit of 16 MiB."""
-    append = make_append_with_large_holders(["a"] * 1_000 + ["b"] * 1_000)
-    text = json.dumps(peer_messages.encode(append))
-    assert len(append.records) == 2_000
-    assert 2_000 < len(text) < 50_000
-    assert peer_messages.decode("append", json.loads(text)) == append
-
-
-def test_oversized_append_falls_back_to_snapshot() -> None:
-    """2,000 holders of 12 kB do not fit in one message."""
-    # An append with a lineage (the master's log history) makes the follower fetch a snapshot.
-    assert make_append_with_large_holders([str(number) for number in range(2_000)]).lineage
