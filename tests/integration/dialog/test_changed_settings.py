@@ -1,4 +1,4 @@
-"""An open dialog whose settings are corrupt or change, without a window and against palserver."""
+"""An open license dialog reloads INI files that change, and reports corrupt ones."""
 # ruff: noqa: F811 - fixtures
 
 from itertools import count
@@ -23,44 +23,47 @@ from tests.support.processes.servers import ServerProcess, new_checkout_id
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
 
-SEMICOLONS = "1@127.0.0.1;2@127.0.0.1;3@127.0.0.1"
+INVALID_SERVERNAME = "1@127.0.0.1;2@127.0.0.1;3@127.0.0.1"
 
 
 @pytest.fixture(autouse=True)
-def short_intervals(monkeypatch):
+def short_poll_intervals(monkeypatch):
     monkeypatch.setattr(settings_monitor, "POLL_INTERVAL_S", 0.02)
     monkeypatch.setattr(settings_monitor, "RETRY_INTERVAL_S", 0.1)
 
 
 @pytest.fixture(scope="module")
-def good(tmp_path_factory):
-    """Return the name of a server with free seats."""
+def working_servername(tmp_path_factory):
+    """The SERVERNAME of a running server with free seats of feature F only."""
     with ServerProcess(tmp_path_factory.mktemp("good") / "server") as server:
         server.write_license(F="permanent 99")
         yield server.start().servername
 
 
 @pytest.fixture
-def deploy(tmp_path):
-    def deploy(content, folder="site"):
-        """Replace an INI file with these bytes, or with one that has this SERVERNAME."""
+def deploy_ini(tmp_path):
+    def deploy_ini(content, directory="site"):
+        """Atomically replace an INI file with raw bytes, or with a SERVERNAME given as str."""
         if isinstance(content, str):
             content = f"[License]\nSERVERNAME={content}\n".encode()
-        (tmp_path / folder).mkdir(exist_ok=True)
-        (new := tmp_path / "new.ini").write_bytes(content)
+        (tmp_path / directory).mkdir(exist_ok=True)
+        (temporary_path := tmp_path / "new.ini").write_bytes(content)
         # On Windows, this fails while the dialog is reading the file.
-        return call_with_retries(lambda: new.replace(tmp_path / folder / "palclient.ini"))
+        return call_with_retries(
+            lambda: temporary_path.replace(tmp_path / directory / "palclient.ini")
+        )
 
-    return deploy
+    return deploy_ini
 
 
-def settle(dialog):
+def wait_for_reload(dialog):
     """Return the page once the dialog has read the current files, and finished any retry."""
+    # The first new snapshots may come from a read that began before the files changed.
     for _ in range(3):
-        before = dialog._settings_monitor._snapshot
+        snapshot = dialog._settings_monitor._snapshot
         wait_until(
-            lambda old=before: (
-                dialog.advance() is None or dialog._settings_monitor._snapshot is not old
+            lambda previous=snapshot: (
+                dialog.advance() is None or dialog._settings_monitor._snapshot is not previous
             ),
             "a read",
         )
@@ -69,134 +72,166 @@ def settle(dialog):
     return dialog.advance()
 
 
-@pytest.mark.parametrize("content", [None, SEMICOLONS])
+@pytest.mark.parametrize("initial_servername", [None, INVALID_SERVERNAME])
 @pytest.mark.parametrize("action", [None, ButtonAction.HELP, ButtonAction.CHANGE_SERVER])
-def test_a_deployed_file_brings_a_seat(open_dialog, deploy, good, content, action):
-    if content:
-        deploy(content)
+def test_open_dialog_gets_seat_once_working_ini_is_deployed(
+    open_dialog, deploy_ini, working_servername, initial_servername, action
+):
+    if initial_servername:
+        deploy_ini(initial_servername)
     wait_for_page(dialog := open_dialog(), PageKind.SERVER)
     if action:
         dialog.press(action)
-    deploy(good)
+    deploy_ini(working_servername)
     wait_for_lease(dialog).checkin()
 
 
-def test_an_error_between_two_reads_does_not_last(open_dialog, deploy, good, monkeypatch):
+def test_dialog_recovers_from_ini_corrupted_between_two_polls(
+    open_dialog, deploy_ini, working_servername, monkeypatch
+):
+    """The settings monitor sees the same file at both polls, but must still trigger a retry."""
+    # Freeze the monitor's clock, so that it does not poll.
     monkeypatch.setattr(settings_monitor, "monotonic", lambda: 0.0)
-    deploy(good)
+    deploy_ini(working_servername)
+    # The server has no feature OTHER, so the REFUSED page shows that it was reached.
     wait_for_page(dialog := open_dialog("OTHER"), PageKind.REFUSED)
-    deploy(b"[Lic")
+
+    deploy_ini(b"[Lic")
     dialog.press(ButtonAction.RETRY)
     wait_for_page(dialog, PageKind.SERVER)
-    deploy(good)
+
+    deploy_ini(working_servername)
     monkeypatch.setattr(settings_monitor, "monotonic", count(1).__next__)
     wait_for_page(dialog, PageKind.REFUSED)
 
 
-def test_a_deployed_license_file_is_used(open_dialog, local_license):
+def test_open_dialog_picks_up_new_license_file(open_dialog, local_license):
     wait_for_page(dialog := open_dialog(**local_license.arguments), PageKind.NO_LICENSE)
     local_license.write("F")
     wait_for_lease(dialog).checkin()
 
 
-def test_a_deployed_file_wins_over_a_typed_server_that_is_down(
-    open_dialog, deploy, good, server, tmp_path
+def test_deployed_ini_overrides_entered_server_that_is_down(
+    open_dialog, deploy_ini, working_servername, server, tmp_path
 ):
     wait_for_page(dialog := open_dialog(timeout=0), PageKind.SERVER)
     dialog.press(ButtonAction.CONNECT, server.servername)
     wait_for_page(dialog, PageKind.NO_RESPONSE)
-    deploy(good)
+    deploy_ini(working_servername)
     wait_for_lease(dialog).checkin()
+    # The entered server was not saved in the user's settings.
     assert not (tmp_path / "user").exists()
 
 
-def test_an_untouched_page_shows_the_new_error(open_dialog, deploy, server):
-    deploy(SEMICOLONS)
+def test_unedited_server_form_is_replaced_by_new_error_after_ini_change(
+    open_dialog, deploy_ini, server
+):
+    deploy_ini(INVALID_SERVERNAME)
     wait_for_page(dialog := open_dialog(timeout=0), PageKind.SERVER, "semicolons")
-    deploy(server.servername)
+    # The name is valid, but this server is not running.
+    deploy_ini(server.servername)
     assert wait_for_page(dialog, PageKind.NO_RESPONSE, server.servername).problem == ""
 
 
 @pytest.mark.parametrize("is_edited", [True, False])
-def test_a_form_in_use_stays_until_the_new_server_is_up(open_dialog, deploy, server, is_edited):
+def test_server_form_in_use_survives_ini_changes_until_checkout_succeeds(
+    open_dialog, deploy_ini, server, is_edited
+):
     wait_for_page(dialog := open_dialog(timeout=0), PageKind.SERVER)
     dialog.on_field_edited() if is_edited else dialog.press(ButtonAction.CHANGE_SERVER)
-    before = dialog.advance()
-    for content in (SEMICOLONS, b"\x89PNG\0\1", server.servername):
-        deploy(content)
-        page = settle(dialog)
+    initial_page = dialog.advance()
+
+    # An invalid name, a corrupt file and a stopped server must not reset the input field.
+    for content in (INVALID_SERVERNAME, b"\x89PNG\0\1", server.servername):
+        deploy_ini(content)
+        page = wait_for_reload(dialog)
         assert page.state == PageKind.SERVER
-        assert page.input_revision == before.input_revision
+        assert page.input_revision == initial_page.input_revision
     assert (ButtonAction.RETRY if is_edited else ButtonAction.BACK) in page.buttons
+
     server.start()
     wait_for_lease(dialog).checkin()
 
 
-def test_the_place_in_the_queue_is_kept_until_other_servers_grant(
-    open_dialog, deploy, server, good
+def test_dialog_stays_queued_after_ini_change_until_new_server_grants(
+    open_dialog, deploy_ini, server, working_servername
 ):
+    # Another user takes the only seat.
     server.start().checkout()
-    deploy(server.servername)
-    before = wait_for_page(dialog := open_dialog(), PageKind.QUEUED, "number 1 of 1")
-    for content in (SEMICOLONS, server.servername):
-        deploy(content)
-        assert settle(dialog).input_revision == before.input_revision
+    deploy_ini(server.servername)
+    queue_page = wait_for_page(dialog := open_dialog(), PageKind.QUEUED, "number 1 of 1")
+
+    for content in (INVALID_SERVERNAME, server.servername):
+        deploy_ini(content)
+        assert wait_for_reload(dialog).input_revision == queue_page.input_revision
         assert server.pool()["queued"] == 1
-    deploy(good)
+
+    deploy_ini(working_servername)
     wait_for_lease(dialog).checkin()
     wait_until(lambda: server.pool()["queued"] == 0, "the place is given up")
 
 
-def test_a_missing_file_starts_no_trial_in_the_queue(open_dialog, deploy, server, local_license):
+def test_deleting_ini_while_queued_does_not_start_trial(
+    open_dialog, deploy_ini, server, local_license
+):
     start_signed_server(server, local_license, Feature("F", seats=1)).checkout(
-        taken := new_checkout_id()
+        other_checkout_id := new_checkout_id()
     )
     local_license.write_trial("F", shipped=True)
-    path = deploy(server.servername)
+    path = deploy_ini(server.servername)
     wait_for_page(
         dialog := open_dialog(**local_license.arguments), PageKind.QUEUED, "number 1 of 1"
     )
+
     path.unlink()
-    settle(dialog)
-    server.checkin(taken)
+    wait_for_reload(dialog)
+    server.checkin(other_checkout_id)
     with wait_for_lease(dialog) as lease:
         assert not lease.is_trial
 
 
-def test_a_refusal_is_not_repeated_for_unchanged_settings(open_dialog, deploy, good):
-    deploy(good)
+def test_denied_checkout_is_not_retried_if_ini_is_rewritten_unchanged(
+    open_dialog, deploy_ini, working_servername
+):
+    deploy_ini(working_servername)
     wait_for_page(dialog := open_dialog("OTHER"), PageKind.REFUSED)
     error = dialog._checkout.error
-    deploy(good)
-    settle(dialog)
+    deploy_ini(working_servername)
+    wait_for_reload(dialog)
+    # A retry would have produced a new error object.
     assert dialog._checkout.error is error
 
 
-def test_a_removed_seat_is_retried_only_after_the_user_has_asked(open_dialog, deploy, server, good):
-    deploy(server.start().servername)
+def test_revoked_seat_is_reclaimed_on_ini_change_only_after_user_retries(
+    open_dialog, deploy_ini, server, working_servername
+):
+    deploy_ini(server.start().servername)
     dialog = open_dialog(lease := checkout("F", ttl=1))
     user = server.pool()["holders"][0]["holder"]["user"]
     assert server.run_command("remove", "F", user, "--force").returncode == 0
     wait_for_page(dialog, PageKind.LEASE, "has revoked")
-    deploy(good)
-    settle(dialog)
+
+    deploy_ini(working_servername)
+    wait_for_reload(dialog)
     assert not lease.valid
-    deploy(SEMICOLONS)
+
+    # The user's retry fails, but the next change of the file now triggers a checkout.
+    deploy_ini(INVALID_SERVERNAME)
     dialog.press(ButtonAction.RETRY)
     wait_for_page(dialog, PageKind.SERVER)
-    settle(dialog)
-    deploy(good)
+    wait_for_reload(dialog)
+    deploy_ini(working_servername)
     assert wait_for_page(dialog, PageKind.LEASE, "from your server").problem == ""
 
 
-@pytest.mark.parametrize("place", ["user", "site", "named"])
+@pytest.mark.parametrize("location", ["user", "site", "named"])
 @pytest.mark.parametrize(
     "content",
     [
         b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR",
         b"\xff\xfe[\0L",
         "1@127.0.0.1\nTLS=maybe",
-        f"{SEMICOLONS}\nTLS=maybe",
+        f"{INVALID_SERVERNAME}\nTLS=maybe",
         "1@127.0.0.1\nCAFILE=missing.pem",
         "1@127.0.0.1\nPROXY=::",
         "1@127.0.0.1\nSERVERNAME=2@127.0.0.1",
@@ -206,16 +241,18 @@ def test_a_removed_seat_is_retried_only_after_the_user_has_asked(open_dialog, de
         b"SERVERNAME",
     ],
 )
-def test_a_corrupt_file_is_named_unless_a_typed_server_helps(
-    open_dialog, deploy, good, place, content
+def test_corrupt_ini_can_be_bypassed_or_its_location_is_shown(
+    open_dialog, deploy_ini, working_servername, location, content
 ):
-    path = deploy(content, place)
-    dialog = open_dialog(timeout=0, ini=path if place == "named" else None)
+    """If the dialog offers to enter a server, that must work. Otherwise it points to the file."""
+    path = deploy_ini(content, location)
+    dialog = open_dialog(timeout=0, ini=path if location == "named" else None)
     wait_until(lambda: dialog.advance().state is not PageKind.CONNECTING, "the error")
-    page = settle(dialog)
+    page = wait_for_reload(dialog)
+
     if {ButtonAction.CHANGE_SERVER, ButtonAction.CONNECT} & set(page.buttons):
-        dialog.press(ButtonAction.CONNECT, good)
+        dialog.press(ButtonAction.CONNECT, working_servername)
     else:
         assert str(path.parent) in page.facts[0].value
-        deploy(good, place)
+        deploy_ini(working_servername, location)
     wait_for_lease(dialog).checkin()

@@ -1,4 +1,4 @@
-"""Each page of the license dialog names its cause and has one thing to do. Against palserver."""
+"""Each page of the license dialog explains the problem and offers one main action."""
 # ruff: noqa: F811 - fixtures
 
 import json
@@ -43,38 +43,45 @@ from tests.support.processes.servers import new_checkout_id
 
 pytestmark = pytest.mark.real
 
-SHOP = {"buy_url": "https://shop.example/buy?pc={computer_id}", "support": "help@shop.example"}
-SKETCH = Product("Sketch", **SHOP, activate=lambda *_: "")
+SHOP_LINKS = {
+    "buy_url": "https://shop.example/buy?pc={computer_id}",
+    "support": "help@shop.example",
+}
+SKETCH = Product("Sketch", **SHOP_LINKS, activate=lambda *_: "")
 
 
 @pytest.fixture(autouse=True)
-def _browser(monkeypatch):
+def _stub_browser(monkeypatch):
     monkeypatch.setattr(webbrowser, "open", lambda _: True)
 
 
 @pytest.fixture
-def trial(local_license):
+def trial_arguments(local_license):
+    """The checkout arguments of an application that ships a 30-day trial of F 2.0."""
     local_license.write_trial("F", days=30, version="2.0", shipped=True)
     return local_license.arguments
 
 
 @pytest.fixture
-def ended(trial, local_license):
-    checkout("F", **trial).checkin()
+def expired_trial_arguments(trial_arguments, local_license):
+    """The checkout arguments of an application whose 30-day trial began 31 days ago."""
+    checkout("F", **trial_arguments).checkin()
     local_license.move_clock(days=31)
-    return trial
+    return trial_arguments
 
 
-def issue(local_license, *features):
+def issue_local_license(local_license, *features):
     return issue_license(local_license.key, vendor="test", features=features, hostid=computer_id())
 
 
-def words(page):
+def page_text(page):
     return f"{page.heading}\n{page.text}\n{page.note}\n{page.status}"
 
 
-def test_after_the_trial_one_button_sells_and_all_else_is_one_step_away(open_dialog, ended):
-    dialog = open_dialog("F", SKETCH, **ended)
+def test_expired_trial_page_defaults_to_buy_and_links_to_other_options(
+    open_dialog, expired_trial_arguments
+):
+    dialog = open_dialog("F", SKETCH, **expired_trial_arguments)
     page = wait_for_page(dialog, PageKind.NO_LICENSE)
     assert page.default == ButtonAction.BUY
     assert page.field is None
@@ -84,13 +91,15 @@ def test_after_the_trial_one_button_sells_and_all_else_is_one_step_away(open_dia
         ButtonAction.USE_SERVER,
         ButtonAction.HELP,
     )
-    helps = {
+
+    help_buttons = {
         ButtonAction.COPY_ID,
         ButtonAction.CONTACT,
         ButtonAction.COPY_DETAILS,
         ButtonAction.BACK,
     }
-    assert set(open_help(dialog, computer_id()).buttons) == helps
+    assert set(open_help(dialog, computer_id()).buttons) == help_buttons
+
     dialog.press(ButtonAction.BACK)
     dialog.press(ButtonAction.ENTER_LICENSE)
     page = wait_for_page(dialog, PageKind.LICENSE_ENTRY)
@@ -99,6 +108,7 @@ def test_after_the_trial_one_button_sells_and_all_else_is_one_step_away(open_dia
         ButtonAction.CHOOSE_FILE,
         ButtonAction.PASTE,
     }
+
     dialog.press(ButtonAction.BACK)
     dialog.press(wait_for_page(dialog, PageKind.NO_LICENSE).default)
     assert (
@@ -107,83 +117,95 @@ def test_after_the_trial_one_button_sells_and_all_else_is_one_step_away(open_dia
     )
 
 
-def test_a_first_start_without_a_trial_asks_for_the_key(open_dialog, local_license):
+def test_first_start_without_trial_prompts_for_license_key(open_dialog, local_license):
     dialog = open_dialog("F", SKETCH, **local_license.arguments)
     page = wait_for_page(dialog, PageKind.NO_LICENSE, "License key:")
     assert page.default == ButtonAction.ACTIVATE
     assert page.offers == (ButtonAction.BUY, ButtonAction.OTHER_WAYS)
+
     dialog.press(ButtonAction.OTHER_WAYS)
-    ways = (ButtonAction.CHOOSE_FILE, ButtonAction.PASTE, ButtonAction.USE_SERVER)
-    assert wait_for_page(dialog, PageKind.LICENSE_ENTRY).offers == ways
+    alternatives = (ButtonAction.CHOOSE_FILE, ButtonAction.PASTE, ButtonAction.USE_SERVER)
+    assert wait_for_page(dialog, PageKind.LICENSE_ENTRY).offers == alternatives
 
 
-def test_help_keeps_what_the_user_has_typed(open_dialog):
+def test_opening_help_preserves_partly_typed_server_name(open_dialog):
     wait_for_page(dialog := open_dialog(), PageKind.SERVER)
     dialog.press(ButtonAction.HELP, "27000@li")
     dialog.press(wait_for_page(dialog, PageKind.HELP).escape)
     assert wait_for_page(dialog, PageKind.SERVER).server == "27000@li"
 
 
-def test_help_keeps_the_place_in_the_queue(open_dialog, server):
-    server.start().checkout(taken := new_checkout_id())
+def test_queued_checkout_completes_while_help_is_open(open_dialog, server):
+    # Another user takes the only seat.
+    server.start().checkout(other_checkout_id := new_checkout_id())
     wait_for_page(
         dialog := open_dialog(servers=server.servername), PageKind.QUEUED, "number 1 of 1"
     )
     open_help(dialog)
-    server.checkin(taken)
+    server.checkin(other_checkout_id)
     wait_for_lease(dialog).checkin()
 
 
-def test_a_trial_says_that_the_server_does_not_answer(
-    open_dialog, server, trial, local_license, tmp_path
+def test_trial_page_reports_unreachable_server_and_retry_gets_seat(
+    open_dialog, server, trial_arguments, local_license, tmp_path
 ):
     write_site_servername(tmp_path, server.servername)
-    dialog = open_dialog(lease := checkout("F", timeout=2, **trial), SKETCH)
+    dialog = open_dialog(lease := checkout("F", timeout=2, **trial_arguments), SKETCH)
     page = wait_for_page(dialog, PageKind.LEASE, "server is not responding")
     assert page.default == ButtonAction.RETRY
     assert page.field is None
     assert find_purchase_button(page) is None
+
     start_signed_server(server, local_license, Feature("F", seats=1))
     dialog.press(ButtonAction.RETRY)
     wait_for_page(dialog, PageKind.LEASE, "has a license from your server")
     assert not lease.is_trial
 
 
-def test_a_trial_says_that_the_site_lacks_this_version(
-    open_dialog, server, trial, local_license, tmp_path
+def test_trial_page_reports_that_server_license_is_for_older_version(
+    open_dialog, server, trial_arguments, local_license, tmp_path
 ):
+    # The server's license is for version 1.0.
     write_site_servername(
         tmp_path, start_signed_server(server, local_license, Feature("F", seats=1)).servername
     )
     page = wait_for_page(
-        open_dialog(checkout("F", version="2.0", **trial), SKETCH), PageKind.LEASE, "Action.BUY"
+        open_dialog(checkout("F", version="2.0", **trial_arguments), SKETCH),
+        PageKind.LEASE,
+        "Action.BUY",
     )
     assert "covers only older versions" in page.note
 
 
-def test_the_owner_of_an_older_version_reads_that_an_upgrade_is_missing(
-    open_dialog, trial, local_license
+def test_trial_page_offers_upgrade_to_owner_of_older_version(
+    open_dialog, trial_arguments, local_license
 ):
     local_license.write("F", version="1.0")
-    dialog = open_dialog(checkout("F", version="2.0", **trial), SKETCH)
+    dialog = open_dialog(checkout("F", version="2.0", **trial_arguments), SKETCH)
     page = wait_for_page(dialog, PageKind.LEASE, "need an upgrade")
     assert page.heading == "Trial of Sketch: 30 days left"
     assert page.note == ""
     assert page.default is ButtonAction.UPGRADE
 
 
-def test_a_trial_says_why_the_bought_license_is_not_in_use(open_dialog, trial, local_license):
+def test_trial_page_reports_license_for_another_computer(
+    open_dialog, trial_arguments, local_license
+):
     local_license.write("F", other_machine=True)
     page = wait_for_page(
-        open_dialog(checkout("F", **trial), SKETCH), PageKind.LEASE, "for another computer"
+        open_dialog(checkout("F", **trial_arguments), SKETCH),
+        PageKind.LEASE,
+        "for another computer",
     )
     assert page.default is ButtonAction.ENTER_LICENSE
 
 
-def test_a_seat_says_why_the_bought_license_is_not_in_use(open_dialog, server, local_license):
+def test_floating_seat_page_reports_license_for_another_computer(
+    open_dialog, server, local_license
+):
     local_license.write("F", other_machine=True)
-    name = start_signed_server(server, local_license, Feature("F", seats=1)).servername
-    lease = checkout("F", servers=name, **local_license.arguments)
+    servername = start_signed_server(server, local_license, Feature("F", seats=1)).servername
+    lease = checkout("F", servers=servername, **local_license.arguments)
     assert (
         "from your server"
         in wait_for_page(open_dialog(lease, SKETCH), PageKind.LEASE, "another computer").heading
@@ -191,19 +213,19 @@ def test_a_seat_says_why_the_bought_license_is_not_in_use(open_dialog, server, l
 
 
 @pytest.mark.parametrize("is_shipped", [True, False])
-def test_a_pool_and_a_trial_of_an_older_version_are_told_once(
+def test_version_mismatch_of_both_server_and_trial_is_reported_once(
     open_dialog, server, local_license, is_shipped
 ):
     local_license.write_trial("F", version="1.0", shipped=is_shipped)
-    name = start_signed_server(
+    servername = start_signed_server(
         server, local_license, Feature("F", seats=1, version="1.0")
     ).servername
-    dialog = open_dialog("F", SKETCH, version="2.0", servers=name, **local_license.arguments)
-    assert words(wait_for_page(dialog, PageKind.REFUSED)).count("older versions") == 1
+    dialog = open_dialog("F", SKETCH, version="2.0", servers=servername, **local_license.arguments)
+    assert page_text(wait_for_page(dialog, PageKind.REFUSED)).count("older versions") == 1
 
 
 @pytest.mark.parametrize("product", [SKETCH, Product("Sketch")])
-def test_a_single_buyer_is_sent_to_the_publisher_for_an_upgrade(
+def test_outdated_local_license_refers_user_to_publisher_for_upgrade(
     open_dialog, local_license, product
 ):
     local_license.write("F", version="1.0")
@@ -211,29 +233,33 @@ def test_a_single_buyer_is_sent_to_the_publisher_for_an_upgrade(
         open_dialog("F", product, version="2.0", **local_license.arguments), PageKind.NO_LICENSE
     )
     assert "the publisher of Sketch" in page.text
-    assert "administrator" not in words(page)
+    assert "administrator" not in page_text(page)
     assert page.default is (ButtonAction.UPGRADE if product.buy_url else ButtonAction.CHOOSE_FILE)
 
 
-def test_a_slow_start_without_a_server_has_no_word_of_one(open_dialog, trial, monkeypatch):
-    may_go_on, check_out = threading.Event(), SeatCheckoutService.check_out
+def test_connecting_page_does_not_mention_server_if_none_is_configured(
+    open_dialog, trial_arguments, monkeypatch
+):
+    may_continue, real_check_out = threading.Event(), SeatCheckoutService.check_out
+    # Block the checkout, so that the dialog stays on the CONNECTING page.
     monkeypatch.setattr(
         SeatCheckoutService,
         "check_out",
-        lambda *all_: may_go_on.wait(WAIT_TIMEOUT_S) and check_out(*all_),
+        lambda *args: may_continue.wait(WAIT_TIMEOUT_S) and real_check_out(*args),
     )
-    open_help(dialog := open_dialog("F", SKETCH, **trial), computer_id())
+    open_help(dialog := open_dialog("F", SKETCH, **trial_arguments), computer_id())
     dialog.press(ButtonAction.BACK)
     page = wait_for_page(dialog, PageKind.CONNECTING)
-    assert "server" not in words(page).lower()
+    assert "server" not in page_text(page).lower()
     assert page.contacts == ()
     assert page.buttons == (ButtonAction.HELP, ButtonAction.CANCEL)
-    may_go_on.set()
+
+    may_continue.set()
     wait_for_lease(dialog).checkin()
 
 
 @pytest.mark.parametrize("has_trial", [False, True])
-def test_the_server_of_the_site_is_offered_for_a_saved_one_that_has_stopped(
+def test_site_server_is_offered_when_saved_server_is_down(
     open_dialog, server, local_license, tmp_path, has_trial
 ):
     save_servername("1@127.0.0.1")
@@ -245,11 +271,13 @@ def test_the_server_of_the_site_is_offered_for_a_saved_one_that_has_stopped(
         dialog = open_dialog(checkout("F", timeout=2, **local_license.arguments), SKETCH)
     else:
         dialog = open_dialog("F", SKETCH, timeout=2)
+
     page = wait_for_page(
         dialog, PageKind.LEASE if has_trial else PageKind.NO_RESPONSE, "USE_SITE_SERVER"
     )
-    assert words(page).count(server.servername) == 1
+    assert page_text(page).count(server.servername) == 1
     assert ButtonAction.RETRY in page.offers
+
     dialog.press(page.default)
     if has_trial:
         wait_for_page(dialog, PageKind.LEASE, "from your server")
@@ -259,7 +287,7 @@ def test_the_server_of_the_site_is_offered_for_a_saved_one_that_has_stopped(
 
 
 @pytest.mark.parametrize(
-    "encoding, own, follows",
+    "encoding, extra_settings, uses_site_file",
     [
         ("utf-16", "SERVERNAME=2@127.0.0.1\r\nColor=grün", True),
         ("utf-8-sig", "TLS=no", True),
@@ -267,34 +295,47 @@ def test_the_server_of_the_site_is_offered_for_a_saved_one_that_has_stopped(
         ("ascii", "PROXY=system", False),
     ],
 )
-def test_a_user_follows_the_site_again_unless_a_setting_would_be_lost(
-    server, tmp_path, encoding, own, follows
+def test_entering_site_server_removes_user_override_unless_settings_differ(
+    server, tmp_path, encoding, extra_settings, uses_site_file
 ):
-    path, line = save_servername("1@127.0.0.1"), "SERVERNAME = 1@127.0.0.1"
-    path.write_bytes((text := f"[License]\r\n{line}\r\n{own}\r\n").encode(encoding))
+    """Entering the site's server comments out the user's SERVERNAME, so the site file applies.
+
+    If that would lose another setting in the user's file, SERVERNAME is updated instead.
+    """
+    user_ini, line = save_servername("1@127.0.0.1"), "SERVERNAME = 1@127.0.0.1"
+    user_ini.write_bytes(
+        (original_text := f"[License]\r\n{line}\r\n{extra_settings}\r\n").encode(encoding)
+    )
     server.write_license(F="permanent 1")
     write_site_servername(tmp_path, server.start().servername)
+
     SeatCheckoutService(LicenseKeyService(CheckoutArguments("F", {}), None)).check_out(
         parse_server_input(server.servername), 0.0
     ).checkin()
-    after = text.replace("1@127.0.0.1", server.servername)
-    if follows:
-        after = text.replace("SERVERNAME", ";SERVERNAME")
-    assert path.read_bytes() == after.encode(encoding)
-    assert (find_servername().path != str(path)) is follows
+
+    expected_text = original_text.replace("1@127.0.0.1", server.servername)
+    if uses_site_file:
+        expected_text = original_text.replace("SERVERNAME", ";SERVERNAME")
+    assert user_ini.read_bytes() == expected_text.encode(encoding)
+    assert (find_servername().path != str(user_ini)) is uses_site_file
+    # A server that the user saves later takes effect in either case.
     assert save_servername("3@mine") == Path(find_servername().path)
 
 
-@pytest.mark.parametrize("is_running", [False, True])
-def test_the_damaged_line_of_an_installed_license_is_named(open_dialog, local_license, is_running):
-    text = issue(local_license, Feature("F"), Feature("G"), Feature("H"))
-    if is_running:
+@pytest.mark.parametrize("has_lease", [False, True])
+def test_pasting_partly_damaged_license_warns_with_line_number(
+    open_dialog, local_license, has_lease
+):
+    text = issue_local_license(local_license, Feature("F"), Feature("G"), Feature("H"))
+    if has_lease:
         local_license.write("F")
         dialog = open_dialog(checkout("F", **local_license.arguments), SKETCH)
     else:
         wait_for_page(
             dialog := open_dialog("F", SKETCH, **local_license.arguments), PageKind.NO_LICENSE
         )
+
+    # Truncate the signature of the last feature. The line for F remains valid.
     dialog.press(ButtonAction.PASTE, text.rstrip()[:-1])
     page = wait_for_page(dialog, PageKind.CONFIRMATION)
     assert "damaged at line" in page.note
@@ -302,32 +343,38 @@ def test_the_damaged_line_of_an_installed_license_is_named(open_dialog, local_li
     assert page.offers == (ButtonAction.ENTER_LICENSE,)
 
 
-class Subscription:
-    """A shop that gives licenses until ``days`` from today, or raises ``error``."""
+class StubSubscriptionShop:
+    """A shop that issues licenses valid for ``days`` from today, or raises ``error``."""
 
     def __init__(self, local_license):
-        self.days, self.error, self.released = 30, None, []
+        self.days, self.error, self.deactivated_keys = 30, None, []
         self._local_license = local_license
         self.product = Product(
-            "Sketch", **SHOP, activate=self._activate, deactivate=self._deactivate, renews=True
+            "Sketch",
+            **SHOP_LINKS,
+            activate=self._activate,
+            deactivate=self._deactivate,
+            renews=True,
         )
 
     def _activate(self, _key, _computer):
         if self.error:
             raise self.error
         last_day = datetime.now(UTC).date() + timedelta(self.days)
-        return issue(self._local_license, Feature("F", expires=last_day, vendor_string="Ada Ltd"))
+        return issue_local_license(
+            self._local_license, Feature("F", expires=last_day, vendor_string="Ada Ltd")
+        )
 
     def _deactivate(self, key, _computer):
         if self.error:
             raise self.error
-        self.released.append(key)
+        self.deactivated_keys.append(key)
 
 
 @pytest.fixture
 def shop(open_dialog, local_license):
-    """Return the shop of a user who has just activated."""
-    shop = Subscription(local_license)
+    """A stub shop at which the user has just activated a 30-day subscription."""
+    shop = StubSubscriptionShop(local_license)
     wait_for_page(
         dialog := open_dialog("F", shop.product, **local_license.arguments), PageKind.NO_LICENSE
     )
@@ -337,23 +384,26 @@ def shop(open_dialog, local_license):
     return shop
 
 
-@pytest.mark.parametrize("days, state", [(26, PageKind.LEASE), (32, PageKind.NO_LICENSE)])
-def test_a_subscriber_without_a_network_hears_of_mail_and_is_not_sent_to_buy(
-    open_dialog, shop, local_license, days, state
+@pytest.mark.parametrize("days, page_kind", [(26, PageKind.LEASE), (32, PageKind.NO_LICENSE)])
+def test_offline_subscriber_is_offered_retry_and_email_but_no_purchase(
+    open_dialog, shop, local_license, days, page_kind
 ):
     shop.error = OSError("no route")
+    # The 30-day license is about to expire (LEASE page) or has expired.
     local_license.move_clock(days=days)
-    if state is PageKind.LEASE:
+    if page_kind is PageKind.LEASE:
         dialog = open_dialog(checkout("F", **local_license.arguments), shop.product)
         dialog.press(ButtonAction.RETRY)
     else:
         dialog = open_dialog("F", shop.product, **local_license.arguments)
-    page = wait_for_page(dialog, state, "email its ID")
+
+    page = wait_for_page(dialog, page_kind, "email its ID")
     assert page.default == ButtonAction.RETRY
     assert find_purchase_button(page) is None
+
     shop.error, shop.days = None, 60
     dialog.press(ButtonAction.RETRY)
-    if state is PageKind.LEASE:
+    if page_kind is PageKind.LEASE:
         assert (
             find_purchase_button(wait_for_page(dialog, PageKind.LEASE, "renews automatically"))
             is None
@@ -362,62 +412,67 @@ def test_a_subscriber_without_a_network_hears_of_mail_and_is_not_sent_to_buy(
         wait_for_lease(dialog).checkin()
 
 
-@pytest.mark.parametrize("days, state", [(26, PageKind.LEASE), (32, PageKind.NO_LICENSE)])
-def test_a_refused_renewal_is_told_in_the_words_of_the_shop(
-    open_dialog, shop, local_license, days, state
+@pytest.mark.parametrize("days, page_kind", [(26, PageKind.LEASE), (32, PageKind.NO_LICENSE)])
+def test_refused_renewal_shows_shop_message_and_offers_renew(
+    open_dialog, shop, local_license, days, page_kind
 ):
     shop.error = ActivationRefused("Your subscription was cancelled on 3 May.")
+    # The 30-day license is about to expire (LEASE page) or has expired.
     local_license.move_clock(days=days)
-    if state is PageKind.LEASE:
+    if page_kind is PageKind.LEASE:
         dialog = open_dialog(checkout("F", **local_license.arguments), shop.product)
         dialog.press(ButtonAction.RETRY)
     else:
         dialog = open_dialog("F", shop.product, **local_license.arguments)
-    page = wait_for_page(dialog, state, "cancelled")
+
+    page = wait_for_page(dialog, page_kind, "cancelled")
     assert page.text == shop.error.message
     assert page.default == ButtonAction.RENEW
     assert ButtonAction.RETRY in page.offers
+
     dialog.press(ButtonAction.RENEW)
     assert wait_for_page(dialog, PageKind.PURCHASE).default is ButtonAction.RETRY
 
 
-def test_a_subscriber_whose_license_runs_out_in_the_program_is_not_sent_to_the_shop(
-    open_dialog, shop, local_license
-):
+def test_subscription_expiring_in_open_window_defaults_to_retry(open_dialog, shop, local_license):
     dialog = open_dialog(checkout("F", **local_license.arguments), shop.product)
     wait_for_page(dialog, PageKind.LEASE, "renews automatically")
+    # The license lasts 30 days.
     local_license.move_clock(days=32)
     wait_for_page(dialog, PageKind.LEASE, "has no license")
     assert wait_for_page(dialog, PageKind.LEASE, "Action.RENEW").default is ButtonAction.RETRY
 
 
-def test_deactivation_asks_first_and_a_refusal_keeps_the_license(open_dialog, shop, local_license):
+def test_deactivation_needs_user_confirmation_and_shop_approval(open_dialog, shop, local_license):
     dialog = open_dialog(lease := checkout("F", **local_license.arguments), shop.product)
     wait_for_page(dialog, PageKind.LEASE, "Action.DEACTIVATE")
+
     dialog.press(ButtonAction.DEACTIVATE)
-    question = wait_for_page(dialog, PageKind.DEACTIVATION)
-    assert shop.released == []
-    assert question.escape == ButtonAction.BACK
+    prompt_page = wait_for_page(dialog, PageKind.DEACTIVATION)
+    assert shop.deactivated_keys == []
+    assert prompt_page.escape == ButtonAction.BACK
+
     shop.error = ActivationRefused("You have moved this key too often.")
-    dialog.press(question.default)
+    dialog.press(prompt_page.default)
     wait_for_page(dialog, PageKind.DEACTIVATION, "too often")
     assert lease.valid
+
     shop.error = None
-    dialog.press(question.default)
+    dialog.press(prompt_page.default)
     page = wait_for_page(dialog, PageKind.LEASE, "use your key on another")
     assert page.default == ButtonAction.CLOSE
-    assert shop.released == ["KEY-12345"]
+    assert shop.deactivated_keys == ["KEY-12345"]
     assert lease.valid is False
     assert ButtonAction.DEACTIVATE not in page.buttons
 
 
-FROZEN = """
+FROZEN_APPLICATION = """
 import sys
 from palclient.dialog.services.desktop import open_link
 sys.frozen, sys._MEIPASS = True, "/opt/sketch/_internal"
 print("opened", open_link("https://shop.example/buy?a=1&b=%s"), flush=True)
 """
-BROWSER = """#!{python}
+STUB_BROWSER = """#!{python}
 import json, os, sys
 json.dump([sys.argv[1:], dict(os.environ)], open(sys.argv[0] + ".json", "w"))
 sys.exit({status})
@@ -425,44 +480,58 @@ sys.exit({status})
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the libraries of Linux")
-@pytest.mark.parametrize("own, status", [(None, 0), ("/home/ada/lib", 3)])
-def test_the_browser_of_a_frozen_program_gets_the_environment_of_the_user(tmp_path, own, status):
+@pytest.mark.parametrize("user_library_path, exit_code", [(None, 0), ("/home/ada/lib", 3)])
+def test_frozen_application_opens_browser_without_bundled_library_paths(
+    tmp_path, user_library_path, exit_code
+):
+    """PyInstaller points search paths at its bundle, whose libraries can break the browser.
+
+    The bundle is /opt/sketch/_internal. The stub browser records its arguments and environment.
+    """
     (browser := tmp_path / "browser").write_text(
-        BROWSER.format(python=sys.executable, status=status)
+        STUB_BROWSER.format(python=sys.executable, status=exit_code)
     )
     browser.chmod(0o700)
     environment = {
         "BROWSER": str(browser),
-        "PATH": str(tmp_path),  # no other browser is to be found
-        "LD_LIBRARY_PATH": os.pathsep.join(filter(None, ("/opt/sketch/_internal", own))),
+        "PATH": str(tmp_path),  # hides any real browser
+        "LD_LIBRARY_PATH": os.pathsep.join(
+            filter(None, ("/opt/sketch/_internal", user_library_path))
+        ),
         "QT_PLUGIN_PATH": "/opt/sketch/_internal/PySide6/Qt/plugins",
         "XDG_DATA_DIRS": "/opt/sketch/_internal/share:/opt/sketch/_internal2",
-    } | ({"LD_LIBRARY_PATH_ORIG": own} if own else {})
-    with PythonProcess(FROZEN, environment=environment) as child:
-        assert child.wait_for_line("opened") == f"opened {status == 0}"
-    arguments, got = json.loads(browser.with_suffix(".json").read_text())
+    } | ({"LD_LIBRARY_PATH_ORIG": user_library_path} if user_library_path else {})
+
+    with PythonProcess(FROZEN_APPLICATION, environment=environment) as child:
+        assert child.wait_for_line("opened") == f"opened {exit_code == 0}"
+
+    arguments, browser_environment = json.loads(browser.with_suffix(".json").read_text())
     assert arguments == ["https://shop.example/buy?a=1&b=%s"]
-    assert got.get("LD_LIBRARY_PATH") == own
-    assert got.get("QT_PLUGIN_PATH") is None
-    assert got["XDG_DATA_DIRS"] == "/opt/sketch/_internal2"
+    assert browser_environment.get("LD_LIBRARY_PATH") == user_library_path
+    assert browser_environment.get("QT_PLUGIN_PATH") is None
+    assert browser_environment["XDG_DATA_DIRS"] == "/opt/sketch/_internal2"
 
 
 @pytest.mark.parametrize(
-    "content, why", [(None, "No such file"), (b"GIF89a", "not a PNG"), (PNG_SIGNATURE, "damaged")]
+    "content, reason",
+    [(None, "No such file"), (b"GIF89a", "not a PNG"), (PNG_SIGNATURE, "damaged")],
 )
-def test_a_logo_that_cannot_be_read_is_left_out_with_a_warning(tmp_path, caplog, content, why):
+def test_unreadable_logo_is_skipped_with_warning(tmp_path, caplog, content, reason):
     path = tmp_path / "logo.png"
     if content:
         path.write_bytes(content)
+    # The callback stands in for a toolkit that cannot decode the image.
     assert not load_logo(str(path), lambda _: False)
-    wait_until(lambda: why in caplog.text and str(path) in caplog.text, "the warning")
+    wait_until(lambda: reason in caplog.text and str(path) in caplog.text, "the warning")
 
 
 @pytest.mark.parametrize("background, colors", [("#d9d9d9", LIGHT), ("#33393b", DARK)])
-def test_all_texts_have_the_contrast_of_accessible_web_content(background, colors):
+def test_text_colors_meet_wcag_contrast_ratio(background, colors):
     assert choose_palette(background) is colors
-    inks = (colors.text, colors.muted, colors.accent, colors.error)
-    pairs = [(ink, paper) for ink in inks for paper in (colors.surface, colors.panel)]
+    text_colors = (colors.text, colors.muted, colors.accent, colors.error)
+    pairs = [
+        (text_color, fill) for text_color in text_colors for fill in (colors.surface, colors.panel)
+    ]
     for pair in (*pairs, (colors.text, colors.warning), (colors.on_accent, colors.accent)):
         darker, lighter = sorted(map(compute_luminance, pair))
         assert (lighter + 0.05) / (darker + 0.05) >= 4.5, pair

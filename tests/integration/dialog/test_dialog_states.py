@@ -1,4 +1,4 @@
-"""The states of the license dialog without a window, against palserver."""
+"""The dialog that ``acquire`` opens, driven without a window against a real server."""
 # ruff: noqa: F811 - fixtures
 
 import sys
@@ -38,97 +38,113 @@ from tests.support.processes.servers import new_checkout_id
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
 
-KEY = "the-key-of-the-site-0123"
+ACCESS_KEY = "the-key-of-the-site-0123"
 
 
-def test_no_page_comes_in_the_first_half_second(open_dialog, monkeypatch):
+def test_no_page_is_shown_during_first_half_second(open_dialog, monkeypatch):
+    # Restore the real delay, which the fixtures set to zero.
     monkeypatch.setattr(dialog_controller, "QUIET_S", QUIET_S)
     now = [0.0]
     monkeypatch.setattr(dialog_controller, "monotonic", lambda: now[0])
+    # The semicolons make the checkout fail immediately.
     dialog = open_dialog(servers="a;b;c")
+
     now[0] = 0.49
     wait_until(lambda: dialog.advance() or "attempt" not in dialog._calls, "the error")
     assert dialog.advance() is None
+
     now[0] = 0.5
+    # The page suggests a corrected server list.
     assert dialog.advance().server == "@a,@b,@c"
 
 
 @pytest.mark.parametrize(
-    "wrong",
+    "invalid_arguments",
     [{"count": 0}, {"offline": "yes"}, {"publisher_keys": "ab"}, {"wait": -1}, {"servers": ["a"]}],
 )
-def test_a_mistake_of_the_programmer_is_raised(wrong):
+def test_invalid_checkout_argument_raises_instead_of_opening_dialog(invalid_arguments):
     with pytest.raises(ConfigError):
-        DialogController("F", None, wrong)
+        DialogController("F", None, invalid_arguments)
     with pytest.raises(TypeError, match="servr"):
         DialogController("F", None, {"servr": "a"})
 
 
-def test_publisher_keys_from_an_iterator_are_checked(open_dialog, server):
-    keys, name = [PublisherKey.generate().public], server.start().servername
-    dialog = open_dialog(servers=name, publisher_keys=iter(keys), timeout=0)
+def test_publisher_keys_passed_as_iterator_are_enforced(open_dialog, server):
+    """Consuming the iterator must not leave an empty key list that accepts an unsigned server."""
+    keys, servername = [PublisherKey.generate().public], server.start().servername
+    dialog = open_dialog(servers=servername, publisher_keys=iter(keys), timeout=0)
     wait_for_page(dialog, PageKind.NO_RESPONSE, "no license from the publisher")
-    with Client(name, publisher_keys=iter(keys)) as client, pytest.raises(NoServerReachable):
+
+    with Client(servername, publisher_keys=iter(keys)) as client, pytest.raises(NoServerReachable):
         client.checkout("G", timeout=0)
-    list(used_up := iter(keys))
+
+    list(exhausted_keys := iter(keys))
     with pytest.raises(ConfigError, match="exhausted iterator"):
-        checkout("G", servers=name, publisher_keys=used_up)
+        checkout("G", servers=servername, publisher_keys=exhausted_keys)
 
 
-def test_a_typed_server_is_tried_with_the_key_of_the_site_and_saved(open_dialog, server, tmp_path):
-    (keys := tmp_path / "keys").write_text(KEY)
-    server.start("--access-keys", keys).checkout(
-        taken := new_checkout_id(), headers={"Authorization": f"Bearer {KEY}"}
+def test_entered_server_uses_site_access_key_and_is_saved(open_dialog, server, tmp_path):
+    (keys_file := tmp_path / "keys").write_text(ACCESS_KEY)
+    # Another user, on host pc7, takes the only seat.
+    server.start("--access-keys", keys_file).checkout(
+        other_checkout_id := new_checkout_id(), headers={"Authorization": f"Bearer {ACCESS_KEY}"}
     )
-    write_site_servername(tmp_path, "27000@a;27000@b;27000@c", f"LICENSE_ACCESS_KEY={KEY}")
+    write_site_servername(tmp_path, "27000@a;27000@b;27000@c", f"LICENSE_ACCESS_KEY={ACCESS_KEY}")
+
     dialog = open_dialog()
     assert wait_for_page(dialog, PageKind.SERVER, "semicolons").server == "27000@a,27000@b,27000@c"
+
     dialog.press(ButtonAction.CONNECT, "not a name")
     assert (
         wait_for_page(dialog, PageKind.SERVER, "not a valid license server name").server
         == "not a name"
     )
+
     dialog.press(ButtonAction.CONNECT, server.servername)
     wait_for_page(dialog, PageKind.QUEUED, "pc7")
     assert str(find_servername().servername) == server.servername
-    server.checkin(taken)
+
+    server.checkin(other_checkout_id)
     wait_for_lease(dialog).checkin()
     checkout("F").checkin()
 
 
 @pytest.mark.parametrize("key", [None, "a-wrong-key-0123456789"])
-def test_a_missing_or_wrong_key_is_a_refusal_that_shows_no_key(open_dialog, server, tmp_path, key):
-    (keys := tmp_path / "keys").write_text(KEY)
-    servers = server.start("--access-keys", keys).servername
+def test_missing_or_wrong_access_key_is_refused_without_showing_key(
+    open_dialog, server, tmp_path, key
+):
+    (keys_file := tmp_path / "keys").write_text(ACCESS_KEY)
+    servers = server.start("--access-keys", keys_file).servername
     dialog = open_dialog(servers=servers, access_key=key)
     page = wait_for_page(dialog, PageKind.REFUSED, "access key")
     assert "wrong-key" not in str(page) + dialog.press(ButtonAction.COPY_DETAILS)
-    wait_for_lease(open_dialog(servers=servers, access_key=KEY)).checkin()
+    wait_for_lease(open_dialog(servers=servers, access_key=ACCESS_KEY)).checkin()
 
 
-def test_a_key_on_the_line_of_the_server_is_not_shown(open_dialog, tmp_path):
-    write_site_servername(tmp_path, line := f"27000@lic1LICENSE_ACCESS_KEY={KEY}")
-    for dialog, state, words in (
+def test_access_key_joined_to_servername_is_redacted(open_dialog, tmp_path):
+    """A missing line break puts the secret into the value that error messages quote."""
+    write_site_servername(tmp_path, line := f"27000@lic1LICENSE_ACCESS_KEY={ACCESS_KEY}")
+    for dialog, page_kind, expected_text in (
         (open_dialog(), PageKind.REFUSED, "LICENSE_ACCESS_KEY is in the value of SERVERNAME"),
         (open_dialog(servers=line), PageKind.SERVER, "27000@lic1"),
     ):
-        shown = str(wait_for_page(dialog, state)) + dialog.press(ButtonAction.COPY_DETAILS)
-        assert words in shown
-        assert KEY[4:] not in shown
+        displayed_text = str(wait_for_page(dialog, page_kind)) + dialog.press(
+            ButtonAction.COPY_DETAILS
+        )
+        assert expected_text in displayed_text
+        assert ACCESS_KEY[4:] not in displayed_text
 
 
-def test_a_saved_server_replaces_that_of_the_site_in_the_running_program(
-    open_dialog, server, tmp_path
-):
+def test_entered_server_replaces_site_server_for_later_checkouts(open_dialog, server, tmp_path):
     write_site_servername(tmp_path, "1@127.0.0.1")
     dialog = open_dialog(timeout=0.5)
     wait_for_page(dialog, PageKind.NO_RESPONSE)
     dialog.press(ButtonAction.CONNECT, server.start().servername)
-    with wait_for_lease(dialog), checkout("G") as module:
-        assert module.valid
+    with wait_for_lease(dialog), checkout("G") as add_on_lease:
+        assert add_on_lease.valid
 
 
-def test_a_server_that_does_not_work_is_not_saved(open_dialog, server, tmp_path):
+def test_entered_server_is_not_saved_if_down_or_missing_feature(open_dialog, server, tmp_path):
     dialog = open_dialog("OTHER", timeout=0.2)
     wait_for_page(dialog, PageKind.SERVER)
     dialog.press(ButtonAction.CONNECT, server.servername)
@@ -138,7 +154,7 @@ def test_a_server_that_does_not_work_is_not_saved(open_dialog, server, tmp_path)
     assert not (tmp_path / "user").exists()
 
 
-def test_the_server_of_the_site_is_not_saved_as_that_of_the_user(open_dialog, server, tmp_path):
+def test_site_server_is_not_copied_to_user_settings(open_dialog, server, tmp_path):
     write_site_servername(tmp_path, server.servername)
     dialog = open_dialog()
     dialog.press(ButtonAction.CHANGE_SERVER)
@@ -149,7 +165,9 @@ def test_the_server_of_the_site_is_not_saved_as_that_of_the_user(open_dialog, se
     assert not (tmp_path / "user").exists()
 
 
-def test_a_server_that_a_variable_outranks_serves_this_time(open_dialog, server, environ, tmp_path):
+def test_entered_server_is_used_but_not_saved_if_environment_overrides_it(
+    open_dialog, server, environ, tmp_path
+):
     environ["PALCLIENT_SERVERNAME"] = "a;b;c"
     dialog = open_dialog()
     wait_for_page(dialog, PageKind.SERVER, "not be saved")
@@ -158,7 +176,8 @@ def test_a_server_that_a_variable_outranks_serves_this_time(open_dialog, server,
     assert not (tmp_path / "user").exists()
 
 
-def test_a_failed_save_is_told_and_costs_no_seat(open_dialog, server, tmp_path):
+def test_failure_to_save_server_is_reported_and_seat_is_kept(open_dialog, server, tmp_path):
+    # A file blocks the creation of the user's settings directory.
     (tmp_path / "user").write_text("not a folder")
     dialog = open_dialog()
     wait_for_page(dialog, PageKind.SERVER)
@@ -168,68 +187,79 @@ def test_a_failed_save_is_told_and_costs_no_seat(open_dialog, server, tmp_path):
         assert lease.valid
 
 
-def test_after_its_wait_the_user_can_queue_again_and_the_program_hears_it(open_dialog, server):
-    server.start().checkout(taken := new_checkout_id())
+def test_user_can_queue_from_full_pool_page_and_on_event_is_called(open_dialog, server):
+    # Another user, on host pc7, takes the only seat.
+    server.start().checkout(other_checkout_id := new_checkout_id())
     events = []
     dialog = open_dialog(servers=server.servername, wait=0, on_event=events.append)
     page = wait_for_page(dialog, PageKind.POOL_FULL, "pc7")
     assert server.pool()["queued"] == 0
+
     dialog.press(page.default)
     wait_for_page(dialog, PageKind.QUEUED, "number 1 of 1")
-    server.checkin(taken)
+    server.checkin(other_checkout_id)
     with wait_for_lease(dialog):
         wait_until(lambda: {Waiting, Acquired} <= set(map(type, events)), "the events")
 
 
-def test_the_queue_goes_on_after_a_restart_of_the_server(open_dialog, server):
-    server.start().checkout(taken := new_checkout_id())
+def test_dialog_queues_again_after_server_restart(open_dialog, server):
+    # Another user takes the only seat.
+    server.start().checkout(other_checkout_id := new_checkout_id())
     dialog = open_dialog(servers=server.servername, timeout=0.5)
     wait_for_page(dialog, PageKind.QUEUED, "number 1")
+
     server.kill()
     wait_for_page(dialog, PageKind.NO_RESPONSE)
+
     server.start()
     wait_for_page(dialog, PageKind.QUEUED)
-    server.checkin(taken)
+    server.checkin(other_checkout_id)
     wait_for_lease(dialog).checkin()
 
 
-def test_giving_up_at_any_moment_leaks_no_seat_and_leaves_other_leases(server):
+def test_closing_dialog_at_any_stage_releases_only_its_seat(server):
     servers = server.start().servername
-    with checkout("G", servers=servers) as other:
-        for moment in range(30):
+    with checkout("G", servers=servers) as unrelated_lease:
+        for iteration in range(30):
             with DialogController("F", None, {"servers": servers}) as dialog:
-                for _ in range(moment % 3):
+                # Vary how far the checkout gets before the dialog closes. Requests add a delay.
+                for _ in range(iteration % 3):
                     server.status()
-                if moment % 10 == 9:
+                if iteration % 10 == 9:
                     wait_until(lambda: dialog._calls._pending["attempt"].call.is_done, "the grant")
-                if moment % 2:
+                if iteration % 2:
                     dialog.advance()
+
+        # F has one seat, so a leak would block this checkout.
         with checkout("F", servers=servers, wait=30):
             assert server.pool()["in_use"] == 1
         wait_until(lambda: server.pool()["in_use"] == server.pool()["queued"] == 0, "the returns")
-        assert other.valid
+        assert unrelated_lease.valid
 
 
-def test_a_seat_that_arrives_after_cancel_is_returned(server, monkeypatch):
+def test_seat_granted_after_cancel_is_released(server, monkeypatch):
     leases, cancelled = [], threading.Event()
 
     @wraps(checkout)
     def check_out_slowly(**arguments):
-        # The test keeps the lease, since a dropped one would be returned anyway.
+        # Keep a reference, or garbage collection would release the seat and hide a leak.
         leases.append(checkout(**arguments))
         cancelled.wait(WAIT_TIMEOUT_S)
         return leases[0]
 
     monkeypatch.setattr("palclient.dialog.services.seat_service.checkout", check_out_slowly)
+
     with DialogController("F", None, {"servers": server.start().servername}) as dialog:
         wait_until(lambda: leases, "the grant")
         dialog.press(ButtonAction.CANCEL)
         assert dialog.take_lease() is None
+
     cancelled.set()
     wait_until(lambda: server.pool()["in_use"] == 0, "the return")
 
 
-def test_after_cancel_the_place_in_the_queue_is_given_up(server):
+def test_cancel_leaves_queue(server):
+    # Another user takes the only seat.
     server.start().checkout()
     with DialogController("F", None, {"servers": server.servername}) as dialog:
         dialog.press(wait_for_page(dialog, PageKind.QUEUED, "number 1 of 1").cancel)
@@ -237,7 +267,7 @@ def test_after_cancel_the_place_in_the_queue_is_given_up(server):
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="would borrow into the user's own folder")
-def test_a_borrowed_seat_is_used_before_a_server_is_asked(open_dialog, server):
+def test_borrowed_seat_is_used_without_waiting_for_server(open_dialog, server):
     with Client(server.start().servername) as client:
         client.borrow("F", for_s=600)
     server.kill()
@@ -245,55 +275,65 @@ def test_a_borrowed_seat_is_used_before_a_server_is_asked(open_dialog, server):
         assert lease.is_borrowed
 
 
-def test_an_excluded_user_reads_whom_to_ask(open_dialog, server):
+def test_excluded_user_is_referred_to_administrator(open_dialog, server):
     server.options_file.write_text("INCLUDE F USER somebody-else\n")
     page = wait_for_page(open_dialog(servers=server.start().servername), PageKind.REFUSED)
     assert page.text.startswith("You are not allowed to use F")
     assert "Ask your administrator" in page.text
 
 
-def test_after_a_trial_only_a_good_file_replaces_it(open_dialog, local_license, tmp_path):
-    bought = local_license.write("F").rename(tmp_path / "bought.lic")
-    other = local_license.write("F", other_machine=True).rename(tmp_path / "other.lic")
-    (changed := tmp_path / "changed.lic").write_text(bought.read_text().replace(" 1.0 ", " 9.0 "))
+def test_expired_trial_is_replaced_only_by_valid_license_file(open_dialog, local_license, tmp_path):
+    valid_file = local_license.write("F").rename(tmp_path / "bought.lic")
+    other_computer_file = local_license.write("F", other_machine=True).rename(
+        tmp_path / "other.lic"
+    )
+    (tampered_file := tmp_path / "changed.lic").write_text(
+        valid_file.read_text().replace(" 1.0 ", " 9.0 ")
+    )
     (picture := tmp_path / "picture.png").write_bytes(b"\x89PNG\0\0\0")
-    trial = local_license.write_trial("F", days=14).read_bytes()
+    trial_content = local_license.write_trial("F", days=14).read_bytes()
     wait_for_lease(open_dialog(**local_license.arguments)).checkin()
     local_license.move_clock(days=15)
 
     dialog = open_dialog(**local_license.arguments)
     page = wait_for_page(dialog, PageKind.NO_LICENSE, "Computer ID")
     assert page.heading == "Your trial has ended"
-    assert dialog.press(ButtonAction.COPY_ID) in bought.read_text()
-    for wrong, words in (
-        (other, "for another computer"),
+    assert dialog.press(ButtonAction.COPY_ID) in valid_file.read_text()
+
+    for invalid_file, expected_text in (
+        (other_computer_file, "for another computer"),
         (picture, "cannot be read"),
-        (changed, "was changed"),
+        (tampered_file, "was changed"),
         (tmp_path, "cannot be read"),
     ):
-        dialog.press(ButtonAction.CHOOSE_FILE, str(wrong))
-        assert words in wait_for_page(dialog, PageKind.NO_LICENSE, words).problem
-        assert local_license.path.read_bytes() == trial
-    dialog.press(ButtonAction.CHOOSE_FILE, str(bought))
+        dialog.press(ButtonAction.CHOOSE_FILE, str(invalid_file))
+        assert expected_text in wait_for_page(dialog, PageKind.NO_LICENSE, expected_text).problem
+        assert local_license.path.read_bytes() == trial_content
+
+    dialog.press(ButtonAction.CHOOSE_FILE, str(valid_file))
     with wait_for_lease(dialog) as lease:
         assert lease.is_local
-    assert local_license.path.read_bytes() == bought.read_bytes()
+    assert local_license.path.read_bytes() == valid_file.read_bytes()
 
 
 @pytest.mark.parametrize("bom", [b"", b"\xef\xbb\xbf"])
-def test_the_license_of_a_module_does_not_cost_that_of_the_program(
+def test_installing_add_on_license_keeps_application_license(
     open_dialog, local_license, tmp_path, bom
 ):
-    (module := tmp_path / "module.lic").write_bytes(bom + local_license.write("G").read_bytes())
+    (add_on_file := tmp_path / "module.lic").write_bytes(
+        bom + local_license.write("G").read_bytes()
+    )
     local_license.write("F")
+
     dialog = open_dialog("G", **local_license.arguments)
     wait_for_page(dialog, PageKind.NO_LICENSE, "no license for G")
-    dialog.press(ButtonAction.CHOOSE_FILE, str(module))
+    dialog.press(ButtonAction.CHOOSE_FILE, str(add_on_file))
     wait_for_lease(dialog).checkin()
     checkout("F", **local_license.arguments).checkin()
 
 
-def test_a_file_that_cannot_be_copied_is_told(open_dialog, local_license, tmp_path):
+def test_failure_to_copy_license_file_is_reported(open_dialog, local_license, tmp_path):
+    # A file blocks the creation of the license directory.
     (tmp_path / "taken").write_text("not a folder")
     dialog = open_dialog(
         **local_license.arguments | {"license_file": tmp_path / "taken/license.lic"}
@@ -303,27 +343,30 @@ def test_a_file_that_cannot_be_copied_is_told(open_dialog, local_license, tmp_pa
     assert "Could not copy" in dialog.press(ButtonAction.COPY_DETAILS)
 
 
-def test_after_a_trial_nobody_is_sent_to_buy_while_the_server_is_down(
+def test_expired_trial_does_not_suggest_purchase_while_server_is_down(
     open_dialog, local_license, server
 ):
     local_license.write_trial("F", days=1)
     checkout("F", **local_license.arguments).checkin()
     local_license.move_clock(days=2)
+
     dialog = open_dialog(servers=server.servername, timeout=0.2, **local_license.arguments)
     page = wait_for_page(dialog, PageKind.NO_RESPONSE)
     assert "supplier" not in page.note
     assert ButtonAction.ENTER_LICENSE in page.buttons
 
 
-def test_with_publisher_keys_the_queue_works_and_a_module_not_bought_is_refused(
+def test_signed_server_refuses_unlicensed_feature_and_queues_for_full_pool(
     open_dialog, server, local_license
 ):
+    # Another user, on host pc7, takes the only seat.
     start_signed_server(server, local_license, Feature("F", seats=1)).checkout(
-        taken := new_checkout_id()
+        other_checkout_id := new_checkout_id()
     )
     arguments = {"servers": server.servername, **local_license.arguments}
     wait_for_page(open_dialog("G", **arguments), PageKind.REFUSED, "has no license for G")
+
     dialog = open_dialog(**arguments)
     assert wait_for_page(dialog, PageKind.QUEUED, "pc7").note == ""
-    server.checkin(taken)
+    server.checkin(other_checkout_id)
     wait_for_lease(dialog).checkin()

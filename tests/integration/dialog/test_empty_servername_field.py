@@ -11,29 +11,33 @@ from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa
 
 pytestmark = pytest.mark.real
 
-KEY = "the-key-of-the-site-0123"
+ACCESS_KEY = "the-key-of-the-site-0123"
 
 
 @pytest.fixture(autouse=True)
 def installed_ini(tmp_path, monkeypatch):
+    """The application's INI file, in which the installer has left SERVERNAME empty."""
     monkeypatch.setattr("palclient.client.default_clients._default_clients", clients := {})
     yield write_ini_file(tmp_path / "application", b"[License]\nSERVERNAME=\n", "palclient.ini")
     for client in clients.values():
         client.close()
 
 
-@pytest.mark.parametrize("source", ["search", "argument", "variable"])
-def test_trial_starts(local_license, installed_ini, environ, source):
-    ini = installed_ini if source == "argument" else None
-    environ["PALCLIENT_INI"] = str(installed_ini) if source == "variable" else ""
+@pytest.mark.parametrize("ini_source", ["search", "argument", "variable"])
+def test_empty_servername_falls_back_to_trial_if_one_exists(
+    local_license, installed_ini, environ, ini_source
+):
+    ini = installed_ini if ini_source == "argument" else None
+    environ["PALCLIENT_INI"] = str(installed_ini) if ini_source == "variable" else ""
     with pytest.raises(ServerNameError):
         checkout("F", ini=ini, **local_license.arguments)
+
     local_license.write_trial("F", shipped=True)
     with checkout("F", ini=ini, **local_license.arguments) as lease:
         assert lease.grant.is_local
 
 
-def test_dialog_uses_site_server(open_dialog, server, tmp_path):
+def test_empty_application_servername_does_not_hide_site_server(open_dialog, server, tmp_path):
     write_ini_file(
         tmp_path / "site", f"[License]\nSERVERNAME={server.start().servername}\n".encode()
     )
@@ -48,9 +52,11 @@ def test_dialog_saves_server_and_keeps_installer_settings(
     authority.cert_pem.write_to_path(installed_ini.with_name("ca.pem"))
     certificate = authority.issue_cert("127.0.0.1")
     certificate.private_key_and_cert_chain_pem.write_to_path(tmp_path / "tls.pem")
-    (tmp_path / "keys").write_text(KEY)
+    (tmp_path / "keys").write_text(ACCESS_KEY)
     server.start("--tls-cert", tmp_path / "tls.pem", "--access-keys", tmp_path / "keys")
-    installed_ini.write_text(f"[License]\nSERVERNAME=\nCAFILE=ca.pem\nLICENSE_ACCESS_KEY={KEY}\n")
+    installed_ini.write_text(
+        f"[License]\nSERVERNAME=\nCAFILE=ca.pem\nLICENSE_ACCESS_KEY={ACCESS_KEY}\n"
+    )
 
     dialog = open_dialog()
     page = wait_for_page(dialog, PageKind.SERVER)

@@ -1,4 +1,4 @@
-"""`show_license`, and `acquire` with a product, without a window and against palserver."""
+"""The license window of ``show_license``, and the dialog of ``acquire`` with a ``Product``."""
 # ruff: noqa: F811 - fixtures
 
 import threading
@@ -39,42 +39,45 @@ from tests.support.processes.servers import ServerProcess, new_checkout_id
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
 
-SHOP = "https://shop.test/buy?pc={computer_id}&x={y}"
-SKETCH = Product("Sketch", buy_url=SHOP, support="help@shop.test")
+BUY_URL = "https://shop.test/buy?pc={computer_id}&x={y}"
+SKETCH = Product("Sketch", buy_url=BUY_URL, support="help@shop.test")
 
 
-def day(days):
+def days_from_today(days):
     return datetime.now(UTC).date() + timedelta(days)
 
 
 @pytest.fixture
-def sell(local_license):
-    def sell(feature="F", hostid=None, **terms):
+def issue_local_license(local_license):
+    """A function that returns a signed node-locked license, by default for this computer."""
+
+    def issue_local_license(feature="F", hostid=None, **terms):
         features, hostid = [Feature(feature, **terms)], hostid or computer_id()
         return issue_license(local_license.key, vendor="test", features=features, hostid=hostid)
 
-    return sell
+    return issue_local_license
 
 
 @pytest.fixture
-def trial(local_license):
-    """Return the arguments of a program that ships a trial of 30 days."""
+def trial_arguments(local_license):
+    """The checkout arguments of an application that ships a 30-day trial."""
     local_license.write_trial("F", days=30, shipped=True)
     return local_license.arguments
 
 
-def facts(page):
+def page_facts(page):
+    """Return the label and value of each information row on a dialog page, as a dict."""
     return {row.label: row.value for row in (*page.facts, *page.contacts)}
 
 
-def assert_no_sale(page):
+def assert_no_purchase_prompt(page):
     assert find_purchase_button(page) is None
-    words = f"{page.heading} {page.text} {page.note}".lower()
-    assert not any(each in words for each in ("buy", "supplier", "renew"))
+    page_text = f"{page.heading} {page.text} {page.note}".lower()
+    assert not any(word in page_text for word in ("buy", "supplier", "renew"))
 
 
 @pytest.mark.parametrize(
-    "wrong",
+    "invalid_argument",
     [
         {"name": " "},
         {"buy_url": "http://shop.test"},
@@ -85,52 +88,66 @@ def assert_no_sale(page):
         {"remind_days": -1},
     ],
 )
-def test_a_wrong_product_is_refused(wrong):
-    with pytest.raises(ConfigError, match=next(iter(wrong))):
-        Product(**{"name": "Sketch", **wrong})
+def test_invalid_product_argument_is_named_in_error(invalid_argument):
+    with pytest.raises(ConfigError, match=next(iter(invalid_argument))):
+        Product(**{"name": "Sketch", **invalid_argument})
 
 
-def test_a_wrong_argument_is_raised():
+def test_controller_rejects_lease_or_product_of_wrong_type():
     with pytest.raises(ConfigError, match="must be a Lease"):
         DialogController.for_lease(None, None, None)
     with pytest.raises(ConfigError, match="must be a Product"):
         DialogController("F", None, {}, "Sketch")
 
 
-def test_a_trial_shows_its_days_and_opens_the_shop(open_dialog, trial, local_license, monkeypatch):
-    opened = []
-    monkeypatch.setattr(webbrowser, "open", lambda link: opened.append(link) or len(opened) == 1)
-    lease = checkout("F", **trial)
+def test_trial_window_shows_days_left_and_opens_shop_and_support_links(
+    open_dialog, trial_arguments, local_license, monkeypatch
+):
+    opened_links = []
+    # The browser opens the first link, and fails for later ones.
+    monkeypatch.setattr(
+        webbrowser, "open", lambda link: opened_links.append(link) or len(opened_links) == 1
+    )
+    lease = checkout("F", **trial_arguments)
     local_license.move_clock(days=18.5)
+
     dialog = open_dialog(lease, SKETCH)
     page = wait_for_page(dialog, PageKind.LEASE, "Action.BUY")
     assert dialog.title == "Sketch"
     assert page.heading == "Trial of Sketch: 12 days left"
     assert page.default == ButtonAction.BUY
     assert page.offers == (ButtonAction.ENTER_LICENSE, ButtonAction.USE_SERVER)
+
     dialog.press(ButtonAction.BUY)
-    wait_until(lambda: opened, "the shop")
-    assert facts(wait_for_page(dialog, PageKind.PURCHASE))["Address:"] == opened[0]
-    assert dialog.press(ButtonAction.COPY_ADDRESS) == opened[0]
+    wait_until(lambda: opened_links, "the shop")
+    assert page_facts(wait_for_page(dialog, PageKind.PURCHASE))["Address:"] == opened_links[0]
+    assert dialog.press(ButtonAction.COPY_ADDRESS) == opened_links[0]
+
     open_help(dialog)
     dialog.press(ButtonAction.CONTACT)
     wait_for_page(dialog, PageKind.HELP, "could not be opened: mailto:help@shop.test")
     assert dialog.press(ButtonAction.COPY_ADDRESS) == "mailto:help@shop.test"
-    assert opened[0] == f"https://shop.test/buy?pc={computer_id()}&x={{y}}"
+    assert opened_links[0] == f"https://shop.test/buy?pc={computer_id()}&x={{y}}"
+
+    # Closing the window does not release the lease.
     dialog.press(page.cancel)
     dialog.__exit__()
     assert lease.valid
 
 
 @pytest.mark.parametrize("support", ["file:///C:/a.exe", "http://help.test", "0800 123"])
-def test_other_kinds_of_support_are_only_shown(open_dialog, trial, support):
-    page = open_help(open_dialog(checkout("F", **trial), Product("S", support=support)), "ID")
-    assert facts(page)["Support:"] == support
+def test_support_contact_other_than_https_or_email_is_not_clickable(
+    open_dialog, trial_arguments, support
+):
+    page = open_help(
+        open_dialog(checkout("F", **trial_arguments), Product("S", support=support)), "ID"
+    )
+    assert page_facts(page)["Support:"] == support
     assert ButtonAction.CONTACT not in page.buttons
 
 
-def test_a_key_takes_effect_on_the_running_lease_and_a_failure_changes_nothing(
-    open_dialog, trial, sell, local_license
+def test_trial_lease_is_upgraded_only_by_successful_key_activation(
+    open_dialog, trial_arguments, issue_local_license, local_license
 ):
     def activate(key, computer):
         assert threading.current_thread() is not threading.main_thread()
@@ -138,22 +155,25 @@ def test_a_key_takes_effect_on_the_running_lease_and_a_failure_changes_nothing(
             raise ActivationRefused("This key is {used} up.")
         if key == "SECRET-1":
             raise OSError(f"no route to https://shop.test/?key={key}")
-        licenses = {
+        responses = {
             "none": None,
             "html": "<html>Log in to the Wi-Fi</html>",
-            "other": sell(hostid="0200DEADBEEF"),
-            "good": sell(hostid=computer, expires=day(365), vendor_string="Example Ltd"),
+            "other": issue_local_license(hostid="0200DEADBEEF"),
+            "good": issue_local_license(
+                hostid=computer, expires=days_from_today(365), vendor_string="Example Ltd"
+            ),
         }
-        return licenses[key]
+        return responses[key]
 
-    lease = checkout("F", **trial)
+    lease = checkout("F", **trial_arguments)
     dialog = open_dialog(lease, Product("Sketch", activate=activate))
     dialog.press(ButtonAction.ENTER_LICENSE)
     assert (
         wait_for_page(dialog, PageKind.LICENSE_ENTRY, "License key").default
         is ButtonAction.ACTIVATE
     )
-    for key, words in (
+
+    for key, expected_text in (
         (" ", "Enter the key"),
         ("used", "This key is {used} up."),
         ("none", "could not be reached"),
@@ -163,26 +183,36 @@ def test_a_key_takes_effect_on_the_running_lease_and_a_failure_changes_nothing(
     ):
         dialog.press(ButtonAction.ACTIVATE, key)
         wait_until(lambda: dialog.advance().problem, key)
-        assert words in dialog.advance().problem
+        assert expected_text in dialog.advance().problem
         assert lease.valid is True
         assert lease.is_trial is True
         assert local_license.path.exists() is False
+
+    # The support details include the last error, but not the license key in it.
     details = dialog.press(ButtonAction.COPY_DETAILS)
     assert "no route" in details
     assert "SECRET" not in details
+
+    # Whitespace and invisible characters around a pasted key are ignored.
     dialog.press(ButtonAction.ACTIVATE, "\u200b good\n")
     page = wait_for_page(dialog, PageKind.CONFIRMATION, "Example Ltd")
-    assert facts(page) == {"Licensed to:": "Example Ltd", "Valid until:": str(day(365))}
+    assert page_facts(page) == {
+        "Licensed to:": "Example Ltd",
+        "Valid until:": str(days_from_today(365)),
+    }
     assert page.buttons == (ButtonAction.CLOSE,)
     assert page.field is None
     assert lease.valid is True
     assert lease.is_trial is False
 
 
-def test_the_second_click_of_a_double_click_keeps_the_news_of_the_activation(
-    open_dialog, trial, sell
+def test_double_click_on_activate_keeps_confirmation_page(
+    open_dialog, trial_arguments, issue_local_license
 ):
-    dialog = open_dialog(checkout("F", **trial), Product("Sketch", activate=lambda *_: sell()))
+    dialog = open_dialog(
+        checkout("F", **trial_arguments),
+        Product("Sketch", activate=lambda *_: issue_local_license()),
+    )
     dialog.press(ButtonAction.ACTIVATE, "key")
     page = wait_for_page(dialog, PageKind.CONFIRMATION, "ready to use")
     dialog.press(ButtonAction.ACTIVATE, "")
@@ -191,35 +221,47 @@ def test_the_second_click_of_a_double_click_keeps_the_news_of_the_activation(
     assert page.problem == ""
 
 
-def test_a_shop_that_hangs_is_asked_once_and_given_up(open_dialog, trial, monkeypatch):
-    calls, free = [], threading.Event()
-    product = Product("Sketch", activate=lambda *given: calls.append(given) or free.wait(60))
-    dialog = open_dialog(checkout("F", **trial), product)
+def test_hanging_activation_ignores_further_clicks_and_times_out(
+    open_dialog, trial_arguments, monkeypatch
+):
+    shop_requests, may_respond = [], threading.Event()
+    product = Product(
+        "Sketch", activate=lambda *args: shop_requests.append(args) or may_respond.wait(60)
+    )
+    dialog = open_dialog(checkout("F", **trial_arguments), product)
     now = [background.monotonic()]
     monkeypatch.setattr(background, "monotonic", lambda: now[0])
+
     dialog.press(ButtonAction.ACTIVATE, "key")
-    wait_until(lambda: calls, "the call")
+    wait_until(lambda: shop_requests, "the call")
     dialog.press(ButtonAction.ACTIVATE, "key")
     dialog.press(ButtonAction.USE_SERVER)
     assert wait_for_page(dialog, PageKind.LEASE, "Asking your supplier").is_busy
+
     now[0] += background.SHOP_TIMEOUT_S
     assert not wait_for_page(dialog, PageKind.LEASE, "could not be reached").is_busy
-    free.set()
-    assert len(calls) == 1
+    may_respond.set()
+    assert len(shop_requests) == 1
 
 
-def test_after_the_trial_acquire_sells_and_takes_a_key(open_dialog, trial, sell, local_license):
-    checkout("F", **trial).checkin()
+def test_expired_trial_offers_purchase_and_accepts_license_key(
+    open_dialog, trial_arguments, issue_local_license, local_license
+):
+    checkout("F", **trial_arguments).checkin()
     local_license.move_clock(days=31)
-    product = Product("Sketch", buy_url=SHOP, activate=lambda *_: sell())
-    dialog = open_dialog("F", product, **trial)
+    product = Product("Sketch", buy_url=BUY_URL, activate=lambda *_: issue_local_license())
+
+    dialog = open_dialog("F", product, **trial_arguments)
     page = wait_for_page(dialog, PageKind.NO_LICENSE, "Buy Sketch")
     assert page.heading == "Your trial has ended"
     assert page.default == ButtonAction.BUY
+
+    # Enter an invalid server, then use the footer link to go back.
     dialog.press(ButtonAction.USE_SERVER)
     dialog.press(ButtonAction.CONNECT, "a b")
     dialog.press(wait_for_page(dialog, PageKind.SERVER).footer_links[0])
     wait_for_page(dialog, PageKind.NO_LICENSE)
+
     dialog.press(ButtonAction.ENTER_LICENSE)
     dialog.press(wait_for_page(dialog, PageKind.LICENSE_ENTRY).default, "key")
     assert wait_for_page(dialog, PageKind.CONFIRMATION, "Sketch is ready").buttons == (
@@ -229,126 +271,155 @@ def test_after_the_trial_acquire_sells_and_takes_a_key(open_dialog, trial, sell,
         assert not lease.is_trial
 
 
-def test_a_renewal_is_pasted_before_it_starts(open_dialog, sell, local_license):
-    local_license.write("F", expires=day(3))
+def test_pasted_future_renewal_is_installed_and_stops_renewal_prompts(
+    open_dialog, issue_local_license, local_license
+):
+    local_license.write("F", expires=days_from_today(3))
     dialog = open_dialog(checkout("F", **local_license.arguments), SKETCH)
     assert "expires in 4 days" in wait_for_page(dialog, PageKind.LEASE, "Action.RENEW").heading
+
     dialog.press(ButtonAction.PASTE, "ABCD-1234")
     wait_for_page(dialog, PageKind.LEASE, "clipboard does not contain")
-    dialog.press(ButtonAction.PASTE, sell(starts=day(4), expires=day(369)))
-    wait_for_page(dialog, PageKind.CONFIRMATION, f"It starts on {day(4)}")
+
+    dialog.press(
+        ButtonAction.PASTE,
+        issue_local_license(starts=days_from_today(4), expires=days_from_today(369)),
+    )
+    wait_for_page(dialog, PageKind.CONFIRMATION, f"It starts on {days_from_today(4)}")
+
     page = wait_for_page(
         open_dialog(checkout("F", **local_license.arguments), SKETCH), PageKind.LEASE, "Renewed"
     )
-    assert facts(page)["Renewed until:"] == str(day(369))
+    assert page_facts(page)["Renewed until:"] == str(days_from_today(369))
     assert find_purchase_button(page) is None
     wait_for_lease(open_dialog("F", SKETCH, **local_license.arguments)).checkin()
 
 
 @pytest.mark.parametrize("kind", ["same", "shorter", "later and shorter", "trial"])
-def test_a_license_that_changes_nothing_is_not_called_installed(
-    open_dialog, sell, local_license, kind
+def test_pasting_license_that_adds_nothing_reports_already_licensed(
+    open_dialog, issue_local_license, local_license, kind
 ):
-    trial = local_license.write_trial("F").read_text()
-    texts = {
-        "same": local_license.write("F", expires=day(300)).read_text(),
-        "shorter": sell(expires=day(30)),
-        "later and shorter": sell(starts=day(9), expires=day(300)),
-        "trial": trial,
+    trial_text = local_license.write_trial("F").read_text()
+    license_texts = {
+        "same": local_license.write("F", expires=days_from_today(300)).read_text(),
+        "shorter": issue_local_license(expires=days_from_today(30)),
+        "later and shorter": issue_local_license(
+            starts=days_from_today(9), expires=days_from_today(300)
+        ),
+        "trial": trial_text,
     }
+
     dialog = open_dialog(lease := checkout("F", **local_license.arguments), SKETCH)
-    dialog.press(ButtonAction.PASTE, texts[kind])
+    dialog.press(ButtonAction.PASTE, license_texts[kind])
     wait_until(lambda: not dialog.advance().is_busy, "the check")
     assert "already have this license or a better one" in dialog.advance().status
     assert lease.valid is True
     assert lease.is_trial is False
-    assert lease.license_expires == day(300)
+    assert lease.license_expires == days_from_today(300)
 
 
 @pytest.mark.parametrize("kind", ["add-on", "upgrade"])
-def test_a_module_or_an_upgrade_is_installed_though_the_lease_stays(
+def test_pasted_add_on_or_upgrade_is_installed_beside_permanent_license(
     open_dialog, local_license, kind
 ):
-    more = Feature("G") if kind == "add-on" else Feature("F", version="2.0", expires=day(30))
+    new_feature = (
+        Feature("G")
+        if kind == "add-on"
+        else Feature("F", version="2.0", expires=days_from_today(30))
+    )
     local_license.write("F")
-    features = [Feature("F", expires=day(30)), more]
+    features = [Feature("F", expires=days_from_today(30)), new_feature]
     text = issue_license(local_license.key, vendor="test", features=features, hostid=computer_id())
+
     dialog = open_dialog(checkout("F", **local_license.arguments), SKETCH)
     dialog.press(ButtonAction.PASTE, text)
     wait_until(lambda: not dialog.advance().is_busy, "the check")
     assert dialog.advance().state is PageKind.CONFIRMATION
 
 
-def test_a_license_that_begins_after_a_gap_is_installed_and_names_its_start(
-    open_dialog, trial, sell
+def test_license_starting_after_trial_is_installed_and_shows_start_date(
+    open_dialog, trial_arguments, issue_local_license
 ):
-    dialog = open_dialog(lease := checkout("F", **trial), SKETCH)
-    dialog.press(ButtonAction.PASTE, sell(starts=(first := day(60))))
-    wait_for_page(dialog, PageKind.CONFIRMATION, f"is installed. It starts on {first}.")
+    dialog = open_dialog(lease := checkout("F", **trial_arguments), SKETCH)
+    dialog.press(
+        ButtonAction.PASTE, issue_local_license(starts=(start_date := days_from_today(60)))
+    )
+    wait_for_page(dialog, PageKind.CONFIRMATION, f"is installed. It starts on {start_date}.")
     assert lease.is_trial
 
 
-@pytest.mark.parametrize("kept, why", [(0, "it is empty"), (-20, "line")])
-def test_a_damaged_trial_file_is_told_as_a_part_of_the_program(open_dialog, trial, kept, why):
-    path = Path(trial["trial_file"])
-    path.write_text(path.read_text()[:kept])
-    dialog = open_dialog("F", SKETCH, **trial)
+@pytest.mark.parametrize("truncate_at, reason", [(0, "it is empty"), (-20, "line")])
+def test_truncated_trial_file_is_reported_as_bundled_trial_problem(
+    open_dialog, trial_arguments, truncate_at, reason
+):
+    path = Path(trial_arguments["trial_file"])
+    path.write_text(path.read_text()[:truncate_at])
+
+    dialog = open_dialog("F", SKETCH, **trial_arguments)
     page = wait_for_page(dialog, PageKind.NO_LICENSE)
     assert page.text.startswith("The trial license included with")
-    assert f"the trial file {path} cannot be used: {why}" in dialog.press(ButtonAction.COPY_DETAILS)
+    assert f"the trial file {path} cannot be used: {reason}" in dialog.press(
+        ButtonAction.COPY_DETAILS
+    )
 
 
-def test_an_empty_name_of_the_trial_file_is_raised(trial):
-    for start in (checkout, lambda feature, **given: DialogController(feature, None, given)):
+def test_empty_trial_file_path_raises_in_checkout_and_dialog(trial_arguments):
+    for entry_point in (
+        checkout,
+        lambda feature, **arguments: DialogController(feature, None, arguments),
+    ):
         with pytest.raises(ConfigError, match="trial_file must be a path, got ''"):
-            start("F", **trial | {"trial_file": ""})
+            entry_point("F", **trial_arguments | {"trial_file": ""})
 
 
-def test_a_chosen_file_keeps_the_license_of_the_other_computer(
-    open_dialog, sell, local_license, tmp_path
+def test_installing_license_file_keeps_license_of_other_computer(
+    open_dialog, issue_local_license, local_license, tmp_path
 ):
-    other = (
+    other_signature = (
         local_license.write("F", other_machine=True).read_text().partition("SIGN=")[2].split()[0]
     )
-    (tmp_path / "mine.lic").write_text(sell())
+    (tmp_path / "mine.lic").write_text(issue_local_license())
+
     dialog = open_dialog(**local_license.arguments)
     wait_for_page(dialog, PageKind.NO_LICENSE, "for another computer")
     dialog.press(ButtonAction.CHOOSE_FILE, str(tmp_path / "mine.lic"))
     wait_for_lease(dialog).checkin()
-    assert other in local_license.path.read_text()
+    assert other_signature in local_license.path.read_text()
 
 
-def test_a_license_for_an_older_version_is_refused(open_dialog, sell, local_license):
+def test_pasted_license_for_older_version_is_rejected(
+    open_dialog, issue_local_license, local_license
+):
     dialog = open_dialog(version="2.0", **local_license.arguments)
-    dialog.press(ButtonAction.PASTE, sell(version="1.0"))
+    dialog.press(ButtonAction.PASTE, issue_local_license(version="1.0"))
     assert "older versions" in wait_for_page(dialog, PageKind.NO_LICENSE, "older versions").problem
     assert not local_license.path.exists()
 
 
-def test_after_the_trial_the_user_reads_why_the_bought_license_fails(
-    open_dialog, trial, local_license
+def test_unusable_purchased_license_is_reported_instead_of_expired_trial(
+    open_dialog, trial_arguments, local_license
 ):
-    checkout("F", **trial).checkin()
+    checkout("F", **trial_arguments).checkin()
     local_license.move_clock(days=31)
     local_license.write("F", other_machine=True)
     page = wait_for_page(
-        open_dialog("F", SKETCH, **trial), PageKind.NO_LICENSE, "for another computer"
+        open_dialog("F", SKETCH, **trial_arguments), PageKind.NO_LICENSE, "for another computer"
     )
     assert "trial" not in page.heading + page.text
 
 
-def test_a_file_that_an_editor_saved_as_rich_text_is_named(
-    open_dialog, sell, local_license, tmp_path
+def test_license_file_saved_as_rich_text_is_reported_as_rtf(
+    open_dialog, issue_local_license, local_license, tmp_path
 ):
     (path := tmp_path / "saved.lic").write_text(
-        "{\\rtf1\\ansi " + sell().replace("\n", "\\par\n") + "}"
+        "{\\rtf1\\ansi " + issue_local_license().replace("\n", "\\par\n") + "}"
     )
     dialog = open_dialog(**local_license.arguments)
     dialog.press(ButtonAction.CHOOSE_FILE, str(path))
     assert "RTF" in wait_for_page(dialog, PageKind.NO_LICENSE, "RTF").problem
 
 
-def test_a_weak_id_is_warned_of(open_dialog, local_license, monkeypatch):
+def test_page_warns_only_if_computer_id_is_unstable(open_dialog, local_license, monkeypatch):
     monkeypatch.setattr("palclient.licenses.computer.explain_weak_id", lambda: "")
     assert (
         wait_for_page(
@@ -356,14 +427,17 @@ def test_a_weak_id_is_warned_of(open_dialog, local_license, monkeypatch):
         ).note
         == ""
     )
+
     monkeypatch.setattr("palclient.licenses.computer.explain_weak_id", lambda: "It is virtual.")
     page = wait_for_page(open_dialog(**local_license.arguments), PageKind.NO_LICENSE, computer_id())
     assert "may change" in page.note
 
 
-def test_the_reminder_comes_in_the_last_days_once_a_day(open_dialog, trial, local_license):
-    def is_reminded(product):
-        dialog = open_dialog("F", product, **trial)
+def test_reminder_is_shown_once_per_day_in_last_week_of_trial(
+    open_dialog, trial_arguments, local_license
+):
+    def start_shows_reminder(product):
+        dialog = open_dialog("F", product, **trial_arguments)
         wait_until(lambda: "days left" in str(dialog.advance()) or dialog.is_done, "either")
         if was_shown := not dialog.is_done:
             dialog.press(dialog.advance().cancel)
@@ -371,130 +445,152 @@ def test_the_reminder_comes_in_the_last_days_once_a_day(open_dialog, trial, loca
             assert lease.valid
         return was_shown
 
-    assert not is_reminded(SKETCH)
+    # The trial lasts 30 days, so its last week begins after day 23.
+    assert not start_shows_reminder(SKETCH)
     local_license.move_clock(days=22.9)
-    assert not is_reminded(SKETCH)
+    assert not start_shows_reminder(SKETCH)
     local_license.move_clock(days=0.2)
-    assert not is_reminded(None)
-    assert not is_reminded(Product("Sketch", remind_days=0))
-    assert is_reminded(SKETCH)
+    assert not start_shows_reminder(None)
+    assert not start_shows_reminder(Product("Sketch", remind_days=0))
+    assert start_shows_reminder(SKETCH)
     local_license.move_clock(days=0.9)
-    assert not is_reminded(SKETCH)
+    assert not start_shows_reminder(SKETCH)
     local_license.move_clock(days=0.2)
-    assert is_reminded(SKETCH)
+    assert start_shows_reminder(SKETCH)
 
 
-def test_a_reminder_that_cannot_be_noted_is_left_out(open_dialog, local_license, monkeypatch):
-    def fail(*_):
+def test_reminder_is_skipped_if_its_time_cannot_be_recorded(
+    open_dialog, local_license, monkeypatch
+):
+    def raise_disk_full(*_):
         raise ConfigError("The disk is full.")
 
-    monkeypatch.setattr(LicenseUsageRecord, "record_use", fail)
-    local_license.write("F", expires=day(3))
+    monkeypatch.setattr(LicenseUsageRecord, "record_use", raise_disk_full)
+    local_license.write("F", expires=days_from_today(3))
+    # A reminder would keep the dialog open, and this wait would time out.
     wait_for_lease(open_dialog("F", SKETCH, **local_license.arguments)).checkin()
 
 
-def test_no_reminder_follows_the_entry_of_a_short_license(open_dialog, sell, local_license):
+def test_no_reminder_immediately_after_installing_short_license(
+    open_dialog, issue_local_license, local_license
+):
     dialog = open_dialog("F", SKETCH, **local_license.arguments)
     wait_for_page(dialog, PageKind.NO_LICENSE)
-    dialog.press(ButtonAction.PASTE, sell(expires=day(3)))
+    dialog.press(ButtonAction.PASTE, issue_local_license(expires=days_from_today(3)))
+    # A reminder would keep the dialog open, and this wait would time out.
     wait_for_lease(dialog).checkin()
 
 
-def test_a_seat_whose_license_ends_soon_brings_no_reminder(open_dialog, server, local_license):
-    start_signed_server(server, local_license, Feature("F", seats=1, expires=day(3)))
+def test_no_reminder_for_expiring_server_license(open_dialog, server, local_license):
+    start_signed_server(server, local_license, Feature("F", seats=1, expires=days_from_today(3)))
     dialog = open_dialog("F", SKETCH, servers=server.servername, **local_license.arguments)
+    # A reminder would keep the dialog open, and this wait would time out.
     wait_for_lease(dialog).checkin()
 
 
 @pytest.mark.parametrize("is_shipped", [True, False])
-def test_a_user_whose_site_has_the_feature_is_never_told_to_buy(
+def test_user_with_site_server_is_never_prompted_to_buy(
     open_dialog, server, local_license, tmp_path, is_shipped
 ):
     local_license.write_trial("F", days=3, shipped=is_shipped)
     write_site_servername(tmp_path, server.servername)
     arguments = local_license.arguments | {"timeout": 0}
+
+    # The trial is about to expire, and the server is down.
     reminder = open_dialog("F", SKETCH, **arguments)
-    assert_no_sale(wait_for_page(reminder, PageKind.LEASE, "CHANGE_SERVER"))
+    assert_no_purchase_prompt(wait_for_page(reminder, PageKind.LEASE, "CHANGE_SERVER"))
     reminder.take_lease().checkin()
+
+    # The trial has expired, and the server is still down.
     local_license.move_clock(days=4)
-    assert_no_sale(
-        wait_for_page(down := open_dialog("F", SKETCH, **arguments), PageKind.NO_RESPONSE)
+    assert_no_purchase_prompt(
+        wait_for_page(outage_dialog := open_dialog("F", SKETCH, **arguments), PageKind.NO_RESPONSE)
     )
-    down.__exit__()
+    outage_dialog.__exit__()
+
+    # The server is up, but a user on host pc7 has the only seat.
     start_signed_server(server, local_license, Feature("F", seats=1)).checkout()
     page = wait_for_page(
         open_dialog("F", SKETCH, **local_license.arguments), PageKind.QUEUED, "pc7"
     )
-    assert_no_sale(page)
+    assert_no_purchase_prompt(page)
     assert "a license for Sketch" in page.text
 
 
-@pytest.mark.parametrize("served", ["2.0", "1.0"])
-def test_during_a_trial_the_site_is_asked_for_the_version(
-    open_dialog, server, local_license, tmp_path, served
+@pytest.mark.parametrize("server_version", ["2.0", "1.0"])
+def test_trial_window_offers_purchase_only_if_server_version_is_too_old(
+    open_dialog, server, local_license, tmp_path, server_version
 ):
-    start_signed_server(server, local_license, Feature("F", seats=1, version=served))
+    start_signed_server(server, local_license, Feature("F", seats=1, version=server_version))
     write_site_servername(tmp_path, server.servername)
     local_license.write_trial("F", version="2.0")
+
     lease = checkout("F", version="2.0", **local_license.arguments)
-    words = "from your license server" if served == "2.0" else "buy Sketch"
-    page = wait_for_page(open_dialog(lease, SKETCH), PageKind.LEASE, words)
-    assert (find_purchase_button(page) is None) == (served == "2.0")
+    expected_text = "from your license server" if server_version == "2.0" else "buy Sketch"
+    page = wait_for_page(open_dialog(lease, SKETCH), PageKind.LEASE, expected_text)
+    assert (find_purchase_button(page) is None) == (server_version == "2.0")
 
 
-def test_a_license_that_ends_while_the_site_is_down_sends_nobody_to_buy(
+def test_license_expiry_while_site_server_is_down_does_not_prompt_to_buy(
     open_dialog, server, local_license, tmp_path
 ):
     write_site_servername(tmp_path, server.servername)
-    local_license.write("F", expires=day(3))
+    local_license.write("F", expires=days_from_today(3))
     dialog = open_dialog(checkout("F", **local_license.arguments), SKETCH)
     local_license.move_clock(days=31)
-    assert_no_sale(wait_for_page(dialog, PageKind.LEASE, "Sketch has no license"))
+    assert_no_purchase_prompt(wait_for_page(dialog, PageKind.LEASE, "Sketch has no license"))
 
 
-def test_a_site_without_the_feature_does_not_hinder_a_sale(
-    open_dialog, server, trial, local_license, tmp_path
+def test_purchase_is_offered_if_site_server_does_not_have_feature(
+    open_dialog, server, trial_arguments, local_license, tmp_path
 ):
     write_site_servername(
         tmp_path, start_signed_server(server, local_license, Feature("G", seats=1)).servername
     )
     wait_for_page(
-        open_dialog(lease := checkout("F", **trial), SKETCH), PageKind.LEASE, "Action.BUY"
+        open_dialog(lease := checkout("F", **trial_arguments), SKETCH), PageKind.LEASE, "Action.BUY"
     )
+
+    # The same applies after the 30-day trial has expired.
     lease.checkin()
     local_license.move_clock(days=31)
     assert (
-        wait_for_page(open_dialog("F", SKETCH, **trial), PageKind.REFUSED).default
+        wait_for_page(open_dialog("F", SKETCH, **trial_arguments), PageKind.REFUSED).default
         is ButtonAction.BUY
     )
 
 
-def name_server(dialog, name):
+def enter_server(dialog, servername):
     dialog.press(ButtonAction.CHANGE_SERVER)
-    dialog.press(ButtonAction.CONNECT, name)
+    dialog.press(ButtonAction.CONNECT, servername)
 
 
-def test_from_the_trial_to_a_seat_and_a_loan_and_back(open_dialog, server, trial, local_license):
+def test_window_switches_trial_to_server_then_borrows_extends_and_returns(
+    open_dialog, server, trial_arguments, local_license
+):
     start_signed_server(
-        server, local_license, Feature("F", seats=1, borrow_hours=240, expires=day(99))
+        server, local_license, Feature("F", seats=1, borrow_hours=240, expires=days_from_today(99))
     )
-    dialog = open_dialog(lease := checkout("F", **trial), SKETCH)
-    name_server(dialog, server.servername)
+    dialog = open_dialog(lease := checkout("F", **trial_arguments), SKETCH)
+    enter_server(dialog, server.servername)
     page = wait_for_page(dialog, PageKind.LEASE, server.servername)
     assert lease.is_local is False
     assert server.pool()["in_use"] == 1
     assert str(find_servername().servername) == server.servername
-    assert facts(page)["License valid until:"] == str(day(99))
+    assert page_facts(page)["License valid until:"] == str(days_from_today(99))
+    # There is one choice for each calendar day within the 240-hour borrow limit.
     assert len(page.field.choices) in (10, 11)
-    assert_no_sale(page)
+    assert_no_purchase_prompt(page)
 
-    dialog.press(ButtonAction.BORROW, chosen := page.field.choices[2])
+    dialog.press(ButtonAction.BORROW, borrow_end := page.field.choices[2])
     page = wait_for_page(dialog, PageKind.LEASE, "is borrowed until")
-    assert facts(page)["Borrowed until:"] == chosen == format_borrow_end(lease.borrowed_until)
-    assert chosen not in page.field.choices
-    dialog.press(ButtonAction.EXTEND, later := page.field.choices[1])
-    wait_for_page(dialog, PageKind.LEASE, f"is borrowed until {later}")
-    assert format_borrow_end(lease.borrowed_until) == later
+    assert (
+        page_facts(page)["Borrowed until:"] == borrow_end == format_borrow_end(lease.borrowed_until)
+    )
+    assert borrow_end not in page.field.choices
+    dialog.press(ButtonAction.EXTEND, extended_end := page.field.choices[1])
+    wait_for_page(dialog, PageKind.LEASE, f"is borrowed until {extended_end}")
+    assert format_borrow_end(lease.borrowed_until) == extended_end
     assert server.pool()["in_use"] == 1
 
     dialog.press(ButtonAction.RETURN)
@@ -507,16 +603,19 @@ def test_from_the_trial_to_a_seat_and_a_loan_and_back(open_dialog, server, trial
     assert wait_for_page(dialog, PageKind.LEASE, "released its license").offers == ()
 
 
-def test_a_seat_that_may_not_be_borrowed_and_a_loan_that_is_denied(open_dialog, server):
+def test_window_explains_why_seat_cannot_be_borrowed(open_dialog, server):
     server.options_file.write_text("BORROW_LOWWATER F 1\n")
-    name = server.start().servername
+    servername = server.start().servername
+    # The license does not allow borrowing G.
     assert (
         wait_for_page(
-            open_dialog(checkout("G", servers=name)), PageKind.LEASE, "cannot be borrowed"
+            open_dialog(checkout("G", servers=servername)), PageKind.LEASE, "cannot be borrowed"
         ).field
         is None
     )
-    dialog = open_dialog(lease := checkout("F", servers=name), SKETCH)
+
+    # F is borrowable, but BORROW_LOWWATER keeps its only seat on the server.
+    dialog = open_dialog(lease := checkout("F", servers=servername), SKETCH)
     dialog.press(
         ButtonAction.BORROW, wait_for_page(dialog, PageKind.LEASE, "Borrow until").field.text
     )
@@ -525,83 +624,98 @@ def test_a_seat_that_may_not_be_borrowed_and_a_loan_that_is_denied(open_dialog, 
     assert lease.is_borrowed is False
 
 
-def test_only_a_server_that_serves_replaces_the_present_one(open_dialog, server, tmp_path):
+def test_lease_moves_to_entered_server_only_once_it_grants_seat(open_dialog, server, tmp_path):
     write_site_servername(tmp_path, server.start().servername)
     dialog = open_dialog(lease := checkout("F", timeout=2))
-    with ServerProcess(tmp_path / "new") as new:
-        name_server(dialog, new.servername)
-        assert wait_for_page(dialog, PageKind.SERVER, "cannot be reached").server == new.servername
-        new.options_file.write_text("INCLUDE F USER somebody-else\n")
-        dialog.press(ButtonAction.CONNECT, new.start().servername)
+    with ServerProcess(tmp_path / "new") as new_server:
+        enter_server(dialog, new_server.servername)
+        assert (
+            wait_for_page(dialog, PageKind.SERVER, "cannot be reached").server
+            == new_server.servername
+        )
+
+        new_server.options_file.write_text("INCLUDE F USER somebody-else\n")
+        dialog.press(ButtonAction.CONNECT, new_server.start().servername)
         wait_for_page(dialog, PageKind.SERVER, "not allowed")
         assert lease.valid is True
         assert server.pool()["in_use"] == 1
         assert not (tmp_path / "user").exists()
-        new.kill()
-        new.options_file.unlink()
-        dialog.press(ButtonAction.CONNECT, new.start().servername)
-        wait_for_page(dialog, PageKind.LEASE, new.servername)
+
+        new_server.kill()
+        new_server.options_file.unlink()
+        dialog.press(ButtonAction.CONNECT, new_server.start().servername)
+        wait_for_page(dialog, PageKind.LEASE, new_server.servername)
         wait_until(lambda: server.pool()["in_use"] == 0, "the old seat is returned")
         assert lease.valid is True
-        assert new.pool()["in_use"] == 1
+        assert new_server.pool()["in_use"] == 1
         lease.checkin()
 
 
-def test_a_silent_server_is_not_saved_because_the_trial_serves(
-    open_dialog, server, trial, tmp_path
+def test_unreachable_server_is_not_saved_when_checkout_falls_back_to_trial(
+    open_dialog, server, trial_arguments, tmp_path
 ):
-    name_server(dialog := open_dialog(timeout=0, **trial), server.servername)
+    enter_server(dialog := open_dialog(timeout=0, **trial_arguments), server.servername)
     with wait_for_lease(dialog) as lease:
         assert lease.is_trial
     assert not (tmp_path / "user").exists()
 
 
-def test_a_full_pool_is_saved_and_the_trial_goes_on(open_dialog, server, trial, local_license):
+def test_entered_server_with_full_pool_is_saved_and_trial_continues(
+    open_dialog, server, trial_arguments, local_license
+):
     start_signed_server(server, local_license, Feature("F", seats=1)).checkout()
-    dialog = open_dialog(lease := checkout("F", **trial), SKETCH)
+    dialog = open_dialog(lease := checkout("F", **trial_arguments), SKETCH)
     wait_for_page(dialog, PageKind.LEASE, "Action.BUY")
-    name_server(dialog, server.servername)
-    assert_no_sale(wait_for_page(dialog, PageKind.LEASE, "all its licenses are in use"))
-    assert_no_sale(wait_for_page(dialog, PageKind.LEASE, "from your license server"))
+
+    enter_server(dialog, server.servername)
+    assert_no_purchase_prompt(wait_for_page(dialog, PageKind.LEASE, "all its licenses are in use"))
+    assert_no_purchase_prompt(wait_for_page(dialog, PageKind.LEASE, "from your license server"))
     assert lease.valid is True
     assert lease.is_trial is True
     assert str(find_servername().servername) == server.servername
 
 
-def test_a_trial_that_ends_in_the_open_window_is_replaced_by_a_license(
-    open_dialog, trial, sell, local_license
+def test_pasted_license_restores_lease_after_trial_expires_in_open_window(
+    open_dialog, trial_arguments, issue_local_license, local_license
 ):
-    dialog = open_dialog(lease := checkout("F", **trial), SKETCH)
+    dialog = open_dialog(lease := checkout("F", **trial_arguments), SKETCH)
     local_license.move_clock(days=31)
     page = wait_for_page(dialog, PageKind.LEASE, "has ended")
     assert page.heading == "Sketch has no license"
     assert wait_for_page(dialog, PageKind.LEASE, "Action.BUY").default is ButtonAction.BUY
-    dialog.press(ButtonAction.PASTE, sell())
+
+    dialog.press(ButtonAction.PASTE, issue_local_license())
     wait_for_page(dialog, PageKind.CONFIRMATION, "ready to use")
     assert lease.valid
 
 
-@pytest.mark.parametrize("reacquire, words", [("auto", "as you use it"), ("never", "will not try")])
-def test_a_lost_seat_says_why_and_the_user_can_queue(open_dialog, server, reacquire, words):
+@pytest.mark.parametrize(
+    "reacquire, expected_text", [("auto", "as you use it"), ("never", "will not try")]
+)
+def test_window_explains_idle_timeout_and_retry_queues_for_seat(
+    open_dialog, server, reacquire, expected_text
+):
     server.options_file.write_text("TIMEOUTALL 2\n")
     lease = checkout("F", servers=server.start().servername, reacquire=reacquire)
     lease.touch()
     dialog = open_dialog(lease, SKETCH)
     page = wait_for_page(dialog, PageKind.LEASE, "not used for a while")
-    assert words in page.status
-    assert_no_sale(page)
+    assert expected_text in page.status
+    assert_no_purchase_prompt(page)
+
     wait_until(lambda: server.pool()["in_use"] == 0, "the seat is free")
-    server.checkout(taken := new_checkout_id())
+    # Another user, on host pc7, takes the only seat.
+    server.checkout(other_checkout_id := new_checkout_id())
     with lease.busy():
         dialog.press(ButtonAction.RETRY)
         wait_for_page(dialog, PageKind.QUEUED, "pc7")
         wait_for_page(dialog, PageKind.QUEUED, "number 1 of 1")
-        server.checkin(taken)
+        server.checkin(other_checkout_id)
         wait_for_page(dialog, PageKind.LEASE, "from your server")
         assert lease.valid
 
 
-def test_a_seat_that_the_administrator_removed_is_taken_again_only_on_request(open_dialog, server):
+def test_revoked_seat_is_reclaimed_only_when_user_retries(open_dialog, server):
     with Client(server.start().servername) as client:
         dialog = open_dialog(lease := client.checkout("F", ttl=1))
         user = server.pool()["holders"][0]["holder"]["user"]
@@ -609,26 +723,27 @@ def test_a_seat_that_the_administrator_removed_is_taken_again_only_on_request(op
         page = wait_for_page(dialog, PageKind.LEASE, "has revoked")
         assert "will not try" in page.status
         assert "revoked your license for F. Close this window, save your work" in page.text
+
         dialog.press(ButtonAction.RETRY)
         wait_for_page(dialog, PageKind.LEASE, "from your server")
         assert lease.valid is True
         assert server.pool()["in_use"] == 1
 
 
-def test_a_shared_seat_has_a_window_too(open_dialog, server):
+def test_window_shows_server_of_shared_seat(open_dialog, server):
     wait_for_page(
         open_dialog(seat("F", servers=server.start().servername)), PageKind.LEASE, server.servername
     )
 
 
-def test_after_a_trial_without_a_license_file_only_a_server_is_offered(
-    open_dialog, trial, local_license
+def test_expired_trial_offers_only_server_without_license_file_argument(
+    open_dialog, trial_arguments, local_license
 ):
-    del trial["license_file"]
-    checkout("F", **trial).checkin()
+    del trial_arguments["license_file"]
+    checkout("F", **trial_arguments).checkin()
     local_license.move_clock(days=31)
     page = wait_for_page(
-        open_dialog("F", Product("Sketch", activate=print), **trial), PageKind.NO_LICENSE
+        open_dialog("F", Product("Sketch", activate=print), **trial_arguments), PageKind.NO_LICENSE
     )
     assert set(page.buttons) == {ButtonAction.HELP, ButtonAction.USE_SERVER, ButtonAction.CANCEL}
 
@@ -637,7 +752,7 @@ NOON = datetime(2030, 1, 10, 12, 7).astimezone()
 
 
 @pytest.mark.parametrize(
-    "hours, last_day, until, shown",
+    "limit_hours, license_expires, borrowed_until, expected_labels",
     [
         (0, None, None, []),
         (3, None, None, ["Thursday, 2030-01-10 15:00"]),
@@ -646,8 +761,15 @@ NOON = datetime(2030, 1, 10, 12, 7).astimezone()
         (24, date(2030, 1, 8), None, []),
     ],
 )
-def test_the_days_of_a_loan_end_at_its_limit(hours, last_day, until, shown):
+def test_borrow_end_choices_respect_borrow_limit_and_license_expiry(
+    limit_hours, license_expires, borrowed_until, expected_labels
+):
     assert (
-        list(map(format_borrow_end, list_borrow_end_choices(NOON, hours * 3600, last_day, until)))
-        == shown
+        list(
+            map(
+                format_borrow_end,
+                list_borrow_end_choices(NOON, limit_hours * 3600, license_expires, borrowed_until),
+            )
+        )
+        == expected_labels
     )

@@ -11,7 +11,7 @@ from palclient.translation.released_texts import RELEASED_IDS
 CAUSES = ["", "a-future-cause", "not-running", "loan-ended", "license-ended"]
 
 
-def lose(cause):
+def simulate_lease_loss(cause):
     """Return the error of a lost lease, and the window's text about that lease."""
     error = LeaseLost("lost", reason="lost", last_confirmed_s_ago=1, feature="F", cause=cause)
 
@@ -29,27 +29,30 @@ def lose(cause):
 
 
 @pytest.fixture
-def install():
+def install_gettext():
+    """A function that installs a callable as the translation catalog until the test ends."""
     yield lambda gettext: install_translation(SimpleNamespace(gettext=gettext))
     install_translation(None)
 
 
 @pytest.mark.parametrize("cause", [*CAUSES, "id-returned"])
-def test_only_the_window_says_to_close_it_first(cause):
-    error, text = lose(cause)
-    assert "Close this window, save your work" in text
-    assert "Save your work" not in text
+def test_only_window_text_says_to_close_window_before_saving(cause):
+    """The window is modal, so it blocks the application's Save button."""
+    error, window_text = simulate_lease_loss(cause)
+    assert "Close this window, save your work" in window_text
+    assert "Save your work" not in window_text
     assert "Save your work" in error.user_message
 
 
 @pytest.mark.parametrize("cause", CAUSES)
-def test_an_older_catalog_still_translates_the_message(install, cause):
-    install(lambda text: text if text in RELEASED_IDS else f"<{text}>")
-    error, text = lose(cause)
+def test_older_catalog_falls_back_to_translated_error_message(install_gettext, cause):
+    # Angle brackets mark a translation. The keys of RELEASED_IDS are too new for this catalog.
+    install_gettext(lambda text: text if text in RELEASED_IDS else f"<{text}>")
+    error, text = simulate_lease_loss(cause)
     assert text == error.user_message
     assert text.startswith("<")
 
 
-def test_a_current_catalog_translates_the_window_text(install):
-    install(lambda text: f"<{text}>")
-    assert lose("")[1].startswith("<The license was lost. Close this window")
+def test_current_catalog_translates_window_text(install_gettext):
+    install_gettext(lambda text: f"<{text}>")
+    assert simulate_lease_loss("")[1].startswith("<The license was lost. Close this window")

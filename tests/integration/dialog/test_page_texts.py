@@ -9,7 +9,8 @@ from tests.support.fixtures.dialogs import environ, open_dialog, open_help, serv
 pytestmark = pytest.mark.real
 
 
-def test_full_pool_is_reported_once(open_dialog, server):
+def test_full_pool_text_does_not_repeat_heading(open_dialog, server):
+    # Another user takes the only seat.
     server.start().checkout()
     dialog = open_dialog(servers=server.servername, wait=0)
     page = wait_for_page(dialog, PageKind.POOL_FULL)
@@ -27,13 +28,14 @@ def test_reserved_seat_is_not_reported_as_in_use(open_dialog, server):
     server.license_file.with_name(f"{server.vendor}.opt").write_text(
         "RESERVE 1 F USER someone-else\n"
     )
+    # Another user takes the unreserved seat.
     server.start().checkout()
     page = wait_for_page(open_dialog(servers=server.servername, wait=0), PageKind.POOL_FULL)
     assert page.heading == "No license is available to you right now"
     assert "reserved for other users" in page.text
 
 
-def test_denial_does_not_sound_final(open_dialog, server):
+def test_denial_page_has_neutral_heading_and_defaults_to_retry(open_dialog, server):
     page = wait_for_page(
         open_dialog("UNKNOWN", servers=server.start().servername), PageKind.REFUSED
     )
@@ -41,7 +43,7 @@ def test_denial_does_not_sound_final(open_dialog, server):
     assert page.default is ButtonAction.RETRY
 
 
-def test_unreachable_server_is_reported_once(open_dialog, server):
+def test_unreachable_server_text_does_not_repeat_heading(open_dialog, server):
     page = wait_for_page(open_dialog(servers=server.servername, timeout=0), PageKind.NO_RESPONSE)
     assert page.heading == "Waiting for the license server"
     assert page.text.startswith("The license server cannot be reached.")

@@ -1,4 +1,4 @@
-"""The dialog's field for the server, without a window: TLS, access keys, triads, mailed names."""
+"""Entering a server in the dialog: TLS, access keys, triads and names pasted from email."""
 # ruff: noqa: F811 - fixtures
 
 import pytest
@@ -21,13 +21,13 @@ from tests.support.processes.servers import ServerProcess
 
 pytestmark = pytest.mark.real
 
-KEY = "the-key-of-the-site-0123"
-NO_TLS = "does not offer a secure connection"
+ACCESS_KEY = "the-key-of-the-site-0123"
+NO_TLS_MESSAGE = "does not offer a secure connection"
 
 
 @pytest.fixture
-def certificate(tmp_path):
-    """Return the flags of a server with TLS; ca.pem is its authority."""
+def untrusted_tls_flags(tmp_path):
+    """Server flags that enable TLS with a certificate from a new CA, which is saved as ca.pem."""
     authority, pem = trustme.CA(), tmp_path / "tls.pem"
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
@@ -35,18 +35,20 @@ def certificate(tmp_path):
 
 
 @pytest.fixture
-def trusted(certificate, tmp_path, monkeypatch):
+def trusted_tls_flags(untrusted_tls_flags, tmp_path, monkeypatch):
+    """Server flags that enable TLS with a certificate that the client trusts."""
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
-    return certificate
+    return untrusted_tls_flags
 
 
 @pytest.fixture
-def keyed(tmp_path):
-    (keys := tmp_path / "keys").write_text(KEY)
-    return "--access-keys", keys
+def access_key_flags(tmp_path):
+    """Server flags that make it require an access key."""
+    (keys_file := tmp_path / "keys").write_text(ACCESS_KEY)
+    return "--access-keys", keys_file
 
 
-def connect(dialog, text):
+def enter_server(dialog, text):
     dialog.press(ButtonAction.CHANGE_SERVER)
     wait_for_page(dialog, PageKind.SERVER)
     dialog.press(ButtonAction.CONNECT, text)
@@ -54,113 +56,140 @@ def connect(dialog, text):
 
 
 @pytest.mark.parametrize(
-    "form", ["{port}@127.0.0.1", "https://127.0.0.1:{port}/", "https://127.0.0.1:{port}/console/"]
+    "address_template",
+    ["{port}@127.0.0.1", "https://127.0.0.1:{port}/", "https://127.0.0.1:{port}/console/"],
 )
-def test_tls_is_found_and_saved(open_dialog, server, trusted, form):
-    wait_for_lease(connect(open_dialog(), form.format(port=server.start(*trusted).port))).checkin()
+def test_tls_of_entered_server_is_detected_and_saved(
+    open_dialog, server, trusted_tls_flags, address_template
+):
+    wait_for_lease(
+        enter_server(
+            open_dialog(), address_template.format(port=server.start(*trusted_tls_flags).port)
+        )
+    ).checkin()
     assert find_servername().tls.wanted
     checkout("F").checkin()
 
 
-def test_tls_is_preferred_while_the_server_still_allows_plain(open_dialog, server, trusted):
+def test_tls_is_preferred_if_server_also_allows_plain_http(open_dialog, server, trusted_tls_flags):
     wait_for_lease(
-        connect(open_dialog(), server.start(*trusted, "--allow-plain").servername)
+        enter_server(open_dialog(), server.start(*trusted_tls_flags, "--allow-plain").servername)
     ).checkin()
     assert find_servername().tls.wanted
 
 
-def test_tls_is_found_for_the_server_in_force_and_for_one_that_starts_late(
-    open_dialog, server, trusted, tmp_path
+def test_tls_is_detected_when_reentered_site_server_starts_late(
+    open_dialog, server, trusted_tls_flags, tmp_path
 ):
     write_site_servername(tmp_path, server.servername)
-    dialog = connect(open_dialog(timeout=0.2), server.servername)
+    dialog = enter_server(open_dialog(timeout=0.2), server.servername)
     wait_for_page(dialog, PageKind.NO_RESPONSE)
-    server.start(*trusted)
+    server.start(*trusted_tls_flags)
     wait_for_lease(dialog).checkin()
     assert find_servername().tls.wanted
 
 
-def test_an_unknown_certificate_is_named_and_not_the_network(
-    open_dialog, server, certificate, tmp_path
+def test_untrusted_certificate_is_reported_and_server_is_not_saved(
+    open_dialog, server, untrusted_tls_flags, tmp_path
 ):
-    dialog = connect(open_dialog(timeout=0), server.start(*certificate).servername)
+    dialog = enter_server(open_dialog(timeout=0), server.start(*untrusted_tls_flags).servername)
     wait_for_page(dialog, PageKind.NO_RESPONSE, "an authority that this computer does not trust")
     assert not (tmp_path / "user").exists()
 
 
-@pytest.mark.parametrize("by", ["address", "file", "lines"])
-def test_tls_is_never_turned_off(open_dialog, server, tmp_path, by):
-    text = f"https://127.0.0.1:{server.start().port}"
-    if by == "file":
+@pytest.mark.parametrize("tls_required_by", ["address", "file", "lines"])
+def test_required_tls_is_never_downgraded_for_plain_http_server(
+    open_dialog, server, tmp_path, tls_required_by
+):
+    server_input = f"https://127.0.0.1:{server.start().port}"
+    if tls_required_by == "file":
         write_site_servername(tmp_path, "1@127.0.0.1", "TLS=yes")
-        text = server.servername
-    elif by == "lines":
-        text = f"SERVERNAME={server.servername}\nTLS=yes"
-    wait_for_page(connect(open_dialog(timeout=0), text), PageKind.REFUSED, NO_TLS)
+        server_input = server.servername
+    elif tls_required_by == "lines":
+        server_input = f"SERVERNAME={server.servername}\nTLS=yes"
+
+    wait_for_page(
+        enter_server(open_dialog(timeout=0), server_input), PageKind.REFUSED, NO_TLS_MESSAGE
+    )
     assert server.pool()["in_use"] == 0
     assert not (tmp_path / "user").exists()
 
 
-def test_tls_stays_required_while_the_server_is_down(open_dialog, server):
-    dialog = connect(open_dialog(timeout=0), f"https://127.0.0.1:{server.port}")
+def test_https_address_still_requires_tls_on_retry_after_outage(open_dialog, server):
+    dialog = enter_server(open_dialog(timeout=0), f"https://127.0.0.1:{server.port}")
     wait_for_page(dialog, PageKind.NO_RESPONSE)
     server.start()
     dialog.press(ButtonAction.RETRY)
-    wait_for_page(dialog, PageKind.REFUSED, NO_TLS)
+    wait_for_page(dialog, PageKind.REFUSED, NO_TLS_MESSAGE)
     assert server.pool()["in_use"] == 0
 
 
-def test_tls_stays_required_for_the_name_that_change_server_shows(open_dialog, server):
-    dialog = connect(open_dialog(timeout=0), f"https://127.0.0.1:{server.start().port}")
-    wait_for_page(dialog, PageKind.REFUSED, NO_TLS)
+def test_https_address_still_requires_tls_when_prefilled_name_is_submitted(open_dialog, server):
+    dialog = enter_server(open_dialog(timeout=0), f"https://127.0.0.1:{server.start().port}")
+    wait_for_page(dialog, PageKind.REFUSED, NO_TLS_MESSAGE)
     dialog.press(ButtonAction.CHANGE_SERVER)
     dialog.press(ButtonAction.CONNECT, wait_for_page(dialog, PageKind.SERVER).server)
-    wait_for_page(dialog, PageKind.REFUSED, NO_TLS)
+    wait_for_page(dialog, PageKind.REFUSED, NO_TLS_MESSAGE)
     assert server.pool()["in_use"] == 0
 
 
-def test_a_plain_server_is_refused_with_the_file_that_has_saved_tls(
-    open_dialog, server, trusted, tmp_path
+def test_plain_server_is_rejected_naming_ini_file_that_requires_tls(
+    open_dialog, server, trusted_tls_flags, tmp_path
 ):
-    lease = wait_for_lease(connect(open_dialog(), server.start(*trusted).servername))
-    saved = (path := tmp_path / "user/palclient.ini").read_bytes()
-    with ServerProcess(tmp_path / "plain") as plain:
-        dialog = connect(open_dialog(lease), plain.start().servername)
-        assert "date" not in wait_for_page(dialog, PageKind.SERVER, NO_TLS).problem
+    # Connecting to a TLS server saves the TLS requirement in the user's INI file.
+    lease = wait_for_lease(enter_server(open_dialog(), server.start(*trusted_tls_flags).servername))
+    saved_content = (user_ini := tmp_path / "user/palclient.ini").read_bytes()
+
+    with ServerProcess(tmp_path / "plain") as plain_server:
+        dialog = enter_server(open_dialog(lease), plain_server.start().servername)
+        # Advice to check the computer's date applies only to certificate errors.
+        assert "date" not in wait_for_page(dialog, PageKind.SERVER, NO_TLS_MESSAGE).problem
         details = dialog.press(ButtonAction.COPY_DETAILS)
-        assert str(path) in details.partition(f"{plain.servername} does not support TLS")[2]
+        assert (
+            str(user_ini) in details.partition(f"{plain_server.servername} does not support TLS")[2]
+        )
         assert lease.valid is True
-        assert plain.pool()["in_use"] == 0
-        assert path.read_bytes() == saved
+        assert plain_server.pool()["in_use"] == 0
+        assert user_ini.read_bytes() == saved_content
 
 
-def test_a_plain_server_in_force_is_not_blamed_on_the_date(open_dialog, server, tmp_path):
+def test_server_without_tls_is_not_reported_as_wrong_date(open_dialog, server, tmp_path):
+    """Advice to check the computer's date applies only to certificate errors."""
     write_site_servername(tmp_path, server.start().servername, "TLS=yes")
-    assert "date" not in wait_for_page(open_dialog(timeout=0), PageKind.NO_RESPONSE, NO_TLS).text
+    assert (
+        "date"
+        not in wait_for_page(open_dialog(timeout=0), PageKind.NO_RESPONSE, NO_TLS_MESSAGE).text
+    )
 
 
-def test_an_https_address_demands_tls_until_the_user_goes_back(open_dialog, server, tmp_path):
+def test_https_address_requires_tls_until_user_presses_back(open_dialog, server, tmp_path):
     write_site_servername(tmp_path, server.start().servername)
-    dialog = connect(open_dialog(checkout("F")), f"https://127.0.0.1:{server.port}")
-    dialog.press(ButtonAction.CONNECT, wait_for_page(dialog, PageKind.SERVER, NO_TLS).server)
-    wait_for_page(dialog, PageKind.SERVER, NO_TLS)
+    dialog = enter_server(open_dialog(checkout("F")), f"https://127.0.0.1:{server.port}")
+    # Submit the prefilled name again. The server supports only plain HTTP.
+    dialog.press(
+        ButtonAction.CONNECT, wait_for_page(dialog, PageKind.SERVER, NO_TLS_MESSAGE).server
+    )
+    wait_for_page(dialog, PageKind.SERVER, NO_TLS_MESSAGE)
+
     dialog.press(ButtonAction.BACK)
-    assert not wait_for_page(connect(dialog, server.servername), PageKind.LEASE).problem
+    assert not wait_for_page(enter_server(dialog, server.servername), PageKind.LEASE).problem
 
 
-@pytest.mark.parametrize("is_typed", [True, False])
-def test_an_access_key_is_asked_for_and_saved_once_it_is_right(
-    open_dialog, server, keyed, tmp_path, is_typed
+@pytest.mark.parametrize("is_server_entered", [True, False])
+def test_dialog_prompts_for_access_key_and_saves_only_correct_one(
+    open_dialog, server, access_key_flags, tmp_path, is_server_entered
 ):
-    server.start(*keyed)
-    if not is_typed:
+    server.start(*access_key_flags)
+    if not is_server_entered:
         write_site_servername(
             tmp_path, server.servername, "LICENSE_ACCESS_KEY=the-key-of-last-year"
         )
-    dialog = connect(open_dialog(), server.servername) if is_typed else open_dialog()
+
+    dialog = enter_server(open_dialog(), server.servername) if is_server_entered else open_dialog()
     page = wait_for_page(dialog, PageKind.REFUSED, "Access key:")
     assert page.field.is_secret is True
     assert page.problem == ""
+
     dialog.press(ButtonAction.USE_ACCESS_KEY, "two words")
     wait_for_page(dialog, PageKind.REFUSED, "single word")
     dialog.press(ButtonAction.USE_ACCESS_KEY, "a-wrong-key-0123456789")
@@ -168,45 +197,54 @@ def test_an_access_key_is_asked_for_and_saved_once_it_is_right(
         "did not accept this key"
         in wait_for_page(dialog, PageKind.REFUSED, "missing or incorrect").problem
     )
-    assert not any("wrong-key" in each.read_text() for each in tmp_path.glob("user/*"))
-    dialog.press(ButtonAction.USE_ACCESS_KEY, f" \u202aLICENSE_ACCESS_KEY={KEY}\u202c\n")
+    assert not any("wrong-key" in path.read_text() for path in tmp_path.glob("user/*"))
+
+    # A pasted key may include the setting's name, whitespace and Unicode direction marks.
+    dialog.press(ButtonAction.USE_ACCESS_KEY, f" \u202aLICENSE_ACCESS_KEY={ACCESS_KEY}\u202c\n")
     wait_for_lease(dialog).checkin()
     checkout("F").checkin()
 
 
-def test_the_lines_of_an_ini_file_can_be_pasted(open_dialog, server, keyed, trusted):
-    name = server.start(*keyed, *trusted).servername
-    lines = f"[License]\r\nSERVERNAME={name}\r\nTLS=yes\r\nLICENSE_ACCESS_KEY={KEY}\r\n"
-    wait_for_lease(connect(open_dialog(), lines)).checkin()
+def test_pasted_ini_lines_configure_server_tls_and_access_key(
+    open_dialog, server, access_key_flags, trusted_tls_flags
+):
+    servername = server.start(*access_key_flags, *trusted_tls_flags).servername
+    lines = (
+        f"[License]\r\nSERVERNAME={servername}\r\nTLS=yes\r\nLICENSE_ACCESS_KEY={ACCESS_KEY}\r\n"
+    )
+    wait_for_lease(enter_server(open_dialog(), lines)).checkin()
     checkout("F").checkin()
 
 
-def test_an_https_address_without_a_port_means_443():
-    typed = parse_server_input("https://licenses.test/console")
-    assert str(typed.servername) == "443@licenses.test"
-    assert typed.tls is True
+def test_https_address_defaults_to_port_443():
+    parsed = parse_server_input("https://licenses.test/console")
+    assert str(parsed.servername) == "443@licenses.test"
+    assert parsed.tls is True
 
 
 @pytest.fixture(scope="module")
-def three():
+def running_triad():
     with FakeTriad(features={"F": 1}, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving()
         yield triad
 
 
-@pytest.mark.parametrize("place", [0, 1])
-def test_for_one_server_of_a_triad_all_three_are_offered(open_dialog, three, tmp_path, place):
-    dialog = connect(open_dialog(), three.servername.split(",")[place])
+@pytest.mark.parametrize("node_index", [0, 1])
+def test_entering_one_triad_node_suggests_all_three(
+    open_dialog, running_triad, tmp_path, node_index
+):
+    dialog = enter_server(open_dialog(), running_triad.servername.split(",")[node_index])
     page = wait_for_page(dialog, PageKind.SERVER, "three-server cluster")
-    assert page.server == three.servername
+    assert page.server == running_triad.servername
     assert not (tmp_path / "user").exists()
+
     dialog.press(page.default, page.server)
     wait_for_lease(dialog).checkin()
-    assert str(find_servername().servername) == three.servername
+    assert str(find_servername().servername) == running_triad.servername
 
 
-def test_who_enters_the_one_server_again_gets_it(open_dialog, three):
-    dialog = connect(open_dialog(), primary := three.servername.split(",")[0])
+def test_entering_single_triad_node_again_declines_suggestion(open_dialog, running_triad):
+    dialog = enter_server(open_dialog(), primary := running_triad.servername.split(",")[0])
     wait_for_page(dialog, PageKind.SERVER, "three-server cluster")
     dialog.press(ButtonAction.CONNECT, primary)
     wait_for_lease(dialog).checkin()
@@ -214,7 +252,7 @@ def test_who_enters_the_one_server_again_gets_it(open_dialog, three):
 
 
 @pytest.mark.parametrize(
-    "sent, offered",
+    "pasted_text, suggestion",
     [
         ("27000@srv.test<mailto:27000@srv.test>", "27000@srv.test"),
         ("mailto:27000@srv.test", "27000@srv.test"),
@@ -223,8 +261,12 @@ def test_who_enters_the_one_server_again_gets_it(open_dialog, three):
         ("\u202anot a name\u202c", "not a name"),
     ],
 )
-def test_a_name_from_a_mail_is_offered_back(open_dialog, sent, offered):
+def test_server_name_mangled_by_email_is_cleaned_up_and_suggested(
+    open_dialog, pasted_text, suggestion
+):
     assert (
-        wait_for_page(connect(open_dialog(), sent), PageKind.SERVER, "problem='Th").server
-        == offered
+        wait_for_page(
+            enter_server(open_dialog(), pasted_text), PageKind.SERVER, "problem='Th"
+        ).server
+        == suggestion
     )

@@ -19,8 +19,11 @@ from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import new_checkout_id
 
 
-class View:
-    """A view without a toolkit. ``on_load`` and ``on_page`` stand for the system and the user."""
+class StubView:
+    """A dialog view without a GUI toolkit.
+
+    ``on_load`` replaces loading the toolkit. ``on_page`` may return a button to press.
+    """
 
     def __init__(self, on_load=lambda: None, on_page=lambda _: None):
         self.pressed = deque()
@@ -31,12 +34,14 @@ class View:
         self._deadline = time.monotonic() + WAIT_TIMEOUT_S
 
     def run_events(self, duration_ms):
+        """Sleep instead of running a GUI event loop; return whether the parent window is open."""
         assert is_dialog_open()
         assert time.monotonic() < self._deadline, self.pages
         time.sleep(duration_ms / 1000)
         return self.is_parent_open
 
     def draw(self, _title, page):
+        """Record the page, and press the button that ``on_page`` returns, if any."""
         self.pages.append(page)
         if action := self._on_page(page):
             self.pressed.append(action)
@@ -49,14 +54,15 @@ class View:
 
 
 def acquire(view, product=None, **arguments):
+    """Acquire feature F, using ``view`` in place of a real window."""
     return acquire_lease(lambda: view, startup.InitialCheckout("F", None, arguments, product))
 
 
-def lose_share():
+def raise_network_share_error():
     raise OSError("The network path was not found")
 
 
-class SlowCheckout:
+class BlockingCheckoutStub:
     """Gets a seat, but only returns it once ``may_return`` is set."""
 
     def __init__(self):
@@ -71,24 +77,26 @@ class SlowCheckout:
 
 
 @pytest.fixture
-def slow(monkeypatch):
+def slow_checkout(monkeypatch):
+    """Make the initial checkout block until ``may_return`` is set, so that the dialog opens."""
     monkeypatch.setattr(startup, "QUIET_S", 0.0)
-    monkeypatch.setattr(startup, "checkout", slow := SlowCheckout())
-    yield slow
-    slow.may_return.set()
+    monkeypatch.setattr(startup, "checkout", slow_checkout := BlockingCheckoutStub())
+    yield slow_checkout
+    slow_checkout.may_return.set()
 
 
 @pytest.fixture
-def ending_trial(local_license):
+def acquire_expiring_trial(local_license):
+    """An ``acquire`` function for a trial that is short enough to trigger the expiry reminder."""
     local_license.write_trial("F", days=3)
     return partial(acquire, product=Product("Sketch"), **local_license.arguments)
 
 
-def test_a_slow_checkout_is_not_repeated(server, slow):
+def test_dialog_takes_over_slow_checkout_without_repeating_it(server, slow_checkout):
     # The pool has one seat, so a second checkout would queue.
-    view = View(on_page=lambda _: slow.may_return.set())
+    view = StubView(on_page=lambda _: slow_checkout.may_return.set())
     with acquire(view, servers=server.start().servername) as lease:
-        assert [lease] == slow.leases
+        assert [lease] == slow_checkout.leases
         assert lease.valid
         assert {page.state for page in view.pages} == {PageKind.CONNECTING}
         assert server.pool()["in_use"] == 1
@@ -96,63 +104,76 @@ def test_a_slow_checkout_is_not_repeated(server, slow):
     assert not is_dialog_open()
 
 
-def test_a_denial_leads_to_the_queue(server):
-    server.start().checkout(taken := new_checkout_id())
+def test_acquire_queues_when_initial_checkout_finds_pool_full(server):
+    # Another user takes the only seat.
+    server.start().checkout(other_checkout_id := new_checkout_id())
 
     def release_seat(page):
         if "number 1 of 1" in str(page):
-            server.checkin(taken)
+            server.checkin(other_checkout_id)
 
-    with acquire(View(on_page=release_seat), servers=server.servername) as lease:
+    with acquire(StubView(on_page=release_seat), servers=server.servername) as lease:
         assert lease.valid
 
 
 @pytest.mark.parametrize("has_dialog", [False, True])
-def test_a_seat_that_arrives_after_cancel_is_released(server, slow, monkeypatch, has_dialog):
-    view = View()
+def test_seat_granted_after_parent_window_closes_is_released(
+    server, slow_checkout, monkeypatch, has_dialog
+):
+    view = StubView()
+    # QUIET_S is the delay before the dialog opens.
     monkeypatch.setattr(startup, "QUIET_S", 0.0 if has_dialog else WAIT_TIMEOUT_S)
     run_events = view.run_events
-    view.run_events = lambda duration_ms: run_events(duration_ms) and not slow.leases
+    # Report the parent window as closed once the server has granted the seat.
+    view.run_events = lambda duration_ms: run_events(duration_ms) and not slow_checkout.leases
+
     assert acquire(view, servers=server.start().servername) is None
-    slow.may_return.set()
+    slow_checkout.may_return.set()
     wait_until(lambda: server.pool()["in_use"] == 0, "the check-in")
 
 
-def test_a_slow_checkout_succeeds_if_the_dialog_cannot_be_loaded(server, slow, caplog):
-    view = View(on_load=lambda: slow.may_return.set() or lose_share())
+def test_slow_checkout_succeeds_if_dialog_cannot_be_loaded(server, slow_checkout, caplog):
+    view = StubView(on_load=lambda: slow_checkout.may_return.set() or raise_network_share_error())
     with acquire(view, servers=server.start().servername) as lease:
         assert lease.valid
     assert "cannot load the license dialog: The network path" in caplog.text
 
 
-def test_a_denial_raises_the_import_error_if_the_dialog_cannot_be_loaded(server, monkeypatch):
+def test_denial_raises_import_error_if_dialog_cannot_be_loaded(server, monkeypatch):
+    # Another user takes the only seat.
     server.start().checkout()
     monkeypatch.setitem(sys.modules, "palclient.dialog.controller.dialog_controller", None)
     with pytest.raises(ImportError):
-        acquire(View(), servers=server.servername)
+        acquire(StubView(), servers=server.servername)
     assert server.pool()["queued"] == 0
 
 
-def test_a_reminder_is_shown_once(ending_trial, monkeypatch):
+def test_expiry_reminder_is_shown_on_first_start_but_not_second(
+    acquire_expiring_trial, monkeypatch
+):
     monkeypatch.setattr(startup, "QUIET_S", WAIT_TIMEOUT_S)
     for is_due in (True, False):
-        view = View(on_page=lambda page: page.state is PageKind.LEASE and ButtonAction.CONTINUE)
-        with ending_trial(view) as lease:
+        view = StubView(on_page=lambda page: page.state is PageKind.LEASE and ButtonAction.CONTINUE)
+        with acquire_expiring_trial(view) as lease:
             assert lease.valid
         assert any("Trial of Sketch" in str(page) for page in view.pages) == is_due
 
 
 @pytest.mark.parametrize("module", ["controller.dialog_controller", "services.reminder_schedule"])
-def test_a_reminder_that_cannot_be_loaded_does_not_end_the_lease(ending_trial, monkeypatch, module):
+def test_lease_stays_valid_if_reminder_cannot_be_imported(
+    acquire_expiring_trial, monkeypatch, module
+):
     monkeypatch.setattr(startup, "QUIET_S", WAIT_TIMEOUT_S)
     monkeypatch.setitem(sys.modules, f"palclient.dialog.{module}", None)
-    with ending_trial(View()) as lease:
+    with acquire_expiring_trial(StubView()) as lease:
         assert lease.valid
 
 
-def test_an_import_that_fails_in_the_open_reminder_does_not_end_the_lease(ending_trial):
-    view = View(on_page=lambda page: page.state is PageKind.LEASE and lose_share())
-    with ending_trial(view) as lease:
+def test_lease_stays_valid_if_drawing_reminder_raises_os_error(acquire_expiring_trial):
+    view = StubView(
+        on_page=lambda page: page.state is PageKind.LEASE and raise_network_share_error()
+    )
+    with acquire_expiring_trial(view) as lease:
         assert lease.valid
     assert view.pages
 
@@ -161,11 +182,14 @@ ED25519_MODULE = "cryptography.hazmat.primitives.asymmetric.ed25519"
 
 
 def cancel_on_error(page):
+    """Return the Cancel action for any page except the initial progress page."""
     return None if page.state is PageKind.CONNECTING else ButtonAction.CANCEL
 
 
 @pytest.mark.parametrize("source", ["server", "trial", "none"])
-def test_missing_signing_extra_is_printed(source, server, local_license, monkeypatch, capsys):
+def test_missing_cryptography_package_is_reported_once_on_stderr(
+    source, server, local_license, monkeypatch, capsys
+):
     local_license.write_trial("F", days=30, shipped=True)
     arguments = {"publisher_keys": local_license.publisher_keys}
     if source == "server":
@@ -174,16 +198,18 @@ def test_missing_signing_extra_is_printed(source, server, local_license, monkeyp
         arguments = local_license.arguments
     monkeypatch.setitem(sys.modules, ED25519_MODULE, None)
     monkeypatch.setattr("palclient.logs._printed_warnings", {})
+
     with monkeypatch.context() as patch:
         patch.setattr("logging.root.handlers", [])  # The application has not configured logging.
-        assert acquire(View(on_page=cancel_on_error), **arguments) is None
+        assert acquire(StubView(on_page=cancel_on_error), **arguments) is None
+
     stderr = capsys.readouterr().err
     assert "cryptography package, which is not installed" in stderr
     assert stderr.count("signing extra") == 1
 
 
 def test_signing_extra_is_not_mentioned_if_installed_or_unneeded(monkeypatch, caplog):
-    acquire(View(on_page=cancel_on_error), publisher_keys=[PublisherKey.generate().public])
+    acquire(StubView(on_page=cancel_on_error), publisher_keys=[PublisherKey.generate().public])
     monkeypatch.setitem(sys.modules, ED25519_MODULE, None)
-    acquire(View(on_page=cancel_on_error))
+    acquire(StubView(on_page=cancel_on_error))
     assert "signing" not in caplog.text

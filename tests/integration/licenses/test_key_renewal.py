@@ -1,5 +1,5 @@
-"""The kept key and its renewal, below the dialog's pages, with a shop that the test scripts."""
-# ruff: noqa: D102, F811 - helpers of the tests, and fixtures
+"""Storing, renewing and deactivating license keys, against a stub of the publisher's shop."""
+# ruff: noqa: D102, F811 - test helpers and fixtures
 
 import gc
 import json
@@ -49,390 +49,472 @@ from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait
 
 pytestmark = pytest.mark.real
 
-KEY = "K7QX2 9ZPLM-44RTW"
+LICENSE_KEY = "K7QX2 9ZPLM-44RTW"
 
 
-def day(days):
+def days_from_today(days):
     return read_today() + timedelta(days)
 
 
-class World:
-    """A publisher with a shop, and a user's programs. The test ticks in place of their threads."""
+class KeyRenewalHarness:
+    """Runs applications against a stub shop, which by default issues 30-day licenses for F.
+
+    ``advance_days`` calls the periodic renewal checks, in place of their timer threads.
+    """
 
     def __init__(self, local_license, monkeypatch, stack):
-        self.local, self._stack = local_license, stack
-        self.calls, self.deactivations = [], []
-        self.answer = lambda: self.issue(expires=day(30))
+        """Stub the shop, capture the renewal timers, and track all background calls."""
+        self.local_license, self._stack = local_license, stack
+        self.shop_requests, self.deactivations = [], []
+        self.shop_handler = lambda: self.issue(expires=days_from_today(30))
         self.on_deactivation = lambda: None
-        self.is_open = threading.Event()
-        self.is_open.set()
-        self.ticks, self._started = [], []
-        monkeypatch.setattr(renewer, "repeat", lambda tick, *_: self.ticks.append(tick))
-        # A stall of the machine is no sleep.
+        self.shop_may_respond = threading.Event()
+        self.shop_may_respond.set()
+        self.renewal_timers, self._background_calls = [], []
+        monkeypatch.setattr(renewer, "repeat", lambda tick, *_: self.renewal_timers.append(tick))
+        # Do not mistake a stalled test machine for a wake from sleep.
         monkeypatch.setattr(renewer, "DELAY_AFTER_WAKE_S", 3600.0)
         monkeypatch.setattr(renewer, "STARTUP_RENEWAL_WAIT_S", 0.0)
-        start = renewer.BackgroundCall
+        start_call = renewer.BackgroundCall
 
-        def start_noted(call):
-            self._started.append(started := start(call))
-            return started
+        def start_and_track(call):
+            self._background_calls.append(background_call := start_call(call))
+            return background_call
 
         for module in (renewer, keyring):
-            monkeypatch.setattr(module, "BackgroundCall", start_noted)
+            monkeypatch.setattr(module, "BackgroundCall", start_and_track)
 
     def issue(self, name="F", hostid=None, **terms):
+        """Return a signed node-locked license, by default for this computer."""
         features, hostid = [Feature(name, **terms)], hostid or computer_id()
-        return issue_license(self.local.key, vendor="test", features=features, hostid=hostid)
+        return issue_license(
+            self.local_license.key, vendor="test", features=features, hostid=hostid
+        )
 
-    def fail(self, error):
-        def answer():
+    def fail_shop_requests(self, error):
+        def raise_error():
             raise error
 
-        self.answer = answer
+        self.shop_handler = raise_error
 
     def _activate(self, key, computer):
-        self.calls.append((key, threading.current_thread()))
+        """Act as the shop: record the request, wait until unblocked, and return the response."""
+        self.shop_requests.append((key, threading.current_thread()))
         assert computer == computer_id()
-        assert self.is_open.wait(WAIT_TIMEOUT_S)
-        return self.answer()
+        assert self.shop_may_respond.wait(WAIT_TIMEOUT_S)
+        return self.shop_handler()
 
     def _deactivate(self, key, computer):
         self.deactivations.append((key, computer))
         self.on_deactivation()
 
-    def product(self, name="Sketch", **members):
-        usual = {"activate": self._activate, "deactivate": self._deactivate, "renews": True}
-        return Product(name, **(usual | members))
+    def make_product(self, name="Sketch", **overrides):
+        defaults = {"activate": self._activate, "deactivate": self._deactivate, "renews": True}
+        return Product(name, **(defaults | overrides))
 
-    def work(self, feature="F", product=None, **more):
+    def make_checkout_service(self, feature="F", product=None, **options):
         return SeatCheckoutService(
             LicenseKeyService(
-                CheckoutArguments(feature, self.local.arguments | more), product or self.product()
+                CheckoutArguments(feature, self.local_license.arguments | options),
+                product or self.make_product(),
             )
         )
 
-    def activate(self, key=KEY, feature="F", product=None):
-        self.work(feature, product).keys.activate(product or self.product(), key)
-        self.calls.clear()
+    def activate_key(self, key=LICENSE_KEY, feature="F", product=None):
+        """Activate a key as the user would, then clear the log of shop requests."""
+        self.make_checkout_service(feature, product).keys.activate(
+            product or self.make_product(), key
+        )
+        self.shop_requests.clear()
 
-    def start(self, feature="F", product=None, **more):
-        work = self.work(feature, product, **more)
-        lease = self._stack.enter_context(work.check_out(None, 0.0))
-        work.keys.select_renewer(lease)
-        return work, lease
+    def start_app(self, feature="F", product=None, **options):
+        """Check out as an application does at startup; return the service and the lease."""
+        service = self.make_checkout_service(feature, product, **options)
+        lease = self._stack.enter_context(service.check_out(None, 0.0))
+        service.keys.select_renewer(lease)
+        return service, lease
 
-    def run_once(self, *what, **more):
-        """Start a program, let it finish its renewal, and end it; return its last day."""
-        _, lease = self.start(*what, **more)
-        self.settle()
+    def run_app(self, *args, **options):
+        """Start an application, let it renew, and check in; return the license's expiry date."""
+        _, lease = self.start_app(*args, **options)
+        self.wait_for_renewals()
         lease.checkin()
         return lease.license_expires
 
-    def settle(self):
-        self.is_open.set()
-        wait_until(lambda: all(call.is_done for call in self._started), "the renewals")
-        while self._started:
-            assert self._started.pop()._error is None
+    def wait_for_renewals(self):
+        """Unblock the shop, wait for all background calls, and check that none has failed."""
+        self.shop_may_respond.set()
+        wait_until(lambda: all(call.is_done for call in self._background_calls), "the renewals")
+        while self._background_calls:
+            assert self._background_calls.pop()._error is None
 
-    def pass_days(self, days):
-        self.local.move_clock(days=days)
-        self.ticks = [tick for tick in self.ticks if tick()]
-        self.settle()
+    def advance_days(self, days):
+        """Move the clock and run each renewal timer once, dropping those that have stopped."""
+        self.local_license.move_clock(days=days)
+        self.renewal_timers = [tick for tick in self.renewal_timers if tick()]
+        self.wait_for_renewals()
 
-    def lines(self):
-        return [(each.name, each.expiry) for each in read_license_file(self.local.path).features]
+    def installed_lines(self):
+        """Return the feature name and expiry date of each line in the license file."""
+        return [
+            (feature.name, feature.expiry)
+            for feature in read_license_file(self.local_license.path).features
+        ]
 
 
 @pytest.fixture
-def world(local_license, monkeypatch):
+def harness(local_license, monkeypatch):
     with ExitStack() as stack:
-        yield (world := World(local_license, monkeypatch, stack))
-        world.settle()
+        yield (harness := KeyRenewalHarness(local_license, monkeypatch, stack))
+        harness.wait_for_renewals()
 
 
 @pytest.fixture
-def key_files(tmp_path):
+def list_key_files(tmp_path):
     return lambda: list(tmp_path.rglob("palclient/keys/*.json"))
 
 
 @pytest.mark.parametrize(
-    "wrong", [{"renews": True}, {"renews": "yes"}, {"deactivate": "yes"}, {"icon": b"PNG"}]
+    "invalid_argument",
+    [{"renews": True}, {"renews": "yes"}, {"deactivate": "yes"}, {"icon": b"PNG"}],
 )
-def test_a_wrong_product_is_refused(wrong):
-    with pytest.raises(ConfigError, match=next(iter(wrong))):
-        Product("Sketch", **wrong)
+def test_invalid_product_argument_is_named_in_error(invalid_argument):
+    with pytest.raises(ConfigError, match=next(iter(invalid_argument))):
+        Product("Sketch", **invalid_argument)
 
 
-# ------------------------------------------------------------------------------------- the kept key
+# Key storage
 
 
-def test_a_key_is_kept_only_on_request_and_in_a_private_file(world, key_files):
-    world.activate(product=world.product(renews=False, deactivate=None))
-    assert key_files() == []
-    world.activate(product=(only_deactivates := world.product(renews=False)))
-    [path] = key_files()
+def test_key_is_stored_privately_if_needed_and_renewed_only_if_enabled(harness, list_key_files):
+    harness.activate_key(product=harness.make_product(renews=False, deactivate=None))
+    assert list_key_files() == []
+
+    # A product that supports deactivation needs the key.
+    harness.activate_key(product=(non_renewing_product := harness.make_product(renews=False)))
+    [path] = list_key_files()
     assert sys.platform == "win32" or stat.S_IMODE(path.stat().st_mode) == 0o600
-    world.pass_days(2)
-    world.run_once("F", only_deactivates)
-    checkout("F", **world.local.arguments).checkin()
-    world.pass_days(40)
+
+    # With renews=False, the shop is not contacted before or after the license expires.
+    harness.advance_days(2)
+    harness.run_app("F", non_renewing_product)
+    checkout("F", **harness.local_license.arguments).checkin()
+    harness.advance_days(40)
     with pytest.raises(PalError, match="has ended"):
-        world.start("F", only_deactivates)
-    assert world.calls == []
+        harness.start_app("F", non_renewing_product)
+    assert harness.shop_requests == []
 
 
-def test_the_first_format_of_the_key_file_opens(world, key_files):
-    world.activate()
-    key_files()[0].write_text(
+def test_key_file_in_format_1_is_still_used_for_renewal(harness, list_key_files):
+    harness.activate_key()
+    list_key_files()[0].write_text(
         '{"palclient_keys": 1, "keys": [{"key": "OLD-KEY", "product": "Sketch", "features": ["F"],'
         ' "signatures": [], "replaced": [], "version": "1.0", "asked_at": 1790000000.5,'
         ' "is_answered": true,'
         ' "answered_at": 1790000001.0, "outcome": "refused", "words": "No.", "detail": "No."}]}'
     )
-    world.run_once()
-    assert [key for key, _ in world.calls] == ["OLD-KEY"]
+    harness.run_app()
+    assert [key for key, _ in harness.shop_requests] == ["OLD-KEY"]
 
 
 @pytest.mark.parametrize("content", ["", "[", '{"palclient_keys": 1, "keys": [{"key": 5}]}'])
-def test_a_damaged_key_file_counts_as_none(world, key_files, content):
-    world.activate()
-    key_files()[0].write_text(content)
-    world.pass_days(2)
-    assert world.run_once() == day(28)
-    assert world.calls == []
-    world.activate()
-    world.pass_days(2)
-    assert world.run_once() == day(30)
+def test_corrupt_key_file_is_ignored_until_next_activation(harness, list_key_files, content):
+    harness.activate_key()
+    list_key_files()[0].write_text(content)
+    harness.advance_days(2)
+    # The 30-day license is not renewed.
+    assert harness.run_app() == days_from_today(28)
+    assert harness.shop_requests == []
+
+    harness.activate_key()
+    harness.advance_days(2)
+    assert harness.run_app() == days_from_today(30)
 
 
-def test_the_key_file_of_a_newer_version_is_left_alone(world, key_files):
-    world.activate()
-    key_files()[0].write_text(newer := json.dumps({"palclient_keys": 2}))
-    world.pass_days(2)
-    world.activate()
-    assert world.run_once() == day(30)
-    assert key_files()[0].read_text() == newer
+def test_key_file_in_newer_format_is_not_overwritten(harness, list_key_files):
+    harness.activate_key()
+    list_key_files()[0].write_text(newer_content := json.dumps({"palclient_keys": 2}))
+    harness.advance_days(2)
+    harness.activate_key()
+    assert harness.run_app() == days_from_today(30)
+    assert list_key_files()[0].read_text() == newer_content
 
 
-def test_a_key_does_not_roam_to_another_computer(world, monkeypatch):
-    world.activate()
-    world.pass_days(40)
+def test_stored_key_is_not_renewed_on_another_computer(harness, monkeypatch):
+    harness.activate_key()
+    harness.advance_days(40)
     monkeypatch.setattr("palclient.licenses.computer.computer_id", lambda: "0200DEADBEEF")
     with pytest.raises(PalError):
-        world.start()
-    assert world.calls == []
+        harness.start_app()
+    assert harness.shop_requests == []
 
 
-def test_a_mistyped_key_does_not_replace_the_kept_one(world):
-    world.activate()
-    good = world.answer
-    for answer in (lambda: "<html>", lambda: world.issue("G", hostid="0200DEADBEEF")):
-        world.answer = answer
+def test_failed_activation_does_not_replace_stored_key(harness):
+    harness.activate_key()
+    working_handler = harness.shop_handler
+    for failing_handler in (lambda: "<html>", lambda: harness.issue("G", hostid="0200DEADBEEF")):
+        harness.shop_handler = failing_handler
         with pytest.raises(PalError):
-            world.activate("WRONG-KEY")
-    world.answer = good
-    world.pass_days(1)
-    world.run_once()
-    assert [key for key, _ in world.calls] == ["WRONG-KEY", "WRONG-KEY", KEY]
+            harness.activate_key("WRONG-KEY")
+
+    harness.shop_handler = working_handler
+    harness.advance_days(1)
+    harness.run_app()
+    assert [key for key, _ in harness.shop_requests] == ["WRONG-KEY", "WRONG-KEY", LICENSE_KEY]
 
 
-def test_a_program_renews_all_keys_of_its_product_and_none_of_another(world):
-    world.answer = lambda: world.issue("F" if world.calls[-1][0] == KEY else "G", expires=day(30))
-    world.activate()
-    world.activate("MODULE-KEY", "G")
-    world.pass_days(1)
+def test_application_renews_all_keys_of_its_product_and_no_others(harness):
+    harness.shop_handler = lambda: harness.issue(
+        "F" if harness.shop_requests[-1][0] == LICENSE_KEY else "G", expires=days_from_today(30)
+    )
+    harness.activate_key()
+    harness.activate_key("MODULE-KEY", "G")
+    harness.advance_days(1)
+
     with pytest.raises(PalError):
-        world.start("H", world.product("Other"))
-    assert world.calls == []
-    world.run_once("F")
-    assert [key for key, _ in world.calls] == [KEY, "MODULE-KEY"]
-    assert sorted(world.lines()) == [("F", day(30)), ("G", day(30))]
+        harness.start_app("H", harness.make_product("Other"))
+    assert harness.shop_requests == []
+
+    harness.run_app("F")
+    assert [key for key, _ in harness.shop_requests] == [LICENSE_KEY, "MODULE-KEY"]
+    assert sorted(harness.installed_lines()) == [
+        ("F", days_from_today(30)),
+        ("G", days_from_today(30)),
+    ]
 
 
-def test_a_renamed_product_renews_the_key_that_has_brought_its_feature(world):
-    world.activate()
-    world.pass_days(1)
-    assert world.run_once("F", world.product("Sketch Pro")) == day(30)
+def test_renamed_product_still_renews_key_for_its_feature(harness):
+    harness.activate_key()
+    harness.advance_days(1)
+    # The key was activated as "Sketch". Without a renewal, 29 days would be left.
+    assert harness.run_app("F", harness.make_product("Sketch Pro")) == days_from_today(30)
 
 
-def test_a_module_that_is_bought_on_the_key_starts_at_once(world):
-    world.activate()
-    world.answer = lambda: world.issue(expires=day(30)) + world.issue("G", expires=day(30))
-    assert world.run_once("G") == day(30)
+def test_add_on_purchased_for_stored_key_is_fetched_at_first_checkout(harness):
+    harness.activate_key()
+    harness.shop_handler = lambda: (
+        harness.issue(expires=days_from_today(30)) + harness.issue("G", expires=days_from_today(30))
+    )
+    assert harness.run_app("G") == days_from_today(30)
 
 
-@pytest.mark.parametrize("kind", [OSError, ActivationRefused])
-def test_the_key_is_in_no_license_file_log_or_details(world, caplog, kind):
+@pytest.mark.parametrize("error_class", [OSError, ActivationRefused])
+def test_key_is_redacted_from_license_file_log_and_support_details(harness, caplog, error_class):
     caplog.set_level(logging.DEBUG, "palclient")
-    world.answer = lambda: f"# Thank you.\n# Key: {KEY}\n{world.issue(expires=day(30))}"
-    world.activate()
-    world.pass_days(1)
-    world.run_once()
-    assert world.local.path.read_text().count("Thank you") == 1
-    world.fail(kind(f"no luck with {KEY}, ?key={quote(KEY)} or k7qx2-9zplm-44rtw"))
-    world.pass_days(1)
-    world.run_once()
-    work, lease = world.start()
-    seen = read_machine_info(work.request, work.keys, lease)
-    details = format_support_details(work.keys, [PalError(KEY.lower())], None, seen, lease)
+    harness.shop_handler = lambda: (
+        f"# Thank you.\n# Key: {LICENSE_KEY}\n{harness.issue(expires=days_from_today(30))}"
+    )
+    harness.activate_key()
+    harness.advance_days(1)
+    harness.run_app()
+    assert harness.local_license.path.read_text().count("Thank you") == 1
+
+    # The shop's error quotes the key verbatim, URL-encoded and reformatted.
+    harness.fail_shop_requests(
+        error_class(f"no luck with {LICENSE_KEY}, ?key={quote(LICENSE_KEY)} or k7qx2-9zplm-44rtw")
+    )
+    harness.advance_days(1)
+    harness.run_app()
+
+    service, lease = harness.start_app()
+    machine_info = read_machine_info(service.request, service.keys, lease)
+    details = format_support_details(
+        service.keys, [PalError(LICENSE_KEY.lower())], None, machine_info, lease
+    )
+
     assert "no luck" in details
     assert "no luck" in caplog.text
-    for text in (details, caplog.text, world.local.path.read_text(), repr(work.keys.stored_key)):
+    for text in (
+        details,
+        caplog.text,
+        harness.local_license.path.read_text(),
+        repr(service.keys.stored_key),
+    ):
+        # This part of the key is common to all three spellings.
         assert "9ZPLM" not in text.upper()
 
 
-# -------------------------------------------------------------------------------------- the renewal
+# Renewal
 
 
-def test_the_shop_is_called_once_a_day_and_the_activation_counts(world):
-    world.activate()
-    world.pass_days(0.9)
-    world.run_once()
-    assert world.calls == []
-    world.pass_days(0.2)
+def test_key_is_renewed_in_background_once_per_day_after_activation(harness):
+    harness.activate_key()
+    harness.advance_days(0.9)
+    harness.run_app()
+    assert harness.shop_requests == []
+
+    harness.advance_days(0.2)
     for _ in range(2):
-        world.run_once()
-    [(key, thread)] = world.calls
-    assert key == KEY
+        harness.run_app()
+    [(key, thread)] = harness.shop_requests
+    assert key == LICENSE_KEY
     assert thread.daemon is True
 
 
-def test_a_running_lease_follows_each_renewal_and_no_lines_pile_up(world):
-    install_license(world.issue(expires=day(3)), **world.local.arguments)
-    install_license(world.issue("G"), **world.local.arguments)
-    mailed, events = world.lines(), []
-    world.activate()
-    _, lease = world.start(on_event=events.append)
-    world.settle()
+def test_running_lease_is_renewed_daily_without_accumulating_license_lines(harness):
+    install_license(harness.issue(expires=days_from_today(3)), **harness.local_license.arguments)
+    install_license(harness.issue("G"), **harness.local_license.arguments)
+    manually_installed_lines, events = harness.installed_lines(), []
+    harness.activate_key()
+    _, lease = harness.start_app(on_event=events.append)
+    harness.wait_for_renewals()
+
     for _ in range(4):
-        world.pass_days(0.5)
-    assert len(world.calls) == 2
-    assert lease.license_expires == day(30)
-    assert world.lines() == [*mailed, ("F", day(30))]
-    wait_until(lambda: sum(isinstance(each, Reacquired) for each in events) == 2, "two events")
+        harness.advance_days(0.5)
+    assert len(harness.shop_requests) == 2
+    assert lease.license_expires == days_from_today(30)
+    assert harness.installed_lines() == [*manually_installed_lines, ("F", days_from_today(30))]
+    wait_until(lambda: sum(isinstance(event, Reacquired) for event in events) == 2, "two events")
+
+    # Renewals stop at check-in.
     lease.checkin()
-    world.pass_days(1)
-    assert len(world.calls) == 2
-    assert world.ticks == []
+    harness.advance_days(1)
+    assert len(harness.shop_requests) == 2
+    assert harness.renewal_timers == []
 
 
-def test_the_records_of_use_do_not_pile_up(world, tmp_path):
-    world.activate()
+def test_renewals_do_not_accumulate_usage_records(harness, tmp_path):
+    harness.activate_key()
     for _ in range(5):
-        world.pass_days(1)
-        world.run_once()
+        harness.advance_days(1)
+        harness.run_app()
+    # One record is for the current license, and one for the license that it replaced.
     assert len(list(tmp_path.rglob("palclient/local/*.json"))) == 2
 
 
-def test_a_renewal_with_the_same_terms_is_no_event(world):
-    last_day = day(300)
-    world.answer = lambda: world.issue(expires=last_day)
-    world.activate()
-    _, lease = world.start()
+def test_renewal_updates_grant_only_if_license_terms_change(harness):
+    last_day = days_from_today(300)
+    harness.shop_handler = lambda: harness.issue(expires=last_day)
+    harness.activate_key()
+    _, lease = harness.start_app()
     grant = lease.grant
-    world.settle()
-    world.pass_days(1)
-    assert len(world.calls) == 1
+    harness.wait_for_renewals()
+
+    harness.advance_days(1)
+    assert len(harness.shop_requests) == 1
     assert lease.grant == grant
-    assert len(world.lines()) == 1
-    world.answer = lambda: world.issue(expires=last_day, version="2.0")
-    world.pass_days(1)
+    assert len(harness.installed_lines()) == 1
+
+    harness.shop_handler = lambda: harness.issue(expires=last_day, version="2.0")
+    harness.advance_days(1)
     assert lease.version == "2.0"
 
 
 @pytest.mark.parametrize(
-    "terms",
+    "renewal_terms",
     [
-        lambda: {"expires": day(10), "version": "2.0"},
-        lambda: {"expires": day(60), "version": "0.9"},
-        lambda: {"expires": day(60), "starts": day(5)},
+        lambda: {"expires": days_from_today(10), "version": "2.0"},
+        lambda: {"expires": days_from_today(60), "version": "0.9"},
+        lambda: {"expires": days_from_today(60), "starts": days_from_today(5)},
     ],
     ids=["shorter", "lower", "later"],
 )
-def test_a_line_that_the_renewal_does_not_cover_stays(world, terms):
-    world.activate()
-    world.answer = lambda: world.issue(**terms())
-    world.pass_days(1)
-    world.run_once()
-    assert world.lines() == [("F", day(29)), ("F", terms()["expires"])]
+def test_old_license_line_is_kept_if_renewal_does_not_cover_it(harness, renewal_terms):
+    """The renewal expires earlier, starts later or has a lower version than the 30-day license."""
+    harness.activate_key()
+    harness.shop_handler = lambda: harness.issue(**renewal_terms())
+    harness.advance_days(1)
+    harness.run_app()
+    assert harness.installed_lines() == [
+        ("F", days_from_today(29)),
+        ("F", renewal_terms()["expires"]),
+    ]
 
 
-def test_a_line_for_another_computer_replaces_none(world):
-    world.activate()
-    world.answer = lambda: world.issue("G") + world.issue(hostid="0200DEADBEEF", expires=day(60))
-    world.pass_days(1)
-    assert world.run_once() == day(29)
-    assert ("F", day(29)) in world.lines()
+def test_renewal_for_another_computer_does_not_replace_license_line(harness):
+    harness.activate_key()
+    harness.shop_handler = lambda: (
+        harness.issue("G") + harness.issue(hostid="0200DEADBEEF", expires=days_from_today(60))
+    )
+    harness.advance_days(1)
+    # The original 30-day license still applies.
+    assert harness.run_app() == days_from_today(29)
+    assert ("F", days_from_today(29)) in harness.installed_lines()
 
 
-def test_the_lines_of_a_package_do_not_pile_up(world):
-    def answer():
-        line = f"FEATURE F test 1.0 {day(30):%d-%b-%Y} uncounted HOSTID={computer_id()}"
+def test_renewals_do_not_accumulate_package_lines(harness):
+    def issue_with_package():
+        line = f"FEATURE F test 1.0 {days_from_today(30):%d-%b-%Y} uncounted HOSTID={computer_id()}"
         return make_signed_license(
-            world.local.key._pair, "", 'PACKAGE P test 1.0 COMPONENTS="A B"', line
+            harness.local_license.key._pair, "", 'PACKAGE P test 1.0 COMPONENTS="A B"', line
         )
 
-    world.answer = answer
-    world.activate()
+    harness.shop_handler = issue_with_package
+    harness.activate_key()
     for _ in range(2):
-        world.pass_days(1)
-        assert world.run_once() == day(30)
-    assert world.local.path.read_text().count("PACKAGE") == 1
+        harness.advance_days(1)
+        assert harness.run_app() == days_from_today(30)
+    assert harness.local_license.path.read_text().count("PACKAGE") == 1
 
 
-def test_a_permanent_license_is_renewed_only_for_a_later_version(world):
-    world.answer = world.issue
-    world.activate()
-    world.pass_days(2)
-    world.run_once(version="1.0")
-    work, lease = world.start(version="1.0")
-    work.enable_key_renewal()
-    work.refresh(lease, None, 0.0)
-    assert world.calls == []
-    world.answer = lambda: world.issue(version="2.0")
-    world.run_once(version="2.0")
-    assert len(world.calls) == 1
-    assert world.lines() == [("F", None)]
+def test_permanent_license_is_renewed_only_for_newer_application_version(harness):
+    # The shop issues a license without an expiry date.
+    harness.shop_handler = harness.issue
+    harness.activate_key()
+    harness.advance_days(2)
+    harness.run_app(version="1.0")
+    service, lease = harness.start_app(version="1.0")
+    service.enable_key_renewal()
+    service.refresh(lease, None, 0.0)
+    assert harness.shop_requests == []
+
+    harness.shop_handler = lambda: harness.issue(version="2.0")
+    harness.run_app(version="2.0")
+    assert len(harness.shop_requests) == 1
+    assert harness.installed_lines() == [("F", None)]
 
 
 @pytest.mark.parametrize("case", ["ended", "deleted", "silent site", "seat", "module"])
-def test_a_start_waits_for_the_shop_only_in_place_of_a_buyers_trial(world, server, tmp_path, case):
+def test_startup_waits_for_renewal_only_to_keep_subscriber_off_trial(
+    harness, server, tmp_path, case
+):
+    """A subscriber whose license is expired or deleted gets a renewal, not the trial.
+
+    Startup does not wait for the shop if a server grants a seat ("seat"), or if the trial is for an
+    add-on that the key never covered ("module").
+    """
     feature = "G" if case == "module" else "F"
-    world.activate()
-    world.local.write_trial(feature, shipped=True)
+    harness.activate_key()
+    harness.local_license.write_trial(feature, shipped=True)
     if case == "deleted":
-        world.local.path.unlink()
+        harness.local_license.path.unlink()
     else:
-        world.pass_days(40)
+        harness.advance_days(40)
     if case == "silent site":
         write_site_servername(tmp_path, "1@127.0.0.1")
     elif case == "seat":
         write_site_servername(
-            tmp_path, start_signed_server(server, world.local, Feature("F", seats=1)).servername
+            tmp_path,
+            start_signed_server(server, harness.local_license, Feature("F", seats=1)).servername,
         )
     if case in ("seat", "module"):
-        world.is_open.clear()
-    work, lease = world.start(feature, timeout=0.3 if case == "silent site" else WAIT_TIMEOUT_S)
+        harness.shop_may_respond.clear()
+
+    service, lease = harness.start_app(
+        feature, timeout=0.3 if case == "silent site" else WAIT_TIMEOUT_S
+    )
     assert lease.is_trial == (case == "module")
     assert lease.is_local == (case != "seat")
-    assert work.keys.stored_key.outcome is ActivationOutcome.ACCEPTED
+    assert service.keys.stored_key.outcome is ActivationOutcome.ACCEPTED
     lease.checkin()
 
 
-def test_a_new_version_on_its_trial_asks_once_although_the_day_had_its_call(world):
-    world.activate()
-    world.local.write_trial("F", shipped=True, version="3.0")
+def test_each_new_version_on_trial_triggers_one_extra_renewal(harness):
+    """The activation, for version 1.0, has already used up today's regular shop request."""
+    harness.activate_key()
+    harness.local_license.write_trial("F", shipped=True, version="3.0")
     for _ in range(2):
-        world.run_once(version="2.0")
-    assert len(world.calls) == 1
-    world.answer = lambda: world.issue(expires=day(30), version="3.0")
-    _, lease = world.start(version="3.0")
-    world.settle()
+        harness.run_app(version="2.0")
+    assert len(harness.shop_requests) == 1
+
+    harness.shop_handler = lambda: harness.issue(expires=days_from_today(30), version="3.0")
+    _, lease = harness.start_app(version="3.0")
+    harness.wait_for_renewals()
     assert not lease.is_trial
 
 
 @pytest.mark.parametrize(
-    "answer, outcome",
+    "response, outcome",
     [
         (ActivationRefused("Refunded."), ActivationOutcome.REFUSED),
         (OSError("no route"), ActivationOutcome.UNREACHABLE),
@@ -441,157 +523,189 @@ def test_a_new_version_on_its_trial_asks_once_although_the_day_had_its_call(worl
         ("0200DEADBEEF", ActivationOutcome.UNUSABLE),
     ],
 )
-def test_a_failure_leaves_the_license_and_is_known_at_the_next_start(world, answer, outcome):
-    world.activate()
-    before, good = world.local.path.read_bytes(), world.answer
-    world.answer = lambda: world.issue(hostid=answer) if answer == "0200DEADBEEF" else answer
-    if isinstance(answer, Exception):
-        world.fail(answer)
-    world.pass_days(1)
-    world.run_once()
-    work, lease = world.start()
-    world.settle()
+def test_failed_renewal_keeps_license_stores_outcome_and_retries_next_day(
+    harness, response, outcome
+):
+    harness.activate_key()
+    original_content, working_handler = (
+        harness.local_license.path.read_bytes(),
+        harness.shop_handler,
+    )
+    harness.shop_handler = lambda: (
+        harness.issue(hostid=response) if response == "0200DEADBEEF" else response
+    )
+    if isinstance(response, Exception):
+        harness.fail_shop_requests(response)
+
+    harness.advance_days(1)
+    harness.run_app()
+    service, lease = harness.start_app()
+    harness.wait_for_renewals()
     assert lease.valid is True
-    assert world.local.path.read_bytes() == before
-    assert len(world.calls) == 1
-    assert work.keys.stored_key.outcome == outcome
-    world.answer = good
-    world.pass_days(1)
-    assert lease.license_expires == day(30)
-    assert work.keys.stored_key.outcome == ActivationOutcome.ACCEPTED
+    assert harness.local_license.path.read_bytes() == original_content
+    assert len(harness.shop_requests) == 1
+    assert service.keys.stored_key.outcome == outcome
+
+    harness.shop_handler = working_handler
+    harness.advance_days(1)
+    assert lease.license_expires == days_from_today(30)
+    assert service.keys.stored_key.outcome == ActivationOutcome.ACCEPTED
 
 
-def test_only_the_first_attempt_and_try_again_call_the_shop_without_a_license(world):
-    world.activate()
-    good = world.answer
-    world.fail(OSError())
-    world.pass_days(40)
-    work = world.work()
+def test_expired_license_contacts_shop_only_on_first_attempt_or_user_retry(harness):
+    harness.activate_key()
+    working_handler = harness.shop_handler
+    harness.fail_shop_requests(OSError())
+    harness.advance_days(40)
+
+    service = harness.make_checkout_service()
     for _ in range(2):
         with pytest.raises(PalError, match="has ended"):
-            work.check_out(None, 0.0)
-    assert len(world.calls) == 1
-    world.answer = good
-    work.enable_key_renewal()
-    with work.check_out(None, 0.0) as lease:
-        world.settle()
-        assert len(world.calls) == 2
-        assert lease.license_expires == day(30)
+            service.check_out(None, 0.0)
+    assert len(harness.shop_requests) == 1
+
+    harness.shop_handler = working_handler
+    # The dialog calls this when the user presses "Try again".
+    service.enable_key_renewal()
+    with service.check_out(None, 0.0) as lease:
+        harness.wait_for_renewals()
+        assert len(harness.shop_requests) == 2
+        assert lease.license_expires == days_from_today(30)
 
 
-def test_the_wait_for_the_shop_ends_and_a_late_answer_is_installed(world, monkeypatch):
+def test_renewal_response_after_timeout_is_still_installed(harness, monkeypatch):
     monkeypatch.setattr(keyring, "RENEWAL_TIMEOUT_S", 0.0)
-    world.activate()
-    world.pass_days(40)
-    world.is_open.clear()
+    harness.activate_key()
+    harness.advance_days(40)
+    harness.shop_may_respond.clear()
+
     with pytest.raises(PalError, match="has ended"):
-        (work := world.work()).check_out(None, 0.0)
-    assert work.keys.stored_key.outcome is ActivationOutcome.UNREACHABLE
-    world.settle()
-    assert world.run_once() == day(30)
+        (service := harness.make_checkout_service()).check_out(None, 0.0)
+    assert service.keys.stored_key.outcome is ActivationOutcome.UNREACHABLE
+
+    harness.wait_for_renewals()
+    assert harness.run_app() == days_from_today(30)
 
 
-@pytest.mark.parametrize("reacquire, is_revived", [("auto", True), ("never", False)])
-def test_a_lease_that_has_run_out_is_revived_if_it_may_be(world, reacquire, is_revived):
-    world.activate()
-    _, lease = world.start(reacquire=reacquire)
-    world.settle()
-    world.pass_days(40)
-    assert lease.valid == is_revived
-    assert world.lines()[-1] == ("F", day(30))
+@pytest.mark.parametrize("reacquire, is_restored", [("auto", True), ("never", False)])
+def test_renewal_restores_expired_lease_only_if_reacquire_is_enabled(
+    harness, reacquire, is_restored
+):
+    harness.activate_key()
+    _, lease = harness.start_app(reacquire=reacquire)
+    harness.wait_for_renewals()
+    harness.advance_days(40)
+    assert lease.valid == is_restored
+    assert harness.installed_lines()[-1] == ("F", days_from_today(30))
 
 
-def test_a_laptop_that_wakes_gets_time_to_find_its_network(world, monkeypatch):
-    world.activate()
-    world.start()
-    world.settle()
-    clock, ahead = renewer.monotonic, [86_400]
-    monkeypatch.setattr(renewer, "monotonic", lambda: clock() + ahead[0])
-    world.pass_days(1)
+def test_renewal_is_delayed_after_wake_from_sleep(harness, monkeypatch):
+    """A laptop needs time to reconnect to its network."""
+    harness.activate_key()
+    harness.start_app()
+    harness.wait_for_renewals()
+
+    # A one-day jump of the monotonic clock looks like a sleep.
+    real_monotonic, offset_s = renewer.monotonic, [86_400]
+    monkeypatch.setattr(renewer, "monotonic", lambda: real_monotonic() + offset_s[0])
+    harness.advance_days(1)
+    # The delay runs out during the second step.
     for _ in range(2):
-        assert world.calls == []
-        ahead[0] += renewer.DELAY_AFTER_WAKE_S * 0.6
-        world.pass_days(0)
-    assert len(world.calls) == 1
+        assert harness.shop_requests == []
+        offset_s[0] += renewer.DELAY_AFTER_WAKE_S * 0.6
+        harness.advance_days(0)
+    assert len(harness.shop_requests) == 1
 
 
-def test_a_wrong_clock_costs_no_license_and_stops_no_renewal(world):
-    world.activate()
-    right = world.issue(expires=day(31))
-    world.answer = lambda: right
-    world.pass_days(400)
+def test_license_and_renewal_recover_after_future_clock_is_corrected(harness):
+    harness.activate_key()
+    renewed_license = harness.issue(expires=days_from_today(31))
+    harness.shop_handler = lambda: renewed_license
+
+    harness.advance_days(400)
     with pytest.raises(PalError, match="has ended"):
-        world.start()
-    world.pass_days(-400)
-    assert world.run_once() == day(31)
-    world.pass_days(-0.5)
-    world.run_once()
-    assert len(world.calls) == 2
+        harness.start_app()
+
+    harness.advance_days(-400)
+    assert harness.run_app() == days_from_today(31)
+
+    # A further small correction causes no third request.
+    harness.advance_days(-0.5)
+    harness.run_app()
+    assert len(harness.shop_requests) == 2
 
 
-def test_a_call_that_the_clock_has_put_into_the_future_does_not_count(world):
-    world.pass_days(10)
-    world.activate()
-    world.pass_days(-10)
-    world.run_once()
-    assert len(world.calls) == 1
+def test_last_request_time_in_future_does_not_suppress_renewal(harness):
+    harness.advance_days(10)
+    harness.activate_key()
+    harness.advance_days(-10)
+    harness.run_app()
+    assert len(harness.shop_requests) == 1
 
 
-def test_programs_that_start_together_make_one_call_and_all_follow(world, monkeypatch):
-    world.activate()
-    [(_, first_end)] = world.lines()
-    world.pass_days(1)
-    together, check = threading.Barrier(3), keyring.Keyring.read_expiry_date
+def test_concurrent_starts_share_one_renewal_request_and_its_result(harness, monkeypatch):
+    harness.activate_key()
+    [(_, old_expiry)] = harness.installed_lines()
+    harness.advance_days(1)
+    barrier, read_expiry_date = threading.Barrier(3), keyring.Keyring.read_expiry_date
 
-    def check_together(shop):
-        together.wait(WAIT_TIMEOUT_S)  # each has found the call due
-        return check(shop)
+    def read_expiry_at_barrier(self):
+        barrier.wait(WAIT_TIMEOUT_S)  # all three have decided that a renewal is due
+        return read_expiry_date(self)
 
-    monkeypatch.setattr(keyring.Keyring, "read_expiry_date", check_together)
-    leases = [world.start()[1] for _ in range(3)]
-    world.settle()
-    world.pass_days(0.01)
-    assert len(world.calls) == 1
-    assert {lease.license_expires for lease in leases} == {world.lines()[0][1]} != {first_end}
+    monkeypatch.setattr(keyring.Keyring, "read_expiry_date", read_expiry_at_barrier)
+
+    leases = [harness.start_app()[1] for _ in range(3)]
+    harness.wait_for_renewals()
+    harness.advance_days(0.01)
+    assert len(harness.shop_requests) == 1
+    assert (
+        {lease.license_expires for lease in leases}
+        == {harness.installed_lines()[0][1]}
+        != {old_expiry}
+    )
 
 
-def test_a_lease_keeps_the_seat_of_a_server(world, server, tmp_path):
-    world.activate()
-    world.pass_days(40)
-    start_signed_server(server, world.local, Feature("F", seats=1))
+def test_lease_keeps_floating_seat_when_expired_local_license_is_renewed(harness, server, tmp_path):
+    harness.activate_key()
+    harness.advance_days(40)
+    start_signed_server(server, harness.local_license, Feature("F", seats=1))
     write_site_servername(tmp_path, server.servername)
-    world.is_open.clear()
-    _, lease = world.start()
-    seat = lease.grant.id
-    world.settle()
-    assert world.lines()[-1] == ("F", day(30))
+
+    harness.shop_may_respond.clear()
+    _, lease = harness.start_app()
+    grant_id = lease.grant.id
+    harness.wait_for_renewals()
+    assert harness.installed_lines()[-1] == ("F", days_from_today(30))
     assert lease.is_local is False
-    assert lease.grant.id == seat
+    assert lease.grant.id == grant_id
 
 
-def test_a_dropped_lease_is_not_kept_alive(world):
-    world.activate()
-    lease = weakref.ref(kept := world.work().check_out(None, 0.0))
-    world.settle()
+def test_renewal_timer_does_not_prevent_garbage_collection_of_lease(harness):
+    harness.activate_key()
+    lease_ref = weakref.ref(lease := harness.make_checkout_service().check_out(None, 0.0))
+    harness.wait_for_renewals()
+
     with pytest.warns(ResourceWarning):  # noqa: PT031
-        del kept
+        del lease
         gc.collect()
-    world.pass_days(1)
-    assert lease() is None
-    assert world.calls == []
-    assert world.ticks == []
+    harness.advance_days(1)
+    assert lease_ref() is None
+    assert harness.shop_requests == []
+    assert harness.renewal_timers == []
 
 
-def test_the_thread_of_a_running_lease_notices_the_next_day(world, monkeypatch):
+def test_timer_thread_renews_running_lease_when_date_changes(harness, monkeypatch):
+    # Restore the real timer thread, which the harness replaces.
     monkeypatch.setattr(renewer, "repeat", repeat)
     monkeypatch.setattr(renewer, "TICK_INTERVAL_S", 0.01)
-    world.activate()
-    _, lease = world.start()
-    world.local.move_clock(days=2)
-    wait_until(lambda: lease.license_expires == day(30), "the renewal")
+    harness.activate_key()
+    _, lease = harness.start_app()
+    harness.local_license.move_clock(days=2)
+    wait_until(lambda: lease.license_expires == days_from_today(30), "the renewal")
 
 
-SLOW_SHOP = """
+APP_WITH_HANGING_SHOP = """
 import json, sys, threading
 from palclient import Product
 from palclient.client import wall_clock
@@ -599,8 +713,9 @@ from palclient.dialog.services.key_service import LicenseKeyService
 from palclient.dialog.services.arguments import CheckoutArguments
 from palclient.dialog.services.seat_service import SeatCheckoutService
 
-clock, is_called = wall_clock.read_clock, threading.Event()
-wall_clock.read_clock = lambda: clock() + 2 * 86_400
+real_clock = wall_clock.read_clock
+is_called = threading.Event()
+wall_clock.read_clock = lambda: real_clock() + 2 * 86_400  # a renewal is due
 hang = lambda *_: (is_called.set(), threading.Event().wait())
 product = Product("Sketch", renews=True, activate=hang)
 keys = LicenseKeyService(CheckoutArguments("F", json.loads(sys.argv[1])), product)
@@ -610,148 +725,168 @@ print("ended")
 """
 
 
-def test_a_program_exits_while_the_shop_is_slow_and_the_next_day_knows(world):
-    world.activate()
-    arguments = json.dumps(world.local.arguments, default=str)
-    with PythonProcess(SLOW_SHOP, arguments, environment=dict(os.environ)) as child:
+def test_hanging_renewal_does_not_block_exit_and_is_stored_as_unreachable(harness):
+    harness.activate_key()
+    arguments = json.dumps(harness.local_license.arguments, default=str)
+
+    with PythonProcess(APP_WITH_HANGING_SHOP, arguments, environment=dict(os.environ)) as child:
         child.wait_for_line("ended")
         assert child.process.wait(WAIT_TIMEOUT_S) == 0
-    world.pass_days(26)
-    world.is_open.clear()
-    work, _ = world.start()
-    wait_until(lambda: world.calls, "the call")
-    assert work.keys.stored_key.outcome is ActivationOutcome.UNREACHABLE
+
+    # Block the shop, so that the stored outcome is still that of the child's request.
+    harness.advance_days(26)
+    harness.shop_may_respond.clear()
+    service, _ = harness.start_app()
+    wait_until(lambda: harness.shop_requests, "the call")
+    assert service.keys.stored_key.outcome is ActivationOutcome.UNREACHABLE
 
 
-# ------------------------------------------------------------------------------------- the reminder
+# Expiry reminders
 
 
-def test_a_slow_shop_neither_delays_a_start_nor_causes_a_reminder(world):
-    world.activate()
-    world.pass_days(26)
-    world.is_open.clear()
-    work, lease = world.start()
-    wait_until(lambda: world.calls, "the call")
-    assert not is_reminder_due(work.keys, lease, world.product())
+def test_pending_renewal_neither_delays_startup_nor_triggers_reminder(harness):
+    harness.activate_key()
+    # The 30-day license is now in its reminder period.
+    harness.advance_days(26)
+    harness.shop_may_respond.clear()
+    service, lease = harness.start_app()
+    wait_until(lambda: harness.shop_requests, "the call")
+    assert not is_reminder_due(service.keys, lease, harness.make_product())
 
 
-def test_a_key_that_gives_no_more_days_is_reminded_of_when_the_answer_arrives(world):
-    same = world.issue(expires=day(30))
-    world.answer = lambda: same
-    world.activate()
-    world.pass_days(26)
-    world.is_open.clear()
-    work, lease = world.start()
-    wait_until(lambda: world.calls, "the call")
-    assert not is_reminder_due(work.keys, lease, world.product())
-    world.settle()
-    assert is_reminder_due(work.keys, lease, world.product())
+def test_reminder_becomes_due_when_renewal_does_not_extend_license(harness):
+    unchanged_license = harness.issue(expires=days_from_today(30))
+    harness.shop_handler = lambda: unchanged_license
+    harness.activate_key()
+    # The 30-day license is now in its reminder period.
+    harness.advance_days(26)
+    harness.shop_may_respond.clear()
+    service, lease = harness.start_app()
+    wait_until(lambda: harness.shop_requests, "the call")
+    assert not is_reminder_due(service.keys, lease, harness.make_product())
+
+    harness.wait_for_renewals()
+    assert is_reminder_due(service.keys, lease, harness.make_product())
 
 
-# --------------------------------------------------------------------------------- the deactivation
+# Deactivation
 
 
-def test_a_deactivation_removes_the_key_and_only_its_lines(world, key_files):
-    install_license(world.issue(expires=day(5)), **world.local.arguments)
-    before = world.local.path.read_text()
-    world.answer = lambda: world.issue(expires=day(30)) + world.issue("G")
-    world.activate(KEY.lower())
-    world.answer = lambda: world.issue(expires=day(20))
-    world.activate()
-    work, lease = world.start()
-    world.settle()
-    work.keys.deactivate(lease)
-    assert world.deactivations == [(KEY, computer_id())]
-    assert world.local.path.read_text() == before
-    assert key_files() == []
-    assert work.keys.stored_key is None
-    assert lease.license_expires == day(5)
+def test_deactivation_removes_key_and_only_its_license_lines(harness, list_key_files):
+    install_license(harness.issue(expires=days_from_today(5)), **harness.local_license.arguments)
+    original_text = harness.local_license.path.read_text()
+    # Both spellings are the same key, so the lines of both activations belong to it.
+    harness.shop_handler = lambda: harness.issue(expires=days_from_today(30)) + harness.issue("G")
+    harness.activate_key(LICENSE_KEY.lower())
+    harness.shop_handler = lambda: harness.issue(expires=days_from_today(20))
+    harness.activate_key()
+    service, lease = harness.start_app()
+    harness.wait_for_renewals()
+
+    service.keys.deactivate(lease)
+    assert harness.deactivations == [(LICENSE_KEY, computer_id())]
+    assert harness.local_license.path.read_text() == original_text
+    assert list_key_files() == []
+    assert service.keys.stored_key is None
+    assert lease.license_expires == days_from_today(5)
 
 
 @pytest.mark.parametrize("source", ["none", "trial", "server", "link"])
-def test_a_deactivated_lease_goes_to_its_next_source(world, server, tmp_path, source):
+def test_deactivation_deletes_license_and_lease_falls_back_to_next_source(
+    harness, server, tmp_path, source
+):
+    """In the "link" case, the license file is a symlink and there is no other source."""
     if source == "trial":
-        world.local.write_trial("F", days=10, shipped=True)
+        harness.local_license.write_trial("F", days=10, shipped=True)
     if source == "server":
-        start_signed_server(server, world.local, Feature("F", seats=1))
+        start_signed_server(server, harness.local_license, Feature("F", seats=1))
         write_site_servername(tmp_path, server.servername)
     if source == "link":
         if sys.platform == "win32":
             pytest.skip("a link needs a privilege")
         (tmp_path / "linked.lic").touch()
-        world.local.path.symlink_to(tmp_path / "linked.lic")
-    world.answer = lambda: f"# Thank you.\n{world.issue(expires=day(30))}"
-    world.activate()
-    work, lease = world.start()
-    world.settle()
-    work.keys.deactivate(lease)
-    found = "none" if not lease.valid else "trial" if lease.is_trial else "server"
-    assert found == source.replace("link", "none")
+        harness.local_license.path.symlink_to(tmp_path / "linked.lic")
+
+    harness.shop_handler = lambda: f"# Thank you.\n{harness.issue(expires=days_from_today(30))}"
+    harness.activate_key()
+    service, lease = harness.start_app()
+    harness.wait_for_renewals()
+
+    service.keys.deactivate(lease)
+    actual_source = "none" if not lease.valid else "trial" if lease.is_trial else "server"
+    assert actual_source == source.replace("link", "none")
     assert lease.is_local == (source != "server")
-    assert not os.path.lexists(world.local.path)
+    assert not os.path.lexists(harness.local_license.path)
     assert not (tmp_path / "linked.lic").exists()
-    world.pass_days(2)
-    assert world.calls == []
-    world.activate()
-    work.refresh(lease, None, 0.0)
-    assert lease.license_expires == day(30)
+
+    # Renewals stop until the key is activated again.
+    harness.advance_days(2)
+    assert harness.shop_requests == []
+
+    harness.activate_key()
+    service.refresh(lease, None, 0.0)
+    assert lease.license_expires == days_from_today(30)
 
 
 @pytest.mark.parametrize(
-    "error, told", [(ActivationRefused("No."), ActivationRefused), (OSError(), ShopUnreachable)]
+    "error, expected_error_class",
+    [(ActivationRefused("No."), ActivationRefused), (OSError(), ShopUnreachable)],
 )
-def test_a_deactivation_that_fails_removes_nothing(world, error, told):
+def test_failed_deactivation_keeps_key_and_license(harness, error, expected_error_class):
     def refuse():
         raise error
 
-    world.activate()
-    world.on_deactivation = refuse
-    work, lease = world.start()
-    world.settle()
-    with pytest.raises(told):
-        work.keys.deactivate(lease)
-    world.pass_days(1)
-    assert lease.license_expires == day(30)
+    harness.activate_key()
+    harness.on_deactivation = refuse
+    service, lease = harness.start_app()
+    harness.wait_for_renewals()
+
+    with pytest.raises(expected_error_class):
+        service.keys.deactivate(lease)
+    # The key still renews the license to a full 30 days.
+    harness.advance_days(1)
+    assert lease.license_expires == days_from_today(30)
 
 
-def test_a_renewal_that_is_answered_after_the_deactivation_is_dropped(
-    world, key_files, monkeypatch
-):
+def test_renewal_response_after_deactivation_is_discarded(harness, list_key_files, monkeypatch):
     monkeypatch.setattr(keyring, "LOCK_TIMEOUT_S", 0.0)
-    world.activate()
-    world.pass_days(1)
-    world.is_open.clear()
-    work, lease = world.start()
-    wait_until(lambda: world.calls, "the call")
-    work.keys.deactivate(lease)
-    world.settle()
+    harness.activate_key()
+    harness.advance_days(1)
+    harness.shop_may_respond.clear()
+    service, lease = harness.start_app()
+    wait_until(lambda: harness.shop_requests, "the call")
+
+    service.keys.deactivate(lease)
+    harness.wait_for_renewals()
     assert lease.valid is False
-    assert world.local.path.exists() is False
-    assert key_files() == []
+    assert harness.local_license.path.exists() is False
+    assert list_key_files() == []
 
 
-def test_no_renewal_reaches_the_shop_after_the_deactivation(world, monkeypatch):
-    """The renewal under way ends first, and no other begins, although the next day has come."""
-    world.activate()
-    world.pass_days(1)
-    world.is_open.clear()
-    work, lease = world.start()
-    wait_until(lambda: world.calls, "the call")
+def test_deactivation_waits_for_pending_renewal_and_blocks_new_ones(harness, monkeypatch):
+    """A renewal that reached the shop after the deactivation would activate the key again."""
+    harness.activate_key()
+    harness.advance_days(1)
+    harness.shop_may_respond.clear()
+    service, lease = harness.start_app()
+    wait_until(lambda: harness.shop_requests, "the call")
 
-    def wait(has_ended, limit_s):
-        # The thread of the renewal may come to its own wait only now.
-        if threading.current_thread() is not own_thread:
-            return usual_wait(has_ended, limit_s)
-        monkeypatch.setattr(keyring, "wait_until", usual_wait)
-        assert not has_ended()
-        world.settle()
-        assert has_ended()
-        world.local.move_clock(days=1)
+    def finish_renewal_and_advance_day(is_renewal_done, timeout_s):
+        # Intercept only the deactivation's wait. The renewal thread calls this function too.
+        if threading.current_thread() is not test_thread:
+            return real_wait_until(is_renewal_done, timeout_s)
+        monkeypatch.setattr(keyring, "wait_until", real_wait_until)
+        assert not is_renewal_done()
+        harness.wait_for_renewals()
+        assert is_renewal_done()
+        harness.local_license.move_clock(days=1)
         return True
 
-    usual_wait, own_thread = keyring.wait_until, threading.current_thread()
-    monkeypatch.setattr(keyring, "wait_until", wait)
-    world.on_deactivation = lambda: world.pass_days(0)
-    work.keys.deactivate(lease)
-    assert len(world.calls) == 1
+    real_wait_until, test_thread = keyring.wait_until, threading.current_thread()
+    monkeypatch.setattr(keyring, "wait_until", finish_renewal_and_advance_day)
+    # Fire the renewal timer during the deactivation request, when a renewal is due again.
+    harness.on_deactivation = lambda: harness.advance_days(0)
+
+    service.keys.deactivate(lease)
+    assert len(harness.shop_requests) == 1
     assert lease.valid is False

@@ -1,4 +1,4 @@
-"""Errors whose cause is on this computer: a server that the user once saved, a seat of its own."""
+"""Checkout errors point out local causes: a stale saved server, or a seat held by this process."""
 
 import asyncio
 import json
@@ -22,68 +22,79 @@ def server(tmp_path_factory):
 
 
 @pytest.fixture
-def redirected(server, tmp_path, monkeypatch):
-    """The user has saved a server that has stopped. Return the site's file and the user's."""
-    for names, folder in (
+def conflicting_ini_files(server, tmp_path, monkeypatch):
+    """The site INI file, with a running server, and the user's, with a stopped one."""
+    for names, directory in (
         (("XDG_CONFIG_HOME", "WIN_PD_OVERRIDE_LOCAL_APPDATA"), "user"),
         (("XDG_CONFIG_DIRS", "WIN_PD_OVERRIDE_COMMON_APPDATA"), "site"),
     ):
         for name in names:
-            monkeypatch.setenv(name, str(tmp_path / folder))
-    with closed_port() as stopped:
-        old = f"{stopped}@127.0.0.1"
-        (site := tmp_path / "site/palclient/palclient.ini").parent.mkdir(parents=True)
-        site.write_text(f"[License]\nSERVERNAME={old}\n")
-        own = palclient.save_servername(old)
-        assert cli.main(["redirect", str(site), "--to", server.servername]) == 0
-        yield site, own
+            monkeypatch.setenv(name, str(tmp_path / directory))
+    with closed_port() as port:
+        old_servername = f"{port}@127.0.0.1"
+        (site_ini := tmp_path / "site/palclient/palclient.ini").parent.mkdir(parents=True)
+        site_ini.write_text(f"[License]\nSERVERNAME={old_servername}\n")
+        user_ini = palclient.save_servername(old_servername)
+        assert cli.main(["redirect", str(site_ini), "--to", server.servername]) == 0
+        yield site_ini, user_ini
 
 
-def test_the_error_names_the_sites_server_and_its_advice_works(server, redirected):
-    site, own = redirected
+def test_unreachable_error_explains_that_user_ini_overrides_site_server(
+    server, conflicting_ini_files
+):
+    site_ini, user_ini = conflicting_ini_files
     with Client(timeout=0) as client, pytest.raises(NoServerReachable) as raised:
         client.checkout("ONE")
+    # The explanation must survive pickling.
     error = pickle.loads(pickle.dumps(raised.value))  # noqa: S301
-    assert f"{site} sets SERVERNAME={server.servername}, but the user's file {own}" in str(error)
+    assert f"{site_ini} sets SERVERNAME={server.servername}, but the user's file {user_ini}" in str(
+        error
+    )
     assert server.servername in error.user_message
     assert "network" not in error.user_message
-    own.write_text(own.read_text().replace("SERVERNAME", ";SERVERNAME"))
+
+    # Following the advice fixes the problem.
+    user_ini.write_text(user_ini.read_text().replace("SERVERNAME", ";SERVERNAME"))
     with Client() as client, client.checkout("ONE") as lease:
         assert lease.valid
 
 
-def test_the_error_names_no_site_that_has_the_same_server(redirected):
-    site, own = redirected
-    site.write_text(own.read_text())
+def test_unreachable_error_omits_site_ini_if_it_sets_same_server(conflicting_ini_files):
+    site_ini, user_ini = conflicting_ini_files
+    site_ini.write_text(user_ini.read_text())
     with Client(timeout=0) as client, pytest.raises(NoServerReachable) as raised:
         client.checkout("ONE")
-    assert str(site) not in str(raised.value)
+    assert str(site_ini) not in str(raised.value)
     assert "network" in raised.value.user_message
 
 
-def test_config_and_doctor_name_the_sites_server(server, redirected, capsys):
-    site, _ = redirected
+def test_config_and_doctor_report_site_server_overridden_by_user_ini(
+    server, conflicting_ini_files, capsys
+):
+    site_ini, _ = conflicting_ini_files
     capsys.readouterr()
     assert cli.main(["config"]) == 0
-    assert f"{site} sets SERVERNAME={server.servername}" in capsys.readouterr().err
+    assert f"{site_ini} sets SERVERNAME={server.servername}" in capsys.readouterr().err
+
     assert cli.main(["config", "--json"]) == 0
     overridden = json.loads(capsys.readouterr().out)["overridden"]
-    assert overridden == {"path": str(site), "servername": server.servername}
+    assert overridden == {"path": str(site_ini), "servername": server.servername}
+
     assert cli.main(["doctor", "--json"]) == 1
     checks = json.loads(capsys.readouterr().out)["checks"]
-    first = next(each for each in checks if each["verdict"] == "failure")
-    assert first["reason"] == "hidden"
-    assert server.servername in first["found"]
-    assert "the user's SERVERNAME line" in first["advice"]
+    first_failure = next(check for check in checks if check["verdict"] == "failure")
+    assert first_failure["reason"] == "hidden"
+    assert server.servername in first_failure["found"]
+    assert "the user's SERVERNAME line" in first_failure["advice"]
 
 
-def deny(client, feature):
+def get_seats_taken_advice(client, feature):
     with pytest.raises(SeatsTaken) as raised:
         client.checkout(feature)
     return raised.value.advice
 
 
-def test_a_second_checkout_is_told_that_this_process_has_the_seat(server):
+def test_denial_advice_says_that_this_process_holds_only_seat(server):
     with palclient.checkout("ONE", servers=server.servername):
         with pytest.raises(SeatsTaken) as raised:
             palclient.checkout("ONE", servers=server.servername)
@@ -92,25 +103,32 @@ def test_a_second_checkout_is_told_that_this_process_has_the_seat(server):
         assert "palclient.seat()" in advice
         assert "Wait for a seat" not in advice
 
-        async def with_another_client():
+        async def checkout_with_another_client():
             async with AsyncClient(f"{server.port}@localhost") as client:
                 await client.checkout("ONE")
 
         with pytest.raises(SeatsTaken, match="already has a seat"):
-            asyncio.run(with_another_client())
+            asyncio.run(checkout_with_another_client())
 
 
-def test_only_seats_of_this_pool_that_are_still_held_are_named(server, tmp_path):
+def test_denial_advice_ignores_released_seats_and_other_pools(server, tmp_path):
     with Client(server.servername) as client, client.checkout("OTHER"):
-        others = [server.checkout(feature="TWO").body["id"]]
+        # TWO has two seats. Another user holds one, and this process the other.
+        other_checkout_ids = [server.checkout(feature="TWO").body["id"]]
         with client.checkout("TWO"):
-            advice = deny(client, "TWO")
+            advice = get_seats_taken_advice(client, "TWO")
             assert "already has a seat" in advice
             assert "Wait for a seat" in advice
-        others.append(server.checkout(feature="TWO").body["id"])
-        with ServerProcess(tmp_path) as elsewhere:
-            elsewhere.write_license(TWO="permanent 1")
-            with Client(elsewhere.start().servername) as far, far.checkout("TWO"):
-                assert deny(client, "TWO").startswith("Wait for a seat")
-    for each in others:
-        server.checkin(each)
+
+        # Now the other user holds both. This process has seats only in other pools.
+        other_checkout_ids.append(server.checkout(feature="TWO").body["id"])
+        with ServerProcess(tmp_path) as second_server:
+            second_server.write_license(TWO="permanent 1")
+            with (
+                Client(second_server.start().servername) as second_client,
+                second_client.checkout("TWO"),
+            ):
+                assert get_seats_taken_advice(client, "TWO").startswith("Wait for a seat")
+
+    for checkout_id in other_checkout_ids:
+        server.checkin(checkout_id)

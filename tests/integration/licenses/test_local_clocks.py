@@ -1,4 +1,4 @@
-"""Local licenses and trials under wrong clocks, extensions and a change of the publisher's key."""
+"""Expiry of node-locked licenses and trials: wrong clocks, extensions and key rotation."""
 
 from datetime import UTC, date, datetime
 
@@ -8,152 +8,194 @@ from palclient import PalError, checkout, computer_id, install_license
 from palclient.client import wall_clock
 from palclient.issuing import Feature, PublisherKey, issue_on
 
-ISSUED = date(2090, 1, 5)
-YEAR = {"expires": date(2090, 12, 31)}
+ISSUE_DATE = date(2090, 1, 5)
+EXPIRES_END_OF_2090 = {"expires": date(2090, 12, 31)}
 
 
-class Desk:
-    """One user's computer, and the publisher."""
+class SimulatedComputer:
+    """A computer with a settable clock, and a license file for the feature CAM."""
 
     def __init__(self, local_license, monkeypatch):
-        self.key, self.path, self._patch = local_license.key, local_license.path, monkeypatch
-        self.keys = [self.key.public]
+        self.publisher_key, self.license_path, self._monkeypatch = (
+            local_license.key,
+            local_license.path,
+            monkeypatch,
+        )
+        self.trusted_keys = [self.publisher_key.public]
 
-    def issue(self, *, issued=ISSUED, key=None, hostid=None, **terms):
+    def issue_license(self, *, issued=ISSUE_DATE, key=None, hostid=None, **terms):
         """Return a trial, or a license for this computer."""
         hostid = hostid or (None if "trial_days" in terms else computer_id())
-        sold = [Feature("CAM", **terms)]
-        return issue_on(issued, key or self.key, vendor="acme", features=sold, hostid=hostid)
+        features = [Feature("CAM", **terms)]
+        return issue_on(
+            issued, key or self.publisher_key, vendor="acme", features=features, hostid=hostid
+        )
 
-    def write(self, **terms):
-        """Replace the file."""
-        self.path.write_text(self.issue(**terms))
+    def write_license(self, **terms):
+        """Replace the license file with a newly issued license."""
+        self.license_path.write_text(self.issue_license(**terms))
 
-    def install(self, **terms):
-        """Add to the file."""
-        install_license(self.issue(**terms), license_file=self.path, publisher_keys=self.keys)
+    def install_license(self, **terms):
+        """Add a newly issued license to the license file."""
+        install_license(
+            self.issue_license(**terms),
+            license_file=self.license_path,
+            publisher_keys=self.trusted_keys,
+        )
 
-    def start(self, at, **more):
-        """Return the last day, or else the cause of the refusal."""
-        now = datetime.fromisoformat(at).replace(tzinfo=UTC).timestamp()
-        self._patch.setattr(wall_clock, "read_clock", lambda: now)
+    def checkout_at(self, iso_time, **options):
+        """Check out at this UTC time; return the license's expiry date, or the cause of refusal."""
+        now = datetime.fromisoformat(iso_time).replace(tzinfo=UTC).timestamp()
+        self._monkeypatch.setattr(wall_clock, "read_clock", lambda: now)
         try:
-            with checkout("CAM", license_file=self.path, publisher_keys=self.keys, **more) as lease:
+            with checkout(
+                "CAM", license_file=self.license_path, publisher_keys=self.trusted_keys, **options
+            ) as lease:
                 return str(lease.license_expires)
         except PalError as error:
-            self.error = error
+            self.last_error = error
             return error.local_license.cause
 
 
 @pytest.fixture
-def desk(local_license, monkeypatch):
-    return Desk(local_license, monkeypatch)
+def computer(local_license, monkeypatch):
+    return SimulatedComputer(local_license, monkeypatch)
 
 
-@pytest.mark.parametrize("terms", [YEAR, {"trial_days": 30}])
-def test_the_error_of_a_time_zone_is_tolerated(desk, terms):
-    desk.write(**terms)
-    last_day = desk.start("2090-01-10 18:00")
-    assert desk.start("2090-01-10 03:01") == last_day != "clock"
-    assert desk.start("2090-01-10 02:59") == "clock"
+@pytest.mark.parametrize("terms", [EXPIRES_END_OF_2090, {"trial_days": 30}])
+def test_clock_rollback_is_tolerated_up_to_15_hours(computer, terms):
+    """Correcting a wrong time zone must not be refused as clock tampering (cause "clock")."""
+    computer.write_license(**terms)
+    expiry_date = computer.checkout_at("2090-01-10 18:00")
+    assert computer.checkout_at("2090-01-10 03:01") == expiry_date != "clock"
+    assert computer.checkout_at("2090-01-10 02:59") == "clock"
 
 
-def test_a_time_zone_does_not_cost_the_last_hours_but_the_end_stands(desk):
-    desk.write(**YEAR)
-    assert desk.start("2091-01-01 02:00") == "ended"
-    assert desk.start("2090-12-31 17:00") == "2090-12-31"
-    assert desk.start("2091-01-02") == "ended"
-    assert desk.start("2090-12-31 23:59") == "clock"
+def test_only_small_clock_rollback_restores_expired_license(computer):
+    computer.write_license(**EXPIRES_END_OF_2090)
+    assert computer.checkout_at("2091-01-01 02:00") == "ended"
+    # Nine hours back may be a time zone correction.
+    assert computer.checkout_at("2090-12-31 17:00") == "2090-12-31"
+    assert computer.checkout_at("2091-01-02") == "ended"
+    # A day back is refused as clock tampering.
+    assert computer.checkout_at("2090-12-31 23:59") == "clock"
 
 
-def test_after_a_wrong_year_a_license_of_the_same_day_and_terms_helps(desk):
-    desk.write(**YEAR)
-    seen = [desk.start(day) for day in ("2090-01-10", "2091-01-11", "2090-01-11")]
-    assert seen == ["2090-12-31", "ended", "clock"]
-    assert "supplier" in desk.error.user_message
-    assert "supplier" in desk.error.message
-    desk.install(**YEAR)
-    assert desk.start("2090-01-11") == "2090-12-31"
+def test_reissued_license_clears_clock_error_after_wrong_year(computer):
+    computer.write_license(**EXPIRES_END_OF_2090)
+    # The second checkout has the wrong year, so the third looks like a clock rollback.
+    results = [computer.checkout_at(day) for day in ("2090-01-10", "2091-01-11", "2090-01-11")]
+    assert results == ["2090-12-31", "ended", "clock"]
+    assert "supplier" in computer.last_error.user_message
+    assert "supplier" in computer.last_error.message
+
+    computer.install_license(**EXPIRES_END_OF_2090)
+    assert computer.checkout_at("2090-01-11") == "2090-12-31"
 
 
-def test_a_trial_does_not_begin_before_it_was_issued(desk):
-    desk.write(trial_days=30)
-    assert desk.start("2001-01-01") == "clock"
-    assert desk.start("2090-01-04 08:59") == "clock"
-    assert desk.start("2090-01-04 09:01") == "2090-02-03"
+def test_trial_does_not_start_before_issue_date(computer):
+    # The issue date is 2090-01-05. The clock may be up to 15 hours behind.
+    computer.write_license(trial_days=30)
+    assert computer.checkout_at("2001-01-01") == "clock"
+    assert computer.checkout_at("2090-01-04 08:59") == "clock"
+    assert computer.checkout_at("2090-01-04 09:01") == "2090-02-03"
 
 
-def test_a_bought_license_runs_under_a_dead_battery(desk):
-    desk.write(**YEAR)
-    assert desk.start("2001-01-01") == desk.start("2090-01-10") == "2090-12-31"
+def test_purchased_license_works_with_clock_before_issue_date(computer):
+    """A dead clock battery must not lock out a paying user."""
+    computer.write_license(**EXPIRES_END_OF_2090)
+    assert computer.checkout_at("2001-01-01") == computer.checkout_at("2090-01-10") == "2090-12-31"
 
 
-def test_a_new_trial_helps_once_where_an_older_one_began_under_a_dead_battery(desk):
-    desk.write(trial_days=30, issued=None)
-    assert desk.start("2001-01-01 12:00") == "2001-01-31"
-    assert desk.start("2090-01-10") == "trial-ended"
-    desk.write(trial_days=30)
-    assert desk.start("2090-01-10 12:00") == "2090-02-09"
-    desk.write(trial_days=30, issued=date(2090, 3, 1))
-    assert desk.start("2090-03-01") == "trial-ended"
+def test_dated_trial_restarts_once_if_first_use_had_wrong_clock(computer):
+    # Without an issue date, the trial starts even though the clock is decades behind.
+    computer.write_license(trial_days=30, issued=None)
+    assert computer.checkout_at("2001-01-01 12:00") == "2001-01-31"
+    assert computer.checkout_at("2090-01-10") == "trial-ended"
+
+    # An issue date in 2090 shows that the recorded first use was wrong.
+    computer.write_license(trial_days=30)
+    assert computer.checkout_at("2090-01-10 12:00") == "2090-02-09"
+
+    computer.write_license(trial_days=30, issued=date(2090, 3, 1))
+    assert computer.checkout_at("2090-03-01") == "trial-ended"
 
 
-@pytest.mark.parametrize("days, cause", [([], "trial-ended"), (["2090-10-01"], "clock")])
-def test_only_a_trial_id_gives_a_new_trial(desk, days, cause):
+@pytest.mark.parametrize("later_uses, cause", [([], "trial-ended"), (["2090-10-01"], "clock")])
+def test_unusable_trial_restarts_only_with_new_trial_id(computer, later_uses, cause):
+    # By this time the first trial has expired, or the clock is behind its last use.
     today = "2090-02-20 12:00" if cause == "trial-ended" else "2090-01-11 12:00"
-    desk.write(trial_days=30)
-    for day in ("2090-01-10", *days):
-        desk.start(day)
-    desk.write(trial_days=14, issued=date(2090, 1, 11))
-    assert desk.start(today) == cause
-    desk.install(trial_days=14, trial_id="more")
-    assert desk.start(today) == ("2090-03-06" if cause == "trial-ended" else "2090-01-25")
-    desk.write(trial_days=14, trial_id="more", vendor_string="sent again")
-    assert desk.start("2090-04-01") == "trial-ended"
+    computer.write_license(trial_days=30)
+    for day in ("2090-01-10", *later_uses):
+        computer.checkout_at(day)
+
+    computer.write_license(trial_days=14, issued=date(2090, 1, 11))
+    assert computer.checkout_at(today) == cause
+
+    computer.install_license(trial_days=14, trial_id="more")
+    # The new trial expires 14 days from today.
+    assert computer.checkout_at(today) == ("2090-03-06" if cause == "trial-ended" else "2090-01-25")
+
+    computer.write_license(trial_days=14, trial_id="more", vendor_string="sent again")
+    assert computer.checkout_at("2090-04-01") == "trial-ended"
 
 
-def test_an_unsigned_trial_id_does_not_count(desk):
-    desk.write(trial_days=30)
-    desk.start("2090-01-10")
-    desk.path.write_text(desk.path.read_text().replace(" HOSTID", " trial_id=2 HOSTID"))
-    assert desk.start("2090-03-01") == "trial-ended"
+def test_unsigned_trial_id_does_not_restart_trial(computer):
+    computer.write_license(trial_days=30)
+    computer.checkout_at("2090-01-10")
+    computer.license_path.write_text(
+        computer.license_path.read_text().replace(" HOSTID", " trial_id=2 HOSTID")
+    )
+    assert computer.checkout_at("2090-03-01") == "trial-ended"
 
 
 @pytest.mark.parametrize("is_shipped", [False, True])
-def test_an_early_extension_adds_all_its_days(desk, is_shipped):
-    desk.write(trial_days=30)
-    more = {"trial_file": desk.path.rename(desk.path.with_name("trial.lic"))} if is_shipped else {}
-    assert desk.start("2090-01-10 12:00", **more) == "2090-02-09"
-    desk.install(trial_days=14, trial_id="more")
+def test_extension_installed_during_trial_adds_its_full_duration(computer, is_shipped):
+    computer.write_license(trial_days=30)
+    options = (
+        {"trial_file": computer.license_path.rename(computer.license_path.with_name("trial.lic"))}
+        if is_shipped
+        else {}
+    )
+    assert computer.checkout_at("2090-01-10 12:00", **options) == "2090-02-09"
+
+    computer.install_license(trial_days=14, trial_id="more")
     for day in ("2090-01-11", "2090-02-08", "2090-02-09 12:00", "2090-02-23"):
-        assert desk.start(day, **more) == "2090-02-23"
-    assert desk.start("2090-02-24", **more) == "trial-ended"
-
-
-@pytest.mark.parametrize("first, then", [("old", "old new"), ("old new", "new"), ("old", "new")])
-def test_a_trial_keeps_its_first_day_under_a_new_key(desk, first, then):
-    new = PublisherKey.generate()
-    public = {"old": desk.key.public, "new": new.public}
-    desk.keys = [public[name] for name in first.split()]
-    desk.write(trial_days=30)
-    desk.start("2090-01-10 12:00")
-    desk.keys = [public[name] for name in then.split()]
-    desk.write(trial_days=30, key=new)
-    assert desk.start("2090-01-20") == "2090-02-09"
-    assert desk.start("2090-02-20") == "trial-ended"
-
-
-def test_another_vendor_with_the_same_feature_has_its_own_trial(desk):
-    desk.write(trial_days=30)
-    desk.start("2090-01-10")
-    desk.keys = [(other := PublisherKey.generate()).public]
-    trial = [Feature("CAM", trial_days=30)]
-    desk.path.write_text(issue_on(ISSUED, other, vendor="zenith", features=trial))
-    assert desk.start("2090-03-01 12:00") == "2090-03-31"
+        assert computer.checkout_at(day, **options) == "2090-02-23"
+    assert computer.checkout_at("2090-02-24", **options) == "trial-ended"
 
 
 @pytest.mark.parametrize(
-    "terms, change, cause",
+    "keys_before, keys_after", [("old", "old new"), ("old new", "new"), ("old", "new")]
+)
+def test_publisher_key_rotation_does_not_restart_trial(computer, keys_before, keys_after):
+    new_key = PublisherKey.generate()
+    public_keys = {"old": computer.publisher_key.public, "new": new_key.public}
+    computer.trusted_keys = [public_keys[name] for name in keys_before.split()]
+    computer.write_license(trial_days=30)
+    computer.checkout_at("2090-01-10 12:00")
+
+    computer.trusted_keys = [public_keys[name] for name in keys_after.split()]
+    computer.write_license(trial_days=30, key=new_key)
+    # The trial still expires 30 days after its first use.
+    assert computer.checkout_at("2090-01-20") == "2090-02-09"
+    assert computer.checkout_at("2090-02-20") == "trial-ended"
+
+
+def test_vendors_with_same_feature_name_have_separate_trials(computer):
+    computer.write_license(trial_days=30)
+    computer.checkout_at("2090-01-10")
+    computer.trusted_keys = [(other_key := PublisherKey.generate()).public]
+    trial = [Feature("CAM", trial_days=30)]
+    computer.license_path.write_text(
+        issue_on(ISSUE_DATE, other_key, vendor="zenith", features=trial)
+    )
+    # The first vendor's trial has expired, but this one runs for a full 30 days.
+    assert computer.checkout_at("2090-03-01 12:00") == "2090-03-31"
+
+
+@pytest.mark.parametrize(
+    "terms, tampered_expiry, cause",
     [
         ({"hostid": "0200DEADBEEF"}, "", "other-machine"),
         ({"version": "0.9"}, "", "version"),
@@ -162,22 +204,26 @@ def test_another_vendor_with_the_same_feature_has_its_own_trial(desk):
         ({}, "perma nent", "unreadable"),
     ],
 )
-def test_the_cause_is_that_of_the_bought_line(desk, terms, change, cause):
-    desk.write(trial_days=30)
-    desk.start("2090-01-10")
-    bought = desk.issue(**terms).replace("permanent", change or "permanent")
-    desk.path.write_text(desk.path.read_text() + bought)
-    assert desk.start("2090-02-20", version="1.0") == cause
+def test_refusal_cause_comes_from_purchased_license_not_expired_trial(
+    computer, terms, tampered_expiry, cause
+):
+    computer.write_license(trial_days=30)
+    computer.checkout_at("2090-01-10")
+    purchased_license = computer.issue_license(**terms).replace(
+        "permanent", tampered_expiry or "permanent"
+    )
+    computer.license_path.write_text(computer.license_path.read_text() + purchased_license)
+    assert computer.checkout_at("2090-02-20", version="1.0") == cause
 
 
-def test_a_damaged_line_of_another_feature_does_not_hide_the_end_of_the_trial(desk):
-    desk.write(trial_days=30)
-    desk.start("2090-01-10")
-    desk.path.write_text(desk.path.read_text() + "FEATURE CAD acme\n")
-    assert desk.start("2090-02-20") == "trial-ended"
+def test_damaged_line_of_other_feature_does_not_hide_trial_expiry(computer):
+    computer.write_license(trial_days=30)
+    computer.checkout_at("2090-01-10")
+    computer.license_path.write_text(computer.license_path.read_text() + "FEATURE CAD acme\n")
+    assert computer.checkout_at("2090-02-20") == "trial-ended"
 
 
-def test_a_trial_of_the_fixture_begins_on_any_day(local_license):
+def test_local_license_fixture_trial_starts_with_clock_in_past(local_license):
     local_license.move_clock(days=-100)
     local_license.write_trial("CAM")
     with checkout("CAM", **local_license.arguments) as lease:

@@ -1,4 +1,4 @@
-"""A program F on a server's seat, whose user subscribes to the module G."""
+"""An application on a floating seat of F, whose user has a subscription to the add-on G."""
 # ruff: noqa: F811 - fixtures
 
 import time
@@ -27,9 +27,9 @@ pytestmark = pytest.mark.real
 
 
 @pytest.fixture(autouse=True)
-def subscription(subscriber, server, tmp_path):
-    """The module has three more days, and the card has failed."""
-    # The real server needs a license that has not expired by the real date.
+def expiring_add_on_subscription(subscriber, server, tmp_path):
+    """Serve F from a server, and activate a 3-day license for G that the shop will not renew."""
+    # Advance the simulated date past today, because the server checks expiry by the real clock.
     subscriber.now += max(0, (time.time() - subscriber.now) // DAY_S + 1) * DAY_S
     seats = Feature("F", seats=2, borrow_hours=48, expires=read_today() + timedelta(2))
     write_site_servername(
@@ -40,25 +40,29 @@ def subscription(subscriber, server, tmp_path):
     subscriber.fail_shop_requests(PAYMENT_DECLINED)
 
 
-def test_the_user_is_warned_and_try_again_renews_the_module(subscriber):
+def test_expiring_add_on_triggers_reminder_and_retry_renews_it(subscriber):
+    """The application has a floating seat. Renewing add-on G failed once, at startup."""
     app = subscriber.start_app()
     assert len(subscriber.reminder_times) == 1
-    page, seat = app.reminder_window.page, app.lease.grant.id
+    page, grant_id = app.reminder_window.page, app.lease.grant.id
     assert page.heading == "Your license for G expires in 4 days"
     assert page.default == ButtonAction.RENEW
+
     subscriber.shop_handler = lambda _: subscriber.local_license.issue("G", days=30)
     app.press(ButtonAction.RETRY)
     assert app.reminder_window.page.icon == "success"
     assert len(subscriber.shop_requests) == 2
     assert app.lease.is_local is False
-    assert app.lease.grant.id == seat
-    # The site's own license ends too, which is for its administrator to deal with.
+    assert app.lease.grant.id == grant_id
+
+    # The server's license expires soon too, but users are not reminded of that.
     app.dismiss_reminder()
     subscriber.advance(DAY_S, step_s=DAY_S)
     assert len(subscriber.reminder_times) == 1
 
 
-def test_the_license_window_names_the_module_and_still_lends_the_seat(subscriber):
+def test_window_of_floating_seat_shows_add_on_expiry_and_offers_borrowing(subscriber):
+    """The subscription to add-on G expires in three days, and its renewal was declined."""
     page = start_and_read_license_window(subscriber)
     assert page_facts(page).get("G works until:") == str(days_from_today(3))
     assert page.field.action == ButtonAction.BORROW

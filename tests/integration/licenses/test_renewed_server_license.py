@@ -1,4 +1,4 @@
-"""A lease learns of a renewed server license, and keeps its seat."""
+"""A lease picks up the new expiry date of a renewed server license, and keeps its seat."""
 # ruff: noqa: F811 - fixtures
 
 from datetime import UTC, datetime, timedelta
@@ -13,7 +13,8 @@ from tests.support.processes.children import wait_until
 pytestmark = [pytest.mark.real, pytest.mark.long]
 
 
-def install_license(server, days):
+def load_server_license(server, days):
+    """Make the server start with or reread a license valid for ``days``; return its expiry date."""
     last_day = datetime.now(UTC).date() + timedelta(days)
     server.write_license(F=f"{last_day:%d-%b-%Y} 1 BORROW=720")
     if server.process is None:
@@ -23,38 +24,44 @@ def install_license(server, days):
     return last_day
 
 
-def test_refresh_updates_the_expiry_date_and_tolerates_an_outage(server):
-    old_day = install_license(server, 2)
+def test_refresh_picks_up_new_expiry_date_and_keeps_it_during_outage(server):
+    old_expiry = load_server_license(server, 2)
     events = []
     with Client(server.servername, on_event=events.append) as client, client.checkout("F") as lease:
         seq = lease.grant.seq
-        new_day = install_license(server, 400)
-        assert lease.license_expires == old_day
+        new_expiry = load_server_license(server, 400)
+        assert lease.license_expires == old_expiry
+
         lease.refresh()
-        assert lease.license_expires == new_day
+        assert lease.license_expires == new_expiry
         assert lease.grant.seq == seq
         assert server.pool()["in_use"] == 1
         wait_until(lambda: isinstance(events[-1], Reacquired), "the event")
         assert events[-1].same_seat
+
         server.kill()
         lease.refresh(timeout=0.2)
         assert lease.valid is True
-        assert lease.license_expires == new_day
+        assert lease.license_expires == new_expiry
+        # Restart the server for the check-in.
         server.start()
 
 
 @pytest.mark.parametrize("is_borrowed", [False, True])
-def test_the_window_offers_borrowing_beyond_the_old_expiry_date(server, open_dialog, is_borrowed):
-    old_day = install_license(server, 2)
+def test_window_offers_borrowing_beyond_old_expiry_date_after_renewal(
+    server, open_dialog, is_borrowed
+):
+    old_expiry = load_server_license(server, 2)
     lease = checkout("F", servers=server.servername)
     if is_borrowed:
         lease.borrow(for_s=3600)
-    new_day = install_license(server, 400)
-    page = wait_for_page(open_dialog(lease), PageKind.LEASE, str(new_day))
-    assert str(old_day + timedelta(10)) in str(page.field)
+    new_expiry = load_server_license(server, 400)
+
+    page = wait_for_page(open_dialog(lease), PageKind.LEASE, str(new_expiry))
+    assert str(old_expiry + timedelta(10)) in str(page.field)
     if is_borrowed:
         until = lease.borrow(for_s=10 * 86_400).until
-        assert until.date() > old_day
-        assert lease.license_expires == new_day
+        assert until.date() > old_expiry
+        assert lease.license_expires == new_expiry
     assert lease.valid is True
     assert server.pool()["in_use"] == 1

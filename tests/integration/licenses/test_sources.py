@@ -1,4 +1,4 @@
-"""One lease from the trial to the pool: the choice of its source, against the real server."""
+"""How a lease chooses and switches between node-locked licenses, servers and trials."""
 
 import asyncio
 import gc
@@ -38,29 +38,33 @@ from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import HOST, ServerProcess, new_checkout_id
 from tests.support.stubs import faulty_servers
 
-THEIRS, SECOND, THIRD = new_checkout_id(), new_checkout_id(), new_checkout_id()
+OTHER_CHECKOUT_ID, SECOND_USER_CHECKOUT_ID, THIRD_USER_CHECKOUT_ID = (
+    new_checkout_id(),
+    new_checkout_id(),
+    new_checkout_id(),
+)
 
 
 @pytest.fixture
-def site(local_license, tmp_path):
-    with start_one_seat_server(tmp_path / "site", local_license.key) as running:
-        yield running
+def one_seat_server(local_license, tmp_path):
+    with start_one_seat_server(tmp_path / "site", local_license.key) as server:
+        yield server
 
 
 @pytest.fixture
-def nobody():
+def unreachable_servername():
     with faulty_servers.closed_port() as port:
         yield f"{port}@{HOST}"
 
 
-def in_use(site):
-    return site.pool("CAM")["in_use"]
+def seats_in_use(server):
+    return server.pool("CAM")["in_use"]
 
 
-def end_soon(local_license, lease_s, after_days):
-    """Move the clock to `lease_s` before the end of a trial that begins now."""
+def advance_to_near_trial_expiry(local_license, remaining_s, trial_days):
+    """Start the trial, then move the clock to ``remaining_s`` before it expires."""
     checkout("CAM", **local_license.arguments).checkin()
-    local_license.move_clock(days=after_days - lease_s / 86_400)
+    local_license.move_clock(days=trial_days - remaining_s / 86_400)
 
 
 def stays_valid(lease, until):
@@ -73,14 +77,14 @@ def stays_valid(lease, until):
     return lease.valid
 
 
-def test_every_form_of_the_call_takes_a_trial_file(local_license):
+def test_all_checkout_apis_and_exec_accept_trial_file(local_license):
     path = local_license.write_trial("CAM", shipped=True)
     arguments = {"trial_file": path, "publisher_keys": local_license.publisher_keys}
-    before = path.read_bytes()
+    original_content = path.read_bytes()
 
-    async def on_a_loop():
-        async with palclient.acheckout("CAM", **arguments) as one:
-            assert one.is_trial
+    async def check_async_apis():
+        async with palclient.acheckout("CAM", **arguments) as trial_lease:
+            assert trial_lease.is_trial
         async with palclient.AsyncClient(**local_license.arguments) as client:
             lease = await client.checkout("CAM")
             local_license.write("CAM")
@@ -89,90 +93,109 @@ def test_every_form_of_the_call_takes_a_trial_file(local_license):
             assert lease.is_local is True
             assert lease.is_trial is False
 
-    asyncio.run(on_a_loop())
-    with palclient.seat("CAM", **arguments) as shared, Client(**arguments) as client:
-        own = client.checkout("CAM")
-        assert shared.is_trial is True
-        assert own.is_trial is True
+    asyncio.run(check_async_apis())
+
+    with palclient.seat("CAM", **arguments) as shared_seat, Client(**arguments) as client:
+        client_lease = client.checkout("CAM")
+        assert shared_seat.is_trial is True
+        assert client_lease.is_trial is True
+
     flags = ["--trial-file", str(path), "--publisher-key", local_license.key.public]
     assert cli.main(["exec", "CAM", *flags, "--", sys.executable, "-c", "exit(7)"]) == 7
-    assert path.read_bytes() == before
+    assert path.read_bytes() == original_content
     with pytest.raises(ConfigError, match="trial_file needs publisher_keys"):
         checkout("CAM", trial_file=path)
 
 
-def test_only_trial_lines_count_in_a_trial_file(local_license):
-    bought, keys = local_license.write("CAM"), local_license.publisher_keys
+def test_purchased_license_in_trial_file_is_ignored(local_license):
+    purchased_file, keys = local_license.write("CAM"), local_license.publisher_keys
     with pytest.raises(ConfigError) as caught:
-        checkout("CAM", trial_file=bought, publisher_keys=keys)
+        checkout("CAM", trial_file=purchased_file, publisher_keys=keys)
     assert caught.value.local_license.cause == "no-line"
 
 
 @pytest.mark.real
-def test_the_shipped_trial_comes_after_the_pool(local_license, site, nobody):
+def test_shipped_trial_is_used_only_if_server_is_down_or_has_no_license(
+    local_license, one_seat_server, unreachable_servername
+):
     trial = local_license.write_trial("CAM", shipped=True, version="9").read_text()
     local_license.path.write_text(trial)
-    arguments = local_license.arguments | {"servers": site.servername}
+    arguments = local_license.arguments | {"servers": one_seat_server.servername}
+
+    # The server has CAM 1.0. A pool that is full or too small does not start the trial.
     with checkout("CAM", **arguments) as lease:
         assert lease.is_trial is False
         assert lease.is_local is False
-        assert in_use(site) == 1
+        assert seats_in_use(one_seat_server) == 1
         with pytest.raises(SeatsTaken, match="position 1 of 1") as caught:
             checkout("CAM", wait=0.2, **arguments)
         assert "trial" not in str(caught.value)
         with pytest.raises(palclient.CheckoutDenied, match="fewer seats"):
             checkout("CAM", count=5, **arguments)
-        with checkout("CAM", version="2.0", **arguments) as newer:
-            assert newer.is_trial
-    with checkout("CAM", **arguments | {"servers": nobody, "timeout": 0}) as away:
-        assert away.is_trial
+        with checkout("CAM", version="2.0", **arguments) as newer_version_lease:
+            assert newer_version_lease.is_trial
+
+    with checkout(
+        "CAM", **arguments | {"servers": unreachable_servername, "timeout": 0}
+    ) as offline_lease:
+        assert offline_lease.is_trial
+
     local_license.write_trial("CAD", shipped=True)
-    with checkout("CAD", **arguments) as other:
-        assert other.is_trial
+    with checkout("CAD", **arguments) as other_feature_lease:
+        assert other_feature_lease.is_trial
 
 
 @pytest.mark.real
-def test_the_trial_gives_back_a_seat_whose_grant_was_lost(local_license, site):
-    may_return = threading.Event()
+def test_fallback_to_trial_releases_seat_whose_grant_response_was_lost(
+    local_license, one_seat_server
+):
+    may_check_in = threading.Event()
 
-    class LosingGrants(httpx.HTTPTransport):
+    class GrantDroppingTransport(httpx.HTTPTransport):
         def handle_request(self, request):
+            """Drop the responses to checkouts (PUT), and hold back check-ins until allowed."""
             if request.method == "PUT":
                 super().handle_request(request).close()
                 raise httpx.ReadError("The answer was lost.")
-            assert request.method == "GET" or may_return.wait(WAIT_TIMEOUT_S)
+            assert request.method == "GET" or may_check_in.wait(WAIT_TIMEOUT_S)
             return super().handle_request(request)
 
     local_license.write_trial("CAM", shipped=True)
     with (
-        LosingGrants() as transport,
-        Client(site.servername, transport=transport, **local_license.arguments) as client,
+        GrantDroppingTransport() as transport,
+        Client(
+            one_seat_server.servername, transport=transport, **local_license.arguments
+        ) as client,
         client.checkout("CAM", timeout=0) as lease,
     ):
         assert lease.is_trial
-        wait_until(lambda: in_use(site) == 1, "the grant")
-        may_return.set()
-        wait_until(lambda: in_use(site) == 0, "the return, long before the seat expires")
+        wait_until(lambda: seats_in_use(one_seat_server) == 1, "the grant")
+        may_check_in.set()
+        wait_until(
+            lambda: seats_in_use(one_seat_server) == 0, "the return, long before the seat expires"
+        )
         assert lease.valid
 
 
-def test_an_error_names_what_was_bought_and_not_the_old_trial(local_license, nobody):
+def test_expired_trial_is_reported_only_without_server_or_other_license(
+    local_license, unreachable_servername
+):
     local_license.write_trial("CAM", days=1, shipped=True)
     checkout("CAM", **local_license.arguments).checkin()
     local_license.move_clock(days=2)
 
-    def cause(**more):
+    def refusal_cause(**options):
         with pytest.raises(palclient.PalError) as caught:
-            checkout("CAM", **local_license.arguments, **more)
+            checkout("CAM", **local_license.arguments, **options)
         return caught.value.local_license.cause
 
-    assert cause() == "trial-ended"
-    assert cause(servers=nobody, timeout=0) == "missing"
+    assert refusal_cause() == "trial-ended"
+    assert refusal_cause(servers=unreachable_servername, timeout=0) == "missing"
     local_license.write("CAM", other_machine=True)
-    assert cause() == "other-machine"
+    assert refusal_cause() == "other-machine"
 
 
-def test_a_mistake_in_servername_is_not_hidden_by_the_trial(local_license, tmp_path):
+def test_trial_starts_with_missing_ini_but_not_with_invalid_servername(local_license, tmp_path):
     local_license.write_trial("CAM", shipped=True)
     with pytest.raises(palclient.ServerNameError):
         checkout("CAM", servers="lic1,lic2", **local_license.arguments)
@@ -182,109 +205,134 @@ def test_a_mistake_in_servername_is_not_hidden_by_the_trial(local_license, tmp_p
 
 @pytest.mark.real
 @pytest.mark.long
-def test_a_running_trial_ends_in_a_seat_without_an_invalid_moment(local_license, site, monkeypatch):
+def test_expiring_trial_switches_to_server_without_interruption(
+    local_license, one_seat_server, monkeypatch
+):
     local_license.write_trial("CAM", days=1)
-    end_soon(local_license, 14, after_days=1)
+    # A lease requests a seat during the last 10 s of its trial.
+    advance_to_near_trial_expiry(local_license, 14, trial_days=1)
     events = []
     with checkout("CAM", on_event=events.append, **local_license.arguments) as lease:
-        first_id, disk = lease.id, threading.Event()
-        # The record of the trial's last use is on a slow disk, which must not hold up the event.
-        monkeypatch.setattr(LocalLicenseLease, "release", lambda _: disk.wait(2 * WAIT_TIMEOUT_S))
-        # The administrator sets the server while the program runs.
-        save_servername(site.servername)
+        original_id, disk_ready = lease.id, threading.Event()
+        # Recording the trial's last use blocks on a slow disk, which must not delay the event.
+        monkeypatch.setattr(
+            LocalLicenseLease, "release", lambda _: disk_ready.wait(2 * WAIT_TIMEOUT_S)
+        )
+        # A server is configured while the application is running.
+        save_servername(one_seat_server.servername)
         assert lease.is_trial
         assert stays_valid(lease, until=lambda: not lease.is_local)
-        assert lease.id == first_id
+        assert lease.id == original_id
         assert lease.is_trial is False
-        assert in_use(site) == 1
+        assert seats_in_use(one_seat_server) == 1
         wait_until(lambda: len(events) >= 2, "the event of the move")
-        disk.set()
-    assert in_use(site) == 0
+        disk_ready.set()
+
+    assert seats_in_use(one_seat_server) == 0
     wait_until(lambda: len(events) >= 3, "the event of the return")
-    assert [type(each).__name__ for each in events] == ["Acquired", "Reacquired", "Returned"]
+    assert [type(event).__name__ for event in events] == ["Acquired", "Reacquired", "Returned"]
 
 
 @pytest.mark.real
-def test_at_the_end_of_the_trial_a_full_pool_queues(local_license, site):
+def test_expired_trial_lease_queues_if_pool_is_full(local_license, one_seat_server):
     local_license.write_trial("CAM", days=1)
-    assert site.checkout(THEIRS, feature="CAM").status == 201
+    assert one_seat_server.checkout(OTHER_CHECKOUT_ID, feature="CAM").status == 201
     events = []
-    arguments = local_license.arguments | {"servers": site.servername, "on_event": events.append}
+    arguments = local_license.arguments | {
+        "servers": one_seat_server.servername,
+        "on_event": events.append,
+    }
+
     with checkout("CAM", **arguments) as lease:
         local_license.move_clock(days=2)
         assert not lease.valid
         with pytest.raises(LeaseLost) as caught:
             lease.ensure_held()
         assert "are in use" in caught.value.user_message
-        wait_until(lambda: any(isinstance(each, Waiting) for each in events), "the queue")
-        site.checkin(THEIRS)
+        wait_until(lambda: any(isinstance(event, Waiting) for event in events), "the queue")
+
+        one_seat_server.checkin(OTHER_CHECKOUT_ID)
         wait_until(lambda: lease.valid, "the seat")
         assert not lease.is_local
 
 
 @pytest.mark.real
-def test_the_renewal_in_the_file_takes_over_at_midnight(local_license, site):
-    last = datetime.now(UTC).date() + timedelta(days=10)
-    year = local_license.write("CAM", expires=last).read_text()
-    later = last + timedelta(days=365)
-    renewal = local_license.write("CAM", starts=last + timedelta(days=1), expires=later).read_text()
-    local_license.path.write_text(year + renewal)
-    midnight = datetime(last.year, last.month, last.day, tzinfo=UTC) + timedelta(days=1)
+def test_installed_renewal_takes_over_at_midnight_without_interruption(
+    local_license, one_seat_server
+):
+    last_day = datetime.now(UTC).date() + timedelta(days=10)
+    current_license = local_license.write("CAM", expires=last_day).read_text()
+    renewed_last_day = last_day + timedelta(days=365)
+    renewal = local_license.write(
+        "CAM", starts=last_day + timedelta(days=1), expires=renewed_last_day
+    ).read_text()
+    local_license.path.write_text(current_license + renewal)
+    midnight = datetime(last_day.year, last_day.month, last_day.day, tzinfo=UTC) + timedelta(days=1)
+    # Move to 3 s before the current license expires.
     local_license.move_clock(days=((midnight - datetime.now(UTC)).total_seconds() - 3) / 86_400)
-    with checkout("CAM", servers=site.servername, **local_license.arguments) as lease:
-        assert stays_valid(lease, until=lambda: lease.license_expires != last)
-        assert lease.license_expires == later
+
+    with checkout("CAM", servers=one_seat_server.servername, **local_license.arguments) as lease:
+        assert stays_valid(lease, until=lambda: lease.license_expires != last_day)
+        assert lease.license_expires == renewed_last_day
         assert lease.is_local is True
-        assert in_use(site) == 0
+        assert seats_in_use(one_seat_server) == 0
 
 
-def test_a_command_that_stops_at_a_loss_goes_on_with_the_renewal(local_license, monkeypatch):
-    last = datetime.now(UTC).date() + timedelta(days=10)
-    year = local_license.write("CAM", expires=last).read_text()
-    renewal = local_license.write("CAM", starts=last + timedelta(days=1)).read_text()
-    local_license.path.write_text(year + renewal)
+def test_exec_on_loss_stop_keeps_running_when_renewal_takes_over(local_license, monkeypatch):
+    last_day = datetime.now(UTC).date() + timedelta(days=10)
+    current_license = local_license.write("CAM", expires=last_day).read_text()
+    renewal = local_license.write("CAM", starts=last_day + timedelta(days=1)).read_text()
+    local_license.path.write_text(current_license + renewal)
     run_command = ChildProcess.run
 
-    def run_past_midnight(command):
+    def run_after_expiry(command):
         local_license.move_clock(days=12)
         return run_command(command)
 
-    monkeypatch.setattr(ChildProcess, "run", run_past_midnight)
+    monkeypatch.setattr(ChildProcess, "run", run_after_expiry)
     flags = ["--license-file", str(local_license.path), "--publisher-key", local_license.key.public]
     command = [sys.executable, "-c", "exit(7)"]
     assert cli.main(["exec", "CAM", "--on-loss", "stop", *flags, "--", *command]) == 7
 
 
-def test_a_claim_is_put_off_if_the_trial_has_just_ended_and_no_server_is_set(local_license):
-    """Else the renewal thread would repeat it for ever, and never come to report the end."""
+def test_reclaim_is_postponed_if_trial_just_expired_and_no_server_is_set(local_license):
+    """Otherwise the renewal thread would retry in a busy loop, and never report the expiry."""
     local_license.write_trial("CAM", shipped=True)
     with checkout("CAM", **local_license.arguments) as lease:
         record, thread = lease._record, lease._session.renewal_thread
+        # Stop the renewal thread, so that the test can run its next step directly.
         thread.stop()
         thread.join(WAIT_TIMEOUT_S)
         local_license.trial_path.unlink()
-        record.valid_until = record.claim_at = ended_at = monotonic()
-        may_claim, _ = run(record.context.prepare_claim(record, ended_at), None)
+        record.valid_until = record.claim_at = expired_at = monotonic()
+
+        may_claim, _ = run(record.context.prepare_claim(record, expired_at), None)
         assert not may_claim
-        assert lease._session.leases.next_claim()[0] > ended_at
+        assert lease._session.leases.next_claim()[0] > expired_at
 
 
-def test_with_reacquire_never_an_ended_license_stays_ended_until_refresh(local_license):
+def test_expired_lease_with_reacquire_never_stays_invalid_until_refresh(local_license):
     local_license.write_trial("CAM", days=1)
     with checkout("CAM", reacquire="never", **local_license.arguments) as lease:
         local_license.write("CAM")
         local_license.move_clock(days=2)
         assert not lease.valid
+
         lease.refresh()
         assert lease.valid is True
         assert lease.is_trial is False
+
     with pytest.raises(LeaseLost, match="returned"):
         lease.refresh()
 
 
-def test_the_user_of_a_site_whose_server_is_down_is_not_told_to_buy(local_license, nobody):
+def test_trial_expiry_does_not_suggest_purchase_while_server_is_down(
+    local_license, unreachable_servername
+):
     local_license.write_trial("CAM", days=1, shipped=True)
-    with checkout("CAM", servers=nobody, timeout=0, **local_license.arguments) as lease:
+    with checkout(
+        "CAM", servers=unreachable_servername, timeout=0, **local_license.arguments
+    ) as lease:
         local_license.move_clock(days=2)
         with pytest.raises(LeaseLost) as caught:
             lease.ensure_held()
@@ -292,73 +340,82 @@ def test_the_user_of_a_site_whose_server_is_down_is_not_told_to_buy(local_licens
 
 
 @pytest.mark.real
-@pytest.mark.parametrize("own_client", [False, True])
-def test_refresh_follows_the_server_that_the_user_saves(
-    local_license, site, nobody, tmp_path, own_client
+@pytest.mark.parametrize("uses_explicit_client", [False, True])
+def test_refresh_moves_lease_to_newly_saved_server(
+    local_license, one_seat_server, unreachable_servername, tmp_path, uses_explicit_client
 ):
     local_license.write_trial("CAM", shipped=True)
     client, events = Client(**local_license.arguments), []
-    start = client.checkout if own_client else palclient.checkout
-    lease = start("CAM", on_event=events.append, **{} if own_client else local_license.arguments)
-    save_servername(site.servername)
+    start = client.checkout if uses_explicit_client else palclient.checkout
+    lease = start(
+        "CAM", on_event=events.append, **{} if uses_explicit_client else local_license.arguments
+    )
+
+    save_servername(one_seat_server.servername)
     lease.refresh()
     assert lease.valid is True
     assert lease.is_trial is False
-    assert in_use(site) == 1
+    assert seats_in_use(one_seat_server) == 1
+
+    # With unchanged settings, the lease keeps its grant.
     seq = lease.grant.seq
     lease.refresh()
     assert lease.grant.seq == seq
 
-    save_servername(nobody)
+    save_servername(unreachable_servername)
     with pytest.raises(NoServerReachable):
         lease.refresh(timeout=0)
     assert lease.valid is True
     assert lease.is_trial is False
     assert lease.grant.seq == seq
 
-    # Other settings for the same server, whose only seat this lease has.
-    save_servername(f"{site.port}@localhost")
+    # Another name for the same server must not require a second seat.
+    save_servername(f"{one_seat_server.port}@localhost")
     lease.refresh()
     assert lease.grant.seq == seq
     assert lease.master.host == "localhost"
-    assert in_use(site) == 1
+    assert seats_in_use(one_seat_server) == 1
 
-    with start_one_seat_server(tmp_path / "other", local_license.key) as other:
-        save_servername(other.servername)
+    with start_one_seat_server(tmp_path / "other", local_license.key) as second_server:
+        save_servername(second_server.servername)
         lease.refresh()
         assert lease.valid is True
-        assert in_use(other) == 1
-        wait_until(lambda: in_use(site) == 0, "the first seat is back")
-        client.close() if own_client else lease.checkin()
+        assert seats_in_use(second_server) == 1
+        wait_until(lambda: seats_in_use(one_seat_server) == 0, "the first seat is back")
+        client.close() if uses_explicit_client else lease.checkin()
         assert lease.valid is False
-        assert in_use(other) == 0
+        assert seats_in_use(second_server) == 0
+
     wait_until(lambda: len(events) == 4, "the events")
-    assert [type(each) for each in events[1:]] == [Reacquired, Reacquired, palclient.Returned]
+    assert [type(event) for event in events[1:]] == [Reacquired, Reacquired, palclient.Returned]
 
 
 @pytest.mark.real
-def test_a_shared_seat_stays_one_seat_when_it_follows_a_saved_server(
-    local_license, site, monkeypatch
+def test_shared_seat_stays_shared_after_moving_from_trial_to_server(
+    local_license, one_seat_server, monkeypatch
 ):
     monkeypatch.setattr(renewal, "IDLE_TIMEOUT_S", 0.05)
     monkeypatch.setattr(shared_lease, "LINGER_S", 0.05)
     local_license.write_trial("CAM", shipped=True)
-    use = partial(palclient.seat, "CAM", timeout=WAIT_TIMEOUT_S, **local_license.arguments)
-    with use() as lease:
-        first_thread = lease._session.renewal_thread
-        save_servername(site.servername)
-        with use() as before:
-            assert before.id == lease.id
+    open_seat = partial(palclient.seat, "CAM", timeout=WAIT_TIMEOUT_S, **local_license.arguments)
+    with open_seat() as lease:
+        trial_renewal_thread = lease._session.renewal_thread
+        save_servername(one_seat_server.servername)
+        with open_seat() as before_refresh:
+            assert before_refresh.id == lease.id
         lease.refresh()
-        with use() as after:
-            assert after.id == lease.id
-            assert after.is_local is False
-            assert in_use(site) == 1
-        first_thread.join(WAIT_TIMEOUT_S)
-    wait_until(lambda: in_use(site) == 0, "the seat is returned after its last use")
+        with open_seat() as after_refresh:
+            assert after_refresh.id == lease.id
+            assert after_refresh.is_local is False
+            assert seats_in_use(one_seat_server) == 1
+        # The seat must be released even after the original session's thread has exited.
+        trial_renewal_thread.join(WAIT_TIMEOUT_S)
+    wait_until(
+        lambda: seats_in_use(one_seat_server) == 0, "the seat is returned after its last use"
+    )
 
 
-def test_refresh_takes_tls_and_an_access_key_from_the_file(local_license, tmp_path):
+def test_refresh_reloads_tls_and_access_key_from_ini(local_license, tmp_path):
     import trustme
 
     authority, key = trustme.CA(), "k" * 32
@@ -368,16 +425,18 @@ def test_refresh_takes_tls_and_an_access_key_from_the_file(local_license, tmp_pa
     flags = ["--tls-cert", tmp_path / "tls.pem", "--access-keys", tmp_path / "keys"]
     local_license.write_trial("CAM", shipped=True)
     ini = tmp_path / "cam.ini"
+
     with (
-        start_one_seat_server(tmp_path / "site", local_license.key, *flags) as site,
+        start_one_seat_server(tmp_path / "site", local_license.key, *flags) as server,
         checkout("CAM", ini=ini, **local_license.arguments) as lease,
     ):
-        settings = f"[License]\nSERVERNAME={site.servername}\nCAFILE=ca.pem\n"
+        settings = f"[License]\nSERVERNAME={server.servername}\nCAFILE=ca.pem\n"
         ini.write_text(settings)
         with pytest.raises(palclient.CheckoutDenied, match="key"):
             lease.refresh()
         assert lease.valid is True
         assert lease.is_trial is True
+
         ini.write_text(f"{settings}LICENSE_ACCESS_KEY={key}\n")
         lease.refresh()
         assert lease.valid is True
@@ -385,36 +444,41 @@ def test_refresh_takes_tls_and_an_access_key_from_the_file(local_license, tmp_pa
 
 
 @pytest.mark.real
-def test_a_license_that_is_installed_frees_the_seat_but_keeps_the_loan(local_license, site):
-    arguments = local_license.arguments | {"servers": site.servername}
+def test_switch_to_local_license_releases_floating_but_not_borrowed_seat(
+    local_license, one_seat_server
+):
+    arguments = local_license.arguments | {"servers": one_seat_server.servername}
     with checkout("CAM", **arguments) as lease:
         local_license.write("CAM")
         lease.refresh()
         assert lease.is_local
-        wait_until(lambda: in_use(site) == 0, "the seat is back")
+        wait_until(lambda: seats_in_use(one_seat_server) == 0, "the seat is back")
+
         local_license.path.unlink()
         lease.refresh()
         lease.borrow(for_s=3600)
         lease.refresh()
         assert lease.is_borrowed
+
         local_license.write("CAM")
         lease.refresh()
         assert lease.is_local is True
         assert lease.is_borrowed is False
+    # The borrowed seat is still stored and usable.
     assert [seat.problem for seat in Client().borrowed()] == [""]
 
 
 @pytest.mark.real
-def test_refresh_can_wait_in_the_queue(local_license, site):
+def test_refresh_queues_for_full_pool_only_with_wait(local_license, one_seat_server):
     local_license.write_trial("CAM", shipped=True)
-    site.checkout(THEIRS, feature="CAM")
+    one_seat_server.checkout(OTHER_CHECKOUT_ID, feature="CAM")
 
-    def make_room(event):
+    def release_seat_when_queued(event):
         if isinstance(event, Waiting):
-            site.checkin(THEIRS)
+            one_seat_server.checkin(OTHER_CHECKOUT_ID)
 
-    with checkout("CAM", on_event=make_room, **local_license.arguments) as lease:
-        save_servername(site.servername)
+    with checkout("CAM", on_event=release_seat_when_queued, **local_license.arguments) as lease:
+        save_servername(one_seat_server.servername)
         with pytest.raises(SeatsTaken):
             lease.refresh()
         assert lease.valid is True
@@ -423,15 +487,15 @@ def test_refresh_can_wait_in_the_queue(local_license, site):
         assert not lease.is_local
 
 
-def test_a_client_finds_the_server_that_is_saved_after_a_failed_checkout(local_license, nobody):
+def test_client_finds_server_saved_after_failed_checkout(local_license, unreachable_servername):
     with Client(**local_license.arguments) as client:
         with pytest.raises(ConfigError):
             client.checkout("CAM")
-        save_servername(nobody)
-        assert str(client.config.servername) == nobody
+        save_servername(unreachable_servername)
+        assert str(client.config.servername) == unreachable_servername
 
 
-def test_a_trial_that_is_dropped_is_returned_at_once(local_license):
+def test_unreferenced_trial_lease_is_finalized_without_cycle_collector(local_license):
     local_license.write_trial("CAM", shipped=True)
     gc.disable()
     try:
@@ -442,61 +506,79 @@ def test_a_trial_that_is_dropped_is_returned_at_once(local_license):
 
 
 @pytest.fixture
-def idle_site(tmp_path):
-    with ServerProcess(tmp_path / "idle") as running:
-        running.write_license(CAM="permanent 1")
-        running.options_file.write_text("TIMEOUT CAM 1\n")
-        yield running.start()
+def idle_timeout_server(tmp_path):
+    """A running server with one seat of CAM, and an idle timeout of 1 s."""
+    with ServerProcess(tmp_path / "idle") as server:
+        server.write_license(CAM="permanent 1")
+        server.options_file.write_text("TIMEOUT CAM 1\n")
+        yield server.start()
 
 
 @pytest.mark.real
-def test_a_computation_is_not_idle(idle_site):
+def test_idle_timeout_is_suspended_while_any_thread_is_busy(idle_timeout_server):
     events = []
-    with checkout("CAM", servers=idle_site.servername, on_event=events.append) as lease:
+    with checkout("CAM", servers=idle_timeout_server.servername, on_event=events.append) as lease:
         assert lease.grant.idle_s == 1
-        other_thread = lease.busy()
+        other_busy_block = lease.busy()
+        # A second thread enters a busy block that outlasts this one.
         with lease.busy():
-            thread = threading.Thread(target=other_thread.__enter__)
+            thread = threading.Thread(target=other_busy_block.__enter__)
             thread.start()
             thread.join()
         assert not lease.wait_lost(2.5)
-        other_thread.__exit__(None, None, None)
+
+        other_busy_block.__exit__(None, None, None)
         assert lease.wait_lost(WAIT_TIMEOUT_S)
+
         with lease.busy():
             wait_until(lambda: lease.valid, "the seat is claimed again")
-    assert sum(isinstance(each, Lost) for each in events) == 1
+    assert sum(isinstance(event, Lost) for event in events) == 1
 
 
 @pytest.mark.real
-def test_a_user_who_is_back_from_idle_joins_the_queue(idle_site):
-    site, events = idle_site, []
-    with checkout("CAM", servers=site.servername, on_event=events.append) as first:
-        first.touch()
-        wait_until(lambda: site.checkout(SECOND, feature="CAM").status == 201, "the idle seat")
-        with first.busy():
-            wait_until(lambda: any(isinstance(each, Waiting) for each in events), "the queue")
-            assert site.checkout(THIRD, feature="CAM", queue=True).body["position"] == 2
-            site.checkin(SECOND)
-            wait_until(lambda: first.valid, "the seat")
-            assert site.checkout(THIRD, feature="CAM", queue=True).status == 202
-
-
-@pytest.mark.real
-def test_a_user_who_goes_idle_again_leaves_the_queue(idle_site):
-    site = idle_site
-    with checkout("CAM", servers=site.servername) as first:
-        first.touch()
-        wait_until(lambda: site.checkout(SECOND, feature="CAM").status == 201, "the idle seat")
-        with first.busy():
-            wait_until(lambda: site.pool("CAM")["queued"], "the queue")
-        returned = first.grant.id
+def test_idle_lease_queues_for_seat_when_user_becomes_active(idle_timeout_server):
+    server, events = idle_timeout_server, []
+    with checkout("CAM", servers=server.servername, on_event=events.append) as lease:
+        lease.touch()
+        # The lease times out, and a second user takes the only seat.
         wait_until(
-            lambda: first.grant.id != returned and not site.pool("CAM")["queued"], "no place"
+            lambda: server.checkout(SECOND_USER_CHECKOUT_ID, feature="CAM").status == 201,
+            "the idle seat",
+        )
+        with lease.busy():
+            wait_until(lambda: any(isinstance(event, Waiting) for event in events), "the queue")
+            assert (
+                server.checkout(THIRD_USER_CHECKOUT_ID, feature="CAM", queue=True).body["position"]
+                == 2
+            )
+            server.checkin(SECOND_USER_CHECKOUT_ID)
+            wait_until(lambda: lease.valid, "the seat")
+            # 202: the third user is still queued.
+            assert server.checkout(THIRD_USER_CHECKOUT_ID, feature="CAM", queue=True).status == 202
+
+
+@pytest.mark.real
+def test_queued_lease_leaves_queue_when_user_goes_idle_again(idle_timeout_server):
+    server = idle_timeout_server
+    with checkout("CAM", servers=server.servername) as lease:
+        lease.touch()
+        # The lease times out, and a second user takes the only seat.
+        wait_until(
+            lambda: server.checkout(SECOND_USER_CHECKOUT_ID, feature="CAM").status == 201,
+            "the idle seat",
+        )
+        with lease.busy():
+            wait_until(lambda: server.pool("CAM")["queued"], "the queue")
+
+        queued_checkout_id = lease.grant.id
+        wait_until(
+            lambda: lease.grant.id != queued_checkout_id and not server.pool("CAM")["queued"],
+            "no place",
         )
 
 
 @pytest.mark.triad(features={"CAM": 1}, signed=True)
-def test_the_fixtures_go_from_a_trial_to_a_signed_triad(local_license, triad):
+def test_local_license_and_triad_fixtures_support_trial_to_server_switch(local_license, triad):
     assert local_license.publisher_keys == list(triad.publisher_keys)
     local_license.write_trial("CAM", days=14)
     with checkout("CAM", servers=triad.servername, **local_license.arguments) as lease:
@@ -509,21 +591,23 @@ def test_the_fixtures_go_from_a_trial_to_a_signed_triad(local_license, triad):
 
 
 @pytest.fixture
-def ended_with_the_test(monkeypatch):
-    """Leases that must be returned once the fixtures after this one have ended."""
+def leases_checked_at_teardown(monkeypatch):
+    """A list for one lease, which the teardown of later fixtures must have released."""
     monkeypatch.setattr(shared_lease, "LINGER_S", WAIT_TIMEOUT_S)
     yield (leases := [])
-    assert [each.valid for each in leases] == [False]
+    assert [lease.valid for lease in leases] == [False]
 
 
-def test_a_shared_seat_does_not_linger_into_the_next_test(ended_with_the_test, local_license):
-    """Else it would be claimed from the triad of the next test, and fill its pool."""
+def test_local_license_fixture_releases_lingering_shared_seat_at_teardown(
+    leases_checked_at_teardown, local_license
+):
+    """Otherwise it would take a seat from the next test's triad. The first fixture asserts this."""
     local_license.write("CAM")
-    with palclient.seat("CAM", **local_license.arguments) as use:
-        ended_with_the_test.append(use._shared.lease)
+    with palclient.seat("CAM", **local_license.arguments) as shared_seat:
+        leases_checked_at_teardown.append(shared_seat._shared.lease)
 
 
-def test_move_clock_ends_a_running_trial(local_license):
+def test_move_clock_expires_running_trial(local_license):
     local_license.write_trial("CAM", days=14)
     with checkout("CAM", **local_license.arguments) as lease:
         local_license.move_clock(days=15)
@@ -533,7 +617,8 @@ def test_move_clock_ends_a_running_trial(local_license):
         assert caught.value.cause == "license-ended"
 
 
-def test_a_notebook_is_told_of_the_argument_ini(tmp_path, monkeypatch):
+def test_error_suggests_ini_argument_for_file_in_working_directory(tmp_path, monkeypatch):
+    """Notebook users expect the working directory to be searched, but it is not."""
     (tmp_path / "palclient.ini").write_text("[License]\nSERVERNAME=27000@lic1\n")
     monkeypatch.chdir(tmp_path)
     with pytest.raises(ConfigError, match="ini="):

@@ -1,4 +1,4 @@
-"""A start on a local license or a trial sends nothing, so it loads no transport."""
+"""The HTTP transport is imported on first use, so a node-locked license or trial never loads it."""
 
 import pytest
 
@@ -9,13 +9,13 @@ from tests.support.processes.loaded_modules import (
     start_application,
 )
 
-STARTS = {
+CHECKOUT_SNIPPETS = {
     "checkout": "lease = palclient.checkout('CAM', **arguments); lease.checkin()",
     "seat": "lease = palclient.seat('CAM', **arguments)",
     "Client": "with palclient.Client(**arguments) as client: lease = client.checkout('CAM')",
     "acheckout": """
 import asyncio
-ignored_modules = {"ssl", "logging"}  # of asyncio
+ignored_modules = {"ssl", "logging"}  # asyncio imports these
 async def main():
     async with palclient.acheckout('CAM', **arguments) as lease:
         return lease
@@ -24,14 +24,14 @@ lease = asyncio.run(main())
 }
 
 
-@pytest.mark.parametrize("form", STARTS)
-def test_no_form_of_the_call_loads_a_transport(local_license, tmp_path, form):
-    if form in {"checkout", "seat"}:
+@pytest.mark.parametrize("api", CHECKOUT_SNIPPETS)
+def test_local_checkout_imports_no_network_modules(local_license, tmp_path, api):
+    if api in {"checkout", "seat"}:
         local_license.write_trial("CAM", shipped=True)
     else:
         local_license.write("CAM")
     with start_application(
-        f"{STARTS[form]}\nreport_imports(lease)", local_license.arguments, tmp_path
+        f"{CHECKOUT_SNIPPETS[api]}\nreport_imports(lease)", local_license.arguments, tmp_path
     ) as child:
         assert read_import_report(child) == (True, set())
 
@@ -41,40 +41,42 @@ def test_no_form_of_the_call_loads_a_transport(local_license, tmp_path, form):
     [{}, {"tls": True}, {"tls": "missing.pem"}, {"proxy": "http://127.0.0.1:1"}],
     ids=str,
 )
-def test_a_configured_server_does_not_load_httpx(local_license, tmp_path, settings):
+def test_local_checkout_does_not_import_httpx_even_if_server_is_configured(
+    local_license, tmp_path, settings
+):
     local_license.write("CAM")
     program, arguments = (
-        f"{STARTS['Client']}\nreport_imports(lease)",
+        f"{CHECKOUT_SNIPPETS['Client']}\nreport_imports(lease)",
         local_license.arguments | settings,
     )
     with start_application(
         program, arguments, tmp_path, PALCLIENT_SERVERNAME="1@127.0.0.1"
     ) as child:
-        is_local, loaded = read_import_report(child)
+        is_local, network_modules = read_import_report(child)
     assert is_local
-    assert not {"httpx", "httpcore", "tenacity"} & loaded
+    assert not {"httpx", "httpcore", "tenacity"} & network_modules
 
 
-def test_an_invalid_tls_argument_is_still_raised_by_the_first_call(local_license):
+def test_invalid_tls_argument_raises_on_first_request(local_license):
     client = Client("1@127.0.0.1", tls="", **local_license.arguments)
     with client, pytest.raises(ConfigError, match="tls must be"):
         client.status()
 
 
-def test_a_slow_import_does_not_use_up_the_timeout(local_license, tmp_path):
+def test_slow_httpx_import_does_not_count_against_checkout_timeout(local_license, tmp_path):
     program = """
 import time
-class SlowShare:
+class SlowImportFinder:
     def find_spec(self, name, *_):
         if name == "httpx":
             time.sleep(1.5)
-sys.meta_path.insert(0, SlowShare())
+sys.meta_path.insert(0, SlowImportFinder())
 report_imports(palclient.checkout("CAM", timeout=1.2, **arguments))
 """
     with (
-        start_one_seat_server(tmp_path / "site", local_license.key) as site,
+        start_one_seat_server(tmp_path / "site", local_license.key) as server,
         start_application(
-            program, local_license.arguments, tmp_path, PALCLIENT_SERVERNAME=site.servername
+            program, local_license.arguments, tmp_path, PALCLIENT_SERVERNAME=server.servername
         ) as child,
     ):
         assert read_import_report(child)[0] is False
@@ -82,24 +84,25 @@ report_imports(palclient.checkout("CAM", timeout=1.2, **arguments))
 
 @pytest.mark.long
 @pytest.mark.parametrize("error", ["ImportError", "OSError"])
-def test_a_lease_survives_a_failing_import_and_later_gets_a_seat(local_license, tmp_path, error):
-    """The installation is on a share that is lost after the start, and then comes back."""
+def test_lease_survives_failed_transport_import_and_later_gets_seat(local_license, tmp_path, error):
+    """Imports fail while the network share with the installation is temporarily unavailable."""
     local_license.write("CAM")
     program = f"""
 import os, threading, time
 from palclient.client.sources.local.license import LocalLicenseLease
+# Make the local license expire in 4 s, so that the lease needs the server.
 make_grant = LocalLicenseLease.make_grant
-ends_at = time.monotonic() + 4
-LocalLicenseLease.make_grant = lambda *given: (make_grant(*given)[0], ends_at)
+expires_at = time.monotonic() + 4
+LocalLicenseLease.make_grant = lambda *args: (make_grant(*args)[0], expires_at)
 lease = palclient.checkout("CAM", **arguments)
 os.remove(arguments["license_file"])
 
-importers = set()
-class LostShare:
+importing_threads = set()
+class FailingImportFinder:
     def find_spec(self, *_):
-        importers.add(threading.current_thread())
+        importing_threads.add(threading.current_thread())
         raise {error}("the share is gone")
-sys.meta_path.insert(0, LostShare())
+sys.meta_path.insert(0, FailingImportFinder())
 try:
     lease.refresh(timeout=1)
     sys.exit("refresh() has succeeded")
@@ -112,21 +115,21 @@ def wait_until(condition):
     while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.02)
-wait_until(lambda: any(thread.name == "palclient-renewal" for thread in tuple(importers)))
+wait_until(lambda: any(thread.name == "palclient-renewal" for thread in tuple(importing_threads)))
 del sys.meta_path[0]
 wait_until(lambda: lease.valid and not lease.is_local)
 report_imports(lease)
 """
     with (
-        start_one_seat_server(tmp_path / "site", local_license.key) as site,
+        start_one_seat_server(tmp_path / "site", local_license.key) as server,
         start_application(
-            program, local_license.arguments, tmp_path, PALCLIENT_SERVERNAME=site.servername
+            program, local_license.arguments, tmp_path, PALCLIENT_SERVERNAME=server.servername
         ) as child,
     ):
         assert read_import_report(child)[0] is False
 
 
-def test_a_server_that_is_set_later_gives_a_seat(local_license, tmp_path):
+def test_transport_is_imported_when_trial_switches_to_server(local_license, tmp_path):
     local_license.write_trial("CAM", shipped=True)
     program = """
 lease = palclient.checkout("CAM", **arguments)
@@ -137,10 +140,10 @@ report_imports(lease)
 """
     with (
         start_application(program, local_license.arguments, tmp_path) as child,
-        start_one_seat_server(tmp_path / "site", local_license.key) as site,
+        start_one_seat_server(tmp_path / "site", local_license.key) as server,
     ):
         assert read_import_report(child) == (True, set())
-        child.send_line(site.servername)
-        is_local, loaded = read_import_report(child)
+        child.send_line(server.servername)
+        is_local, network_modules = read_import_report(child)
     assert not is_local
-    assert "httpx" in loaded
+    assert "httpx" in network_modules
