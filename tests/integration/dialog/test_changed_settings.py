@@ -47,7 +47,8 @@ def deploy_ini(tmp_path):
         if isinstance(content, str):
             content = f"[License]\nSERVERNAME={content}\n".encode()
         (tmp_path / directory).mkdir(exist_ok=True)
-        (temporary_path := tmp_path / "new.ini").write_bytes(content)
+        temporary_path = tmp_path / "new.ini"
+        temporary_path.write_bytes(content)
         # On Windows, this fails while the dialog is reading the file.
         return call_with_retries(
             lambda: temporary_path.replace(tmp_path / directory / "palclient.ini")
@@ -79,7 +80,8 @@ def test_open_dialog_gets_seat_once_working_ini_is_deployed(
 ):
     if initial_servername:
         deploy_ini(initial_servername)
-    wait_for_page(dialog := open_dialog(), PageKind.SERVER)
+    dialog = open_dialog()
+    wait_for_page(dialog, PageKind.SERVER)
     if action:
         dialog.press(action)
     deploy_ini(working_servername)
@@ -94,7 +96,8 @@ def test_dialog_recovers_from_ini_corrupted_between_two_polls(
     monkeypatch.setattr(settings_monitor, "monotonic", lambda: 0.0)
     deploy_ini(working_servername)
     # The server has no feature OTHER, so the REFUSED page shows that it was reached.
-    wait_for_page(dialog := open_dialog("OTHER"), PageKind.REFUSED)
+    dialog = open_dialog("OTHER")
+    wait_for_page(dialog, PageKind.REFUSED)
 
     deploy_ini(b"[Lic")
     dialog.press(ButtonAction.RETRY)
@@ -106,7 +109,8 @@ def test_dialog_recovers_from_ini_corrupted_between_two_polls(
 
 
 def test_open_dialog_picks_up_new_license_file(open_dialog, local_license):
-    wait_for_page(dialog := open_dialog(**local_license.arguments), PageKind.NO_LICENSE)
+    dialog = open_dialog(**local_license.arguments)
+    wait_for_page(dialog, PageKind.NO_LICENSE)
     local_license.write("F")
     wait_for_lease(dialog).checkin()
 
@@ -114,7 +118,8 @@ def test_open_dialog_picks_up_new_license_file(open_dialog, local_license):
 def test_deployed_ini_overrides_entered_server_that_is_down(
     open_dialog, deploy_ini, working_servername, server, tmp_path
 ):
-    wait_for_page(dialog := open_dialog(timeout=0), PageKind.SERVER)
+    dialog = open_dialog(timeout=0)
+    wait_for_page(dialog, PageKind.SERVER)
     dialog.press(ButtonAction.CONNECT, server.servername)
     wait_for_page(dialog, PageKind.NO_RESPONSE)
     deploy_ini(working_servername)
@@ -127,7 +132,8 @@ def test_unedited_server_form_is_replaced_by_new_error_after_ini_change(
     open_dialog, deploy_ini, server
 ):
     deploy_ini(INVALID_SERVERNAME)
-    wait_for_page(dialog := open_dialog(timeout=0), PageKind.SERVER, "semicolons")
+    dialog = open_dialog(timeout=0)
+    wait_for_page(dialog, PageKind.SERVER, "semicolons")
     # The name is valid, but this server is not running.
     deploy_ini(server.servername)
     assert wait_for_page(dialog, PageKind.NO_RESPONSE, server.servername).problem == ""
@@ -137,8 +143,12 @@ def test_unedited_server_form_is_replaced_by_new_error_after_ini_change(
 def test_server_form_in_use_survives_ini_changes_until_checkout_succeeds(
     open_dialog, deploy_ini, server, is_edited
 ):
-    wait_for_page(dialog := open_dialog(timeout=0), PageKind.SERVER)
-    dialog.on_field_edited() if is_edited else dialog.press(ButtonAction.CHANGE_SERVER)
+    dialog = open_dialog(timeout=0)
+    wait_for_page(dialog, PageKind.SERVER)
+    if is_edited:
+        dialog.on_field_edited()
+    else:
+        dialog.press(ButtonAction.CHANGE_SERVER)
     initial_page = dialog.advance()
 
     # An invalid name, a corrupt file and a stopped server must not reset the input field.
@@ -159,7 +169,8 @@ def test_dialog_stays_queued_after_ini_change_until_new_server_grants(
     # Another user takes the only seat.
     server.start().checkout()
     deploy_ini(server.servername)
-    queue_page = wait_for_page(dialog := open_dialog(), PageKind.QUEUED, "number 1 of 1")
+    dialog = open_dialog()
+    queue_page = wait_for_page(dialog, PageKind.QUEUED, "number 1 of 1")
 
     for content in (INVALID_SERVERNAME, server.servername):
         deploy_ini(content)
@@ -174,14 +185,12 @@ def test_dialog_stays_queued_after_ini_change_until_new_server_grants(
 def test_deleting_ini_while_queued_does_not_start_trial(
     open_dialog, deploy_ini, server, local_license
 ):
-    start_signed_server(server, local_license, Feature("F", seats=1)).checkout(
-        other_checkout_id := new_checkout_id()
-    )
+    other_checkout_id = new_checkout_id()
+    start_signed_server(server, local_license, Feature("F", seats=1)).checkout(other_checkout_id)
     local_license.write_trial("F", shipped=True)
     path = deploy_ini(server.servername)
-    wait_for_page(
-        dialog := open_dialog(**local_license.arguments), PageKind.QUEUED, "number 1 of 1"
-    )
+    dialog = open_dialog(**local_license.arguments)
+    wait_for_page(dialog, PageKind.QUEUED, "number 1 of 1")
 
     path.unlink()
     wait_for_reload(dialog)
@@ -194,7 +203,8 @@ def test_denied_checkout_is_not_retried_if_ini_is_rewritten_unchanged(
     open_dialog, deploy_ini, working_servername
 ):
     deploy_ini(working_servername)
-    wait_for_page(dialog := open_dialog("OTHER"), PageKind.REFUSED)
+    dialog = open_dialog("OTHER")
+    wait_for_page(dialog, PageKind.REFUSED)
     error = dialog._checkout.error
     deploy_ini(working_servername)
     wait_for_reload(dialog)
@@ -206,7 +216,8 @@ def test_revoked_seat_is_reclaimed_on_ini_change_only_after_user_retries(
     open_dialog, deploy_ini, server, working_servername
 ):
     deploy_ini(server.start().servername)
-    dialog = open_dialog(lease := checkout("F", ttl=1))
+    lease = checkout("F", ttl=1)
+    dialog = open_dialog(lease)
     user = server.pool()["holders"][0]["holder"]["user"]
     assert server.run_command("remove", "F", user, "--force").returncode == 0
     wait_for_page(dialog, PageKind.LEASE, "has revoked")

@@ -111,10 +111,8 @@ def test_expired_trial_page_defaults_to_buy_and_links_to_other_options(
 
     dialog.press(ButtonAction.BACK)
     dialog.press(wait_for_page(dialog, PageKind.NO_LICENSE).default)
-    assert (
-        wait_for_page(dialog, PageKind.PURCHASE, f"buy?pc={computer_id()}").default
-        is ButtonAction.ACTIVATE
-    )
+    page = wait_for_page(dialog, PageKind.PURCHASE, f"buy?pc={computer_id()}")
+    assert page.default is ButtonAction.ACTIVATE
 
 
 def test_first_start_without_trial_prompts_for_license_key(open_dialog, local_license):
@@ -129,7 +127,8 @@ def test_first_start_without_trial_prompts_for_license_key(open_dialog, local_li
 
 
 def test_opening_help_preserves_partly_typed_server_name(open_dialog):
-    wait_for_page(dialog := open_dialog(), PageKind.SERVER)
+    dialog = open_dialog()
+    wait_for_page(dialog, PageKind.SERVER)
     dialog.press(ButtonAction.HELP, "27000@li")
     dialog.press(wait_for_page(dialog, PageKind.HELP).escape)
     assert wait_for_page(dialog, PageKind.SERVER).server == "27000@li"
@@ -137,10 +136,10 @@ def test_opening_help_preserves_partly_typed_server_name(open_dialog):
 
 def test_queued_checkout_completes_while_help_is_open(open_dialog, server):
     # Another user takes the only seat.
-    server.start().checkout(other_checkout_id := new_checkout_id())
-    wait_for_page(
-        dialog := open_dialog(servers=server.servername), PageKind.QUEUED, "number 1 of 1"
-    )
+    other_checkout_id = new_checkout_id()
+    server.start().checkout(other_checkout_id)
+    dialog = open_dialog(servers=server.servername)
+    wait_for_page(dialog, PageKind.QUEUED, "number 1 of 1")
     open_help(dialog)
     server.checkin(other_checkout_id)
     wait_for_lease(dialog).checkin()
@@ -150,7 +149,8 @@ def test_trial_page_reports_unreachable_server_and_retry_gets_seat(
     open_dialog, server, trial_arguments, local_license, tmp_path
 ):
     write_site_servername(tmp_path, server.servername)
-    dialog = open_dialog(lease := checkout("F", timeout=2, **trial_arguments), SKETCH)
+    lease = checkout("F", timeout=2, **trial_arguments)
+    dialog = open_dialog(lease, SKETCH)
     page = wait_for_page(dialog, PageKind.LEASE, "server is not responding")
     assert page.default == ButtonAction.RETRY
     assert page.field is None
@@ -166,14 +166,10 @@ def test_trial_page_reports_that_server_license_is_for_older_version(
     open_dialog, server, trial_arguments, local_license, tmp_path
 ):
     # The server's license is for version 1.0.
-    write_site_servername(
-        tmp_path, start_signed_server(server, local_license, Feature("F", seats=1)).servername
-    )
-    page = wait_for_page(
-        open_dialog(checkout("F", version="2.0", **trial_arguments), SKETCH),
-        PageKind.LEASE,
-        "Action.BUY",
-    )
+    start_signed_server(server, local_license, Feature("F", seats=1))
+    write_site_servername(tmp_path, server.servername)
+    dialog = open_dialog(checkout("F", version="2.0", **trial_arguments), SKETCH)
+    page = wait_for_page(dialog, PageKind.LEASE, "Action.BUY")
     assert "covers only older versions" in page.note
 
 
@@ -192,11 +188,8 @@ def test_trial_page_reports_license_for_another_computer(
     open_dialog, trial_arguments, local_license
 ):
     local_license.write("F", other_machine=True)
-    page = wait_for_page(
-        open_dialog(checkout("F", **trial_arguments), SKETCH),
-        PageKind.LEASE,
-        "for another computer",
-    )
+    dialog = open_dialog(checkout("F", **trial_arguments), SKETCH)
+    page = wait_for_page(dialog, PageKind.LEASE, "for another computer")
     assert page.default is ButtonAction.ENTER_LICENSE
 
 
@@ -206,10 +199,8 @@ def test_floating_seat_page_reports_license_for_another_computer(
     local_license.write("F", other_machine=True)
     servername = start_signed_server(server, local_license, Feature("F", seats=1)).servername
     lease = checkout("F", servers=servername, **local_license.arguments)
-    assert (
-        "from your server"
-        in wait_for_page(open_dialog(lease, SKETCH), PageKind.LEASE, "another computer").heading
-    )
+    dialog = open_dialog(lease, SKETCH)
+    assert "from your server" in wait_for_page(dialog, PageKind.LEASE, "another computer").heading
 
 
 @pytest.mark.parametrize("is_shipped", [True, False])
@@ -217,9 +208,8 @@ def test_version_mismatch_of_both_server_and_trial_is_reported_once(
     open_dialog, server, local_license, is_shipped
 ):
     local_license.write_trial("F", version="1.0", shipped=is_shipped)
-    servername = start_signed_server(
-        server, local_license, Feature("F", seats=1, version="1.0")
-    ).servername
+    start_signed_server(server, local_license, Feature("F", seats=1, version="1.0"))
+    servername = server.servername
     dialog = open_dialog("F", SKETCH, version="2.0", servers=servername, **local_license.arguments)
     assert page_text(wait_for_page(dialog, PageKind.REFUSED)).count("older versions") == 1
 
@@ -229,9 +219,8 @@ def test_outdated_local_license_refers_user_to_publisher_for_upgrade(
     open_dialog, local_license, product
 ):
     local_license.write("F", version="1.0")
-    page = wait_for_page(
-        open_dialog("F", product, version="2.0", **local_license.arguments), PageKind.NO_LICENSE
-    )
+    dialog = open_dialog("F", product, version="2.0", **local_license.arguments)
+    page = wait_for_page(dialog, PageKind.NO_LICENSE)
     assert "the publisher of Sketch" in page.text
     assert "administrator" not in page_text(page)
     assert page.default is (ButtonAction.UPGRADE if product.buy_url else ButtonAction.CHOOSE_FILE)
@@ -240,14 +229,16 @@ def test_outdated_local_license_refers_user_to_publisher_for_upgrade(
 def test_connecting_page_does_not_mention_server_if_none_is_configured(
     open_dialog, trial_arguments, monkeypatch
 ):
-    may_continue, real_check_out = threading.Event(), SeatCheckoutService.check_out
+    may_continue = threading.Event()
+    real_check_out = SeatCheckoutService.check_out
     # Block the checkout, so that the dialog stays on the CONNECTING page.
     monkeypatch.setattr(
         SeatCheckoutService,
         "check_out",
         lambda *args: may_continue.wait(WAIT_TIMEOUT_S) and real_check_out(*args),
     )
-    open_help(dialog := open_dialog("F", SKETCH, **trial_arguments), computer_id())
+    dialog = open_dialog("F", SKETCH, **trial_arguments)
+    open_help(dialog, computer_id())
     dialog.press(ButtonAction.BACK)
     page = wait_for_page(dialog, PageKind.CONNECTING)
     assert "server" not in page_text(page).lower()
@@ -263,9 +254,8 @@ def test_site_server_is_offered_when_saved_server_is_down(
     open_dialog, server, local_license, tmp_path, has_trial
 ):
     save_servername("1@127.0.0.1")
-    write_site_servername(
-        tmp_path, start_signed_server(server, local_license, Feature("F", seats=1)).servername
-    )
+    start_signed_server(server, local_license, Feature("F", seats=1))
+    write_site_servername(tmp_path, server.servername)
     if has_trial:
         local_license.write_trial("F", shipped=True)
         dialog = open_dialog(checkout("F", timeout=2, **local_license.arguments), SKETCH)
@@ -302,16 +292,15 @@ def test_entering_site_server_removes_user_override_unless_settings_differ(
 
     If that would lose another setting in the user's file, SERVERNAME is updated instead.
     """
-    user_ini, line = save_servername("1@127.0.0.1"), "SERVERNAME = 1@127.0.0.1"
-    user_ini.write_bytes(
-        (original_text := f"[License]\r\n{line}\r\n{extra_settings}\r\n").encode(encoding)
-    )
+    user_ini = save_servername("1@127.0.0.1")
+    line = "SERVERNAME = 1@127.0.0.1"
+    original_text = f"[License]\r\n{line}\r\n{extra_settings}\r\n"
+    user_ini.write_bytes(original_text.encode(encoding))
     server.write_license(F="permanent 1")
     write_site_servername(tmp_path, server.start().servername)
 
-    SeatCheckoutService(LicenseKeyService(CheckoutArguments("F", {}), None)).check_out(
-        parse_server_input(server.servername), 0.0
-    ).checkin()
+    service = SeatCheckoutService(LicenseKeyService(CheckoutArguments("F", {}), None))
+    service.check_out(parse_server_input(server.servername), wait_s=0.0).checkin()
 
     expected_text = original_text.replace("1@127.0.0.1", server.servername)
     if uses_site_file:
@@ -331,9 +320,8 @@ def test_pasting_partly_damaged_license_warns_with_line_number(
         local_license.write("F")
         dialog = open_dialog(checkout("F", **local_license.arguments), SKETCH)
     else:
-        wait_for_page(
-            dialog := open_dialog("F", SKETCH, **local_license.arguments), PageKind.NO_LICENSE
-        )
+        dialog = open_dialog("F", SKETCH, **local_license.arguments)
+        wait_for_page(dialog, PageKind.NO_LICENSE)
 
     # Truncate the signature of the last feature. The line for F remains valid.
     dialog.press(ButtonAction.PASTE, text.rstrip()[:-1])
@@ -347,7 +335,9 @@ class StubSubscriptionShop:
     """A shop that issues licenses valid for ``days`` from today, or raises ``error``."""
 
     def __init__(self, local_license):
-        self.days, self.error, self.deactivated_keys = 30, None, []
+        self.days = 30
+        self.error = None
+        self.deactivated_keys = []
         self._local_license = local_license
         self.product = Product(
             "Sketch",
@@ -375,9 +365,8 @@ class StubSubscriptionShop:
 def shop(open_dialog, local_license):
     """A stub shop at which the user has just activated a 30-day subscription."""
     shop = StubSubscriptionShop(local_license)
-    wait_for_page(
-        dialog := open_dialog("F", shop.product, **local_license.arguments), PageKind.NO_LICENSE
-    )
+    dialog = open_dialog("F", shop.product, **local_license.arguments)
+    wait_for_page(dialog, PageKind.NO_LICENSE)
     dialog.press(ButtonAction.ACTIVATE, "KEY-12345")
     wait_for_page(dialog, PageKind.CONFIRMATION, "renews automatically")
     wait_for_lease(dialog).checkin()
@@ -401,13 +390,12 @@ def test_offline_subscriber_is_offered_retry_and_email_but_no_purchase(
     assert page.default == ButtonAction.RETRY
     assert find_purchase_button(page) is None
 
-    shop.error, shop.days = None, 60
+    shop.error = None
+    shop.days = 60
     dialog.press(ButtonAction.RETRY)
     if page_kind is PageKind.LEASE:
-        assert (
-            find_purchase_button(wait_for_page(dialog, PageKind.LEASE, "renews automatically"))
-            is None
-        )
+        page = wait_for_page(dialog, PageKind.LEASE, "renews automatically")
+        assert find_purchase_button(page) is None
     else:
         wait_for_lease(dialog).checkin()
 
@@ -444,7 +432,8 @@ def test_subscription_expiring_in_open_window_defaults_to_retry(open_dialog, sho
 
 
 def test_deactivation_needs_user_confirmation_and_shop_approval(open_dialog, shop, local_license):
-    dialog = open_dialog(lease := checkout("F", **local_license.arguments), shop.product)
+    lease = checkout("F", **local_license.arguments)
+    dialog = open_dialog(lease, shop.product)
     wait_for_page(dialog, PageKind.LEASE, "Action.DEACTIVATE")
 
     dialog.press(ButtonAction.DEACTIVATE)
@@ -488,9 +477,8 @@ def test_frozen_application_opens_browser_without_bundled_library_paths(
 
     The bundle is /opt/sketch/_internal. The stub browser records its arguments and environment.
     """
-    (browser := tmp_path / "browser").write_text(
-        STUB_BROWSER.format(python=sys.executable, status=exit_code)
-    )
+    browser = tmp_path / "browser"
+    browser.write_text(STUB_BROWSER.format(python=sys.executable, status=exit_code))
     browser.chmod(0o700)
     environment = {
         "BROWSER": str(browser),

@@ -71,23 +71,27 @@ def test_invalid_checkout_argument_raises_instead_of_opening_dialog(invalid_argu
 
 def test_publisher_keys_passed_as_iterator_are_enforced(open_dialog, server):
     """Consuming the iterator must not leave an empty key list that accepts an unsigned server."""
-    keys, servername = [PublisherKey.generate().public], server.start().servername
+    keys = [PublisherKey.generate().public]
+    servername = server.start().servername
     dialog = open_dialog(servers=servername, publisher_keys=iter(keys), timeout=0)
     wait_for_page(dialog, PageKind.NO_RESPONSE, "no license from the publisher")
 
     with Client(servername, publisher_keys=iter(keys)) as client, pytest.raises(NoServerReachable):
         client.checkout("G", timeout=0)
 
-    list(exhausted_keys := iter(keys))
+    exhausted_keys = iter(keys)
+    list(exhausted_keys)
     with pytest.raises(ConfigError, match="exhausted iterator"):
         checkout("G", servers=servername, publisher_keys=exhausted_keys)
 
 
 def test_entered_server_uses_site_access_key_and_is_saved(open_dialog, server, tmp_path):
-    (keys_file := tmp_path / "keys").write_text(ACCESS_KEY)
+    keys_file = tmp_path / "keys"
+    keys_file.write_text(ACCESS_KEY)
     # Another user, on host pc7, takes the only seat.
+    other_checkout_id = new_checkout_id()
     server.start("--access-keys", keys_file).checkout(
-        other_checkout_id := new_checkout_id(), headers={"Authorization": f"Bearer {ACCESS_KEY}"}
+        other_checkout_id, headers={"Authorization": f"Bearer {ACCESS_KEY}"}
     )
     write_site_servername(tmp_path, "27000@a;27000@b;27000@c", f"LICENSE_ACCESS_KEY={ACCESS_KEY}")
 
@@ -95,10 +99,8 @@ def test_entered_server_uses_site_access_key_and_is_saved(open_dialog, server, t
     assert wait_for_page(dialog, PageKind.SERVER, "semicolons").server == "27000@a,27000@b,27000@c"
 
     dialog.press(ButtonAction.CONNECT, "not a name")
-    assert (
-        wait_for_page(dialog, PageKind.SERVER, "not a valid license server name").server
-        == "not a name"
-    )
+    page = wait_for_page(dialog, PageKind.SERVER, "not a valid license server name")
+    assert page.server == "not a name"
 
     dialog.press(ButtonAction.CONNECT, server.servername)
     wait_for_page(dialog, PageKind.QUEUED, "pc7")
@@ -113,7 +115,8 @@ def test_entered_server_uses_site_access_key_and_is_saved(open_dialog, server, t
 def test_missing_or_wrong_access_key_is_refused_without_showing_key(
     open_dialog, server, tmp_path, key
 ):
-    (keys_file := tmp_path / "keys").write_text(ACCESS_KEY)
+    keys_file = tmp_path / "keys"
+    keys_file.write_text(ACCESS_KEY)
     servers = server.start("--access-keys", keys_file).servername
     dialog = open_dialog(servers=servers, access_key=key)
     page = wait_for_page(dialog, PageKind.REFUSED, "access key")
@@ -123,14 +126,14 @@ def test_missing_or_wrong_access_key_is_refused_without_showing_key(
 
 def test_access_key_joined_to_servername_is_redacted(open_dialog, tmp_path):
     """A missing line break puts the secret into the value that error messages quote."""
-    write_site_servername(tmp_path, line := f"27000@lic1LICENSE_ACCESS_KEY={ACCESS_KEY}")
+    line = f"27000@lic1LICENSE_ACCESS_KEY={ACCESS_KEY}"
+    write_site_servername(tmp_path, line)
     for dialog, page_kind, expected_text in (
         (open_dialog(), PageKind.REFUSED, "LICENSE_ACCESS_KEY is in the value of SERVERNAME"),
         (open_dialog(servers=line), PageKind.SERVER, "27000@lic1"),
     ):
-        displayed_text = str(wait_for_page(dialog, page_kind)) + dialog.press(
-            ButtonAction.COPY_DETAILS
-        )
+        page = wait_for_page(dialog, page_kind)
+        displayed_text = str(page) + dialog.press(ButtonAction.COPY_DETAILS)
         assert expected_text in displayed_text
         assert ACCESS_KEY[4:] not in displayed_text
 
@@ -189,7 +192,8 @@ def test_failure_to_save_server_is_reported_and_seat_is_kept(open_dialog, server
 
 def test_user_can_queue_from_full_pool_page_and_on_event_is_called(open_dialog, server):
     # Another user, on host pc7, takes the only seat.
-    server.start().checkout(other_checkout_id := new_checkout_id())
+    other_checkout_id = new_checkout_id()
+    server.start().checkout(other_checkout_id)
     events = []
     dialog = open_dialog(servers=server.servername, wait=0, on_event=events.append)
     page = wait_for_page(dialog, PageKind.POOL_FULL, "pc7")
@@ -204,7 +208,8 @@ def test_user_can_queue_from_full_pool_page_and_on_event_is_called(open_dialog, 
 
 def test_dialog_queues_again_after_server_restart(open_dialog, server):
     # Another user takes the only seat.
-    server.start().checkout(other_checkout_id := new_checkout_id())
+    other_checkout_id = new_checkout_id()
+    server.start().checkout(other_checkout_id)
     dialog = open_dialog(servers=server.servername, timeout=0.5)
     wait_for_page(dialog, PageKind.QUEUED, "number 1")
 
@@ -238,7 +243,8 @@ def test_closing_dialog_at_any_stage_releases_only_its_seat(server):
 
 
 def test_seat_granted_after_cancel_is_released(server, monkeypatch):
-    leases, cancelled = [], threading.Event()
+    leases = []
+    cancelled = threading.Event()
 
     @wraps(checkout)
     def check_out_slowly(**arguments):
@@ -287,10 +293,10 @@ def test_expired_trial_is_replaced_only_by_valid_license_file(open_dialog, local
     other_computer_file = local_license.write("F", other_machine=True).rename(
         tmp_path / "other.lic"
     )
-    (tampered_file := tmp_path / "changed.lic").write_text(
-        valid_file.read_text().replace(" 1.0 ", " 9.0 ")
-    )
-    (picture := tmp_path / "picture.png").write_bytes(b"\x89PNG\0\0\0")
+    tampered_file = tmp_path / "changed.lic"
+    tampered_file.write_text(valid_file.read_text().replace(" 1.0 ", " 9.0 "))
+    picture = tmp_path / "picture.png"
+    picture.write_bytes(b"\x89PNG\0\0\0")
     trial_content = local_license.write_trial("F", days=14).read_bytes()
     wait_for_lease(open_dialog(**local_license.arguments)).checkin()
     local_license.move_clock(days=15)
@@ -320,9 +326,8 @@ def test_expired_trial_is_replaced_only_by_valid_license_file(open_dialog, local
 def test_installing_add_on_license_keeps_application_license(
     open_dialog, local_license, tmp_path, bom
 ):
-    (add_on_file := tmp_path / "module.lic").write_bytes(
-        bom + local_license.write("G").read_bytes()
-    )
+    add_on_file = tmp_path / "module.lic"
+    add_on_file.write_bytes(bom + local_license.write("G").read_bytes())
     local_license.write("F")
 
     dialog = open_dialog("G", **local_license.arguments)
@@ -360,9 +365,8 @@ def test_signed_server_refuses_unlicensed_feature_and_queues_for_full_pool(
     open_dialog, server, local_license
 ):
     # Another user, on host pc7, takes the only seat.
-    start_signed_server(server, local_license, Feature("F", seats=1)).checkout(
-        other_checkout_id := new_checkout_id()
-    )
+    other_checkout_id = new_checkout_id()
+    start_signed_server(server, local_license, Feature("F", seats=1)).checkout(other_checkout_id)
     arguments = {"servers": server.servername, **local_license.arguments}
     wait_for_page(open_dialog("G", **arguments), PageKind.REFUSED, "has no license for G")
 

@@ -17,7 +17,8 @@ ACCESS_KEY = "the-key-of-the-site-0123"
 @pytest.fixture(autouse=True)
 def installed_ini(tmp_path, monkeypatch):
     """The application's INI file, in which the installer has left SERVERNAME empty."""
-    monkeypatch.setattr("palclient.client.default_clients._default_clients", clients := {})
+    clients = {}
+    monkeypatch.setattr("palclient.client.default_clients._default_clients", clients)
     yield write_ini_file(tmp_path / "application", b"[License]\nSERVERNAME=\n", "palclient.ini")
     for client in clients.values():
         client.close()

@@ -52,7 +52,8 @@ def issue_local_license(local_license):
     """A function that returns a signed node-locked license, by default for this computer."""
 
     def issue_local_license(feature="F", hostid=None, **terms):
-        features, hostid = [Feature(feature, **terms)], hostid or computer_id()
+        features = [Feature(feature, **terms)]
+        hostid = hostid or computer_id()
         return issue_license(local_license.key, vendor="test", features=features, hostid=hostid)
 
     return issue_local_license
@@ -139,9 +140,8 @@ def test_trial_window_shows_days_left_and_opens_shop_and_support_links(
 def test_support_contact_other_than_https_or_email_is_not_clickable(
     open_dialog, trial_arguments, support
 ):
-    page = open_help(
-        open_dialog(checkout("F", **trial_arguments), Product("S", support=support)), "ID"
-    )
+    dialog = open_dialog(checkout("F", **trial_arguments), Product("S", support=support))
+    page = open_help(dialog, "ID")
     assert page_facts(page)["Support:"] == support
     assert ButtonAction.CONTACT not in page.buttons
 
@@ -168,10 +168,8 @@ def test_trial_lease_is_upgraded_only_by_successful_key_activation(
     lease = checkout("F", **trial_arguments)
     dialog = open_dialog(lease, Product("Sketch", activate=activate))
     dialog.press(ButtonAction.ENTER_LICENSE)
-    assert (
-        wait_for_page(dialog, PageKind.LICENSE_ENTRY, "License key").default
-        is ButtonAction.ACTIVATE
-    )
+    page = wait_for_page(dialog, PageKind.LICENSE_ENTRY, "License key")
+    assert page.default is ButtonAction.ACTIVATE
 
     for key, expected_text in (
         (" ", "Enter the key"),
@@ -224,7 +222,8 @@ def test_double_click_on_activate_keeps_confirmation_page(
 def test_hanging_activation_ignores_further_clicks_and_times_out(
     open_dialog, trial_arguments, monkeypatch
 ):
-    shop_requests, may_respond = [], threading.Event()
+    shop_requests = []
+    may_respond = threading.Event()
     product = Product(
         "Sketch", activate=lambda *args: shop_requests.append(args) or may_respond.wait(60)
     )
@@ -264,9 +263,8 @@ def test_expired_trial_offers_purchase_and_accepts_license_key(
 
     dialog.press(ButtonAction.ENTER_LICENSE)
     dialog.press(wait_for_page(dialog, PageKind.LICENSE_ENTRY).default, "key")
-    assert wait_for_page(dialog, PageKind.CONFIRMATION, "Sketch is ready").buttons == (
-        ButtonAction.CONTINUE,
-    )
+    page = wait_for_page(dialog, PageKind.CONFIRMATION, "Sketch is ready")
+    assert page.buttons == (ButtonAction.CONTINUE,)
     with wait_for_lease(dialog) as lease:
         assert not lease.is_trial
 
@@ -287,9 +285,8 @@ def test_pasted_future_renewal_is_installed_and_stops_renewal_prompts(
     )
     wait_for_page(dialog, PageKind.CONFIRMATION, f"It starts on {days_from_today(4)}")
 
-    page = wait_for_page(
-        open_dialog(checkout("F", **local_license.arguments), SKETCH), PageKind.LEASE, "Renewed"
-    )
+    dialog = open_dialog(checkout("F", **local_license.arguments), SKETCH)
+    page = wait_for_page(dialog, PageKind.LEASE, "Renewed")
     assert page_facts(page)["Renewed until:"] == str(days_from_today(369))
     assert find_purchase_button(page) is None
     wait_for_lease(open_dialog("F", SKETCH, **local_license.arguments)).checkin()
@@ -309,7 +306,8 @@ def test_pasting_license_that_adds_nothing_reports_already_licensed(
         "trial": trial_text,
     }
 
-    dialog = open_dialog(lease := checkout("F", **local_license.arguments), SKETCH)
+    lease = checkout("F", **local_license.arguments)
+    dialog = open_dialog(lease, SKETCH)
     dialog.press(ButtonAction.PASTE, license_texts[kind])
     wait_until(lambda: not dialog.advance().is_busy, "the check")
     assert "already have this license or a better one" in dialog.advance().status
@@ -340,10 +338,10 @@ def test_pasted_add_on_or_upgrade_is_installed_beside_permanent_license(
 def test_license_starting_after_trial_is_installed_and_shows_start_date(
     open_dialog, trial_arguments, issue_local_license
 ):
-    dialog = open_dialog(lease := checkout("F", **trial_arguments), SKETCH)
-    dialog.press(
-        ButtonAction.PASTE, issue_local_license(starts=(start_date := days_from_today(60)))
-    )
+    lease = checkout("F", **trial_arguments)
+    dialog = open_dialog(lease, SKETCH)
+    start_date = days_from_today(60)
+    dialog.press(ButtonAction.PASTE, issue_local_license(starts=start_date))
     wait_for_page(dialog, PageKind.CONFIRMATION, f"is installed. It starts on {start_date}.")
     assert lease.is_trial
 
@@ -375,9 +373,8 @@ def test_empty_trial_file_path_raises_in_checkout_and_dialog(trial_arguments):
 def test_installing_license_file_keeps_license_of_other_computer(
     open_dialog, issue_local_license, local_license, tmp_path
 ):
-    other_signature = (
-        local_license.write("F", other_machine=True).read_text().partition("SIGN=")[2].split()[0]
-    )
+    other_license = local_license.write("F", other_machine=True).read_text()
+    other_signature = other_license.partition("SIGN=")[2].split()[0]
     (tmp_path / "mine.lic").write_text(issue_local_license())
 
     dialog = open_dialog(**local_license.arguments)
@@ -402,18 +399,16 @@ def test_unusable_purchased_license_is_reported_instead_of_expired_trial(
     checkout("F", **trial_arguments).checkin()
     local_license.move_clock(days=31)
     local_license.write("F", other_machine=True)
-    page = wait_for_page(
-        open_dialog("F", SKETCH, **trial_arguments), PageKind.NO_LICENSE, "for another computer"
-    )
+    dialog = open_dialog("F", SKETCH, **trial_arguments)
+    page = wait_for_page(dialog, PageKind.NO_LICENSE, "for another computer")
     assert "trial" not in page.heading + page.text
 
 
 def test_license_file_saved_as_rich_text_is_reported_as_rtf(
     open_dialog, issue_local_license, local_license, tmp_path
 ):
-    (path := tmp_path / "saved.lic").write_text(
-        "{\\rtf1\\ansi " + issue_local_license().replace("\n", "\\par\n") + "}"
-    )
+    path = tmp_path / "saved.lic"
+    path.write_text("{\\rtf1\\ansi " + issue_local_license().replace("\n", "\\par\n") + "}")
     dialog = open_dialog(**local_license.arguments)
     dialog.press(ButtonAction.CHOOSE_FILE, str(path))
     assert "RTF" in wait_for_page(dialog, PageKind.NO_LICENSE, "RTF").problem
@@ -421,12 +416,8 @@ def test_license_file_saved_as_rich_text_is_reported_as_rtf(
 
 def test_page_warns_only_if_computer_id_is_unstable(open_dialog, local_license, monkeypatch):
     monkeypatch.setattr("palclient.licenses.computer.explain_weak_id", lambda: "")
-    assert (
-        wait_for_page(
-            open_dialog(**local_license.arguments), PageKind.NO_LICENSE, computer_id()
-        ).note
-        == ""
-    )
+    dialog = open_dialog(**local_license.arguments)
+    assert wait_for_page(dialog, PageKind.NO_LICENSE, computer_id()).note == ""
 
     monkeypatch.setattr("palclient.licenses.computer.explain_weak_id", lambda: "It is virtual.")
     page = wait_for_page(open_dialog(**local_license.arguments), PageKind.NO_LICENSE, computer_id())
@@ -503,16 +494,14 @@ def test_user_with_site_server_is_never_prompted_to_buy(
 
     # The trial has expired, and the server is still down.
     local_license.move_clock(days=4)
-    assert_no_purchase_prompt(
-        wait_for_page(outage_dialog := open_dialog("F", SKETCH, **arguments), PageKind.NO_RESPONSE)
-    )
+    outage_dialog = open_dialog("F", SKETCH, **arguments)
+    assert_no_purchase_prompt(wait_for_page(outage_dialog, PageKind.NO_RESPONSE))
     outage_dialog.__exit__()
 
     # The server is up, but a user on host pc7 has the only seat.
     start_signed_server(server, local_license, Feature("F", seats=1)).checkout()
-    page = wait_for_page(
-        open_dialog("F", SKETCH, **local_license.arguments), PageKind.QUEUED, "pc7"
-    )
+    dialog = open_dialog("F", SKETCH, **local_license.arguments)
+    page = wait_for_page(dialog, PageKind.QUEUED, "pc7")
     assert_no_purchase_prompt(page)
     assert "a license for Sketch" in page.text
 
@@ -544,20 +533,16 @@ def test_license_expiry_while_site_server_is_down_does_not_prompt_to_buy(
 def test_purchase_is_offered_if_site_server_does_not_have_feature(
     open_dialog, server, trial_arguments, local_license, tmp_path
 ):
-    write_site_servername(
-        tmp_path, start_signed_server(server, local_license, Feature("G", seats=1)).servername
-    )
-    wait_for_page(
-        open_dialog(lease := checkout("F", **trial_arguments), SKETCH), PageKind.LEASE, "Action.BUY"
-    )
+    start_signed_server(server, local_license, Feature("G", seats=1))
+    write_site_servername(tmp_path, server.servername)
+    lease = checkout("F", **trial_arguments)
+    wait_for_page(open_dialog(lease, SKETCH), PageKind.LEASE, "Action.BUY")
 
     # The same applies after the 30-day trial has expired.
     lease.checkin()
     local_license.move_clock(days=31)
-    assert (
-        wait_for_page(open_dialog("F", SKETCH, **trial_arguments), PageKind.REFUSED).default
-        is ButtonAction.BUY
-    )
+    dialog = open_dialog("F", SKETCH, **trial_arguments)
+    assert wait_for_page(dialog, PageKind.REFUSED).default is ButtonAction.BUY
 
 
 def enter_server(dialog, servername):
@@ -571,7 +556,8 @@ def test_window_switches_trial_to_server_then_borrows_extends_and_returns(
     start_signed_server(
         server, local_license, Feature("F", seats=1, borrow_hours=240, expires=days_from_today(99))
     )
-    dialog = open_dialog(lease := checkout("F", **trial_arguments), SKETCH)
+    lease = checkout("F", **trial_arguments)
+    dialog = open_dialog(lease, SKETCH)
     enter_server(dialog, server.servername)
     page = wait_for_page(dialog, PageKind.LEASE, server.servername)
     assert lease.is_local is False
@@ -582,13 +568,15 @@ def test_window_switches_trial_to_server_then_borrows_extends_and_returns(
     assert len(page.field.choices) in (10, 11)
     assert_no_purchase_prompt(page)
 
-    dialog.press(ButtonAction.BORROW, borrow_end := page.field.choices[2])
+    borrow_end = page.field.choices[2]
+    dialog.press(ButtonAction.BORROW, borrow_end)
     page = wait_for_page(dialog, PageKind.LEASE, "is borrowed until")
     assert (
         page_facts(page)["Borrowed until:"] == borrow_end == format_borrow_end(lease.borrowed_until)
     )
     assert borrow_end not in page.field.choices
-    dialog.press(ButtonAction.EXTEND, extended_end := page.field.choices[1])
+    extended_end = page.field.choices[1]
+    dialog.press(ButtonAction.EXTEND, extended_end)
     wait_for_page(dialog, PageKind.LEASE, f"is borrowed until {extended_end}")
     assert format_borrow_end(lease.borrowed_until) == extended_end
     assert server.pool()["in_use"] == 1
@@ -607,18 +595,14 @@ def test_window_explains_why_seat_cannot_be_borrowed(open_dialog, server):
     server.options_file.write_text("BORROW_LOWWATER F 1\n")
     servername = server.start().servername
     # The license does not allow borrowing G.
-    assert (
-        wait_for_page(
-            open_dialog(checkout("G", servers=servername)), PageKind.LEASE, "cannot be borrowed"
-        ).field
-        is None
-    )
+    dialog = open_dialog(checkout("G", servers=servername))
+    assert wait_for_page(dialog, PageKind.LEASE, "cannot be borrowed").field is None
 
     # F is borrowable, but BORROW_LOWWATER keeps its only seat on the server.
-    dialog = open_dialog(lease := checkout("F", servers=servername), SKETCH)
-    dialog.press(
-        ButtonAction.BORROW, wait_for_page(dialog, PageKind.LEASE, "Borrow until").field.text
-    )
+    lease = checkout("F", servers=servername)
+    dialog = open_dialog(lease, SKETCH)
+    page = wait_for_page(dialog, PageKind.LEASE, "Borrow until")
+    dialog.press(ButtonAction.BORROW, page.field.text)
     wait_for_page(dialog, PageKind.LEASE, "No more licenses for Sketch")
     assert lease.valid is True
     assert lease.is_borrowed is False
@@ -626,13 +610,12 @@ def test_window_explains_why_seat_cannot_be_borrowed(open_dialog, server):
 
 def test_lease_moves_to_entered_server_only_once_it_grants_seat(open_dialog, server, tmp_path):
     write_site_servername(tmp_path, server.start().servername)
-    dialog = open_dialog(lease := checkout("F", timeout=2))
+    lease = checkout("F", timeout=2)
+    dialog = open_dialog(lease)
     with ServerProcess(tmp_path / "new") as new_server:
         enter_server(dialog, new_server.servername)
-        assert (
-            wait_for_page(dialog, PageKind.SERVER, "cannot be reached").server
-            == new_server.servername
-        )
+        page = wait_for_page(dialog, PageKind.SERVER, "cannot be reached")
+        assert page.server == new_server.servername
 
         new_server.options_file.write_text("INCLUDE F USER somebody-else\n")
         dialog.press(ButtonAction.CONNECT, new_server.start().servername)
@@ -654,7 +637,8 @@ def test_lease_moves_to_entered_server_only_once_it_grants_seat(open_dialog, ser
 def test_unreachable_server_is_not_saved_when_checkout_falls_back_to_trial(
     open_dialog, server, trial_arguments, tmp_path
 ):
-    enter_server(dialog := open_dialog(timeout=0, **trial_arguments), server.servername)
+    dialog = open_dialog(timeout=0, **trial_arguments)
+    enter_server(dialog, server.servername)
     with wait_for_lease(dialog) as lease:
         assert lease.is_trial
     assert not (tmp_path / "user").exists()
@@ -664,7 +648,8 @@ def test_entered_server_with_full_pool_is_saved_and_trial_continues(
     open_dialog, server, trial_arguments, local_license
 ):
     start_signed_server(server, local_license, Feature("F", seats=1)).checkout()
-    dialog = open_dialog(lease := checkout("F", **trial_arguments), SKETCH)
+    lease = checkout("F", **trial_arguments)
+    dialog = open_dialog(lease, SKETCH)
     wait_for_page(dialog, PageKind.LEASE, "Action.BUY")
 
     enter_server(dialog, server.servername)
@@ -678,7 +663,8 @@ def test_entered_server_with_full_pool_is_saved_and_trial_continues(
 def test_pasted_license_restores_lease_after_trial_expires_in_open_window(
     open_dialog, trial_arguments, issue_local_license, local_license
 ):
-    dialog = open_dialog(lease := checkout("F", **trial_arguments), SKETCH)
+    lease = checkout("F", **trial_arguments)
+    dialog = open_dialog(lease, SKETCH)
     local_license.move_clock(days=31)
     page = wait_for_page(dialog, PageKind.LEASE, "has ended")
     assert page.heading == "Sketch has no license"
@@ -705,7 +691,8 @@ def test_window_explains_idle_timeout_and_retry_queues_for_seat(
 
     wait_until(lambda: server.pool()["in_use"] == 0, "the seat is free")
     # Another user, on host pc7, takes the only seat.
-    server.checkout(other_checkout_id := new_checkout_id())
+    other_checkout_id = new_checkout_id()
+    server.checkout(other_checkout_id)
     with lease.busy():
         dialog.press(ButtonAction.RETRY)
         wait_for_page(dialog, PageKind.QUEUED, "pc7")
@@ -717,7 +704,8 @@ def test_window_explains_idle_timeout_and_retry_queues_for_seat(
 
 def test_revoked_seat_is_reclaimed_only_when_user_retries(open_dialog, server):
     with Client(server.start().servername) as client:
-        dialog = open_dialog(lease := client.checkout("F", ttl=1))
+        lease = client.checkout("F", ttl=1)
+        dialog = open_dialog(lease)
         user = server.pool()["holders"][0]["holder"]["user"]
         assert server.run_command("remove", "F", user, "--force").returncode == 0
         page = wait_for_page(dialog, PageKind.LEASE, "has revoked")
@@ -731,9 +719,8 @@ def test_revoked_seat_is_reclaimed_only_when_user_retries(open_dialog, server):
 
 
 def test_window_shows_server_of_shared_seat(open_dialog, server):
-    wait_for_page(
-        open_dialog(seat("F", servers=server.start().servername)), PageKind.LEASE, server.servername
-    )
+    dialog = open_dialog(seat("F", servers=server.start().servername))
+    wait_for_page(dialog, PageKind.LEASE, server.servername)
 
 
 def test_expired_trial_offers_only_server_without_license_file_argument(
@@ -742,9 +729,8 @@ def test_expired_trial_offers_only_server_without_license_file_argument(
     del trial_arguments["license_file"]
     checkout("F", **trial_arguments).checkin()
     local_license.move_clock(days=31)
-    page = wait_for_page(
-        open_dialog("F", Product("Sketch", activate=print), **trial_arguments), PageKind.NO_LICENSE
-    )
+    dialog = open_dialog("F", Product("Sketch", activate=print), **trial_arguments)
+    page = wait_for_page(dialog, PageKind.NO_LICENSE)
     assert set(page.buttons) == {ButtonAction.HELP, ButtonAction.USE_SERVER, ButtonAction.CANCEL}
 
 
@@ -764,12 +750,5 @@ NOON = datetime(2030, 1, 10, 12, 7).astimezone()
 def test_borrow_end_choices_respect_borrow_limit_and_license_expiry(
     limit_hours, license_expires, borrowed_until, expected_labels
 ):
-    assert (
-        list(
-            map(
-                format_borrow_end,
-                list_borrow_end_choices(NOON, limit_hours * 3600, license_expires, borrowed_until),
-            )
-        )
-        == expected_labels
-    )
+    choices = list_borrow_end_choices(NOON, limit_hours * 3600, license_expires, borrowed_until)
+    assert [format_borrow_end(choice) for choice in choices] == expected_labels

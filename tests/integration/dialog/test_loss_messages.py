@@ -55,4 +55,5 @@ def test_older_catalog_falls_back_to_translated_error_message(install_gettext, c
 
 def test_current_catalog_translates_window_text(install_gettext):
     install_gettext(lambda text: f"<{text}>")
-    assert simulate_lease_loss("")[1].startswith("<The license was lost. Close this window")
+    _, window_text = simulate_lease_loss(cause="")
+    assert window_text.startswith("<The license was lost. Close this window")

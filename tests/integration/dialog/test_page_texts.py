@@ -36,9 +36,8 @@ def test_reserved_seat_is_not_reported_as_in_use(open_dialog, server):
 
 
 def test_denial_page_has_neutral_heading_and_defaults_to_retry(open_dialog, server):
-    page = wait_for_page(
-        open_dialog("UNKNOWN", servers=server.start().servername), PageKind.REFUSED
-    )
+    dialog = open_dialog("UNKNOWN", servers=server.start().servername)
+    page = wait_for_page(dialog, PageKind.REFUSED)
     assert page.heading == "Could not get a license"
     assert page.default is ButtonAction.RETRY
 

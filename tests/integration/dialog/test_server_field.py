@@ -28,7 +28,8 @@ NO_TLS_MESSAGE = "does not offer a secure connection"
 @pytest.fixture
 def untrusted_tls_flags(tmp_path):
     """Server flags that enable TLS with a certificate from a new CA, which is saved as ca.pem."""
-    authority, pem = trustme.CA(), tmp_path / "tls.pem"
+    authority = trustme.CA()
+    pem = tmp_path / "tls.pem"
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
     return "--tls-cert", pem
@@ -44,7 +45,8 @@ def trusted_tls_flags(untrusted_tls_flags, tmp_path, monkeypatch):
 @pytest.fixture
 def access_key_flags(tmp_path):
     """Server flags that make it require an access key."""
-    (keys_file := tmp_path / "keys").write_text(ACCESS_KEY)
+    keys_file = tmp_path / "keys"
+    keys_file.write_text(ACCESS_KEY)
     return "--access-keys", keys_file
 
 
@@ -62,19 +64,17 @@ def enter_server(dialog, text):
 def test_tls_of_entered_server_is_detected_and_saved(
     open_dialog, server, trusted_tls_flags, address_template
 ):
-    wait_for_lease(
-        enter_server(
-            open_dialog(), address_template.format(port=server.start(*trusted_tls_flags).port)
-        )
-    ).checkin()
+    server.start(*trusted_tls_flags)
+    dialog = enter_server(open_dialog(), address_template.format(port=server.port))
+    wait_for_lease(dialog).checkin()
     assert find_servername().tls.wanted
     checkout("F").checkin()
 
 
 def test_tls_is_preferred_if_server_also_allows_plain_http(open_dialog, server, trusted_tls_flags):
-    wait_for_lease(
-        enter_server(open_dialog(), server.start(*trusted_tls_flags, "--allow-plain").servername)
-    ).checkin()
+    server.start(*trusted_tls_flags, "--allow-plain")
+    dialog = enter_server(open_dialog(), server.servername)
+    wait_for_lease(dialog).checkin()
     assert find_servername().tls.wanted
 
 
@@ -108,9 +108,8 @@ def test_required_tls_is_never_downgraded_for_plain_http_server(
     elif tls_required_by == "lines":
         server_input = f"SERVERNAME={server.servername}\nTLS=yes"
 
-    wait_for_page(
-        enter_server(open_dialog(timeout=0), server_input), PageKind.REFUSED, NO_TLS_MESSAGE
-    )
+    dialog = open_dialog(timeout=0)
+    wait_for_page(enter_server(dialog, server_input), PageKind.REFUSED, NO_TLS_MESSAGE)
     assert server.pool()["in_use"] == 0
     assert not (tmp_path / "user").exists()
 
@@ -138,7 +137,8 @@ def test_plain_server_is_rejected_naming_ini_file_that_requires_tls(
 ):
     # Connecting to a TLS server saves the TLS requirement in the user's INI file.
     lease = wait_for_lease(enter_server(open_dialog(), server.start(*trusted_tls_flags).servername))
-    saved_content = (user_ini := tmp_path / "user/palclient.ini").read_bytes()
+    user_ini = tmp_path / "user/palclient.ini"
+    saved_content = user_ini.read_bytes()
 
     with ServerProcess(tmp_path / "plain") as plain_server:
         dialog = enter_server(open_dialog(lease), plain_server.start().servername)
@@ -156,19 +156,16 @@ def test_plain_server_is_rejected_naming_ini_file_that_requires_tls(
 def test_server_without_tls_is_not_reported_as_wrong_date(open_dialog, server, tmp_path):
     """Advice to check the computer's date applies only to certificate errors."""
     write_site_servername(tmp_path, server.start().servername, "TLS=yes")
-    assert (
-        "date"
-        not in wait_for_page(open_dialog(timeout=0), PageKind.NO_RESPONSE, NO_TLS_MESSAGE).text
-    )
+    dialog = open_dialog(timeout=0)
+    assert "date" not in wait_for_page(dialog, PageKind.NO_RESPONSE, NO_TLS_MESSAGE).text
 
 
 def test_https_address_requires_tls_until_user_presses_back(open_dialog, server, tmp_path):
     write_site_servername(tmp_path, server.start().servername)
     dialog = enter_server(open_dialog(checkout("F")), f"https://127.0.0.1:{server.port}")
     # Submit the prefilled name again. The server supports only plain HTTP.
-    dialog.press(
-        ButtonAction.CONNECT, wait_for_page(dialog, PageKind.SERVER, NO_TLS_MESSAGE).server
-    )
+    page = wait_for_page(dialog, PageKind.SERVER, NO_TLS_MESSAGE)
+    dialog.press(ButtonAction.CONNECT, page.server)
     wait_for_page(dialog, PageKind.SERVER, NO_TLS_MESSAGE)
 
     dialog.press(ButtonAction.BACK)
@@ -193,10 +190,8 @@ def test_dialog_prompts_for_access_key_and_saves_only_correct_one(
     dialog.press(ButtonAction.USE_ACCESS_KEY, "two words")
     wait_for_page(dialog, PageKind.REFUSED, "single word")
     dialog.press(ButtonAction.USE_ACCESS_KEY, "a-wrong-key-0123456789")
-    assert (
-        "did not accept this key"
-        in wait_for_page(dialog, PageKind.REFUSED, "missing or incorrect").problem
-    )
+    page = wait_for_page(dialog, PageKind.REFUSED, "missing or incorrect")
+    assert "did not accept this key" in page.problem
     assert not any("wrong-key" in path.read_text() for path in tmp_path.glob("user/*"))
 
     # A pasted key may include the setting's name, whitespace and Unicode direction marks.
@@ -244,7 +239,8 @@ def test_entering_one_triad_node_suggests_all_three(
 
 
 def test_entering_single_triad_node_again_declines_suggestion(open_dialog, running_triad):
-    dialog = enter_server(open_dialog(), primary := running_triad.servername.split(",")[0])
+    primary = running_triad.servername.split(",")[0]
+    dialog = enter_server(open_dialog(), primary)
     wait_for_page(dialog, PageKind.SERVER, "three-server cluster")
     dialog.press(ButtonAction.CONNECT, primary)
     wait_for_lease(dialog).checkin()
@@ -264,9 +260,7 @@ def test_entering_single_triad_node_again_declines_suggestion(open_dialog, runni
 def test_server_name_mangled_by_email_is_cleaned_up_and_suggested(
     open_dialog, pasted_text, suggestion
 ):
-    assert (
-        wait_for_page(
-            enter_server(open_dialog(), pasted_text), PageKind.SERVER, "problem='Th"
-        ).server
-        == suggestion
-    )
+    dialog = enter_server(open_dialog(), pasted_text)
+    # Wait for an error message to appear in the page's repr.
+    page = wait_for_page(dialog, PageKind.SERVER, "problem='Th")
+    assert page.server == suggestion

@@ -71,7 +71,8 @@ class BlockingCheckoutStub:
         self.may_return = threading.Event()
 
     def __call__(self, **arguments):
-        self.leases.append(lease := checkout(**arguments))
+        lease = checkout(**arguments)
+        self.leases.append(lease)
         self.may_return.wait(WAIT_TIMEOUT_S)
         return lease
 
@@ -80,7 +81,8 @@ class BlockingCheckoutStub:
 def slow_checkout(monkeypatch):
     """Make the initial checkout block until ``may_return`` is set, so that the dialog opens."""
     monkeypatch.setattr(startup, "QUIET_S", 0.0)
-    monkeypatch.setattr(startup, "checkout", slow_checkout := BlockingCheckoutStub())
+    slow_checkout = BlockingCheckoutStub()
+    monkeypatch.setattr(startup, "checkout", slow_checkout)
     yield slow_checkout
     slow_checkout.may_return.set()
 
@@ -106,7 +108,8 @@ def test_dialog_takes_over_slow_checkout_without_repeating_it(server, slow_check
 
 def test_acquire_queues_when_initial_checkout_finds_pool_full(server):
     # Another user takes the only seat.
-    server.start().checkout(other_checkout_id := new_checkout_id())
+    other_checkout_id = new_checkout_id()
+    server.start().checkout(other_checkout_id)
 
     def release_seat(page):
         if "number 1 of 1" in str(page):

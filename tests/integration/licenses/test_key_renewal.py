@@ -64,13 +64,16 @@ class KeyRenewalHarness:
 
     def __init__(self, local_license, monkeypatch, stack):
         """Stub the shop, capture the renewal timers, and track all background calls."""
-        self.local_license, self._stack = local_license, stack
-        self.shop_requests, self.deactivations = [], []
+        self.local_license = local_license
+        self._stack = stack
+        self.shop_requests = []
+        self.deactivations = []
         self.shop_handler = lambda: self.issue(expires=days_from_today(30))
         self.on_deactivation = lambda: None
         self.shop_may_respond = threading.Event()
         self.shop_may_respond.set()
-        self.renewal_timers, self._background_calls = [], []
+        self.renewal_timers = []
+        self._background_calls = []
         monkeypatch.setattr(renewer, "repeat", lambda tick, *_: self.renewal_timers.append(tick))
         # Do not mistake a stalled test machine for a wake from sleep.
         monkeypatch.setattr(renewer, "DELAY_AFTER_WAKE_S", 3600.0)
@@ -78,7 +81,8 @@ class KeyRenewalHarness:
         start_call = renewer.BackgroundCall
 
         def start_and_track(call):
-            self._background_calls.append(background_call := start_call(call))
+            background_call = start_call(call)
+            self._background_calls.append(background_call)
             return background_call
 
         for module in (renewer, keyring):
@@ -86,7 +90,8 @@ class KeyRenewalHarness:
 
     def issue(self, name="F", hostid=None, **terms):
         """Return a signed node-locked license, by default for this computer."""
-        features, hostid = [Feature(name, **terms)], hostid or computer_id()
+        features = [Feature(name, **terms)]
+        hostid = hostid or computer_id()
         return issue_license(
             self.local_license.key, vendor="test", features=features, hostid=hostid
         )
@@ -130,16 +135,16 @@ class KeyRenewalHarness:
     def start_app(self, feature="F", product=None, **options):
         """Check out as an application does at startup; return the service and the lease."""
         service = self.make_checkout_service(feature, product, **options)
-        lease = self._stack.enter_context(service.check_out(None, 0.0))
+        lease = self._stack.enter_context(service.check_out(override=None, wait_s=0.0))
         service.keys.select_renewer(lease)
         return service, lease
 
     def run_app(self, *args, **options):
-        """Start an application, let it renew, and check in; return the license's expiry date."""
+        """Start an application, let it finish any key renewal, and return its checked-in lease."""
         _, lease = self.start_app(*args, **options)
         self.wait_for_renewals()
         lease.checkin()
-        return lease.license_expires
+        return lease
 
     def wait_for_renewals(self):
         """Unblock the shop, wait for all background calls, and check that none has failed."""
@@ -165,7 +170,8 @@ class KeyRenewalHarness:
 @pytest.fixture
 def harness(local_license, monkeypatch):
     with ExitStack() as stack:
-        yield (harness := KeyRenewalHarness(local_license, monkeypatch, stack))
+        harness = KeyRenewalHarness(local_license, monkeypatch, stack)
+        yield harness
         harness.wait_for_renewals()
 
 
@@ -191,7 +197,8 @@ def test_key_is_stored_privately_if_needed_and_renewed_only_if_enabled(harness, 
     assert list_key_files() == []
 
     # A product that supports deactivation needs the key.
-    harness.activate_key(product=(non_renewing_product := harness.make_product(renews=False)))
+    non_renewing_product = harness.make_product(renews=False)
+    harness.activate_key(product=non_renewing_product)
     [path] = list_key_files()
     assert sys.platform == "win32" or stat.S_IMODE(path.stat().st_mode) == 0o600
 
@@ -223,20 +230,21 @@ def test_corrupt_key_file_is_ignored_until_next_activation(harness, list_key_fil
     list_key_files()[0].write_text(content)
     harness.advance_days(2)
     # The 30-day license is not renewed.
-    assert harness.run_app() == days_from_today(28)
+    assert harness.run_app().license_expires == days_from_today(28)
     assert harness.shop_requests == []
 
     harness.activate_key()
     harness.advance_days(2)
-    assert harness.run_app() == days_from_today(30)
+    assert harness.run_app().license_expires == days_from_today(30)
 
 
 def test_key_file_in_newer_format_is_not_overwritten(harness, list_key_files):
     harness.activate_key()
-    list_key_files()[0].write_text(newer_content := json.dumps({"palclient_keys": 2}))
+    newer_content = json.dumps({"palclient_keys": 2})
+    list_key_files()[0].write_text(newer_content)
     harness.advance_days(2)
     harness.activate_key()
-    assert harness.run_app() == days_from_today(30)
+    assert harness.run_app().license_expires == days_from_today(30)
     assert list_key_files()[0].read_text() == newer_content
 
 
@@ -264,9 +272,11 @@ def test_failed_activation_does_not_replace_stored_key(harness):
 
 
 def test_application_renews_all_keys_of_its_product_and_no_others(harness):
-    harness.shop_handler = lambda: harness.issue(
-        "F" if harness.shop_requests[-1][0] == LICENSE_KEY else "G", expires=days_from_today(30)
-    )
+    def issue_for_requested_key():
+        key, _ = harness.shop_requests[-1]
+        return harness.issue("F" if key == LICENSE_KEY else "G", expires=days_from_today(30))
+
+    harness.shop_handler = issue_for_requested_key
     harness.activate_key()
     harness.activate_key("MODULE-KEY", "G")
     harness.advance_days(1)
@@ -287,7 +297,8 @@ def test_renamed_product_still_renews_key_for_its_feature(harness):
     harness.activate_key()
     harness.advance_days(1)
     # The key was activated as "Sketch". Without a renewal, 29 days would be left.
-    assert harness.run_app("F", harness.make_product("Sketch Pro")) == days_from_today(30)
+    lease = harness.run_app("F", harness.make_product("Sketch Pro"))
+    assert lease.license_expires == days_from_today(30)
 
 
 def test_add_on_purchased_for_stored_key_is_fetched_at_first_checkout(harness):
@@ -295,7 +306,7 @@ def test_add_on_purchased_for_stored_key_is_fetched_at_first_checkout(harness):
     harness.shop_handler = lambda: (
         harness.issue(expires=days_from_today(30)) + harness.issue("G", expires=days_from_today(30))
     )
-    assert harness.run_app("G") == days_from_today(30)
+    assert harness.run_app("G").license_expires == days_from_today(30)
 
 
 @pytest.mark.parametrize("error_class", [OSError, ActivationRefused])
@@ -354,7 +365,8 @@ def test_key_is_renewed_in_background_once_per_day_after_activation(harness):
 def test_running_lease_is_renewed_daily_without_accumulating_license_lines(harness):
     install_license(harness.issue(expires=days_from_today(3)), **harness.local_license.arguments)
     install_license(harness.issue("G"), **harness.local_license.arguments)
-    manually_installed_lines, events = harness.installed_lines(), []
+    manually_installed_lines = harness.installed_lines()
+    events = []
     harness.activate_key()
     _, lease = harness.start_app(on_event=events.append)
     harness.wait_for_renewals()
@@ -428,7 +440,7 @@ def test_renewal_for_another_computer_does_not_replace_license_line(harness):
     )
     harness.advance_days(1)
     # The original 30-day license still applies.
-    assert harness.run_app() == days_from_today(29)
+    assert harness.run_app().license_expires == days_from_today(29)
     assert ("F", days_from_today(29)) in harness.installed_lines()
 
 
@@ -443,7 +455,7 @@ def test_renewals_do_not_accumulate_package_lines(harness):
     harness.activate_key()
     for _ in range(2):
         harness.advance_days(1)
-        assert harness.run_app() == days_from_today(30)
+        assert harness.run_app().license_expires == days_from_today(30)
     assert harness.local_license.path.read_text().count("PACKAGE") == 1
 
 
@@ -455,7 +467,7 @@ def test_permanent_license_is_renewed_only_for_newer_application_version(harness
     harness.run_app(version="1.0")
     service, lease = harness.start_app(version="1.0")
     service.enable_key_renewal()
-    service.refresh(lease, None, 0.0)
+    service.refresh(lease, override=None, wait_s=0.0)
     assert harness.shop_requests == []
 
     harness.shop_handler = lambda: harness.issue(version="2.0")
@@ -483,10 +495,8 @@ def test_startup_waits_for_renewal_only_to_keep_subscriber_off_trial(
     if case == "silent site":
         write_site_servername(tmp_path, "1@127.0.0.1")
     elif case == "seat":
-        write_site_servername(
-            tmp_path,
-            start_signed_server(server, harness.local_license, Feature("F", seats=1)).servername,
-        )
+        start_signed_server(server, harness.local_license, Feature("F", seats=1))
+        write_site_servername(tmp_path, server.servername)
     if case in ("seat", "module"):
         harness.shop_may_respond.clear()
 
@@ -527,15 +537,14 @@ def test_failed_renewal_keeps_license_stores_outcome_and_retries_next_day(
     harness, response, outcome
 ):
     harness.activate_key()
-    original_content, working_handler = (
-        harness.local_license.path.read_bytes(),
-        harness.shop_handler,
-    )
-    harness.shop_handler = lambda: (
-        harness.issue(hostid=response) if response == "0200DEADBEEF" else response
-    )
+    original_content = harness.local_license.path.read_bytes()
+    working_handler = harness.shop_handler
     if isinstance(response, Exception):
         harness.fail_shop_requests(response)
+    elif response == "0200DEADBEEF":  # another computer's ID
+        harness.shop_handler = lambda: harness.issue(hostid=response)
+    else:
+        harness.shop_handler = lambda: response
 
     harness.advance_days(1)
     harness.run_app()
@@ -561,13 +570,13 @@ def test_expired_license_contacts_shop_only_on_first_attempt_or_user_retry(harne
     service = harness.make_checkout_service()
     for _ in range(2):
         with pytest.raises(PalError, match="has ended"):
-            service.check_out(None, 0.0)
+            service.check_out(override=None, wait_s=0.0)
     assert len(harness.shop_requests) == 1
 
     harness.shop_handler = working_handler
     # The dialog calls this when the user presses "Try again".
     service.enable_key_renewal()
-    with service.check_out(None, 0.0) as lease:
+    with service.check_out(override=None, wait_s=0.0) as lease:
         harness.wait_for_renewals()
         assert len(harness.shop_requests) == 2
         assert lease.license_expires == days_from_today(30)
@@ -579,12 +588,13 @@ def test_renewal_response_after_timeout_is_still_installed(harness, monkeypatch)
     harness.advance_days(40)
     harness.shop_may_respond.clear()
 
+    service = harness.make_checkout_service()
     with pytest.raises(PalError, match="has ended"):
-        (service := harness.make_checkout_service()).check_out(None, 0.0)
+        service.check_out(override=None, wait_s=0.0)
     assert service.keys.stored_key.outcome is ActivationOutcome.UNREACHABLE
 
     harness.wait_for_renewals()
-    assert harness.run_app() == days_from_today(30)
+    assert harness.run_app().license_expires == days_from_today(30)
 
 
 @pytest.mark.parametrize("reacquire, is_restored", [("auto", True), ("never", False)])
@@ -606,7 +616,8 @@ def test_renewal_is_delayed_after_wake_from_sleep(harness, monkeypatch):
     harness.wait_for_renewals()
 
     # A one-day jump of the monotonic clock looks like a sleep.
-    real_monotonic, offset_s = renewer.monotonic, [86_400]
+    real_monotonic = renewer.monotonic
+    offset_s = [86_400]
     monkeypatch.setattr(renewer, "monotonic", lambda: real_monotonic() + offset_s[0])
     harness.advance_days(1)
     # The delay runs out during the second step.
@@ -627,7 +638,7 @@ def test_license_and_renewal_recover_after_future_clock_is_corrected(harness):
         harness.start_app()
 
     harness.advance_days(-400)
-    assert harness.run_app() == days_from_today(31)
+    assert harness.run_app().license_expires == days_from_today(31)
 
     # A further small correction causes no third request.
     harness.advance_days(-0.5)
@@ -647,7 +658,8 @@ def test_concurrent_starts_share_one_renewal_request_and_its_result(harness, mon
     harness.activate_key()
     [(_, old_expiry)] = harness.installed_lines()
     harness.advance_days(1)
-    barrier, read_expiry_date = threading.Barrier(3), keyring.Keyring.read_expiry_date
+    barrier = threading.Barrier(3)
+    read_expiry_date = keyring.Keyring.read_expiry_date
 
     def read_expiry_at_barrier(self):
         barrier.wait(WAIT_TIMEOUT_S)  # all three have decided that a renewal is due
@@ -659,11 +671,9 @@ def test_concurrent_starts_share_one_renewal_request_and_its_result(harness, mon
     harness.wait_for_renewals()
     harness.advance_days(0.01)
     assert len(harness.shop_requests) == 1
-    assert (
-        {lease.license_expires for lease in leases}
-        == {harness.installed_lines()[0][1]}
-        != {old_expiry}
-    )
+    _, new_expiry = harness.installed_lines()[0]
+    assert new_expiry != old_expiry
+    assert {lease.license_expires for lease in leases} == {new_expiry}
 
 
 def test_lease_keeps_floating_seat_when_expired_local_license_is_renewed(harness, server, tmp_path):
@@ -683,7 +693,8 @@ def test_lease_keeps_floating_seat_when_expired_local_license_is_renewed(harness
 
 def test_renewal_timer_does_not_prevent_garbage_collection_of_lease(harness):
     harness.activate_key()
-    lease_ref = weakref.ref(lease := harness.make_checkout_service().check_out(None, 0.0))
+    lease = harness.make_checkout_service().check_out(override=None, wait_s=0.0)
+    lease_ref = weakref.ref(lease)
     harness.wait_for_renewals()
 
     with pytest.warns(ResourceWarning):  # noqa: PT031
@@ -719,7 +730,7 @@ wall_clock.read_clock = lambda: real_clock() + 2 * 86_400  # a renewal is due
 hang = lambda *_: (is_called.set(), threading.Event().wait())
 product = Product("Sketch", renews=True, activate=hang)
 keys = LicenseKeyService(CheckoutArguments("F", json.loads(sys.argv[1])), product)
-with SeatCheckoutService(keys).check_out(None, 0.0):
+with SeatCheckoutService(keys).check_out(override=None, wait_s=0.0):
     is_called.wait()
 print("ended")
 """
@@ -813,7 +824,12 @@ def test_deactivation_deletes_license_and_lease_falls_back_to_next_source(
     harness.wait_for_renewals()
 
     service.keys.deactivate(lease)
-    actual_source = "none" if not lease.valid else "trial" if lease.is_trial else "server"
+    if not lease.valid:
+        actual_source = "none"
+    elif lease.is_trial:
+        actual_source = "trial"
+    else:
+        actual_source = "server"
     assert actual_source == source.replace("link", "none")
     assert lease.is_local == (source != "server")
     assert not os.path.lexists(harness.local_license.path)
@@ -824,7 +840,7 @@ def test_deactivation_deletes_license_and_lease_falls_back_to_next_source(
     assert harness.shop_requests == []
 
     harness.activate_key()
-    service.refresh(lease, None, 0.0)
+    service.refresh(lease, override=None, wait_s=0.0)
     assert lease.license_expires == days_from_today(30)
 
 
@@ -882,7 +898,8 @@ def test_deactivation_waits_for_pending_renewal_and_blocks_new_ones(harness, mon
         harness.local_license.move_clock(days=1)
         return True
 
-    real_wait_until, test_thread = keyring.wait_until, threading.current_thread()
+    real_wait_until = keyring.wait_until
+    test_thread = threading.current_thread()
     monkeypatch.setattr(keyring, "wait_until", finish_renewal_and_advance_day)
     # Fire the renewal timer during the deactivation request, when a renewal is due again.
     harness.on_deactivation = lambda: harness.advance_days(0)

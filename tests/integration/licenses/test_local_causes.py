@@ -32,7 +32,8 @@ def conflicting_ini_files(server, tmp_path, monkeypatch):
             monkeypatch.setenv(name, str(tmp_path / directory))
     with closed_port() as port:
         old_servername = f"{port}@127.0.0.1"
-        (site_ini := tmp_path / "site/palclient/palclient.ini").parent.mkdir(parents=True)
+        site_ini = tmp_path / "site/palclient/palclient.ini"
+        site_ini.parent.mkdir(parents=True)
         site_ini.write_text(f"[License]\nSERVERNAME={old_servername}\n")
         user_ini = palclient.save_servername(old_servername)
         assert cli.main(["redirect", str(site_ini), "--to", server.servername]) == 0

@@ -16,11 +16,9 @@ class SimulatedComputer:
     """A computer with a settable clock, and a license file for the feature CAM."""
 
     def __init__(self, local_license, monkeypatch):
-        self.publisher_key, self.license_path, self._monkeypatch = (
-            local_license.key,
-            local_license.path,
-            monkeypatch,
-        )
+        self.publisher_key = local_license.key
+        self.license_path = local_license.path
+        self._monkeypatch = monkeypatch
         self.trusted_keys = [self.publisher_key.public]
 
     def issue_license(self, *, issued=ISSUE_DATE, key=None, hostid=None, **terms):
@@ -185,7 +183,8 @@ def test_publisher_key_rotation_does_not_restart_trial(computer, keys_before, ke
 def test_vendors_with_same_feature_name_have_separate_trials(computer):
     computer.write_license(trial_days=30)
     computer.checkout_at("2090-01-10")
-    computer.trusted_keys = [(other_key := PublisherKey.generate()).public]
+    other_key = PublisherKey.generate()
+    computer.trusted_keys = [other_key.public]
     trial = [Feature("CAM", trial_days=30)]
     computer.license_path.write_text(
         issue_on(ISSUE_DATE, other_key, vendor="zenith", features=trial)

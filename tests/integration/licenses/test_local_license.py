@@ -54,7 +54,8 @@ def test_local_license_gives_lease_without_server_or_settings(local_license):
 
 
 def test_all_checkout_apis_and_exec_accept_license_file(local_license):
-    path, arguments = local_license.write("CAM"), local_license.arguments
+    path = local_license.write("CAM")
+    arguments = local_license.arguments
 
     async def check_async_apis():
         async with palclient.acheckout("CAM", **arguments) as lease_from_function:

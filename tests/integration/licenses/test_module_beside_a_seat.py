@@ -32,9 +32,8 @@ def expiring_add_on_subscription(subscriber, server, tmp_path):
     # Advance the simulated date past today, because the server checks expiry by the real clock.
     subscriber.now += max(0, (time.time() - subscriber.now) // DAY_S + 1) * DAY_S
     seats = Feature("F", seats=2, borrow_hours=48, expires=read_today() + timedelta(2))
-    write_site_servername(
-        tmp_path, start_signed_server(server, subscriber.local_license, seats).servername
-    )
+    start_signed_server(server, subscriber.local_license, seats)
+    write_site_servername(tmp_path, server.servername)
     subscriber.shop_handler = lambda _: subscriber.local_license.issue("G", days=3)
     subscriber.activate_key()
     subscriber.fail_shop_requests(PAYMENT_DECLINED)
@@ -44,7 +43,8 @@ def test_expiring_add_on_triggers_reminder_and_retry_renews_it(subscriber):
     """The application has a floating seat. Renewing add-on G failed once, at startup."""
     app = subscriber.start_app()
     assert len(subscriber.reminder_times) == 1
-    page, grant_id = app.reminder_window.page, app.lease.grant.id
+    page = app.reminder_window.page
+    grant_id = app.lease.grant.id
     assert page.heading == "Your license for G expires in 4 days"
     assert page.default == ButtonAction.RENEW
 

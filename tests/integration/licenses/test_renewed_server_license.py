@@ -25,11 +25,11 @@ def load_server_license(server, days):
 
 
 def test_refresh_picks_up_new_expiry_date_and_keeps_it_during_outage(server):
-    old_expiry = load_server_license(server, 2)
+    old_expiry = load_server_license(server, days=2)
     events = []
     with Client(server.servername, on_event=events.append) as client, client.checkout("F") as lease:
         seq = lease.grant.seq
-        new_expiry = load_server_license(server, 400)
+        new_expiry = load_server_license(server, days=400)
         assert lease.license_expires == old_expiry
 
         lease.refresh()
@@ -51,11 +51,11 @@ def test_refresh_picks_up_new_expiry_date_and_keeps_it_during_outage(server):
 def test_window_offers_borrowing_beyond_old_expiry_date_after_renewal(
     server, open_dialog, is_borrowed
 ):
-    old_expiry = load_server_license(server, 2)
+    old_expiry = load_server_license(server, days=2)
     lease = checkout("F", servers=server.servername)
     if is_borrowed:
         lease.borrow(for_s=3600)
-    new_expiry = load_server_license(server, 400)
+    new_expiry = load_server_license(server, days=400)
 
     page = wait_for_page(open_dialog(lease), PageKind.LEASE, str(new_expiry))
     assert str(old_expiry + timedelta(10)) in str(page.field)

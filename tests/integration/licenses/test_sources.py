@@ -38,11 +38,9 @@ from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import HOST, ServerProcess, new_checkout_id
 from tests.support.stubs import faulty_servers
 
-OTHER_CHECKOUT_ID, SECOND_USER_CHECKOUT_ID, THIRD_USER_CHECKOUT_ID = (
-    new_checkout_id(),
-    new_checkout_id(),
-    new_checkout_id(),
-)
+OTHER_CHECKOUT_ID = new_checkout_id()
+SECOND_USER_CHECKOUT_ID = new_checkout_id()
+THIRD_USER_CHECKOUT_ID = new_checkout_id()
 
 
 @pytest.fixture
@@ -103,12 +101,17 @@ def test_all_checkout_apis_and_exec_accept_trial_file(local_license):
     flags = ["--trial-file", str(path), "--publisher-key", local_license.key.public]
     assert cli.main(["exec", "CAM", *flags, "--", sys.executable, "-c", "exit(7)"]) == 7
     assert path.read_bytes() == original_content
+
+
+def test_trial_file_requires_publisher_keys(local_license):
+    path = local_license.write_trial("CAM", shipped=True)
     with pytest.raises(ConfigError, match="trial_file needs publisher_keys"):
         checkout("CAM", trial_file=path)
 
 
 def test_purchased_license_in_trial_file_is_ignored(local_license):
-    purchased_file, keys = local_license.write("CAM"), local_license.publisher_keys
+    purchased_file = local_license.write("CAM")
+    keys = local_license.publisher_keys
     with pytest.raises(ConfigError) as caught:
         checkout("CAM", trial_file=purchased_file, publisher_keys=keys)
     assert caught.value.local_license.cause == "no-line"
@@ -210,10 +213,11 @@ def test_expiring_trial_switches_to_server_without_interruption(
 ):
     local_license.write_trial("CAM", days=1)
     # A lease requests a seat during the last 10 s of its trial.
-    advance_to_near_trial_expiry(local_license, 14, trial_days=1)
+    advance_to_near_trial_expiry(local_license, remaining_s=14, trial_days=1)
     events = []
     with checkout("CAM", on_event=events.append, **local_license.arguments) as lease:
-        original_id, disk_ready = lease.id, threading.Event()
+        original_id = lease.id
+        disk_ready = threading.Event()
         # Recording the trial's last use blocks on a slow disk, which must not delay the event.
         monkeypatch.setattr(
             LocalLicenseLease, "release", lambda _: disk_ready.wait(2 * WAIT_TIMEOUT_S)
@@ -299,16 +303,20 @@ def test_reclaim_is_postponed_if_trial_just_expired_and_no_server_is_set(local_l
     """Otherwise the renewal thread would retry in a busy loop, and never report the expiry."""
     local_license.write_trial("CAM", shipped=True)
     with checkout("CAM", **local_license.arguments) as lease:
-        record, thread = lease._record, lease._session.renewal_thread
+        record = lease._record
+        thread = lease._session.renewal_thread
         # Stop the renewal thread, so that the test can run its next step directly.
         thread.stop()
         thread.join(WAIT_TIMEOUT_S)
         local_license.trial_path.unlink()
-        record.valid_until = record.claim_at = expired_at = monotonic()
+        expired_at = monotonic()
+        record.valid_until = expired_at
+        record.claim_at = expired_at
 
         may_claim, _ = run(record.context.prepare_claim(record, expired_at), None)
         assert not may_claim
-        assert lease._session.leases.next_claim()[0] > expired_at
+        next_claim_at = lease._session.leases.next_claim()[0]
+        assert next_claim_at > expired_at
 
 
 def test_expired_lease_with_reacquire_never_stays_invalid_until_refresh(local_license):
@@ -345,11 +353,12 @@ def test_refresh_moves_lease_to_newly_saved_server(
     local_license, one_seat_server, unreachable_servername, tmp_path, uses_explicit_client
 ):
     local_license.write_trial("CAM", shipped=True)
-    client, events = Client(**local_license.arguments), []
-    start = client.checkout if uses_explicit_client else palclient.checkout
-    lease = start(
-        "CAM", on_event=events.append, **{} if uses_explicit_client else local_license.arguments
-    )
+    client = Client(**local_license.arguments)
+    events = []
+    if uses_explicit_client:
+        lease = client.checkout("CAM", on_event=events.append)
+    else:
+        lease = palclient.checkout("CAM", on_event=events.append, **local_license.arguments)
 
     save_servername(one_seat_server.servername)
     lease.refresh()
@@ -382,7 +391,10 @@ def test_refresh_moves_lease_to_newly_saved_server(
         assert lease.valid is True
         assert seats_in_use(second_server) == 1
         wait_until(lambda: seats_in_use(one_seat_server) == 0, "the first seat is back")
-        client.close() if uses_explicit_client else lease.checkin()
+        if uses_explicit_client:
+            client.close()
+        else:
+            lease.checkin()
         assert lease.valid is False
         assert seats_in_use(second_server) == 0
 
@@ -418,7 +430,8 @@ def test_shared_seat_stays_shared_after_moving_from_trial_to_server(
 def test_refresh_reloads_tls_and_access_key_from_ini(local_license, tmp_path):
     import trustme
 
-    authority, key = trustme.CA(), "k" * 32
+    authority = trustme.CA()
+    key = "k" * 32
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(tmp_path / "tls.pem")
     (tmp_path / "keys").write_text(key)
@@ -537,7 +550,8 @@ def test_idle_timeout_is_suspended_while_any_thread_is_busy(idle_timeout_server)
 
 @pytest.mark.real
 def test_idle_lease_queues_for_seat_when_user_becomes_active(idle_timeout_server):
-    server, events = idle_timeout_server, []
+    server = idle_timeout_server
+    events = []
     with checkout("CAM", servers=server.servername, on_event=events.append) as lease:
         lease.touch()
         # The lease times out, and a second user takes the only seat.
@@ -594,7 +608,8 @@ def test_local_license_and_triad_fixtures_support_trial_to_server_switch(local_l
 def leases_checked_at_teardown(monkeypatch):
     """A list for one lease, which the teardown of later fixtures must have released."""
     monkeypatch.setattr(shared_lease, "LINGER_S", WAIT_TIMEOUT_S)
-    yield (leases := [])
+    leases = []
+    yield leases
     assert [lease.valid for lease in leases] == [False]
 
 

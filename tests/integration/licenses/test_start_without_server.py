@@ -33,7 +33,9 @@ def test_local_checkout_imports_no_network_modules(local_license, tmp_path, api)
     with start_application(
         f"{CHECKOUT_SNIPPETS[api]}\nreport_imports(lease)", local_license.arguments, tmp_path
     ) as child:
-        assert read_import_report(child) == (True, set())
+        is_local, network_modules = read_import_report(child)
+        assert is_local is True
+        assert network_modules == set()
 
 
 @pytest.mark.parametrize(
@@ -45,10 +47,8 @@ def test_local_checkout_does_not_import_httpx_even_if_server_is_configured(
     local_license, tmp_path, settings
 ):
     local_license.write("CAM")
-    program, arguments = (
-        f"{CHECKOUT_SNIPPETS['Client']}\nreport_imports(lease)",
-        local_license.arguments | settings,
-    )
+    program = f"{CHECKOUT_SNIPPETS['Client']}\nreport_imports(lease)"
+    arguments = local_license.arguments | settings
     with start_application(
         program, arguments, tmp_path, PALCLIENT_SERVERNAME="1@127.0.0.1"
     ) as child:
@@ -79,7 +79,8 @@ report_imports(palclient.checkout("CAM", timeout=1.2, **arguments))
             program, local_license.arguments, tmp_path, PALCLIENT_SERVERNAME=server.servername
         ) as child,
     ):
-        assert read_import_report(child)[0] is False
+        is_local, _ = read_import_report(child)
+        assert is_local is False
 
 
 @pytest.mark.long
@@ -126,7 +127,8 @@ report_imports(lease)
             program, local_license.arguments, tmp_path, PALCLIENT_SERVERNAME=server.servername
         ) as child,
     ):
-        assert read_import_report(child)[0] is False
+        is_local, _ = read_import_report(child)
+        assert is_local is False
 
 
 def test_transport_is_imported_when_trial_switches_to_server(local_license, tmp_path):
@@ -142,7 +144,10 @@ report_imports(lease)
         start_application(program, local_license.arguments, tmp_path) as child,
         start_one_seat_server(tmp_path / "site", local_license.key) as server,
     ):
-        assert read_import_report(child) == (True, set())
+        is_local, network_modules = read_import_report(child)
+        assert is_local is True
+        assert network_modules == set()
+
         child.send_line(server.servername)
         is_local, network_modules = read_import_report(child)
     assert not is_local
