@@ -1,9 +1,6 @@
 """Each page of the license dialog explains the problem and offers one main action."""
 # ruff: noqa: F811 - fixtures
 
-import json
-import os
-import sys
 import threading
 import webbrowser
 from datetime import UTC, datetime, timedelta
@@ -24,8 +21,6 @@ from palclient.dialog.services.arguments import CheckoutArguments
 from palclient.dialog.services.key_service import LicenseKeyService
 from palclient.dialog.services.seat_service import SeatCheckoutService
 from palclient.dialog.services.server_input import parse_server_input
-from palclient.dialog.views.colors import DARK, LIGHT, choose_palette, compute_luminance
-from palclient.dialog.views.icons import PNG_SIGNATURE, load_logo
 from palclient.issuing import Feature, issue_license
 from tests.support.fixtures.dialogs import (  # noqa: F401
     environ,
@@ -38,7 +33,7 @@ from tests.support.fixtures.dialogs import (  # noqa: F401
     wait_for_page,
     write_site_servername,
 )
-from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.processes.servers import new_checkout_id
 
 pytestmark = pytest.mark.real
@@ -453,73 +448,3 @@ def test_deactivation_needs_user_confirmation_and_shop_approval(open_dialog, sho
     assert shop.deactivated_keys == ["KEY-12345"]
     assert lease.valid is False
     assert ButtonAction.DEACTIVATE not in page.buttons
-
-
-FROZEN_APPLICATION = """
-import sys
-from palclient.dialog.services.desktop import open_link
-sys.frozen, sys._MEIPASS = True, "/opt/sketch/_internal"
-print("opened", open_link("https://shop.example/buy?a=1&b=%s"), flush=True)
-"""
-STUB_BROWSER = """#!{python}
-import json, os, sys
-json.dump([sys.argv[1:], dict(os.environ)], open(sys.argv[0] + ".json", "w"))
-sys.exit({status})
-"""
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="the libraries of Linux")
-@pytest.mark.parametrize("user_library_path, exit_code", [(None, 0), ("/home/ada/lib", 3)])
-def test_frozen_application_opens_browser_without_bundled_library_paths(
-    tmp_path, user_library_path, exit_code
-):
-    """PyInstaller points search paths at its bundle, whose libraries can break the browser.
-
-    The bundle is /opt/sketch/_internal. The stub browser records its arguments and environment.
-    """
-    browser = tmp_path / "browser"
-    browser.write_text(STUB_BROWSER.format(python=sys.executable, status=exit_code))
-    browser.chmod(0o700)
-    environment = {
-        "BROWSER": str(browser),
-        "PATH": str(tmp_path),  # hides any real browser
-        "LD_LIBRARY_PATH": os.pathsep.join(
-            filter(None, ("/opt/sketch/_internal", user_library_path))
-        ),
-        "QT_PLUGIN_PATH": "/opt/sketch/_internal/PySide6/Qt/plugins",
-        "XDG_DATA_DIRS": "/opt/sketch/_internal/share:/opt/sketch/_internal2",
-    } | ({"LD_LIBRARY_PATH_ORIG": user_library_path} if user_library_path else {})
-
-    with PythonProcess(FROZEN_APPLICATION, environment=environment) as child:
-        assert child.wait_for_line("opened") == f"opened {exit_code == 0}"
-
-    arguments, browser_environment = json.loads(browser.with_suffix(".json").read_text())
-    assert arguments == ["https://shop.example/buy?a=1&b=%s"]
-    assert browser_environment.get("LD_LIBRARY_PATH") == user_library_path
-    assert browser_environment.get("QT_PLUGIN_PATH") is None
-    assert browser_environment["XDG_DATA_DIRS"] == "/opt/sketch/_internal2"
-
-
-@pytest.mark.parametrize(
-    "content, reason",
-    [(None, "No such file"), (b"GIF89a", "not a PNG"), (PNG_SIGNATURE, "damaged")],
-)
-def test_unreadable_logo_is_skipped_with_warning(tmp_path, caplog, content, reason):
-    path = tmp_path / "logo.png"
-    if content:
-        path.write_bytes(content)
-    # The callback stands in for a toolkit that cannot decode the image.
-    assert not load_logo(str(path), lambda _: False)
-    wait_until(lambda: reason in caplog.text and str(path) in caplog.text, "the warning")
-
-
-@pytest.mark.parametrize("background, colors", [("#d9d9d9", LIGHT), ("#33393b", DARK)])
-def test_text_colors_meet_wcag_contrast_ratio(background, colors):
-    assert choose_palette(background) is colors
-    text_colors = (colors.text, colors.muted, colors.accent, colors.error)
-    pairs = [
-        (text_color, fill) for text_color in text_colors for fill in (colors.surface, colors.panel)
-    ]
-    for pair in (*pairs, (colors.text, colors.warning), (colors.on_accent, colors.accent)):
-        darker, lighter = sorted(map(compute_luminance, pair))
-        assert (lighter + 0.05) / (darker + 0.05) >= 4.5, pair

@@ -1,6 +1,6 @@
 """The Tk and Qt dialogs, operated by keyboard on a virtual screen, against a real palserver.
 
-tests/integration/dialog/test_dialog_states.py has the cases that need no window.
+tests/integration/dialog/test_acquire_dialog.py has the cases that need no window.
 ``PICTURES=directory`` saves a screenshot of each state.
 """
 
